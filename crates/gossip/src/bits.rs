@@ -8,6 +8,18 @@ impl Bits {
         self.0.get(i as usize / 64).is_some_and(|w| w >> (i % 64) & 1 == 1)
     }
 
+    /// The bits that are set, in order; all are clear afterwards.
+    pub(crate) fn take(&mut self) -> Vec<u16> {
+        let mut set = Vec::with_capacity(self.0.iter().map(|w| w.count_ones() as usize).sum());
+        for (w, word) in self.0.iter_mut().enumerate() {
+            while *word != 0 {
+                set.push(w as u16 * 64 + word.trailing_zeros() as u16);
+                *word &= *word - 1;
+            }
+        }
+        set
+    }
+
     /// Sets a bit; true if it was clear.
     pub(crate) fn set(&mut self, i: u16) -> bool {
         let w = i as usize / 64;

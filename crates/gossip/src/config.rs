@@ -78,6 +78,8 @@ pub(crate) mod constants {
     pub(crate) const HEADERS: usize = 28;
     /// Links at once: ring neighbours, joiners being served, listeners. An index fits a byte.
     pub(crate) const LINKS_MAX: usize = 200;
+    /// Events for which room is kept while there are none.
+    pub(crate) const EVENTS_ROOM: usize = 16;
     /// How long after a period's start rows are published. A clock may be set back by [`CLOCK_SLEW`] just then, and still be in that period.
     pub(crate) const WAVE_OFFSET: Duration = Duration::from_millis(6);
     const _: () = assert!(WAVE_OFFSET.as_micros() as i64 > CLOCK_SLEW);

@@ -83,7 +83,8 @@ impl Version {
 
 /// Whole ticks in a duration.
 pub(crate) fn ticks(d: Duration) -> u32 {
-    u32::try_from(d.as_micros() / u128::from(MICROS_PER_TICK)).unwrap_or(u32::MAX / 4)
+    let whole = d.as_secs().saturating_mul(TICKS_PER_SECOND);
+    u32::try_from(whole.saturating_add(u64::from(d.subsec_micros()) / MICROS_PER_TICK)).unwrap_or(u32::MAX / 4)
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! Not the accusations wait for it but which ones: a bit for each that the table holds of a member. When a large cluster is cut in two
 //! every node has to tell thousands over every link, and lists of them took more memory than all tables.
 
-use super::members::{Handle, make_room};
+use super::members::{Handle, entry};
 use std::collections::VecDeque;
 
 /// Accusations of one member, as [`super::members::Member::accuse`] numbers them.
@@ -28,6 +28,16 @@ impl Alarms {
         self.order.len()
     }
 
+    /// Those members, the first first.
+    pub(crate) fn members(&self) -> impl Iterator<Item = Handle> + Clone {
+        self.order.iter().copied()
+    }
+
+    /// What waits of a member.
+    pub(crate) fn of(&self, h: Handle) -> Which {
+        self.waiting.get(usize::from(h)).copied().unwrap_or(0)
+    }
+
     pub(crate) fn push(&mut self, h: Handle, which: Which) {
         if self.put(h, which) {
             self.order.push_back(h);
@@ -43,14 +53,9 @@ impl Alarms {
 
     /// True if nothing waited of this member.
     fn put(&mut self, h: Handle, which: Which) -> bool {
-        let i = usize::from(h);
-        if i >= self.waiting.len() {
-            let more = i + 1 - self.waiting.len();
-            make_room(&mut self.waiting, more);
-            self.waiting.resize(i + 1, 0);
-        }
-        let none = self.waiting[i] == 0;
-        self.waiting[i] |= which;
+        let waiting = entry(&mut self.waiting, h, 0);
+        let none = *waiting == 0;
+        *waiting |= which;
         none && which != 0
     }
 

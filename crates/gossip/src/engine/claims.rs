@@ -282,7 +282,7 @@ impl Engine {
     }
 
     fn member_tagged(&self, tag: u32) -> Option<Handle> {
-        self.members.tagged(tag).first().copied()
+        self.members.tagged(tag).next()
     }
 
     /// A link that has come to carry claims gets all there are.

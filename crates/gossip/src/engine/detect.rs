@@ -97,8 +97,8 @@ impl Engine {
             phase = 1;
         }
         self.counters.accusations += 1;
-        let alarm = Alarm { nid: self.members.at(h).nid, at: self.now_version(now), phase, by: self.me.id.nid() as u32 };
-        self.alarm(now, None, alarm);
+        let alarm = Alarm { nid: self.members.at(h).nid(), at: self.now_version(now), phase, by: self.me.id.nid() as u32 };
+        self.alarm(now, None, h, alarm);
     }
 
     /// A peer may have moved, or one of its lines has failed: ask at its other addresses too. Where it was heard it is asked first and
@@ -141,8 +141,7 @@ impl Engine {
     }
 
     /// Takes an accusation, this node's own (`from` is `None`) or one that came over a link.
-    pub(super) fn alarm(&mut self, now: Instant, from: Option<usize>, alarm: Alarm) {
-        let Some(o) = self.members.handle(alarm.nid) else { return };
+    pub(super) fn alarm(&mut self, now: Instant, from: Option<usize>, o: Handle, alarm: Alarm) {
         if o == ME {
             return self.refute(now, alarm.at);
         }
@@ -270,12 +269,13 @@ impl Engine {
             m.acquit();
         }
         if was_up {
-            let (nid, zone, fingerprint) = (m.nid, m.zone, m.fingerprint());
+            let (nid, zone, fingerprint) = (m.nid(), m.zone, m.fingerprint());
             self.toggle(zone, fingerprint);
             // who only listens relays nothing and is on no ring
             let listens = self.config.listen_only;
             let is_there = |h: Handle| h != ME || !listens;
-            let up = || self.members.iter().filter(|(h, m)| m.is_up() && m.zone == zone && is_there(*h)).map(|(h, m)| (m.nid, h));
+            let up =
+                || self.members.iter().filter(|(h, m)| m.is_up() && m.zone == zone && is_there(*h)).map(|(h, m)| (m.nid(), h));
             self.zones.remove(zone, o, up());
             if zone == HERE {
                 self.overlay.remove(nid, o, up());
@@ -297,13 +297,14 @@ impl Engine {
         m.since = now;
         m.heard = now;
         m.acquit();
-        let (nid, zone, fingerprint) = (m.nid, m.zone, m.fingerprint());
+        let (nid, zone, fingerprint) = (m.nid(), m.zone, m.fingerprint());
         self.toggle(zone, fingerprint);
         self.zones.insert(zone, nid, o, now);
         if zone == HERE {
             self.overlay.insert(nid, o);
         }
         self.all_eager(o);
+        self.gaps.look_again();
         if self.settling.goes_on(now) {
             let slowest = self.links.iter().flatten().filter_map(super::Link::round_trip).max();
             self.settling.note_record(now, slowest.unwrap_or_default());

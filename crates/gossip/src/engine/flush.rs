@@ -73,12 +73,18 @@ impl Engine {
         // would hold them up; but a row whose record is still to be told means nothing to the peer.
         // This node's own row goes in any case: it says that this node lives.
         let link = self.link(l);
-        let (mut later, mut dirty): (Vec<Handle>, Vec<Handle>) =
-            link.take_dirty().into_iter().partition(|h| *h != ME && (spent || link.is_record_marked(*h)));
+        let mut dirty = link.take_dirty();
+        let mut later: Vec<Handle> = dirty.extract_if(.., |h| *h != ME && (spent || link.is_record_marked(*h))).collect();
+        // made when they are needed: over a full link thousands may wait
+        let (mut bases, mut later_bases) = (None, None);
         let (mut next_row, mut next_later) = (0, 0);
         let (mut prunes, grafts) = (std::mem::take(&mut self.link(l).prunes), std::mem::take(&mut self.link(l).grafts));
         prunes.sort_unstable();
         prunes.dedup();
+        if let Some(link) = self.links[l].as_ref().filter(|link| link.unacked.len() < link.window_size()) {
+            let named = prunes.iter().copied().chain(grafts.iter().map(|g| g.0));
+            self.members.fetch_whole(named.filter(|h| !link.dict_acked.get(*h)));
+        }
         let grafts_base = Version::newest(grafts.iter().map(|g| g.1));
         let (mut prunes, mut grafts) = (prunes.into_iter().peekable(), grafts.into_iter().peekable());
         let mut sent_any = false;
@@ -95,11 +101,13 @@ impl Engine {
             if !spent {
                 self.put_claims(now, l, &mut d);
             }
-            next_row += self.put_rows(now, l, &mut d, &dirty[next_row..]);
+            let bases = bases.get_or_insert_with(|| self.bases(l, &dirty));
+            next_row += self.put_rows(now, l, &mut d, &dirty[next_row..], bases[next_row]);
             if !saves && next_row == dirty.len() {
                 self.put_records(now, l, &mut d);
                 if self.link(l).records.is_empty() {
-                    next_later += self.put_rows(now, l, &mut d, &later[next_later..]);
+                    let bases = later_bases.get_or_insert_with(|| self.bases(l, &later));
+                    next_later += self.put_rows(now, l, &mut d, &later[next_later..], bases[next_later]);
                 }
             }
             self.put_handles(l, &mut d, &mut prunes, (&mut grafts, grafts_base));
@@ -119,6 +127,7 @@ impl Engine {
             self.draft = d;
             // room was made for the shortest rows: while a cut heals, those on their way took half as much memory as all tables
             sent.rows.shrink_to_fit();
+            sent.grafts.shrink_to_fit();
             let link = self.link(l);
             link.unacked.push_back(sent);
             link.sent_lately += 1;
@@ -176,6 +185,13 @@ impl Engine {
 
     fn put_alarms(&mut self, l: usize, d: &mut Draft, sec: &mut Vec<u8>) {
         let (me, room) = (self.me.id.nid() as u32, d.left().saturating_sub(4 + section_header(1000)));
+        let Some(waiting) = self.links[l].as_ref().map(|link| &link.alarms).filter(|a| !a.is_empty()) else {
+            self.link(l).alarms = Default::default();
+            return;
+        };
+        let first = waiting.members().take(room / ALARM_BYTES);
+        fetch(first.clone().map(|h| waiting.of(h)));
+        self.members.fetch_whole(first.filter(|h| waiting.of(*h) != 0));
         // as many as may find room, since their base has to be known first
         let (mut next, mut alarms) = (Vec::new(), Vec::new());
         while alarms.len() * ALARM_BYTES < room
@@ -195,8 +211,7 @@ impl Engine {
                 if sec.is_empty() {
                     sec.extend_from_slice(&base.0.to_le_bytes());
                 }
-                let namesake = self.members.by_half((alarm.nid >> 32) as u32);
-                alarm.write(sec, base, namesake.is_some_and(|h| self.members.at(h).nid == alarm.nid));
+                alarm.write(sec, base, !self.members.has_namesake(alarm.nid));
             }
             told += 1;
         }
@@ -235,14 +250,24 @@ impl Engine {
         }
     }
 
-    /// Appends rows as long as there is room; returns how many of `dirty` are dealt with.
-    fn put_rows(&mut self, now: Instant, l: usize, d: &mut Draft, dirty: &[Handle]) -> usize {
-        let base = Version::newest(dirty.iter().filter_map(|h| self.members.get(*h)).map(|m| m.version));
+    /// For each of these members the newest version of it and those after it, which a packet that begins there counts from; then none.
+    fn bases(&self, l: usize, dirty: &[Handle]) -> Vec<Version> {
+        if let Some(link) = &self.links[l] {
+            fetch(dirty.iter().map(|h| link.known.raw(*h) ^ u16::from(link.dict_acked.get(*h) ^ link.explore.get(*h))));
+            self.members.fetch(dirty.iter().copied());
+            self.members.fetch_whole(dirty.iter().copied().filter(|h| !link.dict_acked.get(*h)));
+        }
+        let mut bases = vec![Version::NONE; dirty.len() + 1];
+        for (i, h) in dirty.iter().enumerate().rev() {
+            bases[i] = self.members.get(*h).map(|m| m.version).filter(|v| v.newer_than(bases[i + 1])).unwrap_or(bases[i + 1]);
+        }
+        bases
+    }
+
+    /// Appends rows as long as there is room; returns how many of `dirty` are dealt with. `base` is the newest of their versions.
+    fn put_rows(&mut self, now: Instant, l: usize, d: &mut Draft, dirty: &[Handle], base: Version) -> usize {
         if base == Version::NONE {
             return dirty.len();
-        }
-        if let Some(link) = &self.links[l] {
-            fetch(dirty.iter().map(|h| link.known(*h).0));
         }
         let (mut explorers, mut gaps) = (Vec::new(), Gaps::default());
         let (mut summaries, mut summary_gaps) = (Vec::new(), Gaps::default());
@@ -256,7 +281,7 @@ impl Engine {
                 done += 1;
                 continue;
             };
-            let known = link.known(h);
+            let known = link.known.version(h);
             if m.version == Version::NONE || link.member == Some(h) || (known != Version::NONE && !m.version.newer_than(known)) {
                 done += 1;
                 continue;
@@ -345,14 +370,13 @@ impl Engine {
 
     /// Makes sure the peer knows what a handle means. False if there is no room.
     fn put_handle(&mut self, l: usize, d: &mut Draft, h: Handle, used: usize) -> bool {
-        let Some(m) = self.members.get(h) else { return used + section_header(1000) <= d.left() };
-        let link = self.links[l].as_ref().expect("the index of a link");
-        let named = link.dict_acked.get(h) || d.sent.dict.contains(&h);
-        let need = if named { 0 } else { varint_len(u64::from(h)) + packet::DICT_BYTES };
+        let named = self.link(l).dict_acked.get(h) || d.sent.dict.contains(&h);
+        let unnamed = if named { None } else { self.members.get(h) };
+        let need = unnamed.map_or(0, |_| varint_len(u64::from(h)) + packet::DICT_BYTES);
         if used + need + section_header(1000) > d.left() {
             return false;
         }
-        if !named {
+        if let Some(m) = unnamed {
             d.name(h, m);
         }
         true

@@ -4,7 +4,7 @@
 //! of one, and all this makes the cluster slower still. So each node counts what it asked for in vain, and after some such waves leaves
 //! the first checks of a wave out, until that is over.
 
-use super::members::{Handle, ME, Member, NO_LINK};
+use super::members::{Handle, ME, Member, NO_LINK, entry};
 use super::wave::STAGES;
 use super::zones::HERE;
 use super::{Engine, Version, c};
@@ -18,8 +18,8 @@ const ASKED_ON: usize = 2 * STAGES.len();
 /// What was asked for in this wave, and how patient asking has become.
 #[derive(Debug, Default)]
 pub(super) struct Gaps {
-    /// By origin, in order: the links it was asked for on. After a cut these are half of all members, so each takes eight bytes.
-    asked: Vec<(Handle, [u8; ASKED_ON])>,
+    /// By origin: the links it was asked for on.
+    asked: Vec<[u8; ASKED_ON]>,
     /// Those of them whose row came over no other link yet.
     open: Bits,
     /// How many were asked for, and how many of them came over another link than those they were asked for on.
@@ -30,6 +30,8 @@ pub(super) struct Gaps {
     /// Waves in a row in which most of what was asked for came by itself; in which it did not.
     hasty: u8,
     calm: u8,
+    /// All others that are up have a row of this version, or a newer one: mostly the first check of a wave spares the others their search.
+    oldest: Option<Version>,
 }
 
 impl Gaps {
@@ -50,25 +52,22 @@ impl Gaps {
         (self.count, self.vain) = (0, 0);
     }
 
+    /// A member has come up, or has lost its row.
+    pub(super) fn look_again(&mut self) {
+        self.oldest = None;
+    }
+
     fn ask(&mut self, o: Handle) {
         if !self.open.set(o) {
             return;
         }
         self.count += 1;
-        // mostly many are asked for one after the other, in the order of their handles
-        match self.asked.binary_search_by_key(&o, |a| a.0) {
-            Ok(i) => self.asked[i].1 = [NO_LINK; ASKED_ON],
-            Err(i) => self.asked.insert(i, (o, [NO_LINK; ASKED_ON])),
-        }
+        *entry(&mut self.asked, o, [NO_LINK; ASKED_ON]) = [NO_LINK; ASKED_ON];
     }
 
     /// Where an origin was asked for whose row came over no other link yet.
     fn asked_on(&mut self, o: Handle) -> Option<&mut [u8; ASKED_ON]> {
-        if !self.open.get(o) {
-            return None;
-        }
-        let i = self.asked.binary_search_by_key(&o, |a| a.0).ok()?;
-        Some(&mut self.asked[i].1)
+        self.open.get(o).then(|| &mut self.asked[usize::from(o)])
     }
 
     /// An origin's rows are asked for on this link.
@@ -104,12 +103,26 @@ impl Engine {
         }
     }
 
+    /// The oldest row of the others that are up, `now` at the latest; none if one of them has none.
+    fn oldest_row(&self, now: Version) -> Option<Version> {
+        let mut rows = self.members.iter().filter(|(h, m)| *h != ME && m.is_up()).map(|(_, m)| m.version);
+        let behind = rows.try_fold(0, |most, v| (v != Version::NONE).then(|| now.ticks_since(v).max(most)))?;
+        Some(now.earlier(behind.unsigned_abs()))
+    }
+
     /// Rows that should have come with the last wave and did not: ask for them.
     pub(super) fn ask_for_gaps(&mut self, now: Instant, wave: Instant, stage: usize) {
         let first = usize::from(self.gaps.patience);
         let (period, clock) = (self.period(), self.clock.at(now));
         let allowed =
             if self.clock.is_locked() { (now - wave) + period * 2 / 5 } else { period * 5 / 4 + 3 * c::HOLD_UNLOCKED + c::LATE };
+        let is_timely = |oldest: Version| ticks(oldest.age(clock)) <= ticks(allowed);
+        if !self.gaps.oldest.is_some_and(is_timely) {
+            self.gaps.oldest = self.oldest_row(clock.version());
+        }
+        if self.gaps.oldest.is_some_and(is_timely) {
+            return;
+        }
         let late = |m: &Member| {
             // of whom no row ever came there is nothing to wait for
             if stage < first && m.version != Version::NONE {

@@ -2,8 +2,9 @@
 
 use super::alarms::{Alarms, Which};
 use super::claims::ClaimKey;
+use super::known::Known;
 use super::lost::Lost;
-use super::members::{Handle, ME, NO_LINK, make_room};
+use super::members::{Handle, ME, NO_LINK, entry};
 use super::zones::{HERE, ZoneIndex};
 use crate::bits::Bits;
 use crate::config::constants as c;
@@ -53,6 +54,10 @@ pub(crate) struct Link {
     pub(crate) timeouts: u8,
     /// The number the peer's packets carry.
     pub(crate) tag: u32,
+    /// The peer's place in the table; none before its record came, or if it only listens.
+    pub(crate) member: Option<Handle>,
+    /// Rows were marked since they were last taken.
+    pub(crate) is_dirty: bool,
     /// No other link of this node ever has the same.
     pub(crate) serial: u64,
     rest: Box<Rest>,
@@ -76,8 +81,6 @@ impl DerefMut for Link {
 #[derive(Debug)]
 pub(crate) struct Rest {
     pub(crate) peer: Half,
-    /// The peer's place in the table; none before its record came, or if it only listens.
-    pub(crate) member: Option<Handle>,
     /// The peer's zone; this node's own before the peer's record came.
     pub(crate) zone: ZoneIndex,
     pub(crate) listener: bool,
@@ -106,8 +109,7 @@ pub(crate) struct Rest {
     pub(crate) eager: Bits,
     /// Origins whose next row floods.
     pub(crate) explore: Bits,
-    dirty_bits: Bits,
-    pub(crate) dirty: Vec<Handle>,
+    dirty: Bits,
     record_bits: Bits,
     pub(crate) records: Vec<Handle>,
     pub(crate) prunes: Vec<Handle>,
@@ -122,7 +124,7 @@ pub(crate) struct Rest {
     pub(crate) once: Vec<(u8, Vec<u8>)>,
 
     // what the peer has
-    known: Vec<Version>,
+    pub(super) known: Known,
     pub(crate) dict_acked: Bits,
     /// By the peer's handle: this node's handle, or one of the two numbers below.
     meanings: Vec<Handle>,
@@ -178,7 +180,6 @@ impl Link {
     ) -> Self {
         let rest = Rest {
             peer,
-            member: None,
             zone: HERE,
             listener: false,
             addr,
@@ -197,8 +198,7 @@ impl Link {
             lost: Lost::default(),
             eager: Bits::default(),
             explore: Bits::default(),
-            dirty_bits: Bits::default(),
-            dirty: Vec::new(),
+            dirty: Bits::default(),
             record_bits: Bits::default(),
             records: Vec::new(),
             prunes: Vec::new(),
@@ -208,7 +208,7 @@ impl Link {
             claims_told: false,
             unknown: Vec::new(),
             once: Vec::new(),
-            known: Vec::new(),
+            known: Known::default(),
             dict_acked: Bits::default(),
             meanings: Vec::new(),
             awaited: BTreeMap::new(),
@@ -239,9 +239,17 @@ impl Link {
             lost_at: Instant::NEVER,
             timeouts: 0,
             tag: super::members::tag(&peer.salt),
+            member: None,
+            is_dirty: false,
             serial,
             rest: Box::new(rest),
         }
+    }
+
+    /// Makes room for a table of so many members at once: lists that grow by steps leave holes in memory.
+    pub(crate) fn reserve(&mut self, members: usize) {
+        self.known.reserve(members);
+        self.meanings.reserve_exact(members);
     }
 
     /// The keys of this pair under a cluster key, derived at first use.
@@ -254,6 +262,7 @@ impl Link {
                     self.keys.remove(0);
                 }
                 let derived = PairKeys::derive(cluster, me, &self.peer);
+                self.keys.reserve_exact(1);
                 self.keys.push((id, derived));
                 self.keys.len() - 1
             }
@@ -284,27 +293,22 @@ impl Link {
     // --- what to send
 
     pub(crate) fn mark(&mut self, h: Handle) {
-        if self.dirty_bits.set(h) {
-            self.dirty.push(h);
-        }
+        self.dirty.set(h);
+        self.is_dirty = true;
     }
 
     pub(crate) fn unmark(&mut self, h: Handle) {
         self.explore.clear(h);
-        self.dirty_bits.clear(h);
+        self.dirty.clear(h);
     }
 
     pub(crate) fn is_marked(&self, h: Handle) -> bool {
-        self.dirty_bits.get(h)
+        self.dirty.get(h)
     }
 
     /// The marked handles in order, their marks cleared.
     pub(crate) fn take_dirty(&mut self) -> Vec<Handle> {
-        let rest = &mut *self.rest;
-        let mut list = std::mem::take(&mut rest.dirty);
-        list.retain(|h| rest.dirty_bits.clear(*h));
-        list.sort_unstable();
-        list
+        if std::mem::take(&mut self.is_dirty) { self.dirty.take() } else { Vec::new() }
     }
 
     pub(crate) fn mark_record(&mut self, h: Handle) {
@@ -357,14 +361,14 @@ impl Link {
     }
 
     pub(crate) fn has_work(&self) -> bool {
-        !(self.dirty.is_empty()
-            && self.records.is_empty()
-            && self.prunes.is_empty()
-            && self.grafts.is_empty()
-            && self.alarms.is_empty()
-            && self.claims.is_empty()
-            && self.unknown.is_empty()
-            && self.once.is_empty())
+        self.is_dirty
+            || !(self.records.is_empty()
+                && self.prunes.is_empty()
+                && self.grafts.is_empty()
+                && self.alarms.is_empty()
+                && self.claims.is_empty()
+                && self.unknown.is_empty()
+                && self.once.is_empty())
     }
 
     /// Whether trees may run over it: a link that is to end, or to a listener, carries only what is asked for.
@@ -384,21 +388,9 @@ impl Link {
 
     // --- what the peer has
 
-    pub(crate) fn known(&self, h: Handle) -> Version {
-        self.known.get(h as usize).copied().unwrap_or(Version::NONE)
-    }
-
-    /// The peer has this version, or a newer one.
-    pub(crate) fn note_known(&mut self, h: Handle, v: Version) {
-        let old = self.known(h);
-        if old == Version::NONE || v.newer_than(old) {
-            self.put_known(h, v);
-        }
-    }
-
     /// Nothing is known of what the peer has.
     pub(crate) fn forget_known(&mut self) {
-        self.known.clear();
+        self.known = Known::default();
         self.unacked.iter_mut().for_each(|s| s.rows.clear());
     }
 
@@ -410,19 +402,13 @@ impl Link {
         }
     }
 
-    /// The peer has exactly this version.
-    pub(crate) fn put_known(&mut self, h: Handle, v: Version) {
-        let i = h as usize;
-        if i >= self.known.len() {
-            let more = i + 1 - self.known.len();
-            make_room(&mut self.known, more);
-            self.known.resize(i + 1, Version::NONE);
-        }
-        self.known[i] = v;
+    /// What is held of a peer's handle, for [`crate::cache::fetch`]: this node's handle, or none that is in use.
+    pub(crate) fn raw_meaning(&self, peer_handle: u16) -> Handle {
+        self.meanings.get(peer_handle as usize).copied().unwrap_or(Self::UNKNOWN)
     }
 
     pub(crate) fn meaning(&self, peer_handle: u16) -> Meaning {
-        match self.meanings.get(peer_handle as usize).copied().unwrap_or(Self::UNKNOWN) {
+        match self.raw_meaning(peer_handle) {
             Self::UNKNOWN => Meaning::Unknown,
             Self::AWAITED => self.awaited.get(&peer_handle).map_or(Meaning::Unknown, |life| Meaning::Awaited(*life)),
             h => Meaning::Member(h),
@@ -430,16 +416,10 @@ impl Link {
     }
 
     pub(crate) fn put_meaning(&mut self, peer_handle: u16, m: Meaning) {
-        let i = peer_handle as usize;
-        if i >= self.meanings.len() {
-            let more = i + 1 - self.meanings.len();
-            make_room(&mut self.meanings, more);
-            self.meanings.resize(i + 1, Self::UNKNOWN);
-        }
-        if self.meanings[i] == Self::AWAITED {
+        if self.raw_meaning(peer_handle) == Self::AWAITED {
             self.awaited.remove(&peer_handle);
         }
-        self.meanings[i] = match m {
+        *entry(&mut self.meanings, peer_handle, Self::UNKNOWN) = match m {
             Meaning::Unknown => Self::UNKNOWN,
             Meaning::Member(h) => h,
             Meaning::Awaited(life) => {
@@ -497,7 +477,9 @@ impl Link {
     /// Asks the peer for an origin's rows with the next flush, however often this is called before.
     pub(crate) fn ask_for(&mut self, h: Handle, version: Version) {
         // mostly many are asked for one after the other, in the order of their handles
-        if let Err(i) = self.grafts.binary_search_by_key(&h, |g| g.0) {
+        if self.grafts.last().is_none_or(|last| last.0 < h) {
+            self.grafts.push((h, version));
+        } else if let Err(i) = self.grafts.binary_search_by_key(&h, |g| g.0) {
             self.grafts.insert(i, (h, version));
         }
     }
@@ -506,7 +488,7 @@ impl Link {
     pub(crate) fn begin_life(&mut self, h: Handle) {
         self.forget_sent(h);
         self.dict_acked.clear(h);
-        self.put_known(h, Version::NONE);
+        self.known.put(h, Version::NONE);
         self.meanings.iter_mut().filter(|m| **m == h).for_each(|m| *m = Self::UNKNOWN);
         let sent = self.rest.unacked.iter_mut().flat_map(|s| &mut s.grafts);
         sent.chain(&mut self.rest.grafts).filter(|g| g.0 == h).for_each(|g| g.1 = Version::NONE);
@@ -516,14 +498,13 @@ impl Link {
     pub(crate) fn forget_member(&mut self, h: Handle) {
         self.eager.clear(h);
         self.explore.clear(h);
-        self.dirty_bits.clear(h);
+        self.dirty.clear(h);
         self.record_bits.clear(h);
         self.dict_acked.clear(h);
-        self.put_known(h, Version::NONE);
+        self.known.put(h, Version::NONE);
         self.meanings.iter_mut().filter(|m| **m == h).for_each(|m| *m = Self::UNKNOWN);
         self.prunes.retain(|x| *x != h);
         self.grafts.retain(|x| x.0 != h);
-        self.dirty.retain(|x| *x != h);
         self.records.retain(|x| *x != h);
         self.alarms.remove(h, Which::MAX);
         for s in &mut self.unacked {

@@ -1,7 +1,10 @@
 //! The table: one slot a node, by handle. Handle 0 is this node itself.
 
 use super::alarms::Which;
+use super::changes::Changes;
+use super::index::Index;
 use super::zones::ZoneIndex;
+use crate::cache::fetch;
 use crate::config::constants as c;
 use crate::rng::mix;
 use crate::time::Version;
@@ -11,7 +14,7 @@ use peermon_model::quantity::ABSENT;
 use peermon_model::vitals::SLOTS;
 use peermon_model::{Instant, MemberState, Record, ZoneSummary};
 use peermon_trust::Half;
-use std::ops::RangeInclusive;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,110 +25,22 @@ pub(crate) const ME: Handle = 0;
 /// No link is the parent.
 pub(crate) const NO_LINK: u8 = 255;
 
-/// Who accuses a member, by phase.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Accusation {
+/// Who accuses a member: as many as it takes, since more tell nothing new.
+#[derive(Clone, Debug)]
+struct Accusation {
     /// The latest time it is accused for.
     at: Version,
-    silent: Accusers,
-    dead: Accusers,
-}
-
-/// Who accuses, as many as it takes: more tell nothing new. A list would take more than twice the memory, and after a cut there is
-/// one for half of all members.
-#[derive(Clone, Debug, Default)]
-struct Accusers {
-    count: u8,
-    by: [u32; c::QUORUM],
+    /// Those who say that it was silent, then those who say that it is dead.
+    by: [u32; 2 * c::QUORUM],
 }
 
 /// That its own zone has found a member down: other zones are told. The lower bits are those who say that it was silent, then those
 /// who say that it is dead.
 pub(crate) const LOST: Which = 1 << (2 * c::QUORUM);
 
-impl Accusers {
-    /// Adds one; which it is, if it is a new one.
-    fn add(&mut self, by: u32) -> Option<usize> {
-        let count = usize::from(self.count);
-        if count == c::QUORUM || self.all().contains(&by) {
-            return None;
-        }
-        self.by[count] = by;
-        self.count += 1;
-        Some(count)
-    }
-
-    fn all(&self) -> &[u32] {
-        &self.by[..usize::from(self.count)]
-    }
-}
-
-/// Which fields changed lately, so that a peer is told only what it lacks.
-///
-/// A handful of rows back is enough: a peer that is further behind gets the row whole. Four small entries instead of a version for
-/// each of the 27 fields keep a member small: 10,000 simulated nodes hold 10^8 of them.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Changes {
-    /// All that changed after this version is in `fields`.
-    from: Version,
-    /// Oldest first; none where no field changed.
-    fields: [u32; 4],
-    /// When, in ticks after `from`.
-    ticks: [u16; 4],
-}
-
-impl Changes {
-    /// The row of this version is new in every field: whoever has an older one gets it whole.
-    pub(crate) fn restart(&mut self, version: Version) {
-        *self = Changes { from: version, ..Changes::default() };
-    }
-
-    fn len(&self) -> usize {
-        self.fields.iter().take_while(|f| **f != 0).count()
-    }
-
-    /// These fields differ from the version before.
-    pub(crate) fn note(&mut self, version: Version, fields: u32) {
-        if fields == 0 {
-            return;
-        }
-        // after half the range of versions, more than a year, the former one seems to be the newer
-        if self.from == Version::NONE || !version.newer_than(self.from) {
-            return self.restart(version);
-        }
-        if self.len() == self.fields.len() {
-            self.advance(u32::from(self.ticks[0]));
-        }
-        let since = u32::try_from(version.ticks_since(self.from)).unwrap_or(0);
-        self.advance(since.saturating_sub(u32::from(u16::MAX)));
-        let n = self.len();
-        self.fields[n] = fields;
-        self.ticks[n] = version.ticks_since(self.from).clamp(0, i32::from(u16::MAX)) as u16;
-    }
-
-    /// Forgets what changed in so many ticks after `from`.
-    fn advance(&mut self, by: u32) {
-        if by == 0 {
-            return;
-        }
-        let (old, n) = (*self, self.len());
-        self.restart(old.from.later(by));
-        let kept = (0..n).filter(|i| u32::from(old.ticks[*i]) > by);
-        for (to, i) in kept.enumerate() {
-            self.fields[to] = old.fields[i];
-            self.ticks[to] = (u32::from(old.ticks[i]) - by) as u16;
-        }
-    }
-
-    /// Which fields a peer that has version `known` lacks; `None`: nobody can say, so all.
-    pub(crate) fn since(&self, known: Version) -> Option<u32> {
-        if known == Version::NONE || self.from == Version::NONE || self.from.newer_than(known) {
-            return None;
-        }
-        let known = known.ticks_since(self.from);
-        let newer = self.fields.iter().zip(self.ticks).filter(|(_, t)| i32::from(*t) > known);
-        Some(newer.fold(0, |mask, (fields, _)| mask | fields))
-    }
+/// The places of a phase's accusers.
+fn places(phase: u8) -> std::ops::Range<usize> {
+    if phase == 1 { 0..c::QUORUM } else { c::QUORUM..2 * c::QUORUM }
 }
 
 /// A record and the bytes its node signed, shared by whoever holds it.
@@ -135,6 +50,18 @@ pub struct Published {
     pub record: Arc<Record>,
     /// The bytes its node signed, signature included.
     pub signed: Box<[u8]>,
+    // asked for so often that they are worked out once
+    nid: u64,
+    tag: u32,
+    fingerprint: u64,
+}
+
+impl Published {
+    pub(crate) fn new(record: Record, signed: Box<[u8]>) -> Arc<Self> {
+        let (nid, tag) = (record.id.nid(), tag(&record.salt));
+        let fingerprint = mix(nid ^ mix(u64::from(record.incarnation.0) << 32 | u64::from(record.sequence.0)));
+        Arc::new(Published { record: Arc::new(record), signed, nid, tag, fingerprint })
+    }
 }
 
 /// What only a few members have, but after a cut half of them: what few of those have lies apart once more.
@@ -144,37 +71,44 @@ pub(crate) struct Rare {
     pub(crate) heal_at: Instant,
     /// Rows at or before this version do not revive it.
     pub(crate) down_at: Version,
-    /// Seconds for which it had been gone when this node was told of it.
-    gone_before: u32,
-    accused: Option<Box<Accusation>>,
+    accusation: Accusation,
     rarer: Option<Box<Rarer>>,
 }
 
-/// What only former neighbours and relays have.
+/// What only former neighbours and relays have, and those who went before this node came.
 #[derive(Clone, Debug, Default)]
 struct Rarer {
+    /// Seconds for which it had been gone when this node was told of it.
+    gone_before: u32,
     heard_counter: u64,
     summary: Option<(Version, ZoneSummary)>,
 }
 
 /// Of all the others.
-static NOTHING_RARE: Rare = Rare { heal_at: Instant::ZERO, down_at: Version::NONE, gone_before: 0, accused: None, rarer: None };
+static NOTHING_RARE: Rare = Rare {
+    heal_at: Instant::ZERO,
+    down_at: Version::NONE,
+    accusation: Accusation { at: Version::NONE, by: [0; _] },
+    rarer: None,
+};
 
+/// In this order, so that [`Member::ends`] knows the first and the last field, and what searches of the table ask lies side by side.
 #[derive(Clone, Debug)]
+#[repr(C)]
 pub(crate) struct Member {
-    pub(crate) nid: u64,
+    pub(crate) version: Version,
+    pub(crate) zone: ZoneIndex,
+    pub(crate) state: MemberState,
+    /// Which places of the accusation are taken.
+    accusers: Which,
     pub(crate) published: Arc<Published>,
-    /// Since when it is in its state.
-    pub(crate) since: Instant,
+    rare: Option<Box<Rare>>,
     /// When its last row, or its record, came.
     pub(crate) heard: Instant,
-    rare: Option<Box<Rare>>,
-    pub(crate) zone: ZoneIndex,
-    pub(crate) version: Version,
+    /// Since when it is in its state.
+    pub(crate) since: Instant,
     pub(crate) changes: Changes,
     pub(crate) codes: [u8; SLOTS],
-    pub(crate) state: MemberState,
-    pub(crate) probed: Probed,
     /// The link its rows come from.
     pub(crate) parent: u8,
 }
@@ -203,7 +137,6 @@ impl Probed {
 impl Member {
     pub(crate) fn new(published: Arc<Published>, zone: ZoneIndex, state: MemberState, now: Instant) -> Self {
         Member {
-            nid: published.record.id.nid(),
             published,
             state,
             since: now,
@@ -212,10 +145,19 @@ impl Member {
             codes: [ABSENT; SLOTS],
             changes: Changes::default(),
             parent: NO_LINK,
-            probed: Probed::default(),
+            accusers: 0,
             rare: None,
             zone,
         }
+    }
+
+    pub(crate) fn nid(&self) -> u64 {
+        self.published.nid
+    }
+
+    /// Something of each cache line that it lies in, for [`fetch`].
+    pub(crate) fn ends(&self) -> u64 {
+        u64::from(self.version.0) ^ self.since.as_nanos() ^ u64::from(self.parent)
     }
 
     pub(crate) fn record(&self) -> &Record {
@@ -233,12 +175,12 @@ impl Member {
 
     /// The number others know its packets by.
     pub(crate) fn tag(&self) -> u32 {
-        tag(&self.record().salt)
+        self.published.tag
     }
 
     /// What the present life is called by others' handles.
     pub(crate) fn life(&self) -> u64 {
-        packet::life(self.nid, self.tag())
+        packet::life(self.nid(), self.tag())
     }
 
     /// All that was held of the life before ends with it. Its versions may have been those of another cluster's clock, so that
@@ -248,6 +190,7 @@ impl Member {
         self.codes = [ABSENT; SLOTS];
         self.changes = Changes::default();
         self.rare = None;
+        self.accusers = 0;
     }
 
     pub(crate) fn rare(&self) -> &Rare {
@@ -260,14 +203,14 @@ impl Member {
 
     /// For how long it has been in its state. If it is gone, somebody else may have seen it go.
     pub(crate) fn in_state(&self, now: Instant) -> Duration {
-        let before = if self.is_up() { 0 } else { self.rare().gone_before };
+        let before = if self.is_up() { 0 } else { self.rare().rarer.as_ref().map_or(0, |r| r.gone_before) };
         now - self.since + Duration::from_secs(before.into())
     }
 
     /// For how long it had been gone when it came to be known as gone here.
     pub(crate) fn note_gone(&mut self, before: Duration) {
-        if !before.is_zero() || self.rare.is_some() {
-            self.rare_mut().gone_before = u32::try_from(before.as_secs()).unwrap_or(u32::MAX);
+        if !before.is_zero() || self.rare().rarer.is_some() {
+            self.rarer_mut().gone_before = u32::try_from(before.as_secs()).unwrap_or(u32::MAX);
         }
     }
 
@@ -337,18 +280,26 @@ impl Member {
 
     /// This member's part in the fingerprint of the set of records.
     pub(crate) fn fingerprint(&self) -> u64 {
-        let r = self.record();
-        mix(self.nid ^ mix(u64::from(r.incarnation.0) << 32 | u64::from(r.sequence.0)))
+        self.published.fingerprint
     }
 
     /// Adds an accuser. If it is a new one and there were not enough: the number of accusers of that phase, and which accusation it is.
     pub(crate) fn accuse(&mut self, alarm: &Alarm) -> Option<(usize, Which)> {
-        let accused = self.rare_mut().accused.get_or_insert_default();
-        if accused.at == Version::NONE || alarm.at.newer_than(accused.at) {
-            accused.at = alarm.at;
+        let (is_first, is_new) = (self.accusers == 0, self.which(alarm) == 0);
+        let free = places(alarm.phase).find(|i| is_new && self.accusers >> i & 1 == 0);
+        let accusation = &mut self.rare_mut().accusation;
+        if is_first || alarm.at.newer_than(accusation.at) {
+            accusation.at = alarm.at;
         }
-        let (accusers, first) = if alarm.phase == 1 { (&mut accused.silent, 0) } else { (&mut accused.dead, c::QUORUM) };
-        accusers.add(alarm.by).map(|n| (n + 1, 1 << (first + n)))
+        let place = free?;
+        accusation.by[place] = alarm.by;
+        self.accusers |= 1 << place;
+        Some((place % c::QUORUM + 1, 1 << place))
+    }
+
+    /// Who accuses it, each with its place.
+    fn accusers(&self) -> impl Iterator<Item = (usize, u32)> {
+        self.rare().accusation.by.into_iter().enumerate().filter(|(i, _)| self.accusers >> i & 1 == 1)
     }
 
     /// Which of the accusations held this is; none if it is another one.
@@ -356,44 +307,37 @@ impl Member {
         if alarm.phase == 3 {
             return LOST;
         }
-        let Some(accused) = &self.rare().accused else { return 0 };
-        let (accusers, first) = if alarm.phase == 1 { (&accused.silent, 0) } else { (&accused.dead, c::QUORUM) };
-        accusers.all().iter().position(|by| *by == alarm.by).map_or(0, |n| 1 << (first + n))
+        self.accusers().find(|(i, by)| *by == alarm.by && places(alarm.phase).contains(i)).map_or(0, |(i, _)| 1 << i)
     }
 
     /// These accusations, as far as they still stand; `me` tells what this zone has found out.
     pub(crate) fn accusations(&self, which: Which, me: u32) -> impl Iterator<Item = Alarm> {
-        let alarm = |at, phase, by| Alarm { nid: self.nid, at, phase, by };
+        let alarm = |at, phase, by| Alarm { nid: self.nid(), at, phase, by };
         let lost = (which & LOST != 0 && self.state == MemberState::Down).then(|| alarm(self.rare().down_at, 3, me));
-        let accused = self.rare().accused.iter().flat_map(move |a| {
-            let phases = [(1, 0, &a.silent), (2, c::QUORUM, &a.dead)].into_iter();
-            phases.flat_map(move |(phase, first, accusers)| {
-                let asked = accusers.all().iter().enumerate().filter(move |(n, _)| which >> (first + n) & 1 == 1);
-                asked.map(move |(_, by)| alarm(a.at, phase, *by))
-            })
-        });
-        accused.chain(lost)
+        let asked = self.accusers().filter(move |(i, _)| which >> i & 1 == 1);
+        asked.map(move |(i, by)| alarm(self.rare().accusation.at, 1 + (i / c::QUORUM) as u8, by)).chain(lost)
     }
 
     /// Down for so long that whoever was to hear who accused it has heard it.
     pub(crate) fn is_condemned(&self, now: Instant) -> bool {
-        self.state == MemberState::Down && self.rare().accused.is_some() && now - self.since > c::ACCUSERS_KEPT
+        self.state == MemberState::Down && self.accusers != 0 && now - self.since > c::ACCUSERS_KEPT
     }
 
     /// Whether a row of this version refutes all that it is accused of.
     pub(crate) fn refutes(&self, version: Version) -> bool {
-        self.rare().accused.as_ref().is_none_or(|a| version.newer_than(a.at))
+        self.accusers == 0 || version.newer_than(self.rare().accusation.at)
     }
 
     /// Whether anybody but this one accuses it.
     pub(crate) fn is_accused_beside(&self, by: u32) -> bool {
-        self.rare().accused.as_ref().is_some_and(|a| a.silent.all().iter().chain(a.dead.all()).any(|x| *x != by))
+        self.accusers().any(|(_, other)| other != by)
     }
 
     /// Nobody accuses it any more.
     pub(crate) fn acquit(&mut self) {
-        if let Some(rare) = &mut self.rare {
-            rare.accused = None;
+        self.accusers = 0;
+        if self.is_up() {
+            self.rare.take_if(|rare| rare.rarer.is_none());
         }
     }
 }
@@ -410,80 +354,94 @@ pub(crate) fn make_room<T>(list: &mut Vec<T>, more: usize) {
     }
 }
 
-/// Handles in order of a key; keys may repeat. Two plain arrays: ten bytes an entry, where a tree takes some thirty.
-#[derive(Debug, Default)]
-struct Index<K> {
-    keys: Vec<K>,
-    handles: Vec<Handle>,
+/// A handle's entry in such a list, which grows by `blank` ones as far as needed.
+pub(crate) fn entry<T: Clone>(list: &mut Vec<T>, h: Handle, blank: T) -> &mut T {
+    let i = usize::from(h);
+    if i >= list.len() {
+        make_room(list, i + 1 - list.len());
+        list.resize(i + 1, blank);
+    }
+    &mut list[i]
 }
 
-impl<K: Ord + Copy> Index<K> {
-    fn of(&self, key: K) -> &[Handle] {
-        self.within(key..=key)
-    }
-
-    fn within(&self, keys: RangeInclusive<K>) -> &[Handle] {
-        let from = self.keys.partition_point(|k| k < keys.start());
-        let n = self.keys[from..].iter().take_while(|k| keys.contains(k)).count();
-        &self.handles[from..from + n]
-    }
-
-    fn insert(&mut self, key: K, h: Handle) {
-        make_room(&mut self.keys, 1);
-        make_room(&mut self.handles, 1);
-        let at = self.keys.partition_point(|k| *k <= key);
-        self.keys.insert(at, key);
-        self.handles.insert(at, h);
-    }
-
-    fn remove(&mut self, key: K, h: Handle) {
-        let from = self.keys.partition_point(|k| *k < key);
-        let at = (from..self.keys.len()).take_while(|i| self.keys[*i] == key).find(|i| self.handles[*i] == h);
-        if let Some(at) = at {
-            self.keys.remove(at);
-            self.handles.remove(at);
-        }
-    }
+/// The key of a nid, or of a life, which begins alike.
+fn key(nid: u64) -> u16 {
+    (nid >> 48) as u16
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Members {
     slots: Vec<Option<Member>>,
     free: Vec<Handle>,
-    by_nid: Index<u64>,
-    by_tag: Index<u32>,
+    by_nid: Index,
+    by_tag: Index,
+    /// Higher halves of nids that several members have: one in a hundred clusters of 10,000 has such a pair.
+    shared_halves: BTreeSet<u32>,
+    /// By handle; apart, since this byte would make a member eight longer.
+    probed: Vec<Probed>,
 }
 
 impl Members {
     /// Nodes in the table, this one among them.
     pub(crate) fn len(&self) -> usize {
-        self.by_nid.keys.len()
+        self.by_nid.len()
     }
 
     pub(crate) fn handle(&self, nid: u64) -> Option<Handle> {
-        self.by_nid.of(nid).first().copied()
+        self.by_nid.of(key(nid)).find(|h| self.at(*h).nid() == nid)
     }
 
     /// The only member whose nid has this higher half.
     pub(crate) fn by_half(&self, high: u32) -> Option<Handle> {
-        let from = u64::from(high) << 32;
-        match self.by_nid.within(from..=from | u64::from(u32::MAX)) {
-            [only] => Some(*only),
-            _ => None,
-        }
+        let mut all = self.by_nid.of(key(u64::from(high) << 32)).filter(|h| self.at(*h).nid() >> 32 == u64::from(high));
+        all.next().filter(|_| all.next().is_none())
+    }
+
+    /// Whether another member's nid has the same higher half as this member's.
+    pub(crate) fn has_namesake(&self, nid: u64) -> bool {
+        self.shared_halves.contains(&((nid >> 32) as u32))
     }
 
     /// The member in this life.
     pub(crate) fn in_life(&self, life: u64) -> Option<Handle> {
-        // what has the tag needs no look into its record: dictionaries ask this of every member, and that memory is cold
-        let tag = life as u32;
-        self.tagged(tag).iter().copied().find(|h| packet::life(self.at(*h).nid, tag) == life)
+        self.by_nid.of(key(life)).find(|h| self.at(*h).life() == life)
     }
 
-    /// All members in order of nid, those after this one first.
-    pub(crate) fn after(&self, nid: u64) -> impl Iterator<Item = Handle> {
-        let (before, after) = self.by_nid.handles.split_at(self.by_nid.keys.partition_point(|k| *k <= nid));
-        after.iter().chain(before).copied()
+    /// The first wanted member after this nid, in order of nid and round about.
+    pub(crate) fn after(&self, nid: u64, wanted: impl Fn(Handle, &Member) -> bool) -> Option<&Member> {
+        let wanted = |h| Some(self.at(h)).filter(|m| wanted(h, m));
+        let is_passed = |m: &Member| key(m.nid()) == key(nid) && m.nid() <= nid;
+        let mut keys = self.by_nid.round(key(nid));
+        let ahead = keys.find_map(|same| same.filter_map(wanted).filter(|m| !is_passed(m)).min_by_key(|m| m.nid()));
+        ahead.or_else(|| self.by_nid.of(key(nid)).filter_map(wanted).min_by_key(|m| m.nid()))
+    }
+
+    /// [Fetches](fetch) these members.
+    pub(crate) fn fetch(&self, handles: impl Iterator<Item = Handle>) {
+        fetch(handles.filter_map(|h| self.get(h)).map(Member::ends));
+    }
+
+    /// [Fetches](fetch) these members, their names and what they are accused of.
+    pub(crate) fn fetch_whole(&self, handles: impl Iterator<Item = Handle> + Clone) {
+        self.fetch(handles.clone());
+        let beside = |m: &Member| m.nid() ^ u64::from(m.rare().accusation.at.0) ^ u64::from(m.rare().rarer.is_some());
+        fetch(handles.filter_map(|h| self.get(h)).map(beside));
+    }
+
+    /// [Fetches](fetch) what it takes to find these nids or lives.
+    pub(crate) fn fetch_named(&self, names: impl Iterator<Item = u64> + Clone) {
+        fetch(names.clone().map(|name| self.by_nid.near(key(name))));
+        let mut handles = Vec::with_capacity(2 * names.size_hint().0);
+        names.for_each(|name| handles.extend(self.by_nid.of(key(name))));
+        self.fetch_whole(handles.iter().copied());
+    }
+
+    pub(crate) fn probed(&self, h: Handle) -> Probed {
+        self.probed[usize::from(h)]
+    }
+
+    pub(crate) fn put_probed(&mut self, h: Handle, probed: Probed) {
+        *entry(&mut self.probed, h, Probed::default()) = probed;
     }
 
     pub(crate) fn get(&self, h: Handle) -> Option<&Member> {
@@ -505,8 +463,8 @@ impl Members {
     }
 
     /// The members whose packets carry this tag; nearly always one at most.
-    pub(crate) fn tagged(&self, tag: u32) -> &[Handle] {
-        self.by_tag.of(tag)
+    pub(crate) fn tagged(&self, tag: u32) -> impl Iterator<Item = Handle> {
+        self.by_tag.of(tag as u16).filter(move |h| self.at(*h).tag() == tag)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Handle, &Member)> {
@@ -517,14 +475,24 @@ impl Members {
         self.slots.iter_mut().enumerate().filter_map(|(i, m)| Some((i as Handle, m.as_mut()?)))
     }
 
+    /// Makes room for so many members in all.
+    pub(crate) fn reserve(&mut self, all: usize) {
+        self.slots.reserve_exact(all.saturating_sub(self.slots.len()));
+    }
+
     pub(crate) fn insert(&mut self, member: Member) -> Handle {
         let h = self.free.pop().unwrap_or_else(|| {
             make_room(&mut self.slots, 1);
             self.slots.push(None);
             (self.slots.len() - 1) as Handle
         });
-        self.by_nid.insert(member.nid, h);
-        self.by_tag.insert(member.tag(), h);
+        let high = (member.nid() >> 32) as u32;
+        if self.by_half(high).is_some() {
+            self.shared_halves.insert(high);
+        }
+        self.by_nid.insert(key(member.nid()), h);
+        self.put_probed(h, Probed::default());
+        self.by_tag.insert(member.tag() as u16, h);
         self.slots[h as usize] = Some(member);
         h
     }
@@ -534,27 +502,65 @@ impl Members {
         let m = self.at_mut(h);
         m.published = published;
         let tag = m.tag();
-        self.by_tag.insert(tag, h);
+        self.by_tag.insert(tag as u16, h);
     }
 
     pub(crate) fn remove(&mut self, h: Handle) {
         self.untag(h);
         if let Some(m) = self.slots[h as usize].take() {
-            self.by_nid.remove(m.nid, h);
+            self.by_nid.remove(key(m.nid()), h);
+            let high = (m.nid() >> 32) as u32;
+            if self.by_half(high).is_some() {
+                self.shared_halves.remove(&high);
+            }
             self.free.push(h);
         }
     }
 
     fn untag(&mut self, h: Handle) {
         let tag = self.at(h).tag();
-        self.by_tag.remove(tag, h);
+        self.by_tag.remove(tag as u16, h);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::prelude::*;
+    use crate::engine::testing::engine;
+
+    fn member(nid: u64, tag: u32) -> Member {
+        let mut record = engine(Instant::ZERO, 0, "here", vec![]).record().clone();
+        record.id.0[..8].copy_from_slice(&nid.to_le_bytes());
+        record.salt[..4].copy_from_slice(&tag.to_le_bytes());
+        Member::new(Published::new(record, Box::default()), 0, MemberState::Alive, Instant::ZERO)
+    }
+
+    #[test]
+    fn members_whose_nids_and_tags_are_alike_are_told_apart() {
+        let nids = [0x7_0002_0000_0000, 0x7_0001_0000_0009, 0x9_0000_0000_0000, 0x7_0001_0000_0003, 5];
+        let mut members = Members::default();
+        let all: Vec<_> = (0..).zip(nids).map(|(n, nid)| (members.insert(member(nid, n << 16)), nid, n << 16)).collect();
+        for (h, nid, tag) in all {
+            assert_eq!([members.handle(nid), members.in_life(packet::life(nid, tag)), members.tagged(tag).next()], [Some(h); 3]);
+        }
+        assert_eq!(nids.map(|nid| members.after(nid, |_, _| true).map(Member::nid)), [2, 0, 4, 1, 3].map(|h| Some(nids[h])));
+        assert_eq!(members.after(nids[0], |h, _| h == 1).map(Member::nid), Some(nids[1]), "all the way round");
+        assert_eq!(nids.map(|nid| members.has_namesake(nid)), [false, true, false, true, false]);
+        assert_eq!(members.by_half(0x7_0001), None);
+        members.remove(1);
+        assert_eq!((members.by_half(0x7_0001), members.has_namesake(nids[3])), (Some(3), false));
+    }
+
+    #[test]
+    fn a_quorum_of_accusers_is_held_and_nothing_once_they_are_refuted() {
+        let mut m = member(1, 1);
+        let said = [(1, 7), (1, 7), (2, 7), (1, 8), (1, 9)].map(|(phase, by)| Alarm { nid: 1, at: Version(9), phase, by });
+        assert_eq!(said.map(|alarm| m.accuse(&alarm)), [Some((1, 1)), None, Some((1, 4)), Some((2, 2)), None]);
+        assert!(m.accusations(Which::MAX, 0).eq([said[0], said[3], said[2]]));
+        assert!(!m.refutes(Version(9)) && m.refutes(Version(10)));
+        m.acquit();
+        assert!(m.rare.is_none() && m.accusations(Which::MAX, 0).next().is_none());
+    }
 
     #[test]
     fn a_byte_holds_what_probes_tell() {
@@ -568,42 +574,6 @@ mod tests {
 
     #[test]
     fn a_member_is_small() {
-        assert!(size_of::<Option<Member>>() <= 104, "{}: 10,000 simulated nodes hold 10^8 of them", size_of::<Option<Member>>());
-    }
-
-    #[test]
-    fn changes_after_more_than_a_year_are_remembered() {
-        let (mut changes, long_ago) = (Changes::default(), Version(7));
-        changes.restart(long_ago);
-        let rows = [0, 64, 128, 192, 256, 320, 384].map(|ticks| long_ago.later((1 << 31) + ticks));
-        rows.iter().for_each(|v| changes.note(*v, 1));
-        assert_eq!(changes.since(rows[5]), Some(1));
-    }
-
-    proptest! {
-        /// What a peer lacks is what changed after its version, or everything.
-        #[test]
-        fn what_changed_is_known(rows in prop::collection::vec((1u32..200_000, 0u32..8), 1..40), behind in 0usize..10) {
-            let mut changes = Changes::default();
-            let mut at = Version(7);
-            changes.restart(at);
-            let mut told = vec![(at, 0)];
-            for (ticks, fields) in rows {
-                at = at.later(ticks >> (ticks % 18));
-                prop_assume!(at != told.last().expect("one").0);
-                changes.note(at, fields);
-                told.push((at, fields));
-            }
-            let k = told.len().saturating_sub(1 + behind);
-            let lacks = told[k + 1..].iter().fold(0, |mask, t| mask | t.1);
-            let changed = told[k + 1..].iter().filter(|t| t.1 != 0).count();
-            match changes.since(told[k].0) {
-                Some(mask) => prop_assert_eq!(mask, lacks),
-                None => {
-                    let long_ago = at.ticks_since(told[k].0) > i32::from(u16::MAX);
-                    prop_assert!(changed > 4 || long_ago, "{changed} changes are remembered");
-                }
-            }
-        }
+        assert!(size_of::<Option<Member>>() <= 96, "{}: 10,000 simulated nodes hold 10^8 of them", size_of::<Option<Member>>());
     }
 }

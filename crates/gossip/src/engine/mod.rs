@@ -1,13 +1,16 @@
 //! The state machine. `docs/internals/gossip.md` explains the rules; each file here holds one of them.
 
 mod alarms;
+mod changes;
 mod claims;
 mod clock;
 mod detect;
 mod flush;
 mod gaps;
+mod index;
 mod join;
 mod keys;
+mod known;
 mod link;
 mod lost;
 mod members;
@@ -221,6 +224,8 @@ pub struct Engine {
     check_at: Instant,
     check_stage: u8,
     gaps: gaps::Gaps,
+    /// All others of this zone that are up were heard then, or later.
+    all_heard: Instant,
     housekeep_at: Instant,
     /// Until then this node knows that it was stopped itself.
     stalled_until: Instant,
@@ -268,13 +273,13 @@ impl Engine {
         let signed = crate::wire::record::sign(&mut record, &key);
         let mut members = Members::default();
         let mut zones = zones::Zones::new(record.zone.clone(), now);
-        let published = Arc::new(Published { record: Arc::new(record), signed });
+        let published = Published::new(record, signed);
         let own = members::Member::new(published, zones::HERE, MemberState::Alive, now);
-        let mut overlay = Overlay::around(own.nid);
+        let mut overlay = Overlay::around(own.nid());
         let set_hash = own.fingerprint();
         if !config.listen_only {
-            overlay.insert(own.nid, ME);
-            zones.insert(zones::HERE, own.nid, ME, now);
+            overlay.insert(own.nid(), ME);
+            zones.insert(zones::HERE, own.nid(), ME, now);
         }
         members.insert(own);
         let mut rng_seed = [0; 8];
@@ -322,6 +327,7 @@ impl Engine {
             check_at: Instant::NEVER,
             check_stage: 0,
             gaps: gaps::Gaps::default(),
+            all_heard: now,
             housekeep_at: now,
             stalled_until: Instant::ZERO,
             woke: None,
@@ -421,6 +427,10 @@ impl Engine {
 
     /// The next event.
     pub fn poll_event(&mut self) -> Option<Event> {
+        if self.events.is_empty() && self.events.capacity() > c::EVENTS_ROOM {
+            // thousands come at once when a large cluster is cut in two
+            self.events = VecDeque::new();
+        }
         self.events.pop_front()
     }
 
@@ -458,8 +468,9 @@ impl Engine {
 
     /// Indices of all links.
     fn link_indices(&self) -> impl Iterator<Item = usize> + use<> {
-        let present: Vec<usize> = self.links.iter().enumerate().filter(|(_, l)| l.is_some()).map(|(i, _)| i).collect();
-        present.into_iter()
+        let mut present = [false; c::LINKS_MAX];
+        present.iter_mut().zip(&self.links).for_each(|(is, link)| *is = link.is_some());
+        (0..self.links.len()).filter(move |l| present[*l])
     }
 
     fn link_of(&self, h: Handle) -> Option<usize> {
@@ -499,6 +510,7 @@ impl Engine {
         let heard = member.and_then(|h| self.members.get(h)).map_or(0, members::Member::heard_counter);
         let mut link = Link::new(peer, addr, key, self.counter_floor, heard, self.links_opened, now);
         if let Some(h) = member {
+            link.reserve(self.members.len());
             link.bind(h, self.members.at(h).zone);
         }
         self.links[slot] = Some(link);

@@ -4,6 +4,7 @@ use super::link::{Meaning, Sent};
 use super::members::ME;
 use super::records::HANDLES_MAX;
 use super::{Engine, Version, c};
+use crate::cache::fetch;
 use crate::time::ClusterTime;
 use crate::wire::packet::{self, Alarm, Fixed, Gaps, Kind, LINK_HEADER, section};
 use crate::wire::rows::RowReader;
@@ -53,7 +54,7 @@ impl Engine {
             return Some((l, body));
         }
         // two members whose tags collide (once in 10^5 clusters of 300) talk through others
-        let h = self.members.tagged(tag).iter().copied().find(|h| *h != ME);
+        let h = self.members.tagged(tag).find(|h| *h != ME);
         let Some(m) = h.and_then(|h| self.members.get(h)) else {
             self.counters.dropped_stranger += 1;
             return None;
@@ -205,14 +206,16 @@ impl Engine {
             m.forgive();
             m.forget_summary();
         }
+        self.gaps.look_again();
         self.zones.forget_versions();
         self.links.iter_mut().flatten().for_each(super::Link::forget_known);
     }
 
     fn note_delivered(&mut self, l: usize, sent: &Sent) {
         let link = self.link(l);
+        fetch(sent.rows.iter().map(|r| link.known.raw(r.0)));
         for (h, v) in &sent.rows {
-            link.note_known(*h, *v);
+            link.known.note(*h, *v);
         }
         for h in &sent.dict {
             link.dict_acked.set(*h);
@@ -263,17 +266,18 @@ impl Engine {
             let hold = if self.clock.is_locked() { c::HOLD } else { c::HOLD_UNLOCKED };
             // What fills a datagram waits as well: a row that met many others would otherwise go on at once, over more links in the
             // same time, and while all trees are learned anew the longest ways would be the fastest.
-            for link in self.links.iter_mut().flatten().filter(|l| !l.dirty.is_empty()) {
+            for link in self.links.iter_mut().flatten().filter(|l| l.is_dirty) {
                 link.flush_by(now + hold);
             }
         }
         Ok(())
     }
 
-    fn read_dict(&mut self, l: usize, mut r: Reader<'_>) -> Result<(), Malformed> {
-        while !r.is_empty() {
-            let theirs = u16::try_from(r.varint()?).map_err(|_| Malformed("a handle is too large"))?;
-            let life = r.u64()?;
+    fn read_dict(&mut self, l: usize, r: Reader<'_>) -> Result<(), Malformed> {
+        let named = r.list(|r| Ok((u16::try_from(r.varint()?).map_err(|_| Malformed("a handle is too large"))?, r.u64()?)))?;
+        fetch(named.iter().map(|n| self.link(l).raw_meaning(n.0)));
+        self.members.fetch_named(named.iter().map(|n| n.1));
+        for (theirs, life) in named {
             // a row of another life than the one held here would be mixed with rows of this one
             let meaning = self.members.in_life(life).map_or(Meaning::Awaited(life), Meaning::Member);
             self.link(l).put_meaning(theirs, meaning);
@@ -291,7 +295,7 @@ impl Engine {
                 let link = self.link(l);
                 link.forget_sent(h);
                 link.dict_acked.clear(h);
-                link.put_known(h, Version::NONE);
+                link.known.put(h, Version::NONE);
                 if current {
                     link.mark_record(h);
                     link.mark(h);
@@ -309,22 +313,24 @@ impl Engine {
 
     fn read_alarms(&mut self, now: Instant, l: usize, mut r: Reader<'_>) -> Result<(), Malformed> {
         let base = Version(r.u32()?);
-        let mut told: Vec<Alarm> = Vec::new();
-        while !r.is_empty() {
-            let nid = |half| self.members.by_half(half).map(|h| self.members.at(h).nid);
-            told.extend(Alarm::read(&mut r, base, nid)?);
+        let told = r.list(|r| Alarm::read(r, base))?;
+        self.members.fetch_named(told.iter().map(|t| t.0.nid));
+        let whom = |nid: u64, short| if short { self.members.by_half((nid >> 32) as u32) } else { self.members.handle(nid) };
+        let told: Vec<_> = told.into_iter().filter_map(|(alarm, short)| Some((whom(alarm.nid, short)?, alarm))).collect();
+        for link in self.links.iter().flatten().filter(|link| !link.alarms.is_empty()) {
+            fetch(told.iter().map(|t| link.alarms.of(t.0)));
         }
         let opened = self.link(l).serial;
-        let (own, others): (Vec<Alarm>, Vec<Alarm>) = told.into_iter().partition(|a| a.nid == self.me.id.nid());
-        for alarm in others {
+        for (o, alarm) in told.iter().filter(|t| t.0 != ME) {
             if self.has_ended(l, opened) {
                 break;
             }
-            self.alarm(now, Some(l), alarm);
+            self.alarm(now, Some(l), *o, *alarm);
         }
         // several accusations of this node are refuted by one row
-        if !own.is_empty() {
-            self.refute(now, Version::newest(own.iter().map(|a| a.at)));
+        let mut own = told.iter().filter(|t| t.0 == ME).map(|t| t.1.at).peekable();
+        if own.peek().is_some() {
+            self.refute(now, Version::newest(own));
         }
         Ok(())
     }

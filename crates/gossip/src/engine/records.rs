@@ -41,6 +41,7 @@ impl Engine {
         self.step_clock(now, time);
         self.settling = super::join::Settling::told(now);
         let me = self.me.id;
+        self.members.reserve(records.len());
         for published in records.iter().filter(|p| p.record.id != me) {
             self.take_record(now, Told { published: Arc::clone(published), verified: true }, None, None);
         }
@@ -69,7 +70,7 @@ impl Engine {
         record.budget = self.config.budget;
         record.key_held = self.keyring.newest();
         let signed = record::sign(&mut record, &self.key);
-        let published = Arc::new(Published { record: Arc::new(record), signed });
+        let published = Published::new(record, signed);
         if let Some(shared) = &self.shared {
             shared.keep(&published);
         }
@@ -137,8 +138,7 @@ impl Engine {
         if let Some(published) = self.shared.as_ref().and_then(|s| s.find(signed)) {
             return Ok(Told { published, verified: true });
         }
-        let record = Arc::new(record::decode(signed)?);
-        Ok(Told { published: Arc::new(Published { record, signed: signed.into() }), verified: false })
+        Ok(Told { published: Published::new(record::decode(signed)?, signed.into()), verified: false })
     }
 
     pub(super) fn is_signed(&self, told: &Told) -> bool {
@@ -279,6 +279,7 @@ impl Engine {
             }
             self.end_claims(self.members.at(h).tag());
             self.members.at_mut(h).begin_life();
+            self.gaps.look_again();
             self.links.iter_mut().flatten().for_each(|link| link.begin_life(h));
         }
         self.members.replace_record(h, published);

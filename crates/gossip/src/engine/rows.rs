@@ -5,6 +5,7 @@ use super::link::Meaning;
 use super::members::{Handle, ME, NO_LINK};
 use super::zones::{HERE, ZoneIndex};
 use super::{Engine, Version, c};
+use crate::bits::Bits;
 use crate::cache::fetch;
 use crate::wire::packet::{self, Gaps};
 use crate::wire::rows::Row;
@@ -26,7 +27,7 @@ pub(super) struct News {
 }
 
 /// Rows that are taken up together.
-const BLOCK: usize = 32;
+const BLOCK: usize = 64;
 
 impl Engine {
     /// Takes the rows of one packet; true if there was news among them. `explores`: by the peer's handle, whose rows go to
@@ -56,7 +57,7 @@ impl Engine {
             if block.is_empty() {
                 break;
             }
-            self.fetch_rows(l, &block);
+            self.fetch_theirs(l, block.iter().map(|row| row.handle));
             for row in &block {
                 if let Some((o, version)) = self.receive_row(now, l, row) {
                     let m = self.members.at(o);
@@ -72,17 +73,13 @@ impl Engine {
         result.map(|()| any)
     }
 
-    /// What is held of whom these rows of a link are.
-    fn fetch_rows(&self, l: usize, rows: &[Row]) {
+    /// [Fetches](fetch) what is held of whom a link's peer means by these handles.
+    fn fetch_theirs(&self, l: usize, theirs: impl Iterator<Item = u16> + Clone) {
         let Some(link) = &self.links[l] else { return };
-        let held = |row: &Row| match link.meaning(row.handle) {
-            Meaning::Member(o) => {
-                let m = self.members.at(o);
-                link.known(o).0 ^ m.version.0 ^ u32::from(m.parent) ^ m.nid as u32
-            }
-            _ => 0,
-        };
-        fetch(rows.iter().map(held));
+        let ours = theirs.map(|h| link.raw_meaning(h));
+        fetch(ours.clone());
+        fetch(ours.clone().map(|o| link.known.raw(o) ^ u16::from(link.is_marked(o) ^ link.explore.get(o))));
+        self.members.fetch(ours);
     }
 
     /// Marks rows that came over a link for all the others that want them.
@@ -95,14 +92,20 @@ impl Engine {
                 continue;
             }
             let floods = link.carries_rows();
-            wanted.clear();
-            wanted.extend((0..news.len()).filter(|n| link.eager.get(news[*n].o) || (news[*n].explores && floods)));
-            fetch(wanted.iter().map(|n| link.known(news[*n].o).0));
+            // without a branch, which the processor could not foresee
+            wanted.resize(news.len(), 0);
+            let mut count = 0;
+            for (n, row) in news.iter().enumerate() {
+                wanted[count] = n;
+                count += usize::from(link.eager.get(row.o) | (row.explores & floods));
+            }
+            let wanted = &wanted[..count];
+            fetch(wanted.iter().map(|n| link.known.raw(news[*n].o) ^ u16::from(link.is_marked(news[*n].o))));
             for &News { o, version, zone, exported, passes, explores } in wanted.iter().map(|n| &news[*n]) {
-                let known = link.known(o);
+                let known = link.known.version(o);
                 // into another zone only what it should know, as often as it should, and nothing of its own
                 let crosses = !link.is_border()
-                    || if zone == link.zone { link.is_passing() } else { exported && (passes || known == Version::NONE) };
+                    || if zone == link.zone { link.is_passing() } else { exported && (passes || !link.known.has_any(o)) };
                 // an origin need not be told its own row
                 if crosses && link.member != Some(o) && version.newer_than(known) {
                     if explores && floods {
@@ -153,7 +156,7 @@ impl Engine {
         if m.version == Version::NONE && self.forgotten != Version::NONE && !v.newer_than(self.forgotten) {
             // If it is one that was forgotten here, peers may still count on a later row that this node had of it, and build on that.
             self.counters.dropped_outdated += 1;
-            self.link(l).note_known(o, v);
+            self.link(l).known.note(o, v);
             return None;
         }
         if m.state == MemberState::Down && v.newer_than(m.rare().down_at) && v.age(clock) < 3 * self.member_period(m) {
@@ -168,7 +171,7 @@ impl Engine {
         m.take(row);
         if !m.is_up() {
             // Kept, since the peer now counts on this node having it; but it proves nothing of the present.
-            self.link(l).note_known(o, v);
+            self.link(l).known.note(o, v);
             return None;
         }
         m.heard = m.heard.max(now.before(late));
@@ -194,7 +197,7 @@ impl Engine {
         }
         self.set_parent(o, l as u8);
         let link = self.link(l);
-        link.note_known(o, v);
+        link.known.note(o, v);
         link.unmark(o);
         Some((o, v))
     }
@@ -203,7 +206,7 @@ impl Engine {
     fn duplicate_row(&mut self, l: usize, o: Handle, v: Version) {
         let (parent, same) = (self.members.at(o).parent, v == self.members.at(o).version);
         let from_origin = self.link(l).member == Some(o);
-        self.link(l).note_known(o, v);
+        self.link(l).known.note(o, v);
         if same {
             self.gaps.note_came(o, l);
         }
@@ -295,9 +298,13 @@ impl Engine {
     pub(super) fn read_grafts(&mut self, now: Instant, l: usize, mut r: Reader<'_>) -> Result<(), Malformed> {
         let base = Version(r.u32()?);
         let mut gaps = Gaps::default();
-        while !r.is_empty() {
-            let theirs = gaps.read(&mut r)?;
-            let has = packet::read_before(&mut r, base)?;
+        let grafts = r.list(|r| Ok((gaps.read(r)?, packet::read_before(r, base)?)))?;
+        self.fetch_theirs(l, grafts.iter().map(|g| g.0));
+        let latest = self.now_version(now).later(2 * c::FUTURE_TICKS as u32);
+        let mut asked = Bits::default();
+        for (theirs, has) in grafts {
+            // beside a version from the future all others would count as long ago
+            let has = if has.newer_than(latest) { Version::NONE } else { has };
             let Meaning::Member(o) = self.link(l).meaning(theirs) else {
                 self.link(l).tell_unknown(theirs, now);
                 continue;
@@ -308,13 +315,14 @@ impl Engine {
             let link = self.link(l);
             link.eager.set(o);
             // the peer says what it has, so this replaces what was believed, and what is on its way does not count
-            link.unacked.iter_mut().for_each(|s| s.rows.retain(|r| r.0 != o));
-            link.put_known(o, has);
+            asked.set(o);
+            link.known.put(o, has);
             if up && due && version != Version::NONE && (has == Version::NONE || version.newer_than(has)) {
                 link.mark(o);
                 link.flush_by(now + c::HOLD_URGENT);
             }
         }
+        self.link(l).unacked.iter_mut().for_each(|s| s.rows.retain(|r| !asked.get(r.0)));
         Ok(())
     }
 
@@ -364,10 +372,11 @@ impl Engine {
     /// A link is gone: origins that came over it are asked for on others.
     pub(super) fn adopt_orphans(&mut self, now: Instant, l: usize) {
         let orphans: Vec<Handle> = self.members.iter().filter(|(_, m)| m.parent == l as u8).map(|(h, _)| h).collect();
+        let links = [self.askable(false), self.askable(true)];
         for o in orphans {
             self.members.at_mut(o).parent = NO_LINK;
             if self.members.at(o).is_up() {
-                self.graft(now, o, 2);
+                self.graft_on(&links[usize::from(self.members.at(o).zone == HERE)], now, o, 2);
             }
         }
     }

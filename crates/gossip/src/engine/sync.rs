@@ -109,15 +109,15 @@ impl Engine {
     /// Members that are up whose hashed nid begins with `prefix` (4 bits a level).
     fn in_range(&self, depth: u8, prefix: u32) -> impl Iterator<Item = (Handle, &Member)> {
         let partial = self.is_partial();
-        self.members.iter().filter(move |(_, m)| {
-            m.is_up() && (!partial || m.zone == HERE) && !m.record().listen_only && (depth == 0 || digits(m.nid, depth) == prefix)
+        self.members.iter().filter(move |(h, m)| {
+            m.is_up() && (!partial || m.zone == HERE) && self.is_listed(*h) && (depth == 0 || digits(m.nid(), depth) == prefix)
         })
     }
 
     fn fingerprints(&self, depth: u8, prefix: u32) -> [u32; WAYS] {
         let mut sums = [0; WAYS];
         for (_, m) in self.in_range(depth, prefix) {
-            sums[(digits(m.nid, depth + 1) & 15) as usize] ^= m.fingerprint() as u32;
+            sums[(digits(m.nid(), depth + 1) & 15) as usize] ^= m.fingerprint() as u32;
         }
         sums
     }
@@ -161,7 +161,7 @@ impl Engine {
         let mut body = vec![depth];
         body.extend_from_slice(&prefix.to_le_bytes());
         for (_, m) in self.in_range(depth, prefix).take(LIST_MAX) {
-            body.extend_from_slice(&m.nid.to_le_bytes());
+            body.extend_from_slice(&m.nid().to_le_bytes());
             body.extend_from_slice(&m.record().incarnation.0.to_le_bytes());
             body.extend_from_slice(&m.record().sequence.0.to_le_bytes());
         }
@@ -198,7 +198,7 @@ impl Engine {
             }
         }
         let lacking: Vec<Handle> =
-            self.in_range(depth, prefix).filter(|(_, m)| !listed.contains(&m.nid)).map(|(h, _)| h).collect();
+            self.in_range(depth, prefix).filter(|(_, m)| !listed.contains(&m.nid())).map(|(h, _)| h).collect();
         for h in lacking.into_iter().take(LIST_MAX) {
             let link = self.link(l);
             link.mark_record(h);

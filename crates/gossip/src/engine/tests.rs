@@ -258,7 +258,7 @@ fn zones_that_come_and_go_do_not_keep_later_ones_out() {
 fn whose_machine_was_saved_for_days_brings_nobody_back() {
     let mut scene = Scene::new(&["a"; 14]);
     scene.engines.iter_mut().flatten().for_each(|e| e.config.remove_after = s(20));
-    let gone = scene.engine(13).members.at(ME).nid;
+    let gone = scene.engine(13).members.at(ME).nid();
     let (saved, since) = (scene.engines[12].take(), scene.now);
     scene.run(s(5));
     scene.engines[13] = None;

@@ -73,7 +73,7 @@ impl Engine {
         let id = member.record().id;
         let tried: Vec<_> = self.touches.probing.iter().filter(|p| p.id == id && now - p.at < QUESTION).map(|p| p.to).collect();
         let told = &member.record().addresses;
-        let answered = member.probed.answers_at().and_then(|i| told.get(i)).copied();
+        let answered = self.members.probed(h).answers_at().and_then(|i| told.get(i)).copied();
         let known = linked.or(answered.filter(|a| self.is_usable(a)));
         let main = known.or_else(|| told.iter().copied().find(|a| self.is_usable(a)))?;
         let others: Vec<_> = told.iter().filter(|a| self.is_usable(a) && **a != main && !tried.contains(a)).copied().collect();
@@ -84,8 +84,7 @@ impl Engine {
     /// What this node answers a member that probes it: whether it is viable.
     pub fn set_opinion(&mut self, id: &NodeId, sees: Option<bool>) {
         if let Some(h) = self.members.handle(id.nid()) {
-            let m = self.members.at_mut(h);
-            m.probed = Probed::new(sees, m.probed.answers_at());
+            self.members.put_probed(h, Probed::new(sees, self.members.probed(h).answers_at()));
         }
     }
 
@@ -119,9 +118,9 @@ impl Engine {
             };
             if let Some(p) = self.touches.probing.remove(i) {
                 if let Some(h) = self.members.handle(p.id.nid()) {
-                    let m = self.members.at_mut(h);
+                    let m = self.members.at(h);
                     let place = m.record().addresses.iter().position(|a| *a == p.to);
-                    m.probed = Probed::new(m.probed.viable(), place);
+                    self.members.put_probed(h, Probed::new(self.members.probed(h).viable(), place));
                 }
                 self.events.push_back(Event::Answered { id: p.id, at: now, rtt: now - p.at, sees_me: touch.sees });
             }
@@ -137,7 +136,7 @@ impl Engine {
             return;
         }
         // Who holds the cluster's key may be of another zone that does not tell of it: to itself this node is as good as any.
-        let known = self.members.tagged(touch.tag).iter().copied().find(|h| *h != super::members::ME);
+        let known = self.members.tagged(touch.tag).find(|h| *h != super::members::ME);
         if now - self.touches.answered.0 >= Duration::from_secs(1) {
             self.touches.answered = (now, 0);
         }
@@ -150,7 +149,7 @@ impl Engine {
         let sees = known.and_then(|h| {
             let m = self.members.at(h);
             self.events.push_back(Event::Probed { id: m.record().id, at: now, sees_me: touch.sees });
-            m.probed.viable()
+            self.members.probed(h).viable()
         });
         let answer = Touch { tag: me, token: touch.token, sees, to: touch.tag, at: self.now_version(now) };
         self.send_touch(from, key, Kind::Answer, answer);

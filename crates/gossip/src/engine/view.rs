@@ -66,8 +66,8 @@ impl Engine {
     pub fn snapshot(&self, now: Instant) -> Snapshot {
         let clock = self.clock.at(now);
         // in order of id, whose first 8 bytes no two members share: asking each record for the rest would take as long as all else
-        let listed = self.members.iter().filter(|(h, _)| *h != ME || !self.config.listen_only);
-        let mut order: Vec<(u64, Handle)> = listed.map(|(h, m)| (m.nid.swap_bytes(), h)).collect();
+        let listed = self.members.iter().filter(|(h, _)| self.is_listed(*h));
+        let mut order: Vec<(u64, Handle)> = listed.map(|(h, m)| (m.nid().swap_bytes(), h)).collect();
         order.sort_unstable();
         let nodes = order
             .into_iter()
@@ -104,26 +104,31 @@ impl Engine {
         }
     }
 
+    /// Whether others have it in their tables: the only listener in this one can be this node itself.
+    pub(super) fn is_listed(&self, h: Handle) -> bool {
+        h != ME || !self.config.listen_only
+    }
+
     /// Whether it should answer. Of a zone that is cut off nobody can: who held that against its nodes would avoid them long after.
-    fn is_there(&self, m: &super::members::Member) -> bool {
-        m.is_up() && !m.record().listen_only && !self.zones.is_stale(m.zone)
+    fn is_there(&self, h: Handle, m: &super::members::Member) -> bool {
+        m.is_up() && self.is_listed(h) && !self.zones.is_stale(m.zone)
     }
 
     /// Since when a node is up, if it is, does not only listen, and its zone is not cut off.
     pub fn up_since(&self, id: &peermon_model::NodeId) -> Option<Instant> {
-        let m = self.members.at(self.members.handle(id.nid())?);
-        self.is_there(m).then_some(m.since)
+        let h = self.members.handle(id.nid())?;
+        let m = self.members.at(h);
+        self.is_there(h, m).then_some(m.since)
     }
 
     /// The other node that is up, and does not only listen, and that follows this one in order of nid, round about.
     pub fn up_after(&self, id: &peermon_model::NodeId) -> Option<peermon_model::NodeId> {
-        let others = self.members.after(id.nid()).filter(|h| *h != ME).map(|h| self.members.at(h));
-        others.filter(|m| self.is_there(m)).map(|m| m.record().id).next()
+        self.members.after(id.nid(), |h, m| h != ME && self.is_there(h, m)).map(|m| m.record().id)
     }
 
     /// How many other nodes are up and do not only listen.
     pub fn others_up(&self) -> usize {
-        self.members.iter().filter(|(h, m)| *h != ME && self.is_there(m)).count()
+        self.members.iter().filter(|(h, m)| *h != ME && self.is_there(*h, m)).count()
     }
 
     /// Takes another list of allowed address prefixes.
@@ -170,7 +175,7 @@ impl Engine {
     /// What is held of every member, without copies, for the simulator.
     pub fn states(&self) -> impl Iterator<Item = Held<'_>> + '_ {
         self.members.iter().map(|(_, m)| Held {
-            nid: m.nid,
+            nid: m.nid(),
             state: m.state,
             incarnation: m.record().incarnation,
             version: m.version,

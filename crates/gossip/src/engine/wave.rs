@@ -141,7 +141,7 @@ impl Engine {
         let hash = self.hash_told();
         let (passes, exported) = (self.passes(self.members.at(ME), ME, version), self.zones.is_exported(HERE, ME));
         for link in self.links.iter_mut().flatten() {
-            if link.is_border() && !(exported && (passes || link.known(ME) == Version::NONE)) {
+            if link.is_border() && !(exported && (passes || !link.known.has_any(ME))) {
                 continue;
             }
             if link.ring || link.peer_ring {
@@ -184,10 +184,16 @@ impl Engine {
         }
         if stage == STAGES.len() - 1 {
             self.declare_unheard(now);
+            self.declare_unheard_there(now);
         }
     }
 
     fn declare_unheard(&mut self, now: Instant) {
+        if now - self.all_heard <= c::BACKSTOP * self.period() {
+            return;
+        }
+        let others = self.members.iter().filter(|(h, m)| *h != ME && m.zone == HERE && m.is_up());
+        self.all_heard = others.map(|(_, m)| m.heard).min().unwrap_or(now);
         let patience = |m: &Member| if m.version == Version::NONE { c::BACKSTOP_NEWCOMER } else { c::BACKSTOP };
         // a node that has just joined, or was alone, may still publish more often than all others
         let told = |l: &usize| self.links[*l].as_ref().is_some_and(|l| !l.is_border() && l.step.is_some());
@@ -204,7 +210,6 @@ impl Engine {
         for o in unheard {
             if is_lost { self.declare_down_here(now, o) } else { self.declare_down(now, o) }
         }
-        self.declare_unheard_there(now);
     }
 
     /// A listener publishes nothing; it keeps its links open by asking.
@@ -256,6 +261,13 @@ impl Engine {
                 }
             }
         }
+        if self.members_up() < self.members.len() {
+            self.tend_gone(now);
+        }
+    }
+
+    /// Of those who are down or have left: forgets who accused them, and at last themselves.
+    fn tend_gone(&mut self, now: Instant) {
         for (_, m) in self.members.iter_mut().filter(|(_, m)| m.is_condemned(now)) {
             m.acquit();
         }

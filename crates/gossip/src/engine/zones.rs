@@ -338,7 +338,7 @@ impl Engine {
     /// node that speaks for its zone.
     pub(super) fn passes(&self, m: &Member, h: Handle, v: Version) -> bool {
         let thin = self.zones.thin;
-        thin == 1 || self.zones.rank(m.zone, h) == Some(0) || self.waves_past(m.nid, v) == 0
+        thin == 1 || self.zones.rank(m.zone, h) == Some(0) || self.waves_past(m.nid(), v) == 0
     }
 
     /// Waves between the last one that passed into other zones and the one of this version.
@@ -353,7 +353,7 @@ impl Engine {
             return true;
         }
         let m = self.members.at(h);
-        let since = self.waves_past(m.nid, v) * ticks(self.period());
+        let since = self.waves_past(m.nid(), v) * ticks(self.period());
         self.zones.rank(m.zone, h) == Some(0) || v.ticks_since(has) > since as i32
     }
 

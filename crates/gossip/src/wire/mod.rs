@@ -18,6 +18,15 @@ pub(crate) struct Malformed(pub(crate) &'static str);
 pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Reader<'a> {
+    /// All that is left, as items that `one` reads. Each must take a byte at least.
+    pub(crate) fn list<T>(mut self, mut one: impl FnMut(&mut Self) -> Result<T, Malformed>) -> Result<Vec<T>, Malformed> {
+        let mut all = Vec::with_capacity(self.0.len() / 8);
+        while !self.is_empty() {
+            all.push(one(&mut self)?);
+        }
+        Ok(all)
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

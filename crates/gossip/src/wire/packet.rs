@@ -288,21 +288,18 @@ impl Alarm {
         out.extend_from_slice(&self.by.to_le_bytes());
     }
 
-    /// `nid` finds the one nid with this higher half. None: it found none, or several.
-    pub(crate) fn read(
-        r: &mut Reader<'_>,
-        base: Version,
-        nid: impl FnOnce(u32) -> Option<u64>,
-    ) -> Result<Option<Alarm>, Malformed> {
+    /// An alarm, and whether it is `short`: then the lower half of its nid is zero.
+    pub(crate) fn read(r: &mut Reader<'_>, base: Version) -> Result<(Alarm, bool), Malformed> {
         let head = r.varint()?;
         let ticks = u32::try_from(head >> 3).map_err(|_| Malformed("an alarm too long ago"))?;
         let phase = (head & 3) as u8;
         if phase == 0 {
             return Err(Malformed("an alarm of an unknown phase"));
         }
-        let nid = if head & 4 == 0 { Some(r.u64()?) } else { nid(r.u32()?) };
+        let short = head & 4 != 0;
+        let nid = if short { u64::from(r.u32()?) << 32 } else { r.u64()? };
         let by = r.u32()?;
-        Ok(nid.map(|nid| Alarm { nid, at: base.earlier(ticks), phase, by }))
+        Ok((Alarm { nid, at: base.earlier(ticks), phase, by }, short))
     }
 }
 
@@ -559,11 +556,9 @@ mod tests {
             let mut out = Vec::new();
             alarm.write(&mut out, Version(base), short);
             prop_assert!(out.len() <= ALARM_BYTES_MAX);
-            let known = |half| (u64::from(half) == nid >> 32).then_some(nid);
-            prop_assert_eq!(Alarm::read(&mut Reader(&out), Version(base), known), Ok(Some(alarm)));
-            let unknown = if short { None } else { Some(alarm) };
-            prop_assert_eq!(Alarm::read(&mut Reader(&out), Version(base), |_| None), Ok(unknown));
-            for n in 0..out.len() { prop_assert!(Alarm::read(&mut Reader(&out[..n]), Version(base), known).is_err()); }
+            let read = Alarm { nid: if short { nid >> 32 << 32 } else { nid }, ..alarm };
+            prop_assert_eq!(Alarm::read(&mut Reader(&out), Version(base)), Ok((read, short)));
+            for n in 0..out.len() { prop_assert!(Alarm::read(&mut Reader(&out[..n]), Version(base)).is_err()); }
         }
 
         #[test]
@@ -599,7 +594,7 @@ mod tests {
             for kind in KINDS { let _ = Hello::read(kind, &bytes); }
             let mut r = Reader(&bytes);
             while let Ok(Some((_, mut body))) = next_section(&mut r) {
-                let _ = (read_before(&mut body, Version(9)), Alarm::read(&mut body, Version(9), |_| None), Gaps::default().read(&mut body), Claim::read(&mut body));
+                let _ = (read_before(&mut body, Version(9)), Alarm::read(&mut body, Version(9)), Gaps::default().read(&mut body), Claim::read(&mut body));
             }
         }
     }

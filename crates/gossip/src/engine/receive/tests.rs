@@ -102,7 +102,7 @@ impl Scene {
 fn a_peer_that_accuses_itself_and_then_somebody_else_is_heard_no_further() {
     let mut scene = Scene::new(&ZONES);
     let peer = scene.engine(0).links[0].as_ref().and_then(|l| l.member).expect("a member");
-    let who = |h| (0..ZONES.len()).find(|i| scene.engine(0).members.at(h).nid == scene.engine(*i).record().id.nid());
+    let who = |h| (0..ZONES.len()).find(|i| scene.engine(0).members.at(h).nid() == scene.engine(*i).record().id.nid());
     let (peer, other) = (who(peer).expect("one of them"), if who(peer) == Some(1) { 2 } else { 1 });
     let mut sections = Vec::new();
     let alarms = [(peer, 2, 1), (peer, 2, 2), (other, 1, 3)];
