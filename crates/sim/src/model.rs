@@ -11,7 +11,7 @@ use crate::Network;
 use peermon_gossip::Version;
 use peermon_model::vitals::SLOTS;
 use peermon_model::{Instant, MemberState, Vitals};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
 /// What really happened, and what each host has said of it so far.
@@ -21,7 +21,7 @@ pub(crate) struct Model {
     pub(crate) alarms_are_counted: bool,
     truth: Vec<Truth>,
     nids: Vec<u64>,
-    by_nid: BTreeMap<u64, usize>,
+    by_nid: HashMap<u64, usize>,
     /// By host: in which order it tells of others.
     order: Vec<Vec<u32>>,
     /// By host, then by the host it told of. Short lists in large worlds: only some hosts' past is remembered.

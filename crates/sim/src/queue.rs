@@ -4,11 +4,15 @@ use peermon_model::Instant;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
+/// Bits of a key that tell the slot: 67 million steps may wait at once, and 10^11 be planned in all.
+const SLOT_BITS: u32 = 26;
+
 /// Steps by time. The heap holds small keys; the steps lie still in slots that are used again, so that a datagram moves in
 /// once and out once.
 #[derive(Debug)]
 pub(crate) struct Queue<T> {
-    heap: BinaryHeap<Reverse<(Instant, u64, u32)>>,
+    /// Nanoseconds, the order of planning and the slot in one number, which compares without a branch.
+    heap: BinaryHeap<Reverse<u128>>,
     slots: Vec<Option<T>>,
     free: Vec<u32>,
     planned: u64,
@@ -30,22 +34,20 @@ impl<T> Queue<T> {
                 (self.slots.len() - 1) as u32
             }
         };
-        self.heap.push(Reverse((at, self.planned, slot)));
+        assert!(slot >> SLOT_BITS == 0 && self.planned.leading_zeros() >= SLOT_BITS, "more steps than a key can tell apart");
+        self.heap.push(Reverse(u128::from(at.as_nanos()) << 64 | u128::from(self.planned << SLOT_BITS | u64::from(slot))));
         self.planned += 1;
     }
 
     /// When the next step is.
     pub(crate) fn next_at(&self) -> Option<Instant> {
-        self.heap.peek().map(|Reverse((at, ..))| *at)
+        self.heap.peek().map(|Reverse(key)| Instant::from_nanos((key >> 64) as u64))
     }
 
     /// The next step, if it is not later than `end`.
     pub(crate) fn pop_until(&mut self, end: Instant) -> Option<(Instant, T)> {
-        let Reverse((at, _, slot)) = *self.heap.peek()?;
-        if at > end {
-            return None;
-        }
-        self.heap.pop();
+        let at = self.next_at().filter(|at| *at <= end)?;
+        let slot = self.heap.pop()?.0 as u32 % (1 << SLOT_BITS);
         self.free.push(slot);
         let step = self.slots[slot as usize].take().expect("every key has its step");
         Some((at, step))

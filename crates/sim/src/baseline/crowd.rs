@@ -1,8 +1,7 @@
 use super::{Peer, Protocol, Rows};
+use crate::queue::Queue;
 use crate::{Network, Rng};
 use peermon_model::Instant;
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
 use std::time::Duration;
 
 /// IP and UDP headers of a datagram, as everywhere in the byte accounts (IPv4).
@@ -44,10 +43,7 @@ impl<P: Protocol> Machine<P> {
     }
 }
 
-/// What happens; the queue orders by time, then by the order of planning.
-type Planned = Reverse<(Instant, u64, Step)>;
-
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug)]
 enum Step {
     /// It came to the receiver's line.
     Reach {
@@ -77,15 +73,14 @@ pub struct Crowd<P: Protocol> {
     /// Its chance.
     pub rng: Rng,
     options: P::Options,
-    queue: BinaryHeap<Planned>,
-    planned: u64,
+    queue: Queue<Step>,
 }
 
 impl<P: Protocol> Crowd<P> {
     /// Nobody yet.
     pub fn new(seed: u64, options: P::Options) -> Self {
-        let (network, queue) = (Network::default(), BinaryHeap::new());
-        Crowd { now: Instant::ZERO, hosts: Vec::new(), network, rng: Rng::new(seed), options, queue, planned: 0 }
+        let (network, queue) = (Network::default(), Queue::new());
+        Crowd { now: Instant::ZERO, hosts: Vec::new(), network, rng: Rng::new(seed), options, queue }
     }
 
     /// Starts `n` machines, each of which knows three others.
@@ -132,13 +127,12 @@ impl<P: Protocol> Crowd<P> {
     /// Runs for a while.
     pub fn run_for(&mut self, d: Duration) {
         let end = self.now + d;
-        while self.queue.peek().is_some_and(|Reverse((at, ..))| *at <= end) {
-            let Some(Reverse((at, _, step))) = self.queue.pop() else { break };
+        while let Some((at, step)) = self.queue.pop_until(end) {
             self.now = at;
             match step {
                 Step::Reach { to, from, payload } if self.network.is_narrow(to) => {
                     if let Some(at) = self.network.receive(self.now, to, payload.len()) {
-                        self.plan(at, Step::Arrive { to, from, payload });
+                        self.queue.push(at, Step::Arrive { to, from, payload });
                     }
                 }
                 Step::Reach { to, from, payload } | Step::Arrive { to, from, payload } => self.arrive(to, from, &payload),
@@ -164,11 +158,6 @@ impl<P: Protocol> Crowd<P> {
     /// How old the row is that one machine holds of another; none if it holds none.
     pub fn age(&self, i: usize, of: usize) -> Option<Duration> {
         Some(self.now - self.hosts[i].node.as_ref()?.sampled(of as Peer)?)
-    }
-
-    fn plan(&mut self, at: Instant, step: Step) {
-        self.queue.push(Reverse((at, self.planned, step)));
-        self.planned += 1;
     }
 
     fn arrive(&mut self, to: usize, from: Peer, payload: &[u8]) {
@@ -210,7 +199,7 @@ impl<P: Protocol> Crowd<P> {
         }
         if wanted {
             self.hosts[i].wake_at = due;
-            self.plan(due, Step::Wake { host: i });
+            self.queue.push(due, Step::Wake { host: i });
         }
     }
 
@@ -222,10 +211,10 @@ impl<P: Protocol> Crowd<P> {
         }
         let [first, second] = self.network.send(&mut self.rng, self.now, from, to, payload.len());
         if let Some(delay) = second {
-            self.plan(self.now + delay, Step::Reach { to, from: from as Peer, payload: payload.clone() });
+            self.queue.push(self.now + delay, Step::Reach { to, from: from as Peer, payload: payload.clone() });
         }
         if let Some(delay) = first {
-            self.plan(self.now + delay, Step::Reach { to, from: from as Peer, payload });
+            self.queue.push(self.now + delay, Step::Reach { to, from: from as Peer, payload });
         }
     }
 }

@@ -117,9 +117,9 @@ impl Protocol for PeerMon {
             self.sent_in[*peer as usize] = self.periods;
         }
         let whole: Vec<Vec<u8>> = self.datagrams();
+        let entries = whole.iter().map(Vec::len).sum::<usize>() / ENTRY_BYTES;
         for peer in to {
             self.out.extend(whole.iter().map(|d| (peer, d.clone())));
-            let entries = self.table.iter().flatten().count();
             self.rows.sent += entries as u64;
             self.rows.sent_bytes += (entries * ENTRY_BYTES) as u64;
         }
@@ -202,7 +202,7 @@ impl PeerMon {
         for (i, entry) in self.table.iter().enumerate() {
             let Some(e) = entry else { continue };
             let words = [i as u32, PORT, e.ttl.into(), e.in_degree.into(), 16, e.row, 0];
-            words.iter().for_each(|word| whole.extend_from_slice(&word.to_le_bytes()));
+            whole.extend_from_slice(words.map(u32::to_le_bytes).as_flattened());
         }
         whole.chunks(ENTRIES_PER_DATAGRAM * ENTRY_BYTES).map(<[u8]>::to_vec).collect()
     }

@@ -45,6 +45,8 @@ pub struct Push {
     /// Who has a row, but for this node and its seeds, in order.
     heard: Vec<Peer>,
     up: Vec<bool>,
+    /// Whose rows were sent last, and those that came since: no others can be among the freshest.
+    recent: Vec<u16>,
     /// When to sample, and when to send.
     due: (Instant, Instant),
     out: VecDeque<(Peer, Vec<u8>)>,
@@ -60,7 +62,20 @@ impl Protocol for Push {
         let due = (now + options.period.mul_f64(rng.unit()), now + options.tick.mul_f64(rng.unit()));
         let (out, views) = (VecDeque::new(), VecDeque::new());
         let (table, heard, up) = (Vec::new(), Vec::new(), Vec::new());
-        let mut node = Push { options: *options, me, seeds, table, heard, up, due, out, views, rows: Rows::default(), rng };
+        let mut node = Push {
+            options: *options,
+            me,
+            seeds,
+            table,
+            heard,
+            up,
+            recent: Vec::new(),
+            due,
+            out,
+            views,
+            rows: Rows::default(),
+            rng,
+        };
         node.put(me, stamp(now));
         node
     }
@@ -136,6 +151,7 @@ impl Push {
             if self.table[i] == 0 && peer != self.me && !self.seeds.contains(&peer) {
                 self.heard.insert(self.heard.partition_point(|p| *p < peer), peer);
             }
+            self.recent.push(peer as u16);
             self.table[i] = stamp.saturating_add(1);
         }
         newer
@@ -165,14 +181,17 @@ impl Push {
     /// The freshest rows, as many as fit.
     fn freshest(&mut self, now: Instant) -> Vec<u8> {
         let limit = stamp(now).saturating_sub(self.life_ms().min(u32::from(u16::MAX)));
-        let fresh = |(i, row): (usize, &u32)| (*row > limit).then(|| (std::cmp::Reverse(row - 1), i as u16));
-        let mut rows: Vec<_> = self.table.iter().enumerate().filter_map(fresh).collect();
+        let mut seen = vec![false; self.table.len()];
+        self.recent.retain(|peer| !std::mem::replace(&mut seen[usize::from(*peer)], true));
+        let mut rows: Vec<_> = self.recent.iter().map(|peer| (self.table[usize::from(*peer)] - 1, *peer)).collect();
+        rows.retain(|(stamp, _)| *stamp >= limit);
         let most = self.options.rows_per_datagram();
         if rows.len() > most {
-            rows.select_nth_unstable(most);
+            rows.select_nth_unstable_by_key(most, |(stamp, peer)| u64::from(!stamp) << 16 | u64::from(*peer));
             rows.truncate(most);
         }
-        let newest = rows.iter().map(|r| r.0.0).max().unwrap_or(0);
+        self.recent = rows.iter().map(|r| r.1).collect();
+        let newest = rows.iter().map(|r| r.0).max().unwrap_or(0);
         let bytes = (rows.len() as f64 * self.options.row_bytes.max(ROW_HEAD_BYTES as f64)).round() as usize;
         let mut datagram = Vec::with_capacity(HEADER_BYTES + bytes);
         datagram.extend(self.me.to_le_bytes());
@@ -180,7 +199,7 @@ impl Push {
         datagram.extend((rows.len() as u32).to_le_bytes());
         for (stamp, peer) in &rows {
             datagram.extend(peer.to_le_bytes());
-            datagram.extend(((newest - stamp.0) as u16).to_le_bytes());
+            datagram.extend(((newest - stamp) as u16).to_le_bytes());
         }
         // the readings of all rows
         datagram.resize(HEADER_BYTES + bytes, 0);

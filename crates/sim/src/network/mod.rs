@@ -82,7 +82,8 @@ pub struct Cut {
     /// From one host to another.
     ways: BTreeSet<(usize, usize)>,
     /// Both ways between groups: between the halves of 10,000 hosts there are 50 million ways.
-    parted: Vec<[BTreeSet<usize>; 2]>,
+    /// By host, whether it is in the one and in the other.
+    parted: Vec<Vec<[bool; 2]>>,
 }
 
 impl Cut {
@@ -97,7 +98,8 @@ impl Cut {
     }
 
     fn contains(&self, from: usize, to: usize) -> bool {
-        let parts = |[a, b]: &[BTreeSet<usize>; 2]| a.contains(&from) && b.contains(&to) || b.contains(&from) && a.contains(&to);
+        let parts =
+            |sides: &Vec<[bool; 2]>| sides.get(from).zip(sides.get(to)).is_some_and(|(f, t)| f[0] && t[1] || f[1] && t[0]);
         self.ways.contains(&(from, to)) || self.parted.iter().any(parts)
     }
 
@@ -217,7 +219,10 @@ impl Network {
 
     /// Cuts the hosts of `a` from those of `b`, both ways.
     pub fn part(&mut self, a: &[usize], b: &[usize]) {
-        self.cut.parted.push([a.iter().copied().collect(), b.iter().copied().collect()]);
+        let mut sides = vec![[false; 2]; a.iter().chain(b).max().map_or(0, |last| last + 1)];
+        a.iter().for_each(|host| sides[*host][0] = true);
+        b.iter().for_each(|host| sides[*host][1] = true);
+        self.cut.parted.push(sides);
     }
 
     /// Ends every disturbance: cuts, losses, narrow lines, ways of their own. Sites stay.

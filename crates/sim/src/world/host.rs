@@ -86,6 +86,11 @@ impl Host {
         }
     }
 
+    /// Forgets what it told before this moment: after a cut of a large cluster that is gigabytes.
+    pub fn forget_told(&mut self, before: Instant) {
+        self.told = self.told.iter().copied().filter(|t| t.read().0 >= before).collect();
+    }
+
     /// What it told of members in trouble, in order: when, of which host, and its state. That a member was found alive for the first time
     /// is not kept: in large worlds that would be most of it.
     pub fn told(&self) -> impl Iterator<Item = (Instant, usize, MemberState)> {
@@ -112,8 +117,6 @@ pub(super) fn at(address: SocketAddr) -> Option<usize> {
     }
 }
 
-/// What follows from so many records is done with before further ones are told.
-const TOLD_AT_ONCE: usize = 100;
 /// Clocks run fast or slow by so much at most, as quartz does.
 const DRIFT: f64 = 50e-6;
 
@@ -146,9 +149,7 @@ impl World {
         // tables are sorted so: to put 10^8 records into their middles takes minutes
         records.sort_by_key(|p| p.record.id.nid());
         for i in first..first + n {
-            for some in records.chunks(TOLD_AT_ONCE) {
-                self.act(i, |node, now| node.know(now, time, some));
-            }
+            self.act(i, |node, now| node.know(now, time, &records));
         }
     }
 

@@ -8,10 +8,16 @@ use super::turn::{Deed, Input};
 use super::{CHECKED_EACH_STEP, Host, Step, World};
 use crate::queue::Queue;
 use peermon_model::Instant;
+use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::time::Duration;
 
 /// Fewer turns are taken sooner than threads are started for them.
 const WORTH_IT: usize = 32;
+
+/// Hosts that take their turns together. So few that what a burst of datagrams touches stays in the processor's cache, and that no thread
+/// waits long for another.
+const GROUP: usize = 16;
 
 /// What some hosts did, turn after turn.
 #[derive(Default)]
@@ -36,8 +42,7 @@ impl World {
     }
 
     fn run_stretch(&mut self, end: Instant) {
-        let chunk = self.hosts.len().div_ceil(self.threads);
-        let mut queues: Vec<Queue<(usize, Input)>> = (0..self.threads).map(|_| Queue::new()).collect();
+        let mut queues: BTreeMap<usize, Queue<(usize, Input)>> = BTreeMap::new();
         let mut planned = Vec::new();
         while let Some((at, step)) = self.queue.pop_until(end) {
             let (host, input) = match step {
@@ -46,19 +51,22 @@ impl World {
                 Step::Attack => continue,
             };
             planned.push((at, host));
-            queues[host / chunk].push(at, (host, input));
+            queues.entry(host / GROUP).or_insert_with(Queue::new).push(at, (host, input));
         }
-        let parts = self.hosts.chunks_mut(chunk).zip(queues).enumerate().map(|(n, (hosts, queue))| (n * chunk, hosts, queue));
-        let run = |(first, hosts, queue)| take_turns(hosts, first, queue, end);
-        let done: Vec<Done> = if planned.len() < WORTH_IT {
-            parts.map(run).collect()
-        } else {
-            std::thread::scope(|scope| {
-                let threads: Vec<_> = parts.map(|part| scope.spawn(move || run(part))).collect();
-                threads.into_iter().map(|t| t.join().unwrap_or_else(|why| std::panic::resume_unwind(why))).collect()
-            })
+        let busy = self.hosts.chunks_mut(GROUP).enumerate().filter_map(|(n, hosts)| Some((n, hosts, queues.remove(&n)?)));
+        let busy = Mutex::new(busy);
+        let work = || -> Vec<(usize, Done)> {
+            let groups = std::iter::from_fn(|| busy.lock().expect("nothing panics under this lock").next());
+            groups.map(|(n, hosts, queue)| (n, take_turns(hosts, n * GROUP, queue, end))).collect()
         };
-        let mut done: Vec<_> = done.into_iter().map(|d| (d.turns.into_iter(), d.deeds.into_iter())).collect();
+        let threads = if planned.len() < WORTH_IT { 1 } else { self.threads };
+        let done = std::thread::scope(|scope| {
+            let others: Vec<_> = (1..threads).map(|_| scope.spawn(work)).collect();
+            let mut done = work();
+            done.extend(others.into_iter().flat_map(|t| t.join().unwrap_or_else(|why| std::panic::resume_unwind(why))));
+            done
+        });
+        let mut done: BTreeMap<_, _> = done.into_iter().map(|(n, d)| (n, (d.turns.into_iter(), d.deeds.into_iter()))).collect();
         // of one moment, what was planned before this stretch comes first
         let (mut planned, mut soon) = (planned.into_iter().peekable(), Queue::new());
         let mut look_due = None;
@@ -67,7 +75,7 @@ impl World {
             None => planned.next(),
         } {
             self.now = at;
-            let (turns, deeds) = &mut done[host / chunk];
+            let (turns, deeds) = done.get_mut(&(host / GROUP)).expect("each group took its turns");
             let turn = turns.next().expect("each turn was taken");
             for deed in deeds.take(turn) {
                 match deed {
