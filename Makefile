@@ -75,10 +75,12 @@ bench-loaded: bench-build ## how timely a daemon is on an overloaded machine, wi
 bench-cluster: bench-build ## 100 daemons on this machine: cost, traffic and ages (about 90 s)
 	@"$(TARGET)/release/peermon-bench" cluster --peermon "$(TARGET)/release/peermon"
 
+# A large world is gigabytes touched at random. glibc gives large pages only to a heap that grows in large steps, and to nothing beside it.
+LARGE_PAGES := GLIBC_TUNABLES=glibc.malloc.hugetlb=1:glibc.malloc.top_pad=0x4000000:glibc.malloc.mmap_threshold=0x1000000
 .PHONY: bench-gossip
 bench-gossip: ## the protocol's figures from the simulator, into docs/internals; OPTIONS="--nodes 2200 --only wave"
-	@cargo build --release --locked -p peermon-bench
-	@GLIBC_TUNABLES=glibc.malloc.hugetlb=1 "$(TARGET)/release/peermon-bench" gossip $(OPTIONS)
+	@cargo build --profile sim --locked -p peermon-bench
+	@$(LARGE_PAGES) "$(TARGET)/sim/peermon-bench" gossip $(OPTIONS)
 
 .PHONY: bench-placement
 bench-placement: ## what choosing nodes is worth, from the simulator, into docs/internals (about 6 min); OPTIONS="--nodes 50"

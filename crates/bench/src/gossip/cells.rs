@@ -39,9 +39,6 @@ const LIGHT: f64 = 0.01;
 const PUSH_TICK: Duration = Duration::from_millis(50);
 const PUSH_PAYLOAD: usize = 1_352;
 
-/// Of more nodes only a hundredth is cut off: two halves that call each other down take hours and more memory than most machines have.
-const HALVED_MAX: usize = 6_000;
-
 /// No byte budget: the period stays as it is told.
 const NO_BUDGET: u32 = 0;
 
@@ -200,7 +197,7 @@ impl Cell {
     fn tell(&self, plan: &Plan, cluster: impl Cluster, keep: Keep<'_>) {
         // with those who join there are no more than asked for: their tables would not fit
         let large = self.is_large();
-        let joining = if self.run == Run::Join { self.nodes / 11 } else { 0 };
+        let joining = if self.run == Run::Join || self.is_hurried() { self.nodes / 11 } else { 0 };
         let mut story = Story::begin(cluster, self.nodes - joining, self.pace(plan), plan.seed, keep);
         if matches!(self.run, Run::Losses | Run::HeavyLosses) {
             let heavy = self.run == Run::HeavyLosses;
@@ -220,17 +217,17 @@ impl Cell {
         } else if self.run == Run::LossyEvents {
             story.set_loss(LOSSES[3].1);
             story.join("join-20");
-            story.partition("partition-20", 2);
+            story.partition("partition-20");
         } else if self.run == Run::Join {
             story.join("join");
         } else if self.run == Run::Cut {
-            if self.nodes > HALVED_MAX { story.partition("partition-hundredth", 100) } else { story.partition("partition", 2) }
+            story.partition("partition");
         } else if large {
             story.crash("crash", true);
         } else {
             story.join("join");
             story.crash("crash", false);
-            story.partition("partition", 2);
+            story.partition("partition");
             story.stalls("stalls");
         }
     }
@@ -238,6 +235,11 @@ impl Cell {
     /// Whether a simulated second takes minutes: then one world must do for all losses, and nobody waits for long.
     fn is_large(&self) -> bool {
         self.nodes > JOINING_MAX && self.protocol == WAVE
+    }
+
+    /// Whether these are the events of another protocol in a large cluster. There all never know all, and each wait for it is long.
+    fn is_hurried(&self) -> bool {
+        self.nodes > JOINING_MAX && self.protocol != WAVE && self.run == Run::Events
     }
 
     fn pace(&self, plan: &Plan) -> Pace {
@@ -256,6 +258,7 @@ impl Cell {
         };
         let pace = match self.protocol.key {
             "wave" => Pace { period, warm, settle, window, patience: 20, crashes },
+            _ if self.is_hurried() => Pace { period, warm: 5, settle: 2, window: 12, patience: 15, crashes: 1 },
             // rows are up to 8 periods old, and nobody is down before 10; what is each node's own phase needs no spreading
             _ => Pace { period, warm: 20, settle: 12, window: 12, patience: 40, crashes: 1 },
         };

@@ -51,6 +51,8 @@ pub(crate) trait Cluster {
     fn traffic(&self, i: usize) -> Traffic;
     /// What a machine told of others since then.
     fn told(&self, i: usize, since: Instant) -> Vec<(Instant, usize, View)>;
+    /// Nobody will ask for what was told before now.
+    fn forget_told(&mut self);
     /// Ages of the rows that this many running nodes, drawn at random, hold of running ones; none for each row not held.
     fn ages(&mut self, observers: usize) -> Vec<Option<Duration>>;
     /// Whether every running node has a row of every running node and counts it as up.
@@ -140,6 +142,10 @@ impl Cluster for World {
             MemberState::Down | MemberState::Left => View::Down,
         };
         self.hosts[i].told().filter(|t| t.0 >= since).map(|(at, who, state)| (at, who, view(state))).collect()
+    }
+
+    fn forget_told(&mut self) {
+        self.hosts.iter_mut().for_each(|host| host.forget_told(self.now));
     }
 
     fn ages(&mut self, observers: usize) -> Vec<Option<Duration>> {

@@ -69,6 +69,13 @@ impl<P: Protocol> Cluster for Crowd<P> {
         self.hosts[i].told.iter().filter(|t| t.0 >= since).map(|(at, who, up)| (*at, *who, view(*up))).collect()
     }
 
+    fn forget_told(&mut self) {
+        for host in &mut self.hosts {
+            host.told.retain(|t| t.0 >= self.now);
+            host.told.shrink_to_fit();
+        }
+    }
+
     fn ages(&mut self, observers: usize) -> Vec<Option<Duration>> {
         let running: Vec<usize> = Crowd::running(self).collect();
         let mut ages = Vec::new();

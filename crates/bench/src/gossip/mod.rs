@@ -32,7 +32,7 @@ usage: peermon-bench gossip [--nodes LIST] [--only LIST] [--runs LIST] [--seed N
                     wave beyond 5000 nodes losses are the heavy ones too, a mass join and a cut are runs of their own instead of
                     events, and there are no lossy-events
   --seed N          of the random source; the same seed gives the same numbers (default 1)
-  --jobs N          runs at once (default 2)
+  --jobs N          runs at once (default 2; 1 beyond 5000 nodes, where each takes gigabytes)
   --threads N       processors that each run of this project's nodes takes; the numbers do not depend on it (default 1)
   --watch SECONDS   how long to watch for false alarms at 20 % loss; 0: not at all (default 30; the goal is for 3600)
   --loss PERCENT    the largest loss of 0, 1, 5 and 20 % (default 20)
@@ -101,6 +101,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Options> {
         loss_max: 0.2,
         out: "docs/internals".into(),
     };
+    let mut jobs = None;
     while let Some(word) = words.next() {
         let value = words.next().with_context(|| format!("{word} needs a value\n{USAGE}"))?;
         let number = |value: &str| value.trim().parse::<u64>().with_context(|| format!("{word} {value:?} is no number"));
@@ -124,7 +125,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Options> {
                 options.runs = value.split(',').map(one).collect::<Result<_>>()?;
             }
             "--seed" => options.seed = number(&value)?,
-            "--jobs" => options.jobs = (number(&value)? as usize).clamp(1, JOBS_MAX),
+            "--jobs" => jobs = Some((number(&value)? as usize).clamp(1, JOBS_MAX)),
             "--threads" => options.threads = (number(&value)? as usize).clamp(1, JOBS_MAX),
             "--watch" => options.watch = Duration::from_secs(number(&value)?),
             "--loss" => options.loss_max = number(&value)? as f64 / 100.0,
@@ -132,6 +133,8 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Options> {
             _ => bail!("there is no option {word}\n{USAGE}"),
         }
     }
+    let is_large = options.nodes.iter().any(|n| *n > cluster::JOINING_MAX);
+    options.jobs = jobs.unwrap_or(if is_large { 1 } else { options.jobs });
     Ok(options)
 }
 
@@ -154,8 +157,10 @@ fn measure(figures: &mut Figures, options: &Options, plan: &Plan, numbers: &Path
         let total = stage.len();
         let queue: Mutex<VecDeque<(usize, Cell)>> = Mutex::new(stage.into_iter().enumerate().collect());
         let shared = Mutex::new(&mut *figures);
+        // in the head of the loop the lock would be held for the whole run
+        let next = || queue.lock().expect("no run panics and goes on").pop_front();
         let work = || -> Result<()> {
-            while let Some((i, cell)) = queue.lock().expect("no run panics and goes on").pop_front() {
+            while let Some((i, cell)) = next() {
                 let started = Instant::now();
                 let known = shared.lock().expect("no run panics and goes on").clone();
                 let keep = |figure: Figure| {

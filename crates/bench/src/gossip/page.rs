@@ -181,12 +181,11 @@ const PARTITION: &[&str] = &[
 
 const JOIN: &[&str] = &["complete", "sent_per_second", "false_suspect", "false_down"];
 
-const EVENTS: [(&str, &[&str]); 9] = [
+const EVENTS: [(&str, &[&str]); 8] = [
     ("crash", CRASH),
     ("crash-20", CRASH),
     ("partition", PARTITION),
     ("partition-20", PARTITION),
-    ("partition-hundredth", PARTITION),
     ("join", JOIN),
     ("join-20", JOIN),
     ("watch-20", &["watched", "false_suspect", "false_down"]),
@@ -202,7 +201,6 @@ pub(crate) fn condition(key: &str) -> &str {
         "crash" => "10 % crash at once",
         "crash-20" | "partition-20" | "join-20" => "the same at 20 % loss",
         "partition" => "30 s cut through the middle",
-        "partition-hundredth" => "a hundredth cut off for 30 s",
         "join" => "10 % join within 0.2 s",
         "watch-20" => "20 % loss, watched",
         "stalls" => "2 % stopped for 0.1 to 0.9 s each second, 30 s",

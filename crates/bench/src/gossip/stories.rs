@@ -4,7 +4,7 @@ use super::cluster::{Cluster, Traffic, View};
 use super::figures::Figure;
 use peermon_model::Instant;
 use peermon_sim::{Ages, Rng};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
 /// How long things take. Everything but the cut is in periods, so that slow protocols get the same number of their own.
@@ -47,7 +47,7 @@ const STALL_TOLD: Duration = Duration::from_secs(4);
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_mins(1);
 /// How far it is is told so often, and looked at each so many simulated seconds.
-const TELL_EVERY: Duration = Duration::from_mins(5);
+const TELL_EVERY: Duration = Duration::from_mins(2);
 const STEP: Duration = Duration::from_millis(100);
 
 /// A story under way: the cluster, and what was measured so far.
@@ -82,7 +82,7 @@ impl<'a, C: Cluster> Story<'a, C> {
 
     /// The steady state: ages and traffic.
     pub(crate) fn steady(&mut self, condition: &'static str) {
-        let (start, running) = (self.cluster.now(), self.cluster.running());
+        let (start, running) = (self.begin_chapter(), self.cluster.running());
         let before: Vec<Traffic> = running.iter().map(|i| self.cluster.traffic(*i)).collect();
         let looks = self.look_for(self.pace.period * self.pace.window);
         let seconds = (self.cluster.now() - start).as_secs_f64();
@@ -108,7 +108,7 @@ impl<'a, C: Cluster> Story<'a, C> {
 
     /// Only false positives, for longer. What was seen so far is kept each minute: an hour of thousands of nodes takes most of a day.
     pub(crate) fn watch(&mut self, condition: &'static str, length: Duration) {
-        let start = self.cluster.now();
+        let start = self.begin_chapter();
         while self.cluster.now() - start < length {
             self.pass(MINUTE.min(length - (self.cluster.now() - start)));
             self.put_false(condition, start, |_, _| true);
@@ -118,7 +118,7 @@ impl<'a, C: Cluster> Story<'a, C> {
 
     /// 10 % of new nodes join.
     pub(crate) fn join(&mut self, condition: &'static str) {
-        let start = self.cluster.now();
+        let start = self.begin_chapter();
         let count = tenth(self.cluster.running().len());
         let before = self.sent();
         for _ in 0..count {
@@ -180,7 +180,7 @@ impl<'a, C: Cluster> Story<'a, C> {
         let running = self.cluster.running();
         let victims = self.draw(&running, tenth(running.len()));
         let before: u64 = running.iter().filter(|i| !victims.contains(i)).map(|i| self.cluster.traffic(*i).tx_bytes).sum();
-        let at = self.cluster.now();
+        let at = self.begin_chapter();
         for i in &victims {
             self.cluster.crash(*i);
         }
@@ -212,11 +212,11 @@ impl<'a, C: Cluster> Story<'a, C> {
         self.run(self.pace.settle);
     }
 
-    /// Every `nth` node is cut off from the others for 30 s.
-    pub(crate) fn partition(&mut self, condition: &'static str, nth: usize) {
-        let is_off = |i: usize| i.is_multiple_of(nth);
+    /// Every second node is cut off from the others for 30 s.
+    pub(crate) fn partition(&mut self, condition: &'static str) {
+        let is_off = |i: usize| i.is_multiple_of(2);
         let (a, b): (Vec<usize>, Vec<usize>) = self.cluster.running().into_iter().partition(|i| is_off(*i));
-        let cut_at = self.cluster.now();
+        let cut_at = self.begin_chapter();
         self.cluster.network().part(&a, &b);
         let cut_peak = self.peak(CUT);
         let sides = [self.told(&a, &b, cut_at, Told::Down), self.told(&b, &a, cut_at, Told::Down)];
@@ -234,7 +234,7 @@ impl<'a, C: Cluster> Story<'a, C> {
         self.put(condition, "false_down", wrong.1 as f64);
         self.put(condition, "own_down", own_down);
         self.put(condition, "own_down_at_end", still_down / pairs);
-        let healed_at = self.cluster.now();
+        let healed_at = self.begin_chapter();
         self.cluster.network().cut.clear();
         let before = self.sent();
         let fresh_least = self.pace.period.mul_f64(FRESH);
@@ -291,6 +291,12 @@ impl<'a, C: Cluster> Story<'a, C> {
         self.put(condition, "stalls", stalls.len() as f64);
         self.put(condition, "suspected", suspected);
         self.put(condition, "dead", dead);
+    }
+
+    /// What is measured next begins now, and asks for nothing that was told before.
+    fn begin_chapter(&mut self) -> Instant {
+        self.cluster.forget_told();
+        self.cluster.now()
     }
 
     /// Lets time pass, and tells now and then how far it is: in large clusters a second takes minutes.
@@ -355,7 +361,7 @@ impl<'a, C: Cluster> Story<'a, C> {
 
     /// When the observers told of the subjects.
     fn told(&self, observers: &[usize], subjects: &[usize], since: Instant, what: Told) -> Knowledge {
-        let place: BTreeMap<usize, usize> = subjects.iter().enumerate().map(|(k, s)| (*s, k)).collect();
+        let place: HashMap<usize, usize> = subjects.iter().enumerate().map(|(k, s)| (*s, k)).collect();
         let mut worst = vec![0.0_f64; subjects.len()];
         let (mut sum, mut count, mut known) = (0.0, 0, 0);
         for i in observers {
@@ -383,26 +389,23 @@ impl<'a, C: Cluster> Story<'a, C> {
 
     /// How many pairs of these there are of which one called the other down since then.
     fn called_down(&self, among: &[usize], since: Instant) -> usize {
-        let members: BTreeSet<usize> = among.iter().copied().collect();
+        let members: HashSet<usize> = among.iter().copied().collect();
         let called = |by: &usize| {
             let told = self.cluster.told(*by, since).into_iter().filter(|t| t.2 == View::Down && members.contains(&t.1));
-            told.map(|t| t.1).collect::<BTreeSet<_>>().len()
+            told.map(|t| t.1).collect::<HashSet<_>>().len()
         };
         among.iter().map(called).sum()
     }
 
     /// How many running nodes were called suspect, and down, since then; of the tellings that count.
     fn wrong(&self, since: Instant, counts: impl Fn(usize, usize) -> bool) -> (usize, usize) {
-        let running: BTreeSet<usize> = self.cluster.running().into_iter().collect();
-        let (mut suspect, mut down) = (BTreeSet::new(), BTreeSet::new());
+        let running: HashSet<usize> = self.cluster.running().into_iter().collect();
+        let (mut suspect, mut down) = (HashSet::new(), HashSet::new());
         for by in &running {
             for (_, who, view) in self.cluster.told(*by, since) {
-                if running.contains(&who) && counts(*by, who) {
-                    match view {
-                        View::Up => false,
-                        View::Suspect => suspect.insert(who),
-                        View::Down => down.insert(who),
-                    };
+                if view != View::Up && running.contains(&who) && counts(*by, who) {
+                    let called = if view == View::Suspect { &mut suspect } else { &mut down };
+                    called.insert(who);
                 }
             }
         }

@@ -13,6 +13,8 @@ fn options_are_read_and_wrong_ones_named() {
     .unwrap();
     assert_eq!((options.runs, options.loss_max, options.threads), (vec![Run::FullRows], 0.05, 2));
     assert_eq!((options.nodes, options.only, options.seed), (vec![50, 2200], vec![WAVE, PUSH], 7));
+    let jobs = ["--nodes 2200", "--nodes 50,10000", "--jobs 2 --nodes 10000"].map(|line| parse(words(line)).unwrap().jobs);
+    assert_eq!(jobs, [2, 1, 2], "two worlds of 10,000 nodes fit few machines");
     for (line, named) in [
         ("--nodes 9", "from 10 to 10000"),
         ("--nodes fifty", "\"fifty\" is no number"),
