@@ -252,7 +252,7 @@ impl Cell {
         // Trees are learned anew 3, 9 to 11, 27 to 44 and 81 to 176 periods after the start, and clocks agree long before. What is measured
         // at rest lies between.
         let (warm, settle, window) = match self.is_large() {
-            true if self.run == Run::Cut => (5, 2, 2),
+            true if matches!(self.run, Run::Cut | Run::Join) => (5, 2, 2),
             true => (13, 2, 2),
             false => (45, 8, 12),
         };
