@@ -297,7 +297,6 @@ and two after each change. In the long run they would send some 9 % more without
 after 16 periods, and some 3 % more at 1 %, since a link counts as lossy for ten seconds after each loss, a minute at most; and what follows
 20 % may touch the next round of learning. In the long run the rounds spread, at little cost: [gossip.md](gossip.md) tells it.
 
-The mass join of 10,000 nodes of wave is of before records were packed, with short ones of 190 bytes instead of 290.
 In the mass join of 10,000 nodes 909 join 9,091. *Never* is not within 40 periods, 15 with 10,000 nodes, or by the end of a cut. With 10,000
 nodes the other protocols call running nodes down all the time. Who had done so before a crash or a cut tells nothing new, and one such pair
 makes the time until down *never*: there it says that a death cannot be told from a false alarm.
