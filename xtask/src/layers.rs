@@ -31,7 +31,7 @@ const HOUSES: &[House] = &[
     ("peermon-channel", 1, Pure(&[])),
     ("peermon-pathtest", 1, Pure(&[])),
     ("peermon-health", 1, Pure(&[])),
-    ("peermon-memory", 1, Pure(&["miniz_oxide"])),
+    ("peermon-memory", 1, Pure(&[])),
     ("peermon-placement", 1, Pure(&[])),
     ("peermon-node", 2, Pure(&[])),
     ("peermon-collector", 2, Shell),

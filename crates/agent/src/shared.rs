@@ -106,10 +106,10 @@ impl Shared {
         now.since(Instant::from_micros(self.read.load(Ordering::Relaxed))) < READ_AGAIN
     }
 
-    /// Shows a table from now on, and remembers what is new in it.
-    pub(crate) fn show(&self, snapshot: Snapshot) {
+    /// Shows a table from now on, and remembers what is new in it. Gives the one before back, unless somebody still reads that.
+    pub(crate) fn show(&self, snapshot: Snapshot) -> Option<Snapshot> {
         self.memory.lock().unwrap_or_else(PoisonError::into_inner).take(&snapshot);
-        self.snapshot.store(Arc::new(snapshot));
+        Arc::into_inner(self.snapshot.swap(Arc::new(snapshot)))
     }
 }
 

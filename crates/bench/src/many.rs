@@ -182,6 +182,7 @@ fn table(machines: &[Machine]) -> Snapshot {
         taken: now,
         me: machines[0].record.id,
         nodes: nodes.collect(),
+        edition: 0,
         zones: Vec::new(),
         claims: Vec::new(),
         clock: Duration::ZERO,

@@ -57,6 +57,7 @@ fn table() -> Snapshot {
     };
     Snapshot {
         taken: Instant::from_millis(60_000),
+        edition: 0,
         me: NodeId([0; 32]),
         nodes: vec![node],
         zones: Vec::new(),

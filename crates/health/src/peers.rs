@@ -2,7 +2,7 @@
 
 use crate::{GOOD_RUN, History};
 use peermon_model::{Instant, NodeId, Outcome, Why};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::time::Duration;
 
@@ -112,7 +112,10 @@ struct Asked {
 /// nearly all of them for the first hour.
 #[derive(Clone, Debug)]
 pub struct Peers {
-    peers: BTreeMap<NodeId, Peer>,
+    /// Boxed, since they come in order, which leaves a tree's nodes half empty.
+    peers: BTreeMap<NodeId, Box<Peer>>,
+    /// Those of them with whom anything may be amiss or new: what is asked every second looks at these few only.
+    notable: BTreeSet<NodeId>,
     /// How many others are up.
     up: usize,
     /// Probes whose answers are awaited: a few, however many peers there are, so that a look at what is due next costs little.
@@ -130,13 +133,23 @@ impl Peers {
     /// Nobody is known yet. The first turn is that of whoever follows `me`, so that a cluster that starts at one moment does not probe
     /// one node at a time all together.
     pub fn new(now: Instant, me: NodeId) -> Self {
-        Peers { peers: BTreeMap::new(), up: 0, asked: BTreeMap::new(), last: me, last_doubted: me, looked: now, turn: now + TURN }
+        Peers {
+            peers: BTreeMap::new(),
+            notable: BTreeSet::new(),
+            up: 0,
+            asked: BTreeMap::new(),
+            last: me,
+            last_doubted: me,
+            looked: now,
+            turn: now + TURN,
+        }
     }
 
     /// So many others are up, and these: those that are not are forgotten.
     pub fn known(&mut self, up: usize, is_up: impl Fn(&NodeId) -> bool) {
         self.up = up;
         self.peers.retain(|id, _| is_up(id));
+        self.notable.retain(&is_up);
         self.asked.retain(|id, _| is_up(id));
     }
 
@@ -152,7 +165,7 @@ impl Peers {
         self.asked.retain(|id, asked| {
             let waited = now.since(asked.at);
             if waited >= LATE {
-                heard_of(&mut self.peers, now, id).count(now, Outcome::Failed);
+                heard_of(&mut self.peers, &mut self.notable, now, id).count(now, Outcome::Failed);
                 return false;
             }
             // who was held up for a moment sends what was due meanwhile once
@@ -174,8 +187,8 @@ impl Peers {
         self.last = turn.first().copied().unwrap_or(self.last);
         // in turn, too: many may be silent for good
         let after = (Bound::Excluded(self.last_doubted), Bound::Unbounded);
-        let all = self.peers.range(after).chain(self.peers.range(..=self.last_doubted));
-        let doubted = all.filter(|(id, p)| p.is_doubted() && is_free(id) && !turn.contains(id)).map(|(id, _)| *id);
+        let all = self.notable.range(after).chain(self.notable.range(..=self.last_doubted));
+        let doubted = all.filter(|id| self.peers[*id].is_doubted() && is_free(id) && !turn.contains(id)).copied();
         let doubted: Vec<NodeId> = doubted.take(DOUBTED_MAX).collect();
         self.last_doubted = doubted.last().copied().unwrap_or(self.last_doubted);
         turn.extend(doubted);
@@ -196,13 +209,32 @@ impl Peers {
 
     /// The peers of whom this node thinks otherwise than at the last call.
     pub fn changed(&mut self) -> Vec<(NodeId, Opinion)> {
-        let changed = |(id, p): (&NodeId, &mut Peer)| std::mem::take(&mut p.changed).then_some((*id, p.opinion));
-        self.peers.iter_mut().filter_map(changed).collect()
+        let mut changed = Vec::new();
+        self.notable.retain(|id| {
+            let peer = self.peers.get_mut(id).expect("who is notable was heard of");
+            changed.extend(std::mem::take(&mut peer.changed).then_some((*id, peer.opinion)));
+            peer.is_amiss()
+        });
+        changed
+    }
+
+    fn notable(&self) -> impl Iterator<Item = (&NodeId, &Peer)> {
+        self.notable.iter().map(|id| (id, &*self.peers[id]))
+    }
+
+    /// Whether this node doubts any peer, or any doubts it.
+    pub fn has_doubts(&self) -> bool {
+        self.notable().any(|(_, p)| p.is_amiss())
+    }
+
+    /// The peers from which the last fetch over TCP failed, in order of id.
+    pub fn unfetched(&self) -> impl Iterator<Item = (NodeId, Why)> {
+        self.notable().filter_map(|(id, p)| Some((*id, p.fetch?)))
     }
 
     /// The peers that are avoided.
     pub fn avoided(&self) -> impl Iterator<Item = (NodeId, Why)> {
-        self.peers.iter().filter_map(|(id, p)| match p.opinion {
+        self.notable().filter_map(|(id, p)| match p.opinion {
             Opinion::Avoided(why) => Some((*id, why)),
             _ => None,
         })
@@ -216,7 +248,7 @@ impl Peers {
 
     /// A peer has answered a probe, and said whether it sees this node as viable, if it knows.
     pub fn answered(&mut self, now: Instant, id: &NodeId, rtt: Duration, sees_me: Option<bool>) {
-        let peer = heard_of(&mut self.peers, now, id);
+        let peer = heard_of(&mut self.peers, &mut self.notable, now, id);
         peer.heard(now, sees_me);
         peer.rtt = Some(rtt);
         if rtt >= LATE {
@@ -229,7 +261,7 @@ impl Peers {
 
     /// A peer has probed this node, and said what it thinks of it.
     pub fn was_probed(&mut self, now: Instant, id: &NodeId, sees_me: Option<bool>) {
-        heard_of(&mut self.peers, now, id).heard(now, sees_me);
+        heard_of(&mut self.peers, &mut self.notable, now, id).heard(now, sees_me);
     }
 
     /// The gossip's own exchanges of about the last second with a neighbour: packets sent and lost.
@@ -237,7 +269,7 @@ impl Peers {
         if sent == 0 {
             return;
         }
-        let peer = heard_of(&mut self.peers, now, id);
+        let peer = heard_of(&mut self.peers, &mut self.notable, now, id);
         let share = (f64::from(lost) / f64::from(sent)).min(1.0);
         let weight = NEWEST.0 * f64::from(sent.min(NEWEST.1)) / f64::from(NEWEST.1);
         peer.lost += (share - peer.lost) * weight;
@@ -252,7 +284,7 @@ impl Peers {
 
     /// A fetch from a peer over TCP has worked, or failed so. That counts once one has worked.
     pub fn fetched(&mut self, now: Instant, id: &NodeId, failed: Option<Why>) {
-        let peer = heard_of(&mut self.peers, now, id);
+        let peer = heard_of(&mut self.peers, &mut self.notable, now, id);
         // a name that cannot be looked up is found after the port has answered
         peer.served |= matches!(failed, None | Some(Why::Resolve));
         if !peer.served && matches!(failed, Some(Why::Connect | Why::Data)) {
@@ -300,9 +332,8 @@ impl Peers {
 
     /// How many peers this node sees as viable, and how many it has an opinion of.
     pub fn sees(&self) -> (usize, usize) {
-        let of = |p: &&Peer| p.opinion != Opinion::Unknown;
         let viable = self.peers.values().filter(|p| p.opinion == Opinion::Viable).count();
-        (viable, self.peers.values().filter(of).count())
+        (viable, self.peers.values().filter(|p| p.opinion != Opinion::Unknown).count())
     }
 
     /// How many peers see this node as viable, and how many have said what they think.
@@ -316,8 +347,14 @@ impl Peers {
     }
 }
 
-fn heard_of<'a>(peers: &'a mut BTreeMap<NodeId, Peer>, now: Instant, id: &NodeId) -> &'a mut Peer {
-    peers.entry(*id).or_insert_with(|| Peer::new(now))
+fn heard_of<'a>(
+    peers: &'a mut BTreeMap<NodeId, Box<Peer>>,
+    notable: &mut BTreeSet<NodeId>,
+    now: Instant,
+    id: &NodeId,
+) -> &'a mut Peer {
+    notable.insert(*id);
+    peers.entry(*id).or_insert_with(|| Box::new(Peer::new(now)))
 }
 
 impl Peer {
@@ -349,6 +386,10 @@ impl Peer {
     /// It failed lately: it is asked until that is settled, and once more so that it knows.
     fn is_doubted(&self) -> bool {
         matches!(self.opinion, Opinion::Avoided(_)) || self.untold
+    }
+
+    fn is_amiss(&self) -> bool {
+        self.is_doubted() || self.fetch.is_some() || self.sees_me.is_some_and(|(viable, _)| !viable)
     }
 
     fn count(&mut self, now: Instant, outcome: Outcome) {

@@ -1,16 +1,23 @@
-//! Packing rows: a column for each vital, differences from row to row, deflated.
+//! Packing rows one by one, each by what differs from the one before, as Gorilla does (Pelkonen et al. 2015).
+//!
+//! ```text
+//! row     gamma: how its pause differs from the one before | bit: has anything changed? then:
+//!         for each slot that changes for the first time: bit 1, its number | bit 0
+//!         for each slot that ever changed: bit: now?
+//!         for each that did: bit: down? | gamma: by how much
+//! ```
 
-use miniz_oxide::deflate::compress_to_vec;
-use miniz_oxide::inflate::decompress_to_vec_with_limit;
+use crate::bits::{Bits, Reader};
 use peermon_model::Instant;
 use peermon_model::vitals::SLOTS;
+use std::time::Duration;
 
-/// Rows of one chunk: two minutes at one a second. More of them pack a little better, but lie unpacked for longer.
-pub const CHUNK_ROWS: usize = 120;
+/// Rows of one chunk: four minutes at one a second. More of them pack a little better, but are unpacked and forgotten together.
+pub const CHUNK_ROWS: usize = 240;
 /// Moments are kept to this many microseconds: as exact as they are known.
 const TICK: u64 = 4_000;
-/// How hard to try, 0 to 10: beyond 6 nothing is won.
-const LEVEL: u8 = 6;
+/// Bits of a slot's number.
+const SLOT_BITS: u32 = SLOTS.ilog2() + 1;
 /// What a chunk takes besides its packed rows: itself, its counters, its places in two lists.
 const CHUNK_BYTES: usize = size_of::<Chunk>() + 16 + 8 + 40;
 
@@ -23,38 +30,101 @@ pub struct Row {
     pub codes: [u8; SLOTS],
 }
 
-/// The longest pause between two rows that a chunk can tell.
-pub(crate) const PAUSE_MAX: std::time::Duration = std::time::Duration::from_micros(u16::MAX as u64 * TICK);
+/// A chunk in the making.
+#[derive(Debug)]
+pub(crate) struct Packer {
+    from: Instant,
+    to: Instant,
+    /// The last row's codes, and the ticks between it and the one before.
+    codes: [u8; SLOTS],
+    pause: i64,
+    rows: u8,
+    /// The slots that have changed so far.
+    moving: u32,
+    bits: Bits,
+}
+
+/// The numbers of the bits that are set.
+fn slots(mut mask: u32) -> impl Iterator<Item = usize> {
+    std::iter::from_fn(move || {
+        let slot = (mask != 0).then(|| mask.trailing_zeros() as usize)?;
+        mask &= mask - 1;
+        Some(slot)
+    })
+}
+
+impl Packer {
+    /// Begins with a row, which is kept whole.
+    pub(crate) fn new(first: &Row) -> Self {
+        let mut bits = Bits::default();
+        first.codes.iter().for_each(|code| bits.put(8, (*code).into()));
+        Packer { from: first.at, to: first.at, codes: first.codes, pause: 0, rows: 1, moving: 0, bits }
+    }
+
+    /// Adds a later row, up to [`CHUNK_ROWS`].
+    pub(crate) fn push(&mut self, row: &Row) {
+        // to the nearest tick: rows come whole ticks apart, give or take a little
+        let ticks = |at: Instant| ((at.as_micros() - self.from.as_micros() + TICK / 2) / TICK) as i64;
+        let pause = ticks(row.at) - ticks(self.to);
+        self.bits.put_gamma(2 * pause.abs_diff(self.pause) + u64::from(pause <= self.pause));
+        let changed = (0..SLOTS).fold(0, |mask, i| mask | u32::from(row.codes[i] != self.codes[i]) << i);
+        self.bits.put(1, (changed != 0).into());
+        if changed != 0 {
+            slots(changed & !self.moving).for_each(|slot| self.bits.put(1 + SLOT_BITS, 1 | (slot as u64) << 1));
+            self.bits.put(1, 0);
+            self.moving |= changed;
+            let now = slots(self.moving).enumerate().fold(0, |now, (n, slot)| now | (changed >> slot & 1) << n);
+            self.bits.put(self.moving.count_ones(), now.into());
+            for slot in slots(changed) {
+                let by = row.codes[slot].wrapping_sub(self.codes[slot]).cast_signed();
+                self.bits.put(1, (by < 0).into());
+                self.bits.put_gamma(by.unsigned_abs().into());
+            }
+        }
+        (self.to, self.codes, self.pause) = (row.at, row.codes, pause);
+        self.rows += 1;
+    }
+
+    /// When its first row was measured.
+    pub(crate) fn from(&self) -> Instant {
+        self.from
+    }
+
+    /// When its last row was measured.
+    pub(crate) fn to(&self) -> Instant {
+        self.to
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.rows.into()
+    }
+
+    /// What it takes beside itself.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bits.bytes()
+    }
+
+    /// Its rows so far.
+    pub(crate) fn chunk(&self) -> Chunk {
+        Chunk { from: self.from, to: self.to, rows: self.rows, packed: self.bits.words() }
+    }
+}
 
 /// Some rows of one node, packed.
 #[derive(Debug)]
 pub struct Chunk {
     from: Instant,
     to: Instant,
-    rows: u16,
-    /// Deflated: 4 bytes that name the slots that vary, every slot's first code, then columns: the time since the row before
-    /// in ticks, its low bytes and its high ones, and the difference of each slot that varies.
-    packed: Box<[u8]>,
+    rows: u8,
+    packed: Box<[u64]>,
 }
 
 impl Chunk {
-    /// Packs rows, oldest first; at least one, fewer than 65,536, and no two further apart than `PAUSE_MAX`.
+    /// Packs rows, oldest first; one to [`CHUNK_ROWS`].
     pub fn of(rows: &[Row]) -> Chunk {
-        let (first, last) = (rows[0], rows[rows.len() - 1]);
-        let ticks = |at: Instant| at.since(first.at).as_micros() as u64 / TICK;
-        let steps: Vec<u16> =
-            rows.windows(2).map(|w| u16::try_from(ticks(w[1].at) - ticks(w[0].at)).unwrap_or(u16::MAX)).collect();
-        let varies = (0..SLOTS).filter(|i| rows.iter().any(|r| r.codes[*i] != first.codes[*i]));
-        let mask = varies.clone().fold(0u32, |m, i| m | 1 << i);
-        let mut plain = mask.to_le_bytes().to_vec();
-        plain.extend_from_slice(&first.codes);
-        plain.extend(steps.iter().map(|s| s.to_le_bytes()[0]));
-        plain.extend(steps.iter().map(|s| s.to_le_bytes()[1]));
-        for i in varies {
-            plain.extend(rows.windows(2).map(|w| w[1].codes[i].wrapping_sub(w[0].codes[i])));
-        }
-        let packed = compress_to_vec(&plain, LEVEL).into_boxed_slice();
-        Chunk { from: first.at, to: last.at, rows: rows.len() as u16, packed }
+        let mut packer = Packer::new(&rows[0]);
+        rows[1..].iter().for_each(|row| packer.push(row));
+        packer.chunk()
     }
 
     /// When its last row was measured.
@@ -70,35 +140,30 @@ impl Chunk {
 
     /// What it takes in memory.
     pub fn bytes(&self) -> usize {
-        CHUNK_BYTES + self.packed.len()
+        CHUNK_BYTES + size_of_val(&*self.packed)
     }
 
     /// Its rows, oldest first. Moments are right to a few milliseconds.
     pub fn rows(&self) -> Vec<Row> {
-        let n = self.len();
-        let most = 4 + SLOTS + (n - 1) * (2 + SLOTS);
-        let plain = decompress_to_vec_with_limit(&self.packed, most).expect("what was packed here");
-        let (mask, rest) = plain.split_first_chunk::<4>().expect("what was packed here");
-        let (first, mut columns) = rest.split_first_chunk::<SLOTS>().expect("what was packed here");
-        let mask = u32::from_le_bytes(*mask);
-        let mut column = || {
-            let (column, rest) = columns.split_at(n - 1);
-            columns = rest;
-            column
-        };
-        let (low, high) = (column(), column());
-        let mut at = self.from;
-        let mut rows = vec![Row { at, codes: *first }; n];
-        for (i, row) in rows[1..].iter_mut().enumerate() {
-            at += std::time::Duration::from_micros(u64::from(u16::from_le_bytes([low[i], high[i]])) * TICK);
-            row.at = at;
-        }
-        for slot in (0..SLOTS).filter(|i| mask & 1 << i != 0) {
-            let mut code = first[slot];
-            for (row, by) in rows[1..].iter_mut().zip(column()) {
-                code = code.wrapping_add(*by);
-                row.codes[slot] = code;
+        let mut bits = Reader::new(&self.packed);
+        let mut row = Row { at: self.from, codes: std::array::from_fn(|_| bits.take(8) as u8) };
+        let (mut rows, mut pause, mut moving) = (vec![row; self.len()], 0, 0_u32);
+        for next in &mut rows[1..] {
+            let by = bits.take_gamma();
+            pause = if by % 2 == 1 { pause - by / 2 } else { pause + by / 2 };
+            row.at += Duration::from_micros(pause * TICK);
+            if bits.take(1) == 1 {
+                while bits.take(1) == 1 {
+                    moving |= 1 << bits.take(SLOT_BITS);
+                }
+                let now = bits.take(moving.count_ones()) as u32;
+                let changed = slots(moving).enumerate().fold(0, |changed, (n, slot)| changed | (now >> n & 1) << slot);
+                for slot in slots(changed) {
+                    let (down, by) = (bits.take(1) == 1, bits.take_gamma() as u8);
+                    row.codes[slot] = row.codes[slot].wrapping_add(if down { by.wrapping_neg() } else { by });
+                }
             }
+            *next = row;
         }
         rows
     }

@@ -1,25 +1,27 @@
 //! Short memory: the last hour of every node's vitals, in little and bounded memory, so that whoever looks sees the past at once.
 //!
-//! A row is kept as often as it came, with the bytes it travelled as ([`peermon_model::vitals`]). The newest rows of a node lie
-//! plainly; every [`CHUNK_ROWS`] of them become a [`Chunk`]: each vital a column of differences, deflated (RFC 1951). The oldest
-//! chunks go when they are too old, or when all together take too much.
+//! A row is kept as often as it came, with the bytes it travelled as ([`peermon_model::vitals`]). It is packed at once, by what
+//! differs from the one before; every [`CHUNK_ROWS`] of them make a [`Chunk`]. The oldest chunks go when they are too old, or when all
+//! together take too much.
 
+mod bits;
 mod chunk;
 mod resample;
 
 pub use chunk::{CHUNK_ROWS, Chunk, Row};
 pub use resample::{Fold, Grid, resample};
 
+use chunk::Packer;
 use peermon_model::vitals::SLOTS;
-use peermon_model::{CustomVital, Instant, NodeEntry, NodeId, Snapshot};
-use std::collections::{BTreeMap, VecDeque};
+use peermon_model::{Instant, NodeEntry, NodeId, Record, Snapshot};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Two rows of one node closer than this are one: a row's moment is known as well as the cluster's clocks agree.
 const SAME: Duration = Duration::from_millis(30);
 /// Nodes of which nothing is left are looked for so often at most.
-const SWEEP_EVERY: Duration = Duration::from_secs(1);
+const SWEEP_EVERY: Duration = Duration::from_secs(10);
 /// What a node costs besides its rows: its entry, the list of its chunks.
 const NODE_BYTES: usize = 200;
 
@@ -49,7 +51,8 @@ pub struct Size {
 #[derive(Debug)]
 pub struct Memory {
     bounds: Bounds,
-    nodes: BTreeMap<NodeId, Past>,
+    /// In order of id.
+    nodes: Vec<Past>,
     /// Whose oldest chunk is the next oldest of all.
     order: VecDeque<NodeId>,
     /// When nodes of which nothing is left were last looked for.
@@ -57,14 +60,15 @@ pub struct Memory {
     size: Size,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Past {
+    /// As in the last table: mostly the next has the very same, which tells whose row it is without a look inside.
+    record: Arc<Record>,
     /// Oldest first.
     chunks: VecDeque<Arc<Chunk>>,
-    /// Those that are no chunk yet, oldest first.
-    fresh: Vec<Row>,
-    /// Its custom vitals, and since when they are these.
-    custom: Vec<CustomVital>,
+    /// The rows after those, one at least.
+    newest: Packer,
+    /// Since when its custom vitals are those of the record.
     custom_since: Instant,
 }
 
@@ -72,7 +76,6 @@ struct Past {
 #[derive(Clone, Debug)]
 pub struct Kept {
     chunks: Vec<Arc<Chunk>>,
-    fresh: Vec<Row>,
     /// Custom vitals of rows before this were others.
     pub custom_since: Instant,
 }
@@ -83,7 +86,6 @@ impl Kept {
         // The one before may be the last of a chunk that ends before `from`.
         let chunk = self.chunks.partition_point(|c| c.to() < from).saturating_sub(1);
         let mut rows: Vec<Row> = self.chunks.iter().skip(chunk).flat_map(|c| c.rows()).collect();
-        rows.extend_from_slice(&self.fresh);
         let first = rows.partition_point(|r| r.at < from).saturating_sub(1);
         rows.drain(..first);
         rows
@@ -93,7 +95,7 @@ impl Kept {
 impl Memory {
     /// Nothing yet.
     pub fn new(bounds: Bounds) -> Self {
-        Memory { bounds, nodes: BTreeMap::new(), order: VecDeque::new(), swept: Instant::ZERO, size: Size::default() }
+        Memory { bounds, nodes: Vec::new(), order: VecDeque::new(), swept: Instant::ZERO, size: Size::default() }
     }
 
     /// Takes from a table the rows that are new. To keep every row, show it every table, or one a period.
@@ -101,27 +103,32 @@ impl Memory {
         // both are in order of id: one step each, where a search for each node would be most of what a table costs
         let (mut known, mut others) = (self.nodes.iter_mut().peekable(), Vec::new());
         for node in &snapshot.nodes {
-            let id = &node.record.id;
-            while known.next_if(|(known, _)| *known < id).is_some() {}
-            match known.next_if(|(known, _)| *known == id) {
-                Some((_, past)) => past.take(node, snapshot.taken, &mut self.size, &mut self.order),
-                None => others.push(node),
+            let is_same = |past: &Past| Arc::ptr_eq(&past.record, &node.record);
+            while known.next_if(|past| !is_same(past) && past.record.id < node.record.id).is_some() {}
+            let past = known.next_if(|past| is_same(past) || past.record.id == node.record.id);
+            let Some(row) = row_of(node, snapshot.taken) else { continue };
+            match past {
+                Some(past) => self.order.extend(past.take(&node.record, &row, self.bounds.keep, &mut self.size)),
+                None => others.push(Past::new(&node.record, &row, &mut self.size)),
             }
         }
-        for node in others.into_iter().filter(|n| n.age.is_some()) {
-            let past = self.nodes.entry(node.record.id).or_insert_with(|| {
-                self.size.bytes += NODE_BYTES;
-                Past::default()
-            });
-            past.take(node, snapshot.taken, &mut self.size, &mut self.order);
+        if !others.is_empty() {
+            self.nodes.reserve_exact(others.len());
+            self.nodes.append(&mut others);
+            self.nodes.sort_by_key(|past| past.record.id);
         }
         self.forget(snapshot.taken);
     }
 
     /// What is kept of a node.
     pub fn of(&self, node: &NodeId) -> Option<Kept> {
-        let past = self.nodes.get(node)?;
-        Some(Kept { chunks: past.chunks.iter().cloned().collect(), fresh: past.fresh.clone(), custom_since: past.custom_since })
+        let past = &self.nodes[self.place(node)?];
+        let chunks = past.chunks.iter().cloned().chain([Arc::new(past.newest.chunk())]).collect();
+        Some(Kept { chunks, custom_since: past.custom_since })
+    }
+
+    fn place(&self, node: &NodeId) -> Option<usize> {
+        self.nodes.binary_search_by(|past| past.record.id.cmp(node)).ok()
     }
 
     /// What is kept, and what it takes.
@@ -138,7 +145,8 @@ impl Memory {
     fn forget(&mut self, now: Instant) {
         let oldest = now.before(self.bounds.keep);
         while let Some(id) = self.order.front() {
-            let past = self.nodes.get_mut(id).expect("a node with chunks is there");
+            let place = self.place(id).expect("a node with chunks is there");
+            let past = &mut self.nodes[place];
             let chunk = past.chunks.front().expect("the order lists chunks that are there");
             let too_much = self.size.bytes > self.bounds.bytes_max;
             if chunk.to() >= oldest && !too_much {
@@ -157,62 +165,57 @@ impl Memory {
         }
         self.swept = now;
         let size = &mut self.size;
-        self.nodes.retain(|_, past| {
-            let stays = !past.chunks.is_empty() || past.last().is_some_and(|last| last >= oldest);
+        self.nodes.retain_mut(|past| {
+            if let Some(record) = Arc::get_mut(&mut past.record) {
+                // no table has it any more, and here only id and custom vitals count
+                (record.facts, record.notices) = Default::default();
+            }
+            let stays = !past.chunks.is_empty() || past.newest.to() >= oldest;
             if !stays {
-                size.bytes -= NODE_BYTES + past.fresh.capacity() * size_of::<Row>();
-                size.rows -= past.fresh.len() as u64;
+                size.bytes -= NODE_BYTES + past.newest.bytes();
+                size.rows -= past.newest.len() as u64;
             }
             stays
         });
     }
 }
 
-/// Any number below half a chunk that differs from node to node.
-fn stagger(id: &NodeId) -> usize {
-    usize::from(id.0[31]) * (CHUNK_ROWS / 2) / 256
+/// A node's row in a table of this time, unless it has none or that is from before this machine's own clock began.
+fn row_of(node: &NodeEntry, taken: Instant) -> Option<Row> {
+    let at = taken.as_nanos().checked_sub(node.age?.as_nanos().try_into().ok()?)?;
+    Some(Row { at: Instant::from_nanos(at), codes: *node.vitals.codes() })
 }
 
 impl Past {
-    /// Takes a node's row from a table of this time, if it is a new one.
-    fn take(&mut self, node: &NodeEntry, taken: Instant, size: &mut Size, order: &mut VecDeque<NodeId>) {
-        let Some(age) = node.age else { return };
-        if age > taken.since(Instant::ZERO) {
-            // before this machine's own clock began
-            return;
-        }
-        let at = taken.before(age);
-        if self.last().is_some_and(|last| at.since(last) < SAME) {
-            return;
-        }
-        if self.custom != node.record.custom {
-            self.custom.clone_from(&node.record.custom);
-            self.custom_since = at;
-        }
-        if self.fresh.last().is_some_and(|r| at.since(r.at) > chunk::PAUSE_MAX) {
-            self.pack(&node.record.id, size, order);
-        }
-        let capacity = self.fresh.capacity();
-        self.fresh.push(Row { at, codes: *node.vitals.codes() });
-        size.bytes += (self.fresh.capacity() - capacity) * size_of::<Row>();
+    fn new(record: &Arc<Record>, first: &Row, size: &mut Size) -> Self {
+        let newest = Packer::new(first);
+        size.bytes += NODE_BYTES + newest.bytes();
         size.rows += 1;
-        // not those of all nodes at once, which would take as long as all others together
-        let full = if self.chunks.is_empty() { 1 + CHUNK_ROWS / 2 + stagger(&node.record.id) } else { CHUNK_ROWS };
-        if self.fresh.len() >= full {
-            self.pack(&node.record.id, size, order);
+        Past { record: Arc::clone(record), chunks: VecDeque::new(), newest, custom_since: first.at }
+    }
+
+    /// Takes a row, if it is a new one; the node's id if a chunk was closed before it.
+    fn take(&mut self, record: &Arc<Record>, row: &Row, keep: Duration, size: &mut Size) -> Option<NodeId> {
+        if row.at < self.newest.to() + SAME {
+            return None;
         }
-    }
-
-    fn pack(&mut self, id: &NodeId, size: &mut Size, order: &mut VecDeque<NodeId>) {
-        let chunk = Chunk::of(&self.fresh);
-        self.fresh.clear();
-        size.bytes += chunk.bytes();
-        self.chunks.push_back(Arc::new(chunk));
-        order.push_back(*id);
-    }
-
-    fn last(&self) -> Option<Instant> {
-        self.fresh.last().map(|r| r.at).or_else(|| self.chunks.back().map(|c| c.to()))
+        let mut closes = self.newest.len() == CHUNK_ROWS || self.newest.from() + keep < row.at;
+        if !Arc::ptr_eq(&self.record, record) && std::mem::replace(&mut self.record, Arc::clone(record)).custom != record.custom {
+            self.custom_since = row.at;
+            // a chunk begins at an exact moment, so no row falls on the wrong side of `custom_since`
+            closes = true;
+        }
+        size.bytes -= self.newest.bytes();
+        if closes {
+            let chunk = std::mem::replace(&mut self.newest, Packer::new(row)).chunk();
+            size.bytes += chunk.bytes();
+            self.chunks.push_back(Arc::new(chunk));
+        } else {
+            self.newest.push(row);
+        }
+        size.bytes += self.newest.bytes();
+        size.rows += 1;
+        closes.then(|| record.id)
     }
 }
 

@@ -107,9 +107,9 @@ fn what_is_too_old_or_too_much_goes() {
         memory.take(&table(4002.0 + bounds.keep.as_secs_f64(), &[]));
         assert_eq!(memory.size(), Size { rows_dropped: size.rows_dropped, ..Size::default() });
     };
-    check(ROOMY, 7200..=7440, false);
-    check(Bounds { keep: Duration::from_secs(600), ..ROOMY }, 1200..=1440, false);
-    check(Bounds { bytes_max: 16_000, ..ROOMY }, 200..=6000, true);
+    check(ROOMY, 7200..=7680, false);
+    check(Bounds { keep: Duration::from_secs(600), ..ROOMY }, 1200..=1680, false);
+    check(Bounds { bytes_max: 8_000, ..ROOMY }, 200..=6000, true);
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn custom_vitals_of_before_are_not_those_of_now() {
     let mut memory = Memory::new(ROOMY);
     let mut first = table(5.0, &[(1, 0.0, 1)]);
     memory.take(&first);
-    Arc::get_mut(&mut first.nodes[0].record).expect("one").custom.push(peermon_model::CustomVital {
+    Arc::make_mut(&mut first.nodes[0].record).custom.push(peermon_model::CustomVital {
         name: "queue".into(),
         unit: peermon_model::Unit::Count,
         quantiser: peermon_model::quantity::Quantiser::Count,
@@ -125,7 +125,7 @@ fn custom_vitals_of_before_are_not_those_of_now() {
     first.taken = at(6.0);
     memory.take(&first);
     assert_eq!(memory.of(&NodeId([1; 32])).expect("kept").custom_since, at(6.0));
-    Arc::get_mut(&mut first.nodes[0].record).expect("one").custom[0].quantiser = peermon_model::quantity::Quantiser::Ratio;
+    Arc::make_mut(&mut first.nodes[0].record).custom[0].quantiser = peermon_model::quantity::Quantiser::Ratio;
     first.taken = at(7.0);
     memory.take(&first);
     assert_eq!(memory.of(&NodeId([1; 32])).expect("kept").custom_since, at(7.0), "the same name, but other codes");
@@ -164,7 +164,7 @@ proptest! {
     #[test]
     fn a_chunk_gives_back_what_was_put_in(
         start in 0u64..1 << 40,
-        rows in prop::collection::vec((1u64..10_000_000, prop::array::uniform27(any::<u8>()), 0u32..1 << 27), 1..300),
+        rows in prop::collection::vec((1u64..10_000_000, prop::array::uniform27(any::<u8>()), 0u32..1 << 27), 1..=CHUNK_ROWS),
     ) {
         let mut now = start;
         let mut last = [0; SLOTS];

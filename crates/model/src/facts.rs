@@ -3,6 +3,7 @@
 use crate::attribute::{Attribute, Unit};
 use crate::limits;
 use std::fmt;
+use std::sync::Arc;
 
 /// A fact's value.
 #[derive(Clone, PartialEq, Debug)]
@@ -116,7 +117,8 @@ impl PartialEq for FactKind {
 /// A node's facts, in the catalogue's order.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Facts {
-    list: Vec<Fact>,
+    /// Most are the same on many machines, and are held once for all of them.
+    list: Vec<Arc<Fact>>,
 }
 
 impl Facts {
@@ -130,21 +132,19 @@ impl Facts {
     }
 
     /// Adds a fact, or replaces the one of the same name.
-    pub fn insert(&mut self, fact: Fact) {
+    pub fn insert(&mut self, fact: impl Into<Arc<Fact>>) {
+        let fact = fact.into();
         let place = |k: &FactKind| FACTS.iter().position(|f| f.code == k.code);
-        match self.list.iter().position(|f| f.kind == fact.kind && f.instance == fact.instance) {
-            Some(i) => self.list[i] = fact,
-            None => {
-                let key = (place(fact.kind), fact.instance.clone());
-                let at = self.list.partition_point(|f| (place(f.kind), f.instance.clone()) <= key);
-                self.list.insert(at, fact);
-            }
+        let key = (place(fact.kind), &fact.instance);
+        match self.list.binary_search_by(|f| (place(f.kind), &f.instance).cmp(&key)) {
+            Ok(i) => self.list[i] = fact,
+            Err(i) => self.list.insert(i, fact),
         }
     }
 
     /// All facts, the most important first.
     pub fn iter(&self) -> impl Iterator<Item = &Fact> {
-        self.list.iter()
+        self.list.iter().map(Arc::as_ref)
     }
 
     /// How many there are.

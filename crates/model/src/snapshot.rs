@@ -67,6 +67,8 @@ pub struct Snapshot {
     pub me: NodeId,
     /// All nodes, in order of id, this one among them (unless it only listens).
     pub nodes: Vec<NodeEntry>,
+    /// Snapshots of one edition have the same records: what was worked out from those alone still holds. 0: not known.
+    pub edition: u64,
     /// All zones, this node's first, then by name.
     pub zones: Vec<ZoneEntry>,
     /// What is claimed of nodes in this table, in order of who claimed and number.
@@ -78,7 +80,15 @@ pub struct Snapshot {
 impl Snapshot {
     /// A table without nodes.
     pub fn empty(me: NodeId) -> Self {
-        Snapshot { taken: Instant::ZERO, me, nodes: Vec::new(), zones: Vec::new(), claims: Vec::new(), clock: Duration::ZERO }
+        Snapshot {
+            taken: Instant::ZERO,
+            me,
+            nodes: Vec::new(),
+            edition: 0,
+            zones: Vec::new(),
+            claims: Vec::new(),
+            clock: Duration::ZERO,
+        }
     }
 
     /// The node with this id.

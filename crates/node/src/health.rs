@@ -90,6 +90,11 @@ impl Node {
         self.health.peers.seen_by(now)
     }
 
+    /// The peers from which the last fetch over TCP failed, in order of id.
+    pub fn unfetched(&self) -> impl Iterator<Item = (NodeId, peermon_model::Why)> {
+        self.health.peers.unfetched()
+    }
+
     /// Takes a fetch over TCP from a peer.
     pub fn handle_fetch(&mut self, now: Instant, id: &NodeId, failed: Option<peermon_model::Why>) {
         if self.is_peer(id) {
@@ -189,9 +194,11 @@ impl Node {
     fn as_peers_see_it(&self, now: Instant) -> ProbeResult {
         let enough = (self.health.peers.up() / 2).clamp(*OPINIONS_MIN.start(), *OPINIONS_MIN.end());
         let few = |(viable, all): (usize, usize)| all >= enough && viable * 2 < all;
-        let (words, severity) = if few(self.health.peers.seen_by(now)) {
+        // counting thousands of opinions is worth it only if there is a bad one
+        let has_doubts = self.health.peers.has_doubts();
+        let (words, severity) = if has_doubts && few(self.health.peers.seen_by(now)) {
             ("most other nodes get no answers from it", Severity::Avoid)
-        } else if few(self.health.peers.sees()) {
+        } else if has_doubts && few(self.health.peers.sees()) {
             // who is cut off with it has nobody else to ask
             ("it gets no answers from most other nodes", Severity::Weak)
         } else {
@@ -227,14 +234,13 @@ impl Node {
         self.tell(now, |t| t.notices = notices);
     }
 
-    /// The table with this node's opinions.
-    pub(crate) fn with_opinions(&self, mut snapshot: Snapshot) -> Snapshot {
+    /// Puts this node's opinions into a table.
+    pub(crate) fn add_opinions(&self, snapshot: &mut Snapshot) {
         for (id, why) in self.health.peers.avoided() {
             if let Ok(i) = snapshot.nodes.binary_search_by(|n| n.record.id.cmp(&id)) {
                 snapshot.nodes[i].avoided = Some(why);
             }
         }
-        snapshot
     }
 }
 

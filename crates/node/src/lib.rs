@@ -369,7 +369,15 @@ impl Node {
 
     /// The table as it is now.
     pub fn snapshot(&self, now: Instant) -> Snapshot {
-        self.with_opinions(self.engine.snapshot(now))
+        let mut snapshot = self.engine.snapshot(now);
+        self.add_opinions(&mut snapshot);
+        snapshot
+    }
+
+    /// Makes a former snapshot the table as it is now; see [`Engine::refresh`].
+    pub fn refresh(&self, now: Instant, snapshot: &mut Snapshot) {
+        self.engine.refresh(now, snapshot);
+        self.add_opinions(snapshot);
     }
 
     /// This node's identity.
@@ -415,6 +423,11 @@ impl Node {
     /// The protocol engine, for tests and the simulator's reference model.
     pub fn engine(&self) -> &Engine {
         &self.engine
+    }
+
+    /// The protocol engine alone, which answers probes and sends none: for the simulator's stage.
+    pub fn into_engine(self) -> Engine {
+        self.engine
     }
 }
 

@@ -97,6 +97,7 @@ fn table() -> Result<Snapshot, Box<dyn std::error::Error>> {
     }
     Ok(Snapshot {
         taken: Instant::from_millis(1_000_000),
+        edition: 0,
         me: NodeId([0; 32]),
         nodes,
         zones: Vec::new(),

@@ -26,7 +26,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 use utoipa::OpenApi;
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
-use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter};
 use utoipa_axum::routes;
 
 /// What every handler needs.
@@ -107,8 +107,10 @@ impl fmt::Debug for App {
 
 /// All addresses, ready to serve.
 pub(crate) fn router(app: Arc<App>) -> Router {
-    let (router, _) = documented().split_for_parts();
-    router
+    // one by one: all descriptions at once take a megabyte, which the allocator would keep
+    let routers = ROUTES.iter().map(|route| OpenApiRouter::default().routes(route()).split_for_parts().0);
+    routers
+        .fold(Router::new(), Router::merge)
         .route(login::STYLE_PATH, get(login_style))
         .fallback(file_or_none)
         .method_not_allowed_fallback(no_such_method)
@@ -117,7 +119,7 @@ pub(crate) fn router(app: Arc<App>) -> Router {
 
 /// The OpenAPI 3.1 document of all addresses.
 pub fn openapi() -> utoipa::openapi::OpenApi {
-    documented().split_for_parts().1
+    ROUTES.iter().fold(OpenApiRouter::with_openapi(Document::openapi()), |all, route| all.routes(route())).into_openapi()
 }
 
 /// What the document says besides the addresses.
@@ -142,36 +144,38 @@ impl utoipa::Modify for Security {
     }
 }
 
-fn documented() -> OpenApiRouter<Arc<App>> {
-    OpenApiRouter::with_openapi(Document::openapi())
-        .routes(routes!(index))
-        .routes(routes!(login_form, log_in))
-        .routes(routes!(log_out))
-        .routes(routes!(nodes))
-        .routes(routes!(node))
-        .routes(routes!(best, choose))
-        .routes(routes!(claims, claim))
-        .routes(routes!(health))
-        .routes(routes!(usage))
-        .routes(routes!(parts))
-        .routes(routes!(cancel_claim))
-        .routes(routes!(zones))
-        .routes(routes!(series))
-        .routes(routes!(status))
-        .routes(routes!(follow))
-        .routes(routes!(follow_table))
-        .routes(routes!(attributes))
-        .routes(routes!(join))
-        .routes(routes!(invite))
-        .routes(routes!(keys))
-        .routes(routes!(rotate))
-        .routes(routes!(announce))
-        .routes(routes!(metrics_here))
-        .routes(routes!(metrics_cluster))
-        .routes(routes!(healthz))
-        .routes(routes!(readyz))
-        .routes(routes!(document))
-}
+type Route = fn() -> UtoipaMethodRouter<Arc<App>>;
+
+/// Every address with its description.
+const ROUTES: &[Route] = &[
+    || routes!(index),
+    || routes!(login_form, log_in),
+    || routes!(log_out),
+    || routes!(nodes),
+    || routes!(node),
+    || routes!(best, choose),
+    || routes!(claims, claim),
+    || routes!(health),
+    || routes!(usage),
+    || routes!(parts),
+    || routes!(cancel_claim),
+    || routes!(zones),
+    || routes!(series),
+    || routes!(status),
+    || routes!(follow),
+    || routes!(follow_table),
+    || routes!(attributes),
+    || routes!(join),
+    || routes!(invite),
+    || routes!(keys),
+    || routes!(rotate),
+    || routes!(announce),
+    || routes!(metrics_here),
+    || routes!(metrics_cluster),
+    || routes!(healthz),
+    || routes!(readyz),
+    || routes!(document),
+];
 
 type Answer = Result<Response, Refusal>;
 type Shared = State<Arc<App>>;

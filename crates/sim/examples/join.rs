@@ -1,5 +1,5 @@
 //! Prints what it costs when a tenth of new nodes joins within 0.2 s:
-//! `cargo run --release -p peermon-sim --example join -- NODES [LOSS]`.
+//! `cargo run --release -p peermon-sim --example join -- NODES [LOSS [SEED]]`.
 #![allow(clippy::print_stdout)]
 
 use peermon_sim::World;
@@ -17,7 +17,7 @@ fn main() -> Result<(), String> {
     if !(0.0..=1.0).contains(&loss) {
         return Err(format!("a loss of {loss}: it is a share, 0 to 1"));
     }
-    let mut world = World::new(5);
+    let mut world = World::new(args.get(2).map_or(5, |seed| *seed as u64));
     world.start_cluster(n);
     world.run_until_all_know_all(Duration::from_secs(120));
     world.network.loss = loss;

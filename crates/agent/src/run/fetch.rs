@@ -32,11 +32,13 @@ pub(crate) struct Fetching {
     last: [Option<NodeId>; 2],
     /// The last turn was one's that had failed.
     doubts: bool,
+    /// Of this edition of the table: the places in it of the others whose API can be reached.
+    serving: (u64, Vec<usize>),
 }
 
 impl Fetching {
     pub(crate) fn new(now: Instant) -> Self {
-        Fetching { tasks: None, next: now + EVERY, last: [None; 2], doubts: false }
+        Fetching { tasks: None, next: now + EVERY, last: [None; 2], doubts: false, serving: (0, Vec::new()) }
     }
 }
 
@@ -51,23 +53,30 @@ impl Loop {
             let port = n.record.facts.number("api.port").filter(|p| (1.0..65_536.0).contains(p))?;
             (!n.record.addresses.is_empty()).then_some(port as u16)
         };
-        let view = |n: &NodeEntry| self.node.peer(now, &n.record.id).and_then(|p| p.fetch);
+        if self.fetching.serving.0 != snapshot.edition {
+            let others = snapshot.nodes.iter().enumerate().filter(|(_, n)| n.record.id != self.id && port(n).is_some());
+            self.fetching.serving = (snapshot.edition, others.map(|(place, _)| place).collect());
+        }
+        let is_up = |n: &&NodeEntry| n.state == MemberState::Alive;
+        let able: Vec<_> = self.fetching.serving.1.iter().map(|place| &snapshot.nodes[*place]).filter(is_up).collect();
+        let unfetched = || self.node.unfetched().filter_map(|(id, why)| Some((snapshot.node(&id)?, why)));
         // Who serves only its own machine by now is held to nothing.
-        let closed: Vec<_> =
-            snapshot.nodes.iter().filter(|n| port(n).is_none() && view(n).is_some()).map(|n| n.record.id).collect();
-        let up = || snapshot.nodes.iter().filter(|n| n.state == MemberState::Alive);
-        let able: Vec<_> = up().filter(|n| n.record.id != self.id).filter_map(|n| Some((n, port(n)?))).collect();
+        let closed: Vec<_> = unfetched().filter(|(n, _)| port(n).is_none()).map(|(n, _)| n.record.id).collect();
         // Every other turn is one's that failed, so that its end is seen soon.
-        let failed: Vec<_> = able.iter().filter(|(n, _)| matches!(view(n), Some(Why::Connect | Why::Data))).copied().collect();
+        let failed = unfetched().filter(|(n, why)| matches!(why, Why::Connect | Why::Data) && port(n).is_some());
+        let failed: Vec<_> = failed.map(|(n, _)| n).filter(is_up).collect();
         self.fetching.doubts = !self.fetching.doubts && !failed.is_empty();
         let kind = usize::from(self.fetching.doubts);
-        let these = if self.fetching.doubts { failed } else { able.clone() };
+        let these = if self.fetching.doubts { &failed } else { &able };
         // Where few can be asked, all nodes together ask each of them some four times a second.
-        let pause = u32::try_from(up().count() / (8 * able.len().max(1))).unwrap_or(u32::MAX).clamp(1, PAUSE_MAX);
+        let up = snapshot.nodes.iter().filter(is_up).count();
+        let pause = u32::try_from(up / (8 * able.len().max(1))).unwrap_or(u32::MAX).clamp(1, PAUSE_MAX);
         self.fetching.next = now + EVERY * pause;
         closed.iter().for_each(|id| self.node.handle_fetch(now, id, None));
-        let after = |id: &NodeId| self.fetching.last[kind].is_some_and(|last| *id > last);
-        let Some((node, port)) = these.iter().find(|(n, _)| after(&n.record.id)).or(these.first()).copied() else { return };
+        // Each begins behind itself, or a cluster that starts at once would ask one node at a time all together.
+        let last = self.fetching.last[kind].unwrap_or(self.id);
+        let next = these.get(these.partition_point(|n| n.record.id <= last)).or(these.first());
+        let Some((node, port)) = next.and_then(|n| Some((n, port(n)?))) else { return };
         let id = node.record.id;
         let to = node.record.addresses.iter().map(|a| SocketAddr::new(a.ip().to_canonical(), port)).collect();
         let task = Task { id, name: node.record.name.to_string(), to };

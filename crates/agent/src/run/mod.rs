@@ -32,7 +32,7 @@ use crate::shared::Shared;
 use crate::signals::Signals;
 use crate::state::Keeper;
 use crate::supervisor::Supervisor;
-use peermon_model::{Facts, Incarnation, Instant, NodeId};
+use peermon_model::{Facts, Incarnation, Instant, NodeId, Snapshot};
 use peermon_node::Node;
 use peermon_trust::Keyring;
 use rustix::event::{PollFd, PollFlags, poll};
@@ -91,6 +91,8 @@ pub(crate) struct Loop {
     announced: Vec<(peermon_model::Notice, Instant)>,
     /// What readers of events are told once a snapshot shows it.
     news: Vec<peermon_api::Event>,
+    /// A snapshot that nobody reads any more: the next is made of it.
+    spare: Option<Snapshot>,
     /// When to end, once it is ending.
     ending: Option<Instant>,
 }

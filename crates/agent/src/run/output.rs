@@ -4,7 +4,7 @@ use super::Loop;
 use crate::clock;
 use crate::net::Sent;
 use peermon_api as api;
-use peermon_model::Instant;
+use peermon_model::{Instant, Snapshot};
 use peermon_node::{Destination, Event, SendError};
 use std::time::Duration;
 
@@ -123,7 +123,9 @@ impl Loop {
     pub(super) fn publish(&mut self, now: Instant) {
         // of processor time: on a busy machine one that was put aside in the middle of this would show a table a second old all the time
         let before = clock::thread_time();
-        self.shared.show(self.node.snapshot(now));
+        let mut snapshot = self.spare.take().unwrap_or_else(|| Snapshot::empty(self.id));
+        self.node.refresh(now, &mut snapshot);
+        self.spare = self.shared.show(snapshot);
         self.news.drain(..).for_each(|event| self.shared.fanout.tell(&event));
         let cost = clock::thread_time().saturating_sub(before);
         self.tally.snapshots += 1;

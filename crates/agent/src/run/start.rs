@@ -177,6 +177,7 @@ pub(crate) fn start_with(config: Config, source: Box<dyn Source>) -> Result<(Loo
         },
         announced: Vec::new(),
         news: Vec::new(),
+        spare: None,
         ending: None,
     };
     if let Some(error) = &life.problem {

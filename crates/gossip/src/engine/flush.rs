@@ -71,10 +71,11 @@ impl Engine {
         }
         // Rows newest first would starve none: all of a wave's rows have one version. They go before records, or a joiner's table
         // would hold them up; but a row whose record is still to be told means nothing to the peer.
-        // This node's own row goes in any case: it says that this node lives.
+        // This node's own row says that this node lives: only its first to a peer of its zone waits, and only if records can go.
         let link = self.link(l);
         let mut dirty = link.take_dirty();
-        let mut later: Vec<Handle> = dirty.extract_if(.., |h| *h != ME && (spent || link.is_record_marked(*h))).collect();
+        let may_wait = |h: Handle| h != ME || !(saves || link.is_border() || link.known.has_any(ME));
+        let mut later: Vec<Handle> = dirty.extract_if(.., |h| may_wait(*h) && (spent || link.is_record_marked(*h))).collect();
         // made when they are needed: over a full link thousands may wait
         let (mut bases, mut later_bases) = (None, None);
         let (mut next_row, mut next_later) = (0, 0);

@@ -519,6 +519,17 @@ impl Engine {
         }
     }
 
+    /// The table has come: this node takes its place in the rings. Neighbours who heard of it first have opened their links already, and
+    /// would wait for its row until the next wave.
+    pub(super) fn settle(&mut self, now: Instant) {
+        self.settling = Settling::over(now);
+        self.recompute(now);
+        for link in self.links.iter_mut().flatten().filter(|l| l.ring && !l.is_border()) {
+            link.mark(ME);
+            link.flush_by(now + c::HOLD_URGENT);
+        }
+    }
+
     /// Whether a peer was greeted for its table, and either it is coming or the peer may still begin.
     fn is_told_table(&self, now: Instant) -> bool {
         let s = &self.settling;

@@ -460,15 +460,17 @@ impl Link {
         self.lost.lacks_base(peer_handle, whole, packet)
     }
 
-    /// Asks the peer to tell a handle anew, once a second at most.
+    /// Asks the peer to tell a handle anew, twice a second at most.
     pub(crate) fn tell_unknown(&mut self, peer_handle: u16, now: Instant) {
-        // 256 a second are enough to recover a link whose state was lost; the first is the oldest
+        // 256 handles a second are enough to recover a link whose state was lost; the first is the oldest
         let lately = |at: Instant| now - at < Duration::from_secs(1);
-        if self.unknown_told.len() >= 256 && self.unknown_told.first().is_some_and(|(_, at)| lately(*at)) {
+        if self.unknown_told.len() >= 2 * 256 && self.unknown_told.first().is_some_and(|(_, at)| lately(*at)) {
             return;
         }
         self.unknown_told.retain(|(_, at)| lately(*at));
-        if !self.unknown_told.iter().any(|(h, _)| *h == peer_handle) {
+        // twice, since in the answer the row may overtake its record again
+        let told = self.unknown_told.iter().filter(|(h, _)| *h == peer_handle).count();
+        if told < 2 && !self.unknown.contains(&peer_handle) {
             self.unknown_told.push((peer_handle, now));
             self.unknown.push(peer_handle);
         }

@@ -15,7 +15,7 @@ use peermon_model::vitals::SLOTS;
 use peermon_model::{Instant, MemberState, Record, ZoneSummary};
 use peermon_trust::Half;
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// A node's place in this table; other nodes have other numbers for it.
@@ -379,9 +379,34 @@ pub(crate) struct Members {
     shared_halves: BTreeSet<u32>,
     /// By handle; apart, since this byte would make a member eight longer.
     probed: Vec<Probed>,
+    edition: u64,
+    /// Of this edition, once somebody has asked.
+    in_order: OnceLock<Vec<(Handle, u32)>>,
 }
 
 impl Members {
+    /// Another number whenever a record has come or gone.
+    pub(crate) fn edition(&self) -> u64 {
+        self.edition
+    }
+
+    /// All in order of id, with their records' periods in microseconds: records lie scattered, and to visit each takes longer than all
+    /// else in a snapshot.
+    pub(crate) fn in_order(&self) -> &[(Handle, u32)] {
+        self.in_order.get_or_init(|| {
+            let mut order: Vec<_> = self.iter().map(|(h, m)| (h, m.record().period.as_micros() as u32)).collect();
+            // no two members share the first 8 bytes
+            order.sort_by_cached_key(|(h, _)| self.at(*h).nid().swap_bytes());
+            order
+        })
+    }
+
+    /// A record of the life with this tag comes or goes. The tag keeps the editions of two engines apart.
+    fn edit(&mut self, tag: u32) {
+        self.edition = mix(self.edition ^ u64::from(tag)) | 1;
+        self.in_order.take();
+    }
+
     /// Nodes in the table, this one among them.
     pub(crate) fn len(&self) -> usize {
         self.by_nid.len()
@@ -492,6 +517,7 @@ impl Members {
         }
         self.by_nid.insert(key(member.nid()), h);
         self.put_probed(h, Probed::default());
+        self.edit(member.tag());
         self.by_tag.insert(member.tag() as u16, h);
         self.slots[h as usize] = Some(member);
         h
@@ -519,6 +545,7 @@ impl Members {
 
     fn untag(&mut self, h: Handle) {
         let tag = self.at(h).tag();
+        self.edit(tag);
         self.by_tag.remove(tag as u16, h);
     }
 }

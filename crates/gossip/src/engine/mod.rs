@@ -50,7 +50,7 @@ use peermon_model::{Incarnation, Instant, MemberState, NodeId, NodeName, Record,
 use peermon_trust::{CookieJar, Half, Keyring, NodeKey};
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// Where a datagram goes.
@@ -202,6 +202,7 @@ pub struct Engine {
     clock: Clock,
     rng: Rng,
     shared: Option<Arc<dyn SharedRecords>>,
+    facts: crate::wire::record::KnownFacts,
     secret: [u8; 32],
     secrets_used: u64,
     cookies: CookieJar,
@@ -211,6 +212,8 @@ pub struct Engine {
     pace: pace::Pace,
     /// Of all members that are up, and of those of this zone.
     set_hash: (u64, u64),
+    /// Of the same set, once somebody has asked.
+    median_budget: OnceLock<Option<f64>>,
     /// Nodes whose records were refused, and when.
     refused: BTreeMap<u64, Instant>,
     /// The newest row of any node that was forgotten.
@@ -303,6 +306,7 @@ impl Engine {
             rng: Rng::new(u64::from_le_bytes(rng_seed)),
             cookies: CookieJar::new(&derived(&seed, b"cookies", 0)),
             shared: None,
+            facts: Default::default(),
             secret: seed,
             secrets_used: 0,
             own: Own {
@@ -317,6 +321,7 @@ impl Engine {
                 clashed_at: now,
             },
             pace: pace::Pace::new(),
+            median_budget: OnceLock::new(),
             refused: BTreeMap::new(),
             forgotten: Version::NONE,
             set_hash: if config.listen_only { (0, 0) } else { (set_hash, set_hash) },
@@ -392,8 +397,7 @@ impl Engine {
         }
         self.contact(now);
         if now >= self.settling.quiet {
-            self.settling = join::Settling::over(now);
-            self.recompute(now);
+            self.settle(now);
         }
         if now >= self.housekeep_at {
             self.housekeep(now);

@@ -228,6 +228,10 @@ impl Engine {
 
     /// What the members may spend: the median, so that one odd machine neither slows all others nor hurries them.
     fn budget(&self) -> Option<f64> {
+        *self.median_budget.get_or_init(|| self.find_budget())
+    }
+
+    fn find_budget(&self) -> Option<f64> {
         let mut all: Vec<u32> = self.members.iter().filter(|(_, m)| m.is_up()).map(|(_, m)| m.record().budget).collect();
         // no limit is the highest one
         all.iter_mut().for_each(|b| *b = b.wrapping_sub(1));

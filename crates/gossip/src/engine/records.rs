@@ -134,11 +134,11 @@ impl Engine {
     }
 
     /// Reads a record's bytes; whether they are signed is asked later, when it is known to matter.
-    pub(super) fn read_signed(&self, signed: &[u8]) -> Result<Told, Malformed> {
+    pub(super) fn read_signed(&mut self, signed: &[u8]) -> Result<Told, Malformed> {
         if let Some(published) = self.shared.as_ref().and_then(|s| s.find(signed)) {
             return Ok(Told { published, verified: true });
         }
-        Ok(Told { published: Published::new(record::decode(signed)?, signed.into()), verified: false })
+        Ok(Told { published: Published::new(record::decode(signed, &mut self.facts)?, signed.into()), verified: false })
     }
 
     pub(super) fn is_signed(&self, told: &Told) -> bool {

@@ -73,6 +73,25 @@ impl Engine {
         result.map(|()| any)
     }
 
+    /// Takes another engine's latest row without a packet, and has no link bring it any more. With `passes_on` it goes at once to all
+    /// peers that lack it. For the simulator's stage, where a few engines stand for a cluster.
+    pub fn overhear(&mut self, now: Instant, origin: &Engine, passes_on: bool) {
+        let theirs = origin.members.at(ME);
+        let Some(o) = self.members.handle(theirs.nid()) else { return };
+        self.revive(now, o);
+        let m = self.members.at_mut(o);
+        (m.version, m.codes, m.changes, m.heard) = (theirs.version, theirs.codes, theirs.changes, now);
+        let parent = usize::from(m.parent);
+        if let Some(link) = self.link_if(parent) {
+            link.prunes.push(o);
+        }
+        self.set_parent(o, NO_LINK);
+        for link in self.links.iter_mut().flatten().filter(|l| passes_on && l.ever_heard) {
+            link.mark(o);
+            link.flush_by(now);
+        }
+    }
+
     /// [Fetches](fetch) what is held of whom a link's peer means by these handles.
     fn fetch_theirs(&self, l: usize, theirs: impl Iterator<Item = u16> + Clone) {
         let Some(link) = &self.links[l] else { return };

@@ -25,7 +25,9 @@ impl Engine {
     pub(super) fn start_sync(&mut self, now: Instant, l: usize, whole: bool) {
         self.counters.synchronisations += u64::from(whole);
         let told = self.members.iter().filter(|(_, m)| self.is_current(m, now));
-        let fresh: Vec<(Handle, bool)> = told.map(|(h, m)| (h, m.is_up() && self.is_fresh(m, now))).collect();
+        // the first rows of those who join at the same time are still to come
+        let has_rows = |m: &Member| m.is_up() && (self.is_fresh(m, now) || (whole && m.version == Version::NONE));
+        let fresh: Vec<(Handle, bool)> = told.map(|(h, m)| (h, has_rows(m))).collect();
         // Who left while the two could not speak: to the peer it is only down, and no fingerprint says otherwise.
         let mut left: Vec<(Instant, Handle)> =
             self.members.iter().filter(|(_, m)| !whole && m.state == MemberState::Left).map(|(h, m)| (m.since, h)).collect();
@@ -87,6 +89,7 @@ impl Engine {
 
     /// Puts a member's fingerprint into those of the sets it belongs to, or takes it out.
     pub(super) fn toggle(&mut self, z: ZoneIndex, fingerprint: u64) {
+        self.median_budget.take();
         self.set_hash.0 ^= fingerprint;
         if z == HERE {
             self.set_hash.1 ^= fingerprint;

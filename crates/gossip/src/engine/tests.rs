@@ -302,3 +302,27 @@ fn two_neighbours_with_one_address_each_that_move_together_talk_again() {
         assert!(scene.engine(i).links.iter().flatten().all(|l| l.addr != address(99)));
     }
 }
+
+#[test]
+fn a_refreshed_snapshot_is_a_new_one_whatever_happened() {
+    let mut scene = Scene::new(&["a", "a", "a", "b"]);
+    scene.at(0).config.remove_after = s(6);
+    let mut kept = scene.engine(1).snapshot(scene.now);
+    type Change = fn(&mut Scene);
+    let changes: [(Change, bool); 6] = [
+        (|_| {}, true),
+        (|w| w.engines[2] = None, false),
+        (|w| w.run(s(6)), true),
+        (|w| w.engines[1] = Some(engine(w.now, 1, "a", vec![address(0)])), true),
+        (|w| w.engines[2] = Some(engine(w.now, 2, "a", vec![address(0)])), true),
+        (|_| {}, false),
+    ];
+    for (n, (change, has_other_records)) in changes.into_iter().enumerate() {
+        let edition = kept.edition;
+        change(&mut scene);
+        scene.run(s(4));
+        scene.engine(0).refresh(scene.now, &mut kept);
+        assert_eq!(format!("{kept:?}"), format!("{:?}", scene.engine(0).snapshot(scene.now)), "change {n}");
+        assert_eq!(kept.edition != edition, has_other_records, "change {n}");
+    }
+}

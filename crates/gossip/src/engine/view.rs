@@ -2,9 +2,11 @@
 
 use super::Engine;
 use super::members::{Handle, ME};
+use super::zones::HERE;
+use crate::cache::fetch;
 use crate::time::Version;
 use peermon_model::vitals::SLOTS;
-use peermon_model::{Incarnation, Instant, MemberState, NodeEntry, NodeName, Snapshot, Vitals};
+use peermon_model::{Incarnation, Instant, MemberState, NodeEntry, NodeName, Record, Snapshot, Vitals};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,39 +63,45 @@ pub struct Held<'a> {
     pub codes: &'a [u8; SLOTS],
 }
 
+/// An entry of which only the record is right yet.
+fn blank(record: &Arc<Record>) -> NodeEntry {
+    let (vitals, period, age, in_state, hidden, avoided) = Default::default();
+    NodeEntry { record: Arc::clone(record), state: MemberState::Down, vitals, period, age, in_state, hidden, avoided }
+}
+
 impl Engine {
     /// The table as it is now.
     pub fn snapshot(&self, now: Instant) -> Snapshot {
+        let mut snapshot = Snapshot::empty(self.me.id);
+        self.refresh(now, &mut snapshot);
+        snapshot
+    }
+
+    /// Makes a former snapshot the table as it is now, which is several times cheaper than a new one while records stay the same.
+    pub fn refresh(&self, now: Instant, snapshot: &mut Snapshot) {
         let clock = self.clock.at(now);
-        // in order of id, whose first 8 bytes no two members share: asking each record for the rest would take as long as all else
-        let listed = self.members.iter().filter(|(h, _)| self.is_listed(*h));
-        let mut order: Vec<(u64, Handle)> = listed.map(|(h, m)| (m.nid().swap_bytes(), h)).collect();
-        order.sort_unstable();
-        let nodes = order
-            .into_iter()
-            .map(|(_, h)| {
-                let m = self.members.at(h);
-                let gone = matches!(m.state, MemberState::Down | MemberState::Left);
-                NodeEntry {
-                    record: Arc::clone(&m.published.record),
-                    state: self.shown_state(h, m),
-                    period: self.member_period(m),
-                    vitals: self.row_of(h),
-                    age: (m.version != Version::NONE).then(|| m.version.age(clock)),
-                    in_state: m.in_state(now),
-                    avoided: None,
-                    hidden: gone && m.in_state(now) > self.config.hide_after,
-                }
-            })
-            .collect();
-        Snapshot {
-            taken: now,
-            me: self.me.id,
-            nodes,
-            zones: self.zone_entries(now),
-            claims: self.claim_entries(now),
-            clock: Duration::from_micros(clock.0),
+        let listed = self.members.in_order().iter().filter(|(h, _)| self.is_listed(*h));
+        let (mut nodes, edition) = (std::mem::take(&mut snapshot.nodes), self.members.edition());
+        // in the order in which they lie, which the processor foresees
+        fetch(self.members.iter().map(|(_, m)| m.ends()));
+        if snapshot.edition != edition {
+            nodes.clear();
+            nodes.reserve_exact(self.members.len());
+            nodes.extend(listed.clone().map(|(h, _)| blank(&self.members.at(*h).published.record)));
         }
+        let here = self.zone_period(HERE);
+        for (node, &(h, period)) in nodes.iter_mut().zip(listed) {
+            let m = self.members.at(h);
+            node.state = self.shown_state(h, m);
+            node.period = Duration::from_micros(period.into()).max(if m.zone == HERE { here } else { self.zone_period(m.zone) });
+            node.vitals = m.codes.into();
+            node.age = (m.version != Version::NONE).then(|| m.version.age(clock));
+            node.in_state = m.in_state(now);
+            node.hidden = !m.is_up() && node.in_state > self.config.hide_after;
+            node.avoided = None;
+        }
+        let (zones, claims) = (self.zone_entries(now), self.claim_entries(now));
+        *snapshot = Snapshot { taken: now, me: self.me.id, nodes, edition, zones, claims, clock: Duration::from_micros(clock.0) };
     }
 
     fn shown_state(&self, h: super::members::Handle, m: &super::members::Member) -> MemberState {

@@ -2,11 +2,13 @@
 
 use super::packed::{PLAIN_MAX, pack, unpack};
 use super::{Malformed, Reader, put_address, put_text, put_varint};
+use crate::rng::mix;
 use peermon_model::facts::FACTS;
 use peermon_model::{
     CustomVital, Fact, Facts, Incarnation, NodeId, NodeName, Notice, Quantiser, Record, Sequence, Unit, Value, limits,
 };
 use peermon_trust::{NodeKey, SIGNATURE_BYTES, verify};
+use std::sync::Arc;
 use std::time::Duration;
 
 const FORMAT: u8 = 3;
@@ -139,8 +141,27 @@ pub(crate) fn peek(signed: &[u8]) -> Option<(NodeId, (Incarnation, Sequence))> {
     Some((NodeId(r.array().ok()?), (Incarnation(r.u32().ok()?), Sequence(r.u32().ok()?))))
 }
 
+/// Facts read lately, each at the place that its bytes give it: machines tell much the same, and their records share that. A fact that
+/// has lost its place to another is only held once more.
+#[derive(Debug, Default)]
+pub(crate) struct KnownFacts(Vec<Option<Arc<Fact>>>);
+
+impl KnownFacts {
+    /// Many times the facts of some kinds of machine.
+    const PLACES: usize = 2_048;
+
+    fn share(&mut self, fact: Fact, bytes: &[u8]) -> Arc<Fact> {
+        self.0.resize(Self::PLACES, None);
+        let hash = bytes.iter().fold(u64::from(fact.kind.code), |hash, byte| mix(hash) ^ u64::from(*byte));
+        match &mut self.0[mix(hash) as usize % Self::PLACES] {
+            Some(known) if **known == fact => Arc::clone(known),
+            place => Arc::clone(place.insert(Arc::new(fact))),
+        }
+    }
+}
+
 /// Reads signed bytes without asking whether the signature is right: rank and id are at hand before the costly check.
-pub(crate) fn decode(signed: &[u8]) -> Result<Record, Malformed> {
+pub(crate) fn decode(signed: &[u8], known: &mut KnownFacts) -> Result<Record, Malformed> {
     if signed.len() > limits::RECORD_BYTES_MAX {
         return Err(Malformed("a record is too long"));
     }
@@ -173,7 +194,7 @@ pub(crate) fn decode(signed: &[u8]) -> Result<Record, Malformed> {
         let body = Reader(r.bytes(n)?);
         // a fact this version does not know is passed on, not shown
         if let Some(kind) = FACTS.iter().find(|f| f.code == code) {
-            facts.insert(fact(kind, body)?);
+            facts.insert(known.share(fact(kind, body)?, body.0));
         }
     }
     if period < crate::config::PERIODS.0 || period > crate::config::PERIODS.1 {
@@ -213,7 +234,11 @@ fn list<'a, T>(
     if n > max {
         return Err(Malformed("a list is too long"));
     }
-    (0..n).map(|_| item(r)).collect()
+    let mut items = Vec::with_capacity(n);
+    for _ in 0..n {
+        items.push(item(r)?);
+    }
+    Ok(items)
 }
 
 fn clean(s: &str) -> Result<Box<str>, Malformed> {
@@ -282,6 +307,26 @@ pub(crate) mod tests {
             notices: vec![Notice { since: 77, ..Notice::new("maintenance", "on Friday") }],
             facts_dropped: 0,
         }
+    }
+
+    fn decode(signed: &[u8]) -> Result<Record, Malformed> {
+        super::decode(signed, &mut KnownFacts::default())
+    }
+
+    #[test]
+    fn what_machines_have_in_common_is_held_once() {
+        let (key, mut known) = (NodeKey::from_seed(&[1; 32]), KnownFacts::default());
+        let read = |n: u32| {
+            let mut sent = record(&key);
+            sent.facts.put("host.name", None, Value::text(&format!("host-{n}")));
+            let back = super::decode(&sign(&mut sent, &key), &mut known).expect("well formed");
+            assert_eq!(back, sent);
+            back
+        };
+        // so many that some names fall on one place
+        let all: Vec<Record> = (0..300).map(read).collect();
+        let held: std::collections::BTreeSet<_> = all.iter().flat_map(|r| r.facts.iter()).map(std::ptr::from_ref).collect();
+        assert!((303..310).contains(&held.len()), "{} of 1,200", held.len());
     }
 
     #[test]

@@ -113,6 +113,7 @@ pub(crate) fn table(all: &[Told], from: usize, now: f64, delay: f64) -> Snapshot
         taken: Instant::from_nanos((now * 1e9) as u64),
         me: id(from),
         nodes: nodes.collect(),
+        edition: 0,
         zones: Vec::new(),
         claims: Vec::new(),
         clock: Duration::ZERO,

@@ -121,6 +121,23 @@ fn a_join_costs_little_and_the_next_wave_knows_all() {
     assert!(each < JOIN_BYTES, "{each} bytes a node");
 }
 
+/// A joiner told its first row only over links that it had opened itself, the seed's own row came before its record, and a row that
+/// overtook its record twice was not asked for again: each of these waited for the next wave.
+#[test]
+fn joiners_are_known_without_a_wave() {
+    for seed in 1..=6 {
+        let mut world = cluster(seed, 150);
+        world.run_for(s(15));
+        let phase = |w: &World| w.hosts[0].node.as_ref().map_or(0, |n| n.engine().cluster_time(w.local(0)).0 / 1_000 % 1_000);
+        world.run_until(s(2), "a wave's checks are over", |w| (500..520).contains(&phase(w)));
+        for i in 0..15 {
+            world.add_host(vec![world.hosts[i * 9].address]);
+            world.run_for(ms(10));
+        }
+        world.run_until_all_know_all(ms(200));
+    }
+}
+
 /// A joiner that has no table yet told those who asked it for one what it had, and they took that for the whole.
 #[test]
 fn who_asks_a_joiner_is_sent_on_to_who_knows() {
