@@ -91,6 +91,10 @@ bench-placement: ## what choosing nodes is worth, from the simulator, into docs/
 bench-scale: bench-build ## NODES (300) daemons on this machine, beside the simulator with as many (about 4 min)
 	@"$(TARGET)/release/peermon-bench" scale --peermon "$(TARGET)/release/peermon" --nodes "$(or $(NODES),300)"
 
+.PHONY: bench-among
+bench-among: bench-build ## what one daemon costs among 500 and 2,200 simulated nodes (3 min); OPTIONS="--nodes 10000 --seconds 60"
+	@"$(TARGET)/release/peermon-bench" among --peermon "$(TARGET)/release/peermon" $(OPTIONS)
+
 .PHONY: bench-anchors
 bench-anchors: bench-build ## peermon beside chitchat and serf, NODES (50,100,200) of each, in one table (about 20 min, as root)
 	@xtask/deps.sh anchors

@@ -63,6 +63,8 @@ pub struct Cost {
     pub datagrams: f64,
     /// Bytes of a row without headers.
     pub row_bytes: f64,
+    /// New rows per second.
+    pub rows: f64,
     /// Rows received for each that was new.
     pub redundancy: f64,
     /// Times per second that its cluster clock jumped: none in a steady state.
@@ -129,21 +131,7 @@ impl Fleet {
     /// # Errors
     /// If one has ended or does not answer.
     pub fn cost(&self, length: Duration) -> Result<Vec<Cost>> {
-        let mut watches: Vec<Watch> =
-            self.daemons.iter().map(|d| Ok(Watch::new(d.pid().context("it has ended")?))).collect::<Result<_>>()?;
-        let mut start = Vec::new();
-        for (d, w) in self.daemons.iter().zip(&mut watches) {
-            start.push(Look { status: d.ask().status()?, at: Instant::now(), used: w.look()? });
-        }
-        std::thread::sleep(length);
-        let mut costs = Vec::new();
-        for ((d, w), before) in self.daemons.iter().zip(&mut watches).zip(&start) {
-            let used = w.look()?;
-            let memory = w.memory()?;
-            let after = Look { status: d.ask().status()?, at: Instant::now(), used };
-            costs.push(Cost::between(before, &after, memory.resident as f64, memory.anonymous as f64)?);
-        }
-        Ok(costs)
+        costs(&self.daemons, length)
     }
 
     /// The ages of all nodes at all nodes, asked of one node after the other.
@@ -242,6 +230,28 @@ impl Fleet {
     }
 }
 
+/// As [`Fleet::cost`], of any daemons.
+///
+/// # Errors
+/// If one has ended or does not answer.
+pub fn costs(daemons: &[Daemon], length: Duration) -> Result<Vec<Cost>> {
+    let mut watches: Vec<Watch> =
+        daemons.iter().map(|d| Ok(Watch::new(d.pid().context("it has ended")?))).collect::<Result<_>>()?;
+    let mut start = Vec::new();
+    for (d, w) in daemons.iter().zip(&mut watches) {
+        start.push(Look { status: d.ask().status()?, at: Instant::now(), used: w.look()? });
+    }
+    std::thread::sleep(length);
+    let mut costs = Vec::new();
+    for ((d, w), before) in daemons.iter().zip(&mut watches).zip(&start) {
+        let used = w.look()?;
+        let memory = w.memory()?;
+        let after = Look { status: d.ask().status()?, at: Instant::now(), used };
+        costs.push(Cost::between(before, &after, memory.resident as f64, memory.anonymous as f64)?);
+    }
+    Ok(costs)
+}
+
 /// Which nodes are killed, by their place among those that are left: none of the seeds, and spread.
 pub fn victims(nodes: usize) -> impl Iterator<Item = usize> {
     (0..DEATHS.min(nodes.saturating_sub(3))).map(move |k| 2 + (nodes - 3 - k) * (k + 1) / (DEATHS + 1))
@@ -296,6 +306,7 @@ impl Cost {
             bytes: grew("gossip.tx.bytes")?,
             datagrams: grew("gossip.tx.datagrams")?,
             row_bytes: grew("gossip.rows.sent.bytes")? / grew("gossip.rows.sent")?,
+            rows,
             redundancy: grew("gossip.rows.received")? / rows,
             clock_steps: grew("gossip.clock.steps")?,
         })

@@ -25,6 +25,7 @@ mod network;
 mod queue;
 mod rng;
 mod shared;
+mod stage;
 pub mod traces;
 mod world;
 
@@ -33,5 +34,6 @@ pub use hostile::Attack;
 pub use machine::Workload;
 pub use network::{Burst, Cut, DropReason, Drops, Line, Network, Path, Scope};
 pub use rng::Rng;
+pub use stage::Stage;
 pub use traces::Series;
 pub use world::{Host, World};

@@ -12,6 +12,13 @@ fn key(signed: &[u8]) -> Option<[u8; 16]> {
     signed.get(signed.len().checked_sub(peermon_trust::SIGNATURE_BYTES)?..)?.first_chunk().copied()
 }
 
+impl Shared {
+    /// All that were ever kept.
+    pub(crate) fn all(&self) -> Vec<Arc<Published>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+    }
+}
+
 impl SharedRecords for Shared {
     fn find(&self, signed: &[u8]) -> Option<Arc<Published>> {
         let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
