@@ -8,7 +8,6 @@ use peermon_sim::Stage;
 use peermon_testbed::{Daemon, Directory, Spec};
 use rustix::event::{PollFd, PollFlags, Timespec, epoll, poll};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use rustix::time::{ClockId, clock_gettime};
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -16,8 +15,6 @@ use std::time::{Duration, Instant};
 const KEY: [u8; 32] = [2; 32];
 /// Until the link to the seed has ended, and what nobody asks for rests.
 const SETTLE: Duration = Duration::from_secs(40);
-/// A stage that has sent nothing for so long is over.
-const SILENCE: Duration = Duration::from_secs(5);
 /// How the daemon is configured: as it comes, and without self-probes and processes, and with the shortest memory.
 const KINDS: [(&str, &str); 2] =
     [("as it comes", ""), ("frugal", "memory.keep = \"1min\"\nprocesses = \"off\"\nprobes.without = [\"all\"]\n")];
@@ -31,32 +28,20 @@ pub(crate) fn run(peermon: &Path, sizes: &[usize], length: Duration) -> Result<(
             // so that their waves do not meet
             std::thread::sleep(Duration::from_secs(1) / runs.len() as u32);
             let began = Instant::now();
-            scope.spawn(move || Ok(row(nodes, kind, measure(peermon, nodes, config, began, length)?)))
+            scope.spawn(move || Ok(row(nodes, kind, &measure(peermon, nodes, config, began, length)?)))
         };
         let threads: Vec<_> = runs.iter().map(start).collect();
         threads.into_iter().map(|t| t.join().expect("it does not panic")).collect()
     });
-    let heads = [
-        "",
-        "nodes",
-        "% of a core",
-        "an echo's",
-        "resident, MB",
-        "heap, MB",
-        "wake-ups/s",
-        "sent, kB/s",
-        "datagrams/s",
-        "rows / new",
-    ];
+    let heads = ["", "nodes", "% of a core", "resident, MB", "heap, MB", "wake-ups/s", "sent, kB/s", "datagrams/s", "rows / new"];
     table::print(&heads, &rows?);
     Ok(())
 }
 
-fn row(nodes: usize, kind: &str, (c, floor): (Cost, f64)) -> Vec<String> {
+fn row(nodes: usize, kind: &str, c: &Cost) -> Vec<String> {
     let figures = [
         (nodes as f64, 0),
         (c.cpu * 100.0, 2),
-        (floor * 100.0, 2),
         (c.resident / 1e6, 1),
         (c.anonymous / 1e6, 1),
         (c.wakeups, 0),
@@ -67,8 +52,7 @@ fn row(nodes: usize, kind: &str, (c, floor): (Cost, f64)) -> Vec<String> {
     std::iter::once(kind.into()).chain(figures.map(|(value, digits)| format!("{value:.digits$}"))).collect()
 }
 
-/// What the daemon costs, and what an [`echo`] of the same datagrams does.
-fn measure(peermon: &Path, nodes: usize, config: &str, began: Instant, length: Duration) -> Result<(Cost, f64)> {
+fn measure(peermon: &Path, nodes: usize, config: &str, began: Instant, length: Duration) -> Result<Cost> {
     // an address each, or there would be too few ports
     let bind = |i| UdpSocket::bind((Ipv4Addr::from_bits(Ipv4Addr::LOCALHOST.to_bits() + i as u32), 0));
     let sockets: Vec<UdpSocket> =
@@ -85,14 +69,12 @@ fn measure(peermon: &Path, nodes: usize, config: &str, began: Instant, length: D
         config: format!("discovery.enabled = false\nlog.level = \"warn\"\nbudget = \"0\"\n{config}"),
         flags: Vec::new(),
     };
-    let mirror = bind(0)?;
     let directory = Directory::new()?;
     let daemon = Daemon::start(peermon, None, &directory, spec)?;
     std::thread::scope(|scope| {
         let watcher = scope.spawn(|| watch(&daemon, nodes, length).with_context(|| format!("its log:\n{}", daemon.log())));
-        let floor = scope.spawn(|| echo(&mirror, length));
-        play(&mut stage, &sockets, [guest, mirror.local_addr()?], began, || watcher.is_finished())?;
-        Ok((watcher.join().expect("it does not panic")?, floor.join().expect("it does not panic")?))
+        play(&mut stage, &sockets, guest, began, || watcher.is_finished())?;
+        watcher.join().expect("it does not panic")
     })
 }
 
@@ -109,31 +91,8 @@ fn watch(daemon: &Daemon, nodes: usize, length: Duration) -> Result<Cost> {
     Ok(cost)
 }
 
-/// The share of a core that it takes on this machine merely to wake for each datagram and send one back.
-fn echo(socket: &UdpSocket, length: Duration) -> Result<f64> {
-    socket.set_read_timeout(Some(SILENCE))?;
-    let mut datagram = [0; 2_048];
-    let mut used_after = |length: Duration| -> Result<Duration> {
-        let began = Instant::now();
-        while began.elapsed() < length
-            && let Ok((bytes, from)) = socket.recv_from(&mut datagram)
-        {
-            socket.send_to(&datagram[..bytes], from)?;
-        }
-        Ok(clock_gettime(ClockId::ThreadCPUTime).try_into()?)
-    };
-    let before = used_after(SETTLE)?;
-    Ok((used_after(length)? - before).div_duration_f64(length))
-}
-
-/// Carries datagrams between a stage and its guest; an echo gets copies.
-fn play(
-    stage: &mut Stage,
-    sockets: &[UdpSocket],
-    [guest, mirror]: [SocketAddr; 2],
-    began: Instant,
-    is_over: impl Fn() -> bool,
-) -> Result<()> {
+/// Carries datagrams between a stage and its guest.
+fn play(stage: &mut Stage, sockets: &[UdpSocket], guest: SocketAddr, began: Instant, is_over: impl Fn() -> bool) -> Result<()> {
     let now = || peermon_model::Instant::ZERO + began.elapsed();
     let all = epoll::create(epoll::CreateFlags::CLOEXEC)?;
     for (i, socket) in (0..).zip(sockets) {
@@ -153,7 +112,6 @@ fn play(
         stage.handle_timeout(now());
         while let Some((from, payload)) = stage.poll_transmit() {
             sockets[from].send_to(&payload, guest)?;
-            sockets[from].send_to(&payload, mirror)?;
         }
     }
     Ok(())
