@@ -1,5 +1,5 @@
 //! What capture costs on this host, under whatever runs on it, or with `busy` under load of its own: as root,
-//! `cargo run --release -p peermon-kernel --example cost [SECONDS [busy]]`.
+//! `cargo run --release -p peermon-kernel --example overhead [SECONDS [busy]]`.
 #![allow(clippy::print_stdout)]
 
 use peermon_kernel::{Capture, OBJECT_FROM, measure_costs};
