@@ -312,7 +312,7 @@ joiner publishes at once there and with the next wave here: so a join takes long
 ";
 
 const GOALS: &str = "\
-At a period of 1 s. The processor time and memory of real daemons are what `make bench-footprint` and `make bench-cluster` measure.
+At a period of 1 s. The processor time and memory of real daemons are what `make bench-footprint` and `make bench-among` measure.
 ";
 
 /// 2200 as 2,200.
