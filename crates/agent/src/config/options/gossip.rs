@@ -73,7 +73,7 @@ pub(super) const LIST: &[Opt] = &[
     },
     Opt {
         key: "gossip.members_max",
-        help: "Most members in the table, 2 to 65534. Further ones are refused and counted. It bounds memory (about 1 kB a member)\n\
+        help: "Most members in the table, 2 to 65534. Further ones are refused and counted. It bounds memory (about 2 kB a member)\n\
                should a member run wild; too little cuts off real machines.",
         reloads: false,
         example: None,
