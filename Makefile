@@ -11,7 +11,7 @@ help: ## this list
 
 .PHONY: demo
 demo: web-if-possible ## build, and run a small cluster on loopback to look at; Ctrl-C ends it
-	@xtask/deps.sh build
+	@dev/xtask/deps.sh build
 	@cargo build --release --locked -p peermon
 	@exec "$(TARGET)/release/peermon" demo
 
@@ -35,12 +35,12 @@ web-if-possible:
 
 .PHONY: build
 build: web-if-possible ## the release binary, target/release/peermon
-	@xtask/deps.sh build
+	@dev/xtask/deps.sh build
 	cargo build --release --locked -p peermon
 
 .PHONY: test
 test: ## everything that CI runs
-	@xtask/deps.sh test
+	@dev/xtask/deps.sh test
 	@$(MAKE) --no-print-directory web-if-possible
 	cargo fmt --all --check
 	cargo clippy --workspace --all-targets --locked -- -D warnings
@@ -55,12 +55,12 @@ bench: bench-footprint bench-cluster ## both benches
 
 .PHONY: bench-build
 bench-build:
-	@xtask/deps.sh test
+	@dev/xtask/deps.sh test
 	@cargo build --release --locked -p peermon -p peermon-bench
 
 .PHONY: bench-footprint
 bench-footprint: bench-build ## what one daemon costs at 1 Hz, beside node_exporter, gmond and netdata (about 100 s; bytes as root)
-	@xtask/deps.sh monitors
+	@dev/xtask/deps.sh monitors
 	@"$(TARGET)/release/peermon-bench" footprint --peermon "$(TARGET)/release/peermon"
 
 .PHONY: bench-endure
@@ -95,15 +95,15 @@ bench-scale: bench-build ## NODES (300) daemons on this machine, beside the simu
 bench-among: bench-build ## what one daemon costs among 500 and 2,200 simulated nodes (3 min); OPTIONS="--nodes 10000 --seconds 60"
 	@"$(TARGET)/release/peermon-bench" among --peermon "$(TARGET)/release/peermon" $(OPTIONS)
 
-.PHONY: bench-anchors
-bench-anchors: bench-build ## peermon beside chitchat and serf, NODES (50,100,200) of each, in one table (about 20 min, as root)
-	@xtask/deps.sh anchors
-	@cargo build --release --locked --manifest-path bench/anchors/Cargo.toml --target-dir "$(TARGET)/anchors"
-	@"$(TARGET)/anchors/release/peermon-anchors" --peermon "$(TARGET)/release/peermon" --nodes "$(or $(NODES),50,100,200)"
+.PHONY: bench-comparisons
+bench-comparisons: bench-build ## peermon beside chitchat and serf, NODES (50,100,200) of each, in one table (about 20 min, as root)
+	@dev/xtask/deps.sh anchors
+	@cargo build --release --locked --manifest-path dev/bench/comparisons/Cargo.toml --target-dir "$(TARGET)/anchors"
+	@"$(TARGET)/anchors/release/peermon-comparisons" --peermon "$(TARGET)/release/peermon" --nodes "$(or $(NODES),50,100,200)"
 
 .PHONY: bench-page
 bench-page: ## what the page costs with NODES (2200) nodes in a headless Chromium (about 2 min)
-	@xtask/deps.sh test
+	@dev/xtask/deps.sh test
 	@$(MAKE) --no-print-directory web
 	@cargo build --release --locked -p peermon-bench
 	@"$(TARGET)/release/peermon-bench" table --nodes "$(or $(NODES),2200)" --socket "$(TARGET)/bench-page.sock" --http 127.0.0.1:19899 & \
@@ -111,7 +111,7 @@ bench-page: ## what the page costs with NODES (2200) nodes in a headless Chromiu
 
 .PHONY: deps
 deps: ## install the Debian packages that tests and benches use (as root), or say which
-	@xtask/deps.sh test
+	@dev/xtask/deps.sh test
 
 .PHONY: clean
 clean: ## remove everything built

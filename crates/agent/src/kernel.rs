@@ -10,7 +10,7 @@ pub(crate) use loaded::beside;
 
 #[cfg(feature = "kernel")]
 const fn list() -> &'static [&'static Attribute] {
-    peermon_kernel::ATTRIBUTES
+    peermon_ebpf::ATTRIBUTES
 }
 
 #[cfg(not(feature = "kernel"))]
@@ -28,7 +28,7 @@ pub(crate) fn beside(source: Box<dyn peermon_collector::Source>) -> Box<dyn peer
 #[cfg(feature = "kernel")]
 mod loaded {
     use peermon_collector::{Demand, Source};
-    use peermon_kernel::{Loaded, Part, Reader};
+    use peermon_ebpf::{Loaded, Part, Reader};
     use peermon_model::{Facts, Instant, Samples};
 
     /// A source together with the kernel's programs, which are loaded meanwhile. Where they cannot be, one line says why, and

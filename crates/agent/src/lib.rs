@@ -18,7 +18,7 @@
 //! ```
 //!
 //! Threads: the loop (`peermon`), the collectors (`collect` and those of [`peermon_collector`]), one that reads the kernel's
-//! programs (`peermon-kernel`) if that is asked for, and one that looks up seeds (`resolve`) if any is a host name. The loop never waits for another thread, a disk (but for the small files of [`state`])
+//! programs (`peermon-ebpf`) if that is asked for, and one that looks up seeds (`resolve`) if any is a host name. The loop never waits for another thread, a disk (but for the small files of [`state`])
 //! or the network.
 
 mod budget;

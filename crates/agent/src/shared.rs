@@ -58,7 +58,7 @@ pub(crate) struct Shared {
     /// How many wait at this moment for others' bids.
     pub(crate) bidding: AtomicUsize,
     /// The last hour of all nodes. Readers take what is kept of one node at a time, for the loop waits for this.
-    pub(crate) memory: Mutex<peermon_memory::Memory>,
+    pub(crate) memory: Mutex<peermon_tsdb::Memory>,
     /// Requests that found the loop's mailbox full.
     pub(crate) refused: AtomicU64,
 }

@@ -8,7 +8,7 @@ use crate::service::Answers;
 use crate::shared::{Fanout, Health, Shared};
 use arc_swap::{ArcSwap, ArcSwapOption};
 use peermon_api::Local;
-use peermon_memory::{Bounds, Memory};
+use peermon_tsdb::{Bounds, Memory};
 use peermon_model::{Catalogue, Instant, NodeId, Samples, Snapshot};
 use std::io;
 use std::sync::Arc;

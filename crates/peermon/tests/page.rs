@@ -11,7 +11,7 @@ const BROWSERS: &[&str] = &["chromium", "chromium-browser", "google-chrome"];
 
 /// What is missing here, and how to get it.
 fn missing(web: &Path) -> Option<&'static str> {
-    if !peermon_serve_http::page_is_built_in() {
+    if !peermon_http::page_is_built_in() {
         return Some("the page is not built in: `make web`, then build again");
     }
     if find("node").is_err() || !web.join("node_modules/playwright-core").is_dir() {

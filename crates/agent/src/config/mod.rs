@@ -88,7 +88,7 @@ pub struct Config {
     /// Where people and programs ask.
     pub api: Api,
     /// How much of every node's past is kept.
-    pub memory: peermon_memory::Bounds,
+    pub memory: peermon_tsdb::Bounds,
     /// Answering DNS.
     pub dns: Dns,
     /// Logs.
@@ -277,7 +277,7 @@ impl Config {
                 socket: Some(places.socket.clone()),
                 token_file: None,
             },
-            memory: peermon_memory::Bounds { keep: Duration::from_hours(1), bytes_max: 64_000_000 },
+            memory: peermon_tsdb::Bounds { keep: Duration::from_hours(1), bytes_max: 64_000_000 },
             dns: Dns {
                 listen: Vec::new(),
                 zone: String::new(),

@@ -18,7 +18,7 @@ use crate::supervisor::Supervisor;
 use crate::{kernel, own};
 use arc_swap::{ArcSwap, ArcSwapOption};
 use peermon_collector::{Demand, Source};
-use peermon_memory::Memory;
+use peermon_tsdb::Memory;
 use peermon_model::{Catalogue, Facts, Incarnation, Instant, Snapshot};
 use peermon_node::{Identity, Node};
 use peermon_trust::{Keyring, NodeKey};

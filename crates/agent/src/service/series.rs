@@ -1,6 +1,6 @@
 use super::nodes::few;
 use peermon_api::{Error, Fold, Series, SeriesAnswer, SeriesQuery};
-use peermon_memory::{Grid, Kept, Memory, Row, resample};
+use peermon_tsdb::{Grid, Kept, Memory, Row, resample};
 use peermon_model::quantity::Quantiser;
 use peermon_model::vitals::{self, Slot};
 use peermon_model::{Instant, NodeEntry, Snapshot};
@@ -57,10 +57,10 @@ pub(super) fn answer(
     let step = Duration::from_secs_f64(query.seconds / points as f64);
     let grid = Grid { to: now, step, points };
     let fold = match query.fold {
-        Fold::Mean => peermon_memory::Fold::Mean,
-        Fold::Min => peermon_memory::Fold::Min,
-        Fold::Max => peermon_memory::Fold::Max,
-        Fold::Last => peermon_memory::Fold::Last,
+        Fold::Mean => peermon_tsdb::Fold::Mean,
+        Fold::Min => peermon_tsdb::Fold::Min,
+        Fold::Max => peermon_tsdb::Fold::Max,
+        Fold::Last => peermon_tsdb::Fold::Last,
     };
     let mut series = Vec::with_capacity(nodes.len() * query.attribute.len());
     for node in nodes {

@@ -4,7 +4,7 @@ use crate::connect::first_line;
 use crate::output::Output;
 use peermon_agent::config::OPTIONS;
 use peermon_agent::{Config, Daemon, Overrides};
-use peermon_serve_http::Server;
+use peermon_http::Server;
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 use std::path::{Path, PathBuf};
 
@@ -93,7 +93,7 @@ fn serve(config: Config) -> Result<(), Failure> {
     let _logging = peermon_agent::init_log(config.log);
     let (api, dns) = (config.api.clone(), dns(&config));
     let token = api.token_file.as_deref().map(first_line).transpose()?;
-    let faces = peermon_serve_http::Config { tcp: api.http.into_iter().collect(), unix: api.socket, token };
+    let faces = peermon_http::Config { tcp: api.http.into_iter().collect(), unix: api.socket, token };
     let daemon = Daemon::start(config).map_err(said)?;
     let server = match Server::start(faces, daemon.service()) {
         Ok(server) => server,
@@ -102,7 +102,7 @@ fn serve(config: Config) -> Result<(), Failure> {
             return Err(said(e));
         }
     };
-    let names = match dns.map(|dns| peermon_serve_dns::Server::start(&dns, daemon.service())).transpose() {
+    let names = match dns.map(|dns| peermon_dns::Server::start(&dns, daemon.service())).transpose() {
         Ok(names) => names,
         Err(e) => {
             server.stop();
@@ -124,9 +124,9 @@ fn serve(config: Config) -> Result<(), Failure> {
 }
 
 /// What the DNS face is told, if it is wanted.
-fn dns(config: &Config) -> Option<peermon_serve_dns::Config> {
+fn dns(config: &Config) -> Option<peermon_dns::Config> {
     let d = &config.dns;
-    (!d.listen.is_empty()).then(|| peermon_serve_dns::Config {
+    (!d.listen.is_empty()).then(|| peermon_dns::Config {
         listen: d.listen.clone(),
         zone: d.zone.clone(),
         ttl: u32::try_from(d.ttl.as_secs()).unwrap_or(u32::MAX),

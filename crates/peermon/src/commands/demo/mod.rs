@@ -144,7 +144,7 @@ fn show(members: &[Member], output: &mut Output<'_>) -> Result<(), Failure> {
         ]);
     }
     table.print(output.out, output.screen)?;
-    if peermon_serve_http::page_is_built_in() {
+    if peermon_http::page_is_built_in() {
         output.line(&format!("\nTo look at in a browser: http://{}/", first.http))?;
     }
 

@@ -10,7 +10,7 @@ use crate::output::Output;
 use clap::ValueEnum;
 use format::Host;
 use peermon_api::{BestAnswer, BestQuery, Service};
-use peermon_serve_dns::keep;
+use peermon_dns::keep;
 use std::path::PathBuf;
 use std::time::Duration;
 
