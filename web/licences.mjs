@@ -1,42 +1,43 @@
-// A plugin for Vite: writes the licences of the packages that the page holds to a file beside it.
+// A Vite plugin that writes the licences of all bundled packages to one file.
 
 import { existsSync, readFileSync, readdirSync } from "node:fs";
 import { dirname, join, resolve } from "node:path";
 
-const NAMES = /^(licen[cs]e|copying)(\.(md|txt))?$/i;
+const LICENCE_FILE = /^(licen[cs]e|copying)(\.(md|txt))?$/i;
 
-/** The folder of the package that a module is of, or null if it is one of ours. */
-function folder(id) {
+/** Returns the directory of the package that contains a module, or null for project code. */
+function packageDir(id) {
   const path = id.replace(/^\0/, "").replace(/\?.*$/, "");
   if (!path.includes("/node_modules/")) return null;
-  // Folders within a package may have a package.json of their own, without a version.
-  for (let at = dirname(path); !at.endsWith("/node_modules"); at = dirname(at)) {
-    const file = join(at, "package.json");
-    if (existsSync(file) && JSON.parse(readFileSync(file, "utf8")).version) return at;
+  // Skip nested package.json files, which have no version.
+  for (let dir = dirname(path); !dir.endsWith("/node_modules"); dir = dirname(dir)) {
+    const file = join(dir, "package.json");
+    if (existsSync(file) && JSON.parse(readFileSync(file, "utf8")).version) return dir;
   }
   return null;
 }
 
-/** What a package is and under which terms; an error if it says none. */
-function terms(at) {
-  const { name, version, license } = JSON.parse(readFileSync(join(at, "package.json"), "utf8"));
-  const file = readdirSync(at).find((f) => NAMES.test(f));
-  if (!license || !file) throw new Error(`${name} ${version} has no licence in ${at}; do not ship it`);
-  return `## ${name} - ${version} (${license})\n\n${readFileSync(join(at, file), "utf8").trim()}\n`;
+/** Formats a package's name and licence. Throws if the licence is missing. */
+function licenceText(dir) {
+  const { name, version, license } = JSON.parse(readFileSync(join(dir, "package.json"), "utf8"));
+  const file = readdirSync(dir).find((f) => LICENCE_FILE.test(f));
+  if (!license || !file)
+    throw new Error(`${name} ${version} has no licence in ${dir}; do not ship it`);
+  return `## ${name} - ${version} (${license})\n\n${readFileSync(join(dir, file), "utf8").trim()}\n`;
 }
 
 export function licences(fileName) {
-  const folders = new Set();
+  const packageDirs = new Set();
   return {
     name: "licences",
     apply: "build",
-    // What styles take from packages is in no bundle by name, so each module that is read counts.
+    // Inspect every parsed module, because the bundle does not list packages that only supply CSS.
     moduleParsed({ id }) {
-      const at = folder(id);
-      if (at) folders.add(resolve(at));
+      const dir = packageDir(id);
+      if (dir) packageDirs.add(resolve(dir));
     },
     generateBundle() {
-      const source = `# Licences\n\nThe page holds these packages:\n\n${[...folders].sort().map(terms).join("\n")}`;
+      const source = `# Licences\n\nThe web UI includes these packages:\n\n${[...packageDirs].sort().map(licenceText).join("\n")}`;
       this.emitFile({ type: "asset", fileName, source });
     },
   };

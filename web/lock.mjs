@@ -1,11 +1,11 @@
-// Makes package-lock.json anew without addresses: `npm run lock`. npm writes where packages ask for donations; a build needs none of it.
-// rollup is named with its version in package.json because npm ci refuses a lock file that lacks the builds of one for other platforms, and of
-// later ones not all are to be had everywhere.
+// Regenerates package-lock.json without funding URLs. Run it with `npm run lock`. Rollup is pinned
+// in package.json because `npm ci` rejects a lock file that lacks any of its platform builds, and
+// some registries do not carry all builds of later versions.
 
 import { execSync } from "node:child_process";
 import { readFileSync, writeFileSync } from "node:fs";
 
 execSync("npm install --package-lock-only", { stdio: "inherit" });
 const lock = JSON.parse(readFileSync("package-lock.json", "utf8"));
-for (const of of Object.values(lock.packages)) delete of.funding;
+for (const entry of Object.values(lock.packages)) delete entry.funding;
 writeFileSync("package-lock.json", `${JSON.stringify(lock, null, 2)}\n`);

@@ -1,35 +1,40 @@
-// A real cluster: `peermon demo`, whose daemons can be killed and started again.
+// Runs `peermon demo` and lets tests kill and restart its daemons.
 
 import { spawn } from "node:child_process";
 import { readFileSync } from "node:fs";
 
-const PATIENCE_MS = 30_000;
+const STARTUP_TIMEOUT_MS = 30_000;
 
-/** Starts a demo and gives its nodes, by name, once each of them sees all. */
+/** Starts the demo and resolves once the cluster has converged. Nodes are keyed by name. */
 export async function startDemo(peermon) {
   const demo = spawn(peermon, ["demo"], { stdio: ["ignore", "pipe", "inherit"] });
-  let said = "";
-  const ready = new Promise((done, fail) => {
-    const late = setTimeout(() => fail(new Error(`the demo did not start:\n${said}`)), PATIENCE_MS);
+  let output = "";
+  const ready = new Promise((resolve, reject) => {
+    const timer = setTimeout(
+      () => reject(new Error(`the demo did not start:\n${output}`)),
+      STARTUP_TIMEOUT_MS,
+    );
     demo.stdout.on("data", (text) => {
-      said += text;
-      if (said.includes("Ctrl-C ends all of it")) {
-        clearTimeout(late);
-        done();
+      output += text;
+      if (output.includes("Ctrl-C")) {
+        clearTimeout(timer);
+        resolve();
       }
     });
-    demo.on("exit", () => fail(new Error(`the demo ended:\n${said}`)));
+    demo.on("exit", () => reject(new Error(`the demo exited:\n${output}`)));
   });
   await ready;
+
   const nodes = new Map();
-  for (const [, name, http, pid] of said.matchAll(/^\s+(\S+)\s+(http:\/\/\S+)\s+\S+\s+(\d+)$/gm)) nodes.set(name, new Daemon(name, http, Number(pid)));
+  for (const [, name, http, pid] of output.matchAll(/^\s+(\S+)\s+(http:\/\/\S+)\s+\S+\s+(\d+)$/gm))
+    nodes.set(name, new Daemon(name, http, Number(pid)));
   return {
     nodes,
     stop: async () => {
-      for (const n of nodes.values()) n.end();
-      const ended = new Promise((done) => demo.on("exit", done));
+      for (const n of nodes.values()) n.stop();
+      const exited = new Promise((resolve) => demo.on("exit", resolve));
       demo.kill("SIGINT");
-      await ended;
+      await exited;
     },
   };
 }
@@ -39,24 +44,27 @@ class Daemon {
     this.name = name;
     this.http = http;
     this.pid = pid;
-    const words = readFileSync(`/proc/${pid}/cmdline`, "utf8").split("\0").slice(0, -1);
-    // Started again it is nobody's child of the demo.
-    const parent = words.indexOf("--with-parent");
-    if (parent >= 0) words.splice(parent, 2);
-    this.words = words;
-    this.again = null;
+    const argv = readFileSync(`/proc/${pid}/cmdline`, "utf8").split("\0").slice(0, -1);
+    // A restarted daemon is not a child of the demo process.
+    const parent = argv.indexOf("--with-parent");
+    if (parent >= 0) argv.splice(parent, 2);
+    this.argv = argv;
+    this.restarted = null;
   }
 
   signal(name) {
-    process.kill(this.again?.pid ?? this.pid, name);
+    process.kill(this.restarted?.pid ?? this.pid, name);
   }
 
   start() {
-    const [program, ...args] = this.words;
-    this.again = spawn(program, args, { stdio: "ignore", env: { ...process.env, PEERMON_DISCOVERY_ENABLED: "false" } });
+    const [program, ...args] = this.argv;
+    this.restarted = spawn(program, args, {
+      stdio: "ignore",
+      env: { ...process.env, PEERMON_DISCOVERY_ENABLED: "false" },
+    });
   }
 
-  end() {
-    this.again?.kill("SIGKILL");
+  stop() {
+    this.restarted?.kill("SIGKILL");
   }
 }

@@ -1,4 +1,5 @@
-// The page in a real browser, before a real cluster of five: node e2e/run.mjs PEERMON
+// End-to-end tests of the web UI against a five-node demo cluster. Usage: `node e2e/run.mjs
+// PEERMON`.
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
@@ -9,74 +10,87 @@ import { startDemo } from "./demo.mjs";
 
 const [peermon] = process.argv.slice(2);
 if (!peermon) {
-  console.error("usage: node e2e/run.mjs PEERMON, a peermon with the page built in");
+  console.error("usage: node e2e/run.mjs PEERMON (a binary built with the web UI)");
   process.exit(2);
 }
 const axe = readFileSync(createRequire(import.meta.url).resolve("axe-core/axe.min.js"), "utf8");
 const started = Date.now();
 
 const demo = await startDemo(peermon);
-const here = demo.nodes.get("here-1");
+const local = demo.nodes.get("here-1");
 const browser = await launch();
-const { page, noted } = await open(browser, here.http);
+const { page, violations } = await open(browser, local.http);
 let failed = null;
 
 async function step(name, work) {
   if (failed) return;
-  const from = Date.now();
+  const stepStarted = Date.now();
   try {
     await work();
-    console.log(`ok ${name} (${((Date.now() - from) / 1000).toFixed(1)} s)`);
+    console.log(`ok ${name} (${((Date.now() - stepStarted) / 1000).toFixed(1)} s)`);
   } catch (e) {
     failed = e;
     console.log(`FAILED ${name}\n${e.stack}`);
-    console.log(`the page at ${page.url()} says:\n${(await page.innerText("body").catch(() => "nothing")).slice(0, 3000)}`);
+    console.log(
+      `content of ${page.url()}:\n${(await page.innerText("body").catch(() => "(unavailable)")).slice(0, 3000)}`,
+    );
   }
 }
 
-const go = (hash) => page.goto(`${here.http}/${hash}`);
+const visit = (hash) => page.goto(`${local.http}/${hash}`);
 const main = page.locator("main");
 const row = (name) => page.locator(".rows tbody tr", { hasText: name });
-const rows = (n) => page.waitForFunction((n) => document.querySelectorAll(".rows tbody tr:not(.space)").length === n, n);
-/** Waits until it is so, and says what was if it never is. */
-async function until(what, look) {
+const waitForRows = (n) =>
+  page.waitForFunction(
+    (n) => document.querySelectorAll(".rows tbody tr:not(.space)").length === n,
+    n,
+  );
+/** Polls `check` until it returns true. On timeout, fails with its last result. */
+async function until(description, check) {
   let last;
   for (let i = 0; i < 200; i++) {
-    last = await look();
+    last = await check();
     if (last === true) return;
     await page.waitForTimeout(100);
   }
-  assert.fail(`${what}; it was ${JSON.stringify(last)}`);
+  assert.fail(`timed out waiting until ${description}; last result: ${JSON.stringify(last)}`);
 }
 
-await step("the page comes from the daemon, with a policy that allows nothing else", async () => {
-  const answer = await go("");
-  assert.equal(answer.status(), 200);
-  const policy = answer.headers()["content-security-policy"] ?? "";
+await step("the UI is served with a strict content security policy", async () => {
+  const response = await visit("");
+  assert.equal(response.status(), 200);
+  const policy = response.headers()["content-security-policy"] ?? "";
   assert.match(policy, /default-src 'none'/);
   assert.doesNotMatch(policy, /unsafe/);
   await page.locator(".card .big", { hasText: "5 of 5" }).waitFor();
-  const paint = await page.evaluate(() => performance.getEntriesByName("first-contentful-paint")[0]?.startTime);
+  const paint = await page.evaluate(
+    () => performance.getEntriesByName("first-contentful-paint")[0]?.startTime,
+  );
   console.log(`   first contentful paint after ${Math.round(paint)} ms`);
 });
 
-await step("overview: all nodes on the map, the best marked, hover tells, keys and clicks open", async () => {
+await step("overview: heat map, best nodes, tooltips and keyboard navigation", async () => {
   const pressure = page.locator(".card", { hasText: "Pressure" }).locator(".big");
   const first = await pressure.innerText();
-  await until("totals go on", async () => (await pressure.innerText()) !== first || first);
+  await until("the totals update", async () => (await pressure.innerText()) !== first || first);
+
   const map = page.getByRole("application", { name: /Map of 5 nodes, coloured by CPU/ });
   await map.waitFor();
-  await page.locator(".use-now li").nth(2).waitFor();
-  assert.match(await page.locator(".use-now li").first().innerText(), /available/);
+  await page.locator(".best-nodes li").nth(2).waitFor();
+  assert.match(await page.locator(".best-nodes li").first().innerText(), /available/);
   const box = await map.boundingBox();
   await page.mouse.move(box.x + 40, box.y + 40);
   await page.locator(".tip", { hasText: "here-1" }).waitFor();
-  await page.getByRole("combobox", { name: "grouped by" }).selectOption("label.values");
-  await page.getByRole("combobox", { name: "coloured by" }).selectOption("mem");
+
+  await page.getByRole("combobox", { name: "Group by" }).selectOption("label.values");
+  await page.getByRole("combobox", { name: "Colour by" }).selectOption("mem");
   await page.getByRole("application", { name: /coloured by Memory/ }).focus();
   await page.keyboard.press("End");
-  await page.locator(".map [aria-live]", { hasText: /^replay-idle-desktop, alive, Memory/ }).waitFor({ state: "attached" });
-  // By the label that tells them apart the replayed ones stand below the real ones: an arrow leads from one group to the other.
+  await page
+    .locator(".map [aria-live]", { hasText: /^replay-idle-desktop, alive, Memory/ })
+    .waitFor({ state: "attached" });
+
+  // This label puts the replayed nodes in a second group. Arrow keys must cross between groups.
   await page.keyboard.press("Home");
   await page.locator(".map [aria-live]", { hasText: /^here-1/ }).waitFor({ state: "attached" });
   await page.keyboard.press("ArrowDown");
@@ -86,114 +100,146 @@ await step("overview: all nodes on the map, the best marked, hover tells, keys a
   await page.getByRole("heading", { name: /replay-idle-desktop/ }).waitFor();
 });
 
-await step("node: charts filled at open, hover and zoom shared, facts, health in words", async () => {
+await step("node: history, synchronised charts, facts and health", async () => {
   const series = page.waitForResponse((r) => r.url().includes("/series?node=") && r.ok());
-  await go("#/nodes");
+  await visit("#/nodes");
   await row("replay-file-server").getByRole("link").click();
-  const known = (await (await series).json()).series.find((s) => s.attribute === "cpu.busy").values.filter((v) => v !== null);
-  assert.ok(known.length > 2, `the past is known: ${known}`);
+  const samples = (await (await series).json()).series
+    .find((s) => s.metric === "cpu.busy")
+    .values.filter((v) => v !== null);
+  assert.ok(samples.length > 2, `too few history samples: ${samples}`);
   await page.locator(".chart .uplot canvas").nth(5).waitFor();
-  await until("a chart shows what is now", async () => /Processors: busy \d+ %/.test(await page.locator(".chart-box").first().getAttribute("aria-label")) || "none");
+  await until(
+    "a chart shows the current value",
+    async () =>
+      /CPU: busy \d+ %/.test(await page.locator(".chart-box").first().getAttribute("aria-label")) ||
+      "none",
+  );
+
   const over = page.locator(".u-over").first();
   const box = await over.boundingBox();
   await page.mouse.move(box.x + box.width - 30, box.y + 50);
-  await until("all charts tell of the same moment", async () => {
-    const told = await page.locator(".chart-tip:visible").allInnerTexts();
-    return (told.length >= 6 && new Set(told.map((t) => t.slice(0, 8))).size === 1) || told;
+  await until("all charts show the same time", async () => {
+    const times = await page.locator(".chart-tip:visible").allInnerTexts();
+    return (times.length >= 6 && new Set(times.map((t) => t.slice(0, 8))).size === 1) || times;
   });
+
   await page.mouse.down();
   await page.mouse.move(box.x + box.width - 120, box.y + 50, { steps: 4 });
   await page.mouse.up();
-  await page.getByRole("button", { name: "show all of it" }).click();
+  await page.getByRole("button", { name: "Reset zoom" }).click();
   await page.getByRole("button", { name: "10 min" }).click();
+
   await page.getByText("Xeon").waitFor();
-  await page.getByText("It is up and trusts itself fully").waitFor();
-  await page.getByText("Nobody has claimed anything of it").waitFor();
-  await page.getByRole("img", { name: /^\d+ of \d+ good/ }).first().waitFor();
-  await go("#/node/here-1");
-  await page.locator(".probes summary", { hasText: /self-probes.*4 of 4 peers are viable/ }).waitFor();
-  await page.locator(".usage tbody tr").first().waitFor();
-  await page.getByRole("img", { name: /^\d+ cores?, the busiest is \d+ with/ }).waitFor();
-  await page.locator(".machine tbody tr", { hasText: /^lo / }).waitFor();
-  await go("#/node/nobody");
-  await page.getByText("There is no such node").waitFor();
+  await page.getByText("✓ Healthy").waitFor();
+  await page.getByText("No resources are reserved on this node").waitFor();
+  await page
+    .getByRole("img", { name: /^\d+ of \d+ succeeded/ })
+    .first()
+    .waitFor();
+
+  await visit("#/node/here-1");
+  await page
+    .locator(".probes summary", { hasText: /self-probes.*can reach 4 of 4 peers/ })
+    .waitFor();
+  await page.locator(".processes tbody tr").first().waitFor();
+  await page.getByRole("img", { name: /^\d+ CPUs?, busiest: CPU \d+ at/ }).waitFor();
+  await page.locator(".devices tbody tr", { hasText: /^lo / }).waitFor();
+
+  await visit("#/node/missing");
+  await page.getByText("Node not found").waitFor();
 });
 
-await step("a node opened in another tab leaves the table where it is; a tab that nobody sees gives its connection back", async () => {
-  await go("#/nodes");
+await step("tabs: Ctrl-click keeps the current view, and a hidden tab disconnects", async () => {
+  await visit("#/nodes");
   const opened = page.context().waitForEvent("page");
-  await row("here-2").getByRole("link").click({ modifiers: ["Control"] });
+  await row("here-2")
+    .getByRole("link")
+    .click({ modifiers: ["Control"] });
   await (await opened).close();
   assert.match(page.url(), /#\/nodes/);
-  // It was never seen, so no event tells it that it is hidden.
+
+  // A tab that starts hidden gets no visibilitychange event.
   const tab = await page.context().newPage();
   await tab.clock.install();
   await tab.addInitScript(() => Object.defineProperty(document, "hidden", { get: () => true }));
   const live = (r) => r.url().includes("/api/v1/live");
-  const asked = tab.waitForRequest(live);
-  await tab.goto(here.http);
-  await asked;
+  const requested = tab.waitForRequest(live);
+  await tab.goto(local.http);
+  await requested;
   const ended = tab.waitForEvent("requestfailed", { predicate: live });
   await tab.clock.fastForward(21_000);
   await ended;
   await tab.close();
 });
 
-await step("j and Enter open a node without looking for the table first", async () => {
-  await go("#/nodes");
-  await rows(5);
+await step("j and Enter open a node when the table does not have focus", async () => {
+  await visit("#/nodes");
+  await waitForRows(5);
   await page.locator("main").click({ position: { x: 2, y: 2 } });
   await page.keyboard.press("j");
   await page.keyboard.press("Enter");
   await page.getByRole("heading", { name: /here-1/ }).waitFor();
 });
 
-await step("how long a finding lasts goes on", async () => {
-  const { words } = demo.nodes.get("here-2");
-  const notice = JSON.stringify({ topic: "health", text: "made up", seconds: 60 });
-  execFileSync("curl", ["-sf", "--unix-socket", words[words.indexOf("--socket") + 1], "-d", notice, "http://x/api/v1/announce"]);
-  await go("#/node/here-2");
-  const finding = page.locator(".health p", { hasText: "made up" });
-  const lasts = async () => Number.parseFloat((await finding.innerText()).split(" for ").pop());
-  const first = await lasts();
-  await until("it has lasted for longer", async () => (await lasts()) >= first + 2 || first);
+await step("the duration of a probe failure keeps advancing", async () => {
+  const { argv } = demo.nodes.get("here-2");
+  const notice = JSON.stringify({ topic: "health", text: "test failure", seconds: 60 });
+  execFileSync("curl", [
+    "-sf",
+    "--unix-socket",
+    argv[argv.indexOf("--socket") + 1],
+    "-d",
+    notice,
+    "http://x/api/v1/announce",
+  ]);
+  await visit("#/node/here-2");
+  const failure = page.locator(".health p", { hasText: "test failure" });
+  const duration = async () => Number.parseFloat((await failure.innerText()).split(" for ").pop());
+  const first = await duration();
+  await until("the duration increases", async () => (await duration()) >= first + 2 || first);
 });
 
-await step("table: filter by name and by expression, mistakes shown at their column, sort, columns, keys", async () => {
-  await go("#/nodes");
-  await rows(5);
+await step("table: filters, error positions, sorting, columns and keys", async () => {
+  await visit("#/nodes");
+  await waitForRows(5);
   await page.locator("main").click({ position: { x: 2, y: 2 } });
   await page.keyboard.press("/");
   await page.keyboard.type("idle");
-  await rows(1);
+  await waitForRows(1);
   await page.locator("#filter").fill('name ~ "replay-*"');
-  await rows(3);
+  await waitForRows(3);
+
   await page.locator("#filter").fill("cpu.busy < 80");
   const alert = page.locator("#filter-error");
-  await alert.getByText("column 12: cpu.busy is a share from 0 to 1, and never 80: write 80%").waitFor();
+  await alert.getByText(/column 12: .*cpu\.busy.*80%/).waitFor();
   assert.equal(await alert.locator("pre").innerText(), "           ^^");
   assert.equal(await page.locator("#filter").getAttribute("aria-invalid"), "true");
+
   await page.locator("#filter").fill("mem.total > 1PiB");
-  await page.getByText("No node is as the filter wants").waitFor();
-  await page.getByRole("button", { name: "show all 5" }).click();
-  await rows(5);
+  await page.getByText("No nodes match the filter").waitFor();
+  await page.getByRole("button", { name: "Show all 5" }).click();
+  await waitForRows(5);
+
   await page.getByRole("button", { name: "Memory" }).click();
   const sorted = await page.locator("th[aria-sort]").innerText();
   assert.match(sorted, /Memory/);
+
   await page.locator("summary", { hasText: "Columns" }).click();
   await page.getByLabel("Zone", { exact: true }).check();
   await page.getByRole("columnheader", { name: "Zone" }).waitFor();
-  await page.getByRole("button", { name: "the usual ones that fit" }).click();
+  await page.getByRole("button", { name: "Reset to defaults" }).click();
   await page.locator("summary", { hasText: "Columns" }).click();
+
   await page.getByRole("button", { name: "Name" }).click();
-  // the row that was chosen before still is
+  // The selection from an earlier step is still active.
   await page.keyboard.press("Home");
   await page.keyboard.press("j");
   await page.keyboard.press("Enter");
   await page.getByRole("heading", { name: "here-2" }).waitFor();
 });
 
-await step("search: finds a node from everywhere", async () => {
+await step("search: finds a node from another view", async () => {
   await page.keyboard.press("/");
   await page.keyboard.type("busy");
   await page.getByRole("option", { name: /replay-busy-compute/ }).waitFor();
@@ -201,47 +247,57 @@ await step("search: finds a node from everywhere", async () => {
   await page.getByRole("heading", { name: /replay-busy-compute/ }).waitFor();
 });
 
-await step("which machine: requirements in, ranking with reasons and commands out", async () => {
+await step("placement: ranking, reasons, commands and validation", async () => {
   await page.keyboard.press("w");
-  await page.getByLabel("How many machines").fill("2");
+  await page.getByLabel("Number of machines").fill("2");
   await page.getByLabel("Available memory").fill("2G");
   await page.locator(".ranking > li").nth(1).waitFor();
   assert.match(await page.locator(".ranking .reasons").first().innerText(), /available/);
   await page.getByText("peermon best -n 2 --mem 2G --explain").waitFor();
-  await page.getByRole("button", { name: "Copy the command that asks this" }).click();
-  await page.getByRole("status").filter({ hasText: /copied/ }).waitFor({ state: "attached" });
-  // The command is one: a shell runs it, quotes and all.
+  await page.getByRole("button", { name: "Copy the command to run this query" }).click();
+  await page
+    .getByRole("status")
+    .filter({ hasText: /copied/ })
+    .waitFor({ state: "attached" });
+
+  // Run the displayed command in a shell to check its quoting.
   await page.getByLabel("Condition").fill('name ~ "replay-*"');
   const command = page.locator(".command code", { hasText: "--where" }).first();
-  const said = execFileSync("sh", ["-c", (await command.innerText()).replace("peermon", peermon)], { encoding: "utf8", env: { ...process.env, PEERMON_API: here.http } });
-  assert.match(said, /1\. replay-/);
+  const output = execFileSync(
+    "sh",
+    ["-c", (await command.innerText()).replace("peermon", peermon)],
+    { encoding: "utf8", env: { ...process.env, PEERMON_API: local.http } },
+  );
+  assert.match(output, /1\. replay-/);
+
   await page.getByLabel("Condition").fill("");
   await page.getByLabel("Available memory").fill("lots");
-  await page.getByText("It must be an amount such as 16G or 500MB.").waitFor();
+  await page.getByText("Enter a size such as 16G or 500MB.").waitFor();
   await page.getByLabel("Available memory").fill("");
   await page.getByLabel("Condition").fill("cpu.bsy < 50%");
-  await page.locator("#which-where-error", { hasText: "column 1: no attribute is named cpu.bsy" }).waitFor();
+  await page.locator("#which-where-error", { hasText: /column 1: .*metric.*cpu\.bsy/ }).waitFor();
+
   await page.getByLabel("Condition").fill("");
-  await page.getByLabel("Idle processors").fill("4096");
-  await page.getByText("No machine is as you want").waitFor();
+  await page.getByLabel("Idle CPUs").fill("4096");
+  await page.getByText("No node meets the requirements").waitFor();
   await page.locator(".left-out dt").first().waitFor();
   await page.getByRole("button", { name: "Clear" }).click();
   await page.locator(".ranking > li").first().waitFor();
 });
 
-await step("zones and daemon: the one there is, and what it costs", async () => {
-  await go("#/zones");
+await step("the Zones and Daemon views show data", async () => {
+  await visit("#/zones");
   await page.getByRole("img", { name: /1 zone\. default: 5 up, relays/ }).waitFor();
-  await go("#/daemon");
+  await visit("#/daemon");
   await page.getByRole("heading", { name: /peermon \d.* on here-1/ }).waitFor();
   await page.getByText("gossip.rx.datagrams").waitFor();
 });
 
-await step("dark: as the system says, and by the switch, which lasts", async () => {
+await step("theme: follows the system, and an override survives a reload", async () => {
   const theme = () => page.evaluate(() => document.documentElement.dataset.theme);
   assert.equal(await theme(), "light");
   await page.emulateMedia({ colorScheme: "dark" });
-  await until("it follows the system", async () => (await theme()) === "dark" || theme());
+  await until("the theme follows the system", async () => (await theme()) === "dark" || theme());
   await page.keyboard.press("t");
   assert.equal(await theme(), "light");
   await page.reload();
@@ -249,88 +305,112 @@ await step("dark: as the system says, and by the switch, which lasts", async () 
   await page.locator("[data-theme-switch]").click();
   assert.equal(await theme(), "dark");
   await page.keyboard.press("?");
-  await page.getByRole("dialog", { name: "What you see" }).waitFor();
+  await page.getByRole("dialog", { name: "Help" }).waitFor();
   await page.keyboard.press("Escape");
 });
 
-const VIEWS = ["#/", "#/nodes", "#/node/replay-file-server", "#/node/here-1", "#/which", "#/zones", "#/daemon"];
+const VIEWS = [
+  "#/",
+  "#/nodes",
+  "#/node/replay-file-server",
+  "#/node/here-1",
+  "#/which",
+  "#/zones",
+  "#/daemon",
+];
 
-/** Waits until the view shows something, and opens what is folded. */
-async function shown() {
+/** Waits for the view to load, then expands all collapsed sections. */
+async function waitForView() {
   await page.locator("main .panel, main .rows").first().waitFor();
   if (page.url().includes("#/node/here-1")) await page.locator(".probes").waitFor();
-  await page.evaluate(() => document.querySelectorAll("main details").forEach((d) => (d.open = true)));
+  await page.evaluate(() =>
+    document.querySelectorAll("main details").forEach((d) => (d.open = true)),
+  );
 }
 
-await step("axe finds nothing serious in any view, light and dark", async () => {
+await step("axe finds no serious accessibility violations in either theme", async () => {
   for (const dark of [true, false]) {
     if (!dark) {
       await page.keyboard.press("t");
       await page.keyboard.press("t");
     }
     for (const hash of VIEWS) {
-      await go(hash);
-      await shown();
+      await visit(hash);
+      await waitForView();
       await page.evaluate(axe);
-      const found = await page.evaluate(() => axe.run(document, { resultTypes: ["violations"] }));
-      const grave = found.violations.filter((v) => ["serious", "critical"].includes(v.impact));
-      const told = grave.map((v) => `${v.id}: ${v.help}: ${v.nodes.map((n) => `${n.target} ${n.failureSummary}`).join("; ")}`);
-      assert.deepEqual(told, [], `${hash} ${dark ? "dark" : "light"}`);
+      const results = await page.evaluate(() => axe.run(document, { resultTypes: ["violations"] }));
+      const serious = results.violations.filter((v) => ["serious", "critical"].includes(v.impact));
+      const messages = serious.map(
+        (v) =>
+          `${v.id}: ${v.help}: ${v.nodes.map((n) => `${n.target} ${n.failureSummary}`).join("; ")}`,
+      );
+      assert.deepEqual(messages, [], `${hash} ${dark ? "dark" : "light"}`);
     }
   }
 });
 
-await step("phone: nothing is wider than the screen", async () => {
+await step("phone: no view overflows horizontally", async () => {
   await page.setViewportSize({ width: 390, height: 844 });
   for (const hash of VIEWS) {
-    await go(hash);
-    await shown();
-    const wide = await page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
-    assert.ok(wide <= 0, `${hash} is ${wide} pixels wider than the screen`);
+    await visit(hash);
+    await waitForView();
+    const overflow = await page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
+    assert.ok(overflow <= 0, `${hash} is ${overflow} pixels wider than the screen`);
   }
   await page.setViewportSize({ width: 1440, height: 900 });
 });
 
-await step("a node that is killed is down, in words and in the table", async () => {
-  await go("#/");
+await step("a killed node is shown as down in the overview and the table", async () => {
+  await visit("#/");
   demo.nodes.get("replay-idle-desktop").signal("SIGKILL");
-  await page.locator(".look-at li", { hasText: "replay-idle-desktop down for" }).waitFor();
-  await go("#/nodes");
-  await until("its row says so", async () => (await row("replay-idle-desktop").innerText()).includes("down") || (await row("replay-idle-desktop").innerText()));
+  await page.locator(".problems li", { hasText: "replay-idle-desktop down for" }).waitFor();
+  await visit("#/nodes");
+  await until(
+    "the row shows the node as down",
+    async () =>
+      (await row("replay-idle-desktop").innerText()).includes("down") ||
+      (await row("replay-idle-desktop").innerText()),
+  );
 });
 
-await step("a daemon that hangs is silent, and lives again", async () => {
-  here.signal("SIGSTOP");
-  await page.getByRole("alert").filter({ hasText: "The daemon is silent for" }).waitFor();
-  here.signal("SIGCONT");
+await step("a suspended daemon is reported until it resumes", async () => {
+  local.signal("SIGSTOP");
+  await page.getByRole("alert").filter({ hasText: "No updates from the daemon for" }).waitFor();
+  local.signal("SIGCONT");
   await page.locator(".pill-live").waitFor();
 });
 
-await step("a daemon that is killed does not answer, its values grow old, and it comes back", async () => {
-  await go("#/node/replay-file-server");
+await step("the UI reports a killed daemon and reconnects after a restart", async () => {
+  await visit("#/node/replay-file-server");
   await page.locator(".pill-live").waitFor();
-  here.signal("SIGKILL");
-  await page.getByRole("alert").filter({ hasText: "The daemon does not answer for" }).waitFor();
+  local.signal("SIGKILL");
+  await page.getByRole("alert").filter({ hasText: "Disconnected from the daemon for" }).waitFor();
   await page.locator(".pill-lost").waitFor();
-  await until("ages go on", async () => {
+  await until("the age increases", async () => {
     const text = await page.locator(".node-head .age").innerText();
     return Number.parseFloat(text) >= 3 || text;
   });
   await main.locator("h1", { hasText: "replay-file-server" }).waitFor();
-  here.start();
+
+  local.start();
   await page.locator(".pill-live").waitFor();
-  await until("the warning goes", async () => (await page.getByRole("alert").innerText()) === "");
+  await until(
+    "the warning disappears",
+    async () => (await page.getByRole("alert").innerText()) === "",
+  );
   await until("values are fresh", async () => {
     const text = await page.locator(".node-head .age").innerText();
     return Number.parseFloat(text) < 3 || text;
   });
 });
 
-await step("nothing was asked elsewhere, nothing complained", async () => {
-  assert.deepEqual(noted, { elsewhere: [], errors: [] });
+await step("there were no external requests or console errors", async () => {
+  assert.deepEqual(violations, { externalRequests: [], errors: [] });
 });
 
 await browser.close();
 await demo.stop();
-console.log(`${failed ? "failed" : "passed"} after ${((Date.now() - started) / 1000).toFixed(0)} s`);
+console.log(
+  `${failed ? "failed" : "passed"} after ${((Date.now() - started) / 1000).toFixed(0)} s`,
+);
 process.exit(failed ? 1 : 0);

@@ -1,18 +1,18 @@
-// Screenshots for the documentation: node e2e/shots.mjs PEERMON FOLDER [URL of a large table]
+// Takes the screenshots for the documentation.
 
 import { execFileSync } from "node:child_process";
 import { mkdirSync } from "node:fs";
 import { launch, open } from "./browser.mjs";
 import { startDemo } from "./demo.mjs";
 
-const [peermon, folder, large] = process.argv.slice(2);
-if (!peermon || !folder) {
-  console.error("usage: node e2e/shots.mjs PEERMON FOLDER [URL of a large table]");
+const [peermon, outputDir, largeClusterUrl] = process.argv.slice(2);
+if (!peermon || !outputDir) {
+  console.error("usage: node e2e/shots.mjs PEERMON DIR [LARGE_CLUSTER_URL]");
   process.exit(2);
 }
-mkdirSync(folder, { recursive: true });
+mkdirSync(outputDir, { recursive: true });
 
-/** What is kept: name, address behind #, width, height, colours, and whether of the large table. */
+/** Each entry is [name, route, width, height, theme, whether it uses the large cluster]. */
 const SHOTS = [
   ["overview", "#/", 1280, 760, "dark", false],
   ["overview-2200", "#/", 1280, 760, "dark", true],
@@ -22,32 +22,36 @@ const SHOTS = [
   ["which", "#/which?n=2&cpus=1&mem=8G", 1280, 620, "light", false],
   ["phone", "#/", 390, 844, "dark", false],
 ];
-/** So that sparklines and charts have something to show. */
-const WARM_MS = 125_000;
-/** So many files may one daemon have open from then on: its probes find that it cannot open any more. */
-const FILES = 8;
+/** Long enough to fill the sparklines and charts. */
+const WARMUP_MS = 125_000;
+/** A file descriptor limit low enough to make one daemon's self-probes fail. */
+const OPEN_FILES_MAX = 8;
 const FAIL_MS = 30_000;
 
 const demo = await startDemo(peermon);
 const browser = await launch();
-console.log(`waiting ${WARM_MS / 1000} s for something to show`);
-await new Promise((done) => setTimeout(done, WARM_MS - FAIL_MS));
-execFileSync("prlimit", ["--pid", String(demo.nodes.get("here-2").pid), `--nofile=${FILES}:${FILES}`]);
-await new Promise((done) => setTimeout(done, FAIL_MS));
+console.log(`waiting ${WARMUP_MS / 1000} s for the charts to fill`);
+await new Promise((resolve) => setTimeout(resolve, WARMUP_MS - FAIL_MS));
+execFileSync("prlimit", [
+  "--pid",
+  String(demo.nodes.get("here-2").pid),
+  `--nofile=${OPEN_FILES_MAX}:${OPEN_FILES_MAX}`,
+]);
+await new Promise((resolve) => setTimeout(resolve, FAIL_MS));
 try {
-  for (const shot of SHOTS) await take(...shot);
+  for (const shot of SHOTS) await capture(...shot);
 } finally {
   await browser.close();
   await demo.stop();
 }
 
-async function take(name, hash, width, height, colorScheme, isLarge) {
-  const base = isLarge ? large : demo.nodes.get("here-1").http;
+async function capture(name, hash, width, height, colorScheme, isLarge) {
+  const base = isLarge ? largeClusterUrl : demo.nodes.get("here-1").http;
   if (!base) return;
   const { page, context } = await open(browser, base, { viewport: { width, height }, colorScheme });
   await page.goto(`${base}/${hash}`);
   await page.locator("main .panel, main .rows").first().waitFor();
   await page.waitForTimeout(4000);
-  await page.screenshot({ path: `${folder}/${name}.png` });
+  await page.screenshot({ path: `${outputDir}/${name}.png` });
   await context.close();
 }

@@ -1,4 +1,4 @@
-// What the daemon answers. The types are those of /api/v1/openapi.json that the page uses.
+// The HTTP API client. The types mirror the parts of /api/v1/openapi.json that the UI uses.
 
 export type State = "alive" | "suspect" | "stale" | "down" | "left";
 
@@ -16,17 +16,17 @@ export interface NodeView {
   vitals: Record<string, number>;
   notices: { topic: string; text: string; seconds?: number | null }[];
   this: boolean;
-  /** Why the node that answers avoids it; absent if it does not. */
+  /** The reason why the local node avoids this node, if it does. */
   avoided?: string;
 }
 
-export interface Live {
-  attributes?: string[];
-  gone?: number[];
-  nodes?: { place: number; node: NodeView }[];
+export interface LiveUpdate {
+  metrics?: string[];
+  removed?: number[];
+  nodes?: { index: number; node: NodeView }[];
   rows: [number, (number | null)[]][];
   ages: (number | null)[];
-  passes?: number[];
+  matches?: number[];
 }
 
 export interface BestNode {
@@ -38,7 +38,7 @@ export interface BestNode {
   age_seconds: number;
 }
 
-export interface BestAnswer {
+export interface BestResponse {
   best: BestNode[];
   left_out: { name: string; id: string; reason: string }[];
 }
@@ -76,11 +76,11 @@ export interface ClaimView {
   left_seconds: number;
 }
 
-export interface SeriesAnswer {
+export interface SeriesResponse {
   step_seconds: number;
-  to_seconds_ago: number;
-  kept_seconds: number;
-  series: { node: string; id: string; attribute: string; values: (number | null)[] }[];
+  end_seconds_ago: number;
+  retention_seconds: number;
+  series: { node: string; id: string; metric: string; values: (number | null)[] }[];
 }
 
 export interface Status {
@@ -92,12 +92,17 @@ export interface Status {
   listen: string[];
   api: string[];
   period_seconds: number;
-  pace: { budget_bytes: number | null; cost_bytes: number; age_mean_seconds: number; age_most_seconds: number };
+  pace: {
+    budget_bytes: number | null;
+    cost_bytes: number;
+    age_mean_seconds: number;
+    age_max_seconds: number;
+  };
   nodes: Record<string, number>;
   links: { name: string; address: string; rtt_seconds: number | null; role: string }[];
   age_mean_seconds: number | null;
   age_max_seconds: number | null;
-  cpu_share: number | null;
+  cpu_ratio: number | null;
   resident_bytes: number | null;
   clock_locked: boolean;
   clock_error_seconds: number;
@@ -113,53 +118,135 @@ export interface Reason {
   seconds: number;
 }
 
-export interface HealthAnswer {
+export interface HealthResponse {
   name: string;
-  trust: number;
+  score: number;
   reasons: Reason[];
-  probes: { probe: string; instance: string | null; history: string; tries: number; seconds: number; mean_seconds: number | null; reason: Reason | null }[];
-  sees: { viable: number; of: number };
-  seen_by: { viable: number; of: number };
+  probes: {
+    probe: string;
+    instance: string | null;
+    history: string;
+    attempts: number;
+    seconds: number;
+    mean_seconds: number | null;
+    reason: Reason | null;
+  }[];
+  outbound: { reachable: number; total: number };
+  inbound: { reachable: number; total: number };
   peers: {
     name: string;
     id: string;
-    viable: boolean | null;
-    why: string | null;
+    reachable: boolean | null;
+    reason: string | null;
     seconds: number;
     history: string;
     rtt_seconds: number | null;
-    viable_share: number;
-    sees_me: boolean | null;
+    reachable_ratio: number;
+    reaches_local: boolean | null;
   }[];
 }
 
-export interface UsageAnswer {
+export interface ProcessesResponse {
   name: string;
-  processes: { pid: number; user: string | null; command: string | null; cpus: number | null; mem: number; read: number | null; written: number | null; age_seconds: number; state?: string | null; parent?: number | null; threads?: number | null; running_seconds?: number | null }[];
-  users: { user: string; processes: number; cpus: number; mem: number; read: number; written: number }[];
-  gpus: { gpu: number; pid: number; user: string | null; command: string | null; mem: number | null }[];
-  watched: number;
+  processes: {
+    pid: number;
+    user: string | null;
+    command: string | null;
+    cpus: number | null;
+    mem: number;
+    read: number | null;
+    written: number | null;
+    age_seconds: number;
+    state?: string | null;
+    parent?: number | null;
+    threads?: number | null;
+    running_seconds?: number | null;
+  }[];
+  users: {
+    user: string;
+    processes: number;
+    cpus: number;
+    mem: number;
+    read: number;
+    written: number;
+  }[];
+  gpus: {
+    gpu: number;
+    pid: number;
+    user: string | null;
+    command: string | null;
+    mem: number | null;
+  }[];
+  tracked: number;
 }
 
-export interface PartsAnswer {
+export interface DeviceStats {
   name: string;
   age_seconds: number;
-  cores: { name: string; busy: number | null; system: number | null; iowait: number | null; frequency: number | null }[];
-  memory: Record<"total" | "available" | "free" | "buffers" | "cached" | "shared" | "kernel" | "dirty" | "swap_total" | "swap_used" | "swap_in" | "swap_out", number | null>;
-  disks: { name: string; busy: number | null; read: number | null; written: number | null; reads: number | null; writes: number | null; latency_seconds: number | null; queue: number | null }[];
-  file_systems: { point: string; device: string; kind: string; size: number | null; available: number | null; used: number | null; read_only: boolean; answers: boolean }[];
-  interfaces: { name: string; received: number | null; sent: number | null; received_bytes: number | null; sent_bytes: number | null; drops: number | null; errors: number | null; speed: number | null; link: boolean | null }[];
+  cpus: {
+    name: string;
+    busy: number | null;
+    system: number | null;
+    iowait: number | null;
+    frequency: number | null;
+  }[];
+  memory: Record<
+    | "total"
+    | "available"
+    | "free"
+    | "buffers"
+    | "cached"
+    | "shared"
+    | "kernel"
+    | "dirty"
+    | "swap_total"
+    | "swap_used"
+    | "swap_in"
+    | "swap_out",
+    number | null
+  >;
+  disks: {
+    name: string;
+    busy: number | null;
+    read: number | null;
+    written: number | null;
+    reads: number | null;
+    writes: number | null;
+    latency_seconds: number | null;
+    queue: number | null;
+  }[];
+  file_systems: {
+    mountpoint: string;
+    device: string;
+    kind: string;
+    size: number | null;
+    available: number | null;
+    used: number | null;
+    read_only: boolean;
+    responsive: boolean;
+  }[];
+  interfaces: {
+    name: string;
+    received: number | null;
+    sent: number | null;
+    received_bytes: number | null;
+    sent_bytes: number | null;
+    drops: number | null;
+    errors: number | null;
+    speed: number | null;
+    link: boolean | null;
+  }[];
 }
 
-export interface Attribute {
+export interface Metric {
   name: string;
   unit: string;
   kind: string;
   help: string;
 }
 
-/** The daemon refused: its words, and the HTTP status. */
-export class Refused extends Error {
+/** An error response from the daemon. */
+export class ApiError extends Error {
   constructor(
     message: string,
     readonly status: number,
@@ -168,38 +255,43 @@ export class Refused extends Error {
   }
 }
 
-/** An answer that is no success, as an error. */
-export async function refusal(response: Response): Promise<Refused> {
+/** Converts an unsuccessful response to an error. */
+export async function toApiError(response: Response): Promise<ApiError> {
   if (response.status === 401) {
-    // The server shows the login in place of the page.
+    // Reloading shows the login form.
     location.reload();
   }
-  let message = `the daemon answered ${response.status}`;
+
+  let message = `the daemon returned HTTP ${response.status}`;
   try {
     const body = (await response.json()) as { error?: { message?: string } };
     message = body.error?.message ?? message;
   } catch {
-    // Not JSON: somebody between us and the daemon answered.
+    // The body is not JSON, so it probably came from a proxy.
   }
-  return new Refused(message, response.status);
+  return new ApiError(message, response.status);
 }
 
-/** Longer than the daemon itself takes for an answer at most. */
-export const PATIENCE_MS = 12_000;
+/** Longer than the daemon's own request timeout. */
+export const REQUEST_TIMEOUT_MS = 12_000;
 
-export async function get<T>(path: string, query: [string, string][] = [], signal?: AbortSignal): Promise<T> {
-  const asked = new URLSearchParams(query).toString();
-  const limit = AbortSignal.timeout(PATIENCE_MS);
-  const response = await fetch(`/api/v1/${path}${asked ? `?${asked}` : ""}`, {
-    signal: signal ? AbortSignal.any([signal, limit]) : limit,
+export async function get<T>(
+  path: string,
+  query: [string, string][] = [],
+  signal?: AbortSignal,
+): Promise<T> {
+  const params = new URLSearchParams(query).toString();
+  const timeout = AbortSignal.timeout(REQUEST_TIMEOUT_MS);
+  const response = await fetch(`/api/v1/${path}${params ? `?${params}` : ""}`, {
+    signal: signal ? AbortSignal.any([signal, timeout]) : timeout,
     headers: { accept: "application/json" },
   });
-  if (!response.ok) throw await refusal(response);
+  if (!response.ok) throw await toApiError(response);
   return (await response.json()) as T;
 }
 
-/** What went wrong, in words. */
-export function words(e: unknown): string {
-  if (e instanceof Refused) return e.message;
-  return "the daemon does not answer";
+/** Returns a message for the user that describes a failed request. */
+export function errorMessage(e: unknown): string {
+  if (e instanceof ApiError) return e.message;
+  return "cannot reach the daemon";
 }

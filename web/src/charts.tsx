@@ -1,4 +1,4 @@
-// Charts of one node, second by second, by uPlot. Hover and zoom are shared: all charts show the same time and the same stretch of it.
+// Time series charts, drawn with uPlot. All charts of a node share one cursor and zoom range.
 
 import { signal } from "@preact/signals";
 import { useEffect, useRef } from "preact/hooks";
@@ -9,107 +9,130 @@ import { dark } from "./dom";
 import * as u from "./units";
 
 export interface Line {
-  /** The vital, and what it is called in the legend. */
-  attribute: string;
+  /** The name of the vital to plot. */
+  metric: string;
   label: string;
-  /** A CSS variable. */
+  /** The name of a CSS custom property. */
   colour: string;
-  /** Drawn from the vital's value. */
-  of?: (v: number) => number;
+  /** Converts each value before it is plotted. */
+  transform?: (v: number) => number;
 }
 
 export interface Chart {
   title: string;
   help: string;
   lines: Line[];
-  write: (v: number) => string;
-  /** The least top of the scale: 1 for shares. */
+  format: (v: number) => string;
+  /** The y axis extends to at least this value. */
   top?: number;
-  /** Bytes are scaled by powers of 1,024. */
+  /** Places ticks at powers of two, for sizes in bytes. */
   binary?: boolean;
 }
 
-/** All values that a node page shows: times, oldest first, and a list for each vital. */
-export interface Past {
+/** Timestamps in seconds, oldest first, and the matching values of each vital. */
+export interface ChartData {
   times: number[];
   values: Map<string, (number | null)[]>;
 }
 
 const HEIGHT = 150;
 const sync = uPlot.sync("node");
-/** The place in all charts' values that the pointer is over. */
+/** Index of the sample under the pointer. */
 const hover = signal<number | null>(null);
 
-/** The stretch of time that all charts show; null: all there is. */
+/** The visible time range, in Unix seconds. */
 export interface Zoom {
   from: number;
   to: number;
 }
 
-export function ChartView({ chart, past, zoom, onZoom, version }: { chart: Chart; past: Past; zoom: Zoom | null; onZoom: (z: Zoom | null) => void; version: number }) {
-  const box = useRef<HTMLDivElement>(null);
+export function ChartView({
+  chart,
+  samples,
+  zoom,
+  onZoom,
+  version,
+}: {
+  chart: Chart;
+  samples: ChartData;
+  zoom: Zoom | null;
+  onZoom: (z: Zoom | null) => void;
+  version: number;
+}) {
+  const container = useRef<HTMLDivElement>(null);
   const plot = useRef<uPlot | null>(null);
-  const zoomed = useRef(onZoom);
-  zoomed.current = onZoom;
+  const onZoomRef = useRef(onZoom);
+  onZoomRef.current = onZoom;
 
   useEffect(() => {
-    const element = box.current!;
-    const p = new uPlot(options(chart, element.clientWidth, (z) => zoomed.current(z)), data(chart, past), element);
+    const element = container.current!;
+    const p = new uPlot(
+      options(chart, element.clientWidth, (z) => onZoomRef.current(z)),
+      data(chart, samples),
+      element,
+    );
     plot.current = p;
     const observer = new ResizeObserver(() => {
-      if (element.clientWidth > 0 && element.clientWidth !== p.width) p.setSize({ width: element.clientWidth, height: HEIGHT });
+      if (element.clientWidth > 0 && element.clientWidth !== p.width)
+        p.setSize({ width: element.clientWidth, height: HEIGHT });
     });
     observer.observe(element);
     return () => {
       observer.disconnect();
-      // No chart tells that the pointer has left it when it goes from under it.
+      // A destroyed chart does not report that the pointer has left.
       hover.value = null;
       p.destroy();
     };
-    // Another theme needs other colours, so the chart is made anew.
+    // uPlot reads colours once, so a theme change recreates the chart.
   }, [chart, dark.value]);
 
   useEffect(() => {
     const p = plot.current;
     if (!p) return;
     p.batch(() => {
-      p.setData(data(chart, past), false);
-      const first = past.times[0] ?? 0;
-      const last = past.times[past.times.length - 1] ?? 1;
+      p.setData(data(chart, samples), false);
+      const first = samples.times[0] ?? 0;
+      const last = samples.times[samples.times.length - 1] ?? 1;
       const { from, to } = zoom ?? { from: first, to: last };
       p.setScale("x", { min: from, max: Math.max(to, from + 1) });
     });
-  }, [version, zoom, chart, past, dark.value]);
+  }, [version, zoom, chart, samples, dark.value]);
 
-  const at = (line: Line, i: number): string => {
-    const v = past.values.get(line.attribute)?.[i] ?? null;
-    return v === null ? u.DASH : chart.write(line.of ? line.of(v) : v);
+  const formatAt = (line: Line, i: number): string => {
+    const v = samples.values.get(line.metric)?.[i] ?? null;
+    return v === null ? u.DASH : chart.format(line.transform ? line.transform(v) : v);
   };
-  const last = (line: Line) => at(line, past.times.length - 1);
-  const over = hover.value;
+  const last = (line: Line) => formatAt(line, samples.times.length - 1);
+  const hoverIndex = hover.value;
   return (
     <figure class="chart">
       <figcaption>
         <h3 title={chart.help}>{chart.title}</h3>
         <span class="chart-now">
           {chart.lines.map((l) => (
-            <span key={l.attribute}>
-              <i style={{ background: `var(${l.colour})` }} aria-hidden="true" /> {l.label} <b>{over === null ? last(l) : at(l, over)}</b>
+            <span key={l.metric}>
+              <i style={{ background: `var(${l.colour})` }} aria-hidden="true" /> {l.label}{" "}
+              <b>{hoverIndex === null ? last(l) : formatAt(l, hoverIndex)}</b>
             </span>
           ))}
         </span>
       </figcaption>
-      <div ref={box} class="chart-box" role="img" aria-label={`${chart.title}: ${chart.lines.map((l) => `${l.label} ${last(l)}`).join(", ")}`} />
+      <div
+        ref={container}
+        class="chart-box"
+        role="img"
+        aria-label={`${chart.title}: ${chart.lines.map((l) => `${l.label} ${last(l)}`).join(", ")}`}
+      />
     </figure>
   );
 }
 
-function data(chart: Chart, past: Past): uPlot.AlignedData {
+function data(chart: Chart, samples: ChartData): uPlot.AlignedData {
   const lines = chart.lines.map((l) => {
-    const all = past.values.get(l.attribute) ?? past.times.map(() => null);
-    return l.of ? all.map((v) => (v === null ? null : l.of!(v))) : all;
+    const values = samples.values.get(l.metric) ?? samples.times.map(() => null);
+    return l.transform ? values.map((v) => (v === null ? null : l.transform!(v))) : values;
   });
-  return [past.times, ...lines];
+  return [samples.times, ...lines];
 }
 
 function options(chart: Chart, width: number, onZoom: (z: Zoom | null) => void): uPlot.Options {
@@ -132,10 +155,26 @@ function options(chart: Chart, width: number, onZoom: (z: Zoom | null) => void):
       },
     },
     axes: [
-      { ...axis, size: 24, space: 70, values: (_, at) => at.map((t) => clock(t)) },
-      { ...axis, size: 62, gap: 4, space: 32, values: (_, at) => at.map((v) => chart.write(v)), ...(chart.binary ? { incrs: BINARY } : {}) },
+      { ...axis, size: 24, space: 70, values: (_, ticks) => ticks.map((t) => formatTime(t)) },
+      {
+        ...axis,
+        size: 62,
+        gap: 4,
+        space: 32,
+        values: (_, ticks) => ticks.map((v) => chart.format(v)),
+        ...(chart.binary ? { incrs: POWERS_OF_TWO } : {}),
+      },
     ],
-    series: [{}, ...chart.lines.map((l, i) => ({ label: l.label, stroke: css(l.colour), width: 1.5, points: { show: false }, ...(i === 0 ? { fill: `${css(l.colour)}22` } : {}) }))],
+    series: [
+      {},
+      ...chart.lines.map((l, i) => ({
+        label: l.label,
+        stroke: css(l.colour),
+        width: 1.5,
+        points: { show: false },
+        ...(i === 0 ? { fill: `${css(l.colour)}22` } : {}),
+      })),
+    ],
     cursor: {
       y: false,
       sync: { key: sync.key, setSeries: false },
@@ -146,11 +185,14 @@ function options(chart: Chart, width: number, onZoom: (z: Zoom | null) => void):
       setSelect: [
         (p) => {
           if (p.select.width < 5) return;
-          onZoom({ from: p.posToVal(p.select.left, "x"), to: p.posToVal(p.select.left + p.select.width, "x") });
+          onZoom({
+            from: p.posToVal(p.select.left, "x"),
+            to: p.posToVal(p.select.left + p.select.width, "x"),
+          });
           p.setSelect({ left: 0, top: 0, width: 0, height: 0 }, false);
         },
       ],
-      setCursor: [tell],
+      setCursor: [updateTooltip],
       ready: [
         (p) => {
           p.over.addEventListener("dblclick", () => onZoom(null));
@@ -163,12 +205,17 @@ function options(chart: Chart, width: number, onZoom: (z: Zoom | null) => void):
   };
 }
 
-const BINARY = Array.from({ length: 60 }, (_, i) => 2 ** i);
+const POWERS_OF_TWO = Array.from({ length: 60 }, (_, i) => 2 ** i);
 
-const clock = (t: number) => new Date(t * 1000).toLocaleTimeString("en-GB", { hour: "2-digit", minute: "2-digit", second: "2-digit" });
+const formatTime = (t: number) =>
+  new Date(t * 1000).toLocaleTimeString("en-GB", {
+    hour: "2-digit",
+    minute: "2-digit",
+    second: "2-digit",
+  });
 
-/** Shows the time under the pointer, in this chart as in all others; the titles show the values. */
-function tell(p: uPlot): void {
+/** Shows the time under the cursor. The values appear in the legends. */
+function updateTooltip(p: uPlot): void {
   const tip = p.over.querySelector<HTMLElement>(".chart-tip");
   if (!tip) return;
   const i = p.cursor.idx;
@@ -179,8 +226,8 @@ function tell(p: uPlot): void {
     return;
   }
   hover.value = i;
-  tip.textContent = clock(p.data[0][i]!);
+  tip.textContent = formatTime(p.data[0][i]!);
   tip.style.display = "block";
-  const most = p.over.clientWidth - tip.offsetWidth;
-  tip.style.left = `${Math.max(0, Math.min(most, left - tip.offsetWidth / 2))}px`;
+  const max = p.over.clientWidth - tip.offsetWidth;
+  tip.style.left = `${Math.max(0, Math.min(max, left - tip.offsetWidth / 2))}px`;
 }

@@ -1,90 +1,123 @@
-// What the daemon that answers costs and counts, and what this page costs.
+// The Daemon view: status, counters and resource usage of the daemon and of this UI.
 
 import { useEffect, useState } from "preact/hooks";
 import type { Status } from "./api";
 import { cost } from "./live";
-import { Bar, Empty } from "./parts";
+import { Bar, Empty } from "./components";
 import * as u from "./units";
-import { useAnswer } from "./zones";
+import { usePolling } from "./zones";
 
-const EVERY_MS = 1_000;
-/** Where no token is asked for, usually. */
+const POLL_INTERVAL_MS = 1_000;
+/** Hosts that usually need no login. */
 const LOOPBACK = /^(localhost|127\..*|\[::1\])$/;
-/** What the daemon promises to stay within. */
-const CPU_PROMISED = 0.005;
+/** The daemon's target CPU usage, as a fraction of one core. */
+const CPU_TARGET = 0.005;
 
 export function Daemon() {
-  const { answer: s, error } = useAnswer<Status>("status", EVERY_MS);
+  const { response: status, error } = usePolling<Status>("status", POLL_INTERVAL_MS);
   const [text, setText] = useState("");
-  const [all, setAll] = useState(false);
-  if (!s) return error ? <Empty title="The daemon's state is not known">{error}</Empty> : <p class="dim">Asking the daemon …</p>;
-  const counters = Object.entries(s.counters).filter(([name, n]) => (all || n > 0) && name.includes(text.trim()));
-  const failing = s.collectors.filter((c) => c.failure);
-  const total = s.collectors.reduce((sum, c) => sum + c.seconds, 0);
+  const [showZeros, setShowZeros] = useState(false);
+  if (!status)
+    return error ? (
+      <Empty title="Cannot load the daemon status">{error}</Empty>
+    ) : (
+      <p class="dim">Loading…</p>
+    );
+
+  const counters = Object.entries(status.counters).filter(
+    ([name, n]) => (showZeros || n > 0) && name.includes(text.trim()),
+  );
+  const failing = status.collectors.filter((c) => c.failure);
+  const total = status.collectors.reduce((sum, c) => sum + c.seconds, 0);
+
   return (
     <>
       <h1>
-        peermon {s.version} {s.name && `on ${s.name}`}
+        peermon {status.version} {status.name && `on ${status.name}`}
       </h1>
-      <div class="cards" role="group" aria-label="Cost">
+      <div class="cards" role="group" aria-label="Resource usage">
         <div class="card">
-          <h2>Processor</h2>
-          <p class="big">{s.cpu_share === null ? u.DASH : `${(s.cpu_share * 100).toFixed(2)} %`}</p>
-          <Bar level={s.cpu_share === null ? null : Math.min(1, s.cpu_share / CPU_PROMISED / 2)} label="Share of one core, in the last round" />
+          <h2>CPU</h2>
+          <p class="big">
+            {status.cpu_ratio === null ? u.DASH : `${(status.cpu_ratio * 100).toFixed(2)} %`}
+          </p>
+          <Bar
+            level={
+              status.cpu_ratio === null ? null : Math.min(1, status.cpu_ratio / CPU_TARGET / 2)
+            }
+            label="CPU usage in the last collection round"
+          />
           <p class="dim">of one core, in the last round</p>
         </div>
         <div class="card">
           <h2>Memory</h2>
-          <p class="big">{s.resident_bytes === null ? u.DASH : u.bytes(s.resident_bytes)}</p>
-          <p class="dim">resident{s.counters["memory.bytes"] ? `, of it ${u.bytes(s.counters["memory.bytes"])} for the past` : ""}</p>
+          <p class="big">
+            {status.resident_bytes === null ? u.DASH : u.bytes(status.resident_bytes)}
+          </p>
+          <p class="dim">
+            resident
+            {status.counters["history.bytes"]
+              ? `, including ${u.bytes(status.counters["history.bytes"])} of history`
+              : ""}
+          </p>
         </div>
         <div class="card">
           <h2>Gossip</h2>
-          <p class="big">{u.rate(s.pace.cost_bytes)}</p>
-          <p class="dim">expected to send{s.pace.budget_bytes === null ? ", without a limit" : `, of ${u.rate(s.pace.budget_bytes)} allowed`}</p>
+          <p class="big">{u.rate(status.pace.cost_bytes)}</p>
+          <p class="dim">
+            estimated outbound
+            {status.pace.budget_bytes === null
+              ? ", no limit"
+              : `, limit ${u.rate(status.pace.budget_bytes)}`}
+          </p>
         </div>
         <div class="card">
           <h2>Freshness</h2>
-          <p class="big">{s.age_mean_seconds === null ? u.DASH : u.age(s.age_mean_seconds)}</p>
+          <p class="big">
+            {status.age_mean_seconds === null ? u.DASH : u.age(status.age_mean_seconds)}
+          </p>
           <p class="dim">
-            mean age, the oldest {s.age_max_seconds === null ? u.DASH : u.age(s.age_max_seconds)}; promised {u.seconds(s.pace.age_mean_seconds)} and {u.seconds(s.pace.age_most_seconds)}
+            mean age, max {status.age_max_seconds === null ? u.DASH : u.age(status.age_max_seconds)}
+            ; expected {u.seconds(status.pace.age_mean_seconds)} and{" "}
+            {u.seconds(status.pace.age_max_seconds)}
           </p>
         </div>
-        <PageCost />
+        <UiCost />
       </div>
       <div class="flow">
         <section class="panel" aria-label="State">
           <h2>State</h2>
           <dl class="pairs">
-            <dt>up for</dt>
-            <dd>{u.seconds(s.uptime_seconds)}</dd>
-            <dt>publishes every</dt>
-            <dd>{u.seconds(s.period_seconds)}</dd>
+            <dt>uptime</dt>
+            <dd>{u.seconds(status.uptime_seconds)}</dd>
+            <dt>gossip period</dt>
+            <dd>{u.seconds(status.period_seconds)}</dd>
             <dt>cluster clock</dt>
             <dd>
-              {s.clock_locked ? "in step" : "not in step yet"}, {u.seconds(Math.abs(s.clock_error_seconds))} from its peers
+              {status.clock_locked ? "synchronised" : "not yet synchronised"}, offset{" "}
+              {u.seconds(Math.abs(status.clock_error_seconds))}
             </dd>
-            <dt>gossip at</dt>
-            <dd>{s.listen.join(", ")}</dd>
-            <dt>answers at</dt>
-            <dd>{s.api.join(", ")}</dd>
-            {s.seeds_waiting.length > 0 && (
+            <dt>gossip addresses</dt>
+            <dd>{status.listen.join(", ")}</dd>
+            <dt>API addresses</dt>
+            <dd>{status.api.join(", ")}</dd>
+            {status.seeds_waiting.length > 0 && (
               <>
-                <dt>not reached yet</dt>
-                <dd class="warn">{s.seeds_waiting.join(", ")}</dd>
+                <dt>pending seeds</dt>
+                <dd class="warn">{status.seeds_waiting.join(", ")}</dd>
               </>
             )}
           </dl>
           {!LOOPBACK.test(location.hostname) && (
             <form method="post" action="/logout">
-              <button type="submit">Log out of this page</button>
+              <button type="submit">Log out</button>
             </form>
           )}
         </section>
         <section class="panel" aria-label="Peers">
           <h2>Peers</h2>
-          {s.links.length === 0 ? (
-            <p class="dim">It exchanges packets with nobody.</p>
+          {status.links.length === 0 ? (
+            <p class="dim">No connected peers.</p>
           ) : (
             <table class="plain">
               <thead>
@@ -94,15 +127,17 @@ export function Daemon() {
                   <th scope="col" class="number">
                     round trip
                   </th>
-                  <th scope="col">why</th>
+                  <th scope="col">role</th>
                 </tr>
               </thead>
               <tbody>
-                {s.links.map((l) => (
+                {status.links.map((l) => (
                   <tr key={`${l.name} ${l.address}`}>
                     <th scope="row">{l.name}</th>
                     <td>{l.address}</td>
-                    <td class="number">{l.rtt_seconds === null ? u.DASH : u.seconds(l.rtt_seconds)}</td>
+                    <td class="number">
+                      {l.rtt_seconds === null ? u.DASH : u.seconds(l.rtt_seconds)}
+                    </td>
                     <td>{l.role}</td>
                   </tr>
                 ))}
@@ -114,7 +149,7 @@ export function Daemon() {
           <div class="panel-head">
             <h2>Collectors</h2>
             <span class="dim">
-              {u.seconds(total)} a round{failing.length ? `, ${failing.length} failing` : ""}
+              {u.seconds(total)} per round{failing.length ? `, ${failing.length} failing` : ""}
             </span>
           </div>
           <table class="plain">
@@ -122,13 +157,13 @@ export function Daemon() {
               <tr>
                 <th scope="col">name</th>
                 <th scope="col" class="number">
-                  took
+                  duration
                 </th>
-                <th scope="col">failure</th>
+                <th scope="col">error</th>
               </tr>
             </thead>
             <tbody>
-              {s.collectors.map((c) => (
+              {status.collectors.map((c) => (
                 <tr key={c.name}>
                   <th scope="row">{c.name}</th>
                   <td class="number">{u.seconds(c.seconds)}</td>
@@ -141,9 +176,20 @@ export function Daemon() {
         <section class="panel" aria-label="Counters">
           <div class="panel-head">
             <h2>Counters</h2>
-            <input type="search" placeholder="find" aria-label="Find a counter" value={text} onInput={(e) => setText(e.currentTarget.value)} />
+            <input
+              type="search"
+              placeholder="Filter"
+              aria-label="Filter counters"
+              value={text}
+              onInput={(e) => setText(e.currentTarget.value)}
+            />
             <label>
-              <input type="checkbox" checked={all} onChange={(e) => setAll(e.currentTarget.checked)} /> zeros too
+              <input
+                type="checkbox"
+                checked={showZeros}
+                onChange={(e) => setShowZeros(e.currentTarget.checked)}
+              />{" "}
+              Show zeros
             </label>
           </div>
           <div class="scroll" tabIndex={0} role="group" aria-label="Counters">
@@ -152,7 +198,7 @@ export function Daemon() {
                 {counters.map(([name, n]) => (
                   <tr key={name}>
                     <th scope="row">{name}</th>
-                    <td class="number">{u.whole(n)}</td>
+                    <td class="number">{u.integer(n)}</td>
                   </tr>
                 ))}
               </tbody>
@@ -164,24 +210,25 @@ export function Daemon() {
   );
 }
 
-/** Chromium tells what the page's objects take. */
+/** Returns the JavaScript heap size in bytes. Only Chromium reports it. */
 function heap(): number | null {
   const memory = (performance as { memory?: { usedJSHeapSize: number } }).memory;
   return memory?.usedJSHeapSize ?? null;
 }
 
-function PageCost() {
-  const [now, setNow] = useState(heap());
+function UiCost() {
+  const [heapBytes, setHeapBytes] = useState(heap());
   useEffect(() => {
-    const timer = setInterval(() => setNow(heap()), EVERY_MS);
+    const timer = setInterval(() => setHeapBytes(heap()), POLL_INTERVAL_MS);
     return () => clearInterval(timer);
   }, []);
   return (
     <div class="card">
-      <h2>This page</h2>
+      <h2>Web UI</h2>
       <p class="big">{u.rate(cost.value.bytes)}</p>
       <p class="dim">
-        streamed, {cost.value.take.toFixed(1)} ms to take a batch{now === null ? "" : `, ${u.bytes(now)} of objects`}
+        streamed, {cost.value.applyMs.toFixed(1)} ms per update
+        {heapBytes === null ? "" : `, ${u.bytes(heapBytes)} heap`}
       </p>
     </div>
   );

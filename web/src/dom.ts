@@ -1,80 +1,84 @@
-// Small things that several views need: the address behind #, the theme, what is kept from visit to visit.
+// Browser helpers: hash routing, persisted settings, the theme and the clipboard.
 
 import { signal } from "@preact/signals";
 
-export interface Place {
+export interface Route {
   view: string;
-  /** What stands behind the view's name: a node's id. */
-  of: string;
+  /** The path segment after the view name, such as a node ID. */
+  param: string;
   query: URLSearchParams;
 }
 
-function read(): Place {
+function parseRoute(): Route {
   const [path = "", query = ""] = location.hash.replace(/^#\/?/, "").split("?");
-  const [view = "", of = ""] = path.split("/");
-  let name = of;
+  const [view = "", param = ""] = path.split("/");
+  let name = param;
   try {
-    name = decodeURIComponent(of);
+    name = decodeURIComponent(param);
   } catch {
-    // Somebody wrote half of an escape; it is shown as it is.
+    // Keep a malformed escape sequence as it is.
   }
-  return { view: view || "overview", of: name, query: new URLSearchParams(query) };
+  return { view: view || "overview", param: name, query: new URLSearchParams(query) };
 }
 
-export const place = signal<Place>(read());
+export const route = signal<Route>(parseRoute());
 addEventListener("hashchange", () => {
-  place.value = read();
+  route.value = parseRoute();
 });
 
-export const go = (hash: string) => {
+export const navigate = (hash: string) => {
   location.hash = hash;
 };
-export const nodeAddress = (id: string) => `#/node/${encodeURIComponent(id)}`;
+export const nodeUrl = (id: string) => `#/node/${encodeURIComponent(id)}`;
 
-/** Changes the query behind # without a step in the history. */
+/** Replaces the route's query without adding a history entry. */
 export function setQuery(query: URLSearchParams): void {
-  const { view } = place.value;
+  const { view } = route.value;
   const text = query.toString();
   history.replaceState(null, "", `#/${view}${text ? `?${text}` : ""}`);
-  place.value = read();
+  route.value = parseRoute();
 }
 
-/** A value that the next visit finds again; where the browser forbids it, it lasts as long as the page. */
-export function kept<T>(name: string, usual: T) {
-  let value = usual;
+/** Returns a signal that is saved in localStorage, if the browser allows it. */
+export function persisted<T>(name: string, defaultValue: T) {
+  let value = defaultValue;
   try {
     const text = localStorage.getItem(`peermon.${name}`);
     if (text !== null) value = JSON.parse(text) as T;
   } catch {
-    // Not ours to judge: the usual one then.
+    // Storage is unavailable or corrupt, so use the default.
   }
+
   const s = signal<T>(value);
   s.subscribe((v) => {
     try {
       localStorage.setItem(`peermon.${name}`, JSON.stringify(v));
     } catch {
-      // As above.
+      // Without storage, the value lasts until the next reload.
     }
   });
   return s;
 }
 
 export type Theme = "auto" | "light" | "dark";
-export const theme = kept<Theme>("theme", "auto");
-const system = matchMedia("(prefers-color-scheme: dark)");
-/** Whether it is dark now. */
+export const theme = persisted<Theme>("theme", "auto");
+const prefersDark = matchMedia("(prefers-color-scheme: dark)");
+/** Whether the dark theme is active. */
 export const dark = signal(false);
 function applyTheme(): void {
-  dark.value = theme.value === "dark" || (theme.value === "auto" && system.matches);
+  dark.value = theme.value === "dark" || (theme.value === "auto" && prefersDark.matches);
   document.documentElement.dataset.theme = dark.value ? "dark" : "light";
 }
 theme.subscribe(applyTheme);
-system.addEventListener("change", applyTheme);
+prefersDark.addEventListener("change", applyTheme);
 
-/** What is said to screen readers. */
-export const said = signal("");
+/** The status message for screen readers. */
+export const announcement = signal("");
 
-/** Puts text on the clipboard. Outside https and loopback browsers have only the old way. */
+/**
+ * Copies text to the clipboard. Falls back to `execCommand`, because the Clipboard API requires a
+ * secure context.
+ */
 export async function copy(text: string): Promise<boolean> {
   try {
     await navigator.clipboard.writeText(text);
@@ -84,8 +88,8 @@ export async function copy(text: string): Promise<boolean> {
     area.value = text;
     document.body.append(area);
     area.select();
-    const done = document.execCommand("copy");
+    const copied = document.execCommand("copy");
     area.remove();
-    return done;
+    return copied;
   }
 }

@@ -1,10 +1,10 @@
-// The top of every view: where to go, what the whole cluster does, how fresh it is, and the search.
+// The header: navigation, node search, connection status and cluster totals.
 
 import { useRef, useState } from "preact/hooks";
-import { type Theme, dark, go, nodeAddress, place, theme } from "./dom";
+import { type Theme, dark, navigate, nodeUrl, route, theme } from "./dom";
 import { connection, partial } from "./live";
 import { byName } from "./overview";
-import { StateMark } from "./parts";
+import { StateMark } from "./components";
 import { type Node, table, tick } from "./store";
 import * as u from "./units";
 
@@ -18,13 +18,18 @@ const VIEWS = [
 
 export function Header({ onHelp }: { onHelp: () => void }) {
   void tick.value;
-  const me = table.list().find((n) => n.view.this);
+  const localNode = table.list().find((n) => n.view.this);
   return (
     <header>
       <div class="brand">
         <a href="#/" aria-label="peermon, overview">
           <svg viewBox="0 0 32 32" aria-hidden="true">
-            <path d="M16 6 6.5 12.5v8L16 27l9.5-6.5v-8z" fill="none" stroke="currentColor" stroke-width="1.8" />
+            <path
+              d="M16 6 6.5 12.5v8L16 27l9.5-6.5v-8z"
+              fill="none"
+              stroke="currentColor"
+              stroke-width="1.8"
+            />
             <g fill="currentColor">
               <circle cx="16" cy="6" r="3.2" />
               <circle cx="6.5" cy="12.5" r="2.8" />
@@ -36,22 +41,30 @@ export function Header({ onHelp }: { onHelp: () => void }) {
           </svg>
           <span>peermon</span>
         </a>
-        {me && (
-          <a class="me" href={nodeAddress(me.view.id)} title="The node that answers">
-            on {me.view.name}
+        {localNode && (
+          <a
+            class="local-node"
+            href={nodeUrl(localNode.view.id)}
+            title="The node that serves this UI"
+          >
+            on {localNode.view.name}
           </a>
         )}
       </div>
       <nav aria-label="Views">
         {VIEWS.map(([view, title]) => (
-          <a key={view} href={`#/${view}`} aria-current={place.value.view === view ? "page" : undefined}>
+          <a
+            key={view}
+            href={`#/${view}`}
+            aria-current={route.value.view === view ? "page" : undefined}
+          >
             {title}
           </a>
         ))}
       </nav>
       <Search />
       <div class="tools">
-        <Pill />
+        <ConnectionStatus />
         <ThemeSwitch />
         <button type="button" class="icon" onClick={onHelp} aria-label="Help" title="Help (?)">
           ?
@@ -62,7 +75,7 @@ export function Header({ onHelp }: { onHelp: () => void }) {
 }
 
 const THEMES: [Theme, string, string][] = [
-  ["auto", "◐", "as the system"],
+  ["auto", "◐", "system"],
   ["light", "☀", "light"],
   ["dark", "☾", "dark"],
 ];
@@ -70,129 +83,165 @@ const THEMES: [Theme, string, string][] = [
 function ThemeSwitch() {
   void dark.value;
   const i = THEMES.findIndex(([t]) => t === theme.value);
-  const [, sign, name] = THEMES[Math.max(i, 0)]!;
+  const [, symbol, name] = THEMES[Math.max(i, 0)]!;
   return (
     <button
       type="button"
       class="icon"
       data-theme-switch
-      aria-label={`Colours: ${name}. Change`}
-      title={`Colours: ${name}`}
+      aria-label={`Change theme (current: ${name})`}
+      title={`Theme: ${name}`}
       onClick={() => {
         theme.value = THEMES[(i + 1) % THEMES.length]![0];
       }}
     >
-      {sign}
+      {symbol}
     </button>
   );
 }
 
-/** Whether the daemon answers, and how old what is shown is. */
-function Pill() {
+/** Shows the connection state and the mean age of the data. */
+function ConnectionStatus() {
   void tick.value;
   const c = connection.value;
-  const me = table.list().filter((n) => n.up);
-  const ages = me.map((n) => n.age()).filter((a): a is number => a !== null);
+  const upNodes = table.list().filter((n) => n.up);
+  const ages = upNodes.map((n) => n.age()).filter((a): a is number => a !== null);
   const mean = ages.length ? ages.reduce((a, b) => a + b, 0) / ages.length : null;
   const text = {
-    loading: "asking …",
+    loading: "connecting…",
     live: mean === null ? "live" : `live, ${u.age(mean)} old`,
-    silent: "silent",
-    lost: "no answer",
+    stalled: "stalled",
+    lost: "disconnected",
   }[c.state];
   return (
-    <span class={`pill pill-${c.state}`} title="How old values are on average">
+    <span class={`pill pill-${c.state}`} title="Mean age of the data">
       <span aria-hidden="true">●</span> {text}
     </span>
   );
 }
 
-/** Says so while the daemon does not answer. */
+/** Shows a warning while the daemon is unavailable. */
 export function Banner() {
   void tick.value;
   const c = connection.value;
   if (c.state === "loading" || c.state === "live") return <div role="alert" />;
   const since = u.seconds((performance.now() - c.since) / 1000);
-  const wait = c.state === "lost" ? Math.max(0, (c.again - performance.now()) / 1000) : 0;
+  const retryIn = c.state === "lost" ? Math.max(0, (c.retryAt - performance.now()) / 1000) : 0;
   return (
     <div role="alert" class="banner" data-state={c.state}>
       {table.nodes.size === 0 ? (
         <p>
-          <strong>The daemon does not answer.</strong> {c.state === "lost" && c.why && `It says: ${c.why}. `}<span aria-live="off">It is asked again {wait < 1 ? "now" : `in ${u.seconds(wait)}`}.</span> If it stays so: is <code>peermon daemon</code>{" "}
-          running on this machine?
+          <strong>Cannot reach the daemon.</strong>{" "}
+          {c.state === "lost" && c.reason && `Error: ${c.reason}. `}
+          <span aria-live="off">
+            Retrying {retryIn < 1 ? "now" : `in ${u.seconds(retryIn)}`}.
+          </span>{" "}
+          Check that <code>peermon daemon</code> is running.
         </p>
       ) : (
         <p>
-          <strong>{c.state === "silent" ? "The daemon is silent" : "The daemon does not answer"}</strong> <span aria-live="off">for {since}</span>. What you see was heard before; it grows older.{" "}
-          {c.state === "lost" && c.why && `It says: ${c.why}. `}
-          <span aria-live="off">{c.state === "lost" && (wait < 1 ? "Asking again …" : `It is asked again in ${u.seconds(wait)}.`)}</span>
+          <strong>
+            {c.state === "stalled" ? "No updates from the daemon" : "Disconnected from the daemon"}
+          </strong>{" "}
+          <span aria-live="off">for {since}</span>. Showing the last known values.{" "}
+          {c.state === "lost" && c.reason && `Error: ${c.reason}. `}
+          <span aria-live="off">
+            {c.state === "lost" &&
+              (retryIn < 1 ? "Reconnecting…" : `Retrying in ${u.seconds(retryIn)}.`)}
+          </span>
         </p>
       )}
     </div>
   );
 }
 
-/** What the whole cluster does. */
+/** Shows cluster-wide totals. */
 export function Totals() {
   void tick.value;
   const t = table.totals();
   const s = t.states;
-  const least = partial.value ? "≥ " : "";
+  const bound = partial.value ? "≥ " : "";
   const others = (["suspect", "stale", "down", "left"] as const).filter((k) => s[k] > 0);
   return (
-    <div class="totals" role="group" aria-label="The cluster">
+    <div class="totals" role="group" aria-label="Cluster totals">
       <span>
         <span class="state-alive" aria-hidden="true">
           ●
         </span>{" "}
-        <b>{least}{u.whole(s.alive)}</b> up
+        <b>
+          {bound}
+          {u.integer(s.alive)}
+        </b>{" "}
+        up
       </span>
       {others.map((k) => (
         <span key={k}>
-          <StateMark state={k} word={false} /> <b>{u.whole(s[k])}</b> {k}
+          <StateMark state={k} showLabel={false} /> <b>{u.integer(s[k])}</b> {k}
         </span>
       ))}
       <span>
-        CPU <b>{t.watched > 0 ? u.percent(t.busy / t.watched) : u.DASH}</b> of {least}{u.whole(t.threads)} threads
+        CPU <b>{t.measuredThreads > 0 ? u.percent(t.busy / t.measuredThreads) : u.DASH}</b> of{" "}
+        {bound}
+        {u.integer(t.threads)} threads
       </span>
       <span>
-        memory <b>{t.memTotal > 0 ? u.percent(t.memUsed / t.memTotal) : u.DASH}</b> of {least}{u.bytes(t.memTotal)}
+        memory <b>{t.memTotal > 0 ? u.percent(t.memUsed / t.memTotal) : u.DASH}</b> of {bound}
+        {u.bytes(t.memTotal)}
       </span>
       <span>
-        load <b>{least}{u.number(t.load)}</b>
+        load{" "}
+        <b>
+          {bound}
+          {u.number(t.load)}
+        </b>
       </span>
       <span>
-        network ↓ <b>{least}{u.rate(t.rx)}</b> ↑ <b>{least}{u.rate(t.tx)}</b>
+        network ↓{" "}
+        <b>
+          {bound}
+          {u.rate(t.rx)}
+        </b>{" "}
+        ↑{" "}
+        <b>
+          {bound}
+          {u.rate(t.tx)}
+        </b>
       </span>
       {t.gpus > 0 && (
         <span>
-          GPUs <b>{least}{u.whole(t.gpus)}</b>
+          GPUs{" "}
+          <b>
+            {bound}
+            {u.integer(t.gpus)}
+          </b>
         </span>
       )}
     </div>
   );
 }
 
-/** Names that the search offers at once. */
-const OFFERS = 8;
+/** Maximum number of search suggestions. */
+const SUGGESTIONS_MAX = 8;
 
 function Search() {
   const [text, setText] = useState("");
   const [open, setOpen] = useState(false);
-  const [at, setAt] = useState(0);
+  const [cursor, setCursor] = useState(0);
   const input = useRef<HTMLInputElement>(null);
   const found = open && text.trim() ? matching(text.trim()) : [];
-  const chosen = Math.min(at, found.length - 1);
-  const take = (node: Node | undefined) => {
+  const selected = Math.min(cursor, found.length - 1);
+
+  const submit = (node: Node | undefined) => {
     setOpen(false);
     input.current?.blur();
     if (node) {
       setText("");
-      go(nodeAddress(node.view.id));
+      navigate(nodeUrl(node.view.id));
     } else if (text.trim()) {
-      go(`#/nodes?where=${encodeURIComponent(text.trim())}`);
+      navigate(`#/nodes?where=${encodeURIComponent(text.trim())}`);
     }
   };
+
   return (
     <div class="search" role="search">
       <input
@@ -208,18 +257,18 @@ function Search() {
         aria-expanded={found.length > 0}
         aria-controls="found"
         aria-autocomplete="list"
-        aria-activedescendant={found.length > 0 ? `found-${chosen}` : undefined}
+        aria-activedescendant={found.length > 0 ? `found-${selected}` : undefined}
         value={text}
         onInput={(e) => {
           setText(e.currentTarget.value);
-          setAt(0);
+          setCursor(0);
           setOpen(true);
         }}
         onBlur={() => setOpen(false)}
         onKeyDown={(e) => {
-          if (e.key === "ArrowDown") setAt(Math.min(chosen + 1, found.length - 1));
-          else if (e.key === "ArrowUp") setAt(Math.max(chosen - 1, 0));
-          else if (e.key === "Enter") take(found[chosen]);
+          if (e.key === "ArrowDown") setCursor(Math.min(selected + 1, found.length - 1));
+          else if (e.key === "ArrowUp") setCursor(Math.max(selected - 1, 0));
+          else if (e.key === "Enter") submit(found[selected]);
           else if (e.key === "Escape") {
             setText("");
             input.current?.blur();
@@ -227,20 +276,26 @@ function Search() {
           e.preventDefault();
         }}
       />
-      <ul id="found" role="listbox" aria-label="Nodes found" class={found.length ? "found" : "hidden"}>
+      <ul
+        id="found"
+        role="listbox"
+        aria-label="Matching nodes"
+        class={found.length ? "found" : "hidden"}
+      >
         {found.map((n, i) => (
           <li
             key={n.view.id}
             id={`found-${i}`}
             role="option"
-            aria-selected={i === chosen}
-            // Before the input loses the focus.
+            aria-selected={i === selected}
+            // A click event would arrive after the input's blur has closed the list.
             onPointerDown={(e) => {
               e.preventDefault();
-              take(n);
+              submit(n);
             }}
           >
-            <StateMark state={n.view.state} word={false} /> {n.view.name} <small>{n.view.zone}</small>
+            <StateMark state={n.view.state} showLabel={false} /> {n.view.name}{" "}
+            <small>{n.view.zone}</small>
           </li>
         ))}
       </ul>
@@ -248,10 +303,17 @@ function Search() {
   );
 }
 
-/** Nodes with this in their names, those that begin with it first. */
+/**
+ * Returns the nodes whose name contains `text` or whose ID starts with it. Name prefixes rank
+ * first.
+ */
 function matching(text: string): Node[] {
   const t = text.toLowerCase();
-  const all = table.list().filter((n) => n.view.name.toLowerCase().includes(t) || n.view.id.startsWith(t));
-  const begins = (n: Node) => (n.view.name.toLowerCase().startsWith(t) ? 0 : 1);
-  return all.sort((a, b) => begins(a) - begins(b) || byName(a, b)).slice(0, OFFERS);
+  const all = table
+    .list()
+    .filter((n) => n.view.name.toLowerCase().includes(t) || n.view.id.startsWith(t));
+  const prefixRank = (n: Node) => (n.view.name.toLowerCase().startsWith(t) ? 0 : 1);
+  return all
+    .sort((a, b) => prefixRank(a) - prefixRank(b) || byName(a, b))
+    .slice(0, SUGGESTIONS_MAX);
 }

@@ -1,43 +1,52 @@
-// How a node is, in words: what its self-probes found and told everybody, what the node that answers thinks of it, and, of the node
-// that answers itself, every probe.
+// The health panel of a node: probe failures, reachability and notices. For the local node it also
+// lists every probe.
 
-import type { HealthAnswer } from "./api";
-import { nodeAddress } from "./dom";
-import { trouble } from "./overview";
+import type { HealthResponse } from "./api";
+import { nodeUrl } from "./dom";
+import { findProblem } from "./overview";
 import { type Node, tick } from "./store";
 import * as u from "./units";
-import { useAnswer } from "./zones";
+import { usePolling } from "./zones";
 
-const EVERY_MS = 2_000;
-/** What begins so is what a self-probe found. */
-const FOUND = /^health(\.|$)/;
+const POLL_INTERVAL_MS = 2_000;
+/** Matches the topics of notices that report self-probe failures. */
+const PROBE_TOPIC = /^health(\.|$)/;
 
 export function Health({ node }: { node: Node }) {
   void tick.value;
-  const { answer } = useAnswer<HealthAnswer>("health", EVERY_MS);
-  const found = node.view.notices.filter((n) => FOUND.test(n.topic));
-  const others = node.view.notices.filter((n) => !found.includes(n));
+  const { response } = usePolling<HealthResponse>("health", POLL_INTERVAL_MS);
+  const failures = node.view.notices.filter((n) => PROBE_TOPIC.test(n.topic));
+  const others = node.view.notices.filter((n) => !failures.includes(n));
   const health = node.vital("health");
-  const wrong = trouble(node);
-  const told = wrong !== null && found.some((n) => n.text === wrong.words);
-  const peer = answer?.peers.find((p) => p.id === node.view.id);
+  const problem = findProblem(node);
+  const shownAsFailure = problem !== null && failures.some((n) => n.text === problem.message);
+  const peer = response?.peers.find((p) => p.id === node.view.id);
+
   return (
     <section class="panel health" aria-label="Health">
       <h2>Health</h2>
-      {wrong && !told && <p class={wrong.grave ? "grave" : "warn"}>{capital(wrong.words)}.</p>}
-      {found.map((n) => (
-        <p key={`${n.topic} ${n.text}`} class={health !== null && health < 0.5 ? "grave" : "warn"}>
-          <b>{n.topic.replace(FOUND, "")}</b> {n.text}
-          {typeof n.seconds === "number" && <span class="dim"> for {u.seconds(node.lasts(n.seconds))}</span>}
+      {problem && !shownAsFailure && (
+        <p class={problem.severe ? "severe" : "warn"}>{capitalise(problem.message)}.</p>
+      )}
+      {failures.map((n) => (
+        <p key={`${n.topic} ${n.text}`} class={health !== null && health < 0.5 ? "severe" : "warn"}>
+          <b>{n.topic.replace(PROBE_TOPIC, "")}</b> {n.text}
+          {typeof n.seconds === "number" && (
+            <span class="dim"> for {u.seconds(node.currentDuration(n.seconds))}</span>
+          )}
         </p>
       ))}
-      {!wrong && found.length === 0 && <p class="calm">✓ It is up{health === null ? "" : health >= 1 ? " and trusts itself fully" : ` and trusts itself ${u.percent(health)}`}.</p>}
+      {!problem && failures.length === 0 && (
+        <p class="ok">
+          ✓ {health === null ? "Up" : health >= 1 ? "Healthy" : `Health score ${u.percent(health)}`}
+        </p>
+      )}
       {peer && (
         <p class="dim">
-          How it answers the probes of this daemon: <History text={peer.history} />
-          {peer.rtt_seconds !== null && ` in ${u.seconds(peer.rtt_seconds)}`}
-          {peer.viable === false && `, avoided for ${u.seconds(peer.seconds)}`}
-          {peer.sees_me === false && ", and it avoids this node"}
+          Probes from the local node: <ProbeHistory text={peer.history} />
+          {peer.rtt_seconds !== null && ` round trip ${u.seconds(peer.rtt_seconds)}`}
+          {peer.reachable === false && `, avoided for ${u.seconds(peer.seconds)}`}
+          {peer.reaches_local === false && "; cannot reach the local node"}
         </p>
       )}
       {others.length > 0 && (
@@ -50,34 +59,42 @@ export function Health({ node }: { node: Node }) {
           ))}
         </dl>
       )}
-      {node.view.this && answer && <Probes answer={answer} />}
+      {node.view.this && response && <Probes response={response} />}
     </section>
   );
 }
 
-const capital = (text: string) => text.charAt(0).toUpperCase() + text.slice(1);
+const capitalise = (text: string) => text.charAt(0).toUpperCase() + text.slice(1);
 
-const MARKS: Record<string, string> = { ".": "good", l: "late", x: "bad" };
+const RESULT_CLASSES: Record<string, string> = { ".": "good", l: "late", x: "bad" };
 
-/** The last tries, oldest first, as marks. */
-function History({ text }: { text: string }) {
-  const count = (mark: string) => text.split(mark).length - 1;
-  const words = [`${count(".")} of ${text.length} good`, count("l") && `${count("l")} late`, count("x") && `${count("x")} failed`].filter(Boolean).join(", ");
+/** Shows recent probe results, oldest first. */
+function ProbeHistory({ text }: { text: string }) {
+  const count = (result: string) => text.split(result).length - 1;
+  const message = [
+    `${count(".")} of ${text.length} succeeded`,
+    count("l") && `${count("l")} late`,
+    count("x") && `${count("x")} failed`,
+  ]
+    .filter(Boolean)
+    .join(", ");
   return (
-    <span class="history" role="img" aria-label={words} title={words}>
-      {[...text].map((mark, i) => (
-        <i key={i} class={MARKS[mark] ?? ""} />
+    <span class="history" role="img" aria-label={message} title={message}>
+      {[...text].map((result, i) => (
+        <i key={i} class={RESULT_CLASSES[result] ?? ""} />
       ))}
     </span>
   );
 }
 
-function Probes({ answer }: { answer: HealthAnswer }) {
-  const failing = answer.probes.filter((p) => p.reason).length;
+function Probes({ response }: { response: HealthResponse }) {
+  const failing = response.probes.filter((p) => p.reason).length;
   return (
     <details class="probes" open={failing > 0}>
       <summary>
-        {answer.probes.length} self-probes{failing > 0 && `, ${failing} failing`}; {answer.sees.viable} of {answer.sees.of} peers are viable, {answer.seen_by.viable} of {answer.seen_by.of} see this node so
+        {response.probes.length} self-probes{failing > 0 && `, ${failing} failing`}; can reach{" "}
+        {response.outbound.reachable} of {response.outbound.total} peers, reachable from{" "}
+        {response.inbound.reachable} of {response.inbound.total}
       </summary>
       <div class="columns-2">
         <table class="plain">
@@ -88,25 +105,27 @@ function Probes({ answer }: { answer: HealthAnswer }) {
               <th scope="col" class="number">
                 mean
               </th>
-              <th scope="col">finding</th>
+              <th scope="col">problem</th>
             </tr>
           </thead>
           <tbody>
-            {answer.probes.map((p) => (
+            {response.probes.map((p) => (
               <tr key={`${p.probe} ${p.instance}`}>
                 <th scope="row">
                   {p.probe} <span class="dim">{p.instance}</span>
                 </th>
                 <td>
-                  <History text={p.history} />
+                  <ProbeHistory text={p.history} />
                 </td>
-                <td class="number">{p.mean_seconds === null ? u.DASH : u.seconds(p.mean_seconds)}</td>
+                <td class="number">
+                  {p.mean_seconds === null ? u.DASH : u.seconds(p.mean_seconds)}
+                </td>
                 <td class="warn">{p.reason?.text ?? ""}</td>
               </tr>
             ))}
           </tbody>
         </table>
-        {answer.peers.length > 0 && (
+        {response.peers.length > 0 && (
           <table class="plain">
             <thead>
               <tr>
@@ -115,20 +134,29 @@ function Probes({ answer }: { answer: HealthAnswer }) {
                 <th scope="col" class="number">
                   round trip
                 </th>
-                <th scope="col">finding</th>
+                <th scope="col">problem</th>
               </tr>
             </thead>
             <tbody>
-              {answer.peers.map((p) => (
+              {response.peers.map((p) => (
                 <tr key={p.id}>
                   <th scope="row">
-                    <a href={nodeAddress(p.id)}>{p.name}</a>
+                    <a href={nodeUrl(p.id)}>{p.name}</a>
                   </th>
                   <td>
-                    <History text={p.history} />
+                    <ProbeHistory text={p.history} />
                   </td>
-                  <td class="number">{p.rtt_seconds === null ? u.DASH : u.seconds(p.rtt_seconds)}</td>
-                  <td class="warn">{[p.why && `avoided for ${u.seconds(p.seconds)}: ${p.why}`, p.sees_me === false && "it avoids this node"].filter(Boolean).join("; ")}</td>
+                  <td class="number">
+                    {p.rtt_seconds === null ? u.DASH : u.seconds(p.rtt_seconds)}
+                  </td>
+                  <td class="warn">
+                    {[
+                      p.reason && `avoided for ${u.seconds(p.seconds)}: ${p.reason}`,
+                      p.reaches_local === false && "cannot reach this node",
+                    ]
+                      .filter(Boolean)
+                      .join("; ")}
+                  </td>
                 </tr>
               ))}
             </tbody>

@@ -1,24 +1,24 @@
-// Help: what the signs mean and which keys there are.
+// The help dialog: symbols and keyboard shortcuts.
 
 import { useEffect, useRef } from "preact/hooks";
 import type { State } from "./api";
-import { SIGNS } from "./parts";
+import { STATE_SYMBOLS } from "./components";
 
 const STATES: [State, string][] = [
-  ["alive", "it publishes"],
-  ["suspect", "it was silent in one period; its neighbours ask it"],
-  ["stale", "its zone is cut off: what is shown was last heard"],
-  ["down", "it was silent for two periods and answers nobody"],
-  ["left", "it said that it leaves"],
+  ["alive", "Sending updates"],
+  ["suspect", "Missed one gossip period and is being probed"],
+  ["stale", "In an unreachable zone; the last known values are shown"],
+  ["down", "Missed two gossip periods and does not respond to probes"],
+  ["left", "Left the cluster"],
 ];
 const KEYS: [string, string][] = [
-  ["/", "find a node; in the table: filter"],
-  ["o  n  w  z  d", "overview, nodes, which machine, zones, daemon"],
-  ["arrows, j k, Home End", "move in the table or on the map; PgUp PgDn in the table"],
-  ["Enter", "look at the node"],
-  ["t", "change the colours"],
-  ["Esc", "back"],
-  ["?", "this help"],
+  ["/", "Find a node, or filter the table"],
+  ["o  n  w  z  d", "Go to Overview, Nodes, Which machine?, Zones or Daemon"],
+  ["arrows, j k, Home End", "Move in the table or heat map; PgUp and PgDn scroll the table"],
+  ["Enter", "Open the selected node"],
+  ["t", "Change the theme"],
+  ["Esc", "Go back"],
+  ["?", "Show this help"],
 ];
 
 export function Help({ open, onClose }: { open: boolean; onClose: () => void }) {
@@ -30,36 +30,40 @@ export function Help({ open, onClose }: { open: boolean; onClose: () => void }) 
   }, [open]);
   return (
     <dialog ref={dialog} onClose={onClose} aria-labelledby="help-title">
-      <h2 id="help-title">What you see</h2>
+      <h2 id="help-title">Help</h2>
       <dl class="pairs">
-        {STATES.map(([s, what]) => (
+        {STATES.map(([s, description]) => (
           <>
             <dt class={`state-${s}`}>
-              {SIGNS[s]} {s}
+              {STATE_SYMBOLS[s]} {s}
             </dt>
-            <dd>{what}</dd>
+            <dd>{description}</dd>
           </>
         ))}
         <dt class="star">★</dt>
-        <dd>the three to use now, as <code>peermon best -n 3</code> would choose</dd>
+        <dd>
+          The best nodes for a new job, as ranked by <code>peermon best -n 3</code>
+        </dd>
         <dt class="age late-1">age</dt>
-        <dd>how old a value is: yellow from 3 periods on, red from 10</dd>
+        <dd>Time since the last update: yellow after 3 periods, red after 10</dd>
         <dt>–</dt>
-        <dd>not known</dd>
+        <dd>No data</dd>
       </dl>
       <h3>Keys</h3>
       <dl class="pairs">
-        {KEYS.map(([key, what]) => (
+        {KEYS.map(([key, description]) => (
           <>
             <dt>
               <kbd>{key}</kbd>
             </dt>
-            <dd>{what}</dd>
+            <dd>{description}</dd>
           </>
         ))}
       </dl>
       <p class="dim">
-        A filter is a part of a name, or an expression, e.g. <code>cpu.busy &lt; 50% &amp;&amp; mem.available &gt; 8GiB</code>. Everything here comes from the daemon that serves this page; nothing else is asked.
+        Filter by part of a node name or by an expression such as{" "}
+        <code>cpu.busy &lt; 50% &amp;&amp; mem.available &gt; 8GiB</code>. The web UI connects only
+        to the daemon that serves it.
       </p>
       <form method="dialog">
         <button type="submit">Close</button>

@@ -1,270 +1,310 @@
-// The stream from the daemon: opens it, reads its batches, notices when it falls silent, and comes back.
+// The live event stream: connects, applies batches, detects stalls and reconnects.
 
 import { signal } from "@preact/signals";
-import { type BestAnswer, type Live, Refused, type SeriesAnswer, type ZoneView, PATIENCE_MS, get, refusal } from "./api";
+import {
+  type BestResponse,
+  type LiveUpdate,
+  ApiError,
+  type SeriesResponse,
+  type ZoneView,
+  REQUEST_TIMEOUT_MS,
+  get,
+  toApiError,
+} from "./api";
 import { TRACES, type TraceName } from "./columns";
-import { CELLS, CELL_SECONDS, MADE_OF, best, fillFrom, table, tick } from "./store";
+import { CELLS, CELL_SECONDS, TRACE_METRICS, best, backfillTrace, table, tick } from "./store";
 
 export type Connection =
   | { state: "loading" }
   | { state: "live" }
-  /** Connected, but nothing came for a while. */
-  | { state: "silent"; since: number }
-  /** Not connected; `why` is what the daemon said, if it did. */
-  | { state: "lost"; since: number; why: string; again: number };
+  /** Connected, but no batch has arrived recently. */
+  | { state: "stalled"; since: number }
+  /** Disconnected. `reason` holds the daemon's error message, if there was one. */
+  | { state: "lost"; since: number; reason: string; retryAt: number };
 
-/** A batch comes every second; so long without one is silence, and then the stream is taken for dead. */
-const SILENT_MS = 3_000;
+/**
+ * Time without a batch after which the stream counts as stalled, and after which it is reopened.
+ * Batches normally arrive every second.
+ */
+const STALLED_MS = 3_000;
 const DEAD_MS = 10_000;
-/** Between two attempts, at first and at most: a daemon that restarts is back in a second, one that is gone is not asked for much. */
-const AGAIN_MS = 500;
-const AGAIN_MS_MAX = 8_000;
-/** A page that nobody sees gives its connection back after a while: browsers have six for a daemon, whatever the number of tabs. */
+/** Bounds of the exponential backoff between connection attempts. */
+const RETRY_MIN_MS = 500;
+const RETRY_MAX_MS = 8_000;
+/**
+ * Time after which a hidden tab disconnects. Browsers allow only six connections per host across
+ * all tabs.
+ */
 const HIDDEN_MS = 20_000;
-/** How often the best are asked for: a choice changes slower than values. */
+/** Polling interval for the best nodes. */
 const BEST_MS = 3_000;
-/** Nodes to use now that are marked. */
-export const BEST = 3;
+/** Number of nodes marked as best. */
+export const BEST_COUNT = 3;
 
 export const connection = signal<Connection>({ state: "loading" });
-/** How many streams there were: with a new one what was before has a gap. */
-export const streams = signal(0);
-/** The filter that the daemon applies, and why it refused another. */
+/** Incremented on every connection, so that charts can reload the history they missed. */
+export const streamCount = signal(0);
+/** The active filter expression, and the error for the last one that the daemon rejected. */
 export const where = signal("");
-export const refused = signal("");
-/** Of some zones only totals and a few nodes come here, so that sums leave the others out. */
+export const filterError = signal("");
+/** Whether any zone lists only some of its nodes, which makes totals lower bounds. */
 export const partial = signal(false);
-/** What streaming costs: bytes a second, and milliseconds to take a batch. */
-export const cost = signal({ bytes: 0, take: 0 });
+/** Bytes streamed per second, and the time taken to apply the last batch. */
+export const cost = signal({ bytes: 0, applyMs: 0 });
 
 const now = () => performance.now();
 let lastBatch = 0;
-let current: AbortController | undefined;
-/** Nobody has looked for a while. */
-let unseen = false;
+let activeStream: AbortController | undefined;
+/** Set once the tab has been hidden for HIDDEN_MS. */
+let suspended = false;
 let bytes = 0;
 
-/** Follows the table for as long as the page is open. */
-export function follow(): void {
-  void keepAsking();
-  setInterval(watch, 500);
-  let hidden = 0;
-  const look = () => {
-    clearTimeout(hidden);
-    unseen = false;
-    const leave = () => {
-      unseen = true;
-      current?.abort("hidden");
+/** Keeps the table up to date for the lifetime of the tab. */
+export function startLiveUpdates(): void {
+  void reconnectLoop();
+  setInterval(checkConnection, 500);
+
+  let hiddenTimer = 0;
+  const onVisibilityChange = () => {
+    clearTimeout(hiddenTimer);
+    suspended = false;
+    const suspend = () => {
+      suspended = true;
+      activeStream?.abort("hidden");
     };
-    if (document.hidden) hidden = window.setTimeout(leave, HIDDEN_MS);
+    if (document.hidden) hiddenTimer = window.setTimeout(suspend, HIDDEN_MS);
   };
-  document.addEventListener("visibilitychange", look);
-  // A tab that is opened behind another one is told of no change.
-  look();
-  setInterval(() => void askBest(), BEST_MS);
-  setInterval(() => void askZones(), ZONES_MS);
+  document.addEventListener("visibilitychange", onVisibilityChange);
+  // A tab opened in the background gets no initial event.
+  onVisibilityChange();
+
+  setInterval(() => void pollBest(), BEST_MS);
+  setInterval(() => void pollZones(), ZONES_MS);
   setInterval(() => {
     cost.value = { ...cost.value, bytes };
     bytes = 0;
   }, 1_000);
 }
 
-async function keepAsking(): Promise<void> {
-  let wait = AGAIN_MS;
+async function reconnectLoop(): Promise<void> {
+  let delay = RETRY_MIN_MS;
   for (;;) {
-    if (unseen) await seen();
+    if (suspended) await untilVisible();
     try {
       await stream(where.value, () => {
-        wait = AGAIN_MS;
+        delay = RETRY_MIN_MS;
       });
-      lose("", wait);
+      markLost("", delay);
     } catch (e) {
-      if (e instanceof Refused && e.status === 400 && where.value) {
-        // A filter from an earlier visit that this daemon does not know.
-        refused.value = e.message;
+      if (e instanceof ApiError && e.status === 400 && where.value) {
+        // The daemon rejects the current filter, so reconnect without it.
+        filterError.value = e.message;
         where.value = "";
         continue;
       }
-      if (current?.signal.reason === "changed") continue;
-      if (current?.signal.reason === "hidden") {
-        await seen();
+      if (activeStream?.signal.reason === "changed") continue;
+      if (activeStream?.signal.reason === "hidden") {
+        await untilVisible();
         continue;
       }
-      lose(e instanceof Refused ? e.message : "", wait);
+      markLost(e instanceof ApiError ? e.message : "", delay);
     }
-    await new Promise((done) => setTimeout(done, wait));
-    wait = Math.min(wait * 2, AGAIN_MS_MAX);
+
+    await new Promise((resolve) => setTimeout(resolve, delay));
+    delay = Math.min(delay * 2, RETRY_MAX_MS);
   }
 }
 
-/** Waits until somebody looks. */
-function seen(): Promise<void> {
-  return new Promise((done) => {
-    const look = () => {
+/** Resolves when the tab is visible. */
+function untilVisible(): Promise<void> {
+  return new Promise((resolve) => {
+    const onVisibilityChange = () => {
       if (document.hidden) return;
-      document.removeEventListener("visibilitychange", look);
+      document.removeEventListener("visibilitychange", onVisibilityChange);
       lastBatch = now();
-      done();
+      resolve();
     };
-    document.addEventListener("visibilitychange", look);
-    look();
+    document.addEventListener("visibilitychange", onVisibilityChange);
+    onVisibilityChange();
   });
 }
 
-function lose(why: string, wait: number): void {
+function markLost(reason: string, delay: number): void {
   const c = connection.value;
   const since = c.state === "lost" ? c.since : lastBatch || now();
-  connection.value = { state: "lost", since, why, again: now() + wait };
+  connection.value = { state: "lost", since, reason, retryAt: now() + delay };
 }
 
-/** One stream, to its end. */
-async function stream(filter: string, opened: () => void): Promise<void> {
+/** Opens one stream and reads it until it ends. */
+async function stream(filter: string, onOpen: () => void): Promise<void> {
   const controller = new AbortController();
-  current = controller;
-  // Where nothing answers any more, browsers wait for minutes.
-  let late = 0;
-  const expect = () => {
-    clearTimeout(late);
-    late = window.setTimeout(() => controller.abort("late"), PATIENCE_MS);
+  activeStream = controller;
+  // Browsers wait for minutes on an unreachable host, so apply a shorter timeout.
+  let timer = 0;
+  const resetTimeout = () => {
+    clearTimeout(timer);
+    timer = window.setTimeout(() => controller.abort("timeout"), REQUEST_TIMEOUT_MS);
   };
-  expect();
+  resetTimeout();
   try {
-    await read(controller.signal, filter, opened, expect, () => clearTimeout(late));
+    await readStream(controller.signal, filter, onOpen, resetTimeout, () => clearTimeout(timer));
   } finally {
-    clearTimeout(late);
+    clearTimeout(timer);
   }
 }
 
-/** Reads a stream. `part` is called for each piece before the first batch is whole, then `begun`. */
-async function read(signal: AbortSignal, filter: string, opened: () => void, part: () => void, begun: () => void): Promise<void> {
-  const response = await fetch(address(filter), { signal, headers: { accept: "text/event-stream" } });
-  if (!response.ok || !response.body) throw await refusal(response);
+/**
+ * Reads and applies batches. Calls `onProgress` for each chunk of the first batch, and
+ * `onFirstBatch` and `onOpen` once it is complete.
+ */
+async function readStream(
+  signal: AbortSignal,
+  filter: string,
+  onOpen: () => void,
+  onProgress: () => void,
+  onFirstBatch: () => void,
+): Promise<void> {
+  const response = await fetch(streamUrl(filter), {
+    signal,
+    headers: { accept: "text/event-stream" },
+  });
+  if (!response.ok || !response.body) throw await toApiError(response);
+
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
-  let rest = "";
+  let buffer = "";
   let first = true;
   for (;;) {
     const { done, value } = await reader.read();
     if (done) return;
-    if (first) part();
+    if (first) onProgress();
+
     bytes += value.length;
-    rest += value;
-    for (let end = rest.indexOf("\n\n"); end >= 0; end = rest.indexOf("\n\n")) {
-      const live = batch(rest.slice(0, end));
-      rest = rest.slice(end + 2);
+    buffer += value;
+    for (let end = buffer.indexOf("\n\n"); end >= 0; end = buffer.indexOf("\n\n")) {
+      const live = parseBatch(buffer.slice(0, end));
+      buffer = buffer.slice(end + 2);
       if (!live) continue;
+
       const started = now();
-      table.take(live, first);
+      table.applyBatch(live, first);
       lastBatch = now();
-      cost.value = { ...cost.value, take: lastBatch - started };
+      cost.value = { ...cost.value, applyMs: lastBatch - started };
       connection.value = connection.value.state === "live" ? connection.value : { state: "live" };
       tick.value += 1;
+
       if (first) {
-        begun();
-        streams.value += 1;
-        opened();
-        void askBest();
-        void askZones();
-        void fill();
+        onFirstBatch();
+        streamCount.value += 1;
+        onOpen();
+        void pollBest();
+        void pollZones();
+        void backfill();
       }
       first = false;
     }
   }
 }
 
-const address = (filter: string) => `/api/v1/live?${new URLSearchParams(filter ? { where: filter } : {})}`;
+const streamUrl = (filter: string) =>
+  `/api/v1/live?${new URLSearchParams(filter ? { where: filter } : {})}`;
 
-/** The batch in an event's lines. */
-function batch(event: string): Live | null {
+/** Parses the batch in a server-sent event, or returns null if it has no data. */
+function parseBatch(event: string): LiveUpdate | null {
   const data = event.split("\n").find((line) => line.startsWith("data:"));
-  return data ? (JSON.parse(data.slice(5)) as Live) : null;
+  return data ? (JSON.parse(data.slice(5)) as LiveUpdate) : null;
 }
 
-/** Every half second: ages go on, and silence is noticed. */
-function watch(): void {
+/** Detects a stalled stream and keeps the displayed ages advancing during an outage. */
+function checkConnection(): void {
   if (document.hidden) return;
-  const quiet = now() - lastBatch;
+  const idleMs = now() - lastBatch;
   const c = connection.value;
-  if (c.state === "live" && quiet > SILENT_MS) connection.value = { state: "silent", since: lastBatch };
-  if (c.state === "silent" && quiet > DEAD_MS) current?.abort("dead");
-  if (c.state === "lost" || c.state === "silent") tick.value += 1;
+  if (c.state === "live" && idleMs > STALLED_MS)
+    connection.value = { state: "stalled", since: lastBatch };
+  if (c.state === "stalled" && idleMs > DEAD_MS) activeStream?.abort("dead");
+  if (c.state === "lost" || c.state === "stalled") tick.value += 1;
 }
 
-async function askBest(): Promise<void> {
+async function pollBest(): Promise<void> {
   if (connection.value.state !== "live" || document.hidden) return;
   try {
-    best.value = (await get<BestAnswer>("best", [["n", String(BEST)]])).best;
+    best.value = (await get<BestResponse>("best", [["n", String(BEST_COUNT)]])).best;
   } catch {
-    // The stream says when the daemon is gone.
+    // The stream reports connection problems.
   }
 }
 
-/** Zones change slower still. */
+/** Polling interval for zones. */
 const ZONES_MS = 10_000;
 
-async function askZones(): Promise<void> {
+async function pollZones(): Promise<void> {
   if (connection.value.state !== "live" || document.hidden) return;
   try {
     partial.value = (await get<ZoneView[]>("zones")).some((z) => z.partial);
   } catch {
-    // As above.
+    // The stream reports connection problems.
   }
 }
 
-let filled = 0;
+let latestBackfill = 0;
 
-/** Fills the sparklines with what the daemon remembers, one trace after the other, so that no answer is large. */
-async function fill(): Promise<void> {
-  filled += 1;
-  const run = filled;
-  const each: TraceName[] = TRACES;
-  for (const name of each) {
-    if (MADE_OF[name].some((a) => table.attribute(a) === undefined)) continue;
+/** Loads sparkline history, one metric at a time to keep responses small. */
+async function backfill(): Promise<void> {
+  latestBackfill += 1;
+  const run = latestBackfill;
+  const traces: TraceName[] = TRACES;
+  for (const name of traces) {
+    if (TRACE_METRICS[name].some((a) => table.metricIndex(a) === undefined)) continue;
     try {
-      const answers = [];
-      for (const attribute of MADE_OF[name]) {
-        const asked: [string, string][] = [
-          ["attribute", attribute],
+      const responses = [];
+      for (const metric of TRACE_METRICS[name]) {
+        const query: [string, string][] = [
+          ["metric", metric],
           ["seconds", String(CELLS * CELL_SECONDS)],
           ["points", String(CELLS)],
         ];
-        answers.push(await get<SeriesAnswer>("series", asked));
+        responses.push(await get<SeriesResponse>("series", query));
       }
-      if (run !== filled) return;
-      fillFrom(name, answers);
+      if (run !== latestBackfill) return;
+      backfillTrace(name, responses);
     } catch {
-      // Sparklines then begin now.
+      // Without history, the sparklines fill up from live updates.
       return;
     }
   }
   tick.value += 1;
 }
 
-let asked = 0;
+let latestFilterRequest = 0;
 
-/** Filters by an expression; one that the daemon refuses changes nothing but `refused`. */
+/**
+ * Applies a filter expression. If it is invalid, sets `filterError` and keeps the current filter.
+ */
 export async function filter(expression: string): Promise<void> {
-  asked += 1;
-  const mine = asked;
+  latestFilterRequest += 1;
+  const request = latestFilterRequest;
   if (expression === where.value) {
-    refused.value = "";
+    filterError.value = "";
     return;
   }
+
   if (expression) {
-    // A question that costs little tells what is wrong with it.
+    // Validate the expression with a query that returns few nodes.
     try {
       await get("nodes", [
         ["where", expression],
         ["state", "left"],
       ]);
     } catch (e) {
-      if (e instanceof Refused && e.status === 400) {
-        if (mine === asked) refused.value = e.message;
+      if (e instanceof ApiError && e.status === 400) {
+        if (request === latestFilterRequest) filterError.value = e.message;
         return;
       }
     }
-    if (mine !== asked) return;
+    if (request !== latestFilterRequest) return;
   }
-  refused.value = "";
+
+  filterError.value = "";
   where.value = expression;
-  current?.abort("changed");
+  activeStream?.abort("changed");
 }

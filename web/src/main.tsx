@@ -1,70 +1,84 @@
 import { render } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { Daemon } from "./daemon";
-import { go, place, said, theme } from "./dom";
+import { navigate, route, announcement, theme } from "./dom";
 import { Banner, Header, Totals } from "./header";
 import { Help } from "./help";
-import { follow } from "./live";
+import { startLiveUpdates } from "./live";
 import { NodePage } from "./node";
 import { Overview } from "./overview";
-// The order matters: what is for narrow screens comes last.
+// Order matters: narrow.css overrides the others.
 import "./style/base.css";
 import "./style/header.css";
 import "./style/panels.css";
 import "./style/overview.css";
 import "./style/table.css";
 import "./style/node.css";
-import "./style/which.css";
+import "./style/placement.css";
 import "./style/zones.css";
 import "./style/states.css";
 import "./style/narrow.css";
 import { Table } from "./table";
-import { Empty } from "./parts";
-import { Which } from "./which";
+import { Empty } from "./components";
+import { Placement } from "./placement";
 import { Zones } from "./zones";
 
 const VIEWS: Record<string, () => preact.JSX.Element | null> = {
   overview: Overview,
   nodes: Table,
   node: NodePage,
-  which: Which,
+  which: Placement,
   zones: Zones,
   daemon: Daemon,
 };
-const TITLES: Record<string, string> = { overview: "Overview", nodes: "Nodes", which: "Which machine?", zones: "Zones", daemon: "Daemon" };
-const KEYS: Record<string, string> = { o: "#/overview", n: "#/nodes", w: "#/which", z: "#/zones", d: "#/daemon" };
+const TITLES: Record<string, string> = {
+  overview: "Overview",
+  nodes: "Nodes",
+  which: "Which machine?",
+  zones: "Zones",
+  daemon: "Daemon",
+};
+const KEYS: Record<string, string> = {
+  o: "#/overview",
+  n: "#/nodes",
+  w: "#/which",
+  z: "#/zones",
+  d: "#/daemon",
+};
 
-function Page() {
+function App() {
   const [help, setHelp] = useState(false);
-  const { view, of } = place.value;
+  const { view, param } = route.value;
   const main = useRef<HTMLElement>(null);
   const View = VIEWS[view];
 
   useEffect(() => {
     if (TITLES[view]) document.title = `${TITLES[view]}, peermon`;
     scrollTo(0, 0);
-  }, [view, of]);
+  }, [view, param]);
 
   useEffect(() => {
-    const key = (e: KeyboardEvent) => {
+    const onKeyDown = (e: KeyboardEvent) => {
       const target = e.target as HTMLElement;
-      if (e.ctrlKey || e.altKey || e.metaKey || target.closest("input, select, textarea, dialog")) return;
-      if (e.key === "/") document.getElementById(place.value.view === "nodes" ? "filter" : "search")?.focus();
+      if (e.ctrlKey || e.altKey || e.metaKey || target.closest("input, select, textarea, dialog"))
+        return;
+      if (e.key === "/")
+        document.getElementById(route.value.view === "nodes" ? "filter" : "search")?.focus();
       else if (e.key === "?") setHelp(true);
       else if (e.key === "t") document.querySelector<HTMLElement>("[data-theme-switch]")?.click();
-      else if (e.key === "Escape" && place.value.view === "node") history.back();
-      else if (KEYS[e.key]) go(KEYS[e.key]!);
+      else if (e.key === "Escape" && route.value.view === "node") history.back();
+      else if (KEYS[e.key]) navigate(KEYS[e.key]!);
       else if (["j", "k", "ArrowDown", "ArrowUp"].includes(e.key) && !target.closest(".rows")) {
-        // Nobody has to find the table with Tab first.
-        const rows = document.querySelector<HTMLElement>(".rows:not(.whole)");
+        // Forward navigation keys to the table even if it does not have focus.
+        const rows = document.querySelector<HTMLElement>(".rows:not(.expanded)");
         if (!rows) return;
         rows.focus();
         rows.dispatchEvent(new KeyboardEvent("keydown", { key: e.key, bubbles: true }));
       } else return;
       e.preventDefault();
     };
-    addEventListener("keydown", key);
-    return () => removeEventListener("keydown", key);
+    addEventListener("keydown", onKeyDown);
+    return () => removeEventListener("keydown", onKeyDown);
   }, []);
 
   return (
@@ -77,7 +91,7 @@ function Page() {
           main.current?.focus();
         }}
       >
-        to the content
+        Skip to content
       </a>
       <Header onHelp={() => setHelp(true)} />
       {view !== "overview" && <Totals />}
@@ -86,13 +100,13 @@ function Page() {
         {View ? (
           <View />
         ) : (
-          <Empty title="There is no such view">
-            <a href="#/">to the overview</a>
+          <Empty title="Page not found">
+            <a href="#/">Go to the overview</a>
           </Empty>
         )}
       </main>
       <p class="hidden" role="status">
-        {said.value}
+        {announcement.value}
       </p>
       <Help open={help} onClose={() => setHelp(false)} />
     </>
@@ -100,5 +114,5 @@ function Page() {
 }
 
 void theme.value;
-follow();
-render(<Page />, document.getElementById("page")!);
+startLiveUpdates();
+render(<App />, document.getElementById("page")!);

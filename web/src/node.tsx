@@ -1,20 +1,20 @@
-// One node: its charts, its health in words, what it is, what is claimed of it.
+// The node view: health, charts, system information and claims.
 
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
-import { type Attribute, type ClaimView, type SeriesAnswer, get, words } from "./api";
-import { type Chart, ChartView, type Past, type Zoom } from "./charts";
-import { nodeAddress, place } from "./dom";
+import { type Metric, type ClaimView, type SeriesResponse, get, errorMessage } from "./api";
+import { type Chart, ChartView, type ChartData, type Zoom } from "./charts";
+import { nodeUrl, route } from "./dom";
 import { Health } from "./health";
-import { connection, streams } from "./live";
-import { Machine } from "./machine";
-import { Nothing } from "./overview";
-import { Age, Command, Empty, StateMark } from "./parts";
+import { connection, streamCount } from "./live";
+import { Devices } from "./devices";
+import { NoNodes } from "./overview";
+import { Age, Command, Empty, StateMark } from "./components";
 import { type Node, isBest, table, tick } from "./store";
 import * as u from "./units";
-import { Usage } from "./usage";
+import { Processes } from "./processes";
 
-/** Stretches of time to look at: seconds, and points asked for at most. */
-const STRETCHES: [string, number, number][] = [
+/** The selectable time ranges, as [label, seconds, maximum points]. */
+const TIME_RANGES: [string, number, number][] = [
   ["2 min", 120, 120],
   ["10 min", 600, 600],
   ["1 h", 3600, 900],
@@ -23,36 +23,45 @@ const CLAIMS_MS = 2_000;
 
 export function NodePage() {
   void tick.value;
-  const wanted = place.value.of;
-  const all = table.list();
-  if (all.length === 0) return <Nothing />;
-  const node = table.nodes.get(wanted) ?? only(all.filter((n) => n.view.name === wanted || (wanted.length >= 4 && n.view.id.startsWith(wanted))));
-  const alike = all.filter((n) => n.view.name === wanted);
-  if (!node && alike.length > 1)
+  const nameOrId = route.value.param;
+  const nodes = table.list();
+  if (nodes.length === 0) return <NoNodes />;
+
+  const node =
+    table.nodes.get(nameOrId) ??
+    only(
+      nodes.filter(
+        (n) => n.view.name === nameOrId || (nameOrId.length >= 4 && n.view.id.startsWith(nameOrId)),
+      ),
+    );
+  const sameName = nodes.filter((n) => n.view.name === nameOrId);
+  if (!node && sameName.length > 1)
     return (
-      <Empty title={`${alike.length} nodes are named ${wanted}`}>
-        {alike.map((n) => (
+      <Empty title={`${sameName.length} nodes are named ${nameOrId}`}>
+        {sameName.map((n) => (
           <p key={n.view.id}>
-            <a href={nodeAddress(n.view.id)}>{n.view.id.slice(0, 16)}…</a> {n.view.state}, {n.view.addresses[0] ?? ""}
+            <a href={nodeUrl(n.view.id)}>{n.view.id.slice(0, 16)}…</a> {n.view.state},{" "}
+            {n.view.addresses[0] ?? ""}
           </p>
         ))}
       </Empty>
     );
   if (!node)
     return (
-      <Empty title="There is no such node">
+      <Empty title="Node not found">
         <p>
-          No node is named <code>{wanted.slice(0, 80)}</code>, and no node's id begins with it. Nodes that have been down or gone for long are not shown; <code>peermon nodes --all</code> lists them.
+          No node has the name or ID prefix <code>{nameOrId.slice(0, 80)}</code>. Nodes that went
+          down or left long ago are hidden; <code>peermon nodes --all</code> lists them.
         </p>
-        <a href="#/nodes">all nodes</a>
+        <a href="#/nodes">Show all nodes</a>
       </Empty>
     );
-  return <Page key={node.view.id} node={node} />;
+  return <NodeDetails key={node.view.id} node={node} />;
 }
 
 const only = (nodes: Node[]) => (nodes.length === 1 ? nodes[0] : undefined);
 
-function Page({ node }: { node: Node }) {
+function NodeDetails({ node }: { node: Node }) {
   void tick.value;
   const { view } = node;
   useEffect(() => {
@@ -63,32 +72,39 @@ function Page({ node }: { node: Node }) {
       <div class="node-head">
         <h1>
           {isBest(view.id) && (
-            <span class="star" title="One of the best to use now">
+            <span class="star" title="One of the best nodes">
               ★{" "}
             </span>
           )}
           {view.name}
         </h1>
         <p>
-          <StateMark state={view.state} /> for {u.seconds(node.since())}, values <Age node={node} /> old, zone <b>{view.zone}</b>
-          {view.this && ", the node that answers"}
+          <StateMark state={view.state} /> for {u.seconds(node.since())}, updated{" "}
+          <Age node={node} /> ago, zone <b>{view.zone}</b>
+          {view.this && ", local node"}
         </p>
-        {node.textFact("source") && <p class="note">Its values are not its own: {node.textFact("source")}.</p>}
+        {node.textFact("source") && <p class="note">Data source: {node.textFact("source")}.</p>}
       </div>
       <Health node={node} />
       <Charts node={node} />
-      {view.this && <Machine />}
-      {view.this && <Usage />}
+      {view.this && <Devices />}
+      {view.this && <Processes />}
       <div class="columns-2">
         <Facts node={node} />
         <div>
           <Claims node={node} />
           <section class="panel" aria-label="Commands">
-            <h2>On the command line</h2>
-            <Command text={`peermon show ${quoted(view.name)}`} what="that shows this node" />
-            {view.this && <Command text="peermon ps" what="that tells who uses it" />}
-            <Command text={`peermon series ${quoted(view.name)} --last 10m`} what="that tells what it did" />
-            <Command text={`ssh ${quoted(view.name)}`} what="that logs in here" />
+            <h2>Commands</h2>
+            <Command
+              text={`peermon show ${shellQuote(view.name)}`}
+              description="to show this node"
+            />
+            {view.this && <Command text="peermon ps" description="to list its processes" />}
+            <Command
+              text={`peermon series ${shellQuote(view.name)} --last 10m`}
+              description="to show its history"
+            />
+            <Command text={`ssh ${shellQuote(view.name)}`} description="to log in" />
           </section>
         </div>
       </div>
@@ -96,137 +112,163 @@ function Page({ node }: { node: Node }) {
   );
 }
 
-/** A word for the shell: a name from elsewhere may have anything in it. */
-export const quoted = (text: string) => (/^[\w@%+=:,./-]+$/.test(text) && !text.startsWith("-") ? text : `'${text.replaceAll("'", `'\\''`)}'`);
+/** Quotes an argument for a POSIX shell. Node names are untrusted input. */
+export const shellQuote = (text: string) =>
+  /^[\w@%+=:,./-]+$/.test(text) && !text.startsWith("-")
+    ? text
+    : `'${text.replaceAll("'", `'\\''`)}'`;
 
-function chartsOf(node: Node): Chart[] {
+function chartsFor(node: Node): Chart[] {
   const total = node.fact("mem.total") ?? 0;
-  const known = (name: string) => table.attribute(name) !== undefined;
-  const all: (Chart & { needs?: string })[] = [
+  const known = (name: string) => table.metricIndex(name) !== undefined;
+  const charts: (Chart & { needs?: string })[] = [
     {
-      title: "Processors",
-      help: "Shares of all processors' time",
+      title: "CPU",
+      help: "Percentage of total CPU time",
       top: 1,
-      write: u.percent,
+      format: u.percent,
       lines: [
-        { attribute: "cpu.busy", label: "busy", colour: "--c1" },
-        { attribute: "cpu.iowait", label: "I/O wait", colour: "--c2" },
-        { attribute: "cpu.steal", label: "stolen", colour: "--c3" },
+        { metric: "cpu.busy", label: "busy", colour: "--c1" },
+        { metric: "cpu.iowait", label: "I/O wait", colour: "--c2" },
+        { metric: "cpu.steal", label: "steal", colour: "--c3" },
       ],
     },
     {
       title: "Memory in use",
-      help: "All memory less what a new program could use, and swap space",
+      help: "Total minus available memory, and swap in use",
       top: total,
       binary: true,
-      write: u.bytes,
+      format: u.bytes,
       lines: [
-        { attribute: "mem.available", label: "memory", colour: "--c1", of: (v) => Math.max(0, total - v) },
-        { attribute: "swap.used", label: "swap", colour: "--c2" },
+        {
+          metric: "mem.available",
+          label: "memory",
+          colour: "--c1",
+          transform: (v) => Math.max(0, total - v),
+        },
+        { metric: "swap.used", label: "swap", colour: "--c2" },
       ],
     },
     {
       title: "Load",
-      help: "Processes running or waiting, averaged over one minute, and those able to run right now",
+      help: "1-minute load average and runnable processes",
       top: node.fact("cpu.threads") ?? 1,
-      write: u.number,
+      format: u.number,
       lines: [
-        { attribute: "load.1", label: "load", colour: "--c1" },
-        { attribute: "procs.running", label: "running", colour: "--c2" },
+        { metric: "load.1", label: "load", colour: "--c1" },
+        { metric: "procs.running", label: "running", colour: "--c2" },
       ],
     },
     {
       title: "Network",
-      help: "Bytes a second of all network cards",
-      write: u.rate,
+      help: "Throughput of all network interfaces",
+      format: u.rate,
       lines: [
-        { attribute: "net.rx.rate", label: "received", colour: "--c1" },
-        { attribute: "net.tx.rate", label: "sent", colour: "--c2" },
+        { metric: "net.rx.rate", label: "received", colour: "--c1" },
+        { metric: "net.tx.rate", label: "sent", colour: "--c2" },
       ],
     },
     {
       title: "Pressure",
-      help: "Shares of time in which some task waited",
+      help: "Percentage of time in which at least one task was stalled (PSI)",
       top: 0.1,
-      write: u.percent,
+      format: u.percent,
       lines: [
-        { attribute: "pressure.cpu", label: "processor", colour: "--c1" },
-        { attribute: "pressure.memory", label: "memory", colour: "--c3" },
-        { attribute: "pressure.io", label: "disks", colour: "--c2" },
+        { metric: "pressure.cpu", label: "CPU", colour: "--c1" },
+        { metric: "pressure.memory", label: "memory", colour: "--c3" },
+        { metric: "pressure.io", label: "I/O", colour: "--c2" },
       ],
     },
-    { title: "Disk", help: "Share of time in which the busiest disk had work", top: 1, write: u.percent, lines: [{ attribute: "disk.busy", label: "busy", colour: "--c1" }] },
+    {
+      title: "Disk",
+      help: "Utilisation of the busiest disk",
+      top: 1,
+      format: u.percent,
+      lines: [{ metric: "disk.busy", label: "busy", colour: "--c1" }],
+    },
     {
       title: "GPUs",
-      help: "The busiest GPU, and the memory of all",
+      help: "Utilisation of the busiest GPU, and memory use across all GPUs",
       top: 1,
-      write: u.percent,
+      format: u.percent,
       needs: "gpu.busy",
       lines: [
-        { attribute: "gpu.busy", label: "busy", colour: "--c1" },
-        { attribute: "gpu.mem.used", label: "memory", colour: "--c2" },
+        { metric: "gpu.busy", label: "busy", colour: "--c1" },
+        { metric: "gpu.mem.used", label: "memory", colour: "--c2" },
       ],
     },
-    { title: "Temperature", help: "The hottest sensor", top: 60, write: u.celsius, needs: "temperature.max", lines: [{ attribute: "temperature.max", label: "hottest", colour: "--c2" }] },
+    {
+      title: "Temperature",
+      help: "Highest sensor temperature",
+      top: 60,
+      format: u.celsius,
+      needs: "temperature.max",
+      lines: [{ metric: "temperature.max", label: "hottest", colour: "--c2" }],
+    },
   ];
-  return all.filter((c) => (c.needs ? node.vital(c.needs) !== null : c.lines.some((l) => known(l.attribute))));
+  return charts.filter((c) =>
+    c.needs ? node.vital(c.needs) !== null : c.lines.some((l) => known(l.metric)),
+  );
 }
 
 function Charts({ node }: { node: Node }) {
-  const [stretch, setStretch] = useState(0);
+  const [range, setRange] = useState(0);
   const [zoom, setZoom] = useState<Zoom | null>(null);
-  const [problem, setProblem] = useState("");
+  const [error, setError] = useState("");
   const [version, setVersion] = useState(0);
-  const past = useRef<Past>({ times: [], values: new Map() });
-  const kind = `${table.attributes.length} ${node.vital("gpu.busy") !== null} ${node.vital("temperature.max") !== null} ${node.fact("mem.total")} ${node.fact("cpu.threads")}`;
-  const charts = useMemo(() => chartsOf(node), [node, kind]);
-  const [, seconds, points] = STRETCHES[stretch]!;
+  const samples = useRef<ChartData>({ times: [], values: new Map() });
+  const chartsKey = `${table.metrics.length} ${node.vital("gpu.busy") !== null} ${node.vital("temperature.max") !== null} ${node.fact("mem.total")} ${node.fact("cpu.threads")}`;
+  const charts = useMemo(() => chartsFor(node), [node, chartsKey]);
+  const [, seconds, points] = TIME_RANGES[range]!;
   const live = connection.value.state === "live";
 
-  // What the daemon remembers, at open, with another stretch, and after the daemon was away.
+  // Load history on opening, after a range change and after reconnecting.
   useEffect(() => {
     if (!live) return;
-    const stop = new AbortController();
-    const names = [...new Set(charts.flatMap((c) => c.lines.map((l) => l.attribute)))].filter((a) => table.attribute(a) !== undefined);
+    const controller = new AbortController();
+    const names = [...new Set(charts.flatMap((c) => c.lines.map((l) => l.metric)))].filter(
+      (a) => table.metricIndex(a) !== undefined,
+    );
     const query: [string, string][] = [
       ["node", node.view.id],
       ["seconds", String(seconds)],
       ["points", String(points)],
-      ...names.map((n): [string, string] => ["attribute", n]),
+      ...names.map((n): [string, string] => ["metric", n]),
     ];
-    get<SeriesAnswer>("series", query, stop.signal).then(
-      (answer) => {
-        past.current = fromSeries(answer);
-        setProblem("");
+
+    get<SeriesResponse>("series", query, controller.signal).then(
+      (response) => {
+        samples.current = fromSeries(response);
+        setError("");
         setVersion((v) => v + 1);
       },
       (e: unknown) => {
-        if (!stop.signal.aborted) setProblem(words(e));
+        if (!controller.signal.aborted) setError(errorMessage(e));
       },
     );
-    return () => stop.abort();
-  }, [node, stretch, charts, live, streams.value]);
+    return () => controller.abort();
+  }, [node, range, charts, live, streamCount.value]);
 
-  // Then second by second.
+  // Append live values.
   const batch = tick.value;
   useEffect(() => {
     if (!live) return;
-    append(past.current, node, seconds);
+    append(samples.current, node, seconds);
     setVersion((v) => v + 1);
   }, [batch]);
 
   return (
     <section class="charts" aria-label="Charts">
       <div class="panel-head">
-        <h2>Now and before</h2>
-        <span class="choices" role="group" aria-label="How far back">
-          {STRETCHES.map(([name], i) => (
+        <h2>Charts</h2>
+        <span class="choices" role="group" aria-label="Time range">
+          {TIME_RANGES.map(([name], i) => (
             <button
               key={name}
               type="button"
-              aria-pressed={i === stretch}
+              aria-pressed={i === range}
               onClick={() => {
-                setStretch(i);
+                setRange(i);
                 setZoom(null);
               }}
             >
@@ -236,44 +278,52 @@ function Charts({ node }: { node: Node }) {
         </span>
         {zoom ? (
           <button type="button" onClick={() => setZoom(null)}>
-            show all of it
+            Reset zoom
           </button>
         ) : (
-          <span class="dim hint">drag to zoom, double-click to go back</span>
+          <span class="dim hint">Drag to zoom, double-click to reset</span>
         )}
       </div>
-      {problem && <p class="warn">What was before is not shown: {problem}</p>}
+      {error && <p class="warn">Cannot load history: {error}</p>}
       <div class="chart-grid">
         {charts.map((c) => (
-          <ChartView key={c.title} chart={c} past={past.current} zoom={zoom} onZoom={setZoom} version={version} />
+          <ChartView
+            key={c.title}
+            chart={c}
+            samples={samples.current}
+            zoom={zoom}
+            onZoom={setZoom}
+            version={version}
+          />
         ))}
       </div>
     </section>
   );
 }
 
-function fromSeries(answer: SeriesAnswer): Past {
-  const n = answer.series[0]?.values.length ?? 0;
-  const end = Date.now() / 1000 - answer.to_seconds_ago;
-  const times = Array.from({ length: n }, (_, i) => end - (n - 1 - i) * answer.step_seconds);
-  return { times, values: new Map(answer.series.map((s) => [s.attribute, s.values])) };
+function fromSeries(response: SeriesResponse): ChartData {
+  const n = response.series[0]?.values.length ?? 0;
+  const end = Date.now() / 1000 - response.end_seconds_ago;
+  const times = Array.from({ length: n }, (_, i) => end - (n - 1 - i) * response.step_seconds);
+  return { times, values: new Map(response.series.map((s) => [s.metric, s.values])) };
 }
 
-/** Takes the values of now to the end, and what is too old away. */
-function append(past: Past, node: Node, seconds: number): void {
+/** Appends the node's current values and drops samples older than `seconds`. */
+function append(samples: ChartData, node: Node, seconds: number): void {
   const t = Date.now() / 1000;
-  const last = past.times[past.times.length - 1];
+  const last = samples.times[samples.times.length - 1];
   if (last !== undefined && t - last < 0.5) return;
-  const old = past.times.findIndex((x) => x > t - seconds);
-  const drop = old < 0 ? past.times.length : old;
-  past.times.splice(0, drop);
-  past.times.push(t);
-  for (const name of table.attributes) {
-    const all = past.values.get(name) ?? [];
-    past.values.set(name, all);
-    all.splice(0, drop);
-    while (all.length < past.times.length - 1) all.unshift(null);
-    all.push(node.up ? node.vital(name) : null);
+
+  const firstRetained = samples.times.findIndex((x) => x > t - seconds);
+  const drop = firstRetained < 0 ? samples.times.length : firstRetained;
+  samples.times.splice(0, drop);
+  samples.times.push(t);
+  for (const name of table.metrics) {
+    const values = samples.values.get(name) ?? [];
+    samples.values.set(name, values);
+    values.splice(0, drop);
+    while (values.length < samples.times.length - 1) values.unshift(null);
+    values.push(node.up ? node.vital(name) : null);
   }
 }
 
@@ -285,46 +335,57 @@ const GROUPS: [string, (name: string) => boolean][] = [
   ["Other", () => true],
 ];
 
-let catalogue: Promise<Attribute[]> | undefined;
+let registry: Promise<Metric[]> | undefined;
 
-/** The catalogue, asked for once. */
-function attributes(): Promise<Attribute[]> {
-  catalogue ??= get<Attribute[]>("attributes").catch((e: unknown) => {
-    catalogue = undefined;
+/** Fetches the metric registry and caches it on success. */
+function fetchRegistry(): Promise<Metric[]> {
+  registry ??= get<Metric[]>("metrics").catch((e: unknown) => {
+    registry = undefined;
     throw e;
   });
-  return catalogue;
+  return registry;
 }
 
 function Facts({ node }: { node: Node }) {
-  const [all, setAll] = useState<Attribute[]>([]);
+  const [metrics, setMetrics] = useState<Metric[]>([]);
   useEffect(() => {
-    attributes().then(setAll, () => undefined);
+    fetchRegistry().then(setMetrics, () => undefined);
   }, []);
-  const patterns = useMemo(() => all.map((a) => ({ a, like: new RegExp(`^${a.name.replace(/[.*+?^$()|[\]\\]/g, "\\$&").replace("{}", "(.+)")}$`) })), [all]);
-  const of = (name: string) => patterns.find((p) => p.like.test(name))?.a;
+
+  const patterns = useMemo(
+    () =>
+      metrics.map((a) => ({
+        a,
+        pattern: new RegExp(
+          `^${a.name.replace(/[.*+?^$()|[\]\\]/g, "\\$&").replace("{}", "(.+)")}$`,
+        ),
+      })),
+    [metrics],
+  );
+  const findMetric = (name: string) => patterns.find((p) => p.pattern.test(name))?.a;
   const facts = Object.entries(node.view.facts).filter(([name]) => name !== "source");
-  const left = new Set(facts.map(([name]) => name));
+  const remaining = new Set(facts.map(([name]) => name));
+
   return (
-    <section class="panel" aria-label="Facts">
-      <h2>What it is</h2>
+    <section class="panel" aria-label="System">
+      <h2>System</h2>
       {GROUPS.map(([title, belongs]) => {
-        const mine = facts.filter(([name]) => left.has(name) && belongs(name));
-        mine.forEach(([name]) => left.delete(name));
+        const groupFacts = facts.filter(([name]) => remaining.has(name) && belongs(name));
+        groupFacts.forEach(([name]) => remaining.delete(name));
         return (
-          mine.length > 0 && (
+          groupFacts.length > 0 && (
             <details key={title} open={title !== "Network" && title !== "Other"}>
               <summary>
-                {title} <span class="dim">{mine.length}</span>
+                {title} <span class="dim">{groupFacts.length}</span>
               </summary>
               <table class="facts">
                 <tbody>
-                  {mine.map(([name, value]) => (
+                  {groupFacts.map(([name, value]) => (
                     <tr key={name}>
-                      <th scope="row" title={of(name)?.help}>
+                      <th scope="row" title={findMetric(name)?.help}>
                         {name}
                       </th>
-                      <td>{written(name, value, of(name)?.unit)}</td>
+                      <td>{formatFact(name, value, findMetric(name)?.unit)}</td>
                     </tr>
                   ))}
                 </tbody>
@@ -334,15 +395,16 @@ function Facts({ node }: { node: Node }) {
         );
       })}
       <p class="dim addresses">
-        {node.view.addresses.join(", ")} · id {node.view.id.slice(0, 16)}… · life {node.view.incarnation} · every {u.seconds(node.view.period_seconds)}
+        {node.view.addresses.join(", ")} · ID {node.view.id.slice(0, 16)}… · incarnation{" "}
+        {node.view.incarnation} · gossip period {u.seconds(node.view.period_seconds)}
       </p>
     </section>
   );
 }
 
-function written(name: string, value: number | string, unit: string | undefined): string {
+function formatFact(name: string, value: number | string, unit: string | undefined): string {
   if (typeof value === "string") return value;
-  // By that machine's own clock.
+  // The timestamp comes from the node's own clock.
   if (name === "boot.time") return new Date(value * 1000).toLocaleString("en-GB");
   return u.inUnit(value, unit ?? "none");
 }
@@ -350,32 +412,39 @@ function written(name: string, value: number | string, unit: string | undefined)
 function Claims({ node }: { node: Node }) {
   const [claims, setClaims] = useState<ClaimView[]>([]);
   useEffect(() => {
-    const stop = new AbortController();
-    const ask = () =>
-      get<ClaimView[]>("claims", [], stop.signal).then(
+    const controller = new AbortController();
+    const poll = () =>
+      get<ClaimView[]>("claims", [], controller.signal).then(
         (all) => setClaims(all.filter((c) => c.node_id === node.view.id)),
         () => undefined,
       );
-    void ask();
-    const timer = setInterval(() => void (document.hidden || ask()), CLAIMS_MS);
+    void poll();
+    const timer = setInterval(() => void (document.hidden || poll()), CLAIMS_MS);
     return () => {
       clearInterval(timer);
-      stop.abort();
+      controller.abort();
     };
   }, [node.view.id]);
+
   return (
     <section class="panel" aria-label="Claims">
       <h2>Claims</h2>
       {claims.length === 0 ? (
-        <p class="dim">Nobody has claimed anything of it.</p>
+        <p class="dim">No resources are reserved on this node.</p>
       ) : (
         <ul class="claims">
           {claims.map((c) => (
             <li key={`${c.by} ${c.number}`}>
               <b>
-                {[c.cpus && `${u.number(c.cpus)} processors`, c.mem && u.bytes(c.mem), c.gpus && `${u.number(c.gpus)} GPUs`].filter(Boolean).join(", ")}
+                {[
+                  c.cpus && `${u.number(c.cpus)} CPUs`,
+                  c.mem && u.bytes(c.mem),
+                  c.gpus && `${u.number(c.gpus)} GPUs`,
+                ]
+                  .filter(Boolean)
+                  .join(", ")}
               </b>{" "}
-              by {c.by ?? "a node that is gone"}, {u.seconds(c.left_seconds)} left
+              by {c.by ?? "an unknown node"}, {u.seconds(c.left_seconds)} left
             </li>
           ))}
         </ul>

@@ -1,29 +1,33 @@
-// The first view: the cluster in a few numbers, the map of its nodes, what to use now and what to look at.
+// The Overview: cluster totals, the heat map, the best nodes and current problems.
 
-import { COLOURS, column as find } from "./columns";
-import { kept, nodeAddress } from "./dom";
+import { MAP_COLUMNS, column as findColumn } from "./columns";
+import { persisted, nodeUrl } from "./dom";
 import { connection, partial } from "./live";
 import { NodeMap, Scale } from "./map";
-import { Bar, Empty, Spark } from "./parts";
-import { Rows, inOrder } from "./table";
+import { Bar, Empty, Spark } from "./components";
+import { Rows, sortNodes } from "./table";
 import { type Node, best, table, tick } from "./store";
 import * as u from "./units";
 
-/** So few nodes that all their values stand below the map. */
-const FEW = 24;
-const colouredBy = kept("map.colour", "cpu");
-/** What the map puts together: `zone`, a label as it is called among the facts, or nothing. */
-const groupedBy = kept("map.group", "zone");
+/** Clusters up to this size also get the full table below the map. */
+const INLINE_TABLE_MAX = 24;
+const colouredBy = persisted("map.colour", "cpu");
+/** The grouping key: `zone`, a fact name such as `label.rack`, or empty for none. */
+const groupedBy = persisted("map.group", "zone");
 
 export function Overview() {
   void tick.value;
   const nodes = table.list().sort(byName);
-  if (nodes.length === 0) return <Nothing />;
-  const by = find(colouredBy.value) ?? COLOURS[0]!;
-  const known = COLOURS.filter((c) => c === by || nodes.some((n) => c.level!(n) !== null));
-  const kinds = groupings(nodes);
-  const group = kinds.includes(groupedBy.value) ? groupedBy.value : "";
-  const groups: [string, Node[]][] = group === "" ? [["", nodes]] : inGroups(nodes, group);
+  if (nodes.length === 0) return <NoNodes />;
+
+  const colourColumn = findColumn(colouredBy.value) ?? MAP_COLUMNS[0]!;
+  const available = MAP_COLUMNS.filter(
+    (c) => c === colourColumn || nodes.some((n) => c.level!(n) !== null),
+  );
+  const groupKeys = groupings(nodes);
+  const group = groupKeys.includes(groupedBy.value) ? groupedBy.value : "";
+  const groups: [string, Node[]][] = group === "" ? [["", nodes]] : groupNodes(nodes, group);
+
   return (
     <>
       <h1 class="hidden">Overview</h1>
@@ -33,21 +37,24 @@ export function Overview() {
           <div class="panel-head">
             <h2>Nodes</h2>
             <label>
-              coloured by{" "}
-              <select value={by.name} onChange={(e) => (colouredBy.value = e.currentTarget.value)}>
-                {known.map((c) => (
+              Colour by{" "}
+              <select
+                value={colourColumn.name}
+                onChange={(e) => (colouredBy.value = e.currentTarget.value)}
+              >
+                {available.map((c) => (
                   <option key={c.name} value={c.name}>
                     {c.title}
                   </option>
                 ))}
               </select>
             </label>
-            {kinds.length > 0 && (
+            {groupKeys.length > 0 && (
               <label>
-                grouped by{" "}
+                Group by{" "}
                 <select value={group} onChange={(e) => (groupedBy.value = e.currentTarget.value)}>
-                  <option value="">nothing</option>
-                  {kinds.map((k) => (
+                  <option value="">None</option>
+                  {groupKeys.map((k) => (
                     <option key={k} value={k}>
                       {k.replace(LABEL, "")}
                     </option>
@@ -55,31 +62,32 @@ export function Overview() {
                 </select>
               </label>
             )}
-            <Scale column={by} />
+            <Scale column={colourColumn} />
           </div>
-          <NodeMap groups={groups} column={by} />
+          <NodeMap groups={groups} column={colourColumn} />
         </section>
-        {nodes.length <= FEW && (
-          <section class="few" aria-label="All values">
-            <Rows nodes={inOrder([...nodes])} known={nodes} whole />
+        {nodes.length <= INLINE_TABLE_MAX && (
+          <section class="inline-table" aria-label="Node table">
+            <Rows nodes={sortNodes([...nodes])} allNodes={nodes} expanded />
           </section>
         )}
         <div class="side">
-          <UseNow />
-          <LookAt nodes={nodes} />
+          <BestNodes />
+          <Problems nodes={nodes} />
         </div>
       </div>
     </>
   );
 }
 
-/** Names in order, `node10` after `node9`. One collator: making one takes longer than comparing. */
+/** Sorts `node9` before `node10`. It is shared because collators are expensive to create. */
 export const collator = new Intl.Collator("en", { numeric: true });
-export const byName = (a: Node, b: Node) => collator.compare(a.view.name, b.view.name) || (a.view.id < b.view.id ? -1 : 1);
+export const byName = (a: Node, b: Node) =>
+  collator.compare(a.view.name, b.view.name) || (a.view.id < b.view.id ? -1 : 1);
 
 const LABEL = /^label\./;
 
-/** What tells nodes apart: zones if there are several, and every label. */
+/** Returns the available grouping keys: every label, and `zone` if there are several zones. */
 function groupings(nodes: Node[]): string[] {
   const labels = new Set<string>();
   for (const n of nodes) for (const name in n.view.facts) if (LABEL.test(name)) labels.add(name);
@@ -87,23 +95,27 @@ function groupings(nodes: Node[]): string[] {
   return [...(zones ? ["zone"] : []), ...[...labels].sort(collator.compare)];
 }
 
-/** Nodes of one zone or with the same label together; those that have none last. */
-function inGroups(nodes: Node[], by: string): [string, Node[]][] {
+/** Groups nodes by zone or label. Nodes without a value come last. */
+function groupNodes(nodes: Node[], groupKey: string): [string, Node[]][] {
   const groups = new Map<string, Node[]>();
   for (const n of nodes) {
-    const of = by === "zone" ? n.view.zone : n.textFact(by);
-    const group = groups.get(of);
+    const value = groupKey === "zone" ? n.view.zone : n.textFact(groupKey);
+    const group = groups.get(value);
     if (group) group.push(n);
-    else groups.set(of, [n]);
+    else groups.set(value, [n]);
   }
-  const ordered = [...groups].sort(([a], [b]) => Number(a === "") - Number(b === "") || collator.compare(a, b));
-  const key = by.replace(LABEL, "");
-  const title = (of: string) => (of === "" ? `without ${key}` : by === "zone" ? of : `${key} ${of}`);
-  return ordered.map(([of, group]) => [title(of), group]);
+
+  const ordered = [...groups].sort(
+    ([a], [b]) => Number(a === "") - Number(b === "") || collator.compare(a, b),
+  );
+  const key = groupKey.replace(LABEL, "");
+  const title = (value: string) =>
+    value === "" ? `no ${key}` : groupKey === "zone" ? value : `${key} ${value}`;
+  return ordered.map(([value, group]) => [title(value), group]);
 }
 
-/** Before the first answer, or of a cluster without nodes. */
-export function Nothing() {
+/** The placeholder shown while loading and for an empty cluster. */
+export function NoNodes() {
   const c = connection.value;
   if (c.state === "loading")
     return (
@@ -115,15 +127,16 @@ export function Nothing() {
           <i />
           <i />
         </div>
-        <p>Asking the daemon for its table …</p>
+        <p>Loading nodes…</p>
       </div>
     );
-  if (c.state !== "live") return <Empty title="Nothing is known yet">The daemon has not answered since this page was opened.</Empty>;
+  if (c.state !== "live")
+    return <Empty title="No data">Waiting for a connection to the daemon.</Empty>;
   return (
-    <Empty title="The table is empty">
-      <p>This daemon knows no nodes yet. Bring in another machine:</p>
+    <Empty title="No nodes yet">
+      <p>To add a machine, run</p>
       <p>
-        <code>peermon invite</code> here, then <code>peermon join TOKEN</code> there.
+        <code>peermon invite</code> here, then <code>peermon join TOKEN</code> on the new machine.
       </p>
     </Empty>
   );
@@ -132,88 +145,96 @@ export function Nothing() {
 function Cards() {
   void tick.value;
   const t = table.totals();
-  const least = partial.value ? "≥ " : "";
+  const bound = partial.value ? "≥ " : "";
   const threads = (n: Node) => n.fact("cpu.threads") ?? 0;
   const memory = (n: Node) => n.fact("mem.total") ?? 0;
-  const cpu = table.past("cpu", threads);
-  const mem = table.past("mem", memory);
-  const net = table.past("net", () => 1);
-  const press = table.past("press", () => 1);
-  const busy = t.watched > 0 ? t.busy / t.watched : null;
+  const cpu = table.meanHistory("cpu", threads);
+  const mem = table.meanHistory("mem", memory);
+  const net = table.meanHistory("net", () => 1);
+  const press = table.meanHistory("press", () => 1);
+  const busy = t.measuredThreads > 0 ? t.busy / t.measuredThreads : null;
   const used = t.memTotal > 0 ? t.memUsed / t.memTotal : null;
-  const all = Object.values(t.states).reduce((a, b) => a + b, 0);
+  const nodeCount = Object.values(t.states).reduce((a, b) => a + b, 0);
   const lastPressure = press[press.length - 1] ?? null;
+
   return (
-    <div class="cards" role="group" aria-label="The cluster">
+    <div class="cards" role="group" aria-label="Cluster totals">
       <div class="card">
         <h2>Nodes up</h2>
         <p class="big">
-          {least}
-          {u.whole(t.states.alive)}
-          <small> of {u.whole(all)}</small>
+          {bound}
+          {u.integer(t.states.alive)}
+          <small> of {u.integer(nodeCount)}</small>
         </p>
         <p class="dim">
           {(["suspect", "stale", "down", "left"] as const)
             .filter((s) => t.states[s] > 0)
             .map((s) => `${t.states[s]} ${s}`)
-            .join(", ") || "all of them"}
+            .join(", ") || "all up"}
         </p>
       </div>
       <div class="card">
-        <h2>Processors</h2>
+        <h2>CPU</h2>
         <p class="big">{busy === null ? u.DASH : u.percent(busy)}</p>
-        <Bar level={busy} label={`Processors ${busy === null ? "not known" : u.percent(busy)} busy`} />
-        <p class="dim">of {least}{u.whole(t.threads)} threads, load {least}{u.number(t.load)}</p>
-        <Spark at={(i) => cpu[i] ?? null} />
+        <Bar level={busy} label={`CPU ${busy === null ? "unknown" : u.percent(busy)} busy`} />
+        <p class="dim">
+          of {bound}
+          {u.integer(t.threads)} threads, load {bound}
+          {u.number(t.load)}
+        </p>
+        <Spark levelAt={(i) => cpu[i] ?? null} />
       </div>
       <div class="card">
         <h2>Memory</h2>
         <p class="big">{used === null ? u.DASH : u.percent(used)}</p>
-        <Bar level={used} label={`Memory ${used === null ? "not known" : u.percent(used)} in use`} />
+        <Bar level={used} label={`Memory ${used === null ? "unknown" : u.percent(used)} in use`} />
         <p class="dim">
-          {least}
-          {u.bytes(t.memUsed)} of {least}
+          {bound}
+          {u.bytes(t.memUsed)} of {bound}
           {u.bytes(t.memTotal)}
         </p>
-        <Spark at={(i) => mem[i] ?? null} />
+        <Spark levelAt={(i) => mem[i] ?? null} />
       </div>
       <div class="card">
         <h2>Network</h2>
-        <p class="big">{least}{u.rate(t.rx + t.tx)}</p>
+        <p class="big">
+          {bound}
+          {u.rate(t.rx + t.tx)}
+        </p>
         <p class="dim">
           ↓ {u.rate(t.rx)} ↑ {u.rate(t.tx)}
         </p>
-        <Spark at={(i) => net[i] ?? null} />
+        <Spark levelAt={(i) => net[i] ?? null} />
       </div>
       <div class="card">
         <h2>Pressure</h2>
         <p class="big">{lastPressure === null ? u.DASH : u.percent(lastPressure)}</p>
-        <p class="dim">some task waited, mean of all nodes</p>
-        <Spark at={(i) => press[i] ?? null} />
+        <p class="dim">time stalled, mean across nodes</p>
+        <Spark levelAt={(i) => press[i] ?? null} />
       </div>
     </div>
   );
 }
 
-function UseNow() {
+function BestNodes() {
   return (
-    <section class="panel" aria-label="Use now">
+    <section class="panel" aria-label="Best nodes">
       <div class="panel-head">
         <h2>
           <span class="star" aria-hidden="true">
             ★
           </span>{" "}
-          Use now
+          Best nodes
         </h2>
-        <a href="#/which">with requirements …</a>
+        <a href="#/which">Set requirements…</a>
       </div>
       {best.value.length === 0 ? (
-        <p class="dim">No node is usable now.</p>
+        <p class="dim">No eligible nodes.</p>
       ) : (
-        <ol class="use-now">
+        <ol class="best-nodes">
           {best.value.map((b) => (
             <li key={b.id}>
-              <a href={nodeAddress(b.id)}>{b.name}</a>
+              <a href={nodeUrl(b.id)}>{b.name}</a>
               <p class="dim">{b.reasons[0]}</p>
             </li>
           ))}
@@ -223,49 +244,56 @@ function UseNow() {
   );
 }
 
-/** Nodes one panel names; the table has all of them. */
-const NAMED = 6;
+/** Maximum number of problems listed. */
+const LISTED_MAX = 6;
 
-/** Why somebody should look at a node, in words; the gravest reason only. */
-export function trouble(n: Node): { words: string; grave: boolean } | null {
+/** Returns a node's most important problem, or null if it has none. */
+export function findProblem(n: Node): { message: string; severe: boolean } | null {
   const state = n.view.state;
   const since = u.seconds(n.since());
-  if (state === "down") return { words: `down for ${since}`, grave: true };
-  if (state === "suspect") return { words: "silent in its last period; its neighbours ask it", grave: false };
-  if (state === "stale") return { words: `its zone is cut off for ${since}`, grave: false };
+  if (state === "down") return { message: `down for ${since}`, severe: true };
+  if (state === "suspect") return { message: "suspect: missed its last update", severe: false };
+  if (state === "stale") return { message: `zone unreachable for ${since}`, severe: false };
   if (state === "left") return null;
+
   const notice = n.view.notices.find((x) => x.topic.startsWith("health"));
   const health = n.vital("health");
-  if (notice && health !== null && health < 1) return { words: notice.text, grave: health < 0.5 };
-  if (health !== null && health < 1) return { words: `it trusts itself only ${u.percent(health)}`, grave: health < 0.5 };
-  if (n.view.avoided) return { words: `this daemon avoids it: ${n.view.avoided}`, grave: false };
-  if (n.lateness() === 2) return { words: "its values are old", grave: false };
+  if (notice && health !== null && health < 1)
+    return { message: notice.text, severe: health < 0.5 };
+  if (health !== null && health < 1)
+    return { message: `health score ${u.percent(health)}`, severe: health < 0.5 };
+  if (n.view.avoided)
+    return { message: `avoided by the local node: ${n.view.avoided}`, severe: false };
+  if (n.staleness() === 2) return { message: "no recent data", severe: false };
+
   const memory = n.vital("pressure.memory");
-  if (memory !== null && memory > 0.2) return { words: `tasks waited for memory ${u.percent(memory)} of the time`, grave: memory > 0.5 };
+  if (memory !== null && memory > 0.2)
+    return { message: `memory pressure ${u.percent(memory)}`, severe: memory > 0.5 };
   const system = n.vital("cpu.system.max3m");
-  if (system !== null && system > 0.95) return { words: "its kernel used all processors within the last 3 minutes", grave: false };
+  if (system !== null && system > 0.95)
+    return { message: "system CPU time exceeded 95 % in the last 3 minutes", severe: false };
   return null;
 }
 
-function LookAt({ nodes }: { nodes: Node[] }) {
-  const all = nodes.flatMap((n) => {
-    const t = trouble(n);
+function Problems({ nodes }: { nodes: Node[] }) {
+  const problems = nodes.flatMap((n) => {
+    const t = findProblem(n);
     return t ? [{ n, ...t }] : [];
   });
-  all.sort((a, b) => Number(b.grave) - Number(a.grave));
+  problems.sort((a, b) => Number(b.severe) - Number(a.severe));
   return (
-    <section class="panel" aria-label="To look at">
+    <section class="panel" aria-label="Problems">
       <div class="panel-head">
-        <h2>To look at</h2>
-        {all.length > NAMED && <span class="dim">{all.length} nodes</span>}
+        <h2>Problems</h2>
+        {problems.length > LISTED_MAX && <span class="dim">{problems.length} nodes</span>}
       </div>
-      {all.length === 0 ? (
-        <p class="calm">✓ All nodes are up and trust themselves.</p>
+      {problems.length === 0 ? (
+        <p class="ok">✓ All nodes are healthy.</p>
       ) : (
-        <ul class="look-at">
-          {all.slice(0, NAMED).map(({ n, words, grave }) => (
-            <li key={n.view.id} class={grave ? "grave" : ""}>
-              <a href={nodeAddress(n.view.id)}>{n.view.name}</a> <span class="dim">{words}</span>
+        <ul class="problems">
+          {problems.slice(0, LISTED_MAX).map(({ n, message, severe }) => (
+            <li key={n.view.id} class={severe ? "severe" : ""}>
+              <a href={nodeUrl(n.view.id)}>{n.view.name}</a> <span class="dim">{message}</span>
             </li>
           ))}
         </ul>

@@ -1,16 +1,16 @@
-// The table as the page holds it: nodes, their ages, and the last two minutes of what has sparklines.
+// The client-side cluster table, with two minutes of history for sparklines.
 
 import { signal } from "@preact/signals";
-import type { BestNode, Live, NodeView, SeriesAnswer, State } from "./api";
+import type { BestNode, LiveUpdate, NodeView, SeriesResponse, State } from "./api";
 import { LEVELS, TRACES, type TraceName, memoryUsed, traffic, trafficLevel } from "./columns";
 
-/** A cell of a sparkline is the mean of so many seconds, and so many are kept: two minutes. */
+/** Seconds averaged per sparkline cell, and the number of cells retained. */
 export const CELL_SECONDS = 4;
 export const CELLS = 30;
-/** A level is kept in 250 steps, finer than any screen shows. */
+/** Levels are quantised to one byte. */
 const STEPS = 250;
 const UNKNOWN = 255;
-/** What is older than so many periods is told loudly. */
+/** Ages, in gossip periods, from which values are shown in yellow and in red. */
 export const LATE_PERIODS = 3;
 export const OLD_PERIODS = 10;
 
@@ -18,18 +18,18 @@ const now = () => performance.now() / 1000;
 
 export class Node {
   values: (number | null)[] = [];
-  passes = true;
-  /** The age it had, and when. */
-  private told: number | null = null;
-  private toldAt = 0;
+  matches = true;
+  /** The age in the last batch, and the time at which that batch arrived. */
+  private reportedAge: number | null = null;
+  private reportedAt = 0;
   private stateAt = now();
-  private readonly past: Uint8Array[] = TRACES.map(() => new Uint8Array(CELLS).fill(UNKNOWN));
+  private readonly samples: Uint8Array[] = TRACES.map(() => new Uint8Array(CELLS).fill(UNKNOWN));
   private cell = 0;
   private readonly sums = new Float64Array(TRACES.length);
   private readonly counts = new Uint16Array(TRACES.length);
 
   constructor(
-    public place: number,
+    public slot: number,
     public view: NodeView,
   ) {}
 
@@ -38,7 +38,7 @@ export class Node {
   }
 
   vital(name: string): number | null {
-    const i = table.attribute(name);
+    const i = table.metricIndex(name);
     return i === undefined ? null : (this.values[i] ?? null);
   }
 
@@ -52,14 +52,14 @@ export class Node {
     return v === undefined ? "" : String(v);
   }
 
-  /** How old its values are now, in seconds. */
+  /** Returns the current age of the node's values, in seconds. */
   age(): number | null {
-    return this.told === null ? null : this.told + (now() - this.toldAt);
+    return this.reportedAge === null ? null : this.reportedAge + (now() - this.reportedAt);
   }
 
   setAge(age: number | null): void {
-    this.told = age;
-    this.toldAt = now();
+    this.reportedAge = age;
+    this.reportedAt = now();
   }
 
   setView(view: NodeView): void {
@@ -67,26 +67,26 @@ export class Node {
     this.stateAt = now();
   }
 
-  /** How long it has been in its state, in seconds. */
+  /** Returns the time in the current state, in seconds. */
   since(): number {
-    return this.lasts(this.view.state_seconds);
+    return this.currentDuration(this.view.state_seconds);
   }
 
-  /** How long something lasts by now that had lasted so many seconds when this node was told. */
-  lasts(seconds: number): number {
+  /** Advances a duration from `view` by the time since the view was received. */
+  currentDuration(seconds: number): number {
     return seconds + (now() - this.stateAt);
   }
 
-  /** 0: fresh, 1: late, 2: old. */
-  lateness(): number {
+  /** Returns 0 for fresh values, 1 for late ones and 2 for old or missing ones. */
+  staleness(): number {
     const age = this.age();
     if (age === null) return 2;
     const periods = age / Math.max(this.view.period_seconds, 0.1);
     return periods >= OLD_PERIODS ? 2 : periods >= LATE_PERIODS ? 1 : 0;
   }
 
-  /** Takes the values of now into the sparklines. */
-  remember(cell: number): void {
+  /** Adds the current values to the sparklines. */
+  record(cell: number): void {
     if (cell !== this.cell) this.advance(cell);
     if (!this.up) return;
     TRACES.forEach((name, i) => {
@@ -94,34 +94,35 @@ export class Node {
       if (level === null) return;
       this.sums[i]! += level;
       this.counts[i]! += 1;
-      this.past[i]![CELLS - 1] = Math.round((this.sums[i]! / this.counts[i]!) * STEPS);
+      this.samples[i]![CELLS - 1] = Math.round((this.sums[i]! / this.counts[i]!) * STEPS);
     });
   }
 
   private advance(cell: number): void {
-    const by = Math.min(cell - this.cell, CELLS);
-    for (const past of this.past) {
-      past.copyWithin(0, by);
-      past.fill(UNKNOWN, CELLS - by);
+    const shift = Math.min(cell - this.cell, CELLS);
+    for (const samples of this.samples) {
+      samples.copyWithin(0, shift);
+      samples.fill(UNKNOWN, CELLS - shift);
     }
     this.cell = cell;
     this.sums.fill(0);
     this.counts.fill(0);
   }
 
-  /** Puts remembered levels before those that came since; oldest first, the last one ends now. */
-  fill(name: TraceName, levels: (number | null)[], cell: number): void {
+  /** Fills gaps in a sparkline. `levels` is ordered oldest first and ends at `cell`. */
+  backfill(name: TraceName, levels: (number | null)[], cell: number): void {
     if (cell !== this.cell) this.advance(cell);
-    const past = this.past[TRACES.indexOf(name)]!;
+    const samples = this.samples[TRACES.indexOf(name)]!;
     levels.slice(-CELLS).forEach((level, i, all) => {
       const to = CELLS - all.length + i;
-      if (past[to] === UNKNOWN && level !== null) past[to] = Math.round(Math.min(1, Math.max(0, level)) * STEPS);
+      if (samples[to] === UNKNOWN && level !== null)
+        samples[to] = Math.round(Math.min(1, Math.max(0, level)) * STEPS);
     });
   }
 
-  /** A level of the past, 0 to 1, or null; 0 is the oldest cell. */
-  at(name: TraceName, cell: number): number | null {
-    const v = this.past[TRACES.indexOf(name)]![cell]!;
+  /** Returns the level of a cell, or null for a gap. Cell 0 is the oldest. */
+  levelAt(name: TraceName, cell: number): number | null {
+    const v = this.samples[TRACES.indexOf(name)]![cell]!;
     return v === UNKNOWN ? null : v / STEPS;
   }
 }
@@ -129,8 +130,8 @@ export class Node {
 export interface Totals {
   states: Record<State, number>;
   threads: number;
-  /** Of the threads, those whose work is known, and how many of them work. */
-  watched: number;
+  /** Threads of the nodes that report CPU utilisation, and how many of them are busy. */
+  measuredThreads: number;
   busy: number;
   memTotal: number;
   memUsed: number;
@@ -142,50 +143,54 @@ export interface Totals {
 
 class Table {
   nodes = new Map<string, Node>();
-  attributes: string[] = [];
+  metrics: string[] = [];
   filtered = false;
   private index = new Map<string, number>();
-  private places: (Node | undefined)[] = [];
+  private slots: (Node | undefined)[] = [];
 
-  attribute(name: string): number | undefined {
+  metricIndex(name: string): number | undefined {
     return this.index.get(name);
   }
 
-  /** Takes a batch; with `first` it is the first one of a new stream, which tells everything. */
-  take(live: Live, first: boolean): void {
-    const before = this.nodes;
+  /** Applies a batch. The first batch of a stream replaces the whole table. */
+  applyBatch(live: LiveUpdate, first: boolean): void {
+    const previous = this.nodes;
     if (first) {
       this.nodes = new Map();
-      this.places = [];
+      this.slots = [];
     }
-    if (live.attributes) {
-      this.attributes = live.attributes;
-      this.index = new Map(live.attributes.map((name, i) => [name, i]));
+    if (live.metrics) {
+      this.metrics = live.metrics;
+      this.index = new Map(live.metrics.map((name, i) => [name, i]));
     }
-    for (const place of live.gone ?? []) {
-      const node = this.places[place];
+
+    for (const slot of live.removed ?? []) {
+      const node = this.slots[slot];
       if (node) this.nodes.delete(node.view.id);
-      this.places[place] = undefined;
+      this.slots[slot] = undefined;
     }
-    for (const { place, node: view } of live.nodes ?? []) {
-      const node = (first ? before.get(view.id) : this.nodes.get(view.id)) ?? new Node(place, view);
-      node.place = place;
+    for (const { index: slot, node: view } of live.nodes ?? []) {
+      const node =
+        (first ? previous.get(view.id) : this.nodes.get(view.id)) ?? new Node(slot, view);
+      node.slot = slot;
       node.setView(view);
-      this.places[place] = node;
+      this.slots[slot] = node;
       this.nodes.set(view.id, node);
     }
-    for (const [place, values] of live.rows) {
-      const node = this.places[place];
+
+    for (const [slot, values] of live.rows) {
+      const node = this.slots[slot];
       if (node) node.values = values;
     }
+
     const cell = cellNow();
-    this.filtered = live.passes !== undefined;
-    const passes = new Set(live.passes);
-    this.places.forEach((node, place) => {
+    this.filtered = live.matches !== undefined;
+    const matches = new Set(live.matches);
+    this.slots.forEach((node, slot) => {
       if (!node) return;
-      node.setAge(live.ages[place] ?? null);
-      node.passes = !this.filtered || passes.has(place);
-      node.remember(cell);
+      node.setAge(live.ages[slot] ?? null);
+      node.matches = !this.filtered || matches.has(slot);
+      node.record(cell);
     });
   }
 
@@ -195,7 +200,18 @@ class Table {
 
   totals(): Totals {
     const states = { alive: 0, suspect: 0, stale: 0, down: 0, left: 0 };
-    const t: Totals = { states, threads: 0, watched: 0, busy: 0, memTotal: 0, memUsed: 0, load: 0, rx: 0, tx: 0, gpus: 0 };
+    const t: Totals = {
+      states,
+      threads: 0,
+      measuredThreads: 0,
+      busy: 0,
+      memTotal: 0,
+      memUsed: 0,
+      load: 0,
+      rx: 0,
+      tx: 0,
+      gpus: 0,
+    };
     for (const n of this.nodes.values()) {
       states[n.view.state] += 1;
       if (!n.up) continue;
@@ -203,10 +219,11 @@ class Table {
       const busy = n.vital("cpu.busy");
       const total = n.fact("mem.total");
       const free = n.vital("mem.available");
+
       t.threads += threads;
       t.gpus += n.fact("gpu.count") ?? 0;
       if (busy !== null) {
-        t.watched += threads;
+        t.measuredThreads += threads;
         t.busy += busy * threads;
       }
       if (total !== null && free !== null) {
@@ -220,15 +237,15 @@ class Table {
     return t;
   }
 
-  /** The cluster's past: the mean of a level over the nodes that are up, by what `weight` says. */
-  past(name: TraceName, weight: (n: Node) => number): (number | null)[] {
+  /** Returns the weighted mean of a trace over the nodes that are up, for each cell. */
+  meanHistory(name: TraceName, weight: (n: Node) => number): (number | null)[] {
     const sums = new Float64Array(CELLS);
     const weights = new Float64Array(CELLS);
     for (const n of this.nodes.values()) {
       if (!n.up) continue;
       const w = weight(n);
       for (let i = 0; i < CELLS; i++) {
-        const level = n.at(name, i);
+        const level = n.levelAt(name, i);
         if (level === null) continue;
         sums[i]! += level * w;
         weights[i]! += w;
@@ -240,14 +257,15 @@ class Table {
 
 export const cellNow = () => Math.floor(Date.now() / 1000 / CELL_SECONDS);
 
-/** Fills the sparklines of one trace with what the daemon remembers. */
-export function fillFrom(name: TraceName, answers: SeriesAnswer[]): void {
+/** Fills one sparkline of every node, given a response for each metric in TRACE_METRICS. */
+export function backfillTrace(name: TraceName, responses: SeriesResponse[]): void {
   const cell = cellNow();
-  const of = answers.map((a) => new Map(a.series.map((s) => [s.id, s.values])));
+  const byNode = responses.map((a) => new Map(a.series.map((s) => [s.id, s.values])));
   for (const node of table.nodes.values()) {
-    const values = of.map((m) => m.get(node.view.id));
+    const values = byNode.map((m) => m.get(node.view.id));
     const first = values[0];
     if (!first) continue;
+
     const total = node.fact("mem.total");
     const threads = node.fact("cpu.threads");
     const level = (i: number): number | null => {
@@ -267,12 +285,17 @@ export function fillFrom(name: TraceName, answers: SeriesAnswer[]): void {
           return a;
       }
     };
-    node.fill(name, Array.from(first, (_, i) => level(i)), cell);
+
+    node.backfill(
+      name,
+      Array.from(first, (_, i) => level(i)),
+      cell,
+    );
   }
 }
 
-/** The attributes that a trace is made of. */
-export const MADE_OF: Record<TraceName, string[]> = {
+/** The metrics that each trace is computed from. */
+export const TRACE_METRICS: Record<TraceName, string[]> = {
   cpu: ["cpu.busy"],
   mem: ["mem.available"],
   net: ["net.rx.rate", "net.tx.rate"],
@@ -284,11 +307,11 @@ export const MADE_OF: Record<TraceName, string[]> = {
 
 export const table = new Table();
 /**
- * Counts batches, and half seconds while none comes. Whatever shows nodes reads it: a component that reads any signal is drawn anew only
- * when one of those that it reads changes, or its properties do.
+ * Incremented after each batch, and every half second during an outage. The table is not reactive,
+ * so components that show nodes read this signal to be re-rendered.
  */
 export const tick = signal(0);
-/** The ones to use now, as `peermon best -n 3` would choose. */
+/** The best nodes for a new job, as ranked by `peermon best -n 3`. */
 export const best = signal<BestNode[]>([]);
 export const isBest = (id: string) => best.value.some((b) => b.id === id);
 

@@ -1,4 +1,4 @@
-// Numbers as people read them. Base units in; what is not known is a dash.
+// Number formatting. Inputs are in base units.
 
 export const DASH = "–";
 
@@ -11,7 +11,7 @@ function digits(v: number): string {
 function scaled(v: number, step: number, units: string[]): string {
   let i = 0;
   let x = v;
-  // 999.6 would be written as 1000.
+  // Switch units early, so that 999.6 is not rounded to 1000.
   while (Math.abs(x) >= step - 0.5 && i < units.length - 1) {
     x /= step;
     i += 1;
@@ -21,10 +21,11 @@ function scaled(v: number, step: number, units: string[]): string {
 
 export const bytes = (v: number) => scaled(v, 1024, ["B", "KiB", "MiB", "GiB", "TiB", "PiB"]);
 export const rate = (v: number) => scaled(v, 1000, ["B/s", "kB/s", "MB/s", "GB/s", "TB/s"]);
-export const bits = (v: number) => scaled(v, 1000, ["bit/s", "kbit/s", "Mbit/s", "Gbit/s", "Tbit/s"]);
+export const bits = (v: number) =>
+  scaled(v, 1000, ["bit/s", "kbit/s", "Mbit/s", "Gbit/s", "Tbit/s"]);
 export const celsius = (v: number) => `${v.toFixed(0)} °C`;
-export const whole = (v: number) => Math.round(v).toLocaleString("en-GB");
-export const number = (v: number) => (Number.isInteger(v) ? whole(v) : digits(v));
+export const integer = (v: number) => Math.round(v).toLocaleString("en-GB");
+export const number = (v: number) => (Number.isInteger(v) ? integer(v) : digits(v));
 
 export function percent(v: number): string {
   const p = v * 100;
@@ -41,10 +42,10 @@ export function seconds(v: number): string {
   return `${(v / 86400).toFixed(0)} days`;
 }
 
-/** An age: nobody reads milliseconds of it. */
+/** Formats an age, with a resolution of at most 0.1 s. */
 export const age = (v: number) => (v < 9.95 ? `${v.toFixed(1)} s` : seconds(v));
 
-/** A value of an attribute with this base unit. */
+/** Formats a value in the given base unit. */
 export function inUnit(v: number, unit: string): string {
   switch (unit) {
     case "bytes":
@@ -64,8 +65,8 @@ export function inUnit(v: number, unit: string): string {
   }
 }
 
-/** Reads an amount of memory as the command line does: 8G is 8 GiB, 8GB is 8,000,000,000. */
-export function readBytes(text: string): number | null {
+/** Parses a size like the command line does: 8G is 8 GiB, and 8GB is 8,000,000,000 bytes. */
+export function parseBytes(text: string): number | null {
   const m = /^\s*([0-9]*\.?[0-9]+)\s*([kKMGTP]?)(i?)([bB]?)\s*$/.exec(text);
   if (!m) return null;
   const power = "KMGTP".indexOf((m[2] ?? "").toUpperCase()) + 1;

@@ -1,26 +1,40 @@
-// Small parts that several views show.
+// Small components shared by several views.
 
 import { useState } from "preact/hooks";
 import type { ComponentChildren } from "preact";
 import type { State } from "./api";
-import { copy, said } from "./dom";
+import { copy, announcement } from "./dom";
 import { CELLS, type Node } from "./store";
 import * as u from "./units";
 
-/** The signs of `peermon top`. */
-export const SIGNS: Record<State, string> = { alive: "●", suspect: "◐", stale: "◌", down: "✖", left: "○" };
+/** The same symbols as in `peermon top`. */
+export const STATE_SYMBOLS: Record<State, string> = {
+  alive: "●",
+  suspect: "◐",
+  stale: "◌",
+  down: "✖",
+  left: "○",
+};
 
-export function StateMark({ state, word = true }: { state: State; word?: boolean }) {
+export function StateMark({ state, showLabel = true }: { state: State; showLabel?: boolean }) {
   return (
     <span class={`state state-${state}`}>
-      <span aria-hidden={word}>{SIGNS[state]}</span>
-      {word ? ` ${state}` : <span class="hidden">{state}</span>}
+      <span aria-hidden={showLabel}>{STATE_SYMBOLS[state]}</span>
+      {showLabel ? ` ${state}` : <span class="hidden">{state}</span>}
     </span>
   );
 }
 
-/** A sparkline of levels, 0 to 1, oldest first. */
-export function Spark({ at, cells = CELLS, label }: { at: (cell: number) => number | null; cells?: number; label?: string }) {
+/** A sparkline of levels from 0 to 1, oldest first. */
+export function Spark({
+  levelAt,
+  cells = CELLS,
+  label,
+}: {
+  levelAt: (cell: number) => number | null;
+  cells?: number;
+  label?: string;
+}) {
   let line = "";
   let area = "";
   let start = -1;
@@ -29,8 +43,9 @@ export function Spark({ at, cells = CELLS, label }: { at: (cell: number) => numb
     if (start >= 0) area += `L${lastX} 20L${start} 20Z`;
     start = -1;
   };
+
   for (let i = 0; i < cells; i++) {
-    const level = at(i);
+    const level = levelAt(i);
     if (level === null) {
       close();
       continue;
@@ -43,9 +58,12 @@ export function Spark({ at, cells = CELLS, label }: { at: (cell: number) => numb
     lastX = Number(x.toFixed(1));
   }
   close();
-  const named = label ? ({ role: "img", "aria-label": label } as const) : ({ "aria-hidden": true } as const);
+
+  const aria = label
+    ? ({ role: "img", "aria-label": label } as const)
+    : ({ "aria-hidden": true } as const);
   return (
-    <svg class="spark" viewBox="0 0 100 20" preserveAspectRatio="none" {...named}>
+    <svg class="spark" viewBox="0 0 100 20" preserveAspectRatio="none" {...aria}>
       <path class="spark-area" d={area} />
       <path class="spark-line" d={line} vector-effect="non-scaling-stroke" />
     </svg>
@@ -54,29 +72,35 @@ export function Spark({ at, cells = CELLS, label }: { at: (cell: number) => numb
 
 export function Age({ node }: { node: Node }) {
   const age = node.age();
-  return <span class={`age late-${node.lateness()}`}>{age === null ? u.DASH : u.age(age)}</span>;
+  return <span class={`age late-${node.staleness()}`}>{age === null ? u.DASH : u.age(age)}</span>;
 }
 
-/** A command to copy out. */
-export function Command({ text, what }: { text: string; what: string }) {
+/** A shell command with a copy button. */
+export function Command({ text, description }: { text: string; description: string }) {
   const [copied, setCopied] = useState(false);
-  const take = async () => {
-    const done = await copy(text);
-    said.value = done ? "copied" : "the browser does not let it be copied; select it instead";
-    setCopied(done);
+  const onCopy = async () => {
+    const succeeded = await copy(text);
+    announcement.value = succeeded
+      ? "Command copied"
+      : "Cannot copy. Select the text and copy it manually.";
+    setCopied(succeeded);
     setTimeout(() => setCopied(false), 1500);
   };
   return (
     <div class="command">
       <code tabIndex={0}>{text}</code>
-      <button type="button" onClick={() => void take()} aria-label={`Copy the command ${what}`}>
-        {copied ? "copied ✓" : "copy"}
+      <button
+        type="button"
+        onClick={() => void onCopy()}
+        aria-label={`Copy the command ${description}`}
+      >
+        {copied ? "Copied ✓" : "Copy"}
       </button>
     </div>
   );
 }
 
-/** What a part says while it has nothing to show. */
+/** A placeholder for a view or panel that has no content. */
 export function Empty({ title, children }: { title: string; children?: ComponentChildren }) {
   return (
     <div class="empty">
@@ -86,7 +110,7 @@ export function Empty({ title, children }: { title: string; children?: Component
   );
 }
 
-/** A bar of a share. */
+/** A horizontal gauge for a level from 0 to 1. */
 export function Bar({ level, label }: { level: number | null; label: string }) {
   const width = `${((level ?? 0) * 100).toFixed(1)}%`;
   const heat = level === null ? "" : level > 0.9 ? "hot" : level > 0.75 ? "warm" : "";

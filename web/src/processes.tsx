@@ -1,32 +1,35 @@
-// Who uses the machine of the node that answers: processes, users, and what they hold of GPUs. Other nodes tell nobody.
+// The processes panel: resource usage by process, user and GPU. It is available only for the local
+// node.
 
-import type { UsageAnswer } from "./api";
+import type { ProcessesResponse } from "./api";
 import * as u from "./units";
-import { useAnswer } from "./zones";
+import { usePolling } from "./zones";
 
-const EVERY_MS = 1_000;
+const POLL_INTERVAL_MS = 1_000;
 
-const known = (v: number | null, write: (v: number) => string) => (v === null ? u.DASH : write(v));
-/** Processors used: of one, in percent, as people know it from top. */
-const processors = (v: number) => `${(v * 100).toFixed(v < 0.1 ? 1 : 0)} %`;
+const formatOrDash = (v: number | null, format: (v: number) => string) =>
+  v === null ? u.DASH : format(v);
+/** Formats CPU usage as top(1) does, where 100 % is one CPU. */
+const formatCpu = (v: number) => `${(v * 100).toFixed(v < 0.1 ? 1 : 0)} %`;
 
-/** What else is known of a process. */
-function more(p: UsageAnswer["processes"][number]): string {
+/** Returns the details that have no column of their own. */
+function processTooltip(p: ProcessesResponse["processes"][number]): string {
   const threads = p.threads ? `${p.threads} thread${p.threads === 1 ? "" : "s"}` : "";
-  const since = typeof p.running_seconds === "number" ? `there for ${u.seconds(p.running_seconds)}` : "";
-  return [p.state, threads, since, p.parent && `started by ${p.parent}`].filter(Boolean).join(", ");
+  const since =
+    typeof p.running_seconds === "number" ? `running for ${u.seconds(p.running_seconds)}` : "";
+  return [p.state, threads, since, p.parent && `parent ${p.parent}`].filter(Boolean).join(", ");
 }
 
-export function Usage() {
-  const { answer } = useAnswer<UsageAnswer>("usage", EVERY_MS);
-  // An older daemon, or one that looks at no processes.
-  if (!answer || (answer.processes.length === 0 && answer.users.length === 0)) return null;
+export function Processes() {
+  const { response } = usePolling<ProcessesResponse>("processes", POLL_INTERVAL_MS);
+  // The daemon is too old or has process tracking disabled.
+  if (!response || (response.processes.length === 0 && response.users.length === 0)) return null;
   return (
-    <section class="panel usage" aria-label="Processes and users">
+    <section class="panel processes" aria-label="Processes and users">
       <div class="panel-head">
         <h2>Processes and users</h2>
         <span class="dim">
-          those that use most, of {u.whole(answer.watched)}; 100 % is one processor
+          top consumers among {u.integer(response.tracked)} processes; 100 % = one CPU
         </span>
       </div>
       <div class="columns-2">
@@ -51,23 +54,23 @@ export function Usage() {
               </tr>
             </thead>
             <tbody>
-              {answer.processes.map((p) => (
-                <tr key={p.pid} title={more(p)}>
+              {response.processes.map((p) => (
+                <tr key={p.pid} title={processTooltip(p)}>
                   <th scope="row">
                     {p.command ?? "hidden"} <span class="dim">{p.pid}</span>
                   </th>
                   <td>{p.user ?? "hidden"}</td>
-                  <td class="number">{known(p.cpus, processors)}</td>
+                  <td class="number">{formatOrDash(p.cpus, formatCpu)}</td>
                   <td class="number">{u.bytes(p.mem)}</td>
-                  <td class="number wide-only">{known(p.read, u.rate)}</td>
-                  <td class="number wide-only">{known(p.written, u.rate)}</td>
+                  <td class="number wide-only">{formatOrDash(p.read, u.rate)}</td>
+                  <td class="number wide-only">{formatOrDash(p.written, u.rate)}</td>
                 </tr>
               ))}
             </tbody>
           </table>
         </div>
         <div>
-          {answer.users.length > 0 && (
+          {response.users.length > 0 && (
             <table class="plain">
               <thead>
                 <tr>
@@ -84,18 +87,18 @@ export function Usage() {
                 </tr>
               </thead>
               <tbody>
-                {answer.users.map((w) => (
-                  <tr key={w.user}>
-                    <th scope="row">{w.user}</th>
-                    <td class="number">{u.whole(w.processes)}</td>
-                    <td class="number">{processors(w.cpus)}</td>
-                    <td class="number">{u.bytes(w.mem)}</td>
+                {response.users.map((usage) => (
+                  <tr key={usage.user}>
+                    <th scope="row">{usage.user}</th>
+                    <td class="number">{u.integer(usage.processes)}</td>
+                    <td class="number">{formatCpu(usage.cpus)}</td>
+                    <td class="number">{u.bytes(usage.mem)}</td>
                   </tr>
                 ))}
               </tbody>
             </table>
           )}
-          {answer.gpus.length > 0 && (
+          {response.gpus.length > 0 && (
             <table class="plain">
               <thead>
                 <tr>
@@ -108,14 +111,14 @@ export function Usage() {
                 </tr>
               </thead>
               <tbody>
-                {answer.gpus.map((g) => (
+                {response.gpus.map((g) => (
                   <tr key={`${g.gpu} ${g.pid}`}>
                     <th scope="row">{g.gpu}</th>
                     <td>
                       {g.command ?? "hidden"} <span class="dim">{g.pid}</span>
                     </td>
                     <td>{g.user ?? "hidden"}</td>
-                    <td class="number">{known(g.mem, u.bytes)}</td>
+                    <td class="number">{formatOrDash(g.mem, u.bytes)}</td>
                   </tr>
                 ))}
               </tbody>
