@@ -1,145 +1,148 @@
-//! Keeping the whole daemon's processor time within a budget: what is measured over a while becomes a factor by which collectors
-//! that can wait look less often.
+//! Enforces the daemon's CPU budget by running deferrable collectors less often.
 //!
-//! The rule cannot swing: it gives back in steps of [`STEP_DOWN`], and only while the cost is so far below the budget that one
-//! step, which makes at most as many times the cost, stays within it.
+//! Measured CPU usage determines a slowdown factor, which multiplies the collector intervals. To
+//! avoid oscillation, the factor is reduced by [`STEP_DOWN`] only when usage would still be within
+//! the budget after that step.
 
 use peermon_model::Instant;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Cost is judged over so long: the kernel's own ticks, a burst of questions, or one look at something slow shall not decide.
+/// Measurement window, long enough to average out a burst of requests or one slow collection.
 const WINDOW: Duration = Duration::from_secs(10);
-/// No collector waits more times longer than this on account of the budget; beyond it there is next to nothing to save.
-const STRETCH_MAX: f64 = 16.0;
-/// The least and the most that one window above the budget adds: what is far above comes down fast, a doubtful figure cannot
-/// throw everything.
+/// Maximum slowdown factor. Larger factors save almost nothing.
+const SLOWDOWN_MAX: f64 = 16.0;
+/// Bounds on the growth of the slowdown per window. The upper bound limits the effect of an
+/// outlier.
 const STEP_UP: std::ops::RangeInclusive<f64> = 1.1..=2.0;
-/// What one window well below the budget gives back.
+/// Divisor applied to the slowdown after a window of low usage.
 const STEP_DOWN: f64 = 1.25;
-/// Well below: see above.
-const WELL_BELOW: f64 = 1.0 / STEP_DOWN;
-/// Windows well below before the first step back: a lull is no change.
-const CALM_WINDOWS: u32 = 3;
-/// Windows whose mean must be above the budget, too: what comes once a minute is no cost that lasts.
-const LATELY: usize = 6;
-/// A factor this close to 1 is 1.
+/// Usage below this fraction of the budget counts as low.
+const LOW_USAGE: f64 = 1.0 / STEP_DOWN;
+/// Consecutive low-usage windows required before the slowdown is reduced.
+const LOW_USAGE_WINDOWS: u32 = 3;
+/// Number of windows whose mean must also exceed the budget, so that a burst once a minute is
+/// ignored.
+const RECENT_WINDOWS: usize = 6;
+/// Slowdown factors below this are rounded down to 1.
 const NEAR_ONE: f64 = 1.05;
 
-/// The budget and how it is kept.
+/// Tracks CPU usage and derives the collector slowdown from it.
 #[derive(Clone, Debug)]
-pub(crate) struct Budget {
-    /// Share of one core; `None`: no limit.
-    share: Option<f64>,
-    /// The beginning of the window, and the processor time used by then.
-    from: Option<(Instant, Duration)>,
-    /// Share used in the last whole window.
+pub(crate) struct CpuBudget {
+    /// Fraction of one CPU, or `None` for no limit.
+    limit: Option<f64>,
+    /// Start of the current window and the process's CPU time at that point.
+    window_start: Option<(Instant, Duration)>,
+    /// Fraction of one CPU used in the last complete window.
     used: Option<f64>,
-    /// Shares used in the latest windows since collectors were last told to wait longer.
-    lately: VecDeque<f64>,
-    stretch: f64,
-    calm: u32,
+    /// Usage in recent windows since the slowdown was last increased.
+    recent: VecDeque<f64>,
+    slowdown: f64,
+    low_usage_windows: u32,
 }
 
-/// What a window has changed.
+/// A change in the throttling state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Change {
-    /// Collectors wait from now on.
-    Begins,
-    /// They wait no more.
-    Ends,
-    /// They wait as long as they may, and it is still too much.
-    Fails,
+pub(crate) enum ThrottleChange {
+    /// Collectors are now throttled.
+    Started,
+    /// Collectors are back at their normal intervals.
+    Stopped,
+    /// Usage exceeds the budget even at the maximum slowdown.
+    Exhausted,
 }
 
-impl Budget {
-    /// Nothing is measured yet.
-    pub(crate) fn new(share: Option<f64>) -> Self {
-        Budget { share, from: None, used: None, lately: VecDeque::new(), stretch: 1.0, calm: 0 }
+impl CpuBudget {
+    pub(crate) fn new(limit: Option<f64>) -> Self {
+        CpuBudget { limit, window_start: None, used: None, recent: VecDeque::new(), slowdown: 1.0, low_usage_windows: 0 }
     }
 
-    /// Another share; what is known of the cost stays.
-    pub(crate) fn set(&mut self, share: Option<f64>) {
-        self.share = share;
-        self.calm = 0;
-        if share.is_none() {
-            self.stretch = 1.0;
+    /// Changes the limit and keeps the measurements.
+    pub(crate) fn set_limit(&mut self, limit: Option<f64>) {
+        self.limit = limit;
+        self.low_usage_windows = 0;
+        if limit.is_none() {
+            self.slowdown = 1.0;
         }
     }
 
-    /// The budget, as a share of one core; `None`: no limit.
-    pub(crate) fn share(&self) -> Option<f64> {
-        self.share
+    /// Returns the limit as a fraction of one CPU, or `None` if unlimited.
+    pub(crate) fn limit(&self) -> Option<f64> {
+        self.limit
     }
 
-    /// What was used in the last window, as a share of one core.
+    /// Returns the fraction of one CPU used in the last complete window.
     pub(crate) fn used(&self) -> Option<f64> {
         self.used
     }
 
-    /// How many times as long as usual collectors that can wait shall wait.
-    pub(crate) fn stretch(&self) -> f64 {
-        self.stretch
+    /// Returns the factor by which the intervals of deferrable collectors are multiplied.
+    pub(crate) fn slowdown(&self) -> f64 {
+        self.slowdown
     }
 
-    /// Looks at the processor time used since the start; to be called about once a second.
-    pub(crate) fn look(&mut self, now: Instant, total: Duration) -> Option<Change> {
-        let (from, before) = *self.from.get_or_insert((now, total));
-        let passed = now - from;
-        if passed < WINDOW {
+    /// Records the process's cumulative CPU time. Call about once a second.
+    pub(crate) fn update(&mut self, now: Instant, cpu_time: Duration) -> Option<ThrottleChange> {
+        let (window_start, cpu_time_at_start) = *self.window_start.get_or_insert((now, cpu_time));
+        let elapsed = now - window_start;
+        if elapsed < WINDOW {
             return None;
         }
-        self.from = Some((now, total));
-        let used = total.saturating_sub(before).as_secs_f64() / passed.as_secs_f64();
+
+        self.window_start = Some((now, cpu_time));
+        let used = cpu_time.saturating_sub(cpu_time_at_start).as_secs_f64() / elapsed.as_secs_f64();
         self.used = Some(used);
-        self.judge(used)
+        self.adjust(used)
     }
 
-    /// One window's share of a core.
-    fn judge(&mut self, used: f64) -> Option<Change> {
-        let share = self.share?;
-        let over = used / share;
-        self.lately.push_back(used);
-        if self.lately.len() > LATELY {
-            self.lately.pop_front();
+    /// Adjusts the slowdown after a window that used the given fraction of one CPU.
+    fn adjust(&mut self, used: f64) -> Option<ThrottleChange> {
+        let limit = self.limit?;
+        let utilisation = used / limit;
+        self.recent.push_back(used);
+        if self.recent.len() > RECENT_WINDOWS {
+            self.recent.pop_front();
         }
-        let mean = self.lately.iter().sum::<f64>() / self.lately.len() as f64;
-        let before = self.stretch;
-        self.calm = if over < WELL_BELOW { self.calm.saturating_add(1) } else { 0 };
-        if over > 1.0 && mean > share {
-            self.lately.clear();
-            self.stretch = (before * over.clamp(*STEP_UP.start(), *STEP_UP.end())).min(STRETCH_MAX);
-            return match before {
-                1.0 => Some(Change::Begins),
-                STRETCH_MAX => Some(Change::Fails),
+        let mean = self.recent.iter().sum::<f64>() / self.recent.len() as f64;
+
+        let previous = self.slowdown;
+        self.low_usage_windows = if utilisation < LOW_USAGE { self.low_usage_windows.saturating_add(1) } else { 0 };
+        if utilisation > 1.0 && mean > limit {
+            self.recent.clear();
+            self.slowdown = (previous * utilisation.clamp(*STEP_UP.start(), *STEP_UP.end())).min(SLOWDOWN_MAX);
+            return match previous {
+                1.0 => Some(ThrottleChange::Started),
+                SLOWDOWN_MAX => Some(ThrottleChange::Exhausted),
                 _ => None,
             };
         }
-        if self.calm >= CALM_WINDOWS && before > 1.0 {
-            let less = before / STEP_DOWN;
-            self.stretch = if less < NEAR_ONE { 1.0 } else { less };
+
+        if self.low_usage_windows >= LOW_USAGE_WINDOWS && previous > 1.0 {
+            let reduced = previous / STEP_DOWN;
+            self.slowdown = if reduced < NEAR_ONE { 1.0 } else { reduced };
         }
-        (self.stretch == 1.0 && before > 1.0).then_some(Change::Ends)
+        (self.slowdown == 1.0 && previous > 1.0).then_some(ThrottleChange::Stopped)
     }
 
-    /// Why collectors wait, in words; `None` if they do not.
-    pub(crate) fn why(&self) -> Option<String> {
-        // To a millionth, which no user writes finer.
-        let (share, used) = ((self.share? * 1e6).round() / 1e4, self.used? * 100.0);
-        if self.stretch <= 1.0 {
+    /// Explains why collectors are throttled, or returns `None` if they are not.
+    pub(crate) fn reason(&self) -> Option<String> {
+        // Round the limit to hide floating-point noise.
+        let (limit, used) = ((self.limit? * 1e6).round() / 1e4, self.used? * 100.0);
+        if self.slowdown <= 1.0 {
             return None;
         }
-        let words = match () {
-            () if used <= share => {
-                format!("it used {used:.2} % of a core lately, which is within its budget of {share} % only so")
+
+        let reason = match () {
+            () if used <= limit => {
+                format!("CPU usage is {used:.2}% with throttling; the budget is {limit}%")
             }
-            () if self.stretch < STRETCH_MAX => format!("it used {used:.2} % of a core lately; its budget is {share} %"),
+            () if self.slowdown < SLOWDOWN_MAX => format!("CPU usage is {used:.2}%; the budget is {limit}%"),
             () => format!(
-                "it used {used:.2} % of a core lately though collectors wait as long as they may; its budget of {share} % is too small \
-                 for what cannot wait: vitals, gossip, self-probes, answers"
+                "CPU usage is {used:.2}% at maximum throttling; the budget of {limit}% is too small for vitals, gossip, self-probes and API requests"
             ),
         };
-        Some(words)
+        Some(reason)
     }
 }
 
@@ -147,94 +150,96 @@ impl Budget {
 mod tests {
     use super::*;
 
-    /// A daemon whose collectors cost `waiting` if they do not wait, and the rest of it `fixed`, at a budget of 1 %; how far it
-    /// is stretched after each window, and what happened.
-    fn run(budget: &mut Budget, fixed: f64, waiting: f64, windows: usize) -> (Vec<f64>, Vec<Change>) {
-        let (mut stretches, mut changes) = (Vec::new(), Vec::new());
+    /// Simulates a daemon with the given fixed and deferrable CPU costs. Returns the slowdown after
+    /// each window and all state changes.
+    fn run(budget: &mut CpuBudget, fixed: f64, deferrable: f64, windows: usize) -> (Vec<f64>, Vec<ThrottleChange>) {
+        let (mut slowdowns, mut changes) = (Vec::new(), Vec::new());
         for _ in 0..windows {
-            changes.extend(budget.judge(fixed + waiting / budget.stretch()));
-            stretches.push(budget.stretch());
+            changes.extend(budget.adjust(fixed + deferrable / budget.slowdown()));
+            slowdowns.push(budget.slowdown());
         }
-        (stretches, changes)
+        (slowdowns, changes)
     }
 
-    fn at_one_percent() -> Budget {
-        Budget::new(Some(0.01))
+    fn at_one_percent() -> CpuBudget {
+        CpuBudget::new(Some(0.01))
     }
 
     #[test]
-    fn within_the_budget_nothing_waits() {
+    fn no_throttling_within_budget() {
         assert_eq!(run(&mut at_one_percent(), 0.002, 0.006, 100), (vec![1.0; 100], vec![]));
-        assert_eq!(run(&mut Budget::new(None), 0.5, 0.5, 100), (vec![1.0; 100], vec![]));
+        assert_eq!(run(&mut CpuBudget::new(None), 0.5, 0.5, 100), (vec![1.0; 100], vec![]));
     }
 
     #[test]
-    fn above_it_collectors_wait_until_the_cost_fits_and_then_stay() {
-        for waiting in [0.009, 0.012, 0.02, 0.05, 0.1] {
-            let mut b = at_one_percent();
-            let (stretches, changes) = run(&mut b, 0.002, waiting, 200);
-            assert_eq!(changes, [Change::Begins], "{waiting}");
-            assert!(stretches.is_sorted() && stretches.windows(2).all(|w| w[1] <= w[0] * STEP_UP.end()), "{stretches:?}");
-            let cost = 0.002 + waiting / b.stretch();
-            assert!((0.007..=0.01).contains(&cost), "{waiting} cost {cost}: no more than the budget, and not much less");
-            assert_eq!(stretches[20], stretches[199], "it stays: {stretches:?}");
+    fn slowdown_converges_when_over_budget() {
+        for deferrable in [0.009, 0.012, 0.02, 0.05, 0.1] {
+            let mut budget = at_one_percent();
+            let (slowdowns, changes) = run(&mut budget, 0.002, deferrable, 200);
+            assert_eq!(changes, [ThrottleChange::Started], "{deferrable}");
+            assert!(slowdowns.is_sorted() && slowdowns.windows(2).all(|w| w[1] <= w[0] * STEP_UP.end()), "{slowdowns:?}");
+            let cost = 0.002 + deferrable / budget.slowdown();
+            assert!((0.007..=0.01).contains(&cost), "{deferrable}: cost {cost} should be just within the budget");
+            assert_eq!(slowdowns[20], slowdowns[199], "slowdown should be stable: {slowdowns:?}");
         }
     }
 
     #[test]
-    fn afterwards_they_wait_less_step_by_step_and_not_at_once() {
-        let mut b = at_one_percent();
-        run(&mut b, 0.002, 0.05, 50);
-        let most = b.stretch();
-        let (stretches, changes) = run(&mut b, 0.002, 0.002, 50);
-        assert_eq!(stretches[..CALM_WINDOWS as usize - 1], [most; CALM_WINDOWS as usize - 1], "a lull is no change");
-        assert!(stretches.windows(2).all(|w| w[1] >= w[0] / STEP_DOWN / NEAR_ONE), "{stretches:?}");
-        assert_eq!((changes, b.stretch(), b.why()), (vec![Change::Ends], 1.0, None));
+    fn slowdown_decreases_gradually() {
+        let mut budget = at_one_percent();
+        run(&mut budget, 0.002, 0.05, 50);
+        let peak = budget.slowdown();
+        let (slowdowns, changes) = run(&mut budget, 0.002, 0.002, 50);
+        assert_eq!(slowdowns[..LOW_USAGE_WINDOWS as usize - 1], [peak; LOW_USAGE_WINDOWS as usize - 1], "a brief drop in usage should be ignored");
+        assert!(slowdowns.windows(2).all(|w| w[1] >= w[0] / STEP_DOWN / NEAR_ONE), "{slowdowns:?}");
+        assert_eq!((changes, budget.slowdown(), budget.reason()), (vec![ThrottleChange::Stopped], 1.0, None));
     }
 
     #[test]
-    fn a_cost_near_the_budget_changes_nothing() {
-        let mut b = at_one_percent();
-        b.judge(0.015);
-        let stretch = b.stretch();
+    fn usage_near_budget_keeps_slowdown_stable() {
+        let mut budget = at_one_percent();
+        budget.adjust(0.015);
+        let slowdown = budget.slowdown();
         for used in [0.0079, 0.0079, 0.0081, 0.0099, 0.0079, 0.0079, 0.01].repeat(20) {
-            assert_eq!(b.judge(used), None);
-            assert_eq!(b.stretch(), stretch);
+            assert_eq!(budget.adjust(used), None);
+            assert_eq!(budget.slowdown(), slowdown);
         }
     }
 
     #[test]
-    fn a_burst_once_a_minute_swings_nothing() {
-        let mut b = at_one_percent();
+    fn burst_once_a_minute_is_ignored() {
+        let mut budget = at_one_percent();
         let minutes = [0.003, 0.003, 0.003, 0.003, 0.003, 0.02].repeat(60);
-        assert_eq!(minutes.into_iter().filter_map(|used| b.judge(used)).collect::<Vec<_>>(), []);
+        assert_eq!(minutes.into_iter().filter_map(|used| budget.adjust(used)).collect::<Vec<_>>(), []);
     }
 
     #[test]
-    fn what_cannot_wait_is_told() {
-        let mut b = at_one_percent();
-        b.used = Some(0.03);
-        let (stretches, changes) = run(&mut b, 0.03, 0.01, 10);
-        assert_eq!(stretches[9], STRETCH_MAX);
+    fn fixed_cost_over_budget_is_reported() {
+        let mut budget = at_one_percent();
+        budget.used = Some(0.03);
+        let (slowdowns, changes) = run(&mut budget, 0.03, 0.01, 10);
+        assert_eq!(slowdowns[9], SLOWDOWN_MAX);
         assert!(
-            changes[0] == Change::Begins && changes[1..].iter().all(|c| *c == Change::Fails) && changes.len() > 3,
+            changes[0] == ThrottleChange::Started && changes[1..].iter().all(|c| *c == ThrottleChange::Exhausted) && changes.len() > 3,
             "{changes:?}"
         );
-        assert!(b.why().expect("it waits").contains("too small"));
-        b.set(None);
-        assert_eq!((b.stretch(), b.why()), (1.0, None));
+        assert!(budget.reason().expect("collectors are throttled").contains("too small"));
+
+        budget.set_limit(None);
+        assert_eq!((budget.slowdown(), budget.reason()), (1.0, None));
     }
 
     #[test]
-    fn a_window_is_a_mean() {
-        let mut b = at_one_percent();
+    fn usage_is_averaged_over_window() {
+        let mut budget = at_one_percent();
         let at = |s: u64| Instant::from_millis(s * 1000);
         // A burst of 80 ms in one second, then nothing.
         let totals = (0..=10).map(|s| (at(s), Duration::from_millis(if s == 0 { 500 } else { 580 })));
-        let changes: Vec<_> = totals.filter_map(|(now, total)| b.look(now, total)).collect();
-        assert_eq!((changes, b.used()), (vec![], Some(0.008)));
-        assert_eq!(b.look(at(20), Duration::from_millis(780)), Some(Change::Begins));
-        assert_eq!(b.stretch(), 2.0);
-        assert_eq!(b.why().as_deref(), Some("it used 2.00 % of a core lately; its budget is 1 %"));
+        let changes: Vec<_> = totals.filter_map(|(now, cpu_time)| budget.update(now, cpu_time)).collect();
+        assert_eq!((changes, budget.used()), (vec![], Some(0.008)));
+
+        assert_eq!(budget.update(at(20), Duration::from_millis(780)), Some(ThrottleChange::Started));
+        assert_eq!(budget.slowdown(), 2.0);
+        assert_eq!(budget.reason().as_deref(), Some("CPU usage is 2.00%; the budget is 1%"));
     }
 }

@@ -1,68 +1,70 @@
-//! The daemon's clock: time since boot, time asleep included, so that a resume is seen as the gap that it is. The time of day
-//! is read once, to begin a life; setting it, forwards or backwards, changes nothing.
+//! System clocks.
+//!
+//! Timers use `CLOCK_BOOTTIME`, which includes time spent suspended and is unaffected by changes to
+//! the wall clock.
 
 use peermon_model::Instant;
 use rustix::time::{ClockId, Timespec, clock_gettime};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Now.
+/// Returns the time since boot.
 pub(crate) fn now() -> Instant {
     Instant::from_nanos(nanos(clock_gettime(ClockId::Boottime)))
 }
 
-/// Seconds since 1970, by the clock on the wall; 0 if it stands before that.
+/// Returns the Unix time in seconds, or 0 if the wall clock is before 1970.
 pub(crate) fn unix_seconds() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs())
 }
 
-/// Processor time this process has used.
+/// Returns the CPU time used by this process.
 pub(crate) fn process_time() -> Duration {
     Duration::from_nanos(nanos(clock_gettime(ClockId::ProcessCPUTime)))
 }
 
-/// Processor time this thread has used.
+/// Returns the CPU time used by the calling thread.
 pub(crate) fn thread_time() -> Duration {
     Duration::from_nanos(nanos(clock_gettime(ClockId::ThreadCPUTime)))
 }
 
 fn nanos(t: Timespec) -> u64 {
-    // Both parts are never negative on these clocks.
+    // Neither field is ever negative for these clocks.
     (t.tv_sec as u64).saturating_mul(1_000_000_000).saturating_add(t.tv_nsec as u64)
 }
 
-/// A duration as the system calls want it.
+/// Converts a duration to a `Timespec`, saturating on overflow.
 pub(crate) fn timespec(d: Duration) -> Timespec {
     Timespec { tv_sec: i64::try_from(d.as_secs()).unwrap_or(i64::MAX), tv_nsec: d.subsec_nanos().into() }
 }
 
-/// Sees that the machine was asleep: the clock that counts sleep has gained on the one that does not.
+/// Detects a system suspend by comparing `CLOCK_BOOTTIME` with `CLOCK_MONOTONIC`.
 #[derive(Debug)]
-pub(crate) struct SleepWatch {
-    asleep: Duration,
+pub(crate) struct SuspendDetector {
+    suspended: Duration,
 }
 
-/// Shorter gaps come from reading one clock after the other.
-const SLEEP_MIN: Duration = Duration::from_millis(100);
+/// Smaller differences can arise just from reading the two clocks one after the other.
+const SUSPEND_MIN: Duration = Duration::from_millis(100);
 
-impl SleepWatch {
+impl SuspendDetector {
     pub(crate) fn new() -> Self {
-        SleepWatch { asleep: asleep() }
+        SuspendDetector { suspended: total_suspended() }
     }
 
-    /// How long the machine has been asleep since the last look, if it has.
-    pub(crate) fn look(&mut self) -> Option<Duration> {
-        self.seen(asleep())
+    /// Returns the time spent suspended since the previous call, if any.
+    pub(crate) fn check(&mut self) -> Option<Duration> {
+        self.update(total_suspended())
     }
 
-    fn seen(&mut self, asleep: Duration) -> Option<Duration> {
-        let gap = asleep.checked_sub(self.asleep).filter(|g| *g >= SLEEP_MIN)?;
-        self.asleep = asleep;
+    fn update(&mut self, suspended: Duration) -> Option<Duration> {
+        let gap = suspended.checked_sub(self.suspended).filter(|g| *g >= SUSPEND_MIN)?;
+        self.suspended = suspended;
         Some(gap)
     }
 }
 
-/// All time asleep since boot.
-fn asleep() -> Duration {
+/// Returns the total time spent suspended since boot.
+fn total_suspended() -> Duration {
     let awake = nanos(clock_gettime(ClockId::Monotonic));
     Duration::from_nanos(nanos(clock_gettime(ClockId::Boottime)).saturating_sub(awake))
 }
@@ -72,16 +74,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sleep_is_seen_once() {
-        let mut w = SleepWatch { asleep: Duration::from_secs(5) };
-        assert_eq!(w.seen(Duration::from_secs(5)), None);
-        assert_eq!(w.seen(Duration::from_micros(5_000_040)), None);
-        assert_eq!(w.seen(Duration::from_secs(65)), Some(Duration::from_mins(1)));
-        assert_eq!(w.seen(Duration::from_secs(65)), None);
+    fn suspend_is_reported_once() {
+        let mut detector = SuspendDetector { suspended: Duration::from_secs(5) };
+        assert_eq!(detector.update(Duration::from_secs(5)), None);
+        assert_eq!(detector.update(Duration::from_micros(5_000_040)), None);
+        assert_eq!(detector.update(Duration::from_secs(65)), Some(Duration::from_mins(1)));
+        assert_eq!(detector.update(Duration::from_secs(65)), None);
     }
 
     #[test]
-    fn the_clock_goes_forward() {
+    fn clock_is_monotonic() {
         let a = now();
         assert!(now() >= a && a > Instant::ZERO);
     }

@@ -1,118 +1,120 @@
-//! The thread that reads this machine. The loop asks and goes on; it never waits for a collector.
+//! The collector thread. The event loop sends it requests and never blocks on the results.
 
-use crate::config::{Config, OwnVital, ValueSource};
-use crate::{clock, kernel, realtime};
+use crate::config::{Config, VitalConfig, ValueSource};
+use crate::{clock, ebpf, realtime};
 use peermon_collector::limits::TRACE_BYTES_MAX;
 use peermon_collector::replay::{self, Replay, TraceError};
-use peermon_collector::{CustomValue, Demand, Root, Runner, Source};
+use peermon_collector::{CustomMetric, Demand, Root, Runner, Source};
 use peermon_model::{CollectorReport, Facts, Instant, Samples};
 use std::io::{self, Read};
 use std::path::Path;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
-/// Requests that may wait: a round and facts.
+/// Queue capacity: one round and one request for facts.
 const REQUESTS_MAX: usize = 2;
-/// Stack of the thread: the collectors' own work runs on theirs.
+/// A small stack is enough because the collectors run on their own threads.
 const STACK_BYTES: usize = 256 * 1024;
-/// A round that takes longer than three quarters of a period, or this, is not waited for. The collectors themselves give up
-/// after half a second.
-const WAIT_MAX: Duration = Duration::from_millis(750);
+/// The timeout for a round is three quarters of a period, capped at this value. Individual
+/// collectors time out after 500 ms.
+const TIMEOUT_MAX: Duration = Duration::from_millis(750);
 
-/// What the thread is asked for.
+/// A request to the collector thread.
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Request {
     Round(Demand),
     Facts,
 }
 
-/// What it answers.
+/// A result from the collector thread.
 #[derive(Debug)]
-pub(crate) enum Answer {
+pub(crate) enum Response {
     Samples(Samples),
     Facts(Facts),
 }
 
-/// The loop's side of the thread.
+/// Handle to the collector thread, which exits when the handle is dropped.
 #[derive(Debug)]
-pub(crate) struct Collecting {
+pub(crate) struct CollectorHandle {
     requests: SyncSender<Request>,
-    /// When the round asked for must be there; `None`: none is awaited.
-    due: Option<Instant>,
-    wait: Duration,
-    /// Rounds that were published without samples.
-    pub(crate) late: u64,
+    /// Deadline of the pending round, if there is one.
+    deadline: Option<Instant>,
+    timeout: Duration,
+    /// Number of rounds published without samples.
+    pub(crate) late_rounds: u64,
 }
 
-impl Collecting {
-    /// Starts the thread, which ends when this is dropped; `answer` hands over what it has and says whether to go on.
+impl CollectorHandle {
+    /// Spawns the thread. `respond` receives each result and returns `false` to stop the thread.
     pub(crate) fn start(
         mut source: Box<dyn Source>,
         period: Duration,
         realtime: bool,
-        answer: impl Fn(Answer) -> bool + Send + 'static,
+        respond: impl Fn(Response) -> bool + Send + 'static,
     ) -> io::Result<Self> {
-        let (requests, asked) = sync_channel(REQUESTS_MAX);
+        let (requests, receiver) = sync_channel(REQUESTS_MAX);
         let work = move || {
             if realtime {
-                // The loop has said it if it is refused. This thread only waits for those that look.
-                realtime::raise_thread(true).ok();
+                // The event loop makes the same call and logs any failure.
+                realtime::raise_thread_priority(true).ok();
             }
-            for request in asked {
-                let done = match request {
+
+            for request in receiver {
+                let response = match request {
                     Request::Round(demand) => {
-                        source.demand(demand);
-                        Answer::Samples(source.round(clock::now()))
+                        source.set_demand(demand);
+                        Response::Samples(source.round(clock::now()))
                     }
-                    Request::Facts => Answer::Facts(source.facts()),
+                    Request::Facts => Response::Facts(source.facts()),
                 };
-                if !answer(done) {
+                if !respond(response) {
                     return;
                 }
             }
         };
+
         std::thread::Builder::new().name("collect".into()).stack_size(STACK_BYTES).spawn(work)?;
-        Ok(Collecting { requests, due: None, wait: (period * 3 / 4).min(WAIT_MAX), late: 0 })
+        Ok(CollectorHandle { requests, deadline: None, timeout: (period * 3 / 4).min(TIMEOUT_MAX), late_rounds: 0 })
     }
 
-    /// Asks for a round. One that is still under way is the one that comes.
-    pub(crate) fn ask_round(&mut self, now: Instant, demand: Demand) {
+    /// Requests a round of samples. A round that is already running satisfies the request.
+    pub(crate) fn request_round(&mut self, now: Instant, demand: Demand) {
         self.requests.try_send(Request::Round(demand)).ok();
-        self.due = Some(now + self.wait);
+        self.deadline = Some(now + self.timeout);
     }
 
-    /// Asks for a round that nobody awaits: rates are over the time since the former one, so the first row needs one before it;
-    /// and a node that only listens has no rows at all.
-    pub(crate) fn look(&self, demand: Demand) {
+    /// Requests a round without a deadline. Used to initialise rates before the first row, and on
+    /// listen-only nodes, which publish no rows.
+    pub(crate) fn request_unpublished_round(&self, demand: Demand) {
         self.requests.try_send(Request::Round(demand)).ok();
     }
 
-    /// Asks for facts; if the thread is busy, next time.
-    pub(crate) fn ask_facts(&self) {
+    /// Requests the host's facts. The request is dropped if the queue is full.
+    pub(crate) fn request_facts(&self) {
         self.requests.try_send(Request::Facts).ok();
     }
 
-    /// A round has come; true if it was still awaited.
-    pub(crate) fn came(&mut self) -> bool {
-        self.due.take().is_some()
+    /// Records the arrival of a round. Returns `true` if it was still pending.
+    pub(crate) fn complete_round(&mut self) -> bool {
+        self.deadline.take().is_some()
     }
 
-    /// When a round in arrears must be given up.
-    pub(crate) fn due(&self) -> Option<Instant> {
-        self.due
+    /// Returns the deadline of the pending round.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        self.deadline
     }
 
-    /// The round to publish instead of one that has not come: nothing is known, and the report says why.
-    pub(crate) fn give_up(&mut self) -> Samples {
-        self.due = None;
-        self.late += 1;
-        let failure = format!("no answer within {} ms; published without samples", self.wait.as_millis());
+    /// Abandons the pending round and returns an empty one that reports the timeout.
+    pub(crate) fn abandon_round(&mut self) -> Samples {
+        self.deadline = None;
+        self.late_rounds += 1;
+        let failure = format!("timed out after {} ms; published without samples", self.timeout.as_millis());
         Samples {
             list: Vec::new(),
             reports: vec![CollectorReport {
                 collector: "all",
-                duration: self.wait,
-                every: Duration::ZERO,
+                duration: self.timeout,
+                interval: Duration::ZERO,
                 failure: Some(failure),
             }],
             ..Samples::default()
@@ -120,50 +122,51 @@ impl Collecting {
     }
 }
 
-/// Why values cannot be had from where the configuration says.
+/// An error opening the configured source of samples.
 #[derive(Debug, thiserror::Error)]
 pub enum SourceError {
-    /// The collectors cannot be set up.
+    /// The collector configuration is invalid.
     #[error(
-        "cannot set up the collectors: {0}; correct `without_collectors`, `collector_periods` or `vital` in the configuration"
+        "cannot set up the collectors: {0}; check `without_collectors`, `collector_periods` and `vital` in the configuration"
     )]
     Host(#[from] peermon_collector::ConfigError),
-    /// The trace's file cannot be read.
-    #[error("there is no trace {trace:?} in the program ({}), and no such file can be read: {source}", builtin())]
+    /// The trace is neither built in nor a readable file.
+    #[error("cannot read trace {trace:?}: {source}; {}", builtin_trace_names())]
     TraceFile {
-        /// The trace.
+        /// Name or path of the trace.
         trace: String,
-        /// Why not.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The trace makes no sense.
-    #[error("cannot replay: {0}")]
+    /// The trace is malformed.
+    #[error("cannot replay trace: {0}")]
     Trace(#[from] TraceError),
 }
 
-fn builtin() -> String {
+fn builtin_trace_names() -> String {
     let names: Vec<_> = replay::BUILTIN.iter().map(|(name, _)| *name).collect();
-    format!("it has {}", names.join(", "))
+    format!("built-in traces: {}", names.join(", "))
 }
 
-/// Where the configuration says that values come from.
-pub(crate) fn source(config: &Config) -> Result<Box<dyn Source>, SourceError> {
+/// Creates the configured source: the host's collectors or a replayed trace.
+pub(crate) fn build_source(config: &Config) -> Result<Box<dyn Source>, SourceError> {
     match &config.source {
         ValueSource::Host => {
-            let custom = |v: &OwnVital| {
-                let help = "A value that this node's configuration adds.";
-                Some(CustomValue::new(&v.published.name, v.published.unit, help, v.file.as_ref()?, v.factor))
+            let custom = |v: &VitalConfig| {
+                let help = "Custom value defined in this node's configuration.";
+                Some(CustomMetric::new(&v.published.name, v.published.unit, help, v.file.as_ref()?, v.factor))
             };
             let custom = config.vitals.iter().filter_map(custom).collect::<Result<_, _>>()?;
             let without = config.without_collectors.clone();
             let published = config.vitals.iter().map(|v| v.published.name.to_string()).collect();
             let (round, periods) = (Some(config.period), config.collector_periods.clone());
             let (system_window, processes) = (Some(config.probes.cpu_window), config.processes);
-            let host = peermon_collector::Config { custom, without, round, periods, published, system_window, processes };
+            let host = peermon_collector::Config { custom, disabled: without, round, intervals: periods, published, system_window, processes };
+
             let host = Box::new(Runner::new(&Root::host(), host)?);
-            Ok(if config.kernel { kernel::beside(host) } else { host })
+            Ok(if config.ebpf { ebpf::wrap_source(host) } else { host })
         }
-        ValueSource::Replay { trace, from } => {
+        ValueSource::Replay { trace, offset: from } => {
             let replay = match Replay::builtin(trace) {
                 Some(replay) => replay,
                 None => {
@@ -179,7 +182,7 @@ pub(crate) fn source(config: &Config) -> Result<Box<dyn Source>, SourceError> {
 
 fn read_trace(path: &str) -> io::Result<String> {
     let mut text = String::new();
-    // One byte more than is taken, so that the parser sees that it is too long.
+    // Read one extra byte so that the parser can detect an oversized trace.
     std::fs::File::open(path)?.take(TRACE_BYTES_MAX as u64 + 1).read_to_string(&mut text)?;
     Ok(text)
 }

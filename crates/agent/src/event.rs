@@ -1,27 +1,27 @@
-use crate::letter::Letter;
+use crate::message::Message;
 use crate::signals::Signal;
 use std::net::SocketAddr;
 
-/// Everything that can happen to the daemon. The loop takes one at a time, and each costs bounded work.
+/// An input to the event loop. Handling one event takes a bounded amount of work.
 #[derive(Debug)]
 pub(crate) enum Event<'a> {
-    /// A datagram came, by unicast or multicast.
+    /// A unicast or multicast datagram arrived.
     Datagram {
-        /// From whom.
+        /// Source address.
         from: SocketAddr,
-        /// Its bytes; they are decrypted in place.
+        /// Payload, which is decrypted in place.
         bytes: &'a mut [u8],
     },
     /// The node's deadline has passed.
     Timeout,
-    /// The collectors have not answered in time.
+    /// The collectors missed their deadline.
     SamplesLate,
-    /// Another thread handed something over.
-    Letter(Letter),
-    /// The process got a signal.
+    /// Another thread sent a message.
+    Message(Message),
+    /// The process received a signal.
     Signal(Signal),
-    /// An interface or address came or went, or it is time to look.
+    /// An interface or address changed, or the periodic address check is due.
     AddressesChanged,
-    /// It is time for what is done about once a second.
+    /// Housekeeping is due (about once a second).
     Tick,
 }

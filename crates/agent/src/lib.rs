@@ -1,14 +1,18 @@
-//! The daemon around the pure node: sockets, clock, collectors, configuration, state, and one loop over one closed set of events.
+//! The daemon: drives a sans-IO [`peermon_node::Node`] with real sockets, clocks and collectors.
 //!
-//! What it is not: it knows no protocol (the node does), reads nothing of the machine itself (collectors do) and shows nothing
-//! (faces do, through [`peermon_api::Service`]).
+//! This crate contains the configuration, the state directory and the event loop. Frontends access
+//! a running daemon through [`peermon_api::Service`].
 //!
 //! ```no_run
 //! use peermon_agent::{Config, Daemon, Overrides};
 //! use peermon_api::NodesQuery;
 //!
 //! let mut flags = Overrides::default();
-//! flags.set("name", "node-1").set("state_dir", "/tmp/node-1").list("gossip.listen", ["127.0.0.1:0"]);
+//! flags
+//!     .set("name", "node-1")
+//!     .set("state_dir", "/tmp/node-1")
+//!     .list("gossip.listen", ["127.0.0.1:0"]);
+//!
 //! let daemon = Daemon::start(Config::load(&flags)?)?;
 //! for node in daemon.service().nodes(&NodesQuery::default())? {
 //!     println!("{} is {:?}", node.name, node.state);
@@ -17,9 +21,21 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! Threads: the loop (`peermon`), the collectors (`collect` and those of [`peermon_collector`]), one that reads the kernel's
-//! programs (`peermon-ebpf`) if that is asked for, and one that looks up seeds (`resolve`) if any is a host name. The loop never waits for another thread, a disk (but for the small files of [`state`])
-//! or the network.
+//! # Threads
+//!
+//! Peers suspect a node that stops sending, so anything that can block runs outside the event loop.
+//! When the loop needs a result from disk (on reload, join or a key change), each wait is limited
+//! to 500 ms.
+//!
+//! | Thread | Purpose |
+//! | --- | --- |
+//! | `peermon` | Event loop |
+//! | `collect` | Runs [`peermon_collector`], which has further threads |
+//! | `state` | Reads and writes the [`state`] directory |
+//! | `resolve` | Resolves seeds that are host names |
+//! | `fetch` | Probes peers over HTTP |
+//! | `peermon-ebpf` | Reads eBPF maps, if enabled |
+//! | `log` | Writes to standard error |
 
 mod budget;
 mod clock;
@@ -27,30 +43,30 @@ mod collect;
 pub mod config;
 mod daemon;
 mod event;
-mod kernel;
-mod letter;
+mod ebpf;
+mod message;
 mod log;
 mod mailbox;
 mod net;
-mod own;
+mod self_metrics;
 mod realtime;
-mod run;
+mod event_loop;
 mod service;
 mod shared;
 mod signals;
-mod stand_in;
+mod snapshot_service;
 pub mod state;
-mod supervisor;
+mod systemd;
 #[cfg(test)]
 mod testing;
 
 pub use collect::SourceError;
 pub use config::{Config, ConfigError, Overrides};
-pub use daemon::{Daemon, Stopper};
-pub use kernel::ATTRIBUTES as KERNEL_ATTRIBUTES;
-pub use letter::ReloadError;
-pub use log::{Logging, init as init_log};
+pub use daemon::{Daemon, StopHandle};
+pub use ebpf::METRICS as KERNEL_METRICS;
+pub use message::ReloadError;
+pub use log::{LogGuard, init as init_log};
 pub use net::SocketError;
-pub use run::StartError;
-pub use stand_in::StandIn;
+pub use event_loop::StartError;
+pub use snapshot_service::SnapshotService;
 pub use state::{PID, StateError, store_invitation};

@@ -1,6 +1,7 @@
-//! Logs to standard error, as text or JSON, and a guard for messages that others can cause.
+//! Logging to standard error, as text or JSON.
 //!
-//! A thread of its own writes them: a terminal that is stopped, a pipe that nobody reads or a log on a dead server must not stop the loop.
+//! A dedicated thread does the writing, so that a stopped terminal, a full pipe or a hung file
+//! system cannot block the event loop.
 
 use crate::config::{Log, LogFormat, LogLevel};
 use peermon_model::Instant;
@@ -14,60 +15,62 @@ use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, fmt, reload};
 
 static LEVEL: OnceLock<reload::Handle<LevelFilter, Registry>> = OnceLock::new();
-static LOST: OnceLock<ErrorCounter> = OnceLock::new();
+static DROPPED: OnceLock<ErrorCounter> = OnceLock::new();
 
-/// Lines that may wait to be written; more are lost and counted.
+/// Capacity of the line queue. Further lines are dropped and counted.
 const LINES_MAX: usize = 1024;
 
-/// How long the end waits for lines to be written.
-const FLUSH_MAX: Duration = Duration::from_millis(1_200);
+/// Time allowed for flushing at shutdown.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(1_200);
 
-/// What was logged is written when this is dropped, as far as it can be within a second.
+/// Flushes the log when dropped, blocking for at most 1.2 s.
 #[must_use]
 #[derive(Debug)]
-pub struct Logging {
+pub struct LogGuard {
     writer: Option<WorkerGuard>,
 }
 
-impl Drop for Logging {
+impl Drop for LogGuard {
     fn drop(&mut self) {
-        // On a thread of its own: where lines find no room the library says so on standard output, which may be held up as well.
+        // Use another thread: if its queue is full, tracing-appender prints to standard output,
+        // which may also be blocked.
         let writer = self.writer.take();
-        let (end, ended) = std::sync::mpsc::channel::<()>();
+        let (done_tx, done_rx) = std::sync::mpsc::channel::<()>();
         let flush = move || {
             drop(writer);
-            drop(end);
+            drop(done_tx);
         };
-        if std::thread::Builder::new().name("log-end".into()).spawn(flush).is_ok() {
-            ended.recv_timeout(FLUSH_MAX).ok();
+        if std::thread::Builder::new().name("log-flush".into()).spawn(flush).is_ok() {
+            done_rx.recv_timeout(FLUSH_TIMEOUT).ok();
         }
     }
 }
 
-/// Starts logging for this process; `None` if something logs already, which then stays.
-pub fn init(log: Log) -> Option<Logging> {
+/// Installs the global logger. Returns `None` if one is already installed.
+pub fn init(log: Log) -> Option<LogGuard> {
     let (filter, handle) = reload::Layer::new(filter(log.level));
     let thread = NonBlockingBuilder::default().buffered_lines_limit(LINES_MAX).lossy(true).thread_name("log");
     let (writer, guard) = thread.finish(std::io::stderr());
-    let lost = writer.error_counter();
-    let lines = fmt::layer().with_writer(writer).with_target(false);
+    let dropped = writer.error_counter();
+
+    let layer = fmt::layer().with_writer(writer).with_target(false);
     let registry = tracing_subscriber::registry().with(filter);
-    let begun = match log.format {
-        LogFormat::Text => registry.with(lines.with_ansi(std::io::stderr().is_terminal())).try_init(),
-        LogFormat::Json => registry.with(lines.json().flatten_event(true)).try_init(),
+    let installed = match log.format {
+        LogFormat::Text => registry.with(layer.with_ansi(std::io::stderr().is_terminal())).try_init(),
+        LogFormat::Json => registry.with(layer.json().flatten_event(true)).try_init(),
     };
-    (begun.is_ok() && LEVEL.set(handle).is_ok() && LOST.set(lost).is_ok()).then_some(Logging { writer: Some(guard) })
+    (installed.is_ok() && LEVEL.set(handle).is_ok() && DROPPED.set(dropped).is_ok()).then_some(LogGuard { writer: Some(guard) })
 }
 
-/// Lines that were lost because nobody took the ones before.
-pub(crate) fn lost() -> u64 {
-    LOST.get().map_or(0, |lost| lost.dropped_lines() as u64)
+/// Returns the number of lines dropped because the queue was full.
+pub(crate) fn dropped_lines() -> u64 {
+    DROPPED.get().map_or(0, |dropped| dropped.dropped_lines() as u64)
 }
 
-/// Logs at another level from now on, if [`init`] was called.
+/// Changes the log level. Has no effect before [`init`].
 pub(crate) fn set_level(level: LogLevel) {
     if let Some(handle) = LEVEL.get() {
-        // Fails only when the subscriber is gone, and the process with it.
+        // This fails only if the subscriber has been dropped at process exit.
         handle.modify(|f| *f = filter(level)).ok();
     }
 }
@@ -82,28 +85,30 @@ fn filter(level: LogLevel) -> LevelFilter {
     }
 }
 
-/// Lets a message through now and then: what a peer can cause must not fill a disk.
+/// Allows one message per interval, so that a peer cannot flood the log.
 #[derive(Debug)]
-pub(crate) struct Rarely {
-    every: Duration,
+pub(crate) struct LogRateLimiter {
+    interval: Duration,
     next: Instant,
-    held_back: u64,
+    suppressed: u64,
 }
 
-impl Rarely {
-    pub(crate) const fn new(every: Duration) -> Self {
-        Rarely { every, next: Instant::ZERO, held_back: 0 }
+impl LogRateLimiter {
+    pub(crate) const fn new(interval: Duration) -> Self {
+        LogRateLimiter { interval, next: Instant::ZERO, suppressed: 0 }
     }
 
-    /// How many were held back since the last one that came through (`None`, which no log line shows, if none were), if this
-    /// one may come through.
-    pub(crate) fn may(&mut self, now: Instant) -> Option<Option<u64>> {
+    /// Returns `Some` if a message may be logged now.
+    ///
+    /// The inner value counts the messages suppressed since the last one. Zero is returned as
+    /// `None` so that `tracing` omits the field.
+    pub(crate) fn check(&mut self, now: Instant) -> Option<Option<u64>> {
         if now < self.next {
-            self.held_back += 1;
+            self.suppressed += 1;
             return None;
         }
-        self.next = now + self.every;
-        Some(Some(std::mem::take(&mut self.held_back)).filter(|n| *n > 0))
+        self.next = now + self.interval;
+        Some(Some(std::mem::take(&mut self.suppressed)).filter(|n| *n > 0))
     }
 }
 
@@ -112,12 +117,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flood_of_messages_becomes_few() {
-        let mut r = Rarely::new(Duration::from_secs(10));
+    fn rate_limiter_counts_suppressed_messages() {
+        let mut limiter = LogRateLimiter::new(Duration::from_secs(10));
         let at = |s: u64| Instant::from_millis(s * 1000);
-        assert_eq!(r.may(at(0)), Some(None));
-        assert_eq!((r.may(at(1)), r.may(at(9))), (None, None));
-        assert_eq!(r.may(at(10)), Some(Some(2)));
-        assert_eq!(r.may(at(25)), Some(None));
+        assert_eq!(limiter.check(at(0)), Some(None));
+        assert_eq!((limiter.check(at(1)), limiter.check(at(9))), (None, None));
+        assert_eq!(limiter.check(at(10)), Some(Some(2)));
+        assert_eq!(limiter.check(at(25)), Some(None));
     }
 }

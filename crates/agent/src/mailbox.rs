@@ -1,4 +1,4 @@
-//! How other threads hand something to the loop: a bounded queue, and a file descriptor that wakes the loop.
+//! A bounded channel to the event loop, with an eventfd that wakes it from `poll`.
 
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -7,78 +7,78 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
-/// The sending end; clones share one queue.
+/// The sending half. Clones share one queue.
 #[derive(Debug)]
-pub(crate) struct Post<T> {
+pub(crate) struct Sender<T> {
     queue: SyncSender<T>,
-    bell: Arc<OwnedFd>,
+    waker: Arc<OwnedFd>,
 }
 
-/// The loop's end.
+/// The receiving half, owned by the event loop.
 #[derive(Debug)]
 pub(crate) struct Mailbox<T> {
     queue: Receiver<T>,
-    bell: Arc<OwnedFd>,
+    waker: Arc<OwnedFd>,
 }
 
-impl<T> Clone for Post<T> {
+impl<T> Clone for Sender<T> {
     fn clone(&self) -> Self {
-        Post { queue: self.queue.clone(), bell: Arc::clone(&self.bell) }
+        Sender { queue: self.queue.clone(), waker: Arc::clone(&self.waker) }
     }
 }
 
-/// A mailbox for at most `capacity` letters.
-pub(crate) fn mailbox<T>(capacity: usize) -> io::Result<(Post<T>, Mailbox<T>)> {
+/// Creates a channel that holds up to `capacity` messages.
+pub(crate) fn mailbox<T>(capacity: usize) -> io::Result<(Sender<T>, Mailbox<T>)> {
     let (tx, rx) = sync_channel(capacity);
-    let bell = Arc::new(eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC)?);
-    Ok((Post { queue: tx, bell: Arc::clone(&bell) }, Mailbox { queue: rx, bell }))
+    let waker = Arc::new(eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC)?);
+    Ok((Sender { queue: tx, waker: Arc::clone(&waker) }, Mailbox { queue: rx, waker }))
 }
 
-impl<T> Post<T> {
-    /// Hands a letter over without waiting; false if the mailbox is full or gone.
-    pub(crate) fn send(&self, letter: T) -> bool {
-        let sent = self.queue.try_send(letter).is_ok();
-        ring(&self.bell);
+impl<T> Sender<T> {
+    /// Sends without blocking. Returns `false` if the mailbox is full or closed.
+    pub(crate) fn try_send(&self, message: T) -> bool {
+        let sent = self.queue.try_send(message).is_ok();
+        wake(&self.waker);
         sent
     }
 
-    /// Hands a letter over once there is room; false if the mailbox is gone. For threads that have time: nothing they tell is lost.
-    pub(crate) fn send_patiently(&self, letter: T) -> bool {
-        let sent = self.queue.send(letter).is_ok();
-        ring(&self.bell);
+    /// Sends a message, blocking while the mailbox is full. Returns `false` if it is closed.
+    pub(crate) fn send(&self, message: T) -> bool {
+        let sent = self.queue.send(message).is_ok();
+        wake(&self.waker);
         sent
     }
 }
 
-fn ring(bell: &OwnedFd) {
-    // It can only fail to ring if it is ringing already.
-    rustix::io::write(bell, &1u64.to_ne_bytes()).ok();
+fn wake(waker: &OwnedFd) {
+    // The write can fail only if the eventfd is already readable.
+    rustix::io::write(waker, &1u64.to_ne_bytes()).ok();
 }
 
 impl<T> Mailbox<T> {
-    /// What becomes readable when a letter has come.
-    pub(crate) fn bell(&self) -> BorrowedFd<'_> {
-        self.bell.as_fd()
+    /// Returns the descriptor that becomes readable when a message arrives.
+    pub(crate) fn waker(&self) -> BorrowedFd<'_> {
+        self.waker.as_fd()
     }
 
-    /// Stops the bell. Letters that come from now on ring it again.
-    pub(crate) fn hush(&self) {
-        rustix::io::read(&*self.bell, &mut [0u8; 8]).ok();
+    /// Clears the waker until the next message is sent.
+    pub(crate) fn reset(&self) {
+        rustix::io::read(&*self.waker, &mut [0u8; 8]).ok();
     }
 
-    /// Rings the bell for letters that were left for later.
-    pub(crate) fn ring(&self) {
-        ring(&self.bell);
+    /// Sets the waker so that remaining messages are handled in the next iteration.
+    pub(crate) fn wake(&self) {
+        wake(&self.waker);
     }
 
-    /// The next letter, if there is one.
-    pub(crate) fn take(&self) -> Option<T> {
+    /// Returns the next message without blocking.
+    pub(crate) fn try_recv(&self) -> Option<T> {
         self.queue.try_recv().ok()
     }
 
-    /// The next letter, waited for.
-    pub(crate) fn wait(&self, most: Duration) -> Option<T> {
-        self.queue.recv_timeout(most).ok()
+    /// Returns the next message, blocking for up to `timeout`.
+    pub(crate) fn recv_timeout(&self, timeout: Duration) -> Option<T> {
+        self.queue.recv_timeout(timeout).ok()
     }
 }
 
@@ -87,31 +87,31 @@ mod tests {
     use super::*;
     use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-    fn rings(m: &Mailbox<u32>) -> bool {
-        let mut fds = [PollFd::from_borrowed_fd(m.bell(), PollFlags::IN)];
+    fn is_readable(m: &Mailbox<u32>) -> bool {
+        let mut fds = [PollFd::from_borrowed_fd(m.waker(), PollFlags::IN)];
         poll(&mut fds, Some(&Timespec { tv_sec: 0, tv_nsec: 0 })).expect("poll") == 1
     }
 
     #[test]
-    fn letters_ring_and_too_many_are_refused() {
-        let (post, mailbox) = mailbox(2).expect("a mailbox");
-        assert!(!rings(&mailbox));
-        assert!(post.send(1) && post.send(2) && !post.send(3));
-        assert!(rings(&mailbox));
-        mailbox.hush();
-        assert!(!rings(&mailbox));
-        assert_eq!(mailbox.take(), Some(1));
-        mailbox.ring();
-        assert!(rings(&mailbox), "one is left");
-        assert_eq!((mailbox.take(), mailbox.take()), (Some(2), None));
+    fn send_wakes_receiver_and_respects_capacity() {
+        let (sender, mailbox) = mailbox(2).expect("create mailbox");
+        assert!(!is_readable(&mailbox));
+        assert!(sender.try_send(1) && sender.try_send(2) && !sender.try_send(3));
+        assert!(is_readable(&mailbox));
+        mailbox.reset();
+        assert!(!is_readable(&mailbox));
+        assert_eq!(mailbox.try_recv(), Some(1));
+        mailbox.wake();
+        assert!(is_readable(&mailbox), "one message remains");
+        assert_eq!((mailbox.try_recv(), mailbox.try_recv()), (Some(2), None));
 
-        assert!(post.send(4) && post.send(5));
-        let patient = std::thread::spawn(move || (post.send_patiently(6), post.send_patiently(7), post.send_patiently(8)));
-        let come = std::iter::from_fn(|| mailbox.wait(Duration::from_secs(30)));
-        assert_eq!(come.take(3).collect::<Vec<_>>(), [4, 5, 6]);
-        assert_eq!(mailbox.wait(Duration::from_secs(30)), Some(7));
+        assert!(sender.try_send(4) && sender.try_send(5));
+        let producer = std::thread::spawn(move || (sender.send(6), sender.send(7), sender.send(8)));
+        let received = std::iter::from_fn(|| mailbox.recv_timeout(Duration::from_secs(30)));
+        assert_eq!(received.take(3).collect::<Vec<_>>(), [4, 5, 6]);
+        assert_eq!(mailbox.recv_timeout(Duration::from_secs(30)), Some(7));
         drop(mailbox);
-        let (first, second, _) = patient.join().expect("it ends");
+        let (first, second, _) = producer.join().expect("producer exits");
         assert!(first && second);
     }
 }

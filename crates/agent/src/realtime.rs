@@ -1,44 +1,49 @@
-//! Being on time on a machine that has none: real-time priority and locked memory, where the kernel permits it.
+//! Real-time priority and memory locking, which keep the daemon responsive on an overloaded host.
 
 use rustix::process::{Resource, getrlimit};
 
-/// The lowest real-time priority: above all ordinary programs, below whatever else is real-time.
+/// The lowest real-time priority, which still preempts all ordinary processes.
 const PRIORITY: i32 = 1;
-/// `CAP_IPC_LOCK` among the effective capabilities.
-const MAY_LOCK: u64 = 1 << 14;
+/// Bit of `CAP_IPC_LOCK` in a capability mask.
+const CAP_IPC_LOCK: u64 = 1 << 14;
 
-/// Asks for real-time priority for the calling thread, and if `heirs` for those it starts later.
+/// Switches the calling thread to `SCHED_FIFO`. If `inherit` is set, threads that it spawns get the
+/// same policy.
 ///
 /// # Errors
-/// If the kernel forbids it: it takes `CAP_SYS_NICE` or a limit `RTPRIO`.
+///
+/// Fails without `CAP_SYS_NICE` or a sufficient `RLIMIT_RTPRIO`.
 #[allow(unsafe_code)]
-pub(crate) fn raise_thread(heirs: bool) -> std::io::Result<()> {
-    let policy = libc::SCHED_FIFO | if heirs { 0 } else { libc::SCHED_RESET_ON_FORK };
-    // SAFETY: the structure lives across the call, which reads it; 0 is the calling thread.
-    let done = unsafe {
+pub(crate) fn raise_thread_priority(inherit: bool) -> std::io::Result<()> {
+    let policy = libc::SCHED_FIFO | if inherit { 0 } else { libc::SCHED_RESET_ON_FORK };
+    // SAFETY: `parameters` outlives the call, which only reads it. PID 0 means the calling thread.
+    let result = unsafe {
         let parameters = libc::sched_param { sched_priority: PRIORITY };
         libc::sched_setscheduler(0, policy, &raw const parameters)
     };
-    if done == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }
+    if result == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }
 }
 
-/// Keeps all memory of this process that is or will be in use from being swapped out.
+/// Locks the process's current and future pages into RAM.
 ///
 /// # Errors
-/// Why not, in words. With a limit it is not tried: beyond it, allocating would fail.
+///
+/// Fails if `mlockall` fails or a finite `RLIMIT_MEMLOCK` applies. Locking under a limit would make
+/// later allocations fail.
 pub(crate) fn lock_memory() -> Result<(), String> {
     let unlimited = getrlimit(Resource::Memlock).current.is_none();
-    if !unlimited && !may_lock(&std::fs::read_to_string("/proc/self/status").unwrap_or_default()) {
-        return Err("the limit of locked memory is not unlimited, and CAP_IPC_LOCK is missing".into());
+    if !unlimited && !has_cap_ipc_lock(&std::fs::read_to_string("/proc/self/status").unwrap_or_default()) {
+        return Err("requires CAP_IPC_LOCK or an unlimited RLIMIT_MEMLOCK".into());
     }
+
     use rustix::mm::MlockAllFlags;
     let flags = MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT;
     rustix::mm::mlockall(flags).map_err(|e| std::io::Error::from(e).to_string())
 }
 
-fn may_lock(status: &str) -> bool {
+fn has_cap_ipc_lock(status: &str) -> bool {
     let line = status.lines().find_map(|l| l.strip_prefix("CapEff:"));
-    line.and_then(|l| u64::from_str_radix(l.trim(), 16).ok()).is_some_and(|caps| caps & MAY_LOCK != 0)
+    line.and_then(|l| u64::from_str_radix(l.trim(), 16).ok()).is_some_and(|caps| caps & CAP_IPC_LOCK != 0)
 }
 
 #[cfg(test)]
@@ -46,8 +51,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn capabilities_are_read() {
-        assert!(may_lock("Name:\tx\nCapEff:\t000001ffffffffff\n"));
-        assert!(!may_lock("CapEff:\t0000000000000000\n") && !may_lock("") && !may_lock("CapEff: xyz"));
+    fn parses_effective_capabilities() {
+        assert!(has_cap_ipc_lock("Name:\tx\nCapEff:\t000001ffffffffff\n"));
+        assert!(!has_cap_ipc_lock("CapEff:\t0000000000000000\n") && !has_cap_ipc_lock("") && !has_cap_ipc_lock("CapEff: xyz"));
     }
 }

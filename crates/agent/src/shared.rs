@@ -1,151 +1,156 @@
-//! What the loop publishes and everybody else reads: whole values swapped in one step. A reader holds nothing the loop waits for.
+//! State that the event loop publishes to other threads.
+//!
+//! Snapshots, samples and status are replaced atomically, so reading them never blocks the loop.
 
-use crate::budget::Budget;
+use crate::budget::CpuBudget;
 use crate::clock;
-use crate::config::OwnVital;
-use crate::letter::{Letter, reply};
-use crate::mailbox::Post;
+use crate::config::VitalConfig;
+use crate::message::{Message, reply_channel};
+use crate::mailbox::Sender;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use peermon_api::{Event, EventSink, EventStream};
-use peermon_model::{Attribute, Catalogue, Instant, NodeId, Samples, Snapshot};
+use peermon_model::{Metric, Registry, Instant, NodeId, Samples, Snapshot};
 use peermon_node::PaceInfo;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Readers of events at once: each costs a queue, and a page or a tool needs one.
+/// Maximum number of event subscribers. Each one has its own queue.
 pub(crate) const SUBSCRIBERS_MAX: usize = 64;
 
-/// How long after a reading of samples the next one is expected. Who reads more rarely than that finds values that may be
-/// [`peermon_collector::limits::REST_EVERY`] old.
-const ASKED_FOR: Duration = Duration::from_secs(90);
+/// Collectors stay at their full rate for this long after samples are read. Clients that read less
+/// often may get older values.
+const SAMPLES_IDLE_AFTER: Duration = Duration::from_secs(90);
 
-/// How long after somebody read the table a next reader is expected, for whom it is kept as new as it can be.
-const READ_AGAIN: Duration = Duration::from_secs(2);
-/// Who reads it after that waits so long at most for a new one, which the loop makes within a millisecond unless the machine is busy.
-const SHOW_WAIT: Duration = Duration::from_millis(50);
+/// Snapshots are published at the full rate for this long after one is read.
+const SNAPSHOT_IDLE_AFTER: Duration = Duration::from_secs(2);
+/// Time to wait for a fresh snapshot. Building one normally takes under a millisecond.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// What all threads share.
+/// State shared by the event loop and the API.
 #[derive(Debug)]
 pub(crate) struct Shared {
-    /// The table, for the loop itself; others take [`Shared::table`].
+    /// The latest snapshot. Outside the event loop, use [`Shared::read_snapshot`].
     pub(crate) snapshot: ArcSwap<Snapshot>,
-    /// When somebody last read it.
-    pub(crate) read: AtomicU64,
-    /// The latest round of samples and when it came.
+    /// Time of the last snapshot read, in microseconds since boot.
+    pub(crate) snapshot_read_at: AtomicU64,
+    /// The latest round of samples and its arrival time.
     pub(crate) samples: ArcSwapOption<(Arc<Samples>, Instant)>,
-    /// When somebody last read them.
-    pub(crate) asked: AtomicU64,
-    /// How the daemon itself is.
-    pub(crate) health: ArcSwap<Health>,
-    /// Where the API listens, for `status`.
+    /// Time of the last read of `samples`, in microseconds since boot.
+    pub(crate) samples_read_at: AtomicU64,
+    pub(crate) status: ArcSwap<DaemonStatus>,
+    /// API endpoints, shown by `peermon status`.
     pub(crate) api: ArcSwap<Vec<String>>,
-    /// Readers of events.
+    /// Event subscribers.
     pub(crate) fanout: Fanout,
-    /// The way to the loop.
-    pub(crate) post: Post<Letter>,
-    /// Every attribute there is.
-    pub(crate) catalogue: Catalogue,
-    /// When the daemon started.
+    /// Channel to the event loop.
+    pub(crate) sender: Sender<Message>,
+    /// All known metrics.
+    pub(crate) registry: Registry,
+    /// Start time of the daemon.
     pub(crate) started: Instant,
-    /// The loop has ended.
-    pub(crate) ended: AtomicBool,
-    /// What faces beside the API count, for `status`.
-    pub(crate) counting: Mutex<Vec<Counting>>,
-    /// Held by whoever chooses nodes and claims them, until the table shows the claims: so the next one sees them.
-    pub(crate) choosing: Mutex<()>,
-    /// How many wait at this moment for others' bids.
-    pub(crate) bidding: AtomicUsize,
-    /// The last hour of all nodes. Readers take what is kept of one node at a time, for the loop waits for this.
-    pub(crate) memory: Mutex<peermon_tsdb::Memory>,
-    /// Requests that found the loop's mailbox full.
-    pub(crate) refused: AtomicU64,
+    /// Set when the event loop exits.
+    pub(crate) stopped: AtomicBool,
+    /// Frontend counters, shown by `peermon status`.
+    pub(crate) counter_sources: Mutex<Vec<CounterSource>>,
+    /// Serialises placements so that each one sees the claims of the previous one.
+    pub(crate) placement_lock: Mutex<()>,
+    /// Number of requests currently waiting for competing bids.
+    pub(crate) pending_bids: AtomicUsize,
+    /// Recent vitals of all nodes. The event loop also takes this lock, so readers must release it
+    /// after each node.
+    pub(crate) history: Mutex<peermon_tsdb::Head>,
+    /// Requests rejected because the mailbox was full.
+    pub(crate) rejected_requests: AtomicU64,
 }
 
 impl Shared {
-    /// Says which vitals of the configuration nothing gives: after a slip of the pen one would stay without a value for ever.
-    pub(crate) fn tell_unknown(&self, vitals: &[OwnVital]) {
+    /// Warns about custom vitals that match no metric, which usually indicates a typo.
+    pub(crate) fn warn_unknown_vitals(&self, vitals: &[VitalConfig]) {
         for name in vitals.iter().filter(|v| v.file.is_none()).map(|v| &*v.published.name) {
-            let gives = |a: &Attribute| a.name == *name || peermon_expr::instance(&a.name, name).is_some();
-            if !self.catalogue.iter().any(gives) {
-                tracing::warn!(vital = name, "nothing gives this vital; correct its name, or name a file");
+            let provides = |a: &Metric| a.name == *name || peermon_expr::instance(&a.name, name).is_some();
+            if !self.registry.iter().any(provides) {
+                tracing::warn!(vital = name, "no collector provides this vital; check its name or set `file`");
             }
         }
     }
 
-    /// The latest round of samples, for somebody who wants to know.
-    pub(crate) fn ask_samples(&self) -> Option<Arc<(Arc<Samples>, Instant)>> {
-        self.asked.store(clock::now().as_micros(), Ordering::Relaxed);
+    /// Returns the latest samples and records the read.
+    pub(crate) fn read_samples(&self) -> Option<Arc<(Arc<Samples>, Instant)>> {
+        self.samples_read_at.store(clock::now().as_micros(), Ordering::Relaxed);
         self.samples.load_full()
     }
 
-    /// Whether somebody has read samples lately.
-    pub(crate) fn is_asked(&self, now: Instant) -> bool {
-        now.since(Instant::from_micros(self.asked.load(Ordering::Relaxed))) < ASKED_FOR
+    /// Returns whether samples were read recently.
+    pub(crate) fn has_sample_readers(&self, now: Instant) -> bool {
+        now.since(Instant::from_micros(self.samples_read_at.load(Ordering::Relaxed))) < SAMPLES_IDLE_AFTER
     }
 
-    /// The table as it is now. As long as nobody reads it, it is made less often: whoever is the first again has it made.
-    pub(crate) fn table(&self) -> Arc<Snapshot> {
-        if !self.is_read(clock::now()) {
-            let (to, from) = reply();
-            if self.post.send(Letter::Show(to)) {
-                from.recv_timeout(SHOW_WAIT).ok();
+    /// Returns the current snapshot. After 2 s without reads, requests a fresh one and blocks for
+    /// up to 50 ms.
+    pub(crate) fn read_snapshot(&self) -> Arc<Snapshot> {
+        if !self.has_snapshot_readers(clock::now()) {
+            let (reply_tx, reply_rx) = reply_channel();
+            if self.sender.try_send(Message::PublishSnapshot(reply_tx)) {
+                reply_rx.recv_timeout(SNAPSHOT_TIMEOUT).ok();
             }
         }
-        self.note_read(clock::now());
+
+        self.mark_snapshot_read(clock::now());
         self.snapshot.load_full()
     }
 
-    pub(crate) fn note_read(&self, now: Instant) {
-        self.read.store(now.as_micros(), Ordering::Relaxed);
+    pub(crate) fn mark_snapshot_read(&self, now: Instant) {
+        self.snapshot_read_at.store(now.as_micros(), Ordering::Relaxed);
     }
 
-    /// Whether somebody has read the table lately.
-    pub(crate) fn is_read(&self, now: Instant) -> bool {
-        now.since(Instant::from_micros(self.read.load(Ordering::Relaxed))) < READ_AGAIN
+    /// Returns whether a snapshot was read recently.
+    pub(crate) fn has_snapshot_readers(&self, now: Instant) -> bool {
+        now.since(Instant::from_micros(self.snapshot_read_at.load(Ordering::Relaxed))) < SNAPSHOT_IDLE_AFTER
     }
 
-    /// Shows a table from now on, and remembers what is new in it. Gives the one before back, unless somebody still reads that.
-    pub(crate) fn show(&self, snapshot: Snapshot) -> Option<Snapshot> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner).take(&snapshot);
+    /// Publishes a snapshot and appends its rows to the history. Returns the previous snapshot for
+    /// reuse if no reader holds it.
+    pub(crate) fn publish(&self, snapshot: Snapshot) -> Option<Snapshot> {
+        self.history.lock().unwrap_or_else(PoisonError::into_inner).append(&snapshot);
         Arc::into_inner(self.snapshot.swap(Arc::new(snapshot)))
     }
 }
 
-/// Something that counts by itself: read whenever somebody asks.
-pub(crate) struct Counting(pub(crate) Box<dyn Fn() -> Vec<(&'static str, u64)> + Send>);
+/// A callback that returns a frontend's counters.
+pub(crate) struct CounterSource(pub(crate) Box<dyn Fn() -> Vec<(&'static str, u64)> + Send>);
 
-impl std::fmt::Debug for Counting {
+impl std::fmt::Debug for CounterSource {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Counting")
+        f.write_str("CounterSource")
     }
 }
 
-/// The daemon about itself, made anew about once a second.
+/// The daemon's status, refreshed about once a second.
 #[derive(Clone, Debug)]
-pub(crate) struct Health {
+pub(crate) struct DaemonStatus {
     pub(crate) id: NodeId,
     pub(crate) name: String,
     pub(crate) incarnation: u32,
     pub(crate) pace: PaceInfo,
     pub(crate) listen: Vec<SocketAddr>,
     pub(crate) counters: Vec<(&'static str, u64)>,
-    pub(crate) links: Vec<LinkHealth>,
+    pub(crate) links: Vec<LinkStatus>,
     pub(crate) clock_locked: bool,
     pub(crate) clock_error_seconds: f64,
     pub(crate) seeds_waiting: Vec<String>,
-    pub(crate) cpu_share: Option<f64>,
-    pub(crate) budget: Budget,
+    pub(crate) cpu_ratio: Option<f64>,
+    pub(crate) budget: CpuBudget,
     pub(crate) resident_bytes: Option<u64>,
-    /// Cluster keys, the oldest first.
-    pub(crate) keys: Vec<KeyHealth>,
+    /// Cluster keys, oldest first.
+    pub(crate) keys: Vec<KeyStatus>,
 }
 
-impl Health {
-    /// Before the loop has looked.
-    pub(crate) fn unknown(id: NodeId) -> Self {
-        Health {
+impl DaemonStatus {
+    /// Returns a placeholder for use until the event loop publishes a status.
+    pub(crate) fn initial(id: NodeId) -> Self {
+        DaemonStatus {
             id,
             name: String::new(),
             incarnation: 0,
@@ -156,66 +161,68 @@ impl Health {
             clock_locked: false,
             clock_error_seconds: 0.0,
             seeds_waiting: Vec::new(),
-            cpu_share: None,
-            budget: Budget::new(None),
+            cpu_ratio: None,
+            budget: CpuBudget::new(None),
             resident_bytes: None,
             keys: Vec::new(),
         }
     }
 }
 
-/// One peer.
+/// Status of the link to one peer.
 #[derive(Clone, Debug)]
-pub(crate) struct LinkHealth {
+pub(crate) struct LinkStatus {
     pub(crate) name: String,
     pub(crate) address: SocketAddr,
     pub(crate) rtt: Option<Duration>,
     pub(crate) role: &'static str,
 }
 
-/// One cluster key.
+/// Status of one cluster key.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct KeyHealth {
+pub(crate) struct KeyStatus {
     pub(crate) id: u8,
     pub(crate) sending: bool,
     pub(crate) fingerprint: String,
 }
 
-/// All readers of events. None can hold the loop up: a slow one loses events and is told how many.
+/// Delivers events to subscribers without blocking. A slow subscriber loses events and receives a
+/// count of them.
 #[derive(Debug, Default)]
 pub(crate) struct Fanout(Mutex<Vec<EventSink>>);
 
 impl Fanout {
-    /// One more reader; `None` if there are too many.
+    /// Adds a subscriber. Returns `None` if there are already [`SUBSCRIBERS_MAX`].
     pub(crate) fn subscribe(&self) -> Option<EventStream> {
         let mut sinks = self.lock();
-        // Those that have gone since the last event.
-        sinks.retain(EventSink::wanted);
+        // Free the slots of subscribers that disconnected since the last event.
+        sinks.retain(EventSink::is_connected);
         if sinks.len() >= SUBSCRIBERS_MAX {
             return None;
         }
+
         let (sink, stream) = EventStream::pair();
         sinks.push(sink);
         Some(stream)
     }
 
-    /// Tells everybody; readers that are gone are forgotten.
-    pub(crate) fn tell(&self, event: &Event) {
+    /// Sends an event to all subscribers and removes those that have disconnected.
+    pub(crate) fn broadcast(&self, event: &Event) {
         self.lock().retain(|s| s.send(event.clone()));
     }
 
-    /// Whether anybody reads.
+    /// Returns whether there are no subscribers.
     pub(crate) fn is_empty(&self) -> bool {
         self.lock().is_empty()
     }
 
-    /// Ends all streams.
-    pub(crate) fn end(&self) {
+    /// Closes all streams.
+    pub(crate) fn close(&self) {
         self.lock().clear();
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<EventSink>> {
-        // Held for a push or a round of non-blocking sends; a panic in between leaves a list that is still right.
+        // Poisoning is harmless: no operation can leave the list inconsistent.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -226,18 +233,20 @@ mod tests {
     use peermon_api::NextEvent;
 
     #[test]
-    fn readers_are_bounded_and_forgotten_when_gone() {
-        let f = Fanout::default();
-        let mut streams: Vec<_> = (0..SUBSCRIBERS_MAX).map(|_| f.subscribe().expect("room")).collect();
-        assert!(f.subscribe().is_none());
+    fn subscribers_are_limited_and_removed_on_disconnect() {
+        let fanout = Fanout::default();
+        let mut streams: Vec<_> = (0..SUBSCRIBERS_MAX).map(|_| fanout.subscribe().expect("capacity is available")).collect();
+        assert!(fanout.subscribe().is_none());
+
         streams.truncate(1);
-        streams.push(f.subscribe().expect("those that are gone make room"));
+        streams.push(fanout.subscribe().expect("dropped streams free their slots"));
         let event = Event::Record { name: "a".into(), id: "b".into(), incarnation: 1, sequence: 2 };
-        f.tell(&event);
+        fanout.broadcast(&event);
         assert_eq!(streams[0].next(Duration::ZERO), NextEvent::Event(event));
-        assert!(f.subscribe().is_some());
-        f.end();
-        assert!(f.is_empty());
-        assert_eq!(streams[0].next(Duration::ZERO), NextEvent::Ended);
+        assert!(fanout.subscribe().is_some());
+
+        fanout.close();
+        assert!(fanout.is_empty());
+        assert_eq!(streams[0].next(Duration::ZERO), NextEvent::Closed);
     }
 }

@@ -1,115 +1,117 @@
-//! What probes say, joined with the gossip: this node's own trust in its row and record, its opinion of others in its table.
+//! Connects health tracking to gossip: publishes the local score and problems, probes peers and
+//! marks unreachable ones in snapshots.
 
 use crate::Node;
 use peermon_gossip::Event;
-use peermon_health::{Opinion, Own, PeerView, Peers, Reason, Test};
+use peermon_health::{PeerStatus, LocalHealth, PeerView, Peers, Problem, ProbeState};
 use peermon_model::{Instant, NodeId, Notice, Outcome, ProbeResult, Severity, Snapshot, limits};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Findings that change are told no more often than this: each time, a record goes to everybody.
-const TELL_EVERY: Duration = Duration::from_secs(1);
-/// Opinions of others on this node, or of it on others, below which no majority is one: half of the peers, within these limits. Who
-/// doubts speaks first, so that a few words say more ill than there is.
-const OPINIONS_MIN: std::ops::RangeInclusive<usize> = 3..=8;
-/// What a finding's time may differ by without being told again.
-const SINCE_SLACK: u32 = 2;
-/// The probe that is made of what all peers say.
-const PEERS: &str = "peers";
+/// Minimum interval between health notice updates, each of which sends a record to every member.
+const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
+/// Bounds on the quorum (half the peers) for judging connectivity. Failing peers are probed first,
+/// so a small sample is too pessimistic.
+const QUORUM: std::ops::RangeInclusive<usize> = 3..=8;
+/// Change in a notice's timestamp, in seconds, that does not justify a new record.
+const TIMESTAMP_TOLERANCE: u32 = 2;
+/// Name of the pseudo-probe that summarises connectivity to peers.
+const PEERS_PROBE: &str = "peers";
 
-/// What a node knows of its own health and of its peers'.
+/// Health state of the local node and its peers.
 #[derive(Debug)]
 pub(crate) struct Health {
-    own: Own,
+    local: LocalHealth,
     peers: Peers,
-    /// Members came or went since the peers were told.
-    changed: bool,
-    /// When findings may be told next, and whether there are others now.
-    tell: Instant,
-    untold: bool,
-    /// Seconds by which the cluster's clock was ahead of this machine's when notices were dated last.
-    ahead: i64,
-    /// Messages of people and programs.
+    /// Whether the membership changed since `peers` was last updated.
+    membership_changed: bool,
+    /// Earliest time at which notices may be published again.
+    next_publish: Instant,
+    /// Whether there are unpublished changes to the notices.
+    dirty: bool,
+    /// Cluster time minus local time, in seconds, when the timestamps were last checked.
+    clock_offset: i64,
+    /// Notices from the configuration and the API.
     pub(crate) notices: Vec<Notice>,
 }
 
 impl Health {
-    pub(crate) fn new(now: Instant, me: NodeId, notices: Vec<Notice>) -> Self {
-        let untold = !notices.is_empty();
-        Health { own: Own::default(), peers: Peers::new(now, me), changed: true, tell: now, untold, ahead: 0, notices }
+    pub(crate) fn new(now: Instant, local_id: NodeId, notices: Vec<Notice>) -> Self {
+        let dirty = !notices.is_empty();
+        Health { local: LocalHealth::default(), peers: Peers::new(now, local_id), membership_changed: true, next_publish: now, dirty, clock_offset: 0, notices }
     }
 
     pub(crate) fn deadline(&self, probes: bool) -> Instant {
-        let tell = if self.untold { self.tell } else { Instant::NEVER };
-        if probes { self.peers.deadline().min(tell) } else { tell }
+        let next_publish = if self.dirty { self.next_publish } else { Instant::NEVER };
+        if probes { self.peers.deadline().min(next_publish) } else { next_publish }
     }
 
-    pub(crate) fn trust(&self, now: Instant) -> f64 {
-        self.own.trust(now)
+    pub(crate) fn score(&self, now: Instant) -> f64 {
+        self.local.score(now)
     }
 }
 
 impl Node {
-    /// Takes what one try of a self-probe came to.
+    /// Records the result of a self-probe.
     pub fn handle_probe(&mut self, now: Instant, result: &ProbeResult) {
-        self.health.untold |= self.health.own.take(now, result);
+        self.health.dirty |= self.health.local.record(now, result);
     }
 
-    /// A thing that was probed is gone.
-    pub fn handle_probe_gone(&mut self, now: Instant, probe: &'static str, instance: Option<&Arc<str>>) {
-        self.health.untold |= self.health.own.forget(now, probe, instance);
+    /// Discards the state of a probe whose target no longer exists.
+    pub fn remove_probe(&mut self, now: Instant, probe: &'static str, instance: Option<&Arc<str>>) {
+        self.health.dirty |= self.health.local.remove(now, probe, instance);
     }
 
-    /// How far this node trusts itself by its self-probes: 1 is well, 0 is unusable.
-    pub fn trust(&self, now: Instant) -> f64 {
-        self.health.trust(now)
+    /// Returns the health score, from 0 (unusable) to 1 (healthy).
+    pub fn health_score(&self, now: Instant) -> f64 {
+        self.health.score(now)
     }
 
-    /// What self-probes found wrong, the worst first.
-    pub fn reasons(&self) -> Vec<&Reason> {
-        self.health.own.reasons()
+    /// Returns the current self-probe problems, most severe first.
+    pub fn problems(&self) -> Vec<&Problem> {
+        self.health.local.problems()
     }
 
-    /// All self-probes, by probe and what they try.
-    pub fn tests(&self) -> impl Iterator<Item = (&'static str, Option<&Arc<str>>, &Test)> {
-        self.health.own.tests()
+    /// Iterates over the self-probes as `(name, instance, state)`.
+    pub fn probes(&self) -> impl Iterator<Item = (&'static str, Option<&Arc<str>>, &ProbeState)> {
+        self.health.local.probes()
     }
 
-    /// What this node knows of how a peer that is up answers it.
+    /// Returns the reachability details of a live peer.
     pub fn peer(&self, now: Instant, id: &NodeId) -> Option<PeerView> {
         self.health.peers.view(now, id).or_else(|| self.engine.up_since(id).map(PeerView::unknown))
     }
 
-    /// How many peers this node sees as viable, and how many it has an opinion of.
-    pub fn sees(&self) -> (usize, usize) {
-        self.health.peers.sees()
+    /// Returns `(reachable, total)` over the peers whose reachability is known.
+    pub fn outbound(&self) -> (usize, usize) {
+        self.health.peers.outbound()
     }
 
-    /// How many peers see this node as viable, and how many have said lately what they think.
-    pub fn seen_by(&self, now: Instant) -> (usize, usize) {
-        self.health.peers.seen_by(now)
+    /// Returns `(reachable, total)` over the recent reports from peers about this node.
+    pub fn inbound(&self, now: Instant) -> (usize, usize) {
+        self.health.peers.inbound(now)
     }
 
-    /// The peers from which the last fetch over TCP failed, in order of id.
-    pub fn unfetched(&self) -> impl Iterator<Item = (NodeId, peermon_model::Why)> {
-        self.health.peers.unfetched()
+    /// Iterates over the peers whose last HTTP probe failed, in ID order.
+    pub fn http_failures(&self) -> impl Iterator<Item = (NodeId, peermon_model::PeerFault)> {
+        self.health.peers.http_failures()
     }
 
-    /// Takes a fetch over TCP from a peer.
-    pub fn handle_fetch(&mut self, now: Instant, id: &NodeId, failed: Option<peermon_model::Why>) {
+    /// Records the result of an HTTP probe. `fault` is `None` on success.
+    pub fn handle_http_probe(&mut self, now: Instant, id: &NodeId, fault: Option<peermon_model::PeerFault>) {
         if self.is_peer(id) {
-            self.health.peers.fetched(now, id, failed);
+            self.health.peers.handle_http_probe(now, id, fault);
         }
     }
 
-    /// Keeps what concerns health; gives back what does not.
-    pub(crate) fn keep(&mut self, event: Event) -> Option<Event> {
+    /// Consumes probe events and returns all others.
+    pub(crate) fn intercept_event(&mut self, event: Event) -> Option<Event> {
         match event {
-            Event::Answered { id, .. } | Event::Probed { id, .. } if !self.is_peer(&id) => {}
-            Event::Answered { id, at, rtt, sees_me } => self.health.peers.answered(at, &id, rtt, sees_me),
-            Event::Probed { id, at, sees_me } => self.health.peers.was_probed(at, &id, sees_me),
+            Event::ProbeAcked { id, .. } | Event::Probed { id, .. } if !self.is_peer(&id) => {}
+            Event::ProbeAcked { id, at, rtt, reaches_local } => self.health.peers.handle_ack(at, &id, rtt, reaches_local),
+            Event::Probed { id, at, reaches_local } => self.health.peers.handle_probe(at, &id, reaches_local),
             Event::Member { .. } | Event::Zone { .. } => {
-                self.health.changed = true;
+                self.health.membership_changed = true;
                 return Some(event);
             }
             other => return Some(other),
@@ -117,145 +119,154 @@ impl Node {
         None
     }
 
-    /// Seconds by which the cluster's clock is ahead of this machine's.
-    fn clock_ahead(&self, now: Instant) -> i64 {
+    /// Returns cluster time minus local time, in seconds.
+    fn clock_offset(&self, now: Instant) -> i64 {
         (self.engine.cluster_time(now).0 as i64 - now.as_micros() as i64).div_euclid(1_000_000)
     }
 
-    /// Dates what is told by the cluster's clock: it steps when this node joins an older cluster, and what happened just before would seem as
-    /// old as that.
-    fn follow_clock(&mut self, now: Instant) {
-        let ahead = self.clock_ahead(now);
-        let by = ahead - std::mem::replace(&mut self.health.ahead, ahead);
-        if by <= SINCE_SLACK.into() || self.told.notices.iter().all(|n| n.since == 0) {
+    /// Shifts notice timestamps when the cluster clock steps forward, as it does on joining an
+    /// older cluster. This preserves their age.
+    fn adjust_notice_times(&mut self, now: Instant) {
+        let clock_offset = self.clock_offset(now);
+        let step = clock_offset - std::mem::replace(&mut self.health.clock_offset, clock_offset);
+        if step <= TIMESTAMP_TOLERANCE.into() || self.spec.notices.iter().all(|n| n.since == 0) {
             return;
         }
-        let by = u32::try_from(by).unwrap_or(u32::MAX);
-        let mut notices = self.told.notices.clone();
-        notices.iter_mut().filter(|n| n.since > 0).for_each(|n| n.since = n.since.saturating_add(by));
-        self.tell(now, |t| t.notices = notices);
+
+        let step = u32::try_from(step).unwrap_or(u32::MAX);
+        let mut notices = self.spec.notices.clone();
+        notices.iter_mut().filter(|n| n.since > 0).for_each(|n| n.since = n.since.saturating_add(step));
+        self.update_record(now, |spec| spec.notices = notices);
     }
 
-    /// What is due: probes of peers, and findings to tell.
-    pub(crate) fn tend_health(&mut self, now: Instant) {
-        self.follow_clock(now);
+    /// Sends due probes and publishes changed notices.
+    pub(crate) fn handle_health_timeout(&mut self, now: Instant) {
+        self.adjust_notice_times(now);
         if self.probes_peers() && self.health.peers.deadline() <= now {
             self.probe_peers(now);
         }
-        if self.health.untold && self.health.tell <= now {
-            self.health.untold = false;
-            self.health.tell = now + TELL_EVERY;
-            self.tell_notices(now);
+        if self.health.dirty && self.health.next_publish <= now {
+            self.health.dirty = false;
+            self.health.next_publish = now + PUBLISH_INTERVAL;
+            self.publish_notices(now);
         }
     }
 
-    /// Nobody knows one that only listens, or answers it; and who leaves asks nobody any more.
+    /// Returns whether this node probes its peers. Peers would not respond to a listen-only or
+    /// departed node.
     pub(crate) fn probes_peers(&self) -> bool {
         let record = self.engine.record();
         !record.listen_only && !record.left
     }
 
-    /// Whether it is another node that is up.
+    /// Returns whether `id` is a live member other than the local node.
     fn is_peer(&self, id: &NodeId) -> bool {
         *id != self.id() && self.engine.up_since(id).is_some()
     }
 
     fn probe_peers(&mut self, now: Instant) {
-        let is_turn = self.health.peers.is_turn(now);
-        if is_turn {
-            if std::mem::take(&mut self.health.changed) {
-                let others = self.engine.others_up();
-                self.health.peers.known(others, |id| self.engine.up_since(id).is_some());
+        let is_round_due = self.health.peers.is_round_due(now);
+        if is_round_due {
+            if std::mem::take(&mut self.health.membership_changed) {
+                let others = self.engine.peers_up();
+                self.health.peers.update_membership(others, |id| self.engine.up_since(id).is_some());
             }
-            for (id, sent, lost) in self.engine.exchanges() {
+            for (id, sent, lost) in self.engine.take_loss_stats() {
                 if self.is_peer(&id) {
-                    self.health.peers.exchanged(now, &id, sent, lost);
+                    self.health.peers.handle_link_stats(now, &id, sent, lost);
                 }
             }
         }
-        for id in self.health.peers.due(now, |id| self.engine.up_after(id)) {
-            self.engine.probe(now, &id, viable(self.health.peers.opinion(&id)));
+
+        for id in self.health.peers.poll_probes(now, |id| self.engine.next_up_after(id)) {
+            self.engine.probe(now, &id, is_reachable(self.health.peers.reachability(&id)));
         }
-        if is_turn {
-            for (id, opinion) in self.health.peers.changed() {
-                self.engine.set_opinion(&id, viable(opinion));
+
+        if is_round_due {
+            for (id, reachability) in self.health.peers.take_changes() {
+                self.engine.set_reachable(&id, is_reachable(reachability));
             }
-            let result = self.as_peers_see_it(now);
-            let eased = |r: &&Reason| r.probe == PEERS && (result.outcome == Outcome::Good || result.severity < r.severity);
-            if self.health.own.reasons().iter().any(eased) {
-                // opinions change back slowly enough by themselves
-                self.handle_probe_gone(now, PEERS, None);
+
+            let result = self.connectivity_result(now);
+            let improved = |r: &&Problem| r.probe == PEERS_PROBE && (result.outcome == Outcome::Good || result.severity < r.severity);
+            if self.health.local.problems().iter().any(improved) {
+                // PeerStatus already has hysteresis, so clear the problem immediately.
+                self.remove_probe(now, PEERS_PROBE, None);
             }
             self.handle_probe(now, &result);
         }
     }
 
-    /// What most others think of this node, or it of most others: if few exchanges work, something is wrong here.
-    fn as_peers_see_it(&self, now: Instant) -> ProbeResult {
-        let enough = (self.health.peers.up() / 2).clamp(*OPINIONS_MIN.start(), *OPINIONS_MIN.end());
-        let few = |(viable, all): (usize, usize)| all >= enough && viable * 2 < all;
-        // counting thousands of opinions is worth it only if there is a bad one
-        let has_doubts = self.health.peers.has_doubts();
-        let (words, severity) = if has_doubts && few(self.health.peers.seen_by(now)) {
-            ("most other nodes get no answers from it", Severity::Avoid)
-        } else if has_doubts && few(self.health.peers.sees()) {
-            // who is cut off with it has nobody else to ask
-            ("it gets no answers from most other nodes", Severity::Weak)
+    /// Evaluates the `peers` probe. If most paths fail, the problem is probably local.
+    fn connectivity_result(&self, now: Instant) -> ProbeResult {
+        let quorum = (self.health.peers.up() / 2).clamp(*QUORUM.start(), *QUORUM.end());
+        let is_minority = |(reachable, total): (usize, usize)| total >= quorum && reachable * 2 < total;
+
+        // Avoid scanning thousands of peers when none has a problem.
+        let has_problems = self.health.peers.has_problems();
+        let (message, severity) = if has_problems && is_minority(self.health.peers.inbound(now)) {
+            ("unreachable from most peers", Severity::Avoid)
+        } else if has_problems && is_minority(self.health.peers.outbound()) {
+            // Stay eligible, because nodes in a minority partition can only use each other.
+            ("cannot reach most peers", Severity::Degraded)
         } else {
-            ("", Severity::Weak)
+            ("", Severity::Degraded)
         };
+
         ProbeResult {
-            probe: PEERS,
+            probe: PEERS_PROBE,
             instance: None,
-            outcome: if words.is_empty() { Outcome::Good } else { Outcome::Failed },
+            outcome: if message.is_empty() { Outcome::Good } else { Outcome::Failed },
             severity,
-            took: Duration::ZERO,
-            words: words.into(),
+            elapsed: Duration::ZERO,
+            message: message.into(),
         }
     }
 
-    /// Puts messages and findings into the record.
-    pub(crate) fn tell_notices(&mut self, now: Instant) {
-        self.follow_clock(now);
+    /// Publishes the user notices and current health problems in the record.
+    pub(crate) fn publish_notices(&mut self, now: Instant) {
+        self.adjust_notice_times(now);
         let clock = (self.engine.cluster_time(now).0 / 1_000_000).min(u64::from(u32::MAX)) as u32;
-        let old = self.told.notices.clone();
+        let old = self.spec.notices.clone();
         let since = |n: &Notice, at: u32| {
             let same = old.iter().find(|o| o.topic == n.topic && o.text == n.text);
-            same.map(|o| o.since).filter(|s| *s > 0 && (n.since == 0 || s.abs_diff(at) <= SINCE_SLACK)).unwrap_or(at)
+            same.map(|o| o.since).filter(|s| *s > 0 && (n.since == 0 || s.abs_diff(at) <= TIMESTAMP_TOLERANCE)).unwrap_or(at)
         };
-        let said = self.health.notices.iter().map(|n| Notice { since: since(n, clock), ..n.clone() });
-        let found = self.health.own.reasons().into_iter().take(limits::FINDINGS_MAX).map(|r| {
+
+        let user_notices = self.health.notices.iter().map(|n| Notice { since: since(n, clock), ..n.clone() });
+        let health_notices = self.health.local.problems().into_iter().take(limits::FINDINGS_MAX).map(|r| {
             let at = clock.saturating_sub(now.since(r.since).as_secs().min(u64::from(u32::MAX)) as u32).max(1);
-            let text = cut(&r.words, limits::NOTICE_TEXT_BYTES_MAX);
+            let text = sanitise(&r.message, limits::NOTICE_TEXT_BYTES_MAX);
             let notice = Notice { topic: format!("{}{}", Notice::HEALTH, r.probe).into(), text: text.into(), since: at };
             Notice { since: since(&notice, at), ..notice }
         });
-        let notices: Vec<Notice> = said.chain(found).collect();
-        self.tell(now, |t| t.notices = notices);
+
+        let notices: Vec<Notice> = user_notices.chain(health_notices).collect();
+        self.update_record(now, |spec| spec.notices = notices);
     }
 
-    /// Puts this node's opinions into a table.
-    pub(crate) fn add_opinions(&self, snapshot: &mut Snapshot) {
-        for (id, why) in self.health.peers.avoided() {
+    /// Marks the peers that this node avoids in `snapshot`.
+    pub(crate) fn mark_avoided(&self, snapshot: &mut Snapshot) {
+        for (id, fault) in self.health.peers.avoided() {
             if let Ok(i) = snapshot.nodes.binary_search_by(|n| n.record.id.cmp(&id)) {
-                snapshot.nodes[i].avoided = Some(why);
+                snapshot.nodes[i].avoided = Some(fault);
             }
         }
     }
 }
 
-fn viable(opinion: Opinion) -> Option<bool> {
-    match opinion {
-        Opinion::Unknown => None,
-        Opinion::Viable => Some(true),
-        Opinion::Avoided(_) => Some(false),
+fn is_reachable(reachability: PeerStatus) -> Option<bool> {
+    match reachability {
+        PeerStatus::Unknown => None,
+        PeerStatus::Reachable => Some(true),
+        PeerStatus::Avoided(_) => Some(false),
     }
 }
 
-/// The text without control characters, cut at a character's edge.
-fn cut(text: &str, bytes: usize) -> String {
+/// Removes control characters and truncates to `max_bytes` at a character boundary.
+fn sanitise(text: &str, max_bytes: usize) -> String {
     let clean: String = text.chars().filter(|c| !c.is_control()).collect();
-    let mut end = clean.len().min(bytes);
+    let mut end = clean.len().min(max_bytes);
     while !clean.is_char_boundary(end) {
         end -= 1;
     }
@@ -263,11 +274,11 @@ fn cut(text: &str, bytes: usize) -> String {
 }
 
 #[cfg(test)]
-mod tests {
+mod probes {
     use super::*;
 
     #[test]
-    fn texts_are_cut_at_an_edge() {
-        assert_eq!((cut("a\u{1b}b", 80), cut("aä", 2), cut("", 3)), ("ab".into(), "a".into(), String::new()));
+    fn sanitise_truncates_at_char_boundary() {
+        assert_eq!((sanitise("a\u{1b}b", 80), sanitise("aä", 2), sanitise("", 3)), ("ab".into(), "a".into(), String::new()));
     }
 }

@@ -1,26 +1,28 @@
-//! A whole node as one pure state machine: what the daemon runs is what the simulator runs.
+//! A complete node as a sans-IO state machine, shared by the daemon and the simulator.
 //!
-//! It joins the cores: samples of this host become the quantised row that `peermon-gossip` spreads, facts and notices become
-//! the signed record, and the table comes out as snapshots. Time, chance, datagrams and samples are arguments; after every
-//! `handle_*` call, drain [`Node::poll_transmit`] and [`Node::poll_event`], and call [`Node::handle_timeout`] by
+//! [`Node`] combines the gossip engine with health tracking. It quantises samples into rows,
+//! publishes facts and notices in a signed record, and exposes the cluster state as snapshots.
+//!
+//! The caller supplies time, randomness, datagrams and samples. After each `handle_*` call, drain
+//! [`Node::poll_transmit`] and [`Node::poll_event`]. Call [`Node::handle_timeout`] at
 //! [`Node::deadline`].
 //!
-//! What it is not: it has no socket, clock, file or thread; those are the agent's, and the simulator's made-up ones.
-//!
 //! ```
-//! use peermon_model::{Instant, MemberState};
+//! use peermon_model::{Incarnation, Instant, MemberState};
 //! use peermon_node::{Config, Event, Identity, Node};
 //! use peermon_trust::{ClusterKey, Keyring, NodeKey};
 //!
-//! let identity = Identity { key: NodeKey::from_seed(&[1; 32]), incarnation: peermon_model::Incarnation(1) };
-//! let config = Config::named("alone".parse().unwrap());
-//! let mut node = Node::new(config, identity, Keyring::new(1, ClusterKey::new([2; 32])), [3; 32], Instant::ZERO);
-//! let wave = node.deadline();
+//! let identity = Identity { key: NodeKey::from_seed(&[1; 32]), incarnation: Incarnation(1) };
+//! let config = Config::named("node1".parse().unwrap());
+//! let keyring = Keyring::new(1, ClusterKey::new([2; 32]));
+//! let mut node = Node::new(config, identity, keyring, [3; 32], Instant::ZERO);
+//!
 //! let now = Instant::from_millis(1_100);
+//! assert!(node.deadline() <= now);
 //! node.handle_timeout(now);
+//!
 //! assert!(std::iter::from_fn(|| node.poll_event()).any(|e| e == Event::SampleDue));
 //! assert_eq!(node.snapshot(now).nodes[0].state, MemberState::Alive);
-//! assert!(wave <= now);
 //! ```
 
 mod health;
@@ -28,88 +30,88 @@ mod row;
 mod zone;
 
 pub use peermon_gossip::{
-    ClaimError, ClockInfo, Destination, Event, LinkInfo, LinkRole, PERIODS, PaceInfo, Published, SendError, SharedRecords,
+    ClaimError, ClockInfo, Destination, Event, LinkInfo, LinkRole, PERIODS, PaceInfo, SignedRecord, SendError, SharedRecords,
     Transmit,
 };
 
-pub use peermon_health::{DEPTH, History, Opinion, PeerView, Reason, Test};
+pub use peermon_health::{DEPTH, History, PeerStatus, PeerView, Problem, ProbeState};
 
 use peermon_gossip::{ClusterTime, Engine};
 use peermon_model::{
-    AllowList, Amounts, CustomVital, Facts, Incarnation, Instant, NodeId, NodeName, Notice, Record, Samples, Sequence, Snapshot,
+    AllowList, Resources, CustomVital, Facts, Incarnation, Instant, NodeId, NodeName, Notice, Record, Samples, Sequence, Snapshot,
     Vitals, ZoneName, limits,
 };
 use peermon_trust::{ClusterKey, Keyring, KeyringError, NodeKey};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// What a node is told at its start. [`peermon_gossip::Config`] explains the options both have.
+/// Initial settings of a node. See [`peermon_gossip::Config`] for details of the gossip options.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The node's label.
+    /// Node name.
     pub name: NodeName,
-    /// The zone it belongs to.
+    /// Zone that the node belongs to.
     pub zone: ZoneName,
-    /// Where it receives datagrams, best first; at most [`limits::ADDRESSES_MAX`] are told.
+    /// Addresses to advertise, best first. Truncated to [`limits::ADDRESSES_MAX`].
     pub addresses: Vec<SocketAddr>,
-    /// Address families of the sockets there are: (IPv4, IPv6).
+    /// Whether IPv4 and IPv6 sockets are available, in that order.
     pub families: (bool, bool),
-    /// How often it samples, and publishes as long as the budget allows.
+    /// Sampling interval, and the publishing interval if the budget allows.
     pub period: Duration,
-    /// Bytes a second it may send to keep the table; 0: no limit.
+    /// Gossip bandwidth budget in bytes per second, or 0 for no limit.
     pub budget: u32,
-    /// Addresses that may know the cluster.
+    /// Addresses to contact in order to join.
     pub seeds: Vec<SocketAddr>,
-    /// Prefixes that datagrams may come from and records may name.
+    /// Networks allowed as datagram sources and as addresses in records.
     pub allow: AllowList,
-    /// Receive and serve the table without being in it.
+    /// Whether to receive cluster data without being listed as a member.
     pub listen_only: bool,
-    /// Announce this node on the discovery group.
+    /// Whether to send multicast discovery announcements.
     pub discovery: bool,
-    /// Bytes per second that rows may take at most.
+    /// Rate limit for rows, in bytes per second.
     pub rate_max: f64,
-    /// Nodes in all zones up to which zones tell each other of all of them.
+    /// Largest cluster in which zones exchange all their nodes.
     pub members_full: usize,
-    /// Nodes the table holds.
+    /// Maximum number of members.
     pub members_max: usize,
-    /// A node down or gone this long is shown only on request.
+    /// Time after which a down or departed node is hidden.
     pub hide_after: Duration,
-    /// A node down or gone this long is forgotten.
+    /// Time after which a down or departed node is removed.
     pub remove_after: Duration,
     /// How long an old cluster key is still accepted.
     pub key_overlap: Duration,
-    /// How long to wait for every member to hold a new cluster key before using it all the same.
-    pub key_patience: Duration,
-    /// Vitals of its own, at most [`limits::CUSTOM_VITALS_MAX`].
+    /// Maximum time that a rotation waits for all members to receive the new key.
+    pub key_rotation_timeout: Duration,
+    /// Custom vitals. Truncated to [`limits::CUSTOM_VITALS_MAX`].
     pub custom: Vec<CustomVital>,
-    /// What rarely changes.
+    /// Static host information.
     pub facts: Facts,
-    /// Messages to everybody.
+    /// Notices to publish.
     pub notices: Vec<Notice>,
 }
 
 impl Config {
-    /// The defaults for a node of this name, without addresses or seeds.
+    /// Returns the default configuration, without addresses or seeds.
     pub fn named(name: NodeName) -> Self {
-        let g = peermon_gossip::Config::default();
+        let defaults = peermon_gossip::Config::default();
         Config {
             name,
             zone: ZoneName::default(),
             addresses: Vec::new(),
-            families: g.families,
-            period: g.period,
-            budget: g.budget,
-            seeds: g.seeds,
-            allow: g.allow,
-            listen_only: g.listen_only,
-            discovery: g.discovery,
-            rate_max: g.rate_max,
-            members_full: g.members_full,
-            members_max: g.members_max,
-            hide_after: g.hide_after,
-            remove_after: g.remove_after,
-            key_overlap: g.key_overlap,
-            key_patience: g.key_patience,
+            families: defaults.families,
+            period: defaults.period,
+            budget: defaults.budget,
+            seeds: defaults.seeds,
+            allow: defaults.allow,
+            listen_only: defaults.listen_only,
+            discovery: defaults.discovery,
+            rate_max: defaults.rate_max,
+            members_full: defaults.members_full,
+            members_max: defaults.members_max,
+            hide_after: defaults.hide_after,
+            remove_after: defaults.remove_after,
+            key_overlap: defaults.key_overlap,
+            key_rotation_timeout: defaults.key_rotation_timeout,
             custom: Vec::new(),
             facts: Facts::default(),
             notices: Vec::new(),
@@ -117,42 +119,45 @@ impl Config {
     }
 }
 
-/// Who a node is, in which life.
+/// A node's key and current incarnation.
 #[derive(Debug)]
 pub struct Identity {
-    /// Its key.
+    /// The signing key.
     pub key: NodeKey,
-    /// Higher than in any former life.
+    /// Must be greater than in any previous run.
     pub incarnation: Incarnation,
 }
 
-/// What a person or a program tells a node to do.
+/// An administrative command for a node.
 #[derive(Clone, Debug)]
 pub enum Command {
-    /// Contact these addresses until one answers.
+    /// Contacts these addresses until one responds.
     Contact(Vec<SocketAddr>),
-    /// Contact these no more: they are no seeds any longer.
+    /// Stops contacting these seed addresses.
     Forget(Vec<SocketAddr>),
-    /// Say goodbye. Nothing is published any more.
+    /// Leaves the cluster and stops publishing.
     Leave,
-    /// Move the cluster to this new key.
+    /// Starts a rotation to this cluster key.
     RotateKey(ClusterKey),
-    /// Hold these keys instead.
+    /// Replaces the local keyring.
     SetKeyring(Keyring),
 }
 
-/// The whole node.
+/// The protocol state of one node.
 #[derive(Debug)]
 pub struct Node {
     engine: Engine,
-    told: Told,
+    spec: RecordSpec,
     health: health::Health,
-    speaker: zone::Speaker,
+    exporter: zone::ZoneExporter,
 }
 
-/// What the record is to tell, whole: the one published lacks what had no room, which may have some later.
+/// The desired contents of the local record.
+///
+/// The published record may omit facts to meet its size limit. This copy allows them to be restored
+/// when space becomes available.
 #[derive(Clone, PartialEq, Debug)]
-struct Told {
+struct RecordSpec {
     name: NodeName,
     facts: Facts,
     addresses: Vec<SocketAddr>,
@@ -161,33 +166,35 @@ struct Told {
 }
 
 impl Node {
-    /// A node that knows only itself. `seed` must be unguessable: salts, nonces and cookies are made from it.
+    /// Creates a node with no peers. `seed` must be unpredictable, because salts, nonces and
+    /// cookies are derived from it.
     pub fn new(config: Config, identity: Identity, keyring: Keyring, seed: [u8; 32], now: Instant) -> Self {
-        let told = Told {
+        let spec = RecordSpec {
             name: config.name,
             facts: config.facts,
-            addresses: first(config.addresses, limits::ADDRESSES_MAX),
-            custom: first(config.custom, limits::CUSTOM_VITALS_MAX),
-            notices: first(config.notices.clone(), limits::NOTICES_MAX),
+            addresses: truncated(config.addresses, limits::ADDRESSES_MAX),
+            custom: truncated(config.custom, limits::CUSTOM_VITALS_MAX),
+            notices: truncated(config.notices.clone(), limits::NOTICES_MAX),
         };
         let record = Record {
             id: identity.key.id(),
             incarnation: identity.incarnation,
             sequence: Sequence::default(),
             salt: [0; 16],
-            name: told.name.clone(),
+            name: spec.name.clone(),
             zone: config.zone,
-            addresses: told.addresses.clone(),
+            addresses: spec.addresses.clone(),
             period: config.period,
             budget: config.budget,
             left: false,
             listen_only: config.listen_only,
             key_held: keyring.newest(),
-            facts: told.facts.clone(),
-            custom: told.custom.clone(),
-            notices: told.notices.clone(),
+            facts: spec.facts.clone(),
+            custom: spec.custom.clone(),
+            notices: spec.notices.clone(),
             facts_dropped: 0,
         };
+
         let gossip = peermon_gossip::Config {
             period: config.period,
             budget: config.budget,
@@ -202,88 +209,95 @@ impl Node {
             hide_after: config.hide_after,
             remove_after: config.remove_after,
             key_overlap: config.key_overlap,
-            key_patience: config.key_patience,
+            key_rotation_timeout: config.key_rotation_timeout,
         };
-        let health = health::Health::new(now, record.id, first(config.notices, limits::NOTICES_MAX));
-        let engine = Engine::new(gossip, identity.key, keyring, record, row::bands(), seed, now);
-        Node { engine, told, health, speaker: zone::Speaker::default() }
+
+        let health = health::Health::new(now, record.id, truncated(config.notices, limits::NOTICES_MAX));
+        let engine = Engine::new(gossip, identity.key, keyring, record, row::deadbands(), seed, now);
+        Node { engine, spec, health, exporter: zone::ZoneExporter::default() }
     }
 
-    /// Shares records with other nodes of this process: the simulator's.
+    /// Shares decoded records with other nodes in this process, to save memory in simulations.
     pub fn share_records(&mut self, shared: std::sync::Arc<dyn SharedRecords>) {
         self.engine.share_records(shared);
     }
 
-    /// Knows these nodes from the start; see [`Engine::know`].
-    pub fn know(&mut self, now: Instant, time: ClusterTime, records: &[std::sync::Arc<Published>]) {
-        self.engine.know(now, time, records);
+    /// Installs a cluster time and member records without joining, for simulations.
+    pub fn preload(&mut self, now: Instant, time: ClusterTime, records: &[std::sync::Arc<SignedRecord>]) {
+        self.engine.preload(now, time, records);
     }
 
-    /// Takes one datagram from whichever socket. Its bytes are decrypted in place.
+    /// Processes a received datagram, decrypting it in place.
     pub fn handle_datagram(&mut self, now: Instant, from: SocketAddr, datagram: &mut [u8]) {
         self.engine.handle_datagram(now, from, datagram);
     }
 
-    /// Takes a round of samples and publishes the row made of it. Without samples (a hung collector) the row says that
-    /// nothing is known, so that the node is seen alive but nobody takes old values for new.
+    /// Quantises a round of samples and publishes the row.
+    ///
+    /// An empty round publishes a row without values, so peers see that the node is alive but do
+    /// not use stale data.
     pub fn handle_samples(&mut self, now: Instant, samples: &Samples) {
-        let row = row::quantise(self.engine.record(), &self.told.custom, samples, self.health.trust(now));
+        let row = row::quantise(self.engine.record(), &self.spec.custom, samples, self.health.score(now));
         self.handle_row(now, &row);
     }
 
-    /// Publishes a row made elsewhere: by the simulator's machines.
+    /// Publishes a row that is already quantised.
     pub fn handle_row(&mut self, now: Instant, row: &Vitals) {
-        self.speaker.speak(&mut self.engine, now);
+        self.exporter.update(&mut self.engine, now);
         self.engine.publish(now, row);
     }
 
-    /// Takes this host's facts; publishes them if they changed.
+    /// Updates the host's facts and publishes them if they changed.
     pub fn handle_facts(&mut self, now: Instant, facts: Facts) {
-        self.tell(now, |t| t.facts = facts);
+        self.update_record(now, |spec| spec.facts = facts);
     }
 
-    /// Takes the messages to everybody.
+    /// Replaces the user-defined notices.
     pub fn handle_notices(&mut self, now: Instant, notices: Vec<Notice>) {
-        self.health.notices = first(notices, limits::NOTICES_MAX);
-        self.tell_notices(now);
+        self.health.notices = truncated(notices, limits::NOTICES_MAX);
+        self.publish_notices(now);
     }
 
-    /// Takes the addresses this node is reached at.
+    /// Updates the advertised addresses.
     pub fn handle_addresses(&mut self, now: Instant, addresses: Vec<SocketAddr>) {
-        self.tell(now, |t| t.addresses = first(addresses, limits::ADDRESSES_MAX));
+        self.update_record(now, |spec| spec.addresses = truncated(addresses, limits::ADDRESSES_MAX));
     }
 
-    /// Takes other vitals of its own.
+    /// Replaces the custom vital definitions.
     pub fn handle_custom(&mut self, now: Instant, custom: Vec<CustomVital>) {
-        self.tell(now, |t| t.custom = first(custom, limits::CUSTOM_VITALS_MAX));
+        self.update_record(now, |spec| spec.custom = truncated(custom, limits::CUSTOM_VITALS_MAX));
     }
 
-    /// Takes another list of allowed address prefixes.
+    /// Replaces the list of allowed networks.
     pub fn handle_allow(&mut self, allow: AllowList) {
         self.engine.set_allow(allow);
     }
 
-    /// Takes another label: the machine has another name now.
+    /// Renames the node.
     pub fn handle_name(&mut self, now: Instant, name: NodeName) {
-        self.tell(now, |t| t.name = name);
+        self.update_record(now, |spec| spec.name = name);
     }
 
-    /// Publishes another record if the change is one.
-    fn tell(&mut self, now: Instant, change: impl FnOnce(&mut Told)) {
-        let former = self.told.clone();
-        change(&mut self.told);
-        if self.told != former {
-            let Told { name, facts, addresses, custom, notices } = self.told.clone();
+    /// Applies `change` and publishes a new record if the contents differ.
+    fn update_record(&mut self, now: Instant, change: impl FnOnce(&mut RecordSpec)) {
+        let previous = self.spec.clone();
+        change(&mut self.spec);
+        if self.spec != previous {
+            let RecordSpec { name, facts, addresses, custom, notices } = self.spec.clone();
             let record = Record { name, facts, addresses, custom, notices, ..self.engine.record().clone() };
             self.engine.publish_record(now, record);
         }
     }
 
-    /// Does what it is told.
+    /// Executes a command.
+    ///
+    /// # Errors
+    ///
+    /// Only [`Command::RotateKey`] can fail, if the key cannot be added to the keyring.
     pub fn handle_command(&mut self, now: Instant, command: Command) -> Result<(), KeyringError> {
         match command {
-            Command::Contact(addresses) => self.engine.contact_addresses(now, &addresses),
-            Command::Forget(addresses) => self.engine.forget_addresses(&addresses),
+            Command::Contact(addresses) => self.engine.add_seeds(now, &addresses),
+            Command::Forget(addresses) => self.engine.remove_seeds(&addresses),
             Command::Leave => self.engine.leave(now),
             Command::RotateKey(key) => return self.engine.rotate_key(now, key).map(drop),
             Command::SetKeyring(keyring) => self.engine.set_keyring(now, keyring),
@@ -291,148 +305,153 @@ impl Node {
         Ok(())
     }
 
-    /// Claims so much of each of these nodes, for so long; the claims' numbers.
+    /// Claims `resources` on each of `nodes` for `duration` and returns the claim numbers.
     ///
     /// # Errors
-    /// As [`Engine::claim`]; none is made then.
-    pub fn claim(&mut self, now: Instant, nodes: &[NodeId], amounts: &Amounts, lasts: Duration) -> Result<Vec<u16>, ClaimError> {
-        self.engine.claim(now, nodes, amounts, lasts)
+    ///
+    /// See [`Engine::claim`]. No claims are created on error.
+    pub fn claim(&mut self, now: Instant, nodes: &[NodeId], resources: &Resources, duration: Duration) -> Result<Vec<u16>, ClaimError> {
+        self.engine.claim(now, nodes, resources, duration)
     }
 
-    /// Puts claims in the place of others of this node.
+    /// Replaces the local claims in `previous` and returns the new claim numbers.
     ///
     /// # Errors
-    /// As [`Engine::replace_claims`]; nothing has changed then.
+    ///
+    /// See [`Engine::replace_claims`]. Nothing changes on error.
     pub fn replace_claims(
         &mut self,
         now: Instant,
-        former: &[u16],
+        previous: &[u16],
         nodes: &[NodeId],
-        amounts: &Amounts,
-        lasts: Duration,
+        resources: &Resources,
+        duration: Duration,
     ) -> Result<Vec<u16>, ClaimError> {
-        self.engine.replace_claims(now, former, nodes, amounts, lasts)
+        self.engine.replace_claims(now, previous, nodes, resources, duration)
     }
 
-    /// Makes one of this node's claims hold for so long from now, of other amounts if they are given.
+    /// Sets a local claim to expire `duration` from now, optionally changing its resources.
     ///
     /// # Errors
-    /// As [`Engine::renew_claim`].
+    ///
+    /// See [`Engine::renew_claim`].
     pub fn renew_claim(
         &mut self,
         now: Instant,
         number: u16,
-        amounts: Option<&Amounts>,
-        lasts: Duration,
+        resources: Option<&Resources>,
+        duration: Duration,
     ) -> Result<(), ClaimError> {
-        self.engine.renew_claim(now, number, amounts, lasts)
+        self.engine.renew_claim(now, number, resources, duration)
     }
 
-    /// Takes one of this node's claims back.
+    /// Cancels a local claim.
     ///
     /// # Errors
-    /// As [`Engine::cancel_claim`].
+    ///
+    /// See [`Engine::cancel_claim`].
     pub fn cancel_claim(&mut self, now: Instant, number: u16) -> Result<(), ClaimError> {
         self.engine.cancel_claim(now, number)
     }
 
-    /// A datagram could not be sent.
+    /// Reports that a datagram could not be sent.
     pub fn handle_send_error(&mut self, now: Instant, to: SocketAddr, error: SendError) {
         self.engine.handle_send_error(now, to, error);
     }
 
-    /// Does what is due.
+    /// Processes expired timers.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.engine.handle_timeout(now);
-        self.tend_health(now);
+        self.handle_health_timeout(now);
     }
 
-    /// When [`Node::handle_timeout`] must be called next.
+    /// Returns the time at which [`Node::handle_timeout`] must next be called.
     pub fn deadline(&self) -> Instant {
         self.engine.deadline().min(self.health.deadline(self.probes_peers()))
     }
 
-    /// The next datagram to send.
+    /// Returns the next datagram to send.
     pub fn poll_transmit(&mut self) -> Option<Transmit> {
         self.engine.poll_transmit()
     }
 
-    /// The next event.
+    /// Returns the next event.
     pub fn poll_event(&mut self) -> Option<Event> {
         while let Some(event) = self.engine.poll_event() {
-            if let Some(event) = self.keep(event) {
+            if let Some(event) = self.intercept_event(event) {
                 return Some(event);
             }
         }
         None
     }
 
-    /// The table as it is now.
+    /// Returns the current cluster state.
     pub fn snapshot(&self, now: Instant) -> Snapshot {
         let mut snapshot = self.engine.snapshot(now);
-        self.add_opinions(&mut snapshot);
+        self.mark_avoided(&mut snapshot);
         snapshot
     }
 
-    /// Makes a former snapshot the table as it is now; see [`Engine::refresh`].
+    /// Updates an earlier snapshot in place, reusing its allocations.
     pub fn refresh(&self, now: Instant, snapshot: &mut Snapshot) {
         self.engine.refresh(now, snapshot);
-        self.add_opinions(snapshot);
+        self.mark_avoided(snapshot);
     }
 
-    /// This node's identity.
+    /// Returns the local node's ID.
     pub fn id(&self) -> NodeId {
         self.engine.record().id
     }
 
-    /// This node's record as last published.
+    /// Returns the most recently published local record.
     pub fn record(&self) -> &Record {
         self.engine.record()
     }
 
-    /// The cluster keys held.
+    /// Returns the cluster keys.
     pub fn keyring(&self) -> &Keyring {
         self.engine.keyring()
     }
 
-    /// All counters: name and value.
+    /// Returns all counters as `(name, value)` pairs.
     pub fn counters(&self) -> Vec<(&'static str, u64)> {
         self.engine.counters().iter().map(|(name, _, value)| (name, value)).collect()
     }
 
-    /// All peers.
+    /// Returns the state of each gossip link.
     pub fn links(&self, now: Instant) -> Vec<LinkInfo> {
         self.engine.links(now)
     }
 
-    /// How often nodes publish now, what that costs, and how fresh rows are for it.
+    /// Returns the current publishing interval, its bandwidth cost and the resulting data age.
     pub fn pace(&self) -> PaceInfo {
         self.engine.pace()
     }
 
-    /// The cluster clock's state.
+    /// Returns the synchronisation state of the cluster clock.
     pub fn clock(&self) -> ClockInfo {
         self.engine.clock()
     }
 
-    /// Seeds not reached yet.
+    /// Returns the seeds that have not responded yet.
     pub fn seeds_waiting(&self) -> Vec<SocketAddr> {
-        self.engine.seeds_waiting()
+        self.engine.unreached_seeds()
     }
 
-    /// The protocol engine, for tests and the simulator's reference model.
+    /// Returns the gossip engine.
     pub fn engine(&self) -> &Engine {
         &self.engine
     }
 
-    /// The protocol engine alone, which answers probes and sends none: for the simulator's stage.
+    /// Extracts the gossip engine for simulations. On its own, it responds to probes but sends
+    /// none.
     pub fn into_engine(self) -> Engine {
         self.engine
     }
 }
 
-fn first<T>(mut list: Vec<T>, most: usize) -> Vec<T> {
-    list.truncate(most);
+fn truncated<T>(mut list: Vec<T>, max_len: usize) -> Vec<T> {
+    list.truncate(max_len);
     list
 }
 
@@ -441,7 +460,7 @@ mod tests {
     use super::*;
     use peermon_model::Value;
 
-    /// Text that does not pack.
+    /// Returns pseudo-random text that compresses poorly.
     fn noise(seed: u64, bytes: usize) -> String {
         let mut state = seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1;
         let next = |_| {
@@ -452,39 +471,44 @@ mod tests {
     }
 
     #[test]
-    fn what_was_told_before_joining_is_not_as_old_as_the_cluster() {
+    fn notice_age_survives_cluster_clock_step() {
         let identity = Identity { key: NodeKey::from_seed(&[1; 32]), incarnation: Incarnation(1) };
-        let config = Config::named("a".parse().expect("a name"));
+        let config = Config::named("a".parse().expect("valid name"));
         let mut node = Node::new(config, identity, Keyring::new(1, ClusterKey::new([2; 32])), [3; 32], Instant::ZERO);
         node.handle_notices(Instant::from_millis(5_000), vec![Notice::new("work", "new fan")]);
+
         let now = Instant::from_millis(10_000);
-        node.know(now, ClusterTime(30 * 86_400 * 1_000_000), &[]);
+        node.preload(now, ClusterTime(30 * 86_400 * 1_000_000), &[]);
         node.handle_timeout(now);
+
         let clock = node.engine().cluster_time(now).0 / 1_000_000;
         assert_eq!(clock - u64::from(node.record().notices[0].since), 5);
     }
 
     #[test]
-    fn facts_that_had_to_go_for_a_message_come_back_when_it_is_over() {
+    fn dropped_facts_return_when_notice_is_removed() {
         let identity = Identity { key: NodeKey::from_seed(&[1; 32]), incarnation: Incarnation(1) };
-        let config = Config::named("a".parse().expect("a name"));
+        let config = Config::named("a".parse().expect("valid name"));
         let mut node = Node::new(config, identity, Keyring::new(1, ClusterKey::new([2; 32])), [3; 32], Instant::ZERO);
+
         let mut facts = Facts::default();
         loop {
-            let mut more = facts.clone();
-            let n = more.len() as u64;
-            more.put("label.{}", Some(&format!("l{n:02}")), Value::text(&noise(n, limits::FACT_TEXT_BYTES_MAX)));
-            node.handle_facts(Instant::ZERO, more.clone());
+            let mut extended = facts.clone();
+            let n = extended.len() as u64;
+            extended.put("label.{}", Some(&format!("l{n:02}")), Value::text(&noise(n, limits::FACT_TEXT_BYTES_MAX)));
+            node.handle_facts(Instant::ZERO, extended.clone());
             if node.record().facts_dropped > 0 {
                 break;
             }
-            facts = more;
+            facts = extended;
         }
         node.handle_facts(Instant::ZERO, facts.clone());
-        assert_eq!(node.record().facts, facts, "as many as there is room for");
-        let message = Notice { topic: "work".into(), text: noise(99, limits::NOTICE_TEXT_BYTES_MAX).into(), since: 1 };
-        node.handle_notices(Instant::ZERO, vec![message]);
+        assert_eq!(node.record().facts, facts, "all facts should fit");
+
+        let notice = Notice { topic: "work".into(), text: noise(99, limits::NOTICE_TEXT_BYTES_MAX).into(), since: 1 };
+        node.handle_notices(Instant::ZERO, vec![notice]);
         assert!(node.record().facts_dropped > 0 && node.record().notices.len() == 1);
+
         node.handle_notices(Instant::ZERO, Vec::new());
         assert_eq!((node.record().facts_dropped, &node.record().facts), (0, &facts));
     }

@@ -1,45 +1,45 @@
 use std::fmt;
 use std::io;
 
-/// Why a command did not succeed.
+/// The error type of all commands.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// A message that names the thing and the next step.
-    Said(String),
-    /// The reader of the output went away (`peermon nodes | head -1`): nothing is wrong.
+    /// A message that states the problem and the next step.
+    Message(String),
+    /// Standard output was closed, as in `peermon nodes | head -1`. The command exits with 0.
     OutputClosed,
 }
 
 impl Failure {
-    /// A failure with this message.
+    /// Creates a failure with the given message.
     pub(crate) fn new(message: impl Into<String>) -> Self {
-        Failure::Said(message.into())
+        Failure::Message(message.into())
     }
 }
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Failure::Said(message) => f.write_str(message),
-            Failure::OutputClosed => f.write_str("nobody reads the output any more"),
+            Failure::Message(message) => f.write_str(message),
+            Failure::OutputClosed => f.write_str("standard output was closed"),
         }
     }
 }
 
 impl std::error::Error for Failure {}
 
-/// Errors of the standard streams; other input and output gets a message where it happens, since only there its name is known.
+/// Converts errors on the standard streams. For other I/O, build a message that names the file.
 impl From<io::Error> for Failure {
     fn from(e: io::Error) -> Self {
         match e.kind() {
             io::ErrorKind::BrokenPipe => Failure::OutputClosed,
-            _ => Failure::Said(format!("cannot write the output: {e}; check the disk or the program it goes to")),
+            _ => Failure::Message(format!("cannot write output: {e}; check the destination file or pipe")),
         }
     }
 }
 
 impl From<peermon_api::Error> for Failure {
     fn from(e: peermon_api::Error) -> Self {
-        Failure::Said(e.to_string())
+        Failure::Message(e.to_string())
     }
 }

@@ -1,6 +1,6 @@
-//! One binary: the daemon and every tool.
+//! The `peermon` executable: the daemon and all command-line tools.
 
-mod choice;
+mod selection;
 mod claiming;
 mod cli;
 mod commands;

@@ -1,32 +1,32 @@
-//! What the tests of commands share: a service with a table that never changes, and texts to compare with.
+//! Test fixtures for commands: a fake service and golden-file comparison.
 
 use crate::output::Screen;
 use peermon_api::*;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// A terminal of so many columns, without colours.
+/// Returns a colourless terminal that is `width` columns wide.
 pub(crate) fn terminal(width: usize) -> Screen {
     Screen { terminal: true, width: Some(width), colour: false }
 }
 
-/// Compares with the file `tests/expected/FILE`; `UPDATE_EXPECTED=1` writes it instead, to be read in the diff.
-pub(crate) fn check_text(file: &str, got: &str) {
+/// Compares `actual` with `tests/expected/FILE`. Set `UPDATE_EXPECTED=1` to rewrite the file.
+pub(crate) fn check_text(file: &str, actual: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/expected").join(file);
     if std::env::var_os("UPDATE_EXPECTED").is_some() {
-        std::fs::write(&path, got).expect("the expected text can be written");
+        std::fs::write(&path, actual).expect("write golden file");
     }
     let expected = std::fs::read_to_string(&path).unwrap_or_default();
     assert!(
-        expected == got,
-        "{file} differs.\nexpected:\n{expected}\ngot:\n{got}\nIf it is meant, run the test with UPDATE_EXPECTED=1."
+        expected == actual,
+        "{file} differs (accept with UPDATE_EXPECTED=1)\nexpected:\n{expected}\nactual:\n{actual}"
     );
 }
 
-/// A daemon's answers, made up.
-pub(crate) struct Fake {
+/// A [`Service`] that returns fixed responses.
+pub(crate) struct FakeService {
     nodes: Vec<NodeView>,
-    best: BestAnswer,
+    best: BestResponse,
     claims: std::sync::Mutex<Vec<ClaimView>>,
 }
 
@@ -44,6 +44,7 @@ fn node(number: u8, name: &str, state: State, age: Option<f64>, source: Option<&
     if let Some(s) = source {
         facts.insert("source".to_string(), text(s));
     }
+
     NodeView {
         name: name.to_string(),
         zone: "here".to_string(),
@@ -73,13 +74,13 @@ fn vitals(busy: f64, load: f64, available: f64) -> [(&'static str, f64); 6] {
     ]
 }
 
-impl Fake {
-    fn with(nodes: Vec<NodeView>, best: BestAnswer) -> Fake {
-        Fake { nodes, best, claims: std::sync::Mutex::default() }
+impl FakeService {
+    fn new(nodes: Vec<NodeView>, best: BestResponse) -> FakeService {
+        FakeService { nodes, best, claims: std::sync::Mutex::default() }
     }
 
-    /// A cluster such as the demo's, with one node down and one not heard from.
-    pub(crate) fn five() -> Fake {
+    /// Five nodes, including one suspect, one down and one without metrics.
+    pub(crate) fn five_nodes() -> FakeService {
         let mut nodes = vec![
             node(1, "here-1", State::Alive, Some(0.42), None, &vitals(0.12, 0.6, 24.1)),
             node(2, "here-2", State::Alive, Some(4.0), None, &vitals(0.13, 0.6, 24.1)),
@@ -92,74 +93,76 @@ impl Fake {
             text: "reboots at 18:00".to_string(),
             seconds: None,
         });
+
         let chosen = |n: &NodeView, score: f64, reasons: &[&str]| BestNode {
             name: n.name.clone(),
             id: n.id.clone(),
             address: "127.0.0.1".to_string(),
             score,
             reasons: reasons.iter().map(|r| (*r).to_string()).collect(),
-            age_seconds: n.age_seconds.expect("a chosen node has values"),
+            age_seconds: n.age_seconds.expect("selected nodes have metrics"),
         };
         let best = vec![
             chosen(
                 &nodes[1],
                 25.85e9,
-                &["25.9 GiB of memory available / (1 + 0.07 load per core) = 24.1 GiB", "no usable node is better"],
+                &["7 of 8 CPUs idle, 24.1 GiB available", "highest score"],
             ),
             chosen(
                 &nodes[0],
                 25.85e9,
-                &["25.9 GiB of memory available / (1 + 0.07 load per core) = 24.1 GiB", "no usable node is better"],
+                &["7 of 8 CPUs idle, 24.1 GiB available", "highest score"],
             ),
         ];
-        let out = |n: &NodeView, reason: &str| LeftOut { name: n.name.clone(), id: n.id.clone(), reason: reason.to_string() };
+        let excluded = |n: &NodeView, reason: &str| ExcludedNode { name: n.name.clone(), id: n.id.clone(), reason: reason.to_string() };
         let left_out =
-            vec![out(&nodes[3], "down: it answers nobody (for 75 s)"), out(&nodes[4], "no values have come from it yet")];
-        Fake::with(nodes, BestAnswer { best, left_out, ..BestAnswer::default() })
+            vec![excluded(&nodes[3], "down for 75 s"), excluded(&nodes[4], "no metrics received yet")];
+
+        FakeService::new(nodes, BestResponse { best, left_out, ..BestResponse::default() })
     }
 
-    /// The same, but its best nodes, which are equals, stand the other way round.
-    pub(crate) fn five_by_another_lot() -> Fake {
-        let mut fake = Fake::five();
+    /// Like [`Self::five_nodes`], with the two tied best nodes swapped.
+    pub(crate) fn reversed_ranking() -> FakeService {
+        let mut fake = FakeService::five_nodes();
         fake.best.best.reverse();
         fake
     }
 
-    /// The same, but its best node has another name.
-    pub(crate) fn best_named(name: &str) -> Fake {
-        let mut fake = Fake::five();
+    /// Like [`Self::five_nodes`], with the best node renamed.
+    pub(crate) fn best_named(name: &str) -> FakeService {
+        let mut fake = FakeService::five_nodes();
         fake.best.best[0].name = name.into();
         fake
     }
 
-    /// A node that has met nobody.
-    pub(crate) fn alone() -> Fake {
-        let Fake { mut nodes, .. } = Fake::five();
+    /// A single node without peers.
+    pub(crate) fn alone() -> FakeService {
+        let FakeService { mut nodes, .. } = FakeService::five_nodes();
         nodes.truncate(1);
-        Fake::with(nodes, BestAnswer::default())
+        FakeService::new(nodes, BestResponse::default())
     }
 
-    /// A daemon that only listens and has heard nobody.
-    pub(crate) fn empty() -> Fake {
-        Fake::with(vec![], BestAnswer::default())
+    /// A listen-only daemon that knows no nodes.
+    pub(crate) fn empty() -> FakeService {
+        FakeService::new(vec![], BestResponse::default())
     }
 
-    /// Nodes, but none to offer.
-    pub(crate) fn nobody_usable() -> Fake {
-        let Fake { nodes, best, .. } = Fake::five();
-        Fake::with(nodes, BestAnswer { best: vec![], ..best })
+    /// Five nodes, none of them eligible for placement.
+    pub(crate) fn none_eligible() -> FakeService {
+        let FakeService { nodes, best, .. } = FakeService::five_nodes();
+        FakeService::new(nodes, BestResponse { best: vec![], ..best })
     }
 
-    /// Two nodes of one name.
-    pub(crate) fn namesakes() -> Fake {
-        let Fake { mut nodes, .. } = Fake::five();
+    /// Two nodes with the same name.
+    pub(crate) fn duplicate_names() -> FakeService {
+        let FakeService { mut nodes, .. } = FakeService::five_nodes();
         nodes.truncate(2);
         nodes[1].name = nodes[0].name.clone();
-        Fake::with(nodes, BestAnswer::default())
+        FakeService::new(nodes, BestResponse::default())
     }
 }
 
-impl Service for Fake {
+impl Service for FakeService {
     fn nodes(&self, query: &NodesQuery) -> Result<Vec<NodeView>, Error> {
         Ok(self.nodes.iter().filter(|n| query.state.is_none_or(|s| n.state == s)).cloned().collect())
     }
@@ -169,15 +172,15 @@ impl Service for Fake {
             return Err(Error::Ambiguous(format!("several nodes match {name:?}")));
         }
         let found = self.nodes.iter().find(|n| n.name == name || n.id.starts_with(name)).cloned();
-        found.ok_or_else(|| Error::NotFound(format!("there is no node {name}; `peermon nodes` lists all")))
+        found.ok_or_else(|| Error::NotFound(format!("unknown node {name}; see `peermon nodes`")))
     }
 
-    fn best(&self, query: &BestQuery) -> Result<BestAnswer, Error> {
+    fn best(&self, query: &BestQuery) -> Result<BestResponse, Error> {
         let best: Vec<BestNode> = self.best.best.iter().take(query.n).cloned().collect();
         let left_out = if query.explain { self.best.left_out.clone() } else { vec![] };
-        let whole = |b: &BestNode| self.nodes.iter().find(|n| n.id == b.id).cloned();
-        let nodes = if query.whole { best.iter().filter_map(whole).collect() } else { vec![] };
-        Ok(BestAnswer { best, left_out, nodes, ..BestAnswer::default() })
+        let node_view = |b: &BestNode| self.nodes.iter().find(|n| n.id == b.id).cloned();
+        let nodes = if query.include_nodes { best.iter().filter_map(node_view).collect() } else { vec![] };
+        Ok(BestResponse { best, left_out, nodes, ..BestResponse::default() })
     }
 
     fn zones(&self) -> Result<Vec<ZoneView>, Error> {
@@ -203,23 +206,24 @@ impl Service for Fake {
         Ok(vec![zone("here", true), zone("rack-7", false)])
     }
 
-    fn series(&self, q: &SeriesQuery) -> Result<SeriesAnswer, Error> {
-        let points = q.points.unwrap_or(SeriesQuery::POINTS);
-        let named = |n: &&NodeView| q.node.is_empty() || q.node.contains(&n.name);
-        let of = |n: &NodeView, attribute: &String| {
-            // Goes up in the first half, is unknown for a tenth, and then stays at what it is now.
-            let at = |i: usize| match i * 10 / points {
+    fn series(&self, query: &SeriesQuery) -> Result<SeriesResponse, Error> {
+        let points = query.points.unwrap_or(SeriesQuery::DEFAULT_POINTS);
+        let is_selected = |n: &&NodeView| query.node.is_empty() || query.node.contains(&n.name);
+        let make_series = |n: &NodeView, metric: &String| {
+            // Ramp up for half the range, leave a gap, then hold the current value.
+            let scale_at = |i: usize| match i * 10 / points {
                 0..5 => Some(i as f64 / points as f64 * 2.0),
                 5 => None,
                 _ => Some(1.0),
             };
-            let now = n.vitals.get(attribute);
-            let values = (0..points).map(|i| Some(now? * at(i)?)).collect();
-            Series { node: n.name.clone(), id: n.id.clone(), attribute: attribute.clone(), values }
+            let current = n.vitals.get(metric);
+            let values = (0..points).map(|i| Some(current? * scale_at(i)?)).collect();
+            Series { node: n.name.clone(), id: n.id.clone(), metric: metric.clone(), values }
         };
-        let series = self.nodes.iter().filter(named).flat_map(|n| q.attribute.iter().map(move |a| of(n, a)));
-        let step_seconds = q.seconds / points as f64;
-        Ok(SeriesAnswer { step_seconds, to_seconds_ago: 0.4, kept_seconds: 3600.0, series: series.collect() })
+
+        let series = self.nodes.iter().filter(is_selected).flat_map(|n| query.metric.iter().map(move |a| make_series(n, a)));
+        let step_seconds = query.seconds / points as f64;
+        Ok(SeriesResponse { step_seconds, end_seconds_ago: 0.4, retention_seconds: 3600.0, series: series.collect() })
     }
 
     fn status(&self) -> Result<Status, Error> {
@@ -232,7 +236,7 @@ impl Service for Fake {
             listen: vec!["127.0.0.1:40001".to_string()],
             api: vec!["/run/peermon/peermon.sock".to_string(), "http://127.0.0.1:19811".to_string()],
             period_seconds: 1.0,
-            pace: PaceView { budget_bytes: Some(32_000.0), cost_bytes: 2_400.0, age_mean_seconds: 0.52, age_most_seconds: 1.04 },
+            pace: PaceView { budget_bytes: Some(32_000.0), cost_bytes: 2_400.0, age_mean_seconds: 0.52, age_max_seconds: 1.04 },
             nodes: BTreeMap::from([("alive".to_string(), 3), ("suspect".to_string(), 1), ("down".to_string(), 1)]),
             links: vec![
                 LinkView {
@@ -250,12 +254,12 @@ impl Service for Fake {
             ],
             age_mean_seconds: Some(0.52),
             age_max_seconds: Some(1.3),
-            cpu_share: Some(0.0042),
+            cpu_ratio: Some(0.0042),
             budget: BudgetView {
-                cpu_share: Some(0.01),
-                used_share: Some(0.015),
-                stretch: 1.5,
-                why: Some("it used 1.50 % of a core lately; its budget is 1 %".to_string()),
+                cpu_ratio: Some(0.01),
+                used_ratio: Some(0.015),
+                slowdown: 1.5,
+                reason: Some("CPU usage of 1.50% exceeds the 1% budget".to_string()),
             },
             resident_bytes: Some(12_700_000),
             clock_locked: true,
@@ -267,12 +271,12 @@ impl Service for Fake {
                 ("gossip.sent.bytes".to_string(), 123_456),
             ]),
             collectors: vec![
-                CollectorView { name: "cpu".to_string(), seconds: 0.000_031, every_seconds: 1.0, failure: None },
+                CollectorView { name: "cpu".to_string(), seconds: 0.000_031, interval_seconds: 1.0, failure: None },
                 CollectorView {
                     name: "filesystem".to_string(),
                     seconds: 2.0,
-                    every_seconds: 15.0,
-                    failure: Some("/mnt/dead does not answer".to_string()),
+                    interval_seconds: 15.0,
+                    failure: Some("/mnt/dead is not responding".to_string()),
                 },
             ],
         })
@@ -291,65 +295,66 @@ impl Service for Fake {
         Ok(Invitation { token: "pm1-token".to_string(), addresses: vec!["10.0.0.1:19810".to_string()] })
     }
 
-    fn join(&self, request: &JoinRequest) -> Result<JoinAnswer, Error> {
-        Ok(JoinAnswer { contacting: request.addresses.clone(), new_cluster: request.token.is_some() })
+    fn join(&self, request: &JoinRequest) -> Result<JoinResponse, Error> {
+        Ok(JoinResponse { contacting: request.addresses.clone(), new_cluster: request.token.is_some() })
     }
 
     fn keys(&self) -> Result<Vec<KeyView>, Error> {
-        Ok(vec![KeyView { id: 1, sending: true, held_by: 3, of: 3, fingerprint: "a1b2c3d4".to_string() }])
+        Ok(vec![KeyView { id: 1, sending: true, held_by: 3, total: 3, fingerprint: "a1b2c3d4".to_string() }])
     }
 
     fn rotate_key(&self) -> Result<Vec<KeyView>, Error> {
         Ok(vec![
-            KeyView { id: 1, sending: true, held_by: 3, of: 3, fingerprint: "a1b2c3d4".to_string() },
-            KeyView { id: 2, sending: false, held_by: 1, of: 3, fingerprint: "0badcafe".to_string() },
+            KeyView { id: 1, sending: true, held_by: 3, total: 3, fingerprint: "a1b2c3d4".to_string() },
+            KeyView { id: 2, sending: false, held_by: 1, total: 3, fingerprint: "0badcafe".to_string() },
         ])
     }
 
-    fn announce(&self, a: &Announcement) -> Result<Vec<NoticeView>, Error> {
-        let shown = NoticeView { topic: a.topic.clone(), text: a.text.clone(), seconds: None };
-        Ok(if a.seconds > 0.0 { vec![shown] } else { vec![] })
+    fn announce(&self, announcement: &Announcement) -> Result<Vec<NoticeView>, Error> {
+        let notice = NoticeView { topic: announcement.topic.clone(), text: announcement.text.clone(), seconds: None };
+        Ok(if announcement.seconds > 0.0 { vec![notice] } else { vec![] })
     }
 
-    fn health(&self) -> Result<HealthAnswer, Error> {
-        let text = "the name server 10.0.0.53 does not answer".to_string();
+    fn health(&self) -> Result<HealthResponse, Error> {
+        let text = "name server 10.0.0.53 is not responding".to_string();
         let reason = ReasonView { probe: "resolver".into(), text, severity: "avoid".into(), seconds: 75.0 };
         let probe = |probe: &str, instance: Option<&str>, history: &str, reason| ProbeView {
             probe: probe.into(),
             instance: instance.map(Into::into),
             history: history.into(),
-            tries: 40,
+            attempts: 40,
             seconds: 0.0002,
             mean_seconds: Some(0.000_15),
             reason,
         };
-        let peer = |name: &str, viable: bool, history: &str| PeerHealthView {
+        let peer = |name: &str, reachable: bool, history: &str| PeerHealthView {
             name: name.into(),
             id: "01".repeat(32),
-            viable: Some(viable),
-            why: (!viable).then(|| "it did not answer this node's last probe".into()),
+            reachable: Some(reachable),
+            reason: (!reachable).then(|| "the last probe timed out".into()),
             seconds: 9.0,
             history: history.into(),
             rtt_seconds: Some(0.000_3),
-            fetch: None,
-            viable_share: 0.98,
-            sees_me: Some(true),
+            http: None,
+            reachable_ratio: 0.98,
+            reaches_local: Some(true),
         };
-        Ok(HealthAnswer {
+
+        Ok(HealthResponse {
             name: "here-1".into(),
-            trust: 0.0,
+            score: 0.0,
             reasons: vec![reason.clone()],
             probes: vec![
                 probe("resolver", Some("10.0.0.53"), "............................xxxx", Some(reason)),
                 probe("sockets", None, "................................", None),
             ],
-            sees: Visibility { viable: 1, of: 2 },
-            seen_by: Visibility { viable: 2, of: 2 },
+            outbound: Reachability { reachable: 1, total: 2 },
+            inbound: Reachability { reachable: 2, total: 2 },
             peers: vec![peer("near-2", true, "........"), peer("node-3", false, "........x")],
         })
     }
 
-    fn usage(&self) -> Result<UsageAnswer, Error> {
+    fn processes(&self) -> Result<ProcessesResponse, Error> {
         let process = |pid, cpus, command: &str| ProcessView {
             pid,
             user: Some("ada".into()),
@@ -359,19 +364,20 @@ impl Service for Fake {
             read: Some(0.0),
             written: Some(12e6),
             age_seconds: 2.0,
-            state: Some("sleeps".into()),
+            state: Some("sleeping".into()),
             parent: Some(1),
             threads: Some(4),
             running_seconds: Some(300.0),
         };
         let user = UserView { user: "ada".into(), processes: 2, cpus: 3.5, mem: 6 << 30, read: 0.0, written: 24e6 };
-        let gpu = GpuUseView { gpu: 0, pid: 4711, user: None, command: None, mem: Some(2 << 30) };
-        Ok(UsageAnswer {
+        let gpu = GpuProcessView { gpu: 0, pid: 4711, user: None, command: None, mem: Some(2 << 30) };
+
+        Ok(ProcessesResponse {
             name: "here-1".into(),
             processes: vec![process(4711, Some(3.5), "solver"), process(12, None, "less")],
             users: vec![user],
             gpus: vec![gpu],
-            watched: 90,
+            tracked: 90,
         })
     }
 
@@ -381,15 +387,16 @@ impl Service for Fake {
 
     fn cancel_claim(&self, number: u16) -> Result<ClaimView, Error> {
         let mut claims = self.claims.lock().expect("not poisoned");
-        let at = claims.iter().position(|c| c.number == number);
-        at.map(|i| claims.remove(i)).ok_or_else(|| Error::NotFound("no claim with this number".into()))
+        let index = claims.iter().position(|c| c.number == number);
+        index.map(|i| claims.remove(i)).ok_or_else(|| Error::NotFound("no claim with this number".into()))
     }
 
-    fn choose(&self, request: &ChooseRequest) -> Result<BestAnswer, Error> {
-        let (amounts, lasts) = (request.amounts()?, request.claim.lasts()?);
-        let mut answer = self.best(&request.query)?;
+    fn choose(&self, request: &ChooseRequest) -> Result<BestResponse, Error> {
+        let (resources, duration) = (request.amounts()?, request.claim.duration()?);
+        let mut response = self.best(&request.query)?;
+
         let mut claims = self.claims.lock().expect("not poisoned");
-        for b in answer.best.iter().take(request.most.unwrap_or(usize::MAX)) {
+        for b in response.best.iter().take(request.max_nodes.unwrap_or(usize::MAX)) {
             let claim = ClaimView {
                 number: claims.len() as u16 + 1,
                 node: b.name.clone(),
@@ -397,15 +404,15 @@ impl Service for Fake {
                 by: Some("here-1".into()),
                 by_id: Some("01".repeat(32)),
                 own: true,
-                cpus: amounts.cpus,
-                mem: amounts.mem,
-                gpus: amounts.gpus,
+                cpus: resources.cpus,
+                mem: resources.mem,
+                gpus: resources.gpus,
                 age_seconds: 0.0,
-                left_seconds: lasts.as_secs_f64(),
+                left_seconds: duration.as_secs_f64(),
             };
             claims.push(claim.clone());
-            answer.claims.push(claim);
+            response.claims.push(claim);
         }
-        Ok(answer)
+        Ok(response)
     }
 }

@@ -1,7 +1,7 @@
-//! The real binary, as people and scripts use it: exit codes, what goes to which stream, and a whole demonstration.
+//! End-to-end tests of the executable: exit status, output streams, the demo and joining.
 
 use anyhow::{Context, Result, ensure};
-use peermon_testbed::{Directory, wait_for};
+use peermon_testbed::{TestDir, wait_for};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use serde_json::Value;
 use std::fs;
@@ -10,17 +10,17 @@ use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
-/// Longer than anything here takes on a busy machine; passing it is a failure, not a measurement.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Generous enough for a heavily loaded machine.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The program, with nothing of this machine's own set-up.
+/// Builds a `peermon` command isolated from the user's configuration.
 fn peermon(home: &Path) -> Command {
-    let mut c = Command::new(env!("CARGO_BIN_EXE_peermon"));
+    let mut command = Command::new(env!("CARGO_BIN_EXE_peermon"));
     for (name, _) in std::env::vars_os().filter(|(n, _)| n.to_string_lossy().starts_with("PEERMON_")) {
-        c.env_remove(name);
+        command.env_remove(name);
     }
-    c.env("HOME", home).env("TMPDIR", home).env("NO_COLOR", "1").stdin(Stdio::null());
-    c
+    command.env("HOME", home).env("TMPDIR", home).env("NO_COLOR", "1").stdin(Stdio::null());
+    command
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -32,10 +32,10 @@ fn run(home: &Path, args: &[&str]) -> Result<Output> {
 }
 
 #[test]
-fn without_a_daemon_one_line_says_how_to_start_one() -> Result<()> {
-    let dir = Directory::new()?;
-    let nowhere = dir.path().join("nothing.sock");
-    let nowhere = nowhere.to_str().context("a temporary path")?;
+fn missing_daemon_gives_a_one_line_error() -> Result<()> {
+    let dir = TestDir::new()?;
+    let missing_socket = dir.path().join("nothing.sock");
+    let missing_socket = missing_socket.to_str().context("a temporary path")?;
     let commands: &[&[&str]] = &[
         &["nodes"],
         &["nodes", "--json"],
@@ -55,48 +55,52 @@ fn without_a_daemon_one_line_says_how_to_start_one() -> Result<()> {
         &["events"],
         &["invite"],
     ];
+
     for command in commands {
-        let args = [&["--api", nowhere], *command].concat();
+        let args = [&["--api", missing_socket], *command].concat();
         let out = run(dir.path(), &args)?;
-        let said = text(&out.stderr);
-        assert_eq!(out.status.code(), Some(1), "{command:?}: {said}");
+        let stderr = text(&out.stderr);
+        assert_eq!(out.status.code(), Some(1), "{command:?}: {stderr}");
         assert_eq!(text(&out.stdout), "", "{command:?}");
-        assert_eq!(said.lines().count(), 1, "{command:?}: {said}");
+        assert_eq!(stderr.lines().count(), 1, "{command:?}: {stderr}");
         for part in ["peermon: ", "nothing.sock", "peermon daemon"] {
-            assert!(said.contains(part), "{command:?} does not say {part:?}: {said}");
+            assert!(stderr.contains(part), "{command:?}: expected {part:?} in {stderr}");
         }
     }
     Ok(())
 }
 
 #[test]
-fn a_log_that_nobody_reads_holds_nobody_up() -> Result<()> {
+fn blocked_log_output_does_not_stall_the_daemon() -> Result<()> {
     use std::io::Write;
-    let dir = Directory::new()?;
-    let at = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
+    let dir = TestDir::new()?;
+    let path = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
+
     let (_unread, full) = std::io::pipe().context("a pipe")?;
     rustix::io::ioctl_fionbio(&full, true).context("the pipe")?;
     for bytes in [&[b'x'; 4096][..], b"x"] {
         while (&full).write(bytes).is_ok() {}
     }
     rustix::io::ioctl_fionbio(&full, false).context("the pipe")?;
-    let (socket, state) = (at("socket"), at("state"));
+
+    let (socket, state) = (path("socket"), path("state"));
     let mut daemon = peermon(dir.path());
     daemon.args(["daemon", "--listen", "127.0.0.1:0", "--http", "off", "--socket", &socket, "--state-dir", &state]);
     let mut daemon = daemon.stderr(full).spawn().context("starting a daemon")?;
-    // An invitation is made by the loop itself.
-    let answered = wait_for("an invitation", PATIENCE, || match run(dir.path(), &["--api", &socket, "invite"]) {
+
+    // `invite` is handled by the event loop, so it shows that the loop is running.
+    let responded = wait_for("an invitation", TIMEOUT, || match run(dir.path(), &["--api", &socket, "invite"]) {
         Ok(out) if out.status.success() => Ok(()),
         other => Err(format!("{other:?}")),
     });
-    daemon.kill().context("ending it")?;
-    daemon.wait().context("waiting for it")?;
-    answered.map(drop)
+    daemon.kill().context("killing the daemon")?;
+    daemon.wait().context("waiting for the daemon")?;
+    responded.map(drop)
 }
 
 #[test]
-fn what_is_wrong_is_named() -> Result<()> {
-    let dir = Directory::new()?;
+fn errors_name_the_invalid_argument() -> Result<()> {
+    let dir = TestDir::new()?;
     fs::write(dir.path().join("bad.toml"), "nmae = \"x\"\n").context("writing")?;
     let bad = dir.path().join("bad.toml");
     let bad = bad.to_str().context("a temporary path")?;
@@ -105,9 +109,9 @@ fn what_is_wrong_is_named() -> Result<()> {
         (&["top", "--theme", "pink"], 2, &["--theme", "pink", "dark"]),
         (&["top", "--refresh", "0"], 2, &["--refresh", "0.5"]),
         (&["series", "--last", "7 parsecs"], 2, &["--last", "7 parsecs", "10m"]),
-        (&["series", "--fold", "sum"], 2, &["--fold", "mean, min, max, last"]),
+        (&["series", "--aggregate", "sum"], 2, &["--aggregate", "mean, min, max, last"]),
         (&["best", "-n", "0"], 2, &["--count", "from 1 to 100000"]),
-        (&["best", "--mem", "8 parsecs"], 2, &["--mem", "write e.g. 8GiB"]),
+        (&["best", "--mem", "8 parsecs"], 2, &["--mem", "8GiB"]),
         (&["run", "-n", "2"], 2, &["<COMMAND>"]),
         (&["run", "-n", "2", "-w", "a", "--", "true"], 2, &["--count", "--nodes"]),
         (&["run", "--group", "up", "--cpus", "4", "--", "true"], 2, &["--group", "--cpus"]),
@@ -115,8 +119,8 @@ fn what_is_wrong_is_named() -> Result<()> {
         (&["hostfile", "--format", "lam"], 2, &["lam", "openmpi, mpich"]),
         (&["ssh", "--proxy", "0"], 2, &["--proxy", "0"]),
         (&["join"], 2, &["TOKEN"]),
-        (&["join", "pm1-nonsense"], 1, &["not a token of `peermon invite`"]),
-        (&["join", "-"], 1, &["not a token of `peermon invite`"]),
+        (&["join", "pm1-nonsense"], 1, &["`peermon invite`"]),
+        (&["join", "-"], 1, &["`peermon invite`"]),
         (&["--api", "ftp://x", "nodes"], 1, &["ftp://x"]),
         (&["daemon", "--listen", "nowhere"], 1, &["gossip.listen", "nowhere"]),
         (&["daemon", "--period", "7 parsecs"], 1, &["period", "7 parsecs"]),
@@ -129,21 +133,22 @@ fn what_is_wrong_is_named() -> Result<()> {
         (&["man", "/proc/nothing"], 1, &["/proc/nothing"]),
         (&["demo", "--nodes", "999"], 2, &["--nodes", "999"]),
     ];
+
     for (args, code, parts) in cases {
         let out = run(dir.path(), args)?;
-        let said = text(&out.stderr);
-        assert_eq!(out.status.code(), Some(*code), "{args:?}: {said}");
+        let stderr = text(&out.stderr);
+        assert_eq!(out.status.code(), Some(*code), "{args:?}: {stderr}");
         for part in *parts {
-            assert!(said.contains(part), "{args:?} does not say {part:?}: {said}");
+            assert!(stderr.contains(part), "{args:?}: expected {part:?} in {stderr}");
         }
-        assert!(!said.contains("panicked") && !said.contains("Error {"), "{args:?}: {said}");
+        assert!(!stderr.contains("panicked") && !stderr.contains("Error {"), "{args:?}: {stderr}");
     }
     Ok(())
 }
 
 #[test]
-fn help_completions_and_manual_come_from_the_same_definition() -> Result<()> {
-    let dir = Directory::new()?;
+fn help_manual_and_completions_are_generated() -> Result<()> {
+    let dir = TestDir::new()?;
     let help = text(&run(dir.path(), &["--help"])?.stdout);
     let names = [
         "daemon",
@@ -165,16 +170,18 @@ fn help_completions_and_manual_come_from_the_same_definition() -> Result<()> {
         "completions",
         "man",
     ];
+
     let out = run(dir.path(), &["man", dir.path().join("man1").to_str().context("a temporary path")?])?;
     ensure!(out.status.success(), "{}", text(&out.stderr));
     for name in names {
         assert!(help.contains(&format!("  {name}")), "--help does not list {name}");
-        let own = run(dir.path(), &[name, "--help"])?;
-        assert!(own.status.success() && text(&own.stdout).contains("Example"), "{name} --help has no example");
+        let command_help = run(dir.path(), &[name, "--help"])?;
+        assert!(command_help.status.success() && text(&command_help.stdout).contains("Example"), "{name} --help has no example");
         let page = fs::read_to_string(dir.path().join(format!("man1/peermon-{name}.1")))
-            .with_context(|| format!("the page of {name}"))?;
+            .with_context(|| format!("reading the manual page for {name}"))?;
         assert!(page.contains(".SH NAME") && page.contains("Example"), "{name}");
     }
+
     assert!(text(&run(dir.path(), &["man"])?.stdout).contains(".TH peermon 1"));
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         let script = run(dir.path(), &["completions", shell])?;
@@ -185,31 +192,31 @@ fn help_completions_and_manual_come_from_the_same_definition() -> Result<()> {
     Ok(())
 }
 
-/// Runs with a standard output that nobody reads: `peermon ... | head -0`.
-fn closed_pipe(mut command: Command) -> Result<()> {
+/// Checks that a command exits quietly when its output is closed, as with `| head -0`.
+fn check_closed_pipe(mut command: Command) -> Result<()> {
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().context("starting")?;
     drop(child.stdout.take());
     let out = child.wait_with_output().context("waiting")?;
-    let said = text(&out.stderr);
-    ensure!(out.status.success(), "{:?}: {} {said}", command, out.status);
-    ensure!(said.is_empty(), "{command:?}: {said}");
+    let stderr = text(&out.stderr);
+    ensure!(out.status.success(), "{:?}: {} {stderr}", command, out.status);
+    ensure!(stderr.is_empty(), "{command:?}: {stderr}");
     Ok(())
 }
 
 #[test]
-fn a_closed_pipe_is_no_failure() -> Result<()> {
-    let dir = Directory::new()?;
+fn closed_pipe_is_not_an_error() -> Result<()> {
+    let dir = TestDir::new()?;
     for args in [&["completions", "bash"][..], &["man"], &["--help"], &["daemon", "--print-config"]] {
-        let mut c = peermon(dir.path());
-        c.args(args);
-        closed_pipe(c)?;
+        let mut command = peermon(dir.path());
+        command.args(args);
+        check_closed_pipe(command)?;
     }
     Ok(())
 }
 
 #[test]
-fn the_printed_configuration_reads_back() -> Result<()> {
-    let dir = Directory::new()?;
+fn printed_configuration_round_trips() -> Result<()> {
+    let dir = TestDir::new()?;
     let flags = [
         "--name",
         "größe",
@@ -243,12 +250,14 @@ fn the_printed_configuration_reads_back() -> Result<()> {
         "--replay",
         "idle-desktop",
     ];
+
     let first = run(dir.path(), &[&["daemon", "--print-config"], &flags[..]].concat())?;
     ensure!(first.status.success(), "{}", text(&first.stderr));
     let file = dir.path().join("peermon.toml");
     fs::write(&file, &first.stdout).context("writing")?;
     let second = run(dir.path(), &["daemon", "--print-config", "--config", file.to_str().context("a temporary path")?])?;
     ensure!(second.status.success(), "{}", text(&second.stderr));
+
     let options =
         |out: &Output| text(&out.stdout).lines().filter(|l| !l.starts_with('#')).map(ToString::to_string).collect::<Vec<_>>();
     assert_eq!(options(&first), options(&second));
@@ -260,11 +269,11 @@ fn the_printed_configuration_reads_back() -> Result<()> {
     Ok(())
 }
 
-/// A running demonstration; killed if a test fails.
+/// A running `peermon demo`, killed on drop.
 struct Demo {
     child: Child,
-    /// Everything it printed up to its last line.
-    page: String,
+    /// The output printed at startup.
+    banner: String,
     socket: String,
     pids: Vec<(String, i32)>,
 }
@@ -276,68 +285,71 @@ impl Demo {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
-            .context("starting the demonstration")?;
-        let stdout = BufReader::new(child.stdout.take().context("its output")?);
-        let mut demo = Demo { child, page: String::new(), socket: String::new(), pids: vec![] };
+            .context("starting the demo")?;
+        let stdout = BufReader::new(child.stdout.take().context("stdout is piped")?);
+        let mut demo = Demo { child, banner: String::new(), socket: String::new(), pids: vec![] };
+
         for line in stdout.lines() {
-            let line = line.context("reading its output")?;
-            demo.page.push_str(&line);
-            demo.page.push('\n');
+            let line = line.context("reading stdout")?;
+            demo.banner.push_str(&line);
+            demo.banner.push('\n');
             if line.starts_with("Ctrl-C") {
                 break;
             }
         }
-        if !demo.page.contains("Ctrl-C") {
-            let mut said = String::new();
-            demo.child.stderr.take().context("its errors")?.read_to_string(&mut said).context("reading its errors")?;
-            anyhow::bail!("the demonstration ended early: {}{said}", demo.page);
+        if !demo.banner.contains("Ctrl-C") {
+            let mut stderr = String::new();
+            demo.child.stderr.take().context("stderr is piped")?.read_to_string(&mut stderr).context("reading stderr")?;
+            anyhow::bail!("the demo exited early: {}{stderr}", demo.banner);
         }
-        let socket = demo.page.lines().find_map(|l| l.trim().strip_prefix("export PEERMON_API="));
-        demo.socket = socket.context("the socket to use")?.to_string();
+
+        let socket = demo.banner.lines().find_map(|l| l.trim().strip_prefix("export PEERMON_API="));
+        demo.socket = socket.context("no socket path in the output")?.to_string();
         let row = |l: &str| -> Option<(String, i32)> {
-            let words: Vec<_> = l.split_whitespace().collect();
-            (words.len() == 4 && words[1].starts_with("http://")).then(|| Some((words[0].to_string(), words[3].parse().ok()?)))?
+            let fields: Vec<_> = l.split_whitespace().collect();
+            (fields.len() == 4 && fields[1].starts_with("http://")).then(|| Some((fields[0].to_string(), fields[3].parse().ok()?)))?
         };
-        demo.pids = demo.page.lines().filter_map(row).collect();
+        demo.pids = demo.banner.lines().filter_map(row).collect();
         Ok(demo)
     }
 
-    fn ask(&self, home: &Path, args: &[&str]) -> Result<Output> {
+    fn run(&self, home: &Path, args: &[&str]) -> Result<Output> {
         let out = peermon(home).env("PEERMON_API", &self.socket).args(args).output();
         out.with_context(|| format!("running peermon {args:?}"))
     }
 
-    /// What a command that must succeed prints.
-    fn answer(&self, home: &Path, args: &[&str]) -> Result<String> {
-        let out = self.ask(home, args)?;
+    /// Runs a command that must succeed and returns its standard output.
+    fn stdout(&self, home: &Path, args: &[&str]) -> Result<String> {
+        let out = self.run(home, args)?;
         ensure!(out.status.success(), "{args:?}: {}", text(&out.stderr));
         Ok(text(&out.stdout))
     }
 
     fn json(&self, home: &Path, args: &[&str]) -> Result<Value> {
-        serde_json::from_str(&self.answer(home, args)?).with_context(|| format!("the JSON of {args:?}"))
+        serde_json::from_str(&self.stdout(home, args)?).with_context(|| format!("parsing the output of {args:?}"))
     }
 }
 
 impl Drop for Demo {
     fn drop(&mut self) {
-        // It may have ended already; either way it is gone then.
+        // The process may have exited already.
         self.child.kill().ok();
         self.child.wait().ok();
     }
 }
 
-fn alive(pid: i32) -> bool {
-    // A zombie is waited for by its parent and does nothing any more.
-    let state = || fs::read_to_string(format!("/proc/{pid}/stat")).ok()?.rsplit_once(") ").map(|(_, rest)| rest.starts_with('Z'));
-    Pid::from_raw(pid).is_some_and(|p| test_kill_process(p).is_ok()) && state() == Some(false)
+fn is_running(pid: i32) -> bool {
+    // A zombie still accepts signals but counts as exited.
+    let is_zombie = || fs::read_to_string(format!("/proc/{pid}/stat")).ok()?.rsplit_once(") ").map(|(_, rest)| rest.starts_with('Z'));
+    Pid::from_raw(pid).is_some_and(|p| test_kill_process(p).is_ok()) && is_zombie() == Some(false)
 }
 
 #[test]
-fn a_demonstration_tells_programs_what_happens() -> Result<()> {
-    let dir = Directory::new()?;
+fn demo_json_reports_lifecycle_events() -> Result<()> {
+    let dir = TestDir::new()?;
     let out = run(dir.path(), &["demo", "--nodes", "2", "--exit-after", "0", "--json"])?;
     ensure!(out.status.success() && out.stderr.is_empty(), "{}", text(&out.stderr));
+
     let printed = text(&out.stdout);
     let lines: Vec<Value> = printed.lines().map(serde_json::from_str).collect::<Result<_, _>>().context(printed.clone())?;
     let events: Vec<_> = lines.iter().map(|l| l["event"].as_str().unwrap_or("none")).collect();
@@ -349,16 +361,16 @@ fn a_demonstration_tells_programs_what_happens() -> Result<()> {
 }
 
 #[test]
-fn a_demonstration_answers_every_command_and_ends_cleanly() -> Result<()> {
-    let dir = Directory::new()?;
+fn demo_serves_every_command_and_cleans_up() -> Result<()> {
+    let dir = TestDir::new()?;
     let home = dir.path();
     let mut demo = Demo::start(home)?;
     let names: Vec<_> = demo.pids.iter().map(|(n, _)| n.clone()).collect();
-    assert_eq!(names.len(), 5, "{}", demo.page);
+    assert_eq!(names.len(), 5, "{}", demo.banner);
     assert_eq!(names.iter().filter(|n| n.starts_with("here-")).count(), 2, "{names:?}");
     assert_eq!(names.iter().filter(|n| n.starts_with("replay-")).count(), 3, "{names:?}");
-    for part in ["NAME", "AVAILABLE", "replay", "Which to use now, and why:", "recorded traces"] {
-        assert!(demo.page.contains(part), "the demonstration does not show {part}:\n{}", demo.page);
+    for part in ["NAME", "AVAILABLE", "replay", "Best node:", "recorded traces"] {
+        assert!(demo.banner.contains(part), "expected {part:?} in the demo output:\n{}", demo.banner);
     }
 
     let nodes = demo.json(home, &["nodes", "--json"])?;
@@ -374,126 +386,132 @@ fn a_demonstration_answers_every_command_and_ends_cleanly() -> Result<()> {
         let replayed = node["facts"]["source"].as_str().is_some_and(|s| s.starts_with("replay"));
         assert_eq!(replayed, name.starts_with("replay-"), "{name}: {}", node["facts"]);
     }
-    assert!(demo.answer(home, &["nodes"])?.starts_with("NAME"));
-    assert!(demo.answer(home, &["nodes", "--state", "down"])?.is_empty());
+    assert!(demo.stdout(home, &["nodes"])?.starts_with("NAME"));
+    assert!(demo.stdout(home, &["nodes", "--state", "down"])?.is_empty());
 
     let best = demo.json(home, &["best", "-n", "9", "--json"])?;
     let first = &best[0];
     assert!(first["score"].is_f64() && first["reasons"][0].is_string(), "{best}");
-    let name = demo.answer(home, &["best"])?;
+    let name = demo.stdout(home, &["best"])?;
     assert!(names.contains(&name.trim().to_string()), "{name:?}");
-    assert!(demo.answer(home, &["best", "-n", "5", "--by", "mem", "--explain"])?.contains("memory available"));
+    assert!(demo.stdout(home, &["best", "-n", "5", "--by", "mem", "--explain"])?.contains("memory available"));
 
-    let shown = demo.answer(home, &["show", "here-1"])?;
+    let shown = demo.stdout(home, &["show", "here-1"])?;
     assert!(shown.starts_with("here-1 (this node), alive") && shown.contains("mem.available"), "{shown}");
-    let unknown = demo.ask(home, &["show", "nobody"])?;
+    let unknown = demo.run(home, &["show", "missing"])?;
     assert_eq!(unknown.status.code(), Some(1));
-    assert!(text(&unknown.stderr).contains("nobody"), "{}", text(&unknown.stderr));
+    assert!(text(&unknown.stderr).contains("missing"), "{}", text(&unknown.stderr));
 
     let status = demo.json(home, &["status", "--json"])?;
     assert_eq!(status["name"], "here-1");
     assert_eq!(status["nodes"]["alive"], 5);
-    assert!(demo.answer(home, &["status", "--all"])?.contains("gossip"));
-    let id = demo.answer(home, &["key", "show-node-id"])?;
+    assert!(demo.stdout(home, &["status", "--all"])?.contains("gossip"));
+    let id = demo.stdout(home, &["key", "show-node-id"])?;
     assert_eq!(status["id"].as_str(), Some(id.trim()));
     assert_eq!(demo.json(home, &["key", "list", "--json"])?[0]["sending"], true);
-    let token = demo.answer(home, &["invite"])?;
+    let token = demo.stdout(home, &["invite"])?;
     assert!(token.starts_with("pm1-") && token.lines().count() == 1, "{token:?}");
-    assert!(demo.answer(home, &["join", token.trim()])?.contains("through"), "its own token leads it to itself");
+    assert!(demo.stdout(home, &["join", token.trim()])?.contains("through"), "joining with the node's own token failed");
 
     for args in [&["nodes"][..], &["status"], &["nodes", "--json"], &["best", "-n", "5"], &["events"]] {
-        let mut c = peermon(home);
-        c.env("PEERMON_API", &demo.socket).args(args);
-        closed_pipe(c)?;
+        let mut command = peermon(home);
+        command.env("PEERMON_API", &demo.socket).args(args);
+        check_closed_pipe(command)?;
     }
 
-    // Somebody who follows hears that a node that is killed goes down, and it is not offered any more.
+    // Killing a node produces a `down` event and excludes it from placement.
     let (victim, pid) = demo.pids.iter().find(|(n, _)| n == "here-2").context("here-2")?.clone();
     let mut follower = peermon(home);
     follower.env("PEERMON_API", &demo.socket).args(["events", "--json"]).stdout(Stdio::piped());
-    let mut follower = follower.spawn().context("following")?;
-    let events = BufReader::new(follower.stdout.take().context("its output")?);
-    let (tell, lines) = std::sync::mpsc::channel();
-    std::thread::spawn(move || events.lines().map_while(Result::ok).try_for_each(|line| tell.send(line)));
-    // Only a stream that is open hears it: a rotation's own new records are the sign. Some may come before it is.
-    wait_for("a first event", PATIENCE, || {
-        drop(demo.ask(home, &["key", "rotate"]).map_err(|e| e.to_string())?);
+    let mut follower = follower.spawn().context("starting peermon events")?;
+    let events = BufReader::new(follower.stdout.take().context("stdout is piped")?);
+    let (sender, lines) = std::sync::mpsc::channel();
+    std::thread::spawn(move || events.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
+
+    // Trigger record events until one arrives, which proves that the stream is open.
+    wait_for("a first event", TIMEOUT, || {
+        drop(demo.run(home, &["key", "rotate"]).map_err(|e| e.to_string())?);
         lines.recv_timeout(Duration::from_secs(1)).map(drop).map_err(|e| e.to_string())
     })?;
+
     kill_process(Pid::from_raw(pid).context("a process")?, Signal::KILL).context("killing here-2")?;
     loop {
-        let line = lines.recv_timeout(PATIENCE).context("the follower hears nothing of it")?;
+        let line = lines.recv_timeout(TIMEOUT).context("waiting for the down event")?;
         let event: Value = serde_json::from_str(&line).context("an event")?;
         if event["event"] == "member" && event["name"] == victim.as_str() && event["state"] == "down" {
             break;
         }
     }
-    follower.kill().context("ending the follower")?;
+    follower.kill().context("killing the follower")?;
     follower.wait().context("waiting for the follower")?;
-    let offered = demo.answer(home, &["best", "-n", "9"])?;
-    assert!(!offered.lines().any(|l| l == victim), "{offered}");
-    // The table that is read may be some milliseconds behind the event.
-    wait_for("the reason why it is not offered", PATIENCE, || {
-        let explained = demo.answer(home, &["best", "-n", "9", "--explain"]).map_err(|e| e.to_string())?;
+
+    let eligible = demo.stdout(home, &["best", "-n", "9"])?;
+    assert!(!eligible.lines().any(|l| l == victim), "{eligible}");
+    // The snapshot can lag the event by a few milliseconds.
+    wait_for("the exclusion reason", TIMEOUT, || {
+        let explained = demo.stdout(home, &["best", "-n", "9", "--explain"]).map_err(|e| e.to_string())?;
         if explained.contains("here-2: down") { Ok(()) } else { Err(explained) }
     })?;
 
-    kill_process(Pid::from_child(&demo.child), Signal::TERM).context("ending the demonstration")?;
-    let status = demo.child.wait().context("waiting for it")?;
+    kill_process(Pid::from_child(&demo.child), Signal::TERM).context("stopping the demo")?;
+    let status = demo.child.wait().context("waiting for the demo")?;
     assert!(status.success(), "{status}");
     for (name, pid) in &demo.pids {
-        assert!(!alive(*pid), "{name} still runs");
+        assert!(!is_running(*pid), "{name} is still running");
     }
-    let left: Vec<_> = fs::read_dir(home).context("looking")?.flatten().map(|e| e.file_name()).collect();
-    assert!(!left.iter().any(|f| f.to_string_lossy().starts_with("peermon-demo")), "{left:?}");
+    let remaining: Vec<_> = fs::read_dir(home).context("listing temporary files")?.flatten().map(|e| e.file_name()).collect();
+    assert!(!remaining.iter().any(|f| f.to_string_lossy().starts_with("peermon-demo")), "{remaining:?}");
     Ok(())
 }
 
 #[test]
-fn daemons_do_not_survive_a_demonstration_that_is_killed() -> Result<()> {
-    let dir = Directory::new()?;
+fn killing_the_demo_kills_its_daemons() -> Result<()> {
+    let dir = TestDir::new()?;
     let mut demo = Demo::start(dir.path())?;
-    demo.child.kill().context("killing it")?;
-    demo.child.wait().context("waiting for it")?;
-    let all = demo.pids.clone();
-    assert_eq!(all.len(), 5);
-    wait_for("its daemons to end", PATIENCE, || match all.iter().find(|(_, pid)| alive(*pid)) {
-        Some((name, _)) => Err(format!("{name} still runs")),
+
+    demo.child.kill().context("killing the demo")?;
+    demo.child.wait().context("waiting for the demo")?;
+    let pids = demo.pids.clone();
+    assert_eq!(pids.len(), 5);
+    wait_for("the daemons to exit", TIMEOUT, || match pids.iter().find(|(_, pid)| is_running(*pid)) {
+        Some((name, _)) => Err(format!("{name} is still running")),
         None => Ok(()),
     })?;
     Ok(())
 }
 
 #[test]
-fn a_demonstration_can_end_by_itself() -> Result<()> {
-    let dir = Directory::new()?;
+fn demo_honours_exit_after() -> Result<()> {
+    let dir = TestDir::new()?;
     let out = run(dir.path(), &["demo", "--nodes", "1", "--exit-after", "0"])?;
     ensure!(out.status.success(), "{}", text(&out.stderr));
     assert!(text(&out.stdout).contains("here-1"));
     Ok(())
 }
 
-/// A daemon of its own, with everything in `home/NAME`.
-struct Running {
+/// A standalone daemon with its files in `home/NAME`, killed on drop.
+struct TestDaemon {
     child: Child,
     socket: String,
 }
 
-impl Running {
-    fn start(home: &Path, name: &str) -> Result<Running> {
-        let place = home.join(name);
-        fs::create_dir_all(&place).context("making its directory")?;
-        fs::write(place.join("peermon.toml"), "discovery.enabled = false\n").context("writing its configuration")?;
-        let path = |file: &str| place.join(file).display().to_string();
-        let log = fs::File::create(place.join("log")).context("making its log")?;
+impl TestDaemon {
+    fn start(home: &Path, name: &str) -> Result<TestDaemon> {
+        let dir = home.join(name);
+        fs::create_dir_all(&dir).context("creating the daemon's directory")?;
+        fs::write(dir.join("peermon.toml"), "discovery.enabled = false\n").context("writing the configuration")?;
+        let path = |file: &str| dir.join(file).display().to_string();
+        let log = fs::File::create(dir.join("log")).context("creating the log")?;
+
         let child = peermon(home)
             .args(["daemon", "--name", name, "--listen", "127.0.0.1:0", "--http", "off", "--socket", &path("sock")])
             .args(["--state-dir", &path("state"), "--config", &path("peermon.toml")])
             .stderr(log)
             .spawn()
             .context("starting a daemon")?;
-        let daemon = Running { child, socket: path("sock") };
-        wait_for("the daemon to answer", PATIENCE, || {
+        let daemon = TestDaemon { child, socket: path("sock") };
+
+        wait_for("the API to respond", TIMEOUT, || {
             let out = run(home, &["--api", &daemon.socket, "status"]).map_err(|e| e.to_string())?;
             if out.status.success() { Ok(()) } else { Err(text(&out.stderr)) }
         })?;
@@ -507,7 +525,7 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for TestDaemon {
     fn drop(&mut self) {
         self.child.kill().ok();
         self.child.wait().ok();
@@ -515,40 +533,42 @@ impl Drop for Running {
 }
 
 #[test]
-fn a_token_joins_a_running_daemon_and_one_that_is_started_later() -> Result<()> {
-    let dir = Directory::new()?;
+fn token_joins_running_and_stopped_daemons() -> Result<()> {
+    let dir = TestDir::new()?;
     let home = dir.path();
-    let (first, mut second) = (Running::start(home, "first")?, Running::start(home, "second")?);
+    let (first, mut second) = (TestDaemon::start(home, "first")?, TestDaemon::start(home, "second")?);
+
     let token = text(&run(home, &["--api", &first.socket, "invite"])?.stdout);
     let joined = run(home, &["--api", &second.socket, "join", token.trim()])?;
     ensure!(joined.status.success(), "{}", text(&joined.stderr));
-    assert!(text(&joined.stdout).starts_with("Joining that cluster through 127.0.0.1:"), "{}", text(&joined.stdout));
-    let mut all = vec!["first", "second"];
+    assert!(text(&joined.stdout).starts_with("Joining the cluster through 127.0.0.1:"), "{}", text(&joined.stdout));
+    let mut expected = vec!["first", "second"];
 
-    // Without --api the daemon of this machine would be asked, if it has one; a test leaves that alone.
+    // Without --api, `join` would reconfigure a real daemon on this machine.
     let third = if run(home, &["status"])?.status.success() {
-        peermon_testbed::say("skipped: joining before the daemon starts, since this machine runs a daemon of its own");
+        peermon_testbed::report("skipped: offline join, because a daemon is running on this machine");
         None
     } else {
         let state = home.join("third/state").display().to_string();
         let stored = run(home, &["join", token.trim(), "--state-dir", &state])?;
         ensure!(stored.status.success(), "{}", text(&stored.stderr));
         assert!(text(&stored.stdout).contains(&state) && text(&stored.stderr).contains("peermon daemon"), "{stored:?}");
-        all.push("third");
-        Some(Running::start(home, "third")?)
+        expected.push("third");
+        Some(TestDaemon::start(home, "third")?)
     };
+
     for daemon in [Some(&first), Some(&second), third.as_ref()].into_iter().flatten() {
-        wait_for("all to see all", PATIENCE, || {
+        wait_for("membership to converge", TIMEOUT, || {
             let seen = daemon.nodes(home).map_err(|e| e.to_string())?;
-            if seen == all { Ok(()) } else { Err(format!("{seen:?}")) }
+            if seen == expected { Ok(()) } else { Err(format!("{seen:?}")) }
         })?;
     }
 
-    // It says that it leaves, and ends well.
-    kill_process(Pid::from_child(&second.child), Signal::TERM).context("stopping the second")?;
-    let status = second.child.wait().context("waiting for it")?;
+    // SIGTERM causes a graceful leave.
+    kill_process(Pid::from_child(&second.child), Signal::TERM).context("stopping the second daemon")?;
+    let status = second.child.wait().context("waiting for the second daemon")?;
     assert!(status.success(), "{status}");
-    wait_for("the first to see it leave", PATIENCE, || {
+    wait_for("the leave to propagate", TIMEOUT, || {
         let out = run(home, &["--api", &first.socket, "nodes", "--state", "left"]).map_err(|e| e.to_string())?;
         if text(&out.stdout).contains("second") { Ok(()) } else { Err(text(&out.stderr)) }
     })?;

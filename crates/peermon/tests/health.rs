@@ -1,9 +1,9 @@
-//! Faults made for real on some of eight hosts, and what another one says of them: within seconds the right reason, no offer any
-//! more, and all clear when the fault is over.
+//! Injects real faults into hosts and checks that a peer reports the right reason, excludes the
+//! node from placement, and sees it recover.
 
 use anyhow::{Context, Result, ensure};
 use peermon_api::{BestQuery, Service};
-use peermon_testbed::{Cluster, Family, Host, Impairment, SmallDisk, Spec, WITHOUT_PROBES, say, wait_for, within, within_since};
+use peermon_testbed::{Cluster, Family, Host, Impairment, SmallDisk, DaemonSpec, WITHOUT_PROBES, report, wait_for, within, within_since};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::mount::{MountFlags, UnmountFlags, mount, mount_remount, unmount};
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit, setpriority_process};
@@ -18,275 +18,279 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_peermon");
-const JOIN: Duration = Duration::from_secs(3);
-/// A fault is seen by another node.
-const SEEN: Duration = Duration::from_secs(5);
-/// Twelve good tries in a row, one a second, and their way to the others.
-const CLEAR: Duration = Duration::from_secs(16);
+const JOIN_BOUND: Duration = Duration::from_secs(3);
+/// Time for a fault to become visible on another node.
+const DETECTION_BOUND: Duration = Duration::from_secs(5);
+/// Twelve successful probes at one per second, plus propagation.
+const RECOVERY_BOUND: Duration = Duration::from_secs(16);
 
-/// Who looks, and who suffers from what.
-const LOOKS: usize = 0;
-const DESCRIPTORS: usize = 1;
-const NAMES: usize = 2;
-const MOUNT: usize = 3;
-const FULL: usize = 4;
+/// Index of the observing node. The following constants assign one fault to each other node.
+const OBSERVER: usize = 0;
+const FD_LIMITED: usize = 1;
+const BROKEN_DNS: usize = 2;
+const HUNG_MOUNT: usize = 3;
+const FULL_DISK: usize = 4;
 const READ_ONLY: usize = 5;
 const LOSSY: usize = 6;
-/// One of those whose files are all right by then.
-const SHUT: usize = 7;
+const FIREWALLED: usize = 7;
 
-/// Open files of a process below which no fifty sockets can be opened; the daemon itself goes on with those it has.
-const FEW_FILES: u64 = 40;
+/// Too low for the socket probe's 50 sockets, but enough for the daemon to keep running.
+const LOW_FD_LIMIT: u64 = 40;
 
-/// What daemon `LOOKS` is told that is wrong with a node, by its record and by its own experience.
-fn findings(c: &Cluster, of: usize) -> Result<Vec<String>, String> {
-    let view = c.view(LOOKS, of)?;
-    let told = view.notices.into_iter().filter(|n| n.topic.starts_with("health.")).map(|n| n.text);
-    Ok(told.chain(view.avoided).collect())
+/// Returns the problems that [`OBSERVER`] knows of for `node`: its notices and failed peer probes.
+fn problems(cluster: &Cluster, node: usize) -> Result<Vec<String>, String> {
+    let view = cluster.view(OBSERVER, node)?;
+    let notices = view.notices.into_iter().filter(|n| n.topic.starts_with("health.")).map(|n| n.text);
+    Ok(notices.chain(view.avoided).collect())
 }
 
-/// Whether the node is shown with this finding and offered to nobody.
-fn is_found(c: &Cluster, of: usize, what: &str) -> Result<(), String> {
-    let found = findings(c, of)?;
-    if !found.iter().any(|f| f.contains(what)) {
-        return Err(format!("{} is said to have {found:?}, not {what:?}", c.daemons[of].name()));
+/// Checks that `node` reports the `expected` problem and is excluded from placement.
+fn check_fault(cluster: &Cluster, node: usize, expected: &str) -> Result<(), String> {
+    let found = problems(cluster, node)?;
+    if !found.iter().any(|f| f.contains(expected)) {
+        return Err(format!("{} reports {found:?}, expected {expected:?}", cluster.daemons[node].name()));
     }
-    is_offered(c, of, false)
+    check_eligible(cluster, node, false)
 }
 
-fn is_offered(c: &Cluster, of: usize, wanted: bool) -> Result<(), String> {
-    let name = c.daemons[of].name();
-    let offered = c.offers(LOOKS)?.iter().any(|o| o == name);
-    if offered == wanted { Ok(()) } else { Err(format!("{name} is {}offered", if offered { "" } else { "not " })) }
+fn check_eligible(cluster: &Cluster, node: usize, expected: bool) -> Result<(), String> {
+    let name = cluster.daemons[node].name();
+    let eligible = cluster.eligible_nodes(OBSERVER)?.iter().any(|o| o == name);
+    if eligible == expected { Ok(()) } else { Err(format!("{name} is {}eligible", if eligible { "" } else { "not " })) }
 }
 
-fn is_clear(c: &Cluster, of: usize) -> Result<(), String> {
-    match findings(c, of)? {
-        found if found.is_empty() => is_offered(c, of, true),
-        found => Err(format!("{} is said to have {found:?}", c.daemons[of].name())),
+fn check_healthy(cluster: &Cluster, node: usize) -> Result<(), String> {
+    match problems(cluster, node)? {
+        found if found.is_empty() => check_eligible(cluster, node, true),
+        found => Err(format!("{} reports {found:?}", cluster.daemons[node].name())),
     }
 }
 
 #[test]
-fn faults_are_told_with_their_reasons_and_are_over_when_they_are_over() {
-    let make = || Cluster::hosts(BINARY, 8, Family::Both);
-    Cluster::test(make, |c| {
-        let places: Vec<PathBuf> = (0..8).map(|i| c.directory.path().join(format!("place-{i}"))).collect();
-        places.iter().try_for_each(std::fs::create_dir).context("making places")?;
-        let disks = [FULL, READ_ONLY].map(|i| SmallDisk::mount(&places[i], 1 << 20));
+fn faults_are_detected_explained_and_cleared() {
+    let setup = || Cluster::without_daemons(BINARY, 8, Family::Both);
+    Cluster::test(setup, |cluster| {
+        let dirs: Vec<PathBuf> = (0..8).map(|i| cluster.directory.path().join(format!("place-{i}"))).collect();
+        dirs.iter().try_for_each(std::fs::create_dir).context("creating probe directories")?;
+        let disks = [FULL_DISK, READ_ONLY].map(|i| SmallDisk::mount(&dirs[i], 1 << 20));
         let [full, read_only] = disks;
         let (full, _read_only) = (full?, read_only?);
-        let token = c.directory.path().join("token");
+        let token = cluster.directory.path().join("token");
         std::fs::write(&token, "0123456789abcdef0123456789abcdef\n").context("writing a token")?;
-        std::fs::set_permissions(&token, std::fs::Permissions::from_mode(0o600)).context("making it private")?;
-        let fuse = Fuse::mount(&places[MOUNT])?;
-        let names = NameServer::start(&c.bed.hosts()[NAMES], c)?;
-        for (i, place) in places.iter().enumerate() {
-            // all see the same files: each looks at its own only
-            let mut config = format!("probes.write = [\"{}\"]\n", place.display());
-            if i == MOUNT {
+        std::fs::set_permissions(&token, std::fs::Permissions::from_mode(0o600)).context("setting token permissions")?;
+        let fuse = Fuse::mount(&dirs[HUNG_MOUNT])?;
+        let dns = NameServer::start(&cluster.testbed.hosts()[BROKEN_DNS], cluster)?;
+
+        for (i, dir) in dirs.iter().enumerate() {
+            // The hosts share a file system, so each probes only its own directory.
+            let mut config = format!("probes.write = [\"{}\"]\n", dir.display());
+            if i == HUNG_MOUNT {
                 config = "probes.write = []\n".into();
             } else {
                 config += "probes.without = [\"mount\"]\n";
             }
-            if i != NAMES {
+            if i != BROKEN_DNS {
                 config = config.replace("[\"mount\"]", "[\"mount\", \"resolver\"]");
             }
-            let spec = c.spec(i);
+            let spec = cluster.spec(i);
             let mut http = spec.http;
-            if i == SHUT {
+            if i == FIREWALLED {
                 http = Some((Ipv4Addr::UNSPECIFIED, 19811).into());
                 config += &format!("api.token_file = \"{}\"\n", token.display());
             }
-            c.add(Spec { http, config: spec.config.replace(WITHOUT_PROBES, "") + &config, ..spec })?;
+            cluster.add(DaemonSpec { http, config: spec.config.replace(WITHOUT_PROBES, "") + &config, ..spec })?;
         }
-        within(JOIN, "all see all after the start", || c.all_see_all())?;
-        wait_for("names to be looked up", SEEN * 8, || works(c, NAMES, "resolver"))?;
-        wait_for("files to be written", SEEN * 4, || works(c, FULL, "write").and_then(|()| works(c, READ_ONLY, "write")))?;
-        wait_for("the mount to answer", SEEN * 4, || works(c, MOUNT, "mount"))?;
-        wait_for("all to be offered", SEEN * 4, || (0..8).try_for_each(|i| is_clear(c, i)))?;
 
-        say("all faults at once");
+        within(JOIN_BOUND, "initial convergence", || cluster.check_converged())?;
+        wait_for("the resolver probe", DETECTION_BOUND * 8, || check_probe_passes(cluster, BROKEN_DNS, "resolver"))?;
+        wait_for("the write probe", DETECTION_BOUND * 4, || check_probe_passes(cluster, FULL_DISK, "write").and_then(|()| check_probe_passes(cluster, READ_ONLY, "write")))?;
+        wait_for("the mount probe", DETECTION_BOUND * 4, || check_probe_passes(cluster, HUNG_MOUNT, "mount"))?;
+        wait_for("all nodes to be healthy", DETECTION_BOUND * 4, || (0..8).try_for_each(|i| check_healthy(cluster, i)))?;
+
+        report("injecting all faults");
         let start = Instant::now();
-        limit_files(c, DESCRIPTORS, Some(FEW_FILES))?;
-        names.mode(Mode::Silent);
+        limit_files(cluster, FD_LIMITED, Some(LOW_FD_LIMIT))?;
+        dns.set_mode(Mode::Silent);
         fuse.hangs.store(true, Ordering::Relaxed);
         full.fill()?;
         let no_flags = c"";
-        mount_remount(&places[READ_ONLY], MountFlags::RDONLY, no_flags).context("making a file system read-only")?;
-        // of what comes to it: what it sends arrives
-        c.bed.impair(LOSSY, Impairment { loss_percent: 80, ..Impairment::default() })?;
-        let seen = |of: usize, what: &str| within_since(start, SEEN, &format!("seen: {what}"), || is_found(c, of, what));
-        seen(DESCRIPTORS, "no sockets left")?;
-        seen(FULL, "is on a full file system")?;
-        seen(READ_ONLY, "is on a read-only file system")?;
-        seen(MOUNT, "does not answer")?;
-        seen(NAMES, "does not answer")?;
-        // whether the one who looks is a neighbour, and what the others have told by then, is a matter of the rings
+        mount_remount(&dirs[READ_ONLY], MountFlags::RDONLY, no_flags).context("making a file system read-only")?;
+        // The loss affects inbound packets only.
+        cluster.testbed.impair(LOSSY, Impairment { loss_percent: 80, ..Impairment::default() })?;
+
+        let detected = |node: usize, expected: &str| within_since(start, DETECTION_BOUND, &format!("detected: {expected}"), || check_fault(cluster, node, expected));
+        detected(FD_LIMITED, "no sockets left")?;
+        detected(FULL_DISK, "is on a full file system")?;
+        detected(READ_ONLY, "is on a read-only file system")?;
+        detected(HUNG_MOUNT, "does not answer")?;
+        detected(BROKEN_DNS, "does not answer")?;
+        // The reason depends on whether the observer is a ring neighbour of the node.
         let reasons = ["are lost", "did not answer", "missed probes", "get no answers"];
-        let any =
-            || reasons.iter().map(|r| is_found(c, LOSSY, r)).find(Result::is_ok).unwrap_or_else(|| is_found(c, LOSSY, "loss"));
-        within_since(start, SEEN, "seen: loss", any)?;
-        let told = c.view(LOOKS, FULL).map_err(anyhow::Error::msg)?.notices;
-        let since = told.iter().find(|n| n.topic == "health.write").and_then(|n| n.seconds).context("it has a beginning")?;
-        ensure!(since <= start.elapsed().as_secs_f64() + 2.0, "it began {since} s ago");
+        let loss_detected =
+            || reasons.iter().map(|r| check_fault(cluster, LOSSY, r)).find(Result::is_ok).unwrap_or_else(|| check_fault(cluster, LOSSY, "loss"));
+        within_since(start, DETECTION_BOUND, "detected: loss", loss_detected)?;
 
-        say("the name server answers wrongly, then late");
-        names.mode(Mode::Wrong);
-        within(SEEN, "seen: wrong addresses", || is_found(c, NAMES, "wrong addresses"))?;
-        names.mode(Mode::Late);
-        within(SEEN, "seen: late", || is_found(c, NAMES, "late"))?;
+        let notices = cluster.view(OBSERVER, FULL_DISK).map_err(anyhow::Error::msg)?.notices;
+        let since = notices.iter().find(|n| n.topic == "health.write").and_then(|n| n.seconds).context("the notice has no start time")?;
+        ensure!(since <= start.elapsed().as_secs_f64() + 2.0, "the fault started {since} s ago");
 
-        say("an API port that nobody can connect to");
-        let closed = [
+        report("injecting wrong, then slow, DNS responses");
+        dns.set_mode(Mode::WrongAddress);
+        within(DETECTION_BOUND, "detected: wrong addresses", || check_fault(cluster, BROKEN_DNS, "wrong addresses"))?;
+        dns.set_mode(Mode::Slow);
+        within(DETECTION_BOUND, "detected: slow DNS", || check_fault(cluster, BROKEN_DNS, "late"))?;
+
+        report("blocking an API port");
+        let firewall = [
             "nft",
             "add table inet shut; add chain inet shut in { type filter hook input priority 0; }; \
                        add rule inet shut in iifname eth0 tcp dport 19811 reject",
         ];
-        c.bed.hosts()[SHUT].run(&closed)?;
-        within(SEEN * 2, "seen: no connection", || is_found(c, SHUT, "does not accept connections"))?;
+        cluster.testbed.hosts()[FIREWALLED].run(&firewall)?;
+        within(DETECTION_BOUND * 2, "detected: blocked port", || check_fault(cluster, FIREWALLED, "does not accept connections"))?;
 
-        say("all faults over");
-        c.bed.hosts()[SHUT].run(&["nft", "delete table inet shut"])?;
-        limit_files(c, DESCRIPTORS, None)?;
-        names.mode(Mode::Right);
+        report("removing all faults");
+        cluster.testbed.hosts()[FIREWALLED].run(&["nft", "delete table inet shut"])?;
+        limit_files(cluster, FD_LIMITED, None)?;
+        dns.set_mode(Mode::Correct);
         fuse.hangs.store(false, Ordering::Relaxed);
-        full.make_room()?;
-        mount_remount(&places[READ_ONLY], MountFlags::empty(), no_flags).context("making it writable again")?;
-        c.bed.impair(LOSSY, Impairment::default())?;
-        within(CLEAR, "all clear", || (0..8).try_for_each(|i| is_clear(c, i)))
+        full.free_space()?;
+        mount_remount(&dirs[READ_ONLY], MountFlags::empty(), no_flags).context("remounting read-write")?;
+        cluster.testbed.impair(LOSSY, Impairment::default())?;
+        within(RECOVERY_BOUND, "recovery", || (0..8).try_for_each(|i| check_healthy(cluster, i)))
     });
 }
 
-/// Who suffers in the small cluster.
+/// Indices of the faulty nodes in the four-node test.
 const STOPPED: usize = 1;
-const DEAF: usize = 2;
-/// How long the kernel's share of the processors counts: the least there is, for a test cannot wait three minutes.
+const INBOUND_BLOCKED: usize = 2;
+/// The minimum `probes.cpu_window`; the default of three minutes is too slow for a test.
 const CPU_WINDOW: Duration = Duration::from_secs(10);
-/// It ends at the end of a step.
+/// Granularity with which the window expires.
 const CPU_STEP: Duration = Duration::from_secs(5);
 
-/// Why `LOOKS` offers a node to nobody, in words; an error while it does.
-fn left_out(c: &Cluster, of: usize) -> Result<String, String> {
-    let name = c.daemons[of].name();
+/// Returns why [`OBSERVER`] excludes `node` from placement, or an error if it is eligible.
+fn exclusion_reason(cluster: &Cluster, node: usize) -> Result<String, String> {
+    let name = cluster.daemons[node].name();
     let query = BestQuery { n: 9, explain: true, ..BestQuery::default() };
-    let answer = c.daemons[LOOKS].ask().best(&query).map_err(|e| e.to_string())?;
-    let found = answer.left_out.into_iter().find(|l| l.name == name).map(|l| l.reason);
-    found.ok_or_else(|| format!("{name} is offered"))
+    let response = cluster.daemons[OBSERVER].client().best(&query).map_err(|e| e.to_string())?;
+    let found = response.left_out.into_iter().find(|l| l.name == name).map(|l| l.reason);
+    found.ok_or_else(|| format!("{name} is eligible"))
 }
 
-fn left_out_for(c: &Cluster, of: usize, reasons: &[&str]) -> Result<(), String> {
-    let why = left_out(c, of)?;
-    if reasons.iter().any(|r| why.contains(r)) { Ok(()) } else { Err(format!("{} is left out: {why}", c.daemons[of].name())) }
+fn check_excluded(cluster: &Cluster, node: usize, reasons: &[&str]) -> Result<(), String> {
+    let reason = exclusion_reason(cluster, node)?;
+    if reasons.iter().any(|r| reason.contains(r)) { Ok(()) } else { Err(format!("{} is excluded: {reason}", cluster.daemons[node].name())) }
 }
 
 #[test]
-fn daemons_stopped_and_deaf_and_kernels_that_take_all_processors_are_told() {
-    let make = || Cluster::hosts(BINARY, 4, Family::Both);
-    Cluster::test(make, |c| {
+fn stopped_unreachable_and_overloaded_nodes_are_excluded() {
+    let setup = || Cluster::without_daemons(BINARY, 4, Family::Both);
+    Cluster::test(setup, |cluster| {
         for i in 0..4 {
-            let spec = c.spec(i);
-            // What the processors' own probe says is all that this machine adds. The daemons must be heard beside what is to come.
+            let spec = cluster.spec(i);
+            // Keep only the CPU probe. Real-time priority keeps the daemons running under load.
             let config = spec.config.replace(WITHOUT_PROBES, "")
                 + "realtime = \"auto\"\nprobes.cpu_window = \"10s\"\n\
                    probes.without = [\"sockets\", \"resolver\", \"mount\", \"write\", \"fork\", \"limits\", \"ssh\", \"time\", \"kmsg\"]\n";
-            c.add(Spec { config, ..spec })?;
+            cluster.add(DaemonSpec { config, ..spec })?;
         }
-        within(JOIN, "all see all after the start", || c.all_see_all())?;
-        let all_clear = |c: &Cluster| (0..4).try_for_each(|i| is_clear(c, i));
-        wait_for("all to be offered", CPU_WINDOW * 4, || all_clear(c))?;
 
-        say("one daemon stopped");
-        c.daemons[STOPPED].signal(Signal::STOP)?;
-        within(SEEN, "seen: stopped", || left_out_for(c, STOPPED, &["down: it answers nobody"]))?;
-        c.daemons[STOPPED].signal(Signal::CONT)?;
-        within(CLEAR, "all clear after it goes on", || all_clear(c))?;
+        within(JOIN_BOUND, "initial convergence", || cluster.check_converged())?;
+        let all_healthy = |cluster: &Cluster| (0..4).try_for_each(|i| check_healthy(cluster, i));
+        wait_for("all nodes to be healthy", CPU_WINDOW * 4, || all_healthy(cluster))?;
 
-        say("nothing arrives at one, though all it sends does");
-        let others = (0..4).filter(|i| *i != DEAF).collect();
-        c.bed.impair(DEAF, Impairment { deaf_to: others, ..Impairment::default() })?;
-        let reasons = ["did not answer", "missed probes", "get no answers", "are lost", "down: it answers nobody"];
-        within(SEEN, "seen: deaf", || left_out_for(c, DEAF, &reasons))?;
-        c.bed.impair(DEAF, Impairment::default())?;
-        within(CLEAR, "all clear after it hears again", || all_clear(c))?;
+        report("stopping one daemon");
+        cluster.daemons[STOPPED].signal(Signal::STOP)?;
+        within(DETECTION_BOUND, "detected: stopped daemon", || check_excluded(cluster, STOPPED, &["down"]))?;
+        cluster.daemons[STOPPED].signal(Signal::CONT)?;
+        within(RECOVERY_BOUND, "recovery after SIGCONT", || all_healthy(cluster))?;
 
-        // All hosts of this test have one kernel, so all say so, and nobody is left to offer.
-        say("the kernel takes all processors");
-        let burning = Burning::start()?;
-        let all_say_so = || (0..4).try_for_each(|i| is_found(c, i, "the kernel itself used over 95 %"));
-        within(SEEN, "seen: system CPU", all_say_so)?;
-        let offered = c.offers(LOOKS).map_err(anyhow::Error::msg)?;
-        ensure!(offered.is_empty(), "{offered:?} are offered");
-        drop(burning);
-        within(CPU_WINDOW + CPU_STEP + CLEAR, "all clear after the kernel rests", || all_clear(c))
+        report("dropping one node's inbound packets");
+        let others = (0..4).filter(|i| *i != INBOUND_BLOCKED).collect();
+        cluster.testbed.impair(INBOUND_BLOCKED, Impairment { drop_from: others, ..Impairment::default() })?;
+        let reasons = ["did not answer", "missed probes", "get no answers", "are lost", "down"];
+        within(DETECTION_BOUND, "detected: inbound loss", || check_excluded(cluster, INBOUND_BLOCKED, &reasons))?;
+        cluster.testbed.impair(INBOUND_BLOCKED, Impairment::default())?;
+        within(RECOVERY_BOUND, "recovery from inbound loss", || all_healthy(cluster))?;
+
+        // The hosts share one kernel, so all of them become unhealthy.
+        report("saturating the CPUs with system time");
+        let load = SystemCpuLoad::start()?;
+        let all_report_it = || (0..4).try_for_each(|i| check_fault(cluster, i, "the kernel itself used over 95 %"));
+        within(DETECTION_BOUND, "detected: system CPU", all_report_it)?;
+        let eligible = cluster.eligible_nodes(OBSERVER).map_err(anyhow::Error::msg)?;
+        ensure!(eligible.is_empty(), "{eligible:?} are still eligible");
+        drop(load);
+        within(CPU_WINDOW + CPU_STEP + RECOVERY_BOUND, "recovery from system CPU load", || all_healthy(cluster))
     });
 }
 
-/// Thirty times what others get: above 95 % beside a busy program, and whoever asks the daemons is still answered in time.
-const BURNS_AT: i32 = -15;
+/// About 30 times the default weight: over 95% of a contended CPU, without starving the test.
+const LOAD_NICENESS: i32 = -15;
 
-/// A process for each processor that has the kernel fill memory with zeroes, before all others of this machine.
-struct Burning(Vec<Child>);
+/// One high-priority `dd` per CPU, spending its time in the kernel.
+struct SystemCpuLoad(Vec<Child>);
 
-impl Burning {
+impl SystemCpuLoad {
     fn start() -> Result<Self> {
-        let mut burning = Burning(Vec::new());
-        for _ in 0..std::thread::available_parallelism().context("counting processors")?.get() {
+        let mut load = SystemCpuLoad(Vec::new());
+        for _ in 0..std::thread::available_parallelism().context("counting CPUs")?.get() {
             let mut dd = Command::new("setsid");
             dd.args(["dd", "if=/dev/zero", "of=/dev/null", "bs=16M"]).stderr(Stdio::null());
-            burning.0.push(dd.spawn().context("starting dd")?);
+            load.0.push(dd.spawn().context("starting dd")?);
         }
-        for child in &burning.0 {
+
+        for child in &load.0 {
             let pid = Pid::from_child(child);
-            setpriority_process(Some(pid), BURNS_AT).context("giving dd priority")?;
-            // Kernels that share processors among sessions first want to be told of the session, too: once it is one of its own,
-            // which it is when setsid has become dd.
+            setpriority_process(Some(pid), LOAD_NICENESS).context("giving dd priority")?;
+            // With autogroup scheduling, the session needs the priority too. The new session exists
+            // once `setsid` has executed `dd`.
             let process = PathBuf::from(format!("/proc/{}", child.id()));
-            wait_for("dd's own session", SEEN, || match std::fs::read_to_string(process.join("comm")) {
+            wait_for("setsid to execute dd", DETECTION_BOUND, || match std::fs::read_to_string(process.join("comm")) {
                 Ok(name) if name.trim_end() == "dd" => Ok(()),
                 other => Err(format!("not yet: {other:?}")),
             })?;
             let group = process.join("autogroup");
             if group.exists() {
-                std::fs::write(&group, BURNS_AT.to_string()).context("giving dd's session priority")?;
+                std::fs::write(&group, LOAD_NICENESS.to_string()).context("giving dd's session priority")?;
             }
         }
-        Ok(burning)
+        Ok(load)
     }
 }
 
-impl Drop for Burning {
+impl Drop for SystemCpuLoad {
     fn drop(&mut self) {
         for child in &mut self.0 {
-            // it runs until it is killed
             child.kill().and_then(|()| child.wait()).ok();
         }
     }
 }
 
-/// Whether a probe of a daemon has been good; of names, each.
-fn works(c: &Cluster, i: usize, probe: &str) -> Result<(), String> {
-    let health = c.daemons[i].ask().health().map_err(|e| e.to_string())?;
-    let good = health.probes.iter().filter(|p| p.probe == probe);
-    if good.clone().count() > 0 && good.clone().all(|p| p.history.ends_with('.') && (probe != "resolver" || p.tries > 6)) {
+/// Checks that every instance of `probe` last succeeded. The resolver must have tried each name.
+fn check_probe_passes(cluster: &Cluster, i: usize, probe: &str) -> Result<(), String> {
+    let health = cluster.daemons[i].client().health().map_err(|e| e.to_string())?;
+    let probes = health.probes.iter().filter(|p| p.probe == probe);
+    if probes.clone().count() > 0 && probes.clone().all(|p| p.history.ends_with('.') && (probe != "resolver" || p.attempts > 6)) {
         return Ok(());
     }
-    Err(format!("{probe} of {}: {:?}", c.daemons[i].name(), good.collect::<Vec<_>>()))
+    Err(format!("{probe} of {}: {:?}", cluster.daemons[i].name(), probes.collect::<Vec<_>>()))
 }
 
-/// Leaves a daemon so many open files, or as many as it had.
-fn limit_files(c: &Cluster, i: usize, most: Option<u64>) -> Result<()> {
-    let pid = c.daemons[i].pid().and_then(|p| Pid::from_raw(p.try_into().ok()?)).context("it runs")?;
+/// Sets a daemon's open file limit, or restores it with `None`.
+fn limit_files(cluster: &Cluster, i: usize, max: Option<u64>) -> Result<()> {
+    let pid = cluster.daemons[i].pid().and_then(|p| Pid::from_raw(p.try_into().ok()?)).context("the daemon is not running")?;
     let before = rustix::process::getrlimit(Resource::Nofile);
-    let limit = Rlimit { current: most.or(before.current), maximum: before.maximum };
+    let limit = Rlimit { current: max.or(before.current), maximum: before.maximum };
     prlimit(Some(pid), Resource::Nofile, limit).context("limiting the open files of a daemon").map(drop)
 }
 
-/// A FUSE file system with nothing but its root, whose program answers or hangs.
+/// An empty FUSE file system that can be made to hang.
 struct Fuse {
     path: PathBuf,
     hangs: Arc<AtomicBool>,
-    ended: Arc<AtomicBool>,
+    stopped: Arc<AtomicBool>,
 }
 
 impl Fuse {
@@ -295,11 +299,12 @@ impl Fuse {
         let options = format!("fd={},rootmode=40000,user_id=0,group_id=0", device.as_raw_fd());
         let options = std::ffi::CString::new(options).context("mount options")?;
         mount("test", path, "fuse", MountFlags::empty(), options.as_c_str()).context("mounting a FUSE file system")?;
-        let fuse = Fuse { path: path.into(), hangs: Arc::default(), ended: Arc::default() };
-        let (hangs, ended) = (Arc::clone(&fuse.hangs), Arc::clone(&fuse.ended));
+
+        let fuse = Fuse { path: path.into(), hangs: Arc::default(), stopped: Arc::default() };
+        let (hangs, stopped) = (Arc::clone(&fuse.hangs), Arc::clone(&fuse.stopped));
         std::thread::spawn(move || {
             let mut request = vec![0; 64 << 10];
-            while !ended.load(Ordering::Relaxed) {
+            while !stopped.load(Ordering::Relaxed) {
                 let wait = rustix::time::Timespec { tv_sec: 0, tv_nsec: 20_000_000 };
                 let mut fds = [PollFd::new(&device, PollFlags::IN)];
                 if hangs.load(Ordering::Relaxed) {
@@ -307,7 +312,7 @@ impl Fuse {
                 } else if poll(&mut fds, Some(&wait)).is_ok_and(|n| n > 0) {
                     let Ok(n) = device.read(&mut request) else { return };
                     if let Some(reply) = fuse_reply(&request[..n]) {
-                        // whoever asked may be gone
+                        // The request may have been interrupted.
                         device.write_all(&reply).ok();
                     }
                 }
@@ -319,18 +324,18 @@ impl Fuse {
 
 impl Drop for Fuse {
     fn drop(&mut self) {
-        self.ended.store(true, Ordering::Relaxed);
+        self.stopped.store(true, Ordering::Relaxed);
         if let Err(e) = unmount(&self.path, UnmountFlags::DETACH) {
-            say(&format!("cannot unmount {}: {e}", self.path.display()));
+            report(&format!("cannot unmount {}: {e}", self.path.display()));
         }
     }
 }
 
-/// What the kernel is told (include/uapi/linux/fuse.h): the protocol's version, the root's attributes, and the file system's size.
+/// Builds the reply to a FUSE request (see `include/uapi/linux/fuse.h`).
 fn fuse_reply(request: &[u8]) -> Option<Vec<u8>> {
-    const NO_SUCH_CALL: i32 = -38;
-    let number = |at: usize| Some(u32::from_le_bytes(request.get(at..at + 4)?.try_into().ok()?));
-    let (opcode, unique) = (number(4)?, request.get(8..16)?);
+    const ENOSYS_REPLY: i32 = -38;
+    let read_u32 = |offset: usize| Some(u32::from_le_bytes(request.get(offset..offset + 4)?.try_into().ok()?));
+    let (opcode, unique) = (read_u32(4)?, request.get(8..16)?);
     let (error, body) = match opcode {
         // INIT: version 7.31
         26 => {
@@ -349,10 +354,11 @@ fn fuse_reply(request: &[u8]) -> Option<Vec<u8>> {
         }
         // STATFS
         17 => (0, vec![0; 80]),
-        // FORGET and INTERRUPT want no answer
+        // FORGET, INTERRUPT and BATCH_FORGET have no reply.
         2 | 36 | 42 => return None,
-        _ => (NO_SUCH_CALL, Vec::new()),
+        _ => (ENOSYS_REPLY, Vec::new()),
     };
+
     let mut reply = ((16 + body.len()) as u32).to_le_bytes().to_vec();
     reply.extend(error.to_le_bytes());
     reply.extend(unique);
@@ -360,53 +366,54 @@ fn fuse_reply(request: &[u8]) -> Option<Vec<u8>> {
     Some(reply)
 }
 
-/// How a name server answers.
+/// Behaviour of the fake name server.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mode {
-    Right,
+    Correct,
     Silent,
-    Wrong,
-    Late,
+    WrongAddress,
+    Slow,
 }
 
-const MODES: [Mode; 4] = [Mode::Right, Mode::Silent, Mode::Wrong, Mode::Late];
+const MODES: [Mode; 4] = [Mode::Correct, Mode::Silent, Mode::WrongAddress, Mode::Slow];
 
-/// A name server that knows the nodes, on a host's loopback address.
+/// A fake name server on a host's loopback address that resolves the node names.
 struct NameServer {
     mode: Arc<AtomicU8>,
-    ended: Arc<AtomicBool>,
+    stopped: Arc<AtomicBool>,
 }
 
-/// Longer than a probe calls in time, shorter than it waits.
-const LATE: Duration = Duration::from_millis(1_200);
+/// Above the probe's slow threshold but below its timeout.
+const SLOW_DELAY: Duration = Duration::from_millis(1_200);
 
 impl NameServer {
-    fn start(host: &Host, c: &Cluster) -> Result<Self> {
-        let known: Vec<(String, IpAddr)> =
-            c.bed.hosts().iter().enumerate().map(|(i, h)| (format!("node-{}", i + 1), h.address())).collect();
-        let server = NameServer { mode: Arc::default(), ended: Arc::default() };
-        let (mode, ended) = (Arc::clone(&server.mode), Arc::clone(&server.ended));
-        let here = SocketAddr::from((Ipv4Addr::LOCALHOST, 53));
-        host.resolve_with(&[here.ip()])?;
-        host.thread(move || -> std::io::Result<()> {
-            let socket = UdpSocket::bind(here)?;
+    fn start(host: &Host, cluster: &Cluster) -> Result<Self> {
+        let records: Vec<(String, IpAddr)> =
+            cluster.testbed.hosts().iter().enumerate().map(|(i, h)| (format!("node-{}", i + 1), h.address())).collect();
+        let server = NameServer { mode: Arc::default(), stopped: Arc::default() };
+        let (mode, stopped) = (Arc::clone(&server.mode), Arc::clone(&server.stopped));
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 53));
+        host.set_nameservers(&[address.ip()])?;
+
+        host.spawn_thread(move || -> std::io::Result<()> {
+            let socket = UdpSocket::bind(address)?;
             socket.set_read_timeout(Some(Duration::from_millis(50)))?;
-            let mut late: Vec<(Instant, Vec<u8>, SocketAddr)> = Vec::new();
-            let mut question = [0; 512];
-            while !ended.load(Ordering::Relaxed) {
+            let mut delayed: Vec<(Instant, Vec<u8>, SocketAddr)> = Vec::new();
+            let mut query = [0; 512];
+            while !stopped.load(Ordering::Relaxed) {
                 let mode = MODES[usize::from(mode.load(Ordering::Relaxed))];
-                if let Ok((n, from)) = socket.recv_from(&mut question)
-                    && let Some(answer) = answer(&question[..n], &known, mode == Mode::Wrong)
+                if let Ok((n, from)) = socket.recv_from(&mut query)
+                    && let Some(response) = dns_response(&query[..n], &records, mode == Mode::WrongAddress)
                 {
                     match mode {
                         Mode::Silent => {}
-                        Mode::Late => late.push((Instant::now() + LATE, answer, from)),
-                        Mode::Right | Mode::Wrong => drop(socket.send_to(&answer, from)?),
+                        Mode::Slow => delayed.push((Instant::now() + SLOW_DELAY, response, from)),
+                        Mode::Correct | Mode::WrongAddress => drop(socket.send_to(&response, from)?),
                     }
                 }
-                for (_, answer, to) in late.extract_if(.., |(at, ..)| *at <= Instant::now()) {
-                    // who asked may have given up
-                    socket.send_to(&answer, to).ok();
+                for (_, response, to) in delayed.extract_if(.., |(at, ..)| *at <= Instant::now()) {
+                    // The client may have timed out.
+                    socket.send_to(&response, to).ok();
                 }
             }
             Ok(())
@@ -414,7 +421,7 @@ impl NameServer {
         Ok(server)
     }
 
-    fn mode(&self, mode: Mode) {
+    fn set_mode(&self, mode: Mode) {
         let number = MODES.iter().position(|m| *m == mode).unwrap_or_default();
         self.mode.store(number as u8, Ordering::Relaxed);
     }
@@ -422,27 +429,28 @@ impl NameServer {
 
 impl Drop for NameServer {
     fn drop(&mut self) {
-        self.ended.store(true, Ordering::Relaxed);
+        self.stopped.store(true, Ordering::Relaxed);
     }
 }
 
-/// The answer to a question (RFC 1035, 4.1): the address of a node, another one if it shall be wrong, or that there is none.
-fn answer(question: &[u8], known: &[(String, IpAddr)], wrong: bool) -> Option<Vec<u8>> {
-    let first = usize::from(*question.get(12)?);
-    let name = String::from_utf8_lossy(question.get(13..13 + first)?).to_lowercase();
+/// Builds a response (RFC 1035, section 4.1): the node's address, a false one, or NXDOMAIN.
+fn dns_response(query: &[u8], records: &[(String, IpAddr)], falsify: bool) -> Option<Vec<u8>> {
+    let label_len = usize::from(*query.get(12)?);
+    let name = String::from_utf8_lossy(query.get(13..13 + label_len)?).to_lowercase();
     let mut end = 12;
-    while *question.get(end)? != 0 {
-        end += 1 + usize::from(question[end]);
+    while *query.get(end)? != 0 {
+        end += 1 + usize::from(query[end]);
     }
     end += 5;
-    let asks_ipv4 = question.get(end - 4..end - 2)? == [0, 1];
-    let address = known.iter().find(|(n, _)| *n == name).map(|(_, a)| *a);
-    let mut out = question[..end].to_vec();
+    let is_type_a = query.get(end - 4..end - 2)? == [0, 1];
+
+    let address = records.iter().find(|(n, _)| *n == name).map(|(_, a)| *a);
+    let mut out = query[..end].to_vec();
     out[2..12].copy_from_slice(&[0x81, if address.is_some() { 0x80 } else { 0x83 }, 0, 1, 0, 0, 0, 0, 0, 0]);
-    if let (Some(IpAddr::V4(ip)), true) = (address, asks_ipv4) {
+    if let (Some(IpAddr::V4(ip)), true) = (address, is_type_a) {
         out[7] = 1;
         out.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 0, 0, 4]);
-        out.extend(if wrong { [10, 9, 9, 9] } else { ip.octets() });
+        out.extend(if falsify { [10, 9, 9, 9] } else { ip.octets() });
     }
     Some(out)
 }

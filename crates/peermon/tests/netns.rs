@@ -1,181 +1,188 @@
-//! Real daemons in network namespaces: they find each other, notice a crash, a return, a cut and its end, and bear loss.
+//! Membership tests with real daemons in network namespaces: joins, crashes, partitions and loss.
 //!
-//! Machines that run tests are busy at times, so a bound is printed beside what was measured, and only [`MARGIN`] times the
-//! bound fails.
+//! Each timing is printed next to its bound. To tolerate busy machines, a test fails only above
+//! [`MARGIN`] times the bound.
 
 use anyhow::{Context, Result, ensure};
 use peermon_api::{Event, NextEvent, NodesQuery, Service, State};
-use peermon_testbed::{Cluster, Family, Impairment, MARGIN, Spec, say, wait_for, within, within_since};
+use peermon_testbed::{Cluster, Family, Impairment, MARGIN, DaemonSpec, report, wait_for, within, within_since};
 use std::time::{Duration, Instant};
 
-/// All see all after the start: what a person waits for without wondering.
-const JOIN: Duration = Duration::from_secs(3);
-/// A crash is known everywhere, at a period of 1 s (docs/internals/gossip.md, "Bound").
-const DOWN: Duration = Duration::from_millis(2500);
-/// One half takes the other half for dead: too few neighbours are left to accuse all, so that it may take the backstop of five
-/// periods and the next look.
-const HALF_DOWN: Duration = Duration::from_millis(5300);
-/// All see all after a cut has ended.
-const HEAL: Duration = Duration::from_secs(5);
-/// No vitals get older at a period of 1 s, even while others crash (docs/internals/gossip-figures.md).
-const AGE: Duration = Duration::from_millis(1300);
-/// How long the network is cut, and how long it is lossy.
-const CUT: Duration = Duration::from_secs(30);
-const LOSSY: Duration = Duration::from_secs(20);
+/// Time for a new cluster to converge.
+const JOIN_BOUND: Duration = Duration::from_secs(3);
+/// Time for all nodes to detect a crash at a 1 s period (see docs/internals/gossip.md).
+const DETECTION_BOUND: Duration = Duration::from_millis(2500);
+/// Time to detect a partition. With too few monitors left to confirm suspicions, this takes the
+/// five-period fallback timeout plus one check.
+const PARTITION_BOUND: Duration = Duration::from_millis(5300);
+/// Time to converge after a partition heals.
+const HEAL_BOUND: Duration = Duration::from_secs(5);
+/// Maximum age of vitals at a 1 s period (see docs/internals/gossip-figures.md).
+const AGE_BOUND: Duration = Duration::from_millis(1300);
+const PARTITION_DURATION: Duration = Duration::from_secs(30);
+const LOSS_DURATION: Duration = Duration::from_secs(20);
 
 const BINARY: &str = env!("CARGO_BIN_EXE_peermon");
 
-/// Five on both address families, by seeds: what most tests need.
-fn five() -> Result<Cluster> {
+/// Starts five dual-stack nodes that join through a seed.
+fn five_nodes() -> Result<Cluster> {
     Cluster::new(BINARY, 5, Family::Both)
 }
 
 /// Waits until all daemons see all others.
-fn all_see_all(c: &Cluster, bound: Duration) -> Result<()> {
-    within(bound, "all see all", || c.all_see_all())
+fn wait_for_convergence(cluster: &Cluster, bound: Duration) -> Result<()> {
+    within(bound, "convergence", || cluster.check_converged())
 }
 
 #[test]
-fn a_crash_is_noticed_and_a_return_too() {
-    Cluster::test(five, |c| {
-        all_see_all(c, JOIN)?;
-        within(JOIN, "best offers all five", || match c.offers(0)?.len() {
+fn crash_restart_and_leave_are_detected() {
+    Cluster::test(five_nodes, |cluster| {
+        wait_for_convergence(cluster, JOIN_BOUND)?;
+        within(JOIN_BOUND, "all nodes are eligible", || match cluster.eligible_nodes(0)?.len() {
             5 => Ok(()),
-            n => Err(format!("{n} are offered")),
+            n => Err(format!("{n} are eligible")),
         })?;
-        let before = c.view(0, 2).map_err(anyhow::Error::msg)?.incarnation;
+        let before = cluster.view(0, 2).map_err(anyhow::Error::msg)?.incarnation;
 
         let crash = Instant::now();
-        c.daemons[2].kill()?;
+        cluster.daemons[2].kill()?;
         let others = [0, 1, 3, 4];
-        within_since(crash, DOWN, "best stops offering the crashed node", || {
-            others.iter().try_for_each(|&i| match c.offers(i)?.iter().any(|name| name == "node-3") {
-                true => Err(format!("node-{} still offers it", i + 1)),
+        within_since(crash, DETECTION_BOUND, "the crashed node is excluded", || {
+            others.iter().try_for_each(|&i| match cluster.eligible_nodes(i)?.iter().any(|name| name == "node-3") {
+                true => Err(format!("still eligible on node-{}", i + 1)),
                 false => Ok(()),
             })
         })?;
-        within_since(crash, DOWN, "everyone shows it down", || others.iter().try_for_each(|&i| c.shows(i, 2, State::Down)))?;
+        within_since(crash, DETECTION_BOUND, "all peers mark it down", || others.iter().try_for_each(|&i| cluster.check_state(i, 2, State::Down)))?;
 
-        c.daemons[2].start_again()?;
-        all_see_all(c, JOIN)?;
+        cluster.daemons[2].restart()?;
+        wait_for_convergence(cluster, JOIN_BOUND)?;
         for i in others {
-            let now = c.view(i, 2).map_err(anyhow::Error::msg)?.incarnation;
+            let now = cluster.view(i, 2).map_err(anyhow::Error::msg)?.incarnation;
             ensure!(now > before, "node-{} shows incarnation {now} after {before}", i + 1);
         }
 
-        let asked = Instant::now();
-        c.daemons[4].stop().context("a clean stop")?;
-        within_since(asked, DOWN, "everyone shows that it left", || {
-            [0, 1, 2, 3].iter().try_for_each(|&i| c.shows(i, 4, State::Left))
+        let stopped = Instant::now();
+        cluster.daemons[4].stop().context("a clean stop")?;
+        within_since(stopped, DETECTION_BOUND, "all peers see the leave", || {
+            [0, 1, 2, 3].iter().try_for_each(|&i| cluster.check_state(i, 4, State::Left))
         })
     });
 }
 
 #[test]
-fn two_halves_keep_working_and_heal() {
-    Cluster::test(five, |c| {
-        all_see_all(c, JOIN)?;
+fn partitioned_halves_keep_working_and_merge() {
+    Cluster::test(five_nodes, |cluster| {
+        wait_for_convergence(cluster, JOIN_BOUND)?;
+
         let (left, right): (&[usize], &[usize]) = (&[0, 1], &[2, 3, 4]);
-        c.bed.cut(left)?;
-        let cut = Instant::now();
-        within_since(cut, HALF_DOWN, "each half shows the other one down", || {
+        cluster.testbed.partition(left)?;
+        let partitioned = Instant::now();
+        within_since(partitioned, PARTITION_BOUND, "each half marks the other down", || {
             left.iter()
-                .try_for_each(|&l| right.iter().try_for_each(|&r| c.shows(l, r, State::Down).and(c.shows(r, l, State::Down))))
+                .try_for_each(|&l| right.iter().try_for_each(|&r| cluster.check_state(l, r, State::Down).and(cluster.check_state(r, l, State::Down))))
         })?;
+
         let mut oldest: f64 = 0.0;
-        wait_for("the cut to end", CUT + Duration::from_secs(1), || {
-            oldest = oldest.max(c.oldest(left)?).max(c.oldest(right)?);
-            if cut.elapsed() >= CUT { Ok(()) } else { Err("not yet".into()) }
+        wait_for("the partition to last", PARTITION_DURATION + Duration::from_secs(1), || {
+            oldest = oldest.max(cluster.max_age(left)?).max(cluster.max_age(right)?);
+            if partitioned.elapsed() >= PARTITION_DURATION { Ok(()) } else { Err("not yet".into()) }
         })?;
-        say(&format!("measured: oldest vitals within a half: {oldest:.2} s (bound {:.1} s)", AGE.as_secs_f64()));
-        ensure!(oldest < (AGE * MARGIN).as_secs_f64(), "vitals within a half got {oldest:.1} s old");
-        c.complete(left).and(c.complete(right)).map_err(anyhow::Error::msg)?;
+        report(&format!("measured: oldest vitals within a half: {oldest:.2} s (bound {:.1} s)", AGE_BOUND.as_secs_f64()));
+        ensure!(oldest < (AGE_BOUND * MARGIN).as_secs_f64(), "vitals within a half were {oldest:.1} s old");
+
+        cluster.check_group_converged(left).and(cluster.check_group_converged(right)).map_err(anyhow::Error::msg)?;
         for (i, half) in [(0, left), (2, right)] {
-            let mut offered = c.offers(i).map_err(anyhow::Error::msg)?;
-            offered.sort();
-            let own: Vec<String> = half.iter().map(|h| c.daemons[*h].name().to_string()).collect();
-            ensure!(offered == own, "node-{} offers {offered:?}, its half is {own:?}", i + 1);
+            let mut eligible = cluster.eligible_nodes(i).map_err(anyhow::Error::msg)?;
+            eligible.sort();
+            let expected: Vec<String> = half.iter().map(|h| cluster.daemons[*h].name().to_string()).collect();
+            ensure!(eligible == expected, "node-{} selects {eligible:?}, expected {expected:?}", i + 1);
         }
 
-        c.bed.heal()?;
-        all_see_all(c, HEAL)
+        cluster.testbed.heal()?;
+        wait_for_convergence(cluster, HEAL_BOUND)
     });
 }
 
 #[test]
-fn nobody_is_declared_down_at_20_percent_loss() {
-    Cluster::test(five, |c| {
-        all_see_all(c, JOIN)?;
-        let streams: Vec<_> = c.daemons.iter().map(|d| d.ask().events()).collect::<Result<_, _>>()?;
-        c.bed.impair_all(&Impairment { loss_percent: 20, ..Impairment::default() })?;
+fn no_false_failures_at_20_percent_loss() {
+    Cluster::test(five_nodes, |cluster| {
+        wait_for_convergence(cluster, JOIN_BOUND)?;
+        let streams: Vec<_> = cluster.daemons.iter().map(|daemon| daemon.client().events()).collect::<Result<_, _>>()?;
+        cluster.testbed.impair_all(&Impairment { loss_percent: 20, ..Impairment::default() })?;
+
         let start = Instant::now();
-        let (mut looks, mut suspected, mut oldest) = (0_u32, 0_u32, 0.0_f64);
-        while start.elapsed() < LOSSY {
-            for d in &c.daemons {
-                for n in d.ask().nodes(&NodesQuery::default())? {
-                    ensure!(n.state <= State::Suspect, "{} shows {} as {:?}", d.name(), n.name, n.state);
+        let (mut samples, mut suspected, mut oldest) = (0_u32, 0_u32, 0.0_f64);
+        while start.elapsed() < LOSS_DURATION {
+            for daemon in &cluster.daemons {
+                for n in daemon.client().nodes(&NodesQuery::default())? {
+                    ensure!(n.state <= State::Suspect, "{} shows {} as {:?}", daemon.name(), n.name, n.state);
                     suspected += u32::from(n.state == State::Suspect);
                     oldest = oldest.max(n.age_seconds.unwrap_or(0.0));
-                    looks += 1;
+                    samples += 1;
                 }
             }
-            // Between two looks the daemons shall have the processor; what happens meanwhile the events tell.
+            // Leave CPU time for the daemons. The event streams cover the gaps between samples.
             std::thread::sleep(Duration::from_millis(100));
         }
-        for (stream, d) in streams.iter().zip(&c.daemons) {
+
+        for (stream, daemon) in streams.iter().zip(&cluster.daemons) {
             while let NextEvent::Event(e) = stream.next(Duration::from_millis(10)) {
                 match e {
                     Event::Member { name, state, .. } => {
-                        ensure!(state <= State::Suspect, "{} declared {name} {state:?}", d.name());
+                        ensure!(state <= State::Suspect, "{} declared {name} {state:?}", daemon.name());
                     }
-                    Event::Lost { count } => ensure!(count == 0, "{count} events of {} were lost", d.name()),
+                    Event::Lost { count } => ensure!(count == 0, "{count} events of {} were lost", daemon.name()),
                     Event::Record { .. } => {}
                 }
             }
         }
-        say(&format!(
-            "measured: {looks} looks at 20 % loss: {suspected} showed a suspect, none a node that is down; oldest vitals {oldest:.2} s"
+
+        report(&format!(
+            "measured: {samples} samples at 20% loss: {suspected} suspect, none down; oldest vitals {oldest:.2} s"
         ));
-        ensure!(oldest < (AGE * MARGIN).as_secs_f64(), "vitals got {oldest:.1} s old");
-        c.bed.heal()?;
-        all_see_all(c, HEAL)
+        ensure!(oldest < (AGE_BOUND * MARGIN).as_secs_f64(), "vitals were {oldest:.1} s old");
+        cluster.testbed.heal()?;
+        wait_for_convergence(cluster, HEAL_BOUND)
     });
 }
 
 #[test]
-fn nodes_find_each_other_by_multicast_alone() {
+fn multicast_discovery_needs_no_seeds() {
     let by_multicast = || {
-        let mut c = Cluster::hosts(BINARY, 3, Family::Both)?;
-        (0..3).try_for_each(|i| c.add(Spec { join: Vec::new(), config: "discovery.enabled = true\n".into(), ..c.spec(i) }))?;
-        Ok(c)
+        let mut cluster = Cluster::without_daemons(BINARY, 3, Family::Both)?;
+        (0..3).try_for_each(|i| cluster.add(DaemonSpec { join: Vec::new(), config: "discovery.enabled = true\n".into(), ..cluster.spec(i) }))?;
+        Ok(cluster)
     };
-    Cluster::test(by_multicast, |c| all_see_all(c, JOIN * 3));
+    Cluster::test(by_multicast, |cluster| wait_for_convergence(cluster, JOIN_BOUND * 3));
 }
 
 #[test]
-fn a_cluster_lives_on_ipv6_alone() {
-    Cluster::test(|| Cluster::new(BINARY, 3, Family::V6Only), |c| all_see_all(c, JOIN));
+fn cluster_converges_on_ipv6_only() {
+    Cluster::test(|| Cluster::new(BINARY, 3, Family::V6Only), |cluster| wait_for_convergence(cluster, JOIN_BOUND));
 }
 
 #[test]
-fn another_cluster_key_sees_nothing() {
+fn node_with_another_key_cannot_join() {
     Cluster::test(
-        || Cluster::hosts(BINARY, 3, Family::Both),
-        |c| {
-            c.add(c.spec(0))?;
-            c.add(c.spec(1))?;
-            c.add(Spec { key: [8; 32], ..c.spec(2) })?;
-            within(JOIN, "two of one key see each other", || c.complete(&[0, 1]))?;
-            // The stranger asks the first node to let it in, and is refused: both are states, so this needs no guess of a time.
-            within(JOIN, "the stranger's datagrams are counted", || {
-                let status = c.daemons[0].ask().status().map_err(|e| e.to_string())?;
+        || Cluster::without_daemons(BINARY, 3, Family::Both),
+        |cluster| {
+            cluster.add(cluster.spec(0))?;
+            cluster.add(cluster.spec(1))?;
+            cluster.add(DaemonSpec { key: [8; 32], ..cluster.spec(2) })?;
+            within(JOIN_BOUND, "nodes with the same key converge", || cluster.check_group_converged(&[0, 1]))?;
+
+            // Wait for rejected join attempts, so that the check below is meaningful.
+            within(JOIN_BOUND, "foreign packets are dropped", || {
+                let status = cluster.daemons[0].client().status().map_err(|e| e.to_string())?;
                 let dropped: u64 =
                     status.counters.iter().filter(|(name, _)| name.starts_with("gossip.dropped.")).map(|(_, n)| n).sum();
                 if dropped > 2 { Ok(()) } else { Err(format!("{dropped} dropped: {:?}", status.counters)) }
             })?;
-            for (i, sees) in [(0, 2), (1, 2), (2, 1)] {
-                let nodes = c.daemons[i].ask().nodes(&NodesQuery { all: true, ..NodesQuery::default() })?;
-                ensure!(nodes.len() == sees, "node-{} sees {:?}", i + 1, nodes.iter().map(|n| &n.name).collect::<Vec<_>>());
+
+            for (i, expected) in [(0, 2), (1, 2), (2, 1)] {
+                let nodes = cluster.daemons[i].client().nodes(&NodesQuery { all: true, ..NodesQuery::default() })?;
+                ensure!(nodes.len() == expected, "node-{} sees {:?}", i + 1, nodes.iter().map(|n| &n.name).collect::<Vec<_>>());
             }
             Ok(())
         },

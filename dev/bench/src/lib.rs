@@ -1,12 +1,13 @@
-//! What the benches share: many real daemons on one machine, what a process uses, and the figures that are printed of both.
-//! Run by `make bench`; `dev/bench/comparisons` puts other people's programs beside it. Never part of the product.
+//! Benchmark support: local clusters of real daemons, process accounting and result tables.
+//!
+//! Used by the `peermon-bench` binary and by `dev/bench/comparisons`. It is not shipped.
 
-#![expect(clippy::print_stdout, reason = "tools whose output is read by people")]
+#![expect(clippy::print_stdout, reason = "benchmarks print their results")]
 
 pub mod figures;
 pub mod fleet;
 pub mod process;
-pub mod room;
+pub mod preflight;
 pub mod table;
-pub mod times;
+pub mod detection;
 pub mod udp;

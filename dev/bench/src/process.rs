@@ -1,181 +1,190 @@
-//! What a process has used, from its files under `/proc`.
+//! CPU and memory accounting for processes, read from `/proc`.
 
 use anyhow::{Context, Result};
 use std::collections::BTreeMap;
 use std::fs;
 use std::time::{Duration, Instant};
 
-/// A process under watch. Threads that end between two looks keep what they had used at the last one.
+/// Tracks the CPU usage of a process. Exited threads count with their last sampled values.
 #[derive(Debug)]
-pub struct Watch {
+pub struct ProcessMonitor {
     pid: u32,
-    threads: BTreeMap<u32, Thread>,
+    threads: BTreeMap<u32, CpuCounters>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Thread {
+struct CpuCounters {
     on_cpu: Duration,
-    /// Times it went to sleep of its own accord: each is a wake-up later.
+    /// Voluntary context switches. Each is followed by a wake-up.
     sleeps: u64,
-    /// Times it had to make room for another.
+    /// Involuntary context switches.
     preempted: u64,
 }
 
-/// What a process had used at a moment.
+/// Cumulative CPU usage at one point in time.
 #[derive(Clone, Copy, Debug)]
-pub struct Used {
+pub struct CpuSample {
     at: Instant,
-    total: Thread,
+    total: CpuCounters,
 }
 
-/// What a process used between two moments.
+/// CPU usage between two samples.
 #[derive(Clone, Copy, Debug)]
-pub struct Cost {
-    /// Share of one core.
+pub struct CpuRates {
+    /// CPU time as a fraction of one core.
     pub cpu: f64,
     /// Wake-ups per second.
     pub wakeups: f64,
-    /// Times per second that a processor turned to it or away from it: wake-ups, and being preempted.
+    /// Voluntary and involuntary context switches per second.
     pub switches: f64,
 }
 
-/// What a process holds in memory, in bytes.
+/// Memory use in bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct Memory {
-    /// All pages it has in memory, its program's own included.
+    /// Resident set size, including the executable.
     pub resident: u64,
-    /// Pages that are its alone to pay for: heap and stacks.
+    /// Resident anonymous memory: the heap and stacks.
     pub anonymous: u64,
 }
 
-impl Watch {
-    /// Watches the process with this id.
+impl ProcessMonitor {
+    /// Creates a monitor for `pid`.
     pub fn new(pid: u32) -> Self {
-        Watch { pid, threads: BTreeMap::new() }
+        ProcessMonitor { pid, threads: BTreeMap::new() }
     }
 
-    /// Looks at every thread. The scheduler counts nanoseconds there; `/proc/PID/stat` would count hundredths of a second,
-    /// which is as much as a daemon uses in several of them.
+    /// Samples the CPU usage of all threads.
+    ///
+    /// This reads `schedstat`, which counts nanoseconds. The 10 ms ticks of `/proc/PID/stat` are
+    /// too coarse for a daemon that is nearly idle.
     ///
     /// # Errors
-    /// If the process has ended.
-    pub fn look(&mut self) -> Result<Used> {
+    ///
+    /// Fails if the process has exited.
+    pub fn sample(&mut self) -> Result<CpuSample> {
         let tasks = format!("/proc/{}/task", self.pid);
-        for entry in fs::read_dir(&tasks).with_context(|| format!("{tasks}: the process has ended"))?.flatten() {
+        for entry in fs::read_dir(&tasks).with_context(|| format!("{tasks}: the process has exited"))?.flatten() {
             let Ok(tid) = entry.file_name().to_string_lossy().parse() else { continue };
-            // A thread may end while we look; what it had used before still counts.
+            // If the thread has just exited, keep its previous values.
             let Ok(schedstat) = fs::read_to_string(entry.path().join("schedstat")) else { continue };
             let Ok(status) = fs::read_to_string(entry.path().join("status")) else { continue };
             let nanos = schedstat.split_whitespace().next().and_then(|n| n.parse().ok()).unwrap_or(0);
             let sleeps = field(&status, "voluntary_ctxt_switches:").unwrap_or(0);
             let preempted = field(&status, "nonvoluntary_ctxt_switches:").unwrap_or(0);
-            self.threads.insert(tid, Thread { on_cpu: Duration::from_nanos(nanos), sleeps, preempted });
+            self.threads.insert(tid, CpuCounters { on_cpu: Duration::from_nanos(nanos), sleeps, preempted });
         }
-        let mut total = Thread::default();
+
+        let mut total = CpuCounters::default();
         self.threads.values().for_each(|t| total.add(t));
-        Ok(Used { at: Instant::now(), total })
+        Ok(CpuSample { at: Instant::now(), total })
     }
 
-    /// What it holds in memory now.
+    /// Returns the current memory use.
     ///
     /// # Errors
-    /// If the process has ended.
+    ///
+    /// Fails if the process has exited.
     pub fn memory(&self) -> Result<Memory> {
         let path = format!("/proc/{}/status", self.pid);
-        let status = fs::read_to_string(&path).with_context(|| format!("{path}: the process has ended"))?;
+        let status = fs::read_to_string(&path).with_context(|| format!("{path}: the process has exited"))?;
         let kib = |name| field(&status, name).map(|n| n * 1024).with_context(|| format!("{path} has no {name}"));
         Ok(Memory { resident: kib("VmRSS:")?, anonymous: kib("RssAnon:")? })
     }
 }
 
-impl Thread {
-    fn add(&mut self, other: &Thread) {
+impl CpuCounters {
+    fn add(&mut self, other: &CpuCounters) {
         self.on_cpu += other.on_cpu;
         self.sleeps += other.sleeps;
         self.preempted += other.preempted;
     }
 }
 
-/// A process and all that it started, and those started.
+/// Tracks the usage of a process and all its descendants.
 #[derive(Debug)]
-pub struct Family {
+pub struct TreeMonitor {
     root: u32,
-    watches: BTreeMap<u32, (Watch, Thread)>,
+    monitors: BTreeMap<u32, (ProcessMonitor, CpuCounters)>,
 }
 
-impl Family {
-    /// Watches the process with this id and its children.
+impl TreeMonitor {
+    /// Creates a monitor for the process tree under `root`.
     pub fn new(root: u32) -> Self {
-        Family { root, watches: BTreeMap::new() }
+        TreeMonitor { root, monitors: BTreeMap::new() }
     }
 
-    /// Looks at all of them. A child that has ended keeps what it had used at the last look.
+    /// Samples the total CPU usage. Exited children count with their last sampled values.
     ///
     /// # Errors
-    /// If the first of them has ended.
-    pub fn look(&mut self) -> Result<Used> {
+    ///
+    /// Fails if the root process has exited.
+    pub fn sample(&mut self) -> Result<CpuSample> {
         for pid in descendants(self.root) {
-            let (watch, total) = self.watches.entry(pid).or_insert_with(|| (Watch::new(pid), Thread::default()));
-            match watch.look() {
-                Ok(used) => *total = used.total,
+            let (monitor, total) = self.monitors.entry(pid).or_insert_with(|| (ProcessMonitor::new(pid), CpuCounters::default()));
+            match monitor.sample() {
+                Ok(sample) => *total = sample.total,
                 Err(e) if pid == self.root => return Err(e),
                 Err(_) => {}
             }
         }
-        let mut total = Thread::default();
-        self.watches.values().for_each(|(_, t)| total.add(t));
-        Ok(Used { at: Instant::now(), total })
+
+        let mut total = CpuCounters::default();
+        self.monitors.values().for_each(|(_, t)| total.add(t));
+        Ok(CpuSample { at: Instant::now(), total })
     }
 
-    /// What they hold together; what several of them share is counted for each.
+    /// Returns the total memory use. Shared pages count once per process.
     ///
     /// # Errors
-    /// If the first of them has ended.
+    ///
+    /// Fails if the root process has exited.
     pub fn memory(&self) -> Result<Memory> {
-        let mut all = Watch::new(self.root).memory()?;
+        let mut total = ProcessMonitor::new(self.root).memory()?;
         for pid in descendants(self.root).into_iter().filter(|p| *p != self.root) {
-            // A child may end meanwhile.
-            let Ok(m) = Watch::new(pid).memory() else { continue };
-            all.resident += m.resident;
-            all.anonymous += m.anonymous;
+            // The child may have just exited.
+            let Ok(m) = ProcessMonitor::new(pid).memory() else { continue };
+            total.resident += m.resident;
+            total.anonymous += m.anonymous;
         }
-        Ok(all)
+        Ok(total)
     }
 
-    /// How many there are.
+    /// Returns the number of processes in the tree.
     pub fn count(&self) -> usize {
         descendants(self.root).len()
     }
 }
 
-/// A process and all processes that it and its children started.
+/// Returns `root` followed by all its descendants.
 pub fn descendants(root: u32) -> Vec<u32> {
     let parent = |pid: u32| -> Option<u32> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        // The name stands in parentheses and may itself contain some.
+        // The command name is in parentheses and can itself contain them.
         stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()
     };
     let pids = fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(|e| e.file_name().to_str()?.parse().ok());
     let parents: Vec<(u32, u32)> = pids.filter_map(|pid: u32| Some((pid, parent(pid)?))).collect();
-    let mut family = vec![root];
+
+    let mut tree = vec![root];
     let mut next = 0;
-    while let Some(pid) = family.get(next).copied() {
-        family.extend(parents.iter().filter(|(child, p)| *p == pid && *child != root).map(|(child, _)| *child));
+    while let Some(pid) = tree.get(next).copied() {
+        tree.extend(parents.iter().filter(|(child, p)| *p == pid && *child != root).map(|(child, _)| *child));
         next += 1;
     }
-    family
+    tree
 }
 
-impl Used {
-    /// Seconds from then to now.
-    pub fn seconds_until(&self, now: &Used) -> f64 {
+impl CpuSample {
+    /// Returns the seconds between this sample and `now`.
+    pub fn seconds_until(&self, now: &CpuSample) -> f64 {
         now.at.duration_since(self.at).as_secs_f64()
     }
 
-    /// What was used from then to now.
-    pub fn until(&self, now: &Used) -> Cost {
+    /// Returns the usage between this sample and `now`.
+    pub fn rates_until(&self, now: &CpuSample) -> CpuRates {
         let seconds = now.at.duration_since(self.at).as_secs_f64();
-        Cost {
+        CpuRates {
             cpu: now.total.on_cpu.saturating_sub(self.total.on_cpu).as_secs_f64() / seconds,
             wakeups: now.total.sleeps.saturating_sub(self.total.sleeps) as f64 / seconds,
             switches: (now.total.sleeps + now.total.preempted).saturating_sub(self.total.sleeps + self.total.preempted) as f64
@@ -193,42 +202,45 @@ mod tests {
     use super::*;
 
     #[test]
-    fn children_and_theirs_count() {
+    fn tree_monitor_includes_children() {
         let mut shell = std::process::Command::new("sh").args(["-c", "sleep 60 & wait"]).spawn().expect("a shell");
-        let mut family = Family::new(shell.id());
-        let patience = Instant::now() + Duration::from_secs(30);
-        while family.count() < 2 && Instant::now() < patience {
+        let mut tree = TreeMonitor::new(shell.id());
+        let deadline = Instant::now() + Duration::from_secs(30);
+        while tree.count() < 2 && Instant::now() < deadline {
             std::thread::yield_now();
         }
-        family.look().expect("it runs");
-        let all = descendants(shell.id());
-        assert_eq!((all.len(), family.watches.len()), (2, 2), "{all:?}");
-        assert!(family.memory().expect("it runs").resident > Watch::new(shell.id()).memory().expect("it runs").resident);
-        for pid in all {
-            let pid = rustix::process::Pid::from_raw(pid as i32).expect("no zero");
-            rustix::process::kill_process(pid, rustix::process::Signal::KILL).expect("it is ours");
+
+        tree.sample().expect("shell is running");
+        let pids = descendants(shell.id());
+        assert_eq!((pids.len(), tree.monitors.len()), (2, 2), "{pids:?}");
+        assert!(tree.memory().expect("shell is running").resident > ProcessMonitor::new(shell.id()).memory().expect("shell is running").resident);
+
+        for pid in pids {
+            let pid = rustix::process::Pid::from_raw(pid as i32).expect("non-zero pid");
+            rustix::process::kill_process(pid, rustix::process::Signal::KILL).expect("kill");
         }
-        shell.wait().expect("it has ended");
-        assert!(family.look().is_err());
+        shell.wait().expect("wait");
+        assert!(tree.sample().is_err());
     }
 
     #[test]
-    fn this_process_uses_what_it_uses() {
-        let mut me = Watch::new(std::process::id());
-        let before = me.look().expect("we run");
+    fn monitor_measures_own_process() {
+        let mut monitor = ProcessMonitor::new(std::process::id());
+        let before = monitor.sample().expect("sample");
         let mut sum = 0_u64;
-        // A state rather than a time: until the scheduler says so, however slow this machine is.
+        // Spin until 20 ms of CPU time are accounted, however long that takes.
         let after = loop {
             sum = (0..1_000_000).fold(sum, |s, n| s.wrapping_mul(31).wrapping_add(n));
-            let now = me.look().expect("we run");
+            let now = monitor.sample().expect("sample");
             if now.total.on_cpu >= before.total.on_cpu + Duration::from_millis(20) {
                 break now;
             }
         };
+
         assert!(std::hint::black_box(sum) != 1);
-        assert!(before.until(&after).cpu > 0.0);
-        let memory = me.memory().expect("we run");
+        assert!(before.rates_until(&after).cpu > 0.0);
+        let memory = monitor.memory().expect("memory");
         assert!(memory.resident > memory.anonymous && memory.anonymous > 0);
-        assert!(Watch::new(u32::MAX).look().is_err());
+        assert!(ProcessMonitor::new(u32::MAX).sample().is_err());
     }
 }

@@ -1,5 +1,8 @@
-//! Prints what an hour of rows takes in a daemon's short memory, for each recorded load:
-//! `cargo run --release -p peermon-sim --example memory`.
+//! Measures the compressed size of one hour of history for each recorded workload.
+//!
+//! ```sh
+//! cargo run --release -p peermon-sim --example memory
+//! ```
 #![allow(clippy::print_stdout)]
 
 use peermon_tsdb::{CHUNK_ROWS, Chunk, ROW_BYTES, Row};
@@ -10,8 +13,8 @@ use peermon_sim::Series;
 const ROWS: usize = 3600;
 
 fn main() {
-    println!("{:14}{:>12}{:>12}{:>16}{:>14}", "load", "bytes/row", "kB/hour", "bytes/value", "of plain");
-    let (mut all, mut values) = (0, 0);
+    println!("{:14}{:>12}{:>12}{:>16}{:>14}", "workload", "bytes/row", "kB/hour", "bytes/value", "of raw size");
+    let (mut total_bytes, mut values) = (0, 0);
     for series in Series::all() {
         let rows: Vec<Row> = series
             .rows
@@ -21,16 +24,16 @@ fn main() {
             .enumerate()
             .map(|(i, v)| Row { at: Instant::from_millis(i as u64 * 1000 + i as u64 * 7 % 5), codes: *v.codes() })
             .collect();
-        let bytes: usize = rows.chunks(CHUNK_ROWS).map(|c| Chunk::of(c).bytes()).sum();
+        let bytes: usize = rows.chunks(CHUNK_ROWS).map(|c| Chunk::from_rows(c).bytes()).sum();
         let present = (0..SLOTS).filter(|s| rows.iter().any(|r| r.codes[*s] != peermon_model::quantity::ABSENT)).count();
-        tell(&series.name, bytes, ROWS, present * ROWS);
-        all += bytes;
+        print_row(&series.name, bytes, ROWS, present * ROWS);
+        total_bytes += bytes;
         values += present * ROWS;
     }
-    tell("all", all, ROWS * Series::all().len(), values);
+    print_row("all", total_bytes, ROWS * Series::all().len(), values);
 }
 
-fn tell(name: &str, bytes: usize, rows: usize, values: usize) {
+fn print_row(name: &str, bytes: usize, rows: usize, values: usize) {
     let per_row = bytes as f64 / rows as f64;
     println!(
         "{name:14}{per_row:>12.2}{:>12.1}{:>16.3}{:>13.0}%",

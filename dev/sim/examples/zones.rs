@@ -1,147 +1,163 @@
-//! Prints what zones cost and how old their rows are:
-//! `cargo run --profile sim -p peermon-sim --example zones -- NODES-IN-EACH ZONES [BUDGET [SECONDS OF WARM-UP [MEMBERS-FULL [WHOLE]]]]`;
-//! a budget of 0 leaves it as it is.
+//! Measures bandwidth and row age in a cluster with several zones.
 //!
-//! With WHOLE, only so many zones have all their nodes. Of each of the others there are only as many as the rest of the cluster knows
-//! in a cluster too large to tell of all: to the whole zones that is the same, as they hear of no more in any case.
+//! ```sh
+//! cargo run --profile sim -p peermon-sim --example zones -- ZONE_SIZE ZONES
+//! ```
 //!
-//! With `COUNTERS=1` in the environment, also what the counters say of the seconds measured.
+//! Optional further arguments, in order:
+//!
+//! - `BUDGET`: bytes per second and node; 0 keeps the default.
+//! - `WARM_UP`: seconds before the measurement.
+//! - `MEMBERS_FULL`: the cluster size above which zones export only their best nodes.
+//! - `FULL_ZONES`: the number of zones to simulate completely. The others are stubs that contain
+//!   only the nodes they would export, which looks the same from outside.
+//!
+//! Set `COUNTERS=1` to print the protocol counters as well.
 #![allow(clippy::print_stdout)]
 
 use peermon_sim::World;
 use std::time::Duration;
 
-/// Seconds measured.
-const MEASURED: u32 = 20;
-/// Zones start one after another: that thousands join one seed at once is another story.
+const MEASURED_SECONDS: u32 = 20;
+/// Delay between zone starts, so that the run does not turn into a mass-join test.
 const STAGGER: Duration = Duration::from_millis(250);
-/// Nodes of a zone that stands for a larger one: its relays, the 16 best that it tells of, and one that comes and goes.
-const TOLD: usize = 20;
+/// A stub zone has three relays, 16 exported nodes and one spare node.
+const STUB_ZONE_SIZE: usize = 20;
 
 fn main() -> Result<(), String> {
-    let number = |a: String| a.parse().map_err(|_| format!("{a:?} is no whole number"));
-    let args: Vec<usize> = std::env::args().skip(1).map(number).collect::<Result<_, _>>()?;
-    let (each, zones) = (args.first().copied().unwrap_or(50), args.get(1).copied().unwrap_or(4));
+    let parse = |a: String| a.parse().map_err(|_| format!("expected an integer, got {a:?}"));
+    let args: Vec<usize> = std::env::args().skip(1).map(parse).collect::<Result<_, _>>()?;
+    let (zone_size, zones) = (args.first().copied().unwrap_or(50), args.get(1).copied().unwrap_or(4));
     let mut world = World::new(1);
-    world.count_false_alarms();
-    let whole = args.get(5).copied().unwrap_or(zones);
+    world.allow_false_positives();
+    let full_zones = args.get(5).copied().unwrap_or(zones);
     if let Some(budget) = args.get(2).filter(|b| **b > 0) {
         world.template.budget = *budget as u32;
     }
-    let warm = args.get(3).map_or(60, |s| *s as u64);
+    let warm_up = args.get(3).map_or(60, |s| *s as u64);
     if let Some(full) = args.get(4) {
         world.template.members_full = *full;
     }
+
     for z in 0..zones {
-        let size = if z < whole { each } else { each.min(TOLD) };
-        // each through another host of the first zone, as seeds are usually named: a chain of zones would add up what each begins
-        // behind the one before it
-        let through = z % each;
-        for h in world.start_zone_through(&format!("zone-{z}"), size, through) {
-            world.network.place(h, z);
+        let size = if z < full_zones { zone_size } else { zone_size.min(STUB_ZONE_SIZE) };
+        // Join every zone through the first one, as is usual in practice. A chain of zones would
+        // accumulate clock offsets.
+        let via = z % zone_size;
+        for h in world.start_zone_via(&format!("zone-{z}"), size, via) {
+            world.network.set_site(h, z);
         }
         for other in 0..z {
-            world.network.set_distance(z, other, Duration::from_millis(5));
+            world.network.set_site_latency(z, other, Duration::from_millis(5));
         }
         world.run_for(STAGGER);
     }
-    world.run_for(Duration::from_secs(warm));
-    let counted = counters(&world);
+    world.run_for(Duration::from_secs(warm_up));
+
+    let counters_before = counters(&world);
     let before: Vec<(u64, u64)> = world.hosts.iter().map(|h| (h.tx_bytes, h.tx_datagrams)).collect();
-    // (inside, across): ages, and of how many no row has come yet
+    // Index 0 is the observer's own zone, and index 1 covers the others.
     let mut ages = [Vec::new(), Vec::new()];
-    let mut without = [0, 0];
-    for step in 0..MEASURED * 13 {
+    let mut missing = [0, 0];
+    for step in 0..MEASURED_SECONDS * 13 {
         world.run_for(Duration::from_secs_f64(0.076_393_2));
-        let i = step as usize * 37 % (each * whole.min(zones));
+        let i = step as usize * 37 % (zone_size * full_zones.min(zones));
         let Some(node) = world.hosts[i].node.as_ref() else { continue };
-        let table = node.snapshot(world.local(i));
+        let table = node.snapshot(world.local_time(i));
         for n in table.nodes.iter().filter(|n| n.record.id != node.id()) {
-            let place = usize::from(n.record.zone != node.record().zone);
+            let is_remote = usize::from(n.record.zone != node.record().zone);
             match n.age {
-                Some(age) => ages[place].push(age),
-                None => without[place] += 1,
+                Some(age) => ages[is_remote].push(age),
+                None => missing[is_remote] += 1,
             }
         }
     }
-    let seconds = f64::from(MEASURED) * 13.0 * 0.076_393_2;
+
+    let seconds = f64::from(MEASURED_SECONDS) * 13.0 * 0.076_393_2;
     let sent = |i: usize| {
         let h = &world.hosts[i];
         ((h.tx_bytes - before[i].0) as f64 / seconds, (h.tx_datagrams - before[i].1) as f64 / seconds)
     };
     let is_relay = |i: &usize| world.hosts[*i].node.as_ref().is_some_and(|n| n.engine().is_relay());
-    let inside = each * whole.min(zones);
-    println!("{} nodes run, {} of them in {whole} whole zones, and stand for {}", world.hosts.len(), inside, each * zones);
-    for (what, who) in [
-        ("relays of whole zones", (0..inside).filter(is_relay).collect::<Vec<_>>()),
-        ("others of whole zones", (0..inside).filter(|i| !is_relay(i)).collect()),
-        ("relays that stand for a zone", (inside..world.hosts.len()).filter(is_relay).collect()),
+    let full_zone_hosts = zone_size * full_zones.min(zones);
+    println!("{} simulated nodes ({} in {full_zones} full zones) represent {}", world.hosts.len(), full_zone_hosts, zone_size * zones);
+    for (label, hosts) in [
+        ("relays in full zones", (0..full_zone_hosts).filter(is_relay).collect::<Vec<_>>()),
+        ("other nodes in full zones", (0..full_zone_hosts).filter(|i| !is_relay(i)).collect()),
+        ("relays in stub zones", (full_zone_hosts..world.hosts.len()).filter(is_relay).collect()),
     ] {
-        if who.is_empty() {
+        if hosts.is_empty() {
             continue;
         }
-        let n = who.len().max(1) as f64;
-        let bytes: Vec<f64> = who.iter().map(|i| sent(*i).0).collect();
-        let most = bytes.iter().copied().fold(0.0, f64::max);
+        let n = hosts.len().max(1) as f64;
+        let bytes: Vec<f64> = hosts.iter().map(|i| sent(*i).0).collect();
+        let max = bytes.iter().copied().fold(0.0, f64::max);
         println!(
-            "{} {what}: {:.2} kB/s sent each, {:.2} the most, {:.0} datagrams/s",
-            who.len(),
+            "{} {label}: mean {:.2} kB/s sent, max {:.2}, {:.0} datagrams/s",
+            hosts.len(),
             bytes.iter().sum::<f64>() / n / 1e3,
-            most / 1e3,
-            who.iter().map(|i| sent(*i).1).sum::<f64>() / n
+            max / 1e3,
+            hosts.iter().map(|i| sent(*i).1).sum::<f64>() / n
         );
     }
-    let node = world.hosts[0].node.as_ref().expect("it runs");
-    let known = node.snapshot(world.local(0));
+
+    let node = world.hosts[0].node.as_ref().expect("the node is running");
+    let snapshot = node.snapshot(world.local_time(0));
     println!(
-        "a table holds {} nodes and {} zones; own rows every {:?}",
-        known.nodes.len(),
-        known.zones.len(),
+        "a table holds {} nodes and {} zones; period {:?}",
+        snapshot.nodes.len(),
+        snapshot.zones.len(),
         node.pace().period
     );
-    for ((what, ages), without) in ["inside", "across"].iter().zip(&mut ages).zip(without) {
+
+    for ((label, ages), missing) in ["inside", "across"].iter().zip(&mut ages).zip(missing) {
         ages.sort_unstable();
-        if let Some(most) = ages.last() {
+        if let Some(max) = ages.last() {
             let mean = ages.iter().map(Duration::as_secs_f64).sum::<f64>() / ages.len() as f64;
             println!(
-                "ages {what}: mean {mean:.3}, p99 {:.3}, max {:.3} s; no row yet of {:.4} %",
+                "ages {label}: mean {mean:.3}, p99 {:.3}, max {:.3} s; {:.4} % of rows missing",
                 ages[ages.len() * 99 / 100].as_secs_f64(),
-                most.as_secs_f64(),
-                100.0 * f64::from(without) / (ages.len() as f64 + f64::from(without))
+                max.as_secs_f64(),
+                100.0 * f64::from(missing) / (ages.len() as f64 + f64::from(missing))
             );
         }
     }
-    println!("clocks are {:?} apart at most", world.clock_spread());
-    let [suspect, down, _] = world.told_since(peermon_model::Instant::ZERO);
-    println!("told suspect {suspect}, down {down}");
+
+    println!("clock spread: {:?}", world.clock_spread());
+    let [suspect, down, _] = world.transitions_since(peermon_model::Instant::ZERO);
+    println!("reports: {suspect} suspect, {down} down");
+
     if std::env::var_os("COUNTERS").is_some() {
-        let ignorant = (0..inside).filter(|i| {
-            let node = world.hosts[*i].node.as_ref().expect("all run");
-            let known = node.snapshot(world.local(*i));
-            known.nodes.iter().filter(|n| n.record.zone == node.record().zone).count() < each
+        let unconverged = (0..full_zone_hosts).filter(|i| {
+            let node = world.hosts[*i].node.as_ref().expect("the node is running");
+            let snapshot = node.snapshot(world.local_time(*i));
+            snapshot.nodes.iter().filter(|n| n.record.zone == node.record().zone).count() < zone_size
         });
-        println!("{} nodes of whole zones do not know all of their own", ignorant.count());
-        println!("each node, each second:");
+        println!("{} nodes in full zones have an incomplete view of their zone", unconverged.count());
+
+        println!("counters per node per second:");
         for (name, n) in counters(&world) {
-            println!("{name}: {:.3}", (n - counted[name]) / world.hosts.len() as f64 / seconds);
+            println!("{name}: {:.3}", (n - counters_before[name]) / world.hosts.len() as f64 / seconds);
         }
-        let mut h = std::collections::BTreeMap::<(u64, String, bool), usize>::new();
+
+        let mut transitions = std::collections::BTreeMap::<(u64, String, bool), usize>::new();
         for (i, host) in world.hosts.iter().enumerate() {
-            for (at, j, st) in host.told() {
-                *h.entry((at.as_micros() / 500_000, format!("{st:?}"), i / each == j / each)).or_default() += 1;
+            for (at, j, state) in host.transitions() {
+                *transitions.entry((at.as_micros() / 500_000, format!("{state:?}"), i / zone_size == j / zone_size)).or_default() += 1;
             }
         }
-        println!("{h:?}");
-        let mut h = std::collections::BTreeMap::<Duration, usize>::new();
+        println!("{transitions:?}");
+
+        let mut periods = std::collections::BTreeMap::<Duration, usize>::new();
         for host in &world.hosts {
-            *h.entry(host.node.as_ref().expect("all run").pace().period).or_default() += 1;
+            *periods.entry(host.node.as_ref().expect("the node is running").pace().period).or_default() += 1;
         }
-        println!("{h:?}");
+        println!("{periods:?}");
     }
     Ok(())
 }
 
-/// All nodes' counters added up.
+/// Returns each counter summed over all nodes.
 fn counters(world: &World) -> std::collections::BTreeMap<&'static str, f64> {
     let mut sum = std::collections::BTreeMap::new();
     for (name, value) in world.hosts.iter().filter_map(|h| h.node.as_ref()).flat_map(peermon_node::Node::counters) {

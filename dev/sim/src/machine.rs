@@ -1,33 +1,34 @@
-//! A made-up machine, whose vitals follow those of a real one.
+//! Simulated machines that replay recorded vitals or generate synthetic ones.
 
 use crate::Rng;
 use crate::traces::Series;
 use peermon_model::vitals::Slot;
 use peermon_model::{Facts, Value, Vitals};
 
-/// What the machines of a world do.
+/// The source of the simulated machines' vitals.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum Workload {
-    /// A mixed cluster. Half of the machines have little to do: one in four is idle, at one in four somebody works at a
-    /// terminal. Each of the others has one of the remaining recorded loads, all equally likely.
+    /// A quarter of the machines are idle, a quarter are interactive, and the rest are spread
+    /// evenly over the other recorded workloads.
     #[default]
     Mixed,
-    /// All have the recorded load of this name (see [`Series::all`]).
+    /// Every machine replays the named workload from [`Series::all`].
     Only(&'static str),
-    /// Each has one of the four recorded machines that `peermon daemon --replay` plays by name.
+    /// Each machine replays one of the four traces built into `peermon daemon --replay`.
     Demo,
-    /// No recorded load at all: a third of 13 vitals moves in a period, each by some steps.
-    Wandering,
+    /// Thirteen vitals follow a random walk. About a third of them change in each period.
+    RandomWalk,
 }
 
-/// Loads of machines that have little to do, and the share of machines that have one of them, in [`Workload::Mixed`].
+/// The light workloads in [`Workload::Mixed`], and the ratio of machines that run them.
 const QUIET: [&str; 2] = ["idle", "interactive"];
-const QUIET_SHARE: f64 = 0.5;
-/// Vitals of a machine that follows no recorded load, and how many change in the stress case.
-const MADE_UP: usize = 13;
-const STRESSED: usize = 10;
+const QUIET_RATIO: f64 = 0.5;
+/// Number of vitals in the random walk and in stress mode, respectively.
+const SYNTHETIC_VITALS: usize = 13;
+const STRESS_VITALS: usize = 10;
 
-/// What a server with two network cards tells of itself. Its length counts: a join is mostly records.
+/// Returns the facts of a typical server with two NICs. A realistic size matters, because records
+/// make up most of the traffic during a join.
 pub(crate) fn facts(i: usize) -> Facts {
     let (name, addresses) = (format!("host-{i}"), format!("10.0.{}.{} 10.1.{0}.{1}", i / 250, i % 250 + 1));
     let texts = [
@@ -68,58 +69,61 @@ pub(crate) fn facts(i: usize) -> Facts {
     facts
 }
 
-/// A machine.
+/// Generates one host's vitals.
 #[derive(Clone, Debug)]
 pub(crate) struct Machine {
-    /// What it follows, and where in it it is.
+    /// The series being replayed and the index of its next row.
     recorded: Option<(&'static Series, usize)>,
-    levels: [f64; MADE_UP],
-    /// Share of levels that move in a period, and their own chance: machines are asked side by side.
-    restless: f64,
+    levels: [f64; SYNTHETIC_VITALS],
+    /// Probability that a synthetic vital changes in a period.
+    change_probability: f64,
     rng: Rng,
-    /// Every vital changes every time: the stress case of the protocol's figures.
+    /// Whether every vital changes in every period, which is the protocol's worst case.
     pub(crate) stress: bool,
 }
 
 impl Machine {
-    /// A machine of a world with this workload. It begins anywhere in its recorded load, and begins that anew at its end.
+    /// Creates a machine that replays its workload in a loop, from a random position.
     ///
     /// # Panics
-    /// If there is no recorded load of the name given.
+    ///
+    /// Panics if [`Workload::Only`] names an unknown workload.
     pub(crate) fn new(rng: &mut Rng, workload: Workload) -> Self {
         let series = match workload {
             Workload::Mixed => {
-                let quiet = rng.chance(QUIET_SHARE);
-                let such: Vec<_> = Series::all().iter().filter(|s| QUIET.contains(&&*s.name) == quiet).collect();
-                Some(such[rng.below(such.len())])
+                let quiet = rng.random_bool(QUIET_RATIO);
+                let candidates: Vec<_> = Series::all().iter().filter(|s| QUIET.contains(&&*s.name) == quiet).collect();
+                Some(candidates[rng.below(candidates.len())])
             }
             Workload::Only(name) => {
                 let names = || Series::all().iter().map(|s| &*s.name).collect::<Vec<_>>().join(", ");
-                Some(Series::of(name).unwrap_or_else(|| panic!("there is no load {name:?}; there are {}", names())))
+                Some(Series::find(name).unwrap_or_else(|| panic!("unknown workload {name:?}; available: {}", names())))
             }
             Workload::Demo => Some(&Series::demo()[rng.below(Series::demo().len())]),
-            Workload::Wandering => None,
+            Workload::RandomWalk => None,
         };
+
         let recorded = series.map(|s| (s, rng.below(s.rows.len())));
-        let levels: [f64; MADE_UP] = std::array::from_fn(|_| 150.0 * rng.unit());
-        Machine { recorded, restless: 0.15 + 0.35 * rng.unit(), rng: Rng::new(levels[0].to_bits()), levels, stress: false }
+        let levels: [f64; SYNTHETIC_VITALS] = std::array::from_fn(|_| 150.0 * rng.next_f64());
+        Machine { recorded, change_probability: 0.15 + 0.35 * rng.next_f64(), rng: Rng::new(levels[0].to_bits()), levels, stress: false }
     }
 
-    /// What it measures in the next period. A line of a recorded load stands for a period, however long that is.
+    /// Returns the next row. The series advances by one row per call, regardless of the period.
     pub(crate) fn sample(&mut self) -> Vitals {
-        if let (Some((series, at)), false) = (&mut self.recorded, self.stress) {
-            let row = series.rows[*at];
-            *at = (*at + 1) % series.rows.len();
+        if let (Some((series, position)), false) = (&mut self.recorded, self.stress) {
+            let row = series.rows[*position];
+            *position = (*position + 1) % series.rows.len();
             return row;
         }
+
         let mut row = Vitals::default();
         for (i, level) in self.levels.iter_mut().enumerate() {
             if self.stress {
                 *level = (*level + 40.0) % 200.0;
-            } else if self.rng.chance(self.restless) {
-                *level = (*level + 30.0 * (self.rng.unit() - 0.5)).clamp(0.0, 200.0);
+            } else if self.rng.random_bool(self.change_probability) {
+                *level = (*level + 30.0 * (self.rng.next_f64() - 0.5)).clamp(0.0, 200.0);
             }
-            if !self.stress || i < STRESSED {
+            if !self.stress || i < STRESS_VITALS {
                 row.put(Slot::new(i).expect("a slot"), *level as u8);
             }
         }
@@ -132,38 +136,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_machine_follows_its_load_round_and_round() {
-        let series = Series::of("compile").expect("there is such a load");
+    fn recorded_workload_loops() {
+        let series = Series::find("compile").expect("a built-in workload");
         let rng = &mut Rng::new(1);
         let mut machine = Machine::new(rng, Workload::Only("compile"));
         let first: Vec<_> = series.rows.iter().map(|_| machine.sample()).collect();
-        let at = (0..first.len()).find(|at| first.iter().eq(series.rows.iter().cycle().skip(*at).take(first.len())));
-        assert!(at.is_some(), "not the series, turned round");
-        assert!(first.iter().all(|row| machine.sample() == *row), "it begins anew");
+        let position = (0..first.len()).find(|position| first.iter().eq(series.rows.iter().cycle().skip(*position).take(first.len())));
+        assert!(position.is_some(), "expected a rotation of the series");
+        assert!(first.iter().all(|row| machine.sample() == *row), "the series should repeat");
     }
 
     #[test]
-    fn machines_are_a_function_of_chance_and_mixed() {
-        let kind = |seed| Machine::new(&mut Rng::new(seed), Workload::Mixed).recorded.map(|(s, at)| (&*s.name, at));
+    fn mixed_workload_is_deterministic_and_balanced() {
+        let kind = |seed| Machine::new(&mut Rng::new(seed), Workload::Mixed).recorded.map(|(s, position)| (&*s.name, position));
         assert!((0..50).all(|seed| kind(seed) == kind(seed)));
-        let drawn: Vec<_> = (0..2_000).filter_map(kind).collect();
-        let quiet = drawn.iter().filter(|k| QUIET.contains(&k.0)).count();
-        assert!((900..1_100).contains(&quiet), "{quiet} of {} are quiet", drawn.len());
+
+        let samples: Vec<_> = (0..2_000).filter_map(kind).collect();
+        let quiet = samples.iter().filter(|k| QUIET.contains(&k.0)).count();
+        assert!((900..1_100).contains(&quiet), "{quiet} of {} are quiet", samples.len());
         for s in Series::all() {
-            let share = drawn.iter().filter(|k| k.0 == s.name).count();
-            assert!(share > 60, "{share} of {} are {}", drawn.len(), s.name);
+            let count = samples.iter().filter(|k| k.0 == s.name).count();
+            assert!(count > 60, "{count} of {} are {}", samples.len(), s.name);
         }
     }
 
     #[test]
-    fn in_the_stress_case_ten_vitals_change_every_time() {
+    fn stress_mode_changes_ten_vitals_per_sample() {
         let rng = &mut Rng::new(2);
         let mut machine = Machine::new(rng, Workload::Mixed);
         machine.stress = true;
         let rows: Vec<_> = (0..50).map(|_| machine.sample()).collect();
         for pair in rows.windows(2) {
             let changed = pair[0].codes().iter().zip(pair[1].codes()).filter(|(a, b)| a.abs_diff(**b) >= 10).count();
-            assert_eq!(changed, STRESSED);
+            assert_eq!(changed, STRESS_VITALS);
         }
     }
 }

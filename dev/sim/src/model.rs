@@ -1,11 +1,14 @@
-//! The reference model: what must hold of every table at every moment, told in a few plain lists.
+//! The reference model: records what really happened and checks each node's view against it.
 //!
-//! - A row shown is one that its node published, whole, at that version; no host goes back to an older one, nor to a former life's.
-//! - Incarnations never go back. Who left is not alive again without a new one, and nobody is shown as left who did not leave.
-//! - Nobody is shown as down without a cause within the last minute.
-//! - An age shown is the true one, where clocks agree; and they do agree soon among nodes that show each other as alive.
-//! - No cluster clock is ahead of the oldest cluster's, and none jumps back.
-//! - No node has more links than the limit.
+//! A check panics if one of these invariants is violated:
+//!
+//! - Every row in a table was published by its node, with exactly that version and content.
+//! - Row versions and incarnations never decrease.
+//! - A member is marked as left only if it left, and returns only with a new incarnation.
+//! - A running member is marked as down only within a minute of an injected fault.
+//! - Row ages are accurate when clocks agree, and the clocks of connected nodes converge.
+//! - No cluster clock runs ahead of the oldest cluster's clock or steps backwards.
+//! - No node exceeds the link limit.
 
 use crate::Network;
 use peermon_gossip::Version;
@@ -14,111 +17,111 @@ use peermon_model::{Instant, MemberState, Vitals};
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
-/// What really happened, and what each host has said of it so far.
+/// The ground truth for each host, and what each host last reported about the others.
 #[derive(Debug, Default)]
 pub(crate) struct Model {
-    /// False alarms do not end the run: somebody counts them.
-    pub(crate) alarms_are_counted: bool,
-    truth: Vec<Truth>,
+    /// Whether a healthy node may be declared down without failing the run.
+    pub(crate) allow_false_positives: bool,
+    truth: Vec<HostTruth>,
     nids: Vec<u64>,
     by_nid: HashMap<u64, usize>,
-    /// By host: in which order it tells of others.
-    order: Vec<Vec<u32>>,
-    /// By host, then by the host it told of. Short lists in large worlds: only some hosts' past is remembered.
-    seen: Vec<Vec<Seen>>,
-    /// Who left, in which life.
+    /// Per host, the cached host index of each entry in its member table.
+    member_order: Vec<Vec<u32>>,
+    /// Indexed by observer, then by member. In large worlds only some observers are tracked.
+    observations: Vec<Vec<Observation>>,
+    /// The `(host, incarnation)` pairs that left gracefully.
     left: BTreeSet<(usize, u32)>,
-    /// When the network was last so bad that it explains anything.
-    harsh_at: Option<Instant>,
+    /// The last time the network was worse than the protocol is required to tolerate.
+    severe_at: Option<Instant>,
 }
 
-/// What is true of one host.
+/// The ground truth for one host.
 #[derive(Debug, Default)]
-struct Truth {
-    lives: u32,
-    runs: bool,
-    /// When something last befell it that explains that others think it down, or that it thinks so of others.
-    trouble_at: Option<Instant>,
-    /// What it published, oldest first.
-    rows: VecDeque<Published>,
-    /// How many are no longer in that list.
-    gone: u64,
-    /// The newest version no longer in that list.
-    forgotten: Version,
-    /// Its cluster clock when last looked at.
+struct HostTruth {
+    starts: u32,
+    running: bool,
+    /// The time of the last fault that could justify a down report by or about this host.
+    fault_at: Option<Instant>,
+    /// Recently published rows, oldest first.
+    rows: VecDeque<PublishedRow>,
+    /// Number of rows evicted from `rows`.
+    evicted_rows: u64,
+    /// The newest version evicted from `rows`.
+    evicted_version: Version,
+    /// World time and cluster clock offset at the last check.
     clock: Option<(Instant, i64)>,
-    /// Since when its clock differs from that of somebody it shows as alive.
-    apart_since: Option<Instant>,
+    /// When this host's clock started to disagree with that of a live member.
+    skewed_since: Option<Instant>,
 }
 
-/// One row, as its node published it.
+/// A row as published by its origin.
 #[derive(Debug)]
-struct Published {
+struct PublishedRow {
     version: Version,
-    life: u32,
+    incarnation: u32,
     at: Instant,
-    /// Microseconds by which the node's cluster clock was ahead of the world's.
+    /// The origin's cluster clock minus world time, in microseconds.
     offset: i64,
     row: Vitals,
 }
 
-/// A row as a host shows it.
+/// A row as found in an observer's table.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Shown<'a> {
+pub(crate) struct ObservedRow<'a> {
     pub(crate) version: Version,
     pub(crate) codes: &'a [u8; SLOTS],
     pub(crate) age: Duration,
-    /// As in [`Published`], of the host that shows it, now.
+    /// The observer's cluster clock minus world time, in microseconds.
     pub(crate) offset: i64,
 }
 
-/// What one host last showed of another.
+/// One host's most recent view of a member.
 #[derive(Clone, Copy, Debug, Default)]
-struct Seen {
+struct Observation {
     version: Version,
-    /// The life that published that row; 0: none, or it is not remembered.
-    life: u32,
+    /// The incarnation that published the row, or 0 if unknown.
+    row_incarnation: u32,
     incarnation: u32,
-    /// Which of the rows published.
-    number: u64,
-    /// The life that it was last said to have left in; 0 if in none.
-    left: u32,
+    /// The row's position in the member's publishing history.
+    row_number: u64,
+    /// The incarnation in which the member was last marked as left, or 0.
+    left_incarnation: u32,
 }
 
-/// Up to so many hosts, everything is remembered.
-const ALL_REMEMBERED: usize = 60;
-/// In larger worlds the past of so many hosts.
-const REMEMBERED: usize = 32;
-/// Rows remembered of each node: more than any table may lag; and in larger worlds.
+/// Largest world in which every observer is tracked.
+const FULLY_TRACKED_HOSTS_MAX: usize = 60;
+/// Approximate number of observers tracked in larger worlds.
+const TRACKED_HOSTS: usize = 32;
+/// Rows retained per host in small and in large worlds. Both exceed the expected lag of a table.
 const HISTORY: (usize, usize) = (400, 64);
-/// How long a cause explains that somebody is shown as down.
-const CAUSE: Duration = Duration::from_secs(60);
-/// Clocks this close agree, microseconds: a node steps at once towards one that is further ahead.
-pub(crate) const AGREED: i64 = 100_000;
-/// Ages are true to this much.
+/// How long after a fault a down report is acceptable.
+const FAULT_GRACE: Duration = Duration::from_secs(60);
+/// Largest difference at which two clocks agree. Beyond it, a node steps its clock forward.
+pub(crate) const CLOCK_TOLERANCE_MICROS: i64 = 100_000;
+/// Maximum error in a reported row age.
 const AGE_ERROR: Duration = Duration::from_millis(100);
-/// How long nodes that show each other as alive may disagree on the clock: some waves, and the repair of some losses.
-const DISAGREEMENT: Duration = Duration::from_secs(10);
-/// How fast the cluster clock may creep ahead at most, as a share, and how far it may wander, microseconds: drift, and what
-/// round trips of two unequal halves do to the median.
-const CREEP: (f64, i64) = (1e-3, 100_000);
-/// How far back a clock may be slewed, microseconds: at once, and per second. Twice what the protocol does at its shortest
-/// period.
-const BACK: (i64, f64) = (10_000, 80_000.0);
-/// What the first cluster's clock shows at its founding, microseconds.
-const FOUNDED: i64 = 1_000_000;
-/// Links of a node.
+/// Time allowed for connected nodes to synchronise: several waves plus retransmissions.
+const CLOCK_SYNC_GRACE: Duration = Duration::from_secs(10);
+/// Maximum lead of the cluster clock over world time, as a drift ratio and a constant in
+/// microseconds. It allows for oscillator drift and asymmetric latency.
+const CLOCK_LEAD_MAX: (f64, i64) = (1e-3, 100_000);
+/// Maximum backward adjustment of a clock in microseconds, per check and per second. This is twice
+/// the protocol's slew rate at its shortest period.
+const BACKWARD_SLEW_MAX: (i64, f64) = (10_000, 80_000.0);
+/// The cluster clock's value when a cluster is created.
+const INITIAL_CLOCK_MICROS: i64 = 1_000_000;
+/// Maximum number of open links per node.
 const LINKS_MAX: usize = 200;
 
-impl Truth {
-    /// The row published as the `n`th, if it is remembered.
-    fn numbered(&self, n: u64) -> Option<&Published> {
-        self.rows.get(usize::try_from(n.checked_sub(self.gone)?).ok()?)
+impl HostTruth {
+    /// Returns the `n`th published row, unless it has been evicted.
+    fn row(&self, n: u64) -> Option<&PublishedRow> {
+        self.rows.get(usize::try_from(n.checked_sub(self.evicted_rows)?).ok()?)
     }
 
-    /// The number of the row that comes next.
-    fn newest(&self) -> u64 {
-        self.gone + self.rows.len() as u64
+    /// Returns the number that the next published row will get.
+    fn next_row_number(&self) -> u64 {
+        self.evicted_rows + self.rows.len() as u64
     }
 }
 
@@ -126,213 +129,222 @@ impl Model {
     pub(crate) fn add_host(&mut self, nid: u64) {
         self.by_nid.insert(nid, self.truth.len());
         self.nids.push(nid);
-        self.order.push(Vec::new());
-        self.truth.push(Truth::default());
-        self.seen.push(Vec::new());
+        self.member_order.push(Vec::new());
+        self.truth.push(HostTruth::default());
+        self.observations.push(Vec::new());
     }
 
     pub(crate) fn hosts(&self) -> usize {
         self.truth.len()
     }
 
-    /// Whose this is.
+    /// Returns the host index for a short node ID.
     pub(crate) fn host(&self, nid: u64) -> usize {
         self.by_nid[&nid]
     }
 
-    /// As [`Self::host`], for the `k`th member that a host tells of: nearly always the same as the last time.
-    pub(crate) fn host_of(&mut self, host: usize, k: usize, nid: u64) -> usize {
-        let guess = self.order[host].get(k).map(|i| *i as usize);
-        if let Some(i) = guess.filter(|i| self.nids[*i] == nid) {
+    /// Like [`Self::host`] for entry `k` of `host`'s member table, but usually avoids the hash
+    /// lookup because the table's order rarely changes.
+    pub(crate) fn host_cached(&mut self, host: usize, k: usize, nid: u64) -> usize {
+        let cached = self.member_order[host].get(k).map(|i| *i as usize);
+        if let Some(i) = cached.filter(|i| self.nids[*i] == nid) {
             return i;
         }
+
         let found = self.host(nid);
-        if self.watched(host) == host {
-            let order = &mut self.order[host];
-            order.resize(order.len().max(k + 1), 0);
-            order[k] = found as u32;
+        if self.nearest_tracked(host) == host {
+            let member_order = &mut self.member_order[host];
+            member_order.resize(member_order.len().max(k + 1), 0);
+            member_order[k] = found as u32;
         }
         found
     }
 
-    /// A host whose past is remembered, near this one.
-    pub(crate) fn watched(&self, host: usize) -> usize {
+    /// Returns the closest tracked observer at or below index `host`.
+    pub(crate) fn nearest_tracked(&self, host: usize) -> usize {
         host / self.stride() * self.stride()
     }
 
     fn stride(&self) -> usize {
-        if self.hosts() <= ALL_REMEMBERED { 1 } else { self.hosts() / REMEMBERED }
+        if self.hosts() <= FULLY_TRACKED_HOSTS_MAX { 1 } else { self.hosts() / TRACKED_HOSTS }
     }
 
-    /// What a host said of another, if it is one whose past is remembered.
-    fn seen(&mut self, host: usize, of: usize) -> Option<&mut Seen> {
-        if self.watched(host) != host {
+    /// Returns `host`'s last view of `member`, or `None` if `host` is not tracked.
+    fn observation_mut(&mut self, host: usize, member: usize) -> Option<&mut Observation> {
+        if self.nearest_tracked(host) != host {
             return None;
         }
-        let (all, list) = (self.hosts(), &mut self.seen[host]);
-        if list.len() <= of {
-            list.resize(all, Seen::default());
+
+        let (host_count, list) = (self.hosts(), &mut self.observations[host]);
+        if list.len() <= member {
+            list.resize(host_count, Observation::default());
         }
-        Some(&mut list[of])
+        Some(&mut list[member])
     }
 
-    pub(crate) fn note_start(&mut self, now: Instant, host: usize) {
-        self.seen[host].clear();
+    pub(crate) fn record_start(&mut self, now: Instant, host: usize) {
+        self.observations[host].clear();
         let truth = &mut self.truth[host];
-        truth.lives += 1;
-        truth.runs = true;
-        (truth.clock, truth.apart_since) = (None, None);
-        if truth.lives > 1 {
-            self.note_trouble(now, host);
+        truth.starts += 1;
+        truth.running = true;
+        (truth.clock, truth.skewed_since) = (None, None);
+        if truth.starts > 1 {
+            self.record_fault(now, host);
         }
     }
 
-    /// Something befell a host, or will have ended then.
-    pub(crate) fn note_trouble(&mut self, at: Instant, host: usize) {
-        self.truth[host].trouble_at = self.truth[host].trouble_at.max(Some(at));
+    /// Records a fault on `host` that lasts until `at`.
+    pub(crate) fn record_fault(&mut self, at: Instant, host: usize) {
+        self.truth[host].fault_at = self.truth[host].fault_at.max(Some(at));
     }
 
-    pub(crate) fn note_end(&mut self, now: Instant, host: usize) {
-        self.truth[host].runs = false;
-        self.note_trouble(now, host);
+    pub(crate) fn record_stop(&mut self, now: Instant, host: usize) {
+        self.truth[host].running = false;
+        self.record_fault(now, host);
     }
 
-    pub(crate) fn note_leave(&mut self, host: usize, life: u32) {
-        self.left.insert((host, life));
+    pub(crate) fn record_leave(&mut self, host: usize, incarnation: u32) {
+        self.left.insert((host, incarnation));
     }
 
-    pub(crate) fn note_network(&mut self, now: Instant, network: &Network) {
-        if network.is_harsh() {
-            self.harsh_at = Some(now);
+    pub(crate) fn record_network(&mut self, now: Instant, network: &Network) {
+        if network.is_severe() {
+            self.severe_at = Some(now);
         }
-        for host in network.harsh_hosts() {
+        for host in network.rate_limited_hosts() {
             if let Some(truth) = self.truth.get_mut(host) {
-                truth.trouble_at = truth.trouble_at.max(Some(now));
+                truth.fault_at = truth.fault_at.max(Some(now));
             }
         }
     }
 
-    /// A node published a row. Two rows of one version must be one row.
-    pub(crate) fn note_published(&mut self, at: Instant, host: usize, life: u32, version: Version, row: Vitals, offset: i64) {
-        let history = if self.hosts() <= ALL_REMEMBERED { HISTORY.0 } else { HISTORY.1 };
+    /// Records a published row and checks that its version was not used for different content.
+    pub(crate) fn record_published(&mut self, at: Instant, host: usize, incarnation: u32, version: Version, row: Vitals, offset: i64) {
+        let history = if self.hosts() <= FULLY_TRACKED_HOSTS_MAX { HISTORY.0 } else { HISTORY.1 };
         let truth = &mut self.truth[host];
-        let twice = truth.rows.iter().rev().take(HISTORY.1).find(|p| p.version == version && p.life == life);
-        assert!(twice.is_none_or(|p| p.row == row), "host {host} published two rows of {version:?}");
-        truth.rows.push_back(Published { version, life, at, offset, row });
+        let duplicate = truth.rows.iter().rev().take(HISTORY.1).find(|p| p.version == version && p.incarnation == incarnation);
+        assert!(duplicate.is_none_or(|p| p.row == row), "host {host} published two different rows with {version:?}");
+
+        truth.rows.push_back(PublishedRow { version, incarnation, at, offset, row });
         while truth.rows.len() > history {
-            truth.gone += 1;
-            let old = truth.rows.pop_front().expect("it is not empty").version;
-            if old.newer_than(truth.forgotten) {
-                truth.forgotten = old;
+            truth.evicted_rows += 1;
+            let old = truth.rows.pop_front().expect("the history is not empty").version;
+            if old.newer_than(truth.evicted_version) {
+                truth.evicted_version = old;
             }
         }
     }
 
-    /// A host shows a row of another.
-    pub(crate) fn check_row(&mut self, now: Instant, host: usize, of: usize, shown: Shown<'_>) {
-        let truth = &self.truth[of];
-        let mut number = self.seen.get(host).and_then(|s| s.get(of)).map_or(0, |s| s.number);
-        // nearly always the row it showed last, or the next
-        let same = |p: &&Published| p.version == shown.version && p.row.codes() == shown.codes;
-        // A datagram may set a clock forward, which publishes a row, and accuse its receiver as well, which refutes that with the next
-        // version: both are sent, but the world sees the last one only (seed 2077900457).
-        let overtaken = |p: &&Published| p.version.earlier(1) == shown.version && p.row.codes() == shown.codes;
-        let published = truth.numbered(number).filter(same).or_else(|| {
-            let mut search = |wanted: &dyn Fn(&&Published) -> bool| {
-                number = truth.newest();
-                truth.rows.iter().rev().inspect(|_| number -= 1).find(wanted)
+    /// Checks the content, age and ordering of the row that `host` holds for `member`.
+    pub(crate) fn check_row(&mut self, now: Instant, host: usize, member: usize, observed: ObservedRow<'_>) {
+        let truth = &self.truth[member];
+        let mut row_number = self.observations.get(host).and_then(|s| s.get(member)).map_or(0, |s| s.row_number);
+        // Try the previously observed row first: it usually has not changed.
+        let same = |p: &&PublishedRow| p.version == observed.version && p.row.codes() == observed.codes;
+        // One datagram can trigger two publications, by stepping the clock and by carrying a
+        // suspicion to refute. Both rows are sent, but the simulator only records the second.
+        let superseded = |p: &&PublishedRow| p.version.earlier(1) == observed.version && p.row.codes() == observed.codes;
+        let published = truth.row(row_number).filter(same).or_else(|| {
+            let mut search = |predicate: &dyn Fn(&&PublishedRow) -> bool| {
+                row_number = truth.next_row_number();
+                truth.rows.iter().rev().inspect(|_| row_number -= 1).find(predicate)
             };
-            search(&same).or_else(|| search(&overtaken))
+            search(&same).or_else(|| search(&superseded))
         });
-        let known = || shown.version.newer_than(truth.forgotten) || truth.rows.iter().any(|p| p.version == shown.version);
-        let life = published.map_or(0, |p| p.life);
+
+        let known = || observed.version.newer_than(truth.evicted_version) || truth.rows.iter().any(|p| p.version == observed.version);
+        let incarnation = published.map_or(0, |p| p.incarnation);
         match published {
             Some(p) => {
-                let agree = (shown.offset - p.offset).abs() <= AGREED / 2;
-                let really = now - p.at;
-                let right = shown.age.abs_diff(really) <= AGE_ERROR;
-                assert!(!agree || right, "host {host} says {:?} of a row of {of} that is {really:?} old", shown.age);
+                let clocks_agree = (observed.offset - p.offset).abs() <= CLOCK_TOLERANCE_MICROS / 2;
+                let true_age = now - p.at;
+                let age_correct = observed.age.abs_diff(true_age) <= AGE_ERROR;
+                assert!(!clocks_agree || age_correct, "host {host} reports age {:?} for a row of host {member} that is {true_age:?} old", observed.age);
             }
             None if known() => {
-                let published: Vec<_> = truth.rows.iter().filter(|p| p.version == shown.version).collect();
-                panic!("host {host} shows of {of} {shown:?}, but published was {published:?}");
+                let published: Vec<_> = truth.rows.iter().filter(|p| p.version == observed.version).collect();
+                panic!("host {host} holds {observed:?} for host {member}, which published {published:?}");
             }
             None => {}
         }
-        if let Some(seen) = self.seen(host, of) {
-            seen.number = number;
-            let (before, was) = (std::mem::replace(&mut seen.version, shown.version), std::mem::replace(&mut seen.life, life));
-            // a later life's versions may be those of another cluster's clock
-            let back = if life == 0 || life == was { before.newer_than(shown.version) } else { life < was };
-            assert!(!back, "host {host} went back from {before:?} to {:?} of {of}, life {was} to {life}", shown.version);
+
+        if let Some(last) = self.observation_mut(host, member) {
+            last.row_number = row_number;
+            let (before, previous_incarnation) = (std::mem::replace(&mut last.version, observed.version), std::mem::replace(&mut last.row_incarnation, incarnation));
+            // Versions from different incarnations may come from unrelated cluster clocks.
+            let regressed = if incarnation == 0 || incarnation == previous_incarnation { before.newer_than(observed.version) } else { incarnation < previous_incarnation };
+            assert!(!regressed, "host {host} regressed from {before:?} to {:?} for host {member} (incarnation {previous_incarnation} to {incarnation})", observed.version);
         }
     }
 
-    /// A host tells of a member.
-    pub(crate) fn check_told(
+    /// Checks a state change that `host` reports for `member`.
+    pub(crate) fn check_transition(
         &mut self,
         now: Instant,
         network: &Network,
         host: usize,
-        of: usize,
+        member: usize,
         incarnation: u32,
         state: MemberState,
     ) {
-        if let Some(seen) = self.seen(host, of) {
-            let before = std::mem::replace(&mut seen.incarnation, incarnation);
-            assert!(before <= incarnation, "host {host} went back from life {before} to {incarnation} of {of}");
-            let left = seen.left;
+        if let Some(last) = self.observation_mut(host, member) {
+            let before = std::mem::replace(&mut last.incarnation, incarnation);
+            assert!(before <= incarnation, "host {host} regressed from incarnation {before} to {incarnation} for host {member}");
+            let left = last.left_incarnation;
             if state == MemberState::Left {
-                seen.left = incarnation;
+                last.left_incarnation = incarnation;
             }
-            let back = matches!(state, MemberState::Alive | MemberState::Suspect) && left == incarnation;
-            assert!(!back, "host {host} shows {of} as {state} in life {incarnation}, which it had left in");
+            let resurrected = matches!(state, MemberState::Alive | MemberState::Suspect) && left == incarnation;
+            assert!(!resurrected, "host {host} marked host {member} {state} after it left in incarnation {incarnation}");
         }
+
         match state {
             MemberState::Left => {
-                let really = self.left.contains(&(of, incarnation));
-                assert!(really, "host {host} shows {of} as left in life {incarnation}, but it did not leave");
+                let did_leave = self.left.contains(&(member, incarnation));
+                assert!(did_leave, "host {host} wrongly marked host {member} as left in incarnation {incarnation}");
             }
             MemberState::Down => {
-                self.note_network(now, network);
-                let trouble = [host, of].map(|i| self.truth[i].trouble_at);
-                let cause = trouble.into_iter().chain([self.harsh_at]).any(|at| recent(at, now, CAUSE));
-                let excused = self.alarms_are_counted || cause || !self.truth[of].runs;
-                assert!(excused, "host {host} shows {of} as down without any cause, {now:?} after the start");
+                self.record_network(now, network);
+                let faults = [host, member].map(|i| self.truth[i].fault_at);
+                let cause = faults.into_iter().chain([self.severe_at]).any(|at| recent(at, now, FAULT_GRACE));
+                let excused = self.allow_false_positives || cause || !self.truth[member].running;
+                assert!(excused, "host {host} marked healthy host {member} as down at {now:?}");
             }
             MemberState::Alive | MemberState::Suspect | MemberState::Stale => {}
         }
     }
 
-    /// A host's cluster clock now.
+    /// Checks that a host's cluster clock has neither run ahead nor stepped back.
     pub(crate) fn check_clock(&mut self, now: Instant, host: usize, offset: i64) {
-        let most = FOUNDED + CREEP.1 + (now.as_micros() as f64 * CREEP.0) as i64;
-        assert!(offset <= most, "host {host}'s cluster clock ran ahead: {offset} us, {most} at most");
+        let max_offset = INITIAL_CLOCK_MICROS + CLOCK_LEAD_MAX.1 + (now.as_micros() as f64 * CLOCK_LEAD_MAX.0) as i64;
+        assert!(offset <= max_offset, "host {host}'s cluster clock is {offset} us ahead; the limit is {max_offset} us");
+
         if let Some((then, before)) = self.truth[host].clock.replace((now, offset)) {
-            let back = BACK.0 + ((now - then).as_secs_f64() * BACK.1) as i64;
-            assert!(before - offset <= back, "host {host}'s cluster clock jumped back by {} us", before - offset);
+            let max_slew = BACKWARD_SLEW_MAX.0 + ((now - then).as_secs_f64() * BACKWARD_SLEW_MAX.1) as i64;
+            assert!(before - offset <= max_slew, "host {host}'s cluster clock jumped back by {} us", before - offset);
         }
     }
 
-    /// Whether a host's clock differs from that of somebody whose fresh rows it shows.
-    pub(crate) fn check_agreement(&mut self, now: Instant, host: usize, apart: bool) {
-        let excused = recent(self.harsh_at, now, DISAGREEMENT) || self.is_troubled(now, host);
+    /// Checks that a host's clock does not stay out of sync with its live members.
+    pub(crate) fn check_agreement(&mut self, now: Instant, host: usize, skewed: bool) {
+        let excused = recent(self.severe_at, now, CLOCK_SYNC_GRACE) || self.has_recent_fault(now, host);
         let truth = &mut self.truth[host];
-        if !apart || excused {
-            truth.apart_since = None;
+        if !skewed || excused {
+            truth.skewed_since = None;
             return;
         }
-        let since = *truth.apart_since.get_or_insert(now);
+
+        let since = *truth.skewed_since.get_or_insert(now);
         assert!(
-            now - since <= DISAGREEMENT,
-            "host {host} has had another time than those it shows as alive for {:?}",
+            now - since <= CLOCK_SYNC_GRACE,
+            "host {host}'s clock has been out of sync with its peers for {:?}",
             now - since
         );
     }
 
-    /// Whether something befell a host so lately that its clock may be another.
-    pub(crate) fn is_troubled(&self, now: Instant, host: usize) -> bool {
-        recent(self.truth[host].trouble_at, now, DISAGREEMENT)
+    /// Returns `true` if a recent fault could explain clock skew on `host`.
+    pub(crate) fn has_recent_fault(&self, now: Instant, host: usize) -> bool {
+        recent(self.truth[host].fault_at, now, CLOCK_SYNC_GRACE)
     }
 
     pub(crate) fn check_links(&self, host: usize, open: usize) {

@@ -1,81 +1,86 @@
-//! Choosing machines helps, and the ways of choosing stand in the order they should. Fixed seeds: a failure is a change of code.
+//! Compares placement policies in the job simulator. Seeds are fixed, so results are reproducible.
 
-use peermon_placement::By;
-use peermon_sim::jobs::{Chooser, Decay, Kind, Outcome, Scenario};
+use peermon_placement::RankBy;
+use peermon_sim::jobs::{Policy, Decay, Kind, Outcome, Scenario};
 
-const CLAIMS: Chooser = Chooser::Ranked { by: By::Both, claims: Some(Decay::Daemon), needs: false, bids: true };
+const CLAIMS: Policy = Policy::Ranked { by: RankBy::Both, claims: Some(Decay::Daemon), declares_needs: false, bids: true };
 
-/// Twenty minutes of jobs for 30 % of 50 nodes' cores, on two clusters.
-fn stream(chooser: Chooser) -> Outcome {
-    let mut all = Outcome::default();
+/// Runs 20 minutes of jobs at 30 % offered load on each of two 50-node clusters.
+fn stream(policy: Policy) -> Outcome {
+    let mut outcome = Outcome::default();
     for seed in 1..=2 {
-        let scenario = Scenario { offered: 0.3, warm_up: 600.0, seconds: 1_200.0, ..Scenario::stream(50, seed) };
-        all.join(scenario.run(chooser));
+        let scenario = Scenario { offered_load: 0.3, warm_up: 600.0, seconds: 1_200.0, ..Scenario::stream(50, seed) };
+        outcome.merge(scenario.run(policy));
     }
-    all
+    outcome
 }
 
-fn bursts(window: f64, chooser: Chooser) -> Outcome {
+fn bursts(window: f64, policy: Policy) -> Outcome {
     let scenario = Scenario { warm_up: 600.0, seconds: 3_600.0, ..Scenario::bursts(50, 50, window, 5) };
-    scenario.run(chooser)
+    scenario.run(policy)
 }
 
-/// The second is slower by so much at least.
+/// Asserts that the mean slowdown of `slow` is more than `factor` times that of `fast`.
 #[track_caller]
-fn slower(kind: Option<Kind>, fast: &Outcome, slow: &Outcome, by: f64) {
+fn assert_slower(kind: Option<Kind>, fast: &Outcome, slow: &Outcome, factor: f64) {
     let (fast, slow) = (fast.mean(kind), slow.mean(kind));
-    assert!(slow > fast * by, "{kind:?}: {slow:.3} is not {by} times {fast:.3}");
+    assert!(slow > fast * factor, "{kind:?}: {slow:.3} is not {factor} times {fast:.3}");
 }
 
 #[test]
-fn oracle_then_claims_then_both_then_random() {
-    let [oracle, claims, both, random] = [Chooser::Oracle, CLAIMS, Chooser::by(By::Both), Chooser::Random].map(stream);
-    assert!(oracle.done.len() > 500 && oracle.done.len() == random.done.len());
-    assert!(oracle.done.iter().all(|d| d.slow_down > 0.999), "nobody is faster than on an empty machine");
-    slower(None, &oracle, &claims, 1.0);
-    // To jobs that come one by one claims mean little: over ten clusters it is 0.2 % less time with them.
-    slower(None, &claims, &both, 0.99);
+fn ranking_beats_random_and_approaches_the_oracle() {
+    let [oracle, claims, both, random] = [Policy::Oracle, CLAIMS, Policy::by(RankBy::Both), Policy::Random].map(stream);
+    assert!(oracle.completed.len() > 500 && oracle.completed.len() == random.completed.len());
+    assert!(oracle.completed.iter().all(|d| d.slowdown > 0.999), "slowdown cannot be below 1");
+
+    assert_slower(None, &oracle, &claims, 1.0);
+    // Claims barely help with Poisson arrivals: they save 0.2 % over ten clusters.
+    assert_slower(None, &claims, &both, 0.99);
     for kind in Kind::ALL {
-        slower(Some(kind), &oracle, &both, 1.0);
+        assert_slower(Some(kind), &oracle, &both, 1.0);
     }
-    slower(Some(Kind::Memory), &both, &random, 4.62);
-    slower(Some(Kind::Cpu), &both, &random, 2.0);
-    slower(Some(Kind::Parallel), &both, &random, 1.83);
-    // The rest of the way to the oracle is short.
+
+    assert_slower(Some(Kind::Memory), &both, &random, 4.62);
+    assert_slower(Some(Kind::Cpu), &both, &random, 2.0);
+    assert_slower(Some(Kind::Parallel), &both, &random, 1.83);
+
     assert!(claims.mean(None) < 1.1 * oracle.mean(None), "{} {}", claims.mean(None), oracle.mean(None));
 }
 
 #[test]
-fn both_is_better_than_either() {
-    let [both, cpu, mem] = [By::Both, By::Cpu, By::Mem].map(|by| stream(Chooser::by(by)));
-    slower(None, &both, &cpu, 1.3);
-    slower(None, &both, &mem, 1.3);
+fn combined_ranking_beats_cpu_or_memory_alone() {
+    let [both, cpu, mem] = [RankBy::Both, RankBy::Cpu, RankBy::Mem].map(|by| stream(Policy::by(by)));
+    assert_slower(None, &both, &cpu, 1.3);
+    assert_slower(None, &both, &mem, 1.3);
 }
 
 #[test]
-fn a_crowd_spreads_by_lot_and_by_claims_better() {
-    let near = |kind, window, chooser, limit: f64| {
-        let (ours, ideal) = (bursts(window, chooser).mean(Some(kind)), bursts(window, Chooser::Oracle).mean(Some(kind)));
-        assert!(ours < limit * ideal, "{kind:?} within {window} s: {ours:.3} beside {ideal:.3}");
+fn tie_breaks_and_claims_spread_bursts() {
+    let assert_near_oracle = |kind, window, policy, limit: f64| {
+        let (actual, ideal) = (bursts(window, policy).mean(Some(kind)), bursts(window, Policy::Oracle).mean(Some(kind)));
+        assert!(actual < limit * ideal, "{kind:?} within {window} s: {actual:.3}, oracle {ideal:.3}");
     };
-    near(Kind::Memory, 0.0, Chooser::by(By::Both), 1.1);
-    near(Kind::Cpu, 0.0, Chooser::by(By::Both), 1.1);
-    near(Kind::Memory, 2.0, CLAIMS, 1.05);
-    near(Kind::Cpu, 2.0, CLAIMS, 1.05);
-    // Whether all begin at one moment, while others wait for bids, or after most have claimed.
+    assert_near_oracle(Kind::Memory, 0.0, Policy::by(RankBy::Both), 1.1);
+    assert_near_oracle(Kind::Cpu, 0.0, Policy::by(RankBy::Both), 1.1);
+    assert_near_oracle(Kind::Memory, 2.0, CLAIMS, 1.05);
+    assert_near_oracle(Kind::Cpu, 2.0, CLAIMS, 1.05);
+
+    // Cover simultaneous arrivals, arrivals during bidding, and arrivals after most claims exist.
     for window in [0.0, 0.1, 2.0] {
-        // Without bids it is 2.5 at one moment; over ten clusters 1.12.
-        near(Kind::Parallel, window, CLAIMS, 1.15);
+        // For simultaneous arrivals the ratio is 2.5 without bids, and 1.12 with them (ten
+        // clusters).
+        assert_near_oracle(Kind::Parallel, window, CLAIMS, 1.15);
     }
-    let [with, without] = [CLAIMS, Chooser::by(By::Both)].map(|c| bursts(2.0, c));
-    slower(Some(Kind::Parallel), &with, &without, 1.2);
-    // The most on one node says little where nodes have 4 to 64 processors: 10.5 and 9.5 here.
-    slower(Some(Kind::Cpu), &with, &without, 1.0);
+
+    let [with, without] = [CLAIMS, Policy::by(RankBy::Both)].map(|c| bursts(2.0, c));
+    assert_slower(Some(Kind::Parallel), &with, &without, 1.2);
+    // Compare slowdown rather than jobs per node, because nodes have 4 to 64 CPUs.
+    assert_slower(Some(Kind::Cpu), &with, &without, 1.0);
 }
 
 #[test]
-fn a_run_is_a_function_of_its_seed() {
-    let run = |seed, chooser| Scenario { warm_up: 60.0, seconds: 300.0, ..Scenario::stream(50, seed) }.run(chooser);
+fn runs_are_deterministic() {
+    let run = |seed, policy| Scenario { warm_up: 60.0, seconds: 300.0, ..Scenario::stream(50, seed) }.run(policy);
     assert_eq!(run(7, CLAIMS), run(7, CLAIMS));
     assert_ne!(run(7, CLAIMS), run(8, CLAIMS));
 }

@@ -1,72 +1,77 @@
-use crate::daemon::{Daemon, Spec};
+use crate::daemon::{Daemon, DaemonSpec};
 use crate::net::{Family, Testbed};
-use crate::wait::{Directory, say};
+use crate::wait::{TestDir, report};
 use anyhow::Result;
 use peermon_api::{BestQuery, NodeView, Service, State};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-/// A daemon on each host of a test bed.
+/// A [`Testbed`] with one daemon per host.
 #[derive(Debug)]
 pub struct Cluster {
-    /// In the order of the hosts they run on.
+    /// The daemons, indexed by host.
     pub daemons: Vec<Daemon>,
-    /// The network between them.
-    pub bed: Testbed,
-    /// Where their files are.
-    pub directory: Directory,
+    /// The hosts and their network.
+    pub testbed: Testbed,
+    /// The parent directory of the daemons' files.
+    pub directory: TestDir,
     binary: PathBuf,
 }
 
-/// Where daemons receive gossip, unless told otherwise.
+/// The default gossip port.
 pub const PORT: u16 = 19810;
-/// What a machine that is busy with tests finds wrong with itself is none of most tests' business.
+/// A configuration line that disables health probes, which may fail on a busy test machine.
 pub const WITHOUT_PROBES: &str = "probes.without = [\"all\"]\n";
-/// The key of a cluster, unless told otherwise.
+/// The default cluster key.
 const KEY: [u8; 32] = [7; 32];
 
 impl Cluster {
-    /// Hosts without daemons, and the program that will run on them.
+    /// Creates `count` hosts. Use [`Cluster::add`] to start `binary` on them.
     ///
     /// # Errors
-    /// As [`Testbed::new`].
-    pub fn hosts(binary: &str, count: usize, family: Family) -> Result<Cluster> {
-        let (bed, directory) = (Testbed::new(count, family)?, Directory::new()?);
-        Ok(Cluster { daemons: Vec::new(), bed, directory, binary: binary.into() })
+    ///
+    /// See [`Testbed::new`].
+    pub fn without_daemons(binary: &str, count: usize, family: Family) -> Result<Cluster> {
+        let (testbed, directory) = (Testbed::new(count, family)?, TestDir::new()?);
+        Ok(Cluster { daemons: Vec::new(), testbed, directory, binary: binary.into() })
     }
 
-    /// Hosts with a daemon each, which find each other by their seed.
+    /// Creates `count` hosts and starts a daemon on each, configured by [`Cluster::spec`].
     ///
     /// # Errors
-    /// As [`Testbed::new`] and [`Daemon::start`].
+    ///
+    /// See [`Testbed::new`] and [`Daemon::start`].
     pub fn new(binary: &str, count: usize, family: Family) -> Result<Cluster> {
-        let mut cluster = Cluster::hosts(binary, count, family)?;
+        let mut cluster = Cluster::without_daemons(binary, count, family)?;
         (0..count).try_for_each(|i| cluster.add(cluster.spec(i)))?;
         Ok(cluster)
     }
 
-    /// LANs with a daemon on each host; those of each LAN are the zone `lan-N`, and the first host of all is everybody's seed.
+    /// Creates routed LANs of the given sizes and starts a daemon on each host. LAN `N` forms the
+    /// zone `lan-N`.
     ///
     /// # Errors
-    /// As [`Testbed::lans`] and [`Daemon::start`].
+    ///
+    /// See [`Testbed::lans`] and [`Daemon::start`].
     pub fn lans(binary: &str, sizes: &[usize]) -> Result<Cluster> {
-        let (bed, directory) = (Testbed::lans(sizes)?, Directory::new()?);
-        let mut cluster = Cluster { daemons: Vec::new(), bed, directory, binary: binary.into() };
+        let (testbed, directory) = (Testbed::lans(sizes)?, TestDir::new()?);
+        let mut cluster = Cluster { daemons: Vec::new(), testbed, directory, binary: binary.into() };
+
         let lans = sizes.iter().enumerate().flat_map(|(lan, size)| std::iter::repeat_n(lan, *size));
         for (i, lan) in lans.enumerate() {
             let spec = cluster.spec(i);
-            cluster.add(Spec { config: format!("{}zone = \"lan-{lan}\"\n", spec.config), ..spec })?;
+            cluster.add(DaemonSpec { config: format!("{}zone = \"lan-{lan}\"\n", spec.config), ..spec })?;
         }
         Ok(cluster)
     }
 
-    /// What the daemon of host `i` is told unless a test wants otherwise: it is `node-{i + 1}`, without discovery and probes, and the first
-    /// host is everybody's seed.
-    pub fn spec(&self, i: usize) -> Spec {
-        let seed = SocketAddr::new(self.bed.hosts()[0].address(), PORT);
-        Spec {
+    /// Returns the default configuration for host `i`: named `node-{i + 1}`, with host 0 as its
+    /// seed, and with discovery and probes disabled.
+    pub fn spec(&self, i: usize) -> DaemonSpec {
+        let seed = SocketAddr::new(self.testbed.hosts()[0].address(), PORT);
+        DaemonSpec {
             name: format!("node-{}", i + 1),
-            listen: SocketAddr::new(self.bed.hosts()[i].address(), PORT),
+            listen: SocketAddr::new(self.testbed.hosts()[i].address(), PORT),
             http: Some((Ipv4Addr::LOCALHOST, 19811).into()),
             join: if i > 0 { vec![seed] } else { Vec::new() },
             key: KEY,
@@ -75,92 +80,102 @@ impl Cluster {
         }
     }
 
-    /// Starts the daemon of the next host that has none.
+    /// Starts a daemon on the next unused host.
     ///
     /// # Errors
-    /// As [`Daemon::start`].
-    pub fn add(&mut self, spec: Spec) -> Result<()> {
-        let host = &self.bed.hosts()[self.daemons.len()];
+    ///
+    /// See [`Daemon::start`].
+    pub fn add(&mut self, spec: DaemonSpec) -> Result<()> {
+        let host = &self.testbed.hosts()[self.daemons.len()];
         self.daemons.push(Daemon::start(&self.binary, Some(host), &self.directory, spec)?);
         Ok(())
     }
 
-    /// What daemon `i` says about daemon `of`.
+    /// Returns daemon `i`'s view of `member`.
     ///
     /// # Errors
-    /// If it does not answer or does not know it.
-    pub fn view(&self, i: usize, of: usize) -> Result<NodeView, String> {
-        let name = self.daemons[of].name();
-        self.daemons[i].ask().node(name).map_err(|e| format!("{} about {name}: {e}", self.daemons[i].name()))
+    ///
+    /// Fails if the daemon does not respond or does not know the member.
+    pub fn view(&self, i: usize, member: usize) -> Result<NodeView, String> {
+        let name = self.daemons[member].name();
+        self.daemons[i].client().node(name).map_err(|e| format!("querying {} for {name}: {e}", self.daemons[i].name()))
     }
 
-    /// Whether daemon `i` shows daemon `of` in this state.
+    /// Checks that daemon `i` sees `member` in `state`.
     ///
     /// # Errors
-    /// If not; with what it shows.
-    pub fn shows(&self, i: usize, of: usize, state: State) -> Result<(), String> {
-        let seen = self.view(i, of)?.state;
-        if seen == state {
+    ///
+    /// Returns the actual state, or the reason the query failed.
+    pub fn check_state(&self, i: usize, member: usize, state: State) -> Result<(), String> {
+        let actual = self.view(i, member)?.state;
+        if actual == state {
             Ok(())
         } else {
-            Err(format!("{} shows {} as {seen:?}", self.daemons[i].name(), self.daemons[of].name()))
+            Err(format!("{} shows {} as {actual:?}", self.daemons[i].name(), self.daemons[member].name()))
         }
     }
 
-    /// Whether each daemon of `group` shows every other one of it alive, with vitals.
+    /// Checks that all daemons in `group` see each other as alive and have each other's vitals.
     ///
     /// # Errors
-    /// If not; with the first that is missing.
-    pub fn complete(&self, group: &[usize]) -> Result<(), String> {
-        for (&i, &of) in group.iter().flat_map(|i| group.iter().map(move |of| (i, of))) {
-            self.shows(i, of, State::Alive)?;
-            let age = self.view(i, of)?.age_seconds;
-            age.ok_or_else(|| format!("{} has no vitals of {}", self.daemons[i].name(), self.daemons[of].name()))?;
+    ///
+    /// Describes the first pair that fails the check.
+    pub fn check_group_converged(&self, group: &[usize]) -> Result<(), String> {
+        for (&i, &member) in group.iter().flat_map(|i| group.iter().map(move |member| (i, member))) {
+            self.check_state(i, member, State::Alive)?;
+            let age = self.view(i, member)?.age_seconds;
+            age.ok_or_else(|| format!("{} has no vitals for {}", self.daemons[i].name(), self.daemons[member].name()))?;
         }
         Ok(())
     }
 
-    /// Whether each daemon shows every other one alive, with vitals.
+    /// Checks that all daemons see each other as alive and have each other's vitals.
     ///
     /// # Errors
-    /// As [`Cluster::complete`].
-    pub fn all_see_all(&self) -> Result<(), String> {
-        self.complete(&(0..self.daemons.len()).collect::<Vec<_>>())
+    ///
+    /// Describes the first pair that fails the check.
+    pub fn check_converged(&self) -> Result<(), String> {
+        self.check_group_converged(&(0..self.daemons.len()).collect::<Vec<_>>())
     }
 
-    /// Names that daemon `i` offers when asked for the best nodes.
+    /// Returns the names of the nodes that daemon `i` considers eligible for jobs, best first.
     ///
     /// # Errors
-    /// If it does not answer.
-    pub fn offers(&self, i: usize) -> Result<Vec<String>, String> {
-        let all = BestQuery { n: 100, ..BestQuery::default() };
-        let answer = self.daemons[i].ask().best(&all).map_err(|e| format!("{}: {e}", self.daemons[i].name()))?;
-        Ok(answer.best.into_iter().map(|b| b.name).collect())
+    ///
+    /// Fails if the daemon does not respond.
+    pub fn eligible_nodes(&self, i: usize) -> Result<Vec<String>, String> {
+        let query = BestQuery { n: 100, ..BestQuery::default() };
+        let response = self.daemons[i].client().best(&query).map_err(|e| format!("{}: {e}", self.daemons[i].name()))?;
+        Ok(response.best.into_iter().map(|b| b.name).collect())
     }
 
-    /// The oldest vitals of each other within a group, in seconds.
+    /// Returns the age of the oldest vitals that daemons in `group` hold for each other, in
+    /// seconds.
     ///
     /// # Errors
-    /// If a daemon has none of another.
-    pub fn oldest(&self, group: &[usize]) -> Result<f64, String> {
-        let mut oldest: f64 = 0.0;
-        for (&i, &of) in group.iter().flat_map(|i| group.iter().map(move |of| (i, of))) {
-            oldest = oldest.max(self.view(i, of)?.age_seconds.ok_or("no vitals")?);
+    ///
+    /// Fails if any of those vitals are missing.
+    pub fn max_age(&self, group: &[usize]) -> Result<f64, String> {
+        let mut max_age: f64 = 0.0;
+        for (&i, &member) in group.iter().flat_map(|i| group.iter().map(move |member| (i, member))) {
+            max_age = max_age.max(self.view(i, member)?.age_seconds.ok_or("no vitals")?);
         }
-        Ok(oldest)
+        Ok(max_age)
     }
 
-    /// Runs a test where test beds are allowed, and says why not where they are not. A failure becomes a panic while the
-    /// cluster is still there, so that it can tell its logs.
+    /// Runs `test` on the cluster created by `setup`, or skips it if testbeds are unavailable.
     ///
     /// # Panics
-    /// If the test fails, or there should be a cluster and is none.
-    pub fn test(make: impl FnOnce() -> Result<Cluster>, test: impl FnOnce(&mut Cluster) -> Result<()>) {
-        if let Err(why) = Testbed::available() {
-            say(&format!("skipped: {why}"));
+    ///
+    /// Panics if either closure fails. The cluster is dropped during the panic, so the daemons
+    /// print their logs.
+    pub fn test(setup: impl FnOnce() -> Result<Cluster>, test: impl FnOnce(&mut Cluster) -> Result<()>) {
+        if let Err(reason) = Testbed::available() {
+            report(&format!("skipped: {reason}"));
             return;
         }
-        let mut cluster = make().expect("hosts with daemons");
+
+        let mut cluster = setup().expect("cannot set up the cluster");
         if let Err(e) = test(&mut cluster) {
             panic!("{e:#}");
         }

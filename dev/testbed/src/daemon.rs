@@ -1,5 +1,5 @@
 use crate::net::Host;
-use crate::wait::{Directory, say, wait_for};
+use crate::wait::{TestDir, report, wait_for};
 use anyhow::{Context, Result, bail};
 use peermon_client::{Client, Target};
 use rustix::process::Signal;
@@ -10,211 +10,225 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-/// What a daemon is told. Everything else is at its default, except that nothing of this machine's own set-up is read.
+/// The configuration of a test daemon. The machine's own configuration and `PEERMON_*` variables
+/// are ignored.
 #[derive(Clone, Debug)]
-pub struct Spec {
-    /// Its label, and the name of its directory.
+pub struct DaemonSpec {
+    /// The node name, also used as the name of its directory.
     pub name: String,
-    /// Where it receives gossip.
+    /// The gossip address.
     pub listen: SocketAddr,
-    /// Where its API listens besides the unix socket, if anywhere.
+    /// An optional TCP address for the API, in addition to the Unix socket.
     pub http: Option<SocketAddr>,
-    /// Members to contact.
+    /// Seed addresses.
     pub join: Vec<SocketAddr>,
     /// The cluster key.
     pub key: [u8; 32],
-    /// Further lines of its configuration file, dotted keys only.
+    /// Contents of the configuration file. Use dotted keys, so that lines can be appended.
     pub config: String,
-    /// Further flags.
+    /// Additional command-line arguments.
     pub flags: Vec<String>,
 }
 
-/// A real daemon. It is killed when dropped.
+/// A `peermon daemon` child process, which is killed on drop.
 #[derive(Debug)]
 pub struct Daemon {
-    spec: Spec,
+    spec: DaemonSpec,
     binary: PathBuf,
     host: Option<Host>,
     directory: PathBuf,
     child: Option<Child>,
 }
 
-/// Time a daemon has to end after SIGTERM before a test calls it stuck.
-const STOP_MAX: Duration = Duration::from_secs(15);
+/// Time allowed for a daemon to exit after SIGTERM.
+const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Daemon {
-    /// Starts `binary` as a daemon on a host, or on this machine itself, with its files under `directory`.
+    /// Starts `binary` on `host`, or in the current namespace, with its files under `directory`.
+    /// Does not wait for the daemon to become ready.
     ///
     /// # Errors
-    /// If it cannot be started; not if it ends later.
-    pub fn start(binary: &Path, host: Option<&Host>, directory: &Directory, spec: Spec) -> Result<Daemon> {
-        let place = directory.path().join(&spec.name);
-        std::fs::create_dir_all(&place).with_context(|| format!("making {}", place.display()))?;
-        let mut daemon = Daemon { spec, binary: binary.into(), host: host.cloned(), directory: place, child: None };
-        private_directory(&daemon.state())?;
+    ///
+    /// Fails if the files cannot be written or the process cannot be spawned.
+    pub fn start(binary: &Path, host: Option<&Host>, directory: &TestDir, spec: DaemonSpec) -> Result<Daemon> {
+        let path = directory.path().join(&spec.name);
+        std::fs::create_dir_all(&path).with_context(|| format!("creating {}", path.display()))?;
+        let mut daemon = Daemon { spec, binary: binary.into(), host: host.cloned(), directory: path, child: None };
+
+        create_private_dir(&daemon.state_dir())?;
         let hex = daemon.spec.key.iter().fold(String::new(), |mut text, byte| {
             let _ = write!(text, "{byte:02x}");
             text
         });
-        write_private(&daemon.keys(), &format!("{hex}\n"))?;
+        write_private(&daemon.key_file(), &format!("{hex}\n"))?;
+
         daemon.configure(&daemon.spec.config.clone())?;
-        daemon.start_again()?;
+        daemon.restart()?;
         Ok(daemon)
     }
 
-    /// Starts it again after [`Daemon::kill`] or [`Daemon::stop`], with the same files.
+    /// Starts the daemon with its existing files after [`Daemon::kill`] or [`Daemon::stop`].
     ///
     /// # Errors
-    /// As [`Daemon::start`].
-    pub fn start_again(&mut self) -> Result<()> {
+    ///
+    /// See [`Daemon::start`].
+    pub fn restart(&mut self) -> Result<()> {
         let file = |name: &str| self.directory.join(name);
         let log = File::options().create(true).append(true).open(file("log")).context("opening the daemon's log")?;
-        let mut c = match &self.host {
+
+        let mut command = match &self.host {
             Some(host) => host.command(&self.binary),
             None => Command::new(&self.binary),
         };
         for (name, _) in std::env::vars_os().filter(|(n, _)| n.to_string_lossy().starts_with("PEERMON_")) {
-            c.env_remove(name);
+            command.env_remove(name);
         }
-        c.arg("daemon")
+
+        command.arg("daemon")
             .args(["--name", &self.spec.name])
             .args(["--listen", &self.spec.listen.to_string()])
             .args(["--http", &self.spec.http.map_or("off".into(), |a| a.to_string())])
             .arg("--socket")
             .arg(self.socket())
             .arg("--state-dir")
-            .arg(self.state())
+            .arg(self.state_dir())
             .arg("--cluster-key-file")
-            .arg(self.keys())
+            .arg(self.key_file())
             .arg("--config")
             .arg(file("peermon.toml"));
         for seed in &self.spec.join {
-            c.args(["--join", &seed.to_string()]);
+            command.args(["--join", &seed.to_string()]);
         }
-        // Should this process be killed, its daemons end with it.
-        c.args(["--with-parent", &std::process::id().to_string()]);
-        c.args(&self.spec.flags);
-        c.stdin(Stdio::null()).stdout(log.try_clone().context("sharing the log")?).stderr(log);
-        self.child = Some(c.spawn().with_context(|| format!("starting {}", self.binary.display()))?);
+        // Make the daemon exit if the test process is killed.
+        command.args(["--with-parent", &std::process::id().to_string()]);
+        command.args(&self.spec.flags);
+
+        command.stdin(Stdio::null()).stdout(log.try_clone().context("duplicating the log file handle")?).stderr(log);
+        self.child = Some(command.spawn().with_context(|| format!("starting {}", self.binary.display()))?);
         Ok(())
     }
 
-    /// Writes its configuration file anew. It takes notice when it is told to, or started again.
+    /// Replaces the configuration file. The change takes effect on reload or restart.
     ///
     /// # Errors
-    /// If it cannot be written.
+    ///
+    /// Fails if the file cannot be written.
     pub fn configure(&mut self, config: &str) -> Result<()> {
         self.spec.config = config.into();
         write_private(&self.directory.join("peermon.toml"), config)
     }
 
-    /// What it was told.
-    pub fn spec(&self) -> &Spec {
+    /// Returns the daemon's configuration.
+    pub fn spec(&self) -> &DaemonSpec {
         &self.spec
     }
 
-    /// Its name.
+    /// Returns the node name.
     pub fn name(&self) -> &str {
         &self.spec.name
     }
 
-    /// Where tools find it.
+    /// Returns the path of the API's Unix socket.
     pub fn socket(&self) -> PathBuf {
         self.directory.join("sock")
     }
 
-    /// Its state directory.
-    pub fn state(&self) -> PathBuf {
+    /// Returns the path of the state directory.
+    pub fn state_dir(&self) -> PathBuf {
         self.directory.join("state")
     }
 
-    /// Its cluster keys. In the state directory, where they are on machines too, so that what becomes of that becomes of them.
-    fn keys(&self) -> PathBuf {
-        self.state().join("cluster.keys")
+    /// Returns the path of the key file. It is in the state directory, as in production, so that
+    /// disk faults affect it too.
+    fn key_file(&self) -> PathBuf {
+        self.state_dir().join("cluster.keys")
     }
 
-    /// What it has logged.
+    /// Returns everything the daemon has logged so far.
     pub fn log(&self) -> String {
         std::fs::read_to_string(self.directory.join("log")).unwrap_or_default()
     }
 
-    /// Its process id while it runs.
+    /// Returns the process ID, unless the daemon has been stopped.
     pub fn pid(&self) -> Option<u32> {
         self.child.as_ref().map(Child::id)
     }
 
-    /// Asks it, over its unix socket.
-    ///
-    /// # Panics
-    /// If the client refuses a plain path, which it never does.
-    pub fn ask(&self) -> Client {
-        Client::new(Target::Unix(self.socket()), None).expect("a path without a token is always taken")
+    /// Returns an API client for the daemon's Unix socket.
+    pub fn client(&self) -> Client {
+        Client::new(Target::Unix(self.socket()), None).expect("a Unix socket target is always valid")
     }
 
-    /// Sends it a signal.
+    /// Sends `signal` to the daemon.
     ///
     /// # Errors
-    /// If it is not running.
+    ///
+    /// Fails if the daemon is not running.
     pub fn signal(&mut self, signal: Signal) -> Result<()> {
         let Some(child) = &mut self.child else { bail!("{} is not running", self.name()) };
-        if let Some(status) = child.try_wait().context("looking after the daemon")? {
-            bail!("{} had ended on its own ({status}):\n{}", self.name(), self.log());
+        if let Some(status) = child.try_wait().context("checking the daemon's status")? {
+            bail!("{} exited unexpectedly ({status}):\n{}", self.name(), self.log());
         }
         let pid = rustix::process::Pid::from_child(child);
         rustix::process::kill_process(pid, signal).with_context(|| format!("sending {signal:?} to {}", self.name()))
     }
 
-    /// How it has ended, if it has. It counts as stopped then.
+    /// Returns the exit status if the daemon has exited, and marks it as stopped. Does not block.
     ///
     /// # Errors
-    /// If the system does not say.
-    pub fn ended(&mut self) -> Result<Option<ExitStatus>> {
+    ///
+    /// Fails if the process status cannot be read.
+    pub fn try_wait(&mut self) -> Result<Option<ExitStatus>> {
         let Some(child) = &mut self.child else { return Ok(None) };
-        let status = child.try_wait().context("looking after the daemon")?;
+        let status = child.try_wait().context("checking the daemon's status")?;
         if status.is_some() {
             self.child = None;
         }
         Ok(status)
     }
 
-    /// Ends it without a word, as a crash does.
+    /// Kills the daemon with SIGKILL and waits for it to exit.
     ///
     /// # Errors
-    /// If it was not running any more.
+    ///
+    /// Fails if the daemon is not running.
     pub fn kill(&mut self) -> Result<()> {
         let Some(mut child) = self.child.take() else { bail!("{} is not running", self.name()) };
-        if let Some(status) = child.try_wait().context("looking after the daemon")? {
-            bail!("{} had ended on its own ({status}):\n{}", self.name(), self.log());
+        if let Some(status) = child.try_wait().context("checking the daemon's status")? {
+            bail!("{} exited unexpectedly ({status}):\n{}", self.name(), self.log());
         }
         child.kill().context("killing the daemon")?;
         child.wait().context("waiting for the daemon")?;
         Ok(())
     }
 
-    /// Asks it to end, and waits until it has.
+    /// Sends SIGTERM and waits up to 15 s for the daemon to exit.
     ///
     /// # Errors
-    /// If it was not running, does not end, or ends with a failure.
+    ///
+    /// Fails if the daemon is not running, does not exit in time or exits unsuccessfully.
     pub fn stop(&mut self) -> Result<()> {
         self.signal(Signal::TERM)?;
         let Some(mut child) = self.child.take() else { bail!("{} is not running", self.name()) };
+
         let mut status = None;
-        let ended = wait_for("the daemon to end", STOP_MAX, || match child.try_wait() {
-            Ok(None) => Err(format!("{} still runs", self.spec.name)),
-            Ok(some) => {
-                status = some;
+        let exited = wait_for("the daemon to exit", STOP_TIMEOUT, || match child.try_wait() {
+            Ok(None) => Err(format!("{} is still running", self.spec.name)),
+            Ok(exit_status) => {
+                status = exit_status;
                 Ok(())
             }
             Err(e) => Err(e.to_string()),
         });
-        if ended.is_err() {
+        if exited.is_err() {
             child.kill().context("killing the daemon")?;
             child.wait().context("waiting for the daemon")?;
         }
-        ended?;
+        exited?;
+
         match status {
             Some(s) if s.success() => Ok(()),
-            other => bail!("{} ended with {other:?}:\n{}", self.name(), self.log()),
+            other => bail!("{} exited with {other:?}:\n{}", self.name(), self.log()),
         }
     }
 }
@@ -224,21 +238,22 @@ impl Drop for Daemon {
         if std::thread::panicking() {
             let log = self.log();
             let lines: Vec<&str> = log.lines().collect();
-            say(&format!("--- the last lines of {}:", self.name()));
-            lines[lines.len().saturating_sub(12)..].iter().for_each(|line| say(line));
+            report(&format!("--- end of the log of {}:", self.name()));
+            lines[lines.len().saturating_sub(12)..].iter().for_each(|line| report(line));
         }
+
         if let Some(mut child) = self.child.take() {
-            // It may have ended already; either way it is gone then.
+            // Ignore errors: the process may already have exited.
             drop(child.kill());
             drop(child.wait());
         }
     }
 }
 
-fn private_directory(path: &Path) -> Result<()> {
+fn create_private_dir(path: &Path) -> Result<()> {
     use std::os::unix::fs::DirBuilderExt as _;
-    let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
-    made.with_context(|| format!("making {}", path.display()))
+    let result = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
+    result.with_context(|| format!("creating {}", path.display()))
 }
 
 fn write_private(path: &Path, text: &str) -> Result<()> {

@@ -1,16 +1,21 @@
-//! Several hosts on one machine, and real daemons on them, for tests and benches. Never part of the product.
+//! Runs real daemons in network namespaces, for integration tests and benchmarks.
 //!
-//! A [`Testbed`] is a switch with hosts, each a network namespace; [`Testbed::available`] says why there cannot be one here.
-//! A [`Daemon`] is a real `peermon daemon`, on a host or on this machine's loopback, in a directory of its own that is kept
-//! if the test fails; a [`Cluster`] is a daemon on each host. [`wait_for`] polls for a state, so that no test sleeps for luck. What is bad about a network (loss,
-//! cuts, a slow link) is set with [`Testbed::impair`], the one place for it.
+//! - [`Testbed`] creates hosts connected by a bridge. [`Testbed::impair`] adds loss, partitions and
+//!   rate limits.
+//! - [`Daemon`] runs `peermon daemon` on one of those hosts or on loopback.
+//! - [`Cluster`] runs a daemon on every host.
+//! - [`wait_for`] polls for a condition, so that tests need no fixed sleeps.
 //!
-//! It is not a simulator: time here is real, so runs differ. What must replay belongs into `peermon-sim`.
+//! These tests run in real time. Use `peermon-sim` for tests that must be deterministic.
 //!
 //! ```
+//! use peermon_testbed::wait_for;
 //! use std::time::Duration;
-//! let took = peermon_testbed::wait_for("the sum", Duration::from_secs(5), || (1 + 1 == 2).then_some(()).ok_or("not yet".into()));
-//! assert!(took.is_ok());
+//!
+//! let result = wait_for("the directory to exist", Duration::from_secs(5), || {
+//!     std::env::temp_dir().exists().then_some(()).ok_or("not found".into())
+//! });
+//! assert!(result.is_ok());
 //! ```
 
 mod cluster;
@@ -21,9 +26,9 @@ mod net;
 mod wait;
 
 pub use cluster::{Cluster, PORT, WITHOUT_PROBES};
-pub use daemon::{Daemon, Spec};
+pub use daemon::{Daemon, DaemonSpec};
 pub use disk::SmallDisk;
 pub use impair::Impairment;
-pub use net::{Family, Host, Testbed, find};
+pub use net::{Family, Host, Testbed, find_program};
 pub use rustix::process::Signal;
-pub use wait::{Directory, MARGIN, say, wait_for, within, within_since};
+pub use wait::{TestDir, MARGIN, report, wait_for, within, within_since};

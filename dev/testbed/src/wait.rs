@@ -4,100 +4,103 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-/// Between two looks: short beside everything that is waited for, long enough not to disturb it on two cores.
-const PAUSE: Duration = Duration::from_millis(20);
+/// Short compared with the delays being measured, but long enough to use little CPU.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Waits until `look` finds what it looks for, and says how long that took.
+/// Polls `check` until it succeeds, and returns the elapsed time.
 ///
 /// # Errors
-/// After `timeout`, with what `look` last said was missing.
-pub fn wait_for(what: &str, timeout: Duration, mut look: impl FnMut() -> Result<(), String>) -> Result<Duration> {
+///
+/// Fails after `timeout`, with the last error from `check`.
+pub fn wait_for(description: &str, timeout: Duration, mut check: impl FnMut() -> Result<(), String>) -> Result<Duration> {
     let start = Instant::now();
     loop {
-        let Err(missing) = look() else { return Ok(start.elapsed()) };
+        let Err(last_error) = check() else { return Ok(start.elapsed()) };
         if start.elapsed() >= timeout {
-            bail!("waited {:.1} s for {what}: {missing}", timeout.as_secs_f64());
+            bail!("waited {:.1} s for {description}: {last_error}", timeout.as_secs_f64());
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
-/// How many times a bound a busy machine may need before a test fails: a bound is printed beside what was measured, and only
-/// this many times the bound is an error.
+/// Factor by which a test may exceed its expected duration, to allow for busy machines.
 pub const MARGIN: u32 = 4;
 
-/// Waits for a state and prints how long that took beside how long it may take.
+/// Polls `check` until it succeeds, and reports the elapsed time next to the expected `bound`.
 ///
 /// # Errors
-/// After [`MARGIN`] times the bound.
-pub fn within(bound: Duration, what: &str, look: impl FnMut() -> Result<(), String>) -> Result<()> {
-    within_since(Instant::now(), bound, what, look)
+///
+/// Fails after [`MARGIN`] times `bound`.
+pub fn within(bound: Duration, description: &str, check: impl FnMut() -> Result<(), String>) -> Result<()> {
+    within_since(Instant::now(), bound, description, check)
 }
 
-/// As [`within`], counted from a moment that has passed.
+/// Like [`within`], but reports the time elapsed since `start`.
 ///
 /// # Errors
-/// As [`within`], but the margin counts from now.
-pub fn within_since(start: Instant, bound: Duration, what: &str, look: impl FnMut() -> Result<(), String>) -> Result<()> {
-    wait_for(what, bound * MARGIN, look)?;
-    let took = start.elapsed();
-    say(&format!("measured: {what}: {:.2} s (bound {:.1} s)", took.as_secs_f64(), bound.as_secs_f64()));
+///
+/// Fails after [`MARGIN`] times `bound`, counted from the call.
+pub fn within_since(start: Instant, bound: Duration, description: &str, check: impl FnMut() -> Result<(), String>) -> Result<()> {
+    wait_for(description, bound * MARGIN, check)?;
+    let elapsed = start.elapsed();
+    report(&format!("measured: {description}: {:.2} s (bound {:.1} s)", elapsed.as_secs_f64(), bound.as_secs_f64()));
     Ok(())
 }
 
-/// A directory for one test. It is removed when dropped, but kept and named if the test fails.
+/// A temporary directory. It is removed on drop, unless the test is panicking.
 #[derive(Debug)]
-pub struct Directory {
+pub struct TestDir {
     path: PathBuf,
 }
 
-impl Directory {
-    /// A new, empty one.
+impl TestDir {
+    /// Creates an empty directory.
     ///
     /// # Errors
-    /// If it cannot be made.
-    pub fn new() -> Result<Directory> {
+    ///
+    /// Fails if the directory cannot be created.
+    pub fn new() -> Result<TestDir> {
         let path = std::env::temp_dir().join(unique_name());
-        // Paths of unix sockets must be shorter than 108 bytes, so the name is short.
-        std::fs::create_dir_all(&path).with_context(|| format!("making {}", path.display()))?;
-        Ok(Directory { path })
+        // The name is short because Unix socket paths are limited to 107 bytes.
+        std::fs::create_dir_all(&path).with_context(|| format!("creating {}", path.display()))?;
+        Ok(TestDir { path })
     }
 
-    /// Where it is.
+    /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 }
 
-impl Drop for Directory {
+impl Drop for TestDir {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            say(&format!("kept for a look: {}", self.path.display()));
+            report(&format!("test files kept in {}", self.path.display()));
         } else if let Err(e) = std::fs::remove_dir_all(&self.path) {
-            say(&format!("cannot remove {}: {e}", self.path.display()));
+            report(&format!("cannot remove {}: {e}", self.path.display()));
         }
     }
 }
 
-/// What all names start with that this crate gives to things outside of the process.
+/// Prefix of the namespaces and files that this crate creates.
 pub(crate) const PREFIX: &str = "pmt";
 
-/// A name that no other process on this machine uses, and from which the process can be told.
+/// Returns a name that is unique on this machine and contains the process ID.
 pub(crate) fn unique_name() -> String {
     static COUNT: AtomicU32 = AtomicU32::new(0);
     format!("{PREFIX}{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed))
 }
 
-/// Whether a name is one of ours whose process has ended.
+/// Returns `true` if `name` came from [`unique_name`] in a process that has exited.
 pub(crate) fn owner_is_gone(name: &str) -> bool {
     let owner = name.strip_prefix(PREFIX).and_then(|rest| rest.split('-').next()).and_then(|pid| pid.parse::<u32>().ok());
     owner.is_some_and(|pid| !Path::new(&format!("/proc/{pid}")).exists())
 }
 
-/// One line for whoever reads the test's output: what was skipped and why, or what was measured. Unlike `println!`, it is shown
-/// of tests that pass, too.
-pub fn say(line: &str) {
-    // Nobody to say it to is no reason to fail.
+/// Prints a measurement or a reason for skipping a test. Unlike `println!`, this bypasses the test
+/// harness's output capture.
+pub fn report(line: &str) {
+    // A closed stderr should not fail the test.
     drop(writeln!(std::io::stderr(), "{line}"));
 }
 
@@ -106,14 +109,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waiting_ends_with_the_state_or_says_what_is_missing() {
-        let mut looks = 0;
-        let found = wait_for("three looks", Duration::from_secs(60), || {
-            looks += 1;
-            if looks == 3 { Ok(()) } else { Err(format!("{looks}")) }
+    fn wait_for_succeeds_or_returns_last_error() {
+        let mut polls = 0;
+        let result = wait_for("three polls", Duration::from_secs(60), || {
+            polls += 1;
+            if polls == 3 { Ok(()) } else { Err(format!("{polls}")) }
         });
-        assert!(found.is_ok());
-        let late = wait_for("the moon", Duration::ZERO, || Err("too far".into())).expect_err("cannot come");
-        assert_eq!(late.to_string(), "waited 0.0 s for the moon: too far");
+        assert!(result.is_ok());
+
+        let error = wait_for("the daemon", Duration::ZERO, || Err("not ready".into())).expect_err("the check never succeeds");
+        assert_eq!(error.to_string(), "waited 0.0 s for the daemon: not ready");
     }
 }

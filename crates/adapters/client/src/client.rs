@@ -1,66 +1,70 @@
-use crate::http::{Answer, Failure, Request, ask, encode};
-use crate::target::{Target, nobody};
+//! Maps [`Service`] calls to HTTP requests.
+use crate::http::{Response, HttpError, Request, send_request, percent_encode};
+use crate::target::{Target, no_daemon};
 use crate::{events, limits};
 use peermon_api::{
-    Announcement, BestAnswer, BestQuery, By, ChooseRequest, ClaimRequest, ClaimView, Error, EventStream, HealthAnswer,
-    Invitation, JoinAnswer, JoinRequest, KeyView, NodeView, NodesQuery, NoticeView, PartsAnswer, SeriesAnswer, SeriesQuery,
-    Service, Status, UsageAnswer, ZoneView,
+    Announcement, BestResponse, BestQuery, RankBy, ChooseRequest, ClaimRequest, ClaimView, Error, EventStream, HealthResponse,
+    Invitation, JoinResponse, JoinRequest, KeyView, NodeView, NodesQuery, NoticeView, DeviceStats, SeriesResponse, SeriesQuery,
+    Service, Status, ProcessesResponse, ZoneView,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::time::Duration;
 
-/// A daemon to ask. Each call opens a connection of its own, so one client may be used by many threads.
+/// A client for one daemon. Each call opens its own connection, so threads can share a client.
 #[derive(Clone)]
 pub struct Client {
     target: Target,
     token: Option<String>,
-    times: Times,
+    timeouts: Timeouts,
 }
 
-/// How long to wait for the daemon.
+/// Client timeouts.
 #[derive(Clone, Copy, Debug)]
-pub struct Times {
-    /// To connect; see [`limits::CONNECT_TIME_MAX`].
+pub struct Timeouts {
+    /// See [`limits::CONNECT_TIMEOUT`].
     pub connect: Duration,
-    /// For a whole answer; see [`limits::ANSWER_TIME_MAX`].
-    pub answer: Duration,
-    /// For the next sign of life of an event stream; see [`limits::SILENCE_TIME_MAX`].
-    pub silence: Duration,
+    /// See [`limits::RESPONSE_TIMEOUT`].
+    pub response: Duration,
+    /// See [`limits::STREAM_IDLE_TIMEOUT`].
+    pub stream_idle: Duration,
 }
 
-impl Default for Times {
+impl Default for Timeouts {
     fn default() -> Self {
-        Times { connect: limits::CONNECT_TIME_MAX, answer: limits::ANSWER_TIME_MAX, silence: limits::SILENCE_TIME_MAX }
+        Timeouts { connect: limits::CONNECT_TIMEOUT, response: limits::RESPONSE_TIMEOUT, stream_idle: limits::STREAM_IDLE_TIMEOUT }
     }
 }
 
 impl Client {
-    /// A client of the daemon at `target`, which is not asked anything yet. `token` is what the daemon wants over TCP, if it does.
+    /// Creates a client without connecting. `token` is sent as a bearer token.
     ///
     /// # Errors
-    /// [`Error::BadRequest`] if the token cannot be sent in a header.
+    ///
+    /// Returns [`Error::BadRequest`] if the token is not valid in an HTTP header.
     pub fn new(target: Target, token: Option<String>) -> Result<Client, Error> {
-        Client::with_times(target, token, Times::default())
+        Client::with_timeouts(target, token, Timeouts::default())
     }
 
-    /// As [`Client::new`], with other times than the usual ones. A time of zero counts as a millisecond.
+    /// Like [`Client::new`], with custom timeouts. Timeouts are at least one millisecond.
     ///
     /// # Errors
-    /// As [`Client::new`].
-    pub fn with_times(target: Target, token: Option<String>, times: Times) -> Result<Client, Error> {
+    ///
+    /// See [`Client::new`].
+    pub fn with_timeouts(target: Target, token: Option<String>, timeouts: Timeouts) -> Result<Client, Error> {
         if token.as_ref().is_some_and(|t| t.is_empty() || !t.bytes().all(|b| b.is_ascii_graphic())) {
             let message =
-                "the API token must be visible ASCII characters without spaces, as in the daemon's file (api.token_file)";
+                "the API token must be visible ASCII characters without spaces; copy it from the daemon's api.token_file";
             return Err(Error::BadRequest(message.into()));
         }
-        let at_least = |d: Duration| d.max(Duration::from_millis(1));
-        let times = Times { connect: at_least(times.connect), answer: at_least(times.answer), silence: at_least(times.silence) };
-        Ok(Client { target, token, times })
+
+        let non_zero = |d: Duration| d.max(Duration::from_millis(1));
+        let timeouts = Timeouts { connect: non_zero(timeouts.connect), response: non_zero(timeouts.response), stream_idle: non_zero(timeouts.stream_idle) };
+        Ok(Client { target, token, timeouts })
     }
 
-    /// The daemon that is asked.
+    /// Returns the daemon's address.
     pub fn target(&self) -> &Target {
         &self.target
     }
@@ -70,50 +74,53 @@ impl Client {
     }
 
     fn post<T: DeserializeOwned>(&self, path: &str, body: Option<&impl Serialize>) -> Result<T, Error> {
-        let body = body.map(|b| serde_json::to_vec(b).expect("api types are JSON"));
+        let body = body.map(|b| serde_json::to_vec(b).expect("API types serialise to JSON"));
         self.call("POST", path, body.as_deref())
     }
 
     fn call<T: DeserializeOwned>(&self, method: &'static str, path: &str, body: Option<&[u8]>) -> Result<T, Error> {
-        let mut answer = self.send(method, path, body, "application/json")?;
-        let bytes = answer.read_body().map_err(|f| self.failed(&f))?;
-        serde_json::from_slice(&bytes).map_err(|e| self.strange(&format!("it answers {path} with something else ({e})")))
+        let mut response = self.send(method, path, body, "application/json")?;
+        let bytes = response.read_body().map_err(|error| self.request_error(&error))?;
+        serde_json::from_slice(&bytes).map_err(|e| self.unexpected_response(&format!("invalid JSON for {path} ({e})")))
     }
 
-    /// Sends a request and gives the answer if it is a good one.
-    fn send(&self, method: &'static str, path: &str, body: Option<&[u8]>, accept: &'static str) -> Result<Answer, Error> {
-        let stream = self.target.connect(self.times.connect).map_err(|e| self.not_there(&e))?;
+    /// Sends a request. Any status other than 200 becomes an error.
+    fn send(&self, method: &'static str, path: &str, body: Option<&[u8]>, accept: &'static str) -> Result<Response, Error> {
+        let stream = self.target.connect(self.timeouts.connect).map_err(|e| self.connect_error(&e))?;
         let host = match &self.target {
             Target::Unix(_) => "localhost".to_string(),
             http @ Target::Http { .. } => http.to_string().trim_start_matches("http://").to_string(),
         };
         let request = Request { method, path, host: &host, token: self.token.as_deref(), accept, body };
-        let mut answer = ask(stream, &request, self.times.answer).map_err(|f| self.failed(&f))?;
-        if answer.status == 200 {
-            return Ok(answer);
+
+        let mut response = send_request(stream, &request, self.timeouts.response).map_err(|error| self.request_error(&error))?;
+        if response.status == 200 {
+            return Ok(response);
         }
-        let bytes = answer.read_body().map_err(|f| self.failed(&f))?;
-        Err(self.refusal(answer.status, &bytes))
+        let bytes = response.read_body().map_err(|error| self.request_error(&error))?;
+        Err(self.decode_error(response.status, &bytes))
     }
 
-    /// The daemon's own error, as it was before it went through HTTP.
-    fn refusal(&self, status: u16, body: &[u8]) -> Error {
+    /// Converts an error response back into the daemon's [`Error`].
+    fn decode_error(&self, status: u16, body: &[u8]) -> Error {
         #[derive(Deserialize)]
         struct Body {
-            error: Reason,
+            error: Detail,
         }
         #[derive(Deserialize)]
-        struct Reason {
+        struct Detail {
             code: String,
             message: String,
         }
-        let Ok(Body { error: Reason { code, message } }) = serde_json::from_slice(body) else {
-            return self.strange(&format!("it answers with status {status} and no reason"));
+
+        let Ok(Body { error: Detail { code, message } }) = serde_json::from_slice(body) else {
+            return self.unexpected_response(&format!("status {status} without an error message"));
         };
-        let as_given = serde_json::json!({ "code": code, "message": message });
-        match serde_json::from_value(as_given) {
+
+        let tagged = serde_json::json!({ "code": code, "message": message });
+        match serde_json::from_value(tagged) {
             Ok(error) => error,
-            // Refusals that only HTTP knows.
+            // HTTP-specific codes have no matching variant, so map them by status.
             Err(_) => match status {
                 401 | 403 => Error::Unauthorised(message),
                 404 => Error::NotFound(message),
@@ -124,40 +131,40 @@ impl Client {
         }
     }
 
-    fn not_there(&self, e: &io::Error) -> Error {
+    fn connect_error(&self, e: &io::Error) -> Error {
         match e.kind() {
-            io::ErrorKind::NotFound if matches!(self.target, Target::Unix(_)) => nobody(&self.target.to_string()),
-            io::ErrorKind::ConnectionRefused => nobody(&self.target.to_string()),
+            io::ErrorKind::NotFound if matches!(self.target, Target::Unix(_)) => no_daemon(&self.target.to_string()),
+            io::ErrorKind::ConnectionRefused => no_daemon(&self.target.to_string()),
             io::ErrorKind::PermissionDenied => {
                 let message = format!(
-                    "this user may not ask the daemon at {}; become a member of the socket's group, or name another with --api",
+                    "permission denied for the daemon at {}; join the socket's group, or select another daemon with --api",
                     self.target
                 );
                 Error::Unauthorised(message)
             }
-            _ => nobody(&format!("{} ({e})", self.target)),
+            _ => no_daemon(&format!("{} ({e})", self.target)),
         }
     }
 
-    fn failed(&self, f: &Failure) -> Error {
-        match f {
-            Failure::NotHttp(what) => self.strange(what),
-            Failure::Io(e) if matches!(e.kind(), io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock) => {
-                let seconds = self.times.answer.as_secs_f64();
+    fn request_error(&self, error: &HttpError) -> Error {
+        match error {
+            HttpError::Protocol(detail) => self.unexpected_response(detail),
+            HttpError::Io(e) if matches!(e.kind(), io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock) => {
+                let seconds = self.timeouts.response.as_secs_f64();
                 let message =
-                    format!("the daemon at {} gave no answer within {seconds} s; look at its log, or restart it", self.target);
+                    format!("the daemon at {} did not respond within {seconds} s; check its log or restart it", self.target);
                 Error::Unavailable(message)
             }
-            Failure::Io(e) => {
-                let message = format!("the daemon at {} broke off its answer ({e}); look at its log and try again", self.target);
+            HttpError::Io(e) => {
+                let message = format!("lost the connection to the daemon at {} ({e}); check its log and try again", self.target);
                 Error::Unavailable(message)
             }
         }
     }
 
-    fn strange(&self, what: &str) -> Error {
+    fn unexpected_response(&self, detail: &str) -> Error {
         let message = format!(
-            "what answers at {} is no peermon daemon, or one of another version: {what}; name the right one with --api",
+            "unexpected response from {}: {detail}; check that --api points to a peermon daemon of the same version",
             self.target
         );
         Error::Unavailable(message)
@@ -166,93 +173,94 @@ impl Client {
 
 impl std::fmt::Debug for Client {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // Never the token.
+        // Omit the token to keep it out of logs.
         f.debug_struct("Client").field("target", &self.target).finish_non_exhaustive()
     }
 }
 
-const NOTHING: Option<&()> = None;
+const NO_BODY: Option<&()> = None;
 
-/// A path with a query, being written.
-struct Asked {
+/// Builds a path with a percent-encoded query string.
+struct UrlBuilder {
     path: String,
-    sign: char,
+    separator: char,
 }
 
-impl Asked {
-    fn new(path: &str) -> Asked {
-        Asked { path: path.to_string(), sign: '?' }
+impl UrlBuilder {
+    fn new(path: &str) -> UrlBuilder {
+        UrlBuilder { path: path.to_string(), separator: '?' }
     }
 
-    fn one(&mut self, name: &str, value: &(impl ToString + ?Sized)) {
-        self.path.push(std::mem::replace(&mut self.sign, '&'));
-        self.path += &format!("{name}={}", encode(&value.to_string()));
+    fn param(&mut self, name: &str, value: &(impl ToString + ?Sized)) {
+        self.path.push(std::mem::replace(&mut self.separator, '&'));
+        self.path += &format!("{name}={}", percent_encode(&value.to_string()));
     }
 
-    fn several(&mut self, name: &str, values: &[impl ToString]) {
-        values.iter().for_each(|v| self.one(name, v));
+    fn params(&mut self, name: &str, values: &[impl ToString]) {
+        values.iter().for_each(|v| self.param(name, v));
     }
 }
 
 impl Service for Client {
     fn nodes(&self, query: &NodesQuery) -> Result<Vec<NodeView>, Error> {
-        let mut asked = Asked::new("/api/v1/nodes");
-        asked.one("all", &query.all);
+        let mut url = UrlBuilder::new("/api/v1/nodes");
+        url.param("all", &query.all);
         if let Some(state) = query.state {
-            asked.one("state", state.name());
+            url.param("state", state.name());
         }
-        asked.several("where", &query.conditions);
-        asked.several("order", &query.order);
-        self.get(&asked.path)
+        url.params("where", &query.conditions);
+        url.params("order", &query.order);
+        self.get(&url.path)
     }
 
     fn node(&self, name_or_id: &str) -> Result<NodeView, Error> {
         if name_or_id.is_empty() {
-            return Err(Error::BadRequest("the node's name is empty; `peermon nodes` lists them".into()));
+            return Err(Error::BadRequest("the node name is empty; run `peermon nodes` to list nodes".into()));
         }
-        self.get(&format!("/api/v1/nodes/{}", encode(name_or_id)))
+        self.get(&format!("/api/v1/nodes/{}", percent_encode(name_or_id)))
     }
 
-    fn best(&self, query: &BestQuery) -> Result<BestAnswer, Error> {
+    fn best(&self, query: &BestQuery) -> Result<BestResponse, Error> {
         let by = match query.by {
-            By::Cpu => "cpu",
-            By::Mem => "mem",
-            By::Both => "both",
+            RankBy::Cpu => "cpu",
+            RankBy::Mem => "mem",
+            RankBy::Both => "both",
         };
-        let mut asked = Asked::new("/api/v1/best");
-        // Without it, `select` says how many.
+
+        let mut url = UrlBuilder::new("/api/v1/best");
+        // Omitting `n` lets `select` determine the count.
         if query.n > 0 || query.select.is_none() {
-            asked.one("n", &query.n);
+            url.param("n", &query.n);
         }
-        asked.one("by", by);
-        asked.one("cpu_delta", &query.cpu_delta);
-        asked.one("mem_delta", &query.mem_delta);
-        asked.one("explain", &query.explain);
-        asked.one("whole", &query.whole);
-        asked.several("cpus", query.cpus.as_slice());
-        asked.several("mem", query.mem.as_slice());
-        asked.several("gpus", query.gpus.as_slice());
-        asked.several("gpu_mem", query.gpu_mem.as_slice());
-        asked.several("label", &query.label);
-        asked.several("zone", query.zone.as_slice());
-        asked.several("where", &query.conditions);
-        asked.several("order", &query.order);
-        asked.several("select", query.select.as_slice());
-        self.get(&asked.path)
+        url.param("by", by);
+        url.param("cpu_delta", &query.cpu_delta);
+        url.param("mem_delta", &query.mem_delta);
+        url.param("explain", &query.explain);
+        url.param("include_nodes", &query.include_nodes);
+        url.params("cpus", query.cpus.as_slice());
+        url.params("mem", query.mem.as_slice());
+        url.params("gpus", query.gpus.as_slice());
+        url.params("gpu_mem", query.gpu_mem.as_slice());
+        url.params("label", &query.label);
+        url.params("zone", query.zone.as_slice());
+        url.params("where", &query.conditions);
+        url.params("order", &query.order);
+        url.params("select", query.select.as_slice());
+        self.get(&url.path)
     }
 
     fn zones(&self) -> Result<Vec<ZoneView>, Error> {
         self.get("/api/v1/zones")
     }
 
-    fn series(&self, query: &SeriesQuery) -> Result<SeriesAnswer, Error> {
-        let mut asked = Asked::new("/api/v1/series");
-        asked.several("node", &query.node);
-        asked.several("attribute", &query.attribute);
-        asked.one("seconds", &query.seconds);
-        asked.several("points", query.points.as_slice());
-        asked.one("fold", &query.fold.name());
-        self.get(&asked.path)
+    fn series(&self, query: &SeriesQuery) -> Result<SeriesResponse, Error> {
+        let mut url = UrlBuilder::new("/api/v1/series");
+        url.params("node", &query.node);
+        url.params("metric", &query.metric);
+        url.param("seconds", &query.seconds);
+        url.params("points", query.points.as_slice());
+        url.param("aggregate", &query.aggregate.name());
+        self.get(&url.path)
     }
 
     fn status(&self) -> Result<Status, Error> {
@@ -260,15 +268,15 @@ impl Service for Client {
     }
 
     fn events(&self) -> Result<EventStream, Error> {
-        let answer = self.send("GET", "/api/v1/events", None, "text/event-stream")?;
-        events::follow(answer, self.times.silence)
+        let response = self.send("GET", "/api/v1/events", None, "text/event-stream")?;
+        events::spawn_reader(response, self.timeouts.stream_idle)
     }
 
     fn invite(&self) -> Result<Invitation, Error> {
-        self.post("/api/v1/invite", NOTHING)
+        self.post("/api/v1/invite", NO_BODY)
     }
 
-    fn join(&self, request: &JoinRequest) -> Result<JoinAnswer, Error> {
+    fn join(&self, request: &JoinRequest) -> Result<JoinResponse, Error> {
         self.post("/api/v1/join", Some(request))
     }
 
@@ -277,23 +285,23 @@ impl Service for Client {
     }
 
     fn rotate_key(&self) -> Result<Vec<KeyView>, Error> {
-        self.post("/api/v1/keys/rotate", NOTHING)
+        self.post("/api/v1/keys/rotate", NO_BODY)
     }
 
     fn announce(&self, announcement: &Announcement) -> Result<Vec<NoticeView>, Error> {
         self.post("/api/v1/announce", Some(announcement))
     }
 
-    fn health(&self) -> Result<HealthAnswer, Error> {
+    fn health(&self) -> Result<HealthResponse, Error> {
         self.get("/api/v1/health")
     }
 
-    fn usage(&self) -> Result<UsageAnswer, Error> {
-        self.get("/api/v1/usage")
+    fn processes(&self) -> Result<ProcessesResponse, Error> {
+        self.get("/api/v1/processes")
     }
 
-    fn parts(&self) -> Result<PartsAnswer, Error> {
-        self.get("/api/v1/parts")
+    fn devices(&self) -> Result<DeviceStats, Error> {
+        self.get("/api/v1/devices")
     }
 
     fn claims(&self) -> Result<Vec<ClaimView>, Error> {
@@ -308,7 +316,7 @@ impl Service for Client {
         self.call("DELETE", &format!("/api/v1/claims/{number}"), None)
     }
 
-    fn choose(&self, request: &ChooseRequest) -> Result<BestAnswer, Error> {
+    fn choose(&self, request: &ChooseRequest) -> Result<BestResponse, Error> {
         self.post("/api/v1/best", Some(request))
     }
 }

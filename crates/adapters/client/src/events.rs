@@ -1,39 +1,41 @@
-//! Server-sent events into an [`EventStream`].
+//! Reads server-sent events into an [`EventStream`].
 
-use crate::http::{Answer, Failure};
+use crate::http::{Response, HttpError};
 use crate::limits;
 use peermon_api::{Error, Event, EventSink, EventStream};
 use std::io;
 use std::time::{Duration, Instant};
 
-/// How often the thread looks whether its reader is still there.
-const LOOK: Duration = Duration::from_secs(1);
+/// Interval at which the reader thread checks whether the stream has been dropped.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Reads events on a thread of its own, until the daemon ends them, is silent for too long, or nobody reads them any more.
-pub(crate) fn follow(mut answer: Answer, silence: Duration) -> Result<EventStream, Error> {
-    answer.wait_for_ever();
+/// Spawns a thread that forwards events until the daemon closes the stream, `idle_timeout` expires
+/// or the receiver is dropped.
+pub(crate) fn spawn_reader(mut response: Response, idle_timeout: Duration) -> Result<EventStream, Error> {
+    response.clear_deadline();
     let (sink, stream) = EventStream::pair();
-    let failed = |e| Error::Unavailable(format!("cannot follow the daemon's events: {e}; check the limit on processes"));
-    std::thread::Builder::new().name("events".into()).spawn(move || run(answer, &sink, silence)).map_err(failed)?;
+    let spawn_error = |e| Error::Unavailable(format!("cannot start the event reader thread: {e}; check the process limit"));
+    std::thread::Builder::new().name("events".into()).spawn(move || run(response, &sink, idle_timeout)).map_err(spawn_error)?;
     Ok(stream)
 }
 
-fn run(mut answer: Answer, sink: &EventSink, silence: Duration) {
-    if answer.limit_read(LOOK.min(silence)).is_err() {
+fn run(mut response: Response, sink: &EventSink, idle_timeout: Duration) {
+    if response.set_read_timeout(POLL_INTERVAL.min(idle_timeout)).is_err() {
         return;
     }
-    let mut lines = Lines::default();
-    let mut heard = Instant::now();
-    while sink.wanted() {
-        match answer.part() {
-            Ok(Some(part)) => {
-                heard = Instant::now();
-                if !lines.take(&part, |event| sink.send(event)) {
+
+    let mut parser = EventParser::default();
+    let mut last_read = Instant::now();
+    while sink.is_connected() {
+        match response.read_chunk() {
+            Ok(Some(chunk)) => {
+                last_read = Instant::now();
+                if !parser.feed(&chunk, |event| sink.send(event)) {
                     return;
                 }
             }
-            Err(Failure::Io(e)) if matches!(e.kind(), io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock) => {
-                if heard.elapsed() >= silence {
+            Err(HttpError::Io(e)) if matches!(e.kind(), io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock) => {
+                if last_read.elapsed() >= idle_timeout {
                     return;
                 }
             }
@@ -42,17 +44,17 @@ fn run(mut answer: Answer, sink: &EventSink, silence: Duration) {
     }
 }
 
-/// Lines of an event stream, put together to events.
+/// An incremental parser for server-sent events.
 #[derive(Default)]
-struct Lines {
+struct EventParser {
     line: Vec<u8>,
     data: String,
 }
 
-impl Lines {
-    /// Takes bytes and hands out the events that they complete. False when there should be no more: the reader has gone, or
-    /// the stream is nonsense.
-    fn take(&mut self, bytes: &[u8], mut hand_out: impl FnMut(Event) -> bool) -> bool {
+impl EventParser {
+    /// Parses `bytes` and calls `emit` for each complete event. Returns `false` if `emit` does or a
+    /// size limit is exceeded.
+    fn feed(&mut self, bytes: &[u8], mut emit: impl FnMut(Event) -> bool) -> bool {
         for &b in bytes {
             if b != b'\n' {
                 self.line.push(b);
@@ -61,12 +63,13 @@ impl Lines {
                 }
                 continue;
             }
+
             let line = String::from_utf8_lossy(&self.line).trim_end_matches('\r').to_string();
             self.line.clear();
             if line.is_empty() {
-                // Kinds of events that a newer daemon may send are passed over.
+                // Skip unknown event types, which a newer daemon may send.
                 if let Ok(event) = serde_json::from_str(&self.data)
-                    && !hand_out(event)
+                    && !emit(event)
                 {
                     return false;
                 }
@@ -87,28 +90,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_come_out_however_they_are_cut() {
+    fn events_parse_across_chunk_boundaries() {
         let text = b": hello\n\nevent: lost\ndata: {\"event\":\"lost\",\ndata: \"count\":1}\n\nevent: new\ndata: {\"event\":\"new\"}\n\n\
                      data:{\"event\":\"lost\",\"count\":2}\r\n\r\n: still here\n\n";
         for size in 1..text.len() {
-            let mut lines = Lines::default();
+            let mut parser = EventParser::default();
             let mut seen = Vec::new();
-            for part in text.chunks(size) {
-                assert!(lines.take(part, |e| {
+            for chunk in text.chunks(size) {
+                assert!(parser.feed(chunk, |e| {
                     seen.push(e);
                     true
                 }));
             }
-            assert_eq!(seen, [Event::Lost { count: 1 }, Event::Lost { count: 2 }], "in parts of {size}");
+            assert_eq!(seen, [Event::Lost { count: 1 }, Event::Lost { count: 2 }], "chunk size {size}");
         }
     }
 
     #[test]
-    fn nonsense_is_bounded() {
-        let mut lines = Lines::default();
-        assert!(!lines.take(&vec![b'x'; limits::LINE_BYTES_MAX + 1], |_| true));
-        let mut lines = Lines::default();
-        assert!(!lines.take(&b"data:xxxxxxxxxxxxxxx\n".repeat(limits::LINE_BYTES_MAX / 10), |_| true));
-        assert!(!Lines::default().take(b"data:{\"event\":\"lost\",\"count\":2}\n\n", |_| false), "the reader has gone");
+    fn parser_stops_on_oversized_input_or_closed_receiver() {
+        let mut parser = EventParser::default();
+        assert!(!parser.feed(&vec![b'x'; limits::LINE_BYTES_MAX + 1], |_| true));
+        let mut parser = EventParser::default();
+        assert!(!parser.feed(&b"data:xxxxxxxxxxxxxxx\n".repeat(limits::LINE_BYTES_MAX / 10), |_| true));
+        assert!(!EventParser::default().feed(b"data:{\"event\":\"lost\",\"count\":2}\n\n", |_| false), "a closed receiver should stop the parser");
     }
 }

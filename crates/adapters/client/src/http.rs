@@ -1,33 +1,33 @@
-//! As much of HTTP/1.1 (RFC 9112) as one request on one connection needs.
+//! A minimal HTTP/1.1 client (RFC 9112) that sends one request per connection.
 
 use crate::limits;
 use crate::target::Stream;
 use std::io;
 use std::time::{Duration, Instant};
 
-/// Why an exchange failed.
+/// A transport or protocol error.
 #[derive(Debug)]
-pub(crate) enum Failure {
-    /// The connection broke, or its end did not answer in time.
+pub(crate) enum HttpError {
+    /// The connection failed or timed out.
     Io(io::Error),
-    /// What came back is not what a daemon says.
-    NotHttp(String),
+    /// The response is malformed or too large.
+    Protocol(String),
 }
 
-impl From<io::Error> for Failure {
+impl From<io::Error> for HttpError {
     fn from(e: io::Error) -> Self {
-        Failure::Io(e)
+        HttpError::Io(e)
     }
 }
 
-fn odd<T>(what: impl Into<String>) -> Result<T, Failure> {
-    Err(Failure::NotHttp(what.into()))
+fn protocol_error<T>(detail: impl Into<String>) -> Result<T, HttpError> {
+    Err(HttpError::Protocol(detail.into()))
 }
 
-/// A request in one piece.
+/// An HTTP request.
 pub(crate) struct Request<'a> {
     pub(crate) method: &'static str,
-    /// Path and query, encoded.
+    /// Percent-encoded path and query.
     pub(crate) path: &'a str,
     pub(crate) host: &'a str,
     pub(crate) token: Option<&'a str>,
@@ -36,7 +36,7 @@ pub(crate) struct Request<'a> {
 }
 
 impl Request<'_> {
-    fn bytes(&self) -> Vec<u8> {
+    fn encode(&self) -> Vec<u8> {
         let Request { method, path, host, accept, .. } = self;
         let mut head = format!("{method} {path} HTTP/1.1\r\nHost: {host}\r\nAccept: {accept}\r\nConnection: close\r\n");
         if let Some(token) = self.token {
@@ -58,130 +58,136 @@ impl Request<'_> {
     }
 }
 
-/// An answer whose head was read.
-pub(crate) struct Answer {
+/// A response whose headers have been read.
+pub(crate) struct Response {
     pub(crate) status: u16,
-    body: Body,
+    framing: Framing,
     stream: Box<dyn Stream>,
-    /// Bytes read and not used yet, from `used` on.
+    /// Received bytes. Those before `consumed` have been processed.
     buffer: Vec<u8>,
-    used: usize,
+    consumed: usize,
     deadline: Option<Instant>,
 }
 
-/// Where the body ends.
+/// The way the end of the body is delimited.
 #[derive(Clone, Copy, PartialEq, Debug)]
-enum Body {
-    /// After this many more bytes.
+enum Framing {
+    /// `Content-Length`, with the number of bytes remaining.
     Length(u64),
-    /// After a chunk of length zero; so many bytes of this chunk are left.
-    Chunks(u64),
-    /// After the last chunk.
+    /// Chunked encoding, with the number of bytes remaining in the current chunk.
+    Chunked(u64),
+    /// The body is complete.
     Ended,
-    /// With the connection.
+    /// The body ends when the connection closes.
     UntilClose,
 }
 
-/// Sends a request and reads the head of its answer. `time_max` bounds that, and the body too unless [`Answer::wait_for_ever`] is
-/// called.
-pub(crate) fn ask(stream: Box<dyn Stream>, request: &Request<'_>, time_max: Duration) -> Result<Answer, Failure> {
-    stream.limit_write(time_max)?;
-    let deadline = Some(Instant::now() + time_max);
-    let mut answer = Answer { status: 0, body: Body::Ended, stream, buffer: Vec::new(), used: 0, deadline };
-    // A server that refuses may close before it has read everything; its answer is there all the same.
-    let sent = answer.stream.write_all(&request.bytes());
+/// Sends a request and reads the response headers.
+///
+/// `timeout` also covers the body unless [`Response::clear_deadline`] is called.
+pub(crate) fn send_request(stream: Box<dyn Stream>, request: &Request<'_>, timeout: Duration) -> Result<Response, HttpError> {
+    stream.set_write_limit(timeout)?;
+    let deadline = Some(Instant::now() + timeout);
+    let mut response = Response { status: 0, framing: Framing::Ended, stream, buffer: Vec::new(), consumed: 0, deadline };
+
+    // A server may send an error and close before reading the entire request, so try to read even
+    // if writing fails.
+    let sent = response.stream.write_all(&request.encode());
     loop {
-        match (answer.head(request.method), sent.as_ref().err()) {
-            (Err(Failure::Io(_)), Some(e)) => return Err(io::Error::new(e.kind(), e.to_string()).into()),
+        match (response.read_headers(request.method), sent.as_ref().err()) {
+            (Err(HttpError::Io(_)), Some(e)) => return Err(io::Error::new(e.kind(), e.to_string()).into()),
             (Err(e), _) => return Err(e),
-            // 1xx says that the real answer is still to come.
-            (Ok(()), _) if answer.status < 200 => {}
-            (Ok(()), _) => return Ok(answer),
+            // Skip interim 1xx responses.
+            (Ok(()), _) if response.status < 200 => {}
+            (Ok(()), _) => return Ok(response),
         }
     }
 }
 
-impl Answer {
-    /// Lifts the time limit; from now on each read waits as long as [`Answer::limit_read`] says.
-    pub(crate) fn wait_for_ever(&mut self) {
+impl Response {
+    /// Removes the overall deadline, leaving only [`Response::set_read_timeout`].
+    pub(crate) fn clear_deadline(&mut self) {
         self.deadline = None;
     }
 
-    pub(crate) fn limit_read(&self, time_max: Duration) -> io::Result<()> {
-        self.stream.limit_read(time_max)
+    pub(crate) fn set_read_timeout(&self, timeout: Duration) -> io::Result<()> {
+        self.stream.set_read_limit(timeout)
     }
 
-    /// The whole body.
-    pub(crate) fn read_body(&mut self) -> Result<Vec<u8>, Failure> {
-        let mut whole = Vec::new();
-        while let Some(part) = self.part()? {
-            if whole.len() + part.len() > limits::BODY_BYTES_MAX {
-                return odd(format!("the answer is larger than {} bytes", limits::BODY_BYTES_MAX));
+    /// Reads the rest of the body.
+    pub(crate) fn read_body(&mut self) -> Result<Vec<u8>, HttpError> {
+        let mut body = Vec::new();
+        while let Some(chunk) = self.read_chunk()? {
+            if body.len() + chunk.len() > limits::BODY_BYTES_MAX {
+                return protocol_error(format!("the body is larger than {} bytes", limits::BODY_BYTES_MAX));
             }
-            whole.extend_from_slice(&part);
+            body.extend_from_slice(&chunk);
         }
-        Ok(whole)
+        Ok(body)
     }
 
-    /// The next part of the body, as it comes; `None` at its end.
-    pub(crate) fn part(&mut self) -> Result<Option<Vec<u8>>, Failure> {
-        let left = match self.body {
-            Body::Ended | Body::Length(0) => return Ok(None),
-            Body::Length(n) | Body::Chunks(n @ 1..) => n,
-            Body::Chunks(0) => {
-                let size = self.chunk_size()?;
+    /// Returns the next available bytes of the body, or `None` at its end.
+    pub(crate) fn read_chunk(&mut self) -> Result<Option<Vec<u8>>, HttpError> {
+        let remaining = match self.framing {
+            Framing::Ended | Framing::Length(0) => return Ok(None),
+            Framing::Length(n) | Framing::Chunked(n @ 1..) => n,
+            Framing::Chunked(0) => {
+                let size = self.read_chunk_size()?;
                 if size == 0 {
-                    self.trailer()?;
-                    self.body = Body::Ended;
+                    self.skip_trailers()?;
+                    self.framing = Framing::Ended;
                     return Ok(None);
                 }
-                self.body = Body::Chunks(size);
+                self.framing = Framing::Chunked(size);
                 size
             }
-            Body::UntilClose => u64::MAX,
+            Framing::UntilClose => u64::MAX,
         };
-        if self.unread().is_empty() && !self.more()? {
-            return match self.body {
-                Body::UntilClose => Ok(None),
-                _ => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the answer ends in its middle").into()),
+
+        if self.unread().is_empty() && !self.fill_buffer()? {
+            return match self.framing {
+                Framing::UntilClose => Ok(None),
+                _ => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "truncated response body").into()),
             };
         }
-        let n = usize::try_from(left).unwrap_or(usize::MAX).min(self.unread().len());
-        let part = self.unread()[..n].to_vec();
-        self.used += n;
-        match &mut self.body {
-            Body::Length(left) => *left -= n as u64,
-            Body::Chunks(left) => {
-                *left -= n as u64;
-                if *left == 0 && !self.line()?.is_empty() {
-                    return odd("a chunk does not end where it says");
+
+        let n = usize::try_from(remaining).unwrap_or(usize::MAX).min(self.unread().len());
+        let chunk = self.unread()[..n].to_vec();
+        self.consumed += n;
+        match &mut self.framing {
+            Framing::Length(remaining) => *remaining -= n as u64,
+            Framing::Chunked(remaining) => {
+                *remaining -= n as u64;
+                if *remaining == 0 && !self.read_line()?.is_empty() {
+                    return protocol_error("chunk is longer than its declared size");
                 }
             }
-            Body::UntilClose | Body::Ended => {}
+            Framing::UntilClose | Framing::Ended => {}
         }
-        Ok(Some(part))
+        Ok(Some(chunk))
     }
 
     fn unread(&self) -> &[u8] {
-        &self.buffer[self.used..]
+        &self.buffer[self.consumed..]
     }
 
-    /// Reads more into the buffer; false at the end of the connection.
-    fn more(&mut self) -> io::Result<bool> {
+    /// Reads from the socket into the buffer. Returns `false` at end of file.
+    fn fill_buffer(&mut self) -> io::Result<bool> {
         if let Some(deadline) = self.deadline {
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            if remaining.is_zero() {
                 return Err(io::ErrorKind::TimedOut.into());
             }
-            self.stream.limit_read(left)?;
+            self.stream.set_read_limit(remaining)?;
         }
-        self.buffer.drain(..self.used);
-        self.used = 0;
-        let mut part = [0; 16 * 1024];
+
+        self.buffer.drain(..self.consumed);
+        self.consumed = 0;
+        let mut chunk = [0; 16 * 1024];
         loop {
-            match self.stream.read(&mut part) {
+            match self.stream.read(&mut chunk) {
                 Ok(n) => {
-                    self.buffer.extend_from_slice(&part[..n]);
+                    self.buffer.extend_from_slice(&chunk[..n]);
                     return Ok(n > 0);
                 }
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
@@ -190,96 +196,100 @@ impl Answer {
         }
     }
 
-    /// The next line without its end. Heads, chunk sizes and trailers are made of them.
-    fn line(&mut self) -> Result<String, Failure> {
+    /// Reads one line and strips its line ending.
+    fn read_line(&mut self) -> Result<String, HttpError> {
         let mut searched = 0;
         let end = loop {
             if let Some(at) = self.unread()[searched..].iter().position(|&b| b == b'\n') {
                 break searched + at;
             }
             searched = self.unread().len();
-            if searched > limits::HEAD_BYTES_MAX {
-                return odd(format!("a line of the head is longer than {} bytes", limits::HEAD_BYTES_MAX));
+            if searched > limits::HEADER_BYTES_MAX {
+                return protocol_error(format!("a header line is longer than {} bytes", limits::HEADER_BYTES_MAX));
             }
-            if !self.more()? {
-                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the answer ends in its head").into());
+            if !self.fill_buffer()? {
+                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "truncated response headers").into());
             }
         };
+
         let line = String::from_utf8_lossy(&self.unread()[..end]).trim_end_matches('\r').to_string();
-        self.used += end + 1;
+        self.consumed += end + 1;
         Ok(line)
     }
 
-    fn head(&mut self, method: &str) -> Result<(), Failure> {
-        let first = self.line()?;
-        let status = first.strip_prefix("HTTP/1.").and_then(|rest| rest.split(' ').nth(1)).and_then(|s| s.parse::<u16>().ok());
+    fn read_headers(&mut self, method: &str) -> Result<(), HttpError> {
+        let status_line = self.read_line()?;
+        let status = status_line.strip_prefix("HTTP/1.").and_then(|rest| rest.split(' ').nth(1)).and_then(|s| s.parse::<u16>().ok());
         self.status = match status {
             Some(s @ 100..600) => s,
-            _ => return odd(format!("it says {:?}", first.chars().take(40).collect::<String>())),
+            _ => return protocol_error(format!("invalid status line {:?}", status_line.chars().take(40).collect::<String>())),
         };
-        let mut size = first.len();
+
+        let mut size = status_line.len();
         let mut length = None;
         let mut chunked = false;
         loop {
-            let line = self.line()?;
+            let line = self.read_line()?;
             size += line.len();
-            if size > limits::HEAD_BYTES_MAX {
-                return odd(format!("the head is larger than {} bytes", limits::HEAD_BYTES_MAX));
+            if size > limits::HEADER_BYTES_MAX {
+                return protocol_error(format!("the headers are larger than {} bytes", limits::HEADER_BYTES_MAX));
             }
             if line.is_empty() {
                 break;
             }
-            let Some((name, value)) = line.split_once(':') else { return odd("a header has no colon") };
+
+            let Some((name, value)) = line.split_once(':') else { return protocol_error("a header has no colon") };
             let value = value.trim();
             match name.to_ascii_lowercase().as_str() {
                 "content-length" => match value.parse::<u64>() {
                     Ok(n) if length.is_none_or(|l| l == n) => length = Some(n),
-                    _ => return odd("its length is no number"),
+                    _ => return protocol_error("invalid Content-Length"),
                 },
                 "transfer-encoding" if value.eq_ignore_ascii_case("chunked") => chunked = true,
-                "transfer-encoding" => return odd("it is encoded in an unknown way"),
+                "transfer-encoding" => return protocol_error("unsupported Transfer-Encoding"),
                 _ => {}
             }
         }
-        self.body = match length {
-            _ if method == "HEAD" || self.status < 200 || matches!(self.status, 204 | 304) => Body::Ended,
-            _ if chunked => Body::Chunks(0),
+
+        self.framing = match length {
+            _ if method == "HEAD" || self.status < 200 || matches!(self.status, 204 | 304) => Framing::Ended,
+            _ if chunked => Framing::Chunked(0),
             Some(n) if n > limits::BODY_BYTES_MAX as u64 => {
-                return odd(format!("the answer is larger than {} bytes", limits::BODY_BYTES_MAX));
+                return protocol_error(format!("the body is larger than {} bytes", limits::BODY_BYTES_MAX));
             }
-            Some(n) => Body::Length(n),
-            None => Body::UntilClose,
+            Some(n) => Framing::Length(n),
+            None => Framing::UntilClose,
         };
         Ok(())
     }
 
-    fn chunk_size(&mut self) -> Result<u64, Failure> {
-        let line = self.line()?;
+    fn read_chunk_size(&mut self) -> Result<u64, HttpError> {
+        let line = self.read_line()?;
         let digits = line.split(';').next().unwrap_or_default().trim();
-        // Without the check, from_str_radix would take a sign.
+        // `from_str_radix` alone would accept a sign.
         if digits.is_empty() || !digits.bytes().all(|b| b.is_ascii_hexdigit()) {
-            return odd("a chunk's size is no number");
+            return protocol_error("invalid chunk size");
         }
-        u64::from_str_radix(digits, 16).or_else(|_| odd("a chunk's size is too large"))
+        u64::from_str_radix(digits, 16).or_else(|_| protocol_error("chunk size is too large"))
     }
 
-    fn trailer(&mut self) -> Result<(), Failure> {
+    fn skip_trailers(&mut self) -> Result<(), HttpError> {
         let mut size = 0;
         loop {
-            let line = self.line()?;
+            let line = self.read_line()?;
             size += line.len();
             if line.is_empty() {
                 return Ok(());
             }
-            if size > limits::HEAD_BYTES_MAX {
-                return odd("the trailer is too large");
+            if size > limits::HEADER_BYTES_MAX {
+                return protocol_error("the trailer is too large");
             }
         }
     }
 }
 
-/// A text as a part of a path or query.
-pub(crate) fn encode(text: &str) -> String {
+/// Percent-encodes a path segment or query value.
+pub(crate) fn percent_encode(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for b in text.bytes() {
         match b {

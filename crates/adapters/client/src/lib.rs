@@ -1,15 +1,18 @@
-//! Asks a running daemon: [`peermon_api::Service`] over its unix socket or HTTP, without an asynchronous runtime.
+//! A blocking client that implements [`peermon_api::Service`] over a daemon's Unix socket or TCP
+//! port.
 //!
-//! What it is not: it starts no daemon and keeps no state; each call is one connection. The HTTP/1.1 client is our own and
-//! small, since the libraries either bring a runtime or treat unix sockets as an afterthought, and we speak to one server
-//! whose answers we know; what comes back is still read as from a stranger, with limits on size and time.
+//! Each call opens one connection. Responses are treated as untrusted and are subject to [`limits`]
+//! on size and time.
+//!
+//! # Examples
 //!
 //! ```no_run
 //! use peermon_api::{NodesQuery, Service};
 //! use peermon_client::{Client, Target};
 //!
 //! # fn main() -> Result<(), peermon_api::Error> {
-//! let target = Target::find(None, std::env::var("PEERMON_API").ok().as_deref(), &Target::default_places())?;
+//! let from_env = std::env::var("PEERMON_API").ok();
+//! let target = Target::find(None, from_env.as_deref(), &Target::defaults())?;
 //! let client = Client::new(target, None)?;
 //! for node in client.nodes(&NodesQuery::default())? {
 //!     println!("{} {:?}", node.name, node.state);
@@ -22,23 +25,24 @@ mod events;
 mod http;
 mod target;
 
-pub use client::{Client, Times};
+pub use client::{Client, Timeouts};
 pub use target::Target;
 
-/// Every limit of the client, by name, with its reason.
+/// Size limits and default timeouts.
 pub mod limits {
     use std::time::Duration;
 
-    /// Time to connect. The daemon is on this machine.
-    pub const CONNECT_TIME_MAX: Duration = Duration::from_secs(3);
-    /// Time for a whole answer: longer than the daemon gives itself, so that its own word comes first.
-    pub const ANSWER_TIME_MAX: Duration = Duration::from_secs(20);
-    /// Time an event stream may be silent: the daemon says that it lives every 15 s.
-    pub const SILENCE_TIME_MAX: Duration = Duration::from_secs(45);
-    /// Bytes of an answer's head.
-    pub const HEAD_BYTES_MAX: usize = 32 * 1024;
-    /// Bytes of an answer's body: 20,000 nodes with all their facts are about 60 MB.
+    /// Connection timeout. Short because the daemon is normally local.
+    pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+    /// Timeout for a complete response. Exceeds the server's timeout, so that its more specific
+    /// error arrives first.
+    pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
+    /// Idle timeout for an event stream. The daemon sends a keep-alive every 15 s.
+    pub const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(45);
+    /// Maximum size of the response headers.
+    pub const HEADER_BYTES_MAX: usize = 32 * 1024;
+    /// Maximum size of a response body. A list of 20,000 nodes is about 60 MB.
     pub const BODY_BYTES_MAX: usize = 256 * 1024 * 1024;
-    /// Bytes of one line of an event stream.
+    /// Maximum length of a line in an event stream.
     pub const LINE_BYTES_MAX: usize = 64 * 1024;
 }

@@ -1,3 +1,4 @@
+//! Parses and discovers daemon addresses.
 use crate::limits;
 use peermon_api::Error;
 use std::env;
@@ -8,68 +9,73 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Where a daemon answers.
+/// The address of a daemon's API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// On a unix socket of this machine.
+    /// A local Unix socket.
     Unix(PathBuf),
-    /// Over HTTP.
+    /// An HTTP endpoint on TCP.
     Http {
-        /// A name or an address, without brackets.
+        /// Host name or IP address, without brackets.
         host: String,
         /// The port.
         port: u16,
     },
 }
 
-/// Where a daemon serves HTTP unless told otherwise.
+/// The daemon's default HTTP port.
 const DEFAULT_PORT: u16 = 19811;
 
 impl Target {
-    /// Reads `http://HOST:PORT` or the path of a unix socket.
+    /// Parses `http://HOST:PORT` or the path of a Unix socket.
     ///
     /// # Errors
-    /// [`Error::BadRequest`] with what is wrong and how to write it.
+    ///
+    /// Returns [`Error::BadRequest`] if `text` has neither form.
     pub fn parse(text: &str) -> Result<Target, Error> {
-        let shown: String = text.chars().take(200).collect();
-        let bad = |why: &str| {
-            let how = "write http://HOST:PORT, or the path of a unix socket such as /run/peermon/peermon.sock";
-            Err(Error::BadRequest(format!("{shown:?} is not where a daemon can be: {why}; {how}")))
+        let truncated: String = text.chars().take(200).collect();
+        let invalid = |reason: &str| {
+            let hint = "expected http://HOST:PORT or a socket path such as /run/peermon/peermon.sock";
+            Err(Error::BadRequest(format!("invalid daemon address {truncated:?}: {reason}; {hint}")))
         };
+
         if text.is_empty() {
-            return bad("it is empty");
+            return invalid("the address is empty");
         }
         if text.starts_with("https://") {
-            return bad("the daemon speaks plain HTTP only");
+            return invalid("HTTPS is not supported");
         }
+
         if let Some(rest) = text.strip_prefix("http://") {
             let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
             if !path.is_empty() {
-                return bad("it has a path after the port");
+                return invalid("unexpected path after the port");
             }
-            return match authority_of(authority) {
+            return match parse_authority(authority) {
                 Ok((host, port)) => Ok(Target::Http { host, port }),
-                Err(why) => bad(why),
+                Err(reason) => invalid(reason),
             };
         }
+
         let path = text.strip_prefix("unix://").or_else(|| text.strip_prefix("unix:")).unwrap_or(text);
         if path.contains("://") {
-            return bad("its scheme is not http");
+            return invalid("unsupported scheme");
         }
         if path.contains('\0') {
-            return bad("it contains a zero byte");
+            return invalid("the path contains a NUL byte");
         }
         if !path.contains('/') && path == text {
-            return bad(&format!("did you mean http://{shown} or ./{shown}?"));
+            return invalid(&format!("did you mean http://{truncated} or ./{truncated}?"));
         }
         if path.is_empty() {
-            return bad("the path is empty");
+            return invalid("the path is empty");
         }
         Ok(Target::Unix(path.into()))
     }
 
-    /// Where daemons are unless told otherwise: the system's socket, the user's own socket, and loopback HTTP.
-    pub fn default_places() -> Vec<Target> {
+    /// Returns the default addresses in search order: the system socket, the user's socket, and
+    /// loopback HTTP.
+    pub fn defaults() -> Vec<Target> {
         let root = rustix::process::geteuid().is_root();
         let user = if root { None } else { user_socket(|name| env::var_os(name).map(PathBuf::from)) };
         let system = PathBuf::from("/run/peermon/peermon.sock");
@@ -77,87 +83,97 @@ impl Target {
         [system].into_iter().chain(user).map(Target::Unix).chain([http]).collect()
     }
 
-    /// The daemon to ask: what was said on the command line (`--api`), else what the environment says (`PEERMON_API`), else the
-    /// first of the default places where somebody answers. What was named is not tried here; a call does that.
+    /// Selects a daemon: `explicit` (`--api`), else `environment` (`PEERMON_API`), else the first
+    /// of `candidates` that accepts a connection.
+    ///
+    /// Blocks while trying candidates. A configured address is returned without connecting.
     ///
     /// # Errors
-    /// [`Error::BadRequest`] if what was named cannot be a place, [`Error::Unavailable`] if nobody answers at any default place,
-    /// [`Error::Unauthorised`] if there is a socket that this user may not use.
-    pub fn find(explicit: Option<&str>, environment: Option<&str>, places: &[Target]) -> Result<Target, Error> {
-        let named = explicit.map(|t| (t, "--api")).or(environment.filter(|t| !t.is_empty()).map(|t| (t, "PEERMON_API")));
-        if let Some((text, by)) = named {
-            return Target::parse(text).map_err(|e| Error::BadRequest(format!("{by}: {e}")));
+    ///
+    /// - [`Error::BadRequest`] if the configured address is invalid.
+    /// - [`Error::Unauthorised`] if the only socket found is inaccessible to this user.
+    /// - [`Error::Unavailable`] if no candidate accepts a connection.
+    pub fn find(explicit: Option<&str>, environment: Option<&str>, candidates: &[Target]) -> Result<Target, Error> {
+        let configured = explicit.map(|t| (t, "--api")).or(environment.filter(|t| !t.is_empty()).map(|t| (t, "PEERMON_API")));
+        if let Some((text, source)) = configured {
+            return Target::parse(text).map_err(|e| Error::BadRequest(format!("{source}: {e}")));
         }
-        let (mut tried, mut closed) = (Vec::new(), None);
-        for place in places {
-            match place.connect(limits::CONNECT_TIME_MAX) {
-                Ok(_) => return Ok(place.clone()),
-                // In a directory that is closed to this user there may be nobody at all.
-                Err(e) if e.kind() == io::ErrorKind::PermissionDenied && place.is_seen() => closed = closed.or(Some(place)),
-                Err(_) => tried.push(place.to_string()),
+
+        let (mut tried, mut denied) = (Vec::new(), None);
+        for candidate in candidates {
+            match candidate.connect(limits::CONNECT_TIMEOUT) {
+                Ok(_) => return Ok(candidate.clone()),
+                // An inaccessible directory gives the same error even if it contains no socket.
+                Err(e) if e.kind() == io::ErrorKind::PermissionDenied && candidate.socket_exists() => denied = denied.or(Some(candidate)),
+                Err(_) => tried.push(candidate.to_string()),
             }
         }
-        if let Some(place) = closed {
-            let how = "be root, or become a member of the socket's group";
-            return Err(Error::Unauthorised(format!("this user may not ask the daemon at {place}; {how}")));
+
+        if let Some(candidate) = denied {
+            let hint = "run as root or join the socket's group";
+            return Err(Error::Unauthorised(format!("permission denied for the daemon at {candidate}; {hint}")));
         }
-        Err(nobody(&tried.join(" or ")))
+        Err(no_daemon(&tried.join(" or ")))
     }
 
-    /// Whether this user sees a socket there, open or not.
-    fn is_seen(&self) -> bool {
+    /// Returns whether this is a socket path that the current user can see.
+    fn socket_exists(&self) -> bool {
         matches!(self, Target::Unix(path) if path.exists())
     }
 
     /// Opens a connection.
-    pub(crate) fn connect(&self, time_max: Duration) -> io::Result<Box<dyn Stream>> {
+    pub(crate) fn connect(&self, timeout: Duration) -> io::Result<Box<dyn Stream>> {
         match self {
             Target::Unix(path) => Ok(Box::new(UnixStream::connect(path)?)),
             Target::Http { host, port } => {
-                let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+                let mut last_error = io::Error::new(io::ErrorKind::NotFound, "the host name did not resolve");
                 for address in (host.as_str(), *port).to_socket_addrs()? {
-                    match TcpStream::connect_timeout(&address, time_max) {
+                    match TcpStream::connect_timeout(&address, timeout) {
                         Ok(s) => {
                             s.set_nodelay(true)?;
                             return Ok(Box::new(s));
                         }
-                        Err(e) => last = e,
+                        Err(e) => last_error = e,
                     }
                 }
-                Err(last)
+                Err(last_error)
             }
         }
     }
 }
 
-/// Where the daemon of an ordinary user has its socket: in the session's runtime directory, or beside its state if there is none.
-/// After the XDG base directory specification, which has relative paths ignored.
+/// Returns the socket path of an unprivileged daemon: in the runtime directory, or else the state
+/// directory.
+///
+/// Relative paths are ignored, as the XDG Base Directory Specification requires.
 fn user_socket(variable: impl Fn(&str) -> Option<PathBuf>) -> Option<PathBuf> {
-    let given = |name: &str| variable(name).filter(|p| p.is_absolute());
-    let state = || given("XDG_STATE_HOME").or_else(|| given("HOME").map(|home| home.join(".local/state")));
-    given("XDG_RUNTIME_DIR").or_else(state).map(|d| d.join("peermon/peermon.sock"))
+    let absolute = |name: &str| variable(name).filter(|p| p.is_absolute());
+    let state = || absolute("XDG_STATE_HOME").or_else(|| absolute("HOME").map(|home| home.join(".local/state")));
+    absolute("XDG_RUNTIME_DIR").or_else(state).map(|d| d.join("peermon/peermon.sock"))
 }
 
-/// What to say when no daemon is there.
-pub(crate) fn nobody(places: &str) -> Error {
-    let message = format!("no peermon daemon answers at {places}; start one with `peermon daemon`, or name it with --api");
+/// Returns the error for an unreachable daemon.
+pub(crate) fn no_daemon(candidates: &str) -> Error {
+    let message = format!("cannot connect to a peermon daemon at {candidates}; start one with `peermon daemon`, or select one with --api");
     Error::Unavailable(message)
 }
 
-fn authority_of(authority: &str) -> Result<(String, u16), &'static str> {
+fn parse_authority(authority: &str) -> Result<(String, u16), &'static str> {
     let (host, port) = match authority.strip_prefix('[') {
         Some(rest) => {
-            let (host, port) = rest.split_once(']').ok_or("the bracket is not closed")?;
-            (host, port.strip_prefix(':').or(port.is_empty().then_some("")).ok_or("there is something after the bracket")?)
+            let (host, port) = rest.split_once(']').ok_or("missing closing bracket")?;
+            (host, port.strip_prefix(':').or(port.is_empty().then_some("")).ok_or("unexpected text after the bracket")?)
         }
         None => authority.split_once(':').unwrap_or((authority, "")),
     };
+
     if host.is_empty() {
         return Err("the host is missing");
     }
     if !host.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_' | ':' | '%')) {
-        return Err("the host has characters that no host has");
+        return Err("invalid character in the host");
     }
+
     let port = match port {
         "" => DEFAULT_PORT,
         p if p.contains(':') => return Err("an IPv6 address needs brackets"),
@@ -176,29 +192,29 @@ impl fmt::Display for Target {
     }
 }
 
-/// A connection of either kind.
+/// A Unix or TCP connection.
 pub(crate) trait Stream: io::Read + io::Write + Send {
-    /// How long one read may wait.
-    fn limit_read(&self, time_max: Duration) -> io::Result<()>;
-    /// How long one write may wait.
-    fn limit_write(&self, time_max: Duration) -> io::Result<()>;
+    /// Sets the timeout for each read.
+    fn set_read_limit(&self, timeout: Duration) -> io::Result<()>;
+    /// Sets the timeout for each write.
+    fn set_write_limit(&self, timeout: Duration) -> io::Result<()>;
 }
 
 impl Stream for UnixStream {
-    fn limit_read(&self, time_max: Duration) -> io::Result<()> {
-        self.set_read_timeout(Some(time_max))
+    fn set_read_limit(&self, timeout: Duration) -> io::Result<()> {
+        self.set_read_timeout(Some(timeout))
     }
-    fn limit_write(&self, time_max: Duration) -> io::Result<()> {
-        self.set_write_timeout(Some(time_max))
+    fn set_write_limit(&self, timeout: Duration) -> io::Result<()> {
+        self.set_write_timeout(Some(timeout))
     }
 }
 
 impl Stream for TcpStream {
-    fn limit_read(&self, time_max: Duration) -> io::Result<()> {
-        self.set_read_timeout(Some(time_max))
+    fn set_read_limit(&self, timeout: Duration) -> io::Result<()> {
+        self.set_read_timeout(Some(timeout))
     }
-    fn limit_write(&self, time_max: Duration) -> io::Result<()> {
-        self.set_write_timeout(Some(time_max))
+    fn set_write_limit(&self, timeout: Duration) -> io::Result<()> {
+        self.set_write_timeout(Some(timeout))
     }
 }
 
@@ -211,8 +227,8 @@ mod tests {
     }
 
     #[test]
-    fn places_are_read_and_shown() {
-        for (text, target, shown) in [
+    fn valid_targets_parse_and_display() {
+        for (text, target, displayed) in [
             ("http://127.0.0.1:19811", http("127.0.0.1", 19811), "http://127.0.0.1:19811"),
             ("http://node7.lab:80/", http("node7.lab", 80), "http://node7.lab:80"),
             ("http://localhost", http("localhost", 19811), "http://localhost:19811"),
@@ -225,16 +241,16 @@ mod tests {
             ("unix:s", Target::Unix("s".into()), "s"),
         ] {
             assert_eq!(Target::parse(text), Ok(target.clone()), "{text}");
-            assert_eq!(target.to_string(), shown);
+            assert_eq!(target.to_string(), displayed);
         }
     }
 
     #[test]
-    fn what_is_no_place_is_said_so() {
-        for (text, says) in [
-            ("", "it is empty"),
-            ("https://a:1", "plain HTTP only"),
-            ("ftp://a", "its scheme is not http"),
+    fn invalid_targets_report_the_reason() {
+        for (text, expected) in [
+            ("", "the address is empty"),
+            ("https://a:1", "HTTPS is not supported"),
+            ("ftp://a", "unsupported scheme"),
             ("http://", "the host is missing"),
             ("http://:80", "the host is missing"),
             ("http://a:0", "the port is not a number"),
@@ -242,34 +258,34 @@ mod tests {
             ("http://a:b", "the port is not a number"),
             ("http://::1:80", "the host is missing"),
             ("http://fe80::1", "needs brackets"),
-            ("http://[::1", "the bracket is not closed"),
-            ("http://[::1]x", "something after the bracket"),
-            ("http://user@a:1", "characters that no host has"),
-            ("http://a b", "characters that no host has"),
-            ("http://a:1/api", "a path after the port"),
+            ("http://[::1", "missing closing bracket"),
+            ("http://[::1]x", "unexpected text after the bracket"),
+            ("http://user@a:1", "invalid character in the host"),
+            ("http://a b", "invalid character in the host"),
+            ("http://a:1/api", "unexpected path after the port"),
             ("127.0.0.1:19811", "did you mean http://127.0.0.1:19811"),
             ("unix:", "the path is empty"),
-            ("/a\0b", "zero byte"),
+            ("/a\0b", "NUL byte"),
         ] {
             let e = Target::parse(text).expect_err(text);
-            assert!(matches!(e, Error::BadRequest(_)) && e.to_string().contains(says), "{text}: {e}");
+            assert!(matches!(e, Error::BadRequest(_)) && e.to_string().contains(expected), "{text}: {e}");
         }
     }
 
     #[test]
-    fn the_command_line_goes_before_the_environment() {
+    fn flag_overrides_the_environment() {
         let find = |a, b| Target::find(a, b, &[]);
         assert_eq!(find(Some("/a/s"), Some("/b/s")), Ok(Target::Unix("/a/s".into())));
         assert_eq!(find(None, Some("/b/s")), Ok(Target::Unix("/b/s".into())));
-        let e = find(Some("x"), Some("/b/s")).expect_err("no place").to_string();
+        let e = find(Some("x"), Some("/b/s")).expect_err("invalid address").to_string();
         assert!(e.starts_with("--api: "), "{e}");
-        let e = find(None, Some("x")).expect_err("no place").to_string();
+        let e = find(None, Some("x")).expect_err("invalid address").to_string();
         assert!(e.starts_with("PEERMON_API: "), "{e}");
-        assert!(matches!(find(None, Some("")), Err(Error::Unavailable(_))), "an empty variable is none");
+        assert!(matches!(find(None, Some("")), Err(Error::Unavailable(_))), "an empty variable should count as unset");
     }
 
     #[test]
-    fn users_have_places_of_their_own() {
+    fn user_socket_follows_xdg_variables() {
         let check = |vars: &'static [(&'static str, &'static str)], expected: Option<&str>| {
             let found = user_socket(|n| vars.iter().find(|(k, _)| *k == n).map(|(_, v)| PathBuf::from(v)));
             assert_eq!(found, expected.map(PathBuf::from), "{vars:?}");
@@ -282,9 +298,9 @@ mod tests {
     }
 
     #[test]
-    fn default_places_end_with_loopback() {
-        let places = Target::default_places();
-        assert_eq!(places.first(), Some(&Target::Unix("/run/peermon/peermon.sock".into())));
-        assert_eq!(places.last(), Some(&http("127.0.0.1", 19811)));
+    fn defaults_end_with_loopback() {
+        let candidates = Target::defaults();
+        assert_eq!(candidates.first(), Some(&Target::Unix("/run/peermon/peermon.sock".into())));
+        assert_eq!(candidates.last(), Some(&http("127.0.0.1", 19811)));
     }
 }

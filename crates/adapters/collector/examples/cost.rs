@@ -1,7 +1,11 @@
-//! What each collector costs on this host: `cargo run --release -p peermon-collector --example cost [ROUNDS]`.
+//! Measures the run time of each collector on this host.
 //!
-//! The rounds are told that a second has passed since the former one, so that what is read less often than every second has
-//! its share: the mean is what a second costs, the median what most seconds cost.
+//! ```sh
+//! cargo run --release -p peermon-collector --example cost [ROUNDS]
+//! ```
+//!
+//! Simulated time advances by one second per round, so collectors with longer intervals run at
+//! their normal frequency.
 #![allow(clippy::print_stdout)]
 
 use peermon_collector::{Config, Root, Runner, Source};
@@ -10,7 +14,7 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::time::{Duration, Instant as Clock};
 
-/// Between rounds: long enough for caches to cool a little, as they do at one round a second.
+/// Real delay between rounds, which lets CPU caches cool as they would in production.
 const PAUSE: Duration = Duration::from_millis(20);
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -21,57 +25,60 @@ fn main() -> Result<(), Box<dyn Error>> {
         second += 1;
         Instant::from_millis(second * 1000)
     };
+
     let mut costs: BTreeMap<&str, Vec<Duration>> = BTreeMap::new();
-    let mut whole = Vec::new();
+    let mut round_times = Vec::new();
     let mut samples = 0;
+
     // The first round opens every file.
     host.round(now());
-    let processor = || rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
-    let before = processor();
+    let cpu_time = || rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
+    let before = cpu_time();
     for _ in 0..rounds {
         std::thread::sleep(PAUSE);
-        let begun = Clock::now();
+        let started = Clock::now();
         let round = host.round(now());
-        whole.push(begun.elapsed());
+        round_times.push(started.elapsed());
         samples = round.list.len();
-        for r in round.reports {
-            costs.entry(r.collector).or_default().push(r.duration);
-            if let Some(why) = r.failure {
-                println!("{} failed: {why}", r.collector);
+        for report in round.reports {
+            costs.entry(report.collector).or_default().push(report.duration);
+            if let Some(error) = report.failure {
+                println!("{} failed: {error}", report.collector);
             }
         }
     }
-    let after = processor();
+    let after = cpu_time();
     let spent = (after.tv_sec - before.tv_sec) as f64 + (after.tv_nsec - before.tv_nsec) as f64 / 1e9;
-    let mut table: Vec<_> = costs.into_iter().map(|(name, all)| (mean(&all), median(all.clone()), most(&all), name)).collect();
+
+    let mut table: Vec<_> = costs.into_iter().map(|(name, durations)| (mean(&durations), median(durations.clone()), max(&durations), name)).collect();
     table.sort_by(|a, b| b.cmp(a));
     println!("collector       mean µs  median µs     max µs");
     let micros = |d: Duration| d.as_nanos() as f64 / 1e3;
-    let line = |name: &str, figures: [Duration; 3]| {
-        let [a, b, c] = figures.map(micros);
+    let print_row = |name: &str, values: [Duration; 3]| {
+        let [a, b, c] = values.map(micros);
         println!("{name:<12} {a:>10.1} {b:>10.1} {c:>10.1}");
     };
-    table.iter().for_each(|(mean, median, most, name)| line(name, [*mean, *median, *most]));
-    line("all", [table.iter().map(|t| t.0).sum(), table.iter().map(|t| t.1).sum(), table.iter().map(|t| t.2).sum()]);
+    table.iter().for_each(|(mean, median, max, name)| print_row(name, [*mean, *median, *max]));
+    print_row("all", [table.iter().map(|t| t.0).sum(), table.iter().map(|t| t.1).sum(), table.iter().map(|t| t.2).sum()]);
     println!(
-        "{:<12} {:>10.1} {:>10.1}             (what the caller waits: with both changes of thread)",
+        "{:<12} {:>10.1} {:>10.1}             (caller latency, including thread hand-offs)",
         "round",
-        mean(&whole).as_nanos() as f64 / 1e3,
-        median(whole).as_nanos() as f64 / 1e3
+        mean(&round_times).as_nanos() as f64 / 1e3,
+        median(round_times).as_nanos() as f64 / 1e3
     );
-    println!("{samples} samples; {:.1} µs of processor time a round, all threads", spent / rounds as f64 * 1e6);
+    println!("{samples} samples; {:.1} µs of CPU time per round across all threads", spent / rounds as f64 * 1e6);
     Ok(())
 }
 
-fn mean(all: &[Duration]) -> Duration {
-    all.iter().sum::<Duration>() / all.len().max(1) as u32
+fn mean(durations: &[Duration]) -> Duration {
+    durations.iter().sum::<Duration>() / durations.len().max(1) as u32
 }
 
-fn most(all: &[Duration]) -> Duration {
-    all.iter().max().copied().unwrap_or_default()
+fn max(durations: &[Duration]) -> Duration {
+    durations.iter().max().copied().unwrap_or_default()
 }
 
-fn median(mut all: Vec<Duration>) -> Duration {
-    all.sort();
-    all[all.len() / 2]
+fn median(mut durations: Vec<Duration>) -> Duration {
+    durations.sort();
+    durations[durations.len() / 2]
 }

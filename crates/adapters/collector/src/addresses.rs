@@ -1,23 +1,28 @@
+//! Discovery of the host's IP addresses.
 use std::net::{IpAddr, Ipv6Addr};
 
-/// The addresses by which others may reach this host: of interfaces that are up, without loopback, link-local and
-/// unspecified ones; v4 before v6, physical interfaces before bridges of containers and virtual machines. Empty if there are
-/// none or the system does not tell.
+/// Returns the addresses at which peers may be able to reach this host.
+///
+/// Loopback, link-local and unspecified addresses are excluded, as are interfaces that are down.
+/// IPv4 sorts before IPv6, and physical interfaces before container and VM bridges. The result is
+/// empty if the interfaces cannot be listed.
 pub fn interface_addresses() -> Vec<IpAddr> {
-    let all = if_addrs::get_if_addrs().unwrap_or_default();
-    choose(all.iter().filter(|i| i.is_oper_up() && !i.is_loopback()).map(|i| (i.name.as_str(), i.ip())))
+    let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
+    filter_and_sort(interfaces.iter().filter(|i| i.is_oper_up() && !i.is_loopback()).map(|i| (i.name.as_str(), i.ip())))
 }
 
-/// Interfaces that container and virtual machine software makes; their networks end at this host.
-const INNER: &[&str] = &["docker", "br-", "virbr", "cni", "flannel", "cali", "lxcbr", "lxdbr", "podman", "veth", "vnet", "tap"];
+/// Name prefixes of container and VM interfaces, which are usually unreachable from other hosts.
+const HOST_LOCAL_PREFIXES: &[&str] = &["docker", "br-", "virbr", "cni", "flannel", "cali", "lxcbr", "lxdbr", "podman", "veth", "vnet", "tap"];
 
-fn choose<'a>(all: impl Iterator<Item = (&'a str, IpAddr)>) -> Vec<IpAddr> {
-    let mut list: Vec<_> = all
-        .filter(|(_, ip)| reachable(ip))
-        .map(|(name, ip)| (ip.is_ipv6(), INNER.iter().any(|p| name.starts_with(p)), ip))
+fn filter_and_sort<'a>(candidates: impl Iterator<Item = (&'a str, IpAddr)>) -> Vec<IpAddr> {
+    let mut list: Vec<_> = candidates
+        .filter(|(_, ip)| is_routable(ip))
+        .map(|(name, ip)| (ip.is_ipv6(), HOST_LOCAL_PREFIXES.iter().any(|p| name.starts_with(p)), ip))
         .collect();
-    // Stable: within a group the kernel's order stays.
-    list.sort_by_key(|(v6, inner, _)| (*v6, *inner));
+
+    // The stable sort preserves the kernel's order within each group.
+    list.sort_by_key(|(v6, host_local, _)| (*v6, *host_local));
+
     let mut addresses: Vec<IpAddr> = Vec::with_capacity(list.len());
     for (.., ip) in list {
         if !addresses.contains(&ip) {
@@ -27,7 +32,7 @@ fn choose<'a>(all: impl Iterator<Item = (&'a str, IpAddr)>) -> Vec<IpAddr> {
     addresses
 }
 
-fn reachable(ip: &IpAddr) -> bool {
+fn is_routable(ip: &IpAddr) -> bool {
     match ip {
         IpAddr::V4(a) => !(a.is_loopback() || a.is_link_local() || a.is_unspecified()),
         IpAddr::V6(a) => !(a.is_loopback() || is_link_local(a) || a.is_unspecified()),
@@ -43,8 +48,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_others_can_use_come_in_order() {
-        let given = [
+    fn addresses_are_filtered_and_sorted() {
+        let interfaces = [
             ("lo", "127.0.0.1"),
             ("docker0", "172.17.0.1"),
             ("eth0", "fe80::1"),
@@ -54,13 +59,13 @@ mod tests {
             ("eth1", "192.0.2.7"),
             ("eth1", "10.1.2.3"),
         ];
-        let got = choose(given.iter().map(|(n, a)| (*n, a.parse().expect("an address"))));
-        let got: Vec<_> = got.iter().map(ToString::to_string).collect();
-        assert_eq!(got, ["10.1.2.3", "192.0.2.7", "172.17.0.1", "2001:db8::5"]);
+        let addresses = filter_and_sort(interfaces.iter().map(|(n, a)| (*n, a.parse().expect("valid address"))));
+        let addresses: Vec<_> = addresses.iter().map(ToString::to_string).collect();
+        assert_eq!(addresses, ["10.1.2.3", "192.0.2.7", "172.17.0.1", "2001:db8::5"]);
     }
 
     #[test]
-    fn this_host_answers() {
-        assert!(interface_addresses().iter().all(reachable));
+    fn host_addresses_are_routable() {
+        assert!(interface_addresses().iter().all(is_routable));
     }
 }

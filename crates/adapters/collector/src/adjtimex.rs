@@ -1,34 +1,34 @@
-//! How the kernel keeps the clock of day, through the one system call that tells it.
+//! Read-only access to the kernel's clock discipline through `adjtimex(2)`.
 
 use std::time::Duration;
 
-/// What is known of the clock.
+/// Synchronisation state of the system clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct ClockState {
-    /// Something keeps it in step with others.
+    /// Whether a time service is synchronising the clock.
     pub(crate) synchronised: bool,
-    /// How far it is off, as far as whoever keeps it has told the kernel.
+    /// Absolute clock offset, as last reported to the kernel by the time service.
     pub(crate) offset: Duration,
 }
 
-/// Asks the kernel; `None` where that is forbidden.
+/// Returns the clock state, or `None` if the system call is not permitted.
 pub(crate) fn read() -> Option<ClockState> {
-    let (_, asked) = ask()?;
-    let unit = if asked.status & libc::STA_NANO != 0 { 1 } else { 1_000 };
+    let (_, timex) = read_raw()?;
+    let nanos_per_unit = if timex.status & libc::STA_NANO != 0 { 1 } else { 1_000 };
     Some(ClockState {
-        synchronised: asked.status & libc::STA_UNSYNC == 0,
-        offset: Duration::from_nanos(asked.offset.unsigned_abs().saturating_mul(unit)),
+        synchronised: timex.status & libc::STA_UNSYNC == 0,
+        offset: Duration::from_nanos(timex.offset.unsigned_abs().saturating_mul(nanos_per_unit)),
     })
 }
 
-/// The state that the call returns and all its figures; `None` where it is forbidden.
+/// Returns the status code and the full `timex` structure, or `None` if the call fails.
 #[allow(unsafe_code)]
-pub(crate) fn ask() -> Option<(i32, libc::timex)> {
-    // SAFETY: `timex` is plain numbers, of which all zeros are a valid one; `modes` 0 asks for the state and changes nothing;
-    // the kernel writes no more than the structure, which lives across the call.
-    let (state, asked) = unsafe {
-        let mut asked: libc::timex = std::mem::zeroed();
-        (libc::adjtimex(&raw mut asked), asked)
+pub(crate) fn read_raw() -> Option<(i32, libc::timex)> {
+    // SAFETY: `timex` contains only integers, so all zeros is a valid value. With `modes` set to 0
+    // the call is read-only. The kernel writes only within the structure, which outlives the call.
+    let (state, timex) = unsafe {
+        let mut timex: libc::timex = std::mem::zeroed();
+        (libc::adjtimex(&raw mut timex), timex)
     };
-    (state >= 0).then_some((state, asked))
+    (state >= 0).then_some((state, timex))
 }

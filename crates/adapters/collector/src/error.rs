@@ -2,39 +2,39 @@ use std::io;
 use std::path::{Path, PathBuf};
 use thiserror::Error;
 
-/// Why a collector has no value, or not all of them. What it gave before is right and stays.
+/// An error from a collector run. Samples emitted before the error remain valid.
 #[derive(Debug, Error)]
 pub enum CollectError {
-    /// A file cannot be read. (That it is not there is no error where kernels differ.)
+    /// A file could not be read. Missing optional kernel files are not errors.
     #[error("cannot read {}: {cause}", file.display())]
     Read {
-        /// Which file.
+        /// Path of the file.
         file: PathBuf,
-        /// What the kernel said.
+        /// The underlying I/O error.
         #[source]
         cause: io::Error,
     },
-    /// A file does not say what it should.
-    #[error("{}: {field} is {found:?} where {expected} was expected", file.display())]
-    Garbage {
-        /// Which file.
+    /// A file has unexpected contents.
+    #[error("{}: cannot parse {field}: expected {expected}, found {found:?}", file.display())]
+    Parse {
+        /// Path of the file.
         file: PathBuf,
-        /// Which part of it.
+        /// The field being parsed.
         field: String,
-        /// What stands there, cut.
+        /// The offending text, truncated.
         found: String,
-        /// What should stand there.
+        /// Description of the expected format.
         expected: &'static str,
     },
-    /// A file is too long to be true.
-    #[error("{} has more than {most} bytes, which is more than any system writes there", file.display())]
-    TooLong {
-        /// Which file.
+    /// A file exceeds the size limit.
+    #[error("{} exceeds the size limit of {max} bytes", file.display())]
+    TooLarge {
+        /// Path of the file.
         file: PathBuf,
-        /// How many bytes are read.
-        most: usize,
+        /// The limit in bytes.
+        max: usize,
     },
-    /// Something other than a file.
+    /// Any other failure, such as a timeout or a driver error.
     #[error("{0}")]
     Other(String),
 }
@@ -45,39 +45,39 @@ impl CollectError {
     }
 }
 
-/// What is wrong with the configuration of collectors. Nothing was started.
+/// An invalid collector configuration.
 #[derive(Debug, Error, PartialEq, Eq)]
 pub enum ConfigError {
-    /// No collector has this name.
-    #[error("no collector is named {given:?}; there are {known}")]
-    NoSuchCollector {
-        /// The name given.
+    /// The configuration names a collector that does not exist.
+    #[error("unknown collector {given:?}; available collectors: {known}")]
+    UnknownCollector {
+        /// The configured name.
         given: String,
-        /// All names.
+        /// Comma-separated list of valid names.
         known: String,
     },
-    /// A custom value cannot have this attribute name.
-    #[error("a custom value cannot be named {given:?}: {reason}")]
+    /// A custom metric has an invalid name.
+    #[error("invalid custom metric name {given:?}: {reason}")]
     CustomName {
-        /// The name given.
+        /// The configured name.
         given: String,
-        /// Why not.
+        /// The rule that the name violates.
         reason: &'static str,
     },
-    /// A custom value's file is not named from the root.
-    #[error("the file of custom value {name:?} is {given:?}; give its whole path, beginning with /")]
+    /// A custom metric has a relative file path.
+    #[error("custom metric {name:?} has the relative path {given:?}; use an absolute path")]
     CustomFile {
-        /// The value's name.
+        /// The metric name.
         name: String,
-        /// The path given.
+        /// The configured path.
         given: String,
     },
-    /// Too many custom values.
-    #[error("{given} custom values are configured; at most {most} are possible")]
+    /// Too many custom metrics are configured.
+    #[error("{given} custom metrics are configured, but the limit is {max}")]
     TooManyCustom {
-        /// How many.
+        /// The number configured.
         given: usize,
         /// The limit.
-        most: usize,
+        max: usize,
     },
 }

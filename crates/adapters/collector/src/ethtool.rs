@@ -1,10 +1,10 @@
-//! What a network interface's driver says of itself and its rings, through the one system call that has it all.
+//! Network driver information and ring sizes from the `SIOCETHTOOL` ioctl.
 
 use rustix::ioctl::{Ioctl, IoctlOutput, Opcode, ioctl};
 use rustix::net::{AddressFamily, SocketType, socket};
 use std::ffi::c_void;
 
-/// A driver, its version and its device's firmware; empty where the driver tells nothing.
+/// Driver name, driver version and firmware version. Unreported fields are empty.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub(crate) struct DriverInfo {
     pub(crate) driver: String,
@@ -12,7 +12,7 @@ pub(crate) struct DriverInfo {
     pub(crate) firmware: String,
 }
 
-/// Places for packets between a driver and its device, now and at most.
+/// Current and maximum sizes of a device's receive and transmit rings, in descriptors.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Rings {
     pub(crate) rx: u32,
@@ -21,52 +21,53 @@ pub(crate) struct Rings {
     pub(crate) tx_max: u32,
 }
 
-/// Asks the host's kernel; `None` if there is no such interface or its driver does not answer such questions.
+/// Returns driver information, or `None` if the interface does not exist or support the query.
 pub(crate) fn driver_info(interface: &str) -> Option<DriverInfo> {
-    let got = ask(interface, DriverAnswer { command: GET_DRIVER_INFO, ..DriverAnswer::EMPTY })?;
-    Some(DriverInfo { driver: text(&got.driver), version: text(&got.version), firmware: text(&got.firmware) })
+    let response = query(interface, EthtoolDrvinfo { command: ETHTOOL_GDRVINFO, ..EthtoolDrvinfo::EMPTY })?;
+    Some(DriverInfo { driver: from_c_string(&response.driver), version: from_c_string(&response.version), firmware: from_c_string(&response.firmware) })
 }
 
-/// Asks the host's kernel; `None` if there is no such interface or it has no rings.
+/// Returns the ring sizes, or `None` if the interface does not exist or support the query.
 pub(crate) fn rings(interface: &str) -> Option<Rings> {
-    let got = ask(interface, RingAnswer { command: GET_RINGS, ..RingAnswer::default() })?;
-    Some(Rings { rx: got.rx, rx_max: got.rx_max, tx: got.tx, tx_max: got.tx_max })
+    let response = query(interface, EthtoolRingparam { command: ETHTOOL_GRINGPARAM, ..EthtoolRingparam::default() })?;
+    Some(Rings { rx: response.rx, rx_max: response.rx_max, tx: response.tx, tx_max: response.tx_max })
 }
 
-fn ask<A: Answer>(interface: &str, answer: A) -> Option<A> {
+fn query<A: EthtoolPayload>(interface: &str, payload: A) -> Option<A> {
     let name = interface.as_bytes();
-    if name.is_empty() || name.len() >= NAME_BYTES {
+    if name.is_empty() || name.len() >= IFNAMSIZ {
         return None;
     }
-    let mut request = Request { name: [0; NAME_BYTES], data: std::ptr::null_mut(), rest: [0; 16] };
+
+    let mut request = Ifreq { name: [0; IFNAMSIZ], data: std::ptr::null_mut(), padding: [0; 16] };
     request.name[..name.len()].copy_from_slice(name);
     let socket = socket(AddressFamily::INET, SocketType::DGRAM, None).ok()?;
-    call(&socket, Question { request, answer }).ok()
+    call(&socket, EthtoolIoctl { request, payload }).ok()
 }
 
-fn text(bytes: &[u8]) -> String {
+fn from_c_string(bytes: &[u8]) -> String {
     let end = bytes.iter().position(|b| *b == 0).unwrap_or(bytes.len());
     let text = String::from_utf8_lossy(&bytes[..end]).trim().to_string();
     if text == "N/A" { String::new() } else { text }
 }
 
-const NAME_BYTES: usize = 16;
-const ETHTOOL: Opcode = 0x8946;
-const GET_DRIVER_INFO: u32 = 3;
-const GET_RINGS: u32 = 0x10;
+const IFNAMSIZ: usize = 16;
+const SIOCETHTOOL: Opcode = 0x8946;
+const ETHTOOL_GDRVINFO: u32 = 3;
+const ETHTOOL_GRINGPARAM: u32 = 0x10;
 
-/// The kernel's `struct ifreq` with a pointer in its union, which has 24 bytes.
+/// The kernel's `struct ifreq`, using the `ifr_data` member of its 24-byte union.
 #[repr(C)]
-struct Request {
-    name: [u8; NAME_BYTES],
+struct Ifreq {
+    name: [u8; IFNAMSIZ],
     data: *mut c_void,
-    rest: [u8; 16],
+    padding: [u8; 16],
 }
 
 /// The kernel's `struct ethtool_drvinfo`.
 #[repr(C)]
 #[derive(Clone, Copy)]
-struct DriverAnswer {
+struct EthtoolDrvinfo {
     command: u32,
     driver: [u8; 32],
     version: [u8; 32],
@@ -77,8 +78,8 @@ struct DriverAnswer {
     counts: [u32; 5],
 }
 
-impl DriverAnswer {
-    const EMPTY: DriverAnswer = DriverAnswer {
+impl EthtoolDrvinfo {
+    const EMPTY: EthtoolDrvinfo = EthtoolDrvinfo {
         command: 0,
         driver: [0; 32],
         version: [0; 32],
@@ -93,7 +94,7 @@ impl DriverAnswer {
 /// The kernel's `struct ethtool_ringparam`.
 #[repr(C)]
 #[derive(Clone, Copy, Default)]
-struct RingAnswer {
+struct EthtoolRingparam {
     command: u32,
     rx_max: u32,
     rx_mini_max: u32,
@@ -105,55 +106,58 @@ struct RingAnswer {
     tx: u32,
 }
 
-/// What the kernel reads the command from and writes its answer to.
+/// A structure that carries an ethtool command to the kernel and receives the result.
 ///
 /// # Safety
-/// It begins with the command, is as large as the kernel's structure of that command, and any bytes are a valid one.
+///
+/// The type must start with the command number, be as large as the kernel's structure for that
+/// command, and be valid for any bit pattern.
 #[allow(unsafe_code)]
-unsafe trait Answer: Copy {}
+unsafe trait EthtoolPayload: Copy {}
 
-// SAFETY: the layouts are the kernel's, their sizes are asserted below, and they consist of whole numbers.
+// SAFETY: the layout matches the kernel's, the size is asserted below, and all fields are integers.
 #[allow(unsafe_code)]
-unsafe impl Answer for DriverAnswer {}
+unsafe impl EthtoolPayload for EthtoolDrvinfo {}
 // SAFETY: as above.
 #[allow(unsafe_code)]
-unsafe impl Answer for RingAnswer {}
+unsafe impl EthtoolPayload for EthtoolRingparam {}
 
-const _: () = assert!(size_of::<DriverAnswer>() == 196 && size_of::<RingAnswer>() == 36 && size_of::<Request>() >= 32);
+const _: () = assert!(size_of::<EthtoolDrvinfo>() == 196 && size_of::<EthtoolRingparam>() == 36 && size_of::<Ifreq>() >= 32);
 
-/// The request with the place for its answer.
-struct Question<A> {
-    request: Request,
-    answer: A,
+/// An `ifreq` together with the payload that it points to.
+struct EthtoolIoctl<A> {
+    request: Ifreq,
+    payload: A,
 }
 
-// SAFETY: SIOCETHTOOL reads a `struct ifreq` whose data points to a structure that begins with the command, and writes at most
-// that command's structure there, which `A` is. `as_ptr` points the request to the answer beside it; rustix calls it right
-// before the system call and moves neither in between.
+// SAFETY: SIOCETHTOOL reads a `struct ifreq` whose data pointer refers to a command structure, and
+// writes at most that structure, which is an `A`. `as_ptr` sets the pointer to `payload`. rustix
+// calls it immediately before the system call and does not move `self` in between.
 #[allow(unsafe_code)]
-unsafe impl<A: Answer> Ioctl for Question<A> {
+unsafe impl<A: EthtoolPayload> Ioctl for EthtoolIoctl<A> {
     type Output = A;
     const IS_MUTATING: bool = true;
 
     fn opcode(&self) -> Opcode {
-        ETHTOOL
+        SIOCETHTOOL
     }
 
     fn as_ptr(&mut self) -> *mut c_void {
-        self.request.data = (&raw mut self.answer).cast();
+        self.request.data = (&raw mut self.payload).cast();
         (&raw mut self.request).cast()
     }
 
     unsafe fn output_from_ptr(_: IoctlOutput, request: *mut c_void) -> rustix::io::Result<A> {
-        // SAFETY: rustix passes what `as_ptr` gave, so it points to a `Request` whose data still points to its `A`.
-        Ok(unsafe { *(*request.cast::<Request>()).data.cast::<A>() })
+        // SAFETY: rustix passes the pointer returned by `as_ptr`, which refers to an `Ifreq` whose
+        // data pointer still refers to the payload.
+        Ok(unsafe { *(*request.cast::<Ifreq>()).data.cast::<A>() })
     }
 }
 
 #[allow(unsafe_code)]
-fn call<A: Answer>(socket: &impl std::os::fd::AsFd, question: Question<A>) -> rustix::io::Result<A> {
-    // SAFETY: `Question` is a correct description of this call, see above.
-    unsafe { ioctl(socket, question) }
+fn call<A: EthtoolPayload>(socket: &impl std::os::fd::AsFd, operation: EthtoolIoctl<A>) -> rustix::io::Result<A> {
+    // SAFETY: `EthtoolIoctl` describes this ioctl correctly; see its `Ioctl` implementation.
+    unsafe { ioctl(socket, operation) }
 }
 
 #[cfg(test)]
@@ -161,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn strange_names_have_no_driver() {
+    fn invalid_interface_names_return_none() {
         for name in ["", "no-such-nic", "a-name-far-too-long-for-linux"] {
             assert_eq!(driver_info(name), None, "{name}");
             assert_eq!(rings(name), None, "{name}");
@@ -169,9 +173,9 @@ mod tests {
     }
 
     #[test]
-    fn texts_end_at_their_zero() {
-        assert_eq!(text(b"e1000e\0\0junk"), "e1000e");
-        assert_eq!(text(b"N/A\0"), "");
-        assert_eq!(text(b"full"), "full");
+    fn c_strings_end_at_nul() {
+        assert_eq!(from_c_string(b"e1000e\0\0junk"), "e1000e");
+        assert_eq!(from_c_string(b"N/A\0"), "");
+        assert_eq!(from_c_string(b"full"), "full");
     }
 }

@@ -1,69 +1,73 @@
-//! Facts: what rarely changes about this host.
+//! Collection of facts: static information about the host.
 
 use crate::addresses::interface_addresses;
 use crate::collect::speed_megabits;
 use crate::ethtool::{DriverInfo, driver_info};
-use crate::hot_file::{read_bounded, read_word};
+use crate::file::{read_bounded, read_trimmed};
 use crate::limits::{FACT_INTERFACES_MAX, FILE_BYTES_MAX};
 use crate::root::Root;
-use crate::text::{name, number, words};
+use crate::text::{lossy_str, parse_u64, split_fields};
 use peermon_model::{Facts, Value};
 use std::collections::HashSet;
 use std::fs;
 use std::path::Path;
 
-/// All facts that can be known of the machine at `root`. What cannot be known is left out. The label, source and
-/// administrator's facts are not this host's to tell.
+/// Returns the facts of the host at `root`, omitting any that cannot be determined.
 ///
-/// It may wait for an Ethernet driver; [`crate::Runner`] runs it where it can be abandoned.
+/// The caller adds facts that come from configuration, such as labels.
+///
+/// This may block in a network driver, so [`crate::Runner`] calls it with a timeout.
 pub fn gather(root: &Root) -> Facts {
-    let mut f = Facts::default();
-    let word = |path: &str| read_word(&root.path(path));
-    put_text(&mut f, "host.name", word("proc/sys/kernel/hostname"));
-    processors(root, &mut f);
-    memory(root, &mut f);
-    put_text(&mut f, "os.name", os_name(root));
-    put_text(&mut f, "os.kernel", word("proc/sys/kernel/osrelease"));
-    let arch = word("proc/sys/kernel/arch").or_else(|| root.is_host().then(|| std::env::consts::ARCH.to_string()));
-    put_text(&mut f, "os.arch", arch);
-    put_text(&mut f, "host.virtualisation", Some(virtualisation(root)));
-    put_number(&mut f, "boot.time", boot_time(root));
-    put_text(&mut f, "peermon.version", Some(env!("CARGO_PKG_VERSION").into()));
-    interfaces(root, &mut f);
-    tcp(root, &mut f);
+    let mut facts = Facts::default();
+    let read = |path: &str| read_trimmed(&root.path(path));
+
+    put_text(&mut facts, "host.name", read("proc/sys/kernel/hostname"));
+    add_cpu_facts(root, &mut facts);
+    add_memory_facts(root, &mut facts);
+    put_text(&mut facts, "os.name", os_name(root));
+    put_text(&mut facts, "os.kernel", read("proc/sys/kernel/osrelease"));
+    let arch = read("proc/sys/kernel/arch").or_else(|| root.is_host().then(|| std::env::consts::ARCH.to_string()));
+    put_text(&mut facts, "os.arch", arch);
+    put_text(&mut facts, "host.virtualisation", Some(virtualisation(root)));
+    put_number(&mut facts, "boot.time", boot_time(root));
+    put_text(&mut facts, "peermon.version", Some(env!("CARGO_PKG_VERSION").into()));
+    add_interface_facts(root, &mut facts);
+    add_tcp_facts(root, &mut facts);
+
     if root.is_host() {
         let addresses: Vec<_> = interface_addresses().iter().map(ToString::to_string).collect();
-        put_text(&mut f, "host.addresses", Some(addresses.join(" ")));
+        put_text(&mut facts, "host.addresses", Some(addresses.join(" ")));
     }
-    f
+    facts
 }
 
-fn put_text(f: &mut Facts, fact: &str, text: Option<String>) {
+fn put_text(facts: &mut Facts, fact: &str, text: Option<String>) {
     if let Some(t) = text.filter(|t| !t.trim().is_empty()) {
-        f.put(fact, None, Value::text(&t));
+        facts.put(fact, None, Value::text(&t));
     }
 }
 
-fn put_number(f: &mut Facts, fact: &str, number: Option<u64>) {
+fn put_number(facts: &mut Facts, fact: &str, number: Option<u64>) {
     if let Some(n) = number {
-        f.put(fact, None, Value::Number(n as f64));
+        facts.put(fact, None, Value::Number(n as f64));
     }
 }
 
-/// From `/proc/cpuinfo`; where that does not tell cores and packages (ARM), from `/sys`.
-fn processors(root: &Root, f: &mut Facts) {
-    let text = whole(root, "proc/cpuinfo");
-    let (mut processors, mut model) = (Vec::new(), None);
+/// Adds CPU facts from `/proc/cpuinfo`, falling back to `/sys` for the topology on ARM.
+fn add_cpu_facts(root: &Root, facts: &mut Facts) {
+    let text = read_or_empty(root, "proc/cpuinfo");
+    let (mut cpus, mut model) = (Vec::new(), None);
     let (mut cores, mut sockets) = (HashSet::new(), HashSet::new());
     let (mut socket, mut core) = (None, None);
+
     for line in text.split(|b| *b == b'\n') {
-        let mut halves = line.splitn(2, |b| *b == b':');
-        let (key, value) = (halves.next().unwrap_or_default().trim_ascii(), halves.next().unwrap_or_default().trim_ascii());
+        let mut parts = line.splitn(2, |b| *b == b':');
+        let (key, value) = (parts.next().unwrap_or_default().trim_ascii(), parts.next().unwrap_or_default().trim_ascii());
         match key {
-            b"processor" => processors.extend(number(value)),
-            b"physical id" => socket = number(value),
-            b"core id" => core = number(value),
-            b"model name" | b"Model" | b"cpu model" if model.is_none() => model = Some(name(value).into_owned()),
+            b"processor" => cpus.extend(parse_u64(value)),
+            b"physical id" => socket = parse_u64(value),
+            b"core id" => core = parse_u64(value),
+            b"model name" | b"Model" | b"cpu model" if model.is_none() => model = Some(lossy_str(value).into_owned()),
             _ => continue,
         }
         if let (Some(s), b"core id") = (socket, key) {
@@ -71,22 +75,24 @@ fn processors(root: &Root, f: &mut Facts) {
             cores.extend(core.map(|c| (s, c)));
         }
     }
+
     if cores.is_empty() {
-        topology(root, &mut cores, &mut sockets);
+        read_topology(root, &mut cores, &mut sockets);
     }
-    // Numbers of cores repeat from die to die or from cluster to cluster; who shares a core is always told apart.
-    let siblings = |n: &u64| read_word(&root.path(&format!("sys/devices/system/cpu/cpu{n}/topology/thread_siblings_list")));
-    let apart: HashSet<String> = processors.iter().filter_map(siblings).collect();
-    let known = |n: usize| (n > 0).then_some(n as u64);
-    put_number(f, "cpu.threads", known(processors.len()));
-    put_number(f, "cpu.cores", known(if apart.is_empty() { cores.len() } else { apart.len() }));
-    put_number(f, "cpu.sockets", known(sockets.len()));
-    put_text(f, "cpu.model", model);
+
+    // Core IDs can repeat across dies or clusters, but each core has a unique sibling list.
+    let siblings = |n: &u64| read_trimmed(&root.path(&format!("sys/devices/system/cpu/cpu{n}/topology/thread_siblings_list")));
+    let sibling_sets: HashSet<String> = cpus.iter().filter_map(siblings).collect();
+    let nonzero = |n: usize| (n > 0).then_some(n as u64);
+    put_number(facts, "cpu.threads", nonzero(cpus.len()));
+    put_number(facts, "cpu.cores", nonzero(if sibling_sets.is_empty() { cores.len() } else { sibling_sets.len() }));
+    put_number(facts, "cpu.sockets", nonzero(sockets.len()));
+    put_text(facts, "cpu.model", model);
 }
 
-fn topology(root: &Root, cores: &mut HashSet<(u64, u64)>, sockets: &mut HashSet<u64>) {
+fn read_topology(root: &Root, cores: &mut HashSet<(u64, u64)>, sockets: &mut HashSet<u64>) {
     for entry in fs::read_dir(root.path("sys/devices/system/cpu")).into_iter().flatten().flatten() {
-        let id = |file: &str| number(read_word(&entry.path().join("topology").join(file))?.as_bytes());
+        let id = |file: &str| parse_u64(read_trimmed(&entry.path().join("topology").join(file))?.as_bytes());
         if let (Some(socket), Some(core)) = (id("physical_package_id"), id("core_id")) {
             sockets.insert(socket);
             cores.insert((socket, core));
@@ -94,28 +100,29 @@ fn topology(root: &Root, cores: &mut HashSet<(u64, u64)>, sockets: &mut HashSet<
     }
 }
 
-fn memory(root: &Root, f: &mut Facts) {
-    let text = whole(root, "proc/meminfo");
+fn add_memory_facts(root: &Root, facts: &mut Facts) {
+    let text = read_or_empty(root, "proc/meminfo");
     let field = |key: &[u8]| {
         let line = text.split(|b| *b == b'\n').find_map(|l| l.strip_prefix(key))?;
-        number(words(line).next()?)?.checked_mul(1024)
+        parse_u64(split_fields(line).next()?)?.checked_mul(1024)
     };
-    put_number(f, "mem.total", field(b"MemTotal:"));
-    put_number(f, "swap.total", field(b"SwapTotal:"));
+    put_number(facts, "mem.total", field(b"MemTotal:"));
+    put_number(facts, "swap.total", field(b"SwapTotal:"));
 }
 
 fn os_name(root: &Root) -> Option<String> {
-    let text = ["etc/os-release", "usr/lib/os-release"].into_iter().find_map(|p| read_word(&root.path(p)))?;
+    let text = ["etc/os-release", "usr/lib/os-release"].into_iter().find_map(|p| read_trimmed(&root.path(p)))?;
     let value = text.lines().find_map(|l| l.strip_prefix("PRETTY_NAME="))?;
     Some(value.trim_matches(['"', '\'']).to_string())
 }
 
 fn boot_time(root: &Root) -> Option<u64> {
-    let text = whole(root, "proc/stat");
-    number(words(text.split(|b| *b == b'\n').find_map(|l| l.strip_prefix(b"btime "))?).next()?)
+    let text = read_or_empty(root, "proc/stat");
+    parse_u64(split_fields(text.split(|b| *b == b'\n').find_map(|l| l.strip_prefix(b"btime "))?).next()?)
 }
 
-/// What a firmware's maker or product says of the machine being a virtual one. The first match counts.
+/// Substrings of the DMI vendor and product names, with the hypervisor that each indicates. The
+/// first match wins.
 const HYPERVISORS: &[(&str, &str)] = &[
     ("QEMU", "kvm"),
     ("KVM", "kvm"),
@@ -132,78 +139,83 @@ const HYPERVISORS: &[(&str, &str)] = &[
     ("Apple Virtualization", "apple"),
 ];
 
-/// The container if it runs in one, else the hypervisor, else `none`.
+/// Returns the container runtime if there is one, otherwise the hypervisor, otherwise `none`.
 fn virtualisation(root: &Root) -> String {
-    let word = |path: &str| read_word(&root.path(path));
-    if let Some(container) = word("run/systemd/container") {
+    let read = |path: &str| read_trimmed(&root.path(path));
+    if let Some(container) = read("run/systemd/container") {
         return container;
     }
-    for (mark, container) in [(".dockerenv", "docker"), ("run/.containerenv", "podman")] {
-        if root.path(mark).exists() {
+    for (marker, container) in [(".dockerenv", "docker"), ("run/.containerenv", "podman")] {
+        if root.path(marker).exists() {
             return container.into();
         }
     }
-    if let Some(kind) = word("sys/hypervisor/type") {
+
+    if let Some(kind) = read("sys/hypervisor/type") {
         return kind;
     }
-    let dmi = ["sys_vendor", "product_name"].map(|file| word(&format!("sys/class/dmi/id/{file}")).unwrap_or_default());
+
+    let dmi = ["sys_vendor", "product_name"].map(|file| read(&format!("sys/class/dmi/id/{file}")).unwrap_or_default());
     let dmi = dmi.join(" ");
-    // Some clouds rent whole machines under their own name: only the processor tells whether there is a hypervisor.
-    let flags = whole(root, "proc/cpuinfo");
-    let line = flags.split(|b| *b == b'\n').find(|l| l.starts_with(b"flags"));
-    let told = line.map(|l| words(l).any(|w| w == b"hypervisor"));
-    match HYPERVISORS.iter().find(|(mark, _)| dmi.contains(mark)) {
-        Some((_, kind)) if told != Some(false) => (*kind).into(),
-        _ if told == Some(true) => "some hypervisor".into(),
+
+    // Bare-metal cloud instances have the same DMI vendor as VMs, so check the CPU flag too.
+    let cpuinfo = read_or_empty(root, "proc/cpuinfo");
+    let line = cpuinfo.split(|b| *b == b'\n').find(|l| l.starts_with(b"flags"));
+    let has_hypervisor_flag = line.map(|l| split_fields(l).any(|w| w == b"hypervisor"));
+    match HYPERVISORS.iter().find(|(marker, _)| dmi.contains(marker)) {
+        Some((_, kind)) if has_hypervisor_flag != Some(false) => (*kind).into(),
+        _ if has_hypervisor_flag == Some(true) => "unknown hypervisor".into(),
         _ => "none".into(),
     }
 }
 
-fn interfaces(root: &Root, f: &mut Facts) {
+fn add_interface_facts(root: &Root, facts: &mut Facts) {
     let dir = root.path("sys/class/net");
     let mut names: Vec<String> =
         fs::read_dir(&dir).into_iter().flatten().flatten().filter_map(|e| e.file_name().into_string().ok()).collect();
     names.retain(|n| is_nic(&dir.join(n)));
     names.sort();
+
     for nic in names.iter().take(FACT_INTERFACES_MAX) {
         let sys = dir.join(nic);
         let mut put = |fact: &str, value: Option<Value>| {
             if let Some(v) = value {
-                f.put(fact, Some(nic), v);
+                facts.put(fact, Some(nic), v);
             }
         };
         let text = |t: &str| (!t.is_empty()).then(|| Value::text(t));
-        let told = if root.is_host() { driver_info(nic) } else { None }.unwrap_or_default();
-        let told = with_sys(told, &sys);
+        let info = if root.is_host() { driver_info(nic) } else { None }.unwrap_or_default();
+        let info = fill_from_sysfs(info, &sys);
+
         put("nic.{}.speed", speed_megabits(&sys).map(|m| Value::Number(m * 1e6)));
-        put("nic.{}.driver", text(format!("{} {}", told.driver, told.version).trim()));
-        put("nic.{}.firmware", text(&told.firmware));
-        put("nic.{}.mtu", read_word(&sys.join("mtu")).and_then(|m| number(m.as_bytes())).map(|m| Value::Number(m as f64)));
-        put("nic.{}.duplex", read_word(&sys.join("duplex")).filter(|d| d != "unknown").and_then(|d| text(&d)));
+        put("nic.{}.driver", text(format!("{} {}", info.driver, info.version).trim()));
+        put("nic.{}.firmware", text(&info.firmware));
+        put("nic.{}.mtu", read_trimmed(&sys.join("mtu")).and_then(|m| parse_u64(m.as_bytes())).map(|m| Value::Number(m as f64)));
+        put("nic.{}.duplex", read_trimmed(&sys.join("duplex")).filter(|d| d != "unknown").and_then(|d| text(&d)));
     }
 }
 
-/// A device, or a bond of devices; not what containers and virtual machines hang on.
+/// Returns whether the interface is a hardware device or a bond.
 fn is_nic(sys: &Path) -> bool {
     sys.join("device").exists() || sys.join("bonding").exists()
 }
 
-/// What the system call did not tell, from the links of `/sys`.
-fn with_sys(mut told: DriverInfo, sys: &Path) -> DriverInfo {
-    if told.driver.is_empty() {
+/// Fills in the fields that ethtool did not report from `/sys`.
+fn fill_from_sysfs(mut info: DriverInfo, sys: &Path) -> DriverInfo {
+    if info.driver.is_empty() {
         let link = fs::read_link(sys.join("device/driver")).ok();
-        told.driver = link.and_then(|l| Some(l.file_name()?.to_string_lossy().into_owned())).unwrap_or_default();
+        info.driver = link.and_then(|l| Some(l.file_name()?.to_string_lossy().into_owned())).unwrap_or_default();
     }
-    if told.driver.is_empty() && sys.join("bonding").exists() {
-        told.driver = "bonding".into();
+    if info.driver.is_empty() && sys.join("bonding").exists() {
+        info.driver = "bonding".into();
     }
-    if told.version.is_empty() {
-        told.version = read_word(&sys.join("device/driver/module/version")).unwrap_or_default();
+    if info.version.is_empty() {
+        info.version = read_trimmed(&sys.join("device/driver/module/version")).unwrap_or_default();
     }
-    told
+    info
 }
 
-/// Options of TCP and their names in the fact.
+/// TCP sysctls and their names in the `tcp.options` fact.
 const TCP_OPTIONS: [(&str, &str); 4] = [
     ("tcp_window_scaling", "scaling"),
     ("tcp_timestamps", "timestamps"),
@@ -211,24 +223,26 @@ const TCP_OPTIONS: [(&str, &str); 4] = [
     ("tcp_mtu_probing", "mtu-probing"),
 ];
 
-fn tcp(root: &Root, f: &mut Facts) {
-    let ipv4 = |file: &str| read_word(&root.path("proc/sys/net/ipv4").join(file));
-    let core = |file: &str| read_word(&root.path("proc/sys/net/core").join(file));
-    let triple = |text: Option<String>| text.map(|t| t.split_whitespace().collect::<Vec<_>>().join(" "));
-    put_text(f, "tcp.congestion", ipv4("tcp_congestion_control"));
-    put_text(f, "tcp.rmem", triple(ipv4("tcp_rmem")));
-    put_text(f, "tcp.wmem", triple(ipv4("tcp_wmem")));
-    put_number(f, "tcp.rmem_max", core("rmem_max").and_then(|t| number(t.as_bytes())));
-    put_number(f, "tcp.wmem_max", core("wmem_max").and_then(|t| number(t.as_bytes())));
-    put_text(f, "tcp.qdisc", core("default_qdisc"));
-    let known: Vec<_> = TCP_OPTIONS.iter().filter_map(|(file, word)| Some((ipv4(file)?, *word))).collect();
-    if !known.is_empty() {
-        let on: Vec<_> = known.iter().filter(|(value, _)| value != "0").map(|(_, word)| *word).collect();
-        put_text(f, "tcp.options", Some(if on.is_empty() { "none".into() } else { on.join(" ") }));
+fn add_tcp_facts(root: &Root, facts: &mut Facts) {
+    let ipv4 = |file: &str| read_trimmed(&root.path("proc/sys/net/ipv4").join(file));
+    let core = |file: &str| read_trimmed(&root.path("proc/sys/net/core").join(file));
+    let normalise = |text: Option<String>| text.map(|t| t.split_whitespace().collect::<Vec<_>>().join(" "));
+
+    put_text(facts, "tcp.congestion", ipv4("tcp_congestion_control"));
+    put_text(facts, "tcp.rmem", normalise(ipv4("tcp_rmem")));
+    put_text(facts, "tcp.wmem", normalise(ipv4("tcp_wmem")));
+    put_number(facts, "tcp.rmem_max", core("rmem_max").and_then(|t| parse_u64(t.as_bytes())));
+    put_number(facts, "tcp.wmem_max", core("wmem_max").and_then(|t| parse_u64(t.as_bytes())));
+    put_text(facts, "tcp.qdisc", core("default_qdisc"));
+
+    let options: Vec<_> = TCP_OPTIONS.iter().filter_map(|(file, option)| Some((ipv4(file)?, *option))).collect();
+    if !options.is_empty() {
+        let enabled: Vec<_> = options.iter().filter(|(value, _)| value != "0").map(|(_, option)| *option).collect();
+        put_text(facts, "tcp.options", Some(if enabled.is_empty() { "none".into() } else { enabled.join(" ") }));
     }
 }
 
-/// A file of `/proc`, or nothing.
-fn whole(root: &Root, path: &str) -> Vec<u8> {
+/// Returns the contents of a file, or an empty vector on any error.
+fn read_or_empty(root: &Root, path: &str) -> Vec<u8> {
     read_bounded(&root.path(path), FILE_BYTES_MAX).ok().flatten().unwrap_or_default()
 }

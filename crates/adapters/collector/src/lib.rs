@@ -1,8 +1,9 @@
-//! Reads this host: `/proc`, `/sys` and a few system calls, into samples and facts.
+//! Collects metrics and facts about the local host from `/proc`, `/sys` and a few system calls.
 //!
-//! What it is not: it keeps no history, sends nothing and decides nothing. One collector is one file under `collect/` and
-//! one line in [`COLLECTORS`]; the [`Runner`] asks them once a round, or less often where that is enough, abandons one that
-//! hangs, and says what each cost. A [`replay`] of a recorded machine is the second [`Source`] of rounds.
+//! Each collector is a module under `collect/` with an entry in [`COLLECTORS`]. The [`Runner`]
+//! schedules the collectors, abandons any that time out, and reports their duration and errors. The
+//! [`replay`] module provides an alternative [`Source`] that plays back a recorded host, and
+//! [`probe`] contains the active health checks.
 //!
 //! ```
 //! use peermon_collector::{Config, Root, Runner, Source};
@@ -11,7 +12,7 @@
 //! let mut host = Runner::new(&Root::host(), Config::default())?;
 //! let round = host.round(Instant::from_millis(1000));
 //! if let Some(load) = round.value("load.1") {
-//!     println!("{load} processes run or wait, on average over a minute");
+//!     println!("1-minute load average: {load}");
 //! }
 //! assert!(host.facts().number("cpu.threads").is_some());
 //! # Ok::<(), peermon_collector::ConfigError>(())
@@ -19,16 +20,16 @@
 
 mod addresses;
 mod adjtimex;
-mod attributes;
+mod metrics;
 mod collect;
 mod error;
 mod ethtool;
 pub mod facts;
-mod hot_file;
-mod lane;
+mod file;
+mod executor;
 pub mod limits;
 mod mounts;
-mod pace;
+mod schedule;
 pub mod probe;
 mod rate;
 pub mod replay;
@@ -39,9 +40,9 @@ mod text;
 mod user_names;
 
 pub use addresses::interface_addresses;
-pub use collect::custom::CustomValue;
-pub use collect::{COLLECTORS, Collector, Entry, Need, ProcessPrivacy, Round, Setup, Turn, attribute_lists};
+pub use collect::custom::CustomMetric;
+pub use collect::{COLLECTORS, Collector, Entry, Priority, ProcessPrivacy, Round, Setup, ScheduledBy, metric_lists};
 pub use error::{CollectError, ConfigError};
-pub use pace::{Demand, period_max};
+pub use schedule::{Demand, interval_max};
 pub use root::{FileSystemSize, Root};
 pub use runner::{Config, Runner, Source};

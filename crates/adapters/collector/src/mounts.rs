@@ -1,30 +1,30 @@
-//! What the kernel's lists of mounts have in common.
+//! Helpers for parsing `/proc/mounts` and `/proc/self/mountinfo`.
 
-use crate::text::words;
+use crate::text::split_fields;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
-/// A word of such a list: the kernel writes a space, a tab, a line's end and a backslash as `\` and three octal digits.
-pub(crate) fn unescape(word: &[u8]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(word.len());
-    let mut rest = word;
-    while let Some((&first, more)) = rest.split_first() {
-        match (first, more) {
+/// Decodes the octal escapes that the kernel uses for spaces, tabs, newlines and backslashes.
+pub(crate) fn unescape(field: &[u8]) -> Vec<u8> {
+    let mut out = Vec::with_capacity(field.len());
+    let mut rest = field;
+    while let Some((&first, tail)) = rest.split_first() {
+        match (first, tail) {
             (b'\\', [a @ b'0'..=b'3', b @ b'0'..=b'7', c @ b'0'..=b'7', after @ ..]) => {
                 out.push((a - b'0') << 6 | (b - b'0') << 3 | (c - b'0'));
                 rest = after;
             }
             _ => {
                 out.push(first);
-                rest = more;
+                rest = tail;
             }
         }
     }
     out
 }
 
-/// The server, if the device is `server:/path` or `//server/share`.
+/// Returns the server name of a device of the form `server:/path` or `//server/share`.
 pub(crate) fn server(device: &str) -> Option<&str> {
     match device.strip_prefix("//") {
         Some(share) => share.split('/').next(),
@@ -32,45 +32,49 @@ pub(crate) fn server(device: &str) -> Option<&str> {
     }
 }
 
-/// The mounts of `/proc/self/mountinfo` in the shape of `/proc/mounts`, with the options of each file system itself: a service manager cannot
-/// make that read-only for one program. For when the list of the first process is not to be seen (hidepid).
-pub(crate) fn by_file_system(mountinfo: &[u8]) -> Vec<u8> {
+/// Converts `/proc/self/mountinfo` to the format of `/proc/mounts`, using the superblock options.
+///
+/// Unlike per-mount options, these are unaffected by service sandboxing. This is the fallback when
+/// `hidepid` hides `/proc/1/mounts`.
+pub(crate) fn mountinfo_to_mounts(mountinfo: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     for line in mountinfo.split(|b| *b == b'\n') {
-        let all: Vec<_> = words(line).collect();
-        let kind = all.iter().position(|w| *w == b"-").map(|at| at + 1);
-        if let Some(&[kind, device, options]) = kind.and_then(|at| all.get(at..at + 3))
-            && let Some(point) = all.get(4)
+        let fields: Vec<_> = split_fields(line).collect();
+        let type_index = fields.iter().position(|w| *w == b"-").map(|index| index + 1);
+        if let Some(&[fs_type, device, options]) = type_index.and_then(|index| fields.get(index..index + 3))
+            && let Some(mountpoint) = fields.get(4)
         {
-            out.extend([device, point, kind, options].join(&b' '));
+            out.extend([device, mountpoint, fs_type, options].join(&b' '));
             out.push(b'\n');
         }
     }
     out
 }
 
-/// Whether the options of a mount say that nobody may write.
+/// Returns whether the mount options include `ro`.
 pub(crate) fn is_read_only(options: &[u8]) -> bool {
     options.split(|b| *b == b',').any(|o| o == b"ro")
 }
 
-/// Whether nobody may write to a directory, by the mounts of the first process: a service manager may have made it read-only for this one
-/// alone. `None` if they do not tell.
-pub(crate) fn is_read_only_for_all(first: &[u8], dir: &Path) -> Option<bool> {
-    let mounts = first.split(|b| *b == b'\n').filter_map(|line| {
-        let mut words = words(line);
-        let point = PathBuf::from(OsString::from_vec(unescape(words.nth(1)?)));
-        let options = words.nth(1)?;
-        dir.starts_with(&point).then(|| (point.components().count(), is_read_only(options)))
+/// Returns whether `dir` is read-only in the mount table of PID 1, or `None` if no mount matches.
+///
+/// The daemon's own mount table can differ because of service sandboxing.
+pub(crate) fn is_read_only_on_host(init_mounts: &[u8], dir: &Path) -> Option<bool> {
+    let mounts = init_mounts.split(|b| *b == b'\n').filter_map(|line| {
+        let mut fields = split_fields(line);
+        let mountpoint = PathBuf::from(OsString::from_vec(unescape(fields.nth(1)?)));
+        let options = fields.nth(1)?;
+        dir.starts_with(&mountpoint).then(|| (mountpoint.components().count(), is_read_only(options)))
     });
-    // Of several at one place the last is the one that is seen.
+
+    // On a tie, `max_by_key` returns the last mount, which is the one that shadows the others.
     mounts.max_by_key(|(depth, _)| *depth).map(|(_, read_only)| read_only)
 }
 
-/// Whether it is mounted when somebody comes, and goes when nobody does: it lies within one of these automatic directories (autofs). What is
-/// mounted right on one is a single file system, which may stay.
-pub(crate) fn comes_and_goes(point: &Path, automatic: &[PathBuf]) -> bool {
-    automatic.iter().any(|a| point != a && point.starts_with(a))
+/// Returns whether `mountpoint` is strictly below an autofs directory, and so may expire when
+/// unused. Direct autofs mounts are treated as permanent.
+pub(crate) fn is_automounted(mountpoint: &Path, autofs_dirs: &[PathBuf]) -> bool {
+    autofs_dirs.iter().any(|a| mountpoint != a && mountpoint.starts_with(a))
 }
 
 #[cfg(test)]
@@ -79,35 +83,35 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn octal_digits_are_read() {
+    fn unescape_decodes_octal() {
         assert_eq!(unescape(b"a\\134b\\04"), b"a\\b\\04");
     }
 
     #[test]
-    fn servers_are_told_apart() {
-        let is = ["nas:/h/ada", "//nas/ada", "[fd00::1]:/h", "/dev/sda1", "sshfs#ada@nas:"].map(server);
-        assert_eq!(is, [Some("nas"), Some("nas"), Some("[fd00::1]"), None, None]);
+    fn server_is_parsed_from_device() {
+        let servers = ["nas:/h/ada", "//nas/ada", "[fd00::1]:/h", "/dev/sda1", "sshfs#ada@nas:"].map(server);
+        assert_eq!(servers, [Some("nas"), Some("nas"), Some("[fd00::1]"), None, None]);
     }
 
     #[test]
-    fn who_may_write_is_what_the_first_process_sees() {
-        let first =
+    fn read_only_check_uses_innermost_visible_mount() {
+        let init_mounts =
             b"/dev/a / ext4 rw,noatime 0 0\n/dev/b /data xfs ro 0 0\n/dev/c /data xfs rw 0 0\n/dev/d /data/old xfs rw,ro 0 0\n";
-        let is = |dir: &str| is_read_only_for_all(first, Path::new(dir));
-        assert_eq!((is("/tmp"), is("/data/new"), is("/data/old/x")), (Some(false), Some(false), Some(true)));
-        assert_eq!(is_read_only_for_all(b"", Path::new("/tmp")), None);
+        let read_only = |dir: &str| is_read_only_on_host(init_mounts, Path::new(dir));
+        assert_eq!((read_only("/tmp"), read_only("/data/new"), read_only("/data/old/x")), (Some(false), Some(false), Some(true)));
+        assert_eq!(is_read_only_on_host(b"", Path::new("/tmp")), None);
     }
 
     #[test]
-    fn a_file_system_is_what_it_is_for_others_too() {
+    fn mountinfo_conversion_uses_superblock_options() {
         let info = b"36 35 8:1 / / ro,relatime shared:1 - ext4 /dev/a rw,errors=remount-ro\n\
             37 36 8:2 / /my\\040data ro - xfs /dev/b ro\nshort - x\n\n";
-        assert_eq!(by_file_system(info), b"/dev/a / ext4 rw,errors=remount-ro\n/dev/b /my\\040data xfs ro\n");
+        assert_eq!(mountinfo_to_mounts(info), b"/dev/a / ext4 rw,errors=remount-ro\n/dev/b /my\\040data xfs ro\n");
     }
 
     proptest! {
         #[test]
-        fn any_word_is_read(word in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn unescape_accepts_any_input(word in proptest::collection::vec(any::<u8>(), 0..200)) {
             prop_assert!(unescape(&word).len() <= word.len());
         }
     }

@@ -1,46 +1,49 @@
-//! Rates from counters.
+//! Calculation of rates from counters.
 
 use peermon_model::Instant;
 use std::time::Duration;
 
-/// Shorter intervals give no rate: a counter's own grain would dominate it.
+/// Shortest interval for which a rate is calculated. Below it, counter resolution dominates.
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
 
-/// What counters said the last time, and when.
-pub(crate) struct Former<T> {
+/// Holds the previous counter reading and its timestamp.
+pub(crate) struct RateTracker<T> {
     last: Option<(Instant, T)>,
 }
 
-impl<T> Default for Former<T> {
+impl<T> Default for RateTracker<T> {
     fn default() -> Self {
-        Former { last: None }
+        RateTracker { last: None }
     }
 }
 
-impl<T> Former<T> {
-    /// Puts the new reading in the former's place and gives the former with the seconds since then; `None` if there is none
-    /// or it is too recent (it then stays).
+impl<T> RateTracker<T> {
+    /// Stores `new` and returns the elapsed seconds and the previous reading.
+    ///
+    /// Returns `None` for the first reading. A reading within [`INTERVAL_MIN`] of the previous one
+    /// is discarded and also returns `None`.
     pub(crate) fn replace(&mut self, now: Instant, new: T) -> Option<(f64, T)> {
-        if self.last.as_ref().is_some_and(|(then, _)| now.since(*then) < INTERVAL_MIN) {
+        if self.last.as_ref().is_some_and(|(previous_at, _)| now.since(*previous_at) < INTERVAL_MIN) {
             return None;
         }
-        let (then, old) = self.last.replace((now, new))?;
-        Some((now.since(then).as_secs_f64(), old))
+        let (previous_at, old) = self.last.replace((now, new))?;
+        Some((now.since(previous_at).as_secs_f64(), old))
     }
 }
 
-/// A counter's growth per second; `None` if it went back, because its machine part was reset.
+/// Returns a counter's increase per second, or `None` if it was reset.
 pub(crate) fn per_second(old: u64, new: u64, seconds: f64) -> Option<f64> {
     Some(new.checked_sub(old)? as f64 / seconds)
 }
 
-/// A share of time from a counter of time, at most 1.
-pub(crate) fn share(old: f64, new: f64, seconds: f64) -> Option<f64> {
+/// Returns the fraction of the interval by which a time counter increased, capped at 1. Returns
+/// `None` if the counter was reset.
+pub(crate) fn time_ratio(old: f64, new: f64, seconds: f64) -> Option<f64> {
     (new >= old).then(|| ((new - old) / seconds).min(1.0))
 }
 
-/// The higher of two values that may be unknown.
-pub(crate) fn higher(a: Option<f64>, b: Option<f64>) -> Option<f64> {
+/// Returns the larger value, ignoring `None`.
+pub(crate) fn max_opt(a: Option<f64>, b: Option<f64>) -> Option<f64> {
     a.into_iter().chain(b).reduce(f64::max)
 }
 
@@ -49,13 +52,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rates_need_a_former_reading_and_time() {
-        let mut f = Former::default();
-        assert_eq!(f.replace(Instant::from_millis(1000), 5), None);
-        assert_eq!(f.replace(Instant::from_millis(1001), 6), None, "too soon");
-        assert_eq!(f.replace(Instant::from_millis(3000), 7), Some((2.0, 5)));
+    fn rate_requires_previous_reading_and_elapsed_time() {
+        let mut tracker = RateTracker::default();
+        assert_eq!(tracker.replace(Instant::from_millis(1000), 5), None);
+        assert_eq!(tracker.replace(Instant::from_millis(1001), 6), None, "too soon");
+        assert_eq!(tracker.replace(Instant::from_millis(3000), 7), Some((2.0, 5)));
         assert_eq!(per_second(5, 9, 2.0), Some(2.0));
-        assert_eq!(per_second(9, 5, 2.0), None, "a counter that was reset");
-        assert_eq!(share(1.0, 9.0, 2.0), Some(1.0));
+        assert_eq!(per_second(9, 5, 2.0), None, "counter reset");
+        assert_eq!(time_ratio(1.0, 9.0, 2.0), Some(1.0));
     }
 }

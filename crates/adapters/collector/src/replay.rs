@@ -1,9 +1,9 @@
-//! Recorded machines: a trace of vitals, second by second, that is played again and again.
+//! Recording and looped playback of a host's vitals.
 //!
-//! A trace is a text. Lines that begin with `#` are comments.
+//! A trace is a text file in which lines that start with `#` are comments:
 //!
 //! ```text
-//! # what was recorded, where, and what was made up
+//! # Where the trace was recorded, and which values are synthetic.
 //! peermon-trace 1
 //! fact cpu.threads 16
 //! fact host.name render-7
@@ -12,19 +12,20 @@
 //! 0.500 30601236480 -
 //! ```
 //!
-//! First facts by full name, then the names of the columns, then one line a second with values in base units; `-` is absent.
+//! The header is followed by facts, the column names, and one row per second. Values are in base
+//! units, and `-` marks a missing value.
 
 use crate::limits::TRACE_BYTES_MAX;
 use crate::runner::Source;
 use peermon_model::facts::FACTS;
 use peermon_model::vitals::{self, VITALS};
-use peermon_model::{Attribute, CollectorReport, Facts, Instant, Sample, Samples, Unit, Value};
+use peermon_model::{Metric, CollectorReport, Facts, Instant, Sample, Samples, Unit, Value};
 use std::io::{self, Write};
 use std::thread;
 use std::time::Duration;
 use thiserror::Error;
 
-/// The traces that come with the program, by name.
+/// Names and contents of the built-in traces.
 pub const BUILTIN: &[(&str, &str)] = &[
     ("idle-desktop", include_str!("../traces/idle-desktop.trace")),
     ("busy-compute", include_str!("../traces/busy-compute.trace")),
@@ -34,79 +35,83 @@ pub const BUILTIN: &[(&str, &str)] = &[
 
 const HEADER: &str = "peermon-trace 1";
 const ABSENT: &str = "-";
-/// What one line of values stands for.
+/// Time between rows.
 const STEP: Duration = Duration::from_secs(1);
 
-/// What is wrong with a trace.
+/// An error from parsing a trace.
 #[derive(Debug, Error, PartialEq, Eq)]
 #[error("trace {name}, line {line}: {reason}")]
 pub struct TraceError {
     /// The trace's name.
     pub name: String,
-    /// Which line, from 1; 0 for the whole.
+    /// The 1-based line number, or 0 if the error applies to the whole trace.
     pub line: usize,
-    /// What is wrong there.
+    /// Description of the problem.
     pub reason: String,
 }
 
-/// A recorded machine. It begins anew when its trace ends.
+/// A [`Source`] that plays a trace in a loop.
 #[derive(Clone, Debug)]
 pub struct Replay {
     facts: Facts,
-    columns: Vec<&'static Attribute>,
+    columns: Vec<&'static Metric>,
     rows: Vec<Vec<Option<f64>>>,
-    begun: Option<Instant>,
+    started: Option<Instant>,
 }
 
 impl Replay {
-    /// The trace that comes with the program under this name.
+    /// Returns the built-in trace with the given name.
     pub fn builtin(name: &str) -> Option<Self> {
         let (_, text) = BUILTIN.iter().find(|(n, _)| *n == name)?;
-        Some(Replay::parse(name, text).expect("the built-in traces are right, which a test checks"))
+        Some(Replay::parse(name, text).expect("built-in traces are valid"))
     }
 
-    /// Reads a trace. Its facts say `source` = `replay NAME`.
+    /// Parses a trace and sets its `source` fact to `replay NAME`.
     ///
     /// # Errors
-    /// If the text is not a trace; the error names the line.
+    ///
+    /// Returns an error if the trace is malformed, has no rows, or exceeds [`TRACE_BYTES_MAX`].
     pub fn parse(name: &str, text: &str) -> Result<Self, TraceError> {
-        let wrong = |line: usize, reason: String| TraceError { name: name.into(), line, reason };
+        let error_at = |line: usize, reason: String| TraceError { name: name.into(), line, reason };
         if text.len() > TRACE_BYTES_MAX {
-            return Err(wrong(0, format!("it is longer than {TRACE_BYTES_MAX} bytes")));
+            return Err(error_at(0, format!("trace is larger than {TRACE_BYTES_MAX} bytes")));
         }
+
         let mut lines =
             text.lines().enumerate().map(|(i, l)| (i + 1, l.trim())).filter(|(_, l)| !l.is_empty() && !l.starts_with('#'));
         match lines.next() {
             Some((_, HEADER)) => {}
-            other => return Err(wrong(other.map_or(0, |(n, _)| n), format!("a trace begins with \"{HEADER}\""))),
+            other => return Err(error_at(other.map_or(0, |(n, _)| n), format!("expected the header \"{HEADER}\""))),
         }
-        let mut replay = Replay { facts: Facts::default(), columns: Vec::new(), rows: Vec::new(), begun: None };
+
+        let mut replay = Replay { facts: Facts::default(), columns: Vec::new(), rows: Vec::new(), started: None };
         for (n, line) in lines {
-            let (word, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
-            match word {
-                "fact" if replay.columns.is_empty() => fact(&mut replay.facts, rest).map_err(|e| wrong(n, e))?,
-                "vitals" if replay.columns.is_empty() => replay.columns = columns(rest).map_err(|e| wrong(n, e))?,
+            let (keyword, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
+            match keyword {
+                "fact" if replay.columns.is_empty() => parse_fact(&mut replay.facts, rest).map_err(|e| error_at(n, e))?,
+                "vitals" if replay.columns.is_empty() => replay.columns = parse_columns(rest).map_err(|e| error_at(n, e))?,
                 _ if replay.columns.is_empty() => {
-                    return Err(wrong(n, "expected \"fact NAME VALUE\" or \"vitals NAME...\"".into()));
+                    return Err(error_at(n, "expected \"fact NAME VALUE\" or \"vitals NAME...\"".into()));
                 }
-                _ => replay.rows.push(row(line, replay.columns.len()).map_err(|e| wrong(n, e))?),
+                _ => replay.rows.push(parse_row(line, replay.columns.len()).map_err(|e| error_at(n, e))?),
             }
         }
+
         if replay.rows.is_empty() {
-            return Err(wrong(0, "it has no line of values".into()));
+            return Err(error_at(0, "no data rows".into()));
         }
         replay.facts.put("source", None, Value::text(&format!("replay {name}")));
         Ok(replay)
     }
 
-    /// Begins `offset` into the trace, so that two replays of one trace differ.
+    /// Starts playback at `offset`, so that nodes replaying the same trace report different values.
     pub fn starting_at(mut self, offset: Duration) -> Self {
         let rows = self.rows.len();
         self.rows.rotate_left((offset.as_secs() % rows as u64) as usize);
         self
     }
 
-    /// How long the trace is before it begins anew.
+    /// Returns the duration of one loop.
     pub fn length(&self) -> Duration {
         STEP.saturating_mul(u32::try_from(self.rows.len()).unwrap_or(u32::MAX))
     }
@@ -114,14 +119,15 @@ impl Replay {
 
 impl Source for Replay {
     fn round(&mut self, now: Instant) -> Samples {
-        let begun = *self.begun.get_or_insert(now);
-        let step = (now - begun).as_nanos() / STEP.as_nanos();
+        let started = *self.started.get_or_insert(now);
+        let step = (now - started).as_nanos() / STEP.as_nanos();
         let row = &self.rows[(step % self.rows.len() as u128) as usize];
-        let sample = |(attribute, value): (&&'static Attribute, &Option<f64>)| {
-            Some(Sample { attribute, instance: None, labels: None, value: (*value)? })
+        let sample = |(metric, value): (&&'static Metric, &Option<f64>)| {
+            Some(Sample { metric, instance: None, labels: None, value: (*value)? })
         };
-        // One collector, and it is well: a round without any report would say that the machine cannot be trusted.
-        let report = CollectorReport { collector: "replay", duration: Duration::ZERO, every: Duration::ZERO, failure: None };
+
+        // Report one successful collector, because a round without reports counts as unhealthy.
+        let report = CollectorReport { collector: "replay", duration: Duration::ZERO, interval: Duration::ZERO, failure: None };
         Samples { list: self.columns.iter().zip(row).filter_map(sample).collect(), reports: vec![report], ..Samples::default() }
     }
 
@@ -130,73 +136,79 @@ impl Source for Replay {
     }
 }
 
-fn columns(names: &str) -> Result<Vec<&'static Attribute>, String> {
-    let column = |name| Some(&vitals::find(name)?.attribute);
-    let all = names.split_whitespace().map(|n| column(n).ok_or_else(|| format!("{n:?} is not a vital")));
-    let all: Vec<&'static Attribute> = all.collect::<Result<_, _>>()?;
-    match all.iter().enumerate().find(|(i, a)| all[..*i].iter().any(|b| b.name == a.name)) {
-        Some((_, twice)) => Err(format!("{} is there twice", twice.name)),
-        None if all.is_empty() => Err("no vital is named".into()),
-        None => Ok(all),
+fn parse_columns(names: &str) -> Result<Vec<&'static Metric>, String> {
+    let column = |name| Some(&vitals::find(name)?.metric);
+    let metrics = names.split_whitespace().map(|n| column(n).ok_or_else(|| format!("unknown vital {n:?}")));
+    let metrics: Vec<&'static Metric> = metrics.collect::<Result<_, _>>()?;
+    match metrics.iter().enumerate().find(|(i, a)| metrics[..*i].iter().any(|b| b.name == a.name)) {
+        Some((_, duplicate)) => Err(format!("duplicate column {}", duplicate.name)),
+        None if metrics.is_empty() => Err("expected at least one vital".into()),
+        None => Ok(metrics),
     }
 }
 
-fn row(line: &str, columns: usize) -> Result<Vec<Option<f64>>, String> {
-    let value = |word: &str| match word.parse::<f64>() {
-        _ if word == ABSENT => Ok(None),
+fn parse_row(line: &str, columns: usize) -> Result<Vec<Option<f64>>, String> {
+    let value = |field: &str| match field.parse::<f64>() {
+        _ if field == ABSENT => Ok(None),
         Ok(v) if v.is_finite() => Ok(Some(v)),
-        _ => Err(format!("{word:?} is not a number")),
+        _ => Err(format!("{field:?} is not a number")),
     };
     let row: Vec<_> = line.split_whitespace().map(value).collect::<Result<_, _>>()?;
-    if row.len() == columns { Ok(row) } else { Err(format!("{} values where {columns} were expected", row.len())) }
+    if row.len() == columns { Ok(row) } else { Err(format!("row has {} values, expected {columns}", row.len())) }
 }
 
-/// `cpu.threads 16` or `nic.eth0.mtu 1500`.
-fn fact(facts: &mut Facts, line: &str) -> Result<(), String> {
-    let (name, value) = line.split_once(char::is_whitespace).ok_or("a fact has a name and a value")?;
+/// Parses a fact such as `cpu.threads 16` or `nic.eth0.mtu 1500` and adds it to `facts`.
+fn parse_fact(facts: &mut Facts, line: &str) -> Result<(), String> {
+    let (name, value) = line.split_once(char::is_whitespace).ok_or("expected \"fact NAME VALUE\"")?;
     let (kind, instance) = FACTS
         .iter()
-        .find_map(|k| match k.attribute.name.split_once("{}") {
-            None => (k.attribute.name == name).then_some((k, None)),
+        .find_map(|k| match k.metric.name.split_once("{}") {
+            None => (k.metric.name == name).then_some((k, None)),
             Some((before, after)) => {
                 let instance = name.strip_prefix(before)?.strip_suffix(after).filter(|i| !i.is_empty())?;
                 Some((k, Some(instance)))
             }
         })
-        .ok_or_else(|| format!("{name:?} is not a fact"))?;
-    let value = if kind.attribute.unit == Unit::None {
+        .ok_or_else(|| format!("unknown fact {name:?}"))?;
+
+    let value = if kind.metric.unit == Unit::None {
         Value::text(value)
     } else {
         let number = value.trim().parse().ok().filter(|n: &f64| n.is_finite());
-        Value::Number(number.ok_or_else(|| format!("{name} is {value:?}, not a number"))?)
+        Value::Number(number.ok_or_else(|| format!("{name} must be a number, found {value:?}"))?)
     };
-    facts.put(&kind.attribute.name, instance, value);
+    facts.put(&kind.metric.name, instance, value);
     Ok(())
 }
 
-/// Records `seconds` lines from a source, one a second, as a trace that begins with `comment`. Takes that long.
+/// Writes a trace of `source` with one row per second, headed by `comment`. Blocks for about
+/// `seconds` seconds.
 ///
 /// # Errors
-/// If writing fails; what was written before is a trace as long as it has a line of values.
+///
+/// Returns any error from writing to `out`. The rows already written remain valid.
 pub fn record(source: &mut dyn Source, seconds: u32, comment: &str, out: &mut dyn Write) -> io::Result<()> {
     let start = std::time::Instant::now();
     let now = || Instant::from_nanos(u64::try_from(start.elapsed().as_nanos()).unwrap_or(u64::MAX));
+
     for line in comment.lines() {
         writeln!(out, "# {line}")?;
     }
     writeln!(out, "{HEADER}")?;
-    for f in source.facts().iter().filter(|f| f.kind.attribute.name != "source") {
-        writeln!(out, "fact {} {}", f.kind.attribute.full_name(f.instance.as_deref()), f.value)?;
+    for f in source.facts().iter().filter(|f| f.kind.metric.name != "source") {
+        writeln!(out, "fact {} {}", f.kind.metric.full_name(f.instance.as_deref()), f.value)?;
     }
-    // The first round has no rates yet; what the second has is what this machine has.
+
+    // The first round has no rates, so the second determines the columns.
     source.round(now());
     thread::sleep(STEP);
     let mut samples = source.round(now());
-    let known = |s: &Samples| VITALS.iter().map(|v| &*v.attribute.name).filter(|n| s.value(n).is_some()).collect::<Vec<_>>();
-    let columns = known(&samples);
+    let available = |s: &Samples| VITALS.iter().map(|v| &*v.metric.name).filter(|n| s.value(n).is_some()).collect::<Vec<_>>();
+    let columns = available(&samples);
     writeln!(out, "vitals {}", columns.join(" "))?;
+
     for i in 0..seconds {
-        let values: Vec<_> = columns.iter().map(|c| samples.value(c).map_or(ABSENT.into(), short)).collect();
+        let values: Vec<_> = columns.iter().map(|c| samples.value(c).map_or(ABSENT.into(), format_value)).collect();
         writeln!(out, "{}", values.join(" "))?;
         thread::sleep((STEP * (i + 2)).saturating_sub(start.elapsed()));
         samples = source.round(now());
@@ -204,8 +216,8 @@ pub fn record(source: &mut dyn Source, seconds: u32, comment: &str, out: &mut dy
     out.flush()
 }
 
-/// Enough digits for any vital, and no more.
-fn short(value: f64) -> String {
+/// Formats a value with up to four decimal places, or none from 1,000 upwards.
+fn format_value(value: f64) -> String {
     if value.abs() >= 1000.0 {
         return format!("{value:.0}");
     }
@@ -217,18 +229,18 @@ fn short(value: f64) -> String {
 mod tests {
     use super::*;
 
-    const TRACE: &str = "# made up\npeermon-trace 1\nfact cpu.threads 16\nfact nic.eth0.mtu 9000\nfact host.name a b\n\
-        vitals load.1 cpu.busy\n1.5 0.25\n2 -\n# between\n3 0.75\n";
+    const TRACE: &str = "# synthetic\npeermon-trace 1\nfact cpu.threads 16\nfact nic.eth0.mtu 9000\nfact host.name a b\nvitals load.1 cpu.busy\n1.5 0.25\n2 -\n# between\n3 0.75\n";
 
     #[test]
-    fn a_trace_is_played_again_and_again() {
-        let mut r = Replay::parse("x", TRACE).expect("a trace");
-        let facts = r.facts();
+    fn replay_loops() {
+        let mut replay = Replay::parse("x", TRACE).expect("a trace");
+        let facts = replay.facts();
         assert_eq!(facts.number("cpu.threads"), Some(16.0));
         assert_eq!(facts.value("source"), Some(&Value::text("replay x")));
         assert_eq!(facts.value("host.name"), Some(&Value::text("a b")));
+
         let mut at = |ms: u64| {
-            let s = r.round(Instant::from_millis(ms));
+            let s = replay.round(Instant::from_millis(ms));
             (s.value("load.1"), s.value("cpu.busy"))
         };
         assert_eq!(at(50_000), (Some(1.5), Some(0.25)));
@@ -236,39 +248,40 @@ mod tests {
         assert_eq!(at(51_000), (Some(2.0), None), "absent, not zero");
         assert_eq!(at(52_000), (Some(3.0), Some(0.75)));
         assert_eq!(at(53_000), (Some(1.5), Some(0.25)));
+
         let mut later = Replay::parse("x", TRACE).expect("a trace").starting_at(Duration::from_secs(4));
         assert_eq!(later.round(Instant::ZERO).value("load.1"), Some(2.0));
         assert_eq!(later.length(), Duration::from_secs(3));
     }
 
     #[test]
-    fn wrong_traces_are_refused_by_line() {
+    fn parse_errors_include_line_number() {
         for (text, error) in [
-            ("", "trace x, line 0: a trace begins with \"peermon-trace 1\""),
-            ("hello", "trace x, line 1: a trace begins with \"peermon-trace 1\""),
-            ("peermon-trace 1\nfact x 1", "trace x, line 2: \"x\" is not a fact"),
-            ("peermon-trace 1\nfact cpu.threads many", "trace x, line 2: cpu.threads is \"many\", not a number"),
+            ("", "trace x, line 0: expected the header \"peermon-trace 1\""),
+            ("hello", "trace x, line 1: expected the header \"peermon-trace 1\""),
+            ("peermon-trace 1\nfact x 1", "trace x, line 2: unknown fact \"x\""),
+            ("peermon-trace 1\nfact cpu.threads many", "trace x, line 2: cpu.threads must be a number, found \"many\""),
             ("peermon-trace 1\n1 2", "trace x, line 2: expected \"fact NAME VALUE\" or \"vitals NAME...\""),
-            ("peermon-trace 1\nvitals load.1 load.1", "trace x, line 2: load.1 is there twice"),
-            ("peermon-trace 1\nvitals speed", "trace x, line 2: \"speed\" is not a vital"),
-            ("peermon-trace 1\nvitals load.1\n1 2", "trace x, line 3: 2 values where 1 were expected"),
+            ("peermon-trace 1\nvitals load.1 load.1", "trace x, line 2: duplicate column load.1"),
+            ("peermon-trace 1\nvitals speed", "trace x, line 2: unknown vital \"speed\""),
+            ("peermon-trace 1\nvitals load.1\n1 2", "trace x, line 3: row has 2 values, expected 1"),
             ("peermon-trace 1\nvitals load.1\ninf", "trace x, line 3: \"inf\" is not a number"),
-            ("peermon-trace 1\nvitals load.1", "trace x, line 0: it has no line of values"),
+            ("peermon-trace 1\nvitals load.1", "trace x, line 0: no data rows"),
         ] {
             assert_eq!(Replay::parse("x", text).map(|_| ()).map_err(|e| e.to_string()), Err(error.into()));
         }
     }
 
     #[test]
-    fn the_built_in_traces_are_right_and_say_what_they_are() {
+    fn builtin_traces_are_valid_and_documented() {
         for (name, text) in BUILTIN {
-            let mut r = Replay::builtin(name).expect("there");
-            assert!(r.length() >= Duration::from_secs(60), "{name}");
-            assert!(text.starts_with('#') && text.contains("made up"), "{name} says what is recorded and what is not");
-            let (facts, first) = (r.facts(), r.round(Instant::ZERO));
+            let mut replay = Replay::builtin(name).expect("trace exists");
+            assert!(replay.length() >= Duration::from_secs(60), "{name}");
+            assert!(text.starts_with('#') && text.contains("synthetic"), "{name} must state which values are synthetic");
+            let (facts, first) = (replay.facts(), replay.round(Instant::ZERO));
             assert_eq!(facts.value("source"), Some(&Value::text(&format!("replay {name}"))));
-            let share = |part: &str, of: &str| first.value(part).unwrap_or(0.0) <= facts.number(of).unwrap_or(0.0);
-            assert!(share("mem.available", "mem.total") && share("swap.used", "swap.total"), "{name}");
+            let is_within = |part: &str, total: &str| first.value(part).unwrap_or(0.0) <= facts.number(total).unwrap_or(0.0);
+            assert!(is_within("mem.available", "mem.total") && is_within("swap.used", "swap.total"), "{name}");
             for vital in ["cpu.busy", "mem.available", "load.1", "net.rx.rate"] {
                 assert!(first.value(vital).is_some(), "{name} has no {vital}");
             }
@@ -276,14 +289,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_recorded_can_be_played() {
+    fn recorded_trace_can_be_replayed() {
         let mut source = Replay::parse("x", TRACE).expect("a trace");
         let mut text = Vec::new();
         record(&mut source, 1, "two\nlines", &mut text).expect("written");
         let text = String::from_utf8(text).expect("text");
         assert!(text.starts_with("# two\n# lines\npeermon-trace 1\nfact host.name a b\n"), "{text}");
-        let mut again = Replay::parse("y", &text).expect("a trace");
-        assert_eq!(again.facts().number("cpu.threads"), Some(16.0));
-        assert_eq!(again.round(Instant::ZERO).value("load.1"), Some(2.0));
+
+        let mut recorded = Replay::parse("y", &text).expect("a trace");
+        assert_eq!(recorded.facts().number("cpu.threads"), Some(16.0));
+        assert_eq!(recorded.round(Instant::ZERO).value("load.1"), Some(2.0));
     }
 }

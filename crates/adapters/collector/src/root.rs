@@ -1,28 +1,29 @@
+//! The file system root that collectors read, which tests can replace with a fixture.
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// What a `statfs` tells.
+/// File system capacity and usage, as reported by `statfs`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FileSystemSize {
-    /// Bytes in all.
+    /// Total size in bytes.
     pub size: u64,
-    /// Bytes not used.
+    /// Free bytes, including those reserved for root.
     pub free: u64,
-    /// Bytes an ordinary user may still use.
+    /// Bytes available to unprivileged users.
     pub available: u64,
-    /// Files (inodes) in all.
+    /// Total number of inodes.
     pub files: u64,
-    /// Files still possible.
+    /// Number of free inodes.
     pub files_free: u64,
-    /// It cannot be written to.
+    /// Whether the file system is mounted read-only.
     pub read_only: bool,
 }
 
 type Statfs = dyn Fn(&Path) -> io::Result<FileSystemSize> + Send + Sync;
 
-/// What stands for `/`: the host itself, or a directory that holds a machine's `proc`, `sys`, `etc` and `run`.
+/// The directory that collectors treat as `/`. It contains `proc`, `sys`, `etc` and `run`.
 #[derive(Clone)]
 pub struct Root {
     base: PathBuf,
@@ -33,7 +34,7 @@ pub struct Root {
 }
 
 impl Root {
-    /// The host this runs on.
+    /// Returns the root of the local host.
     pub fn host() -> Self {
         Root {
             base: PathBuf::from("/"),
@@ -44,26 +45,29 @@ impl Root {
         }
     }
 
-    /// A machine whose files lie under `base`, with 4 KiB pages and 100 ticks a second; `statfs` answers for its mounts.
-    /// Nothing is asked of the host's kernel but these files.
+    /// Returns a simulated host whose files are under `base` and whose mounts are described by
+    /// `statfs`.
+    ///
+    /// It has 4 KiB pages and 100 clock ticks per second. Data that requires other system calls is
+    /// not collected.
     pub fn at(base: impl Into<PathBuf>, statfs: impl Fn(&Path) -> io::Result<FileSystemSize> + Send + Sync + 'static) -> Self {
         Root { base: base.into(), host: false, page_bytes: 4096, ticks_per_second: 100, statfs: Arc::new(statfs) }
     }
 
-    /// The host with its files seen under `base`, as in a container that has the host's `/proc` under `/host/proc`.
+    /// Returns the local host with its root mounted at `base`, such as `/host` in a container.
     pub fn host_at(base: impl Into<PathBuf>) -> Self {
         let base = base.into();
-        let from = base.clone();
-        let statfs = move |mount: &Path| host_statfs(&from.join(mount.strip_prefix("/").unwrap_or(mount)));
+        let prefix = base.clone();
+        let statfs = move |mount: &Path| host_statfs(&prefix.join(mount.strip_prefix("/").unwrap_or(mount)));
         Root { base, statfs: Arc::new(statfs), ..Root::host() }
     }
 
-    /// Where a file of the machine lies; `path` begins without a slash: `proc/stat`.
+    /// Resolves a relative path, such as `proc/stat`, against the root.
     pub fn path(&self, path: &str) -> PathBuf {
         self.base.join(path)
     }
 
-    /// Whether system calls answer for this machine too.
+    /// Returns whether this is the local host, so that results of system calls apply to it.
     pub fn is_host(&self) -> bool {
         self.host
     }
@@ -88,14 +92,14 @@ impl fmt::Debug for Root {
 }
 
 fn host_statfs(mount: &Path) -> io::Result<FileSystemSize> {
-    let s = rustix::fs::statvfs(mount)?;
-    let bytes = |blocks: u64| blocks.saturating_mul(s.f_frsize);
+    let stat = rustix::fs::statvfs(mount)?;
+    let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
     Ok(FileSystemSize {
-        size: bytes(s.f_blocks),
-        free: bytes(s.f_bfree),
-        available: bytes(s.f_bavail),
-        files: s.f_files,
-        files_free: s.f_ffree,
-        read_only: s.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY),
+        size: bytes(stat.f_blocks),
+        free: bytes(stat.f_bfree),
+        available: bytes(stat.f_bavail),
+        files: stat.f_files,
+        files_free: stat.f_ffree,
+        read_only: stat.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY),
     })
 }

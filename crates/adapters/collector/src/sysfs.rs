@@ -1,43 +1,43 @@
-//! Short words for `/sys`, whose files hold one value each.
+//! Helpers for reading sysfs.
 
 use crate::CollectError;
-use crate::hot_file::read_value;
+use crate::file::read_value;
 use crate::text::Text;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// What is in a directory, in a fixed order; nothing if it is not there.
+/// Returns the sorted entries of a directory, or an empty vector if it cannot be read.
 pub(crate) fn entries(dir: &Path) -> Vec<PathBuf> {
-    let mut all: Vec<PathBuf> = fs::read_dir(dir).into_iter().flatten().flatten().map(|e| e.path()).collect();
-    all.sort();
-    all
+    let mut paths: Vec<PathBuf> = fs::read_dir(dir).into_iter().flatten().flatten().map(|e| e.path()).collect();
+    paths.sort();
+    paths
 }
 
-/// The entries of a directory named `prefix` and a number (`cpu0`, `node3`), by number; at most `most` of them.
-pub(crate) fn numbered(dir: &Path, prefix: &str, most: usize) -> Vec<(u64, PathBuf)> {
-    let number = |name: &std::ffi::OsStr| crate::text::number(name.as_encoded_bytes().strip_prefix(prefix.as_bytes())?);
+/// Returns up to `max` entries named `prefix` plus a number (`cpu0`, `node3`), in numeric order.
+pub(crate) fn numbered_entries(dir: &Path, prefix: &str, max: usize) -> Vec<(u64, PathBuf)> {
+    let number = |name: &std::ffi::OsStr| crate::text::parse_u64(name.as_encoded_bytes().strip_prefix(prefix.as_bytes())?);
     let files = fs::read_dir(dir).into_iter().flatten().flatten();
-    let mut all: Vec<(u64, PathBuf)> = files.filter_map(|e| Some((number(&e.file_name())?, e.path()))).collect();
-    all.sort();
-    all.truncate(most);
-    all
+    let mut paths: Vec<(u64, PathBuf)> = files.filter_map(|e| Some((number(&e.file_name())?, e.path()))).collect();
+    paths.sort();
+    paths.truncate(max);
+    paths
 }
 
-/// Whether a device sleeps: reading its sensors would wake it.
-pub(crate) fn is_asleep(device: &Path) -> bool {
-    crate::hot_file::read_word(&device.join("power/runtime_status")).is_some_and(|s| s == "suspended")
+/// Returns whether a device is runtime-suspended. Reading its sensors would wake it.
+pub(crate) fn is_suspended(device: &Path) -> bool {
+    crate::file::read_trimmed(&device.join("power/runtime_status")).is_some_and(|s| s == "suspended")
 }
 
-/// The last part of a path.
+/// Returns the last component of a path.
 pub(crate) fn file_name(path: &Path) -> String {
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-/// The whole number a file holds; `None` if it is not there, or not for this user to read.
-pub(crate) fn value(path: &Path) -> Result<Option<u64>, CollectError> {
+/// Reads an integer from a file. Returns `None` if the file is missing or permission is denied.
+pub(crate) fn read_u64(path: &Path) -> Result<Option<u64>, CollectError> {
     match read_value(path) {
-        Ok(Some(bytes)) => Text { file: path, bytes: &bytes }.number(Some(bytes.trim_ascii()), "the value").map(Some),
+        Ok(Some(bytes)) => Text { file: path, bytes: &bytes }.parse_u64(Some(bytes.trim_ascii()), "the value").map(Some),
         Ok(None) => Ok(None),
         Err(CollectError::Read { cause, .. }) if cause.kind() == io::ErrorKind::PermissionDenied => Ok(None),
         Err(e) => Err(e),

@@ -1,54 +1,57 @@
-//! Names of users, from the host's own list. Users that only a directory service knows keep their numbers: asking it could
-//! take seconds.
+//! User name lookup from `/etc/passwd`.
+//!
+//! Directory services such as LDAP are not queried because they can block for seconds. Their users
+//! are shown by UID.
 
-use crate::hot_file::read_bounded;
+use crate::file::read_bounded;
 use crate::limits::{FILE_BYTES_MAX, USER_NAMES_INTERVAL};
-use crate::text::{name, number};
+use crate::text::{lossy_str, parse_u64};
 use peermon_model::Instant;
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-/// Users' names by number.
+/// A cache of user names by UID.
 pub(crate) struct UserNames {
     file: PathBuf,
-    looked: Option<Instant>,
-    changed: Option<SystemTime>,
+    checked_at: Option<Instant>,
+    modified: Option<SystemTime>,
     names: HashMap<u32, Arc<str>>,
 }
 
 impl UserNames {
-    /// Reads nothing yet.
+    /// Creates an empty cache. Call [`Self::refresh`] to load `file`.
     pub(crate) fn new(file: PathBuf) -> Self {
-        UserNames { file, looked: None, changed: None, names: HashMap::new() }
+        UserNames { file, checked_at: None, modified: None, names: HashMap::new() }
     }
 
-    /// Reads the list anew if it has changed.
+    /// Reloads the file if it has changed, checking at most once per [`USER_NAMES_INTERVAL`].
     pub(crate) fn refresh(&mut self, now: Instant) {
-        if self.looked.is_some_and(|at| now.since(at) < USER_NAMES_INTERVAL) {
+        if self.checked_at.is_some_and(|at| now.since(at) < USER_NAMES_INTERVAL) {
             return;
         }
-        self.looked = Some(now);
-        let changed = std::fs::metadata(&self.file).and_then(|m| m.modified()).ok();
-        if self.changed.is_none() || self.changed != changed {
-            self.changed = changed;
+
+        self.checked_at = Some(now);
+        let modified = std::fs::metadata(&self.file).and_then(|m| m.modified()).ok();
+        if self.modified.is_none() || self.modified != modified {
+            self.modified = modified;
             let text = read_bounded(&self.file, FILE_BYTES_MAX).ok().flatten().unwrap_or_default();
-            self.names = text.split(|b| *b == b'\n').filter_map(user).collect();
+            self.names = text.split(|b| *b == b'\n').filter_map(parse_passwd_line).collect();
         }
     }
 
-    /// A user's name, or its number.
+    /// Returns the user's name, or the UID as a string if the user is unknown.
     pub(crate) fn name(&mut self, uid: u32) -> Arc<str> {
         Arc::clone(self.names.entry(uid).or_insert_with(|| uid.to_string().into()))
     }
 }
 
-/// `ada:x:1000:1000:Ada:DIRECTORY:/bin/sh`; the first line of a number counts, as for the system.
-fn user(line: &[u8]) -> Option<(u32, Arc<str>)> {
+/// Returns the UID and name from a line such as `ada:x:1000:1000:Ada:DIRECTORY:/bin/sh`.
+fn parse_passwd_line(line: &[u8]) -> Option<(u32, Arc<str>)> {
     let mut fields = line.split(|b| *b == b':');
     let user = fields.next().filter(|u| !u.is_empty())?;
-    Some((number(fields.nth(1)?)?.try_into().ok()?, name(user).into()))
+    Some((parse_u64(fields.nth(1)?)?.try_into().ok()?, lossy_str(user).into()))
 }
 
 #[cfg(test)]
@@ -56,10 +59,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn users_have_names_or_numbers() {
+    fn unknown_users_fall_back_to_uid() {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("passwd");
         std::fs::write(&file, "root:x:0:0::/root:/bin/sh\nada:x:1000:1000\n:x:7:7\nnonsense\nbob:x:-1:0\n").expect("written");
+
         let mut names = UserNames::new(file);
         assert_eq!(&*names.name(1000), "1000", "before the list is read");
         names.refresh(Instant::ZERO);

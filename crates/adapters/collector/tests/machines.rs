@@ -1,9 +1,9 @@
-//! Every machine of `testdata/` gives what its `golden.txt` says; and none makes a collector panic when its files are garbage.
+//! Runs all collectors against the fixtures in `testdata/`, with golden output and malformed input.
 #![allow(clippy::unwrap_used)]
 
 mod support;
 
-use peermon_collector::{COLLECTORS, Config, CustomValue, FileSystemSize, Root, Round, Runner, Setup, Source, facts};
+use peermon_collector::{COLLECTORS, Config, CustomMetric, FileSystemSize, Root, Round, Runner, Setup, Source, facts};
 use peermon_model::{Instant, Samples, Unit};
 use proptest::prelude::*;
 use std::cell::RefCell;
@@ -13,88 +13,91 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use support::{copy_over, machine};
+use support::{copy_over, fixture};
 
-const MACHINES: &[&str] = &["small-vm", "old-server", "large-numa"];
+const FIXTURES: &[&str] = &["small-vm", "old-server", "large-numa"];
 
 #[test]
-fn machines_give_what_their_golden_files_say() {
-    for name in MACHINES {
-        let (from, here) = (machine(name), tempfile::tempdir().unwrap());
-        copy_over(&from, here.path());
-        let seconds = fs::read_to_string(from.join("later/seconds")).unwrap().trim().parse().unwrap();
-        let said = two_rounds(here.path(), &from.join("later"), Duration::from_secs_f64(seconds));
-        let golden = from.join("golden.txt");
+fn fixtures_match_golden_files() {
+    for name in FIXTURES {
+        let (source, dir) = (fixture(name), tempfile::tempdir().unwrap());
+        copy_over(&source, dir.path());
+        let seconds = fs::read_to_string(source.join("later/seconds")).unwrap().trim().parse().unwrap();
+        let actual = two_rounds(dir.path(), &source.join("later"), Duration::from_secs_f64(seconds));
+
+        let golden = source.join("golden.txt");
         if std::env::var_os("UPDATE_GOLDEN").is_some() {
-            fs::write(&golden, &said).unwrap();
+            fs::write(&golden, &actual).unwrap();
         }
         let expected = fs::read_to_string(&golden).unwrap_or_default();
-        let first = said.lines().zip(expected.lines()).find(|(a, b)| a != b);
+        let first = actual.lines().zip(expected.lines()).find(|(a, b)| a != b);
         assert!(
-            said == expected,
-            "{name} gives {} lines, its golden.txt has {}; the first difference: {first:?}. If that is meant: UPDATE_GOLDEN=1",
-            said.lines().count(),
+            actual == expected,
+            "{name} produced {} lines and golden.txt has {}; first difference: {first:?}. Set UPDATE_GOLDEN=1 to accept the change",
+            actual.lines().count(),
             expected.lines().count()
         );
     }
 }
 
-/// The machine at `base`, with its file `statfs`.
+/// Returns a root for the fixture at `base`, with file system sizes from its `statfs` file.
 fn root(base: &Path) -> Root {
-    let text = fs::read_to_string(base.join("statfs")).expect("a machine's statfs");
-    let sizes: HashMap<PathBuf, FileSystemSize> = text.lines().map(size).collect();
+    let text = fs::read_to_string(base.join("statfs")).expect("fixture has a statfs file");
+    let sizes: HashMap<PathBuf, FileSystemSize> = text.lines().map(parse_statfs_line).collect();
     Root::at(base, move |mount| sizes.get(mount).copied().ok_or_else(|| io::ErrorKind::TimedOut.into()))
 }
 
-/// The mount point may hold spaces: the numbers are counted from the end.
-fn size(line: &str) -> (PathBuf, FileSystemSize) {
-    let mut words: Vec<&str> = line.rsplitn(7, ' ').collect();
-    words.reverse();
-    let n = |i: usize| words[i].parse().expect("a number");
+/// Parses a line from the right, because the mount point can contain spaces.
+fn parse_statfs_line(line: &str) -> (PathBuf, FileSystemSize) {
+    let mut fields: Vec<&str> = line.rsplitn(7, ' ').collect();
+    fields.reverse();
+    let n = |i: usize| fields[i].parse().expect("a number");
     let size =
-        FileSystemSize { size: n(1), free: n(2), available: n(3), files: n(4), files_free: n(5), read_only: words[6] == "ro" };
-    (PathBuf::from(words[0]), size)
+        FileSystemSize { size: n(1), free: n(2), available: n(3), files: n(4), files_free: n(5), read_only: fields[6] == "ro" };
+    (PathBuf::from(fields[0]), size)
 }
 
-fn two_rounds(base: &Path, later: &Path, passed: Duration) -> String {
+fn two_rounds(base: &Path, later: &Path, elapsed: Duration) -> String {
     let mut runner = Runner::new(&root(base), Config::default()).unwrap();
     let first = runner.round(Instant::from_millis(1000));
     copy_over(later, base);
-    let second = runner.round(Instant::from_millis(1000) + passed);
-    let (first, second) = (lines(&first), lines(&second));
+    let second = runner.round(Instant::from_millis(1000) + elapsed);
+    let (first, second) = (render(&first), render(&second));
+
     let mut out = String::from("# facts\n");
-    for f in runner.facts().iter().filter(|f| f.kind.attribute.name != "peermon.version") {
-        writeln!(out, "{} {}", f.kind.attribute.full_name(f.instance.as_deref()), f.value).unwrap();
+    for f in runner.facts().iter().filter(|f| f.kind.metric.name != "peermon.version") {
+        writeln!(out, "{} {}", f.kind.metric.full_name(f.instance.as_deref()), f.value).unwrap();
     }
     writeln!(out, "# first round\n{}", first.join("\n")).unwrap();
     let old: BTreeSet<&String> = first.iter().collect();
     let new: Vec<&str> = second.iter().filter(|l| !old.contains(l)).map(String::as_str).collect();
-    writeln!(out, "# second round, what differs\n{}", new.join("\n")).unwrap();
+    writeln!(out, "# second round, changes only\n{}", new.join("\n")).unwrap();
+
     let names =
-        |all: &[String]| all.iter().filter_map(|l| Some(l.split_once(['{', ' '])?.0.to_string())).collect::<BTreeSet<_>>();
-    for gone in names(&first).difference(&names(&second)) {
-        writeln!(out, "gone: {gone}").unwrap();
+        |rows: &[String]| rows.iter().filter_map(|l| Some(l.split_once(['{', ' '])?.0.to_string())).collect::<BTreeSet<_>>();
+    for removed in names(&first).difference(&names(&second)) {
+        writeln!(out, "gone: {removed}").unwrap();
     }
     out
 }
 
-/// All samples but what the run itself cost, and all failures.
-fn lines(samples: &Samples) -> Vec<String> {
-    let shown = samples.list.iter().filter(|s| !(s.attribute.name.starts_with("collector.") && s.name().ends_with(".seconds")));
-    let mut all: Vec<String> = shown
+/// Formats all samples and failures, except for the nondeterministic collector durations.
+fn render(samples: &Samples) -> Vec<String> {
+    let shown = samples.list.iter().filter(|s| !(s.metric.name.starts_with("collector.") && s.name().ends_with(".seconds")));
+    let mut rows: Vec<String> = shown
         .map(|s| {
             let labels: Vec<_> = s.labels.iter().flat_map(|l| l.iter()).map(|(k, v)| format!("{k}={v:?}")).collect();
             let labels = if labels.is_empty() { String::new() } else { format!("{{{}}}", labels.join(",")) };
-            // Enough digits to tell a mistake, too few to depend on the order of additions.
+            // Six decimal places catch errors but hide floating-point rounding differences.
             let value = if s.value.fract() == 0.0 { format!("{}", s.value) } else { format!("{:.6}", s.value) };
             format!("{}{labels} {value}", s.name())
         })
         .collect();
-    all.extend(samples.reports.iter().filter_map(|r| Some(format!("failure: {} {}", r.collector, r.failure.as_ref()?))));
-    all
+    rows.extend(samples.reports.iter().filter_map(|r| Some(format!("failure: {} {}", r.collector, r.failure.as_ref()?))));
+    rows
 }
 
-/// Rates of what is read less often than every second: (machine, attribute, value after ten seconds)
+/// Fixture, metric and expected rate after ten seconds, for collectors with longer intervals.
 const SLOW_RATES: &[(&str, &str, f64)] = &[
     ("large-numa", "infiniband.mlx5_0.1.rx.rate", 1e8),
     ("large-numa", "infiniband.mlx5_0.1.tx.rate", 0.0),
@@ -102,34 +105,35 @@ const SLOW_RATES: &[(&str, &str, f64)] = &[
 ];
 
 #[test]
-fn slow_rates_are_over_the_time_between_readings() {
-    for (name, attribute, expected) in SLOW_RATES {
-        let (from, here) = (machine(name), tempfile::tempdir().unwrap());
-        copy_over(&from, here.path());
-        let mut runner = Runner::new(&root(here.path()), Config::default()).unwrap();
-        assert_eq!(runner.round(Instant::ZERO).value(attribute), None, "{attribute}");
-        copy_over(&from.join("later"), here.path());
+fn rates_cover_the_collection_interval() {
+    for (name, metric, expected) in SLOW_RATES {
+        let (source, dir) = (fixture(name), tempfile::tempdir().unwrap());
+        copy_over(&source, dir.path());
+        let mut runner = Runner::new(&root(dir.path()), Config::default()).unwrap();
+        assert_eq!(runner.round(Instant::ZERO).value(metric), None, "{metric}");
+        copy_over(&source.join("later"), dir.path());
         let at = |s| Instant::ZERO + Duration::from_secs(s);
-        assert_eq!(runner.round(at(1)).value(attribute), None, "{attribute} is not read every second");
+        assert_eq!(runner.round(at(1)).value(metric), None, "{metric} is not read every second");
         for s in [10, 11] {
-            assert_eq!(runner.round(at(s)).value(attribute), Some(*expected), "{attribute}");
+            assert_eq!(runner.round(at(s)).value(metric), Some(*expected), "{metric}");
         }
     }
 }
 
-/// Kernels before 5.5 tell interfaces in the order of their names' hashes.
+/// Kernels before 5.5 list interfaces in hash order, so a new one can appear anywhere.
 #[test]
-fn a_container_that_comes_takes_no_rate_from_the_cards() {
-    let here = tempfile::tempdir().unwrap();
-    copy_over(&machine("small-vm"), here.path());
-    let file = here.path().join("proc/net/dev");
+fn adding_an_interface_preserves_other_rates() {
+    let dir = tempfile::tempdir().unwrap();
+    copy_over(&fixture("small-vm"), dir.path());
+    let file = dir.path().join("proc/net/dev");
     let text = fs::read_to_string(&file).unwrap();
     let mut lines: Vec<&str> = text.lines().collect();
-    let mut runner = Runner::new(&root(here.path()), Config::default()).unwrap();
+    let mut runner = Runner::new(&root(dir.path()), Config::default()).unwrap();
     let mut rate = |lines: &[&str], s| {
         fs::write(&file, lines.join("\n") + "\n").unwrap();
         runner.round(Instant::ZERO + Duration::from_secs(s)).value("net.rx.rate")
     };
+
     assert_eq!(rate(&lines, 0), None);
     lines.insert(2, "veth0: 1 0 0 0 0 0 0 0 1 0 0 0 0 0 0 0");
     assert_eq!(rate(&lines, 1), Some(0.0));
@@ -137,108 +141,110 @@ fn a_container_that_comes_takes_no_rate_from_the_cards() {
     assert_eq!(rate(&lines, 2), Some(0.0));
 }
 
-/// (file, contents, the failure that names it)
-const GARBAGE: &[(&str, &str, &str)] = &[
-    ("proc/stat", "cpu  1 2 three 4 5 6 7\n", "cpu: /proc/stat: cpu time 3 is \"three\" where a whole number was expected"),
-    ("proc/stat", "cpu0 1 2\n", "cpu: /proc/stat: cpu0 time 3 is \"\" where a whole number was expected"),
-    ("proc/stat", "cpu  1 2 3 4 5 6 7\nctxt\n", "procs: /proc/stat: ctxt is \"\" where a whole number was expected"),
-    ("proc/loadavg", "0.1 0,2 0.3 1/2 3\n", "load: /proc/loadavg: the second average is \"0,2\" where a number was expected"),
+/// File, malformed contents and expected error.
+const MALFORMED_FILES: &[(&str, &str, &str)] = &[
+    ("proc/stat", "cpu  1 2 three 4 5 6 7\n", "cpu: /proc/stat: cannot parse cpu time 3: expected an integer, found \"three\""),
+    ("proc/stat", "cpu0 1 2\n", "cpu: /proc/stat: cannot parse cpu0 time 3: expected an integer, found \"\""),
+    ("proc/stat", "cpu  1 2 3 4 5 6 7\nctxt\n", "procs: /proc/stat: cannot parse ctxt: expected an integer, found \"\""),
+    ("proc/loadavg", "0.1 0,2 0.3 1/2 3\n", "load: /proc/loadavg: cannot parse the 5-minute average: expected a number, found \"0,2\""),
     (
         "proc/loadavg",
         "0.1 0.2 0.3 12 3\n",
-        "procs: /proc/loadavg: the count of processes is \"\" where a whole number was expected",
+        "procs: /proc/loadavg: cannot parse the process count: expected an integer, found \"\"",
     ),
-    ("proc/meminfo", "MemFree: -7 kB\n", "memory: /proc/meminfo: MemFree: is \"-7\" where a whole number was expected"),
-    ("proc/vmstat", "pswpin x\n", "memory: /proc/vmstat: pswpin is \"x\" where a whole number was expected"),
-    ("proc/pressure/io", "some avg10=1\n", "pressure: /proc/pressure/io: total is \"\" where a whole number was expected"),
-    ("proc/diskstats", "8 0 sda 1 2 3\n", "disks: /proc/diskstats: sda column 4 is \"\" where a whole number was expected"),
-    ("proc/net/dev", "a\nb\neth0: 1 2 z\n", "net: /proc/net/dev: eth0 column 3 is \"z\" where a whole number was expected"),
+    ("proc/meminfo", "MemFree: -7 kB\n", "memory: /proc/meminfo: cannot parse MemFree:: expected an integer, found \"-7\""),
+    ("proc/vmstat", "pswpin x\n", "memory: /proc/vmstat: cannot parse pswpin: expected an integer, found \"x\""),
+    ("proc/pressure/io", "some avg10=1\n", "pressure: /proc/pressure/io: cannot parse total: expected an integer, found \"\""),
+    ("proc/diskstats", "8 0 sda 1 2 3\n", "disks: /proc/diskstats: cannot parse sda column 4: expected an integer, found \"\""),
+    ("proc/net/dev", "a\nb\neth0: 1 2 z\n", "net: /proc/net/dev: cannot parse eth0 column 3: expected an integer, found \"z\""),
     (
         "proc/net/dev",
         "a\nb\nno colon\n",
-        "net: /proc/net/dev: a line is \"no colon\" where an interface and its numbers was expected",
+        "net: /proc/net/dev: cannot parse a line: expected interface statistics, found \"no colon\"",
     ),
     (
         "proc/net/snmp",
         "Tcp: CurrEstab\nTcp: many\n",
-        "tcp: /proc/net/snmp: Tcp: CurrEstab is \"many\" where a whole number was expected",
+        "tcp: /proc/net/snmp: cannot parse Tcp: CurrEstab: expected an integer, found \"many\"",
     ),
-    ("proc/net/sockstat", "TCP: inuse\n", "sockets: /proc/net/sockstat: TCP: inuse is \"\" where a whole number was expected"),
+    ("proc/net/sockstat", "TCP: inuse\n", "sockets: /proc/net/sockstat: cannot parse TCP: inuse: expected an integer, found \"\""),
     (
         "proc/sys/fs/file-nr",
         "1 2\n",
-        "sockets: /proc/sys/fs/file-nr: the limit of open files is \"\" where a whole number was expected",
+        "sockets: /proc/sys/fs/file-nr: cannot parse the open file limit: expected an integer, found \"\"",
     ),
-    ("proc/uptime", "", "uptime: /proc/uptime: uptime is \"\" where a number was expected"),
-    ("proc/self/stat", "1 (x) S\n", "process: /proc/self/stat: word 14 is \"\" where a whole number was expected"),
-    ("run/utmp", "short", "users: /run/utmp: the length is \"5 bytes\" where whole records of 384 or 400 bytes was expected"),
+    ("proc/uptime", "", "uptime: /proc/uptime: cannot parse uptime: expected a number, found \"\""),
+    ("proc/self/stat", "1 (x) S\n", "process: /proc/self/stat: cannot parse field 14: expected an integer, found \"\""),
+    ("run/utmp", "short", "users: /run/utmp: cannot parse the length: expected a multiple of 384 or 400 bytes, found \"5 bytes\""),
     (
         "sys/class/hwmon/hwmon0/temp2_input",
         "warm",
-        "temperature: /sys/class/hwmon/hwmon0/temp2_input: temperature is \"warm\" where a number was expected",
+        "temperature: /sys/class/hwmon/hwmon0/temp2_input: cannot parse temperature: expected a number, found \"warm\"",
     ),
     (
         "proc/net/softnet_stat",
         "00 zz 00\n",
-        "softnet: /proc/net/softnet_stat: line 1 column 2 is \"zz\" where a hexadecimal number was expected",
+        "softnet: /proc/net/softnet_stat: cannot parse line 1 column 2: expected a hexadecimal number, found \"zz\"",
     ),
     (
         "proc/sys/net/netfilter/nf_conntrack_count",
         "-3\n",
-        "conntrack: /proc/sys/net/netfilter/nf_conntrack_count: the count of connections is \"-3\" where a whole number was expected",
+        "conntrack: /proc/sys/net/netfilter/nf_conntrack_count: cannot parse the entry count: expected an integer, found \"-3\"",
     ),
-    ("proc/mdstat", "md0\n", "raid: /proc/mdstat: a line is \"md0\" where an array, a colon and its disks was expected"),
+    ("proc/mdstat", "md0\n", "raid: /proc/mdstat: cannot parse a line: expected an array name followed by a colon, found \"md0\""),
     (
         "sys/devices/system/edac/mc/mc0/ce_count",
         "few",
-        "edac: /sys/devices/system/edac/mc/mc0/ce_count: the value is \"few\" where a whole number was expected",
+        "edac: /sys/devices/system/edac/mc/mc0/ce_count: cannot parse the value: expected an integer, found \"few\"",
     ),
     (
         "sys/devices/system/cpu/cpu0/thermal_throttle/core_throttle_count",
         "",
-        "clocks: /sys/devices/system/cpu/cpu0/thermal_throttle/core_throttle_count: the value is \"\" where a whole number was expected",
+        "clocks: /sys/devices/system/cpu/cpu0/thermal_throttle/core_throttle_count: cannot parse the value: expected an integer, found \"\"",
     ),
     (
         "sys/class/hwmon/hwmon0/fan1_input",
         "slow",
-        "fans: /sys/class/hwmon/hwmon0/fan1_input: turns per minute is \"slow\" where a whole number was expected",
+        "fans: /sys/class/hwmon/hwmon0/fan1_input: cannot parse the fan speed: expected an integer, found \"slow\"",
     ),
     (
         "proc/7/stat",
         "7 x S\n",
-        "processes: /proc/7/stat: the line is \"7 x S\\n\" where a number and a name in parentheses was expected",
+        "processes: /proc/7/stat: cannot parse the line: expected a PID and a command name in parentheses, found \"7 x S\\n\"",
     ),
     (
         "sys/fs/cgroup/cpu/machine/cpu.stat",
         "throttled_time long\n",
-        "cgroups: /sys/fs/cgroup/cpu/machine/cpu.stat: throttled_time is \"long\" where a whole number was expected",
+        "cgroups: /sys/fs/cgroup/cpu/machine/cpu.stat: cannot parse throttled_time: expected an integer, found \"long\"",
     ),
-    ("dev/room", "cold\n", "custom: /dev/room: the first word is \"cold\" where a number was expected"),
+    ("dev/room", "cold\n", "custom: /dev/room: cannot parse the first field: expected a number, found \"cold\""),
 ];
 
 #[test]
-fn garbage_is_a_failure_that_names_its_place() {
-    let here = tempfile::tempdir().unwrap();
-    copy_over(&machine("old-server"), here.path());
-    fs::create_dir_all(here.path().join("proc/pressure")).unwrap();
-    fs::create_dir_all(here.path().join("proc/7")).unwrap();
-    fs::create_dir_all(here.path().join("dev")).unwrap();
-    fs::write(here.path().join("dev/room"), "21500\n").unwrap();
-    let room = || CustomValue::new("room.temperature", Unit::Celsius, "The room.", Path::new("/dev/room"), 0.001).unwrap();
+fn parse_errors_name_file_and_field() {
+    let dir = tempfile::tempdir().unwrap();
+    copy_over(&fixture("old-server"), dir.path());
+    fs::create_dir_all(dir.path().join("proc/pressure")).unwrap();
+    fs::create_dir_all(dir.path().join("proc/7")).unwrap();
+    fs::create_dir_all(dir.path().join("dev")).unwrap();
+    fs::write(dir.path().join("dev/room"), "21500\n").unwrap();
+    let custom_metric = || CustomMetric::new("room.temperature", Unit::Celsius, "Ambient temperature.", Path::new("/dev/room"), 0.001).unwrap();
     let round = || {
-        let config = Config { custom: vec![room()], ..Config::default() };
-        Runner::new(&root(here.path()), config).unwrap().round(Instant::ZERO)
+        let config = Config { custom: vec![custom_metric()], ..Config::default() };
+        Runner::new(&root(dir.path()), config).unwrap().round(Instant::ZERO)
     };
-    let sound = round();
-    assert_eq!(sound.value("room.temperature"), Some(21.5));
-    assert!(sound.reports.iter().all(|r| r.failure.is_none()), "{:?}", sound.reports);
-    for (file, contents, expected) in GARBAGE {
-        let path = here.path().join(file);
+
+    let baseline = round();
+    assert_eq!(baseline.value("room.temperature"), Some(21.5));
+    assert!(baseline.reports.iter().all(|r| r.failure.is_none()), "{:?}", baseline.reports);
+
+    for (file, contents, expected) in MALFORMED_FILES {
+        let path = dir.path().join(file);
         let before = fs::read(&path).ok();
         fs::write(&path, contents).unwrap();
         let failures: Vec<_> =
             round().reports.iter().filter_map(|r| Some(format!("{}: {}", r.collector, r.failure.as_ref()?))).collect();
-        let base = here.path().display().to_string();
+        let base = dir.path().display().to_string();
         assert!(failures.iter().any(|f| f.replace(&base, "") == *expected), "{file} with {contents:?} gave {failures:?}");
         match before {
             Some(b) => fs::write(&path, b).unwrap(),
@@ -247,8 +253,8 @@ fn garbage_is_a_failure_that_names_its_place() {
     }
 }
 
-/// What may happen to a file's bytes.
-fn damage() -> impl Strategy<Value = (prop::sample::Index, prop::sample::Index, usize, Vec<u8>)> {
+/// Generates a file index, an offset, a number of bytes to remove, and bytes to insert.
+fn corruption() -> impl Strategy<Value = (prop::sample::Index, prop::sample::Index, usize, Vec<u8>)> {
     let bytes = prop_oneof![
         prop::collection::vec(any::<u8>(), 0..40),
         prop::collection::vec(prop_oneof![Just(b'9'), Just(b' '), Just(b'\n'), Just(b':'), Just(b'-'), Just(b'.')], 0..60),
@@ -256,95 +262,99 @@ fn damage() -> impl Strategy<Value = (prop::sample::Index, prop::sample::Index, 
     (any::<prop::sample::Index>(), any::<prop::sample::Index>(), 0..200_usize, bytes)
 }
 
-fn files(dir: &Path, all: &mut Vec<PathBuf>) {
+fn list_files(dir: &Path, paths: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(dir).unwrap().flatten() {
         match entry.file_type().unwrap() {
-            k if k.is_dir() => files(&entry.path(), all),
-            k if k.is_file() => all.push(entry.path()),
+            k if k.is_dir() => list_files(&entry.path(), paths),
+            k if k.is_file() => paths.push(entry.path()),
             _ => {}
         }
     }
 }
 
 #[test]
-fn no_bytes_make_a_collector_panic() {
-    for name in MACHINES {
-        let here = tempfile::tempdir().unwrap();
-        copy_over(&machine(name), here.path());
-        let mut all = Vec::new();
-        ["proc", "sys", "etc", "run"].map(|d| here.path().join(d)).iter().filter(|d| d.exists()).for_each(|d| files(d, &mut all));
-        all.sort();
-        let setup = Setup::new(&root(here.path()), []);
-        // Kept from case to case, as in a daemon whose files change under it.
+fn corrupt_files_never_panic() {
+    for name in FIXTURES {
+        let dir = tempfile::tempdir().unwrap();
+        copy_over(&fixture(name), dir.path());
+        let mut paths = Vec::new();
+        ["proc", "sys", "etc", "run"].map(|d| dir.path().join(d)).iter().filter(|d| d.exists()).for_each(|d| list_files(d, &mut paths));
+        paths.sort();
+
+        let setup = Setup::new(&root(dir.path()), []);
+        // Collectors keep their state between cases, as they do in a running daemon.
         let collectors: Vec<_> = COLLECTORS.iter().map(|e| (e.make)(&setup)).collect();
         let state = RefCell::new((Instant::ZERO, collectors));
         let cases = ProptestConfig { cases: 150, failure_persistence: None, ..ProptestConfig::default() };
-        proptest!(cases, |((which, place, cut, bytes) in damage())| {
-            let file = which.get(&all);
-            let sound = fs::read(file).unwrap();
-            let mut broken = sound.clone();
-            let at = if sound.is_empty() { 0 } else { place.index(sound.len()) };
-            broken.splice(at..(at + cut).min(sound.len()), bytes);
-            fs::write(file, &broken).unwrap();
+        proptest!(cases, |((file_index, position, length, bytes) in corruption())| {
+            let file = file_index.get(&paths);
+            let original = fs::read(file).unwrap();
+            let mut corrupted = original.clone();
+            let at = if original.is_empty() { 0 } else { position.index(original.len()) };
+            corrupted.splice(at..(at + length).min(original.len()), bytes);
+            fs::write(file, &corrupted).unwrap();
+
             let (now, collectors) = &mut *state.borrow_mut();
             *now += Duration::from_secs(20);
             let round = Round::new(*now, &setup);
             let mut out = Vec::new();
             for c in collectors {
-                // An error is fine; a panic ends the test.
+                // Errors are expected. Only a panic fails the test.
                 let _: Result<(), _> = c.collect(&round, &mut out);
             }
-            prop_assert!(out.iter().all(|s| s.value.is_finite()), "{} gave a value that is no number", file.display());
-            facts::gather(&root(here.path()));
-            fs::write(file, sound).unwrap();
+            prop_assert!(out.iter().all(|s| s.value.is_finite()), "{} produced a non-finite value", file.display());
+            facts::gather(&root(dir.path()));
+            fs::write(file, original).unwrap();
         });
     }
 }
 
-/// The machine at another place, where it can be changed.
-fn copy(name: &str) -> tempfile::TempDir {
-    let here = tempfile::tempdir().unwrap();
-    copy_over(&machine(name), here.path());
-    here
+/// Copies a fixture to a temporary directory.
+fn copy_fixture(name: &str) -> tempfile::TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    copy_over(&fixture(name), dir.path());
+    dir
 }
 
 #[test]
-fn what_zfs_caches_is_available() {
-    let here = copy("small-vm");
+fn zfs_arc_counts_as_available_memory() {
+    let dir = copy_fixture("small-vm");
     let available =
-        || Runner::new(&root(here.path()), Config::default()).unwrap().round(Instant::ZERO).value("mem.available").unwrap();
+        || Runner::new(&root(dir.path()), Config::default()).unwrap().round(Instant::ZERO).value("mem.available").unwrap();
     let before = available();
-    fs::create_dir_all(here.path().join("proc/spl/kstat/zfs")).unwrap();
+    fs::create_dir_all(dir.path().join("proc/spl/kstat/zfs")).unwrap();
     let arcstats = "13 1 0x01 147 39984 7 9\nname                            type data\nc_min                           4    1000\nsize                            4    5000\n";
-    fs::write(here.path().join("proc/spl/kstat/zfs/arcstats"), arcstats).unwrap();
+    fs::write(dir.path().join("proc/spl/kstat/zfs/arcstats"), arcstats).unwrap();
     assert_eq!(available() - before, 4000.0);
 }
 
 #[test]
-fn cores_whose_numbers_repeat_are_all_counted() {
-    let here = copy("old-server");
-    let path = here.path().join("proc/cpuinfo");
+fn cores_with_duplicate_ids_are_counted() {
+    let dir = copy_fixture("old-server");
+    let path = dir.path().join("proc/cpuinfo");
     let info = fs::read_to_string(&path).unwrap();
     let repeated = info.replace("core id\t\t: 2", "core id\t\t: 0").replace("core id\t\t: 3", "core id\t\t: 1");
     assert_ne!(info, repeated);
     fs::write(path, repeated).unwrap();
     for n in 0..4 {
-        let topology = here.path().join(format!("sys/devices/system/cpu/cpu{n}/topology"));
+        let topology = dir.path().join(format!("sys/devices/system/cpu/cpu{n}/topology"));
         fs::create_dir_all(&topology).unwrap();
         fs::write(topology.join("thread_siblings_list"), format!("{n}\n")).unwrap();
     }
-    assert_eq!(facts::gather(&root(here.path())).number("cpu.cores"), Some(4.0));
+
+    assert_eq!(facts::gather(&root(dir.path())).number("cpu.cores"), Some(4.0));
 }
 
 #[test]
-fn gpus_that_sleep_are_left_asleep_and_the_hottest_spot_is_a_temperature() {
-    let here = copy("large-numa");
-    let drm = here.path().join("sys/class/drm");
+fn amd_gpu_handles_suspend_and_junction_temperature() {
+    let dir = copy_fixture("large-numa");
+    let drm = dir.path().join("sys/class/drm");
     fs::create_dir_all(drm.join("card1/device/power")).unwrap();
     fs::write(drm.join("card1/device/power/runtime_status"), "suspended\n").unwrap();
     let sensors = drm.join("card2/device/hwmon/hwmon4");
     fs::rename(sensors.join("temp1_input"), sensors.join("temp2_input")).unwrap();
-    let round = Runner::new(&root(here.path()), Config::default()).unwrap().round(Instant::ZERO);
+
+    let round = Runner::new(&root(dir.path()), Config::default()).unwrap().round(Instant::ZERO);
     assert_eq!((round.value("gpu.0.busy"), round.value("gpu.0.temperature")), (Some(0.0), None));
     assert_eq!(round.value("gpu.1.temperature"), Some(48.0));
 }

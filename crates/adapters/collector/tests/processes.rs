@@ -1,4 +1,4 @@
-//! Who uses a machine: all processes in turn, a few a round, and no more told than is wanted.
+//! Tests of incremental process scanning, ranking and privacy levels.
 #![allow(clippy::unwrap_used)]
 
 mod support;
@@ -10,10 +10,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use support::{copy_over, machine};
+use support::{copy_over, fixture};
 
-/// A process's files. Flag 0x200000 makes it a thread of the kernel's.
-fn write(base: &Path, pid: u32, name: &str, ticks: u64, pages: u64, io: Option<(u64, u64)>) {
+/// Writes the `/proc` files of a process. Names that start with `k` become kernel threads.
+fn write_process(base: &Path, pid: u32, name: &str, ticks: u64, pages: u64, io: Option<(u64, u64)>) {
     let dir = base.join(format!("proc/{pid}"));
     fs::create_dir_all(&dir).unwrap();
     let stat = format!(
@@ -27,16 +27,16 @@ fn write(base: &Path, pid: u32, name: &str, ticks: u64, pages: u64, io: Option<(
     }
 }
 
-struct Machine {
+struct TestHost {
     dir: tempfile::TempDir,
     runner: Runner,
     second: u64,
 }
 
-fn host(processes: ProcessPrivacy) -> Machine {
+fn test_host(processes: ProcessPrivacy) -> TestHost {
     let dir = tempfile::tempdir().unwrap();
-    copy_over(&machine("small-vm"), dir.path());
-    // Only the processes that a test makes.
+    copy_over(&fixture("small-vm"), dir.path());
+    // Remove the fixture's processes so that each test starts with none.
     for pid in ["1", "2", "412"] {
         fs::remove_dir_all(dir.path().join("proc").join(pid)).unwrap();
     }
@@ -44,142 +44,147 @@ fn host(processes: ProcessPrivacy) -> Machine {
     fs::write(dir.path().join("etc/passwd"), format!("someone:x:{uid}:1::/:/bin/sh\n")).unwrap();
     let root = Root::at(dir.path(), |_| Err(std::io::ErrorKind::NotFound.into()));
     let runner = Runner::new(&root, Config { processes, ..Config::default() }).unwrap();
-    Machine { dir, runner, second: 0 }
+    TestHost { dir, runner, second: 0 }
 }
 
-impl Machine {
+impl TestHost {
     fn round(&mut self) -> peermon_model::Samples {
         self.second += 1;
         self.runner.round(Instant::ZERO + Duration::from_secs(self.second))
     }
 
-    /// Rounds until the list is as wanted.
-    fn until(&mut self, wanted: impl Fn(&Usage) -> bool) -> Arc<Usage> {
-        self.until_with(|_, _| {}, wanted)
+    /// Runs rounds until the process list satisfies `condition`.
+    fn run_until(&mut self, condition: impl Fn(&Usage) -> bool) -> Arc<Usage> {
+        self.run_until_with(|_, _| {}, condition)
     }
 
-    /// The same, while something happens before each round.
-    fn until_with(&mut self, happens: impl Fn(&Path, u64), wanted: impl Fn(&Usage) -> bool) -> Arc<Usage> {
+    /// Like [`Self::run_until`], but calls `before_round` before each round.
+    fn run_until_with(&mut self, before_round: impl Fn(&Path, u64), condition: impl Fn(&Usage) -> bool) -> Arc<Usage> {
         for _ in 0..200 {
-            happens(self.dir.path(), self.second);
+            before_round(self.dir.path(), self.second);
             let round = self.round();
-            let why = round.reports.iter().find(|r| r.collector == "processes").and_then(|r| r.failure.clone());
-            assert_eq!(why, None);
-            if let Some(u) = round.usage.filter(|u| wanted(u)) {
-                return u;
+            let failure = round.reports.iter().find(|r| r.collector == "processes").and_then(|r| r.failure.clone());
+            assert_eq!(failure, None);
+            if let Some(usage) = round.usage.filter(|usage| condition(usage)) {
+                return usage;
             }
         }
-        panic!("the list never became what was wanted");
+        panic!("the process list did not reach the expected state");
     }
 }
 
 #[test]
-fn the_processes_and_users_that_use_most_are_told() {
-    let mut m = host(ProcessPrivacy::Names);
-    fs::write(m.dir.path().join("proc/uptime"), "100.00 50.00\n").unwrap();
-    write(m.dir.path(), 1, "init", 100, 10, Some((0, 0)));
-    write(m.dir.path(), 20, "a (b) c", 100, 1000, None);
-    write(m.dir.path(), 21, "kworker/0:1", 5, 0, None);
-    let first = m.until(|u| u.watched == 3);
-    assert!(first.processes.iter().all(|p| p.cpu.is_none()), "one look gives no rate: {first:?}");
+fn top_processes_and_users_are_reported() {
+    let mut host = test_host(ProcessPrivacy::Names);
+    fs::write(host.dir.path().join("proc/uptime"), "100.00 50.00\n").unwrap();
+    write_process(host.dir.path(), 1, "init", 100, 10, Some((0, 0)));
+    write_process(host.dir.path(), 20, "a (b) c", 100, 1000, None);
+    write_process(host.dir.path(), 21, "kworker/0:1", 5, 0, None);
+    let first = host.run_until(|usage| usage.tracked == 3);
+    assert!(first.processes.iter().all(|p| p.cpu.is_none()), "the first sample has no rate: {first:?}");
 
     let work = |base: &Path, second: u64| {
-        write(base, 1, "init", 100, 10, Some((second * 5_000_000, second * 1_000_000)));
-        write(base, 20, "a (b) c", 100 + second * 150, 2000, None);
+        write_process(base, 1, "init", 100, 10, Some((second * 5_000_000, second * 1_000_000)));
+        write_process(base, 20, "a (b) c", 100 + second * 150, 2000, None);
     };
-    let now = m.until_with(work, |u| u.processes.iter().all(|p| p.cpu.is_some()) && u.processes[0].cpu == Some(1.5));
-    let p = &now.processes[0];
+    let latest = host.run_until_with(work, |usage| usage.processes.iter().all(|p| p.cpu.is_some()) && usage.processes[0].cpu == Some(1.5));
+    let p = &latest.processes[0];
     assert_eq!((p.pid, p.user.as_deref(), p.command.as_deref(), p.memory), (20, Some("someone"), Some("a (b) c"), 2000 * 4096));
-    assert_eq!((p.read, p.written), (None, None), "its reading and writing are not known");
-    // 520 ticks after boot it began, which is 5.2 s.
+    assert_eq!((p.read, p.written), (None, None), "the process has no io file");
+    // The process started 520 ticks (5.2 s) after boot.
     assert_eq!((p.state, p.parent, p.threads, p.running), ('S', 1, 1, Some(Duration::from_millis(94_800))));
-    let user = &now.users[0];
+    let user = &latest.users[0];
     assert_eq!((&*user.user, user.processes, user.memory), ("someone", 3, 2010 * 4096));
-    assert!(now.processes.iter().any(|p| p.pid == 1 && p.read == Some(5e6) && p.written == Some(1e6)), "{now:?}");
+    assert!(latest.processes.iter().any(|p| p.pid == 1 && p.read == Some(5e6) && p.written == Some(1e6)), "{latest:?}");
 
-    fs::remove_dir_all(m.dir.path().join("proc/20")).unwrap();
-    m.until(|u| u.watched == 2 && u.processes.iter().all(|p| p.pid != 20));
-    // Another program under a number that was free again is another process.
-    let again = |base: &Path, second: u64| {
-        write(base, 1, "init", 100, 10, None);
+    fs::remove_dir_all(host.dir.path().join("proc/20")).unwrap();
+    host.run_until(|usage| usage.tracked == 2 && usage.processes.iter().all(|p| p.pid != 20));
+
+    // A reused PID has a different start time and must be treated as a new process.
+    let reuse_pid = |base: &Path, second: u64| {
+        write_process(base, 1, "init", 100, 10, None);
         let stat = fs::read_to_string(base.join("proc/1/stat")).unwrap();
         fs::write(base.join("proc/1/stat"), stat.replace(" 51 ", &format!(" {second} "))).unwrap();
     };
-    m.until_with(again, |u| u.processes.iter().any(|p| p.pid == 1 && p.cpu.is_none()));
+    host.run_until_with(reuse_pid, |usage| usage.processes.iter().any(|p| p.pid == 1 && p.cpu.is_none()));
 }
 
 #[test]
-fn a_crowd_is_seen_in_turn_and_the_busiest_at_once() {
-    const CROWD: u32 = 500;
-    let mut m = host(ProcessPrivacy::Names);
-    for pid in 1..=CROWD {
-        write(m.dir.path(), pid, "x", 0, 1, None);
+fn scan_is_incremental_but_busy_processes_are_always_sampled() {
+    const PROCESS_COUNT: u32 = 500;
+    let mut host = test_host(ProcessPrivacy::Names);
+    for pid in 1..=PROCESS_COUNT {
+        write_process(host.dir.path(), pid, "x", 0, 1, None);
     }
+
     let mut rounds = 0;
-    while m.round().value("procs.watched").unwrap() < f64::from(CROWD) {
+    while host.round().value("procs.watched").unwrap() < f64::from(PROCESS_COUNT) {
         rounds += 1;
-        assert!(rounds < 2 * CROWD, "all are seen");
+        assert!(rounds < 2 * PROCESS_COUNT, "the scan finds every process");
     }
-    assert!(rounds as usize >= CROWD as usize / limits::PROCESSES_PER_ROUND - 1, "{rounds} rounds: not all at once");
+    assert!(rounds as usize >= PROCESS_COUNT as usize / limits::PROCESSES_PER_ROUND - 1, "the scan finished in only {rounds} rounds");
+
     let mut ticks = 0;
-    let mut work = |m: &mut Machine| {
+    let mut work = |host: &mut TestHost| {
         ticks += 100;
-        write(m.dir.path(), 77, "x", ticks, 1, None);
+        write_process(host.dir.path(), 77, "x", ticks, 1, None);
     };
-    let told = |u: &Usage| u.processes.iter().find(|p| p.pid == 77).map(|p| (p.cpu, p.age));
-    for _ in 0..2 * CROWD {
-        work(&mut m);
-        if m.round().usage.is_some_and(|u| told(&u).is_some_and(|(cpu, _)| cpu > Some(0.0))) {
+    let busy_process = |usage: &Usage| usage.processes.iter().find(|p| p.pid == 77).map(|p| (p.cpu, p.age));
+    for _ in 0..2 * PROCESS_COUNT {
+        work(&mut host);
+        if host.round().usage.is_some_and(|usage| busy_process(&usage).is_some_and(|(cpu, _)| cpu > Some(0.0))) {
             break;
         }
     }
+
     for _ in 0..10 {
-        work(&mut m);
-        m.round();
+        work(&mut host);
+        host.round();
     }
-    work(&mut m);
-    let u = m.round().usage.unwrap();
-    let (cpu, age) = told(&u).unwrap();
-    assert!(cpu > Some(0.9) && age <= Duration::from_secs(1), "a busy one is looked at every round: {cpu:?} {age:?}");
-    assert!(u.processes.len() <= 3 * limits::PROCESSES_TOLD && u.watched == CROWD);
+
+    work(&mut host);
+    let usage = host.round().usage.unwrap();
+    let (cpu, age) = busy_process(&usage).unwrap();
+    assert!(cpu > Some(0.9) && age <= Duration::from_secs(1), "a busy process is sampled in every round: {cpu:?} {age:?}");
+    assert!(usage.processes.len() <= 3 * limits::TOP_PROCESSES && usage.tracked == PROCESS_COUNT);
 }
 
 #[test]
-fn no_more_is_told_than_is_wanted() {
+fn privacy_level_limits_reported_details() {
     for (privacy, listed, named) in
         [(ProcessPrivacy::Names, true, true), (ProcessPrivacy::Numbers, true, false), (ProcessPrivacy::Off, false, false)]
     {
-        let mut m = host(privacy);
-        write(m.dir.path(), 7, "secret", 1, 1, None);
-        m.round();
-        m.round();
-        let round = m.round();
+        let mut host = test_host(privacy);
+        write_process(host.dir.path(), 7, "secret", 1, 1, None);
+        host.round();
+        host.round();
+        let round = host.round();
         assert_eq!(round.value("procs.watched").is_some(), listed, "{privacy:?}");
-        let Some(u) = round.usage.filter(|_| listed) else {
+        let Some(usage) = round.usage.filter(|_| listed) else {
             assert!(!listed, "{privacy:?}");
             continue;
         };
-        let p = u.processes.iter().find(|p| p.pid == 7).unwrap();
-        assert_eq!((p.user.is_some(), p.command.is_some(), u.users.is_empty()), (named, named, !named), "{privacy:?}");
+        let p = usage.processes.iter().find(|p| p.pid == 7).unwrap();
+        assert_eq!((p.user.is_some(), p.command.is_some(), usage.users.is_empty()), (named, named, !named), "{privacy:?}");
     }
 }
 
 #[test]
-fn this_machine_knows_this_test() {
+fn own_process_is_found_on_local_host() {
     let mut runner = Runner::new(&Root::host(), Config::default()).unwrap();
-    let me = std::process::id();
+    let own_pid = std::process::id();
     let mut memory = vec![1_u8; 64 << 20];
     for second in 1..2000 {
         memory.fill(second as u8);
         let usage = runner.round(Instant::ZERO + Duration::from_secs(second)).usage.unwrap();
-        if let Some(p) = usage.processes.iter().find(|p| p.pid == me) {
+        if let Some(p) = usage.processes.iter().find(|p| p.pid == own_pid) {
             assert!(p.user.is_some() && p.command.is_some() && p.memory > 1 << 20, "{p:?}");
             return;
         }
-        if usage.processes.len() >= 3 * limits::PROCESSES_TOLD {
-            // A machine with so many larger programs need not tell of this one.
+        if usage.processes.len() >= 3 * limits::TOP_PROCESSES {
+            // The list is full of larger processes, so this one may not rank.
             return;
         }
     }
-    panic!("process {me} never came");
+    panic!("process {own_pid} was never reported");
 }

@@ -1,309 +1,326 @@
-//! The programs in the kernel: loading them, and reading what they counted.
+//! Loads the eBPF programs and reads their maps.
 
-use crate::attributes::{self, Shown};
-use crate::error::{LoadError, ReadError, system_error, whole};
-use crate::histogram::{Histogram, Raw};
+use crate::metrics::{self, HistogramMetrics};
+use crate::error::{LoadError, ReadError, find_io_error, error_chain};
+use crate::histogram::{Histogram, RawHistogram};
 use aya::maps::{Array, Map, MapData, MapError, PerCpuArray};
 use aya::programs::BtfTracePoint;
 use aya::{Btf, Ebpf, EbpfLoader, include_bytes_aligned};
-use peermon_model::{Attribute, Instant, Sample};
+use peermon_model::{Metric, Instant, Sample};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What made the programs in this build: a compiler and its version, or why the object kept with the source was taken.
-pub const OBJECT_FROM: &str = env!("PEERMON_BPF_FROM");
+/// The compiler that built the eBPF object, or the reason the prebuilt object was used.
+pub const OBJECT_ORIGIN: &str = env!("PEERMON_BPF_FROM");
 
 static OBJECT: &[u8] = include_bytes_aligned!(concat!(env!("OUT_DIR"), "/capture.o"));
 
-/// The oldest kernel: from here on a task's state and the arguments of the trace points are as the programs take them.
+/// The oldest kernel with the task state field and tracepoint arguments that the programs expect.
 const KERNEL_MIN: (u32, u32) = (5, 14);
-/// Buckets for Prometheus end at every second power of two from 2^10 ns (1 µs) to 2^34 ns (17 s): fine enough to see a
-/// change, and 14 series with the last one.
+/// Prometheus bucket bounds as powers of two, from 2^10 ns (1 µs) to 2^34 ns (17 s). Using every
+/// second power limits a histogram to 14 buckets, including `+Inf`.
 const BUCKET_POWERS: [usize; 13] = [10, 12, 14, 16, 18, 20, 22, 24, 26, 28, 30, 32, 34];
 
-/// What is measured, each by programs of its own: if one is refused, the others go on.
+/// A group of eBPF programs for one measurement. Each group loads independently.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Part {
-    /// How long tasks wait for a processor.
+pub enum Probe {
+    /// Time that runnable tasks wait for a CPU.
     RunQueue,
-    /// How long requests are with disks.
+    /// Latency of block I/O requests.
     Block,
-    /// Round trips of TCP connections.
+    /// Round-trip time of TCP connections.
     TcpRtt,
-    /// TCP segments sent again.
+    /// Retransmitted TCP segments.
     TcpRetransmits,
 }
 
-impl Part {
-    const ALL: [Part; 4] = [Part::RunQueue, Part::Block, Part::TcpRtt, Part::TcpRetransmits];
+impl Probe {
+    const ALL: [Probe; 4] = [Probe::RunQueue, Probe::Block, Probe::TcpRtt, Probe::TcpRetransmits];
 
-    /// Its programs in `bpf/capture.bpf.c`, and the trace points they run at.
+    /// Returns the names of the programs in `bpf/capture.bpf.c` and their tracepoints.
     const fn programs(self) -> &'static [(&'static str, &'static str)] {
         match self {
-            // the order matters: nothing is entered in the table of waiting tasks before there is a program that takes it out
-            Part::RunQueue => &[("switch_to", "sched_switch"), ("wakeup", "sched_wakeup"), ("wakeup_new", "sched_wakeup_new")],
-            Part::Block => &[("complete", "block_rq_complete"), ("issue", "block_rq_issue")],
-            Part::TcpRtt => &[("segment", "tcp_probe")],
-            Part::TcpRetransmits => &[("retransmit", "tcp_retransmit_skb")],
+            // Attach the program that removes map entries first, so that none leak.
+            Probe::RunQueue => &[("switch_to", "sched_switch"), ("wakeup", "sched_wakeup"), ("wakeup_new", "sched_wakeup_new")],
+            Probe::Block => &[("complete", "block_rq_complete"), ("issue", "block_rq_issue")],
+            Probe::TcpRtt => &[("segment", "tcp_probe")],
+            Probe::TcpRetransmits => &[("retransmit", "tcp_retransmit_skb")],
         }
     }
 }
 
-impl fmt::Display for Part {
+impl fmt::Display for Probe {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Part::RunQueue => "run queues",
-            Part::Block => "block I/O",
-            Part::TcpRtt => "TCP round trips",
-            Part::TcpRetransmits => "TCP retransmits",
+            Probe::RunQueue => "run queues",
+            Probe::Block => "block I/O",
+            Probe::TcpRtt => "TCP round trips",
+            Probe::TcpRetransmits => "TCP retransmits",
         })
     }
 }
 
-/// The programs in the kernel. They are gone from it when this is dropped, or its process ends, however it ends.
+/// The loaded eBPF programs. The kernel unloads them when this is dropped or the process exits.
 pub struct Capture {
-    /// Holds the programs.
+    /// Keeps the programs loaded.
     bpf: Ebpf,
-    parts: Vec<Part>,
-    refused: Vec<(Part, String)>,
-    histograms: PerCpuArray<MapData, Raw>,
+    probes: Vec<Probe>,
+    rejected: Vec<(Probe, String)>,
+    histograms: PerCpuArray<MapData, RawHistogram>,
     counters: PerCpuArray<MapData, u64>,
-    epoch_in_kernel: Array<MapData, u64>,
+    epoch_map: Array<MapData, u64>,
     epoch: u64,
-    rows: Vec<Row>,
-    /// When retransmits were last counted, and how many there were.
+    states: Vec<HistogramState>,
+    /// Time and value of the previous retransmit count.
     retransmits: Option<(Instant, u64)>,
-    dropped: [(Part, Arc<str>); 2],
+    dropped: [(Probe, Arc<str>); 2],
     bucket_labels: Vec<(usize, Arc<str>)>,
-    infinite: Arc<str>,
+    inf_label: Arc<str>,
 }
 
-/// A histogram's place in the map and in the list of attributes.
-struct Row {
-    place: u32,
-    part: Part,
-    shown: Shown,
-    former: Histogram,
+/// A histogram's map index, metrics and previous reading.
+struct HistogramState {
+    index: u32,
+    probe: Probe,
+    metrics: HistogramMetrics,
+    previous: Histogram,
 }
 
-/// The places of `counters` in `bpf/capture.bpf.c`.
+/// Indices into the `counters` map in `bpf/capture.bpf.c`.
 const RETRANSMITS: u32 = 0;
 const RUNQ_DROPS: u32 = 1;
 const BLOCK_DROPS: u32 = 2;
 
 impl fmt::Debug for Capture {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Capture").field("parts", &self.parts).field("refused", &self.refused).finish_non_exhaustive()
+        f.debug_struct("Capture").field("probes", &self.probes).field("rejected", &self.rejected).finish_non_exhaustive()
     }
 }
 
 impl Capture {
-    /// Puts the programs into the kernel. Takes some 50 ms, most of them to read what the kernel says of its structures.
+    /// Loads and attaches the programs. Blocks for about 50 ms, mostly to parse the kernel's BTF.
     ///
     /// # Errors
-    /// If the kernel takes none of them; nothing stays behind.
+    ///
+    /// Fails if no probe can be loaded. See [`Capture::rejected`] for partial failures.
     pub fn load() -> Result<Self, LoadError> {
         if OBJECT.is_empty() {
-            return Err(LoadError::NotBuilt(OBJECT_FROM));
+            return Err(LoadError::NotBuilt(OBJECT_ORIGIN));
         }
         let release = rustix::system::uname().release().to_string_lossy().into_owned();
-        if version(&release).is_some_and(|found| found < KERNEL_MIN) {
+        if parse_version(&release).is_some_and(|found| found < KERNEL_MIN) {
             return Err(LoadError::OldKernel { found: release });
         }
-        let types = Btf::from_sys_fs().map_err(|e| LoadError::NoTypes(whole(&e)))?;
-        let mut bpf = EbpfLoader::new().btf(Some(&types)).load(OBJECT).map_err(|e| failed(&e))?;
-        let mut parts = Vec::new();
-        let mut refused = Vec::new();
-        let mut first = None;
-        for part in Part::ALL {
-            match start(&mut bpf, &types, part) {
-                Ok(()) => parts.push(part),
+
+        let btf = Btf::from_sys_fs().map_err(|e| LoadError::NoBtf(error_chain(&e)))?;
+        let mut bpf = EbpfLoader::new().btf(Some(&btf)).load(OBJECT).map_err(|e| load_error(&e))?;
+
+        let mut probes = Vec::new();
+        let mut rejected = Vec::new();
+        let mut first_error = None;
+        for probe in Probe::ALL {
+            match attach(&mut bpf, &btf, probe) {
+                Ok(()) => probes.push(probe),
                 Err(e) => {
-                    stop(&mut bpf, part);
-                    refused.push((part, whole(&*e)));
-                    first.get_or_insert_with(|| failed(&*e));
+                    detach(&mut bpf, probe);
+                    rejected.push((probe, error_chain(&*e)));
+                    first_error.get_or_insert_with(|| load_error(&*e));
                 }
             }
         }
-        if let (true, Some(why)) = (parts.is_empty(), first) {
-            return Err(why);
+
+        if let (true, Some(error)) = (probes.is_empty(), first_error) {
+            return Err(error);
         }
-        Capture::around(bpf, parts, refused).map_err(|e| LoadError::Other(e.to_string()))
+        Capture::from_loaded(bpf, probes, rejected).map_err(|e| LoadError::Other(e.to_string()))
     }
 
-    fn around(mut bpf: Ebpf, parts: Vec<Part>, refused: Vec<(Part, String)>) -> Result<Self, ReadError> {
-        let places = [Part::RunQueue, Part::Block, Part::TcpRtt, Part::TcpRtt];
-        let rows = places.into_iter().zip(attributes::shown()).zip(0..);
-        let rows = rows.map(|((part, shown), place)| Row { place, part, shown, former: Histogram::EMPTY });
+    fn from_loaded(mut bpf: Ebpf, probes: Vec<Probe>, rejected: Vec<(Probe, String)>) -> Result<Self, ReadError> {
+        let owners = [Probe::RunQueue, Probe::Block, Probe::TcpRtt, Probe::TcpRtt];
+        let states = owners.into_iter().zip(metrics::histogram_metrics()).zip(0..);
+        let states = states.map(|((probe, metrics), index)| HistogramState { index, probe, metrics, previous: Histogram::EMPTY });
         let label = |power: &usize| (*power, format!("{}", (*power as f64).exp2() / 1e9).into());
         Ok(Capture {
-            rows: rows.filter(|r| parts.contains(&r.part)).collect(),
-            histograms: map(&mut bpf, "histograms")?,
-            counters: map(&mut bpf, "counters")?,
-            epoch_in_kernel: map(&mut bpf, "epoch")?,
+            states: states.filter(|r| probes.contains(&r.probe)).collect(),
+            histograms: take_map(&mut bpf, "histograms")?,
+            counters: take_map(&mut bpf, "counters")?,
+            epoch_map: take_map(&mut bpf, "epoch")?,
             epoch: 0,
             retransmits: None,
-            dropped: [(Part::RunQueue, "runq".into()), (Part::Block, "block".into())],
+            dropped: [(Probe::RunQueue, "runq".into()), (Probe::Block, "block".into())],
             bucket_labels: BUCKET_POWERS.iter().map(label).collect(),
-            infinite: "+Inf".into(),
+            inf_label: "+Inf".into(),
             bpf,
-            parts,
-            refused,
+            probes,
+            rejected,
         })
     }
 
-    /// What is measured.
-    pub fn parts(&self) -> &[Part] {
-        &self.parts
+    /// Returns the active probes.
+    pub fn probes(&self) -> &[Probe] {
+        &self.probes
     }
 
-    /// What is not, and why.
-    pub fn refused(&self) -> &[(Part, String)] {
-        &self.refused
+    /// Returns the probes that failed to load, with their errors.
+    pub fn rejected(&self) -> &[(Probe, String)] {
+        &self.rejected
     }
 
-    /// Adds what came since the former call to `out`. Percentiles of which there was nothing are left out.
+    /// Appends samples for the time since the previous call. Percentiles are omitted if there were
+    /// no events.
     ///
     /// # Errors
-    /// If the kernel does not give one of the maps; samples added before that are right and stay.
+    ///
+    /// Fails if a map cannot be accessed. Samples already appended remain valid.
     pub fn read(&mut self, now: Instant, out: &mut Vec<Sample>) -> Result<(), ReadError> {
-        let ended = self.epoch;
+        let closed_epoch = self.epoch;
         self.epoch += 1;
-        self.epoch_in_kernel.set(0, self.epoch, 0).map_err(|e| unread("epoch", &e))?;
-        for row in &mut self.rows {
-            let raw = self.histograms.get(&row.place, 0).map_err(|e| unread("histograms", &e))?;
-            let all = Histogram::add_up(raw.iter(), ended);
-            let new = all.since(&row.former);
-            put_some(out, row.shown.p50, new.quantile(0.5));
-            put_some(out, row.shown.p99, new.quantile(0.99));
-            if let Some(max) = row.shown.max {
-                put_some(out, max, (new.max > 0).then_some(new.max as f64 / 1e9));
+        self.epoch_map.set(0, self.epoch, 0).map_err(|e| read_error("epoch", &e))?;
+
+        for state in &mut self.states {
+            let raw = self.histograms.get(&state.index, 0).map_err(|e| read_error("histograms", &e))?;
+            let total = Histogram::merge(raw.iter(), closed_epoch);
+            let delta = total.since(&state.previous);
+            push_if_some(out, state.metrics.p50, delta.quantile(0.5));
+            push_if_some(out, state.metrics.p99, delta.quantile(0.99));
+            if let Some(max) = state.metrics.max {
+                push_if_some(out, max, (delta.max > 0).then_some(delta.max as f64 / 1e9));
             }
-            if let Some(to) = &row.shown.all {
-                let bucket = |label: &Arc<str>, n: u64| of(to.bucket, Some(Arc::clone(label)), n as f64);
-                out.extend(self.bucket_labels.iter().map(|(power, label)| bucket(label, all.below(*power))));
-                let count = all.count();
-                out.push(bucket(&self.infinite, count));
-                out.push(of(to.sum, None, all.sum as f64 / 1e9));
-                out.push(of(to.count, None, count as f64));
+
+            if let Some(cumulative) = &state.metrics.cumulative {
+                let bucket = |label: &Arc<str>, n: u64| sample(cumulative.bucket, Some(Arc::clone(label)), n as f64);
+                out.extend(self.bucket_labels.iter().map(|(power, label)| bucket(label, total.count_below(*power))));
+                let count = total.count();
+                out.push(bucket(&self.inf_label, count));
+                out.push(sample(cumulative.sum, None, total.sum as f64 / 1e9));
+                out.push(sample(cumulative.count, None, count as f64));
             }
-            row.former = all;
+            state.previous = total;
         }
-        if self.parts.contains(&Part::TcpRetransmits) {
+
+        if self.probes.contains(&Probe::TcpRetransmits) {
             let count = self.counter(RETRANSMITS)?;
-            let former = self.retransmits.replace((now, count));
-            let rate = former.and_then(|(then, old)| per_second(count.wrapping_sub(old), now.since(then)));
-            put_some(out, attributes::RETRANSMITS, rate);
+            let previous = self.retransmits.replace((now, count));
+            let rate = previous.and_then(|(then, old)| per_second(count.wrapping_sub(old), now.since(then)));
+            push_if_some(out, metrics::RETRANSMITS, rate);
         }
-        for ((part, label), place) in self.dropped.iter().zip([RUNQ_DROPS, BLOCK_DROPS]) {
-            if self.parts.contains(part) {
-                out.push(of(attributes::DROPPED, Some(Arc::clone(label)), self.counter(place)? as f64));
+
+        for ((probe, label), index) in self.dropped.iter().zip([RUNQ_DROPS, BLOCK_DROPS]) {
+            if self.probes.contains(probe) {
+                out.push(sample(metrics::DROPPED, Some(Arc::clone(label)), self.counter(index)? as f64));
             }
         }
         Ok(())
     }
 
-    fn counter(&self, place: u32) -> Result<u64, ReadError> {
-        let raw = self.counters.get(&place, 0).map_err(|e| unread("counters", &e))?;
+    fn counter(&self, index: u32) -> Result<u64, ReadError> {
+        let raw = self.counters.get(&index, 0).map_err(|e| read_error("counters", &e))?;
         Ok(raw.iter().fold(0, |sum, n| sum.wrapping_add(*n)))
     }
 
-    /// The kernel's numbers of the programs, as `bpftool prog` shows them.
+    /// Returns the program ids, as listed by `bpftool prog`.
     ///
     /// # Errors
-    /// If the kernel does not tell.
+    ///
+    /// Fails if the kernel does not return program information.
     pub fn program_ids(&self) -> Result<Vec<u32>, ReadError> {
-        let programs = self.parts.iter().flat_map(|p| p.programs());
+        let programs = self.probes.iter().flat_map(|p| p.programs());
         let ids = programs.filter_map(|(name, _)| Some(self.bpf.program(name)?.info().map(|i| i.id()))).collect::<Result<_, _>>();
-        ids.map_err(|e| ReadError { map: "the programs", cause: whole(&e) })
+        ids.map_err(|e| ReadError { map: "program ids", cause: error_chain(&e) })
     }
 
-    /// What each program has cost since it was loaded, while [`measure_costs`] or `sysctl kernel.bpf_stats_enabled=1` held.
+    /// Returns each program's run count and CPU time.
+    ///
+    /// The kernel counts only while [`enable_stats`] or `sysctl kernel.bpf_stats_enabled=1` is in
+    /// effect.
     ///
     /// # Errors
-    /// If the kernel does not tell.
-    pub fn costs(&self) -> Result<Vec<Cost>, ReadError> {
-        let programs = self.parts.iter().flat_map(|p| p.programs());
-        let cost = |(name, tracepoint): &(&'static str, &'static str)| {
+    ///
+    /// Fails if the kernel does not return program information.
+    pub fn program_stats(&self) -> Result<Vec<ProgramStats>, ReadError> {
+        let programs = self.probes.iter().flat_map(|p| p.programs());
+        let read_stats = |(name, tracepoint): &(&'static str, &'static str)| {
             let info = self.bpf.program(name)?.info();
-            Some(info.map(|i| Cost { tracepoint, events: i.run_count(), time: i.run_time() }))
+            Some(info.map(|i| ProgramStats { tracepoint, events: i.run_count(), time: i.run_time() }))
         };
-        let costs = programs.filter_map(cost).collect::<Result<_, _>>();
-        costs.map_err(|e| ReadError { map: "what programs cost", cause: whole(&e) })
+        let stats = programs.filter_map(read_stats).collect::<Result<_, _>>();
+        stats.map_err(|e| ReadError { map: "program statistics", cause: error_chain(&e) })
     }
 }
 
-/// What a program has cost.
+/// Run-time statistics of an eBPF program.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Cost {
-    /// Where it runs.
+pub struct ProgramStats {
+    /// The tracepoint that the program is attached to.
     pub tracepoint: &'static str,
-    /// How often it ran.
+    /// Number of runs.
     pub events: u64,
-    /// Processor time of all its runs. The kernel's own clock reads are in it: some 20 ns each.
+    /// Total CPU time, including about 20 ns for each clock read made to measure it.
     pub time: Duration,
 }
 
-/// Has the kernel count what programs cost, until what this returns is dropped. That itself costs a little at each event.
+/// Enables run-time statistics until the returned guard is dropped. This adds a small cost to each
+/// event.
 ///
 /// # Errors
-/// If the kernel forbids it.
-pub fn measure_costs() -> Result<impl Drop + fmt::Debug, ReadError> {
-    aya::sys::enable_stats(aya::sys::Stats::RunTime).map_err(|e| ReadError { map: "statistics", cause: whole(&e) })
+///
+/// Fails if the process lacks permission.
+pub fn enable_stats() -> Result<impl Drop + fmt::Debug, ReadError> {
+    aya::sys::enable_stats(aya::sys::Stats::RunTime).map_err(|e| ReadError { map: "statistics", cause: error_chain(&e) })
 }
 
-fn start(bpf: &mut Ebpf, types: &Btf, part: Part) -> Result<(), Box<dyn std::error::Error>> {
-    for (name, tracepoint) in part.programs() {
-        let program = bpf.program_mut(name).ok_or_else(|| format!("there is no program {name}"))?;
+fn attach(bpf: &mut Ebpf, btf: &Btf, probe: Probe) -> Result<(), Box<dyn std::error::Error>> {
+    for (name, tracepoint) in probe.programs() {
+        let program = bpf.program_mut(name).ok_or_else(|| format!("program {name} not found"))?;
         let program: &mut BtfTracePoint = program.try_into()?;
-        program.load(tracepoint, types)?;
+        program.load(tracepoint, btf)?;
         program.attach()?;
     }
     Ok(())
 }
 
-/// Takes out what is there of a part; what is not there is fine.
-fn stop(bpf: &mut Ebpf, part: Part) {
-    for (name, _) in part.programs() {
+/// Unloads those of a probe's programs that are loaded.
+fn detach(bpf: &mut Ebpf, probe: Probe) {
+    for (name, _) in probe.programs() {
         if let Some(Ok(program)) = bpf.program_mut(name).map(<&mut BtfTracePoint>::try_from) {
             program.unload().ok();
         }
     }
 }
 
-fn map<T: TryFrom<Map, Error = MapError>>(bpf: &mut Ebpf, name: &'static str) -> Result<T, ReadError> {
-    let map = bpf.take_map(name).ok_or(ReadError { map: name, cause: "there is none".into() })?;
-    map.try_into().map_err(|e: MapError| unread(name, &e))
+fn take_map<T: TryFrom<Map, Error = MapError>>(bpf: &mut Ebpf, name: &'static str) -> Result<T, ReadError> {
+    let map = bpf.take_map(name).ok_or(ReadError { map: name, cause: "map not found".into() })?;
+    map.try_into().map_err(|e: MapError| read_error(name, &e))
 }
 
-fn unread(map: &'static str, e: &MapError) -> ReadError {
-    ReadError { map, cause: whole(e) }
+fn read_error(map: &'static str, e: &MapError) -> ReadError {
+    ReadError { map, cause: error_chain(e) }
 }
 
-fn failed(e: &(dyn std::error::Error + 'static)) -> LoadError {
-    match system_error(e).and_then(std::io::Error::raw_os_error).map(rustix::io::Errno::from_raw_os_error) {
-        Some(rustix::io::Errno::PERM | rustix::io::Errno::ACCESS) => LoadError::Forbidden(whole(e)),
-        _ => LoadError::Other(whole(e)),
+fn load_error(e: &(dyn std::error::Error + 'static)) -> LoadError {
+    match find_io_error(e).and_then(std::io::Error::raw_os_error).map(rustix::io::Errno::from_raw_os_error) {
+        Some(rustix::io::Errno::PERM | rustix::io::Errno::ACCESS) => LoadError::PermissionDenied(error_chain(e)),
+        _ => LoadError::Other(error_chain(e)),
     }
 }
 
-/// The first two numbers of a kernel's release.
-fn version(release: &str) -> Option<(u32, u32)> {
+/// Returns the major and minor version of a kernel release string.
+fn parse_version(release: &str) -> Option<(u32, u32)> {
     let mut numbers = release.split(|c: char| !c.is_ascii_digit());
     Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
 }
 
-fn per_second(n: u64, passed: Duration) -> Option<f64> {
-    (!passed.is_zero()).then(|| n as f64 / passed.as_secs_f64())
+fn per_second(n: u64, elapsed: Duration) -> Option<f64> {
+    (!elapsed.is_zero()).then(|| n as f64 / elapsed.as_secs_f64())
 }
 
-fn of(attribute: &'static Attribute, instance: Option<Arc<str>>, value: f64) -> Sample {
-    Sample { attribute, instance, labels: None, value }
+fn sample(metric: &'static Metric, instance: Option<Arc<str>>, value: f64) -> Sample {
+    Sample { metric, instance, labels: None, value }
 }
 
-fn put_some(out: &mut Vec<Sample>, attribute: &'static Attribute, value: Option<f64>) {
-    out.extend(value.map(|v| of(attribute, None, v)));
+fn push_if_some(out: &mut Vec<Sample>, metric: &'static Metric, value: Option<f64>) {
+    out.extend(value.map(|v| sample(metric, None, v)));
 }
 
 #[cfg(test)]
@@ -311,18 +328,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn releases_are_compared_by_their_numbers() {
-        let check = |release: &str, expected: Option<(u32, u32)>| assert_eq!(version(release), expected, "{release}");
+    fn kernel_release_is_parsed() {
+        let check = |release: &str, expected: Option<(u32, u32)>| assert_eq!(parse_version(release), expected, "{release}");
         check("6.18.44-fc-v595", Some((6, 18)));
         check("5.14.0-427.el9.x86_64", Some((5, 14)));
         check("6.1", Some((6, 1)));
         check("4.18.0-553.el8_10.x86_64", Some((4, 18)));
         check("strange", None);
-        assert!(version("5.4.0").expect("numbers") < KERNEL_MIN && version("5.14.0").expect("numbers") >= KERNEL_MIN);
+        assert!(parse_version("5.4.0").expect("numbers") < KERNEL_MIN && parse_version("5.14.0").expect("numbers") >= KERNEL_MIN);
     }
 
     #[test]
-    fn the_object_kept_with_the_source_is_of_that_source() {
+    fn prebuilt_object_matches_source() {
         let file = |name: &str| {
             let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("bpf").join(name);
             std::fs::read(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
@@ -330,18 +347,19 @@ mod tests {
         let source: Vec<u8> = ["kernel.h", "capture.bpf.c", "build.sh"].into_iter().flat_map(file).collect();
         let hash = ring::digest::digest(&ring::digest::SHA256, &source);
         let hex: String = hash.as_ref().iter().map(|b| format!("{b:02x}")).collect();
-        let kept = String::from_utf8(file("capture.o.source")).expect("a hash");
+        let recorded = String::from_utf8(file("capture.o.source")).expect("a hash");
+
         assert_eq!(
-            kept.trim(),
+            recorded.trim(),
             hex,
             "the source has changed: run crates/adapters/ebpf/bpf/build.sh, which needs clang, and commit both"
         );
-        assert!(aya_takes(&file("capture.o")));
+        assert!(has_all_programs(&file("capture.o")));
     }
 
-    /// Whether it is an object with every program that is asked for.
-    fn aya_takes(object: &[u8]) -> bool {
+    /// Returns `true` if the object has a section for every tracepoint.
+    fn has_all_programs(object: &[u8]) -> bool {
         let object = String::from_utf8_lossy(object);
-        Part::ALL.iter().flat_map(|p| p.programs()).all(|(_, tracepoint)| object.contains(&format!("tp_btf/{tracepoint}")))
+        Probe::ALL.iter().flat_map(|p| p.programs()).all(|(_, tracepoint)| object.contains(&format!("tp_btf/{tracepoint}")))
     }
 }

@@ -1,9 +1,8 @@
-//! What only the kernel sees: how long tasks waited for a processor and requests for their disk, the round trips of TCP
-//! connections, and retransmits. Small programs of ours (`bpf/capture.bpf.c`) run at trace points in the kernel and count
-//! events in histograms; once a period they are read.
+//! eBPF metrics: run queue latency, block I/O latency, TCP round-trip time and retransmits.
 //!
-//! What it is not: it decides nothing and logs nothing. Where the kernel takes no programs, or not all of them, it says why,
-//! and what they would measure is absent. `docs/internals/ebpf.md` tells how it works and what it costs.
+//! The programs in `bpf/capture.bpf.c` attach to kernel tracepoints and fill histograms, which are
+//! read once per period. If the kernel rejects a program, the error is returned to the caller and
+//! its metrics are absent. See `docs/internals/ebpf.md` for the design and overhead.
 //!
 //! ```
 //! use peermon_ebpf::Capture;
@@ -14,18 +13,18 @@
 //!         let mut samples = Vec::new();
 //!         capture.read(Instant::from_millis(1000), &mut samples)?;
 //!     }
-//!     Err(why) => println!("no kernel capture: {why}"),
+//!     Err(error) => println!("eBPF is unavailable: {error}"),
 //! }
 //! # Ok::<(), peermon_ebpf::ReadError>(())
 //! ```
 
-mod attributes;
+mod metrics;
 mod capture;
 mod error;
 mod histogram;
 mod reader;
 
-pub use attributes::ATTRIBUTES;
-pub use capture::{Capture, Cost, OBJECT_FROM, Part, measure_costs};
+pub use metrics::METRICS;
+pub use capture::{Capture, ProgramStats, OBJECT_ORIGIN, Probe, enable_stats};
 pub use error::{LoadError, ReadError};
-pub use reader::{Loaded, Reader};
+pub use reader::{LoadResult, Reader};

@@ -1,7 +1,8 @@
-//! The programs in a real kernel, under real load. Needs root; where the kernel takes no programs, each test says why and ends.
+//! Runs the eBPF programs in the real kernel under load. The tests need root and are skipped if the
+//! programs cannot be loaded.
 #![allow(clippy::print_stderr)]
 
-use peermon_ebpf::{Capture, LoadError, Part};
+use peermon_ebpf::{Capture, LoadError, Probe};
 use peermon_model::{Instant, Sample};
 use std::cell::Cell;
 use std::fs::File;
@@ -12,44 +13,45 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant as Clock};
 
-/// How long a load may take to show; it is there in the first half second.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// Time allowed for load to appear in the metrics. It normally takes under half a second.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The programs, if this kernel takes the part asked for.
-fn capture(part: Part) -> Option<Capture> {
-    let skip = |why: &dyn std::fmt::Display| eprintln!("skipped: {why}");
+/// Loads the programs, or returns `None` if `probe` is unavailable.
+fn load_or_skip(probe: Probe) -> Option<Capture> {
+    let skip = |error: &dyn std::fmt::Display| eprintln!("skipped: {error}");
     match Capture::load() {
-        Ok(c) => match c.refused().iter().find(|(p, _)| *p == part) {
-            Some((_, why)) => skip(why),
+        Ok(c) => match c.rejected().iter().find(|(p, _)| *p == probe) {
+            Some((_, error)) => skip(error),
             None => return Some(c),
         },
-        Err(why @ (LoadError::Forbidden(_) | LoadError::OldKernel { .. } | LoadError::NoTypes(_))) => skip(&why),
-        Err(why) => panic!("{why}"),
+        Err(error @ (LoadError::PermissionDenied(_) | LoadError::OldKernel { .. } | LoadError::NoBtf(_))) => skip(&error),
+        Err(error) => panic!("{error}"),
     }
     None
 }
 
-/// Reads, some time apart, while `load` runs, until `wanted` says that it is there.
-fn read_until<T>(capture: &mut Capture, load: impl Fn(&AtomicBool) + Sync, wanted: impl Fn(&Round) -> Option<T>) -> T {
-    let ended = AtomicBool::new(false);
-    let begun = Clock::now();
+/// Runs `load` and reads samples until `extract` returns a value.
+fn read_until<T>(capture: &mut Capture, load: impl Fn(&AtomicBool) + Sync, extract: impl Fn(&Round) -> Option<T>) -> T {
+    let stop = AtomicBool::new(false);
+    let started = Clock::now();
     let mut latest = Round(Vec::new());
+
     thread::scope(|s| {
-        s.spawn(|| load(&ended));
+        s.spawn(|| load(&stop));
         let found = loop {
             thread::sleep(Duration::from_millis(200));
             latest.0.clear();
-            let now = Instant::from_nanos(begun.elapsed().as_nanos() as u64);
+            let now = Instant::from_nanos(started.elapsed().as_nanos() as u64);
             let read = capture.read(now, &mut latest.0);
-            let found = read.is_ok().then(|| wanted(&latest)).flatten();
-            if found.is_some() || read.is_err() || begun.elapsed() > PATIENCE {
+            let found = read.is_ok().then(|| extract(&latest)).flatten();
+            if found.is_some() || read.is_err() || started.elapsed() > TIMEOUT {
                 break found;
             }
         };
-        ended.store(true, Ordering::Relaxed);
+        stop.store(true, Ordering::Relaxed);
         found
     })
-    .unwrap_or_else(|| panic!("it did not show; the latest round: {:?}", latest.named()))
+    .unwrap_or_else(|| panic!("expected samples did not appear; last round: {:?}", latest.named()))
 }
 
 struct Round(Vec<Sample>);
@@ -65,48 +67,50 @@ impl Round {
 }
 
 #[test]
-fn tasks_wait_when_there_are_more_than_processors() {
-    let Some(mut capture) = capture(Part::RunQueue) else { return };
-    let processors = thread::available_parallelism().expect("known on Linux").get();
-    let busy = |ended: &AtomicBool| {
+fn oversubscription_raises_run_queue_latency() {
+    let Some(mut capture) = load_or_skip(Probe::RunQueue) else { return };
+    let cpus = thread::available_parallelism().expect("CPU count").get();
+    let busy = |stop: &AtomicBool| {
         thread::scope(|s| {
-            for _ in 0..4 * processors {
+            for _ in 0..4 * cpus {
                 s.spawn(|| {
-                    while !ended.load(Ordering::Relaxed) {
+                    while !stop.load(Ordering::Relaxed) {
                         std::hint::spin_loop();
                     }
                 });
             }
         });
     };
-    // At any time three of four wait, mostly because others took their place; and the scheduler's slices are milliseconds.
-    let former = Cell::new((Clock::now(), f64::INFINITY));
+
+    // Three of every four threads are waiting, for time slices that last milliseconds.
+    let previous = Cell::new((Clock::now(), f64::INFINITY));
     let (p50, max) = read_until(&mut capture, busy, |r| {
         let (p50, p99, max) = (r.value("kernel.runq.p50")?, r.value("kernel.runq.p99")?, r.value("kernel.runq.max")?);
         assert!(0.0 < p50 && p50 <= p99 && p99 <= max, "{:?}", r.named());
         let seconds = r.value("kernel.runq.seconds")?;
-        let (then, old) = former.replace((Clock::now(), seconds));
+        let (then, old) = previous.replace((Clock::now(), seconds));
         let waiting = (seconds - old) / then.elapsed().as_secs_f64();
-        (max > 1e-3 && waiting > 2.0 * processors as f64).then_some((p50, max))
+        (max > 1e-3 && waiting > 2.0 * cpus as f64).then_some((p50, max))
     });
-    assert!(max < PATIENCE.as_secs_f64(), "{p50} {max}");
+    assert!(max < TIMEOUT.as_secs_f64(), "{p50} {max}");
 }
 
 #[test]
-fn what_is_synced_passes_through_the_disk() {
-    let Some(mut capture) = capture(Part::Block) else { return };
+fn fsync_records_block_latency() {
+    let Some(mut capture) = load_or_skip(Probe::Block) else { return };
     let path = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("kernel-load-{}", std::process::id()));
-    let mut file = File::create(&path).expect("cargo's folder takes files");
-    file.write_all(&[1]).and_then(|()| file.sync_all()).expect("it syncs");
-    let on_device = read_diskstats();
-    file.write_all(&[2]).and_then(|()| file.sync_all()).expect("it syncs");
-    if read_diskstats() == on_device {
+    let mut file = File::create(&path).expect("create test file");
+    file.write_all(&[1]).and_then(|()| file.sync_all()).expect("write and sync");
+    let sectors_before = sectors_written();
+    file.write_all(&[2]).and_then(|()| file.sync_all()).expect("write and sync");
+    if sectors_written() == sectors_before {
         std::fs::remove_file(&path).ok();
-        return eprintln!("skipped: {} is on no block device", path.display());
+        return eprintln!("skipped: {} is not on a block device", path.display());
     }
-    let write = |ended: &AtomicBool| {
-        while !ended.load(Ordering::Relaxed) {
-            (&file).write_all(&[0; 8192]).and_then(|()| file.sync_all()).expect("it syncs");
+
+    let write = |stop: &AtomicBool| {
+        while !stop.load(Ordering::Relaxed) {
+            (&file).write_all(&[0; 8192]).and_then(|()| file.sync_all()).expect("write and sync");
         }
     };
     let (p50, max) = read_until(&mut capture, write, |r| {
@@ -115,34 +119,35 @@ fn what_is_synced_passes_through_the_disk() {
         (r.value("kernel.block.count")? > 20.0).then_some((p50, max))
     });
     std::fs::remove_file(&path).ok();
-    // No disk answers within a microsecond, and one that takes a minute is not there.
+
+    // Any working disk has a latency between a microsecond and a minute.
     assert!(1e-6 < p50 && max < 60.0, "{p50} {max}");
 }
 
-/// What block devices have written.
-fn read_diskstats() -> Vec<String> {
+/// Returns the sectors written to each block device.
+fn sectors_written() -> Vec<String> {
     let text = std::fs::read_to_string("/proc/diskstats").unwrap_or_default();
     text.lines().filter_map(|l| l.split_whitespace().nth(9).map(str::to_string)).collect()
 }
 
-/// Sends single bytes to and fro until told to end.
-fn ping_pong(ended: &AtomicBool, from: &str, to: &str) {
+/// Exchanges single bytes over TCP until `stop` is set.
+fn ping_pong(stop: &AtomicBool, from: &str, to: &str) {
     let listener = TcpListener::bind(format!("{to}:0")).expect("a free port");
-    let at = listener.local_addr().expect("bound");
+    let address = listener.local_addr().expect("bound");
     thread::scope(|s| {
         s.spawn(|| echo(&listener));
-        let mut stream = connect(from, at);
-        stream.set_nodelay(true).expect("TCP takes it");
+        let mut stream = connect(from, address);
+        stream.set_nodelay(true).expect("set TCP_NODELAY");
         let mut byte = [7];
-        while !ended.load(Ordering::Relaxed) {
-            stream.write_all(&byte).and_then(|()| stream.read_exact(&mut byte)).expect("the other end answers");
+        while !stop.load(Ordering::Relaxed) {
+            stream.write_all(&byte).and_then(|()| stream.read_exact(&mut byte)).expect("echo");
         }
     });
 }
 
 fn echo(listener: &TcpListener) {
-    let (mut stream, _) = listener.accept().expect("somebody connects");
-    stream.set_nodelay(true).expect("TCP takes it");
+    let (mut stream, _) = listener.accept().expect("accept");
+    stream.set_nodelay(true).expect("set TCP_NODELAY");
     let mut byte = [0];
     while stream.read_exact(&mut byte).and_then(|()| stream.write_all(&byte)).is_ok() {}
 }
@@ -152,112 +157,120 @@ fn connect(from: &str, to: SocketAddr) -> TcpStream {
     let family = if to.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
     let s = socket(family, SocketType::STREAM, None).expect("a socket");
     bind(&s, &format!("{from}:0").parse::<SocketAddr>().expect("an address")).expect("an address of this host");
-    connect(&s, &to).expect("it listens");
+    connect(&s, &to).expect("connect");
     TcpStream::from(s)
 }
 
 #[test]
-fn round_trips_within_the_host_are_apart() {
-    let Some(mut capture) = capture(Part::TcpRtt) else { return };
+fn local_rtt_is_reported_separately() {
+    let Some(mut capture) = load_or_skip(Probe::TcpRtt) else { return };
     for address in ["127.0.0.1", "[::1]"] {
         if TcpListener::bind(format!("{address}:0")).is_err() {
-            eprintln!("skipped: no {address} here");
+            eprintln!("skipped: cannot bind {address}");
             continue;
         }
-        let p50 = read_until(&mut capture, |ended| ping_pong(ended, address, address), |r| r.value("kernel.tcp.local.rtt.p50"));
+        let p50 = read_until(&mut capture, |stop| ping_pong(stop, address, address), |r| r.value("kernel.tcp.local.rtt.p50"));
         assert!(1e-7 < p50 && p50 < 1.0, "{address}: {p50}");
     }
 }
 
 #[test]
-fn round_trips_between_addresses_and_segments_sent_again() {
-    let Some(_) = capture(Part::TcpRtt).and(capture(Part::TcpRetransmits)) else { return };
-    // Two addresses look like two hosts; and what goes to a link that leads nowhere is sent again after a second.
-    let network = "ip link set lo up && ip addr add 10.77.0.1/32 dev lo && ip addr add 10.77.0.2/32 dev lo && \
+fn remote_rtt_and_retransmits_are_recorded() {
+    let Some(_) = load_or_skip(Probe::TcpRtt).and(load_or_skip(Probe::TcpRetransmits)) else { return };
+    // Two different addresses count as two hosts. A SYN sent to the dead-end link is retransmitted
+    // after a second.
+    let setup = "ip link set lo up && ip addr add 10.77.0.1/32 dev lo && ip addr add 10.77.0.2/32 dev lo && \
                    ip link add nowhere type veth peer name beyond && ip addr add 10.78.0.1/24 dev nowhere && \
                    ip link set nowhere up && ip link set beyond up && \
                    ip neigh add 10.78.0.2 lladdr 02:00:00:00:00:02 dev nowhere";
-    let unshared = |script: &str| {
+    let in_namespace = |script: &str| {
         let mut c = Command::new("unshare");
         c.args(["--net", "sh", "-c", script, "sh"]);
         c
     };
-    match unshared(network).output() {
-        Ok(done) if done.status.success() => {}
-        Ok(done) => return eprintln!("skipped: no network namespace: {}", String::from_utf8_lossy(&done.stderr)),
-        Err(e) => return eprintln!("skipped: no program unshare or ip: {e}"),
+
+    match in_namespace(setup).output() {
+        Ok(output) if output.status.success() => {}
+        Ok(output) => return eprintln!("skipped: no network namespace: {}", String::from_utf8_lossy(&output.stderr)),
+        Err(e) => return eprintln!("skipped: cannot run unshare or ip: {e}"),
     }
-    let this = std::env::current_exe().expect("tests are programs");
-    let script = format!("{network} && exec \"$@\"");
-    let test = ["--exact", "in_a_network_of_its_own", "--include-ignored", "--nocapture"];
-    let done = unshared(&script).arg(this).args(test).output().expect("it ran a moment ago");
-    assert!(done.status.success(), "{}{}", String::from_utf8_lossy(&done.stdout), String::from_utf8_lossy(&done.stderr));
-    assert!(String::from_utf8_lossy(&done.stdout).contains("1 passed"));
+
+    let test_binary = std::env::current_exe().expect("path of the test binary");
+    let script = format!("{setup} && exec \"$@\"");
+    let test = ["--exact", "remote_tcp_in_namespace", "--include-ignored", "--nocapture"];
+    let output = in_namespace(&script).arg(test_binary).args(test).output().expect("run unshare");
+    assert!(output.status.success(), "{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert!(String::from_utf8_lossy(&output.stdout).contains("1 passed"));
 }
 
 #[test]
-#[ignore = "round_trips_between_addresses_and_segments_sent_again runs it in a network namespace"]
-fn in_a_network_of_its_own() {
-    let Some(mut capture) = capture(Part::TcpRtt) else { return };
+#[ignore = "run in a network namespace by remote_rtt_and_retransmits_are_recorded"]
+fn remote_tcp_in_namespace() {
+    let Some(mut capture) = load_or_skip(Probe::TcpRtt) else { return };
     let (from, to) = ("10.77.0.1", "10.77.0.2");
-    let p50 = read_until(&mut capture, |ended| ping_pong(ended, from, to), |r| r.value("kernel.tcp.rtt.p50"));
+    let p50 = read_until(&mut capture, |stop| ping_pong(stop, from, to), |r| r.value("kernel.tcp.rtt.p50"));
     assert!(1e-7 < p50 && p50 < 1.0, "{p50}");
-    let knock = |_: &AtomicBool| {
-        let nobody = "10.78.0.2:9".parse().expect("an address");
-        TcpStream::connect_timeout(&nobody, Duration::from_millis(3500)).expect_err("nobody is there");
+
+    let connect_to_black_hole = |_: &AtomicBool| {
+        let unreachable = "10.78.0.2:9".parse().expect("an address");
+        TcpStream::connect_timeout(&unreachable, Duration::from_millis(3500)).expect_err("connection should time out");
     };
-    read_until(&mut capture, knock, |r| r.value("kernel.tcp.retransmits").filter(|rate| *rate > 0.0));
+    read_until(&mut capture, connect_to_black_hole, |r| r.value("kernel.tcp.retransmits").filter(|rate| *rate > 0.0));
 }
 
 #[test]
-fn dropping_takes_the_programs_out_of_the_kernel() {
-    let Some(capture) = capture(Part::RunQueue) else { return };
-    let ids = capture.program_ids().expect("the kernel tells");
-    assert!(ids.len() >= 3 && ids.iter().all(|id| in_kernel(*id)), "{ids:?}");
+fn drop_unloads_programs() {
+    let Some(capture) = load_or_skip(Probe::RunQueue) else { return };
+    let ids = capture.program_ids().expect("program ids");
+    assert!(ids.len() >= 3 && ids.iter().all(|id| is_loaded(*id)), "{ids:?}");
+
     drop(capture);
-    // The kernel frees them a little later, when nobody can be running them any more.
-    let begun = Clock::now();
-    while ids.iter().any(|id| in_kernel(*id)) {
-        assert!(begun.elapsed() < PATIENCE, "still there: {ids:?}");
+    // The kernel frees programs after an RCU grace period.
+    let started = Clock::now();
+    while ids.iter().any(|id| is_loaded(*id)) {
+        assert!(started.elapsed() < TIMEOUT, "still loaded: {ids:?}");
         thread::sleep(Duration::from_millis(10));
     }
 }
 
-fn in_kernel(id: u32) -> bool {
+fn is_loaded(id: u32) -> bool {
     aya::programs::loaded_programs().filter_map(Result::ok).any(|p| p.id() == id)
 }
 
 #[test]
-fn without_privilege_it_says_what_is_missing() {
+fn unprivileged_load_reports_permission_denied() {
     if !rustix::process::geteuid().is_root() {
         return match Capture::load() {
-            Err(LoadError::Forbidden(why)) => assert!(!why.is_empty()),
-            // this user may after all, or the kernel cannot at all
+            Err(LoadError::PermissionDenied(error)) => assert!(!error.is_empty()),
+            // This user has the capabilities, or the kernel lacks support.
             other => eprintln!("as this user: {other:?}"),
         };
     }
-    if let Err(why @ (LoadError::OldKernel { .. } | LoadError::NoTypes(_))) = Capture::load() {
-        return eprintln!("skipped: {why}");
+    if let Err(error @ (LoadError::OldKernel { .. } | LoadError::NoBtf(_))) = Capture::load() {
+        return eprintln!("skipped: {error}");
     }
-    let this = std::env::current_exe().expect("tests are programs");
-    // Copied, since another user may not enter the folder it is in.
+
+    let test_binary = std::env::current_exe().expect("path of the test binary");
+    // Copy the binary, because the unprivileged user may not have access to the build directory.
     let dir = std::path::Path::new("/tmp").join(format!("peermon-ebpf-test-{}", std::process::id()));
-    std::fs::create_dir(&dir).expect("/tmp takes folders");
+    std::fs::create_dir(&dir).expect("create temporary directory");
     let copy = dir.join("test");
-    std::fs::copy(this, &copy).expect("/tmp takes files");
-    let test = ["--exact", "without_privilege_it_says_what_is_missing", "--nocapture"];
-    let open = Command::new("chmod").args(["-R", "a+rx"]).arg(&dir).status();
-    let done = Command::new("setpriv")
+    std::fs::copy(test_binary, &copy).expect("copy the test binary");
+
+    let test = ["--exact", "unprivileged_load_reports_permission_denied", "--nocapture"];
+    let chmod = Command::new("chmod").args(["-R", "a+rx"]).arg(&dir).status();
+    let output = Command::new("setpriv")
         .args(["--reuid=65534", "--regid=65534", "--clear-groups"])
         .arg(&copy)
         .args(test)
         .current_dir("/")
         .output();
     std::fs::remove_dir_all(&dir).ok();
-    let done = match (open, done) {
-        (Ok(_), Ok(done)) => done,
-        (_, e) => return eprintln!("skipped: no program setpriv: {e:?}"),
+
+    let output = match (chmod, output) {
+        (Ok(_), Ok(output)) => output,
+        (_, e) => return eprintln!("skipped: cannot run setpriv: {e:?}"),
     };
-    let said = format!("{}{}", String::from_utf8_lossy(&done.stdout), String::from_utf8_lossy(&done.stderr));
-    assert!(done.status.success() && said.contains("1 passed") && !said.contains("as this user"), "{said}");
+    let printed = format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success() && printed.contains("1 passed") && !printed.contains("as this user"), "{printed}");
 }

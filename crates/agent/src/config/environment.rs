@@ -1,29 +1,28 @@
-//! Options given as environment variables: `gossip.listen` is `PEERMON_GOSSIP_LISTEN`.
+//! Options from environment variables. For example, `PEERMON_GOSSIP_LISTEN` sets `gossip.listen`.
 
 use super::input::Input;
-use super::{Config, ConfigError, OPTIONS, Opt};
+use super::{Config, ConfigError, OPTIONS, OptionSpec};
 use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 
-/// What every variable of ours begins with.
 const PREFIX: &str = "PEERMON_";
-/// The configuration file's own variable.
+/// Variable that holds the path of the configuration file.
 const CONFIG: &str = "PEERMON_CONFIG";
-/// Variables that belong to the tools, not to the daemon.
-const OF_TOOLS: &[&str] = &["PEERMON_API", "PEERMON_TOKEN"];
+/// Variables used by client commands rather than the daemon.
+const CLIENT_VARIABLES: &[&str] = &["PEERMON_API", "PEERMON_TOKEN"];
 
-/// The part of the environment that concerns us.
+/// The `PEERMON_*` environment variables.
 #[derive(Default, Debug)]
 pub(super) struct Environment {
-    /// The configuration file, if named.
+    /// Path of the configuration file, if set.
     pub(super) config: Option<PathBuf>,
-    /// Things worth telling that are no errors.
+    /// Warnings about unknown variables.
     pub(super) warnings: Vec<String>,
-    values: Vec<(&'static Opt, OsString)>,
+    values: Vec<(&'static OptionSpec, OsString)>,
 }
 
-/// Picks what concerns us. A variable that looks like ours but is no option is worth a warning, not an error: another
-/// program's may begin alike.
+/// Extracts the `PEERMON_*` variables. Unknown ones only cause a warning, as they may belong to
+/// another program.
 pub(super) fn read(variables: impl IntoIterator<Item = (OsString, OsString)>) -> Environment {
     let mut environment = Environment::default();
     for (name, value) in variables {
@@ -32,8 +31,8 @@ pub(super) fn read(variables: impl IntoIterator<Item = (OsString, OsString)>) ->
             environment.config = (!value.is_empty()).then(|| PathBuf::from(value));
         } else if let Some(option) = OPTIONS.iter().find(|o| o.variable() == name) {
             environment.values.push((option, value));
-        } else if !OF_TOOLS.contains(&name) {
-            environment.warnings.push(format!("the environment variable {name} is no option of peermon and is ignored"));
+        } else if !CLIENT_VARIABLES.contains(&name) {
+            environment.warnings.push(format!("ignoring unknown environment variable {name}"));
         }
     }
     environment
@@ -42,13 +41,13 @@ pub(super) fn read(variables: impl IntoIterator<Item = (OsString, OsString)>) ->
 impl Environment {
     pub(super) fn apply(&self, config: &mut Config) -> Result<(), ConfigError> {
         for (option, value) in &self.values {
-            let wrong = |message| ConfigError::Value {
-                place: format!("environment variable {}", option.variable()),
+            let invalid = |message| ConfigError::Value {
+                location: format!("environment variable {}", option.variable()),
                 key: option.key.to_string(),
                 message,
             };
-            let text = OsStr::to_str(value).ok_or_else(|| wrong("must be UTF-8".to_string()))?;
-            option.put(config, &Input::Text(text.to_string())).map_err(wrong)?;
+            let text = OsStr::to_str(value).ok_or_else(|| invalid("must be UTF-8".to_string()))?;
+            option.apply(config, &Input::String(text.to_string())).map_err(invalid)?;
         }
         Ok(())
     }

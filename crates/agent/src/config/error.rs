@@ -1,52 +1,52 @@
 use std::path::PathBuf;
 
-/// Why a configuration is refused. Nothing is changed by one.
+/// An error loading the configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// The file is not there or cannot be read.
+    /// The file is missing or unreadable.
     #[error("cannot read the configuration file {}: {source}; check the path and its permissions", path.display())]
     Read {
-        /// Which file.
+        /// Path of the file.
         path: PathBuf,
-        /// Why not.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// The file is not TOML.
-    #[error("{place}: not valid TOML: {message}")]
+    /// The file is not valid TOML.
+    #[error("{location}: not valid TOML: {message}")]
     Syntax {
         /// File and line.
-        place: String,
-        /// What the parser says.
+        location: String,
+        /// The parser's message.
         message: String,
     },
-    /// There is no such option.
-    #[error("{place}: there is no option {key:?}{}", near(.nearest))]
+    /// The option does not exist.
+    #[error("{location}: unknown option {key:?}{}", hint(.suggestion))]
     Unknown {
-        /// File and line, or which flag.
-        place: String,
-        /// What was written.
+        /// File and line, or the command line.
+        location: String,
+        /// The unknown key.
         key: String,
-        /// The option that looks most like it.
-        nearest: Option<&'static str>,
+        /// The most similar valid key.
+        suggestion: Option<&'static str>,
     },
-    /// An option's value makes no sense.
-    #[error("{place}: {key} {message}")]
+    /// An option has an invalid value.
+    #[error("{location}: {key} {message}")]
     Value {
-        /// File and line, or which variable or flag.
-        place: String,
-        /// Which option.
+        /// File and line, environment variable, or the command line.
+        location: String,
+        /// The option's key.
         key: String,
-        /// What it must be, and what it is.
+        /// The problem, phrased to follow the key: "must be ...".
         message: String,
     },
-    /// Options that are fine alone do not go together.
-    #[error("the configuration contradicts itself: {0}")]
-    Contradiction(String),
+    /// Validation of the merged configuration failed.
+    #[error("invalid configuration: {0}")]
+    Invalid(String),
 }
 
-fn near(nearest: &Option<&'static str>) -> String {
-    match nearest {
-        Some(n) => format!("; did you mean {n:?}?"),
-        None => "; packaging/peermon.toml lists all".to_string(),
+fn hint(suggestion: &Option<&'static str>) -> String {
+    match suggestion {
+        Some(key) => format!("; did you mean {key:?}?"),
+        None => "; see packaging/peermon.toml for all options".to_string(),
     }
 }

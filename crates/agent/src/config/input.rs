@@ -1,20 +1,20 @@
-//! One value as it was written, in a file (typed) or in the environment or a flag (text), and how it becomes ours.
+//! Raw option values and their conversion to typed values.
 
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// A value before it is understood.
+/// A raw value. The file provides typed values; flags and environment variables provide strings.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) enum Input {
-    Text(String),
-    Whole(i64),
-    Real(f64),
-    Flag(bool),
+    String(String),
+    Integer(i64),
+    Float(f64),
+    Boolean(bool),
     List(Vec<Input>),
     Table(Vec<(String, Input)>),
-    /// Something no option takes, by its name.
+    /// A value that no option accepts, with a description for error messages.
     Other(&'static str),
 }
 
@@ -32,134 +32,134 @@ const SIZES: &[(&str, f64)] = &[
 ];
 
 impl Input {
-    /// How it was written, cut short, for messages.
-    pub(super) fn shown(&self) -> String {
+    /// Returns a short description of the value for error messages.
+    pub(super) fn describe(&self) -> String {
         match self {
-            Input::Text(t) => format!("{:?}", t.chars().take(80).collect::<String>()),
-            Input::Whole(n) => n.to_string(),
-            Input::Real(x) => x.to_string(),
-            Input::Flag(b) => b.to_string(),
+            Input::String(t) => format!("{:?}", t.chars().take(80).collect::<String>()),
+            Input::Integer(n) => n.to_string(),
+            Input::Float(x) => x.to_string(),
+            Input::Boolean(b) => b.to_string(),
             Input::List(_) => "a list".to_string(),
             Input::Table(_) => "a table".to_string(),
-            Input::Other(what) => (*what).to_string(),
+            Input::Other(description) => (*description).to_string(),
         }
     }
 
-    fn not<T>(&self, wanted: impl std::fmt::Display) -> Result<T, String> {
-        Err(format!("must be {wanted}, not {}", self.shown()))
+    fn mismatch<T>(&self, expected: impl std::fmt::Display) -> Result<T, String> {
+        Err(format!("must be {expected}, not {}", self.describe()))
     }
 
-    /// What `read` makes of it, or nothing if it is the word for no limit.
-    pub(super) fn limit<T>(&self, no_limit: &str, read: impl FnOnce(&Self) -> Result<T, String>) -> Result<Option<T>, String> {
+    /// Parses an optional limit. Returns `None` if the value equals `no_limit`.
+    pub(super) fn limit<T>(&self, no_limit: &str, parse: impl FnOnce(&Self) -> Result<T, String>) -> Result<Option<T>, String> {
         match self {
-            Input::Text(t) if *t == no_limit => Ok(None),
-            Input::Whole(0) if no_limit == "0" => Ok(None),
-            _ => read(self).map(Some).map_err(|e| format!("{e}; \"{no_limit}\" is no limit")),
+            Input::String(t) if *t == no_limit => Ok(None),
+            Input::Integer(0) if no_limit == "0" => Ok(None),
+            _ => parse(self).map(Some).map_err(|e| format!("{e}; use \"{no_limit}\" for no limit")),
         }
     }
 
     pub(super) fn text(&self) -> Result<&str, String> {
         match self {
-            Input::Text(t) => Ok(t),
-            _ => self.not("a text in quotes"),
+            Input::String(t) => Ok(t),
+            _ => self.mismatch("a quoted string"),
         }
     }
 
-    pub(super) fn flag(&self) -> Result<bool, String> {
+    pub(super) fn boolean(&self) -> Result<bool, String> {
         match self {
-            Input::Flag(b) => Ok(*b),
-            Input::Text(t) => match t.as_str() {
+            Input::Boolean(b) => Ok(*b),
+            Input::String(t) => match t.as_str() {
                 "true" | "yes" | "on" | "1" => Ok(true),
                 "false" | "no" | "off" | "0" => Ok(false),
-                _ => self.not("true or false"),
+                _ => self.mismatch("true or false"),
             },
-            _ => self.not("true or false"),
+            _ => self.mismatch("true or false"),
         }
     }
 
-    pub(super) fn whole(&self, range: &RangeInclusive<i64>) -> Result<i64, String> {
-        let wanted = format!("a whole number from {} to {}", range.start(), range.end());
+    pub(super) fn integer(&self, range: &RangeInclusive<i64>) -> Result<i64, String> {
+        let expected = format!("an integer from {} to {}", range.start(), range.end());
         let n = match self {
-            Input::Whole(n) => Some(*n),
-            Input::Text(t) => t.trim().parse().ok(),
+            Input::Integer(n) => Some(*n),
+            Input::String(t) => t.trim().parse().ok(),
             _ => None,
         };
-        n.filter(|n| range.contains(n)).map_or_else(|| self.not(wanted), Ok)
+        n.filter(|n| range.contains(n)).map_or_else(|| self.mismatch(expected), Ok)
     }
 
-    pub(super) fn real(&self) -> Result<f64, String> {
+    pub(super) fn float(&self) -> Result<f64, String> {
         let x = match self {
-            Input::Whole(n) => Some(*n as f64),
-            Input::Real(x) => Some(*x),
-            Input::Text(t) => t.trim().parse().ok(),
+            Input::Integer(n) => Some(*n as f64),
+            Input::Float(x) => Some(*x),
+            Input::String(t) => t.trim().parse().ok(),
             _ => None,
         };
-        x.filter(|x: &f64| x.is_finite()).map_or_else(|| self.not("a number"), Ok)
+        x.filter(|x: &f64| x.is_finite()).map_or_else(|| self.mismatch("a number"), Ok)
     }
 
     pub(super) fn duration(&self, range: &RangeInclusive<Duration>) -> Result<Duration, String> {
-        let wanted = || format!("a duration from {} to {}", show_duration(*range.start()), show_duration(*range.end()));
+        let expected = || format!("a duration from {} to {}", format_duration(*range.start()), format_duration(*range.end()));
         let seconds = match self {
-            Input::Text(t) => scaled(t, DURATIONS),
+            Input::String(t) => parse_with_unit(t, DURATIONS),
             _ => None,
         };
-        // Only what fits a `Duration` with room to add to a moment is converted at all.
+        // Check the range first, because `from_secs_f64` panics on overflow.
         let duration = seconds.filter(|s| (0.0..1e9).contains(s)).map(Duration::from_secs_f64);
-        duration.filter(|d| range.contains(d)).map_or_else(|| self.not(wanted()), Ok)
+        duration.filter(|d| range.contains(d)).map_or_else(|| self.mismatch(expected()), Ok)
     }
 
     pub(super) fn size(&self, range: &RangeInclusive<f64>) -> Result<f64, String> {
-        let wanted = || format!("a size from {} to {}", show_size(*range.start()), show_size(*range.end()));
+        let expected = || format!("a size from {} to {}", format_size(*range.start()), format_size(*range.end()));
         let bytes = match self {
-            Input::Text(t) => scaled(t, SIZES),
-            Input::Whole(n) => Some(*n as f64),
-            Input::Real(x) => Some(*x),
+            Input::String(t) => parse_with_unit(t, SIZES),
+            Input::Integer(n) => Some(*n as f64),
+            Input::Float(x) => Some(*x),
             _ => None,
         };
-        bytes.filter(|b| range.contains(b)).map_or_else(|| self.not(wanted()), Ok)
+        bytes.filter(|b| range.contains(b)).map_or_else(|| self.mismatch(expected()), Ok)
     }
 
-    /// A share, written in percent: `1%`, `0.5 %`.
+    /// Parses a percentage such as `1%` or `0.5 %` into a ratio.
     pub(super) fn percent(&self, range: &RangeInclusive<f64>) -> Result<f64, String> {
-        let wanted = || format!("a share from {} to {}", show_percent(*range.start()), show_percent(*range.end()));
-        let share = match self {
-            Input::Text(t) => scaled(t, &[("%", 0.01)]),
+        let expected = || format!("a percentage from {} to {}", format_percent(*range.start()), format_percent(*range.end()));
+        let ratio = match self {
+            Input::String(t) => parse_with_unit(t, &[("%", 0.01)]),
             _ => None,
         };
-        share.filter(|s| range.contains(s)).map_or_else(|| self.not(wanted()), Ok)
+        ratio.filter(|s| range.contains(s)).map_or_else(|| self.mismatch(expected()), Ok)
     }
 
-    /// A path; an empty text is none. A path must be absolute or start at the working directory; `~` means nothing here.
+    /// Parses a path, or returns `None` for an empty string. `~` is not expanded.
     pub(super) fn path(&self) -> Result<Option<PathBuf>, String> {
         match self.text()? {
             "" => Ok(None),
-            t if t.contains('\0') => self.not("a path"),
+            t if t.contains('\0') => self.mismatch("a path"),
             t => Ok(Some(PathBuf::from(t))),
         }
     }
 
-    /// A value parsed from its text.
-    pub(super) fn parsed<T: FromStr>(&self, wanted: &str) -> Result<T, String> {
-        let t = self.text().map_err(|_| format!("must be {wanted}, not {}", self.shown()))?;
-        t.trim().parse().or_else(|_| self.not(wanted))
+    /// Parses a string with `FromStr`. `expected` describes the format in the error message.
+    pub(super) fn parsed<T: FromStr>(&self, expected: &str) -> Result<T, String> {
+        let t = self.text().map_err(|_| format!("must be {expected}, not {}", self.describe()))?;
+        t.trim().parse().or_else(|_| self.mismatch(expected))
     }
 
-    /// Items of a list; a text is a list separated by commas, an empty one has none.
-    pub(super) fn list(&self, most: usize) -> Result<Vec<Input>, String> {
+    /// Returns the items of a list. A string is split at commas.
+    pub(super) fn list(&self, max_len: usize) -> Result<Vec<Input>, String> {
         let items = match self {
             Input::List(items) => items.clone(),
-            Input::Text(t) => t.split(',').map(str::trim).filter(|t| !t.is_empty()).map(|t| Input::Text(t.to_string())).collect(),
-            _ => return self.not("a list"),
+            Input::String(t) => t.split(',').map(str::trim).filter(|t| !t.is_empty()).map(|t| Input::String(t.to_string())).collect(),
+            _ => return self.mismatch("a list"),
         };
-        if items.len() > most {
-            return Err(format!("holds {} items; {most} is the most", items.len()));
+        if items.len() > max_len {
+            return Err(format!("has {} items; the maximum is {max_len}", items.len()));
         }
         Ok(items)
     }
 }
 
-/// A number with one of the units, exactly written.
-fn scaled(text: &str, units: &[(&str, f64)]) -> Option<f64> {
+/// Parses a number followed by one of `units` (case-sensitive).
+fn parse_with_unit(text: &str, units: &[(&str, f64)]) -> Option<f64> {
     let text = text.trim();
     let split = text.find(|c: char| !(c.is_ascii_digit() || c == '.')).unwrap_or(text.len());
     let (number, unit) = text.split_at(split);
@@ -168,8 +168,8 @@ fn scaled(text: &str, units: &[(&str, f64)]) -> Option<f64> {
     value.is_finite().then_some(value)
 }
 
-/// A duration as an option writes it.
-pub(super) fn show_duration(d: Duration) -> String {
+/// Formats a duration in configuration syntax.
+pub(super) fn format_duration(d: Duration) -> String {
     let (secs, micros) = (d.as_secs(), d.subsec_micros());
     match (secs, micros) {
         (0, 0) => "0s".to_string(),
@@ -182,13 +182,13 @@ pub(super) fn show_duration(d: Duration) -> String {
     }
 }
 
-/// A share as an option writes it, to a millionth.
-pub(super) fn show_percent(share: f64) -> String {
-    format!("{}%", (share * 1e6).round() / 1e4)
+/// Formats a ratio as a percentage with up to four decimals.
+pub(super) fn format_percent(ratio: f64) -> String {
+    format!("{}%", (ratio * 1e6).round() / 1e4)
 }
 
-/// A size as an option writes it.
-pub(super) fn show_size(bytes: f64) -> String {
+/// Formats a size in configuration syntax.
+pub(super) fn format_size(bytes: f64) -> String {
     let exact = |unit: f64| (bytes / unit).fract() == 0.0 && bytes >= unit;
     match bytes {
         b if exact(1e9) => format!("{}GB", b / 1e9),
@@ -203,8 +203,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_and_sizes_read_as_people_write_them() {
-        let duration = |t: &str| Input::Text(t.into()).duration(&(Duration::ZERO..=Duration::from_hours(1000)));
+    fn parses_durations_and_sizes() {
+        let duration = |t: &str| Input::String(t.into()).duration(&(Duration::ZERO..=Duration::from_hours(1000)));
         for (text, seconds) in
             [("1s", 1.0), ("250ms", 0.25), ("1.5s", 1.5), ("15m", 900.0), ("2 h", 7200.0), ("7d", 604_800.0), ("300us", 0.0003)]
         {
@@ -213,7 +213,8 @@ mod tests {
         for bad in ["", "1", "s", "-1s", "1e9s", "1 fortnight", "99999999999999999999d", "1..5s", "١s"] {
             assert!(duration(bad).is_err(), "{bad}");
         }
-        let size = |t: &str| Input::Text(t.into()).size(&(0.0..=1e12));
+
+        let size = |t: &str| Input::String(t.into()).size(&(0.0..=1e12));
         for (text, bytes) in [("16kB", 16e3), ("1MB", 1e6), ("1 KiB", 1024.0), ("512", 512.0), ("0.5GB", 5e8)] {
             assert_eq!(size(text), Ok(bytes), "{text}");
         }
@@ -223,14 +224,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_shown_reads_back() {
+    fn formatted_values_round_trip() {
         let all = Duration::ZERO..=Duration::from_hours(10_000);
         for micros in [0, 1, 15_625, 250_000, 1_000_000, 90_000_000, 3_600_000_000, 86_400_000_000, 604_800_000_000] {
             let d = Duration::from_micros(micros);
-            assert_eq!(Input::Text(show_duration(d)).duration(&all), Ok(d), "{d:?}");
+            assert_eq!(Input::String(format_duration(d)).duration(&all), Ok(d), "{d:?}");
         }
         for bytes in [0.0, 1.0, 999.0, 1000.0, 16e3, 1.5e6, 2e9] {
-            assert_eq!(Input::Text(show_size(bytes)).size(&(0.0..=1e12)), Ok(bytes));
+            assert_eq!(Input::String(format_size(bytes)).size(&(0.0..=1e12)), Ok(bytes));
         }
     }
 }

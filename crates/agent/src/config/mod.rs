@@ -1,7 +1,8 @@
-//! Configuration: defaults, then the file, then the environment, then flags; the last one given wins.
+//! Daemon configuration. Flags override the environment, which overrides the file, which overrides
+//! the defaults.
 //!
-//! One list, [`OPTIONS`], names every option with its help, its parser and its printer. The file, the environment, the flags
-//! and the documented sample (`packaging/peermon.toml`) are all fed from it.
+//! [`OPTIONS`] defines the key, help text, parser and formatter of every option. It is used for all
+//! three sources and generates the sample file, `packaging/peermon.toml`.
 
 mod environment;
 mod error;
@@ -9,19 +10,19 @@ mod file;
 mod input;
 mod options;
 mod overrides;
-mod places;
+mod paths;
 mod sample;
 mod seed;
 mod tables;
 mod validate;
 
 pub use error::ConfigError;
-pub use options::{OPTIONS, Opt};
+pub use options::{OPTIONS, OptionSpec};
 pub use overrides::Overrides;
-pub use places::Places;
+pub use paths::DefaultPaths;
 pub use sample::sample;
 pub use seed::Seed;
-pub use tables::OwnVital;
+pub use tables::VitalConfig;
 pub(crate) use tables::TOPIC_BYTES_MAX;
 
 use peermon_collector::limits::SYSTEM_WINDOW_MAX;
@@ -33,166 +34,167 @@ use std::path::PathBuf;
 use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
-/// How long a reload waits for the file.
-const RELOAD_WAIT: Duration = Duration::from_millis(500);
-/// The UDP port of gossip.
+/// Timeout for reading the file during a reload.
+const RELOAD_TIMEOUT: Duration = Duration::from_millis(500);
+/// Default UDP port for gossip.
 pub const GOSSIP_PORT: u16 = 19810;
-/// The TCP port of the HTTP API, on loopback.
+/// Default TCP port of the HTTP API.
 pub const HTTP_PORT: u16 = 19811;
-/// The multicast group and port of LAN discovery: from the block for private use (RFC 2365).
+/// Default multicast group and port for LAN discovery, in the administratively scoped range (RFC
+/// 2365).
 pub const DISCOVERY_GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(239, 255, 19, 81), 19812);
 
-/// Share of one core a daemon may use unless told otherwise: several times what it uses as a rule (docs/footprint.md), so that
-/// it matters only where something is out of the ordinary, and little enough that nobody misses it.
+/// Default CPU budget as a fraction of one CPU. This is several times the typical usage
+/// (docs/footprint.md), so throttling is rare.
 const CPU_BUDGET: f64 = 0.01;
 
-/// Everything a daemon is told. See [`OPTIONS`] for what each value means.
+/// The daemon's configuration. [`OPTIONS`] documents each value in full.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Config {
-    /// The node's label; `None`: the host name.
+    /// Node name. Defaults to the host name.
     pub name: Option<NodeName>,
-    /// Its zone.
+    /// Zone that the node belongs to.
     pub zone: ZoneName,
-    /// Where keys, the incarnation and known peers are kept.
+    /// Directory for keys, the incarnation and known peers.
     pub state_dir: PathBuf,
-    /// How often vitals are published.
+    /// Interval between publications of vitals.
     pub period: Duration,
-    /// Bytes a second it may send to keep the table; 0: no limit.
+    /// Gossip bandwidth budget in bytes per second, or 0 for no limit.
     pub budget: u32,
-    /// Members to contact at start.
+    /// Seeds to contact at startup.
     pub join: Vec<Seed>,
-    /// The cluster keys, if not in the state directory.
+    /// Path of the cluster key file, if it is outside the state directory.
     pub cluster_key_file: Option<PathBuf>,
-    /// Listen and serve, but do not publish.
+    /// Whether to receive cluster data without publishing this host's.
     pub listen_only: bool,
-    /// Where values come from.
+    /// Source of samples.
     pub source: ValueSource,
-    /// Collectors that do not run.
+    /// Names of disabled collectors.
     pub without_collectors: Vec<String>,
-    /// How often collectors look that are named here, rather than as often as usual.
+    /// Interval overrides, by collector name.
     pub collector_periods: BTreeMap<String, Duration>,
-    /// Processor time the daemon may use, as a share of one core; `None`: no limit.
+    /// CPU budget as a fraction of one CPU, or `None` for no limit.
     pub cpu_budget: Option<f64>,
-    /// Load programs into the kernel that measure what only it sees.
-    pub kernel: bool,
-    /// Ask for real-time priority and locked memory.
+    /// Whether to load the eBPF programs.
+    pub ebpf: bool,
+    /// Whether to request real-time priority and lock memory.
     pub realtime: bool,
-    /// What is told of single processes.
+    /// Level of per-process detail that the API exposes.
     pub processes: peermon_collector::ProcessPrivacy,
-    /// Self-probes.
+    /// Self-probe settings.
     pub probes: ProbesConfig,
-    /// Node to node.
+    /// Gossip settings.
     pub gossip: Gossip,
-    /// Finding members on the LAN.
+    /// LAN discovery settings.
     pub discovery: Discovery,
-    /// Where people and programs ask.
+    /// API settings.
     pub api: Api,
-    /// How much of every node's past is kept.
-    pub memory: peermon_tsdb::Bounds,
-    /// Answering DNS.
+    /// Retention and size limits of the in-memory history.
+    pub history: peermon_tsdb::Limits,
+    /// DNS server settings.
     pub dns: Dns,
-    /// Logs.
+    /// Log settings.
     pub log: Log,
-    /// Labels of this machine, shown as facts `label.KEY`.
+    /// Node labels, published as the facts `label.KEY`.
     pub labels: BTreeMap<String, String>,
-    /// Messages to everybody.
+    /// Notices published to the cluster.
     pub notices: Vec<Notice>,
-    /// Attributes added to this node's row.
-    pub vitals: Vec<OwnVital>,
-    /// Take SIGTERM, SIGINT and SIGHUP of the process, and speak to the service manager. Not an option of the file: the
-    /// program sets it, several daemons in one process do not.
-    pub process: bool,
-    /// How this configuration was put together, so that it can be read again. `None`: made by a program.
+    /// Additional metrics to publish as vitals.
+    pub vitals: Vec<VitalConfig>,
+    /// Whether the daemon handles signals and notifies systemd. Set by the binary, not by an
+    /// option. Leave it unset when several daemons share a process.
+    pub owns_process: bool,
+    /// The inputs needed to reload this configuration, or `None` if it was built in code.
     pub origin: Option<Origin>,
 }
 
-/// Which self-probes run.
+/// Self-probe settings.
 #[derive(Clone, PartialEq, Debug)]
 pub struct ProbesConfig {
-    /// Those that do not; `all`: none does.
+    /// Names of disabled probes. `all` disables every probe.
     pub without: Vec<String>,
-    /// How long the kernel's highest share of the processors counts against this node.
+    /// Window over which peak system CPU usage is evaluated.
     pub cpu_window: Duration,
-    /// Directories on whose file systems files are written to try it.
+    /// Directories whose file systems are tested by writing a file.
     pub write: Vec<PathBuf>,
 }
 
-/// Node to node traffic.
+/// Gossip settings.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Gossip {
-    /// Sockets, one per address; port 0 is any free one.
+    /// Addresses to bind. Port 0 selects a free port.
     pub listen: Vec<SocketAddr>,
-    /// Addresses told to others; empty: those of the interfaces.
+    /// Addresses advertised to peers. If empty, the interface addresses are used.
     pub advertise: Vec<SocketAddr>,
-    /// Address prefixes that are talked to; empty: all.
+    /// Allowed peer networks. An empty list allows all.
     pub allow: AllowList,
-    /// Bytes per second that rows may take.
+    /// Rate limit for rows, in bytes per second.
     pub rate_max: f64,
-    /// Nodes up to which zones tell each other of all.
+    /// Largest cluster in which zones exchange all their nodes.
     pub members_full: usize,
-    /// Most members in the table.
+    /// Maximum number of members.
     pub members_max: usize,
-    /// A node that is down or gone for so long is hidden.
+    /// Time after which a down or departed node is hidden.
     pub hide_after: Duration,
-    /// A node that is down or gone for so long is forgotten.
+    /// Time after which a down or departed node is removed.
     pub remove_after: Duration,
     /// How long an old cluster key is still accepted after a rotation.
     pub key_overlap: Duration,
-    /// How long a rotation waits for members that do not hold the new cluster key.
-    pub key_patience: Duration,
+    /// Maximum time that a rotation waits for all members to receive the new key.
+    pub key_rotation_timeout: Duration,
 }
 
-/// Finding members on the LAN.
+/// LAN discovery settings.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Discovery {
-    /// Whether to look and to be found.
+    /// Whether to send and receive multicast announcements.
     pub enabled: bool,
     /// Multicast group and port.
     pub group: SocketAddrV4,
 }
 
-/// Where people and programs ask.
+/// API settings.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Api {
-    /// HTTP address; `None`: off.
+    /// TCP listen address, or `None` to disable it.
     pub http: Option<SocketAddr>,
-    /// Unix socket; `None`: off.
+    /// Unix socket path, or `None` to disable it.
     pub socket: Option<PathBuf>,
-    /// A file with the token that HTTP requests must carry.
+    /// File containing the bearer token for HTTP requests.
     pub token_file: Option<PathBuf>,
 }
 
-/// Answering DNS for a small zone.
+/// Settings of the authoritative DNS server.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Dns {
-    /// Addresses for UDP and TCP; empty: off.
+    /// UDP and TCP listen addresses. An empty list disables the server.
     pub listen: Vec<SocketAddr>,
-    /// The zone's name.
+    /// DNS zone to serve.
     pub zone: String,
-    /// How long an answer may be kept.
+    /// TTL of returned records.
     pub ttl: Duration,
-    /// Addresses of the best nodes in one answer.
+    /// Number of nodes returned for a best-node query.
     pub answers: usize,
-    /// Names of the zone's name servers; empty: `ns.ZONE`, which is this one.
+    /// The zone's name servers. Defaults to `ns.ZONE`, which resolves to this node.
     pub name_servers: Vec<String>,
-    /// Address prefixes that may ask; empty: all.
+    /// Allowed client networks. An empty list allows all.
     pub allow: AllowList,
-    /// Requests a second from one client network; 0: no limit.
+    /// Requests per second per client network, or 0 for no limit.
     pub rate_max: u32,
 }
 
-/// Logs, to standard error.
+/// Log settings.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Log {
-    /// The least important level that is written.
+    /// Minimum level to log.
     pub level: LogLevel,
-    /// How a line looks.
+    /// Output format.
     pub format: LogFormat,
 }
 
-/// How much is logged.
+/// Log severity.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[expect(missing_docs, reason = "the names say it")]
+#[expect(missing_docs, reason = "the variants are self-explanatory")]
 pub enum LogLevel {
     Error,
     Warn,
@@ -201,47 +203,47 @@ pub enum LogLevel {
     Trace,
 }
 
-/// How a log line looks.
+/// Log output format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// Where a node's values come from.
+/// The source of a node's samples.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ValueSource {
-    /// This machine.
+    /// The local host's collectors.
     Host,
-    /// A recorded trace of another machine; the node is labelled as such.
+    /// A recorded trace. The node's `source` fact marks it as a replay.
     Replay {
-        /// The name of a trace that comes with the program, or a file.
+        /// Name of a built-in trace, or a file path.
         trace: String,
-        /// How far into the trace it begins.
-        from: Duration,
+        /// Position in the trace at which to start.
+        offset: Duration,
     },
 }
 
-/// How a configuration was put together.
+/// The inputs that a configuration was loaded from.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Origin {
-    /// The flags.
+    /// Command-line overrides.
     pub overrides: Overrides,
-    /// The file that was read; `None`: there was none.
+    /// The configuration file, if there was one.
     pub file: Option<PathBuf>,
-    /// Things worth telling that are no errors.
+    /// Non-fatal problems found while loading.
     pub warnings: Vec<String>,
 }
 
 impl Config {
-    /// What holds when nothing is said, for a daemon whose files lie in `places`.
-    pub fn defaults(places: &Places) -> Self {
+    /// Returns the default configuration for the given paths.
+    pub fn defaults(paths: &DefaultPaths) -> Self {
         Config {
             name: None,
             zone: ZoneName::default(),
-            state_dir: places.state_dir.clone(),
+            state_dir: paths.state_dir.clone(),
             period: Duration::from_secs(1),
             budget: 32_000,
             join: Vec::new(),
@@ -251,13 +253,13 @@ impl Config {
             without_collectors: Vec::new(),
             collector_periods: BTreeMap::new(),
             cpu_budget: Some(CPU_BUDGET),
-            kernel: false,
+            ebpf: false,
             realtime: false,
             processes: peermon_collector::ProcessPrivacy::default(),
             probes: ProbesConfig {
                 without: Vec::new(),
                 cpu_window: SYSTEM_WINDOW_MAX,
-                write: crate::run::probes::usual_places(),
+                write: crate::event_loop::probes::default_write_dirs(),
             },
             gossip: Gossip {
                 listen: vec![(Ipv4Addr::UNSPECIFIED, GOSSIP_PORT).into(), (Ipv6Addr::UNSPECIFIED, GOSSIP_PORT).into()],
@@ -269,15 +271,15 @@ impl Config {
                 hide_after: Duration::from_mins(10),
                 remove_after: Duration::from_hours(24),
                 key_overlap: Duration::from_hours(24),
-                key_patience: Duration::from_hours(1),
+                key_rotation_timeout: Duration::from_hours(1),
             },
             discovery: Discovery { enabled: true, group: DISCOVERY_GROUP },
             api: Api {
                 http: Some((Ipv4Addr::LOCALHOST, HTTP_PORT).into()),
-                socket: Some(places.socket.clone()),
+                socket: Some(paths.socket.clone()),
                 token_file: None,
             },
-            memory: peermon_tsdb::Bounds { keep: Duration::from_hours(1), bytes_max: 64_000_000 },
+            history: peermon_tsdb::Limits { retention: Duration::from_hours(1), bytes_max: 64_000_000 },
             dns: Dns {
                 listen: Vec::new(),
                 zone: String::new(),
@@ -291,71 +293,81 @@ impl Config {
             labels: BTreeMap::new(),
             notices: Vec::new(),
             vitals: Vec::new(),
-            process: false,
+            owns_process: false,
             origin: None,
         }
     }
 
-    /// Defaults, file, environment of this process and flags.
+    /// Loads the configuration from the file, the environment and `overrides`.
     ///
     /// # Errors
-    /// The first thing that is wrong, with where it stands and what to do.
+    ///
+    /// Returns the first problem found, with its location.
     pub fn load(overrides: &Overrides) -> Result<Self, ConfigError> {
-        Self::load_with(overrides, &Places::of_this_process(), std::env::vars_os())
+        Self::load_with(overrides, &DefaultPaths::for_current_user(), std::env::vars_os())
     }
 
-    /// As [`Config::load`], with the default places and the environment given.
+    /// Like [`Config::load`], with explicit default paths and environment.
     ///
     /// # Errors
-    /// As [`Config::load`].
+    ///
+    /// See [`Config::load`].
     pub fn load_with(
         overrides: &Overrides,
-        places: &Places,
+        paths: &DefaultPaths,
         environment: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<Self, ConfigError> {
         let environment = environment::read(environment);
-        let mut config = Config::defaults(places);
-        let file = file::find(overrides, &environment, places)?;
+        let mut config = Config::defaults(paths);
+
+        let file = file::find(overrides, &environment, paths)?;
         if let Some((path, text)) = &file {
             file::apply(&mut config, path, text)?;
         }
         environment.apply(&mut config)?;
         overrides.apply(&mut config)?;
         validate::check(&config)?;
+
         config.origin =
             Some(Origin { overrides: overrides.clone(), file: file.map(|(path, _)| path), warnings: environment.warnings });
         Ok(config)
     }
 
-    /// Reads file and environment again, under the same flags. A configuration made by a program stays as it is. Waits for half a
-    /// second at most: it is the loop that asks, and others suspect a node that is silent for longer.
+    /// Loads the configuration again with the same overrides. A configuration built in code is
+    /// returned unchanged.
+    ///
+    /// Blocks for at most 500 ms, because peers would suspect the node if the event loop stalled
+    /// for longer.
     ///
     /// # Errors
-    /// As [`Config::load`], or that the disk does not answer; the configuration in use is untouched.
+    ///
+    /// Fails like [`Config::load`], or with [`ConfigError::Read`] on timeout.
     pub fn reload(&self) -> Result<Self, ConfigError> {
         let Some(origin) = &self.origin else { return Ok(self.clone()) };
-        let (overrides, process) = (origin.overrides.clone(), self.process);
-        let (to, answer) = sync_channel(1);
-        let read = move || drop(to.try_send(Config::load(&overrides)));
+        let (overrides, owns_process) = (origin.overrides.clone(), self.owns_process);
+
+        let (result_tx, result_rx) = sync_channel(1);
+        let read = move || drop(result_tx.try_send(Config::load(&overrides)));
         let started = std::thread::Builder::new().name("reload".into()).spawn(read);
-        let answer =
-            started.and_then(|_| answer.recv_timeout(RELOAD_WAIT).map_err(|_| std::io::Error::other("its disk does not answer")));
-        let path = || origin.file.clone().unwrap_or_else(|| Places::of_this_process().config);
-        Ok(Config { process, ..answer.map_err(|source| ConfigError::Read { path: path(), source })?? })
+        let result =
+            started.and_then(|_| result_rx.recv_timeout(RELOAD_TIMEOUT).map_err(|_| std::io::Error::other("timed out")));
+
+        let path = || origin.file.clone().unwrap_or_else(|| DefaultPaths::for_current_user().config);
+        Ok(Config { owns_process, ..result.map_err(|source| ConfigError::Read { path: path(), source })?? })
     }
 
-    /// The node's label: the one given, or made of the host name.
+    /// Returns the configured node name, or one derived from the host name.
     pub fn node_name(&self) -> NodeName {
-        self.name.clone().unwrap_or_else(|| name_of_host(&rustix::system::uname().nodename().to_string_lossy()))
+        self.name.clone().unwrap_or_else(|| node_name_from_host(&rustix::system::uname().nodename().to_string_lossy()))
     }
 
-    /// Facts that the configuration adds to those of the machine.
+    /// Returns the facts that come from the configuration: labels, API port and version.
     pub fn facts(&self) -> Facts {
         let mut facts = Facts::default();
         for (key, value) in &self.labels {
             facts.put("label.{}", Some(key), Value::text(value));
         }
-        // Others ask at this node's first address, where only a socket on all addresses is sure to answer.
+        // Peers connect to an advertised address, which only a wildcard socket is certain to serve.
         if let Some(http) = self.api.http.filter(|a| a.ip().is_unspecified() && a.port() > 0) {
             facts.put("api.port", None, Value::Number(http.port().into()));
         }
@@ -363,21 +375,21 @@ impl Config {
         facts
     }
 
-    /// The options by name that differ in `other` and take effect only at a restart.
+    /// Returns the keys of options that differ in `other` and require a restart.
     pub fn restart_needed(&self, other: &Config) -> Vec<&'static str> {
-        OPTIONS.iter().filter(|o| !o.reloads && o.show(self) != o.show(other)).map(|o| o.key).collect()
+        OPTIONS.iter().filter(|o| !o.reloadable && o.format(self) != o.format(other)).map(|o| o.key).collect()
     }
 }
 
-/// A host name as a node name: what a node name may not hold becomes `-`.
-fn name_of_host(host: &str) -> NodeName {
-    let tame = |c: char| if c.is_ascii_alphanumeric() || "-_.".contains(c) { c } else { '-' };
-    let text: String = host.chars().map(tame).take(limits::NAME_BYTES_MAX).collect();
+/// Converts a host name to a valid node name, replacing invalid characters with `-`.
+fn node_name_from_host(host: &str) -> NodeName {
+    let sanitise = |c: char| if c.is_ascii_alphanumeric() || "-_.".contains(c) { c } else { '-' };
+    let text: String = host.chars().map(sanitise).take(limits::NAME_BYTES_MAX).collect();
     let text = match text.trim_start_matches(['.', '-']) {
         "" => "unnamed",
         text => text,
     };
-    text.parse().expect("letters, digits, dots and dashes, neither none nor too many, are a node name")
+    text.parse().expect("a sanitised host name is a valid node name")
 }
 
 #[cfg(test)]

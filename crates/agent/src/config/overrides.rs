@@ -3,41 +3,43 @@ use super::options;
 use super::{Config, ConfigError};
 use std::path::PathBuf;
 
-/// What flags say; it wins over environment and file.
+/// Command-line options, which take precedence over the environment and the file.
 ///
 /// ```
 /// use peermon_agent::Overrides;
+///
 /// let mut flags = Overrides::default();
 /// flags.set("name", "node-1").list("join", ["10.0.0.1:19810", "10.0.0.2:19810"]);
 /// ```
 #[derive(Clone, PartialEq, Default, Debug)]
 pub struct Overrides {
-    /// The configuration file: it must exist then.
+    /// Path of the configuration file. If set, the file must exist.
     pub config: Option<PathBuf>,
     values: Vec<(String, Input)>,
 }
 
 impl Overrides {
-    /// Sets an option by its key in the file, e.g. `gossip.rate_max`, in the words of the environment.
+    /// Sets an option by key, such as `gossip.rate_max`. The value has the same syntax as the
+    /// environment variable.
     pub fn set(&mut self, key: &str, value: impl Into<String>) -> &mut Self {
-        self.values.push((key.to_string(), Input::Text(value.into())));
+        self.values.push((key.to_string(), Input::String(value.into())));
         self
     }
 
-    /// Sets an option that is a list.
+    /// Sets a list option.
     pub fn list<T: Into<String>>(&mut self, key: &str, values: impl IntoIterator<Item = T>) -> &mut Self {
-        let items = values.into_iter().map(|v| Input::Text(v.into())).collect();
+        let items = values.into_iter().map(|v| Input::String(v.into())).collect();
         self.values.push((key.to_string(), Input::List(items)));
         self
     }
 
     pub(super) fn apply(&self, config: &mut Config) -> Result<(), ConfigError> {
         for (key, value) in &self.values {
-            let place = "command line".to_string();
+            let location = "command line".to_string();
             let Some(option) = options::find(key) else {
-                return Err(ConfigError::Unknown { place, key: key.clone(), nearest: options::nearest(key) });
+                return Err(ConfigError::Unknown { location, key: key.clone(), suggestion: options::suggest(key) });
             };
-            option.put(config, value).map_err(|message| ConfigError::Value { place, key: key.clone(), message })?;
+            option.apply(config, value).map_err(|message| ConfigError::Value { location, key: key.clone(), message })?;
         }
         Ok(())
     }

@@ -1,19 +1,20 @@
-//! Options that are tables: labels, notices, vitals of one's own.
+//! Parsers for options whose values are tables: labels, notices, custom vitals and collector
+//! periods.
 
 use super::input::Input;
 use super::options;
-use peermon_collector::limits::{EVERY_MAX, PUBLISHED_EVERY_MAX};
-use peermon_collector::{COLLECTORS, period_max};
+use peermon_collector::limits::{INTERVAL_MAX, PUBLISHED_INTERVAL_MAX};
+use peermon_collector::{COLLECTORS, interval_max};
 use peermon_model::{CustomVital, Notice, Quantiser, Unit, limits};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Bytes of a label's key: short enough to be a column's head.
+/// Maximum length of a label key, short enough for a column heading.
 const LABEL_KEY_BYTES_MAX: usize = 32;
-/// The shortest period of a collector: that of the shortest round.
+/// Minimum collector period, equal to the minimum value of `period`.
 const PERIOD_MIN: Duration = Duration::from_millis(125);
-/// Bytes of a notice's topic.
+/// Maximum length of a notice topic.
 pub(crate) const TOPIC_BYTES_MAX: usize = 32;
 
 const UNITS: &[Unit] = &[
@@ -27,11 +28,11 @@ const UNITS: &[Unit] = &[
     Unit::Hertz,
     Unit::Celsius,
     Unit::Watts,
-    Unit::TurnsPerMinute,
+    Unit::Rpm,
 ];
 
-/// `KEY = "VALUE"`, or as one text `KEY=VALUE,KEY=VALUE`, at most so many.
-fn pairs(input: &Input, most: usize, what: &str) -> Result<Vec<(String, String)>, String> {
+/// Parses up to `max_len` pairs from a table or a `KEY=VALUE,KEY=VALUE` string.
+fn pairs(input: &Input, max_len: usize, syntax: &str) -> Result<Vec<(String, String)>, String> {
     let pairs: Vec<(String, String)> = match input {
         Input::Table(pairs) => pairs
             .iter()
@@ -41,48 +42,49 @@ fn pairs(input: &Input, most: usize, what: &str) -> Result<Vec<(String, String)>
         _ => {
             let pair = |i: &Input| -> Result<(String, String), String> {
                 let text = i.text()?;
-                let (k, v) = text.split_once('=').ok_or_else(|| format!("must be {what}, not {text:?}"))?;
+                let (k, v) = text.split_once('=').ok_or_else(|| format!("must be {syntax}, not {text:?}"))?;
                 Ok((k.trim().to_string(), v.trim().to_string()))
             };
-            input.list(most)?.iter().map(pair).collect::<Result<_, _>>()?
+            input.list(max_len)?.iter().map(pair).collect::<Result<_, _>>()?
         }
     };
-    if pairs.len() > most {
-        return Err(format!("holds {} of {what}; {most} is the most", pairs.len()));
+
+    if pairs.len() > max_len {
+        return Err(format!("has {} {syntax} entries; the maximum is {max_len}", pairs.len()));
     }
     Ok(pairs)
 }
 
-/// A collector's name as it was written, if there is such a one; otherwise the name most like it is offered.
+/// Validates a collector name. The error suggests the closest match.
 pub(super) fn collector(name: &str) -> Result<&'static str, String> {
     let names = || COLLECTORS.iter().map(|e| e.name);
     names().find(|n| *n == name).ok_or_else(|| {
         let name: String = name.chars().take(40).collect();
-        match options::like(&name, names()) {
-            Some(near) => format!("names no collector: there is no {name:?}; did you mean {near:?}?"),
-            None => format!("names no collector: there is no {name:?}, but {}", names().collect::<Vec<_>>().join(", ")),
+        match options::closest_match(&name, names()) {
+            Some(suggestion) => format!("contains unknown collector {name:?}; did you mean {suggestion:?}?"),
+            None => format!("contains unknown collector {name:?}; expected one of {}", names().collect::<Vec<_>>().join(", ")),
         }
     })
 }
 
-/// How often collectors look: `NAME = "PERIOD"`.
+/// Parses `NAME = "PERIOD"` entries.
 pub(super) fn collector_periods(input: &Input) -> Result<BTreeMap<String, Duration>, String> {
     let mut periods = BTreeMap::new();
     for (name, period) in pairs(input, COLLECTORS.len(), "NAME=PERIOD")? {
         let name = collector(&name)?;
-        let most = period_max(name).unwrap_or(EVERY_MAX);
-        let range = PERIOD_MIN..=most;
-        let read = |input: Input| input.duration(&range);
-        let period = read(Input::Text(period)).map_err(|e| match most {
-            PUBLISHED_EVERY_MAX => format!("has a period for {name:?} that {e}, for all nodes see what it gives"),
-            _ => format!("has a period for {name:?} that {e}"),
+        let max_period = interval_max(name).unwrap_or(INTERVAL_MAX);
+        let range = PERIOD_MIN..=max_period;
+        let parse = |input: Input| input.duration(&range);
+        let period = parse(Input::String(period)).map_err(|e| match max_period {
+            PUBLISHED_INTERVAL_MAX => format!("entry {name:?} {e} (this collector provides vitals)"),
+            _ => format!("entry {name:?} {e}"),
         })?;
         periods.insert(name.to_string(), period);
     }
     Ok(periods)
 }
 
-/// Labels: `KEY = "VALUE"`.
+/// Parses `KEY = "VALUE"` labels.
 pub(super) fn labels(input: &Input) -> Result<BTreeMap<String, String>, String> {
     let pairs = pairs(input, limits::LABELS_MAX, "KEY=VALUE")?;
     for (key, value) in &pairs {
@@ -91,10 +93,10 @@ pub(super) fn labels(input: &Input) -> Result<BTreeMap<String, String>, String> 
             || !key.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
         {
             let key: String = key.chars().take(40).collect();
-            return Err(format!("has a label {key:?}: a key is 1 to {LABEL_KEY_BYTES_MAX} letters, digits, dots and dashes"));
+            return Err(format!("key {key:?} must be 1 to {LABEL_KEY_BYTES_MAX} letters, digits, dots, dashes or underscores"));
         }
         if value.len() > limits::FACT_TEXT_BYTES_MAX {
-            return Err(format!("has a value for {key:?} longer than {} bytes", limits::FACT_TEXT_BYTES_MAX));
+            return Err(format!("entry {key:?} is longer than {} bytes", limits::FACT_TEXT_BYTES_MAX));
         }
     }
     Ok(pairs.into_iter().collect())
@@ -102,78 +104,81 @@ pub(super) fn labels(input: &Input) -> Result<BTreeMap<String, String>, String> 
 
 fn scalar(input: &Input) -> Result<String, String> {
     match input {
-        Input::Text(t) => Ok(t.clone()),
-        Input::Whole(_) | Input::Real(_) | Input::Flag(_) => Ok(input.shown()),
-        _ => Err(format!("must be texts, not {}", input.shown())),
+        Input::String(t) => Ok(t.clone()),
+        Input::Integer(_) | Input::Float(_) | Input::Boolean(_) => Ok(input.describe()),
+        _ => Err(format!("must be strings, not {}", input.describe())),
     }
 }
 
-/// Tables of `topic` and `text`.
+/// Parses `[[notice]]` tables.
 pub(super) fn notices(input: &Input) -> Result<Vec<Notice>, String> {
-    let one = |i: &Input| -> Result<Notice, String> {
-        let mut fields = Fields::of(i, &["topic", "text"])?;
+    let parse_entry = |i: &Input| -> Result<Notice, String> {
+        let mut fields = Fields::new(i, &["topic", "text"])?;
         let (topic, text) = (fields.text("topic", TOPIC_BYTES_MAX)?, fields.text("text", limits::NOTICE_TEXT_BYTES_MAX)?);
         Ok(Notice::new(topic, text))
     };
-    input.list(limits::NOTICES_MAX)?.iter().map(one).collect()
+    input.list(limits::NOTICES_MAX)?.iter().map(parse_entry).collect()
 }
 
-/// An attribute that a node publishes besides the built-in vitals.
+/// A metric that a node publishes in addition to the built-in vitals.
 #[derive(Clone, PartialEq, Debug)]
-pub struct OwnVital {
-    /// What is published.
+pub struct VitalConfig {
+    /// Name, unit and quantiser.
     pub published: CustomVital,
-    /// The file that begins with its value; `None`: a collector gives it.
+    /// A file whose contents start with the value, or `None` if a collector provides it.
     pub file: Option<PathBuf>,
-    /// Turns the file's number into the base unit.
+    /// Multiplier that converts the number in the file to the base unit.
     pub factor: f64,
 }
 
-/// Tables of `attribute`, `unit`, where the value is not a ratio or a small count `floor`, and where no collector gives it
-/// `file` and perhaps `factor`.
-pub(super) fn vitals(input: &Input) -> Result<Vec<OwnVital>, String> {
-    let one = |i: &Input| -> Result<OwnVital, String> {
-        let mut fields = Fields::of(i, &["attribute", "unit", "floor", "file", "factor"])?;
-        let name = fields.text("attribute", limits::ATTRIBUTE_NAME_BYTES_MAX)?;
+/// Parses `[[vital]]` tables.
+pub(super) fn vitals(input: &Input) -> Result<Vec<VitalConfig>, String> {
+    let parse_entry = |i: &Input| -> Result<VitalConfig, String> {
+        let mut fields = Fields::new(i, &["metric", "unit", "floor", "file", "factor"])?;
+        let name = fields.text("metric", limits::METRIC_NAME_BYTES_MAX)?;
         if peermon_model::vitals::find(&name).is_some() {
-            return Err(format!("names {name:?}, which every node publishes anyway"));
+            return Err(format!("{name:?} is already a built-in vital"));
         }
+
         let unit = fields.text("unit", 16)?;
         let unit = *UNITS.iter().find(|u| u.name() == unit).ok_or_else(|| {
             let known: Vec<_> = UNITS.iter().map(|u| u.name()).collect();
-            format!("has a unit {unit:?}; units are {}", known.join(", "))
+            format!("has unknown unit {unit:?}; expected one of {}", known.join(", "))
         })?;
+
         let floor = fields.number("floor")?;
         let quantiser = match (unit, floor) {
-            (_, Some(floor)) if floor <= 0.0 => return Err(format!("has a floor of {floor}; it must be above 0")),
+            (_, Some(floor)) if floor <= 0.0 => return Err(format!("floor must be greater than 0, not {floor}")),
             (_, Some(floor)) => Quantiser::Log { floor },
             (Unit::Ratio, None) => Quantiser::Ratio,
             (Unit::Count | Unit::Celsius, None) => Quantiser::Count,
-            (_, None) => return Err(format!("needs a floor for {name:?}: the smallest value in {} told from zero", unit.name())),
+            (_, None) => return Err(format!("{name:?} requires `floor`, the smallest non-zero value in {}", unit.name())),
         };
-        let file = fields.find("file").map(Input::path).transpose().map_err(|e| format!("has a file that {e}"))?.flatten();
+
+        let file = fields.find("file").map(Input::path).transpose().map_err(|e| format!("file {e}"))?.flatten();
         if let Some(f) = file.as_ref().filter(|f| !f.is_absolute()) {
-            return Err(format!("has a file {:?} for {name:?}; name it from / on", f.display().to_string()));
+            return Err(format!("file {:?} for {name:?} must be an absolute path", f.display().to_string()));
         }
         let factor = match (fields.number("factor")?, &file) {
-            (Some(_), None) => return Err(format!("has a factor for {name:?}, but no file that it would apply to")),
+            (Some(_), None) => return Err(format!("{name:?} sets `factor` without `file`")),
             (factor, _) => factor.unwrap_or(1.0),
         };
-        Ok(OwnVital { published: CustomVital { name: name.into(), unit, quantiser }, file, factor })
+
+        Ok(VitalConfig { published: CustomVital { name: name.into(), unit, quantiser }, file, factor })
     };
-    input.list(limits::CUSTOM_VITALS_MAX)?.iter().map(one).collect()
+    input.list(limits::CUSTOM_VITALS_MAX)?.iter().map(parse_entry).collect()
 }
 
-/// The named values of one table.
+/// The fields of one TOML table.
 struct Fields<'a>(&'a [(String, Input)]);
 
 impl<'a> Fields<'a> {
-    fn of(input: &'a Input, known: &[&str]) -> Result<Self, String> {
+    fn new(input: &'a Input, known: &[&str]) -> Result<Self, String> {
         let Input::Table(pairs) = input else {
-            return Err(format!("must hold tables with {}, not {}", known.join(", "), input.shown()));
+            return Err(format!("must be a list of tables with the fields {}, not {}", known.join(", "), input.describe()));
         };
         match pairs.iter().find(|(k, _)| !known.contains(&k.as_str())) {
-            Some((k, _)) => Err(format!("knows no {k:?}; it takes {}", known.join(", "))),
+            Some((k, _)) => Err(format!("has unknown field {k:?}; expected one of {}", known.join(", "))),
             None => Ok(Fields(pairs)),
         }
     }
@@ -185,12 +190,12 @@ impl<'a> Fields<'a> {
     fn text(&mut self, key: &str, bytes_max: usize) -> Result<String, String> {
         let text = self
             .find(key)
-            .ok_or_else(|| format!("needs {key:?} in each table"))?
+            .ok_or_else(|| format!("requires {key:?} in each table"))?
             .text()
-            .map_err(|e| format!("has a {key} that {e}"))?;
+            .map_err(|e| format!("{key} {e}"))?;
         if text.is_empty() || text.len() > bytes_max || text.chars().any(char::is_control) {
             return Err(format!(
-                "has a {key} that must be 1 to {bytes_max} printable bytes, not {:?}",
+                "{key} must be 1 to {bytes_max} bytes without control characters, not {:?}",
                 text.chars().take(100).collect::<String>()
             ));
         }
@@ -198,6 +203,6 @@ impl<'a> Fields<'a> {
     }
 
     fn number(&mut self, key: &str) -> Result<Option<f64>, String> {
-        self.find(key).map(Input::real).transpose().map_err(|e| format!("has a {key} that {e}"))
+        self.find(key).map(Input::float).transpose().map_err(|e| format!("{key} {e}"))
     }
 }

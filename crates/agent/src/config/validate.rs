@@ -1,42 +1,48 @@
-//! What no option can check alone.
+//! Validation of the merged configuration.
 
 use super::{Config, ConfigError};
 use std::time::Duration;
 
-/// The protocol counts periods in 64ths of a second.
+/// The protocol encodes periods in units of 1/64 s.
 const PERIOD_STEP: Duration = Duration::from_nanos(1_000_000_000 / 64);
 
-pub(super) fn check(c: &Config) -> Result<(), ConfigError> {
-    let wrong = |text: String| Err(ConfigError::Contradiction(text));
-    if c.gossip.listen.is_empty() {
-        return wrong("gossip.listen names no address, so nobody could reach this node; leave it out for the default".into());
+pub(super) fn check(config: &Config) -> Result<(), ConfigError> {
+    let invalid = |message: String| Err(ConfigError::Invalid(message));
+    if config.gossip.listen.is_empty() {
+        return invalid("gossip.listen is empty; add an address or omit the option to use the default".into());
     }
-    if !c.period.as_nanos().is_multiple_of(PERIOD_STEP.as_nanos()) {
-        return wrong(format!("period is {:?}; it must be a multiple of 15.625 ms (1/64 s), e.g. 500ms, 1s, 2s", c.period));
+
+    if !config.period.as_nanos().is_multiple_of(PERIOD_STEP.as_nanos()) {
+        return invalid(format!("period is {:?}; it must be a multiple of 15.625 ms (1/64 s), e.g. 500ms, 1s, 2s", config.period));
     }
-    if c.gossip.hide_after >= c.gossip.remove_after {
-        return wrong(
-            "gossip.hide_after must be shorter than gossip.remove_after: a forgotten node cannot be shown again".into(),
+
+    if config.gossip.hide_after >= config.gossip.remove_after {
+        return invalid(
+            "gossip.hide_after must be shorter than gossip.remove_after".into(),
         );
     }
-    if let Some(http) = c.api.http
+
+    if let Some(http) = config.api.http
         && !http.ip().is_loopback()
-        && c.api.token_file.is_none()
+        && config.api.token_file.is_none()
     {
-        return wrong(format!(
-            "api.http is {http}, which others can reach; give api.token_file (--token-file) too, or listen on 127.0.0.1"
+        return invalid(format!(
+            "api.http ({http}) is reachable from other hosts; set api.token_file (--token-file) or listen on 127.0.0.1"
         ));
     }
-    if let Some(a) = c.gossip.advertise.iter().find(|a| a.ip().is_unspecified() || a.port() == 0) {
-        return wrong(format!("gossip.advertise holds {a}, which nobody can send to; name an address and a port"));
+
+    if let Some(a) = config.gossip.advertise.iter().find(|a| a.ip().is_unspecified() || a.port() == 0) {
+        return invalid(format!("gossip.advertise requires a specific address and port, not {a}"));
     }
-    if !c.dns.listen.is_empty() && c.dns.zone.is_empty() {
-        return wrong("dns.listen names an address, but dns.zone no zone to answer for, such as \"cluster.example.org\"".into());
+
+    if !config.dns.listen.is_empty() && config.dns.zone.is_empty() {
+        return invalid("dns.listen requires dns.zone, such as \"cluster.example.org\"".into());
     }
+
     if let Some(v) =
-        c.vitals.iter().enumerate().find(|(i, v)| c.vitals[..*i].iter().any(|w| w.published.name == v.published.name))
+        config.vitals.iter().enumerate().find(|(i, v)| config.vitals[..*i].iter().any(|w| w.published.name == v.published.name))
     {
-        return wrong(format!("vital names {:?} twice", v.1.published.name));
+        return invalid(format!("vital {:?} is defined twice", v.1.published.name));
     }
     Ok(())
 }

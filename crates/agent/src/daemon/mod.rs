@@ -1,8 +1,8 @@
 use crate::clock;
 use crate::config::Config;
-use crate::letter::{ANSWER_WAIT, Letter, ReloadError, reply};
-use crate::run::{self, StartError};
-use crate::service::Answers;
+use crate::message::{REPLY_TIMEOUT, Message, ReloadError, reply_channel};
+use crate::event_loop::{self, StartError};
+use crate::service::LocalService;
 use crate::shared::Shared;
 use peermon_api::Local;
 use std::net::SocketAddr;
@@ -10,12 +10,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 
-/// Stack of the loop's thread: it goes some ten calls deep and holds one datagram.
+/// Stack size of the event loop, which has shallow calls and one datagram buffer.
 const STACK_BYTES: usize = 512 * 1024;
 
-/// A running daemon. Several may run in one process, each with its own state directory and ports.
+/// A running daemon. Several can share a process if they use separate state directories and ports.
 ///
-/// Dropping it stops the loop without saying so to the cluster, as a crash would.
+/// Dropping it stops the daemon without notifying the cluster, so peers see a crash. Use
+/// [`Daemon::stop`] to leave gracefully.
 #[derive(Debug)]
 pub struct Daemon {
     shared: Arc<Shared>,
@@ -23,77 +24,81 @@ pub struct Daemon {
 }
 
 impl Daemon {
-    /// Opens everything and starts the loop.
+    /// Starts the daemon on background threads.
     ///
     /// # Errors
-    /// If the state directory, a socket or a trace cannot be used. Nothing is left running.
+    ///
+    /// Fails if the state directory, a socket or the sample source cannot be opened. Nothing is
+    /// left running.
     pub fn start(config: Config) -> Result<Self, StartError> {
-        let (the_loop, shared) = run::start(config)?;
-        let thread = std::thread::Builder::new().name("peermon".into()).stack_size(STACK_BYTES).spawn(move || the_loop.run());
-        let thread = thread.map_err(|source| StartError::System { what: "start the loop's thread", source })?;
+        let (event_loop, shared) = event_loop::start(config)?;
+        let thread = std::thread::Builder::new().name("peermon".into()).stack_size(STACK_BYTES).spawn(move || event_loop.run());
+        let thread = thread.map_err(|source| StartError::System { operation: "start the event loop thread", source })?;
         Ok(Daemon { shared, thread: Some(thread) })
     }
 
-    /// What it answers; it may be asked from any thread, as long as anybody holds it.
+    /// Returns a thread-safe handle to the daemon's API. The handle may outlive the daemon.
     pub fn service(&self) -> Arc<dyn Local> {
-        Arc::new(Answers(Arc::clone(&self.shared)))
+        Arc::new(LocalService(Arc::clone(&self.shared)))
     }
 
-    /// Where it receives gossip.
+    /// Returns the local addresses of the gossip sockets.
     pub fn addresses(&self) -> Vec<SocketAddr> {
-        self.shared.health.load().listen.clone()
+        self.shared.status.load().listen.clone()
     }
 
-    /// The API is being served there (`http://...`, socket paths): shown by `status`, and the service manager is told that
-    /// the daemon is ready.
-    pub fn serving(&self, api: Vec<String>) {
+    /// Records the API endpoints (URLs and socket paths) for `peermon status` and reports readiness
+    /// to systemd.
+    pub fn notify_ready(&self, api: Vec<String>) {
         self.shared.api.store(Arc::new(api));
-        self.shared.post.send(Letter::Serving);
+        self.shared.sender.try_send(Message::Serving);
     }
 
-    /// A face that counts something by itself: `status` shows that too.
-    pub fn counting(&self, counts: impl Fn() -> Vec<(&'static str, u64)> + Send + 'static) {
-        let mut all = self.shared.counting.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        all.push(crate::shared::Counting(Box::new(counts)));
+    /// Adds a frontend's counters to `peermon status`.
+    pub fn register_counters(&self, counts: impl Fn() -> Vec<(&'static str, u64)> + Send + 'static) {
+        let mut sources = self.shared.counter_sources.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        sources.push(crate::shared::CounterSource(Box::new(counts)));
     }
 
-    /// Reads configuration and keys again, as SIGHUP does.
+    /// Reloads the configuration and cluster keys, as SIGHUP does. Blocks for up to 5 s.
     ///
     /// # Errors
-    /// If either is wrong; what was in use stays.
+    ///
+    /// Fails if the daemon does not respond, or if the configuration or keys are invalid, in which
+    /// case the current ones remain in use.
     pub fn reload(&self) -> Result<(), ReloadError> {
-        let (to, from) = reply();
-        if !self.shared.post.send(Letter::Reload(to)) {
-            return Err(ReloadError::Gone);
+        let (reply_tx, reply_rx) = reply_channel();
+        if !self.shared.sender.try_send(Message::Reload(reply_tx)) {
+            return Err(ReloadError::NoResponse);
         }
-        from.recv_timeout(ANSWER_WAIT).unwrap_or(Err(ReloadError::Gone))
+        reply_rx.recv_timeout(REPLY_TIMEOUT).unwrap_or(Err(ReloadError::NoResponse))
     }
 
-    /// Waits until it ends, by a signal or because another thread stopped it.
+    /// Blocks until the daemon is stopped by a signal or a [`StopHandle`].
     pub fn wait(mut self) {
         self.join();
     }
 
-    /// Whether it has ended.
-    pub fn ended(&self) -> bool {
-        self.shared.ended.load(Ordering::Acquire)
+    /// Returns whether the event loop has exited.
+    pub fn is_stopped(&self) -> bool {
+        self.shared.stopped.load(Ordering::Acquire)
     }
 
-    /// Says to the cluster that this node leaves, and ends: within a third of a second.
+    /// Leaves the cluster and blocks until the daemon has stopped, normally for about 300 ms.
     pub fn stop(mut self) {
         self.send_stop(true);
         self.join();
     }
 
-    /// Something that can stop it from another thread while one waits.
-    pub fn stopper(&self) -> Stopper {
-        Stopper(Arc::clone(&self.shared))
+    /// Returns a handle for stopping the daemon from another thread.
+    pub fn stop_handle(&self) -> StopHandle {
+        StopHandle(Arc::clone(&self.shared))
     }
 
     fn send_stop(&self, leave: bool) {
-        // A full mailbox empties within milliseconds.
-        let until = clock::now() + ANSWER_WAIT;
-        while !self.ended() && !self.shared.post.send(Letter::Stop { leave }) && clock::now() < until {
+        // Spinning is acceptable because a full mailbox drains within milliseconds.
+        let deadline = clock::now() + REPLY_TIMEOUT;
+        while !self.is_stopped() && !self.shared.sender.try_send(Message::Stop { leave }) && clock::now() < deadline {
             std::thread::yield_now();
         }
     }
@@ -102,7 +107,7 @@ impl Daemon {
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
-            tracing::error!("the loop has panicked");
+            tracing::error!("the event loop panicked");
         }
     }
 }
@@ -116,14 +121,14 @@ impl Drop for Daemon {
     }
 }
 
-/// Stops a daemon that another thread waits for.
+/// Stops a [`Daemon`] from another thread.
 #[derive(Clone, Debug)]
-pub struct Stopper(Arc<Shared>);
+pub struct StopHandle(Arc<Shared>);
 
-impl Stopper {
-    /// Asks it to leave and end; asked twice, it ends at once.
+impl StopHandle {
+    /// Requests a graceful shutdown without blocking. A second call stops the daemon immediately.
     pub fn stop(&self) {
-        self.0.post.send(Letter::Stop { leave: true });
+        self.0.sender.try_send(Message::Stop { leave: true });
     }
 }
 

@@ -1,47 +1,47 @@
-//! Real daemons on loopback: real sockets, real clock, real collectors, in one process.
+//! Tests that run several daemons in one process, with loopback sockets and real collectors.
 
 use super::*;
-use crate::config::{Places, Seed};
-use crate::testing::Dir;
+use crate::config::{DefaultPaths, Seed};
+use crate::testing::TempDir;
 use peermon_api::{
-    BestQuery, ChooseRequest, ClaimRequest, ClaimTerms, Error, Fold, JoinRequest, NextEvent, NodeView, NodesQuery, SeriesQuery,
+    BestQuery, ChooseRequest, ClaimRequest, ClaimTerms, Error, Aggregation, JoinRequest, NextEvent, NodeView, NodesQuery, SeriesQuery,
     State,
 };
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// How long a test waits for a state before it fails: many times what a loaded machine needs.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// Timeout for reaching a state, generous enough for a loaded machine.
+const TIMEOUT: Duration = Duration::from_secs(30);
 const PERIOD: Duration = Duration::from_millis(250);
 
-/// Some machines' places below one directory.
-struct Lab(Dir);
+/// A set of daemons whose state directories share a temporary parent.
+struct TestCluster(TempDir);
 
-impl Lab {
+impl TestCluster {
     fn new() -> Self {
-        Lab(Dir::new())
+        TestCluster(TempDir::new())
     }
 
     fn state_dir(&self, name: &str) -> PathBuf {
         self.0.path().join(name)
     }
 
-    /// A daemon's configuration: loopback only, a cluster key that all of a lab share.
+    /// Returns a loopback-only configuration with the shared cluster key.
     fn config(&self, name: &str) -> Config {
         let dir = self.state_dir(name);
-        let places = Places { config: dir.join("peermon.toml"), socket: dir.join("socket"), state_dir: dir };
-        let mut config = Config::defaults(&places);
-        config.name = Some(name.parse().expect("a name"));
+        let paths = DefaultPaths { config: dir.join("peermon.toml"), socket: dir.join("socket"), state_dir: dir };
+        let mut config = Config::defaults(&paths);
+        config.name = Some(name.parse().expect("valid name"));
         config.period = PERIOD;
-        config.gossip.listen = vec!["127.0.0.1:0".parse().expect("an address")];
+        config.gossip.listen = vec!["127.0.0.1:0".parse().expect("valid address")];
         config.discovery.enabled = false;
-        // What this machine's probes find is none of these tests' business.
+        // Results must not depend on the health of the test host.
         config.probes.without = vec!["all".into()];
         config.cluster_key_file = Some(self.key_file());
         config
     }
 
-    /// The same as flags beside a configuration file, which a reload reads again.
+    /// Returns the settings of `config` as overrides, for tests that reload `file`.
     fn flags(&self, name: &str, file: &Path) -> crate::Overrides {
         let mut flags = crate::Overrides::default();
         flags.config = Some(file.into());
@@ -66,416 +66,446 @@ impl Lab {
 
     fn start(&self, name: &str, seeds: &[&Daemon]) -> Daemon {
         let mut config = self.config(name);
-        config.join = seeds.iter().flat_map(|d| d.addresses()).map(Seed::Address).collect();
+        config.join = seeds.iter().flat_map(|daemon| daemon.addresses()).map(Seed::Address).collect();
         Daemon::start(config).expect(name)
     }
 }
 
 fn write_secret(path: &Path, text: &str) {
     use std::os::unix::fs::PermissionsExt;
-    std::fs::write(path, text).expect("written");
-    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).expect("ours");
+    std::fs::write(path, text).expect("write file");
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).expect("set permissions");
 }
 
-/// Waits until `state` gives something; `what` names it should that never happen.
-fn wait_for<T>(what: &str, mut state: impl FnMut() -> Option<T>) -> T {
-    let until = Instant::now() + PATIENCE;
+/// Calls `poll` until it returns `Some`. Panics after [`TIMEOUT`].
+fn wait_for<T>(description: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        if let Some(t) = state() {
+        if let Some(t) = poll() {
             return t;
         }
-        assert!(Instant::now() < until, "{what}: not within {PATIENCE:?}");
+        assert!(Instant::now() < deadline, "timed out after {TIMEOUT:?} waiting for: {description}");
         std::thread::sleep(Duration::from_millis(10));
     }
 }
 
-fn node(d: &Daemon, name: &str) -> Option<NodeView> {
-    d.service().nodes(&NodesQuery { all: true, ..NodesQuery::default() }).expect("answered").into_iter().find(|n| n.name == name)
+fn node(daemon: &Daemon, name: &str) -> Option<NodeView> {
+    daemon.service().nodes(&NodesQuery { all: true, ..NodesQuery::default() }).expect("request succeeds").into_iter().find(|n| n.name == name)
 }
 
-/// Waits until `d` sees the node of that name in that state.
-fn sees(d: &Daemon, name: &str, state: State) -> NodeView {
-    wait_for(&format!("{name} is {state:?}"), || node(d, name).filter(|n| n.state == state))
+/// Waits until `daemon` reports the named node in `state`.
+fn wait_for_state(daemon: &Daemon, name: &str, state: State) -> NodeView {
+    wait_for(&format!("{name} is {state:?}"), || node(daemon, name).filter(|n| n.state == state))
 }
 
-fn counter(d: &Daemon, name: &str) -> u64 {
-    d.service().status().expect("answered").counters.get(name).copied().unwrap_or(0)
+fn counter(daemon: &Daemon, name: &str) -> u64 {
+    daemon.service().status().expect("request succeeds").counters.get(name).copied().unwrap_or(0)
 }
 
 #[test]
-fn daemons_see_each_other_and_answer() {
-    let lab = Lab::new();
-    let a = lab.start("a", &[]);
-    let b = lab.start("b", &[&a]);
-    let c = lab.start("c", &[&a]);
-    for d in [&a, &b, &c] {
+fn daemons_form_cluster_and_serve_requests() {
+    let cluster = TestCluster::new();
+    let a = cluster.start("a", &[]);
+    let b = cluster.start("b", &[&a]);
+    let c = cluster.start("c", &[&a]);
+
+    for daemon in [&a, &b, &c] {
         for name in ["a", "b", "c"] {
-            let n = wait_for(name, || node(d, name).filter(|n| n.state == State::Alive && n.vitals.contains_key("cpu.busy")));
+            let n = wait_for(name, || node(daemon, name).filter(|n| n.state == State::Alive && n.vitals.contains_key("cpu.busy")));
             assert!(n.facts.contains_key("cpu.threads") && n.facts.contains_key("mem.total"), "{:?}", n.facts);
-            assert!(n.age_seconds.expect("a row has come") < PATIENCE.as_secs_f64());
+            assert!(n.age_seconds.expect("a row was received") < TIMEOUT.as_secs_f64());
         }
-        let best = wait_for("three best", || {
+
+        let best = wait_for("three eligible nodes", || {
             let q = BestQuery { n: 10, explain: true, ..BestQuery::default() };
-            let answer = d.service().best(&q).expect("answered");
-            (answer.best.len() == 3 || answer.left_out.iter().any(|l| l.reason.contains("system"))).then_some(answer)
+            let response = daemon.service().best(&q).expect("request succeeds");
+            (response.best.len() == 3 || response.left_out.iter().any(|l| l.reason.contains("system"))).then_some(response)
         });
         assert!(best.best.iter().all(|n| n.address == "127.0.0.1" && n.score > 0.0), "{best:?}");
-        let status = wait_for("status", || Some(d.service().status().expect("answered")).filter(|s| s.links.len() == 2));
+
+        let status = wait_for("status", || Some(daemon.service().status().expect("request succeeds")).filter(|s| s.links.len() == 2));
         assert_eq!(status.nodes["alive"], 3);
         assert_eq!(status.listen.len(), 1);
         assert!(status.resident_bytes.is_some() && !status.collectors.is_empty());
-        assert!(status.counters["peermon.loop.turns"] > 0 && status.counters.contains_key("gossip.dropped.replayed"));
-        d.service().ready().expect("ready");
-        let (samples, _) = d.service().samples().expect("a round");
+        assert!(status.counters["peermon.loop.iterations"] > 0 && status.counters.contains_key("gossip.dropped.replayed"));
+        daemon.service().ready().expect("ready");
+        let (samples, _) = daemon.service().samples().expect("samples are available");
         assert!(samples.value("peermon.loop.delay").is_some() && samples.value("load.1").is_some());
     }
-    assert!(a.service().node("b").expect("there").name == "b");
-    assert!(matches!(a.service().node("nobody"), Err(Error::NotFound(_))));
-    assert!(a.service().catalogue().find("gossip.rx.bytes").is_some());
+
+    assert!(a.service().node("b").expect("entry exists").name == "b");
+    assert!(matches!(a.service().node("missing"), Err(Error::NotFound(_))));
+    assert!(a.service().registry().find("gossip.rx.bytes").is_some());
 }
 
 #[test]
-fn a_daemon_tells_the_parts_of_its_machine() {
-    let lab = Lab::new();
-    let a = lab.start("a", &[]);
-    let asked = || a.shared.asked.load(std::sync::atomic::Ordering::Relaxed);
-    let before = asked();
-    a.service().usage().expect("answered");
-    assert_eq!(asked(), before, "what processes use is known anyway");
-    let parts = wait_for("shares of processors", || {
-        let parts = a.service().parts().expect("answered");
-        let complete = parts.cores.iter().any(|c| c.busy.is_some() && c.system.is_some() && c.iowait.is_some());
-        (complete && !parts.name.is_empty()).then_some(parts)
+fn reports_device_statistics() {
+    let cluster = TestCluster::new();
+    let a = cluster.start("a", &[]);
+    let last_read = || a.shared.samples_read_at.load(std::sync::atomic::Ordering::Relaxed);
+    let before = last_read();
+    a.service().processes().expect("request succeeds");
+    assert_eq!(last_read(), before, "listing processes should not count as reading samples");
+
+    let devices = wait_for("per-CPU usage", || {
+        let devices = a.service().devices().expect("request succeeds");
+        let complete = devices.cpus.iter().any(|c| c.busy.is_some() && c.system.is_some() && c.iowait.is_some());
+        (complete && !devices.name.is_empty()).then_some(devices)
     });
-    assert!(asked() > before, "who can wait looks more often from now on");
-    let stat = std::fs::read_to_string("/proc/stat").expect("a kernel");
-    let cores = stat.lines().filter(|l| l.starts_with("cpu") && !l.starts_with("cpu ")).count();
-    assert_eq!((parts.name.as_str(), parts.cores.len()), ("a", cores));
-    assert!(parts.age_seconds >= 0.0 && parts.age_seconds < PATIENCE.as_secs_f64());
-    let (total, available) = (parts.memory.total.expect("known"), parts.memory.available.expect("known"));
-    assert!(available > 0 && available < total && parts.memory.cached.is_some(), "{:?}", parts.memory);
-    let lo = parts.interfaces.iter().find(|i| i.name == "lo").expect("every machine has one");
+    assert!(last_read() > before, "listing devices should count as reading samples");
+
+    let stat = std::fs::read_to_string("/proc/stat").expect("/proc is mounted");
+    let cpus = stat.lines().filter(|l| l.starts_with("cpu") && !l.starts_with("cpu ")).count();
+    assert_eq!((devices.name.as_str(), devices.cpus.len()), ("a", cpus));
+    assert!(devices.age_seconds >= 0.0 && devices.age_seconds < TIMEOUT.as_secs_f64());
+    let (total, available) = (devices.memory.total.expect("value is present"), devices.memory.available.expect("value is present"));
+    assert!(available > 0 && available < total && devices.memory.cached.is_some(), "{:?}", devices.memory);
+    let lo = devices.interfaces.iter().find(|i| i.name == "lo").expect("loopback interface exists");
     assert!(lo.received.is_some() && lo.sent.is_some() && lo.drops.is_some() && lo.received_bytes.is_some(), "{lo:?}");
-    assert!(parts.file_systems.iter().all(|f| f.point.starts_with('/') && !f.kind.is_empty()), "{:?}", parts.file_systems);
+    assert!(devices.file_systems.iter().all(|f| f.mountpoint.starts_with('/') && !f.kind.is_empty()), "{:?}", devices.file_systems);
 }
 
-/// Whoever can wait does so as long as the budget is passed, and the daemon says so.
 #[test]
-fn a_budget_that_is_passed_is_told() {
-    let lab = Lab::new();
-    let mut config = lab.config("a");
-    // Nothing runs for so little.
+fn exceeding_cpu_budget_throttles_collectors() {
+    let cluster = TestCluster::new();
+    let mut config = cluster.config("a");
+    // This budget is impossible to meet.
     config.cpu_budget = Some(1e-6);
     let a = Daemon::start(config).expect("a");
-    let status = || a.service().status().expect("answered");
-    let held = wait_for("stretched", || Some(status()).filter(|s| s.budget.stretch > 1.0));
-    assert!(held.budget.why.as_deref().is_some_and(|w| w.contains("its budget is 0.0001 %")), "{:?}", held.budget);
-    let slow = |s: &peermon_api::Status, name: &str| s.collectors.iter().find(|c| c.name == name).expect("it runs").every_seconds;
-    let held = wait_for("collectors wait", || Some(status()).filter(|s| slow(s, "processes") >= PERIOD.as_secs_f64() * 2.0));
-    assert_eq!(slow(&held, "cpu"), PERIOD.as_secs_f64());
-    let (samples, _) = a.service().samples().expect("a round");
-    assert!(samples.value("self.stretch").is_some_and(|s| s > 1.0) && samples.value("self.cpu.budget") == Some(1e-6));
+
+    let status = || a.service().status().expect("request succeeds");
+    let throttled = wait_for("throttling", || Some(status()).filter(|s| s.budget.slowdown > 1.0));
+    assert!(throttled.budget.reason.as_deref().is_some_and(|w| w.contains("the budget is 0.0001%")), "{:?}", throttled.budget);
+    let interval = |s: &peermon_api::Status, name: &str| s.collectors.iter().find(|c| c.name == name).expect("collector is enabled").interval_seconds;
+
+    let throttled = wait_for("longer collector intervals", || Some(status()).filter(|s| interval(s, "processes") >= PERIOD.as_secs_f64() * 2.0));
+    assert_eq!(interval(&throttled, "cpu"), PERIOD.as_secs_f64());
+    let (samples, _) = a.service().samples().expect("samples are available");
+    assert!(samples.value("self.slowdown").is_some_and(|s| s > 1.0) && samples.value("self.cpu.budget") == Some(1e-6));
 }
 
 #[test]
-fn a_crash_is_down_a_goodbye_is_left_and_a_restart_is_a_new_life() {
-    let lab = Lab::new();
-    let a = lab.start("a", &[]);
-    let events = a.service().events().expect("a stream");
-    let (b, c) = (lab.start("b", &[&a]), lab.start("c", &[&a]));
-    let first = sees(&a, "b", State::Alive).incarnation;
-    sees(&a, "c", State::Alive);
-    sees(&c, "b", State::Alive);
-    // Dropped, it says nothing.
+fn crash_leave_and_restart_update_membership() {
+    let cluster = TestCluster::new();
+    let a = cluster.start("a", &[]);
+    let events = a.service().events().expect("subscribe to events");
+    let (b, c) = (cluster.start("b", &[&a]), cluster.start("c", &[&a]));
+    let first = wait_for_state(&a, "b", State::Alive).incarnation;
+    wait_for_state(&a, "c", State::Alive);
+    wait_for_state(&c, "b", State::Alive);
+
+    // Dropping a daemon simulates a crash.
     drop(b);
-    sees(&a, "b", State::Down);
-    sees(&c, "b", State::Down);
-    let offered = a.service().best(&BestQuery { n: 9, explain: true, ..BestQuery::default() }).expect("answered");
-    assert!(offered.best.iter().all(|n| n.name != "b") && offered.left_out.iter().any(|l| l.name == "b"), "{offered:?}");
+    wait_for_state(&a, "b", State::Down);
+    wait_for_state(&c, "b", State::Down);
+    let placement = a.service().best(&BestQuery { n: 9, explain: true, ..BestQuery::default() }).expect("request succeeds");
+    assert!(placement.best.iter().all(|n| n.name != "b") && placement.left_out.iter().any(|l| l.name == "b"), "{placement:?}");
+
     c.stop();
-    sees(&a, "c", State::Left);
-    let b = lab.start("b", &[&a]);
-    wait_for("b lives again", || node(&a, "b").filter(|n| n.state == State::Alive && n.incarnation > first));
-    sees(&b, "a", State::Alive);
-    let mut told = Vec::new();
+    wait_for_state(&a, "c", State::Left);
+
+    let b = cluster.start("b", &[&a]);
+    wait_for("a new incarnation of b", || node(&a, "b").filter(|n| n.state == State::Alive && n.incarnation > first));
+    wait_for_state(&b, "a", State::Alive);
+
+    let mut received = Vec::new();
     while let NextEvent::Event(e) = events.next(Duration::ZERO) {
         if let peermon_api::Event::Member { name, state, .. } = e {
-            told.push((name, state));
+            received.push((name, state));
         }
     }
     for expected in [("b", State::Alive), ("b", State::Down), ("c", State::Left)] {
-        assert!(told.iter().any(|(n, s)| (n.as_str(), *s) == expected), "{expected:?} is not in {told:?}");
+        assert!(received.iter().any(|(n, s)| (n.as_str(), *s) == expected), "{expected:?} is not in {received:?}");
     }
+
     let service = a.service();
     a.stop();
-    assert_eq!(events.next(Duration::ZERO), NextEvent::Ended);
+    assert_eq!(events.next(Duration::ZERO), NextEvent::Closed);
     assert!(service.ready().is_err());
     assert!(matches!(service.invite(), Err(Error::Unavailable(_))));
 }
 
 #[test]
-fn who_hears_of_a_change_finds_it_in_the_table() {
-    let lab = Lab::new();
-    let a = lab.start("a", &[]);
-    let events = a.service().events().expect("a stream");
-    let mut b = Some(lab.start("b", &[&a]));
-    let until = Instant::now() + PATIENCE;
-    let mut told = Vec::new();
-    while told.last() != Some(&State::Down) {
-        assert!(Instant::now() < until, "b is not told to be down, only {told:?}");
+fn snapshot_is_updated_before_event_is_sent() {
+    let cluster = TestCluster::new();
+    let a = cluster.start("a", &[]);
+    let events = a.service().events().expect("subscribe to events");
+    let mut b = Some(cluster.start("b", &[&a]));
+
+    let deadline = Instant::now() + TIMEOUT;
+    let mut received = Vec::new();
+    while received.last() != Some(&State::Down) {
+        assert!(Instant::now() < deadline, "no down event for b; received {received:?}");
         match events.next(Duration::from_millis(100)) {
             NextEvent::Event(peermon_api::Event::Member { name, state, .. }) if name == "b" => {
-                let found = node(&a, "b").expect("there").state;
-                let rank = |s| [State::Alive, State::Suspect, State::Down].iter().position(|of| *of == s);
-                assert!(rank(found) >= rank(state), "told {state:?}, found {found:?}");
-                told.push(state);
-                // Dropped, it says nothing any more.
+                let found = node(&a, "b").expect("entry exists").state;
+                let rank = |s| [State::Alive, State::Suspect, State::Down].iter().position(|candidate| *candidate == s);
+                assert!(rank(found) >= rank(state), "event has {state:?}, snapshot has {found:?}");
+                received.push(state);
+                // Dropping a daemon simulates a crash.
                 b = None;
             }
             _ => {}
         }
     }
-    assert!(b.is_none() && told.len() >= 2, "{told:?}");
+    assert!(b.is_none() && received.len() >= 2, "{received:?}");
 }
 
 #[test]
-fn peers_are_remembered_and_found_again_without_seeds() {
-    let lab = Lab::new();
-    let a = lab.start("a", &[]);
-    let b = lab.start("b", &[&a]);
-    sees(&b, "a", State::Alive);
+fn restart_rejoins_through_stored_peers() {
+    let cluster = TestCluster::new();
+    let a = cluster.start("a", &[]);
+    let b = cluster.start("b", &[&a]);
+    wait_for_state(&b, "a", State::Alive);
     b.stop();
-    let b = lab.start("b", &[]);
-    sees(&b, "a", State::Alive);
+    let b = cluster.start("b", &[]);
+    wait_for_state(&b, "a", State::Alive);
 }
 
 #[test]
-fn a_machine_joins_by_token() {
-    let lab = Lab::new();
-    // Each its own cluster, as at a first start.
-    let alone = |name: &str| Daemon::start(Config { cluster_key_file: None, ..lab.config(name) }).expect(name);
-    let (a, b, c) = (alone("a"), alone("b"), alone("c"));
-    let key = |d: &Daemon| d.service().keys().expect("answered")[0].fingerprint.clone();
+fn node_joins_with_token() {
+    let cluster = TestCluster::new();
+    // Without a shared key file, each daemon creates its own cluster.
+    let start_standalone = |name: &str| Daemon::start(Config { cluster_key_file: None, ..cluster.config(name) }).expect(name);
+    let (a, b, c) = (start_standalone("a"), start_standalone("b"), start_standalone("c"));
+    let key = |daemon: &Daemon| daemon.service().keys().expect("request succeeds")[0].fingerprint.clone();
     assert_ne!(key(&a), key(&b));
-    let invitation = a.service().invite().expect("a token");
+
+    let invitation = a.service().invite().expect("create invitation");
     assert_eq!(invitation.addresses, a.addresses().iter().map(ToString::to_string).collect::<Vec<_>>());
-    let join = |d: &Daemon, token: &str, force| {
-        d.service().join(&JoinRequest { token: Some(token.into()), addresses: Vec::new(), force })
+    let join = |daemon: &Daemon, token: &str, force| {
+        daemon.service().join(&JoinRequest { token: Some(token.into()), addresses: Vec::new(), force })
     };
-    let answer = join(&b, &invitation.token, false).expect("joined");
-    assert!(answer.new_cluster && answer.contacting == invitation.addresses, "{answer:?}");
-    sees(&a, "b", State::Alive);
-    sees(&b, "a", State::Alive);
+    let response = join(&b, &invitation.token, false).expect("join succeeds");
+    assert!(response.new_cluster && response.contacting == invitation.addresses, "{response:?}");
+    wait_for_state(&a, "b", State::Alive);
+    wait_for_state(&b, "a", State::Alive);
     assert_eq!(key(&a), key(&b));
-    // The same token again only contacts.
-    assert!(!join(&b, &invitation.token, false).expect("contacted").new_cluster);
-    // Now b has company: going over to c's cluster takes force, and nothing happened without.
-    let other = c.service().invite().expect("a token").token;
+
+    // Reusing the token only contacts the addresses again.
+    assert!(!join(&b, &invitation.token, false).expect("join succeeds").new_cluster);
+
+    // Now that b has a peer, switching clusters requires `force`.
+    let other = c.service().invite().expect("create invitation").token;
     let e = join(&b, &other, false).expect_err("in a cluster").to_string();
     assert!(e.contains("1 other") && e.contains("--force"), "{e}");
-    sees(&a, "b", State::Alive);
-    assert!(join(&b, &other, true).expect("joined").new_cluster);
-    sees(&c, "b", State::Alive);
-    sees(&a, "b", State::Left);
-    assert!(node(&c, "a").is_none(), "the former cluster's members do not come along");
-    // After a restart it is still in the new one.
+    wait_for_state(&a, "b", State::Alive);
+    assert!(join(&b, &other, true).expect("join succeeds").new_cluster);
+    wait_for_state(&c, "b", State::Alive);
+    wait_for_state(&a, "b", State::Left);
+    assert!(node(&c, "a").is_none(), "members of the old cluster should be forgotten");
+
+    // The switch survives a restart.
     b.stop();
-    let b = alone("b");
-    sees(&b, "c", State::Alive);
-    for (token, word) in [("pm1-xyz", "not a token"), ("", "not a token")] {
+    let b = start_standalone("b");
+    wait_for_state(&b, "c", State::Alive);
+
+    for (token, expected) in [("pm1-xyz", "invalid invitation token"), ("", "invalid invitation token")] {
         let e = join(&a, token, false).expect_err(token).to_string();
-        assert!(e.contains(word), "{e}");
+        assert!(e.contains(expected), "{e}");
     }
     let e =
-        a.service().join(&JoinRequest { addresses: vec!["nowhere.lab".into()], ..JoinRequest::default() }).expect_err("a name");
+        a.service().join(&JoinRequest { addresses: vec!["nowhere.lab".into()], ..JoinRequest::default() }).expect_err("host names are rejected");
     assert!(matches!(e, Error::BadRequest(_)), "{e}");
     assert!(matches!(a.service().join(&JoinRequest::default()), Err(Error::BadRequest(_))));
 }
 
 #[test]
-fn another_cluster_key_sees_nothing_and_is_counted() {
-    let lab = Lab::new();
-    let a = lab.start("a", &[]);
-    let mut config = lab.config("stranger");
-    let keys = lab.0.path().join("other.keys");
+fn wrong_cluster_key_is_rejected_and_counted() {
+    let cluster = TestCluster::new();
+    let a = cluster.start("a", &[]);
+    let mut config = cluster.config("outsider");
+    let keys = cluster.0.path().join("other.keys");
     write_secret(&keys, &"7b".repeat(32));
     config.cluster_key_file = Some(keys);
     config.join = a.addresses().into_iter().map(Seed::Address).collect();
-    let stranger = Daemon::start(config).expect("started");
+    let outsider = Daemon::start(config).expect("start daemon");
+
     let dropped = || {
-        let counters = a.service().status().expect("answered").counters;
+        let counters = a.service().status().expect("request succeeds").counters;
         counters.iter().filter(|(k, _)| k.starts_with("gossip.dropped.")).map(|(_, v)| v).sum::<u64>()
     };
-    wait_for("packets of the stranger are counted", || (dropped() >= 3).then_some(()));
-    assert_eq!(a.service().nodes(&NodesQuery::default()).expect("answered").len(), 1);
-    assert_eq!(stranger.service().nodes(&NodesQuery::default()).expect("answered").len(), 1);
+    wait_for("dropped packets", || (dropped() >= 3).then_some(()));
+    assert_eq!(a.service().nodes(&NodesQuery::default()).expect("request succeeds").len(), 1);
+    assert_eq!(outsider.service().nodes(&NodesQuery::default()).expect("request succeeds").len(), 1);
     let waiting = wait_for("the seed is shown as waiting", || {
-        let s = stranger.service().status().expect("answered").seeds_waiting;
+        let s = outsider.service().status().expect("request succeeds").seeds_waiting;
         (!s.is_empty()).then_some(s)
     });
     assert_eq!(waiting, a.addresses().iter().map(ToString::to_string).collect::<Vec<_>>());
 }
 
 #[test]
-fn keys_rotate_and_are_kept() {
-    let lab = Lab::new();
-    let alone = |name: &str, seeds: &[&Daemon]| {
-        let mut config = Config { cluster_key_file: None, ..lab.config(name) };
-        config.join = seeds.iter().flat_map(|d| d.addresses()).map(Seed::Address).collect();
-        std::fs::create_dir_all(&config.state_dir).expect("made");
+fn rotated_key_survives_restart() {
+    let cluster = TestCluster::new();
+    let start_standalone = |name: &str, seeds: &[&Daemon]| {
+        let mut config = Config { cluster_key_file: None, ..cluster.config(name) };
+        config.join = seeds.iter().flat_map(|daemon| daemon.addresses()).map(Seed::Address).collect();
+        std::fs::create_dir_all(&config.state_dir).expect("creation succeeds");
         if !config.state_dir.join("cluster.keys").exists() {
             write_secret(&config.state_dir.join("cluster.keys"), &"11".repeat(32));
         }
         Daemon::start(config).expect(name)
     };
-    let a = alone("a", &[]);
-    let b = alone("b", &[&a]);
-    sees(&a, "b", State::Alive);
-    sees(&b, "a", State::Alive);
-    let before = a.service().keys().expect("answered");
-    assert_eq!((before.len(), before[0].sending, before[0].held_by, before[0].of), (1, true, 2, 2), "{before:?}");
-    let in_the_way = lab.state_dir("a").join("cluster.keys.new/x");
-    std::fs::create_dir_all(&in_the_way).expect("made");
-    let e = a.service().rotate_key().expect_err("it could not be kept").to_string();
+
+    let a = start_standalone("a", &[]);
+    let b = start_standalone("b", &[&a]);
+    wait_for_state(&a, "b", State::Alive);
+    wait_for_state(&b, "a", State::Alive);
+    let before = a.service().keys().expect("request succeeds");
+    assert_eq!((before.len(), before[0].sending, before[0].held_by, before[0].total), (1, true, 2, 2), "{before:?}");
+
+    let obstacle = cluster.state_dir("a").join("cluster.keys.new/x");
+    std::fs::create_dir_all(&obstacle).expect("creation succeeds");
+    let e = a.service().rotate_key().expect_err("key cannot be stored").to_string();
     assert!(e.contains("nothing was changed") && e.contains("cluster.keys"), "{e}");
-    std::fs::remove_dir_all(in_the_way.parent().expect("one")).expect("removed");
-    a.service().rotate_key().expect("begun");
-    for d in [&a, &b] {
+    std::fs::remove_dir_all(obstacle.parent().expect("path has a parent")).expect("removed");
+
+    a.service().rotate_key().expect("start rotation");
+    for daemon in [&a, &b] {
         let keys = wait_for("the new key is used", || {
-            let keys = d.service().keys().expect("answered");
+            let keys = daemon.service().keys().expect("request succeeds");
             (keys.len() == 2 && keys[1].sending && keys[1].held_by == 2).then_some(keys)
         });
         assert_ne!(keys[0].fingerprint, keys[1].fingerprint);
     }
-    let new = a.service().keys().expect("answered")[1].fingerprint.clone();
+
+    let new = a.service().keys().expect("request succeeds")[1].fingerprint.clone();
     b.stop();
-    let b = alone("b", &[]);
-    sees(&b, "a", State::Alive);
-    let keys = b.service().keys().expect("answered");
+    let b = start_standalone("b", &[]);
+    wait_for_state(&b, "a", State::Alive);
+    let keys = b.service().keys().expect("request succeeds");
     assert!(keys.iter().any(|k| k.fingerprint == new && k.sending), "{keys:?}");
 }
 
 #[test]
-fn a_seed_is_found_by_its_name_and_a_reload_takes_another() {
-    let lab = Lab::new();
-    let (a, b) = (lab.start("a", &[]), lab.start("b", &[]));
-    let file = lab.0.path().join("c.toml");
-    let seed = |d: &Daemon| {
-        std::fs::write(&file, format!("join = [\"localhost:{}\"]\n", d.addresses()[0].port())).expect("written");
+fn seed_names_are_resolved_and_reloadable() {
+    let cluster = TestCluster::new();
+    let (a, b) = (cluster.start("a", &[]), cluster.start("b", &[]));
+    let file = cluster.0.path().join("c.toml");
+    let seed = |daemon: &Daemon| {
+        std::fs::write(&file, format!("join = [\"localhost:{}\"]\n", daemon.addresses()[0].port())).expect("write file");
     };
     seed(&a);
-    let c = Daemon::start(Config::load(&lab.flags("c", &file)).expect("valid")).expect("started");
-    sees(&c, "a", State::Alive);
+    let c = Daemon::start(Config::load(&cluster.flags("c", &file)).expect("valid input")).expect("start daemon");
+    wait_for_state(&c, "a", State::Alive);
     assert!(node(&c, "b").is_none());
+
     seed(&b);
-    c.reload().expect("reloaded");
-    sees(&a, "b", State::Alive);
+    c.reload().expect("reload succeeds");
+    wait_for_state(&a, "b", State::Alive);
 }
 
 #[test]
-fn a_reload_changes_what_can_change() {
-    let lab = Lab::new();
-    let a = lab.start("a", &[]);
-    let file = lab.0.path().join("b.toml");
+fn reload_applies_reloadable_options() {
+    let cluster = TestCluster::new();
+    let a = cluster.start("a", &[]);
+    let file = cluster.0.path().join("b.toml");
     let seeds: Vec<String> = a.addresses().iter().map(ToString::to_string).collect();
-    std::fs::write(&file, "[labels]\nrack = \"r1\"\n").expect("written");
-    let mut flags = lab.flags("b", &file);
+    std::fs::write(&file, "[labels]\nrack = \"r1\"\n").expect("write file");
+    let mut flags = cluster.flags("b", &file);
     flags.list("join", seeds);
-    let b = Daemon::start(Config::load(&flags).expect("valid")).expect("started");
-    let label = |d: &Daemon, wanted: &str| {
-        wait_for(wanted, || {
-            let n = node(d, "b")?;
-            (n.facts.get("label.rack") == Some(&peermon_api::FactValue::Text(wanted.into()))).then_some(n)
+    let b = Daemon::start(Config::load(&flags).expect("valid input")).expect("start daemon");
+    let label = |daemon: &Daemon, expected: &str| {
+        wait_for(expected, || {
+            let n = node(daemon, "b")?;
+            (n.facts.get("label.rack") == Some(&peermon_api::FactValue::Text(expected.into()))).then_some(n)
         })
     };
     label(&a, "r1");
+
     std::fs::write(
         &file,
-        "period = \"1s\"\n[labels]\nrack = \"r2\"\n[[notice]]\ntopic = \"maintenance\"\ntext = \"soon\"\n[[vital]]\nattribute = \"load.5\"\nunit = \"1/s\"\nfloor = 0.01\n",
+        "period = \"1s\"\n[labels]\nrack = \"r2\"\n[[notice]]\ntopic = \"maintenance\"\ntext = \"soon\"\n[[vital]]\nmetric = \"load.5\"\nunit = \"1/s\"\nfloor = 0.01\n",
     )
-    .expect("written");
-    b.reload().expect("reloaded");
+    .expect("write file");
+    b.reload().expect("reload succeeds");
     let n = label(&a, "r2");
     assert_eq!(n.notices.len(), 1);
-    assert_eq!(n.period_seconds, 0.25, "that takes a restart");
-    // A wrong file changes nothing and is told.
-    std::fs::write(&file, "[labels]\nrack = 5.5.5\n").expect("written");
-    let e = b.reload().expect_err("wrong").to_string();
+    assert_eq!(n.period_seconds, 0.25, "changing the period requires a restart");
+
+    // A syntax error is reported and changes nothing.
+    std::fs::write(&file, "[labels]\nrack = 5.5.5\n").expect("write file");
+    let e = b.reload().expect_err("invalid input").to_string();
     assert!(e.contains("b.toml line 2"), "{e}");
-    // Nor does one that only the collectors refuse.
-    let refused = "[labels]\nrack = \"r3\"\n[[notice]]\ntopic = \"maintenance\"\ntext = \"now\"\n[[vital]]\nattribute = \"Room\"\nunit = \"celsius\"\nfile = \"/run/room\"\n";
-    std::fs::write(&file, refused).expect("written");
-    let e = b.reload().expect_err("no name of an attribute").to_string();
+
+    // The same applies to an error that only the collectors detect.
+    let invalid = "[labels]\nrack = \"r3\"\n[[notice]]\ntopic = \"maintenance\"\ntext = \"now\"\n[[vital]]\nmetric = \"Room\"\nunit = \"celsius\"\nfile = \"/run/room\"\n";
+    std::fs::write(&file, invalid).expect("write file");
+    let e = b.reload().expect_err("invalid metric name").to_string();
     assert!(e.contains("Room"), "{e}");
-    assert_eq!(node(&b, "b").expect("there").notices[0].text, "soon");
+    assert_eq!(node(&b, "b").expect("entry exists").notices[0].text, "soon");
     label(&b, "r2");
     assert_eq!(counter(&b, "peermon.reloads"), 1);
 }
 
 #[test]
-fn a_key_file_is_read_again() {
-    let lab = Lab::new();
+fn reload_rereads_key_file() {
+    let cluster = TestCluster::new();
     let keys = |name: &str, text: &str| {
-        let path = lab.0.path().join(format!("{name}.keys"));
+        let path = cluster.0.path().join(format!("{name}.keys"));
         write_secret(&path, text);
         path
     };
     let (old, new) = ("21".repeat(32), "22".repeat(32));
-    let a = Daemon::start(Config { cluster_key_file: Some(keys("a", &new)), ..lab.config("a") }).expect("started");
-    let mut config = Config { cluster_key_file: Some(keys("b", &old)), ..lab.config("b") };
+    let a = Daemon::start(Config { cluster_key_file: Some(keys("a", &new)), ..cluster.config("a") }).expect("start daemon");
+    let mut config = Config { cluster_key_file: Some(keys("b", &old)), ..cluster.config("b") };
     config.join = a.addresses().into_iter().map(Seed::Address).collect();
-    let b = Daemon::start(config).expect("started");
+    let b = Daemon::start(config).expect("start daemon");
     assert!(node(&b, "a").is_none());
+
     keys("b", &new);
-    b.reload().expect("reloaded");
-    sees(&b, "a", State::Alive);
+    b.reload().expect("reload succeeds");
+    wait_for_state(&b, "a", State::Alive);
+
     keys("b", "rubbish");
-    let e = b.reload().expect_err("no key file").to_string();
+    let e = b.reload().expect_err("invalid key file").to_string();
     assert!(e.contains("b.keys") && e.contains("line 1"), "{e}");
-    sees(&b, "a", State::Alive);
+    wait_for_state(&b, "a", State::Alive);
 }
 
 #[test]
-fn a_listener_is_not_shown() {
-    let lab = Lab::new();
-    let a = lab.start("a", &[]);
-    let mut config = Config { listen_only: true, ..lab.config("watcher") };
+fn listen_only_node_is_not_listed() {
+    let cluster = TestCluster::new();
+    let a = cluster.start("a", &[]);
+    let mut config = Config { listen_only: true, ..cluster.config("watcher") };
     config.join = a.addresses().into_iter().map(Seed::Address).collect();
-    let watcher = Daemon::start(config).expect("started");
-    sees(&watcher, "a", State::Alive);
+    let watcher = Daemon::start(config).expect("start daemon");
+    wait_for_state(&watcher, "a", State::Alive);
     assert!(node(&a, "watcher").is_none() && node(&watcher, "watcher").is_none());
     wait_for("a round", || watcher.service().ready().ok());
 }
 
-/// The state directory of a machine made from another one's disk image.
+/// Copies a node's identity, as cloning a disk image would.
 fn copy_identity(from: &Path, copy: &Path) {
-    std::fs::create_dir(copy).expect("made");
+    std::fs::create_dir(copy).expect("creation succeeds");
     for f in ["node.key", "incarnation"] {
         std::fs::copy(from.join(f), copy.join(f)).expect("copied");
     }
 }
 
 #[test]
-fn a_copy_of_its_only_seed_takes_a_new_identity() {
-    let lab = Lab::new();
-    let a = lab.start("a", &[]);
-    copy_identity(&lab.state_dir("a"), &lab.state_dir("copy"));
-    let c = lab.start("copy", &[&a]);
-    sees(&a, "copy", State::Alive);
-    sees(&c, "a", State::Alive);
+fn duplicate_id_with_only_seed_is_resolved() {
+    let cluster = TestCluster::new();
+    let a = cluster.start("a", &[]);
+    copy_identity(&cluster.state_dir("a"), &cluster.state_dir("copy"));
+    let c = cluster.start("copy", &[&a]);
+    wait_for_state(&a, "copy", State::Alive);
+    wait_for_state(&c, "a", State::Alive);
 }
 
 #[test]
-fn a_copied_image_takes_a_new_identity() {
-    let lab = Lab::new();
-    let a = lab.start("a", &[]);
-    let b = lab.start("b", &[&a]);
-    sees(&a, "b", State::Alive);
-    let id = |d: &Daemon| d.service().status().expect("answered").id;
-    let (copy, from) = (lab.state_dir("copy"), lab.state_dir("b"));
+fn cloned_node_gets_new_identity() {
+    let cluster = TestCluster::new();
+    let a = cluster.start("a", &[]);
+    let b = cluster.start("b", &[&a]);
+    wait_for_state(&a, "b", State::Alive);
+
+    let id = |daemon: &Daemon| daemon.service().status().expect("request succeeds").id;
+    let (copy, from) = (cluster.state_dir("copy"), cluster.state_dir("b"));
     copy_identity(&from, &copy);
-    let c = lab.start("copy", &[&a]);
-    wait_for("one of the two gives way", || (id(&b) != id(&c)).then_some(()));
+    let c = cluster.start("copy", &[&a]);
+    wait_for("distinct node IDs", || (id(&b) != id(&c)).then_some(()));
     assert_eq!(counter(&b, "peermon.identities") + counter(&c, "peermon.identities"), 1);
     for name in ["b", "copy"] {
         wait_for(name, || node(&a, name).filter(|n| n.state == State::Alive));
@@ -485,46 +515,47 @@ fn a_copied_image_takes_a_new_identity() {
 }
 
 #[test]
-fn a_start_that_cannot_be_tells_why() {
-    let lab = Lab::new();
-    let a = lab.start("a", &[]);
-    let check = |change: &dyn Fn(&mut Config), word: &str| {
-        let mut config = lab.config("x");
+fn startup_errors_explain_cause() {
+    let cluster = TestCluster::new();
+    let a = cluster.start("a", &[]);
+    let check = |change: &dyn Fn(&mut Config), expected: &str| {
+        let mut config = cluster.config("x");
         change(&mut config);
-        let e = Daemon::start(config).expect_err(word).to_string();
-        assert!(e.contains(word), "{e}");
+        let e = Daemon::start(config).expect_err(expected).to_string();
+        assert!(e.contains(expected), "{e}");
     };
-    check(&|c| c.state_dir = lab.state_dir("a"), "another daemon");
+
+    check(&|c| c.state_dir = cluster.state_dir("a"), "another daemon");
     check(&|c| c.gossip.listen = a.addresses(), "--listen");
-    check(&|c| c.cluster_key_file = Some(lab.state_dir("nothing")), "no cluster key file");
+    check(&|c| c.cluster_key_file = Some(cluster.state_dir("nothing")), "does not exist");
     check(&|c| c.without_collectors = vec!["weather".into()], "weather");
     check(
-        &|c| c.source = crate::config::ValueSource::Replay { trace: "no-such".into(), from: Duration::ZERO },
-        "no trace \"no-such\"",
+        &|c| c.source = crate::config::ValueSource::Replay { trace: "no-such".into(), offset: Duration::ZERO },
+        "cannot read trace \"no-such\"",
     );
 }
 
 #[test]
-fn a_replayed_machine_is_labelled_and_a_full_disk_stops_nobody() {
-    let lab = Lab::new();
-    let mut config = lab.config("a");
+fn replay_node_runs_despite_storage_failures() {
+    let cluster = TestCluster::new();
+    let mut config = cluster.config("a");
     let (trace, _) = peermon_collector::replay::BUILTIN[0];
-    config.source = crate::config::ValueSource::Replay { trace: trace.into(), from: Duration::from_secs(3) };
-    // Even root cannot replace these.
+    config.source = crate::config::ValueSource::Replay { trace: trace.into(), offset: Duration::from_secs(3) };
+    // Directories in place of the temporary files make writes fail, even for root.
     for f in ["incarnation.new/x", "peers.new/x"] {
-        std::fs::create_dir_all(config.state_dir.join(f)).expect("made");
+        std::fs::create_dir_all(config.state_dir.join(f)).expect("creation succeeds");
     }
-    let a = Daemon::start(config).expect("started all the same");
-    let b = lab.start("b", &[&a]);
-    let n = sees(&b, "a", State::Alive);
+    let a = Daemon::start(config).expect("storage failures are not fatal");
+    let b = cluster.start("b", &[&a]);
+    let n = wait_for_state(&b, "a", State::Alive);
     assert_eq!(n.facts.get("source"), Some(&peermon_api::FactValue::Text(format!("replay {trace}"))));
-    wait_for("it is counted", || (counter(&a, "peermon.state.failures") > 0).then_some(()));
+    wait_for("a counted failure", || (counter(&a, "peermon.state.failures") > 0).then_some(()));
 }
 
-/// Collectors that stop answering after their first round, until let go.
-struct Stuck(Arc<std::sync::Mutex<()>>, bool);
+/// A source that blocks on the mutex in every round after the first.
+struct HangingSource(Arc<std::sync::Mutex<()>>, bool);
 
-impl peermon_collector::Source for Stuck {
+impl peermon_collector::Source for HangingSource {
     fn round(&mut self, _: peermon_model::Instant) -> peermon_model::Samples {
         if std::mem::replace(&mut self.1, true) {
             drop(self.0.lock());
@@ -538,235 +569,254 @@ impl peermon_collector::Source for Stuck {
 }
 
 #[test]
-fn hung_collectors_do_not_look_like_a_dead_node() {
-    let lab = Lab::new();
-    let a = lab.start("a", &[]);
+fn node_stays_alive_when_collectors_hang() {
+    let cluster = TestCluster::new();
+    let a = cluster.start("a", &[]);
     let gate = Arc::new(std::sync::Mutex::new(()));
-    let held = gate.lock().expect("not poisoned");
-    let mut config = lab.config("b");
+    let guard = gate.lock().expect("not poisoned");
+    let mut config = cluster.config("b");
     config.join = a.addresses().into_iter().map(Seed::Address).collect();
-    let (the_loop, shared) = run::start_with(config, Box::new(Stuck(Arc::clone(&gate), false))).expect("started");
-    let b = Daemon { shared, thread: Some(std::thread::spawn(move || the_loop.run())) };
-    let events = a.service().events().expect("a stream");
+    let (event_loop, shared) = event_loop::start_with(config, Box::new(HangingSource(Arc::clone(&gate), false))).expect("start daemon");
+    let b = Daemon { shared, thread: Some(std::thread::spawn(move || event_loop.run())) };
+
+    let events = a.service().events().expect("subscribe to events");
     wait_for("rounds are late", || (counter(&b, "peermon.rounds.late") >= 8).then_some(()));
-    assert_eq!(node(&a, "b").expect("there").state, State::Alive);
+    assert_eq!(node(&a, "b").expect("entry exists").state, State::Alive);
     while let NextEvent::Event(e) = events.next(Duration::ZERO) {
         let bad = matches!(&e, peermon_api::Event::Member { name, state: State::Suspect | State::Down, .. } if name == "b");
         assert!(!bad, "{e:?}");
     }
-    let status = b.service().status().expect("answered");
-    assert!(status.collectors[0].failure.as_ref().is_some_and(|f| f.contains("no answer")), "{:?}", status.collectors);
-    drop(held);
-    wait_for("rounds come again", || b.service().status().expect("answered").collectors.is_empty().then_some(()));
+    let status = b.service().status().expect("request succeeds");
+    assert!(status.collectors[0].failure.as_ref().is_some_and(|f| f.contains("timed out")), "{:?}", status.collectors);
+
+    drop(guard);
+    wait_for("collectors to recover", || b.service().status().expect("request succeeds").collectors.is_empty().then_some(()));
 }
 
 #[test]
-fn two_stops_are_fine_and_wait_ends() {
-    let lab = Lab::new();
-    let a = lab.start("a", &[]);
-    let stopper = a.stopper();
+fn stopping_twice_unblocks_wait() {
+    let cluster = TestCluster::new();
+    let a = cluster.start("a", &[]);
+    let stopper = a.stop_handle();
     stopper.stop();
     stopper.stop();
     a.wait();
-    lab.start("a", &[]).stop();
+    cluster.start("a", &[]).stop();
 }
 
 #[test]
-fn announcements_are_seen_by_others_until_their_time_is_over() {
-    let lab = Lab::new();
-    let a = lab.start("a", &[]);
-    let b = lab.start("b", &[&a]);
-    let say = |text: &str, seconds: f64| {
+fn announcements_propagate_and_expire() {
+    let cluster = TestCluster::new();
+    let a = cluster.start("a", &[]);
+    let b = cluster.start("b", &[&a]);
+    let announce = |text: &str, seconds: f64| {
         b.service().announce(&peermon_api::Announcement { topic: "dns.keeper".into(), text: text.into(), seconds })
     };
-    let texts = |d: &Daemon| node(d, "b").map(|n| n.notices.into_iter().map(|n| n.text).collect::<Vec<_>>());
+    let texts = |daemon: &Daemon| node(daemon, "b").map(|n| n.notices.into_iter().map(|n| n.text).collect::<Vec<_>>());
+
     for text in ["one", "two", "three", "four"] {
-        say(text, 60.0).expect("announced");
+        announce(text, 60.0).expect("announced");
     }
-    assert_eq!(say("five", 60.0).expect_err("four are the most").status(), 429);
-    assert_eq!(say("one", 60.0).expect("renewed").len(), 4);
-    say("two", 0.0).expect("taken back");
-    say("three", 0.01).expect("renewed for a moment");
-    wait_for("what is left", || texts(&a).filter(|t| *t == ["four", "one"]));
+    assert_eq!(announce("five", 60.0).expect_err("the limit is four").status(), 429);
+    assert_eq!(announce("one", 60.0).expect("renewed").len(), 4);
+    announce("two", 0.0).expect("withdraw notice");
+    announce("three", 0.01).expect("shorten lease");
+    wait_for("remaining notices", || texts(&a).filter(|t| *t == ["four", "one"]));
+
     for (topic, text, seconds) in
         [("", "x", 1.0), ("t", &*"x".repeat(81), 1.0), ("t", "a\nb", 1.0), ("t", "x", -1.0), ("t", "x", f64::NAN)]
     {
-        let wrong = peermon_api::Announcement { topic: topic.into(), text: text.into(), seconds };
-        assert_eq!(b.service().announce(&wrong).expect_err("wrong").status(), 400, "{wrong:?}");
+        let invalid = peermon_api::Announcement { topic: topic.into(), text: text.into(), seconds };
+        assert_eq!(b.service().announce(&invalid).expect_err("invalid input").status(), 400, "{invalid:?}");
     }
 }
 
 #[test]
-fn claims_are_seen_by_others_until_they_are_cancelled_or_over() {
-    let lab = Lab::new();
-    let a = lab.start("a", &[]);
-    let (b, c) = (lab.start("b", &[&a]), lab.start("c", &[&a]));
-    for d in [&a, &b, &c] {
-        ["a", "b", "c"].iter().for_each(|n| drop(sees(d, n, State::Alive)));
+fn claims_propagate_until_cancelled_or_expired() {
+    let cluster = TestCluster::new();
+    let a = cluster.start("a", &[]);
+    let (b, c) = (cluster.start("b", &[&a]), cluster.start("c", &[&a]));
+    for daemon in [&a, &b, &c] {
+        ["a", "b", "c"].iter().for_each(|n| drop(wait_for_state(daemon, n, State::Alive)));
     }
     let request = |node: &str, seconds: f64| ClaimRequest {
         node: Some(node.into()),
         claim: ClaimTerms { cpus: Some(2.0), seconds: Some(seconds), ..ClaimTerms::default() },
         ..ClaimRequest::default()
     };
-    let claims = |d: &Daemon| d.service().claims().expect("answered");
-    let seen = |d: &Daemon, n: usize| wait_for("so many claims", || Some(claims(d)).filter(|c| c.len() == n));
-    let made = a.service().claim(&request("c", 300.0)).expect("claimed");
-    assert_eq!((made.node.as_str(), made.by.as_deref(), made.own, made.cpus), ("c", Some("a"), true, 2.0));
-    // at once in the daemon that was asked
+    let claims = |daemon: &Daemon| daemon.service().claims().expect("request succeeds");
+    let wait_for_claims = |daemon: &Daemon, n: usize| wait_for("expected number of claims", || Some(claims(daemon)).filter(|c| c.len() == n));
+
+    let created = a.service().claim(&request("c", 300.0)).expect("create claim");
+    assert_eq!((created.node.as_str(), created.by.as_deref(), created.own, created.cpus), ("c", Some("a"), true, 2.0));
+    // The claim is visible immediately on the daemon that created it.
     assert_eq!(claims(&a).len(), 1);
-    for d in [&b, &c] {
-        let there = seen(d, 1).remove(0);
-        assert_eq!((there.node.as_str(), there.by.as_deref(), there.own), ("c", Some("a"), false));
-        assert!(there.age_seconds < 10.0 && (280.0..=300.0).contains(&there.left_seconds), "{there:?}");
+    for daemon in [&b, &c] {
+        let remote = wait_for_claims(daemon, 1).remove(0);
+        assert_eq!((remote.node.as_str(), remote.by.as_deref(), remote.own), ("c", Some("a"), false));
+        assert!(remote.age_seconds < 10.0 && (280.0..=300.0).contains(&remote.left_seconds), "{remote:?}");
     }
-    // who did not make it cannot take it back, nor renew it
-    assert_eq!(b.service().cancel_claim(made.number).expect_err("not its own").status(), 404);
+
+    // Only the owner can cancel or renew a claim.
+    assert_eq!(b.service().cancel_claim(created.number).expect_err("not the owner").status(), 404);
     let renewal = |seconds: f64| ClaimRequest {
-        number: Some(made.number),
+        number: Some(created.number),
         claim: ClaimTerms { seconds: Some(seconds), ..ClaimTerms::default() },
         ..ClaimRequest::default()
     };
-    assert_eq!(b.service().claim(&renewal(10.0)).expect_err("not its own").status(), 404);
+    assert_eq!(b.service().claim(&renewal(10.0)).expect_err("not the owner").status(), 404);
     assert_eq!(a.service().claim(&renewal(500.0)).expect("renewed").cpus, 2.0);
-    wait_for("renewed there", || claims(&b).first().filter(|c| c.left_seconds > 400.0).map(drop));
-    assert_eq!(a.service().cancel_claim(made.number).expect("cancelled").node, "c");
+    wait_for("renewal to reach b", || claims(&b).first().filter(|c| c.left_seconds > 400.0).map(drop));
+
+    assert_eq!(a.service().cancel_claim(created.number).expect("cancelled").node, "c");
     assert_eq!(claims(&a).len(), 0);
-    seen(&b, 0);
-    // and one that nobody cancels ends by itself
-    b.service().claim(&request("a", 1.0)).expect("claimed");
-    seen(&c, 1);
-    seen(&c, 0);
-    for (wrong, status) in [
-        (request("nobody", 5.0), 404),
+    wait_for_claims(&b, 0);
+
+    // A claim that is not cancelled expires.
+    b.service().claim(&request("a", 1.0)).expect("create claim");
+    wait_for_claims(&c, 1);
+    wait_for_claims(&c, 0);
+
+    for (invalid, status) in [
+        (request("missing", 5.0), 404),
         (request("c", 0.0), 400),
         (request("c", 1e9), 400),
         (ClaimRequest::default(), 400),
         (ClaimRequest { node: Some("c".into()), ..renewal(5.0) }, 400),
         (ClaimRequest { claim: ClaimTerms { cpus: Some(f64::NAN), ..ClaimTerms::default() }, ..request("c", 5.0) }, 400),
     ] {
-        assert_eq!(a.service().claim(&wrong).expect_err("wrong").status(), status, "{wrong:?}");
+        assert_eq!(a.service().claim(&invalid).expect_err("invalid input").status(), status, "{invalid:?}");
     }
 }
 
 #[test]
-fn who_choose_at_the_same_instant_get_different_nodes() {
-    let lab = Lab::new();
-    let a = lab.start("a", &[]);
-    let (_b, _c) = (lab.start("b", &[&a]), lab.start("c", &[&a]));
-    wait_for("all are offered", || {
+fn concurrent_placements_choose_different_nodes() {
+    let cluster = TestCluster::new();
+    let a = cluster.start("a", &[]);
+    let (_b, _c) = (cluster.start("b", &[&a]), cluster.start("c", &[&a]));
+    wait_for("all nodes eligible", || {
         let query = BestQuery { n: 3, ..BestQuery::default() };
-        Some(a.service().best(&query).expect("answered").best).filter(|b| b.len() == 3)
+        Some(a.service().best(&query).expect("request succeeds").best).filter(|b| b.len() == 3)
     });
-    // All three show the load of this one machine, whatever it is; a claim of all its processors makes the difference.
+
+    // All three daemons report the same host. A huge claim outweighs its actual load.
     let choose = || {
         let request =
             ChooseRequest { claim: ClaimTerms { cpus: Some(500.0), ..ClaimTerms::default() }, ..ChooseRequest::default() };
-        let answer = a.service().choose(&request).expect("chosen");
-        assert_eq!((answer.best.len(), answer.claims.len()), (1, 1));
-        assert_eq!(answer.claims[0].node, answer.best[0].name);
-        answer.best[0].name.clone()
+        let response = a.service().choose(&request).expect("placement succeeds");
+        assert_eq!((response.best.len(), response.claims.len()), (1, 1));
+        assert_eq!(response.claims[0].node, response.best[0].name);
+        response.best[0].name.clone()
     };
     let mut chosen: Vec<String> = std::thread::scope(|s| {
         let threads: Vec<_> = (0..3).map(|_| s.spawn(choose)).collect();
-        threads.into_iter().map(|t| t.join().expect("it did not panic")).collect()
+        threads.into_iter().map(|t| t.join().expect("join thread")).collect()
     });
     chosen.sort();
     assert_eq!(chosen, ["a", "b", "c"]);
-    let explained = a.service().best(&BestQuery { n: 3, explain: true, ..BestQuery::default() }).expect("answered");
-    let says = |reasons: &[String]| reasons.iter().any(|r| r.contains("claims take") && r.contains("processors"));
-    assert!(explained.best.iter().all(|b| says(&b.reasons)), "{explained:?}");
-    // only some of those that are chosen
-    let some = ChooseRequest { query: BestQuery { n: 3, ..BestQuery::default() }, most: Some(2), ..ChooseRequest::default() };
-    let answer = a.service().choose(&some).expect("chosen");
-    assert_eq!((answer.best.len(), answer.claims.len()), (3, 2));
-    // nobody to choose is no error, and claims nothing
-    let none = ChooseRequest { query: BestQuery { cpus: Some(1_000_000), ..BestQuery::default() }, ..ChooseRequest::default() };
-    assert_eq!(a.service().choose(&none).expect("an answer").best, []);
-    assert_eq!(a.service().claims().expect("answered").len(), 5);
+
+    let explained = a.service().best(&BestQuery { n: 3, explain: true, ..BestQuery::default() }).expect("request succeeds");
+    let mentions_claims = |reasons: &[String]| reasons.iter().any(|r| r.contains("reserved by claims") && r.contains("CPU"));
+    assert!(explained.best.iter().all(|b| mentions_claims(&b.reasons)), "{explained:?}");
+
+    // `max_nodes` limits how many of the results are claimed.
+    let limited = ChooseRequest { query: BestQuery { n: 3, ..BestQuery::default() }, max_nodes: Some(2), ..ChooseRequest::default() };
+    let response = a.service().choose(&limited).expect("placement succeeds");
+    assert_eq!((response.best.len(), response.claims.len()), (3, 2));
+
+    // An empty result is not an error and creates no claims.
+    let unsatisfiable = ChooseRequest { query: BestQuery { cpus: Some(1_000_000), ..BestQuery::default() }, ..ChooseRequest::default() };
+    assert_eq!(a.service().choose(&unsatisfiable).expect("request succeeds").best, []);
+    assert_eq!(a.service().claims().expect("request succeeds").len(), 5);
 }
 
 #[test]
-fn who_choose_through_different_daemons_at_the_same_instant_spread() {
+fn concurrent_placements_across_daemons_spread_out() {
     const ROUNDS: usize = 3;
-    let lab = Lab::new();
-    let first = lab.start("a", &[]);
-    let mut all: Vec<Daemon> = ["b", "c", "d", "e"].iter().map(|n| lab.start(n, &[&first])).collect();
-    all.push(first);
-    for d in &all {
-        wait_for("all are offered", || {
+    let cluster = TestCluster::new();
+    let first = cluster.start("a", &[]);
+    let mut daemons: Vec<Daemon> = ["b", "c", "d", "e"].iter().map(|n| cluster.start(n, &[&first])).collect();
+    daemons.push(first);
+    for daemon in &daemons {
+        wait_for("all nodes eligible", || {
             let query = BestQuery { n: 5, ..BestQuery::default() };
-            Some(d.service().best(&query).expect("answered").best).filter(|b| b.len() == 5)
+            Some(daemon.service().best(&query).expect("request succeeds").best).filter(|b| b.len() == 5)
         });
     }
+
     let mut used = 0;
     for _ in 0..ROUNDS {
-        let start = std::sync::Barrier::new(all.len());
-        let choose = |d: &Daemon| {
+        let start = std::sync::Barrier::new(daemons.len());
+        let choose = |daemon: &Daemon| {
             let terms = ClaimTerms { cpus: Some(500.0), ..ClaimTerms::default() };
             start.wait();
-            d.service().choose(&ChooseRequest { claim: terms, ..ChooseRequest::default() }).expect("chosen")
+            daemon.service().choose(&ChooseRequest { claim: terms, ..ChooseRequest::default() }).expect("placement succeeds")
         };
-        let answers: Vec<_> = std::thread::scope(|s| {
-            let threads: Vec<_> = all.iter().map(|d| s.spawn(|| choose(d))).collect();
-            threads.into_iter().map(|t| t.join().expect("it did not panic")).collect()
+        let responses: Vec<_> = std::thread::scope(|s| {
+            let threads: Vec<_> = daemons.iter().map(|daemon| s.spawn(|| choose(daemon))).collect();
+            threads.into_iter().map(|t| t.join().expect("join thread")).collect()
         });
-        let nodes: std::collections::BTreeSet<_> = answers.iter().map(|a| a.best[0].name.clone()).collect();
+
+        let nodes: std::collections::BTreeSet<_> = responses.iter().map(|a| a.best[0].name.clone()).collect();
         used += nodes.len();
-        for (d, answer) in all.iter().zip(&answers) {
-            assert_eq!((answer.claims.len(), answer.claims[0].own), (1, true));
-            assert!(answer.claims[0].left_seconds > 50.0, "the bid has become a claim: {answer:?}");
-            d.service().cancel_claim(answer.claims[0].number).expect("cancelled");
+        for (daemon, response) in daemons.iter().zip(&responses) {
+            assert_eq!((response.claims.len(), response.claims[0].own), (1, true));
+            assert!(response.claims[0].left_seconds > 50.0, "the bid should have become a claim: {response:?}");
+            daemon.service().cancel_claim(response.claims[0].number).expect("cancelled");
         }
-        for d in &all {
-            wait_for("no claims", || Some(()).filter(|()| d.service().claims().expect("answered").is_empty()));
+        for daemon in &daemons {
+            wait_for("no claims", || Some(()).filter(|()| daemon.service().claims().expect("request succeeds").is_empty()));
         }
     }
-    // All five, three times, where bids are heard in time; by lot it would be ten, and 13 once in a thousand.
-    assert!(used >= 13, "{used} nodes of {} were used", ROUNDS * all.len());
+
+    // If all bids arrive in time, the total is 15. Random choices would average about 10.
+    assert!(used >= 13, "{used} nodes of {} were used", ROUNDS * daemons.len());
 }
 
 #[test]
-fn the_past_is_remembered() {
-    let lab = Lab::new();
-    let a = lab.start("a", &[]);
-    let b = lab.start("b", &[&a]);
-    let ask = |node: &[&str], attribute: &[&str], seconds: f64, points: Option<usize>| {
+fn series_returns_history() {
+    let cluster = TestCluster::new();
+    let a = cluster.start("a", &[]);
+    let b = cluster.start("b", &[&a]);
+    let query_series = |node: &[&str], metric: &[&str], seconds: f64, points: Option<usize>| {
         let query = SeriesQuery {
             node: node.iter().map(|n| (*n).to_string()).collect(),
-            attribute: attribute.iter().map(|n| (*n).to_string()).collect(),
+            metric: metric.iter().map(|n| (*n).to_string()).collect(),
             seconds,
             points,
-            fold: Fold::Last,
+            aggregate: Aggregation::Last,
         };
         b.service().series(&query)
     };
+
     let both = wait_for("ten values of both nodes", || {
-        let told = ask(&[], &["mem.available", "cpu.busy"], 5.0, None).expect("answered");
+        let response = query_series(&[], &["mem.available", "cpu.busy"], 5.0, None).expect("request succeeds");
         let known = |v: &[Option<f64>]| v.iter().flatten().count();
-        (told.series.len() == 4 && told.series.iter().all(|s| known(&s.values) >= 10)).then_some(told)
+        (response.series.len() == 4 && response.series.iter().all(|s| known(&s.values) >= 10)).then_some(response)
     });
-    assert_eq!((both.step_seconds, both.kept_seconds), (PERIOD.as_secs_f64(), 3600.0));
-    let order: Vec<_> = both.series.iter().map(|s| (s.node.as_str(), s.attribute.as_str(), s.values.len())).collect();
+    assert_eq!((both.step_seconds, both.retention_seconds), (PERIOD.as_secs_f64(), 3600.0));
+    let order: Vec<_> = both.series.iter().map(|s| (s.node.as_str(), s.metric.as_str(), s.values.len())).collect();
     assert_eq!(order, [("a", "mem.available", 20), ("a", "cpu.busy", 20), ("b", "mem.available", 20), ("b", "cpu.busy", 20)]);
-    // the latest value is the one that the table shows, to four digits
+
+    // The latest point matches the snapshot to four significant digits.
     let shown = wait_for("the same value in both", || {
-        let now = ask(&["a"], &["mem.available"], 5.0, Some(1)).expect("answered").series[0].values[0];
-        let table = node(&b, "a").expect("it is there").vitals["mem.available"];
+        let now = query_series(&["a"], &["mem.available"], 5.0, Some(1)).expect("request succeeds").series[0].values[0];
+        let table = node(&b, "a").expect("entry exists").vitals["mem.available"];
         now.filter(|v| (v / table - 1.0).abs() < 1e-3)
     });
     assert!(shown > 0.0);
-    assert!(counter(&b, "memory.rows") >= 10 && counter(&b, "memory.bytes") > 0);
-    for (node, attribute, seconds, points, says) in [
+    assert!(counter(&b, "history.rows") >= 10 && counter(&b, "history.bytes") > 0);
+
+    for (node, metric, seconds, points, expected) in [
         (&["z"][..], &["load.1"][..], 5.0, None, "z"),
-        (&[], &[], 5.0, None, "name an attribute"),
-        (&[], &["load.9"], 5.0, None, "no vital is named \"load.9\"; there are: cpu.busy"),
-        (&[], &["load.1"], 3601.0, None, "as far back as this node remembers"),
+        (&[], &[], 5.0, None, "specify a metric"),
+        (&[], &["load.9"], 5.0, None, "unknown vital \"load.9\"; available vitals: cpu.busy"),
+        (&[], &["load.1"], 3601.0, None, "history.retention"),
         (&[], &["load.1"], f64::NAN, None, "seconds must be"),
         (&[], &["load.1"], 5.0, Some(51), "points must be"),
         (&[], &["load.1"; 3], 3600.0, Some(10_001), "points must be"),
     ] {
-        let error = ask(node, attribute, seconds, points).expect_err(says).to_string();
-        assert!(error.contains(says), "{error}");
+        let error = query_series(node, metric, seconds, points).expect_err(expected).to_string();
+        assert!(error.contains(expected), "{error}");
     }
 }

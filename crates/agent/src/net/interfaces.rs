@@ -1,4 +1,4 @@
-//! Which of this machine's addresses others are told.
+//! Selects the addresses to advertise to peers.
 
 use peermon_model::limits::ADDRESSES_MAX;
 use std::net::{IpAddr, SocketAddr};
@@ -11,80 +11,86 @@ pub(crate) struct Interface {
     pub(crate) up: bool,
 }
 
-/// All addresses now; none if the system does not say.
+/// Returns all interface addresses, or an empty list on error.
 pub(crate) fn read() -> Vec<Interface> {
     let all = if_addrs::get_if_addrs().unwrap_or_default();
     all.into_iter().map(|i| Interface { ip: i.ip(), up: i.is_oper_up(), name: i.name }).collect()
 }
 
-/// What to advertise for sockets bound to `bound`, best first. A socket on all addresses stands for every usable address of its
-/// family, one on a single address for that.
+/// Returns the addresses to advertise for the `bound` sockets, best first.
+///
+/// A wildcard socket contributes every usable address of its family.
 pub(crate) fn advertised(bound: &[SocketAddr], interfaces: &[Interface]) -> Vec<SocketAddr> {
-    let mut found: Vec<(u8, SocketAddr)> = Vec::new();
+    let mut candidates: Vec<(u8, SocketAddr)> = Vec::new();
     for socket in bound {
         if !socket.ip().is_unspecified() {
-            found.push((0, *socket));
+            candidates.push((0, *socket));
             continue;
         }
         let same_family = |i: &&Interface| i.ip.is_ipv4() == socket.is_ipv4() && i.up;
-        let rated = interfaces.iter().filter(same_family).filter_map(|i| Some((rank(i)?, SocketAddr::new(i.ip, socket.port()))));
-        found.extend(rated);
+        let ranked = interfaces.iter().filter(same_family).filter_map(|i| Some((rank(i)?, SocketAddr::new(i.ip, socket.port()))));
+        candidates.extend(ranked);
     }
-    // Of bridges inside a machine, which many have alike, only if there is nothing else; loopback only if there are not even those: two
-    // daemons on a machine without a network still find each other.
-    let kind = |rank: u8| (rank >= INNER, rank >= LOOPBACK);
-    if let Some(best) = found.iter().map(|(rank, _)| kind(*rank)).min() {
-        found.retain(|(rank, _)| kind(*rank) == best);
+
+    // Fall back to virtual bridges only if there is nothing better, and to loopback as a last
+    // resort, so that daemons on an offline host can still connect.
+    let kind = |rank: u8| (rank >= RANK_VIRTUAL, rank >= RANK_LOOPBACK);
+    if let Some(best) = candidates.iter().map(|(rank, _)| kind(*rank)).min() {
+        candidates.retain(|(rank, _)| kind(*rank) == best);
     }
-    // Within a rank in the system's order, which is that of the interfaces.
-    found.sort_by_key(|(rank, _)| *rank);
+
+    // The stable sort preserves the system's interface order within a rank.
+    candidates.sort_by_key(|(rank, _)| *rank);
     let mut addresses: Vec<SocketAddr> = Vec::new();
-    for (_, a) in found {
+    for (_, a) in candidates {
         if !addresses.contains(&a) {
             addresses.push(a);
         }
     }
-    shorten(&mut addresses, ADDRESSES_MAX);
+    truncate_keeping_families(&mut addresses, ADDRESSES_MAX);
     addresses
 }
 
-/// Keeps the first so many, but of both families if there are both: a machine may have only one of them.
-pub(crate) fn shorten(addresses: &mut Vec<SocketAddr>, most: usize) {
-    let Some((kept, rest)) = addresses.split_at_checked(most) else { return };
+/// Truncates the list but keeps an address of each family, because a peer may support only one.
+pub(crate) fn truncate_keeping_families(addresses: &mut Vec<SocketAddr>, max_len: usize) {
+    let Some((kept, rest)) = addresses.split_at_checked(max_len) else { return };
     let other = rest.iter().find(|a| kept.iter().all(|k| k.is_ipv4() != a.is_ipv4())).copied();
-    addresses.truncate(most);
+    addresses.truncate(max_len);
     if let (Some(other), Some(last)) = (other, addresses.last_mut()) {
         *last = other;
     }
 }
 
-/// Whether a datagram to `address` would come to these sockets of this machine: many a host's name stands for an address of loopback there.
-pub(crate) fn is_own(address: &SocketAddr, bound: &[SocketAddr], interfaces: &[Interface]) -> bool {
+/// Returns whether a datagram sent to `address` would reach one of the `bound` sockets.
+pub(crate) fn is_local(address: &SocketAddr, bound: &[SocketAddr], interfaces: &[Interface]) -> bool {
     let ip = address.ip().to_canonical();
-    let here = || ip.is_loopback() || interfaces.iter().any(|i| i.ip == ip);
-    let hears = |b: &&SocketAddr| b.ip() == ip || (b.ip().is_unspecified() && b.is_ipv4() == ip.is_ipv4() && here());
-    bound.iter().filter(|b| b.port() == address.port()).any(|b| hears(&b))
+    let is_local_ip = || ip.is_loopback() || interfaces.iter().any(|i| i.ip == ip);
+    let receives = |b: &&SocketAddr| b.ip() == ip || (b.ip().is_unspecified() && b.is_ipv4() == ip.is_ipv4() && is_local_ip());
+    bound.iter().filter(|b| b.port() == address.port()).any(|b| receives(&b))
 }
 
-const LOOPBACK: u8 = 9;
-/// What addresses of bridges and tunnels inside one machine begin with.
-const INNER: u8 = 4;
+const RANK_LOOPBACK: u8 = 9;
+/// Base rank of host-internal bridges and tunnels.
+const RANK_VIRTUAL: u8 = 4;
 
-/// The lower the likelier others reach it; `None`: nobody else can.
-fn rank(i: &Interface) -> Option<u8> {
-    // Bridges and tunnels that live inside one machine: the same address may exist on every host.
-    let inner = ["docker", "virbr", "cni", "flannel", "cali", "lxcbr", "lxdbr", "podman", "veth", "vnet"];
-    // Docker's are br- and 12 hexadecimal digits; br-ex, br-lan and br-mgmt hold a machine's real address.
-    let of_docker = |id: &str| id.len() == 12 && id.bytes().all(|b| b.is_ascii_hexdigit());
-    let is_inner = i.name.strip_prefix("br-").is_some_and(of_docker) || inner.iter().any(|p| i.name.starts_with(p));
-    let far = INNER * u8::from(is_inner);
-    match i.ip {
-        ip if ip.is_loopback() => Some(LOOPBACK),
-        // A link-local address means nothing without the receiver's own name for the link.
+/// Ranks an address; lower ranks are more likely to be reachable. Returns `None` if peers cannot
+/// use it.
+fn rank(interface: &Interface) -> Option<u8> {
+    // Host-internal bridges and tunnels often have the same address on every host.
+    let virtual_prefixes = ["docker", "virbr", "cni", "flannel", "cali", "lxcbr", "lxdbr", "podman", "veth", "vnet"];
+    // Docker uses `br-` and 12 hex digits. Bridges such as `br-ex` and `br-lan` carry real
+    // addresses.
+    let is_docker_id = |id: &str| id.len() == 12 && id.bytes().all(|b| b.is_ascii_hexdigit());
+    let is_virtual = interface.name.strip_prefix("br-").is_some_and(is_docker_id) || virtual_prefixes.iter().any(|p| interface.name.starts_with(p));
+    let base = RANK_VIRTUAL * u8::from(is_virtual);
+
+    match interface.ip {
+        ip if ip.is_loopback() => Some(RANK_LOOPBACK),
+        // Link-local addresses need a scope ID, which differs between hosts.
         IpAddr::V4(ip) if ip.is_link_local() || ip.is_unspecified() => None,
         IpAddr::V6(ip) if ip.is_unicast_link_local() || ip.is_unspecified() => None,
-        IpAddr::V4(_) => Some(far),
-        IpAddr::V6(ip) => Some(far + 1 + u8::from(ip.is_unique_local())),
+        IpAddr::V4(_) => Some(base),
+        IpAddr::V6(ip) => Some(base + 1 + u8::from(ip.is_unique_local())),
     }
 }
 
@@ -92,7 +98,7 @@ fn rank(i: &Interface) -> Option<u8> {
 mod tests {
     use super::*;
 
-    /// bound sockets, interfaces (`-` before the name: down), what is told
+    /// Bound sockets, interfaces (a `-` prefix means down) and expected advertised addresses.
     type Case = (&'static [&'static str], &'static [(&'static str, &'static str)], &'static [&'static str]);
     const CASES: &[Case] = &[
         (&["0.0.0.0:1"], &[("lo", "127.0.0.1"), ("eth0", "10.0.0.1")], &["10.0.0.1:1"]),
@@ -125,8 +131,8 @@ mod tests {
     ];
 
     #[test]
-    fn others_are_told_what_they_can_reach() {
-        for (bound, interfaces, told) in CASES {
+    fn advertises_reachable_addresses() {
+        for (bound, interfaces, expected) in CASES {
             let interfaces: Vec<_> = interfaces
                 .iter()
                 .map(|(n, ip)| Interface {
@@ -136,16 +142,16 @@ mod tests {
                 })
                 .collect();
             let bound: Vec<SocketAddr> = bound.iter().map(|b| b.parse().expect(b)).collect();
-            let got: Vec<_> = advertised(&bound, &interfaces).iter().map(ToString::to_string).collect();
-            assert_eq!(got, *told);
+            let actual: Vec<_> = advertised(&bound, &interfaces).iter().map(ToString::to_string).collect();
+            assert_eq!(actual, *expected);
         }
     }
 
     #[test]
-    fn a_nodes_own_addresses_are_known() {
+    fn recognises_local_addresses() {
         let interfaces = [("lo", "127.0.0.1"), ("eth0", "10.0.0.1")];
         let interfaces = interfaces.map(|(name, ip)| Interface { name: name.into(), ip: ip.parse().expect(ip), up: true });
-        for (address, bound, own) in [
+        for (address, bound, expected) in [
             ("127.0.1.1:1", "0.0.0.0:1", true),
             ("10.0.0.1:1", "0.0.0.0:1", true),
             ("[::ffff:10.0.0.1]:1", "0.0.0.0:1", true),
@@ -155,13 +161,13 @@ mod tests {
             ("127.0.0.2:1", "127.0.0.1:1", false),
             ("127.0.0.1:1", "127.0.0.1:1", true),
         ] {
-            let socket = |a: &str| a.parse::<SocketAddr>().expect("an address");
-            assert_eq!(is_own(&socket(address), &[socket(bound)], &interfaces), own, "{address} at {bound}");
+            let socket = |a: &str| a.parse::<SocketAddr>().expect("valid address");
+            assert_eq!(is_local(&socket(address), &[socket(bound)], &interfaces), expected, "{address} at {bound}");
         }
     }
 
     #[test]
-    fn this_machine_has_loopback() {
+    fn read_includes_loopback() {
         assert!(read().iter().any(|i| i.ip.is_loopback()));
     }
 }

@@ -1,4 +1,4 @@
-//! The daemon's sockets and what it knows of this machine's interfaces.
+//! UDP sockets, network interfaces and name resolution.
 
 pub(crate) mod interfaces;
 mod multicast;
@@ -7,8 +7,9 @@ mod socket;
 mod watch;
 
 pub use socket::SocketError;
-pub(crate) use socket::{Sent, Sockets};
+pub(crate) use socket::{SendOutcome, Sockets};
 pub(crate) use watch::AddressWatch;
 
-/// Bytes read of one datagram: more than any of ours has (1,452 and a little), so that a longer one is seen to be none.
+/// Receive buffer size. It exceeds the largest valid datagram (about 1,452 bytes), so a full buffer
+/// indicates an oversized one.
 pub(crate) const DATAGRAM_BYTES_MAX: usize = 2048;

@@ -1,22 +1,23 @@
-//! Looks up seeds that are host names, again and again, where a stuck resolver holds up nobody.
+//! Resolves seed host names on background threads, so that slow DNS cannot block the event loop.
 
 use crate::config::Seed;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 
-/// Between two lookups of all names: names move rarely.
-const EVERY: Duration = Duration::from_mins(1);
-/// Between two lookups while some name has no address yet: at boot the resolver may come after us.
-const EVERY_AT_FIRST: Duration = Duration::from_secs(5);
-/// Addresses taken from one name.
+/// Interval between lookups once all names resolve.
+const REFRESH_INTERVAL: Duration = Duration::from_mins(1);
+/// Interval after a failed lookup. At boot, the daemon may start before DNS is available.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// Maximum number of addresses used per name.
 const ADDRESSES_PER_NAME_MAX: usize = 8;
-/// Names looked up at one time: one that nobody answers for takes half a minute, in which the others shall be found.
+/// Maximum number of parallel lookups. A lookup can take 30 s to fail and should not delay the
+/// others.
 const THREADS_MAX: usize = 8;
-/// Stack: the C library's resolver uses large buffers.
+/// The C library's resolver keeps large buffers on the stack.
 const STACK_BYTES: usize = 256 * 1024;
 
-/// The seeds that are addresses already.
+/// Returns the seeds that are IP addresses.
 pub(crate) fn addresses(seeds: &[Seed]) -> Vec<SocketAddr> {
     let address = |s: &Seed| match s {
         Seed::Address(a) => Some(*a),
@@ -25,7 +26,7 @@ pub(crate) fn addresses(seeds: &[Seed]) -> Vec<SocketAddr> {
     seeds.iter().filter_map(address).collect()
 }
 
-/// The names among the seeds.
+/// Returns the seeds that are host names.
 fn names(seeds: &[Seed]) -> Vec<(String, u16)> {
     let name = |s: &Seed| match s {
         Seed::Name(host, port) => Some((host.clone(), *port)),
@@ -34,58 +35,61 @@ fn names(seeds: &[Seed]) -> Vec<(String, u16)> {
     seeds.iter().filter_map(name).collect()
 }
 
-/// What was found for one seed.
+/// The addresses of one seed.
 #[derive(Debug)]
-pub(crate) struct Found {
+pub(crate) struct ResolvedSeed {
     pub(crate) name: String,
     pub(crate) addresses: Vec<SocketAddr>,
 }
 
-/// Threads that look up names, gone when this is dropped (or, stuck in the resolver, soon after).
+/// Handle to the resolver threads. After it is dropped, they finish their current lookups and exit.
 #[derive(Debug)]
 pub(crate) struct Resolver {
     _stop: Vec<SyncSender<()>>,
 }
 
 impl Resolver {
-    /// Starts them if there are names among the seeds. `found` gets every name's addresses at once, and says whether to go on.
-    pub(crate) fn start(seeds: &[Seed], found: impl Fn(Found) -> bool + Clone + Send + 'static) -> Self {
+    /// Spawns threads for the host names in `seeds`. `on_resolved` receives each result and returns
+    /// `false` to stop its thread.
+    pub(crate) fn start(seeds: &[Seed], on_resolved: impl Fn(ResolvedSeed) -> bool + Clone + Send + 'static) -> Self {
         let names = names(seeds);
-        let mut shares = vec![Vec::new(); names.len().min(THREADS_MAX)];
+        let mut batches = vec![Vec::new(); names.len().min(THREADS_MAX)];
         for (i, name) in names.into_iter().enumerate() {
-            let share = i % THREADS_MAX;
-            shares[share].push(name);
+            let batch = i % THREADS_MAX;
+            batches[batch].push(name);
         }
-        let start = |share: Vec<_>| {
+
+        let start = |batch: Vec<_>| {
             let (stop, stopped) = sync_channel(0);
-            let found = found.clone();
-            let work = move || look_up(&share, &stopped, found);
+            let on_resolved = on_resolved.clone();
+            let work = move || resolve_periodically(&batch, &stopped, on_resolved);
             let thread = std::thread::Builder::new().name("resolve".into()).stack_size(STACK_BYTES).spawn(work);
-            thread.map(|_| stop).map_err(|e| tracing::warn!(error = %e, "cannot look up seeds by name")).ok()
+            thread.map(|_| stop).map_err(|e| tracing::warn!(error = %e, "cannot start the seed resolver thread")).ok()
         };
-        Resolver { _stop: shares.into_iter().filter_map(start).collect() }
+        Resolver { _stop: batches.into_iter().filter_map(start).collect() }
     }
 }
 
-/// Looks up some names again and again.
-fn look_up(names: &[(String, u16)], stopped: &Receiver<()>, found: impl Fn(Found) -> bool) {
+/// Resolves `names` repeatedly until stopped.
+fn resolve_periodically(names: &[(String, u16)], stopped: &Receiver<()>, on_resolved: impl Fn(ResolvedSeed) -> bool) {
     loop {
-        let mut missing = false;
+        let mut failed = false;
         for (host, port) in names {
             match (host.as_str(), *port).to_socket_addrs() {
                 Ok(addresses) => {
                     let addresses = addresses.take(ADDRESSES_PER_NAME_MAX).collect();
-                    if !found(Found { name: format!("{host}:{port}"), addresses }) {
+                    if !on_resolved(ResolvedSeed { name: format!("{host}:{port}"), addresses }) {
                         return;
                     }
                 }
                 Err(e) => {
-                    missing = true;
-                    tracing::warn!(host, error = %e, "cannot look up a seed; trying again");
+                    failed = true;
+                    tracing::warn!(host, error = %e, "cannot resolve seed; will retry");
                 }
             }
         }
-        if stopped.recv_timeout(if missing { EVERY_AT_FIRST } else { EVERY }) != Err(RecvTimeoutError::Timeout) {
+
+        if stopped.recv_timeout(if failed { RETRY_INTERVAL } else { REFRESH_INTERVAL }) != Err(RecvTimeoutError::Timeout) {
             return;
         }
     }

@@ -9,156 +9,166 @@ use std::collections::HashMap;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, UdpSocket};
 
-/// Bytes the kernel may hold for us: a wave of 2,200 nodes is about 30 kB, and its accounting counts a small packet as up
-/// to 2 kB, so this holds a wave of that size while the loop is not scheduled. The kernel may grant less.
+/// Requested `SO_RCVBUF`; the kernel may grant less.
+///
+/// This holds a wave from 2,200 nodes (about 30 kB) while the loop is descheduled, even though the
+/// kernel charges up to 2 kB per small packet.
 const RECEIVE_BUFFER_BYTES: usize = 1 << 20;
-/// Datagrams passed over at one look because they are too long or the call was interrupted: a flood of them must not hold the loop.
-const PASSED_OVER_MAX: usize = 32;
-/// Errors in a row after which a socket is opened anew.
+/// Maximum number of oversized datagrams or interruptions per `receive` call, so that a flood
+/// cannot stall the loop.
+const SKIPPED_MAX: usize = 32;
+/// Consecutive errors after which a socket is reopened.
 const ERRORS_MAX: u32 = 16;
-/// Peers of which is remembered which socket reaches them: more than a node exchanges datagrams with between two changes of addresses.
-const WAYS_MAX: usize = 4096;
+/// Capacity of the route cache, which exceeds the number of peers that a node normally contacts.
+const ROUTES_MAX: usize = 4096;
 
-/// Why the daemon cannot listen where it was told.
+/// An error opening the gossip sockets.
 #[derive(Debug, thiserror::Error)]
 pub enum SocketError {
-    /// One address cannot be used.
-    #[error("cannot listen on UDP {address}: {source}{}", advice(*address, source))]
+    /// An address cannot be bound.
+    #[error("cannot listen on UDP {address}: {source}{}", hint(*address, source))]
     Bind {
-        /// Which.
+        /// The requested address.
         address: SocketAddr,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// This machine has none of the address families.
-    #[error("none of the addresses of gossip.listen can be used on this machine; name one with --listen ADDRESS:PORT")]
-    None,
+    /// The host supports none of the configured address families.
+    #[error("no address in gossip.listen is usable on this host; set one with --listen ADDRESS:PORT")]
+    NoUsableAddress,
 }
 
-fn advice(address: SocketAddr, e: &io::Error) -> String {
+fn hint(address: SocketAddr, e: &io::Error) -> String {
     match e.kind() {
         ErrorKind::AddrInUse => format!(
-            "; another program, perhaps another peermon, has port {}: stop it, or give another port with --listen ADDRESS:PORT",
+            "; stop the program using port {} (possibly another peermon) or choose another port with --listen ADDRESS:PORT",
             address.port()
         ),
-        ErrorKind::AddrNotAvailable => "; this machine has no such address: name one of its own, or 0.0.0.0".to_string(),
-        ErrorKind::PermissionDenied => "; ports below 1024 need privileges: use another one".to_string(),
+        ErrorKind::AddrNotAvailable => "; this host has no such address, so use one of its addresses or 0.0.0.0".to_string(),
+        ErrorKind::PermissionDenied => "; ports below 1024 require privileges, so choose a higher port".to_string(),
         _ => String::new(),
     }
 }
 
-/// One gossip socket.
+/// A bound UDP socket for gossip.
 #[derive(Debug)]
-struct Gossip {
+struct GossipSocket {
     socket: UdpSocket,
     local: SocketAddr,
-    /// Errors since it last worked.
+    /// Consecutive errors.
     errors: u32,
 }
 
-/// What became of a datagram.
+/// The result of sending a datagram.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Sent {
-    Done,
-    /// The kernel has no room.
+pub(crate) enum SendOutcome {
+    Sent,
+    /// The kernel is out of buffer space.
     NoBuffers,
-    /// It is larger than the path carries.
+    /// The datagram exceeds the path MTU.
     TooBig,
-    /// There is no way there, or no socket of that family.
+    /// There is no route, or no socket of the destination's address family.
     Unreachable,
 }
 
-/// All sockets of the daemon.
+/// The gossip and discovery sockets.
 #[derive(Debug)]
 pub(crate) struct Sockets {
-    list: Vec<Gossip>,
+    list: Vec<GossipSocket>,
     multicast: Option<Multicast>,
-    /// Which socket reaches whom. Empty as long as no family has several.
-    ways: HashMap<SocketAddr, usize>,
-    /// Sockets that were opened anew.
+    /// Index of the socket to use for each peer. Only used if an address family has several
+    /// sockets.
+    routes: HashMap<SocketAddr, usize>,
+    /// Number of times a socket was reopened.
     pub(crate) reopened: u64,
-    /// Datagrams longer than any of ours.
+    /// Number of oversized datagrams dropped.
     pub(crate) oversized: u64,
-    /// Errors other than "nothing there" while receiving.
+    /// Number of receive errors other than `WouldBlock`.
     pub(crate) receive_errors: u64,
 }
 
 impl Sockets {
-    /// Opens one socket for each address. The wildcard of a family this machine lacks is skipped.
+    /// Binds a socket to each address, skipping wildcards of unsupported address families.
     pub(crate) fn open(listen: &[SocketAddr]) -> Result<Self, SocketError> {
         let mut list = Vec::new();
         for address in listen {
             match open(*address) {
-                Ok((socket, local)) => list.push(Gossip { socket, local, errors: 0 }),
-                Err(e) if address.ip().is_unspecified() && lacks_family(&e) => {
-                    tracing::warn!(%address, error = %e, "this machine lacks an address family; going on without");
+                Ok((socket, local)) => list.push(GossipSocket { socket, local, errors: 0 }),
+                Err(e) if address.ip().is_unspecified() && is_unsupported_family(&e) => {
+                    tracing::warn!(%address, error = %e, "address family not supported; skipping");
                 }
                 Err(source) => return Err(SocketError::Bind { address: *address, source }),
             }
         }
+
         if list.is_empty() {
-            return Err(SocketError::None);
+            return Err(SocketError::NoUsableAddress);
         }
-        Ok(Sockets { list, multicast: None, ways: HashMap::new(), reopened: 0, oversized: 0, receive_errors: 0 })
+        Ok(Sockets { list, multicast: None, routes: HashMap::new(), reopened: 0, oversized: 0, receive_errors: 0 })
     }
 
-    /// Where the sockets are bound.
+    /// Returns the local addresses of the gossip sockets.
     pub(crate) fn bound(&self) -> Vec<SocketAddr> {
         self.list.iter().map(|g| g.local).collect()
     }
 
-    /// Whether there are sockets for IPv4 and for IPv6.
+    /// Returns whether there are IPv4 and IPv6 sockets, in that order.
     pub(crate) fn families(&self) -> (bool, bool) {
         (self.list.iter().any(|g| g.local.is_ipv4()), self.list.iter().any(|g| g.local.is_ipv6()))
     }
 
-    /// Takes part in discovery, or does so anew on other interfaces. What was open before is closed in any case.
-    pub(crate) fn discover(&mut self, group: SocketAddrV4, interfaces: &[Interface]) -> io::Result<()> {
+    /// Opens the discovery socket on `interfaces`. The previous one is closed even on failure.
+    pub(crate) fn open_discovery(&mut self, group: SocketAddrV4, interfaces: &[Interface]) -> io::Result<()> {
         self.multicast = None;
-        let v4 = self.list.iter().find(|g| g.local.is_ipv4()).ok_or_else(|| io::Error::other("there is no IPv4 socket"))?;
+        let v4 = self.list.iter().find(|g| g.local.is_ipv4()).ok_or_else(|| io::Error::other("no IPv4 socket"))?;
         let bound = v4.local.ip();
-        // A socket on one address only speaks on that one; one on all addresses leaves loopback out, unless it is alone.
-        let fits = |i: &&Interface| if bound.is_unspecified() { !i.ip.is_loopback() } else { i.ip == bound };
-        let mut usable: Vec<Interface> = interfaces.iter().filter(fits).cloned().collect();
+
+        // A socket bound to one address can only use that interface. A wildcard socket uses
+        // loopback only as a last resort.
+        let accepts = |i: &&Interface| if bound.is_unspecified() { !i.ip.is_loopback() } else { i.ip == bound };
+        let mut usable: Vec<Interface> = interfaces.iter().filter(accepts).cloned().collect();
         if usable.iter().all(|i| i.ip.is_ipv6()) {
             usable = interfaces.iter().filter(|i| i.ip.is_loopback()).cloned().collect();
         }
+
         self.multicast = Some(Multicast::open(group, &usable)?);
         Ok(())
     }
 
-    /// Whether discovery is open.
-    pub(crate) fn discovers(&self) -> bool {
+    /// Returns whether the discovery socket is open.
+    pub(crate) fn has_discovery(&self) -> bool {
         self.multicast.is_some()
     }
 
-    /// What to wait for, in the order of [`Sockets::receive`]'s index.
+    /// Returns the descriptors to poll, in the index order of [`Sockets::receive`].
     pub(crate) fn fds(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
         self.list.iter().map(|g| g.socket.as_fd()).chain(self.multicast.iter().map(|m| m.socket.as_fd()))
     }
 
-    /// One datagram, if one is there: its length and source. `None` as well after many that are too long: there may be more.
+    /// Receives a datagram without blocking and returns its length and source.
+    ///
+    /// Also returns `None` after [`SKIPPED_MAX`] oversized datagrams, when more may be queued.
     pub(crate) fn receive(&mut self, index: usize, buffer: &mut [u8; DATAGRAM_BYTES_MAX]) -> Option<(usize, SocketAddr)> {
-        for _ in 0..PASSED_OVER_MAX {
+        for _ in 0..SKIPPED_MAX {
             let socket = match self.list.get(index) {
                 Some(g) => &g.socket,
                 None => &self.multicast.as_ref()?.socket,
             };
             match socket.recv_from(buffer) {
                 Ok((DATAGRAM_BYTES_MAX, _)) => self.oversized += 1,
-                Ok(got) => {
-                    self.works(index);
-                    if self.alternatives(got.1) > 1 && index < self.list.len() {
-                        // where it was heard it is answered: on the way there may be those who let only answers pass
-                        self.remember(got.1, index);
+                Ok(received) => {
+                    self.record_success(index);
+                    if self.count_in_family(received.1) > 1 && index < self.list.len() {
+                        // Reply from the same socket, as stateful firewalls require.
+                        self.cache_route(received.1, index);
                     }
-                    return Some(got);
+                    return Some(received);
                 }
                 Err(e) if e.kind() == ErrorKind::WouldBlock => return None,
                 Err(e) if e.kind() == ErrorKind::Interrupted => {}
                 Err(e) => {
                     self.receive_errors += 1;
-                    self.failed(index, &e);
+                    self.record_error(index, &e);
                     return None;
                 }
             }
@@ -166,19 +176,20 @@ impl Sockets {
         None
     }
 
-    /// Sends to one peer.
-    pub(crate) fn send(&mut self, to: SocketAddr, payload: &[u8]) -> Sent {
-        let Some(index) = self.way(to) else { return Sent::Unreachable };
+    /// Sends a datagram to a peer without blocking.
+    pub(crate) fn send(&mut self, to: SocketAddr, payload: &[u8]) -> SendOutcome {
+        let Some(index) = self.route(to) else { return SendOutcome::Unreachable };
         loop {
             let Err(e) = self.list[index].socket.send_to(payload, to) else {
-                self.works(index);
-                return Sent::Done;
+                self.record_success(index);
+                return SendOutcome::Sent;
             };
-            let sent = match Errno::from_io_error(&e) {
+
+            let outcome = match Errno::from_io_error(&e) {
                 Some(Errno::INTR) => continue,
-                Some(Errno::AGAIN | Errno::NOBUFS | Errno::NOMEM) => Sent::NoBuffers,
-                Some(Errno::MSGSIZE) => Sent::TooBig,
-                // Of the destination or the way there, not of the socket.
+                Some(Errno::AGAIN | Errno::NOBUFS | Errno::NOMEM) => SendOutcome::NoBuffers,
+                Some(Errno::MSGSIZE) => SendOutcome::TooBig,
+                // These errors concern the destination or route, not the socket.
                 Some(
                     Errno::NETUNREACH
                     | Errno::HOSTUNREACH
@@ -189,85 +200,90 @@ impl Sockets {
                     | Errno::PERM
                     | Errno::ADDRNOTAVAIL
                     | Errno::INVAL,
-                ) => Sent::Unreachable,
+                ) => SendOutcome::Unreachable,
                 _ => {
-                    self.failed(index, &e);
-                    Sent::Unreachable
+                    self.record_error(index, &e);
+                    SendOutcome::Unreachable
                 }
             };
-            if sent == Sent::Unreachable {
-                // perhaps another socket reaches it
-                self.ways.remove(&to);
+            if outcome == SendOutcome::Unreachable {
+                // Select a socket again next time, as another may work.
+                self.routes.remove(&to);
             }
-            return sent;
+            return outcome;
         }
     }
 
-    /// How many sockets there are of an address's family.
-    fn alternatives(&self, to: SocketAddr) -> usize {
+    /// Returns the number of sockets in the address family of `to`.
+    fn count_in_family(&self, to: SocketAddr) -> usize {
         self.list.iter().filter(|g| g.local.is_ipv4() == to.is_ipv4()).count()
     }
 
-    /// The socket for a peer: the one it was heard on, or the one on the address that the kernel would speak from.
-    fn way(&mut self, to: SocketAddr) -> Option<usize> {
-        let find = |fits: &dyn Fn(IpAddr) -> bool| {
-            self.list.iter().position(|g| g.local.is_ipv4() == to.is_ipv4() && fits(g.local.ip()))
+    /// Selects the socket for a peer: the one that last received from it, or else the one with the
+    /// kernel's preferred source address.
+    fn route(&mut self, to: SocketAddr) -> Option<usize> {
+        let find = |accepts: &dyn Fn(IpAddr) -> bool| {
+            self.list.iter().position(|g| g.local.is_ipv4() == to.is_ipv4() && accepts(g.local.ip()))
         };
-        if self.alternatives(to) <= 1 {
+        if self.count_in_family(to) <= 1 {
             return find(&|_| true);
         }
-        if let Some(index) = self.ways.get(&to) {
+        if let Some(index) = self.routes.get(&to) {
             return Some(*index);
         }
-        let source = source(to);
+
+        let source = source_address(to);
         let index = find(&|ip| Some(ip) == source)
             .or_else(|| find(&|ip| ip.is_unspecified()))
-            // what is sent from loopback never leaves the machine
+            // Packets from a loopback address cannot leave the host.
             .or_else(|| find(&|ip| ip.is_loopback() == to.ip().is_loopback()))?;
-        self.remember(to, index);
+        self.cache_route(to, index);
         Some(index)
     }
 
-    fn remember(&mut self, peer: SocketAddr, index: usize) {
-        if self.ways.len() >= WAYS_MAX {
-            self.ways.clear();
+    fn cache_route(&mut self, peer: SocketAddr, index: usize) {
+        if self.routes.len() >= ROUTES_MAX {
+            self.routes.clear();
         }
-        self.ways.insert(peer, index);
+        self.routes.insert(peer, index);
     }
 
-    /// Addresses or routes have changed: other sockets may reach peers now.
-    pub(crate) fn forget_ways(&mut self) {
-        self.ways.clear();
+    /// Clears the route cache after an interface change.
+    pub(crate) fn clear_routes(&mut self) {
+        self.routes.clear();
     }
 
     /// Sends an announcement to the discovery group.
-    pub(crate) fn announce(&self, payload: &[u8]) -> Sent {
+    pub(crate) fn announce(&self, payload: &[u8]) -> SendOutcome {
         let socket = self.list.iter().find(|g| g.local.is_ipv4());
         match (&self.multicast, socket) {
-            (Some(m), Some(g)) if m.send(&g.socket, payload) => Sent::Done,
-            _ => Sent::Unreachable,
+            (Some(m), Some(g)) if m.send(&g.socket, payload) => SendOutcome::Sent,
+            _ => SendOutcome::Unreachable,
         }
     }
 
-    fn works(&mut self, index: usize) {
+    fn record_success(&mut self, index: usize) {
         if let Some(g) = self.list.get_mut(index) {
             g.errors = 0;
         }
     }
 
-    /// A socket that keeps failing is opened anew, on the same port. If that fails too it is tried again after as many errors.
-    fn failed(&mut self, index: usize, error: &io::Error) {
+    /// Counts an error and reopens the socket on the same port after every [`ERRORS_MAX`]
+    /// consecutive errors.
+    fn record_error(&mut self, index: usize, error: &io::Error) {
         let Some(g) = self.list.get_mut(index) else {
-            // The discovery socket only helps: it is opened anew when addresses change.
+            // Discovery is optional. The next address check reopens its socket.
             self.multicast = None;
             return;
         };
+
         g.errors += 1;
         if !g.errors.is_multiple_of(ERRORS_MAX) {
             return;
         }
-        tracing::warn!(address = %g.local, %error, "a socket keeps failing; opening it anew");
-        // The old one holds the port until it is gone.
+
+        tracing::warn!(address = %g.local, %error, "reopening socket after repeated errors");
+        // Close the old socket first to free the port.
         if let Ok((placeholder, _)) = open(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))) {
             g.socket = placeholder;
         }
@@ -276,7 +292,7 @@ impl Sockets {
                 g.socket = socket;
                 self.reopened += 1;
             }
-            Err(e) => tracing::warn!(address = %g.local, error = %e, "cannot open it; trying again"),
+            Err(e) => tracing::warn!(address = %g.local, error = %e, "cannot reopen socket; will retry"),
         }
     }
 }
@@ -285,32 +301,35 @@ fn open(address: SocketAddr) -> io::Result<(UdpSocket, SocketAddr)> {
     let domain = if address.is_ipv4() { Domain::IPV4 } else { Domain::IPV6 };
     let socket = Socket::new(domain, Type::DGRAM, Some(Protocol::UDP))?;
     socket.set_nonblocking(true)?;
-    // Nothing is fragmented: a datagram that is too big is told, and the node sends smaller ones.
+
+    // Disable fragmentation. The node sends smaller datagrams after `EMSGSIZE`.
     if address.is_ipv4() {
         sockopt::set_ip_mtu_discover(&socket, Ipv4PathMtuDiscovery::DO)?;
     } else {
         socket.set_only_v6(true)?;
         sockopt::set_ipv6_mtu_discover(&socket, Ipv6PathMtuDiscovery::DO)?;
     }
-    // Only better to have.
+
+    // A larger buffer is optional.
     if let Err(e) = socket.set_recv_buffer_size(RECEIVE_BUFFER_BYTES) {
         tracing::debug!(error = %e, "cannot enlarge the receive buffer");
     }
+
     socket.bind(&SockAddr::from(address))?;
     let socket = UdpSocket::from(socket);
     let local = socket.local_addr()?;
     Ok((socket, local))
 }
 
-/// The address from which the kernel would send to this one. Nothing is sent.
-fn source(to: SocketAddr) -> Option<IpAddr> {
+/// Returns the source address that the kernel would use for `to`, without sending anything.
+fn source_address(to: SocketAddr) -> Option<IpAddr> {
     let any = if to.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
     let socket = UdpSocket::bind((any, 0)).ok()?;
     socket.connect(to).ok()?;
     Some(socket.local_addr().ok()?.ip())
 }
 
-fn lacks_family(e: &io::Error) -> bool {
+fn is_unsupported_family(e: &io::Error) -> bool {
     matches!(Errno::from_io_error(e), Some(Errno::AFNOSUPPORT | Errno::ADDRNOTAVAIL | Errno::PROTONOSUPPORT))
 }
 
@@ -319,79 +338,81 @@ mod tests {
     use super::*;
 
     fn loopback() -> Sockets {
-        Sockets::open(&["127.0.0.1:0".parse().expect("an address")]).expect("a socket")
+        Sockets::open(&["127.0.0.1:0".parse().expect("valid address")]).expect("bind socket")
     }
 
     fn wait_readable(s: &Sockets) {
         use rustix::event::{PollFd, PollFlags, Timespec, poll};
         let mut fds: Vec<_> = s.fds().map(|f| PollFd::from_borrowed_fd(f, PollFlags::IN)).collect();
-        assert!(poll(&mut fds, Some(&Timespec { tv_sec: 10, tv_nsec: 0 })).expect("poll") > 0, "nothing came");
+        assert!(poll(&mut fds, Some(&Timespec { tv_sec: 10, tv_nsec: 0 })).expect("poll") > 0, "timed out waiting for a datagram");
     }
 
     #[test]
-    fn datagrams_travel_and_long_ones_are_counted() {
+    fn oversized_datagrams_are_skipped_and_counted() {
         let (mut a, mut b) = (loopback(), loopback());
         let mut buffer = [0; DATAGRAM_BYTES_MAX];
         assert_eq!(b.receive(0, &mut buffer), None);
-        assert_eq!(a.send(b.bound()[0], &[1; 5000]), Sent::Done);
-        assert_eq!(a.send(b.bound()[0], b"hello"), Sent::Done);
+        assert_eq!(a.send(b.bound()[0], &[1; 5000]), SendOutcome::Sent);
+        assert_eq!(a.send(b.bound()[0], b"hello"), SendOutcome::Sent);
         wait_readable(&b);
         assert_eq!(b.receive(0, &mut buffer), Some((5, a.bound()[0])));
         assert_eq!((&buffer[..5], b.oversized), (&b"hello"[..], 1));
     }
 
     #[test]
-    fn a_flood_of_long_datagrams_ends_a_look() {
+    fn receive_returns_during_oversized_flood() {
         let (mut a, mut b) = (loopback(), loopback());
-        for _ in 0..PASSED_OVER_MAX + 5 {
-            assert_eq!(a.send(b.bound()[0], &[1; DATAGRAM_BYTES_MAX]), Sent::Done);
+        for _ in 0..SKIPPED_MAX + 5 {
+            assert_eq!(a.send(b.bound()[0], &[1; DATAGRAM_BYTES_MAX]), SendOutcome::Sent);
         }
         wait_readable(&b);
-        assert_eq!((b.receive(0, &mut [0; DATAGRAM_BYTES_MAX]), b.oversized), (None, PASSED_OVER_MAX as u64));
+        assert_eq!((b.receive(0, &mut [0; DATAGRAM_BYTES_MAX]), b.oversized), (None, SKIPPED_MAX as u64));
     }
 
     #[test]
-    fn of_several_sockets_the_one_that_was_spoken_to_answers() {
+    fn reply_uses_receiving_socket() {
         let list = |l: &[&str]| l.iter().map(|a| a.parse().expect(a)).collect::<Vec<SocketAddr>>();
-        let mut several = Sockets::open(&list(&["127.0.0.2:0", "127.0.0.1:0"])).expect("sockets");
-        let (mut stranger, mut peer) = (loopback(), loopback());
+        let mut multihomed = Sockets::open(&list(&["127.0.0.2:0", "127.0.0.1:0"])).expect("sockets");
+        let (mut new_peer, mut peer) = (loopback(), loopback());
         let mut buffer = [0; DATAGRAM_BYTES_MAX];
 
-        // from 127.0.0.1, as the kernel would
-        assert_eq!(several.send(stranger.bound()[0], b"first"), Sent::Done);
-        wait_readable(&stranger);
-        assert_eq!(stranger.receive(0, &mut buffer), Some((5, several.bound()[1])));
+        // The first contact uses the kernel's preferred source, 127.0.0.1.
+        assert_eq!(multihomed.send(new_peer.bound()[0], b"first"), SendOutcome::Sent);
+        wait_readable(&new_peer);
+        assert_eq!(new_peer.receive(0, &mut buffer), Some((5, multihomed.bound()[1])));
 
-        assert_eq!(peer.send(several.bound()[0], b"asks"), Sent::Done);
-        wait_readable(&several);
-        assert_eq!(several.receive(0, &mut buffer), Some((4, peer.bound()[0])));
-        assert_eq!(several.send(peer.bound()[0], b"answer"), Sent::Done);
+        assert_eq!(peer.send(multihomed.bound()[0], b"ping"), SendOutcome::Sent);
+        wait_readable(&multihomed);
+        assert_eq!(multihomed.receive(0, &mut buffer), Some((4, peer.bound()[0])));
+        assert_eq!(multihomed.send(peer.bound()[0], b"answer"), SendOutcome::Sent);
         wait_readable(&peer);
-        assert_eq!(peer.receive(0, &mut buffer), Some((6, several.bound()[0])));
+        assert_eq!(peer.receive(0, &mut buffer), Some((6, multihomed.bound()[0])));
     }
 
     #[test]
-    fn failures_are_told_apart() {
+    fn errors_are_classified() {
         let mut a = loopback();
-        assert_eq!(a.send("[::1]:9".parse().expect("an address"), b"x"), Sent::Unreachable, "no IPv6 socket");
-        assert_eq!(a.send("127.0.0.1:9".parse().expect("an address"), &[0; 65_508]), Sent::TooBig);
-        assert_eq!(a.announce(b"x"), Sent::Unreachable, "no discovery");
-        let taken = a.bound();
-        let e = Sockets::open(&taken).expect_err("taken").to_string();
-        assert!(e.contains(&taken[0].to_string()) && e.contains("--listen"), "{e}");
-        let e = Sockets::open(&["192.0.2.1:0".parse().expect("an address")]).expect_err("not ours").to_string();
+        assert_eq!(a.send("[::1]:9".parse().expect("valid address"), b"x"), SendOutcome::Unreachable, "no IPv6 socket");
+        assert_eq!(a.send("127.0.0.1:9".parse().expect("valid address"), &[0; 65_508]), SendOutcome::TooBig);
+        assert_eq!(a.announce(b"x"), SendOutcome::Unreachable, "no discovery");
+
+        let in_use = a.bound();
+        let e = Sockets::open(&in_use).expect_err("port is in use").to_string();
+        assert!(e.contains(&in_use[0].to_string()) && e.contains("--listen"), "{e}");
+        let e = Sockets::open(&["192.0.2.1:0".parse().expect("valid address")]).expect_err("address is not local").to_string();
         assert!(e.contains("no such address"), "{e}");
     }
 
     #[test]
-    fn a_socket_that_keeps_failing_is_opened_anew_on_its_port() {
+    fn failing_socket_is_reopened_on_same_port() {
         let (mut a, mut b) = (loopback(), loopback());
         let address = b.bound()[0];
         for _ in 0..ERRORS_MAX {
-            b.failed(0, &io::Error::other("made up"));
+            b.record_error(0, &io::Error::other("injected error"));
         }
         assert_eq!((b.reopened, b.bound()[0]), (1, address));
-        assert_eq!(a.send(address, b"again"), Sent::Done);
+
+        assert_eq!(a.send(address, b"again"), SendOutcome::Sent);
         wait_readable(&b);
         let mut buffer = [0; DATAGRAM_BYTES_MAX];
         assert_eq!(b.receive(0, &mut buffer), Some((5, a.bound()[0])));

@@ -1,36 +1,37 @@
-use super::nodes::{each, few, wrong};
-use peermon_api::{BestAnswer, BestNode, BestQuery, By, Error, LeftOut, NodeView};
-use peermon_expr::{Expression, NodeWords};
+use super::nodes::{compile_all, check_count, bad_parameter};
+use peermon_api::{BestResponse, BestNode, BestQuery, RankBy, Error, ExcludedNode, NodeView};
+use peermon_expr::{Expression, NodeSchema};
 use peermon_model::{Instant, NodeId, Snapshot};
-use peermon_placement::crowd::{self, Expected};
+use peermon_placement::bidding::{self, Prediction};
 use peermon_placement::lsf::Lsf;
-use peermon_placement::{self as placement, Chosen, Claims, Label, Order, Placed, Requirements, Sight};
+use peermon_placement::{self as placement, RankedNode, Claims, Label, Order, OrderedNode, Requirements, PlacementView};
 use std::time::Duration;
 
-/// The best nodes of a table, less what is claimed of them.
-pub(super) fn answer(snapshot: &Snapshot, query: &BestQuery, now: Instant, chance: [u8; 32]) -> Result<BestAnswer, Error> {
-    choose(snapshot, query, now, chance, None).map(|chosen| chosen.0)
+/// Returns the best nodes in a snapshot, taking claims into account.
+pub(super) fn rank(snapshot: &Snapshot, query: &BestQuery, now: Instant, entropy: [u8; 32]) -> Result<BestResponse, Error> {
+    choose(snapshot, query, now, entropy, None).map(|chosen| chosen.0)
 }
 
-/// A choice by somebody who means to claim what he chooses.
+/// A caller that intends to claim the selected nodes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bidder<'a> {
-    /// The numbers of the claims that are his bid; none yet: he comes after all others.
+    /// Claim numbers of the caller's bid. Without a bid, it is ordered after all other bidders.
     pub(super) bid: &'a [u16],
-    /// How many of the nodes he takes at most.
-    pub(super) most: usize,
+    /// Maximum number of nodes to claim.
+    pub(super) max_nodes: usize,
 }
 
-/// The same for one who means to claim them: less what others will take who choose now and come first. And whether there are other
-/// nodes that might be taken instead.
+/// Like [`rank`], but a `bidder` also accounts for the predicted claims of earlier bidders.
+///
+/// The returned flag indicates whether there are eligible nodes beyond those selected.
 pub(super) fn choose(
     snapshot: &Snapshot,
     query: &BestQuery,
     now: Instant,
-    chance: [u8; 32],
+    entropy: [u8; 32],
     bidder: Option<Bidder<'_>>,
-) -> Result<(BestAnswer, bool), Error> {
-    let lsf = query.select.as_deref().map(Lsf::parse).transpose().map_err(|e| wrong("select", &e))?;
+) -> Result<(BestResponse, bool), Error> {
+    let lsf = query.select.as_deref().map(Lsf::parse).transpose().map_err(|e| bad_parameter("select", &e))?;
     let n = match (&lsf, query.n) {
         (Some(lsf), 0) => lsf.nodes.unwrap_or(1),
         (_, n) => n,
@@ -48,100 +49,105 @@ pub(super) fn choose(
             return Err(Error::BadRequest(format!("{name} must be 0 or more, not {a}")));
         }
     }
-    let mut needs = requirements(query)?;
-    let words = NodeWords::of(snapshot);
-    needs.conditions = each("where", &query.conditions, |e| e.condition(&words).map(|_| e.clone()))?;
+
+    let mut required = requirements(query)?;
+    let schema = NodeSchema::from_snapshot(snapshot);
+    required.conditions = compile_all("where", &query.conditions, |e| e.condition(&schema).map(|_| e.clone()))?;
     if let Some(lsf) = &lsf {
-        lsf.add_to(&mut needs);
+        lsf.add_to(&mut required);
     }
-    // The conditions were compiled one by one, so that errors name them; what is left is what `select` asks for.
-    let wanted = needs.compile(snapshot).map_err(|e| wrong("select", &e))?;
+    // The `where` conditions were validated above, so any error here comes from `select`.
+    let filter = required.compile(snapshot).map_err(|e| bad_parameter("select", &e))?;
     let order = order(snapshot, query, lsf.as_ref())?;
 
-    let seed = u64::from_le_bytes(chance[..8].try_into().expect("eight of 32 bytes"));
-    // A list of nodes is not yet a job that takes them all.
-    let by = to_placement(query, n, bidder.is_some_and(|b| n.min(b.most) > 1));
-    let first = |claims: &Claims, n: usize, seed: u64| -> Vec<NodeId> {
-        let sight = Sight::new(snapshot, now).with_claims(claims);
+    let seed = u64::from_le_bytes(entropy[..8].try_into().expect("the slice has eight bytes"));
+    // Rank the nodes as a group only if the caller will claim several of them.
+    let ranking = to_placement(query, n, bidder.is_some_and(|b| n.min(b.max_nodes) > 1));
+    let top_nodes = |claims: &Claims, n: usize, seed: u64| -> Vec<NodeId> {
+        let view = PlacementView::new(snapshot, now).with_claims(claims);
         let id = |i: usize| snapshot.nodes[i].record.id;
         match &order {
-            Some(order) => sight.rank_by(n, order, &wanted, seed).best.iter().map(|p| id(p.index)).collect(),
-            None => sight
-                .rank(&placement::Query { n, together: n > 1, ..by }, &wanted, seed)
+            Some(order) => view.rank_by(n, order, &filter, seed).best.iter().map(|p| id(p.index)).collect(),
+            None => view
+                .rank(&placement::Query { n, parallel_job: n > 1, ..ranking }, &filter, seed)
                 .best
                 .iter()
                 .map(|c| id(c.index))
                 .collect(),
         }
     };
-    let Expected { claims, seed } = match bidder {
-        Some(b) => crowd::expect(snapshot, now, b.bid, seed, first),
-        None => Expected { claims: Claims::of(snapshot, now), seed },
+
+    let Prediction { claims, seed } = match bidder {
+        Some(b) => bidding::predict_claims(snapshot, now, b.bid, seed, top_nodes),
+        None => Prediction { claims: Claims::from_snapshot(snapshot, now), seed },
     };
-    let sight = Sight::new(snapshot, now).with_claims(&claims);
+
+    let view = PlacementView::new(snapshot, now).with_claims(&claims);
     let (best, left_out) = match &order {
         Some(order) => {
-            let found = sight.rank_by(n, order, &wanted, seed);
-            (found.best.iter().map(|p| placed(&sight, snapshot, p, order)).collect(), found.left_out)
+            let ranked = view.rank_by(n, order, &filter, seed);
+            (ranked.best.iter().map(|p| from_ordered(&view, snapshot, p, order)).collect(), ranked.excluded)
         }
         None => {
-            let found = sight.rank(&by, &wanted, seed);
-            (found.best.iter().map(|c| chosen(snapshot, c, &by)).collect::<Vec<_>>(), found.left_out)
+            let ranked = view.rank(&ranking, &filter, seed);
+            (ranked.best.iter().map(|c| from_ranked(snapshot, c, &ranking)).collect::<Vec<_>>(), ranked.excluded)
         }
     };
-    let nodes = if query.whole {
-        best.iter().map(|(i, _)| NodeView::of(&snapshot.nodes[*i], snapshot, now)).collect()
+
+    let nodes = if query.include_nodes {
+        best.iter().map(|(i, _)| NodeView::from_entry(&snapshot.nodes[*i], snapshot, now)).collect()
     } else {
         Vec::new()
     };
-    let others = left_out.iter().any(|(_, reason)| matches!(reason, placement::Reason::NotAmongFirst { .. }));
+    let has_alternatives = left_out.iter().any(|(_, reason)| matches!(reason, placement::ExclusionReason::Outranked { .. }));
     let left_out = if query.explain {
-        left_out.iter().map(|(i, reason)| self::left_out(snapshot, *i, reason)).collect()
+        left_out.iter().map(|(i, reason)| self::excluded_node(snapshot, *i, reason)).collect()
     } else {
         Vec::new()
     };
     let per_node = lsf.and_then(|l| l.per_node);
     let best = best.into_iter().map(|b| b.1).collect();
-    Ok((BestAnswer { best, left_out, nodes, per_node, claims: Vec::new() }, others))
+    Ok((BestResponse { best, left_out, nodes, per_node, claims: Vec::new() }, has_alternatives))
 }
 
-/// What is asked for apart from `select`.
-fn requirements(q: &BestQuery) -> Result<Requirements, Error> {
-    few("label", &q.label)?;
-    let labels = q.label.iter().map(|l| l.parse::<Label>().map_err(|e| wrong("label", &e))).collect::<Result<_, _>>()?;
-    let zone = q.zone.as_ref().map(|z| z.parse().map_err(|e| wrong("zone", &e))).transpose()?;
-    Ok(Requirements { cpus: q.cpus, mem: q.mem, gpus: q.gpus, gpu_mem: q.gpu_mem, labels, zone, conditions: Vec::new() })
+/// Builds the requirements from all parameters except `where` and `select`.
+fn requirements(query: &BestQuery) -> Result<Requirements, Error> {
+    check_count("label", &query.label)?;
+    let labels = query.label.iter().map(|l| l.parse::<Label>().map_err(|e| bad_parameter("label", &e))).collect::<Result<_, _>>()?;
+    let zone = query.zone.as_ref().map(|z| z.parse().map_err(|e| bad_parameter("zone", &e))).transpose()?;
+    Ok(Requirements { cpus: query.cpus, mem: query.mem, gpus: query.gpus, gpu_mem: query.gpu_mem, labels, zone, conditions: Vec::new() })
 }
 
-/// What to order by, if it is not `by`.
-fn order(snapshot: &Snapshot, q: &BestQuery, lsf: Option<&Lsf>) -> Result<Option<Order>, Error> {
-    if q.order.is_empty() {
+/// Compiles the ordering from `order` or `select`. Returns `None` if `by` applies.
+fn order(snapshot: &Snapshot, query: &BestQuery, lsf: Option<&Lsf>) -> Result<Option<Order>, Error> {
+    if query.order.is_empty() {
         let Some(lsf) = lsf else { return Ok(None) };
-        return lsf.order(Order::DELTA, snapshot).map_err(|e| wrong("select", &e));
+        return lsf.order(Order::DEFAULT_DELTA, snapshot).map_err(|e| bad_parameter("select", &e));
     }
-    let words = NodeWords::of(snapshot);
-    // Compiled once to know which is wrong.
-    let keys: Vec<Expression> = each("order", &q.order, |e| e.measure(&words).map(|_| e.clone()))?;
-    Order::new(&keys, Order::DELTA, snapshot).map(Some).map_err(|e| wrong("order", &e))
+
+    let schema = NodeSchema::from_snapshot(snapshot);
+    // Compile each key separately so that an error identifies it.
+    let keys: Vec<Expression> = compile_all("order", &query.order, |e| e.measure(&schema).map(|_| e.clone()))?;
+    Order::new(&keys, Order::DEFAULT_DELTA, snapshot).map(Some).map_err(|e| bad_parameter("order", &e))
 }
 
-fn to_placement(q: &BestQuery, n: usize, together: bool) -> placement::Query {
-    let by = match q.by {
-        By::Cpu => placement::By::Cpu,
-        By::Mem => placement::By::Mem,
-        By::Both => placement::By::Both,
+fn to_placement(query: &BestQuery, n: usize, together: bool) -> placement::Query {
+    let by = match query.by {
+        RankBy::Cpu => placement::RankBy::Cpu,
+        RankBy::Mem => placement::RankBy::Mem,
+        RankBy::Both => placement::RankBy::Both,
     };
-    placement::Query { n, by, cpu_delta: q.cpu_delta, mem_delta: q.mem_delta, together }
+    placement::Query { n, by, cpu_delta: query.cpu_delta, mem_delta: query.mem_delta, parallel_job: together }
 }
 
-fn chosen(snapshot: &Snapshot, c: &Chosen, query: &placement::Query) -> (usize, BestNode) {
+fn from_ranked(snapshot: &Snapshot, c: &RankedNode, query: &placement::Query) -> (usize, BestNode) {
     (c.index, best_node(snapshot, c.index, c.score, c.reasons(query), c.age))
 }
 
-fn placed(sight: &Sight<'_>, snapshot: &Snapshot, p: &Placed, order: &Order) -> (usize, BestNode) {
-    // Of one quantity for all: whoever keeps nodes compares them by it.
+fn from_ordered(view: &PlacementView<'_>, snapshot: &Snapshot, p: &OrderedNode, order: &Order) -> (usize, BestNode) {
+    // Always use the first sort key, so that clients can compare the scores of different nodes.
     let score = p.keys.first().copied().flatten().unwrap_or(f64::MIN);
-    (p.index, best_node(snapshot, p.index, score, order.reasons(sight, p), p.age))
+    (p.index, best_node(snapshot, p.index, score, order.reasons(view, p), p.age))
 }
 
 fn best_node(snapshot: &Snapshot, index: usize, score: f64, reasons: Vec<String>, age: Duration) -> BestNode {
@@ -156,9 +162,9 @@ fn best_node(snapshot: &Snapshot, index: usize, score: f64, reasons: Vec<String>
     }
 }
 
-fn left_out(snapshot: &Snapshot, index: usize, reason: &placement::Reason) -> LeftOut {
+fn excluded_node(snapshot: &Snapshot, index: usize, reason: &placement::ExclusionReason) -> ExcludedNode {
     let record = &snapshot.nodes[index].record;
-    LeftOut { name: record.name.to_string(), id: record.id.to_string(), reason: reason.to_string() }
+    ExcludedNode { name: record.name.to_string(), id: record.id.to_string(), reason: reason.to_string() }
 }
 
 #[cfg(test)]
@@ -166,31 +172,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn senseless_questions_are_refused() {
-        let nobody = Snapshot::empty(NodeId([0; 32]));
-        let check = |change: fn(&mut BestQuery), word: &str| {
-            let mut q = BestQuery::default();
-            change(&mut q);
-            let e = answer(&nobody, &q, Instant::ZERO, [0; 32]).expect_err(word).to_string();
-            assert!(e.contains(word), "{e}");
+    fn invalid_queries_are_rejected() {
+        let empty = Snapshot::empty(NodeId([0; 32]));
+        let check = |change: fn(&mut BestQuery), expected: &str| {
+            let mut query = BestQuery::default();
+            change(&mut query);
+            let e = rank(&empty, &query, Instant::ZERO, [0; 32]).expect_err(expected).to_string();
+            assert!(e.contains(expected), "{e}");
         };
-        check(|q| q.n = 0, "n must be");
-        check(|q| q.n = usize::MAX, "n must be");
-        check(|q| q.cpu_delta = f64::NAN, "cpu_delta");
-        check(|q| q.mem_delta = -1.0, "mem_delta");
-        check(|q| q.mem = Some(f64::INFINITY), "mem must be");
-        check(|q| q.gpu_mem = Some(-1.0), "gpu_mem must be");
-        check(|q| q.label = vec!["=x".into()], "label: \"=x\" is not a label");
-        check(|q| q.label = vec!["x".into(); 99], "label is given 99 times");
-        check(|q| q.zone = Some("rack 7".into()), "zone: \"rack 7\" is not a zone name");
-        check(|q| q.conditions = vec!["me".into(), "cpu.bsy < 1".into()], "where: column 1: no attribute is named cpu.bsy");
-        check(|q| q.conditions = vec!["mem.available".into()], "where: column 1");
-        check(|q| q.order = vec!["name".into()], "order: column 1: a number is wanted here");
-        check(|q| q.order = vec!["1 +".into()], "order: column 4");
-        check(|q| q.select = Some("select[mem >]".into()), "select: column 13");
-        check(|q| q.select = Some("select[pg > 1]".into()), "select: column 8: pg is not in the table");
-        check(|q| q.select = Some("order[name]".into()), "select: column 7");
-        check(|q| q.select = Some("select[mem + ut > 1]".into()), "select: column");
-        assert_eq!(answer(&nobody, &BestQuery::default(), Instant::ZERO, [0; 32]), Ok(BestAnswer::default()));
+
+        check(|query| query.n = 0, "n must be");
+        check(|query| query.n = usize::MAX, "n must be");
+        check(|query| query.cpu_delta = f64::NAN, "cpu_delta");
+        check(|query| query.mem_delta = -1.0, "mem_delta");
+        check(|query| query.mem = Some(f64::INFINITY), "mem must be");
+        check(|query| query.gpu_mem = Some(-1.0), "gpu_mem must be");
+        check(|query| query.label = vec!["=x".into()], "label: \"=x\" is not a label");
+        check(|query| query.label = vec!["x".into(); 99], "label is given 99 times");
+        check(|query| query.zone = Some("rack 7".into()), "zone: \"rack 7\" is not a zone name");
+        check(|query| query.conditions = vec!["me".into(), "cpu.bsy < 1".into()], "where: column 1: no attribute is named cpu.bsy");
+        check(|query| query.conditions = vec!["mem.available".into()], "where: column 1");
+        check(|query| query.order = vec!["name".into()], "order: column 1: a number is wanted here");
+        check(|query| query.order = vec!["1 +".into()], "order: column 4");
+        check(|query| query.select = Some("select[mem >]".into()), "select: column 13");
+        check(|query| query.select = Some("select[pg > 1]".into()), "select: column 8: pg is not in the table");
+        check(|query| query.select = Some("order[name]".into()), "select: column 7");
+        check(|query| query.select = Some("select[mem + ut > 1]".into()), "select: column");
+        assert_eq!(rank(&empty, &BestQuery::default(), Instant::ZERO, [0; 32]), Ok(BestResponse::default()));
     }
 }

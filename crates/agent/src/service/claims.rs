@@ -1,98 +1,106 @@
-//! Claims, and choosing with them.
+//! Claim requests, and placement that claims the selected nodes.
 
 use super::best::Bidder;
-use super::{Answers, best};
+use super::{LocalService, best};
 use crate::clock;
-use crate::letter::{Claiming, Letter};
-use peermon_api::{BestAnswer, ChooseRequest, ClaimRequest, ClaimView, Error};
-use peermon_model::{Amounts, NodeId, limits};
-use peermon_placement::crowd;
+use crate::message::{ClaimOperation, Message};
+use peermon_api::{BestResponse, ChooseRequest, ClaimRequest, ClaimView, Error};
+use peermon_model::{Resources, NodeId, limits};
+use peermon_placement::bidding;
 use std::sync::atomic::Ordering;
 use std::sync::{MutexGuard, PoisonError};
 
-/// Of those who ask at once so many wait for the bids of others.
-const BIDDING_MAX: usize = 2;
+/// Maximum number of requests that wait for competing bids at the same time.
+const PENDING_BIDS_MAX: usize = 2;
 
-/// That so many nodes can be claimed at once. Commands that claim unasked go on without claims after [`Error::TooMany`].
-fn claimable(nodes: usize) -> Result<(), Error> {
-    const MOST: usize = limits::CLAIMS_OF_ONE_MAX / 2;
-    let why = || format!("{nodes} nodes are more than can be claimed at once ({MOST}); choose them without claiming");
-    if nodes > MOST { Err(Error::TooMany(why())) } else { Ok(()) }
+/// Checks the number of nodes in one request. Commands that claim implicitly continue without
+/// claims after [`Error::TooMany`].
+fn check_claim_count(nodes: usize) -> Result<(), Error> {
+    const LIMIT: usize = limits::CLAIMS_PER_NODE_MAX / 2;
+    let message = || format!("cannot claim {nodes} nodes at once (maximum {LIMIT}); select them without claiming");
+    if nodes > LIMIT { Err(Error::TooMany(message())) } else { Ok(()) }
 }
 
-impl Answers {
-    pub(super) fn make_claim(&self, request: &ClaimRequest) -> Result<ClaimView, Error> {
-        let (amounts, lasts) = (request.claim.amounts()?, request.claim.lasts()?);
-        let what = match request.number {
-            Some(number) if request.node.is_none() => Claiming::Renew(number, amounts, lasts),
+impl LocalService {
+    pub(super) fn create_or_renew_claim(&self, request: &ClaimRequest) -> Result<ClaimView, Error> {
+        let (resources, duration) = (request.claim.amounts()?, request.claim.duration()?);
+        let operation = match request.number {
+            Some(number) if request.node.is_none() => ClaimOperation::Renew(number, resources, duration),
             _ => {
                 let node = request.target(&self.snapshot())?;
-                let one = Amounts { cpus: 1.0, ..Amounts::default() };
-                Claiming::Make(vec![node], amounts.unwrap_or(one), lasts)
+                let one_cpu = Resources { cpus: 1.0, ..Resources::default() };
+                ClaimOperation::Create(vec![node], resources.unwrap_or(one_cpu), duration)
             }
         };
-        let numbers = self.ask(|reply| Letter::Claim(what, reply))?;
-        self.own_claims(&numbers).pop().ok_or_else(|| Error::Conflict("the claim was over at once; make it again".into()))
+
+        let numbers = self.call(|reply| Message::Claim(operation, reply))?;
+        self.local_claims(&numbers).pop().ok_or_else(|| Error::Conflict("the claim expired immediately; try again".into()))
     }
 
-    pub(super) fn end_claim(&self, number: u16) -> Result<ClaimView, Error> {
-        let was = self.own_claims(&[number]).pop();
-        self.ask(|reply| Letter::Claim(Claiming::Cancel(number), reply))?;
-        was.ok_or_else(|| Error::Conflict("it was made while it was cancelled".into()))
+    pub(super) fn remove_claim(&self, number: u16) -> Result<ClaimView, Error> {
+        let claim = self.local_claims(&[number]).pop();
+        self.call(|reply| Message::Claim(ClaimOperation::Cancel(number), reply))?;
+        claim.ok_or_else(|| Error::Conflict("the claim was created and cancelled concurrently".into()))
     }
 
-    /// Chooses and claims. What takes time is done here, on the thread of who asks; the loop only makes the claims.
+    /// Selects nodes and claims them. Ranking runs on the calling thread.
     ///
-    /// One at a time: whoever comes next through this daemon finds a table in which the claims are. Those who choose through others at
-    /// the same moment are known after a while, so a bid comes first (see [`crowd`]), unless there is nothing else to be taken.
-    pub(super) fn best_claimed(&self, request: &ChooseRequest) -> Result<BestAnswer, Error> {
-        let (amounts, lasts) = (request.amounts()?, request.claim.lasts()?);
+    /// Local requests are serialised, so each sees the claims of the previous one. Claims from
+    /// other daemons take time to arrive, so if there are alternative nodes, this publishes a bid,
+    /// blocks while competing bids arrive and then selects again.
+    pub(super) fn choose_and_claim(&self, request: &ChooseRequest) -> Result<BestResponse, Error> {
+        let (resources, duration) = (request.amounts()?, request.claim.duration()?);
         let choose = |bid: &[u16]| {
-            let bidder = Bidder { bid, most: request.most.unwrap_or(usize::MAX) };
-            let (answer, others) =
+            let bidder = Bidder { bid, max_nodes: request.max_nodes.unwrap_or(usize::MAX) };
+            let (response, has_alternatives) =
                 best::choose(&self.snapshot(), &request.query, clock::now(), crate::state::random(), Some(bidder))?;
-            let chosen = answer.best.iter().take(bidder.most).map(|b| b.id.parse::<NodeId>());
+            let chosen = response.best.iter().take(bidder.max_nodes).map(|b| b.id.parse::<NodeId>());
             let chosen = chosen.collect::<Result<Vec<_>, _>>().map_err(|e| Error::Unavailable(e.to_string()))?;
-            claimable(chosen.len())?;
-            Ok((answer, chosen, others))
+            check_claim_count(chosen.len())?;
+            Ok((response, chosen, has_alternatives))
         };
+
         let mut bid = Vec::new();
         {
-            let _one_at_a_time = self.one_at_a_time();
-            let (mut answer, chosen, others) = choose(&[])?;
+            let _guard = self.lock_placement();
+            let (mut response, chosen, has_alternatives) = choose(&[])?;
             if chosen.is_empty() {
-                return Ok(answer);
+                return Ok(response);
             }
-            // Each who waits takes a thread from all other requests. Those who ask this daemon see each other's claims anyway.
-            let waiting = self.0.bidding.load(Ordering::Relaxed);
-            if !others || chosen.len() > crowd::BID_NODES_MAX || waiting >= BIDDING_MAX {
-                let numbers = self.ask(|reply| Letter::Claim(Claiming::Make(chosen, amounts, lasts), reply))?;
-                answer.claims = self.own_claims(&numbers);
-                return Ok(answer);
+
+            // Each waiting bid occupies a request thread. Local requests see each other's claims
+            // even without bidding.
+            let waiting = self.0.pending_bids.load(Ordering::Relaxed);
+            if !has_alternatives || chosen.len() > bidding::BID_NODES_MAX || waiting >= PENDING_BIDS_MAX {
+                let numbers = self.call(|reply| Message::Claim(ClaimOperation::Create(chosen, resources, duration), reply))?;
+                response.claims = self.local_claims(&numbers);
+                return Ok(response);
             }
-            bid.extend(self.ask(|reply| Letter::Claim(Claiming::Make(chosen, amounts, crowd::BID), reply))?);
+            bid.extend(self.call(|reply| Message::Claim(ClaimOperation::Create(chosen, resources, bidding::BID_TTL), reply))?);
         }
-        self.0.bidding.fetch_add(1, Ordering::Relaxed);
-        std::thread::sleep(crowd::WAIT);
-        self.0.bidding.fetch_sub(1, Ordering::Relaxed);
-        let _one_at_a_time = self.one_at_a_time();
-        self.ask(|reply| Letter::Claim(Claiming::Show, reply))?;
-        let (mut answer, chosen, _) = choose(&bid)?;
-        let numbers = self.ask(|reply| Letter::Claim(Claiming::Replace(bid, chosen, amounts, lasts), reply))?;
-        answer.claims = self.own_claims(&numbers);
-        Ok(answer)
+
+        self.0.pending_bids.fetch_add(1, Ordering::Relaxed);
+        std::thread::sleep(bidding::BID_WAIT);
+        self.0.pending_bids.fetch_sub(1, Ordering::Relaxed);
+
+        let _guard = self.lock_placement();
+        self.call(|reply| Message::Claim(ClaimOperation::PublishSnapshot, reply))?;
+        let (mut response, chosen, _) = choose(&bid)?;
+        let numbers = self.call(|reply| Message::Claim(ClaimOperation::Replace(bid, chosen, resources, duration), reply))?;
+        response.claims = self.local_claims(&numbers);
+        Ok(response)
     }
 
-    /// It guards no data, so one that panicked has broken nothing.
-    fn one_at_a_time(&self) -> MutexGuard<'_, ()> {
-        self.0.choosing.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Takes the placement lock. It guards no data, so poisoning is ignored.
+    fn lock_placement(&self) -> MutexGuard<'_, ()> {
+        self.0.placement_lock.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Claims made here, by number, those that hold.
-    fn own_claims(&self, numbers: &[u16]) -> Vec<ClaimView> {
+    /// Returns the active local claims with the given numbers.
+    fn local_claims(&self, numbers: &[u16]) -> Vec<ClaimView> {
         let (snapshot, now) = (self.snapshot(), clock::now());
-        let own = |n: &u16| snapshot.claims.iter().find(|c| c.number == *n && c.by == Some(snapshot.me));
-        numbers.iter().filter_map(|n| ClaimView::of(own(n)?, &snapshot, now)).collect()
+        let find = |n: &u16| snapshot.claims.iter().find(|c| c.number == *n && c.by == Some(snapshot.me));
+        numbers.iter().filter_map(|n| ClaimView::from_entry(find(n)?, &snapshot, now)).collect()
     }
 }
 
@@ -101,8 +109,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn more_than_can_be_claimed_is_no_bad_request() {
-        assert_eq!(claimable(256), Ok(()));
-        assert!(matches!(claimable(257), Err(Error::TooMany(why)) if why.contains("257 nodes")));
+    fn exceeding_claim_limit_returns_too_many() {
+        assert_eq!(check_claim_count(256), Ok(()));
+        assert!(matches!(check_claim_count(257), Err(Error::TooMany(message)) if message.contains("257 nodes")));
     }
 }

@@ -1,4 +1,4 @@
-//! What the daemon answers, read from what the loop has published.
+//! The daemon's implementation of the API.
 
 mod best;
 mod claims;
@@ -8,79 +8,81 @@ mod status;
 
 use crate::clock;
 use crate::config::TOPIC_BYTES_MAX;
-use crate::letter::{ANSWER_WAIT, Letter, Reply, reply};
+use crate::message::{REPLY_TIMEOUT, Message, Reply, reply_channel};
 use crate::shared::{SUBSCRIBERS_MAX, Shared};
 use peermon_api::{
-    Announcement, BestAnswer, BestQuery, ChooseRequest, ClaimRequest, ClaimView, Error, EventStream, HealthAnswer, Invitation,
-    JoinAnswer, JoinRequest, KeyView, Live, LiveQuery, LiveReader, Local, NodeView, NodesQuery, NoticeView, PartsAnswer,
-    SeriesAnswer, SeriesQuery, Service, Status, UsageAnswer, ZoneView,
+    Announcement, BestResponse, BestQuery, ChooseRequest, ClaimRequest, ClaimView, Error, EventStream, HealthResponse, Invitation,
+    JoinResponse, JoinRequest, KeyView, LiveUpdate, LiveQuery, LiveReader, Local, NodeView, NodesQuery, NoticeView, DeviceStats,
+    SeriesResponse, SeriesQuery, Service, Status, ProcessesResponse, ZoneView,
 };
-use peermon_model::{Catalogue, MemberState, Notice, Samples, Snapshot, limits};
+use peermon_model::{Registry, MemberState, Notice, Samples, Snapshot, limits};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Addresses one join may name.
+/// Maximum number of addresses in a join request.
 const JOIN_ADDRESSES_MAX: usize = 64;
 
-/// [`Service`] and [`Local`] on the daemon's own snapshots.
+/// Implements [`Service`] and [`Local`]. Most reads use published snapshots; other calls go through
+/// the event loop.
 #[derive(Clone, Debug)]
-pub(crate) struct Answers(pub(crate) Arc<Shared>);
+pub(crate) struct LocalService(pub(crate) Arc<Shared>);
 
-impl Answers {
+impl LocalService {
     fn snapshot(&self) -> Arc<Snapshot> {
-        self.0.table()
+        self.0.read_snapshot()
     }
 
-    /// Sends a letter to the loop and waits for its answer.
-    fn ask<T>(&self, letter: impl FnOnce(Reply<Result<T, Error>>) -> Letter) -> Result<T, Error> {
-        let (to, from) = reply();
-        if self.0.ended.load(Ordering::Acquire) {
+    /// Sends a request to the event loop and blocks for up to [`REPLY_TIMEOUT`].
+    fn call<T>(&self, message: impl FnOnce(Reply<Result<T, Error>>) -> Message) -> Result<T, Error> {
+        let (reply_tx, reply_rx) = reply_channel();
+        if self.0.stopped.load(Ordering::Acquire) {
             return Err(Error::Unavailable("the daemon is stopping".into()));
         }
-        if !self.0.post.send(letter(to)) {
-            self.0.refused.fetch_add(1, Ordering::Relaxed);
-            return Err(Error::TooMany("too many requests are waiting already; try again in a second".into()));
+        if !self.0.sender.try_send(message(reply_tx)) {
+            self.0.rejected_requests.fetch_add(1, Ordering::Relaxed);
+            return Err(Error::TooMany("too many pending requests; try again in a second".into()));
         }
-        from.recv_timeout(ANSWER_WAIT)
-            .unwrap_or_else(|_| Err(Error::Unavailable("the daemon does not answer; is it stopping?".into())))
+
+        reply_rx.recv_timeout(REPLY_TIMEOUT)
+            .unwrap_or_else(|_| Err(Error::Unavailable("the daemon is not responding; it may be shutting down".into())))
     }
 }
 
-impl Service for Answers {
+impl Service for LocalService {
     fn nodes(&self, query: &NodesQuery) -> Result<Vec<NodeView>, Error> {
-        nodes::answer(&self.snapshot(), query, clock::now())
+        nodes::list(&self.snapshot(), query, clock::now())
     }
 
     fn node(&self, name_or_id: &str) -> Result<NodeView, Error> {
         let snapshot = self.snapshot();
-        peermon_api::one(&snapshot, name_or_id).map(|entry| NodeView::of(entry, &snapshot, clock::now()))
+        peermon_api::find_node(&snapshot, name_or_id).map(|entry| NodeView::from_entry(entry, &snapshot, clock::now()))
     }
 
-    fn best(&self, query: &BestQuery) -> Result<BestAnswer, Error> {
-        best::answer(&self.snapshot(), query, clock::now(), crate::state::random())
+    fn best(&self, query: &BestQuery) -> Result<BestResponse, Error> {
+        best::rank(&self.snapshot(), query, clock::now(), crate::state::random())
     }
 
-    fn health(&self) -> Result<HealthAnswer, Error> {
-        self.ask(Letter::Health)
+    fn health(&self) -> Result<HealthResponse, Error> {
+        self.call(Message::Health)
     }
 
-    fn usage(&self) -> Result<UsageAnswer, Error> {
+    fn processes(&self) -> Result<ProcessesResponse, Error> {
         let latest = self.0.samples.load_full();
-        let name = self.0.health.load().name.clone();
-        Ok(latest.map_or_else(UsageAnswer::default, |latest| {
-            let since = (clock::now() - latest.1).as_secs_f64();
-            UsageAnswer::of(name, latest.0.usage.as_deref(), latest.0.gpu_usage.as_deref(), since)
+        let name = self.0.status.load().name.clone();
+        Ok(latest.map_or_else(ProcessesResponse::default, |latest| {
+            let age = (clock::now() - latest.1).as_secs_f64();
+            ProcessesResponse::new(name, latest.0.usage.as_deref(), latest.0.gpu_usage.as_deref(), age)
         }))
     }
 
-    fn parts(&self) -> Result<PartsAnswer, Error> {
-        let latest = self.0.ask_samples();
-        let name = self.0.health.load().name.clone();
+    fn devices(&self) -> Result<DeviceStats, Error> {
+        let latest = self.0.read_samples();
+        let name = self.0.status.load().name.clone();
         Ok(match latest {
-            Some(latest) => PartsAnswer::of(name, &latest.0, (clock::now() - latest.1).as_secs_f64()),
-            None => PartsAnswer { name, ..PartsAnswer::default() },
+            Some(latest) => DeviceStats::from_samples(name, &latest.0, (clock::now() - latest.1).as_secs_f64()),
+            None => DeviceStats { name, ..DeviceStats::default() },
         })
     }
 
@@ -88,93 +90,101 @@ impl Service for Answers {
         Ok(peermon_api::zones(&self.snapshot(), clock::now()))
     }
 
-    fn series(&self, query: &SeriesQuery) -> Result<SeriesAnswer, Error> {
-        series::answer(&self.snapshot(), &self.0.memory, query, clock::now())
+    fn series(&self, query: &SeriesQuery) -> Result<SeriesResponse, Error> {
+        series::query_range(&self.snapshot(), &self.0.history, query, clock::now())
     }
 
     fn status(&self) -> Result<Status, Error> {
-        Ok(status::of(&self.0, clock::now()))
+        Ok(status::build(&self.0, clock::now()))
     }
 
     fn events(&self) -> Result<EventStream, Error> {
         self.0
             .fanout
             .subscribe()
-            .ok_or_else(|| Error::TooMany(format!("{SUBSCRIBERS_MAX} readers of events are the most; close one of them")))
+            .ok_or_else(|| Error::TooMany(format!("too many event streams (maximum {SUBSCRIBERS_MAX}); close one first")))
     }
 
     fn invite(&self) -> Result<Invitation, Error> {
-        self.ask(Letter::Invite)
+        self.call(Message::Invite)
     }
 
-    fn join(&self, request: &JoinRequest) -> Result<JoinAnswer, Error> {
+    fn join(&self, request: &JoinRequest) -> Result<JoinResponse, Error> {
         if request.addresses.len() > JOIN_ADDRESSES_MAX {
-            return Err(Error::BadRequest(format!("{JOIN_ADDRESSES_MAX} addresses are the most; one that answers is enough")));
+            return Err(Error::BadRequest(format!("too many addresses (maximum {JOIN_ADDRESSES_MAX}); one member is enough")));
         }
+
         let invitation = request.token.as_ref().map(|t| t.parse::<peermon_trust::Invitation>()).transpose();
         let invitation = invitation.map_err(|e| Error::BadRequest(e.to_string()))?;
-        // Names would have to be looked up, and this must not wait for a resolver.
+
+        // Reject host names, because resolving them could block.
         let address = |text: &String| match text.parse() {
             Ok(crate::config::Seed::Address(a)) => Ok(a),
             _ => Err(Error::BadRequest(format!(
-                "{text:?} is not ADDRESS or ADDRESS:PORT; host names belong into `join` of the configuration"
+                "{text:?} is not ADDRESS or ADDRESS:PORT; use the `join` configuration option for host names"
             ))),
         };
         let mut contact: Vec<SocketAddr> = request.addresses.iter().map(address).collect::<Result<_, _>>()?;
         contact.extend(invitation.iter().flat_map(|i| i.addresses.iter().copied()));
         if contact.is_empty() {
-            return Err(Error::BadRequest("name an address, or give a token of `peermon invite`".into()));
+            return Err(Error::BadRequest("specify an address or a token from `peermon invite`".into()));
         }
+
         let force = request.force;
-        self.ask(|reply| Letter::Join { invitation, contact, force, reply })
+        self.call(|reply| Message::Join { invitation, contact, force, reply })
     }
 
     fn keys(&self) -> Result<Vec<KeyView>, Error> {
-        let health = self.0.health.load();
+        let health = self.0.status.load();
         let snapshot = self.snapshot();
         let alive = || snapshot.nodes.iter().filter(|n| n.state == MemberState::Alive);
-        let place = |id: u8| health.keys.iter().position(|k| k.id == id);
-        // A node tells the newest key it holds; keys are installed in order, so it holds the older ones too.
-        let holds = |newest: u8, id: u8| place(newest) >= place(id);
-        let view = |k: &crate::shared::KeyHealth| KeyView {
+        let position = |id: u8| health.keys.iter().position(|k| k.id == id);
+        // Nodes advertise their newest key. Keys are installed in order, so they also have the
+        // older ones.
+        let holds = |newest: u8, id: u8| position(newest) >= position(id);
+
+        let view = |k: &crate::shared::KeyStatus| KeyView {
             id: k.id,
             sending: k.sending,
             held_by: alive().filter(|n| holds(n.record.key_held, k.id)).count(),
-            of: alive().count(),
+            total: alive().count(),
             fingerprint: k.fingerprint.clone(),
         };
         Ok(health.keys.iter().map(view).collect())
     }
 
     fn rotate_key(&self) -> Result<Vec<KeyView>, Error> {
-        self.ask(Letter::Rotate)?;
+        self.call(Message::RotateKey)?;
         self.keys()
     }
 
-    fn announce(&self, a: &Announcement) -> Result<Vec<NoticeView>, Error> {
-        let sayable = |what: &str, text: &str, most: usize| match text.trim() {
-            t if t.is_empty() || t.len() > most || t.chars().any(char::is_control) => {
-                Err(Error::BadRequest(format!("the {what} of an announcement has 1 to {most} bytes without control characters")))
+    fn announce(&self, announcement: &Announcement) -> Result<Vec<NoticeView>, Error> {
+        let validate = |field: &str, text: &str, max_bytes: usize| match text.trim() {
+            t if t.is_empty() || t.len() > max_bytes || t.chars().any(char::is_control) => {
+                Err(Error::BadRequest(format!("announcement {field} must be 1 to {max_bytes} bytes without control characters")))
             }
             t => Ok(t.into()),
         };
-        let topic: Box<str> = sayable("topic", &a.topic, TOPIC_BYTES_MAX)?;
-        if crate::run::probes::is_reserved(&topic) {
+
+        let topic: Box<str> = validate("topic", &announcement.topic, TOPIC_BYTES_MAX)?;
+        if crate::event_loop::probes::is_reserved_topic(&topic) {
             return Err(Error::BadRequest(format!(
-                "topics that begin with {:?} are for self-probes; take another one",
+                "topics starting with {:?} are reserved for self-probes; choose another topic",
                 Notice::HEALTH
             )));
         }
-        let text = sayable("text", &a.text, limits::NOTICE_TEXT_BYTES_MAX)?;
-        if !(0.0..=Announcement::SECONDS_MAX).contains(&a.seconds) {
+
+        let text = validate("text", &announcement.text, limits::NOTICE_TEXT_BYTES_MAX)?;
+        if !(0.0..=Announcement::SECONDS_MAX).contains(&announcement.seconds) {
             return Err(Error::BadRequest(format!(
-                "an announcement holds for 0 to {} seconds, not {}",
+                "announcement duration must be 0 to {} seconds, not {}",
                 Announcement::SECONDS_MAX,
-                a.seconds
+                announcement.seconds
             )));
         }
-        let lease = Duration::from_secs_f64(a.seconds);
-        self.ask(|reply| Letter::Announce { notice: Notice { topic, text, since: 0 }, lease, reply })
+
+        let lease = Duration::from_secs_f64(announcement.seconds);
+        self.call(|reply| Message::Announce { notice: Notice { topic, text, since: 0 }, lease, reply })
     }
 
     fn claims(&self) -> Result<Vec<ClaimView>, Error> {
@@ -182,38 +192,38 @@ impl Service for Answers {
     }
 
     fn claim(&self, request: &ClaimRequest) -> Result<ClaimView, Error> {
-        self.make_claim(request)
+        self.create_or_renew_claim(request)
     }
 
     fn cancel_claim(&self, number: u16) -> Result<ClaimView, Error> {
-        self.end_claim(number)
+        self.remove_claim(number)
     }
 
-    fn choose(&self, request: &ChooseRequest) -> Result<BestAnswer, Error> {
-        self.best_claimed(request)
+    fn choose(&self, request: &ChooseRequest) -> Result<BestResponse, Error> {
+        self.choose_and_claim(request)
     }
 }
 
-impl Local for Answers {
+impl Local for LocalService {
     fn samples(&self) -> Option<(Arc<Samples>, Duration)> {
-        let latest = self.0.ask_samples()?;
+        let latest = self.0.read_samples()?;
         Some((Arc::clone(&latest.0), clock::now() - latest.1))
     }
 
-    fn catalogue(&self) -> &Catalogue {
-        &self.0.catalogue
+    fn registry(&self) -> &Registry {
+        &self.0.registry
     }
 
-    fn live(&self, reader: &mut LiveReader, query: &LiveQuery) -> Result<Live, Error> {
+    fn live(&self, reader: &mut LiveReader, query: &LiveQuery) -> Result<LiveUpdate, Error> {
         nodes::live(&self.snapshot(), reader, query, clock::now())
     }
 
     fn ready(&self) -> Result<(), String> {
-        if self.0.ended.load(Ordering::Acquire) {
+        if self.0.stopped.load(Ordering::Acquire) {
             return Err("the daemon is stopping".into());
         }
         match self.0.samples.load().as_ref() {
-            None => Err("no round of samples has come yet".into()),
+            None => Err("no samples collected yet".into()),
             Some(_) => Ok(()),
         }
     }

@@ -1,56 +1,58 @@
-use peermon_api::{Error, Live, LiveQuery, LiveReader, NodeView, NodesQuery, selected};
-use peermon_expr::{Expression, NodeRow, NodeWords};
+use peermon_api::{Error, LiveUpdate, LiveQuery, LiveReader, NodeView, NodesQuery, select_nodes};
+use peermon_expr::{Expression, NodeRow, NodeSchema};
 use peermon_model::{Instant, NodeEntry, Snapshot};
 use std::cmp::Ordering;
 
-/// Conditions, labels or things to order by that one question may name, of each kind: people write two or three.
+/// Maximum repetitions of one query parameter. Typical queries have two or three.
 pub(super) const EXPRESSIONS_MAX: usize = 16;
 
-/// The nodes of a table that a query asks for.
-pub(super) fn answer(snapshot: &Snapshot, query: &NodesQuery, now: Instant) -> Result<Vec<NodeView>, Error> {
-    let words = NodeWords::of(snapshot);
-    let conditions = each("where", &query.conditions, |e| e.condition(&words))?;
-    let order = each("order", &query.order, |e| e.measure(&words))?;
-    let mut nodes = selected(snapshot, query);
-    nodes.retain(|n| conditions.iter().all(|c| c.holds(&NodeRow { snapshot, node: n, now }) == Some(true)));
+/// Returns the nodes that match `query`, in the requested order.
+pub(super) fn list(snapshot: &Snapshot, query: &NodesQuery, now: Instant) -> Result<Vec<NodeView>, Error> {
+    let schema = NodeSchema::from_snapshot(snapshot);
+    let conditions = compile_all("where", &query.conditions, |e| e.condition(&schema))?;
+    let order = compile_all("order", &query.order, |e| e.measure(&schema))?;
+
+    let mut nodes = select_nodes(snapshot, query);
+    nodes.retain(|n| conditions.iter().all(|c| c.evaluate(&NodeRow { snapshot, node: n, now }) == Some(true)));
     if !order.is_empty() {
         let keys = |n: &NodeEntry| order.iter().map(|m| m.value(&NodeRow { snapshot, node: n, now })).collect::<Vec<_>>();
         let mut keyed: Vec<_> = nodes.into_iter().map(|n| (keys(n), n)).collect();
-        // A stable sort: by name where the numbers do not decide.
+        // The sort is stable, so ties remain in name order.
         keyed.sort_by(|a, b| highest_first(&a.0, &b.0));
         nodes = keyed.into_iter().map(|(_, n)| n).collect();
     }
-    Ok(nodes.into_iter().map(|n| NodeView::of(n, snapshot, now)).collect())
+
+    Ok(nodes.into_iter().map(|n| NodeView::from_entry(n, snapshot, now)).collect())
 }
 
-/// What changed in a table since `reader` was told last.
-pub(super) fn live(snapshot: &Snapshot, reader: &mut LiveReader, query: &LiveQuery, now: Instant) -> Result<Live, Error> {
-    let words = NodeWords::of(snapshot);
-    let conditions = each("where", &query.conditions, |e| e.condition(&words))?;
-    let passes = |node: &NodeEntry| conditions.iter().all(|c| c.holds(&NodeRow { snapshot, node, now }) == Some(true));
-    Ok(reader.next(snapshot, now, if conditions.is_empty() { None } else { Some(&passes) }))
+/// Returns the changes since the previous call with `reader`.
+pub(super) fn live(snapshot: &Snapshot, reader: &mut LiveReader, query: &LiveQuery, now: Instant) -> Result<LiveUpdate, Error> {
+    let schema = NodeSchema::from_snapshot(snapshot);
+    let conditions = compile_all("where", &query.conditions, |e| e.condition(&schema))?;
+    let matches = |node: &NodeEntry| conditions.iter().all(|c| c.evaluate(&NodeRow { snapshot, node, now }) == Some(true));
+    Ok(reader.next(snapshot, now, if conditions.is_empty() { None } else { Some(&matches) }))
 }
 
-/// Reads and compiles expressions; errors begin with the parameter's name.
-pub(super) fn each<T>(
+/// Parses and compiles the expressions of a parameter. Errors are prefixed with its name.
+pub(super) fn compile_all<T>(
     name: &str,
-    texts: &[String],
+    values: &[String],
     compile: impl Fn(&Expression) -> Result<T, peermon_expr::Error>,
 ) -> Result<Vec<T>, Error> {
-    few(name, texts)?;
-    texts.iter().map(|t| t.parse::<Expression>().and_then(|e| compile(&e)).map_err(|e| wrong(name, &e))).collect()
+    check_count(name, values)?;
+    values.iter().map(|t| t.parse::<Expression>().and_then(|e| compile(&e)).map_err(|e| bad_parameter(name, &e))).collect()
 }
 
-/// Refuses more than anybody writes.
-pub(super) fn few(name: &str, texts: &[String]) -> Result<(), Error> {
-    if texts.len() > EXPRESSIONS_MAX {
-        return Err(Error::BadRequest(format!("{name} is given {} times; {EXPRESSIONS_MAX} are the most", texts.len())));
+/// Rejects a parameter with more than [`EXPRESSIONS_MAX`] values.
+pub(super) fn check_count(name: &str, values: &[String]) -> Result<(), Error> {
+    if values.len() > EXPRESSIONS_MAX {
+        return Err(Error::BadRequest(format!("{name} is given {} times; the maximum is {EXPRESSIONS_MAX}", values.len())));
     }
     Ok(())
 }
 
-pub(super) fn wrong(name: &str, why: &dyn std::fmt::Display) -> Error {
-    Error::BadRequest(format!("{name}: {why}"))
+pub(super) fn bad_parameter(name: &str, reason: &dyn std::fmt::Display) -> Error {
+    Error::BadRequest(format!("{name}: {reason}"))
 }
 
 fn highest_first(a: &[Option<f64>], b: &[Option<f64>]) -> Ordering {
@@ -67,26 +69,28 @@ mod tests {
     use peermon_model::NodeId;
 
     #[test]
-    fn mistakes_are_named_by_their_parameter() {
-        let nobody = Snapshot::empty(NodeId([0; 32]));
-        let check = |conditions: &[&str], order: &[&str], says: &str| {
+    fn errors_identify_parameter() {
+        let empty = Snapshot::empty(NodeId([0; 32]));
+        let check = |conditions: &[&str], order: &[&str], expected: &str| {
             let texts = |list: &[&str]| list.iter().map(|t| (*t).to_string()).collect();
             let q = NodesQuery { conditions: texts(conditions), order: texts(order), ..NodesQuery::default() };
-            let e = answer(&nobody, &q, Instant::ZERO).expect_err(says);
-            assert!(matches!(&e, Error::BadRequest(m) if m.contains(says)), "{e}");
+            let e = list(&empty, &q, Instant::ZERO).expect_err(expected);
+            assert!(matches!(&e, Error::BadRequest(m) if m.contains(expected)), "{e}");
         };
+
         check(&["me", "mem.avialable > 1GB"], &[], "where: column 1: no attribute is named mem.avialable");
         check(&["cpu.busy"], &[], "where: column 1");
         check(&[], &["load.1", "name"], "order: column 1: a number is wanted here");
-        check(&["me"; EXPRESSIONS_MAX + 1], &[], "where is given 17 times; 16 are the most");
-        assert_eq!(answer(&nobody, &NodesQuery::default(), Instant::ZERO), Ok(Vec::new()));
+        check(&["me"; EXPRESSIONS_MAX + 1], &[], "where is given 17 times; the maximum is 16");
+        assert_eq!(list(&empty, &NodesQuery::default(), Instant::ZERO), Ok(Vec::new()));
+
         let q = LiveQuery { conditions: vec!["cpu.busy < 80".into()], ..LiveQuery::default() };
-        let e = live(&nobody, &mut LiveReader::default(), &q, Instant::ZERO).expect_err("80 of what");
+        let e = live(&empty, &mut LiveReader::default(), &q, Instant::ZERO).expect_err("missing unit");
         assert!(e.to_string().starts_with("where: column 12: "), "{e}");
     }
 
     #[test]
-    fn the_highest_comes_first_and_the_unknown_last() {
+    fn sorts_descending_with_missing_values_last() {
         let check = |a: &[Option<f64>], b: &[Option<f64>], expected| assert_eq!(highest_first(a, b), expected, "{a:?} {b:?}");
         check(&[Some(2.0)], &[Some(1.0)], Ordering::Less);
         check(&[Some(1.0), None], &[Some(1.0), Some(0.0)], Ordering::Greater);

@@ -1,99 +1,105 @@
-use super::nodes::few;
-use peermon_api::{Error, Fold, Series, SeriesAnswer, SeriesQuery};
-use peermon_tsdb::{Grid, Kept, Memory, Row, resample};
+use super::nodes::check_count;
+use peermon_api::{Error, Aggregation, Series, SeriesResponse, SeriesQuery};
+use peermon_tsdb::{Grid, SeriesView, Head, Row, resample};
 use peermon_model::quantity::Quantiser;
 use peermon_model::vitals::{self, Slot};
 use peermon_model::{Instant, NodeEntry, Snapshot};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-/// The shortest step: a tenth of a second is the shortest period there is.
+/// Minimum step in seconds, just below the shortest period.
 const STEP_MIN: f64 = 0.1;
-/// A row holds until so many periods have passed without another.
-const HOLDS: f64 = 2.5;
+/// A row's values are carried forward for this many periods if no newer row arrives.
+const STALE_AFTER_PERIODS: f64 = 2.5;
 
-/// What is remembered of the nodes' vitals.
-pub(super) fn answer(
+/// Returns the history of the requested vitals, resampled to a regular grid.
+pub(super) fn query_range(
     snapshot: &Snapshot,
-    memory: &Mutex<Memory>,
+    history: &Mutex<Head>,
     query: &SeriesQuery,
     now: Instant,
-) -> Result<SeriesAnswer, Error> {
-    few("attribute", &query.attribute)?;
-    few("node", &query.node)?;
-    if query.attribute.is_empty() {
-        return Err(Error::BadRequest("name an attribute, such as attribute=cpu.busy".into()));
+) -> Result<SeriesResponse, Error> {
+    check_count("metric", &query.metric)?;
+    check_count("node", &query.node)?;
+    if query.metric.is_empty() {
+        return Err(Error::BadRequest("specify a metric, such as metric=cpu.busy".into()));
     }
-    let locked = || memory.lock().unwrap_or_else(PoisonError::into_inner);
-    let kept = locked().keep();
-    if !(query.seconds >= STEP_MIN && query.seconds <= kept.as_secs_f64()) {
+
+    let locked = || history.lock().unwrap_or_else(PoisonError::into_inner);
+    let retention = locked().retention();
+    if !(query.seconds >= STEP_MIN && query.seconds <= retention.as_secs_f64()) {
         return Err(Error::BadRequest(format!(
-            "seconds must be {STEP_MIN} to {}, as far back as this node remembers (option memory.keep), not {}",
-            kept.as_secs_f64(),
+            "seconds must be {STEP_MIN} to {} (history.retention), not {}",
+            retention.as_secs_f64(),
             query.seconds
         )));
     }
-    let nodes = chosen(snapshot, query)?;
+
+    let nodes = selected_nodes(snapshot, query)?;
     let period = nodes.iter().map(|n| n.period.as_secs_f64()).fold(f64::INFINITY, f64::min).clamp(STEP_MIN, query.seconds);
-    let points = query.points.unwrap_or(((query.seconds / period).round() as usize).clamp(1, SeriesQuery::POINTS));
+    let points = query.points.unwrap_or(((query.seconds / period).round() as usize).clamp(1, SeriesQuery::DEFAULT_POINTS));
     if !(1..=SeriesQuery::POINTS_MAX).contains(&points) || query.seconds / (points as f64) < STEP_MIN {
         return Err(Error::BadRequest(format!(
-            "points must be 1 to {}, no more than one in {STEP_MIN} s, not {points}",
+            "points must be 1 to {} and at least {STEP_MIN} s apart, not {points}",
             SeriesQuery::POINTS_MAX
         )));
     }
-    if points * nodes.len() * query.attribute.len() > SeriesQuery::VALUES_MAX {
+    if points * nodes.len() * query.metric.len() > SeriesQuery::VALUES_MAX {
         return Err(Error::BadRequest(format!(
-            "that would be more than {} values; ask for fewer nodes, attributes or points",
+            "the result would exceed {} values; request fewer nodes, metrics or points",
             SeriesQuery::VALUES_MAX
         )));
     }
-    for name in &query.attribute {
+
+    for name in &query.metric {
         if vitals::find(name).is_none() && !snapshot.nodes.iter().any(|n| n.record.custom.iter().any(|c| *c.name == **name)) {
-            let names: Vec<&str> = vitals::VITALS.iter().map(|v| &*v.attribute.name).collect();
-            return Err(Error::BadRequest(format!("no vital is named {name:?}; there are: {}", names.join(", "))));
+            let names: Vec<&str> = vitals::VITALS.iter().map(|v| &*v.metric.name).collect();
+            return Err(Error::BadRequest(format!("unknown vital {name:?}; available vitals: {}", names.join(", "))));
         }
     }
+
     let step = Duration::from_secs_f64(query.seconds / points as f64);
-    let grid = Grid { to: now, step, points };
-    let fold = match query.fold {
-        Fold::Mean => peermon_tsdb::Fold::Mean,
-        Fold::Min => peermon_tsdb::Fold::Min,
-        Fold::Max => peermon_tsdb::Fold::Max,
-        Fold::Last => peermon_tsdb::Fold::Last,
+    let grid = Grid { end: now, step, points };
+    let aggregation = match query.aggregate {
+        Aggregation::Mean => peermon_tsdb::Aggregation::Mean,
+        Aggregation::Min => peermon_tsdb::Aggregation::Min,
+        Aggregation::Max => peermon_tsdb::Aggregation::Max,
+        Aggregation::Last => peermon_tsdb::Aggregation::Last,
     };
-    let mut series = Vec::with_capacity(nodes.len() * query.attribute.len());
+
+    let mut series = Vec::with_capacity(nodes.len() * query.metric.len());
     for node in nodes {
-        // one node at a time: the loop needs the same lock
-        let found = locked().of(&node.record.id);
-        let rows = found.as_ref().map(|k| k.rows(grid.from())).unwrap_or_default();
-        for name in &query.attribute {
-            let values = match (Decoder::of(node, name), &found) {
-                (Some(decoder), Some(kept)) => {
-                    let holds = node.period.mul_f64(HOLDS);
-                    resample(&rows, &grid, holds, fold, |r| decoder.value(kept, r)).into_iter().map(|v| v.map(rounded)).collect()
+        // Lock per node, because the event loop needs the same lock.
+        let stored = locked().get(&node.record.id);
+        let rows = stored.as_ref().map(|k| k.rows(grid.start())).unwrap_or_default();
+        for name in &query.metric {
+            let values = match (Decoder::new(node, name), &stored) {
+                (Some(decoder), Some(view)) => {
+                    let stale_after = node.period.mul_f64(STALE_AFTER_PERIODS);
+                    resample(&rows, &grid, stale_after, aggregation, |r| decoder.value(view, r)).into_iter().map(|v| v.map(rounded)).collect()
                 }
                 _ => vec![None; points],
             };
             let record = &node.record;
-            series.push(Series { node: record.name.to_string(), id: record.id.to_string(), attribute: name.clone(), values });
+            series.push(Series { node: record.name.to_string(), id: record.id.to_string(), metric: name.clone(), values });
         }
     }
-    Ok(SeriesAnswer { step_seconds: step.as_secs_f64(), to_seconds_ago: 0.0, kept_seconds: kept.as_secs_f64(), series })
+
+    Ok(SeriesResponse { step_seconds: step.as_secs_f64(), end_seconds_ago: 0.0, retention_seconds: retention.as_secs_f64(), series })
 }
 
-fn chosen<'a>(snapshot: &'a Snapshot, query: &SeriesQuery) -> Result<Vec<&'a NodeEntry>, Error> {
+fn selected_nodes<'a>(snapshot: &'a Snapshot, query: &SeriesQuery) -> Result<Vec<&'a NodeEntry>, Error> {
     let mut nodes: Vec<&NodeEntry> = if query.node.is_empty() {
         snapshot.nodes.iter().filter(|n| !n.hidden).collect()
     } else {
-        query.node.iter().map(|name| peermon_api::one(snapshot, name)).collect::<Result<_, _>>()?
+        query.node.iter().map(|name| peermon_api::find_node(snapshot, name)).collect::<Result<_, _>>()?
     };
     nodes.sort_by(|a, b| (&a.record.name, a.record.id).cmp(&(&b.record.name, b.record.id)));
     nodes.dedup_by_key(|n| n.record.id);
     Ok(nodes)
 }
 
-/// How a node's codes of one vital become values.
+/// Decodes one vital from a node's quantised rows.
 struct Decoder {
     slot: Slot,
     quantiser: Quantiser,
@@ -102,7 +108,7 @@ struct Decoder {
 }
 
 impl Decoder {
-    fn of(node: &NodeEntry, name: &str) -> Option<Self> {
+    fn new(node: &NodeEntry, name: &str) -> Option<Self> {
         let record = &node.record;
         if let Some(v) = vitals::find(name) {
             let scale = record.scale(&v.quantiser);
@@ -112,15 +118,15 @@ impl Decoder {
         Some(Decoder { slot: Slot::custom(i)?, quantiser: record.custom[i].quantiser, scale: None, custom: true })
     }
 
-    fn value(&self, kept: &Kept, row: &Row) -> Option<f64> {
-        if self.custom && row.at < kept.custom_since {
+    fn value(&self, view: &SeriesView, row: &Row) -> Option<f64> {
+        if self.custom && row.at < view.custom_since {
             return None;
         }
         self.quantiser.decode(row.codes[self.slot.index()], self.scale)
     }
 }
 
-/// To four digits: a code has fewer.
+/// Rounds to four significant digits, which exceeds the precision of a vital.
 fn rounded(v: f64) -> f64 {
     if v == 0.0 || !v.is_finite() {
         return v;

@@ -2,87 +2,87 @@ use std::fmt;
 use std::io;
 use std::path::PathBuf;
 
-/// Why something of the state directory cannot be used. Each says what to do next.
+/// An error accessing the state directory.
 #[derive(Debug, thiserror::Error)]
 pub enum StateError {
-    /// A file or the directory cannot be read, made or written.
-    #[error("cannot {operation} {}: {source}{}", path.display(), advice(source))]
+    /// A file system operation failed.
+    #[error("cannot {operation} {}: {source}{}", path.display(), io_hint(source))]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         operation: &'static str,
-        /// With which file.
+        /// The file or directory.
         path: PathBuf,
-        /// Why it failed.
+        /// The underlying error.
         source: io::Error,
     },
-    /// A secret lies open.
-    #[error("{} is open to other users (mode {mode:04o}), so its secret may be known; run: chmod {} {}", path.display(), fix, path.display())]
-    Open {
-        /// Which file or directory.
+    /// Other users have access to a private file or directory.
+    #[error("{} is accessible to other users (mode {mode:04o}), so keys may be compromised; run: chmod {} {}", path.display(), fix, path.display())]
+    InsecurePermissions {
+        /// The file or directory.
         path: PathBuf,
-        /// Its mode.
+        /// The current mode.
         mode: u32,
-        /// The mode it should have, for chmod.
+        /// The `chmod` argument that fixes the mode.
         fix: &'static str,
     },
-    /// A file does not hold what it should.
-    #[error("{} is not {what}; {then}", path.display())]
-    Damaged {
-        /// Which file.
+    /// A file cannot be parsed.
+    #[error("{} is not {expected}; {hint}", path.display())]
+    Corrupt {
+        /// The corrupt file.
         path: PathBuf,
-        /// What it should be.
-        what: String,
-        /// What to do.
-        then: &'static str,
+        /// Description of the expected contents.
+        expected: String,
+        /// Suggested next step.
+        hint: &'static str,
     },
-    /// A file that was named is not there.
-    #[error("there is no cluster key file {}; copy it from another node, or leave the option out and use `peermon join TOKEN`", path.display())]
+    /// The configured cluster key file does not exist.
+    #[error("cluster key file {} does not exist; copy it from another node, or omit the option and run `peermon join TOKEN`", path.display())]
     Missing {
-        /// Which file.
+        /// The configured path.
         path: PathBuf,
     },
-    /// Nothing comes back from the disk.
-    #[error("the disk of {} does not answer; look at its file system (a network share whose server is away?) and try again", path.display())]
-    Hangs {
+    /// The file system did not respond in time.
+    #[error("timed out accessing {}; check for a hung disk or network file system and try again", path.display())]
+    Timeout {
         /// The state directory.
         path: PathBuf,
     },
-    /// Another daemon uses the directory.
-    #[error("{by} uses the state directory {}; stop it, or give this one its own with --state-dir DIR", path.display())]
+    /// Another daemon has locked the directory.
+    #[error("{holder} is using the state directory {}; stop it or choose another directory with --state-dir DIR", path.display())]
     Locked {
         /// The directory.
         path: PathBuf,
         /// The other daemon.
-        by: Holder,
+        holder: LockHolder,
     },
 }
 
-/// Who uses a state directory.
+/// The owner of a state directory's lock.
 #[derive(Debug)]
-pub enum Holder {
-    /// A process of this machine, if it says which.
+pub enum LockHolder {
+    /// A local process, with its PID if known.
     Process(Option<u32>),
-    /// The directory is shared, as homes often are.
+    /// A daemon on another machine, typically through a shared home directory.
     OtherMachine,
 }
 
-impl fmt::Display for Holder {
+impl fmt::Display for LockHolder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Holder::Process(Some(pid)) => write!(f, "another daemon (process {pid})"),
-            Holder::Process(None) => f.write_str("another daemon"),
-            Holder::OtherMachine => f.write_str("another machine's daemon"),
+            LockHolder::Process(Some(pid)) => write!(f, "another daemon (process {pid})"),
+            LockHolder::Process(None) => f.write_str("another daemon"),
+            LockHolder::OtherMachine => f.write_str("a daemon on another machine"),
         }
     }
 }
 
-fn advice(source: &io::Error) -> &'static str {
+fn io_hint(source: &io::Error) -> &'static str {
     match source.kind() {
         io::ErrorKind::PermissionDenied => {
-            "; it must belong to the user who runs the daemon, or give another place with --state-dir DIR"
+            "; make the daemon's user its owner or choose another directory with --state-dir DIR"
         }
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "; make room on that file system",
-        io::ErrorKind::ReadOnlyFilesystem => "; that file system is read-only: give another place with --state-dir DIR",
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "; free some space on that file system",
+        io::ErrorKind::ReadOnlyFilesystem => "; choose a writable directory with --state-dir DIR",
         _ => "",
     }
 }

@@ -1,4 +1,4 @@
-//! Small private files, written whole or not at all.
+//! Reads and atomically writes small private files.
 
 use super::StateError;
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -6,43 +6,46 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
-/// Bytes of a state file: the largest real one, the peers, is about 2 kB.
+/// Read limit. The largest state file, `peers`, is about 2 kB.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
-/// The directory, made if need be. Others must not be able to put files into it.
-pub(super) fn private_directory(dir: &Path) -> Result<(), StateError> {
-    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(io_error("make the directory", dir))?;
-    let mode = fs::metadata(dir).map_err(io_error("look at", dir))?.mode() & 0o7777;
+/// Creates the directory if necessary and checks that other users cannot write to it.
+pub(super) fn ensure_private_directory(dir: &Path) -> Result<(), StateError> {
+    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(io_error("create directory", dir))?;
+    let mode = fs::metadata(dir).map_err(io_error("stat", dir))?.mode() & 0o7777;
     if mode & 0o022 != 0 {
-        return Err(StateError::Open { path: dir.to_path_buf(), mode, fix: "go-w" });
+        return Err(StateError::InsecurePermissions { path: dir.to_path_buf(), mode, fix: "go-w" });
     }
     Ok(())
 }
 
-/// The text of a file that only its owner may read; `None` if there is no such file.
+/// Reads a file that must be accessible only to its owner. Returns `None` if it does not exist.
 pub(super) fn read_secret(path: &Path) -> Result<Option<String>, StateError> {
     let file = match File::open(path) {
         Ok(f) => f,
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(e) => return Err(io_error("read", path)(e)),
     };
-    let mode = file.metadata().map_err(io_error("look at", path))?.mode() & 0o7777;
+
+    let mode = file.metadata().map_err(io_error("stat", path))?.mode() & 0o7777;
     if mode & 0o077 != 0 {
-        return Err(StateError::Open { path: path.to_path_buf(), mode, fix: "600" });
+        return Err(StateError::InsecurePermissions { path: path.to_path_buf(), mode, fix: "600" });
     }
+
     let mut bytes = Vec::new();
     file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).map_err(io_error("read", path))?;
-    // What is not text is found wrong by whoever parses it.
+    // The caller's parser rejects any replacement characters.
     Ok(Some(String::from_utf8_lossy(&bytes).into_owned()))
 }
 
-/// Opens a file for writing, and makes it if there is none. What is there is not changed, and no link followed: root may do this in a
-/// directory of somebody else.
-pub(super) fn make(path: &Path) -> io::Result<File> {
+/// Opens or creates a file for writing without truncating it.
+///
+/// Symbolic links are not followed, because root may be working in another user's directory.
+pub(super) fn open_or_create(path: &Path) -> io::Result<File> {
     match OpenOptions::new().write(true).create_new(true).mode(0o600).open(path) {
         Ok(file) => {
             if let Some(directory) = path.parent().filter(|_| rustix::process::geteuid().is_root()) {
-                give_to_owner(&file, directory)?;
+                copy_owner(&file, directory)?;
             }
             Ok(file)
         }
@@ -53,37 +56,42 @@ pub(super) fn make(path: &Path) -> io::Result<File> {
     }
 }
 
-/// `sudo peermon join` stores for a daemon that runs as somebody else, who could not read it.
-fn give_to_owner(file: &File, of: &Path) -> io::Result<()> {
-    let owner = fs::metadata(of)?;
+/// Gives `file` the owner of `reference`, so that the daemon can read files written by `sudo
+/// peermon join`.
+fn copy_owner(file: &File, reference: &Path) -> io::Result<()> {
+    let owner = fs::metadata(reference)?;
     std::os::unix::fs::fchown(file, Some(owner.uid()), Some(owner.gid()))
 }
 
-/// Replaces a file, durably: after a crash there is the old one or the new one.
+/// Replaces a file atomically and durably.
 pub(super) fn write(path: &Path, text: &str) -> Result<(), StateError> {
     let mut name = path.file_name().unwrap_or_default().to_os_string();
     name.push(".new");
-    let new = path.with_file_name(name);
-    let done = (|| {
-        // One left by a crash may have another mode: it goes first.
-        match fs::remove_file(&new) {
+    let temporary = path.with_file_name(name);
+
+    let result = (|| {
+        // Remove any temporary file left by a crash, as it may have the wrong mode.
+        match fs::remove_file(&temporary) {
             Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
             _ => {}
         }
-        // That of a bare name is the present one.
+
+        // The parent of a bare file name is the current directory.
         let directory = path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
+        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
         if rustix::process::geteuid().is_root() {
-            give_to_owner(&file, if path.exists() { path } else { directory })?;
+            copy_owner(&file, if path.exists() { path } else { directory })?;
         }
+
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
-        fs::rename(&new, path)?;
-        // The rename itself lives in the directory.
+        fs::rename(&temporary, path)?;
+        // Sync the directory to make the rename durable.
         File::open(directory)?.sync_all()
     })();
-    done.map_err(|e| {
-        drop(fs::remove_file(&new));
+
+    result.map_err(|e| {
+        drop(fs::remove_file(&temporary));
         io_error("write", path)(e)
     })
 }

@@ -1,16 +1,18 @@
-use super::error::Holder;
+use super::error::LockHolder;
 use super::{StateError, file};
 use rustix::fs::{FlockOperation, flock};
 use std::fs::File;
 use std::path::Path;
 
-/// The file in a state directory that says which process uses it.
+/// Name of the PID file in the state directory.
 pub const PID: &str = "pid";
-/// Locked besides.
+/// Name of the lock file.
 const LOCK: &str = "lock";
 
-/// The directory held for one daemon, until dropped or the process ends however it ends. The lock is on the directory itself, which also
-/// works where nothing can be written, and on a file in it: only of files does a server know who of several machines has locked them.
+/// An exclusive lock on the state directory, released on drop or process exit.
+///
+/// Both the directory and a file in it are locked. The directory lock works on read-only file
+/// systems, but only file locks apply across machines on a network file system.
 #[derive(Debug)]
 pub(super) struct Lock {
     _dir: File,
@@ -18,31 +20,31 @@ pub(super) struct Lock {
 }
 
 impl Lock {
-    pub(super) fn take(dir: &Path) -> Result<Self, StateError> {
+    pub(super) fn acquire(dir: &Path) -> Result<Self, StateError> {
         let handle = File::open(dir).map_err(file::io_error("open", dir))?;
         match flock(&handle, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => {
                 let file = lock_file(dir)?;
-                // Only for the other daemon's message.
+                // The PID file is only informational, so errors are ignored.
                 drop(file::write(&dir.join(PID), &format!("{}\n", std::process::id())));
                 Ok(Lock { _dir: handle, _file: file })
             }
             Err(rustix::io::Errno::WOULDBLOCK) => {
                 let pid = file::read_secret(&dir.join(PID)).ok().flatten().and_then(|t| t.trim().parse().ok());
-                Err(StateError::Locked { path: dir.to_path_buf(), by: Holder::Process(pid) })
+                Err(StateError::Locked { path: dir.to_path_buf(), holder: LockHolder::Process(pid) })
             }
             Err(e) => Err(file::io_error("lock", dir)(e.into())),
         }
     }
 }
 
-/// `None` where nothing can be written or locked.
+/// Locks the lock file. Returns `None` if the file system is read-only or does not support locks.
 fn lock_file(dir: &Path) -> Result<Option<File>, StateError> {
-    // Made where it is and never replaced: another machine may have locked it already.
-    let Ok(file) = file::make(&dir.join(LOCK)) else { return Ok(None) };
+    // Never replace the file, because another machine may hold a lock on it.
+    let Ok(file) = file::open_or_create(&dir.join(LOCK)) else { return Ok(None) };
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(Some(file)),
-        Err(rustix::io::Errno::WOULDBLOCK) => Err(StateError::Locked { path: dir.to_path_buf(), by: Holder::OtherMachine }),
+        Err(rustix::io::Errno::WOULDBLOCK) => Err(StateError::Locked { path: dir.to_path_buf(), holder: LockHolder::OtherMachine }),
         Err(_) => Ok(None),
     }
 }
@@ -51,16 +53,18 @@ fn lock_file(dir: &Path) -> Result<Option<File>, StateError> {
 mod tests {
     use super::*;
 
-    /// Here the file is locked by hand: on one machine the directory's own lock comes first.
+    /// Simulates another machine by locking the file but not the directory.
     #[test]
-    fn machines_that_share_a_home_have_no_state_in_common() {
-        let dir = crate::testing::Dir::new();
-        drop(Lock::take(dir.path()).expect("nobody has it"));
-        let other = File::options().write(true).open(dir.path().join(LOCK)).expect("the file");
-        flock(&other, FlockOperation::LockExclusive).expect("it is free again");
-        let said = Lock::take(dir.path()).expect_err("it is taken").to_string();
-        assert!(said.starts_with("another machine's daemon uses the state directory"), "{said}");
+    fn lock_held_by_another_machine_is_detected() {
+        let dir = crate::testing::TempDir::new();
+        drop(Lock::acquire(dir.path()).expect("directory is unlocked"));
+
+        let other = File::options().write(true).open(dir.path().join(LOCK)).expect("open lock file");
+        flock(&other, FlockOperation::LockExclusive).expect("lock was released");
+        let message = Lock::acquire(dir.path()).expect_err("file is locked").to_string();
+        assert!(message.starts_with("a daemon on another machine is using the state directory"), "{message}");
+
         drop(other);
-        Lock::take(dir.path()).expect("it is free");
+        Lock::acquire(dir.path()).expect("lock was released");
     }
 }

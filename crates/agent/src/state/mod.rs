@@ -1,22 +1,22 @@
-//! The state directory: what a node must remember across restarts, and nothing else.
+//! The state directory, which holds everything that must survive a restart.
 //!
-//! | file | holds | mode |
-//! | --- | --- | --- |
-//! | `node.key` | the secret half of the node's identity, 64 hexadecimal digits | 0600 |
-//! | `cluster.keys` | the cluster keys, unless a file of their own is named | 0600 |
-//! | `incarnation` | the number of the last life | 0600 |
-//! | `peers` | addresses of members that answered, tried at the next start | 0600 |
-//! | `pid` | the daemon that uses the directory now | 0600 |
+//! | File | Contents |
+//! | --- | --- |
+//! | `node.key` | The node's private key, as 64 hexadecimal digits |
+//! | `cluster.keys` | The cluster keys, unless `cluster_key_file` is set |
+//! | `incarnation` | The last incarnation number |
+//! | `peers` | Member addresses to try at the next start |
+//! | `pid` | Process ID of the daemon using the directory |
 //!
-//! Every write goes to a new file that replaces the old one in one step, so a crash or a full disk leaves the old one.
+//! Files have mode 0600 and are replaced atomically, so a crash or a full disk cannot corrupt them.
 
 mod error;
 mod file;
-mod keeper;
+mod worker;
 mod lock;
 
 pub use error::StateError;
-pub(crate) use keeper::Keeper;
+pub(crate) use worker::StateWorker;
 pub use lock::PID;
 
 use peermon_model::{Incarnation, NodeId};
@@ -27,7 +27,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Peers remembered: enough that some answer after a long night, few enough to try all.
+/// Maximum number of stored peers: enough that some survive a long outage, and few enough to try
+/// them all.
 pub const PEERS_MAX: usize = 32;
 
 const NODE_KEY: &str = "node.key";
@@ -35,76 +36,82 @@ const CLUSTER_KEYS: &str = "cluster.keys";
 const INCARNATION: &str = "incarnation";
 const PEERS: &str = "peers";
 
-/// A state directory that this daemon, and no other, uses.
+/// An exclusively locked state directory. Its methods block on disk I/O.
 #[derive(Debug)]
-pub struct State {
+pub struct StateDir {
     dir: PathBuf,
-    keys: PathBuf,
-    /// What the file of cluster keys held when it last was what the daemon holds.
-    keys_seen: RefCell<Option<Keyring>>,
+    key_file: PathBuf,
+    /// Contents of the key file when it last matched the daemon's keyring.
+    last_synced: RefCell<Option<Keyring>>,
     _lock: lock::Lock,
 }
 
-/// An incarnation, and why it could not be stored, if so.
+/// A new incarnation number and the outcome of storing it.
 #[derive(Debug)]
-pub struct Life {
-    /// Greater than that of every former life that was stored.
+pub struct StoredIncarnation {
+    /// Greater than any previously stored incarnation.
     pub incarnation: Incarnation,
-    /// Set if a later start may not know of this life.
-    pub problem: Option<StateError>,
+    /// The error, if the incarnation file could not be read or written.
+    pub error: Option<StateError>,
 }
 
-impl Life {
-    /// One of which nothing is stored, numbered by the clock alone.
-    pub(crate) fn unstored(unix_seconds: u64, problem: StateError) -> Self {
-        Life { incarnation: Incarnation(by_clock(unix_seconds)), problem: Some(problem) }
+impl StoredIncarnation {
+    /// Derives an incarnation from the clock when storage is unavailable.
+    pub(crate) fn unstored(unix_seconds: u64, error: StateError) -> Self {
+        StoredIncarnation { incarnation: Incarnation(incarnation_from_time(unix_seconds)), error: Some(error) }
     }
 }
 
-/// The number that a life has by the clock, in Unix seconds.
-fn by_clock(unix_seconds: u64) -> u32 {
+/// Converts a Unix time to an incarnation number.
+fn incarnation_from_time(unix_seconds: u64) -> u32 {
     u32::try_from(unix_seconds).unwrap_or(u32::MAX - 1)
 }
 
-impl State {
-    /// Takes the directory for this daemon, making it if need be. `cluster_key_file`: where the cluster keys are, if not in it.
+impl StateDir {
+    /// Creates the directory if necessary and locks it. `cluster_key_file` overrides the location
+    /// of the cluster keys.
     ///
     /// # Errors
-    /// If it cannot be made or read, others may write to it, or another daemon uses it.
+    ///
+    /// Fails if the directory is inaccessible, writable by other users or locked by another daemon.
     pub fn open(dir: &Path, cluster_key_file: Option<&Path>) -> Result<Self, StateError> {
-        file::private_directory(dir)?;
-        let lock = lock::Lock::take(dir)?;
-        let keys = cluster_key_file.map_or_else(|| dir.join(CLUSTER_KEYS), Path::to_path_buf);
-        Ok(State { dir: dir.to_path_buf(), keys, keys_seen: RefCell::default(), _lock: lock })
+        file::ensure_private_directory(dir)?;
+        let lock = lock::Lock::acquire(dir)?;
+        let key_file = cluster_key_file.map_or_else(|| dir.join(CLUSTER_KEYS), Path::to_path_buf);
+        Ok(StateDir { dir: dir.to_path_buf(), key_file, last_synced: RefCell::default(), _lock: lock })
     }
 
-    /// The node's own key, made at first start.
+    /// Loads the node key, generating it on first use.
     ///
     /// # Errors
-    /// If the file is open to others, damaged, or cannot be made: without a key that lasts there is no identity.
+    ///
+    /// Fails if the file is accessible to other users, is corrupt or cannot be created.
     pub fn node_key(&self) -> Result<NodeKey, StateError> {
         let path = self.dir.join(NODE_KEY);
         match file::read_secret(&path)? {
-            Some(text) => Ok(NodeKey::from_seed(&seed_of(&text).ok_or_else(|| StateError::Damaged {
+            Some(text) => Ok(NodeKey::from_seed(&parse_seed(&text).ok_or_else(|| StateError::Corrupt {
                 path,
-                what: "a node key (64 hexadecimal digits)".to_string(),
-                then: "restore it from a backup, or remove it to give this node a new identity",
+                expected: "a node key (64 hexadecimal digits)".to_string(),
+                hint: "restore it from a backup, or remove it to give this node a new identity",
             })?)),
             None => self.new_node_key(),
         }
     }
 
-    /// Gives the node another identity than `former`; the key of that stays as `node.key.old`. One that was stored too late to be taken is
-    /// taken now.
+    /// Replaces the key of `old_id` and saves it as `node.key.old`.
+    ///
+    /// If an earlier call that timed out has already replaced it, returns that replacement.
     ///
     /// # Errors
-    /// If the new key cannot be stored; the former one is still in use then.
-    pub fn renew_node_key(&self, former: NodeId) -> Result<NodeKey, StateError> {
+    ///
+    /// Fails if the new key cannot be stored, in which case the old key remains in use.
+    pub fn renew_node_key(&self, old_id: NodeId) -> Result<NodeKey, StateError> {
         if let Ok(key) = self.node_key()
-            && key.id() != former
+            && key.id() != old_id
         {
             return Ok(key);
         }
+
         let path = self.dir.join(NODE_KEY);
         if let Some(old) = file::read_secret(&path)? {
             file::write(&self.dir.join("node.key.old"), &old)?;
@@ -118,27 +125,31 @@ impl State {
         Ok(NodeKey::from_seed(&seed))
     }
 
-    /// Without the keys that another took the place of longer ago than `overlap`: the file is written anew whenever that happens. A life counts
-    /// from its own start on, and would keep them for ever if none lasts as long.
-    pub(crate) fn without_former(&self, mut keyring: Keyring, overlap: Duration) -> Keyring {
-        // When it came here: whoever copies a file may keep the time of its text.
-        let placed = std::fs::metadata(&self.keys).ok().and_then(|m| u64::try_from(m.ctime()).ok());
-        let is_over = placed.is_some_and(|at| crate::clock::unix_seconds().saturating_sub(at) >= overlap.as_secs());
-        if is_over && keyring.sending() == keyring.newest() {
-            let former: Vec<u8> = keyring.iter().map(|k| k.0).filter(|id| *id != keyring.sending()).collect();
-            former.into_iter().for_each(|id| drop(keyring.remove(id)));
+    /// Removes superseded keys if the key file has been unchanged for `overlap`.
+    ///
+    /// The running node measures the overlap from its own start, so a daemon that restarts often
+    /// would otherwise never expire them.
+    pub(crate) fn drop_expired_keys(&self, mut keyring: Keyring, overlap: Duration) -> Keyring {
+        // Use ctime, because copying a file can preserve its mtime.
+        let changed_at = std::fs::metadata(&self.key_file).ok().and_then(|m| u64::try_from(m.ctime()).ok());
+        let expired = changed_at.is_some_and(|at| crate::clock::unix_seconds().saturating_sub(at) >= overlap.as_secs());
+        if expired && keyring.sending() == keyring.newest() {
+            let old_ids: Vec<u8> = keyring.iter().map(|k| k.0).filter(|id| *id != keyring.sending()).collect();
+            old_ids.into_iter().for_each(|id| drop(keyring.remove(id)));
         }
         keyring
     }
 
-    /// The cluster keys. At first start one is made: a cluster of this node alone, until it joins another.
+    /// Loads the cluster keys. On first use, generates the key of a new single-node cluster.
     ///
     /// # Errors
-    /// If the file is open to others, is no key file, or cannot be made, or if a file that was named is not there.
+    ///
+    /// Fails if the file is accessible to other users, is corrupt or cannot be created, or if an
+    /// explicitly configured file is missing.
     pub fn keyring(&self) -> Result<Keyring, StateError> {
         match self.read_keyring()? {
             Some(keyring) => {
-                self.keys_seen.replace(Some(keyring.clone()));
+                self.last_synced.replace(Some(keyring.clone()));
                 Ok(keyring)
             }
             None => {
@@ -149,135 +160,146 @@ impl State {
         }
     }
 
-    /// Brings the file of cluster keys and those that the daemon holds together. What somebody else has written there since both were the same
-    /// is given back, to be held instead. Otherwise the file gets what is held, should it lack that: it could not be stored before, or the file
-    /// is gone.
+    /// Reconciles the key file with the daemon's `current` keyring.
+    ///
+    /// If the file was changed externally, returns its keys for the daemon to adopt. If it is
+    /// outdated or missing, writes `current` to it.
     ///
     /// # Errors
-    /// As [`State::keyring`].
-    pub fn settle_keyring(&self, held: &Keyring) -> Result<Option<Keyring>, StateError> {
-        let there = self.read_keyring()?;
-        if there.as_ref() == Some(held) {
-            self.keys_seen.replace(there);
+    ///
+    /// See [`StateDir::keyring`].
+    pub fn sync_keyring(&self, current: &Keyring) -> Result<Option<Keyring>, StateError> {
+        let on_disk = self.read_keyring()?;
+        if on_disk.as_ref() == Some(current) {
+            self.last_synced.replace(on_disk);
             return Ok(None);
         }
-        if there.is_some() && there != *self.keys_seen.borrow() {
-            return Ok(there);
+        if on_disk.is_some() && on_disk != *self.last_synced.borrow() {
+            return Ok(on_disk);
         }
-        self.store_keyring(held).map(|()| None)
+        self.store_keyring(current).map(|()| None)
     }
 
-    /// What the file of cluster keys holds; `None`: there is none yet.
+    /// Reads the key file. Returns `None` if the default file does not exist yet.
     fn read_keyring(&self) -> Result<Option<Keyring>, StateError> {
-        match file::read_secret(&self.keys)? {
+        match file::read_secret(&self.key_file)? {
             Some(text) => self.parse_keyring(&text).map(Some),
-            None if self.keys != self.dir.join(CLUSTER_KEYS) => Err(StateError::Missing { path: self.keys.clone() }),
+            None if self.key_file != self.dir.join(CLUSTER_KEYS) => Err(StateError::Missing { path: self.key_file.clone() }),
             None => Ok(None),
         }
     }
 
     fn parse_keyring(&self, text: &str) -> Result<Keyring, StateError> {
-        Keyring::from_text(text).map_err(|e: KeyringError| StateError::Damaged {
-            path: self.keys.clone(),
-            what: format!("a file of cluster keys: {e}"),
-            then: "correct it, or copy it from another node of the cluster",
+        Keyring::from_text(text).map_err(|e: KeyringError| StateError::Corrupt {
+            path: self.key_file.clone(),
+            expected: format!("a valid cluster key file: {e}"),
+            hint: "fix it or copy it from another member",
         })
     }
 
-    /// Stores the cluster keys where they were read.
+    /// Writes the cluster key file atomically.
     ///
     /// # Errors
-    /// If they cannot be stored; the file is as before.
+    ///
+    /// Returns [`StateError::Io`] if the write fails.
     pub fn store_keyring(&self, keyring: &Keyring) -> Result<(), StateError> {
-        let written = file::write(&self.keys, &keyring.to_text());
-        // what failed may have been the last step only, after which the new text is there
-        if written.is_ok() || self.read_keyring().is_ok_and(|there| there.as_ref() == Some(keyring)) {
-            self.keys_seen.replace(Some(keyring.clone()));
+        let written = file::write(&self.key_file, &keyring.to_text());
+        // If only the final directory sync failed, the file already has the new keys.
+        if written.is_ok() || self.read_keyring().is_ok_and(|on_disk| on_disk.as_ref() == Some(keyring)) {
+            self.last_synced.replace(Some(keyring.clone()));
         }
         written
     }
 
-    /// Begins a new life: stores and gives a number above the last one and not below the Unix time in seconds, so that even a
-    /// node whose state was lost outranks what is told of it. Never fails: if it cannot be stored, the time alone must do.
-    pub fn begin_life(&self, unix_seconds: u64) -> Life {
+    /// Allocates and stores the next incarnation.
+    ///
+    /// The number is at least `unix_seconds`, so it supersedes earlier incarnations even if the
+    /// state directory was lost. Storage errors are reported in the result.
+    pub fn next_incarnation(&self, unix_seconds: u64) -> StoredIncarnation {
         let path = self.dir.join(INCARNATION);
-        let by_clock = by_clock(unix_seconds);
-        let (last, read_problem) = match file::read_secret(&path) {
+        let from_time = incarnation_from_time(unix_seconds);
+        let (last, read_error) = match file::read_secret(&path) {
             Ok(None) => (None, None),
             Ok(Some(text)) => match text.trim().parse::<u32>() {
                 Ok(n) => (Some(n), None),
                 Err(_) => {
-                    let what = "the number of a life".to_string();
+                    let expected = "a valid incarnation file".to_string();
                     (
                         None,
-                        Some(StateError::Damaged {
+                        Some(StateError::Corrupt {
                             path: path.clone(),
-                            what,
-                            then: "nothing: it is written anew, from the clock",
+                            expected,
+                            hint: "it will be regenerated from the clock",
                         }),
                     )
                 }
             },
             Err(e) => (None, Some(e)),
         };
-        let incarnation = Incarnation(last.map_or(0, |n| n.saturating_add(1)).max(by_clock));
-        let write_problem = file::write(&path, &format!("{incarnation}\n")).err();
-        Life { incarnation, problem: write_problem.or(read_problem) }
+
+        let incarnation = Incarnation(last.map_or(0, |n| n.saturating_add(1)).max(from_time));
+        let write_error = file::write(&path, &format!("{incarnation}\n")).err();
+        StoredIncarnation { incarnation, error: write_error.or(read_error) }
     }
 
-    /// Stores the number of the present life, where it has grown since its beginning.
+    /// Stores an incarnation that was raised while running.
     ///
     /// # Errors
-    /// If it cannot be stored; the file is as before.
+    ///
+    /// Returns [`StateError::Io`] if the write fails.
     pub fn store_incarnation(&self, incarnation: Incarnation) -> Result<(), StateError> {
         file::write(&self.dir.join(INCARNATION), &format!("{incarnation}\n"))
     }
 
-    /// Addresses of members that answered in a former life. Lines that are none are skipped: they only help.
+    /// Returns the stored peer addresses. They are only hints, so errors and invalid lines are
+    /// ignored.
     pub fn peers(&self) -> Vec<SocketAddr> {
         let text = file::read_secret(&self.dir.join(PEERS)).ok().flatten().unwrap_or_default();
         text.lines().filter_map(|l| l.trim().parse().ok()).take(PEERS_MAX).collect()
     }
 
-    /// Remembers addresses for the next start, at most [`PEERS_MAX`].
+    /// Stores up to [`PEERS_MAX`] addresses for the next start.
     ///
     /// # Errors
-    /// If they cannot be stored; the file is as before.
+    ///
+    /// Returns [`StateError::Io`] if the write fails.
     pub fn store_peers(&self, peers: &[SocketAddr]) -> Result<(), StateError> {
-        file::write(&self.dir.join(PEERS), &lines(peers))
+        file::write(&self.dir.join(PEERS), &format_peers(peers))
     }
 
-    /// The directory.
+    /// Returns the path of the directory.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 }
 
-/// Puts an invitation into the state directory of a daemon that is not running: its next start joins that cluster.
+/// Stores an invitation for a stopped daemon, which joins that cluster at its next start.
 ///
 /// # Errors
-/// If a daemon uses the directory (ask it instead), or it cannot be written.
+///
+/// Fails if the directory is locked by a running daemon or cannot be written.
 pub fn store_invitation(dir: &Path, cluster_key_file: Option<&Path>, invitation: &Invitation) -> Result<(), StateError> {
-    let state = State::open(dir, cluster_key_file)?;
+    let state = StateDir::open(dir, cluster_key_file)?;
     let mut peers = invitation.addresses.clone();
-    let known = match file::read_secret(&state.keys)? {
+    let known = match file::read_secret(&state.key_file)? {
         Some(text) => state.parse_keyring(&text).ok().filter(|k| k.iter().any(|(_, key)| *key == invitation.key)),
         None => None,
     };
+
     match known {
-        // The same cluster: its other keys and known peers stay.
+        // This is the same cluster, so keep the existing keys and peers.
         Some(_) => peers.extend(state.peers()),
         None => state.store_keyring(&Keyring::new(invitation.generation, invitation.key.clone()))?,
     }
     state.store_peers(&peers)
 }
 
-fn lines(peers: &[SocketAddr]) -> String {
+fn format_peers(peers: &[SocketAddr]) -> String {
     peers.iter().take(PEERS_MAX).map(|p| format!("{p}\n")).collect()
 }
 
-fn seed_of(text: &str) -> Option<[u8; 32]> {
-    // A seed is written as an id is: 64 hexadecimal digits.
+fn parse_seed(text: &str) -> Option<[u8; 32]> {
+    // Seeds use the same encoding as node IDs: 64 hexadecimal digits.
     text.trim().parse::<NodeId>().ok().map(|id| id.0)
 }
 
@@ -285,11 +307,11 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|b| format!("{b:02x}")).collect()
 }
 
-/// 32 bytes from the system's random source.
+/// Returns 32 cryptographically secure random bytes.
 pub(crate) fn random() -> [u8; 32] {
     use ring::rand::SecureRandom;
     let mut bytes = [0; 32];
-    ring::rand::SystemRandom::new().fill(&mut bytes).expect("getrandom(2) answers on every kernel since 3.17");
+    ring::rand::SystemRandom::new().fill(&mut bytes).expect("getrandom(2) is available since Linux 3.17");
     bytes
 }
 

@@ -1,45 +1,46 @@
+//! Cluster events and the bounded channel that delivers them to a subscriber.
 use serde::{Deserialize, Serialize};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TryRecvError, TrySendError, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicU64, atomic::Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-/// A change in the table that somebody may want to hear of.
+/// A change in the cluster, as delivered to subscribers.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum Event {
-    /// A node was seen for the first time, or entered another state.
+    /// A node joined or changed state.
     Member {
-        /// The node's name.
+        /// Node name.
         name: String,
-        /// The node's id.
+        /// Node ID.
         id: String,
-        /// The state it is in now.
+        /// The new state.
         state: crate::State,
-        /// Which life of the node.
+        /// The node's incarnation number.
         incarnation: u32,
     },
     /// A node published a new record (facts, addresses, notices).
     Record {
-        /// The node's name.
+        /// Node name.
         name: String,
-        /// The node's id.
+        /// Node ID.
         id: String,
-        /// Which life of the node.
+        /// The node's incarnation number.
         incarnation: u32,
-        /// Which version of its record within that life.
+        /// Version of the record within this incarnation.
         sequence: u32,
     },
-    /// Events were lost because this reader was too slow.
+    /// Events were dropped because the subscriber fell behind.
     Lost {
-        /// How many.
+        /// Number of dropped events.
         count: u64,
     },
 }
 
 impl Event {
-    /// The kind's name in JSON and in the event stream: `member`, `record` or `lost`.
+    /// Returns the event type used in JSON and server-sent events: `member`, `record` or `lost`.
     pub const fn kind(&self) -> &'static str {
         match self {
             Event::Member { .. } => "member",
@@ -49,17 +50,17 @@ impl Event {
     }
 }
 
-/// One reader's own bounded queue of events. Dropping it ends the subscription.
+/// The receiving half of an event subscription. Dropping it unsubscribes.
 #[derive(Debug)]
 pub struct EventStream {
     queue: Receiver<Event>,
     shared: Arc<Shared>,
 }
 
-/// The daemon's end of an [`EventStream`].
+/// The sending half of an [`EventStream`].
 #[derive(Debug)]
 pub struct EventSink {
-    /// `None` only while it is dropped.
+    /// `None` only during `drop`.
     queue: Option<SyncSender<Event>>,
     shared: Arc<Shared>,
 }
@@ -67,60 +68,62 @@ pub struct EventSink {
 #[derive(Debug, Default)]
 struct Shared {
     lost: AtomicU64,
-    /// Whom to wake when something comes; held for a store or a take, never longer.
+    /// Waker of an async receiver. The lock is held only to store or take it.
     waker: Mutex<Option<Waker>>,
 }
 
-/// What waiting for an event gave.
+/// The result of waiting for an event.
 #[derive(Clone, Debug, PartialEq)]
 pub enum NextEvent {
-    /// An event.
+    /// An event arrived.
     Event(Event),
-    /// Nothing within the time given.
-    Quiet,
-    /// The daemon ended the stream.
-    Ended,
+    /// No event arrived before the timeout.
+    Timeout,
+    /// The sender closed the stream.
+    Closed,
 }
 
 impl EventStream {
-    /// Events a reader may be behind; further ones are dropped and counted. A mass join of a few hundred nodes fits.
+    /// Queue capacity, enough for a few hundred nodes joining at once. Further events are dropped
+    /// and counted.
     pub const QUEUE_MAX: usize = 1024;
 
-    /// A stream and the end that feeds it.
+    /// Creates a connected sink and stream.
     pub fn pair() -> (EventSink, EventStream) {
         let (tx, rx) = sync_channel(Self::QUEUE_MAX);
         let shared = Arc::new(Shared::default());
         (EventSink { queue: Some(tx), shared: shared.clone() }, EventStream { queue: rx, shared })
     }
 
-    /// The next event, or news that some were lost.
+    /// Waits up to `timeout` for the next event. Dropped events are reported first, as
+    /// [`Event::Lost`].
     pub fn next(&self, timeout: Duration) -> NextEvent {
-        if let Some(lost) = self.lost() {
+        if let Some(lost) = self.take_lost() {
             return NextEvent::Event(lost);
         }
         match self.queue.recv_timeout(timeout) {
             Ok(e) => NextEvent::Event(e),
-            Err(RecvTimeoutError::Timeout) => NextEvent::Quiet,
-            Err(RecvTimeoutError::Disconnected) => NextEvent::Ended,
+            Err(RecvTimeoutError::Timeout) => NextEvent::Timeout,
+            Err(RecvTimeoutError::Disconnected) => NextEvent::Closed,
         }
     }
 
-    /// As [`EventStream::next`] for a reader that must not block: when nothing is there, the context's waker is called as
-    /// soon as something is. Never ready with [`NextEvent::Quiet`].
+    /// Polls for the next event without blocking. Never returns [`NextEvent::Timeout`].
     pub fn poll(&self, context: &mut Context<'_>) -> Poll<NextEvent> {
-        if let Some(lost) = self.lost() {
+        if let Some(lost) = self.take_lost() {
             return Poll::Ready(NextEvent::Event(lost));
         }
-        // Registered before looking, so that what arrives between the two still wakes.
+
+        // Register the waker before checking the queue, to avoid a lost wake-up.
         *self.shared.waker() = Some(context.waker().clone());
         match self.queue.try_recv() {
             Ok(e) => Poll::Ready(NextEvent::Event(e)),
-            Err(TryRecvError::Disconnected) => Poll::Ready(NextEvent::Ended),
+            Err(TryRecvError::Disconnected) => Poll::Ready(NextEvent::Closed),
             Err(TryRecvError::Empty) => Poll::Pending,
         }
     }
 
-    fn lost(&self) -> Option<Event> {
+    fn take_lost(&self) -> Option<Event> {
         match self.shared.lost.swap(0, Ordering::Relaxed) {
             0 => None,
             count => Some(Event::Lost { count }),
@@ -129,7 +132,8 @@ impl EventStream {
 }
 
 impl EventSink {
-    /// Hands an event to the reader without ever waiting for it. False once the reader is gone.
+    /// Queues an event without blocking, or drops it if the queue is full. Returns `false` if the
+    /// receiver has disconnected.
     pub fn send(&self, event: Event) -> bool {
         let Some(queue) = &self.queue else { return false };
         match queue.try_send(event) {
@@ -145,16 +149,16 @@ impl EventSink {
         }
     }
 
-    /// Whether the reader is still there.
-    pub fn wanted(&self) -> bool {
-        // The reader holds the only other reference.
+    /// Returns whether the receiver still exists.
+    pub fn is_connected(&self) -> bool {
+        // The receiver holds the only other reference.
         Arc::strong_count(&self.shared) > 1
     }
 }
 
 impl Drop for EventSink {
     fn drop(&mut self) {
-        // First the queue, so that a woken reader finds it ended.
+        // Close the queue first, so that the woken receiver sees the disconnect.
         self.queue = None;
         self.shared.wake();
     }
@@ -179,33 +183,33 @@ mod tests {
     use std::sync::atomic::AtomicUsize;
     use std::task::Wake;
 
-    const NOW: Duration = Duration::ZERO;
+    const NO_WAIT: Duration = Duration::ZERO;
 
     fn record(sequence: u32) -> Event {
         Event::Record { name: "a".into(), id: "00".into(), incarnation: 1, sequence }
     }
 
     #[test]
-    fn events_come_in_order_and_the_end_is_seen() {
+    fn events_arrive_in_order_before_close() {
         let (sink, stream) = EventStream::pair();
-        assert_eq!(stream.next(NOW), NextEvent::Quiet);
+        assert_eq!(stream.next(NO_WAIT), NextEvent::Timeout);
         assert!(sink.send(record(1)) && sink.send(record(2)));
         drop(sink);
-        assert_eq!(stream.next(NOW), NextEvent::Event(record(1)));
-        assert_eq!(stream.next(NOW), NextEvent::Event(record(2)));
-        assert_eq!(stream.next(NOW), NextEvent::Ended);
+        assert_eq!(stream.next(NO_WAIT), NextEvent::Event(record(1)));
+        assert_eq!(stream.next(NO_WAIT), NextEvent::Event(record(2)));
+        assert_eq!(stream.next(NO_WAIT), NextEvent::Closed);
     }
 
     #[test]
-    fn a_slow_reader_loses_events_and_is_told_how_many() {
+    fn slow_receiver_gets_a_count_of_dropped_events() {
         let (sink, stream) = EventStream::pair();
         for i in 0..EventStream::QUEUE_MAX as u32 + 7 {
-            assert!(sink.send(record(i)), "the sink never waits");
+            assert!(sink.send(record(i)), "a full queue should not disconnect the sink");
         }
-        assert_eq!(stream.next(NOW), NextEvent::Event(Event::Lost { count: 7 }));
-        assert_eq!(stream.next(NOW), NextEvent::Event(record(0)));
+        assert_eq!(stream.next(NO_WAIT), NextEvent::Event(Event::Lost { count: 7 }));
+        assert_eq!(stream.next(NO_WAIT), NextEvent::Event(record(0)));
         assert!(sink.send(record(9999)));
-        let rest = std::iter::from_fn(|| match stream.next(NOW) {
+        let rest = std::iter::from_fn(|| match stream.next(NO_WAIT) {
             NextEvent::Event(e) => Some(e),
             _ => None,
         });
@@ -213,36 +217,38 @@ mod tests {
     }
 
     #[test]
-    fn the_sink_learns_that_the_reader_is_gone() {
+    fn sink_detects_dropped_receiver() {
         let (sink, stream) = EventStream::pair();
-        assert!(sink.wanted());
+        assert!(sink.is_connected());
         drop(stream);
-        assert!(!sink.wanted());
+        assert!(!sink.is_connected());
         assert!(!sink.send(record(1)));
     }
 
     #[derive(Default)]
-    struct Calls(AtomicUsize);
-    impl Wake for Calls {
+    struct WakeCounter(AtomicUsize);
+    impl Wake for WakeCounter {
         fn wake(self: Arc<Self>) {
             self.0.fetch_add(1, Ordering::SeqCst);
         }
     }
 
     #[test]
-    fn a_polling_reader_is_woken_by_an_event_and_by_the_end() {
+    fn polling_receiver_wakes_on_event_and_close() {
         let (sink, stream) = EventStream::pair();
-        let calls = Arc::new(Calls::default());
+        let calls = Arc::new(WakeCounter::default());
         let waker = Waker::from(calls.clone());
         let mut cx = Context::from_waker(&waker);
+
         assert_eq!(stream.poll(&mut cx), Poll::Pending);
         sink.send(record(1));
         assert_eq!(calls.0.load(Ordering::SeqCst), 1);
         assert_eq!(stream.poll(&mut cx), Poll::Ready(NextEvent::Event(record(1))));
         assert_eq!(stream.poll(&mut cx), Poll::Pending);
+
         drop(sink);
         assert_eq!(calls.0.load(Ordering::SeqCst), 2);
-        assert_eq!(stream.poll(&mut cx), Poll::Ready(NextEvent::Ended));
+        assert_eq!(stream.poll(&mut cx), Poll::Ready(NextEvent::Closed));
     }
 
     #[test]
@@ -251,8 +257,8 @@ mod tests {
             (Event::Lost { count: 3 }, r#"{"event":"lost","count":3}"#),
             (record(2), r#"{"event":"record","name":"a","id":"00","incarnation":1,"sequence":2}"#),
         ] {
-            assert_eq!(serde_json::to_string(&event).expect("plain"), json);
-            assert_eq!(serde_json::from_str::<Event>(json).expect("plain"), event);
+            assert_eq!(serde_json::to_string(&event).expect("event should serialise"), json);
+            assert_eq!(serde_json::from_str::<Event>(json).expect("event should deserialise"), event);
             assert!(json.contains(&format!(r#""event":"{}""#, event.kind())));
         }
     }

@@ -1,94 +1,95 @@
-//! What probes found: of the node that answers, and how its peers answer it.
+//! Results of self-probes and peer probes.
 
 use serde::{Deserialize, Serialize};
 
-/// The health of the node that answers.
+/// The health of the local node and its connectivity to peers.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct HealthAnswer {
-    /// The node's label.
+pub struct HealthResponse {
+    /// Node name.
     pub name: String,
-    /// How far it trusts itself by its probes: 1 is well, 0 is unusable. It falls at once and comes back within a minute.
-    pub trust: f64,
-    /// What is wrong, the worst first; empty if all is well.
+    /// Health score from 0 (unusable) to 1 (healthy). Drops immediately and recovers within a
+    /// minute.
+    pub score: f64,
+    /// Current problems, most severe first. Empty if the node is healthy.
     pub reasons: Vec<ReasonView>,
-    /// Every self-probe, by name and what it tries.
+    /// All self-probes, sorted by name and target.
     pub probes: Vec<ProbeView>,
-    /// Peers that this node sees as viable.
-    pub sees: Visibility,
-    /// Peers that see this node as viable.
-    pub seen_by: Visibility,
-    /// How each peer answers this node, by name.
+    /// Peers that this node can reach.
+    pub outbound: Reachability,
+    /// Peers that can reach this node.
+    pub inbound: Reachability,
+    /// Probe results for each peer, sorted by name.
     pub peers: Vec<PeerHealthView>,
 }
 
-/// Some of all.
+/// A count of reachable peers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct Visibility {
-    /// So many are viable.
-    pub viable: usize,
-    /// Of so many about whom something is known.
-    pub of: usize,
+pub struct Reachability {
+    /// Number of reachable peers.
+    pub reachable: usize,
+    /// Number of peers with a known result.
+    pub total: usize,
 }
 
-/// Why a node is not, or not fully, to be used.
+/// A problem that makes a node degraded or ineligible for jobs.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ReasonView {
-    /// Which probe says so.
+    /// Name of the probe that found the problem.
     pub probe: String,
-    /// In words.
+    /// Human-readable description.
     pub text: String,
-    /// `avoid`: it is not offered; `weak`: others are better.
+    /// `avoid` (excluded from placement) or `degraded` (ranked lower).
     pub severity: String,
-    /// For how long, in seconds.
+    /// Seconds since the problem began.
     pub seconds: f64,
 }
 
-/// One self-probe of one thing.
+/// The results of one self-probe for one target.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ProbeView {
-    /// Which probe.
+    /// Probe name.
     pub probe: String,
-    /// What it tries: a mount, a name server; null if there is one of it.
+    /// The target, such as a mount point or name server. Null for probes with a single target.
     pub instance: Option<String>,
-    /// The last 32 tries, oldest first: `.` good, `l` late, `x` failed.
+    /// The last 32 results, oldest first: `.` succeeded, `l` late, `x` failed.
     pub history: String,
-    /// Tries so far.
-    pub tries: u64,
-    /// How long the last one took, in seconds.
+    /// Total number of attempts.
+    pub attempts: u64,
+    /// Duration of the last attempt in seconds.
     pub seconds: f64,
-    /// Mean of those that did not fail; null if all did.
+    /// Mean duration of successful attempts in seconds, or null if there were none.
     pub mean_seconds: Option<f64>,
-    /// What is wrong, while it fails.
+    /// The problem, if the probe is currently failing.
     pub reason: Option<ReasonView>,
 }
 
-/// How one peer answers the node that was asked.
+/// The local node's probe results for one peer.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PeerHealthView {
-    /// Its label.
+    /// Peer name.
     pub name: String,
-    /// Its identity.
+    /// Peer ID.
     pub id: String,
-    /// Whether it is viable; null if nothing is known yet.
-    pub viable: Option<bool>,
-    /// Why it is avoided, in words.
-    pub why: Option<String>,
-    /// For how long it has been so, in seconds.
+    /// Whether the peer is reachable, or null if not yet known.
+    pub reachable: Option<bool>,
+    /// The reason the peer is avoided, if it is.
+    pub reason: Option<String>,
+    /// Seconds since its reachability last changed.
     pub seconds: f64,
-    /// The last 32 answers, oldest first: `.` good, `l` late, `x` missing.
+    /// The last 32 results, oldest first: `.` succeeded, `l` late, `x` no response.
     pub history: String,
-    /// Round-trip time of the last probe that was answered, in seconds.
+    /// Round-trip time of the last successful probe in seconds.
     pub rtt_seconds: Option<f64>,
-    /// What the last fetch over TCP failed with, in words; null if it worked, or if its API cannot be reached from other machines.
+    /// Error from the last HTTP probe. Null if it succeeded or the peer does not expose its API.
     #[serde(default)]
-    pub fetch: Option<String>,
-    /// Share of the time since it is known in which it was viable.
-    pub viable_share: f64,
-    /// Whether it sees this node as viable; null if it has not said so lately.
-    pub sees_me: Option<bool>,
+    pub http: Option<String>,
+    /// Fraction of the observed time during which the peer was reachable.
+    pub reachable_ratio: f64,
+    /// Whether the peer can reach the local node, or null without a recent report.
+    pub reaches_local: Option<bool>,
 }

@@ -1,105 +1,133 @@
-//! What a face or a tool may ask of a node: [`Service`] and the plain types it speaks.
+//! The [`Service`] trait and its request and response types.
 //!
-//! Every face (HTTP, text, files, terminal) is written against [`Service`] and nothing below it; the daemon implements it on
-//! its snapshots, and the client implements it over a socket. Calls read a snapshot and return at once: none waits for the
-//! network or holds up the daemon's loop. These types are the only ones of peermon with serde besides configuration.
+//! Every frontend (HTTP, DNS, command line, terminal UI) depends only on [`Service`]. The daemon
+//! implements it on top of cluster snapshots, so queries never wait for other nodes. The client
+//! implements it over a socket.
+//!
+//! The doc comments of the serialisable types also appear in the OpenAPI document.
 
 mod claims;
 mod events;
 mod health;
 mod live;
-mod parts;
+mod devices;
 mod series;
 mod types;
-mod usage;
+mod processes;
 mod view;
 
 pub use claims::{ChooseRequest, ClaimRequest, ClaimTerms, ClaimView, claims};
 pub use events::{Event, EventSink, EventStream, NextEvent};
-pub use health::{HealthAnswer, PeerHealthView, ProbeView, ReasonView, Visibility};
-pub use live::{Live, LiveNode, LiveQuery, LiveReader, LiveRow};
-pub use parts::{CoreView, DiskView, FileSystemView, InterfaceView, MemoryView, PartsAnswer};
-pub use series::{Fold, Series, SeriesAnswer, SeriesQuery};
+pub use health::{HealthResponse, PeerHealthView, ProbeView, ReasonView, Reachability};
+pub use live::{LiveUpdate, LiveNode, LiveQuery, LiveReader, LiveRow};
+pub use devices::{CpuView, DiskView, FileSystemView, InterfaceView, MemoryView, DeviceStats};
+pub use series::{Aggregation, Series, SeriesResponse, SeriesQuery};
 pub use types::*;
-pub use usage::{GpuUseView, ProcessView, UsageAnswer, UserView};
-pub use view::{listed, one, selected, zones};
+pub use processes::{GpuProcessView, ProcessView, ProcessesResponse, UserView};
+pub use view::{list_nodes, find_node, select_nodes, zones};
 
-use peermon_model::{Catalogue, Samples};
+use peermon_model::{Registry, Samples};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What one node answers, from its own table.
+/// Queries and commands that a node serves from its local view of the cluster.
+///
+/// Methods with a default implementation need a running daemon. Unless stated otherwise, the
+/// default returns [`Error::Unavailable`].
 pub trait Service: Send + Sync {
-    /// All nodes that the query asks for, in order of name, then id.
+    /// Returns the nodes that match `query`, sorted by name and then ID unless `query.order` is
+    /// set.
     fn nodes(&self, query: &NodesQuery) -> Result<Vec<NodeView>, Error>;
-    /// One node, by exact name, exact id, or the first 4 or more digits of its id.
+
+    /// Looks up a node by name, full ID, or an ID prefix of at least 4 digits.
     fn node(&self, name_or_id: &str) -> Result<NodeView, Error>;
-    /// The best nodes for a job, best first.
-    fn best(&self, query: &BestQuery) -> Result<BestAnswer, Error>;
-    /// What probes found: of this node, and how its peers answer it. Who only shows a table probes nothing.
-    fn health(&self) -> Result<HealthAnswer, Error> {
-        Err(Error::Unavailable("what answers here only shows a table and probes nothing; ask a daemon".into()))
+
+    /// Ranks the eligible nodes for a job, best first.
+    fn best(&self, query: &BestQuery) -> Result<BestResponse, Error>;
+
+    /// Returns the results of this node's self-probes and peer probes.
+    fn health(&self) -> Result<HealthResponse, Error> {
+        Err(Error::Unavailable("health probes are not available here; connect to a running daemon".into()))
     }
-    /// The processes and users that use most of this node's machine. Who only shows a table knows none.
-    fn usage(&self) -> Result<UsageAnswer, Error> {
-        Err(Error::Unavailable("what answers here only shows a table and has no processes; ask a daemon".into()))
+
+    /// Returns the processes and users that use the most resources on this host.
+    fn processes(&self) -> Result<ProcessesResponse, Error> {
+        Err(Error::Unavailable("process statistics are not available here; connect to a running daemon".into()))
     }
-    /// Each processor, disk, file system and network interface of this node's machine. Who only shows a table knows none.
-    fn parts(&self) -> Result<PartsAnswer, Error> {
-        Err(Error::Unavailable("what answers here only shows a table and has no parts; ask a daemon".into()))
+
+    /// Returns statistics for each CPU, disk, file system and network interface of this host.
+    fn devices(&self) -> Result<DeviceStats, Error> {
+        Err(Error::Unavailable("device statistics are not available here; connect to a running daemon".into()))
     }
-    /// All zones, the one of the node that answers first, then by name.
+
+    /// Returns all zones: the local zone first, then the others by name.
     fn zones(&self) -> Result<Vec<ZoneView>, Error>;
-    /// What this node remembers of the last hour of nodes' vitals. Who only shows a table remembers nothing.
-    fn series(&self, _: &SeriesQuery) -> Result<SeriesAnswer, Error> {
-        Err(Error::Unavailable("what answers here only shows a table and remembers nothing; ask a daemon".into()))
+
+    /// Returns the recent history of vitals, resampled to evenly spaced points.
+    fn series(&self, _: &SeriesQuery) -> Result<SeriesResponse, Error> {
+        Err(Error::Unavailable("history is not available here; connect to a running daemon".into()))
     }
-    /// This daemon's health, cost and counters.
+
+    /// Returns the daemon's status, resource usage and counters.
     fn status(&self) -> Result<Status, Error>;
-    /// Member and record changes from now on.
+
+    /// Subscribes to membership and record changes.
     fn events(&self) -> Result<EventStream, Error>;
-    /// What `peermon invite` prints: a token that lets another machine join.
+
+    /// Creates a token that lets another machine join. The token contains the cluster key.
     fn invite(&self) -> Result<Invitation, Error>;
-    /// Joins the cluster of a token, or contacts further addresses of this cluster.
-    fn join(&self, request: &JoinRequest) -> Result<JoinAnswer, Error>;
-    /// The cluster keys held: ids and states, never secrets.
+
+    /// Joins the cluster named by a token, or contacts more seed addresses in the current cluster.
+    fn join(&self, request: &JoinRequest) -> Result<JoinResponse, Error>;
+
+    /// Lists the cluster keys, without their secrets.
     fn keys(&self) -> Result<Vec<KeyView>, Error>;
-    /// Makes a new cluster key and moves the cluster to it.
+
+    /// Generates a new cluster key and starts rotating the cluster to it.
     fn rotate_key(&self) -> Result<Vec<KeyView>, Error>;
-    /// Shows a message to everybody for a while, renews it, or takes it back; the answer is all messages shown.
+
+    /// Publishes, renews or withdraws a notice, and returns this node's current notices.
     fn announce(&self, announcement: &Announcement) -> Result<Vec<NoticeView>, Error>;
-    /// All claims that hold, whoever made them. Who only shows a table has none.
+
+    /// Returns all active claims in the cluster. The default is an empty list.
     fn claims(&self) -> Result<Vec<ClaimView>, Error> {
         Ok(Vec::new())
     }
-    /// Claims a node, or renews a claim made through this daemon.
+
+    /// Creates a claim, or renews one that was created through this daemon.
     fn claim(&self, _: &ClaimRequest) -> Result<ClaimView, Error> {
-        no_claims()
+        claims_unavailable()
     }
-    /// Takes a claim made through this daemon back; the answer is what it was.
+
+    /// Cancels a claim that was created through this daemon, and returns it.
     fn cancel_claim(&self, _number: u16) -> Result<ClaimView, Error> {
-        no_claims()
+        claims_unavailable()
     }
-    /// The best nodes for a job, claimed in the same step.
-    fn choose(&self, _: &ChooseRequest) -> Result<BestAnswer, Error> {
-        no_claims()
+
+    /// Selects the best nodes for a job and claims them in one step.
+    fn choose(&self, _: &ChooseRequest) -> Result<BestResponse, Error> {
+        claims_unavailable()
     }
 }
 
-fn no_claims<T>() -> Result<T, Error> {
-    Err(Error::Unavailable("what answers here only shows a table and makes no claims; ask a daemon".into()))
+fn claims_unavailable<T>() -> Result<T, Error> {
+    Err(Error::Unavailable("claims are not available here; connect to a running daemon".into()))
 }
 
-/// What only the daemon itself can answer, besides [`Service`]: this host's full samples, which never leave it unasked.
+/// Extends [`Service`] with data that is only available inside the daemon process.
 pub trait Local: Service {
-    /// The latest round of samples of this host, and how old it is; `None` before the first round.
+    /// Returns this host's latest samples and their age, or `None` before the first collection.
     fn samples(&self) -> Option<(Arc<Samples>, Duration)>;
-    /// Every attribute there is.
-    fn catalogue(&self) -> &Catalogue;
-    /// What changed in the table since `reader` was told last. Who only shows a made-up table has no changes to tell.
-    fn live(&self, _reader: &mut LiveReader, _: &LiveQuery) -> Result<Live, Error> {
-        Err(Error::Unavailable("what answers here only shows a table that stands still; ask a daemon".into()))
+
+    /// Returns the registry of all known metrics.
+    fn registry(&self) -> &Registry;
+
+    /// Returns the changes to the node table since the last call with this `reader`.
+    fn live(&self, _reader: &mut LiveReader, _: &LiveQuery) -> Result<LiveUpdate, Error> {
+        Err(Error::Unavailable("live updates are not available here; connect to a running daemon".into()))
     }
-    /// Whether the daemon has a first round of samples and its table is in use.
+
+    /// Checks that the first samples and the node table are available. The error says what is
+    /// missing.
     fn ready(&self) -> Result<(), String>;
 }

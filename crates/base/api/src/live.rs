@@ -1,29 +1,30 @@
-//! The table as it changes: what a screen shows second by second, in batches that hold only what changed.
+//! Incremental updates of the node table, for user interfaces that refresh continuously.
 
-use crate::{NodeView, NodesQuery, selected};
-use peermon_model::{Instant, MemberState, NodeEntry, NodeId, Record, Snapshot, Vitals, Why};
+use crate::{NodeView, NodesQuery, select_nodes};
+use peermon_model::{Instant, MemberState, NodeEntry, NodeId, Record, Snapshot, Vitals, PeerFault};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How to follow the table.
+/// Parameters of a live update stream.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema, utoipa::IntoParams))]
 #[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields, default)]
 pub struct LiveQuery {
-    /// Seconds from one batch to the next, 0.25 to 60.
+    /// Seconds between updates, from 0.25 to 60.
     pub seconds: f64,
-    /// Tell for which nodes all these conditions hold; all nodes are told of in any case.
+    /// Conditions to evaluate. Nodes that meet all of them are listed in `matches`; the other nodes
+    /// are still sent.
     #[serde(rename = "where", skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<String>,
 }
 
 impl LiveQuery {
-    /// The least and the most seconds between two batches: tables change no faster, and a reader that hears nothing for longer takes
-    /// the daemon for dead.
-    pub const SECONDS: std::ops::RangeInclusive<f64> = 0.25..=60.0;
+    /// Allowed update intervals in seconds. The table does not change faster than the minimum, and
+    /// clients treat a silence longer than the maximum as a failure.
+    pub const INTERVAL_RANGE: std::ops::RangeInclusive<f64> = 0.25..=60.0;
 }
 
 impl Default for LiveQuery {
@@ -32,147 +33,158 @@ impl Default for LiveQuery {
     }
 }
 
-/// What changed since the batch before. Nodes have a place, a small number that is theirs until they are `gone`.
+/// The changes since the previous update.
+///
+/// Each node has a small index, which may be reused once it has appeared in `removed`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct Live {
-    /// Vitals in the order of rows' values; null if it did not change.
+pub struct LiveUpdate {
+    /// Metric names, in the order of the values in `rows`. Omitted if unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub attributes: Option<Vec<String>>,
-    /// Places whose nodes are no longer in the table.
+    pub metrics: Option<Vec<String>>,
+    /// Indices of nodes that are no longer in the table.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub gone: Vec<usize>,
-    /// Nodes that are new or changed in anything but vitals and age; their vitals stand in `rows`.
+    pub removed: Vec<usize>,
+    /// Nodes that are new or changed, ignoring vitals and age. Their vitals are in `rows`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<LiveNode>,
-    /// Rows that changed.
+    /// Vitals that changed.
     pub rows: Vec<LiveRow>,
-    /// Age of each place's vitals, in seconds to a hundredth; null if not known or no node is there.
+    /// Age of each node's vitals in seconds, by index, rounded to 0.01. Null if unknown or the
+    /// index is unused.
     pub ages: Vec<Option<f64>>,
-    /// With `where`: the places for which it holds.
+    /// Indices of the nodes that match `where`. Omitted if there are no conditions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub passes: Option<Vec<usize>>,
+    pub matches: Option<Vec<usize>>,
 }
 
-/// A node and its place.
+/// A node and its index in the stream.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LiveNode {
-    /// Its place.
-    pub place: usize,
+    /// Index that identifies the node in later updates.
+    pub index: usize,
     /// The node, without vitals.
     pub node: NodeView,
 }
 
-/// The vitals of one place: its number, then a value for each of `attributes`, to four digits; null if not known. Nulls at the end
-/// are left out.
+/// A node index followed by one value for each entry in `metrics`.
+///
+/// Values have four significant digits. Unknown values are null, and trailing nulls are omitted.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LiveRow(pub usize, pub Vec<Option<f64>>);
 
-/// What one reader was told, so that only changes are told next.
+/// Tracks the state last sent to one subscriber, in order to compute incremental updates.
 #[derive(Debug, Default)]
 pub struct LiveReader {
-    places: BTreeMap<NodeId, usize>,
-    told: Vec<Option<Told>>,
-    attributes: Vec<String>,
-    index: BTreeMap<String, usize>,
+    indices: BTreeMap<NodeId, usize>,
+    sent: Vec<Option<SentNode>>,
+    metrics: Vec<String>,
+    columns: BTreeMap<String, usize>,
 }
 
 #[derive(Debug)]
-struct Told {
+struct SentNode {
     id: NodeId,
     record: Arc<Record>,
     state: MemberState,
-    avoided: Option<Why>,
+    avoided: Option<PeerFault>,
     period: Duration,
     vitals: Vitals,
-    /// Whether it is still there: one mark for each batch.
-    batch: bool,
+    /// Whether the node is in the current snapshot. Reset at the start of each update.
+    present: bool,
 }
 
 impl LiveReader {
-    /// What changed since the last time, as seen at `now`. `passes` is the reader's condition, if it has one.
-    pub fn next(&mut self, snapshot: &Snapshot, now: Instant, passes: Option<&dyn Fn(&NodeEntry) -> bool>) -> Live {
-        let shown = selected(snapshot, &NodesQuery::default());
-        let mut live = Live { passes: passes.map(|_| Vec::new()), ..Live::default() };
-        for told in self.told.iter_mut().flatten() {
-            told.batch = false;
+    /// Returns the changes since the previous call. Nodes accepted by `filter` are listed in
+    /// `matches`.
+    pub fn next(&mut self, snapshot: &Snapshot, now: Instant, filter: Option<&dyn Fn(&NodeEntry) -> bool>) -> LiveUpdate {
+        let visible = select_nodes(snapshot, &NodesQuery::default());
+        let mut update = LiveUpdate { matches: filter.map(|_| Vec::new()), ..LiveUpdate::default() };
+        for sent in self.sent.iter_mut().flatten() {
+            sent.present = false;
         }
-        let attributes_before = self.attributes.len();
-        let mut new = Vec::new();
-        for node in &shown {
-            match self.places.get(&node.record.id).and_then(|p| Some((*p, self.told[*p].as_mut()?))) {
-                Some((place, told)) => {
-                    told.batch = true;
-                    let same = Arc::ptr_eq(&told.record, &node.record) || same_record(&told.record, &node.record);
-                    if !same || (told.state, told.avoided, told.period) != (node.state, node.avoided, node.period) {
-                        live.nodes.push(LiveNode { place, node: without_vitals(node, snapshot, now) });
+
+        // Compare known nodes with the state last sent.
+        let metrics_before = self.metrics.len();
+        let mut added = Vec::new();
+        for node in &visible {
+            match self.indices.get(&node.record.id).and_then(|p| Some((*p, self.sent[*p].as_mut()?))) {
+                Some((index, sent)) => {
+                    sent.present = true;
+                    let record_unchanged = Arc::ptr_eq(&sent.record, &node.record) || same_record(&sent.record, &node.record);
+                    if !record_unchanged || (sent.state, sent.avoided, sent.period) != (node.state, node.avoided, node.period) {
+                        update.nodes.push(LiveNode { index, node: without_vitals(node, snapshot, now) });
                     }
-                    let row = !same || told.vitals != node.vitals;
-                    (told.record, told.state, told.avoided) = (node.record.clone(), node.state, node.avoided);
-                    told.period = node.period;
-                    told.vitals = node.vitals;
-                    if row {
-                        live.rows.push(self.row(place, node));
+                    let row_changed = !record_unchanged || sent.vitals != node.vitals;
+                    (sent.record, sent.state, sent.avoided) = (node.record.clone(), node.state, node.avoided);
+                    sent.period = node.period;
+                    sent.vitals = node.vitals;
+                    if row_changed {
+                        update.rows.push(self.build_row(index, node));
                     }
                 }
-                None => new.push(*node),
+                None => added.push(*node),
             }
         }
-        for (place, told) in self.told.iter_mut().enumerate() {
-            if let Some(t) = told.take_if(|t| !t.batch) {
-                self.places.remove(&t.id);
-                live.gone.push(place);
+
+        // Free the indices of removed nodes, then assign the lowest free indices to new ones.
+        for (index, sent) in self.sent.iter_mut().enumerate() {
+            if let Some(t) = sent.take_if(|t| !t.present) {
+                self.indices.remove(&t.id);
+                update.removed.push(index);
             }
         }
         let mut free =
-            (0..).filter(|p| self.told.get(*p).is_none_or(Option::is_none)).take(new.len()).collect::<Vec<_>>().into_iter();
-        for node in new {
-            let place = free.next().expect("as many as there are new nodes");
+            (0..).filter(|p| self.sent.get(*p).is_none_or(Option::is_none)).take(added.len()).collect::<Vec<_>>().into_iter();
+        for node in added {
+            let index = free.next().expect("one free index per new node");
             let (id, record, vitals) = (node.record.id, node.record.clone(), node.vitals);
-            let told = Told { id, record, state: node.state, avoided: node.avoided, period: node.period, vitals, batch: true };
-            if place >= self.told.len() {
-                self.told.resize_with(place + 1, || None);
+            let sent = SentNode { id, record, state: node.state, avoided: node.avoided, period: node.period, vitals, present: true };
+            if index >= self.sent.len() {
+                self.sent.resize_with(index + 1, || None);
             }
-            self.told[place] = Some(told);
-            self.places.insert(node.record.id, place);
-            live.nodes.push(LiveNode { place, node: without_vitals(node, snapshot, now) });
-            live.rows.push(self.row(place, node));
+            self.sent[index] = Some(sent);
+            self.indices.insert(node.record.id, index);
+            update.nodes.push(LiveNode { index, node: without_vitals(node, snapshot, now) });
+            update.rows.push(self.build_row(index, node));
         }
-        live.ages = vec![None; self.told.len()];
-        for node in &shown {
-            let place = self.places[&node.record.id];
-            live.ages[place] = snapshot.age(node, now).map(|a| (a.as_secs_f64() * 100.0).round() / 100.0);
-            if let (Some(passes), Some(list)) = (passes, live.passes.as_mut())
-                && passes(node)
+
+        update.ages = vec![None; self.sent.len()];
+        for node in &visible {
+            let index = self.indices[&node.record.id];
+            update.ages[index] = snapshot.age(node, now).map(|a| (a.as_secs_f64() * 100.0).round() / 100.0);
+            if let (Some(filter), Some(matches)) = (filter, update.matches.as_mut())
+                && filter(node)
             {
-                list.push(place);
+                matches.push(index);
             }
         }
-        if self.attributes.len() != attributes_before {
-            live.attributes = Some(self.attributes.clone());
+
+        if self.metrics.len() != metrics_before {
+            update.metrics = Some(self.metrics.clone());
         }
-        live
+        update
     }
 
-    fn row(&mut self, place: usize, node: &NodeEntry) -> LiveRow {
-        let mut values = Vec::with_capacity(self.attributes.len());
+    fn build_row(&mut self, index: usize, node: &NodeEntry) -> LiveRow {
+        let mut values = Vec::with_capacity(self.metrics.len());
         for (name, _, value) in node.record.vitals(&node.vitals).filter(|v| v.2.is_finite()) {
-            let index = match self.index.get(name) {
+            let column = match self.columns.get(name) {
                 Some(i) => *i,
                 None => {
-                    self.attributes.push(name.to_string());
-                    self.index.insert(name.to_string(), self.attributes.len() - 1);
-                    self.attributes.len() - 1
+                    self.metrics.push(name.to_string());
+                    self.columns.insert(name.to_string(), self.metrics.len() - 1);
+                    self.metrics.len() - 1
                 }
             };
-            if values.len() <= index {
-                values.resize(index + 1, None);
+            if values.len() <= column {
+                values.resize(column + 1, None);
             }
-            values[index] = Some(rounded(value));
+            values[column] = Some(round_significant(value));
         }
-        LiveRow(place, values)
+        LiveRow(index, values)
     }
 }
 
@@ -181,16 +193,16 @@ fn same_record(a: &Record, b: &Record) -> bool {
 }
 
 fn without_vitals(node: &NodeEntry, snapshot: &Snapshot, now: Instant) -> NodeView {
-    NodeView { vitals: BTreeMap::new(), ..NodeView::of(node, snapshot, now) }
+    NodeView { vitals: BTreeMap::new(), ..NodeView::from_entry(node, snapshot, now) }
 }
 
-/// To four digits: a code has fewer.
-fn rounded(v: f64) -> f64 {
+/// Rounds to four significant digits, which exceeds the precision of quantised vitals.
+fn round_significant(v: f64) -> f64 {
     if v == 0.0 {
         return v;
     }
     let digits = 3 - v.abs().log10().floor() as i32;
-    // Dividing by a whole power of ten gives the number nearest to what is written; multiplying by its inverse does not.
+    // Use only positive powers of ten. Negative powers are inexact in binary and would add digits.
     match 10f64.powi(digits.abs()) {
         scale if digits >= 0 => (v * scale).round() / scale,
         scale => (v / scale).round() * scale,
@@ -244,57 +256,59 @@ mod tests {
         Snapshot { nodes: nodes.to_vec(), ..Snapshot::empty(NodeId([1; 32])) }
     }
 
-    /// What a batch says, short: places gone, places and names new or changed, rows, ages.
-    fn said(live: &Live) -> String {
-        let nodes: Vec<_> = live.nodes.iter().map(|n| format!("{}={}:{}", n.place, n.node.name, n.node.state.name())).collect();
-        let rows: Vec<_> = live.rows.iter().map(|r| format!("{}:{:?}", r.0, r.1[0].unwrap_or(-1.0))).collect();
-        format!("gone {:?} nodes {} rows {}", live.gone, nodes.join(" "), rows.join(" "))
+    /// Formats an update's removed indices, changed nodes and rows on one line.
+    fn summarise(update: &LiveUpdate) -> String {
+        let nodes: Vec<_> = update.nodes.iter().map(|n| format!("{}={}:{}", n.index, n.node.name, n.node.state.name())).collect();
+        let rows: Vec<_> = update.rows.iter().map(|r| format!("{}:{:?}", r.0, r.1[0].unwrap_or(-1.0))).collect();
+        format!("removed {:?} nodes {} rows {}", update.removed, nodes.join(" "), rows.join(" "))
     }
 
     #[test]
-    fn only_what_changed_is_told() {
+    fn updates_contain_only_changes() {
         let mut reader = LiveReader::default();
         let (a, b, c) = (entry(1, 0.5), entry(2, 0.25), entry(3, 1.0));
         let now = Instant::ZERO;
-        let mut tell = |nodes: &[NodeEntry]| reader.next(&table(nodes), now, None);
-        let first = tell(&[a.clone(), b.clone()]);
-        assert_eq!(said(&first), "gone [] nodes 0=n1:alive 1=n2:alive rows 0:0.5 1:0.25");
-        assert_eq!(first.attributes.as_deref(), Some(&["cpu.busy".to_string()][..]));
-        assert_eq!((first.ages, first.passes), (vec![Some(0.44), Some(0.44)], None));
+        let mut next_update = |nodes: &[NodeEntry]| reader.next(&table(nodes), now, None);
+        let first = next_update(&[a.clone(), b.clone()]);
+        assert_eq!(summarise(&first), "removed [] nodes 0=n1:alive 1=n2:alive rows 0:0.5 1:0.25");
+        assert_eq!(first.metrics.as_deref(), Some(&["cpu.busy".to_string()][..]));
+        assert_eq!((first.ages, first.matches), (vec![Some(0.44), Some(0.44)], None));
         assert!(first.nodes.iter().all(|n| n.node.vitals.is_empty() && !n.node.facts.is_empty()));
 
-        let quiet = tell(&[a.clone(), b.clone()]);
-        assert_eq!((said(&quiet).as_str(), quiet.attributes), ("gone [] nodes  rows ", None));
+        let unchanged = next_update(&[a.clone(), b.clone()]);
+        assert_eq!((summarise(&unchanged).as_str(), unchanged.metrics), ("removed [] nodes  rows ", None));
 
         let busy = NodeEntry { vitals: entry(2, 0.75).vitals, ..b.clone() };
-        assert_eq!(said(&tell(&[a.clone(), busy.clone()])), "gone [] nodes  rows 1:0.75");
+        assert_eq!(summarise(&next_update(&[a.clone(), busy.clone()])), "removed [] nodes  rows 1:0.75");
         let down = NodeEntry { state: MemberState::Down, ..busy };
-        assert_eq!(said(&tell(&[a.clone(), down.clone()])), "gone [] nodes 1=n2:down rows ");
+        assert_eq!(summarise(&next_update(&[a.clone(), down.clone()])), "removed [] nodes 1=n2:down rows ");
+
         let mut newer = a.clone();
         Arc::make_mut(&mut newer.record).sequence = Sequence(2);
-        assert_eq!(said(&tell(&[newer.clone(), down.clone()])), "gone [] nodes 0=n1:alive rows 0:0.5");
-        let avoided = NodeEntry { avoided: Some(Why::Loss), ..down.clone() };
-        assert_eq!(said(&tell(&[newer.clone(), avoided])), "gone [] nodes 1=n2:down rows ");
-        assert_eq!(said(&tell(&[newer.clone(), down.clone()])), "gone [] nodes 1=n2:down rows ");
-        // A place is given again once its node is gone; what is hidden is gone as well.
+        assert_eq!(summarise(&next_update(&[newer.clone(), down.clone()])), "removed [] nodes 0=n1:alive rows 0:0.5");
+        let avoided = NodeEntry { avoided: Some(PeerFault::Loss), ..down.clone() };
+        assert_eq!(summarise(&next_update(&[newer.clone(), avoided])), "removed [] nodes 1=n2:down rows ");
+        assert_eq!(summarise(&next_update(&[newer.clone(), down.clone()])), "removed [] nodes 1=n2:down rows ");
+
+        // A hidden node counts as removed, and its index is reused.
         let hidden = NodeEntry { hidden: true, ..newer };
-        assert_eq!(said(&tell(&[hidden, down.clone(), c.clone()])), "gone [0] nodes 0=n3:alive rows 0:1.0");
-        let last = tell(&[c]);
-        assert_eq!((said(&last).as_str(), last.ages), ("gone [1] nodes  rows ", vec![Some(0.44), None]));
+        assert_eq!(summarise(&next_update(&[hidden, down.clone(), c.clone()])), "removed [0] nodes 0=n3:alive rows 0:1.0");
+        let last = next_update(&[c]);
+        assert_eq!((summarise(&last).as_str(), last.ages), ("removed [1] nodes  rows ", vec![Some(0.44), None]));
     }
 
     #[test]
-    fn conditions_mark_and_do_not_hide() {
+    fn filter_marks_matches_without_hiding_nodes() {
         let nodes = [entry(1, 0.5), entry(2, 0.25)];
         let busy = |n: &NodeEntry| n.record.name.as_str() == "n2";
-        let live = LiveReader::default().next(&table(&nodes), Instant::ZERO, Some(&busy));
-        assert_eq!((live.nodes.len(), live.passes), (2, Some(vec![1])));
-        assert_eq!(live.nodes[0].node.state, State::Alive);
+        let update = LiveReader::default().next(&table(&nodes), Instant::ZERO, Some(&busy));
+        assert_eq!((update.nodes.len(), update.matches), (2, Some(vec![1])));
+        assert_eq!(update.nodes[0].node.state, State::Alive);
     }
 
     #[test]
-    fn numbers_are_short() {
-        let check = |v: f64, text: &str| assert_eq!(serde_json::to_string(&rounded(v)).expect("a number"), text);
+    fn values_round_to_four_significant_digits() {
+        let check = |v: f64, text: &str| assert_eq!(serde_json::to_string(&round_significant(v)).expect("a number"), text);
         check(0.0, "0.0");
         check(1.0 / 3.0, "0.3333");
         check(24_391_836_303.36, "24390000000.0");
@@ -304,10 +318,10 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_survives_json() {
-        let live = LiveReader::default().next(&table(&[entry(1, 0.5)]), Instant::ZERO, None);
-        let text = serde_json::to_string(&live).expect("plain");
+    fn update_round_trips_through_json() {
+        let update = LiveReader::default().next(&table(&[entry(1, 0.5)]), Instant::ZERO, None);
+        let text = serde_json::to_string(&update).expect("update should serialise");
         assert!(text.contains(r#""rows":[[0,[0.5]]],"ages":[0.44]"#), "{text}");
-        assert_eq!(serde_json::from_str::<Live>(&text).expect("plain"), live);
+        assert_eq!(serde_json::from_str::<LiveUpdate>(&text).expect("update should deserialise"), update);
     }
 }

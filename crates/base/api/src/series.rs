@@ -1,97 +1,97 @@
-//! The past: what the node that answers remembers of every node's vitals.
+//! Queries over the recent history of every node's vitals.
 
 use serde::{Deserialize, Serialize};
 
-/// Which values of the past to tell.
+/// Parameters of a history query.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema, utoipa::IntoParams))]
 #[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields, default)]
 pub struct SeriesQuery {
-    /// Of which nodes, by name or id; of all if none is named. May be given several times.
+    /// Node name or ID. Repeatable. Defaults to all nodes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub node: Vec<String>,
-    /// Which vitals, e.g. `cpu.busy`; at least one. May be given several times.
-    pub attribute: Vec<String>,
-    /// How far back, in seconds.
+    /// Name of a vital, such as `cpu.busy`. Repeatable. At least one is required.
+    pub metric: Vec<String>,
+    /// Length of the time range in seconds, ending now.
     pub seconds: f64,
-    /// Values told of each, at even steps; by default one for each of the node's periods, 300 at most.
+    /// Number of evenly spaced points per series. Defaults to one per publishing period, up to 300.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub points: Option<usize>,
-    /// What becomes of several values in one step.
-    pub fold: Fold,
+    /// Function that combines the samples within each step.
+    pub aggregate: Aggregation,
 }
 
 impl SeriesQuery {
-    /// Values of one series at most, and of one answer.
+    /// Maximum number of points per series.
     pub const POINTS_MAX: usize = 10_000;
-    /// Values of one answer at most: 2,200 nodes, six vitals, a minute.
+    /// Maximum number of values per response. Enough for one minute of six vitals on 2,200 nodes.
     pub const VALUES_MAX: usize = 1_000_000;
-    /// Points if the query does not say.
-    pub const POINTS: usize = 300;
+    /// Maximum number of points when the query does not specify `points`.
+    pub const DEFAULT_POINTS: usize = 300;
 }
 
 impl Default for SeriesQuery {
     fn default() -> Self {
-        SeriesQuery { node: Vec::new(), attribute: Vec::new(), seconds: 300.0, points: None, fold: Fold::Mean }
+        SeriesQuery { node: Vec::new(), metric: Vec::new(), seconds: 300.0, points: None, aggregate: Aggregation::Mean }
     }
 }
 
-/// What becomes of several values in one step.
+/// A function that combines the samples within one step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
-pub enum Fold {
-    /// Their mean.
+pub enum Aggregation {
+    /// The arithmetic mean.
     #[default]
     Mean,
-    /// The least.
+    /// The minimum.
     Min,
-    /// The greatest.
+    /// The maximum.
     Max,
-    /// The latest.
+    /// The most recent sample.
     Last,
 }
 
-impl Fold {
-    /// All of them.
-    pub const ALL: [Fold; 4] = [Fold::Mean, Fold::Min, Fold::Max, Fold::Last];
+impl Aggregation {
+    /// All aggregation functions.
+    pub const ALL: [Aggregation; 4] = [Aggregation::Mean, Aggregation::Min, Aggregation::Max, Aggregation::Last];
 
-    /// Its name in a query.
+    /// Returns the name used in queries.
     pub const fn name(self) -> &'static str {
         match self {
-            Fold::Mean => "mean",
-            Fold::Min => "min",
-            Fold::Max => "max",
-            Fold::Last => "last",
+            Aggregation::Mean => "mean",
+            Aggregation::Min => "min",
+            Aggregation::Max => "max",
+            Aggregation::Last => "last",
         }
     }
 }
 
-/// Values of the past at even steps.
+/// The result of a history query.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct SeriesAnswer {
-    /// Seconds from one value to the next.
+pub struct SeriesResponse {
+    /// Seconds between consecutive points.
     pub step_seconds: f64,
-    /// How old the last value of each series is at least, in seconds: where its step ends.
-    pub to_seconds_ago: f64,
-    /// How far back this node remembers at most, in seconds.
-    pub kept_seconds: f64,
-    /// In order of node, then as asked for.
+    /// Seconds since the end of the last step.
+    pub end_seconds_ago: f64,
+    /// The node's history retention in seconds.
+    pub retention_seconds: f64,
+    /// Sorted by node, then by the order of the metrics in the query.
     pub series: Vec<Series>,
 }
 
-/// One vital of one node.
+/// The history of one vital on one node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Series {
-    /// The node's name.
+    /// Node name.
     pub node: String,
-    /// The node's id.
+    /// Node ID.
     pub id: String,
-    /// The vital.
-    pub attribute: String,
-    /// Its values in base units, oldest first, to four digits; null where nothing was known.
+    /// Metric name.
+    pub metric: String,
+    /// Values in base units with four significant digits, oldest first. Gaps are null.
     pub values: Vec<Option<f64>>,
 }

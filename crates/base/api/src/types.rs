@@ -1,240 +1,244 @@
+//! Request and response types for nodes, zones, placement, status and cluster administration.
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// How membership sees a node.
+/// The membership state of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum State {
-    /// It publishes.
+    /// The node is publishing normally.
     Alive,
-    /// It was silent in one period.
+    /// The node missed one period.
     Suspect,
-    /// It was silent for two periods and answers nobody.
+    /// The node missed two periods and does not respond to probes.
     Down,
-    /// It said that it leaves.
+    /// The node left the cluster gracefully.
     Left,
-    /// Its zone is cut off: what is shown is what was last heard.
+    /// The node's zone is unreachable. Its values are the last ones received.
     Stale,
 }
 
-/// Which nodes to list.
+/// Filters and sort order for a node list.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema, utoipa::IntoParams))]
 #[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct NodesQuery {
-    /// Only nodes in this state.
+    /// Include only nodes in this state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<State>,
-    /// Also nodes that have been down or gone for long.
+    /// Also include nodes that went down or left long ago.
     #[serde(default)]
     pub all: bool,
-    /// Only nodes for which all these conditions hold, e.g. `mem.available > 4GiB`.
+    /// Include only nodes that meet all of these conditions, such as `mem.available > 4GiB`.
     #[serde(default, rename = "where", skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<String>,
-    /// In the order of these expressions, the highest first, instead of by name.
+    /// Expressions to sort by, in descending order. Defaults to sorting by name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub order: Vec<String>,
 }
 
-/// A fact: a number in base units or a text.
+/// The value of a fact.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(untagged)]
 pub enum FactValue {
-    /// In base units.
+    /// A number in base units.
     Number(f64),
-    /// A text.
+    /// A string.
     Text(String),
 }
 
-/// One node as every face shows it.
+/// A node's identity, state, facts and vitals.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NodeView {
-    /// Its label; may collide with another node's.
+    /// Node name. Not necessarily unique.
     pub name: String,
-    /// Its identity, 64 hexadecimal digits.
+    /// Unique node ID: 64 hexadecimal digits.
     pub id: String,
-    /// Its zone: nodes with a common fate or LAN.
+    /// The node's zone, usually a LAN or failure domain.
     pub zone: String,
-    /// Where it receives gossip, best first, as `address:port`.
+    /// Gossip addresses as `address:port`, in order of preference.
     pub addresses: Vec<String>,
-    /// How membership sees it.
+    /// Membership state.
     pub state: State,
-    /// How long it has been in this state, in seconds.
+    /// Seconds since the last state change.
     pub state_seconds: f64,
-    /// How old its vitals are, in seconds; null if none have come yet.
+    /// Age of the vitals in seconds, or null if none have arrived.
     pub age_seconds: Option<f64>,
-    /// Which life of the node.
+    /// Incarnation number, which increases when the daemon restarts.
     pub incarnation: u32,
-    /// How often it publishes, in seconds.
+    /// Publishing period in seconds.
     pub period_seconds: f64,
-    /// What rarely changes, by attribute name.
+    /// Static host information, by name.
     pub facts: BTreeMap<String, FactValue>,
-    /// Its vitals, attribute name to number in base units; a missing one is not known.
+    /// Vitals in base units, by metric name. Unknown values are omitted.
     pub vitals: BTreeMap<String, f64>,
-    /// Messages it shows to everybody. Topics that begin with `health.` are what its self-probes found wrong.
+    /// Notices published by the node. Topics that start with `health.` report failed self-probes.
     #[serde(default)]
     pub notices: Vec<NoticeView>,
-    /// Why the node that answers avoids it, in words; absent if it does not.
+    /// The reason the local node avoids this node. Omitted if it does not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub avoided: Option<String>,
-    /// Whether it is the node that answers.
+    /// Whether this is the local node, which served the request.
     #[serde(default)]
     pub this: bool,
 }
 
-/// One zone, as the node that answers knows it.
+/// A zone as seen from the local node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ZoneView {
-    /// Its label.
+    /// Zone name.
     pub name: String,
-    /// Whether the node that answers is in it.
+    /// Whether the local node belongs to this zone.
     pub this: bool,
-    /// Nothing has come from it for so long that it is cut off, or all of it is down.
+    /// Whether updates have stopped because the zone is partitioned or entirely down.
     pub stale: bool,
-    /// How old its newest values are, in seconds; null if none have come yet.
+    /// Age of the newest values in seconds, or null if none have arrived.
     pub age_seconds: Option<f64>,
-    /// How often values of each of its nodes come here, in seconds.
+    /// Seconds between updates for each node of the zone.
     pub period_seconds: f64,
-    /// Only its relays and best nodes are in the table; `totals` is of all.
+    /// Whether only the zone's relays and best nodes are listed. `totals` still covers all nodes.
     pub partial: bool,
-    /// Nodes of it in the table that are not down or gone.
+    /// Number of listed nodes that are neither down nor left.
     pub nodes: usize,
-    /// Names of the nodes that pass its values on to other zones.
+    /// Names of the nodes that relay this zone's data to other zones.
     pub relays: Vec<String>,
-    /// What it says of itself; null before it did.
+    /// The summary published by the zone, or null if none has arrived.
     pub totals: Option<ZoneTotals>,
 }
 
-/// A whole zone in a few numbers. Sums are over the nodes that are up.
+/// A summary of a zone. Resources are summed over the nodes that are up.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ZoneTotals {
-    /// Nodes that are up.
+    /// Number of nodes that are up.
     pub up: u32,
-    /// Nodes that are down and not yet forgotten.
+    /// Number of nodes that are down but have not yet expired.
     pub down: u32,
-    /// Hardware threads.
+    /// Number of logical CPUs.
     pub threads: u32,
-    /// GPUs.
+    /// Number of GPUs.
     pub gpus: u32,
-    /// Memory, in bytes.
+    /// Total memory in bytes.
     pub mem_total: f64,
-    /// Memory available, in bytes.
+    /// Available memory in bytes.
     pub mem_available: f64,
-    /// Share of all threads' time that is not idle, 0 to 1.
+    /// CPU utilisation from 0 to 1.
     pub cpu_busy: f64,
 }
 
-/// A short message a node shows to everybody.
+/// A short message that a node publishes to the cluster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NoticeView {
-    /// What it is about.
+    /// Topic of the notice.
     pub topic: String,
-    /// The message.
+    /// Message text.
     pub text: String,
-    /// For how long it has been shown, in seconds; null if that is not known.
+    /// Seconds since the notice was first published, or null if unknown.
     #[serde(default)]
     pub seconds: Option<f64>,
 }
 
-/// A message that this node shows to everybody for a while, so that others know what runs on it.
+/// A request to publish a temporary notice, for example to advertise a service on this node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Announcement {
-    /// What it is about, e.g. `dns.keeper`.
+    /// Topic of the notice, such as `dns.keeper`.
     pub topic: String,
-    /// The message.
+    /// Message text.
     pub text: String,
-    /// How long it holds unless it is announced again, in seconds; 0 takes it back.
+    /// Seconds until the notice expires unless renewed. Zero withdraws it.
     pub seconds: f64,
 }
 
 impl Announcement {
-    /// The longest time one holds, in seconds: whoever announces something for longer writes it into the configuration.
+    /// Maximum lifetime in seconds. Permanent notices belong in the configuration file.
     pub const SECONDS_MAX: f64 = 3600.0;
 }
 
-/// What counts when ranking nodes.
+/// The criterion for ranking nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
-pub enum By {
-    /// Load per core, the lowest first.
+pub enum RankBy {
+    /// Lowest load per core first.
     Cpu,
-    /// Available memory, the most first.
+    /// Most available memory first.
     Mem,
-    /// Available memory, but no more than most nodes have / (1 + load per core with 4 processes more), the most first; a third of
-    /// it if no processor is idle.
+    /// Highest `memory / (1 + load per core)` first. Available memory is capped at the cluster's
+    /// typical value, and the load includes 4 extra processes. The score is divided by 3 if no CPU
+    /// is idle.
     #[default]
     Both,
 }
 
-/// Which nodes are wanted.
+/// Requirements and ranking criteria for selecting nodes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema, utoipa::IntoParams))]
 #[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields, default)]
 pub struct BestQuery {
-    /// How many; 0, or none told: as many as the `span` of `select` says, or one.
+    /// Number of nodes to return. Defaults to the `span` in `select`, or 1. In a JSON body, 0 also
+    /// selects the default.
     #[serde(default)]
     pub n: usize,
-    /// What counts.
-    pub by: By,
-    /// Load per core that counts as no difference.
+    /// Ranking criterion.
+    pub by: RankBy,
+    /// Differences in load per core below this value count as ties.
     pub cpu_delta: f64,
-    /// Bytes of available memory that count as no difference.
+    /// Differences in available memory below this many bytes count as ties.
     pub mem_delta: f64,
-    /// Also say why every other node was left out.
+    /// Also return the reason each other node was excluded.
     pub explain: bool,
-    /// Idle processors they need.
+    /// Minimum number of idle CPUs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cpus: Option<u32>,
-    /// Bytes of available memory they need.
+    /// Minimum available memory in bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mem: Option<f64>,
-    /// GPUs they need.
+    /// Minimum number of GPUs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gpus: Option<u32>,
-    /// Bytes of GPU memory not in use that they need, on all their GPUs together.
+    /// Minimum free GPU memory in bytes, summed over the node's GPUs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gpu_mem: Option<f64>,
-    /// Labels they need, KEY or KEY=VALUE, all of them.
+    /// Required labels, as `KEY` or `KEY=VALUE`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub label: Vec<String>,
-    /// The zone they must be in.
+    /// Required zone.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
-    /// Conditions that must hold for them, all of them, e.g. `cpu.busy < 50%`.
+    /// Conditions that a node must all meet, such as `cpu.busy < 50%`.
     #[serde(rename = "where", skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<String>,
-    /// What to order by instead of `by`: expressions, the highest first; the next decides among those that hardly differ.
+    /// Expressions to rank by instead of `by`, highest first. Later expressions break near-ties.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub order: Vec<String>,
-    /// Requirements in LSF's shape: `select[...] order[...] span[...]`.
+    /// Requirements in LSF syntax: `select[...] order[...] span[...]`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub select: Option<String>,
-    /// Also give the chosen nodes whole.
-    pub whole: bool,
+    /// Also return the full details of the selected nodes.
+    pub include_nodes: bool,
 }
 
 impl BestQuery {
-    /// Most nodes one answer names.
+    /// Maximum number of nodes in a response.
     pub const N_MAX: usize = 100_000;
 }
 
 impl Default for BestQuery {
     fn default() -> Self {
-        // PeerMon's delta of memory. Its 0.1 of load leaves too few equals for a crowd to spread over (see docs/placement.md).
+        // The memory delta is the original PeerMon's. Its CPU delta of 0.1 yields too few ties to
+        // spread concurrent jobs (see docs/placement.md).
         BestQuery {
             n: 1,
-            by: By::Both,
+            by: RankBy::Both,
             cpu_delta: 0.25,
             mem_delta: 1e9,
             explain: false,
@@ -247,163 +251,167 @@ impl Default for BestQuery {
             conditions: Vec::new(),
             order: Vec::new(),
             select: None,
-            whole: false,
+            include_nodes: false,
         }
     }
 }
 
-/// The ranking.
+/// The result of ranking nodes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct BestAnswer {
-    /// Best first, at most as many as asked for.
+pub struct BestResponse {
+    /// The selected nodes, best first. There may be fewer than requested.
     pub best: Vec<BestNode>,
-    /// With `explain`: every node that was not offered, and why.
+    /// The excluded nodes, if `explain` was set.
     #[serde(default)]
-    pub left_out: Vec<LeftOut>,
-    /// With `whole`: all that is known of the nodes of `best`, in its order.
+    pub left_out: Vec<ExcludedNode>,
+    /// Full details of the nodes in `best`, in the same order, if `include_nodes` was set.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<NodeView>,
-    /// Processes that each node takes, if `select` says so in its `span`.
+    /// Processes per node, if specified by the `span` in `select`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub per_node: Option<usize>,
-    /// The claims made with this choice, in the order of `best`.
+    /// The claims created by this request, in the order of `best`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub claims: Vec<crate::ClaimView>,
 }
 
-/// What publishing costs, and what is promised for it.
+/// The expected bandwidth and data freshness at the current publishing period.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PaceView {
-    /// Bytes a second that a node may send to keep the table: the median of all nodes' budgets; null: no limit.
+    /// Gossip budget per node in bytes per second (the median of all nodes' settings), or null if
+    /// unlimited.
     pub budget_bytes: Option<f64>,
-    /// Bytes a second that a node is expected to send, with IP and UDP headers.
+    /// Expected traffic per node in bytes per second, including IP and UDP headers.
     pub cost_bytes: f64,
-    /// Mean age of values that is promised, in seconds.
+    /// Expected mean age of values in seconds.
     pub age_mean_seconds: f64,
-    /// Age that hardly any value passes, in seconds.
-    pub age_most_seconds: f64,
+    /// Age in seconds that values are rarely expected to exceed.
+    pub age_max_seconds: f64,
 }
 
-/// A node that was offered.
+/// A selected node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BestNode {
-    /// Its label.
+    /// Node name.
     pub name: String,
-    /// Its identity.
+    /// Node ID.
     pub id: String,
-    /// Where it is reached: its first address without the gossip port.
+    /// The node's preferred IP address, without a port.
     pub address: String,
-    /// What it was ranked by; higher is better. Bytes for `mem` and `both`, minus load per core for `cpu`; with `order` its first
-    /// number in base units, and the least there is where that is not known.
+    /// Ranking score; higher is better. Bytes for `mem` and `both`, and negated load per core for
+    /// `cpu`. With `order`, the value of the first expression, or the lowest possible number if
+    /// unknown.
     pub score: f64,
-    /// Why it stands where it stands, in words.
+    /// Human-readable explanation of the rank.
     pub reasons: Vec<String>,
-    /// How old the values behind it are, in seconds.
+    /// Age of the underlying vitals in seconds.
     pub age_seconds: f64,
 }
 
-/// A node that was not offered.
+/// A node that was excluded from a selection.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct LeftOut {
-    /// Its label.
+pub struct ExcludedNode {
+    /// Node name.
     pub name: String,
-    /// Its identity.
+    /// Node ID.
     pub id: String,
-    /// Why, in words.
+    /// Human-readable reason.
     pub reason: String,
 }
 
-/// This daemon's health, cost and counters.
+/// The daemon's status, resource usage and counters.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Status {
-    /// This node's label.
+    /// Node name.
     pub name: String,
-    /// This node's identity.
+    /// Node ID.
     pub id: String,
     /// The daemon's version.
     pub version: String,
-    /// Which life of the node this is.
+    /// The node's incarnation number.
     pub incarnation: u32,
     /// Seconds since the daemon started.
     pub uptime_seconds: f64,
-    /// Where it listens for gossip.
+    /// Gossip listen addresses.
     pub listen: Vec<String>,
-    /// Where its API listens: `http://...` and socket paths.
+    /// API endpoints: HTTP URLs and socket paths.
     pub api: Vec<String>,
-    /// How often it publishes, in seconds: longer than it measures if the budget asks for it.
+    /// Publishing period in seconds. May exceed the sampling interval to stay within the bandwidth
+    /// budget.
     pub period_seconds: f64,
-    /// What publishing so often costs, and how fresh values are for it.
+    /// Expected bandwidth and freshness at this period.
     pub pace: PaceView,
-    /// Nodes in the table, by state.
+    /// Number of known nodes, by state.
     pub nodes: BTreeMap<String, usize>,
-    /// Peers it exchanges packets with.
+    /// Direct gossip peers.
     pub links: Vec<LinkView>,
-    /// Mean and largest age of the alive nodes' vitals now, in seconds.
+    /// Mean age of the vitals of alive nodes in seconds.
     pub age_mean_seconds: Option<f64>,
-    /// Largest age of the alive nodes' vitals now, in seconds.
+    /// Maximum age of the vitals of alive nodes in seconds.
     pub age_max_seconds: Option<f64>,
-    /// Share of one core the daemon has used since the last round.
-    pub cpu_share: Option<f64>,
-    /// How the budget of processor time is kept.
+    /// The daemon's CPU usage since the last round, as a fraction of one core.
+    pub cpu_ratio: Option<f64>,
+    /// State of the CPU budget.
     pub budget: BudgetView,
     /// Resident memory, in bytes.
     pub resident_bytes: Option<u64>,
-    /// Whether the cluster clock is in step with the peers.
+    /// Whether the cluster clock is synchronised with the peers.
     pub clock_locked: bool,
-    /// Distance to the median of the peers' cluster clocks, in seconds.
+    /// Offset from the median of the peers' cluster clocks in seconds.
     pub clock_error_seconds: f64,
-    /// Addresses it tries to join by, and has not reached yet.
+    /// Seed addresses that have not responded yet.
     pub seeds_waiting: Vec<String>,
     /// All counters by name, e.g. `gossip.dropped.replayed`.
     pub counters: BTreeMap<String, u64>,
-    /// What each collector cost in the last round and why it failed, if it did.
+    /// Duration and outcome of each collector's last run.
     pub collectors: Vec<CollectorView>,
 }
 
-/// One peer of this node.
+/// A gossip link to a peer.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LinkView {
-    /// The peer's label, or its short id before its record is known.
+    /// Peer name, or its short ID until its record arrives.
     pub name: String,
-    /// Where packets to it go.
+    /// Peer address.
     pub address: String,
-    /// Round-trip time, in seconds, once measured.
+    /// Round-trip time in seconds, or null until measured.
     pub rtt_seconds: Option<f64>,
-    /// Why the link is there: `ring`, `extra` or `listener`.
+    /// Role of the link: `ring`, `extra` or `listener`.
     pub role: String,
 }
 
-/// The daemon's budget of processor time, and what it takes to keep it.
+/// The daemon's CPU budget and the throttling applied to meet it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BudgetView {
-    /// Share of one core the daemon may use; none: no limit.
-    pub cpu_share: Option<f64>,
-    /// Share it used in the last ten seconds that were judged; none: none were yet.
-    pub used_share: Option<f64>,
-    /// How many times as long as usual collectors that can wait do wait; 1: none waits.
-    pub stretch: f64,
-    /// Why they wait, in words.
-    pub why: Option<String>,
+    /// Budget as a fraction of one core, or null if unlimited.
+    pub cpu_ratio: Option<f64>,
+    /// Usage in the last complete 10 s window, as a fraction of one core. Null during the first
+    /// window.
+    pub used_ratio: Option<f64>,
+    /// Factor applied to the intervals of deferrable collectors. 1 means no throttling.
+    pub slowdown: f64,
+    /// Human-readable reason for the throttling.
+    pub reason: Option<String>,
 }
 
 /// One collector's last run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct CollectorView {
-    /// Its name.
+    /// Collector name.
     pub name: String,
-    /// Time it took, in seconds.
+    /// Duration in seconds.
     pub seconds: f64,
-    /// Seconds from one run to the next as things are; 0: it runs in every round.
-    pub every_seconds: f64,
-    /// Why it failed, if it did.
+    /// Current interval between runs in seconds. Zero means every round.
+    pub interval_seconds: f64,
+    /// Error message, if the run failed.
     pub failure: Option<String>,
 }
 
@@ -411,35 +419,35 @@ pub struct CollectorView {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Invitation {
-    /// The token; it contains the cluster key, so whoever has it can join.
+    /// The join token. Keep it secret: it contains the cluster key.
     pub token: String,
-    /// The addresses in it.
+    /// Seed addresses embedded in the token.
     pub addresses: Vec<String>,
 }
 
-/// What to join.
+/// A request to join a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct JoinRequest {
-    /// A token of `peermon invite`.
+    /// A token printed by `peermon invite`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
-    /// Further addresses of this cluster to contact.
+    /// Additional seed addresses to contact.
     #[serde(default)]
     pub addresses: Vec<String>,
-    /// Join even if this node already has other members in its table and the token is of another cluster.
+    /// Switch to the token's cluster even if this node already has peers in another one.
     #[serde(default)]
     pub force: bool,
 }
 
-/// What a join did.
+/// The result of a join request.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct JoinAnswer {
+pub struct JoinResponse {
     /// Addresses now being contacted.
     pub contacting: Vec<String>,
-    /// Whether the token brought another cluster key than the node had.
+    /// Whether the token changed the node's cluster key.
     pub new_cluster: bool,
 }
 
@@ -447,61 +455,62 @@ pub struct JoinAnswer {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct KeyView {
-    /// Its number.
+    /// Key ID.
     pub id: u8,
-    /// Whether this node sends with it.
+    /// Whether this node encrypts outgoing packets with the key.
     pub sending: bool,
-    /// Alive nodes that hold it, and all alive nodes.
+    /// Number of alive nodes that have the key.
     pub held_by: usize,
-    /// Alive nodes.
-    pub of: usize,
-    /// The first digits of its hash, to compare keys by eye.
+    /// Total number of alive nodes.
+    pub total: usize,
+    /// A prefix of the key's hash, for comparing keys between nodes.
     pub fingerprint: String,
 }
 
-/// One entry of the attribute catalogue.
+/// The description of a metric.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct AttributeView {
-    /// Dotted name; `{}` stands where an instance's name goes.
+pub struct MetricView {
+    /// Dotted name, with `{}` as a placeholder for the instance.
     pub name: String,
-    /// Base unit of its values: `bytes`, `seconds`, `ratio`, ...
+    /// Base unit, such as `bytes`, `seconds` or `ratio`.
     pub unit: String,
     /// `gauge`, `counter` or `fact`.
     pub kind: String,
-    /// What it says, one sentence.
+    /// One-sentence description.
     pub help: String,
 }
 
-/// Why a call failed, with what to do next. Each kind is one HTTP status.
+/// An API error. The message names the problem and the next step, and the variant determines the
+/// HTTP status.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(tag = "code", content = "message", rename_all = "snake_case")]
 pub enum Error {
-    /// The request makes no sense (400).
+    /// The request is invalid (400).
     #[error("{0}")]
     BadRequest(String),
-    /// The token is missing or wrong (401).
+    /// The token is missing or incorrect (401).
     #[error("{0}")]
     Unauthorised(String),
-    /// There is no such thing (404).
+    /// The resource does not exist (404).
     #[error("{0}")]
     NotFound(String),
     /// More than one node has this name (409); the message lists their ids.
     #[error("{0}")]
     Ambiguous(String),
-    /// The state of the node does not allow it (409).
+    /// The request conflicts with the node's current state (409).
     #[error("{0}")]
     Conflict(String),
-    /// A named limit was passed (429).
+    /// A limit was exceeded (429).
     #[error("{0}")]
     TooMany(String),
-    /// The daemon cannot answer now, or is not there (503).
+    /// The daemon is unreachable or temporarily unable to respond (503).
     #[error("{0}")]
     Unavailable(String),
 }
 
 impl Error {
-    /// The kind's name in JSON, e.g. `not_found`.
+    /// Returns the machine-readable error code, such as `not_found`.
     pub const fn code(&self) -> &'static str {
         match self {
             Error::BadRequest(_) => "bad_request",
@@ -514,7 +523,7 @@ impl Error {
         }
     }
 
-    /// The kind's HTTP status.
+    /// Returns the HTTP status code.
     pub const fn status(&self) -> u16 {
         match self {
             Error::BadRequest(_) => 400,

@@ -1,68 +1,73 @@
-//! From the model's types to the ones that faces and tools speak.
+//! Conversions from model types to API types.
 
-use crate::{AttributeView, Error, FactValue, NodeView, NodesQuery, NoticeView, State, ZoneTotals, ZoneView};
-use peermon_model::{Attribute, Instant, MemberState, NodeEntry, Notice, Snapshot, Value, ZoneEntry};
+use crate::{MetricView, Error, FactValue, NodeView, NodesQuery, NoticeView, State, ZoneTotals, ZoneView};
+use peermon_model::{Metric, Instant, MemberState, NodeEntry, Notice, Snapshot, Value, ZoneEntry};
 use std::collections::BTreeMap;
 
-/// The nodes that a query asks for by state, in order of name, then id. Nodes that only listen are not shown. What it says in
-/// expressions is left to callers, who can read them.
-pub fn selected<'a>(snapshot: &'a Snapshot, query: &NodesQuery) -> Vec<&'a NodeEntry> {
-    let wanted = |n: &&NodeEntry| {
+/// Returns the nodes that match the `state` and `all` fields of `query`, sorted by name and ID.
+///
+/// Listen-only nodes are excluded. The caller must apply the `conditions` and `order` expressions.
+pub fn select_nodes<'a>(snapshot: &'a Snapshot, query: &NodesQuery) -> Vec<&'a NodeEntry> {
+    let include = |n: &&NodeEntry| {
         (query.all || !n.hidden) && !n.record.listen_only && query.state.is_none_or(|s| s == State::from(n.state))
     };
-    let mut nodes: Vec<&NodeEntry> = snapshot.nodes.iter().filter(wanted).collect();
+    let mut nodes: Vec<&NodeEntry> = snapshot.nodes.iter().filter(include).collect();
     nodes.sort_by(|a, b| (&a.record.name, a.record.id).cmp(&(&b.record.name, b.record.id)));
     nodes
 }
 
-/// What [`selected`] selects, as seen at `now`.
-pub fn listed(snapshot: &Snapshot, query: &NodesQuery, now: Instant) -> Vec<NodeView> {
-    selected(snapshot, query).into_iter().map(|n| NodeView::of(n, snapshot, now)).collect()
+/// Returns views of the nodes from [`select_nodes`], with ages computed at `now`.
+pub fn list_nodes(snapshot: &Snapshot, query: &NodesQuery, now: Instant) -> Vec<NodeView> {
+    select_nodes(snapshot, query).into_iter().map(|n| NodeView::from_entry(n, snapshot, now)).collect()
 }
 
-/// The one node that `text` names: an exact name, an exact id, or the first 4 or more digits of an id.
+/// Looks up a node by name, full ID, or an ID prefix of at least 4 digits.
 ///
 /// # Errors
-/// [`Error::NotFound`] if there is none, [`Error::Ambiguous`] if there are several; the message lists their ids.
-pub fn one<'a>(snapshot: &'a Snapshot, text: &str) -> Result<&'a NodeEntry, Error> {
-    let short = |t: &str| t.chars().take(80).collect::<String>();
+///
+/// Returns [`Error::NotFound`] if no node matches, or [`Error::Ambiguous`] if several do.
+pub fn find_node<'a>(snapshot: &'a Snapshot, text: &str) -> Result<&'a NodeEntry, Error> {
+    let truncate = |t: &str| t.chars().take(80).collect::<String>();
     let mut found = snapshot.matching(text);
-    // A machine that was installed anew has another id, and what is left of the former one keeps its name for a day.
+
+    // A reinstalled machine gets a new ID while its old entry remains for a day. Prefer the live
+    // one.
     if found.len() > 1 && found.iter().all(|n| n.record.name.as_str() == text) {
-        let is_there = |n: &&NodeEntry| !matches!(n.state, MemberState::Down | MemberState::Left);
-        let there: Vec<_> = found.iter().copied().filter(is_there).collect();
-        if there.len() == 1 {
-            found = there;
+        let is_present = |n: &&NodeEntry| !matches!(n.state, MemberState::Down | MemberState::Left);
+        let present: Vec<_> = found.iter().copied().filter(is_present).collect();
+        if present.len() == 1 {
+            found = present;
         }
     }
+
     match found[..] {
         [node] => Ok(node),
         [] => Err(Error::NotFound(format!(
-            "no node is named {:?}, and no node's id begins with it; `peermon nodes --all` lists them all",
-            short(text)
+            "no node matches {:?}; run `peermon nodes --all` to list names and IDs",
+            truncate(text)
         ))),
         _ => {
             let ids: Vec<_> = found.iter().take(10).map(|n| n.record.id.short()).collect();
             let more = if found.len() > ids.len() { ", ..." } else { "" };
             Err(Error::Ambiguous(format!(
-                "{} nodes match {:?}: {}{more}; name one by the first digits of its id",
+                "{} nodes match {:?}: {}{more}; select one by its ID prefix",
                 found.len(),
-                short(text),
+                truncate(text),
                 ids.join(", ")
             )))
         }
     }
 }
 
-/// All zones, the own one first, then by name.
+/// Returns all zones: the local zone first, then the others by name.
 pub fn zones(snapshot: &Snapshot, now: Instant) -> Vec<ZoneView> {
-    let since = now - snapshot.taken;
+    let elapsed = now - snapshot.taken;
     let up = |n: &&NodeEntry| matches!(n.state, MemberState::Alive | MemberState::Suspect | MemberState::Stale);
     let view = |z: &ZoneEntry| ZoneView {
         name: z.name.to_string(),
-        this: z.own,
+        this: z.is_local,
         stale: z.stale,
-        age_seconds: z.age.map(|a| (a + since).as_secs_f64()),
+        age_seconds: z.age.map(|a| (a + elapsed).as_secs_f64()),
         period_seconds: z.period.as_secs_f64(),
         partial: z.partial,
         nodes: snapshot.nodes.iter().filter(up).filter(|n| n.record.zone == z.name && !n.record.listen_only).count(),
@@ -81,32 +86,33 @@ pub fn zones(snapshot: &Snapshot, now: Instant) -> Vec<ZoneView> {
 }
 
 impl NodeView {
-    /// What an entry of a snapshot looks like at `now`. Numbers that are not finite are left out, since JSON has none.
-    pub fn of(entry: &NodeEntry, snapshot: &Snapshot, now: Instant) -> NodeView {
-        let r = &entry.record;
-        let facts = r.facts.iter().filter(|f| f.value.number().is_none_or(f64::is_finite));
-        let vitals = r.vitals(&entry.vitals).filter(|(_, _, value)| value.is_finite());
+    /// Builds a view of `entry` at `now`. Non-finite numbers are omitted because JSON cannot
+    /// represent them.
+    pub fn from_entry(entry: &NodeEntry, snapshot: &Snapshot, now: Instant) -> NodeView {
+        let record = &entry.record;
+        let facts = record.facts.iter().filter(|f| f.value.number().is_none_or(f64::is_finite));
+        let vitals = record.vitals(&entry.vitals).filter(|(_, _, value)| value.is_finite());
         NodeView {
-            name: r.name.to_string(),
-            id: r.id.to_string(),
-            zone: r.zone.to_string(),
-            addresses: r.addresses.iter().map(ToString::to_string).collect(),
+            name: record.name.to_string(),
+            id: record.id.to_string(),
+            zone: record.zone.to_string(),
+            addresses: record.addresses.iter().map(ToString::to_string).collect(),
             state: entry.state.into(),
             state_seconds: (entry.in_state + (now - snapshot.taken)).as_secs_f64(),
             age_seconds: snapshot.age(entry, now).map(|a| a.as_secs_f64()),
-            incarnation: r.incarnation.0,
+            incarnation: record.incarnation.0,
             period_seconds: entry.period.as_secs_f64(),
-            facts: facts.map(|f| (f.kind.attribute.full_name(f.instance.as_deref()).into_owned(), (&f.value).into())).collect(),
+            facts: facts.map(|f| (f.kind.metric.full_name(f.instance.as_deref()).into_owned(), (&f.value).into())).collect(),
             vitals: vitals.map(|(name, _, value)| (name.to_string(), value)).collect::<BTreeMap<_, _>>(),
-            notices: r.notices.iter().map(|n| NoticeView { seconds: shown_for(n, snapshot, now), ..n.into() }).collect(),
-            avoided: entry.avoided.map(|why| why.to_string()),
-            this: r.id == snapshot.me,
+            notices: record.notices.iter().map(|n| NoticeView { seconds: notice_age(n, snapshot, now), ..n.into() }).collect(),
+            avoided: entry.avoided.map(|reason| reason.to_string()),
+            this: record.id == snapshot.me,
         }
     }
 }
 
-/// How long a notice has been shown, by the cluster's clock.
-fn shown_for(n: &Notice, snapshot: &Snapshot, now: Instant) -> Option<f64> {
+/// Returns the age of a notice in seconds, measured on the cluster clock.
+fn notice_age(n: &Notice, snapshot: &Snapshot, now: Instant) -> Option<f64> {
     let clock = (snapshot.clock + (now - snapshot.taken)).as_secs_f64();
     (n.since > 0 && !snapshot.clock.is_zero()).then(|| (clock - f64::from(n.since)).max(0.0))
 }
@@ -139,7 +145,7 @@ impl State {
     /// All states.
     pub const ALL: [State; 5] = [State::Alive, State::Suspect, State::Stale, State::Down, State::Left];
 
-    /// The state's name in JSON and on screens.
+    /// Returns the lowercase name used in JSON and user interfaces.
     pub const fn name(self) -> &'static str {
         match self {
             State::Alive => MemberState::Alive.name(),
@@ -166,9 +172,9 @@ impl From<&Notice> for NoticeView {
     }
 }
 
-impl From<&Attribute> for AttributeView {
-    fn from(a: &Attribute) -> AttributeView {
-        AttributeView {
+impl From<&Metric> for MetricView {
+    fn from(a: &Metric) -> MetricView {
+        MetricView {
             name: a.name.to_string(),
             unit: a.unit.name().to_string(),
             kind: a.kind.name().to_string(),
@@ -235,7 +241,7 @@ mod tests {
             taken: Instant::from_millis(5000),
             me,
             nodes,
-            edition: 0,
+            generation: 0,
             zones: Vec::new(),
             claims: Vec::new(),
             clock: Duration::ZERO,
@@ -243,47 +249,48 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_installed_anew_is_meant_by_its_name() {
+    fn name_resolves_to_the_live_node_after_a_reinstall() {
         let s = table(vec![entry("a", 7, MemberState::Down), entry("a", 8, MemberState::Alive)]);
-        assert_eq!(one(&s, "a").expect("the one that lives").record.id.0[0], 8);
+        assert_eq!(find_node(&s, "a").expect("the live node should match").record.id.0[0], 8);
         let both = table(vec![entry("a", 7, MemberState::Alive), entry("a", 8, MemberState::Alive)]);
-        assert!(matches!(one(&both, "a"), Err(Error::Ambiguous(_))));
+        assert!(matches!(find_node(&both, "a"), Err(Error::Ambiguous(_))));
     }
 
     #[test]
-    fn a_view_shows_ages_now_and_leaves_out_what_is_not_known() {
+    fn view_updates_ages_and_omits_unknown_values() {
         let s = table(vec![entry("a", 0xaa, MemberState::Alive)]);
-        let v = NodeView::of(&s.nodes[0], &s, Instant::from_millis(5600));
+        let v = NodeView::from_entry(&s.nodes[0], &s, Instant::from_millis(5600));
         assert_eq!(v.age_seconds, Some(1.0));
         assert_eq!(v.state_seconds, 9.6);
         assert_eq!(v.facts["nic.eth0.speed"], FactValue::Number(1e10));
         assert_eq!(v.facts["cpu.model"], FactValue::Text("Example 9000".into()));
-        assert!(!v.facts.contains_key("swap.total") && !v.vitals.contains_key("swap.used"), "not a number");
+        assert!(!v.facts.contains_key("swap.total") && !v.vitals.contains_key("swap.used"), "NaN should be omitted");
         assert_eq!(v.vitals.into_iter().collect::<Vec<_>>(), [("mem.available".into(), 32e9), ("queue.length".into(), 7.0)]);
         assert_eq!((v.this, v.incarnation, v.addresses), (true, 3, vec!["10.0.0.1:19810".to_string()]));
         assert_eq!(v.notices, [NoticeView { topic: "maintenance".into(), text: "new fan".into(), seconds: None }]);
     }
 
     #[test]
-    fn a_view_survives_json() {
+    fn view_round_trips_through_json() {
         let s = table(vec![entry("a", 0xaa, MemberState::Suspect)]);
-        let v = NodeView::of(&s.nodes[0], &s, s.taken);
-        let text = serde_json::to_string(&v).expect("plain");
-        assert_eq!(serde_json::from_str::<NodeView>(&text).expect("plain"), v);
+        let v = NodeView::from_entry(&s.nodes[0], &s, s.taken);
+        let text = serde_json::to_string(&v).expect("view should serialise");
+        assert_eq!(serde_json::from_str::<NodeView>(&text).expect("view should deserialise"), v);
     }
 
     #[test]
-    fn a_list_is_filtered_and_in_order() {
+    fn list_is_filtered_and_sorted() {
         let mut old = entry("old", 3, MemberState::Down);
         old.hidden = true;
-        let mut ear = entry("ear", 4, MemberState::Alive);
-        Arc::make_mut(&mut ear.record).listen_only = true;
+        let mut listener = entry("listener", 4, MemberState::Alive);
+        Arc::make_mut(&mut listener.record).listen_only = true;
         let nodes = vec![entry("b", 9, MemberState::Alive), entry("a", 8, MemberState::Down), entry("a", 7, MemberState::Alive)];
-        let s = table([nodes, vec![old, ear]].concat());
+        let s = table([nodes, vec![old, listener]].concat());
         let names = |query: NodesQuery| {
-            let list = listed(&s, &query, s.taken);
+            let list = list_nodes(&s, &query, s.taken);
             list.iter().map(|n| format!("{}{}", n.name, &n.id[1..2])).collect::<Vec<_>>().join(" ")
         };
+
         assert_eq!(names(NodesQuery::default()), "a7 a8 b9");
         assert_eq!(names(NodesQuery { all: true, ..Default::default() }), "a7 a8 b9 old3");
         assert_eq!(names(NodesQuery { state: Some(State::Down), ..Default::default() }), "a8");
@@ -291,29 +298,32 @@ mod tests {
     }
 
     #[test]
-    fn one_node_is_found_by_name_or_id_or_refused_with_the_next_step() {
+    fn find_node_resolves_names_and_id_prefixes() {
         let s = table(vec![
             entry("a", 7, MemberState::Alive),
             entry("twin", 8, MemberState::Alive),
             entry("twin", 9, MemberState::Alive),
         ]);
-        assert_eq!(one(&s, "a").expect("one").record.id.0[0], 7);
-        assert_eq!(one(&s, "0901").expect("one").record.id.0[0], 9);
-        assert_eq!(one(&s, &s.nodes[1].record.id.to_string()).expect("one").record.id.0[0], 8);
-        let e = one(&s, "twin").expect_err("two");
+        assert_eq!(find_node(&s, "a").expect("unique name").record.id.0[0], 7);
+        assert_eq!(find_node(&s, "0901").expect("unique ID prefix").record.id.0[0], 9);
+        assert_eq!(find_node(&s, &s.nodes[1].record.id.to_string()).expect("full ID").record.id.0[0], 8);
+
+        let e = find_node(&s, "twin").expect_err("duplicate name");
         assert_eq!((e.code(), e.status()), ("ambiguous", 409));
         assert!(e.to_string().contains("08010203, 09010203"), "{e}");
-        let e = one(&s, "nobody").expect_err("none");
+
+        let e = find_node(&s, "missing").expect_err("unknown name");
         assert_eq!((e.code(), e.status()), ("not_found", 404));
         assert!(e.to_string().contains("peermon nodes"), "{e}");
     }
 
     #[test]
-    fn states_and_errors_have_one_name_each() {
+    fn state_names_and_error_codes_match_json() {
         for s in State::ALL {
             assert_eq!(State::from(MemberState::from(s)), s);
-            assert_eq!(serde_json::to_string(&s).expect("plain"), format!("{:?}", s.name()));
+            assert_eq!(serde_json::to_string(&s).expect("state should serialise"), format!("{:?}", s.name()));
         }
+
         let m = || "x".to_string();
         for e in [
             Error::BadRequest(m()),
@@ -324,9 +334,9 @@ mod tests {
             Error::TooMany(m()),
             Error::Unavailable(m()),
         ] {
-            let json = serde_json::to_value(&e).expect("plain");
+            let json = serde_json::to_value(&e).expect("error should serialise");
             assert_eq!(json, serde_json::json!({"code": e.code(), "message": "x"}));
-            assert_eq!(serde_json::from_value::<Error>(json).expect("plain"), e);
+            assert_eq!(serde_json::from_value::<Error>(json).expect("error should deserialise"), e);
         }
     }
 }

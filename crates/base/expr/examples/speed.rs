@@ -1,10 +1,10 @@
-//! Prints what expressions cost: `cargo run --release -p peermon-expr --example speed`.
+//! Measures compilation and evaluation time: `cargo run --release -p peermon-expr --example speed`.
 //!
-//! Each is compiled once and evaluated for every node of a table of 2,200, over and over. The best of several rounds counts:
-//! the others were disturbed.
+//! Each expression is compiled once and evaluated repeatedly for 2,200 nodes. The fastest round is
+//! reported, to exclude noise from other processes.
 #![allow(clippy::print_stdout, clippy::disallowed_methods, clippy::disallowed_types)]
 
-use peermon_expr::{Expression, NodeRow, NodeWords};
+use peermon_expr::{Expression, NodeRow, NodeSchema};
 use peermon_model::{
     Facts, Incarnation, Instant, MemberState, NodeEntry, NodeId, Record, Sequence, Snapshot, Value, Vitals, vitals,
 };
@@ -27,36 +27,38 @@ const CONDITIONS: &[&str] = &[
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let table = table()?;
+    let snapshot = build_snapshot()?;
     println!("{:>9} {:>10}  expression", "ns", "compile us");
     for text in CONDITIONS {
         let started = std::time::Instant::now();
-        let condition = text.parse::<Expression>()?.condition(&NodeWords::of(&table))?;
-        let compiled = started.elapsed();
+        let condition = text.parse::<Expression>()?.condition(&NodeSchema::from_snapshot(&snapshot))?;
+        let compile_time = started.elapsed();
+
         let mut best = Duration::MAX;
         for _ in 0..ROUNDS {
             let started = std::time::Instant::now();
             for _ in 0..PASSES {
-                for node in &table.nodes {
-                    black_box(condition.holds(&NodeRow { snapshot: &table, node, now: table.taken }));
+                for node in &snapshot.nodes {
+                    black_box(condition.evaluate(&NodeRow { snapshot: &snapshot, node, now: snapshot.taken }));
                 }
             }
             best = best.min(started.elapsed());
         }
+
         let ns = best.as_nanos() as f64 / (PASSES * NODES) as f64;
-        println!("{ns:>9.1} {:>10.1}  {text}", compiled.as_nanos() as f64 / 1e3);
+        println!("{ns:>9.1} {:>10.1}  {text}", compile_time.as_nanos() as f64 / 1e3);
     }
     Ok(())
 }
 
-/// Nodes as real ones are: a dozen facts, all vitals.
-fn table() -> Result<Snapshot, Box<dyn std::error::Error>> {
+/// Builds a snapshot of realistic nodes, each with about a dozen facts and all vitals.
+fn build_snapshot() -> Result<Snapshot, Box<dyn std::error::Error>> {
     let mut nodes = Vec::new();
     for i in 0..NODES {
         let mut facts = Facts::default();
         let texts = [
             ("host.name", "gpu-0"),
-            ("cpu.model", "A processor of today"),
+            ("cpu.model", "Example CPU @ 3.0GHz"),
             ("os.name", "Debian 12"),
             ("os.kernel", "6.1.0-18-amd64"),
             ("os.arch", "x86_64"),
@@ -66,6 +68,7 @@ fn table() -> Result<Snapshot, Box<dyn std::error::Error>> {
         let numbers = [("cpu.threads", 16.0), ("cpu.cores", 8.0), ("mem.total", 64e9), ("swap.total", 8e9)];
         numbers.iter().for_each(|(k, v)| facts.put(k, None, Value::Number(*v)));
         facts.put("label.{}", Some("big"), Value::text("yes"));
+
         let mut id = [0; 32];
         id[..8].copy_from_slice(&(i as u64).to_be_bytes());
         let record = Record {
@@ -86,6 +89,7 @@ fn table() -> Result<Snapshot, Box<dyn std::error::Error>> {
             notices: Vec::new(),
             facts_dropped: 0,
         };
+
         let mut row = Vitals::default();
         vitals::VITALS.iter().for_each(|v| row.put(v.slot, (i % 200) as u8));
         nodes.push(NodeEntry {
@@ -99,9 +103,10 @@ fn table() -> Result<Snapshot, Box<dyn std::error::Error>> {
             hidden: false,
         });
     }
+
     Ok(Snapshot {
         taken: Instant::from_millis(60_000),
-        edition: 0,
+        generation: 0,
         me: NodeId([0; 32]),
         nodes,
         zones: Vec::new(),

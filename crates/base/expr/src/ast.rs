@@ -1,89 +1,89 @@
-//! The tree of an expression, and how it is printed.
+//! The syntax tree and its canonical formatting.
 
 use crate::error::Span;
 use crate::lex::Name;
-use crate::unit::UnitWord;
+use crate::unit::UnitSuffix;
 use std::fmt;
 
-/// A part of an expression and where it stands.
+/// A syntax tree node with its source position.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Ast {
     pub(crate) node: Node,
-    pub(crate) at: Span,
-    /// The unit that a dialect expects of numbers beside it.
-    pub(crate) usual: Option<&'static UnitWord>,
+    pub(crate) span: Span,
+    /// The unit that a dialect alias gives to bare numbers compared with or added to it.
+    pub(crate) default_unit: Option<&'static UnitSuffix>,
 }
 
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum Node {
-    Number(f64, Option<&'static UnitWord>),
+    Number(f64, Option<&'static UnitSuffix>),
     Text(Box<str>),
-    Truth(bool),
+    Bool(bool),
     Name(Name),
-    Minus(Box<Ast>),
+    Neg(Box<Ast>),
     Not(Box<Ast>),
-    Binary(Binary, Box<Ast>, Box<Ast>),
-    /// Value, list of literals, whether it is `not in`.
+    Binary(BinaryOp, Box<Ast>, Box<Ast>),
+    /// The operand, the list of literals, and `true` for `not in`.
     In(Box<Ast>, Vec<Ast>, bool),
     Call(Function, Vec<Ast>),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Binary {
+pub(crate) enum BinaryOp {
     Or,
     And,
     Equal,
-    Unequal,
+    NotEqual,
     Less,
     LessEqual,
     Greater,
     GreaterEqual,
     Like,
-    Unlike,
-    Plus,
-    Minus,
-    Times,
-    Over,
+    NotLike,
+    Add,
+    Sub,
+    Mul,
+    Div,
 }
 
-impl Binary {
-    pub(crate) fn sign(self) -> &'static str {
+impl BinaryOp {
+    pub(crate) fn symbol(self) -> &'static str {
         match self {
-            Binary::Or => "||",
-            Binary::And => "&&",
-            Binary::Equal => "==",
-            Binary::Unequal => "!=",
-            Binary::Less => "<",
-            Binary::LessEqual => "<=",
-            Binary::Greater => ">",
-            Binary::GreaterEqual => ">=",
-            Binary::Like => "~",
-            Binary::Unlike => "!~",
-            Binary::Plus => "+",
-            Binary::Minus => "-",
-            Binary::Times => "*",
-            Binary::Over => "/",
+            BinaryOp::Or => "||",
+            BinaryOp::And => "&&",
+            BinaryOp::Equal => "==",
+            BinaryOp::NotEqual => "!=",
+            BinaryOp::Less => "<",
+            BinaryOp::LessEqual => "<=",
+            BinaryOp::Greater => ">",
+            BinaryOp::GreaterEqual => ">=",
+            BinaryOp::Like => "~",
+            BinaryOp::NotLike => "!~",
+            BinaryOp::Add => "+",
+            BinaryOp::Sub => "-",
+            BinaryOp::Mul => "*",
+            BinaryOp::Div => "/",
         }
     }
 
-    /// How tightly it binds its operands.
-    pub(crate) fn level(self) -> u8 {
+    /// Returns the precedence. Higher binds more tightly.
+    pub(crate) fn precedence(self) -> u8 {
         match self {
-            Binary::Or => 1,
-            Binary::And => 2,
-            Binary::Plus | Binary::Minus => 4,
-            Binary::Times | Binary::Over => 5,
+            BinaryOp::Or => 1,
+            BinaryOp::And => 2,
+            BinaryOp::Add | BinaryOp::Sub => 4,
+            BinaryOp::Mul | BinaryOp::Div => 5,
             _ => COMPARISON,
         }
     }
 }
 
-/// Comparisons do not chain.
+/// The precedence of comparisons, which are non-associative.
 pub(crate) const COMPARISON: u8 = 3;
-const SIGNED: u8 = 6;
+const UNARY: u8 = 6;
 const PRIMARY: u8 = 7;
 
-/// A function: what it is called and how many arguments it takes.
+/// A built-in function.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Function {
     Known,
@@ -104,10 +104,10 @@ pub(crate) enum Function {
     Tag,
 }
 
-/// All functions: name, arguments at least and at most, and how they are called.
+/// The built-in functions: (name, function, minimum arguments, maximum arguments, usage).
 pub(crate) static FUNCTIONS: &[(&str, Function, usize, usize, &str)] = &[
-    ("known", Function::Known, 1, 1, "known(ATTRIBUTE)"),
-    ("default", Function::Default, 2, 2, "default(VALUE, INSTEAD)"),
+    ("known", Function::Known, 1, 1, "known(METRIC)"),
+    ("default", Function::Default, 2, 2, "default(VALUE, FALLBACK)"),
     ("if", Function::If, 3, 3, "if(CONDITION, THEN, ELSE)"),
     ("min", Function::Min, 2, 8, "min(A, B, ...)"),
     ("max", Function::Max, 2, 8, "max(A, B, ...)"),
@@ -117,10 +117,10 @@ pub(crate) static FUNCTIONS: &[(&str, Function, usize, usize, &str)] = &[
     ("round", Function::Round, 1, 1, "round(NUMBER)"),
     ("sqrt", Function::Sqrt, 1, 1, "sqrt(NUMBER)"),
     ("log2", Function::Log2, 1, 1, "log2(NUMBER)"),
-    ("contains", Function::Contains, 2, 2, "contains(TEXT, PART)"),
-    ("starts_with", Function::StartsWith, 2, 2, "starts_with(TEXT, START)"),
-    ("ends_with", Function::EndsWith, 2, 2, "ends_with(TEXT, END)"),
-    ("version_at_least", Function::VersionAtLeast, 2, 2, "version_at_least(TEXT, \"6.1\")"),
+    ("contains", Function::Contains, 2, 2, "contains(STRING, SUBSTRING)"),
+    ("starts_with", Function::StartsWith, 2, 2, "starts_with(STRING, PREFIX)"),
+    ("ends_with", Function::EndsWith, 2, 2, "ends_with(STRING, SUFFIX)"),
+    ("version_at_least", Function::VersionAtLeast, 2, 2, "version_at_least(STRING, \"6.1\")"),
     ("tag", Function::Tag, 1, 1, "tag(LABEL)"),
 ];
 
@@ -131,22 +131,22 @@ impl Function {
 }
 
 impl Ast {
-    fn level(&self) -> u8 {
+    fn precedence(&self) -> u8 {
         match &self.node {
-            Node::Binary(op, ..) => op.level(),
+            Node::Binary(op, ..) => op.precedence(),
             Node::In(..) => COMPARISON,
-            Node::Minus(_) | Node::Not(_) => SIGNED,
+            Node::Neg(_) | Node::Not(_) => UNARY,
             _ => PRIMARY,
         }
     }
 
-    /// Prints it as an operand that must bind at least so tightly.
-    fn operand(&self, f: &mut fmt::Formatter<'_>, level: u8) -> fmt::Result {
-        if self.level() < level { write!(f, "({self})") } else { write!(f, "{self}") }
+    /// Formats the node, in parentheses if it binds less tightly than `precedence`.
+    fn fmt_operand(&self, f: &mut fmt::Formatter<'_>, precedence: u8) -> fmt::Result {
+        if self.precedence() < precedence { write!(f, "({self})") } else { write!(f, "{self}") }
     }
 }
 
-/// Above and below, a number is printed with an exponent.
+/// Numbers in this range are printed without an exponent.
 const PLAIN_NUMBERS: std::ops::Range<f64> = 1e-6..1e15;
 
 impl fmt::Display for Ast {
@@ -160,37 +160,37 @@ impl fmt::Display for Ast {
                 }
                 f.write_str(unit.map_or("", |u| u.canonical))
             }
-            Node::Text(t) => quote(f, t),
-            Node::Truth(t) => write!(f, "{t}"),
+            Node::Text(t) => fmt_quoted(f, t),
+            Node::Bool(t) => write!(f, "{t}"),
             Node::Name(n) => write!(f, "{n}"),
-            Node::Minus(a) => {
+            Node::Neg(a) => {
                 f.write_str("-")?;
-                a.operand(f, SIGNED)
+                a.fmt_operand(f, UNARY)
             }
             Node::Not(a) => {
                 f.write_str("!")?;
-                a.operand(f, SIGNED)
+                a.fmt_operand(f, UNARY)
             }
             Node::Binary(op, a, b) => {
-                let level = op.level();
-                a.operand(f, if level == COMPARISON { level + 1 } else { level })?;
-                write!(f, " {} ", op.sign())?;
-                b.operand(f, level + 1)
+                let precedence = op.precedence();
+                a.fmt_operand(f, if precedence == COMPARISON { precedence + 1 } else { precedence })?;
+                write!(f, " {} ", op.symbol())?;
+                b.fmt_operand(f, precedence + 1)
             }
             Node::In(a, list, negated) => {
-                a.operand(f, COMPARISON + 1)?;
+                a.fmt_operand(f, COMPARISON + 1)?;
                 f.write_str(if *negated { " not in " } else { " in " })?;
-                arguments(f, list)
+                fmt_arguments(f, list)
             }
             Node::Call(function, list) => {
                 f.write_str(function.name())?;
-                arguments(f, list)
+                fmt_arguments(f, list)
             }
         }
     }
 }
 
-fn arguments(f: &mut fmt::Formatter<'_>, list: &[Ast]) -> fmt::Result {
+fn fmt_arguments(f: &mut fmt::Formatter<'_>, list: &[Ast]) -> fmt::Result {
     f.write_str("(")?;
     for (i, a) in list.iter().enumerate() {
         write!(f, "{}{a}", if i > 0 { ", " } else { "" })?;
@@ -198,7 +198,7 @@ fn arguments(f: &mut fmt::Formatter<'_>, list: &[Ast]) -> fmt::Result {
     f.write_str(")")
 }
 
-fn quote(f: &mut fmt::Formatter<'_>, text: &str) -> fmt::Result {
+fn fmt_quoted(f: &mut fmt::Formatter<'_>, text: &str) -> fmt::Result {
     f.write_str("\"")?;
     for c in text.chars() {
         if matches!(c, '"' | '\\') {
@@ -215,7 +215,7 @@ impl fmt::Display for Name {
             if i > 0 {
                 f.write_str(".")?;
             }
-            if s.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') { f.write_str(s)? } else { quote(f, s)? }
+            if s.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') { f.write_str(s)? } else { fmt_quoted(f, s)? }
         }
         Ok(())
     }

@@ -1,171 +1,175 @@
-//! A tree to a program: names are found, kinds and units checked, constants folded.
+//! The type checker: resolves names, checks types and units, folds constants and emits a program.
 
-use crate::ast::{Ast, Binary, COMPARISON, Function, Node};
-use crate::error::{Span, Wrong};
+use crate::ast::{Ast, BinaryOp, COMPARISON, Function, Node};
+use crate::error::{Span, Diagnostic};
 use crate::lex::Name;
-use crate::program::{Compare, Id, Number, Program, Text, Truth, Used};
+use crate::program::{Compare, OpId, NumberOp, Program, TextOp, BoolOp, Input};
 use crate::suggest;
 use crate::text;
 use crate::unit::Dimension;
-use crate::words::{Vocabulary, Word};
+use crate::schema::{Schema, Type};
 use peermon_model::Unit;
 
-/// What to do about `label.gpu-type`.
-const QUOTES: &str = "a part of a name with other signs stands in quotes: label.\"gpu-type\"";
+/// The hint for names such as `label.gpu-type`.
+const QUOTING_HINT: &str = "quote name segments that contain special characters: label.\"gpu-type\"";
 
-/// What a part gives, and which operation gives it.
+/// The type of a subexpression and the operation that computes it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Part {
-    Number(Id, Measured),
-    Truth(Id),
-    Text(Id, Option<&'static [&'static str]>),
+pub(crate) enum Typed {
+    Number(OpId, NumberInfo),
+    Bool(OpId),
+    Text(OpId, Option<&'static [&'static str]>),
 }
 
-/// What is known of a number before it is there.
+/// Compile-time information about a numeric subexpression.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Measured {
+pub(crate) struct NumberInfo {
     pub(crate) dimension: Dimension,
-    /// It is a share as it was measured, so 0 to 1.
-    share: bool,
-    /// It is a literal 0, which is 0 in every unit.
-    zero: bool,
+    /// The value comes straight from a ratio metric, so it is between 0 and 1.
+    is_ratio: bool,
+    /// The value is a literal 0, which is compatible with every unit.
+    is_zero: bool,
 }
 
-impl Measured {
+impl NumberInfo {
     fn new(dimension: Dimension) -> Self {
-        Measured { dimension, share: false, zero: false }
+        NumberInfo { dimension, is_ratio: false, is_zero: false }
     }
 }
 
-pub(crate) struct Checker<'a, V: Vocabulary> {
+pub(crate) struct Checker<'a, V: Schema> {
     text: &'a str,
-    words: &'a V,
+    schema: &'a V,
     pub(crate) program: Program<V::Key>,
 }
 
-impl<'a, V: Vocabulary> Checker<'a, V> {
-    pub(crate) fn new(text: &'a str, words: &'a V) -> Self {
-        Checker { text, words, program: Program::new() }
+impl<'a, V: Schema> Checker<'a, V> {
+    pub(crate) fn new(text: &'a str, schema: &'a V) -> Self {
+        Checker { text, schema, program: Program::new() }
     }
 
-    pub(crate) fn check(&mut self, ast: &Ast) -> Result<Part, Wrong> {
+    pub(crate) fn check(&mut self, ast: &Ast) -> Result<Typed, Diagnostic> {
         match &ast.node {
             Node::Number(n, unit) => {
                 let value = n * unit.map_or(1.0, |u| u.scale);
                 if !value.is_finite() {
-                    return Err(Wrong::new(ast.at, "the number is too large").hint("numbers go up to 1e308"));
+                    return Err(Diagnostic::new(ast.span, "the number is too large").hint("the maximum is 1e308"));
                 }
                 let dimension = unit.map_or(Dimension::PLAIN, |u| u.dimension);
-                let zero = *n == 0.0 && unit.is_none();
-                Ok(self.number(Number::Constant(value), Measured { dimension, share: false, zero }))
+                let is_zero = *n == 0.0 && unit.is_none();
+                Ok(self.push_number(NumberOp::Constant(value), NumberInfo { dimension, is_ratio: false, is_zero }))
             }
-            Node::Text(t) => Ok(self.text(Text::Constant(t.clone()), None)),
-            Node::Truth(t) => Ok(self.truth(Truth::Constant(*t))),
-            Node::Name(name) => self.name(name, ast.at),
-            Node::Minus(a) => {
-                let (id, m) = self.want_number(a)?;
-                self.folded(Number::Minus(id), Measured { share: false, ..m }, ast.at)
+            Node::Text(t) => Ok(self.push_text(TextOp::Constant(t.clone()), None)),
+            Node::Bool(t) => Ok(self.push_bool(BoolOp::Constant(*t))),
+            Node::Name(name) => self.name(name, ast.span),
+            Node::Neg(a) => {
+                let (id, info) = self.expect_number(a)?;
+                self.push_folded(NumberOp::Neg(id), NumberInfo { is_ratio: false, ..info }, ast.span)
             }
             Node::Not(a) => {
-                let id = self.want_truth(a)?;
-                Ok(self.truth(Truth::Not(id)))
+                let id = self.expect_bool(a)?;
+                Ok(self.push_bool(BoolOp::Not(id)))
             }
-            Node::Binary(op, a, b) if matches!(op, Binary::And | Binary::Or) => {
-                let (a, b) = (self.want_truth(a)?, self.want_truth(b)?);
-                Ok(self.truth(if *op == Binary::And { Truth::And(a, b) } else { Truth::Or(a, b) }))
+            Node::Binary(op, a, b) if matches!(op, BinaryOp::And | BinaryOp::Or) => {
+                let (a, b) = (self.expect_bool(a)?, self.expect_bool(b)?);
+                Ok(self.push_bool(if *op == BinaryOp::And { BoolOp::And(a, b) } else { BoolOp::Or(a, b) }))
             }
-            Node::Binary(op, a, b) if op.level() == COMPARISON => self.comparison(*op, a, b, ast.at),
-            Node::Binary(op, a, b) => self.arithmetic(*op, a, b, ast.at),
-            Node::In(a, list, negated) => self.within(a, list, *negated, ast.at),
-            Node::Call(function, list) => self.call(*function, list, ast.at),
+            Node::Binary(op, a, b) if op.precedence() == COMPARISON => self.comparison(*op, a, b, ast.span),
+            Node::Binary(op, a, b) => self.arithmetic(*op, a, b, ast.span),
+            Node::In(a, list, negated) => self.membership(a, list, *negated, ast.span),
+            Node::Call(function, list) => self.call(*function, list, ast.span),
         }
     }
 
-    fn number(&mut self, op: Number, m: Measured) -> Part {
+    fn push_number(&mut self, op: NumberOp, info: NumberInfo) -> Typed {
         self.program.numbers.push(op);
-        Part::Number((self.program.numbers.len() - 1) as Id, m)
+        Typed::Number((self.program.numbers.len() - 1) as OpId, info)
     }
 
-    /// A number, which is a constant at once if all its operands are.
-    fn folded(&mut self, op: Number, m: Measured, at: Span) -> Result<Part, Wrong> {
-        let constant = |id: &Id| self.program.constant_number(*id).is_some();
-        let all = match &op {
-            Number::Constant(_) => true,
-            Number::Attribute(..) | Number::If(..) | Number::Default(..) => false,
-            Number::Minus(a) | Number::Abs(a) | Number::Floor(a) | Number::Ceil(a) => constant(a),
-            Number::Round(a) | Number::Sqrt(a) | Number::Log2(a) => constant(a),
-            Number::Plus(a, b) | Number::Less(a, b) | Number::Times(a, b) => constant(a) && constant(b),
-            Number::Over(_, b) if self.program.constant_number(*b) == Some(0.0) => {
-                return Err(Wrong::new(at, "this divides by zero, so it is never known"));
+    /// Adds a numeric operation, folding it to a constant if all its operands are constant.
+    fn push_folded(&mut self, op: NumberOp, info: NumberInfo, span: Span) -> Result<Typed, Diagnostic> {
+        let constant = |id: &OpId| self.program.constant_number(*id).is_some();
+        let is_constant = match &op {
+            NumberOp::Constant(_) => true,
+            NumberOp::Metric(..) | NumberOp::If(..) | NumberOp::Default(..) => false,
+            NumberOp::Neg(a) | NumberOp::Abs(a) | NumberOp::Floor(a) | NumberOp::Ceil(a) => constant(a),
+            NumberOp::Round(a) | NumberOp::Sqrt(a) | NumberOp::Log2(a) => constant(a),
+            NumberOp::Add(a, b) | NumberOp::Sub(a, b) | NumberOp::Mul(a, b) => constant(a) && constant(b),
+            NumberOp::Div(_, b) if self.program.constant_number(*b) == Some(0.0) => {
+                return Err(Diagnostic::new(span, "division by zero"));
             }
-            Number::Over(a, b) | Number::Min(a, b) | Number::Max(a, b) => constant(a) && constant(b),
+            NumberOp::Div(a, b) | NumberOp::Min(a, b) | NumberOp::Max(a, b) => constant(a) && constant(b),
         };
-        let Part::Number(id, m) = self.number(op, m) else { return Err(Wrong::new(at, "a number is wanted here")) };
-        if all {
+
+        let Typed::Number(id, info) = self.push_number(op, info) else { return Err(Diagnostic::new(span, "expected a number")) };
+        if is_constant {
             let value = self.program.fold(id);
             let value = value
-                .ok_or_else(|| Wrong::new(at, "this has no value: it overflows, or it is a root or logarithm of nothing"))?;
-            self.program.numbers[usize::from(id)] = Number::Constant(value);
+                .ok_or_else(|| Diagnostic::new(span, "undefined result: overflow, or an invalid argument to sqrt or log2"))?;
+            self.program.numbers[usize::from(id)] = NumberOp::Constant(value);
         }
-        Ok(Part::Number(id, m))
+        Ok(Typed::Number(id, info))
     }
 
-    fn truth(&mut self, op: Truth) -> Part {
-        let constant = |id: &Id| self.program.constant_truth(*id);
-        // Whatever an attribute might say, `false && x` is false.
+    fn push_bool(&mut self, op: BoolOp) -> Typed {
+        let constant = |id: &OpId| self.program.constant_bool(*id);
+        // `false && x` and `true || x` are constant even if `x` is not.
         let folded = match &op {
-            Truth::Not(a) => constant(a).map(|t| !t),
-            Truth::And(a, b) => match (constant(a), constant(b)) {
+            BoolOp::Not(a) => constant(a).map(|t| !t),
+            BoolOp::And(a, b) => match (constant(a), constant(b)) {
                 (Some(false), _) | (_, Some(false)) => Some(false),
                 (Some(true), Some(true)) => Some(true),
                 _ => None,
             },
-            Truth::Or(a, b) => match (constant(a), constant(b)) {
+            BoolOp::Or(a, b) => match (constant(a), constant(b)) {
                 (Some(true), _) | (_, Some(true)) => Some(true),
                 (Some(false), Some(false)) => Some(false),
                 _ => None,
             },
             _ => None,
         };
-        self.program.truths.push(folded.map_or(op, Truth::Constant));
-        Part::Truth((self.program.truths.len() - 1) as Id)
+
+        self.program.bools.push(folded.map_or(op, BoolOp::Constant));
+        Typed::Bool((self.program.bools.len() - 1) as OpId)
     }
 
-    fn text(&mut self, op: Text, choice: Option<&'static [&'static str]>) -> Part {
+    fn push_text(&mut self, op: TextOp, choice: Option<&'static [&'static str]>) -> Typed {
         self.program.texts.push(op);
-        Part::Text((self.program.texts.len() - 1) as Id, choice)
+        Typed::Text((self.program.texts.len() - 1) as OpId, choice)
     }
 
-    fn name(&mut self, name: &Name, at: Span) -> Result<Part, Wrong> {
+    fn name(&mut self, name: &Name, span: Span) -> Result<Typed, Diagnostic> {
         let full = name.full();
-        let place = match self.program.used.iter().position(|u| *u.name == *full) {
+        let index = match self.program.inputs.iter().position(|u| *u.name == *full) {
             Some(i) => i,
             None => {
-                let Some((key, word)) = self.words.find(&full) else { return Err(self.unknown(name, at)) };
-                self.program.used.push(Used { key, name: full.into(), word });
-                self.program.used.len() - 1
+                let Some((key, ty)) = self.schema.find(&full) else { return Err(self.unknown_name(name, span)) };
+                self.program.inputs.push(Input { key, name: full.into(), ty });
+                self.program.inputs.len() - 1
             }
         };
-        let id = place as Id;
-        Ok(match self.program.used[place].word {
-            Word::Number(unit) => {
-                let (dimension, scale) = Dimension::of(unit);
-                let share = unit == Unit::Ratio;
-                self.number(Number::Attribute(id, scale), Measured { dimension, share, zero: false })
+
+        let id = index as OpId;
+        Ok(match self.program.inputs[index].ty {
+            Type::Number(unit) => {
+                let (dimension, scale) = Dimension::from_unit(unit);
+                let is_ratio = unit == Unit::Ratio;
+                self.push_number(NumberOp::Metric(id, scale), NumberInfo { dimension, is_ratio, is_zero: false })
             }
-            Word::Text => self.text(Text::Attribute(id), None),
-            Word::Choice(list) => self.text(Text::Attribute(id), Some(list)),
-            Word::Truth => self.truth(Truth::Attribute(id)),
+            Type::Text => self.push_text(TextOp::Metric(id), None),
+            Type::Choice(list) => self.push_text(TextOp::Metric(id), Some(list)),
+            Type::Bool => self.push_bool(BoolOp::Metric(id)),
         })
     }
 
-    /// The error for a name that means nothing, with what may have been meant.
-    fn unknown(&self, name: &Name, at: Span) -> Wrong {
+    /// Returns the error for an unknown name, with a suggestion if possible.
+    fn unknown_name(&self, name: &Name, span: Span) -> Diagnostic {
         let full = name.full();
-        let wrong = Wrong::new(at, format!("no attribute is named {full}"));
+        let error = Diagnostic::new(span, format!("unknown metric {full}"));
+
         let mut names: Vec<String> = Vec::new();
-        self.words.names(&mut |n| {
-            // A pattern is compared with the instance that was written.
+        self.schema.names(&mut |n| {
+            // Fill patterns with the user's instance, so that it adds no edit distance.
             let parts: Vec<_> = n.split('.').collect();
             if parts.len() == name.segments.len() {
                 names.push(
@@ -175,380 +179,386 @@ impl<'a, V: Vocabulary> Checker<'a, V> {
                 names.push(n.to_string());
             }
         });
-        if self.is_cut_short(name, at) {
-            return wrong.hint(QUOTES);
+
+        if self.ends_at_hyphen(name, span) {
+            return error.hint(QUOTING_HINT);
         }
         if let Some(nearest) = suggest::nearest(&full, &names) {
-            return wrong.hint(format!("did you mean {nearest}?"));
+            return error.hint(format!("did you mean {nearest}?"));
         }
-        let some = |list: Vec<&String>| list.iter().take(8).map(|s| s.as_str()).collect::<Vec<_>>().join(", ");
-        let ending = format!(".{full}");
-        let same_end: Vec<_> = names.iter().filter(|n| n.ends_with(&ending)).collect();
-        let start = format!("{}.", name.segments[0]);
-        let same_start: Vec<_> = names.iter().filter(|n| n.starts_with(&start)).collect();
-        if !same_end.is_empty() {
-            wrong.hint(format!("did you mean {}?", some(same_end)))
-        } else if !same_start.is_empty() {
-            wrong.hint(format!("there are {}", some(same_start)))
-        } else if name.word().is_some() {
-            wrong.hint(format!("is it a text? Write \"{full}\". Is it a label? Write tag({full})"))
+
+        let join_first = |list: Vec<&String>| list.iter().take(8).map(|s| s.as_str()).collect::<Vec<_>>().join(", ");
+        let suffix = format!(".{full}");
+        let suffix_matches: Vec<_> = names.iter().filter(|n| n.ends_with(&suffix)).collect();
+        let prefix = format!("{}.", name.segments[0]);
+        let prefix_matches: Vec<_> = names.iter().filter(|n| n.starts_with(&prefix)).collect();
+        if !suffix_matches.is_empty() {
+            error.hint(format!("did you mean {}?", join_first(suffix_matches)))
+        } else if !prefix_matches.is_empty() {
+            error.hint(format!("similar metrics: {}", join_first(prefix_matches)))
+        } else if name.as_word().is_some() {
+            error.hint(format!("write \"{full}\" for a string, or tag({full}) to test for a label"))
         } else {
-            wrong
+            error
         }
     }
 
-    /// Of `label.gpu-type` the parser sees a difference.
-    fn is_cut_short(&self, name: &Name, at: Span) -> bool {
-        let behind = &self.text[at.range().end.min(self.text.len())..];
-        name.segments.len() > 1 && behind.starts_with('-')
+    /// Returns `true` for names such as `label.gpu-type`, which parse as a subtraction.
+    fn ends_at_hyphen(&self, name: &Name, span: Span) -> bool {
+        let rest = &self.text[span.range().end.min(self.text.len())..];
+        name.segments.len() > 1 && rest.starts_with('-')
     }
 
-    fn source(&self, at: Span) -> &str {
-        self.text.get(at.range()).unwrap_or("this")
+    fn source(&self, span: Span) -> &str {
+        self.text.get(span.range()).unwrap_or("this")
     }
 
-    /// What a part is, in words.
-    fn describe(&self, part: Part) -> String {
-        match part {
-            Part::Number(_, m) if m.share => "a share from 0 to 1".to_string(),
-            Part::Number(_, m) => m.dimension.to_string(),
-            Part::Truth(_) => "true or false".to_string(),
-            Part::Text(..) => "a text".to_string(),
+    /// Describes a type for use in an error message.
+    fn describe(&self, typed: Typed) -> String {
+        match typed {
+            Typed::Number(_, info) if info.is_ratio => "a ratio from 0 to 1".to_string(),
+            Typed::Number(_, info) => info.dimension.to_string(),
+            Typed::Bool(_) => "a boolean".to_string(),
+            Typed::Text(..) => "a string".to_string(),
         }
     }
 
-    pub(crate) fn want_number(&mut self, ast: &Ast) -> Result<(Id, Measured), Wrong> {
+    pub(crate) fn expect_number(&mut self, ast: &Ast) -> Result<(OpId, NumberInfo), Diagnostic> {
         match self.check(ast)? {
-            Part::Number(id, m) => Ok((id, m)),
+            Typed::Number(id, info) => Ok((id, info)),
             other => {
-                let wrong = Wrong::new(ast.at, format!("a number is wanted here, and this is {}", self.describe(other)));
-                let is_cut_short = matches!(&ast.node, Node::Name(name) if self.is_cut_short(name, ast.at));
-                Err(if is_cut_short { wrong.hint(QUOTES) } else { wrong })
+                let error = Diagnostic::new(ast.span, format!("expected a number, found {}", self.describe(other)));
+                let ends_at_hyphen = matches!(&ast.node, Node::Name(name) if self.ends_at_hyphen(name, ast.span));
+                Err(if ends_at_hyphen { error.hint(QUOTING_HINT) } else { error })
             }
         }
     }
 
-    pub(crate) fn want_truth(&mut self, ast: &Ast) -> Result<Id, Wrong> {
+    pub(crate) fn expect_bool(&mut self, ast: &Ast) -> Result<OpId, Diagnostic> {
         match self.check(ast)? {
-            Part::Truth(id) => Ok(id),
+            Typed::Bool(id) => Ok(id),
             other => {
-                let wrong = Wrong::new(ast.at, format!("a condition is wanted here, and this is {}", self.describe(other)));
-                let source = self.source(ast.at);
+                let error = Diagnostic::new(ast.span, format!("expected a condition, found {}", self.describe(other)));
+                let source = self.source(ast.span);
                 Err(match other {
-                    Part::Number(_, m) if m.share => wrong.hint(format!("compare it: {source} < 50%")),
-                    Part::Number(..) => wrong.hint(format!("compare it: {source} > ...")),
-                    _ => wrong.hint(format!("compare it: {source} == \"...\"")),
+                    Typed::Number(_, info) if info.is_ratio => error.hint(format!("compare it: {source} < 50%")),
+                    Typed::Number(..) => error.hint(format!("compare it: {source} > ...")),
+                    _ => error.hint(format!("compare it: {source} == \"...\"")),
                 })
             }
         }
     }
 
-    fn want_text(&mut self, ast: &Ast) -> Result<Id, Wrong> {
+    fn expect_text(&mut self, ast: &Ast) -> Result<OpId, Diagnostic> {
         match self.check(ast)? {
-            Part::Text(id, _) => Ok(id),
+            Typed::Text(id, _) => Ok(id),
             other => {
-                let wrong = Wrong::new(ast.at, format!("a text is wanted here, and this is {}", self.describe(other)));
+                let error = Diagnostic::new(ast.span, format!("expected a string, found {}", self.describe(other)));
                 Err(match ast.node {
-                    Node::Number(..) => wrong.hint(format!("texts stand in quotes: \"{}\"", self.source(ast.at))),
-                    _ => wrong,
+                    Node::Number(..) => error.hint(format!("put strings in quotes: \"{}\"", self.source(ast.span))),
+                    _ => error,
                 })
             }
         }
     }
 
-    /// A text that is known now: patterns and versions are.
-    fn want_literal<'b>(&self, ast: &'b Ast) -> Result<&'b str, Wrong> {
+    /// Requires a string literal, as used for patterns and versions.
+    fn expect_literal<'b>(&self, ast: &'b Ast) -> Result<&'b str, Diagnostic> {
         match &ast.node {
             Node::Text(t) => Ok(t),
             _ => {
-                Err(Wrong::new(ast.at, "a text in quotes is wanted here")
-                    .hint("only texts written out can be patterns or versions"))
+                Err(Diagnostic::new(ast.span, "expected a quoted string")
+                    .hint("patterns and versions must be string literals"))
             }
         }
     }
 
-    /// The unit that two numbers share.
-    fn agree(&self, a: (&Ast, Measured), b: (&Ast, Measured), at: Span) -> Result<Measured, Wrong> {
-        if a.1.dimension == b.1.dimension || b.1.zero {
-            return Ok(Measured { zero: a.1.zero && b.1.zero, ..a.1 });
+    /// Returns the common unit of two numbers, or an error if they are incompatible.
+    fn unify_units(&self, a: (&Ast, NumberInfo), b: (&Ast, NumberInfo), span: Span) -> Result<NumberInfo, Diagnostic> {
+        if a.1.dimension == b.1.dimension || b.1.is_zero {
+            return Ok(NumberInfo { is_zero: a.1.is_zero && b.1.is_zero, ..a.1 });
         }
-        if a.1.zero {
+        if a.1.is_zero {
             return Ok(b.1);
         }
-        let said = |x: (&Ast, Measured)| format!("{} is {}", self.source(x.0.at), x.1.dimension);
-        let wrong = Wrong::new(at, format!("{}, but {}", said(a), said(b)));
-        // A bare number beside something with a unit: most likely the unit was forgotten.
-        let bare = |x: &Ast| matches!(x.node, Node::Number(_, None));
-        let (number, other) = if bare(a.0) { (a.0, b.1) } else { (b.0, a.1) };
+
+        let describe = |x: (&Ast, NumberInfo)| format!("{} is {}", self.source(x.0.span), x.1.dimension);
+        let error = Diagnostic::new(span, format!("{}, but {}", describe(a), describe(b)));
+        // A bare number next to a value with a unit most likely lacks its unit.
+        let is_bare = |x: &Ast| matches!(x.node, Node::Number(_, None));
+        let (number, other) = if is_bare(a.0) { (a.0, b.1) } else { (b.0, a.1) };
         Err(match other.dimension.example() {
-            Some(unit) if bare(number) => wrong.hint(format!("write its unit, e.g. {}{unit}", self.source(number.at))),
-            _ => wrong.hint("only what has the same unit can be compared or added"),
+            Some(unit) if is_bare(number) => error.hint(format!("add a unit, e.g. {}{unit}", self.source(number.span))),
+            _ => error.hint("values must have compatible units to be compared or added"),
         })
     }
 
-    fn arithmetic(&mut self, op: Binary, a: &Ast, b: &Ast, at: Span) -> Result<Part, Wrong> {
-        let ((left, ml), (right, mr)) = (self.want_number(a)?, self.want_number(b)?);
+    fn arithmetic(&mut self, op: BinaryOp, a: &Ast, b: &Ast, span: Span) -> Result<Typed, Diagnostic> {
+        let ((left, ml), (right, mr)) = (self.expect_number(a)?, self.expect_number(b)?);
         let (number, dimension) = match op {
-            Binary::Plus => (Number::Plus(left, right), self.agree((a, ml), (b, mr), at)?.dimension),
-            Binary::Minus => (Number::Less(left, right), self.agree((a, ml), (b, mr), at)?.dimension),
+            BinaryOp::Add => (NumberOp::Add(left, right), self.unify_units((a, ml), (b, mr), span)?.dimension),
+            BinaryOp::Sub => (NumberOp::Sub(left, right), self.unify_units((a, ml), (b, mr), span)?.dimension),
             _ => {
                 let (number, sign) =
-                    if op == Binary::Times { (Number::Times(left, right), 1) } else { (Number::Over(left, right), -1) };
-                let dimension = ml.dimension.times(mr.dimension, sign);
-                let wrong =
-                    || Wrong::new(at, "its unit would be a power that means nothing").hint("divide by something alike first");
-                (number, dimension.ok_or_else(wrong)?)
+                    if op == BinaryOp::Mul { (NumberOp::Mul(left, right), 1) } else { (NumberOp::Div(left, right), -1) };
+                let dimension = ml.dimension.product(mr.dimension, sign);
+                let error =
+                    || Diagnostic::new(span, "the exponent of the resulting unit is too large").hint("divide by a value of the same unit first");
+                (number, dimension.ok_or_else(error)?)
             }
         };
-        self.folded(number, Measured::new(dimension), at)
+        self.push_folded(number, NumberInfo::new(dimension), span)
     }
 
-    fn comparison(&mut self, op: Binary, a: &Ast, b: &Ast, at: Span) -> Result<Part, Wrong> {
-        if matches!(op, Binary::Like | Binary::Unlike) {
-            let id = self.want_text(a)?;
-            let pattern = self.want_literal(b)?;
-            let like = self.truth(Truth::Like(id, pattern.into()));
-            return Ok(if op == Binary::Like { like } else { self.negated(like) });
+    fn comparison(&mut self, op: BinaryOp, a: &Ast, b: &Ast, span: Span) -> Result<Typed, Diagnostic> {
+        if matches!(op, BinaryOp::Like | BinaryOp::NotLike) {
+            let id = self.expect_text(a)?;
+            let pattern = self.expect_literal(b)?;
+            let like = self.push_bool(BoolOp::Like(id, pattern.into()));
+            return Ok(if op == BinaryOp::Like { like } else { self.negated(like) });
         }
-        let how = match op {
-            Binary::Less => Compare::Less,
-            Binary::LessEqual => Compare::LessEqual,
-            Binary::Greater => Compare::Greater,
-            Binary::GreaterEqual => Compare::GreaterEqual,
-            Binary::Unequal => Compare::Unequal,
+
+        let comparison = match op {
+            BinaryOp::Less => Compare::Less,
+            BinaryOp::LessEqual => Compare::LessEqual,
+            BinaryOp::Greater => Compare::Greater,
+            BinaryOp::GreaterEqual => Compare::GreaterEqual,
+            BinaryOp::NotEqual => Compare::NotEqual,
             _ => Compare::Equal,
         };
-        let equality = matches!(how, Compare::Equal | Compare::Unequal);
-        let part = match (self.check(a)?, self.check(b)?) {
-            (Part::Number(l, ml), Part::Number(r, mr)) => {
-                self.agree((a, ml), (b, mr), at)?;
+        let equality = matches!(comparison, Compare::Equal | Compare::NotEqual);
+
+        let typed = match (self.check(a)?, self.check(b)?) {
+            (Typed::Number(l, ml), Typed::Number(r, mr)) => {
+                self.unify_units((a, ml), (b, mr), span)?;
                 let (cl, cr) = (self.program.constant_number(l), self.program.constant_number(r));
                 if let (Some(l), Some(r)) = (cl, cr) {
-                    return Err(always(at, a, b, compare(how, l, r)));
+                    return Err(constant_comparison(span, a, b, compare(comparison, l, r)));
                 }
-                for (m, whose, constant, other) in [(ml, a, cr, b), (mr, b, cl, a)] {
-                    if m.share
+                for (info, operand, constant, other) in [(ml, a, cr, b), (mr, b, cl, a)] {
+                    if info.is_ratio
                         && let Some(c) = constant.filter(|c| !(0.0..=1.0).contains(c))
                     {
-                        return Err(self.no_share(whose, other, c));
+                        return Err(self.ratio_out_of_range(operand, other, c));
                     }
                 }
-                return Ok(self.truth(Truth::Compare(how, l, r)));
+                return Ok(self.push_bool(BoolOp::Compare(comparison, l, r)));
             }
-            (Part::Text(l, cl), Part::Text(r, cr)) if equality => {
+            (Typed::Text(l, cl), Typed::Text(r, cr)) if equality => {
                 for (choice, other) in [(cl, b), (cr, a)] {
                     if let (Some(list), Node::Text(t)) = (choice, &other.node) {
-                        among(list, t, other.at)?;
+                        check_choice(list, t, other.span)?;
                     }
                 }
-                if let (Text::Constant(l), Text::Constant(r)) =
+                if let (TextOp::Constant(l), TextOp::Constant(r)) =
                     (&self.program.texts[usize::from(l)], &self.program.texts[usize::from(r)])
                 {
-                    return Err(always(at, a, b, (l == r) == (how == Compare::Equal)));
+                    return Err(constant_comparison(span, a, b, (l == r) == (comparison == Compare::Equal)));
                 }
-                self.truth(Truth::TextEqual(l, r))
+                self.push_bool(BoolOp::TextEqual(l, r))
             }
-            (Part::Text(..), Part::Text(..)) => {
+            (Typed::Text(..), Typed::Text(..)) => {
                 return Err(
-                    Wrong::new(at, "texts have no order").hint("for versions, write version_at_least(os.kernel, \"6.1\")")
+                    Diagnostic::new(span, "strings cannot be ordered").hint("for versions, write version_at_least(os.kernel, \"6.1\")")
                 );
             }
-            (Part::Truth(l), Part::Truth(r)) if equality => self.truth(Truth::Same(l, r)),
-            (Part::Truth(_), Part::Truth(_)) => return Err(Wrong::new(at, "conditions have no order")),
+            (Typed::Bool(l), Typed::Bool(r)) if equality => self.push_bool(BoolOp::BoolEqual(l, r)),
+            (Typed::Bool(_), Typed::Bool(_)) => return Err(Diagnostic::new(span, "booleans cannot be ordered")),
             (l, r) => {
                 let (l, r) = (self.describe(l), self.describe(r));
-                let wrong = Wrong::new(at, format!("{} is {l}, but {} is {r}", self.source(a.at), self.source(b.at)));
+                let error = Diagnostic::new(span, format!("{} is {l}, but {} is {r}", self.source(a.span), self.source(b.span)));
                 return Err(match (&a.node, &b.node) {
-                    (_, Node::Number(..)) => wrong.hint(format!("texts stand in quotes: \"{}\"", self.source(b.at))),
-                    _ => wrong,
+                    (_, Node::Number(..)) => error.hint(format!("put strings in quotes: \"{}\"", self.source(b.span))),
+                    _ => error,
                 });
             }
         };
-        Ok(if how == Compare::Unequal { self.negated(part) } else { part })
+        Ok(if comparison == Compare::NotEqual { self.negated(typed) } else { typed })
     }
 
-    fn negated(&mut self, part: Part) -> Part {
-        match part {
-            Part::Truth(id) => self.truth(Truth::Not(id)),
+    fn negated(&mut self, typed: Typed) -> Typed {
+        match typed {
+            Typed::Bool(id) => self.push_bool(BoolOp::Not(id)),
             other => other,
         }
     }
 
-    /// The error for a share compared with what no share reaches.
-    fn no_share(&self, share: &Ast, other: &Ast, constant: f64) -> Wrong {
-        let (share, number) = (self.source(share.at), self.source(other.at));
-        let wrong = Wrong::new(other.at, format!("{share} is a share from 0 to 1, and never {number}"));
+    /// Returns the error for comparing a ratio with a constant outside 0 to 1.
+    fn ratio_out_of_range(&self, ratio: &Ast, other: &Ast, constant: f64) -> Diagnostic {
+        let (ratio, number) = (self.source(ratio.span), self.source(other.span));
+        let error = Diagnostic::new(other.span, format!("{number} is out of range: {ratio} is a ratio from 0 to 1"));
         match other.node {
-            Node::Number(n, None) if (0.0..=100.0).contains(&constant) => wrong.hint(format!("write {n}%")),
-            _ => wrong.hint("shares go from 0% to 100%"),
+            Node::Number(n, None) if (0.0..=100.0).contains(&constant) => error.hint(format!("write {n}%")),
+            _ => error.hint("use a value from 0% to 100%"),
         }
     }
 
-    fn within(&mut self, a: &Ast, list: &[Ast], negated: bool, at: Span) -> Result<Part, Wrong> {
-        let part = match self.check(a)? {
-            Part::Number(id, m) => {
+    fn membership(&mut self, a: &Ast, list: &[Ast], negated: bool, span: Span) -> Result<Typed, Diagnostic> {
+        let typed = match self.check(a)? {
+            Typed::Number(id, info) => {
                 let mut numbers = Vec::new();
                 for item in list {
-                    let (n, mn) = self.want_number(item)?;
-                    self.agree((a, m), (item, mn), item.at)?;
-                    // A literal, so it is there.
-                    let n = self.program.constant_number(n).ok_or_else(|| Wrong::new(item.at, "a number is wanted here"))?;
-                    if m.share && !(0.0..=1.0).contains(&n) {
-                        return Err(self.no_share(a, item, n));
+                    let (n, mn) = self.expect_number(item)?;
+                    self.unify_units((a, info), (item, mn), item.span)?;
+                    // The parser allows only literals in lists.
+                    let n = self.program.constant_number(n).ok_or_else(|| Diagnostic::new(item.span, "expected a number"))?;
+                    if info.is_ratio && !(0.0..=1.0).contains(&n) {
+                        return Err(self.ratio_out_of_range(a, item, n));
                     }
                     numbers.push(n);
                 }
-                self.truth(Truth::InNumbers(id, numbers.into()))
+                self.push_bool(BoolOp::InNumbers(id, numbers.into()))
             }
-            Part::Text(id, choice) => {
+            Typed::Text(id, choice) => {
                 let mut texts: Vec<Box<str>> = Vec::new();
                 for item in list {
                     let Node::Text(t) = &item.node else {
-                        return Err(Wrong::new(
-                            item.at,
-                            format!("{} is a text, so a text in quotes is wanted here", self.source(a.at)),
+                        return Err(Diagnostic::new(
+                            item.span,
+                            format!("expected a quoted string, because {} is a string", self.source(a.span)),
                         )
-                        .hint(format!("write \"{}\"", self.source(item.at))));
+                        .hint(format!("write \"{}\"", self.source(item.span))));
                     };
-                    choice.map_or(Ok(()), |list| among(list, t, item.at))?;
+                    choice.map_or(Ok(()), |list| check_choice(list, t, item.span))?;
                     texts.push(t.clone());
                 }
-                self.truth(Truth::InTexts(id, texts.into()))
+                self.push_bool(BoolOp::InTexts(id, texts.into()))
             }
-            Part::Truth(_) => return Err(Wrong::new(at, "lists hold numbers and texts only")),
+            Typed::Bool(_) => return Err(Diagnostic::new(span, "lists can contain only numbers and strings")),
         };
-        Ok(if negated { self.negated(part) } else { part })
+        Ok(if negated { self.negated(typed) } else { typed })
     }
 
-    fn call(&mut self, function: Function, list: &[Ast], at: Span) -> Result<Part, Wrong> {
+    fn call(&mut self, function: Function, list: &[Ast], span: Span) -> Result<Typed, Diagnostic> {
         match function {
             Function::Known => match self.check(&list[0])? {
-                Part::Number(id, _) => Ok(self.truth(Truth::KnownNumber(id))),
-                Part::Text(id, _) => Ok(self.truth(Truth::KnownText(id))),
-                Part::Truth(id) => Ok(self.truth(Truth::KnownCondition(id))),
+                Typed::Number(id, _) => Ok(self.push_bool(BoolOp::KnownNumber(id))),
+                Typed::Text(id, _) => Ok(self.push_bool(BoolOp::KnownText(id))),
+                Typed::Bool(id) => Ok(self.push_bool(BoolOp::KnownBool(id))),
             },
             Function::Tag => self.tag(&list[0]),
             Function::Default => match (self.check(&list[0])?, self.check(&list[1])?) {
-                (Part::Number(a, ma), Part::Number(b, mb)) => {
-                    let m = self.agree((&list[0], ma), (&list[1], mb), at)?;
-                    self.folded(Number::Default(a, b), Measured::new(m.dimension), at)
+                (Typed::Number(a, ma), Typed::Number(b, mb)) => {
+                    let info = self.unify_units((&list[0], ma), (&list[1], mb), span)?;
+                    self.push_folded(NumberOp::Default(a, b), NumberInfo::new(info.dimension), span)
                 }
-                (Part::Text(a, _), Part::Text(b, _)) => Ok(self.text(Text::Default(a, b), None)),
-                (Part::Truth(a), Part::Truth(b)) => Ok(self.truth(Truth::Default(a, b))),
-                (a, b) => Err(self.unlike(a, b, at)),
+                (Typed::Text(a, _), Typed::Text(b, _)) => Ok(self.push_text(TextOp::Default(a, b), None)),
+                (Typed::Bool(a), Typed::Bool(b)) => Ok(self.push_bool(BoolOp::Default(a, b))),
+                (a, b) => Err(self.type_mismatch(a, b, span)),
             },
             Function::If => {
-                let c = self.want_truth(&list[0])?;
+                let c = self.expect_bool(&list[0])?;
                 match (self.check(&list[1])?, self.check(&list[2])?) {
-                    (Part::Number(a, ma), Part::Number(b, mb)) => {
-                        let m = self.agree((&list[1], ma), (&list[2], mb), at)?;
-                        self.folded(Number::If(c, a, b), Measured::new(m.dimension), at)
+                    (Typed::Number(a, ma), Typed::Number(b, mb)) => {
+                        let info = self.unify_units((&list[1], ma), (&list[2], mb), span)?;
+                        self.push_folded(NumberOp::If(c, a, b), NumberInfo::new(info.dimension), span)
                     }
-                    (Part::Text(a, _), Part::Text(b, _)) => Ok(self.text(Text::If(c, a, b), None)),
-                    (Part::Truth(a), Part::Truth(b)) => Ok(self.truth(Truth::If(c, a, b))),
-                    (a, b) => Err(self.unlike(a, b, at)),
+                    (Typed::Text(a, _), Typed::Text(b, _)) => Ok(self.push_text(TextOp::If(c, a, b), None)),
+                    (Typed::Bool(a), Typed::Bool(b)) => Ok(self.push_bool(BoolOp::If(c, a, b))),
+                    (a, b) => Err(self.type_mismatch(a, b, span)),
                 }
             }
-            Function::Min | Function::Max => self.extreme(function, list, at),
+            Function::Min | Function::Max => self.min_or_max(function, list, span),
             Function::Abs | Function::Floor | Function::Ceil | Function::Round => {
-                let (id, m) = self.want_number(&list[0])?;
+                let (id, info) = self.expect_number(&list[0])?;
                 let op = match function {
-                    Function::Abs => Number::Abs(id),
-                    Function::Floor => Number::Floor(id),
-                    Function::Ceil => Number::Ceil(id),
-                    _ => Number::Round(id),
+                    Function::Abs => NumberOp::Abs(id),
+                    Function::Floor => NumberOp::Floor(id),
+                    Function::Ceil => NumberOp::Ceil(id),
+                    _ => NumberOp::Round(id),
                 };
-                self.folded(op, Measured::new(m.dimension), at)
+                self.push_folded(op, NumberInfo::new(info.dimension), span)
             }
             Function::Sqrt | Function::Log2 => {
-                let (id, m) = self.want_number(&list[0])?;
-                if m.dimension != Dimension::PLAIN {
-                    let message = format!("{} takes a number without a unit, and this is {}", function.name(), m.dimension);
-                    return Err(Wrong::new(list[0].at, message).hint("divide it by something in the same unit first"));
+                let (id, info) = self.expect_number(&list[0])?;
+                if info.dimension != Dimension::PLAIN {
+                    let message = format!("{} expects a number without a unit, found {}", function.name(), info.dimension);
+                    return Err(Diagnostic::new(list[0].span, message).hint("divide by a value of the same unit first"));
                 }
-                let op = if function == Function::Sqrt { Number::Sqrt(id) } else { Number::Log2(id) };
-                self.folded(op, Measured::new(Dimension::PLAIN), at)
+                let op = if function == Function::Sqrt { NumberOp::Sqrt(id) } else { NumberOp::Log2(id) };
+                self.push_folded(op, NumberInfo::new(Dimension::PLAIN), span)
             }
             Function::Contains | Function::StartsWith | Function::EndsWith => {
-                let (a, b) = (self.want_text(&list[0])?, self.want_text(&list[1])?);
-                Ok(self.truth(match function {
-                    Function::Contains => Truth::Contains(a, b),
-                    Function::StartsWith => Truth::StartsWith(a, b),
-                    _ => Truth::EndsWith(a, b),
+                let (a, b) = (self.expect_text(&list[0])?, self.expect_text(&list[1])?);
+                Ok(self.push_bool(match function {
+                    Function::Contains => BoolOp::Contains(a, b),
+                    Function::StartsWith => BoolOp::StartsWith(a, b),
+                    _ => BoolOp::EndsWith(a, b),
                 }))
             }
             Function::VersionAtLeast => {
-                let id = self.want_text(&list[0])?;
-                let least = self.want_literal(&list[1])?;
-                if text::numbers(least).next().is_none() {
-                    return Err(Wrong::new(list[1].at, "a version has numbers").hint("e.g. \"6.1\""));
+                let id = self.expect_text(&list[0])?;
+                let min_version = self.expect_literal(&list[1])?;
+                if text::numbers(min_version).next().is_none() {
+                    return Err(Diagnostic::new(list[1].span, "a version must contain a number").hint("e.g. \"6.1\""));
                 }
-                Ok(self.truth(Truth::VersionAtLeast(id, least.into())))
+                Ok(self.push_bool(BoolOp::VersionAtLeast(id, min_version.into())))
             }
         }
     }
 
-    /// `tag(big)`: whether a node has a label of that name, whatever its value.
-    fn tag(&mut self, ast: &Ast) -> Result<Part, Wrong> {
+    /// Compiles `tag(big)`, which tests whether a label exists.
+    fn tag(&mut self, ast: &Ast) -> Result<Typed, Diagnostic> {
         let label = match &ast.node {
             Node::Name(name) => name.full(),
             Node::Text(text) => text.to_string(),
             _ => {
                 return Err(
-                    Wrong::new(ast.at, "the name of a label is wanted here").hint("write tag(big) or tag(\"big-memory\")")
+                    Diagnostic::new(ast.span, "expected a label name").hint("write tag(big) or tag(\"big-memory\")")
                 );
             }
         };
+
         let name = Name { segments: vec!["label".into(), label.into()] };
-        match self.name(&name, ast.at)? {
-            Part::Text(id, _) => Ok(self.truth(Truth::KnownText(id))),
-            _ => Err(Wrong::new(ast.at, "there are no labels here")),
+        match self.name(&name, ast.span)? {
+            Typed::Text(id, _) => Ok(self.push_bool(BoolOp::KnownText(id))),
+            _ => Err(Diagnostic::new(ast.span, "labels are not available in this context")),
         }
     }
 
-    fn extreme(&mut self, function: Function, list: &[Ast], at: Span) -> Result<Part, Wrong> {
-        let (mut id, mut m) = self.want_number(&list[0])?;
+    fn min_or_max(&mut self, function: Function, list: &[Ast], span: Span) -> Result<Typed, Diagnostic> {
+        let (mut id, mut info) = self.expect_number(&list[0])?;
         for (i, ast) in list.iter().enumerate().skip(1) {
-            let (next, mn) = self.want_number(ast)?;
-            m = self.agree((&list[i - 1], m), (ast, mn), ast.at)?;
-            let op = if function == Function::Min { Number::Min(id, next) } else { Number::Max(id, next) };
-            if let Part::Number(both, _) = self.folded(op, m, at)? {
-                id = both;
+            let (next, mn) = self.expect_number(ast)?;
+            info = self.unify_units((&list[i - 1], info), (ast, mn), ast.span)?;
+            let op = if function == Function::Min { NumberOp::Min(id, next) } else { NumberOp::Max(id, next) };
+            if let Typed::Number(combined, _) = self.push_folded(op, info, span)? {
+                id = combined;
             }
         }
-        Ok(Part::Number(id, Measured::new(m.dimension)))
+        Ok(Typed::Number(id, NumberInfo::new(info.dimension)))
     }
 
-    fn unlike(&self, a: Part, b: Part, at: Span) -> Wrong {
-        Wrong::new(at, format!("one is {}, the other {}", self.describe(a), self.describe(b))).hint("both must be alike")
+    fn type_mismatch(&self, a: Typed, b: Typed, span: Span) -> Diagnostic {
+        Diagnostic::new(span, format!("mismatched types: {} and {}", self.describe(a), self.describe(b))).hint("both values must have the same type")
     }
 }
 
-fn compare(how: Compare, a: f64, b: f64) -> bool {
-    match how {
+fn compare(comparison: Compare, a: f64, b: f64) -> bool {
+    match comparison {
         Compare::Less => a < b,
         Compare::LessEqual => a <= b,
         Compare::Greater => a > b,
         Compare::GreaterEqual => a >= b,
         Compare::Equal => a == b,
-        Compare::Unequal => a != b,
+        Compare::NotEqual => a != b,
     }
 }
 
-/// The error for a comparison that asks nothing of any node.
-fn always(at: Span, a: &Ast, b: &Ast, result: bool) -> Wrong {
-    let wrong = Wrong::new(at, format!("this is always {result}: it names no attribute"));
+/// Returns the error for a comparison of two constants.
+fn constant_comparison(span: Span, a: &Ast, b: &Ast, result: bool) -> Diagnostic {
+    let error = Diagnostic::new(span, format!("this comparison is always {result}: it uses no metric"));
     let text = matches!((&a.node, &b.node), (Node::Text(_), Node::Text(_)));
-    if text { wrong.hint("attributes stand without quotes") } else { wrong }
+    if text { error.hint("write metric names without quotes") } else { error }
 }
 
-fn among(list: &[&str], text: &str, at: Span) -> Result<(), Wrong> {
+fn check_choice(list: &[&str], text: &str, span: Span) -> Result<(), Diagnostic> {
     if list.contains(&text) {
         return Ok(());
     }
-    let wrong = Wrong::new(at, format!("it is never {text:?}"));
+    let error = Diagnostic::new(span, format!("invalid value {text:?}"));
     Err(match suggest::nearest(text, list) {
-        Some(n) => wrong.hint(format!("did you mean \"{n}\"?")),
-        None => wrong.hint(format!("it is one of {}", list.join(", "))),
+        Some(n) => error.hint(format!("did you mean \"{n}\"?")),
+        None => error.hint(format!("expected one of {}", list.join(", "))),
     })
 }

@@ -1,40 +1,40 @@
-//! Other words for the same things: what LSF calls `r1m` is `load.1 / cpu.threads` here.
+//! Aliases for other query languages. For example, LSF's `r1m` expands to `load.1 / cpu.threads`.
 
-use crate::ast::{Ast, Binary, COMPARISON, Node};
-use crate::error::{Span, Wrong};
-use crate::unit::{self, UnitWord};
+use crate::ast::{Ast, BinaryOp, COMPARISON, Node};
+use crate::error::{Span, Diagnostic};
+use crate::unit::{self, UnitSuffix};
 
-/// A word that stands for an expression.
+/// A name that expands to an expression.
 #[derive(Debug)]
 pub struct Alias {
-    /// The word.
+    /// The name.
     pub name: &'static str,
-    /// The expression it stands for.
-    pub means: &'static str,
-    /// The unit of numbers written beside it without one, e.g. `MiB`; empty if they have none.
+    /// The expression that replaces it.
+    pub expansion: &'static str,
+    /// The default unit of numbers compared with or added to the alias, e.g. `MiB`. Empty for none.
     pub unit: &'static str,
 }
 
-/// Words that an expression may use beside the attributes' own. Printed, it uses the attributes' own only.
+/// Additional names accepted by the parser. They do not appear in the canonical form.
 #[derive(Debug)]
 pub struct Dialect {
-    /// Words that stand for expressions.
+    /// Names that expand to expressions.
     pub aliases: &'static [Alias],
-    /// Functions by other names, e.g. `("defined", "known")`.
+    /// Function aliases, e.g. `("defined", "known")`.
     pub functions: &'static [(&'static str, &'static str)],
-    /// Words that people will try and that mean nothing here, with what to do instead.
-    pub refused: &'static [(&'static str, &'static str)],
+    /// Names with no equivalent in peermon, each with a hint for the error message.
+    pub unsupported: &'static [(&'static str, &'static str)],
 }
 
-/// The language itself.
-pub(crate) static PLAIN: Dialect = Dialect { aliases: &[], functions: &[], refused: &[] };
+/// The standard language, with no aliases.
+pub(crate) static PLAIN: Dialect = Dialect { aliases: &[], functions: &[], unsupported: &[] };
 
-/// Brackets that an alias may add when its expression is printed.
+/// Nesting depth reserved for the parentheses that an expanded alias can add.
 const ALIAS_DEPTH: u32 = 4;
 
 impl Dialect {
-    /// The depth that reading begins at.
-    pub(crate) fn depth(&self) -> u32 {
+    /// Returns the nesting depth at which the parser starts.
+    pub(crate) fn initial_depth(&self) -> u32 {
         if self.aliases.is_empty() { 0 } else { ALIAS_DEPTH }
     }
 
@@ -42,36 +42,37 @@ impl Dialect {
         self.functions.iter().find(|f| f.0 == word).map_or(word, |f| f.1)
     }
 
-    /// What a word stands for, and how many parts that has beside its own.
-    pub(crate) fn meaning(&self, word: &str, at: Span) -> Result<Option<(Ast, usize)>, Wrong> {
-        if let Some((_, instead)) = self.refused.iter().find(|r| r.0 == word) {
-            return Err(Wrong::new(at, format!("{word} is not in the table")).hint(*instead));
+    /// Expands an alias, returning its tree and the number of nodes below the root.
+    pub(crate) fn expand(&self, word: &str, span: Span) -> Result<Option<(Ast, usize)>, Diagnostic> {
+        if let Some((_, hint)) = self.unsupported.iter().find(|r| r.0 == word) {
+            return Err(Diagnostic::new(span, format!("{word} is not supported")).hint(*hint));
         }
+
         let Some(alias) = self.aliases.iter().find(|a| a.name == word) else { return Ok(None) };
-        let mut ast = crate::parse::parse(alias.means, 0..alias.means.len(), &PLAIN)
-            .map_err(|w| Wrong::new(at, format!("{word} stands for {:?}, which is no expression: {}", alias.means, w.message)))?;
-        let parts = move_to(&mut ast, at);
-        ast.usual = unit::find(alias.unit);
-        Ok(Some((ast, parts - 1)))
+        let mut ast = crate::parse::parse(alias.expansion, 0..alias.expansion.len(), &PLAIN)
+            .map_err(|e| Diagnostic::new(span, format!("alias {word} expands to the invalid expression {:?}: {}", alias.expansion, e.message)))?;
+        let node_count = set_span(&mut ast, span);
+        ast.default_unit = unit::find(alias.unit);
+        Ok(Some((ast, node_count - 1)))
     }
 }
 
-/// Gives a number beside an alias the unit that is usual there: `mem > 500` becomes `mem.available > 500MiB`.
-pub(crate) fn complete(op: Binary, left: Ast, right: Ast) -> (Ast, Ast) {
-    if !(op.level() == COMPARISON || matches!(op, Binary::Plus | Binary::Minus)) {
+/// Applies an alias's default unit to a bare number: `mem > 500` becomes `mem.available > 500MiB`.
+pub(crate) fn apply_default_unit(op: BinaryOp, left: Ast, right: Ast) -> (Ast, Ast) {
+    if !(op.precedence() == COMPARISON || matches!(op, BinaryOp::Add | BinaryOp::Sub)) {
         return (left, right);
     }
-    match (left.usual, right.usual) {
+    match (left.default_unit, right.default_unit) {
         (Some(u), None) => (left, with_unit(right, u)),
         (None, Some(u)) => (with_unit(left, u), right),
         _ => (left, right),
     }
 }
 
-fn with_unit(mut ast: Ast, unit: &'static UnitWord) -> Ast {
+fn with_unit(mut ast: Ast, unit: &'static UnitSuffix) -> Ast {
     match &mut ast.node {
         Node::Number(_, none @ None) => *none = Some(unit),
-        Node::Minus(inner) => {
+        Node::Neg(inner) => {
             if let Node::Number(_, none @ None) = &mut inner.node {
                 *none = Some(unit);
             }
@@ -81,14 +82,14 @@ fn with_unit(mut ast: Ast, unit: &'static UnitWord) -> Ast {
     ast
 }
 
-/// Puts all of a tree at one place, and returns how many parts it has.
-fn move_to(ast: &mut Ast, at: Span) -> usize {
-    ast.at = at;
+/// Sets the span of every node in the tree and returns the number of nodes.
+fn set_span(ast: &mut Ast, span: Span) -> usize {
+    ast.span = span;
     1 + match &mut ast.node {
-        Node::Minus(a) | Node::Not(a) => move_to(a, at),
-        Node::Binary(_, a, b) => move_to(a, at) + move_to(b, at),
-        Node::In(a, list, _) => move_to(a, at) + list.iter_mut().map(|a| move_to(a, at)).sum::<usize>(),
-        Node::Call(_, list) => list.iter_mut().map(|a| move_to(a, at)).sum(),
+        Node::Neg(a) | Node::Not(a) => set_span(a, span),
+        Node::Binary(_, a, b) => set_span(a, span) + set_span(b, span),
+        Node::In(a, list, _) => set_span(a, span) + list.iter_mut().map(|a| set_span(a, span)).sum::<usize>(),
+        Node::Call(_, list) => list.iter_mut().map(|a| set_span(a, span)).sum(),
         _ => 0,
     }
 }

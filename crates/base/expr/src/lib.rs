@@ -1,27 +1,27 @@
-//! One small typed language for placement, filters, conditions and alarms.
+//! A small typed expression language for placement, filters and conditions.
 //!
-//! An expression is compiled once, against the names it may use (a [`Vocabulary`]), and evaluated many times, each time for one
-//! [`Row`]. Compiling finds names, checks kinds and units and folds constants, so that evaluating can go wrong in one way
-//! only: a value is not known. Evaluating allocates nothing, loops nowhere, and takes a bounded number of steps ([`limits`]).
+//! An expression is compiled once against a [`Schema`] and then evaluated for any number of
+//! [`Row`]s. Compilation resolves names, checks types and units, and folds constants. Evaluation
+//! does not allocate and takes a bounded number of steps (see [`limits`]).
 //!
-//! What is not known stays so, by Kleene's three-valued logic: arithmetic and comparisons with it are not known, `false && x`
-//! is false and `true || x` is true whatever x is, and [`Condition::holds`] says `None` at last. Filters take what is
-//! `Some(true)`. A number that is no number (x / 0, an overflow) is not known either.
+//! Missing values, division by zero and overflow give "unknown", which follows Kleene's
+//! three-valued logic. It propagates through arithmetic and comparisons, but `false && x` is always
+//! false and `true || x` is always true. [`Condition::evaluate`] returns `None` for unknown, and
+//! filters accept only `Some(true)`.
 //!
-//! What it is not: it has no variables, no loops and no state. `docs/expressions.md` is its manual.
+//! The language has no variables, loops or state. See `docs/expressions.md` for the syntax.
 //!
 //! ```
-//! use peermon_expr::{Expression, NodeWords};
+//! use peermon_expr::{Expression, NodeSchema};
 //!
-//! let wanted: Expression = "mem.available > 4 GiB and cpu.busy<50%".parse()?;
-//! assert_eq!(wanted.to_string(), "mem.available > 4GiB && cpu.busy < 50%");
-//! let condition = wanted.condition(&NodeWords::new())?;
+//! let filter: Expression = "mem.available > 4 GiB and cpu.busy<50%".parse()?;
+//! assert_eq!(filter.to_string(), "mem.available > 4GiB && cpu.busy < 50%");
+//! let condition = filter.condition(&NodeSchema::new())?;
 //! assert_eq!(condition.names().collect::<Vec<_>>(), ["mem.available", "cpu.busy"]);
 //!
-//! let wrong: Expression = "mem.avialable > 4GiB".parse()?;
-//! let said = wrong.condition(&NodeWords::new()).expect_err("a mistyped name").to_string();
-//! assert_eq!(said, "\
-//! column 1: no attribute is named mem.avialable
+//! let typo: Expression = "mem.avialable > 4GiB".parse()?;
+//! let error = typo.condition(&NodeSchema::new()).expect_err("a mistyped name");
+//! assert_eq!(error.to_string(), "column 1: unknown metric mem.avialable
 //!   mem.avialable > 4GiB
 //!   ^^^^^^^^^^^^^
 //!   did you mean mem.available?");
@@ -42,21 +42,23 @@ mod suggest;
 mod tests;
 mod text;
 mod unit;
-mod words;
+mod schema;
 
 pub use dialect::{Alias, Dialect};
 pub use error::Error;
-pub use node::{NODE_NAMES, NodeKey, NodeRow, NodeWords};
+pub use node::{NODE_NAMES, NodeKey, NodeRow, NodeSchema};
 pub use unit::Dimension;
-pub use words::{Row, Vocabulary, Word, instance};
+pub use schema::{Row, Schema, Type, instance};
 
-use check::{Checker, Part};
-use program::{Id, Program};
+use check::{Checker, Typed};
+use program::{OpId, Program};
 use std::fmt;
 use std::ops::Range;
 use std::str::FromStr;
 
-/// An expression that was read but means nothing yet. Printed, it has its canonical form, which reads as the same expression.
+/// A parsed expression that has not been type-checked.
+///
+/// `Display` prints a canonical form that parses to the same expression.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Expression {
     text: Box<str>,
@@ -66,7 +68,7 @@ pub struct Expression {
 impl FromStr for Expression {
     type Err = Error;
     fn from_str(text: &str) -> Result<Self, Error> {
-        Expression::part_of(text, 0..text.len(), &dialect::PLAIN)
+        Expression::parse_range(text, 0..text.len(), &dialect::PLAIN)
     }
 }
 
@@ -77,119 +79,140 @@ impl fmt::Display for Expression {
 }
 
 impl Expression {
-    /// Reads the expression in the bytes `range` of `text`, written in a dialect; errors point into the whole text.
+    /// Parses the byte `range` of `text` in `dialect`.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a syntax error or an exceeded limit. Error positions refer to the whole of `text`.
     ///
     /// # Panics
-    /// If `range` does not lie on characters of `text`.
-    pub fn part_of(text: &str, range: Range<usize>, dialect: &Dialect) -> Result<Self, Error> {
-        let ast = parse::parse(text, range, dialect).map_err(|w| w.of(text))?;
+    ///
+    /// Panics if `range` is out of bounds or not on character boundaries.
+    pub fn parse_range(text: &str, range: Range<usize>, dialect: &Dialect) -> Result<Self, Error> {
+        let ast = parse::parse(text, range, dialect).map_err(|e| e.into_error(text))?;
         Ok(Expression { text: text.into(), ast })
     }
 
-    /// The number of which this one is the negative: what is lowest becomes highest. Of a condition it makes nothing that compiles.
+    /// Returns the arithmetic negation, which reverses a sort key. The result compiles only if the
+    /// expression is numeric.
     pub fn negated(self) -> Self {
-        let at = self.ast.at;
+        let span = self.ast.span;
         let node = match self.ast.node {
-            ast::Node::Minus(inner) => inner.node,
-            node => ast::Node::Minus(Box::new(ast::Ast { node, ..self.ast })),
+            ast::Node::Neg(inner) => inner.node,
+            node => ast::Node::Neg(Box::new(ast::Ast { node, ..self.ast })),
         };
-        Expression { text: self.text, ast: ast::Ast { node, at, usual: None } }
+        Expression { text: self.text, ast: ast::Ast { node, span, default_unit: None } }
     }
 
-    /// Compiles it to something that holds or not.
-    pub fn condition<V: Vocabulary>(&self, words: &V) -> Result<Condition<V::Key>, Error> {
-        let mut checker = Checker::new(&self.text, words);
-        let root = checker.want_truth(&self.ast).map_err(|w| w.of(&self.text))?;
+    /// Compiles a boolean expression.
+    ///
+    /// # Errors
+    ///
+    /// Fails on unknown names, mismatched types or units, or a non-boolean result.
+    pub fn condition<V: Schema>(&self, schema: &V) -> Result<Condition<V::Key>, Error> {
+        let mut checker = Checker::new(&self.text, schema);
+        let root = checker.expect_bool(&self.ast).map_err(|e| e.into_error(&self.text))?;
         Ok(Condition { program: checker.program, root })
     }
 
-    /// Compiles it to a number.
-    pub fn measure<V: Vocabulary>(&self, words: &V) -> Result<Measure<V::Key>, Error> {
-        let mut checker = Checker::new(&self.text, words);
-        let (root, m) = checker.want_number(&self.ast).map_err(|w| w.of(&self.text))?;
-        Ok(Measure { program: checker.program, root, dimension: m.dimension })
+    /// Compiles a numeric expression.
+    ///
+    /// # Errors
+    ///
+    /// Fails on unknown names, mismatched types or units, or a non-numeric result.
+    pub fn measure<V: Schema>(&self, schema: &V) -> Result<Measure<V::Key>, Error> {
+        let mut checker = Checker::new(&self.text, schema);
+        let (root, info) = checker.expect_number(&self.ast).map_err(|e| e.into_error(&self.text))?;
+        Ok(Measure { program: checker.program, root, dimension: info.dimension })
     }
 
-    /// Compiles it to whatever it is.
-    pub fn compile<V: Vocabulary>(&self, words: &V) -> Result<Compiled<V::Key>, Error> {
-        let mut checker = Checker::new(&self.text, words);
-        let part = checker.check(&self.ast).map_err(|w| w.of(&self.text))?;
+    /// Compiles a boolean or numeric expression.
+    ///
+    /// # Errors
+    ///
+    /// Fails on unknown names, mismatched types or units, or a string result.
+    pub fn compile<V: Schema>(&self, schema: &V) -> Result<Compiled<V::Key>, Error> {
+        let mut checker = Checker::new(&self.text, schema);
+        let typed = checker.check(&self.ast).map_err(|e| e.into_error(&self.text))?;
         let program = checker.program;
-        Ok(match part {
-            Part::Number(root, m) => Compiled::Measure(Measure { program, root, dimension: m.dimension }),
-            Part::Truth(root) => Compiled::Condition(Condition { program, root }),
-            Part::Text(..) => {
-                return Err(error::Wrong::new(self.ast.at, "this is a text, and nothing is done with it")
-                    .hint("compare it with another")
-                    .of(&self.text));
+        Ok(match typed {
+            Typed::Number(root, info) => Compiled::Measure(Measure { program, root, dimension: info.dimension }),
+            Typed::Bool(root) => Compiled::Condition(Condition { program, root }),
+            Typed::Text(..) => {
+                return Err(error::Diagnostic::new(self.ast.span, "expected a condition or a number, found a string")
+                    .hint("compare it with another string")
+                    .into_error(&self.text));
             }
         })
     }
 }
 
-/// What an expression turned out to be.
+/// A compiled expression of either type.
 #[derive(Clone, Debug)]
 pub enum Compiled<K> {
-    /// It holds or not.
+    /// A boolean expression.
     Condition(Condition<K>),
-    /// It is a number.
+    /// A numeric expression.
     Measure(Measure<K>),
 }
 
-/// A compiled expression that holds or not.
+/// A compiled boolean expression.
 #[derive(Clone, Debug)]
 pub struct Condition<K> {
     program: Program<K>,
-    root: Id,
+    root: OpId,
 }
 
 impl<K> Condition<K> {
-    /// Whether it holds for `row`; `None` if that is not known, or took too many steps.
-    pub fn holds<R: Row<K>>(&self, row: &R) -> Option<bool> {
-        self.program.truth(self.root, row)
+    /// Evaluates the condition for `row`. Returns `None` if the result is unknown or the step limit
+    /// is reached.
+    pub fn evaluate<R: Row<K>>(&self, row: &R) -> Option<bool> {
+        self.program.boolean(self.root, row)
     }
 
-    /// The attributes it uses, each once, in the order they are first named.
+    /// Returns the distinct metrics used, in order of first appearance.
     pub fn names(&self) -> impl Iterator<Item = &str> {
-        self.program.used.iter().map(|u| &*u.name)
+        self.program.inputs.iter().map(|u| &*u.name)
     }
 
-    /// The attributes it uses, each with its value in `row` as people read it; `None` is not known.
+    /// Returns each metric used and its formatted value in `row`, or `None` if it is missing.
     pub fn values<R: Row<K>>(&self, row: &R) -> Vec<(&str, Option<String>)> {
         self.program.values(row)
     }
 }
 
-/// A compiled expression that is a number.
+/// A compiled numeric expression.
 #[derive(Clone, Debug)]
 pub struct Measure<K> {
     program: Program<K>,
-    root: Id,
+    root: OpId,
     dimension: Dimension,
 }
 
 impl<K> Measure<K> {
-    /// Its value for `row`, finite, in base units (data rates in bytes per second); `None` if it is not known.
+    /// Evaluates the expression for `row`, or returns `None` if the result is unknown.
+    ///
+    /// The value is finite and in base units. Data rates are in bytes per second.
     pub fn value<R: Row<K>>(&self, row: &R) -> Option<f64> {
         self.program.number(self.root, row)
     }
 
-    /// Its value if it is the same for every row: it names no attribute.
+    /// Returns the value if the expression is constant.
     pub fn constant(&self) -> Option<f64> {
         self.program.constant_number(self.root)
     }
 
-    /// What it is a number of.
+    /// Returns the dimension of the result.
     pub fn dimension(&self) -> Dimension {
         self.dimension
     }
 
-    /// The attributes it uses, each once, in the order they are first named.
+    /// Returns the distinct metrics used, in order of first appearance.
     pub fn names(&self) -> impl Iterator<Item = &str> {
-        self.program.used.iter().map(|u| &*u.name)
+        self.program.inputs.iter().map(|u| &*u.name)
     }
 
-    /// The attributes it uses, each with its value in `row` as people read it; `None` is not known.
+    /// Returns each metric used and its formatted value in `row`, or `None` if it is missing.
     pub fn values<R: Row<K>>(&self, row: &R) -> Vec<(&str, Option<String>)> {
         self.program.values(row)
     }

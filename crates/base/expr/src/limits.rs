@@ -1,15 +1,15 @@
-//! Every limit of the language, by name, with its reason.
+//! Limits that bound the cost of parsing and evaluating untrusted expressions.
 
-/// Bytes of an expression, as written and in its canonical form. A screenful; long lists of names belong into labels.
+/// Maximum length in bytes, both as written and in canonical form: about one screen of text.
 pub const LENGTH_MAX: usize = 4_096;
-/// How deep brackets, calls and signs nest. Nobody reads deeper; a parser's stack must not follow what is written.
+/// Maximum nesting of parentheses, calls and unary operators. Bounds the parser's stack use.
 pub const DEPTH_MAX: u32 = 32;
-/// Literals, attributes and operations of an expression, the items of lists among them: what one evaluation may touch.
+/// Maximum syntax tree nodes, including list items. Bounds the work of one evaluation.
 pub const NODES_MAX: usize = 400;
-/// Steps that all text operations of one evaluation may take together, in compared bytes. Beyond it the answer is unknown. The
-/// texts of a record have 96 bytes, so that only hostile patterns get there.
+/// Maximum bytes compared by string operations in one evaluation, after which the result is
+/// unknown. Strings in records have at most 96 bytes, so only pathological patterns reach it.
 pub const TEXT_STEPS_MAX: u32 = 20_000;
-/// Names compared with a mistyped one: every one costs about a microsecond.
+/// Maximum candidates considered for a spelling suggestion. Each takes about a microsecond.
 pub const SUGGESTIONS_TRIED_MAX: usize = 2_000;
-/// How often a dimension may be multiplied with itself: bytes * bytes * bytes means nothing to anybody.
+/// Maximum exponent of a base unit. Higher powers have no practical meaning.
 pub const POWER_MAX: i8 = 4;

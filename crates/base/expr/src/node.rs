@@ -1,10 +1,10 @@
-//! Expressions about a node of the table.
+//! The schema and row type for evaluating expressions against nodes.
 
-use crate::words::{Row, Vocabulary, Word, instance};
+use crate::schema::{Row, Schema, Type, instance};
 use peermon_model::{Instant, MemberState, NodeEntry, Quantiser, Snapshot, Unit, Value, facts, vitals};
 use std::time::Duration;
 
-/// All states, as they are called.
+/// The names of all membership states.
 const STATES: &[&str] = &[
     MemberState::Alive.name(),
     MemberState::Suspect.name(),
@@ -13,130 +13,133 @@ const STATES: &[&str] = &[
     MemberState::Stale.name(),
 ];
 
-/// What a name of [`NodeWords`] was found as.
+/// A name resolved by [`NodeSchema`].
 #[derive(Clone, PartialEq, Debug)]
 pub enum NodeKey {
-    /// `name`: the node's label.
+    /// `name`: the node's name.
     Name,
-    /// `zone`: the zone it belongs to.
+    /// `zone`: the node's zone.
     Zone,
-    /// `state`: how membership sees it.
+    /// `state`: the membership state.
     State,
-    /// `state.age`: how long it has been in its state.
+    /// `state.age`: the time spent in that state.
     StateAge,
-    /// `age`: how old its values are.
+    /// `age`: the age of the latest row.
     Age,
-    /// `period`: how often its values are expected.
+    /// `period`: the expected time between rows.
     Period,
-    /// `me`: whether it is the node that answers.
+    /// `me`: whether this is the local node.
     Me,
-    /// `listen_only`: whether it only listens.
+    /// `listen_only`: whether the node is listen-only.
     ListenOnly,
-    /// `hidden`: whether it has been away so long that it is not shown.
+    /// `hidden`: whether listings omit the node by default.
     Hidden,
     /// `notice.TOPIC`: the text of a notice.
     Notice(Box<str>),
-    /// A built-in vital, by its place in [`vitals::VITALS`], and the number of the fact that it is a share of.
+    /// A built-in vital: its index in [`vitals::VITALS`] and the code of the fact that scales it.
     Vital(usize, Option<u8>),
-    /// A fact, by its number on the wire, and its instance.
+    /// A fact: its code and instance.
     Fact(u8, Option<Box<str>>),
-    /// A vital of the node's own configuration, in the unit it was first seen with.
+    /// A custom vital: its name and the first unit seen for it.
     Custom(Box<str>, Unit),
 }
 
-/// The names that are no attributes of the catalogue, and a sentence on each.
-pub static NODE_NAMES: &[(&str, NodeKey, Word, &str)] = &[
-    ("name", NodeKey::Name, Word::Text, "The node's name."),
-    ("zone", NodeKey::Zone, Word::Text, "The zone it belongs to."),
-    ("state", NodeKey::State, Word::Choice(STATES), "How membership sees it: alive, suspect, down, left or stale."),
-    ("state.age", NodeKey::StateAge, Word::Number(Unit::Seconds), "How long it has been in that state."),
-    ("age", NodeKey::Age, Word::Number(Unit::Seconds), "How old its values are now."),
-    ("period", NodeKey::Period, Word::Number(Unit::Seconds), "How often its values are expected."),
-    ("me", NodeKey::Me, Word::Truth, "It is the node that answers."),
-    ("listen_only", NodeKey::ListenOnly, Word::Truth, "It only listens and is not to be chosen."),
-    ("hidden", NodeKey::Hidden, Word::Truth, "It has been away so long that it is not shown."),
+/// Node properties that are not metrics: (name, key, type, description).
+pub static NODE_NAMES: &[(&str, NodeKey, Type, &str)] = &[
+    ("name", NodeKey::Name, Type::Text, "The node's name."),
+    ("zone", NodeKey::Zone, Type::Text, "The node's zone."),
+    ("state", NodeKey::State, Type::Choice(STATES), "Membership state: alive, suspect, down, left or stale."),
+    ("state.age", NodeKey::StateAge, Type::Number(Unit::Seconds), "Time spent in the current state."),
+    ("age", NodeKey::Age, Type::Number(Unit::Seconds), "Age of the latest vitals."),
+    ("period", NodeKey::Period, Type::Number(Unit::Seconds), "Expected time between updates."),
+    ("me", NodeKey::Me, Type::Bool, "True for the local node."),
+    ("listen_only", NodeKey::ListenOnly, Type::Bool, "True for listen-only nodes, which are not eligible for jobs."),
+    ("hidden", NodeKey::Hidden, Type::Bool, "True if the node has been offline for so long that listings omit it."),
 ];
 
 const NOTICE: &str = "notice.{}";
 
-/// The names of a node in the table: its own, all facts and vitals of the catalogue, and the vitals that nodes added.
+/// The names available for a node: properties, facts, vitals, notices and custom vitals.
 #[derive(Clone, Debug, Default)]
-pub struct NodeWords {
+pub struct NodeSchema {
     custom: Vec<(Box<str>, Unit)>,
 }
 
-impl NodeWords {
-    /// Without vitals that nodes added.
+impl NodeSchema {
+    /// Creates a schema without custom vitals.
     pub fn new() -> Self {
-        NodeWords::default()
+        NodeSchema::default()
     }
 
-    /// With the vitals that the nodes of a snapshot added. Where two nodes give one name different units, the first is meant
-    /// and the other node's value is not known.
-    pub fn of(snapshot: &Snapshot) -> Self {
-        let mut words = NodeWords::new();
+    /// Creates a schema that includes the custom vitals in `snapshot`.
+    ///
+    /// If nodes define the same name with different units, the first unit is used and values in
+    /// other units are unknown.
+    pub fn from_snapshot(snapshot: &Snapshot) -> Self {
+        let mut schema = NodeSchema::new();
         for c in snapshot.nodes.iter().flat_map(|n| &n.record.custom) {
-            if !words.custom.iter().any(|(name, _)| *name == c.name) {
-                words.custom.push((c.name.clone(), c.unit));
+            if !schema.custom.iter().any(|(name, _)| *name == c.name) {
+                schema.custom.push((c.name.clone(), c.unit));
             }
         }
-        words
+        schema
     }
 }
 
-impl Vocabulary for NodeWords {
+impl Schema for NodeSchema {
     type Key = NodeKey;
 
-    fn find(&self, name: &str) -> Option<(NodeKey, Word)> {
-        if let Some((_, key, word, _)) = NODE_NAMES.iter().find(|n| n.0 == name) {
-            return Some((key.clone(), *word));
+    fn find(&self, name: &str) -> Option<(NodeKey, Type)> {
+        if let Some((_, key, ty, _)) = NODE_NAMES.iter().find(|n| n.0 == name) {
+            return Some((key.clone(), *ty));
         }
-        if let Some(i) = vitals::VITALS.iter().position(|v| v.attribute.name == name) {
+        if let Some(i) = vitals::VITALS.iter().position(|v| v.metric.name == name) {
             let v = &vitals::VITALS[i];
             let scale = match v.quantiser {
-                Quantiser::ShareOf(fact) => facts::find(fact).map(|f| f.code),
+                Quantiser::FractionOf(fact) => facts::find(fact).map(|f| f.code),
                 _ => None,
             };
-            return Some((NodeKey::Vital(i, scale), Word::of(&v.attribute)));
+            return Some((NodeKey::Vital(i, scale), Type::from_metric(&v.metric)));
         }
         if let Some((name, unit)) = self.custom.iter().find(|c| *c.0 == *name) {
-            return Some((NodeKey::Custom(name.clone(), *unit), Word::Number(*unit)));
+            return Some((NodeKey::Custom(name.clone(), *unit), Type::Number(*unit)));
         }
         if let Some(topic) = instance(NOTICE, name) {
-            return Some((NodeKey::Notice(topic.into()), Word::Text));
+            return Some((NodeKey::Notice(topic.into()), Type::Text));
         }
+
         facts::FACTS.iter().find_map(|f| {
-            let pattern = &*f.attribute.name;
-            let whose = instance(pattern, name);
-            (whose.is_some() || (pattern == name && !pattern.contains("{}")))
-                .then(|| (NodeKey::Fact(f.code, whose.map(Into::into)), Word::of(&f.attribute)))
+            let pattern = &*f.metric.name;
+            let instance_name = instance(pattern, name);
+            (instance_name.is_some() || (pattern == name && !pattern.contains("{}")))
+                .then(|| (NodeKey::Fact(f.code, instance_name.map(Into::into)), Type::from_metric(&f.metric)))
         })
     }
 
-    fn names(&self, each: &mut dyn FnMut(&str)) {
-        NODE_NAMES.iter().for_each(|n| each(n.0));
-        vitals::VITALS.iter().for_each(|v| each(&v.attribute.name));
-        facts::FACTS.iter().for_each(|f| each(&f.attribute.name));
-        each(NOTICE);
-        self.custom.iter().for_each(|c| each(&c.0));
+    fn names(&self, visit: &mut dyn FnMut(&str)) {
+        NODE_NAMES.iter().for_each(|n| visit(n.0));
+        vitals::VITALS.iter().for_each(|v| visit(&v.metric.name));
+        facts::FACTS.iter().for_each(|f| visit(&f.metric.name));
+        visit(NOTICE);
+        self.custom.iter().for_each(|c| visit(&c.0));
     }
 }
 
-/// A node of a snapshot as it is at `now`.
+/// A node in a snapshot, evaluated at `now`.
 #[derive(Clone, Copy, Debug)]
 pub struct NodeRow<'a> {
-    /// The table it is in.
+    /// The snapshot that contains the node.
     pub snapshot: &'a Snapshot,
     /// The node.
     pub node: &'a NodeEntry,
-    /// When it is asked.
+    /// The evaluation time, used to compute ages.
     pub now: Instant,
 }
 
 impl NodeRow<'_> {
-    fn fact(&self, code: u8, whose: Option<&str>) -> Option<&Value> {
+    fn fact(&self, code: u8, instance_name: Option<&str>) -> Option<&Value> {
         let facts = &self.node.record.facts;
-        facts.iter().find(|f| f.kind.code == code && f.instance.as_deref() == whose).map(|f| &f.value)
+        facts.iter().find(|f| f.kind.code == code && f.instance.as_deref() == instance_name).map(|f| &f.value)
     }
 }
 
@@ -146,11 +149,11 @@ impl Row<NodeKey> for NodeRow<'_> {
         match key {
             NodeKey::Vital(i, scale) => {
                 let v = &vitals::VITALS[*i];
-                // As `Record::scale`, by number and not by name.
+                // Like `Record::scale`, but avoids a lookup by name.
                 let scale = scale.and_then(|code| self.fact(code, None)?.number());
                 v.quantiser.decode(self.node.vitals.code(v.slot), scale)
             }
-            NodeKey::Fact(code, whose) => self.fact(*code, whose.as_deref())?.number(),
+            NodeKey::Fact(code, instance_name) => self.fact(*code, instance_name.as_deref())?.number(),
             NodeKey::Age => seconds(self.snapshot.age(self.node, self.now)?),
             NodeKey::Period => seconds(self.node.period),
             NodeKey::StateAge => seconds(self.node.in_state + (self.now - self.snapshot.taken)),
@@ -168,7 +171,7 @@ impl Row<NodeKey> for NodeRow<'_> {
             NodeKey::Name => Some(record.name.as_str()),
             NodeKey::Zone => Some(record.zone.as_str()),
             NodeKey::State => Some(self.node.state.name()),
-            NodeKey::Fact(code, whose) => match self.fact(*code, whose.as_deref())? {
+            NodeKey::Fact(code, instance_name) => match self.fact(*code, instance_name.as_deref())? {
                 Value::Text(t) => Some(t),
                 Value::Number(_) => None,
             },
@@ -177,7 +180,7 @@ impl Row<NodeKey> for NodeRow<'_> {
         }
     }
 
-    fn truth(&self, key: &NodeKey) -> Option<bool> {
+    fn boolean(&self, key: &NodeKey) -> Option<bool> {
         match key {
             NodeKey::Me => Some(self.node.record.id == self.snapshot.me),
             NodeKey::ListenOnly => Some(self.node.record.listen_only),

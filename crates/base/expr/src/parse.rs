@@ -1,165 +1,169 @@
-//! Tokens to a tree, by precedence climbing.
+//! A precedence-climbing parser.
 
-use crate::ast::{Ast, Binary, COMPARISON, FUNCTIONS, Function, Node};
-use crate::dialect::{Dialect, complete};
-use crate::error::{Span, Wrong};
-use crate::lex::{Name, Token, tokens};
+use crate::ast::{Ast, BinaryOp, COMPARISON, FUNCTIONS, Function, Node};
+use crate::dialect::{Dialect, apply_default_unit};
+use crate::error::{Span, Diagnostic};
+use crate::lex::{Name, Token, tokenise};
 use crate::limits::{DEPTH_MAX, LENGTH_MAX, NODES_MAX};
 use crate::suggest;
 use std::ops::Range;
 
-/// The tree of the bytes `range` of `text`.
-pub(crate) fn parse(text: &str, range: Range<usize>, dialect: &Dialect) -> Result<Ast, Wrong> {
+/// Parses the byte `range` of `text`.
+pub(crate) fn parse(text: &str, range: Range<usize>, dialect: &Dialect) -> Result<Ast, Diagnostic> {
     if text.len() > LENGTH_MAX {
-        let cut = text.floor_char_boundary(LENGTH_MAX);
-        let message = format!("the expression has {} bytes, and {LENGTH_MAX} are the most", text.len());
-        return Err(Wrong::new(Span::new(cut, cut), message).hint("put what it repeats into labels"));
+        let end = text.floor_char_boundary(LENGTH_MAX);
+        let message = format!("the expression has {} bytes; the maximum is {LENGTH_MAX}", text.len());
+        return Err(Diagnostic::new(Span::new(end, end), message).hint("replace long lists with labels"));
     }
-    let list = tokens(text, range)?;
-    let mut parser = Parser { list, at: 0, depth: dialect.depth(), nodes: 0, dialect };
+
+    let tokens = tokenise(text, range)?;
+    let mut parser = Parser { tokens, pos: 0, depth: dialect.initial_depth(), nodes: 0, dialect };
     if parser.peek() == &Token::End {
-        return Err(Wrong::new(parser.span(), "there is no expression").hint("write one, e.g. cpu.busy < 50%"));
+        return Err(Diagnostic::new(parser.span(), "empty expression").hint("example: cpu.busy < 50%"));
     }
     let ast = parser.expression(0)?;
     if parser.peek() != &Token::End {
-        return Err(parser.misplaced());
+        return Err(parser.unexpected_token());
     }
-    // What is printed must be readable again.
-    let printed = ast.to_string().len();
-    if printed > LENGTH_MAX {
-        let message = format!("written in full the expression has {printed} bytes, and {LENGTH_MAX} are the most");
-        return Err(Wrong::new(ast.at, message).hint("put what it repeats into labels"));
+
+    // The canonical form must also be short enough to parse.
+    let canonical_len = ast.to_string().len();
+    if canonical_len > LENGTH_MAX {
+        let message = format!("in canonical form the expression has {canonical_len} bytes; the maximum is {LENGTH_MAX}");
+        return Err(Diagnostic::new(ast.span, message).hint("replace long lists with labels"));
     }
     Ok(ast)
 }
 
 struct Parser<'a> {
-    list: Vec<(Token, Span)>,
-    at: usize,
+    tokens: Vec<(Token, Span)>,
+    pos: usize,
     depth: u32,
     nodes: usize,
     dialect: &'a Dialect,
 }
 
-/// Binary operators by sign or word.
-const OPERATORS: &[(&str, Binary)] = &[
-    ("||", Binary::Or),
-    ("or", Binary::Or),
-    ("&&", Binary::And),
-    ("and", Binary::And),
-    ("==", Binary::Equal),
-    ("!=", Binary::Unequal),
-    ("<", Binary::Less),
-    ("<=", Binary::LessEqual),
-    (">", Binary::Greater),
-    (">=", Binary::GreaterEqual),
-    ("~", Binary::Like),
-    ("!~", Binary::Unlike),
-    ("+", Binary::Plus),
-    ("-", Binary::Minus),
-    ("*", Binary::Times),
-    ("/", Binary::Over),
+/// Binary operators by symbol or keyword.
+const OPERATORS: &[(&str, BinaryOp)] = &[
+    ("||", BinaryOp::Or),
+    ("or", BinaryOp::Or),
+    ("&&", BinaryOp::And),
+    ("and", BinaryOp::And),
+    ("==", BinaryOp::Equal),
+    ("!=", BinaryOp::NotEqual),
+    ("<", BinaryOp::Less),
+    ("<=", BinaryOp::LessEqual),
+    (">", BinaryOp::Greater),
+    (">=", BinaryOp::GreaterEqual),
+    ("~", BinaryOp::Like),
+    ("!~", BinaryOp::NotLike),
+    ("+", BinaryOp::Add),
+    ("-", BinaryOp::Sub),
+    ("*", BinaryOp::Mul),
+    ("/", BinaryOp::Div),
 ];
 
 impl Parser<'_> {
-    // The last token is the end, and nothing moves past it.
+    // The last token is always `End`, and `pos` never moves past it.
     fn peek(&self) -> &Token {
-        &self.list[self.at].0
+        &self.tokens[self.pos].0
     }
 
     fn span(&self) -> Span {
-        self.list[self.at].1
+        self.tokens[self.pos].1
     }
 
     fn next(&mut self) -> (Token, Span) {
-        let token = self.list[self.at].clone();
-        self.at = (self.at + 1).min(self.list.len() - 1);
+        let token = self.tokens[self.pos].clone();
+        self.pos = (self.pos + 1).min(self.tokens.len() - 1);
         token
     }
 
-    fn is_sign(&self, sign: &str) -> bool {
-        matches!(self.peek(), Token::Sign(s) if *s == sign)
+    fn is_symbol(&self, symbol: &str) -> bool {
+        matches!(self.peek(), Token::Symbol(s) if *s == symbol)
     }
 
     fn is_word(&self, word: &str) -> bool {
-        matches!(self.peek(), Token::Name(n) if n.word() == Some(word))
+        matches!(self.peek(), Token::Name(n) if n.as_word() == Some(word))
     }
 
-    fn expect(&mut self, sign: &'static str, after: Span) -> Result<Span, Wrong> {
-        if self.is_sign(sign) {
+    fn expect(&mut self, symbol: &'static str, opening: Span) -> Result<Span, Diagnostic> {
+        if self.is_symbol(symbol) {
             return Ok(self.next().1);
         }
         match self.peek() {
-            Token::End => Err(Wrong::new(after, format!("this bracket is not closed: {sign:?} is missing"))),
-            _ => Err(self.misplaced()),
+            Token::End => Err(Diagnostic::new(opening, format!("unclosed parenthesis: expected {symbol:?}"))),
+            _ => Err(self.unexpected_token()),
         }
     }
 
-    fn operator(&self) -> Option<Binary> {
+    fn operator(&self) -> Option<BinaryOp> {
         let word = match self.peek() {
-            Token::Sign(s) => s,
-            Token::Name(n) => n.word()?,
+            Token::Symbol(s) => s,
+            Token::Name(n) => n.as_word()?,
             _ => return None,
         };
         OPERATORS.iter().find(|o| o.0 == word).map(|o| o.1)
     }
 
-    fn make(&mut self, node: Node, at: Span) -> Result<Ast, Wrong> {
+    fn new_node(&mut self, node: Node, span: Span) -> Result<Ast, Diagnostic> {
         self.nodes += 1;
         if self.nodes > NODES_MAX {
-            return Err(Wrong::new(at, format!("the expression has more than {NODES_MAX} parts"))
-                .hint("shorten it: name ~ \"gpu-*\" or a label says in one part what a list says in many"));
+            return Err(Diagnostic::new(span, format!("the expression has more than {NODES_MAX} terms"))
+                .hint("replace long lists with a label or a pattern such as name ~ \"gpu-*\""));
         }
-        Ok(Ast { node, at, usual: None })
+        Ok(Ast { node, span, default_unit: None })
     }
 
-    fn deeper(&mut self, by: u32) -> Result<(), Wrong> {
-        self.depth += by;
+    fn descend(&mut self, levels: u32) -> Result<(), Diagnostic> {
+        self.depth += levels;
         if self.depth > DEPTH_MAX {
-            return Err(Wrong::new(self.span(), format!("the expression is nested more than {DEPTH_MAX} deep")));
+            return Err(Diagnostic::new(self.span(), format!("the expression is nested more than {DEPTH_MAX} deep")));
         }
         Ok(())
     }
 
-    fn expression(&mut self, level_min: u8) -> Result<Ast, Wrong> {
-        let mut left = if level_min <= COMPARISON && self.is_word("not") {
-            // Counts twice, because it is printed with a bracket.
-            self.deeper(2)?;
+    fn expression(&mut self, min_precedence: u8) -> Result<Ast, Diagnostic> {
+        let mut left = if min_precedence <= COMPARISON && self.is_word("not") {
+            // Two levels, because the canonical form is `!(...)`.
+            self.descend(2)?;
             let start = self.next().1;
             let inner = self.expression(COMPARISON)?;
             self.depth -= 2;
-            let at = start.to(inner.at);
-            self.make(Node::Not(Box::new(inner)), at)?
+            let span = start.to(inner.span);
+            self.new_node(Node::Not(Box::new(inner)), span)?
         } else {
-            self.signed()?
+            self.unary()?
         };
-        // The comparison just made, if the next operator is one too.
+
+        // Tracks a preceding comparison, to reject `a < b < c`.
         let mut compared = false;
         loop {
             let negated =
-                self.is_word("not") && matches!(self.list.get(self.at + 1), Some((Token::Name(n), _)) if n.word() == Some("in"));
-            let within = negated || self.is_word("in");
-            let level = if within { COMPARISON } else { self.operator().map_or(0, Binary::level) };
-            if level == 0 || level < level_min {
+                self.is_word("not") && matches!(self.tokens.get(self.pos + 1), Some((Token::Name(n), _)) if n.as_word() == Some("in"));
+            let is_in = negated || self.is_word("in");
+            let precedence = if is_in { COMPARISON } else { self.operator().map_or(0, BinaryOp::precedence) };
+            if precedence == 0 || precedence < min_precedence {
                 return Ok(left);
             }
-            if level == COMPARISON && std::mem::replace(&mut compared, true) {
-                return Err(Wrong::new(self.span(), "comparisons do not chain").hint("write a < b && b < c"));
+            if precedence == COMPARISON && std::mem::replace(&mut compared, true) {
+                return Err(Diagnostic::new(self.span(), "comparisons cannot be chained").hint("write a < b && b < c"));
             }
-            if level < COMPARISON {
+            if precedence < COMPARISON {
                 compared = false;
             }
+
             let op = self.operator();
-            let start = left.at;
+            let start = left.span;
             self.next();
             let node = match op {
                 Some(op) => {
-                    let right = self.expression(level + 1)?;
-                    let (left, right) = complete(op, left, right);
-                    let at = start.to(right.at);
-                    let sum = matches!(op, Binary::Plus | Binary::Minus);
-                    let usual = left.usual.or(right.usual).filter(|_| sum);
-                    (Node::Binary(op, Box::new(left), Box::new(right)), at, usual)
+                    let right = self.expression(precedence + 1)?;
+                    let (left, right) = apply_default_unit(op, left, right);
+                    let span = start.to(right.span);
+                    let is_additive = matches!(op, BinaryOp::Add | BinaryOp::Sub);
+                    let default_unit = left.default_unit.or(right.default_unit).filter(|_| is_additive);
+                    (Node::Binary(op, Box::new(left), Box::new(right)), span, default_unit)
                 }
                 None => {
                     if negated {
@@ -169,96 +173,98 @@ impl Parser<'_> {
                     (Node::In(Box::new(left), list, negated), start.to(end), None)
                 }
             };
-            left = self.make(node.0, node.1)?;
-            left.usual = node.2;
+            left = self.new_node(node.0, node.1)?;
+            left.default_unit = node.2;
         }
     }
 
-    fn signed(&mut self) -> Result<Ast, Wrong> {
-        let not = self.is_sign("!");
-        if !not && !self.is_sign("-") {
+    fn unary(&mut self) -> Result<Ast, Diagnostic> {
+        let not = self.is_symbol("!");
+        if !not && !self.is_symbol("-") {
             return self.primary();
         }
-        self.deeper(1)?;
+
+        self.descend(1)?;
         let start = self.next().1;
-        let inner = Box::new(self.signed()?);
+        let inner = Box::new(self.unary()?);
         self.depth -= 1;
-        let at = start.to(inner.at);
-        self.make(if not { Node::Not(inner) } else { Node::Minus(inner) }, at)
+        let span = start.to(inner.span);
+        self.new_node(if not { Node::Not(inner) } else { Node::Neg(inner) }, span)
     }
 
-    fn primary(&mut self) -> Result<Ast, Wrong> {
+    fn primary(&mut self) -> Result<Ast, Diagnostic> {
         match self.peek() {
-            Token::Sign("(") => {
-                self.deeper(1)?;
+            Token::Symbol("(") => {
+                self.descend(1)?;
                 let start = self.next().1;
                 let mut inner = self.expression(0)?;
                 let end = self.expect(")", start)?;
                 self.depth -= 1;
-                inner.at = start.to(end);
+                inner.span = start.to(end);
                 Ok(inner)
             }
             Token::Number(..) | Token::Text(_) => {
-                let (token, at) = self.next();
+                let (token, span) = self.next();
                 match token {
-                    Token::Number(n, unit) => self.make(Node::Number(n, unit), at),
-                    Token::Text(t) => self.make(Node::Text(t), at),
-                    _ => Err(Wrong::new(at, "an expression is missing here")),
+                    Token::Number(n, unit) => self.new_node(Node::Number(n, unit), span),
+                    Token::Text(t) => self.new_node(Node::Text(t), span),
+                    _ => Err(Diagnostic::new(span, "expected an expression")),
                 }
             }
             Token::Name(name) => {
-                if matches!(name.word(), Some("and" | "or" | "in" | "not")) {
-                    return Err(self.misplaced());
+                if matches!(name.as_word(), Some("and" | "or" | "in" | "not")) {
+                    return Err(self.unexpected_token());
                 }
                 let name = name.clone();
-                let at = self.next().1;
-                self.named(name, at)
+                let span = self.next().1;
+                self.named(name, span)
             }
-            _ => Err(self.misplaced()),
+            _ => Err(self.unexpected_token()),
         }
     }
 
-    /// A name is a truth value, the start of a call, or an attribute.
-    fn named(&mut self, name: Name, at: Span) -> Result<Ast, Wrong> {
-        if self.is_sign("(") {
-            return self.call(&name, at);
+    /// Parses a name as a call, a boolean literal, an alias or a metric.
+    fn named(&mut self, name: Name, span: Span) -> Result<Ast, Diagnostic> {
+        if self.is_symbol("(") {
+            return self.call(&name, span);
         }
-        match name.word() {
-            Some("true") => return self.make(Node::Truth(true), at),
-            Some("false") => return self.make(Node::Truth(false), at),
+        match name.as_word() {
+            Some("true") => return self.new_node(Node::Bool(true), span),
+            Some("false") => return self.new_node(Node::Bool(false), span),
             Some(word) => {
-                if let Some((meaning, more)) = self.dialect.meaning(word, at)? {
-                    self.nodes += more;
-                    return Ok(Ast { usual: meaning.usual, ..self.make(meaning.node, at)? });
+                if let Some((expansion, extra_nodes)) = self.dialect.expand(word, span)? {
+                    self.nodes += extra_nodes;
+                    return Ok(Ast { default_unit: expansion.default_unit, ..self.new_node(expansion.node, span)? });
                 }
             }
             None => {}
         }
-        self.make(Node::Name(name), at)
+        self.new_node(Node::Name(name), span)
     }
 
-    fn call(&mut self, name: &Name, at: Span) -> Result<Ast, Wrong> {
-        let word = self.dialect.function(name.word().unwrap_or(""));
-        let Some((_, function, least, most, usage)) = FUNCTIONS.iter().find(|f| f.0 == word) else {
-            let wrong = Wrong::new(at, format!("there is no function {name}"));
+    fn call(&mut self, name: &Name, span: Span) -> Result<Ast, Diagnostic> {
+        let word = self.dialect.function(name.as_word().unwrap_or(""));
+        let Some((_, function, min_args, max_args, usage)) = FUNCTIONS.iter().find(|f| f.0 == word) else {
+            let error = Diagnostic::new(span, format!("unknown function {name}"));
             let nearest = suggest::nearest(&name.full(), FUNCTIONS.iter().map(|f| f.0));
             return Err(match nearest {
-                Some(n) => wrong.hint(format!("did you mean {n}?")),
-                None => wrong.hint(format!("functions are {}", FUNCTIONS.iter().map(|f| f.0).collect::<Vec<_>>().join(", "))),
+                Some(n) => error.hint(format!("did you mean {n}?")),
+                None => error.hint(format!("available functions: {}", FUNCTIONS.iter().map(|f| f.0).collect::<Vec<_>>().join(", "))),
             });
         };
-        self.deeper(1)?;
+
+        self.descend(1)?;
         let open = self.next().1;
-        let mut list = Vec::new();
-        if !self.is_sign(")") {
+        let mut args = Vec::new();
+        if !self.is_symbol(")") {
             loop {
-                // The name of a label is none of the dialect's words.
+                // A label name must not be expanded as an alias.
                 let label = if *function == Function::Tag { self.label() } else { None };
-                list.push(match label {
-                    Some((name, at)) => self.make(Node::Name(name), at)?,
+                args.push(match label {
+                    Some((name, span)) => self.new_node(Node::Name(name), span)?,
                     None => self.expression(0)?,
                 });
-                if !self.is_sign(",") {
+                if !self.is_symbol(",") {
                     break;
                 }
                 self.next();
@@ -266,81 +272,85 @@ impl Parser<'_> {
         }
         let end = self.expect(")", open)?;
         self.depth -= 1;
-        let at = at.to(end);
-        if list.len() < *least || list.len() > *most {
-            let given = list.len();
-            let wanted = if least == most { least.to_string() } else { format!("{least} to {most}") };
-            return Err(Wrong::new(
-                at,
-                format!("{word} takes {wanted} argument{}, not {given}", if *most == 1 { "" } else { "s" }),
+
+        let span = span.to(end);
+        if args.len() < *min_args || args.len() > *max_args {
+            let given = args.len();
+            let expected = if min_args == max_args { min_args.to_string() } else { format!("{min_args} to {max_args}") };
+            return Err(Diagnostic::new(
+                span,
+                format!("{word} takes {expected} argument{}, not {given}", if *max_args == 1 { "" } else { "s" }),
             )
-            .hint(format!("write {usage}")));
+            .hint(format!("usage: {usage}")));
         }
-        self.make(Node::Call(*function, list), at)
+        self.new_node(Node::Call(*function, args), span)
     }
 
-    /// A name that is the whole argument, and no word of the language itself.
+    /// Consumes a name that forms the entire argument and is not a keyword.
     fn label(&mut self) -> Option<(Name, Span)> {
         let Token::Name(name) = self.peek() else { return None };
-        let own = matches!(name.word(), Some("true" | "false" | "and" | "or" | "in" | "not"));
-        let ends = matches!(self.list.get(self.at + 1), Some((Token::Sign(")"), _)));
+        let is_keyword = matches!(name.as_word(), Some("true" | "false" | "and" | "or" | "in" | "not"));
+        let is_last = matches!(self.tokens.get(self.pos + 1), Some((Token::Symbol(")"), _)));
         let name = name.clone();
-        (ends && !own).then(|| (name, self.next().1))
+        (is_last && !is_keyword).then(|| (name, self.next().1))
     }
 
-    /// The list behind `in`.
-    fn literals(&mut self) -> Result<(Vec<Ast>, Span), Wrong> {
+    /// Parses the list after `in`.
+    fn literals(&mut self) -> Result<(Vec<Ast>, Span), Diagnostic> {
         let open = self.span();
-        if !self.is_sign("(") {
-            return Err(self.misplaced().hint("a list stands in brackets: zone in (\"a\", \"b\")"));
+        if !self.is_symbol("(") {
+            return Err(self.unexpected_token().hint("put the list in parentheses: zone in (\"a\", \"b\")"));
         }
-        self.deeper(1)?;
+
+        self.descend(1)?;
         self.next();
-        let mut list = Vec::new();
+        let mut items = Vec::new();
         loop {
-            let item = self.signed()?;
+            let item = self.unary()?;
             let literal = match &item.node {
-                Node::Minus(inner) => matches!(inner.node, Node::Number(..)),
+                Node::Neg(inner) => matches!(inner.node, Node::Number(..)),
                 node => matches!(node, Node::Number(..) | Node::Text(_)),
             };
             if !literal {
-                let wrong = Wrong::new(item.at, "lists hold numbers and texts only");
+                let error = Diagnostic::new(item.span, "lists can contain only numbers and strings");
                 return Err(match &item.node {
-                    Node::Name(n) => wrong.hint(format!("is it a text? Write \"{}\"", n.full())),
-                    _ => wrong,
+                    Node::Name(n) => error.hint(format!("put strings in quotes: \"{}\"", n.full())),
+                    _ => error,
                 });
             }
-            list.push(item);
-            if !self.is_sign(",") {
+            items.push(item);
+            if !self.is_symbol(",") {
                 break;
             }
             self.next();
         }
+
         let end = self.expect(")", open)?;
         self.depth -= 1;
-        Ok((list, end))
+        Ok((items, end))
     }
 
-    /// The present token is not what can stand here.
-    fn misplaced(&self) -> Wrong {
-        let at = self.span();
+    /// Returns the error for an unexpected token at the current position.
+    fn unexpected_token(&self) -> Diagnostic {
+        let span = self.span();
         let operator = self.operator().is_some() || self.is_word("in");
-        // An operator where a value is wanted, or a value where an operator is.
-        let behind_value = self.at > 0
-            && match &self.list[self.at - 1].0 {
-                Token::Sign(s) => *s == ")",
-                Token::Name(n) => !matches!(n.word(), Some("and" | "or" | "in" | "not")),
+        // The previous token determines whether a value or an operator was expected.
+        let after_value = self.pos > 0
+            && match &self.tokens[self.pos - 1].0 {
+                Token::Symbol(s) => *s == ")",
+                Token::Name(n) => !matches!(n.as_word(), Some("and" | "or" | "in" | "not")),
                 _ => true,
             };
+
         match self.peek() {
-            Token::End => Wrong::new(at, "the expression ends too early").hint("a value is missing at the end"),
-            Token::Sign(")") if behind_value => Wrong::new(at, "this bracket was never opened"),
-            Token::Sign(",") => Wrong::new(at, "a comma separates arguments of functions and items of lists only")
-                .hint("conditions are joined with && or ||"),
-            _ if operator && !behind_value => Wrong::new(at, "a value is missing before this"),
-            Token::Sign(_) if behind_value => Wrong::new(at, "an operator is missing before this"),
-            Token::Sign(_) => Wrong::new(at, "a value is missing before this"),
-            _ => Wrong::new(at, "an operator is missing before this").hint("conditions are joined with && or ||"),
+            Token::End => Diagnostic::new(span, "unexpected end of expression").hint("add the missing value"),
+            Token::Symbol(")") if after_value => Diagnostic::new(span, "unmatched closing parenthesis"),
+            Token::Symbol(",") => Diagnostic::new(span, "unexpected comma outside a function call or list")
+                .hint("join conditions with && or ||"),
+            _ if operator && !after_value => Diagnostic::new(span, "expected a value"),
+            Token::Symbol(_) if after_value => Diagnostic::new(span, "expected an operator"),
+            Token::Symbol(_) => Diagnostic::new(span, "expected a value"),
+            _ => Diagnostic::new(span, "expected an operator").hint("join conditions with && or ||"),
         }
     }
 }

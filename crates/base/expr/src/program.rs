@@ -1,14 +1,14 @@
-//! A checked expression, and its evaluation.
+//! Compiled expressions and their evaluator.
 
 use crate::limits::TEXT_STEPS_MAX;
 use crate::text;
 use crate::unit;
-use crate::words::{Nothing, Row, Word};
+use crate::schema::{EmptyRow, Row, Type};
 use std::cell::Cell;
 
-/// Which of a program's operations; kept apart by what they give. Programs have fewer than
-/// [`crate::limits::NODES_MAX`] of them, give or take those that the checker adds.
-pub(crate) type Id = u16;
+/// An index into one of a program's lists. Their length is roughly bounded by
+/// [`crate::limits::NODES_MAX`].
+pub(crate) type OpId = u16;
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) enum Compare {
@@ -17,212 +17,216 @@ pub(crate) enum Compare {
     Greater,
     GreaterEqual,
     Equal,
-    Unequal,
+    NotEqual,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum Number {
+pub(crate) enum NumberOp {
     Constant(f64),
-    /// Which attribute, and what its values are multiplied with.
-    Attribute(Id, f64),
-    Minus(Id),
-    Plus(Id, Id),
-    Less(Id, Id),
-    Times(Id, Id),
-    Over(Id, Id),
-    Min(Id, Id),
-    Max(Id, Id),
-    Abs(Id),
-    Floor(Id),
-    Ceil(Id),
-    Round(Id),
-    Sqrt(Id),
-    Log2(Id),
-    If(Id, Id, Id),
-    Default(Id, Id),
+    /// The index of an input and the factor that converts it to base units.
+    Metric(OpId, f64),
+    Neg(OpId),
+    Add(OpId, OpId),
+    Sub(OpId, OpId),
+    Mul(OpId, OpId),
+    Div(OpId, OpId),
+    Min(OpId, OpId),
+    Max(OpId, OpId),
+    Abs(OpId),
+    Floor(OpId),
+    Ceil(OpId),
+    Round(OpId),
+    Sqrt(OpId),
+    Log2(OpId),
+    If(OpId, OpId, OpId),
+    Default(OpId, OpId),
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum Truth {
+pub(crate) enum BoolOp {
     Constant(bool),
-    Attribute(Id),
-    Not(Id),
-    And(Id, Id),
-    Or(Id, Id),
-    Compare(Compare, Id, Id),
-    Same(Id, Id),
-    InNumbers(Id, Box<[f64]>),
-    TextEqual(Id, Id),
-    InTexts(Id, Box<[Box<str>]>),
-    Like(Id, Box<str>),
-    Contains(Id, Id),
-    StartsWith(Id, Id),
-    EndsWith(Id, Id),
-    VersionAtLeast(Id, Box<str>),
-    KnownNumber(Id),
-    KnownText(Id),
-    KnownCondition(Id),
-    If(Id, Id, Id),
-    Default(Id, Id),
+    Metric(OpId),
+    Not(OpId),
+    And(OpId, OpId),
+    Or(OpId, OpId),
+    Compare(Compare, OpId, OpId),
+    BoolEqual(OpId, OpId),
+    InNumbers(OpId, Box<[f64]>),
+    TextEqual(OpId, OpId),
+    InTexts(OpId, Box<[Box<str>]>),
+    Like(OpId, Box<str>),
+    Contains(OpId, OpId),
+    StartsWith(OpId, OpId),
+    EndsWith(OpId, OpId),
+    VersionAtLeast(OpId, Box<str>),
+    KnownNumber(OpId),
+    KnownText(OpId),
+    KnownBool(OpId),
+    If(OpId, OpId, OpId),
+    Default(OpId, OpId),
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum Text {
+pub(crate) enum TextOp {
     Constant(Box<str>),
-    Attribute(Id),
-    If(Id, Id, Id),
-    Default(Id, Id),
+    Metric(OpId),
+    If(OpId, OpId, OpId),
+    Default(OpId, OpId),
 }
 
-/// An attribute that a program uses.
+/// A metric that a program reads.
 #[derive(Clone, Debug)]
-pub(crate) struct Used<K> {
+pub(crate) struct Input<K> {
     pub(crate) key: K,
     pub(crate) name: Box<str>,
-    pub(crate) word: Word,
+    pub(crate) ty: Type,
 }
 
-/// Operations by what they give, each after its operands. Nothing loops, so an evaluation takes each at most once.
+/// A compiled expression, with one list of operations per result type.
+///
+/// Operations follow their operands, and an evaluation runs each at most once.
 #[derive(Clone, Debug)]
 pub(crate) struct Program<K> {
-    pub(crate) used: Vec<Used<K>>,
-    pub(crate) numbers: Vec<Number>,
-    pub(crate) truths: Vec<Truth>,
-    pub(crate) texts: Vec<Text>,
+    pub(crate) inputs: Vec<Input<K>>,
+    pub(crate) numbers: Vec<NumberOp>,
+    pub(crate) bools: Vec<BoolOp>,
+    pub(crate) texts: Vec<TextOp>,
 }
 
 impl<K> Program<K> {
     pub(crate) fn new() -> Self {
-        Program { used: Vec::new(), numbers: Vec::new(), truths: Vec::new(), texts: Vec::new() }
+        Program { inputs: Vec::new(), numbers: Vec::new(), bools: Vec::new(), texts: Vec::new() }
     }
 
-    pub(crate) fn number<R: Row<K>>(&self, id: Id, row: &R) -> Option<f64> {
-        Some(self.run(row).number(id)).filter(|n| n.is_finite())
+    pub(crate) fn number<R: Row<K>>(&self, id: OpId, row: &R) -> Option<f64> {
+        Some(self.evaluator(row).number(id)).filter(|n| n.is_finite())
     }
 
-    pub(crate) fn truth<R: Row<K>>(&self, id: Id, row: &R) -> Option<bool> {
-        self.run(row).truth(id)
+    pub(crate) fn boolean<R: Row<K>>(&self, id: OpId, row: &R) -> Option<bool> {
+        self.evaluator(row).boolean(id)
     }
 
-    /// The value of a constant.
-    pub(crate) fn constant_number(&self, id: Id) -> Option<f64> {
+    /// Returns the value of a numeric operation if it is constant.
+    pub(crate) fn constant_number(&self, id: OpId) -> Option<f64> {
         match self.numbers[usize::from(id)] {
-            Number::Constant(n) => Some(n),
+            NumberOp::Constant(n) => Some(n),
             _ => None,
         }
     }
 
-    /// The value of a constant.
-    pub(crate) fn constant_truth(&self, id: Id) -> Option<bool> {
-        match self.truths[usize::from(id)] {
-            Truth::Constant(t) => Some(t),
+    /// Returns the value of a boolean operation if it is constant.
+    pub(crate) fn constant_bool(&self, id: OpId) -> Option<bool> {
+        match self.bools[usize::from(id)] {
+            BoolOp::Constant(t) => Some(t),
             _ => None,
         }
     }
 
-    /// What an operation on constants gives.
-    pub(crate) fn fold(&self, id: Id) -> Option<f64> {
-        self.number(id, &Nothing)
+    /// Evaluates an operation whose operands are all constant.
+    pub(crate) fn fold(&self, id: OpId) -> Option<f64> {
+        self.number(id, &EmptyRow)
     }
 
-    fn run<'a, R>(&'a self, row: &'a R) -> Run<'a, K, R> {
-        Run { program: self, row, fuel: Cell::new(TEXT_STEPS_MAX) }
+    fn evaluator<'a, R>(&'a self, row: &'a R) -> Evaluator<'a, K, R> {
+        Evaluator { program: self, row, fuel: Cell::new(TEXT_STEPS_MAX) }
     }
 
-    /// Each attribute used, once, with its value as people read it.
+    /// Returns the name and formatted value of each input.
     pub(crate) fn values<R: Row<K>>(&self, row: &R) -> Vec<(&str, Option<String>)> {
-        let show = |u: &Used<K>| match u.word {
-            Word::Number(unit) => row.number(&u.key).filter(|n| n.is_finite()).map(|n| unit::show(n, unit)),
-            Word::Text | Word::Choice(_) => row.text(&u.key).map(|t| format!("{t:?}")),
-            Word::Truth => row.truth(&u.key).map(|t| t.to_string()),
+        let display = |input: &Input<K>| match input.ty {
+            Type::Number(unit) => row.number(&input.key).filter(|n| n.is_finite()).map(|n| unit::format_value(n, unit)),
+            Type::Text | Type::Choice(_) => row.text(&input.key).map(|t| format!("{t:?}")),
+            Type::Bool => row.boolean(&input.key).map(|t| t.to_string()),
         };
-        self.used.iter().map(|u| (&*u.name, show(u))).collect()
+        self.inputs.iter().map(|input| (&*input.name, display(input))).collect()
     }
 }
 
-/// One evaluation. A number that is not known is a NaN inside: arithmetic then needs no branch, and every comparison asks.
-struct Run<'a, K, R> {
+/// The state of one evaluation. Unknown numbers are NaN internally, so only comparisons need to
+/// check for them.
+struct Evaluator<'a, K, R> {
     program: &'a Program<K>,
     row: &'a R,
     fuel: Cell<u32>,
 }
 
-impl<'a, K, R: Row<K>> Run<'a, K, R> {
-    fn number(&self, id: Id) -> f64 {
+impl<'a, K, R: Row<K>> Evaluator<'a, K, R> {
+    fn number(&self, id: OpId) -> f64 {
         let n = match &self.program.numbers[usize::from(id)] {
-            Number::Constant(n) => return *n,
-            Number::Attribute(a, scale) => self.row.number(&self.program.used[usize::from(*a)].key).unwrap_or(f64::NAN) * scale,
-            Number::Minus(a) => -self.number(*a),
-            Number::Plus(a, b) => self.number(*a) + self.number(*b),
-            Number::Less(a, b) => self.number(*a) - self.number(*b),
-            Number::Times(a, b) => self.number(*a) * self.number(*b),
-            Number::Over(a, b) => self.number(*a) / self.number(*b),
-            // Not f64::min, for which a NaN is no value at all: the smaller of something and something unknown is unknown.
-            Number::Min(a, b) => {
+            NumberOp::Constant(n) => return *n,
+            NumberOp::Metric(a, scale) => self.row.number(&self.program.inputs[usize::from(*a)].key).unwrap_or(f64::NAN) * scale,
+            NumberOp::Neg(a) => -self.number(*a),
+            NumberOp::Add(a, b) => self.number(*a) + self.number(*b),
+            NumberOp::Sub(a, b) => self.number(*a) - self.number(*b),
+            NumberOp::Mul(a, b) => self.number(*a) * self.number(*b),
+            NumberOp::Div(a, b) => self.number(*a) / self.number(*b),
+            // `f64::min` ignores NaN, but an unknown operand must give an unknown result.
+            NumberOp::Min(a, b) => {
                 let (a, b) = (self.number(*a), self.number(*b));
                 if a < b || a.is_nan() { a } else { b }
             }
-            Number::Max(a, b) => {
+            NumberOp::Max(a, b) => {
                 let (a, b) = (self.number(*a), self.number(*b));
                 if a > b || a.is_nan() { a } else { b }
             }
-            Number::Abs(a) => self.number(*a).abs(),
-            Number::Floor(a) => self.number(*a).floor(),
-            Number::Ceil(a) => self.number(*a).ceil(),
-            Number::Round(a) => self.number(*a).round(),
-            Number::Sqrt(a) => self.number(*a).sqrt(),
-            Number::Log2(a) => self.number(*a).log2(),
-            Number::If(c, a, b) => match self.truth(*c) {
+            NumberOp::Abs(a) => self.number(*a).abs(),
+            NumberOp::Floor(a) => self.number(*a).floor(),
+            NumberOp::Ceil(a) => self.number(*a).ceil(),
+            NumberOp::Round(a) => self.number(*a).round(),
+            NumberOp::Sqrt(a) => self.number(*a).sqrt(),
+            NumberOp::Log2(a) => self.number(*a).log2(),
+            NumberOp::If(c, a, b) => match self.boolean(*c) {
                 Some(true) => self.number(*a),
                 Some(false) => self.number(*b),
                 None => f64::NAN,
             },
-            Number::Default(a, b) => {
+            NumberOp::Default(a, b) => {
                 let n = self.number(*a);
                 if n.is_nan() { self.number(*b) } else { n }
             }
         };
-        // x / 0, what overflows, and what a row should not have said.
+
+        // Division by zero, overflow and non-finite inputs all become unknown.
         if n.is_finite() { n } else { f64::NAN }
     }
 
-    fn truth(&self, id: Id) -> Option<bool> {
-        match &self.program.truths[usize::from(id)] {
-            Truth::Constant(t) => Some(*t),
-            Truth::Attribute(a) => self.row.truth(&self.program.used[usize::from(*a)].key),
-            Truth::Not(a) => self.truth(*a).map(|t| !t),
-            // Kleene: what one side decides alone, the other need not know.
-            Truth::And(a, b) => match self.truth(*a) {
+    fn boolean(&self, id: OpId) -> Option<bool> {
+        match &self.program.bools[usize::from(id)] {
+            BoolOp::Constant(t) => Some(*t),
+            BoolOp::Metric(a) => self.row.boolean(&self.program.inputs[usize::from(*a)].key),
+            BoolOp::Not(a) => self.boolean(*a).map(|t| !t),
+            // Kleene logic: one operand can decide the result even if the other is unknown.
+            BoolOp::And(a, b) => match self.boolean(*a) {
                 Some(false) => Some(false),
-                Some(true) => self.truth(*b),
-                None => self.truth(*b).filter(|t| !t),
+                Some(true) => self.boolean(*b),
+                None => self.boolean(*b).filter(|t| !t),
             },
-            Truth::Or(a, b) => match self.truth(*a) {
+            BoolOp::Or(a, b) => match self.boolean(*a) {
                 Some(true) => Some(true),
-                Some(false) => self.truth(*b),
-                None => self.truth(*b).filter(|t| *t),
+                Some(false) => self.boolean(*b),
+                None => self.boolean(*b).filter(|t| *t),
             },
-            Truth::Compare(how, a, b) => {
+            BoolOp::Compare(comparison, a, b) => {
                 let (a, b) = (self.number(*a), self.number(*b));
                 if a.is_nan() || b.is_nan() {
                     return None;
                 }
-                Some(match how {
+                Some(match comparison {
                     Compare::Less => a < b,
                     Compare::LessEqual => a <= b,
                     Compare::Greater => a > b,
                     Compare::GreaterEqual => a >= b,
                     Compare::Equal => a == b,
-                    Compare::Unequal => a != b,
+                    Compare::NotEqual => a != b,
                 })
             }
-            Truth::Same(a, b) => Some(self.truth(*a)? == self.truth(*b)?),
-            Truth::InNumbers(a, list) => {
+            BoolOp::BoolEqual(a, b) => Some(self.boolean(*a)? == self.boolean(*b)?),
+            BoolOp::InNumbers(a, list) => {
                 let n = self.number(*a);
                 (!n.is_nan()).then(|| list.contains(&n))
             }
-            Truth::TextEqual(a, b) => text::equal(&self.fuel, self.text(*a)?, self.text(*b)?),
-            Truth::InTexts(a, list) => {
+            BoolOp::TextEqual(a, b) => text::equal(&self.fuel, self.text(*a)?, self.text(*b)?),
+            BoolOp::InTexts(a, list) => {
                 let t = self.text(*a)?;
                 for item in list {
                     if text::equal(&self.fuel, t, item)? {
@@ -231,37 +235,37 @@ impl<'a, K, R: Row<K>> Run<'a, K, R> {
                 }
                 Some(false)
             }
-            Truth::Like(a, pattern) => text::like(&self.fuel, self.text(*a)?, pattern),
-            Truth::Contains(a, b) => text::contains(&self.fuel, self.text(*a)?, self.text(*b)?),
-            Truth::StartsWith(a, b) => text::starts_with(&self.fuel, self.text(*a)?, self.text(*b)?),
-            Truth::EndsWith(a, b) => text::ends_with(&self.fuel, self.text(*a)?, self.text(*b)?),
-            Truth::VersionAtLeast(a, least) => text::version_at_least(&self.fuel, self.text(*a)?, least),
-            Truth::KnownNumber(a) => Some(!self.number(*a).is_nan()),
-            Truth::KnownText(a) => Some(self.text(*a).is_some()),
-            Truth::KnownCondition(a) => Some(self.truth(*a).is_some()),
-            Truth::If(c, a, b) => {
-                if self.truth(*c)? {
-                    self.truth(*a)
+            BoolOp::Like(a, pattern) => text::like(&self.fuel, self.text(*a)?, pattern),
+            BoolOp::Contains(a, b) => text::contains(&self.fuel, self.text(*a)?, self.text(*b)?),
+            BoolOp::StartsWith(a, b) => text::starts_with(&self.fuel, self.text(*a)?, self.text(*b)?),
+            BoolOp::EndsWith(a, b) => text::ends_with(&self.fuel, self.text(*a)?, self.text(*b)?),
+            BoolOp::VersionAtLeast(a, min_version) => text::version_at_least(&self.fuel, self.text(*a)?, min_version),
+            BoolOp::KnownNumber(a) => Some(!self.number(*a).is_nan()),
+            BoolOp::KnownText(a) => Some(self.text(*a).is_some()),
+            BoolOp::KnownBool(a) => Some(self.boolean(*a).is_some()),
+            BoolOp::If(c, a, b) => {
+                if self.boolean(*c)? {
+                    self.boolean(*a)
                 } else {
-                    self.truth(*b)
+                    self.boolean(*b)
                 }
             }
-            Truth::Default(a, b) => self.truth(*a).or_else(|| self.truth(*b)),
+            BoolOp::Default(a, b) => self.boolean(*a).or_else(|| self.boolean(*b)),
         }
     }
 
-    fn text(&self, id: Id) -> Option<&'a str> {
+    fn text(&self, id: OpId) -> Option<&'a str> {
         match &self.program.texts[usize::from(id)] {
-            Text::Constant(t) => Some(t),
-            Text::Attribute(a) => self.row.text(&self.program.used[usize::from(*a)].key),
-            Text::If(c, a, b) => {
-                if self.truth(*c)? {
+            TextOp::Constant(t) => Some(t),
+            TextOp::Metric(a) => self.row.text(&self.program.inputs[usize::from(*a)].key),
+            TextOp::If(c, a, b) => {
+                if self.boolean(*c)? {
                     self.text(*a)
                 } else {
                     self.text(*b)
                 }
             }
-            Text::Default(a, b) => self.text(*a).or_else(|| self.text(*b)),
+            TextOp::Default(a, b) => self.text(*a).or_else(|| self.text(*b)),
         }
     }
 }

@@ -1,44 +1,49 @@
-//! What was meant by a mistyped word.
+//! Spelling suggestions for mistyped names.
 
 use crate::limits::SUGGESTIONS_TRIED_MAX;
-use peermon_model::limits::ATTRIBUTE_NAME_BYTES_MAX;
+use peermon_model::limits::METRIC_NAME_BYTES_MAX;
 
-/// The candidate nearest to `word`, if any is near: a third of the word may be wrong. Of equally near ones the first.
+/// Returns the closest candidate within an edit distance of a third of the length of `word`. The
+/// first candidate wins a tie.
 pub(crate) fn nearest<S: AsRef<str>>(word: &str, candidates: impl IntoIterator<Item = S>) -> Option<S> {
-    if word.len() > ATTRIBUTE_NAME_BYTES_MAX {
+    if word.len() > METRIC_NAME_BYTES_MAX {
         return None;
     }
-    let most = (word.chars().count() / 3).max(1);
+
+    let max_edits = (word.chars().count() / 3).max(1);
     let mut best: Option<(usize, S)> = None;
-    for c in candidates.into_iter().take(SUGGESTIONS_TRIED_MAX) {
-        let far = distance(word, c.as_ref());
-        if far <= most && best.as_ref().is_none_or(|b| far < b.0) {
-            best = Some((far, c));
+    for candidate in candidates.into_iter().take(SUGGESTIONS_TRIED_MAX) {
+        let edits = distance(word, candidate.as_ref());
+        if edits <= max_edits && best.as_ref().is_none_or(|b| edits < b.0) {
+            best = Some((edits, candidate));
         }
     }
     best.map(|b| b.1)
 }
 
-/// Letters to insert, delete, change or swap with their neighbour to make one word of the other (optimal string alignment,
-/// after Damerau, "A technique for computer detection and correction of spelling errors", 1964). Case does not count.
+/// Returns the case-insensitive optimal string alignment distance, which counts insertions,
+/// deletions, substitutions and adjacent transpositions.
+///
+/// See Damerau, "A technique for computer detection and correction of spelling errors" (1964).
 fn distance(a: &str, b: &str) -> usize {
-    let letters = |s: &str| s.chars().take(ATTRIBUTE_NAME_BYTES_MAX).map(|c| c.to_ascii_lowercase()).collect::<Vec<_>>();
+    let letters = |s: &str| s.chars().take(METRIC_NAME_BYTES_MAX).map(|c| c.to_ascii_lowercase()).collect::<Vec<_>>();
     let (a, b) = (letters(a), letters(b));
-    let mut before: Vec<usize> = Vec::new();
-    let mut last: Vec<usize> = (0..=b.len()).collect();
+
+    let mut two_rows_up: Vec<usize> = Vec::new();
+    let mut previous_row: Vec<usize> = (0..=b.len()).collect();
     for i in 1..=a.len() {
         let mut row = vec![i];
         for j in 1..=b.len() {
-            let change = last[j - 1] + usize::from(a[i - 1] != b[j - 1]);
-            let mut far = change.min(last[j] + 1).min(row[j - 1] + 1);
+            let substitution = previous_row[j - 1] + usize::from(a[i - 1] != b[j - 1]);
+            let mut edits = substitution.min(previous_row[j] + 1).min(row[j - 1] + 1);
             if i > 1 && j > 1 && a[i - 1] == b[j - 2] && a[i - 2] == b[j - 1] {
-                far = far.min(before[j - 2] + 1);
+                edits = edits.min(two_rows_up[j - 2] + 1);
             }
-            row.push(far);
+            row.push(edits);
         }
-        before = std::mem::replace(&mut last, row);
+        two_rows_up = std::mem::replace(&mut previous_row, row);
     }
-    last.last().copied().unwrap_or(0)
+    previous_row.last().copied().unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -46,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn distances() {
+    fn distance_counts_edits() {
         let check = |a, b, n| {
             assert_eq!(distance(a, b), n, "{a} {b}");
             assert_eq!(distance(b, a), n, "{b} {a}");
@@ -59,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn the_nearest_is_offered_and_nothing_far() {
+    fn only_close_candidates_are_suggested() {
         let names = ["cpu.busy", "cpu.iowait", "disk.busy"];
         assert_eq!(nearest("cpu.bsy", names), Some("cpu.busy"));
         assert_eq!(nearest("dsk.busy", names), Some("disk.busy"));

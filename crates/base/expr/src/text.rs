@@ -1,15 +1,15 @@
-//! Comparisons of texts, each within a budget of steps. `None` says that it did not suffice.
+//! String comparisons with a step budget. Each returns `None` if the budget runs out.
 
 use std::cmp::Ordering;
 
-/// Steps left to one evaluation.
+/// The steps remaining in an evaluation.
 pub(crate) type Fuel<'a> = &'a std::cell::Cell<u32>;
 
-/// Takes so many steps, if they are there.
+/// Deducts `steps`, or returns `None` if too few remain.
 fn spend(fuel: Fuel<'_>, steps: usize) -> Option<()> {
-    let left = u32::try_from(steps).ok().and_then(|s| fuel.get().checked_sub(s));
-    fuel.set(left.unwrap_or(0));
-    left.map(|_| ())
+    let remaining = u32::try_from(steps).ok().and_then(|s| fuel.get().checked_sub(s));
+    fuel.set(remaining.unwrap_or(0));
+    remaining.map(|_| ())
 }
 
 pub(crate) fn equal(fuel: Fuel<'_>, a: &str, b: &str) -> Option<bool> {
@@ -27,20 +27,23 @@ pub(crate) fn ends_with(fuel: Fuel<'_>, a: &str, b: &str) -> Option<bool> {
     Some(a.ends_with(b))
 }
 
-/// The standard library searches in linear time.
+/// Tests for a substring. The cost is linear, like that of `str::contains`.
 pub(crate) fn contains(fuel: Fuel<'_>, a: &str, b: &str) -> Option<bool> {
     spend(fuel, 1 + a.len() + b.len())?;
     Some(a.contains(b))
 }
 
-/// Whether all of `text` fits `pattern`: `*` is any number of characters, `?` is one. Only the last star is ever tried anew,
-/// which is enough (Kirk Krauss, "Matching Wildcards: An Algorithm", Dr. Dobb's 2008), so it takes text times pattern at most.
+/// Matches all of `text` against a glob in which `*` is any sequence and `?` is one character.
+///
+/// Backtracks only to the last star, so it takes O(text * pattern) steps. See Kirk Krauss,
+/// "Matching Wildcards: An Algorithm", Dr. Dobb's (2008).
 pub(crate) fn like(fuel: Fuel<'_>, text: &str, pattern: &str) -> Option<bool> {
     let (t, p) = (text.as_bytes(), pattern.as_bytes());
     let (mut i, mut j) = (0, 0);
-    // Behind the last star, and where its text begins.
+    // The pattern offset after the last star, and the text offset at which matching resumed.
     let mut star: Option<(usize, usize)> = None;
     let char_end = |i: usize| i + text[i..].chars().next().map_or(1, char::len_utf8);
+
     while i < t.len() {
         spend(fuel, 1)?;
         if j < p.len() && p[j] == b'*' {
@@ -52,27 +55,30 @@ pub(crate) fn like(fuel: Fuel<'_>, text: &str, pattern: &str) -> Option<bool> {
         } else if j < p.len() && p[j] != b'?' && p[j] == t[i] {
             i += 1;
             j += 1;
-        } else if let Some((behind, from)) = star {
+        } else if let Some((after_star, from)) = star {
             let from = char_end(from);
-            star = Some((behind, from));
+            star = Some((after_star, from));
             i = from;
-            j = behind;
+            j = after_star;
         } else {
             return Some(false);
         }
     }
+
     Some(p[j..].iter().all(|c| *c == b'*'))
 }
 
-/// Whether the version in `text` is `least` or later: their numbers are compared from the left, a missing one is 0, and what is
-/// not a number only separates (`6.1.0-18-amd64` is 6, 1, 0, 18, 64). `None` also if the text has no number.
-pub(crate) fn version_at_least(fuel: Fuel<'_>, text: &str, least: &str) -> Option<bool> {
-    spend(fuel, 1 + text.len() + least.len())?;
-    let (mut have, mut want) = (numbers(text).peekable(), numbers(least));
-    have.peek()?;
+/// Returns whether `text` is `min_version` or later, or `None` if it contains no number.
+///
+/// Numbers are compared left to right, and missing ones count as 0. Other characters are
+/// separators: `6.1.0-18-amd64` is 6, 1, 0, 18, 64.
+pub(crate) fn version_at_least(fuel: Fuel<'_>, text: &str, min_version: &str) -> Option<bool> {
+    spend(fuel, 1 + text.len() + min_version.len())?;
+    let (mut actual, mut required) = (numbers(text).peekable(), numbers(min_version));
+    actual.peek()?;
     loop {
-        let Some(w) = want.next() else { return Some(true) };
-        match have.next().unwrap_or(0).cmp(&w) {
+        let Some(w) = required.next() else { return Some(true) };
+        match actual.next().unwrap_or(0).cmp(&w) {
             Ordering::Less => return Some(false),
             Ordering::Greater => return Some(true),
             Ordering::Equal => {}
@@ -80,7 +86,7 @@ pub(crate) fn version_at_least(fuel: Fuel<'_>, text: &str, least: &str) -> Optio
     }
 }
 
-/// The numbers in a text; too large ones count as the largest.
+/// Returns the decimal numbers in `text`, saturating at `u64::MAX`.
 pub(crate) fn numbers(text: &str) -> impl Iterator<Item = u64> + '_ {
     let runs = text.split(|c: char| !c.is_ascii_digit()).filter(|r| !r.is_empty());
     runs.map(|r| r.parse().unwrap_or(u64::MAX))
@@ -92,7 +98,7 @@ mod tests {
     use std::cell::Cell;
 
     #[test]
-    fn patterns() {
+    fn glob_patterns_match() {
         let check = |text: &str, pattern: &str, expected: bool| {
             assert_eq!(like(&Cell::new(10_000), text, pattern), Some(expected), "{text} ~ {pattern}");
         };
@@ -116,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn hostile_patterns_run_out_of_steps() {
+    fn pathological_pattern_exhausts_budget() {
         let fuel = Cell::new(1_000);
         assert_eq!(like(&fuel, &"a".repeat(500), &format!("*{}b", "a".repeat(250))), None);
         assert_eq!(fuel.get(), 0);
@@ -124,9 +130,9 @@ mod tests {
     }
 
     #[test]
-    fn versions() {
-        let check = |text: &str, least: &str, expected: Option<bool>| {
-            assert_eq!(version_at_least(&Cell::new(10_000), text, least), expected, "{text} {least}");
+    fn versions_compare_numerically() {
+        let check = |text: &str, min_version: &str, expected: Option<bool>| {
+            assert_eq!(version_at_least(&Cell::new(10_000), text, min_version), expected, "{text} {min_version}");
         };
         check("6.1.0-18-amd64", "6.1", Some(true));
         check("5.10.0", "6.1", Some(false));

@@ -1,10 +1,11 @@
-//! What numbers are numbers of, and the units that literals are written with.
+//! Dimensions, and the unit suffixes of numeric literals.
 
 use crate::limits::POWER_MAX;
 use peermon_model::Unit;
 use std::fmt;
 
-/// What a number is a number of, as powers of the base units. Shares, counts and plain numbers are alike: all powers 0.
+/// The physical dimension of a number, as exponents of the base units. Ratios and counts are
+/// dimensionless.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Dimension {
     /// Bytes.
@@ -12,19 +13,19 @@ pub struct Dimension {
     /// Seconds.
     time: i8,
     /// Degrees Celsius.
-    heat: i8,
+    temperature: i8,
 }
 
-const fn dimension(data: i8, time: i8, heat: i8) -> Dimension {
-    Dimension { data, time, heat }
+const fn dimension(data: i8, time: i8, temperature: i8) -> Dimension {
+    Dimension { data, time, temperature }
 }
 
 impl Dimension {
-    /// Shares, counts and numbers without a unit.
+    /// Ratios, counts and other dimensionless numbers.
     pub const PLAIN: Dimension = dimension(0, 0, 0);
     /// Bytes.
     pub const BYTES: Dimension = dimension(1, 0, 0);
-    /// Bytes per second; bits per second are the same at an eighth.
+    /// Bytes per second. Bit rates are converted to this.
     pub const BYTES_PER_SECOND: Dimension = dimension(1, -1, 0);
     /// Seconds.
     pub const SECONDS: Dimension = dimension(0, 1, 0);
@@ -33,11 +34,11 @@ impl Dimension {
     /// Degrees Celsius.
     pub const CELSIUS: Dimension = dimension(0, 0, 1);
 
-    /// What a catalogue's unit measures, and what its values are multiplied with to be in base units.
-    pub const fn of(unit: Unit) -> (Dimension, f64) {
+    /// Returns the dimension of `unit` and the factor that converts its values to base units.
+    pub const fn from_unit(unit: Unit) -> (Dimension, f64) {
         match unit {
-            // The language has no words for power and for turns: they are plain numbers there.
-            Unit::Ratio | Unit::Count | Unit::Watts | Unit::TurnsPerMinute | Unit::None => (Dimension::PLAIN, 1.0),
+            // The language has no suffixes for watts or rpm, so they are dimensionless.
+            Unit::Ratio | Unit::Count | Unit::Watts | Unit::Rpm | Unit::None => (Dimension::PLAIN, 1.0),
             Unit::Bytes => (Dimension::BYTES, 1.0),
             Unit::BytesPerSecond => (Dimension::BYTES_PER_SECOND, 1.0),
             Unit::BitsPerSecond => (Dimension::BYTES_PER_SECOND, 0.125),
@@ -47,13 +48,14 @@ impl Dimension {
         }
     }
 
-    /// The dimension of a product, or of a quotient (`sign` -1); `None` if a power is past [`POWER_MAX`].
-    pub(crate) fn times(self, other: Dimension, sign: i8) -> Option<Dimension> {
+    /// Returns the dimension of a product (`sign` 1) or a quotient (`sign` -1), or `None` if an
+    /// exponent exceeds [`POWER_MAX`].
+    pub(crate) fn product(self, other: Dimension, sign: i8) -> Option<Dimension> {
         let sum = |a: i8, b: i8| Some(a + sign * b).filter(|p| p.abs() <= POWER_MAX);
-        Some(dimension(sum(self.data, other.data)?, sum(self.time, other.time)?, sum(self.heat, other.heat)?))
+        Some(dimension(sum(self.data, other.data)?, sum(self.time, other.time)?, sum(self.temperature, other.temperature)?))
     }
 
-    /// A literal's unit that would fit, for advice.
+    /// Returns a typical unit suffix, for use in hints.
     pub(crate) fn example(self) -> Option<&'static str> {
         match self {
             Dimension::BYTES => Some("GiB"),
@@ -70,15 +72,16 @@ impl fmt::Display for Dimension {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
             Dimension::PLAIN => return f.write_str("a number without a unit"),
-            Dimension::BYTES => return f.write_str("in bytes"),
-            Dimension::BYTES_PER_SECOND => return f.write_str("in bytes per second"),
-            Dimension::SECONDS => return f.write_str("a time"),
+            Dimension::BYTES => return f.write_str("a size in bytes"),
+            Dimension::BYTES_PER_SECOND => return f.write_str("a data rate"),
+            Dimension::SECONDS => return f.write_str("a duration"),
             Dimension::PER_SECOND => return f.write_str("a rate per second"),
             Dimension::CELSIUS => return f.write_str("a temperature"),
             _ => {}
         }
-        f.write_str("in")?;
-        for (power, name) in [(self.data, "byte"), (self.time, "second"), (self.heat, "degree")] {
+
+        f.write_str("a value in")?;
+        for (power, name) in [(self.data, "byte"), (self.time, "second"), (self.temperature, "degree")] {
             match power {
                 0 => {}
                 1 => write!(f, " {name}")?,
@@ -89,34 +92,34 @@ impl fmt::Display for Dimension {
     }
 }
 
-/// A unit that literals may have.
+/// A unit suffix of a numeric literal.
 #[derive(PartialEq, Debug)]
-pub(crate) struct UnitWord {
-    /// As it is written.
-    pub(crate) word: &'static str,
-    /// As it is printed.
+pub(crate) struct UnitSuffix {
+    /// The spelling accepted in input.
+    pub(crate) symbol: &'static str,
+    /// The spelling used in output.
     pub(crate) canonical: &'static str,
     pub(crate) scale: f64,
     pub(crate) dimension: Dimension,
 }
 
-const fn unit(word: &'static str, scale: f64, dimension: Dimension) -> UnitWord {
-    UnitWord { word, canonical: word, scale, dimension }
+const fn unit(symbol: &'static str, scale: f64, dimension: Dimension) -> UnitSuffix {
+    UnitSuffix { symbol, canonical: symbol, scale, dimension }
 }
 
-const fn also(word: &'static str, canonical: &'static str, scale: f64, dimension: Dimension) -> UnitWord {
-    UnitWord { word, canonical, scale, dimension }
+const fn alias(symbol: &'static str, canonical: &'static str, scale: f64, dimension: Dimension) -> UnitSuffix {
+    UnitSuffix { symbol, canonical, scale, dimension }
 }
 
 const KI: f64 = 1024.0;
 use Dimension as D;
 
-/// All of them. A letter alone is the power of 1,024 that `free`, `sort`, Slurm and LSF mean by it.
-pub(crate) static UNITS: &[UnitWord] = &[
+/// All suffixes. Single-letter sizes are powers of 1,024, as in `free`, `sort`, Slurm and LSF.
+pub(crate) static UNITS: &[UnitSuffix] = &[
     unit("%", 0.01, D::PLAIN),
     unit("B", 1.0, D::BYTES),
     unit("kB", 1e3, D::BYTES),
-    also("KB", "kB", 1e3, D::BYTES),
+    alias("KB", "kB", 1e3, D::BYTES),
     unit("MB", 1e6, D::BYTES),
     unit("GB", 1e9, D::BYTES),
     unit("TB", 1e12, D::BYTES),
@@ -126,14 +129,14 @@ pub(crate) static UNITS: &[UnitWord] = &[
     unit("GiB", KI * KI * KI, D::BYTES),
     unit("TiB", KI * KI * KI * KI, D::BYTES),
     unit("PiB", KI * KI * KI * KI * KI, D::BYTES),
-    also("K", "KiB", KI, D::BYTES),
-    also("M", "MiB", KI * KI, D::BYTES),
-    also("G", "GiB", KI * KI * KI, D::BYTES),
-    also("T", "TiB", KI * KI * KI * KI, D::BYTES),
-    also("P", "PiB", KI * KI * KI * KI * KI, D::BYTES),
+    alias("K", "KiB", KI, D::BYTES),
+    alias("M", "MiB", KI * KI, D::BYTES),
+    alias("G", "GiB", KI * KI * KI, D::BYTES),
+    alias("T", "TiB", KI * KI * KI * KI, D::BYTES),
+    alias("P", "PiB", KI * KI * KI * KI * KI, D::BYTES),
     unit("B/s", 1.0, D::BYTES_PER_SECOND),
     unit("kB/s", 1e3, D::BYTES_PER_SECOND),
-    also("KB/s", "kB/s", 1e3, D::BYTES_PER_SECOND),
+    alias("KB/s", "kB/s", 1e3, D::BYTES_PER_SECOND),
     unit("MB/s", 1e6, D::BYTES_PER_SECOND),
     unit("GB/s", 1e9, D::BYTES_PER_SECOND),
     unit("KiB/s", KI, D::BYTES_PER_SECOND),
@@ -144,16 +147,16 @@ pub(crate) static UNITS: &[UnitWord] = &[
     unit("Mbit/s", 125e3, D::BYTES_PER_SECOND),
     unit("Gbit/s", 125e6, D::BYTES_PER_SECOND),
     unit("Tbit/s", 125e9, D::BYTES_PER_SECOND),
-    also("bps", "bit/s", 0.125, D::BYTES_PER_SECOND),
-    also("kbps", "kbit/s", 125.0, D::BYTES_PER_SECOND),
-    also("Mbps", "Mbit/s", 125e3, D::BYTES_PER_SECOND),
-    also("Gbps", "Gbit/s", 125e6, D::BYTES_PER_SECOND),
+    alias("bps", "bit/s", 0.125, D::BYTES_PER_SECOND),
+    alias("kbps", "kbit/s", 125.0, D::BYTES_PER_SECOND),
+    alias("Mbps", "Mbit/s", 125e3, D::BYTES_PER_SECOND),
+    alias("Gbps", "Gbit/s", 125e6, D::BYTES_PER_SECOND),
     unit("ns", 1e-9, D::SECONDS),
     unit("us", 1e-6, D::SECONDS),
-    also("µs", "us", 1e-6, D::SECONDS),
+    alias("µs", "us", 1e-6, D::SECONDS),
     unit("ms", 1e-3, D::SECONDS),
     unit("s", 1.0, D::SECONDS),
-    also("sec", "s", 1.0, D::SECONDS),
+    alias("sec", "s", 1.0, D::SECONDS),
     unit("min", 60.0, D::SECONDS),
     unit("h", 3600.0, D::SECONDS),
     unit("d", 86_400.0, D::SECONDS),
@@ -164,30 +167,30 @@ pub(crate) static UNITS: &[UnitWord] = &[
     unit("MHz", 1e6, D::PER_SECOND),
     unit("GHz", 1e9, D::PER_SECOND),
     unit("C", 1.0, D::CELSIUS),
-    also("°C", "C", 1.0, D::CELSIUS),
+    alias("°C", "C", 1.0, D::CELSIUS),
 ];
 
-/// The unit written so, as the entry of its canonical spelling.
-pub(crate) fn find(word: &str) -> Option<&'static UnitWord> {
-    let canonical = UNITS.iter().find(|u| u.word == word)?.canonical;
-    UNITS.iter().find(|u| u.word == canonical)
+/// Returns the canonical entry for a suffix.
+pub(crate) fn find(symbol: &str) -> Option<&'static UnitSuffix> {
+    let canonical = UNITS.iter().find(|u| u.symbol == symbol)?.canonical;
+    UNITS.iter().find(|u| u.symbol == canonical)
 }
 
-/// What may have been meant by a word that is no unit.
-pub(crate) fn meant(word: &str) -> String {
+/// Returns a hint for an unknown suffix.
+pub(crate) fn suggestion(symbol: &str) -> String {
     let ambiguous = [("m", "min (minutes) or M (MiB)"), ("Mb", "MB or Mbit/s"), ("Gb", "GB or Gbit/s"), ("Kb", "kB or kbit/s")];
-    if let Some((_, which)) = ambiguous.iter().find(|(w, _)| *w == word) {
-        return format!("write {which}");
+    if let Some((_, options)) = ambiguous.iter().find(|(w, _)| *w == symbol) {
+        return format!("write {options}");
     }
-    match UNITS.iter().find(|u| u.word.eq_ignore_ascii_case(word)) {
-        Some(u) => format!("write {}", u.word),
-        None => "units are e.g. % KiB MiB GiB MB GB MB/s Gbit/s us ms s min h d /s MHz GHz C".to_string(),
+    match UNITS.iter().find(|u| u.symbol.eq_ignore_ascii_case(symbol)) {
+        Some(u) => format!("write {}", u.symbol),
+        None => "valid units include % KiB MiB GiB MB GB MB/s Gbit/s us ms s min h d /s MHz GHz C".to_string(),
     }
 }
 
-/// A value of a catalogue's unit as people read it.
-pub(crate) fn show(value: f64, unit: Unit) -> String {
-    let steps = |value: f64, base: f64, names: [&str; 5]| {
+/// Formats a value for display.
+pub(crate) fn format_value(value: f64, unit: Unit) -> String {
+    let scaled = |value: f64, base: f64, names: [&str; 5]| {
         let mut v = value;
         let mut i = 0;
         while v.abs() >= base && i + 1 < names.len() {
@@ -198,15 +201,15 @@ pub(crate) fn show(value: f64, unit: Unit) -> String {
     };
     match unit {
         Unit::Ratio => format!("{} %", (value * 1000.0).round() / 10.0),
-        Unit::Bytes => steps(value, KI, ["B", "KiB", "MiB", "GiB", "TiB"]),
-        Unit::BytesPerSecond => steps(value, 1e3, ["B/s", "kB/s", "MB/s", "GB/s", "TB/s"]),
-        Unit::BitsPerSecond => steps(value, 1e3, ["bit/s", "kbit/s", "Mbit/s", "Gbit/s", "Tbit/s"]),
-        Unit::Hertz => steps(value, 1e3, ["Hz", "kHz", "MHz", "GHz", "THz"]),
+        Unit::Bytes => scaled(value, KI, ["B", "KiB", "MiB", "GiB", "TiB"]),
+        Unit::BytesPerSecond => scaled(value, 1e3, ["B/s", "kB/s", "MB/s", "GB/s", "TB/s"]),
+        Unit::BitsPerSecond => scaled(value, 1e3, ["bit/s", "kbit/s", "Mbit/s", "Gbit/s", "Tbit/s"]),
+        Unit::Hertz => scaled(value, 1e3, ["Hz", "kHz", "MHz", "GHz", "THz"]),
         Unit::Seconds => format!("{} s", (value * 1000.0).round() / 1000.0),
         Unit::PerSecond => format!("{} /s", (value * 100.0).round() / 100.0),
         Unit::Celsius => format!("{} °C", (value * 10.0).round() / 10.0),
         Unit::Watts => format!("{} W", (value * 10.0).round() / 10.0),
-        Unit::TurnsPerMinute => format!("{} rpm", value.round()),
+        Unit::Rpm => format!("{} rpm", value.round()),
         Unit::Count | Unit::None => format!("{}", (value * 100.0).round() / 100.0),
     }
 }
@@ -216,11 +219,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_unit_prints_as_one_of_the_same_size() {
+    fn aliases_match_their_canonical_unit() {
         for (i, u) in UNITS.iter().enumerate() {
             let c = find(u.canonical).expect("a canonical unit is in the list");
-            assert_eq!((c.word, c.scale, c.dimension), (u.canonical, u.scale, u.dimension), "{}", u.word);
-            assert!(UNITS[..i].iter().all(|v| v.word != u.word), "{} is there twice", u.word);
+            assert_eq!((c.symbol, c.scale, c.dimension), (u.canonical, u.scale, u.dimension), "{}", u.symbol);
+            assert!(UNITS[..i].iter().all(|v| v.symbol != u.symbol), "duplicate suffix {}", u.symbol);
         }
     }
 
@@ -228,16 +231,16 @@ mod tests {
     fn powers_are_bounded() {
         let mut d = Dimension::BYTES;
         for _ in 1..POWER_MAX {
-            d = d.times(Dimension::BYTES, 1).expect("within the limit");
+            d = d.product(Dimension::BYTES, 1).expect("within the limit");
         }
-        assert_eq!(d.times(Dimension::BYTES, 1), None);
-        assert_eq!(Dimension::BYTES.times(Dimension::SECONDS, -1), Some(Dimension::BYTES_PER_SECOND));
-        assert_eq!(Dimension::BYTES.times(Dimension::BYTES, -1), Some(Dimension::PLAIN));
+        assert_eq!(d.product(Dimension::BYTES, 1), None);
+        assert_eq!(Dimension::BYTES.product(Dimension::SECONDS, -1), Some(Dimension::BYTES_PER_SECOND));
+        assert_eq!(Dimension::BYTES.product(Dimension::BYTES, -1), Some(Dimension::PLAIN));
     }
 
     #[test]
-    fn values_are_shown_for_people() {
-        let check = |value, unit, expected: &str| assert_eq!(show(value, unit), expected);
+    fn values_are_formatted_with_units() {
+        let check = |value, unit, expected: &str| assert_eq!(format_value(value, unit), expected);
         check(0.305, Unit::Ratio, "30.5 %");
         check(6.5 * KI * KI * KI, Unit::Bytes, "6.5 GiB");
         check(25e9, Unit::BitsPerSecond, "25 Gbit/s");

@@ -1,17 +1,17 @@
-//! What docs/expressions.md says is so.
+//! Runs the examples in `docs/expressions.md`.
 
-use peermon_expr::{Compiled, Expression, NodeRow, NodeWords};
+use peermon_expr::{Compiled, Expression, NodeRow, NodeSchema};
 use peermon_model::{
     Facts, Incarnation, Instant, MemberState, NodeEntry, NodeId, Record, Sequence, Snapshot, Value, Vitals, vitals,
 };
 use std::sync::Arc;
 use std::time::Duration;
 
-const PAGE: &str = include_str!("../../../../docs/expressions.md");
+const GUIDE: &str = include_str!("../../../../docs/expressions.md");
 const GIB: f64 = 1024.0 * 1024.0 * 1024.0;
 
-/// The node that the page describes.
-fn table() -> Snapshot {
+/// Returns a snapshot of the example node described in the guide.
+fn example_snapshot() -> Snapshot {
     let mut facts = Facts::default();
     let numbers = [("cpu.threads", 16.0), ("mem.total", 64.0 * GIB), ("swap.total", 0.0)];
     numbers.iter().for_each(|(k, v)| facts.put(k, None, Value::Number(*v)));
@@ -37,14 +37,16 @@ fn table() -> Snapshot {
         notices: Vec::new(),
         facts_dropped: 0,
     };
+
     let mut row = Vitals::default();
-    // All of these survive their quantisers exactly, but for the rate, which becomes 131 MB/s.
+    // These values quantise exactly, except for the rate, which becomes 131 MB/s.
     let values =
         [("cpu.busy", 0.25), ("load.1", 4.0), ("temperature.max", 62.0), ("mem.available", 32.0 * GIB), ("net.rx.rate", 128e6)];
     for (name, value) in values {
         let v = vitals::find(name).expect("a vital");
         row.put(v.slot, v.quantiser.encode(value, record.scale(&v.quantiser)));
     }
+
     let node = NodeEntry {
         record: Arc::new(record),
         state: MemberState::Alive,
@@ -57,7 +59,7 @@ fn table() -> Snapshot {
     };
     Snapshot {
         taken: Instant::from_millis(60_000),
-        edition: 0,
+        generation: 0,
         me: NodeId([0; 32]),
         nodes: vec![node],
         zones: Vec::new(),
@@ -66,58 +68,60 @@ fn table() -> Snapshot {
     }
 }
 
-/// The blocks of the page that are marked so.
-fn blocks(mark: &str) -> Vec<&'static str> {
-    let open = format!("```{mark}\n");
-    PAGE.split(&*open).skip(1).map(|rest| rest.split("\n```").next().expect("split gives one at least")).collect()
+/// Returns the guide's fenced code blocks with this language tag.
+fn code_blocks(language: &str) -> Vec<&'static str> {
+    let open = format!("```{language}\n");
+    GUIDE.split(&*open).skip(1).map(|rest| rest.split("\n```").next().expect("split yields at least one item")).collect()
 }
 
 #[test]
-fn examples_give_what_the_page_says() {
-    let table = table();
-    let row = NodeRow { snapshot: &table, node: &table.nodes[0], now: table.taken + Duration::from_millis(100) };
-    let mut seen = 0;
-    for line in blocks("expr").iter().flat_map(|b| b.lines()) {
-        let (text, said) = line.rsplit_once(" # ").unwrap_or_else(|| panic!("{line}: what does it give?"));
+fn examples_give_documented_results() {
+    let snapshot = example_snapshot();
+    let row = NodeRow { snapshot: &snapshot, node: &snapshot.nodes[0], now: snapshot.taken + Duration::from_millis(100) };
+    let mut count = 0;
+    for line in code_blocks("expr").iter().flat_map(|b| b.lines()) {
+        let (text, expected) = line.rsplit_once(" # ").unwrap_or_else(|| panic!("{line}: missing expected result"));
         let e: Expression = text.trim().parse().unwrap_or_else(|e| panic!("{e}"));
-        let got = match e.compile(&NodeWords::of(&table)).unwrap_or_else(|e| panic!("{e}")) {
-            Compiled::Condition(c) => c.holds(&row).map(|t| t.to_string()),
+        let actual = match e.compile(&NodeSchema::from_snapshot(&snapshot)).unwrap_or_else(|e| panic!("{e}")) {
+            Compiled::Condition(c) => c.evaluate(&row).map(|t| t.to_string()),
             Compiled::Measure(m) => m.value(&row).map(|n| n.to_string()),
         };
-        assert_eq!(got.as_deref().unwrap_or("unknown"), said.trim(), "{line}");
-        // And its canonical form means the same.
+        assert_eq!(actual.as_deref().unwrap_or("unknown"), expected.trim(), "{line}");
+
+        // The canonical form must round-trip.
         assert_eq!(e.to_string().parse::<Expression>().map(|e| e.to_string()), Ok(e.to_string()));
-        seen += 1;
+        count += 1;
     }
-    assert!(seen > 30, "only {seen} examples were found");
+    assert!(count > 30, "only {count} examples were found");
 }
 
 #[test]
-fn mistakes_are_told_as_the_page_says() {
-    let mut seen = 0;
-    for block in blocks("error") {
-        let (text, said) = block.split_once('\n').expect("an expression and its error");
-        let error = text.parse::<Expression>().and_then(|e| e.compile(&NodeWords::new()).map(drop)).expect_err(text);
-        assert_eq!(error.to_string(), said);
-        seen += 1;
+fn errors_match_the_guide() {
+    let mut count = 0;
+    for block in code_blocks("error") {
+        let (text, expected) = block.split_once('\n').expect("an expression and its error");
+        let error = text.parse::<Expression>().and_then(|e| e.compile(&NodeSchema::new()).map(drop)).expect_err(text);
+        assert_eq!(error.to_string(), expected);
+        count += 1;
     }
-    assert!(seen >= 5, "only {seen} mistakes were found");
+    assert!(count >= 5, "only {count} error examples were found");
 }
 
 #[test]
-fn every_attribute_of_the_catalogue_can_be_named() {
-    let words = NodeWords::new();
-    for a in peermon_model::Catalogue::new([]).iter() {
-        let name = a.full_name(Some("x"));
+fn every_metric_and_property_resolves() {
+    let schema = NodeSchema::new();
+    for metric in peermon_model::Registry::new([]).iter() {
+        let name = metric.full_name(Some("x"));
         let text = format!("known({name})");
-        text.parse::<Expression>().and_then(|e| e.condition(&words)).unwrap_or_else(|e| panic!("{e}"));
+        text.parse::<Expression>().and_then(|e| e.condition(&schema)).unwrap_or_else(|e| panic!("{e}"));
     }
+
     for (name, ..) in peermon_expr::NODE_NAMES {
         let c =
-            format!("known({name})").parse::<Expression>().and_then(|e| e.condition(&words)).unwrap_or_else(|e| panic!("{e}"));
-        let table = table();
-        let row = NodeRow { snapshot: &table, node: &table.nodes[0], now: table.taken };
-        assert_eq!(c.holds(&row), Some(true), "{name}");
-        assert!(PAGE.contains(&format!("`{name}`")), "{name} is missing on the page");
+            format!("known({name})").parse::<Expression>().and_then(|e| e.condition(&schema)).unwrap_or_else(|e| panic!("{e}"));
+        let snapshot = example_snapshot();
+        let row = NodeRow { snapshot: &snapshot, node: &snapshot.nodes[0], now: snapshot.taken };
+        assert_eq!(c.evaluate(&row), Some(true), "{name}");
+        assert!(GUIDE.contains(&format!("`{name}`")), "{name} is missing from the guide");
     }
 }

@@ -1,39 +1,40 @@
 use crate::NodeId;
 use std::time::Duration;
 
-/// What a job will take of a node.
+/// The resources that a job needs on a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Amounts {
-    /// Processors.
+pub struct Resources {
+    /// Number of CPUs.
     pub cpus: f64,
     /// Bytes of memory.
     pub mem: f64,
-    /// GPUs.
+    /// Number of GPUs.
     pub gpus: f64,
 }
 
-impl Amounts {
-    /// Whether it is nothing at all.
-    pub fn is_nothing(&self) -> bool {
+impl Resources {
+    /// Returns `true` if no resources are requested.
+    pub fn is_empty(&self) -> bool {
         self.cpus <= 0.0 && self.mem <= 0.0 && self.gpus <= 0.0
     }
 }
 
-/// A claim in a snapshot: somebody chose a node for a job that may not show in its values yet.
+/// A short-lived reservation for a job whose load may not yet show in the node's vitals.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ClaimEntry {
-    /// The node whose user claimed; `None` if it is not in the table: it only listens, or another zone does not tell of it.
+    /// The node that made the claim. `None` if it is not in the table, because it is listen-only or
+    /// its zone does not export it.
     pub by: Option<NodeId>,
-    /// The same as a number that all tables have alike, also those that do not show it.
+    /// A short id of the claiming node. It is the same on all nodes, even where `by` is `None`.
     pub claimant: u32,
-    /// Which of its claims.
+    /// Distinguishes the claims of one claimant.
     pub number: u16,
-    /// The node that is claimed.
+    /// The node on which resources are reserved.
     pub node: NodeId,
-    /// How much of it.
-    pub amounts: Amounts,
-    /// How long before the snapshot it was made or renewed.
+    /// The reserved resources.
+    pub resources: Resources,
+    /// Time from the creation or last renewal of the claim to the snapshot.
     pub age: Duration,
-    /// How long it holds from then.
-    pub lasts: Duration,
+    /// Lifetime, measured from the creation or last renewal.
+    pub ttl: Duration,
 }

@@ -1,6 +1,6 @@
-//! Facts: what rarely changes about a node.
+//! Facts: static host information, such as the CPU model and total memory.
 
-use crate::attribute::{Attribute, Unit};
+use crate::metric::{Metric, Unit};
 use crate::limits;
 use std::fmt;
 use std::sync::Arc;
@@ -8,14 +8,15 @@ use std::sync::Arc;
 /// A fact's value.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Value {
-    /// In base units.
+    /// A number in base units.
     Number(f64),
-    /// At most [`limits::FACT_TEXT_BYTES_MAX`] bytes when it came through [`Value::text`].
+    /// A string. [`Value::text`] limits it to [`limits::FACT_TEXT_BYTES_MAX`] bytes.
     Text(Box<str>),
 }
 
 impl Value {
-    /// A text without control characters, cut to the limit at a character's edge.
+    /// Creates a string value, trimmed, stripped of control characters and truncated to the length
+    /// limit at a character boundary.
     pub fn text(s: &str) -> Value {
         let clean: String = s.trim().chars().filter(|c| !c.is_control()).collect();
         let mut end = clean.len().min(limits::FACT_TEXT_BYTES_MAX);
@@ -25,7 +26,7 @@ impl Value {
         Value::Text(clean[..end].into())
     }
 
-    /// The number, if it is one.
+    /// Returns the number, or `None` for a string.
     pub fn number(&self) -> Option<f64> {
         match self {
             Value::Number(n) => Some(*n),
@@ -43,68 +44,68 @@ impl fmt::Display for Value {
     }
 }
 
-/// A catalogue entry of a fact with its number on the wire.
+/// The definition of a fact.
 #[derive(Debug)]
 pub struct FactKind {
-    /// Number on the wire; never reused.
+    /// Identifier on the wire. Codes are never reused.
     pub code: u8,
-    /// Its catalogue entry.
-    pub attribute: Attribute,
+    /// Name, unit and description.
+    pub metric: Metric,
 }
 
 const fn fact(code: u8, name: &'static str, unit: Unit, help: &'static str) -> FactKind {
-    FactKind { code, attribute: Attribute::fact(name, unit, help) }
+    FactKind { code, metric: Metric::fact(name, unit, help) }
 }
 
-/// All facts, the most important first: a record that would be too long loses the last ones.
+/// All facts, most important first. An oversized record drops facts from the end.
 pub static FACTS: &[FactKind] = &[
-    fact(1, "host.name", Unit::None, "The machine's own host name."),
-    fact(2, "cpu.threads", Unit::Count, "Processors the kernel schedules on."),
-    fact(3, "cpu.cores", Unit::Count, "Physical processor cores."),
-    fact(4, "cpu.sockets", Unit::Count, "Processor packages."),
-    fact(5, "mem.total", Unit::Bytes, "Memory the kernel manages."),
-    fact(6, "swap.total", Unit::Bytes, "Swap space."),
-    fact(7, "cpu.model", Unit::None, "The processor's name."),
-    fact(8, "os.name", Unit::None, "The operating system's name and version."),
-    fact(9, "os.kernel", Unit::None, "The kernel's release."),
-    fact(10, "os.arch", Unit::None, "The machine's architecture."),
-    fact(11, "host.virtualisation", Unit::None, "The hypervisor or container it runs in; none on bare metal."),
-    fact(12, "boot.time", Unit::Seconds, "When it booted, in Unix seconds by its own clock."),
-    fact(13, "source", Unit::None, "Where its values come from, if not from the machine itself: replay NAME."),
-    fact(14, "peermon.version", Unit::None, "The version of its daemon."),
-    fact(17, "api.port", Unit::None, "The TCP port of its HTTP API, if it listens on all addresses."),
-    fact(15, "gpu.count", Unit::Count, "GPUs it has."),
-    fact(16, "gpu.mem.total", Unit::Bytes, "Memory of all its GPUs together."),
-    fact(18, "gpu.model", Unit::None, "The GPUs' name; several if they differ."),
-    fact(20, "label.{}", Unit::None, "A label its administrator gave it."),
-    fact(30, "nic.{}.speed", Unit::BitsPerSecond, "A network interface's speed."),
-    fact(31, "nic.{}.driver", Unit::None, "A network interface's driver and its version."),
-    fact(32, "nic.{}.firmware", Unit::None, "A network interface's firmware version."),
-    fact(33, "nic.{}.mtu", Unit::Bytes, "A network interface's MTU."),
-    fact(34, "nic.{}.duplex", Unit::None, "A network interface's duplex mode."),
-    fact(40, "tcp.congestion", Unit::None, "TCP's default congestion control."),
-    fact(41, "tcp.rmem", Unit::None, "TCP receive buffer: least, default, most, in bytes."),
-    fact(42, "tcp.wmem", Unit::None, "TCP send buffer: least, default, most, in bytes."),
-    fact(43, "tcp.rmem_max", Unit::Bytes, "Largest receive buffer a program may ask for."),
-    fact(44, "tcp.wmem_max", Unit::Bytes, "Largest send buffer a program may ask for."),
-    fact(45, "tcp.qdisc", Unit::None, "The default queueing discipline."),
-    fact(46, "tcp.options", Unit::None, "Which of window scaling, timestamps, SACK and MTU probing are on."),
-    fact(50, "host.addresses", Unit::None, "All addresses of its interfaces but loopback, v4 before v6."),
+    fact(1, "host.name", Unit::None, "Host name."),
+    fact(2, "cpu.threads", Unit::Count, "Number of logical CPUs."),
+    fact(3, "cpu.cores", Unit::Count, "Number of physical CPU cores."),
+    fact(4, "cpu.sockets", Unit::Count, "Number of CPU sockets."),
+    fact(5, "mem.total", Unit::Bytes, "Total usable memory."),
+    fact(6, "swap.total", Unit::Bytes, "Total swap space."),
+    fact(7, "cpu.model", Unit::None, "CPU model name."),
+    fact(8, "os.name", Unit::None, "Operating system name and version."),
+    fact(9, "os.kernel", Unit::None, "Kernel release."),
+    fact(10, "os.arch", Unit::None, "CPU architecture."),
+    fact(11, "host.virtualisation", Unit::None, "Hypervisor or container type, or none on bare metal."),
+    fact(12, "boot.time", Unit::Seconds, "Boot time in Unix seconds, by the node's clock."),
+    fact(13, "source", Unit::None, "Origin of the values if they are not measured on the host, such as replay NAME."),
+    fact(14, "peermon.version", Unit::None, "Daemon version."),
+    fact(17, "api.port", Unit::None, "TCP port of the HTTP API, if it listens on all addresses."),
+    fact(15, "gpu.count", Unit::Count, "Number of GPUs."),
+    fact(16, "gpu.mem.total", Unit::Bytes, "Total memory of all GPUs."),
+    fact(18, "gpu.model", Unit::None, "GPU model names."),
+    fact(20, "label.{}", Unit::None, "Label set by the administrator."),
+    fact(30, "nic.{}.speed", Unit::BitsPerSecond, "Link speed of the network interface."),
+    fact(31, "nic.{}.driver", Unit::None, "Driver name and version of the network interface."),
+    fact(32, "nic.{}.firmware", Unit::None, "Firmware version of the network interface."),
+    fact(33, "nic.{}.mtu", Unit::Bytes, "MTU of the network interface."),
+    fact(34, "nic.{}.duplex", Unit::None, "Duplex mode of the network interface."),
+    fact(40, "tcp.congestion", Unit::None, "Default TCP congestion control algorithm."),
+    fact(41, "tcp.rmem", Unit::None, "Minimum, default and maximum TCP receive buffer size in bytes."),
+    fact(42, "tcp.wmem", Unit::None, "Minimum, default and maximum TCP send buffer size in bytes."),
+    fact(43, "tcp.rmem_max", Unit::Bytes, "Largest receive buffer that a program can request."),
+    fact(44, "tcp.wmem_max", Unit::Bytes, "Largest send buffer that a program can request."),
+    fact(45, "tcp.qdisc", Unit::None, "Default queueing discipline."),
+    fact(46, "tcp.options", Unit::None, "Enabled TCP features among window scaling, timestamps, SACK and MTU probing."),
+    fact(50, "host.addresses", Unit::None, "All non-loopback IP addresses, IPv4 first."),
 ];
 
-/// The fact with this attribute name or pattern.
+/// Returns the fact definition with this name or name pattern.
 pub fn find(name: &str) -> Option<&'static FactKind> {
-    FACTS.iter().find(|f| f.attribute.name == name)
+    FACTS.iter().find(|f| f.metric.name == name)
 }
 
-/// One fact of one node.
+/// A fact published by a node.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Fact {
-    /// Which fact.
+    /// The definition.
     pub kind: &'static FactKind,
-    /// Whose, where a node has several: an interface's name, a label's key.
+    /// The instance, such as an interface name or a label key.
     pub instance: Option<Box<str>>,
-    /// Its value.
+    /// The value.
     pub value: Value,
 }
 
@@ -114,60 +115,61 @@ impl PartialEq for FactKind {
     }
 }
 
-/// A node's facts, in the catalogue's order.
+/// A node's facts, in the order of [`FACTS`].
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Facts {
-    /// Most are the same on many machines, and are held once for all of them.
+    /// Reference-counted because many nodes have identical facts.
     list: Vec<Arc<Fact>>,
 }
 
 impl Facts {
-    /// Adds a fact, or replaces the one of the same name.
+    /// Adds a fact, replacing any with the same name and instance.
     ///
     /// # Panics
-    /// If `pattern` is not in [`FACTS`]: a mistake in the program.
+    ///
+    /// Panics if `pattern` is not in [`FACTS`].
     pub fn put(&mut self, pattern: &str, instance: Option<&str>, value: Value) {
-        let kind = find(pattern).expect("a fact's pattern is in the catalogue");
+        let kind = find(pattern).expect("pattern should be listed in FACTS");
         self.insert(Fact { kind, instance: instance.map(Into::into), value });
     }
 
-    /// Adds a fact, or replaces the one of the same name.
+    /// Adds a fact, replacing any with the same name and instance.
     pub fn insert(&mut self, fact: impl Into<Arc<Fact>>) {
         let fact = fact.into();
-        let place = |k: &FactKind| FACTS.iter().position(|f| f.code == k.code);
-        let key = (place(fact.kind), &fact.instance);
-        match self.list.binary_search_by(|f| (place(f.kind), &f.instance).cmp(&key)) {
+        let position = |k: &FactKind| FACTS.iter().position(|f| f.code == k.code);
+        let key = (position(fact.kind), &fact.instance);
+        match self.list.binary_search_by(|f| (position(f.kind), &f.instance).cmp(&key)) {
             Ok(i) => self.list[i] = fact,
             Err(i) => self.list.insert(i, fact),
         }
     }
 
-    /// All facts, the most important first.
+    /// Returns all facts, most important first.
     pub fn iter(&self) -> impl Iterator<Item = &Fact> {
         self.list.iter().map(Arc::as_ref)
     }
 
-    /// How many there are.
+    /// Returns the number of facts.
     pub fn len(&self) -> usize {
         self.list.len()
     }
 
-    /// Whether there are none.
+    /// Returns `true` if there are no facts.
     pub fn is_empty(&self) -> bool {
         self.list.is_empty()
     }
 
-    /// The value of a fact without an instance.
+    /// Returns the value of a fact that has no instance.
     pub fn value(&self, name: &str) -> Option<&Value> {
-        self.list.iter().find(|f| f.instance.is_none() && f.kind.attribute.name == name).map(|f| &f.value)
+        self.list.iter().find(|f| f.instance.is_none() && f.kind.metric.name == name).map(|f| &f.value)
     }
 
-    /// The value of a numeric fact without an instance.
+    /// Returns the value of a numeric fact that has no instance.
     pub fn number(&self, name: &str) -> Option<f64> {
         self.value(name)?.number()
     }
 
-    /// A label's value.
+    /// Returns the value of the label `key`.
     pub fn label(&self, key: &str) -> Option<&str> {
         self.list.iter().find(|f| f.kind.code == 20 && f.instance.as_deref() == Some(key)).and_then(|f| match &f.value {
             Value::Text(t) => Some(&**t),
@@ -181,14 +183,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn facts_keep_their_order_and_replace() {
+    fn put_sorts_and_replaces_facts() {
         let mut f = Facts::default();
         f.put("mem.total", None, Value::Number(1.0));
         f.put("host.name", None, Value::text("a"));
         f.put("nic.{}.mtu", Some("eth1"), Value::Number(1500.0));
         f.put("nic.{}.mtu", Some("eth0"), Value::Number(1500.0));
         f.put("host.name", None, Value::text("b"));
-        let names: Vec<_> = f.iter().map(|f| f.kind.attribute.full_name(f.instance.as_deref()).into_owned()).collect();
+
+        let names: Vec<_> = f.iter().map(|f| f.kind.metric.full_name(f.instance.as_deref()).into_owned()).collect();
         assert_eq!(names, ["host.name", "mem.total", "nic.eth0.mtu", "nic.eth1.mtu"]);
         assert_eq!(f.value("host.name"), Some(&Value::text("b")));
     }
@@ -196,13 +199,13 @@ mod tests {
     #[test]
     fn codes_are_unique() {
         for (i, a) in FACTS.iter().enumerate() {
-            assert!(FACTS[..i].iter().all(|b| b.code != a.code && b.attribute.name != a.attribute.name), "{}", a.attribute.name);
+            assert!(FACTS[..i].iter().all(|b| b.code != a.code && b.metric.name != a.metric.name), "{}", a.metric.name);
         }
     }
 
     #[test]
-    fn texts_are_cut_at_a_character() {
-        let Value::Text(t) = Value::text(&"é".repeat(100)) else { panic!("a text") };
+    fn text_is_truncated_at_char_boundary() {
+        let Value::Text(t) = Value::text(&"é".repeat(100)) else { panic!("expected a string") };
         assert_eq!(t.len(), limits::FACT_TEXT_BYTES_MAX);
         assert_eq!(Value::text(" a\u{1}b\n"), Value::Text("ab".into()));
     }

@@ -2,20 +2,21 @@ use crate::limits;
 use std::fmt;
 use std::str::FromStr;
 
-/// A node's identity: the public half of its Ed25519 key. Names are labels and may collide; this does not.
+/// A node's unique identity: its Ed25519 public key. Unlike names, ids do not collide.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub [u8; 32]);
 
 impl NodeId {
-    /// The short handle used inside the protocol: the first 8 bytes of the key (a uniformly distributed value already, so
-    /// hashing it again would add nothing).
+    /// Returns the short id used by the gossip protocol.
+    ///
+    /// This is the first 8 bytes of the key, which are already uniformly distributed.
     pub fn nid(&self) -> u64 {
         let mut b = [0; 8];
         b.copy_from_slice(&self.0[..8]);
         u64::from_le_bytes(b)
     }
 
-    /// The first 8 hexadecimal digits, for people.
+    /// Returns the first 8 hexadecimal digits, for display.
     pub fn short(&self) -> String {
         self.to_string()[..8].to_string()
     }
@@ -33,26 +34,27 @@ impl fmt::Debug for NodeId {
     }
 }
 
-/// Why a text is not a node id.
+/// The error returned when a string is not a valid [`NodeId`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ParseNodeId;
+pub struct ParseNodeIdError;
 
-impl fmt::Display for ParseNodeId {
+impl fmt::Display for ParseNodeIdError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a node id is 64 hexadecimal digits")
+        f.write_str("invalid node id: expected 64 hexadecimal digits")
     }
 }
-impl std::error::Error for ParseNodeId {}
+impl std::error::Error for ParseNodeIdError {}
 
 impl FromStr for NodeId {
-    type Err = ParseNodeId;
-    fn from_str(s: &str) -> Result<Self, ParseNodeId> {
+    type Err = ParseNodeIdError;
+    fn from_str(s: &str) -> Result<Self, ParseNodeIdError> {
         let digits: Vec<u8> =
-            s.bytes().map(|c| (c as char).to_digit(16).map(|d| d as u8)).collect::<Option<_>>().ok_or(ParseNodeId)?;
+            s.bytes().map(|c| (c as char).to_digit(16).map(|d| d as u8)).collect::<Option<_>>().ok_or(ParseNodeIdError)?;
         let (pairs, rest) = digits.as_chunks::<2>();
         if !rest.is_empty() || pairs.len() != 32 {
-            return Err(ParseNodeId);
+            return Err(ParseNodeIdError);
         }
+
         let mut id = [0; 32];
         for (out, [hi, lo]) in id.iter_mut().zip(pairs) {
             *out = hi << 4 | lo;
@@ -61,7 +63,8 @@ impl FromStr for NodeId {
     }
 }
 
-/// Which life of a node: it grows at every start, so that a restarted node outranks what is still told of its former life.
+/// An incarnation number, as in SWIM. It increases at every start, so that new records supersede
+/// those of the previous run.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Incarnation(pub u32);
 
@@ -71,53 +74,56 @@ impl fmt::Display for Incarnation {
     }
 }
 
-/// A node's label: 1 to 63 bytes of letters and digits of any script, dots, dashes and underscores, with no dot or dash at its beginning.
+/// A node name: 1 to 63 bytes of Unicode letters and digits, dots, dashes and underscores. It must
+/// not start with a dot or a dash.
 ///
-/// Names come from other machines and go into command lines, inventories and node sets: no sign in them may mean anything there.
+/// Names received from peers end up in command lines, inventories and node sets, so characters that
+/// are special there are rejected.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeName(Box<str>);
 
 impl NodeName {
-    /// The label as text.
+    /// Returns the name as a string slice.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-/// Why a text is not a node name.
+/// The error returned when a string is not a valid [`NodeName`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ParseNodeName {
-    given: String,
+pub struct ParseNodeNameError {
+    input: String,
     reason: &'static str,
 }
 
-impl ParseNodeName {
-    /// As what kind of name the text fails.
-    pub(crate) fn tell(&self, f: &mut fmt::Formatter<'_>, kind: &str) -> fmt::Result {
-        write!(f, "{:?} is not a {kind} name: {}", self.given, self.reason)
+impl ParseNodeNameError {
+    /// Formats the error for a `kind` of name: "node" or "zone".
+    pub(crate) fn fmt_as(&self, f: &mut fmt::Formatter<'_>, kind: &str) -> fmt::Result {
+        write!(f, "{:?} is not a {kind} name: {}", self.input, self.reason)
     }
 }
 
-impl fmt::Display for ParseNodeName {
+impl fmt::Display for ParseNodeNameError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.tell(f, "node")
+        self.fmt_as(f, "node")
     }
 }
-impl std::error::Error for ParseNodeName {}
+impl std::error::Error for ParseNodeNameError {}
 
 impl FromStr for NodeName {
-    type Err = ParseNodeName;
-    fn from_str(s: &str) -> Result<Self, ParseNodeName> {
-        let bad = |reason| Err(ParseNodeName { given: s.chars().take(80).collect(), reason });
+    type Err = ParseNodeNameError;
+    fn from_str(s: &str) -> Result<Self, ParseNodeNameError> {
+        let invalid = |reason| Err(ParseNodeNameError { input: s.chars().take(80).collect(), reason });
         if s.is_empty() {
-            return bad("it is empty");
+            return invalid("it is empty");
         }
         if s.len() > limits::NAME_BYTES_MAX {
-            return bad("it is longer than 63 bytes");
+            return invalid("it is longer than 63 bytes");
         }
         if !s.chars().all(|c| c.is_alphanumeric() || matches!(c, '.' | '-' | '_')) || s.starts_with(['.', '-']) {
-            return bad("it may hold letters, digits, dots, dashes and underscores only, and no dot or dash at its beginning");
+            return invalid("use only letters, digits, dots, dashes and underscores, and do not start with a dot or a dash");
         }
+
         Ok(NodeName(s.into()))
     }
 }
@@ -139,21 +145,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_round_trip_and_reject_other_text() {
+    fn id_round_trips_and_rejects_invalid_input() {
         let id = NodeId(std::array::from_fn(|i| i as u8 * 7));
         assert_eq!(id.to_string().parse(), Ok(id));
         for bad in ["", "00", "zz", &"0".repeat(63), &"0".repeat(65), "é", &"é".repeat(32)] {
-            assert_eq!(bad.parse::<NodeId>(), Err(ParseNodeId), "{bad}");
+            assert_eq!(bad.parse::<NodeId>(), Err(ParseNodeIdError), "{bad}");
         }
     }
 
     #[test]
-    fn names_are_labels_without_traps() {
+    fn name_rejects_special_characters() {
         for good in ["a", "node-01.lab", "größe", &"x".repeat(63)] {
             assert_eq!(good.parse::<NodeName>().expect(good).as_str(), good);
         }
-        let wicked = ["-oProxyCommand=x", "$(x)", "{{x}}", "a;b", "a|b", "a[1-2]", "a@b", "a!b", "a=b", "..", "-"];
-        for bad in ["", "a b", "a/b", "a\nb", "\"", "a,b", &"x".repeat(64)].into_iter().chain(wicked) {
+
+        let injections = ["-oProxyCommand=x", "$(x)", "{{x}}", "a;b", "a|b", "a[1-2]", "a@b", "a!b", "a=b", "..", "-"];
+        for bad in ["", "a b", "a/b", "a\nb", "\"", "a,b", &"x".repeat(64)].into_iter().chain(injections) {
             assert!(bad.parse::<NodeName>().is_err(), "{bad:?}");
         }
     }

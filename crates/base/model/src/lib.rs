@@ -1,7 +1,6 @@
-//! The words every other part of peermon speaks: nodes, attributes, values, records, the table and its snapshots.
+//! Data types shared by all peermon crates: nodes, metrics, samples, records and snapshots.
 //!
-//! What it is not: it does no input or output, reads no clock and knows no wire format. Faces, cores and adapters share
-//! these types and nothing else.
+//! This crate does no I/O, reads no clock and defines no packet formats.
 //!
 //! ```
 //! use peermon_model::{Instant, vitals};
@@ -15,7 +14,7 @@
 //! assert_eq!((start + Duration::from_millis(1500)) - start, Duration::from_millis(1500));
 //! ```
 
-pub mod attribute;
+pub mod metric;
 mod claim;
 pub mod facts;
 mod id;
@@ -31,17 +30,17 @@ mod usage;
 pub mod vitals;
 mod zone;
 
-pub use attribute::{Attribute, Catalogue, Kind, Prometheus, Unit};
-pub use claim::{Amounts, ClaimEntry};
+pub use metric::{Metric, Registry, Kind, Prometheus, Unit};
+pub use claim::{Resources, ClaimEntry};
 pub use facts::{Fact, Facts, Value};
-pub use id::{Incarnation, NodeId, NodeName, ParseNodeId, ParseNodeName};
-pub use prefix::{AllowList, IpPrefix, ParsePrefix};
-pub use probe::{Outcome, ProbeResult, Severity, Why};
+pub use id::{Incarnation, NodeId, NodeName, ParseNodeIdError, ParseNodeNameError};
+pub use prefix::{AllowList, IpPrefix, ParsePrefixError};
+pub use probe::{Outcome, ProbeResult, Severity, PeerFault};
 pub use quantity::Quantiser;
 pub use record::{CustomVital, Notice, Record, Sequence};
 pub use sample::{CollectorReport, Sample, Samples};
 pub use snapshot::{MemberState, NodeEntry, Snapshot};
 pub use time::Instant;
-pub use usage::{GpuUse, ProcessUse, Usage, UserUse};
+pub use usage::{GpuUsage, ProcessUsage, Usage, UserUsage};
 pub use vitals::{Slot, Vital, Vitals};
-pub use zone::{ParseZoneName, ZoneEntry, ZoneName, ZoneSummary};
+pub use zone::{ParseZoneNameError, ZoneEntry, ZoneName, ZoneSummary};

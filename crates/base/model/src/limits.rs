@@ -1,37 +1,39 @@
-//! Every limit of the shared types, by name, with its reason.
+//! Size limits of the shared types.
 
-/// Bytes of a node name: a DNS label's length, since names are used as such.
+/// Maximum length of a node name. Names are used as DNS labels.
 pub const NAME_BYTES_MAX: usize = 63;
-/// Bytes of one encoded, signed record: it must fit one datagram on every path that carries IPv6 (1,280 bytes).
+/// Maximum size of an encoded, signed record. It must fit in one datagram at the minimum IPv6 MTU
+/// of 1,280 bytes.
 pub const RECORD_BYTES_MAX: usize = 1_100;
-/// Bytes of one text fact; longer ones are cut. CPU models and kernel versions fit.
+/// Maximum length of a string fact, enough for CPU models and kernel versions. Longer strings are
+/// truncated.
 pub const FACT_TEXT_BYTES_MAX: usize = 96;
-/// Addresses a record carries: two families, two networks.
+/// Maximum addresses per record: IPv4 and IPv6 on two networks.
 pub const ADDRESSES_MAX: usize = 4;
-/// Custom vitals of one node: the row's last mask byte has 8 bits.
+/// Maximum custom vitals per node: one per bit of the row's last mask byte.
 pub const CUSTOM_VITALS_MAX: usize = 8;
-/// Notices of people and programs that a record carries.
+/// Maximum user notices per record.
 pub const NOTICES_MAX: usize = 4;
-/// Findings of self-probes that a record carries besides: the worst ones.
+/// Maximum self-probe findings per record, in addition to user notices. The most severe are kept.
 pub const FINDINGS_MAX: usize = 4;
-/// Bytes of a notice's text.
+/// Maximum length of a notice's text.
 pub const NOTICE_TEXT_BYTES_MAX: usize = 80;
-/// Bytes of an attribute's full name.
-pub const ATTRIBUTE_NAME_BYTES_MAX: usize = 64;
-/// Labels (`key=value`) of one node.
+/// Maximum length of a full metric name.
+pub const METRIC_NAME_BYTES_MAX: usize = 64;
+/// Maximum labels (`key=value`) per node.
 pub const LABELS_MAX: usize = 8;
-/// Members a table holds at most, unless configured otherwise: twice the flat scale the protocol was tried at.
+/// Default limit on members in the table: twice the largest single zone that was tested.
 pub const MEMBERS_MAX: usize = 20_000;
-/// Nodes in all zones up to which zones tell each other of every one, unless configured otherwise: beyond it, what other zones'
-/// rows cost shows.
+/// Default cluster size up to which zones export all their nodes. Above it, inter-zone traffic
+/// becomes significant.
 pub const MEMBERS_FULL: usize = 5_000;
-/// Nodes of a zone that pass its rows to other zones: one may fail, and a second one while it is being replaced.
+/// Relays per zone. Three tolerate a second failure while the first is being replaced.
 pub const RELAYS: usize = 3;
-/// Seconds that a claim holds at most unless it is renewed: by then a job shows in the node's own values.
+/// Maximum lifetime of a claim without renewal. By then the job shows in the node's vitals.
 pub const CLAIM_SECONDS_MAX: u64 = 600;
-/// Claims of one node that hold at a time: the nodes of a large parallel job, twice.
-pub const CLAIMS_OF_ONE_MAX: usize = 512;
-/// Claims in a table: 50 bytes each, and all are told over every new link, 20 bytes each.
+/// Maximum active claims per claimant, enough for two large parallel jobs.
+pub const CLAIMS_PER_NODE_MAX: usize = 512;
+/// Maximum claims in the table. Each takes 50 bytes of memory and 20 bytes on every new link.
 pub const CLAIMS_MAX: usize = 4_096;
-/// Zones a table knows at most: each costs a summary of some 40 bytes now and then.
+/// Maximum zones in the table. Each periodically sends a summary of about 40 bytes.
 pub const ZONES_MAX: usize = 1_000;

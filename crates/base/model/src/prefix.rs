@@ -10,18 +10,19 @@ pub struct IpPrefix {
     v4: bool,
 }
 
-/// Why a text is not an address prefix.
+/// The error returned when a string is not a valid [`IpPrefix`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ParsePrefix(String);
+pub struct ParsePrefixError(String);
 
-impl fmt::Display for ParsePrefix {
+impl fmt::Display for ParsePrefixError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} is not an address prefix; write for example 10.0.0.0/8 or fd00::/8", self.0)
+        write!(f, "{:?} is not an address prefix; expected a value such as 10.0.0.0/8 or fd00::/8", self.0)
     }
 }
-impl std::error::Error for ParsePrefix {}
+impl std::error::Error for ParsePrefixError {}
 
-fn bits_of(ip: IpAddr) -> (u128, bool) {
+/// Returns the left-aligned address bits and whether the address is IPv4.
+fn to_bits(ip: IpAddr) -> (u128, bool) {
     match ip.to_canonical() {
         IpAddr::V4(a) => (u128::from(u32::from(a)) << 96, true),
         IpAddr::V6(a) => (u128::from(a), false),
@@ -33,26 +34,27 @@ fn mask(len: u8) -> u128 {
 }
 
 impl IpPrefix {
-    /// Whether the address lies in the prefix. IPv4-mapped IPv6 addresses count as IPv4.
+    /// Returns `true` if the prefix contains `ip`. IPv4-mapped IPv6 addresses count as IPv4.
     pub fn contains(&self, ip: IpAddr) -> bool {
-        let (bits, v4) = bits_of(ip);
+        let (bits, v4) = to_bits(ip);
         v4 == self.v4 && (bits ^ self.bits) & mask(self.len) == 0
     }
 }
 
 impl FromStr for IpPrefix {
-    type Err = ParsePrefix;
-    fn from_str(s: &str) -> Result<Self, ParsePrefix> {
-        let bad = || ParsePrefix(s.chars().take(80).collect());
+    type Err = ParsePrefixError;
+    fn from_str(s: &str) -> Result<Self, ParsePrefixError> {
+        let invalid = || ParsePrefixError(s.chars().take(80).collect());
         let (ip, len) = match s.split_once('/') {
-            Some((ip, len)) => (ip, Some(len.parse::<u8>().map_err(|_| bad())?)),
+            Some((ip, len)) => (ip, Some(len.parse::<u8>().map_err(|_| invalid())?)),
             None => (s, None),
         };
-        let (bits, v4) = bits_of(ip.parse().map_err(|_| bad())?);
-        let most = if v4 { 32 } else { 128 };
-        let len = len.unwrap_or(most);
-        if len > most {
-            return Err(bad());
+        let (bits, v4) = to_bits(ip.parse().map_err(|_| invalid())?);
+
+        let max_len = if v4 { 32 } else { 128 };
+        let len = len.unwrap_or(max_len);
+        if len > max_len {
+            return Err(invalid());
         }
         Ok(IpPrefix { bits: bits & mask(len), len, v4 })
     }
@@ -65,12 +67,12 @@ impl fmt::Display for IpPrefix {
     }
 }
 
-/// Prefixes that packets may come from and records may name. Empty: everything is allowed.
+/// The prefixes allowed as packet sources and as addresses in records. An empty list allows all.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct AllowList(pub Vec<IpPrefix>);
 
 impl AllowList {
-    /// Whether the address is allowed.
+    /// Returns `true` if `ip` is allowed.
     pub fn allows(&self, ip: IpAddr) -> bool {
         self.0.is_empty() || self.0.iter().any(|p| p.contains(ip))
     }
@@ -81,8 +83,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn prefixes_contain_what_they_should() {
-        for (prefix, ip, yes) in [
+    fn prefix_parses_and_matches_addresses() {
+        for (prefix, ip, expected) in [
             ("10.0.0.0/8", "10.255.0.1", true),
             ("10.0.0.0/8", "11.0.0.1", false),
             ("10.1.2.3", "10.1.2.3", true),
@@ -93,8 +95,9 @@ mod tests {
             ("fd00::/8", "fd12::1", true),
             ("::/0", "fe80::1", true),
         ] {
-            assert_eq!(prefix.parse::<IpPrefix>().expect(prefix).contains(ip.parse().expect(ip)), yes, "{prefix} {ip}");
+            assert_eq!(prefix.parse::<IpPrefix>().expect(prefix).contains(ip.parse().expect(ip)), expected, "{prefix} {ip}");
         }
+
         for bad in ["", "10.0.0.0/33", "::/129", "ten", "10.0.0.0/", "10.0.0.0/-1"] {
             assert!(bad.parse::<IpPrefix>().is_err(), "{bad}");
         }

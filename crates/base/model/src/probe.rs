@@ -1,22 +1,22 @@
-//! What a self-probe says of this host.
+//! Results of self-probes and peer probes.
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What became of one try of a probe.
+/// The outcome of a probe attempt.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Outcome {
-    /// As it should be.
+    /// The probe succeeded in time.
     Good,
-    /// It worked, or may yet, but not in good time.
+    /// The probe was slow, or is overdue and still running.
     Late,
-    /// It did not work.
+    /// The probe failed.
     Failed,
 }
 
 impl Outcome {
-    /// Its name in JSON and on screens.
+    /// Returns the name used in JSON and for display.
     pub const fn name(self) -> &'static str {
         match self {
             Outcome::Good => "good",
@@ -32,20 +32,20 @@ impl fmt::Display for Outcome {
     }
 }
 
-/// How bad it is for a job on the node that a probe fails.
+/// The effect of a failing probe on job placement.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Severity {
-    /// The node can be used, but others are better.
-    Weak,
-    /// The node must not be offered.
+    /// The node is usable, but healthy nodes are preferred.
+    Degraded,
+    /// The node is not eligible for jobs.
     Avoid,
 }
 
 impl Severity {
-    /// Its name in JSON and on screens.
+    /// Returns the name used in JSON and for display.
     pub const fn name(self) -> &'static str {
         match self {
-            Severity::Weak => "weak",
+            Severity::Degraded => "degraded",
             Severity::Avoid => "avoid",
         }
     }
@@ -57,68 +57,68 @@ impl fmt::Display for Severity {
     }
 }
 
-/// One try of one probe.
+/// The result of a probe attempt.
 #[derive(Clone, PartialEq, Debug)]
 pub struct ProbeResult {
-    /// Which probe.
+    /// The probe's name.
     pub probe: &'static str,
-    /// Which mount, server...; `None` if the probe has one value a host.
+    /// The target, such as a mount point or a server. `None` for host-wide probes.
     pub instance: Option<Arc<str>>,
-    /// What became of it.
+    /// The outcome.
     pub outcome: Outcome,
-    /// How bad that is, unless it is good.
+    /// The severity of a late or failed outcome.
     pub severity: Severity,
-    /// How long it took so far.
-    pub took: Duration,
-    /// What is wrong, in words that name the thing; empty if it is good. Without numbers that change from try to try, since
-    /// each change is told to everybody.
-    pub words: Box<str>,
+    /// Time taken so far.
+    pub elapsed: Duration,
+    /// A description of the problem, or empty on success. It must not contain values that vary
+    /// between attempts, because every change is gossiped to all nodes.
+    pub message: Box<str>,
 }
 
-/// Why a node avoids a peer.
+/// The reason the local node avoids a peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Why {
-    /// Its last probe had no answer within 3 s.
+pub enum PeerFault {
+    /// The last probe got no response within 3 s.
     Missed,
-    /// It answers again, but too few in a row so far.
+    /// The peer responds again, but not yet to enough consecutive probes.
     Recovering,
-    /// Packets to it are lost.
+    /// Packet loss to the peer is too high.
     Loss,
-    /// No socket could be made to fetch from it: this node's own fault.
+    /// The local node could not create a socket for the HTTP probe.
     Socket,
-    /// Its name could not be resolved.
+    /// The peer's name could not be resolved.
     Resolve,
-    /// Its API port could not be connected to.
+    /// The connection to the peer's API port failed.
     Connect,
-    /// It accepted the connection but sent no answer, or a wrong one.
+    /// The peer accepted the connection but sent no valid response.
     Data,
 }
 
-impl Why {
-    /// Its name in JSON.
+impl PeerFault {
+    /// Returns the name used in JSON.
     pub const fn name(self) -> &'static str {
         match self {
-            Why::Missed => "missed",
-            Why::Recovering => "recovering",
-            Why::Loss => "loss",
-            Why::Socket => "socket",
-            Why::Resolve => "resolve",
-            Why::Connect => "connect",
-            Why::Data => "data",
+            PeerFault::Missed => "missed",
+            PeerFault::Recovering => "recovering",
+            PeerFault::Loss => "loss",
+            PeerFault::Socket => "socket",
+            PeerFault::Resolve => "resolve",
+            PeerFault::Connect => "connect",
+            PeerFault::Data => "data",
         }
     }
 }
 
-impl fmt::Display for Why {
+impl fmt::Display for PeerFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Why::Missed => "it did not answer this node's last probe",
-            Why::Recovering => "it missed probes of this node lately",
-            Why::Loss => "packets from this node to it are lost",
-            Why::Socket => "no socket was left here to fetch from it",
-            Why::Resolve => "its name cannot be resolved here",
-            Why::Connect => "its API port does not accept connections from here",
-            Why::Data => "its API port accepts connections but does not answer",
+            PeerFault::Missed => "no response to the last probe",
+            PeerFault::Recovering => "recovering after missed probes",
+            PeerFault::Loss => "packet loss from this node",
+            PeerFault::Socket => "cannot create a local socket for the HTTP probe",
+            PeerFault::Resolve => "cannot resolve its name",
+            PeerFault::Connect => "cannot connect to its API port",
+            PeerFault::Data => "its API port accepts connections but does not respond",
         })
     }
 }

@@ -5,87 +5,88 @@ use crate::{Unit, Vitals, ZoneName, vitals};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// Which version of a node's record within one incarnation.
+/// The version of a node's record within one incarnation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Sequence(pub u32);
 
-/// A vital that a node's own configuration added to its row.
+/// A vital defined in a node's configuration.
 #[derive(Clone, PartialEq, Debug)]
 pub struct CustomVital {
-    /// Full attribute name, e.g. `disk.sda.busy`.
+    /// Full metric name, e.g. `disk.sda.busy`.
     pub name: Box<str>,
     /// Base unit.
     pub unit: Unit,
-    /// How it becomes a byte ([`Quantiser::ShareOf`] is not used here).
+    /// The encoding. Custom vitals do not use [`Quantiser::FractionOf`].
     pub quantiser: Quantiser,
 }
 
-/// A short message a node shows to everybody.
+/// A short message that a node publishes to the cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Notice {
-    /// What it is about, e.g. `maintenance`. What begins with [`Notice::HEALTH`] is what a self-probe found.
+    /// The subject, e.g. `maintenance`. Self-probe findings start with [`Notice::HEALTH`].
     pub topic: Box<str>,
     /// The message.
     pub text: Box<str>,
-    /// Seconds on the cluster's clock when it was first shown.
+    /// Time of first publication, in seconds on the cluster clock.
     pub since: u32,
 }
 
 impl Notice {
-    /// How topics of what self-probes found begin; the probe's name follows.
+    /// The topic prefix of self-probe findings. The probe's name follows it.
     pub const HEALTH: &str = "health.";
 
-    /// A message that is shown from now on: the node puts the time.
+    /// Creates a notice. The node sets `since` when it publishes the notice.
     pub fn new(topic: impl Into<Box<str>>, text: impl Into<Box<str>>) -> Self {
         Notice { topic: topic.into(), text: text.into(), since: 0 }
     }
 }
 
-/// What a node publishes to all and signs: who it is, where it is reached, its facts and notices. Its vitals travel apart,
-/// every period, as a row.
+/// A node's signed description of itself: identity, addresses, facts and notices.
+///
+/// Vitals are sent separately, as one row per period.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Record {
-    /// Whose.
+    /// The node's id.
     pub id: NodeId,
-    /// Which life of the node.
+    /// The node's incarnation.
     pub incarnation: Incarnation,
-    /// Which version within that life.
+    /// The version of the record within the incarnation.
     pub sequence: Sequence,
-    /// Chosen at random at every start: with it, every pair of nodes has keys of its own that no former life had.
+    /// A random value chosen at startup, so that session keys are never reused after a restart.
     pub salt: [u8; 16],
-    /// The node's label.
+    /// The node's name.
     pub name: NodeName,
-    /// The zone it belongs to.
+    /// The node's zone.
     pub zone: ZoneName,
-    /// Where it receives datagrams, best first.
+    /// Gossip addresses, in order of preference.
     pub addresses: Vec<SocketAddr>,
-    /// How often it publishes its row if it may spend what that costs.
+    /// The configured time between rows. The budget can lengthen it.
     pub period: Duration,
-    /// Bytes a second it may send to keep the table; 0: no limit.
+    /// Gossip bandwidth limit in bytes per second, or 0 for no limit.
     pub budget: u32,
-    /// It has said that it leaves.
+    /// Whether the node has left the cluster gracefully.
     pub left: bool,
-    /// It listens and serves but is not a member to choose or to show.
+    /// Whether the node only observes. Such nodes are excluded from listings and placement.
     pub listen_only: bool,
-    /// The newest cluster key it holds.
+    /// The number of the newest cluster key that the node holds.
     pub key_held: u8,
-    /// What rarely changes.
+    /// Static host information.
     pub facts: Facts,
-    /// Vitals of its own, in slot order from [`vitals::FIRST_CUSTOM`].
+    /// Custom vitals, in slot order starting at [`vitals::FIRST_CUSTOM`].
     pub custom: Vec<CustomVital>,
-    /// Messages to everybody.
+    /// Published notices.
     pub notices: Vec<Notice>,
-    /// Facts that did not fit.
+    /// The number of facts omitted to fit the size limit.
     pub facts_dropped: u8,
 }
 
 impl Record {
-    /// The rank among records of one node: the higher one is newer.
+    /// Returns a key that orders the records of one node. Higher is newer.
     pub fn rank(&self) -> (Incarnation, Sequence) {
         (self.incarnation, self.sequence)
     }
 
-    /// The value of a vital in base units, by attribute name; `None` if the node does not have it.
+    /// Returns the named vital in base units, or `None` if the node does not report it.
     pub fn vital(&self, row: &Vitals, name: &str) -> Option<f64> {
         if let Some(v) = vitals::find(name) {
             return v.quantiser.decode(row.code(v.slot), self.scale(&v.quantiser));
@@ -94,11 +95,11 @@ impl Record {
         self.custom[i].quantiser.decode(row.code(vitals::Slot::custom(i)?), None)
     }
 
-    /// All vitals the node has, with name, unit and value in base units, in slot order.
+    /// Returns the name, unit and value of each vital that the node reports, in slot order.
     pub fn vitals<'a>(&'a self, row: &'a Vitals) -> impl Iterator<Item = (&'a str, Unit, f64)> + 'a {
         let builtin = vitals::VITALS.iter().filter_map(|v| {
             let value = v.quantiser.decode(row.code(v.slot), self.scale(&v.quantiser))?;
-            Some((&*v.attribute.name, v.attribute.unit, value))
+            Some((&*v.metric.name, v.metric.unit, value))
         });
         let custom = self.custom.iter().enumerate().filter_map(|(i, c)| {
             let value = c.quantiser.decode(row.code(vitals::Slot::custom(i)?), None)?;
@@ -107,10 +108,10 @@ impl Record {
         builtin.chain(custom)
     }
 
-    /// The fact a quantiser scales by.
+    /// Returns the value of the fact by which `q` scales, if any.
     pub fn scale(&self, q: &Quantiser) -> Option<f64> {
         match q {
-            Quantiser::ShareOf(fact) => self.facts.number(fact),
+            Quantiser::FractionOf(fact) => self.facts.number(fact),
             _ => None,
         }
     }

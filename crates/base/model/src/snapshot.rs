@@ -1,25 +1,25 @@
-use crate::{ClaimEntry, Instant, NodeId, Record, Vitals, Why, ZoneEntry};
+use crate::{ClaimEntry, Instant, NodeId, Record, Vitals, PeerFault, ZoneEntry};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How membership sees a node.
+/// The membership state of a node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum MemberState {
-    /// It publishes.
+    /// The node is publishing rows.
     Alive,
-    /// It was silent in one period; its neighbours ask it.
+    /// The node missed one period and its neighbours are probing it.
     Suspect,
-    /// It was silent for two periods and answers nobody.
+    /// The node missed two periods and does not respond to probes.
     Down,
-    /// It said that it leaves.
+    /// The node left gracefully.
     Left,
-    /// Its zone is cut off: what is shown is what was last heard.
+    /// The node's zone is unreachable, so its values are the last ones received.
     Stale,
 }
 
 impl MemberState {
-    /// The state's name in JSON and on screens.
+    /// Returns the name used in JSON and for display.
     pub const fn name(self) -> &'static str {
         match self {
             MemberState::Alive => "alive",
@@ -40,69 +40,71 @@ impl fmt::Display for MemberState {
 /// One node in a snapshot.
 #[derive(Clone, Debug)]
 pub struct NodeEntry {
-    /// What it published and signed.
+    /// The node's signed record.
     pub record: Arc<Record>,
-    /// How membership sees it.
+    /// The membership state.
     pub state: MemberState,
-    /// Its latest row.
+    /// The latest row.
     pub vitals: Vitals,
-    /// How often its row is expected here.
+    /// The expected time between rows, as received by the local node.
     pub period: Duration,
-    /// How old the row was when the snapshot was taken; `None` if no row has come yet.
+    /// Age of the row when the snapshot was taken. `None` until the first row arrives.
     pub age: Option<Duration>,
-    /// How long it had been in its state when the snapshot was taken.
+    /// Time spent in the current state when the snapshot was taken.
     pub in_state: Duration,
-    /// It has been down or gone so long that it is not shown unless asked for.
+    /// Whether the node has been down or departed for so long that listings omit it by default.
     pub hidden: bool,
-    /// Why the node that holds this table avoids it.
-    pub avoided: Option<Why>,
+    /// The reason the local node avoids this node, if it does.
+    pub avoided: Option<PeerFault>,
 }
 
-/// The table at a moment: immutable, shared with every reader.
+/// An immutable copy of the node table, shared by all readers.
 #[derive(Clone, Debug)]
 pub struct Snapshot {
-    /// When it was taken, on this machine's clock.
+    /// Time of the snapshot on the local clock.
     pub taken: Instant,
-    /// The node that holds this table.
+    /// The id of the local node.
     pub me: NodeId,
-    /// All nodes, in order of id, this one among them (unless it only listens).
+    /// All nodes, sorted by id. Includes the local node unless it is listen-only.
     pub nodes: Vec<NodeEntry>,
-    /// Snapshots of one edition have the same records: what was worked out from those alone still holds. 0: not known.
-    pub edition: u64,
-    /// All zones, this node's first, then by name.
+    /// A counter that changes when any record changes, for use as a cache key. 0 means unknown.
+    pub generation: u64,
+    /// All zones: the local one first, then sorted by name.
     pub zones: Vec<ZoneEntry>,
-    /// What is claimed of nodes in this table, in order of who claimed and number.
+    /// Claims on nodes in the table, sorted by claimant and number.
     pub claims: Vec<ClaimEntry>,
-    /// The cluster's clock when it was taken.
+    /// Time of the snapshot on the cluster clock.
     pub clock: Duration,
 }
 
 impl Snapshot {
-    /// A table without nodes.
+    /// Creates a snapshot with no nodes.
     pub fn empty(me: NodeId) -> Self {
         Snapshot {
             taken: Instant::ZERO,
             me,
             nodes: Vec::new(),
-            edition: 0,
+            generation: 0,
             zones: Vec::new(),
             claims: Vec::new(),
             clock: Duration::ZERO,
         }
     }
 
-    /// The node with this id.
+    /// Returns the node with this id.
     pub fn node(&self, id: &NodeId) -> Option<&NodeEntry> {
         self.nodes.binary_search_by(|n| n.record.id.cmp(id)).ok().map(|i| &self.nodes[i])
     }
 
-    /// How old a node's row is now.
+    /// Returns the age of a node's row at `now`.
     pub fn age(&self, node: &NodeEntry, now: Instant) -> Option<Duration> {
         node.age.map(|a| a + (now - self.taken))
     }
 
-    /// The nodes a person asks for with `text`: an exact name, an exact id, or the start (4 digits or more) of an id.
-    /// More than one is possible, since names may collide.
+    /// Returns the nodes named `text` or, failing that, those whose id starts with `text` (at least
+    /// 4 digits).
+    ///
+    /// Names are not unique, so several nodes can match.
     pub fn matching<'a>(&'a self, text: &str) -> Vec<&'a NodeEntry> {
         let lower = text.to_ascii_lowercase();
         let hex = lower.len() >= 4 && lower.bytes().all(|b| b.is_ascii_hexdigit());

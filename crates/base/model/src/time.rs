@@ -2,56 +2,57 @@ use std::fmt;
 use std::ops::{Add, AddAssign, Sub};
 use std::time::Duration;
 
-/// A moment on one machine's own clock: nanoseconds since some start, never compared across machines.
+/// A point on the local monotonic clock, in nanoseconds since an arbitrary epoch.
 ///
-/// Cores take it as an argument, so that tests and the simulator begin at zero and move time themselves.
+/// Instants from different hosts are not comparable. Sans-IO code takes the time as an argument, so
+/// that tests and the simulator can control it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Instant(u64);
 
 impl Instant {
-    /// The start of time.
+    /// The epoch.
     pub const ZERO: Instant = Instant(0);
-    /// Later than every moment that happens.
+    /// A deadline that is never reached.
     pub const NEVER: Instant = Instant(u64::MAX);
 
-    /// The moment `nanos` nanoseconds after the start.
+    /// Creates an instant from nanoseconds since the epoch.
     pub const fn from_nanos(nanos: u64) -> Self {
         Instant(nanos)
     }
 
-    /// The moment `micros` microseconds after the start.
+    /// Creates an instant from microseconds since the epoch.
     pub const fn from_micros(micros: u64) -> Self {
         Instant(micros.saturating_mul(1000))
     }
 
-    /// The moment `millis` milliseconds after the start.
+    /// Creates an instant from milliseconds since the epoch.
     pub const fn from_millis(millis: u64) -> Self {
         Instant(millis.saturating_mul(1_000_000))
     }
 
-    /// Nanoseconds since the start.
+    /// Returns nanoseconds since the epoch.
     pub const fn as_nanos(self) -> u64 {
         self.0
     }
 
-    /// Whole microseconds since the start.
+    /// Returns whole microseconds since the epoch.
     pub const fn as_micros(self) -> u64 {
         self.0 / 1000
     }
 
-    /// Seconds since the start.
+    /// Returns seconds since the epoch.
     pub fn as_secs_f64(self) -> f64 {
         self.0 as f64 / 1e9
     }
 
-    /// Time since `earlier`, zero if `earlier` is later.
+    /// Returns the time elapsed since `earlier`, saturating at zero.
     pub const fn since(self, earlier: Instant) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 
-    /// The moment `back` before this one, the start of time at the earliest.
-    pub const fn before(self, back: Duration) -> Instant {
-        Instant(self.0.saturating_sub(nanos(back)))
+    /// Subtracts `duration`, saturating at the epoch.
+    pub const fn before(self, duration: Duration) -> Instant {
+        Instant(self.0.saturating_sub(nanos(duration)))
     }
 }
 

@@ -1,76 +1,77 @@
-//! Who uses this host: processes and users. They stay on the host; no record carries them.
+//! Resource usage by process and by user. This data is never gossiped.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What one process uses.
+/// The resource usage of a process.
 #[derive(Clone, Debug, PartialEq)]
-pub struct ProcessUse {
-    /// Its number.
+pub struct ProcessUsage {
+    /// The process id.
     pub pid: u32,
-    /// Whose it is; `None` if that is not to be shown.
+    /// The owner, or `None` if hidden by configuration.
     pub user: Option<Arc<str>>,
-    /// Its program's short name, without arguments; `None` if that is not to be shown.
+    /// The command name without arguments, or `None` if hidden by configuration.
     pub command: Option<Arc<str>>,
-    /// Processors it used on average between the last two looks at it; `None` after the first.
+    /// Mean number of CPUs used between the last two samples. `None` until the second sample.
     pub cpu: Option<f64>,
-    /// Memory it holds, in bytes, with what it shares with others.
+    /// Resident memory in bytes, including shared pages.
     pub memory: u64,
-    /// Bytes per second it read from disks; `None` if unknown or not for the daemon to know.
+    /// Disk reads in bytes per second. `None` if unknown or if the daemon lacks permission.
     pub read: Option<f64>,
-    /// Bytes per second it wrote to disks.
+    /// Disk writes in bytes per second.
     pub written: Option<f64>,
-    /// How old these figures were when the list was made.
+    /// Age of this sample when the list was built.
     pub age: Duration,
-    /// What it does, as the kernel's letter: `R` runs or may, `S` sleeps, `D` waits for a disk or the like, `T` is stopped, `Z` has ended.
+    /// The kernel's state code: `R` runnable, `S` sleeping, `D` uninterruptible sleep, `T` stopped
+    /// or `Z` zombie.
     pub state: char,
-    /// The process that started it, or took it over; 0 if none did.
+    /// The parent's process id, or 0 if there is none.
     pub parent: u32,
-    /// Threads.
+    /// Number of threads.
     pub threads: u32,
-    /// For how long it had been there when the list was made; `None` if unknown.
+    /// Time since the process started, if known.
     pub running: Option<Duration>,
 }
 
-/// What all processes of one user use together.
+/// The total resource usage of one user's processes.
 #[derive(Clone, Debug, PartialEq)]
-pub struct UserUse {
-    /// Its name, or its number if the host's own list has no name for it.
+pub struct UserUsage {
+    /// The user name, or the numeric id if the user has no local passwd entry.
     pub user: Arc<str>,
-    /// Processes.
+    /// Number of processes.
     pub processes: u32,
-    /// Processors used.
+    /// Number of CPUs used.
     pub cpu: f64,
-    /// Memory held, in bytes. What processes share is counted for each.
+    /// Resident memory in bytes. Shared pages count once per process.
     pub memory: u64,
-    /// Bytes per second read from disks, as far as known.
+    /// Disk reads in bytes per second, over the processes for which they are known.
     pub read: f64,
-    /// Bytes per second written to disks, as far as known.
+    /// Disk writes in bytes per second, over the processes for which they are known.
     pub written: f64,
 }
 
-/// The processes and the users that use most of this host: of processors, of memory, of disks.
+/// The top processes and users by CPU, memory and disk usage.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Usage {
-    /// The processes, those that use most processor time first.
-    pub processes: Vec<ProcessUse>,
-    /// The users, those that use most processor time first; none if they are not to be shown.
-    pub users: Vec<UserUse>,
-    /// Processes that were looked at, these among them.
-    pub watched: u32,
+    /// The top processes, highest CPU usage first.
+    pub processes: Vec<ProcessUsage>,
+    /// The top users, highest CPU usage first. Empty if users are hidden by configuration.
+    pub users: Vec<UserUsage>,
+    /// Total number of processes tracked, including those not listed.
+    pub tracked: u32,
 }
 
-/// What one process uses of one GPU.
+/// The usage of one GPU by one process.
 #[derive(Clone, Debug, PartialEq)]
-pub struct GpuUse {
-    /// The GPU's number on this host.
+pub struct GpuUsage {
+    /// The index of the GPU on this host.
     pub gpu: u32,
-    /// The process's number.
+    /// The process id.
     pub pid: u32,
-    /// Whose it is; `None` if that is not to be shown or not known.
+    /// The owner, or `None` if hidden or unknown.
     pub user: Option<Arc<str>>,
-    /// Its program's short name; `None` if that is not to be shown or not known.
+    /// The command name, or `None` if hidden or unknown.
     pub command: Option<Arc<str>>,
-    /// Memory of the GPU it holds, in bytes; `None` if the driver does not tell.
+    /// GPU memory in bytes, if the driver reports it.
     pub memory: Option<u64>,
 }

@@ -1,31 +1,31 @@
-//! Vitals: the few values every node tells everybody every period, one byte each.
+//! Vitals: the small set of metrics that every node gossips each period, at one byte each.
 //!
-//! A slot is a bit of the row's mask. The last eight belong to each node's own configuration (see [`crate::CustomVital`]).
+//! A row holds one code per slot. The last eight slots are for [`crate::CustomVital`]s.
 
-use crate::attribute::{Attribute, Prometheus, Unit};
+use crate::metric::{Metric, Prometheus, Unit};
 use crate::quantity::{ABSENT, Quantiser};
 
-/// Slots of a row: 19 built in, 8 custom.
+/// Number of slots in a row: 19 built-in and 8 custom.
 pub const SLOTS: usize = 27;
-/// The first slot a node's own configuration may use.
+/// Index of the first custom slot.
 pub const FIRST_CUSTOM: usize = 19;
 
-/// Which of a row's fields.
+/// The position of a vital in a row.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Slot(u8);
 
 impl Slot {
-    /// The slot with this number, if there is one.
+    /// Returns slot `n`, or `None` if it is out of range.
     pub const fn new(n: usize) -> Option<Slot> {
         if n < SLOTS { Some(Slot(n as u8)) } else { None }
     }
 
-    /// The slot of the `n`th custom vital.
+    /// Returns the slot of the `n`th custom vital, or `None` if it is out of range.
     pub const fn custom(n: usize) -> Option<Slot> {
         Slot::new(FIRST_CUSTOM + n)
     }
 
-    /// The slot's number.
+    /// Returns the slot's index.
     pub const fn index(self) -> usize {
         self.0 as usize
     }
@@ -34,23 +34,24 @@ impl Slot {
 /// A built-in vital.
 #[derive(Debug)]
 pub struct Vital {
-    /// Its catalogue entry.
-    pub attribute: Attribute,
-    /// Where it sits in the row.
+    /// Name, unit and description.
+    pub metric: Metric,
+    /// The position in the row.
     pub slot: Slot,
-    /// How it becomes a byte.
+    /// The encoding.
     pub quantiser: Quantiser,
-    /// Code steps it must move before the change is sent (it is sent every 16 periods anyway).
+    /// The smallest change, in code steps, that is sent at once. Smaller changes are sent within 16
+    /// periods.
     pub dead_band: u8,
 }
 
 const fn vital(slot: usize, name: &'static str, unit: Unit, quantiser: Quantiser, dead_band: u8, help: &'static str) -> Vital {
-    Vital { attribute: Attribute::gauge(name, unit, help), slot: Slot(slot as u8), quantiser, dead_band }
+    Vital { metric: Metric::gauge(name, unit, help), slot: Slot(slot as u8), quantiser, dead_band }
 }
 
-/// The same vital under the name node_exporter gives it.
-const fn known_as(prometheus: &'static str, mut v: Vital) -> Vital {
-    v.attribute.prometheus = Some(Prometheus { name: prometheus, labels: &[], instance_label: "", untyped: false });
+/// Sets the name that node_exporter uses for this vital.
+const fn with_prometheus_name(prometheus: &'static str, mut v: Vital) -> Vital {
+    v.metric.prometheus = Some(Prometheus { name: prometheus, labels: &[], instance_label: "", untyped: false });
     v
 }
 
@@ -64,23 +65,23 @@ pub static VITALS: &[Vital] = &[
         Unit::Ratio,
         Quantiser::Ratio,
         4,
-        "Share of all processor time that was not idle, over the last period.",
+        "Fraction of CPU time that was not idle in the last period.",
     ),
-    known_as(
+    with_prometheus_name(
         "node_memory_MemAvailable_bytes",
         vital(
             1,
             "mem.available",
             Unit::Bytes,
-            Quantiser::ShareOf("mem.total"),
+            Quantiser::FractionOf("mem.total"),
             2,
-            "Memory a new program could use without swapping.",
+            "Memory available to new programs without swapping.",
         ),
     ),
-    vital(2, "disk.busy", Unit::Ratio, Quantiser::Ratio, 10, "Share of the last period in which the busiest disk had work."),
+    vital(2, "disk.busy", Unit::Ratio, Quantiser::Ratio, 10, "Utilisation of the busiest disk in the last period."),
     vital(3, "net.rx.rate", Unit::BytesPerSecond, RATE, 4, "Bytes received per second by all network cards."),
     vital(4, "net.tx.rate", Unit::BytesPerSecond, RATE, 4, "Bytes sent per second by all network cards."),
-    known_as(
+    with_prometheus_name(
         "node_load1",
         vital(
             5,
@@ -88,7 +89,7 @@ pub static VITALS: &[Vital] = &[
             Unit::Count,
             Quantiser::Log { floor: 1.0 / 64.0 },
             2,
-            "Processes running or waiting, averaged over one minute.",
+            "One-minute load average.",
         ),
     ),
     vital(
@@ -97,7 +98,7 @@ pub static VITALS: &[Vital] = &[
         Unit::Ratio,
         Quantiser::Ratio,
         5,
-        "Share of processor time that waited for disks, over the last period.",
+        "Fraction of CPU time spent waiting for I/O in the last period.",
     ),
     vital(
         7,
@@ -105,16 +106,16 @@ pub static VITALS: &[Vital] = &[
         Unit::Ratio,
         Quantiser::Ratio,
         2,
-        "Highest share of processor time the kernel itself used, in the last 3 minutes (option probes.cpu_window).",
+        "Peak fraction of CPU time spent in the kernel in the last 3 minutes (option probes.cpu_window).",
     ),
-    vital(8, "swap.used", Unit::Bytes, Quantiser::ShareOf("swap.total"), 2, "Swap space in use."),
+    vital(8, "swap.used", Unit::Bytes, Quantiser::FractionOf("swap.total"), 2, "Swap space in use."),
     vital(
         9,
         "pressure.cpu",
         Unit::Ratio,
         Quantiser::Ratio,
         10,
-        "Share of the last period in which some task waited for a processor.",
+        "Fraction of the last period in which at least one task waited for a CPU.",
     ),
     vital(
         10,
@@ -122,12 +123,12 @@ pub static VITALS: &[Vital] = &[
         Unit::Ratio,
         Quantiser::Ratio,
         4,
-        "Share of the last period in which some task waited for memory.",
+        "Fraction of the last period in which at least one task waited for memory.",
     ),
-    vital(11, "pressure.io", Unit::Ratio, Quantiser::Ratio, 10, "Share of the last period in which some task waited for disks."),
-    known_as(
+    vital(11, "pressure.io", Unit::Ratio, Quantiser::Ratio, 10, "Fraction of the last period in which at least one task waited for I/O."),
+    with_prometheus_name(
         "node_procs_running",
-        vital(12, "procs.running", Unit::Count, Quantiser::Count, 4, "Processes able to run right now."),
+        vital(12, "procs.running", Unit::Count, Quantiser::Count, 4, "Number of runnable processes."),
     ),
     vital(
         13,
@@ -135,21 +136,21 @@ pub static VITALS: &[Vital] = &[
         Unit::Ratio,
         Quantiser::Ratio,
         4,
-        "Share of processor time taken by other virtual machines, over the last period.",
+        "Fraction of CPU time stolen by the hypervisor in the last period.",
     ),
     vital(14, "users.logged_in", Unit::Count, Quantiser::Count, 1, "Distinct users logged in."),
-    vital(15, "gpu.busy", Unit::Ratio, Quantiser::Ratio, 4, "Share of time in which the busiest GPU had work."),
-    vital(16, "gpu.mem.used", Unit::Ratio, Quantiser::Ratio, 2, "Share of all GPU memory in use."),
+    vital(15, "gpu.busy", Unit::Ratio, Quantiser::Ratio, 4, "Utilisation of the busiest GPU."),
+    vital(16, "gpu.mem.used", Unit::Ratio, Quantiser::Ratio, 2, "Fraction of total GPU memory in use."),
     vital(17, "temperature.max", Unit::Celsius, Quantiser::Count, 2, "Temperature of the hottest sensor."),
-    vital(18, "health", Unit::Ratio, Quantiser::Ratio, 1, "How far the node trusts itself: 1 is well, 0 is unusable."),
+    vital(18, "health", Unit::Ratio, Quantiser::Ratio, 1, "Health score from self-probes: 1 is healthy, 0 is unusable."),
 ];
 
-/// The built-in vital with this attribute name.
+/// Returns the built-in vital with this name.
 pub fn find(name: &str) -> Option<&'static Vital> {
-    VITALS.iter().find(|v| v.attribute.name == name)
+    VITALS.iter().find(|v| v.metric.name == name)
 }
 
-/// One node's vitals as codes; an absent one is not known or not there.
+/// A row of quantised vitals. Missing values are [`ABSENT`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Vitals {
     codes: [u8; SLOTS],
@@ -162,24 +163,23 @@ impl Default for Vitals {
 }
 
 impl From<[u8; SLOTS]> for Vitals {
-    /// Codes by slot number.
     fn from(codes: [u8; SLOTS]) -> Self {
         Vitals { codes }
     }
 }
 
 impl Vitals {
-    /// The code in a slot.
+    /// Returns the code in `slot`.
     pub fn code(&self, slot: Slot) -> u8 {
         self.codes[slot.index()]
     }
 
-    /// Puts a code into a slot.
+    /// Sets the code in `slot`.
     pub fn put(&mut self, slot: Slot, code: u8) {
         self.codes[slot.index()] = code;
     }
 
-    /// All codes, by slot number.
+    /// Returns all codes, indexed by slot.
     pub fn codes(&self) -> &[u8; SLOTS] {
         &self.codes
     }
@@ -192,7 +192,7 @@ mod tests {
     #[test]
     fn slots_are_dense_and_unique() {
         for (i, v) in VITALS.iter().enumerate() {
-            assert_eq!(v.slot.index(), i, "{}", v.attribute.name);
+            assert_eq!(v.slot.index(), i, "{}", v.metric.name);
         }
         assert_eq!(VITALS.len(), FIRST_CUSTOM);
         assert_eq!(Slot::custom(crate::limits::CUSTOM_VITALS_MAX - 1), Slot::new(SLOTS - 1));

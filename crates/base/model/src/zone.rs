@@ -1,31 +1,32 @@
-use crate::id::{NodeName, ParseNodeName};
+use crate::id::{NodeName, ParseNodeNameError};
 use crate::{NodeId, limits};
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// The label of a zone: nodes with a common fate or LAN. The rules are those of node names.
+/// The name of a zone: a group of nodes that share a LAN or a failure domain. It follows the same
+/// rules as a [`NodeName`].
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ZoneName(NodeName);
 
 impl ZoneName {
-    /// The label as text.
+    /// Returns the name as a string slice.
     pub fn as_str(&self) -> &str {
         self.0.as_str()
     }
 }
 
 impl Default for ZoneName {
-    /// The zone of nodes that were told none.
+    /// Returns the zone used when none is configured.
     fn default() -> Self {
-        ZoneName("default".parse().expect("it is a valid name"))
+        ZoneName("default".parse().expect("the default zone name should be valid"))
     }
 }
 
 impl FromStr for ZoneName {
-    type Err = ParseZoneName;
-    fn from_str(s: &str) -> Result<Self, ParseZoneName> {
-        s.parse().map(ZoneName).map_err(ParseZoneName)
+    type Err = ParseZoneNameError;
+    fn from_str(s: &str) -> Result<Self, ParseZoneNameError> {
+        s.parse().map(ZoneName).map_err(ParseZoneNameError)
     }
 }
 
@@ -41,54 +42,54 @@ impl fmt::Debug for ZoneName {
     }
 }
 
-/// Why a text is not a zone name.
+/// The error returned when a string is not a valid [`ZoneName`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ParseZoneName(ParseNodeName);
+pub struct ParseZoneNameError(ParseNodeNameError);
 
-impl fmt::Display for ParseZoneName {
+impl fmt::Display for ParseZoneNameError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.tell(f, "zone")
+        self.0.fmt_as(f, "zone")
     }
 }
-impl std::error::Error for ParseZoneName {}
+impl std::error::Error for ParseZoneNameError {}
 
-/// A whole zone in a few numbers, told by one of its nodes. Sums are over the nodes that are up.
+/// Totals for a zone, published by one of its nodes. Resources count only nodes that are up.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub struct ZoneSummary {
-    /// Nodes that are up.
+    /// Number of nodes that are up.
     pub up: u32,
-    /// Nodes that are down and not yet forgotten.
+    /// Number of nodes that are down but still in the table.
     pub down: u32,
-    /// Hardware threads.
+    /// Number of logical CPUs.
     pub threads: u32,
-    /// GPUs.
+    /// Number of GPUs.
     pub gpus: u32,
-    /// Memory, in bytes.
+    /// Total memory in bytes.
     pub mem_total: f64,
-    /// Memory available, in bytes.
+    /// Available memory in bytes.
     pub mem_available: f64,
-    /// Share of all threads' time that is not idle, 0 to 1.
+    /// Utilisation over all CPUs, from 0 to 1.
     pub cpu_busy: f64,
 }
 
 /// One zone in a snapshot.
 #[derive(Clone, Debug)]
 pub struct ZoneEntry {
-    /// Its label.
+    /// The zone's name.
     pub name: ZoneName,
-    /// It is the zone of the node that holds the table.
-    pub own: bool,
-    /// Nothing has come from it for so long that what is shown of it may be wrong: it is cut off, or all of it is down.
+    /// Whether this is the local node's zone.
+    pub is_local: bool,
+    /// Whether updates have stopped, because the zone is partitioned or entirely down.
     pub stale: bool,
-    /// How old the newest row of any of its nodes was when the snapshot was taken; `None` before the first.
+    /// Age of the zone's newest row when the snapshot was taken. `None` until a row arrives.
     pub age: Option<Duration>,
-    /// How often rows of its nodes are expected here.
+    /// The expected time between rows from this zone.
     pub period: Duration,
-    /// Only some of its nodes are in the table: the relays and the best ones.
+    /// Whether the table holds only the zone's relays and best nodes.
     pub partial: bool,
-    /// Nodes that pass its rows to other zones, at most [`limits::RELAYS`].
+    /// The nodes that forward the zone's rows to other zones, at most [`limits::RELAYS`].
     pub relays: Vec<NodeId>,
-    /// What it says of itself, if it did.
+    /// The zone's summary, if one has been received.
     pub summary: Option<ZoneSummary>,
 }
 
@@ -99,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn zone_names_are_checked_as_node_names_are() {
+    fn zone_names_follow_node_name_rules() {
         assert_eq!("rack-7".parse::<ZoneName>().expect("valid").to_string(), "rack-7");
         assert_eq!(ZoneName::default().as_str(), "default");
         let e = "rack 7".parse::<ZoneName>().expect_err("white space").to_string();

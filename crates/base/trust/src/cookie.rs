@@ -1,41 +1,43 @@
 use ring::hmac;
 use std::fmt;
 
-/// Bytes of a cookie.
+/// Length of a cookie in bytes.
 pub const COOKIE_BYTES: usize = 16;
 
-/// Makes cookies: proof that whoever asks receives at the address it names, without keeping anything about it (as in
-/// DTLS, RFC 6347, 4.2.1). A cookie holds for the slot it was made in and the next one.
-pub struct CookieJar(hmac::Key);
+/// Creates and verifies stateless address-validation cookies, as in DTLS (RFC 6347, section 4.2.1).
+///
+/// A cookie is valid in the time slot in which it was created and in the next one.
+pub struct CookieKey(hmac::Key);
 
-impl CookieJar {
-    /// A jar under a secret of this node's own.
+impl CookieKey {
+    /// Creates a key from a secret known only to the local node.
     pub fn new(secret: &[u8; 32]) -> Self {
-        CookieJar(hmac::Key::new(hmac::HMAC_SHA256, secret))
+        CookieKey(hmac::Key::new(hmac::HMAC_SHA256, secret))
     }
 
-    /// The cookie for `asker` (all that must be the same when it comes back) in a time slot.
-    pub fn cookie(&self, slot: u64, asker: &[u8]) -> [u8; COOKIE_BYTES] {
-        let mut c = hmac::Context::with_key(&self.0);
-        c.update(&slot.to_le_bytes());
-        c.update(asker);
+    /// Returns the cookie for a time slot. `peer` is the data to bind it to, such as the source
+    /// address.
+    pub fn cookie(&self, slot: u64, peer: &[u8]) -> [u8; COOKIE_BYTES] {
+        let mut context = hmac::Context::with_key(&self.0);
+        context.update(&slot.to_le_bytes());
+        context.update(peer);
         let mut cookie = [0; COOKIE_BYTES];
-        cookie.copy_from_slice(&c.sign().as_ref()[..COOKIE_BYTES]);
+        cookie.copy_from_slice(&context.sign().as_ref()[..COOKIE_BYTES]);
         cookie
     }
 
-    /// Whether the cookie was made for `asker` in this slot or the one before.
-    pub fn is_valid(&self, slot: u64, asker: &[u8], cookie: &[u8; COOKIE_BYTES]) -> bool {
+    /// Returns whether the cookie was created for `peer` in this slot or the previous one.
+    pub fn is_valid(&self, slot: u64, peer: &[u8], cookie: &[u8; COOKIE_BYTES]) -> bool {
         [slot, slot.wrapping_sub(1)].iter().any(|s| {
-            // all bytes are compared, so that the time taken tells nothing
-            self.cookie(*s, asker).iter().zip(cookie).fold(0, |d, (a, b)| d | (a ^ b)) == 0
+            // Compare in constant time.
+            self.cookie(*s, peer).iter().zip(cookie).fold(0, |d, (a, b)| d | (a ^ b)) == 0
         })
     }
 }
 
-impl fmt::Debug for CookieJar {
+impl fmt::Debug for CookieKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("CookieJar")
+        f.write_str("CookieKey")
     }
 }
 
@@ -44,10 +46,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cookie_holds_two_slots_for_one_asker() {
-        let jar = CookieJar::new(&[1; 32]);
-        let c = jar.cookie(7, b"a");
-        assert!(jar.is_valid(7, b"a", &c) && jar.is_valid(8, b"a", &c));
-        assert!(!jar.is_valid(9, b"a", &c) && !jar.is_valid(7, b"b", &c) && !CookieJar::new(&[2; 32]).is_valid(7, b"a", &c));
+    fn cookie_is_bound_to_peer_key_and_two_slots() {
+        let key = CookieKey::new(&[1; 32]);
+        let cookie = key.cookie(7, b"a");
+        assert!(key.is_valid(7, b"a", &cookie) && key.is_valid(8, b"a", &cookie));
+        assert!(!key.is_valid(9, b"a", &cookie) && !key.is_valid(7, b"b", &cookie) && !CookieKey::new(&[2; 32]).is_valid(7, b"a", &cookie));
     }
 }

@@ -2,34 +2,34 @@ use peermon_model::NodeId;
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 use std::fmt;
 
-/// Bytes of a signature.
+/// Length of a signature in bytes.
 pub const SIGNATURE_BYTES: usize = 64;
 
-/// A node's own Ed25519 key (RFC 8032).
+/// A node's Ed25519 key pair (RFC 8032).
 pub struct NodeKey {
     pair: Ed25519KeyPair,
     id: NodeId,
 }
 
 impl NodeKey {
-    /// The key with this secret seed: 32 random bytes, kept by the node alone.
+    /// Derives the key pair from a secret seed of 32 random bytes.
     pub fn from_seed(seed: &[u8; 32]) -> Self {
-        let pair = Ed25519KeyPair::from_seed_unchecked(seed).expect("every 32 bytes are an Ed25519 seed");
+        let pair = Ed25519KeyPair::from_seed_unchecked(seed).expect("any 32 bytes are a valid Ed25519 seed");
         let mut id = [0; 32];
         id.copy_from_slice(pair.public_key().as_ref());
         NodeKey { pair, id: NodeId(id) }
     }
 
-    /// The public half: the node's identity.
+    /// Returns the public key, which is the node ID.
     pub fn id(&self) -> NodeId {
         self.id
     }
 
     /// Signs `message`.
     pub fn sign(&self, message: &[u8]) -> [u8; SIGNATURE_BYTES] {
-        let mut s = [0; SIGNATURE_BYTES];
-        s.copy_from_slice(self.pair.sign(message).as_ref());
-        s
+        let mut signature = [0; SIGNATURE_BYTES];
+        signature.copy_from_slice(self.pair.sign(message).as_ref());
+        signature
     }
 }
 
@@ -39,7 +39,7 @@ impl fmt::Debug for NodeKey {
     }
 }
 
-/// Whether `signature` is the node's own over `message`.
+/// Returns whether `signature` is a valid signature of `message` by node `id`.
 pub fn verify(id: &NodeId, message: &[u8], signature: &[u8]) -> bool {
     UnparsedPublicKey::new(&ED25519, &id.0).verify(message, signature).is_ok()
 }

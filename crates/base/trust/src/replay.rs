@@ -1,4 +1,4 @@
-/// Remembers which counters have come, so that none counts twice: the highest one and a window below it (as RFC 4303, 3.4.3).
+/// A sliding anti-replay window over packet counters (RFC 4303, section 3.4.3).
 #[derive(Clone, Debug)]
 pub struct ReplayWindow {
     /// One more than the highest counter seen; 0 before the first.
@@ -14,46 +14,50 @@ impl Default for ReplayWindow {
 
 impl ReplayWindow {
     const WORDS: usize = 16;
-    /// Datagrams that may overtake one another.
+    /// Window size, which bounds how far datagrams can be reordered.
     pub const SPAN: u64 = (Self::WORDS * 64) as u64;
 
-    /// A window in which everything below `next` has been seen.
+    /// Creates a window that rejects all counters below `next`.
     pub fn starting_at(next: u64) -> Self {
         ReplayWindow { next, bits: [!0; Self::WORDS] }
     }
 
-    /// The counter after the highest one seen.
+    /// Returns the highest accepted counter plus one.
     pub fn next(&self) -> u64 {
         self.next
     }
 
-    /// Whether a datagram with this counter would be new. Ask before opening it; [`Self::accept`] once it proved authentic.
+    /// Returns whether `counter` would be accepted.
+    ///
+    /// Check this before decrypting, and call [`Self::accept`] only after authentication.
     pub fn is_new(&self, counter: u64) -> bool {
-        counter >= self.next || (self.next - counter <= Self::SPAN && self.bits[word(counter)] >> (counter % 64) & 1 == 0)
+        counter >= self.next || (self.next - counter <= Self::SPAN && self.bits[word_index(counter)] >> (counter % 64) & 1 == 0)
     }
 
-    /// Marks a counter as seen. False if it was seen before or is too old.
+    /// Marks a counter as seen. Returns `false` if it is a duplicate or too old.
     pub fn accept(&mut self, counter: u64) -> bool {
         if !self.is_new(counter) {
             return false;
         }
+
         if counter >= self.next {
-            let fresh = counter - self.next + 1;
-            if fresh >= Self::SPAN {
+            let advance = counter - self.next + 1;
+            if advance >= Self::SPAN {
                 self.bits = [0; Self::WORDS];
             } else {
                 for c in self.next..=counter {
-                    self.bits[word(c)] &= !(1 << (c % 64));
+                    self.bits[word_index(c)] &= !(1 << (c % 64));
                 }
             }
             self.next = counter + 1;
         }
-        self.bits[word(counter)] |= 1 << (counter % 64);
+
+        self.bits[word_index(counter)] |= 1 << (counter % 64);
         true
     }
 }
 
-fn word(counter: u64) -> usize {
+fn word_index(counter: u64) -> usize {
     (counter / 64 % ReplayWindow::WORDS as u64) as usize
 }
 
@@ -65,7 +69,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn agrees_with_a_set(steps in prop::collection::vec(prop_oneof![0..40u64, 0..3000u64], 1..300)) {
+        fn matches_reference_model(steps in prop::collection::vec(prop_oneof![0..40u64, 0..3000u64], 1..300)) {
             let mut window = ReplayWindow::default();
             let mut seen = BTreeSet::new();
             for c in steps {
@@ -78,9 +82,9 @@ mod tests {
     }
 
     #[test]
-    fn a_restored_window_accepts_only_what_is_newer() {
-        let mut w = ReplayWindow::starting_at(100);
-        assert!(!w.accept(99) && w.accept(101) && w.accept(100) && !w.accept(100));
+    fn restored_window_rejects_older_counters() {
+        let mut window = ReplayWindow::starting_at(100);
+        assert!(!window.accept(99) && window.accept(101) && window.accept(100) && !window.accept(100));
         let mut end = ReplayWindow::starting_at(u64::MAX - 1);
         assert!(end.accept(u64::MAX - 1));
     }

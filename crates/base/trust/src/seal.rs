@@ -4,59 +4,64 @@ use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, Salt};
 use std::fmt;
 
-/// Bytes a sealed datagram is longer than its content.
+/// Length of the authentication tag appended to each datagram, in bytes.
 pub const TAG_BYTES: usize = 16;
-/// Bytes of a random nonce.
+/// Length of a nonce in bytes.
 pub const NONCE_BYTES: usize = 12;
 
-/// One end of a pair: a node in one of its lives.
+/// One node's input to the derivation of [`PairKeys`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Half {
-    /// Which node.
+pub struct SessionIdentity {
+    /// The node ID.
     pub id: NodeId,
-    /// Which life: 16 bytes it chose at random when it started.
+    /// Random value that the node chooses at each start.
     pub salt: [u8; 16],
 }
 
 fn derive(cluster: &ClusterKey, info: &[&[u8]]) -> LessSafeKey {
     let prk = Salt::new(HKDF_SHA256, b"peermon 1").extract(cluster.secret());
-    let okm = prk.expand(info, &AES_256_GCM).expect("a 32-byte key is a length HKDF gives");
+    let okm = prk.expand(info, &AES_256_GCM).expect("HKDF can produce a 32-byte key");
     LessSafeKey::new(UnboundKey::from(okm))
 }
 
-fn seal(key: &LessSafeKey, nonce: Nonce, datagram: &mut Vec<u8>, header: usize) {
-    let (head, body) = datagram.split_at_mut(header);
-    let tag = key.seal_in_place_separate_tag(nonce, Aad::from(&*head), body).expect("a datagram is far below AES-GCM's limit");
+fn seal(key: &LessSafeKey, nonce: Nonce, datagram: &mut Vec<u8>, header_len: usize) {
+    let (header, body) = datagram.split_at_mut(header_len);
+    let tag = key.seal_in_place_separate_tag(nonce, Aad::from(&*header), body).expect("a datagram is far below AES-GCM's limit");
     datagram.extend_from_slice(tag.as_ref());
 }
 
-fn open<'a>(key: &LessSafeKey, nonce: Nonce, datagram: &'a mut [u8], header: usize) -> Option<&'a mut [u8]> {
-    let (head, body) = datagram.split_at_mut_checked(header)?;
-    key.open_in_place(nonce, Aad::from(&*head), body).ok()
+fn open<'a>(key: &LessSafeKey, nonce: Nonce, datagram: &'a mut [u8], header_len: usize) -> Option<&'a mut [u8]> {
+    let (header, body) = datagram.split_at_mut_checked(header_len)?;
+    key.open_in_place(nonce, Aad::from(&*header), body).ok()
 }
 
-/// The keys of one pair of nodes: one for each direction, AES-256-GCM (NIST SP 800-38D) under HKDF-SHA-256 (RFC 5869).
+/// The session keys of a pair of nodes, one per direction.
+///
+/// Uses AES-256-GCM (NIST SP 800-38D) with keys derived by HKDF-SHA-256 (RFC 5869).
 pub struct PairKeys {
     to_peer: LessSafeKey,
     from_peer: LessSafeKey,
 }
 
 impl PairKeys {
-    /// The keys between this node and a peer.
-    pub fn derive(cluster: &ClusterKey, me: &Half, peer: &Half) -> Self {
-        let one_way = |from: &Half, to: &Half| derive(cluster, &[b"pair", &from.id.0, &from.salt, &to.id.0, &to.salt]);
-        PairKeys { to_peer: one_way(me, peer), from_peer: one_way(peer, me) }
+    /// Derives the keys between the local node and a peer.
+    pub fn derive(cluster: &ClusterKey, local: &SessionIdentity, peer: &SessionIdentity) -> Self {
+        let one_way = |from: &SessionIdentity, to: &SessionIdentity| derive(cluster, &[b"pair", &from.id.0, &from.salt, &to.id.0, &to.salt]);
+        PairKeys { to_peer: one_way(local, peer), from_peer: one_way(peer, local) }
     }
 
-    /// Seals everything after the first `header` bytes (which stay readable but cannot be altered) and appends the tag.
-    /// A counter must never be used twice.
-    pub fn seal(&self, counter: u64, datagram: &mut Vec<u8>, header: usize) {
-        seal(&self.to_peer, nonce(counter), datagram, header);
+    /// Encrypts a datagram in place and appends the tag. The first `header_len` bytes are
+    /// authenticated but not encrypted.
+    ///
+    /// `counter` is the nonce and must never be reused with the same keys.
+    pub fn seal(&self, counter: u64, datagram: &mut Vec<u8>, header_len: usize) {
+        seal(&self.to_peer, nonce(counter), datagram, header_len);
     }
 
-    /// Opens what the peer sealed, in place; `None` if it is not authentic. The content is then of no use.
-    pub fn open<'a>(&self, counter: u64, datagram: &'a mut [u8], header: usize) -> Option<&'a mut [u8]> {
-        open(&self.from_peer, nonce(counter), datagram, header)
+    /// Decrypts a datagram in place and returns its body. Returns `None` if authentication fails,
+    /// leaving the buffer contents unspecified.
+    pub fn open<'a>(&self, counter: u64, datagram: &'a mut [u8], header_len: usize) -> Option<&'a mut [u8]> {
+        open(&self.from_peer, nonce(counter), datagram, header_len)
     }
 }
 
@@ -72,24 +77,25 @@ impl fmt::Debug for PairKeys {
     }
 }
 
-/// The key of first contacts, when neither side knows the other's salt. Nonces are random: with 96 bits and the few first
-/// contacts of a cluster's life, two never meet.
+/// The key for handshakes, used before the nodes know each other's salts.
+///
+/// Nonces are random. Handshakes are rare enough that a 96-bit collision is negligible.
 pub struct HelloKey(LessSafeKey);
 
 impl HelloKey {
-    /// The key under this cluster key.
+    /// Derives the handshake key from a cluster key.
     pub fn derive(cluster: &ClusterKey) -> Self {
         HelloKey(derive(cluster, &[b"hello"]))
     }
 
-    /// Seals everything after the first `header` bytes and appends the tag.
-    pub fn seal(&self, nonce: [u8; NONCE_BYTES], datagram: &mut Vec<u8>, header: usize) {
-        seal(&self.0, Nonce::assume_unique_for_key(nonce), datagram, header);
+    /// Encrypts everything after the first `header_len` bytes in place and appends the tag.
+    pub fn seal(&self, nonce: [u8; NONCE_BYTES], datagram: &mut Vec<u8>, header_len: usize) {
+        seal(&self.0, Nonce::assume_unique_for_key(nonce), datagram, header_len);
     }
 
-    /// Opens what a key holder sealed, in place; `None` if it is not authentic.
-    pub fn open<'a>(&self, nonce: [u8; NONCE_BYTES], datagram: &'a mut [u8], header: usize) -> Option<&'a mut [u8]> {
-        open(&self.0, Nonce::assume_unique_for_key(nonce), datagram, header)
+    /// Decrypts a datagram in place and returns its body, or `None` if authentication fails.
+    pub fn open<'a>(&self, nonce: [u8; NONCE_BYTES], datagram: &'a mut [u8], header_len: usize) -> Option<&'a mut [u8]> {
+        open(&self.0, Nonce::assume_unique_for_key(nonce), datagram, header_len)
     }
 }
 
@@ -103,36 +109,38 @@ impl fmt::Debug for HelloKey {
 mod tests {
     use super::*;
 
-    fn half(n: u8) -> Half {
-        Half { id: NodeId([n; 32]), salt: [n; 16] }
+    fn identity(n: u8) -> SessionIdentity {
+        SessionIdentity { id: NodeId([n; 32]), salt: [n; 16] }
     }
 
     #[test]
-    fn only_the_right_peer_in_its_right_life_opens() {
+    fn decryption_requires_matching_session() {
         let cluster = ClusterKey::new([1; 32]);
         let mut sealed = b"head body".to_vec();
-        PairKeys::derive(&cluster, &half(1), &half(2)).seal(5, &mut sealed, 4);
-        let open = |cluster: &ClusterKey, me: &Half, peer: &Half, counter| {
-            PairKeys::derive(cluster, me, peer).open(counter, &mut sealed.clone(), 4).map(|b| b.to_vec())
+        PairKeys::derive(&cluster, &identity(1), &identity(2)).seal(5, &mut sealed, 4);
+        let open = |cluster: &ClusterKey, local: &SessionIdentity, peer: &SessionIdentity, counter| {
+            PairKeys::derive(cluster, local, peer).open(counter, &mut sealed.clone(), 4).map(|b| b.to_vec())
         };
-        assert_eq!(open(&cluster, &half(2), &half(1), 5), Some(b" body".to_vec()));
-        assert_eq!(open(&cluster, &half(2), &half(1), 6), None, "another counter");
-        assert_eq!(open(&cluster, &half(1), &half(2), 5), None, "the other direction");
-        assert_eq!(open(&cluster, &half(3), &half(1), 5), None, "another receiver");
-        assert_eq!(open(&cluster, &Half { salt: [9; 16], ..half(2) }, &half(1), 5), None, "a later life");
-        assert_eq!(open(&ClusterKey::new([2; 32]), &half(2), &half(1), 5), None, "another cluster");
+
+        assert_eq!(open(&cluster, &identity(2), &identity(1), 5), Some(b" body".to_vec()));
+        assert_eq!(open(&cluster, &identity(2), &identity(1), 6), None, "another counter");
+        assert_eq!(open(&cluster, &identity(1), &identity(2), 5), None, "the other direction");
+        assert_eq!(open(&cluster, &identity(3), &identity(1), 5), None, "another receiver");
+        assert_eq!(open(&cluster, &SessionIdentity { salt: [9; 16], ..identity(2) }, &identity(1), 5), None, "receiver restarted");
+        assert_eq!(open(&ClusterKey::new([2; 32]), &identity(2), &identity(1), 5), None, "another cluster");
     }
 
     #[test]
-    fn every_altered_or_cut_byte_is_noticed() {
-        let keys = PairKeys::derive(&ClusterKey::new([1; 32]), &half(1), &half(1));
+    fn tampering_and_truncation_are_detected() {
+        let keys = PairKeys::derive(&ClusterKey::new([1; 32]), &identity(1), &identity(1));
         let mut sealed = b"head body".to_vec();
         keys.seal(1, &mut sealed, 4);
+
         for i in 0..sealed.len() {
             let mut altered = sealed.clone();
             altered[i] ^= 0x40;
             assert!(keys.open(1, &mut altered, 4).is_none(), "byte {i}");
-            assert!(keys.open(1, &mut sealed[..i].to_vec(), 4).is_none(), "cut at {i}");
+            assert!(keys.open(1, &mut sealed[..i].to_vec(), 4).is_none(), "truncated at {i}");
         }
     }
 }

@@ -1,43 +1,52 @@
+//! Engine configuration and protocol constants.
 use peermon_model::{AllowList, limits};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// What a node's gossip is told at start. All nodes of a cluster should have the same `period`.
+/// Gossip configuration of one node. All nodes of a cluster should use the same `period`.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// How often this node samples, and publishes its row as long as the budget allows. Default 1 s; a multiple of 1/64 s
-    /// from 125 ms to 16 s. Shorter is fresher and costs proportionally more bytes.
+    /// Time between samples, and between published rows while the budget allows.
+    ///
+    /// Must be a multiple of 1/64 s from 125 ms to 16 s. Halving it doubles the traffic. Default: 1
+    /// s.
     pub period: Duration,
-    /// Bytes a second that a node may send, IP and UDP headers included; 0: no limit. Default 32 kB/s. The cluster goes by
-    /// the median of its members' budgets: where rows at every `period` would cost more, all publish half as often, and
-    /// so on down to 16 s.
+    /// Target send rate in bytes per second, including IP and UDP headers, or 0 for unlimited.
+    ///
+    /// The cluster uses the median of its members' budgets, and doubles the publishing period (up
+    /// to 16 s) until the traffic fits. Default: 32 kB/s.
     pub budget: u32,
-    /// Addresses that may know the cluster; asked until one answers, for ever. Default: none.
+    /// Addresses through which to join the cluster, retried indefinitely. Default: none.
     pub seeds: Vec<SocketAddr>,
-    /// Prefixes that datagrams may come from and records may name. Default: all.
+    /// Address prefixes accepted as datagram sources and in records. Default: all.
     pub allow: AllowList,
-    /// Receive and serve the table without being in it. Default: false.
+    /// Whether to receive the table without becoming a member. Default: `false`.
     pub listen_only: bool,
-    /// Announce this node on the discovery group. Default: true. Seeds alone suffice.
+    /// Whether to announce this node on the multicast discovery group. Default: `true`.
     pub discovery: bool,
-    /// Address families of the sockets there are: (IPv4, IPv6).
+    /// Whether the caller has an IPv4 and an IPv6 socket, respectively.
     pub families: (bool, bool),
-    /// Bytes per second, IP and UDP headers included, beyond which rows, records and claims wait: a last guard against storms.
-    /// Default 256 kB/s. Alarms and acknowledgements are never held back.
+    /// Send rate limit in bytes per second, including IP and UDP headers.
+    ///
+    /// Above it, rows, records and claims are delayed. Suspicions and acknowledgements are exempt.
+    /// Default: 256 kB/s.
     pub rate_max: f64,
-    /// Nodes in all zones together up to which every zone tells the others of all its nodes; beyond it of its relays, its best
-    /// nodes, and of itself as a whole. Default 5,000.
+    /// Largest cluster size at which every zone exports all of its nodes.
+    ///
+    /// Above it, a zone exports only its relays, its best nodes and a summary. Default: 5,000.
     pub members_full: usize,
-    /// Nodes the table holds; further ones are refused and counted. Default 20,000.
+    /// Capacity of the member table. Further nodes are rejected and counted. Default: 20,000.
     pub members_max: usize,
-    /// A node that has been down or gone this long is shown only on request. Default 10 min.
+    /// Time after which a failed or departed node is hidden from listings. Default: 10 min.
     pub hide_after: Duration,
-    /// A node that has been down or gone this long is forgotten. Default 24 h. Longer heals longer partitions.
+    /// Time after which a failed or departed node is removed from the table and reconnection
+    /// attempts stop. Default: 24 h.
     pub remove_after: Duration,
-    /// How long an old cluster key is still accepted after its successor is in use. Default 24 h.
+    /// Time for which the old cluster key stays valid after a rotation. Default: 24 h.
     pub key_overlap: Duration,
-    /// How long to wait for every member to hold a new cluster key before using it all the same. Default 1 h.
-    pub key_patience: Duration,
+    /// Maximum time to wait for all members to receive a new cluster key before using it. Default:
+    /// 1 h.
+    pub key_rotation_timeout: Duration,
 }
 
 impl Default for Config {
@@ -56,200 +65,216 @@ impl Default for Config {
             hide_after: Duration::from_secs(600),
             remove_after: Duration::from_secs(24 * 3600),
             key_overlap: Duration::from_secs(24 * 3600),
-            key_patience: Duration::from_secs(3600),
+            key_rotation_timeout: Duration::from_secs(3600),
         }
     }
 }
 
-/// The shortest and the longest period.
+/// Minimum and maximum publishing period.
 pub const PERIODS: (Duration, Duration) = (Duration::from_millis(125), Duration::from_secs(16));
 
-/// Numbers of the protocol, by name. Sources: the reference simulation, as `docs/internals/gossip.md` tells.
+/// Protocol constants, tuned in simulation. See `docs/internals/gossip.md`.
 pub(crate) mod constants {
     use std::time::Duration;
 
-    /// Datagram payload at first: 1,400 bytes with IPv6 and UDP headers, which tunnels and VPNs still carry.
+    /// Initial UDP payload limit. With IPv6 and UDP headers this is 1,400 bytes, which fits tunnels
+    /// and VPNs.
     pub(crate) const PAYLOAD_MAX: usize = 1_352;
-    /// Payload once larger datagrams have proved too big: every IPv6 path carries it.
+    /// Fallback payload limit, which fits the minimum IPv6 MTU.
     pub(crate) const PAYLOAD_SAFE: usize = 1_172;
-    /// Bytes of a datagram besides its sections: IP, UDP, header, clock and acknowledgements, tag.
+    /// Bytes per datagram outside its sections: IP, UDP, header, preamble and authentication tag.
     pub(crate) const DATAGRAM_OVERHEAD: usize = 71;
-    /// IP and UDP headers, for the byte accounts (IPv4).
-    pub(crate) const HEADERS: usize = 28;
-    /// Links at once: ring neighbours, joiners being served, listeners. An index fits a byte.
+    /// Size of the IPv4 and UDP headers, for traffic accounting.
+    pub(crate) const IP_UDP_HEADER_BYTES: usize = 28;
+    /// Maximum number of open links, chosen so that a link id fits in a byte.
     pub(crate) const LINKS_MAX: usize = 200;
-    /// Events for which room is kept while there are none.
-    pub(crate) const EVENTS_ROOM: usize = 16;
-    /// How long after a period's start rows are published. A clock may be set back by [`CLOCK_SLEW`] just then, and still be in that period.
+    /// Largest capacity that an empty event queue retains.
+    pub(crate) const EVENTS_IDLE_CAPACITY: usize = 16;
+    /// Delay from the start of a period to sampling. It exceeds [`CLOCK_SLEW`] so that a backward
+    /// slew cannot move the sample into the previous period.
     pub(crate) const WAVE_OFFSET: Duration = Duration::from_millis(6);
     const _: () = assert!(WAVE_OFFSET.as_micros() as i64 > CLOCK_SLEW);
-    /// Nearly all rows have come so long after a wave began, in a LAN: whoever asks earlier for those missing gets them twice.
-    pub(crate) const WAVE_PASSED: Duration = Duration::from_millis(80);
-    /// How long the first queued row waits for company.
-    pub(crate) const HOLD: Duration = Duration::from_millis(8);
-    /// The same while clocks do not agree and rows come at any time.
-    pub(crate) const HOLD_UNLOCKED: Duration = Duration::from_millis(64);
-    /// The same for alarms, for records on their way to everybody, and for claims: at least so long, and at most so much longer. Drawn
-    /// for each link, so that of two nodes that could tell each other the same one is mostly first.
-    pub(crate) const HOLD_ALARM: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(4));
-    pub(crate) const HOLD_RECORD: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(6));
-    pub(crate) const HOLD_CLAIM: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(7));
-    /// The same for answers to grafts, and refutations.
-    pub(crate) const HOLD_URGENT: Duration = Duration::from_millis(2);
-    /// The same for prunes that nothing else carries.
-    pub(crate) const HOLD_PRUNE: Duration = Duration::from_millis(20);
-    /// An acknowledgement leaves by itself after this long.
+    /// Time a wave needs to cross a LAN. Requesting missing rows earlier causes duplicates.
+    pub(crate) const WAVE_DURATION: Duration = Duration::from_millis(80);
+    /// Time a forwarded row is delayed so that other rows can share its packet.
+    pub(crate) const BATCH_DELAY: Duration = Duration::from_millis(8);
+    /// Replaces [`BATCH_DELAY`] while clocks are unsynchronised and rows arrive spread out.
+    pub(crate) const BATCH_DELAY_UNLOCKED: Duration = Duration::from_millis(64);
+    /// Minimum batching delay and maximum added jitter for suspicions. Per-link jitter makes it
+    /// unlikely that both ends send each other the same message.
+    pub(crate) const SUSPICION_DELAY: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(4));
+    /// Minimum batching delay and maximum added jitter for flooded records.
+    pub(crate) const RECORD_DELAY: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(6));
+    /// Minimum batching delay and maximum added jitter for claims.
+    pub(crate) const CLAIM_DELAY: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(7));
+    /// Batching delay for urgent messages, such as grafts and their responses.
+    pub(crate) const URGENT_DELAY: Duration = Duration::from_millis(2);
+    /// Maximum time a prune waits to be piggybacked on another packet.
+    pub(crate) const PRUNE_DELAY: Duration = Duration::from_millis(20);
+    /// Maximum time an acknowledgement waits to be piggybacked on another packet.
     pub(crate) const ACK_DELAY: Duration = Duration::from_millis(12);
-    /// Data packets after which an acknowledgement leaves at once, so that the 32-bit bitmap never overruns.
+    /// Number of data packets that forces an immediate acknowledgement, so that the 32-bit bitmap
+    /// cannot overflow.
     pub(crate) const ACK_EVERY: u32 = 8;
-    /// Each loss makes a link count as lossy for so much longer, and all of them for so long at most.
-    pub(crate) const CALM_AFTER: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(60));
-    /// Unacknowledged packets on a link before bulk (records, synchronisation) waits.
+    /// Time for which each lost packet disables deferred acknowledgements, and the cap on the
+    /// total.
+    pub(crate) const LOSS_PENALTY: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(60));
+    /// Maximum number of unacknowledged packets per link.
     pub(crate) const WINDOW: usize = 16;
-    /// The same while the peer is heard and acknowledges nothing, again and again: it has more to read than it can, and what was told it
-    /// twice would be read twice.
+    /// Replaces [`WINDOW`] for an overloaded peer, which sends packets but acknowledges none.
     pub(crate) const WINDOW_BUSY: usize = 2;
-    /// The shortest retransmission timeout.
+    /// Minimum retransmission timeout.
     pub(crate) const RTO_MIN: Duration = Duration::from_millis(20);
-    /// The same before the first round trip is measured.
-    pub(crate) const RTO_FIRST: Duration = Duration::from_millis(100);
-    /// The longest one.
+    /// Retransmission timeout before the first RTT sample.
+    pub(crate) const RTO_INITIAL: Duration = Duration::from_millis(100);
+    /// Maximum retransmission timeout.
     pub(crate) const RTO_MAX: Duration = Duration::from_secs(2);
-    /// A packet this much older than a round trip, which the peer's newest one does not acknowledge, is lost. The peer may have sent while
-    /// it still lay in its socket.
-    pub(crate) const PASSED_OVER: Duration = Duration::from_millis(4);
-    /// Timeouts in a row, without hearing the peer, after which a link is stalled: dirty marks stay, nothing is sent.
-    pub(crate) const STALL: u8 = 4;
-    /// Pings before a silent neighbour is accused, and the time between two.
+    /// Margin added to the RTT before fast retransmission. The packet may still have been in the
+    /// peer's socket buffer when the peer replied.
+    pub(crate) const FAST_RETRANSMIT_MARGIN: Duration = Duration::from_millis(4);
+    /// Consecutive timeouts with a silent peer after which a link stalls and stops sending data.
+    pub(crate) const STALL_TIMEOUTS: u8 = 4;
+    /// Number of unanswered pings before a neighbour is suspected.
     pub(crate) const PINGS: u8 = 4;
     pub(crate) const PING_INTERVAL: Duration = Duration::from_millis(40);
-    /// And so many more pings while most neighbours are silent, for others to bear out that they are.
-    pub(crate) const PINGS_CUT_OFF: u8 = 3;
-    /// Members asked in each wave meanwhile, whether they are there.
-    pub(crate) const LOOK_AROUND: usize = 6;
-    /// A neighbour counts as heard in a wave if it was heard this long before it.
+    /// Additional pings while most neighbours are silent, which give other monitors time to
+    /// confirm.
+    pub(crate) const ISOLATED_EXTRA_PINGS: u8 = 3;
+    /// Number of random members that an isolated node contacts per wave.
+    pub(crate) const ISOLATED_CONTACTS: usize = 6;
+    /// A packet received up to this long before a wave counts as a heartbeat for that wave.
     pub(crate) const SILENT_SLACK: Duration = Duration::from_millis(20);
-    /// Accusers needed, as far as there are so many monitors.
+    /// Number of monitors that must agree on a suspicion, if the cluster has that many.
     pub(crate) const QUORUM: usize = 2;
-    /// Periods without a row after which a node is down whatever anybody says. Time for which this node itself was stopped does
-    /// not count.
-    pub(crate) const BACKSTOP: u32 = 5;
-    /// The same of one of whom no row ever came.
-    pub(crate) const BACKSTOP_NEWCOMER: u32 = 10;
-    /// However old a row is, its node counts as heard this many periods ago at the least.
-    pub(crate) const HEARD_LATE: u32 = 3;
-    /// Periods after its last row for which a neighbour that was never heard over its link is not accused; and after it came up
-    /// if no row of it came by anybody, since then its own table may still be on its way to it, and until then it answers nobody.
-    pub(crate) const NEWCOMER: (u32, u32) = (1, 6);
-    /// Claims that a node may make, renew or cancel at once, and a second: each is told to every node, some 100 bytes in all there.
+    /// Periods without a row after which a member is declared down even without a quorum. Local
+    /// pauses are not counted.
+    pub(crate) const SILENCE_PERIODS: u32 = 5;
+    /// Replaces [`SILENCE_PERIODS`] for a member whose first row has not arrived.
+    pub(crate) const SILENCE_PERIODS_NEWCOMER: u32 = 10;
+    /// Cap, in periods, on the age of a late row when it is used as evidence of liveness.
+    pub(crate) const LATE_ROW_PERIODS: u32 = 3;
+    /// Periods before suspecting a neighbour that has never used its link: since its last row, or
+    /// since it joined if it has no row. A joining node cannot reply until it has the table.
+    pub(crate) const GRACE_PERIODS: (u32, u32) = (1, 6);
+    /// Burst limit for local claim updates. Each update costs every node about 100 bytes.
     pub(crate) const CLAIM_BURST: f64 = 256.0;
+    /// Sustained rate limit for local claim updates.
     pub(crate) const CLAIMS_PER_SECOND: f64 = 16.0;
-    /// News about one node's claims that are taken a second. More than that node may tell itself: after a cut all that it claimed
-    /// comes at once.
-    pub(crate) const CLAIM_NEWS_PER_SECOND: u32 = 1_024;
-    /// Timers this late mean that this node itself was stopped: it accuses nobody in that wave.
-    pub(crate) const LATE: Duration = Duration::from_millis(100);
-    /// Clock error beyond which waves are not aligned.
-    pub(crate) const UNLOCKED: i64 = 50_000;
-    /// Microseconds by which a peer must be ahead for this node to step forward to it at once.
+    /// Rate limit for received claim updates, per claimant. It exceeds the sender's limit because
+    /// all claims arrive together after a partition.
+    pub(crate) const CLAIM_UPDATES_PER_SECOND: u32 = 1_024;
+    /// Timer delay that indicates a local pause. The node then raises no suspicions in that wave.
+    pub(crate) const TIMER_TOLERANCE: Duration = Duration::from_millis(100);
+    /// Clock error, in microseconds, above which the clock counts as unlocked.
+    pub(crate) const CLOCK_ERROR_MAX: i64 = 50_000;
+    /// Lead of a peer's clock, in microseconds, above which the local clock steps forward.
     pub(crate) const CLOCK_STEP: i64 = 100_000;
-    /// Microseconds a clock is slewed per period at most.
+    /// Maximum clock adjustment per period, in microseconds.
     pub(crate) const CLOCK_SLEW: i64 = 5_000;
-    /// How far from the others' median a peer's clock counts at most, microseconds: more than clocks wander in a period or round
-    /// trips are unequal on a LAN.
+    /// Peer offsets are clamped to this many microseconds around their median. This exceeds both
+    /// the drift per period and the path asymmetry of a LAN.
     pub(crate) const CLOCK_OUTLIER: i64 = 2_000;
-    /// With zones, the mean of those by whom the relays' rows come counts so many times what the mean of all peers does.
-    pub(crate) const CLOCK_RELAYS: i64 = 3;
-    /// A relay moves this part of the way to other zones' relays in a wave: little, since few packets cross, so that what is known of
-    /// their clocks may be some seconds old.
-    pub(crate) const CLOCK_BORDER: i64 = 8;
-    /// Rings of the overlay: below the number of nodes, and from it on.
+    /// Weight of the clock offset towards the zone's relays, relative to the mean of all peers.
+    pub(crate) const CLOCK_RELAY_WEIGHT: i64 = 3;
+    /// Divides the offset to other zones that a relay corrects per wave. The gain is low because
+    /// inter-zone samples can be seconds old.
+    pub(crate) const CLOCK_INTER_ZONE_DIVISOR: i64 = 8;
+    /// Ring count of a small cluster, the size at which a cluster is large, and its ring count.
     pub(crate) const RINGS: (usize, usize, usize) = (2, 128, 3);
-    /// Members up to which each is a neighbour of each: as many neighbours as two rings give.
+    /// Largest cluster that uses a full mesh. Its nodes have four neighbours, as with two rings.
     pub(crate) const MESH_MAX: usize = 5;
-    /// Periods after which an unchanged field is sent all the same.
-    pub(crate) const KEYFRAME: u32 = 16;
-    /// With zones, a neighbour from whom nothing came for so long is sent an introduction.
-    pub(crate) const INTRODUCED_AFTER: Duration = Duration::from_millis(200);
-    /// Accused members that a peer which does not answer is still told of.
-    pub(crate) const ALARMS_WAITING: usize = 256;
-    /// How long after a member's death others are still told who accused it.
-    pub(crate) const ACCUSERS_KEPT: Duration = Duration::from_secs(5);
-    /// A relay tells another zone's who died so lately, and so many of them at most: the others show as unheard there later.
-    pub(crate) const LOSSES_TOLD: Duration = Duration::from_secs(30);
-    pub(crate) const LOSSES_MOST: usize = 64;
-    /// Bytes of a row as long as none was counted, and where all must reckon with the same.
+    /// Periods after which a change is published even if it is within the deadband.
+    pub(crate) const KEYFRAME_PERIODS: u32 = 16;
+    /// In a multi-zone cluster, time after which a new but silent link gets a handshake.
+    pub(crate) const HANDSHAKE_AFTER: Duration = Duration::from_millis(200);
+    /// Maximum number of members with suspicions queued on a stalled link.
+    pub(crate) const STALLED_SUSPICIONS_MAX: usize = 256;
+    /// Time for which suspicions are still forwarded after a member is declared down.
+    pub(crate) const SUSPICION_RETENTION: Duration = Duration::from_secs(5);
+    /// A new inter-zone link is sent the failures that happened within this window.
+    pub(crate) const DOWN_REPORT_WINDOW: Duration = Duration::from_secs(30);
+    /// Maximum number of failures sent on a new inter-zone link. The rest are detected by timeout.
+    pub(crate) const DOWN_REPORTS_MAX: usize = 64;
+    /// Assumed row size, used before the first measurement and wherever all nodes must agree.
     pub(crate) const ROW_BYTES: f64 = 4.5;
-    /// Of so many waves at least one passes into other zones.
-    pub(crate) const THIN_MAX: u32 = 64;
-    /// Rows missed in a row after which somebody is asked once a wave only for those of a member that its zone may no longer tell of.
-    pub(crate) const HOPELESS: u32 = 2;
-    /// Rows asked for in a wave below which nothing is made of how many of them came by themselves.
-    pub(crate) const GAPS_LEAST: usize = 8;
-    /// Waves in a row in which most did until less is asked for; in which they did not until more is again.
-    pub(crate) const GAPS_HASTY: u8 = 3;
-    pub(crate) const GAPS_CALM: u8 = 8;
-    /// Rows after which a new node's tree is learned anew, the factor to the next time, and the longest interval between.
+    /// Maximum thinning factor: at least one row in this many is forwarded to other zones.
+    pub(crate) const THINNING_MAX: u32 = 64;
+    /// Missed periods after which a remote member is presumed to be no longer exported. Its row is
+    /// then requested only once per wave.
+    pub(crate) const UNEXPORTED_PERIODS: u32 = 2;
+    /// Minimum number of repair requests in a wave for their outcome to affect the backoff.
+    pub(crate) const REPAIR_SAMPLES_MIN: usize = 8;
+    /// Consecutive waves of mostly spurious repair requests that increase the backoff.
+    pub(crate) const REPAIR_BACKOFF_WAVES: u8 = 3;
+    /// Consecutive normal waves that decrease the repair backoff.
+    pub(crate) const REPAIR_RECOVERY_WAVES: u8 = 8;
+    /// Schedule for rebuilding an origin's tree, in published rows: the first rebuild, the growth
+    /// factor and the maximum interval.
     pub(crate) const EXPLORE: (u32, u32, u32) = (3, 3, 256);
-    /// Where rows are published more often than once a second, the longest interval is this one.
+    /// Maximum interval between tree rebuilds at periods below one second.
     pub(crate) const EXPLORE_TIME: Duration = Duration::from_secs(256);
-    /// A link that neither side's ring wants is given up after this long.
+    /// Minimum age at which a link that is on neither end's rings is retired.
     pub(crate) const RETIRE_AFTER: Duration = Duration::from_secs(5);
-    /// Periods for which it still brings what is asked for elsewhere meanwhile: no row is missed while trees grow anew.
+    /// Minimum number of periods for which a retiring link delivers rows while its trees move.
     pub(crate) const RETIRE_PERIODS: u32 = 2;
-    /// And for which it brings at most what does not come elsewhere: nobody else may know its origin yet.
-    pub(crate) const RETIRE_PERIODS_MOST: u32 = 20;
-    /// Periods of silence after which an unwanted link's slot is freed.
+    /// Maximum number of periods for which a retiring link delivers rows that no other link
+    /// provides.
+    pub(crate) const RETIRE_PERIODS_MAX: u32 = 20;
+    /// Periods of silence after which a non-ring link is closed.
     pub(crate) const IDLE_PERIODS: u32 = 4;
-    /// First and last interval between two attempts to reach a seed.
+    /// Initial and maximum interval between attempts to reach a seed.
     pub(crate) const SEED_RETRY: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(10));
-    /// How long one who has nobody's record yet waits for more from a peer that it heard, until it asks again.
-    pub(crate) const TABLE_PAUSE: Duration = Duration::from_secs(1);
-    /// Interval between two attempts to reach a member that is down; it grows to the second value.
-    pub(crate) const HEAL_RETRY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
-    /// For so long rows older than those of nodes forgotten meanwhile are not taken as a node's first: by then nobody has such rows.
-    pub(crate) const FORGOTTEN_COUNTS: Duration = Duration::from_secs(3600);
-    /// Joiners served with the whole table at once; further ones are sent to other members, and from twice as many on they
-    /// must ask again.
+    /// Time a joining node waits for the first record before it repeats the handshake.
+    pub(crate) const TABLE_TIMEOUT: Duration = Duration::from_secs(1);
+    /// Initial and maximum interval between attempts to reach a member that is down.
+    pub(crate) const RECONNECT_INTERVAL: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
+    /// Time for which the newest version among removed members is the lower bound for first rows.
+    /// No peer holds older rows after that.
+    pub(crate) const REMOVED_VERSION_TTL: Duration = Duration::from_secs(3600);
+    /// Number of concurrent table transfers at which joining nodes are redirected. At twice this
+    /// number they are rejected.
     pub(crate) const SYNCS_MAX: usize = 8;
-    /// What a record takes, about.
+    /// Approximate size of a signed record.
     pub(crate) const RECORD_BYTES: f64 = 300.0;
-    /// Links with peers that the rings do not want, from which on joiners are sent to other members: each of them is told
-    /// every record that comes meanwhile.
-    pub(crate) const GUESTS_MAX: usize = 32;
-    /// Seconds of the byte rate that may be spent at once: joins and healed cuts come in bursts.
-    pub(crate) const BURST: f64 = 32.0;
-    /// Seconds of the byte rate that what does not wait for it may overdraw it by.
-    pub(crate) const DEBT: f64 = 1.0;
-    /// Share of the byte rate that rows may be reckoned to take, however large the budget is.
-    pub(crate) const ROWS_MOST: f64 = 0.75;
-    /// Seconds of the byte rate that records leave to rows: whoever tells many joiners the table must still be heard itself.
-    pub(crate) const ROWS_RESERVE: f64 = 2.0;
-    /// How long what was put off for the byte rate waits until it is tried again.
-    pub(crate) const RATE_PAUSE: Duration = Duration::from_millis(50);
-    /// First contacts answered per second, questions and greetings each: each costs one decryption and one hash.
+    /// Number of non-ring links at which joining nodes are redirected, because each link adds
+    /// traffic.
+    pub(crate) const EXTRA_LINKS_MAX: usize = 32;
+    /// Token bucket capacity in seconds of `rate_max`. Joins and partition recovery are bursty.
+    pub(crate) const BURST_SECONDS: f64 = 32.0;
+    /// Maximum overdraft of the token bucket by urgent traffic, in seconds of `rate_max`.
+    pub(crate) const DEBT_SECONDS: f64 = 1.0;
+    /// Cap on the row budget, as a fraction of `rate_max`.
+    pub(crate) const ROWS_RATIO_MAX: f64 = 0.75;
+    /// Tokens reserved for rows, in seconds of `rate_max`, so that table transfers cannot starve
+    /// them.
+    pub(crate) const ROWS_RESERVE_SECONDS: f64 = 2.0;
+    /// Delay before a rate-limited flush is retried.
+    pub(crate) const RATE_LIMIT_RETRY: Duration = Duration::from_millis(50);
+    /// Rate limit for each of cookie requests, joins and probes, which bounds their CPU cost.
     pub(crate) const HELLOS_PER_SECOND: u32 = 500;
-    /// How long a refused node is not asked about again, and how many such are remembered.
-    pub(crate) const REFUSED_FOR: Duration = Duration::from_secs(60);
-    pub(crate) const REFUSED_MAX: usize = 4_096;
-    /// Datagrams a second that may prove to be no first contacts: each costs one decryption.
-    pub(crate) const STRANGE_PER_SECOND: u32 = 5_000;
-    /// How long a cookie's time slot is.
+    /// Time for which a rejected node's record is not requested again.
+    pub(crate) const REJECTED_TTL: Duration = Duration::from_secs(60);
+    /// Maximum number of rejected nodes that are remembered.
+    pub(crate) const REJECTED_MAX: usize = 4_096;
+    /// Rate limit for attempts to decrypt connectionless datagrams, authentic or not.
+    pub(crate) const DECRYPTIONS_PER_SECOND: u32 = 5_000;
+    /// Length of the time slot that a cookie is bound to.
     pub(crate) const COOKIE_SLOT: Duration = Duration::from_secs(30);
-    /// A joiner opens links to its neighbours once no record has come for this long, or after the second one: with a part of the
-    /// table its neighbours are wrong ones, each of whom would be told all that comes.
-    pub(crate) const SETTLE: (Duration, Duration) = (Duration::from_millis(30), Duration::from_millis(500));
-    /// One round trip and so many, if those are longer: over a slow way a table comes in portions, a round trip apart.
-    pub(crate) const SETTLE_TRIPS: u32 = 8;
-    /// A joiner that has not come to its neighbours' table of its zone after so long tells other zones what it has.
-    pub(crate) const SETTLED_AFTER: Duration = Duration::from_secs(30);
-    /// Interval between two announcements of a node on the discovery group.
-    pub(crate) const ANNOUNCE_EVERY: Duration = Duration::from_secs(20);
-    /// Who hears so many others announce themselves in that time need not; and so many announcers are asked at a time.
+    /// Idle timeout and overall timeout of the initial sync. A joining node opens ring links only
+    /// afterwards, because a partial table yields the wrong neighbours.
+    pub(crate) const INITIAL_SYNC: (Duration, Duration) = (Duration::from_millis(30), Duration::from_millis(500));
+    /// Overall timeout of the initial sync on slow paths, in round trips.
+    pub(crate) const INITIAL_SYNC_RTTS: u32 = 8;
+    /// Time after which a node exports its zone even if its table never matched a neighbour's.
+    pub(crate) const ZONE_SYNC_TIMEOUT: Duration = Duration::from_secs(30);
+    /// Interval between multicast discovery announcements.
+    pub(crate) const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(20);
+    /// Number of other announcers that suppresses the local announcement. Also limits concurrent
+    /// handshakes with announcers.
     pub(crate) const ANNOUNCERS: usize = 8;
-    /// Rows from further in the future than this many ticks are refused.
+    /// Versions more than this many ticks in the future are rejected.
     pub(crate) const FUTURE_TICKS: i32 = 64;
-    /// Times another life outranked this one before it counts as another machine: once may be a former life whose count
-    /// was lost.
-    pub(crate) const DUPLICATE_CLASHES: u32 = 2;
+    /// Number of incarnation conflicts that indicates a cloned node key. A single conflict can
+    /// result from a lost state file.
+    pub(crate) const DUPLICATE_ID_CONFLICTS: u32 = 2;
 }

@@ -1,10 +1,11 @@
-//! A small deterministic random source (xoshiro256++, Blackman and Vigna), so that a run replays from its seed.
+//! Deterministic random numbers, so that a run can be replayed from its seed.
 
-/// Not for secrets: those come from hashes of the start-up seed.
+/// The xoshiro256++ generator (Blackman and Vigna). Not cryptographically secure.
 #[derive(Clone, Debug)]
 pub(crate) struct Rng([u64; 4]);
 
-/// SplitMix64's finaliser: a fixed, well-mixing hash of one word.
+/// Hashes one word with the SplitMix64 finaliser. Ring positions depend on it, so it must not
+/// change.
 pub(crate) const fn mix(x: u64) -> u64 {
     let x = x.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -30,7 +31,7 @@ impl Rng {
         out
     }
 
-    /// A number below `n`; 0 if `n` is 0.
+    /// Returns a number in `0..n`, or 0 if `n` is 0.
     pub(crate) fn below(&mut self, n: usize) -> usize {
         ((u128::from(self.next()) * n as u128) >> 64) as usize
     }

@@ -2,48 +2,52 @@
 
 use std::time::Duration;
 
-/// Versions per second: 15.625 ms each, so that one wave's rows share one version while clocks agree within half of that.
+/// Resolution of a [`Version`]. A tick lasts 15.625 ms, so the rows of a wave share one version if
+/// clocks agree to within half of that.
 pub(crate) const TICKS_PER_SECOND: u64 = 64;
 const MICROS_PER_TICK: u64 = 1_000_000 / TICKS_PER_SECOND;
-/// How fine packets tell time.
+/// Resolution of packet timestamps.
 const MICROS_PER_UNIT: u64 = 16;
 
-/// A moment on the cluster's own clock: microseconds since the cluster was founded, by common consent. It is no time of day.
+/// Microseconds since the cluster was founded, on the shared cluster clock. Unrelated to wall-clock
+/// time.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct ClusterTime(pub u64);
 
 impl ClusterTime {
-    /// The tick this moment lies in.
+    /// Returns the tick that contains this time.
     pub fn version(self) -> Version {
         Version((self.0 / MICROS_PER_TICK) as u32)
     }
 
-    /// In whole units of packets.
+    /// Returns the time in wire units of 16 µs, rounded down.
     pub(crate) fn units(self) -> u64 {
         self.0 / MICROS_PER_UNIT
     }
 
-    /// The middle of a unit: so nobody's clock looks slow.
+    /// Converts from wire units. Uses the midpoint so that rounding does not bias clock offsets.
     pub(crate) fn from_units(units: u64) -> ClusterTime {
         ClusterTime(units * MICROS_PER_UNIT + MICROS_PER_UNIT / 2)
     }
 
-    /// What a peer reads when it is sent this.
-    pub(crate) fn as_sent(self) -> ClusterTime {
+    /// Returns the value that a peer decodes when it receives this time.
+    pub(crate) fn to_wire_precision(self) -> ClusterTime {
         ClusterTime::from_units(self.units())
     }
 }
 
-/// Which row of a node: the cluster time at which it was sampled, in ticks. It wraps after two years, so versions compare
-/// as serial numbers (RFC 1982).
+/// The version of a row: its sampling time on the cluster clock, in ticks of 1/64 s.
+///
+/// Versions wrap after about two years and compare as serial numbers (RFC 1982).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Version(pub u32);
 
 impl Version {
-    /// Nothing is known. A real row may carry it once in two years; it is then sent whole, which is harmless.
+    /// The absence of a version. A real row can have this value once per wrap, which only causes a
+    /// full row to be sent.
     pub const NONE: Version = Version(0);
 
-    /// Whether this version is newer than the other. Every real version is newer than none.
+    /// Returns whether `self` is newer than `other`. Any real version is newer than [`Self::NONE`].
     pub fn newer_than(self, other: Version) -> bool {
         if other == Version::NONE || self == Version::NONE {
             return self != other && other == Version::NONE;
@@ -51,27 +55,27 @@ impl Version {
         self.ticks_since(other) > 0
     }
 
-    /// The newest of some; none if there are none.
+    /// Returns the newest of `versions`, or [`Self::NONE`] if there are none.
     pub(crate) fn newest(versions: impl Iterator<Item = Version>) -> Version {
         versions.fold(Version::NONE, |a, b| if b.newer_than(a) { b } else { a })
     }
 
-    /// Ticks from `other` to this one, negative if `other` is newer.
+    /// Returns the ticks from `other` to `self`, negative if `other` is newer.
     pub fn ticks_since(self, other: Version) -> i32 {
         self.0.wrapping_sub(other.0) as i32
     }
 
-    /// The version so many ticks earlier.
+    /// Returns the version `ticks` before this one.
     pub fn earlier(self, ticks: u32) -> Version {
         Version(self.0.wrapping_sub(ticks))
     }
 
-    /// The version so many ticks later.
+    /// Returns the version `ticks` after this one.
     pub fn later(self, ticks: u32) -> Version {
         Version(self.0.wrapping_add(ticks))
     }
 
-    /// How old a row of this version is at `now`; zero if it is from the future.
+    /// Returns the age of this version at `now`, or zero if it lies in the future.
     pub fn age(self, now: ClusterTime) -> Duration {
         let ticks = now.version().ticks_since(self);
         if ticks < 0 {
@@ -81,10 +85,10 @@ impl Version {
     }
 }
 
-/// Whole ticks in a duration.
-pub(crate) fn ticks(d: Duration) -> u32 {
-    let whole = d.as_secs().saturating_mul(TICKS_PER_SECOND);
-    u32::try_from(whole.saturating_add(u64::from(d.subsec_micros()) / MICROS_PER_TICK)).unwrap_or(u32::MAX / 4)
+/// Converts a duration to ticks, rounding down.
+pub(crate) fn ticks(duration: Duration) -> u32 {
+    let from_seconds = duration.as_secs().saturating_mul(TICKS_PER_SECOND);
+    u32::try_from(from_seconds.saturating_add(u64::from(duration.subsec_micros()) / MICROS_PER_TICK)).unwrap_or(u32::MAX / 4)
 }
 
 #[cfg(test)]
@@ -100,9 +104,9 @@ mod tests {
     }
 
     #[test]
-    fn ages_are_finer_than_ticks() {
-        let v = ClusterTime(10_000_000).version();
-        assert_eq!(v.age(ClusterTime(10_500_000)), Duration::from_millis(500));
-        assert_eq!(v.age(ClusterTime(9_000_000)), Duration::ZERO);
+    fn age_has_sub_tick_precision() {
+        let version = ClusterTime(10_000_000).version();
+        assert_eq!(version.age(ClusterTime(10_500_000)), Duration::from_millis(500));
+        assert_eq!(version.age(ClusterTime(9_000_000)), Duration::ZERO);
     }
 }

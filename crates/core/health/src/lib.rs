@@ -1,21 +1,21 @@
-//! Health that counters do not show: what the tries of probes add up to.
+//! Derives node health from probe results. This crate performs no I/O.
 //!
-//! A [`History`] holds the last 32 outcomes of one probe. [`Own`] judges this host's self-probes: which fail, since when, and how much
-//! the node may still be trusted. [`Peers`] judges the others by how they answer this node.
+//! - [`History`] holds the last 32 outcomes of a probe.
+//! - [`LocalHealth`] turns self-probe results into a list of problems and a health score.
+//! - [`Peers`] schedules peer probes and tracks reachability in both directions.
 //!
-//! The rules are those of CoDeeN's monitor (Wang, Park, Pang, Pai, Peterson: Reliability and Security in the CoDeeN Content
-//! Distribution Network, USENIX 2004): avoid whoever failed the last probe or two of the last 32, trust again after a run of good ones;
-//! and who fails is given less work for a while rather than cut off.
-//!
-//! What it is not: it probes nothing, and takes time as an argument.
+//! The rules follow CoDeeN (Wang, Park, Pang, Pai and Peterson, "Reliability and Security in the
+//! CoDeeN Content Distribution Network", USENIX 2004). A peer is avoided if it failed the last
+//! probe or two of the last 32, and recovers after a streak of successes. A recovering node
+//! receives less work at first.
 
 mod history;
-mod own;
+mod local;
 mod peers;
 
 pub use history::{DEPTH, History};
-pub use own::{Own, RECOVERY, Reason, Test};
-pub use peers::{Opinion, PeerView, Peers};
+pub use local::{LocalHealth, RECOVERY, Problem, ProbeState};
+pub use peers::{PeerStatus, PeerView, Peers};
 
-/// Good tries in a row that end a failing (CoDeeN's figure).
-pub const GOOD_RUN: u32 = 12;
+/// Consecutive successes needed to clear a failure, as in CoDeeN.
+pub const RECOVERY_STREAK: u32 = 12;

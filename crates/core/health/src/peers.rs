@@ -1,77 +1,83 @@
-//! What this node thinks of its peers, by how they answer it, and what they think of it.
+//! Tracks which peers the local node can reach, and which peers can reach it.
 
-use crate::{GOOD_RUN, History};
-use peermon_model::{Instant, NodeId, Outcome, Why};
+use crate::{RECOVERY_STREAK, History};
+use peermon_model::{Instant, NodeId, Outcome, PeerFault};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::time::Duration;
 
-/// An answer later than this is late (CoDeeN's figure).
-pub(crate) const LATE: Duration = Duration::from_secs(3);
-/// A probe that has no answer after this long is sent again, so that one lost packet is no verdict.
-const AGAIN: [Duration; 2] = [Duration::from_millis(300), Duration::from_millis(1_000)];
-/// Between two probes of peers in turn (CoDeeN's figure).
-const TURN: Duration = Duration::from_secs(1);
-/// Between two looks at what is due; longer, and this node itself was stopped.
-const STOPPED: Duration = Duration::from_millis(1_500);
-/// Peers in doubt that are probed every second besides the one whose turn it is.
-const DOUBTED_MAX: usize = 4;
-/// Failed ones of the last 32 that make a peer avoided, besides the last one (CoDeeN's figure).
-const FAILED_MAX: u32 = 2;
-/// The share of packets lost, evened out over some seconds, from which an exchange counts as failed, and from which as late. At 20 % loss
-/// each way a quarter of all packets goes unacknowledged, and half of them in many a single second.
-const LOST: (f64, f64) = (0.5, 0.4);
-/// So many of one second's packets and this share of them lost tell at once: with a quarter lost on average, that is once in minutes.
-const LOST_AT_ONCE: (u32, f64) = (4, 0.75);
-/// What the newest second counts for in that share, if so many packets were sent in it; fewer count for less.
-const NEWEST: (f64, u32) = (0.4, 4);
-/// A port that lets nobody in for so long, on a machine that answers otherwise, was closed by somebody.
-const CLOSED: Duration = Duration::from_mins(10);
-/// How long what a peer said of this node is believed, besides two turns of all peers.
-const BELIEVED: Duration = Duration::from_secs(30);
+/// A probe fails after this long, as in CoDeeN. A later acknowledgement changes the outcome to
+/// late.
+pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Retransmission times, measured from the first send, so that one lost packet is not a failure.
+const RETRANSMIT_AFTER: [Duration; 2] = [Duration::from_millis(300), Duration::from_millis(1_000)];
+/// Interval between round-robin probes, as in CoDeeN.
+const ROUND_INTERVAL: Duration = Duration::from_secs(1);
+/// A longer gap between polls means that the local process was stalled.
+const STALL_THRESHOLD: Duration = Duration::from_millis(1_500);
+/// Maximum number of failing peers probed per round, in addition to the round-robin target.
+const RECHECKS_MAX: usize = 4;
+/// A peer is avoided if this many of the last 32 probes failed, as in CoDeeN.
+const FAILURE_THRESHOLD: u32 = 2;
+/// Smoothed loss ratios at which a link counts as `(failed, late)`.
+///
+/// These tolerate 20% loss in each direction, which leaves about a quarter of packets
+/// unacknowledged on average and half in some seconds.
+const LOSS_THRESHOLDS: (f64, f64) = (0.5, 0.4);
+/// `(count, ratio)` of packets lost within one second that fails a link immediately. At 25% average
+/// loss, this happens once in several minutes.
+const BURST_LOSS: (u32, f64) = (4, 0.75);
+/// `(weight, packets)`: the weight of the newest second in the smoothed loss, reduced
+/// proportionally if fewer packets were sent.
+const LOSS_SMOOTHING: (f64, u32) = (0.4, 4);
+/// After connections have failed for this long, the HTTP port is assumed to be closed on purpose.
+const PORT_CLOSED_AFTER: Duration = Duration::from_mins(10);
+/// Minimum lifetime of a peer's report about this node. In large clusters, reports last for two
+/// full probe cycles.
+const REPORT_TTL_MIN: Duration = Duration::from_secs(30);
 
-/// What one node thinks of another.
+/// A peer's reachability from the local node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Opinion {
-    /// Nothing is known yet.
+pub enum PeerStatus {
+    /// There are no results yet.
     #[default]
     Unknown,
-    /// It answers.
-    Viable,
-    /// It is better left alone.
-    Avoided(Why),
+    /// The peer responds reliably.
+    Reachable,
+    /// The peer should not be used, for the given reason.
+    Avoided(PeerFault),
 }
 
-/// What is known of a peer.
+/// PeerStatus details of one peer.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct PeerView {
-    /// What this node thinks of it.
-    pub opinion: Opinion,
-    /// Since when.
+    /// Current state.
+    pub reachability: PeerStatus,
+    /// Time at which the peer entered this state.
     pub since: Instant,
-    /// Answers to probes and exchanges, newest first.
+    /// Recent outcomes of probes and gossip exchanges.
     pub history: History,
-    /// Round-trip time of the last probe that was answered.
+    /// Round-trip time of the last acknowledged probe.
     pub rtt: Option<Duration>,
-    /// Share of the time since something is known of it in which it was viable.
-    pub viable_share: f64,
-    /// What the last fetch over TCP failed with.
-    pub fetch: Option<Why>,
-    /// What it thinks of this node, if it has said so lately.
-    pub sees_me: Option<bool>,
+    /// Fraction of the observed time for which the peer was reachable.
+    pub reachable_ratio: f64,
+    /// Cause of failure of the last HTTP probe, if it failed.
+    pub http_fault: Option<PeerFault>,
+    /// Whether the peer can reach the local node, if it reported recently.
+    pub reaches_local: Option<bool>,
 }
 
 impl PeerView {
-    /// Of a peer that is up since then, and of which nothing else is known.
+    /// Returns the view of a peer that came up at `since` and has no results yet.
     pub fn unknown(since: Instant) -> Self {
         PeerView {
-            opinion: Opinion::Unknown,
+            reachability: PeerStatus::Unknown,
             since,
             history: History::default(),
             rtt: None,
-            viable_share: 0.0,
-            fetch: None,
-            sees_me: None,
+            reachable_ratio: 0.0,
+            http_fault: None,
+            reaches_local: None,
         }
     }
 }
@@ -79,281 +85,294 @@ impl PeerView {
 #[derive(Clone, Debug)]
 struct Peer {
     history: History,
-    opinion: Opinion,
+    reachability: PeerStatus,
     since: Instant,
-    known: Instant,
-    /// Time it was viable before `since`.
-    viable: Duration,
+    first_seen: Instant,
+    /// Total time reachable before `since`.
+    reachable_time: Duration,
     rtt: Option<Duration>,
-    sees_me: Option<(bool, Instant)>,
-    /// What the last fetch over TCP failed with.
-    fetch: Option<Why>,
-    /// Its port has answered here: one that never did may be closed to this network.
-    served: bool,
-    /// Since when that lets nobody in.
-    closed: Option<Instant>,
-    /// Share of the packets of the gossip's own exchanges that is lost, evened out.
-    lost: f64,
-    /// Which is too much.
-    loses: bool,
-    /// The opinion is another one since somebody asked.
+    reaches_local: Option<(bool, Instant)>,
+    /// Cause of failure of the last HTTP probe, if it failed.
+    http_fault: Option<PeerFault>,
+    /// Whether the HTTP port has responded before. If not, it may simply be firewalled.
+    http_worked: bool,
+    /// Start of the current run of connection failures.
+    closed_since: Option<Instant>,
+    /// Smoothed loss ratio of gossip packets.
+    loss: f64,
+    /// Whether the loss exceeds a failure threshold.
+    is_lossy: bool,
+    /// Whether `reachability` changed since the last `take_changes`.
     changed: bool,
-    /// It is viable again, but was told otherwise last.
-    untold: bool,
+    /// The peer has recovered, but the last probe still reported it as avoided.
+    recovery_unreported: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Asked {
-    at: Instant,
-    sent: usize,
+struct PendingProbe {
+    started: Instant,
+    transmissions: usize,
 }
 
-/// All peers that are up. Of those that nobody has heard of yet nothing is kept: with thousands of peers, who are probed one a second, that is
-/// nearly all of them for the first hour.
+/// Schedules peer probes and tracks their results.
+///
+/// State is allocated on a peer's first result. At one probe per second, most peers in a cluster of
+/// thousands have none for a long time.
 #[derive(Clone, Debug)]
 pub struct Peers {
-    /// Boxed, since they come in order, which leaves a tree's nodes half empty.
+    /// Boxed because insertion in key order leaves B-tree nodes half empty.
     peers: BTreeMap<NodeId, Box<Peer>>,
-    /// Those of them with whom anything may be amiss or new: what is asked every second looks at these few only.
-    notable: BTreeSet<NodeId>,
-    /// How many others are up.
+    /// Peers with a problem or a recent result. The per-second work scans only these.
+    active: BTreeSet<NodeId>,
+    /// Number of live peers.
     up: usize,
-    /// Probes whose answers are awaited: a few, however many peers there are, so that a look at what is due next costs little.
-    asked: BTreeMap<NodeId, Asked>,
-    /// Whose turn was last.
-    last: NodeId,
-    /// Who in doubt was probed last, besides.
-    last_doubted: NodeId,
-    /// When somebody last looked.
-    looked: Instant,
-    turn: Instant,
+    /// Unacknowledged probes. There are only a few, regardless of cluster size.
+    pending: BTreeMap<NodeId, PendingProbe>,
+    /// Last round-robin target.
+    cursor: NodeId,
+    /// Last failing peer that was rechecked.
+    recheck_cursor: NodeId,
+    /// Time of the last call to `poll_probes`.
+    last_poll: Instant,
+    next_round: Instant,
 }
 
 impl Peers {
-    /// Nobody is known yet. The first turn is that of whoever follows `me`, so that a cluster that starts at one moment does not probe
-    /// one node at a time all together.
-    pub fn new(now: Instant, me: NodeId) -> Self {
+    /// Creates an empty tracker. Probing starts after `local_id`, so that nodes started together
+    /// probe different peers.
+    pub fn new(now: Instant, local_id: NodeId) -> Self {
         Peers {
             peers: BTreeMap::new(),
-            notable: BTreeSet::new(),
+            active: BTreeSet::new(),
             up: 0,
-            asked: BTreeMap::new(),
-            last: me,
-            last_doubted: me,
-            looked: now,
-            turn: now + TURN,
+            pending: BTreeMap::new(),
+            cursor: local_id,
+            recheck_cursor: local_id,
+            last_poll: now,
+            next_round: now + ROUND_INTERVAL,
         }
     }
 
-    /// So many others are up, and these: those that are not are forgotten.
-    pub fn known(&mut self, up: usize, is_up: impl Fn(&NodeId) -> bool) {
+    /// Sets the number of live peers and drops the state of all others.
+    pub fn update_membership(&mut self, up: usize, is_up: impl Fn(&NodeId) -> bool) {
         self.up = up;
         self.peers.retain(|id, _| is_up(id));
-        self.notable.retain(&is_up);
-        self.asked.retain(|id, _| is_up(id));
+        self.active.retain(&is_up);
+        self.pending.retain(|id, _| is_up(id));
     }
 
-    /// Whom to probe now: those whose answer is overdue, the one whose turn it is, and those in doubt. `next` tells which of the others that
-    /// are up follows a node, in any order that leads round all of them.
-    pub fn due(&mut self, now: Instant, next: impl Fn(&NodeId) -> Option<NodeId>) -> Vec<NodeId> {
+    /// Returns the peers to probe now: retransmissions, the round-robin target and failing peers.
+    ///
+    /// `next` returns the live peer after a given ID, and must cycle through all of them.
+    pub fn poll_probes(&mut self, now: Instant, next: impl Fn(&NodeId) -> Option<NodeId>) -> Vec<NodeId> {
         let mut due = Vec::new();
-        if now.since(self.looked) > STOPPED {
-            // this node itself was stopped: who did not answer meanwhile may have
-            self.asked.clear();
+        if now.since(self.last_poll) > STALL_THRESHOLD {
+            // The local process was stalled, so missing acknowledgements are not the peers' fault.
+            self.pending.clear();
         }
-        self.looked = now;
-        self.asked.retain(|id, asked| {
-            let waited = now.since(asked.at);
-            if waited >= LATE {
-                heard_of(&mut self.peers, &mut self.notable, now, id).count(now, Outcome::Failed);
+        self.last_poll = now;
+
+        self.pending.retain(|id, pending| {
+            let waited = now.since(pending.started);
+            if waited >= PROBE_TIMEOUT {
+                activate(&mut self.peers, &mut self.active, now, id).record(now, Outcome::Failed);
                 return false;
             }
-            // who was held up for a moment sends what was due meanwhile once
-            let sent = 1 + AGAIN.iter().filter(|a| waited >= **a).count();
-            if sent > asked.sent {
-                asked.sent = sent;
+            // If several retransmissions are overdue, send only one.
+            let transmissions = 1 + RETRANSMIT_AFTER.iter().filter(|a| waited >= **a).count();
+            if transmissions > pending.transmissions {
+                pending.transmissions = transmissions;
                 due.push(*id);
             }
             true
         });
-        if now < self.turn {
+
+        if now < self.next_round {
             return due;
         }
-        self.turn = if now.since(self.turn) >= TURN { now + TURN } else { self.turn + TURN };
-        let is_free = |id: &NodeId| !self.asked.contains_key(id);
-        // one more than those that may not be free
-        let ring = std::iter::successors(next(&self.last), &next).take(self.asked.len() + 1);
-        let mut turn: Vec<NodeId> = ring.into_iter().find(is_free).into_iter().collect();
-        self.last = turn.first().copied().unwrap_or(self.last);
-        // in turn, too: many may be silent for good
-        let after = (Bound::Excluded(self.last_doubted), Bound::Unbounded);
-        let all = self.notable.range(after).chain(self.notable.range(..=self.last_doubted));
-        let doubted = all.filter(|id| self.peers[*id].is_doubted() && is_free(id) && !turn.contains(id)).copied();
-        let doubted: Vec<NodeId> = doubted.take(DOUBTED_MAX).collect();
-        self.last_doubted = doubted.last().copied().unwrap_or(self.last_doubted);
-        turn.extend(doubted);
-        for id in &turn {
-            self.asked.insert(*id, Asked { at: now, sent: 1 });
-            if let Some(peer) = self.peers.get_mut(id).filter(|p| p.opinion == Opinion::Viable) {
-                peer.untold = false;
+        self.next_round = if now.since(self.next_round) >= ROUND_INTERVAL { now + ROUND_INTERVAL } else { self.next_round + ROUND_INTERVAL };
+
+        let is_free = |id: &NodeId| !self.pending.contains_key(id);
+        // At most `pending.len()` candidates can already have a probe in flight.
+        let ring = std::iter::successors(next(&self.cursor), &next).take(self.pending.len() + 1);
+        let mut targets: Vec<NodeId> = ring.into_iter().find(is_free).into_iter().collect();
+        self.cursor = targets.first().copied().unwrap_or(self.cursor);
+
+        // Rotate through the failing peers, so that permanent failures do not starve the rest.
+        let after = (Bound::Excluded(self.recheck_cursor), Bound::Unbounded);
+        let candidates = self.active.range(after).chain(self.active.range(..=self.recheck_cursor));
+        let rechecks = candidates.filter(|id| self.peers[*id].needs_recheck() && is_free(id) && !targets.contains(id)).copied();
+        let rechecks: Vec<NodeId> = rechecks.take(RECHECKS_MAX).collect();
+        self.recheck_cursor = rechecks.last().copied().unwrap_or(self.recheck_cursor);
+        targets.extend(rechecks);
+
+        for id in &targets {
+            self.pending.insert(*id, PendingProbe { started: now, transmissions: 1 });
+            if let Some(peer) = self.peers.get_mut(id).filter(|p| p.reachability == PeerStatus::Reachable) {
+                peer.recovery_unreported = false;
             }
         }
-        due.extend(turn);
+        due.extend(targets);
         due
     }
 
-    /// Whether it is somebody's turn.
-    pub fn is_turn(&self, now: Instant) -> bool {
-        self.turn <= now
+    /// Returns whether the next probe round is due.
+    pub fn is_round_due(&self, now: Instant) -> bool {
+        self.next_round <= now
     }
 
-    /// The peers of whom this node thinks otherwise than at the last call.
-    pub fn changed(&mut self) -> Vec<(NodeId, Opinion)> {
+    /// Returns the peers whose reachability changed since the previous call.
+    pub fn take_changes(&mut self) -> Vec<(NodeId, PeerStatus)> {
         let mut changed = Vec::new();
-        self.notable.retain(|id| {
-            let peer = self.peers.get_mut(id).expect("who is notable was heard of");
-            changed.extend(std::mem::take(&mut peer.changed).then_some((*id, peer.opinion)));
-            peer.is_amiss()
+        self.active.retain(|id| {
+            let peer = self.peers.get_mut(id).expect("every active peer has an entry");
+            changed.extend(std::mem::take(&mut peer.changed).then_some((*id, peer.reachability)));
+            peer.has_problem()
         });
         changed
     }
 
-    fn notable(&self) -> impl Iterator<Item = (&NodeId, &Peer)> {
-        self.notable.iter().map(|id| (id, &*self.peers[id]))
+    fn active(&self) -> impl Iterator<Item = (&NodeId, &Peer)> {
+        self.active.iter().map(|id| (id, &*self.peers[id]))
     }
 
-    /// Whether this node doubts any peer, or any doubts it.
-    pub fn has_doubts(&self) -> bool {
-        self.notable().any(|(_, p)| p.is_amiss())
+    /// Returns whether any peer has a reachability problem in either direction.
+    pub fn has_problems(&self) -> bool {
+        self.active().any(|(_, p)| p.has_problem())
     }
 
-    /// The peers from which the last fetch over TCP failed, in order of id.
-    pub fn unfetched(&self) -> impl Iterator<Item = (NodeId, Why)> {
-        self.notable().filter_map(|(id, p)| Some((*id, p.fetch?)))
+    /// Iterates over the peers whose last HTTP probe failed, in ID order.
+    pub fn http_failures(&self) -> impl Iterator<Item = (NodeId, PeerFault)> {
+        self.active().filter_map(|(id, p)| Some((*id, p.http_fault?)))
     }
 
-    /// The peers that are avoided.
-    pub fn avoided(&self) -> impl Iterator<Item = (NodeId, Why)> {
-        self.notable().filter_map(|(id, p)| match p.opinion {
-            Opinion::Avoided(why) => Some((*id, why)),
+    /// Iterates over the avoided peers and the reason for each.
+    pub fn avoided(&self) -> impl Iterator<Item = (NodeId, PeerFault)> {
+        self.active().filter_map(|(id, p)| match p.reachability {
+            PeerStatus::Avoided(fault) => Some((*id, fault)),
             _ => None,
         })
     }
 
-    /// When [`Peers::due`] has something next.
+    /// Returns the time at which [`Peers::poll_probes`] must next be called.
     pub fn deadline(&self) -> Instant {
-        let of = |a: &Asked| a.at + AGAIN.get(a.sent - 1).copied().unwrap_or(LATE);
-        self.asked.values().map(of).fold(self.turn, Instant::min)
+        let next_timeout = |a: &PendingProbe| a.started + RETRANSMIT_AFTER.get(a.transmissions - 1).copied().unwrap_or(PROBE_TIMEOUT);
+        self.pending.values().map(next_timeout).fold(self.next_round, Instant::min)
     }
 
-    /// A peer has answered a probe, and said whether it sees this node as viable, if it knows.
-    pub fn answered(&mut self, now: Instant, id: &NodeId, rtt: Duration, sees_me: Option<bool>) {
-        let peer = heard_of(&mut self.peers, &mut self.notable, now, id);
-        peer.heard(now, sees_me);
+    /// Records a probe acknowledgement and the peer's report about the local node.
+    pub fn handle_ack(&mut self, now: Instant, id: &NodeId, rtt: Duration, reaches_local: Option<bool>) {
+        let peer = activate(&mut self.peers, &mut self.active, now, id);
+        peer.record_report(now, reaches_local);
         peer.rtt = Some(rtt);
-        if rtt >= LATE {
-            // it has been counted as failed
+        if rtt >= PROBE_TIMEOUT {
+            // The timeout already recorded a failure.
             peer.amend_late(now);
-        } else if self.asked.remove(id).is_some() {
-            peer.count(now, Outcome::Good);
+        } else if self.pending.remove(id).is_some() {
+            peer.record(now, Outcome::Good);
         }
     }
 
-    /// A peer has probed this node, and said what it thinks of it.
-    pub fn was_probed(&mut self, now: Instant, id: &NodeId, sees_me: Option<bool>) {
-        heard_of(&mut self.peers, &mut self.notable, now, id).heard(now, sees_me);
+    /// Records the report about the local node in an incoming probe.
+    pub fn handle_probe(&mut self, now: Instant, id: &NodeId, reaches_local: Option<bool>) {
+        activate(&mut self.peers, &mut self.active, now, id).record_report(now, reaches_local);
     }
 
-    /// The gossip's own exchanges of about the last second with a neighbour: packets sent and lost.
-    pub fn exchanged(&mut self, now: Instant, id: &NodeId, sent: u32, lost: u32) {
+    /// Records the gossip packets sent to a neighbour, and those lost, in about the last second.
+    pub fn handle_link_stats(&mut self, now: Instant, id: &NodeId, sent: u32, lost: u32) {
         if sent == 0 {
             return;
         }
-        let peer = heard_of(&mut self.peers, &mut self.notable, now, id);
-        let share = (f64::from(lost) / f64::from(sent)).min(1.0);
-        let weight = NEWEST.0 * f64::from(sent.min(NEWEST.1)) / f64::from(NEWEST.1);
-        peer.lost += (share - peer.lost) * weight;
-        peer.loses = peer.lost >= LOST.0 || (lost >= LOST_AT_ONCE.0 && share >= LOST_AT_ONCE.1);
-        let outcome = match peer.loses {
+
+        let peer = activate(&mut self.peers, &mut self.active, now, id);
+        let ratio = (f64::from(lost) / f64::from(sent)).min(1.0);
+        let weight = LOSS_SMOOTHING.0 * f64::from(sent.min(LOSS_SMOOTHING.1)) / f64::from(LOSS_SMOOTHING.1);
+        peer.loss += (ratio - peer.loss) * weight;
+        peer.is_lossy = peer.loss >= LOSS_THRESHOLDS.0 || (lost >= BURST_LOSS.0 && ratio >= BURST_LOSS.1);
+
+        let outcome = match peer.is_lossy {
             true => Outcome::Failed,
-            false if peer.lost >= LOST.1 => Outcome::Late,
+            false if peer.loss >= LOSS_THRESHOLDS.1 => Outcome::Late,
             false => Outcome::Good,
         };
-        peer.count(now, outcome);
+        peer.record(now, outcome);
     }
 
-    /// A fetch from a peer over TCP has worked, or failed so. That counts once one has worked.
-    pub fn fetched(&mut self, now: Instant, id: &NodeId, failed: Option<Why>) {
-        let peer = heard_of(&mut self.peers, &mut self.notable, now, id);
-        // a name that cannot be looked up is found after the port has answered
-        peer.served |= matches!(failed, None | Some(Why::Resolve));
-        if !peer.served && matches!(failed, Some(Why::Connect | Why::Data)) {
+    /// Records the result of an HTTP probe. Failures count only if the port has responded before.
+    pub fn handle_http_probe(&mut self, now: Instant, id: &NodeId, fault: Option<PeerFault>) {
+        let peer = activate(&mut self.peers, &mut self.active, now, id);
+        // The name is resolved last, so a resolver fault implies that the port responded.
+        peer.http_worked |= matches!(fault, None | Some(PeerFault::Resolve));
+        if !peer.http_worked && matches!(fault, Some(PeerFault::Connect | PeerFault::Data)) {
             return;
         }
-        peer.closed = if failed == Some(Why::Connect) { peer.closed.or(Some(now)) } else { None };
-        if peer.closed.is_some_and(|since| now.since(since) >= CLOSED) {
-            (peer.served, peer.closed, peer.fetch) = (false, None, None);
-            return peer.judge(now);
+
+        peer.closed_since = if fault == Some(PeerFault::Connect) { peer.closed_since.or(Some(now)) } else { None };
+        if peer.closed_since.is_some_and(|since| now.since(since) >= PORT_CLOSED_AFTER) {
+            (peer.http_worked, peer.closed_since, peer.http_fault) = (false, None, None);
+            return peer.update_reachability(now);
         }
-        peer.fetch = failed;
-        match failed {
-            None => peer.count(now, Outcome::Good),
-            Some(Why::Connect | Why::Data) => peer.count(now, Outcome::Failed),
-            // what fails here is no fault of the peer's: the self-probes tell of it
+
+        peer.http_fault = fault;
+        match fault {
+            None => peer.record(now, Outcome::Good),
+            Some(PeerFault::Connect | PeerFault::Data) => peer.record(now, Outcome::Failed),
+            // Other faults are local and are reported by the self-probes.
             Some(_) => {}
         }
     }
 
-    /// What this node thinks of a peer.
-    pub fn opinion(&self, id: &NodeId) -> Opinion {
-        self.peers.get(id).map_or(Opinion::Unknown, |p| p.opinion)
+    /// Returns a peer's reachability.
+    pub fn reachability(&self, id: &NodeId) -> PeerStatus {
+        self.peers.get(id).map_or(PeerStatus::Unknown, |p| p.reachability)
     }
 
-    /// All that is known of a peer; none if nothing is.
+    /// Returns a peer's details, or `None` if there are no results for it.
     pub fn view(&self, now: Instant, id: &NodeId) -> Option<PeerView> {
-        let p = self.peers.get(id)?;
-        let viable = p.viable + if p.opinion == Opinion::Viable { now.since(p.since) } else { Duration::ZERO };
-        let known = now.since(p.known).as_secs_f64();
+        let peer = self.peers.get(id)?;
+        let reachable_time = peer.reachable_time + if peer.reachability == PeerStatus::Reachable { now.since(peer.since) } else { Duration::ZERO };
+        let total_seconds = now.since(peer.first_seen).as_secs_f64();
         Some(PeerView {
-            opinion: p.opinion,
-            since: p.since,
-            history: p.history,
-            rtt: p.rtt,
-            fetch: p.fetch,
-            viable_share: if known > 0.0 { viable.as_secs_f64() / known } else { 0.0 },
-            sees_me: p.sees_me.filter(|(_, at)| now.since(*at) <= self.believed()).map(|(viable, _)| viable),
+            reachability: peer.reachability,
+            since: peer.since,
+            history: peer.history,
+            rtt: peer.rtt,
+            http_fault: peer.http_fault,
+            reachable_ratio: if total_seconds > 0.0 { reachable_time.as_secs_f64() / total_seconds } else { 0.0 },
+            reaches_local: peer.reaches_local.filter(|(_, at)| now.since(*at) <= self.report_ttl()).map(|(reachable, _)| reachable),
         })
     }
 
-    /// How many others are up.
+    /// Returns the number of live peers.
     pub fn up(&self) -> usize {
         self.up
     }
 
-    /// How many peers this node sees as viable, and how many it has an opinion of.
-    pub fn sees(&self) -> (usize, usize) {
-        let viable = self.peers.values().filter(|p| p.opinion == Opinion::Viable).count();
-        (viable, self.peers.values().filter(|p| p.opinion != Opinion::Unknown).count())
+    /// Returns `(reachable, total)` over the peers whose reachability is known.
+    pub fn outbound(&self) -> (usize, usize) {
+        let reachable = self.peers.values().filter(|p| p.reachability == PeerStatus::Reachable).count();
+        (reachable, self.peers.values().filter(|p| p.reachability != PeerStatus::Unknown).count())
     }
 
-    /// How many peers see this node as viable, and how many have said what they think.
-    pub fn seen_by(&self, now: Instant) -> (usize, usize) {
-        let said = self.peers.values().filter_map(|p| p.sees_me).filter(|(_, at)| now.since(*at) <= self.believed());
-        said.fold((0, 0), |(viable, all), (yes, _)| (viable + usize::from(yes), all + 1))
+    /// Returns `(reachable, total)` over the recent reports from peers about this node.
+    pub fn inbound(&self, now: Instant) -> (usize, usize) {
+        let reports = self.peers.values().filter_map(|p| p.reaches_local).filter(|(_, at)| now.since(*at) <= self.report_ttl());
+        reports.fold((0, 0), |(reachable, total), (reached, _)| (reachable + usize::from(reached), total + 1))
     }
 
-    fn believed(&self) -> Duration {
-        BELIEVED.max(TURN * 2 * u32::try_from(self.up).unwrap_or(u32::MAX / 4))
+    fn report_ttl(&self) -> Duration {
+        REPORT_TTL_MIN.max(ROUND_INTERVAL * 2 * u32::try_from(self.up).unwrap_or(u32::MAX / 4))
     }
 }
 
-fn heard_of<'a>(
+/// Marks a peer as active and returns its state, creating it if necessary.
+fn activate<'a>(
     peers: &'a mut BTreeMap<NodeId, Box<Peer>>,
-    notable: &mut BTreeSet<NodeId>,
+    active: &mut BTreeSet<NodeId>,
     now: Instant,
     id: &NodeId,
 ) -> &'a mut Peer {
-    notable.insert(*id);
+    active.insert(*id);
     peers.entry(*id).or_insert_with(|| Box::new(Peer::new(now)))
 }
 
@@ -361,74 +380,77 @@ impl Peer {
     fn new(now: Instant) -> Self {
         Peer {
             history: History::default(),
-            opinion: Opinion::Unknown,
+            reachability: PeerStatus::Unknown,
             since: now,
-            known: now,
-            viable: Duration::ZERO,
+            first_seen: now,
+            reachable_time: Duration::ZERO,
             rtt: None,
-            sees_me: None,
-            fetch: None,
-            served: false,
-            closed: None,
-            lost: 0.0,
-            loses: false,
+            reaches_local: None,
+            http_fault: None,
+            http_worked: false,
+            closed_since: None,
+            loss: 0.0,
+            is_lossy: false,
             changed: false,
-            untold: false,
+            recovery_unreported: false,
         }
     }
 
-    fn heard(&mut self, now: Instant, sees_me: Option<bool>) {
-        if let Some(sees) = sees_me {
-            self.sees_me = Some((sees, now));
+    fn record_report(&mut self, now: Instant, reaches_local: Option<bool>) {
+        if let Some(reachable) = reaches_local {
+            self.reaches_local = Some((reachable, now));
         }
     }
 
-    /// It failed lately: it is asked until that is settled, and once more so that it knows.
-    fn is_doubted(&self) -> bool {
-        matches!(self.opinion, Opinion::Avoided(_)) || self.untold
+    /// Returns whether the peer needs extra probes: until it recovers, and once more to report the
+    /// recovery.
+    fn needs_recheck(&self) -> bool {
+        matches!(self.reachability, PeerStatus::Avoided(_)) || self.recovery_unreported
     }
 
-    fn is_amiss(&self) -> bool {
-        self.is_doubted() || self.fetch.is_some() || self.sees_me.is_some_and(|(viable, _)| !viable)
+    fn has_problem(&self) -> bool {
+        self.needs_recheck() || self.http_fault.is_some() || self.reaches_local.is_some_and(|(reachable, _)| !reachable)
     }
 
-    fn count(&mut self, now: Instant, outcome: Outcome) {
+    fn record(&mut self, now: Instant, outcome: Outcome) {
         self.history.push(outcome);
-        self.judge(now);
+        self.update_reachability(now);
     }
 
-    /// The newest failure was only late.
+    /// Reclassifies the newest outcome from failed to late.
     fn amend_late(&mut self, now: Instant) {
         if self.history.last() == Some(Outcome::Failed) {
             self.history.amend(Outcome::Late);
-            self.judge(now);
+            self.update_reachability(now);
         }
     }
 
-    fn judge(&mut self, now: Instant) {
-        let h = &self.history;
-        let failed_last = h.last() == Some(Outcome::Failed);
-        let settled = h.good_run() >= GOOD_RUN.min(h.len());
-        // Other answers say nothing about its port.
-        let opinion = if let Some(why @ (Why::Connect | Why::Data)) = self.fetch {
-            Opinion::Avoided(why)
+    fn update_reachability(&mut self, now: Instant) {
+        let history = &self.history;
+        let failed_last = history.last() == Some(Outcome::Failed);
+        let recovered = history.success_streak() >= RECOVERY_STREAK.min(history.len());
+
+        // Successful UDP probes do not clear an HTTP failure.
+        let reachability = if let Some(fault @ (PeerFault::Connect | PeerFault::Data)) = self.http_fault {
+            PeerStatus::Avoided(fault)
         } else if failed_last {
-            Opinion::Avoided(if self.loses { Why::Loss } else { Why::Missed })
-        } else if !settled && (h.failed() >= FAILED_MAX || matches!(self.opinion, Opinion::Avoided(_))) {
-            Opinion::Avoided(if self.loses { Why::Loss } else { Why::Recovering })
+            PeerStatus::Avoided(if self.is_lossy { PeerFault::Loss } else { PeerFault::Missed })
+        } else if !recovered && (history.failed() >= FAILURE_THRESHOLD || matches!(self.reachability, PeerStatus::Avoided(_))) {
+            PeerStatus::Avoided(if self.is_lossy { PeerFault::Loss } else { PeerFault::Recovering })
         } else {
-            Opinion::Viable
+            PeerStatus::Reachable
         };
-        let kind = |o: Opinion| std::mem::discriminant(&o);
-        if kind(opinion) != kind(self.opinion) {
-            if self.opinion == Opinion::Viable {
-                self.viable += now.since(self.since);
+
+        let kind = |o: PeerStatus| std::mem::discriminant(&o);
+        if kind(reachability) != kind(self.reachability) {
+            if self.reachability == PeerStatus::Reachable {
+                self.reachable_time += now.since(self.since);
             }
             self.since = now;
-            self.untold = matches!(self.opinion, Opinion::Avoided(_));
+            self.recovery_unreported = matches!(self.reachability, PeerStatus::Avoided(_));
         }
-        self.changed |= opinion != self.opinion;
-        self.opinion = opinion;
+        self.changed |= reachability != self.reachability;
+        self.reachability = reachability;
     }
 }
 
@@ -445,176 +467,182 @@ mod tests {
     }
 
     fn peers(n: u8) -> Peers {
-        let mut p = Peers::new(at(0), id(0));
-        p.known(n.into(), |i| (1..=n).contains(&i.0[0]));
-        p
+        let mut tracker = Peers::new(at(0), id(0));
+        tracker.update_membership(n.into(), |i| (1..=n).contains(&i.0[0]));
+        tracker
     }
 
-    /// Who follows, of `1..=n`.
+    /// Returns a successor function over the peers `1..=n`.
     fn next(n: u8) -> impl Fn(&NodeId) -> Option<NodeId> {
         move |i| Some(id(i.0[0] % n + 1))
     }
 
     #[test]
-    fn a_dead_port_counts_until_a_fetch_works() {
-        let mut p = peers(1);
-        p.fetched(at(500), &id(1), Some(Why::Connect));
-        assert_eq!(p.opinion(&id(1)), Opinion::Unknown, "perhaps it is closed to this network");
-        p.fetched(at(900), &id(1), None);
-        p.fetched(at(1_000), &id(1), Some(Why::Connect));
+    fn http_failure_persists_until_http_succeeds() {
+        let mut tracker = peers(1);
+        tracker.handle_http_probe(at(500), &id(1), Some(PeerFault::Connect));
+        assert_eq!(tracker.reachability(&id(1)), PeerStatus::Unknown, "a port that never responded may be firewalled");
+
+        tracker.handle_http_probe(at(900), &id(1), None);
+        tracker.handle_http_probe(at(1_000), &id(1), Some(PeerFault::Connect));
         for s in 2..40 {
-            p.exchanged(at(s * 1_000), &id(1), 10, 0);
-            assert_eq!(p.opinion(&id(1)), Opinion::Avoided(Why::Connect), "after {s} s");
+            tracker.handle_link_stats(at(s * 1_000), &id(1), 10, 0);
+            assert_eq!(tracker.reachability(&id(1)), PeerStatus::Avoided(PeerFault::Connect), "after {s} s");
         }
-        p.fetched(at(40_000), &id(1), None);
-        assert_eq!(p.opinion(&id(1)), Opinion::Viable);
+
+        tracker.handle_http_probe(at(40_000), &id(1), None);
+        assert_eq!(tracker.reachability(&id(1)), PeerStatus::Reachable);
     }
 
     #[test]
-    fn a_port_that_somebody_has_closed_is_forgotten() {
-        let mut p = peers(1);
-        p.fetched(at(500), &id(1), None);
+    fn permanently_closed_port_is_ignored() {
+        let mut tracker = peers(1);
+        tracker.handle_http_probe(at(500), &id(1), None);
         for s in 1..640 {
             if s % 10 == 1 {
-                p.fetched(at(s * 1_000), &id(1), Some(Why::Connect));
+                tracker.handle_http_probe(at(s * 1_000), &id(1), Some(PeerFault::Connect));
             }
-            p.exchanged(at(s * 1_000), &id(1), 10, 0);
-            assert!(s > 600 || p.opinion(&id(1)) == Opinion::Avoided(Why::Connect), "after {s} s");
+            tracker.handle_link_stats(at(s * 1_000), &id(1), 10, 0);
+            assert!(s > 600 || tracker.reachability(&id(1)) == PeerStatus::Avoided(PeerFault::Connect), "after {s} s");
         }
-        assert_eq!(p.opinion(&id(1)), Opinion::Viable);
+        assert_eq!(tracker.reachability(&id(1)), PeerStatus::Reachable);
     }
 
     #[test]
-    fn all_have_their_turn() {
-        let mut p = peers(3);
+    fn peers_are_probed_round_robin() {
+        let mut tracker = peers(3);
         let mut order = Vec::new();
         for s in 1..=6 {
-            for who in p.due(at(s * 1_000), next(3)) {
-                order.push(who.0[0]);
-                p.answered(at(s * 1_000 + 5), &who, Duration::from_millis(5), Some(true));
+            for target in tracker.poll_probes(at(s * 1_000), next(3)) {
+                order.push(target.0[0]);
+                tracker.handle_ack(at(s * 1_000 + 5), &target, Duration::from_millis(5), Some(true));
             }
         }
         assert_eq!(order, [1, 2, 3, 1, 2, 3]);
-        assert_eq!((p.sees(), p.seen_by(at(6_000))), ((3, 3), (3, 3)));
-        assert_eq!(p.view(at(6_000), &id(1)).expect("a peer").rtt, Some(Duration::from_millis(5)));
+        assert_eq!((tracker.outbound(), tracker.inbound(at(6_000))), ((3, 3), (3, 3)));
+        assert_eq!(tracker.view(at(6_000), &id(1)).expect("peer is tracked").rtt, Some(Duration::from_millis(5)));
     }
 
     #[test]
-    fn whoever_follows_oneself_is_first() {
-        // or thousands that start together would all probe the same one, and then the next
-        let mut p = Peers::new(at(0), id(2));
-        p.known(3, |_| true);
-        assert_eq!(p.due(at(1_000), next(4)), [id(3)]);
+    fn probing_starts_after_local_id() {
+        // Otherwise, nodes that start together would all probe the same peer.
+        let mut tracker = Peers::new(at(0), id(2));
+        tracker.update_membership(3, |_| true);
+        assert_eq!(tracker.poll_probes(at(1_000), next(4)), [id(3)]);
     }
 
     #[test]
-    fn one_that_does_not_answer_is_asked_three_times_then_avoided_until_a_run_of_answers() {
-        let mut p = peers(1);
+    fn silent_peer_is_avoided_until_recovery_streak() {
+        let mut tracker = peers(1);
         let mut sent = Vec::new();
         let mut t = 0;
-        while p.opinion(&id(1)) == Opinion::Unknown {
+        while tracker.reachability(&id(1)) == PeerStatus::Unknown {
             t += 100;
-            sent.extend(p.due(at(t), next(1)).iter().map(|_| t));
-            assert!(t < 10_000 && p.deadline() > at(t));
+            sent.extend(tracker.poll_probes(at(t), next(1)).iter().map(|_| t));
+            assert!(t < 10_000 && tracker.deadline() > at(t));
         }
         assert_eq!((sent, t), (vec![1_000, 1_300, 2_000, 4_000], 4_000));
-        assert_eq!(p.opinion(&id(1)), Opinion::Avoided(Why::Missed));
-        let mut goods = 0;
-        while p.opinion(&id(1)) != Opinion::Viable {
+        assert_eq!(tracker.reachability(&id(1)), PeerStatus::Avoided(PeerFault::Missed));
+
+        let mut successes = 0;
+        while tracker.reachability(&id(1)) != PeerStatus::Reachable {
             t += 100;
-            for who in p.due(at(t), next(1)) {
-                p.answered(at(t + 1), &who, Duration::from_millis(1), None);
-                goods += 1;
-                assert!(goods < 40 && (goods < 12) == (p.opinion(&id(1)) == Opinion::Avoided(Why::Recovering)), "{goods}");
+            for target in tracker.poll_probes(at(t), next(1)) {
+                tracker.handle_ack(at(t + 1), &target, Duration::from_millis(1), None);
+                successes += 1;
+                assert!(successes < 40 && (successes < 12) == (tracker.reachability(&id(1)) == PeerStatus::Avoided(PeerFault::Recovering)), "{successes}");
             }
         }
-        assert_eq!(goods, 12);
-        assert_eq!(p.view(at(t), &id(1)).expect("a peer").history.to_string(), "x............");
+        assert_eq!(successes, 12);
+        assert_eq!(tracker.view(at(t), &id(1)).expect("peer is tracked").history.to_string(), "x............");
     }
 
     #[test]
-    fn many_silent_peers_do_not_keep_another_from_its_answers() {
-        let mut p = peers(100);
-        let answers = |who: &NodeId, ms: u64| who.0[0] > 20 && (who.0[0] != 90 || ms > 100_000);
-        let mut back = None;
+    fn silent_peers_do_not_starve_rechecks() {
+        let mut tracker = peers(100);
+        let responds = |target: &NodeId, ms: u64| target.0[0] > 20 && (target.0[0] != 90 || ms > 100_000);
+        let mut recovered_at = None;
         for ms in (0..200_000).step_by(100) {
-            for who in p.due(at(ms), next(100)) {
-                if answers(&who, ms) {
-                    p.answered(at(ms + 1), &who, Duration::from_millis(1), None);
+            for target in tracker.poll_probes(at(ms), next(100)) {
+                if responds(&target, ms) {
+                    tracker.handle_ack(at(ms + 1), &target, Duration::from_millis(1), None);
                 }
             }
-            let avoided = matches!(p.opinion(&id(90)), Opinion::Avoided(_));
+            let avoided = matches!(tracker.reachability(&id(90)), PeerStatus::Avoided(_));
             assert!(ms != 100_000 || avoided);
-            back = back.or((ms > 100_000 && !avoided).then_some(ms));
+            recovered_at = recovered_at.or((ms > 100_000 && !avoided).then_some(ms));
         }
-        assert!(back.is_some(), "it is still avoided");
+        assert!(recovered_at.is_some(), "peer 90 never recovered");
     }
 
     #[test]
-    fn a_late_answer_is_late_and_no_reason_to_avoid_for_long() {
-        let mut p = peers(1);
-        assert_eq!(p.due(at(1_000), next(1)), [id(1)]);
+    fn late_ack_amends_failure() {
+        let mut tracker = peers(1);
+        assert_eq!(tracker.poll_probes(at(1_000), next(1)), [id(1)]);
         for t in [1_300, 2_000, 3_000, 4_000] {
-            p.due(at(t), next(1));
+            tracker.poll_probes(at(t), next(1));
         }
-        assert_eq!(p.opinion(&id(1)), Opinion::Avoided(Why::Missed));
-        assert!(p.deadline() > at(4_000), "nothing is due again at once");
-        p.answered(at(4_001), &id(1), Duration::from_millis(3_001), None);
-        assert_eq!(p.view(at(4_001), &id(1)).expect("a peer").history.to_string(), "l");
-        p.answered(at(4_002), &id(1), Duration::from_millis(2), None);
-        assert_eq!(p.view(at(4_002), &id(1)).expect("a peer").history.to_string(), "l.");
+        assert_eq!(tracker.reachability(&id(1)), PeerStatus::Avoided(PeerFault::Missed));
+        assert!(tracker.deadline() > at(4_000), "the deadline should advance");
+        tracker.handle_ack(at(4_001), &id(1), Duration::from_millis(3_001), None);
+        assert_eq!(tracker.view(at(4_001), &id(1)).expect("peer is tracked").history.to_string(), "l");
+        tracker.handle_ack(at(4_002), &id(1), Duration::from_millis(2), None);
+        assert_eq!(tracker.view(at(4_002), &id(1)).expect("peer is tracked").history.to_string(), "l.");
     }
 
     #[test]
-    fn who_was_held_up_asks_once_for_all_that_was_due() {
-        let mut p = peers(1);
-        assert_eq!(p.due(at(1_000), next(1)), [id(1)]);
-        assert_eq!(p.due(at(2_400), next(1)), [id(1)]);
-        assert!(p.deadline() > at(2_400));
+    fn overdue_retransmissions_are_coalesced() {
+        let mut tracker = peers(1);
+        assert_eq!(tracker.poll_probes(at(1_000), next(1)), [id(1)]);
+        assert_eq!(tracker.poll_probes(at(2_400), next(1)), [id(1)]);
+        assert!(tracker.deadline() > at(2_400));
     }
 
     #[test]
-    fn exchanges_tell_of_loss() {
-        let mut p = peers(2);
-        p.exchanged(at(1_000), &id(1), 10, 8);
-        p.exchanged(at(1_000), &id(2), 10, 1);
-        assert_eq!(p.opinion(&id(1)), Opinion::Avoided(Why::Loss));
-        assert_eq!(p.opinion(&id(2)), Opinion::Viable);
+    fn heavy_gossip_loss_marks_peer_avoided() {
+        let mut tracker = peers(2);
+        tracker.handle_link_stats(at(1_000), &id(1), 10, 8);
+        tracker.handle_link_stats(at(1_000), &id(2), 10, 1);
+        assert_eq!(tracker.reachability(&id(1)), PeerStatus::Avoided(PeerFault::Loss));
+        assert_eq!(tracker.reachability(&id(2)), PeerStatus::Reachable);
+
         for s in 2..20 {
-            p.exchanged(at(s * 1_000), &id(1), 10, 0);
-            p.exchanged(at(s * 1_000), &id(2), 6, [1, 3, 0, 2][s as usize % 4]);
-            assert_eq!(p.opinion(&id(2)), Opinion::Viable, "some loss is borne, and a bad second, too");
+            tracker.handle_link_stats(at(s * 1_000), &id(1), 10, 0);
+            tracker.handle_link_stats(at(s * 1_000), &id(2), 6, [1, 3, 0, 2][s as usize % 4]);
+            assert_eq!(tracker.reachability(&id(2)), PeerStatus::Reachable, "moderate loss should be tolerated");
         }
-        assert_eq!(p.opinion(&id(1)), Opinion::Viable);
+        assert_eq!(tracker.reachability(&id(1)), PeerStatus::Reachable);
+
         for s in 20..26 {
-            p.exchanged(at(s * 1_000), &id(2), 10, 6);
+            tracker.handle_link_stats(at(s * 1_000), &id(2), 10, 6);
         }
-        assert_eq!(p.opinion(&id(2)), Opinion::Avoided(Why::Loss), "more than half for seconds is not");
-        // a few packets say little
-        let mut p = peers(1);
-        p.exchanged(at(1_000), &id(1), 2, 2);
-        assert_eq!(p.opinion(&id(1)), Opinion::Viable);
+        assert_eq!(tracker.reachability(&id(2)), PeerStatus::Avoided(PeerFault::Loss), "sustained loss above 50% should fail");
+
+        // Losing a few packets is not enough evidence.
+        let mut tracker = peers(1);
+        tracker.handle_link_stats(at(1_000), &id(1), 2, 2);
+        assert_eq!(tracker.reachability(&id(1)), PeerStatus::Reachable);
     }
 
     #[test]
-    fn a_fetch_tells_which_step_failed() {
-        let mut p = peers(1);
-        p.fetched(at(900), &id(1), None);
-        p.fetched(at(1_000), &id(1), Some(Why::Connect));
-        p.exchanged(at(1_500), &id(1), 10, 0);
-        assert_eq!(p.opinion(&id(1)), Opinion::Avoided(Why::Connect), "one good exchange does not settle it");
-        p.fetched(at(1_600), &id(1), Some(Why::Resolve));
-        assert_eq!(p.view(at(1_600), &id(1)).expect("a peer").history.len(), 3, "that is nobody else's fault");
-        p.fetched(at(2_000), &id(1), None);
-        assert_ne!(p.opinion(&id(1)), Opinion::Avoided(Why::Connect));
+    fn only_remote_http_faults_count_against_peer() {
+        let mut tracker = peers(1);
+        tracker.handle_http_probe(at(900), &id(1), None);
+        tracker.handle_http_probe(at(1_000), &id(1), Some(PeerFault::Connect));
+        tracker.handle_link_stats(at(1_500), &id(1), 10, 0);
+        assert_eq!(tracker.reachability(&id(1)), PeerStatus::Avoided(PeerFault::Connect), "gossip should not clear an HTTP failure");
+        tracker.handle_http_probe(at(1_600), &id(1), Some(PeerFault::Resolve));
+        assert_eq!(tracker.view(at(1_600), &id(1)).expect("peer is tracked").history.len(), 3, "resolver faults are local");
+        tracker.handle_http_probe(at(2_000), &id(1), None);
+        assert_ne!(tracker.reachability(&id(1)), PeerStatus::Avoided(PeerFault::Connect));
     }
 
     #[test]
-    fn who_is_gone_is_forgotten_and_old_words_are_not_believed() {
-        let mut p = peers(2);
-        p.was_probed(at(1_000), &id(2), Some(false));
-        assert_eq!((p.seen_by(at(31_000)), p.seen_by(at(31_001))), ((0, 1), (0, 0)));
-        p.known(1, |i| *i == id(1));
-        assert_eq!((p.seen_by(at(3_000)), p.view(at(3_000), &id(2))), ((0, 0), None));
+    fn reports_expire_and_departed_peers_are_removed() {
+        let mut tracker = peers(2);
+        tracker.handle_probe(at(1_000), &id(2), Some(false));
+        assert_eq!((tracker.inbound(at(31_000)), tracker.inbound(at(31_001))), ((0, 1), (0, 0)));
+        tracker.update_membership(1, |i| *i == id(1));
+        assert_eq!((tracker.inbound(at(3_000)), tracker.view(at(3_000), &id(2))), ((0, 0), None));
     }
 }

@@ -1,12 +1,12 @@
-//! Prints what choosing costs: `cargo run --release -p peermon-placement --example choose`.
+//! Measures how long it takes to rank 2,200 nodes, reporting the fastest of several rounds.
 //!
-//! The table has 2,200 nodes. The best of several rounds counts: the others were disturbed.
+//! Run it with `cargo run --release -p peermon-placement --example choose`.
 #![allow(clippy::print_stdout, clippy::disallowed_methods, clippy::disallowed_types)]
 
 use peermon_model::{
     Facts, Incarnation, Instant, MemberState, NodeEntry, NodeId, Record, Sequence, Snapshot, Value, Vitals, vitals,
 };
-use peermon_placement::{Claimed, Claims, Order, Query, Requirements, Sight, Wanted};
+use peermon_placement::{Claimed, Claims, Order, Query, Requirements, PlacementView, NodeFilter};
 use std::hint::black_box;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,43 +15,44 @@ const NODES: usize = 2_200;
 const ROUNDS: usize = 30;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let table = table()?;
-    let now = table.taken;
+    let snapshot = build_snapshot()?;
+    let now = snapshot.taken;
     let mut claims = Claims::default();
-    for node in table.nodes.iter().step_by(10) {
+    for node in snapshot.nodes.iter().step_by(10) {
         claims.add(node.record.id, Claimed { cpus: 4.0, mem: 8e9, gpus: 0.0 });
     }
-    let needs = Requirements {
+    let requirements = Requirements {
         cpus: Some(4),
         mem: Some(8e9),
         conditions: vec!["cpu.busy < 90% && name ~ \"node*\"".parse()?],
         ..Requirements::default()
     };
-    let order = Order::new(&["mem.available / (1 + load.1 / cpu.threads)".parse()?], Order::DELTA, &table)?;
-    let (any, query) = (Wanted::default(), Query { n: 4, ..Query::default() });
+    let order = Order::new(&["mem.available / (1 + load.1 / cpu.threads)".parse()?], Order::DEFAULT_DELTA, &snapshot)?;
+    let (match_all, query) = (NodeFilter::default(), Query { n: 4, ..Query::default() });
+
     println!("{:>9}  for {NODES} nodes", "us");
-    report("four by both", || Sight::new(&table, now).rank(&query, &any, 1).best.len());
-    report("the same, with claims on every tenth", || {
-        Sight::new(&table, now).with_claims(&claims).rank(&query, &any, 1).best.len()
+    report("best 4 by CPU and memory", || PlacementView::new(&snapshot, now).rank(&query, &match_all, 1).best.len());
+    report("with claims on every tenth node", || {
+        PlacementView::new(&snapshot, now).with_claims(&claims).rank(&query, &match_all, 1).best.len()
     });
     report("with requirements, compiled each time", || {
-        needs.compile(&table).map_or(0, |wanted| Sight::new(&table, now).rank(&query, &wanted, 1).best.len())
+        requirements.compile(&snapshot).map_or(0, |filter| PlacementView::new(&snapshot, now).rank(&query, &filter, 1).best.len())
     });
-    report("four by an expression", || Sight::new(&table, now).rank_by(4, &order, &any, 1).best.len());
+    report("best 4 by expression", || PlacementView::new(&snapshot, now).rank_by(4, &order, &match_all, 1).best.len());
     Ok(())
 }
 
-fn report(what: &str, choose: impl Fn() -> usize) {
+fn report(label: &str, choose: impl Fn() -> usize) {
     let mut best = Duration::MAX;
     for _ in 0..ROUNDS {
         let started = std::time::Instant::now();
         black_box(choose());
         best = best.min(started.elapsed());
     }
-    println!("{:>9.0}  {what}", best.as_secs_f64() * 1e6);
+    println!("{:>9.0}  {label}", best.as_secs_f64() * 1e6);
 }
 
-fn table() -> Result<Snapshot, Box<dyn std::error::Error>> {
+fn build_snapshot() -> Result<Snapshot, Box<dyn std::error::Error>> {
     let mut nodes = Vec::with_capacity(NODES);
     for i in 0..NODES {
         let mut facts = Facts::default();
@@ -77,6 +78,7 @@ fn table() -> Result<Snapshot, Box<dyn std::error::Error>> {
             notices: vec![],
             facts_dropped: 0,
         };
+
         let mut row = Vitals::default();
         for (name, value) in
             [("cpu.busy", (i % 100) as f64 / 100.0), ("load.1", (i % 20) as f64), ("mem.available", 1e9 * (i % 61) as f64)]
@@ -84,6 +86,7 @@ fn table() -> Result<Snapshot, Box<dyn std::error::Error>> {
             let v = vitals::find(name).ok_or("no such vital")?;
             row.put(v.slot, v.quantiser.encode(value, record.scale(&v.quantiser)));
         }
+
         nodes.push(NodeEntry {
             record: Arc::new(record),
             state: MemberState::Alive,
@@ -95,9 +98,10 @@ fn table() -> Result<Snapshot, Box<dyn std::error::Error>> {
             hidden: false,
         });
     }
+
     Ok(Snapshot {
         taken: Instant::from_millis(1_000_000),
-        edition: 0,
+        generation: 0,
         me: NodeId([0; 32]),
         nodes,
         zones: Vec::new(),

@@ -1,101 +1,105 @@
-//! What others have claimed of nodes and may not show in their values yet.
+//! Resources reserved for jobs that do not yet appear in a node's metrics.
 
 use crate::decay;
 use peermon_model::{Instant, NodeId, Snapshot};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// What others have claimed of one node, as much of it as still counts. It is taken off what the node has before anything is
-/// asked or ordered. A negative part or a NaN counts as 0.
+/// Resources claimed on one node, after decay.
+///
+/// They are subtracted from the node's capacity before filtering and ranking. Negative values and
+/// NaN are treated as 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Claimed {
-    /// Processors; they count as load.
+    /// Number of CPUs, added to the node's load.
     pub cpus: f64,
-    /// Bytes of memory.
+    /// Memory in bytes.
     pub mem: f64,
-    /// GPUs.
+    /// Number of GPUs.
     pub gpus: f64,
 }
 
-/// What is claimed of each node; a node that is not there has no claims.
+/// The total resources claimed on each node.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Claims {
-    of: BTreeMap<NodeId, Held>,
+    by_node: BTreeMap<NodeId, Reservation>,
 }
 
-/// What is claimed of one node.
+/// The combined effect of the claims on one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) struct Held {
-    /// What the claims name.
-    pub(crate) named: Claimed,
-    /// Processors that are not yet seen busy.
-    pub(crate) unseen: f64,
-    /// GPUs of which no memory is seen in use yet.
-    pub(crate) unseen_gpus: f64,
-    /// Processors claimed without a word on memory.
-    pub(crate) bare: f64,
+pub(crate) struct Reservation {
+    /// Resources that the claims request explicitly.
+    pub(crate) explicit: Claimed,
+    /// Claimed CPUs that do not yet appear in `cpu.busy` and `procs.running`.
+    pub(crate) pending_cpus: f64,
+    /// Claimed GPUs that do not yet appear in `gpu.mem.used`.
+    pub(crate) pending_gpus: f64,
+    /// CPUs from claims that specify no memory. Their memory use is estimated.
+    pub(crate) cpus_without_memory: f64,
 }
 
 impl Claims {
-    /// What still counts at `now` of all claims in a table, less the more the job shows by itself.
-    pub fn of(snapshot: &Snapshot, now: Instant) -> Claims {
+    /// Sums the unexpired claims in `snapshot`, each decayed according to its age at `now`.
+    pub fn from_snapshot(snapshot: &Snapshot, now: Instant) -> Claims {
         let mut claims = Claims::default();
-        for c in &snapshot.claims {
-            let age = c.age + (now - snapshot.taken);
-            if age < c.lasts {
-                claims.put(c.node, decay::left(&c.amounts, age, c.lasts));
+        for claim in &snapshot.claims {
+            let age = claim.age + (now - snapshot.taken);
+            if age < claim.ttl {
+                claims.add_reservation(claim.node, decay::remaining(&claim.resources, age, claim.ttl));
             }
         }
         claims
     }
 
-    /// Adds a claim, of a job that does not run yet, to what is claimed of a node already.
-    pub fn add(&mut self, node: NodeId, more: Claimed) {
-        let bare = if more.mem > 0.0 { 0.0 } else { more.cpus };
-        self.put(node, Held { named: more, unseen: more.cpus, unseen_gpus: more.gpus, bare });
+    /// Adds a claim for a job that has not started yet.
+    pub fn add(&mut self, node: NodeId, claimed: Claimed) {
+        let cpus_without_memory = if claimed.mem > 0.0 { 0.0 } else { claimed.cpus };
+        self.add_reservation(node, Reservation { explicit: claimed, pending_cpus: claimed.cpus, pending_gpus: claimed.gpus, cpus_without_memory });
     }
 
-    /// Adds what is left of a claim.
-    pub(crate) fn put(&mut self, node: NodeId, more: Held) {
-        // max also turns a NaN into 0.
-        let amount = |n: f64| n.max(0.0);
-        let all = self.of.entry(node).or_default();
-        all.named.cpus += amount(more.named.cpus);
-        all.named.mem += amount(more.named.mem);
-        all.named.gpus += amount(more.named.gpus);
-        all.unseen += amount(more.unseen);
-        all.unseen_gpus += amount(more.unseen_gpus);
-        all.bare += amount(more.bare);
+    /// Adds an already decayed claim.
+    pub(crate) fn add_reservation(&mut self, node: NodeId, reservation: Reservation) {
+        // `max` also maps NaN to 0.
+        let non_negative = |n: f64| n.max(0.0);
+        let total = self.by_node.entry(node).or_default();
+        total.explicit.cpus += non_negative(reservation.explicit.cpus);
+        total.explicit.mem += non_negative(reservation.explicit.mem);
+        total.explicit.gpus += non_negative(reservation.explicit.gpus);
+        total.pending_cpus += non_negative(reservation.pending_cpus);
+        total.pending_gpus += non_negative(reservation.pending_gpus);
+        total.cpus_without_memory += non_negative(reservation.cpus_without_memory);
     }
 
-    /// Whether nothing is claimed.
+    /// Returns `true` if there are no claims.
     pub fn is_empty(&self) -> bool {
-        self.of.is_empty()
+        self.by_node.is_empty()
     }
 
-    /// What is claimed of a node.
-    pub(crate) fn get(&self, node: &NodeId) -> Option<Held> {
-        self.of.get(node).copied()
+    /// Returns the total for `node`, or `None` if it has no claims.
+    pub(crate) fn get(&self, node: &NodeId) -> Option<Reservation> {
+        self.by_node.get(node).copied()
     }
 }
 
 impl Claimed {
-    /// Nothing worth a word.
-    pub(crate) fn is_nothing(&self) -> bool {
+    /// Returns `true` if every amount is too small to display.
+    pub(crate) fn is_negligible(&self) -> bool {
         self.cpus < 0.005 && self.mem < 1e6 && self.gpus < 0.005
     }
 }
 
 impl fmt::Display for Claimed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let plain = |n: f64| if n.fract() == 0.0 { format!("{n:.0}") } else { format!("{n:.2}") };
-        let some = |n: f64, what: &str| format!("{} {what}{}", plain(n), if n == 1.0 { "" } else { "s" });
+        let format_number = |n: f64| if n.fract() == 0.0 { format!("{n:.0}") } else { format!("{n:.2}") };
+        let format_count = |n: f64, noun: &str| format!("{} {noun}{}", format_number(n), if n == 1.0 { "" } else { "s" });
+
         let parts = [
-            (self.cpus >= 0.005, some(self.cpus, "processor")),
+            (self.cpus >= 0.005, format_count(self.cpus, "CPU")),
             (self.mem >= 1e6, format!("{:.1} GiB of memory", self.mem / (1024.0 * 1024.0 * 1024.0))),
-            (self.gpus >= 0.005, some(self.gpus, "GPU")),
+            (self.gpus >= 0.005, format_count(self.gpus, "GPU")),
         ];
-        let said: Vec<_> = parts.into_iter().filter(|p| p.0).map(|p| p.1).collect();
-        f.write_str(&said.join(", "))
+
+        let visible: Vec<_> = parts.into_iter().filter(|p| p.0).map(|p| p.1).collect();
+        f.write_str(&visible.join(", "))
     }
 }

@@ -1,38 +1,39 @@
-//! What still counts of a claim as time goes by: the job that it is for shows more and more in the node's own values, and must not
-//! count twice.
+//! Decays a claim as its job appears in the node's metrics, so that the job is not counted twice.
 
 use crate::Claimed;
-use crate::claims::Held;
-use peermon_model::Amounts;
+use crate::claims::Reservation;
+use peermon_model::Resources;
 use std::time::Duration;
 
-/// The load average of one minute takes up a new load as 1 - exp(-t / 60 s) (`kernel/sched/loadavg.c`), so that much of a claimed
-/// processor is seen in it.
-const LOAD_SECONDS: f64 = 60.0;
-/// A job is seen in the share of busy processors, and in the queue, as soon as it runs and the node has published: a second each,
-/// and a third for logging in.
-const BUSY_SECONDS: f64 = 3.0;
-/// Most jobs that use GPUs have taken memory of them by then. Longer: free GPUs are refused for longer after each job's start.
-const GPU_SECONDS: f64 = 5.0;
+/// The one-minute load average approaches a new load as `1 - exp(-t / 60 s)`. See
+/// `kernel/sched/loadavg.c` in Linux.
+const LOAD_TIME_CONSTANT_SECONDS: f64 = 60.0;
+/// Time until a job appears in CPU usage and the run queue: one second each to log in, start the
+/// job and publish the metrics.
+const CPU_PENDING_SECONDS: f64 = 3.0;
+/// Time within which most GPU jobs allocate GPU memory. A larger value keeps free GPUs ineligible
+/// for longer after each job starts.
+const GPU_PENDING_SECONDS: f64 = 5.0;
 
-/// How much of a claim counts at an age.
+/// Returns the part of a claim that still applies at `age`.
 ///
-/// - Processors count as load with exp(-t / 60 s): together with what the load average shows of the job by then, that is the whole of
-///   it at any time.
-/// - Among busy processors and in the queue they count in full for 3 s, and then no more.
-/// - Nobody knows when a job takes its memory, so the claim of it goes evenly over its time.
-/// - GPUs count in full to the end, as memory of them in use. For 5 s they count beside what is in use already, and then as part of it.
-pub(crate) fn left(amounts: &Amounts, age: Duration, lasts: Duration) -> Held {
-    let (age, lasts) = (age.as_secs_f64(), lasts.as_secs_f64());
-    if age >= lasts {
-        return Held::default();
+/// - Claimed load decays as `exp(-t / 60 s)`, which complements the rise of the load average.
+/// - Claimed CPUs are added to CPU usage and the run queue for the first 3 s.
+/// - Memory decays linearly over `ttl`, because it is unknown when the job allocates it.
+/// - GPUs do not decay. They are added to the measured usage for 5 s, and are a lower bound on it
+///   afterwards.
+pub(crate) fn remaining(resources: &Resources, age: Duration, ttl: Duration) -> Reservation {
+    let (age, ttl) = (age.as_secs_f64(), ttl.as_secs_f64());
+    if age >= ttl {
+        return Reservation::default();
     }
-    let rest = 1.0 - age / lasts;
-    let cpus = amounts.cpus * (-age / LOAD_SECONDS).exp();
-    let unseen = if age < BUSY_SECONDS { amounts.cpus } else { 0.0 };
-    let bare = if amounts.mem > 0.0 { 0.0 } else { amounts.cpus * rest };
-    let unseen_gpus = if age < GPU_SECONDS { amounts.gpus } else { 0.0 };
-    Held { named: Claimed { cpus, mem: amounts.mem * rest, gpus: amounts.gpus }, unseen, unseen_gpus, bare }
+
+    let ttl_ratio = 1.0 - age / ttl;
+    let cpus = resources.cpus * (-age / LOAD_TIME_CONSTANT_SECONDS).exp();
+    let pending_cpus = if age < CPU_PENDING_SECONDS { resources.cpus } else { 0.0 };
+    let cpus_without_memory = if resources.mem > 0.0 { 0.0 } else { resources.cpus * ttl_ratio };
+    let pending_gpus = if age < GPU_PENDING_SECONDS { resources.gpus } else { 0.0 };
+    Reservation { explicit: Claimed { cpus, mem: resources.mem * ttl_ratio, gpus: resources.gpus }, pending_cpus, pending_gpus, cpus_without_memory }
 }
 
 #[cfg(test)]
@@ -40,26 +41,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_job_shows_and_what_is_left_of_its_claim_are_the_whole_job() {
-        let amounts = Amounts { cpus: 4.0, mem: 8e9, gpus: 2.0 };
-        let check = |age: f64, cpus: f64, unseen: f64, mem: f64, gpus: f64| {
-            let Held { named: left, unseen: busy, .. } =
-                super::left(&amounts, Duration::from_secs_f64(age), Duration::from_secs(60));
-            assert!((left.cpus - cpus).abs() < 0.01 && (left.mem - mem).abs() < 1e6, "{age}: {left:?}");
-            assert_eq!((left.gpus, busy), (gpus, unseen), "{age}");
+    fn decayed_claim_complements_load_average() {
+        let resources = Resources { cpus: 4.0, mem: 8e9, gpus: 2.0 };
+        let check = |age: f64, cpus: f64, pending_cpus: f64, mem: f64, gpus: f64| {
+            let Reservation { explicit: claimed, pending_cpus: busy, .. } =
+                super::remaining(&resources, Duration::from_secs_f64(age), Duration::from_secs(60));
+            assert!((claimed.cpus - cpus).abs() < 0.01 && (claimed.mem - mem).abs() < 1e6, "{age}: {claimed:?}");
+            assert_eq!((claimed.gpus, busy), (gpus, pending_cpus), "{age}");
         };
+
         check(0.0, 4.0, 4.0, 8e9, 2.0);
         check(2.9, 3.81, 4.0, 7.613e9, 2.0);
         check(3.0, 3.80, 0.0, 7.6e9, 2.0);
         check(30.0, 2.43, 0.0, 4e9, 2.0);
         check(59.9, 1.47, 0.0, 0.0133e9, 2.0);
         check(60.0, 0.0, 0.0, 0.0, 0.0);
-        // The kernel's own reckoning, every 5 s: EXP_1 is 1884 of 2048.
+
+        // Replay the kernel's fixed-point update, which runs every 5 s with EXP_1 = 1884 / 2048.
         let mut load = 0.0;
         for step in 1..12 {
             load = (load * 1884.0 + 4.0 * (2048.0 - 1884.0)) / 2048.0;
-            let left = super::left(&amounts, Duration::from_secs(5 * step), Duration::from_secs(60)).named;
-            assert!((load + left.cpus - 4.0).abs() < 0.01, "after {} s: {load} and {}", 5 * step, left.cpus);
+            let claimed = super::remaining(&resources, Duration::from_secs(5 * step), Duration::from_secs(60)).explicit;
+            assert!((load + claimed.cpus - 4.0).abs() < 0.01, "after {} s: {load} and {}", 5 * step, claimed.cpus);
         }
     }
 }

@@ -1,173 +1,183 @@
-use crate::sight::{processors, vital};
-use crate::{By, Claimed, Sight, Unmet};
-use peermon_model::{MemberState, NodeEntry, Notice, Why};
+use crate::view::{cpu_count, vital};
+use crate::{RankBy, Claimed, PlacementView, UnmetRequirement};
+use peermon_model::{MemberState, NodeEntry, Notice, PeerFault};
 use std::fmt;
 use std::time::Duration;
 
-/// A node whose kernel used more than this share of its processors within the last 3 minutes is left out: it is thrashing or
-/// drowning in interrupts even if its load looks low (CoDeeN's guard).
+/// Maximum ratio of CPU time spent in the kernel during the last 3 minutes.
+///
+/// A node above it is thrashing or flooded with interrupts, even if its load looks low. The
+/// heuristic comes from CoDeeN.
 pub const SYSTEM_CPU_MAX: f64 = 0.95;
-/// A node with less health than this is ranked as if it had this.
+/// Lower bound on the health score by which a node's capacity is scaled.
 const HEALTH_MIN: f64 = 0.05;
-/// Who claims processors and does not say how much memory is supposed to take this share of what falls to so many processors; batch
-/// systems can share memory out by processors, too (Slurm's `DefMemPerCPU`). Lower:
-/// jobs of a crowd meet where memory is short; higher: they crowd on nodes with much memory a processor.
-pub const SUPPOSED_SHARE: f64 = 0.25;
-/// Periods of a node after which its values say nothing about now. The table hides a node that is silent this long.
+/// Memory assumed for a claim that only specifies CPUs, as a ratio of the node's memory per CPU.
+/// Similar to Slurm's `DefMemPerCPU`.
+///
+/// Lower values let concurrent jobs exhaust a node's memory. Higher values concentrate them on
+/// nodes with much memory per CPU.
+pub const ASSUMED_MEMORY_RATIO: f64 = 0.25;
+/// Maximum age of a node's metrics, in multiples of its publishing period.
 pub const AGE_MAX_PERIODS: u32 = 10;
-/// The shortest period believed when judging ages: a node that claims a shorter one is not held to it.
+/// Lower bound on the period used to compute the maximum age.
 const PERIOD_MIN: Duration = Duration::from_millis(100);
 
-/// Why a node is not offered.
+/// The reason a node was not selected.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Reason {
-    /// It has been down or gone so long that it is not shown.
+pub enum ExclusionReason {
+    /// The node has been absent for so long that it is no longer listed.
     Hidden,
-    /// It only listens.
+    /// The node runs in listen-only mode.
     ListenOnly,
-    /// Membership does not see it as alive.
+    /// The node has been in a state other than alive for the given time.
     NotAlive(MemberState, Duration),
-    /// No values have come from it yet.
-    NoValues,
-    /// Its values are older than [`AGE_MAX_PERIODS`] of its periods.
+    /// No metrics have been received from the node.
+    NoMetrics,
+    /// The node's metrics are more than [`AGE_MAX_PERIODS`] periods old.
     TooOld {
-        /// How old they are.
+        /// Age of the metrics.
         age: Duration,
-        /// How old they may be.
+        /// Maximum allowed age.
         limit: Duration,
     },
-    /// It says that it is unusable, and why, if it does.
+    /// The node reports a health score of 0. Contains its explanation, which may be empty.
     Unhealthy(Box<str>),
-    /// It does not answer this node well.
-    Avoided(Why),
-    /// Its kernel used this share of its processors, more than [`SYSTEM_CPU_MAX`], within the last 3 minutes.
+    /// The node fails the local node's probes.
+    Avoided(PeerFault),
+    /// The node's recent system CPU ratio exceeds [`SYSTEM_CPU_MAX`].
     SystemCpu(f64),
-    /// It does not publish this attribute, or publishes a value that makes no sense.
-    Missing(&'static str),
-    /// It does not have what was asked for.
-    Unmet(Unmet),
-    /// It can be used, but none of the numbers to order by is known of it.
-    NoOrder,
-    /// It could be used, but others come first.
-    NotAmongFirst {
-        /// Its place, counted from 1; far behind it is by score alone.
-        place: usize,
-        /// Nodes that could be used.
-        of: usize,
-        /// Nodes asked for.
+    /// A metric needed for ranking is missing or invalid.
+    MissingMetric(&'static str),
+    /// The node does not meet a requirement.
+    Unmet(UnmetRequirement),
+    /// None of the sort expressions has a value for the node.
+    NoSortKey,
+    /// The node is eligible, but enough other nodes rank higher.
+    Outranked {
+        /// One-based rank. Ties are not shuffled beyond the last selected group.
+        rank: usize,
+        /// Number of eligible nodes.
+        total: usize,
+        /// Number of nodes requested.
         n: usize,
     },
 }
 
-impl fmt::Display for Reason {
+impl fmt::Display for ExclusionReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Reason::Hidden => f.write_str("it has been away so long that it is hidden"),
-            Reason::ListenOnly => f.write_str("it only listens and offers nothing"),
-            Reason::NotAlive(state, since) => {
-                let how = match state {
+            ExclusionReason::Hidden => f.write_str("hidden after a long absence"),
+            ExclusionReason::ListenOnly => f.write_str("runs in listen-only mode"),
+            ExclusionReason::NotAlive(state, duration) => {
+                let description = match state {
                     MemberState::Alive => "alive",
-                    MemberState::Suspect => "suspect: it was silent in its last period",
-                    MemberState::Down => "down: it answers nobody",
-                    MemberState::Stale => "stale: its zone is cut off from here",
-                    MemberState::Left => "left: it said that it leaves",
+                    MemberState::Suspect => "suspect: missed its last update",
+                    MemberState::Down => "down: not responding",
+                    MemberState::Stale => "stale: its zone is unreachable",
+                    MemberState::Left => "left: shut down cleanly",
                 };
-                write!(f, "{how} (for {:.0} s)", since.as_secs_f64())
+                write!(f, "{description} (for {:.0} s)", duration.as_secs_f64())
             }
-            Reason::NoValues => f.write_str("no values have come from it yet"),
-            Reason::TooOld { age, limit } => write!(
+            ExclusionReason::NoMetrics => f.write_str("no metrics received yet"),
+            ExclusionReason::TooOld { age, limit } => write!(
                 f,
-                "its values are {:.1} s old; more than {AGE_MAX_PERIODS} of its periods ({:.1} s) is too old",
+                "metrics are {:.1} s old; the limit is {AGE_MAX_PERIODS} periods ({:.1} s)",
                 age.as_secs_f64(),
                 limit.as_secs_f64()
             ),
-            Reason::Unhealthy(why) if why.is_empty() => f.write_str("it reports health 0: it does not trust itself"),
-            Reason::Unhealthy(why) => write!(f, "it does not trust itself: {why}"),
-            Reason::Avoided(why) => write!(f, "avoided from here: {why}"),
-            Reason::SystemCpu(share) => write!(
+            ExclusionReason::Unhealthy(notice) if notice.is_empty() => f.write_str("unhealthy: reports health 0"),
+            ExclusionReason::Unhealthy(notice) => write!(f, "unhealthy: {notice}"),
+            ExclusionReason::Avoided(fault) => write!(f, "avoided by this node: {fault}"),
+            ExclusionReason::SystemCpu(ratio) => write!(
                 f,
-                "its kernel used {:.1} % of its processors within the last 3 minutes; above {:.0} % is too much",
-                share * 100.0,
+                "system CPU usage reached {:.1} % in the last 3 minutes; the limit is {:.0} %",
+                ratio * 100.0,
                 SYSTEM_CPU_MAX * 100.0
             ),
-            Reason::Missing(name) => write!(f, "it does not publish a usable {name}"),
-            Reason::Unmet(unmet) => unmet.fmt(f),
-            Reason::NoOrder => f.write_str("nothing that it is to be ordered by is known of it"),
-            Reason::NotAmongFirst { place, of, n } => write!(f, "usable, but number {place} of {of} and {n} asked for"),
+            ExclusionReason::MissingMetric(name) => write!(f, "no valid value for {name}"),
+            ExclusionReason::Unmet(unmet) => unmet.fmt(f),
+            ExclusionReason::NoSortKey => f.write_str("no value for any sort expression"),
+            ExclusionReason::Outranked { rank, total, n } => write!(f, "eligible, but ranked {rank} of {total} with {n} requested"),
         }
     }
 }
 
-/// What a node is ranked by.
+/// The load and spare resources of an eligible node.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Fitness {
-    /// As it is believed now, with what is claimed.
+pub(crate) struct Capacity {
+    /// Load per core, adjusted for staleness, claims and health.
     pub(crate) load_per_core: f64,
-    /// As the node told it.
-    pub(crate) load_told: f64,
-    /// Less what is claimed, or supposed to be.
+    /// Load per core as reported by the node.
+    pub(crate) reported_load: f64,
+    /// Available memory in bytes, minus claimed and assumed memory.
     pub(crate) available: f64,
     pub(crate) age: Duration,
     pub(crate) claimed: Claimed,
-    /// Bytes of memory that claims which name none are supposed to take.
-    pub(crate) supposed: f64,
+    /// Bytes assumed for claims that specify no memory.
+    pub(crate) assumed_memory: f64,
     pub(crate) cores: f64,
 }
 
-impl Sight<'_> {
-    /// How old a node's values are if it may be offered, else why not.
-    pub(crate) fn usable(&self, node: &NodeEntry) -> Result<Duration, Reason> {
+impl PlacementView<'_> {
+    /// Checks that `node` can accept jobs and returns the age of its metrics.
+    pub(crate) fn check_eligible(&self, node: &NodeEntry) -> Result<Duration, ExclusionReason> {
         let record = &*node.record;
         if node.hidden {
-            return Err(Reason::Hidden);
+            return Err(ExclusionReason::Hidden);
         }
         if record.listen_only {
-            return Err(Reason::ListenOnly);
+            return Err(ExclusionReason::ListenOnly);
         }
         if node.state != MemberState::Alive {
-            return Err(Reason::NotAlive(node.state, node.in_state + (self.now - self.snapshot.taken)));
+            return Err(ExclusionReason::NotAlive(node.state, node.in_state + (self.now - self.snapshot.taken)));
         }
-        let age = self.age(node).ok_or(Reason::NoValues)?;
+
+        let age = self.age(node).ok_or(ExclusionReason::NoMetrics)?;
         let limit = node.period.max(PERIOD_MIN).saturating_mul(AGE_MAX_PERIODS);
         if age > limit {
-            return Err(Reason::TooOld { age, limit });
+            return Err(ExclusionReason::TooOld { age, limit });
         }
+
         if vital(node, "health") == Some(0.0) {
-            let found = record.notices.iter().find(|n| n.topic.starts_with(Notice::HEALTH));
-            return Err(Reason::Unhealthy(found.map_or_else(Box::default, |n| n.text.clone())));
+            let notice = record.notices.iter().find(|n| n.topic.starts_with(Notice::HEALTH));
+            return Err(ExclusionReason::Unhealthy(notice.map_or_else(Box::default, |n| n.text.clone())));
         }
-        if let Some(why) = node.avoided {
-            return Err(Reason::Avoided(why));
+        if let Some(fault) = node.avoided {
+            return Err(ExclusionReason::Avoided(fault));
         }
-        if let Some(share) = vital(node, "cpu.system.max3m").filter(|s| *s > SYSTEM_CPU_MAX) {
-            return Err(Reason::SystemCpu(share));
+        if let Some(ratio) = vital(node, "cpu.system.max3m").filter(|s| *s > SYSTEM_CPU_MAX) {
+            return Err(ExclusionReason::SystemCpu(ratio));
         }
+
         Ok(age)
     }
 
-    /// A node's values if it may be offered, else why not. A value that does not count for `by` may be missing; it is 0 then.
-    pub(crate) fn judge(&self, node: &NodeEntry, by: By) -> Result<Fitness, Reason> {
-        let age = self.usable(node)?;
-        let needed = |name, counts: bool| match vital(node, name) {
-            None if counts => Err(Reason::Missing(name)),
+    /// Returns the capacity of an eligible node. Metrics that `by` does not use default to 0.
+    pub(crate) fn capacity(&self, node: &NodeEntry, by: RankBy) -> Result<Capacity, ExclusionReason> {
+        let age = self.check_eligible(node)?;
+
+        let read_vital = |name, required: bool| match vital(node, name) {
+            None if required => Err(ExclusionReason::MissingMetric(name)),
             value => Ok(value),
         };
-        let told = needed("load.1", by.cpu())?;
-        let available = needed("mem.available", by.mem())?;
-        let (cores, held) = (processors(node), self.held(node));
-        let claimed = held.named;
+        let reported = read_vital("load.1", by.uses_cpu())?;
+        let available = read_vital("mem.available", by.uses_memory())?;
+
+        let (cores, reservation) = (cpu_count(node), self.reservation(node));
+        let claimed = reservation.explicit;
         let total = node.record.facts.number("mem.total").filter(|t| t.is_finite() && *t > 0.0).unwrap_or(0.0);
-        let supposed = (held.bare / cores).min(1.0) * total * SUPPOSED_SHARE;
+        let assumed_memory = (reservation.cpus_without_memory / cores).min(1.0) * total * ASSUMED_MEMORY_RATIO;
+
         let health = vital(node, "health").unwrap_or(1.0).clamp(HEALTH_MIN, 1.0);
-        let load = told.map_or(0.0, |l| self.load_now(l, cores, age) + claimed.cpus);
-        Ok(Fitness {
-            // a node that recovers, or is weak, is taken for a smaller one
+        let load = reported.map_or(0.0, |l| self.estimate_load(l, cores, age) + claimed.cpus);
+        Ok(Capacity {
+            // Treat a degraded or recovering node as a proportionally smaller one.
             load_per_core: load / (cores * health),
-            load_told: told.unwrap_or(0.0) / cores,
-            available: (available.unwrap_or(0.0) * health - claimed.mem - supposed).max(0.0),
+            reported_load: reported.unwrap_or(0.0) / cores,
+            available: (available.unwrap_or(0.0) * health - claimed.mem - assumed_memory).max(0.0),
             age,
             claimed,
-            supposed,
+            assumed_memory,
             cores,
         })
     }

@@ -1,36 +1,41 @@
-//! Ranks the nodes of a [`Snapshot`] for a job: which machine should I use now, and why?
+//! Ranks the nodes in a [`Snapshot`] for job placement and explains the result.
 //!
-//! A node is ranked by its available memory / (1 + its load per core), or by one of the two alone. With both, the load is that
-//! with the job ([`JOB_THREADS`] more), memory beyond what most nodes have does not count ([`PLENTY_SHARE`]), and a node without an
-//! idle processor counts for less ([`FULL`]): otherwise all jobs crowd on the few largest nodes
-//! (`docs/internals/placement-figures.md` shows what that costs). Small differences mean
-//! nothing, so nodes that hardly differ form a group and stand in it by lot, the more idle processors and memory the likelier:
-//! callers that ask at once, each with another seed, fill the group evenly instead of all running to one machine. Nodes that a job
-//! should not be sent to are left out, each with a [`Reason`].
+//! The default score is `available memory / (1 + load per core)`; [`RankBy`] can select either term
+//! alone. Three adjustments to the default score stop jobs from piling up on the largest nodes (see
+//! `docs/internals/placement-figures.md`):
 //!
-//! What it is not: it measures nothing, keeps nothing between calls and logs nobody in. Time and chance are arguments.
+//! - The load includes the new job ([`JOB_THREADS`]).
+//! - Memory is capped at a cluster-wide quantile ([`MEMORY_CAP_QUANTILE`]).
+//! - Nodes with no idle CPU are penalised ([`SATURATION_PENALTY`]).
 //!
-//! What is not seen in a node's values is reckoned with in one place, [`Sight`], for every ranking and requirement: what others have
-//! claimed of it ([`Claims`]), and, for the order alone, that a low load told some seconds ago was seen by others, too.
+//! [`PlacementView`] corrects the reported metrics for staleness and for resources reserved by
+//! [`Claims`]. Every node that is not selected gets an [`ExclusionReason`].
 //!
-//! # Equality
-//! "Differs by less than a delta" is not transitive: A may equal B and B equal C though A and C differ. So groups are formed
-//! from the best downwards: the best node that has no group yet leads the next one, and every node without a group whose
-//! load per core *and* available memory (whichever of them count) are within the deltas of the *leader's* joins it. The
-//! leader is the node of highest score (at equal scores: of more memory that counts, then of lower id), so the groups depend on the
-//! nodes alone and not on the order they are given in, and nobody is more than one delta away from its group's leader.
+//! This crate is stateless and does no I/O. The caller supplies the time and the random seed.
+//!
+//! # Ties
+//!
+//! Nodes with nearly equal metrics form a tie group. Each group is shuffled, weighted by spare
+//! capacity, so that concurrent callers with different seeds pick different nodes.
+//!
+//! Because "nearly equal" is not transitive, groups are built greedily. The ungrouped node with the
+//! highest score (then most memory, then lowest ID) becomes a leader, and every ungrouped node
+//! within [`Query::cpu_delta`] and [`Query::mem_delta`] of it joins its group. The groups therefore
+//! do not depend on the order of the input.
+//!
+//! # Examples
 //!
 //! ```
 //! use peermon_model::{Instant, NodeId, Snapshot};
 //! use peermon_placement::{Query, rank};
 //!
-//! let nobody = Snapshot::empty(NodeId([0; 32]));
-//! assert!(rank(&nobody, &Query::default(), Instant::ZERO, 7).best.is_empty());
+//! let empty = Snapshot::empty(NodeId([0; 32]));
+//! assert!(rank(&empty, &Query::default(), Instant::ZERO, 7).best.is_empty());
 //! ```
 
-mod chance;
+mod rng;
 mod claims;
-pub mod crowd;
+pub mod bidding;
 mod decay;
 mod eligible;
 pub mod lsf;
@@ -38,61 +43,63 @@ pub mod nodeset;
 mod order;
 mod rank;
 mod requirements;
-mod sight;
+mod view;
 #[cfg(test)]
 mod tests;
 
 pub use claims::{Claimed, Claims};
-pub use eligible::{AGE_MAX_PERIODS, Reason, SUPPOSED_SHARE, SYSTEM_CPU_MAX};
-pub use order::{Order, Ordered, Placed};
-pub use rank::{Chosen, FULL, JOB_THREADS, PLENTY_SHARE, PLENTY_SHARE_TOGETHER, Ranking, rank};
-pub use requirements::{Label, ParseLabel, Requirements, Unmet, Wanted, bytes};
-pub use sight::{JOB_SECONDS, Sight};
+pub use eligible::{AGE_MAX_PERIODS, ExclusionReason, ASSUMED_MEMORY_RATIO, SYSTEM_CPU_MAX};
+pub use order::{Order, OrderedNodes, OrderedNode};
+pub use rank::{RankedNode, SATURATION_PENALTY, JOB_THREADS, MEMORY_CAP_QUANTILE, PARALLEL_MEMORY_CAP_QUANTILE, Ranking, rank};
+pub use requirements::{Label, ParseLabelError, Requirements, UnmetRequirement, NodeFilter, parse_bytes};
+pub use view::{JOB_SECONDS, PlacementView};
 
 #[cfg(doc)]
 use peermon_model::Snapshot;
 
-/// What counts when ranking.
+/// The resource used to rank nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum By {
-    /// Load per core, the lowest first.
+pub enum RankBy {
+    /// Lowest load per core first.
     Cpu,
-    /// Available memory, the most first.
+    /// Most available memory first.
     Mem,
-    /// Available memory, as far as it counts / (1 + load per core with the job), the most first.
+    /// Highest `available memory / (1 + load per core)` first.
     #[default]
     Both,
 }
 
-impl By {
-    pub(crate) fn cpu(self) -> bool {
-        self != By::Mem
+impl RankBy {
+    pub(crate) fn uses_cpu(self) -> bool {
+        self != RankBy::Mem
     }
 
-    pub(crate) fn mem(self) -> bool {
-        self != By::Cpu
+    pub(crate) fn uses_memory(self) -> bool {
+        self != RankBy::Cpu
     }
 }
 
-/// Which nodes are wanted.
+/// Parameters of a ranking.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Query {
-    /// How many at most.
+    /// Maximum number of nodes to select.
     pub n: usize,
-    /// What counts.
-    pub by: By,
-    /// Load per core that counts as no difference. Default 0.25. Too small: everybody runs to the same machine; too large: busy
-    /// machines are offered beside idle ones. A negative one or a NaN counts as 0.
+    /// The resource to rank by.
+    pub by: RankBy,
+    /// Largest difference in load per core that is treated as a tie. Defaults to 0.25.
+    ///
+    /// Larger values spread jobs more widely but may select busier nodes. Negative values and NaN
+    /// are treated as 0.
     pub cpu_delta: f64,
-    /// Bytes of available memory that count as no difference. Default 1 GB; otherwise as `cpu_delta`.
+    /// Like `cpu_delta`, for available memory in bytes. Defaults to 1 GB.
     pub mem_delta: f64,
-    /// Whether one job takes all of them: it needs less memory on each and ends with the slowest, so load counts for more
-    /// ([`PLENTY_SHARE_TOGETHER`]).
-    pub together: bool,
+    /// Whether a single job will span all selected nodes. This gives load more weight; see
+    /// [`PARALLEL_MEMORY_CAP_QUANTILE`].
+    pub parallel_job: bool,
 }
 
 impl Default for Query {
     fn default() -> Self {
-        Query { n: 1, by: By::Both, cpu_delta: 0.25, mem_delta: 1e9, together: false }
+        Query { n: 1, by: RankBy::Both, cpu_delta: 0.25, mem_delta: 1e9, parallel_job: false }
     }
 }

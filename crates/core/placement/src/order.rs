@@ -1,162 +1,177 @@
-//! Ordering nodes by any numbers, the highest first.
+//! Ranks nodes by user-defined expressions.
 
-use crate::chance::Chance;
-use crate::{Reason, Sight, Wanted};
-use peermon_expr::{Dimension, Error, Expression, Measure, NodeKey, NodeWords};
+use crate::rng::Rng;
+use crate::{ExclusionReason, PlacementView, NodeFilter};
+use peermon_expr::{Dimension, Error, Expression, Measure, NodeKey, NodeSchema};
 use peermon_model::Snapshot;
 use std::cmp::Ordering;
 use std::time::Duration;
 
-/// What nodes are ordered by: the first number decides, the next one among those that hardly differ in it, and the lot among
-/// those that hardly differ in any.
+/// A list of compiled sort keys, each sorted highest first.
+///
+/// Each key breaks ties in the previous one. Remaining ties are broken randomly.
 #[derive(Clone, Debug)]
 pub struct Order {
     keys: Vec<Measure<NodeKey>>,
-    texts: Vec<String>,
+    sources: Vec<String>,
     delta: f64,
 }
 
 impl Order {
-    /// The share of a number that counts as no difference, unless told otherwise: what one process more or less makes of most.
-    pub const DELTA: f64 = 0.05;
+    /// Default relative tolerance for ties: roughly the effect of one process on most metrics.
+    pub const DEFAULT_DELTA: f64 = 0.05;
 
-    /// By these numbers, the highest first. `delta` is the share of the best one's value that counts as no difference: too small
-    /// and everybody runs to the same machine, too large and worse ones are offered beside the best. A negative one or a NaN
-    /// counts as 0. Of numbers without a unit it is a share of 1 at least, since 5 % of almost no load is no difference.
+    /// Compiles `keys` for the nodes in `snapshot`.
+    ///
+    /// A value ties with the best value of its group if it is within `delta * abs(best)` of it. For
+    /// unitless values the tolerance is at least `delta`, so that loads near zero tie. A negative
+    /// or NaN `delta` is treated as 0.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a key is not numeric or refers to an unknown metric.
     pub fn new(keys: &[Expression], delta: f64, snapshot: &Snapshot) -> Result<Order, Error> {
-        let words = NodeWords::of(snapshot);
-        let texts = keys.iter().map(ToString::to_string).collect();
-        let keys = keys.iter().map(|k| k.measure(&words)).collect::<Result<_, _>>()?;
-        // max also turns a NaN into 0.
-        Ok(Order { keys, texts, delta: delta.max(0.0) })
+        let schema = NodeSchema::from_snapshot(snapshot);
+        let sources = keys.iter().map(ToString::to_string).collect();
+        let keys = keys.iter().map(|k| k.measure(&schema)).collect::<Result<_, _>>()?;
+        // `max` also maps NaN to 0.
+        Ok(Order { keys, sources, delta: delta.max(0.0) })
     }
 
-    /// Why a node stands where it stands, in sentences for people.
-    pub fn reasons(&self, sight: &Sight<'_>, placed: &Placed) -> Vec<String> {
-        let node = &sight.snapshot.nodes[placed.index];
-        let row = sight.row(node);
+    /// Returns a human-readable explanation of a node's rank.
+    pub fn reasons(&self, view: &PlacementView<'_>, ranked: &OrderedNode) -> Vec<String> {
+        let node = &view.snapshot.nodes[ranked.index];
+        let row = view.row(node);
         let mut reasons: Vec<String> = self
             .keys
             .iter()
-            .zip(&self.texts)
-            .zip(&placed.keys)
+            .zip(&self.sources)
+            .zip(&ranked.keys)
             .map(|((key, text), value)| {
-                let Some(value) = value else { return format!("{text} is not known") };
-                let mut said = format!("{text} = {}", amount(*value, key.dimension()));
-                let used: Vec<String> = key
+                let Some(value) = value else { return format!("{text} is unknown") };
+                let mut reason = format!("{text} = {}", format_value(*value, key.dimension()));
+                let inputs: Vec<String> = key
                     .values(&row)
                     .into_iter()
                     .filter(|(name, _)| *name != text)
-                    .map(|(name, v)| format!("{name} is {}", v.as_deref().unwrap_or("not known")))
+                    .map(|(name, v)| format!("{name} is {}", v.as_deref().unwrap_or("unknown")))
                     .collect();
-                if !used.is_empty() {
-                    said += &format!(" ({})", used.join(", "));
+                if !inputs.is_empty() {
+                    reason += &format!(" ({})", inputs.join(", "));
                 }
-                said
+                reason
             })
             .collect();
-        let claimed = sight.claimed(node);
-        if !claimed.is_nothing() {
-            reasons.push(format!("claims take {claimed} of it"));
+
+        let claimed = view.claimed(node);
+        if !claimed.is_negligible() {
+            reasons.push(format!("reserved by claims: {claimed}"));
         }
-        reasons.push(crate::rank::better(placed.better));
-        if placed.equals > 1 {
-            let share = self.delta * 100.0;
-            reasons.push(format!("one of {} that count as equal (within {share:.0} %): placed among them by lot", placed.equals));
+
+        reasons.push(crate::rank::describe_better(ranked.better));
+        if ranked.tied > 1 {
+            let percent = self.delta * 100.0;
+            reasons.push(format!("one of {} tied nodes (within {percent:.0} %), ordered randomly", ranked.tied));
         }
         reasons
     }
 }
 
-/// A node that is offered.
+/// A node selected by [`PlacementView::rank_by`].
 #[derive(Clone, Debug, PartialEq)]
-pub struct Placed {
-    /// Which of the snapshot's nodes.
+pub struct OrderedNode {
+    /// Index into [`Snapshot::nodes`].
     pub index: usize,
-    /// What it was ordered by, in base units; what is not known stands behind everything known.
+    /// The value of each sort key, in base units. Unknown values sort last.
     pub keys: Vec<Option<f64>>,
-    /// How old its values are.
+    /// Age of the node's metrics.
     pub age: Duration,
-    /// Its place, counted from 1.
-    pub place: usize,
-    /// Nodes that count as its equals, itself among them; among them the lot decides.
-    pub equals: usize,
-    /// Nodes that are better.
+    /// One-based rank.
+    pub rank: usize,
+    /// Size of the node's tie group, including the node itself.
+    pub tied: usize,
+    /// Number of nodes in higher-ranked groups.
     pub better: usize,
 }
 
-/// What [`Sight::rank_by`] found.
+/// The result of [`PlacementView::rank_by`].
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Ordered {
-    /// Best first, at most as many as asked for.
-    pub best: Vec<Placed>,
-    /// Every other node by its index in the snapshot, and why it is not offered.
-    pub left_out: Vec<(usize, Reason)>,
+pub struct OrderedNodes {
+    /// The selected nodes, best first.
+    pub best: Vec<OrderedNode>,
+    /// The snapshot index of every other node, with the reason it was not selected.
+    pub excluded: Vec<(usize, ExclusionReason)>,
 }
 
-impl Sight<'_> {
-    /// The first `n` of the nodes that have what is wanted, in order. The same arguments always give the same answer; another
-    /// `seed` draws another lot among equals.
-    pub fn rank_by(&self, n: usize, order: &Order, wanted: &Wanted, seed: u64) -> Ordered {
-        let mut found = Ordered::default();
+impl PlacementView<'_> {
+    /// Selects up to `n` eligible nodes that match `filter`, sorted by `order`.
+    ///
+    /// The result is deterministic; `seed` controls how ties are broken.
+    pub fn rank_by(&self, n: usize, order: &Order, filter: &NodeFilter, seed: u64) -> OrderedNodes {
+        let mut result = OrderedNodes::default();
         let mut rows = Vec::new();
         for (index, node) in self.snapshot.nodes.iter().enumerate() {
-            let age = match self.usable(node).and_then(|age| self.met(wanted, node).map(|()| age).map_err(Reason::Unmet)) {
+            let age = match self.check_eligible(node).and_then(|age| self.check(filter, node).map(|()| age).map_err(ExclusionReason::Unmet)) {
                 Ok(age) => age,
                 Err(reason) => {
-                    found.left_out.push((index, reason));
+                    result.excluded.push((index, reason));
                     continue;
                 }
             };
+
             let row = self.row(node);
             let keys: Vec<_> = order.keys.iter().map(|k| k.value(&row)).collect();
             if !keys.is_empty() && keys.iter().all(Option::is_none) {
-                found.left_out.push((index, Reason::NoOrder));
+                result.excluded.push((index, ExclusionReason::NoSortKey));
                 continue;
             }
-            rows.push(Placed { index, keys, age, place: 0, equals: 0, better: 0 });
+            rows.push(OrderedNode { index, keys, age, rank: 0, tied: 0, better: 0 });
         }
-        // So that the order of the snapshot does not decide anything.
+
+        // Make the result independent of the snapshot's order.
         rows.sort_by_key(|r| self.snapshot.nodes[r.index].record.id);
-        let lot = |r: &Placed| Chance::of(seed, &self.snapshot.nodes[r.index].record.id).bits();
-        arrange(&mut rows, 0, order, &lot, 0);
-        let of = rows.len();
-        let behind = rows.split_off(n.min(of));
-        found.best = rows;
-        let behind = behind.into_iter().map(|r| (r.index, Reason::NotAmongFirst { place: r.place, of, n }));
-        found.left_out.splice(0..0, behind);
-        found
+        let tie_break = |r: &OrderedNode| Rng::for_node(seed, &self.snapshot.nodes[r.index].record.id).next_u64();
+        sort_and_group(&mut rows, 0, order, &tie_break, 0);
+
+        let total = rows.len();
+        let outranked = rows.split_off(n.min(total));
+        result.best = rows;
+        let outranked = outranked.into_iter().map(|r| (r.index, ExclusionReason::Outranked { rank: r.rank, total, n }));
+        result.excluded.splice(0..0, outranked);
+        result
     }
 }
 
-/// Puts rows that are equals in all keys before `key` in order; `better` rows stand before them.
-fn arrange(rows: &mut [Placed], key: usize, order: &Order, lot: &dyn Fn(&Placed) -> u64, mut better: usize) {
+/// Recursively sorts `rows`, which tie on all keys before `key`, and assigns their ranks. `better`
+/// is the number of rows ranked ahead of them.
+fn sort_and_group(rows: &mut [OrderedNode], key: usize, order: &Order, tie_break: &dyn Fn(&OrderedNode) -> u64, mut better: usize) {
     if key == order.keys.len() {
-        rows.sort_by_cached_key(lot);
-        let equals = rows.len();
+        rows.sort_by_cached_key(tie_break);
+        let tied = rows.len();
         for (i, r) in rows.iter_mut().enumerate() {
-            (r.place, r.equals, r.better) = (better + i + 1, equals, better);
+            (r.rank, r.tied, r.better) = (better + i + 1, tied, better);
         }
         return;
     }
+
     rows.sort_by(|a, b| highest_first(a.keys[key], b.keys[key]));
-    let least = if order.keys[key].dimension() == Dimension::PLAIN { 1.0 } else { 0.0 };
+    let min_scale = if order.keys[key].dimension() == Dimension::PLAIN { 1.0 } else { 0.0 };
     let mut rest = rows;
     while let Some(leader) = rest.first().map(|r| r.keys[key]) {
-        let near = |r: &Placed| match (leader, r.keys[key]) {
-            (Some(best), Some(v)) => best - v <= order.delta * best.abs().max(least),
+        let is_tied = |r: &OrderedNode| match (leader, r.keys[key]) {
+            (Some(best), Some(v)) => best - v <= order.delta * best.abs().max(min_scale),
             (a, b) => a.is_none() && b.is_none(),
         };
-        let size = rest.partition_point(near);
-        let (group, behind) = rest.split_at_mut(size);
-        arrange(group, key + 1, order, lot, better);
+        let size = rest.partition_point(is_tied);
+        let (group, tail) = rest.split_at_mut(size);
+        sort_and_group(group, key + 1, order, tie_break, better);
         better += size;
-        rest = behind;
+        rest = tail;
     }
 }
 
-/// A number as people read it.
-fn amount(value: f64, dimension: Dimension) -> String {
+/// Formats a sort key for display.
+fn format_value(value: f64, dimension: Dimension) -> String {
     match dimension {
         Dimension::BYTES => format!("{:.1} GiB", value / (1024.0 * 1024.0 * 1024.0)),
         _ if value.abs() >= 1e6 => format!("{value:.3e}"),

@@ -1,104 +1,116 @@
-//! What a node must have to be offered.
+//! Requirements that a node must meet to be selected.
 
 use crate::Claimed;
-use peermon_expr::{Condition, Dimension, Error, Expression, NodeKey, NodeWords, Row};
+use peermon_expr::{Condition, Dimension, Error, Expression, NodeKey, NodeSchema, Row};
 use peermon_model::{Snapshot, ZoneName};
 use std::fmt;
 use std::str::FromStr;
 
-/// Processors that a load average may be above what runs: it takes minutes to forget what has ended.
+/// Load that is ignored when counting idle CPUs, because the load average takes minutes to decay
+/// after a job ends.
 const LOAD_TOLERANCE: f64 = 0.5;
 
-/// Share of a free GPU's memory that counts as free all the same when it is in use: drivers and screens take some.
+/// Ratio of a GPU's memory that may be in use while it still counts as free. Drivers and displays
+/// always use some.
 const GPU_TOLERANCE: f64 = 0.1;
 
-/// A label that is wanted: `gpu` whatever its value, `rack=7` with that value.
+/// A required label: `gpu` matches any value, and `rack=7` matches only that value.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Label {
     key: Box<str>,
     value: Option<Box<str>>,
 }
 
-/// Why a text is not a wanted label.
+/// The error returned when parsing a [`Label`] fails.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ParseLabel(String);
+pub struct ParseLabelError(String);
 
-impl fmt::Display for ParseLabel {
+impl fmt::Display for ParseLabelError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} is not a label: write KEY or KEY=VALUE, without control characters", self.0)
+        write!(f, "invalid label {:?}: expected KEY or KEY=VALUE without control characters", self.0)
     }
 }
-impl std::error::Error for ParseLabel {}
+impl std::error::Error for ParseLabelError {}
 
 impl FromStr for Label {
-    type Err = ParseLabel;
-    fn from_str(s: &str) -> Result<Self, ParseLabel> {
+    type Err = ParseLabelError;
+    fn from_str(s: &str) -> Result<Self, ParseLabelError> {
         let (key, value) = s.split_once('=').map_or((s, None), |(k, v)| (k, Some(v)));
         if key.is_empty() || s.contains(char::is_control) {
-            return Err(ParseLabel(s.into()));
+            return Err(ParseLabelError(s.into()));
         }
         Ok(Label { key: key.into(), value: value.map(Into::into) })
     }
 }
 
-/// Reads an amount of memory, `8GiB` or `8G`, in bytes.
-pub fn bytes(text: &str) -> Result<f64, Error> {
-    let measure = text.parse::<Expression>()?.measure(&NodeWords::new())?;
-    let wrong = |message: &str| Error::new(text, 0..text.len(), message).with_hint("write e.g. 8GiB, 8G or 500MB");
-    if measure.names().next().is_some() || measure.dimension() != Dimension::BYTES {
-        return Err(wrong("this is not an amount of memory"));
+/// Parses a memory size such as `8GiB` or `8G` and returns it in bytes.
+///
+/// # Errors
+///
+/// Returns an error unless `text` is a non-negative constant with a byte unit.
+pub fn parse_bytes(text: &str) -> Result<f64, Error> {
+    let amount = text.parse::<Expression>()?.measure(&NodeSchema::new())?;
+    let error = |message: &str| Error::new(text, 0..text.len(), message).with_hint("for example: 8GiB, 8G or 500MB");
+    if amount.names().next().is_some() || amount.dimension() != Dimension::BYTES {
+        return Err(error("expected a memory size"));
     }
-    measure.constant().filter(|b| *b >= 0.0).ok_or_else(|| wrong("memory is 0 bytes or more"))
+    amount.constant().filter(|b| *b >= 0.0).ok_or_else(|| error("a memory size cannot be negative"))
 }
 
-/// What a job needs of its node. Nothing is asked for by default.
+/// The resources and properties that a job needs. The default matches every node.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Requirements {
-    /// Processors that are idle: those it has, less the load of the last minute, with half a processor of tolerance because that
-    /// average takes minutes to forget.
+    /// Minimum number of idle CPUs: the CPU count minus the one-minute load, with a tolerance of
+    /// half a CPU.
     pub cpus: Option<u32>,
-    /// Bytes of available memory.
+    /// Minimum available memory in bytes.
     pub mem: Option<f64>,
-    /// GPUs whose memory is not in use, nearly: of all its GPUs' memory together as much is free as that many have.
+    /// Minimum number of free GPUs, estimated from the free fraction of total GPU memory.
     pub gpus: Option<u32>,
-    /// Bytes of GPU memory not in use, on all its GPUs together.
+    /// Minimum free GPU memory in bytes, summed over the node's GPUs.
     pub gpu_mem: Option<f64>,
-    /// Labels, all of them.
+    /// Labels that must all be present.
     pub labels: Vec<Label>,
-    /// Its zone.
+    /// The zone that the node must be in.
     pub zone: Option<ZoneName>,
-    /// Anything else: conditions in [`peermon_expr`]'s language, all of them.
+    /// Further [`peermon_expr`] conditions that must all be true.
     pub conditions: Vec<Expression>,
 }
 
 impl Requirements {
-    /// Compiles them for the nodes of a snapshot. An error is the fault of one of `conditions`, and points into it.
-    pub fn compile(&self, snapshot: &Snapshot) -> Result<Wanted, Error> {
-        let words = NodeWords::of(snapshot);
-        let mut wanted = Wanted::default();
-        let mut add = |what: String, text: String| -> Result<(), Error> {
-            wanted.list.push((what, text.parse::<Expression>()?.condition(&words)?));
+    /// Compiles the requirements into a filter for the nodes in `snapshot`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if one of `conditions` is ill-typed or refers to an unknown metric.
+    pub fn compile(&self, snapshot: &Snapshot) -> Result<NodeFilter, Error> {
+        let schema = NodeSchema::from_snapshot(snapshot);
+        let mut filter = NodeFilter::default();
+        let mut add = |description: String, text: String| -> Result<(), Error> {
+            filter.conditions.push((description, text.parse::<Expression>()?.condition(&schema)?));
             Ok(())
         };
-        // Whoever needs none of a thing may have a node of which it is not known.
+
+        // Skip zero amounts, so that they also match nodes that do not report the metric.
         if let Some(n) = self.cpus.filter(|n| *n > 0) {
             let idle = f64::from(n) - LOAD_TOLERANCE;
-            add(format!("{n} idle processors"), format!("cpu.threads >= {n} && cpu.threads - load.1 >= {idle}"))?;
+            add(format!("{n} idle CPUs"), format!("cpu.threads >= {n} && cpu.threads - load.1 >= {idle}"))?;
         }
         if let Some(b) = self.mem.filter(|b| *b > 0.0) {
-            add(format!("{:.1} GiB of memory available", gib(b)), format!("mem.available >= {}B", plain(b)))?;
+            add(format!("{:.1} GiB of memory available", gib(b)), format!("mem.available >= {}B", clamp_bytes(b)))?;
         }
         if let Some(n) = self.gpus.filter(|n| *n > 0) {
-            let s = if n == 1 { "" } else { "s" };
-            add(format!("{n} GPU{s}"), format!("gpu.count >= {n}"))?;
-            // Not every driver tells how much memory is in use.
+            let plural = if n == 1 { "" } else { "s" };
+            add(format!("{n} GPU{plural}"), format!("gpu.count >= {n}"))?;
+            // Some drivers do not report memory usage.
             let free = format!("gpu.count * (1 - default(gpu.mem.used, 0)) >= {}", f64::from(n) * (1.0 - GPU_TOLERANCE));
-            add(format!("{n} free GPU{s}"), free)?;
+            add(format!("{n} free GPU{plural}"), free)?;
         }
         if let Some(b) = self.gpu_mem.filter(|b| *b > 0.0) {
-            let free = format!("gpu.mem.total * (1 - gpu.mem.used) >= {}B", plain(b));
-            add(format!("{:.1} GiB of GPU memory not in use", gib(b)), free)?;
+            let free = format!("gpu.mem.total * (1 - gpu.mem.used) >= {}B", clamp_bytes(b));
+            add(format!("{:.1} GiB of free GPU memory", gib(b)), free)?;
         }
+
         for Label { key, value } in &self.labels {
             let key = quoted(key);
             match value {
@@ -110,9 +122,10 @@ impl Requirements {
             add(format!("zone {zone}"), format!("zone == {}", quoted(zone.as_str())))?;
         }
         for e in &self.conditions {
-            wanted.list.push((e.to_string(), e.condition(&words)?));
+            filter.conditions.push((e.to_string(), e.condition(&schema)?));
         }
-        Ok(wanted)
+
+        Ok(filter)
     }
 }
 
@@ -120,8 +133,8 @@ fn gib(bytes: f64) -> f64 {
     bytes / (1024.0 * 1024.0 * 1024.0)
 }
 
-/// A number as the language writes it. What is no amount becomes one that nobody has, or that everybody has.
-fn plain(bytes: f64) -> f64 {
+/// Clamps `bytes` to a finite, non-negative value that is valid as an expression literal.
+fn clamp_bytes(bytes: f64) -> f64 {
     if bytes.is_nan() { 0.0 } else { bytes.clamp(0.0, 1e300) }
 }
 
@@ -129,54 +142,56 @@ fn quoted(text: &str) -> String {
     format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
 }
 
-/// Requirements, compiled for many nodes. The default asks for nothing.
+/// Compiled [`Requirements`]. The default matches every node.
 #[derive(Clone, Debug, Default)]
-pub struct Wanted {
-    list: Vec<(String, Condition<NodeKey>)>,
+pub struct NodeFilter {
+    conditions: Vec<(String, Condition<NodeKey>)>,
 }
 
-impl Wanted {
-    /// Whether a node has it all; if not, the first thing it lacks.
-    pub(crate) fn met(&self, row: &impl Row<NodeKey>, claimed: Claimed) -> Result<(), Unmet> {
-        for (what, condition) in &self.list {
-            let holds = condition.holds(row);
-            if holds != Some(true) {
+impl NodeFilter {
+    /// Checks a node and returns the first requirement that it fails.
+    pub(crate) fn check(&self, row: &impl Row<NodeKey>, claimed: Claimed) -> Result<(), UnmetRequirement> {
+        for (description, condition) in &self.conditions {
+            let result = condition.evaluate(row);
+            if result != Some(true) {
                 let values = condition.values(row);
                 let values = values.into_iter().map(|(n, v)| (n.into(), v)).collect();
-                return Err(Unmet { what: what.clone(), known: holds.is_some(), values, claimed });
+                return Err(UnmetRequirement { description: description.clone(), known: result.is_some(), values, claimed });
             }
         }
         Ok(())
     }
 }
 
-/// What a node lacks.
+/// A requirement that a node failed, with the values that explain why.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Unmet {
-    /// What was asked for.
-    what: String,
-    /// Whether it is known that the node lacks it, rather than not known that it has it.
+pub struct UnmetRequirement {
+    /// The requirement in human-readable form.
+    description: String,
+    /// `false` if the requirement could not be evaluated because a value is missing.
     known: bool,
-    /// What counted, and its value; `None` if that is not known.
+    /// The name and formatted value, if known, of each metric in the requirement.
     values: Vec<(String, Option<String>)>,
-    /// What others have claimed of it.
+    /// Resources claimed on the node.
     claimed: Claimed,
 }
 
-impl fmt::Display for Unmet {
+impl fmt::Display for UnmetRequirement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let so = if self.known { "it does not have" } else { "it is not known to have" };
-        write!(f, "{so} what was asked for: {}", self.what)?;
+        let verdict = if self.known { "does not meet" } else { "cannot check" };
+        write!(f, "{verdict} requirement: {}", self.description)?;
+
         for (i, (name, value)) in self.values.iter().enumerate() {
-            let before = if i == 0 { " (" } else { ", " };
+            let separator = if i == 0 { " (" } else { ", " };
             match value {
-                Some(v) => write!(f, "{before}{name} is {v}")?,
-                None => write!(f, "{before}{name} is not known")?,
+                Some(v) => write!(f, "{separator}{name} is {v}")?,
+                None => write!(f, "{separator}{name} is unknown")?,
             }
         }
         if !self.values.is_empty() {
             f.write_str(")")?;
         }
-        if self.claimed.is_nothing() { Ok(()) } else { write!(f, "; claims take {} of it", self.claimed) }
+
+        if self.claimed.is_negligible() { Ok(()) } else { write!(f, "; reserved by claims: {}", self.claimed) }
     }
 }

@@ -1,50 +1,56 @@
-//! Packing rows one by one, each by what differs from the one before, as Gorilla does (Pelkonen et al. 2015).
+//! Delta encoding of rows, based on Gorilla (Pelkonen et al. 2015).
+//!
+//! The first row of a chunk is stored in full. Each later row is encoded as follows:
 //!
 //! ```text
-//! row     gamma: how its pause differs from the one before | bit: has anything changed? then:
-//!         for each slot that changes for the first time: bit 1, its number | bit 0
-//!         for each slot that ever changed: bit: now?
-//!         for each that did: bit: down? | gamma: by how much
+//! gamma         delta of delta of the timestamp, with the sign in the lowest bit
+//! 1 bit         set if any value changed; otherwise the row ends here
+//! (1, slot)* 0  slots that change for the first time in this chunk and so become active
+//! 1 bit         per active slot: set if it changed in this row
+//! 1 bit, gamma  per changed slot: sign and magnitude of the delta
 //! ```
 
-use crate::bits::{Bits, Reader};
+use crate::bits::{BitWriter, BitReader};
 use peermon_model::Instant;
 use peermon_model::vitals::SLOTS;
 use std::time::Duration;
 
-/// Rows of one chunk: four minutes at one a second. More of them pack a little better, but are unpacked and forgotten together.
+/// Rows per chunk: four minutes at one row per second. Larger chunks compress slightly better, but
+/// a chunk is decoded and evicted as a whole.
 pub const CHUNK_ROWS: usize = 240;
-/// Moments are kept to this many microseconds: as exact as they are known.
-const TICK: u64 = 4_000;
-/// Bits of a slot's number.
+/// Timestamp resolution, which matches the accuracy of a row's age.
+const TICK_MICROS: u64 = 4_000;
+/// Width of a slot index.
 const SLOT_BITS: u32 = SLOTS.ilog2() + 1;
-/// What a chunk takes besides its packed rows: itself, its counters, its places in two lists.
-const CHUNK_BYTES: usize = size_of::<Chunk>() + 16 + 8 + 40;
+/// Memory used per chunk in addition to its data: the struct, reference counts and two list
+/// entries.
+const CHUNK_OVERHEAD_BYTES: usize = size_of::<Chunk>() + 16 + 8 + 40;
 
-/// One row: all vitals of a node at a moment.
+/// A node's vitals at one point in time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Row {
-    /// When the node measured it, on this machine's clock.
+    /// Time of measurement on the local clock.
     pub at: Instant,
-    /// By slot.
+    /// Quantised values, indexed by slot.
     pub codes: [u8; SLOTS],
 }
 
-/// A chunk in the making.
+/// Builds a chunk one row at a time.
 #[derive(Debug)]
-pub(crate) struct Packer {
-    from: Instant,
-    to: Instant,
-    /// The last row's codes, and the ticks between it and the one before.
+pub(crate) struct ChunkEncoder {
+    start: Instant,
+    end: Instant,
+    /// The codes of the last row.
     codes: [u8; SLOTS],
-    pause: i64,
+    /// Ticks between the last two rows.
+    interval: i64,
     rows: u8,
-    /// The slots that have changed so far.
-    moving: u32,
-    bits: Bits,
+    /// Bitmask of the slots that have changed in this chunk.
+    active_slots: u32,
+    bits: BitWriter,
 }
 
-/// The numbers of the bits that are set.
+/// Returns the indices of the set bits.
 fn slots(mut mask: u32) -> impl Iterator<Item = usize> {
     std::iter::from_fn(move || {
         let slot = (mask != 0).then(|| mask.trailing_zeros() as usize)?;
@@ -53,114 +59,123 @@ fn slots(mut mask: u32) -> impl Iterator<Item = usize> {
     })
 }
 
-impl Packer {
-    /// Begins with a row, which is kept whole.
+impl ChunkEncoder {
+    /// Starts a chunk with an uncompressed first row.
     pub(crate) fn new(first: &Row) -> Self {
-        let mut bits = Bits::default();
-        first.codes.iter().for_each(|code| bits.put(8, (*code).into()));
-        Packer { from: first.at, to: first.at, codes: first.codes, pause: 0, rows: 1, moving: 0, bits }
+        let mut bits = BitWriter::default();
+        first.codes.iter().for_each(|code| bits.write(8, (*code).into()));
+        ChunkEncoder { start: first.at, end: first.at, codes: first.codes, interval: 0, rows: 1, active_slots: 0, bits }
     }
 
-    /// Adds a later row, up to [`CHUNK_ROWS`].
+    /// Appends a later row. The chunk must have fewer than [`CHUNK_ROWS`] rows.
     pub(crate) fn push(&mut self, row: &Row) {
-        // to the nearest tick: rows come whole ticks apart, give or take a little
-        let ticks = |at: Instant| ((at.as_micros() - self.from.as_micros() + TICK / 2) / TICK) as i64;
-        let pause = ticks(row.at) - ticks(self.to);
-        self.bits.put_gamma(2 * pause.abs_diff(self.pause) + u64::from(pause <= self.pause));
+        // Round to the nearest tick, so that slight jitter does not change the interval.
+        let ticks = |at: Instant| ((at.as_micros() - self.start.as_micros() + TICK_MICROS / 2) / TICK_MICROS) as i64;
+        let interval = ticks(row.at) - ticks(self.end);
+        self.bits.write_gamma(2 * interval.abs_diff(self.interval) + u64::from(interval <= self.interval));
+
         let changed = (0..SLOTS).fold(0, |mask, i| mask | u32::from(row.codes[i] != self.codes[i]) << i);
-        self.bits.put(1, (changed != 0).into());
+        self.bits.write(1, (changed != 0).into());
         if changed != 0 {
-            slots(changed & !self.moving).for_each(|slot| self.bits.put(1 + SLOT_BITS, 1 | (slot as u64) << 1));
-            self.bits.put(1, 0);
-            self.moving |= changed;
-            let now = slots(self.moving).enumerate().fold(0, |now, (n, slot)| now | (changed >> slot & 1) << n);
-            self.bits.put(self.moving.count_ones(), now.into());
+            slots(changed & !self.active_slots).for_each(|slot| self.bits.write(1 + SLOT_BITS, 1 | (slot as u64) << 1));
+            self.bits.write(1, 0);
+            self.active_slots |= changed;
+
+            let flags = slots(self.active_slots).enumerate().fold(0, |flags, (n, slot)| flags | (changed >> slot & 1) << n);
+            self.bits.write(self.active_slots.count_ones(), flags.into());
             for slot in slots(changed) {
-                let by = row.codes[slot].wrapping_sub(self.codes[slot]).cast_signed();
-                self.bits.put(1, (by < 0).into());
-                self.bits.put_gamma(by.unsigned_abs().into());
+                let delta = row.codes[slot].wrapping_sub(self.codes[slot]).cast_signed();
+                self.bits.write(1, (delta < 0).into());
+                self.bits.write_gamma(delta.unsigned_abs().into());
             }
         }
-        (self.to, self.codes, self.pause) = (row.at, row.codes, pause);
+
+        (self.end, self.codes, self.interval) = (row.at, row.codes, interval);
         self.rows += 1;
     }
 
-    /// When its first row was measured.
-    pub(crate) fn from(&self) -> Instant {
-        self.from
+    /// Returns the time of the first row.
+    pub(crate) fn start(&self) -> Instant {
+        self.start
     }
 
-    /// When its last row was measured.
-    pub(crate) fn to(&self) -> Instant {
-        self.to
+    /// Returns the time of the last row.
+    pub(crate) fn end(&self) -> Instant {
+        self.end
     }
 
     pub(crate) fn len(&self) -> usize {
         self.rows.into()
     }
 
-    /// What it takes beside itself.
-    pub(crate) fn bytes(&self) -> usize {
-        self.bits.bytes()
+    /// Returns the size of the heap allocation.
+    pub(crate) fn heap_bytes(&self) -> usize {
+        self.bits.heap_bytes()
     }
 
-    /// Its rows so far.
-    pub(crate) fn chunk(&self) -> Chunk {
-        Chunk { from: self.from, to: self.to, rows: self.rows, packed: self.bits.words() }
+    /// Returns a chunk with the rows appended so far.
+    pub(crate) fn to_chunk(&self) -> Chunk {
+        Chunk { start: self.start, end: self.end, rows: self.rows, data: self.bits.to_words() }
     }
 }
 
-/// Some rows of one node, packed.
+/// A compressed sequence of one node's rows.
 #[derive(Debug)]
 pub struct Chunk {
-    from: Instant,
-    to: Instant,
+    start: Instant,
+    end: Instant,
     rows: u8,
-    packed: Box<[u64]>,
+    data: Box<[u64]>,
 }
 
 impl Chunk {
-    /// Packs rows, oldest first; one to [`CHUNK_ROWS`].
-    pub fn of(rows: &[Row]) -> Chunk {
-        let mut packer = Packer::new(&rows[0]);
-        rows[1..].iter().for_each(|row| packer.push(row));
-        packer.chunk()
+    /// Compresses up to [`CHUNK_ROWS`] rows, which must be sorted oldest first.
+    ///
+    /// # Panics
+    ///
+    /// Panics if `rows` is empty.
+    pub fn from_rows(rows: &[Row]) -> Chunk {
+        let mut encoder = ChunkEncoder::new(&rows[0]);
+        rows[1..].iter().for_each(|row| encoder.push(row));
+        encoder.to_chunk()
     }
 
-    /// When its last row was measured.
-    pub fn to(&self) -> Instant {
-        self.to
+    /// Returns the time of the last row.
+    pub fn end(&self) -> Instant {
+        self.end
     }
 
-    /// How many rows there are.
-    #[allow(clippy::len_without_is_empty)] // there is always one
+    /// Returns the number of rows.
+    #[allow(clippy::len_without_is_empty)] // A chunk is never empty.
     pub fn len(&self) -> usize {
         self.rows.into()
     }
 
-    /// What it takes in memory.
+    /// Returns the memory used in bytes, including overhead.
     pub fn bytes(&self) -> usize {
-        CHUNK_BYTES + size_of_val(&*self.packed)
+        CHUNK_OVERHEAD_BYTES + size_of_val(&*self.data)
     }
 
-    /// Its rows, oldest first. Moments are right to a few milliseconds.
+    /// Decodes the rows, oldest first. Timestamps are accurate to a few milliseconds.
     pub fn rows(&self) -> Vec<Row> {
-        let mut bits = Reader::new(&self.packed);
-        let mut row = Row { at: self.from, codes: std::array::from_fn(|_| bits.take(8) as u8) };
-        let (mut rows, mut pause, mut moving) = (vec![row; self.len()], 0, 0_u32);
+        let mut bits = BitReader::new(&self.data);
+        let mut row = Row { at: self.start, codes: std::array::from_fn(|_| bits.read(8) as u8) };
+        let (mut rows, mut interval, mut active_slots) = (vec![row; self.len()], 0, 0_u32);
+
         for next in &mut rows[1..] {
-            let by = bits.take_gamma();
-            pause = if by % 2 == 1 { pause - by / 2 } else { pause + by / 2 };
-            row.at += Duration::from_micros(pause * TICK);
-            if bits.take(1) == 1 {
-                while bits.take(1) == 1 {
-                    moving |= 1 << bits.take(SLOT_BITS);
+            let delta = bits.read_gamma();
+            interval = if delta % 2 == 1 { interval - delta / 2 } else { interval + delta / 2 };
+            row.at += Duration::from_micros(interval * TICK_MICROS);
+
+            if bits.read(1) == 1 {
+                while bits.read(1) == 1 {
+                    active_slots |= 1 << bits.read(SLOT_BITS);
                 }
-                let now = bits.take(moving.count_ones()) as u32;
-                let changed = slots(moving).enumerate().fold(0, |changed, (n, slot)| changed | (now >> n & 1) << slot);
+                let flags = bits.read(active_slots.count_ones()) as u32;
+                let changed = slots(active_slots).enumerate().fold(0, |changed, (n, slot)| changed | (flags >> n & 1) << slot);
                 for slot in slots(changed) {
-                    let (down, by) = (bits.take(1) == 1, bits.take_gamma() as u8);
-                    row.codes[slot] = row.codes[slot].wrapping_add(if down { by.wrapping_neg() } else { by });
+                    let (negative, delta) = (bits.read(1) == 1, bits.read_gamma() as u8);
+                    row.codes[slot] = row.codes[slot].wrapping_add(if negative { delta.wrapping_neg() } else { delta });
                 }
             }
             *next = row;

@@ -1,90 +1,92 @@
-//! Short memory: the last hour of every node's vitals, in little and bounded memory, so that whoever looks sees the past at once.
+//! An in-memory store for the recent history of every node's vitals.
 //!
-//! A row is kept as often as it came, with the bytes it travelled as ([`peermon_model::vitals`]). It is packed at once, by what
-//! differs from the one before; every [`CHUNK_ROWS`] of them make a [`Chunk`]. The oldest chunks go when they are too old, or when all
-//! together take too much.
+//! Each row is stored as the quantised codes received by gossip (see [`peermon_model::vitals`]) and
+//! delta-encoded against the previous row. A [`Chunk`] holds up to [`CHUNK_ROWS`] rows. The oldest
+//! chunks are evicted when they pass the retention time or the store exceeds its size limit.
 
 mod bits;
 mod chunk;
 mod resample;
 
 pub use chunk::{CHUNK_ROWS, Chunk, Row};
-pub use resample::{Fold, Grid, resample};
+pub use resample::{Aggregation, Grid, resample};
 
-use chunk::Packer;
+use chunk::ChunkEncoder;
 use peermon_model::vitals::SLOTS;
 use peermon_model::{Instant, NodeEntry, NodeId, Record, Snapshot};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Two rows of one node closer than this are one: a row's moment is known as well as the cluster's clocks agree.
-const SAME: Duration = Duration::from_millis(30);
-/// Nodes of which nothing is left are looked for so often at most.
-const SWEEP_EVERY: Duration = Duration::from_secs(10);
-/// What a node costs besides its rows: its entry, the list of its chunks.
-const NODE_BYTES: usize = 200;
+/// Rows of one node closer together than this are duplicates. A row's timestamp varies slightly
+/// between snapshots as the cluster clock is adjusted.
+const DUPLICATE_WINDOW: Duration = Duration::from_millis(30);
+/// Minimum time between scans for nodes whose rows have all expired.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
+/// Memory used per node in addition to its rows.
+const NODE_OVERHEAD_BYTES: usize = 200;
 
-/// How much is kept.
+/// Retention limits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Bounds {
-    /// Rows older than this go.
-    pub keep: Duration,
-    /// Bytes that all rows may take; beyond it the oldest go.
+pub struct Limits {
+    /// Maximum age of a row.
+    pub retention: Duration,
+    /// Maximum size in bytes. The oldest chunks are evicted to stay within it.
     pub bytes_max: usize,
 }
 
-/// What is kept, and what it takes.
+/// Size statistics of a [`Head`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Size {
-    /// Nodes of which anything is kept.
+pub struct Stats {
+    /// Number of nodes with stored rows.
     pub nodes: usize,
-    /// Rows kept.
+    /// Number of stored rows.
     pub rows: u64,
-    /// Bytes they take, lists and all.
+    /// Memory used in bytes, including overhead.
     pub bytes: usize,
-    /// Rows that went before their time, since all together took too much.
+    /// Number of rows evicted early because of the size limit.
     pub rows_dropped: u64,
 }
 
-/// The rows of all nodes.
+/// The recent rows of all nodes.
 #[derive(Debug)]
-pub struct Memory {
-    bounds: Bounds,
-    /// In order of id.
-    nodes: Vec<Past>,
-    /// Whose oldest chunk is the next oldest of all.
-    order: VecDeque<NodeId>,
-    /// When nodes of which nothing is left were last looked for.
-    swept: Instant,
-    size: Size,
+pub struct Head {
+    limits: Limits,
+    /// Sorted by node id.
+    nodes: Vec<NodeSeries>,
+    /// The owner of each closed chunk, oldest chunk first.
+    eviction_queue: VecDeque<NodeId>,
+    /// Time of the last scan for expired nodes.
+    last_sweep: Instant,
+    stats: Stats,
 }
 
 #[derive(Debug)]
-struct Past {
-    /// As in the last table: mostly the next has the very same, which tells whose row it is without a look inside.
+struct NodeSeries {
+    /// The record in the latest snapshot. It rarely changes, so a pointer comparison usually
+    /// identifies the node.
     record: Arc<Record>,
-    /// Oldest first.
+    /// Closed chunks, oldest first.
     chunks: VecDeque<Arc<Chunk>>,
-    /// The rows after those, one at least.
-    newest: Packer,
-    /// Since when its custom vitals are those of the record.
+    /// The chunk being written. It always has at least one row.
+    open_chunk: ChunkEncoder,
+    /// The time at which the record's current custom vitals took effect.
     custom_since: Instant,
 }
 
-/// One node's rows, to be read without holding up whoever adds to them.
+/// A view of one node's rows that can be read without blocking the writer.
 #[derive(Clone, Debug)]
-pub struct Kept {
+pub struct SeriesView {
     chunks: Vec<Arc<Chunk>>,
-    /// Custom vitals of rows before this were others.
+    /// Rows before this time used different custom vital definitions.
     pub custom_since: Instant,
 }
 
-impl Kept {
-    /// The rows from `from` on, oldest first, and the one before, which still held then.
+impl SeriesView {
+    /// Returns the rows at or after `from`, oldest first, preceded by the last earlier row.
     pub fn rows(&self, from: Instant) -> Vec<Row> {
-        // The one before may be the last of a chunk that ends before `from`.
-        let chunk = self.chunks.partition_point(|c| c.to() < from).saturating_sub(1);
+        // The preceding row may be in a chunk that ends before `from`.
+        let chunk = self.chunks.partition_point(|c| c.end() < from).saturating_sub(1);
         let mut rows: Vec<Row> = self.chunks.iter().skip(chunk).flat_map(|c| c.rows()).collect();
         let first = rows.partition_point(|r| r.at < from).saturating_sub(1);
         rows.drain(..first);
@@ -92,134 +94,143 @@ impl Kept {
     }
 }
 
-impl Memory {
-    /// Nothing yet.
-    pub fn new(bounds: Bounds) -> Self {
-        Memory { bounds, nodes: Vec::new(), order: VecDeque::new(), swept: Instant::ZERO, size: Size::default() }
+impl Head {
+    /// Creates an empty store.
+    pub fn new(limits: Limits) -> Self {
+        Head { limits, nodes: Vec::new(), eviction_queue: VecDeque::new(), last_sweep: Instant::ZERO, stats: Stats::default() }
     }
 
-    /// Takes from a table the rows that are new. To keep every row, show it every table, or one a period.
-    pub fn take(&mut self, snapshot: &Snapshot) {
-        // both are in order of id: one step each, where a search for each node would be most of what a table costs
-        let (mut known, mut others) = (self.nodes.iter_mut().peekable(), Vec::new());
+    /// Appends the new rows in `snapshot` and evicts old chunks.
+    ///
+    /// Call this at least once per period to record every row.
+    pub fn append(&mut self, snapshot: &Snapshot) {
+        // Both lists are sorted by id, so a merge avoids a search per node.
+        let (mut existing, mut added) = (self.nodes.iter_mut().peekable(), Vec::new());
         for node in &snapshot.nodes {
-            let is_same = |past: &Past| Arc::ptr_eq(&past.record, &node.record);
-            while known.next_if(|past| !is_same(past) && past.record.id < node.record.id).is_some() {}
-            let past = known.next_if(|past| is_same(past) || past.record.id == node.record.id);
-            let Some(row) = row_of(node, snapshot.taken) else { continue };
-            match past {
-                Some(past) => self.order.extend(past.take(&node.record, &row, self.bounds.keep, &mut self.size)),
-                None => others.push(Past::new(&node.record, &row, &mut self.size)),
+            let is_same = |series: &NodeSeries| Arc::ptr_eq(&series.record, &node.record);
+            while existing.next_if(|series| !is_same(series) && series.record.id < node.record.id).is_some() {}
+            let series = existing.next_if(|series| is_same(series) || series.record.id == node.record.id);
+            let Some(row) = latest_row(node, snapshot.taken) else { continue };
+            match series {
+                Some(series) => self.eviction_queue.extend(series.append(&node.record, &row, self.limits.retention, &mut self.stats)),
+                None => added.push(NodeSeries::new(&node.record, &row, &mut self.stats)),
             }
         }
-        if !others.is_empty() {
-            self.nodes.reserve_exact(others.len());
-            self.nodes.append(&mut others);
-            self.nodes.sort_by_key(|past| past.record.id);
+
+        if !added.is_empty() {
+            self.nodes.reserve_exact(added.len());
+            self.nodes.append(&mut added);
+            self.nodes.sort_by_key(|series| series.record.id);
         }
-        self.forget(snapshot.taken);
+
+        self.evict(snapshot.taken);
     }
 
-    /// What is kept of a node.
-    pub fn of(&self, node: &NodeId) -> Option<Kept> {
-        let past = &self.nodes[self.place(node)?];
-        let chunks = past.chunks.iter().cloned().chain([Arc::new(past.newest.chunk())]).collect();
-        Some(Kept { chunks, custom_since: past.custom_since })
+    /// Returns a view of a node's rows, or `None` if none are stored.
+    pub fn get(&self, node: &NodeId) -> Option<SeriesView> {
+        let series = &self.nodes[self.index_of(node)?];
+        let chunks = series.chunks.iter().cloned().chain([Arc::new(series.open_chunk.to_chunk())]).collect();
+        Some(SeriesView { chunks, custom_since: series.custom_since })
     }
 
-    fn place(&self, node: &NodeId) -> Option<usize> {
-        self.nodes.binary_search_by(|past| past.record.id.cmp(node)).ok()
+    fn index_of(&self, node: &NodeId) -> Option<usize> {
+        self.nodes.binary_search_by(|series| series.record.id.cmp(node)).ok()
     }
 
-    /// What is kept, and what it takes.
-    pub fn size(&self) -> Size {
-        Size { nodes: self.nodes.len(), ..self.size }
+    /// Returns the current size statistics.
+    pub fn stats(&self) -> Stats {
+        Stats { nodes: self.nodes.len(), ..self.stats }
     }
 
-    /// How far back it is meant to reach.
-    pub fn keep(&self) -> Duration {
-        self.bounds.keep
+    /// Returns the configured retention time.
+    pub fn retention(&self) -> Duration {
+        self.limits.retention
     }
 
-    /// Lets go of what is too old or too much.
-    fn forget(&mut self, now: Instant) {
-        let oldest = now.before(self.bounds.keep);
-        while let Some(id) = self.order.front() {
-            let place = self.place(id).expect("a node with chunks is there");
-            let past = &mut self.nodes[place];
-            let chunk = past.chunks.front().expect("the order lists chunks that are there");
-            let too_much = self.size.bytes > self.bounds.bytes_max;
-            if chunk.to() >= oldest && !too_much {
+    /// Evicts chunks that exceed the limits, and periodically removes expired nodes.
+    fn evict(&mut self, now: Instant) {
+        let cutoff = now.before(self.limits.retention);
+        while let Some(id) = self.eviction_queue.front() {
+            let index = self.index_of(id).expect("a queued node should exist");
+            let series = &mut self.nodes[index];
+            let chunk = series.chunks.front().expect("a queued node should have a chunk");
+            let over_limit = self.stats.bytes > self.limits.bytes_max;
+            if chunk.end() >= cutoff && !over_limit {
                 break;
             }
-            self.size.bytes -= chunk.bytes();
-            self.size.rows -= chunk.len() as u64;
-            if chunk.to() >= oldest {
-                self.size.rows_dropped += chunk.len() as u64;
+
+            self.stats.bytes -= chunk.bytes();
+            self.stats.rows -= chunk.len() as u64;
+            if chunk.end() >= cutoff {
+                self.stats.rows_dropped += chunk.len() as u64;
             }
-            past.chunks.pop_front();
-            self.order.pop_front();
+            series.chunks.pop_front();
+            self.eviction_queue.pop_front();
         }
-        if now.since(self.swept) < SWEEP_EVERY {
+
+        if now.since(self.last_sweep) < SWEEP_INTERVAL {
             return;
         }
-        self.swept = now;
-        let size = &mut self.size;
-        self.nodes.retain_mut(|past| {
-            if let Some(record) = Arc::get_mut(&mut past.record) {
-                // no table has it any more, and here only id and custom vitals count
+        self.last_sweep = now;
+        let stats = &mut self.stats;
+        self.nodes.retain_mut(|series| {
+            if let Some(record) = Arc::get_mut(&mut series.record) {
+                // This is the last reference, and only the id and custom vitals are needed.
                 (record.facts, record.notices) = Default::default();
             }
-            let stays = !past.chunks.is_empty() || past.newest.to() >= oldest;
-            if !stays {
-                size.bytes -= NODE_BYTES + past.newest.bytes();
-                size.rows -= past.newest.len() as u64;
+            let keep = !series.chunks.is_empty() || series.open_chunk.end() >= cutoff;
+            if !keep {
+                stats.bytes -= NODE_OVERHEAD_BYTES + series.open_chunk.heap_bytes();
+                stats.rows -= series.open_chunk.len() as u64;
             }
-            stays
+            keep
         });
     }
 }
 
-/// A node's row in a table of this time, unless it has none or that is from before this machine's own clock began.
-fn row_of(node: &NodeEntry, taken: Instant) -> Option<Row> {
+/// Returns the node's row, or `None` if it has none or the row predates the local clock's epoch.
+fn latest_row(node: &NodeEntry, taken: Instant) -> Option<Row> {
     let at = taken.as_nanos().checked_sub(node.age?.as_nanos().try_into().ok()?)?;
     Some(Row { at: Instant::from_nanos(at), codes: *node.vitals.codes() })
 }
 
-impl Past {
-    fn new(record: &Arc<Record>, first: &Row, size: &mut Size) -> Self {
-        let newest = Packer::new(first);
-        size.bytes += NODE_BYTES + newest.bytes();
-        size.rows += 1;
-        Past { record: Arc::clone(record), chunks: VecDeque::new(), newest, custom_since: first.at }
+impl NodeSeries {
+    fn new(record: &Arc<Record>, first: &Row, stats: &mut Stats) -> Self {
+        let open_chunk = ChunkEncoder::new(first);
+        stats.bytes += NODE_OVERHEAD_BYTES + open_chunk.heap_bytes();
+        stats.rows += 1;
+        NodeSeries { record: Arc::clone(record), chunks: VecDeque::new(), open_chunk, custom_since: first.at }
     }
 
-    /// Takes a row, if it is a new one; the node's id if a chunk was closed before it.
-    fn take(&mut self, record: &Arc<Record>, row: &Row, keep: Duration, size: &mut Size) -> Option<NodeId> {
-        if row.at < self.newest.to() + SAME {
+    /// Appends `row` unless it is a duplicate. Returns the node's id if this closed a chunk.
+    fn append(&mut self, record: &Arc<Record>, row: &Row, retention: Duration, stats: &mut Stats) -> Option<NodeId> {
+        if row.at < self.open_chunk.end() + DUPLICATE_WINDOW {
             return None;
         }
-        let mut closes = self.newest.len() == CHUNK_ROWS || self.newest.from() + keep < row.at;
+
+        let mut close_chunk = self.open_chunk.len() == CHUNK_ROWS || self.open_chunk.start() + retention < row.at;
         if !Arc::ptr_eq(&self.record, record) && std::mem::replace(&mut self.record, Arc::clone(record)).custom != record.custom {
             self.custom_since = row.at;
-            // a chunk begins at an exact moment, so no row falls on the wrong side of `custom_since`
-            closes = true;
+            // A chunk's first timestamp is exact, so rounding cannot move this row to before
+            // `custom_since`.
+            close_chunk = true;
         }
-        size.bytes -= self.newest.bytes();
-        if closes {
-            let chunk = std::mem::replace(&mut self.newest, Packer::new(row)).chunk();
-            size.bytes += chunk.bytes();
+
+        stats.bytes -= self.open_chunk.heap_bytes();
+        if close_chunk {
+            let chunk = std::mem::replace(&mut self.open_chunk, ChunkEncoder::new(row)).to_chunk();
+            stats.bytes += chunk.bytes();
             self.chunks.push_back(Arc::new(chunk));
         } else {
-            self.newest.push(row);
+            self.open_chunk.push(row);
         }
-        size.bytes += self.newest.bytes();
-        size.rows += 1;
-        closes.then(|| record.id)
+        stats.bytes += self.open_chunk.heap_bytes();
+        stats.rows += 1;
+        close_chunk.then(|| record.id)
     }
 }
 
-/// The bytes that a row takes unpacked: how well packing does is told against it.
+/// The uncompressed size of a row, for calculating compression ratios.
 pub const ROW_BYTES: usize = SLOTS;
 
 #[cfg(test)]

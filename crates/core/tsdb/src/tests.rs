@@ -15,8 +15,8 @@ fn row(seconds: f64, code: u8) -> Row {
     Row { at: at(seconds), codes }
 }
 
-/// A table of these nodes, each with a row of so many seconds ago.
-fn table(taken: f64, nodes: &[(u8, f64, u8)]) -> Snapshot {
+/// Builds a snapshot from (node id, row age in seconds, code) tuples.
+fn snapshot_at(taken: f64, nodes: &[(u8, f64, u8)]) -> Snapshot {
     let mut snapshot = Snapshot::empty(NodeId([0; 32]));
     snapshot.taken = at(taken);
     for (id, age, code) in nodes {
@@ -54,144 +54,153 @@ fn table(taken: f64, nodes: &[(u8, f64, u8)]) -> Snapshot {
     snapshot
 }
 
-const ROOMY: Bounds = Bounds { keep: Duration::from_secs(3600), bytes_max: 1 << 30 };
+const LARGE_LIMITS: Limits = Limits { retention: Duration::from_secs(3600), bytes_max: 1 << 30 };
 
-fn codes(memory: &Memory, id: u8, from: f64) -> Vec<(f64, u8)> {
-    let kept = memory.of(&NodeId([id; 32])).expect("it is kept");
-    kept.rows(at(from)).iter().map(|r| ((r.at.as_secs_f64() * 100.0).round() / 100.0, r.codes[0])).collect()
+fn codes(head: &Head, id: u8, from: f64) -> Vec<(f64, u8)> {
+    let view = head.get(&NodeId([id; 32])).expect("node should have rows");
+    view.rows(at(from)).iter().map(|r| ((r.at.as_secs_f64() * 100.0).round() / 100.0, r.codes[0])).collect()
 }
 
 #[test]
-fn rows_are_kept_once_each() {
-    let mut memory = Memory::new(ROOMY);
-    memory.take(&table(10.0, &[(1, 0.5, 40), (2, 0.25, 9)]));
-    // the same row again, whose moment is told a little differently, and one without a row
-    let mut again = table(10.2, &[(1, 0.71, 40), (3, 0.0, 0)]);
-    again.nodes[1].age = None;
-    memory.take(&again);
-    memory.take(&table(10.6, &[(1, 0.1, 41)]));
-    assert_eq!(codes(&memory, 1, 0.0), [(9.5, 40), (10.5, 41)]);
-    assert_eq!(codes(&memory, 2, 0.0), [(9.75, 9)]);
-    assert!(memory.of(&NodeId([3; 32])).is_none());
-    assert_eq!((memory.size().nodes, memory.size().rows), (2, 3));
+fn duplicate_rows_are_stored_once() {
+    let mut head = Head::new(LARGE_LIMITS);
+    head.append(&snapshot_at(10.0, &[(1, 0.5, 40), (2, 0.25, 9)]));
+    // The same row with a slightly different timestamp, and a node that has no row.
+    let mut repeated = snapshot_at(10.2, &[(1, 0.71, 40), (3, 0.0, 0)]);
+    repeated.nodes[1].age = None;
+    head.append(&repeated);
+    head.append(&snapshot_at(10.6, &[(1, 0.1, 41)]));
+
+    assert_eq!(codes(&head, 1, 0.0), [(9.5, 40), (10.5, 41)]);
+    assert_eq!(codes(&head, 2, 0.0), [(9.75, 9)]);
+    assert!(head.get(&NodeId([3; 32])).is_none());
+    assert_eq!((head.stats().nodes, head.stats().rows), (2, 3));
 }
 
 #[test]
-fn the_row_that_held_at_the_start_is_told() {
-    let mut memory = Memory::new(ROOMY);
+fn query_includes_row_before_start() {
+    let mut head = Head::new(LARGE_LIMITS);
     for i in 0..500 {
-        memory.take(&table(f64::from(i) + 1.0, &[(1, 1.0, (i % 100) as u8)]));
+        head.append(&snapshot_at(f64::from(i) + 1.0, &[(1, 1.0, (i % 100) as u8)]));
     }
-    assert_eq!(codes(&memory, 1, 498.5), [(498.0, 98), (499.0, 99)]);
-    // at the edges of chunks as well
+    assert_eq!(codes(&head, 1, 498.5), [(498.0, 98), (499.0, 99)]);
+    // This must also work at chunk boundaries.
     for i in 1..499_u32 {
-        assert_eq!(codes(&memory, 1, f64::from(i) + 0.5)[0], (f64::from(i), (i % 100) as u8));
+        assert_eq!(codes(&head, 1, f64::from(i) + 0.5)[0], (f64::from(i), (i % 100) as u8));
     }
-    assert_eq!(codes(&memory, 1, 0.0).len(), 500);
+    assert_eq!(codes(&head, 1, 0.0).len(), 500);
 }
 
 #[test]
-fn what_is_too_old_or_too_much_goes() {
-    let check = |bounds: Bounds, rows: std::ops::RangeInclusive<u64>, dropped: bool| {
-        let mut memory = Memory::new(bounds);
+fn chunks_are_evicted_by_age_and_size() {
+    let check = |limits: Limits, rows: std::ops::RangeInclusive<u64>, dropped: bool| {
+        let mut head = Head::new(limits);
         for i in 0..4000 {
-            memory.take(&table(f64::from(i) + 1.0, &[(1, 0.5, (i * 7 % 201) as u8), (2, 0.25, (i * i % 199) as u8)]));
+            head.append(&snapshot_at(f64::from(i) + 1.0, &[(1, 0.5, (i * 7 % 201) as u8), (2, 0.25, (i * i % 199) as u8)]));
         }
-        let size = memory.size();
-        assert!(rows.contains(&size.rows), "{bounds:?}: {size:?}");
-        assert_eq!(size.rows_dropped > 0, dropped, "{bounds:?}: {size:?}");
-        assert!(size.bytes <= bounds.bytes_max, "{bounds:?}: {size:?}");
-        let really: usize = (1..=2).map(|n| memory.of(&NodeId([n; 32])).expect("kept").rows(Instant::ZERO).len()).sum();
-        assert_eq!(size.rows, really as u64);
-        // all leave, and in time nothing is left
-        memory.take(&table(4002.0 + bounds.keep.as_secs_f64(), &[]));
-        assert_eq!(memory.size(), Size { rows_dropped: size.rows_dropped, ..Size::default() });
+
+        let stats = head.stats();
+        assert!(rows.contains(&stats.rows), "{limits:?}: {stats:?}");
+        assert_eq!(stats.rows_dropped > 0, dropped, "{limits:?}: {stats:?}");
+        assert!(stats.bytes <= limits.bytes_max, "{limits:?}: {stats:?}");
+        let decoded_rows: usize = (1..=2).map(|n| head.get(&NodeId([n; 32])).expect("node should have rows").rows(Instant::ZERO).len()).sum();
+        assert_eq!(stats.rows, decoded_rows as u64);
+
+        // Once all nodes are gone and the retention time has passed, the store is empty.
+        head.append(&snapshot_at(4002.0 + limits.retention.as_secs_f64(), &[]));
+        assert_eq!(head.stats(), Stats { rows_dropped: stats.rows_dropped, ..Stats::default() });
     };
-    check(ROOMY, 7200..=7680, false);
-    check(Bounds { keep: Duration::from_secs(600), ..ROOMY }, 1200..=1680, false);
-    check(Bounds { bytes_max: 8_000, ..ROOMY }, 200..=6000, true);
+
+    check(LARGE_LIMITS, 7200..=7680, false);
+    check(Limits { retention: Duration::from_secs(600), ..LARGE_LIMITS }, 1200..=1680, false);
+    check(Limits { bytes_max: 8_000, ..LARGE_LIMITS }, 200..=6000, true);
 }
 
 #[test]
-fn custom_vitals_of_before_are_not_those_of_now() {
-    let mut memory = Memory::new(ROOMY);
-    let mut first = table(5.0, &[(1, 0.0, 1)]);
-    memory.take(&first);
+fn changing_custom_vitals_updates_custom_since() {
+    let mut head = Head::new(LARGE_LIMITS);
+    let mut first = snapshot_at(5.0, &[(1, 0.0, 1)]);
+    head.append(&first);
     Arc::make_mut(&mut first.nodes[0].record).custom.push(peermon_model::CustomVital {
         name: "queue".into(),
         unit: peermon_model::Unit::Count,
         quantiser: peermon_model::quantity::Quantiser::Count,
     });
     first.taken = at(6.0);
-    memory.take(&first);
-    assert_eq!(memory.of(&NodeId([1; 32])).expect("kept").custom_since, at(6.0));
+    head.append(&first);
+    assert_eq!(head.get(&NodeId([1; 32])).expect("node should have rows").custom_since, at(6.0));
+
     Arc::make_mut(&mut first.nodes[0].record).custom[0].quantiser = peermon_model::quantity::Quantiser::Ratio;
     first.taken = at(7.0);
-    memory.take(&first);
-    assert_eq!(memory.of(&NodeId([1; 32])).expect("kept").custom_since, at(7.0), "the same name, but other codes");
+    head.append(&first);
+    assert_eq!(head.get(&NodeId([1; 32])).expect("node should have rows").custom_since, at(7.0), "a new quantiser counts as a change");
 }
 
 #[test]
-fn values_come_at_even_steps() {
+fn resample_aggregates_each_step() {
     let rows = [row(1.0, 10), row(2.0, 20), row(3.0, 60), row(9.0, 0), row(10.0, 100)];
-    let check = |to: f64, step: f64, points: usize, fold: Fold, want: &[f64]| {
-        let grid = Grid { to: at(to), step: Duration::from_secs_f64(step), points };
-        let told = resample(&rows, &grid, Duration::from_secs_f64(2.5), fold, |r| Some(f64::from(r.codes[0])));
-        let told: Vec<f64> = told.into_iter().map(|v| v.unwrap_or(-1.0)).collect();
-        assert_eq!(told, want, "to {to} by {step}, {fold:?}");
+    let check = |end: f64, step: f64, points: usize, aggregation: Aggregation, expected: &[f64]| {
+        let grid = Grid { end: at(end), step: Duration::from_secs_f64(step), points };
+        let actual = resample(&rows, &grid, Duration::from_secs_f64(2.5), aggregation, |r| Some(f64::from(r.codes[0])));
+        let actual: Vec<f64> = actual.into_iter().map(|v| v.unwrap_or(-1.0)).collect();
+        assert_eq!(actual, expected, "to {end} by {step}, {aggregation:?}");
     };
-    // a value holds for 2.5 s at most
-    check(11.0, 1.0, 11, Fold::Mean, &[-1.0, 10.0, 20.0, 60.0, 60.0, 60.0, -1.0, -1.0, -1.0, 0.0, 100.0]);
-    check(4.0, 2.0, 2, Fold::Mean, &[10.0, 40.0]);
-    check(4.0, 2.0, 2, Fold::Max, &[10.0, 60.0]);
-    check(4.0, 2.0, 2, Fold::Min, &[10.0, 20.0]);
-    check(4.0, 2.0, 2, Fold::Last, &[10.0, 60.0]);
-    check(3.5, 0.5, 6, Fold::Mean, &[-1.0, 10.0, 10.0, 20.0, 20.0, 60.0]);
-    // the machine has been up for less than is asked for
-    check(4.0, 2.0, 4, Fold::Mean, &[-1.0, -1.0, 10.0, 40.0]);
-    check(3.5, 2.0, 3, Fold::Last, &[-1.0, -1.0, 60.0]);
-    let nothing = Grid { to: at(5.0), step: Duration::from_secs(1), points: 2 };
-    // a value holds until the next row, also if that one has none
-    let gone = [row(0.9, 7), row(1.0, 0), row(1.5, 0)];
-    let grid = Grid { to: at(3.0), step: Duration::from_secs(1), points: 3 };
-    let known = |r: &Row| (r.codes[0] > 0).then(|| f64::from(r.codes[0]));
-    assert_eq!(resample(&gone, &grid, Duration::from_secs(9), Fold::Mean, known), [Some(7.0), None, None]);
-    assert_eq!(resample(&[], &nothing, Duration::from_secs(9), Fold::Mean, |_| Some(1.0)), [None, None]);
-    assert_eq!(resample(&rows, &nothing, Duration::from_secs(9), Fold::Mean, |_| None), [None, None]);
+
+    // The lookback is 2.5 s. -1 marks a gap.
+    check(11.0, 1.0, 11, Aggregation::Mean, &[-1.0, 10.0, 20.0, 60.0, 60.0, 60.0, -1.0, -1.0, -1.0, 0.0, 100.0]);
+    check(4.0, 2.0, 2, Aggregation::Mean, &[10.0, 40.0]);
+    check(4.0, 2.0, 2, Aggregation::Max, &[10.0, 60.0]);
+    check(4.0, 2.0, 2, Aggregation::Min, &[10.0, 20.0]);
+    check(4.0, 2.0, 2, Aggregation::Last, &[10.0, 60.0]);
+    check(3.5, 0.5, 6, Aggregation::Mean, &[-1.0, 10.0, 10.0, 20.0, 20.0, 60.0]);
+
+    // The range starts before the clock's epoch.
+    check(4.0, 2.0, 4, Aggregation::Mean, &[-1.0, -1.0, 10.0, 40.0]);
+    check(3.5, 2.0, 3, Aggregation::Last, &[-1.0, -1.0, 60.0]);
+
+    let empty_grid = Grid { end: at(5.0), step: Duration::from_secs(1), points: 2 };
+    // A row without the value ends the lookback.
+    let ending_rows = [row(0.9, 7), row(1.0, 0), row(1.5, 0)];
+    let grid = Grid { end: at(3.0), step: Duration::from_secs(1), points: 3 };
+    let nonzero = |r: &Row| (r.codes[0] > 0).then(|| f64::from(r.codes[0]));
+    assert_eq!(resample(&ending_rows, &grid, Duration::from_secs(9), Aggregation::Mean, nonzero), [Some(7.0), None, None]);
+    assert_eq!(resample(&[], &empty_grid, Duration::from_secs(9), Aggregation::Mean, |_| Some(1.0)), [None, None]);
+    assert_eq!(resample(&rows, &empty_grid, Duration::from_secs(9), Aggregation::Mean, |_| None), [None, None]);
 }
 
 proptest! {
     #[test]
-    fn a_chunk_gives_back_what_was_put_in(
+    fn chunk_round_trips(
         start in 0u64..1 << 40,
         rows in prop::collection::vec((1u64..10_000_000, prop::array::uniform27(any::<u8>()), 0u32..1 << 27), 1..=CHUNK_ROWS),
     ) {
         let mut now = start;
         let mut last = [0; SLOTS];
-        let rows: Vec<Row> = rows.into_iter().map(|(pause, codes, moved)| {
-            now += pause;
-            for i in (0..SLOTS).filter(|i| moved & 1 << i != 0) {
+        let rows: Vec<Row> = rows.into_iter().map(|(interval, codes, changed)| {
+            now += interval;
+            for i in (0..SLOTS).filter(|i| changed & 1 << i != 0) {
                 last[i] = codes[i];
             }
             Row { at: Instant::from_micros(now), codes: last }
         }).collect();
-        let chunk = Chunk::of(&rows);
-        let back = chunk.rows();
-        prop_assert_eq!(back.len(), rows.len());
-        for (a, b) in rows.iter().zip(&back) {
+
+        let chunk = Chunk::from_rows(&rows);
+        let decoded = chunk.rows();
+        prop_assert_eq!(decoded.len(), rows.len());
+        for (a, b) in rows.iter().zip(&decoded) {
             prop_assert_eq!(a.codes, b.codes);
-            let apart = a.at.as_micros().abs_diff(b.at.as_micros());
-            prop_assert!(apart < 8_000, "{} us apart", apart);
+            let error = a.at.as_micros().abs_diff(b.at.as_micros());
+            prop_assert!(error < 8_000, "{} us apart", error);
         }
     }
 }
 
 #[test]
-fn rows_after_a_long_pause_stay_where_they_belong() {
-    let mut memory = Memory::new(ROOMY);
+fn timestamps_survive_long_gap() {
+    let mut head = Head::new(LARGE_LIMITS);
     for s in (1..=30).chain(1_831..=2_000) {
-        memory.take(&table(f64::from(s) + 1.0, &[(1, 1.0, (s % 100) as u8)]));
+        head.append(&snapshot_at(f64::from(s) + 1.0, &[(1, 1.0, (s % 100) as u8)]));
     }
-    let moments: Vec<f64> = codes(&memory, 1, 0.0).iter().map(|c| c.0).collect();
-    assert_eq!(moments[29..31], [30.0, 1831.0]);
+    let timestamps: Vec<f64> = codes(&head, 1, 0.0).iter().map(|c| c.0).collect();
+    assert_eq!(timestamps[29..31], [30.0, 1831.0]);
 }

@@ -1,7 +1,8 @@
+//! Query and error counters.
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What is counted, by the names that `status` shows.
-const NAMES: [&str; What::ALL] = [
+/// Names shown by `peermon status`, in the order of [`Counter`].
+const NAMES: [&str; Counter::COUNT] = [
     "dns.queries.udp",
     "dns.queries.tcp",
     "dns.answers",
@@ -21,9 +22,9 @@ const NAMES: [&str; What::ALL] = [
     "dns.socket_errors",
 ];
 
-/// One thing that is counted.
+/// Identifies a counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum What {
+pub(crate) enum Counter {
     Udp,
     Tcp,
     Answers,
@@ -34,36 +35,36 @@ pub(crate) enum What {
     Malformed,
     Unsupported,
     Truncated,
-    Rate,
+    RateLimited,
     NotAllowed,
     Response,
     Connections,
     Idle,
-    Long,
+    TooLong,
     SocketErrors,
 }
 
-impl What {
-    const ALL: usize = What::SocketErrors as usize + 1;
+impl Counter {
+    const COUNT: usize = Counter::SocketErrors as usize + 1;
 }
 
-/// What this face has done and left undone since it started.
+/// The DNS server's counters since startup.
 #[derive(Debug, Default)]
-pub struct Counters([AtomicU64; What::ALL]);
+pub struct Counters([AtomicU64; Counter::COUNT]);
 
 impl Counters {
-    /// Counts one, and says how many there were before.
-    pub(crate) fn count(&self, what: What) -> u64 {
-        self.0[what as usize].fetch_add(1, Ordering::Relaxed)
+    /// Increments a counter and returns its previous value.
+    pub(crate) fn increment(&self, counter: Counter) -> u64 {
+        self.0[counter as usize].fetch_add(1, Ordering::Relaxed)
     }
 
-    /// All of them by name.
-    pub fn all(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
+    /// Iterates over counter names and values.
+    pub fn iter(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
         NAMES.iter().zip(&self.0).map(|(name, n)| (*name, n.load(Ordering::Relaxed)))
     }
 
     #[cfg(test)]
-    pub(crate) fn of(&self, what: What) -> u64 {
-        self.0[what as usize].load(Ordering::Relaxed)
+    pub(crate) fn get(&self, counter: Counter) -> u64 {
+        self.0[counter as usize].load(Ordering::Relaxed)
     }
 }

@@ -1,18 +1,20 @@
-//! The DNS face: an authoritative answerer for one small zone, and a keeper that holds a name of another server at the best nodes.
+//! The DNS frontend: an authoritative server for the cluster's zone, and a dynamic DNS updater.
 //!
-//! | name | what it holds |
+//! | Name | Records |
 //! | --- | --- |
-//! | `ZONE` | SOA, NS, and TXT with the numbers of nodes |
-//! | `best.ZONE`, `best-cpu.ZONE`, `best-mem.ZONE` | A, AAAA and TXT of the best nodes, by lot among equals, drawn anew |
-//! | `NODE.ZONE`, `ID.ZONE` | A, AAAA and TXT of one node, by name or by the first 8 or more digits of its id |
-//! | `_peermon._udp.ZONE`, `_peermon._tcp.ZONE` | SRV of the best nodes, with their addresses beside |
-//! | `ns.ZONE` | A and AAAA of this server, if no other name servers are named |
+//! | `ZONE` | SOA, NS, and TXT with node counts |
+//! | `best.ZONE`, `best-cpu.ZONE`, `best-mem.ZONE` | A, AAAA and TXT of the best nodes |
+//! | `NODE.ZONE`, `ID.ZONE` | A, AAAA and TXT of a node, by name or ID prefix (8+ digits) |
+//! | `_peermon._udp.ZONE`, `_peermon._tcp.ZONE` | SRV of the best nodes |
+//! | `ns.ZONE` | A and AAAA of this server, unless other name servers are configured |
 //!
-//! What it is not: a resolver, a secondary server or a signer. It holds no state of the cluster and decides nothing: every answer
-//! comes from [`peermon_api::Service`]. It runs on a thread of its own, so that nothing a client does delays the daemon.
+//! [`Responder`] builds responses from [`peermon_api::Service`] without network I/O. [`Server`]
+//! runs it on its own thread and enforces the [`limits`]. Recursion, zone transfers and DNSSEC are
+//! not supported.
 //!
-//! [`Responder`] turns one request's bytes into one answer's bytes and touches nothing; [`Server`] gives it sockets, within the
-//! [`limits`]. [`keep`] is the other half: [`keep::Keeper`] decides who updates and what, [`keep::exchange`] speaks RFC 2136 with TSIG.
+//! The [`ddns`] module points a record on an external server at the best nodes.
+//!
+//! # Examples
 //!
 //! ```
 //! use peermon_dns::Zone;
@@ -23,18 +25,18 @@
 //! # Ok::<(), peermon_dns::StartError>(())
 //! ```
 
-mod answer;
+mod responder;
 mod counters;
-pub mod keep;
+pub mod ddns;
 pub mod limits;
 mod names;
 mod rate;
 mod request;
 mod server;
-mod table;
+mod cache;
 mod zone;
 
-pub use answer::{Responder, Via};
+pub use responder::{Responder, Transport};
 pub use counters::Counters;
 pub use server::{Config, Server, StartError};
 pub use zone::Zone;

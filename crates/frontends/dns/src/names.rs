@@ -1,41 +1,41 @@
-//! What the names of the zone stand for.
+//! Reserved names in the zone.
 
-use peermon_api::By;
+use peermon_api::RankBy;
 
-/// The host name of this server, where no other name servers are named.
+/// Label of this server when no other name servers are configured.
 pub(crate) const NS: &str = "ns";
-/// Digits of an id that make a name: few enough to type, and enough to be no word.
+/// Minimum length of an ID prefix. Short enough to type, but unlikely to match a host name.
 pub(crate) const ID_DIGITS_MIN: usize = 8;
 
-/// A name that is always there.
+/// A name that exists regardless of the cluster's members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fixed {
-    /// The zone itself.
+pub(crate) enum Reserved {
+    /// The zone apex.
     Origin,
     /// The best nodes.
-    Best(By),
-    /// Where the nodes' own protocol is spoken.
+    Best(RankBy),
+    /// The SRV name of the gossip service.
     Service,
-    /// Nothing itself, but names below it.
-    Above,
+    /// A name with subdomains but no records of its own.
+    EmptyNonTerminal,
     /// This server.
     NameServer,
 }
 
-/// All of them, relative to the zone and in lower case.
-pub(crate) const FIXED: &[(&str, Fixed)] = &[
-    ("", Fixed::Origin),
-    ("best", Fixed::Best(By::Both)),
-    ("best-cpu", Fixed::Best(By::Cpu)),
-    ("best-mem", Fixed::Best(By::Mem)),
-    ("_peermon._udp", Fixed::Service),
-    ("_peermon._tcp", Fixed::Service),
-    ("_udp", Fixed::Above),
-    ("_tcp", Fixed::Above),
-    (NS, Fixed::NameServer),
+/// All reserved names, in lowercase and relative to the origin.
+pub(crate) const RESERVED: &[(&str, Reserved)] = &[
+    ("", Reserved::Origin),
+    ("best", Reserved::Best(RankBy::Both)),
+    ("best-cpu", Reserved::Best(RankBy::Cpu)),
+    ("best-mem", Reserved::Best(RankBy::Mem)),
+    ("_peermon._udp", Reserved::Service),
+    ("_peermon._tcp", Reserved::Service),
+    ("_udp", Reserved::EmptyNonTerminal),
+    ("_tcp", Reserved::EmptyNonTerminal),
+    (NS, Reserved::NameServer),
 ];
 
-/// What a relative name in lower case always stands for, if it does.
-pub(crate) fn fixed(name: &[u8]) -> Option<Fixed> {
-    FIXED.iter().find(|(text, _)| text.as_bytes() == name).map(|(_, what)| *what)
+/// Looks up a lowercase relative name among the reserved names.
+pub(crate) fn reserved(name: &[u8]) -> Option<Reserved> {
+    RESERVED.iter().find(|(text, _)| text.as_bytes() == name).map(|(_, kind)| *kind)
 }

@@ -1,62 +1,64 @@
-//! How often each client network may ask.
+//! Per-network rate limiting.
 
-use crate::limits::{RATE_BITS, RATES_MAX};
+use crate::limits::{RATE_PREFIX_BITS, RATE_BUCKETS_MAX};
 use peermon_model::Instant;
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// One token bucket for each client network.
 #[derive(Debug)]
-pub(crate) struct Rates {
+pub(crate) struct RateLimiter {
     per_second: f64,
     buckets: HashMap<IpAddr, Bucket>,
-    /// Networks beyond [`RATES_MAX`] share this one.
-    others: Bucket,
+    /// Shared by all networks beyond [`RATE_BUCKETS_MAX`].
+    overflow: Bucket,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Bucket {
     tokens: f64,
-    at: Instant,
+    updated: Instant,
 }
 
-impl Rates {
-    /// So many requests a second for each network, and twice as many at once; 0: no limit.
-    pub(crate) fn new(per_second: u32) -> Rates {
+impl RateLimiter {
+    /// Creates a limiter with a burst of twice `per_second`. Zero disables the limit.
+    pub(crate) fn new(per_second: u32) -> RateLimiter {
         let per_second = f64::from(per_second);
-        Rates { per_second, buckets: HashMap::new(), others: Bucket { tokens: per_second * 2.0, at: Instant::ZERO } }
+        RateLimiter { per_second, buckets: HashMap::new(), overflow: Bucket { tokens: per_second * 2.0, updated: Instant::ZERO } }
     }
 
-    /// Whether this client may ask now.
-    pub(crate) fn may(&mut self, client: IpAddr, now: Instant) -> bool {
+    /// Takes a token from the client's bucket. Returns `false` if it is empty.
+    pub(crate) fn try_acquire(&mut self, client: IpAddr, now: Instant) -> bool {
         if self.per_second == 0.0 {
             return true;
         }
+
         let (rate, burst) = (self.per_second, self.per_second * 2.0);
         let network = network(client);
-        if !self.buckets.contains_key(&network) && self.buckets.len() >= RATES_MAX {
-            // Those that are full again have nothing to remember.
-            self.buckets.retain(|_, b| b.tokens + (now - b.at).as_secs_f64() * rate < burst);
+        if !self.buckets.contains_key(&network) && self.buckets.len() >= RATE_BUCKETS_MAX {
+            // A full bucket is equivalent to a new one, so it can be evicted.
+            self.buckets.retain(|_, b| b.tokens + (now - b.updated).as_secs_f64() * rate < burst);
         }
-        let bucket = if self.buckets.len() < RATES_MAX || self.buckets.contains_key(&network) {
-            self.buckets.entry(network).or_insert(Bucket { tokens: burst, at: now })
+        let bucket = if self.buckets.len() < RATE_BUCKETS_MAX || self.buckets.contains_key(&network) {
+            self.buckets.entry(network).or_insert(Bucket { tokens: burst, updated: now })
         } else {
-            &mut self.others
+            &mut self.overflow
         };
-        bucket.tokens = (bucket.tokens + (now - bucket.at).as_secs_f64() * rate).min(burst);
-        bucket.at = now;
-        let may = bucket.tokens >= 1.0;
-        if may {
+
+        bucket.tokens = (bucket.tokens + (now - bucket.updated).as_secs_f64() * rate).min(burst);
+        bucket.updated = now;
+        let allowed = bucket.tokens >= 1.0;
+        if allowed {
             bucket.tokens -= 1.0;
         }
-        may
+        allowed
     }
 }
 
 fn network(client: IpAddr) -> IpAddr {
     match client.to_canonical() {
-        IpAddr::V4(a) => Ipv4Addr::from_bits(a.to_bits() & (u32::MAX << (32 - RATE_BITS.0))).into(),
-        IpAddr::V6(a) => Ipv6Addr::from_bits(a.to_bits() & (u128::MAX << (128 - RATE_BITS.1))).into(),
+        IpAddr::V4(a) => Ipv4Addr::from_bits(a.to_bits() & (u32::MAX << (32 - RATE_PREFIX_BITS.0))).into(),
+        IpAddr::V6(a) => Ipv6Addr::from_bits(a.to_bits() & (u128::MAX << (128 - RATE_PREFIX_BITS.1))).into(),
     }
 }
 
@@ -70,29 +72,30 @@ mod tests {
     }
 
     #[test]
-    fn a_network_has_its_rate_and_twice_of_it_at_once() {
-        let mut rates = Rates::new(10);
-        let (here, neighbour, else_where) = ("10.0.0.1", "10.0.0.9", "10.0.1.1");
-        let mut ask = |who: &str, ms| rates.may(who.parse().expect(who), at(ms));
-        assert_eq!((0..50).filter(|_| ask(here, 0)).count(), 20);
-        assert!(!ask(neighbour, 0), "one network has one rate");
-        assert!(ask(else_where, 0));
-        assert_eq!((0..50).filter(|_| ask(here, 500)).count(), 5);
-        assert_eq!((0..50).filter(|_| ask("::ffff:10.0.0.3", 1000)).count(), 5, "an address in IPv6's clothes is the same");
+    fn each_network_has_its_own_rate_and_burst() {
+        let mut limiter = RateLimiter::new(10);
+        let (client, neighbour, other_network) = ("10.0.0.1", "10.0.0.9", "10.0.1.1");
+        let mut request = |address: &str, ms| limiter.try_acquire(address.parse().expect(address), at(ms));
+        assert_eq!((0..50).filter(|_| request(client, 0)).count(), 20);
+        assert!(!request(neighbour, 0), "addresses in one /24 should share a bucket");
+        assert!(request(other_network, 0));
+        assert_eq!((0..50).filter(|_| request(client, 500)).count(), 5);
+        assert_eq!((0..50).filter(|_| request("::ffff:10.0.0.3", 1000)).count(), 5, "IPv4-mapped addresses should count as IPv4");
     }
 
     #[test]
-    fn many_networks_are_forgotten_or_share() {
-        let mut rates = Rates::new(1);
-        let who = |i: usize| IpAddr::from(Ipv4Addr::from_bits((i as u32) << 8));
-        for i in 0..RATES_MAX {
-            assert!(rates.may(who(i), at(0)));
+    fn excess_networks_share_a_bucket_until_eviction() {
+        let mut limiter = RateLimiter::new(1);
+        let address = |i: usize| IpAddr::from(Ipv4Addr::from_bits((i as u32) << 8));
+        for i in 0..RATE_BUCKETS_MAX {
+            assert!(limiter.try_acquire(address(i), at(0)));
         }
-        assert_eq!((0..50).filter(|i| rates.may(who(RATES_MAX + i), at(0))).count(), 2);
-        assert_eq!(rates.buckets.len(), RATES_MAX);
-        assert!(rates.may(who(RATES_MAX), at(5000)), "those that are full again made room");
-        assert_eq!(rates.buckets.len(), 1);
-        let mut none = Rates::new(0);
-        assert!((0..1000).all(|_| none.may(who(1), at(0))));
+        assert_eq!((0..50).filter(|i| limiter.try_acquire(address(RATE_BUCKETS_MAX + i), at(0))).count(), 2);
+        assert_eq!(limiter.buckets.len(), RATE_BUCKETS_MAX);
+        assert!(limiter.try_acquire(address(RATE_BUCKETS_MAX), at(5000)), "refilled buckets should be evicted");
+        assert_eq!(limiter.buckets.len(), 1);
+
+        let mut unlimited = RateLimiter::new(0);
+        assert!((0..1000).all(|_| unlimited.try_acquire(address(1), at(0))));
     }
 }

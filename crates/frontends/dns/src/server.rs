@@ -1,11 +1,11 @@
-//! Sockets around the [`Responder`].
+//! UDP and TCP listeners for the [`Responder`].
 
-use crate::answer::{Responder, Via};
-use crate::counters::{Counters, What};
+use crate::responder::{Responder, Transport};
+use crate::counters::{Counters, Counter};
 use crate::limits::{
-    ANSWERS_MAX, CONNECTIONS_MAX, CONNECTIONS_PER_ADDRESS_MAX, RATE_SLIP, REQUEST_BYTES_MAX, TCP_IDLE_MAX, TCP_WRITE_MAX,
+    ANSWERS_MAX, CONNECTIONS_MAX, CONNECTIONS_PER_ADDRESS_MAX, RATE_SLIP, REQUEST_BYTES_MAX, TCP_IDLE_TIMEOUT, TCP_WRITE_TIMEOUT,
 };
-use crate::rate::Rates;
+use crate::rate::RateLimiter;
 use crate::zone::{self, Zone};
 use peermon_api::Service;
 use peermon_model::{AllowList, Instant};
@@ -22,47 +22,47 @@ use tokio::runtime::Builder;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// What to serve, where, and to whom.
+/// DNS server settings.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Addresses, each for UDP and TCP; port 0 takes any that is free for both.
+    /// Addresses to bind for both UDP and TCP. Port 0 selects a port that is free for both.
     pub listen: Vec<SocketAddr>,
     /// The zone's name.
     pub zone: String,
-    /// Seconds that an answer may be kept.
+    /// TTL of all records in seconds.
     pub ttl: u32,
-    /// Addresses of the best nodes in one answer.
+    /// Number of nodes in a response for `best`.
     pub answers: usize,
-    /// Names of the name servers; none: `ns.ZONE`.
+    /// Names for the NS records. Defaults to `ns.ZONE` if empty.
     pub name_servers: Vec<String>,
-    /// Who may ask; empty: everybody.
+    /// Allowed client networks. An empty list allows all clients.
     pub allow: AllowList,
-    /// Requests a second from one client network; 0: no limit.
+    /// Requests per second for each client network. Zero disables the limit.
     pub rate_max: u32,
 }
 
-/// Why the server did not start. Nothing is left behind.
+/// An error that prevented the server from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// Something that should be a DNS name is none.
-    #[error("{name:?} is not a DNS name: {why}; write one such as cluster.example.org")]
+    /// A DNS name is invalid.
+    #[error("{name:?} is not a DNS name: {reason}; expected a name such as cluster.example.org")]
     Name {
-        /// What was given.
+        /// The invalid name.
         name: String,
-        /// What is wrong with it.
-        why: String,
+        /// The parse error.
+        reason: String,
     },
-    /// Too few or too many answers.
-    #[error("dns.answers is {0}; it must be 1 to {ANSWERS_MAX}")]
+    /// [`Config::answers`] is out of range.
+    #[error("dns.answers must be 1 to {ANSWERS_MAX}, got {0}")]
     Answers(usize),
-    /// An address cannot be had.
+    /// An address could not be bound.
     #[error("cannot listen for DNS on {address} ({protocol}): {source}; {}", hint(.source))]
     Bind {
-        /// The address asked for.
+        /// The requested address.
         address: SocketAddr,
         /// UDP or TCP.
         protocol: &'static str,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
     /// The server's thread cannot be started.
@@ -73,17 +73,17 @@ pub enum StartError {
 fn hint(e: &io::Error) -> &'static str {
     match e.kind() {
         io::ErrorKind::PermissionDenied => {
-            "ports below 1024 need CAP_NET_BIND_SERVICE: give the service that, or take another port"
+            "ports below 1024 need CAP_NET_BIND_SERVICE; grant it or use another port"
         }
-        io::ErrorKind::AddrInUse => "another name server is there: stop it, or let dns.listen name another address or port",
-        _ => "let dns.listen name an address of this machine",
+        io::ErrorKind::AddrInUse => "stop the other name server, or change dns.listen",
+        _ => "set dns.listen to a local address",
     }
 }
 
-/// Attempts to find a port that is free for UDP and TCP both.
+/// Number of attempts to find a port that is free for both UDP and TCP.
 const PORT_ATTEMPTS: usize = 16;
 
-/// A running DNS face; dropping it stops it.
+/// A running DNS server. Dropping it stops the server.
 #[derive(Debug)]
 pub struct Server {
     addresses: Vec<SocketAddr>,
@@ -92,11 +92,12 @@ pub struct Server {
     thread: Option<JoinHandle<()>>,
 }
 
-/// What all tasks share. They run on one thread, so the locks are never waited for.
+/// State shared by all tasks. They run on one thread, so the locks are uncontended.
 struct Shared {
     responder: Mutex<Responder>,
-    /// Of datagrams, and of requests on connections: who is told to come over TCP finds room there, whatever is forged in its name.
-    rates: [Mutex<Rates>; 2],
+    /// Separate limiters for UDP and TCP, so that spoofed UDP traffic cannot block a client's TCP
+    /// retry.
+    limiters: [Mutex<RateLimiter>; 2],
     connections: Mutex<HashMap<IpAddr, usize>>,
     counters: Arc<Counters>,
     allow: AllowList,
@@ -104,43 +105,48 @@ struct Shared {
 }
 
 impl Server {
-    /// Binds all addresses and starts to answer.
+    /// Binds all addresses and starts the server thread.
     ///
     /// # Errors
-    /// When a name is none or an address cannot be had; nothing is left behind then.
+    ///
+    /// Fails if the configuration is invalid or an address cannot be bound.
     pub fn start(config: &Config, service: Arc<dyn Service>) -> Result<Server, StartError> {
         let mut zone = Zone::new(&config.zone)?;
         zone.ttl = config.ttl;
         zone.answers =
             Some(config.answers).filter(|n| (1..=ANSWERS_MAX).contains(n)).ok_or(StartError::Answers(config.answers))?;
-        zone.name_servers = config.name_servers.iter().map(|n| zone::name(n)).collect::<Result<_, _>>()?;
+        zone.name_servers = config.name_servers.iter().map(|n| zone::parse_name(n)).collect::<Result<_, _>>()?;
+
         let sockets = config.listen.iter().map(|a| bind(*a, &config.listen)).collect::<Result<Vec<_>, _>>()?;
         let addresses: Vec<SocketAddr> = sockets.iter().map(|(_, _, a)| *a).collect();
         zone.addresses = addresses.iter().map(SocketAddr::ip).filter(|a| !a.is_unspecified()).collect();
         zone.addresses.dedup();
+
         let counters = Arc::new(Counters::default());
         let (stop, stopped) = watch::channel(false);
         let shared = Arc::new(Shared {
             responder: Mutex::new(Responder::new(zone, service, counters.clone())),
-            rates: [(); 2].map(|()| Mutex::new(Rates::new(config.rate_max))),
+            limiters: [(); 2].map(|()| Mutex::new(RateLimiter::new(config.rate_max))),
             connections: Mutex::default(),
             counters: counters.clone(),
             allow: config.allow.clone(),
             started: std::time::Instant::now(),
         });
+
         let runtime = Builder::new_current_thread().enable_all().build().map_err(StartError::Thread)?;
         {
-            let _inside = runtime.enter();
+            let _guard = runtime.enter();
             for (udp, tcp, _) in sockets {
                 let udp = UdpSocket::from_std(udp).map_err(StartError::Thread)?;
                 let tcp = TcpListener::from_std(tcp).map_err(StartError::Thread)?;
-                runtime.spawn(datagrams(udp, shared.clone()));
-                runtime.spawn(connections(tcp, shared.clone()));
+                runtime.spawn(serve_udp(udp, shared.clone()));
+                runtime.spawn(accept_tcp(tcp, shared.clone()));
             }
         }
+
         let mut stopped: watch::Receiver<bool> = stopped;
         let run = move || {
-            // An error means that the server is gone, which is as good as a stop.
+            // An error means that the sender was dropped, which also stops the server.
             runtime.block_on(async { drop(stopped.wait_for(|stop| *stop).await) });
             runtime.shutdown_timeout(Duration::ZERO);
         };
@@ -148,12 +154,12 @@ impl Server {
         Ok(Server { addresses, counters, stop, thread: Some(thread) })
     }
 
-    /// Where it answers, with the ports really taken.
+    /// Returns the bound addresses with their actual ports.
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.addresses
     }
 
-    /// What it has counted; the counts go on.
+    /// Returns a handle to the live counters.
     pub fn counters(&self) -> Arc<Counters> {
         self.counters.clone()
     }
@@ -165,33 +171,34 @@ impl Drop for Server {
         if let Some(t) = self.thread.take()
             && t.join().is_err()
         {
-            tracing::error!("the DNS thread had panicked");
+            tracing::error!("the DNS thread panicked");
         }
     }
 }
 
-/// Connections that may wait to be taken.
+/// TCP listen backlog.
 const BACKLOG: i32 = 128;
 
 type Bound = (std::net::UdpSocket, std::net::TcpListener, SocketAddr);
 
-/// Both sockets of an address, one of `all`.
-fn bind(address: SocketAddr, all: &[SocketAddr]) -> Result<Bound, StartError> {
-    // Where IPv4 has a socket of its own on that port, IPv6's leaves IPv4 to it.
-    let only_v6 = address.is_ipv6() && all.iter().any(|a| a.is_ipv4() && a.port() == address.port());
-    let failed = |protocol| move |source| StartError::Bind { address, protocol, source };
+/// Binds UDP and TCP sockets on the same port. `listen` contains all configured addresses.
+fn bind(address: SocketAddr, listen: &[SocketAddr]) -> Result<Bound, StartError> {
+    // A dual-stack socket would conflict with a separate IPv4 socket on the same port.
+    let only_v6 = address.is_ipv6() && listen.iter().any(|a| a.is_ipv4() && a.port() == address.port());
+    let bind_error = |protocol| move |source| StartError::Bind { address, protocol, source };
+
     let mut attempt = 0;
     loop {
         attempt += 1;
-        let udp: std::net::UdpSocket = open(address, Type::DGRAM, only_v6).map_err(failed("UDP"))?.into();
-        let taken = udp.local_addr().map_err(failed("UDP"))?;
-        let tcp = match open(taken, Type::STREAM, only_v6).map(std::net::TcpListener::from) {
+        let udp: std::net::UdpSocket = open(address, Type::DGRAM, only_v6).map_err(bind_error("UDP"))?.into();
+        let local = udp.local_addr().map_err(bind_error("UDP"))?;
+        let tcp = match open(local, Type::STREAM, only_v6).map(std::net::TcpListener::from) {
             Err(_) if address.port() == 0 && attempt < PORT_ATTEMPTS => continue,
-            other => other.map_err(failed("TCP"))?,
+            other => other.map_err(bind_error("TCP"))?,
         };
-        udp.set_nonblocking(true).map_err(failed("UDP"))?;
-        tcp.set_nonblocking(true).map_err(failed("TCP"))?;
-        return Ok((udp, tcp, taken));
+        udp.set_nonblocking(true).map_err(bind_error("UDP"))?;
+        tcp.set_nonblocking(true).map_err(bind_error("TCP"))?;
+        return Ok((udp, tcp, local));
     }
 }
 
@@ -201,7 +208,7 @@ fn open(address: SocketAddr, kind: Type, only_v6: bool) -> io::Result<Socket> {
         socket.set_only_v6(true)?;
     }
     if kind == Type::STREAM {
-        // as the standard library does
+        // Allow a restart while old connections are in TIME_WAIT.
         socket.set_reuse_address(true)?;
     }
     socket.bind(&address.into())?;
@@ -216,104 +223,108 @@ impl Shared {
         Instant::ZERO + self.started.elapsed()
     }
 
-    fn respond(&self, request: &[u8], via: Via) -> Option<Vec<u8>> {
+    fn respond(&self, request: &[u8], transport: Transport) -> Option<Vec<u8>> {
         let unix = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs());
-        // The serial number's 32 bits go round in 2106, as those of all zones that count seconds.
-        lock(&self.responder).respond(request, via, self.now(), unix as u32)
+        // The 32-bit serial wraps in 2106, which serial arithmetic (RFC 1982) allows.
+        lock(&self.responder).respond(request, transport, self.now(), unix as u32)
     }
 
-    fn may(&self, client: IpAddr, via: Via) -> bool {
-        lock(&self.rates[usize::from(via == Via::Tcp)]).may(client, self.now())
+    fn within_rate(&self, client: IpAddr, transport: Transport) -> bool {
+        lock(&self.limiters[usize::from(transport == Transport::Tcp)]).try_acquire(client, self.now())
     }
 }
 
-/// A panic while it was held left nothing half done that another answer would read.
+/// Locks `mutex`, ignoring poisoning. A panic cannot leave the shared state inconsistent.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// How long to wait after a socket failed: it would likely fail again at once.
-const PAUSE: Duration = Duration::from_millis(50);
+/// Delay after a socket error, to prevent a busy loop.
+const ERROR_BACKOFF: Duration = Duration::from_millis(50);
 
-async fn datagrams(socket: UdpSocket, shared: Arc<Shared>) {
-    // One more than the longest request, so that a longer one is seen to be.
+async fn serve_udp(socket: UdpSocket, shared: Arc<Shared>) {
+    // The extra byte makes oversized requests detectable.
     let mut buffer = vec![0; REQUEST_BYTES_MAX + 1];
     loop {
-        let (length, from) = match socket.recv_from(&mut buffer).await {
-            Ok(got) => got,
+        let (length, peer) = match socket.recv_from(&mut buffer).await {
+            Ok(received) => received,
             Err(e) => {
-                // Linux reports here that an earlier answer could not be delivered, too.
-                shared.counters.count(What::SocketErrors);
+                // Linux also reports delivery errors for earlier responses here.
+                shared.counters.increment(Counter::SocketErrors);
                 tracing::debug!(error = %e, "cannot receive a DNS request");
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(ERROR_BACKOFF).await;
                 continue;
             }
         };
+
         let request = &buffer[..length];
-        shared.counters.count(What::Udp);
-        // Whoever sends from port 0 cannot be answered.
-        if !shared.allow.allows(from.ip()) || from.port() == 0 {
-            shared.counters.count(What::NotAllowed);
+        shared.counters.increment(Counter::Udp);
+        // Port 0 cannot receive a response.
+        if !shared.allow.allows(peer.ip()) || peer.port() == 0 {
+            shared.counters.increment(Counter::NotAllowed);
             continue;
         }
-        let answer = if shared.may(from.ip(), Via::Udp) {
-            shared.respond(request, Via::Udp)
-        } else if shared.counters.count(What::Rate).is_multiple_of(RATE_SLIP) {
-            lock(&shared.responder).put_off(request)
+
+        let response = if shared.within_rate(peer.ip(), Transport::Udp) {
+            shared.respond(request, Transport::Udp)
+        } else if shared.counters.increment(Counter::RateLimited).is_multiple_of(RATE_SLIP) {
+            lock(&shared.responder).truncated_response(request)
         } else {
             None
         };
-        // A full send buffer or a client that is gone: the client asks again.
-        if let Some(answer) = answer
-            && let Err(e) = socket.send_to(&answer, from).await
+
+        // If sending fails, the client will retry.
+        if let Some(response) = response
+            && let Err(e) = socket.send_to(&response, peer).await
         {
-            shared.counters.count(What::SocketErrors);
-            tracing::debug!(error = %e, "cannot send a DNS answer");
+            shared.counters.increment(Counter::SocketErrors);
+            tracing::debug!(error = %e, "cannot send a DNS response");
         }
     }
 }
 
-async fn connections(listener: TcpListener, shared: Arc<Shared>) {
+async fn accept_tcp(listener: TcpListener, shared: Arc<Shared>) {
     loop {
-        let (stream, from) = match listener.accept().await {
-            Ok(got) => got,
+        let (stream, peer) = match listener.accept().await {
+            Ok(received) => received,
             Err(e) => {
-                shared.counters.count(What::SocketErrors);
+                shared.counters.increment(Counter::SocketErrors);
                 tracing::debug!(error = %e, "cannot accept a DNS connection");
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(ERROR_BACKOFF).await;
                 continue;
             }
         };
-        if !shared.allow.allows(from.ip()) {
-            shared.counters.count(What::NotAllowed);
+
+        if !shared.allow.allows(peer.ip()) {
+            shared.counters.increment(Counter::NotAllowed);
             continue;
         }
-        match Place::take(&shared, from.ip()) {
-            Some(place) => drop(tokio::spawn(converse(stream, from.ip(), place))),
-            None => drop(shared.counters.count(What::Connections)),
+        match ConnectionPermit::acquire(&shared, peer.ip()) {
+            Some(permit) => drop(tokio::spawn(serve_connection(stream, peer.ip(), permit))),
+            None => drop(shared.counters.increment(Counter::Connections)),
         }
     }
 }
 
-/// One of the places for connections; dropping it gives it back.
-struct Place {
+/// Counts one TCP connection against the limits until dropped.
+struct ConnectionPermit {
     shared: Arc<Shared>,
     client: IpAddr,
 }
 
-impl Place {
-    fn take(shared: &Arc<Shared>, client: IpAddr) -> Option<Place> {
+impl ConnectionPermit {
+    fn acquire(shared: &Arc<Shared>, client: IpAddr) -> Option<ConnectionPermit> {
         let mut open = lock(&shared.connections);
-        let of_client = open.get(&client).copied().unwrap_or(0);
-        if open.values().sum::<usize>() >= CONNECTIONS_MAX || of_client >= CONNECTIONS_PER_ADDRESS_MAX {
+        let client_count = open.get(&client).copied().unwrap_or(0);
+        if open.values().sum::<usize>() >= CONNECTIONS_MAX || client_count >= CONNECTIONS_PER_ADDRESS_MAX {
             return None;
         }
-        open.insert(client, of_client + 1);
-        Some(Place { shared: shared.clone(), client })
+        open.insert(client, client_count + 1);
+        Some(ConnectionPermit { shared: shared.clone(), client })
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         let mut open = lock(&self.shared.connections);
         match open.get_mut(&self.client) {
@@ -323,43 +334,45 @@ impl Drop for Place {
     }
 }
 
-/// Requests and answers on one connection, each after two bytes with its length (RFC 7766), until the client is quiet or goes.
-async fn converse(mut stream: TcpStream, client: IpAddr, place: Place) {
-    let shared = place.shared.clone();
+/// Serves length-prefixed requests (RFC 7766) until the client disconnects or is idle.
+async fn serve_connection(mut stream: TcpStream, client: IpAddr, permit: ConnectionPermit) {
+    let shared = permit.shared.clone();
     let mut buffer = vec![0; REQUEST_BYTES_MAX];
     loop {
         let request = async {
             let length = usize::from(stream.read_u16().await?);
-            let Some(room) = buffer.get_mut(..length) else { return Ok(None) };
-            stream.read_exact(room).await?;
+            let Some(body) = buffer.get_mut(..length) else { return Ok(None) };
+            stream.read_exact(body).await?;
             io::Result::Ok(Some(length))
         };
-        let length = match timeout(TCP_IDLE_MAX, request).await {
+        let length = match timeout(TCP_IDLE_TIMEOUT, request).await {
             Err(_) => {
-                shared.counters.count(What::Idle);
+                shared.counters.increment(Counter::Idle);
                 return;
             }
             Ok(Ok(None)) => {
-                shared.counters.count(What::Long);
+                shared.counters.increment(Counter::TooLong);
                 return;
             }
             Ok(Ok(Some(length))) => length,
-            // It is gone.
+            // The client disconnected.
             Ok(Err(_)) => return,
         };
-        shared.counters.count(What::Tcp);
-        if !shared.may(client, Via::Tcp) {
-            shared.counters.count(What::Rate);
+
+        shared.counters.increment(Counter::Tcp);
+        if !shared.within_rate(client, Transport::Tcp) {
+            shared.counters.increment(Counter::RateLimited);
             return;
         }
-        let Some(answer) = shared.respond(&buffer[..length], Via::Tcp) else { return };
-        let Ok(answer_length) = u16::try_from(answer.len()) else { return };
-        let framed = [&answer_length.to_be_bytes()[..], &answer].concat();
-        match timeout(TCP_WRITE_MAX, stream.write_all(&framed)).await {
+
+        let Some(response) = shared.respond(&buffer[..length], Transport::Tcp) else { return };
+        let Ok(response_length) = u16::try_from(response.len()) else { return };
+        let framed = [&response_length.to_be_bytes()[..], &response].concat();
+        match timeout(TCP_WRITE_TIMEOUT, stream.write_all(&framed)).await {
             Ok(Ok(())) => {}
             Ok(Err(_)) => return,
             Err(_) => {
-                shared.counters.count(What::Idle);
+                shared.counters.increment(Counter::Idle);
                 return;
             }
         }

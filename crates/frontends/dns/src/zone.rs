@@ -1,40 +1,43 @@
+//! Zone settings and conversion between absolute and relative names.
 use crate::server::StartError;
 use hickory_proto::rr::Name;
 use std::net::IpAddr;
 
-/// What the zone is called, and what its records say that the table does not.
+/// The origin and settings of the zone.
 #[derive(Clone, Debug)]
 pub struct Zone {
     origin: Name,
-    /// Seconds that an answer may be kept, and a "no such name" too. Default 5. Longer: fewer questions, and a node that went bad is
-    /// given out for longer.
+    /// TTL in seconds, also for negative responses. Defaults to 5. A longer TTL reduces queries but
+    /// keeps failed nodes in caches for longer.
     pub ttl: u32,
-    /// Addresses of the best nodes in one answer, 1 to [`crate::limits::ANSWERS_MAX`]. Default 3. More: a client that finds one
-    /// gone has others to try. Fewer: those that shuffle what they get stay with the best.
+    /// Number of nodes in a response for `best`, from 1 to [`crate::limits::ANSWERS_MAX`]. Defaults
+    /// to 3. More nodes give clients fallbacks, but clients that shuffle addresses may pick a worse
+    /// one.
     pub answers: usize,
-    /// The name servers in the NS record. Default: none, and `ns.ZONE` stands for this server.
+    /// Names for the NS records. Defaults to `ns.ZONE` if empty.
     pub name_servers: Vec<Name>,
-    /// Addresses of `ns.ZONE`; if there are none, those of this daemon's node.
+    /// Addresses of `ns.ZONE`. Defaults to the local node's addresses if empty.
     pub addresses: Vec<IpAddr>,
 }
 
 impl Zone {
-    /// A zone of this name, with everything else at its default.
+    /// Creates a zone with default settings.
     ///
     /// # Errors
-    /// If it is not a name.
+    ///
+    /// Returns [`StartError::Name`] if `origin` is not a valid DNS name.
     pub fn new(origin: &str) -> Result<Zone, StartError> {
-        let origin = name(origin)?;
+        let origin = parse_name(origin)?;
         Ok(Zone { origin, ttl: 5, answers: 3, name_servers: Vec::new(), addresses: Vec::new() })
     }
 
-    /// The zone's own name.
+    /// Returns the zone's fully qualified name.
     pub fn origin(&self) -> &Name {
         &self.origin
     }
 
-    /// A name below the origin.
-    pub(crate) fn below(&self, label: &str) -> Option<Name> {
+    /// Prepends one or more dotted labels to the origin. Returns `None` if the result is invalid.
+    pub(crate) fn subdomain(&self, label: &str) -> Option<Name> {
         let mut name = self.origin.clone();
         for label in label.rsplit('.') {
             name = name.prepend_label(label.as_bytes()).ok()?;
@@ -42,32 +45,33 @@ impl Zone {
         Some(name)
     }
 
-    /// What stands before the origin, in lower case with dots; empty for the origin itself. `None`: not within the zone.
+    /// Returns `name` in lowercase without the origin, or `None` if it is outside the zone.
     pub(crate) fn relative(&self, name: &Name) -> Option<Vec<u8>> {
         if !self.origin.zone_of(name) {
             return None;
         }
-        // `num_labels` leaves a leading `*` out.
-        let own = name.iter().count().checked_sub(self.origin.iter().count())?;
+
+        // `num_labels` would not count a leading `*`.
+        let depth = name.iter().count().checked_sub(self.origin.iter().count())?;
         let mut text = Vec::new();
-        for (i, label) in name.iter().take(own).enumerate() {
+        for (i, label) in name.iter().take(depth).enumerate() {
             if i > 0 {
                 text.push(b'.');
             }
-            // A dot within a label is not the dot between two; no node is found by it.
+            // Replace dots inside a label with NUL, so that they cannot match a label separator.
             text.extend(label.iter().map(|b| if *b == b'.' { 0 } else { b.to_ascii_lowercase() }));
         }
         Some(text)
     }
 }
 
-/// A full name as people write it, with or without the last dot.
-pub(crate) fn name(text: &str) -> Result<Name, StartError> {
-    let wrong = |why: String| StartError::Name { name: text.chars().take(80).collect(), why };
-    let mut name = Name::from_ascii(text).map_err(|e| wrong(e.to_string()))?;
+/// Parses a fully qualified name. The trailing dot is optional.
+pub(crate) fn parse_name(text: &str) -> Result<Name, StartError> {
+    let invalid = |reason: String| StartError::Name { name: text.chars().take(80).collect(), reason };
+    let mut name = Name::from_ascii(text).map_err(|e| invalid(e.to_string()))?;
     name.set_fqdn(true);
     if name.is_root() {
-        return Err(wrong("it is empty".into()));
+        return Err(invalid("the name is empty".into()));
     }
     Ok(name)
 }

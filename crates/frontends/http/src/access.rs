@@ -1,6 +1,6 @@
-//! Who may ask for what.
+//! Authentication and authorisation of requests.
 
-use crate::refusal::Refusal;
+use crate::error::ApiError;
 use crate::routes::App;
 use crate::{limits, login, origin};
 use axum::extract::{FromRequestParts, Request};
@@ -11,111 +11,115 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Instant;
 
-/// How a request came in; left on every request.
+/// The transport on which a request arrived. Stored in the request's extensions.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum Via {
-    /// Through the unix socket: the file's mode says who may.
+pub(crate) enum Transport {
+    /// The Unix socket, where file permissions control access.
     Unix,
-    /// Over TCP.
+    /// A TCP connection.
     Tcp {
-        /// To this address of ours.
+        /// The listener's address.
         local: SocketAddr,
-        /// From there.
+        /// The client's address.
         peer: SocketAddr,
     },
 }
 
-/// Lets a request pass, or says why not.
-pub(crate) fn check<B>(request: &Request<B>, via: Via, app: &App) -> Result<(), Refusal> {
+/// Validates a request's URL length, origin and credentials before routing.
+pub(crate) fn check<B>(request: &Request<B>, transport: Transport, app: &App) -> Result<(), ApiError> {
     let uri = request.uri();
     let length = uri.path_and_query().map_or(0, |p| p.as_str().len());
     if length > limits::URL_BYTES_MAX {
-        return Err(Refusal::new(
+        return Err(ApiError::new(
             StatusCode::URI_TOO_LONG,
             "uri_too_long",
-            format!("the address is {length} bytes long; at most {} are read", limits::URL_BYTES_MAX),
+            format!("the URL is {length} bytes long; the limit is {}", limits::URL_BYTES_MAX),
         ));
     }
-    let Via::Tcp { local, peer } = via else { return Ok(()) };
-    origin::not_from_elsewhere(request.method(), request.headers())?;
+
+    let Transport::Tcp { local, peer } = transport else { return Ok(()) };
+    origin::check_fetch_metadata(request.method(), request.headers())?;
     match &app.token {
-        Some(_) if OPEN.contains(&uri.path()) => Ok(()),
-        Some(token) => known(request.method(), request.headers(), token, (local, peer), app),
-        None => host(request, local),
+        Some(_) if PUBLIC_PATHS.contains(&uri.path()) => Ok(()),
+        Some(token) => authenticate(request.method(), request.headers(), token, (local, peer), app),
+        None => check_host(request, local),
     }
 }
 
-/// What is answered to everybody: whether this face lives, and what it takes to log in.
-const OPEN: &[&str] = &["/healthz", login::PATH, login::STYLE_PATH, login::LOGOUT_PATH];
+/// Paths that need no authentication.
+const PUBLIC_PATHS: &[&str] = &["/healthz", login::PATH, login::STYLE_PATH, login::LOGOUT_PATH];
 
-/// Lets those pass who send the token or the cookie of a session.
-fn known(method: &Method, headers: &HeaderMap, token: &str, ends: (SocketAddr, SocketAddr), app: &App) -> Result<(), Refusal> {
-    let (local, peer) = ends;
+/// Accepts a request that has a valid bearer token or session cookie.
+fn authenticate(method: &Method, headers: &HeaderMap, token: &str, addresses: (SocketAddr, SocketAddr), app: &App) -> Result<(), ApiError> {
+    let (local, peer) = addresses;
     let now = Instant::now();
-    if let Some(given) = headers.get(header::AUTHORIZATION).filter(|v| !is_basic(v)) {
-        app.guesses.may(peer.ip(), now).map_err(|left| {
-            let message = format!("too many wrong tokens came from {}; try again in {} s", peer.ip(), left.as_secs() + 1);
-            Refusal::new(StatusCode::TOO_MANY_REQUESTS, "guesses", message)
+
+    if let Some(authorization) = headers.get(header::AUTHORIZATION).filter(|v| !is_basic(v)) {
+        app.auth_throttle.check(peer.ip(), now).map_err(|retry_after| {
+            let message = format!("too many incorrect tokens from {}; try again in {} s", peer.ip(), retry_after.as_secs() + 1);
+            ApiError::new(StatusCode::TOO_MANY_REQUESTS, "auth_throttled", message)
         })?;
-        return bearer(given, token).inspect_err(|_| app.guesses.wrong(peer.ip(), now));
+        return check_bearer(authorization, token).inspect_err(|_| app.auth_throttle.record_failure(peer.ip(), now));
     }
-    if login::cookie(headers, local.port()).is_some_and(|id| app.sessions.holds(id, now)) {
-        // A cookie comes by itself, whoever made the browser ask.
-        return origin::ours_if_it_changes_something(method, headers);
+
+    if login::session_id(headers, local.port()).is_some_and(|id| app.sessions.refresh(id, now)) {
+        // Browsers attach cookies automatically, so cookie authentication needs a CSRF check.
+        return origin::check_cookie_request(method, headers);
     }
-    Err(Refusal::new(
+
+    Err(ApiError::new(
         StatusCode::UNAUTHORIZED,
         "unauthorised",
-        "this daemon wants its token: give `peermon` its file with --token-file, send it as `Authorization: Bearer TOKEN`, or log in at \
-         /login; on its machine, who may use its unix socket needs none",
+        "authentication required; pass --token-file, send `Authorization: Bearer TOKEN`, log in at /login, or use the daemon's Unix socket",
     ))
 }
 
-/// A proxy's own log-in, which it passes on: no attempt at the token.
-pub(crate) fn is_basic(given: &HeaderValue) -> bool {
-    given.as_bytes().get(..6).is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"basic "))
+/// Returns whether the header uses Basic authentication. Such credentials are meant for a reverse
+/// proxy and do not count as a failed login.
+pub(crate) fn is_basic(authorization: &HeaderValue) -> bool {
+    authorization.as_bytes().get(..6).is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"basic "))
 }
 
-fn bearer(given: &HeaderValue, token: &str) -> Result<(), Refusal> {
-    let scheme_ends = given.as_bytes().iter().position(|&b| b == b' ').unwrap_or(given.len());
-    let (scheme, rest) = given.as_bytes().split_at(scheme_ends);
-    if !scheme.eq_ignore_ascii_case(b"bearer") || !same(rest.trim_ascii(), token.as_bytes()) {
-        let message = "the token is wrong; it is the one in this daemon's configuration, sent as `Authorization: Bearer TOKEN`";
-        return Err(Refusal::new(StatusCode::UNAUTHORIZED, "unauthorised", message));
+fn check_bearer(authorization: &HeaderValue, token: &str) -> Result<(), ApiError> {
+    let scheme_end = authorization.as_bytes().iter().position(|&b| b == b' ').unwrap_or(authorization.len());
+    let (scheme, rest) = authorization.as_bytes().split_at(scheme_end);
+    if !scheme.eq_ignore_ascii_case(b"bearer") || !constant_time_eq(rest.trim_ascii(), token.as_bytes()) {
+        let message = "incorrect token; send the contents of the daemon's api.token_file as `Authorization: Bearer TOKEN`";
+        return Err(ApiError::new(StatusCode::UNAUTHORIZED, "unauthorised", message));
     }
     Ok(())
 }
 
-/// Compares in a time that depends on the lengths only, so that a token cannot be guessed byte by byte.
-pub(crate) fn same(a: &[u8], b: &[u8]) -> bool {
-    let differ = a.iter().zip(b).fold(a.len() ^ b.len(), |d, (x, y)| std::hint::black_box(d | usize::from(x ^ y)));
-    std::hint::black_box(differ) == 0
+/// Compares two byte strings in a time that depends only on their lengths, to prevent timing
+/// attacks.
+pub(crate) fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
+    let difference = a.iter().zip(b).fold(a.len() ^ b.len(), |d, (x, y)| std::hint::black_box(d | usize::from(x ^ y)));
+    std::hint::black_box(difference) == 0
 }
 
-/// A page somewhere may make its reader's browser ask us, by letting its own name point at 127.0.0.1. The Host header then
-/// tells that name, so only names that no page can have are served.
-fn host<B>(request: &Request<B>, local: SocketAddr) -> Result<(), Refusal> {
+/// Prevents DNS rebinding by accepting only local names and addresses in the `Host` header.
+fn check_host<B>(request: &Request<B>, local: SocketAddr) -> Result<(), ApiError> {
     let in_url = request.uri().host();
     let in_header = match request.headers().get(header::HOST) {
-        Some(h) => Some(h.to_str().map_err(|_| bad_host("not text"))?),
-        // Browsers never speak HTTP/1.0.
+        Some(h) => Some(h.to_str().map_err(|_| bad_host("<non-ASCII>"))?),
+        // `Host` is optional in HTTP/1.0, which browsers do not use.
         None if request.version() < Version::HTTP_11 || in_url.is_some() => None,
-        None => return Err(Refusal::new(StatusCode::BAD_REQUEST, "bad_request", "the Host header is missing")),
+        None => return Err(ApiError::new(StatusCode::BAD_REQUEST, "bad_request", "the Host header is missing")),
     };
-    match in_url.into_iter().chain(in_header).find(|name| !is_ours(name, local)) {
+    match in_url.into_iter().chain(in_header).find(|name| !is_local_host(name, local)) {
         Some(other) => Err(bad_host(other)),
         None => Ok(()),
     }
 }
 
-fn bad_host(given: &str) -> Refusal {
-    let given: String = given.chars().take(80).collect();
+fn bad_host(host: &str) -> ApiError {
+    let host: String = host.chars().take(80).collect();
     let message =
-        format!("the Host header names {given:?}; without a token only localhost and this daemon's own address are served");
-    Refusal::new(StatusCode::FORBIDDEN, "forbidden", message)
+        format!("host {host:?} is not allowed; use localhost or the daemon's IP address, or configure a token");
+    ApiError::new(StatusCode::FORBIDDEN, "forbidden", message)
 }
 
-fn is_ours(authority: &str, local: SocketAddr) -> bool {
+fn is_local_host(authority: &str, local: SocketAddr) -> bool {
     let without_port = |s: &str| -> Option<String> {
         match s.strip_prefix('[') {
             Some(rest) => {
@@ -129,6 +133,7 @@ fn is_ours(authority: &str, local: SocketAddr) -> bool {
             },
         }
     };
+
     let Some(name) = without_port(authority) else { return false };
     match name.parse::<IpAddr>() {
         Ok(ip) => ip.to_canonical().is_loopback() || ip.to_canonical() == local.ip().to_canonical(),
@@ -140,33 +145,35 @@ fn is_port(s: &str) -> bool {
     s.is_empty() || s.parse::<u16>().is_ok()
 }
 
-impl FromRequestParts<Arc<App>> for Via {
+impl FromRequestParts<Arc<App>> for Transport {
     type Rejection = Infallible;
     async fn from_request_parts(parts: &mut Parts, _: &Arc<App>) -> Result<Self, Infallible> {
-        Ok(*parts.extensions.get().expect("it is left on every request"))
+        Ok(*parts.extensions.get().expect("the transport is set on every request"))
     }
 }
 
-/// Taken by handlers that change something or reveal a secret: only the unix socket or the token lets them run. The cookie of a session does
-/// not: browsers send it to every port of this host, whoever listens there.
-pub(crate) struct Trusted;
+/// An extractor for handlers that change state or reveal secrets. Requires the Unix socket or a
+/// bearer token.
+///
+/// A session cookie is not enough, because browsers also send it to other services on the same
+/// host.
+pub(crate) struct Privileged;
 
-impl FromRequestParts<Arc<App>> for Trusted {
-    type Rejection = Refusal;
-    async fn from_request_parts(parts: &mut Parts, app: &Arc<App>) -> Result<Self, Refusal> {
-        match parts.extensions.get::<Via>() {
-            Some(Via::Unix) => Ok(Trusted),
-            // The token itself was checked before the request came here.
-            Some(Via::Tcp { .. })
+impl FromRequestParts<Arc<App>> for Privileged {
+    type Rejection = ApiError;
+    async fn from_request_parts(parts: &mut Parts, app: &Arc<App>) -> Result<Self, ApiError> {
+        match parts.extensions.get::<Transport>() {
+            Some(Transport::Unix) => Ok(Privileged),
+            // `check` has already verified the token.
+            Some(Transport::Tcp { .. })
                 if app.token.is_some() && parts.headers.get(header::AUTHORIZATION).is_some_and(|v| !is_basic(v)) =>
             {
-                Ok(Trusted)
+                Ok(Privileged)
             }
-            _ => Err(Refusal::new(
+            _ => Err(ApiError::new(
                 StatusCode::UNAUTHORIZED,
                 "unauthorised",
-                "this call changes the cluster or reveals a secret, so it needs this machine's unix socket (be root, or in \
-                 the socket's group), or, if the daemon is given a token (api.token_file), `Authorization: Bearer TOKEN`",
+                "this request needs write access; use the Unix socket as root or a member of its group, or configure api.token_file and send `Authorization: Bearer TOKEN`",
             )),
         }
     }
@@ -177,16 +184,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_are_equal_or_not() {
+    fn constant_time_eq_compares_content_and_length() {
         for (a, b, equal) in [("", "", true), ("a", "a", true), ("a", "b", false), ("ab", "a", false), ("a", "ab", false)] {
-            assert_eq!(same(a.as_bytes(), b.as_bytes()), equal, "{a} {b}");
+            assert_eq!(constant_time_eq(a.as_bytes(), b.as_bytes()), equal, "{a} {b}");
         }
     }
 
     #[test]
-    fn only_names_no_page_can_have_are_ours() {
+    fn only_local_hosts_are_accepted() {
         let local = "127.0.0.1:19811".parse().expect("an address");
-        for (host, ours) in [
+        for (host, expected) in [
             ("localhost", true),
             ("LocalHost:19811", true),
             ("127.0.0.1:19811", true),
@@ -206,8 +213,8 @@ mod tests {
             ("localhost:x", false),
             ("user@localhost", false),
         ] {
-            assert_eq!(is_ours(host, local), ours, "{host}");
+            assert_eq!(is_local_host(host, local), expected, "{host}");
         }
-        assert!(is_ours("[fd00::7]:1", "[fd00::7]:1".parse().expect("an address")));
+        assert!(is_local_host("[fd00::7]:1", "[fd00::7]:1".parse().expect("an address")));
     }
 }

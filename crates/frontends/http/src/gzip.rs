@@ -1,19 +1,19 @@
-//! Gzip (RFC 1952) around deflate. Also part of the build script.
+//! A gzip (RFC 1952) encoder, shared with the build script.
 
 use miniz_oxide::deflate::compress_to_vec;
 
-/// `bytes` as a gzip file of one member. `level` is 0 (stored) to 10 (slow and small).
+/// Compresses `bytes` into a single gzip member. `level` ranges from 0 (none) to 10 (smallest).
 pub(crate) fn gzip(bytes: &[u8], level: u8) -> Vec<u8> {
-    // deflate, no name, no time, any system
-    let mut all = vec![0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 255];
-    all.extend(compress_to_vec(bytes, level));
-    all.extend(crc(bytes).to_le_bytes());
-    // the length modulo 2^32, says the format
-    all.extend((bytes.len() as u32).to_le_bytes());
-    all
+    // Header: deflate, no file name, no timestamp, unknown OS.
+    let mut output = vec![0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 255];
+    output.extend(compress_to_vec(bytes, level));
+    output.extend(crc(bytes).to_le_bytes());
+    // ISIZE is the input length modulo 2^32.
+    output.extend((bytes.len() as u32).to_le_bytes());
+    output
 }
 
-/// The CRC-32 of ISO 3309, which gzip ends with.
+/// Computes the ISO 3309 CRC-32 for the gzip trailer.
 fn crc(bytes: &[u8]) -> u32 {
     !bytes.iter().fold(!0, |crc, b| TABLE[usize::from(crc as u8 ^ b)] ^ (crc >> 8))
 }
@@ -40,19 +40,18 @@ mod tests {
     use miniz_oxide::inflate::decompress_to_vec;
 
     #[test]
-    fn the_check_sum_is_the_standards() {
-        // the check value that every catalogue of CRCs gives
+    fn crc_matches_the_standard_check_value() {
         assert_eq!((crc(b"123456789"), crc(b"")), (0xcbf4_3926, 0));
     }
 
     #[test]
-    fn what_goes_in_comes_out() {
+    fn compression_round_trips() {
         for bytes in [&b""[..], b"x", &b"abc".repeat(10_000)] {
             for level in [1, 9] {
-                let all = gzip(bytes, level);
-                let (body, end) = all[10..].split_at(all.len() - 18);
+                let output = gzip(bytes, level);
+                let (body, trailer) = output[10..].split_at(output.len() - 18);
                 assert_eq!(decompress_to_vec(body).expect("deflate"), bytes);
-                assert_eq!(end, [crc(bytes).to_le_bytes(), (bytes.len() as u32).to_le_bytes()].concat());
+                assert_eq!(trailer, [crc(bytes).to_le_bytes(), (bytes.len() as u32).to_le_bytes()].concat());
             }
         }
     }

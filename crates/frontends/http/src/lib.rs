@@ -1,16 +1,21 @@
-//! The HTTP face: the JSON API with its OpenAPI document, server-sent events and Prometheus text, on a unix socket and TCP.
+//! The HTTP frontend: JSON API, OpenAPI document, server-sent events, Prometheus metrics and web
+//! UI.
 //!
-//! What it is not: it holds no state of the cluster and decides nothing. Every answer comes from
-//! [`peermon_api::Local`], and every attribute's name, unit and sentence from its catalogue. It runs on a thread of its own, so
-//! that nothing a client does (or fails to do) delays the daemon.
+//! All cluster data comes from [`peermon_api::Local`]. The server runs on its own thread, so slow
+//! clients cannot delay the daemon.
 //!
-//! Who may do what: whoever can open the unix socket (mode 0660) may do everything. Over TCP on a loopback address without a
-//! token, everybody may read, but calls that change something or reveal a secret are refused. With a token, every TCP request but
-//! `/healthz` and `/login` needs it, or the cookie of a session that was opened with it. An address that other machines reach is
-//! served only with a token. What pages of other origins make browsers ask is refused everywhere.
+//! # Access control
 //!
-//! The page for people is part of the program if `web/dist` was there when it was built ([`page_is_built_in`]): browsers get it
-//! at `/`, where all others get a list of addresses.
+//! - The Unix socket (mode 0660) grants full access.
+//! - Without a token, TCP is restricted to loopback addresses and is read-only.
+//! - With a token, TCP requests need the token or a session cookie, except for `/healthz` and the
+//!   login pages. Sessions are read-only.
+//! - Cross-origin browser requests are rejected.
+//!
+//! The web UI is embedded if `web/dist` exists at build time (see [`has_web_ui`]). Browsers receive
+//! it at `/`; other clients receive a list of endpoints.
+//!
+//! # Examples
 //!
 //! ```no_run
 //! use peermon_http::{Config, Server};
@@ -32,15 +37,15 @@ mod live;
 mod login;
 pub mod metrics;
 mod origin;
-mod page;
+mod assets;
 mod query;
-mod refusal;
+mod error;
 mod routes;
 mod server;
 mod sessions;
-mod wire;
+mod stream;
 
 pub use listen::StartError;
-pub use page::page_is_built_in;
+pub use assets::has_web_ui;
 pub use routes::openapi;
 pub use server::{Config, Server};

@@ -1,4 +1,4 @@
-//! Binding the sockets, so that whatever is wrong is known before the server runs.
+//! Binds the listening sockets up front, so that errors are reported at startup.
 
 use std::fs;
 use std::io;
@@ -7,52 +7,50 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 
-/// Why the server did not start. Nothing is left behind.
+/// An error that prevented the server from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The TCP address cannot be had.
-    #[error("cannot listen for HTTP on {address}: {source}; stop what uses it, or choose another with --http ADDR:PORT")]
+    /// A TCP address could not be bound.
+    #[error("cannot listen for HTTP on {address}: {source}; free the port or choose another with --http ADDR:PORT")]
     Tcp {
-        /// The address asked for.
+        /// The requested address.
         address: SocketAddr,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// Other machines reach this address, and there is no token.
+    /// A non-loopback address was configured without a token.
     #[error(
-        "refusing to serve HTTP on {address} without a token, since other machines reach it; name a file with one (api.token_file, or \
-         --token-file), or listen on 127.0.0.1"
+        "serving HTTP on non-loopback address {address} requires a token; set api.token_file or --token-file, or listen on 127.0.0.1"
     )]
-    TokenNeeded {
-        /// The address asked for.
+    TokenRequired {
+        /// The requested address.
         address: SocketAddr,
     },
     /// The token cannot be sent in a header.
     #[error(
-        "the HTTP token must be 1 to 256 visible ASCII characters without spaces; write another into the file that \
-             api.token_file names"
+        "the HTTP token must be 1 to 256 visible ASCII characters without spaces; correct the file named by api.token_file"
     )]
-    BadToken,
-    /// A daemon already answers on the unix socket.
-    #[error("another daemon is running on {}; stop it, or choose another place with --socket PATH", path.display())]
+    InvalidToken,
+    /// Another daemon is listening on the Unix socket.
+    #[error("another daemon is running on {}; stop it or choose another path with --socket PATH", path.display())]
     SocketInUse {
         /// The socket's path.
         path: PathBuf,
     },
-    /// Something that is not a socket has the unix socket's name.
-    #[error("{} exists and is not a socket; remove it, or choose another place with --socket PATH", path.display())]
+    /// The socket path exists but is not a socket.
+    #[error("{} exists and is not a socket; remove it or choose another path with --socket PATH", path.display())]
     NotASocket {
-        /// The path asked for.
+        /// The requested path.
         path: PathBuf,
     },
-    /// The unix socket cannot be made.
-    #[error("cannot {action} {}: {source}; choose another place with --socket PATH", path.display())]
+    /// The Unix socket could not be created.
+    #[error("cannot {action} {}: {source}; choose another path with --socket PATH", path.display())]
     Unix {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// On which path.
+        /// The socket's path.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
     /// The server's thread cannot be started.
@@ -60,11 +58,12 @@ pub enum StartError {
     Thread(io::Error),
 }
 
-/// A TCP listener that does not block, and the address it really has.
-pub(crate) fn tcp(address: SocketAddr, token: Option<&str>) -> Result<(TcpListener, SocketAddr), StartError> {
+/// Binds a non-blocking TCP listener and returns it with its actual address.
+pub(crate) fn bind_tcp(address: SocketAddr, token: Option<&str>) -> Result<(TcpListener, SocketAddr), StartError> {
     if token.is_none() && !address.ip().to_canonical().is_loopback() {
-        return Err(StartError::TokenNeeded { address });
+        return Err(StartError::TokenRequired { address });
     }
+
     let bind = || {
         let listener = TcpListener::bind(address)?;
         listener.set_nonblocking(true)?;
@@ -74,15 +73,15 @@ pub(crate) fn tcp(address: SocketAddr, token: Option<&str>) -> Result<(TcpListen
     bind().map_err(|source| StartError::Tcp { address, source })
 }
 
-/// The token, if it can travel in a header.
-pub(crate) fn token(token: Option<&str>) -> Result<(), StartError> {
+/// Checks that the token can be sent in an HTTP header.
+pub(crate) fn validate_token(token: Option<&str>) -> Result<(), StartError> {
     match token {
-        Some(t) if t.is_empty() || t.len() > 256 || !t.bytes().all(|b| b.is_ascii_graphic()) => Err(StartError::BadToken),
+        Some(t) if t.is_empty() || t.len() > 256 || !t.bytes().all(|b| b.is_ascii_graphic()) => Err(StartError::InvalidToken),
         _ => Ok(()),
     }
 }
 
-/// Our socket file; dropping it removes the file, if it is still ours.
+/// Removes the socket file on drop, unless another process has replaced it.
 #[derive(Debug)]
 pub(crate) struct SocketFile {
     pub(crate) path: PathBuf,
@@ -91,39 +90,42 @@ pub(crate) struct SocketFile {
 
 impl Drop for SocketFile {
     fn drop(&mut self) {
-        let still_ours = fs::symlink_metadata(&self.path).is_ok_and(|m| (m.dev(), m.ino()) == self.device_and_inode);
-        if still_ours && let Err(e) = fs::remove_file(&self.path) {
+        let same_file = fs::symlink_metadata(&self.path).is_ok_and(|metadata| (metadata.dev(), metadata.ino()) == self.device_and_inode);
+        if same_file && let Err(e) = fs::remove_file(&self.path) {
             tracing::warn!(path = %self.path.display(), error = %e, "cannot remove the socket file");
         }
     }
 }
 
-/// The mode of the socket file: its owner and group.
+/// Grants access to the socket's owner and group.
 const SOCKET_MODE: u32 = 0o660;
 
-/// A unix listener that does not block. The directory is made if missing; a socket left by a daemon that is gone is replaced.
-pub(crate) fn unix(path: &Path) -> Result<(UnixListener, SocketFile), StartError> {
-    let failed = |action| move |source| StartError::Unix { action, path: path.to_path_buf(), source };
+/// Binds a non-blocking Unix listener, creating its directory and replacing a stale socket if
+/// needed.
+pub(crate) fn bind_unix(path: &Path) -> Result<(UnixListener, SocketFile), StartError> {
+    let error = |action| move |source| StartError::Unix { action, path: path.to_path_buf(), source };
     if let Some(parent) = path.parent().filter(|p| !p.as_os_str().is_empty()) {
-        fs::create_dir_all(parent).map_err(failed("make the directory of"))?;
+        fs::create_dir_all(parent).map_err(error("create the directory for"))?;
     }
+
     match fs::symlink_metadata(path) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => {}
-        Err(e) => return Err(failed("look at")(e)),
-        Ok(m) if !m.file_type().is_socket() => return Err(StartError::NotASocket { path: path.to_path_buf() }),
+        Err(e) => return Err(error("stat")(e)),
+        Ok(metadata) if !metadata.file_type().is_socket() => return Err(StartError::NotASocket { path: path.to_path_buf() }),
         Ok(_) => match UnixStream::connect(path) {
             Err(e) if e.kind() == io::ErrorKind::ConnectionRefused => {
-                fs::remove_file(path).map_err(failed("remove the old socket"))?;
+                fs::remove_file(path).map_err(error("remove the stale socket"))?;
             }
             Err(e) if e.kind() == io::ErrorKind::NotFound => {}
-            // A full backlog or a missing permission also mean that somebody is there.
+            // After a full backlog or a permission error, the socket may still be in use.
             Ok(_) | Err(_) => return Err(StartError::SocketInUse { path: path.to_path_buf() }),
         },
     }
-    let listener = UnixListener::bind(path).map_err(failed("listen on"))?;
-    let m = fs::symlink_metadata(path).map_err(failed("look at"))?;
-    let file = SocketFile { path: path.to_path_buf(), device_and_inode: (m.dev(), m.ino()) };
-    fs::set_permissions(path, fs::Permissions::from_mode(SOCKET_MODE)).map_err(failed("set the mode of"))?;
-    listener.set_nonblocking(true).map_err(failed("listen on"))?;
+
+    let listener = UnixListener::bind(path).map_err(error("listen on"))?;
+    let metadata = fs::symlink_metadata(path).map_err(error("stat"))?;
+    let file = SocketFile { path: path.to_path_buf(), device_and_inode: (metadata.dev(), metadata.ino()) };
+    fs::set_permissions(path, fs::Permissions::from_mode(SOCKET_MODE)).map_err(error("set permissions on"))?;
+    listener.set_nonblocking(true).map_err(error("listen on"))?;
     Ok((listener, file))
 }

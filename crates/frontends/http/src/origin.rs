@@ -1,60 +1,63 @@
-//! Which page made a browser ask. Programs send none of these headers and are judged by what they know instead.
+//! Cross-site request forgery (CSRF) protection, based on the `Sec-Fetch-*` and `Origin` headers
+//! that browsers send.
 
-use crate::refusal::Refusal;
+use crate::error::ApiError;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 
-/// What browsers say on addresses they trust (https, loopback): whether the page that asks has our origin.
+/// Says whether a request is same-origin. Browsers send it only to HTTPS and loopback URLs.
 const SITE: &str = "sec-fetch-site";
 const MODE: &str = "sec-fetch-mode";
 const DESTINATION: &str = "sec-fetch-dest";
 
-/// Refuses what a page of another origin makes its reader's browser ask, even where it could not read the answer. Following a link
-/// to us is fine.
-pub(crate) fn not_from_elsewhere(method: &Method, headers: &HeaderMap) -> Result<(), Refusal> {
-    let is = |name: &str, wanted: &str| headers.get(name).is_some_and(|v| v.as_bytes() == wanted.as_bytes());
+/// Rejects requests that the browser marks as cross-origin, except top-level navigation.
+pub(crate) fn check_fetch_metadata(method: &Method, headers: &HeaderMap) -> Result<(), ApiError> {
+    let header_is = |name: &str, expected: &str| headers.get(name).is_some_and(|v| v.as_bytes() == expected.as_bytes());
     match headers.get(SITE).map(HeaderValue::as_bytes) {
         None | Some(b"same-origin" | b"none") => Ok(()),
-        _ if is_reading(method) && is(MODE, "navigate") && is(DESTINATION, "document") => Ok(()),
-        _ => Err(refused("a page of another origin asks for this")),
+        _ if is_safe(method) && header_is(MODE, "navigate") && header_is(DESTINATION, "document") => Ok(()),
+        _ => Err(forbidden("cross-origin requests are not allowed")),
     }
 }
 
-/// For requests that a cookie lets in: one that changes something must come from a page of ours.
-pub(crate) fn ours_if_it_changes_something(method: &Method, headers: &HeaderMap) -> Result<(), Refusal> {
-    match is_reading(method) || headers.contains_key(SITE) || headers.contains_key(header::ORIGIN) {
-        true => not_of_others(method, headers),
-        false => Err(refused("with a cookie, what changes something needs the Origin header, which browsers send")),
+/// Requires a cookie-authenticated write to prove that it is same-origin.
+pub(crate) fn check_cookie_request(method: &Method, headers: &HeaderMap) -> Result<(), ApiError> {
+    match is_safe(method) || headers.contains_key(SITE) || headers.contains_key(header::ORIGIN) {
+        true => check_write_origin(method, headers),
+        false => Err(forbidden("cookie-authenticated writes require an Origin header")),
     }
 }
 
-/// Refuses what changes something if a page of another origin asks for it. Programs, which do not tell, may.
-pub(crate) fn not_of_others(method: &Method, headers: &HeaderMap) -> Result<(), Refusal> {
-    if is_reading(method) {
+/// Rejects cross-origin writes. Requests without origin headers come from non-browser clients and
+/// are allowed.
+pub(crate) fn check_write_origin(method: &Method, headers: &HeaderMap) -> Result<(), ApiError> {
+    if is_safe(method) {
         return Ok(());
     }
-    not_from_elsewhere(method, headers)?;
-    // Browsers that say so have compared the origins themselves, also before a proxy that gives us another Host.
+
+    check_fetch_metadata(method, headers)?;
+    // The browser has already compared the origins, which also works if a proxy rewrites `Host`.
     if headers.contains_key(SITE) {
         return Ok(());
     }
+
     let Some(origin) = headers.get(header::ORIGIN) else { return Ok(()) };
-    // With TLS ended before us the scheme is https.
+    // The scheme is `https` behind a TLS-terminating proxy.
     let origin = origin.to_str().unwrap_or_default();
     let authority = origin.strip_prefix("http://").or_else(|| origin.strip_prefix("https://"));
     let host = headers.get(header::HOST).and_then(|h| h.to_str().ok());
     match authority.zip(host) {
         Some((a, h)) if a.eq_ignore_ascii_case(h) => Ok(()),
-        _ => Err(refused("a page of another origin asks for this")),
+        _ => Err(forbidden("cross-origin requests are not allowed")),
     }
 }
 
-fn is_reading(method: &Method) -> bool {
+fn is_safe(method: &Method) -> bool {
     [Method::GET, Method::HEAD, Method::OPTIONS].contains(method)
 }
 
-fn refused(why: &str) -> Refusal {
-    let message = format!("{why}; only this daemon's own page and programs with its token may");
-    Refusal::new(StatusCode::FORBIDDEN, "forbidden", message)
+fn forbidden(reason: &str) -> ApiError {
+    let message = format!("{reason}; use this daemon's web UI or a client with its token");
+    ApiError::new(StatusCode::FORBIDDEN, "forbidden", message)
 }
 
 #[cfg(test)]
@@ -68,10 +71,10 @@ mod tests {
     }
 
     #[test]
-    fn other_pages_may_link_but_not_ask() {
+    fn only_navigation_is_allowed_across_origins() {
         let link = "sec-fetch-site: cross-site; sec-fetch-mode: navigate; sec-fetch-dest: document";
         let frame = "sec-fetch-site: cross-site; sec-fetch-mode: navigate; sec-fetch-dest: iframe";
-        for (method, given, passes) in [
+        for (method, input, allowed) in [
             (Method::GET, "", true),
             (Method::POST, "", true),
             (Method::GET, "sec-fetch-site: same-origin", true),
@@ -84,13 +87,13 @@ mod tests {
             (Method::POST, link, false),
             (Method::GET, frame, false),
         ] {
-            assert_eq!(not_from_elsewhere(&method, &headers(given)).is_ok(), passes, "{method} {given}");
+            assert_eq!(check_fetch_metadata(&method, &headers(input)).is_ok(), allowed, "{method} {input}");
         }
     }
 
     #[test]
-    fn with_a_cookie_only_our_page_changes_something() {
-        for (method, given, passes) in [
+    fn cookie_writes_must_be_same_origin() {
+        for (method, input, allowed) in [
             (Method::GET, "", true),
             (Method::POST, "", false),
             (Method::DELETE, "", false),
@@ -105,9 +108,9 @@ mod tests {
             (Method::POST, "origin: http://node7:19811", false),
             (Method::POST, "sec-fetch-site: same-origin; host: a; origin: https://b", true),
         ] {
-            assert_eq!(ours_if_it_changes_something(&method, &headers(given)).is_ok(), passes, "{method} {given}");
+            assert_eq!(check_cookie_request(&method, &headers(input)).is_ok(), allowed, "{method} {input}");
         }
-        assert!(not_of_others(&Method::POST, &headers("")).is_ok(), "a program logs in");
-        assert!(not_of_others(&Method::POST, &headers("host: a; origin: null")).is_err());
+        assert!(check_write_origin(&Method::POST, &headers("")).is_ok(), "non-browser clients should be allowed");
+        assert!(check_write_origin(&Method::POST, &headers("host: a; origin: null")).is_err());
     }
 }

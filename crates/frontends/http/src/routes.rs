@@ -1,10 +1,10 @@
-//! Every address there is: what it answers, and its entry in the OpenAPI document.
+//! Request handlers. Their doc comments become the summaries in the OpenAPI document.
 
-use crate::access::{self, Trusted, Via};
+use crate::access::{self, Privileged, Transport};
 use crate::metrics::{self, Format};
-use crate::refusal::{Counters, ErrorBody, Refusal};
-use crate::sessions::{Guesses, Sessions, Visitors};
-use crate::{events, limits, live, login, origin, page, query};
+use crate::error::{Counters, ErrorBody, ApiError};
+use crate::sessions::{AuthThrottle, Sessions, ConnectionLimiter};
+use crate::{events, limits, live, login, origin, assets, query};
 use axum::Router;
 use axum::body::{Body, Bytes};
 use axum::extract::rejection::PathRejection;
@@ -13,9 +13,9 @@ use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use peermon_api::{
-    Announcement, AttributeView, BestAnswer, BestQuery, ChooseRequest, ClaimRequest, ClaimView, Error, Event, HealthAnswer,
-    Invitation, JoinAnswer, JoinRequest, KeyView, Live, LiveQuery, Local, NodeView, NodesQuery, NoticeView, PartsAnswer,
-    SeriesAnswer, SeriesQuery, Status, UsageAnswer, ZoneView,
+    Announcement, MetricView, BestResponse, BestQuery, ChooseRequest, ClaimRequest, ClaimView, Error, Event, HealthResponse,
+    Invitation, JoinResponse, JoinRequest, KeyView, LiveUpdate, LiveQuery, Local, NodeView, NodesQuery, NoticeView, DeviceStats,
+    SeriesResponse, SeriesQuery, Status, ProcessesResponse, ZoneView,
 };
 use serde::Serialize;
 use std::fmt;
@@ -29,15 +29,15 @@ use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
 use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter};
 use utoipa_axum::routes;
 
-/// What every handler needs.
+/// State shared by all handlers.
 pub(crate) struct App {
     pub(crate) service: Arc<dyn Local>,
     pub(crate) token: Option<String>,
     pub(crate) counters: Arc<Counters>,
-    pub(crate) times: limits::Times,
+    pub(crate) timeouts: limits::Timeouts,
     pub(crate) sessions: Sessions,
-    pub(crate) guesses: Guesses,
-    pub(crate) visitors: Arc<Visitors>,
+    pub(crate) auth_throttle: AuthThrottle,
+    pub(crate) connection_limiter: Arc<ConnectionLimiter>,
     subscribers: Arc<Semaphore>,
     pub(crate) stopped: watch::Receiver<bool>,
 }
@@ -46,7 +46,7 @@ impl App {
     pub(crate) fn new(
         service: Arc<dyn Local>,
         token: Option<String>,
-        times: limits::Times,
+        timeouts: limits::Timeouts,
         stopped: watch::Receiver<bool>,
     ) -> Self {
         let subscribers = Arc::new(Semaphore::new(limits::SUBSCRIBERS_MAX));
@@ -54,44 +54,44 @@ impl App {
             service,
             token,
             counters: Arc::new(Counters::default()),
-            times,
+            timeouts,
             sessions: Sessions::default(),
-            guesses: Guesses::default(),
-            visitors: Arc::default(),
+            auth_throttle: AuthThrottle::default(),
+            connection_limiter: Arc::default(),
             subscribers,
             stopped,
         }
     }
 
-    /// Makes a call to the daemon on a thread where it may take its time, and gives its outcome in the time it has.
+    /// Runs a blocking service call on a worker thread. A panic becomes a 500 and a timeout a 503.
     pub(crate) async fn call<T: Send + 'static>(
         &self,
         call: impl FnOnce(&dyn Local) -> T + Send + 'static,
-    ) -> Result<T, Refusal> {
+    ) -> Result<T, ApiError> {
         let service = self.service.clone();
-        match timeout(self.times.call, tokio::task::spawn_blocking(move || call(&*service))).await {
+        match timeout(self.timeouts.call, tokio::task::spawn_blocking(move || call(&*service))).await {
             Ok(Ok(t)) => Ok(t),
             Ok(Err(_)) => {
-                let message = "answering this failed inside the daemon; its log says where";
-                Err(Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", message))
+                let message = "internal error; see the daemon's log";
+                Err(ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", message))
             }
             Err(_) => {
-                let seconds = self.times.call.as_secs_f64();
-                let message = format!("the daemon gave no answer within {seconds} s; look at its log and its load");
+                let seconds = self.timeouts.call.as_secs_f64();
+                let message = format!("the daemon did not respond within {seconds} s; check its log and the system load");
                 Err(Error::Unavailable(message).into())
             }
         }
     }
 
-    /// As [`App::call`], with the outcome as JSON, which is written on the same thread.
+    /// Like [`App::call`], but also serialises the result to JSON on the worker thread.
     async fn json<T: Serialize>(
         &self,
         call: impl FnOnce(&dyn Local) -> Result<T, Error> + Send + 'static,
-    ) -> Result<Response, Refusal> {
-        let written = self.call(|service| call(service).map(|t| serde_json::to_vec(&t))).await??;
-        let mut bytes = written.map_err(|e| {
-            let message = format!("the answer cannot be written as JSON: {e}");
-            Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", message)
+    ) -> Result<Response, ApiError> {
+        let serialised = self.call(|service| call(service).map(|t| serde_json::to_vec(&t))).await??;
+        let mut bytes = serialised.map_err(|e| {
+            let message = format!("cannot serialise the response: {e}");
+            ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", message)
         })?;
         bytes.push(b'\n');
         Ok(([(header::CONTENT_TYPE, "application/json")], bytes).into_response())
@@ -100,37 +100,37 @@ impl App {
 
 impl fmt::Debug for App {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Never the token.
+        // Omit the fields to keep the token out of logs.
         f.debug_struct("App").finish_non_exhaustive()
     }
 }
 
-/// All addresses, ready to serve.
+/// Builds the router for all endpoints.
 pub(crate) fn router(app: Arc<App>) -> Router {
-    // one by one: all descriptions at once take a megabyte, which the allocator would keep
+    // Discard each route's schema before building the next. Together they take 1 MB, which the
+    // allocator would retain.
     let routers = ROUTES.iter().map(|route| OpenApiRouter::default().routes(route()).split_for_parts().0);
     routers
         .fold(Router::new(), Router::merge)
         .route(login::STYLE_PATH, get(login_style))
-        .fallback(file_or_none)
-        .method_not_allowed_fallback(no_such_method)
+        .fallback(static_file)
+        .method_not_allowed_fallback(method_not_allowed)
         .with_state(app)
 }
 
-/// The OpenAPI 3.1 document of all addresses.
+/// Builds the OpenAPI 3.1 document.
 pub fn openapi() -> utoipa::openapi::OpenApi {
-    ROUTES.iter().fold(OpenApiRouter::with_openapi(Document::openapi()), |all, route| all.routes(route())).into_openapi()
+    ROUTES.iter().fold(OpenApiRouter::with_openapi(Document::openapi()), |router, route| router.routes(route())).into_openapi()
 }
 
-/// What the document says besides the addresses.
+/// Top-level metadata of the OpenAPI document.
 #[derive(OpenApi)]
 #[openapi(
     info(
         title = "peermon",
-        description = "What one node of a peermon cluster answers from its own table. Numbers are in base units (bytes, seconds, ratio 0-1); \
-                       a value that is not known is absent, never zero. Ages count from when a value was measured, wherever that was."
+        description = "The HTTP API of a peermon node. Each node serves its own view of the cluster. Values are in base units (bytes, seconds, ratios from 0 to 1). Unknown values are omitted or null, never zero. Ages are measured from the time a value was sampled on its source node."
     ),
-    components(schemas(ErrorBody, Event, Live)),
+    components(schemas(ErrorBody, Event, LiveUpdate)),
     modifiers(&Security)
 )]
 struct Document;
@@ -146,7 +146,7 @@ impl utoipa::Modify for Security {
 
 type Route = fn() -> UtoipaMethodRouter<Arc<App>>;
 
-/// Every address with its description.
+/// All documented endpoints.
 const ROUTES: &[Route] = &[
     || routes!(index),
     || routes!(login_form, log_in),
@@ -156,47 +156,49 @@ const ROUTES: &[Route] = &[
     || routes!(best, choose),
     || routes!(claims, claim),
     || routes!(health),
-    || routes!(usage),
-    || routes!(parts),
+    || routes!(processes),
+    || routes!(devices),
     || routes!(cancel_claim),
     || routes!(zones),
     || routes!(series),
     || routes!(status),
-    || routes!(follow),
-    || routes!(follow_table),
-    || routes!(attributes),
+    || routes!(stream_events),
+    || routes!(stream_live),
+    || routes!(list_metrics),
     || routes!(join),
     || routes!(invite),
     || routes!(keys),
-    || routes!(rotate),
+    || routes!(rotate_key),
     || routes!(announce),
-    || routes!(metrics_here),
+    || routes!(metrics_node),
     || routes!(metrics_cluster),
     || routes!(healthz),
     || routes!(readyz),
     || routes!(document),
 ];
 
-type Answer = Result<Response, Refusal>;
-type Shared = State<Arc<App>>;
+type ApiResult = Result<Response, ApiError>;
+type AppState = State<Arc<App>>;
 
 const TEXT: (header::HeaderName, &str) = (header::CONTENT_TYPE, "text/plain; charset=utf-8");
 
-/// The page for people, and a list of what there is to ask for programs.
-#[utoipa::path(get, path = "/", responses((status = 200, description = "The page for browsers, all addresses for others",
+/// Serves the web UI to browsers and a list of endpoints to other clients.
+#[utoipa::path(get, path = "/", responses((status = 200, description = "The web UI or the endpoint list",
     content((String = "text/plain"), (String = "text/html")))))]
-async fn index(State(app): Shared, headers: HeaderMap) -> Response {
-    if page::wants_html(&headers)
-        && let Some(first) = page::respond("/", &headers)
+async fn index(State(app): AppState, headers: HeaderMap) -> Response {
+    if assets::accepts_html(&headers)
+        && let Some(response) = assets::respond("/", &headers)
     {
-        return first;
+        return response;
     }
-    let who = match app.call(|s| s.status()).await {
+
+    let heading = match app.call(|s| s.status()).await {
         Ok(Ok(s)) => format!("peermon {} on {}\n\n", s.version, s.name),
-        // The addresses help even when the daemon cannot say its name.
+        // The endpoint list is useful even if the status call fails.
         Ok(Err(_)) | Err(_) => "peermon\n\n".to_string(),
     };
-    let mut list = who + if page::page_is_built_in() { PAGE_HERE } else { PAGE_MISSING };
+
+    let mut list = heading + if assets::has_web_ui() { WEB_UI_HINT } else { NO_WEB_UI_HINT };
     for (path, item) in openapi().paths.paths {
         for (method, operation) in [("GET", item.get), ("POST", item.post), ("DELETE", item.delete)] {
             if let Some(o) = operation {
@@ -207,361 +209,362 @@ async fn index(State(app): Shared, headers: HeaderMap) -> Response {
     ([TEXT, (header::VARY, "accept, accept-encoding")], list).into_response()
 }
 
-const PAGE_HERE: &str = "A browser that opens this address gets the page for people. Programs ask:\n\n";
-const PAGE_MISSING: &str = "This peermon was built without its page for people. To get it, run `make web` in its sources (it needs npm),\n\
-                            build peermon again and restart the daemon. Until then `peermon top` shows the cluster. Programs ask:\n\n";
+const WEB_UI_HINT: &str = "Open this URL in a browser to use the web UI. API endpoints:\n\n";
+const NO_WEB_UI_HINT: &str = "This build does not include the web UI. To add it, run `make web` (requires npm), rebuild\npeermon and restart the daemon. You can also use `peermon top`. API endpoints:\n\n";
 
-/// The form to log in with the token, for browsers.
+/// Shows the login form.
 #[utoipa::path(get, path = "/login", responses(
-    (status = 200, description = "The form", body = String, content_type = "text/html"),
-    (status = 303, description = "Nobody needs to log in here: to `/`")))]
-async fn login_form(State(app): Shared, via: Via) -> Response {
-    match (&app.token, via) {
-        (Some(_), Via::Tcp { .. }) => login::form(StatusCode::OK, ""),
-        _ => login::to("/"),
+    (status = 200, description = "The login form", body = String, content_type = "text/html"),
+    (status = 303, description = "No login is required; redirects to `/`")))]
+async fn login_form(State(app): AppState, transport: Transport) -> Response {
+    match (&app.token, transport) {
+        (Some(_), Transport::Tcp { .. }) => login::form(StatusCode::OK, ""),
+        _ => login::redirect("/"),
     }
 }
 
-/// Opens a session for a browser; its cookie then lets it read.
+/// Creates a read-only browser session.
 #[utoipa::path(post, path = "/login", request_body(content = String, content_type = "application/x-www-form-urlencoded", description = "token=TOKEN"), responses(
-    (status = 303, description = "Logged in: to `/`, with the cookie"),
-    (status = 401, description = "The form again: that was not the token", body = String, content_type = "text/html"),
-    (status = 429, description = "The form again: too many wrong tokens from there", body = String, content_type = "text/html"),
-    (status = "default", description = "Why not, and what to do next", body = ErrorBody)))]
-async fn log_in(State(app): Shared, via: Via, method: Method, headers: HeaderMap, body: Body) -> Answer {
-    origin::not_of_others(&method, &headers)?;
-    let bytes = read(&headers, body, app.times.body).await?;
-    login::enter(&app, via, &bytes)
+    (status = 303, description = "Sets the session cookie and redirects to `/`"),
+    (status = 401, description = "Incorrect token", body = String, content_type = "text/html"),
+    (status = 429, description = "Too many failed attempts from this address", body = String, content_type = "text/html"),
+    (status = "default", description = "Error", body = ErrorBody)))]
+async fn log_in(State(app): AppState, transport: Transport, method: Method, headers: HeaderMap, body: Body) -> ApiResult {
+    origin::check_write_origin(&method, &headers)?;
+    let bytes = read_body(&headers, body, app.timeouts.body).await?;
+    login::log_in(&app, transport, &bytes)
 }
 
-/// Ends a browser's session.
+/// Ends the browser session.
 #[utoipa::path(post, path = "/logout", responses(
-    (status = 303, description = "Logged out: to the form"),
-    (status = "default", description = "Why not, and what to do next", body = ErrorBody)))]
-async fn log_out(State(app): Shared, via: Via, method: Method, headers: HeaderMap) -> Answer {
-    origin::ours_if_it_changes_something(&method, &headers)?;
-    Ok(login::leave(&app, via, &headers))
+    (status = 303, description = "Clears the session cookie and redirects to the login form"),
+    (status = "default", description = "Error", body = ErrorBody)))]
+async fn log_out(State(app): AppState, transport: Transport, method: Method, headers: HeaderMap) -> ApiResult {
+    origin::check_cookie_request(&method, &headers)?;
+    Ok(login::log_out(&app, transport, &headers))
 }
 
 async fn login_style() -> Response {
     login::style()
 }
 
-/// All nodes, in order of name, then id.
+/// Lists the nodes in the cluster.
 #[utoipa::path(get, path = "/api/v1/nodes", params(NodesQuery), responses(
     (status = 200, description = "The nodes", body = Vec<NodeView>),
-    (status = "default", description = "Why not, and what to do next", body = ErrorBody)))]
-async fn nodes(State(app): Shared, uri: Uri) -> Answer {
+    (status = "default", description = "Error", body = ErrorBody)))]
+async fn nodes(State(app): AppState, uri: Uri) -> ApiResult {
     let q = query::nodes(&uri)?;
     app.json(move |s| s.nodes(&q)).await
 }
 
-/// One node, by exact name, exact id, or the first 4 or more digits of its id.
-#[utoipa::path(get, path = "/api/v1/nodes/{node}", params(("node" = String, Path, description = "A name or an id")), responses(
+/// Returns a node by name, ID, or an ID prefix of at least 4 digits.
+#[utoipa::path(get, path = "/api/v1/nodes/{node}", params(("node" = String, Path, description = "Node name or ID")), responses(
     (status = 200, description = "The node", body = NodeView),
-    (status = "default", description = "Why not, and what to do next", body = ErrorBody)))]
-async fn node(State(app): Shared, path: Result<Path<String>, PathRejection>) -> Answer {
-    let Path(node) = path.map_err(|e| Error::BadRequest(format!("the node's name in the address cannot be read: {e}")))?;
+    (status = "default", description = "Error", body = ErrorBody)))]
+async fn node(State(app): AppState, path: Result<Path<String>, PathRejection>) -> ApiResult {
+    let Path(node) = path.map_err(|e| Error::BadRequest(format!("invalid node name in the URL: {e}")))?;
     app.json(move |s| s.node(&node)).await
 }
 
-/// The best nodes for a job, best first.
+/// Ranks the eligible nodes for a job, best first.
 #[utoipa::path(get, path = "/api/v1/best", params(BestQuery), responses(
-    (status = 200, description = "The ranking", body = BestAnswer),
-    (status = "default", description = "Why not, and what to do next", body = ErrorBody)))]
-async fn best(State(app): Shared, uri: Uri) -> Answer {
+    (status = 200, description = "The ranking", body = BestResponse),
+    (status = "default", description = "Error", body = ErrorBody)))]
+async fn best(State(app): AppState, uri: Uri) -> ApiResult {
     let q = query::best(&uri)?;
     app.json(move |s| s.best(&q)).await
 }
 
-/// All zones, the one of the node that answers first.
+/// Lists the zones, starting with the local one.
 #[utoipa::path(get, path = "/api/v1/zones", responses(
     (status = 200, description = "The zones", body = Vec<ZoneView>),
-    (status = "default", description = "Why not, and what to do next", body = ErrorBody)))]
-async fn zones(State(app): Shared) -> Answer {
+    (status = "default", description = "Error", body = ErrorBody)))]
+async fn zones(State(app): AppState) -> ApiResult {
     app.json(|s| s.zones()).await
 }
 
-/// What this node remembers of the last hour of nodes' vitals, at even steps.
+/// Returns the recent history of vitals.
 #[utoipa::path(get, path = "/api/v1/series", params(SeriesQuery), responses(
-    (status = 200, description = "The values", body = SeriesAnswer),
-    (status = "default", description = "Why not, and what to do next", body = ErrorBody)))]
-async fn series(State(app): Shared, uri: Uri) -> Answer {
+    (status = 200, description = "One series per node and metric", body = SeriesResponse),
+    (status = "default", description = "Error", body = ErrorBody)))]
+async fn series(State(app): AppState, uri: Uri) -> ApiResult {
     let q = query::series(&uri)?;
     app.json(move |s| s.series(&q)).await
 }
 
-/// This daemon's health, cost and counters.
+/// Returns the daemon's status, resource usage and counters.
 #[utoipa::path(get, path = "/api/v1/status", responses(
-    (status = 200, description = "The daemon's state", body = Status),
-    (status = "default", description = "Why not, and what to do next", body = ErrorBody)))]
-async fn status(State(app): Shared) -> Answer {
-    let mut of_this_face = app.counters.named();
-    let whole = move |s: &dyn Local| {
+    (status = 200, description = "The daemon's status", body = Status),
+    (status = "default", description = "Error", body = ErrorBody)))]
+async fn status(State(app): AppState) -> ApiResult {
+    let mut http_counters = app.counters.qualified();
+    let merged_status = move |s: &dyn Local| {
         let mut status = s.status()?;
-        status.counters.append(&mut of_this_face);
+        status.counters.append(&mut http_counters);
         Ok(status)
     };
-    app.json(whole).await
+    app.json(merged_status).await
 }
 
-/// Member and record changes from now on, as server-sent events.
+/// Streams membership and record changes as server-sent events.
 #[utoipa::path(get, path = "/api/v1/events", responses(
-    (status = 200, description = "Events named member, record and lost, each with an Event as data", body = String, content_type = "text/event-stream"),
-    (status = "default", description = "Why not, and what to do next", body = ErrorBody)))]
-async fn follow(State(app): Shared, via: Via, headers: HeaderMap) -> Answer {
-    let session = session(&app, via, &headers);
-    let place = app.subscribers.clone().try_acquire_owned().map_err(|_| events::full())?;
+    (status = 200, description = "`member`, `record` and `lost` events, each containing an `Event`", body = String, content_type = "text/event-stream"),
+    (status = "default", description = "Error", body = ErrorBody)))]
+async fn stream_events(State(app): AppState, transport: Transport, headers: HeaderMap) -> ApiResult {
+    let session = session(&app, transport, &headers);
+    let permit = app.subscribers.clone().try_acquire_owned().map_err(|_| events::too_many_subscribers())?;
     let stream = app.call(|s| s.events()).await??;
-    Ok(events::respond(stream, &app, session, place))
+    Ok(events::respond(stream, &app, session, permit))
 }
 
-/// The browser session that a request was let in by, if it was: a stream ends with it.
-fn session(app: &App, via: Via, headers: &HeaderMap) -> Option<String> {
-    match via {
-        Via::Tcp { local, .. } if app.token.is_some() && headers.get(header::AUTHORIZATION).is_none_or(access::is_basic) => {
-            login::cookie(headers, local.port()).map(ToString::to_string)
+/// Returns the session ID if the request was authenticated by cookie.
+fn session(app: &App, transport: Transport, headers: &HeaderMap) -> Option<String> {
+    match transport {
+        Transport::Tcp { local, .. } if app.token.is_some() && headers.get(header::AUTHORIZATION).is_none_or(access::is_basic) => {
+            login::session_id(headers, local.port()).map(ToString::to_string)
         }
         _ => None,
     }
 }
 
-/// The table as it changes, as server-sent events: first all of it, then only what changed.
+/// Streams the node table and then its changes as server-sent events.
 #[utoipa::path(get, path = "/api/v1/live", params(LiveQuery), responses(
-    (status = 200, description = "Events named live, each with a Live as data", body = String, content_type = "text/event-stream"),
-    (status = "default", description = "Why not, and what to do next", body = ErrorBody)))]
-async fn follow_table(State(app): Shared, via: Via, uri: Uri, headers: HeaderMap) -> Answer {
+    (status = 200, description = "`live` events, each containing a `LiveUpdate`", body = String, content_type = "text/event-stream"),
+    (status = "default", description = "Error", body = ErrorBody)))]
+async fn stream_live(State(app): AppState, transport: Transport, uri: Uri, headers: HeaderMap) -> ApiResult {
     let q = query::live(&uri)?;
-    let session = session(&app, via, &headers);
-    let place = app.subscribers.clone().try_acquire_owned().map_err(|_| events::full())?;
-    live::respond(app.clone(), q, session, place, app.stopped.clone()).await
+    let session = session(&app, transport, &headers);
+    let permit = app.subscribers.clone().try_acquire_owned().map_err(|_| events::too_many_subscribers())?;
+    live::respond(app.clone(), q, session, permit, app.stopped.clone()).await
 }
 
-/// Every attribute there is: name, unit, kind and one sentence.
-#[utoipa::path(get, path = "/api/v1/attributes", responses(
-    (status = 200, description = "The catalogue", body = Vec<AttributeView>),
-    (status = "default", description = "Why not, and what to do next", body = ErrorBody)))]
-async fn attributes(State(app): Shared) -> Answer {
-    app.json(|s| Ok(s.catalogue().iter().map(AttributeView::from).collect::<Vec<_>>())).await
+/// Lists all metrics with their unit, kind and description.
+#[utoipa::path(get, path = "/api/v1/metrics", responses(
+    (status = 200, description = "The metric descriptions", body = Vec<MetricView>),
+    (status = "default", description = "Error", body = ErrorBody)))]
+async fn list_metrics(State(app): AppState) -> ApiResult {
+    app.json(|s| Ok(s.registry().iter().map(MetricView::from).collect::<Vec<_>>())).await
 }
 
-/// Joins the cluster of a token, or contacts further addresses of this cluster.
+/// Joins a cluster by token, or contacts more seed addresses.
 #[utoipa::path(post, path = "/api/v1/join", request_body = JoinRequest, security(("token" = [])), responses(
-    (status = 200, description = "What the join did", body = JoinAnswer),
-    (status = "default", description = "Why not, and what to do next", body = ErrorBody)))]
-async fn join(_: Trusted, State(app): Shared, headers: HeaderMap, body: Body) -> Answer {
-    let bytes = read(&headers, body, app.times.body).await?;
+    (status = 200, description = "The addresses being contacted", body = JoinResponse),
+    (status = "default", description = "Error", body = ErrorBody)))]
+async fn join(_: Privileged, State(app): AppState, headers: HeaderMap, body: Body) -> ApiResult {
+    let bytes = read_body(&headers, body, app.timeouts.body).await?;
     let request: JoinRequest = serde_json::from_slice(&bytes).map_err(|e| {
-        Error::BadRequest(format!("the body is not a join request: {e}; it is JSON such as {{\"token\": \"...\"}}"))
+        Error::BadRequest(format!("invalid join request: {e}; expected JSON such as {{\"token\": \"...\"}}"))
     })?;
     if request.token.is_none() && request.addresses.is_empty() {
         return Err(Error::BadRequest(
-            "a join request needs a token or addresses; `peermon invite` on a member prints a token".into(),
+            "a join request needs a token or addresses; run `peermon invite` on a member to get a token".into(),
         )
         .into());
     }
     app.json(move |s| s.join(&request)).await
 }
 
-/// A token that lets another machine join. It contains the cluster key.
+/// Creates a join token, which contains the cluster key.
 #[utoipa::path(post, path = "/api/v1/invite", security(("token" = [])), responses(
     (status = 200, description = "The token", body = Invitation),
-    (status = "default", description = "Why not, and what to do next", body = ErrorBody)))]
-async fn invite(_: Trusted, State(app): Shared) -> Answer {
+    (status = "default", description = "Error", body = ErrorBody)))]
+async fn invite(_: Privileged, State(app): AppState) -> ApiResult {
     app.json(|s| s.invite()).await
 }
 
-/// The cluster keys held: ids and states, never secrets.
+/// Lists the cluster keys, without their secrets.
 #[utoipa::path(get, path = "/api/v1/keys", responses(
     (status = 200, description = "The keys", body = Vec<KeyView>),
-    (status = "default", description = "Why not, and what to do next", body = ErrorBody)))]
-async fn keys(State(app): Shared) -> Answer {
+    (status = "default", description = "Error", body = ErrorBody)))]
+async fn keys(State(app): AppState) -> ApiResult {
     app.json(|s| s.keys()).await
 }
 
-/// Makes a new cluster key and moves the cluster to it.
+/// Starts a rotation to a new cluster key.
 #[utoipa::path(post, path = "/api/v1/keys/rotate", security(("token" = [])), responses(
-    (status = 200, description = "The keys now", body = Vec<KeyView>),
-    (status = "default", description = "Why not, and what to do next", body = ErrorBody)))]
-async fn rotate(_: Trusted, State(app): Shared) -> Answer {
+    (status = 200, description = "The keys, including the new one", body = Vec<KeyView>),
+    (status = "default", description = "Error", body = ErrorBody)))]
+async fn rotate_key(_: Privileged, State(app): AppState) -> ApiResult {
     app.json(|s| s.rotate_key()).await
 }
 
-/// Shows a message of this node to everybody for a while, renews it, or takes it back.
+/// Publishes, renews or withdraws a temporary notice.
 #[utoipa::path(post, path = "/api/v1/announce", request_body = Announcement, security(("token" = [])), responses(
-    (status = 200, description = "All messages that this node shows", body = Vec<NoticeView>),
-    (status = "default", description = "Why not, and what to do next", body = ErrorBody)))]
-async fn announce(_: Trusted, State(app): Shared, headers: HeaderMap, body: Body) -> Answer {
-    let bytes = read(&headers, body, app.times.body).await?;
+    (status = 200, description = "This node's current notices", body = Vec<NoticeView>),
+    (status = "default", description = "Error", body = ErrorBody)))]
+async fn announce(_: Privileged, State(app): AppState, headers: HeaderMap, body: Body) -> ApiResult {
+    let bytes = read_body(&headers, body, app.timeouts.body).await?;
     let announcement: Announcement = serde_json::from_slice(&bytes).map_err(|e| {
         let example = r#"{"topic": "...", "text": "...", "seconds": 10}"#;
-        Error::BadRequest(format!("the body is not an announcement: {e}; it is JSON such as {example}"))
+        Error::BadRequest(format!("invalid announcement: {e}; expected JSON such as {example}"))
     })?;
     app.json(move |s| s.announce(&announcement)).await
 }
 
-/// The best nodes for a job, claimed in the same step, so that whoever asks next looks elsewhere.
+/// Selects the best nodes for a job and claims them.
 #[utoipa::path(post, path = "/api/v1/best", request_body = ChooseRequest, security(("token" = [])), responses(
-    (status = 200, description = "The ranking, and the claims made", body = BestAnswer),
-    (status = "default", description = "Why not, and what to do next", body = ErrorBody)))]
-async fn choose(_: Trusted, State(app): Shared, headers: HeaderMap, body: Body) -> Answer {
-    let bytes = read(&headers, body, app.times.body).await?;
+    (status = 200, description = "The ranking and the new claims", body = BestResponse),
+    (status = "default", description = "Error", body = ErrorBody)))]
+async fn choose(_: Privileged, State(app): AppState, headers: HeaderMap, body: Body) -> ApiResult {
+    let bytes = read_body(&headers, body, app.timeouts.body).await?;
     let mut request: ChooseRequest = serde_json::from_slice(&bytes).map_err(|e| {
         let example = r#"{"query": {"n": 2, "cpus": 4}, "claim": {"seconds": 60}}"#;
-        Error::BadRequest(format!("the body is not a choice: {e}; it is JSON such as {example}"))
+        Error::BadRequest(format!("invalid placement request: {e}; expected JSON such as {example}"))
     })?;
-    query::or_one(&mut request.query);
+    query::apply_default_count(&mut request.query);
     app.json(move |s| s.choose(&request)).await
 }
 
-/// The processes and users that use most of this node's machine.
-#[utoipa::path(get, path = "/api/v1/usage", responses(
-    (status = 200, description = "Processes, users and what they hold of GPUs", body = UsageAnswer),
+/// Lists the processes and users that use the most resources on this host.
+#[utoipa::path(get, path = "/api/v1/processes", responses(
+    (status = 200, description = "Usage by process, user and GPU", body = ProcessesResponse),
 ))]
-async fn usage(State(app): Shared) -> Answer {
-    app.json(|s| s.usage()).await
+async fn processes(State(app): AppState) -> ApiResult {
+    app.json(|s| s.processes()).await
 }
 
-/// Each processor, disk, file system and network interface of this node's machine, and what its memory is used for. Rates and shares
-/// are over the time between the last two looks.
-#[utoipa::path(get, path = "/api/v1/parts", responses(
-    (status = 200, description = "The parts", body = PartsAnswer),
-    (status = "default", description = "Why not, and what to do next", body = ErrorBody)))]
-async fn parts(State(app): Shared) -> Answer {
-    app.json(|s| s.parts()).await
+/// Returns this host's CPU, memory, disk, file system and network statistics.
+#[utoipa::path(get, path = "/api/v1/devices", responses(
+    (status = 200, description = "Statistics for each device", body = DeviceStats),
+    (status = "default", description = "Error", body = ErrorBody)))]
+async fn devices(State(app): AppState) -> ApiResult {
+    app.json(|s| s.devices()).await
 }
 
-/// What probes found: of this node, and how its peers answer it.
+/// Returns the results of self-probes and peer probes.
 #[utoipa::path(get, path = "/api/v1/health", responses(
-    (status = 200, description = "This node's probes and peers", body = HealthAnswer),
+    (status = 200, description = "The probe results", body = HealthResponse),
 ))]
-async fn health(State(app): Shared) -> Answer {
+async fn health(State(app): AppState) -> ApiResult {
     app.json(|s| s.health()).await
 }
 
-/// All claims that hold, whoever made them.
+/// Lists all active claims in the cluster.
 #[utoipa::path(get, path = "/api/v1/claims", responses(
     (status = 200, description = "The claims", body = Vec<ClaimView>),
-    (status = "default", description = "Why not, and what to do next", body = ErrorBody)))]
-async fn claims(State(app): Shared) -> Answer {
+    (status = "default", description = "Error", body = ErrorBody)))]
+async fn claims(State(app): AppState) -> ApiResult {
     app.json(|s| s.claims()).await
 }
 
-/// Claims a node for a job that does not show in its values yet, or renews a claim made through this daemon.
+/// Creates or renews a claim.
 #[utoipa::path(post, path = "/api/v1/claims", request_body = ClaimRequest, security(("token" = [])), responses(
     (status = 200, description = "The claim", body = ClaimView),
-    (status = "default", description = "Why not, and what to do next", body = ErrorBody)))]
-async fn claim(_: Trusted, State(app): Shared, headers: HeaderMap, body: Body) -> Answer {
-    let bytes = read(&headers, body, app.times.body).await?;
+    (status = "default", description = "Error", body = ErrorBody)))]
+async fn claim(_: Privileged, State(app): AppState, headers: HeaderMap, body: Body) -> ApiResult {
+    let bytes = read_body(&headers, body, app.timeouts.body).await?;
     let request: ClaimRequest = serde_json::from_slice(&bytes).map_err(|e| {
         let example = r#"{"node": "node-7", "claim": {"cpus": 2, "seconds": 60}}"#;
-        Error::BadRequest(format!("the body is not a claim: {e}; it is JSON such as {example}"))
+        Error::BadRequest(format!("invalid claim request: {e}; expected JSON such as {example}"))
     })?;
     app.json(move |s| s.claim(&request)).await
 }
 
-/// Takes a claim made through this daemon back.
+/// Cancels a claim that was created through this daemon.
 #[utoipa::path(delete, path = "/api/v1/claims/{number}", params(("number" = u16, Path, description = "The claim's number")),
     security(("token" = [])), responses(
-    (status = 200, description = "What it was", body = ClaimView),
-    (status = "default", description = "Why not, and what to do next", body = ErrorBody)))]
-async fn cancel_claim(_: Trusted, State(app): Shared, path: Result<Path<u16>, PathRejection>) -> Answer {
-    let wrong = |e| Error::BadRequest(format!("the claim's number in the address cannot be read: {e}"));
-    let Path(number) = path.map_err(wrong)?;
+    (status = 200, description = "The cancelled claim", body = ClaimView),
+    (status = "default", description = "Error", body = ErrorBody)))]
+async fn cancel_claim(_: Privileged, State(app): AppState, path: Result<Path<u16>, PathRejection>) -> ApiResult {
+    let invalid = |e| Error::BadRequest(format!("invalid claim number in the URL: {e}"));
+    let Path(number) = path.map_err(invalid)?;
     app.json(move |s| s.cancel_claim(number)).await
 }
 
-/// This node's samples and this daemon's counters, for Prometheus.
+/// Exports this host's and this daemon's metrics for Prometheus.
 #[utoipa::path(get, path = "/metrics", responses(
-    (status = 200, description = "Prometheus text, or OpenMetrics if asked for", body = String, content_type = "text/plain"),
-    (status = "default", description = "Why not, and what to do next", body = ErrorBody)))]
-async fn metrics_here(State(app): Shared, headers: HeaderMap) -> Answer {
-    let format = Format::asked(accept(&headers));
-    let http = app.counters.all();
+    (status = 200, description = "Prometheus text or OpenMetrics, depending on `Accept`", body = String, content_type = "text/plain"),
+    (status = "default", description = "Error", body = ErrorBody)))]
+async fn metrics_node(State(app): AppState, headers: HeaderMap) -> ApiResult {
+    let format = Format::negotiate(accept(&headers));
+    let http = app.counters.snapshot();
     let text = app.call(move |s| metrics::node(s, &http).map(|f| f.render(format))).await??;
     Ok(([(header::CONTENT_TYPE, format.content_type())], text).into_response())
 }
 
-/// Every node's state, age and vitals, for Prometheus.
+/// Exports every node's state and vitals for Prometheus.
 #[utoipa::path(get, path = "/metrics/cluster", responses(
-    (status = 200, description = "Prometheus text, or OpenMetrics if asked for", body = String, content_type = "text/plain"),
-    (status = "default", description = "Why not, and what to do next", body = ErrorBody)))]
-async fn metrics_cluster(State(app): Shared, headers: HeaderMap) -> Answer {
-    let format = Format::asked(accept(&headers));
+    (status = 200, description = "Prometheus text or OpenMetrics, depending on `Accept`", body = String, content_type = "text/plain"),
+    (status = "default", description = "Error", body = ErrorBody)))]
+async fn metrics_cluster(State(app): AppState, headers: HeaderMap) -> ApiResult {
+    let format = Format::negotiate(accept(&headers));
     let text = app.call(move |s| metrics::cluster(s).map(|f| f.render(format))).await??;
     Ok(([(header::CONTENT_TYPE, format.content_type())], text).into_response())
 }
 
-/// Whether this face answers at all.
-#[utoipa::path(get, path = "/healthz", responses((status = 200, description = "It does", body = String, content_type = "text/plain")))]
+/// Checks that the HTTP server is running.
+#[utoipa::path(get, path = "/healthz", responses((status = 200, description = "The server is running", body = String, content_type = "text/plain")))]
 async fn healthz() -> Response {
     ([TEXT], "ok\n").into_response()
 }
 
-/// Whether the daemon has samples and its table is in use.
+/// Checks that the daemon is ready to serve queries.
 #[utoipa::path(get, path = "/readyz", responses(
-    (status = 200, description = "It is ready", body = String, content_type = "text/plain"),
-    (status = "default", description = "What it still waits for", body = ErrorBody)))]
-async fn readyz(State(app): Shared) -> Answer {
+    (status = 200, description = "The daemon is ready", body = String, content_type = "text/plain"),
+    (status = "default", description = "The reason the daemon is not ready", body = ErrorBody)))]
+async fn readyz(State(app): AppState) -> ApiResult {
     app.call(|s| s.ready()).await?.map_err(Error::Unavailable)?;
     Ok(([TEXT], "ok\n").into_response())
 }
 
-/// This document.
+/// Returns the OpenAPI document.
 #[utoipa::path(get, path = "/api/v1/openapi.json", responses(
     (status = 200, description = "OpenAPI 3.1", body = Object),
-    (status = "default", description = "Why not, and what to do next", body = ErrorBody)))]
-async fn document(State(app): Shared) -> Answer {
+    (status = "default", description = "Error", body = ErrorBody)))]
+async fn document(State(app): AppState) -> ApiResult {
     app.json(|_| Ok(openapi())).await
 }
 
-/// Files of the page; what they are named is the page's matter.
-async fn file_or_none(method: Method, uri: Uri, headers: HeaderMap) -> Answer {
-    if let Some(file) = page::respond(uri.path(), &headers) {
+/// Serves a web UI file, or a 404 if the path matches none.
+async fn static_file(method: Method, uri: Uri, headers: HeaderMap) -> ApiResult {
+    if let Some(file) = assets::respond(uri.path(), &headers) {
         return match method {
             Method::GET | Method::HEAD => Ok(file),
             _ => {
-                let mut refused = no_such_method(method, uri).await.into_response();
-                refused.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET,HEAD"));
-                Ok(refused)
+                let mut response = method_not_allowed(method, uri).await.into_response();
+                response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET,HEAD"));
+                Ok(response)
             }
         };
     }
+
     let path: String = uri.path().chars().take(80).collect();
-    let message = format!("there is nothing at {path}; / lists all addresses");
-    Err(Refusal::new(StatusCode::NOT_FOUND, "not_found", message))
+    let message = format!("{path} not found; GET / lists all endpoints");
+    Err(ApiError::new(StatusCode::NOT_FOUND, "not_found", message))
 }
 
-async fn no_such_method(method: Method, uri: Uri) -> Refusal {
+async fn method_not_allowed(method: Method, uri: Uri) -> ApiError {
     let method: String = method.as_str().chars().take(20).collect();
-    let message = format!("{} does not take {method}; the Allow header and / say what it takes", uri.path());
-    Refusal::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", message)
+    let message = format!("{} does not support {method}; see the Allow header", uri.path());
+    ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", message)
 }
 
 fn accept(headers: &HeaderMap) -> &str {
     headers.get(header::ACCEPT).and_then(|v: &HeaderValue| v.to_str().ok()).unwrap_or_default()
 }
 
-/// The body, within its limits.
-async fn read(headers: &HeaderMap, body: Body, time_max: Duration) -> Result<Bytes, Refusal> {
+/// Reads a request body, enforcing the size limit and timeout.
+async fn read_body(headers: &HeaderMap, body: Body, time_limit: Duration) -> Result<Bytes, ApiError> {
     let too_large = || {
-        let message = format!("the body is too large; at most {} bytes are read", limits::BODY_BYTES_MAX);
-        Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", message)
+        let message = format!("the request body is too large; the limit is {} bytes", limits::BODY_BYTES_MAX);
+        ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", message)
     };
-    let told = headers.get(header::CONTENT_LENGTH).and_then(|v| v.to_str().ok()).and_then(|v| v.parse::<u64>().ok());
-    if told.is_some_and(|n| n > limits::BODY_BYTES_MAX as u64) {
+    let declared_length = headers.get(header::CONTENT_LENGTH).and_then(|v| v.to_str().ok()).and_then(|v| v.parse::<u64>().ok());
+    if declared_length.is_some_and(|n| n > limits::BODY_BYTES_MAX as u64) {
         return Err(too_large());
     }
-    let seconds = time_max.as_secs_f64();
-    let late = |_| Refusal::new(StatusCode::REQUEST_TIMEOUT, "timeout", format!("the body did not come within {seconds} s"));
-    let came = timeout(time_max, axum::body::to_bytes(body, limits::BODY_BYTES_MAX)).await.map_err(late)?;
-    came.map_err(|e| {
-        // The error is either the limit's or the connection's; only the latter has HTTP's own error inside.
+
+    let seconds = time_limit.as_secs_f64();
+    let timed_out = |_| ApiError::new(StatusCode::REQUEST_TIMEOUT, "timeout", format!("the request body was not received within {seconds} s"));
+    let result = timeout(time_limit, axum::body::to_bytes(body, limits::BODY_BYTES_MAX)).await.map_err(timed_out)?;
+    result.map_err(|e| {
+        // Connection errors have a `hyper::Error` in their source chain. Any other error is the
+        // size limit.
         let mut cause: Option<&dyn std::error::Error> = Some(&e);
         while let Some(c) = cause {
             if c.is::<hyper::Error>() {
-                let why = c.source().map_or(String::new(), |s| format!(": {s}"));
-                return Error::BadRequest(format!("the body cannot be read: {c}{why}")).into();
+                let detail = c.source().map_or(String::new(), |s| format!(": {s}"));
+                return Error::BadRequest(format!("cannot read the request body: {c}{detail}")).into();
             }
             cause = c.source();
         }

@@ -1,4 +1,5 @@
-use crate::connection::{self, Door};
+//! Server startup and shutdown.
+use crate::connection::{self, LimitedListener};
 use crate::limits;
 use crate::listen::{self, SocketFile, StartError};
 use crate::routes::{self, App};
@@ -13,83 +14,91 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{Semaphore, watch};
 
-/// Where to serve, and who may ask.
+/// Listen addresses and authentication settings.
 #[derive(Clone, Debug, Default)]
 pub struct Config {
-    /// TCP addresses; port 0 takes any free port. One that other machines reach needs a token. Default: none.
+    /// TCP addresses. Port 0 selects a free port. Non-loopback addresses require a token.
     pub tcp: Vec<SocketAddr>,
-    /// Path of the unix socket. Default: none.
+    /// Path of the Unix socket, if any.
     pub unix: Option<PathBuf>,
-    /// What TCP clients must send as `Authorization: Bearer`, or log in with. Default: none, and TCP clients may only read.
+    /// Bearer token required from TCP clients. Without one, TCP access is read-only.
     pub token: Option<String>,
 }
 
-/// A running HTTP face; dropping it stops it, as [`Server::stop`] does.
+/// A running HTTP server. Dropping it is equivalent to [`Server::stop`].
 #[derive(Debug)]
 pub struct Server {
     addresses: Vec<SocketAddr>,
     stop: watch::Sender<bool>,
     app: Arc<App>,
     thread: Option<JoinHandle<()>>,
-    /// After the thread, so that nobody is sent to a socket without a listener for long.
+    /// Removed after the server thread has exited.
     socket: Option<SocketFile>,
 }
 
 impl Server {
-    /// Binds all addresses and starts to serve.
+    /// Binds all addresses and starts the server thread.
     ///
     /// # Errors
-    /// When an address or path cannot be had, or would be reached by strangers without a token; nothing is left behind then.
+    ///
+    /// Fails if a socket cannot be bound, the token is invalid, or a non-loopback address has no
+    /// token. Sockets that were already bound are released.
     pub fn start(config: Config, service: Arc<dyn Local>) -> Result<Server, StartError> {
-        Server::start_with(config, limits::Times::default(), service)
+        Server::start_with(config, limits::Timeouts::default(), service)
     }
 
-    /// As [`Server::start`], with other times than the usual ones.
+    /// Like [`Server::start`], with custom timeouts.
     ///
     /// # Errors
-    /// As [`Server::start`].
-    pub fn start_with(config: Config, times: limits::Times, service: Arc<dyn Local>) -> Result<Server, StartError> {
+    ///
+    /// See [`Server::start`].
+    pub fn start_with(config: Config, timeouts: limits::Timeouts, service: Arc<dyn Local>) -> Result<Server, StartError> {
         let token = config.token.as_deref();
-        listen::token(token)?;
-        let tcp = config.tcp.iter().map(|&a| listen::tcp(a, token)).collect::<Result<Vec<_>, _>>()?;
-        let unix = config.unix.as_deref().map(listen::unix).transpose()?;
+        listen::validate_token(token)?;
+        let tcp = config.tcp.iter().map(|&a| listen::bind_tcp(a, token)).collect::<Result<Vec<_>, _>>()?;
+        let unix = config.unix.as_deref().map(listen::bind_unix).transpose()?;
         let (unix, socket) = unix.unzip();
         let addresses = tcp.iter().map(|(_, a)| *a).collect();
+
         let (stop, stopped) = watch::channel(false);
-        let app = Arc::new(App::new(service, config.token, times, stopped.clone()));
+        let app = Arc::new(App::new(service, config.token, timeouts, stopped.clone()));
         let runtime = Builder::new_current_thread()
             .enable_all()
             .max_blocking_threads(limits::CALLS_MAX)
-            // On a machine that gives no new thread a request would end the whole daemon, unless there is one that can take it.
+            // Tokio panics if it has no worker and cannot spawn one. Start one below and keep it
+            // alive, so that the daemon survives on a host that has run out of threads.
             .thread_keep_alive(Duration::from_hours(24 * 365))
             .thread_name("http-call")
             .build()
             .map_err(StartError::Thread)?;
         drop(runtime.spawn_blocking(|| ()));
-        let doors = doors(&runtime, tcp, unix)?;
-        let for_thread = app.clone();
+
+        let listeners = register_listeners(&runtime, tcp, unix)?;
+        let thread_app = app.clone();
         let run = move || {
-            runtime.block_on(serve(doors, for_thread, stopped));
-            // A call that hangs is left behind; the daemon that hangs in it is ending anyway.
+            runtime.block_on(serve(listeners, thread_app, stopped));
+            // Do not wait for hung calls, since the daemon is exiting.
             runtime.shutdown_timeout(Duration::ZERO);
         };
         let thread = std::thread::Builder::new().name("http".into()).spawn(run).map_err(StartError::Thread)?;
         Ok(Server { addresses, stop, app, thread: Some(thread), socket })
     }
 
-    /// Where it is reached: `http://ADDRESS:PORT` with the port really taken, and the unix socket's path.
+    /// Returns the `http://ADDRESS:PORT` URL of each listener, followed by the Unix socket path.
     pub fn urls(&self) -> Vec<String> {
         let socket = self.socket.iter().map(|s| s.path.display().to_string());
         self.addresses.iter().map(|a| format!("http://{a}")).chain(socket).collect()
     }
 
-    /// Requests answered, by the name `requests`, and refusals, by their reason, since the start.
+    /// Returns the number of `requests` and the number of errors by reason.
     pub fn counters(&self) -> BTreeMap<&'static str, u64> {
-        self.app.counters.all()
+        self.app.counters.snapshot()
     }
 
-    /// Takes no more connections, lets running answers end (event streams end at once) for [`limits::STOP_TIME_MAX`] at most, and
-    /// removes the socket file.
+    /// Stops the server and removes the socket file.
+    ///
+    /// Blocks for up to [`limits::SHUTDOWN_TIMEOUT`] while requests finish. Event streams end
+    /// immediately.
     pub fn stop(self) {
         drop(self);
     }
@@ -101,42 +110,44 @@ impl Drop for Server {
         if let Some(t) = self.thread.take()
             && t.join().is_err()
         {
-            tracing::error!("the HTTP thread had panicked");
+            tracing::error!("the HTTP thread panicked");
         }
     }
 }
 
-/// The listeners as the runtime knows them: one door for the unix socket, one for all TCP addresses together.
-fn doors(runtime: &Runtime, tcp: Vec<(TcpListener, SocketAddr)>, unix: Option<UnixListener>) -> Result<Vec<Door>, StartError> {
-    let _inside = runtime.enter();
-    let on_tcp = Arc::new(Semaphore::new(limits::CONNECTIONS_MAX));
-    let mut doors = Vec::new();
+/// Registers the sockets with the runtime. All TCP listeners share one connection limit; the Unix
+/// socket has its own.
+fn register_listeners(runtime: &Runtime, tcp: Vec<(TcpListener, SocketAddr)>, unix: Option<UnixListener>) -> Result<Vec<LimitedListener>, StartError> {
+    let _guard = runtime.enter();
+    let tcp_permits = Arc::new(Semaphore::new(limits::CONNECTIONS_MAX));
+    let mut listeners = Vec::new();
     for (listener, address) in tcp {
         let listener = tokio::net::TcpListener::from_std(listener).map_err(StartError::Thread)?;
-        doors.push(Door { listener: connection::Listener::Tcp(listener, address), places: on_tcp.clone() });
+        listeners.push(LimitedListener { socket: connection::Listener::Tcp(listener, address), permits: tcp_permits.clone() });
     }
     if let Some(listener) = unix {
         let listener = tokio::net::UnixListener::from_std(listener).map_err(StartError::Thread)?;
-        let places = Arc::new(Semaphore::new(limits::CONNECTIONS_MAX));
-        doors.push(Door { listener: connection::Listener::Unix(listener), places });
+        let permits = Arc::new(Semaphore::new(limits::CONNECTIONS_MAX));
+        listeners.push(LimitedListener { socket: connection::Listener::Unix(listener), permits });
     }
-    Ok(doors)
+    Ok(listeners)
 }
 
-async fn serve(doors: Vec<Door>, app: Arc<App>, mut stopped: watch::Receiver<bool>) {
+async fn serve(listeners: Vec<LimitedListener>, app: Arc<App>, mut stopped: watch::Receiver<bool>) {
     let router = routes::router(app.clone());
-    let places: Vec<_> = doors.iter().map(|d| d.places.clone()).collect();
-    for door in doors {
-        tokio::spawn(connection::accept(door, router.clone(), app.clone(), stopped.clone()));
+    let permits: Vec<_> = listeners.iter().map(|d| d.permits.clone()).collect();
+    for listener in listeners {
+        tokio::spawn(connection::accept(listener, router.clone(), app.clone(), stopped.clone()));
     }
-    // An error means that the server is gone, which is as good as a stop.
+
+    // An error means that the sender was dropped, which also stops the server.
     drop(stopped.wait_for(|stop| *stop).await);
-    let all_ended = async {
-        for p in places {
+    let drained = async {
+        for p in permits {
             drop(p.acquire_many(limits::CONNECTIONS_MAX as u32).await);
         }
     };
-    if tokio::time::timeout(limits::STOP_TIME_MAX, all_ended).await.is_err() {
-        tracing::debug!("closed connections that were still answering");
+    if tokio::time::timeout(limits::SHUTDOWN_TIMEOUT, drained).await.is_err() {
+        tracing::debug!("shutdown timed out; closing the remaining HTTP connections");
     }
 }

@@ -1,4 +1,5 @@
-//! Who has logged in, who has guessed wrong, and who has how many connections: in memory only, so that a daemon that starts anew knows nobody.
+//! Per-client state: browser sessions, failed logins and connection counts. All of it is lost on
+//! restart.
 
 use crate::limits;
 use ring::digest::{SHA256, digest};
@@ -9,16 +10,19 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Bytes of a session's name: nobody guesses it.
+/// Length of a session ID. 128 random bits cannot be guessed.
 const ID_BYTES: usize = 16;
 
-/// The sessions. Only hashes of their names are kept, so that a look-up tells nothing about them by the time it takes.
+/// Active sessions and their last use. Keyed by a hash of the ID, so that lookup time does not leak
+/// IDs.
 #[derive(Default)]
 pub(crate) struct Sessions(Mutex<BTreeMap<[u8; 32], Instant>>);
 
 impl Sessions {
-    /// A new session's name, for its holder alone; `None` if the system has no random numbers. When there are too many, the one
-    /// not used for longest ends.
+    /// Creates a session and returns its secret ID, evicting the least recently used session if
+    /// necessary.
+    ///
+    /// Returns `None` if the system's random number generator fails.
     pub(crate) fn open(&self, now: Instant) -> Option<String> {
         let mut bytes = [0; ID_BYTES];
         SystemRandom::new().fill(&mut bytes).ok()?;
@@ -26,29 +30,30 @@ impl Sessions {
             let _ = write!(s, "{b:02x}");
             s
         });
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.retain(|_, used| now.saturating_duration_since(*used) < limits::SESSION_LEASE);
-        while all.len() >= limits::SESSIONS_MAX {
-            let oldest = all.iter().min_by_key(|(_, used)| **used).map(|(hash, _)| *hash);
-            oldest.map(|hash| all.remove(&hash));
+
+        let mut sessions = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        sessions.retain(|_, last_used| now.saturating_duration_since(*last_used) < limits::SESSION_IDLE_TIMEOUT);
+        while sessions.len() >= limits::SESSIONS_MAX {
+            let oldest = sessions.iter().min_by_key(|(_, last_used)| **last_used).map(|(hash, _)| *hash);
+            oldest.map(|hash| sessions.remove(&hash));
         }
-        all.insert(hash(&id), now);
+        sessions.insert(hash(&id), now);
         Some(id)
     }
 
-    /// Whether there is such a session; if so, its lease begins anew.
-    pub(crate) fn holds(&self, id: &str, now: Instant) -> bool {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        match all.get_mut(&hash(id)) {
-            Some(used) if now.saturating_duration_since(*used) < limits::SESSION_LEASE => {
-                *used = now;
+    /// Resets a session's idle timer. Returns `false` if the session is unknown or has expired.
+    pub(crate) fn refresh(&self, id: &str, now: Instant) -> bool {
+        let mut sessions = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        match sessions.get_mut(&hash(id)) {
+            Some(last_used) if now.saturating_duration_since(*last_used) < limits::SESSION_IDLE_TIMEOUT => {
+                *last_used = now;
                 true
             }
             _ => false,
         }
     }
 
-    /// Ends a session, if there is such a one.
+    /// Ends a session, if it exists.
     pub(crate) fn close(&self, id: &str) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&hash(id));
     }
@@ -58,18 +63,18 @@ fn hash(id: &str) -> [u8; 32] {
     digest(&SHA256, id.as_bytes()).as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
-/// Wrong tokens by address, within the running minute of each.
+/// Limits failed logins per address within a fixed window.
 #[derive(Default)]
-pub(crate) struct Guesses(Mutex<BTreeMap<IpAddr, (Instant, u32)>>);
+pub(crate) struct AuthThrottle(Mutex<BTreeMap<IpAddr, (Instant, u32)>>);
 
-impl Guesses {
-    /// Whether another token from there is looked at; if not, in how long one is.
-    pub(crate) fn may(&self, from: IpAddr, now: Instant) -> Result<(), Duration> {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        match all.get(&place(from)) {
-            Some((since, n)) if *n >= limits::GUESSES_MAX => {
-                match limits::GUESSES_TIME.checked_sub(now.saturating_duration_since(*since)) {
-                    Some(left) if !left.is_zero() => Err(left),
+impl AuthThrottle {
+    /// Checks whether `address` may try to authenticate. The error is the time until it may retry.
+    pub(crate) fn check(&self, address: IpAddr, now: Instant) -> Result<(), Duration> {
+        let failures = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        match failures.get(&throttle_key(address)) {
+            Some((since, n)) if *n >= limits::AUTH_FAILURES_MAX => {
+                match limits::AUTH_FAILURE_WINDOW.checked_sub(now.saturating_duration_since(*since)) {
+                    Some(remaining) if !remaining.is_zero() => Err(remaining),
                     _ => Ok(()),
                 }
             }
@@ -77,52 +82,53 @@ impl Guesses {
         }
     }
 
-    /// A wrong one came from there.
-    pub(crate) fn wrong(&self, from: IpAddr, now: Instant) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let over = |since: &Instant| now.saturating_duration_since(*since) >= limits::GUESSES_TIME;
-        all.retain(|_, (since, _)| !over(since));
-        // Whoever has so many addresses is not stopped by counting them.
-        if all.len() < limits::GUESSERS_MAX || all.contains_key(&place(from)) {
-            all.entry(place(from)).or_insert((now, 0)).1 += 1;
+    /// Counts a failed attempt from `address`.
+    pub(crate) fn record_failure(&self, address: IpAddr, now: Instant) {
+        let mut failures = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let expired = |since: &Instant| now.saturating_duration_since(*since) >= limits::AUTH_FAILURE_WINDOW;
+        failures.retain(|_, (since, _)| !expired(since));
+        // Bound memory use. Per-address limits would not stop an attacker with this many addresses
+        // anyway.
+        if failures.len() < limits::THROTTLED_ADDRESSES_MAX || failures.contains_key(&throttle_key(address)) {
+            failures.entry(throttle_key(address)).or_insert((now, 0)).1 += 1;
         }
     }
 }
 
-/// How many TCP connections each address has open.
+/// Limits the open TCP connections per client address.
 #[derive(Default)]
-pub(crate) struct Visitors(Mutex<BTreeMap<IpAddr, usize>>);
+pub(crate) struct ConnectionLimiter(Mutex<BTreeMap<IpAddr, usize>>);
 
-/// One of these connections; the count ends when it is dropped.
-pub(crate) struct Visit(Arc<Visitors>, IpAddr);
+/// Counts one connection against its address until dropped.
+pub(crate) struct AddressPermit(Arc<ConnectionLimiter>, IpAddr);
 
-impl Visitors {
-    /// One more from there; `None` if that has as many as one address may.
-    pub(crate) fn enter(self: &Arc<Self>, from: IpAddr) -> Option<Visit> {
-        // Not by networks: all machines of a LAN share one /64.
-        let from = from.to_canonical();
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let open = all.get(&from).copied().unwrap_or(0);
+impl ConnectionLimiter {
+    /// Returns a permit, or `None` if `address` has reached its limit.
+    pub(crate) fn acquire(self: &Arc<Self>, address: IpAddr) -> Option<AddressPermit> {
+        // Count individual addresses, because all hosts on a LAN share a /64.
+        let address = address.to_canonical();
+        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let open = counts.get(&address).copied().unwrap_or(0);
         (open < limits::CONNECTIONS_PER_ADDRESS_MAX).then(|| {
-            all.insert(from, open + 1);
-            Visit(self.clone(), from)
+            counts.insert(address, open + 1);
+            AddressPermit(self.clone(), address)
         })
     }
 }
 
-impl Drop for Visit {
+impl Drop for AddressPermit {
     fn drop(&mut self) {
-        let mut all = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
-        match all.get_mut(&self.1) {
+        let mut counts = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
+        match counts.get_mut(&self.1) {
             Some(n) if *n > 1 => *n -= 1,
-            _ => drop(all.remove(&self.1)),
+            _ => drop(counts.remove(&self.1)),
         }
     }
 }
 
-/// One person has a whole /64 of IPv6.
-fn place(from: IpAddr) -> IpAddr {
-    match from.to_canonical() {
+/// Groups IPv6 addresses by /64, since one attacker usually controls the entire prefix.
+fn throttle_key(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
         IpAddr::V6(v6) => Ipv6Addr::from_bits(v6.to_bits() >> 64 << 64).into(),
         v4 => v4,
     }
@@ -133,54 +139,57 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sessions_end_by_themselves_or_when_told() {
-        let (s, now) = (Sessions::default(), Instant::now());
-        let [a, b] = [(); 2].map(|()| s.open(now).expect("random numbers"));
+    fn sessions_end_on_idle_timeout_or_close() {
+        let (sessions, now) = (Sessions::default(), Instant::now());
+        let [a, b] = [(); 2].map(|()| sessions.open(now).expect("random numbers"));
         assert!(a != b && a.len() == 2 * ID_BYTES);
-        let nearly = now + limits::SESSION_LEASE - Duration::from_secs(1);
-        assert!(s.holds(&a, nearly), "and is used");
-        s.close("no such one");
-        let later = now + limits::SESSION_LEASE;
-        assert_eq!((s.holds(&a, later), s.holds(&b, later)), (true, false), "b was not used");
-        s.close(&a);
-        assert!(!s.holds(&a, later));
-        assert!(!s.holds("", later) && !s.holds(&"x".repeat(5000), later));
+
+        let before_expiry = now + limits::SESSION_IDLE_TIMEOUT - Duration::from_secs(1);
+        assert!(sessions.refresh(&a, before_expiry), "a should still be valid");
+        sessions.close("unknown");
+        let at_expiry = now + limits::SESSION_IDLE_TIMEOUT;
+        assert_eq!((sessions.refresh(&a, at_expiry), sessions.refresh(&b, at_expiry)), (true, false), "only the idle session should expire");
+
+        sessions.close(&a);
+        assert!(!sessions.refresh(&a, at_expiry));
+        assert!(!sessions.refresh("", at_expiry) && !sessions.refresh(&"x".repeat(5000), at_expiry));
     }
 
     #[test]
-    fn of_too_many_sessions_the_least_used_ends() {
-        let (s, now) = (Sessions::default(), Instant::now());
+    fn least_recently_used_session_is_evicted() {
+        let (sessions, now) = (Sessions::default(), Instant::now());
         let at = |i: usize| now + Duration::from_secs(i as u64);
-        let ids: Vec<_> = (0..limits::SESSIONS_MAX).map(|i| s.open(at(i)).expect("random numbers")).collect();
-        assert!(s.holds(&ids[0], at(limits::SESSIONS_MAX)));
-        let new = s.open(at(limits::SESSIONS_MAX + 1)).expect("random numbers");
+        let ids: Vec<_> = (0..limits::SESSIONS_MAX).map(|i| sessions.open(at(i)).expect("random numbers")).collect();
+        assert!(sessions.refresh(&ids[0], at(limits::SESSIONS_MAX)));
+        let new = sessions.open(at(limits::SESSIONS_MAX + 1)).expect("random numbers");
         let then = at(limits::SESSIONS_MAX + 2);
-        assert_eq!([&ids[0], &ids[1], &ids[2], &new].map(|id| s.holds(id, then)), [true, false, true, true]);
+        assert_eq!([&ids[0], &ids[1], &ids[2], &new].map(|id| sessions.refresh(id, then)), [true, false, true, true]);
     }
 
     #[test]
-    fn guesses_are_counted_by_address_and_forgiven() {
-        let (g, now) = (Guesses::default(), Instant::now());
+    fn failures_are_throttled_per_address_until_the_window_ends() {
+        let (throttle, now) = (AuthThrottle::default(), Instant::now());
         let ip = |s: &str| s.parse::<IpAddr>().expect("an address");
-        for i in 0..limits::GUESSES_MAX {
-            assert!(g.may(ip("2001:db8::1"), now).is_ok(), "{i}");
-            g.wrong(ip("2001:db8::1"), now);
+        for i in 0..limits::AUTH_FAILURES_MAX {
+            assert!(throttle.check(ip("2001:db8::1"), now).is_ok(), "{i}");
+            throttle.record_failure(ip("2001:db8::1"), now);
         }
-        assert_eq!(g.may(ip("2001:db8::2"), now), Err(limits::GUESSES_TIME), "the same network");
+
+        assert_eq!(throttle.check(ip("2001:db8::2"), now), Err(limits::AUTH_FAILURE_WINDOW), "same /64 prefix");
         for other in ["2001:db8:0:1::1", "::1", "10.0.0.1", "::ffff:10.0.0.1"] {
-            assert!(g.may(ip(other), now).is_ok(), "{other}");
+            assert!(throttle.check(ip(other), now).is_ok(), "{other}");
         }
-        assert!(g.may(ip("2001:db8::2"), now + limits::GUESSES_TIME).is_ok());
+        assert!(throttle.check(ip("2001:db8::2"), now + limits::AUTH_FAILURE_WINDOW).is_ok());
     }
 
     #[test]
-    fn guessers_are_bounded() {
-        let (g, now) = (Guesses::default(), Instant::now());
-        for i in 0..limits::GUESSERS_MAX as u32 + 10 {
-            g.wrong(std::net::Ipv4Addr::from_bits(i).into(), now);
+    fn throttle_table_is_bounded() {
+        let (throttle, now) = (AuthThrottle::default(), Instant::now());
+        for i in 0..limits::THROTTLED_ADDRESSES_MAX as u32 + 10 {
+            throttle.record_failure(std::net::Ipv4Addr::from_bits(i).into(), now);
         }
-        assert_eq!(g.0.lock().expect("not poisoned").len(), limits::GUESSERS_MAX);
-        g.wrong(std::net::Ipv4Addr::from_bits(1).into(), now + limits::GUESSES_TIME);
-        assert_eq!(g.0.lock().expect("not poisoned").len(), 1);
+        assert_eq!(throttle.0.lock().expect("not poisoned").len(), limits::THROTTLED_ADDRESSES_MAX);
+        throttle.record_failure(std::net::Ipv4Addr::from_bits(1).into(), now + limits::AUTH_FAILURE_WINDOW);
+        assert_eq!(throttle.0.lock().expect("not poisoned").len(), 1);
     }
 }

@@ -1,17 +1,18 @@
-//! How long a frame takes and how much memory is used with many nodes, made up:
-//! `cargo run --release -p peermon-tui --example frames [NODES]`.
+//! Measures frame times and memory use with a large synthetic cluster.
 //!
-//! A daemon's answer is made and read as JSON as a client does it, and made ready (sums, texts) as the thread that asks does it; then it
-//! is taken (order, history) and drawn at several sizes. Times are medians and the longest of all rounds.
+//! Usage: `cargo run --release -p peermon-tui --example frames [NODES]`
+//!
+//! Reports the median and maximum time to parse the daemon's JSON, prepare the table (on the
+//! polling thread in the real UI), apply it and draw several views.
 
 #![allow(clippy::print_stdout)]
 
-#[path = "../tests/made/mod.rs"]
-mod made;
+#[path = "../tests/fixtures/mod.rs"]
+mod fixtures;
 
 use peermon_api::NodeView;
 use peermon_model::Instant;
-use peermon_tui::{App, Input, Options, Ready};
+use peermon_tui::{App, Input, Options, PreparedTable};
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use ratatui::{Terminal, backend::TestBackend};
 use std::time::{Duration, Instant as Clock};
@@ -20,62 +21,69 @@ const ROUNDS: u64 = 60;
 
 fn main() -> Result<(), std::num::ParseIntError> {
     let nodes: usize = std::env::args().nth(1).map_or(Ok(2200), |n| n.parse())?;
-    println!("{nodes} nodes, {ROUNDS} rounds; median and longest");
-    let text = serde_json::to_string(&made::cluster(nodes, 0).nodes).expect("views are JSON");
+    println!("{nodes} nodes, {ROUNDS} rounds; median and maximum");
+
+    let text = serde_json::to_string(&fixtures::cluster(nodes, 0).nodes).expect("nodes serialise to JSON");
     let mut read = Vec::new();
     for _ in 0..10 {
-        let began = Clock::now();
-        let views: Vec<NodeView> = serde_json::from_str(&text).expect("what was just written");
-        read.push(began.elapsed());
+        let started = Clock::now();
+        let views: Vec<NodeView> = serde_json::from_str(&text).expect("JSON round-trips");
+        read.push(started.elapsed());
         assert_eq!(views.len(), nodes);
     }
-    report(&format!("reading {:.1} MB of JSON", text.len() as f64 / 1e6), &mut read);
+    report(&format!("parse {:.1} MB of JSON", text.len() as f64 / 1e6), &mut read);
     drop(text);
-    let before = resident();
+
+    let before = resident_mb();
     for (name, columns, rows, keys) in [
         ("list 80x24", 80, 24, ""),
         ("list 200x60", 200, 60, ""),
         ("list 200x60 by CPU", 200, 60, ">>>"),
         ("grouped 120x40", 120, 40, "g"),
         ("map 200x60", 200, 60, "m"),
-        ("a node 200x60", 200, 60, "\n\n"),
+        ("node 200x60", 200, 60, "\n\n"),
         ("processes 200x60", 200, 60, "\n\n\n"),
     ] {
-        let mut app = App::new(&Options::default(), (columns, rows), Instant::from_millis(0)).expect("the usual options");
-        let mut terminal = Terminal::new(TestBackend::new(columns, rows)).expect("a screen in memory");
-        let (mut make, mut take, mut draw, mut key) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let mut app = App::new(&Options::default(), (columns, rows), Instant::from_millis(0)).expect("default options are valid");
+        let mut terminal = Terminal::new(TestBackend::new(columns, rows)).expect("test backend cannot fail");
+        let (mut prepare, mut apply, mut draw, mut key) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for second in 0..ROUNDS {
-            let answer = made::cluster(nodes, second);
+            let cluster = fixtures::cluster(nodes, second);
             let now = Instant::from_millis(second * 1000);
-            let began = Clock::now();
-            let ready = Box::new(Ready::from(answer));
-            make.push(began.elapsed());
-            let began = Clock::now();
-            app.handle(Input::Answer(ready), now);
+            let started = Clock::now();
+            let prepared = Box::new(PreparedTable::from(cluster));
+            prepare.push(started.elapsed());
+
+            let started = Clock::now();
+            app.handle(Input::Table(prepared), now);
             if second > 0 {
-                app.handle(Input::Own(Box::new(made::own(48, second))), now);
+                app.handle(Input::Local(Box::new(fixtures::local_stats(48, second))), now);
             }
-            take.push(began.elapsed());
+            apply.push(started.elapsed());
+
             for key in keys.chars().filter(|_| second == 0) {
                 let code = if key == '\n' { KeyCode::Enter } else { KeyCode::Char(key) };
                 app.handle(Input::Key(KeyEvent::new(code, KeyModifiers::NONE)), now);
             }
-            // as the thread that asks does
-            drop(app.spent());
-            let began = Clock::now();
+            // Not timed, because the real UI drops tables on the polling thread.
+            drop(app.take_retired());
+
+            let started = Clock::now();
             frame(&mut terminal, &app);
-            draw.push(began.elapsed());
-            let began = Clock::now();
+            draw.push(started.elapsed());
+
+            let started = Clock::now();
             app.handle(Input::Key(KeyEvent::new(KeyCode::PageDown, KeyModifiers::NONE)), now);
             frame(&mut terminal, &app);
-            key.push(began.elapsed());
+            key.push(started.elapsed());
         }
-        report(&format!("{name}: a table made ready, elsewhere"), &mut make);
-        report(&format!("{name}: a table taken"), &mut take);
-        report(&format!("{name}: a frame"), &mut draw);
-        report(&format!("{name}: a key and its frame"), &mut key);
+
+        report(&format!("{name}: prepare table"), &mut prepare);
+        report(&format!("{name}: apply table"), &mut apply);
+        report(&format!("{name}: draw frame"), &mut draw);
+        report(&format!("{name}: key and frame"), &mut key);
     }
-    println!("resident {:.1} MB, before the first table {:.1} MB", resident(), before);
+    println!("resident {:.1} MB, before the first table {:.1} MB", resident_mb(), before);
     Ok(())
 }
 
@@ -83,17 +91,17 @@ fn frame(terminal: &mut Terminal<TestBackend>, app: &App) {
     let draw = |frame: &mut ratatui::Frame<'_>| {
         app.draw(frame.buffer_mut());
     };
-    terminal.draw(draw).expect("a screen in memory");
+    terminal.draw(draw).expect("test backend cannot fail");
 }
 
-fn report(what: &str, times: &mut [Duration]) {
+fn report(label: &str, times: &mut [Duration]) {
     times.sort();
     let ms = |t: Duration| t.as_secs_f64() * 1e3;
-    println!("{what:<40} {:>8.2} ms {:>8.2} ms", ms(times[times.len() / 2]), ms(times[times.len() - 1]));
+    println!("{label:<40} {:>8.2} ms {:>8.2} ms", ms(times[times.len() / 2]), ms(times[times.len() - 1]));
 }
 
-/// Resident memory of this process in MB.
-fn resident() -> f64 {
+/// Returns the resident memory of this process in MB.
+fn resident_mb() -> f64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|l| l.strip_prefix("VmRSS:"));
     line.and_then(|l| l.split_whitespace().next()?.parse::<f64>().ok()).unwrap_or(f64::NAN) / 1e3

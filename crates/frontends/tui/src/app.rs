@@ -1,56 +1,57 @@
-//! The state of the screen: tables, keys and time in, orders and drawings out. It touches nothing.
+//! The UI state machine. It performs no I/O.
 
-use crate::column::{self, COLUMNS, NAME, Which};
+use crate::column::{self, COLUMNS, NAME, ColumnIndex};
 use crate::filter::Filter;
-use crate::history::{History, Remembered};
+use crate::history::{History, Backfill};
 use crate::menu::Menu;
-use crate::processes::{Details, Own, OwnAnswer};
+use crate::processes::{ProcessDetails, LocalState, LocalStats};
 use crate::prompt::Prompt;
-use crate::table::{Id, Ready, Table, Totals, natural};
-use crate::theme::{Depth, Palette, Theme};
+use crate::table::{Id, PreparedTable, Table, Totals, natural_cmp};
+use crate::theme::{ColourDepth, Palette, Theme};
 use peermon_expr::Error;
 use peermon_model::Instant;
 use ratatui::crossterm::event::{KeyEvent, MouseEvent};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-/// Seconds between two questions that + and - go through. Below half a second nothing new is known, above a minute it is no
-/// longer a view of now.
-pub const REFRESHES: [f64; 8] = [0.5, 1.0, 2.0, 5.0, 10.0, 20.0, 30.0, 60.0];
-/// A daemon that has not answered for so long is said not to answer: it does in milliseconds when it is well.
-const SLOW: Duration = Duration::from_secs(3);
-/// Columns a name gets at most.
-const NAME_MAX: usize = 32;
+/// The refresh intervals that `+` and `-` step through, in seconds. Polling faster than the
+/// shortest would return no new values.
+pub const REFRESH_INTERVALS: [f64; 8] = [0.5, 1.0, 2.0, 5.0, 10.0, 20.0, 30.0, 60.0];
+/// Time after which a pending request is reported as unanswered. A healthy daemon responds within
+/// milliseconds.
+const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(3);
+/// Maximum width of the name column.
+const NAME_WIDTH_MAX: usize = 32;
 
-/// How it begins.
+/// Initial settings of the UI.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Which daemon is asked, in words.
-    pub asked: String,
-    /// Colours.
+    /// Description of the daemon's endpoint, for status messages.
+    pub endpoint: String,
+    /// Colour theme.
     pub theme: Theme,
-    /// How many colours the terminal has.
-    pub depth: Depth,
-    /// Seconds between two questions, the next of [`REFRESHES`].
+    /// Colour depth of the terminal.
+    pub depth: ColourDepth,
+    /// Refresh interval in seconds, rounded up to one of [`REFRESH_INTERVALS`].
     pub refresh: f64,
-    /// The column to sort by; a leading `-` turns it round.
+    /// The column to sort by. A leading `-` reverses the order.
     pub sort: Option<String>,
-    /// Which nodes to show; see [`App::filter`].
+    /// Node filter; see [`App::set_filter`].
     pub filter: Option<String>,
-    /// What to group by: `zone` or the key of a label.
+    /// Grouping key: `zone` or the name of a label.
     pub group: Option<String>,
-    /// Begin with the heat map, coloured by this column.
+    /// If set, the UI opens on the heat map, coloured by this column.
     pub map: Option<String>,
-    /// Columns to show instead of the usual ones.
+    /// Columns to show. Empty selects the defaults.
     pub columns: Vec<String>,
 }
 
 impl Default for Options {
     fn default() -> Self {
         Options {
-            asked: String::new(),
+            endpoint: String::new(),
             theme: Theme::Dark,
-            depth: Depth::Mono,
+            depth: ColourDepth::Mono,
             refresh: 1.0,
             sort: None,
             filter: None,
@@ -61,53 +62,54 @@ impl Default for Options {
     }
 }
 
-/// What happens.
+/// An event for [`App::handle`].
 #[derive(Debug)]
 pub enum Input {
-    /// A key.
+    /// A key press.
     Key(KeyEvent),
-    /// The mouse.
+    /// A mouse event.
     Mouse(MouseEvent),
-    /// The terminal has so many columns and rows.
+    /// The terminal was resized to (columns, rows).
     Resize(u16, u16),
-    /// The daemon is being asked.
-    Asked,
-    /// The daemon answered.
-    Answer(Box<Ready>),
-    /// What the daemon remembers.
-    Past(Box<Remembered>),
-    /// What the node that answers tells of itself.
-    Own(Box<OwnAnswer>),
-    /// What this machine tells of a process.
-    Process(u32, Box<Details>),
-    /// The daemon could not be asked; it will be again after so long.
+    /// A request was sent to the daemon.
+    RequestSent,
+    /// The daemon returned the cluster table.
+    Table(Box<PreparedTable>),
+    /// The daemon returned history for the sparklines.
+    Backfill(Box<Backfill>),
+    /// The daemon returned details of its own node.
+    Local(Box<LocalStats>),
+    /// Result of [`Effect::InspectProcess`] for a PID.
+    Process(u32, Box<ProcessDetails>),
+    /// A request failed. Holds the error message and the delay until the retry.
     Failed(String, Duration),
     /// Time has passed.
     Tick,
 }
 
-/// What the shell has to do.
+/// A side effect that the caller of [`App::poll_effect`] must perform.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub enum Order {
-    /// End.
+pub enum Effect {
+    /// Exit.
     Quit,
-    /// Go to the background.
+    /// Suspend the process (Ctrl-Z).
     Suspend,
-    /// Draw everything afresh: something else wrote to the terminal.
+    /// Clear the terminal and redraw everything.
     Redraw,
-    /// Ask so often.
-    Every(Duration),
-    /// Ask no more, or again.
+    /// Change the polling interval.
+    SetInterval(Duration),
+    /// Pause or resume polling.
     Pause(bool),
-    /// Ask also for what the node that answers tells of itself, or no more.
-    Own(bool),
-    /// Look at a process of this machine; if the daemon says for how many seconds it has been there, only if it has.
-    Look(u32, Option<u64>),
+    /// Start or stop polling for [`LocalStats`].
+    PollLocal(bool),
+    /// Read the details of a local process, given its PID and its age in seconds. The age, if
+    /// known, guards against PID reuse.
+    InspectProcess(u32, Option<u64>),
 }
 
-/// What nodes are put together by.
+/// The key that nodes are grouped by.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Group {
+pub(crate) enum GroupBy {
     None,
     Zone,
     Label(String),
@@ -116,9 +118,9 @@ pub(crate) enum Group {
 /// A line of the list.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Line {
-    /// A group's title, by its place.
+    /// A group heading, as an index into `App::groups`.
     Group(usize),
-    /// A node, by its place in the table.
+    /// A node, as an index into `Table::nodes`.
     Node(usize),
 }
 
@@ -126,12 +128,12 @@ pub(crate) enum Line {
 pub(crate) struct GroupLine {
     pub(crate) name: String,
     pub(crate) totals: Totals,
-    pub(crate) folded: bool,
+    pub(crate) collapsed: bool,
 }
 
-/// What the cursor is on.
+/// The item under the cursor. Unlike a line number, it survives re-sorting.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Spot {
+pub(crate) enum Selection {
     Group(String),
     Node(Id),
 }
@@ -140,16 +142,16 @@ pub(crate) enum Spot {
 pub(crate) enum Page {
     List,
     Map,
-    /// One node, scrolled so far.
+    /// Details of a node, with the scroll offset.
     Node(Id, usize),
-    /// Its processes.
+    /// The process list of a node.
     Processes(Id),
-    /// One of them, scrolled so far.
+    /// Details of the selected process, with the scroll offset.
     Process(Id, usize),
 }
 
 impl Page {
-    /// The node of which it is.
+    /// Returns the node that the page shows, if any.
     pub(crate) fn node(self) -> Option<Id> {
         match self {
             Page::Node(id, _) | Page::Processes(id) | Page::Process(id, _) => Some(id),
@@ -163,111 +165,117 @@ pub(crate) enum Overlay {
     None,
     Menu(Menu),
     Prompt(Prompt),
-    /// Help, scrolled so far.
+    /// The key reference, with the scroll offset.
     Help(usize),
 }
 
-/// How it stands with the daemon.
+/// State of the connection to the daemon.
 #[derive(Clone, PartialEq, Debug)]
-pub(crate) struct Link {
-    /// When the first question was asked, or the last answer came.
-    pub(crate) heard: Instant,
-    /// A question that waits for its answer.
-    pub(crate) waiting: Option<Instant>,
-    /// Why the last one failed, and when the next is asked.
+pub(crate) struct Connection {
+    /// Time of the last response, or of startup if there was none.
+    pub(crate) last_response: Instant,
+    /// Start time of the request in flight.
+    pub(crate) pending_since: Option<Instant>,
+    /// Error message of the last request and the time of the retry.
     pub(crate) failed: Option<(String, Instant)>,
 }
 
-/// The whole screen.
+/// The complete state of the UI.
 #[derive(Debug)]
 pub struct App {
-    pub(crate) asked: String,
+    pub(crate) endpoint: String,
     pub(crate) palette: Palette,
     pub(crate) now: Instant,
     pub(crate) size: (u16, u16),
-    pub(crate) link: Link,
+    pub(crate) connection: Connection,
     pub(crate) table: Option<Table>,
     pub(crate) history: History,
-    /// Whether each of [`COLUMNS`] is wanted, and whether it says anything.
-    pub(crate) wanted: Vec<bool>,
-    pub(crate) useful: Vec<bool>,
-    /// Columns of the longest name so far, so that nothing jumps when it goes.
+    /// Whether each of [`COLUMNS`] is enabled.
+    pub(crate) enabled: Vec<bool>,
+    /// Whether any node has a value for each of [`COLUMNS`].
+    pub(crate) has_data: Vec<bool>,
+    /// Width of the longest name seen. It never shrinks, which keeps the layout stable.
     pub(crate) name_width: usize,
-    pub(crate) sort: Which,
+    pub(crate) sort: ColumnIndex,
     pub(crate) reversed: bool,
-    pub(crate) group: Group,
-    pub(crate) folded: BTreeSet<String>,
+    pub(crate) group: GroupBy,
+    pub(crate) collapsed: BTreeSet<String>,
     pub(crate) filter: Option<Filter>,
-    /// What colours the map.
-    pub(crate) colour: Which,
+    /// The column that colours the heat map.
+    pub(crate) colour: ColumnIndex,
     pub(crate) lines: Vec<Line>,
     pub(crate) groups: Vec<GroupLine>,
-    pub(crate) cursor: Option<Spot>,
-    /// The first line that is seen.
+    pub(crate) cursor: Option<Selection>,
+    /// Index of the first visible line.
     pub(crate) top: usize,
     pub(crate) page: Page,
-    /// Where Esc leads from a node.
-    pub(crate) back: Page,
+    /// The page that Esc returns to from a node page.
+    pub(crate) return_page: Page,
     pub(crate) overlay: Overlay,
-    /// What the node that answers tells of itself.
-    pub(crate) own: Own,
+    /// Processes, health and devices of the daemon's own node.
+    pub(crate) local: LocalState,
     pub(crate) refresh: usize,
     pub(crate) paused: bool,
-    /// The line of the last click, for double clicks.
-    pub(crate) clicked: Option<(Spot, Instant)>,
-    /// Nobody can press keys: no line that tells them.
-    pub(crate) keyless: bool,
-    orders: VecDeque<Order>,
-    spent: Option<Spent>,
+    /// Target and time of the last click, to detect double clicks.
+    pub(crate) last_click: Option<(Selection, Instant)>,
+    /// Set for one-shot output, which has no footer with key hints.
+    pub(crate) non_interactive: bool,
+    effects: VecDeque<Effect>,
+    retired: Option<RetiredTable>,
 }
 
-/// A table that is no longer shown.
+/// A table that has been replaced; see [`App::take_retired`].
 #[derive(Debug)]
-pub struct Spent(#[expect(dead_code, reason = "it is only dropped")] Table);
+pub struct RetiredTable(#[expect(dead_code, reason = "held only to be dropped")] Table);
 
 impl App {
-    /// A screen of this size that waits for its first table.
+    /// Creates the UI for a terminal of `size` (columns, rows).
     ///
     /// # Errors
-    /// A sentence on the option that means nothing.
+    ///
+    /// Returns a message if `options` names an unknown column, or a heat map column that has no
+    /// scale.
     pub fn new(options: &Options, size: (u16, u16), now: Instant) -> Result<App, String> {
         let column = |name: &str| {
-            let all = || COLUMNS.iter().map(|c| c.name).collect::<Vec<_>>().join(", ");
-            column::find(name).ok_or_else(|| format!("no column is named {name:?}; there are {}", all()))
+            let names = || COLUMNS.iter().map(|c| c.name).collect::<Vec<_>>().join(", ");
+            column::find(name).ok_or_else(|| format!("unknown column {name:?}; valid columns: {}", names()))
         };
         let (sort, reversed) = match options.sort.as_deref() {
             None => (NAME, false),
             Some(s) => (column(s.strip_prefix('-').unwrap_or(s))?, s.starts_with('-')),
         };
-        let mut wanted: Vec<bool> = COLUMNS.iter().map(|c| c.usual && options.columns.is_empty()).collect();
-        wanted[NAME] = true;
+
+        let mut enabled: Vec<bool> = COLUMNS.iter().map(|c| c.default && options.columns.is_empty()).collect();
+        enabled[NAME] = true;
         for name in &options.columns {
-            wanted[column(name)?] = true;
+            enabled[column(name)?] = true;
         }
+
         let map = options.map.as_deref().map(|name| match column(name)? {
-            which if has_level(which) => Ok(which),
-            _ => Err(format!("the column {name:?} has no scale to colour by; take cpu, mem or net")),
+            index if has_level(index) => Ok(index),
+            _ => Err(format!("column {name:?} cannot colour the heat map; try cpu, mem or net")),
         });
         let map = map.transpose()?;
+
         Ok(App {
-            asked: options.asked.clone(),
+            endpoint: options.endpoint.clone(),
             palette: Palette { theme: options.theme, depth: options.depth },
             now,
             size,
-            link: Link { heard: now, waiting: None, failed: None },
+            connection: Connection { last_response: now, pending_since: None, failed: None },
             table: None,
             history: History::default(),
-            wanted,
-            useful: COLUMNS.iter().map(|c| c.usual).collect(),
+            enabled,
+            has_data: COLUMNS.iter().map(|c| c.default).collect(),
             name_width: 0,
             sort,
             reversed,
             group: match options.group.as_deref() {
-                None => Group::None,
-                Some("zone") => Group::Zone,
-                Some(key) => Group::Label(key.strip_prefix("label.").unwrap_or(key).to_string()),
+                None => GroupBy::None,
+                Some("zone") => GroupBy::Zone,
+                Some(key) => GroupBy::Label(key.strip_prefix("label.").unwrap_or(key).to_string()),
             },
-            folded: BTreeSet::new(),
+            collapsed: BTreeSet::new(),
             filter: None,
             colour: map.or_else(|| column::find("cpu")).unwrap_or(NAME),
             lines: Vec::new(),
@@ -275,204 +283,219 @@ impl App {
             cursor: None,
             top: 0,
             page: if map.is_some() { Page::Map } else { Page::List },
-            back: Page::List,
+            return_page: Page::List,
             overlay: Overlay::None,
-            own: Own::new(),
-            refresh: REFRESHES.iter().position(|r| *r >= options.refresh).unwrap_or(REFRESHES.len() - 1),
+            local: LocalState::new(),
+            refresh: REFRESH_INTERVALS.iter().position(|r| *r >= options.refresh).unwrap_or(REFRESH_INTERVALS.len() - 1),
             paused: false,
-            clicked: None,
-            keyless: false,
-            orders: VecDeque::new(),
-            spent: None,
+            last_click: None,
+            non_interactive: false,
+            effects: VecDeque::new(),
+            retired: None,
         })
     }
 
-    /// Takes what happened at `now`. True if the screen looks different now.
+    /// Processes an input and returns whether the screen must be redrawn.
     pub fn handle(&mut self, input: Input, now: Instant) -> bool {
-        let before = self.now;
-        self.now = now.max(before);
+        let previous = self.now;
+        self.now = now.max(previous);
+
         match input {
             Input::Key(key) => return self.handle_key(key),
             Input::Mouse(mouse) => return self.handle_mouse(mouse),
             Input::Resize(columns, rows) => {
                 self.size = (columns, rows);
-                self.show_cursor();
-                self.show_process();
+                self.scroll_to_cursor();
+                self.scroll_to_process();
             }
-            Input::Asked => {
-                self.link.waiting = Some(self.now);
+            Input::RequestSent => {
+                self.connection.pending_since = Some(self.now);
                 return false;
             }
-            Input::Answer(answer) => self.take(*answer),
-            Input::Past(past) => self.history.fill(&past),
-            Input::Own(told) => self.take_own(*told),
-            Input::Process(pid, details) => self.own.take_details(pid, *details),
-            Input::Failed(why, retry) => {
-                self.link.waiting = None;
-                self.link.failed = Some((why, self.now + retry));
+            Input::Table(prepared) => self.update_table(*prepared),
+            Input::Backfill(backfill) => self.history.backfill(&backfill),
+            Input::Local(stats) => self.update_local(*stats),
+            Input::Process(pid, details) => self.local.set_details(pid, *details),
+            Input::Failed(error, retry) => {
+                self.connection.pending_since = None;
+                self.connection.failed = Some((error, self.now + retry));
             }
-            // Ages and waiting times are told in seconds.
-            Input::Tick => return self.now.as_nanos() / 1_000_000_000 != before.as_nanos() / 1_000_000_000,
+            // Redraw once a second to update the displayed ages.
+            Input::Tick => return self.now.as_nanos() / 1_000_000_000 != previous.as_nanos() / 1_000_000_000,
         }
         true
     }
 
-    /// What the shell has to do next, until there is nothing.
-    pub fn poll(&mut self) -> Option<Order> {
-        self.orders.pop_front()
+    /// Returns the next pending effect.
+    pub fn poll_effect(&mut self) -> Option<Effect> {
+        self.effects.pop_front()
     }
 
-    pub(crate) fn order(&mut self, order: Order) {
-        self.orders.push_back(order);
+    pub(crate) fn emit(&mut self, effect: Effect) {
+        self.effects.push_back(effect);
     }
 
-    /// Opens a page.
-    pub(crate) fn go(&mut self, page: Page) {
-        let own = page.node().is_some();
-        if own != self.page.node().is_some() {
-            self.order(Order::Own(own));
+    /// Switches to `page`. Local details are polled only while a node page is open.
+    pub(crate) fn open_page(&mut self, page: Page) {
+        let on_node_page = page.node().is_some();
+        if on_node_page != self.page.node().is_some() {
+            self.emit(Effect::PollLocal(on_node_page));
             if self.paused {
-                // what was told before says nothing of the moment that is held
-                self.own.told = None;
+                // Cached details may be much older than the paused table.
+                self.local.stats = None;
             }
         }
         self.page = page;
     }
 
-    /// Shows only the nodes for which an expression holds, or whose names have this in them; all for an empty text.
+    /// Filters nodes by an expression or a substring of their name. An empty string clears the
+    /// filter.
     ///
     /// # Errors
-    /// The expression's own error; the filter stays as it was.
-    pub fn filter(&mut self, text: &str) -> Result<(), Error> {
-        self.filter = Filter::read(text, self.table.as_ref())?;
-        self.arrange();
+    ///
+    /// Returns an error and keeps the current filter if the expression is invalid.
+    pub fn set_filter(&mut self, text: &str) -> Result<(), Error> {
+        self.filter = Filter::parse(text, self.table.as_ref())?;
+        self.rebuild_lines();
         Ok(())
     }
 
-    /// Seconds between two questions.
-    pub fn every(&self) -> Duration {
-        Duration::from_secs_f64(REFRESHES[self.refresh])
+    /// Returns the current polling interval.
+    pub fn refresh_interval(&self) -> Duration {
+        Duration::from_secs_f64(REFRESH_INTERVALS[self.refresh])
     }
 
-    /// The table before this one, once. With thousands of nodes even forgetting it takes a while: on another thread, if there is one.
-    pub fn spent(&mut self) -> Option<Spent> {
-        self.spent.take()
+    /// Takes the table that the last update replaced.
+    ///
+    /// Dropping a table of thousands of nodes is slow, so callers should do it off the UI thread.
+    pub fn take_retired(&mut self) -> Option<RetiredTable> {
+        self.retired.take()
     }
 
-    fn take(&mut self, answer: Ready) {
-        self.link = Link { heard: self.now, waiting: None, failed: None };
-        // An answer that was under way when the screen was told to hold still; the first one is shown in any case.
+    fn update_table(&mut self, prepared: PreparedTable) {
+        self.connection = Connection { last_response: self.now, pending_since: None, failed: None };
+        // Discard a response that was in flight when the user paused, unless it is the first.
         if self.paused && self.table.is_some() {
-            self.spent = Some(Spent(answer.table));
+            self.retired = Some(RetiredTable(prepared.table));
             return;
         }
-        let Ready { mut table, useful, name_width } = answer;
-        table.at = self.now;
-        self.history.take(&table.nodes, self.now);
-        self.useful = useful;
-        self.name_width = self.name_width.max(name_width.min(NAME_MAX));
-        self.spent = self.table.replace(table).map(Spent);
-        self.arrange();
+
+        let PreparedTable { mut table, has_data, name_width } = prepared;
+        table.received_at = self.now;
+        self.history.record(&table.nodes, self.now);
+        self.has_data = has_data;
+        self.name_width = self.name_width.max(name_width.min(NAME_WIDTH_MAX));
+        self.retired = self.table.replace(table).map(RetiredTable);
+        self.rebuild_lines();
     }
 
-    /// Puts the lines in order, after a new table or another wish.
-    pub(crate) fn arrange(&mut self) {
+    /// Filters, sorts and groups the nodes into `self.lines`.
+    pub(crate) fn rebuild_lines(&mut self) {
         let Some(table) = &self.table else { return };
-        let waited = self.waited();
-        let passes = |i: &usize| self.filter.as_ref().is_none_or(|f| f.passes(&table.nodes[*i], waited));
-        let mut order: Vec<usize> = (0..table.nodes.len()).filter(passes).collect();
+        let table_age = self.table_age();
+        let is_match = |i: &usize| self.filter.as_ref().is_none_or(|f| f.matches(&table.nodes[*i], table_age));
+        let mut order: Vec<usize> = (0..table.nodes.len()).filter(is_match).collect();
         column::sort(&mut order, &table.nodes, self.sort, self.reversed);
+
         self.groups.clear();
-        if self.group == Group::None {
+        if self.group == GroupBy::None {
             self.lines = order.into_iter().map(Line::Node).collect();
         } else {
             let mut members: BTreeMap<String, Vec<usize>> = BTreeMap::new();
             for i in order {
-                members.entry(self.group_of(i)).or_default().push(i);
+                members.entry(self.group_name(i)).or_default().push(i);
             }
+
             let mut members: Vec<_> = members.into_iter().collect();
-            // Those that have no such label come last.
-            members.sort_by(|(a, _), (b, _)| a.is_empty().cmp(&b.is_empty()).then_with(|| natural(a, b)));
+            // Nodes without the label come last.
+            members.sort_by(|(a, _), (b, _)| a.is_empty().cmp(&b.is_empty()).then_with(|| natural_cmp(a, b)));
+
             let mut lines = Vec::new();
             for (name, nodes) in members {
-                let totals = Totals::of(nodes.iter().map(|i| &table.nodes[*i]));
-                let folded = self.folded.contains(&name);
+                let totals = Totals::from_nodes(nodes.iter().map(|i| &table.nodes[*i]));
+                let collapsed = self.collapsed.contains(&name);
                 lines.push(Line::Group(self.groups.len()));
-                self.groups.push(GroupLine { name, totals, folded });
-                if !folded {
+                self.groups.push(GroupLine { name, totals, collapsed });
+                if !collapsed {
                     lines.extend(nodes.into_iter().map(Line::Node));
                 }
             }
             self.lines = lines;
         }
-        self.show_cursor();
+
+        self.scroll_to_cursor();
     }
 
-    fn group_of(&self, node: usize) -> String {
+    fn group_name(&self, node: usize) -> String {
         let Some(node) = self.table.as_ref().and_then(|t| t.nodes.get(node)) else { return String::new() };
         match &self.group {
-            Group::None => String::new(),
-            Group::Zone => node.view.zone.clone(),
-            Group::Label(key) => node.label(key).map(Into::into).unwrap_or_default(),
+            GroupBy::None => String::new(),
+            GroupBy::Zone => node.view.zone.clone(),
+            GroupBy::Label(key) => node.label(key).map(Into::into).unwrap_or_default(),
         }
     }
 
-    /// What comes after the present way of grouping: zones, each label's key, none.
-    pub(crate) fn next_group(&mut self) {
+    /// Switches to the next grouping: by zone, by each label in turn, then none.
+    pub(crate) fn cycle_grouping(&mut self) {
         let labels: Vec<&String> = self.table.iter().flat_map(|t| &t.labels).collect();
         let after = |key: Option<&String>| match key {
             None => labels.first().map(|l| (*l).clone()),
             Some(key) => labels.iter().find(|l| **l > key).map(|l| (*l).clone()),
         };
+
         self.group = match &self.group {
-            Group::None => Group::Zone,
-            Group::Zone => after(None).map_or(Group::None, Group::Label),
-            Group::Label(key) => after(Some(key)).map_or(Group::None, Group::Label),
+            GroupBy::None => GroupBy::Zone,
+            GroupBy::Zone => after(None).map_or(GroupBy::None, GroupBy::Label),
+            GroupBy::Label(key) => after(Some(key)).map_or(GroupBy::None, GroupBy::Label),
         };
-        self.folded.clear();
-        self.arrange();
+        self.collapsed.clear();
+        self.rebuild_lines();
     }
 
-    /// Seconds since the table was told.
-    pub(crate) fn waited(&self) -> f64 {
-        self.table.as_ref().map_or(0.0, |t| (self.now - t.at).as_secs_f64())
+    /// Returns the seconds since the table was received.
+    pub(crate) fn table_age(&self) -> f64 {
+        self.table.as_ref().map_or(0.0, |t| (self.now - t.received_at).as_secs_f64())
     }
 
-    /// How long the daemon has not answered, and what is known about it; `None` if all is well.
-    pub(crate) fn silence(&self) -> Option<(f64, Option<(&str, f64)>)> {
-        // Who holds still asks nothing, and is told that.
+    /// Returns how many seconds the daemon has been unavailable, or `None` if it is responding.
+    ///
+    /// If a request failed, the second element holds the error and the seconds until the retry.
+    pub(crate) fn outage(&self) -> Option<(f64, Option<(&str, f64)>)> {
+        // No requests are sent while paused.
         if self.paused && self.table.is_some() {
             return None;
         }
-        let since = (self.now - self.link.heard).as_secs_f64();
-        match (&self.link.failed, self.link.waiting) {
-            (Some((why, next)), _) => Some((since, Some((why, next.since(self.now).as_secs_f64())))),
-            (None, Some(asked)) if self.now - asked >= SLOW => Some(((self.now - asked).as_secs_f64(), None)),
+
+        let since = (self.now - self.connection.last_response).as_secs_f64();
+        match (&self.connection.failed, self.connection.pending_since) {
+            (Some((error, next)), _) => Some((since, Some((error, next.since(self.now).as_secs_f64())))),
+            (None, Some(sent_at)) if self.now - sent_at >= UNRESPONSIVE_AFTER => Some(((self.now - sent_at).as_secs_f64(), None)),
             _ => None,
         }
     }
 
-    pub(crate) fn spot(&self, line: usize) -> Option<Spot> {
+    pub(crate) fn selection_at(&self, line: usize) -> Option<Selection> {
         Some(match *self.lines.get(line)? {
-            Line::Group(g) => Spot::Group(self.groups.get(g)?.name.clone()),
-            Line::Node(i) => Spot::Node(self.table.as_ref()?.nodes.get(i)?.id),
+            Line::Group(g) => Selection::Group(self.groups.get(g)?.name.clone()),
+            Line::Node(i) => Selection::Node(self.table.as_ref()?.nodes.get(i)?.id),
         })
     }
 
-    /// The line that the cursor is on.
+    /// Returns the index of the selected line.
     pub(crate) fn cursor_line(&self) -> Option<usize> {
         let table = self.table.as_ref()?;
         match self.cursor.as_ref()? {
-            Spot::Node(id) => self.lines.iter().position(|l| matches!(l, Line::Node(i) if table.nodes[*i].id == *id)),
-            Spot::Group(name) => self.lines.iter().position(|l| matches!(l, Line::Group(g) if self.groups[*g].name == *name)),
+            Selection::Node(id) => self.lines.iter().position(|l| matches!(l, Line::Node(i) if table.nodes[*i].id == *id)),
+            Selection::Group(name) => self.lines.iter().position(|l| matches!(l, Line::Group(g) if self.groups[*g].name == *name)),
         }
     }
 
-    /// Scrolls so that the cursor is seen, and no further than needed.
-    pub(crate) fn show_cursor(&mut self) {
+    /// Scrolls just far enough to make the cursor visible.
+    pub(crate) fn scroll_to_cursor(&mut self) {
         if self.page == Page::Map {
-            return self.show_cursor_on_map();
+            return self.scroll_map_to_cursor();
         }
+
         let rows = crate::draw::areas(self).body.height as usize;
         if let Some(line) = self.cursor_line() {
             if line < self.top {
@@ -485,8 +508,8 @@ impl App {
     }
 }
 
-/// Whether a column can colour the map.
-pub(crate) fn has_level(which: Which) -> bool {
-    let c = &COLUMNS[which];
-    c.trace.is_some() || matches!(c.shows, column::Shows::Level(..))
+/// Returns whether a column has a scale and can therefore colour the heat map.
+pub(crate) fn has_level(index: ColumnIndex) -> bool {
+    let c = &COLUMNS[index];
+    c.trace.is_some() || matches!(c.content, column::Content::Level(..))
 }

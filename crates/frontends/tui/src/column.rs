@@ -1,66 +1,67 @@
-//! The columns of the list, in the order they stand, and what each shows.
+//! Column definitions and sort order of the node list.
 
 use crate::history::Trace;
-use crate::table::{Node, natural};
+use crate::table::{Node, natural_cmp};
 use crate::units;
 use peermon_api::State;
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
-/// A column: one entry in [`COLUMNS`].
+/// A column of the node list.
 pub(crate) struct Column {
-    /// What it is called on the command line.
+    /// Name on the command line.
     pub(crate) name: &'static str,
     pub(crate) title: &'static str,
-    /// One sentence, for the menu of columns.
+    /// Description in the column menu.
     pub(crate) help: &'static str,
-    /// Cells its text takes; of the name the least.
+    /// Width in cells. For the name column this is the minimum.
     pub(crate) width: u16,
-    /// On a narrow terminal the columns with the lowest are left out.
+    /// Narrow terminals drop the columns with the lowest priority first.
     pub(crate) priority: u8,
-    /// Shown unless the user says otherwise.
-    pub(crate) usual: bool,
-    /// A sparkline beside it where there is room.
+    /// Whether the column is enabled by default.
+    pub(crate) default: bool,
+    /// The sparkline to draw beside the value if it fits.
     pub(crate) trace: Option<Trace>,
-    pub(crate) shows: Shows,
+    pub(crate) content: Content,
 }
 
-pub(crate) enum Shows {
+/// Functions that extract and format a column's value.
+pub(crate) enum Content {
     Text(for<'a> fn(&'a Node) -> Cow<'a, str>),
     Number(fn(&Node) -> Option<f64>, fn(f64) -> String),
-    /// As a number, and how much it is of the most there can be.
+    /// A number, plus a level from 0 to 1 that determines its colour.
     Level(fn(&Node) -> Option<f64>, fn(f64) -> String, fn(&Node) -> Option<f64>),
-    /// Seconds that go on while nothing new comes.
+    /// An age in seconds, which keeps advancing between updates.
     Clock(fn(&Node) -> Option<f64>),
 }
-use Shows::{Clock, Level, Number, Text};
+use Content::{Clock, Level, Number, Text};
 
-/// A column's place in [`COLUMNS`].
-pub(crate) type Which = usize;
+/// An index into [`COLUMNS`].
+pub(crate) type ColumnIndex = usize;
 
-pub(crate) const NAME: Which = 0;
+pub(crate) const NAME: ColumnIndex = 0;
 
 macro_rules! column {
-    ($name:literal, $title:literal, $width:literal, $priority:literal, $usual:literal, $trace:expr, $shows:expr, $help:literal) => {
+    ($name:literal, $title:literal, $width:literal, $priority:literal, $default:literal, $trace:expr, $content:expr, $help:literal) => {
         Column {
             name: $name,
             title: $title,
             help: $help,
             width: $width,
             priority: $priority,
-            usual: $usual,
+            default: $default,
             trace: $trace,
-            shows: $shows,
+            content: $content,
         }
     };
 }
 
-/// All columns.
+/// All columns, in display order.
 pub(crate) static COLUMNS: &[Column] = &[
-    column!("name", "NAME", 8, 255, true, None, Text(|n| Cow::Borrowed(&n.view.name)), "The node's name"),
-    column!("state", "STATE", 7, 190, true, None, Text(|n| Cow::Borrowed(n.view.state.name())), "How the others see it"),
-    column!("age", "AGE", 5, 235, true, None, Clock(|n| n.view.age_seconds), "How old its values are"),
-    column!("zone", "ZONE", 8, 120, false, None, Text(|n| Cow::Borrowed(&n.view.zone)), "The zone it is in"),
+    column!("name", "NAME", 8, 255, true, None, Text(|n| Cow::Borrowed(&n.view.name)), "Node name"),
+    column!("state", "STATE", 7, 190, true, None, Text(|n| Cow::Borrowed(n.view.state.name())), "Membership state"),
+    column!("age", "AGE", 5, 235, true, None, Clock(|n| n.view.age_seconds), "Time since the last update"),
+    column!("zone", "ZONE", 8, 120, false, None, Text(|n| Cow::Borrowed(&n.view.zone)), "Zone name"),
     column!(
         "cpu",
         "CPU",
@@ -69,7 +70,7 @@ pub(crate) static COLUMNS: &[Column] = &[
         true,
         Some(Trace::Cpu),
         Level(|n| n.vital("cpu.busy"), units::short_percent, |n| n.vital("cpu.busy")),
-        "Processor time that is not idle"
+        "CPU utilisation"
     ),
     column!(
         "mem",
@@ -78,7 +79,7 @@ pub(crate) static COLUMNS: &[Column] = &[
         245,
         true,
         Some(Trace::Memory),
-        Level(|n| Trace::Memory.of(n), units::short_percent, |n| Trace::Memory.of(n)),
+        Level(|n| Trace::Memory.current(n), units::short_percent, |n| Trace::Memory.current(n)),
         "Memory in use"
     ),
     column!(
@@ -98,8 +99,8 @@ pub(crate) static COLUMNS: &[Column] = &[
         240,
         true,
         Some(Trace::Load),
-        Level(|n| n.vital("load.1"), units::short_number, |n| Trace::Load.of(n)),
-        "Processes running or waiting, over a minute; coloured by thread"
+        Level(|n| n.vital("load.1"), units::short_number, |n| Trace::Load.current(n)),
+        "1-minute load average, coloured by load per thread"
     ),
     column!("cores", "CORE", 4, 200, true, None, Number(|n| n.number("cpu.threads"), units::short_count), "Hardware threads"),
     column!(
@@ -122,7 +123,7 @@ pub(crate) static COLUMNS: &[Column] = &[
         true,
         Some(Trace::Pressure),
         Level(Node::pressure, units::short_percent, Node::pressure),
-        "Pressure: time in which some task waited for processor, memory or disk, the largest"
+        "Highest of CPU, memory and I/O pressure (PSI)"
     ),
     column!(
         "disk",
@@ -132,7 +133,7 @@ pub(crate) static COLUMNS: &[Column] = &[
         true,
         Some(Trace::Disk),
         Level(|n| n.vital("disk.busy"), units::short_percent, |n| n.vital("disk.busy")),
-        "Time in which the busiest disk had work"
+        "Utilisation of the busiest disk"
     ),
     column!(
         "iowait",
@@ -142,7 +143,7 @@ pub(crate) static COLUMNS: &[Column] = &[
         false,
         None,
         Level(|n| n.vital("cpu.iowait"), units::short_percent, |n| n.vital("cpu.iowait")),
-        "Processor time that waited for disks"
+        "CPU time spent waiting for I/O"
     ),
     column!(
         "gpu",
@@ -152,7 +153,7 @@ pub(crate) static COLUMNS: &[Column] = &[
         true,
         Some(Trace::Gpu),
         Level(|n| n.vital("gpu.busy"), units::short_percent, |n| n.vital("gpu.busy")),
-        "Time in which the busiest GPU had work"
+        "Utilisation of the busiest GPU"
     ),
     column!(
         "gpumem",
@@ -172,7 +173,7 @@ pub(crate) static COLUMNS: &[Column] = &[
         false,
         None,
         Level(|n| n.vital("temperature.max"), |t| format!("{t:.0}°"), |n| Some((n.vital("temperature.max")? - 30.0) / 65.0)),
-        "The hottest sensor, in degrees Celsius"
+        "Highest sensor temperature, in degrees Celsius"
     ),
     column!(
         "run",
@@ -182,7 +183,7 @@ pub(crate) static COLUMNS: &[Column] = &[
         false,
         None,
         Number(|n| n.vital("procs.running"), units::short_count),
-        "Processes able to run now"
+        "Runnable processes"
     ),
     column!("users", "USR", 3, 85, false, None, Number(|n| n.vital("users.logged_in"), units::short_count), "Users logged in"),
     column!("swap", "SWAP", 5, 70, false, None, Number(|n| n.vital("swap.used"), units::short_bytes), "Swap space in use"),
@@ -194,9 +195,9 @@ pub(crate) static COLUMNS: &[Column] = &[
         true,
         None,
         Level(|n| n.vital("health"), units::short_percent, |n| Some(1.0 - n.vital("health")?)),
-        "How far the node trusts itself"
+        "Health score from the node's self-probes"
     ),
-    column!("since", "SINCE", 5, 75, false, None, Clock(|n| Some(n.view.state_seconds)), "How long it has been in its state"),
+    column!("since", "SINCE", 5, 75, false, None, Clock(|n| Some(n.view.state_seconds)), "Time in the current state"),
     column!(
         "version",
         "VERSION",
@@ -205,7 +206,7 @@ pub(crate) static COLUMNS: &[Column] = &[
         false,
         None,
         Text(|n| Cow::Borrowed(n.text("peermon.version").unwrap_or(""))),
-        "The version of its daemon"
+        "Daemon version"
     ),
     column!(
         "address",
@@ -215,7 +216,7 @@ pub(crate) static COLUMNS: &[Column] = &[
         false,
         None,
         Text(|n| Cow::Borrowed(n.view.addresses.first().map_or("", |a| a))),
-        "Where it receives gossip"
+        "Gossip address"
     ),
     column!(
         "source",
@@ -225,86 +226,90 @@ pub(crate) static COLUMNS: &[Column] = &[
         true,
         None,
         Text(|n| Cow::Borrowed(n.text("source").unwrap_or(""))),
-        "Where its values come from, if not from itself"
+        "Data source, if the values are not measured by the node"
     ),
-    column!("id", "ID", 8, 40, false, None, Text(|n| Cow::Borrowed(n.view.id.get(..8).unwrap_or(&n.view.id))), "Its identity"),
+    column!("id", "ID", 8, 40, false, None, Text(|n| Cow::Borrowed(n.view.id.get(..8).unwrap_or(&n.view.id))), "Node ID"),
 ];
 
 impl Column {
-    /// Whether it shows a number, which stands right.
-    pub(crate) fn right(&self) -> bool {
-        !matches!(self.shows, Text(_))
+    /// Returns whether the column is right-aligned, as all numeric columns are.
+    pub(crate) fn is_right_aligned(&self) -> bool {
+        !matches!(self.content, Text(_))
     }
 
-    /// Numbers are more interesting from the top, texts from the beginning.
-    pub(crate) fn falls(&self) -> bool {
-        !matches!(self.shows, Text(_))
+    /// Returns the default sort direction: descending for numbers, ascending for text.
+    pub(crate) fn sorts_descending(&self) -> bool {
+        !matches!(self.content, Text(_))
     }
 
-    /// The number by which nodes are compared.
+    /// Returns the numeric sort key of a node.
     pub(crate) fn value(&self, n: &Node) -> Option<f64> {
-        let value = match self.shows {
+        let value = match self.content {
             Text(_) => None,
             Number(value, _) | Level(value, _, _) | Clock(value) => value(n),
         };
         value.filter(|v| v.is_finite())
     }
 
-    /// How much its value is, 0 to 1, of the most there can be.
+    /// Returns the value scaled to the range 0 to 1.
     pub(crate) fn level(&self, n: &Node) -> Option<f64> {
-        match self.shows {
+        match self.content {
             Level(_, _, level) => level(n),
-            _ => self.trace.and_then(|t| t.of(n)),
+            _ => self.trace.and_then(|t| t.current(n)),
         }
     }
 
-    /// What stands in the column, `waited` seconds after it was told; `None` is not known.
-    pub(crate) fn text<'a>(&self, n: &'a Node, waited: f64) -> Option<Cow<'a, str>> {
-        Some(match self.shows {
+    /// Formats the value, or returns `None` if it is unknown. Ages are advanced by `table_age`
+    /// seconds.
+    pub(crate) fn text<'a>(&self, n: &'a Node, table_age: f64) -> Option<Cow<'a, str>> {
+        Some(match self.content {
             Text(text) => text(n),
-            Number(_, show) | Level(_, show, _) => show(self.value(n)?).into(),
-            Clock(_) => units::short_seconds(self.value(n)? + waited).into(),
+            Number(_, format) | Level(_, format, _) => format(self.value(n)?).into(),
+            Clock(_) => units::short_seconds(self.value(n)? + table_age).into(),
         })
     }
 
-    /// Whether a node of the table says anything here.
-    pub(crate) fn anything(&self, nodes: &[Node]) -> bool {
-        nodes.iter().any(|n| match self.shows {
+    /// Returns whether any node has a value for this column.
+    pub(crate) fn has_data(&self, nodes: &[Node]) -> bool {
+        nodes.iter().any(|n| match self.content {
             Text(text) => !text(n).is_empty(),
             _ => self.value(n).is_some(),
         })
     }
 }
 
-/// The column of this name.
-pub(crate) fn find(name: &str) -> Option<Which> {
+/// Looks up a column by name.
+pub(crate) fn find(name: &str) -> Option<ColumnIndex> {
     COLUMNS.iter().position(|c| c.name == name)
 }
 
-/// Sorts nodes, given by their places, by a column; what is not known comes last whichever way, and places, which are in order of names,
-/// decide among equals.
-pub(crate) fn sort(order: &mut [usize], nodes: &[Node], by: Which, reversed: bool) {
+/// Sorts the node indices in `order` by a column.
+///
+/// Missing numbers come last in either direction. Ties are broken by index, which is name order.
+pub(crate) fn sort(order: &mut [usize], nodes: &[Node], by: ColumnIndex, reversed: bool) {
     let column = &COLUMNS[by];
-    let falls = column.falls() != reversed;
-    let turn = |o: Ordering| if falls { o.reverse() } else { o };
+    let descending = column.sorts_descending() != reversed;
+    let directed = |o: Ordering| if descending { o.reverse() } else { o };
+
     if by == NAME {
-        return order.sort_by(|a, b| turn(a.cmp(b)));
+        return order.sort_by(|a, b| directed(a.cmp(b)));
     }
     if column.name == "state" {
-        return order.sort_by(|a, b| turn(trouble(&nodes[*a]).cmp(&trouble(&nodes[*b])).reverse()).then(a.cmp(b)));
+        return order.sort_by(|a, b| directed(severity(&nodes[*a]).cmp(&severity(&nodes[*b])).reverse()).then(a.cmp(b)));
     }
-    if let Text(text) = column.shows {
-        return order.sort_by(|a, b| turn(natural(&text(&nodes[*a]), &text(&nodes[*b]))).then(a.cmp(b)));
+    if let Text(text) = column.content {
+        return order.sort_by(|a, b| directed(natural_cmp(&text(&nodes[*a]), &text(&nodes[*b]))).then(a.cmp(b)));
     }
+
     let values: Vec<Option<f64>> = nodes.iter().map(|n| column.value(n)).collect();
     order.sort_by(|a, b| match (values[*a], values[*b]) {
-        (Some(x), Some(y)) => turn(x.total_cmp(&y)).then(a.cmp(b)),
+        (Some(x), Some(y)) => directed(x.total_cmp(&y)).then(a.cmp(b)),
         (x, y) => y.is_some().cmp(&x.is_some()).then(a.cmp(b)),
     });
 }
 
-/// Whose state needs eyes first.
-fn trouble(n: &Node) -> u8 {
+/// Ranks a node's state. Higher values need attention more urgently.
+fn severity(n: &Node) -> u8 {
     match n.view.state {
         State::Left => 0,
         State::Alive => 1,

@@ -1,12 +1,12 @@
-//! Which nodes are shown: an expression, or just a part of a name.
+//! Node filters: an expression or a substring of the name.
 
 use crate::table::{Node, Table};
 use peermon_api::FactValue;
-use peermon_expr::{Condition, Error, Expression, NodeKey, NodeWords, Row, Vocabulary, Word};
+use peermon_expr::{Condition, Error, Expression, NodeKey, NodeSchema, Row, Schema, Type};
 use peermon_model::Unit;
 use std::collections::BTreeSet;
 
-/// A filter that was understood.
+/// A compiled filter and its source text.
 #[derive(Clone, Debug)]
 pub(crate) struct Filter {
     pub(crate) text: String,
@@ -15,37 +15,40 @@ pub(crate) struct Filter {
 
 #[derive(Clone, Debug)]
 enum Rule {
-    /// Nodes with this in their names; in lower case.
+    /// A lower-case substring of the node name.
     Name(String),
     Condition(Condition<Key>),
 }
 
 impl Filter {
-    /// Reads a filter; an empty one is none. A single word that is no attribute is a part of a name.
-    pub(crate) fn read(text: &str, table: Option<&Table>) -> Result<Option<Filter>, Error> {
+    /// Parses a filter, returning `None` for empty input. A single word that is not a metric name
+    /// matches node names.
+    pub(crate) fn parse(text: &str, table: Option<&Table>) -> Result<Option<Filter>, Error> {
         let text = text.trim();
         if text.is_empty() {
             return Ok(None);
         }
-        let words = Words::of(table);
+
+        let schema = FilterSchema::new(table);
         let condition = text.parse::<Expression>().and_then(|e| {
-            let first = e.condition(&words);
-            let others = || OWN_UNITS.iter().filter(|_| !words.own.is_empty());
-            first.or_else(|why| others().find_map(|unit| e.condition(&Words { unit: *unit, ..words.clone() }).ok()).ok_or(why))
+            let unitless = e.condition(&schema);
+            let fallback_units = || CUSTOM_UNITS.iter().filter(|_| !schema.custom.is_empty());
+            unitless.or_else(|error| fallback_units().find_map(|unit| e.condition(&FilterSchema { unit: *unit, ..schema.clone() }).ok()).ok_or(error))
         });
+
         let rule = match condition {
             Ok(condition) => Rule::Condition(condition),
-            Err(_) if is_name(text) && words.find(text).is_none() => Rule::Name(text.to_lowercase()),
+            Err(_) if is_name(text) && schema.find(text).is_none() => Rule::Name(text.to_lowercase()),
             Err(e) => return Err(e),
         };
         Ok(Some(Filter { text: text.to_string(), rule }))
     }
 
-    /// Whether a node is shown. What is not known does not pass.
-    pub(crate) fn passes(&self, node: &Node, waited: f64) -> bool {
+    /// Returns whether `node` matches. A condition whose result is unknown does not match.
+    pub(crate) fn matches(&self, node: &Node, table_age: f64) -> bool {
         match &self.rule {
-            Rule::Name(part) => node.view.name.to_lowercase().contains(part),
-            Rule::Condition(condition) => condition.holds(&At { node, waited }) == Some(true),
+            Rule::Name(substring) => node.view.name.to_lowercase().contains(substring),
+            Rule::Condition(condition) => condition.evaluate(&FilterRow { node, table_age }) == Some(true),
         }
     }
 }
@@ -54,63 +57,64 @@ fn is_name(text: &str) -> bool {
     text.chars().all(|c| c.is_alphanumeric() || "-_.".contains(c))
 }
 
-/// What a name in a filter was found as, and the name.
+/// A resolved identifier and its name.
 #[derive(Clone, Debug)]
 struct Key(NodeKey, Box<str>);
 
-/// Units that a vital may have which nodes added themselves, besides none. Which it has is not told; the one that makes sense is taken.
-const OWN_UNITS: [Unit; 7] =
+/// Candidate units for custom vitals. The API does not report their unit, so the parser uses the
+/// first that type-checks.
+const CUSTOM_UNITS: [Unit; 7] =
     [Unit::Celsius, Unit::Bytes, Unit::Seconds, Unit::Watts, Unit::BytesPerSecond, Unit::PerSecond, Unit::Hertz];
 
-/// All names of the language, and the vitals that nodes added themselves.
+/// The identifiers a filter may use: the built-in ones and the custom vitals in the table.
 #[derive(Clone)]
-struct Words {
-    common: NodeWords,
-    own: BTreeSet<String>,
+struct FilterSchema {
+    builtin: NodeSchema,
+    custom: BTreeSet<String>,
     unit: Unit,
 }
 
-impl Words {
-    fn of(table: Option<&Table>) -> Words {
-        let common = NodeWords::new();
-        let all = table.iter().flat_map(|t| &t.nodes).flat_map(|n| n.view.vitals.keys());
-        let own = all.filter(|name| common.find(name).is_none()).cloned().collect();
-        Words { common, own, unit: Unit::None }
+impl FilterSchema {
+    fn new(table: Option<&Table>) -> FilterSchema {
+        let builtin = NodeSchema::new();
+        let vitals = table.iter().flat_map(|t| &t.nodes).flat_map(|n| n.view.vitals.keys());
+        let custom = vitals.filter(|name| builtin.find(name).is_none()).cloned().collect();
+        FilterSchema { builtin, custom, unit: Unit::None }
     }
 }
 
-impl Vocabulary for Words {
+impl Schema for FilterSchema {
     type Key = Key;
 
-    fn find(&self, name: &str) -> Option<(Key, Word)> {
-        if self.own.contains(name) {
+    fn find(&self, name: &str) -> Option<(Key, Type)> {
+        if self.custom.contains(name) {
             let unit = self.unit;
-            return Some((Key(NodeKey::Custom(name.into(), unit), name.into()), Word::Number(unit)));
+            return Some((Key(NodeKey::Custom(name.into(), unit), name.into()), Type::Number(unit)));
         }
-        let (key, word) = self.common.find(name)?;
-        Some((Key(key, name.into()), word))
+        let (key, value_type) = self.builtin.find(name)?;
+        Some((Key(key, name.into()), value_type))
     }
 
-    fn names(&self, each: &mut dyn FnMut(&str)) {
-        self.common.names(each);
-        self.own.iter().for_each(|n| each(n));
+    fn names(&self, visit: &mut dyn FnMut(&str)) {
+        self.builtin.names(visit);
+        self.custom.iter().for_each(|n| visit(n));
     }
 }
 
-/// A node, some seconds after the table was told.
-struct At<'a> {
+/// A node as input to an expression, with its ages advanced by `table_age` seconds.
+struct FilterRow<'a> {
     node: &'a Node,
-    waited: f64,
+    table_age: f64,
 }
 
-impl Row<Key> for At<'_> {
+impl Row<Key> for FilterRow<'_> {
     fn number(&self, Key(key, name): &Key) -> Option<f64> {
         let view = &self.node.view;
         match key {
             NodeKey::Vital(..) | NodeKey::Custom(..) => self.node.vital(name),
             NodeKey::Fact(..) => self.node.number(name),
-            NodeKey::Age => Some(view.age_seconds? + self.waited),
-            NodeKey::StateAge => Some(view.state_seconds + self.waited),
+            NodeKey::Age => Some(view.age_seconds? + self.table_age),
+            NodeKey::StateAge => Some(view.state_seconds + self.table_age),
             NodeKey::Period => Some(view.period_seconds),
             _ => None,
         }
@@ -131,10 +135,10 @@ impl Row<Key> for At<'_> {
         }
     }
 
-    fn truth(&self, Key(key, _): &Key) -> Option<bool> {
+    fn boolean(&self, Key(key, _): &Key) -> Option<bool> {
         match key {
             NodeKey::Me => Some(self.node.view.this),
-            // The daemon lists neither.
+            // The daemon omits such nodes from the table.
             NodeKey::ListenOnly | NodeKey::Hidden => Some(false),
             _ => None,
         }

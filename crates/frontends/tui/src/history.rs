@@ -1,22 +1,23 @@
-//! What each node's values were in the last minutes: the sparklines and charts.
+//! Recent values of every node, for sparklines and charts.
 //!
-//! A point is a second (or what [`Past::step`] says), told by its number since the start, so that a drawn cell always stands
-//! for the same seconds and does not flicker as time goes on. A value is kept as a byte: how much of the most there can be, in
-//! 250 steps, which is finer than both a screen and what travels between nodes.
+//! There is one point per second. Points are numbered from startup, so a sparkline cell always
+//! averages the same seconds and does not flicker as it scrolls. Each value is a level from 0 to 1
+//! quantised to one byte, which is finer than both the display and the gossiped vitals.
 
 use crate::table::{Id, Node, Scales};
 use peermon_model::Instant;
 use std::collections::BTreeMap;
 
-/// Points that are kept of each value: two minutes of seconds, as many as the widest chart shows.
+/// Points retained per trace: two minutes, enough for the widest chart.
 pub(crate) const POINTS: usize = 120;
-/// Steps of a kept value; more are not known.
+/// Number of quantisation steps.
 const STEPS: f64 = 250.0;
 const UNKNOWN: u8 = 255;
-/// Between two answers a value is taken to stand for so many points; what was not asked for longer is a gap.
+/// Longest interval between updates, in points, that is filled by repeating a value. Longer
+/// intervals appear as gaps.
 pub(crate) const HOLD_MAX: u64 = 5;
 
-/// What has a history.
+/// A quantity whose history is recorded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Trace {
     Cpu,
@@ -43,8 +44,10 @@ impl Trace {
         Trace::Gpu,
     ];
 
-    /// How much it is, 0 to 1, of the most there can be, from a node's vitals and facts: traffic in a logarithm from 1 kB/s to
-    /// 10 GB/s, load by thread, everything else as it is.
+    /// Computes the level from 0 to 1, given lookups for a node's vitals and numeric facts.
+    ///
+    /// Traffic uses a logarithmic scale from 1 kB/s to 10 GB/s. Load is divided by the number of
+    /// threads.
     fn level(self, vital: &dyn Fn(&str) -> Option<f64>, number: &dyn Fn(&str) -> Option<f64>) -> Option<f64> {
         let traffic = |rate: f64| (rate.max(1e3) / 1e3).log10() / 7.0;
         let level = match self {
@@ -63,36 +66,36 @@ impl Trace {
         level.is_finite().then(|| level.clamp(0.0, 1.0))
     }
 
-    /// What it is now.
-    pub(crate) fn of(self, node: &Node) -> Option<f64> {
+    /// Returns the current level for `node`.
+    pub(crate) fn current(self, node: &Node) -> Option<f64> {
         self.level(&|name| node.vital(name), &|fact| node.number(fact))
     }
 }
 
-/// The values of one attribute of one node, the newest last.
+/// Samples of one metric on one node, oldest first.
 #[derive(Clone, Debug)]
-pub struct PastSeries {
-    /// The node's id.
+pub struct HistorySeries {
+    /// Node ID.
     pub node: String,
-    /// Which attribute.
-    pub attribute: String,
-    /// In base units; `None` is not known.
+    /// Metric name.
+    pub metric: String,
+    /// Values in base units. Gaps are `None`.
     pub values: Vec<Option<f64>>,
 }
 
-/// What somebody else remembers, to begin with.
+/// History as returned by the daemon.
 #[derive(Clone, Debug, Default)]
-pub struct Past {
-    /// Seconds from one value to the next.
+pub struct RawHistory {
+    /// Seconds between samples.
     pub step: f64,
-    /// How old the last value of each series is, in seconds.
-    pub ago: f64,
-    /// All series.
-    pub series: Vec<PastSeries>,
+    /// Age of the newest samples, in seconds.
+    pub age: f64,
+    /// One series per node and metric.
+    pub series: Vec<HistorySeries>,
 }
 
-/// The attributes that traces are made of.
-pub const ATTRIBUTES: &[&str] = &[
+/// The metrics that sparklines are computed from.
+pub const METRICS: &[&str] = &[
     "cpu.busy",
     "mem.available",
     "net.rx.rate",
@@ -105,64 +108,67 @@ pub const ATTRIBUTES: &[&str] = &[
     "gpu.busy",
 ];
 
-/// Each trace's level as a code.
+/// One quantised level per trace.
 pub(crate) type Levels = [u8; Trace::ALL.len()];
-/// Of a node of which nothing is known.
-pub(crate) const NOTHING: Levels = [UNKNOWN; Trace::ALL.len()];
+/// The levels of a node without any values.
+pub(crate) const UNKNOWN_LEVELS: Levels = [UNKNOWN; Trace::ALL.len()];
 
-/// The levels of vitals, given the facts that they are shares of.
+/// Computes the quantised level of every trace.
 pub(crate) fn levels(vital: &dyn Fn(&str) -> Option<f64>, number: &dyn Fn(&str) -> Option<f64>) -> Levels {
-    Trace::ALL.map(|t| t.level(vital, number).map_or(UNKNOWN, code))
+    Trace::ALL.map(|t| t.level(vital, number).map_or(UNKNOWN, quantise))
 }
 
-/// What somebody else remembers, made ready to be taken: as [`crate::Ready`], on the thread that asks.
+/// History converted to levels. Like [`crate::PreparedTable`], it is built on the polling thread.
 #[derive(Clone, Debug, Default)]
-pub struct Remembered {
+pub struct Backfill {
     step: f64,
-    ago: f64,
-    /// Of each node, the oldest first.
+    age: f64,
+    /// Levels per node, oldest first.
     nodes: Vec<(Id, Vec<Levels>)>,
 }
 
-impl Remembered {
-    /// The past of those nodes whose scales are known.
-    pub fn of(past: &Past, scales: &Scales) -> Remembered {
-        let mut by_node: BTreeMap<Id, Vec<&PastSeries>> = BTreeMap::new();
-        past.series.iter().for_each(|s| by_node.entry(Id::of(&s.node)).or_default().push(s));
-        let node = |(id, series): (Id, Vec<&PastSeries>)| {
-            // The newest values stand at the end of each.
+impl Backfill {
+    /// Converts `history` to levels, skipping nodes that are missing from `scales`.
+    pub fn new(history: &RawHistory, scales: &Scales) -> Backfill {
+        let mut by_node: BTreeMap<Id, Vec<&HistorySeries>> = BTreeMap::new();
+        history.series.iter().for_each(|s| by_node.entry(Id::new(&s.node)).or_default().push(s));
+
+        let node = |(id, series): (Id, Vec<&HistorySeries>)| {
+            // Series can differ in length, so align them at the newest sample.
             let longest = series.iter().map(|s| s.values.len()).max().unwrap_or(0);
-            let at = |back: usize| {
+            let levels_at = |back: usize| {
                 let vital = |name: &str| {
-                    let values = &series.iter().find(|s| s.attribute == name)?.values;
+                    let values = &series.iter().find(|s| s.metric == name)?.values;
                     values.get(values.len().checked_sub(1 + back)?).copied().flatten()
                 };
                 levels(&vital, &|fact| scales.number(id, fact))
             };
-            (id, (0..longest).rev().map(at).collect())
+            (id, (0..longest).rev().map(levels_at).collect())
         };
-        let nodes = by_node.into_iter().filter(|(id, _)| scales.holds(*id)).map(node).collect();
-        Remembered { step: past.step, ago: past.ago, nodes }
+
+        let nodes = by_node.into_iter().filter(|(id, _)| scales.contains(*id)).map(node).collect();
+        Backfill { step: history.step, age: history.age, nodes }
     }
 }
 
 type Rings = [[u8; POINTS]; Trace::ALL.len()];
 
-/// The last values of all nodes.
+/// A ring buffer of levels for each node and trace.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     rings: BTreeMap<Id, Box<Rings>>,
-    /// The number of the newest point; none before the first table.
+    /// Number of the newest point, or `None` before the first update.
     newest: Option<u64>,
 }
 
 impl History {
-    /// Takes what the nodes are now.
-    pub(crate) fn take(&mut self, nodes: &[Node], now: Instant) {
+    /// Records the current levels and drops the history of nodes that are no longer listed.
+    pub(crate) fn record(&mut self, nodes: &[Node], now: Instant) {
         let point = point(now);
-        let before = self.newest.unwrap_or(point);
-        // Points nobody asked for are gaps, except that a value stands a while.
-        let missed = point.saturating_sub(before).min(POINTS as u64);
+        let previous = self.newest.unwrap_or(point);
+
+        // Clear the slots since the last update. Short gaps are refilled below.
+        let missed = point.saturating_sub(previous).min(POINTS as u64);
         let held = if missed <= HOLD_MAX { missed } else { 0 };
         for rings in self.rings.values_mut() {
             for ring in rings.iter_mut() {
@@ -171,10 +177,11 @@ impl History {
                 }
             }
         }
+
         self.newest = Some(point);
         for n in nodes {
             let rings = self.rings.entry(n.id).or_insert_with(|| Box::new([[UNKNOWN; POINTS]; Trace::ALL.len()]));
-            if !n.fresh() {
+            if !n.is_fresh() {
                 continue;
             }
             for (ring, code) in rings.iter_mut().zip(n.levels).filter(|(_, code)| *code != UNKNOWN) {
@@ -183,24 +190,26 @@ impl History {
                 }
             }
         }
+
         if self.rings.len() > nodes.len() {
-            let there: std::collections::BTreeSet<Id> = nodes.iter().map(|n| n.id).collect();
-            self.rings.retain(|id, _| there.contains(id));
+            let present: std::collections::BTreeSet<Id> = nodes.iter().map(|n| n.id).collect();
+            self.rings.retain(|id, _| present.contains(id));
         }
     }
 
-    /// Takes what somebody else remembers, where nothing was seen by ourselves. Nodes that are not known are passed over.
-    pub(crate) fn fill(&mut self, past: &Remembered) {
+    /// Fills gaps with history from the daemon. Unknown nodes are ignored.
+    pub(crate) fn backfill(&mut self, backfill: &Backfill) {
         let Some(newest) = self.newest else { return };
-        if !(past.step > 0.0 && past.step.is_finite() && past.ago.is_finite()) {
+        if !(backfill.step > 0.0 && backfill.step.is_finite() && backfill.age.is_finite()) {
             return;
         }
-        for (id, remembered) in &past.nodes {
+
+        for (id, samples) in &backfill.nodes {
             let Some(rings) = self.rings.get_mut(id) else { continue };
             for back in 1..(POINTS as u64).min(newest + 1) {
-                let steps_back = ((back as f64 - past.ago).max(0.0) / past.step) as usize;
-                let Some(i) = remembered.len().checked_sub(1 + steps_back) else { break };
-                for (ring, level) in rings.iter_mut().zip(remembered[i]) {
+                let steps_back = ((back as f64 - backfill.age).max(0.0) / backfill.step) as usize;
+                let Some(i) = samples.len().checked_sub(1 + steps_back) else { break };
+                for (ring, level) in rings.iter_mut().zip(samples[i]) {
                     let cell = &mut ring[slot(newest - back)];
                     if *cell == UNKNOWN {
                         *cell = level;
@@ -210,32 +219,34 @@ impl History {
         }
     }
 
-    /// The last `cells` means of `per_cell` points each, 0 to 1, oldest first; the last one may not be full yet.
+    /// Returns the last `cells` averages of `per_cell` points each, oldest first. The newest cell
+    /// may cover fewer points.
     pub(crate) fn cells(&self, id: Id, trace: Trace, cells: usize, per_cell: usize) -> impl Iterator<Item = Option<f64>> {
         let ring = self.rings.get(&id).and_then(|r| r.get(Trace::ALL.iter().position(|t| *t == trace)?));
         let per = per_cell.max(1) as u64;
         let newest = self.newest.unwrap_or(0);
         let last = newest / per;
+
         (0..cells as u64).rev().map(move |back| {
             let (ring, cell) = (ring?, last.checked_sub(back)?);
-            let (mut sum, mut known) = (0.0, 0_u32);
+            let (mut sum, mut count) = (0.0, 0_u32);
             for p in (cell * per)..=(cell * per + per - 1).min(newest) {
                 if p + POINTS as u64 > newest && ring[slot(p)] != UNKNOWN {
                     sum += f64::from(ring[slot(p)]) / STEPS;
-                    known += 1;
+                    count += 1;
                 }
             }
-            (known > 0).then(|| sum / f64::from(known))
+            (count > 0).then(|| sum / f64::from(count))
         })
     }
 
-    /// Whether there is more to show than the newest value.
-    pub(crate) fn any(&self) -> bool {
+    /// Returns whether any trace has more than one point.
+    pub(crate) fn has_data(&self) -> bool {
         self.rings.values().any(|r| r.iter().any(|ring| ring.iter().filter(|c| **c != UNKNOWN).count() > 1))
     }
 }
 
-/// The number of the point that a moment is in. The first ones are left free for the past.
+/// Returns the point number for `now`, offset to leave space for history from before startup.
 fn point(now: Instant) -> u64 {
     now.as_nanos() / 1_000_000_000 + POINTS as u64
 }
@@ -244,6 +255,6 @@ fn slot(point: u64) -> usize {
     (point % POINTS as u64) as usize
 }
 
-fn code(level: f64) -> u8 {
+fn quantise(level: f64) -> u8 {
     (level * STEPS).round().clamp(0.0, STEPS) as u8
 }

@@ -1,22 +1,23 @@
-//! The terminal face: every node of the cluster on one screen, as `peermon top` shows it.
+//! The terminal UI behind `peermon top`: a read-only, live view of the cluster.
 //!
-//! [`App`] is the whole of it as a state machine: keys, the mouse, tables and time go in, [`Order`]s and drawings come out. It
-//! touches nothing, so tests press keys and read screens. [`run`] is the thin shell around it: the terminal, and a thread that
-//! asks the daemon, so that one that stops is told about rather than waited for. [`text`] and [`picture`] ask once.
-//!
-//! What it is not: it measures nothing, and it changes nothing in the cluster.
+//! [`App`] is a sans-IO state machine. It consumes [`Input`]s (keys, mouse events, daemon responses
+//! and time), emits [`Effect`]s and draws into a buffer, so tests can press keys and compare
+//! screens. [`run`] connects it to a terminal and polls the daemon on a background thread, which
+//! keeps the UI responsive if the daemon hangs. [`render_text`] and [`report`] query the daemon
+//! once, for non-interactive output.
 //!
 //! ```
 //! use peermon_model::Instant;
-//! use peermon_tui::{Answer, App, Input, Options};
+//! use peermon_tui::{App, ClusterState, Input, Options};
 //! use ratatui::{buffer::Buffer, layout::Rect};
 //!
 //! let start = Instant::from_nanos(0);
-//! let mut app = App::new(&Options::default(), (60, 8), start).expect("the usual options");
-//! app.handle(Input::Answer(Box::new(Answer::default().into())), start);
+//! let mut app = App::new(&Options::default(), (60, 8), start).expect("valid options");
+//! app.handle(Input::Table(Box::new(ClusterState::default().into())), start);
+//!
 //! let mut screen = Buffer::empty(Rect::new(0, 0, 60, 8));
 //! app.draw(&mut screen);
-//! assert!((0..60).any(|x| screen[(x, 2)].symbol() == "N"), "the title of the first column");
+//! assert!((0..60).any(|x| screen[(x, 2)].symbol() == "N"), "NAME column is missing");
 //! ```
 
 mod app;
@@ -30,17 +31,17 @@ mod menu;
 mod once;
 mod processes;
 mod prompt;
-mod source;
+mod poller;
 mod table;
 mod terminal;
 mod theme;
 mod units;
 
-pub use app::{App, Input, Options, Order, REFRESHES, Spent};
-pub use history::{ATTRIBUTES, Past, PastSeries, Remembered};
-pub use once::{Picture, PictureTotals, Problem, columns, picture, text};
-pub use processes::{Details, OwnAnswer};
-pub use source::Look;
-pub use table::{Answer, Ready, Scales};
+pub use app::{App, Input, Options, Effect, REFRESH_INTERVALS, RetiredTable};
+pub use history::{METRICS, RawHistory, HistorySeries, Backfill};
+pub use once::{Report, ReportTotals, ReportError, columns, report, render_text};
+pub use processes::{ProcessDetails, LocalStats};
+pub use poller::ProcessInspector;
+pub use table::{ClusterState, PreparedTable, Scales};
 pub use terminal::run;
-pub use theme::{Depth, Theme};
+pub use theme::{ColourDepth, Theme};

@@ -1,10 +1,10 @@
-//! The list as plain text, once.
+//! One-shot output of the node list, as text or as a serialisable report.
 
 use crate::app::{App, Input, Options, Page};
 use crate::column::COLUMNS;
 use crate::draw;
-use crate::source;
-use crate::table::{Answer, Totals};
+use crate::poller;
+use crate::table::{ClusterState, Totals};
 use crate::theme::Theme;
 use peermon_api::{NodeView, Service, ZoneView};
 use peermon_expr::Error as NotAnExpression;
@@ -13,80 +13,85 @@ use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use serde::Serialize;
 
-/// Rows that are drawn at a time.
-const ROWS: u16 = 200;
+/// Rows rendered per pass, which bounds the buffer size.
+const CHUNK_ROWS: u16 = 200;
 
-/// Why there is no picture.
+/// An error from [`render_text`] or [`report`].
 #[derive(Debug)]
-pub enum Problem {
-    /// The daemon could not be asked.
+pub enum ReportError {
+    /// The request to the daemon failed.
     Daemon(peermon_api::Error),
-    /// An option means nothing; a sentence on it.
+    /// An option is invalid.
     Option(String),
-    /// The filter is no expression.
+    /// The filter expression is invalid.
     Filter(NotAnExpression),
 }
 
-/// The cluster at a moment, for programs.
+/// A machine-readable snapshot of the cluster.
 #[derive(Serialize, Debug)]
-pub struct Picture {
-    /// Sums over the nodes that are up, in base units.
-    pub totals: PictureTotals,
-    /// The ids of the nodes to use now, the best first.
+pub struct Report {
+    /// Totals in base units. Resources are summed over the nodes that are up.
+    pub totals: ReportTotals,
+    /// IDs of the best nodes for a new job, best first.
     pub best: Vec<String>,
-    /// The nodes that the filter lets through, in the order asked for.
+    /// The nodes that match the filter, in the requested order.
     pub nodes: Vec<NodeView>,
     /// All zones.
     pub zones: Vec<ZoneView>,
 }
 
-/// Sums over the cluster.
+/// Cluster-wide totals.
 #[derive(Serialize, Debug)]
-pub struct PictureTotals {
+pub struct ReportTotals {
     /// Nodes that are up.
     pub up: usize,
-    /// Nodes that were silent in the last period.
+    /// Nodes suspected of having failed.
     pub suspect: usize,
-    /// Nodes of zones that are cut off.
+    /// Nodes in unreachable zones.
     pub stale: usize,
-    /// Nodes that answer nobody.
+    /// Nodes declared down.
     pub down: usize,
-    /// Nodes that said that they leave.
+    /// Nodes that left the cluster.
     pub left: usize,
     /// Hardware threads.
     pub threads: f64,
-    /// Share of processor time that is not idle, 0 to 1.
+    /// CPU utilisation, from 0 to 1.
     pub cpu_busy: f64,
-    /// Bytes.
+    /// Total memory in bytes.
     pub mem_total: f64,
-    /// Bytes.
+    /// Used memory in bytes.
     pub mem_used: f64,
-    /// Processes running or waiting.
+    /// Sum of the 1-minute load averages.
     pub load: f64,
-    /// Bytes per second.
+    /// Bytes received per second.
     pub net_rx: f64,
-    /// Bytes per second.
+    /// Bytes sent per second.
     pub net_tx: f64,
-    /// GPUs.
+    /// Number of GPUs.
     pub gpus: f64,
 }
 
-/// Asks once; the screen as text in so many columns, all nodes.
+/// Queries the daemon and renders the node list as plain text, `columns` cells wide. Blocks until
+/// the daemon responds.
 ///
 /// # Errors
-/// See [`Problem`].
-pub fn text(service: &dyn Service, options: &Options, columns: u16) -> Result<String, Problem> {
-    let answer = source::ask(service).map_err(Problem::Daemon)?;
-    let mut app = app(answer, &Options { theme: Theme::Plain, ..options.clone() }, columns)?;
+///
+/// See [`ReportError`].
+pub fn render_text(service: &dyn Service, options: &Options, columns: u16) -> Result<String, ReportError> {
+    let cluster = poller::fetch_cluster(service).map_err(ReportError::Daemon)?;
+    let mut app = build_app(cluster, &Options { theme: Theme::Plain, ..options.clone() }, columns)?;
+
     let mut text = String::new();
     let body = draw::areas(&app).body;
     loop {
         let mut buffer = Buffer::empty(Rect::new(0, 0, app.size.0, app.size.1));
         app.draw(&mut buffer);
-        // The header and the titles once, then all lines.
+
+        // Only the first chunk includes the header.
         let from = if app.top == 0 { 0 } else { body.y };
-        let to = if app.lines.is_empty() { body.bottom() } else { body.y + (app.lines.len() - app.top).min(ROWS.into()) as u16 };
-        (from..to).for_each(|y| line(&buffer, y, &mut text));
+        let to = if app.lines.is_empty() { body.bottom() } else { body.y + (app.lines.len() - app.top).min(CHUNK_ROWS.into()) as u16 };
+        (from..to).for_each(|y| append_row(&buffer, y, &mut text));
+
         app.top += usize::from(body.height);
         if app.top >= app.lines.len() {
             text.truncate(text.trim_end().len());
@@ -96,19 +101,22 @@ pub fn text(service: &dyn Service, options: &Options, columns: u16) -> Result<St
     }
 }
 
-/// Asks once; what programs get.
+/// Queries the daemon and returns the filtered, sorted nodes with cluster totals. Blocks until the
+/// daemon responds.
 ///
 /// # Errors
-/// See [`Problem`].
-pub fn picture(service: &dyn Service, options: &Options) -> Result<Picture, Problem> {
-    let answer = source::ask(service).map_err(Problem::Daemon)?;
-    let (best, zones) = (answer.best.clone(), answer.zones.clone());
-    let app = app(answer, options, 80)?;
-    let Some(table) = &app.table else { return Err(Problem::Option("no table was kept".into())) };
+///
+/// See [`ReportError`].
+pub fn report(service: &dyn Service, options: &Options) -> Result<Report, ReportError> {
+    let cluster = poller::fetch_cluster(service).map_err(ReportError::Daemon)?;
+    let (best, zones) = (cluster.best.clone(), cluster.zones.clone());
+    let app = build_app(cluster, options, 80)?;
+    let Some(table) = &app.table else { return Err(ReportError::Option("internal error: the cluster table is missing".into())) };
+
     let t: &Totals = &table.totals;
     let shown = app.lines.iter().filter_map(|l| if let crate::app::Line::Node(i) = l { table.nodes.get(*i) } else { None });
-    Ok(Picture {
-        totals: PictureTotals {
+    Ok(Report {
+        totals: ReportTotals {
             up: t.up,
             suspect: t.suspect,
             stale: t.stale,
@@ -129,20 +137,21 @@ pub fn picture(service: &dyn Service, options: &Options) -> Result<Picture, Prob
     })
 }
 
-fn app(answer: Answer, options: &Options, columns: u16) -> Result<App, Problem> {
+fn build_app(cluster: ClusterState, options: &Options, columns: u16) -> Result<App, ReportError> {
     let now = Instant::from_nanos(0);
-    let mut app = App::new(options, (columns, ROWS), now).map_err(Problem::Option)?;
-    app.keyless = true;
+    let mut app = App::new(options, (columns, CHUNK_ROWS), now).map_err(ReportError::Option)?;
+    app.non_interactive = true;
     app.page = Page::List;
-    app.handle(Input::Answer(Box::new(answer.into())), now);
-    app.filter(options.filter.as_deref().unwrap_or("")).map_err(Problem::Filter)?;
-    let around = draw::areas(&app).body.y;
-    app.size = (columns, ROWS + around);
+    app.handle(Input::Table(Box::new(cluster.into())), now);
+    app.set_filter(options.filter.as_deref().unwrap_or("")).map_err(ReportError::Filter)?;
+
+    let header_height = draw::areas(&app).body.y;
+    app.size = (columns, CHUNK_ROWS + header_height);
     Ok(app)
 }
 
-/// Adds a row of a buffer, without the spaces at its end.
-fn line(buffer: &Buffer, y: u16, text: &mut String) {
+/// Appends row `y` of `buffer` to `text`, without trailing spaces.
+fn append_row(buffer: &Buffer, y: u16, text: &mut String) {
     let from = text.len();
     let mut x = 0;
     while x < buffer.area.width {
@@ -155,7 +164,7 @@ fn line(buffer: &Buffer, y: u16, text: &mut String) {
     text.push('\n');
 }
 
-/// The names of all columns, for the help of options.
+/// Returns the name and description of every column.
 pub fn columns() -> impl Iterator<Item = (&'static str, &'static str)> {
     COLUMNS.iter().map(|c| (c.name, c.help))
 }

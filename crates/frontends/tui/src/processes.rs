@@ -1,97 +1,99 @@
-//! The processes of the node that answers: what they use, in which order, and the one that is looked at.
+//! State, sorting and navigation of the process list.
 
-use crate::app::{App, Order, Page};
-use crate::table::{Id, clean};
+use crate::app::{App, Effect, Page};
+use crate::table::{Id, sanitise};
 use crate::units;
-use peermon_api::{HealthAnswer, PartsAnswer, ProcessView, UsageAnswer};
+use peermon_api::{HealthResponse, DeviceStats, ProcessView, ProcessesResponse};
 use peermon_model::Instant;
 use std::cmp::Ordering;
 
-/// What only the node that answers tells, and only of itself; an error in words where it told nothing.
+/// Details that a daemon reports only for its own node. Each field holds the response or an error
+/// message.
 #[derive(Clone, Debug)]
-pub struct OwnAnswer {
-    /// Who uses its machine.
-    pub usage: Result<UsageAnswer, String>,
-    /// What its probes found.
-    pub health: Result<HealthAnswer, String>,
-    /// Each processor, disk, file system and network interface.
-    pub parts: Result<PartsAnswer, String>,
+pub struct LocalStats {
+    /// Resource usage by process and by user.
+    pub usage: Result<ProcessesResponse, String>,
+    /// Probe results.
+    pub health: Result<HealthResponse, String>,
+    /// Statistics for each CPU, disk, file system and network interface.
+    pub devices: Result<DeviceStats, String>,
 }
 
-/// What this machine tells of one of its processes to the user of the terminal, with that user's rights; what it does not is `None`.
+/// Details of a local process, read with the permissions of the user running the UI. Unreadable
+/// fields are `None`.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Details {
-    /// Its arguments, as one line.
+pub struct ProcessDetails {
+    /// The arguments, joined into one line.
     pub command_line: Option<String>,
-    /// The file of its program.
-    pub program: Option<String>,
-    /// The folder it is in.
-    pub folder: Option<String>,
-    /// Files it has open, with sockets and pipes.
+    /// Path of the executable.
+    pub executable: Option<String>,
+    /// Current working directory.
+    pub working_dir: Option<String>,
+    /// Number of open file descriptors, including sockets and pipes.
     pub open_files: Option<usize>,
-    /// Its control group: a service, a session, a container.
-    pub group: Option<String>,
+    /// Control group path.
+    pub cgroup: Option<String>,
 }
 
-/// What was told, and what of it is looked at.
+/// The latest [`LocalStats`] and the state of the process views.
 #[derive(Debug, Default)]
-pub(crate) struct Own {
-    pub(crate) told: Option<OwnAnswer>,
-    /// When it was.
-    pub(crate) at: Instant,
-    /// Which of [`COLUMNS`] the list is sorted by.
+pub(crate) struct LocalState {
+    pub(crate) stats: Option<LocalStats>,
+    /// Time at which `stats` was received.
+    pub(crate) updated_at: Instant,
+    /// The sort column, as an index into [`COLUMNS`].
     pub(crate) sort: usize,
     pub(crate) reversed: bool,
-    /// The process the cursor is on.
+    /// PID of the selected process.
     pub(crate) cursor: Option<u32>,
-    /// The first line of the list that is seen.
+    /// Index of the first visible row.
     pub(crate) top: usize,
-    /// The process whose page is open, as it was told last, and whether it is told of no more.
+    /// Latest sample of the open process, and whether the daemon has stopped listing it.
     pub(crate) process: Option<(ProcessView, bool)>,
-    pub(crate) details: Option<(u32, Details)>,
+    pub(crate) details: Option<(u32, ProcessDetails)>,
 }
 
-/// A column of the list of processes.
+/// A column of the process list.
 pub(crate) struct Column {
     pub(crate) title: &'static str,
     pub(crate) width: u16,
-    /// On a narrow terminal those with the lowest are left out.
+    /// Narrow terminals drop the columns with the lowest priority first.
     pub(crate) priority: u8,
-    pub(crate) shows: Shows,
+    pub(crate) content: Content,
 }
 
-pub(crate) enum Shows {
-    /// Its number, the lowest first.
+pub(crate) enum Content {
+    /// The PID, sorted in ascending order.
     Pid,
     Text(fn(&ProcessView) -> Option<&str>),
-    /// The highest first.
-    Number(fn(&ProcessView, &UsageAnswer) -> Option<f64>, fn(f64) -> String),
+    /// A number and its formatter, sorted in descending order.
+    Number(fn(&ProcessView, &ProcessesResponse) -> Option<f64>, fn(f64) -> String),
 }
-use Shows::{Number, Pid, Text};
+use Content::{Number, Pid, Text};
 
-const fn column(title: &'static str, width: u16, priority: u8, shows: Shows) -> Column {
-    Column { title, width, priority, shows }
+const fn column(title: &'static str, width: u16, priority: u8, content: Content) -> Column {
+    Column { title, width, priority, content }
 }
 
-/// All columns, in the order they stand. The last one takes what is left of the line.
+/// All columns, in display order. The last one fills the remaining width.
 pub(crate) static COLUMNS: &[Column] = &[
     column("PID", 8, 250, Pid),
     column("USER", 10, 230, Text(|p| p.user.as_deref())),
-    column("CPU", 6, 249, Number(|p, _| p.cpus, processors)),
+    column("CPU", 6, 249, Number(|p, _| p.cpus, format_cpu)),
     column("MEM", 6, 248, Number(|p, _| Some(p.mem as f64), units::short_bytes)),
     column("GMEM", 6, 225, Number(gpu_memory, units::short_bytes)),
     column("READ", 6, 215, Number(|p, _| p.read, units::short_rate)),
     column("WRITE", 6, 216, Number(|p, _| p.written, units::short_rate)),
     column("THR", 5, 205, Number(|p, _| p.threads.map(f64::from), units::short_count)),
     column("TIME", 5, 210, Number(|p, _| p.running_seconds, units::short_seconds)),
-    column("DOES", 7, 200, Text(|p| p.state.as_deref())),
+    column("STATE", 7, 200, Text(|p| p.state.as_deref())),
     column("COMMAND", 15, 255, Text(|p| p.command.as_deref())),
 ];
-/// Processor time: what the list is sorted by at first.
-const CPU: usize = 2;
+/// The default sort column.
+const CPU_COLUMN: usize = 2;
 
-/// Processors used: `100%` is one.
-pub(crate) fn processors(cpus: f64) -> String {
+/// Formats CPU usage, where `100%` is one CPU.
+pub(crate) fn format_cpu(cpus: f64) -> String {
     let percent = cpus * 100.0;
     if !percent.is_finite() {
         "?".into()
@@ -102,86 +104,90 @@ pub(crate) fn processors(cpus: f64) -> String {
     }
 }
 
-/// GPU memory a process holds, in bytes.
-pub(crate) fn gpu_memory(p: &ProcessView, usage: &UsageAnswer) -> Option<f64> {
-    let held = usage.gpus.iter().filter(|g| g.pid == p.pid).filter_map(|g| g.mem);
-    held.map(|m| m as f64).reduce(|a, b| a + b)
+/// Returns the memory that a process uses across all GPUs, in bytes.
+pub(crate) fn gpu_memory(p: &ProcessView, usage: &ProcessesResponse) -> Option<f64> {
+    let allocations = usage.gpus.iter().filter(|g| g.pid == p.pid).filter_map(|g| g.mem);
+    allocations.map(|m| m as f64).reduce(|a, b| a + b)
 }
 
-impl Own {
-    pub(crate) fn new() -> Own {
-        Own { sort: CPU, ..Own::default() }
+impl LocalState {
+    pub(crate) fn new() -> LocalState {
+        LocalState { sort: CPU_COLUMN, ..LocalState::default() }
     }
 
-    pub(crate) fn usage(&self) -> Option<&UsageAnswer> {
-        self.told.as_ref()?.usage.as_ref().ok()
+    pub(crate) fn usage(&self) -> Option<&ProcessesResponse> {
+        self.stats.as_ref()?.usage.as_ref().ok()
     }
 
-    pub(crate) fn health(&self) -> Option<&HealthAnswer> {
-        self.told.as_ref()?.health.as_ref().ok()
+    pub(crate) fn health(&self) -> Option<&HealthResponse> {
+        self.stats.as_ref()?.health.as_ref().ok()
     }
 
-    pub(crate) fn parts(&self) -> Option<&PartsAnswer> {
-        self.told.as_ref()?.parts.as_ref().ok()
+    pub(crate) fn devices(&self) -> Option<&DeviceStats> {
+        self.stats.as_ref()?.devices.as_ref().ok()
     }
 
-    pub(crate) fn take(&mut self, mut told: OwnAnswer, now: Instant) {
-        if let Ok(usage) = &mut told.usage {
+    /// Stores new statistics after removing control characters from their strings.
+    pub(crate) fn update(&mut self, mut stats: LocalStats, now: Instant) {
+        if let Ok(usage) = &mut stats.usage {
             let users = usage.users.iter_mut().map(|u| &mut u.user);
             let gpus = usage.gpus.iter_mut().flat_map(|g| [&mut g.user, &mut g.command]).flatten();
             let processes = usage.processes.iter_mut().flat_map(|p| [&mut p.user, &mut p.command, &mut p.state]).flatten();
-            users.chain(gpus).chain(processes).for_each(clean);
+            users.chain(gpus).chain(processes).for_each(sanitise);
         }
-        if let Ok(health) = &mut told.health {
+
+        if let Ok(health) = &mut stats.health {
             let reasons = health.reasons.iter_mut().chain(health.probes.iter_mut().filter_map(|p| p.reason.as_mut()));
-            reasons.flat_map(|r| [&mut r.probe, &mut r.text, &mut r.severity]).for_each(clean);
+            reasons.flat_map(|r| [&mut r.probe, &mut r.text, &mut r.severity]).for_each(sanitise);
             for p in &mut health.probes {
-                p.instance.iter_mut().chain([&mut p.probe, &mut p.history]).for_each(clean);
+                p.instance.iter_mut().chain([&mut p.probe, &mut p.history]).for_each(sanitise);
             }
             for p in &mut health.peers {
-                p.why.iter_mut().chain(&mut p.fetch).chain([&mut p.name, &mut p.history]).for_each(clean);
+                p.reason.iter_mut().chain(&mut p.http).chain([&mut p.name, &mut p.history]).for_each(sanitise);
             }
         }
-        if let Ok(parts) = &mut told.parts {
-            let files = parts.file_systems.iter_mut().flat_map(|f| [&mut f.point, &mut f.device, &mut f.kind]);
-            let cores = parts.cores.iter_mut().map(|c| &mut c.name);
-            let disks = parts.disks.iter_mut().map(|d| &mut d.name);
-            let interfaces = parts.interfaces.iter_mut().map(|i| &mut i.name);
-            files.chain(cores).chain(disks).chain(interfaces).for_each(clean);
+
+        if let Ok(devices) = &mut stats.devices {
+            let file_systems = devices.file_systems.iter_mut().flat_map(|f| [&mut f.mountpoint, &mut f.device, &mut f.kind]);
+            let cores = devices.cpus.iter_mut().map(|c| &mut c.name);
+            let disks = devices.disks.iter_mut().map(|d| &mut d.name);
+            let interfaces = devices.interfaces.iter_mut().map(|i| &mut i.name);
+            file_systems.chain(cores).chain(disks).chain(interfaces).for_each(sanitise);
         }
-        if let (Some((process, gone)), Ok(usage)) = (&mut self.process, &told.usage) {
+
+        if let (Some((process, removed)), Ok(usage)) = (&mut self.process, &stats.usage) {
             match usage.processes.iter().find(|p| p.pid == process.pid) {
-                Some(p) => (*process, *gone) = (p.clone(), false),
-                None => *gone = true,
+                Some(p) => (*process, *removed) = (p.clone(), false),
+                None => *removed = true,
             }
         }
-        (self.told, self.at) = (Some(told), now);
+        (self.stats, self.updated_at) = (Some(stats), now);
     }
 
-    pub(crate) fn take_details(&mut self, pid: u32, mut details: Details) {
-        let Details { command_line, program, folder, group, .. } = &mut details;
-        [command_line, program, folder, group].into_iter().flatten().for_each(clean);
+    pub(crate) fn set_details(&mut self, pid: u32, mut details: ProcessDetails) {
+        let ProcessDetails { command_line, executable, working_dir, cgroup, .. } = &mut details;
+        [command_line, executable, working_dir, cgroup].into_iter().flatten().for_each(sanitise);
         self.details = Some((pid, details));
     }
 
-    /// The processes in the order of the list.
-    pub(crate) fn order(&self) -> Vec<&ProcessView> {
+    /// Returns the processes in display order.
+    pub(crate) fn sorted_processes(&self) -> Vec<&ProcessView> {
         let Some(usage) = self.usage() else { return Vec::new() };
-        let mut all: Vec<&ProcessView> = usage.processes.iter().collect();
+        let mut processes: Vec<&ProcessView> = usage.processes.iter().collect();
         let compare = |a: &&ProcessView, b: &&ProcessView| {
-            let turned = |order: Ordering| if self.reversed { order.reverse() } else { order };
-            let order = match &COLUMNS[self.sort].shows {
-                Pid => turned(a.pid.cmp(&b.pid)),
-                Text(of) => known_first(of(a), of(b), |x, y| turned(x.cmp(y))),
-                Number(of, _) => known_first(of(a, usage), of(b, usage), |x, y| turned(y.total_cmp(x))),
+            let directed = |order: Ordering| if self.reversed { order.reverse() } else { order };
+            let order = match &COLUMNS[self.sort].content {
+                Pid => directed(a.pid.cmp(&b.pid)),
+                Text(get) => known_first(get(a), get(b), |x, y| directed(x.cmp(y))),
+                Number(get, _) => known_first(get(a, usage), get(b, usage), |x, y| directed(y.total_cmp(x))),
             };
             order.then(a.pid.cmp(&b.pid))
         };
-        all.sort_by(compare);
-        all
+        processes.sort_by(compare);
+        processes
     }
 
-    /// Sorts by a column; by the same one again, the other way round.
+    /// Sorts by `column`, or reverses the order if it is already the sort column.
     fn sort_by(&mut self, column: usize) {
         self.reversed = self.sort == column && !self.reversed;
         self.sort = column;
@@ -195,96 +201,98 @@ fn known_first<T>(a: Option<T>, b: Option<T>, compare: impl Fn(&T, &T) -> Orderi
     }
 }
 
-/// What a key does in the list of processes or on the page of one.
+/// A navigation or sort action in the process views.
 #[derive(Clone, Copy)]
 pub(crate) enum Move {
     Rows(isize),
     First,
     Last,
     Sort(isize),
-    Turn,
-    /// By the column at this place of the line.
+    Reverse,
+    /// Sort by the column at this x coordinate.
     SortAt(u16),
 }
 
 impl App {
-    /// Whether a page is of the node that answers, which alone tells of processes.
-    pub(crate) fn is_own(&self, id: Id) -> bool {
+    /// Returns whether `id` is the daemon's own node.
+    pub(crate) fn is_local(&self, id: Id) -> bool {
         self.table.as_ref().and_then(|t| t.find(id)).is_some_and(|n| n.view.this)
     }
 
-    /// Takes what the node that answers told of itself.
-    pub(crate) fn take_own(&mut self, told: OwnAnswer) {
-        if self.paused && self.own.told.is_some() {
+    /// Applies new local statistics, unless the UI is paused and already has some.
+    pub(crate) fn update_local(&mut self, stats: LocalStats) {
+        if self.paused && self.local.stats.is_some() {
             return;
         }
-        self.own.take(told, self.now);
-        self.look();
-        self.show_process();
+        self.local.update(stats, self.now);
+        self.request_details();
+        self.scroll_to_process();
     }
 
-    /// Asks for what this machine tells of the process whose page is open.
-    pub(crate) fn look(&mut self) {
-        if let (Page::Process(..), Some((p, false))) = (self.page, &self.own.process) {
-            self.order(Order::Look(p.pid, p.running_seconds.map(|r| r.max(0.0) as u64)));
+    /// Requests the details of the open process, if it is still listed.
+    pub(crate) fn request_details(&mut self) {
+        if let (Page::Process(..), Some((p, false))) = (self.page, &self.local.process) {
+            self.emit(Effect::InspectProcess(p.pid, p.running_seconds.map(|r| r.max(0.0) as u64)));
         }
     }
 
     pub(crate) fn move_processes(&mut self, id: Id, step: Move) {
-        let order: Vec<u32> = self.own.order().iter().map(|p| p.pid).collect();
+        let order: Vec<u32> = self.local.sorted_processes().iter().map(|p| p.pid).collect();
         let last = order.len().saturating_sub(1);
-        let at = self.own.cursor.and_then(|pid| order.iter().position(|p| *p == pid));
-        let to = match step {
-            Move::Rows(by) => at.map_or(self.own.top, |at| at.saturating_add_signed(by)).min(last),
+        let index = self.local.cursor.and_then(|pid| order.iter().position(|p| *p == pid));
+
+        let target = match step {
+            Move::Rows(delta) => index.map_or(self.local.top, |index| index.saturating_add_signed(delta)).min(last),
             Move::First => 0,
             Move::Last => last,
-            Move::Turn => {
-                self.own.reversed = !self.own.reversed;
-                return self.show_process();
+            Move::Reverse => {
+                self.local.reversed = !self.local.reversed;
+                return self.scroll_to_process();
             }
-            Move::Sort(by) => {
-                let seen: Vec<usize> = crate::draw::process_columns(self).collect();
-                let at = seen.iter().position(|c| *c == self.own.sort).unwrap_or(0);
-                if let Some(column) = seen.get(at.saturating_add_signed(by)).filter(|c| **c != self.own.sort) {
-                    self.own.sort_by(*column);
+            Move::Sort(delta) => {
+                let visible: Vec<usize> = crate::draw::process_columns(self).collect();
+                let index = visible.iter().position(|c| *c == self.local.sort).unwrap_or(0);
+                if let Some(column) = visible.get(index.saturating_add_signed(delta)).filter(|c| **c != self.local.sort) {
+                    self.local.sort_by(*column);
                 }
-                return self.show_process();
+                return self.scroll_to_process();
             }
             Move::SortAt(x) => {
                 if let Some(column) = crate::draw::process_column_at(self, x) {
-                    self.own.sort_by(column);
+                    self.local.sort_by(column);
                 }
-                return self.show_process();
+                return self.scroll_to_process();
             }
         };
-        self.own.cursor = order.get(to).copied();
+
+        self.local.cursor = order.get(target).copied();
         if matches!(self.page, Page::Process(..)) {
             self.open_process(id);
         }
-        self.show_process();
+        self.scroll_to_process();
     }
 
-    /// Opens the page of the process the cursor is on.
+    /// Opens the selected process, or selects the first visible one if there is no selection.
     pub(crate) fn open_process(&mut self, id: Id) {
-        let process = self.own.order().into_iter().find(|p| Some(p.pid) == self.own.cursor).cloned();
+        let process = self.local.sorted_processes().into_iter().find(|p| Some(p.pid) == self.local.cursor).cloned();
         let Some(process) = process else {
-            self.own.cursor = self.own.order().get(self.own.top).map(|p| p.pid);
+            self.local.cursor = self.local.sorted_processes().get(self.local.top).map(|p| p.pid);
             return;
         };
-        self.own.process = Some((process, false));
-        self.go(Page::Process(id, 0));
-        self.look();
+        self.local.process = Some((process, false));
+        self.open_page(Page::Process(id, 0));
+        self.request_details();
     }
 
-    /// Scrolls the list so that the cursor is seen, and no further than needed.
-    pub(crate) fn show_process(&mut self) {
+    /// Scrolls just far enough to make the selected process visible.
+    pub(crate) fn scroll_to_process(&mut self) {
         let rows = crate::draw::process_rows(self).max(1);
-        let order = self.own.order();
-        let at = self.own.cursor.and_then(|pid| order.iter().position(|p| p.pid == pid));
-        let most = order.len().saturating_sub(rows);
-        if let Some(at) = at {
-            self.own.top = self.own.top.clamp((at + 1).saturating_sub(rows), at);
+        let order = self.local.sorted_processes();
+        let index = self.local.cursor.and_then(|pid| order.iter().position(|p| p.pid == pid));
+        let max_top = order.len().saturating_sub(rows);
+        if let Some(index) = index {
+            self.local.top = self.local.top.clamp((index + 1).saturating_sub(rows), index);
         }
-        self.own.top = self.own.top.min(most);
+        self.local.top = self.local.top.min(max_top);
     }
 }

@@ -1,79 +1,80 @@
-//! The line in which a filter is written.
+//! The line editor for filters.
 
 use crate::filter::Filter;
 use crate::table::Table;
 use peermon_expr::Error;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
-/// Characters of a filter: more than anybody types, and than the language takes in one line.
+/// Maximum length of a filter in characters. It bounds the parsing work per keystroke.
 const LENGTH_MAX: usize = 1000;
 
-/// What is written so far.
+/// The text being edited and its parse error, if any.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Prompt {
     pub(crate) text: Vec<char>,
-    /// Characters before the cursor.
-    pub(crate) at: usize,
+    /// Cursor position, in characters.
+    pub(crate) cursor: usize,
     pub(crate) error: Option<Error>,
 }
 
-/// What a key did to it.
+/// The result of a key press in the prompt.
 #[derive(PartialEq, Debug)]
-pub(crate) enum Typed {
-    /// It goes on.
-    More,
-    /// Esc.
+pub(crate) enum PromptOutcome {
+    /// The prompt stays open.
+    Editing,
+    /// The user pressed Esc.
     Cancelled,
-    /// Enter.
-    Done(String),
+    /// The user pressed Enter.
+    Submitted(String),
 }
 
 impl Prompt {
     pub(crate) fn new(text: &str) -> Prompt {
         let text: Vec<char> = text.chars().collect();
-        Prompt { at: text.len(), text, error: None }
+        Prompt { cursor: text.len(), text, error: None }
     }
 
-    pub(crate) fn handle_key(&mut self, key: KeyEvent, table: Option<&Table>) -> Typed {
+    pub(crate) fn handle_key(&mut self, key: KeyEvent, table: Option<&Table>) -> PromptOutcome {
         let control = key.modifiers.contains(KeyModifiers::CONTROL);
         match key.code {
-            KeyCode::Esc => return Typed::Cancelled,
-            KeyCode::Enter => return Typed::Done(self.text.iter().collect()),
-            KeyCode::Left => self.at = self.at.saturating_sub(1),
-            KeyCode::Right => self.at = (self.at + 1).min(self.text.len()),
-            KeyCode::Home => self.at = 0,
-            KeyCode::End => self.at = self.text.len(),
-            KeyCode::Backspace if self.at > 0 => {
-                self.at -= 1;
-                self.text.remove(self.at);
+            KeyCode::Esc => return PromptOutcome::Cancelled,
+            KeyCode::Enter => return PromptOutcome::Submitted(self.text.iter().collect()),
+            KeyCode::Left => self.cursor = self.cursor.saturating_sub(1),
+            KeyCode::Right => self.cursor = (self.cursor + 1).min(self.text.len()),
+            KeyCode::Home => self.cursor = 0,
+            KeyCode::End => self.cursor = self.text.len(),
+            KeyCode::Backspace if self.cursor > 0 => {
+                self.cursor -= 1;
+                self.text.remove(self.cursor);
             }
-            KeyCode::Delete if self.at < self.text.len() => {
-                self.text.remove(self.at);
+            KeyCode::Delete if self.cursor < self.text.len() => {
+                self.text.remove(self.cursor);
             }
-            KeyCode::Char('a') if control => self.at = 0,
-            KeyCode::Char('e') if control => self.at = self.text.len(),
+            KeyCode::Char('a') if control => self.cursor = 0,
+            KeyCode::Char('e') if control => self.cursor = self.text.len(),
             KeyCode::Char('u') if control => {
-                self.text.drain(..self.at);
-                self.at = 0;
+                self.text.drain(..self.cursor);
+                self.cursor = 0;
             }
             KeyCode::Char('w') if control => {
-                let end = self.at;
-                while self.at > 0 && self.text[self.at - 1] == ' ' {
-                    self.at -= 1;
+                let end = self.cursor;
+                while self.cursor > 0 && self.text[self.cursor - 1] == ' ' {
+                    self.cursor -= 1;
                 }
-                while self.at > 0 && self.text[self.at - 1] != ' ' {
-                    self.at -= 1;
+                while self.cursor > 0 && self.text[self.cursor - 1] != ' ' {
+                    self.cursor -= 1;
                 }
-                self.text.drain(self.at..end);
+                self.text.drain(self.cursor..end);
             }
             KeyCode::Char(c) if !control && !c.is_control() && self.text.len() < LENGTH_MAX => {
-                self.text.insert(self.at, c);
-                self.at += 1;
+                self.text.insert(self.cursor, c);
+                self.cursor += 1;
             }
             _ => {}
         }
+
         let text: String = self.text.iter().collect();
-        self.error = Filter::read(&text, table).err();
-        Typed::More
+        self.error = Filter::parse(&text, table).err();
+        PromptOutcome::Editing
     }
 }

@@ -1,4 +1,4 @@
-//! The table as it was told last: nodes, zones, and sums over them.
+//! The latest cluster table: nodes, zones and totals.
 
 use crate::column::COLUMNS;
 use crate::history::{self, Levels};
@@ -8,71 +8,73 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What the daemon told in one round of questions.
+/// The result of one poll of the daemon.
 #[derive(Clone, Debug, Default)]
-pub struct Answer {
+pub struct ClusterState {
     /// All nodes.
     pub nodes: Vec<NodeView>,
-    /// The ids of the nodes to use now, the best first.
+    /// IDs of the best nodes for a new job, best first.
     pub best: Vec<String>,
     /// All zones.
     pub zones: Vec<ZoneView>,
 }
 
-/// An answer made ready to be shown. With thousands of nodes that takes longer than a frame may, so it is made on the thread that asks.
+/// A [`ClusterState`] that has been sanitised, sorted and summed for display.
+///
+/// With thousands of nodes this takes longer than a frame, so it is done on the polling thread.
 #[derive(Clone, Debug)]
-pub struct Ready {
+pub struct PreparedTable {
     pub(crate) table: Table,
-    /// Whether each of [`crate::column::COLUMNS`] says anything.
-    pub(crate) useful: Vec<bool>,
-    /// Columns of the longest name.
+    /// Whether any node has a value for each of [`crate::column::COLUMNS`].
+    pub(crate) has_data: Vec<bool>,
+    /// Display width of the longest node name.
     pub(crate) name_width: usize,
 }
 
-impl From<Answer> for Ready {
-    fn from(answer: Answer) -> Ready {
-        let table = Table::new(answer);
-        let useful = COLUMNS.iter().map(|c| c.anything(&table.nodes)).collect();
+impl From<ClusterState> for PreparedTable {
+    fn from(cluster: ClusterState) -> PreparedTable {
+        let table = Table::new(cluster);
+        let has_data = COLUMNS.iter().map(|c| c.has_data(&table.nodes)).collect();
         let name_width = table.nodes.iter().map(|n| crate::draw::width(&n.view.name)).max().unwrap_or(0);
-        Ready { table, useful, name_width }
+        PreparedTable { table, has_data, name_width }
     }
 }
 
-impl Ready {
-    /// What the past of its nodes is measured by.
+impl PreparedTable {
+    /// Returns the node capacities needed to convert history to levels.
     pub fn scales(&self) -> Scales {
-        let of = |n: &Node| (n.id, SCALES.map(|fact| n.number(fact)));
-        Scales(self.table.nodes.iter().map(of).collect())
+        let node_scales = |n: &Node| (n.id, SCALE_FACTS.map(|fact| n.number(fact)));
+        Scales(self.table.nodes.iter().map(node_scales).collect())
     }
 }
 
-/// The facts that levels are shares of.
-const SCALES: [&str; 2] = ["mem.total", "cpu.threads"];
+/// The facts that memory usage and load are divided by.
+const SCALE_FACTS: [&str; 2] = ["mem.total", "cpu.threads"];
 
-/// Facts of nodes that levels of the past are shares of.
+/// The memory size and thread count of each node.
 #[derive(Clone, Debug)]
-pub struct Scales(BTreeMap<Id, [Option<f64>; SCALES.len()]>);
+pub struct Scales(BTreeMap<Id, [Option<f64>; SCALE_FACTS.len()]>);
 
 impl Scales {
-    /// A fact of a node, if it is one of them.
+    /// Returns one of the [`SCALE_FACTS`] of a node.
     pub(crate) fn number(&self, id: Id, fact: &str) -> Option<f64> {
-        self.0.get(&id)?[SCALES.iter().position(|s| *s == fact)?]
+        self.0.get(&id)?[SCALE_FACTS.iter().position(|s| *s == fact)?]
     }
 
-    pub(crate) fn holds(&self, id: Id) -> bool {
+    pub(crate) fn contains(&self, id: Id) -> bool {
         self.0.contains_key(&id)
     }
 }
 
-/// A node's identity, short enough to be copied: the first half of its id's digits.
+/// The first 128 bits of a node ID, as a cheaply copied key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Id(u128);
 
 impl Id {
-    pub(crate) fn of(id: &str) -> Id {
+    pub(crate) fn new(id: &str) -> Id {
         let digits = id.get(..32).unwrap_or(id);
         Id(u128::from_str_radix(digits, 16).unwrap_or_else(|_| {
-            // Not an id as daemons write them; FNV-1a still tells it from others.
+            // Hash IDs that are not hexadecimal with FNV-1a.
             id.bytes().fold(0x6c62_272e_07bb_0142_62b8_2175_6295_c58d, |h, b| {
                 (h ^ u128::from(b)).wrapping_mul(0x0000_0000_0100_0000_0000_0000_0000_013b)
             })
@@ -80,42 +82,43 @@ impl Id {
     }
 }
 
-/// One node.
+/// A node with the values derived for display.
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
     pub(crate) id: Id,
     pub(crate) view: NodeView,
-    /// Its place among the nodes to use now.
-    pub(crate) best: Option<usize>,
-    /// What it is now, for its history.
+    /// Zero-based rank, if this is one of the best nodes.
+    pub(crate) rank: Option<usize>,
+    /// Current levels, to be recorded in the history.
     pub(crate) levels: Levels,
 }
 
-/// Everything that was told, ready to be shown.
+/// The cluster as displayed.
 #[derive(Clone, Debug)]
 pub(crate) struct Table {
-    /// In the order in which people count their names.
+    /// Nodes in natural order of their names.
     pub(crate) nodes: Vec<Node>,
     pub(crate) zones: Vec<ZoneView>,
     pub(crate) totals: Totals,
-    /// When it was taken.
-    pub(crate) at: Instant,
-    /// The keys of all labels.
+    pub(crate) received_at: Instant,
+    /// The label names used by any node.
     pub(crate) labels: BTreeSet<String>,
 }
 
 impl Table {
-    fn new(answer: Answer) -> Table {
-        let best: Vec<Id> = answer.best.iter().map(|id| Id::of(id)).collect();
-        let mut nodes: Vec<Node> = answer.nodes.into_iter().map(|v| Node::new(v, &best)).collect();
-        nodes.sort_by(|a, b| natural(&a.view.name, &b.view.name).then_with(|| a.view.id.cmp(&b.view.id)));
-        let mut zones = answer.zones;
+    fn new(cluster: ClusterState) -> Table {
+        let best: Vec<Id> = cluster.best.iter().map(|id| Id::new(id)).collect();
+        let mut nodes: Vec<Node> = cluster.nodes.into_iter().map(|v| Node::new(v, &best)).collect();
+        nodes.sort_by(|a, b| natural_cmp(&a.view.name, &b.view.name).then_with(|| a.view.id.cmp(&b.view.id)));
+
+        let mut zones = cluster.zones;
         for z in &mut zones {
-            clean(&mut z.name);
-            z.relays.iter_mut().for_each(clean);
+            sanitise(&mut z.name);
+            z.relays.iter_mut().for_each(sanitise);
         }
+
         let labels = nodes.iter().flat_map(|n| n.view.facts.keys().filter_map(|k| k.strip_prefix("label."))).map(Into::into);
-        Table { labels: labels.collect(), totals: Totals::of_cluster(&nodes, &zones), nodes, zones, at: Instant::ZERO }
+        Table { labels: labels.collect(), totals: Totals::from_cluster(&nodes, &zones), nodes, zones, received_at: Instant::ZERO }
     }
 
     pub(crate) fn find(&self, id: Id) -> Option<&Node> {
@@ -125,20 +128,21 @@ impl Table {
 
 impl Node {
     fn new(mut view: NodeView, best: &[Id]) -> Node {
-        let id = Id::of(&view.id);
-        clean(&mut view.name);
-        clean(&mut view.zone);
+        let id = Id::new(&view.id);
+        sanitise(&mut view.name);
+        sanitise(&mut view.zone);
         for fact in view.facts.values_mut() {
             if let FactValue::Text(t) = fact {
-                clean(t);
+                sanitise(t);
             }
         }
-        view.addresses.iter_mut().for_each(clean);
+        view.addresses.iter_mut().for_each(sanitise);
         for n in &mut view.notices {
-            clean(&mut n.topic);
-            clean(&mut n.text);
+            sanitise(&mut n.topic);
+            sanitise(&mut n.text);
         }
-        let mut node = Node { best: best.iter().position(|b| *b == id), id, view, levels: history::NOTHING };
+
+        let mut node = Node { rank: best.iter().position(|b| *b == id), id, view, levels: history::UNKNOWN_LEVELS };
         node.levels = history::levels(&|name| node.vital(name), &|fact| node.number(fact));
         node
     }
@@ -161,10 +165,10 @@ impl Node {
         }
     }
 
-    /// Whether its values are of now: it publishes, and some came in the last periods.
-    pub(crate) fn fresh(&self) -> bool {
-        let late = |age: f64| age > PERIODS_LATE * self.view.period_seconds.max(1.0);
-        matches!(self.view.state, State::Alive | State::Suspect) && !self.view.age_seconds.is_none_or(late)
+    /// Returns whether the node is up and its vitals are recent.
+    pub(crate) fn is_fresh(&self) -> bool {
+        let is_stale = |age: f64| age > STALE_PERIODS * self.view.period_seconds.max(1.0);
+        matches!(self.view.state, State::Alive | State::Suspect) && !self.view.age_seconds.is_none_or(is_stale)
     }
 
     pub(crate) fn label<'a>(&'a self, key: &str) -> Option<Cow<'a, str>> {
@@ -178,21 +182,21 @@ impl Node {
         Some((self.number("mem.total")? - self.vital("mem.available")?).max(0.0))
     }
 
-    /// The largest of the three pressures.
+    /// Returns the highest of CPU, memory and I/O pressure.
     pub(crate) fn pressure(&self) -> Option<f64> {
         ["pressure.cpu", "pressure.memory", "pressure.io"].iter().filter_map(|p| self.vital(p)).reduce(f64::max)
     }
 
-    /// Received and sent together.
+    /// Returns the bytes received plus the bytes sent per second.
     pub(crate) fn traffic(&self) -> Option<f64> {
         Some(self.vital("net.rx.rate")? + self.vital("net.tx.rate")?)
     }
 }
 
-/// Values older than so many periods are not of now: several rows in a row were missed.
-const PERIODS_LATE: f64 = 10.0;
+/// Age, in gossip periods, beyond which vitals count as stale.
+const STALE_PERIODS: f64 = 10.0;
 
-/// Sums over nodes. What is summed is of the nodes that are up, and of those for which it is known.
+/// Node counts by state, and resources summed over the nodes that are up and report them.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Totals {
     pub(crate) up: usize,
@@ -201,9 +205,9 @@ pub(crate) struct Totals {
     pub(crate) down: usize,
     pub(crate) left: usize,
     pub(crate) threads: f64,
-    /// Threads of the nodes whose work is known.
-    pub(crate) watched: f64,
-    /// Threads' worth of work.
+    /// Threads of the nodes that report CPU utilisation.
+    pub(crate) measured_threads: f64,
+    /// Sum of threads multiplied by CPU utilisation.
     pub(crate) busy: f64,
     pub(crate) mem_total: f64,
     pub(crate) mem_used: f64,
@@ -211,37 +215,41 @@ pub(crate) struct Totals {
     pub(crate) rx: f64,
     pub(crate) tx: f64,
     pub(crate) gpus: f64,
-    /// Load, traffic and so on are of the nodes in the table only: a zone tells of the rest in sums without them.
-    pub(crate) at_least: bool,
+    /// Set if load and traffic are lower bounds, because a zone lists only some nodes and its
+    /// summary lacks these values.
+    pub(crate) is_lower_bound: bool,
 }
 
 impl Totals {
-    pub(crate) fn of<'a>(nodes: impl Iterator<Item = &'a Node>) -> Totals {
+    pub(crate) fn from_nodes<'a>(nodes: impl Iterator<Item = &'a Node>) -> Totals {
         let mut t = Totals::default();
         nodes.for_each(|n| t.add(n));
         t
     }
 
-    /// Of the whole cluster: zones of which only some nodes are in the table count with the sums that they tell.
-    fn of_cluster(nodes: &[Node], zones: &[ZoneView]) -> Totals {
-        let summed: Vec<_> =
+    /// Computes cluster totals, using the zone summary for zones that list only some of their
+    /// nodes.
+    fn from_cluster(nodes: &[Node], zones: &[ZoneView]) -> Totals {
+        let summarised: Vec<_> =
             zones.iter().filter(|z| z.partial && !z.stale).filter_map(|z| Some((z, z.totals.as_ref()?))).collect();
-        let partial = |n: &Node| summed.iter().any(|(z, _)| z.name == n.view.zone);
-        let mut all = Totals::of(nodes.iter().filter(|n| !partial(n)));
-        let listed = Totals::of(nodes.iter().filter(|n| partial(n)));
-        for (_, z) in &summed {
-            all.up += z.up as usize;
-            all.down += z.down as usize;
-            all.threads += f64::from(z.threads);
-            all.watched += f64::from(z.threads);
-            all.busy += f64::from(z.threads) * z.cpu_busy;
-            all.gpus += f64::from(z.gpus);
-            all.mem_total += z.mem_total;
-            all.mem_used += (z.mem_total - z.mem_available).max(0.0);
+        let partial = |n: &Node| summarised.iter().any(|(z, _)| z.name == n.view.zone);
+        let mut totals = Totals::from_nodes(nodes.iter().filter(|n| !partial(n)));
+        let listed = Totals::from_nodes(nodes.iter().filter(|n| partial(n)));
+
+        for (_, z) in &summarised {
+            totals.up += z.up as usize;
+            totals.down += z.down as usize;
+            totals.threads += f64::from(z.threads);
+            totals.measured_threads += f64::from(z.threads);
+            totals.busy += f64::from(z.threads) * z.cpu_busy;
+            totals.gpus += f64::from(z.gpus);
+            totals.mem_total += z.mem_total;
+            totals.mem_used += (z.mem_total - z.mem_available).max(0.0);
         }
-        (all.load, all.rx, all.tx) = (all.load + listed.load, all.rx + listed.rx, all.tx + listed.tx);
-        all.at_least = !summed.is_empty();
-        all
+
+        (totals.load, totals.rx, totals.tx) = (totals.load + listed.load, totals.rx + listed.rx, totals.tx + listed.tx);
+        totals.is_lower_bound = !summarised.is_empty();
+        totals
     }
 
     fn add(&mut self, n: &Node) {
@@ -255,10 +263,11 @@ impl Totals {
         if !matches!(n.view.state, State::Alive | State::Suspect) {
             return;
         }
+
         if let Some(threads) = n.number("cpu.threads") {
             self.threads += threads;
             if let Some(busy) = n.vital("cpu.busy") {
-                self.watched += threads;
+                self.measured_threads += threads;
                 self.busy += threads * busy;
             }
         }
@@ -272,37 +281,38 @@ impl Totals {
         self.gpus += n.number("gpu.count").unwrap_or(0.0);
     }
 
-    /// All nodes there are.
+    /// Returns the number of nodes in any state.
     pub(crate) fn nodes(&self) -> usize {
         self.up + self.suspect + self.stale + self.down + self.left
     }
 
-    /// Share of processor time that is not idle.
+    /// Returns CPU utilisation, from 0 to 1.
     pub(crate) fn cpu(&self) -> f64 {
-        if self.watched > 0.0 { self.busy / self.watched } else { 0.0 }
+        if self.measured_threads > 0.0 { self.busy / self.measured_threads } else { 0.0 }
     }
 
-    /// Share of memory in use.
+    /// Returns memory utilisation, from 0 to 1.
     pub(crate) fn mem(&self) -> f64 {
         if self.mem_total > 0.0 { self.mem_used / self.mem_total } else { 0.0 }
     }
 }
 
-/// Takes out control characters and direction marks: what comes from other machines must not steer this terminal.
-pub(crate) fn clean(text: &mut String) {
-    let bad = |c: char| c.is_control() || matches!(c as u32, 0x200b..=0x200f | 0x202a..=0x202e | 0x2060..=0x2069);
-    if text.contains(bad) {
-        text.retain(|c| !bad(c));
+/// Removes control, zero-width and bidirectional formatting characters, so that remote strings
+/// cannot inject terminal escape sequences or disguise text.
+pub(crate) fn sanitise(text: &mut String) {
+    let is_unsafe = |c: char| c.is_control() || matches!(c as u32, 0x200b..=0x200f | 0x202a..=0x202e | 0x2060..=0x2069);
+    if text.contains(is_unsafe) {
+        text.retain(|c| !is_unsafe(c));
     }
 }
 
-/// The order in which people count: `node-2` before `node-10`.
-pub(crate) fn natural(a: &str, b: &str) -> Ordering {
+/// Compares strings in natural order, so that `node-2` comes before `node-10`.
+pub(crate) fn natural_cmp(a: &str, b: &str) -> Ordering {
     let (mut x, mut y) = (a.as_bytes(), b.as_bytes());
     while let (Some(p), Some(q)) = (x.first(), y.first()) {
         if p.is_ascii_digit() && q.is_ascii_digit() {
-            let (m, n) = (digits(x), digits(y));
-            let (u, v) = (without_zeros(&x[..m]), without_zeros(&y[..n]));
+            let (m, n) = (count_digits(x), count_digits(y));
+            let (u, v) = (strip_leading_zeros(&x[..m]), strip_leading_zeros(&y[..n]));
             let order = u.len().cmp(&v.len()).then_with(|| u.cmp(v));
             if order != Ordering::Equal {
                 return order;
@@ -317,11 +327,11 @@ pub(crate) fn natural(a: &str, b: &str) -> Ordering {
     x.len().cmp(&y.len()).then_with(|| a.cmp(b))
 }
 
-fn digits(text: &[u8]) -> usize {
+fn count_digits(text: &[u8]) -> usize {
     text.iter().take_while(|b| b.is_ascii_digit()).count()
 }
 
-fn without_zeros(number: &[u8]) -> &[u8] {
+fn strip_leading_zeros(number: &[u8]) -> &[u8] {
     &number[number.iter().take_while(|b| **b == b'0').count()..]
 }
 
@@ -330,23 +340,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn people_count_like_this() {
+    fn natural_order_compares_digits_numerically() {
         let mut names = ["node-10", "node-2", "a", "node-02", "node-1-b", "node", "node-1", "10", "9"];
-        names.sort_by(|a, b| natural(a, b));
+        names.sort_by(|a, b| natural_cmp(a, b));
         assert_eq!(names, ["9", "10", "a", "node", "node-1", "node-1-b", "node-02", "node-2", "node-10"]);
     }
 
     #[test]
-    fn ids_are_told_apart_even_if_they_are_none() {
-        assert_ne!(Id::of(&"ab".repeat(32)), Id::of(&"ac".repeat(32)));
-        assert_ne!(Id::of("x"), Id::of("y"));
-        assert_ne!(Id::of(""), Id::of("機械"));
+    fn distinct_ids_stay_distinct_even_if_malformed() {
+        assert_ne!(Id::new(&"ab".repeat(32)), Id::new(&"ac".repeat(32)));
+        assert_ne!(Id::new("x"), Id::new("y"));
+        assert_ne!(Id::new(""), Id::new("機械"));
     }
 
     #[test]
-    fn what_steers_a_terminal_is_taken_out() {
+    fn sanitise_removes_control_characters() {
         let mut text = "a\u{1b}[31mb\u{202e}c\n".to_string();
-        clean(&mut text);
+        sanitise(&mut text);
         assert_eq!(text, "a[31mbc");
     }
 }

@@ -1,7 +1,7 @@
-//! The terminal: taken, given back however it ends, and written to only where it changed.
+//! Terminal setup, restoration and the event loop.
 
-use crate::app::{App, Input, Options, Order};
-use crate::source::{Look, Source};
+use crate::app::{App, Input, Options, Effect};
+use crate::poller::{ProcessInspector, Poller};
 use peermon_api::Service;
 use peermon_model::Instant;
 use ratatui::backend::CrosstermBackend;
@@ -16,38 +16,42 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant as Clock};
 
-/// Clicks and the wheel, told by their place (xterm's modes 1000 and 1006). Not every movement: over a slow line those would
-/// be a stream of their own.
+/// Enables click and wheel reports (xterm modes 1000 and 1006). Motion reports stay off because
+/// they would flood a slow link.
 const MOUSE_ON: &str = "\x1b[?1000h\x1b[?1006h";
 const MOUSE_OFF: &str = "\x1b[?1006l\x1b[?1000l";
-/// Frames are at least so far apart.
-const FRAME: Duration = Duration::from_millis(50);
-/// How often signals, answers and the time are looked at.
-const LOOK: Duration = Duration::from_millis(100);
-/// How long the first answer is waited for before the screen is taken: an error in that time is told as every command tells it.
-const FIRST: Duration = Duration::from_secs(1);
-/// How long after a signal everything has to end by itself.
-const GRACE: Duration = Duration::from_secs(1);
-/// Inputs that are taken before the next frame, so that a flood of keys cannot hold frames up.
+/// Minimum time between frames.
+const FRAME_INTERVAL: Duration = Duration::from_millis(50);
+/// Interval at which an idle UI checks for signals and responses.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Time to wait for the first response before entering the alternate screen, so that connection
+/// errors are printed as for any other command.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time allowed for a clean shutdown after a signal.
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
+/// Maximum terminal events handled per frame, so that a flood of input cannot starve drawing.
 const INPUTS_MAX: usize = 256;
 
 type Screen = Terminal<CrosstermBackend<BufWriter<Stdout>>>;
 
-/// Shows the cluster until the user, the terminal or a signal ends it. Standard output must be a terminal. `look` tells of processes
-/// if they are this machine's.
+/// Runs the UI, blocking until the user quits, the terminal closes or a signal arrives.
+///
+/// Standard output must be a terminal. Pass an `inspector` only if the daemon runs on this machine.
 ///
 /// # Errors
-/// A sentence, if an option means nothing, the daemon cannot be asked in the first place, or the terminal fails.
-pub fn run(service: Arc<dyn Service>, options: &Options, mouse: bool, look: Option<Look>) -> Result<(), String> {
+///
+/// Returns a message if an option is invalid, the first request fails or terminal I/O fails.
+pub fn run(service: Arc<dyn Service>, options: &Options, mouse: bool, inspector: Option<ProcessInspector>) -> Result<(), String> {
     let started = Clock::now();
     let now = || Instant::from_nanos(started.elapsed().as_nanos() as u64);
-    let size = ratatui::crossterm::terminal::size().map_err(|e| failed(&e))?;
+    let size = ratatui::crossterm::terminal::size().map_err(|e| terminal_error(&e))?;
     let mut app = App::new(options, size, now())?;
-    let source = Source::start(service, app.every(), look)?;
-    while started.elapsed() < FIRST {
-        match source.inputs.recv_timeout(FIRST.saturating_sub(started.elapsed())) {
-            Ok(Input::Failed(why, _)) => return Err(why),
-            Ok(input @ Input::Answer(_)) => {
+    let poller = Poller::start(service, app.refresh_interval(), inspector)?;
+
+    while started.elapsed() < STARTUP_TIMEOUT {
+        match poller.inputs.recv_timeout(STARTUP_TIMEOUT.saturating_sub(started.elapsed())) {
+            Ok(Input::Failed(error, _)) => return Err(error),
+            Ok(input @ Input::Table(_)) => {
                 app.handle(input, now());
                 break;
             }
@@ -55,46 +59,50 @@ pub fn run(service: Arc<dyn Service>, options: &Options, mouse: bool, look: Opti
             Err(_) => break,
         }
     }
+
     if let Some(text) = &options.filter {
-        app.filter(text).map_err(|e| format!("--where: {e}"))?;
+        app.set_filter(text).map_err(|e| format!("--where: {e}"))?;
     }
+
     let stop = Arc::new(AtomicBool::new(false));
-    heed_signals(stop.clone())?;
-    let guard = Guard::take(mouse).map_err(|e| failed(&e))?;
-    let result = follow(&mut app, &source, &stop, mouse, &now).map_err(|e| failed(&e));
+    spawn_signal_handler(stop.clone())?;
+    let guard = TerminalGuard::new(mouse).map_err(|e| terminal_error(&e))?;
+    let result = event_loop(&mut app, &poller, &stop, mouse, &now).map_err(|e| terminal_error(&e));
     drop(guard);
     result
 }
 
-/// A signal ends it in order; but who reads from a terminal that is gone may never return, and is then ended all the same.
-fn heed_signals(stop: Arc<AtomicBool>) -> Result<(), String> {
-    let cannot = |e: io::Error| format!("cannot take signals: {e}");
-    let mut signals = Signals::new([SIGHUP, SIGINT, SIGQUIT, SIGTERM]).map_err(cannot)?;
-    let heed = move || {
+/// Sets `stop` on a termination signal. Exits the process after [`SHUTDOWN_GRACE`], because a read
+/// from a closed terminal may never return.
+fn spawn_signal_handler(stop: Arc<AtomicBool>) -> Result<(), String> {
+    let setup_error = |e: io::Error| format!("cannot install signal handlers: {e}");
+    let mut signals = Signals::new([SIGHUP, SIGINT, SIGQUIT, SIGTERM]).map_err(setup_error)?;
+    let wait_for_signal = move || {
         if let Some(signal) = signals.forever().next() {
             stop.store(true, Ordering::Relaxed);
-            std::thread::sleep(GRACE);
+            std::thread::sleep(SHUTDOWN_GRACE);
             std::process::exit(128 + signal);
         }
     };
-    std::thread::Builder::new().name("signals".into()).spawn(heed).map_err(cannot)?;
+    std::thread::Builder::new().name("signals".into()).spawn(wait_for_signal).map_err(setup_error)?;
     Ok(())
 }
 
-fn failed(e: &io::Error) -> String {
-    format!("the terminal fails: {e}; `peermon top --once` needs none")
+fn terminal_error(e: &io::Error) -> String {
+    format!("terminal error: {e}; use `peermon top --once` to run without a terminal")
 }
 
-/// Reads and draws in turns.
-fn follow(app: &mut App, source: &Source, stop: &AtomicBool, mouse: bool, now: &dyn Fn() -> Instant) -> io::Result<()> {
+/// Handles input, performs effects and draws until the user quits or `stop` is set.
+fn event_loop(app: &mut App, poller: &Poller, stop: &AtomicBool, mouse: bool, now: &dyn Fn() -> Instant) -> io::Result<()> {
     let mut screen = Terminal::new(CrosstermBackend::new(BufWriter::new(io::stdout())))?;
     let mut changed = true;
-    let mut drawn: Option<Clock> = None;
+    let mut last_frame: Option<Clock> = None;
+
     while !stop.load(Ordering::Relaxed) {
-        let wait = match drawn.map(|d| d.elapsed()) {
-            Some(since) if changed => FRAME.saturating_sub(since),
+        let wait = match last_frame.map(|d| d.elapsed()) {
+            Some(elapsed) if changed => FRAME_INTERVAL.saturating_sub(elapsed),
             None => Duration::ZERO,
-            _ => LOOK,
+            _ => POLL_INTERVAL,
         };
         if event::poll(wait)? {
             for _ in 0..INPUTS_MAX {
@@ -110,30 +118,33 @@ fn follow(app: &mut App, source: &Source, stop: &AtomicBool, mouse: bool, now: &
                 }
             }
         }
-        while let Ok(input) = source.inputs.try_recv() {
+
+        while let Ok(input) = poller.inputs.try_recv() {
             changed |= app.handle(input, now());
-            if let Some(spent) = app.spent() {
-                source.forget(spent);
+            if let Some(retired) = app.take_retired() {
+                poller.discard(retired);
             }
         }
         changed |= app.handle(Input::Tick, now());
-        while let Some(order) = app.poll() {
-            match order {
-                Order::Quit => return Ok(()),
-                Order::Suspend => {
+
+        while let Some(effect) = app.poll_effect() {
+            match effect {
+                Effect::Quit => return Ok(()),
+                Effect::Suspend => {
                     suspend(mouse)?;
                     screen.clear()?;
                 }
-                Order::Redraw => screen.clear()?,
-                Order::Every(every) => source.every(every),
-                Order::Pause(paused) => source.pause(paused),
-                Order::Own(wanted) => source.own(wanted),
-                Order::Look(pid, since) => source.look(pid, since),
+                Effect::Redraw => screen.clear()?,
+                Effect::SetInterval(interval) => poller.set_interval(interval),
+                Effect::Pause(paused) => poller.pause(paused),
+                Effect::PollLocal(enabled) => poller.poll_local(enabled),
+                Effect::InspectProcess(pid, age_seconds) => poller.inspect_process(pid, age_seconds),
             }
         }
-        if changed && drawn.is_none_or(|d| d.elapsed() >= FRAME) {
+
+        if changed && last_frame.is_none_or(|d| d.elapsed() >= FRAME_INTERVAL) {
             draw(&mut screen, app, now)?;
-            (changed, drawn) = (false, Some(Clock::now()));
+            (changed, last_frame) = (false, Some(Clock::now()));
         }
     }
     Ok(())
@@ -141,7 +152,7 @@ fn follow(app: &mut App, source: &Source, stop: &AtomicBool, mouse: bool, now: &
 
 fn draw(screen: &mut Screen, app: &mut App, now: &dyn Fn() -> Instant) -> io::Result<()> {
     screen.draw(|frame| {
-        // The terminal may have changed its size since it last said so.
+        // The resize event may not have arrived yet.
         let area = frame.area();
         if (area.width, area.height) != app.size {
             app.handle(Input::Resize(area.width, area.height), now());
@@ -153,27 +164,30 @@ fn draw(screen: &mut Screen, app: &mut App, now: &dyn Fn() -> Instant) -> io::Re
     Ok(())
 }
 
-/// Holds the terminal, and gives it back when dropped.
-struct Guard;
+/// Enables raw mode and the alternate screen, and restores the terminal on drop.
+struct TerminalGuard;
 
-impl Guard {
-    fn take(mouse: bool) -> io::Result<Guard> {
+impl TerminalGuard {
+    fn new(mouse: bool) -> io::Result<TerminalGuard> {
         enable_raw_mode()?;
-        let guard = Guard;
-        // Whatever panics, also in a build that aborts then: first the terminal, then the message.
-        let before = std::panic::take_hook();
+        let guard = TerminalGuard;
+
+        // Restore the terminal before a panic message is printed. Unlike `Drop`, a hook also runs
+        // when panics abort.
+        let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
-            give_back();
-            before(info);
+            restore();
+            previous_hook(info);
         }));
+
         enter(mouse)?;
         Ok(guard)
     }
 }
 
-impl Drop for Guard {
+impl Drop for TerminalGuard {
     fn drop(&mut self) {
-        give_back();
+        restore();
     }
 }
 
@@ -181,17 +195,17 @@ fn enter(mouse: bool) -> io::Result<()> {
     execute!(io::stdout(), EnterAlternateScreen, cursor::Hide, Print(if mouse { MOUSE_ON } else { "" }))
 }
 
-/// Nothing can be done if this fails: the terminal is gone.
-fn give_back() {
+/// Restores the terminal. Errors are ignored because they mean that it has closed.
+fn restore() {
     let mut out = io::stdout();
     execute!(out, Print(MOUSE_OFF), LeaveAlternateScreen, cursor::Show).ok();
     out.flush().ok();
     disable_raw_mode().ok();
 }
 
-/// Stops, as Ctrl-Z stops every program, and goes on when the shell says so.
+/// Stops the process for job control, and sets the terminal up again when it resumes.
 fn suspend(mouse: bool) -> io::Result<()> {
-    give_back();
+    restore();
     rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::STOP)?;
     enable_raw_mode()?;
     enter(mouse)

@@ -1,32 +1,32 @@
-//! Numbers on the screen: short ones that keep their columns, and long ones with a unit for sentences.
+//! Number formatting: fixed-width forms for tables, and longer forms with units for text.
 
 use peermon_model::{Unit, facts, vitals};
 
-/// `n` with one of `names`, each `base` times the one before, in at most 5 columns.
-fn short(n: f64, base: f64, names: &[&str]) -> String {
+/// Formats `n` in at most 5 cells. Each suffix stands for `base` times the previous one.
+fn short(n: f64, base: f64, suffixes: &[&str]) -> String {
     let (mut n, mut i) = (n, 0);
     if !n.is_finite() {
         return "?".into();
     }
-    while n.abs() >= 999.5 && i + 1 < names.len() {
+    while n.abs() >= 999.5 && i + 1 < suffixes.len() {
         n /= base;
         i += 1;
     }
-    let name = names[i];
+    let name = suffixes[i];
     if i == 0 || n.abs() >= 99.95 { format!("{n:.0}{name}") } else { format!("{n:.1}{name}") }
 }
 
-/// Memory and disks in 5 columns: `24.1G`, powers of 1024.
+/// Formats a size in 5 cells, using powers of 1024: `24.1G`.
 pub(crate) fn short_bytes(n: f64) -> String {
     short(n, 1024.0, &["", "K", "M", "G", "T", "P", "E"])
 }
 
-/// Traffic in bytes per second in 5 columns: `1.2M`, powers of 1000.
+/// Formats bytes per second in 5 cells, using powers of 1000: `1.2M`.
 pub(crate) fn short_rate(n: f64) -> String {
     short(n, 1000.0, &["", "k", "M", "G", "T", "P"])
 }
 
-/// A number in 5 columns: `0.12`, `12.3`, `123`, `12.3k`.
+/// Formats a number in 5 cells: `0.12`, `12.3`, `123`, `12.3k`.
 pub(crate) fn short_number(n: f64) -> String {
     let a = n.abs();
     if a < 9.995 {
@@ -38,17 +38,17 @@ pub(crate) fn short_number(n: f64) -> String {
     }
 }
 
-/// A whole number in 5 columns: `64`, `12.3k`.
+/// Formats an integer in 5 cells: `64`, `12.3k`.
 pub(crate) fn short_count(n: f64) -> String {
     short(n, 1000.0, &["", "k", "M", "G", "T", "P"])
 }
 
-/// A share 0 to 1 in 4 columns: `7%`, `100%`.
+/// Formats a ratio as a percentage in 4 cells: `7%`, `100%`.
 pub(crate) fn short_percent(ratio: f64) -> String {
     if ratio.is_finite() { format!("{:.0}%", (ratio * 100.0).clamp(-99.0, 999.0)) } else { "?".into() }
 }
 
-/// How long something lasts, in 4 columns: `0.4s`, `12s`, `3m`, `5h`, `12d`.
+/// Formats a duration in 4 cells: `0.4s`, `12s`, `3m`, `5h`, `12d`.
 pub(crate) fn short_seconds(s: f64) -> String {
     if !s.is_finite() {
         "?".into()
@@ -65,8 +65,8 @@ pub(crate) fn short_seconds(s: f64) -> String {
     }
 }
 
-/// How long something short takes, in 6 columns: `42 µs`, `0.4 ms`, `12 ms`, `1.2 s`.
-pub(crate) fn short_moment(s: f64) -> String {
+/// Formats a latency in 6 cells: `42 µs`, `0.4 ms`, `12 ms`, `1.2 s`.
+pub(crate) fn short_latency(s: f64) -> String {
     if !s.is_finite() {
         return "?".into();
     }
@@ -78,10 +78,11 @@ pub(crate) fn short_moment(s: f64) -> String {
     if n.abs() < 9.95 && name != "µs" { format!("{n:.1} {name}") } else { format!("{n:.0} {name}") }
 }
 
-/// `n` in the largest of `steps` (size, name) that leaves at least 1; the last step has size 1.
+/// Formats `n` in the largest unit of `steps` (size, name) that gives at least 1. The last unit
+/// must have size 1.
 fn long(n: f64, steps: &[(f64, &str)]) -> String {
     let last = steps.len() - 1;
-    // 0.9995: what would be printed as 1000 or 1024 of the smaller unit.
+    // Switch units slightly early, so that rounding never prints 1000 or 1024.
     let i = steps.iter().position(|(size, _)| n.abs() >= size * 0.9995).unwrap_or(last);
     let (size, name) = steps[i];
     let v = n / size;
@@ -94,18 +95,18 @@ fn long(n: f64, steps: &[(f64, &str)]) -> String {
     }
 }
 
-/// Memory and disks: `24.1 GiB`.
+/// Formats a size: `24.1 GiB`.
 pub(crate) fn bytes(n: f64) -> String {
     const K: f64 = 1024.0;
     long(n, &[(K * K * K * K * K, "PiB"), (K * K * K * K, "TiB"), (K * K * K, "GiB"), (K * K, "MiB"), (K, "KiB"), (1.0, "B")])
 }
 
-/// Traffic: `1.2 MB/s`.
+/// Formats bytes per second: `1.2 MB/s`.
 pub(crate) fn rate(n: f64) -> String {
     long(n, &[(1e12, "TB/s"), (1e9, "GB/s"), (1e6, "MB/s"), (1e3, "kB/s"), (1.0, "B/s")])
 }
 
-/// A share 0 to 1: `12 %`, below 10 % one digit more.
+/// Formats a ratio as a percentage, with one decimal below 10 %.
 pub(crate) fn percent(ratio: f64) -> String {
     let p = ratio * 100.0;
     if !p.is_finite() {
@@ -117,7 +118,7 @@ pub(crate) fn percent(ratio: f64) -> String {
     }
 }
 
-/// How long something takes or lasts: `1.2 s`, `3 min`, `5 h`, `12 d`.
+/// Formats a duration: `1.2 s`, `3 min`, `5 h`, `12 d`.
 pub(crate) fn seconds(s: f64) -> String {
     if !s.is_finite() {
         "?".into()
@@ -134,17 +135,17 @@ pub(crate) fn seconds(s: f64) -> String {
     }
 }
 
-/// The catalogue's unit of an attribute's full name; of a node's own vital it is not known.
+/// Returns the unit of a built-in vital or fact.
 fn unit(name: &str) -> Option<Unit> {
-    let fits = |pattern: &str| pattern == name || peermon_expr::instance(pattern, name).is_some();
-    let vital = vitals::VITALS.iter().map(|v| &v.attribute);
-    vital.chain(facts::FACTS.iter().map(|f| &f.attribute)).find(|a| fits(&a.name)).map(|a| a.unit)
+    let is_match = |pattern: &str| pattern == name || peermon_expr::instance(pattern, name).is_some();
+    let vital = vitals::VITALS.iter().map(|v| &v.metric);
+    vital.chain(facts::FACTS.iter().map(|f| &f.metric)).find(|a| is_match(&a.name)).map(|a| a.unit)
 }
 
-/// A value as people read it, by its attribute's name.
+/// Formats a value in the unit of the metric `name`.
 pub(crate) fn value(name: &str, n: f64) -> String {
     match unit(name) {
-        // Everybody knows these as plain numbers.
+        // MTUs are conventionally written unscaled.
         Some(Unit::Bytes) if name.ends_with(".mtu") => format!("{n:.0} B"),
         Some(Unit::Bytes) => bytes(n),
         Some(Unit::Ratio) => percent(n),
@@ -162,9 +163,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn short_ones_keep_their_columns() {
+    fn short_formats_fit_their_width() {
         const G: f64 = 1024.0 * 1024.0 * 1024.0;
-        for (got, expected) in [
+        for (actual, expected) in [
             (short_bytes(0.0), "0"),
             (short_bytes(24.1 * G), "24.1G"),
             (short_bytes(1023.0 * G), "1.0T"),
@@ -179,11 +180,11 @@ mod tests {
             (short_number(12_345.0), "12.3k"),
             (short_percent(0.996), "100%"),
             (short_percent(0.0), "0%"),
-            (short_moment(0.0), "0 µs"),
-            (short_moment(42e-6), "42 µs"),
-            (short_moment(0.000_42), "0.4 ms"),
-            (short_moment(0.9996), "1.0 s"),
-            (short_moment(1e9), "9999 s"),
+            (short_latency(0.0), "0 µs"),
+            (short_latency(42e-6), "42 µs"),
+            (short_latency(0.000_42), "0.4 ms"),
+            (short_latency(0.9996), "1.0 s"),
+            (short_latency(1e9), "9999 s"),
             (short_seconds(0.42), "0.4s"),
             (short_seconds(9.96), "10s"),
             (short_seconds(3000.0), "50m"),
@@ -193,14 +194,15 @@ mod tests {
             (value("nic.eth0.mtu", 9000.0), "9000 B"),
             (value("my.own", 3.25), "3.25"),
         ] {
-            assert_eq!(got, expected);
+            assert_eq!(actual, expected);
         }
+
         let mut n = 1e-3;
         while n < 1e15 {
             for text in [short_bytes(n), short_rate(n), short_number(n), short_count(n)] {
                 assert!(text.len() <= 5, "{n}: {text}");
             }
-            assert!(short_moment(n).chars().count() <= 6, "{n}");
+            assert!(short_latency(n).chars().count() <= 6, "{n}");
             assert!(short_seconds(n).len() <= 4 && short_percent(n).len() <= 4, "{n}");
             n *= 1.07;
         }

@@ -1,62 +1,62 @@
-//! Keys and tables in, screens out.
+//! Snapshot and interaction tests that drive the UI with synthetic input.
 
-mod made;
+mod fixtures;
 
 use peermon_model::Instant;
-use peermon_tui::{Answer, App, Details, Input, Options, Order, OwnAnswer, Past, PastSeries, Ready, Remembered};
+use peermon_tui::{ClusterState, App, ProcessDetails, Input, Options, Effect, LocalStats, RawHistory, HistorySeries, PreparedTable, Backfill};
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers, MouseButton, MouseEvent, MouseEventKind};
 use std::path::Path;
 use std::time::Duration;
 
-/// Seconds that were watched before keys are pressed.
-const WATCHED: u64 = 40;
+/// Seconds of updates fed to the UI before a test starts, to fill the sparklines.
+const WARMUP_SECONDS: u64 = 40;
 
-struct Desk {
+struct Harness {
     app: App,
     now: u64,
     terminal: Terminal<TestBackend>,
 }
 
-impl Desk {
-    fn empty(options: &Options, (columns, rows): (u16, u16)) -> Desk {
-        let app = App::new(options, (columns, rows), Instant::from_millis(0)).expect("options that mean something");
-        let terminal = Terminal::new(TestBackend::new(columns, rows)).expect("a screen in memory");
-        Desk { app, now: 0, terminal }
+impl Harness {
+    fn empty(options: &Options, (columns, rows): (u16, u16)) -> Harness {
+        let app = App::new(options, (columns, rows), Instant::from_millis(0)).expect("options are valid");
+        let terminal = Terminal::new(TestBackend::new(columns, rows)).expect("test backend cannot fail");
+        Harness { app, now: 0, terminal }
     }
 
-    fn of(nodes: usize, options: &Options, size: (u16, u16)) -> Desk {
-        let mut desk = Desk::empty(options, size);
-        for second in 0..WATCHED {
-            desk.now = second * 1000;
-            desk.give(Input::Answer(Box::new(made::cluster(nodes, second).into())));
+    fn with_cluster(nodes: usize, options: &Options, size: (u16, u16)) -> Harness {
+        let mut ui = Harness::empty(options, size);
+        for second in 0..WARMUP_SECONDS {
+            ui.now = second * 1000;
+            ui.send(Input::Table(Box::new(fixtures::cluster(nodes, second).into())));
         }
-        desk
+        ui
     }
 
-    /// The same on the page of the node that answers, which told of itself.
-    fn of_own(processes: u32, size: (u16, u16)) -> Desk {
-        let mut desk = Desk::of(12, &Options::default(), size);
-        desk.press("home enter");
-        desk.give(Input::Own(Box::new(made::own(processes, WATCHED))));
-        desk
+    /// Creates a UI that shows the page of the daemon's own node.
+    fn on_local_node(processes: u32, size: (u16, u16)) -> Harness {
+        let mut ui = Harness::with_cluster(12, &Options::default(), size);
+        ui.press("home enter");
+        ui.send(Input::Local(Box::new(fixtures::local_stats(processes, WARMUP_SECONDS))));
+        ui
     }
 
-    fn give(&mut self, input: Input) -> bool {
+    fn send(&mut self, input: Input) -> bool {
         self.app.handle(input, Instant::from_millis(self.now))
     }
 
-    fn wait(&mut self, ms: u64) {
+    fn advance(&mut self, ms: u64) {
         self.now += ms;
-        self.give(Input::Tick);
+        self.send(Input::Tick);
     }
 
     fn key(&mut self, code: KeyCode, modifiers: KeyModifiers) {
-        self.give(Input::Key(KeyEvent::new(code, modifiers)));
+        self.send(Input::Key(KeyEvent::new(code, modifiers)));
     }
 
-    /// Presses keys: words name them, `"..."` is typed.
+    /// Presses the keys named in `keys`. Text in double quotes is typed literally.
     fn press(&mut self, keys: &str) {
         for (i, part) in keys.split('"').enumerate() {
             if i % 2 == 1 {
@@ -77,7 +77,7 @@ impl Desk {
                     "esc" => KeyCode::Esc,
                     "space" => KeyCode::Char(' '),
                     "backspace" => KeyCode::Backspace,
-                    word => KeyCode::Char(word.chars().next().expect("a key")),
+                    word => KeyCode::Char(word.chars().next().expect("key name is not empty")),
                 };
                 self.key(code, KeyModifiers::NONE);
             }
@@ -85,21 +85,22 @@ impl Desk {
     }
 
     fn mouse(&mut self, kind: MouseEventKind, column: u16, row: u16) {
-        self.give(Input::Mouse(MouseEvent { kind, column, row, modifiers: KeyModifiers::NONE }));
+        self.send(Input::Mouse(MouseEvent { kind, column, row, modifiers: KeyModifiers::NONE }));
     }
 
     fn click(&mut self, column: u16, row: u16) {
         self.mouse(MouseEventKind::Down(MouseButton::Left), column, row);
     }
 
-    /// What is on the screen, and lines that stand out marked at their beginning with `>`.
+    /// Renders the screen as text. Highlighted lines start with `>` and the others with `|`.
     fn screen(&mut self) -> String {
         let app = &self.app;
         let draw = |frame: &mut ratatui::Frame<'_>| {
             app.draw(frame.buffer_mut());
         };
-        self.terminal.draw(draw).expect("a screen in memory");
+        self.terminal.draw(draw).expect("test backend cannot fail");
         let buffer = self.terminal.backend().buffer();
+
         let mut text = String::new();
         for y in 0..buffer.area.height {
             let mut line = String::new();
@@ -118,21 +119,22 @@ impl Desk {
     }
 }
 
-/// Compares with the file `tests/expected/FILE`; `UPDATE_EXPECTED=1` writes it instead, to be read in the diff.
-fn check(file: &str, got: &str) {
+/// Compares `actual` with a snapshot in `tests/expected`. Set `UPDATE_EXPECTED=1` to rewrite the
+/// snapshot.
+fn check(file: &str, actual: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/expected").join(file);
     if std::env::var_os("UPDATE_EXPECTED").is_some() {
-        std::fs::write(&path, got).expect("the expected screen can be written");
+        std::fs::write(&path, actual).expect("snapshot is writable");
     }
     let expected = std::fs::read_to_string(&path).unwrap_or_default();
     assert!(
-        expected == got,
-        "{file} differs.\nexpected:\n{expected}\ngot:\n{got}\nIf it is meant, run the test with UPDATE_EXPECTED=1."
+        expected == actual,
+        "{file} differs.\nexpected:\n{expected}\nactual:\n{actual}\nTo accept the change, rerun with UPDATE_EXPECTED=1."
     );
 }
 
 #[test]
-fn screens() {
+fn cluster_views_match_snapshots() {
     /// (file, nodes, columns, rows, keys)
     const CASES: &[(&str, usize, u16, u16, &str)] = &[
         ("list_160x20.txt", 12, 160, 20, ""),
@@ -149,11 +151,11 @@ fn screens() {
         ("grouped.txt", 120, 80, 16, "g down enter end"),
         ("grouped_by_label.txt", 120, 100, 16, "g g pgdn"),
         ("filter_help.txt", 12, 80, 20, "/"),
-        ("filter_wrong.txt", 12, 80, 20, "/ \"cpu.busy > 3 GiB\" left"),
-        ("filter_kept_wrong.txt", 12, 80, 20, "/ \"cpu.bsy > 3\" enter"),
+        ("filter_invalid.txt", 12, 80, 20, "/ \"cpu.busy > 3 GiB\" left"),
+        ("filter_invalid_submitted.txt", 12, 80, 20, "/ \"cpu.bsy > 3\" enter"),
         ("filter.txt", 30, 80, 20, "/ \"cpu.busy > 50% && zone == 'row-0'\" enter"),
         ("filter_name.txt", 30, 80, 20, "/ \"ode-2\" enter"),
-        ("filter_nothing.txt", 30, 80, 20, "/ \"nobody\" enter"),
+        ("filter_no_match.txt", 30, 80, 20, "/ \"missing\" enter"),
         ("node_120x50.txt", 12, 120, 50, "j enter"),
         ("node_80x24.txt", 12, 80, 24, "j enter right right down down down"),
         ("node_40x10.txt", 12, 40, 10, "j enter end"),
@@ -164,19 +166,19 @@ fn screens() {
         ("help_40x10.txt", 5, 40, 10, "? down down"),
     ];
     for (file, nodes, columns, rows, keys) in CASES {
-        let mut desk = Desk::of(*nodes, &Options::default(), (*columns, *rows));
-        desk.press(keys);
-        check(file, &desk.screen());
+        let mut ui = Harness::with_cluster(*nodes, &Options::default(), (*columns, *rows));
+        ui.press(keys);
+        check(file, &ui.screen());
     }
 }
 
 #[test]
-fn what_the_node_that_answers_tells_of_itself() {
+fn local_node_and_process_views_match_snapshots() {
     const CASES: &[(&str, u32, u16, u16, &str)] = &[
-        ("own_80x24.txt", 20, 80, 24, ""),
-        ("own_200x50.txt", 20, 200, 50, ""),
-        ("own_nothing_told_80x24.txt", 0, 80, 50, "end"),
-        ("own_other_120x50.txt", 20, 120, 50, "right right right right right right right"),
+        ("local_80x24.txt", 20, 80, 24, ""),
+        ("local_200x50.txt", 20, 200, 50, ""),
+        ("local_no_processes_80x50.txt", 0, 80, 50, "end"),
+        ("remote_120x50.txt", 20, 120, 50, "right right right right right right right"),
         ("processes_80x24.txt", 60, 80, 24, "enter"),
         ("processes_200x50.txt", 60, 200, 50, "enter down down down"),
         ("processes_40x10.txt", 60, 40, 10, "enter pgdn pgdn"),
@@ -185,252 +187,270 @@ fn what_the_node_that_answers_tells_of_itself() {
         ("process_next.txt", 20, 80, 24, "enter down enter right"),
     ];
     for (file, processes, columns, rows, keys) in CASES {
-        let mut desk = Desk::of_own(*processes, (*columns, *rows));
-        desk.press(keys);
-        check(file, &desk.screen());
+        let mut ui = Harness::on_local_node(*processes, (*columns, *rows));
+        ui.press(keys);
+        check(file, &ui.screen());
     }
 }
 
 #[test]
-fn the_parts_of_its_machine() {
-    /// (file, processors, disks and the like, columns, rows, keys)
+fn device_views_match_snapshots() {
+    /// (file, CPUs, devices of each other kind, columns, rows, keys)
     const CASES: &[(&str, usize, usize, u16, u16, &str)] = &[
-        ("parts_120x80.txt", 8, 3, 120, 80, ""),
-        ("parts_192_cores_120x80.txt", 192, 12, 120, 80, ""),
-        ("parts_2048_cores_80x50.txt", 2048, 12, 80, 50, ""),
-        ("parts_40x80.txt", 32, 3, 40, 80, "pgdn"),
-        ("parts_unknown_80x50.txt", 0, 0, 80, 50, ""),
+        ("devices_120x80.txt", 8, 3, 120, 80, ""),
+        ("devices_192_cores_120x80.txt", 192, 12, 120, 80, ""),
+        ("devices_2048_cores_80x50.txt", 2048, 12, 80, 50, ""),
+        ("devices_40x80.txt", 32, 3, 40, 80, "pgdn"),
+        ("devices_unknown_80x50.txt", 0, 0, 80, 50, ""),
     ];
-    for (file, cores, others, columns, rows, keys) in CASES {
-        let mut desk = Desk::of_own(3, (*columns, *rows));
-        let own = made::own(3, WATCHED);
-        desk.give(Input::Own(Box::new(OwnAnswer { parts: Ok(made::parts(*cores, *others, WATCHED)), ..own })));
-        desk.press(keys);
-        check(file, &desk.screen());
+    for (file, cores, devices, columns, rows, keys) in CASES {
+        let mut ui = Harness::on_local_node(3, (*columns, *rows));
+        let stats = fixtures::local_stats(3, WARMUP_SECONDS);
+        ui.send(Input::Local(Box::new(LocalStats { devices: Ok(fixtures::devices(*cores, *devices, WARMUP_SECONDS)), ..stats })));
+        ui.press(keys);
+        check(file, &ui.screen());
     }
-    let mut desk = Desk::of_own(3, (120, 80));
-    let own = OwnAnswer { parts: Err("there is nothing at /api/v1/parts".into()), ..made::own(3, WATCHED) };
-    desk.give(Input::Own(Box::new(own)));
-    let screen = desk.screen();
-    assert!(screen.contains("nothing at /api/v1/parts") && screen.contains("solver"), "{screen}");
+
+    let mut ui = Harness::on_local_node(3, (120, 80));
+    let stats = LocalStats { devices: Err("not found: /api/v1/devices".into()), ..fixtures::local_stats(3, WARMUP_SECONDS) };
+    ui.send(Input::Local(Box::new(stats)));
+    let screen = ui.screen();
+    assert!(screen.contains("not found: /api/v1/devices") && screen.contains("solver"), "{screen}");
 }
 
 #[test]
-fn a_process_is_looked_at_while_its_page_is_open() {
-    let mut desk = Desk::of_own(20, (80, 30));
-    desk.press("enter down enter");
-    let orders: Vec<Order> = std::iter::from_fn(|| desk.app.poll()).collect();
-    let Some(Order::Look(pid, Some(_))) = orders.last().copied() else { panic!("{orders:?}") };
-    assert_eq!(orders[0], Order::Own(true));
-    let details = Details {
-        command_line: Some("solver --all --of=it \u{1b}[2J and more of what would not fit into one line of a terminal".into()),
-        program: Some("/usr/bin/solver".into()),
-        folder: Some("/data/ada".into()),
+fn open_process_is_inspected_until_it_exits() {
+    let mut ui = Harness::on_local_node(20, (80, 30));
+    ui.press("enter down enter");
+    let effects: Vec<Effect> = std::iter::from_fn(|| ui.app.poll_effect()).collect();
+    let Some(Effect::InspectProcess(pid, Some(_))) = effects.last().copied() else { panic!("{effects:?}") };
+    assert_eq!(effects[0], Effect::PollLocal(true));
+
+    let details = ProcessDetails {
+        command_line: Some("solver --all \u{1b}[2J --input /data/ada/meshes/wing.msh --output /data/ada/results/wing".into()),
+        executable: Some("/usr/bin/solver".into()),
+        working_dir: Some("/data/ada".into()),
         open_files: Some(12),
-        group: Some("/user.slice/session-3.scope".into()),
+        cgroup: Some("/user.slice/session-3.scope".into()),
     };
-    desk.give(Input::Process(pid, Box::new(details.clone())));
-    check("process_details.txt", &desk.screen());
-    // A script on the command line hides nothing, and its end is there.
-    let script = format!("bash -c {} the end", "echo so much for what it does; ".repeat(100));
-    desk.give(Input::Process(pid, Box::new(Details { command_line: Some(script), ..details })));
-    let screen = desk.screen();
-    assert!(screen.contains("open files") && screen.contains("Its whole command line"), "{screen}");
-    desk.press("G");
-    assert!(desk.screen().contains("the end"), "{}", desk.screen());
-    desk.press("home");
-    // Each answer is a reason to look again, and what has ended says so.
-    desk.give(Input::Own(Box::new(made::own(20, WATCHED + 1))));
-    assert!(matches!(desk.app.poll(), Some(Order::Look(again, _)) if again == pid));
-    desk.give(Input::Own(Box::new(made::own(0, WATCHED + 2))));
-    assert_eq!(desk.app.poll(), None, "what has ended is not looked at");
-    assert!(desk.screen().contains("It has ended"), "{}", desk.screen());
-    desk.press("esc esc esc");
-    assert!(desk.screen().contains("NAME"), "{}", desk.screen());
-    assert_eq!(desk.app.poll(), Some(Order::Own(false)));
+    ui.send(Input::Process(pid, Box::new(details.clone())));
+    check("process_details.txt", &ui.screen());
+
+    // A long command line leaves the other fields visible and appears in full at the end.
+    let script = format!("bash -c {} the end", "echo one line of a long script; ".repeat(100));
+    ui.send(Input::Process(pid, Box::new(ProcessDetails { command_line: Some(script), ..details })));
+    let screen = ui.screen();
+    assert!(screen.contains("open files") && screen.contains("Full command line"), "{screen}");
+    ui.press("G");
+    assert!(ui.screen().contains("the end"), "{}", ui.screen());
+    ui.press("home");
+
+    // Each update triggers another inspection until the process exits.
+    ui.send(Input::Local(Box::new(fixtures::local_stats(20, WARMUP_SECONDS + 1))));
+    assert!(matches!(ui.app.poll_effect(), Some(Effect::InspectProcess(requested, _)) if requested == pid));
+    ui.send(Input::Local(Box::new(fixtures::local_stats(0, WARMUP_SECONDS + 2))));
+    assert_eq!(ui.app.poll_effect(), None, "an exited process must not be inspected");
+    assert!(ui.screen().contains("Exited"), "{}", ui.screen());
+
+    ui.press("esc esc esc");
+    assert!(ui.screen().contains("NAME"), "{}", ui.screen());
+    assert_eq!(ui.app.poll_effect(), Some(Effect::PollLocal(false)));
 }
 
 #[test]
-fn the_mouse_enters_processes() {
-    let mut desk = Desk::of_own(60, (80, 24));
-    desk.press("enter");
-    let line = |desk: &mut Desk, y: usize| desk.screen().lines().nth(y).expect("a line").to_string();
-    desk.click(5, 6);
-    assert!(line(&mut desk, 6).starts_with('>'), "{}", desk.screen());
-    desk.mouse(MouseEventKind::ScrollDown, 5, 10);
-    assert!(line(&mut desk, 9).starts_with('>'), "{}", desk.screen());
-    let x = line(&mut desk, 1).find("MEM").expect("a title") as u16;
-    desk.click(x, 1);
-    assert!(line(&mut desk, 1).contains("▼MEM"), "{}", desk.screen());
-    desk.click(5, 3);
-    desk.click(5, 3);
-    assert!(desk.screen().contains("What it uses"), "{}", desk.screen());
+fn mouse_selects_sorts_and_opens_processes() {
+    let mut ui = Harness::on_local_node(60, (80, 24));
+    ui.press("enter");
+    let line = |ui: &mut Harness, y: usize| ui.screen().lines().nth(y).expect("line exists").to_string();
+    ui.click(5, 6);
+    assert!(line(&mut ui, 6).starts_with('>'), "{}", ui.screen());
+    ui.mouse(MouseEventKind::ScrollDown, 5, 10);
+    assert!(line(&mut ui, 9).starts_with('>'), "{}", ui.screen());
+
+    let x = line(&mut ui, 1).find("MEM").expect("MEM column is visible") as u16;
+    ui.click(x, 1);
+    assert!(line(&mut ui, 1).contains("▼MEM"), "{}", ui.screen());
+
+    ui.click(5, 3);
+    ui.click(5, 3);
+    assert!(ui.screen().contains("Resource usage"), "{}", ui.screen());
 }
 
 #[test]
-fn a_daemon_that_stops_is_told_about_and_comes_back() {
-    let mut desk = Desk::empty(&Options { asked: "the daemon at /run/x".into(), ..Options::default() }, (80, 16));
-    desk.give(Input::Asked);
-    let mut story = desk.screen();
-    desk.wait(5000);
-    story += &desk.screen();
-    desk.give(Input::Answer(Box::new(made::cluster(3, 5).into())));
-    assert!(desk.screen().contains("node-1") && !desk.screen().contains("no answer"));
-    desk.wait(1000);
-    desk.give(Input::Asked);
-    desk.wait(2900);
-    assert!(!desk.screen().contains("no answer"), "it may take a moment");
-    desk.wait(5000);
-    story += &desk.screen();
-    desk.give(Input::Failed("the daemon at /run/x broke off its answer; look at its log".into(), Duration::from_secs(2)));
-    desk.wait(1000);
-    story += &desk.screen();
-    assert!(desk.give(Input::Answer(Box::new(made::cluster(3, 20).into()))), "news are drawn");
-    assert!(desk.screen().contains("node-1") && !desk.screen().contains("no answer"));
-    check("silence.txt", &story);
+fn daemon_outage_is_reported_until_recovery() {
+    let mut ui = Harness::empty(&Options { endpoint: "the daemon at /run/x".into(), ..Options::default() }, (80, 16));
+    ui.send(Input::RequestSent);
+    let mut screens = ui.screen();
+    ui.advance(5000);
+    screens += &ui.screen();
+    ui.send(Input::Table(Box::new(fixtures::cluster(3, 5).into())));
+    assert!(ui.screen().contains("node-1") && !ui.screen().contains("no response"));
+
+    ui.advance(1000);
+    ui.send(Input::RequestSent);
+    ui.advance(2900);
+    assert!(!ui.screen().contains("no response"), "a short delay is not an outage");
+    ui.advance(5000);
+    screens += &ui.screen();
+
+    ui.send(Input::Failed("the daemon at /run/x closed the connection; check its log".into(), Duration::from_secs(2)));
+    ui.advance(1000);
+    screens += &ui.screen();
+
+    assert!(ui.send(Input::Table(Box::new(fixtures::cluster(3, 20).into()))), "a new table triggers a redraw");
+    assert!(ui.screen().contains("node-1") && !ui.screen().contains("no response"));
+    check("outage.txt", &screens);
 }
 
 #[test]
-fn orders_reach_the_shell() {
-    let mut desk = Desk::of(3, &Options::default(), (80, 16));
-    desk.press("+ - - space");
-    desk.key(KeyCode::Char('z'), KeyModifiers::CONTROL);
-    desk.key(KeyCode::Char('l'), KeyModifiers::CONTROL);
-    let before = desk.screen();
+fn keys_emit_effects() {
+    let mut ui = Harness::with_cluster(3, &Options::default(), (80, 16));
+    ui.press("+ - - space");
+    ui.key(KeyCode::Char('z'), KeyModifiers::CONTROL);
+    ui.key(KeyCode::Char('l'), KeyModifiers::CONTROL);
+    let before = ui.screen();
     assert!(before.contains("paused"), "{before}");
-    desk.give(Input::Answer(Box::new(made::cluster(9, 50).into())));
-    assert!(!desk.screen().contains("node-8"), "a screen that holds still does");
-    desk.press("space q");
-    desk.key(KeyCode::Char('c'), KeyModifiers::CONTROL);
-    let every = |s: f64| Order::Every(Duration::from_secs_f64(s));
-    let orders: Vec<Order> = std::iter::from_fn(|| desk.app.poll()).collect();
+    ui.send(Input::Table(Box::new(fixtures::cluster(9, 50).into())));
+    assert!(!ui.screen().contains("node-8"), "a paused UI must ignore updates");
+
+    ui.press("space q");
+    ui.key(KeyCode::Char('c'), KeyModifiers::CONTROL);
+    let set_interval = |s: f64| Effect::SetInterval(Duration::from_secs_f64(s));
+    let effects: Vec<Effect> = std::iter::from_fn(|| ui.app.poll_effect()).collect();
     let expected = [
-        every(0.5),
-        every(1.0),
-        every(2.0),
-        Order::Pause(true),
-        Order::Suspend,
-        Order::Redraw,
-        Order::Pause(false),
-        Order::Quit,
-        Order::Quit,
+        set_interval(0.5),
+        set_interval(1.0),
+        set_interval(2.0),
+        Effect::Pause(true),
+        Effect::Suspend,
+        Effect::Redraw,
+        Effect::Pause(false),
+        Effect::Quit,
+        Effect::Quit,
     ];
-    assert_eq!(orders, expected);
+    assert_eq!(effects, expected);
 }
 
 #[test]
-fn the_mouse_does_what_keys_do() {
+fn mouse_actions_match_keyboard_actions() {
     let (options, size) = (Options::default(), (80, 24));
-    let at = |screen: &str, text: &str| {
+    let locate = |screen: &str, text: &str| {
         let (y, line) = screen.lines().enumerate().find(|(_, l)| l.contains(text)).expect(text);
-        let x = line[..line.find(text).expect("it is there")].chars().count() - 1;
+        let x = line[..line.find(text).expect("line contains the text")].chars().count() - 1;
         (x as u16, y as u16)
     };
-    let mut desk = Desk::of(40, &options, size);
-    // A title sorts, and turns round.
-    let (x, y) = at(&desk.screen(), "MEM AVAIL");
-    desk.click(x, y);
-    let mut keys = Desk::of(40, &options, size);
-    keys.press("s down down down down down enter");
-    assert!(keys.screen().contains("▼MEM"), "{}", keys.screen());
-    assert_eq!(desk.screen(), keys.screen());
-    desk.click(x, y);
-    keys.press("S");
-    assert_eq!(desk.screen(), keys.screen());
-    // A click chooses, a second one enters, but not one that comes late.
-    let mut desk = Desk::of(40, &options, size);
-    let (x, y) = at(&desk.screen(), "node-7 ");
-    desk.click(x, y);
-    assert!(desk.screen().lines().nth(y.into()).is_some_and(|l| l.starts_with('>')));
-    desk.wait(600);
-    desk.click(x, y);
-    assert!(desk.screen().contains("NAME"));
-    desk.wait(100);
-    desk.click(x, y);
-    assert!(desk.screen().contains("Processor"), "{}", desk.screen());
-    desk.press("esc");
-    // The wheel scrolls, and no further than there is.
+    let mut ui = Harness::with_cluster(40, &options, size);
+
+    // Clicking a heading sorts by it. A second click reverses the order.
+    let (x, y) = locate(&ui.screen(), "MEM AVAIL");
+    ui.click(x, y);
+    let mut keyboard_ui = Harness::with_cluster(40, &options, size);
+    keyboard_ui.press("s down down down down down enter");
+    assert!(keyboard_ui.screen().contains("▼MEM"), "{}", keyboard_ui.screen());
+    assert_eq!(ui.screen(), keyboard_ui.screen());
+    ui.click(x, y);
+    keyboard_ui.press("S");
+    assert_eq!(ui.screen(), keyboard_ui.screen());
+
+    // A click selects a node. Only a quick second click opens it.
+    let mut ui = Harness::with_cluster(40, &options, size);
+    let (x, y) = locate(&ui.screen(), "node-7 ");
+    ui.click(x, y);
+    assert!(ui.screen().lines().nth(y.into()).is_some_and(|l| l.starts_with('>')));
+    ui.advance(600);
+    ui.click(x, y);
+    assert!(ui.screen().contains("NAME"));
+    ui.advance(100);
+    ui.click(x, y);
+    assert!(ui.screen().contains("I/O wait"), "{}", ui.screen());
+    ui.press("esc");
+
+    // The wheel stops at the end of the list.
     for _ in 0..50 {
-        desk.mouse(MouseEventKind::ScrollDown, 5, 10);
+        ui.mouse(MouseEventKind::ScrollDown, 5, 10);
     }
-    let screen = desk.screen();
+    let screen = ui.screen();
     assert!(screen.contains("node-39 ") && !screen.contains("node-7 "), "{screen}");
-    // A click in a menu chooses.
-    desk.press("s");
-    let (x, y) = at(&desk.screen(), "Processor time that is");
-    desk.click(x, y);
-    assert!(desk.screen().contains("▼CPU"), "{}", desk.screen());
+
+    // Clicking a menu item applies it.
+    ui.press("s");
+    let (x, y) = locate(&ui.screen(), "CPU utilisation");
+    ui.click(x, y);
+    assert!(ui.screen().contains("▼CPU"), "{}", ui.screen());
 }
 
 #[test]
-fn the_wheel_ends_with_the_list_however_low_the_terminal() {
+fn wheel_stops_at_end_of_list_on_short_terminals() {
     for rows in 0..6 {
-        let mut desk = Desk::of(60, &Options::default(), (80, rows));
-        desk.press("down");
-        (0..30).for_each(|_| desk.mouse(MouseEventKind::ScrollDown, 4, 0));
-        desk.give(Input::Resize(80, 24));
-        desk.terminal.backend_mut().resize(80, 24);
-        let screen = desk.screen();
+        let mut ui = Harness::with_cluster(60, &Options::default(), (80, rows));
+        ui.press("down");
+        (0..30).for_each(|_| ui.mouse(MouseEventKind::ScrollDown, 4, 0));
+        ui.send(Input::Resize(80, 24));
+        ui.terminal.backend_mut().resize(80, 24);
+        let screen = ui.screen();
         assert!(screen.contains("node-59"), "{screen}");
     }
 }
 
 #[test]
-fn the_cursor_stays_on_its_node_and_charts_are_calm() {
-    let mut desk = Desk::of(40, &Options { sort: Some("cpu".into()), ..Options::default() }, (80, 24));
-    desk.press("down down");
-    let marked = |screen: &str| {
+fn cursor_follows_node_when_order_changes() {
+    let mut ui = Harness::with_cluster(40, &Options { sort: Some("cpu".into()), ..Options::default() }, (80, 24));
+    ui.press("down down");
+    let selected_name = |screen: &str| {
         screen
             .lines()
             .find(|l| l.starts_with('>'))
-            .map(|l| l.split_whitespace().find(|w| w.contains('-')).expect("a name").to_string())
+            .map(|l| l.split_whitespace().find(|w| w.contains('-')).expect("row has a node name").to_string())
     };
-    let before = marked(&desk.screen()).expect("a cursor");
-    for second in WATCHED..WATCHED + 20 {
-        desk.now = second * 1000;
-        desk.give(Input::Answer(Box::new(made::cluster(40, second).into())));
-        assert_eq!(marked(&desk.screen()).expect("a cursor"), before);
+    let before = selected_name(&ui.screen()).expect("a row is selected");
+    for second in WARMUP_SECONDS..WARMUP_SECONDS + 20 {
+        ui.now = second * 1000;
+        ui.send(Input::Table(Box::new(fixtures::cluster(40, second).into())));
+        assert_eq!(selected_name(&ui.screen()).expect("a row is selected"), before);
     }
 }
 
 #[test]
-fn the_past_fills_sparklines_at_once() {
-    let mut desk = Desk::empty(&Options::default(), (100, 16));
-    desk.now = 500;
-    let answer = made::cluster(2, 0);
-    let id = answer.nodes[1].id.clone();
-    let ready = Ready::from(answer);
-    let scales = ready.scales();
-    desk.give(Input::Answer(Box::new(ready)));
-    assert!(!desk.screen().contains('▅'), "nothing is known yet: {}", desk.screen());
-    let series = PastSeries { node: id, attribute: "cpu.busy".into(), values: vec![Some(0.6); 120] };
-    let strange = PastSeries { node: "nobody".into(), attribute: "cpu.busy".into(), values: vec![None, Some(f64::NAN)] };
-    let past = Past { step: 1.0, ago: 0.0, series: vec![series, strange] };
-    desk.give(Input::Past(Box::new(Remembered::of(&past, &scales))));
-    let screen = desk.screen();
-    let line = screen.lines().find(|l| l.contains("node-1")).expect("its line");
+fn backfill_populates_sparklines() {
+    let mut ui = Harness::empty(&Options::default(), (100, 16));
+    ui.now = 500;
+    let cluster = fixtures::cluster(2, 0);
+    let id = cluster.nodes[1].id.clone();
+    let prepared = PreparedTable::from(cluster);
+    let scales = prepared.scales();
+    ui.send(Input::Table(Box::new(prepared)));
+    assert!(!ui.screen().contains('▅'), "sparklines should start empty: {}", ui.screen());
+
+    let series = HistorySeries { node: id, metric: "cpu.busy".into(), values: vec![Some(0.6); 120] };
+    let malformed = HistorySeries { node: "unknown".into(), metric: "cpu.busy".into(), values: vec![None, Some(f64::NAN)] };
+    let history = RawHistory { step: 1.0, age: 0.0, series: vec![series, malformed] };
+    ui.send(Input::Backfill(Box::new(Backfill::new(&history, &scales))));
+
+    let screen = ui.screen();
+    let line = screen.lines().find(|l| l.contains("node-1")).expect("node-1 is listed");
     assert!(line.contains("▅▅▅▅▅▅"), "{screen}");
 }
 
 #[test]
-fn nothing_that_comes_from_outside_steers_the_terminal() {
-    let mut answer = made::cluster(2, 0);
-    answer.nodes[0].name = "a\u{1b}[2Jb\u{202e}c".into();
-    answer.nodes[1].zone = "\u{7}z".into();
-    answer.nodes[1].vitals.insert("cpu.busy".into(), f64::INFINITY);
-    answer.nodes[1].vitals.insert("load.1".into(), -1e300);
-    answer.nodes[1].period_seconds = 0.0;
-    let mut desk = Desk::empty(&Options::default(), (120, 40));
-    desk.give(Input::Answer(Box::new(answer.into())));
-    desk.press("g");
+fn remote_strings_cannot_inject_escape_sequences() {
+    let mut cluster = fixtures::cluster(2, 0);
+    cluster.nodes[0].name = "a\u{1b}[2Jb\u{202e}c".into();
+    cluster.nodes[1].zone = "\u{7}z".into();
+    cluster.nodes[1].vitals.insert("cpu.busy".into(), f64::INFINITY);
+    cluster.nodes[1].vitals.insert("load.1".into(), -1e300);
+    cluster.nodes[1].period_seconds = 0.0;
+
+    let mut ui = Harness::empty(&Options::default(), (120, 40));
+    ui.send(Input::Table(Box::new(cluster.into())));
+    ui.press("g");
     for keys in ["", "down enter", "right", "esc m", "m"] {
-        desk.press(keys);
-        let screen = desk.screen();
+        ui.press(keys);
+        let screen = ui.screen();
         assert!(!screen.chars().any(|c| c != '\n' && (c.is_control() || c == '\u{202e}')), "{screen:?}");
     }
 }
 
-mod anything {
+mod properties {
     use super::*;
     use proptest::prelude::*;
 
@@ -460,18 +480,18 @@ mod anything {
         let kinds = [MouseEventKind::ScrollUp, MouseEventKind::ScrollDown, MouseEventKind::Down(MouseButton::Left)];
         let mouse = (proptest::sample::select(kinds.to_vec()), 0..140_u16, 0..60_u16)
             .prop_map(|(kind, column, row)| Input::Mouse(MouseEvent { kind, column, row, modifiers: KeyModifiers::NONE }));
-        let answer = (0..130_usize, 0..100_u64).prop_map(|(n, s)| Input::Answer(Box::new(made::cluster(n, s).into())));
+        let cluster = (0..130_usize, 0..100_u64).prop_map(|(n, s)| Input::Table(Box::new(fixtures::cluster(n, s).into())));
         prop_oneof![
             12 => key,
             3 => mouse,
-            1 => answer,
-            1 => Just(()).prop_map(|()| Input::Answer(Box::new(Answer::default().into()))),
-            1 => (0..60_u32, 0..3000_usize, 0..40_usize, 0..100_u64).prop_map(|(n, cores, others, s)| {
-                let parts = Ok(made::parts(cores, others, s));
-                Input::Own(Box::new(OwnAnswer { parts, ..made::own(n, s) }))
+            1 => cluster,
+            1 => Just(()).prop_map(|()| Input::Table(Box::new(ClusterState::default().into()))),
+            1 => (0..60_u32, 0..3000_usize, 0..40_usize, 0..100_u64).prop_map(|(n, cores, devices, s)| {
+                let parts = Ok(fixtures::devices(cores, devices, s));
+                Input::Local(Box::new(LocalStats { devices: parts, ..fixtures::local_stats(n, s) }))
             }),
             1 => (0..140_u16, 0..60_u16).prop_map(|(c, r)| Input::Resize(c, r)),
-            1 => Just(()).prop_map(|()| Input::Failed("no".into(), Duration::from_secs(1))),
+            1 => Just(()).prop_map(|()| Input::Failed("connection refused".into(), Duration::from_secs(1))),
         ]
     }
 
@@ -479,8 +499,8 @@ mod anything {
         #![proptest_config(ProptestConfig { cases: 96, ..ProptestConfig::default() })]
 
         #[test]
-        fn never_panics(inputs in proptest::collection::vec((input(), 0..3000_u64), 1..60)) {
-            let mut app = App::new(&Options::default(), (80, 24), Instant::from_millis(0)).expect("options");
+        fn arbitrary_input_never_panics(inputs in proptest::collection::vec((input(), 0..3000_u64), 1..60)) {
+            let mut app = App::new(&Options::default(), (80, 24), Instant::from_millis(0)).expect("default options are valid");
             let mut now = 0;
             let mut size = (80, 24);
             for (input, ms) in inputs {
@@ -498,8 +518,8 @@ mod anything {
 }
 
 #[test]
-fn home_on_a_grouped_map_is_its_first_node() {
-    let mut desk = Desk::of(120, &Options::default(), (80, 24));
-    desk.press("g m home enter");
-    assert!(desk.screen().contains("Processor"), "{}", desk.screen());
+fn home_on_grouped_map_selects_first_node() {
+    let mut ui = Harness::with_cluster(120, &Options::default(), (80, 24));
+    ui.press("g m home enter");
+    assert!(ui.screen().contains("I/O wait"), "{}", ui.screen());
 }

@@ -1,20 +1,22 @@
 use crate::Failure;
-use crate::choice::{Choice, count, hosts, nobody, tell_short};
-use crate::claiming::{request, seconds};
-use crate::output::{Cell, Column, Output, Screen, Table, age, bytes, clean, fold, short_number};
+use crate::selection::{SelectionArgs, parse_count, connect_hosts, no_eligible_nodes, warn_if_too_few};
+use crate::claiming::{choose_request, parse_claim_seconds};
+use crate::output::{Cell, Column, Output, Screen, Table, age, bytes, sanitise, wrap, short_number};
 use owo_colors::Style;
-use peermon_api::{BestAnswer, BestNode, BestQuery, By, Service};
+use peermon_api::{BestResponse, BestNode, BestQuery, RankBy, Service};
 use peermon_placement::lsf::Lsf;
 use std::io::Write;
 
-/// Name the best nodes for a job, the best first
+/// List the best nodes for a job, best first
 ///
-/// Nodes are ordered by their available memory / (1 + load per core with a job of 4 processes); memory beyond what most nodes have
-/// does not count, and nodes without an idle processor count for a third. Nodes that hardly differ count as equal and are shuffled, so that many who ask at once spread; a low load
-/// counts the less the older it is. A node is never offered if it is not alive, if
-/// its kernel used above 95 % of its processors in the last 3 minutes, or if its values are missing or old.
+/// The default score is available memory / (1 + load per core), assuming a job of 4 processes.
+/// Memory is capped at what most nodes have, and a node without an idle CPU gets a third of its
+/// score. A low load counts for less as it ages. Near ties are broken randomly to spread load.
 ///
-/// On a terminal a small table is printed, otherwise names only, one a line. If no node can be offered, the exit code is 1.
+/// A node is excluded if it is not alive, if its metrics are missing or stale, or if system CPU
+/// time exceeded 95% in the last 3 minutes.
+///
+/// Prints a table on a terminal, otherwise one name per line. Exits with 1 if no node is eligible.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -27,123 +29,129 @@ Examples:
   peermon best --explain            why these, and why not the others
   peermon best -n 3 --json | jq -r '.[].name'")]
 pub(crate) struct Args {
-    /// How many nodes at most [default: 1, or what --select says in its span]
-    #[arg(short, long = "count", value_name = "N", value_parser = count)]
+    /// Maximum number of nodes [default: 1, or the span in --select]
+    #[arg(short, long = "count", value_name = "N", value_parser = parse_count)]
     n: Option<usize>,
     #[command(flatten)]
-    choice: Choice,
-    /// Claim them for so many seconds [default: 60], so that others look elsewhere until the job shows: what --cpus, --mem and --gpus
-    /// ask for, or one processor
-    #[arg(long, value_name = "SECONDS", num_args = 0..=1, require_equals = true, default_missing_value = "60", value_parser = seconds)]
+    choice: SelectionArgs,
+    /// Reserve the requested --cpus, --mem and --gpus (or one CPU) for this long while the job
+    /// starts [default: 60]
+    #[arg(long, value_name = "SECONDS", num_args = 0..=1, require_equals = true, default_missing_value = "60", value_parser = parse_claim_seconds)]
     claim: Option<f64>,
     /// Print addresses instead of names
     #[arg(long, short = 'I')]
     addresses: bool,
-    /// Say for each node why it stands where it stands, and why others were left out
+    /// Explain each node's rank and why other nodes were excluded
     #[arg(long)]
     explain: bool,
-    /// Print a JSON array, best first: name, id, address, score, reasons, age_seconds. With --explain an object: best is that
-    /// array, left_out the others with their reason
+    /// Print a JSON array, best first: name, id, address, score, reasons, age_seconds. With
+    /// --explain, print an object with the arrays best and left_out
     #[arg(long)]
     json: bool,
 }
 
-/// What the score is.
+/// How nodes were ranked, which determines the unit of the score.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Ranked {
-    By(By),
-    Order,
+pub(crate) enum Ranking {
+    By(RankBy),
+    Expression,
 }
 
 pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -> Result<(), Failure> {
     let query = BestQuery { explain: args.explain, ..args.choice.query(args.n) };
-    let own_order =
+    let custom_order =
         !query.order.is_empty() || query.select.as_ref().is_some_and(|s| Lsf::parse(s).is_ok_and(|l| !l.order.is_empty()));
-    let ranked = if own_order { Ranked::Order } else { Ranked::By(query.by) };
-    let answer = match args.claim {
-        Some(_) => service.choose(&request(query.clone(), args.claim, None))?,
+    let ranking = if custom_order { Ranking::Expression } else { Ranking::By(query.by) };
+
+    let response = match args.claim {
+        Some(_) => service.choose(&choose_request(query.clone(), args.claim, None))?,
         None => service.best(&query)?,
     };
+
     match (args.json, args.explain) {
-        (true, true) => output.json(&answer)?,
-        (true, false) => output.json(&answer.best)?,
-        (false, true) => explain(&answer, ranked, output)?,
-        (false, false) if output.screen.terminal && !args.addresses => table(&answer.best, ranked, output.out, output.screen)?,
+        (true, true) => output.json(&response)?,
+        (true, false) => output.json(&response.best)?,
+        (false, true) => explain(&response, ranking, output)?,
+        (false, false) if output.screen.terminal && !args.addresses => print_table(&response.best, ranking, output.out, output.screen)?,
         (false, false) => {
-            for host in hosts(service, &answer.best, args.addresses)? {
+            for host in connect_hosts(service, &response.best, args.addresses)? {
                 output.line(&host)?;
             }
         }
     }
-    if answer.best.is_empty() {
-        return Err(nobody(service, &query)?);
+
+    if response.best.is_empty() {
+        return Err(no_eligible_nodes(service, &query)?);
     }
-    if args.json || args.explain { Ok(()) } else { tell_short(args.n, answer.best.len(), output) }
+    if args.json || args.explain { Ok(()) } else { warn_if_too_few(args.n, response.best.len(), output) }
 }
 
-/// What a node was ranked by, as people read it.
-fn score(ranked: Ranked, score: f64) -> String {
-    match ranked {
-        Ranked::By(By::Cpu) => short_number(-score + 0.0),
-        Ranked::By(By::Mem | By::Both) => bytes(score),
-        // the least there is: not known
-        Ranked::Order if score == f64::MIN => "-".into(),
-        Ranked::Order => short_number(score),
+/// Formats a score in the unit of its ranking.
+fn format_score(ranking: Ranking, score: f64) -> String {
+    match ranking {
+        Ranking::By(RankBy::Cpu) => short_number(-score + 0.0),
+        Ranking::By(RankBy::Mem | RankBy::Both) => bytes(score),
+        // `f64::MIN` marks an unknown score.
+        Ranking::Expression if score == f64::MIN => "-".into(),
+        Ranking::Expression => short_number(score),
     }
 }
 
-/// Prints the chosen as a small table.
-pub(crate) fn table(best: &[BestNode], ranked: Ranked, out: &mut dyn Write, screen: Screen) -> Result<(), Failure> {
+/// Prints the selected nodes as a table.
+pub(crate) fn print_table(best: &[BestNode], ranking: Ranking, out: &mut dyn Write, screen: Screen) -> Result<(), Failure> {
     if best.is_empty() {
         return Ok(());
     }
-    let head = match ranked {
-        Ranked::By(By::Cpu) => "LOAD/CORE",
-        Ranked::By(By::Mem) => "AVAILABLE",
-        Ranked::By(By::Both) => "MEM/(1+LOAD)",
-        Ranked::Order => "SCORE",
+
+    let score_header = match ranking {
+        Ranking::By(RankBy::Cpu) => "LOAD/CORE",
+        Ranking::By(RankBy::Mem) => "AVAILABLE",
+        Ranking::By(RankBy::Both) => "MEM/(1+LOAD)",
+        Ranking::Expression => "SCORE",
     };
     let mut table = Table::new(&[
         Column::number("#", 160),
         Column::text("NAME", 255).shrinks_to(14),
-        Column::number(head, 240),
+        Column::number(score_header, 240),
         Column::number("AGE", 230),
         Column::text("ADDRESS", 150),
-        Column::text("WHY", 120),
+        Column::text("REASON", 120),
     ]);
-    for (i, b) in best.iter().enumerate() {
+
+    for (i, node) in best.iter().enumerate() {
         table.row(vec![
             Cell::new((i + 1).to_string()),
-            Cell::new(&b.name).styled(Style::new().bold()),
-            Cell::new(score(ranked, b.score)),
-            Cell::new(age(b.age_seconds)),
-            Cell::new(&b.address),
-            Cell::known(b.reasons.first(), Clone::clone),
+            Cell::new(&node.name).styled(Style::new().bold()),
+            Cell::new(format_score(ranking, node.score)),
+            Cell::new(age(node.age_seconds)),
+            Cell::new(&node.address),
+            Cell::optional(node.reasons.first(), Clone::clone),
         ]);
     }
     table.print(out, screen)
 }
 
-/// Prints every node with its reasons.
-pub(crate) fn explain(answer: &BestAnswer, ranked: Ranked, output: &mut Output<'_>) -> Result<(), Failure> {
+/// Prints the reasons for each selected and excluded node.
+pub(crate) fn explain(response: &BestResponse, ranking: Ranking, output: &mut Output<'_>) -> Result<(), Failure> {
     let screen = output.screen;
-    for (i, b) in answer.best.iter().enumerate() {
-        let name = screen.paint(&clean(&b.name), Style::new().bold());
+    for (i, node) in response.best.iter().enumerate() {
+        let name = screen.paint(&sanitise(&node.name), Style::new().bold());
         output.line(&format!(
-            "{}. {name}: {}, values {} old, at {}",
+            "{}. {name}: {}, updated {} ago, address {}",
             i + 1,
-            score(ranked, b.score),
-            age(b.age_seconds),
-            clean(&b.address)
+            format_score(ranking, node.score),
+            age(node.age_seconds),
+            sanitise(&node.address)
         ))?;
-        for reason in &b.reasons {
-            output.line(&fold(&format!("     {}", clean(reason)), screen.width, 5))?;
+        for reason in &node.reasons {
+            output.line(&wrap(&format!("     {}", sanitise(reason)), screen.width, 5))?;
         }
     }
-    if !answer.left_out.is_empty() {
-        output.line(if answer.best.is_empty() { "Left out:" } else { "\nLeft out:" })?;
-        for l in &answer.left_out {
-            output.line(&fold(&format!("   {}: {}", clean(&l.name), clean(&l.reason)), screen.width, 5))?;
+
+    if !response.left_out.is_empty() {
+        output.line(if response.best.is_empty() { "Excluded:" } else { "\nExcluded:" })?;
+        for excluded in &response.left_out {
+            output.line(&wrap(&format!("   {}: {}", sanitise(&excluded.name), sanitise(&excluded.reason)), screen.width, 5))?;
         }
     }
     Ok(())
@@ -152,59 +160,60 @@ pub(crate) fn explain(answer: &BestAnswer, ranked: Ranked, output: &mut Output<'
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::output::collected;
-    use crate::testing::{Fake, check_text, terminal};
+    use crate::output::capture;
+    use crate::testing::{FakeService, check_text, terminal};
     use clap::Parser;
 
     #[derive(Parser)]
-    struct Line {
+    struct TestCli {
         #[command(flatten)]
         args: Args,
     }
 
     fn args(line: &str) -> Args {
-        Line::try_parse_from(format!("best {line}").split_whitespace()).map(|l| l.args).expect(line)
+        TestCli::try_parse_from(format!("best {line}").split_whitespace()).map(|l| l.args).expect(line)
     }
 
-    fn best(line: &str, service: &Fake, screen: Screen) -> (String, Result<(), Failure>) {
-        let (out, hints, result) = collected(screen, |o| run(&args(line), service, o));
+    fn best(line: &str, service: &FakeService, screen: Screen) -> (String, Result<(), Failure>) {
+        let (out, hints, result) = capture(screen, |o| run(&args(line), service, o));
         assert_eq!(hints, "");
         (out, result)
     }
 
     #[test]
-    fn a_pipe_gets_names_only() {
-        assert_eq!(best("", &Fake::five(), Screen::PIPE).0, "here-2\n");
-        assert_eq!(best("-n 2", &Fake::five(), Screen::PIPE).0, "here-2\nhere-1\n");
-        assert_eq!(best("-I", &Fake::five(), Screen::PIPE).0, "127.0.0.1\n");
-        // `ssh $(peermon best)` would take it for an option.
-        assert_eq!(best("", &Fake::best_named("-oProxyCommand=reboot"), Screen::PIPE).0, "127.0.0.1\n");
+    fn piped_output_has_names_only() {
+        assert_eq!(best("", &FakeService::five_nodes(), Screen::PIPE).0, "here-2\n");
+        assert_eq!(best("-n 2", &FakeService::five_nodes(), Screen::PIPE).0, "here-2\nhere-1\n");
+        assert_eq!(best("-I", &FakeService::five_nodes(), Screen::PIPE).0, "127.0.0.1\n");
+        // In `ssh $(peermon best)`, this name would be parsed as an option.
+        assert_eq!(best("", &FakeService::best_named("-oProxyCommand=reboot"), Screen::PIPE).0, "127.0.0.1\n");
     }
 
     #[test]
-    fn fewer_than_asked_for_are_told() {
+    fn too_few_nodes_prints_a_hint() {
         let hints = |line: &str| {
-            let (out, hints, result) = collected(Screen::PIPE, |o| run(&args(line), &Fake::five(), o));
-            result.expect("some are offered");
+            let (out, hints, result) = capture(Screen::PIPE, |o| run(&args(line), &FakeService::five_nodes(), o));
+            result.expect("eligible nodes");
             assert!(out.contains("here-1"), "{out}");
             hints
         };
-        assert_eq!(hints("-n 9"), "Only 2 of 9 nodes could be offered; `peermon best -n 9 --explain` says why.\n");
-        // these say it themselves
+        assert_eq!(hints("-n 9"), "Only 2 of 9 requested nodes are eligible; see `peermon best -n 9 --explain`.\n");
+        // These formats need no hint.
         assert_eq!(hints("-n 9 --json"), "");
         assert_eq!(hints("-n 9 --explain"), "");
     }
 
     #[test]
-    fn all_that_is_asked_for_reaches_the_daemon() {
-        let asked = |line: &str| {
+    fn options_map_to_query_fields() {
+        let query = |line: &str| {
             let args = args(line);
             args.choice.query(args.n)
         };
-        assert_eq!(asked(""), BestQuery::default());
+        assert_eq!(query(""), BestQuery::default());
+
         let expected = BestQuery {
             n: 3,
-            by: By::Cpu,
+            by: RankBy::Cpu,
             cpus: Some(8),
             mem: Some(16.0 * 1024.0 * 1024.0 * 1024.0),
             gpus: Some(1),
@@ -215,72 +224,72 @@ mod tests {
             ..BestQuery::default()
         };
         let line = "--count 3 --by cpu --cpus 8 --mem 16G --gpus 1 --gpu-mem 500MB --label a --label b=c --zone z --where me";
-        assert_eq!(asked(line), expected);
-        assert_eq!(asked("--order -load.1 --order age").order, ["-load.1", "age"]);
-        // How many is then for the daemon to read.
-        assert_eq!((asked("--select span[n=4]").n, asked("-n 2 --select span[n=4]").n), (0, 2));
+        assert_eq!(query(line), expected);
+        assert_eq!(query("--order -load.1 --order age").order, ["-load.1", "age"]);
+        // With n = 0, the daemon takes the count from the span.
+        assert_eq!((query("--select span[n=4]").n, query("-n 2 --select span[n=4]").n), (0, 2));
     }
 
     #[test]
-    fn people_get_a_table_and_reasons() {
-        check_text("best_100.txt", &best("-n 2", &Fake::five(), terminal(100)).0);
-        check_text("best_40.txt", &best("-n 2", &Fake::five(), terminal(40)).0);
-        check_text("best_explain_pipe.txt", &best("-n 2 --explain", &Fake::five(), Screen::PIPE).0);
-        check_text("best_explain_50.txt", &best("-n 2 --explain", &Fake::five(), terminal(50)).0);
+    fn output_matches_golden_files() {
+        check_text("best_100.txt", &best("-n 2", &FakeService::five_nodes(), terminal(100)).0);
+        check_text("best_40.txt", &best("-n 2", &FakeService::five_nodes(), terminal(40)).0);
+        check_text("best_explain_pipe.txt", &best("-n 2 --explain", &FakeService::five_nodes(), Screen::PIPE).0);
+        check_text("best_explain_50.txt", &best("-n 2 --explain", &FakeService::five_nodes(), terminal(50)).0);
     }
 
     #[test]
-    fn claims_are_made_if_asked_for() {
-        let fake = Fake::five();
-        let made = || fake.claims().expect("claims").iter().map(|c| (c.cpus, c.gpus, c.left_seconds)).collect::<Vec<_>>();
+    fn nodes_are_claimed_only_on_request() {
+        let fake = FakeService::five_nodes();
+        let claims = || fake.claims().expect("claims").iter().map(|c| (c.cpus, c.gpus, c.left_seconds)).collect::<Vec<_>>();
         best("-n 2", &fake, Screen::PIPE).1.expect("two");
-        assert_eq!(made(), []);
+        assert_eq!(claims(), []);
         assert_eq!(best("-n 2 --claim", &fake, Screen::PIPE).0, "here-2\nhere-1\n");
         best("--claim=90 --cpus 4 --gpus 2", &fake, Screen::PIPE).1.expect("one");
-        assert_eq!(made(), [(1.0, 0.0, 60.0), (1.0, 0.0, 60.0), (4.0, 2.0, 90.0)]);
+        assert_eq!(claims(), [(1.0, 0.0, 60.0), (1.0, 0.0, 60.0), (4.0, 2.0, 90.0)]);
     }
 
     #[test]
     fn json_is_an_array_unless_explained() {
-        let parse = |line| serde_json::from_str::<serde_json::Value>(&best(line, &Fake::five(), Screen::PIPE).0).expect("JSON");
+        let parse = |line| serde_json::from_str::<serde_json::Value>(&best(line, &FakeService::five_nodes(), Screen::PIPE).0).expect("JSON");
         let list = parse("-n 2 --json");
         assert_eq!(list.as_array().map(Vec::len), Some(2));
         assert_eq!(list[0]["name"], "here-2");
         assert_eq!(list[0]["score"], 25.85e9);
-        assert_eq!(list[0]["reasons"][1], "no usable node is better");
-        assert_eq!(parse("-n 2 --json --explain")["left_out"][1]["reason"], "no values have come from it yet");
+        assert_eq!(list[0]["reasons"][1], "highest score");
+        assert_eq!(parse("-n 2 --json --explain")["left_out"][1]["reason"], "no metrics received yet");
     }
 
     #[test]
-    fn nobody_to_offer_is_a_failure_with_reasons() {
-        let (out, result) = best("--json", &Fake::empty(), Screen::PIPE);
+    fn empty_selection_fails_with_reasons() {
+        let (out, result) = best("--json", &FakeService::empty(), Screen::PIPE);
         assert_eq!(out, "[]\n");
-        assert!(result.expect_err("nobody").to_string().starts_with("no node can be offered: the table is empty"));
-        let (out, result) = best("", &Fake::nobody_usable(), terminal(80));
+        assert!(result.expect_err("no nodes").to_string().starts_with("no eligible nodes: the daemon knows no nodes"));
+
+        let (out, result) = best("", &FakeService::none_eligible(), terminal(80));
         assert_eq!(out, "");
-        let expected = "no node can be offered; of 2 in the table:\n  replay-idle: down: it answers nobody (for 75 s)\n  \
-                        機械: no values have come from it yet";
-        assert_eq!(result.expect_err("nobody").to_string(), expected);
+        let expected = "no eligible nodes (2 excluded):\n  replay-idle: down for 75 s\n  機械: no metrics received yet";
+        assert_eq!(result.expect_err("none eligible").to_string(), expected);
     }
 
     #[test]
-    fn wrong_options_are_refused_by_name() {
+    fn invalid_options_are_rejected() {
         for (line, message) in [
             ("-n 0", "from 1 to 100000"),
             ("-n x", "from 1 to 100000"),
             ("--cpu-delta -1", "unexpected argument"),
-            ("--cpu-delta=-1", "0 or more"),
-            ("--mem-delta much", "write e.g. 8GiB"),
+            ("--cpu-delta=-1", "non-negative"),
+            ("--mem-delta much", "8GiB"),
             ("--mem 8s", "is not an amount of memory"),
             ("--cpus -1", "unexpected argument"),
             ("--claim=0", "1 to 600 seconds, not 0"),
-            ("--claim=x", "write seconds"),
+            ("--claim=x", "expected seconds"),
             ("--gpus x", "invalid digit"),
             ("--by cpu --order load.1", "cannot be used with"),
             ("--by disk", "possible values: cpu, mem, both"),
         ] {
-            let said = Line::try_parse_from(format!("best {line}").split_whitespace()).err().expect(line).to_string();
-            assert!(said.contains(message), "{line}: {said}");
+            let error = TestCli::try_parse_from(format!("best {line}").split_whitespace()).err().expect(line).to_string();
+            assert!(error.contains(message), "{line}: {error}");
         }
     }
 }

@@ -4,7 +4,7 @@ use crate::output::Output;
 use clap::CommandFactory;
 use clap_complete::{Shell, generate};
 
-/// Print a script that completes peermon's commands in a shell
+/// Print a shell completion script
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -12,12 +12,12 @@ Examples:
   peermon completions zsh > \"${fpath[1]}/_peermon\"
   peermon completions fish > ~/.config/fish/completions/peermon.fish")]
 pub(crate) struct Args {
-    /// Which shell
+    /// Shell to generate the script for
     shell: Shell,
 }
 
 pub(crate) fn run(args: &Args, output: &mut Output<'_>) -> Result<(), Failure> {
-    // Into memory first: the generator panics when its writer fails, as a closed pipe does.
+    // Buffer the script: the generator panics on a write error such as a closed pipe.
     let mut script = Vec::new();
     generate(args.shell, &mut Cli::command(), "peermon", &mut script);
     Ok(output.out.write_all(&script)?)

@@ -1,6 +1,6 @@
 use crate::Failure;
-use crate::cli::Place;
-use crate::connect::first_line;
+use crate::cli::ConnectArgs;
+use crate::connect::read_token_file;
 use crate::output::Output;
 use peermon_agent::config::OPTIONS;
 use peermon_agent::{Config, Daemon, Overrides};
@@ -8,10 +8,10 @@ use peermon_http::Server;
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 use std::path::{Path, PathBuf};
 
-/// Run a node: measure this machine, talk to the other nodes, answer the tools
+/// Run a node: collect metrics, gossip with peers and serve the API
 ///
-/// What is not given as a flag is taken from the environment (PEERMON_...), then from the configuration file, then from the
-/// defaults. It runs until SIGTERM or SIGINT, and tells the others that it leaves; SIGHUP makes it read the file again.
+/// Flags override environment variables (PEERMON_*), which override the configuration file. SIGHUP
+/// reloads the file. On SIGTERM or SIGINT, the daemon leaves the cluster and exits.
 #[derive(clap::Args, Debug, Default)]
 #[command(after_help = "\
 Examples:
@@ -20,158 +20,167 @@ Examples:
   peermon daemon --name web-1 --label rack=r1 --listen 10.0.0.8:19810
   peermon daemon --print-config     what would hold, as a configuration file")]
 pub(crate) struct Args {
-    /// The node's label; otherwise the host name
+    /// Node name [default: the host name]
     #[arg(long)]
     name: Option<String>,
-    /// Where to receive gossip (repeatable); port 0 takes a free one
+    /// Gossip address (repeatable); port 0 picks a free port
     #[arg(long, value_name = "ADDR:PORT")]
     listen: Vec<String>,
-    /// Where the HTTP API listens, or off. Other addresses than loopback need --token-file
+    /// HTTP API address, or off; a non-loopback address requires --token-file
     #[arg(long, value_name = "ADDR:PORT|off")]
     http: Option<String>,
-    /// The API's unix socket, which the tools use first
+    /// Unix socket for the API, which commands prefer to HTTP
     #[arg(long, value_name = "PATH")]
     socket: Option<PathBuf>,
-    /// Where the node's key, the cluster keys and known peers are kept
+    /// Directory for the node key, cluster keys and known peers
     #[arg(long, value_name = "DIR")]
     state_dir: Option<PathBuf>,
-    /// A member to contact (repeatable); they are tried for ever, and one that answers is enough
+    /// Address of an existing member (repeatable); retried until one responds
     #[arg(long, value_name = "ADDR:PORT")]
     join: Vec<String>,
-    /// The cluster keys, if not in the state directory
+    /// Cluster key file [default: in the state directory]
     #[arg(long, value_name = "FILE")]
     cluster_key_file: Option<PathBuf>,
-    /// The configuration file; it must exist then
+    /// Configuration file, which must exist
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Listen and serve the table, but do not publish this machine
+    /// Receive and serve cluster metrics without publishing this machine's
     #[arg(long)]
     listen_only: bool,
-    /// How often to measure and publish, such as 1s or 500ms; the same on all nodes
+    /// Time between samples, such as 1s or 500ms; use the same value on all nodes
     #[arg(long, value_name = "TIME")]
     period: Option<String>,
-    /// Processor time this daemon may use, such as 1% of one core, or off: beyond it, collectors that can wait look less often
-    #[arg(long, value_name = "SHARE|off")]
+    /// CPU limit, such as 1% of one core, or off; above it, low-priority collectors slow down
+    #[arg(long, value_name = "PERCENT|off")]
     cpu_budget: Option<String>,
-    /// Ask for real-time priority and locked memory, where permitted: auto or off
+    /// Use real-time priority and locked memory if permitted
     #[arg(long, value_name = "auto|off")]
     realtime: Option<String>,
-    /// Publish the values of a recorded machine instead of this one's, labelled as such: a built-in trace or a file
+    /// Publish a recorded trace instead of real metrics: a built-in trace name or a file
     #[arg(long, value_name = "TRACE")]
     replay: Option<String>,
-    /// A label of this machine that all nodes show (repeatable)
+    /// Label for this node (repeatable)
     #[arg(long, value_name = "KEY=VALUE")]
     label: Vec<String>,
-    /// The least important log lines to write: error, warn, info, debug or trace
+    /// Log level: error, warn, info, debug or trace
     #[arg(long, value_name = "LEVEL")]
     log: Option<String>,
-    /// How a log line looks: text or json
+    /// Log format: text or json
     #[arg(long, value_name = "FORMAT")]
     log_format: Option<String>,
-    /// Print what holds, as a configuration file, and end
+    /// Print the effective configuration and exit
     #[arg(long)]
     print_config: bool,
-    /// End when the process with this number, which started this one, ends
+    /// Exit when the parent process, which must have this PID, exits
     #[arg(long, hide = true, value_name = "PID")]
     with_parent: Option<i32>,
 }
 
-pub(crate) fn run(args: &Args, place: &Place, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn run(args: &Args, connection: &ConnectArgs, output: &mut Output<'_>) -> Result<(), Failure> {
     if let Some(parent) = args.with_parent {
-        end_with(parent)?;
+        exit_with_parent(parent)?;
     }
-    let mut config = Config::load(&overrides(args, place)?).map_err(said)?;
+
+    let mut config = Config::load(&overrides(args, connection)?).map_err(failure_with_causes)?;
     if args.print_config {
-        return print(&config, output);
+        return print_config(&config, output);
     }
-    config.process = true;
+
+    config.owns_process = true;
     serve(config)
 }
 
-/// Runs until it is told to stop.
+/// Starts the daemon and its frontends, and blocks until shutdown.
 fn serve(config: Config) -> Result<(), Failure> {
     let _logging = peermon_agent::init_log(config.log);
-    let (api, dns) = (config.api.clone(), dns(&config));
-    let token = api.token_file.as_deref().map(first_line).transpose()?;
-    let faces = peermon_http::Config { tcp: api.http.into_iter().collect(), unix: api.socket, token };
-    let daemon = Daemon::start(config).map_err(said)?;
-    let server = match Server::start(faces, daemon.service()) {
+    let (api, dns) = (config.api.clone(), dns_config(&config));
+    let token = api.token_file.as_deref().map(read_token_file).transpose()?;
+    let http_config = peermon_http::Config { tcp: api.http.into_iter().collect(), unix: api.socket, token };
+
+    let daemon = Daemon::start(config).map_err(failure_with_causes)?;
+    let server = match Server::start(http_config, daemon.service()) {
         Ok(server) => server,
         Err(e) => {
             daemon.stop();
-            return Err(said(e));
+            return Err(failure_with_causes(e));
         }
     };
-    let names = match dns.map(|dns| peermon_dns::Server::start(&dns, daemon.service())).transpose() {
-        Ok(names) => names,
+
+    let dns_server = match dns.map(|dns| peermon_dns::Server::start(&dns, daemon.service())).transpose() {
+        Ok(dns_server) => dns_server,
         Err(e) => {
             server.stop();
             daemon.stop();
-            return Err(said(e));
+            return Err(failure_with_causes(e));
         }
     };
+
     let mut urls = server.urls();
-    if let Some(names) = &names {
-        urls.extend(names.addresses().iter().map(|a| format!("dns://{a}")));
-        let counters = names.counters();
-        daemon.counting(move || counters.all().collect());
+    if let Some(dns_server) = &dns_server {
+        urls.extend(dns_server.addresses().iter().map(|a| format!("dns://{a}")));
+        let counters = dns_server.counters();
+        daemon.register_counters(move || counters.iter().collect());
     }
-    daemon.serving(urls);
+    daemon.notify_ready(urls);
+
     daemon.wait();
-    drop(names);
+    drop(dns_server);
     server.stop();
     Ok(())
 }
 
-/// What the DNS face is told, if it is wanted.
-fn dns(config: &Config) -> Option<peermon_dns::Config> {
-    let d = &config.dns;
-    (!d.listen.is_empty()).then(|| peermon_dns::Config {
-        listen: d.listen.clone(),
-        zone: d.zone.clone(),
-        ttl: u32::try_from(d.ttl.as_secs()).unwrap_or(u32::MAX),
-        answers: d.answers,
-        name_servers: d.name_servers.clone(),
-        allow: d.allow.clone(),
-        rate_max: d.rate_max,
+/// Returns the DNS frontend's configuration, or `None` if it is disabled.
+fn dns_config(config: &Config) -> Option<peermon_dns::Config> {
+    let dns = &config.dns;
+    (!dns.listen.is_empty()).then(|| peermon_dns::Config {
+        listen: dns.listen.clone(),
+        zone: dns.zone.clone(),
+        ttl: u32::try_from(dns.ttl.as_secs()).unwrap_or(u32::MAX),
+        answers: dns.answers,
+        name_servers: dns.name_servers.clone(),
+        allow: dns.allow.clone(),
+        rate_max: dns.rate_max,
     })
 }
 
-fn said(e: impl std::error::Error) -> Failure {
-    // Causes are part of our own messages; what other crates leave out is added.
+fn failure_with_causes(e: impl std::error::Error) -> Failure {
+    // Append only the causes that the message does not already include.
     let mut text = e.to_string();
     let mut cause = e.source();
-    while let Some(c) = cause {
-        let c_text = c.to_string();
-        if !text.contains(&c_text) {
-            text = format!("{text}: {c_text}");
+    while let Some(source) = cause {
+        let source_text = source.to_string();
+        if !text.contains(&source_text) {
+            text = format!("{text}: {source_text}");
         }
-        cause = c.source();
+        cause = source.source();
     }
     Failure::new(text)
 }
 
-/// A path as text, which options are.
-pub(crate) fn text(flag: &str, path: &Path) -> Result<String, Failure> {
+/// Converts the path given for `flag` to a string. Configuration values must be UTF-8.
+pub(crate) fn path_to_string(flag: &str, path: &Path) -> Result<String, Failure> {
     let text = path.to_str().map(ToString::to_string);
     text.ok_or_else(|| Failure::new(format!("{flag} {} is not UTF-8; choose another path", path.display())))
 }
 
-fn overrides(args: &Args, place: &Place) -> Result<Overrides, Failure> {
+/// Converts command-line flags to configuration overrides.
+fn overrides(args: &Args, connection: &ConnectArgs) -> Result<Overrides, Failure> {
     let mut flags = Overrides::default();
     flags.config.clone_from(&args.config);
+
     let paths = [
         ("--socket", "api.socket", &args.socket),
         ("--state-dir", "state_dir", &args.state_dir),
         ("--cluster-key-file", "cluster_key_file", &args.cluster_key_file),
-        ("--token-file", "api.token_file", &place.token_file),
+        ("--token-file", "api.token_file", &connection.token_file),
     ];
     for (flag, key, path) in paths {
         if let Some(path) = path {
-            flags.set(key, text(flag, path)?);
+            flags.set(key, path_to_string(flag, path)?);
         }
     }
-    let texts = [
+
+    let strings = [
         ("name", &args.name),
         ("api.http", &args.http),
         ("period", &args.period),
@@ -180,16 +189,18 @@ fn overrides(args: &Args, place: &Place) -> Result<Overrides, Failure> {
         ("log.level", &args.log),
         ("log.format", &args.log_format),
     ];
-    for (key, value) in texts {
+    for (key, value) in strings {
         if let Some(value) = value {
             flags.set(key, value);
         }
     }
+
     for (key, list) in [("gossip.listen", &args.listen), ("join", &args.join), ("labels", &args.label)] {
         if !list.is_empty() {
             flags.list(key, list.clone());
         }
     }
+
     if args.listen_only {
         flags.set("listen_only", "true");
     }
@@ -199,22 +210,22 @@ fn overrides(args: &Args, place: &Place) -> Result<Overrides, Failure> {
     Ok(flags)
 }
 
-/// Prints the configuration as a file that gives the same one.
-fn print(config: &Config, output: &mut Output<'_>) -> Result<(), Failure> {
+/// Prints the effective configuration as loadable TOML.
+fn print_config(config: &Config, output: &mut Output<'_>) -> Result<(), Failure> {
     match config.origin.as_ref().and_then(|o| o.file.as_ref()) {
         Some(file) => output.line(&format!("# from {}, the environment and the flags", file.display()))?,
-        None => output.line("# from the environment and the flags; there is no configuration file")?,
+        None => output.line("# from the environment and the flags (no configuration file)")?,
     }
-    OPTIONS.iter().try_for_each(|o| output.line(&format!("{} = {}", o.key, o.show(config))))
+    OPTIONS.iter().try_for_each(|o| output.line(&format!("{} = {}", o.key, o.format(config))))
 }
 
-/// Has the kernel end this process when its parent does, however that ends.
-fn end_with(parent: i32) -> Result<(), Failure> {
-    let failed = |e| Failure::new(format!("cannot follow the process {parent} that started this one: {e}"));
-    set_parent_process_death_signal(Some(Signal::KILL)).map_err(failed)?;
-    // It may have ended before that.
+/// Asks the kernel to kill this process when its parent exits.
+fn exit_with_parent(parent: i32) -> Result<(), Failure> {
+    let to_failure = |e| Failure::new(format!("cannot monitor parent process {parent}: {e}"));
+    set_parent_process_death_signal(Some(Signal::KILL)).map_err(to_failure)?;
+    // The parent may have exited before the call above.
     match getppid().map(Pid::as_raw_pid) {
         Some(p) if p == parent => Ok(()),
-        _ => Err(Failure::new(format!("the process {parent} that started this one has ended"))),
+        _ => Err(Failure::new(format!("parent process {parent} has exited"))),
     }
 }

@@ -1,10 +1,10 @@
 use crate::Failure;
-use crate::choice::Choice;
-use crate::output::{Output, clean};
+use crate::selection::SelectionArgs;
+use crate::output::{Output, sanitise};
 use crate::signals;
 use peermon_api::{Announcement, BestNode, BestQuery, NextEvent, NodeView, NodesQuery, Service};
-use peermon_dns::keep::exchange::{ExchangeError, Held, NameServer};
-use peermon_dns::keep::{self, Keeper, Key, NAME_BYTES_MAX, Sight, TOPIC, Turn};
+use peermon_dns::ddns::exchange::{ExchangeError, RecordSet, NameServer};
+use peermon_dns::ddns::{self, Updater, Key, NAME_BYTES_MAX, ClusterView, TOPIC, Leadership};
 use peermon_dns::limits::ANSWERS_MAX;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
@@ -14,11 +14,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// Keep a name of a DNS server at the best nodes, by signed updates (RFC 2136, TSIG)
+/// Point a DNS name at the best nodes, using signed updates (RFC 2136, TSIG)
 ///
-/// It runs until it is stopped. Run it on several nodes: they see each other in the table, one of them updates, and another one
-/// goes on when that one or its machine dies. A node that goes bad is taken out within seconds. `peermon daemon` can also
-/// answer DNS itself (option dns.listen), which needs no other server.
+/// Runs until interrupted and removes failed nodes within seconds. For failover, run it on several
+/// nodes: they elect one updater, and another takes over if it fails.
+///
+/// Alternatively, set dns.listen to let the daemon answer DNS queries itself.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -28,180 +29,188 @@ Examples:
   peermon dns best.example.org --server 10.0.0.53 --key-file k --once
   tsig-keygen best-key > best.key            the key, for both sides")]
 pub(crate) struct Args {
-    /// The name to keep; it holds A and AAAA records, and a TXT record that says who wrote them
+    /// DNS name to manage; it gets A and AAAA records, and a TXT record naming the updater
     name: String,
-    /// The name server that is primary for the name's zone
+    /// Primary name server of the zone
     #[arg(long, value_name = "HOST[:PORT]")]
     server: String,
-    /// A file with the TSIG key, as tsig-keygen prints it; nobody else may read it
+    /// TSIG key file in tsig-keygen format; must not be world-readable
     #[arg(long, value_name = "FILE")]
     key_file: PathBuf,
-    /// The DNS zone to update; otherwise the server is asked in which zone the name lies
+    /// DNS zone to update [default: looked up on the server]
     #[arg(long, value_name = "ZONE")]
     dns_zone: Option<String>,
-    /// Nodes the name points at
+    /// Number of nodes to point the name at
     #[arg(short = 'n', default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=ANSWERS_MAX as i64))]
     count: u8,
-    /// Seconds that resolvers may keep an answer
+    /// Record TTL in seconds
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(0..=300))]
     ttl: u32,
-    /// Replace addresses that the name has already and that no keeper wrote
+    /// Overwrite existing addresses that peermon did not create
     #[arg(long)]
     adopt: bool,
-    /// Update once, whoever keeps the name, and end
+    /// Update once and exit, even if another updater is active
     #[arg(long)]
     once: bool,
-    /// Print what an update now would be, as commands for nsupdate, and end
+    /// Print the update as nsupdate commands and exit
     #[arg(long)]
     dry_run: bool,
-    /// Print a JSON object a line: name, text, and addresses where they are known
+    /// Print JSON Lines: name, text and, if known, addresses
     #[arg(long, conflicts_with = "dry_run")]
     json: bool,
     #[command(flatten)]
-    choice: Box<Choice>,
+    selection: Box<SelectionArgs>,
 }
 
 impl Args {
-    /// Prints what happened, at once.
-    fn say(&self, text: &str, addresses: Option<&BTreeSet<IpAddr>>, output: &mut Output<'_>) -> Result<(), Failure> {
+    /// Prints and flushes a status message.
+    fn report(&self, text: &str, addresses: Option<&BTreeSet<IpAddr>>, output: &mut Output<'_>) -> Result<(), Failure> {
         if !self.json {
-            output.line(&clean(text))?;
+            output.line(&sanitise(text))?;
             return Ok(output.out.flush()?);
         }
-        let mut told = serde_json::json!({ "name": self.name, "text": text });
+
+        let mut event = serde_json::json!({ "name": self.name, "text": text });
         if let Some(addresses) = addresses {
-            told["addresses"] = addresses.iter().map(ToString::to_string).collect();
+            event["addresses"] = addresses.iter().map(ToString::to_string).collect();
         }
-        output.json_line(&told)
+        output.json_line(&event)
     }
 }
 
-/// The port of DNS.
-const PORT: u16 = 53;
-/// How often a keeper looks, at least.
-const LOOK: Duration = Duration::from_secs(1);
-/// How long an announcement holds: some looks may come late on a busy machine.
+const DNS_PORT: u16 = 53;
+/// Maximum time between iterations of the update loop.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Lifetime of the updater's announcement; long enough to survive a few late renewals.
 const LEASE: Duration = Duration::from_secs(5);
-/// How old the ranking may get while nothing happens.
+/// Maximum age of the cached ranking.
 const RANKING_AGE_MAX: Duration = Duration::from_secs(3);
-/// How old the list of nodes may get while nothing happens: its changes are told as events.
+/// Maximum age of the cached node list. Events normally invalidate it sooner.
 const NODES_AGE_MAX: Duration = Duration::from_secs(30);
-/// How often the one whose turn it is looks at what the server holds, should somebody else change it.
-const READ_EVERY: Duration = Duration::from_secs(5);
-/// How long to wait after a failure that may pass, and after one that somebody has to do something about.
-const RETRY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
-/// Each time after so many that a keeper leaves its name to others, it does so for twice as long.
-const ASIDES_MAX: u32 = 7;
+/// How often the leader rereads the records to detect external changes.
+const VERIFY_INTERVAL: Duration = Duration::from_secs(5);
+/// Retry delays after a transient error and after one that needs an operator.
+const RETRY_DELAYS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
+/// Limit on how often the delay doubles when an updater steps down repeatedly.
+const BACKOFF_DOUBLINGS_MAX: u32 = 7;
 
 pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -> Result<(), Failure> {
-    let name = keep::name(&args.name).map_err(failure)?;
-    if keep::announcement(&name).len() > NAME_BYTES_MAX {
-        return Err(Failure::new(format!("{} is longer than {NAME_BYTES_MAX} bytes; keep a shorter name", args.name)));
+    let name = ddns::parse_name(&args.name).map_err(failure)?;
+    if ddns::announcement(&name).len() > NAME_BYTES_MAX {
+        return Err(Failure::new(format!("{} is longer than {NAME_BYTES_MAX} bytes; use a shorter name", args.name)));
     }
-    let zone = args.dns_zone.as_deref().map(keep::name).transpose().map_err(failure)?;
-    let key = read_private(&args.key_file)?;
+
+    let zone = args.dns_zone.as_deref().map(ddns::parse_name).transpose().map_err(failure)?;
+    let key = read_key_file(&args.key_file)?;
     let key = Key::parse(&key).map_err(|e| Failure::new(format!("{}: {e}", args.key_file.display())))?;
-    let server = NameServer::find(address(&args.server)?, name.clone(), zone, key).map_err(failure)?;
+    let server = NameServer::find(resolve_server(&args.server)?, name.clone(), zone, key).map_err(failure)?;
     if args.once || args.dry_run {
-        return once(args, service, &server, &name, output);
+        return update_once(args, service, &server, &name, output);
     }
-    // Whatever is wrong for good is said at the start, also by a keeper whose turn does not come for months.
+
+    // Report configuration errors now: a standby may not send an update for months.
     server.check().map_err(failure)?;
-    ours(args, &server.read().map_err(failure)?).map_err(failure)?;
+    check_ownership(args, &server.read().map_err(failure)?).map_err(failure)?;
+
     let stop = Arc::new(AtomicBool::new(false));
-    for signal in signals::ending() {
+    for signal in signals::termination_signals() {
         let registered = signal_hook::flag::register(signal, stop.clone());
-        registered.map_err(|e| Failure::new(format!("cannot take signal {signal}: {e}")))?;
+        registered.map_err(|e| Failure::new(format!("cannot handle signal {signal}: {e}")))?;
     }
-    let mut keeping = Keeping::new(args, service, server, &name);
-    args.say(&format!("keeping {} in the zone {} of {}", name, keeping.server.zone(), args.server), None, output)?;
+
+    let mut update_loop = UpdateLoop::new(args, service, server, &name);
+    args.report(&format!("managing {} in zone {} on {}", name, update_loop.server.zone(), args.server), None, output)?;
     while !stop.load(Ordering::Relaxed) {
-        keeping.step(output)?;
+        update_loop.step(output)?;
     }
-    keeping.end(output)
+    update_loop.shutdown(output)
 }
 
 fn failure(e: impl std::error::Error) -> Failure {
     Failure::new(e.to_string())
 }
 
-/// A file that strangers must not read.
-fn read_private(path: &Path) -> Result<String, Failure> {
-    let shown = path.display();
-    let wrong = |e: std::io::Error| Failure::new(format!("cannot read the key file {shown}: {e}; name another with --key-file"));
-    let mode = std::fs::metadata(path).map_err(wrong)?.permissions().mode();
+/// Reads the key file, rejecting it if it is accessible to all users.
+fn read_key_file(path: &Path) -> Result<String, Failure> {
+    let file = path.display();
+    let to_failure = |e: std::io::Error| Failure::new(format!("cannot read the key file {file}: {e}; check --key-file"));
+    let mode = std::fs::metadata(path).map_err(to_failure)?.permissions().mode();
     if mode & 0o007 != 0 {
-        return Err(Failure::new(format!("every user of this machine may read the key file {shown}; run: chmod o= {shown}")));
+        return Err(Failure::new(format!("the key file {file} is accessible to all users; run: chmod o= {file}")));
     }
-    std::fs::read_to_string(path).map_err(wrong)
+    std::fs::read_to_string(path).map_err(to_failure)
 }
 
-/// A host name or address, with or without a port.
-fn address(text: &str) -> Result<SocketAddr, Failure> {
+/// Resolves a host name or address with an optional port.
+fn resolve_server(text: &str) -> Result<SocketAddr, Failure> {
     let bare: Option<IpAddr> = text.trim_start_matches('[').trim_end_matches(']').parse().ok();
     if let Some(ip) = bare {
-        return Ok((ip, PORT).into());
+        return Ok((ip, DNS_PORT).into());
     }
-    let found = if text.contains(':') { text.to_socket_addrs() } else { (text, PORT).to_socket_addrs() };
-    let wrong = |why: String| Failure::new(format!("--server {text:?}: {why}; write ADDRESS, ADDRESS:PORT, HOST or HOST:PORT"));
-    found.map_err(|e| wrong(e.to_string()))?.next().ok_or_else(|| wrong("it has no address".into()))
+
+    let resolved = if text.contains(':') { text.to_socket_addrs() } else { (text, DNS_PORT).to_socket_addrs() };
+    let to_failure = |reason: String| Failure::new(format!("--server {text:?}: {reason}; expected ADDRESS, ADDRESS:PORT, HOST or HOST:PORT"));
+    resolved.map_err(|e| to_failure(e.to_string()))?.next().ok_or_else(|| to_failure("no address found".into()))
 }
 
-/// Whether the name is ours to change.
-fn ours(args: &Args, held: &Held) -> Result<(), ExchangeError> {
-    if args.adopt || held.writer().is_some() || held.addresses.is_empty() {
+/// Fails if the name has addresses that peermon did not create, unless `--adopt` is set.
+fn check_ownership(args: &Args, records: &RecordSet) -> Result<(), ExchangeError> {
+    if args.adopt || records.writer().is_some() || records.addresses.is_empty() {
         return Ok(());
     }
-    Err(ExchangeError::Foreign { name: args.name.clone(), addresses: list(&held.addresses) })
+    Err(ExchangeError::Unmanaged { name: args.name.clone(), addresses: format_addresses(&records.addresses) })
 }
 
-fn list(addresses: &BTreeSet<IpAddr>) -> String {
+fn format_addresses(addresses: &BTreeSet<IpAddr>) -> String {
     match addresses.len() {
         0 => "no address".into(),
         _ => addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "),
     }
 }
 
-/// One update, without asking the table whose turn it is.
-fn once(
+/// Sends (or, with `--dry-run`, prints) a single update without leader election.
+fn update_once(
     args: &Args,
     service: &dyn Service,
     server: &NameServer,
     name: &impl std::fmt::Display,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let held = server.read().map_err(failure)?;
-    ours(args, &held).map_err(failure)?;
+    let records = server.read().map_err(failure)?;
+    check_ownership(args, &records).map_err(failure)?;
+
     let (nodes, best) = (service.nodes(&NodesQuery::default())?, ranking(args, service)?);
     if best.is_empty() {
-        return Err(Failure::new("no node can be used now; `peermon best --explain` says why. Nothing was changed"));
+        return Err(Failure::new("no eligible nodes, so DNS was not updated; see `peermon best --explain`"));
     }
+
     let id = service.status()?.id;
-    let full = keep::name(&args.name).map_err(failure)?;
-    let sight = Sight { nodes: &nodes, best: &best };
-    let wanted = Keeper::new(&full, peermon_model::Instant::ZERO).wanted(sight, args.count.into());
+    let fqdn = ddns::parse_name(&args.name).map_err(failure)?;
+    let view = ClusterView { nodes: &nodes, best: &best };
+    let desired = Updater::new(&fqdn, peermon_model::Instant::ZERO).desired_addresses(view, args.count.into());
+
     if args.dry_run {
-        let script = server.script(&held, &wanted, args.ttl, &id);
+        let script = server.script(&records, &desired, args.ttl, &id);
         return script.lines().try_for_each(|l| output.line(l));
     }
-    server.write(&held, &wanted, args.ttl, &id).map_err(failure)?;
-    args.say(&format!("{name} is now {}", list(&wanted)), Some(&wanted), output)
+    server.write(&records, &desired, args.ttl, &id).map_err(failure)?;
+    args.report(&format!("{name} is now {}", format_addresses(&desired)), Some(&desired), output)
 }
 
 fn retry_after(e: &ExchangeError) -> Duration {
-    if e.passes() { RETRY.0 } else { RETRY.1 }
+    if e.is_transient() { RETRY_DELAYS.0 } else { RETRY_DELAYS.1 }
 }
 
 fn ranking(args: &Args, service: &dyn Service) -> Result<Vec<BestNode>, Failure> {
-    Ok(service.best(&args.choice.query(Some(BestQuery::N_MAX)))?.best)
+    Ok(service.best(&args.selection.query(Some(BestQuery::N_MAX)))?.best)
 }
 
-/// Everything a keeper knows while it runs.
-struct Keeping<'a> {
+/// State of a running `peermon dns` command.
+struct UpdateLoop<'a> {
     args: &'a Args,
     service: &'a dyn Service,
     server: NameServer,
-    keeper: Keeper,
+    updater: Updater,
     announcement: Announcement,
     started: Instant,
     events: Option<peermon_api::EventStream>,
@@ -209,27 +218,28 @@ struct Keeping<'a> {
     best: Vec<BestNode>,
     nodes_at: Option<Instant>,
     best_at: Option<Instant>,
-    /// Something happened since the table was read.
+    /// An event arrived after `nodes` was fetched.
     stale: bool,
     read_at: Option<Instant>,
     written: Option<BTreeSet<IpAddr>>,
     not_before: Instant,
-    /// It could not update and others could: it has taken its announcement back until the name server takes updates from it.
-    aside: bool,
-    /// How often it has done so since its last update: a server may take the question whether it would take one, and refuse each.
-    asides: u32,
-    said: String,
+    /// This node gave up leadership after a failed update and is waiting for the server to recover.
+    stepped_down: bool,
+    /// Step-downs since the last successful update. Drives the backoff, because a server can accept
+    /// the permission check yet reject every update.
+    step_downs: u32,
+    last_message: String,
 }
 
-impl<'a> Keeping<'a> {
-    fn new(args: &'a Args, service: &'a dyn Service, server: NameServer, name: &keep::Name) -> Self {
+impl<'a> UpdateLoop<'a> {
+    fn new(args: &'a Args, service: &'a dyn Service, server: NameServer, name: &ddns::Name) -> Self {
         let now = Instant::now();
-        Keeping {
+        UpdateLoop {
             args,
             service,
             server,
-            keeper: Keeper::new(name, peermon_model::Instant::ZERO),
-            announcement: Announcement { topic: TOPIC.into(), text: keep::announcement(name), seconds: LEASE.as_secs_f64() },
+            updater: Updater::new(name, peermon_model::Instant::ZERO),
+            announcement: Announcement { topic: TOPIC.into(), text: ddns::announcement(name), seconds: LEASE.as_secs_f64() },
             started: now,
             events: None,
             nodes: Vec::new(),
@@ -240,45 +250,46 @@ impl<'a> Keeping<'a> {
             read_at: None,
             written: None,
             not_before: now,
-            aside: false,
-            asides: 0,
-            said: String::new(),
+            stepped_down: false,
+            step_downs: 0,
+            last_message: String::new(),
         }
     }
 
-    /// One look, and what follows from it.
+    /// Runs one iteration, then blocks until the next is due.
     fn step(&mut self, output: &mut Output<'_>) -> Result<(), Failure> {
-        let begun = Instant::now();
-        let line = match self.look() {
-            Ok(()) => self.act(),
-            // The daemon may be starting again; whoever takes the turn meanwhile keeps it.
-            Err(e) => Some(format!("cannot ask this node's daemon: {e}")),
+        let started = Instant::now();
+        let line = match self.refresh() {
+            Ok(()) => self.reconcile(),
+            // The daemon may be restarting. Another updater can take over meanwhile.
+            Err(e) => Some(format!("cannot query the local daemon: {e}")),
         };
-        if let Some(line) = line.filter(|l| *l != self.said) {
-            self.args.say(&line, self.written.as_ref(), output)?;
-            self.said = line;
+        if let Some(line) = line.filter(|l| *l != self.last_message) {
+            self.args.report(&line, self.written.as_ref(), output)?;
+            self.last_message = line;
         }
-        self.wait(begun + LOOK);
+
+        self.wait(started + POLL_INTERVAL);
         Ok(())
     }
 
-    /// Until something happens or it is time to look again. A burst of events is one reason to look.
-    fn wait(&mut self, until: Instant) {
+    /// Blocks until `deadline` or a cluster event. Bursts of events are coalesced.
+    fn wait(&mut self, deadline: Instant) {
         loop {
-            let left = until.saturating_duration_since(Instant::now());
+            let remaining = deadline.saturating_duration_since(Instant::now());
             let event = match &self.events {
-                Some(stream) => stream.next(left),
+                Some(stream) => stream.next(remaining),
                 None => {
-                    std::thread::sleep(left);
-                    NextEvent::Quiet
+                    std::thread::sleep(remaining);
+                    NextEvent::Timeout
                 }
             };
             match event {
-                NextEvent::Quiet => return,
-                NextEvent::Ended => self.events = None,
+                NextEvent::Timeout => return,
+                NextEvent::Closed => self.events = None,
                 NextEvent::Event(_) => {
                     let first = !std::mem::replace(&mut self.stale, true);
-                    if first && self.best_at.is_none_or(|at| at.elapsed() >= LOOK) {
+                    if first && self.best_at.is_none_or(|at| at.elapsed() >= POLL_INTERVAL) {
                         return;
                     }
                 }
@@ -286,52 +297,54 @@ impl<'a> Keeping<'a> {
         }
     }
 
-    fn look(&mut self) -> Result<(), Failure> {
-        if !self.aside {
+    /// Renews the announcement and refetches cached data that is out of date.
+    fn refresh(&mut self) -> Result<(), Failure> {
+        if !self.stepped_down {
             self.service.announce(&self.announcement)?;
         }
         if self.events.is_none() {
             self.events = Some(self.service.events()?);
             self.stale = true;
-            // A daemon that was away has a new table, which becomes whole first, as at the start.
-            self.keeper.watch_anew(peermon_model::Instant::ZERO + self.started.elapsed());
+            // A restarted daemon needs time to learn about the other updaters.
+            self.updater.restart(peermon_model::Instant::ZERO + self.started.elapsed());
         }
-        let old = |at: Option<Instant>, most| at.is_none_or(|at| at.elapsed() >= most);
-        if self.stale || old(self.nodes_at, NODES_AGE_MAX) {
+
+        let expired = |at: Option<Instant>, max_age| at.is_none_or(|at| at.elapsed() >= max_age);
+        if self.stale || expired(self.nodes_at, NODES_AGE_MAX) {
             self.stale = false;
             self.nodes = self.service.nodes(&NodesQuery::default())?;
             self.nodes_at = Some(Instant::now());
             self.best_at = None;
         }
-        if old(self.best_at, RANKING_AGE_MAX) {
+        if expired(self.best_at, RANKING_AGE_MAX) {
             self.best = ranking(self.args, self.service)?;
             self.best_at = Some(Instant::now());
         }
         Ok(())
     }
 
-    /// Leaves the name to the other keepers, if there are any: nobody else updates while this one is announced.
-    fn stand_aside(&mut self) {
-        let sight = Sight { nodes: &self.nodes, best: &self.best };
-        // Should that fail, the lease ends.
-        self.aside = self.keeper.others(sight) && self.service.announce(&self.withdrawal()).is_ok();
-        if self.aside {
+    /// Withdraws the announcement so that another updater, if there is one, takes over.
+    fn step_down(&mut self) {
+        let view = ClusterView { nodes: &self.nodes, best: &self.best };
+        // The lease expires even if the withdrawal fails.
+        self.stepped_down = self.updater.has_standby(view) && self.service.announce(&self.withdrawal()).is_ok();
+        if self.stepped_down {
             let pause = self.not_before.saturating_duration_since(Instant::now());
-            self.not_before += pause * ((1 << self.asides) - 1);
-            self.asides = (self.asides + 1).min(ASIDES_MAX);
+            self.not_before += pause * ((1 << self.step_downs) - 1);
+            self.step_downs = (self.step_downs + 1).min(BACKOFF_DOUBLINGS_MAX);
         }
     }
 
-    /// Whether this node may announce itself again; it asks the name server now and then.
-    fn is_back(&mut self, now: peermon_model::Instant) -> bool {
-        // who went on instead may have gone
-        if Instant::now() < self.not_before && self.keeper.others(Sight { nodes: &self.nodes, best: &self.best }) {
+    /// Rejoins the election if the name server accepts updates again. Returns whether it did.
+    fn try_resume(&mut self, now: peermon_model::Instant) -> bool {
+        // Skip the backoff if no other updater is left.
+        if Instant::now() < self.not_before && self.updater.has_standby(ClusterView { nodes: &self.nodes, best: &self.best }) {
             return false;
         }
         match self.server.check() {
             Ok(()) => {
-                self.aside = false;
-                self.keeper.watch_anew(now);
+                self.stepped_down = false;
+                self.updater.restart(now);
                 true
             }
             Err(e) => {
@@ -345,80 +358,85 @@ impl<'a> Keeping<'a> {
         Announcement { seconds: 0.0, ..self.announcement.clone() }
     }
 
-    /// Updates if it is this node's turn; what to say about it.
-    fn act(&mut self) -> Option<String> {
+    /// Updates the records if this node is the leader. Returns a status message, if any.
+    fn reconcile(&mut self) -> Option<String> {
         let now = peermon_model::Instant::ZERO + self.started.elapsed();
         let name = &self.args.name;
-        if self.aside {
-            return self.is_back(now).then(|| format!("the name server takes updates again; this node keeps {name} again"));
+        if self.stepped_down {
+            return self.try_resume(now).then(|| format!("the name server accepts updates again; resuming management of {name}"));
         }
-        let sight = Sight { nodes: &self.nodes, best: &self.best };
-        let turn = self.keeper.turn(sight, now);
-        if turn != Turn::Mine {
+
+        let view = ClusterView { nodes: &self.nodes, best: &self.best };
+        let leadership = self.updater.leadership(view, now);
+        if leadership != Leadership::Leader {
             self.written = None;
         }
-        match turn {
-            Turn::Watching => None,
-            Turn::NotAnnounced => Some(
-                "this node's record does not show that it keeps a name: nodes that only listen cannot, and full records leave it out".into(),
+
+        match leadership {
+            Leadership::Starting => None,
+            Leadership::NotAnnounced => Some(
+                "cannot announce this updater: the node is listen-only or its record is full".into(),
             ),
-            Turn::Other(other, id) => Some(format!("{other} ({}) keeps {name}; this node stands by", id.get(..8).unwrap_or(&id))),
-            Turn::Unseen(id) => Some(format!(
-                "the node {id}, which this one cannot see, keeps {name}; this node gives way for {} s",
-                keep::YIELD.as_secs()
+            Leadership::Follower(other, id) => Some(format!("{other} ({}) manages {name}; standing by", id.get(..8).unwrap_or(&id))),
+            Leadership::Yielding(id) => Some(format!(
+                "unreachable node {id} manages {name}; yielding for {} s",
+                ddns::YIELD_DURATION.as_secs()
             )),
-            Turn::Mine if Instant::now() < self.not_before => None,
-            Turn::Mine => match self.update(now) {
+            Leadership::Leader if Instant::now() < self.not_before => None,
+            Leadership::Leader => match self.update(now) {
                 Ok(line) => {
-                    self.asides = 0;
+                    self.step_downs = 0;
                     line
                 }
                 Err(e) => {
                     self.written = None;
                     self.not_before = Instant::now() + retry_after(&e);
-                    // Those would happen to another keeper as well.
-                    if !matches!(e, ExchangeError::Changed(_) | ExchangeError::Foreign { .. } | ExchangeError::Alias { .. }) {
-                        self.stand_aside();
+                    // Stepping down cannot help with errors that every updater would get.
+                    if !matches!(e, ExchangeError::Conflict(_) | ExchangeError::Unmanaged { .. } | ExchangeError::Alias { .. }) {
+                        self.step_down();
                     }
-                    let then = if self.aside { "; the other keepers go on" } else { "" };
-                    Some(format!("{name} could not be updated: {e}{then}"))
+                    let suffix = if self.stepped_down { "; handing over to another updater" } else { "" };
+                    Some(format!("{name} could not be updated: {e}{suffix}"))
                 }
             },
         }
     }
 
     fn update(&mut self, now: peermon_model::Instant) -> Result<Option<String>, ExchangeError> {
-        let sight = Sight { nodes: &self.nodes, best: &self.best };
-        let wanted = self.keeper.wanted(sight, self.args.count.into());
-        let due = self.read_at.is_none_or(|at| at.elapsed() >= READ_EVERY);
-        if self.written.as_ref() == Some(&wanted) && !due {
+        let view = ClusterView { nodes: &self.nodes, best: &self.best };
+        let desired = self.updater.desired_addresses(view, self.args.count.into());
+        let due = self.read_at.is_none_or(|at| at.elapsed() >= VERIFY_INTERVAL);
+        if self.written.as_ref() == Some(&desired) && !due {
             return Ok(None);
         }
-        let held = self.server.read()?;
+
+        let records = self.server.read()?;
         self.read_at = Some(Instant::now());
-        ours(self.args, &held)?;
-        let me = self.nodes.iter().find(|n| n.this).map_or("", |n| &n.id);
-        if !self.keeper.may_overwrite(&held, sight, me, now) {
+        check_ownership(self.args, &records)?;
+        let local_id = self.nodes.iter().find(|n| n.this).map_or("", |n| &n.id);
+        if !self.updater.may_overwrite(&records, view, local_id, now) {
             return Ok(None);
         }
-        let mine = held.writer() == Some(me);
-        if mine && held.addresses == wanted && (wanted.is_empty() || held.ttl == self.args.ttl) {
-            let first = self.written.replace(wanted).is_none();
-            return Ok(first.then(|| format!("{} is {}", self.args.name, list(&held.addresses))));
+
+        let written_by_us = records.writer() == Some(local_id);
+        if written_by_us && records.addresses == desired && (desired.is_empty() || records.ttl == self.args.ttl) {
+            let first = self.written.replace(desired).is_none();
+            return Ok(first.then(|| format!("{} is {}", self.args.name, format_addresses(&records.addresses))));
         }
-        self.server.write(&held, &wanted, self.args.ttl, me)?;
-        self.keeper.wrote();
-        let line = format!("{} is now {} (was {})", self.args.name, list(&wanted), list(&held.addresses));
-        self.written = Some(wanted);
+
+        self.server.write(&records, &desired, self.args.ttl, local_id)?;
+        self.updater.record_write();
+        let line = format!("{} is now {} (was {})", self.args.name, format_addresses(&desired), format_addresses(&records.addresses));
+        self.written = Some(desired);
         Ok(Some(line))
     }
 
-    /// Says that this node keeps the name no longer, so that another one goes on at once.
-    fn end(&mut self, output: &mut Output<'_>) -> Result<(), Failure> {
-        // The lease ends anyway.
+    /// Withdraws the announcement so that another updater takes over immediately.
+    fn shutdown(&mut self, output: &mut Output<'_>) -> Result<(), Failure> {
+        // The lease expires even if the withdrawal fails.
         drop(self.service.announce(&self.withdrawal()));
-        if !self.keeper.others(Sight { nodes: &self.nodes, best: &self.best }) {
-            output.hint(&format!("nobody else keeps {}: it stays as it is now", self.args.name))?;
+        if !self.updater.has_standby(ClusterView { nodes: &self.nodes, best: &self.best }) {
+            output.hint(&format!("No other node manages {}; its records will no longer be updated.", self.args.name))?;
         }
         Ok(())
     }
@@ -427,14 +445,14 @@ impl<'a> Keeping<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::output::{Screen, collected};
-    use crate::testing::Fake;
+    use crate::output::{Screen, capture};
+    use crate::testing::FakeService;
 
     const KEY: &str = "key k { algorithm hmac-sha256; secret \"AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=\"; };";
 
     fn args(name: &str, server: &str, key_file: PathBuf) -> Args {
         let (name, server) = (name.to_string(), server.to_string());
-        let choice = Box::default();
+        let selection = Box::default();
         Args {
             name,
             server,
@@ -446,7 +464,7 @@ mod tests {
             once: true,
             dry_run: false,
             json: false,
-            choice,
+            selection,
         }
     }
 
@@ -454,27 +472,28 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("k");
         std::fs::write(&path, text).expect("written");
-        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode)).expect("a mode");
+        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode)).expect("set permissions");
         (directory, path)
     }
 
     #[test]
-    fn what_is_wrong_is_said() {
-        let check = |args: Args, words: &[&str]| {
-            let (_, _, result) = collected(Screen::PIPE, |o| run(&args, &Fake::five(), o));
-            let e = result.expect_err(words[0]).to_string();
-            assert!(words.iter().all(|w| e.contains(w)), "{e}");
+    fn invalid_arguments_are_reported() {
+        let check = |args: Args, expected: &[&str]| {
+            let (_, _, result) = capture(Screen::PIPE, |o| run(&args, &FakeService::five_nodes(), o));
+            let e = result.expect_err(expected[0]).to_string();
+            assert!(expected.iter().all(|w| e.contains(w)), "{e}");
         };
-        let (_kept, good) = key_file(KEY, 0o600);
-        let (_kept, open) = key_file(KEY, 0o644);
-        let (_kept, bad) = key_file("nonsense", 0o600);
+        let (_dir, good) = key_file(KEY, 0o600);
+        let (_dir, world_readable) = key_file(KEY, 0o644);
+        let (_dir, bad) = key_file("nonsense", 0o600);
+
         check(args("a..b", "127.0.0.1", good.clone()), &["\"a..b\" is not a DNS name"]);
         check(args(&format!("{}.{}.org", "a".repeat(60), "b".repeat(60)), "127.0.0.1", good.clone()), &["80 bytes"]);
         check(args("a.b", "127.0.0.1", "/nowhere/k".into()), &["/nowhere/k"]);
-        check(args("a.b", "127.0.0.1", open), &["chmod o="]);
+        check(args("a.b", "127.0.0.1", world_readable), &["chmod o="]);
         check(args("a.b", "127.0.0.1", bad), &["tsig-keygen"]);
         check(args("a.b", "127.0.0.1:x", good.clone()), &["127.0.0.1:x", "HOST:PORT"]);
-        // A port that was free a moment ago.
+        // Bind and drop a listener to find a closed port.
         let free = std::net::TcpListener::bind("127.0.0.1:0").and_then(|l| l.local_addr()).expect("a port");
         check(args("a.b", &free.to_string(), good.clone()), &["cannot reach the name server", &free.to_string()]);
         let zone = Args { dns_zone: Some("other.org".into()), ..args("a.b", &free.to_string(), good) };
@@ -482,15 +501,15 @@ mod tests {
     }
 
     #[test]
-    fn servers_are_read_in_all_forms() {
-        for (text, wanted) in [
+    fn server_address_accepts_optional_port() {
+        for (text, expected) in [
             ("10.0.0.1", "10.0.0.1:53"),
             ("10.0.0.1:54", "10.0.0.1:54"),
             ("::1", "[::1]:53"),
             ("[::1]", "[::1]:53"),
             ("[::1]:54", "[::1]:54"),
         ] {
-            assert_eq!(address(text).expect(text).to_string(), wanted);
+            assert_eq!(resolve_server(text).expect(text).to_string(), expected);
         }
     }
 }

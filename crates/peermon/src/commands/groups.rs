@@ -1,14 +1,15 @@
 use crate::Failure;
-use crate::group::{self, GROUPS};
-use crate::output::{Cell, Column, Output, Table, clean};
+use crate::group::{self, BUILTIN_GROUPS};
+use crate::output::{Cell, Column, Output, Table, sanitise};
 use peermon_api::{NodesQuery, Service};
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// List the groups of nodes that `peermon nodes --group` knows
+/// List node groups
 ///
-/// There are up, down, idle and gpufree, and of every label KEY=VALUE the groups KEY and KEY=VALUE. ClusterShell reads them through
-/// its groups.conf.d: `clush -w @live:idle` (docs/placement.md).
+/// The built-in groups are up, down, idle and gpufree. Each label KEY=VALUE adds the groups KEY and
+/// KEY=VALUE. Use them with --group, or from ClusterShell: `clush -w @live:idle` (see
+/// docs/placement.md).
 #[derive(clap::Args, Debug, Default)]
 #[command(after_help = "\
 Examples:
@@ -16,7 +17,7 @@ Examples:
   peermon groups --of node-7
   peermon nodes --group role=train")]
 pub(crate) struct Args {
-    /// Only groups that this node is in
+    /// List only the groups that contain this node
     #[arg(long, value_name = "NODE")]
     of: Option<String>,
     /// Print a JSON array: name, nodes
@@ -32,38 +33,42 @@ struct Group {
 
 pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -> Result<(), Failure> {
     let mut groups = Vec::new();
-    for (name, condition, _) in GROUPS {
+    for (name, condition, _) in BUILTIN_GROUPS {
         let query = NodesQuery { conditions: vec![(*condition).to_string()], ..NodesQuery::default() };
         let nodes = service.nodes(&query)?.into_iter().map(|n| n.name).collect();
         groups.push(Group { name: (*name).to_string(), nodes });
     }
+
     let mut labels: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for node in service.nodes(&NodesQuery::default())? {
-        for label in group::of_labels(&node) {
+        for label in group::from_labels(&node) {
             labels.entry(label).or_default().push(node.name.clone());
         }
     }
-    labels.retain(|name, _| GROUPS.iter().all(|g| g.0 != name));
+    labels.retain(|name, _| BUILTIN_GROUPS.iter().all(|g| g.0 != name));
     groups.extend(labels.into_iter().map(|(name, nodes)| Group { name, nodes }));
-    if let Some(of) = &args.of {
-        let name = service.node(of)?.name;
+
+    if let Some(node) = &args.of {
+        let name = service.node(node)?.name;
         groups.retain(|g| g.nodes.contains(&name));
     }
+
     if args.json {
         return output.json(&groups);
     }
     if !output.screen.terminal {
-        return groups.iter().try_for_each(|g| output.line(&clean(&g.name)));
+        return groups.iter().try_for_each(|g| output.line(&sanitise(&g.name)));
     }
+
     let mut table = Table::new(&[
         Column::text("GROUP", 255).shrinks_to(14),
         Column::number("NODES", 240),
-        Column::text("MEMBERS ARE", 200).folds_to(20),
+        Column::text("DESCRIPTION", 200).wraps_to(20),
     ]);
     for g in &groups {
-        let fixed = GROUPS.iter().find(|f| f.0 == g.name).map(|f| f.2.to_string());
-        let what = fixed.unwrap_or_else(|| format!("labelled {}", g.name));
-        table.row(vec![Cell::new(&g.name), Cell::new(g.nodes.len().to_string()), Cell::new(what)]);
+        let builtin = BUILTIN_GROUPS.iter().find(|f| f.0 == g.name).map(|f| f.2.to_string());
+        let description = builtin.unwrap_or_else(|| format!("labelled {}", g.name));
+        table.row(vec![Cell::new(&g.name), Cell::new(g.nodes.len().to_string()), Cell::new(description)]);
     }
     table.print(output.out, output.screen)
 }
@@ -71,13 +76,13 @@ pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::output::{Screen, collected};
-    use crate::testing::Fake;
+    use crate::output::{Screen, capture};
+    use crate::testing::FakeService;
 
     #[test]
-    fn programs_get_names_only() {
-        let list = |args: &Args| collected(Screen::PIPE, |o| run(args, &Fake::five(), o)).0;
-        // The label's value has signs that no group's name can have.
+    fn piped_output_has_names_only() {
+        let list = |args: &Args| capture(Screen::PIPE, |o| run(args, &FakeService::five_nodes(), o)).0;
+        // `room=VALUE` is omitted because the value contains control characters.
         assert_eq!(list(&Args::default()), "up\ndown\nidle\ngpufree\nroom\n");
         let json = list(&Args { json: true, of: Some("here-1".into()) });
         let json: serde_json::Value = serde_json::from_str(&json).expect("JSON");

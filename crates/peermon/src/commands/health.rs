@@ -1,13 +1,15 @@
 use crate::Failure;
-use crate::output::{Cell, Column, Output, Table, clean, seconds};
+use crate::output::{Cell, Column, Output, Table, sanitise, seconds};
 use owo_colors::Style;
-use peermon_api::{HealthAnswer, Service};
+use peermon_api::{HealthResponse, Service};
 
-/// Show what this node's self-probes found, and how its peers answer it
+/// Show this node's health checks and peer reachability
 ///
-/// A node tries what counters do not show: sockets, names, programs, files, network mounts, its ssh server and more. What fails
-/// is told to all, and such a node is offered to nobody until it has worked for a while again. Peers are probed in turn;
-/// one that does not answer this node is offered to nobody here. `peermon show NODE` says what another node found.
+/// Each node probes its own sockets, DNS, process creation, files, network mounts, SSH server and
+/// more. A node that fails a probe is excluded from placement across the cluster until it has
+/// recovered. A peer that this node cannot reach is excluded from placement on this node only.
+///
+/// Use `peermon show NODE` to see another node's failures.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -15,7 +17,7 @@ Examples:
   peermon health --json | jq -r '.reasons[].text'
   peermon health --json | jq '.peers[] | select(.viable == false)'")]
 pub(crate) struct Args {
-    /// Print a JSON object: trust, reasons, probes, sees, seen_by, peers
+    /// Print a JSON object: score, reasons, probes, outbound, inbound, peers
     #[arg(long)]
     json: bool,
 }
@@ -25,86 +27,91 @@ pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -
     if args.json {
         return output.json(&health);
     }
-    verdict(&health, output)?;
-    probes(&health, output)?;
-    peers(&health, output)
+
+    print_summary(&health, output)?;
+    print_probes(&health, output)?;
+    print_peers(&health, output)
 }
 
-fn verdict(h: &HealthAnswer, output: &mut Output<'_>) -> Result<(), Failure> {
-    let s = output.screen;
-    let (word, style) = match h.trust {
-        t if t <= 0.0 => ("must not be used", Style::new().red()),
-        t if t < 1.0 && h.reasons.is_empty() => ("recovers", Style::new().yellow()),
-        t if t < 1.0 => ("is weak", Style::new().yellow()),
-        _ => ("is well", Style::new().green()),
+fn print_summary(health: &HealthResponse, output: &mut Output<'_>) -> Result<(), Failure> {
+    let screen = output.screen;
+    let (status, style) = match health.score {
+        score if score <= 0.0 => ("is unhealthy", Style::new().red()),
+        score if score < 1.0 && health.reasons.is_empty() => ("is recovering", Style::new().yellow()),
+        score if score < 1.0 => ("is degraded", Style::new().yellow()),
+        _ => ("is healthy", Style::new().green()),
     };
-    let name = s.paint(&clean(&h.name), Style::new().bold());
-    output.line(&format!("{name} {}; trusted to {:.0} %", s.paint(word, style), h.trust * 100.0))?;
-    for r in &h.reasons {
-        output.entry(&r.severity, &format!("{}, for {}", r.text, seconds(r.seconds)))?;
+    let name = screen.paint(&sanitise(&health.name), Style::new().bold());
+    output.line(&format!("{name} {} (health score {:.0}%)", screen.paint(status, style), health.score * 100.0))?;
+
+    for reason in &health.reasons {
+        output.entry(&reason.severity, &format!("{}, for {}", reason.text, seconds(reason.seconds)))?;
     }
-    output.entry("sees", &format!("{} of {} peers as viable", h.sees.viable, h.sees.of))?;
-    output.entry("seen", &format!("as viable by {} of {} peers", h.seen_by.viable, h.seen_by.of))
+    output.entry("outbound", &format!("{} of {} peers reachable", health.outbound.reachable, health.outbound.total))?;
+    output.entry("inbound", &format!("reachable from {} of {} peers", health.inbound.reachable, health.inbound.total))
 }
 
-fn probes(h: &HealthAnswer, output: &mut Output<'_>) -> Result<(), Failure> {
-    if h.probes.is_empty() {
+fn print_probes(health: &HealthResponse, output: &mut Output<'_>) -> Result<(), Failure> {
+    if health.probes.is_empty() {
         output.line("")?;
-        return output.hint("No self-probes run here.");
+        return output.hint("No self-probes are running.");
     }
+
     let mut table = Table::new(&[
         Column::text("  PROBE", 255),
-        Column::text("OF", 230).shrinks_to(12),
+        Column::text("TARGET", 230).shrinks_to(12),
         Column::text("LAST 32", 240),
-        Column::number("MEAN", 220),
-        Column::text("FINDING", 250).folds_to(20),
+        Column::number("LATENCY", 220),
+        Column::text("PROBLEM", 250).wraps_to(20),
     ]);
-    for p in &h.probes {
-        let style = if p.reason.is_some() { Style::new().red() } else { Style::new() };
+    for probe in &health.probes {
+        let style = if probe.reason.is_some() { Style::new().red() } else { Style::new() };
         table.row(vec![
-            Cell::new(format!("  {}", p.probe)),
-            Cell::new(p.instance.as_deref().unwrap_or_default()),
-            Cell::new(&p.history).styled(style),
-            Cell::known(p.mean_seconds, time),
-            Cell::new(p.reason.as_ref().map_or("", |r| &r.text)).styled(style),
+            Cell::new(format!("  {}", probe.probe)),
+            Cell::new(probe.instance.as_deref().unwrap_or_default()),
+            Cell::new(&probe.history).styled(style),
+            Cell::optional(probe.mean_seconds, format_latency),
+            Cell::new(probe.reason.as_ref().map_or("", |r| &r.text)).styled(style),
         ]);
     }
+
     output.line("")?;
     table.print(output.out, output.screen)
 }
 
-fn peers(h: &HealthAnswer, output: &mut Output<'_>) -> Result<(), Failure> {
-    if h.peers.is_empty() {
+fn print_peers(health: &HealthResponse, output: &mut Output<'_>) -> Result<(), Failure> {
+    if health.peers.is_empty() {
         return Ok(());
     }
+
     let mut table = Table::new(&[
         Column::text("  PEER", 255).shrinks_to(12),
         Column::text("LAST 32", 240),
         Column::number("RTT", 235),
-        Column::number("VIABLE", 220),
-        Column::text("SEES US", 225),
-        Column::text("FINDING", 250).folds_to(20),
+        Column::number("REACHABLE", 220),
+        Column::text("INBOUND", 225),
+        Column::text("PROBLEM", 250).wraps_to(20),
     ]);
-    for p in &h.peers {
-        let bad = p.viable == Some(false);
-        let style = if bad { Style::new().red() } else { Style::new() };
-        let finding = p.why.as_ref().map_or_else(String::new, |why| format!("avoided for {}: {why}", seconds(p.seconds)));
-        let sees = |viable: bool| if viable { "viable" } else { "avoided" };
+    for peer in &health.peers {
+        let unreachable = peer.reachable == Some(false);
+        let style = if unreachable { Style::new().red() } else { Style::new() };
+        let problem = peer.reason.as_ref().map_or_else(String::new, |reason| format!("avoided for {}: {reason}", seconds(peer.seconds)));
+        let inbound = |reachable: bool| if reachable { "ok" } else { "failing" };
         table.row(vec![
-            Cell::new(format!("  {}", clean(&p.name))),
-            Cell::new(&p.history).styled(style),
-            Cell::known(p.rtt_seconds, time),
-            Cell::new(format!("{:.0} %", p.viable_share * 100.0)),
-            Cell::known(p.sees_me.map(sees), ToString::to_string),
-            Cell::new(finding).styled(style),
+            Cell::new(format!("  {}", sanitise(&peer.name))),
+            Cell::new(&peer.history).styled(style),
+            Cell::optional(peer.rtt_seconds, format_latency),
+            Cell::new(format!("{:.0}%", peer.reachable_ratio * 100.0)),
+            Cell::optional(peer.reaches_local.map(inbound), ToString::to_string),
+            Cell::new(problem).styled(style),
         ]);
     }
+
     output.line("")?;
     table.print(output.out, output.screen)
 }
 
-/// A short time.
-fn time(seconds: f64) -> String {
+fn format_latency(seconds: f64) -> String {
     if seconds >= 1.0 {
         format!("{seconds:.1} s")
     } else if seconds >= 0.001 {
@@ -117,17 +124,17 @@ fn time(seconds: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::output::{Screen, collected};
-    use crate::testing::{Fake, check_text, terminal};
+    use crate::output::{Screen, capture};
+    use crate::testing::{FakeService, check_text, terminal};
 
     fn health(json: bool, screen: Screen) -> String {
-        let (out, _, result) = collected(screen, |o| run(&Args { json }, &Fake::five(), o));
-        result.expect("it answers");
+        let (out, _, result) = capture(screen, |o| run(&Args { json }, &FakeService::five_nodes(), o));
+        result.expect("command succeeds");
         out
     }
 
     #[test]
-    fn pages() {
+    fn output_matches_golden_files() {
         check_text("health_pipe.txt", &health(false, Screen::PIPE));
         check_text("health_80.txt", &health(false, terminal(80)));
     }

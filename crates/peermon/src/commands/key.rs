@@ -3,16 +3,16 @@ use crate::output::{Cell, Column, Output, Progress, Table};
 use peermon_api::{KeyView, Service};
 use std::time::{Duration, Instant};
 
-/// How often a rotation is looked at while it is waited for.
-const LOOK: Duration = Duration::from_millis(200);
-/// How long one is waited for: members that are away longer keep it from ending, and it goes on without anybody waiting.
-const WAIT_MAX: Duration = Duration::from_secs(120);
+/// How often `--wait` checks on the rotation.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Time limit for `--wait`. Offline members can delay a rotation, which continues in the daemon.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// List the cluster keys, change to a new one, or show this node's id
+/// List or rotate cluster keys, or print this node's ID
 ///
-/// Whoever holds a cluster key is a member. A rotation makes a new key, gives it to all members, and then seals with it; the old
-/// one is still accepted for a while, so that nobody is cut off. Whoever uses the old one until then gets the new one, too: a rotation
-/// shuts nobody out (docs/install.md tells what does).
+/// Anyone with a cluster key can join. Rotation distributes a new key to all members and then
+/// encrypts with it. The old key remains valid for a while, and its holders receive the new one, so
+/// rotation does not revoke access. For revocation, see docs/install.md.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -21,7 +21,7 @@ Examples:
   peermon key show-node-id")]
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct Args {
-    /// Print a JSON array: id, sending, held_by, of, fingerprint
+    /// Print a JSON array: id, sending, held_by, total, fingerprint
     #[arg(long)]
     json: bool,
     #[command(subcommand)]
@@ -30,27 +30,27 @@ pub(crate) struct Args {
 
 #[derive(clap::Subcommand, Debug)]
 enum Action {
-    /// List the cluster keys held, without their secrets
+    /// List cluster keys by fingerprint
     #[command(after_help = "Example:\n  peermon key list --json")]
     List {
-        /// Print a JSON array: id, sending, held_by, of, fingerprint
+        /// Print a JSON array: id, sending, held_by, total, fingerprint
         #[arg(long)]
         json: bool,
     },
-    /// Make a new cluster key and move the cluster to it
+    /// Generate a new cluster key and switch the cluster to it
     #[command(after_help = "Example:\n  peermon key rotate --wait")]
     Rotate {
-        /// Print the keys held afterwards as a JSON array
+        /// Print the resulting keys as a JSON array
         #[arg(long)]
         json: bool,
-        /// End once the cluster seals with the new key
+        /// Wait until the new key is in use
         #[arg(long)]
         wait: bool,
-        /// With --wait, no line that says how far it is
+        /// Hide the progress bar of --wait
         #[arg(long, short)]
         quiet: bool,
     },
-    /// Print this node's id: the public half of its own key
+    /// Print this node's ID (its public key)
     #[command(after_help = "Example:\n  peermon key show-node-id")]
     ShowNodeId {
         /// Print a JSON object: name, id
@@ -66,16 +66,16 @@ pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -
         Some(Action::Rotate { json, wait, quiet }) => {
             let mut keys = service.rotate_key()?;
             if wait {
-                keys = until_used(keys, service, &mut Progress::new(!json && !quiet), output)?;
+                keys = wait_until_active(keys, service, &mut Progress::new(!json && !quiet), output)?;
             }
+
             print(&keys, json, output)?;
             output.out.flush()?;
             if json || wait {
                 return Ok(());
             }
             output.hint(
-                "The new key goes to all members and is used as soon as they hold it; `peermon key list` shows how far it is. \
-                 Tokens of `peermon invite` that were made before end with the old key.",
+                "The new key takes effect once all members have it; see `peermon key list` for progress. Existing invitation tokens expire with the old key.",
             )
         }
         Some(Action::ShowNodeId { json }) => {
@@ -88,35 +88,37 @@ pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -
     }
 }
 
-/// Waits until the newest key is the one that is sent with.
-fn until_used(
+/// Blocks until the newest key is used for sending, and returns the updated key list.
+fn wait_until_active(
     mut keys: Vec<KeyView>,
     service: &dyn Service,
     progress: &mut Progress,
     output: &mut Output<'_>,
 ) -> Result<Vec<KeyView>, Failure> {
     let started = Instant::now();
-    // They come in the order of their age; former ones are still held for a while, but never sent with again.
-    let Some(new) = keys.last().map(|k| k.fingerprint.clone()) else { return Ok(keys) };
+    // Keys are sorted oldest first.
+    let Some(fingerprint) = keys.last().map(|k| k.fingerprint.clone()) else { return Ok(keys) };
+
     loop {
-        let now = keys.iter().find(|k| k.fingerprint == new);
-        let Some(now) = now else {
-            return Err(Failure::new("another rotation took the place of this one; `peermon key list` shows it"));
+        let key = keys.iter().find(|k| k.fingerprint == fingerprint);
+        let Some(key) = key else {
+            return Err(Failure::new("another rotation replaced this one; see `peermon key list`"));
         };
-        if now.sending {
+        if key.sending {
             progress.hide(output)?;
             return Ok(keys);
         }
-        if started.elapsed() > WAIT_MAX {
+        if started.elapsed() > WAIT_TIMEOUT {
             progress.hide(output)?;
-            let (held, of, s) = (now.held_by, now.of, WAIT_MAX.as_secs());
+            let (held, total, timeout) = (key.held_by, key.total, WAIT_TIMEOUT.as_secs());
             return Err(Failure::new(format!(
-                "after {s} s {held} of {of} nodes hold the new key; it goes on by itself, and `peermon key list` shows how far it is"
+                "only {held} of {total} nodes have the new key after {timeout} s; rotation continues in the background, see `peermon key list`"
             )));
         }
-        // All may hold it a moment before it is used.
-        progress.show(now.held_by.min(now.of.saturating_sub(1)), now.of, "nodes hold the new key", output)?;
-        std::thread::sleep(LOOK);
+
+        // Keep the bar visible between full distribution and activation.
+        progress.show(key.held_by.min(key.total.saturating_sub(1)), key.total, "nodes have the new key", output)?;
+        std::thread::sleep(POLL_INTERVAL);
         keys = service.keys()?;
     }
 }
@@ -125,6 +127,7 @@ fn print(keys: &[KeyView], json: bool, output: &mut Output<'_>) -> Result<(), Fa
     if json {
         return output.json(&keys);
     }
+
     let mut table = Table::new(&[
         Column::number("KEY", 255),
         Column::text("FINGERPRINT", 255),
@@ -136,7 +139,7 @@ fn print(keys: &[KeyView], json: bool, output: &mut Output<'_>) -> Result<(), Fa
             Cell::new(k.id.to_string()),
             Cell::new(&k.fingerprint),
             Cell::new(if k.sending { "sending, receiving" } else { "receiving" }),
-            Cell::new(format!("{} of {} alive nodes", k.held_by, k.of)),
+            Cell::new(format!("{} of {} alive nodes", k.held_by, k.total)),
         ]);
     }
     table.print(output.out, output.screen)
@@ -145,31 +148,31 @@ fn print(keys: &[KeyView], json: bool, output: &mut Output<'_>) -> Result<(), Fa
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::output::{Screen, collected};
-    use crate::testing::Fake;
+    use crate::output::{Screen, capture};
+    use crate::testing::FakeService;
 
     fn check(action: Option<Action>, expected: &str) {
-        let (out, _, result) = collected(Screen::PIPE, |o| run(&Args { json: false, action }, &Fake::five(), o));
-        result.expect("it answers");
+        let (out, _, result) = capture(Screen::PIPE, |o| run(&Args { json: false, action }, &FakeService::five_nodes(), o));
+        result.expect("command succeeds");
         assert_eq!(out, expected);
     }
 
     #[test]
-    fn the_newest_key_is_waited_for() {
-        let key = |id, sending| KeyView { id, sending, held_by: 1, of: 1, fingerprint: format!("{id:08x}") };
-        let used = vec![key(1, false), key(2, true)];
-        let wait = |o: &mut Output<'_>| until_used(used, &Fake::five(), &mut Progress::new(false), o).map(drop);
-        collected(Screen::PIPE, wait).2.expect("it is used already");
+    fn wait_returns_once_the_newest_key_is_active() {
+        let key = |id, sending| KeyView { id, sending, held_by: 1, total: 1, fingerprint: format!("{id:08x}") };
+        let keys = vec![key(1, false), key(2, true)];
+        let wait = |o: &mut Output<'_>| wait_until_active(keys, &FakeService::five_nodes(), &mut Progress::new(false), o).map(drop);
+        capture(Screen::PIPE, wait).2.expect("key is already active");
     }
 
     #[test]
-    fn pages() {
-        let one = "KEY  FINGERPRINT  USED FOR            HELD BY\n  1  a1b2c3d4     sending, receiving  3 of 3 alive nodes\n";
-        check(None, one);
-        check(Some(Action::List { json: false }), one);
+    fn subcommands_print_keys_and_node_id() {
+        let one_key = "KEY  FINGERPRINT  USED FOR            HELD BY\n  1  a1b2c3d4     sending, receiving  3 of 3 alive nodes\n";
+        check(None, one_key);
+        check(Some(Action::List { json: false }), one_key);
         check(
             Some(Action::Rotate { json: false, wait: false, quiet: false }),
-            &format!("{one}  2  0badcafe     receiving           1 of 3 alive nodes\n"),
+            &format!("{one_key}  2  0badcafe     receiving           1 of 3 alive nodes\n"),
         );
         check(Some(Action::ShowNodeId { json: false }), &format!("{}\n", "01".repeat(32)));
         check(

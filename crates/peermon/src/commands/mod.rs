@@ -1,8 +1,8 @@
-//! The commands: one file each, and this list.
+//! The list of subcommands. Each has its own module.
 
 mod best;
 mod claims;
-pub(crate) mod classic;
+pub(crate) mod compat;
 mod completions;
 mod daemon;
 mod demo;
@@ -26,12 +26,12 @@ mod top;
 mod zones;
 
 use crate::Failure;
-use crate::cli::Place;
+use crate::cli::ConnectArgs;
 use crate::connect::{connect, connect_trusted};
 use crate::output::Output;
 use clap::Subcommand;
 
-/// What can be asked for.
+/// A subcommand and its arguments.
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
     Daemon(Box<daemon::Args>),
@@ -60,30 +60,30 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    /// Runs it.
-    pub(crate) fn run(self, place: &Place, output: &mut Output<'_>) -> Result<(), Failure> {
+    /// Runs the subcommand, connecting to the daemon if it needs one.
+    pub(crate) fn run(self, connection: &ConnectArgs, output: &mut Output<'_>) -> Result<(), Failure> {
         match self {
-            Command::Daemon(args) => daemon::run(&args, place, output),
+            Command::Daemon(args) => daemon::run(&args, connection, output),
             Command::Demo(args) => demo::run(&args, output),
-            Command::Invite(args) => invite::run(&args, &connect_trusted(place)?, output),
-            Command::Join(args) => join::run(&args, place, output),
-            Command::Nodes(args) => nodes::run(&args, &connect(place)?, output),
-            Command::Top(args) => top::run(&args, place, output),
-            Command::Show(args) => show::run(&args, &connect(place)?, output),
-            Command::Series(args) => series::run(&args, &connect(place)?, output),
-            Command::Groups(args) => groups::run(&args, &connect(place)?, output),
-            Command::Ssh(args) => ssh::run(&args, &connect(place)?, output),
-            Command::Run(args) => run::run(&args, &connect(place)?, output),
-            Command::Hostfile(args) => hostfile::run(&args, &connect(place)?, output),
-            Command::Best(args) => best::run(&args, &connect(place)?, output),
-            Command::Ps(args) => ps::run(&args, &connect(place)?, output),
-            Command::Health(args) => health::run(&args, &connect(place)?, output),
-            Command::Claims(args) => claims::run(&args, &connect(place)?, output),
-            Command::Dns(args) => dns::run(&args, &connect(place)?, output),
-            Command::Status(args) => status::run(&args, &connect(place)?, output),
-            Command::Zones(args) => zones::run(&args, &connect(place)?, output),
-            Command::Key(args) => key::run(&args, &connect(place)?, output),
-            Command::Events(args) => events::run(&args, &connect(place)?, output),
+            Command::Invite(args) => invite::run(&args, &connect_trusted(connection)?, output),
+            Command::Join(args) => join::run(&args, connection, output),
+            Command::Nodes(args) => nodes::run(&args, &connect(connection)?, output),
+            Command::Top(args) => top::run(&args, connection, output),
+            Command::Show(args) => show::run(&args, &connect(connection)?, output),
+            Command::Series(args) => series::run(&args, &connect(connection)?, output),
+            Command::Groups(args) => groups::run(&args, &connect(connection)?, output),
+            Command::Ssh(args) => ssh::run(&args, &connect(connection)?, output),
+            Command::Run(args) => run::run(&args, &connect(connection)?, output),
+            Command::Hostfile(args) => hostfile::run(&args, &connect(connection)?, output),
+            Command::Best(args) => best::run(&args, &connect(connection)?, output),
+            Command::Ps(args) => ps::run(&args, &connect(connection)?, output),
+            Command::Health(args) => health::run(&args, &connect(connection)?, output),
+            Command::Claims(args) => claims::run(&args, &connect(connection)?, output),
+            Command::Dns(args) => dns::run(&args, &connect(connection)?, output),
+            Command::Status(args) => status::run(&args, &connect(connection)?, output),
+            Command::Zones(args) => zones::run(&args, &connect(connection)?, output),
+            Command::Key(args) => key::run(&args, &connect(connection)?, output),
+            Command::Events(args) => events::run(&args, &connect(connection)?, output),
             Command::Completions(args) => completions::run(&args, output),
             Command::Man(args) => man::run(&args, output),
         }

@@ -1,6 +1,6 @@
 use crate::Failure;
 use crate::group;
-use crate::output::{Cell, Column, Output, Screen, Table, age, bytes, clean, percent, rate, short_number};
+use crate::output::{Cell, Column, Output, Screen, Table, age, bytes, sanitise, percent, rate, short_number};
 use clap::ValueEnum;
 use owo_colors::Style;
 use peermon_api::{FactValue, NodeView, NodesQuery, Service, State};
@@ -8,10 +8,10 @@ use peermon_placement::nodeset;
 use std::collections::BTreeSet;
 use std::io::Write;
 
-/// List the nodes of the cluster and how they are
+/// List the nodes in the cluster
 ///
-/// One line a node, in order of name. A value is as old as AGE says; "-" is not known. On a narrow terminal the less important
-/// columns are left out.
+/// AGE is the age of a node's metrics, and "-" marks an unknown value. Narrow terminals hide the
+/// less important columns.
 #[derive(clap::Args, Debug, Default)]
 #[command(after_help = "\
 Examples:
@@ -22,25 +22,25 @@ Examples:
   clush -w $(peermon nodes --fold --group idle) uptime
   peermon nodes --json | jq -r '.[] | select(.vitals[\"cpu.busy\"] < 0.1) | .name'")]
 pub(crate) struct Args {
-    /// Only these nodes, e.g. 'node[1-3,10]', '@idle!node7': groups are those of `peermon groups`
+    /// Node set to list, such as 'node[1-3,10]' or '@idle!node7' (see `peermon groups`)
     #[arg(value_name = "NODESET")]
     names: Option<String>,
-    /// Only nodes in this state; with `down` and `left` also those that have been so for long
+    /// Filter by state; down and left imply --all
     #[arg(long, value_enum, value_name = "STATE")]
-    state: Option<OnlyState>,
-    /// Also nodes that have been down or gone for long
+    state: Option<StateFilter>,
+    /// Include nodes that went down or left long ago
     #[arg(long, short)]
     all: bool,
-    /// Only nodes of a group: up, down, idle, gpufree, or the KEY or KEY=VALUE of a label; `peermon groups` lists them
+    /// Filter by group: up, down, idle, gpufree, or a label as KEY or KEY=VALUE
     #[arg(long, value_name = "GROUP")]
     group: Option<String>,
-    /// Only nodes for which this condition holds, e.g. 'mem.available > 4GiB' (docs/expressions.md); may be given several times
+    /// Filter by a condition, such as 'mem.available > 4GiB' (repeatable; see docs/expressions.md)
     #[arg(long = "where", value_name = "EXPR")]
     conditions: Vec<String>,
-    /// In the order of this expression, the highest first, instead of by name; a second one decides among equals
+    /// Sort by an expression, highest first; repeat to break ties [default: by name]
     #[arg(long, value_name = "EXPR", allow_hyphen_values = true)]
     order: Vec<String>,
-    /// Print the names alone, folded into one line as ClusterShell does: node[1-3,10]
+    /// Print only the names, as a ClusterShell node set: node[1-3,10]
     #[arg(long, conflicts_with = "json")]
     fold: bool,
     /// Print a JSON array: name, id, addresses, state, age_seconds, facts, vitals... in base units
@@ -49,7 +49,7 @@ pub(crate) struct Args {
 }
 
 #[derive(ValueEnum, Clone, Copy, Debug)]
-enum OnlyState {
+enum StateFilter {
     Alive,
     Suspect,
     Stale,
@@ -59,26 +59,28 @@ enum OnlyState {
 
 pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -> Result<(), Failure> {
     let state = args.state.map(|s| match s {
-        OnlyState::Alive => State::Alive,
-        OnlyState::Suspect => State::Suspect,
-        OnlyState::Stale => State::Stale,
-        OnlyState::Down => State::Down,
-        OnlyState::Left => State::Left,
+        StateFilter::Alive => State::Alive,
+        StateFilter::Suspect => State::Suspect,
+        StateFilter::Stale => State::Stale,
+        StateFilter::Down => State::Down,
+        StateFilter::Left => State::Left,
     });
     let mut conditions = args.conditions.clone();
     if let Some(name) = &args.group {
-        let members = group::condition(name);
-        conditions.push(members.clone());
-        group::check(service, name, &members)?;
+        let condition = group::condition(name);
+        conditions.push(condition.clone());
+        group::ensure_exists(service, name, &condition)?;
     }
-    // Who asks for them wants those of last night, too.
+
+    // A search for failed nodes should also find those that failed hours ago.
     let all = args.all || matches!(state, Some(State::Down | State::Left));
     let mut nodes = service.nodes(&NodesQuery { state, all, conditions, order: args.order.clone() })?;
     if let Some(set) = &args.names {
-        keep_named(&mut nodes, set, service)?;
+        retain_nodeset(&mut nodes, set, service)?;
     }
+
     if args.fold {
-        return fold(&nodes, output);
+        return print_folded(&nodes, output);
     }
     if args.json {
         return output.json(&nodes);
@@ -86,97 +88,103 @@ pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -
     if !nodes.is_empty() {
         print(&nodes, output.out, output.screen)?;
     }
-    let narrowed = args.names.is_some() || args.group.is_some() || !args.conditions.is_empty();
+
+    let filtered = args.names.is_some() || args.group.is_some() || !args.conditions.is_empty();
     match (&nodes[..], args.state) {
-        ([], _) if narrowed => output.hint("No node is like that. `peermon nodes --all` lists all."),
-        ([], Some(s)) => output.hint(&format!("No node is in the state {}. `peermon nodes --all` lists all.", format!("{s:?}").to_lowercase())),
+        ([], _) if filtered => output.hint("No matching nodes. See `peermon nodes --all`."),
+        ([], Some(s)) => output.hint(&format!("No nodes in state {}. See `peermon nodes --all`.", format!("{s:?}").to_lowercase())),
         ([], None) => output.hint(
-            "The table is empty: this daemon only listens, and no node has been heard yet. On another machine `peermon invite` \
-             prints a token; here `peermon join TOKEN` uses it.",
+            "This listen-only daemon knows no nodes yet. Run `peermon invite` on a member, then `peermon join TOKEN` here.",
         ),
-        ([only], None) if only.this && !narrowed => output.hint(
-            "This node is alone so far. `peermon invite` prints a token; on another machine install peermon and run `peermon join TOKEN` there.",
+        ([only], None) if only.this && !filtered => output.hint(
+            "This node has no peers yet. Run `peermon invite` here, then `peermon join TOKEN` on another machine.",
         ),
         _ => Ok(()),
     }
 }
 
-/// Keeps the nodes of a set; a name that no node has is an error.
-pub(super) fn keep_named(nodes: &mut Vec<NodeView>, set: &str, service: &dyn Service) -> Result<(), Failure> {
-    let mut failed = None;
+/// Retains the nodes in the node set `set`. Fails if the set contains an unknown name.
+pub(super) fn retain_nodeset(nodes: &mut Vec<NodeView>, set: &str, service: &dyn Service) -> Result<(), Failure> {
+    let mut group_error = None;
     let names = nodeset::unfold_with(set, |group| match group_members(group, service) {
         Ok(names) => Some(names),
         Err(e) => {
-            failed.get_or_insert(e);
+            group_error.get_or_insert(e);
             None
         }
     });
-    let names: BTreeSet<String> = match (failed, names) {
-        // It says more than where in the set it is.
+    let names: BTreeSet<String> = match (group_error, names) {
+        // The group error is more specific than the parser's.
         (Some(e), _) => return Err(e),
-        (None, names) => names.map_err(|e| Failure::new(format!("{set:?} names no nodes: {e}")))?.into_iter().collect(),
+        (None, names) => names.map_err(|e| Failure::new(format!("invalid node set {set:?}: {e}")))?.into_iter().collect(),
     };
+
     nodes.retain(|n| names.contains(&n.name));
     let found: BTreeSet<&str> = nodes.iter().map(|n| n.name.as_str()).collect();
     if names.iter().all(|n| found.contains(n.as_str())) {
         return Ok(());
     }
-    // Those that are there but were not asked for are no mistake.
+
+    // A node that exists but was removed by another filter is not an error.
     let all = service.nodes(&NodesQuery { all: true, ..NodesQuery::default() })?;
     let known: BTreeSet<&str> = all.iter().map(|n| n.name.as_str()).collect();
     let unknown = nodeset::fold(names.iter().map(String::as_str).filter(|n| !known.contains(n))).text;
     if unknown.is_empty() {
         Ok(())
     } else {
-        Err(Failure::new(format!("no node is named {unknown}; `peermon nodes --all` lists them all")))
+        Err(Failure::new(format!("no node is named {unknown}; see `peermon nodes --all`")))
     }
 }
 
-/// Names of a group's members; `*` are all nodes, as in ClusterShell. A name that stands for others as well is an error.
+/// Returns the names of a group's members. As in ClusterShell, `*` means all nodes.
+///
+/// Fails if a member shares its name with a non-member, because the name would select both.
 fn group_members(group: &str, service: &dyn Service) -> Result<Vec<String>, Failure> {
     let all = service.nodes(&NodesQuery::default())?;
     if group == "*" {
         return Ok(all.into_iter().map(|n| n.name).collect());
     }
+
     let condition = group::condition(group);
-    group::check(service, group, &condition)?;
+    group::ensure_exists(service, group, &condition)?;
     let mut members = service.nodes(&NodesQuery { conditions: vec![condition], ..NodesQuery::default() })?;
-    // What is left of a machine that was installed anew is not meant by its name.
-    members.retain(|m| lives(m) || !all.iter().any(|n| lives(n) && n.name == m.name));
-    if let Some(other) = stranger(&all, &members) {
+    // Ignore the dead entry that a reinstalled machine leaves under the same name.
+    members.retain(|m| is_live(m) || !all.iter().any(|n| is_live(n) && n.name == m.name));
+
+    if let Some(other) = find_name_conflict(&all, &members) {
         return Err(Failure::new(format!(
-            "a node that is not in the group {group} has the name of one that is, {}; write --group {group} for its members alone",
-            clean(&other.name)
+            "the name {} is used both inside and outside group {group}; use --group {group}",
+            sanitise(&other.name)
         )));
     }
     Ok(members.into_iter().map(|n| n.name).collect())
 }
 
-fn lives(n: &NodeView) -> bool {
-    !matches!(n.state, State::Down | State::Left)
+fn is_live(node: &NodeView) -> bool {
+    !matches!(node.state, State::Down | State::Left)
 }
 
-/// A living node that is none of these and has the name of one.
-fn stranger<'a>(all: &'a [NodeView], members: &[NodeView]) -> Option<&'a NodeView> {
+/// Returns a live non-member that has the same name as a member.
+fn find_name_conflict<'a>(all: &'a [NodeView], members: &[NodeView]) -> Option<&'a NodeView> {
     let ids: BTreeSet<&str> = members.iter().map(|n| n.id.as_str()).collect();
     let names: BTreeSet<&str> = members.iter().map(|n| n.name.as_str()).collect();
-    all.iter().find(|n| lives(n) && names.contains(n.name.as_str()) && !ids.contains(n.id.as_str()))
+    all.iter().find(|n| is_live(n) && names.contains(n.name.as_str()) && !ids.contains(n.id.as_str()))
 }
 
-/// Prints names in one line; nothing if there are none.
-fn fold(nodes: &[NodeView], output: &mut Output<'_>) -> Result<(), Failure> {
+/// Prints the names as a node set, or nothing if the list is empty.
+fn print_folded(nodes: &[NodeView], output: &mut Output<'_>) -> Result<(), Failure> {
     let folded = nodeset::fold(nodes.iter().map(|n| n.name.as_str()));
-    if !folded.left_out.is_empty() {
-        let names: Vec<_> = folded.left_out.iter().map(|n| clean(n)).collect();
-        output.hint(&format!("Left out, since their names hold signs that mean something in sets: {}", names.join(" ")))?;
+    if !folded.skipped.is_empty() {
+        let names: Vec<_> = folded.skipped.iter().map(|n| sanitise(n)).collect();
+        output.hint(&format!("Omitted names that contain node set operators: {}", names.join(" ")))?;
     }
-    if folded.text.is_empty() { Ok(()) } else { output.line(&clean(&folded.text)) }
+    if folded.text.is_empty() { Ok(()) } else { output.line(&sanitise(&folded.text)) }
 }
 
 /// Prints the table of nodes.
 pub(crate) fn print(nodes: &[NodeView], out: &mut dyn Write, screen: Screen) -> Result<(), Failure> {
-    let foreign = nodes.iter().any(|n| source(n).is_some());
-    let twice = namesakes(nodes);
+    let show_source = nodes.iter().any(|n| source(n).is_some());
+    let duplicates = duplicate_names(nodes);
     let mut columns = vec![
         Column::text("NAME", 255).shrinks_to(14),
         Column::text("STATE", 255),
@@ -190,47 +198,49 @@ pub(crate) fn print(nodes: &[NodeView], out: &mut dyn Write, screen: Screen) -> 
         Column::number("RX", 110),
         Column::number("TX", 109),
         Column::text("ADDRESS", 140),
-        // The id is what tells nodes of one name apart.
-        Column::text("ID", if twice.is_empty() { 100 } else { 239 }),
+        // Prioritise the ID when names are ambiguous.
+        Column::text("ID", if duplicates.is_empty() { 100 } else { 239 }),
     ];
-    let zoned = nodes.iter().any(|n| n.zone != nodes[0].zone);
-    if zoned {
+    let show_zone = nodes.iter().any(|n| n.zone != nodes[0].zone);
+    if show_zone {
         columns.insert(2, Column::text("ZONE", 238).shrinks_to(8));
     }
-    if foreign {
+    if show_source {
         columns.push(Column::text("SOURCE", 220).shrinks_to(10));
     }
+
     let mut table = Table::new(&columns);
-    for n in nodes {
-        let vital = |name: &str| n.vitals.get(name).copied();
-        let number = |name: &str| match n.facts.get(name) {
+    for node in nodes {
+        let vital = |name: &str| node.vitals.get(name).copied();
+        let number = |name: &str| match node.facts.get(name) {
             Some(FactValue::Number(v)) => Some(*v),
             _ => None,
         };
-        let name = Cell::new(&n.name).styled(if n.this { Style::new().bold() } else { Style::new() });
+        let name = Cell::new(&node.name).styled(if node.this { Style::new().bold() } else { Style::new() });
         let mut row = vec![
             name,
-            Cell::new(n.state.name()).styled(state_style(n.state)),
-            Cell::known(n.age_seconds, age).styled(age_style(n)),
-            Cell::known(vital("load.1"), short_number),
-            Cell::known(number("cpu.threads"), |c| format!("{c:.0}")),
-            Cell::known(vital("cpu.busy"), percent),
-            Cell::known(vital("mem.available"), bytes),
-            Cell::known(number("mem.total"), bytes),
-            Cell::known(vital("disk.busy"), percent),
-            Cell::known(vital("net.rx.rate"), rate),
-            Cell::known(vital("net.tx.rate"), rate),
-            Cell::known(n.addresses.first(), Clone::clone),
-            Cell::new(n.id.get(..8).unwrap_or(&n.id)),
+            Cell::new(node.state.name()).styled(state_style(node.state)),
+            Cell::optional(node.age_seconds, age).styled(age_style(node)),
+            Cell::optional(vital("load.1"), short_number),
+            Cell::optional(number("cpu.threads"), |c| format!("{c:.0}")),
+            Cell::optional(vital("cpu.busy"), percent),
+            Cell::optional(vital("mem.available"), bytes),
+            Cell::optional(number("mem.total"), bytes),
+            Cell::optional(vital("disk.busy"), percent),
+            Cell::optional(vital("net.rx.rate"), rate),
+            Cell::optional(vital("net.tx.rate"), rate),
+            Cell::optional(node.addresses.first(), Clone::clone),
+            Cell::new(node.id.get(..8).unwrap_or(&node.id)),
         ];
-        if zoned {
-            row.insert(2, Cell::new(&n.zone));
+        if show_zone {
+            row.insert(2, Cell::new(&node.zone));
         }
-        if foreign {
-            row.push(Cell::new(source(n).unwrap_or("measured")));
+        if show_source {
+            row.push(Cell::new(source(node).unwrap_or("measured")));
         }
         table.row(row);
     }
+
     table.print(out, screen)?;
     if screen.terminal {
         writeln!(out, "{}", screen.paint(&summary(nodes), Style::new().dimmed()))?;
@@ -238,16 +248,16 @@ pub(crate) fn print(nodes: &[NodeView], out: &mut dyn Write, screen: Screen) -> 
     Ok(())
 }
 
-/// Where a node's values come from, if not from the machine itself.
-fn source(n: &NodeView) -> Option<&str> {
-    match n.facts.get("source") {
+/// Returns the origin of a node's metrics if they are not measured, such as a replayed trace.
+fn source(node: &NodeView) -> Option<&str> {
+    match node.facts.get("source") {
         Some(FactValue::Text(t)) => Some(t),
         _ => None,
     }
 }
 
-/// Names that more than one node has.
-fn namesakes(nodes: &[NodeView]) -> BTreeSet<&str> {
+/// Returns the names used by more than one node.
+fn duplicate_names(nodes: &[NodeView]) -> BTreeSet<&str> {
     let mut seen = BTreeSet::new();
     nodes.iter().map(|n| n.name.as_str()).filter(|name| !seen.insert(*name)).collect()
 }
@@ -260,7 +270,7 @@ fn summary(nodes: &[NodeView]) -> String {
     format!("{nodes}: {}", parts.join(", "))
 }
 
-/// The state's colour.
+/// Returns the colour of a membership state.
 pub(crate) fn state_style(state: State) -> Style {
     match state {
         State::Alive => Style::new().green(),
@@ -271,9 +281,9 @@ pub(crate) fn state_style(state: State) -> Style {
     }
 }
 
-/// Ages stand out from 3 periods on, when a row has certainly been missed, and more from 10 on.
-fn age_style(n: &NodeView) -> Style {
-    match n.age_seconds.map(|a| a / n.period_seconds.max(0.1)) {
+/// Highlights ages above 3 periods, which imply a missed update, and above 10 periods.
+fn age_style(node: &NodeView) -> Style {
+    match node.age_seconds.map(|a| a / node.period_seconds.max(0.1)) {
         Some(periods) if periods > 10.0 => Style::new().red(),
         Some(periods) if periods > 3.0 => Style::new().yellow(),
         _ => Style::new(),
@@ -283,61 +293,63 @@ fn age_style(n: &NodeView) -> Style {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::output::collected;
-    use crate::testing::{Fake, check_text, terminal};
+    use crate::output::capture;
+    use crate::testing::{FakeService, check_text, terminal};
 
-    fn check(service: &Fake, args: &Args, screen: Screen, file: &str) {
-        let (out, hints, result) = collected(screen, |o| run(args, service, o));
-        result.expect("it can be listed");
+    fn check(service: &FakeService, args: &Args, screen: Screen, file: &str) {
+        let (out, hints, result) = capture(screen, |o| run(args, service, o));
+        result.expect("command succeeds");
         check_text(file, &format!("{out}--- hints\n{hints}"));
     }
 
     #[test]
-    fn tables() {
-        let five = Fake::five();
-        check(&five, &Args::default(), Screen::PIPE, "nodes_pipe.txt");
-        check(&five, &Args::default(), terminal(100), "nodes_100.txt");
-        check(&five, &Args::default(), terminal(60), "nodes_60.txt");
-        check(&five, &Args::default(), terminal(30), "nodes_30.txt");
-        check(&five, &Args::default(), Screen { colour: true, ..terminal(60) }, "nodes_colour.txt");
-        check(&five, &Args { state: Some(OnlyState::Left), ..Args::default() }, Screen::PIPE, "nodes_none_left.txt");
-        check(&Fake::alone(), &Args::default(), terminal(80), "nodes_alone.txt");
-        check(&Fake::empty(), &Args::default(), terminal(80), "nodes_empty.txt");
-        check(&Fake::namesakes(), &Args::default(), terminal(70), "nodes_namesakes.txt");
+    fn output_matches_golden_files() {
+        let service = FakeService::five_nodes();
+        check(&service, &Args::default(), Screen::PIPE, "nodes_pipe.txt");
+        check(&service, &Args::default(), terminal(100), "nodes_100.txt");
+        check(&service, &Args::default(), terminal(60), "nodes_60.txt");
+        check(&service, &Args::default(), terminal(30), "nodes_30.txt");
+        check(&service, &Args::default(), Screen { colour: true, ..terminal(60) }, "nodes_colour.txt");
+        check(&service, &Args { state: Some(StateFilter::Left), ..Args::default() }, Screen::PIPE, "nodes_none_left.txt");
+        check(&FakeService::alone(), &Args::default(), terminal(80), "nodes_alone.txt");
+        check(&FakeService::empty(), &Args::default(), terminal(80), "nodes_empty.txt");
+        check(&FakeService::duplicate_names(), &Args::default(), terminal(70), "nodes_namesakes.txt");
     }
 
     #[test]
-    fn names_are_folded_and_unfolded() {
-        let five = Fake::five();
+    fn node_sets_are_expanded_and_folded() {
+        let service = FakeService::five_nodes();
         let run = |args: &Args| {
-            let (out, hints, result) = collected(Screen::PIPE, |o| run(args, &five, o));
+            let (out, hints, result) = capture(Screen::PIPE, |o| run(args, &service, o));
             (out, hints, result.map_err(|e| e.to_string()))
         };
+
         let folded = Args { fold: true, ..Args::default() };
         assert_eq!(run(&folded).0, "here-[1-2],replay-busy-with-a-long-name,replay-idle,機械\n");
         let named = |set: &str| Args { fold: true, names: Some(set.into()), ..Args::default() };
         assert_eq!(run(&named("here-[1-2]!here-1")), ("here-2\n".into(), String::new(), Ok(())));
-        assert_eq!(run(&Args { state: Some(OnlyState::Down), ..named("here-1") }), (String::new(), String::new(), Ok(())));
-        let said = run(&named("here-[1-4],x")).2.expect_err("they are not there");
-        assert_eq!(said, "no node is named here-[3-4],x; `peermon nodes --all` lists them all");
-        let said = run(&named("here-[1-")).2.expect_err("no set");
-        assert!(said.starts_with("\"here-[1-\" names no nodes: column 6: this bracket is not closed"), "{said}");
+        assert_eq!(run(&Args { state: Some(StateFilter::Down), ..named("here-1") }), (String::new(), String::new(), Ok(())));
+
+        let error = run(&named("here-[1-4],x")).2.expect_err("unknown nodes");
+        assert_eq!(error, "no node is named here-[3-4],x; see `peermon nodes --all`");
+        let error = run(&named("here-[1-")).2.expect_err("invalid node set");
+        assert!(error.starts_with("invalid node set \"here-[1-\": column 6"), "{error}");
     }
 
     #[test]
-    fn a_groups_names_are_not_taken_for_its_nodes() {
-        let mut all = Fake::namesakes().nodes(&NodesQuery::default()).expect("two of one name");
-        assert_eq!(stranger(&all, &all), None);
+    fn name_shared_with_a_live_non_member_conflicts() {
+        let mut all = FakeService::duplicate_names().nodes(&NodesQuery::default()).expect("node list");
+        assert_eq!(find_name_conflict(&all, &all), None);
         let members = [all[0].clone()];
-        assert_eq!(stranger(&all, &members).map(|n| &n.id), Some(&all[1].id));
+        assert_eq!(find_name_conflict(&all, &members).map(|n| &n.id), Some(&all[1].id));
         all[1].state = State::Down;
-        assert_eq!(stranger(&all, &members), None, "what is left of a machine that was installed anew");
+        assert_eq!(find_name_conflict(&all, &members), None, "dead nodes do not conflict");
     }
 
     #[test]
-    fn json_is_the_array_that_programs_expect() {
-        let (out, hints, result) = collected(Screen::PIPE, |o| run(&Args { json: true, ..Args::default() }, &Fake::five(), o));
-        result.expect("it can be listed");
+    fn json_has_the_documented_fields() {
+        let (out, hints, result) = capture(Screen::PIPE, |o| run(&Args { json: true, ..Args::default() }, &FakeService::five_nodes(), o));
+        result.expect("command succeeds");
         assert_eq!(hints, "");
         let list: serde_json::Value = serde_json::from_str(&out).expect("JSON");
         let first = &list[0];
@@ -351,7 +363,7 @@ mod tests {
         assert_eq!(first["vitals"]["cpu.busy"], 0.12);
         assert_eq!(list[4]["age_seconds"], serde_json::Value::Null);
 
-        let (out, _, _) = collected(Screen::PIPE, |o| run(&Args { json: true, ..Args::default() }, &Fake::empty(), o));
+        let (out, _, _) = capture(Screen::PIPE, |o| run(&Args { json: true, ..Args::default() }, &FakeService::empty(), o));
         assert_eq!(out, "[]\n");
     }
 }

@@ -1,11 +1,12 @@
 use crate::Failure;
-use crate::output::{Cell, Column, Output, Table, age, bytes, clean, rate, short_number};
-use peermon_api::{ProcessView, Service, UsageAnswer};
+use crate::output::{Cell, Column, Output, Table, age, bytes, sanitise, rate, short_number};
+use peermon_api::{ProcessView, Service, ProcessesResponse};
 
-/// Show the processes and users that use most of this machine
+/// Show the top processes and users on this machine
 ///
-/// The daemon looks at a few processes each second, in turn and the busiest ones always, so figures have ages. They stay on this
-/// machine: no other node is told. The option `processes` hides names, or all of it.
+/// The daemon samples the busiest processes every second and the rest in rotation; AGE is the age
+/// of each sample. Process data is not sent to other nodes. Use the `processes` option to hide
+/// names or disable collection.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -13,29 +14,30 @@ Examples:
   peermon ps --users
   peermon ps --json | jq '.processes[] | select(.mem > 1e9)'")]
 pub(crate) struct Args {
-    /// Users instead of processes
+    /// Show totals per user
     #[arg(long)]
     users: bool,
-    /// Print a JSON object: processes, users, gpus, watched
+    /// Print a JSON object: processes, users, gpus, tracked
     #[arg(long)]
     json: bool,
 }
 
 pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -> Result<(), Failure> {
-    let usage = service.usage()?;
+    let usage = service.processes()?;
     if args.json {
         return output.json(&usage);
     }
-    if args.users { users(&usage, output) } else { processes(&usage, output) }
+    if args.users { print_users(&usage, output) } else { print_processes(&usage, output) }
 }
 
-fn processes(usage: &UsageAnswer, output: &mut Output<'_>) -> Result<(), Failure> {
+fn print_processes(usage: &ProcessesResponse, output: &mut Output<'_>) -> Result<(), Failure> {
     if usage.processes.is_empty() {
-        return output.hint("No processes are known: none was looked at yet, or the option `processes` is off.");
+        return output.hint("No process data: nothing has been sampled yet, or the `processes` option is off.");
     }
-    let gpus = |p: &ProcessView| {
-        let held: Vec<f64> = usage.gpus.iter().filter(|g| g.pid == p.pid).filter_map(|g| Some(g.mem? as f64)).collect();
-        (!held.is_empty()).then(|| held.iter().sum::<f64>())
+
+    let gpu_memory = |process: &ProcessView| {
+        let per_gpu: Vec<f64> = usage.gpus.iter().filter(|g| g.pid == process.pid).filter_map(|g| Some(g.mem? as f64)).collect();
+        (!per_gpu.is_empty()).then(|| per_gpu.iter().sum::<f64>())
     };
     let mut columns = vec![
         Column::number("PID", 255),
@@ -43,51 +45,53 @@ fn processes(usage: &UsageAnswer, output: &mut Output<'_>) -> Result<(), Failure
         Column::number("CPUS", 250),
         Column::number("MEMORY", 245),
         Column::number("READ", 220),
-        Column::number("WRITTEN", 220),
+        Column::number("WRITE", 220),
     ];
     if !usage.gpus.is_empty() {
         columns.push(Column::number("GPU MEMORY", 240));
     }
     columns.extend([Column::number("AGE", 210), Column::text("COMMAND", 240)]);
+
     let mut table = Table::new(&columns);
-    for p in &usage.processes {
+    for process in &usage.processes {
         let mut cells = vec![
-            Cell::new(p.pid.to_string()),
-            Cell::known(p.user.as_deref(), clean),
-            Cell::known(p.cpus, short_number),
-            Cell::new(bytes(p.mem as f64)),
-            Cell::known(p.read, rate),
-            Cell::known(p.written, rate),
+            Cell::new(process.pid.to_string()),
+            Cell::optional(process.user.as_deref(), sanitise),
+            Cell::optional(process.cpus, short_number),
+            Cell::new(bytes(process.mem as f64)),
+            Cell::optional(process.read, rate),
+            Cell::optional(process.written, rate),
         ];
         if !usage.gpus.is_empty() {
-            cells.push(Cell::known(gpus(p), bytes));
+            cells.push(Cell::optional(gpu_memory(process), bytes));
         }
-        cells.extend([Cell::new(age(p.age_seconds)), Cell::known(p.command.as_deref(), clean)]);
+        cells.extend([Cell::new(age(process.age_seconds)), Cell::optional(process.command.as_deref(), sanitise)]);
         table.row(cells);
     }
     table.print(output.out, output.screen)
 }
 
-fn users(usage: &UsageAnswer, output: &mut Output<'_>) -> Result<(), Failure> {
+fn print_users(usage: &ProcessesResponse, output: &mut Output<'_>) -> Result<(), Failure> {
     if usage.users.is_empty() {
-        return output.hint("No users are known: nothing was looked at yet, or the option `processes` hides them.");
+        return output.hint("No user data: nothing has been sampled yet, or the `processes` option hides users.");
     }
+
     let mut table = Table::new(&[
         Column::text("USER", 255),
         Column::number("PROCESSES", 230),
         Column::number("CPUS", 250),
         Column::number("MEMORY", 245),
         Column::number("READ", 220),
-        Column::number("WRITTEN", 220),
+        Column::number("WRITE", 220),
     ]);
-    for u in &usage.users {
+    for user in &usage.users {
         table.row(vec![
-            Cell::new(clean(&u.user)),
-            Cell::new(u.processes.to_string()),
-            Cell::new(short_number(u.cpus)),
-            Cell::new(bytes(u.mem as f64)),
-            Cell::new(rate(u.read)),
-            Cell::new(rate(u.written)),
+            Cell::new(sanitise(&user.user)),
+            Cell::new(user.processes.to_string()),
+            Cell::new(short_number(user.cpus)),
+            Cell::new(bytes(user.mem as f64)),
+            Cell::new(rate(user.read)),
+            Cell::new(rate(user.written)),
         ]);
     }
     table.print(output.out, output.screen)
@@ -96,17 +100,17 @@ fn users(usage: &UsageAnswer, output: &mut Output<'_>) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::output::{Screen, collected};
-    use crate::testing::{Fake, check_text, terminal};
+    use crate::output::{Screen, capture};
+    use crate::testing::{FakeService, check_text, terminal};
 
     fn ps(users: bool, json: bool, screen: Screen) -> String {
-        let (out, _, result) = collected(screen, |o| run(&Args { users, json }, &Fake::five(), o));
-        result.expect("it answers");
+        let (out, _, result) = capture(screen, |o| run(&Args { users, json }, &FakeService::five_nodes(), o));
+        result.expect("command succeeds");
         out
     }
 
     #[test]
-    fn pages() {
+    fn output_matches_golden_files() {
         check_text("ps_pipe.txt", &ps(false, false, Screen::PIPE));
         check_text("ps_60.txt", &ps(false, false, terminal(60)));
         check_text("ps_users.txt", &ps(true, false, Screen::PIPE));

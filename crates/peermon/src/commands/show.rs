@@ -1,10 +1,10 @@
 use super::nodes::state_style;
 use crate::Failure;
-use crate::output::{self, Cell, Column, Output, Table, age, attribute, clean, seconds};
+use crate::output::{self, Cell, Column, Output, Table, age, find_metric, sanitise, seconds};
 use owo_colors::Style;
 use peermon_api::{FactValue, NodeView, Service};
 
-/// Show everything known about one node
+/// Show a node's state, vitals and facts
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -12,7 +12,7 @@ Examples:
   peermon show 3f9a                 by the first digits of its id
   peermon show node-1 --json | jq '.vitals[\"load.1\"]'")]
 pub(crate) struct Args {
-    /// Its name, its id, or the first 4 or more digits of its id
+    /// Node name, ID, or an ID prefix of at least 4 digits
     node: String,
     /// Print a JSON object, with numbers in base units
     #[arg(long)]
@@ -24,70 +24,77 @@ pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -
     if args.json {
         return output.json(&node);
     }
-    head(&node, output)?;
-    vitals(&node, output)?;
-    facts(&node, output)
+
+    print_summary(&node, output)?;
+    print_vitals(&node, output)?;
+    print_facts(&node, output)
 }
 
-fn head(n: &NodeView, output: &mut Output<'_>) -> Result<(), Failure> {
-    let s = output.screen;
-    let this = if n.this { " (this node)" } else { "" };
-    let state = s.paint(n.state.name(), state_style(n.state));
-    output.line(&format!("{}{this}, {state} for {}", s.paint(&clean(&n.name), Style::new().bold()), seconds(n.state_seconds)))?;
-    let addresses = if n.addresses.is_empty() { "none known".to_string() } else { n.addresses.join(", ") };
-    let values = n.age_seconds.map_or("none have come yet".to_string(), |a| format!("{} old", age(a)));
+fn print_summary(node: &NodeView, output: &mut Output<'_>) -> Result<(), Failure> {
+    let screen = output.screen;
+    let suffix = if node.this { " (this node)" } else { "" };
+    let state = screen.paint(node.state.name(), state_style(node.state));
+    output.line(&format!("{}{suffix}, {state} for {}", screen.paint(&sanitise(&node.name), Style::new().bold()), seconds(node.state_seconds)))?;
+
+    let addresses = if node.addresses.is_empty() { "none known".to_string() } else { node.addresses.join(", ") };
+    let freshness = node.age_seconds.map_or("none received yet".to_string(), |a| format!("{} old", age(a)));
     let mut lines = vec![
-        ("id", n.id.clone()),
-        ("zone", n.zone.clone()),
+        ("id", node.id.clone()),
+        ("zone", node.zone.clone()),
         ("addresses", addresses),
-        ("values", format!("{values}, published every {}", seconds(n.period_seconds))),
-        ("incarnation", n.incarnation.to_string()),
+        ("metrics", format!("{freshness}, published every {}", seconds(node.period_seconds))),
+        ("incarnation", node.incarnation.to_string()),
     ];
-    if let Some(why) = &n.avoided {
-        lines.push(("avoided", format!("from here: {why}")));
+    if let Some(reason) = &node.avoided {
+        lines.push(("avoided", format!("by this node: {reason}")));
     }
-    for notice in &n.notices {
-        let shown = notice.seconds.map_or_else(String::new, |s| format!(", for {}", seconds(s)));
+    for notice in &node.notices {
+        let duration = notice.seconds.map_or_else(String::new, |s| format!(", for {}", seconds(s)));
         match notice.topic.strip_prefix("health.") {
-            Some(_) => lines.push(("unhealthy", format!("{}{shown}", notice.text))),
+            Some(_) => lines.push(("unhealthy", format!("{}{duration}", notice.text))),
             None => lines.push(("notice", format!("{}: {}", notice.topic, notice.text))),
         }
     }
-    for (what, text) in lines {
-        output.entry(what, &text)?;
+
+    for (label, text) in lines {
+        output.entry(label, &text)?;
     }
     Ok(())
 }
 
-fn vitals(n: &NodeView, output: &mut Output<'_>) -> Result<(), Failure> {
-    if n.vitals.is_empty() {
+fn print_vitals(node: &NodeView, output: &mut Output<'_>) -> Result<(), Failure> {
+    if node.vitals.is_empty() {
         return Ok(());
     }
+
     let mut table =
-        Table::new(&[Column::text("  VITAL", 255), Column::number("VALUE", 255), Column::text("WHAT IT SAYS", 10).folds_to(20)]);
-    for (name, value) in &n.vitals {
+        Table::new(&[Column::text("  VITAL", 255), Column::number("VALUE", 255), Column::text("DESCRIPTION", 10).wraps_to(20)]);
+    for (name, value) in &node.vitals {
         table.row(vec![
             Cell::new(format!("  {name}")),
             Cell::new(output::value(name, *value)),
-            Cell::new(attribute(name).map_or("This node's own.", |a| &a.help)).styled(Style::new().dimmed()),
+            Cell::new(find_metric(name).map_or("Custom metric.", |a| &a.help)).styled(Style::new().dimmed()),
         ]);
     }
+
     output.line("")?;
     table.print(output.out, output.screen)
 }
 
-fn facts(n: &NodeView, output: &mut Output<'_>) -> Result<(), Failure> {
-    if n.facts.is_empty() {
+fn print_facts(node: &NodeView, output: &mut Output<'_>) -> Result<(), Failure> {
+    if node.facts.is_empty() {
         return Ok(());
     }
-    let mut table = Table::new(&[Column::text("  FACT", 255), Column::text("VALUE", 255).folds_to(20)]);
-    for (name, value) in &n.facts {
+
+    let mut table = Table::new(&[Column::text("  FACT", 255), Column::text("VALUE", 255).wraps_to(20)]);
+    for (name, value) in &node.facts {
         let value = match value {
             FactValue::Text(t) => t.clone(),
             FactValue::Number(n) => output::value(name, *n),
         };
         table.row(vec![Cell::new(format!("  {name}")), Cell::new(value)]);
     }
+
     output.line("")?;
     table.print(output.out, output.screen)
 }
@@ -95,16 +102,16 @@ fn facts(n: &NodeView, output: &mut Output<'_>) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::output::{Screen, collected};
-    use crate::testing::{Fake, check_text, terminal};
+    use crate::output::{Screen, capture};
+    use crate::testing::{FakeService, check_text, terminal};
 
     fn show(node: &str, json: bool, screen: Screen) -> (String, Result<(), Failure>) {
-        let (out, _, result) = collected(screen, |o| run(&Args { node: node.to_string(), json }, &Fake::five(), o));
+        let (out, _, result) = capture(screen, |o| run(&Args { node: node.to_string(), json }, &FakeService::five_nodes(), o));
         (out, result)
     }
 
     #[test]
-    fn pages() {
+    fn output_matches_golden_files() {
         check_text("show_pipe.txt", &show("here-1", false, Screen::PIPE).0);
         check_text("show_60.txt", &show("here-1", false, terminal(60)).0);
         check_text("show_unheard.txt", &show("0505", false, terminal(80)).0);
@@ -117,8 +124,8 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_node_is_named() {
-        let (_, result) = show("nobody", false, Screen::PIPE);
-        assert_eq!(result.expect_err("no such node").to_string(), "there is no node nobody; `peermon nodes` lists all");
+    fn unknown_node_is_an_error() {
+        let (_, result) = show("missing", false, Screen::PIPE);
+        assert_eq!(result.expect_err("no such node").to_string(), "unknown node missing; see `peermon nodes`");
     }
 }

@@ -1,9 +1,9 @@
 use crate::Failure;
-use crate::choice::{Choice, hosts};
-use crate::claiming::{Claiming, release, request};
+use crate::selection::{SelectionArgs, connect_hosts};
+use crate::claiming::{ClaimArgs, release, choose_request};
 use crate::output::Output;
 use crate::signals;
-use peermon_api::{BestAnswer, BestNode, BestQuery, ClaimRequest, ClaimTerms, Service};
+use peermon_api::{BestResponse, BestNode, BestQuery, ClaimRequest, ClaimTerms, Service};
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -13,14 +13,12 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::time::Duration;
 
-/// Log in to the best node, or run a command there
+/// Log in to the best node, or run a command on it
 ///
-/// The program becomes ssh, so everything is as with ssh itself. What stands behind -- is passed on: options, and a command to run.
+/// Runs ssh and passes it everything after --. The requested --cpus, --mem and --gpus (or one CPU)
+/// are reserved on the node for a minute.
 ///
-/// The node is claimed for a minute (--claim, --no-claim): what --cpus, --mem and --gpus ask for, or one processor.
-///
-/// With `ssh best` in mind, --proxy connects to the best node instead and passes bytes on; an ssh_config entry uses it
-/// (docs/placement.md).
+/// To make `ssh best` work, use --proxy as a ProxyCommand in ssh_config (see docs/placement.md).
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -30,36 +28,37 @@ Examples:
   peermon ssh -- -X -l alice")]
 pub(crate) struct Args {
     #[command(flatten)]
-    choice: Choice,
+    selection: SelectionArgs,
     #[command(flatten)]
-    claiming: Claiming,
+    claiming: ClaimArgs,
     /// Use the node's address instead of its name
     #[arg(long, short = 'I')]
     addresses: bool,
-    /// Connect to this port of the best node, for ssh's ProxyCommand; if it does not answer, to the next best one
+    /// Act as an ssh ProxyCommand: relay to this port on the best node that accepts a connection
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..), conflicts_with = "arguments")]
     proxy: Option<u16>,
-    /// What ssh gets behind the node's name
+    /// Arguments passed to ssh after the host name
     #[arg(last = true, value_name = "SSH ARGUMENTS")]
     arguments: Vec<OsString>,
 }
 
-/// Nodes that a proxy tries, one after the other: the best one may run no ssh server.
-const PROXY_TRIES: usize = 3;
-/// How long one of them has to answer.
-const PROXY_CONNECT_MAX: Duration = Duration::from_secs(2);
+/// Number of nodes that `--proxy` tries, in case the best has no SSH server.
+const PROXY_CANDIDATES: usize = 3;
+/// Connection timeout per address.
+const PROXY_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -> Result<(), Failure> {
     if let Some(port) = args.proxy {
-        let query = BestQuery { whole: true, ..args.choice.query(Some(PROXY_TRIES)) };
-        let answer = args.claiming.choose(service, &query, Some(1), output)?;
-        let claimed = answer.claims.first().map(|c| c.number);
-        let connected = connect(&answer, port);
+        let query = BestQuery { include_nodes: true, ..args.selection.query(Some(PROXY_CANDIDATES)) };
+        let response = args.claiming.choose(service, &query, Some(1), output)?;
+        let claimed = response.claims.first().map(|c| c.number);
+
+        let connected = connect(&response, port);
         let number = match &connected {
-            // The next best one answered instead: the claim follows.
-            Ok((_, at)) if *at > 0 => {
+            // Move the claim to the node that accepted the connection.
+            Ok((_, rank)) if *rank > 0 => {
                 release(service, claimed);
-                claimed.and_then(|_| follow(service, &args.claiming, &args.choice, &answer.best[*at].id))
+                claimed.and_then(|_| claim_fallback(service, &args.claiming, &args.selection, &response.best[*rank].id))
             }
             Ok(_) => claimed,
             Err(_) => {
@@ -67,46 +66,49 @@ pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -
                 None
             }
         };
-        let passed = connected.and_then(|(stream, _)| pass(stream));
+
+        let result = connected.and_then(|(stream, _)| relay_stdio(stream));
         release(service, number);
-        return passed;
+        return result;
     }
-    let query = BestQuery { n: 1, ..args.choice.query(Some(1)) };
-    let answer = args.claiming.choose(service, &query, None, output)?;
-    become_ssh(&hosts(service, &answer.best[..1], args.addresses)?[0], &args.arguments, output)
+
+    let query = BestQuery { n: 1, ..args.selection.query(Some(1)) };
+    let response = args.claiming.choose(service, &query, None, output)?;
+    exec_ssh(&connect_hosts(service, &response.best[..1], args.addresses)?[0], &args.arguments, output)
 }
 
-/// Ends this program and runs ssh in its place. ssh takes options and a command behind the host's name.
-pub(super) fn become_ssh(host: &str, arguments: &[OsString], output: &mut Output<'_>) -> Result<(), Failure> {
+/// Replaces this process with ssh. Returns only on error.
+pub(super) fn exec_ssh(host: &str, arguments: &[OsString], output: &mut Output<'_>) -> Result<(), Failure> {
     output.out.flush()?;
     let e = Command::new("ssh").arg(host).args(arguments).exec();
-    Err(Failure::new(no_ssh(&e)))
+    Err(Failure::new(describe_spawn_error(&e)))
 }
 
-/// Why ssh cannot be run.
-pub(super) fn no_ssh(e: &io::Error) -> String {
+/// Formats the error for a failure to start ssh.
+pub(super) fn describe_spawn_error(e: &io::Error) -> String {
     format!("cannot run ssh: {e}; install an OpenSSH client, or use `peermon best` with another program")
 }
 
-/// Claims another node than the first one; its number.
-fn follow(service: &dyn Service, claiming: &Claiming, choice: &Choice, id: &str) -> Option<u16> {
-    let asked = request(choice.query(Some(1)), claiming.claim, None);
-    let amounts = asked.amounts().ok()?;
+/// Claims the node `id` and returns the claim number.
+fn claim_fallback(service: &dyn Service, claiming: &ClaimArgs, selection: &SelectionArgs, id: &str) -> Option<u16> {
+    let request = choose_request(selection.query(Some(1)), claiming.claim, None);
+    let resources = request.amounts().ok()?;
     let claim =
-        ClaimTerms { cpus: Some(amounts.cpus), mem: Some(amounts.mem), gpus: Some(amounts.gpus), seconds: asked.claim.seconds };
-    // A login must not fail for it.
+        ClaimTerms { cpus: Some(resources.cpus), mem: Some(resources.mem), gpus: Some(resources.gpus), seconds: request.claim.seconds };
+    // A failed claim must not prevent the login.
     service.claim(&ClaimRequest { node: Some(id.to_string()), number: None, claim }).ok().map(|c| c.number)
 }
 
-/// The first that answers at one of its addresses, and which it is.
-fn connect(answer: &BestAnswer, port: u16) -> Result<(TcpStream, usize), Failure> {
-    let mut why = Vec::new();
-    for (i, node) in answer.best.iter().enumerate() {
-        let mut error = io::Error::other("it tells no address");
-        for ip in addresses(answer, node) {
-            match TcpStream::connect_timeout(&SocketAddr::new(ip, port), PROXY_CONNECT_MAX) {
+/// Connects to the first reachable node. Returns the stream and the node's index in the ranking.
+fn connect(response: &BestResponse, port: u16) -> Result<(TcpStream, usize), Failure> {
+    let mut errors = Vec::new();
+    for (i, node) in response.best.iter().enumerate() {
+        let mut error = io::Error::other("no address");
+        for ip in addresses(response, node) {
+            match TcpStream::connect_timeout(&SocketAddr::new(ip, port), PROXY_CONNECT_TIMEOUT) {
                 Ok(stream) => return Ok((stream, i)),
-                // This was the machine. Another address of it may be another machine's here: private ones are used at many sites.
+                // The node is reachable but refused. Skip its other addresses: a private one could
+                // belong to a different machine on this network.
                 Err(e) if e.kind() == io::ErrorKind::ConnectionRefused => {
                     error = e;
                     break;
@@ -114,49 +116,55 @@ fn connect(answer: &BestAnswer, port: u16) -> Result<(TcpStream, usize), Failure
                 Err(e) => error = e,
             }
         }
-        why.push(format!("{} ({error})", node.name));
+        errors.push(format!("{} ({error})", node.name));
     }
-    Err(Failure::new(format!("nobody answers on port {port} of {}; is an ssh server running there?", why.join(", "))))
+
+    Err(Failure::new(format!("cannot connect to port {port} on {}; check that an ssh server is running", errors.join(", "))))
 }
 
-/// All that a chosen node tells, the best first: not every network leads there from here.
-fn addresses(answer: &BestAnswer, node: &BestNode) -> Vec<IpAddr> {
-    let whole = answer.nodes.iter().find(|n| n.id == node.id);
-    let told = whole.into_iter().flat_map(|n| &n.addresses).filter_map(|a| Some(a.parse::<SocketAddr>().ok()?.ip()));
-    let mut all: Vec<IpAddr> = node.address.parse().ok().into_iter().chain(told).collect();
+/// Returns the node's distinct addresses, preferred address first.
+fn addresses(response: &BestResponse, node: &BestNode) -> Vec<IpAddr> {
+    let view = response.nodes.iter().find(|n| n.id == node.id);
+    let advertised = view.into_iter().flat_map(|n| &n.addresses).filter_map(|a| Some(a.parse::<SocketAddr>().ok()?.ip()));
+    let mut ips: Vec<IpAddr> = node.address.parse().ok().into_iter().chain(advertised).collect();
     let mut seen = BTreeSet::new();
-    all.retain(|ip| seen.insert(*ip));
-    all
+    ips.retain(|ip| seen.insert(*ip));
+    ips
 }
 
-/// ssh ends its proxy with SIGHUP, and there is still a claim to take back: a signal ends the connection, and all else follows.
-fn end_when_told(stream: &TcpStream) -> io::Result<()> {
-    let (mut bell, ring) = UnixStream::pair()?;
-    for signal in signals::ending() {
-        signal_hook::low_level::pipe::register(signal, ring.try_clone()?)?;
+/// Shuts down `stream` on a termination signal.
+///
+/// ssh stops its proxy with SIGHUP. Handling the signal lets the caller release its claim.
+fn close_on_signal(stream: &TcpStream) -> io::Result<()> {
+    let (mut signal_rx, signal_tx) = UnixStream::pair()?;
+    for signal in signals::termination_signals() {
+        signal_hook::low_level::pipe::register(signal, signal_tx.try_clone()?)?;
     }
+
     let stream = stream.try_clone()?;
     std::thread::spawn(move || {
         use std::io::Read;
-        let _ = bell.read(&mut [0]);
+        let _ = signal_rx.read(&mut [0]);
         let _ = stream.shutdown(Shutdown::Both);
-        // Without any signal to wait for it must stay open.
-        drop(ring);
+        // Held until here so that the read blocks even if no handler was registered.
+        drop(signal_tx);
     });
     Ok(())
 }
 
-/// Passes bytes between the standard streams and a connection until the other side has ended its half.
-fn pass(stream: TcpStream) -> Result<(), Failure> {
-    let lost = |e: io::Error| Failure::new(format!("the connection was lost: {e}"));
-    stream.set_nodelay(true).map_err(lost)?;
-    end_when_told(&stream).map_err(lost)?;
-    let mut sink = stream.try_clone().map_err(lost)?;
+/// Relays between the standard streams and `stream` until the server closes its side.
+fn relay_stdio(stream: TcpStream) -> Result<(), Failure> {
+    let to_failure = |e: io::Error| Failure::new(format!("the connection was lost: {e}"));
+    stream.set_nodelay(true).map_err(to_failure)?;
+    close_on_signal(&stream).map_err(to_failure)?;
+
+    let mut sink = stream.try_clone().map_err(to_failure)?;
     std::thread::spawn(move || {
-        // Either end of it ends the session; the copy below then ends with the connection.
+        // Treat an error like EOF. The loop below ends when the server closes the connection.
         let _ = io::copy(&mut io::stdin().lock(), &mut sink);
         let _ = sink.shutdown(Shutdown::Write);
     });
+
     let (mut source, mut out) = (stream, io::stdout().lock());
     let mut buffer = [0; 32 * 1024];
     loop {
@@ -168,7 +176,7 @@ fn pass(stream: TcpStream) -> Result<(), Failure> {
                 out.flush()?;
             }
             Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
-            Err(e) => return Err(lost(e)),
+            Err(e) => return Err(to_failure(e)),
         }
     }
 }
@@ -179,7 +187,7 @@ mod tests {
     use std::net::TcpListener;
 
     #[test]
-    fn a_proxy_takes_the_next_best_if_the_best_does_not_answer() {
+    fn proxy_falls_back_to_the_next_node() {
         let node = |name: &str, address: &str| BestNode {
             name: name.into(),
             id: "01".repeat(32),
@@ -190,18 +198,21 @@ mod tests {
         };
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let port = listener.local_addr().expect("an address").port();
-        // Nobody listens on 127.0.0.2.
-        let mut answer =
-            BestAnswer { best: vec![node("a", ""), node("b", "127.0.0.2"), node("c", "127.0.0.1")], ..BestAnswer::default() };
-        assert_eq!(connect(&answer, port).expect("the third").1, 2);
-        answer.best.truncate(2);
-        let said = connect(&answer, port).expect_err("nobody").to_string();
-        assert!(said.contains("a (it tells no address), b (") && said.contains("ssh server"), "{said}");
-        // A machine of several networks, of which another one than the first leads there.
-        let mut whole = crate::testing::Fake::five().nodes(&peermon_api::NodesQuery::default()).expect("nodes").remove(0);
-        whole.id.clone_from(&answer.best[0].id);
-        whole.addresses = vec!["255.255.255.255:9".into(), "127.0.0.1:9".into()];
-        answer.nodes = vec![whole];
-        assert_eq!(connect(&answer, port).expect("the first, at its second address").1, 0);
+
+        // Nothing listens on 127.0.0.2.
+        let mut response =
+            BestResponse { best: vec![node("a", ""), node("b", "127.0.0.2"), node("c", "127.0.0.1")], ..BestResponse::default() };
+        assert_eq!(connect(&response, port).expect("third node accepts").1, 2);
+
+        response.best.truncate(2);
+        let error = connect(&response, port).expect_err("no reachable node").to_string();
+        assert!(error.contains("a (no address), b (") && error.contains("ssh server"), "{error}");
+
+        // A multihomed node whose first address is unreachable.
+        let mut view = crate::testing::FakeService::five_nodes().nodes(&peermon_api::NodesQuery::default()).expect("nodes").remove(0);
+        view.id.clone_from(&response.best[0].id);
+        view.addresses = vec!["255.255.255.255:9".into(), "127.0.0.1:9".into()];
+        response.nodes = vec![view];
+        assert_eq!(connect(&response, port).expect("second address accepts").1, 0);
     }
 }

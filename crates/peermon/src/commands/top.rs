@@ -1,20 +1,20 @@
 use crate::Failure;
-use crate::cli::Place;
+use crate::cli::ConnectArgs;
 use crate::connect::connect;
 use crate::output::Output;
 use crate::process;
 use clap::ValueEnum;
 use peermon_api::Service;
 use peermon_client::Target;
-use peermon_tui::{Depth, Options, Problem, REFRESHES, Theme};
+use peermon_tui::{ColourDepth, Options, ReportError, REFRESH_INTERVALS, Theme};
 use std::io::IsTerminal;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Watch the whole cluster in the terminal
+/// Monitor the cluster interactively
 ///
-/// All nodes with what they do, as the daemon of this machine knows them. Press ? for the keys. When the output is no terminal, or
-/// with --once, the list is printed once instead.
+/// Press ? for key bindings. With --once, or if the output is not a terminal, prints the node list
+/// and exits.
 #[derive(clap::Args, Debug, Default)]
 #[command(after_help = "\
 Examples:
@@ -25,28 +25,28 @@ Examples:
   peermon top --once | head -20
   peermon top --json | jq .totals")]
 pub(crate) struct Args {
-    /// Sort by this column; with a leading - the other way round
+    /// Sort by this column; prefix with - to reverse
     #[arg(long, value_name = "COLUMN", allow_hyphen_values = true)]
     sort: Option<String>,
-    /// Only nodes for which this condition holds (docs/expressions.md), or with this in their names
+    /// Filter by a condition (see docs/expressions.md) or by part of the node name
     #[arg(long = "where", value_name = "EXPR")]
     condition: Option<String>,
     /// Group by zone, or by this label
     #[arg(long, value_name = "zone|LABEL")]
     group: Option<String>,
-    /// Begin with the map, coloured by this column
+    /// Start in the map view, coloured by this column
     #[arg(long, value_name = "COLUMN", num_args = 0..=1, default_missing_value = "cpu")]
     map: Option<String>,
-    /// The columns to show, e.g. cpu,mem,zone; docs/top.md lists them
+    /// Columns to show, such as cpu,mem,zone (see docs/top.md)
     #[arg(long, value_name = "COLUMNS", value_delimiter = ',')]
     columns: Vec<String>,
-    /// Colours for a dark or a light background, or none
+    /// Colour theme
     #[arg(long, value_enum, default_value = "dark", value_name = "THEME")]
-    theme: Colours,
-    /// Seconds from one question to the next
-    #[arg(long, value_name = "SECONDS", default_value_t = 1.0, value_parser = refresh)]
+    theme: ThemeArg,
+    /// Refresh interval in seconds
+    #[arg(long, value_name = "SECONDS", default_value_t = 1.0, value_parser = parse_refresh)]
     refresh: f64,
-    /// Leave the mouse to the terminal, which can select text then
+    /// Do not capture the mouse, so that text can be selected
     #[arg(long)]
     no_mouse: bool,
     /// Print the list once, as plain text
@@ -57,51 +57,53 @@ pub(crate) struct Args {
     json: bool,
 }
 
-/// Columns of the text that goes into a pipe or a file.
+/// Line width of piped output.
 const PIPE_COLUMNS: u16 = 120;
 
 #[derive(ValueEnum, Clone, Copy, Debug, Default)]
-enum Colours {
+enum ThemeArg {
     #[default]
     Dark,
     Light,
     Plain,
 }
 
-fn refresh(text: &str) -> Result<f64, String> {
-    let (least, most) = (REFRESHES[0], REFRESHES[REFRESHES.len() - 1]);
-    let seconds = text.parse().ok().filter(|s| (least..=most).contains(s));
-    seconds.ok_or_else(|| format!("write seconds from {least} to {most}"))
+fn parse_refresh(text: &str) -> Result<f64, String> {
+    let (min, max) = (REFRESH_INTERVALS[0], REFRESH_INTERVALS[REFRESH_INTERVALS.len() - 1]);
+    let seconds = text.parse().ok().filter(|s| (min..=max).contains(s));
+    seconds.ok_or_else(|| format!("expected {min} to {max} seconds"))
 }
 
-pub(crate) fn run(args: &Args, place: &Place, output: &mut Output<'_>) -> Result<(), Failure> {
-    let client = connect(place)?;
+pub(crate) fn run(args: &Args, connection: &ConnectArgs, output: &mut Output<'_>) -> Result<(), Failure> {
+    let client = connect(connection)?;
     let options = Options {
-        asked: format!("the daemon at {}", client.target()),
-        depth: Depth::detect(|name| std::env::var(name).ok()),
+        endpoint: format!("the daemon at {}", client.target()),
+        depth: ColourDepth::detect(|name| std::env::var(name).ok()),
         ..options(args)
     };
+
     if args.once || args.json || !output.screen.terminal {
         return print(args, &options, &client, output);
     }
     if !std::io::stdin().is_terminal() {
         return Err(Failure::new(
-            "the keys of `peermon top` come from the terminal, but its input is none; `peermon top --once` needs none",
+            "standard input is not a terminal; use `peermon top --once`",
         ));
     }
+
     output.out.flush()?;
-    // The daemon behind a socket file is of this machine, if nobody forwards it; the look itself makes sure.
-    let look = matches!(client.target(), Target::Unix(_))
-        .then(|| -> peermon_tui::Look { Arc::new(|pid, seconds| process::look(Path::new("/proc"), pid, seconds)) });
-    peermon_tui::run(Arc::new(client), &options, !args.no_mouse, look).map_err(Failure::new)
+    // A Unix socket implies a local daemon unless it is forwarded, which `read_details` detects.
+    let read_details = matches!(client.target(), Target::Unix(_))
+        .then(|| -> peermon_tui::ProcessInspector { Arc::new(|pid, seconds| process::read_details(Path::new("/proc"), pid, seconds)) });
+    peermon_tui::run(Arc::new(client), &options, !args.no_mouse, read_details).map_err(Failure::new)
 }
 
 fn options(args: &Args) -> Options {
     Options {
         theme: match args.theme {
-            Colours::Dark => Theme::Dark,
-            Colours::Light => Theme::Light,
-            Colours::Plain => Theme::Plain,
+            ThemeArg::Dark => Theme::Dark,
+            ThemeArg::Light => Theme::Light,
+            ThemeArg::Plain => Theme::Plain,
         },
         refresh: args.refresh,
         sort: args.sort.clone(),
@@ -114,27 +116,28 @@ fn options(args: &Args) -> Options {
 }
 
 fn print(args: &Args, options: &Options, service: &dyn Service, output: &mut Output<'_>) -> Result<(), Failure> {
-    let failed = |p: Problem| match p {
-        Problem::Daemon(e) => e.into(),
-        Problem::Option(said) => Failure::new(said),
-        Problem::Filter(e) => Failure::new(format!("--where: {e}")),
+    let to_failure = |p: ReportError| match p {
+        ReportError::Daemon(e) => e.into(),
+        ReportError::Option(message) => Failure::new(message),
+        ReportError::Filter(e) => Failure::new(format!("--where: {e}")),
     };
     if args.json {
-        return output.json(&peermon_tui::picture(service, options).map_err(failed)?);
+        return output.json(&peermon_tui::report(service, options).map_err(to_failure)?);
     }
+
     let columns = output.screen.width.map_or(PIPE_COLUMNS, |w| w.min(500) as u16);
-    let text = peermon_tui::text(service, options, columns).map_err(failed)?;
+    let text = peermon_tui::render_text(service, options, columns).map_err(to_failure)?;
     Ok(output.out.write_all(text.as_bytes())?)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::output::{Screen, collected};
-    use crate::testing::{Fake, check_text, terminal};
+    use crate::output::{Screen, capture};
+    use crate::testing::{FakeService, check_text, terminal};
 
     fn once(args: &Args, screen: Screen) -> (String, Result<(), Failure>) {
-        let (out, hints, result) = collected(screen, |o| print(args, &options(args), &Fake::five(), o));
+        let (out, hints, result) = capture(screen, |o| print(args, &options(args), &FakeService::five_nodes(), o));
         assert_eq!(hints, "");
         (out, result)
     }
@@ -151,7 +154,7 @@ mod tests {
     fn json_is_one_object() {
         let busy = Args { condition: Some("cpu.busy > 0.5%".into()), sort: Some("cpu".into()), json: true, ..Args::default() };
         let (out, result) = once(&busy, Screen::PIPE);
-        result.expect("it can be shown");
+        result.expect("command succeeds");
         let v: serde_json::Value = serde_json::from_str(&out).expect("JSON");
         let names: Vec<_> = v["nodes"].as_array().expect("nodes").iter().filter_map(|n| n["name"].as_str()).collect();
         assert_eq!(names, ["replay-busy-with-a-long-name", "here-2", "here-1"]);
@@ -160,15 +163,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
-        for (args, parts) in [
+    fn invalid_options_are_reported() {
+        for (args, expected) in [
             (Args { sort: Some("speed".into()), ..Args::default() }, &["\"speed\"", "cpu, mem"][..]),
             (Args { map: Some("name".into()), ..Args::default() }, &["\"name\"", "no scale"]),
             (Args { columns: vec!["cpu".into(), "x".into()], ..Args::default() }, &["\"x\""]),
             (Args { condition: Some("cpu.bsuy > 1".into()), ..Args::default() }, &["--where: column 1", "^^^^^^^^", "cpu.busy"]),
         ] {
-            let said = once(&args, Screen::PIPE).1.map_or_else(|e| e.to_string(), |()| String::new());
-            assert!(parts.iter().all(|p| said.contains(p)), "{args:?}: {said}");
+            let message = once(&args, Screen::PIPE).1.map_or_else(|e| e.to_string(), |()| String::new());
+            assert!(expected.iter().all(|p| message.contains(p)), "{args:?}: {message}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What every command prints with: streams, the terminal's properties, tables and pretty units.
+//! Command output: streams, terminal detection, tables and unit formatting.
 
 mod progress;
 mod table;
@@ -7,8 +7,8 @@ mod units;
 
 pub(crate) use progress::Progress;
 pub(crate) use table::{Cell, Column, Table};
-pub(crate) use text::{clean, fold};
-pub(crate) use units::{age, amount, attribute, bytes, percent, rate, seconds, short_number, value};
+pub(crate) use text::{sanitise, wrap};
+pub(crate) use units::{age, parse_bytes, find_metric, bytes, percent, rate, seconds, short_number, value};
 
 use crate::Failure;
 use owo_colors::Style;
@@ -16,22 +16,22 @@ use serde::Serialize;
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
 
-/// Columns of a terminal that does not tell its width.
+/// Width assumed if the terminal does not report one.
 const WIDTH_DEFAULT: usize = 80;
-/// Narrower terminals are treated as this wide: below it a table says nothing.
+/// Smallest width at which a table is still readable.
 const WIDTH_MIN: usize = 20;
 
-/// Where the text of an entry begins: names up to 11 letters fit.
+/// Column at which an entry's value starts. Leaves space for an 11-character label.
 const ENTRY_INDENT: usize = 15;
 
-/// What the standard output is.
+/// Display properties of an output stream.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Screen {
-    /// Somebody looks at it; else a program or a file gets it.
+    /// Whether the stream is a terminal.
     pub(crate) terminal: bool,
-    /// Columns to fold to; `None`: print lines as long as they are.
+    /// Width to wrap at, or `None` to disable wrapping.
     pub(crate) width: Option<usize>,
-    /// Colours are wanted.
+    /// Whether to use ANSI colours.
     pub(crate) colour: bool,
 }
 
@@ -39,58 +39,59 @@ impl Screen {
     /// A pipe or a file.
     pub(crate) const PIPE: Screen = Screen { terminal: false, width: None, colour: false };
 
-    /// What one of this process's standard streams is. `NO_COLOR` (no-color.org) and `TERM=dumb` turn colours off.
-    pub(crate) fn of(stream: &(impl IsTerminal + AsFd)) -> Screen {
+    /// Inspects a standard stream. `NO_COLOR` and `TERM=dumb` disable colours.
+    pub(crate) fn detect(stream: &(impl IsTerminal + AsFd)) -> Screen {
         if !stream.is_terminal() {
             return Screen::PIPE;
         }
-        let told = rustix::termios::tcgetwinsize(stream).ok().map(|w| usize::from(w.ws_col)).filter(|w| *w > 0);
-        let asked = || std::env::var("COLUMNS").ok().and_then(|c| c.parse().ok());
-        let width = told.or_else(asked).unwrap_or(WIDTH_DEFAULT).max(WIDTH_MIN);
+
+        let reported = rustix::termios::tcgetwinsize(stream).ok().map(|w| usize::from(w.ws_col)).filter(|w| *w > 0);
+        let from_env = || std::env::var("COLUMNS").ok().and_then(|c| c.parse().ok());
+        let width = reported.or_else(from_env).unwrap_or(WIDTH_DEFAULT).max(WIDTH_MIN);
         let plain =
             std::env::var_os("NO_COLOR").is_some_and(|v| !v.is_empty()) || std::env::var_os("TERM").is_some_and(|t| t == "dumb");
         Screen { terminal: true, width: Some(width), colour: !plain }
     }
 
-    /// The text in a style, where colours are wanted.
+    /// Applies `style` if colours are enabled.
     pub(crate) fn paint(&self, text: &str, style: Style) -> String {
         if self.colour { style.style(text).to_string() } else { text.to_string() }
     }
 }
 
-/// Where a command prints.
+/// A command's output streams.
 pub(crate) struct Output<'a> {
-    /// What was asked for.
+    /// Standard output, for results.
     pub(crate) out: &'a mut dyn Write,
-    /// Hints to people, which no program should have to skip: standard error.
+    /// Standard error, for hints and progress.
     pub(crate) hints: &'a mut dyn Write,
-    /// What `out` is.
+    /// Display properties of `out`.
     pub(crate) screen: Screen,
 }
 
 impl Output<'_> {
-    /// Prints a line of what was asked for.
+    /// Prints a line unchanged.
     pub(crate) fn line(&mut self, text: &str) -> Result<(), Failure> {
         Ok(writeln!(self.out, "{text}")?)
     }
 
-    /// Prints sentences of what was asked for, folded to the width.
-    pub(crate) fn text(&mut self, text: &str) -> Result<(), Failure> {
-        self.line(&fold(text, self.screen.width, 0))
+    /// Prints text wrapped to the terminal width.
+    pub(crate) fn paragraph(&mut self, text: &str) -> Result<(), Failure> {
+        self.line(&wrap(text, self.screen.width, 0))
     }
 
-    /// Prints `what  text`, the text folded beside its name and without control characters.
-    pub(crate) fn entry(&mut self, what: &str, text: &str) -> Result<(), Failure> {
-        let folded = fold(&clean(text), self.screen.width.map(|w| w.saturating_sub(ENTRY_INDENT).max(WIDTH_MIN)), 0);
-        let mut lines = folded.lines();
-        self.line(format!("  {what:<w$}{}", lines.next().unwrap_or_default(), w = ENTRY_INDENT - 2).trim_end())?;
+    /// Prints a label and its value, which is sanitised and wrapped with a hanging indent.
+    pub(crate) fn entry(&mut self, label: &str, text: &str) -> Result<(), Failure> {
+        let wrapped = wrap(&sanitise(text), self.screen.width.map(|w| w.saturating_sub(ENTRY_INDENT).max(WIDTH_MIN)), 0);
+        let mut lines = wrapped.lines();
+        self.line(format!("  {label:<w$}{}", lines.next().unwrap_or_default(), w = ENTRY_INDENT - 2).trim_end())?;
         lines.try_for_each(|l| self.line(&format!("{:ENTRY_INDENT$}{l}", "")))
     }
 
-    /// Prints a hint, folded to the width if somebody looks.
+    /// Prints a hint to standard error, wrapped to the terminal width.
     pub(crate) fn hint(&mut self, text: &str) -> Result<(), Failure> {
         for line in text.lines() {
-            writeln!(self.hints, "{}", fold(line, self.screen.width, 0))?;
+            writeln!(self.hints, "{}", wrap(line, self.screen.width, 0))?;
         }
         Ok(())
     }
@@ -101,7 +102,7 @@ impl Output<'_> {
         Ok(writeln!(self.out)?)
     }
 
-    /// Prints a value as one line of JSON, at once: something that happened.
+    /// Prints and flushes one JSON Lines record.
     pub(crate) fn json_line(&mut self, value: &impl Serialize) -> Result<(), Failure> {
         let line = serde_json::to_string(value).map_err(io::Error::from)?;
         self.line(&line)?;
@@ -109,9 +110,9 @@ impl Output<'_> {
     }
 }
 
-/// Runs `f` on an output that is collected: what it printed and what it hinted.
+/// Runs `f` and returns its standard output, standard error and result.
 #[cfg(test)]
-pub(crate) fn collected(
+pub(crate) fn capture(
     screen: Screen,
     f: impl FnOnce(&mut Output<'_>) -> Result<(), Failure>,
 ) -> (String, String, Result<(), Failure>) {

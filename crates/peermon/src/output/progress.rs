@@ -1,38 +1,38 @@
-//! How far long work is: a line that is written over, on the standard error of somebody who looks.
+//! A progress bar on standard error.
 
 use super::Output;
 use crate::Failure;
 use std::io::IsTerminal;
 
-/// A counted line, while somebody looks.
+/// A single-line progress bar that is redrawn in place.
 #[derive(Debug)]
 pub(crate) struct Progress {
-    shown: bool,
-    wanted: bool,
+    visible: bool,
+    enabled: bool,
 }
 
 impl Progress {
-    /// Shown only on a terminal, and only if it is `wanted`.
-    pub(crate) fn new(wanted: bool) -> Progress {
-        Progress { shown: false, wanted: wanted && std::io::stderr().is_terminal() }
+    /// Creates a bar that is drawn only if `enabled` and standard error is a terminal.
+    pub(crate) fn new(enabled: bool) -> Progress {
+        Progress { visible: false, enabled: enabled && std::io::stderr().is_terminal() }
     }
 
-    /// Writes `done of all what` over what stood there, until all is done.
-    pub(crate) fn show(&mut self, done: usize, all: usize, what: &str, output: &mut Output<'_>) -> Result<(), Failure> {
-        if done >= all {
+    /// Redraws the bar, or hides it once `done` reaches `total`.
+    pub(crate) fn show(&mut self, done: usize, total: usize, label: &str, output: &mut Output<'_>) -> Result<(), Failure> {
+        if done >= total {
             return self.hide(output);
         }
-        if self.wanted {
-            write!(output.hints, "\r\u{1b}[K{}", line(done, all, what, output.screen.width))?;
+        if self.enabled {
+            write!(output.hints, "\r\u{1b}[K{}", render(done, total, label, output.screen.width))?;
             output.hints.flush()?;
-            self.shown = true;
+            self.visible = true;
         }
         Ok(())
     }
 
-    /// Takes it away, before something else is written and at the end.
+    /// Erases the bar. Call this before printing anything else.
     pub(crate) fn hide(&mut self, output: &mut Output<'_>) -> Result<(), Failure> {
-        if std::mem::take(&mut self.shown) {
+        if std::mem::take(&mut self.visible) {
             write!(output.hints, "\r\u{1b}[K")?;
             output.hints.flush()?;
         }
@@ -40,14 +40,13 @@ impl Progress {
     }
 }
 
-/// Cells of the bar.
-const BAR: usize = 20;
+const BAR_WIDTH: usize = 20;
 
-/// A bar and the counts, if they fit into the line: one that is broken cannot be written over.
-fn line(done: usize, all: usize, what: &str, width: Option<usize>) -> String {
-    let full = done * BAR / all.max(1);
-    let counts = format!("{done} of {all} {what}");
-    let line = format!("{}{} {counts}", "█".repeat(full), "·".repeat(BAR - full));
+/// Renders the bar and counts within `width`, because a wrapped line cannot be redrawn.
+fn render(done: usize, total: usize, label: &str, width: Option<usize>) -> String {
+    let filled = done * BAR_WIDTH / total.max(1);
+    let counts = format!("{done} of {total} {label}");
+    let line = format!("{}{} {counts}", "█".repeat(filled), "·".repeat(BAR_WIDTH - filled));
     match width {
         Some(w) if line.chars().count() < w => line,
         Some(w) => counts.chars().take(w.saturating_sub(1)).collect(),
@@ -60,10 +59,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_fits() {
-        assert_eq!(line(5, 10, "done", Some(80)), "██████████·········· 5 of 10 done");
-        assert_eq!(line(0, 10, "done", Some(20)), "0 of 10 done");
-        assert_eq!(line(9, 10, "done", Some(6)), "9 of ");
-        assert_eq!(line(0, 0, "done", None), "···················· 0 of 0 done");
+    fn bar_fits_the_terminal_width() {
+        assert_eq!(render(5, 10, "done", Some(80)), "██████████·········· 5 of 10 done");
+        assert_eq!(render(0, 10, "done", Some(20)), "0 of 10 done");
+        assert_eq!(render(9, 10, "done", Some(6)), "9 of ");
+        assert_eq!(render(0, 0, "done", None), "···················· 0 of 0 done");
     }
 }

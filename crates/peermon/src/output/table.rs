@@ -1,52 +1,50 @@
-//! Aligned tables that fold to a width: the least important columns go first, then texts are shortened, the least important first.
+//! Aligned tables that fit the terminal by dropping and truncating low-priority columns.
 
-use super::text::{clean, fold, shorten, width};
+use super::text::{sanitise, wrap, truncate, width};
 use super::{Screen, WIDTH_MIN};
 use crate::Failure;
 use owo_colors::Style;
 use std::io::Write;
 
-/// One column.
+/// A column's header and layout rules.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Column {
-    /// Its head.
-    pub(crate) head: &'static str,
-    /// Numbers stand at the right, texts at the left.
-    pub(crate) right: bool,
-    /// How much it matters: when the table is too wide, columns go in rising order of this. 255 stays; from
-    /// [`CORE_WORTH`] on, texts elsewhere are shortened as far as they can be before it goes.
-    pub(crate) worth: u8,
-    /// It may be cut to this many columns when there is nothing left to drop.
-    pub(crate) shrinks_to: Option<usize>,
-    /// As the last column it goes on below itself instead of being cut.
-    folds: bool,
+    pub(crate) header: &'static str,
+    pub(crate) align_right: bool,
+    /// Columns are dropped lowest priority first; 255 is never dropped. From [`ESSENTIAL_PRIORITY`]
+    /// up, a column is dropped only if shrinking the others is not enough.
+    pub(crate) priority: u8,
+    /// Smallest width to truncate to, or `None` if the column cannot shrink.
+    pub(crate) min_width: Option<usize>,
+    /// Wrap instead of truncating. Applies only to the last column.
+    wraps: bool,
 }
 
 impl Column {
-    /// A column of texts.
-    pub(crate) const fn text(head: &'static str, worth: u8) -> Self {
-        Column { head, right: false, worth, shrinks_to: None, folds: false }
+    /// Creates a left-aligned column.
+    pub(crate) const fn text(header: &'static str, priority: u8) -> Self {
+        Column { header, align_right: false, priority, min_width: None, wraps: false }
     }
 
-    /// A column of numbers.
-    pub(crate) const fn number(head: &'static str, worth: u8) -> Self {
-        Column { head, right: true, worth, shrinks_to: None, folds: false }
+    /// Creates a right-aligned column.
+    pub(crate) const fn number(header: &'static str, priority: u8) -> Self {
+        Column { header, align_right: true, priority, min_width: None, wraps: false }
     }
 
-    /// May be cut to `least` columns.
-    pub(crate) const fn shrinks_to(mut self, least: usize) -> Self {
-        self.shrinks_to = Some(least);
+    /// Allows truncation down to `min_width`.
+    pub(crate) const fn shrinks_to(mut self, min_width: usize) -> Self {
+        self.min_width = Some(min_width);
         self
     }
 
-    /// May be folded to `least` columns, if it is the last one.
-    pub(crate) const fn folds_to(mut self, least: usize) -> Self {
-        self.folds = true;
-        self.shrinks_to(least)
+    /// Allows wrapping down to `min_width` if this is the last column.
+    pub(crate) const fn wraps_to(mut self, min_width: usize) -> Self {
+        self.wraps = true;
+        self.shrinks_to(min_width)
     }
 }
 
-/// One cell.
+/// A styled table cell.
 #[derive(Clone, Debug)]
 pub(crate) struct Cell {
     text: String,
@@ -54,22 +52,22 @@ pub(crate) struct Cell {
 }
 
 impl Cell {
-    /// A cell; control characters are taken out.
+    /// Creates a cell, removing control characters from `text`.
     pub(crate) fn new(text: impl AsRef<str>) -> Self {
-        Cell { text: clean(text.as_ref()), style: Style::new() }
+        Cell { text: sanitise(text.as_ref()), style: Style::new() }
     }
 
-    /// What is not known.
+    /// Creates the placeholder for a missing value.
     pub(crate) fn unknown() -> Self {
         Cell::new("-").styled(Style::new().dimmed())
     }
 
-    /// A value, or that it is not known.
-    pub(crate) fn known<T>(value: Option<T>, show: impl FnOnce(T) -> String) -> Self {
-        value.map_or_else(Cell::unknown, |v| Cell::new(show(v)))
+    /// Formats `value`, or returns the placeholder for `None`.
+    pub(crate) fn optional<T>(value: Option<T>, format: impl FnOnce(T) -> String) -> Self {
+        value.map_or_else(Cell::unknown, |v| Cell::new(format(v)))
     }
 
-    /// The same cell in a style.
+    /// Sets the style.
     pub(crate) fn styled(mut self, style: Style) -> Self {
         self.style = style;
         self
@@ -78,12 +76,12 @@ impl Cell {
 
 /// Spaces between columns.
 const GAP: usize = 2;
-/// Columns worth less than this go before texts are cut below [`COMFORTABLE`].
-const CORE_WORTH: u8 = 200;
-/// Columns of a text that are still easy to read, for a name or an address.
-const COMFORTABLE: usize = 20;
+/// Columns below this priority are dropped before any text shrinks below [`READABLE_WIDTH`].
+const ESSENTIAL_PRIORITY: u8 = 200;
+/// Enough for a typical host name or address.
+const READABLE_WIDTH: usize = 20;
 
-/// Rows under heads.
+/// A table with a header row.
 #[derive(Debug)]
 pub(crate) struct Table {
     columns: Vec<Column>,
@@ -91,42 +89,45 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    /// A table without rows.
+    /// Creates an empty table.
     pub(crate) fn new(columns: &[Column]) -> Self {
         Table { columns: columns.to_vec(), rows: Vec::new() }
     }
 
-    /// Adds a row: one cell a column.
+    /// Appends a row, which must have one cell per column.
     pub(crate) fn row(&mut self, cells: Vec<Cell>) {
         debug_assert_eq!(cells.len(), self.columns.len());
         self.rows.push(cells);
     }
 
-    /// Prints heads and rows.
+    /// Prints the table, fitted to the screen width.
     pub(crate) fn print(&self, out: &mut dyn Write, screen: Screen) -> Result<(), Failure> {
         let layout = self.layout(screen.width);
         let bold = Style::new().bold();
-        let heads: Vec<_> = self.columns.iter().map(|c| Cell { text: c.head.to_string(), style: bold }).collect();
-        for row in std::iter::once(&heads).chain(&self.rows) {
+        let headers: Vec<_> = self.columns.iter().map(|c| Cell { text: c.header.to_string(), style: bold }).collect();
+
+        for row in std::iter::once(&headers).chain(&self.rows) {
             let mut line = String::new();
-            let mut pending = 0;
-            for (i, (column, most)) in layout.iter().enumerate() {
+            let mut pending_spaces = 0;
+            for (i, (column, max_width)) in layout.iter().enumerate() {
                 let cell = &row[*column];
-                let (folds, last) = (self.columns[*column].folds, i + 1 == layout.len());
-                let text = if folds && last { fold(&cell.text, Some(*most), 0) } else { shorten(&cell.text, *most) };
+                let (wraps, last) = (self.columns[*column].wraps, i + 1 == layout.len());
+                let text = if wraps && last { wrap(&cell.text, Some(*max_width), 0) } else { truncate(&cell.text, *max_width) };
                 let mut parts = text.lines();
                 let text = parts.next().unwrap_or_default();
-                let pad = most.saturating_sub(width(text));
+
+                let pad = max_width.saturating_sub(width(text));
                 let gap = if i > 0 { GAP } else { 0 };
-                let (before, after) = if self.columns[*column].right { (pad, 0) } else { (0, pad) };
-                pending += gap + before;
+                let (before, after) = if self.columns[*column].align_right { (pad, 0) } else { (0, pad) };
+                pending_spaces += gap + before;
                 if !text.is_empty() {
-                    line.push_str(&" ".repeat(pending));
+                    line.push_str(&" ".repeat(pending_spaces));
                     line.push_str(&screen.paint(text, cell.style));
-                    pending = 0;
+                    pending_spaces = 0;
                 }
-                // Spaces wait for a text after them: none end a line.
-                pending += after;
+                // Defer padding so that lines have no trailing spaces.
+                pending_spaces += after;
+
                 let indent = layout[..i].iter().map(|(_, w)| w + GAP).sum::<usize>();
                 for part in parts {
                     line.push_str(&format!("\n{:indent$}{}", "", screen.paint(part, cell.style)));
@@ -137,34 +138,37 @@ impl Table {
         Ok(())
     }
 
-    /// Which columns are shown, and how wide.
-    fn layout(&self, most: Option<usize>) -> Vec<(usize, usize)> {
-        let wide = |i: usize| self.rows.iter().map(|r| width(&r[i].text)).max().unwrap_or(0).max(width(self.columns[i].head));
-        let mut shown: Vec<(usize, usize)> = (0..self.columns.len()).map(|i| (i, wide(i))).collect();
-        let Some(most) = most.map(|m| m.max(WIDTH_MIN)) else { return shown };
+    /// Returns the index and width of each visible column.
+    fn layout(&self, max_width: Option<usize>) -> Vec<(usize, usize)> {
+        let natural_width = |i: usize| self.rows.iter().map(|r| width(&r[i].text)).max().unwrap_or(0).max(width(self.columns[i].header));
+        let mut shown: Vec<(usize, usize)> = (0..self.columns.len()).map(|i| (i, natural_width(i))).collect();
+        let Some(max_width) = max_width.map(|m| m.max(WIDTH_MIN)) else { return shown };
+
         let total = |shown: &[(usize, usize)]| shown.iter().map(|(_, w)| w).sum::<usize>() + GAP * (shown.len() - 1);
-        // What shrinking can give before a column of this worth goes.
-        let slack = |shown: &[(usize, usize)], worth: u8| -> usize {
-            let comfort = if worth < CORE_WORTH { COMFORTABLE } else { 0 };
-            shown.iter().filter_map(|(i, w)| self.columns[*i].shrinks_to.map(|least| w.saturating_sub(least.max(comfort)))).sum()
+        // Width that shrinking may save before a column of this priority is dropped.
+        let slack = |shown: &[(usize, usize)], priority: u8| -> usize {
+            let floor = if priority < ESSENTIAL_PRIORITY { READABLE_WIDTH } else { 0 };
+            shown.iter().filter_map(|(i, w)| self.columns[*i].min_width.map(|min_width| w.saturating_sub(min_width.max(floor)))).sum()
         };
+
         while shown.len() > 1 {
-            let least = shown.iter().enumerate().map(|(at, (i, _))| (self.columns[*i].worth, at));
-            let Some((worth, at)) = least.min_by_key(|(worth, at)| (*worth, std::cmp::Reverse(*at))) else { break };
-            if worth == u8::MAX || total(&shown) - slack(&shown, worth) <= most {
+            let priorities = shown.iter().enumerate().map(|(position, (i, _))| (self.columns[*i].priority, position));
+            let Some((priority, position)) = priorities.min_by_key(|(priority, position)| (*priority, std::cmp::Reverse(*position))) else { break };
+            if priority == u8::MAX || total(&shown) - slack(&shown, priority) <= max_width {
                 break;
             }
-            shown.remove(at);
+            shown.remove(position);
         }
-        // The least important first: a name that cannot be read whole cannot be typed either.
-        let mut excess = total(&shown).saturating_sub(most);
+
+        // Shrink low-priority columns first, so that names stay complete enough to copy.
+        let mut excess = total(&shown).saturating_sub(max_width);
         let mut order: Vec<usize> = (0..shown.len()).collect();
-        order.sort_by_key(|at| self.columns[shown[*at].0].worth);
-        for at in order {
-            let (column, w) = &mut shown[at];
-            let room = self.columns[*column].shrinks_to.map_or(0, |least| w.saturating_sub(least));
-            *w -= room.min(excess);
-            excess -= room.min(excess);
+        order.sort_by_key(|position| self.columns[shown[*position].0].priority);
+        for position in order {
+            let (column, w) = &mut shown[position];
+            let spare = self.columns[*column].min_width.map_or(0, |min_width| w.saturating_sub(min_width));
+            *w -= spare.min(excess);
+            excess -= spare.min(excess);
         }
         shown
     }
@@ -174,7 +178,7 @@ impl Table {
 mod tests {
     use super::*;
 
-    fn check(most: Option<usize>, expected: &str) {
+    fn check(max_width: Option<usize>, expected: &str) {
         let mut table = Table::new(&[
             Column::text("NAME", 255).shrinks_to(6),
             Column::text("STATE", 200),
@@ -188,13 +192,14 @@ mod tests {
         ] {
             table.row([name, state, mem, note].into_iter().map(Cell::new).collect());
         }
+
         let mut out = Vec::new();
-        table.print(&mut out, Screen { width: most, ..Screen::PIPE }).expect("a Vec takes all");
-        assert_eq!(String::from_utf8(out).expect("UTF-8"), expected, "width {most:?}");
+        table.print(&mut out, Screen { width: max_width, ..Screen::PIPE }).expect("write to a Vec");
+        assert_eq!(String::from_utf8(out).expect("UTF-8"), expected, "width {max_width:?}");
     }
 
     #[test]
-    fn columns_align_fold_and_shrink() {
+    fn columns_are_dropped_and_truncated_to_fit() {
         check(
             None,
             "\
@@ -234,15 +239,16 @@ a-long-n…  alive  24 GiB
     }
 
     #[test]
-    fn the_last_column_may_go_on_below_itself() {
+    fn last_column_wraps() {
         let mut table = Table::new(&[
             Column::text("NAME", 255).shrinks_to(3),
             Column::text("SOURCE", 220).shrinks_to(4),
-            Column::text("HELP", 230).folds_to(10),
+            Column::text("HELP", 230).wraps_to(10),
         ]);
         table.row(["node-1", "measured", "What it says to people."].map(Cell::new).to_vec());
+
         let mut out = Vec::new();
-        table.print(&mut out, Screen { width: Some(25), ..Screen::PIPE }).expect("a Vec takes all");
+        table.print(&mut out, Screen { width: Some(25), ..Screen::PIPE }).expect("write to a Vec");
         let expected = "\
 NAME    SOU…  HELP
 node-1  mea…  What it
@@ -253,11 +259,11 @@ node-1  mea…  What it
     }
 
     #[test]
-    fn styles_do_not_disturb_the_alignment() {
+    fn styles_do_not_affect_alignment() {
         let mut table = Table::new(&[Column::text("A", 255), Column::number("B", 255)]);
         table.row(vec![Cell::new("x").styled(Style::new().red()), Cell::new("1")]);
         let mut out = Vec::new();
-        table.print(&mut out, Screen { terminal: true, width: Some(80), colour: true }).expect("a Vec takes all");
+        table.print(&mut out, Screen { terminal: true, width: Some(80), colour: true }).expect("write to a Vec");
         assert_eq!(String::from_utf8(out).expect("UTF-8"), "\u{1b}[1mA\u{1b}[0m  \u{1b}[1mB\u{1b}[0m\n\u{1b}[31mx\u{1b}[0m  1\n");
     }
 }

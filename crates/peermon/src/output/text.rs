@@ -1,7 +1,6 @@
-//! Text on a terminal: how wide it is, and what must not get there.
+//! Measuring, sanitising, truncating and wrapping terminal text.
 
-/// Columns a character takes. Enough of Unicode's tables for names people give machines: combining marks take none, East
-/// Asian wide characters and emoji two.
+/// Approximates a character's display width: 0 for combining marks, 2 for CJK and emoji.
 fn char_width(c: char) -> usize {
     match c as u32 {
         0..=0x1f | 0x7f..=0x9f => 0,
@@ -15,61 +14,64 @@ fn char_width(c: char) -> usize {
     }
 }
 
-/// Columns a text takes.
+/// Returns the display width in terminal columns.
 pub(crate) fn width(text: &str) -> usize {
     text.chars().map(char_width).sum()
 }
 
-/// The text without control characters and direction marks: what comes from other machines must not steer this terminal.
-pub(crate) fn clean(text: &str) -> String {
+/// Removes control and bidirectional characters, so that peers cannot inject escape sequences.
+pub(crate) fn sanitise(text: &str) -> String {
     text.chars()
         .filter(|c| !c.is_control() && !matches!(*c as u32, 0x200b..=0x200f | 0x202a..=0x202e | 0x2060..=0x2069))
         .collect()
 }
 
-/// The text cut to at most `most` columns, with an ellipsis where something was cut.
-pub(crate) fn shorten(text: &str, most: usize) -> String {
-    if width(text) <= most {
+/// Truncates to `max_width` columns, ending with an ellipsis if anything was removed.
+pub(crate) fn truncate(text: &str, max_width: usize) -> String {
+    if width(text) <= max_width {
         return text.to_string();
     }
-    let mut left = most.saturating_sub(1);
-    let mut cut = String::new();
+
+    let mut remaining = max_width.saturating_sub(1);
+    let mut truncated = String::new();
     for c in text.chars() {
-        match left.checked_sub(char_width(c)) {
-            Some(l) => left = l,
+        match remaining.checked_sub(char_width(c)) {
+            Some(l) => remaining = l,
             None => break,
         }
-        cut.push(c);
+        truncated.push(c);
     }
-    if most > 0 {
-        cut.push('…');
+    if max_width > 0 {
+        truncated.push('…');
     }
-    cut
+    truncated
 }
 
-/// The text broken at spaces into lines of at most `width` columns; lines after the first are indented by `indent`. A word
-/// longer than a line stays whole, so that addresses and tokens can be copied.
-pub(crate) fn fold(text: &str, most: Option<usize>, indent: usize) -> String {
-    let Some(most) = most else { return text.to_string() };
-    let lead: String = text.chars().take_while(|c| *c == ' ').collect();
-    let mut folded = lead.clone();
-    let mut column = lead.len();
+/// Wraps at spaces to `max_width` columns, indenting continuation lines by `indent`.
+///
+/// Long words are never split, so that addresses and tokens can be copied.
+pub(crate) fn wrap(text: &str, max_width: Option<usize>, indent: usize) -> String {
+    let Some(max_width) = max_width else { return text.to_string() };
+
+    let leading_spaces: String = text.chars().take_while(|c| *c == ' ').collect();
+    let mut wrapped = leading_spaces.clone();
+    let mut column = leading_spaces.len();
     let mut first = true;
     for word in text.split_whitespace() {
         let w = width(word);
-        if !first && column + 1 + w > most {
-            folded.push('\n');
-            folded.push_str(&" ".repeat(indent));
+        if !first && column + 1 + w > max_width {
+            wrapped.push('\n');
+            wrapped.push_str(&" ".repeat(indent));
             column = indent;
         } else if !first {
-            folded.push(' ');
+            wrapped.push(' ');
             column += 1;
         }
-        folded.push_str(word);
+        wrapped.push_str(word);
         column += w;
         first = false;
     }
-    folded
+    wrapped
 }
 
 #[cfg(test)]
@@ -77,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn widths() {
+    fn width_counts_terminal_columns() {
         for (text, expected) in
             [("", 0), ("node-1", 6), ("größe", 5), ("gro\u{308}ße", 5), ("機械", 4), ("🖥", 2), ("\u{1b}[1m", 3)]
         {
@@ -86,8 +88,8 @@ mod tests {
     }
 
     #[test]
-    fn long_texts_are_cut_to_columns() {
-        for (text, most, expected) in [
+    fn truncation_respects_display_width() {
+        for (text, max_width, expected) in [
             ("node-1", 6, "node-1"),
             ("node-1", 5, "node…"),
             ("機械機械", 6, "機械…"),
@@ -95,21 +97,21 @@ mod tests {
             ("ab", 1, "…"),
             ("ab", 0, ""),
         ] {
-            assert_eq!(shorten(text, most), expected, "{text} {most}");
-            assert!(width(&shorten(text, most)) <= most);
+            assert_eq!(truncate(text, max_width), expected, "{text} {max_width}");
+            assert!(width(&truncate(text, max_width)) <= max_width);
         }
     }
 
     #[test]
     fn control_characters_do_not_reach_the_terminal() {
-        assert_eq!(clean("a\u{1b}[2Jb\u{7}\r\n\u{202e}c"), "a[2Jbc");
+        assert_eq!(sanitise("a\u{1b}[2Jb\u{7}\r\n\u{202e}c"), "a[2Jbc");
     }
 
     #[test]
-    fn folding() {
-        assert_eq!(fold("one two three", Some(7), 2), "one two\n  three");
-        assert_eq!(fold("  one two", Some(6), 4), "  one\n    two");
-        assert_eq!(fold("averylongword x", Some(5), 0), "averylongword\nx");
-        assert_eq!(fold("one two three", None, 2), "one two three");
+    fn wrapping_indents_and_keeps_words_intact() {
+        assert_eq!(wrap("one two three", Some(7), 2), "one two\n  three");
+        assert_eq!(wrap("  one two", Some(6), 4), "  one\n    two");
+        assert_eq!(wrap("averylongword x", Some(5), 0), "averylongword\nx");
+        assert_eq!(wrap("one two three", None, 2), "one two three");
     }
 }

@@ -1,8 +1,8 @@
-//! Pretty units: base units inside, these on screens.
+//! Formats values in base units for display.
 
-use peermon_model::{Attribute, Unit};
+use peermon_model::{Metric, Unit};
 
-/// About three significant digits, without an exponent: `0.12`, `3.4`, `56`, `1234`.
+/// Formats a number with about three significant digits and no exponent.
 pub(crate) fn short_number(n: f64) -> String {
     let a = n.abs();
     if !n.is_finite() {
@@ -16,10 +16,10 @@ pub(crate) fn short_number(n: f64) -> String {
     }
 }
 
-/// `n` in the largest of `steps` (size, name) that leaves at least 1; the last step has size 1.
+/// Formats `n` in the largest (size, name) unit that fits. The last unit must have size 1.
 fn scaled(n: f64, steps: &[(f64, &str)]) -> String {
     let last = steps.len() - 1;
-    // 0.9995: what would be printed as 1000 or 1024 of the smaller unit.
+    // Values just below a boundary would otherwise round to 1000 or 1024.
     let i = steps.iter().position(|(size, _)| n.abs() >= size * 0.9995).unwrap_or(last);
     let (size, name) = steps[i];
     let v = n / size;
@@ -31,23 +31,23 @@ fn scaled(n: f64, steps: &[(f64, &str)]) -> String {
     }
 }
 
-/// Memory and disks: `24.1 GiB`.
+/// Formats a size: `24.1 GiB`.
 pub(crate) fn bytes(n: f64) -> String {
     const KIB: f64 = 1024.0;
     scaled(n, &[(KIB * KIB * KIB * KIB, "TiB"), (KIB * KIB * KIB, "GiB"), (KIB * KIB, "MiB"), (KIB, "KiB"), (1.0, "B")])
 }
 
-/// Traffic in bytes per second: `1.2 MB/s`.
+/// Formats bytes per second: `1.2 MB/s`.
 pub(crate) fn rate(n: f64) -> String {
     scaled(n, &[(1e9, "GB/s"), (1e6, "MB/s"), (1e3, "kB/s"), (1.0, "B/s")])
 }
 
-/// Link speeds in bits per second: `10.0 Gb/s`.
+/// Formats bits per second: `10.0 Gb/s`.
 fn bit_rate(n: f64) -> String {
     scaled(n, &[(1e9, "Gb/s"), (1e6, "Mb/s"), (1e3, "kb/s"), (1.0, "b/s")])
 }
 
-/// A share 0 to 1: `12 %`, below 1 % one digit more.
+/// Formats a ratio as a percentage, with one decimal below 10%.
 pub(crate) fn percent(ratio: f64) -> String {
     let p = ratio * 100.0;
     if !p.is_finite() {
@@ -59,7 +59,7 @@ pub(crate) fn percent(ratio: f64) -> String {
     }
 }
 
-/// How long something takes or lasts: `85 us`, `1.2 s`, `3 min`, `5 h`, `12 d`.
+/// Formats a duration: `85 us`, `1.2 s`, `3 min`, `5 h`, `12 d`.
 pub(crate) fn seconds(s: f64) -> String {
     let a = s.abs();
     if !s.is_finite() {
@@ -83,13 +83,13 @@ pub(crate) fn seconds(s: f64) -> String {
     }
 }
 
-/// How old a value is, in steps that matter to a reader: `0.4 s`, `3 min`.
+/// Formats the age of a sample with a resolution of 0.1 s.
 pub(crate) fn age(s: f64) -> String {
     if s.abs() < 0.099_95 { format!("{s:.1} s") } else { seconds(s) }
 }
 
-/// A number in base units as people read it.
-fn pretty(unit: Unit, n: f64) -> String {
+/// Formats a value according to its unit.
+fn with_unit(unit: Unit, n: f64) -> String {
     match unit {
         Unit::Ratio => percent(n),
         Unit::Bytes => bytes(n),
@@ -100,38 +100,37 @@ fn pretty(unit: Unit, n: f64) -> String {
         Unit::Hertz => scaled(n, &[(1e9, "GHz"), (1e6, "MHz"), (1e3, "kHz"), (1.0, "Hz")]),
         Unit::Celsius => format!("{n:.0} °C"),
         Unit::Watts => format!("{n:.0} W"),
-        Unit::TurnsPerMinute => format!("{n:.0} rpm"),
+        Unit::Rpm => format!("{n:.0} rpm"),
         Unit::Count | Unit::None if n.fract() == 0.0 && n.abs() < 1e15 => format!("{n:.0}"),
         Unit::Count | Unit::None => short_number(n),
     }
 }
 
-/// The catalogue's entry for an attribute's full name: `net.eth0.rx.bytes` is known by its pattern.
-pub(crate) fn attribute(name: &str) -> Option<&'static Attribute> {
-    let fits = |pattern: &str| match pattern.split_once("{}") {
+/// Looks up a metric by name, matching patterns such as `net.{}.rx.bytes`.
+pub(crate) fn find_metric(name: &str) -> Option<&'static Metric> {
+    let matches = |pattern: &str| match pattern.split_once("{}") {
         None => pattern == name,
         Some((before, after)) => name.len() > before.len() + after.len() && name.starts_with(before) && name.ends_with(after),
     };
-    let vitals = peermon_model::vitals::VITALS.iter().map(|v| &v.attribute);
-    let facts = peermon_model::facts::FACTS.iter().map(|f| &f.attribute);
-    let collected = peermon_collector::attribute_lists().chain([peermon_agent::KERNEL_ATTRIBUTES]).flatten().copied();
-    vitals.chain(facts).chain(collected).find(|a| fits(&a.name))
+    let vitals = peermon_model::vitals::VITALS.iter().map(|v| &v.metric);
+    let facts = peermon_model::facts::FACTS.iter().map(|f| &f.metric);
+    let collected = peermon_collector::metric_lists().chain([peermon_agent::KERNEL_METRICS]).flatten().copied();
+    vitals.chain(facts).chain(collected).find(|metric| matches(&metric.name))
 }
 
-/// A value as people read it, by its attribute's name; one that is not known has no unit.
+/// Formats a value in the unit of the metric `name`, or as a plain number if it is unknown.
 pub(crate) fn value(name: &str, n: f64) -> String {
-    match attribute(name) {
-        Some(a) if a.name == "boot.time" => moment(n),
-        // Everybody knows these as plain numbers.
-        Some(a) if a.name.ends_with(".mtu") => format!("{n:.0} B"),
-        Some(a) => pretty(a.unit, n),
+    match find_metric(name) {
+        Some(metric) if metric.name == "boot.time" => timestamp(n),
+        // An MTU reads better as 9000 B than as 8.8 KiB.
+        Some(metric) if metric.name.ends_with(".mtu") => format!("{n:.0} B"),
+        Some(metric) => with_unit(metric.unit, n),
         None => short_number(n),
     }
 }
 
-/// A moment given in Unix seconds, in UTC: `2023-11-14 22:13 UTC`. Days to dates after Howard Hinnant, "chrono-compatible
-/// low-level date algorithms".
-fn moment(unix: f64) -> String {
+/// Formats Unix seconds as `2023-11-14 22:13 UTC`, using Howard Hinnant's `civil_from_days`.
+fn timestamp(unix: f64) -> String {
     if !(0.0..=253_402_300_799.0).contains(&unix) {
         return "?".to_string();
     }
@@ -149,11 +148,11 @@ fn moment(unix: f64) -> String {
     format!("{year}-{month:02}-{day:02} {:02}:{:02} UTC", second / 3600, second % 3600 / 60)
 }
 
-/// Reads what people write for a number of bytes, as expressions do: `500MB`, `1.5 GiB`, `2G` (which is `2GiB`), or a plain number.
-pub(crate) fn amount(text: &str) -> Result<f64, String> {
+/// Parses a size such as `500MB`, `1.5 GiB`, `2G` (the same as `2GiB`) or a number of bytes.
+pub(crate) fn parse_bytes(text: &str) -> Result<f64, String> {
     let plain = text.trim().parse().ok().filter(|b: &f64| b.is_finite() && *b >= 0.0);
-    let read = plain.or_else(|| peermon_placement::bytes(text).ok());
-    read.ok_or_else(|| format!("{text:?} is not an amount of memory; write e.g. 8GiB, 8G or 500MB"))
+    let bytes = plain.or_else(|| peermon_placement::parse_bytes(text).ok());
+    bytes.ok_or_else(|| format!("{text:?} is not an amount of memory; expected a size such as 8GiB, 8G or 500MB"))
 }
 
 #[cfg(test)]
@@ -161,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn people_read_these() {
+    fn formats_every_unit() {
         for (unit, n, expected) in [
             (Unit::Bytes, 0.0, "0 B"),
             (Unit::Bytes, 1023.0, "1023 B"),
@@ -188,18 +187,18 @@ mod tests {
             (Unit::Hertz, 2.4e9, "2.4 GHz"),
             (Unit::Celsius, 54.0, "54 °C"),
             (Unit::Watts, 250.5, "250 W"),
-            (Unit::TurnsPerMinute, 1180.0, "1180 rpm"),
+            (Unit::Rpm, 1180.0, "1180 rpm"),
             (Unit::Count, 64.0, "64"),
             (Unit::Count, 0.1234, "0.12"),
         ] {
-            assert_eq!(pretty(unit, n), expected, "{unit:?} {n}");
+            assert_eq!(with_unit(unit, n), expected, "{unit:?} {n}");
         }
         assert_eq!(age(0.0312), "0.0 s");
         assert_eq!(age(0.42), "0.4 s");
     }
 
     #[test]
-    fn attributes_are_found_by_pattern() {
+    fn metrics_are_found_by_pattern() {
         for (name, n, expected) in [
             ("cpu.busy", 0.5, "50 %"),
             ("mem.total", 1024.0, "1.0 KiB"),
@@ -215,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn moments_are_dates() {
+    fn formats_timestamps_in_utc() {
         for (unix, expected) in [
             (0.0, "1970-01-01 00:00 UTC"),
             (951_782_400.0, "2000-02-29 00:00 UTC"),
@@ -224,12 +223,12 @@ mod tests {
             (-1.0, "?"),
             (f64::NAN, "?"),
         ] {
-            assert_eq!(moment(unix), expected, "{unix}");
+            assert_eq!(timestamp(unix), expected, "{unix}");
         }
     }
 
     #[test]
-    fn people_write_these() {
+    fn parses_sizes() {
         for (text, expected) in [
             ("0", 0.0),
             ("1000", 1000.0),
@@ -239,10 +238,10 @@ mod tests {
             ("500MB", 5e8),
             ("7 B", 7.0),
         ] {
-            assert_eq!(amount(text), Ok(expected), "{text}");
+            assert_eq!(parse_bytes(text), Ok(expected), "{text}");
         }
         for text in ["", "GB", "-1", "1 light-year", "1XB", "inf", "NaN", "1i", "ö", "8s"] {
-            assert!(amount(text).is_err(), "{text}");
+            assert!(parse_bytes(text).is_err(), "{text}");
         }
     }
 }

@@ -1,7 +1,8 @@
-//! chitchat: Scuttlebutt reconciliation over UDP, many nodes in one process. Each publishes every second what peermon's node
-//! of the same number does.
+//! Benchmarks chitchat (Scuttlebutt reconciliation over UDP) with all nodes in one process.
+//!
+//! Each node publishes the same values as the peermon daemon with the same index.
 
-use crate::contest::{DEATH_MAX, JOIN_MAX, SETTLE};
+use crate::contest::{DETECTION_TIMEOUT, JOIN_MAX, SETTLE};
 use crate::network::Loopback;
 use crate::records::Records;
 use anyhow::{Context, Result, bail};
@@ -10,30 +11,31 @@ use chitchat::{
     Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, ProtocolVersion, Version, spawn_chitchat,
 };
 use peermon_bench::figures::{Figures, put_ages};
-use peermon_bench::fleet::{BETWEEN_DEATHS, name, victims};
+use peermon_bench::fleet::{CRASH_INTERVAL, name, victims};
 use peermon_bench::process::Watch;
 use peermon_bench::room::{self, Need};
-use peermon_bench::times::{Death, put_deaths};
+use peermon_bench::times::{Detection, put_deaths};
 use peermon_bench::udp::Udp;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// The first UDP port; the nodes take the next ones.
+/// The first of the nodes' consecutive UDP ports.
 const PORT: u16 = 22000;
-/// How often each node publishes.
+/// Time between publications.
 const PERIOD: Duration = Duration::from_secs(1);
-/// What one node's publications are later in the period than the former one's, beside its gossip: the golden ratio spreads evenly.
-const SPREAD: f64 = 0.618_033_988_75;
-/// Between two looks at ages: no divisor of the period. The same as peermon's daemons are asked at.
-const ASK: Duration = Duration::from_millis(97);
-/// Between two looks for a death or for all to be there.
+/// Phase offset between consecutive nodes, in periods. The golden ratio spreads them evenly.
+const FANOUT: f64 = 0.618_033_988_75;
+/// Time between age samples, as for peermon. It does not divide the period, so all phases are
+/// sampled.
+const AGE_SAMPLE_INTERVAL: Duration = Duration::from_millis(97);
+/// Polling interval while waiting for convergence or failure detection.
 const LOOK: Duration = Duration::from_millis(10);
-/// Publications remembered of each node: more than any other may lag.
+/// Publications remembered per node. This must exceed the largest lag of any peer.
 const HISTORY: usize = 600;
 
-/// When each version of a node's state was complete: its last version, and the moment of sampling. Oldest first.
+/// The final version and sampling time of each publication, oldest first.
 type History = Arc<Mutex<VecDeque<(Version, Instant)>>>;
 
 /// A cluster in this process.
@@ -43,26 +45,27 @@ struct Cluster {
     histories: Vec<History>,
 }
 
-/// Measures a cluster whose nodes gossip at this interval.
+/// Measures a cluster with the given gossip interval.
 pub(crate) fn run(nodes: usize, interval: Duration, length: Duration) -> Result<Figures> {
     room::check(&Need { programs: nodes, threads: 0, files: 2, own_files: 1, memory: 4 << 20, port: PORT })?;
     let mut me = Watch::new(std::process::id());
     let before = me.memory()?.anonymous;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("starting threads")?;
     let mut figures = Figures::default();
+
     runtime.block_on(async {
         let mut cluster = Cluster::start(nodes, interval).await?;
         let started = Instant::now();
         while !cluster.complete().await {
             if started.elapsed() > JOIN_MAX {
-                bail!("the nodes do not all know all after {} s", JOIN_MAX.as_secs());
+                bail!("the cluster did not converge within {} s", JOIN_MAX.as_secs());
             }
             tokio::time::sleep(LOOK).await;
         }
         figures.put("joined", started.elapsed().as_secs_f64());
         tokio::time::sleep(SETTLE).await;
 
-        // The counters are read by a thread that may block; the nodes run on others.
+        // Measuring traffic sleeps, so it must not run on the nodes' worker threads.
         let datagrams = Udp::now()?;
         let used = me.look()?;
         let sent = tokio::task::spawn_blocking(move || Loopback::over(length)).await??;
@@ -71,13 +74,13 @@ pub(crate) fn run(nodes: usize, interval: Duration, length: Duration) -> Result<
         sent.put(&mut figures, nodes);
         let (ages, wrong) = cluster.ages(length).await;
         put_ages(&mut figures, ages);
-        figures.put("wrong", wrong);
+        figures.put("false_positives", wrong);
         figures.put("lost", Udp::now()?.lost_since(&datagrams));
 
         let mut deaths = Vec::new();
         for v in victims(nodes) {
             deaths.push(cluster.death(v).await?);
-            tokio::time::sleep(BETWEEN_DEATHS).await;
+            tokio::time::sleep(CRASH_INTERVAL).await;
         }
         put_deaths(&mut figures, &deaths);
         Ok(())
@@ -93,33 +96,34 @@ impl Cluster {
             let id = ChitchatId::new(name(i), 0, address(i));
             let config = ChitchatConfig {
                 chitchat_id: id.clone(),
-                cluster_id: "anchors".into(),
+                cluster_id: "comparisons".into(),
                 gossip_interval: interval,
                 listen_addr: address(i),
-                // As for peermon: two seeds, so that the first node is not everybody's.
+                // Two seeds share the join load, as for peermon.
                 seed_nodes: [0, 1].into_iter().filter(|s| *s != i).map(|s| address(s).to_string()).collect(),
                 failure_detector_config: FailureDetectorConfig::default(),
                 marked_for_deletion_grace_period: Duration::from_secs(3600),
                 catchup_callback: None,
                 extra_liveness_predicate: None,
-                // the newer one, with compressed digests
+                // This version compresses digests.
                 protocol_version: ProtocolVersion::V1,
             };
+
             let handle = spawn_chitchat(config, Vec::new(), &UdpTransport).await?;
             let history = History::default();
-            let wait = PERIOD.mul_f64((i as f64 * SPREAD).fract());
+            let wait = PERIOD.mul_f64((i as f64 * FANOUT).fract());
             tokio::spawn(publish(handle.chitchat(), Records::of(i)?, history.clone(), wait));
             cluster.ids.insert(id, i);
             cluster.nodes.push(handle);
             cluster.histories.push(history);
-            // Real nodes do not all tick at once.
+            // Stagger the gossip timers.
             tokio::time::sleep(interval / u32::try_from(nodes).unwrap_or(u32::MAX)).await;
         }
         Ok(cluster)
     }
 
-    /// Whether each node has something of each. Not whether it counts each as alive: in clusters of some size there is always one
-    /// that it does not.
+    /// Returns `true` if every node has state from every node. Liveness is not required, because a
+    /// large cluster always has some false positive.
     async fn complete(&self) -> bool {
         for node in &self.nodes {
             let known = |c: &mut Chitchat| c.node_states().values().filter(|s| s.max_version() > 0).count();
@@ -130,11 +134,11 @@ impl Cluster {
         true
     }
 
-    /// How old what each node has of each other is, asked of one node after the other; and how many of the looks, as a share,
-    /// found one that is not counted as alive.
+    /// Samples the nodes in turn. Returns the ages of their peers' data in seconds, and the
+    /// fraction of samples in which a peer was wrongly considered dead.
     async fn ages(&self, length: Duration) -> (Vec<f64>, f64) {
         let (mut ages, mut looks, mut wrong) = (Vec::new(), 0, 0);
-        let mut ticks = tokio::time::interval(ASK);
+        let mut ticks = tokio::time::interval(AGE_SAMPLE_INTERVAL);
         let start = Instant::now();
         for (i, node) in self.nodes.iter().enumerate().cycle() {
             ticks.tick().await;
@@ -149,8 +153,9 @@ impl Cluster {
                     (has.collect(), c.live_nodes().count())
                 })
                 .await;
+
             looks += self.nodes.len() - 1;
-            // it counts itself among the living
+            // `live_nodes` includes the node itself.
             wrong += self.nodes.len().saturating_sub(alive);
             for (of, version) in has.into_iter().filter(|(of, _)| *of != i) {
                 ages.extend(sampled(&self.histories[of], version).map(|at| now.saturating_duration_since(at).as_secs_f64()));
@@ -159,17 +164,18 @@ impl Cluster {
         (ages, wrong as f64 / looks.max(1) as f64)
     }
 
-    /// Ends one node's task, which closes its socket without a word, and waits until all others count it as dead. One that
-    /// counted it so and took that back has not noticed yet.
-    async fn death(&mut self, of: usize) -> Result<Death> {
+    /// Aborts a node and waits until all others consider it dead. A retracted detection does not
+    /// count.
+    async fn death(&mut self, of: usize) -> Result<Detection> {
         let victim = self.nodes.remove(of);
         let id = victim.chitchat_id().clone();
         let killed = Instant::now();
         victim.abort();
+
         let mut down = vec![None; self.nodes.len()];
         while down.iter().any(Option::is_none) {
-            if killed.elapsed() > DEATH_MAX {
-                bail!("not all know after {} s that a node is dead", DEATH_MAX.as_secs());
+            if killed.elapsed() > DETECTION_TIMEOUT {
+                bail!("not all nodes detected the crash within {} s", DETECTION_TIMEOUT.as_secs());
             }
             for (node, when) in self.nodes.iter().zip(&mut down) {
                 let dead = node.with_chitchat(|c| c.dead_nodes().any(|d| *d == id)).await;
@@ -177,11 +183,11 @@ impl Cluster {
             }
             tokio::time::sleep(LOOK).await;
         }
-        Ok(Death { suspected: Vec::new(), down: down.into_iter().flatten().collect() })
+        Ok(Detection { suspected: Vec::new(), down: down.into_iter().flatten().collect() })
     }
 }
 
-/// Publishes a node's records, after waiting a little, for as long as the process runs. (That of a dead node goes on, to nobody.)
+/// Publishes a node's values every period after an initial delay, until the process exits.
 async fn publish(chitchat: Arc<tokio::sync::Mutex<Chitchat>>, mut records: Records, history: History, wait: Duration) {
     tokio::time::sleep(wait).await;
     let mut ticks = tokio::time::interval(PERIOD);
@@ -197,6 +203,7 @@ async fn publish(chitchat: Arc<tokio::sync::Mutex<Chitchat>>, mut records: Recor
             }
             state.max_version()
         };
+
         let mut history = history.lock().unwrap_or_else(PoisonError::into_inner);
         history.push_back((version, at));
         while history.len() > HISTORY {
@@ -205,7 +212,7 @@ async fn publish(chitchat: Arc<tokio::sync::Mutex<Chitchat>>, mut records: Recor
     }
 }
 
-/// When the newest state of which everything is there at `version` was sampled.
+/// Returns the sampling time of the newest publication that is complete at `version`.
 fn sampled(history: &History, version: Version) -> Option<Instant> {
     let history = history.lock().unwrap_or_else(PoisonError::into_inner);
     history.iter().rev().find(|(v, _)| *v <= version).map(|(_, at)| *at)
@@ -236,7 +243,7 @@ mod tests {
             let (ages, wrong) = cluster.ages(Duration::from_secs(1)).await;
             assert!((0.0..=1.0).contains(&wrong), "{wrong}");
             assert!(!ages.is_empty() && ages.iter().all(|a| *a >= 0.0));
-            let death = cluster.death(2).await.expect("noticed");
+            let death = cluster.death(2).await.expect("crash should be detected");
             assert_eq!(death.down.len(), 4);
         });
     }

@@ -1,4 +1,4 @@
-//! Who is compared, and what is the same for all of them.
+//! The systems under comparison and their common settings.
 
 use crate::network::Loopback;
 use crate::{chitchat, serf};
@@ -8,22 +8,22 @@ use peermon_bench::fleet::Fleet;
 use std::path::Path;
 use std::time::Duration;
 
-/// What happens in the first seconds of a cluster is not its steady state.
+/// Time for a new cluster to reach its steady state.
 pub(crate) const SETTLE: Duration = Duration::from_secs(20);
-/// Until all know all.
+/// Time allowed for the cluster to converge.
 pub(crate) const JOIN_MAX: Duration = Duration::from_secs(300);
-/// Until all know of a death.
-pub(crate) const DEATH_MAX: Duration = Duration::from_secs(180);
+/// Time allowed for all nodes to detect a crash.
+pub(crate) const DETECTION_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// One of those who are compared.
+/// A system under comparison.
 pub(crate) struct Contestant {
     pub(crate) name: &'static str,
-    /// What must be installed for it; its package has the same name.
+    /// The external program it needs, which is also the Debian package name.
     pub(crate) program: Option<&'static str>,
     measure: fn(&Path, usize, Duration) -> Result<Figures>,
 }
 
-/// All of them.
+/// All systems, in column order.
 pub(crate) static CONTESTANTS: &[Contestant] = &[
     Contestant { name: "peermon", program: None, measure: peermon },
     Contestant { name: "chitchat", program: None, measure: |_, n, t| chitchat::run(n, Duration::from_secs(1), t) },
@@ -32,27 +32,29 @@ pub(crate) static CONTESTANTS: &[Contestant] = &[
 ];
 
 impl Contestant {
-    /// Measures a cluster of it, in this process and its children, on this host.
+    /// Starts a cluster on this host and measures it.
     pub(crate) fn run(&self, peermon: &Path, nodes: usize, length: Duration) -> Result<Figures> {
         (self.measure)(peermon, nodes, length).with_context(|| format!("{nodes} x {}", self.name))
     }
 }
 
-/// The one with this name.
+/// Returns the system with this name.
 pub(crate) fn find(name: &str) -> Result<&'static Contestant> {
     let names = || CONTESTANTS.iter().map(|c| c.name).collect::<Vec<_>>().join(", ");
-    CONTESTANTS.iter().find(|c| c.name == name).with_context(|| format!("there is no contestant {name:?}, only {}", names()))
+    CONTESTANTS.iter().find(|c| c.name == name).with_context(|| format!("unknown system {name:?}; expected one of {}", names()))
 }
 
-/// The real daemon. Its own counters tell what it sent; the kernel's take their place, so that all are counted alike.
+/// Measures peermon. Traffic is taken from the kernel's counters, as for the other systems.
 fn peermon(program: &Path, nodes: usize, length: Duration) -> Result<Figures> {
     let mut fleet = Fleet::start(program, nodes)?;
     std::thread::sleep(SETTLE);
+
     let mut sent = Figures::default();
     Loopback::over(length)?.put(&mut sent, nodes);
     let mut figures = fleet.figures(length)?;
+
     let [own, kernel] = [&figures, &sent].map(|f| f.value("sent.bytes").unwrap_or(f64::NAN));
-    eprintln!("peermon's own counters say {own:.0} bytes/s a node, the kernel's {kernel:.0}");
+    eprintln!("bytes/s per node: {own:.0} by peermon's counters, {kernel:.0} by the kernel's");
     figures.extend(&sent);
     Ok(figures)
 }

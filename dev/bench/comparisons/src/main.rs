@@ -1,4 +1,5 @@
-//! peermon, chitchat and serf side by side, in one table: run by `make bench-comparisons`. The README says what is compared.
+//! Compares peermon with chitchat and Serf. Run it with `make bench-comparisons`; the README
+//! describes the method.
 
 mod chitchat;
 mod contest;
@@ -15,23 +16,17 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 
-const USAGE: &str = "\
-usage: peermon-comparisons [--peermon FILE] [--nodes N,N...] [--seconds N] [--only NAME,NAME...]
+const USAGE: &str = "usage: peermon-comparisons [OPTIONS]\n\n  --peermon FILE  Binary to measure [default: target/release/peermon]\n  --nodes LIST    Cluster sizes, 5 to 1000 [default: 50,100,200]\n  --seconds N     Duration of each measurement [default: 20]\n  --only LIST     Systems: peermon, chitchat, chitchat-0.25s, serf [default: all installed]";
 
-  --peermon FILE  the program to measure (default target/release/peermon)
-  --nodes N,N...  sizes of clusters, 5 to 1000 (default 50,100,200)
-  --seconds N     how long each thing is measured (default 20)
-  --only NAME,... some of them: peermon, chitchat, chitchat-0.25s, serf (default all that are here)";
-
-/// The word that makes this program one contestant, in a network namespace of its own.
-const ONE: &str = "one";
-/// The network's largest packet, as on Ethernet: what is larger is cut, and each part has headers of its own.
+/// The internal subcommand that measures one system inside a network namespace.
+const ONE: &str = "worker";
+/// The Ethernet MTU, so that large datagrams are fragmented as on a real network.
 const MTU: &str = "1500";
-/// Fewer nodes cannot lose three.
+/// Two seeds and three nodes to crash.
 const NODES_MIN: usize = 5;
 const NODES_MAX: usize = 1000;
 
-/// What to run.
+/// Command-line options.
 struct Options {
     peermon: PathBuf,
     nodes: Vec<usize>,
@@ -59,18 +54,20 @@ fn run() -> Result<()> {
         print!("{}", figures.lines());
         return Ok(());
     }
+
     let options = options(&words)?;
     if let Err(why) = Testbed::available() {
-        bail!("each program is measured in a network namespace of its own, and there can be none here: {why}");
+        bail!("this benchmark needs network namespaces: {why}");
     }
+
     let here: Vec<&Contestant> = options.only.iter().copied().filter(|c| is_here(c)).collect();
-    println!("each measured for {} s; three nodes killed one by one; figures are means per node", options.seconds);
+    println!("means per node over {} s; three nodes are killed in turn", options.seconds);
     for nodes in &options.nodes {
         let mut all = Vec::new();
         for c in &here {
             eprintln!("{nodes} x {} ...", c.name);
             let figures = in_namespace(c, &options, *nodes);
-            // One that does not get so far is a result, too.
+            // A system that fails gets an empty column.
             all.push(figures.unwrap_or_else(|e| {
                 eprintln!("{nodes} x {}: {e:#}", c.name);
                 Figures::default()
@@ -97,19 +94,20 @@ fn options(words: &[String]) -> Result<Options> {
     let mut words = words.iter();
     while let Some(word) = words.next() {
         let value = words.next().with_context(|| format!("{word} needs a value\n{USAGE}"))?;
-        let number = |text: &str| text.parse::<usize>().with_context(|| format!("{word} {text:?} is no number"));
+        let number = |text: &str| text.parse::<usize>().with_context(|| format!("{word} {text:?} is not a number"));
         match word.as_str() {
             "--peermon" => peermon = value.into(),
             "--nodes" => nodes = value.split(',').map(number).collect::<Result<_>>()?,
             "--seconds" => seconds = number(value)? as u64,
             "--only" => only = value.split(',').map(contest::find).collect::<Result<_>>()?,
-            _ => bail!("there is no option {word}\n{USAGE}"),
+            _ => bail!("unknown option {word}\n{USAGE}"),
         }
     }
+
     for n in &nodes {
-        ensure!((NODES_MIN..=NODES_MAX).contains(n), "--nodes {n} is not from {NODES_MIN} to {NODES_MAX}");
+        ensure!((NODES_MIN..=NODES_MAX).contains(n), "--nodes {n}: must be from {NODES_MIN} to {NODES_MAX}");
     }
-    ensure!(seconds > 0, "--seconds 0 measures nothing");
+    ensure!(seconds > 0, "--seconds must be positive");
     let peermon = peermon.canonicalize().with_context(|| format!("{}: build it with `make build`", peermon.display()))?;
     Ok(Options { peermon, nodes, seconds, only })
 }
@@ -117,24 +115,25 @@ fn options(words: &[String]) -> Result<Options> {
 fn is_here(c: &Contestant) -> bool {
     match c.program.map(find) {
         Some(Err(e)) => {
-            eprintln!("{} is left out: {e:#}; run  apt-get install {}", c.name, c.program.unwrap_or_default());
+            eprintln!("skipping {}: {e:#}; install it with `apt-get install {}`", c.name, c.program.unwrap_or_default());
             false
         }
         _ => true,
     }
 }
 
-/// Runs one contestant as a process of its own, on a host of its own, whose loopback carries nothing else.
+/// Measures one system in a child process with its own network namespace.
 fn in_namespace(c: &Contestant, options: &Options, nodes: usize) -> Result<Figures> {
     let bed = Testbed::new(1, Family::Both)?;
-    let host: &Host = bed.hosts().first().context("a test bed of one host has none")?;
+    let host: &Host = bed.hosts().first().context("the testbed has no host")?;
     host.run(&["ip", "link", "set", "lo", "mtu", MTU])?;
-    let me = std::env::current_exe().context("where this program is")?;
+
+    let me = std::env::current_exe().context("locating the benchmark binary")?;
     let mut command = host.command(me);
     command.args([ONE, c.name]).arg(&options.peermon).args([nodes.to_string(), options.seconds.to_string()]);
-    let out = command.stderr(Stdio::inherit()).output().context("starting this program again")?;
-    ensure!(out.status.success(), "it ended with {}", out.status);
-    Figures::parse(&String::from_utf8(out.stdout).context("what it printed")?)
+    let out = command.stderr(Stdio::inherit()).output().context("starting the worker")?;
+    ensure!(out.status.success(), "the worker failed: {}", out.status);
+    Figures::parse(&String::from_utf8(out.stdout).context("decoding the worker's output")?)
 }
 
 #[cfg(test)]
@@ -145,11 +144,11 @@ mod tests {
     fn wrong_options_are_named() {
         for (line, complaint) in [
             ("--nodes", "--nodes needs a value"),
-            ("--nodes ten", "\"ten\" is no number"),
-            ("--nodes 50,4", "--nodes 4 is not from 5 to 1000"),
-            ("--seconds 0", "measures nothing"),
-            ("--only consul", "no contestant \"consul\""),
-            ("--speed 1", "no option --speed"),
+            ("--nodes ten", "\"ten\" is not a number"),
+            ("--nodes 50,4", "--nodes 4: must be from 5 to 1000"),
+            ("--seconds 0", "must be positive"),
+            ("--only consul", "unknown system \"consul\""),
+            ("--speed 1", "unknown option --speed"),
             ("--peermon /nowhere/peermon", "build it with"),
         ] {
             let words: Vec<String> = line.split(' ').map(str::to_string).collect();

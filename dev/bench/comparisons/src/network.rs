@@ -1,11 +1,11 @@
-//! What went over this host's loopback, as the kernel counts it: every packet with its IP header, each part of a large datagram
-//! by itself.
+//! Loopback traffic from the kernel's counters, which include IP headers and count each fragment as
+//! a packet.
 
 use anyhow::{Context, Result};
 use peermon_bench::figures::Figures;
 use std::time::{Duration, Instant};
 
-/// What went over the loopback.
+/// Loopback traffic during an interval.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Loopback {
     bytes: u64,
@@ -14,7 +14,7 @@ pub(crate) struct Loopback {
 }
 
 impl Loopback {
-    /// What goes over it in this time.
+    /// Sleeps for `duration` and returns the traffic in that time.
     pub(crate) fn over(length: Duration) -> Result<Loopback> {
         Loopback::during(|| std::thread::sleep(length))
     }
@@ -27,7 +27,7 @@ impl Loopback {
         Ok(Loopback { bytes, packets, seconds: start.elapsed().as_secs_f64() })
     }
 
-    /// Notes it per node.
+    /// Records the rates per node.
     pub(crate) fn put(&self, figures: &mut Figures, nodes: usize) {
         let each = |n: u64| n as f64 / self.seconds / nodes as f64;
         figures.put("sent.bytes", each(self.bytes));
@@ -35,14 +35,14 @@ impl Loopback {
     }
 }
 
-/// Bytes and packets sent over the loopback so far.
+/// Returns the total bytes and packets sent over loopback.
 fn now() -> Result<(u64, u64)> {
     let path = "/proc/self/net/dev";
     let text = std::fs::read_to_string(path).with_context(|| format!("reading {path}"))?;
-    parse(&text).with_context(|| format!("{path} tells nothing of lo"))
+    parse(&text).with_context(|| format!("{path} has no entry for lo"))
 }
 
-/// The ninth and tenth column are those of sending.
+/// Parses the transmit counters, which are in columns 9 and 10.
 fn parse(text: &str) -> Option<(u64, u64)> {
     let mut words = text.lines().find_map(|l| l.trim_start().strip_prefix("lo:"))?.split_whitespace().skip(8);
     Some((words.next()?.parse().ok()?, words.next()?.parse().ok()?))
@@ -66,7 +66,7 @@ mod tests {
         let socket = std::net::UdpSocket::bind("127.0.0.1:0").expect("a port");
         let to = socket.local_addr().expect("its address");
         let sent = Loopback::during(|| drop(socket.send_to(&[0; 100], to))).expect("counters");
-        // other programs use this loopback as well, so this is a lower bound
+        // Other programs also use loopback, so check only a lower bound.
         assert!(sent.bytes >= 128 && sent.packets >= 1, "{sent:?}");
     }
 }

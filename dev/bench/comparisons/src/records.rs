@@ -1,4 +1,4 @@
-//! What peermon's nodes publish, for programs that publish keys and values: the same recorded machines, coded and thinned alike.
+//! peermon's workload as key-value updates, with the same traces, quantisation and deadbands.
 
 use anyhow::{Context, Result};
 use peermon_bench::fleet::trace;
@@ -8,13 +8,13 @@ use peermon_model::vitals::VITALS;
 use peermon_model::{Instant, Quantiser};
 use std::time::Duration;
 
-/// A change that is smaller than its dead-band is published after so many periods all the same, as peermon does.
+/// Periods after which a change within the deadband is published anyway, as in peermon.
 const STALE_AFTER: u32 = 16;
 
-/// The key of the time of sampling; the others are a slot's number.
+/// The key of the timestamp. The other keys are slot numbers.
 const STAMP: &str = "t";
 
-/// One node's vitals, second by second.
+/// Generates one node's updates, a second at a time.
 pub(crate) struct Records {
     replay: Replay,
     second: u64,
@@ -22,29 +22,31 @@ pub(crate) struct Records {
 }
 
 impl Records {
-    /// What peermon's daemon number `i` publishes.
+    /// Creates the workload of peermon daemon `i`.
     pub(crate) fn of(i: usize) -> Result<Records> {
         let wanted = trace(i);
-        let (name, from) = wanted.split_once('@').context("a trace and its beginning")?;
-        let from: u64 = from.trim_end_matches('s').parse().context("seconds into a trace")?;
-        let replay = Replay::builtin(name).with_context(|| format!("there is no trace {name}"))?;
+        let (name, from) = wanted.split_once('@').context("expected TRACE@OFFSET")?;
+        let from: u64 = from.trim_end_matches('s').parse().context("invalid trace offset")?;
+        let replay = Replay::builtin(name).with_context(|| format!("unknown trace {name}"))?;
         Ok(Records { replay: replay.starting_at(Duration::from_secs(from)), second: 0, told: vec![None; VITALS.len()] })
     }
 
-    /// What changed in the next second: key and value, a byte each as peermon has them, here as short texts. Last comes when that
-    /// was: peermon's rows say it, and whoever wants to know ages must.
+    /// Advances one second and returns the changed keys and values. The last pair is a timestamp,
+    /// because peermon's rows also carry one.
     pub(crate) fn changes(&mut self) -> Vec<(String, String)> {
         let samples = self.replay.round(Instant::from_millis(self.second * 1000));
         let facts = self.replay.facts();
         self.second += 1;
+
         let mut changes = Vec::new();
         for (v, told) in VITALS.iter().zip(&mut self.told) {
             let Some(value) = samples.value(&v.attribute.name) else { continue };
             let scale = match v.quantiser {
-                Quantiser::ShareOf(fact) => facts.number(fact),
+                Quantiser::FractionOf(fact) => facts.number(fact),
                 _ => None,
             };
             let code = v.quantiser.encode(value, scale);
+
             let moved =
                 told.is_none_or(|(before, age)| code != before && (code.abs_diff(before) >= v.dead_band || age >= STALE_AFTER));
             match told {
@@ -55,6 +57,7 @@ impl Records {
                 }
             }
         }
+
         changes.push((STAMP.into(), self.second.to_string()));
         changes
     }
@@ -77,6 +80,7 @@ mod tests {
                 changed += changes.len();
             }
         }
+
         let share = changed as f64 / (keys * seconds) as f64;
         assert!((0.15..0.45).contains(&share), "{share}");
         eprintln!("{share:.3} of the values change in a second");

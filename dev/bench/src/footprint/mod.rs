@@ -1,16 +1,17 @@
-//! What one daemon costs at 1 Hz with all collectors, beside other monitors in the same seconds: each on a host of its own where
-//! network namespaces can be made, so that what it sends and receives can be counted.
+//! Compares the resource use of a daemon at 1 Hz with other monitors running at the same time.
+//!
+//! If possible, each runs in its own network namespace so that its traffic can be counted.
 
-mod others;
-mod place;
+mod monitors;
+mod hosts;
 
 use crate::table;
 use anyhow::{Context, Result, bail};
-use others::Other;
+use monitors::Monitor;
 use peermon_api::{NodesQuery, Service};
-use peermon_bench::process::{Cost, Family, Memory, Used};
-use peermon_testbed::{Daemon, Directory, Spec, wait_for};
-use place::Places;
+use peermon_bench::process::{CpuRates, TreeMonitor, Memory, CpuSample};
+use peermon_testbed::{Daemon, TestDir, DaemonSpec, wait_for};
+use hosts::Hosts;
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -18,51 +19,53 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// The aim: share of one core, and resident bytes.
-const CPU_AIM: f64 = 0.005;
-const RESIDENT_AIM: f64 = 15e6;
-/// All programs have started and done their first rounds by then, and those who keep what nobody asks for have stopped to.
+/// The goals: CPU as a fraction of one core, and resident bytes.
+const CPU_GOAL: f64 = 0.005;
+const RESIDENT_GOAL: f64 = 15e6;
+/// Time for all monitors to start and for on-demand collectors to go idle.
 const WARM_UP: Duration = Duration::from_secs(30);
 const PERIOD: Duration = Duration::from_secs(1);
-const PATIENCE: Duration = Duration::from_secs(30);
-/// How often it is asked what collectors took, once a second.
-const COLLECTOR_LOOKS: usize = 15;
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// Number of collector timings taken, one per second.
+const COLLECTOR_SAMPLES: usize = 15;
 
-/// Where daemons are: a peer, beside whom everybody is read; one that nobody asks; one whose page is read.
-const WATCHER: usize = 0;
-const QUIET: usize = 1;
-const READ: usize = 2;
-const OWN: usize = 3;
-/// What a reader of an API on a network must show.
+/// Hosts of the three daemons: a peer whose host also runs the scrapers, an idle daemon and a
+/// scraped one.
+const SCRAPER_HOST: usize = 0;
+const IDLE_HOST: usize = 1;
+const SCRAPED_HOST: usize = 2;
+const DAEMONS: usize = 3;
+/// The API token, which is required on a non-loopback address.
 const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 
-/// One line of the table.
-struct Line {
+/// A program being measured.
+struct Subject {
     name: String,
-    place: usize,
-    family: Family,
-    start: Option<(Used, Option<[u64; 2]>)>,
-    end: Option<Measured>,
+    host: usize,
+    tree: TreeMonitor,
+    start: Option<(CpuSample, Option<[u64; 2]>)>,
+    end: Option<Measurement>,
 }
 
-/// What a program used, and what went over its wire, in bytes a second: sent and received.
-struct Measured {
-    cost: Cost,
+/// The results for one program. Traffic is [sent, received] in bytes per second.
+struct Measurement {
+    cost: CpuRates,
     memory: Memory,
     processes: usize,
-    wire: Option<[f64; 2]>,
+    traffic: Option<[f64; 2]>,
 }
 
-pub(crate) fn run(peermon: &Path, length: Duration) -> Result<()> {
-    let directory = Directory::new()?;
+pub(crate) fn run(peermon: &Path, duration: Duration) -> Result<()> {
+    let directory = TestDir::new()?;
     let token = directory.path().join("token");
     std::fs::write(&token, format!("{TOKEN}\n")).context("writing a token")?;
-    std::fs::set_permissions(&token, std::fs::Permissions::from_mode(0o600)).context("making it private")?;
-    let places = Places::make(OWN + others::ALL.len())?;
-    let daemon = |place: usize, join: Vec<SocketAddr>, http: Option<SocketAddr>| {
-        let listen = SocketAddr::new(places.address(place), free()?.port());
-        let spec = Spec {
-            name: format!("footprint-{place}"),
+    std::fs::set_permissions(&token, std::fs::Permissions::from_mode(0o600)).context("setting the token's permissions")?;
+
+    let hosts = Hosts::new(DAEMONS + monitors::ALL.len())?;
+    let daemon = |host: usize, join: Vec<SocketAddr>, http: Option<SocketAddr>| {
+        let listen = SocketAddr::new(hosts.address(host), free_address()?.port());
+        let spec = DaemonSpec {
+            name: format!("footprint-{host}"),
             listen,
             http,
             join,
@@ -70,81 +73,87 @@ pub(crate) fn run(peermon: &Path, length: Duration) -> Result<()> {
             config: format!("discovery.enabled = false\napi.token_file = \"{}\"\n", token.display()),
             flags: Vec::new(),
         };
-        Ok::<_, anyhow::Error>((Daemon::start(peermon, places.host(place), &directory, spec)?, listen))
+        Ok::<_, anyhow::Error>((Daemon::start(peermon, hosts.host(host), &directory, spec)?, listen))
     };
-    let http = SocketAddr::new(places.address(READ), free()?.port());
-    let (peer, seed) = daemon(WATCHER, Vec::new(), None)?;
-    let (quiet, _) = daemon(QUIET, vec![seed], None)?;
-    let (read, _) = daemon(READ, vec![seed], Some(http))?;
-    wait_for("the daemons to see each other", PATIENCE, || {
-        let nodes = quiet.ask().nodes(&NodesQuery::default()).map_err(|e| format!("{e}\n{}", quiet.log()))?;
-        let full = nodes.iter().filter(|n| n.vitals.len() > 3).count();
-        if full == OWN { Ok(()) } else { Err(format!("{full} of {OWN} have values")) }
+
+    let http = SocketAddr::new(hosts.address(SCRAPED_HOST), free_address()?.port());
+    let (peer, seed) = daemon(SCRAPER_HOST, Vec::new(), None)?;
+    let (idle, _) = daemon(IDLE_HOST, vec![seed], None)?;
+    let (scraped, _) = daemon(SCRAPED_HOST, vec![seed], Some(http))?;
+    wait_for("the cluster to converge", TIMEOUT, || {
+        let nodes = idle.client().nodes(&NodesQuery::default()).map_err(|e| format!("{e}\n{}", idle.log()))?;
+        let reporting = nodes.iter().filter(|n| n.vitals.len() > 3).count();
+        if reporting == DAEMONS { Ok(()) } else { Err(format!("{reporting} of {DAEMONS} have values")) }
     })?;
-    let mut running: Vec<(usize, Other)> = Vec::new();
-    for (i, start) in others::ALL.iter().enumerate() {
-        match start(&places, OWN + i, directory.path()) {
-            Ok(other) => running.push((OWN + i, other)),
-            Err(why) => println!("not compared: {why:#}"),
+
+    let mut running: Vec<(usize, Monitor)> = Vec::new();
+    for (i, start) in monitors::ALL.iter().enumerate() {
+        match start(&hosts, DAEMONS + i, directory.path()) {
+            Ok(monitor) => running.push((DAEMONS + i, monitor)),
+            Err(error) => println!("skipped: {error:#}"),
         }
     }
+
     println!(
-        "all at 1 Hz for {} s, in the same seconds, after {} s; three daemons see each other",
-        length.as_secs(),
+        "measuring all monitors together at 1 Hz for {} s after a {} s warm-up; the peermon cluster has three nodes",
+        duration.as_secs(),
         WARM_UP.as_secs()
     );
-    println!("{}", places.said());
+    println!("{}", hosts.describe());
 
-    let line =
-        |name: &str, place: usize, pid: u32| Line { name: name.into(), place, family: Family::new(pid), start: None, end: None };
-    let pid = |d: &Daemon| d.pid().context("a daemon has ended");
-    let mut lines = vec![line("peermon daemon", QUIET, pid(&quiet)?), line("peermon daemon, read at 1 Hz", READ, pid(&read)?)];
-    lines.extend(running.iter().map(|(place, other)| line(&other.name, *place, other.pid())));
-    let mut pages = vec![http];
-    pages.extend(running.iter().filter_map(|(_, other)| other.page));
-    measure(&places, &mut lines, pages, length)?;
-    report(&lines);
+    let subject =
+        |name: &str, host: usize, pid: u32| Subject { name: name.into(), host, tree: TreeMonitor::new(pid), start: None, end: None };
+    let pid = |d: &Daemon| d.pid().context("a daemon exited");
+    let mut subjects = vec![subject("peermon daemon", IDLE_HOST, pid(&idle)?), subject("peermon daemon, scraped at 1 Hz", SCRAPED_HOST, pid(&scraped)?)];
+    subjects.extend(running.iter().map(|(host, monitor)| subject(&monitor.name, *host, monitor.pid())));
+    let mut targets = vec![http];
+    targets.extend(running.iter().filter_map(|(_, monitor)| monitor.scrape_address));
+
+    measure(&hosts, &mut subjects, targets, duration)?;
+    report(&subjects);
     pid(&peer)?;
-    collectors(&read)
+    report_collectors(&scraped)
 }
 
-/// Watches programs while pages are read once a second, over the wire.
-fn measure(places: &Places, lines: &mut [Line], pages: Vec<SocketAddr>, length: Duration) -> Result<()> {
-    let readers = pages.into_iter().map(|page| places.reader(WATCHER, page)).collect::<Result<Vec<_>>>()?;
+/// Measures the subjects while scraping each target once per second.
+fn measure(hosts: &Hosts, subjects: &mut [Subject], targets: Vec<SocketAddr>, duration: Duration) -> Result<()> {
+    let scrapers = targets.into_iter().map(|target| hosts.start_scraper(SCRAPER_HOST, target)).collect::<Result<Vec<_>>>()?;
     std::thread::sleep(WARM_UP);
-    for l in lines.iter_mut() {
-        l.start = Some((l.family.look()?, places.wire(l.place)));
+    for subject in subjects.iter_mut() {
+        subject.start = Some((subject.tree.sample()?, hosts.traffic(subject.host)));
     }
+
     let start = Instant::now();
-    while start.elapsed() < length {
-        // Children may come and go.
-        lines.iter_mut().try_for_each(|l| l.family.look().map(drop))?;
+    while start.elapsed() < duration {
+        // Sample repeatedly to account for short-lived children.
+        subjects.iter_mut().try_for_each(|subject| subject.tree.sample().map(drop))?;
         std::thread::sleep(PERIOD);
     }
-    for l in lines.iter_mut() {
-        let Some((used, wire)) = l.start.take() else { continue };
-        let (end, wire_end) = (l.family.look()?, places.wire(l.place));
-        let seconds = used.seconds_until(&end);
+
+    for subject in subjects.iter_mut() {
+        let Some((before, traffic)) = subject.start.take() else { continue };
+        let (end, traffic_end) = (subject.tree.sample()?, hosts.traffic(subject.host));
+        let seconds = before.seconds_until(&end);
         let rate = |from: [u64; 2], to: [u64; 2]| [0, 1].map(|i| to[i].saturating_sub(from[i]) as f64 / seconds);
-        l.end = Some(Measured {
-            cost: used.until(&end),
-            memory: l.family.memory()?,
-            processes: l.family.count(),
-            wire: wire.zip(wire_end).map(|(from, to)| rate(from, to)),
+        subject.end = Some(Measurement {
+            cost: before.rates_until(&end),
+            memory: subject.tree.memory()?,
+            processes: subject.tree.count(),
+            traffic: traffic.zip(traffic_end).map(|(from, to)| rate(from, to)),
         });
     }
-    readers.into_iter().try_for_each(place::Reader::end)
+    scrapers.into_iter().try_for_each(hosts::Scraper::stop)
 }
 
-fn report(lines: &[Line]) {
-    let own = lines.first().and_then(|l| l.end.as_ref()).map(|m| (m.cost.cpu, m.memory.resident as f64));
+fn report(subjects: &[Subject]) {
+    let baseline = subjects.first().and_then(|subject| subject.end.as_ref()).map(|m| (m.cost.cpu, m.memory.resident as f64));
     let mut rows = Vec::new();
-    for l in lines {
-        let Some(m) = &l.end else { continue };
-        let ratio = |other: f64, mine: fn((f64, f64)) -> f64| own.map_or("-".into(), |o| format!("{:.1} x", other / mine(o)));
-        let wire = |i: usize| m.wire.map_or("-".into(), |w| format!("{:.0}", w[i]));
+    for subject in subjects {
+        let Some(m) = &subject.end else { continue };
+        let ratio = |value: f64, select: fn((f64, f64)) -> f64| baseline.map_or("-".into(), |o| format!("{:.1} x", value / select(o)));
+        let traffic = |i: usize| m.traffic.map_or("-".into(), |w| format!("{:.0}", w[i]));
         rows.push(vec![
-            l.name.clone(),
+            subject.name.clone(),
             m.processes.to_string(),
             format!("{:.3} %", m.cost.cpu * 100.0),
             ratio(m.cost.cpu, |o| o.0),
@@ -152,69 +161,71 @@ fn report(lines: &[Line]) {
             ratio(m.memory.resident as f64, |o| o.1),
             format!("{:.1} MB", m.memory.anonymous as f64 / 1e6),
             format!("{:.1}", m.cost.switches),
-            wire(0),
-            wire(1),
+            traffic(0),
+            traffic(1),
         ]);
     }
-    let aim = ["aim", "", &format!("{:.3} %", CPU_AIM * 100.0), "", &format!("{:.1} MB", RESIDENT_AIM / 1e6)];
-    rows.push(aim.map(String::from).to_vec());
+
+    let goal = ["goal", "", &format!("{:.3} %", CPU_GOAL * 100.0), "", &format!("{:.1} MB", RESIDENT_GOAL / 1e6)];
+    rows.push(goal.map(String::from).to_vec());
     println!();
-    let heads =
+    let headers =
         ["", "processes", "of one core", "", "resident", "", "heap, stacks", "switches/s", "sent, bytes/s", "received, bytes/s"];
-    table::print(&heads, &rows);
+    table::print(&headers, &rows);
 }
 
-/// What each collector costs: the median of what its last run took at several moments, spread over the time to the next. A single run may
-/// have waited for a processor.
-fn collectors(daemon: &Daemon) -> Result<()> {
+/// Prints the cost of each collector, using the median run time to exclude scheduling delays.
+fn report_collectors(daemon: &Daemon) -> Result<()> {
     let mut runs: BTreeMap<String, Vec<f64>> = BTreeMap::new();
-    let mut status = daemon.ask().status()?;
-    for _ in 0..COLLECTOR_LOOKS {
+    let mut status = daemon.client().status()?;
+    for _ in 0..COLLECTOR_SAMPLES {
         for c in &status.collectors {
             runs.entry(c.name.clone()).or_default().push(c.seconds);
         }
         std::thread::sleep(PERIOD);
-        status = daemon.ask().status()?;
+        status = daemon.client().status()?;
     }
+
     for c in &mut status.collectors {
         if let Some(seconds) = runs.get_mut(&c.name) {
             seconds.sort_by(f64::total_cmp);
             c.seconds = seconds[seconds.len() / 2];
         }
     }
-    let share = |c: &peermon_api::CollectorView| c.seconds / c.every_seconds.max(status.period_seconds);
+
+    let cost_per_second = |c: &peermon_api::CollectorView| c.seconds / c.interval_seconds.max(status.period_seconds);
     let mut list: Vec<_> = status.collectors.iter().collect();
-    list.sort_by(|a, b| share(b).total_cmp(&share(a)));
+    list.sort_by(|a, b| cost_per_second(b).total_cmp(&cost_per_second(a)));
     let micros = |seconds: f64| format!("{:.0} us", seconds * 1e6);
     let mut rows: Vec<_> = list
         .iter()
         .map(|c| {
             let failure = c.failure.clone().unwrap_or_default();
-            vec![c.name.clone(), micros(c.seconds), format!("{:.0} s", c.every_seconds), micros(share(c)), failure]
+            vec![c.name.clone(), micros(c.seconds), format!("{:.0} s", c.interval_seconds), micros(cost_per_second(c)), failure]
         })
         .collect();
-    rows.push(vec!["all".into(), String::new(), String::new(), micros(list.iter().map(|c| share(c)).sum())]);
-    println!("\nwhile /metrics is read:");
-    table::print(&["collector", "a run", "every", "a second", "failure"], &rows);
+    rows.push(vec!["total".into(), String::new(), String::new(), micros(list.iter().map(|c| cost_per_second(c)).sum())]);
+    println!("\ncollectors while /metrics is scraped:");
+    table::print(&["collector", "per run", "interval", "per second", "failure"], &rows);
     Ok(())
 }
 
-/// A free port of loopback.
-pub(crate) fn free() -> Result<SocketAddr> {
+/// Returns a loopback address with an unused port.
+pub(crate) fn free_address() -> Result<SocketAddr> {
     let socket = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("looking for a free port")?;
-    socket.local_addr().context("its number")
+    socket.local_addr().context("reading the bound address")
 }
 
-/// Reads `/metrics` and returns its length.
-pub(crate) fn fetch(from: SocketAddr) -> Result<usize> {
-    let mut answer = Vec::new();
-    let mut stream = TcpStream::connect(from).with_context(|| format!("asking {from}"))?;
-    stream.set_read_timeout(Some(PATIENCE)).context("setting a time limit")?;
-    write!(stream, "GET /metrics HTTP/1.0\r\nHost: {from}\r\nAuthorization: Bearer {TOKEN}\r\n\r\n")
-        .with_context(|| format!("asking {from}"))?;
-    stream.read_to_end(&mut answer).with_context(|| format!("reading from {from}"))?;
-    if !answer.starts_with(b"HTTP/1.0 200") && !answer.starts_with(b"HTTP/1.1 200") {
-        bail!("{from} answers {}", String::from_utf8_lossy(&answer[..answer.len().min(80)]));
+/// Fetches `/metrics` and returns the size of the response.
+pub(crate) fn scrape(address: SocketAddr) -> Result<usize> {
+    let mut response = Vec::new();
+    let mut stream = TcpStream::connect(address).with_context(|| format!("connecting to {address}"))?;
+    stream.set_read_timeout(Some(TIMEOUT)).context("setting the read timeout")?;
+    write!(stream, "GET /metrics HTTP/1.0\r\nHost: {address}\r\nAuthorization: Bearer {TOKEN}\r\n\r\n")
+        .with_context(|| format!("sending a request to {address}"))?;
+    stream.read_to_end(&mut response).with_context(|| format!("reading from {address}"))?;
+    if !response.starts_with(b"HTTP/1.0 200") && !response.starts_with(b"HTTP/1.1 200") {
+        bail!("unexpected response from {address}: {}", String::from_utf8_lossy(&response[..response.len().min(80)]));
     }
-    Ok(answer.len())
+    Ok(response.len())
 }

@@ -1,19 +1,19 @@
-//! What the stories need of a simulated cluster, whatever it speaks; and this project's own nodes as such.
+//! The interface between scenarios and simulated clusters, and its implementation for wave.
 
 use peermon_model::{Instant, MemberState};
 use peermon_sim::{Network, World};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// How a node sees another.
+/// A node's opinion of a peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum View {
+pub(crate) enum PeerState {
     Up,
     Suspect,
     Down,
 }
 
-/// What one machine sent and received since its start, with IP and UDP headers, and the rows in it.
+/// The cumulative traffic of one host. Byte counts include IP and UDP headers.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Traffic {
     pub(crate) tx_bytes: u64,
@@ -27,53 +27,55 @@ pub(crate) struct Traffic {
 
 /// A simulated cluster.
 pub(crate) trait Cluster {
-    /// Whether its nodes know a state between up and down.
-    const SUSPECTS: bool;
+    /// Whether the protocol has a suspect state.
+    const HAS_SUSPICION: bool;
 
     fn start_cluster(&mut self, n: usize);
     fn now(&self) -> Instant;
-    fn run_for(&mut self, d: Duration);
-    /// How far the nodes are in their period, if all have the same; else any moment is as good as another.
+    fn run_for(&mut self, duration: Duration);
+    /// Returns the offset into the current period. It is arbitrary for unsynchronised protocols.
     fn phase(&self, period: Duration) -> Duration {
         Duration::from_nanos(self.now().as_nanos() % period.as_nanos() as u64)
     }
     fn network(&mut self) -> &mut Network;
-    /// Machines whose node runs, in order.
+    /// Returns the indices of the running nodes in ascending order.
     fn running(&self) -> Vec<usize>;
     fn crash(&mut self, i: usize);
-    /// Starts a machine's node again.
+    /// Restarts a crashed node.
     fn restart(&mut self, i: usize);
-    /// Starts a node on a new machine.
+    /// Starts a node on a new host and returns its index.
     fn join(&mut self) -> usize;
-    /// Stops a process for a while; false if this cluster cannot.
-    fn stall(&mut self, i: usize, d: Duration) -> bool;
-    /// Bytes and datagrams of all lives of a machine; rows of its present one at least.
+    /// Pauses a node. Returns `false` if this is not supported.
+    fn stall(&mut self, i: usize, duration: Duration) -> bool;
+    /// Returns a host's traffic. Row counts may reset when its node restarts.
     fn traffic(&self, i: usize) -> Traffic;
-    /// What a machine told of others since then.
-    fn told(&self, i: usize, since: Instant) -> Vec<(Instant, usize, View)>;
-    /// Nobody will ask for what was told before now.
-    fn forget_told(&mut self);
-    /// Ages of the rows that this many running nodes, drawn at random, hold of running ones; none for each row not held.
+    /// Returns the peer state changes that node `i` has reported since `since`.
+    fn transitions(&self, i: usize, since: Instant) -> Vec<(Instant, usize, PeerState)>;
+    /// Discards state changes before the current time.
+    fn clear_transitions(&mut self);
+    /// Returns the ages of the rows of running peers at `observers` random nodes. Missing rows are
+    /// `None`.
     fn ages(&mut self, observers: usize) -> Vec<Option<Duration>>;
-    /// Whether every running node has a row of every running node and counts it as up.
-    fn all_know_all(&self) -> bool;
-    /// Whether every running node has a row of every running node that is no older than this.
+    /// Returns `true` if all running nodes have each other's rows and consider each other up.
+    fn is_converged(&self) -> bool;
+    /// Returns `true` if all running nodes have each other's rows, none older than `limit`.
     fn all_fresh(&self, limit: Duration) -> bool;
 }
 
-/// Nodes already running that a new one is told of.
+/// Number of seeds given to a starting node.
 const SEEDS: usize = 3;
-/// That more nodes join on one seed takes more memory than all that is measured then.
+/// Larger clusters start already converged, because joining through one seed would dominate memory
+/// use.
 pub(crate) const JOINING_MAX: usize = 5_000;
-/// The world counts a row that is not held as this old.
-const NOT_HELD: Duration = Duration::from_secs(3600);
+/// The age that the simulator reports for a missing row.
+const MISSING_ROW_AGE: Duration = Duration::from_secs(3600);
 
 impl Cluster for World {
-    const SUSPECTS: bool = true;
+    const HAS_SUSPICION: bool = true;
 
     fn start_cluster(&mut self, n: usize) {
         if n > JOINING_MAX {
-            self.start_acquainted(n);
+            self.start_prejoined(n);
         } else {
             World::start_cluster(self, n);
         }
@@ -83,13 +85,13 @@ impl Cluster for World {
         self.now
     }
 
-    fn run_for(&mut self, d: Duration) {
-        World::run_for(self, d);
+    fn run_for(&mut self, duration: Duration) {
+        World::run_for(self, duration);
     }
 
     fn phase(&self, period: Duration) -> Duration {
-        let i = World::running(self).next().expect("somebody runs");
-        let clock = self.hosts[i].node.as_ref().expect("it runs").engine().cluster_time(self.local(i));
+        let i = World::running(self).next().expect("at least one node should be running");
+        let clock = self.hosts[i].node.as_ref().expect("node should be running").engine().cluster_time(self.local_time(i));
         Duration::from_micros(clock.0 % period.as_micros() as u64)
     }
 
@@ -106,17 +108,17 @@ impl Cluster for World {
     }
 
     fn restart(&mut self, i: usize) {
-        let seeds = some_addresses(self);
+        let seeds = random_seeds(self);
         self.start(i, seeds);
     }
 
     fn join(&mut self) -> usize {
-        let seeds = some_addresses(self);
+        let seeds = random_seeds(self);
         self.add_host(seeds)
     }
 
-    fn stall(&mut self, i: usize, d: Duration) -> bool {
-        self.stop_for(i, d);
+    fn stall(&mut self, i: usize, duration: Duration) -> bool {
+        self.pause_for(i, duration);
         true
     }
 
@@ -135,44 +137,44 @@ impl Cluster for World {
         }
     }
 
-    fn told(&self, i: usize, since: Instant) -> Vec<(Instant, usize, View)> {
-        let view = |state| match state {
-            MemberState::Alive | MemberState::Stale => View::Up,
-            MemberState::Suspect => View::Suspect,
-            MemberState::Down | MemberState::Left => View::Down,
+    fn transitions(&self, i: usize, since: Instant) -> Vec<(Instant, usize, PeerState)> {
+        let peer_state = |state| match state {
+            MemberState::Alive | MemberState::Stale => PeerState::Up,
+            MemberState::Suspect => PeerState::Suspect,
+            MemberState::Down | MemberState::Left => PeerState::Down,
         };
-        self.hosts[i].told().filter(|t| t.0 >= since).map(|(at, who, state)| (at, who, view(state))).collect()
+        self.hosts[i].transitions().filter(|t| t.0 >= since).map(|(at, peer, state)| (at, peer, peer_state(state))).collect()
     }
 
-    fn forget_told(&mut self) {
-        self.hosts.iter_mut().for_each(|host| host.forget_told(self.now));
+    fn clear_transitions(&mut self) {
+        self.hosts.iter_mut().for_each(|host| host.discard_transitions(self.now));
     }
 
     fn ages(&mut self, observers: usize) -> Vec<Option<Duration>> {
         let running = World::running(self).count();
         let ages = World::ages(self, observers);
-        let mut all: Vec<_> = ages.into_iter().map(|a| (a < NOT_HELD).then_some(a)).collect();
-        // members not even known are not in the table
+        let mut all: Vec<_> = ages.into_iter().map(|a| (a < MISSING_ROW_AGE).then_some(a)).collect();
+        // Members that an observer has never heard of also count as missing.
         all.resize((observers.min(running) * running.saturating_sub(1)).max(all.len()), None);
         all
     }
 
-    fn all_know_all(&self) -> bool {
-        World::all_know_all(self)
+    fn is_converged(&self) -> bool {
+        World::is_converged(self)
     }
 
     fn all_fresh(&self, limit: Duration) -> bool {
         let running = World::running(self).count();
         World::running(self).all(|i| {
-            let engine = self.hosts[i].node.as_ref().expect("it runs").engine();
-            let clock = engine.cluster_time(self.local(i));
-            // no row at all is as old as the cluster
-            engine.states().filter(|held| held.version.age(clock) <= limit).count() >= running
+            let engine = self.hosts[i].node.as_ref().expect("node should be running").engine();
+            let clock = engine.cluster_time(self.local_time(i));
+            // A missing row appears as old as the cluster.
+            engine.states().filter(|row| row.version.age(clock) <= limit).count() >= running
         })
     }
 }
 
-fn some_addresses(world: &mut World) -> Vec<SocketAddr> {
+fn random_seeds(world: &mut World) -> Vec<SocketAddr> {
     let running: Vec<usize> = World::running(world).collect();
     (0..SEEDS.min(running.len())).map(|_| world.hosts[running[world.rng.below(running.len())]].address).collect()
 }

@@ -1,32 +1,34 @@
-//! Two small plots as SVG, element by element: a plotting library would be a dozen crates for some lines and dots.
+//! SVG plots of the results. They are simple enough not to need a plotting library.
 
-use super::cells::{LOSSES, PROTOCOLS, Protocol};
+use super::cases::{LOSSES, PROTOCOLS, Protocol};
 use super::figures::Figures;
-use super::page::thousands;
+use super::report::thousands;
 use std::fmt::Write;
 
-/// The picture, and within it the field of the plot: left, top, right, bottom.
+/// Image width and height.
 const SIZE: (f64, f64) = (760.0, 440.0);
-const FIELD: (f64, f64, f64, f64) = (70.0, 40.0, 570.0, 380.0);
-/// Colours that stay apart for most eyes, in the order of [`PROTOCOLS`].
+/// Left, top, right and bottom edges.
+const PLOT_AREA: (f64, f64, f64, f64) = (70.0, 40.0, 570.0, 380.0);
+/// Colour-blind-safe colours, in the order of [`PROTOCOLS`].
 const COLOURS: [&str; 4] = ["#0072b2", "#d55e00", "#e69f00", "#009e73"];
 
-/// All plots: file name and content.
+/// Returns the file name and content of each plot.
 pub(crate) fn all(figures: &Figures) -> [(&'static str, String); 2] {
     [("gossip-age-bytes.svg", age_bytes(figures)), ("gossip-age-loss.svg", age_loss(figures))]
 }
 
-/// Mean age, with the 99th percentile above it, against bytes sent: a line a protocol, a dot a size.
+/// Plots mean and p99 age against traffic, with one line per protocol and one point per size.
 fn age_bytes(figures: &Figures) -> String {
     let lines = PROTOCOLS.iter().zip(COLOURS).map(|(p, colour)| {
         let dots = figures.sizes().into_iter().filter_map(|n| {
-            let at = |quantity| figures.at(n, p.key, "loss-0", quantity);
-            Some(Dot { x: at("sent")? / 1e3, y: at("age_mean")?, above: at("age_p99")?, text: thousands(n) })
+            let get = |quantity| figures.get(n, p.key, "loss-0", quantity);
+            Some(Dot { x: get("sent")? / 1e3, y: get("age_mean")?, bar_top: get("age_p99")?, text: thousands(n) })
         });
         Line { name: p.name.into(), colour, dots: dots.collect() }
     });
+
     let plot = Plot {
-        title: "Age of what a node knows against what it sends, no loss, by number of nodes",
+        title: "Data age against traffic without loss, by cluster size",
         x: Axis { name: "sent per node, kB/s", log: true },
         y: Axis { name: "age, s: mean (dot) to p99 (bar)", log: true },
         lines: lines.collect(),
@@ -34,19 +36,20 @@ fn age_bytes(figures: &Figures) -> String {
     plot.svg()
 }
 
-/// The 99th percentile of ages against loss, at the largest size that has all protocols.
+/// Plots p99 age against loss for the largest size that has results for all protocols.
 fn age_loss(figures: &Figures) -> String {
-    let has = |n: usize, p: &Protocol| figures.at(n, p.key, "loss-20", "age_p99").is_some();
-    let size = figures.sizes().into_iter().rfind(|n| PROTOCOLS.iter().all(|p| has(*n, p)));
+    let has_results = |n: usize, p: &Protocol| figures.get(n, p.key, "loss-20", "age_p99").is_some();
+    let size = figures.sizes().into_iter().rfind(|n| PROTOCOLS.iter().all(|p| has_results(*n, p)));
     let size = size.or_else(|| figures.sizes().last().copied()).unwrap_or(0);
     let lines = PROTOCOLS.iter().zip(COLOURS).map(|(p, colour)| {
         let dots = LOSSES.iter().filter_map(|(condition, loss)| {
-            let age = figures.at(size, p.key, condition, "age_p99")?;
-            Some(Dot { x: 100.0 * loss, y: age, above: age, text: String::new() })
+            let age = figures.get(size, p.key, condition, "age_p99")?;
+            Some(Dot { x: 100.0 * loss, y: age, bar_top: age, text: String::new() })
         });
         Line { name: p.name.into(), colour, dots: dots.collect() }
     });
-    let title = format!("99th percentile of ages against loss, {} nodes", thousands(size));
+
+    let title = format!("99th percentile age against packet loss, {} nodes", thousands(size));
     let plot = Plot {
         title: &title,
         x: Axis { name: "datagrams lost, %", log: false },
@@ -59,8 +62,8 @@ fn age_loss(figures: &Figures) -> String {
 struct Dot {
     x: f64,
     y: f64,
-    /// A bar goes up to here.
-    above: f64,
+    /// The upper end of the error bar.
+    bar_top: f64,
     text: String,
 }
 
@@ -77,26 +80,27 @@ struct Axis<'a> {
 }
 
 impl Axis<'_> {
-    /// The ends of the axis for these values, and its marks.
+    /// Returns the minimum, maximum and ticks of an axis that covers `values`.
     fn scale(self, values: &[f64]) -> (f64, f64, Vec<f64>) {
         let finite = || values.iter().copied().filter(|v| v.is_finite());
-        let most = finite().fold(f64::MIN_POSITIVE, f64::max);
+        let max = finite().fold(f64::MIN_POSITIVE, f64::max);
         if !self.log {
-            let step = (most / 4.0).max(1.0);
-            return (0.0, most.max(1.0), (0..=4).map(|i| f64::from(i) * step).collect());
+            let step = (max / 4.0).max(1.0);
+            return (0.0, max.max(1.0), (0..=4).map(|i| f64::from(i) * step).collect());
         }
-        let least = finite().filter(|v| *v > 0.0).fold(most, f64::min);
-        let marks = (-6..=9).flat_map(|power| [1.0, 2.0, 5.0].map(|digit| digit * 10f64.powi(power)));
-        let marks: Vec<f64> = marks.collect();
-        let low = marks.iter().copied().rfind(|m| *m <= least).unwrap_or(least);
-        let high = marks.iter().copied().find(|m| *m >= most && *m > low).unwrap_or(most);
-        (low, high, marks.into_iter().filter(|m| *m >= low && *m <= high).collect())
+
+        let min = finite().filter(|v| *v > 0.0).fold(max, f64::min);
+        let ticks = (-6..=9).flat_map(|power| [1.0, 2.0, 5.0].map(|digit| digit * 10f64.powi(power)));
+        let ticks: Vec<f64> = ticks.collect();
+        let low = ticks.iter().copied().rfind(|m| *m <= min).unwrap_or(min);
+        let high = ticks.iter().copied().find(|m| *m >= max && *m > low).unwrap_or(max);
+        (low, high, ticks.into_iter().filter(|m| *m >= low && *m <= high).collect())
     }
 
-    /// Where a value lies between the ends, from 0 to 1.
-    fn place(self, v: f64, low: f64, high: f64) -> f64 {
-        let place = if self.log { (v / low).ln() / (high / low).ln() } else { (v - low) / (high - low) };
-        place.clamp(0.0, 1.0)
+    /// Returns the position of `v` along the axis, from 0 to 1.
+    fn position(self, v: f64, low: f64, high: f64) -> f64 {
+        let position = if self.log { (v / low).ln() / (high / low).ln() } else { (v - low) / (high - low) };
+        position.clamp(0.0, 1.0)
     }
 }
 
@@ -111,30 +115,32 @@ impl Plot<'_> {
     fn svg(&self) -> String {
         let dots = || self.lines.iter().flat_map(|l| &l.dots);
         let xs: Vec<f64> = dots().map(|d| d.x).collect();
-        let ys: Vec<f64> = dots().flat_map(|d| [d.y, d.above]).collect();
-        let (x_low, x_high, x_marks) = self.x.scale(&xs);
-        let (y_low, y_high, y_marks) = self.y.scale(&ys);
-        let (left, top, right, bottom) = FIELD;
-        let x = |v| left + (right - left) * self.x.place(v, x_low, x_high);
-        let y = |v| bottom - (bottom - top) * self.y.place(v, y_low, y_high);
+        let ys: Vec<f64> = dots().flat_map(|d| [d.y, d.bar_top]).collect();
+        let (x_low, x_high, x_ticks) = self.x.scale(&xs);
+        let (y_low, y_high, y_ticks) = self.y.scale(&ys);
+        let (left, top, right, bottom) = PLOT_AREA;
+        let x = |v| left + (right - left) * self.x.position(v, x_low, x_high);
+        let y = |v| bottom - (bottom - top) * self.y.position(v, y_low, y_high);
+
         let mut out = Svg::new(self.title);
-        for mark in x_marks {
-            out.line((x(mark), top), (x(mark), bottom), "#ddd");
-            out.text((x(mark), bottom + 18.0), "middle", &mark_text(mark));
+        for tick in x_ticks {
+            out.line((x(tick), top), (x(tick), bottom), "#ddd");
+            out.text((x(tick), bottom + 18.0), "middle", &tick_label(tick));
         }
-        for mark in y_marks {
-            out.line((left, y(mark)), (right, y(mark)), "#ddd");
-            out.text((left - 8.0, y(mark) + 4.0), "end", &mark_text(mark));
+        for tick in y_ticks {
+            out.line((left, y(tick)), (right, y(tick)), "#ddd");
+            out.text((left - 8.0, y(tick) + 4.0), "end", &tick_label(tick));
         }
         out.text(((left + right) / 2.0, bottom + 42.0), "middle", self.x.name);
         out.text((left, top - 8.0), "start", self.y.name);
+
         for (i, line) in self.lines.iter().enumerate().filter(|(_, l)| !l.dots.is_empty()) {
             let points: Vec<(f64, f64)> = line.dots.iter().map(|d| (x(d.x), y(d.y))).collect();
             out.path(&points, line.colour);
-            for (dot, at) in line.dots.iter().zip(points) {
-                out.line(at, (at.0, y(dot.above)), line.colour);
-                out.dot(at, line.colour);
-                out.text((at.0 + 7.0, at.1 + 4.0), "start", &dot.text);
+            for (dot, point) in line.dots.iter().zip(points) {
+                out.line(point, (point.0, y(dot.bar_top)), line.colour);
+                out.dot(point, line.colour);
+                out.text((point.0 + 7.0, point.1 + 4.0), "start", &dot.text);
             }
             let legend = top + 14.0 + 22.0 * i as f64;
             out.dot((right + 20.0, legend - 4.0), line.colour);
@@ -144,11 +150,11 @@ impl Plot<'_> {
     }
 }
 
-fn mark_text(v: f64) -> String {
+fn tick_label(v: f64) -> String {
     format!("{}", (v * 1e6).round() / 1e6)
 }
 
-/// An SVG under way. Its texts are this program's own and need no escapes.
+/// An SVG builder. Text is not escaped, so it must be trusted.
 struct Svg(String);
 
 impl Svg {
@@ -158,12 +164,12 @@ impl Svg {
             "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height}\" font-family=\"sans-serif\" \
              font-size=\"13\">\n<title>{title}</title>\n<rect width=\"{width}\" height=\"{height}\" fill=\"white\"/>\n"
         ));
-        svg.text((FIELD.0, 18.0), "start", title);
+        svg.text((PLOT_AREA.0, 18.0), "start", title);
         svg
     }
 
     fn put(&mut self, element: std::fmt::Arguments<'_>) {
-        self.0.write_fmt(element).expect("a string takes all");
+        self.0.write_fmt(element).expect("writing to a String cannot fail");
         self.0.push('\n');
     }
 
@@ -198,13 +204,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn axes_end_at_round_numbers_around_the_values() {
+    fn axis_bounds_are_round_numbers() {
         let log = Axis { name: "", log: true };
         assert_eq!(log.scale(&[0.6, 30.0]), (0.5, 50.0, vec![0.5, 1.0, 2.0, 5.0, 10.0, 20.0, 50.0]));
-        assert!((log.place(5.0, 0.5, 50.0) - 0.5).abs() < 1e-9);
+        assert!((log.position(5.0, 0.5, 50.0) - 0.5).abs() < 1e-9);
         let linear = Axis { name: "", log: false };
         assert_eq!(linear.scale(&[0.0, 20.0]), (0.0, 20.0, vec![0.0, 5.0, 10.0, 15.0, 20.0]));
-        // nothing measured, or never reached
+
+        // Missing or timed-out results must still give a valid axis.
         for values in [&[][..], &[f64::INFINITY], &[0.0]] {
             let (low, high, _) = log.scale(values);
             assert!(low < high && low > 0.0, "{values:?}: {low} {high}");
@@ -212,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_plot_is_a_plot() {
+    fn empty_results_give_valid_svg() {
         for (name, plot) in all(&Figures::default()) {
             assert!(plot.starts_with("<svg") && !plot.contains("NaN") && !plot.contains("inf"), "{name}: {plot}");
         }

@@ -1,118 +1,109 @@
-//! What choosing machines is worth, from the simulator: slow-downs of jobs by who places them, beside random choice and an oracle.
+//! Simulates job placement and compares each policy's slowdown with random choice and an oracle.
 
-mod page;
+mod report;
 mod plot;
 
 use anyhow::{Context, Result, bail, ensure};
-use peermon_placement::By;
-use peermon_sim::jobs::{Chooser, Decay, Kind, Outcome, Scenario};
+use peermon_placement::RankBy;
+use peermon_sim::jobs::{Policy, Decay, Kind, Outcome, Scenario};
 use std::path::PathBuf;
 use std::sync::Mutex;
 
-pub(crate) const USAGE: &str = "\
-usage: peermon-bench placement [--nodes LIST] [--seeds N] [--jobs N] [--out DIRECTORY]
+pub(crate) const USAGE: &str = "usage: peermon-bench placement [OPTIONS]\n\nSimulates jobs on shared machines under each placement policy. Prints the results and writes\nplacement-figures.md and its plot.\n\n  --nodes LIST     Cluster sizes, 50 to 2000 [default: 50,500]\n  --seeds N        Repetitions at 50 nodes; larger sizes use proportionally fewer [default: 10]\n  --jobs N         Parallel runs [default: 2]\n  --out DIRECTORY  Output directory [default: docs/internals]";
 
-  Simulates jobs on machines that others use too, placed by each way of choosing. Prints tables; writes placement-figures.md and its
-  plot.
-
-  --nodes LIST      cluster sizes, 50 to 2000 (default 50,500)
-  --seeds N         clusters of 50 nodes; larger ones take as much fewer as they have more nodes, but one at least (default 10)
-  --jobs N          runs at once (default 2)
-  --out DIRECTORY   where the page is (default docs/internals)";
-
-/// Fewer have no room for 50 people in a burst; more take hours.
+/// A burst needs at least 50 nodes. Larger clusters take hours.
 const NODES: std::ops::RangeInclusive<usize> = 50..=2_000;
-/// More runs at once than any machine here has processors.
+/// A sanity limit on parallelism.
 const JOBS_MAX: usize = 64;
-/// More clusters than anybody waits for.
+/// A sanity limit on run time.
 const SEEDS_MAX: u64 = 1_000;
-/// People in a burst.
-const MANY: usize = 50;
-/// Seconds of bursts: twelve of them, four of each kind.
+/// Users who submit a job in each burst.
+const BURST_USERS: usize = 50;
+/// Time for twelve bursts, four of each job kind.
 const BURSTS_SECONDS: f64 = 7_200.0;
 
-/// A way of choosing, by its name in tables.
-type Way = (&'static str, Chooser);
+/// A placement policy and its name in tables.
+type NamedPolicy = (&'static str, Policy);
 
-const fn ranked(by: By, claims: Option<Decay>, needs: bool) -> Chooser {
-    Chooser::Ranked { by, claims, needs, bids: false }
+const fn ranked(by: RankBy, claims: Option<Decay>, needs: bool) -> Policy {
+    Policy::Ranked { by, claims, declares_needs: needs, bids: false }
 }
 
-/// Claims as the daemon makes them.
-const fn claiming(needs: bool, bids: bool) -> Chooser {
-    Chooser::Ranked { by: By::Both, claims: Some(Decay::Daemon), needs, bids }
+/// Returns a policy that uses claims as the daemon does.
+const fn claiming(needs: bool, bids: bool) -> Policy {
+    Policy::Ranked { by: RankBy::Both, claims: Some(Decay::Daemon), declares_needs: needs, bids }
 }
 
-const WAYS: &[Way] = &[
-    ("random", Chooser::Random),
-    ("by CPU", Chooser::by(By::Cpu)),
-    ("by memory", Chooser::by(By::Mem)),
-    ("by both", Chooser::by(By::Both)),
+const POLICIES: &[NamedPolicy] = &[
+    ("random", Policy::Random),
+    ("by CPU", Policy::by(RankBy::Cpu)),
+    ("by memory", Policy::by(RankBy::Mem)),
+    ("by both", Policy::by(RankBy::Both)),
     ("both, claims", claiming(false, true)),
     ("both, claims without bids", claiming(false, false)),
-    ("both, needs told", ranked(By::Both, None, true)),
-    ("both, claims, needs told", claiming(true, true)),
-    ("oracle", Chooser::Oracle),
+    ("both, requests", ranked(RankBy::Both, None, true)),
+    ("both, claims, requests", claiming(true, true)),
+    ("oracle", Policy::Oracle),
 ];
 
-const DECAYS: &[Way] = &[
-    ("no claims", ranked(By::Both, None, false)),
-    ("whole for 60 s", ranked(By::Both, Some(Decay::Step), false)),
-    ("linear over 60 s", ranked(By::Both, Some(Decay::Linear), false)),
-    ("as the daemon does", ranked(By::Both, Some(Decay::Daemon), false)),
-    ("exp(-t / 60 s), 60 s", ranked(By::Both, Some(Decay::Exponential(60.0)), false)),
-    ("exp(-t / 20 s), 60 s", ranked(By::Both, Some(Decay::Exponential(20.0)), false)),
-    ("whole until the row is 5 s younger", ranked(By::Both, Some(Decay::Shown(5.0)), false)),
-    ("fades while the row gets 10 s younger", ranked(By::Both, Some(Decay::Fading(10.0)), false)),
-    ("fades while the row gets 30 s younger", ranked(By::Both, Some(Decay::Fading(30.0)), false)),
+const DECAYS: &[NamedPolicy] = &[
+    ("no claims", ranked(RankBy::Both, None, false)),
+    ("constant for 60 s", ranked(RankBy::Both, Some(Decay::Step), false)),
+    ("linear over 60 s", ranked(RankBy::Both, Some(Decay::Linear), false)),
+    ("daemon's rule", ranked(RankBy::Both, Some(Decay::Daemon), false)),
+    ("exp(-t / 60 s), 60 s", ranked(RankBy::Both, Some(Decay::Exponential(60.0)), false)),
+    ("exp(-t / 20 s), 60 s", ranked(RankBy::Both, Some(Decay::Exponential(20.0)), false)),
+    ("constant until the row is 5 s newer", ranked(RankBy::Both, Some(Decay::UntilReported(5.0)), false)),
+    ("fading until the row is 10 s newer", ranked(RankBy::Both, Some(Decay::Fading(10.0)), false)),
+    ("fading until the row is 30 s newer", ranked(RankBy::Both, Some(Decay::Fading(30.0)), false)),
 ];
 
-/// A table's worth of runs.
+/// A workload that produces one result table.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Part {
-    /// Jobs one by one, that would keep this share of all cores busy.
+enum Experiment {
+    /// A stream of jobs that demands this fraction of all cores.
     Stream(f64),
-    /// Bursts within so many seconds.
+    /// Bursts of jobs submitted within this many seconds.
     Bursts(f64),
-    /// How claims decay, at that share.
+    /// A comparison of claim decay rules under a stream with this load.
     Decays(f64),
 }
 
-/// In the order of the page. The first is the one that the aims are held against.
-const PARTS: &[Part] = &[
-    Part::Stream(0.2),
-    Part::Stream(0.1),
-    Part::Stream(0.3),
-    Part::Bursts(0.0),
-    Part::Bursts(0.1),
-    Part::Bursts(2.0),
-    Part::Decays(0.3),
+/// All experiments, in report order. The first is also plotted.
+const EXPERIMENTS: &[Experiment] = &[
+    Experiment::Stream(0.2),
+    Experiment::Stream(0.1),
+    Experiment::Stream(0.3),
+    Experiment::Bursts(0.0),
+    Experiment::Bursts(0.1),
+    Experiment::Bursts(2.0),
+    Experiment::Decays(0.3),
 ];
 
-impl Part {
-    fn ways(self) -> &'static [Way] {
-        if matches!(self, Part::Decays(_)) { DECAYS } else { WAYS }
+impl Experiment {
+    fn policies(self) -> &'static [NamedPolicy] {
+        if matches!(self, Experiment::Decays(_)) { DECAYS } else { POLICIES }
     }
 
     fn scenario(self, nodes: usize, seed: u64) -> Scenario {
         match self {
-            Part::Stream(offered) | Part::Decays(offered) => Scenario { offered, ..Scenario::stream(nodes, seed) },
-            Part::Bursts(window) => Scenario { seconds: BURSTS_SECONDS, ..Scenario::bursts(nodes, MANY, window, seed) },
+            Experiment::Stream(offered) | Experiment::Decays(offered) => Scenario { offered_load: offered, ..Scenario::stream(nodes, seed) },
+            Experiment::Bursts(window) => Scenario { seconds: BURSTS_SECONDS, ..Scenario::bursts(nodes, BURST_USERS, window, seed) },
         }
     }
 }
 
-/// What came of a part at a size, by way.
+/// The outcome of each policy for one experiment and cluster size.
 #[derive(Clone, Debug)]
-struct Found {
+struct Results {
     nodes: usize,
-    part: Part,
-    ways: Vec<(&'static str, Outcome)>,
+    experiment: Experiment,
+    policies: Vec<(&'static str, Outcome)>,
 }
 
-impl Found {
-    fn of(&self, way: &str) -> Option<&Outcome> {
-        self.ways.iter().find(|w| w.0 == way).map(|w| &w.1)
+impl Results {
+    fn get(&self, policy: &str) -> Option<&Outcome> {
+        self.policies.iter().find(|p| p.0 == policy).map(|p| &p.1)
     }
 }
 
@@ -124,85 +115,90 @@ struct Options {
     out: PathBuf,
 }
 
-pub(crate) fn run(words: impl Iterator<Item = String>) -> Result<()> {
-    let options = parse(words)?;
+pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<()> {
+    let options = parse(args)?;
     let out = &options.out;
     ensure!(
         out.is_dir(),
-        "{}: there is no such directory; run this from the repository's root, or name one with --out",
+        "{}: no such directory; run from the repository root or pass --out",
         out.display()
     );
-    let found = measure(&options);
-    for table in found.iter().map(page::table) {
+
+    let results = measure(&options);
+    for table in results.iter().map(report::table) {
         table.print();
     }
-    for (name, text) in [("placement-figures.md", page::markdown(&found, options.seeds)), ("placement.svg", plot::svg(&found))] {
+
+    for (name, text) in [("placement-figures.md", report::markdown(&results, options.seeds)), ("placement.svg", plot::svg(&results))] {
         let path = out.join(name);
         std::fs::write(&path, text).with_context(|| format!("writing {}", path.display()))?;
     }
-    println!("\nwritten: {0}/placement-figures.md and {0}/placement.svg", out.display());
+    println!("\nwrote {0}/placement-figures.md and {0}/placement.svg", out.display());
     Ok(())
 }
 
-fn parse(mut words: impl Iterator<Item = String>) -> Result<Options> {
+fn parse(mut args: impl Iterator<Item = String>) -> Result<Options> {
     let mut options = Options { nodes: vec![50, 500], seeds: 10, jobs: 2, out: "docs/internals".into() };
-    while let Some(word) = words.next() {
-        let value = words.next().with_context(|| format!("{word} needs a value\n{USAGE}"))?;
-        let number = |value: &str| value.trim().parse::<u64>().with_context(|| format!("{word} {value:?} is no number"));
-        match word.as_str() {
+    while let Some(arg) = args.next() {
+        let value = args.next().with_context(|| format!("{arg} needs a value\n{USAGE}"))?;
+        let number = |value: &str| value.trim().parse::<u64>().with_context(|| format!("{arg} {value:?} is not a number"));
+        match arg.as_str() {
             "--nodes" => {
                 options.nodes = value.split(',').map(|n| Ok(number(n)? as usize)).collect::<Result<_>>()?;
-                let wrong = options.nodes.iter().find(|n| !NODES.contains(n));
-                ensure!(wrong.is_none(), "--nodes {value}: each must be from {} to {}", NODES.start(), NODES.end());
+                let invalid = options.nodes.iter().find(|n| !NODES.contains(n));
+                ensure!(invalid.is_none(), "--nodes {value}: each must be from {} to {}", NODES.start(), NODES.end());
             }
             "--seeds" => options.seeds = number(&value)?.clamp(1, SEEDS_MAX),
             "--jobs" => options.jobs = (number(&value)? as usize).clamp(1, JOBS_MAX),
             "--out" => options.out = value.into(),
-            _ => bail!("there is no option {word}\n{USAGE}"),
+            _ => bail!("unknown option {arg}\n{USAGE}"),
         }
     }
     Ok(options)
 }
 
-/// Clusters of a size that are simulated: all sizes see about as many jobs.
+/// Returns the number of clusters to simulate, so that every size runs a similar number of jobs.
 fn clusters(nodes: usize, seeds: u64) -> u64 {
     (seeds * 50 / nodes as u64).max(1)
 }
 
-fn measure(options: &Options) -> Vec<Found> {
-    let mut found: Vec<Found> = options
+fn measure(options: &Options) -> Vec<Results> {
+    let mut results: Vec<Results> = options
         .nodes
         .iter()
-        .flat_map(|nodes| PARTS.iter().map(|part| Found { nodes: *nodes, part: *part, ways: Vec::new() }))
+        .flat_map(|nodes| EXPERIMENTS.iter().map(|experiment| Results { nodes: *nodes, experiment: *experiment, policies: Vec::new() }))
         .collect();
-    let tasks = found.iter().enumerate().flat_map(|(i, f)| f.part.ways().iter().map(move |way| (i, f.nodes, f.part, *way)));
+    let tasks = results.iter().enumerate().flat_map(|(i, r)| r.experiment.policies().iter().map(move |policy| (i, r.nodes, r.experiment, *policy)));
     let tasks: Vec<_> = tasks.collect();
-    let results = Mutex::new((0, vec![None; tasks.len()]));
+
+    let progress = Mutex::new((0, vec![None; tasks.len()]));
     let work = || {
         loop {
-            let mine = {
-                let mut results = results.lock().expect("no run panics and goes on");
-                results.0 += 1;
-                results.0 - 1
+            let index = {
+                let mut progress = progress.lock().expect("lock poisoned");
+                progress.0 += 1;
+                progress.0 - 1
             };
-            let Some((_, nodes, part, (name, chooser))) = tasks.get(mine) else { return };
-            let mut all = Outcome::default();
+            let Some((_, nodes, experiment, (name, chooser))) = tasks.get(index) else { return };
+
+            let mut combined = Outcome::default();
             for seed in 1..=clusters(*nodes, options.seeds) {
-                all.join(part.scenario(*nodes, seed).run(*chooser));
+                combined.merge(experiment.scenario(*nodes, seed).run(*chooser));
             }
-            eprintln!("[{}/{}] {nodes} nodes, {part:?}, {name}", mine + 1, tasks.len());
-            results.lock().expect("no run panics and goes on").1[mine] = Some(all);
+            eprintln!("[{}/{}] {nodes} nodes, {experiment:?}, {name}", index + 1, tasks.len());
+            progress.lock().expect("lock poisoned").1[index] = Some(combined);
         }
     };
     std::thread::scope(|scope| (0..options.jobs).for_each(|_| drop(scope.spawn(work))));
-    let (_, results) = results.into_inner().expect("no run panics and goes on");
-    for ((i, _, _, (name, _)), outcome) in tasks.iter().zip(results) {
-        found[*i].ways.push((*name, outcome.expect("every task is taken and done")));
+
+    let (_, outcomes) = progress.into_inner().expect("lock poisoned");
+    for ((i, _, _, (name, _)), outcome) in tasks.iter().zip(outcomes) {
+        results[*i].policies.push((*name, outcome.expect("every task should have finished")));
     }
-    found
+    results
 }
 
-/// The mean slow-down, of a kind or all.
+/// Returns the mean slowdown of one job kind, or of all jobs.
 fn mean(outcome: &Outcome, kind: Option<Kind>) -> f64 {
     outcome.mean(kind)
 }
@@ -216,29 +212,30 @@ mod tests {
     }
 
     #[test]
-    fn options_are_read_and_wrong_ones_are_named() {
-        let all = options("--nodes 50,100 --seeds 3 --jobs 900 --out x").unwrap();
-        assert_eq!(all, Options { nodes: vec![50, 100], seeds: 3, jobs: JOBS_MAX, out: "x".into() });
-        for (text, word) in
+    fn options_are_parsed_and_validated() {
+        let parsed = options("--nodes 50,100 --seeds 3 --jobs 900 --out x").unwrap();
+        assert_eq!(parsed, Options { nodes: vec![50, 100], seeds: 3, jobs: JOBS_MAX, out: "x".into() });
+        for (text, expected) in
             [("--nodes 5", "from 50 to 2000"), ("--seeds x", "--seeds \"x\""), ("--what 1", "--what"), ("--out", "--out")]
         {
-            let said = options(text).unwrap_err().to_string();
-            assert!(said.contains(word), "{text}: {said}");
+            let error = options(text).unwrap_err().to_string();
+            assert!(error.contains(expected), "{text}: {error}");
         }
         assert_eq!((clusters(50, 10), clusters(500, 10), clusters(2_000, 10)), (10, 1, 1));
     }
 
     #[test]
-    fn the_page_and_the_plot_hold_what_was_found() {
-        let found: Vec<Found> = [Part::Stream(0.2), Part::Bursts(0.0)]
-            .map(|part| {
-                let small = Scenario { warm_up: 30.0, seconds: 60.0, ..part.scenario(50, 1) };
-                let ways = [WAYS[0], WAYS[3], WAYS[4], WAYS[8]];
-                Found { nodes: 50, part, ways: ways.map(|(name, c)| (name, small.run(c))).into() }
+    fn report_and_plot_contain_results() {
+        let results: Vec<Results> = [Experiment::Stream(0.2), Experiment::Bursts(0.0)]
+            .map(|experiment| {
+                let small = Scenario { warm_up: 30.0, seconds: 60.0, ..experiment.scenario(50, 1) };
+                let policies = [POLICIES[0], POLICIES[3], POLICIES[4], POLICIES[8]];
+                Results { nodes: 50, experiment, policies: policies.map(|(name, c)| (name, small.run(c))).into() }
             })
             .into();
-        let (page, plot) = (page::markdown(&found, 1), plot::svg(&found));
-        assert!(page.contains("| by both |") && page.contains("most on one"), "{page}");
+
+        let (page, plot) = (report::markdown(&results, 1), plot::svg(&results));
+        assert!(page.contains("| by both |") && page.contains("max per node"), "{page}");
         assert!(plot.starts_with("<svg") && plot.contains("oracle") && !plot.contains("NaN"), "{plot}");
     }
 }

@@ -1,61 +1,63 @@
-//! The mean slow-downs as bars, an element at a time.
+//! An SVG bar chart of mean slowdown.
 
-use super::{Found, Part, mean};
+use super::{Results, Experiment, mean};
 use peermon_sim::jobs::Kind;
 use std::fmt::Write;
 
-/// Of the picture, and of the field of one size's bars within it.
+/// Image width.
 const WIDTH: f64 = 860.0;
-const FIELD: (f64, f64) = (70.0, 690.0);
-const PANEL: f64 = 300.0;
-const BARS: f64 = 200.0;
-/// Colours that stay apart for most eyes, as [`Kind::ALL`].
+const PLOT_X_RANGE: (f64, f64) = (70.0, 690.0);
+const PANEL_HEIGHT: f64 = 300.0;
+const BAR_HEIGHT_MAX: f64 = 200.0;
+/// Colour-blind-safe colours, in the order of [`Kind::ALL`].
 const COLOURS: [&str; 3] = ["#0072b2", "#d55e00", "#009e73"];
-/// Slow-downs that are marked; the axis is logarithmic.
-const MARKS: [f64; 7] = [1.0, 1.1, 1.5, 2.0, 5.0, 10.0, 20.0];
+/// Ticks of the logarithmic slowdown axis.
+const TICKS: [f64; 7] = [1.0, 1.1, 1.5, 2.0, 5.0, 10.0, 20.0];
 
-/// A panel a size: by each way the mean slow-down of each kind, of the first stream.
-pub(super) fn svg(found: &[Found]) -> String {
-    let stream = found.iter().find(|f| matches!(f.part, Part::Stream(_))).map(|f| f.part);
-    let panels: Vec<&Found> = found.iter().filter(|f| Some(f.part) == stream).collect();
-    let height = PANEL * panels.len() as f64 + 20.0;
+/// Plots the first stream experiment by policy and job kind, with one panel per cluster size.
+pub(super) fn svg(results: &[Results]) -> String {
+    let stream = results.iter().find(|result| matches!(result.experiment, Experiment::Stream(_))).map(|result| result.experiment);
+    let panels: Vec<&Results> = results.iter().filter(|result| Some(result.experiment) == stream).collect();
+    let height = PANEL_HEIGHT * panels.len() as f64 + 20.0;
     let mut out = format!(
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {height}\" font-family=\"sans-serif\" font-size=\"13\">\n\
-         <title>Mean slow-down of jobs by who places them</title>\n<rect width=\"{WIDTH}\" height=\"{height}\" fill=\"white\"/>\n"
+        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {height}\" font-family=\"sans-serif\" font-size=\"13\">\n<title>Mean job slowdown by policy</title>\n<rect width=\"{WIDTH}\" height=\"{height}\" fill=\"white\"/>\n"
     );
-    for (i, f) in panels.iter().enumerate() {
-        panel(&mut out, f, PANEL * i as f64);
+    for (i, result) in panels.iter().enumerate() {
+        panel(&mut out, result, PANEL_HEIGHT * i as f64);
     }
     out + "</svg>\n"
 }
 
-fn panel(out: &mut String, found: &Found, top: f64) {
-    let all = || found.ways.iter().flat_map(|w| Kind::ALL.map(|k| mean(&w.1, Some(k)))).filter(|v| v.is_finite());
-    let most = all().fold(1.2, f64::max) * 1.05;
-    let (bottom, (left, right)) = (top + 40.0 + BARS, FIELD);
-    let tall = |v: f64| BARS * (v.max(1.0).ln() / most.ln()).clamp(0.0, 1.0);
-    let mut put = |element: std::fmt::Arguments<'_>| writeln!(out, "{element}").expect("a string takes all");
-    let share = if let Part::Stream(offered) = found.part { 100.0 * offered } else { 0.0 };
+fn panel(out: &mut String, results: &Results, top: f64) {
+    let slowdowns = || results.policies.iter().flat_map(|p| Kind::ALL.map(|k| mean(&p.1, Some(k)))).filter(|v| v.is_finite());
+    let max = slowdowns().fold(1.2, f64::max) * 1.05;
+    let (bottom, (left, right)) = (top + 40.0 + BAR_HEIGHT_MAX, PLOT_X_RANGE);
+    let bar_height = |v: f64| BAR_HEIGHT_MAX * (v.max(1.0).ln() / max.ln()).clamp(0.0, 1.0);
+    let mut put = |element: std::fmt::Arguments<'_>| writeln!(out, "{element}").expect("writing to a String cannot fail");
+
+    let load = if let Experiment::Stream(offered) = results.experiment { 100.0 * offered } else { 0.0 };
     put(format_args!(
-        "<text x=\"{left}\" y=\"{:.0}\" fill=\"#222\">Mean slow-down of jobs by who places them, {} nodes, jobs for {share:.0} % of all cores</text>",
+        "<text x=\"{left}\" y=\"{:.0}\" fill=\"#222\">Mean job slowdown by policy, {} nodes, {load:.0} % load</text>",
         top + 22.0,
-        found.nodes
+        results.nodes
     ));
-    for mark in MARKS.into_iter().filter(|m| *m <= most) {
-        let y = bottom - tall(mark);
+
+    for tick in TICKS.into_iter().filter(|m| *m <= max) {
+        let y = bottom - bar_height(tick);
         put(format_args!("<line x1=\"{left}\" y1=\"{y:.1}\" x2=\"{right}\" y2=\"{y:.1}\" stroke=\"#ddd\"/>"));
-        put(format_args!("<text x=\"{:.1}\" y=\"{:.1}\" text-anchor=\"end\" fill=\"#222\">{mark}</text>", left - 8.0, y + 4.0));
+        put(format_args!("<text x=\"{:.1}\" y=\"{:.1}\" text-anchor=\"end\" fill=\"#222\">{tick}</text>", left - 8.0, y + 4.0));
     }
-    let step = (right - left) / found.ways.len().max(1) as f64;
-    for (i, (name, outcome)) in found.ways.iter().enumerate() {
+
+    let step = (right - left) / results.policies.len().max(1) as f64;
+    for (i, (name, outcome)) in results.policies.iter().enumerate() {
         let x = left + step * (i as f64 + 0.1);
         for (j, (kind, colour)) in Kind::ALL.into_iter().zip(COLOURS).enumerate() {
             let v = mean(outcome, Some(kind));
             if v.is_finite() {
-                // What is not slowed at all is a line.
-                let (wide, high) = (step * 0.8 / 3.0, tall(v).max(1.0));
-                let (x, y) = (x + wide * j as f64, bottom - high);
-                put(format_args!("<rect x=\"{x:.1}\" y=\"{y:.1}\" width=\"{wide:.1}\" height=\"{high:.1}\" fill=\"{colour}\"/>"));
+                // Keep a slowdown of 1 visible as a thin line.
+                let (width, height) = (step * 0.8 / 3.0, bar_height(v).max(1.0));
+                let (x, y) = (x + width * j as f64, bottom - height);
+                put(format_args!("<rect x=\"{x:.1}\" y=\"{y:.1}\" width=\"{width:.1}\" height=\"{height:.1}\" fill=\"{colour}\"/>"));
             }
         }
         for (line, word) in name.split(", ").enumerate() {
@@ -65,6 +67,7 @@ fn panel(out: &mut String, found: &Found, top: f64) {
             ));
         }
     }
+
     for (j, (kind, colour)) in Kind::ALL.into_iter().zip(COLOURS).enumerate() {
         let y = top + 60.0 + 22.0 * j as f64;
         put(format_args!("<rect x=\"{:.1}\" y=\"{:.1}\" width=\"12\" height=\"12\" fill=\"{colour}\"/>", right + 20.0, y - 11.0));

@@ -1,80 +1,82 @@
-//! Other protocols as whole nodes on the same made-up network, to measure this project's own beside them.
+//! Other gossip protocols, used as baselines in benchmarks.
 //!
-//! A baseline is a small state machine with the verbs of every core here: it takes datagrams and time, and gives datagrams and
-//! views. [`Crowd`] runs many of one kind with real messages, latency and loss from [`crate::Network`]. What a baseline needs
-//! beyond its description is made easy for it: clocks agree perfectly, and its datagrams are neither sealed nor signed.
+//! Each baseline is a sans-IO state machine that implements [`Protocol`]. [`BaselineCluster`] runs
+//! it over the same [`crate::Network`] as peermon. The comparison favours the baselines: their
+//! clocks are perfectly synchronised, and their datagrams are neither encrypted nor signed.
 //!
 //! ```
-//! use peermon_sim::baseline::{Crowd, PeerMon, PeerMonOptions};
+//! use peermon_sim::baseline::{BaselineCluster, PeerMon, PeerMonOptions};
 //! use std::time::Duration;
-//! let mut crowd = Crowd::<PeerMon>::new(1, PeerMonOptions { period: Duration::from_secs(1) });
-//! crowd.start_cluster(10);
-//! crowd.run_for(Duration::from_secs(10));
-//! assert!(crowd.all_know_all());
+//!
+//! let options = PeerMonOptions { period: Duration::from_secs(1) };
+//! let mut cluster = BaselineCluster::<PeerMon>::new(1, options);
+//! cluster.start_cluster(10);
+//! cluster.run_for(Duration::from_secs(10));
+//! assert!(cluster.is_converged());
 //! ```
 
-mod crowd;
+mod cluster;
 mod peermon;
 mod push;
 
-pub use crowd::{Crowd, Machine};
+pub use cluster::{BaselineCluster, BaselineHost};
 pub use peermon::{Options as PeerMonOptions, PeerMon};
 pub use push::{Options as PushOptions, Push};
 
 use crate::Rng;
 use peermon_model::Instant;
 
-/// A machine's number: what an address is in the baselines' tables.
+/// A host index, which baselines use in place of an address.
 pub type Peer = u32;
 
-/// One node of another protocol.
+/// A node running a baseline protocol.
 pub trait Protocol {
-    /// What all nodes are told at start.
+    /// Configuration shared by all nodes.
     type Options: Clone;
 
-    /// A node that starts now and knows these peers from its configuration.
+    /// Creates a node that initially knows only `seeds`.
     fn new(options: &Self::Options, me: Peer, seeds: Vec<Peer>, rng: Rng, now: Instant) -> Self;
 
-    /// Takes a datagram, with where it came from. What makes no sense is left aside.
+    /// Handles a received datagram, ignoring malformed input.
     fn handle_datagram(&mut self, now: Instant, from: Peer, payload: &[u8]);
 
-    /// Does what is due.
+    /// Runs expired timers.
     fn handle_timeout(&mut self, now: Instant);
 
-    /// When [`Protocol::handle_timeout`] is wanted next.
+    /// Returns the time at which [`Protocol::handle_timeout`] must be called next.
     fn deadline(&self) -> Instant;
 
-    /// The next datagram to send, and to whom.
+    /// Returns the destination and payload of the next datagram to send.
     fn poll_transmit(&mut self) -> Option<(Peer, Vec<u8>)>;
 
-    /// The next change of view: whose, and whether it is up now.
-    fn poll_view(&mut self) -> Option<(Peer, bool)>;
+    /// Returns the next membership change, as a peer and whether it is now up.
+    fn poll_transition(&mut self) -> Option<(Peer, bool)>;
 
-    /// When the row held of this peer was sampled; none if there is no row.
-    fn sampled(&self, peer: Peer) -> Option<Instant>;
+    /// Returns the sample time of the row held for `peer`, if any.
+    fn sampled_at(&self, peer: Peer) -> Option<Instant>;
 
-    /// Whether this peer counts as running.
+    /// Returns `true` if this node considers `peer` to be running.
     fn is_up(&self, peer: Peer) -> bool;
 
-    /// What happened since the start.
-    fn rows(&self) -> Rows;
+    /// Returns the row counters since the node started.
+    fn rows(&self) -> RowCounters;
 }
 
-/// Rows counted.
+/// Counts of the rows that a node has exchanged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Rows {
-    /// Sent.
+pub struct RowCounters {
+    /// Rows sent.
     pub sent: u64,
-    /// Bytes of those, without any header.
+    /// Size of the rows sent, excluding headers.
     pub sent_bytes: u64,
-    /// Received.
+    /// Rows received.
     pub received: u64,
-    /// Received and news.
+    /// Received rows that were newer than the stored row.
     pub new: u64,
 }
 
-/// The moment a row was sampled, as it travels: whole milliseconds of the world's time. The made-up machine's reading is that
-/// moment, so what a node holds tells how old it is.
+/// Encodes a sample time as milliseconds of world time. Baselines send this in place of real
+/// metrics, so that the age of any row can be measured.
 fn stamp(now: Instant) -> u32 {
     u32::try_from(now.as_micros() / 1000).unwrap_or(u32::MAX)
 }

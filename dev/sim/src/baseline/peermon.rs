@@ -1,67 +1,70 @@
-//! PeerMon's protocol, from its description (Newhall et al., "PeerMon: A Peer-to-Peer Network Monitoring System", and the
-//! layout of its datagrams): every node sends its whole table to three peers each period.
+//! The original PeerMon protocol: in every period, each node sends its whole table to three peers.
+//!
+//! Implemented from its datagram layout and from Newhall et al., "PeerMon: A Peer-to-Peer Network
+//! Monitoring System".
 
-use super::{Peer, Protocol, Rows, stamp};
+use super::{Peer, Protocol, RowCounters, stamp};
 use crate::Rng;
 use peermon_model::Instant;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Peers that get the table each period.
+/// Number of peers that receive the table in each period.
 const FANOUT: usize = 3;
-/// An entry lives for so many periods without news.
+/// Number of periods after which an entry expires unless it is updated.
 const TTL_MAX: u8 = 10;
-/// An entry: address, port, TTL, in-degree, cores, free memory, load, each a `u32`.
+/// Seven `u32` fields: address, port, TTL, in-degree, cores, free memory and load.
 const ENTRY_BYTES: usize = 28;
 /// A datagram is at most 512 bytes.
 const ENTRIES_PER_DATAGRAM: usize = 512 / ENTRY_BYTES;
-/// Its port in each entry; it means nothing here.
+/// Placeholder for the port field, which the simulation ignores.
 const PORT: u32 = 1981;
 
-/// What all nodes are told.
+/// Configuration of the PeerMon baseline.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// How often a node samples, ages its table and sends it. The published 0.16 Mbit/s at 2,200 nodes is that of 10 s.
+    /// Interval at which a node samples, decrements TTLs and sends its table. The published figure
+    /// of 0.16 Mbit/s at 2,200 nodes corresponds to 10 s.
     pub period: Duration,
 }
 
-/// How the three peers of a period are chosen. The periods go through these in turn; equals are drawn at random.
+/// A rule for selecting peers. Nodes cycle through the rules and break ties randomly.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Choice {
-    /// Those that the fewest sent to lately, so that new nodes are taken in.
-    New,
-    /// Those with the least TTL, so that none is forgotten.
-    Forgotten,
-    /// Those this node has not sent to for longest.
-    Longest,
+enum Heuristic {
+    /// Prefer peers that few nodes send to, which integrates new nodes.
+    LowestInDegree,
+    /// Prefer peers whose entries are about to expire.
+    LowestTtl,
+    /// Prefer peers that this node has not contacted for the longest time.
+    LeastRecentlyContacted,
 }
 
-const CHOICES: [Choice; 3] = [Choice::New, Choice::Forgotten, Choice::Longest];
+const HEURISTICS: [Heuristic; 3] = [Heuristic::LowestInDegree, Heuristic::LowestTtl, Heuristic::LeastRecentlyContacted];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Entry {
     ttl: u8,
     in_degree: u16,
-    /// The reading: when it was sampled.
+    /// The sample time, which stands in for the metrics.
     row: u32,
 }
 
-/// One node.
+/// A node running the original PeerMon protocol.
 #[derive(Debug)]
 pub struct PeerMon {
     period: Duration,
     me: Peer,
     seeds: Vec<Peer>,
     table: Vec<Option<Entry>>,
-    /// Periods, counted from 1, in which this node last sent to each peer; 0 for never.
-    sent_in: Vec<u32>,
+    /// Per peer, the one-based period in which it was last contacted, or 0 if never.
+    last_sent: Vec<u32>,
     periods: u32,
-    /// Who sent to this node since its last period.
-    heard: Vec<Peer>,
+    /// Peers that have sent to this node in the current period.
+    senders: Vec<Peer>,
     due: Instant,
     out: VecDeque<(Peer, Vec<u8>)>,
-    views: VecDeque<(Peer, bool)>,
-    rows: Rows,
+    transitions: VecDeque<(Peer, bool)>,
+    rows: RowCounters,
     rng: Rng,
 }
 
@@ -69,17 +72,18 @@ impl Protocol for PeerMon {
     type Options = Options;
 
     fn new(options: &Options, me: Peer, seeds: Vec<Peer>, mut rng: Rng, now: Instant) -> Self {
-        let due = now + options.period.mul_f64(rng.unit());
-        let (out, views) = (VecDeque::new(), VecDeque::new());
-        let (table, sent_in, heard) = (Vec::new(), Vec::new(), Vec::new());
+        let due = now + options.period.mul_f64(rng.next_f64());
+        let (out, transitions) = (VecDeque::new(), VecDeque::new());
+        let (table, last_sent, senders) = (Vec::new(), Vec::new(), Vec::new());
         let period = options.period;
-        PeerMon { period, me, seeds, table, sent_in, periods: 0, heard, due, out, views, rows: Rows::default(), rng }
+        PeerMon { period, me, seeds, table, last_sent, periods: 0, senders, due, out, transitions, rows: RowCounters::default(), rng }
     }
 
     fn handle_datagram(&mut self, _now: Instant, from: Peer, payload: &[u8]) {
-        if !self.heard.contains(&from) {
-            self.heard.push(from);
+        if !self.senders.contains(&from) {
+            self.senders.push(from);
         }
+
         for bytes in payload.chunks_exact(ENTRY_BYTES) {
             let word = |i: usize| u32::from_le_bytes(bytes[4 * i..4 * i + 4].try_into().expect("four bytes of an entry"));
             let (peer, ttl) = (word(0), word(2).min(u32::from(TTL_MAX)) as u8);
@@ -87,17 +91,20 @@ impl Protocol for PeerMon {
             if peer == self.me || ttl == 0 || peer > Peer::from(u16::MAX) {
                 continue;
             }
+
             let entry = Entry { ttl, in_degree: word(3).min(u32::from(u16::MAX)) as u16, row: word(5) };
             let slot = self.slot(peer);
-            // the TTL is all there is to tell newer from older; of equals the later comer stays, which is fresher by 7 %
+            // The TTL is the only indication of age. Letting the later arrival win ties makes rows
+            // 7 % fresher.
             if slot.is_some_and(|old| old.ttl > entry.ttl) {
                 continue;
             }
-            let (first, news) = (slot.is_none(), slot.is_none_or(|old| old.row < entry.row));
+
+            let (is_new_peer, is_newer) = (slot.is_none(), slot.is_none_or(|old| old.row < entry.row));
             *slot = Some(entry);
-            self.rows.new += u64::from(news);
-            if first {
-                self.views.push_back((peer, true));
+            self.rows.new += u64::from(is_newer);
+            if is_new_peer {
+                self.transitions.push_back((peer, true));
             }
         }
     }
@@ -106,20 +113,23 @@ impl Protocol for PeerMon {
         if now < self.due {
             return;
         }
+
         self.due += self.period;
         self.periods += 1;
-        self.age();
-        let in_degree = std::mem::take(&mut self.heard).len() as u16;
+        self.expire_entries();
+        let in_degree = std::mem::take(&mut self.senders).len() as u16;
         *self.slot(self.me) = Some(Entry { ttl: TTL_MAX, in_degree, row: stamp(now) });
-        let to = self.choose(CHOICES[self.periods as usize % CHOICES.len()]);
-        for peer in &to {
+
+        let targets = self.choose(HEURISTICS[self.periods as usize % HEURISTICS.len()]);
+        for peer in &targets {
             self.slot(*peer);
-            self.sent_in[*peer as usize] = self.periods;
+            self.last_sent[*peer as usize] = self.periods;
         }
-        let whole: Vec<Vec<u8>> = self.datagrams();
-        let entries = whole.iter().map(Vec::len).sum::<usize>() / ENTRY_BYTES;
-        for peer in to {
-            self.out.extend(whole.iter().map(|d| (peer, d.clone())));
+
+        let datagrams: Vec<Vec<u8>> = self.datagrams();
+        let entries = datagrams.iter().map(Vec::len).sum::<usize>() / ENTRY_BYTES;
+        for peer in targets {
+            self.out.extend(datagrams.iter().map(|d| (peer, d.clone())));
             self.rows.sent += entries as u64;
             self.rows.sent_bytes += (entries * ENTRY_BYTES) as u64;
         }
@@ -133,20 +143,20 @@ impl Protocol for PeerMon {
         self.out.pop_front()
     }
 
-    fn poll_view(&mut self) -> Option<(Peer, bool)> {
-        self.views.pop_front()
+    fn poll_transition(&mut self) -> Option<(Peer, bool)> {
+        self.transitions.pop_front()
     }
 
-    fn sampled(&self, peer: Peer) -> Option<Instant> {
+    fn sampled_at(&self, peer: Peer) -> Option<Instant> {
         let entry = self.table.get(peer as usize)?.as_ref()?;
         Some(Instant::from_millis(entry.row.into()))
     }
 
     fn is_up(&self, peer: Peer) -> bool {
-        self.sampled(peer).is_some()
+        self.sampled_at(peer).is_some()
     }
 
-    fn rows(&self) -> Rows {
+    fn rows(&self) -> RowCounters {
         self.rows
     }
 }
@@ -156,37 +166,38 @@ impl PeerMon {
         let i = peer as usize;
         if self.table.len() <= i {
             self.table.resize(i + 1, None);
-            self.sent_in.resize(i + 1, 0);
+            self.last_sent.resize(i + 1, 0);
         }
         &mut self.table[i]
     }
 
-    /// Counts every TTL down; what reaches 0 is gone.
-    fn age(&mut self) {
+    /// Decrements every TTL and removes the entries that reach 0.
+    fn expire_entries(&mut self) {
         for (peer, slot) in self.table.iter_mut().enumerate() {
             let Some(entry) = slot else { continue };
             entry.ttl -= 1;
             if entry.ttl == 0 {
                 *slot = None;
                 if peer as Peer != self.me {
-                    self.views.push_back((peer as Peer, false));
+                    self.transitions.push_back((peer as Peer, false));
                 }
             }
         }
     }
 
-    /// Three peers of the table; in the first period, and as long as it is empty, those of the configuration.
-    fn choose(&mut self, choice: Choice) -> Vec<Peer> {
+    /// Selects up to three peers. Uses the seeds in the first period and when no peers are known.
+    fn choose(&mut self, heuristic: Heuristic) -> Vec<Peer> {
         let mut peers = Vec::with_capacity(self.table.len());
         for (i, slot) in self.table.iter().enumerate() {
             let Some(entry) = slot.filter(|_| i as Peer != self.me) else { continue };
-            let key = match choice {
-                Choice::New => u32::from(entry.in_degree),
-                Choice::Forgotten => u32::from(entry.ttl),
-                Choice::Longest => self.sent_in[i],
+            let key = match heuristic {
+                Heuristic::LowestInDegree => u32::from(entry.in_degree),
+                Heuristic::LowestTtl => u32::from(entry.ttl),
+                Heuristic::LeastRecentlyContacted => self.last_sent[i],
             };
-            peers.push((key, self.rng.bits(), i as Peer));
+            peers.push((key, self.rng.next_u64(), i as Peer));
         }
+
         if peers.is_empty() || self.periods == 1 && !self.seeds.is_empty() {
             return self.seeds.iter().copied().take(FANOUT).collect();
         }
@@ -196,15 +207,15 @@ impl PeerMon {
         peers.iter().take(FANOUT).map(|p| p.2).collect()
     }
 
-    /// The whole table.
+    /// Encodes the whole table as datagrams.
     fn datagrams(&self) -> Vec<Vec<u8>> {
-        let mut whole = Vec::with_capacity(self.table.len() * ENTRY_BYTES);
+        let mut bytes = Vec::with_capacity(self.table.len() * ENTRY_BYTES);
         for (i, entry) in self.table.iter().enumerate() {
             let Some(e) = entry else { continue };
             let words = [i as u32, PORT, e.ttl.into(), e.in_degree.into(), 16, e.row, 0];
-            whole.extend_from_slice(words.map(u32::to_le_bytes).as_flattened());
+            bytes.extend_from_slice(words.map(u32::to_le_bytes).as_flattened());
         }
-        whole.chunks(ENTRIES_PER_DATAGRAM * ENTRY_BYTES).map(<[u8]>::to_vec).collect()
+        bytes.chunks(ENTRIES_PER_DATAGRAM * ENTRY_BYTES).map(<[u8]>::to_vec).collect()
     }
 }
 
@@ -224,53 +235,54 @@ mod tests {
         std::iter::from_fn(|| node.poll_transmit()).collect()
     }
 
-    /// An entry as it lies in a datagram, by hand.
+    /// Encodes one entry, independently of the code under test.
     fn entry(peer: u32, ttl: u32, in_degree: u32, row: u32) -> Vec<u8> {
         [peer, PORT, ttl, in_degree, 16, row, 0].into_iter().flat_map(u32::to_le_bytes).collect()
     }
 
     #[test]
-    fn a_new_node_sends_itself_to_the_three_it_was_told() {
+    fn new_node_contacts_three_seeds() {
         let mut a = node(0, &[1, 2, 3, 4]);
         a.handle_timeout(Instant::ZERO);
         assert_eq!(sent(&mut a), [1, 2, 3].map(|p| (p, entry(0, 10, 0, 0))));
         assert_eq!(a.deadline(), Instant::ZERO + PERIOD);
-        assert_eq!(a.rows(), Rows { sent: 3, sent_bytes: 84, ..Rows::default() });
+        assert_eq!(a.rows(), RowCounters { sent: 3, sent_bytes: 84, ..RowCounters::default() });
     }
 
     #[test]
-    fn the_higher_ttl_wins_and_an_entry_lives_ten_periods() {
+    fn higher_ttl_wins_and_entries_expire() {
         let mut a = node(0, &[]);
         a.handle_datagram(Instant::ZERO, 7, &entry(7, 9, 0, 500));
-        // the second is newer, but its TTL does not say so
+        // The second entry is newer, but loses because of its lower TTL.
         a.handle_datagram(Instant::ZERO, 8, &[entry(7, 9, 0, 900), entry(7, 8, 0, 950)].concat());
-        assert_eq!(a.sampled(7), Some(Instant::from_millis(900)));
+        assert_eq!(a.sampled_at(7), Some(Instant::from_millis(900)));
         a.handle_datagram(Instant::ZERO, 8, &entry(7, 10, 0, 940));
-        assert_eq!((a.sampled(7), a.rows().received, a.rows().new), (Some(Instant::from_millis(940)), 4, 3));
+        assert_eq!((a.sampled_at(7), a.rows().received, a.rows().new), (Some(Instant::from_millis(940)), 4, 3));
+
         for period in 0..10 {
             assert!(a.is_up(7), "period {period}");
             a.handle_timeout(a.deadline());
         }
         assert!(!a.is_up(7) && a.is_up(0));
-        assert_eq!(std::iter::from_fn(|| a.poll_view()).collect::<Vec<_>>(), [(7, true), (7, false)]);
+        assert_eq!(std::iter::from_fn(|| a.poll_transition()).collect::<Vec<_>>(), [(7, true), (7, false)]);
     }
 
     #[test]
-    fn each_choice_follows_its_rule() {
+    fn heuristics_select_expected_peers() {
         let mut a = node(0, &[]);
         for peer in 1..=6 {
             a.handle_datagram(Instant::ZERO, peer, &entry(peer, 10 - peer, peer % 4, 0));
         }
-        a.sent_in.copy_from_slice(&[0, 5, 1, 4, 2, 3, 6]);
-        let mut chosen = |choice| {
-            let mut peers = a.choose(choice);
+        a.last_sent.copy_from_slice(&[0, 5, 1, 4, 2, 3, 6]);
+        let mut chosen = |heuristic| {
+            let mut peers = a.choose(heuristic);
             peers.sort_unstable();
             peers
         };
-        // in-degrees 1, 2, 3, 0, 1, 2; TTLs 9 to 4
-        assert_eq!(chosen(Choice::New), [1, 4, 5]);
-        assert_eq!(chosen(Choice::Forgotten), [4, 5, 6]);
-        assert_eq!(chosen(Choice::Longest), [2, 4, 5]);
+        // The in-degrees are 1, 2, 3, 0, 1, 2 and the TTLs are 9 down to 4.
+        assert_eq!(chosen(Heuristic::LowestInDegree), [1, 4, 5]);
+        assert_eq!(chosen(Heuristic::LowestTtl), [4, 5, 6]);
+        assert_eq!(chosen(Heuristic::LeastRecentlyContacted), [2, 4, 5]);
     }
 
     #[test]
@@ -285,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_left_aside() {
+    fn invalid_entries_are_ignored() {
         let mut a = node(0, &[]);
         a.handle_datagram(Instant::ZERO, 1, &[entry(3, 0, 0, 0), entry(u32::MAX, 10, 0, 0), entry(0, 10, 0, 9)].concat());
         a.handle_datagram(Instant::ZERO, 1, &entry(4, 10, 0, 0)[..27]);

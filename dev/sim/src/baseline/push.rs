@@ -1,57 +1,59 @@
-//! Plain newest-first push: each node sends its freshest rows in one full datagram to one random peer at each tick.
+//! Newest-first push gossip: on every tick, each node sends one datagram of its freshest rows to a
+//! random peer.
 
-use super::{Peer, Protocol, Rows, stamp};
+use super::{Peer, Protocol, RowCounters, stamp};
 use crate::Rng;
 use peermon_model::Instant;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// A datagram's own header: the sender's number, the newest row's stamp, what a real one would need to tell them apart.
+/// Size of the datagram header: sender, newest timestamp and row count.
 const HEADER_BYTES: usize = 12;
-/// Of a row, whose it is and how much older than the datagram's newest; its readings follow.
+/// Size of a row header: origin, and age relative to the newest row in the datagram.
 const ROW_HEAD_BYTES: usize = 4;
-/// Periods after which a row's node counts as down: PeerMon's, because plain push has no notion of it.
+/// Periods of silence after which a peer is down. Push gossip has no failure detector, so this
+/// copies PeerMon's TTL.
 const DOWN_PERIODS: u32 = 10;
 
-/// What all nodes are told.
+/// Configuration of the push baseline.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// How often a node samples.
+    /// Interval between samples.
     pub period: Duration,
-    /// How often it sends one datagram.
+    /// Interval between datagrams.
     pub tick: Duration,
-    /// Bytes of a row, at least 4; a mean, so it need not be whole.
+    /// Mean size of a row in bytes; at least 4.
     pub row_bytes: f64,
-    /// Bytes of a datagram's payload.
+    /// Maximum payload size in bytes.
     pub payload_max: usize,
 }
 
 impl Options {
-    /// Rows in a datagram.
+    /// Returns the number of rows that fit in a datagram.
     pub fn rows_per_datagram(&self) -> usize {
-        let room = self.payload_max.saturating_sub(HEADER_BYTES) as f64;
-        ((room / self.row_bytes.max(ROW_HEAD_BYTES as f64)) as usize).max(1)
+        let capacity = self.payload_max.saturating_sub(HEADER_BYTES) as f64;
+        ((capacity / self.row_bytes.max(ROW_HEAD_BYTES as f64)) as usize).max(1)
     }
 }
 
-/// One node.
+/// A node running newest-first push gossip.
 #[derive(Debug)]
 pub struct Push {
     options: Options,
     me: Peer,
     seeds: Vec<Peer>,
-    /// The stamp of each peer's row, plus 1; 0 without one.
+    /// Per peer, the timestamp of its row plus 1, or 0 if there is no row.
     table: Vec<u32>,
-    /// Who has a row, but for this node and its seeds, in order.
-    heard: Vec<Peer>,
+    /// Sorted list of known peers, excluding this node and its seeds.
+    discovered: Vec<Peer>,
     up: Vec<bool>,
-    /// Whose rows were sent last, and those that came since: no others can be among the freshest.
+    /// Candidates for the next datagram: the rows sent last time and those received since.
     recent: Vec<u16>,
-    /// When to sample, and when to send.
+    /// Deadlines of the next sample and the next datagram.
     due: (Instant, Instant),
     out: VecDeque<(Peer, Vec<u8>)>,
-    views: VecDeque<(Peer, bool)>,
-    rows: Rows,
+    transitions: VecDeque<(Peer, bool)>,
+    rows: RowCounters,
     rng: Rng,
 }
 
@@ -59,21 +61,21 @@ impl Protocol for Push {
     type Options = Options;
 
     fn new(options: &Options, me: Peer, seeds: Vec<Peer>, mut rng: Rng, now: Instant) -> Self {
-        let due = (now + options.period.mul_f64(rng.unit()), now + options.tick.mul_f64(rng.unit()));
-        let (out, views) = (VecDeque::new(), VecDeque::new());
-        let (table, heard, up) = (Vec::new(), Vec::new(), Vec::new());
+        let due = (now + options.period.mul_f64(rng.next_f64()), now + options.tick.mul_f64(rng.next_f64()));
+        let (out, transitions) = (VecDeque::new(), VecDeque::new());
+        let (table, discovered, up) = (Vec::new(), Vec::new(), Vec::new());
         let mut node = Push {
             options: *options,
             me,
             seeds,
             table,
-            heard,
+            discovered,
             up,
             recent: Vec::new(),
             due,
             out,
-            views,
-            rows: Rows::default(),
+            transitions,
+            rows: RowCounters::default(),
             rng,
         };
         node.put(me, stamp(now));
@@ -86,12 +88,12 @@ impl Protocol for Push {
         let count = u16::from_le_bytes([head[8], head[9]]) as usize;
         for bytes in body.chunks_exact(ROW_HEAD_BYTES).take(count) {
             let peer = Peer::from(u16::from_le_bytes([bytes[0], bytes[1]]));
-            let behind = u32::from(u16::from_le_bytes([bytes[2], bytes[3]]));
+            let age_ms = u32::from(u16::from_le_bytes([bytes[2], bytes[3]]));
             self.rows.received += 1;
-            if peer != self.me && self.put(peer, newest.saturating_sub(behind)) {
+            if peer != self.me && self.put(peer, newest.saturating_sub(age_ms)) {
                 self.rows.new += 1;
                 if !std::mem::replace(&mut self.up[peer as usize], true) {
-                    self.views.push_back((peer, true));
+                    self.transitions.push_back((peer, true));
                 }
             }
         }
@@ -101,12 +103,13 @@ impl Protocol for Push {
         if now >= self.due.0 {
             self.due.0 += self.options.period;
             self.put(self.me, stamp(now));
-            self.age(now);
+            self.expire_peers(now);
         }
+
         if now >= self.due.1 {
             self.due.1 += self.options.tick;
-            if let Some(to) = self.anybody() {
-                let datagram = self.freshest(now);
+            if let Some(to) = self.random_peer() {
+                let datagram = self.encode_freshest(now);
                 self.out.push_back((to, datagram));
             }
         }
@@ -120,11 +123,11 @@ impl Protocol for Push {
         self.out.pop_front()
     }
 
-    fn poll_view(&mut self) -> Option<(Peer, bool)> {
-        self.views.pop_front()
+    fn poll_transition(&mut self) -> Option<(Peer, bool)> {
+        self.transitions.pop_front()
     }
 
-    fn sampled(&self, peer: Peer) -> Option<Instant> {
+    fn sampled_at(&self, peer: Peer) -> Option<Instant> {
         let stamp = self.table.get(peer as usize)?.checked_sub(1)?;
         Some(Instant::from_millis(stamp.into()))
     }
@@ -133,23 +136,24 @@ impl Protocol for Push {
         peer == self.me || self.up.get(peer as usize).is_some_and(|up| *up)
     }
 
-    fn rows(&self) -> Rows {
+    fn rows(&self) -> RowCounters {
         self.rows
     }
 }
 
 impl Push {
-    /// Keeps a row if it is newer; whether it was.
+    /// Stores a row if it is newer than the current one, and returns whether it was.
     fn put(&mut self, peer: Peer, stamp: u32) -> bool {
         let i = peer as usize;
         if self.table.len() <= i {
             self.table.resize(i + 1, 0);
             self.up.resize(i + 1, false);
         }
+
         let newer = stamp.saturating_add(1) > self.table[i];
         if newer {
             if self.table[i] == 0 && peer != self.me && !self.seeds.contains(&peer) {
-                self.heard.insert(self.heard.partition_point(|p| *p < peer), peer);
+                self.discovered.insert(self.discovered.partition_point(|p| *p < peer), peer);
             }
             self.recent.push(peer as u16);
             self.table[i] = stamp.saturating_add(1);
@@ -157,40 +161,42 @@ impl Push {
         newer
     }
 
-    fn age(&mut self, now: Instant) {
-        let limit = stamp(now).saturating_sub(self.life_ms());
+    fn expire_peers(&mut self, now: Instant) {
+        let limit = stamp(now).saturating_sub(self.timeout_ms());
         for (i, (row, up)) in self.table.iter().zip(&mut self.up).enumerate() {
             if *up && *row <= limit {
                 *up = false;
-                self.views.push_back((i as Peer, false));
+                self.transitions.push_back((i as Peer, false));
             }
         }
     }
 
-    /// A peer drawn at random from the seeds and all that were ever heard of, running or not.
-    fn anybody(&mut self) -> Option<Peer> {
-        let peers = self.seeds.len() + self.heard.len();
-        let drawn = if peers > 0 { self.rng.below(peers) } else { return None };
-        Some(self.seeds.get(drawn).copied().unwrap_or_else(|| self.heard[drawn - self.seeds.len()]))
+    /// Picks a random peer from the seeds and all discovered peers, including those that are down.
+    fn random_peer(&mut self) -> Option<Peer> {
+        let peers = self.seeds.len() + self.discovered.len();
+        let index = if peers > 0 { self.rng.below(peers) } else { return None };
+        Some(self.seeds.get(index).copied().unwrap_or_else(|| self.discovered[index - self.seeds.len()]))
     }
 
-    fn life_ms(&self) -> u32 {
+    fn timeout_ms(&self) -> u32 {
         (self.options.period * DOWN_PERIODS).as_millis() as u32
     }
 
-    /// The freshest rows, as many as fit.
-    fn freshest(&mut self, now: Instant) -> Vec<u8> {
-        let limit = stamp(now).saturating_sub(self.life_ms().min(u32::from(u16::MAX)));
+    /// Builds a datagram with as many of the freshest rows as fit.
+    fn encode_freshest(&mut self, now: Instant) -> Vec<u8> {
+        let limit = stamp(now).saturating_sub(self.timeout_ms().min(u32::from(u16::MAX)));
         let mut seen = vec![false; self.table.len()];
         self.recent.retain(|peer| !std::mem::replace(&mut seen[usize::from(*peer)], true));
         let mut rows: Vec<_> = self.recent.iter().map(|peer| (self.table[usize::from(*peer)] - 1, *peer)).collect();
         rows.retain(|(stamp, _)| *stamp >= limit);
-        let most = self.options.rows_per_datagram();
-        if rows.len() > most {
-            rows.select_nth_unstable_by_key(most, |(stamp, peer)| u64::from(!stamp) << 16 | u64::from(*peer));
-            rows.truncate(most);
+
+        let max_rows = self.options.rows_per_datagram();
+        if rows.len() > max_rows {
+            rows.select_nth_unstable_by_key(max_rows, |(stamp, peer)| u64::from(!stamp) << 16 | u64::from(*peer));
+            rows.truncate(max_rows);
         }
         self.recent = rows.iter().map(|r| r.1).collect();
+
         let newest = rows.iter().map(|r| r.0).max().unwrap_or(0);
         let bytes = (rows.len() as f64 * self.options.row_bytes.max(ROW_HEAD_BYTES as f64)).round() as usize;
         let mut datagram = Vec::with_capacity(HEADER_BYTES + bytes);
@@ -201,8 +207,9 @@ impl Push {
             datagram.extend(peer.to_le_bytes());
             datagram.extend(((newest - stamp) as u16).to_le_bytes());
         }
-        // the readings of all rows
+        // Padding stands in for the metric values.
         datagram.resize(HEADER_BYTES + bytes, 0);
+
         self.rows.sent += rows.len() as u64;
         self.rows.sent_bytes += bytes as u64;
         datagram
@@ -227,24 +234,26 @@ mod tests {
     }
 
     #[test]
-    fn a_row_goes_to_a_seed_and_is_news_once() {
+    fn duplicate_row_counts_as_new_once() {
         let (mut a, mut b) = (node(OPTIONS, 0, &[1]), node(OPTIONS, 1, &[]));
         a.handle_timeout(at(1_000));
         let (to, datagram) = a.poll_transmit().expect("a tick sends");
-        // header, one row of 6.5 bytes rounded
+        // The header plus one row of 6.5 bytes, rounded up.
         assert_eq!((to, datagram.len()), (1, 12 + 7));
         assert_eq!(datagram[..16], [0, 0, 0, 0, 0xe8, 3, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0]);
+
         b.handle_datagram(at(1_001), 0, &datagram);
         b.handle_datagram(at(1_002), 0, &datagram);
-        assert_eq!((b.sampled(0), b.rows().received, b.rows().new), (Some(at(1_000)), 2, 1));
-        assert_eq!((b.poll_view(), b.poll_view()), (Some((0, true)), None));
-        // the seed now knows somebody
+        assert_eq!((b.sampled_at(0), b.rows().received, b.rows().new), (Some(at(1_000)), 2, 1));
+        assert_eq!((b.poll_transition(), b.poll_transition()), (Some((0, true)), None));
+
+        // The seed has now discovered a peer to send to.
         b.handle_timeout(at(1_000));
         assert_eq!(b.poll_transmit().map(|d| d.0), Some(0));
     }
 
     #[test]
-    fn only_the_freshest_fit() {
+    fn datagram_contains_only_the_freshest_rows() {
         let small = Options { row_bytes: 10.0, payload_max: 12 + 35, ..OPTIONS };
         assert_eq!((small.rows_per_datagram(), OPTIONS.rows_per_datagram()), (3, 206));
         let mut a = node(small, 0, &[]);
@@ -252,35 +261,38 @@ mod tests {
             a.put(peer, 100 * peer);
         }
         a.put(0, 650);
+
         let mut b = node(small, 10, &[]);
-        b.handle_datagram(at(1_000), 0, &a.freshest(at(1_000)));
-        let held: Vec<_> = (0..10).filter_map(|p| Some((p, b.sampled(p)?))).collect();
+        b.handle_datagram(at(1_000), 0, &a.encode_freshest(at(1_000)));
+        let held: Vec<_> = (0..10).filter_map(|p| Some((p, b.sampled_at(p)?))).collect();
         assert_eq!(held, [(7, at(700)), (8, at(800)), (9, at(900))]);
     }
 
     #[test]
-    fn silence_for_ten_periods_is_down_and_a_row_brings_back() {
+    fn silent_peer_goes_down_and_recovers() {
         let (mut a, mut b) = (node(OPTIONS, 0, &[]), node(OPTIONS, 1, &[]));
         a.put(0, 2_000);
-        let datagram = a.freshest(at(2_000));
+        let datagram = a.encode_freshest(at(2_000));
         b.handle_datagram(at(2_001), 0, &datagram);
-        b.age(at(11_999));
+        b.expire_peers(at(11_999));
         assert!(b.is_up(0));
-        b.age(at(12_001));
-        assert!(!b.is_up(0) && b.sampled(0).is_some());
-        // the same row again is no sign of life
+        b.expire_peers(at(12_001));
+        assert!(!b.is_up(0) && b.sampled_at(0).is_some());
+
+        // A duplicate row does not revive the peer.
         b.handle_datagram(at(12_002), 0, &datagram);
         assert!(!b.is_up(0));
+
         a.put(0, 12_000);
-        b.handle_datagram(at(12_003), 0, &a.freshest(at(12_000)));
-        assert_eq!(std::iter::from_fn(|| b.poll_view()).collect::<Vec<_>>(), [(0, true), (0, false), (0, true)]);
+        b.handle_datagram(at(12_003), 0, &a.encode_freshest(at(12_000)));
+        assert_eq!(std::iter::from_fn(|| b.poll_transition()).collect::<Vec<_>>(), [(0, true), (0, false), (0, true)]);
     }
 
     #[test]
-    fn nonsense_is_left_aside() {
+    fn malformed_datagrams_are_ignored() {
         let mut a = node(OPTIONS, 0, &[]);
         a.handle_datagram(at(1), 1, &[0; 11]);
         a.handle_datagram(at(1), 1, &[0xff; 15]);
-        assert_eq!(a.rows(), Rows::default());
+        assert_eq!(a.rows(), RowCounters::default());
     }
 }

@@ -1,75 +1,77 @@
-//! Jobs on a cluster that others use too: what choosing machines well is worth, in made-up time.
+//! Simulates jobs on a shared cluster to compare placement policies.
 //!
-//! Machines of 4 to 64 cores and 8 to 512 GB have a life of their own: other people's processes come, go and take memory, on most
-//! machines little, on some too much. On top of it come jobs that somebody places by a [`Chooser`]. All choosers but the random one
-//! and the oracle use the ranking of [`peermon_placement`] on a real [`Snapshot`](peermon_model::Snapshot) whose rows were published once a
-//! second, coded and thinned as a daemon does, and took their time on the way. A run is a pure function of scenario, chooser and
-//! seed; scenarios of the same seed have the same machines, others and jobs for every chooser.
+//! Machines have 4 to 64 cores, 8 to 512 GB of memory and a random background load. A [`Policy`]
+//! places jobs on them. Except for the random policy and the oracle, it runs [`peermon_placement`]
+//! on a [`Snapshot`](peermon_model::Snapshot) whose rows are quantised, filtered and delayed as in
+//! a real cluster.
 //!
-//! What it is not: a model of networks, disks, caches or of users who wait or give up. Others' work is not slowed by ours.
+//! Runs are deterministic, and a given seed produces the same machines, background load and jobs
+//! for every policy. Networks, disks, caches and user behaviour are not modelled, and jobs do not
+//! delay background work.
 
-mod chooser;
+mod policy;
 mod job;
 mod machine;
 mod outcome;
-mod told;
+mod publisher;
 
-pub use chooser::{CLAIM_SECONDS, Chooser, Decay};
-pub use job::{Kind, PARALLEL};
-pub use outcome::{Burst, Done, Outcome};
+pub use policy::{CLAIM_SECONDS, Policy, Decay};
+pub use job::{Kind, PARALLEL_WIDTH};
+pub use outcome::{Burst, CompletedJob, Outcome};
 
 use crate::Rng;
 use crate::queue::Queue;
-use chooser::{Claim, View};
+use policy::{Claim, View};
 use job::Job;
-use machine::{LOAD_SECONDS, Machine, Stir};
+use machine::{LOAD_SECONDS, Machine, Resource};
 use peermon_model::Instant;
-use peermon_placement::crowd;
-use told::{PERIOD, Told};
+use peermon_placement::bidding;
+use publisher::{PERIOD, Publisher};
 
-/// How jobs come.
+/// The arrival pattern of jobs.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Arrivals {
-    /// One by one at random moments.
+    /// Independent jobs arrive as a Poisson process.
     Stream,
-    /// Every 10 minutes so many alike at once: within `window` seconds.
+    /// A burst of identical jobs arrives every 10 minutes.
     Bursts {
-        /// How many people.
-        many: usize,
-        /// Seconds from the first to the last.
+        /// Number of jobs per burst, each submitted from a different machine.
+        size: usize,
+        /// Duration of a burst in seconds.
         window: f64,
     },
 }
 
-/// A cluster and its jobs.
+/// The parameters of a job simulation.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Scenario {
-    /// How many machines.
+    /// Number of machines.
     pub nodes: usize,
-    /// How jobs come.
+    /// The arrival pattern.
     pub arrivals: Arrivals,
-    /// Share of all cores that a stream's jobs would keep busy if nothing slowed them. Default 0.1.
-    pub offered: f64,
-    /// Seconds before jobs are counted, so that others' work is as it always is. Default 1,200.
+    /// Ratio of all cores that a stream of jobs would use without contention. Defaults to 0.1.
+    pub offered_load: f64,
+    /// Seconds for the background load to reach a steady state before jobs are measured. Defaults
+    /// to 1,200.
     pub warm_up: f64,
-    /// Seconds in which jobs come that are counted. Default 3,600.
+    /// Length of the measurement in seconds. Defaults to 3,600.
     pub seconds: f64,
-    /// Seconds that a row takes to a table, at most; evenly spread. Default 0.06: at 500 nodes rows are 0.53 s old on average and
-    /// 1.06 s at most (`docs/internals/gossip-figures.md`), of which the period makes 0.5 and 1.
+    /// Upper bound of the uniformly distributed row delay, in seconds. The default of 0.06 matches
+    /// the 500-node results in `docs/internals/gossip-figures.md`.
     pub row_delay: f64,
-    /// Seconds until others have heard of a claim. Default 0.06, a wave's way.
+    /// Seconds for a claim to reach other nodes. Defaults to 0.06.
     pub claim_delay: f64,
-    /// Of the random source.
+    /// The random seed.
     pub seed: u64,
 }
 
 impl Scenario {
-    /// A stream of jobs on so many machines.
+    /// Creates a scenario with Poisson arrivals on `nodes` machines.
     pub fn stream(nodes: usize, seed: u64) -> Scenario {
         Scenario {
             nodes,
             arrivals: Arrivals::Stream,
-            offered: 0.1,
+            offered_load: 0.1,
             warm_up: 1200.0,
             seconds: 3600.0,
             row_delay: 0.06,
@@ -78,180 +80,184 @@ impl Scenario {
         }
     }
 
-    /// Bursts of so many people.
-    pub fn bursts(nodes: usize, many: usize, window: f64, seed: u64) -> Scenario {
-        Scenario { arrivals: Arrivals::Bursts { many, window }, ..Scenario::stream(nodes, seed) }
+    /// Creates a scenario with bursts of `size` jobs, each spread over `window` seconds.
+    pub fn bursts(nodes: usize, size: usize, window: f64, seed: u64) -> Scenario {
+        Scenario { arrivals: Arrivals::Bursts { size, window }, ..Scenario::stream(nodes, seed) }
     }
 
-    /// Places its jobs by `chooser`, and waits for all of them.
-    pub fn run(&self, chooser: Chooser) -> Outcome {
-        World::new(self, chooser).run()
+    /// Simulates the scenario with `policy` until all jobs have finished or timed out.
+    pub fn run(&self, policy: Policy) -> Outcome {
+        Simulation::new(self, policy).run()
     }
 }
 
-/// Jobs that are not done so many seconds after the last came are given up and counted as if they ended then.
-const PATIENCE: f64 = 4.0 * 3600.0;
-/// Cores of machines, and how many of 100 have so many.
+/// Time after the last arrival at which unfinished jobs are recorded as ended.
+const DRAIN_TIMEOUT_SECONDS: f64 = 4.0 * 3600.0;
+/// Core counts, each with the percentage of machines that have it.
 const CORES: [(f64, usize); 5] = [(4.0, 25), (8.0, 30), (16.0, 25), (32.0, 12), (64.0, 8)];
-/// Bytes of memory for each core, all equally likely; a machine has 8 to 512 GB.
+/// Equally likely amounts of memory per core, in bytes. The total is clamped to `MEMORY`.
 const MEMORY_PER_CORE: [f64; 3] = [2e9, 4e9, 8e9];
 const MEMORY: (f64, f64) = (8e9, 512e9);
 
 #[derive(Clone, Copy)]
 enum Step {
-    Job(usize),
+    Submit(usize),
     Settle(usize),
     Grow(usize, usize),
     End(usize, u32),
-    Stir(usize, Stir),
-    Look(usize),
+    Background(usize, Resource),
+    UpdateLoad(usize),
     Publish(usize),
 }
 
-struct World<'a> {
+struct Simulation<'a> {
     scenario: &'a Scenario,
-    chooser: Chooser,
+    policy: Policy,
     machines: Vec<Machine>,
-    told: Vec<Told>,
+    publishers: Vec<Publisher>,
     jobs: Vec<Job>,
-    /// Processes of each job that still run.
+    /// Per job, the number of processes still running.
     running: Vec<usize>,
     claims: Vec<Claim>,
-    /// The number of the latest one.
-    claimed: u16,
+    last_claim_number: u16,
     queue: Queue<Step>,
     outcome: Outcome,
-    left: usize,
+    unfinished: usize,
 }
 
-impl<'a> World<'a> {
-    fn new(scenario: &'a Scenario, chooser: Chooser) -> Self {
+impl<'a> Simulation<'a> {
+    fn new(scenario: &'a Scenario, policy: Policy) -> Self {
         let mut rng = Rng::new(scenario.seed);
         let mut queue = Queue::new();
-        let (mut machines, mut told) = (Vec::new(), Vec::new());
+        let (mut machines, mut publishers) = (Vec::new(), Vec::new());
         for i in 0..scenario.nodes {
-            // The shares are kept exactly, so that two clusters of one size have the same cores.
-            let place = i * 100 / scenario.nodes;
+            // Core counts are not random, so that clusters of equal size have equal capacity.
+            let percentile = i * 100 / scenario.nodes;
             let mut sum = 0;
             let cores = CORES.iter().find(|c| {
                 sum += c.1;
-                place < sum
+                percentile < sum
             });
             let cores = cores.map_or(CORES[0].0, |c| c.0);
             let memory = (cores * MEMORY_PER_CORE[rng.below(MEMORY_PER_CORE.len())]).clamp(MEMORY.0, MEMORY.1);
-            let mut machine = Machine::new(cores, memory, Rng::new(rng.bits()));
-            for stir in [Stir::Processors, Stir::Memory] {
-                queue.push(instant(machine.next_stir(0.0, stir)), Step::Stir(i, stir));
+            let mut machine = Machine::new(cores, memory, Rng::new(rng.next_u64()));
+
+            for resource in [Resource::Cpu, Resource::Memory] {
+                queue.push(instant(machine.next_background_event(0.0, resource)), Step::Background(i, resource));
             }
-            queue.push(instant(rng.unit() * LOAD_SECONDS), Step::Look(i));
-            queue.push(instant(rng.unit() * PERIOD.as_secs_f64()), Step::Publish(i));
+            queue.push(instant(rng.next_f64() * LOAD_SECONDS), Step::UpdateLoad(i));
+            queue.push(instant(rng.next_f64() * PERIOD.as_secs_f64()), Step::Publish(i));
             machines.push(machine);
-            told.push(Told::new(i, cores, memory));
+            publishers.push(Publisher::new(i, cores, memory));
         }
+
         let cores = machines.iter().map(|m| m.cores).sum();
         let jobs = match scenario.arrivals {
             Arrivals::Stream => job::stream(scenario, cores, &mut rng),
-            Arrivals::Bursts { many, window } => job::bursts(scenario, many, window, &mut rng),
+            Arrivals::Bursts { size, window } => job::bursts(scenario, size, window, &mut rng),
         };
-        jobs.iter().enumerate().for_each(|(i, j)| queue.push(instant(j.at), Step::Job(i)));
+        jobs.iter().enumerate().for_each(|(i, j)| queue.push(instant(j.at), Step::Submit(i)));
+
         let running = vec![0; jobs.len()];
-        let left = jobs.len();
-        World {
+        let unfinished = jobs.len();
+        Simulation {
             scenario,
-            chooser,
+            policy,
             machines,
-            told,
+            publishers,
             jobs,
             running,
             claims: Vec::new(),
-            claimed: 0,
+            last_claim_number: 0,
             queue,
             outcome: Outcome::default(),
-            left,
+            unfinished,
         }
     }
 
     fn run(mut self) -> Outcome {
-        let end = self.jobs.last().map_or(0.0, |j| j.at) + PATIENCE;
-        while self.left > 0
+        let end = self.jobs.last().map_or(0.0, |j| j.at) + DRAIN_TIMEOUT_SECONDS;
+        while self.unfinished > 0
             && let Some((at, step)) = self.queue.pop_until(instant(end))
         {
             self.step(at.as_secs_f64(), step);
         }
+
         for (job, _) in self.jobs.iter().zip(&self.running).filter(|(_, running)| **running > 0) {
-            self.outcome.put(self.scenario, job, end);
-            self.outcome.given_up += 1;
+            self.outcome.record_completion(self.scenario, job, end);
+            self.outcome.timed_out += 1;
         }
         self.outcome
     }
 
     fn step(&mut self, now: f64, step: Step) {
         match step {
-            Step::Job(job) if self.chooser.bids() => {
-                self.choose(now, job, crowd::BID.as_secs_f64());
-                self.queue.push(instant(now + crowd::WAIT.as_secs_f64()), Step::Settle(job));
+            Step::Submit(job) if self.policy.bids() => {
+                self.choose(now, job, bidding::BID_TTL.as_secs_f64());
+                self.queue.push(instant(now + bidding::BID_WAIT.as_secs_f64()), Step::Settle(job));
             }
-            Step::Job(job) | Step::Settle(job) => self.place(now, job),
+            Step::Submit(job) | Step::Settle(job) => self.place(now, job),
             Step::Grow(i, job) => {
                 if let Some(next) = self.machines[i].grow(now, job) {
                     self.queue.push(instant(next), Step::Grow(i, job));
                 }
-                self.plan_end(i);
+                self.schedule_end(i);
             }
-            Step::End(i, turn) if turn == self.machines[i].turn => {
+            Step::End(i, generation) if generation == self.machines[i].generation => {
                 for job in self.machines[i].end(now) {
                     self.running[job] -= 1;
                     if self.running[job] == 0 {
-                        self.left -= 1;
-                        self.outcome.put(self.scenario, &self.jobs[job], now);
+                        self.unfinished -= 1;
+                        self.outcome.record_completion(self.scenario, &self.jobs[job], now);
                     }
                 }
-                self.plan_end(i);
+                self.schedule_end(i);
             }
             Step::End(..) => {}
-            Step::Stir(i, what) => {
-                let next = self.machines[i].stir(now, what);
-                self.queue.push(instant(next), Step::Stir(i, what));
-                self.plan_end(i);
+            Step::Background(i, resource) => {
+                let next = self.machines[i].background_event(now, resource);
+                self.queue.push(instant(next), Step::Background(i, resource));
+                self.schedule_end(i);
             }
-            Step::Look(i) => {
-                self.machines[i].look(now);
-                self.queue.push(instant(now + LOAD_SECONDS), Step::Look(i));
+            Step::UpdateLoad(i) => {
+                self.machines[i].update_load(now);
+                self.queue.push(instant(now + LOAD_SECONDS), Step::UpdateLoad(i));
             }
             Step::Publish(i) => {
                 let measured = self.machines[i].measure(now);
-                self.told[i].publish(now, &measured);
+                self.publishers[i].publish(now, &measured);
                 self.queue.push(instant(now + PERIOD.as_secs_f64()), Step::Publish(i));
             }
         }
     }
 
-    /// Chooses for a job, and claims or bids instead of what was bid before.
-    fn choose(&mut self, now: f64, number: usize, lasts: f64) -> Vec<usize> {
+    /// Selects machines for a job and claims them for `ttl` seconds, replacing any earlier bid.
+    fn choose(&mut self, now: f64, number: usize, ttl: f64) -> Vec<usize> {
         let job = self.jobs[number];
-        self.claims.retain(|c| now - c.at < c.lasts && now - c.until < self.scenario.claim_delay);
+        self.claims.retain(|c| now - c.at < c.ttl && now - c.cancelled_at < self.scenario.claim_delay);
         let view = View {
             now,
             machines: &self.machines,
-            told: &self.told,
+            publishers: &self.publishers,
             claims: &self.claims,
             row_delay: self.scenario.row_delay,
             claim_delay: self.scenario.claim_delay,
         };
-        let chosen = self.chooser.choose(&view, number, &job);
-        let amounts = self.chooser.claims(&job);
-        self.claims.iter_mut().filter(|c| c.job == number).for_each(|c| c.until = now);
-        for on in &chosen {
-            self.claimed = self.claimed.wrapping_add(1);
+        let chosen = self.policy.choose(&view, number, &job);
+
+        let resources = self.policy.claims(&job);
+        self.claims.iter_mut().filter(|c| c.job == number).for_each(|c| c.cancelled_at = now);
+        for target in &chosen {
+            self.last_claim_number = self.last_claim_number.wrapping_add(1);
             self.claims.push(Claim {
                 at: now,
-                lasts,
-                until: f64::INFINITY,
+                ttl,
+                cancelled_at: f64::INFINITY,
                 job: number,
-                number: self.claimed,
+                number: self.last_claim_number,
                 from: job.from,
-                on: *on,
-                amounts,
+                target: *target,
+                resources,
             });
         }
         chosen
@@ -261,24 +267,23 @@ impl<'a> World<'a> {
         let chosen = self.choose(now, number, CLAIM_SECONDS);
         let job = self.jobs[number];
         self.running[number] = chosen.len();
-        self.outcome.placed(self.scenario, number, &chosen);
-        for on in chosen {
-            self.machines[on].start(now, number, &job);
-            // It takes memory from now on.
-            self.queue.push(instant(now + 0.1), Step::Grow(on, number));
-            self.plan_end(on);
+        self.outcome.record_placement(self.scenario, number, &chosen);
+        for target in chosen {
+            self.machines[target].start(now, number, &job);
+            self.queue.push(instant(now + 0.1), Step::Grow(target, number));
+            self.schedule_end(target);
         }
     }
 
-    fn plan_end(&mut self, i: usize) {
+    fn schedule_end(&mut self, i: usize) {
         let at = self.machines[i].next_end();
         if at.is_finite() {
-            self.queue.push(instant(at), Step::End(i, self.machines[i].turn));
+            self.queue.push(instant(at), Step::End(i, self.machines[i].generation));
         }
     }
 }
 
-/// Rounded up, so that nothing is looked for before it is due.
+/// Converts seconds to an `Instant`, rounding up so that no event fires early.
 fn instant(seconds: f64) -> Instant {
     Instant::from_nanos((seconds * 1e9) as u64 + 1)
 }

@@ -1,88 +1,89 @@
-//! What came of it.
+//! Results of a job simulation.
 
 use super::job::Job;
 use super::{Arrivals, Kind, Scenario};
 use std::collections::BTreeMap;
 
-/// A job that was counted.
+/// The result of one measured job.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub struct Done {
-    /// What it asked for.
+pub struct CompletedJob {
+    /// The job's resource profile.
     pub kind: Kind,
-    /// Time taken / time on an empty machine that has enough of all.
-    pub slow_down: f64,
+    /// Actual run time divided by uncontended run time.
+    pub slowdown: f64,
 }
 
-/// Where the jobs of one burst went.
+/// The placement of one burst of jobs.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Burst {
-    /// Of what kind they are.
+    /// The kind of job in the burst.
     pub kind: Option<Kind>,
-    /// Processes of the burst by machine.
-    pub on: BTreeMap<usize, usize>,
+    /// Number of processes placed on each machine.
+    pub per_machine: BTreeMap<usize, usize>,
 }
 
-/// All jobs of a run.
+/// The results of one or more runs.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Outcome {
-    /// Those that came after the warm-up.
-    pub done: Vec<Done>,
-    /// In order of time; none if jobs came one by one.
+    /// Jobs submitted after the warm-up.
+    pub completed: Vec<CompletedJob>,
+    /// Bursts in chronological order. Empty for Poisson arrivals.
     pub bursts: Vec<Burst>,
-    /// Jobs that took so long that nobody waited.
-    pub given_up: usize,
+    /// Number of jobs still running when the simulation ended.
+    pub timed_out: usize,
 }
 
 impl Outcome {
-    pub(crate) fn put(&mut self, scenario: &Scenario, job: &Job, ended: f64) {
+    pub(crate) fn record_completion(&mut self, scenario: &Scenario, job: &Job, ended: f64) {
         if job.at >= scenario.warm_up {
-            self.done.push(Done { kind: job.kind, slow_down: (ended - job.at) / job.seconds });
+            self.completed.push(CompletedJob { kind: job.kind, slowdown: (ended - job.at) / job.seconds });
         }
     }
 
-    pub(crate) fn placed(&mut self, scenario: &Scenario, number: usize, on: &[usize]) {
-        let Arrivals::Bursts { many, .. } = scenario.arrivals else { return };
-        let burst = number / many;
+    pub(crate) fn record_placement(&mut self, scenario: &Scenario, number: usize, machines: &[usize]) {
+        let Arrivals::Bursts { size, .. } = scenario.arrivals else { return };
+        let burst = number / size;
         self.bursts.resize(self.bursts.len().max(burst + 1), Burst::default());
         self.bursts[burst].kind = Some(Kind::ALL[burst % Kind::ALL.len()]);
-        for i in on {
-            *self.bursts[burst].on.entry(*i).or_default() += 1;
+        for i in machines {
+            *self.bursts[burst].per_machine.entry(*i).or_default() += 1;
         }
     }
 
-    /// Adds another run's jobs.
-    pub fn join(&mut self, other: Outcome) {
-        self.done.extend(other.done);
+    /// Appends the results of another run.
+    pub fn merge(&mut self, other: Outcome) {
+        self.completed.extend(other.completed);
         self.bursts.extend(other.bursts);
-        self.given_up += other.given_up;
+        self.timed_out += other.timed_out;
     }
 
-    /// Mean slow-down of the jobs of a kind, or of all; NaN without any.
+    /// Returns the mean slowdown for `kind` (or for all jobs), or NaN if there are no such jobs.
     pub fn mean(&self, kind: Option<Kind>) -> f64 {
         let (mut sum, mut n) = (0.0, 0.0);
-        for d in self.of(kind) {
+        for d in self.slowdowns(kind) {
             sum += d;
             n += 1.0;
         }
         sum / n
     }
 
-    /// The slow-down that this share of them does not pass; NaN without any.
-    pub fn quantile(&self, kind: Option<Kind>, share: f64) -> f64 {
-        let mut all: Vec<f64> = self.of(kind).collect();
-        all.sort_by(f64::total_cmp);
-        let i = ((all.len() as f64 * share) as usize).min(all.len().saturating_sub(1));
-        all.get(i).copied().unwrap_or(f64::NAN)
+    /// Like [`Self::mean`], but returns the `q`-quantile (0 to 1).
+    pub fn quantile(&self, kind: Option<Kind>, q: f64) -> f64 {
+        let mut sorted: Vec<f64> = self.slowdowns(kind).collect();
+        sorted.sort_by(f64::total_cmp);
+        let i = ((sorted.len() as f64 * q) as usize).min(sorted.len().saturating_sub(1));
+        sorted.get(i).copied().unwrap_or(f64::NAN)
     }
 
-    /// Most processes of a burst on one machine, the mean of bursts of a kind; NaN without any.
-    pub fn most_on_one(&self, kind: Kind) -> f64 {
-        let most: Vec<f64> =
-            self.bursts.iter().filter(|b| b.kind == Some(kind)).filter_map(|b| b.on.values().max()).map(|n| *n as f64).collect();
-        most.iter().sum::<f64>() / most.len() as f64
+    /// Returns the number of processes on the most heavily used machine, averaged over the bursts
+    /// of `kind`, or NaN if there are none.
+    pub fn mean_peak_processes(&self, kind: Kind) -> f64 {
+        let peaks: Vec<f64> =
+            self.bursts.iter().filter(|b| b.kind == Some(kind)).filter_map(|b| b.per_machine.values().max()).map(|n| *n as f64).collect();
+        peaks.iter().sum::<f64>() / peaks.len() as f64
     }
 
-    fn of(&self, kind: Option<Kind>) -> impl Iterator<Item = f64> {
-        self.done.iter().filter(move |d| kind.is_none_or(|k| k == d.kind)).map(|d| d.slow_down)
+    fn slowdowns(&self, kind: Option<Kind>) -> impl Iterator<Item = f64> {
+        self.completed.iter().filter(move |d| kind.is_none_or(|k| k == d.kind)).map(|d| d.slowdown)
     }
 }

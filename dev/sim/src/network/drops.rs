@@ -1,25 +1,25 @@
 use std::fmt;
 
-/// Why a datagram did not arrive.
+/// The reason a datagram was dropped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DropReason {
-    /// Lost by itself.
+    /// Independent random loss.
     Loss,
-    /// Lost in a bad time of its way.
+    /// Correlated loss.
     Burst,
-    /// Nothing passes between these two.
-    Cut,
-    /// Larger than the way carries.
+    /// The path is blocked.
+    Partition,
+    /// The payload exceeds the path's maximum size.
     TooBig,
-    /// A host's line was busy and the queue before it full.
-    LineFull,
-    /// The host slept.
-    Asleep,
-    /// The process was stopped and its socket's buffer full.
+    /// The queue of a rate-limited host overflowed.
+    QueueFull,
+    /// The destination host is suspended.
+    Suspended,
+    /// The daemon is paused and its socket buffer is full.
     BufferFull,
-    /// No daemon runs there.
+    /// The destination host has no running daemon.
     NoDaemon,
-    /// No machine has that address.
+    /// No host has the destination address.
     NoHost,
 }
 
@@ -28,38 +28,38 @@ impl DropReason {
     pub const ALL: [DropReason; 9] = [
         DropReason::Loss,
         DropReason::Burst,
-        DropReason::Cut,
+        DropReason::Partition,
         DropReason::TooBig,
-        DropReason::LineFull,
-        DropReason::Asleep,
+        DropReason::QueueFull,
+        DropReason::Suspended,
         DropReason::BufferFull,
         DropReason::NoDaemon,
         DropReason::NoHost,
     ];
 }
 
-/// Datagrams that did not arrive, by reason.
+/// Counts of dropped datagrams, by reason.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub struct Drops([u64; DropReason::ALL.len()]);
 
 impl Drops {
-    /// How many for this reason.
-    pub fn of(&self, why: DropReason) -> u64 {
-        self.0[why as usize]
+    /// Returns the number of datagrams dropped for `reason`.
+    pub fn get(&self, reason: DropReason) -> u64 {
+        self.0[reason as usize]
     }
 
-    /// How many in all.
+    /// Returns the total number of dropped datagrams.
     pub fn total(&self) -> u64 {
         self.0.iter().sum()
     }
 
-    pub(crate) fn count(&mut self, why: DropReason) {
-        self.0[why as usize] += 1;
+    pub(crate) fn count(&mut self, reason: DropReason) {
+        self.0[reason as usize] += 1;
     }
 }
 
 impl fmt::Debug for Drops {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_map().entries(DropReason::ALL.iter().map(|d| (d, self.of(*d))).filter(|d| d.1 > 0)).finish()
+        f.debug_map().entries(DropReason::ALL.iter().map(|d| (d, self.get(*d))).filter(|d| d.1 > 0)).finish()
     }
 }

@@ -1,16 +1,16 @@
-//! The whole world: what happens next, step by step.
+//! The simulation's event loop.
 
-mod ask;
+mod inspect;
 mod host;
-mod life;
-mod side;
-mod turn;
+mod lifecycle;
+mod parallel;
+mod driver;
 
 pub use host::Host;
 
-use crate::hostile::{Attack, Attacker};
+use crate::attacker::{AttackStats, Attacker};
 use crate::machine::Workload;
-use crate::model::{Model, Shown};
+use crate::model::{Model, ObservedRow};
 use crate::queue::Queue;
 use crate::{Network, Rng, network::DropReason};
 use peermon_gossip::Version;
@@ -18,72 +18,73 @@ use peermon_model::{Instant, MemberState};
 use peermon_node::{Config, Destination, Node, Transmit};
 use std::net::SocketAddr;
 use std::time::Duration;
-use turn::{Deed, Input};
+use driver::{Effect, Input};
 
 #[derive(Debug)]
 enum Step {
-    /// A datagram reaches a host's line.
-    Reach { to: usize, from: SocketAddr, payload: Vec<u8> },
-    /// It has passed the line and is in the host.
-    Arrive { to: usize, from: SocketAddr, payload: Vec<u8> },
-    /// A node may have something due, or a stopped one goes on.
+    /// A datagram reaches the receiver's rate limiter.
+    Ingress { to: usize, from: SocketAddr, payload: Vec<u8> },
+    /// A datagram leaves the rate limiter and is delivered.
+    Deliver { to: usize, from: SocketAddr, payload: Vec<u8> },
+    /// A node's timer fires, or a paused node resumes.
     Wake { host: usize },
-    /// The attacker sends something.
+    /// The attacker sends a datagram.
     Attack,
 }
 
-/// The whole world.
+/// A simulated cluster: hosts, a network and a clock. Hosts are identified by their index.
 #[derive(Debug)]
 pub struct World {
-    /// Its time.
+    /// The current simulated time.
     pub now: Instant,
-    /// Its machines.
+    /// All hosts, including those without a running daemon.
     pub hosts: Vec<Host>,
-    /// What lies between them.
+    /// The network that connects the hosts.
     pub network: Network,
-    /// Its chance.
+    /// The main random number generator.
     pub rng: Rng,
-    /// How nodes are configured that start from now on: name, addresses and seeds are set for each.
+    /// The configuration for newly started nodes. Name, addresses and seeds are set per node.
     pub template: Config,
-    /// What machines do that are added from now on.
+    /// The workload of newly added hosts.
     pub workload: Workload,
-    /// Every vital of every machine changes every period.
+    /// Whether every vital of newly added hosts changes in every period.
     pub stress: bool,
-    /// Hosts that start from now on tell an address first that leads nowhere, as a private one does at another site.
-    pub two_addresses: bool,
-    /// Processors that large worlds may take. What happens does not depend on it.
+    /// Whether newly started nodes advertise an unreachable address before their real one, like a
+    /// private address seen from another site.
+    pub unroutable_first_address: bool,
+    /// Number of threads used for large worlds. It does not affect the results.
     pub threads: usize,
     queue: Queue<Step>,
     attacker: Option<Attacker>,
     model: Model,
-    shared: std::sync::Arc<crate::shared::Shared>,
-    /// Chance of whoever looks on: looking changes nothing.
-    looker: Rng,
-    looked_at: Instant,
-    /// Used again and again.
-    deeds: Vec<Deed>,
-    /// The host that did not know all when last asked.
-    ignorant: std::cell::Cell<usize>,
+    record_cache: std::sync::Arc<crate::record_cache::RecordCache>,
+    /// A separate generator for checks and measurements, so that they do not alter the run.
+    observer_rng: Rng,
+    last_check: Instant,
+    /// Scratch buffer, reused to avoid allocation.
+    effects: Vec<Effect>,
+    /// The host that failed the previous convergence check.
+    last_unconverged: std::cell::Cell<usize>,
 }
 
-/// Rows up to this many ticks behind the newest are fresh: two seconds.
+/// Number of version ticks (two seconds) by which a row may lag and still count as fresh.
 const FRESH_TICKS: i32 = 128;
-/// The discovery group reaches every host that nothing cuts off.
-const GATEWAY: Duration = Duration::from_millis(1);
-/// Up to so many hosts, the table of the host that moved is checked after every step.
-const CHECKED_EACH_STEP: usize = 60;
-/// How often the rest is checked: clocks, limits, and in large worlds a table.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// Datagram payloads are never larger: IPv6 and UDP headers make 1,400 bytes.
+/// Additional latency of multicast discovery datagrams.
+const MULTICAST_DELAY: Duration = Duration::from_millis(1);
+/// Largest world in which the affected host's table is checked after every step.
+const FULL_CHECK_HOSTS_MAX: usize = 60;
+/// Interval between checks of clocks, link counts and, in large worlds, sampled tables.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Maximum payload that a node may send: 1,400 bytes minus IPv6 and UDP headers.
 const PAYLOAD_LIMIT: usize = 1_352;
-/// Datagrams a socket's buffer of some 200 kB holds while the process is stopped: small ones take most of their room for
-/// the kernel's own notes.
+/// Datagrams buffered for a paused process. This approximates a 200 kB socket buffer, including the
+/// kernel's per-packet overhead.
 const SOCKET_BUFFER: usize = 256;
 
 impl World {
-    /// An empty world.
+    /// Creates a world without hosts.
     pub fn new(seed: u64) -> Self {
-        let mut template = Config::named("template".parse().expect("a name"));
+        let mut template = Config::named("template".parse().expect("a valid name"));
         template.discovery = false;
         World {
             now: Instant::ZERO,
@@ -93,28 +94,29 @@ impl World {
             template,
             workload: Workload::default(),
             stress: false,
-            two_addresses: false,
+            unroutable_first_address: false,
             threads: 1,
             queue: Queue::new(),
             attacker: None,
             model: Model::default(),
-            shared: std::sync::Arc::default(),
-            looker: Rng::new(!seed),
-            looked_at: Instant::ZERO,
-            deeds: Vec::new(),
-            ignorant: std::cell::Cell::new(0),
+            record_cache: std::sync::Arc::default(),
+            observer_rng: Rng::new(!seed),
+            last_check: Instant::ZERO,
+            effects: Vec::new(),
+            last_unconverged: std::cell::Cell::new(0),
         }
     }
 
-    /// From now on a running node that somebody calls down does not end the run: whoever measures counts those.
-    pub fn count_false_alarms(&mut self) {
-        self.model.alarms_are_counted = true;
+    /// Stops the reference model from panicking when a healthy node is declared down, so that
+    /// benchmarks can count such events.
+    pub fn allow_false_positives(&mut self) {
+        self.model.allow_false_positives = true;
     }
 
-    /// Runs for a while.
-    pub fn run_for(&mut self, d: Duration) {
-        let end = self.now + d;
-        if !self.run_side_by_side(end) {
+    /// Advances the simulation by `duration`.
+    pub fn run_for(&mut self, duration: Duration) {
+        let end = self.now + duration;
+        if !self.try_run_parallel(end) {
             while let Some((at, step)) = self.queue.pop_until(end) {
                 self.now = at;
                 self.step(step);
@@ -123,207 +125,214 @@ impl World {
         self.now = end;
     }
 
-    /// Runs until `done` holds, checking every 10 ms; how long it took.
+    /// Runs until `done` returns `true`, polling every 10 ms, and returns the simulated time taken.
     ///
     /// # Panics
-    /// If it does not hold in time.
-    pub fn run_until(&mut self, most: Duration, what: &str, mut done: impl FnMut(&World) -> bool) -> Duration {
+    ///
+    /// Panics with `description` after `timeout`.
+    pub fn run_until(&mut self, timeout: Duration, description: &str, mut done: impl FnMut(&World) -> bool) -> Duration {
         let start = self.now;
         while !done(self) {
-            assert!(self.now - start < most, "not within {most:?}: {what}");
+            assert!(self.now - start < timeout, "timed out after {timeout:?}: {description}");
             self.run_for(Duration::from_millis(10));
         }
         self.now - start
     }
 
-    /// Begins to send hostile datagrams into the cluster, or ends it. What was sent so far can be asked of
-    /// [`World::attack`].
+    /// Injects malicious datagrams at `rate` per second, or stops if `rate` is `None`.
     pub fn set_attack(&mut self, rate: Option<f64>) {
-        let was_on = self.attacker.as_ref().is_some_and(Attacker::is_on);
+        let was_active = self.attacker.as_ref().is_some_and(Attacker::is_active);
         let seed = self.hosts.len() as u64 ^ self.now.as_nanos();
         self.attacker.get_or_insert_with(|| Attacker::new(seed)).set_rate(rate.unwrap_or(0.0));
-        if rate.is_some() && !was_on {
+        if rate.is_some() && !was_active {
             self.queue.push(self.now, Step::Attack);
         }
     }
 
-    /// Hostile datagrams sent so far, by kind.
-    pub fn attack(&self) -> Attack {
+    /// Returns the number of malicious datagrams sent so far.
+    pub fn attack_stats(&self) -> AttackStats {
         self.attacker.as_ref().map(|a| a.sent).unwrap_or_default()
     }
 
     fn step(&mut self, step: Step) {
         let host = match step {
-            Step::Reach { to, from, payload } if self.network.is_narrow(to) => {
+            Step::Ingress { to, from, payload } if self.network.is_rate_limited(to) => {
                 if let Some(at) = self.network.receive(self.now, to, payload.len()) {
-                    self.queue.push(at, Step::Arrive { to, from, payload });
+                    self.queue.push(at, Step::Deliver { to, from, payload });
                 }
                 to
             }
-            Step::Reach { to, from, payload } | Step::Arrive { to, from, payload } => {
-                self.turn(to, Input::Datagram { from, payload });
+            Step::Ingress { to, from, payload } | Step::Deliver { to, from, payload } => {
+                self.dispatch(to, Input::Datagram { from, payload });
                 to
             }
             Step::Wake { host } => {
-                self.turn(host, Input::Wake);
+                self.dispatch(host, Input::Wake);
                 host
             }
-            Step::Attack => return self.strike(),
+            Step::Attack => return self.inject_attack(),
         };
-        if self.hosts.len() <= CHECKED_EACH_STEP {
+
+        if self.hosts.len() <= FULL_CHECK_HOSTS_MAX {
             self.check(host);
         }
-        if self.is_look_due(self.now) {
-            self.look_around(self.now);
+        if self.is_check_due(self.now) {
+            self.run_periodic_checks(self.now);
         }
     }
 
-    fn strike(&mut self) {
+    fn inject_attack(&mut self) {
         let Some(attacker) = &mut self.attacker else { return };
-        if let Some((from, to, payload)) = attacker.strike(self.now, &self.hosts) {
-            self.queue.push(self.now, Step::Reach { to, from, payload });
+        if let Some((from, to, payload)) = attacker.forge(self.now, &self.hosts) {
+            self.queue.push(self.now, Step::Ingress { to, from, payload });
         }
-        if let Some(pause) = attacker.pause() {
-            self.queue.push(self.now + pause, Step::Attack);
+        if let Some(delay) = attacker.next_delay() {
+            self.queue.push(self.now + delay, Step::Attack);
         }
     }
 
-    fn turn(&mut self, i: usize, input: Input) {
-        self.take_up(i, |host, now, deeds| host.take(now, input, deeds));
+    fn dispatch(&mut self, i: usize, input: Input) {
+        self.run_host(i, |host, now, effects| host.handle_input(now, input, effects));
     }
 
-    /// Takes what a node has to say after something was done to it.
+    /// Processes the pending output of host `i`.
     fn drain(&mut self, i: usize) {
-        self.take_up(i, Host::drain);
+        self.run_host(i, Host::drain);
     }
 
-    /// Lets a host do something, and takes up what it did.
-    fn take_up(&mut self, i: usize, what: impl FnOnce(&mut Host, Instant, &mut Vec<Deed>)) {
-        let mut deeds = std::mem::take(&mut self.deeds);
-        what(&mut self.hosts[i], self.now, &mut deeds);
-        deeds.drain(..).for_each(|deed| self.carry_out(i, deed));
-        self.deeds = deeds;
+    /// Runs `action` on host `i` and applies the resulting effects.
+    fn run_host(&mut self, i: usize, action: impl FnOnce(&mut Host, Instant, &mut Vec<Effect>)) {
+        let mut effects = std::mem::take(&mut self.effects);
+        action(&mut self.hosts[i], self.now, &mut effects);
+        effects.drain(..).for_each(|effect| self.apply_effect(i, effect));
+        self.effects = effects;
     }
 
-    fn carry_out(&mut self, i: usize, deed: Deed) {
-        match deed {
-            Deed::Dropped(why) => self.network.drops.count(why),
-            Deed::Told { id, incarnation, state } => {
+    fn apply_effect(&mut self, i: usize, effect: Effect) {
+        match effect {
+            Effect::Dropped(reason) => self.network.drops.count(reason),
+            Effect::Transition { id, incarnation, state } => {
                 let j = self.model.host(id.nid());
-                self.hosts[i].tell(self.now, j, state);
-                self.model.check_told(self.now, &self.network, i, j, incarnation.0, state);
+                self.hosts[i].record_transition(self.now, j, state);
+                self.model.check_transition(self.now, &self.network, i, j, incarnation.0, state);
             }
-            Deed::Published { life, version, row, offset } => {
-                self.model.note_published(self.now, i, life, version, row, offset);
+            Effect::Published { incarnation, version, row, offset } => {
+                self.model.record_published(self.now, i, incarnation, version, row, offset);
             }
-            Deed::Sent(transmit) => self.send(i, transmit),
-            Deed::Waits(at) => self.queue.push(at, Step::Wake { host: i }),
+            Effect::Sent(transmit) => self.send(i, transmit),
+            Effect::WakeAt(at) => self.queue.push(at, Step::Wake { host: i }),
         }
     }
 
-    fn send(&mut self, i: usize, t: Transmit) {
-        let (from, bytes) = (self.hosts[i].address, t.payload.len());
-        assert!(bytes <= PAYLOAD_LIMIT, "host {i} sends a datagram of {bytes} bytes");
-        match t.to {
+    fn send(&mut self, i: usize, transmit: Transmit) {
+        let (from, bytes) = (self.hosts[i].address, transmit.payload.len());
+        assert!(bytes <= PAYLOAD_LIMIT, "host {i} sent an oversized datagram of {bytes} bytes");
+
+        match transmit.to {
             Destination::Peer(address) => {
-                let Some(to) = host::at(address).filter(|to| *to < self.model.hosts()) else {
+                let Some(to) = host::index_of(address).filter(|to| *to < self.model.hosts()) else {
                     return self.network.drops.count(DropReason::NoHost);
                 };
                 if let Some(attacker) = &mut self.attacker {
-                    attacker.overhear(self.now, from, to, &t.payload);
+                    attacker.observe(self.now, from, to, &transmit.payload);
                 }
+
                 let [first, second] = self.network.send(&mut self.rng, self.now, i, to, bytes);
                 if let Some(delay) = second {
-                    self.queue.push(self.now + delay, Step::Reach { to, from, payload: t.payload.clone() });
+                    self.queue.push(self.now + delay, Step::Ingress { to, from, payload: transmit.payload.clone() });
                 }
                 if let Some(delay) = first {
-                    self.queue.push(self.now + delay, Step::Reach { to, from, payload: t.payload });
+                    self.queue.push(self.now + delay, Step::Ingress { to, from, payload: transmit.payload });
                 }
             }
             Destination::Discovery => {
                 for to in (0..self.model.hosts()).filter(|to| *to != i) {
                     let copies = self.network.send(&mut self.rng, self.now, i, to, bytes);
                     for delay in copies.into_iter().flatten() {
-                        self.queue.push(self.now + delay + GATEWAY, Step::Reach { to, from, payload: t.payload.clone() });
+                        self.queue.push(self.now + delay + MULTICAST_DELAY, Step::Ingress { to, from, payload: transmit.payload.clone() });
                     }
                 }
             }
         }
     }
 
-    /// Holds one host's table against the reference model.
+    /// Checks one host's table against the reference model.
     fn check(&mut self, i: usize) {
         let host = &self.hosts[i];
         let Some(node) = &host.node else { return };
-        let local = host.clock.at(self.now);
+        let local = host.clock.to_local(self.now);
         let clock = node.engine().cluster_time(local);
-        let offset = offset(node, local, self.now);
-        for (k, held) in node.engine().states().enumerate().filter(|(_, h)| h.version != Version::NONE) {
-            let j = self.model.host_of(i, k, held.nid);
-            let age = held.version.age(clock);
-            self.model.check_row(self.now, i, j, Shown { version: held.version, codes: held.codes, age, offset });
+        let offset = clock_offset(node, local, self.now);
+
+        for (k, member) in node.engine().states().enumerate().filter(|(_, h)| h.version != Version::NONE) {
+            let j = self.model.host_cached(i, k, member.nid);
+            let age = member.version.age(clock);
+            self.model.check_row(self.now, i, j, ObservedRow { version: member.version, codes: member.codes, age, offset });
         }
     }
 
-    /// Holds every table against the reference model.
+    /// Checks every table against the reference model, and panics on a violation.
     pub fn check_all(&mut self) {
         for i in 0..self.hosts.len() {
             self.check(i);
         }
     }
 
-    fn is_look_due(&self, now: Instant) -> bool {
-        now - self.looked_at >= LOOK_EVERY
+    fn is_check_due(&self, now: Instant) -> bool {
+        now - self.last_check >= CHECK_INTERVAL
     }
 
-    /// What is checked now and then; it was due at `due`.
-    fn look_around(&mut self, due: Instant) {
-        self.looked_at = due;
-        self.model.note_network(self.now, &self.network);
+    /// Runs the periodic checks that became due at `due`.
+    fn run_periodic_checks(&mut self, due: Instant) {
+        self.last_check = due;
+        self.model.record_network(self.now, &self.network);
         for (i, host) in self.hosts.iter().enumerate() {
             let Some(node) = &host.node else { continue };
-            let local = host.clock.at(self.now);
-            self.model.check_clock(self.now, i, offset(node, local, self.now));
+            let local = host.clock.to_local(self.now);
+            self.model.check_clock(self.now, i, clock_offset(node, local, self.now));
             self.model.check_links(i, node.engine().links_open());
         }
-        if self.hosts.len() <= CHECKED_EACH_STEP {
+
+        if self.hosts.len() <= FULL_CHECK_HOSTS_MAX {
             for i in 0..self.hosts.len() {
                 self.check_agreement(i);
             }
             return;
         }
-        // one table anywhere, and one of those whose past is remembered
-        let anyone = self.looker.below(self.hosts.len());
-        let watched = self.model.watched(self.looker.below(self.hosts.len()));
-        for i in [anyone, watched] {
+
+        // In large worlds, check one random host and one tracked observer.
+        let random = self.observer_rng.below(self.hosts.len());
+        let tracked = self.model.nearest_tracked(self.observer_rng.below(self.hosts.len()));
+        for i in [random, tracked] {
             self.check(i);
             self.check_agreement(i);
         }
     }
 
-    /// Nodes that have been showing each other as alive agree on the clock.
+    /// Checks that host `i`'s cluster clock agrees with those of its live members.
     fn check_agreement(&mut self, i: usize) {
         let host = &self.hosts[i];
         let Some(node) = &host.node else { return };
-        let mine = offset(node, host.clock.at(self.now), self.now);
-        let apart = node.engine().states().any(|held| {
-            let j = self.model.host(held.nid);
+        let own_offset = clock_offset(node, host.clock.to_local(self.now), self.now);
+        let skewed = node.engine().states().any(|member| {
+            let j = self.model.host(member.nid);
             let other = &self.hosts[j];
-            if self.model.is_troubled(self.now, j) {
+            if self.model.has_recent_fault(self.now, j) {
                 return false;
             }
-            // what it shows may be a former life's row
-            let is_fresh = held.state == MemberState::Alive
-                && held.version != Version::NONE
-                && other.published.ticks_since(held.version) < FRESH_TICKS;
-            let theirs = other.node.as_ref().filter(|_| is_fresh && other.stopped_until <= self.now);
-            theirs.is_some_and(|n| (offset(n, other.clock.at(self.now), self.now) - mine).abs() > crate::model::AGREED)
+
+            // Skip old rows, which may belong to an earlier incarnation.
+            let is_fresh = member.state == MemberState::Alive
+                && member.version != Version::NONE
+                && other.published.ticks_since(member.version) < FRESH_TICKS;
+            let peer = other.node.as_ref().filter(|_| is_fresh && other.paused_until <= self.now);
+            peer.is_some_and(|n| (clock_offset(n, other.clock.to_local(self.now), self.now) - own_offset).abs() > crate::model::CLOCK_TOLERANCE_MICROS)
         });
-        self.model.check_agreement(self.now, i, apart);
+        self.model.check_agreement(self.now, i, skewed);
     }
 }
 
-/// Microseconds by which a node's cluster clock is ahead of the world's.
-fn offset(node: &Node, local: Instant, now: Instant) -> i64 {
+/// Returns a node's cluster clock minus world time, in microseconds.
+fn clock_offset(node: &Node, local: Instant, now: Instant) -> i64 {
     node.engine().cluster_time(local).0 as i64 - now.as_micros() as i64
 }

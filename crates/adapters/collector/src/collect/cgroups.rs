@@ -1,124 +1,126 @@
-//! Control groups of the first two levels, which are slices, services and containers: what each uses and how it is held back.
+//! Resource usage and limits of the top two levels of cgroups (slices, services and containers).
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::attributes::{attributes, put, put_of, put_some_of};
-use crate::hot_file::read_bounded;
+use crate::metrics::{metrics, push, push_instance, push_instance_opt};
+use crate::file::read_bounded;
 use crate::limits::{CGROUP_ENTRIES_MAX, CGROUP_NAME_BYTES_MAX, CGROUPS_MAX, FILE_BYTES_MAX};
-use crate::rate::{Former, per_second};
+use crate::rate::{RateTracker, per_second};
 use crate::root::Root;
-use crate::sysfs::value;
-use crate::text::{Text, words};
+use crate::sysfs::read_u64;
+use crate::text::{Text, split_fields};
 use peermon_model::Unit::{Bytes, Count, Seconds};
-use peermon_model::{Attribute, Instant, Sample};
+use peermon_model::{Metric, Instant, Sample};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-attributes! {
-    SHOWN_NOT = &Attribute::gauge("cgroup.not_shown", Count, "Control groups of the first two levels beyond those shown.");
-    CPU = &Attribute::counter("cgroup.{}.cpu.seconds", Seconds, "Processor time a control group used.");
-    CPU_USED = &Attribute::gauge("cgroup.{}.cpu.used", Count, "Processors a control group used on average, over the last seconds.");
-    THROTTLED = &Attribute::counter("cgroup.{}.throttled.seconds", Seconds, "Time a control group was held back because it had used its share of processors.");
-    MEMORY = &Attribute::gauge("cgroup.{}.mem.used", Bytes, "Memory a control group uses, with contents of files kept for it.");
-    MEMORY_MAX = &Attribute::gauge("cgroup.{}.mem.max", Bytes, "Memory a control group may use; absent if there is no limit.");
-    KILLS = &Attribute::counter("cgroup.{}.oom_kills", Count, "Processes of a control group that were killed because it was out of memory.");
-    READ = &Attribute::counter("cgroup.{}.read.bytes", Bytes, "Bytes a control group read from disks.");
-    WRITTEN = &Attribute::counter("cgroup.{}.written.bytes", Bytes, "Bytes a control group wrote to disks.");
-    PROCESSES = &Attribute::gauge("cgroup.{}.procs", Count, "Processes and threads of a control group.");
+metrics! {
+    NOT_SHOWN = &Metric::gauge("cgroup.not_shown", Count, "Number of cgroups in the top two levels omitted because of the reporting limit.");
+    CPU = &Metric::counter("cgroup.{}.cpu.seconds", Seconds, "CPU time used by the cgroup.");
+    CPU_USED = &Metric::gauge("cgroup.{}.cpu.used", Count, "Average number of CPUs used by the cgroup over the last interval.");
+    THROTTLED = &Metric::counter("cgroup.{}.throttled.seconds", Seconds, "Time the cgroup was throttled by its CPU quota.");
+    MEMORY = &Metric::gauge("cgroup.{}.mem.used", Bytes, "Memory used by the cgroup, including page cache.");
+    MEMORY_MAX = &Metric::gauge("cgroup.{}.mem.max", Bytes, "Memory limit of the cgroup. Absent if unlimited.");
+    KILLS = &Metric::counter("cgroup.{}.oom_kills", Count, "Number of processes in the cgroup killed by the OOM killer.");
+    READ = &Metric::counter("cgroup.{}.read.bytes", Bytes, "Bytes read from disk by the cgroup.");
+    WRITTEN = &Metric::counter("cgroup.{}.written.bytes", Bytes, "Bytes written to disk by the cgroup.");
+    PROCESSES = &Metric::gauge("cgroup.{}.procs", Count, "Number of processes and threads in the cgroup.");
 }
 
-/// Version 1 says "no limit" with a number near 2^63, rounded to pages.
+/// Limits from this value upwards mean "unlimited", which cgroup v1 reports as nearly 2^63.
 const NO_LIMIT: u64 = 1 << 62;
 
 struct Cgroups {
     root: Root,
-    former: BTreeMap<Arc<str>, Former<u64>>,
+    previous: BTreeMap<Arc<str>, RateTracker<u64>>,
 }
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
-    Box::new(Cgroups { root: setup.root.clone(), former: BTreeMap::new() })
+    Box::new(Cgroups { root: setup.root.clone(), previous: BTreeMap::new() })
 }
 
 impl Collector for Cgroups {
     fn collect(&mut self, round: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
-        let (root, former) = (&self.root, &mut self.former);
-        let tree = Tree::find(root);
-        let mut groups = tree.groups();
+        let (root, previous) = (&self.root, &mut self.previous);
+        let hierarchy = Hierarchy::detect(root);
+        let mut groups = hierarchy.groups();
         if !groups.is_empty() {
-            put(out, SHOWN_NOT, groups.len().saturating_sub(CGROUPS_MAX) as u64);
+            push(out, NOT_SHOWN, groups.len().saturating_sub(CGROUPS_MAX) as u64);
         }
+
         groups.truncate(CGROUPS_MAX);
-        former.retain(|name, _| groups.iter().any(|g| g.name == *name));
-        for g in groups {
-            let usage = tree.read(&g, out)?;
+        previous.retain(|name, _| groups.iter().any(|g| g.name == *name));
+
+        for group in groups {
+            let usage = hierarchy.read(&group, out)?;
             usage
                 .nanoseconds
                 .into_iter()
-                .for_each(|ns| used(former.entry(Arc::clone(&g.name)).or_default(), &g, ns, round.now, out));
+                .for_each(|ns| push_cpu_usage(previous.entry(Arc::clone(&group.name)).or_default(), &group, ns, round.now, out));
         }
         Ok(())
     }
 }
 
-fn used(former: &mut Former<u64>, group: &Group, nanoseconds: u64, now: Instant, out: &mut Vec<Sample>) {
-    put_of(out, CPU, &group.name, nanoseconds as f64 / 1e9);
-    if let Some((seconds, old)) = former.replace(now, nanoseconds) {
-        put_some_of(out, CPU_USED, &group.name, per_second(old, nanoseconds, seconds).map(|n| n / 1e9));
+fn push_cpu_usage(previous: &mut RateTracker<u64>, group: &Group, nanoseconds: u64, now: Instant, out: &mut Vec<Sample>) {
+    push_instance(out, CPU, &group.name, nanoseconds as f64 / 1e9);
+    if let Some((seconds, old)) = previous.replace(now, nanoseconds) {
+        push_instance_opt(out, CPU_USED, &group.name, per_second(old, nanoseconds, seconds).map(|n| n / 1e9));
     }
 }
 
-/// Where the groups are: one tree (version 2), or one for each kind of resource (version 1).
-enum Tree {
-    Unified(PathBuf),
-    Split(PathBuf),
+/// The cgroup version and mount point. Version 1 has a separate tree for each controller.
+enum Hierarchy {
+    V2(PathBuf),
+    V1(PathBuf),
 }
 
-/// The trees of version 1 that are read.
-const SPLIT: [&str; 5] = ["cpuacct", "cpu", "memory", "blkio", "pids"];
+const V1_CONTROLLERS: [&str; 5] = ["cpuacct", "cpu", "memory", "blkio", "pids"];
 
 struct Group {
     name: Arc<str>,
-    /// Below the tree's root.
+    /// Path relative to the root of the hierarchy.
     path: PathBuf,
 }
 
-/// What needs a former value to be told.
+/// Cumulative CPU time, from which the caller calculates a rate.
 #[derive(Default)]
 struct Usage {
     nanoseconds: Option<u64>,
 }
 
-impl Tree {
-    fn find(root: &Root) -> Tree {
+impl Hierarchy {
+    fn detect(root: &Root) -> Hierarchy {
         let base = root.path("sys/fs/cgroup");
-        if base.join("cgroup.controllers").exists() { Tree::Unified(base) } else { Tree::Split(base) }
+        if base.join("cgroup.controllers").exists() { Hierarchy::V2(base) } else { Hierarchy::V1(base) }
     }
 
-    /// The groups of the first level, then those of the second, by name.
+    /// Returns the top-level cgroups followed by their children, each level sorted by path.
     fn groups(&self) -> Vec<Group> {
         let roots = match self {
-            Tree::Unified(base) => vec![base.clone()],
-            Tree::Split(base) => SPLIT.iter().map(|kind| base.join(kind)).collect(),
+            Hierarchy::V2(base) => vec![base.clone()],
+            Hierarchy::V1(base) => V1_CONTROLLERS.iter().map(|controller| base.join(controller)).collect(),
         };
-        let below = |paths: &BTreeSet<PathBuf>| {
+        let children = |paths: &BTreeSet<PathBuf>| {
             let mut found = BTreeSet::new();
             for (root, path) in roots.iter().flat_map(|r| paths.iter().map(move |p| (r, p))) {
-                let room = CGROUP_ENTRIES_MAX.saturating_sub(found.len());
-                found.extend(directories(&root.join(path)).take(room).map(|name| path.join(name)));
+                let remaining = CGROUP_ENTRIES_MAX.saturating_sub(found.len());
+                found.extend(directories(&root.join(path)).take(remaining).map(|name| path.join(name)));
             }
             found
         };
-        let first = below(&BTreeSet::from([PathBuf::new()]));
-        let second = below(&first);
-        first.into_iter().chain(second).map(|path| Group { name: shorten(&path), path }).collect()
+
+        let first = children(&BTreeSet::from([PathBuf::new()]));
+        let second = children(&first);
+        first.into_iter().chain(second).map(|path| Group { name: instance_name(&path), path }).collect()
     }
 
     fn read(&self, group: &Group, out: &mut Vec<Sample>) -> Result<Usage, CollectError> {
         match self {
-            Tree::Unified(base) => unified(&base.join(&group.path), &group.name, out),
-            Tree::Split(base) => split(base, group, out),
+            Hierarchy::V2(base) => read_v2(&base.join(&group.path), &group.name, out),
+            Hierarchy::V1(base) => read_v1(base, group, out),
         }
     }
 }
@@ -128,22 +130,24 @@ fn directories(dir: &Path) -> impl Iterator<Item = std::ffi::OsString> {
     entries.filter(|e| e.file_type().is_ok_and(|t| t.is_dir())).map(|e| e.file_name())
 }
 
-/// A group's name: its path with `:` between its parts; containers' long numbers are cut as their tools do it.
-fn shorten(path: &Path) -> Arc<str> {
-    const NUMBER_DIGITS: usize = 12;
+/// Converts a cgroup path to a name, replacing `/` with `:` and shortening container IDs to 12
+/// digits as Docker does.
+fn instance_name(path: &Path) -> Arc<str> {
+    const SHORT_ID_DIGITS: usize = 12;
     let path = path.to_string_lossy().replace('/', ":");
     let mut name = String::new();
     let mut digits = 0;
-    let long = |rest: &str| rest.bytes().take_while(u8::is_ascii_hexdigit).count() >= 32;
-    let mut cutting = false;
+    let is_long_id = |rest: &str| rest.bytes().take_while(u8::is_ascii_hexdigit).count() >= 32;
+    let mut in_long_id = false;
+
     for (i, c) in path.char_indices() {
         if !c.is_ascii_hexdigit() {
-            (digits, cutting) = (0, false);
+            (digits, in_long_id) = (0, false);
         } else if digits == 0 {
-            cutting = long(&path[i..]);
+            in_long_id = is_long_id(&path[i..]);
         }
         digits += usize::from(c.is_ascii_hexdigit());
-        if cutting && digits > NUMBER_DIGITS {
+        if in_long_id && digits > SHORT_ID_DIGITS {
             continue;
         }
         if name.len() + c.len_utf8() > CGROUP_NAME_BYTES_MAX {
@@ -154,76 +158,80 @@ fn shorten(path: &Path) -> Arc<str> {
     name.into()
 }
 
-/// The numbers of a file of lines `key number`, for the keys wanted.
-fn keyed<const N: usize>(path: &Path, keys: [&str; N]) -> Result<[Option<u64>; N], CollectError> {
+/// Returns the values of `keys` from a file of `key value` lines.
+fn read_keyed<const N: usize>(path: &Path, keys: [&str; N]) -> Result<[Option<u64>; N], CollectError> {
     let mut values = [None; N];
-    let Some(bytes) = bytes(path)? else { return Ok(values) };
+    let Some(bytes) = read_file(path)? else { return Ok(values) };
     let text = Text { file: path, bytes: &bytes };
     for line in text.lines() {
-        let mut words = words(line);
-        let key = words.next().unwrap_or_default();
+        let mut fields = split_fields(line);
+        let key = fields.next().unwrap_or_default();
         if let Some(i) = keys.iter().position(|k| k.as_bytes() == key) {
-            values[i] = Some(text.number(words.next(), keys[i])?);
+            values[i] = Some(text.parse_u64(fields.next(), keys[i])?);
         }
     }
     Ok(values)
 }
 
-/// A file of a group; a group may end while it is read.
-fn bytes(path: &Path) -> Result<Option<Vec<u8>>, CollectError> {
+/// Reads a cgroup file. Returns `None` if the cgroup was removed or permission is denied.
+fn read_file(path: &Path) -> Result<Option<Vec<u8>>, CollectError> {
     match read_bounded(path, FILE_BYTES_MAX) {
         Err(CollectError::Read { cause, .. }) if cause.kind() == std::io::ErrorKind::PermissionDenied => Ok(None),
         read => read,
     }
 }
 
-fn unified(dir: &Path, name: &Arc<str>, out: &mut Vec<Sample>) -> Result<Usage, CollectError> {
-    let [usage, throttled] = keyed(&dir.join("cpu.stat"), ["usage_usec", "throttled_usec"])?;
-    put_some_of(out, THROTTLED, name, throttled.map(|t| t as f64 / 1e6));
-    put_some_of(out, MEMORY, name, value(&dir.join("memory.current"))?);
-    // A word instead of a number: "max".
-    put_some_of(out, MEMORY_MAX, name, value(&dir.join("memory.max")).unwrap_or(None));
-    let [kills] = keyed(&dir.join("memory.events"), ["oom_kill"])?;
-    put_some_of(out, KILLS, name, kills);
+fn read_v2(dir: &Path, name: &Arc<str>, out: &mut Vec<Sample>) -> Result<Usage, CollectError> {
+    let [usage, throttled] = read_keyed(&dir.join("cpu.stat"), ["usage_usec", "throttled_usec"])?;
+    push_instance_opt(out, THROTTLED, name, throttled.map(|t| t as f64 / 1e6));
+    push_instance_opt(out, MEMORY, name, read_u64(&dir.join("memory.current"))?);
+    // The file contains "max" if there is no limit.
+    push_instance_opt(out, MEMORY_MAX, name, read_u64(&dir.join("memory.max")).unwrap_or(None));
+    let [kills] = read_keyed(&dir.join("memory.events"), ["oom_kill"])?;
+    push_instance_opt(out, KILLS, name, kills);
+
     let path = dir.join("io.stat");
-    if let Some(bytes) = bytes(&path)? {
-        // 8:0 rbytes=1 wbytes=2 rios=3 ...
+    if let Some(bytes) = read_file(&path)? {
+        // Format: `8:0 rbytes=1 wbytes=2 rios=3 ...`
         let text = Text { file: &path, bytes: &bytes };
-        for (key, attribute) in [("rbytes=", READ), ("wbytes=", WRITTEN)] {
+        for (key, metric) in [("rbytes=", READ), ("wbytes=", WRITTEN)] {
             let mut sum = 0_u64;
-            for word in text.lines().flat_map(words).filter_map(|w| w.strip_prefix(key.as_bytes())) {
-                sum = sum.saturating_add(text.number(Some(word), key)?);
+            for field in text.lines().flat_map(split_fields).filter_map(|w| w.strip_prefix(key.as_bytes())) {
+                sum = sum.saturating_add(text.parse_u64(Some(field), key)?);
             }
-            put_of(out, attribute, name, sum);
+            push_instance(out, metric, name, sum);
         }
     }
-    put_some_of(out, PROCESSES, name, value(&dir.join("pids.current"))?);
+
+    push_instance_opt(out, PROCESSES, name, read_u64(&dir.join("pids.current"))?);
     Ok(Usage { nanoseconds: usage.map(|u| u.saturating_mul(1000)) })
 }
 
-fn split(base: &Path, group: &Group, out: &mut Vec<Sample>) -> Result<Usage, CollectError> {
+fn read_v1(base: &Path, group: &Group, out: &mut Vec<Sample>) -> Result<Usage, CollectError> {
     let name = &group.name;
-    let file = |kind: &str, file: &str| base.join(kind).join(&group.path).join(file);
-    let [throttled] = keyed(&file("cpu", "cpu.stat"), ["throttled_time"])?;
-    put_some_of(out, THROTTLED, name, throttled.map(|t| t as f64 / 1e9));
-    put_some_of(out, MEMORY, name, value(&file("memory", "memory.usage_in_bytes"))?);
-    put_some_of(out, MEMORY_MAX, name, value(&file("memory", "memory.limit_in_bytes"))?.filter(|m| *m < NO_LIMIT));
-    let [kills] = keyed(&file("memory", "memory.oom_control"), ["oom_kill"])?;
-    put_some_of(out, KILLS, name, kills);
+    let file = |controller: &str, file: &str| base.join(controller).join(&group.path).join(file);
+    let [throttled] = read_keyed(&file("cpu", "cpu.stat"), ["throttled_time"])?;
+    push_instance_opt(out, THROTTLED, name, throttled.map(|t| t as f64 / 1e9));
+    push_instance_opt(out, MEMORY, name, read_u64(&file("memory", "memory.usage_in_bytes"))?);
+    push_instance_opt(out, MEMORY_MAX, name, read_u64(&file("memory", "memory.limit_in_bytes"))?.filter(|m| *m < NO_LIMIT));
+    let [kills] = read_keyed(&file("memory", "memory.oom_control"), ["oom_kill"])?;
+    push_instance_opt(out, KILLS, name, kills);
+
     let path = file("blkio", "blkio.throttle.io_service_bytes_recursive");
-    if let Some(bytes) = bytes(&path)? {
-        // 8:0 Read 1
+    if let Some(bytes) = read_file(&path)? {
+        // Format: `8:0 Read 1`
         let text = Text { file: &path, bytes: &bytes };
-        for (key, attribute) in [("Read", READ), ("Write", WRITTEN)] {
+        for (key, metric) in [("Read", READ), ("Write", WRITTEN)] {
             let mut sum = 0_u64;
-            for line in text.lines().filter(|l| words(l).nth(1) == Some(key.as_bytes())) {
-                sum = sum.saturating_add(text.number(words(line).nth(2), key)?);
+            for line in text.lines().filter(|l| split_fields(l).nth(1) == Some(key.as_bytes())) {
+                sum = sum.saturating_add(text.parse_u64(split_fields(line).nth(2), key)?);
             }
-            put_of(out, attribute, name, sum);
+            push_instance(out, metric, name, sum);
         }
     }
-    put_some_of(out, PROCESSES, name, value(&file("pids", "pids.current"))?);
-    Ok(Usage { nanoseconds: value(&file("cpuacct", "cpuacct.usage"))? })
+
+    push_instance_opt(out, PROCESSES, name, read_u64(&file("pids", "pids.current"))?);
+    Ok(Usage { nanoseconds: read_u64(&file("cpuacct", "cpuacct.usage"))? })
 }
 
 #[cfg(test)]
@@ -231,7 +239,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_short_and_keep_what_tells_groups_apart() {
+    fn instance_names_are_shortened() {
         let long = "0123456789abcdef".repeat(4);
         for (path, name) in [
             ("system.slice/ssh.service", "system.slice:ssh.service".to_string()),
@@ -240,7 +248,7 @@ mod tests {
             (&"x".repeat(99), "x".repeat(CGROUP_NAME_BYTES_MAX)),
             (&"é".repeat(99), "é".repeat(CGROUP_NAME_BYTES_MAX / 2)),
         ] {
-            assert_eq!(&*shorten(Path::new(path)), name, "{path}");
+            assert_eq!(&*instance_name(Path::new(path)), name, "{path}");
         }
     }
 }

@@ -1,163 +1,169 @@
-//! Processors' clocks: how fast they run, and how often heat slowed them down.
+//! CPU frequencies and thermal throttling, from `/sys/devices/system/cpu`.
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::attributes::{attributes, put, put_of};
-use crate::limits::{CLOCKS_PROCESSORS_MAX, CLOCKS_TURN_TIME_MAX};
+use crate::metrics::{metrics, push, push_instance};
+use crate::limits::{CLOCKS_CPUS_MAX, CLOCKS_TIME_PER_ROUND};
 use crate::root::Root;
-use crate::sysfs::{numbered, value};
+use crate::sysfs::{numbered_entries, read_u64};
 use peermon_model::Unit::{Count, Hertz};
-use peermon_model::{Attribute, Instant, Sample};
+use peermon_model::{Metric, Instant, Sample};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-attributes! {
-    FREQUENCY_MEAN = &Attribute::gauge("cpu.frequency", Hertz, "Mean clock rate of the processors.");
-    FREQUENCY = &frequency("cpu.{}.frequency", "Clock rate of one processor.", "node_cpu_scaling_frequency_hertz");
-    FREQUENCY_MIN = &frequency("cpu.{}.frequency.min", "Lowest clock rate one processor may be given.", "node_cpu_scaling_frequency_min_hertz");
-    FREQUENCY_MAX = &frequency("cpu.{}.frequency.max", "Highest clock rate one processor may be given.", "node_cpu_scaling_frequency_max_hertz");
-    THROTTLES = &Attribute::counter("cpu.throttles", Count, "Times heat slowed a core or a package down, all of them together.");
-    CORE_THROTTLES = &Attribute::counter("cpu.core.{}.throttles", Count, "Times heat slowed one core down.").prom("node_cpu_core_throttles_total", "", &[]);
-    PACKAGE_THROTTLES = &Attribute::counter("cpu.package.{}.throttles", Count, "Times heat slowed one package down.").prom("node_cpu_package_throttles_total", "package", &[]);
+metrics! {
+    FREQUENCY_MEAN = &Metric::gauge("cpu.frequency", Hertz, "Mean frequency of all CPUs.");
+    FREQUENCY = &frequency("cpu.{}.frequency", "Current frequency of the CPU.", "node_cpu_scaling_frequency_hertz");
+    FREQUENCY_MIN = &frequency("cpu.{}.frequency.min", "Minimum scaling frequency of the CPU.", "node_cpu_scaling_frequency_min_hertz");
+    FREQUENCY_MAX = &frequency("cpu.{}.frequency.max", "Maximum scaling frequency of the CPU.", "node_cpu_scaling_frequency_max_hertz");
+    THROTTLES = &Metric::counter("cpu.throttles", Count, "Number of thermal throttling events across all cores and packages.");
+    CORE_THROTTLES = &Metric::counter("cpu.core.{}.throttles", Count, "Number of thermal throttling events on the core.").prom("node_cpu_core_throttles_total", "", &[]);
+    PACKAGE_THROTTLES = &Metric::counter("cpu.package.{}.throttles", Count, "Number of thermal throttling events on the package.").prom("node_cpu_package_throttles_total", "package", &[]);
 }
 
-const fn frequency(name: &'static str, help: &'static str, prometheus: &'static str) -> Attribute {
-    Attribute::gauge(name, Hertz, help).prom(prometheus, "cpu", &[])
+const fn frequency(name: &'static str, help: &'static str, prometheus: &'static str) -> Metric {
+    Metric::gauge(name, Hertz, help).prom(prometheus, "cpu", &[])
 }
 
 struct Clocks {
     root: Root,
-    /// When the list of processors was made.
-    listed: Option<Instant>,
-    processors: Vec<Processor>,
-    /// The next one to read.
+    scan_started: Option<Instant>,
+    cpus: Vec<Cpu>,
+    /// Index of the next CPU to read.
     next: usize,
-    /// What was read of each, by its place.
+    /// Latest samples, indexed like `cpus`.
     samples: Vec<Vec<Sample>>,
-    /// How often heat slowed each package down; each of its cores tells it.
+    /// Throttle count by package ID. Every core reports the count of its package.
     packages: BTreeMap<u64, u64>,
-    /// Throttling, in all.
-    sums: Vec<Sample>,
+    /// Samples aggregated over all CPUs.
+    totals: Vec<Sample>,
 }
 
-struct Processor {
+struct Cpu {
     name: Arc<str>,
     dir: PathBuf,
-    /// Package and core, if it is the core's first processor and counts its throttling.
+    /// Package and core IDs. Set only for the first thread of a core, to avoid double counting.
     core: Option<(u64, u64)>,
 }
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
     Box::new(Clocks {
         root: setup.root.clone(),
-        listed: None,
-        processors: Vec::new(),
+        scan_started: None,
+        cpus: Vec::new(),
         next: 0,
         samples: Vec::new(),
         packages: BTreeMap::new(),
-        sums: Vec::new(),
+        totals: Vec::new(),
     })
 }
 
 impl Collector for Clocks {
     fn collect(&mut self, round: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
         let mut result = Ok(());
-        if self.listed.is_none_or(|at| round.now.since(at) >= round.every) {
-            self.listed = Some(round.now);
-            self.list();
+        if self.scan_started.is_none_or(|at| round.now.since(at) >= round.interval) {
+            self.scan_started = Some(round.now);
+            self.start_scan();
         }
-        if self.next < self.processors.len() {
-            result = self.read_some();
+        if self.next < self.cpus.len() {
+            result = self.continue_scan();
         }
+
         out.extend(self.samples.iter().flatten().cloned());
-        out.extend_from_slice(&self.sums);
+        out.extend_from_slice(&self.totals);
         result
     }
 }
 
 impl Clocks {
-    /// Begins anew with all processors that are there now.
-    fn list(&mut self) {
+    /// Lists the CPUs and restarts the scan.
+    fn start_scan(&mut self) {
         let mut cores = BTreeSet::new();
-        let all = numbered(&self.root.path("sys/devices/system/cpu"), "cpu", CLOCKS_PROCESSORS_MAX);
-        let processors = all.into_iter().filter_map(|(number, dir)| {
+        let dirs = numbered_entries(&self.root.path("sys/devices/system/cpu"), "cpu", CLOCKS_CPUS_MAX);
+        let cpus = dirs.into_iter().filter_map(|(number, dir)| {
             let throttles = dir.join("thermal_throttle").exists();
-            let id = |file: &str| value(&dir.join("topology").join(file)).ok().flatten();
+            let id = |file: &str| read_u64(&dir.join("topology").join(file)).ok().flatten();
             let core = throttles.then(|| Some((id("physical_package_id")?, id("core_id")?))).flatten();
             let core = core.filter(|c| cores.insert(*c));
-            (core.is_some() || dir.join("cpufreq").exists()).then(|| Processor { name: number.to_string().into(), dir, core })
+            (core.is_some() || dir.join("cpufreq").exists()).then(|| Cpu { name: number.to_string().into(), dir, core })
         });
-        let old = std::mem::replace(&mut self.processors, processors.collect());
-        if old.iter().map(|p| &p.name).ne(self.processors.iter().map(|p| &p.name)) {
-            self.samples = self.processors.iter().map(|_| Vec::new()).collect();
+
+        let old = std::mem::replace(&mut self.cpus, cpus.collect());
+        if old.iter().map(|cpu| &cpu.name).ne(self.cpus.iter().map(|cpu| &cpu.name)) {
+            self.samples = self.cpus.iter().map(|_| Vec::new()).collect();
         }
         self.next = 0;
     }
 
-    /// Reads processors for as long as a turn may take: some kernels wait 10 ms for each clock they measure.
-    fn read_some(&mut self) -> Result<(), CollectError> {
-        let begun = std::time::Instant::now();
-        while let Some(p) = self.processors.get(self.next) {
+    /// Reads CPUs until the round's time budget is spent. Some kernels take 10 ms per CPU.
+    fn continue_scan(&mut self) -> Result<(), CollectError> {
+        let started = std::time::Instant::now();
+        while let Some(cpu) = self.cpus.get(self.next) {
             let samples = &mut self.samples[self.next];
             samples.clear();
             self.next += 1;
-            p.read(samples, &mut self.packages)?;
-            // A made-up machine's files answer at once, and all at once for its tests.
-            if self.root.is_host() && begun.elapsed() >= CLOCKS_TURN_TIME_MAX {
+            cpu.read(samples, &mut self.packages)?;
+            // Fixtures are read in a single round to keep tests deterministic.
+            if self.root.is_host() && started.elapsed() >= CLOCKS_TIME_PER_ROUND {
                 break;
             }
         }
-        if self.next == self.processors.len() {
-            self.add_up();
+
+        if self.next == self.cpus.len() {
+            self.update_totals();
         }
         Ok(())
     }
 
-    fn add_up(&mut self) {
-        self.sums.clear();
+    fn update_totals(&mut self) {
+        self.totals.clear();
         let all = || self.samples.iter().flatten();
-        let clocks: Vec<f64> = all().filter(|s| std::ptr::eq(s.attribute, FREQUENCY)).map(|s| s.value).collect();
-        if !clocks.is_empty() {
-            put(&mut self.sums, FREQUENCY_MEAN, clocks.iter().sum::<f64>() / clocks.len() as f64);
+        let frequencies: Vec<f64> = all().filter(|s| std::ptr::eq(s.metric, FREQUENCY)).map(|s| s.value).collect();
+        if !frequencies.is_empty() {
+            push(&mut self.totals, FREQUENCY_MEAN, frequencies.iter().sum::<f64>() / frequencies.len() as f64);
         }
-        let cores: Vec<f64> = all().filter(|s| std::ptr::eq(s.attribute, CORE_THROTTLES)).map(|s| s.value).collect();
+
+        let cores: Vec<f64> = all().filter(|s| std::ptr::eq(s.metric, CORE_THROTTLES)).map(|s| s.value).collect();
         if !cores.is_empty() {
-            put(&mut self.sums, THROTTLES, cores.iter().sum::<f64>() + self.packages.values().sum::<u64>() as f64);
+            push(&mut self.totals, THROTTLES, cores.iter().sum::<f64>() + self.packages.values().sum::<u64>() as f64);
         }
+
         for (package, n) in &self.packages {
-            put_of(&mut self.sums, PACKAGE_THROTTLES, &package.to_string().into(), *n);
+            push_instance(&mut self.totals, PACKAGE_THROTTLES, &package.to_string().into(), *n);
         }
     }
 }
 
-impl Processor {
+impl Cpu {
     fn read(&self, out: &mut Vec<Sample>, packages: &mut BTreeMap<u64, u64>) -> Result<(), CollectError> {
-        let clocks = [("scaling_cur_freq", FREQUENCY), ("scaling_min_freq", FREQUENCY_MIN), ("scaling_max_freq", FREQUENCY_MAX)];
-        for (file, attribute) in clocks {
+        let frequencies = [("scaling_cur_freq", FREQUENCY), ("scaling_min_freq", FREQUENCY_MIN), ("scaling_max_freq", FREQUENCY_MAX)];
+        for (file, metric) in frequencies {
             let path = self.dir.join("cpufreq").join(file);
-            // A driver that cannot tell says so in words.
-            let kilohertz = if attribute == FREQUENCY { value(&path).unwrap_or(None) } else { value(&path)? };
+            // The file contains "<unknown>" if the driver cannot measure the frequency.
+            let kilohertz = if metric == FREQUENCY { read_u64(&path).unwrap_or(None) } else { read_u64(&path)? };
             if let Some(k) = kilohertz {
-                put_of(out, attribute, &self.name, k as f64 * 1e3);
+                push_instance(out, metric, &self.name, k as f64 * 1e3);
             }
         }
+
         let Some((package, core)) = self.core else { return Ok(()) };
-        let throttles = |file: &str| count(&self.dir, file);
+        let throttles = |file: &str| read_throttle_count(&self.dir, file);
         if let Some(n) = throttles("core_throttle_count")? {
-            put_of(out, CORE_THROTTLES, &format!("{package}-{core}").into(), n);
+            push_instance(out, CORE_THROTTLES, &format!("{package}-{core}").into(), n);
             if let Some(sample) = out.last_mut() {
                 sample.labels = Some([("core", core.to_string()), ("package", package.to_string())].into());
             }
         }
+
         if let Some(n) = throttles("package_throttle_count")? {
-            let most = packages.entry(package).or_default();
-            *most = n.max(*most);
+            let max = packages.entry(package).or_default();
+            *max = n.max(*max);
         }
         Ok(())
     }
 }
 
-fn count(processor: &Path, file: &str) -> Result<Option<u64>, CollectError> {
-    value(&processor.join("thermal_throttle").join(file))
+fn read_throttle_count(cpu_dir: &Path, file: &str) -> Result<Option<u64>, CollectError> {
+    read_u64(&cpu_dir.join("thermal_throttle").join(file))
 }

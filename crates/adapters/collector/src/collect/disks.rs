@@ -1,53 +1,53 @@
-//! Disks: bytes, operations, and the share of time they had work.
+//! Block device throughput, latency and utilisation, from `/proc/diskstats`.
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::attributes::{attributes, put, put_of, put_some_of, vital};
-use crate::hot_file::HotFile;
+use crate::metrics::{metrics, push, push_instance, push_instance_opt, vital};
+use crate::file::PolledFile;
 use crate::limits::DISKS_MAX;
-use crate::rate::{Former, higher, per_second, share};
+use crate::rate::{RateTracker, max_opt, per_second, time_ratio};
 use crate::root::Root;
-use crate::text::{Text, name, words};
+use crate::text::{Text, lossy_str, split_fields};
 use peermon_model::Unit::{Bytes, BytesPerSecond, Count, PerSecond, Ratio, Seconds};
-use peermon_model::{Attribute, Sample};
+use peermon_model::{Metric, Sample};
 use std::sync::Arc;
 
-attributes! {
+metrics! {
     BUSIEST = vital("disk.busy");
-    BUSY = &Attribute::gauge("disk.{}.busy", Ratio, "Share of the last period in which the disk had work.");
-    READ_RATE = &Attribute::gauge("disk.{}.read.rate", BytesPerSecond, "Bytes read per second.");
-    WRITE_RATE = &Attribute::gauge("disk.{}.write.rate", BytesPerSecond, "Bytes written per second.");
-    READS_RATE = &Attribute::gauge("disk.{}.reads.rate", PerSecond, "Reads completed per second.");
-    WRITES_RATE = &Attribute::gauge("disk.{}.writes.rate", PerSecond, "Writes completed per second.");
-    LATENCY = &Attribute::gauge("disk.{}.latency", Seconds, "Mean time of the reads and writes completed in the last period, from being asked to being done.");
+    BUSY = &Metric::gauge("disk.{}.busy", Ratio, "Fraction of the last interval during which the disk had I/O in progress.");
+    READ_RATE = &Metric::gauge("disk.{}.read.rate", BytesPerSecond, "Bytes read per second.");
+    WRITE_RATE = &Metric::gauge("disk.{}.write.rate", BytesPerSecond, "Bytes written per second.");
+    READS_RATE = &Metric::gauge("disk.{}.reads.rate", PerSecond, "Reads completed per second.");
+    WRITES_RATE = &Metric::gauge("disk.{}.writes.rate", PerSecond, "Writes completed per second.");
+    LATENCY = &Metric::gauge("disk.{}.latency", Seconds, "Mean latency of the reads and writes completed in the last interval.");
     READS = &counter("disk.{}.read.ops", Count, "Reads completed.", "node_disk_reads_completed_total");
-    READS_MERGED = &counter("disk.{}.read.merged", Count, "Reads joined to others before they were done.", "node_disk_reads_merged_total");
+    READS_MERGED = &counter("disk.{}.read.merged", Count, "Read requests merged with adjacent requests.", "node_disk_reads_merged_total");
     READ_BYTES = &counter("disk.{}.read.bytes", Bytes, "Bytes read.", "node_disk_read_bytes_total");
-    READ_SECONDS = &counter("disk.{}.read.seconds", Seconds, "Time all reads took together.", "node_disk_read_time_seconds_total");
+    READ_SECONDS = &counter("disk.{}.read.seconds", Seconds, "Total time spent on reads.", "node_disk_read_time_seconds_total");
     WRITES = &counter("disk.{}.write.ops", Count, "Writes completed.", "node_disk_writes_completed_total");
-    WRITES_MERGED = &counter("disk.{}.write.merged", Count, "Writes joined to others before they were done.", "node_disk_writes_merged_total");
+    WRITES_MERGED = &counter("disk.{}.write.merged", Count, "Write requests merged with adjacent requests.", "node_disk_writes_merged_total");
     WRITE_BYTES = &counter("disk.{}.write.bytes", Bytes, "Bytes written.", "node_disk_written_bytes_total");
-    WRITE_SECONDS = &counter("disk.{}.write.seconds", Seconds, "Time all writes took together.", "node_disk_write_time_seconds_total");
-    NOW = &Attribute::gauge("disk.{}.queue", Count, "Operations that are being done right now.").prom("node_disk_io_now", "device", &[]);
-    BUSY_SECONDS = &counter("disk.{}.busy.seconds", Seconds, "Time in which the disk had work.", "node_disk_io_time_seconds_total");
-    WEIGHTED = &counter("disk.{}.wait.seconds", Seconds, "Time all operations took together, those not yet done included.", "node_disk_io_time_weighted_seconds_total");
+    WRITE_SECONDS = &counter("disk.{}.write.seconds", Seconds, "Total time spent on writes.", "node_disk_write_time_seconds_total");
+    IN_FLIGHT = &Metric::gauge("disk.{}.queue", Count, "Number of I/O requests in progress.").prom("node_disk_io_now", "device", &[]);
+    BUSY_SECONDS = &counter("disk.{}.busy.seconds", Seconds, "Time during which the disk had I/O in progress.", "node_disk_io_time_seconds_total");
+    WEIGHTED = &counter("disk.{}.wait.seconds", Seconds, "I/O time weighted by the number of requests in progress.", "node_disk_io_time_weighted_seconds_total");
     DISCARDS = &counter("disk.{}.discard.ops", Count, "Discards completed.", "node_disk_discards_completed_total");
     FLUSHES = &counter("disk.{}.flush.ops", Count, "Flushes completed.", "node_disk_flush_requests_total");
 }
 
-const fn counter(name: &'static str, unit: peermon_model::Unit, help: &'static str, prometheus: &'static str) -> Attribute {
-    Attribute::counter(name, unit, help).prom(prometheus, "device", &[])
+const fn counter(name: &'static str, unit: peermon_model::Unit, help: &'static str, prometheus: &'static str) -> Metric {
+    Metric::counter(name, unit, help).prom(prometheus, "device", &[])
 }
 
-/// The kernel's sector, whatever the disk's own is.
+/// `/proc/diskstats` always counts 512-byte sectors, regardless of the hardware.
 const SECTOR_BYTES: f64 = 512.0;
 
-/// Columns after a device's name that every kernel has, and all of them.
+/// Number of required columns after the device name. Newer kernels have up to [`COLUMNS`].
 const COLUMNS_MIN: usize = 11;
 const COLUMNS: usize = 17;
 
-/// A column's attribute and how its number becomes the base unit.
-const VALUES: [(usize, &&Attribute, f64); 13] = [
+/// Column index, metric, and factor that converts the column to base units.
+const VALUES: [(usize, &&Metric, f64); 13] = [
     (0, &READS, 1.0),
     (1, &READS_MERGED, 1.0),
     (2, &READ_BYTES, SECTOR_BYTES),
@@ -56,135 +56,142 @@ const VALUES: [(usize, &&Attribute, f64); 13] = [
     (5, &WRITES_MERGED, 1.0),
     (6, &WRITE_BYTES, SECTOR_BYTES),
     (7, &WRITE_SECONDS, 1e-3),
-    (8, &NOW, 1.0),
+    (8, &IN_FLIGHT, 1.0),
     (9, &BUSY_SECONDS, 1e-3),
     (10, &WEIGHTED, 1e-3),
     (11, &DISCARDS, 1.0),
     (15, &FLUSHES, 1.0),
 ];
-/// The columns whose growth is told as rates, in the order of [`Counters`].
-const GROWING: [usize; 7] = [2, 6, 9, 0, 4, 3, 7];
-/// Sectors read and written, milliseconds with work, reads, writes, milliseconds all reads and all writes took.
-type Counters = [u64; GROWING.len()];
+/// Columns used to calculate rates, in the order of [`Counters`].
+const RATE_COLUMNS: [usize; 7] = [2, 6, 9, 0, 4, 3, 7];
+/// Sectors read, sectors written, busy time, reads, writes, read time and write time. Times are in
+/// milliseconds.
+type Counters = [u64; RATE_COLUMNS.len()];
 
 struct Disks {
-    file: HotFile,
+    file: PolledFile,
     root: Root,
-    /// By place in the file.
+    /// Devices in file order.
     devices: Vec<Device>,
 }
 
 struct Device {
     name: Arc<str>,
-    role: Role,
-    former: Former<Counters>,
+    kind: DeviceKind,
+    previous: RateTracker<Counters>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Role {
-    /// A disk as the kernel sees one.
-    Whole,
-    /// Made of other block devices: device mapper, RAID. Its work shows at those again.
-    Composed,
-    /// A partition, a memory disk, a file.
-    NotShown,
+enum DeviceKind {
+    /// A whole disk.
+    Disk,
+    /// A device-mapper or RAID device, whose I/O is also counted on the underlying disks.
+    Stacked,
+    /// A partition, RAM disk, loop device or similar.
+    Ignored,
 }
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
-    Box::new(Disks { file: setup.hot("proc/diskstats"), root: setup.root.clone(), devices: Vec::new() })
+    Box::new(Disks { file: setup.polled_file("proc/diskstats"), root: setup.root.clone(), devices: Vec::new() })
 }
 
 impl Collector for Disks {
     fn collect(&mut self, round: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
-        let Some(text) = self.file.read_if_there()? else { return Ok(()) };
+        let Some(text) = self.file.read_optional()? else { return Ok(()) };
         let mut busiest: Option<f64> = None;
-        for (place, line) in text.lines().take(DISKS_MAX).enumerate() {
-            let mut words = words(line).skip(2);
-            let Some(id) = words.next() else { return Err(text.garbage(Some(line), "a line", "a device's numbers")) };
-            if self.devices.get(place).is_none_or(|d| d.name.as_bytes() != id) {
-                self.devices.truncate(place);
-                let id = name(id);
-                self.devices.push(Device { role: role(&self.root, &id), name: id.into(), former: Former::default() });
+        for (index, line) in text.lines().take(DISKS_MAX).enumerate() {
+            let mut fields = split_fields(line).skip(2);
+            let Some(id) = fields.next() else { return Err(text.parse_error(Some(line), "a line", "device statistics")) };
+            if self.devices.get(index).is_none_or(|d| d.name.as_bytes() != id) {
+                self.devices.truncate(index);
+                let id = lossy_str(id);
+                self.devices.push(Device { kind: classify(&self.root, &id), name: id.into(), previous: RateTracker::default() });
             }
-            let device = &mut self.devices[place];
-            if device.role == Role::NotShown {
+
+            let device = &mut self.devices[index];
+            if device.kind == DeviceKind::Ignored {
                 continue;
             }
-            let (columns, count) = columns(&text, &device.name, words)?;
-            for (column, attribute, scale) in VALUES.iter().take_while(|(c, ..)| *c < count) {
-                put_of(out, attribute, &device.name, columns[*column] as f64 * scale);
+
+            let (columns, count) = parse_columns(&text, &device.name, fields)?;
+            for (column, metric, scale) in VALUES.iter().take_while(|(c, ..)| *c < count) {
+                push_instance(out, metric, &device.name, columns[*column] as f64 * scale);
             }
-            let new = GROWING.map(|c| columns[c]);
-            let Some((seconds, old)) = device.former.replace(round.now, new) else { continue };
-            let busy = device.put_rates(&old, &new, seconds, out);
-            if device.role == Role::Whole {
-                busiest = higher(busiest, busy);
+
+            let new = RATE_COLUMNS.map(|c| columns[c]);
+            let Some((seconds, old)) = device.previous.replace(round.now, new) else { continue };
+            let busy = device.push_rates(&old, &new, seconds, out);
+            if device.kind == DeviceKind::Disk {
+                busiest = max_opt(busiest, busy);
             }
         }
-        busiest.into_iter().for_each(|b| put(out, BUSIEST, b));
+
+        busiest.into_iter().for_each(|b| push(out, BUSIEST, b));
         Ok(())
     }
 }
 
 impl Device {
-    /// Adds what grew in so many seconds; gives the share of them in which there was work.
-    fn put_rates(&self, old: &Counters, new: &Counters, seconds: f64, out: &mut Vec<Sample>) -> Option<f64> {
+    /// Appends the rates over `seconds` and returns the fraction of that time the device was busy.
+    fn push_rates(&self, old: &Counters, new: &Counters, seconds: f64, out: &mut Vec<Sample>) -> Option<f64> {
         let rate = |i: usize| per_second(old[i], new[i], seconds);
-        let busy = share(old[2] as f64 / 1e3, new[2] as f64 / 1e3, seconds);
-        put_some_of(out, READ_RATE, &self.name, rate(0).map(|s| s * SECTOR_BYTES));
-        put_some_of(out, WRITE_RATE, &self.name, rate(1).map(|s| s * SECTOR_BYTES));
-        put_some_of(out, BUSY, &self.name, busy);
-        put_some_of(out, READS_RATE, &self.name, rate(3));
-        put_some_of(out, WRITES_RATE, &self.name, rate(4));
-        put_some_of(out, LATENCY, &self.name, latency(old, new));
+        let busy = time_ratio(old[2] as f64 / 1e3, new[2] as f64 / 1e3, seconds);
+        push_instance_opt(out, READ_RATE, &self.name, rate(0).map(|s| s * SECTOR_BYTES));
+        push_instance_opt(out, WRITE_RATE, &self.name, rate(1).map(|s| s * SECTOR_BYTES));
+        push_instance_opt(out, BUSY, &self.name, busy);
+        push_instance_opt(out, READS_RATE, &self.name, rate(3));
+        push_instance_opt(out, WRITES_RATE, &self.name, rate(4));
+        push_instance_opt(out, LATENCY, &self.name, latency(old, new));
         busy
     }
 }
 
-/// Seconds an operation took, on average over those that were completed; `None` if none was.
+/// Returns the mean latency in seconds, or `None` if no request completed or a counter was reset.
 fn latency(old: &Counters, new: &Counters) -> Option<f64> {
-    let grown = |i: usize| new[i].checked_sub(old[i]);
-    let done = grown(3)?.checked_add(grown(4)?).filter(|done| *done > 0)?;
-    Some(grown(5)?.checked_add(grown(6)?)? as f64 / 1e3 / done as f64)
+    let delta = |i: usize| new[i].checked_sub(old[i]);
+    let completed = delta(3)?.checked_add(delta(4)?).filter(|completed| *completed > 0)?;
+    Some(delta(5)?.checked_add(delta(6)?)? as f64 / 1e3 / completed as f64)
 }
 
-fn columns<'a>(
+fn parse_columns<'a>(
     text: &Text<'_>,
     device: &str,
-    mut words: impl Iterator<Item = &'a [u8]>,
+    mut fields: impl Iterator<Item = &'a [u8]>,
 ) -> Result<([u64; COLUMNS], usize), CollectError> {
     let mut columns = [0; COLUMNS];
-    for (i, place) in columns.iter_mut().enumerate() {
-        let word = words.next();
-        if word.is_none() && i >= COLUMNS_MIN {
+    for (i, column) in columns.iter_mut().enumerate() {
+        let field = fields.next();
+        if field.is_none() && i >= COLUMNS_MIN {
             return Ok((columns, i));
         }
-        *place = text.number(word, format_args!("{device} column {}", i + 1))?;
+        *column = text.parse_u64(field, format_args!("{device} column {}", i + 1))?;
     }
     Ok((columns, COLUMNS))
 }
 
-/// The kernel lists whole devices, not partitions, under `/sys/block`; without that, names tell.
-fn role(root: &Root, device: &str) -> Role {
-    if ["loop", "ram", "zram", "fd", "sr", "nbd"].iter().any(|p| numbered(device, p)) {
-        return Role::NotShown;
+/// Classifies a device. Partitions are recognised by their absence from `/sys/block`, or by name if
+/// sysfs is unavailable.
+fn classify(root: &Root, device: &str) -> DeviceKind {
+    if ["loop", "ram", "zram", "fd", "sr", "nbd"].iter().any(|p| is_numbered(device, p)) {
+        return DeviceKind::Ignored;
     }
+
     let blocks = root.path("sys/block");
-    // A slash in a device's name is an exclamation mark there.
-    let whole = if blocks.is_dir() { blocks.join(device.replace('/', "!")).exists() } else { !named_like_a_partition(device) };
-    match whole {
-        false => Role::NotShown,
-        true if numbered(device, "dm-") || numbered(device, "md") => Role::Composed,
-        true => Role::Whole,
+    // sysfs replaces `/` in device names with `!`.
+    let is_whole_device = if blocks.is_dir() { blocks.join(device.replace('/', "!")).exists() } else { !is_partition_name(device) };
+    match is_whole_device {
+        false => DeviceKind::Ignored,
+        true if is_numbered(device, "dm-") || is_numbered(device, "md") => DeviceKind::Stacked,
+        true => DeviceKind::Disk,
     }
 }
 
-fn numbered(device: &str, prefix: &str) -> bool {
+fn is_numbered(device: &str, prefix: &str) -> bool {
     device.strip_prefix(prefix).is_some_and(|n| !n.is_empty() && n.bytes().all(|b| b.is_ascii_digit()))
 }
 
-/// `sda1`, `nvme0n1p2`, `mmcblk0p1`.
-fn named_like_a_partition(device: &str) -> bool {
+/// Returns whether the name has a form such as `sda1`, `nvme0n1p2` or `mmcblk0p1`.
+fn is_partition_name(device: &str) -> bool {
     let stem = device.trim_end_matches(|c: char| c.is_ascii_digit());
     if stem.len() == device.len() {
         return false;
@@ -200,16 +207,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn latency_is_that_of_what_was_completed() {
+    fn latency_averages_completed_requests() {
         let counters = |reads, writes, read_ms, write_ms| [0, 0, 0, reads, writes, read_ms, write_ms];
         let old = counters(10, 20, 100, 400);
         assert_eq!(latency(&old, &counters(14, 26, 120, 480)), Some(0.01), "10 operations in 100 ms");
-        assert_eq!(latency(&old, &old), None, "none was completed");
-        assert_eq!(latency(&old, &counters(1, 30, 110, 500)), None, "counters that were reset");
+        assert_eq!(latency(&old, &old), None, "no completed requests");
+        assert_eq!(latency(&old, &counters(1, 30, 110, 500)), None, "counter reset");
     }
 
     #[test]
-    fn names_tell_partitions_where_sys_does_not() {
+    fn partitions_are_recognised_by_name() {
         for (device, partition) in [
             ("sda", false),
             ("sda1", true),
@@ -221,7 +228,7 @@ mod tests {
             ("md127", false),
             ("dm-3", false),
         ] {
-            assert_eq!(named_like_a_partition(device), partition, "{device}");
+            assert_eq!(is_partition_name(device), partition, "{device}");
         }
     }
 }

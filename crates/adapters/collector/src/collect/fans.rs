@@ -1,24 +1,24 @@
-//! Fans.
+//! Fan speeds and alarms from `/sys/class/hwmon`.
 
 use super::temperature::chip_name;
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::attributes::{attributes, put_of};
-use crate::hot_file::{read_value, read_word};
+use crate::metrics::{metrics, push_instance};
+use crate::file::{read_value, read_trimmed};
 use crate::limits::SENSORS_MAX;
 use crate::root::Root;
-use crate::sysfs::{entries, file_name, is_asleep};
+use crate::sysfs::{entries, file_name, is_suspended};
 use crate::text::Text;
 use peermon_model::{
-    Attribute, Sample,
-    Unit::{None as NoUnit, TurnsPerMinute},
+    Metric, Sample,
+    Unit::{None as NoUnit, Rpm},
 };
 use std::path::Path;
 use std::sync::Arc;
 
-attributes! {
-    SPEED = &Attribute::gauge("fan.{}.speed", TurnsPerMinute, "How fast one fan turns.").prom("node_hwmon_fan_rpm", "", &[]);
-    ALARM = &Attribute::gauge("fan.{}.alarm", NoUnit, "Whether the hardware says that one fan is too slow: 1 or 0.").prom("node_hwmon_fan_alarm", "", &[]);
+metrics! {
+    SPEED = &Metric::gauge("fan.{}.speed", Rpm, "Fan speed.").prom("node_hwmon_fan_rpm", "", &[]);
+    ALARM = &Metric::gauge("fan.{}.alarm", NoUnit, "1 if the hardware reports that the fan is too slow, otherwise 0.").prom("node_hwmon_fan_alarm", "", &[]);
 }
 
 struct Fans(Root);
@@ -35,19 +35,21 @@ impl Collector for Fans {
 
 fn read_all(root: &Root, out: &mut Vec<Sample>) -> Result<(), CollectError> {
     let mut chips = entries(&root.path("sys/class/hwmon"));
-    chips.retain(|chip| !is_asleep(&chip.join("device")));
-    let fans = chips.iter().flat_map(|chip| entries(chip).into_iter().filter_map(move |f| Some((chip, fan(&f)?))));
+    chips.retain(|chip| !is_suspended(&chip.join("device")));
+    let fans = chips.iter().flat_map(|chip| entries(chip).into_iter().filter_map(move |f| Some((chip, fan_name(&f)?))));
+
     for (chip, fan) in fans.take(SENSORS_MAX) {
         let input = chip.join(format!("{fan}_input"));
-        // A fan that is not there answers with one error or another.
+        // Reading an unconnected fan fails with a driver-specific error.
         let Ok(Some(bytes)) = read_value(&input) else { continue };
-        let turns = Text { file: &input, bytes: &bytes }.number(Some(bytes.trim_ascii()), "turns per minute")?;
+        let rpm = Text { file: &input, bytes: &bytes }.parse_u64(Some(bytes.trim_ascii()), "the fan speed")?;
+
         let instance: Arc<str> = format!("{}.{fan}", file_name(chip)).into();
         let labels: Arc<[_]> = [("chip", chip_name(chip)), ("sensor", fan.clone())].into();
-        let alarm = read_word(&chip.join(format!("{fan}_alarm"))).map(|a| u64::from(a != "0"));
-        for (attribute, value) in [(SPEED, Some(turns)), (ALARM, alarm)] {
+        let alarm = read_trimmed(&chip.join(format!("{fan}_alarm"))).map(|a| u64::from(a != "0"));
+        for (metric, value) in [(SPEED, Some(rpm)), (ALARM, alarm)] {
             let Some(value) = value else { continue };
-            put_of(out, attribute, &instance, value);
+            push_instance(out, metric, &instance, value);
             if let Some(sample) = out.last_mut() {
                 sample.labels = Some(Arc::clone(&labels));
             }
@@ -56,9 +58,9 @@ fn read_all(root: &Root, out: &mut Vec<Sample>) -> Result<(), CollectError> {
     Ok(())
 }
 
-/// `fan2` of `fan2_input`.
-fn fan(input: &Path) -> Option<String> {
+/// Returns `fan2` for a file named `fan2_input`, or `None` if the file is not a fan input.
+fn fan_name(input: &Path) -> Option<String> {
     let name = file_name(input).strip_suffix("_input")?.to_string();
-    crate::text::number(name.strip_prefix("fan")?.as_bytes())?;
+    crate::text::parse_u64(name.strip_prefix("fan")?.as_bytes())?;
     Some(name)
 }

@@ -1,42 +1,42 @@
-//! InfiniBand and RoCE ports.
+//! InfiniBand and RoCE port statistics, from `/sys/class/infiniband`.
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::attributes::{attributes, put_of, put_some_of};
-use crate::hot_file::read_word;
+use crate::metrics::{metrics, push_instance, push_instance_opt};
+use crate::file::read_trimmed;
 use crate::limits::INFINIBAND_PORTS_MAX;
-use crate::rate::{Former, per_second};
+use crate::rate::{RateTracker, per_second};
 use crate::root::Root;
-use crate::sysfs::{entries, file_name, numbered, value};
+use crate::sysfs::{entries, file_name, numbered_entries, read_u64};
 use peermon_model::Unit::{Bytes, BytesPerSecond, Count, None as NoUnit};
-use peermon_model::{Attribute, Instant, Sample};
+use peermon_model::{Metric, Instant, Sample};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-attributes! {
-    RX_RATE = &Attribute::gauge("infiniband.{}.rx.rate", BytesPerSecond, "Bytes one port received per second.");
-    TX_RATE = &Attribute::gauge("infiniband.{}.tx.rate", BytesPerSecond, "Bytes one port sent per second.");
-    RX_BYTES = &counter("infiniband.{}.rx.bytes", Bytes, "Bytes one port received.", "node_infiniband_port_data_received_bytes_total");
-    TX_BYTES = &counter("infiniband.{}.tx.bytes", Bytes, "Bytes one port sent.", "node_infiniband_port_data_transmitted_bytes_total");
-    RX_PACKETS = &counter("infiniband.{}.rx.packets", Count, "Packets one port received.", "node_infiniband_port_packets_received_total");
-    TX_PACKETS = &counter("infiniband.{}.tx.packets", Count, "Packets one port sent.", "node_infiniband_port_packets_transmitted_total");
-    RX_ERRORS = &counter("infiniband.{}.rx.errors", Count, "Packets one port received damaged.", "node_infiniband_port_errors_received_total");
-    TX_DISCARDS = &counter("infiniband.{}.tx.discards", Count, "Packets one port dropped instead of sent.", "node_infiniband_port_discards_transmitted_total");
-    TX_WAIT = &counter("infiniband.{}.tx.wait", Count, "Ticks in which one port had something to send and no credit.", "node_infiniband_port_transmit_wait_total");
-    SYMBOL_ERRORS = &counter("infiniband.{}.symbol_errors", Count, "Small errors on one port's lanes.", "node_infiniband_symbol_error_total");
-    RECOVERIES = &counter("infiniband.{}.link.recoveries", Count, "Times one port's link recovered from errors.", "node_infiniband_link_error_recovery_total");
-    DOWNS = &counter("infiniband.{}.link.downs", Count, "Times one port's link went down.", "node_infiniband_link_downed_total");
-    STATE = &Attribute::gauge("infiniband.{}.state", NoUnit, "State of one port's link: 1 down, 2 beginning, 3 armed, 4 active.").prom("node_infiniband_state_id", "", &[]);
-    SPEED = &Attribute::gauge("infiniband.{}.speed_bytes", BytesPerSecond, "Speed of one port's link, in bytes.").prom("node_infiniband_rate_bytes_per_second", "", &[]);
+metrics! {
+    RX_RATE = &Metric::gauge("infiniband.{}.rx.rate", BytesPerSecond, "Bytes received per second on the port.");
+    TX_RATE = &Metric::gauge("infiniband.{}.tx.rate", BytesPerSecond, "Bytes sent per second on the port.");
+    RX_BYTES = &counter("infiniband.{}.rx.bytes", Bytes, "Bytes received on the port.", "node_infiniband_port_data_received_bytes_total");
+    TX_BYTES = &counter("infiniband.{}.tx.bytes", Bytes, "Bytes sent on the port.", "node_infiniband_port_data_transmitted_bytes_total");
+    RX_PACKETS = &counter("infiniband.{}.rx.packets", Count, "Packets received on the port.", "node_infiniband_port_packets_received_total");
+    TX_PACKETS = &counter("infiniband.{}.tx.packets", Count, "Packets sent on the port.", "node_infiniband_port_packets_transmitted_total");
+    RX_ERRORS = &counter("infiniband.{}.rx.errors", Count, "Packets received with errors on the port.", "node_infiniband_port_errors_received_total");
+    TX_DISCARDS = &counter("infiniband.{}.tx.discards", Count, "Outbound packets discarded by the port.", "node_infiniband_port_discards_transmitted_total");
+    TX_WAIT = &counter("infiniband.{}.tx.wait", Count, "Ticks during which the port had data to send but no flow-control credit.", "node_infiniband_port_transmit_wait_total");
+    SYMBOL_ERRORS = &counter("infiniband.{}.symbol_errors", Count, "Symbol errors on the port's physical lanes.", "node_infiniband_symbol_error_total");
+    RECOVERIES = &counter("infiniband.{}.link.recoveries", Count, "Number of times the link recovered from an error.", "node_infiniband_link_error_recovery_total");
+    DOWNS = &counter("infiniband.{}.link.downs", Count, "Number of times the link went down.", "node_infiniband_link_downed_total");
+    STATE = &Metric::gauge("infiniband.{}.state", NoUnit, "Port state: 1 is down, 2 initialising, 3 armed and 4 active.").prom("node_infiniband_state_id", "", &[]);
+    SPEED = &Metric::gauge("infiniband.{}.speed_bytes", BytesPerSecond, "Link speed in bytes per second.").prom("node_infiniband_rate_bytes_per_second", "", &[]);
 }
 
-const fn counter(name: &'static str, unit: peermon_model::Unit, help: &'static str, prometheus: &'static str) -> Attribute {
-    Attribute::counter(name, unit, help).prom(prometheus, "", &[])
+const fn counter(name: &'static str, unit: peermon_model::Unit, help: &'static str, prometheus: &'static str) -> Metric {
+    Metric::counter(name, unit, help).prom(prometheus, "", &[])
 }
 
-/// Files of counters, and what one step of each stands for: data is counted in lanes' words of 4 bytes.
-const COUNTERS: [(&str, &&Attribute, u64); 10] = [
+/// File name, metric and scale factor of each counter. Data is counted in units of 4 bytes.
+const COUNTERS: [(&str, &&Metric, u64); 10] = [
     ("port_rcv_data", &RX_BYTES, 4),
     ("port_xmit_data", &TX_BYTES, 4),
     ("port_rcv_packets", &RX_PACKETS, 1),
@@ -51,18 +51,18 @@ const COUNTERS: [(&str, &&Attribute, u64); 10] = [
 
 struct Infiniband {
     root: Root,
-    former: BTreeMap<Arc<str>, Former<[Option<u64>; 2]>>,
+    previous: BTreeMap<Arc<str>, RateTracker<[Option<u64>; 2]>>,
 }
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
-    Box::new(Infiniband { root: setup.root.clone(), former: BTreeMap::new() })
+    Box::new(Infiniband { root: setup.root.clone(), previous: BTreeMap::new() })
 }
 
 impl Collector for Infiniband {
     fn collect(&mut self, round: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
-        let ports = ports(&self.root.path("sys/class/infiniband"));
-        self.former.retain(|name, _| ports.iter().any(|p| p.name == *name));
-        ports.iter().try_for_each(|p| p.read(round.now, self.former.entry(Arc::clone(&p.name)).or_default(), out))
+        let ports = list_ports(&self.root.path("sys/class/infiniband"));
+        self.previous.retain(|name, _| ports.iter().any(|p| p.name == *name));
+        ports.iter().try_for_each(|p| p.read(round.now, self.previous.entry(Arc::clone(&p.name)).or_default(), out))
     }
 }
 
@@ -72,10 +72,10 @@ struct Port {
     labels: Arc<[(&'static str, String)]>,
 }
 
-fn ports(dir: &Path) -> Vec<Port> {
+fn list_ports(dir: &Path) -> Vec<Port> {
     let mut ports = Vec::new();
     for device in entries(dir) {
-        for (number, dir) in numbered(&device.join("ports"), "", INFINIBAND_PORTS_MAX) {
+        for (number, dir) in numbered_entries(&device.join("ports"), "", INFINIBAND_PORTS_MAX) {
             let name = file_name(&device);
             let labels = [("device", name.clone()), ("port", number.to_string())].into();
             ports.push(Port { name: format!("{name}.{number}").into(), dir, labels });
@@ -86,30 +86,33 @@ fn ports(dir: &Path) -> Vec<Port> {
 }
 
 impl Port {
-    fn read(&self, now: Instant, former: &mut Former<[Option<u64>; 2]>, out: &mut Vec<Sample>) -> Result<(), CollectError> {
+    fn read(&self, now: Instant, previous: &mut RateTracker<[Option<u64>; 2]>, out: &mut Vec<Sample>) -> Result<(), CollectError> {
         let first = out.len();
         let mut traffic = [None; 2];
-        for (place, (file, attribute, step)) in COUNTERS.into_iter().enumerate() {
-            let Some(n) = value(&self.dir.join("counters").join(file))? else { continue };
-            let n = n.saturating_mul(step);
-            put_of(out, attribute, &self.name, n);
-            if let Some(t) = traffic.get_mut(place) {
+        for (index, (file, metric, scale)) in COUNTERS.into_iter().enumerate() {
+            let Some(n) = read_u64(&self.dir.join("counters").join(file))? else { continue };
+            let n = n.saturating_mul(scale);
+            push_instance(out, metric, &self.name, n);
+            if let Some(t) = traffic.get_mut(index) {
                 *t = Some(n);
             }
         }
-        let word = |file: &str| read_word(&self.dir.join(file));
-        // "4: ACTIVE" and "100 Gb/sec (4X EDR)"
-        let state = word("state").and_then(|s| s.split(':').next()?.trim().parse::<u64>().ok());
-        put_some_of(out, STATE, &self.name, state);
-        let gigabits = word("rate").and_then(|r| r.split_whitespace().next()?.parse::<f64>().ok()).filter(|g| g.is_finite());
-        put_some_of(out, SPEED, &self.name, gigabits.map(|g| g * 1e9 / 8.0));
+
+        let read = |file: &str| read_trimmed(&self.dir.join(file));
+        // The formats are "4: ACTIVE" and "100 Gb/sec (4X EDR)".
+        let state = read("state").and_then(|s| s.split(':').next()?.trim().parse::<u64>().ok());
+        push_instance_opt(out, STATE, &self.name, state);
+        let gigabits = read("rate").and_then(|r| r.split_whitespace().next()?.parse::<f64>().ok()).filter(|g| g.is_finite());
+        push_instance_opt(out, SPEED, &self.name, gigabits.map(|g| g * 1e9 / 8.0));
+
         for sample in &mut out[first..] {
             sample.labels = Some(Arc::clone(&self.labels));
         }
-        if let Some((seconds, old)) = former.replace(now, traffic) {
+
+        if let Some((seconds, old)) = previous.replace(now, traffic) {
             for (i, rate) in [RX_RATE, TX_RATE].into_iter().enumerate() {
                 let rates = old[i].zip(traffic[i]).and_then(|(old, new)| per_second(old, new, seconds));
-                put_some_of(out, rate, &self.name, rates);
+                push_instance_opt(out, rate, &self.name, rates);
             }
         }
         Ok(())

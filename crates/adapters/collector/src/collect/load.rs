@@ -1,31 +1,31 @@
-//! Load averages.
+//! Load averages, from `/proc/loadavg`.
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::attributes::{attributes, put, vital};
-use crate::hot_file::HotFile;
-use crate::text::words;
-use peermon_model::{Attribute, Sample, Unit::Count};
+use crate::metrics::{metrics, push, vital};
+use crate::file::PolledFile;
+use crate::text::split_fields;
+use peermon_model::{Metric, Sample, Unit::Count};
 
-attributes! {
+metrics! {
     LOAD_1 = vital("load.1");
-    LOAD_5 = &Attribute::gauge("load.5", Count, "Processes running or waiting, averaged over five minutes.").prom("node_load5", "", &[]);
-    LOAD_15 = &Attribute::gauge("load.15", Count, "Processes running or waiting, averaged over fifteen minutes.").prom("node_load15", "", &[]);
+    LOAD_5 = &Metric::gauge("load.5", Count, "5-minute load average.").prom("node_load5", "", &[]);
+    LOAD_15 = &Metric::gauge("load.15", Count, "15-minute load average.").prom("node_load15", "", &[]);
 }
 
-struct Load(HotFile);
+struct Load(PolledFile);
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
-    Box::new(Load(setup.hot("proc/loadavg")))
+    Box::new(Load(setup.polled_file("proc/loadavg")))
 }
 
 impl Collector for Load {
     fn collect(&mut self, _: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
         let text = self.0.read()?;
-        let mut words = words(text.bytes);
-        for (attribute, field) in [(LOAD_1, "the first average"), (LOAD_5, "the second average"), (LOAD_15, "the third average")]
+        let mut fields = split_fields(text.bytes);
+        for (metric, field) in [(LOAD_1, "the 1-minute average"), (LOAD_5, "the 5-minute average"), (LOAD_15, "the 15-minute average")]
         {
-            put(out, attribute, text.real(words.next(), field)?);
+            push(out, metric, text.parse_f64(fields.next(), field)?);
         }
         Ok(())
     }

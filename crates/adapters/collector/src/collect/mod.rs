@@ -1,4 +1,4 @@
-//! All collectors: one file each, one line in [`COLLECTORS`] each.
+//! The [`Collector`] trait and the list of built-in collectors.
 
 mod cgroups;
 mod clocks;
@@ -34,77 +34,81 @@ mod users;
 pub(crate) use net::speed_megabits;
 
 use crate::error::CollectError;
-use crate::hot_file::HotFile;
+use crate::file::PolledFile;
 use crate::limits::{
     CGROUPS_INTERVAL, CLOCKS_INTERVAL, FILE_SYSTEMS_INTERVAL, GPU_INTERVAL, HARDWARE_INTERVAL, INFINIBAND_INTERVAL,
     NETWORKS_INTERVAL, NUMA_INTERVAL, RAID_INTERVAL, RINGS_INTERVAL, SENSORS_INTERVAL, SYSTEM_WINDOW_MAX, TIMEX_INTERVAL,
 };
 use crate::root::Root;
 use crate::text::Text;
-use peermon_model::{Attribute, Instant, Sample, Samples};
+use peermon_model::{Metric, Instant, Sample, Samples};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Reads one part of the host, once a round. It keeps former counters itself, to tell rates.
+/// Reads the metrics of one subsystem. Implementations keep the state needed to calculate rates.
 pub trait Collector: Send {
-    /// Adds what it reads now to `out`. What this kernel lacks it leaves out.
+    /// Appends the current samples to `out`, omitting metrics that the kernel does not provide.
     ///
     /// # Errors
-    /// If a file cannot be read or does not say what it should; samples it added before that are right and stay.
+    ///
+    /// Returns an error if a file cannot be read or parsed. Samples already appended remain valid.
     fn collect(&mut self, round: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError>;
 
-    /// Puts what is no sample into the round. Called after each `collect`.
-    fn tell(&self, _: &mut Samples) {}
+    /// Adds data other than samples, such as the process list, to the round. Called after
+    /// `collect`.
+    fn attach_details(&self, _: &mut Samples) {}
 }
 
-/// What a collector is told in a round.
+/// Context for one collection round.
 #[derive(Clone)]
 pub struct Round {
-    /// Now.
+    /// Start time of the round.
     pub now: Instant,
-    /// How often the collector shall look. The runner calls most only when it is time; those of [`Turn::Own`] keep it themselves.
-    pub every: Duration,
-    /// What several collectors read.
+    /// The collector's current interval. Only collectors marked [`ScheduledBy::Collector`] need to
+    /// observe it.
+    pub interval: Duration,
+    /// `/proc/stat`, which several collectors use.
     stat: Arc<SharedFile>,
 }
 
 impl Round {
-    /// The round at `now`, for collectors that shall look in each.
+    /// Creates a round at `now` with a zero interval, so that every collector is due.
     pub fn new(now: Instant, setup: &Setup) -> Self {
-        Round { now, every: Duration::ZERO, stat: Arc::clone(&setup.stat) }
+        Round { now, interval: Duration::ZERO, stat: Arc::clone(&setup.stat) }
     }
 
-    /// The same round for a collector that shall look so often.
+    /// Returns a copy with the given collection interval.
     #[must_use]
-    pub fn every(&self, every: Duration) -> Self {
-        Round { every, ..self.clone() }
+    pub fn with_interval(&self, with_interval: Duration) -> Self {
+        Round { interval: with_interval, ..self.clone() }
     }
 
-    /// `/proc/stat`, read once a round for all: on big machines the kernel adds up thousands of counters for it.
+    /// Returns `/proc/stat`, which is read only once per round because it is expensive on large
+    /// hosts.
     pub(crate) fn stat(&self) -> Result<SharedText<'_>, CollectError> {
         self.stat.read(self.now)
     }
 }
 
-/// What a collector is made with.
+/// Parameters for constructing collectors.
 #[derive(Clone)]
 pub struct Setup {
-    /// The machine to read.
+    /// The host to read.
     pub root: Root,
-    /// The values configuration adds.
-    pub custom: Arc<[custom::CustomValue]>,
-    /// What is told of single processes.
+    /// Custom metrics from the configuration.
+    pub custom: Arc<[custom::CustomMetric]>,
+    /// Level of detail reported for individual processes.
     pub processes: ProcessPrivacy,
-    /// How long the kernel's highest share of the processors is remembered.
+    /// Window for peak system CPU usage.
     pub system_window: Duration,
     pub(crate) gpus: gpu::GpuFacts,
     stat: Arc<SharedFile>,
 }
 
 impl Setup {
-    /// For the machine at `root`, with the values that configuration adds.
-    pub fn new(root: &Root, custom: impl Into<Arc<[custom::CustomValue]>>) -> Self {
+    /// Creates a setup for the host at `root` with the given custom metrics and default options.
+    pub fn new(root: &Root, custom: impl Into<Arc<[custom::CustomMetric]>>) -> Self {
         let stat = Arc::new(SharedFile::new(root, "proc/stat"));
         Setup {
             root: root.clone(),
@@ -116,139 +120,140 @@ impl Setup {
         }
     }
 
-    /// The same, with this much told of single processes.
+    /// Sets the level of detail reported for individual processes.
     #[must_use]
     pub fn with_processes(mut self, processes: ProcessPrivacy) -> Self {
         self.processes = processes;
         self
     }
 
-    /// The same, with the kernel's highest share of the processors remembered for so long.
+    /// Sets the window for peak system CPU usage.
     #[must_use]
     pub fn with_system_window(mut self, window: Duration) -> Self {
         self.system_window = window;
         self
     }
 
-    pub(crate) fn hot(&self, path: &str) -> HotFile {
-        HotFile::new(self.root.path(path))
+    pub(crate) fn polled_file(&self, path: &str) -> PolledFile {
+        PolledFile::new(self.root.path(path))
     }
 }
 
-/// What is told of single processes. Others on this host see as much with `ps`, unless its administrator hides it from them.
+/// Level of detail reported for individual processes. No level reveals more than `ps` normally
+/// does.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub enum ProcessPrivacy {
-    /// Numbers, users, names of programs (never their arguments) and what they use.
+    /// Report PIDs, users, program names and resource usage. Arguments are never reported.
     #[default]
     Names,
-    /// Numbers of processes and what they use.
+    /// Report only PIDs and resource usage.
     Numbers,
-    /// Nothing, and no process is looked at.
+    /// Do not scan processes.
     Off,
 }
 
-/// A line in the list of collectors.
+/// An entry in [`COLLECTORS`].
 #[derive(Clone, Copy)]
 pub struct Entry {
     /// The collector's name in reports and in configuration.
     pub name: &'static str,
-    /// Everything it may give (custom values aside).
-    pub attributes: &'static [&'static Attribute],
-    /// Makes one, which opens and reads nothing yet.
+    /// All metrics that the collector can report, excluding custom metrics.
+    pub metrics: &'static [&'static Metric],
+    /// Constructs the collector without doing any I/O.
     pub make: fn(&Setup) -> Box<dyn Collector>,
-    /// How often it looks as a rule; zero: every round.
-    pub every: Duration,
-    /// Who waits for what it gives.
-    pub need: Need,
-    /// Who sees to it that it looks no more often.
-    pub turn: Turn,
+    /// Default collection interval. Zero means every round.
+    pub interval: Duration,
+    /// Determines when the interval may be lengthened.
+    pub priority: Priority,
+    /// The component that enforces the interval.
+    pub scheduled_by: ScheduledBy,
 }
 
-/// Who waits for what a collector gives.
+/// Determines when a collector may run less often than configured.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Need {
-    /// All nodes: some of it is in the record. Nothing makes it look less often than configured.
+pub enum Priority {
+    /// Never slowed down, because some of its metrics are gossiped.
     Published,
-    /// Whoever asks, and then they want to know what was before: it looks even if nobody asks.
-    Watched,
-    /// Whoever asks: until somebody does, it looks rarely.
-    Asked,
+    /// Slowed down only by the CPU budget, because its results accumulate over many rounds.
+    Continuous,
+    /// Slowed down by the CPU budget and while there are no readers.
+    OnDemand,
 }
 
-/// Who sees to it that a collector looks no more often than it shall.
+/// The component that enforces a collector's interval.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Turn {
-    /// The runner, which tells in between what the collector gave last.
+pub enum ScheduledBy {
+    /// The runner calls the collector when it is due and reuses its samples in between.
     Runner,
-    /// The collector, for what it does takes several rounds.
-    Own,
+    /// The collector is called in every round, so that it can spread work over several rounds.
+    Collector,
 }
 
-const fn entry(name: &'static str, attributes: &'static [&'static Attribute], make: fn(&Setup) -> Box<dyn Collector>) -> Entry {
-    Entry { name, attributes, make, every: Duration::ZERO, need: Need::Asked, turn: Turn::Runner }
+const fn entry(name: &'static str, metrics: &'static [&'static Metric], make: fn(&Setup) -> Box<dyn Collector>) -> Entry {
+    Entry { name, metrics, make, interval: Duration::ZERO, priority: Priority::OnDemand, scheduled_by: ScheduledBy::Runner }
 }
 
 impl Entry {
-    const fn every(self, every: Duration) -> Self {
-        Entry { every, ..self }
+    const fn with_interval(self, with_interval: Duration) -> Self {
+        Entry { interval: with_interval, ..self }
     }
 
     const fn published(self) -> Self {
-        Entry { need: Need::Published, ..self }
+        Entry { priority: Priority::Published, ..self }
     }
 
-    const fn watched(self) -> Self {
-        Entry { need: Need::Watched, ..self }
+    const fn continuous(self) -> Self {
+        Entry { priority: Priority::Continuous, ..self }
     }
 
-    const fn own_turn(self) -> Self {
-        Entry { turn: Turn::Own, ..self }
+    const fn self_scheduled(self) -> Self {
+        Entry { scheduled_by: ScheduledBy::Collector, ..self }
     }
 }
 
-/// All collectors, in the order in which they run. Those that may wait for something outside the kernel come last.
+/// All collectors in execution order. Those that can block on hardware or the network come last.
 pub static COLLECTORS: &[Entry] = &[
-    entry("cpu", cpu::ATTRIBUTES, cpu::make).published(),
-    entry("load", load::ATTRIBUTES, load::make).published(),
-    entry("procs", procs::ATTRIBUTES, procs::make).published(),
-    entry("memory", memory::ATTRIBUTES, memory::make).published(),
-    entry("pressure", pressure::ATTRIBUTES, pressure::make).published(),
-    entry("disks", disks::ATTRIBUTES, disks::make).published(),
-    entry("tcp", tcp::ATTRIBUTES, tcp::make),
-    entry("sockets", sockets::ATTRIBUTES, sockets::make),
-    entry("softnet", softnet::ATTRIBUTES, softnet::make),
-    entry("conntrack", conntrack::ATTRIBUTES, conntrack::make),
-    entry("timex", timex::ATTRIBUTES, timex::make).every(TIMEX_INTERVAL),
-    entry("uptime", uptime::ATTRIBUTES, uptime::make),
-    entry("process", process::ATTRIBUTES, process::make),
-    entry("processes", processes::ATTRIBUTES, processes::make).watched(),
-    entry("users", users::ATTRIBUTES, users::make).published(),
-    entry("numa", numa::ATTRIBUTES, numa::make).every(NUMA_INTERVAL),
-    entry("raid", raid::ATTRIBUTES, raid::make).every(RAID_INTERVAL),
-    entry("net", net::ATTRIBUTES, net::make).published(),
-    entry("rings", rings::ATTRIBUTES, rings::make).every(RINGS_INTERVAL),
-    entry("infiniband", infiniband::ATTRIBUTES, infiniband::make).every(INFINIBAND_INTERVAL),
-    entry("networks", networks::ATTRIBUTES, networks::make).every(NETWORKS_INTERVAL).own_turn(),
-    entry("cgroups", cgroups::ATTRIBUTES, cgroups::make).every(CGROUPS_INTERVAL),
-    entry("clocks", clocks::ATTRIBUTES, clocks::make).every(CLOCKS_INTERVAL).own_turn(),
-    entry("edac", edac::ATTRIBUTES, edac::make).every(HARDWARE_INTERVAL),
-    entry("drives", drives::ATTRIBUTES, drives::make).every(HARDWARE_INTERVAL),
-    entry("fans", fans::ATTRIBUTES, fans::make).every(SENSORS_INTERVAL),
-    entry("temperature", temperature::ATTRIBUTES, temperature::make).published().every(SENSORS_INTERVAL),
-    entry("gpu", gpu::ATTRIBUTES, gpu::make).published().every(GPU_INTERVAL).own_turn(),
-    entry("filesystems", filesystems::ATTRIBUTES, filesystems::make).every(FILE_SYSTEMS_INTERVAL).own_turn(),
+    entry("cpu", cpu::METRICS, cpu::make).published(),
+    entry("load", load::METRICS, load::make).published(),
+    entry("procs", procs::METRICS, procs::make).published(),
+    entry("memory", memory::METRICS, memory::make).published(),
+    entry("pressure", pressure::METRICS, pressure::make).published(),
+    entry("disks", disks::METRICS, disks::make).published(),
+    entry("tcp", tcp::METRICS, tcp::make),
+    entry("sockets", sockets::METRICS, sockets::make),
+    entry("softnet", softnet::METRICS, softnet::make),
+    entry("conntrack", conntrack::METRICS, conntrack::make),
+    entry("timex", timex::METRICS, timex::make).with_interval(TIMEX_INTERVAL),
+    entry("uptime", uptime::METRICS, uptime::make),
+    entry("process", process::METRICS, process::make),
+    entry("processes", processes::METRICS, processes::make).continuous(),
+    entry("users", users::METRICS, users::make).published(),
+    entry("numa", numa::METRICS, numa::make).with_interval(NUMA_INTERVAL),
+    entry("raid", raid::METRICS, raid::make).with_interval(RAID_INTERVAL),
+    entry("net", net::METRICS, net::make).published(),
+    entry("rings", rings::METRICS, rings::make).with_interval(RINGS_INTERVAL),
+    entry("infiniband", infiniband::METRICS, infiniband::make).with_interval(INFINIBAND_INTERVAL),
+    entry("networks", networks::METRICS, networks::make).with_interval(NETWORKS_INTERVAL).self_scheduled(),
+    entry("cgroups", cgroups::METRICS, cgroups::make).with_interval(CGROUPS_INTERVAL),
+    entry("clocks", clocks::METRICS, clocks::make).with_interval(CLOCKS_INTERVAL).self_scheduled(),
+    entry("edac", edac::METRICS, edac::make).with_interval(HARDWARE_INTERVAL),
+    entry("drives", drives::METRICS, drives::make).with_interval(HARDWARE_INTERVAL),
+    entry("fans", fans::METRICS, fans::make).with_interval(SENSORS_INTERVAL),
+    entry("temperature", temperature::METRICS, temperature::make).published().with_interval(SENSORS_INTERVAL),
+    entry("gpu", gpu::METRICS, gpu::make).published().with_interval(GPU_INTERVAL).self_scheduled(),
+    entry("filesystems", filesystems::METRICS, filesystems::make).with_interval(FILE_SYSTEMS_INTERVAL).self_scheduled(),
     entry("custom", &[], custom::make).published(),
 ];
 
-/// The attributes of all collectors and of the runner, for [`peermon_model::Catalogue::new`].
-pub fn attribute_lists() -> impl Iterator<Item = &'static [&'static Attribute]> {
-    COLLECTORS.iter().map(|e| e.attributes).chain([crate::runner::ATTRIBUTES])
+/// Returns the metrics of all collectors and of the runner, for [`peermon_model::Registry::new`].
+pub fn metric_lists() -> impl Iterator<Item = &'static [&'static Metric]> {
+    COLLECTORS.iter().map(|e| e.metrics).chain([crate::runner::METRICS])
 }
 
-/// A file and what it said in which round.
-type Reading = (HotFile, Option<(Instant, Vec<u8>)>);
+/// A file and its cached contents, with the time of the round in which they were read.
+type Reading = (PolledFile, Option<(Instant, Vec<u8>)>);
 
-/// A file that several collectors read, once a round.
+/// A file that is read once per round and shared between collectors.
 struct SharedFile {
     state: Mutex<Reading>,
     path: std::path::PathBuf,
@@ -257,24 +262,25 @@ struct SharedFile {
 impl SharedFile {
     fn new(root: &Root, path: &str) -> Self {
         let path = root.path(path);
-        SharedFile { state: Mutex::new((HotFile::new(path.clone()), None)), path }
+        SharedFile { state: Mutex::new((PolledFile::new(path.clone()), None)), path }
     }
 
     fn read(&self, now: Instant) -> Result<SharedText<'_>, CollectError> {
         let mut guard = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        let (file, held) = &mut *guard;
-        if held.as_ref().is_none_or(|(at, _)| *at != now) {
-            let mut bytes = held.take().map(|(_, b)| b).unwrap_or_default();
+        let (file, cached) = &mut *guard;
+        if cached.as_ref().is_none_or(|(at, _)| *at != now) {
+            let mut bytes = cached.take().map(|(_, b)| b).unwrap_or_default();
             let text = file.read()?;
             bytes.clear();
             bytes.extend_from_slice(text.bytes);
-            *held = Some((now, bytes));
+            *cached = Some((now, bytes));
         }
+
         Ok(SharedText { guard, path: &self.path })
     }
 }
 
-/// A shared file's text, held while it is read.
+/// A lock guard that gives access to the contents of a [`SharedFile`].
 pub(crate) struct SharedText<'a> {
     guard: MutexGuard<'a, Reading>,
     path: &'a Path,
@@ -290,36 +296,37 @@ impl SharedText<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use peermon_model::{Catalogue, limits::ATTRIBUTE_NAME_BYTES_MAX};
+    use peermon_model::{Registry, limits::METRIC_NAME_BYTES_MAX};
     use std::collections::BTreeMap;
 
     #[test]
-    fn names_are_well_formed_and_mean_one_thing() {
-        let catalogue = Catalogue::new(attribute_lists());
+    fn metric_names_are_valid_and_unique() {
+        let registry = Registry::new(metric_lists());
         let mut prometheus = BTreeMap::new();
-        for a in catalogue.iter() {
-            let rest = a.name.replace("{}", "x");
-            assert!(rest.bytes().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'_')), "{}", a.name);
-            assert!(a.name.len() <= ATTRIBUTE_NAME_BYTES_MAX && a.help.ends_with('.'), "{}: {}", a.name, a.help);
-            if let Some(p) = &a.prometheus {
+        for metric in registry.iter() {
+            let expanded = metric.name.replace("{}", "x");
+            assert!(expanded.bytes().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'_')), "{}", metric.name);
+            assert!(metric.name.len() <= METRIC_NAME_BYTES_MAX && metric.help.ends_with('.'), "{}: {}", metric.name, metric.help);
+
+            if let Some(p) = &metric.prometheus {
                 let key = (p.name, p.labels);
-                assert_eq!(prometheus.insert(key, &a.name), None, "{} has two attributes", p.name);
-                // These have several labels instead, which their samples carry.
+                assert_eq!(prometheus.insert(key, &metric.name), None, "{} is used by two metrics", p.name);
+                // These samples carry several labels instead of one instance label.
                 let labelled = ["node_filesystem_", "node_hwmon_", "node_infiniband_", "node_cpu_core_throttles_total"];
                 let labelled = labelled.iter().any(|l| p.name.starts_with(l));
-                assert_eq!(p.instance_label.is_empty(), labelled || !a.name.contains("{}"), "{}", a.name);
+                assert_eq!(p.instance_label.is_empty(), labelled || !metric.name.contains("{}"), "{}", metric.name);
             }
         }
     }
 
     #[test]
-    fn every_vital_of_a_host_has_a_collector() {
-        let elsewhere = ["health"];
-        for v in peermon_model::vitals::VITALS {
-            let n = COLLECTORS.iter().filter(|e| e.attributes.iter().any(|a| a.name == v.attribute.name)).count();
-            assert_eq!(n, usize::from(!elsewhere.contains(&&*v.attribute.name)), "{}", v.attribute.name);
-            let by = COLLECTORS.iter().find(|e| e.attributes.iter().any(|a| a.name == v.attribute.name));
-            assert!(by.is_none_or(|e| e.need == Need::Published), "{} is in the record", v.attribute.name);
+    fn each_host_vital_has_one_published_collector() {
+        let not_collected = ["health"];
+        for vital in peermon_model::vitals::VITALS {
+            let n = COLLECTORS.iter().filter(|e| e.metrics.iter().any(|a| a.name == vital.metric.name)).count();
+            assert_eq!(n, usize::from(!not_collected.contains(&&*vital.metric.name)), "{}", vital.metric.name);
+            let provider = COLLECTORS.iter().find(|e| e.metrics.iter().any(|a| a.name == vital.metric.name));
+            assert!(provider.is_none_or(|e| e.priority == Priority::Published), "the collector of {} must be published", vital.metric.name);
         }
     }
 }

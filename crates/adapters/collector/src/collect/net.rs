@@ -1,63 +1,63 @@
-//! Network interfaces: traffic, errors, drops, and what the link is.
+//! Network interface statistics from `/proc/net/dev`, and link properties from sysfs.
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::attributes::{attributes, put, put_of, put_some_of, vital};
-use crate::hot_file::{HotFile, read_word};
+use crate::metrics::{metrics, push, push_instance, push_instance_opt, vital};
+use crate::file::{PolledFile, read_trimmed};
 use crate::limits::{INTERFACES_MAX, LINK_INTERVAL};
-use crate::rate::{Former, per_second};
+use crate::rate::{RateTracker, per_second};
 use crate::root::Root;
-use crate::text::{Text, name, words};
+use crate::text::{Text, lossy_str, split_fields};
 use peermon_model::Unit::{BitsPerSecond, Bytes, BytesPerSecond, Count, None as NoUnit, PerSecond};
-use peermon_model::{Attribute, Instant, Sample};
+use peermon_model::{Metric, Instant, Sample};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-attributes! {
+metrics! {
     RX_RATE_ALL = vital("net.rx.rate");
     TX_RATE_ALL = vital("net.tx.rate");
-    RX_RATE = &Attribute::gauge("net.{}.rx.rate", BytesPerSecond, "Bytes received per second.");
-    TX_RATE = &Attribute::gauge("net.{}.tx.rate", BytesPerSecond, "Bytes sent per second.");
-    DROPS_RATE = &Attribute::gauge("net.{}.drops.rate", PerSecond, "Packets dropped per second, received ones and those to be sent.");
-    ERRORS_RATE = &Attribute::gauge("net.{}.errors.rate", PerSecond, "Packets per second that came damaged or could not be sent.");
+    RX_RATE = &Metric::gauge("net.{}.rx.rate", BytesPerSecond, "Bytes received per second.");
+    TX_RATE = &Metric::gauge("net.{}.tx.rate", BytesPerSecond, "Bytes sent per second.");
+    DROPS_RATE = &Metric::gauge("net.{}.drops.rate", PerSecond, "Packets dropped per second in both directions.");
+    ERRORS_RATE = &Metric::gauge("net.{}.errors.rate", PerSecond, "Receive and transmit errors per second.");
     RX_BYTES = &counter("net.{}.rx.bytes", Bytes, "Bytes received.", "node_network_receive_bytes_total");
     RX_PACKETS = &counter("net.{}.rx.packets", Count, "Packets received.", "node_network_receive_packets_total");
-    RX_ERRORS = &counter("net.{}.rx.errors", Count, "Packets received damaged.", "node_network_receive_errs_total");
-    RX_DROPS = &counter("net.{}.rx.drops", Count, "Packets received and dropped.", "node_network_receive_drop_total");
-    RX_FIFO = &counter("net.{}.rx.fifo", Count, "Packets lost because the interface's buffer was full.", "node_network_receive_fifo_total");
-    RX_FRAME = &counter("net.{}.rx.frame", Count, "Packets received with a wrong frame.", "node_network_receive_frame_total");
+    RX_ERRORS = &counter("net.{}.rx.errors", Count, "Receive errors.", "node_network_receive_errs_total");
+    RX_DROPS = &counter("net.{}.rx.drops", Count, "Inbound packets dropped.", "node_network_receive_drop_total");
+    RX_FIFO = &counter("net.{}.rx.fifo", Count, "Receive FIFO overruns.", "node_network_receive_fifo_total");
+    RX_FRAME = &counter("net.{}.rx.frame", Count, "Packets received with framing errors.", "node_network_receive_frame_total");
     RX_COMPRESSED = &counter("net.{}.rx.compressed", Count, "Compressed packets received.", "node_network_receive_compressed_total");
     RX_MULTICAST = &counter("net.{}.rx.multicast", Count, "Multicast packets received.", "node_network_receive_multicast_total");
     TX_BYTES = &counter("net.{}.tx.bytes", Bytes, "Bytes sent.", "node_network_transmit_bytes_total");
     TX_PACKETS = &counter("net.{}.tx.packets", Count, "Packets sent.", "node_network_transmit_packets_total");
-    TX_ERRORS = &counter("net.{}.tx.errors", Count, "Packets that could not be sent.", "node_network_transmit_errs_total");
-    TX_DROPS = &counter("net.{}.tx.drops", Count, "Packets dropped instead of sent.", "node_network_transmit_drop_total");
-    TX_FIFO = &counter("net.{}.tx.fifo", Count, "Packets not sent because the interface's buffer ran empty.", "node_network_transmit_fifo_total");
+    TX_ERRORS = &counter("net.{}.tx.errors", Count, "Transmit errors.", "node_network_transmit_errs_total");
+    TX_DROPS = &counter("net.{}.tx.drops", Count, "Outbound packets dropped.", "node_network_transmit_drop_total");
+    TX_FIFO = &counter("net.{}.tx.fifo", Count, "Transmit FIFO underruns.", "node_network_transmit_fifo_total");
     TX_COLLISIONS = &counter("net.{}.tx.collisions", Count, "Collisions while sending.", "node_network_transmit_colls_total");
-    TX_CARRIER = &counter("net.{}.tx.carrier", Count, "Packets not sent because the link was lost.", "node_network_transmit_carrier_total");
+    TX_CARRIER = &counter("net.{}.tx.carrier", Count, "Transmit errors caused by loss of carrier.", "node_network_transmit_carrier_total");
     TX_COMPRESSED = &counter("net.{}.tx.compressed", Count, "Compressed packets sent.", "node_network_transmit_compressed_total");
-    UP = &link("net.{}.up", NoUnit, "Whether the interface works: 1 or 0.", "node_network_up");
-    CARRIER = &link("net.{}.carrier", NoUnit, "Whether the interface has a link: 1 or 0.", "node_network_carrier");
-    CARRIER_CHANGES = &counter("net.{}.carrier_changes", Count, "How often the link came or went.", "node_network_carrier_changes_total");
-    MTU = &link("net.{}.mtu", Bytes, "Most bytes of a packet.", "node_network_mtu_bytes");
-    QUEUE = &link("net.{}.queue", Count, "Packets that may wait for being sent.", "node_network_transmit_queue_length");
-    SPEED = &Attribute::gauge("net.{}.speed", BitsPerSecond, "Speed of the link.");
-    SPEED_BYTES = &link("net.{}.speed_bytes", BytesPerSecond, "Speed of the link, in bytes.", "node_network_speed_bytes");
-    FULL_DUPLEX = &Attribute::gauge("net.{}.full_duplex", NoUnit, "Whether the link carries both ways at once: 1 or 0.");
-    INFO = &link("net.{}.info", NoUnit, "Always 1; its labels tell what the interface is.", "node_network_info");
+    UP = &link("net.{}.up", NoUnit, "1 if the interface's operational state is up, otherwise 0.", "node_network_up");
+    CARRIER = &link("net.{}.carrier", NoUnit, "1 if the interface has a carrier, otherwise 0.", "node_network_carrier");
+    CARRIER_CHANGES = &counter("net.{}.carrier_changes", Count, "Number of times the carrier was gained or lost.", "node_network_carrier_changes_total");
+    MTU = &link("net.{}.mtu", Bytes, "Maximum transmission unit.", "node_network_mtu_bytes");
+    QUEUE = &link("net.{}.queue", Count, "Capacity of the transmit queue in packets.", "node_network_transmit_queue_length");
+    SPEED = &Metric::gauge("net.{}.speed", BitsPerSecond, "Link speed in bits per second.");
+    SPEED_BYTES = &link("net.{}.speed_bytes", BytesPerSecond, "Link speed in bytes per second.", "node_network_speed_bytes");
+    FULL_DUPLEX = &Metric::gauge("net.{}.full_duplex", NoUnit, "1 if the link is full duplex, otherwise 0.");
+    INFO = &link("net.{}.info", NoUnit, "Always 1. The labels describe the interface.", "node_network_info");
 }
 
-const fn counter(name: &'static str, unit: peermon_model::Unit, help: &'static str, prometheus: &'static str) -> Attribute {
-    Attribute::counter(name, unit, help).prom(prometheus, "device", &[])
+const fn counter(name: &'static str, unit: peermon_model::Unit, help: &'static str, prometheus: &'static str) -> Metric {
+    Metric::counter(name, unit, help).prom(prometheus, "device", &[])
 }
 
-const fn link(name: &'static str, unit: peermon_model::Unit, help: &'static str, prometheus: &'static str) -> Attribute {
-    Attribute::gauge(name, unit, help).prom(prometheus, "device", &[])
+const fn link(name: &'static str, unit: peermon_model::Unit, help: &'static str, prometheus: &'static str) -> Metric {
+    Metric::gauge(name, unit, help).prom(prometheus, "device", &[])
 }
 
 /// The columns of `/proc/net/dev`.
-const COLUMNS: [&&Attribute; 16] = [
+const COLUMNS: [&&Metric; 16] = [
     &RX_BYTES,
     &RX_PACKETS,
     &RX_ERRORS,
@@ -75,15 +75,15 @@ const COLUMNS: [&&Attribute; 16] = [
     &TX_CARRIER,
     &TX_COMPRESSED,
 ];
-/// Which columns are told as a rate, each with the place of its rate in [`RATES`].
-const GROWING: [(usize, usize); 6] = [(0, 0), (8, 1), (3, 2), (11, 2), (2, 3), (10, 3)];
-const RATES: [&&Attribute; 4] = [&RX_RATE, &TX_RATE, &DROPS_RATE, &ERRORS_RATE];
+/// Pairs of a column index and the index in [`RATES`] of the rate that it contributes to.
+const RATE_COLUMNS: [(usize, usize); 6] = [(0, 0), (8, 1), (3, 2), (11, 2), (2, 3), (10, 3)];
+const RATES: [&&Metric; 4] = [&RX_RATE, &TX_RATE, &DROPS_RATE, &ERRORS_RATE];
 const HEADER_LINES: usize = 2;
 
 struct Net {
-    file: HotFile,
+    file: PolledFile,
     root: Root,
-    /// By place in the file.
+    /// Interfaces in file order.
     interfaces: Vec<Interface>,
     links_read: Option<Instant>,
 }
@@ -91,16 +91,17 @@ struct Net {
 struct Interface {
     name: Arc<str>,
     sys: PathBuf,
-    former: Former<[u64; RATES.len()]>,
-    /// Its traffic is not another interface's too, and leaves the machine.
-    counts: bool,
-    /// It has hardware behind it, or what a virtual machine takes for that: others lead to containers and virtual machines here.
-    device: bool,
+    previous: RateTracker<[u64; RATES.len()]>,
+    /// Whether the traffic can count towards host totals. False for loopback and stacked
+    /// interfaces.
+    in_totals: bool,
+    /// Whether the interface is backed by a real or emulated device.
+    is_physical: bool,
     link: Vec<Sample>,
 }
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
-    Box::new(Net { file: setup.hot("proc/net/dev"), root: setup.root.clone(), interfaces: Vec::new(), links_read: None })
+    Box::new(Net { file: setup.polled_file("proc/net/dev"), root: setup.root.clone(), interfaces: Vec::new(), links_read: None })
 }
 
 impl Collector for Net {
@@ -110,38 +111,43 @@ impl Collector for Net {
         if read_links {
             self.links_read = Some(round.now);
         }
-        // Of devices, and of the others: a container has only those.
+
+        // Totals for virtual and physical interfaces. The virtual total is used only if there is no
+        // physical interface, as in a container.
         let mut sums: [Option<[f64; 2]>; 2] = [None; 2];
-        let mut place = 0;
+        let mut index = 0;
         for line in text.lines().skip(HEADER_LINES).take(INTERFACES_MAX) {
-            // The name may touch the first number: "eth0:123".
+            // There may be no space after the colon, as in "eth0:123".
             let Some(colon) = line.iter().rposition(|b| *b == b':') else {
-                return Err(text.garbage(Some(line), "a line", "an interface and its numbers"));
+                return Err(text.parse_error(Some(line), "a line", "interface statistics"));
             };
             let id = line[..colon].trim_ascii();
-            if self.interfaces.get(place).is_none_or(|i| i.name.as_bytes() != id) {
-                // One that came or went moves those behind it.
-                match self.interfaces.iter().skip(place).position(|i| i.name.as_bytes() == id) {
-                    Some(further) => self.interfaces.swap(place, place + further),
-                    None => self.interfaces.insert(place, Interface::new(&self.root, &name(id))),
+            if self.interfaces.get(index).is_none_or(|i| i.name.as_bytes() != id) {
+                // Adding or removing an interface shifts the following lines. Keep their rate
+                // state.
+                match self.interfaces.iter().skip(index).position(|i| i.name.as_bytes() == id) {
+                    Some(offset) => self.interfaces.swap(index, index + offset),
+                    None => self.interfaces.insert(index, Interface::new(&self.root, &lossy_str(id))),
                 }
             }
-            let interface = &mut self.interfaces[place];
+
+            let interface = &mut self.interfaces[index];
             if read_links || interface.link.is_empty() {
                 interface.read_link();
             }
-            if let Some(rates) = interface.put(&text, &line[colon + 1..], round.now, out)? {
-                let sum = sums[usize::from(interface.device)].get_or_insert([0.0; 2]);
+            if let Some(rates) = interface.push_samples(&text, &line[colon + 1..], round.now, out)? {
+                let sum = sums[usize::from(interface.is_physical)].get_or_insert([0.0; 2]);
                 sum[0] += rates[0];
                 sum[1] += rates[1];
             }
-            place += 1;
+            index += 1;
         }
-        self.interfaces.truncate(place);
-        let devices = self.interfaces.iter().any(|i| i.counts && i.device);
-        if let Some([received, sent]) = sums[usize::from(devices)] {
-            put(out, RX_RATE_ALL, received);
-            put(out, TX_RATE_ALL, sent);
+        self.interfaces.truncate(index);
+
+        let has_physical = self.interfaces.iter().any(|i| i.in_totals && i.is_physical);
+        if let Some([received, sent]) = sums[usize::from(has_physical)] {
+            push(out, RX_RATE_ALL, received);
+            push(out, TX_RATE_ALL, sent);
         }
         Ok(())
     }
@@ -150,78 +156,83 @@ impl Collector for Net {
 impl Interface {
     fn new(root: &Root, name: &str) -> Self {
         let sys = root.path("sys/class/net").join(name);
-        Interface { counts: false, device: false, name: name.into(), sys, former: Former::default(), link: Vec::new() }
+        Interface { in_totals: false, is_physical: false, name: name.into(), sys, previous: RateTracker::default(), link: Vec::new() }
     }
 
-    /// Adds the counters; gives the rates if they count for the whole machine.
-    fn put(
+    /// Appends the interface's samples. Returns its receive and transmit rates if they count
+    /// towards the host totals.
+    fn push_samples(
         &mut self,
         text: &Text<'_>,
         columns: &[u8],
         now: Instant,
         out: &mut Vec<Sample>,
     ) -> Result<Option<[f64; 2]>, CollectError> {
-        let mut grown = [0_u64; RATES.len()];
-        let mut words = words(columns);
-        for (i, attribute) in COLUMNS.iter().enumerate() {
-            let value = text.number(words.next(), format_args!("{} column {}", self.name, i + 1))?;
-            put_of(out, attribute, &self.name, value);
-            if let Some((_, rate)) = GROWING.iter().find(|(column, _)| *column == i) {
-                grown[*rate] = grown[*rate].saturating_add(value);
+        let mut counters = [0_u64; RATES.len()];
+        let mut fields = split_fields(columns);
+        for (i, metric) in COLUMNS.iter().enumerate() {
+            let value = text.parse_u64(fields.next(), format_args!("{} column {}", self.name, i + 1))?;
+            push_instance(out, metric, &self.name, value);
+            if let Some((_, rate)) = RATE_COLUMNS.iter().find(|(column, _)| *column == i) {
+                counters[*rate] = counters[*rate].saturating_add(value);
             }
         }
         out.extend_from_slice(&self.link);
-        let Some((seconds, old)) = self.former.replace(now, grown) else { return Ok(None) };
-        let rates: [_; RATES.len()] = std::array::from_fn(|i| per_second(old[i], grown[i], seconds));
-        for (attribute, rate) in RATES.iter().zip(rates) {
-            put_some_of(out, attribute, &self.name, rate);
+
+        let Some((seconds, old)) = self.previous.replace(now, counters) else { return Ok(None) };
+        let rates: [_; RATES.len()] = std::array::from_fn(|i| per_second(old[i], counters[i], seconds));
+        for (metric, rate) in RATES.iter().zip(rates) {
+            push_instance_opt(out, metric, &self.name, rate);
         }
-        Ok(rates[0].zip(rates[1]).map(|(r, t)| [r, t]).filter(|_| self.counts))
+        Ok(rates[0].zip(rates[1]).map(|(r, t)| [r, t]).filter(|_| self.in_totals))
     }
 
-    /// What changes rarely. None of these files is needed: a container may have none.
+    /// Refreshes the link properties. All files are optional because containers may lack sysfs.
     fn read_link(&mut self) {
-        let word = |file: &str| read_word(&self.sys.join(file));
-        let number = |file: &str| word(file)?.parse::<f64>().ok().filter(|n| *n >= 0.0);
-        let state = word("operstate");
-        let duplex = word("duplex");
+        let read = |file: &str| read_trimmed(&self.sys.join(file));
+        let number = |file: &str| read(file)?.parse::<f64>().ok().filter(|n| *n >= 0.0);
+        let state = read("operstate");
+        let duplex = read("duplex");
+
         let out = &mut self.link;
         out.clear();
-        put_some_of(out, UP, &self.name, state.as_ref().map(|s| s == "up"));
-        put_some_of(out, CARRIER, &self.name, number("carrier"));
-        put_some_of(out, CARRIER_CHANGES, &self.name, number("carrier_changes"));
-        put_some_of(out, MTU, &self.name, number("mtu"));
-        put_some_of(out, QUEUE, &self.name, number("tx_queue_len"));
+        push_instance_opt(out, UP, &self.name, state.as_ref().map(|s| s == "up"));
+        push_instance_opt(out, CARRIER, &self.name, number("carrier"));
+        push_instance_opt(out, CARRIER_CHANGES, &self.name, number("carrier_changes"));
+        push_instance_opt(out, MTU, &self.name, number("mtu"));
+        push_instance_opt(out, QUEUE, &self.name, number("tx_queue_len"));
         let megabits = speed_megabits(&self.sys);
-        put_some_of(out, SPEED, &self.name, megabits.map(|m| m * 1e6));
-        put_some_of(out, SPEED_BYTES, &self.name, megabits.map(|m| m * 1e6 / 8.0));
-        put_some_of(out, FULL_DUPLEX, &self.name, duplex.as_ref().filter(|d| *d != "unknown").map(|d| d == "full"));
-        let up = word("flags").and_then(|f| u64::from_str_radix(f.trim_start_matches("0x"), 16).ok()).map(|f| f & 1 == 1);
+        push_instance_opt(out, SPEED, &self.name, megabits.map(|m| m * 1e6));
+        push_instance_opt(out, SPEED_BYTES, &self.name, megabits.map(|m| m * 1e6 / 8.0));
+        push_instance_opt(out, FULL_DUPLEX, &self.name, duplex.as_ref().filter(|d| *d != "unknown").map(|d| d == "full"));
+
+        let up = read("flags").and_then(|f| u64::from_str_radix(f.trim_start_matches("0x"), 16).ok()).map(|f| f & 1 == 1);
         let labels = [
-            ("address", word("address")),
+            ("address", read("address")),
             ("adminstate", up.map(|u| if u { "up" } else { "down" }.into())),
-            ("broadcast", word("broadcast")),
+            ("broadcast", read("broadcast")),
             ("duplex", duplex),
-            ("ifalias", word("ifalias")),
+            ("ifalias", read("ifalias")),
             ("operstate", state),
         ];
         if labels.iter().any(|(_, v)| v.is_some()) {
             let labels = labels.into_iter().map(|(k, v)| (k, v.unwrap_or_default())).collect();
-            out.push(Sample { attribute: INFO, instance: Some(Arc::clone(&self.name)), labels: Some(labels), value: 1.0 });
+            out.push(Sample { metric: INFO, instance: Some(Arc::clone(&self.name)), labels: Some(labels), value: 1.0 });
         }
-        self.counts = &*self.name != "lo" && !stands_on_another(&self.sys);
-        self.device = self.sys.join("device").exists();
+
+        self.in_totals = &*self.name != "lo" && !is_stacked(&self.sys);
+        self.is_physical = self.sys.join("device").exists();
     }
 }
 
-/// The speed of a link in Mbit/s, if it has one: an unplugged or virtual one says -1 or nothing.
+/// Returns the link speed in Mbit/s, or `None` for disconnected and virtual links.
 pub(crate) fn speed_megabits(sys: &Path) -> Option<f64> {
-    // 4294967295 is -1 in older kernels.
-    read_word(&sys.join("speed"))?.parse::<f64>().ok().filter(|m| *m > 0.0 && *m < 4_294_967_295.0)
+    // Older kernels print -1 (unknown) as 4294967295.
+    read_trimmed(&sys.join("speed"))?.parse::<f64>().ok().filter(|m| *m > 0.0 && *m < 4_294_967_295.0)
 }
 
-/// Whether an interface's traffic is that of others, below it: a bond, a bridge, a VLAN.
-fn stands_on_another(sys: &Path) -> bool {
+/// Returns whether the interface is layered on others, as bonds, bridges and VLANs are.
+fn is_stacked(sys: &Path) -> bool {
     let Ok(files) = fs::read_dir(sys) else { return false };
     files.flatten().any(|f| f.file_name().as_encoded_bytes().starts_with(b"lower_"))
 }

@@ -1,37 +1,37 @@
-//! Parts of memory that are nearer to some processors than to others (NUMA): how full each is, and who missed its own.
+//! Memory usage and allocation statistics per NUMA node.
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::attributes::{attributes, by_prometheus, put, put_of};
-use crate::hot_file::read_value;
+use crate::metrics::{metrics, by_prometheus_suffix, push, push_instance};
+use crate::file::read_value;
 use crate::limits::NUMA_NODES_MAX;
 use crate::root::Root;
-use crate::sysfs::numbered;
-use crate::text::{Text, name, words};
+use crate::sysfs::numbered_entries;
+use crate::text::{Text, lossy_str, split_fields};
 use peermon_model::Unit::{Bytes, Count};
-use peermon_model::{Attribute, Sample};
+use peermon_model::{Metric, Sample};
 use std::path::Path;
 use std::sync::Arc;
 
-attributes! {
-    NODES = &Attribute::gauge("numa.nodes", Count, "Parts of memory with processors of their own; 1 on a small machine.");
-    TOTAL = &memory("numa.{}.mem.total", "Memory of one part.", "node_memory_numa_MemTotal");
-    FREE = &memory("numa.{}.mem.free", "Memory of one part that nothing uses.", "node_memory_numa_MemFree");
-    USED = &memory("numa.{}.mem.used", "Memory of one part in use.", "node_memory_numa_MemUsed");
-    FILES = &memory("numa.{}.mem.files", "Memory of one part that holds contents of files.", "node_memory_numa_FilePages");
-    HIT = &count("numa.{}.hits", "Pages given from one part to who wanted them there.", "node_memory_numa_numa_hit_total");
-    MISS = &count("numa.{}.misses", "Pages given from one part to who wanted them elsewhere.", "node_memory_numa_numa_miss_total");
-    FOREIGN = &count("numa.{}.foreign", "Pages wanted from one part and given from another.", "node_memory_numa_numa_foreign_total");
-    LOCAL = &count("numa.{}.local", "Pages given from one part to a program on its own processors.", "node_memory_numa_local_node_total");
-    OTHER = &count("numa.{}.other", "Pages given from one part to a program on other processors.", "node_memory_numa_other_node_total");
+metrics! {
+    NODES = &Metric::gauge("numa.nodes", Count, "Number of NUMA nodes.");
+    TOTAL = &memory("numa.{}.mem.total", "Total memory of the NUMA node.", "node_memory_numa_MemTotal");
+    FREE = &memory("numa.{}.mem.free", "Free memory on the NUMA node.", "node_memory_numa_MemFree");
+    USED = &memory("numa.{}.mem.used", "Used memory on the NUMA node.", "node_memory_numa_MemUsed");
+    FILES = &memory("numa.{}.mem.files", "Page cache on the NUMA node.", "node_memory_numa_FilePages");
+    HIT = &count("numa.{}.hits", "Pages allocated on this NUMA node as intended.", "node_memory_numa_numa_hit_total");
+    MISS = &count("numa.{}.misses", "Pages allocated on this NUMA node but intended for another.", "node_memory_numa_numa_miss_total");
+    FOREIGN = &count("numa.{}.foreign", "Pages intended for this NUMA node but allocated on another.", "node_memory_numa_numa_foreign_total");
+    LOCAL = &count("numa.{}.local", "Pages allocated on this NUMA node by a process running on it.", "node_memory_numa_local_node_total");
+    OTHER = &count("numa.{}.other", "Pages allocated on this NUMA node by a process running on another.", "node_memory_numa_other_node_total");
 }
 
-const fn memory(name: &'static str, help: &'static str, prometheus: &'static str) -> Attribute {
-    Attribute::gauge(name, Bytes, help).prom(prometheus, "node", &[])
+const fn memory(name: &'static str, help: &'static str, prometheus: &'static str) -> Metric {
+    Metric::gauge(name, Bytes, help).prom(prometheus, "node", &[])
 }
 
-const fn count(name: &'static str, help: &'static str, prometheus: &'static str) -> Attribute {
-    Attribute::counter(name, Count, help).prom(prometheus, "node", &[])
+const fn count(name: &'static str, help: &'static str, prometheus: &'static str) -> Metric {
+    Metric::counter(name, Count, help).prom(prometheus, "node", &[])
 }
 
 struct Numa(Root);
@@ -42,9 +42,9 @@ pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
 
 impl Collector for Numa {
     fn collect(&mut self, _: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
-        let nodes = numbered(&self.0.path("sys/devices/system/node"), "node", NUMA_NODES_MAX);
+        let nodes = numbered_entries(&self.0.path("sys/devices/system/node"), "node", NUMA_NODES_MAX);
         if !nodes.is_empty() {
-            put(out, NODES, nodes.len() as u64);
+            push(out, NODES, nodes.len() as u64);
         }
         nodes.iter().try_for_each(|(number, dir)| read(&number.to_string().into(), dir, out))
     }
@@ -54,28 +54,29 @@ fn read(node: &Arc<str>, dir: &Path, out: &mut Vec<Sample>) -> Result<(), Collec
     let path = dir.join("meminfo");
     if let Some(bytes) = read_value(&path)? {
         let text = Text { file: &path, bytes: &bytes };
-        // Node 0 MemTotal: 65536 kB
+        // Format: `Node 0 MemTotal: 65536 kB`
         for line in text.lines() {
-            let mut words = words(line).skip(2);
-            let key = name(words.next().unwrap_or_default());
-            let Some(attribute) = attribute(key.trim_end_matches(':')) else { continue };
-            let kilobytes = text.number(words.next(), &*key)?;
-            put_of(out, attribute, node, kilobytes.saturating_mul(1024));
+            let mut fields = split_fields(line).skip(2);
+            let key = lossy_str(fields.next().unwrap_or_default());
+            let Some(metric) = find_metric(key.trim_end_matches(':')) else { continue };
+            let kilobytes = text.parse_u64(fields.next(), &*key)?;
+            push_instance(out, metric, node, kilobytes.saturating_mul(1024));
         }
     }
+
     let path = dir.join("numastat");
     if let Some(bytes) = read_value(&path)? {
         let text = Text { file: &path, bytes: &bytes };
         for line in text.lines() {
-            let mut words = words(line);
-            let key = name(words.next().unwrap_or_default());
-            let Some(attribute) = attribute(&format!("{key}_total")) else { continue };
-            put_of(out, attribute, node, text.number(words.next(), &*key)?);
+            let mut fields = split_fields(line);
+            let key = lossy_str(fields.next().unwrap_or_default());
+            let Some(metric) = find_metric(&format!("{key}_total")) else { continue };
+            push_instance(out, metric, node, text.parse_u64(fields.next(), &*key)?);
         }
     }
     Ok(())
 }
 
-fn attribute(key: &str) -> Option<&'static Attribute> {
-    by_prometheus(ATTRIBUTES, "node_memory_numa_").find(|(k, _)| *k == key).map(|(_, a)| a)
+fn find_metric(key: &str) -> Option<&'static Metric> {
+    by_prometheus_suffix(METRICS, "node_memory_numa_").find(|(k, _)| *k == key).map(|(_, a)| a)
 }

@@ -1,47 +1,47 @@
-//! Pressure stall information: how long tasks waited for processors, memory and disks.
+//! Pressure stall information (PSI): time that tasks spent waiting for CPU, memory and I/O.
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::attributes::{attributes, put, put_some, vital};
-use crate::hot_file::HotFile;
-use crate::rate::{Former, share};
-use crate::text::{Text, words};
+use crate::metrics::{metrics, push, push_opt, vital};
+use crate::file::PolledFile;
+use crate::rate::{RateTracker, time_ratio};
+use crate::text::{Text, split_fields};
 use peermon_model::Unit::{Ratio, Seconds};
-use peermon_model::{Attribute, Sample};
+use peermon_model::{Metric, Sample};
 
-attributes! {
+metrics! {
     CPU = vital("pressure.cpu");
     MEMORY = vital("pressure.memory");
     IO = vital("pressure.io");
-    MEMORY_FULL = &Attribute::gauge("pressure.memory.full", Ratio, "Share of the last period in which every task waited for memory.");
-    IO_FULL = &Attribute::gauge("pressure.io.full", Ratio, "Share of the last period in which every task waited for disks.");
-    IRQ_FULL = &Attribute::gauge("pressure.irq.full", Ratio, "Share of the last period in which interrupts held every task up.");
-    CPU_SECONDS = &Attribute::counter("pressure.cpu.seconds", Seconds, "Time in which some task waited for a processor.").prom("node_pressure_cpu_waiting_seconds_total", "", &[]);
-    MEMORY_SECONDS = &Attribute::counter("pressure.memory.seconds", Seconds, "Time in which some task waited for memory.").prom("node_pressure_memory_waiting_seconds_total", "", &[]);
-    IO_SECONDS = &Attribute::counter("pressure.io.seconds", Seconds, "Time in which some task waited for disks.").prom("node_pressure_io_waiting_seconds_total", "", &[]);
-    MEMORY_FULL_SECONDS = &Attribute::counter("pressure.memory.full.seconds", Seconds, "Time in which every task waited for memory.").prom("node_pressure_memory_stalled_seconds_total", "", &[]);
-    IO_FULL_SECONDS = &Attribute::counter("pressure.io.full.seconds", Seconds, "Time in which every task waited for disks.").prom("node_pressure_io_stalled_seconds_total", "", &[]);
-    IRQ_FULL_SECONDS = &Attribute::counter("pressure.irq.full.seconds", Seconds, "Time in which interrupts held every task up.").prom("node_pressure_irq_stalled_seconds_total", "", &[]);
+    MEMORY_FULL = &Metric::gauge("pressure.memory.full", Ratio, "Fraction of the last interval in which all non-idle tasks were stalled on memory.");
+    IO_FULL = &Metric::gauge("pressure.io.full", Ratio, "Fraction of the last interval in which all non-idle tasks were stalled on I/O.");
+    IRQ_FULL = &Metric::gauge("pressure.irq.full", Ratio, "Fraction of the last interval in which all non-idle tasks were stalled by interrupts.");
+    CPU_SECONDS = &Metric::counter("pressure.cpu.seconds", Seconds, "Time during which at least one task was waiting for a CPU.").prom("node_pressure_cpu_waiting_seconds_total", "", &[]);
+    MEMORY_SECONDS = &Metric::counter("pressure.memory.seconds", Seconds, "Time during which at least one task was stalled on memory.").prom("node_pressure_memory_waiting_seconds_total", "", &[]);
+    IO_SECONDS = &Metric::counter("pressure.io.seconds", Seconds, "Time during which at least one task was stalled on I/O.").prom("node_pressure_io_waiting_seconds_total", "", &[]);
+    MEMORY_FULL_SECONDS = &Metric::counter("pressure.memory.full.seconds", Seconds, "Time during which all non-idle tasks were stalled on memory.").prom("node_pressure_memory_stalled_seconds_total", "", &[]);
+    IO_FULL_SECONDS = &Metric::counter("pressure.io.full.seconds", Seconds, "Time during which all non-idle tasks were stalled on I/O.").prom("node_pressure_io_stalled_seconds_total", "", &[]);
+    IRQ_FULL_SECONDS = &Metric::counter("pressure.irq.full.seconds", Seconds, "Time during which all non-idle tasks were stalled by interrupts.").prom("node_pressure_irq_stalled_seconds_total", "", &[]);
 }
 
-/// One line of one file.
+/// The `some` or `full` line of a PSI file.
 struct Stall {
     line: &'static [u8],
-    share: &'static Attribute,
-    seconds: &'static Attribute,
-    former: Former<f64>,
+    ratio: &'static Metric,
+    seconds: &'static Metric,
+    previous: RateTracker<f64>,
 }
 
 struct Resource {
-    file: HotFile,
+    file: PolledFile,
     stalls: Vec<Stall>,
 }
 
 struct Pressure(Vec<Resource>);
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
-    let stall = |line, share, seconds| Stall { line, share, seconds, former: Former::default() };
-    let resource = |path, stalls| Resource { file: setup.hot(path), stalls };
+    let stall = |line, ratio, seconds| Stall { line, ratio, seconds, previous: RateTracker::default() };
+    let resource = |path, stalls| Resource { file: setup.polled_file(path), stalls };
     Box::new(Pressure(vec![
         resource("proc/pressure/cpu", vec![stall(b"some", CPU, CPU_SECONDS)]),
         resource(
@@ -55,23 +55,24 @@ pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
 
 impl Collector for Pressure {
     fn collect(&mut self, round: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
-        for r in &mut self.0 {
-            let Some(text) = r.file.read_if_there()? else { continue };
-            for s in &mut r.stalls {
-                let Some(micros) = total(&text, s.line)? else { continue };
+        for resource in &mut self.0 {
+            let Some(text) = resource.file.read_optional()? else { continue };
+            for stall in &mut resource.stalls {
+                let Some(micros) = parse_total(&text, stall.line)? else { continue };
                 let seconds = micros as f64 / 1e6;
-                let former = s.former.replace(round.now, seconds);
-                put_some(out, s.share, former.and_then(|(passed, old)| share(old, seconds, passed)));
-                put(out, s.seconds, seconds);
+                let previous = stall.previous.replace(round.now, seconds);
+                push_opt(out, stall.ratio, previous.and_then(|(elapsed, old)| time_ratio(old, seconds, elapsed)));
+                push(out, stall.seconds, seconds);
             }
         }
         Ok(())
     }
 }
 
-/// The `total=` of a line, in microseconds. The averages beside it move too slowly to tell one period.
-fn total(text: &Text<'_>, line: &[u8]) -> Result<Option<u64>, CollectError> {
-    let Some(found) = text.lines().find(|l| words(l).next() == Some(line)) else { return Ok(None) };
-    let word = words(found).find_map(|w| w.strip_prefix(b"total="));
-    text.number(word, "total").map(Some)
+/// Returns the `total=` field of a line, in microseconds. The kernel's moving averages react too
+/// slowly to describe a single interval.
+fn parse_total(text: &Text<'_>, line: &[u8]) -> Result<Option<u64>, CollectError> {
+    let Some(found) = text.lines().find(|l| split_fields(l).next() == Some(line)) else { return Ok(None) };
+    let field = split_fields(found).find_map(|w| w.strip_prefix(b"total="));
+    text.parse_u64(field, "total").map(Some)
 }

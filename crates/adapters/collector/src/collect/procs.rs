@@ -1,38 +1,38 @@
-//! Processes, context switches, interrupts.
+//! Process counts, context switches and interrupts.
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::attributes::{attributes, put, put_some, vital};
-use crate::hot_file::HotFile;
-use crate::rate::{Former, per_second};
-use crate::text::words;
+use crate::metrics::{metrics, push, push_opt, vital};
+use crate::file::PolledFile;
+use crate::rate::{RateTracker, per_second};
+use crate::text::split_fields;
 use peermon_model::Unit::{Count, PerSecond};
-use peermon_model::{Attribute, Sample};
+use peermon_model::{Metric, Sample};
 
-attributes! {
+metrics! {
     RUNNING = vital("procs.running");
-    BLOCKED = &Attribute::gauge("procs.blocked", Count, "Processes that wait for a disk right now.").prom("node_procs_blocked", "", &[]);
-    TOTAL = &Attribute::gauge("procs.total", Count, "Processes and threads that exist.");
-    SWITCHES = &Attribute::counter("procs.switches", Count, "Changes from one process to another.").prom("node_context_switches_total", "", &[]);
-    INTERRUPTS = &Attribute::counter("procs.interrupts", Count, "Interrupts served.").prom("node_intr_total", "", &[]);
-    FORKS = &Attribute::counter("procs.forks", Count, "Processes and threads begun.").prom("node_forks_total", "", &[]);
-    SWITCHES_RATE = &Attribute::gauge("procs.switches.rate", PerSecond, "Changes from one process to another per second.");
-    INTERRUPTS_RATE = &Attribute::gauge("procs.interrupts.rate", PerSecond, "Interrupts served per second.");
-    FORKS_RATE = &Attribute::gauge("procs.forks.rate", PerSecond, "Processes and threads begun per second.");
+    BLOCKED = &Metric::gauge("procs.blocked", Count, "Number of processes blocked on I/O.").prom("node_procs_blocked", "", &[]);
+    TOTAL = &Metric::gauge("procs.total", Count, "Total number of processes and threads.");
+    SWITCHES = &Metric::counter("procs.switches", Count, "Context switches.").prom("node_context_switches_total", "", &[]);
+    INTERRUPTS = &Metric::counter("procs.interrupts", Count, "Interrupts handled.").prom("node_intr_total", "", &[]);
+    FORKS = &Metric::counter("procs.forks", Count, "Processes and threads created.").prom("node_forks_total", "", &[]);
+    SWITCHES_RATE = &Metric::gauge("procs.switches.rate", PerSecond, "Context switches per second.");
+    INTERRUPTS_RATE = &Metric::gauge("procs.interrupts.rate", PerSecond, "Interrupts handled per second.");
+    FORKS_RATE = &Metric::gauge("procs.forks.rate", PerSecond, "Processes and threads created per second.");
 }
 
-/// Counters with their line in `/proc/stat` and their rate.
-const COUNTERS: [(&str, &&Attribute, &&Attribute); 3] =
+/// Key in `/proc/stat`, counter metric and rate metric.
+const COUNTERS: [(&str, &&Metric, &&Metric); 3] =
     [("ctxt", &SWITCHES, &SWITCHES_RATE), ("intr", &INTERRUPTS, &INTERRUPTS_RATE), ("processes", &FORKS, &FORKS_RATE)];
-const GAUGES: [(&str, &&Attribute); 2] = [("procs_running", &RUNNING), ("procs_blocked", &BLOCKED)];
+const GAUGES: [(&str, &&Metric); 2] = [("procs_running", &RUNNING), ("procs_blocked", &BLOCKED)];
 
 struct Procs {
-    loadavg: HotFile,
-    former: Former<[Option<u64>; 3]>,
+    loadavg: PolledFile,
+    previous: RateTracker<[Option<u64>; 3]>,
 }
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
-    Box::new(Procs { loadavg: setup.hot("proc/loadavg"), former: Former::default() })
+    Box::new(Procs { loadavg: setup.polled_file("proc/loadavg"), previous: RateTracker::default() })
 }
 
 impl Collector for Procs {
@@ -42,32 +42,33 @@ impl Collector for Procs {
             let stat = round.stat()?;
             let text = stat.text();
             for line in text.lines().filter(|l| !l.starts_with(b"cpu")) {
-                let mut words = words(line);
-                let key = words.next().unwrap_or_default();
+                let mut fields = split_fields(line);
+                let key = fields.next().unwrap_or_default();
                 if let Some(i) = COUNTERS.iter().position(|(k, ..)| k.as_bytes() == key) {
-                    counts[i] = Some(text.number(words.next(), COUNTERS[i].0)?);
-                } else if let Some((field, attribute)) = GAUGES.iter().find(|(k, _)| k.as_bytes() == key) {
-                    put(out, attribute, text.number(words.next(), field)?);
+                    counts[i] = Some(text.parse_u64(fields.next(), COUNTERS[i].0)?);
+                } else if let Some((field, metric)) = GAUGES.iter().find(|(k, _)| k.as_bytes() == key) {
+                    push(out, metric, text.parse_u64(fields.next(), field)?);
                 }
             }
         }
-        let former = self.former.replace(round.now, counts);
+
+        let previous = self.previous.replace(round.now, counts);
         for (i, (_, counter, rate)) in COUNTERS.iter().enumerate() {
-            put_some(out, counter, counts[i]);
-            let r = former.as_ref().and_then(|(seconds, old)| per_second(old[i]?, counts[i]?, *seconds));
-            put_some(out, rate, r);
+            push_opt(out, counter, counts[i]);
+            let value = previous.as_ref().and_then(|(seconds, old)| per_second(old[i]?, counts[i]?, *seconds));
+            push_opt(out, rate, value);
         }
-        self.put_total(out)
+        self.push_total(out)
     }
 }
 
 impl Procs {
-    /// The fourth word of `/proc/loadavg`: running/existing.
-    fn put_total(&mut self, out: &mut Vec<Sample>) -> Result<(), CollectError> {
+    /// Appends the task count from the fourth field of `/proc/loadavg` (`running/total`).
+    fn push_total(&mut self, out: &mut Vec<Sample>) -> Result<(), CollectError> {
         let text = self.loadavg.read()?;
-        let word = words(text.bytes).nth(3);
-        let total = word.and_then(|w| w.split(|b| *b == b'/').nth(1));
-        put(out, TOTAL, text.number(total, "the count of processes")?);
+        let field = split_fields(text.bytes).nth(3);
+        let total = field.and_then(|w| w.split(|b| *b == b'/').nth(1));
+        push(out, TOTAL, text.parse_u64(total, "the process count")?);
         Ok(())
     }
 }

@@ -1,37 +1,37 @@
-//! Software RAID: which array has lost a disk, and how far its repair is.
+//! Software RAID status, from `/proc/mdstat`.
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::attributes::{attributes, put, put_of};
-use crate::hot_file::HotFile;
+use crate::metrics::{metrics, push, push_instance};
+use crate::file::PolledFile;
 use crate::limits::RAID_ARRAYS_MAX;
-use crate::text::{Text, name, number, real, words};
+use crate::text::{Text, lossy_str, parse_u64, parse_f64, split_fields};
 use peermon_model::Unit::{Count, None as NoUnit, Ratio};
-use peermon_model::{Attribute, Sample};
+use peermon_model::{Metric, Sample};
 use std::sync::Arc;
 
-attributes! {
-    DEGRADED_ALL = &Attribute::gauge("raid.degraded", Count, "Arrays that lack a disk.");
-    ACTIVE = &Attribute::gauge("raid.{}.active", NoUnit, "Whether one array works: 1 or 0.").prom("node_md_state", "device", &[("state", "active")]);
-    REQUIRED = &Attribute::gauge("raid.{}.disks.required", Count, "Disks one array should have.").prom("node_md_disks_required", "device", &[]);
-    DISKS_ACTIVE = &Attribute::gauge("raid.{}.disks.active", Count, "Disks one array works with.").prom("node_md_disks", "device", &[("state", "active")]);
-    DISKS_FAILED = &Attribute::gauge("raid.{}.disks.failed", Count, "Disks of one array that failed.").prom("node_md_disks", "device", &[("state", "failed")]);
-    DISKS_SPARE = &Attribute::gauge("raid.{}.disks.spare", Count, "Disks that wait to replace a failed one of one array.").prom("node_md_disks", "device", &[("state", "spare")]);
-    DEGRADED = &Attribute::gauge("raid.{}.degraded", Count, "Disks one array lacks.").prom("node_md_degraded", "device", &[]);
-    SYNC = &Attribute::gauge("raid.{}.sync", Ratio, "How far the repair or the check of one array is; absent if there is none.");
+metrics! {
+    DEGRADED_ALL = &Metric::gauge("raid.degraded", Count, "Number of degraded arrays.");
+    ACTIVE = &Metric::gauge("raid.{}.active", NoUnit, "1 if the array is active, otherwise 0.").prom("node_md_state", "device", &[("state", "active")]);
+    REQUIRED = &Metric::gauge("raid.{}.disks.required", Count, "Number of disks that the array should have.").prom("node_md_disks_required", "device", &[]);
+    DISKS_ACTIVE = &Metric::gauge("raid.{}.disks.active", Count, "Number of active disks in the array.").prom("node_md_disks", "device", &[("state", "active")]);
+    DISKS_FAILED = &Metric::gauge("raid.{}.disks.failed", Count, "Number of failed disks in the array.").prom("node_md_disks", "device", &[("state", "failed")]);
+    DISKS_SPARE = &Metric::gauge("raid.{}.disks.spare", Count, "Number of spare disks in the array.").prom("node_md_disks", "device", &[("state", "spare")]);
+    DEGRADED = &Metric::gauge("raid.{}.degraded", Count, "Number of disks missing from the array.").prom("node_md_degraded", "device", &[]);
+    SYNC = &Metric::gauge("raid.{}.sync", Ratio, "Progress of the current recovery, resync, reshape or check. Absent if none is running.");
 }
 
 struct Raid {
-    file: HotFile,
+    file: PolledFile,
 }
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
-    Box::new(Raid { file: setup.hot("proc/mdstat") })
+    Box::new(Raid { file: setup.polled_file("proc/mdstat") })
 }
 
 impl Collector for Raid {
     fn collect(&mut self, _: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
-        self.file.read_if_there()?.map_or(Ok(()), |text| read(&text, out))
+        self.file.read_optional()?.map_or(Ok(()), |text| read(&text, out))
     }
 }
 
@@ -42,7 +42,7 @@ struct Array {
     failed: u64,
     spare: u64,
     listed: u64,
-    /// Disks it should have and has: `[2/1]`; arrays without redundancy do not tell.
+    /// Required and active disks. Arrays without redundancy do not report these.
     counts: Option<(u64, u64)>,
     sync: Option<f64>,
 }
@@ -55,42 +55,44 @@ fn read(text: &Text<'_>, out: &mut Vec<Sample>) -> Result<(), CollectError> {
             if arrays.len() == RAID_ARRAYS_MAX {
                 break;
             }
-            arrays.push(array(text, line)?);
-        } else if let Some(a) = arrays.last_mut().filter(|_| indented) {
-            a.counts = a.counts.or_else(|| words(line).find_map(counts));
-            a.sync = a.sync.or_else(|| sync(line));
+            arrays.push(parse_array(text, line)?);
+        } else if let Some(array) = arrays.last_mut().filter(|_| indented) {
+            array.counts = array.counts.or_else(|| split_fields(line).find_map(parse_counts));
+            array.sync = array.sync.or_else(|| parse_sync_progress(line));
         }
     }
+
     let mut degraded = 0;
-    for a in &arrays {
-        let (required, active) = a.counts.unwrap_or((a.listed, a.listed));
-        let lacks = required.saturating_sub(active);
-        degraded += u64::from(lacks > 0);
-        put_of(out, ACTIVE, &a.name, a.active);
-        for (attribute, value) in
-            [(REQUIRED, required), (DISKS_ACTIVE, active), (DISKS_FAILED, a.failed), (DISKS_SPARE, a.spare), (DEGRADED, lacks)]
+    for array in &arrays {
+        let (required, active) = array.counts.unwrap_or((array.listed, array.listed));
+        let missing = required.saturating_sub(active);
+        degraded += u64::from(missing > 0);
+        push_instance(out, ACTIVE, &array.name, array.active);
+        for (metric, value) in
+            [(REQUIRED, required), (DISKS_ACTIVE, active), (DISKS_FAILED, array.failed), (DISKS_SPARE, array.spare), (DEGRADED, missing)]
         {
-            put_of(out, attribute, &a.name, value);
+            push_instance(out, metric, &array.name, value);
         }
-        a.sync.into_iter().for_each(|s| put_of(out, SYNC, &a.name, s));
+        array.sync.into_iter().for_each(|s| push_instance(out, SYNC, &array.name, s));
     }
+
     if !arrays.is_empty() {
-        put(out, DEGRADED_ALL, degraded);
+        push(out, DEGRADED_ALL, degraded);
     }
     Ok(())
 }
 
-/// `md0 : active raid1 sdb1[1](F) sda1[0]`.
-fn array(text: &Text<'_>, line: &[u8]) -> Result<Array, CollectError> {
+/// Parses a line such as `md0 : active raid1 sdb1[1](F) sda1[0]`.
+fn parse_array(text: &Text<'_>, line: &[u8]) -> Result<Array, CollectError> {
     let mut parts = line.splitn(2, |b| *b == b':');
     let id = parts.next().unwrap_or_default().trim_ascii();
-    let rest = parts.next().ok_or_else(|| text.garbage(Some(line), "a line", "an array, a colon and its disks"))?;
-    let disks = words(rest).filter(|w| w.contains(&b'['));
+    let rest = parts.next().ok_or_else(|| text.parse_error(Some(line), "a line", "an array name followed by a colon"))?;
+    let disks = split_fields(rest).filter(|w| w.contains(&b'['));
     let marked = |mark: &[u8]| disks.clone().filter(|d| d.ends_with(mark)).count() as u64;
     let (failed, spare) = (marked(b"(F)"), marked(b"(S)"));
     Ok(Array {
-        name: name(id).into(),
-        active: words(rest).next() == Some(b"active"),
+        name: lossy_str(id).into(),
+        active: split_fields(rest).next() == Some(b"active"),
         listed: (disks.count() as u64).saturating_sub(failed + spare),
         failed,
         spare,
@@ -99,18 +101,18 @@ fn array(text: &Text<'_>, line: &[u8]) -> Result<Array, CollectError> {
     })
 }
 
-/// `[2/1]`.
-fn counts(word: &[u8]) -> Option<(u64, u64)> {
-    let inner = word.strip_prefix(b"[")?.strip_suffix(b"]")?;
-    let mut halves = inner.splitn(2, |b| *b == b'/');
-    Some((number(halves.next()?)?, number(halves.next()?)?))
+/// Parses required and active disk counts such as `[2/1]`.
+fn parse_counts(field: &[u8]) -> Option<(u64, u64)> {
+    let inner = field.strip_prefix(b"[")?.strip_suffix(b"]")?;
+    let mut parts = inner.splitn(2, |b| *b == b'/');
+    Some((parse_u64(parts.next()?)?, parse_u64(parts.next()?)?))
 }
 
-/// `[==>..] recovery = 12.6% (37043392/292945152) finish=127.5min`.
-fn sync(line: &[u8]) -> Option<f64> {
-    let kind = words(line).any(|w| matches!(w, b"recovery" | b"resync" | b"reshape" | b"check"));
-    let percent = words(line).find_map(|w| real(w.strip_suffix(b"%")?))?;
-    (kind && (0.0..=100.0).contains(&percent)).then_some(percent / 100.0)
+/// Parses a line such as `[==>..] recovery = 12.6% (37043392/292945152) finish=127.5min`.
+fn parse_sync_progress(line: &[u8]) -> Option<f64> {
+    let is_syncing = split_fields(line).any(|w| matches!(w, b"recovery" | b"resync" | b"reshape" | b"check"));
+    let percent = split_fields(line).find_map(|w| parse_f64(w.strip_suffix(b"%")?))?;
+    (is_syncing && (0.0..=100.0).contains(&percent)).then_some(percent / 100.0)
 }
 
 #[cfg(test)]
@@ -118,17 +120,17 @@ mod tests {
     use super::*;
     use std::path::Path;
 
-    fn said(mdstat: &str) -> Vec<(String, f64)> {
+    fn collect(mdstat: &str) -> Vec<(String, f64)> {
         let mut out = Vec::new();
-        read(&Text { file: Path::new("mdstat"), bytes: mdstat.as_bytes() }, &mut out).expect("sound");
+        read(&Text { file: Path::new("mdstat"), bytes: mdstat.as_bytes() }, &mut out).expect("valid mdstat");
         out.iter().map(|s| (s.name().into_owned(), s.value)).collect()
     }
 
     #[test]
-    fn arrays_without_redundancy_have_all_they_list() {
+    fn raid0_is_not_reported_as_degraded() {
         let raid0 =
-            said("Personalities : [raid0]\nmd1 : active raid0 sdb[1] sda[0]\n      1000 blocks super 1.2 512k chunks\n\n");
+            collect("Personalities : [raid0]\nmd1 : active raid0 sdb[1] sda[0]\n      1000 blocks super 1.2 512k chunks\n\n");
         assert!(raid0.contains(&("raid.md1.disks.required".into(), 2.0)) && raid0.contains(&("raid.degraded".into(), 0.0)));
-        assert_eq!(said("Personalities : \nunused devices: <none>\n"), []);
+        assert_eq!(collect("Personalities : \nunused devices: <none>\n"), []);
     }
 }

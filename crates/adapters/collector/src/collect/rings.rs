@@ -1,25 +1,25 @@
-//! Network devices' queues and rings: what a fast link needs to be tuned.
+//! Queue counts and ring sizes of network devices, which matter when tuning fast links.
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::attributes::{attributes, put_of};
+use crate::metrics::{metrics, push_instance};
 use crate::ethtool::rings;
 use crate::limits::RINGS_INTERFACES_MAX;
 use crate::root::Root;
-use crate::sysfs::{entries, file_name, numbered};
-use peermon_model::{Attribute, Sample, Unit::Count};
+use crate::sysfs::{entries, file_name, numbered_entries};
+use peermon_model::{Metric, Sample, Unit::Count};
 use std::sync::Arc;
 
-attributes! {
-    RX_QUEUES = &Attribute::gauge("net.{}.rx.queues", Count, "Queues that received packets may come through.");
-    TX_QUEUES = &Attribute::gauge("net.{}.tx.queues", Count, "Queues that packets may be sent through.");
-    RX_RING = &Attribute::gauge("net.{}.rx.ring", Count, "Packets that may wait in each of the device's receiving rings.");
-    RX_RING_MAX = &Attribute::gauge("net.{}.rx.ring.max", Count, "Packets that could be allowed to wait in a receiving ring.");
-    TX_RING = &Attribute::gauge("net.{}.tx.ring", Count, "Packets that may wait in each of the device's sending rings.");
-    TX_RING_MAX = &Attribute::gauge("net.{}.tx.ring.max", Count, "Packets that could be allowed to wait in a sending ring.");
+metrics! {
+    RX_QUEUES = &Metric::gauge("net.{}.rx.queues", Count, "Number of receive queues.");
+    TX_QUEUES = &Metric::gauge("net.{}.tx.queues", Count, "Number of transmit queues.");
+    RX_RING = &Metric::gauge("net.{}.rx.ring", Count, "Number of entries in each receive ring.");
+    RX_RING_MAX = &Metric::gauge("net.{}.rx.ring.max", Count, "Maximum supported size of a receive ring.");
+    TX_RING = &Metric::gauge("net.{}.tx.ring", Count, "Number of entries in each transmit ring.");
+    TX_RING_MAX = &Metric::gauge("net.{}.tx.ring.max", Count, "Maximum supported size of a transmit ring.");
 }
 
-/// Queues counted of one device; the largest cards have one per processor.
+/// Maximum number of queues counted per device. The largest NICs have one per CPU.
 const QUEUES_MAX: usize = 4096;
 
 struct Rings(Root);
@@ -35,23 +35,24 @@ impl Collector for Rings {
     }
 }
 
-/// Devices only: what containers and tunnels hang on has no rings.
+/// Appends samples for hardware devices. Virtual interfaces have no rings.
 fn read(root: &Root, out: &mut Vec<Sample>) {
-    let all = entries(&root.path("sys/class/net"));
-    for dir in all.iter().filter(|d| d.join("device").exists()).take(RINGS_INTERFACES_MAX) {
+    let interfaces = entries(&root.path("sys/class/net"));
+    for dir in interfaces.iter().filter(|d| d.join("device").exists()).take(RINGS_INTERFACES_MAX) {
         let name = file_name(dir);
         let device: Arc<str> = name.as_str().into();
-        let mut put = |attribute, n: u64| {
+        let mut push_nonzero = |metric, n: u64| {
             if n > 0 {
-                put_of(out, attribute, &device, n);
+                push_instance(out, metric, &device, n);
             }
         };
-        for (prefix, attribute) in [("rx-", RX_QUEUES), ("tx-", TX_QUEUES)] {
-            put(attribute, numbered(&dir.join("queues"), prefix, QUEUES_MAX).len() as u64);
+
+        for (prefix, metric) in [("rx-", RX_QUEUES), ("tx-", TX_QUEUES)] {
+            push_nonzero(metric, numbered_entries(&dir.join("queues"), prefix, QUEUES_MAX).len() as u64);
         }
         if let Some(r) = root.is_host().then(|| rings(&name)).flatten() {
-            for (attribute, n) in [(RX_RING, r.rx), (RX_RING_MAX, r.rx_max), (TX_RING, r.tx), (TX_RING_MAX, r.tx_max)] {
-                put(attribute, u64::from(n));
+            for (metric, n) in [(RX_RING, r.rx), (RX_RING_MAX, r.rx_max), (TX_RING, r.tx), (TX_RING_MAX, r.tx_max)] {
+                push_nonzero(metric, u64::from(n));
             }
         }
     }

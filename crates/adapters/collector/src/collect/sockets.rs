@@ -1,34 +1,34 @@
-//! Sockets and open files of the whole machine.
+//! System-wide socket and file descriptor counts.
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::attributes::{attributes, put};
-use crate::hot_file::HotFile;
-use crate::text::words;
+use crate::metrics::{metrics, push};
+use crate::file::PolledFile;
+use crate::text::split_fields;
 use peermon_model::Unit::{Bytes, Count};
-use peermon_model::{Attribute, Sample};
+use peermon_model::{Metric, Sample};
 
-attributes! {
-    USED = &Attribute::gauge("sockets.used", Count, "Sockets in use.").prom("node_sockstat_sockets_used", "", &[]);
-    TCP_USED = &Attribute::gauge("sockets.tcp.used", Count, "TCP sockets in use, over IPv4.").prom("node_sockstat_TCP_inuse", "", &[]);
-    TCP_ORPHANS = &Attribute::gauge("sockets.tcp.orphans", Count, "TCP connections that no program holds any more.").prom("node_sockstat_TCP_orphan", "", &[]);
-    TCP_WAITING = &Attribute::gauge("sockets.tcp.time_wait", Count, "TCP connections that are closed and wait for stray packets.").prom("node_sockstat_TCP_tw", "", &[]);
-    TCP_ALLOCATED = &Attribute::gauge("sockets.tcp.allocated", Count, "TCP sockets that exist.").prom("node_sockstat_TCP_alloc", "", &[]);
-    TCP_PAGES = &Attribute::gauge("sockets.tcp.mem.pages", Count, "Pages of memory TCP uses for buffers.").prom("node_sockstat_TCP_mem", "", &[]);
-    TCP_BYTES = &Attribute::gauge("sockets.tcp.mem", Bytes, "Memory TCP uses for buffers.").prom("node_sockstat_TCP_mem_bytes", "", &[]);
-    UDP_USED = &Attribute::gauge("sockets.udp.used", Count, "UDP sockets in use, over IPv4.").prom("node_sockstat_UDP_inuse", "", &[]);
-    TCP6_USED = &Attribute::gauge("sockets.tcp6.used", Count, "TCP sockets in use, over IPv6.").prom("node_sockstat_TCP6_inuse", "", &[]);
-    UDP6_USED = &Attribute::gauge("sockets.udp6.used", Count, "UDP sockets in use, over IPv6.").prom("node_sockstat_UDP6_inuse", "", &[]);
-    FILES = &Attribute::gauge("files.open", Count, "Open files of all processes.").prom("node_filefd_allocated", "", &[]);
-    FILES_MAX = &Attribute::gauge("files.open.max", Count, "Open files the kernel allows.").prom("node_filefd_maximum", "", &[]);
+metrics! {
+    USED = &Metric::gauge("sockets.used", Count, "Sockets in use.").prom("node_sockstat_sockets_used", "", &[]);
+    TCP_USED = &Metric::gauge("sockets.tcp.used", Count, "IPv4 TCP sockets in use.").prom("node_sockstat_TCP_inuse", "", &[]);
+    TCP_ORPHANS = &Metric::gauge("sockets.tcp.orphans", Count, "Orphaned TCP sockets, which no longer belong to a process.").prom("node_sockstat_TCP_orphan", "", &[]);
+    TCP_TIME_WAIT = &Metric::gauge("sockets.tcp.time_wait", Count, "TCP sockets in the TIME_WAIT state.").prom("node_sockstat_TCP_tw", "", &[]);
+    TCP_ALLOCATED = &Metric::gauge("sockets.tcp.allocated", Count, "Allocated TCP sockets.").prom("node_sockstat_TCP_alloc", "", &[]);
+    TCP_PAGES = &Metric::gauge("sockets.tcp.mem.pages", Count, "Memory used for TCP buffers, in pages.").prom("node_sockstat_TCP_mem", "", &[]);
+    TCP_BYTES = &Metric::gauge("sockets.tcp.mem", Bytes, "Memory used for TCP buffers.").prom("node_sockstat_TCP_mem_bytes", "", &[]);
+    UDP_USED = &Metric::gauge("sockets.udp.used", Count, "IPv4 UDP sockets in use.").prom("node_sockstat_UDP_inuse", "", &[]);
+    TCP6_USED = &Metric::gauge("sockets.tcp6.used", Count, "IPv6 TCP sockets in use.").prom("node_sockstat_TCP6_inuse", "", &[]);
+    UDP6_USED = &Metric::gauge("sockets.udp6.used", Count, "IPv6 UDP sockets in use.").prom("node_sockstat_UDP6_inuse", "", &[]);
+    FILES = &Metric::gauge("files.open", Count, "Number of open files across all processes.").prom("node_filefd_allocated", "", &[]);
+    FILES_MAX = &Metric::gauge("files.open.max", Count, "System-wide limit on open files.").prom("node_filefd_maximum", "", &[]);
 }
 
-/// The line, the word before the number, the attribute.
-const FIELDS: [(&str, &str, &&Attribute); 9] = [
+/// Line prefix, key and metric of each `sockstat` field.
+const FIELDS: [(&str, &str, &&Metric); 9] = [
     ("sockets:", "used", &USED),
     ("TCP:", "inuse", &TCP_USED),
     ("TCP:", "orphan", &TCP_ORPHANS),
-    ("TCP:", "tw", &TCP_WAITING),
+    ("TCP:", "tw", &TCP_TIME_WAIT),
     ("TCP:", "alloc", &TCP_ALLOCATED),
     ("TCP:", "mem", &TCP_PAGES),
     ("UDP:", "inuse", &UDP_USED),
@@ -37,15 +37,15 @@ const FIELDS: [(&str, &str, &&Attribute); 9] = [
 ];
 
 struct Sockets {
-    files: [HotFile; 2],
-    file_nr: HotFile,
+    files: [PolledFile; 2],
+    file_nr: PolledFile,
     page_bytes: u64,
 }
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
     Box::new(Sockets {
-        files: [setup.hot("proc/net/sockstat"), setup.hot("proc/net/sockstat6")],
-        file_nr: setup.hot("proc/sys/fs/file-nr"),
+        files: [setup.polled_file("proc/net/sockstat"), setup.polled_file("proc/net/sockstat6")],
+        file_nr: setup.polled_file("proc/sys/fs/file-nr"),
         page_bytes: setup.root.page_bytes(),
     })
 }
@@ -53,25 +53,26 @@ pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
 impl Collector for Sockets {
     fn collect(&mut self, _: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
         for file in &mut self.files {
-            let Some(text) = file.read_if_there()? else { continue };
+            let Some(text) = file.read_optional()? else { continue };
             for line in text.lines() {
-                let mut words = words(line);
-                let title = words.next().unwrap_or_default();
-                while let (Some(key), value) = (words.next(), words.next()) {
-                    let wanted = FIELDS.iter().find(|(t, k, _)| t.as_bytes() == title && k.as_bytes() == key);
-                    let Some((title, key, attribute)) = wanted else { continue };
-                    let value = text.number(value, format_args!("{title} {key}"))?;
-                    put(out, attribute, value);
-                    if std::ptr::eq(**attribute, TCP_PAGES) {
-                        put(out, TCP_BYTES, value.saturating_mul(self.page_bytes));
+                let mut fields = split_fields(line);
+                let protocol = fields.next().unwrap_or_default();
+                while let (Some(key), value) = (fields.next(), fields.next()) {
+                    let wanted = FIELDS.iter().find(|(t, k, _)| t.as_bytes() == protocol && k.as_bytes() == key);
+                    let Some((protocol, key, metric)) = wanted else { continue };
+                    let value = text.parse_u64(value, format_args!("{protocol} {key}"))?;
+                    push(out, metric, value);
+                    if std::ptr::eq(**metric, TCP_PAGES) {
+                        push(out, TCP_BYTES, value.saturating_mul(self.page_bytes));
                     }
                 }
             }
         }
-        let Some(text) = self.file_nr.read_if_there()? else { return Ok(()) };
-        let mut words = words(text.bytes);
-        put(out, FILES, text.number(words.next(), "open files")?);
-        put(out, FILES_MAX, text.number(words.nth(1), "the limit of open files")?);
+
+        let Some(text) = self.file_nr.read_optional()? else { return Ok(()) };
+        let mut fields = split_fields(text.bytes);
+        push(out, FILES, text.parse_u64(fields.next(), "open files")?);
+        push(out, FILES_MAX, text.parse_u64(fields.nth(1), "the open file limit")?);
         Ok(())
     }
 }

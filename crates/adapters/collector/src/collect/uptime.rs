@@ -1,31 +1,32 @@
-//! How long the machine has been up.
+//! Uptime and boot time.
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::attributes::{attributes, put};
-use crate::hot_file::HotFile;
-use crate::text::words;
-use peermon_model::{Attribute, Sample, Unit::Seconds};
+use crate::metrics::{metrics, push};
+use crate::file::PolledFile;
+use crate::text::split_fields;
+use peermon_model::{Metric, Sample, Unit::Seconds};
 
-attributes! {
-    UPTIME = &Attribute::gauge("uptime", Seconds, "Time since the machine booted.");
-    BOOTED = &Attribute::gauge("uptime.booted", Seconds, "When the machine booted, in Unix seconds by its own clock.").prom("node_boot_time_seconds", "", &[]);
+metrics! {
+    UPTIME = &Metric::gauge("uptime", Seconds, "Time since the host booted.");
+    BOOTED = &Metric::gauge("uptime.booted", Seconds, "Boot time as a Unix timestamp, according to the host's clock.").prom("node_boot_time_seconds", "", &[]);
 }
 
-struct Uptime(HotFile);
+struct Uptime(PolledFile);
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
-    Box::new(Uptime(setup.hot("proc/uptime")))
+    Box::new(Uptime(setup.polled_file("proc/uptime")))
 }
 
 impl Collector for Uptime {
     fn collect(&mut self, round: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
         let text = self.0.read()?;
-        put(out, UPTIME, text.real(words(text.bytes).next(), "uptime")?);
+        push(out, UPTIME, text.parse_f64(split_fields(text.bytes).next(), "uptime")?);
+
         let stat = round.stat()?;
         let text = stat.text();
         if let Some(booted) = text.lines().find_map(|l| l.strip_prefix(b"btime ")) {
-            put(out, BOOTED, text.number(words(booted).next(), "btime")?);
+            push(out, BOOTED, text.parse_u64(split_fields(booted).next(), "btime")?);
         }
         Ok(())
     }

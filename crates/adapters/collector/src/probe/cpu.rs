@@ -1,35 +1,38 @@
-//! CoDeeN's guard: a kernel that uses nearly all of the processors is thrashing or drowning in interrupts, however low the load.
-//! It is read from the rounds of samples; nothing is tried here.
+//! Detects excessive system CPU time, which indicates thrashing or an interrupt storm even when the
+//! load is low.
+//!
+//! The check comes from CoDeeN. It evaluates collected samples, so it has no scheduled targets.
 
-use super::{Kind, Plan, Told, attributes_of};
+use super::{Kind, TargetSpec, ProbeContext, probe_metrics};
 use peermon_model::{Outcome, ProbeResult, Samples, Severity};
 use std::time::Duration;
 
-/// Of the highest share within three minutes, or less if so configured (CoDeeN's figures).
+/// Threshold for `cpu.system.max3m`, from CoDeeN.
 const SYSTEM_CPU_MAX: f64 = 0.95;
 
-attributes_of!("cpu", "judging how much of the processors the kernel uses");
-pub(super) const KIND: Kind = Kind { name: "cpu", failed: &FAILED, time: &TIME, list };
+probe_metrics!("cpu", "checks system CPU usage");
+pub(super) const KIND: Kind = Kind { name: "cpu", failed: &FAILED, time: &TIME, discover };
 
-fn list(_: &Told) -> Vec<Plan> {
+fn discover(_: &ProbeContext) -> Vec<TargetSpec> {
     Vec::new()
 }
 
-/// What a round says of the kernel's use of the processors; `None` if it says nothing.
+/// Checks the peak system CPU usage. Returns `None` if the round does not include it.
 pub fn system_cpu(samples: &Samples) -> Option<ProbeResult> {
-    let most = samples.value("cpu.system.max3m")?;
-    let (outcome, words) = if most > SYSTEM_CPU_MAX {
-        (Outcome::Failed, "the kernel itself used over 95 % of the processors within 3 minutes")
+    let peak = samples.value("cpu.system.max3m")?;
+    let (outcome, message) = if peak > SYSTEM_CPU_MAX {
+        (Outcome::Failed, "system CPU usage exceeded 95% in the last 3 minutes")
     } else {
         (Outcome::Good, "")
     };
+
     Some(ProbeResult {
         probe: KIND.name,
         instance: None,
         outcome,
         severity: Severity::Avoid,
-        took: Duration::ZERO,
-        words: words.into(),
+        elapsed: Duration::ZERO,
+        message: message.into(),
     })
 }
 
@@ -39,12 +42,12 @@ mod tests {
     use peermon_model::{Sample, vitals};
 
     #[test]
-    fn above_the_limit_is_a_failure() {
-        let attribute = &vitals::find("cpu.system.max3m").expect("a vital").attribute;
-        for (share, want) in [(0.5, Outcome::Good), (0.96, Outcome::Failed)] {
-            let list = vec![Sample { attribute, instance: None, labels: None, value: share }];
+    fn usage_above_threshold_fails() {
+        let metric = &vitals::find("cpu.system.max3m").expect("a vital").metric;
+        for (ratio, expected) in [(0.5, Outcome::Good), (0.96, Outcome::Failed)] {
+            let list = vec![Sample { metric, instance: None, labels: None, value: ratio }];
             let result = system_cpu(&Samples { list, ..Samples::default() }).expect("a value");
-            assert_eq!((result.outcome, result.words.is_empty()), (want, want == Outcome::Good));
+            assert_eq!((result.outcome, result.message.is_empty()), (expected, expected == Outcome::Good));
         }
         assert_eq!(system_cpu(&Samples::default()), None);
     }

@@ -1,30 +1,30 @@
-//! Whether programs can still be started.
+//! Checks that new processes can be started.
 
-use super::{Kind, Plan, Probe, Told, Tried, attributes_of};
+use super::{Kind, TargetSpec, Probe, ProbeContext, ProbeOutcome, probe_metrics};
 use peermon_model::Severity;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-/// Rarer than others: starting a program costs a millisecond.
-const EVERY: Duration = Duration::from_secs(10);
-/// Programs that do nothing.
+/// Longer than for most probes because spawning a process costs about a millisecond.
+const INTERVAL: Duration = Duration::from_secs(10);
+/// Candidate locations of `true`.
 const PROGRAMS: [&str; 2] = ["/bin/true", "/usr/bin/true"];
 
-attributes_of!("fork", "starting a program that does nothing");
-pub(super) const KIND: Kind = Kind { name: "fork", failed: &FAILED, time: &TIME, list };
+probe_metrics!("fork", "starts a process");
+pub(super) const KIND: Kind = Kind { name: "fork", failed: &FAILED, time: &TIME, discover };
 
-fn list(_: &Told) -> Vec<Plan> {
+fn discover(_: &ProbeContext) -> Vec<TargetSpec> {
     let Some(program) = PROGRAMS.into_iter().map(Path::new).find(|p| p.try_exists().unwrap_or(true)) else { return Vec::new() };
-    vec![Plan {
+    vec![TargetSpec {
         instance: None,
-        every: EVERY,
-        late: Duration::from_secs(2),
-        fails: Duration::from_secs(5),
-        words: "starting a program takes long".into(),
+        interval: INTERVAL,
+        late_after: Duration::from_secs(2),
+        timeout: Duration::from_secs(5),
+        timeout_message: "starting a process is slow".into(),
         severity: Severity::Avoid,
-        once_good: false,
+        optional: false,
         make: Box::new(|| Box::new(Fork(program.into()))),
     }]
 }
@@ -32,18 +32,18 @@ fn list(_: &Told) -> Vec<Plan> {
 struct Fork(PathBuf);
 
 impl Probe for Fork {
-    fn try_once(&mut self, _: &Told) -> Option<Tried> {
-        let run = Command::new(&self.0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).status();
-        match run {
-            Ok(status) if status.success() => Tried::good(),
-            Ok(status) => Tried::failed(Severity::Weak, format!("{} does not run as it should: {status}", self.0.display())),
+    fn run(&mut self, _: &ProbeContext) -> Option<ProbeOutcome> {
+        let result = Command::new(&self.0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).status();
+        match result {
+            Ok(status) if status.success() => ProbeOutcome::good(),
+            Ok(status) => ProbeOutcome::failed(Severity::Degraded, format!("{} failed: {status}", self.0.display())),
             Err(e) => {
-                let why = match e.kind() {
-                    ErrorKind::WouldBlock => "the limit of processes is reached".to_string(),
-                    ErrorKind::OutOfMemory => "no memory for one".to_string(),
+                let reason = match e.kind() {
+                    ErrorKind::WouldBlock => "process limit reached".to_string(),
+                    ErrorKind::OutOfMemory => "out of memory".to_string(),
                     _ => e.to_string(),
                 };
-                Tried::failed(Severity::Avoid, format!("no program can be started: {why}"))
+                ProbeOutcome::failed(Severity::Avoid, format!("cannot start a process: {reason}"))
             }
         }
     }
@@ -53,14 +53,14 @@ impl Probe for Fork {
 mod tests {
     use super::*;
 
-    fn check(program: &str, words: &str) {
-        assert_eq!(Fork(program.into()).try_once(&Told::default()).expect("something to say").words, words);
+    fn check(program: &str, expected: &str) {
+        assert_eq!(Fork(program.into()).run(&ProbeContext::default()).expect("probe returns a result").message, expected);
     }
 
     #[test]
-    fn programs_start_or_do_not() {
+    fn spawn_and_exit_failures_are_reported() {
         check("/bin/true", "");
-        check("/bin/false", "/bin/false does not run as it should: exit status: 1");
-        check("/no/such/program", "no program can be started: No such file or directory (os error 2)");
+        check("/bin/false", "/bin/false failed: exit status: 1");
+        check("/no/such/program", "cannot start a process: No such file or directory (os error 2)");
     }
 }

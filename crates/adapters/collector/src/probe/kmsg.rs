@@ -1,93 +1,93 @@
-//! What the kernel's log says that bodes ill: a process killed for want of memory, disks that fail, tasks that hang.
+//! Watches the kernel log for disk errors, hung tasks and OOM kills.
 
-use super::{Kind, Plan, Probe, Told, Tried, attributes_of};
+use super::{Kind, TargetSpec, Probe, ProbeContext, ProbeOutcome, probe_metrics};
 use peermon_model::Severity;
 use rustix::fs::{Mode, OFlags, SeekFrom};
 use rustix::io::Errno;
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
-const EVERY: Duration = Duration::from_secs(2);
-/// Lines read at a time: a kernel that writes more repeats itself.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// Maximum number of records read per run, to bound the cost of a log flood.
 const LINES_MAX: usize = 500;
-/// Bytes of one line: the kernel writes no longer ones.
+/// Maximum size of a `/dev/kmsg` record.
 const LINE_BYTES: usize = 8192;
 
-attributes_of!("kmsg", "reading the kernel's log for signs of trouble");
-pub(super) const KIND: Kind = Kind { name: "kmsg", failed: &FAILED, time: &TIME, list };
+probe_metrics!("kmsg", "scans the kernel log for errors");
+pub(super) const KIND: Kind = Kind { name: "kmsg", failed: &FAILED, time: &TIME, discover };
 
-fn list(_: &Told) -> Vec<Plan> {
-    vec![Plan {
+fn discover(_: &ProbeContext) -> Vec<TargetSpec> {
+    vec![TargetSpec {
         instance: None,
-        every: EVERY,
-        late: Duration::from_secs(3),
-        fails: Duration::from_secs(10),
-        words: "reading the kernel's log takes long".into(),
-        severity: Severity::Weak,
-        once_good: false,
-        make: Box::new(|| Box::new(Log { file: open(), held: None })),
+        interval: INTERVAL,
+        late_after: Duration::from_secs(3),
+        timeout: Duration::from_secs(10),
+        timeout_message: "reading the kernel log is slow".into(),
+        severity: Severity::Degraded,
+        optional: false,
+        make: Box::new(|| Box::new(KernelLog { file: open(), active: None })),
     }]
 }
 
-/// What is looked for, in words and how long it is held against the node.
-struct Sign {
-    marks: &'static [&'static str],
-    words: &'static str,
-    holds: Duration,
+/// Log patterns that indicate a fault, and how long a match keeps the node degraded.
+struct Rule {
+    patterns: &'static [&'static str],
+    message: &'static str,
+    hold_time: Duration,
 }
 
-static SIGNS: [Sign; 3] = [
-    Sign {
-        marks: &["I/O error", "EXT4-fs error", "XFS (", "BTRFS error", "Medium Error", "critical medium error"],
-        words: "the kernel reports errors of a disk",
-        holds: Duration::from_mins(10),
+static RULES: [Rule; 3] = [
+    Rule {
+        patterns: &["I/O error", "EXT4-fs error", "XFS (", "BTRFS error", "Medium Error", "critical medium error"],
+        message: "the kernel reported disk errors",
+        hold_time: Duration::from_mins(10),
     },
-    Sign {
-        marks: &["blocked for more than", "soft lockup", "hard LOCKUP", "self-detected stall"],
-        words: "the kernel reports tasks that hang",
-        holds: Duration::from_mins(2),
+    Rule {
+        patterns: &["blocked for more than", "soft lockup", "hard LOCKUP", "self-detected stall"],
+        message: "the kernel reported hung tasks",
+        hold_time: Duration::from_mins(2),
     },
-    Sign {
-        marks: &["Out of memory: Killed", "Memory cgroup out of memory: Killed", "oom-kill:"],
-        words: "the kernel killed a process for want of memory",
-        holds: Duration::from_mins(1),
+    Rule {
+        patterns: &["Out of memory: Killed", "Memory cgroup out of memory: Killed", "oom-kill:"],
+        message: "the kernel killed a process: out of memory",
+        hold_time: Duration::from_mins(1),
     },
 ];
-/// A line with `XFS (` is trouble only with one of these.
-const XFS_TROUBLE: [&str; 3] = ["error", "corruption", "Corruption"];
+/// An `XFS (` message indicates a fault only if it also contains one of these.
+const XFS_ERROR_PATTERNS: [&str; 3] = ["error", "corruption", "Corruption"];
 
-/// Drives that may have no medium in them.
-const NO_DISKS: [&str; 2] = ["dev fd", "dev sr"];
+/// Floppy and optical drives, which report harmless I/O errors when empty.
+const REMOVABLE_DRIVES: [&str; 2] = ["dev fd", "dev sr"];
 
-/// The kernel's log from its end on; `None` if this user may not read it.
+/// Opens the kernel log at its end. Returns `None` if it is not readable.
 fn open() -> Option<OwnedFd> {
     let file = rustix::fs::open("/dev/kmsg", OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty()).ok()?;
     rustix::fs::seek(&file, SeekFrom::End(0)).ok()?;
     Some(file)
 }
 
-struct Log {
+struct KernelLog {
     file: Option<OwnedFd>,
-    /// What was seen that counts for longest, and until when.
-    held: Option<(&'static Sign, Instant)>,
+    /// The matched rule that expires last, and its expiry time.
+    active: Option<(&'static Rule, Instant)>,
 }
 
-impl Probe for Log {
-    fn try_once(&mut self, _: &Told) -> Option<Tried> {
+impl Probe for KernelLog {
+    fn run(&mut self, _: &ProbeContext) -> Option<ProbeOutcome> {
         let file = self.file.as_ref()?;
         let mut line = [0; LINE_BYTES];
         for _ in 0..LINES_MAX {
             match rustix::io::read(file, &mut line) {
                 Ok(0) | Err(Errno::AGAIN) => break,
                 Ok(n) => {
-                    if let Some(sign) = sign(&String::from_utf8_lossy(&line[..n])) {
-                        let until = Instant::now() + sign.holds;
-                        if self.held.is_none_or(|(_, held)| held <= until) {
-                            self.held = Some((sign, until));
+                    if let Some(rule) = match_rule(&String::from_utf8_lossy(&line[..n])) {
+                        let until = Instant::now() + rule.hold_time;
+                        if self.active.is_none_or(|(_, expires)| expires <= until) {
+                            self.active = Some((rule, until));
                         }
                     }
                 }
-                // lines were lost: go on with what there is
+                // EPIPE means that records were overwritten. Continue with the next available one.
                 Err(Errno::PIPE | Errno::INTR) => {}
                 Err(_) => {
                     self.file = None;
@@ -95,22 +95,25 @@ impl Probe for Log {
                 }
             }
         }
-        match self.held {
-            Some((sign, until)) if Instant::now() < until => Tried::failed(Severity::Weak, sign.words),
-            _ => Tried::good(),
+
+        match self.active {
+            Some((rule, until)) if Instant::now() < until => ProbeOutcome::failed(Severity::Degraded, rule.message),
+            _ => ProbeOutcome::good(),
         }
     }
 }
 
-/// What a line of the log says: `priority,sequence,time,flags;text`. Only the kernel's own lines count (facility 0): any program
-/// may write others.
-fn sign(record: &str) -> Option<&'static Sign> {
+/// Returns the rule that matches a record of the form `priority,sequence,time,flags;text`.
+///
+/// Only kernel messages (facility 0) are considered, because user space can write the others.
+fn match_rule(record: &str) -> Option<&'static Rule> {
     let (head, text) = record.split_once(';')?;
     let priority: u32 = head.split(',').next()?.parse().ok()?;
-    let text = text.lines().next().filter(|t| !NO_DISKS.iter().any(|d| t.contains(d)))?;
-    let says =
-        |s: &&Sign| s.marks.iter().any(|m| text.contains(m) && (*m != "XFS (" || XFS_TROUBLE.iter().any(|t| text.contains(t))));
-    (priority >> 3 == 0).then(|| SIGNS.iter().find(says))?
+    let text = text.lines().next().filter(|t| !REMOVABLE_DRIVES.iter().any(|d| t.contains(d)))?;
+
+    let is_match =
+        |rule: &&Rule| rule.patterns.iter().any(|m| text.contains(m) && (*m != "XFS (" || XFS_ERROR_PATTERNS.iter().any(|t| text.contains(t))));
+    (priority >> 3 == 0).then(|| RULES.iter().find(is_match))?
 }
 
 #[cfg(test)]
@@ -118,40 +121,40 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn check(record: &str, words: Option<&str>) {
-        assert_eq!(sign(record).map(|s| s.words), words, "{record}");
+    fn check(record: &str, expected: Option<&str>) {
+        assert_eq!(match_rule(record).map(|rule| rule.message), expected, "{record}");
     }
 
     #[test]
-    fn signs_are_read() {
-        let memory = Some("the kernel killed a process for want of memory");
+    fn rules_match_kernel_messages() {
+        let memory = Some("the kernel killed a process: out of memory");
         check("3,1,2,-;Out of memory: Killed process 77 (cc1plus) total-vm:1kB\n", memory);
         check("6,1,2,-;oom-kill:constraint=CONSTRAINT_MEMCG,task=stress\n", memory);
         check("3,1,2,-;blk_update_request: I/O error, dev fd0, sector 0\n", None);
         check("11,1,2,-;Out of memory: Killed process 77, says a program\n", None);
-        check("3,1,2,-;blk_update_request: I/O error, dev sda, sector 5\n", Some("the kernel reports errors of a disk"));
-        check("3,1,2,-;INFO: task nfsd:12 blocked for more than 120 seconds.\n", Some("the kernel reports tasks that hang"));
+        check("3,1,2,-;blk_update_request: I/O error, dev sda, sector 5\n", Some("the kernel reported disk errors"));
+        check("3,1,2,-;INFO: task nfsd:12 blocked for more than 120 seconds.\n", Some("the kernel reported hung tasks"));
         check("6,1,2,-;XFS (sda1): Mounting V5 Filesystem\n", None);
-        check("1,1,2,-;XFS (sda1): metadata I/O error in x\n", Some("the kernel reports errors of a disk"));
+        check("1,1,2,-;XFS (sda1): metadata I/O error in x\n", Some("the kernel reported disk errors"));
         check("6,1,2,-;usb 1-1: new device\n SUBSYSTEM=I/O error\n", None);
         check("", None);
     }
 
     #[test]
-    fn a_disk_that_fails_is_not_forgotten_for_something_shorter() {
+    fn shorter_hold_time_does_not_replace_longer() {
         let (kernel, log) = std::os::unix::net::UnixDatagram::pair().expect("a pair");
         log.set_nonblocking(true).expect("set");
-        let mut log = Log { file: Some(log.into()), held: None };
+        let mut log = KernelLog { file: Some(log.into()), active: None };
         for record in ["3,1,2,-;I/O error, dev sda, sector 5\n", "6,2,3,-;oom-kill:task=x\n"] {
             kernel.send(record.as_bytes()).expect("sent");
         }
-        assert_eq!(log.try_once(&Told::default()).expect("it says something").words, "the kernel reports errors of a disk");
+        assert_eq!(log.run(&ProbeContext::default()).expect("probe returns a result").message, "the kernel reported disk errors");
     }
 
     proptest! {
         #[test]
-        fn any_line_is_read(line in ".{0,100}") {
-            sign(&line);
+        fn match_rule_accepts_any_input(line in ".{0,100}") {
+            match_rule(&line);
         }
     }
 }

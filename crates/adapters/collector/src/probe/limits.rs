@@ -1,29 +1,29 @@
-//! Head-room of the kernel's tables: process ids, open files, entropy.
+//! Checks for exhaustion of process IDs, file descriptors and entropy.
 
-use super::{Kind, Plan, Probe, Told, Tried, attributes_of};
+use super::{Kind, TargetSpec, Probe, ProbeContext, ProbeOutcome, probe_metrics};
 use peermon_model::Severity;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-const EVERY: Duration = Duration::from_secs(2);
-/// A table fuller than this fails the next program that wants a place in it (CoDeeN's limit of all).
-const FULL: f64 = 0.95;
-/// Less of the pool than this, and programs that need random numbers wait. Kernels since 5.18 keep it full.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// Usage above which a kernel table counts as exhausted. The threshold comes from CoDeeN.
+const USAGE_MAX: f64 = 0.95;
+/// Entropy pool level below which reads may block. The pool is always full since Linux 5.18.
 const ENTROPY_LOW: f64 = 0.05;
 
-attributes_of!("limits", "looking at process ids, open files and entropy");
-pub(super) const KIND: Kind = Kind { name: "limits", failed: &FAILED, time: &TIME, list };
+probe_metrics!("limits", "checks process IDs, open files and entropy");
+pub(super) const KIND: Kind = Kind { name: "limits", failed: &FAILED, time: &TIME, discover };
 
-fn list(_: &Told) -> Vec<Plan> {
-    vec![Plan {
+fn discover(_: &ProbeContext) -> Vec<TargetSpec> {
+    vec![TargetSpec {
         instance: None,
-        every: EVERY,
-        late: Duration::from_secs(3),
-        fails: Duration::from_secs(10),
-        words: "reading /proc takes long".into(),
-        severity: Severity::Weak,
-        once_good: false,
+        interval: INTERVAL,
+        late_after: Duration::from_secs(3),
+        timeout: Duration::from_secs(10),
+        timeout_message: "reading /proc is slow".into(),
+        severity: Severity::Degraded,
+        optional: false,
         make: Box::new(|| Box::new(Limits { proc: "/proc".into() })),
     }]
 }
@@ -33,32 +33,35 @@ struct Limits {
 }
 
 impl Probe for Limits {
-    fn try_once(&mut self, _: &Told) -> Option<Tried> {
-        let number = |path: &str| first_number(&self.proc.join(path), 0);
-        let tasks = tasks(&self.proc);
-        let most = [number("sys/kernel/pid_max"), number("sys/kernel/threads-max")].into_iter().flatten().reduce(f64::min);
-        if tasks.zip(most).is_some_and(|(tasks, most)| tasks > FULL * most) {
-            return Tried::failed(Severity::Avoid, "hardly any process ids are left");
+    fn run(&mut self, _: &ProbeContext) -> Option<ProbeOutcome> {
+        let number = |path: &str| read_field(&self.proc.join(path), 0);
+        let tasks = task_count(&self.proc);
+        let limit = [number("sys/kernel/pid_max"), number("sys/kernel/threads-max")].into_iter().flatten().reduce(f64::min);
+        if tasks.zip(limit).is_some_and(|(tasks, limit)| tasks > USAGE_MAX * limit) {
+            return ProbeOutcome::failed(Severity::Avoid, "process IDs are nearly exhausted");
         }
+
         let files = self.proc.join("sys/fs/file-nr");
-        if first_number(&files, 0).zip(first_number(&files, 2)).is_some_and(|(open, most)| open > FULL * most) {
-            return Tried::failed(Severity::Avoid, "the system's table of open files is nearly full");
+        if read_field(&files, 0).zip(read_field(&files, 2)).is_some_and(|(open, limit)| open > USAGE_MAX * limit) {
+            return ProbeOutcome::failed(Severity::Avoid, "the system-wide open file limit is nearly reached");
         }
+
         let entropy = number("sys/kernel/random/entropy_avail").zip(number("sys/kernel/random/poolsize"));
-        if entropy.is_some_and(|(there, pool)| there < ENTROPY_LOW * pool) {
-            return Tried::failed(Severity::Weak, "the kernel has hardly any entropy: random numbers will be slow");
+        if entropy.is_some_and(|(available, pool)| available < ENTROPY_LOW * pool) {
+            return ProbeOutcome::failed(Severity::Degraded, "entropy is low; reading random numbers may block");
         }
-        Tried::good()
+
+        ProbeOutcome::good()
     }
 }
 
-/// The number in the word with this index of a file's first line.
-fn first_number(path: &Path, word: usize) -> Option<f64> {
-    fs::read_to_string(path).ok()?.split_whitespace().nth(word)?.parse().ok()
+/// Reads the whitespace-separated field at `index` as a number.
+fn read_field(path: &Path, index: usize) -> Option<f64> {
+    fs::read_to_string(path).ok()?.split_whitespace().nth(index)?.parse().ok()
 }
 
-/// Tasks there are: the second number of `12/3456` in loadavg.
-fn tasks(proc: &Path) -> Option<f64> {
+/// Returns the total from the `running/total` field of `loadavg`.
+fn task_count(proc: &Path) -> Option<f64> {
     fs::read_to_string(proc.join("loadavg")).ok()?.split_whitespace().nth(3)?.split_once('/')?.1.parse().ok()
 }
 
@@ -67,11 +70,11 @@ mod tests {
     use super::*;
     use peermon_model::Outcome;
 
-    fn check(loadavg: &str, file_nr: &str, entropy: &str, want: &str) {
+    fn check(loadavg: &str, file_nr: &str, entropy: &str, expected: &str) {
         let dir = tempfile::tempdir().expect("a directory");
         let write = |path: &str, text: &str| {
             let path = dir.path().join(path);
-            fs::create_dir_all(path.parent().expect("it has one")).expect("a directory");
+            fs::create_dir_all(path.parent().expect("path has a parent")).expect("a directory");
             fs::write(path, text).expect("a file");
         };
         write("loadavg", loadavg);
@@ -80,17 +83,18 @@ mod tests {
         write("sys/fs/file-nr", file_nr);
         write("sys/kernel/random/entropy_avail", entropy);
         write("sys/kernel/random/poolsize", "4096\n");
-        let tried = Limits { proc: dir.path().into() }.try_once(&Told::default()).expect("there is something to say");
-        assert_eq!(tried.words, want);
-        assert_eq!(tried.outcome == Outcome::Good, want.is_empty());
+
+        let result = Limits { proc: dir.path().into() }.run(&ProbeContext::default()).expect("probe returns a result");
+        assert_eq!(result.message, expected);
+        assert_eq!(result.outcome == Outcome::Good, expected.is_empty());
     }
 
     #[test]
-    fn full_tables_are_told() {
+    fn exhausted_resources_are_reported() {
         check("0.1 0.1 0.1 1/900 77\n", "100 0 1000\n", "3000\n", "");
-        check("0.1 0.1 0.1 1/960 77\n", "100 0 1000\n", "3000\n", "hardly any process ids are left");
-        check("0.1 0.1 0.1 1/900 77\n", "960 0 1000\n", "3000\n", "the system's table of open files is nearly full");
-        check("0.1 0.1 0.1 1/900 77\n", "1 0 1000\n", "100\n", "the kernel has hardly any entropy: random numbers will be slow");
+        check("0.1 0.1 0.1 1/960 77\n", "100 0 1000\n", "3000\n", "process IDs are nearly exhausted");
+        check("0.1 0.1 0.1 1/900 77\n", "960 0 1000\n", "3000\n", "the system-wide open file limit is nearly reached");
+        check("0.1 0.1 0.1 1/900 77\n", "1 0 1000\n", "100\n", "entropy is low; reading random numbers may block");
         check("nonsense", "", "x", "");
     }
 }

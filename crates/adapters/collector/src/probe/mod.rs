@@ -1,10 +1,10 @@
-//! Self-probes: tries of what counters do not show, each in a file with its own pace.
+//! Self-probes: active checks for faults that passive metrics do not reveal.
 //!
-//! A try may take as long as it likes, or for ever: it runs on a thread of its own (`pool.rs`), and whoever waits for it says meanwhile that
-//! it is late. What the tries add up to is `peermon-health`'s business.
+//! Probes can block indefinitely, so they run in a thread pool while a scheduler reports overdue
+//! runs as late or failed. `peermon-health` turns the results into a health score.
 
 mod cpu;
-mod fetch;
+mod http;
 mod fork;
 mod kmsg;
 mod limits;
@@ -18,89 +18,91 @@ mod time;
 mod write;
 
 pub use cpu::system_cpu;
-pub use fetch::fetch;
+pub use http::probe_http;
 pub use schedule::Probes;
 
-use peermon_model::{Attribute, Outcome, ProbeResult, Severity};
+use peermon_model::{Metric, Outcome, ProbeResult, Severity};
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What probes are told of the cluster and of the configuration.
+/// Cluster state and configuration available to probes.
 #[derive(Clone, Debug, Default)]
-pub struct Told {
-    /// Some other nodes: label and addresses.
+pub struct ProbeContext {
+    /// Names and addresses of a sample of peers.
     pub peers: Vec<(String, Vec<IpAddr>)>,
-    /// Nodes in the cluster: what costs a server something is tried less often in a large one.
+    /// Cluster size, used to limit the combined load on shared servers.
     pub members: usize,
-    /// Directories on whose file systems files are written.
-    pub write: Vec<PathBuf>,
+    /// Directories in which the write probe creates files.
+    pub write_dirs: Vec<PathBuf>,
 }
 
-/// A kind of probe, with its catalogue entries.
+/// A type of probe and its metrics.
 #[derive(Debug)]
 pub struct Kind {
-    /// Its name, in reasons and in the configuration.
+    /// The name used in health reports and in the configuration.
     pub name: &'static str,
-    /// How many of the last 32 tries were late or failed.
-    pub failed: &'static Attribute,
-    /// How long the tries take, on average.
-    pub time: &'static Attribute,
-    /// What there is to try on this host now.
-    list: fn(&Told) -> Vec<Plan>,
+    /// Metric for the number of late or failed runs among the last 32.
+    pub failed: &'static Metric,
+    /// Metric for the mean duration of a run.
+    pub time: &'static Metric,
+    /// Lists the current targets on this host.
+    discover: fn(&ProbeContext) -> Vec<TargetSpec>,
 }
 
-/// What there is to try of one thing.
-struct Plan {
+/// Describes how to probe one target, such as a mount or a name server.
+struct TargetSpec {
     instance: Option<Arc<str>>,
-    /// Between two tries, while all is well.
-    every: Duration,
-    /// When a try that has not ended is late, and when it counts as failed.
-    late: Duration,
-    fails: Duration,
-    /// What is said then, and how bad it is.
-    words: String,
+    /// Time between runs while the target is healthy.
+    interval: Duration,
+    /// Duration after which a run is reported as late. After `timeout` it is reported as failed.
+    late_after: Duration,
+    timeout: Duration,
+    /// Message for a late or timed-out run. It is also part of the target's identity, so changing
+    /// it recreates the probe.
+    timeout_message: String,
     severity: Severity,
-    /// It is missed only if it has been there: until a try has been good, nothing is said.
-    once_good: bool,
-    /// Makes the probe, if the thing is new.
+    /// Whether to suppress results until the first success, because the host may not have this
+    /// service at all.
+    optional: bool,
+    /// Constructs the probe for a newly discovered target.
     make: Box<dyn Fn() -> Box<dyn Probe>>,
 }
 
-/// Something that can be tried.
+/// An active check of one target.
 trait Probe: Send {
-    /// Tries once; `None` if there is nothing to say.
-    fn try_once(&mut self, told: &Told) -> Option<Tried>;
+    /// Runs the check, which may block. Returns `None` if it is inapplicable or inconclusive.
+    fn run(&mut self, context: &ProbeContext) -> Option<ProbeOutcome>;
 }
 
-/// What a try came to.
-struct Tried {
+/// The result of one completed run.
+struct ProbeOutcome {
     outcome: Outcome,
     severity: Severity,
-    words: String,
+    message: String,
 }
 
-impl Tried {
-    fn good() -> Option<Tried> {
-        Some(Tried { outcome: Outcome::Good, severity: Severity::Weak, words: String::new() })
+impl ProbeOutcome {
+    fn good() -> Option<ProbeOutcome> {
+        Some(ProbeOutcome { outcome: Outcome::Good, severity: Severity::Degraded, message: String::new() })
     }
 
-    fn failed(severity: Severity, words: impl Into<String>) -> Option<Tried> {
-        Some(Tried { outcome: Outcome::Failed, severity, words: words.into() })
+    fn failed(severity: Severity, message: impl Into<String>) -> Option<ProbeOutcome> {
+        Some(ProbeOutcome { outcome: Outcome::Failed, severity, message: message.into() })
     }
 }
 
-/// What the probes' thread tells.
+/// An event from the probe scheduler.
 #[derive(Debug)]
 pub enum Report {
-    /// A try, or that one has not ended in time.
-    Tried(ProbeResult),
-    /// A thing is gone: an unmounted file system.
-    Gone(&'static str, Option<Arc<str>>),
+    /// A run finished or became overdue.
+    Result(ProbeResult),
+    /// Earlier results for this probe and instance no longer apply, for example after an unmount.
+    Removed(&'static str, Option<Arc<str>>),
 }
 
-/// All kinds of probes.
+/// All probe types.
 pub static KINDS: &[Kind] = &[
     sockets::KIND,
     limits::KIND,
@@ -114,37 +116,37 @@ pub static KINDS: &[Kind] = &[
     cpu::KIND,
 ];
 
-/// Tries a second that all nodes together may ask of one server.
-const SERVER_TRIES: u32 = 50;
-/// The rarest that anything is tried in a large cluster.
-const EVERY_MAX: Duration = Duration::from_secs(30);
+/// Target rate of probes from the whole cluster to one shared server.
+const SERVER_PROBES_PER_SECOND: u32 = 50;
+/// Upper bound of [`scaled_interval`].
+const INTERVAL_MAX: Duration = Duration::from_secs(30);
 
-/// Between two tries that cost a server something: as given, or rarer in a large cluster.
-fn spared(every: Duration, told: &Told) -> Duration {
-    let members = u32::try_from(told.members).unwrap_or(u32::MAX);
-    every.max(Duration::from_secs(1) * members / SERVER_TRIES).min(EVERY_MAX)
+/// Lengthens `interval` in large clusters to limit the load on shared servers.
+fn scaled_interval(interval: Duration, context: &ProbeContext) -> Duration {
+    let members = u32::try_from(context.members).unwrap_or(u32::MAX);
+    interval.max(Duration::from_secs(1) * members / SERVER_PROBES_PER_SECOND).min(INTERVAL_MAX)
 }
 
-/// A kind's two catalogue entries.
-macro_rules! attributes_of {
+/// Declares the `FAILED` and `TIME` metrics of a probe type.
+macro_rules! probe_metrics {
     ($name:literal, $what:literal) => {
-        static FAILED: peermon_model::Attribute = peermon_model::Attribute::gauge(
+        static FAILED: peermon_model::Metric = peermon_model::Metric::gauge(
             concat!("probe.", $name, ".failed"),
             peermon_model::Unit::Count,
-            concat!("Of the last 32 tries, how many were late or failed: ", $what, "."),
+            concat!("Number of late or failed runs among the last 32 of the probe that ", $what, "."),
         );
-        static TIME: peermon_model::Attribute = peermon_model::Attribute::gauge(
+        static TIME: peermon_model::Metric = peermon_model::Metric::gauge(
             concat!("probe.", $name, ".time"),
             peermon_model::Unit::Seconds,
-            concat!("Mean time of a try: ", $what, "."),
+            concat!("Mean duration of the probe that ", $what, "."),
         );
     };
 }
-use attributes_of;
+use probe_metrics;
 
-/// The attributes of all kinds.
-pub fn attributes() -> &'static [&'static Attribute] {
-    static ALL: std::sync::OnceLock<Vec<&'static Attribute>> = std::sync::OnceLock::new();
+/// Returns the metrics of all probe types.
+pub fn metrics() -> &'static [&'static Metric] {
+    static ALL: std::sync::OnceLock<Vec<&'static Metric>> = std::sync::OnceLock::new();
     ALL.get_or_init(|| KINDS.iter().flat_map(|k| [k.failed, k.time]).collect())
 }
 
@@ -153,20 +155,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_differ_and_are_of_their_kind() {
+    fn probe_names_are_unique_and_match_metrics() {
         for kind in KINDS {
             assert_eq!(KINDS.iter().filter(|k| k.name == kind.name).count(), 1);
-            for (a, end) in [(kind.failed, ".failed"), (kind.time, ".time")] {
+            for (metric, suffix) in [(kind.failed, ".failed"), (kind.time, ".time")] {
                 let rest =
-                    a.name.strip_prefix("probe.").and_then(|r| r.strip_prefix(kind.name)).and_then(|r| r.strip_suffix(end));
-                assert!(matches!(rest, Some("" | ".{}")), "{}", a.name);
+                    metric.name.strip_prefix("probe.").and_then(|r| r.strip_prefix(kind.name)).and_then(|r| r.strip_suffix(suffix));
+                assert!(matches!(rest, Some("" | ".{}")), "{}", metric.name);
             }
         }
     }
 
     #[test]
-    fn a_large_cluster_spares_its_servers() {
-        let every = |members| spared(Duration::from_secs(2), &Told { members, ..Told::default() }).as_secs();
-        assert_eq!([0, 100, 500, 2_200].map(every), [2, 2, 10, 30]);
+    fn interval_scales_with_cluster_size() {
+        let interval = |members| scaled_interval(Duration::from_secs(2), &ProbeContext { members, ..ProbeContext::default() }).as_secs();
+        assert_eq!([0, 100, 500, 2_200].map(interval), [2, 2, 10, 30]);
     }
 }

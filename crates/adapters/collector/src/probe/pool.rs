@@ -1,6 +1,6 @@
-//! Threads for tries: one is enough while all return; one that is stuck is left to itself.
+//! Thread pool for probes. It uses one thread, and grows only while probes are blocked.
 
-use super::{Probe, Report, Told, Tried};
+use super::{Probe, Report, ProbeContext, ProbeOutcome};
 use crate::limits::{HUNG_PROBES_MAX, THREAD_STACK_BYTES};
 use std::collections::VecDeque;
 use std::sync::mpsc::Sender;
@@ -8,45 +8,45 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// A try that has waited this long for a thread gets a new one.
-const WAIT_MAX: Duration = Duration::from_millis(50);
-/// A thread that had nothing to do this long ends, but for one.
-const IDLE_MAX: Duration = Duration::from_secs(30);
+/// Queueing delay after which another thread is started.
+const QUEUE_DELAY_MAX: Duration = Duration::from_millis(50);
+/// Idle time after which a thread exits, unless it is the last one.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Which thing, of all that the schedule has ever had.
-pub(super) type Number = u64;
+/// Identifies a probe target. IDs are never reused.
+pub(super) type TargetId = u64;
 
-/// What comes to the schedule.
+/// A message to the scheduler thread.
 pub(super) enum Message {
-    /// A try has ended.
-    Done { number: Number, probe: Box<dyn Probe>, tried: Option<Tried>, took: Duration },
-    /// The cluster is another one now.
-    Told(Told),
-    /// Nobody listens any more.
-    End,
+    /// A probe run has finished.
+    Done { id: TargetId, probe: Box<dyn Probe>, result: Option<ProbeOutcome>, elapsed: Duration },
+    /// The probe context has changed.
+    Context(ProbeContext),
+    /// The scheduler should exit.
+    Shutdown,
 }
 
 struct Job {
-    number: Number,
+    id: TargetId,
     probe: Box<dyn Probe>,
-    told: Arc<Told>,
-    since: Instant,
+    context: Arc<ProbeContext>,
+    queued_at: Instant,
 }
 
 #[derive(Default)]
-struct Desk {
+struct State {
     queue: VecDeque<Job>,
     threads: usize,
     idle: usize,
-    ended: bool,
+    shutdown: bool,
 }
 
 struct Shared {
-    desk: Mutex<Desk>,
+    state: Mutex<State>,
     work: Condvar,
 }
 
-/// The threads.
+/// Runs probes on worker threads and sends the results to the scheduler.
 pub(super) struct Pool {
     shared: Arc<Shared>,
     results: Sender<Message>,
@@ -54,77 +54,79 @@ pub(super) struct Pool {
 
 impl Pool {
     pub(super) fn new(results: Sender<Message>) -> Self {
-        Pool { shared: Arc::new(Shared { desk: Mutex::default(), work: Condvar::new() }), results }
+        Pool { shared: Arc::new(Shared { state: Mutex::default(), work: Condvar::new() }), results }
     }
 
-    /// Hands over a try.
-    pub(super) fn start(&self, number: Number, probe: Box<dyn Probe>, told: &Arc<Told>) {
-        let mut desk = self.shared.desk();
-        desk.queue.push_back(Job { number, probe, told: Arc::clone(told), since: Instant::now() });
-        if desk.threads == 0 {
-            self.spawn(&mut desk);
+    /// Queues one run of a probe.
+    pub(super) fn submit(&self, id: TargetId, probe: Box<dyn Probe>, context: &Arc<ProbeContext>) {
+        let mut state = self.shared.lock();
+        state.queue.push_back(Job { id, probe, context: Arc::clone(context), queued_at: Instant::now() });
+        if state.threads == 0 {
+            self.spawn(&mut state);
         }
         self.shared.work.notify_one();
     }
 
-    /// Starts a thread for tries that wait because all others are busy or stuck. When the next look is needed.
-    pub(super) fn look(&self, now: Instant) -> Option<Duration> {
-        let mut desk = self.shared.desk();
-        let waited = now.saturating_duration_since(desk.queue.front()?.since);
-        if waited >= WAIT_MAX && desk.idle == 0 && desk.threads < HUNG_PROBES_MAX {
-            self.spawn(&mut desk);
+    /// Starts a thread if a job has waited too long. Returns the time until the next check, or
+    /// `None` if the queue is empty.
+    pub(super) fn grow_if_stalled(&self, now: Instant) -> Option<Duration> {
+        let mut state = self.shared.lock();
+        let waited = now.saturating_duration_since(state.queue.front()?.queued_at);
+        if waited >= QUEUE_DELAY_MAX && state.idle == 0 && state.threads < HUNG_PROBES_MAX {
+            self.spawn(&mut state);
         }
-        Some(WAIT_MAX)
+        Some(QUEUE_DELAY_MAX)
     }
 
-    fn spawn(&self, desk: &mut Desk) {
+    fn spawn(&self, state: &mut State) {
         let (shared, results) = (Arc::clone(&self.shared), self.results.clone());
         let thread = thread::Builder::new().name("probe".into()).stack_size(THREAD_STACK_BYTES);
-        // without a thread the tries wait, and are late
-        if thread.spawn(move || serve(&shared, &results)).is_ok() {
-            desk.threads += 1;
+        // If spawning fails, the jobs stay queued and are reported as late.
+        if thread.spawn(move || worker_loop(&shared, &results)).is_ok() {
+            state.threads += 1;
         }
     }
 }
 
 impl Drop for Pool {
     fn drop(&mut self) {
-        self.shared.desk().ended = true;
+        self.shared.lock().shutdown = true;
         self.shared.work.notify_all();
     }
 }
 
 impl Shared {
-    fn desk(&self) -> MutexGuard<'_, Desk> {
-        self.desk.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn serve(shared: &Shared, results: &Sender<Message>) {
-    let mut desk = shared.desk();
-    while !desk.ended {
-        if let Some(mut job) = desk.queue.pop_front() {
-            drop(desk);
-            let begun = Instant::now();
-            let tried = job.probe.try_once(&job.told);
-            let done = Message::Done { number: job.number, probe: job.probe, tried, took: begun.elapsed() };
-            let heard = results.send(done).is_ok();
-            desk = shared.desk();
-            if !heard {
+fn worker_loop(shared: &Shared, results: &Sender<Message>) {
+    let mut state = shared.lock();
+    while !state.shutdown {
+        if let Some(mut job) = state.queue.pop_front() {
+            drop(state);
+            let started = Instant::now();
+            let result = job.probe.run(&job.context);
+            let done = Message::Done { id: job.id, probe: job.probe, result, elapsed: started.elapsed() };
+            let sent = results.send(done).is_ok();
+            state = shared.lock();
+            if !sent {
                 break;
             }
             continue;
         }
-        desk.idle += 1;
-        let (back, waited) = shared.work.wait_timeout(desk, IDLE_MAX).unwrap_or_else(PoisonError::into_inner);
-        desk = back;
-        desk.idle -= 1;
-        if waited.timed_out() && desk.queue.is_empty() && desk.threads > 1 {
+
+        state.idle += 1;
+        let (guard, waited) = shared.work.wait_timeout(state, IDLE_TIMEOUT).unwrap_or_else(PoisonError::into_inner);
+        state = guard;
+        state.idle -= 1;
+        if waited.timed_out() && state.queue.is_empty() && state.threads > 1 {
             break;
         }
     }
-    desk.threads -= 1;
+    state.threads -= 1;
 }
 
-/// Where reports go; false: nobody wants them any more.
-pub(super) type Out = Box<dyn Fn(Report) -> bool + Send>;
+/// Callback that receives reports. It returns `false` to stop the scheduler.
+pub(super) type ReportFn = Box<dyn Fn(Report) -> bool + Send>;

@@ -1,9 +1,9 @@
-//! Whether names resolve: other nodes' names, through the system's resolver and at each name server directly.
+//! Checks DNS by resolving peer names through the system resolver and at each name server.
 //!
-//! Not every node has a name in the DNS, so "there is no such name" is an answer. Wrong is what contradicts an earlier, right answer:
-//! a server that gave a peer's address, and gives another or none while the peer still has it.
+//! Nodes need not have DNS names, so NXDOMAIN is normally a success. A response counts as a
+//! mismatch only if the name previously resolved to an address that the peer still has.
 
-use super::{Kind, Plan, Probe, Told, Tried, attributes_of, spared};
+use super::{Kind, TargetSpec, Probe, ProbeContext, ProbeOutcome, probe_metrics, scaled_interval};
 use dns_lookup::{AddrInfoHints, LookupErrorKind, SockType, getaddrinfo};
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RData, RecordType};
@@ -12,217 +12,223 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
-const EVERY: Duration = Duration::from_secs(2);
-/// A lookup that takes longer fails (CoDeeN's figure), and long before that it is late.
-const FAILS: Duration = Duration::from_secs(5);
-const LATE: Duration = Duration::from_millis(1_500);
-/// A question to a server is sent again after this long, as one packet may be lost, and given up at the last.
-const SENT_AT: [Duration; 3] = [Duration::ZERO, Duration::from_millis(400), Duration::from_millis(800)];
-const GIVE_UP: Duration = Duration::from_millis(1_500);
-/// An answer from a server later than this is late.
-const SERVER_LATE: Duration = Duration::from_millis(1_000);
-/// Name servers that the system's resolver looks at.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// Lookup timeout, from CoDeeN.
+const TIMEOUT: Duration = Duration::from_secs(5);
+const LATE_AFTER: Duration = Duration::from_millis(1_500);
+/// Times at which a query is sent and retransmitted, relative to its start.
+const SEND_TIMES: [Duration; 3] = [Duration::ZERO, Duration::from_millis(400), Duration::from_millis(800)];
+const QUERY_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// Response time above which a name server is reported as late.
+const SERVER_LATE_AFTER: Duration = Duration::from_millis(1_000);
+/// The system resolver uses at most this many name servers (`MAXNS`).
 const SERVERS_MAX: usize = 3;
-/// An answer that was right once and is wrong now counts after this long: a name server may hear sooner than this node that a peer has gone
-/// or moved.
-const DOUBT: Duration = Duration::from_millis(1_500);
-/// A single name that has been wrong for so long has another meaning now.
-const ENTRY_CHANGED: Duration = Duration::from_mins(10);
-/// Names whose right answers are remembered.
-const REMEMBERED_MAX: usize = 64;
+/// Time for which a mismatch is tolerated. DNS may learn that a peer has left or moved before this
+/// node does.
+const GRACE_PERIOD: Duration = Duration::from_millis(1_500);
+/// Time after which a persistent mismatch is accepted as a deliberate change to the record.
+const MISMATCH_EXPIRY: Duration = Duration::from_mins(10);
+/// Maximum number of names whose correct addresses are stored.
+const VERIFIED_NAMES_MAX: usize = 64;
 const PORT: u16 = 53;
-/// systemd-resolved does not ask others for names of one word: programs get those through the system's resolver.
-const RESOLVED: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53));
+/// Address of the systemd-resolved stub, which does not forward single-label names.
+const SYSTEMD_RESOLVED: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53));
 
-attributes_of!("resolver.{}", "looking another node's name up");
-pub(super) const KIND: Kind = Kind { name: "resolver", failed: &FAILED, time: &TIME, list };
+probe_metrics!("resolver.{}", "resolves a peer's name");
+pub(super) const KIND: Kind = Kind { name: "resolver", failed: &FAILED, time: &TIME, discover };
 
-fn list(told: &Told) -> Vec<Plan> {
-    let every = spared(EVERY, told);
-    let configuration = Configuration::read(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default());
-    let mut plans = vec![Plan {
+fn discover(context: &ProbeContext) -> Vec<TargetSpec> {
+    let interval = scaled_interval(INTERVAL, context);
+    let config = ResolvConf::parse(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default());
+    let mut specs = vec![TargetSpec {
         instance: Some("system".into()),
-        every,
-        late: LATE,
-        fails: FAILS,
-        words: late("looking up names takes long", configuration.domain.as_deref()),
+        interval,
+        late_after: LATE_AFTER,
+        timeout: TIMEOUT,
+        timeout_message: with_domain("DNS lookups are slow", config.domain.as_deref()),
         severity: Severity::Avoid,
-        once_good: true,
-        make: Box::new(|| Box::new(Lookups::new(System))),
+        optional: true,
+        make: Box::new(|| Box::new(DnsProbe::new(System))),
     }];
-    // if there are others, programs get their answers, if late
-    let severity = if configuration.servers.len() == 1 { Severity::Avoid } else { Severity::Weak };
-    plans.extend(configuration.servers.iter().map(|ip| {
-        let (ip, domain) = (*ip, configuration.domain.clone());
-        Plan {
+
+    // With several servers, the failure of one only delays lookups.
+    let severity = if config.servers.len() == 1 { Severity::Avoid } else { Severity::Degraded };
+    specs.extend(config.servers.iter().map(|ip| {
+        let (ip, domain) = (*ip, config.domain.clone());
+        TargetSpec {
             instance: Some(ip.to_string().into()),
-            every,
-            late: SERVER_LATE,
-            fails: FAILS,
-            words: late(&format!("the name server {ip} answers late"), domain.as_deref()),
+            interval,
+            late_after: SERVER_LATE_AFTER,
+            timeout: TIMEOUT,
+            timeout_message: with_domain(&format!("name server {ip} is slow"), domain.as_deref()),
             severity,
-            once_good: true,
-            make: Box::new(move || Box::new(Lookups::new(Server { ip, domain: domain.clone(), severity }))),
+            optional: true,
+            make: Box::new(move || Box::new(DnsProbe::new(Server { ip, domain: domain.clone(), severity }))),
         }
     }));
-    plans
+    specs
 }
 
-/// With another domain it is another thing to try, so the domain is in the words.
-fn late(what: &str, domain: Option<&str>) -> String {
-    domain.map_or(what.to_string(), |d| format!("{what} for names in {d}"))
+/// Appends the search domain to a timeout message, so that a new domain creates a new target.
+fn with_domain(message: &str, domain: Option<&str>) -> String {
+    domain.map_or(message.to_string(), |d| format!("{message} for names in {d}"))
 }
 
-/// What `/etc/resolv.conf` says.
+/// The relevant settings from `/etc/resolv.conf`.
 #[derive(Debug, PartialEq)]
-struct Configuration {
+struct ResolvConf {
     servers: Vec<IpAddr>,
-    /// What names without a dot are looked up in.
+    /// The first search domain, which is appended to single-label names.
     domain: Option<String>,
 }
 
-impl Configuration {
-    fn read(text: &str) -> Self {
-        let mut configuration = Configuration { servers: Vec::new(), domain: None };
+impl ResolvConf {
+    fn parse(text: &str) -> Self {
+        let mut config = ResolvConf { servers: Vec::new(), domain: None };
         for line in text.lines() {
-            let mut words = line.split_whitespace();
-            match (words.next(), words.next()) {
+            let mut fields = line.split_whitespace();
+            match (fields.next(), fields.next()) {
                 (Some("nameserver"), Some(ip)) => {
-                    // an address that is bound to an interface (fe80::1%eth0) is none that can be asked from here
+                    // Scoped addresses such as fe80::1%eth0 do not parse and are skipped.
                     if let Ok(ip) = ip.parse()
-                        && configuration.servers.len() < SERVERS_MAX
-                        && !configuration.servers.contains(&ip)
+                        && config.servers.len() < SERVERS_MAX
+                        && !config.servers.contains(&ip)
                     {
-                        configuration.servers.push(ip);
+                        config.servers.push(ip);
                     }
                 }
                 (Some("search" | "domain"), Some(domain)) => {
-                    // `search .` is none
-                    configuration.domain = Some(domain.trim_matches('.').to_string()).filter(|d| !d.is_empty());
+                    // `search .` means that there is no search domain.
+                    config.domain = Some(domain.trim_matches('.').to_string()).filter(|d| !d.is_empty());
                 }
                 _ => {}
             }
         }
-        configuration
+        config
     }
 }
 
-/// What a lookup came to.
-enum Answer {
-    /// These addresses, or none: there is no such name.
+/// The result of resolving one name.
+enum LookupResult {
+    /// The resolved addresses. Empty if the name does not exist.
     Addresses(Vec<IpAddr>),
     Failure(String),
-    /// It is not one to ask for such a name.
-    NotAsked,
+    /// This resolver cannot handle the name, so no query was sent.
+    Skipped,
 }
 
-trait Lookup: Send {
-    fn look_up(&self, name: &str, ipv4: bool) -> Answer;
+trait Resolver: Send {
+    fn resolve(&self, name: &str, ipv4: bool) -> LookupResult;
     fn severity(&self) -> Severity;
-    /// What is wrong if its answers are.
-    fn wrong(&self) -> String;
+    /// Returns the message to report when this resolver returns incorrect addresses.
+    fn mismatch_message(&self) -> String;
 }
 
-/// Names in turn.
-struct Lookups<L> {
-    how: L,
-    turn: usize,
-    /// Names that resolved to addresses of their node, and to which.
-    right: BTreeMap<String, Vec<IpAddr>>,
-    /// Names that were right once and are wrong now, and since when.
-    wrong: BTreeMap<String, Instant>,
-    /// When a name last resolved to an address of its node.
-    right_at: Option<Instant>,
-    /// A name that gets another answer than the right one, and since when. It is looked up again.
-    doubted: Option<(String, Instant)>,
-    doubt: Duration,
-    worked: bool,
+/// Resolves peer names in rotation and compares the results with the peers' addresses.
+struct DnsProbe<L> {
+    resolver: L,
+    next_peer: usize,
+    /// Names that have resolved correctly, with the matching addresses.
+    verified: BTreeMap<String, Vec<IpAddr>>,
+    /// Verified names that no longer match, with the time of the first reported mismatch.
+    mismatched: BTreeMap<String, Instant>,
+    /// Time of the last correct resolution of any name.
+    last_verified: Option<Instant>,
+    /// A mismatched name to retry during the grace period, and the start of that period.
+    pending_recheck: Option<(String, Instant)>,
+    grace_period: Duration,
+    has_succeeded: bool,
 }
 
-impl<L: Lookup> Lookups<L> {
-    fn new(how: L) -> Self {
-        Lookups {
-            how,
-            turn: 0,
-            right: BTreeMap::new(),
-            wrong: BTreeMap::new(),
-            right_at: None,
-            doubted: None,
-            doubt: DOUBT,
-            worked: false,
+impl<L: Resolver> DnsProbe<L> {
+    fn new(resolver: L) -> Self {
+        DnsProbe {
+            resolver,
+            next_peer: 0,
+            verified: BTreeMap::new(),
+            mismatched: BTreeMap::new(),
+            last_verified: None,
+            pending_recheck: None,
+            grace_period: GRACE_PERIOD,
+            has_succeeded: false,
         }
     }
 }
 
-impl<L: Lookup> Probe for Lookups<L> {
-    fn try_once(&mut self, told: &Told) -> Option<Tried> {
-        if told.peers.is_empty() {
-            // With nobody to look up, what has failed could never be good again.
-            return if self.worked { Tried::good() } else { None };
+impl<L: Resolver> Probe for DnsProbe<L> {
+    fn run(&mut self, context: &ProbeContext) -> Option<ProbeOutcome> {
+        if context.peers.is_empty() {
+            // Without peers an earlier failure could never clear, so report success.
+            return if self.has_succeeded { ProbeOutcome::good() } else { None };
         }
-        let tried = self.look_one_up(told);
-        self.worked |= tried.as_ref().is_some_and(|t| t.outcome == Outcome::Good);
-        tried
+
+        let result = self.check_next_peer(context);
+        self.has_succeeded |= result.as_ref().is_some_and(|t| t.outcome == Outcome::Good);
+        result
     }
 }
 
-impl<L: Lookup> Lookups<L> {
-    fn look_one_up(&mut self, told: &Told) -> Option<Tried> {
-        let doubted = self.doubted.take().and_then(|(name, since)| Some((told.peers.iter().find(|p| p.0 == name)?, since)));
-        let (name, addresses) = match doubted {
+impl<L: Resolver> DnsProbe<L> {
+    fn check_next_peer(&mut self, context: &ProbeContext) -> Option<ProbeOutcome> {
+        let pending_recheck = self.pending_recheck.take().and_then(|(name, since)| Some((context.peers.iter().find(|p| p.0 == name)?, since)));
+        let (name, addresses) = match pending_recheck {
             Some((peer, _)) => peer,
             None => {
-                self.turn += 1;
-                told.peers.get((self.turn - 1) % told.peers.len())?
+                self.next_peer += 1;
+                context.peers.get((self.next_peer - 1) % context.peers.len())?
             }
         };
+
         let ipv4 = addresses.iter().any(IpAddr::is_ipv4) || addresses.is_empty();
-        match self.how.look_up(name, ipv4) {
-            Answer::NotAsked => None,
-            Answer::Failure(words) => Tried::failed(self.how.severity(), words),
-            Answer::Addresses(found) if found.iter().any(|a| addresses.contains(a)) => {
-                if self.right.len() < REMEMBERED_MAX || self.right.contains_key(name) {
-                    let right = found.into_iter().filter(|a| addresses.contains(a)).collect();
-                    self.right.insert(name.clone(), right);
+        match self.resolver.resolve(name, ipv4) {
+            LookupResult::Skipped => None,
+            LookupResult::Failure(message) => ProbeOutcome::failed(self.resolver.severity(), message),
+            LookupResult::Addresses(found) if found.iter().any(|a| addresses.contains(a)) => {
+                if self.verified.len() < VERIFIED_NAMES_MAX || self.verified.contains_key(name) {
+                    let known = found.into_iter().filter(|a| addresses.contains(a)).collect();
+                    self.verified.insert(name.clone(), known);
                 }
-                self.wrong.remove(name);
-                self.right_at = Some(Instant::now());
-                Tried::good()
+                self.mismatched.remove(name);
+                self.last_verified = Some(Instant::now());
+                ProbeOutcome::good()
             }
-            // A peer that has none of them any more has moved, and the DNS may not have heard of it yet.
-            Answer::Addresses(_) if self.right.get(name).is_some_and(|right| right.iter().any(|a| addresses.contains(a))) => {
-                let since = doubted.map_or_else(Instant::now, |(_, since)| since);
-                if since.elapsed() < self.doubt {
-                    self.doubted = Some((name.clone(), since));
+            // This is a mismatch only if the peer still has a verified address. Otherwise the peer
+            // has moved and DNS may be lagging.
+            LookupResult::Addresses(_) if self.verified.get(name).is_some_and(|known| known.iter().any(|a| addresses.contains(a))) => {
+                let since = pending_recheck.map_or_else(Instant::now, |(_, since)| since);
+                if since.elapsed() < self.grace_period {
+                    self.pending_recheck = Some((name.clone(), since));
                     return None;
                 }
-                // Others were right after this one was found wrong: then it is this name's entry that has changed, not who answers.
-                let begun = *self.wrong.entry(name.clone()).or_insert_with(Instant::now);
-                if self.right_at.is_some_and(|at| at > begun) || begun.elapsed() > ENTRY_CHANGED {
-                    self.wrong.remove(name);
-                    self.right.remove(name);
-                    return Tried::good();
+
+                // If other names have resolved correctly since, the record changed and the resolver
+                // is healthy.
+                let first_mismatch = *self.mismatched.entry(name.clone()).or_insert_with(Instant::now);
+                if self.last_verified.is_some_and(|at| at > first_mismatch) || first_mismatch.elapsed() > MISMATCH_EXPIRY {
+                    self.mismatched.remove(name);
+                    self.verified.remove(name);
+                    return ProbeOutcome::good();
                 }
-                // the others are asked next, and one such name is enough: nobody gives wrong answers by chance
-                Tried::failed(self.how.severity(), self.how.wrong())
+                // One mismatch is enough, because incorrect responses do not occur at random.
+                ProbeOutcome::failed(self.resolver.severity(), self.resolver.mismatch_message())
             }
-            Answer::Addresses(_) => Tried::good(),
+            LookupResult::Addresses(_) => ProbeOutcome::good(),
         }
     }
 }
 
-/// As programs do it.
+/// The system resolver (`getaddrinfo`).
 struct System;
 
-impl Lookup for System {
-    fn look_up(&self, name: &str, _: bool) -> Answer {
+impl Resolver for System {
+    fn resolve(&self, name: &str, _: bool) -> LookupResult {
         let hints = AddrInfoHints { socktype: SockType::Stream.into(), ..AddrInfoHints::default() };
         match getaddrinfo(Some(name), None, Some(hints)) {
-            Ok(found) => Answer::Addresses(found.filter_map(|a| Some(a.ok()?.sockaddr.ip())).collect()),
+            Ok(found) => LookupResult::Addresses(found.filter_map(|a| Some(a.ok()?.sockaddr.ip())).collect()),
             Err(e) => match e.kind() {
-                LookupErrorKind::NoName | LookupErrorKind::NoData => Answer::Addresses(Vec::new()),
-                LookupErrorKind::Again => Answer::Failure("names cannot be looked up: no name server answers".into()),
-                _ => Answer::Failure("names cannot be looked up".into()),
+                LookupErrorKind::NoName | LookupErrorKind::NoData => LookupResult::Addresses(Vec::new()),
+                LookupErrorKind::Again => LookupResult::Failure("DNS lookup failed: no name server is responding".into()),
+                _ => LookupResult::Failure("DNS lookup failed".into()),
             },
         }
     }
@@ -231,28 +237,28 @@ impl Lookup for System {
         Severity::Avoid
     }
 
-    fn wrong(&self) -> String {
+    fn mismatch_message(&self) -> String {
         "names resolve to wrong addresses".into()
     }
 }
 
-/// One server, asked directly.
+/// A name server that is queried directly over UDP.
 struct Server {
     ip: IpAddr,
     domain: Option<String>,
     severity: Severity,
 }
 
-impl Lookup for Server {
-    fn look_up(&self, name: &str, ipv4: bool) -> Answer {
-        let full = match &self.domain {
+impl Resolver for Server {
+    fn resolve(&self, name: &str, ipv4: bool) -> LookupResult {
+        let fqdn = match &self.domain {
             Some(domain) if !name.contains('.') => format!("{name}.{domain}."),
-            None if !name.contains('.') && self.ip == RESOLVED => return Answer::NotAsked,
+            None if !name.contains('.') && self.ip == SYSTEMD_RESOLVED => return LookupResult::Skipped,
             _ => format!("{name}."),
         };
-        match self.ask(&full, if ipv4 { RecordType::A } else { RecordType::AAAA }) {
-            Ok(found) => Answer::Addresses(found),
-            Err(why) => Answer::Failure(format!("the name server {} {why}", self.ip)),
+        match self.query(&fqdn, if ipv4 { RecordType::A } else { RecordType::AAAA }) {
+            Ok(found) => LookupResult::Addresses(found),
+            Err(reason) => LookupResult::Failure(format!("name server {} {reason}", self.ip)),
         }
     }
 
@@ -260,51 +266,54 @@ impl Lookup for Server {
         self.severity
     }
 
-    fn wrong(&self) -> String {
-        format!("the name server {} gives wrong addresses", self.ip)
+    fn mismatch_message(&self) -> String {
+        format!("name server {} returns wrong addresses", self.ip)
     }
 }
 
 impl Server {
-    fn ask(&self, name: &str, kind: RecordType) -> Result<Vec<IpAddr>, String> {
-        let id = question_id();
-        let name = Name::from_ascii(name).map_err(|_| "was asked for a name that is none".to_string())?;
+    fn query(&self, name: &str, kind: RecordType) -> Result<Vec<IpAddr>, String> {
+        let id = random_id();
+        let name = Name::from_ascii(name).map_err(|_| "was not queried: invalid peer name".to_string())?;
         let mut message = Message::new(id, MessageType::Query, OpCode::Query);
         message.metadata.recursion_desired = true;
         message.add_query(Query::query(name.clone(), kind));
-        let question = message.to_vec().map_err(|_| "was asked for a name that is none".to_string())?;
-        let here: IpAddr = if self.ip.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-        let unreachable = |e: std::io::Error| format!("cannot be asked: {}", e.kind());
-        let socket = UdpSocket::bind((here, 0)).map_err(unreachable)?;
+        let request = message.to_vec().map_err(|_| "was not queried: invalid peer name".to_string())?;
+
+        let local: IpAddr = if self.ip.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+        let unreachable = |e: std::io::Error| format!("is unreachable: {}", e.kind());
+        let socket = UdpSocket::bind((local, 0)).map_err(unreachable)?;
         socket.connect(SocketAddr::new(self.ip, PORT)).map_err(unreachable)?;
-        let begun = Instant::now();
+
+        let started = Instant::now();
         let mut buffer = [0; 4096];
-        for (i, _) in SENT_AT.iter().enumerate() {
-            // a refusal by the host is heard here or at the next receive
-            socket.send(&question).map_err(unreachable)?;
-            let until = SENT_AT.get(i + 1).copied().unwrap_or(GIVE_UP);
-            while let Some(left) = until.checked_sub(begun.elapsed()).filter(|left| !left.is_zero()) {
-                socket.set_read_timeout(Some(left)).map_err(unreachable)?;
-                let answer = match socket.recv(&mut buffer) {
+        for (i, _) in SEND_TIMES.iter().enumerate() {
+            // An ICMP error surfaces either here or in the next `recv`.
+            socket.send(&request).map_err(unreachable)?;
+            let until = SEND_TIMES.get(i + 1).copied().unwrap_or(QUERY_TIMEOUT);
+            while let Some(remaining) = until.checked_sub(started.elapsed()).filter(|remaining| !remaining.is_zero()) {
+                socket.set_read_timeout(Some(remaining)).map_err(unreachable)?;
+                let response = match socket.recv(&mut buffer) {
                     Ok(n) => Message::from_vec(&buffer[..n]),
                     Err(e) if matches!(e.kind(), std::io::ErrorKind::WouldBlock | std::io::ErrorKind::TimedOut) => break,
                     Err(e) => return Err(unreachable(e)),
                 };
-                // what is no answer to this question is somebody else's
-                let Ok(answer) = answer else { continue };
-                if answer.metadata.id == id && answer.metadata.message_type == MessageType::Response {
-                    return addresses(&answer);
+                // Ignore malformed packets and responses to other queries.
+                let Ok(response) = response else { continue };
+                if response.metadata.id == id && response.metadata.message_type == MessageType::Response {
+                    return parse_addresses(&response);
                 }
             }
         }
-        Err("does not answer".into())
+
+        Err("is not responding".into())
     }
 }
 
-/// What a server says.
-fn addresses(answer: &Message) -> Result<Vec<IpAddr>, String> {
-    match answer.metadata.response_code {
-        ResponseCode::NoError | ResponseCode::NXDomain => Ok(answer
+/// Returns the addresses in a response, or a description of its error code.
+fn parse_addresses(response: &Message) -> Result<Vec<IpAddr>, String> {
+    match response.metadata.response_code {
+        ResponseCode::NoError | ResponseCode::NXDomain => Ok(response
             .answers
             .iter()
             .filter_map(|r| match &r.data {
@@ -313,14 +322,14 @@ fn addresses(answer: &Message) -> Result<Vec<IpAddr>, String> {
                 _ => None,
             })
             .collect()),
-        ResponseCode::ServFail => Err("fails (SERVFAIL)".into()),
-        ResponseCode::Refused => Err("refuses to answer".into()),
-        other => Err(format!("answers with an error ({other})")),
+        ResponseCode::ServFail => Err("returned SERVFAIL".into()),
+        ResponseCode::Refused => Err("returned REFUSED".into()),
+        other => Err(format!("returned an error ({other})")),
     }
 }
 
-/// A number that strangers do not guess: a random one that the standard library has at hand.
-pub(super) fn question_id() -> u16 {
+/// Returns an unpredictable ID derived from the standard library's random hash keys.
+pub(super) fn random_id() -> u16 {
     use std::hash::{BuildHasher, Hasher, RandomState};
     RandomState::new().build_hasher().finish() as u16
 }
@@ -331,92 +340,95 @@ mod tests {
     use peermon_model::Outcome;
 
     #[test]
-    fn the_configuration_is_read() {
+    fn resolv_conf_is_parsed() {
         let text = "# nameserver 1.1.1.1\nnameserver 10.0.0.1\nnameserver ::1\nnameserver fe80::1%eth0\nnameserver 10.0.0.1\n\
             search cluster.example other\nnameserver 10.0.0.2\nnameserver 10.0.0.3\noptions rotate\n";
-        let is = Configuration::read(text);
+        let actual = ResolvConf::parse(text);
         let servers: Vec<IpAddr> = ["10.0.0.1", "::1", "10.0.0.2"].iter().map(|s| s.parse().expect("an address")).collect();
-        assert_eq!(is, Configuration { servers, domain: Some("cluster.example".into()) });
+        assert_eq!(actual, ResolvConf { servers, domain: Some("cluster.example".into()) });
     }
 
     #[test]
-    fn without_a_domain_nobody_is_asked_for_names_that_are_none() {
-        let c = Configuration::read("nameserver 127.0.0.53\noptions edns0 trust-ad\nsearch .\n");
+    fn single_label_name_is_skipped_for_systemd_resolved() {
+        let c = ResolvConf::parse("nameserver 127.0.0.53\noptions edns0 trust-ad\nsearch .\n");
         assert_eq!(c.domain, None);
         let server = Server { ip: c.servers[0], domain: c.domain, severity: Severity::Avoid };
-        assert!(matches!(server.look_up("node7", true), Answer::NotAsked));
-        assert_ne!(late("x", Some("a.example")), late("x", Some("b.example")));
+        assert!(matches!(server.resolve("node7", true), LookupResult::Skipped));
+        assert_ne!(with_domain("x", Some("a.example")), with_domain("x", Some("b.example")));
     }
 
-    /// A resolver that answers as told.
-    struct Said(std::sync::Mutex<Vec<Answer>>);
+    /// A resolver that returns a fixed sequence of results.
+    struct ScriptedResolver(std::sync::Mutex<Vec<LookupResult>>);
 
-    impl Lookup for Said {
-        fn look_up(&self, _: &str, _: bool) -> Answer {
-            self.0.lock().expect("no test panics with it").remove(0)
+    impl Resolver for ScriptedResolver {
+        fn resolve(&self, _: &str, _: bool) -> LookupResult {
+            self.0.lock().expect("lock is not poisoned").remove(0)
         }
         fn severity(&self) -> Severity {
             Severity::Avoid
         }
-        fn wrong(&self) -> String {
+        fn mismatch_message(&self) -> String {
             "wrong".into()
         }
     }
 
     #[test]
-    fn wrong_is_what_contradicts_a_right_answer() {
+    fn mismatch_requires_earlier_correct_response() {
         let ip = |s: &str| s.parse::<IpAddr>().expect("an address");
-        let told = Told { peers: vec![("a".into(), vec![ip("10.0.0.1")])], ..Told::default() };
-        let at = |s: &str| Answer::Addresses(vec![ip(s)]);
-        let none = || Answer::Addresses(vec![]);
-        let said =
-            vec![none(), at("127.0.1.1"), at("10.0.0.1"), at("10.9.9.9"), none(), Answer::Failure("no".into()), at("10.0.0.1")];
-        let n = said.len();
-        let mut lookups = Lookups { doubt: Duration::ZERO, ..Lookups::new(Said(std::sync::Mutex::new(said))) };
-        assert!(lookups.try_once(&Told::default()).is_none(), "nobody to look up");
-        let got: Vec<_> = (0..n).map(|_| lookups.try_once(&told).expect("a peer")).map(|t| (t.outcome, t.words)).collect();
+        let context = ProbeContext { peers: vec![("a".into(), vec![ip("10.0.0.1")])], ..ProbeContext::default() };
+        let resolves_to = |s: &str| LookupResult::Addresses(vec![ip(s)]);
+        let none = || LookupResult::Addresses(vec![]);
+        let responses =
+            vec![none(), resolves_to("127.0.1.1"), resolves_to("10.0.0.1"), resolves_to("10.9.9.9"), none(), LookupResult::Failure("no".into()), resolves_to("10.0.0.1")];
+        let n = responses.len();
+        let mut probe = DnsProbe { grace_period: Duration::ZERO, ..DnsProbe::new(ScriptedResolver(std::sync::Mutex::new(responses))) };
+
+        assert!(probe.run(&ProbeContext::default()).is_none(), "no peers to resolve");
+        let actual: Vec<_> = (0..n).map(|_| probe.run(&context).expect("a peer")).map(|t| (t.outcome, t.message)).collect();
         let good = || (Outcome::Good, String::new());
         let failed = |w: &str| (Outcome::Failed, w.to_string());
-        assert_eq!(got, [good(), good(), good(), failed("wrong"), failed("wrong"), failed("no"), good()]);
-        let alone = lookups.try_once(&Told::default()).expect("it worked once");
-        assert_eq!(alone.outcome, Outcome::Good, "with nobody to look up nothing fails, and that it worked is not forgotten");
+        assert_eq!(actual, [good(), good(), good(), failed("wrong"), failed("wrong"), failed("no"), good()]);
+
+        let alone = probe.run(&ProbeContext::default()).expect("probe has succeeded before");
+        assert_eq!(alone.outcome, Outcome::Good, "a previously working resolver is healthy when there are no peers");
     }
 
-    /// One who is renamed in the DNS must not take all others out of service.
+    /// Renaming one node in DNS must not make every other node unhealthy.
     #[test]
-    fn an_entry_that_has_changed_is_no_fault_of_who_answers() {
+    fn changed_record_is_not_a_resolver_fault() {
         let ip = |s: &str| s.parse::<IpAddr>().expect("an address");
-        let told = Told { peers: ["a", "b"].map(|n| (n.to_string(), vec![ip("10.0.0.1")])).into(), ..Told::default() };
-        let (right, none) = (|| Answer::Addresses(vec![ip("10.0.0.1")]), || Answer::Addresses(vec![]));
-        let said = vec![right(), right(), none(), right(), none(), right(), none()];
-        let n = said.len();
-        let mut lookups = Lookups { doubt: Duration::ZERO, ..Lookups::new(Said(std::sync::Mutex::new(said))) };
-        let failed = (0..n).map(|_| lookups.try_once(&told).expect("a peer").outcome == Outcome::Failed);
+        let context = ProbeContext { peers: ["a", "b"].map(|n| (n.to_string(), vec![ip("10.0.0.1")])).into(), ..ProbeContext::default() };
+        let (correct, none) = (|| LookupResult::Addresses(vec![ip("10.0.0.1")]), || LookupResult::Addresses(vec![]));
+        let responses = vec![correct(), correct(), none(), correct(), none(), correct(), none()];
+        let n = responses.len();
+        let mut probe = DnsProbe { grace_period: Duration::ZERO, ..DnsProbe::new(ScriptedResolver(std::sync::Mutex::new(responses))) };
+        let failed = (0..n).map(|_| probe.run(&context).expect("a peer").outcome == Outcome::Failed);
         assert_eq!(failed.collect::<Vec<_>>(), [false, false, true, false, false, false, false]);
     }
 
-    /// A name server that follows the cluster drops a dead node before all others know of its death.
+    /// A cluster-aware name server can drop a dead node before its peers detect the failure.
     #[test]
-    fn a_peer_that_has_just_gone_is_no_wrong_answer() {
+    fn departed_peer_is_not_a_mismatch() {
         let ip = |s: &str| s.parse::<IpAddr>().expect("an address");
         let peer = |n: &str| (n.to_string(), vec![ip("10.0.0.1")]);
-        let right = || Answer::Addresses(vec![ip("10.0.0.1")]);
-        let said = vec![right(), right(), Answer::Addresses(vec![]), Answer::Addresses(vec![]), right()];
-        let mut lookups = Lookups::new(Said(std::sync::Mutex::new(said)));
-        let both = Told { peers: vec![peer("a"), peer("b")], ..Told::default() };
-        let mut outcome = |told: &Told| lookups.try_once(told).map(|t| t.outcome);
+        let correct = || LookupResult::Addresses(vec![ip("10.0.0.1")]);
+        let responses = vec![correct(), correct(), LookupResult::Addresses(vec![]), LookupResult::Addresses(vec![]), correct()];
+        let mut probe = DnsProbe::new(ScriptedResolver(std::sync::Mutex::new(responses)));
+        let both = ProbeContext { peers: vec![peer("a"), peer("b")], ..ProbeContext::default() };
+        let mut outcome = |context: &ProbeContext| probe.run(context).map(|t| t.outcome);
+
         assert_eq!([outcome(&both), outcome(&both)], [Some(Outcome::Good); 2]);
-        assert_eq!([outcome(&both), outcome(&both)], [None; 2], "a is asked for again");
-        assert_eq!(outcome(&Told { peers: vec![peer("b")], ..Told::default() }), Some(Outcome::Good));
+        assert_eq!([outcome(&both), outcome(&both)], [None; 2], "peer a is rechecked during the grace period");
+        assert_eq!(outcome(&ProbeContext { peers: vec![peer("b")], ..ProbeContext::default() }), Some(Outcome::Good));
     }
 
     #[test]
-    fn a_peer_that_has_moved_is_no_wrong_answer() {
+    fn moved_peer_is_not_a_mismatch() {
         let ip = |s: &str| s.parse::<IpAddr>().expect("an address");
-        let peer_at = |s: &str| Told { peers: vec![("a".into(), vec![ip(s)])], ..Told::default() };
-        let said = ["10.0.0.1", "10.0.0.1", "10.9.9.9"].map(|a| Answer::Addresses(vec![ip(a)]));
-        let mut lookups = Lookups { doubt: Duration::ZERO, ..Lookups::new(Said(std::sync::Mutex::new(said.into()))) };
-        let got = ["10.0.0.1", "10.0.0.2", "10.0.0.1"].map(|a| lookups.try_once(&peer_at(a)).expect("a peer").outcome);
-        assert_eq!(got, [Outcome::Good, Outcome::Good, Outcome::Failed]);
+        let peer_at = |s: &str| ProbeContext { peers: vec![("a".into(), vec![ip(s)])], ..ProbeContext::default() };
+        let responses = ["10.0.0.1", "10.0.0.1", "10.9.9.9"].map(|a| LookupResult::Addresses(vec![ip(a)]));
+        let mut probe = DnsProbe { grace_period: Duration::ZERO, ..DnsProbe::new(ScriptedResolver(std::sync::Mutex::new(responses.into()))) };
+        let actual = ["10.0.0.1", "10.0.0.2", "10.0.0.1"].map(|a| probe.run(&peer_at(a)).expect("a peer").outcome);
+        assert_eq!(actual, [Outcome::Good, Outcome::Good, Outcome::Failed]);
     }
 }

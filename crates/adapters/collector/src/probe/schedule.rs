@@ -1,362 +1,380 @@
-//! When each thing is tried, and what is said while a try does not end.
+//! Discovers probe targets, schedules their runs, and reports results and timeouts.
 
-use super::pool::{Message, Number, Out, Pool};
-use super::{KINDS, Kind, Plan, Probe, Report, Told, Tried};
-use crate::limits::{PROBED_THINGS_MAX, THREAD_STACK_BYTES};
+use super::pool::{Message, TargetId, ReportFn, Pool};
+use super::{KINDS, Kind, TargetSpec, Probe, Report, ProbeContext, ProbeOutcome};
+use crate::limits::{PROBE_TARGETS_MAX, THREAD_STACK_BYTES};
 use peermon_model::{Outcome, ProbeResult};
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
-/// Between two looks at what there is to try: mounts and name servers come and go.
-const LIST_EVERY: Duration = Duration::from_secs(2);
-/// Between two tries of a thing that fails or has failed, so that its end is seen soon.
-const FAILING_EVERY: Duration = Duration::from_secs(1);
-/// Tries in a row that are made so after the last one that failed: as many good ones as `peermon-health` wants to see.
-const RECOVERY: u32 = 12;
+/// Interval between discoveries of targets, since mounts and name servers can change.
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval between runs after a failure, so that recovery is detected quickly.
+const RECOVERY_INTERVAL: Duration = Duration::from_secs(1);
+/// Number of runs at [`RECOVERY_INTERVAL`] after a failure. It matches the number of successes that
+/// `peermon-health` requires.
+const RECOVERY_RUNS: u32 = 12;
 
-/// The thread that has things tried. It ends when this is dropped; tries that are stuck end when they return.
+/// Handle to the probe scheduler thread.
+///
+/// Dropping it stops the scheduler. Blocked workers exit when their probe returns.
 #[derive(Debug)]
 pub struct Probes(Sender<Message>);
 
 impl Probes {
-    /// Starts trying everything that is not among `without`. `report` hands on what comes of it, and says whether to go on.
+    /// Starts all probes that are not named in `disabled`.
+    ///
+    /// `report` is called on the scheduler thread, and returns `false` to stop probing.
     ///
     /// # Errors
-    /// If no thread can be started.
-    pub fn start(without: &[String], told: Told, report: impl Fn(Report) -> bool + Send + 'static) -> io::Result<Self> {
-        let kinds = KINDS.iter().filter(|k| !without.iter().any(|w| w == k.name)).collect();
-        Self::start_these(kinds, told, Box::new(report))
+    ///
+    /// Returns an error if the thread cannot be spawned.
+    pub fn start(disabled: &[String], context: ProbeContext, report: impl Fn(Report) -> bool + Send + 'static) -> io::Result<Self> {
+        let kinds = KINDS.iter().filter(|k| !disabled.iter().any(|w| w == k.name)).collect();
+        Self::start_kinds(kinds, context, Box::new(report))
     }
 
-    fn start_these(kinds: Vec<&'static Kind>, told: Told, report: Out) -> io::Result<Self> {
+    fn start_kinds(kinds: Vec<&'static Kind>, context: ProbeContext, report: ReportFn) -> io::Result<Self> {
         let (sender, receiver) = channel();
         let results = sender.clone();
         let work = move || {
-            let schedule =
-                Schedule { kinds, told: Arc::new(told), things: Vec::new(), next_number: 0, pool: Pool::new(results), report };
-            schedule.run(&receiver);
+            let scheduler =
+                Scheduler { kinds, context: Arc::new(context), targets: Vec::new(), next_id: 0, pool: Pool::new(results), report };
+            scheduler.run(&receiver);
         };
         std::thread::Builder::new().name("probes".into()).stack_size(THREAD_STACK_BYTES).spawn(work)?;
         Ok(Probes(sender))
     }
 
-    /// Tells the probes of the cluster as it is now.
-    pub fn tell(&self, told: Told) {
-        // who has ended needs to know nothing
-        self.0.send(Message::Told(told)).ok();
+    /// Replaces the context for subsequent runs.
+    pub fn set_context(&self, context: ProbeContext) {
+        // Sending fails only if the scheduler has already stopped.
+        self.0.send(Message::Context(context)).ok();
     }
 }
 
 impl Drop for Probes {
     fn drop(&mut self) {
-        self.0.send(Message::End).ok();
+        self.0.send(Message::Shutdown).ok();
     }
 }
 
-/// One thing that is tried.
-struct Thing {
-    number: Number,
+/// Scheduling state of one probe target.
+struct Target {
+    id: TargetId,
     kind: &'static Kind,
-    plan: Plan,
+    spec: TargetSpec,
     due: Instant,
-    /// Not here while it is tried.
+    /// `None` while a run is in progress.
     probe: Option<Box<dyn Probe>>,
-    begun: Instant,
-    /// What has been said of the try under way, and when more must be said.
-    said: Outcome,
-    say: Instant,
-    /// Tries that are still made sooner than usual.
-    soon: u32,
-    /// A try has been good.
-    worked: bool,
-    /// The last that was said is that a try took too long, which no try itself can take back that has nothing to say.
-    held_up: bool,
+    started: Instant,
+    /// Outcome already reported for the current run. The next overdue report is sent at
+    /// `report_at`.
+    reported: Outcome,
+    report_at: Instant,
+    /// Remaining runs at [`RECOVERY_INTERVAL`].
+    recovery_runs: u32,
+    has_succeeded: bool,
+    /// Whether the last report was a timeout, which must be withdrawn if the next run has no
+    /// result.
+    timeout_reported: bool,
 }
 
-struct Schedule {
+struct Scheduler {
     kinds: Vec<&'static Kind>,
-    told: Arc<Told>,
-    things: Vec<Thing>,
-    next_number: Number,
+    context: Arc<ProbeContext>,
+    targets: Vec<Target>,
+    next_id: TargetId,
     pool: Pool,
-    report: Out,
+    report: ReportFn,
 }
 
-impl Schedule {
+impl Scheduler {
     fn run(mut self, messages: &Receiver<Message>) {
-        let mut list = Instant::now();
+        let mut next_discovery = Instant::now();
         loop {
             let now = Instant::now();
-            if list <= now {
-                list = now + LIST_EVERY;
-                if !self.list(now) {
+            if next_discovery <= now {
+                next_discovery = now + DISCOVERY_INTERVAL;
+                if !self.discover(now) {
                     return;
                 }
             }
-            if !self.turn(now) {
+            if !self.poll_targets(now) {
                 return;
             }
-            let things = self.things.iter().map(|t| if t.probe.is_some() { t.due } else { t.say });
-            let mut next = things.chain([list]).min().unwrap_or(list).saturating_duration_since(now);
-            if let Some(wait) = self.pool.look(now) {
+
+            let deadlines = self.targets.iter().map(|t| if t.probe.is_some() { t.due } else { t.report_at });
+            let mut next = deadlines.chain([next_discovery]).min().unwrap_or(next_discovery).saturating_duration_since(now);
+            if let Some(wait) = self.pool.grow_if_stalled(now) {
                 next = next.min(wait);
             }
-            let going_on = match messages.recv_timeout(next) {
-                Ok(Message::Done { number, probe, tried, took }) => self.done(Instant::now(), number, probe, tried, took),
-                Ok(Message::Told(told)) => {
-                    self.told = Arc::new(told);
+
+            let running = match messages.recv_timeout(next) {
+                Ok(Message::Done { id, probe, result, elapsed }) => self.handle_done(Instant::now(), id, probe, result, elapsed),
+                Ok(Message::Context(context)) => {
+                    self.context = Arc::new(context);
                     true
                 }
-                Ok(Message::End) | Err(RecvTimeoutError::Disconnected) => false,
+                Ok(Message::Shutdown) | Err(RecvTimeoutError::Disconnected) => false,
                 Err(RecvTimeoutError::Timeout) => true,
             };
-            if !going_on {
+            if !running {
                 return;
             }
         }
     }
 
-    /// Looks what there is.
-    fn list(&mut self, now: Instant) -> bool {
-        let mut kept = Vec::new();
+    /// Updates the list of targets. Returns `false` if the scheduler should stop.
+    fn discover(&mut self, now: Instant) -> bool {
+        let mut current = Vec::new();
         for kind in &self.kinds {
-            for plan in (kind.list)(&self.told) {
-                // An ssh server that has another port now is another thing, though it has the same name.
-                let same = |t: &Thing| {
-                    let (a, b) = (&t.plan, &plan);
-                    t.kind.name == kind.name && (&a.instance, &a.words, a.severity) == (&b.instance, &b.words, b.severity)
+            for spec in (kind.discover)(&self.context) {
+                // The message includes details such as the SSH port, so it is part of the identity.
+                let same = |t: &Target| {
+                    let (a, b) = (&t.spec, &spec);
+                    t.kind.name == kind.name && (&a.instance, &a.timeout_message, a.severity) == (&b.instance, &b.timeout_message, b.severity)
                 };
-                if let Some(i) = self.things.iter().position(same) {
-                    let mut thing = self.things.swap_remove(i);
-                    thing.plan = plan;
-                    kept.push(thing);
-                } else if kept.len() < PROBED_THINGS_MAX {
-                    self.next_number += 1;
-                    let probe = Some((plan.make)());
-                    kept.push(Thing {
-                        number: self.next_number,
+                if let Some(i) = self.targets.iter().position(same) {
+                    let mut target = self.targets.swap_remove(i);
+                    target.spec = spec;
+                    current.push(target);
+                } else if current.len() < PROBE_TARGETS_MAX {
+                    self.next_id += 1;
+                    let probe = Some((spec.make)());
+                    current.push(Target {
+                        id: self.next_id,
                         kind,
-                        plan,
+                        spec,
                         due: now,
                         probe,
-                        begun: now,
-                        said: Outcome::Good,
-                        say: now,
-                        soon: 0,
-                        worked: false,
-                        held_up: false,
+                        started: now,
+                        reported: Outcome::Good,
+                        report_at: now,
+                        recovery_runs: 0,
+                        has_succeeded: false,
+                        timeout_reported: false,
                     });
                 }
             }
         }
-        let gone = std::mem::replace(&mut self.things, kept);
-        gone.into_iter().all(|t| (self.report)(Report::Gone(t.kind.name, t.plan.instance)))
+
+        let removed = std::mem::replace(&mut self.targets, current);
+        removed.into_iter().all(|t| (self.report)(Report::Removed(t.kind.name, t.spec.instance)))
     }
 
-    /// Starts what is due, and says what is late.
-    fn turn(&mut self, now: Instant) -> bool {
-        let mut going_on = true;
-        for thing in &mut self.things {
-            if thing.probe.is_some() && thing.due <= now {
-                thing.begun = now;
-                thing.said = Outcome::Good;
-                thing.say = now + thing.plan.late;
-                if let Some(probe) = thing.probe.take() {
-                    self.pool.start(thing.number, probe, &self.told);
+    /// Starts due runs and reports overdue ones. Returns `false` if the scheduler should stop.
+    fn poll_targets(&mut self, now: Instant) -> bool {
+        let mut running = true;
+        for target in &mut self.targets {
+            if target.probe.is_some() && target.due <= now {
+                target.started = now;
+                target.reported = Outcome::Good;
+                target.report_at = now + target.spec.late_after;
+                if let Some(probe) = target.probe.take() {
+                    self.pool.submit(target.id, probe, &self.context);
                 }
-            } else if thing.probe.is_none() && thing.say <= now {
-                let took = now - thing.begun;
-                let outcome = if took >= thing.plan.fails { Outcome::Failed } else { Outcome::Late };
-                thing.said = outcome;
-                thing.soon = RECOVERY;
-                // at the moment it fails, and then as often as it would have been tried
-                let again = if outcome == Outcome::Late { thing.begun + thing.plan.fails } else { now + thing.plan.every };
-                thing.say = again;
-                if thing.is_unknown() {
+            } else if target.probe.is_none() && target.report_at <= now {
+                let elapsed = now - target.started;
+                let outcome = if elapsed >= target.spec.timeout { Outcome::Failed } else { Outcome::Late };
+                target.reported = outcome;
+                target.recovery_runs = RECOVERY_RUNS;
+                // Report again when the timeout expires, and then once per interval.
+                let next_report = if outcome == Outcome::Late { target.started + target.spec.timeout } else { now + target.spec.interval };
+                target.report_at = next_report;
+                if target.is_suppressed() {
                     continue;
                 }
-                thing.held_up = true;
-                going_on &= (self.report)(Report::Tried(thing.result(outcome, took, None)));
+                target.timeout_reported = true;
+                running &= (self.report)(Report::Result(target.result(outcome, elapsed, None)));
             }
         }
-        going_on
+        running
     }
 
-    fn done(&mut self, now: Instant, number: Number, probe: Box<dyn Probe>, tried: Option<Tried>, took: Duration) -> bool {
-        let Some(thing) = self.things.iter_mut().find(|t| t.number == number) else { return true };
-        thing.probe = Some(probe);
-        let waited = now - thing.begun;
-        let in_time = if waited >= thing.plan.fails {
+    /// Reports a finished run and schedules the next. Returns `false` if the scheduler should stop.
+    fn handle_done(&mut self, now: Instant, id: TargetId, probe: Box<dyn Probe>, result: Option<ProbeOutcome>, elapsed: Duration) -> bool {
+        let Some(target) = self.targets.iter_mut().find(|t| t.id == id) else { return true };
+        target.probe = Some(probe);
+
+        let waited = now - target.started;
+        let timing = if waited >= target.spec.timeout {
             Outcome::Failed
-        } else if waited >= thing.plan.late {
+        } else if waited >= target.spec.late_after {
             Outcome::Late
         } else {
             Outcome::Good
         };
-        let (outcome, tried) = match tried {
-            // nothing to say, unless it took too long to find that out
-            None if in_time == Outcome::Good => {
-                thing.due = now + thing.plan.every;
-                thing.soon = thing.soon.saturating_sub(1);
-                let over = std::mem::take(&mut thing.held_up);
-                return !over || (self.report)(Report::Gone(thing.kind.name, thing.plan.instance.clone()));
+
+        let (outcome, result) = match result {
+            // A run without a result is reported only if it was slow.
+            None if timing == Outcome::Good => {
+                target.due = now + target.spec.interval;
+                target.recovery_runs = target.recovery_runs.saturating_sub(1);
+                let was_reported = std::mem::take(&mut target.timeout_reported);
+                return !was_reported || (self.report)(Report::Removed(target.kind.name, target.spec.instance.clone()));
             }
-            None => (in_time, None),
-            Some(t) if t.outcome >= in_time => (t.outcome, Some(t)),
-            Some(_) => (in_time, None),
+            None => (timing, None),
+            Some(t) if t.outcome >= timing => (t.outcome, Some(t)),
+            Some(_) => (timing, None),
         };
-        let failed = outcome != Outcome::Good && !thing.is_unknown();
-        thing.soon = if failed { RECOVERY } else { thing.soon.saturating_sub(1) };
-        thing.worked |= outcome == Outcome::Good;
-        let every = if thing.soon > 0 { thing.plan.every.min(FAILING_EVERY) } else { thing.plan.every };
-        // what was due at one moment stays together: one wake-up for all
-        thing.due = (thing.begun + every).max(now + every / 2);
-        thing.held_up = tried.is_none();
-        let said = outcome == thing.said && outcome != Outcome::Good;
-        if said || thing.is_unknown() {
+
+        let failed = outcome != Outcome::Good && !target.is_suppressed();
+        target.recovery_runs = if failed { RECOVERY_RUNS } else { target.recovery_runs.saturating_sub(1) };
+        target.has_succeeded |= outcome == Outcome::Good;
+        let interval = if target.recovery_runs > 0 { target.spec.interval.min(RECOVERY_INTERVAL) } else { target.spec.interval };
+        // Scheduling from the start time keeps targets aligned, so they share one wake-up.
+        target.due = (target.started + interval).max(now + interval / 2);
+
+        target.timeout_reported = result.is_none();
+        let already_reported = outcome == target.reported && outcome != Outcome::Good;
+        if already_reported || target.is_suppressed() {
             return true;
         }
-        (self.report)(Report::Tried(thing.result(outcome, took, tried)))
+        (self.report)(Report::Result(target.result(outcome, elapsed, result)))
     }
 }
 
-impl Thing {
-    /// Perhaps it is not there at all.
-    fn is_unknown(&self) -> bool {
-        self.plan.once_good && !self.worked
+impl Target {
+    /// Returns whether this is an optional target that has never succeeded.
+    fn is_suppressed(&self) -> bool {
+        self.spec.optional && !self.has_succeeded
     }
 
-    fn result(&self, outcome: Outcome, took: Duration, tried: Option<Tried>) -> ProbeResult {
-        let (severity, words) = match tried {
-            Some(t) => (t.severity, t.words),
-            None => (self.plan.severity, self.plan.words.clone()),
+    fn result(&self, outcome: Outcome, elapsed: Duration, result: Option<ProbeOutcome>) -> ProbeResult {
+        let (severity, message) = match result {
+            Some(t) => (t.severity, t.message),
+            None => (self.spec.severity, self.spec.timeout_message.clone()),
         };
-        let words = if outcome == Outcome::Good { String::new() } else { words };
-        ProbeResult { probe: self.kind.name, instance: self.plan.instance.clone(), outcome, severity, took, words: words.into() }
+        let message = if outcome == Outcome::Good { String::new() } else { message };
+        ProbeResult { probe: self.kind.name, instance: self.spec.instance.clone(), outcome, severity, elapsed, message: message.into() }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use peermon_model::{Attribute, Severity, Unit};
+    use peermon_model::{Metric, Severity, Unit};
     use std::sync::Mutex;
     use std::sync::mpsc;
 
-    static A: Attribute = Attribute::gauge("probe.test.failed", Unit::Count, "A test.");
+    static METRIC: Metric = Metric::gauge("probe.test.failed", Unit::Count, "A test.");
     static GATE: Mutex<Option<Receiver<()>>> = Mutex::new(None);
 
     struct Gated;
 
     impl Probe for Gated {
-        fn try_once(&mut self, told: &Told) -> Option<Tried> {
-            let gate = GATE.lock().expect("no test panics with it").take();
+        fn run(&mut self, context: &ProbeContext) -> Option<ProbeOutcome> {
+            let gate = GATE.lock().expect("lock is not poisoned").take();
             if let Some(gate) = gate {
                 gate.recv().ok();
             }
-            if told.members == 7 { Tried::failed(Severity::Avoid, "seven") } else { Tried::good() }
+            if context.members == 7 { ProbeOutcome::failed(Severity::Avoid, "seven") } else { ProbeOutcome::good() }
         }
     }
 
-    fn list(told: &Told) -> Vec<Plan> {
-        let plan = |name: &str| Plan {
+    fn discover(context: &ProbeContext) -> Vec<TargetSpec> {
+        let spec = |name: &str| TargetSpec {
             instance: Some(name.into()),
-            every: Duration::from_millis(20),
-            late: Duration::from_millis(300),
-            fails: Duration::from_millis(500),
-            words: "it hangs".into(),
+            interval: Duration::from_millis(20),
+            late_after: Duration::from_millis(300),
+            timeout: Duration::from_millis(500),
+            timeout_message: "it hangs".into(),
             severity: Severity::Avoid,
-            once_good: false,
+            optional: false,
             make: Box::new(|| Box::new(Gated)),
         };
-        if told.members == 9 { Vec::new() } else { vec![plan("a"), plan("b")] }
+        if context.members == 9 { Vec::new() } else { vec![spec("a"), spec("b")] }
     }
 
-    static KIND: Kind = Kind { name: "test", failed: &A, time: &A, list };
+    static KIND: Kind = Kind { name: "test", failed: &METRIC, time: &METRIC, discover };
 
     static OTHER_GATE: Mutex<Option<Receiver<()>>> = Mutex::new(None);
 
     struct Silent;
 
     impl Probe for Silent {
-        fn try_once(&mut self, _: &Told) -> Option<Tried> {
-            let gate = OTHER_GATE.lock().expect("no test panics with it").take();
+        fn run(&mut self, _: &ProbeContext) -> Option<ProbeOutcome> {
+            let gate = OTHER_GATE.lock().expect("lock is not poisoned").take();
             gate.and_then(|g| g.recv().ok());
             None
         }
     }
 
-    fn silent(told: &Told) -> Vec<Plan> {
-        vec![Plan { make: Box::new(|| Box::new(Silent)), ..list(told).remove(0) }]
+    fn silent(context: &ProbeContext) -> Vec<TargetSpec> {
+        vec![TargetSpec { make: Box::new(|| Box::new(Silent)), ..discover(context).remove(0) }]
     }
 
-    static SILENT: Kind = Kind { name: "silent", failed: &A, time: &A, list: silent };
+    static SILENT: Kind = Kind { name: "silent", failed: &METRIC, time: &METRIC, discover: silent };
 
     struct OnPort(usize);
 
     impl Probe for OnPort {
-        fn try_once(&mut self, _: &Told) -> Option<Tried> {
-            Tried::failed(Severity::Avoid, format!("nothing on port {}", self.0))
+        fn run(&mut self, _: &ProbeContext) -> Option<ProbeOutcome> {
+            ProbeOutcome::failed(Severity::Avoid, format!("nothing on port {}", self.0))
         }
     }
 
-    fn moving(told: &Told) -> Vec<Plan> {
-        let port = told.members;
-        let plan = list(&Told::default()).remove(0);
-        vec![Plan { words: format!("port {port} hangs"), make: Box::new(move || Box::new(OnPort(port))), ..plan }]
+    fn moving(context: &ProbeContext) -> Vec<TargetSpec> {
+        let port = context.members;
+        let spec = discover(&ProbeContext::default()).remove(0);
+        vec![TargetSpec { timeout_message: format!("port {port} hangs"), make: Box::new(move || Box::new(OnPort(port))), ..spec }]
     }
 
-    static MOVING: Kind = Kind { name: "moving", failed: &A, time: &A, list: moving };
+    static MOVING: Kind = Kind { name: "moving", failed: &METRIC, time: &METRIC, discover: moving };
 
     #[test]
-    fn a_server_with_another_port_is_asked_there() {
-        let (out, reports) = mpsc::channel();
-        let told = |members| Told { members, ..Told::default() };
-        let probes = Probes::start_these(vec![&MOVING], told(1), Box::new(move |r| out.send(r).is_ok())).expect("a thread");
+    fn changed_port_recreates_probe() {
+        let (sender, reports) = mpsc::channel();
+        let context = |members| ProbeContext { members, ..ProbeContext::default() };
+        let probes = Probes::start_kinds(vec![&MOVING], context(1), Box::new(move |r| sender.send(r).is_ok())).expect("a thread");
         wait_for(&reports, vec![("a", "failed nothing on port 1")]);
-        probes.tell(told(2));
+        probes.set_context(context(2));
         wait_for(&reports, vec![("a", "failed nothing on port 2")]);
     }
 
-    /// Reads on until the reports have told all that is wanted, in this order for each thing.
-    fn wait_for(reports: &Receiver<Report>, mut wanted: Vec<(&str, &str)>) {
-        while !wanted.is_empty() {
-            let said = match reports.recv().expect("the probes go on") {
-                Report::Tried(r) => (r.instance.unwrap_or_default().to_string(), format!("{} {}", r.outcome, r.words)),
-                Report::Gone(_, instance) => (instance.unwrap_or_default().to_string(), "gone".into()),
+    /// Blocks until all expected `(instance, report)` pairs have arrived, in order for each
+    /// instance.
+    fn wait_for(reports: &Receiver<Report>, mut expected: Vec<(&str, &str)>) {
+        while !expected.is_empty() {
+            let reported = match reports.recv().expect("scheduler is running") {
+                Report::Result(r) => (r.instance.unwrap_or_default().to_string(), format!("{} {}", r.outcome, r.message)),
+                Report::Removed(_, instance) => (instance.unwrap_or_default().to_string(), "gone".into()),
             };
-            let next = wanted.iter().position(|(who, _)| *who == said.0);
-            if let Some(i) = next.filter(|i| said.1.trim() == wanted[*i].1) {
-                wanted.remove(i);
+            let next = expected.iter().position(|(instance, _)| *instance == reported.0);
+            if let Some(i) = next.filter(|i| reported.1.trim() == expected[*i].1) {
+                expected.remove(i);
             }
         }
     }
 
     #[test]
-    fn what_has_nothing_to_say_is_late_only_while_it_is() {
+    fn timeout_is_withdrawn_when_probe_has_no_result() {
         let (open, gate) = mpsc::channel();
-        *OTHER_GATE.lock().expect("nobody else has it") = Some(gate);
-        let (out, reports) = mpsc::channel();
+        *OTHER_GATE.lock().expect("lock is not poisoned") = Some(gate);
+        let (sender, reports) = mpsc::channel();
         let probes =
-            Probes::start_these(vec![&SILENT], Told::default(), Box::new(move |r| out.send(r).is_ok())).expect("a thread");
+            Probes::start_kinds(vec![&SILENT], ProbeContext::default(), Box::new(move |r| sender.send(r).is_ok())).expect("a thread");
+
         wait_for(&reports, vec![("a", "late it hangs"), ("a", "failed it hangs")]);
         drop(open);
         wait_for(&reports, vec![("a", "gone")]);
         drop(probes);
-        assert!(reports.recv().is_err(), "nothing more is said");
+        assert!(reports.recv().is_err(), "no further reports");
     }
 
     #[test]
-    fn a_try_that_hangs_is_late_then_failed_and_holds_nobody_up() {
+    fn hung_probe_times_out_without_blocking_others() {
         let (open, gate) = mpsc::channel();
-        *GATE.lock().expect("nobody else has it") = Some(gate);
-        let (out, reports) = mpsc::channel();
-        let probes = Probes::start_these(vec![&KIND], Told::default(), Box::new(move |r| out.send(r).is_ok())).expect("a thread");
-        // one of the two is stuck, the other is tried all the same
+        *GATE.lock().expect("lock is not poisoned") = Some(gate);
+        let (sender, reports) = mpsc::channel();
+        let probes = Probes::start_kinds(vec![&KIND], ProbeContext::default(), Box::new(move |r| sender.send(r).is_ok())).expect("a thread");
+
+        // One target blocks on the gate while the other keeps running.
         let first = loop {
-            if let Report::Tried(r) = reports.recv().expect("the probes go on")
+            if let Report::Result(r) = reports.recv().expect("scheduler is running")
                 && r.outcome == Outcome::Good
             {
                 break r.instance.unwrap_or_default();
@@ -364,12 +382,16 @@ mod tests {
         };
         let stuck = if &*first == "a" { "b" } else { "a" };
         wait_for(&reports, vec![(stuck, "late it hangs"), (stuck, "failed it hangs"), (&first, "good")]);
+
         drop(open);
         wait_for(&reports, vec![(stuck, "good"), (&first, "good")]);
-        probes.tell(Told { members: 7, ..Told::default() });
+
+        probes.set_context(ProbeContext { members: 7, ..ProbeContext::default() });
         wait_for(&reports, vec![("a", "failed seven"), ("b", "failed seven")]);
-        probes.tell(Told { members: 9, ..Told::default() });
+
+        probes.set_context(ProbeContext { members: 9, ..ProbeContext::default() });
         wait_for(&reports, vec![("a", "gone"), ("b", "gone")]);
+
         drop(probes);
         while reports.recv().is_ok() {}
     }

@@ -1,28 +1,28 @@
-//! Whether programs still get sockets: CoDeeN's test, which finds leaks of descriptors and exhausted tables.
+//! Checks that sockets can be created. This test from CoDeeN detects descriptor exhaustion.
 
-use super::{Kind, Plan, Probe, Told, Tried, attributes_of};
+use super::{Kind, TargetSpec, Probe, ProbeContext, ProbeOutcome, probe_metrics};
 use peermon_model::Severity;
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketType, socket};
 use std::time::Duration;
 
-/// Sockets opened, without connecting them, and closed (CoDeeN's figure).
+/// Number of unconnected sockets opened per run, as in CoDeeN.
 const SOCKETS: usize = 50;
-/// Between two tries (CoDeeN's figure).
-const EVERY: Duration = Duration::from_secs(2);
+/// Time between runs, as in CoDeeN.
+const INTERVAL: Duration = Duration::from_secs(2);
 
-attributes_of!("sockets", "opening and closing 50 sockets");
-pub(super) const KIND: Kind = Kind { name: "sockets", failed: &FAILED, time: &TIME, list };
+probe_metrics!("sockets", "opens and closes 50 sockets");
+pub(super) const KIND: Kind = Kind { name: "sockets", failed: &FAILED, time: &TIME, discover };
 
-fn list(_: &Told) -> Vec<Plan> {
-    vec![Plan {
+fn discover(_: &ProbeContext) -> Vec<TargetSpec> {
+    vec![TargetSpec {
         instance: None,
-        every: EVERY,
-        late: Duration::from_secs(2),
-        fails: Duration::from_secs(5),
-        words: "opening sockets takes long".into(),
+        interval: INTERVAL,
+        late_after: Duration::from_secs(2),
+        timeout: Duration::from_secs(5),
+        timeout_message: "opening sockets is slow".into(),
         severity: Severity::Avoid,
-        once_good: false,
+        optional: false,
         make: Box::new(|| Box::new(Sockets)),
     }]
 }
@@ -30,29 +30,29 @@ fn list(_: &Told) -> Vec<Plan> {
 struct Sockets;
 
 impl Probe for Sockets {
-    fn try_once(&mut self, _: &Told) -> Option<Tried> {
+    fn run(&mut self, _: &ProbeContext) -> Option<ProbeOutcome> {
         let mut open = Vec::with_capacity(SOCKETS);
         for _ in 0..SOCKETS {
             match socket(AddressFamily::INET, SocketType::STREAM, None) {
                 Ok(s) => open.push(s),
-                // no IPv4 here
+                // IPv4 is disabled on this host.
                 Err(Errno::AFNOSUPPORT) => return None,
                 Err(e) => {
-                    // what is open must be closed before anything is said: saying may need a descriptor
+                    // Close the sockets first, because reporting the error may need a descriptor.
                     drop(open);
-                    return Tried::failed(Severity::Avoid, format!("no sockets left: {}", word(e)));
+                    return ProbeOutcome::failed(Severity::Avoid, format!("cannot open sockets: {}", describe_error(e)));
                 }
             }
         }
-        Tried::good()
+        ProbeOutcome::good()
     }
 }
 
-fn word(e: Errno) -> String {
+fn describe_error(e: Errno) -> String {
     match e {
         Errno::MFILE => "too many open files in a process".into(),
         Errno::NFILE => "too many open files in the system".into(),
-        Errno::NOBUFS | Errno::NOMEM => "no memory for them".into(),
+        Errno::NOBUFS | Errno::NOMEM => "out of memory".into(),
         other => std::io::Error::from(other).to_string(),
     }
 }
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_machine_has_sockets() {
-        assert!(Sockets.try_once(&Told::default()).expect("IPv4 is here").words.is_empty());
+    fn probe_succeeds_on_local_host() {
+        assert!(Sockets.run(&ProbeContext::default()).expect("IPv4 is available").message.is_empty());
     }
 }

@@ -1,78 +1,80 @@
-//! Whether this node's own ssh server greets: a node that nobody can log in to is no use to whoever starts jobs by ssh.
+//! Checks that the local SSH server sends its banner, since jobs are often started over SSH.
 
-use super::{Kind, Plan, Probe, Told, Tried, attributes_of};
+use super::{Kind, TargetSpec, Probe, ProbeContext, ProbeOutcome, probe_metrics};
 use peermon_model::Severity;
 use std::io::Read;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// Rarer than others: each try is a line in the server's log.
-const EVERY: Duration = Duration::from_mins(1);
-const WAIT: Duration = Duration::from_secs(2);
-const PORT: u16 = 22;
-const GREETING: &[u8] = b"SSH-";
+/// Longer than for other probes because each run adds a line to the server's log.
+const INTERVAL: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_secs(2);
+const DEFAULT_PORT: u16 = 22;
+const BANNER_PREFIX: &[u8] = b"SSH-";
 
-attributes_of!("ssh", "waiting for the greeting of this node's ssh server");
-pub(super) const KIND: Kind = Kind { name: "ssh", failed: &FAILED, time: &TIME, list };
+probe_metrics!("ssh", "connects to the local SSH server");
+pub(super) const KIND: Kind = Kind { name: "ssh", failed: &FAILED, time: &TIME, discover };
 
-fn list(_: &Told) -> Vec<Plan> {
-    // What is included comes first in Debian's and Red Hat's configuration, and the first port holds.
+fn discover(_: &ProbeContext) -> Vec<TargetSpec> {
+    // Debian and Red Hat include the drop-in files first, so read them in the same order.
     let mut files = crate::sysfs::entries("/etc/ssh/sshd_config.d".as_ref());
     files.retain(|f| f.extension().is_some_and(|e| e == "conf"));
     files.push("/etc/ssh/sshd_config".into());
-    let texts: Vec<String> = files.iter().filter_map(|f| std::fs::read_to_string(f).ok()).collect();
-    let port = texts.iter().find_map(|t| port(t)).unwrap_or(PORT);
-    let at: Vec<IpAddr> = texts.iter().flat_map(|t| listens(t)).collect();
-    // Bound to another address it is another thing to try, so that is in the words.
-    let of = at.first().map_or(String::new(), |ip| format!(" of {ip}"));
-    vec![Plan {
+    let configs: Vec<String> = files.iter().filter_map(|f| std::fs::read_to_string(f).ok()).collect();
+
+    let port = configs.iter().find_map(|t| parse_port(t)).unwrap_or(DEFAULT_PORT);
+    let addresses: Vec<IpAddr> = configs.iter().flat_map(|t| parse_listen_addresses(t)).collect();
+
+    // Including the address in the message makes a changed address a new target.
+    let address_suffix = addresses.first().map_or(String::new(), |ip| format!(" of {ip}"));
+    vec![TargetSpec {
         instance: None,
-        every: EVERY,
-        late: Duration::from_secs(2),
-        fails: Duration::from_secs(5),
-        words: format!("the ssh server on port {port}{of} does not greet"),
+        interval: INTERVAL,
+        late_after: Duration::from_secs(2),
+        timeout: Duration::from_secs(5),
+        timeout_message: format!("SSH server on port {port}{address_suffix} is not responding"),
         severity: Severity::Avoid,
-        once_good: true,
-        make: Box::new(move || Box::new(Ssh(port, at.clone()))),
+        optional: true,
+        make: Box::new(move || Box::new(Ssh(port, addresses.clone()))),
     }]
 }
 
-/// The first port that the server's configuration names.
-fn port(config: &str) -> Option<u16> {
+/// Returns the first `Port` in an sshd configuration.
+fn parse_port(config: &str) -> Option<u16> {
     let lines = config.lines().map(|l| l.split_whitespace());
-    lines.filter_map(|mut words| words.next()?.eq_ignore_ascii_case("port").then(|| words.next()?.parse().ok())?).next()
+    lines.filter_map(|mut fields| fields.next()?.eq_ignore_ascii_case("port").then(|| fields.next()?.parse().ok())?).next()
 }
 
-/// The addresses that it listens on, if not on all.
-fn listens(config: &str) -> impl Iterator<Item = IpAddr> {
+/// Returns the `ListenAddress` entries of an sshd configuration, excluding wildcards.
+fn parse_listen_addresses(config: &str) -> impl Iterator<Item = IpAddr> {
     let lines = config.lines().map(|l| l.split_whitespace());
-    let named = lines.filter_map(|mut words| words.next()?.eq_ignore_ascii_case("listenaddress").then(|| words.next())?);
+    let named = lines.filter_map(|mut fields| fields.next()?.eq_ignore_ascii_case("listenaddress").then(|| fields.next())?);
     let ip = |text: &str| text.parse().or_else(|_| text.parse::<SocketAddr>().map(|a| a.ip())).ok();
     named.filter_map(ip).filter(|ip| !ip.is_unspecified())
 }
 
-/// Its port, and the addresses it listens on; none: all.
+/// The server's port and listen addresses. If there are no addresses, loopback is probed.
 struct Ssh(u16, Vec<IpAddr>);
 
 impl Probe for Ssh {
-    fn try_once(&mut self, _: &Told) -> Option<Tried> {
-        let here = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
-        let at = if self.1.is_empty() { &here[..] } else { &self.1 };
-        let mut why = None;
-        let greets = at.iter().any(|ip| greeting(&SocketAddr::new(*ip, self.0)).map_err(|e| why.get_or_insert(e)).is_ok());
-        match why.filter(|_| !greets) {
-            None => Tried::good(),
-            Some(why) => Tried::failed(Severity::Avoid, format!("the ssh server on port {} {why}", self.0)),
+    fn run(&mut self, _: &ProbeContext) -> Option<ProbeOutcome> {
+        let loopback = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
+        let addresses = if self.1.is_empty() { &loopback[..] } else { &self.1 };
+        let mut error = None;
+        let succeeded = addresses.iter().any(|ip| check_banner(&SocketAddr::new(*ip, self.0)).map_err(|e| error.get_or_insert(e)).is_ok());
+        match error.filter(|_| !succeeded) {
+            None => ProbeOutcome::good(),
+            Some(error) => ProbeOutcome::failed(Severity::Avoid, format!("SSH server on port {} {error}", self.0)),
         }
     }
 }
 
-fn greeting(to: &SocketAddr) -> Result<(), &'static str> {
-    let mut stream = TcpStream::connect_timeout(to, WAIT).map_err(|_| "does not accept connections any more")?;
-    stream.set_read_timeout(Some(WAIT)).map_err(|_| "does not greet any more")?;
-    let mut said = [0; GREETING.len()];
-    stream.read_exact(&mut said).map_err(|_| "does not greet any more")?;
-    if said == GREETING { Ok(()) } else { Err("greets as something else") }
+fn check_banner(address: &SocketAddr) -> Result<(), &'static str> {
+    let mut stream = TcpStream::connect_timeout(address, TIMEOUT).map_err(|_| "is not accepting connections")?;
+    stream.set_read_timeout(Some(TIMEOUT)).map_err(|_| "is not responding")?;
+    let mut prefix = [0; BANNER_PREFIX.len()];
+    stream.read_exact(&mut prefix).map_err(|_| "is not responding")?;
+    if prefix == BANNER_PREFIX { Ok(()) } else { Err("sent an invalid banner") }
 }
 
 #[cfg(test)]
@@ -82,28 +84,29 @@ mod tests {
     use std::net::TcpListener;
 
     #[test]
-    fn ports_are_read() {
-        assert_eq!(port("# Port 1\nUsePAM yes\n port 2222\nPort 3\n"), Some(2222));
+    fn sshd_config_is_parsed() {
+        assert_eq!(parse_port("# Port 1\nUsePAM yes\n port 2222\nPort 3\n"), Some(2222));
         let config = "ListenAddress 10.0.0.8\nListenAddress 0.0.0.0\nlistenaddress [fd00::1]:2222\nListenAddress somewhere\n";
-        assert_eq!(listens(config).map(|ip| ip.to_string()).collect::<Vec<_>>(), ["10.0.0.8", "fd00::1"]);
-        assert_eq!((port(""), port("Port x"), port("Port")), (None, None, None));
+        assert_eq!(parse_listen_addresses(config).map(|ip| ip.to_string()).collect::<Vec<_>>(), ["10.0.0.8", "fd00::1"]);
+        assert_eq!((parse_port(""), parse_port("Port x"), parse_port("Port")), (None, None, None));
     }
 
     #[test]
-    fn a_server_that_has_greeted_and_is_gone_is_missed() {
+    fn invalid_banner_and_closed_port_are_reported() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let port = listener.local_addr().expect("an address").port();
         let mut probe = Ssh(port, vec![]);
         let server = std::thread::spawn(move || {
-            for greeting in ["SSH-2.0-test\r\n", "220 smtp\r\n"] {
-                let (mut s, _) = listener.accept().expect("a connection");
-                s.write_all(greeting.as_bytes()).expect("it is written");
+            for banner in ["SSH-2.0-test\r\n", "220 smtp\r\n"] {
+                let (mut stream, _) = listener.accept().expect("a connection");
+                stream.write_all(banner.as_bytes()).expect("write banner");
             }
         });
-        assert_eq!(probe.try_once(&Told::default()).expect("a server").words, "");
-        let mut words = || probe.try_once(&Told::default()).expect("it always says something").words;
-        assert_eq!(words(), format!("the ssh server on port {port} greets as something else"));
-        server.join().expect("it served twice");
-        assert_eq!(words(), format!("the ssh server on port {port} does not accept connections any more"));
+
+        assert_eq!(probe.run(&ProbeContext::default()).expect("a server").message, "");
+        let mut message = || probe.run(&ProbeContext::default()).expect("probe returns a result").message;
+        assert_eq!(message(), format!("SSH server on port {port} sent an invalid banner"));
+        server.join().expect("server thread succeeds");
+        assert_eq!(message(), format!("SSH server on port {port} is not accepting connections"));
     }
 }

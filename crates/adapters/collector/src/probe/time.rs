@@ -1,26 +1,27 @@
-//! Whether the clock of day is kept right: files from a machine whose clock is off confuse make, tickets and logs.
+//! Checks that the system clock is synchronised. Clock skew breaks `make`, Kerberos and log
+//! correlation.
 
-use super::{Kind, Plan, Probe, Told, Tried, attributes_of};
+use super::{Kind, TargetSpec, Probe, ProbeContext, ProbeOutcome, probe_metrics};
 use crate::adjtimex::{self, ClockState};
 use peermon_model::Severity;
 use std::time::Duration;
 
-const EVERY: Duration = Duration::from_secs(10);
-/// An offset that tools notice.
+const INTERVAL: Duration = Duration::from_secs(10);
+/// Smallest offset reported as a fault.
 const OFFSET_MAX: Duration = Duration::from_secs(1);
 
-attributes_of!("time", "asking the kernel how its clock is kept");
-pub(super) const KIND: Kind = Kind { name: "time", failed: &FAILED, time: &TIME, list };
+probe_metrics!("time", "checks clock synchronisation");
+pub(super) const KIND: Kind = Kind { name: "time", failed: &FAILED, time: &TIME, discover };
 
-fn list(_: &Told) -> Vec<Plan> {
-    vec![Plan {
+fn discover(_: &ProbeContext) -> Vec<TargetSpec> {
+    vec![TargetSpec {
         instance: None,
-        every: EVERY,
-        late: Duration::from_secs(3),
-        fails: Duration::from_secs(10),
-        words: "asking the kernel for its clock's state takes long".into(),
-        severity: Severity::Weak,
-        once_good: true,
+        interval: INTERVAL,
+        late_after: Duration::from_secs(3),
+        timeout: Duration::from_secs(10),
+        timeout_message: "reading the clock state is slow".into(),
+        severity: Severity::Degraded,
+        optional: true,
         make: Box::new(|| Box::new(Time)),
     }]
 }
@@ -28,19 +29,19 @@ fn list(_: &Told) -> Vec<Plan> {
 struct Time;
 
 impl Probe for Time {
-    fn try_once(&mut self, _: &Told) -> Option<Tried> {
-        judge(adjtimex::read()?)
+    fn run(&mut self, _: &ProbeContext) -> Option<ProbeOutcome> {
+        evaluate(adjtimex::read()?)
     }
 }
 
-fn judge(state: ClockState) -> Option<Tried> {
+fn evaluate(state: ClockState) -> Option<ProbeOutcome> {
     if state.offset >= OFFSET_MAX {
-        return Tried::failed(Severity::Weak, "the clock is off by more than a second");
+        return ProbeOutcome::failed(Severity::Degraded, "the clock is off by more than a second");
     }
     if !state.synchronised {
-        return Tried::failed(Severity::Weak, "the clock is not synchronised any more");
+        return ProbeOutcome::failed(Severity::Degraded, "the clock is no longer synchronised");
     }
-    Tried::good()
+    ProbeOutcome::good()
 }
 
 #[cfg(test)]
@@ -48,18 +49,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_that_goes_its_own_way_is_told() {
-        let check = |synchronised, offset_ms, want: &str| {
+    fn offset_and_lost_synchronisation_are_reported() {
+        let check = |synchronised, offset_ms, expected: &str| {
             let state = ClockState { synchronised, offset: Duration::from_millis(offset_ms) };
-            assert_eq!(judge(state).map(|t| t.words).as_deref(), Some(want));
+            assert_eq!(evaluate(state).map(|t| t.message).as_deref(), Some(expected));
         };
         check(true, 999, "");
-        check(false, 0, "the clock is not synchronised any more");
+        check(false, 0, "the clock is no longer synchronised");
         check(true, 1_200, "the clock is off by more than a second");
     }
 
     #[test]
-    fn the_kernel_answers() {
+    fn clock_state_is_readable() {
         assert!(adjtimex::read().is_some());
     }
 }

@@ -1,6 +1,6 @@
-//! Whether files can be written where programs write them: a full or read-only file system stops jobs that look fine otherwise.
+//! Checks that files can be written, since a full or read-only file system makes jobs fail.
 
-use super::{Kind, Plan, Probe, Told, Tried, attributes_of};
+use super::{Kind, TargetSpec, Probe, ProbeContext, ProbeOutcome, probe_metrics};
 use peermon_model::{Outcome, Severity};
 use rustix::fs::{Mode, OFlags, StatVfsMountFlags};
 use rustix::io::Errno;
@@ -11,81 +11,87 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Between two looks, which ask no disk.
-const EVERY: Duration = Duration::from_secs(2);
-/// Between two files written, while the looks find nothing: disks that sleep shall sleep for a while.
-const WRITE_EVERY: Duration = Duration::from_mins(1);
-/// Names and links that lead to a directory.
-const STEPS_MAX: usize = 256;
-/// Bytes of the file: a block of most file systems.
+/// Interval between `statvfs` checks, which cause no disk I/O.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// Interval between test writes on a healthy file system, long enough to let disks idle.
+const WRITE_INTERVAL: Duration = Duration::from_mins(1);
+/// Maximum number of path components resolved, which stops symlink loops.
+const COMPONENTS_MAX: usize = 256;
+/// Size of the test file: one block on most file systems.
 const FILE_BYTES: usize = 4096;
 
-attributes_of!("write.{}", "writing a small file and having it on the disk");
-pub(super) const KIND: Kind = Kind { name: "write", failed: &FAILED, time: &TIME, list };
+probe_metrics!("write.{}", "writes and syncs a small file");
+pub(super) const KIND: Kind = Kind { name: "write", failed: &FAILED, time: &TIME, discover };
 
-fn list(told: &Told) -> Vec<Plan> {
-    let mounts = super::mounts::places(&std::fs::read("/proc/self/mounts").unwrap_or_default());
+fn discover(context: &ProbeContext) -> Vec<TargetSpec> {
+    let mounts = super::mounts::classify_mounts(&std::fs::read("/proc/self/mounts").unwrap_or_default());
     let mut seen = BTreeSet::new();
-    let distinct = told.write.iter().filter(|dir| match ground(dir, &mounts) {
-        Ok(ground) => ground.is_some_and(|g| seen.insert(g)),
-        // XFS says so of everything once its disk has failed: that is to be told, not forgotten.
+    let distinct = context.write_dirs.iter().filter(|dir| match file_system_id(dir, &mounts) {
+        Ok(id) => id.is_some_and(|id| seen.insert(id)),
+        // XFS returns EIO for everything after a disk failure. Keep the target so that this is
+        // reported.
         Err(e) => Errno::from_io_error(&e) == Some(Errno::IO),
     });
+
     distinct
         .map(|dir| {
-            let place = dir.clone();
-            Plan {
+            let path = dir.clone();
+            TargetSpec {
                 instance: Some(dir.display().to_string().into()),
-                every: EVERY,
-                late: Duration::from_secs(5),
-                fails: Duration::from_secs(20),
-                words: format!("writing to {} takes long", dir.display()),
+                interval: INTERVAL,
+                late_after: Duration::from_secs(5),
+                timeout: Duration::from_secs(20),
+                timeout_message: format!("writing to {} is slow", dir.display()),
                 severity: Severity::Avoid,
-                once_good: false,
-                make: Box::new(move || Box::new(Write { dir: place.clone(), written: None, may: true })),
+                optional: false,
+                make: Box::new(move || Box::new(Write { dir: path.clone(), last_write: None, permitted: true })),
             }
         })
         .collect()
 }
 
-/// What a directory lies on.
+/// Identifies a file system, so that each is probed only once.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Ground {
-    /// A device of this machine, by number.
+enum FileSystemId {
+    /// A local file system, by device number.
     Device(u64),
-    /// What is mounted there from elsewhere, or may be.
+    /// A network or autofs file system, by mount point.
     Remote(PathBuf),
 }
 
-/// What a directory lies on, `None` if it is none. Links are followed one by one, since whoever asks a dead server waits for it: all probes
-/// would.
-fn ground(dir: &Path, mounts: &[(PathBuf, bool)]) -> io::Result<Option<Ground>> {
-    // Of two mounts at one point the later one is seen.
-    let around = |path: &Path| mounts.iter().filter(|(p, _)| path.starts_with(p)).max_by_key(|(p, _)| p.as_os_str().len());
-    let steps = |path: &Path| path.components().rev().map(|c| c.as_os_str().to_owned()).collect::<Vec<_>>();
-    let (mut path, mut rest) = (PathBuf::from("/"), steps(dir));
-    for _ in 0..STEPS_MAX {
-        let Some(step) = rest.pop() else {
-            if let Some((point, true)) = around(&path) {
-                return Ok(Some(Ground::Remote(point.clone())));
+/// Returns the file system that contains `dir`, or `None` if `dir` is not a directory.
+///
+/// Symlinks are resolved manually, stopping at the first remote mount. This runs on the scheduler
+/// thread, where a dead server would block all probes.
+fn file_system_id(dir: &Path, mounts: &[(PathBuf, bool)]) -> io::Result<Option<FileSystemId>> {
+    // On a tie, `max_by_key` returns the last mount, which shadows the others.
+    let containing_mount = |path: &Path| mounts.iter().filter(|(p, _)| path.starts_with(p)).max_by_key(|(p, _)| p.as_os_str().len());
+    let components = |path: &Path| path.components().rev().map(|c| c.as_os_str().to_owned()).collect::<Vec<_>>();
+
+    let (mut path, mut rest) = (PathBuf::from("/"), components(dir));
+    for _ in 0..COMPONENTS_MAX {
+        let Some(component) = rest.pop() else {
+            if let Some((mountpoint, true)) = containing_mount(&path) {
+                return Ok(Some(FileSystemId::Remote(mountpoint.clone())));
             }
-            let found = std::fs::metadata(&path)?;
-            return Ok(found.is_dir().then(|| Ground::Device(found.dev())));
+            let metadata = std::fs::metadata(&path)?;
+            return Ok(metadata.is_dir().then(|| FileSystemId::Device(metadata.dev())));
         };
-        if step == ".." {
+        if component == ".." {
             path.pop();
             continue;
         }
-        path.push(step);
-        // If the root itself hangs, this program does anyway.
-        if around(&path).is_some_and(|(point, remote)| *remote && point.parent().is_some()) {
-            let whole = rest.iter().rev().fold(path, |path, step| path.join(step));
-            return Ok(around(&whole).map(|(point, _)| Ground::Remote(point.clone())));
+
+        path.push(component);
+        // A remote root needs no protection: if it hangs, so does the daemon.
+        if containing_mount(&path).is_some_and(|(mountpoint, remote)| *remote && mountpoint.parent().is_some()) {
+            let full_path = rest.iter().rev().fold(path, |path, component| path.join(component));
+            return Ok(containing_mount(&full_path).map(|(mountpoint, _)| FileSystemId::Remote(mountpoint.clone())));
         }
         if std::fs::symlink_metadata(&path)?.is_symlink() {
             let target = std::fs::read_link(&path)?;
             path.pop();
-            rest.extend(steps(&target));
+            rest.extend(components(&target));
         }
     }
     Ok(None)
@@ -93,80 +99,83 @@ fn ground(dir: &Path, mounts: &[(PathBuf, bool)]) -> io::Result<Option<Ground>> 
 
 struct Write {
     dir: PathBuf,
-    /// When a file was written last.
-    written: Option<Instant>,
-    /// This user may write there.
-    may: bool,
+    last_write: Option<Instant>,
+    /// False if the first write showed that the daemon lacks permission.
+    permitted: bool,
 }
 
 impl Probe for Write {
-    fn try_once(&mut self, _: &Told) -> Option<Tried> {
-        if !self.may {
+    fn run(&mut self, _: &ProbeContext) -> Option<ProbeOutcome> {
+        if !self.permitted {
             return None;
         }
+
         let vfs = rustix::fs::statvfs(&self.dir).ok();
         let full = vfs.as_ref().is_some_and(|v| v.f_bavail == 0 && v.f_blocks > 0);
         let suspect = full || vfs.is_some_and(|v| v.f_flag.contains(StatVfsMountFlags::RDONLY));
-        let due = self.written.is_none_or(|at| at.elapsed() >= WRITE_EVERY);
+        let due = self.last_write.is_none_or(|at| at.elapsed() >= WRITE_INTERVAL);
         if !suspect && !due {
-            return Tried::good();
+            return ProbeOutcome::good();
         }
-        let first = self.written.is_none();
-        let tried = match write(&self.dir.join(name())) {
-            // root may write into what is reserved for it; others cannot
+
+        let is_first_write = self.last_write.is_none();
+        let result = match write_test_file(&self.dir.join(random_name())) {
+            // Root can write to reserved blocks, but ordinary users cannot.
             Ok(()) if full => failed(&self.dir, Errno::NOSPC),
-            Ok(()) => Tried::good(),
-            // there is none here
+            Ok(()) => ProbeOutcome::good(),
+            // The directory does not exist.
             Err(Errno::NOENT | Errno::NOTDIR) => return None,
-            Err(Errno::ACCESS | Errno::PERM) if first => {
-                self.may = false;
+            Err(Errno::ACCESS | Errno::PERM) if is_first_write => {
+                self.permitted = false;
                 return None;
             }
-            // a service manager may have made it read-only for this program alone
-            Err(Errno::ROFS) if first && others_may_write(&self.dir) => {
-                self.may = false;
+            // The directory is read-only only inside the daemon's sandbox.
+            Err(Errno::ROFS) if is_first_write && is_writable_on_host(&self.dir) => {
+                self.permitted = false;
                 return None;
             }
             Err(e) => failed(&self.dir, e),
         };
-        // one that fails is written to at each try, so that its end is seen
-        let good = tried.as_ref().is_some_and(|t| t.outcome == Outcome::Good);
-        self.written = if good { Some(Instant::now()) } else { Instant::now().checked_sub(WRITE_EVERY) };
-        tried
+
+        // After a failure, write on every run so that recovery is detected quickly.
+        let good = result.as_ref().is_some_and(|t| t.outcome == Outcome::Good);
+        self.last_write = if good { Some(Instant::now()) } else { Instant::now().checked_sub(WRITE_INTERVAL) };
+        result
     }
 }
 
-fn others_may_write(dir: &Path) -> bool {
-    let by_file_system = |_| std::fs::read("/proc/self/mountinfo").map(|info| crate::mounts::by_file_system(&info));
-    let first = std::fs::read("/proc/1/mounts").or_else(by_file_system).unwrap_or_default();
+fn is_writable_on_host(dir: &Path) -> bool {
+    let from_mountinfo = |_| std::fs::read("/proc/self/mountinfo").map(|info| crate::mounts::mountinfo_to_mounts(&info));
+    let init_mounts = std::fs::read("/proc/1/mounts").or_else(from_mountinfo).unwrap_or_default();
     let dir = std::fs::canonicalize(dir).unwrap_or_else(|_| dir.to_path_buf());
-    crate::mounts::is_read_only_for_all(&first, &dir) == Some(false)
+    crate::mounts::is_read_only_on_host(&init_mounts, &dir) == Some(false)
 }
 
-fn failed(dir: &Path, e: Errno) -> Option<Tried> {
-    let what = match e {
+fn failed(dir: &Path, e: Errno) -> Option<ProbeOutcome> {
+    let problem = match e {
         Errno::ROFS => "is on a read-only file system".to_string(),
         Errno::NOSPC => "is on a full file system".to_string(),
-        Errno::DQUOT => "is full: the quota is used up".to_string(),
+        Errno::DQUOT => "is over its disk quota".to_string(),
         Errno::IO => "cannot be written to: I/O error".to_string(),
         other => format!("cannot be written to: {}", std::io::Error::from(other)),
     };
-    Tried::failed(Severity::Avoid, format!("{} {what}", dir.display()))
+    ProbeOutcome::failed(Severity::Avoid, format!("{} {problem}", dir.display()))
 }
 
-/// One that nobody can guess: whatever is there already would look like a disk that fails.
-fn name() -> String {
+/// Returns an unpredictable file name, so that other users cannot cause a false failure by creating
+/// the file first.
+fn random_name() -> String {
     format!(".peermon-probe-{:016x}", RandomState::new().build_hasher().finish())
 }
 
-/// Writes a file, has it on the disk, and removes it.
-fn write(path: &Path) -> Result<(), Errno> {
-    // Where everybody may write, somebody may have put something of this name there: it is never written to.
+/// Creates, writes, syncs and removes a file.
+fn write_test_file(path: &Path) -> Result<(), Errno> {
+    // `O_EXCL` and `O_NOFOLLOW` prevent link attacks in world-writable directories.
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let file = rustix::fs::open(path, flags, Mode::RUSR | Mode::WUSR)?;
-    let done = fill(&file).and_then(|()| rustix::fs::fsync(&file));
+    let synced = fill(&file).and_then(|()| rustix::fs::fsync(&file));
     let removed = rustix::fs::unlink(path);
-    done.and(removed)
+    synced.and(removed)
 }
 
 fn fill(file: &std::os::fd::OwnedFd) -> Result<(), Errno> {
@@ -187,44 +196,46 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_that_fails_from_the_start_goes_on_failing() {
-        let mut probe = Write { dir: Path::new("/").join("x".repeat(300)), written: None, may: true };
+    fn initial_failure_is_reported_on_every_run() {
+        let mut probe = Write { dir: Path::new("/").join("x".repeat(300)), last_write: None, permitted: true };
         for _ in 0..3 {
-            assert_eq!(probe.try_once(&Told::default()).expect("something to say").outcome, Outcome::Failed);
+            assert_eq!(probe.run(&ProbeContext::default()).expect("probe returns a result").outcome, Outcome::Failed);
         }
     }
 
     #[test]
-    fn a_directory_is_written_to_and_left_as_it_was() {
+    fn probe_leaves_no_files_behind() {
         let dir = tempfile::tempdir().expect("a directory");
-        let mut probe = Write { dir: dir.path().into(), written: None, may: true };
-        assert_eq!(probe.try_once(&Told::default()).expect("something to say").words, "");
-        assert_eq!(std::fs::read_dir(dir.path()).expect("it is there").count(), 0);
-        let mut gone = Write { dir: dir.path().join("gone"), written: None, may: true };
-        assert!(gone.try_once(&Told::default()).is_none(), "there is nothing to write to");
+        let mut probe = Write { dir: dir.path().into(), last_write: None, permitted: true };
+        assert_eq!(probe.run(&ProbeContext::default()).expect("probe returns a result").message, "");
+        assert_eq!(std::fs::read_dir(dir.path()).expect("directory exists").count(), 0);
+
+        let mut missing = Write { dir: dir.path().join("gone"), last_write: None, permitted: true };
+        assert!(missing.run(&ProbeContext::default()).is_none(), "a missing directory is skipped");
     }
 
     #[test]
-    fn what_lies_there_is_not_written_to() {
+    fn existing_links_are_not_followed() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (victim, trap) = (dir.path().join("victim"), dir.path().join(name()));
+        let (victim, trap) = (dir.path().join("victim"), dir.path().join(random_name()));
         std::fs::write(&victim, "untouched").expect("a file");
         for link in [std::os::unix::fs::symlink::<&Path, &Path>, std::fs::hard_link::<&Path, &Path>] {
             link(&victim, &trap).expect("a link");
-            assert_eq!(write(&trap), Err(Errno::EXIST));
-            assert_eq!(std::fs::read_to_string(&victim).expect("it is there"), "untouched");
-            std::fs::remove_file(&trap).expect("it is there");
+            assert_eq!(write_test_file(&trap), Err(Errno::EXIST));
+            assert_eq!(std::fs::read_to_string(&victim).expect("file exists"), "untouched");
+            std::fs::remove_file(&trap).expect("link exists");
         }
     }
 
     #[test]
-    fn no_server_is_asked_what_a_directory_lies_on() {
+    fn path_resolution_stops_at_remote_mounts() {
         let dir = tempfile::tempdir().expect("a directory");
         let dir = dir.path().canonicalize().expect("a path");
         for name in ["nas", "auto", "local"] {
             std::fs::create_dir(dir.join(name)).expect("a directory");
         }
-        // Whoever looked there would find that there is nothing.
+
+        // The remote link targets do not exist, so accessing them would fail the test.
         let links = [
             ("scratch", "nas/scratch"),
             ("far", "auto/ada/x"),
@@ -232,16 +243,18 @@ mod tests {
             ("back", "../nowhere/../near"),
             ("ring", "ring"),
         ];
-        for (link, to) in links {
-            std::os::unix::fs::symlink(to, dir.join(link)).expect("a link");
+        for (link, target) in links {
+            std::os::unix::fs::symlink(target, dir.join(link)).expect("a link");
         }
-        let check = |root_is_remote: bool, name: &str, expected: Option<Ground>| {
+
+        let check = |root_is_remote: bool, name: &str, expected: Option<FileSystemId>| {
             let mounts =
                 [("/".into(), root_is_remote), (dir.join("nas"), true), (dir.join("auto"), true), (dir.join("local"), false)];
-            assert_eq!(ground(&dir.join(name), &mounts).ok().flatten(), expected, "{name}");
+            assert_eq!(file_system_id(&dir.join(name), &mounts).ok().flatten(), expected, "{name}");
         };
-        let device = || Some(Ground::Device(std::fs::metadata(&dir).expect("it is there").dev()));
-        let remote = |name: &str| Some(Ground::Remote(dir.join(name)));
+        let device = || Some(FileSystemId::Device(std::fs::metadata(&dir).expect("directory exists").dev()));
+        let remote = |name: &str| Some(FileSystemId::Remote(dir.join(name)));
+
         for root_is_remote in [false, true] {
             check(root_is_remote, "scratch", remote("nas"));
             check(root_is_remote, "far", remote("auto"));
@@ -250,7 +263,7 @@ mod tests {
             check(root_is_remote, "ring", None);
         }
         check(false, "", device());
-        check(true, "", Some(Ground::Remote("/".into())));
+        check(true, "", Some(FileSystemId::Remote("/".into())));
         check(false, "back", None);
     }
 
@@ -259,7 +272,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let sub = dir.path().join("sub");
         std::fs::create_dir(&sub).expect("a directory");
-        let told = Told { write: vec![dir.path().into(), sub, dir.path().join("no such")], ..Told::default() };
-        assert_eq!(list(&told).len(), 1);
+        let context = ProbeContext { write_dirs: vec![dir.path().into(), sub, dir.path().join("no such")], ..ProbeContext::default() };
+        assert_eq!(discover(&context).len(), 1);
     }
 }

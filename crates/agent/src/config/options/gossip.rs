@@ -1,162 +1,147 @@
-//! Node to node: gossip and discovery.
+//! Options for gossip and LAN discovery.
 
-use super::Opt;
-use super::words::{ALLOW_MAX, LISTEN_MAX, LONG, addresses, quoted, quoted_list};
-use crate::config::input::{Input, show_duration, show_size};
+use super::OptionSpec;
+use super::common::{ALLOW_MAX, LISTEN_MAX, LONG_DURATIONS, addresses, quoted, quoted_list};
+use crate::config::input::{Input, format_duration, format_size};
 use peermon_model::{AllowList, limits};
 use std::ops::RangeInclusive;
 
 const RATES: RangeInclusive<f64> = 1e3..=1e9;
 
-pub(super) const LIST: &[Opt] = &[
-    Opt {
+pub(super) const LIST: &[OptionSpec] = &[
+    OptionSpec {
         key: "gossip.listen",
-        help: "UDP addresses and ports to receive gossip on, at most 8. The port must pass the firewalls between nodes. Where the\n\
-               machine has no IPv6, that line is skipped with a warning. Port 0: any free port.",
-        reloads: false,
+        help: "Up to 8 UDP addresses to receive gossip on. Firewalls must allow the port between\nall nodes. Port 0 selects a free port. On hosts without IPv6, [::] is skipped with\na warning.",
+        reloadable: false,
         example: None,
-        show: |c| quoted_list(&c.gossip.listen),
-        put: |c, i| {
+        format: |c| quoted_list(&c.gossip.listen),
+        apply: |c, i| {
             c.gossip.listen = addresses(i, LISTEN_MAX)?;
             Ok(())
         },
     },
-    Opt {
+    OptionSpec {
         key: "gossip.advertise",
-        help: "Addresses that others are told to reach this node at, best first, at most 4; none: those of the interfaces, looked\n\
-               up again whenever they change. Set it behind address translation, or to choose a network.",
-        reloads: true,
+        help: "Up to 4 addresses that peers use to reach this node, in order of preference. An\nempty list follows the interface addresses. Set this behind NAT or to select a\nnetwork.",
+        reloadable: true,
         example: None,
-        show: |c| quoted_list(&c.gossip.advertise),
-        put: |c, i| {
+        format: |c| quoted_list(&c.gossip.advertise),
+        apply: |c, i| {
             c.gossip.advertise = addresses(i, limits::ADDRESSES_MAX)?;
             Ok(())
         },
     },
-    Opt {
+    OptionSpec {
         key: "gossip.allow",
-        help: "Address prefixes this node talks to, e.g. [\"10.0.0.0/8\", \"fd00::/8\"], at most 256; none: all. Strangers are kept out\n\
-               by the cluster key anyway; this also spares the work of opening their packets. Too narrow: members are cut off.",
-        reloads: true,
+        help: "Up to 256 networks to exchange gossip with, such as [\"10.0.0.0/8\",\n\"fd00::/8\"]. An empty list allows all. Other packets are dropped before\ndecryption, so the list must cover every member. The cluster key is required in\nany case.",
+        reloadable: true,
         example: None,
-        show: |c| quoted_list(&c.gossip.allow.0),
-        put: |c, i| {
+        format: |c| quoted_list(&c.gossip.allow.0),
+        apply: |c, i| {
             let prefix = |i: &Input| i.parsed("an address prefix such as 10.0.0.0/8");
             c.gossip.allow = AllowList(i.list(ALLOW_MAX)?.iter().map(prefix).collect::<Result<_, _>>()?);
             Ok(())
         },
     },
-    Opt {
+    OptionSpec {
         key: "gossip.rate_max",
-        help: "Bytes per second that rows may take, 1kB to 1GB: a last guard against storms. What does not fit waits for the next\n\
-               period and is counted; alarms and acknowledgements are never held back. A thousand nodes at a period of 1s need\n\
-               about 8kB. Too little: values get old. Too much: a storm may fill a slow line.",
-        reloads: false,
+        help: "Hard limit on vitals traffic in bytes per second (1kB to 1GB), as a safeguard\nagainst message storms. Excess updates wait for the next period. Suspicions and\nacknowledgements are exempt. 1,000 nodes with a 1s period need about 8kB.",
+        reloadable: false,
         example: None,
-        show: |c| quoted(&show_size(c.gossip.rate_max)),
-        put: |c, i| {
+        format: |c| quoted(&format_size(c.gossip.rate_max)),
+        apply: |c, i| {
             c.gossip.rate_max = i.size(&RATES)?;
             Ok(())
         },
     },
-    Opt {
+    OptionSpec {
         key: "gossip.members_full",
-        help: "Nodes of all zones together up to which zones tell each other of every node. Beyond it each zone tells the others of\n\
-               its relays and best nodes and of its totals. 2 to 100000; the same on all nodes. It matters with zones only.",
-        reloads: false,
+        help: "Largest cluster in which zones exchange all their nodes (2 to 100000). In larger\nclusters, each zone exports only its relays, best nodes and totals. Use the same\nvalue on all nodes. Has no effect with a single zone.",
+        reloadable: false,
         example: None,
-        show: |c| c.gossip.members_full.to_string(),
-        put: |c, i| {
-            c.gossip.members_full = i.whole(&(2..=100_000))? as usize;
+        format: |c| c.gossip.members_full.to_string(),
+        apply: |c, i| {
+            c.gossip.members_full = i.integer(&(2..=100_000))? as usize;
             Ok(())
         },
     },
-    Opt {
+    OptionSpec {
         key: "gossip.members_max",
-        help: "Most members in the table, 2 to 65534. Further ones are refused and counted. It bounds memory (about 2 kB a member)\n\
-               should a member run wild; too little cuts off real machines.",
-        reloads: false,
+        help: "Maximum number of members (2 to 65534). Further members are rejected and counted.\nThis bounds memory use, which is about 2 kB per member.",
+        reloadable: false,
         example: None,
-        show: |c| c.gossip.members_max.to_string(),
-        put: |c, i| {
-            c.gossip.members_max = i.whole(&(2..=65_534))? as usize;
+        format: |c| c.gossip.members_max.to_string(),
+        apply: |c, i| {
+            c.gossip.members_max = i.integer(&(2..=65_534))? as usize;
             Ok(())
         },
     },
-    Opt {
+    OptionSpec {
         key: "gossip.hide_after",
-        help: "A node that has been down or gone for so long is no longer listed unless asked for. 10s to 366d. Short: the list is\n\
-               clean after a planned stop. Long: yesterday's failure is still in view.",
-        reloads: false,
+        help: "Time after which a node that is down or has left is hidden from default listings\n(10s to 366d).",
+        reloadable: false,
         example: None,
-        show: |c| quoted(&show_duration(c.gossip.hide_after)),
-        put: |c, i| {
-            c.gossip.hide_after = i.duration(&LONG)?;
+        format: |c| quoted(&format_duration(c.gossip.hide_after)),
+        apply: |c, i| {
+            c.gossip.hide_after = i.duration(&LONG_DURATIONS)?;
             Ok(())
         },
     },
-    Opt {
+    OptionSpec {
         key: "gossip.remove_after",
-        help: "A node that has been down or gone for so long is forgotten. 10s to 366d, longer than hide_after. Until then it is\n\
-               pinged now and then, which is how a cluster that was cut in two finds together again.",
-        reloads: false,
+        help: "Time after which a node that is down or has left is removed (10s to 366d). Must be\nlonger than hide_after. Until then the node is pinged occasionally, which lets the\ncluster recover from a partition.",
+        reloadable: false,
         example: None,
-        show: |c| quoted(&show_duration(c.gossip.remove_after)),
-        put: |c, i| {
-            c.gossip.remove_after = i.duration(&LONG)?;
+        format: |c| quoted(&format_duration(c.gossip.remove_after)),
+        apply: |c, i| {
+            c.gossip.remove_after = i.duration(&LONG_DURATIONS)?;
             Ok(())
         },
     },
-    Opt {
+    OptionSpec {
         key: "gossip.key_overlap",
-        help: "How long after a rotation the old cluster key is still accepted. 10s to 366d. Short: a machine that was off during the\n\
-               rotation has to join again. Long: it finds back. Whoever uses the old key until then gets the new one, a thief too:\n\
-               docs/install.md tells how to shut somebody out.",
-        reloads: false,
+        help: "How long the old cluster key is accepted after a rotation (10s to 366d). A longer\noverlap lets offline nodes rejoin automatically. Anyone with the old key can\nobtain the new one during this time; see docs/install.md to replace a leaked key.",
+        reloadable: false,
         example: None,
-        show: |c| quoted(&show_duration(c.gossip.key_overlap)),
-        put: |c, i| {
-            c.gossip.key_overlap = i.duration(&LONG)?;
+        format: |c| quoted(&format_duration(c.gossip.key_overlap)),
+        apply: |c, i| {
+            c.gossip.key_overlap = i.duration(&LONG_DURATIONS)?;
             Ok(())
         },
     },
-    Opt {
-        key: "gossip.key_patience",
-        help: "How long a rotation waits for every member that is up to hold the new cluster key, before it is used all the same.\n\
-               10s to 366d, the same on all nodes. Short: a member that is slow to get it is cut off for a while. Long: one broken\n\
-               machine holds the rotation up.",
-        reloads: false,
+    OptionSpec {
+        key: "gossip.key_rotation_timeout",
+        help: "Maximum time to wait for all live members to receive a new cluster key before\nswitching to it (10s to 366d). Members without the key are then temporarily\ndisconnected. Use the same value on all nodes.",
+        reloadable: false,
         example: None,
-        show: |c| quoted(&show_duration(c.gossip.key_patience)),
-        put: |c, i| {
-            c.gossip.key_patience = i.duration(&LONG)?;
+        format: |c| quoted(&format_duration(c.gossip.key_rotation_timeout)),
+        apply: |c, i| {
+            c.gossip.key_rotation_timeout = i.duration(&LONG_DURATIONS)?;
             Ok(())
         },
     },
-    Opt {
+    OptionSpec {
         key: "discovery.enabled",
-        help: "Find members on the same LAN by multicast, and be found. Only a help: seeds alone suffice. It costs one small packet\n\
-               now and then; only holders of a cluster key understand it.",
-        reloads: false,
+        help: "Discover members on the LAN by multicast. Optional if seeds are configured.\nAnnouncements are small, infrequent and encrypted with the cluster key.",
+        reloadable: false,
         example: None,
-        show: |c| c.discovery.enabled.to_string(),
-        put: |c, i| {
-            c.discovery.enabled = i.flag()?;
+        format: |c| c.discovery.enabled.to_string(),
+        apply: |c, i| {
+            c.discovery.enabled = i.boolean()?;
             Ok(())
         },
     },
-    Opt {
+    OptionSpec {
         key: "discovery.group",
-        help: "Multicast group and port of discovery: an IPv4 address in 224.0.0.0/4. The same on all nodes that shall find each\n\
-               other; 239.255.0.0/16 stays on the site.",
-        reloads: false,
+        help: "IPv4 multicast group (in 224.0.0.0/4) and port for discovery. Use the same value\non all nodes. Groups in 239.255.0.0/16 are site-local.",
+        reloadable: false,
         example: None,
-        show: |c| quoted(&c.discovery.group.to_string()),
-        put: |c, i| {
-            let wanted = "an IPv4 multicast address and port such as 239.255.19.81:19812";
-            let group: std::net::SocketAddrV4 = i.parsed(wanted)?;
+        format: |c| quoted(&c.discovery.group.to_string()),
+        apply: |c, i| {
+            let expected = "an IPv4 multicast address and port such as 239.255.19.81:19812";
+            let group: std::net::SocketAddrV4 = i.parsed(expected)?;
             if !group.ip().is_multicast() || group.port() == 0 {
-                return Err(format!("must be {wanted}, not {}", i.shown()));
+                return Err(format!("must be {expected}, not {}", i.describe()));
             }
             c.discovery.group = group;
             Ok(())

@@ -1,29 +1,28 @@
-//! Logs.
+//! Logging options.
 
-use super::Opt;
-use super::words::{one_of, quoted};
+use super::OptionSpec;
+use super::common::{one_of, quoted};
 use crate::config::{LogFormat, LogLevel};
 
-pub(super) const LIST: &[Opt] = &[
-    Opt {
+pub(super) const LIST: &[OptionSpec] = &[
+    OptionSpec {
         key: "log.level",
-        help: "Least important level that is logged: error, warn, info, debug or trace. From debug on, single packets show, which\n\
-               costs processor time and disk.",
-        reloads: true,
+        help: "Minimum log level: error, warn, info, debug or trace. The last two log individual\npackets, which costs CPU time and disk space.",
+        reloadable: true,
         example: None,
-        show: |c| quoted(c.log.level.name()),
-        put: |c, i| {
+        format: |c| quoted(c.log.level.name()),
+        apply: |c, i| {
             c.log.level = one_of(i, LogLevel::ALL, LogLevel::name)?;
             Ok(())
         },
     },
-    Opt {
+    OptionSpec {
         key: "log.format",
-        help: "How a log line looks: text, or json (one object a line). Logs go to standard error.",
-        reloads: false,
+        help: "Log format: text or json (one object per line). Logs go to standard error.",
+        reloadable: false,
         example: None,
-        show: |c| quoted(c.log.format.name()),
-        put: |c, i| {
+        format: |c| quoted(c.log.format.name()),
+        apply: |c, i| {
             c.log.format = one_of(i, LogFormat::ALL, LogFormat::name)?;
             Ok(())
         },
@@ -31,10 +30,10 @@ pub(super) const LIST: &[Opt] = &[
 ];
 
 impl LogLevel {
-    /// All levels, the most important first.
+    /// All levels, most severe first.
     pub const ALL: &[LogLevel] = &[LogLevel::Error, LogLevel::Warn, LogLevel::Info, LogLevel::Debug, LogLevel::Trace];
 
-    /// Its name in options.
+    /// Returns the name used in the configuration.
     pub fn name(&self) -> &'static str {
         match self {
             LogLevel::Error => "error",
@@ -50,7 +49,7 @@ impl LogFormat {
     /// All formats.
     pub const ALL: &[LogFormat] = &[LogFormat::Text, LogFormat::Json];
 
-    /// Its name in options.
+    /// Returns the name used in the configuration.
     pub fn name(&self) -> &'static str {
         match self {
             LogFormat::Text => "text",

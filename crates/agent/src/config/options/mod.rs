@@ -1,61 +1,60 @@
-//! The list of all options; each file beside this one holds those of one subject.
+//! Definitions of all options, with one submodule per topic.
 
 mod collect;
-mod faces;
+mod frontends;
 mod gossip;
 mod log;
 mod node;
-mod own;
-mod words;
+mod record;
+mod common;
 
 use super::Config;
 use super::input::Input;
 
-/// One option: how it is named, explained, read and written.
+/// The definition of one configuration option.
 #[derive(Clone, Copy)]
-pub struct Opt {
-    /// Its key in the file, with its section: `gossip.listen`.
+pub struct OptionSpec {
+    /// Dotted key, such as `gossip.listen`.
     pub key: &'static str,
-    /// What it does, its range, what too much and too little cost.
+    /// Description shown in the sample configuration.
     pub help: &'static str,
-    /// Whether a reload applies it; otherwise a restart does.
-    pub reloads: bool,
-    /// How it looks in the file, where its default is nothing to look at.
+    /// Whether a change takes effect on reload rather than on restart.
+    pub reloadable: bool,
+    /// TOML example that the sample shows in place of an empty default.
     pub example: Option<&'static str>,
-    show: fn(&Config) -> String,
-    put: fn(&mut Config, &Input) -> Result<(), String>,
+    format: fn(&Config) -> String,
+    apply: fn(&mut Config, &Input) -> Result<(), String>,
 }
 
-impl Opt {
-    /// Its value as TOML.
-    pub fn show(&self, config: &Config) -> String {
-        (self.show)(config)
+impl OptionSpec {
+    /// Formats the option's value in `config` as TOML.
+    pub fn format(&self, config: &Config) -> String {
+        (self.format)(config)
     }
 
-    /// The environment variable it is read from.
+    /// Returns the name of the option's environment variable.
     pub fn variable(&self) -> String {
         format!("PEERMON_{}", self.key.to_ascii_uppercase().replace('.', "_"))
     }
 
-    pub(in crate::config) fn put(&self, config: &mut Config, input: &Input) -> Result<(), String> {
-        (self.put)(config, input)
+    pub(in crate::config) fn apply(&self, config: &mut Config, input: &Input) -> Result<(), String> {
+        (self.apply)(config, input)
     }
 }
 
-impl std::fmt::Debug for Opt {
+impl std::fmt::Debug for OptionSpec {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(self.key)
     }
 }
 
-/// By subject, in the order of the documented sample: what stands in no section of the file comes before what does, but for
-/// tables, which are sections of their own.
-const LISTS: &[&[Opt]] = &[node::LIST, collect::LIST, gossip::LIST, faces::LIST, log::LIST, collect::TABLES, own::LIST];
+/// Options by topic, in sample order. TOML requires top-level keys to precede sections and tables.
+const LISTS: &[&[OptionSpec]] = &[node::LIST, collect::LIST, gossip::LIST, frontends::LIST, log::LIST, collect::TABLES, record::LIST];
 
-/// All options, in the order of the documented sample.
-pub static OPTIONS: &[Opt] = &JOINED;
+/// All options, in the order of the sample configuration.
+pub static OPTIONS: &[OptionSpec] = &JOINED;
 
-static JOINED: [Opt; COUNT] = {
+static JOINED: [OptionSpec; COUNT] = {
     let mut joined = [LISTS[0][0]; COUNT];
     let (mut list, mut n) = (0, 0);
     while list < LISTS.len() {
@@ -79,12 +78,12 @@ const COUNT: usize = {
     count
 };
 
-/// The option with this key.
-pub(in crate::config) fn find(key: &str) -> Option<&'static Opt> {
+/// Looks up an option by key.
+pub(in crate::config) fn find(key: &str) -> Option<&'static OptionSpec> {
     OPTIONS.iter().find(|o| o.key == key)
 }
 
-/// Whether a key names a section of the file.
+/// Returns whether `key` is a section of the configuration file.
 pub(in crate::config) fn is_section(key: &str) -> bool {
     sections().any(|s| s == key)
 }
@@ -93,32 +92,32 @@ fn sections() -> impl Iterator<Item = &'static str> {
     OPTIONS.iter().filter_map(|o| Some(o.key.rsplit_once('.')?.0))
 }
 
-/// The option or section whose name is most like the one written, if any is like it at all.
-pub(in crate::config) fn nearest(key: &str) -> Option<&'static str> {
-    like(key, OPTIONS.iter().map(|o| o.key).chain(sections()))
+/// Suggests an option or section for a misspelt key.
+pub(in crate::config) fn suggest(key: &str) -> Option<&'static str> {
+    closest_match(key, OPTIONS.iter().map(|o| o.key).chain(sections()))
 }
 
-/// The name among those known that is most like the one written, if any is like it at all.
-pub(in crate::config) fn like<'a>(key: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+/// Returns the known name closest to `key`, if any is reasonably close.
+pub(in crate::config) fn closest_match<'a>(key: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let leaf = |k: &str| k.rsplit('.').next().unwrap_or(k).to_string();
     let known = known.filter(|k| *k != key);
-    // Somebody who has the right last word in the wrong section is helped best.
-    let distance = |k: &&str| steps(k, key).min(steps(&leaf(k), &leaf(key)) + 1);
-    // Of several that are as near, the first of the list: it is the more usual one.
+    // The right name in the wrong section counts as a single edit.
+    let distance = |k: &&str| edit_distance(k, key).min(edit_distance(&leaf(k), &leaf(key)) + 1);
+    // Ties go to the earlier entry, which is the more commonly used one.
     known.map(|k| (distance(&k), k)).min_by_key(|(d, _)| *d).filter(|(d, _)| *d <= key.len().min(60) / 3 + 1).map(|(_, k)| k)
 }
 
-/// Letters to change, add or take away to turn one word into the other (Levenshtein), words cut at 64 letters.
-fn steps(a: &str, b: &str) -> usize {
+/// Returns the Levenshtein distance between the first 64 characters of each string.
+fn edit_distance(a: &str, b: &str) -> usize {
     let (a, b): (Vec<char>, Vec<char>) = (a.chars().take(64).collect(), b.chars().take(64).collect());
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, x) in a.iter().enumerate() {
         let mut diagonal = row[0];
         row[0] = i + 1;
         for (j, y) in b.iter().enumerate() {
-            let change = diagonal + usize::from(x != y);
+            let substitution = diagonal + usize::from(x != y);
             diagonal = row[j + 1];
-            row[j + 1] = change.min(row[j] + 1).min(row[j + 1] + 1);
+            row[j + 1] = substitution.min(row[j] + 1).min(row[j + 1] + 1);
         }
     }
     row[b.len()]

@@ -1,69 +1,71 @@
-//! Which fields changed lately, so that a peer is told only what it lacks.
+//! Tracks the recently changed fields of a row, for delta encoding.
 //!
-//! A handful of rows back is enough: a peer that is further behind gets the row whole. Four small entries instead of a version for
-//! each of the 27 fields keep a member small: 10,000 simulated nodes hold 10^8 of them.
+//! Only four changes are kept, and a peer that is further behind gets a full row. This is much
+//! smaller than a version per field, which matters because 10,000 simulated nodes hold 10^8 logs.
 
 use crate::time::Version;
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Changes {
-    /// All that changed after this version is in `fields`.
-    from: Version,
-    /// Oldest first; none where no field changed.
+pub(crate) struct ChangeLog {
+    /// The log covers all changes after this version.
+    base: Version,
+    /// Masks of changed fields, oldest first. Unused entries are 0.
     fields: [u32; 4],
-    /// When, in ticks after `from`.
+    /// Time of each change, in ticks after `base`.
     ticks: [u16; 4],
 }
 
-impl Changes {
-    /// The row of this version is new in every field: whoever has an older one gets it whole.
+impl ChangeLog {
+    /// Resets the log, so that peers with a row older than `version` get a full row.
     pub(crate) fn restart(&mut self, version: Version) {
-        *self = Changes { from: version, ..Changes::default() };
+        *self = ChangeLog { base: version, ..ChangeLog::default() };
     }
 
     fn len(&self) -> usize {
         self.fields.iter().take_while(|f| **f != 0).count()
     }
 
-    /// These fields differ from the version before.
-    pub(crate) fn note(&mut self, version: Version, fields: u32) {
+    /// Records that `fields` changed in `version`.
+    pub(crate) fn record(&mut self, version: Version, fields: u32) {
         if fields == 0 {
             return;
         }
-        // after half the range of versions, more than a year, the former one seems to be the newer
-        if self.from == Version::NONE || !version.newer_than(self.from) {
+        // After half the version range (about a year), the base appears newer than `version`.
+        if self.base == Version::NONE || !version.newer_than(self.base) {
             return self.restart(version);
         }
+
         if self.len() == self.fields.len() {
             self.advance(u32::from(self.ticks[0]));
         }
-        let since = u32::try_from(version.ticks_since(self.from)).unwrap_or(0);
-        self.advance(since.saturating_sub(u32::from(u16::MAX)));
+        let elapsed = u32::try_from(version.ticks_since(self.base)).unwrap_or(0);
+        self.advance(elapsed.saturating_sub(u32::from(u16::MAX)));
+
         let n = self.len();
         self.fields[n] = fields;
-        self.ticks[n] = version.ticks_since(self.from).clamp(0, i32::from(u16::MAX)) as u16;
+        self.ticks[n] = version.ticks_since(self.base).clamp(0, i32::from(u16::MAX)) as u16;
     }
 
-    /// Forgets what changed in so many ticks after `from`.
-    fn advance(&mut self, by: u32) {
-        if by == 0 {
+    /// Moves the base forward by `ticks`, discarding the changes that it passes.
+    fn advance(&mut self, ticks: u32) {
+        if ticks == 0 {
             return;
         }
         let (old, n) = (*self, self.len());
-        self.restart(old.from.later(by));
-        let kept = (0..n).filter(|i| u32::from(old.ticks[*i]) > by);
+        self.restart(old.base.later(ticks));
+        let kept = (0..n).filter(|i| u32::from(old.ticks[*i]) > ticks);
         for (to, i) in kept.enumerate() {
             self.fields[to] = old.fields[i];
-            self.ticks[to] = (u32::from(old.ticks[i]) - by) as u16;
+            self.ticks[to] = (u32::from(old.ticks[i]) - ticks) as u16;
         }
     }
 
-    /// Which fields a peer that has version `known` lacks; `None`: nobody can say, so all.
+    /// Returns the fields changed after `known`, or `None` if the log does not reach back that far.
     pub(crate) fn since(&self, known: Version) -> Option<u32> {
-        if known == Version::NONE || self.from == Version::NONE || self.from.newer_than(known) {
+        if known == Version::NONE || self.base == Version::NONE || self.base.newer_than(known) {
             return None;
         }
-        let known = known.ticks_since(self.from);
+        let known = known.ticks_since(self.base);
         let newer = self.fields.iter().zip(self.ticks).filter(|(_, t)| i32::from(*t) > known);
         Some(newer.fold(0, |mask, (fields, _)| mask | fields))
     }
@@ -75,36 +77,36 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn changes_after_more_than_a_year_are_remembered() {
-        let (mut changes, long_ago) = (Changes::default(), Version(7));
+    fn log_survives_version_wraparound() {
+        let (mut changes, long_ago) = (ChangeLog::default(), Version(7));
         changes.restart(long_ago);
         let rows = [0, 64, 128, 192, 256, 320, 384].map(|ticks| long_ago.later((1 << 31) + ticks));
-        rows.iter().for_each(|v| changes.note(*v, 1));
+        rows.iter().for_each(|v| changes.record(*v, 1));
         assert_eq!(changes.since(rows[5]), Some(1));
     }
 
     proptest! {
-        /// What a peer lacks is what changed after its version, or everything.
         #[test]
-        fn what_changed_is_known(rows in prop::collection::vec((1u32..200_000, 0u32..8), 1..40), behind in 0usize..10) {
-            let mut changes = Changes::default();
+        fn since_matches_complete_history(rows in prop::collection::vec((1u32..200_000, 0u32..8), 1..40), behind in 0usize..10) {
+            let mut changes = ChangeLog::default();
             let mut at = Version(7);
             changes.restart(at);
-            let mut told = vec![(at, 0)];
+            let mut history = vec![(at, 0)];
             for (ticks, fields) in rows {
                 at = at.later(ticks >> (ticks % 18));
-                prop_assume!(at != told.last().expect("one").0);
-                changes.note(at, fields);
-                told.push((at, fields));
+                prop_assume!(at != history.last().expect("history is not empty").0);
+                changes.record(at, fields);
+                history.push((at, fields));
             }
-            let k = told.len().saturating_sub(1 + behind);
-            let lacks = told[k + 1..].iter().fold(0, |mask, t| mask | t.1);
-            let changed = told[k + 1..].iter().filter(|t| t.1 != 0).count();
-            match changes.since(told[k].0) {
-                Some(mask) => prop_assert_eq!(mask, lacks),
+
+            let known = history.len().saturating_sub(1 + behind);
+            let expected = history[known + 1..].iter().fold(0, |mask, t| mask | t.1);
+            let changed = history[known + 1..].iter().filter(|t| t.1 != 0).count();
+            match changes.since(history[known].0) {
+                Some(mask) => prop_assert_eq!(mask, expected),
                 None => {
-                    let long_ago = at.ticks_since(told[k].0) > i32::from(u16::MAX);
-                    prop_assert!(changed > 4 || long_ago, "{changed} changes are remembered");
+                    let long_ago = at.ticks_since(history[known].0) > i32::from(u16::MAX);
+                    prop_assert!(changed > 4 || long_ago, "log should cover {changed} changes");
                 }
             }
         }

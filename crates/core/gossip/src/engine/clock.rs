@@ -1,7 +1,7 @@
-//! The cluster clock: microseconds since the founding, agreed on by everybody without trusting any time of day.
+//! The cluster clock, which nodes synchronise without using wall-clock time.
 //!
-//! A node follows its peers' clocks in small steps, and those that differ from the others little. If a peer is far ahead it steps forward at once, so the
-//! clock of the oldest cluster wins wherever two meet, and nobody's clock ever jumps back.
+//! A node slews towards its peers and steps forward if a peer is far ahead. When two clusters
+//! merge, the older clock therefore wins, and no clock steps backwards.
 
 use crate::config::constants as c;
 use crate::time::ClusterTime;
@@ -12,15 +12,15 @@ use std::time::Duration;
 pub(crate) struct Clock {
     /// Cluster time minus local time, microseconds.
     offset: i64,
-    /// Distance to the median of the peers at the last adjustment.
+    /// Offset from the peers' median after the last adjustment, in microseconds.
     error: i64,
     measured: bool,
-    /// When it last stepped forward, or began.
+    /// Time of the last step, or of creation.
     stepped_at: Instant,
 }
 
 impl Clock {
-    /// A new cluster's clock. It begins at one second so that no row of it has version 0.
+    /// Creates the clock of a new cluster. It starts at one second to avoid version 0.
     pub(crate) fn new(now: Instant) -> Self {
         Clock { offset: 1_000_000 - now.as_micros() as i64, error: 0, measured: false, stepped_at: now }
     }
@@ -29,14 +29,14 @@ impl Clock {
         ClusterTime(now.as_micros().saturating_add_signed(self.offset))
     }
 
-    /// When the clock will show this time.
+    /// Converts a cluster time to local time.
     pub(crate) fn local(&self, t: ClusterTime) -> Instant {
         Instant::from_micros(t.0.saturating_add_signed(-self.offset))
     }
 
-    /// Steps forward if `theirs`, what a peer's clock shows now, is far ahead. True if it did.
-    pub(crate) fn step_to(&mut self, theirs: ClusterTime, now: Instant) -> bool {
-        let ahead = theirs.0 as i64 - self.at(now).0 as i64;
+    /// Steps forward to `peer_time` if that is far ahead. Returns whether the clock stepped.
+    pub(crate) fn step_to(&mut self, peer_time: ClusterTime, now: Instant) -> bool {
+        let ahead = peer_time.0 as i64 - self.at(now).0 as i64;
         if ahead <= c::CLOCK_STEP {
             return false;
         }
@@ -46,39 +46,43 @@ impl Clock {
         true
     }
 
-    /// Whether it has not stepped since: only then does it tell how long ago that was.
-    pub(crate) fn has_run_since(&self, then: Instant) -> bool {
+    /// Returns whether the clock has run without a step since `then`.
+    pub(crate) fn is_continuous_since(&self, then: Instant) -> bool {
         then >= self.stepped_at
     }
 
-    /// Moves half way to where the peers are: the mean of their offsets, none of which counts as further from their median than
-    /// [`c::CLOCK_OUTLIER`] (Huber's estimator). The median alone would leave two groups apart for ever when each node has
-    /// more peers in its own, as relays between zones have. `lead`: the mean offset of those to follow rather,
-    /// and how far to move besides. Returns by how much it moved.
-    pub(crate) fn follow(&mut self, offsets: &mut [i64], (lead, besides): (Option<i64>, i64)) -> i64 {
+    /// Moves halfway towards the mean of the peers' `offsets` and returns the adjustment. All
+    /// values are in microseconds.
+    ///
+    /// Offsets are clamped to within [`c::CLOCK_OUTLIER`] of their median (Huber's estimator). The
+    /// median alone would never bring two loosely connected groups together. `relay_offset` gets
+    /// extra weight in the mean, and `bias` is added to the adjustment.
+    pub(crate) fn slew(&mut self, offsets: &mut [i64], (relay_offset, bias): (Option<i64>, i64)) -> i64 {
         if offsets.is_empty() {
             self.measured = false;
             return 0;
         }
+
         offsets.sort_unstable();
         let n = offsets.len();
         let median = if n % 2 == 1 { offsets[n / 2] } else { (offsets[n / 2 - 1] + offsets[n / 2]) / 2 };
-        let near = |o: &i64| (*o).clamp(median - c::CLOCK_OUTLIER, median + c::CLOCK_OUTLIER);
-        let mean = offsets.iter().map(near).sum::<i64>() / n as i64;
-        let target = lead.map_or(mean, |lead| (mean + c::CLOCK_RELAYS * lead) / (1 + c::CLOCK_RELAYS));
-        let by = (target / 2 + besides).clamp(-c::CLOCK_SLEW, c::CLOCK_SLEW);
-        self.offset += by;
-        self.error = median - by;
+        let clamp = |o: &i64| (*o).clamp(median - c::CLOCK_OUTLIER, median + c::CLOCK_OUTLIER);
+        let mean = offsets.iter().map(clamp).sum::<i64>() / n as i64;
+
+        let target = relay_offset.map_or(mean, |relay_offset| (mean + c::CLOCK_RELAY_WEIGHT * relay_offset) / (1 + c::CLOCK_RELAY_WEIGHT));
+        let adjustment = (target / 2 + bias).clamp(-c::CLOCK_SLEW, c::CLOCK_SLEW);
+        self.offset += adjustment;
+        self.error = median - adjustment;
         self.measured = true;
-        by
+        adjustment
     }
 
-    /// Whether waves are aligned: in step with the peers, or alone.
+    /// Returns whether the clock is close enough to its peers' clocks for waves to align.
     pub(crate) fn is_locked(&self) -> bool {
-        self.error.abs() <= c::UNLOCKED
+        self.error.abs() <= c::CLOCK_ERROR_MAX
     }
 
-    /// Distance to the median of the peers; zero before the first measurement.
+    /// Returns the distance from the peers' median, or zero before the first measurement.
     pub(crate) fn error(&self) -> Duration {
         Duration::from_micros(self.error.unsigned_abs())
     }
@@ -89,20 +93,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_follows_its_peers_and_steps_only_forward() {
+    fn clock_slews_towards_peers_and_steps_only_forward() {
         let now = Instant::from_millis(5);
         let mut clock = Clock::new(now);
         assert_eq!((clock.at(now).0, clock.local(clock.at(now))), (1_000_000, now));
-        assert_eq!(clock.follow(&mut [400, 100, -9_000_000], (None, 0)), (400 + 100 + 100 - c::CLOCK_OUTLIER) / 6);
-        assert_eq!(clock.follow(&mut [350, 150], (None, 0)), 125);
+        assert_eq!(clock.slew(&mut [400, 100, -9_000_000], (None, 0)), (400 + 100 + 100 - c::CLOCK_OUTLIER) / 6);
+        assert_eq!(clock.slew(&mut [350, 150], (None, 0)), 125);
         assert!(clock.at(now).0 < 1_000_125);
+
         assert!(!clock.step_to(ClusterTime(1_000_000 + 90_000), now));
         assert!(!clock.step_to(ClusterTime(0), now));
         assert!(clock.step_to(ClusterTime(77_000_000), now));
         assert_eq!(clock.at(now).0, 77_000_000);
-        assert_eq!(clock.follow(&mut [-400_000], (None, 0)), -c::CLOCK_SLEW);
+
+        assert_eq!(clock.slew(&mut [-400_000], (None, 0)), -c::CLOCK_SLEW);
         assert!(!clock.is_locked());
-        clock.follow(&mut [], (None, 0));
-        assert_eq!(clock.follow(&mut [-100, 100], (Some(-80), 5)), -25);
+        clock.slew(&mut [], (None, 0));
+        assert_eq!(clock.slew(&mut [-100, 100], (Some(-80), 5)), -25);
     }
 }

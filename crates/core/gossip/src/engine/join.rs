@@ -1,10 +1,10 @@
-//! First contacts: seeds, discovery, and members that were lost. One handshake serves all three: ask, get a cookie, greet.
+//! The handshake used for joining, discovery and reconnection: cookie request, cookie, join.
 
-use super::members::ME;
-use super::zones::{HERE, ZoneIndex};
+use super::members::LOCAL;
+use super::zones::{LOCAL_ZONE, ZoneIndex};
 use super::{Destination, Engine, c};
 use crate::config::Config;
-use crate::wire::packet::{HELLO_HEADER, Hello, Introduction, Kind, OTHERS_MAX};
+use crate::wire::packet::{HELLO_HEADER, Hello, SenderInfo, Kind, REDIRECT_ADDRESSES_MAX};
 use peermon_model::{Instant, MemberState};
 use peermon_trust::{HelloKey, NONCE_BYTES};
 use std::collections::VecDeque;
@@ -12,106 +12,106 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Questions whose answer is still awaited.
-const ASKED_MAX: usize = 64;
-/// Records for a peer that may be news; if more wait, it is being told the table.
-const NEWS_MAX: usize = 8;
-/// Who is sent from one to the next as often greets the last: all may be joiners.
+/// Maximum number of handshakes awaiting a cookie.
+const PENDING_MAX: usize = 64;
+/// Number of queued records above which a link counts as transferring the table.
+const TRANSFER_THRESHOLD: usize = 8;
+/// Maximum number of redirects to follow, since all targets may themselves be joining.
 const REDIRECTS_MAX: u8 = 3;
-/// How long an answer may take: a machine that many join at once may be busy for seconds.
-const ANSWER_TIME: Duration = Duration::from_secs(10);
+/// Time to wait for a cookie. A seed can be busy for seconds during a mass join.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// While the table comes from a seed, rings are made of what has come so far.
+/// Timers of the initial table transfer, during which no ring links are opened.
 #[derive(Debug)]
-pub(super) struct Settling {
-    /// When the seed was greeted.
-    greeted: Instant,
-    /// Until when that goes on at most.
-    most: Instant,
-    /// When it counts as over because nothing more came.
-    pub(super) quiet: Instant,
+pub(super) struct InitialSync {
+    /// Time at which the join message was sent.
+    started: Instant,
+    /// Latest time at which the sync ends.
+    deadline: Instant,
+    /// Time at which the sync ends unless another record arrives.
+    pub(super) idle_deadline: Instant,
 }
 
-impl Settling {
-    pub(super) fn over(now: Instant) -> Self {
-        Settling { greeted: now, most: now, quiet: Instant::NEVER }
+impl InitialSync {
+    pub(super) fn finished(now: Instant) -> Self {
+        InitialSync { started: now, deadline: now, idle_deadline: Instant::NEVER }
     }
 
     fn begin(now: Instant) -> Self {
-        Settling { most: now + c::SETTLE.1, ..Self::over(now) }
+        InitialSync { deadline: now + c::INITIAL_SYNC.1, ..Self::finished(now) }
     }
 
-    /// The table came at once.
-    pub(super) fn told(now: Instant) -> Self {
-        Settling { most: now + c::SETTLE.0, quiet: now + c::SETTLE.0, ..Self::over(now) }
+    /// Starts a short sync for a table that was loaded directly.
+    pub(super) fn preloaded(now: Instant) -> Self {
+        InitialSync { deadline: now + c::INITIAL_SYNC.0, idle_deadline: now + c::INITIAL_SYNC.0, ..Self::finished(now) }
     }
 
-    pub(super) fn goes_on(&self, now: Instant) -> bool {
-        now < self.most
+    pub(super) fn is_active(&self, now: Instant) -> bool {
+        now < self.deadline
     }
 
-    pub(super) fn note_record(&mut self, now: Instant, round_trip: Duration) {
-        self.most = self.most.max(self.greeted + round_trip * c::SETTLE_TRIPS);
-        self.quiet = self.most.min(now + c::SETTLE.0.max(round_trip));
+    pub(super) fn on_record(&mut self, now: Instant, round_trip: Duration) {
+        self.deadline = self.deadline.max(self.started + round_trip * c::INITIAL_SYNC_RTTS);
+        self.idle_deadline = self.deadline.min(now + c::INITIAL_SYNC.0.max(round_trip));
     }
 }
 
 #[derive(Debug)]
 struct Seed {
     addr: SocketAddr,
-    next: Instant,
-    wait: Duration,
-    /// The member that answered there.
+    next_attempt: Instant,
+    backoff: Duration,
+    /// The node that responded at this address.
     nid: Option<u64>,
-    /// The zone of whoever was last seen there.
+    /// The zone of the node last seen at this address.
     zone: Option<ZoneIndex>,
-    /// Whether it has been reached.
-    met: bool,
+    reached: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Asked {
+struct PendingHandshake {
     to: SocketAddr,
-    at: Instant,
-    /// Its answer repeats this.
+    sent_at: Instant,
+    /// Random value that the response must echo.
     token: u64,
-    /// After a cut: tell each other what is fresh.
-    heal: bool,
-    /// How many sent this node on to the next, this one last: each was busy, or a joiner.
+    /// Whether to exchange fresh rows afterwards, as needed after a partition.
+    resync: bool,
+    /// Number of redirects followed so far.
     redirects: u8,
-    /// It had announced itself.
-    announced: bool,
+    /// Whether a discovery announcement triggered the handshake.
+    discovered: bool,
 }
 
+/// Seeds, pending handshakes and their timers and rate limits.
 #[derive(Debug)]
 pub(crate) struct Contacts {
     seeds: Vec<Seed>,
-    asked: Vec<Asked>,
-    pub(crate) next: Instant,
+    pending: Vec<PendingHandshake>,
+    pub(crate) deadline: Instant,
     announce_at: Instant,
-    /// The last `ANNOUNCERS` others heard to announce themselves, and when.
+    /// The nids of the most recent announcers, with the time of their announcement.
     announcers: VecDeque<(u64, Instant)>,
-    heal_at: Instant,
-    /// Questions answered, and greetings taken, in the second that began then: a flood of questions must not shut out those
-    /// whose question was answered.
-    answered: (Instant, u32),
-    greeted: u32,
-    /// First contacts opened in that second, authentic or not.
-    opened: u32,
+    reconnect_at: Instant,
+    /// Start of the current one-second window, and the cookie requests received in it.
+    request_window: (Instant, u32),
+    /// Joins in the window, counted separately so that a flood of requests cannot block them.
+    joins: u32,
+    /// Decryption attempts in the window.
+    decryptions: u32,
 }
 
 impl Contacts {
     pub(crate) fn new(config: &Config, now: Instant) -> Self {
         let mut contacts = Contacts {
             seeds: Vec::new(),
-            asked: Vec::new(),
-            next: now,
+            pending: Vec::new(),
+            deadline: now,
             announce_at: now,
             announcers: VecDeque::new(),
-            heal_at: now,
-            answered: (now, 0),
-            greeted: 0,
-            opened: 0,
+            reconnect_at: now,
+            request_window: (now, 0),
+            joins: 0,
+            decryptions: 0,
         };
         contacts.add(&config.seeds, now);
         contacts
@@ -120,18 +120,18 @@ impl Contacts {
     fn add(&mut self, addresses: &[SocketAddr], now: Instant) {
         for addr in addresses.iter().map(canonical) {
             if !self.seeds.iter().any(|s| s.addr == addr) {
-                self.seeds.push(Seed { addr, next: now, wait: c::SEED_RETRY.0, nid: None, zone: None, met: false });
+                self.seeds.push(Seed { addr, next_attempt: now, backoff: c::SEED_RETRY.0, nid: None, zone: None, reached: false });
             }
         }
-        self.next = self.next.min(now);
+        self.deadline = self.deadline.min(now);
     }
 
-    /// Another zone takes this one's place in the list.
-    pub(super) fn forget_zone(&mut self, z: super::zones::ZoneIndex) {
-        self.seeds.iter_mut().filter(|s| s.zone == Some(z)).for_each(|s| s.zone = None);
+    /// Clears references to a zone index that is about to be reused.
+    pub(super) fn forget_zone(&mut self, zone: super::zones::ZoneIndex) {
+        self.seeds.iter_mut().filter(|s| s.zone == Some(zone)).for_each(|s| s.zone = None);
     }
 
-    fn note_announcer(&mut self, now: Instant, nid: u64) {
+    fn record_announcer(&mut self, now: Instant, nid: u64) {
         self.announcers.retain(|a| a.0 != nid);
         if self.announcers.len() >= c::ANNOUNCERS {
             self.announcers.pop_front();
@@ -139,205 +139,220 @@ impl Contacts {
         self.announcers.push_back((nid, now));
     }
 
-    /// Whether so many announce themselves where this node hears them that it need not.
-    fn are_enough(&self, now: Instant) -> bool {
-        self.announcers.len() >= c::ANNOUNCERS && self.announcers.front().is_some_and(|a| now - a.1 < c::ANNOUNCE_EVERY)
+    /// Returns whether enough other nodes are announcing for this node to stay silent.
+    fn has_enough_announcers(&self, now: Instant) -> bool {
+        self.announcers.len() >= c::ANNOUNCERS && self.announcers.front().is_some_and(|a| now - a.1 < c::ANNOUNCE_INTERVAL)
     }
 
-    pub(crate) fn waiting(&self) -> Vec<SocketAddr> {
-        self.seeds.iter().filter(|s| !s.met).map(|s| s.addr).collect()
+    pub(crate) fn unreached_seeds(&self) -> Vec<SocketAddr> {
+        self.seeds.iter().filter(|s| !s.reached).map(|s| s.addr).collect()
     }
 }
 
-fn canonical(a: &SocketAddr) -> SocketAddr {
-    SocketAddr::new(a.ip().to_canonical(), a.port())
+fn canonical(address: &SocketAddr) -> SocketAddr {
+    SocketAddr::new(address.ip().to_canonical(), address.port())
 }
 
 impl Engine {
-    /// Asks at these addresses no more: they are no seeds any longer. Whoever was met there stays a member.
-    pub fn forget_addresses(&mut self, addresses: &[SocketAddr]) {
-        let gone: Vec<SocketAddr> = addresses.iter().map(canonical).collect();
-        self.contacts.seeds.retain(|s| !gone.contains(&s.addr));
+    /// Removes seed addresses. Members found through them stay in the table.
+    pub fn remove_seeds(&mut self, addresses: &[SocketAddr]) {
+        let removed: Vec<SocketAddr> = addresses.iter().map(canonical).collect();
+        self.contacts.seeds.retain(|s| !removed.contains(&s.addr));
     }
 
-    /// Contacts further addresses until one answers, as it does with the seeds.
-    pub fn contact_addresses(&mut self, now: Instant, addresses: &[SocketAddr]) {
+    /// Adds seed addresses, which are contacted until they respond.
+    pub fn add_seeds(&mut self, now: Instant, addresses: &[SocketAddr]) {
         self.contacts.add(addresses, now);
     }
 
-    /// Whether there is a socket for this address, and it is allowed.
-    pub(super) fn is_usable(&self, a: &SocketAddr) -> bool {
-        let family = if a.ip().to_canonical().is_ipv4() { self.config.families.0 } else { self.config.families.1 };
-        family && self.config.allow.allows(a.ip())
+    /// Returns whether the address is allowed and a socket of its family exists.
+    pub(super) fn is_usable(&self, address: &SocketAddr) -> bool {
+        let family = if address.ip().to_canonical().is_ipv4() { self.config.families.0 } else { self.config.families.1 };
+        family && self.config.allow.allows(address.ip())
     }
 
-    fn introduction(&self, now: Instant) -> Introduction {
-        Introduction { half: self.me, incarnation: self.record().incarnation, time: self.clock.at(now) }
+    fn sender_info(&self, now: Instant) -> SenderInfo {
+        SenderInfo { identity: self.identity, incarnation: self.record().incarnation, time: self.clock.at(now) }
     }
 
-    /// Asks whoever is at an address for a cookie.
-    pub(super) fn ask(&mut self, now: Instant, to: SocketAddr, heal: bool) {
-        self.ask_as(now, to, heal, 0);
+    /// Starts a handshake by requesting a cookie from `to`.
+    pub(super) fn start_handshake(&mut self, now: Instant, to: SocketAddr, resync: bool) {
+        self.request_cookie(now, to, resync, 0);
     }
 
-    fn ask_as(&mut self, now: Instant, to: SocketAddr, heal: bool, redirects: u8) {
-        self.contacts.asked.retain(|a| now - a.at < ANSWER_TIME);
-        if self.contacts.asked.len() >= ASKED_MAX {
-            self.contacts.asked.remove(0);
+    fn request_cookie(&mut self, now: Instant, to: SocketAddr, resync: bool, redirects: u8) {
+        self.contacts.pending.retain(|a| now - a.sent_at < HANDSHAKE_TIMEOUT);
+        if self.contacts.pending.len() >= PENDING_MAX {
+            self.contacts.pending.remove(0);
         }
+
         self.secrets_used += 1;
         let mut token = [0; 8];
-        token.copy_from_slice(&super::derived(&self.secret, b"token", self.secrets_used)[..8]);
+        token.copy_from_slice(&super::derive_secret(&self.secret, b"token", self.secrets_used)[..8]);
         let token = u64::from_le_bytes(token);
-        self.contacts.asked.push(Asked { to, at: now, token, heal, redirects, announced: false });
-        let from = self.introduction(now);
-        // whoever was away while the key changed may know only an older one, or another one made in the other half of a cut
-        let held: Vec<u8> = self.keyring.iter().map(|k| k.0).collect();
-        let pick = self.rng.below(2 * held.len());
-        let key = held.get(pick).copied().unwrap_or(self.keyring.sending());
-        self.send_hello(Destination::Peer(to), key, &Hello::Ask { from, token });
+        self.contacts.pending.push(PendingHandshake { to, sent_at: now, token, resync, redirects, discovered: false });
+
+        let from = self.sender_info(now);
+        // Sometimes try another key: the peer may have missed a rotation, or rotated during a
+        // partition.
+        let key_ids: Vec<u8> = self.keyring.iter().map(|k| k.0).collect();
+        let pick = self.rng.below(2 * key_ids.len());
+        let key_id = key_ids.get(pick).copied().unwrap_or(self.keyring.sending());
+        self.send_hello(Destination::Peer(to), key_id, &Hello::CookieRequest { from, token });
     }
 
-    /// Contacts that are due: seeds, a lost member, an announcement.
-    pub(super) fn contact(&mut self, now: Instant) {
-        if now < self.contacts.next {
+    /// Contacts seeds, retries a down member and sends an announcement, if each is due.
+    pub(super) fn handle_contact_timers(&mut self, now: Instant) {
+        if now < self.contacts.deadline {
             return;
         }
+
         if !self.leaving {
             self.contact_seeds(now);
-            self.contact_lost(now);
+            self.reconnect_down_member(now);
             if self.config.discovery && !self.config.listen_only && now >= self.contacts.announce_at {
-                self.contacts.announce_at = now + c::ANNOUNCE_EVERY + self.jitter(c::ANNOUNCE_EVERY / 4);
-                if self.overlay.len() == 1 || !self.contacts.are_enough(now) {
-                    let hello = Hello::Announce { from: self.introduction(now), addresses: self.record().addresses.clone() };
-                    let key = self.keyring.sending();
-                    self.send_hello(Destination::Discovery, key, &hello);
+                self.contacts.announce_at = now + c::ANNOUNCE_INTERVAL + self.jitter(c::ANNOUNCE_INTERVAL / 4);
+                if self.overlay.len() == 1 || !self.contacts.has_enough_announcers(now) {
+                    let hello = Hello::Announce { from: self.sender_info(now), addresses: self.record().addresses.clone() };
+                    let key_id = self.keyring.sending();
+                    self.send_hello(Destination::Discovery, key_id, &hello);
                 }
             }
         }
-        let seeds = self.contacts.seeds.iter().map(|s| s.next);
-        let next = seeds.chain([self.contacts.heal_at, self.contacts.announce_at]).filter(|t| *t > now).min();
-        self.contacts.next = next.unwrap_or(now + Duration::from_secs(1));
+
+        let seeds = self.contacts.seeds.iter().map(|s| s.next_attempt);
+        let next = seeds.chain([self.contacts.reconnect_at, self.contacts.announce_at]).filter(|t| *t > now).min();
+        self.contacts.deadline = next.unwrap_or(now + Duration::from_secs(1));
     }
 
-    fn jitter(&mut self, most: Duration) -> Duration {
-        Duration::from_micros(self.rng.below(most.as_micros() as usize) as u64)
+    fn jitter(&mut self, max: Duration) -> Duration {
+        Duration::from_micros(self.rng.below(max.as_micros() as usize) as u64)
     }
 
     fn contact_seeds(&mut self, now: Instant) {
         for i in 0..self.contacts.seeds.len() {
             let seed = &self.contacts.seeds[i];
-            if now < seed.next {
+            if now < seed.next_attempt {
                 continue;
             }
+
             let (addr, by_nid) = (seed.addr, seed.nid.and_then(|n| self.members.handle(n)));
-            let up_there = |h| {
-                let m = self.members.at(h);
-                let heard = m.version != super::Version::NONE && !self.zones.is_stale(m.zone);
-                m.is_up() && (h == ME || self.link_of(h).is_some() || heard)
+            let is_reachable = |h| {
+                let member = self.members.at(h);
+                let heard = member.version != super::Version::NONE && !self.zones.is_stale(member.zone);
+                member.is_up() && (h == LOCAL || self.link_to_member(h).is_some() || heard)
             };
-            let there = by_nid.filter(|h| up_there(*h)).or_else(|| {
+            let member = by_nid.filter(|h| is_reachable(*h)).or_else(|| {
                 let mut all = self.members.iter();
-                all.find(|(h, m)| m.record().addresses.contains(&addr) && up_there(*h)).map(|(h, _)| h)
+                all.find(|(h, m)| m.record().addresses.contains(&addr) && is_reachable(*h)).map(|(h, _)| h)
             });
-            let zone = there.map(|h| self.members.at(h).zone).or(seed.zone);
-            // a zone that tells of some of its nodes only may not tell of this one
-            let untold = || self.is_partial() && zone.is_some_and(|z| self.zones.is_heard(z));
-            let met = there.is_some() || untold();
-            // a table that comes is waited for, but the peer may have given this node up before any of it came, or have no bytes left to
-            // tell it: it names others then
+            let zone = member.map(|h| self.members.at(h).zone).or(seed.zone);
+            // With partial exports, a live seed in another zone may be missing from the table.
+            let is_unexported = || self.is_partial() && zone.is_some_and(|z| self.zones.is_reachable(z));
+            let reached = member.is_some() || is_unexported();
+
+            // Retry if no record arrives in time. The seed may have dropped the link or reached its
+            // rate limit.
             let linked = self
                 .links
                 .iter()
                 .flatten()
-                .any(|l| l.addr == addr && l.ever_heard && (self.members.len() > 1 || now - l.opened < c::TABLE_PAUSE));
-            let wait = self.contacts.seeds[i].wait;
-            // those who started at once must not all ask at once again
-            let pause = match () {
-                () if linked && self.members.len() == 1 => c::TABLE_PAUSE,
-                () if met || linked => c::SEED_RETRY.1,
-                () => wait * 3 / 4 + self.jitter(wait / 2),
+                .any(|l| l.addr == addr && l.ever_heard && (self.members.len() > 1 || now - l.opened < c::TABLE_TIMEOUT));
+
+            let backoff = self.contacts.seeds[i].backoff;
+            // Jitter spreads the retries of nodes that started together.
+            let delay = match () {
+                () if linked && self.members.len() == 1 => c::TABLE_TIMEOUT,
+                () if reached || linked => c::SEED_RETRY.1,
+                () => backoff * 3 / 4 + self.jitter(backoff / 2),
             };
+
             let seed = &mut self.contacts.seeds[i];
-            seed.met = met || linked;
+            seed.reached = reached || linked;
             seed.zone = zone;
-            seed.next = now + pause;
-            if seed.met {
-                seed.wait = c::SEED_RETRY.0;
+            seed.next_attempt = now + delay;
+            if seed.reached {
+                seed.backoff = c::SEED_RETRY.0;
             } else {
-                seed.wait = (wait * 2).min(c::SEED_RETRY.1);
+                seed.backoff = (backoff * 2).min(c::SEED_RETRY.1);
                 if self.is_usable(&addr) {
-                    self.ask(now, addr, false);
+                    self.start_handshake(now, addr, false);
                 }
             }
         }
     }
 
-    /// Tries to reach one member that is down: it may be back, or a cut may be over.
-    fn contact_lost(&mut self, now: Instant) {
-        if now < self.contacts.heal_at {
+    /// Contacts one random down member, in case it has restarted or a partition has healed.
+    fn reconnect_down_member(&mut self, now: Instant) {
+        if now < self.contacts.reconnect_at {
             return;
         }
-        self.contacts.heal_at = now + c::HEAL_RETRY.0 / 2 + self.jitter(c::HEAL_RETRY.0);
-        // other zones' lost members are for those to look for who pass their rows on
+        self.contacts.reconnect_at = now + c::RECONNECT_INTERVAL.0 / 2 + self.jitter(c::RECONNECT_INTERVAL.0);
+
+        // Only relays reconnect to members of other zones.
         let relay = self.is_relay();
-        let is_ours = |m: &super::members::Member| m.zone == HERE || relay;
-        let lost: Vec<_> = self
+        let is_responsible = |m: &super::members::Member| m.zone == LOCAL_ZONE || relay;
+        let candidates: Vec<_> = self
             .members
             .iter()
-            .filter(|(_, m)| m.state == MemberState::Down && m.rare().heal_at <= now && is_ours(m))
+            .filter(|(_, m)| m.state == MemberState::Down && m.cold().reconnect_at <= now && is_responsible(m))
             .map(|(h, _)| h)
             .collect();
-        if lost.is_empty() {
+        if candidates.is_empty() {
             return;
         }
-        let h = lost[self.rng.below(lost.len())];
-        let m = self.members.at_mut(h);
-        let minutes = ((now - m.since).as_secs() / 60).min(10) as u32;
-        m.heal_at(now + (c::HEAL_RETRY.0 * (1 << minutes)).min(c::HEAL_RETRY.1));
-        let addresses = self.members.at(h).record().addresses.clone();
-        // Who lives there now has nothing to do with it: a machine that was installed anew would be greeted by everybody, for a day.
-        let is_taken = |a: &SocketAddr| self.members.iter().any(|(_, m)| m.is_up() && m.record().addresses.contains(a));
-        let usable: Vec<SocketAddr> = addresses.into_iter().filter(|a| self.is_usable(a) && !is_taken(a)).collect();
+
+        let handle = candidates[self.rng.below(candidates.len())];
+        let member = self.members.at_mut(handle);
+        let minutes = ((now - member.state_since).as_secs() / 60).min(10) as u32;
+        member.schedule_reconnect(now + (c::RECONNECT_INTERVAL.0 * (1 << minutes)).min(c::RECONNECT_INTERVAL.1));
+
+        let addresses = self.members.at(handle).record().addresses.clone();
+        // Skip addresses that now belong to a live member, such as a reinstalled machine.
+        let is_reassigned = |a: &SocketAddr| self.members.iter().any(|(_, m)| m.is_up() && m.record().addresses.contains(a));
+        let usable: Vec<SocketAddr> = addresses.into_iter().filter(|a| self.is_usable(a) && !is_reassigned(a)).collect();
         if !usable.is_empty() {
             let to = usable[self.rng.below(usable.len())];
-            self.ask(now, to, true);
+            self.start_handshake(now, to, true);
         }
     }
 
-    /// Takes a datagram of a first contact.
-    pub(super) fn first_contact(
+    /// Rate-limits, decrypts and dispatches a handshake or probe datagram.
+    pub(super) fn handle_connectionless(
         &mut self,
         now: Instant,
         from: SocketAddr,
         kind: Kind,
-        key: u8,
+        key_id: u8,
         nonce: [u8; NONCE_BYTES],
         datagram: &mut [u8],
     ) {
         let second = Duration::from_secs(1);
-        if now - self.contacts.answered.0 >= second {
-            self.contacts.answered = (now, 0);
-            self.contacts.greeted = 0;
-            self.contacts.opened = 0;
+        if now - self.contacts.request_window.0 >= second {
+            self.contacts.request_window = (now, 0);
+            self.contacts.joins = 0;
+            self.contacts.decryptions = 0;
         }
-        let Some(cluster) = self.keyring.key(key) else {
+
+        let Some(cluster_key) = self.keyring.key(key_id) else {
             self.counters.dropped_key += 1;
             return;
         };
-        // Only what costs a decryption counts: other rubbish must not use up what members and joiners may ask.
-        self.contacts.opened += 1;
-        if self.contacts.opened > c::STRANGE_PER_SECOND {
+
+        // Count only datagrams with a known key id, so that junk does not use up the limit.
+        self.contacts.decryptions += 1;
+        if self.contacts.decryptions > c::DECRYPTIONS_PER_SECOND {
             self.counters.dropped_hello_rate += 1;
             return;
         }
-        let Some(body) = HelloKey::derive(cluster).open(nonce, datagram, HELLO_HEADER) else {
+        let Some(body) = HelloKey::derive(cluster_key).open(nonce, datagram, HELLO_HEADER) else {
             self.counters.dropped_forged += 1;
             return;
         };
-        if matches!(kind, Kind::Probe | Kind::Answer) {
+
+        if matches!(kind, Kind::Probe | Kind::ProbeAck) {
             let body = body.to_vec();
-            return self.touched(now, from, kind, key, &body);
+            return self.handle_probe_packet(now, from, kind, key_id, &body);
         }
         let Ok(hello) = Hello::read(kind, body) else {
             self.counters.dropped_malformed += 1;
@@ -346,212 +361,226 @@ impl Engine {
         if self.leaving {
             return;
         }
-        let taken = match hello {
-            Hello::Ask { .. } => Some(&mut self.contacts.answered.1),
-            Hello::Greet { .. } => Some(&mut self.contacts.greeted),
+
+        let count = match hello {
+            Hello::CookieRequest { .. } => Some(&mut self.contacts.request_window.1),
+            Hello::Join { .. } => Some(&mut self.contacts.joins),
             Hello::Cookie { .. } | Hello::Announce { .. } => None,
         };
-        if let Some(taken) = taken {
-            *taken += 1;
-            if *taken > c::HELLOS_PER_SECOND {
+        if let Some(count) = count {
+            *count += 1;
+            if *count > c::HELLOS_PER_SECOND {
                 self.counters.dropped_hello_rate += 1;
                 return;
             }
         }
+
         match hello {
-            Hello::Ask { from: who, token } => self.answer(now, from, key, &who, token),
-            Hello::Cookie { from: who, asker_salt, token, cookie, others } => {
-                if asker_salt != self.me.salt {
+            Hello::CookieRequest { from: sender, token } => self.handle_cookie_request(now, from, key_id, &sender, token),
+            Hello::Cookie { from: sender, requester_salt, token, cookie, redirects } => {
+                if requester_salt != self.identity.salt {
                     self.counters.dropped_cookie += 1;
-                } else if who.half.id == self.me.id {
-                    self.answered_by_copy(from, &who, token);
+                } else if sender.identity.id == self.identity.id {
+                    self.handle_cookie_from_clone(from, &sender, token);
                 } else {
-                    self.answered(now, from, key, &who, token, cookie, &others);
+                    self.handle_cookie(now, from, key_id, &sender, token, cookie, &redirects);
                 }
             }
-            Hello::Greet { from: who, cookie, wants_table, signed } => {
+            Hello::Join { from: sender, cookie, wants_table, signed } => {
                 let slot = now.as_nanos() / c::COOKIE_SLOT.as_nanos() as u64;
-                if self.cookies.is_valid(slot, &asker(from, &who), &cookie) {
-                    self.welcome(now, from, key, &who, wants_table, signed);
+                if self.cookie_key.is_valid(slot, &cookie_input(from, &sender), &cookie) {
+                    self.handle_join(now, from, key_id, &sender, wants_table, signed);
                 } else {
                     self.counters.dropped_cookie += 1;
                 }
             }
-            Hello::Announce { from: who, addresses } => self.announced(now, &who, &addresses),
+            Hello::Announce { from: sender, addresses } => self.handle_announce(now, &sender, &addresses),
         }
     }
 
-    fn answer(&mut self, now: Instant, from: SocketAddr, key: u8, who: &Introduction, token: u64) {
-        if who.half.salt == self.me.salt {
-            // this node is among its own seeds; a reflected question must not rid it of another one
+    fn handle_cookie_request(&mut self, now: Instant, from: SocketAddr, key_id: u8, sender: &SenderInfo, token: u64) {
+        if sender.identity.salt == self.identity.salt {
+            // This node is its own seed. Check the source so that a reflected request cannot remove
+            // another seed.
             if self.record().addresses.contains(&from) {
                 self.contacts.seeds.retain(|s| s.addr != from);
             }
             return;
         }
+
         let slot = now.as_nanos() / c::COOKIE_SLOT.as_nanos() as u64;
-        let cookie = self.cookies.cookie(slot, &asker(from, who));
-        self.refill(now);
-        // a joiner's table is not whole yet
-        let others = match () {
-            () if self.settling.goes_on(now) => self.some_members_or_seeds(from),
-            () if self.is_busy() => self.some_members(),
+        let cookie = self.cookie_key.cookie(slot, &cookie_input(from, sender));
+        self.refill_tokens(now);
+        // A node that is still joining has only a partial table to offer.
+        let redirects = match () {
+            () if self.initial_sync.is_active(now) => self.random_members_or_seeds(from),
+            () if self.is_busy() => self.random_member_addresses(),
             () => Vec::new(),
         };
-        let hello = Hello::Cookie { from: self.introduction(now), asker_salt: who.half.salt, token, cookie, others };
-        self.send_hello(Destination::Peer(from), key, &hello);
+
+        let hello = Hello::Cookie { from: self.sender_info(now), requester_salt: sender.identity.salt, token, cookie, redirects };
+        self.send_hello(Destination::Peer(from), key_id, &hello);
     }
 
-    /// Whether joiners should rather ask somebody else.
+    /// Returns whether joining nodes should be redirected.
     fn is_busy(&self) -> bool {
-        self.serving() >= c::SYNCS_MAX || self.guests() >= c::GUESTS_MAX || !self.affords_table()
+        self.active_transfers() >= c::SYNCS_MAX || self.extra_links() >= c::EXTRA_LINKS_MAX || !self.can_afford_transfer()
     }
 
-    /// Whether one more table can be told, with those that are being told, before the byte rate is spent; a single one may take its time.
-    /// Whoever is half told would wait for the rest, and others for its record.
-    fn affords_table(&self) -> bool {
-        let (serving, left) = (self.serving(), self.tokens - c::ROWS_RESERVE * self.config.rate_max);
-        let needed = if serving == 0 { 0 } else { (serving + 1) * self.members.len() };
-        left > needed as f64 * c::RECORD_BYTES
+    /// Returns whether the token bucket covers one more table transfer in addition to those in
+    /// progress.
+    ///
+    /// A sole transfer needs only a positive balance above the reserve.
+    fn can_afford_transfer(&self) -> bool {
+        let (active_transfers, available) = (self.active_transfers(), self.tokens - c::ROWS_RESERVE_SECONDS * self.config.rate_max);
+        let needed = if active_transfers == 0 { 0 } else { (active_transfers + 1) * self.members.len() };
+        available > needed as f64 * c::RECORD_BYTES
     }
 
-    /// Peers that are being told the whole table; a few records may be news.
-    fn serving(&self) -> usize {
-        self.links.iter().flatten().filter(|l| l.records.len() > NEWS_MAX && l.synced.is_some()).count()
+    /// Returns the number of table transfers in progress.
+    fn active_transfers(&self) -> usize {
+        self.links.iter().flatten().filter(|l| l.records.len() > TRANSFER_THRESHOLD && l.synced.is_some()).count()
     }
 
-    /// Peers that this node's rings do not want.
-    fn guests(&self) -> usize {
+    /// Returns the number of links to peers that are neither ring neighbours nor listeners.
+    fn extra_links(&self) -> usize {
         self.links.iter().flatten().filter(|l| !l.ring && !l.listener).count()
     }
 
-    fn some_members_or_seeds(&mut self, but: SocketAddr) -> Vec<SocketAddr> {
-        let members = self.some_members();
+    fn random_members_or_seeds(&mut self, except: SocketAddr) -> Vec<SocketAddr> {
+        let members = self.random_member_addresses();
         if !members.is_empty() {
             return members;
         }
-        self.contacts.seeds.iter().map(|s| s.addr).filter(|a| *a != but).take(OTHERS_MAX).collect()
+        self.contacts.seeds.iter().map(|s| s.addr).filter(|a| *a != except).take(REDIRECT_ADDRESSES_MAX).collect()
     }
 
-    fn some_members(&mut self) -> Vec<SocketAddr> {
+    fn random_member_addresses(&mut self) -> Vec<SocketAddr> {
         let up: Vec<SocketAddr> = self
             .members
             .iter()
-            .filter(|(h, m)| *h != ME && m.is_up())
+            .filter(|(h, m)| *h != LOCAL && m.is_up())
             .filter_map(|(_, m)| m.record().addresses.first().copied())
             .collect();
-        let n = OTHERS_MAX.min(up.len());
+        let n = REDIRECT_ADDRESSES_MAX.min(up.len());
         (0..n).map(|_| up[self.rng.below(up.len())]).collect()
     }
 
-    /// Another machine has this one's key: both were made from one disk image. Who comes to the other gives way.
-    fn answered_by_copy(&mut self, from: SocketAddr, who: &Introduction, token: u64) {
-        let asked = self.contacts.asked.iter().position(|a| a.token == token).filter(|_| who.half.salt != self.me.salt);
-        match asked {
+    /// Handles a cookie from a machine with the same node key. The initiator is the one that must
+    /// change its key.
+    fn handle_cookie_from_clone(&mut self, from: SocketAddr, sender: &SenderInfo, token: u64) {
+        let position = self.contacts.pending.iter().position(|a| a.token == token).filter(|_| sender.identity.salt != self.identity.salt);
+        match position {
             Some(i) => {
-                self.contacts.asked.remove(i);
+                self.contacts.pending.remove(i);
                 self.events.push_back(super::Event::DuplicateId { addresses: vec![from] });
             }
             None => self.counters.dropped_cookie += 1,
         }
     }
 
-    /// Somebody answered: greet it, or ask another one whom it names.
-    #[allow(clippy::too_many_arguments)] // the parts of one answer
-    fn answered(
+    /// Handles a cookie by joining its sender or following a redirect.
+    #[allow(clippy::too_many_arguments)] // The fields of one message.
+    fn handle_cookie(
         &mut self,
         now: Instant,
         from: SocketAddr,
-        key: u8,
-        who: &Introduction,
+        key_id: u8,
+        sender: &SenderInfo,
         token: u64,
         cookie: [u8; 16],
-        others: &[SocketAddr],
+        redirects: &[SocketAddr],
     ) {
-        self.contacts.asked.retain(|a| now - a.at < ANSWER_TIME);
-        // by token, not by address: a host with several addresses may answer from another one
-        let Some(i) = self.contacts.asked.iter().position(|a| a.token == token) else {
+        self.contacts.pending.retain(|a| now - a.sent_at < HANDSHAKE_TIMEOUT);
+        // Match by token, because a multihomed host may respond from another address.
+        let Some(i) = self.contacts.pending.iter().position(|a| a.token == token) else {
             self.counters.dropped_cookie += 1;
             return;
         };
-        let asked = self.contacts.asked[i];
-        // whoever was asked several times meanwhile is greeted once
-        self.contacts.asked.retain(|a| a.to != asked.to);
-        let nid = who.half.id.nid();
-        for s in self.contacts.seeds.iter_mut().filter(|s| s.addr == asked.to) {
+        let request = self.contacts.pending[i];
+        // Join only once, even if the request was repeated.
+        self.contacts.pending.retain(|a| a.to != request.to);
+
+        let nid = sender.identity.id.nid();
+        for s in self.contacts.seeds.iter_mut().filter(|s| s.addr == request.to) {
             s.nid = Some(nid);
-            // it is there: if the greeting finds it busy, ask again soon
-            s.wait = c::SEED_RETRY.0;
-            s.next = now + c::SEED_RETRY.0;
+            // The seed is alive, so retry soon in case it rejects the join.
+            s.backoff = c::SEED_RETRY.0;
+            s.next_attempt = now + c::SEED_RETRY.0;
         }
-        self.contacts.next = self.contacts.next.min(now + c::SEED_RETRY.0);
-        self.step_clock(now, who.time);
-        let usable: Vec<SocketAddr> = others.iter().copied().filter(|a| self.is_usable(a)).collect();
-        if self.members.len() == 1 && !usable.is_empty() && asked.redirects < REDIRECTS_MAX {
+        self.contacts.deadline = self.contacts.deadline.min(now + c::SEED_RETRY.0);
+        self.step_clock(now, sender.time);
+
+        let usable: Vec<SocketAddr> = redirects.iter().copied().filter(|a| self.is_usable(a)).collect();
+        if self.members.len() == 1 && !usable.is_empty() && request.redirects < REDIRECTS_MAX {
             let to = usable[self.rng.below(usable.len())];
-            self.ask_as(now, to, false, asked.redirects + 1);
+            self.request_cookie(now, to, false, request.redirects + 1);
             return;
         }
-        if !asked.heal && self.is_told_table(now) {
-            // a second one would be the same; if this peer is not in it, it is asked again
+        if !request.resync && self.is_receiving_table(now) {
+            // One transfer is enough. This peer is retried later if the table does not include it.
             return;
         }
+
         let member = self.members.handle(nid);
-        let same_life = member.is_some_and(|h| self.members.at(h).half() == who.half);
-        let member = if same_life { member } else { None };
-        let l = match self.link_with(&who.half) {
-            Some(l) => l,
+        let same_session = member.is_some_and(|h| self.members.at(h).identity() == sender.identity);
+        let member = if same_session { member } else { None };
+        let link_id = match self.link_to_session(&sender.identity) {
+            Some(link_id) => link_id,
             None => {
-                let Some(l) = self.open_link(now, who.half, member, from, key) else { return };
-                l
+                let Some(link_id) = self.open_link(now, sender.identity, member, from, key_id) else { return };
+                link_id
             }
         };
-        self.link(l).addr = from;
+        self.link(link_id).addr = from;
+
         let wants_table = self.members.len() == 1;
         if wants_table {
-            self.settling = Settling::begin(now);
+            self.initial_sync = InitialSync::begin(now);
         }
-        let own = Arc::clone(&self.members.at(ME).published);
-        let hello = Hello::Greet { from: self.introduction(now), cookie, wants_table, signed: &own.signed };
-        self.send_hello(Destination::Peer(from), key, &hello);
-        if asked.heal || !wants_table {
-            self.start_sync(now, l, false);
-        }
-    }
-
-    /// The table has come: this node takes its place in the rings. Neighbours who heard of it first have opened their links already, and
-    /// would wait for its row until the next wave.
-    pub(super) fn settle(&mut self, now: Instant) {
-        self.settling = Settling::over(now);
-        self.recompute(now);
-        for link in self.links.iter_mut().flatten().filter(|l| l.ring && !l.is_border()) {
-            link.mark(ME);
-            link.flush_by(now + c::HOLD_URGENT);
+        let local_record = Arc::clone(&self.members.at(LOCAL).signed);
+        let hello = Hello::Join { from: self.sender_info(now), cookie, wants_table, signed: &local_record.bytes };
+        self.send_hello(Destination::Peer(from), key_id, &hello);
+        if request.resync || !wants_table {
+            self.start_sync(now, link_id, false);
         }
     }
 
-    /// Whether a peer was greeted for its table, and either it is coming or the peer may still begin.
-    fn is_told_table(&self, now: Instant) -> bool {
-        let s = &self.settling;
-        s.goes_on(now) && (self.members.len() > 1 || now - s.greeted < c::SEED_RETRY.0)
+    /// Opens ring links and sends the local row, so that neighbours need not wait for the next
+    /// wave.
+    pub(super) fn finish_initial_sync(&mut self, now: Instant) {
+        self.initial_sync = InitialSync::finished(now);
+        self.update_ring_links(now);
+        for link in self.links.iter_mut().flatten().filter(|l| l.ring && !l.is_inter_zone()) {
+            link.queue_row(LOCAL);
+            link.flush_by(now + c::URGENT_DELAY);
+        }
     }
 
-    fn welcome(&mut self, now: Instant, from: SocketAddr, key: u8, who: &Introduction, wants_table: bool, signed: &[u8]) {
-        let told = match self.read_signed(signed) {
-            Ok(t) if t.published.record.id == who.half.id && t.published.record.salt == who.half.salt => t,
+    /// Returns whether a requested table transfer is in progress or may still start.
+    fn is_receiving_table(&self, now: Instant) -> bool {
+        let sync = &self.initial_sync;
+        sync.is_active(now) && (self.members.len() > 1 || now - sync.started < c::SEED_RETRY.0)
+    }
+
+    /// Admits a peer that presented a valid cookie, and starts synchronising with it.
+    fn handle_join(&mut self, now: Instant, from: SocketAddr, key_id: u8, sender: &SenderInfo, wants_table: bool, signed: &[u8]) {
+        let received = match self.decode_record(signed) {
+            Ok(t) if t.signed.record.id == sender.identity.id && t.signed.record.salt == sender.identity.salt => t,
             _ => {
                 self.counters.dropped_record += 1;
                 return;
             }
         };
-        if who.half.id == self.me.id {
-            return self.told_of_me(now, &told);
+        if sender.identity.id == self.identity.id {
+            return self.handle_own_record(now, &received);
         }
-        self.refill(now);
-        // who greets again because nothing came is being told already, and its link may have to be woken
-        let begun = self.link_with(&who.half).is_some_and(|l| self.link(l).synced.is_some());
-        let busy = self.serving() >= c::SYNCS_MAX * 2 || self.guests() >= c::GUESTS_MAX * 2 || !self.affords_table();
-        if wants_table && !begun && busy {
+
+        self.refill_tokens(now);
+        // Accept a repeated join even when busy, because it may have to restart a stalled transfer.
+        let in_progress = self.link_to_session(&sender.identity).is_some_and(|l| self.link(l).synced.is_some());
+        let busy = self.active_transfers() >= c::SYNCS_MAX * 2 || self.extra_links() >= c::EXTRA_LINKS_MAX * 2 || !self.can_afford_transfer();
+        if wants_table && !in_progress && busy {
             self.counters.dropped_busy += 1;
             return;
         }
@@ -559,88 +588,94 @@ impl Engine {
             self.counters.dropped_address += 1;
             return;
         }
-        let listener = told.published.record.listen_only;
+
+        let listener = received.signed.record.listen_only;
         let member = if listener {
-            if !self.is_signed(&told) {
+            if !self.verify_record(&received) {
                 self.counters.dropped_record += 1;
                 return;
             }
             None
         } else {
-            match self.take_record(now, told, None, None) {
-                Some(h) => Some(h),
+            match self.apply_record(now, received, None, None) {
+                Some(handle) => Some(handle),
                 None => return,
             }
         };
-        self.step_clock(now, who.time);
-        // the table may hold a record that outranks this one: a later life, or another machine under the same key
-        let outranked = member.filter(|h| self.members.at(*h).half() != who.half);
-        let member = if outranked.is_some() { None } else { member };
-        let l = match self.link_with(&who.half) {
-            Some(l) => l,
+        self.step_clock(now, sender.time);
+
+        // The table may hold a newer record for this id, from a later session or a cloned machine.
+        let superseded = member.filter(|h| self.members.at(*h).identity() != sender.identity);
+        let member = if superseded.is_some() { None } else { member };
+        let link_id = match self.link_to_session(&sender.identity) {
+            Some(link_id) => link_id,
             None => {
-                let Some(l) = self.open_link(now, who.half, member, from, key) else { return };
-                l
+                let Some(link_id) = self.open_link(now, sender.identity, member, from, key_id) else { return };
+                link_id
             }
         };
-        let link = self.link(l);
+
+        let link = self.link(link_id);
         link.addr = from;
-        link.peer_key = key;
+        link.peer_key = key_id;
         link.listener = listener;
-        link.note_heard(now);
-        if let Some(h) = member {
-            let zone = self.members.at(h).zone;
-            self.link(l).bind(h, zone);
+        link.on_packet_received(now);
+        if let Some(handle) = member {
+            let zone = self.members.at(handle).zone;
+            self.link(link_id).bind(handle, zone);
         }
-        let link = self.link(l);
-        // a repeated greeting changes nothing
+
+        let link = self.link(link_id);
+        // A repeated or replayed join must not trigger another transfer.
         if link.synced.is_some_and(|at| now - at < Duration::from_secs(5)) {
             return;
         }
-        link.mark_record(ME);
-        if let Some(h) = outranked {
-            link.mark_record(h);
+        link.queue_record(LOCAL);
+        if let Some(handle) = superseded {
+            link.queue_record(handle);
         }
-        self.start_sync(now, l, wants_table);
-        if let Some(h) = member {
-            let wanted = self.overlay.neighbours().contains(&h);
-            self.link(l).ring = wanted && !self.config.listen_only;
+        self.start_sync(now, link_id, wants_table);
+        if let Some(handle) = member {
+            let is_neighbour = self.overlay.neighbours().contains(&handle);
+            self.link(link_id).ring = is_neighbour && !self.config.listen_only;
         }
     }
 
-    /// Somebody announced itself on the discovery group.
-    fn announced(&mut self, now: Instant, who: &Introduction, addresses: &[SocketAddr]) {
-        let nid = who.half.id.nid();
-        if who.half.id == self.me.id {
+    /// Handles a multicast discovery announcement.
+    fn handle_announce(&mut self, now: Instant, sender: &SenderInfo, addresses: &[SocketAddr]) {
+        let nid = sender.identity.id.nid();
+        if sender.identity.id == self.identity.id {
             return;
         }
-        self.contacts.note_announcer(now, nid);
+        self.contacts.record_announcer(now, nid);
         if self.members.handle(nid).is_some_and(|h| self.members.at(h).is_up()) {
             return;
         }
-        // a few of many who hear it are enough to bring it in
+
+        // Respond with probability 2/n, since a few contacts are enough.
         let up = self.overlay.len();
         if up > 2 && self.rng.below(up) >= 2 {
             return;
         }
-        // Who is alone among hundreds that start at once need not ask them all.
-        let waiting = self.contacts.asked.iter().filter(|a| a.announced && now - a.at < ANSWER_TIME).count();
+
+        // Limit concurrent handshakes when hundreds of nodes start together.
+        let in_progress = self.contacts.pending.iter().filter(|a| a.discovered && now - a.sent_at < HANDSHAKE_TIMEOUT).count();
         let to = addresses.iter().copied().find(|a| self.is_usable(a));
         if let Some(to) = to
-            && waiting < c::ANNOUNCERS
-            && !self.contacts.asked.iter().any(|a| a.to == to && now - a.at < ANSWER_TIME)
+            && in_progress < c::ANNOUNCERS
+            && !self.contacts.pending.iter().any(|a| a.to == to && now - a.sent_at < HANDSHAKE_TIMEOUT)
         {
-            self.ask(now, to, true);
-            self.contacts.asked.last_mut().expect("it was just asked").announced = true;
+            self.start_handshake(now, to, true);
+            self.contacts.pending.last_mut().expect("handshake was just started").discovered = true;
         }
     }
 }
 
-/// What must be the same when a cookie comes back.
-fn asker(from: SocketAddr, who: &Introduction) -> Vec<u8> {
+/// Returns the data that a cookie authenticates: the requester's address, id and salt.
+fn cookie_input(from: SocketAddr, sender: &SenderInfo) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(80);
     crate::wire::put_address(&mut bytes, &from);
-    bytes.extend_from_slice(&who.half.id.0);
-    bytes.extend_from_slice(&who.half.salt);
+    bytes.extend_from_slice(&sender.identity.id.0);
+    bytes.extend_from_slice(&sender.identity.salt);
     bytes
 }

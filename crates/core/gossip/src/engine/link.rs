@@ -1,220 +1,224 @@
-//! One peer this node exchanges packets with: what it wants, what it has, what is on its way.
+//! Per-peer connection state: send queues, handle mappings, loss recovery and RTT estimation.
 
-use super::alarms::{Alarms, Which};
+use super::suspicions::{PendingSuspicions, SuspicionMask};
 use super::claims::ClaimKey;
-use super::known::Known;
-use super::lost::Lost;
-use super::members::{Handle, ME, NO_LINK, entry};
-use super::zones::{HERE, ZoneIndex};
-use crate::bits::Bits;
+use super::peer_versions::PeerVersions;
+use super::missing_bases::MissingBases;
+use super::members::{Handle, LOCAL, NO_LINK, entry};
+use super::zones::{LOCAL_ZONE, ZoneIndex};
+use crate::bitset::BitSet;
 use crate::config::constants as c;
 use crate::time::Version;
 use crate::wire::packet::section;
 use peermon_model::Instant;
-use peermon_trust::{ClusterKey, Half, PairKeys, ReplayWindow};
+use peermon_trust::{ClusterKey, SessionIdentity, PairKeys, ReplayWindow};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
-/// What a packet told, kept until it is acknowledged or given up.
+/// The contents of a packet, kept until it is acknowledged or declared lost.
 #[derive(Debug, Default)]
-pub(crate) struct Sent {
+pub(crate) struct SentPacket {
     pub(crate) counter: u64,
-    pub(crate) at: Instant,
-    /// How long its acknowledgement may take beside the round trip.
-    pub(crate) patience: Duration,
+    pub(crate) sent_at: Instant,
+    /// Additional time by which the peer may defer its acknowledgement.
+    pub(crate) max_ack_delay: Duration,
     pub(crate) bytes: usize,
     pub(crate) rows: Vec<(Handle, Version)>,
     pub(crate) dict: Vec<Handle>,
     pub(crate) prunes: Vec<Handle>,
     pub(crate) grafts: Vec<(Handle, Version)>,
-    pub(crate) alarms: Vec<(Handle, Which)>,
+    pub(crate) suspicions: Vec<(Handle, SuspicionMask)>,
     pub(crate) claims: Vec<ClaimKey>,
     pub(crate) records: Vec<Handle>,
 }
 
-/// What a peer's handle means here.
+/// The translation of a peer's member handle to the local one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Meaning {
+pub(crate) enum HandleMapping {
     Unknown,
-    /// Named by its life, but that record has not come yet.
-    Awaited(u64),
+    /// The peer defined the handle as this session id, whose record has not arrived.
+    Pending(u64),
     Member(Handle),
 }
 
-/// One end of a link. What is asked after every packet, of all links, lies here side by side; the rest is one step away.
+/// Per-peer connection state.
+///
+/// Fields scanned after every packet are stored inline for cache locality. The others are boxed.
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(crate) flush_at: Instant,
     pub(crate) ack_at: Instant,
     pub(crate) ping_at: Instant,
-    /// When the oldest packet on its way counts as lost.
+    /// Retransmission deadline of the earliest packet in flight.
     pub(crate) lost_at: Instant,
+    /// Consecutive retransmission timeouts during which the peer was silent.
     pub(crate) timeouts: u8,
-    /// The number the peer's packets carry.
+    /// The session tag in the peer's packets.
     pub(crate) tag: u32,
-    /// The peer's place in the table; none before its record came, or if it only listens.
+    /// The peer's handle, or `None` if it is a listener or its record has not arrived.
     pub(crate) member: Option<Handle>,
-    /// Rows were marked since they were last taken.
+    /// Whether rows have been queued since the last flush.
     pub(crate) is_dirty: bool,
-    /// No other link of this node ever has the same.
+    /// A unique number for this link. Unlike link ids, serials are never reused.
     pub(crate) serial: u64,
-    rest: Box<Rest>,
+    state: Box<LinkState>,
 }
 
 impl Deref for Link {
-    type Target = Rest;
+    type Target = LinkState;
 
-    fn deref(&self) -> &Rest {
-        &self.rest
+    fn deref(&self) -> &LinkState {
+        &self.state
     }
 }
 
 impl DerefMut for Link {
-    fn deref_mut(&mut self) -> &mut Rest {
-        &mut self.rest
+    fn deref_mut(&mut self) -> &mut LinkState {
+        &mut self.state
     }
 }
 
-/// All that a link knows besides its timers.
+/// The boxed fields of a [`Link`].
 #[derive(Debug)]
-pub(crate) struct Rest {
-    pub(crate) peer: Half,
-    /// The peer's zone; this node's own before the peer's record came.
+pub(crate) struct LinkState {
+    pub(crate) peer: SessionIdentity,
+    /// The peer's zone, assumed to be local until its record arrives.
     pub(crate) zone: ZoneIndex,
     pub(crate) listener: bool,
     pub(crate) addr: SocketAddr,
-    /// This node's rings want it; the peer's rings want it.
+    /// Whether this node considers the peer a ring neighbour.
     pub(crate) ring: bool,
+    /// Whether the peer considers this node a ring neighbour.
     pub(crate) peer_ring: bool,
     pub(crate) opened: Instant,
-    /// From when on it loses so little that some packets need no acknowledgement of their own.
-    pub(crate) calm_at: Instant,
-    /// Since when what comes over it has been asked for elsewhere, because nobody's rings want it.
-    pub(crate) retiring: Instant,
+    /// Acknowledgements may not be deferred before this time, because of recent loss.
+    pub(crate) lossy_until: Instant,
+    /// Time at which trees started moving off this link, or `NEVER`.
+    pub(crate) retiring_since: Instant,
+    /// Start time of the last synchronisation.
     pub(crate) synced: Option<Instant>,
 
     keys: Vec<(u8, PairKeys)>,
-    /// The cluster key the peer last used.
+    /// Id of the cluster key that the peer last used.
     pub(crate) peer_key: u8,
     pub(crate) next_counter: u64,
-    pub(crate) window: ReplayWindow,
-    /// Packets before this one went to a former link, or were lost: nobody knows any more which.
-    window_begins: u64,
-    /// The counter of the packet that is read.
-    pub(crate) reading: u64,
+    pub(crate) replay_window: ReplayWindow,
+    /// Lower counters predate this link. They may have been lost, so they are never acknowledged.
+    replay_floor: u64,
+    /// Counter of the packet being processed.
+    pub(crate) current_packet: u64,
 
-    // what to send
-    pub(crate) eager: Bits,
-    /// Origins whose next row floods.
-    pub(crate) explore: Bits,
-    dirty: Bits,
-    record_bits: Bits,
+    /// Origins whose rows are forwarded to this peer (Plumtree's eager push).
+    pub(crate) eager: BitSet,
+    /// Origins whose next row is marked for flooding.
+    pub(crate) explore: BitSet,
+    /// Origins whose row is queued.
+    dirty: BitSet,
+    record_bits: BitSet,
     pub(crate) records: Vec<Handle>,
     pub(crate) prunes: Vec<Handle>,
-    /// Whose rows are to be asked for, and the version held; by handle, each once.
+    /// Origins to request, with the locally stored version. Sorted by handle, without duplicates.
     pub(crate) grafts: Vec<(Handle, Version)>,
-    pub(crate) alarms: Alarms,
+    pub(crate) suspicions: PendingSuspicions,
     pub(crate) claims: BTreeSet<ClaimKey>,
-    /// All claims were told, or are to be told, since the link carries them.
-    pub(crate) claims_told: bool,
-    pub(crate) unknown: Vec<u16>,
-    /// Sections that are told once and repeated by their own rule if lost.
-    pub(crate) once: Vec<(u8, Vec<u8>)>,
+    /// Whether all existing claims have been sent or queued.
+    pub(crate) claims_synced: bool,
+    pub(crate) unknown_handles: Vec<u16>,
+    /// Sections that are not retransmitted if lost, as type and body.
+    pub(crate) unreliable: Vec<(u8, Vec<u8>)>,
 
-    // what the peer has
-    pub(super) known: Known,
-    pub(crate) dict_acked: Bits,
-    /// By the peer's handle: this node's handle, or one of the two numbers below.
-    meanings: Vec<Handle>,
-    /// Handles that were named before their record came: the peer's handle, and the life.
-    awaited: BTreeMap<u16, u64>,
-    unknown_told: Vec<(u16, Instant)>,
-    lost: Lost,
+    pub(super) peer_versions: PeerVersions,
+    pub(crate) dict_acked: BitSet,
+    /// The local handle, `UNKNOWN` or `PENDING`, indexed by the peer's handle.
+    handle_map: Vec<Handle>,
+    /// Session ids of the `PENDING` entries in `handle_map`.
+    pending_handles: BTreeMap<u16, u64>,
+    unknown_reported: Vec<(u16, Instant)>,
+    missing_bases: MissingBases,
 
-    pub(crate) unacked: VecDeque<Sent>,
-    /// Timeouts in a row in which the peer was heard, but acknowledged nothing: it is busy, and has more to read than it can.
-    pub(crate) unanswered: u8,
+    pub(crate) unacked: VecDeque<SentPacket>,
+    /// Consecutive timeouts during which the peer sent packets but acknowledged none, a sign of
+    /// overload.
+    pub(crate) busy_timeouts: u8,
     data_since_ack: u32,
 
-    // hearing and round trips
     pub(crate) last_heard: Instant,
     pub(crate) ever_heard: bool,
     echo: Option<(u16, Instant)>,
     pub(crate) srtt: Option<Duration>,
     rttvar: Duration,
-    /// (round trip, peer's clock minus ours), microseconds, the latest last.
+    /// Samples of RTT and clock offset (peer minus local) in microseconds, oldest first.
     pub(crate) offsets: VecDeque<(i64, i64)>,
-    pub(crate) payload: usize,
-    big_lost: u8,
+    pub(crate) max_payload: usize,
+    large_packets_lost: u8,
 
-    // failure detection
     pub(crate) pings: u8,
-    /// Packets sent and given up as lost since somebody last asked.
-    pub(crate) sent_lately: u32,
-    pub(crate) lost_lately: u32,
+    /// Packets sent since the statistics were last taken.
+    pub(crate) packets_sent: u32,
+    pub(crate) packets_lost: u32,
     pub(crate) silent_waves: u8,
-    pub(crate) hash_differs: u8,
-    /// How often the peer publishes, as it told: its period times two to this power.
+    pub(crate) hash_mismatches: u8,
+    /// The peer's advertised pacing step: it publishes every `period << step`.
     pub(crate) step: Option<u8>,
-    /// Bytes of a row that it reckons with.
+    /// The peer's estimate of the mean row size.
     pub(crate) row_bytes: Option<f64>,
 }
 
 impl Link {
-    /// Offsets kept: the best of them by round trip counts.
-    const OFFSETS: usize = 16;
-    /// No handles: tables are smaller than this.
+    /// Number of clock offset samples retained.
+    const OFFSETS_MAX: usize = 16;
+    /// Sentinel in `handle_map`. The member table never grows this large.
     const UNKNOWN: Handle = Handle::MAX;
-    const AWAITED: Handle = Handle::MAX - 1;
+    const PENDING: Handle = Handle::MAX - 1;
 
     pub(crate) fn new(
-        peer: Half,
+        peer: SessionIdentity,
         addr: SocketAddr,
         key: u8,
         counter: u64,
-        heard_counter: u64,
+        replay_floor: u64,
         serial: u64,
         now: Instant,
     ) -> Self {
-        let rest = Rest {
+        let state = LinkState {
             peer,
-            zone: HERE,
+            zone: LOCAL_ZONE,
             listener: false,
             addr,
             ring: false,
             peer_ring: false,
-            calm_at: now,
+            lossy_until: now,
             opened: now,
-            retiring: Instant::NEVER,
+            retiring_since: Instant::NEVER,
             synced: None,
             keys: Vec::new(),
             peer_key: key,
             next_counter: counter,
-            window: if heard_counter == 0 { ReplayWindow::default() } else { ReplayWindow::starting_at(heard_counter) },
-            window_begins: heard_counter,
-            reading: 0,
-            lost: Lost::default(),
-            eager: Bits::default(),
-            explore: Bits::default(),
-            dirty: Bits::default(),
-            record_bits: Bits::default(),
+            replay_window: if replay_floor == 0 { ReplayWindow::default() } else { ReplayWindow::starting_at(replay_floor) },
+            replay_floor: replay_floor,
+            current_packet: 0,
+            missing_bases: MissingBases::default(),
+            eager: BitSet::default(),
+            explore: BitSet::default(),
+            dirty: BitSet::default(),
+            record_bits: BitSet::default(),
             records: Vec::new(),
             prunes: Vec::new(),
             grafts: Vec::new(),
-            alarms: Alarms::default(),
+            suspicions: PendingSuspicions::default(),
             claims: BTreeSet::new(),
-            claims_told: false,
-            unknown: Vec::new(),
-            once: Vec::new(),
-            known: Known::default(),
-            dict_acked: Bits::default(),
-            meanings: Vec::new(),
-            awaited: BTreeMap::new(),
-            unknown_told: Vec::new(),
+            claims_synced: false,
+            unknown_handles: Vec::new(),
+            unreliable: Vec::new(),
+            peer_versions: PeerVersions::default(),
+            dict_acked: BitSet::default(),
+            handle_map: Vec::new(),
+            pending_handles: BTreeMap::new(),
+            unknown_reported: Vec::new(),
             unacked: VecDeque::new(),
-            unanswered: 0,
+            busy_timeouts: 0,
             data_since_ack: 0,
             last_heard: now,
             ever_heard: false,
@@ -222,13 +226,13 @@ impl Link {
             srtt: None,
             rttvar: Duration::ZERO,
             offsets: VecDeque::new(),
-            payload: c::PAYLOAD_MAX,
-            big_lost: 0,
+            max_payload: c::PAYLOAD_MAX,
+            large_packets_lost: 0,
             pings: 0,
-            sent_lately: 0,
-            lost_lately: 0,
+            packets_sent: 0,
+            packets_lost: 0,
             silent_waves: 0,
-            hash_differs: 0,
+            hash_mismatches: 0,
             step: None,
             row_bytes: None,
         };
@@ -242,119 +246,121 @@ impl Link {
             member: None,
             is_dirty: false,
             serial,
-            rest: Box::new(rest),
+            state: Box::new(state),
         }
     }
 
-    /// Makes room for a table of so many members at once: lists that grow by steps leave holes in memory.
+    /// Reserves capacity for `members` entries, to avoid fragmentation from incremental growth.
     pub(crate) fn reserve(&mut self, members: usize) {
-        self.known.reserve(members);
-        self.meanings.reserve_exact(members);
+        self.peer_versions.reserve(members);
+        self.handle_map.reserve_exact(members);
     }
 
-    /// The keys of this pair under a cluster key, derived at first use.
-    pub(crate) fn keys(&mut self, me: &Half, id: u8, cluster: &ClusterKey) -> &PairKeys {
-        let at = match self.keys.iter().position(|k| k.0 == id) {
+    /// Returns the pairwise keys for a cluster key, deriving them on first use.
+    pub(crate) fn keys(&mut self, local: &SessionIdentity, id: u8, cluster_key: &ClusterKey) -> &PairKeys {
+        let index = match self.keys.iter().position(|k| k.0 == id) {
             Some(i) => i,
             None => {
-                // a few keys exist at once; an old one may be derived again
+                // Evict the oldest entry. It can be derived again.
                 if self.keys.len() >= 4 {
                     self.keys.remove(0);
                 }
-                let derived = PairKeys::derive(cluster, me, &self.peer);
+                let derived = PairKeys::derive(cluster_key, local, &self.peer);
                 self.keys.reserve_exact(1);
                 self.keys.push((id, derived));
                 self.keys.len() - 1
             }
         };
-        &self.keys[at].1
+        &self.keys[index].1
     }
 
-    pub(crate) fn forget_keys(&mut self) {
+    pub(crate) fn clear_keys(&mut self) {
         self.keys.clear();
     }
 
-    /// The peer's record is known.
-    pub(crate) fn bind(&mut self, h: Handle, zone: ZoneIndex) {
-        self.member = Some(h);
+    /// Associates the link with a member once its record is known.
+    pub(crate) fn bind(&mut self, handle: Handle, zone: ZoneIndex) {
+        self.member = Some(handle);
         self.zone = zone;
     }
 
-    /// Whether it leads into another zone but is none of the links that join zones: one side came in through the other.
-    pub(crate) fn is_passing(&self) -> bool {
-        self.is_border() && !self.ring && !self.peer_ring
+    /// Returns whether this is a temporary inter-zone link, such as one to a seed in another zone.
+    pub(crate) fn is_bootstrap(&self) -> bool {
+        self.is_inter_zone() && !self.ring && !self.peer_ring
     }
 
-    /// Whether it leads into another zone.
-    pub(crate) fn is_border(&self) -> bool {
-        self.zone != HERE
+    /// Returns whether the peer is in another zone.
+    pub(crate) fn is_inter_zone(&self) -> bool {
+        self.zone != LOCAL_ZONE
     }
 
-    // --- what to send
+    // Send queues
 
-    pub(crate) fn mark(&mut self, h: Handle) {
-        self.dirty.set(h);
+    pub(crate) fn queue_row(&mut self, handle: Handle) {
+        self.dirty.set(handle);
         self.is_dirty = true;
     }
 
-    pub(crate) fn unmark(&mut self, h: Handle) {
-        self.explore.clear(h);
-        self.dirty.clear(h);
+    pub(crate) fn cancel_row(&mut self, handle: Handle) {
+        self.explore.clear(handle);
+        self.dirty.clear(handle);
     }
 
-    pub(crate) fn is_marked(&self, h: Handle) -> bool {
-        self.dirty.get(h)
+    pub(crate) fn is_row_queued(&self, handle: Handle) -> bool {
+        self.dirty.get(handle)
     }
 
-    /// The marked handles in order, their marks cleared.
+    /// Drains the queued rows and returns their handles in ascending order.
     pub(crate) fn take_dirty(&mut self) -> Vec<Handle> {
         if std::mem::take(&mut self.is_dirty) { self.dirty.take() } else { Vec::new() }
     }
 
-    pub(crate) fn mark_record(&mut self, h: Handle) {
-        if self.record_bits.set(h) {
-            self.records.push(h);
+    pub(crate) fn queue_record(&mut self, handle: Handle) {
+        if self.record_bits.set(handle) {
+            self.records.push(handle);
         }
     }
 
-    pub(crate) fn unmark_record(&mut self, h: Handle) {
-        self.record_bits.clear(h);
+    pub(crate) fn cancel_record(&mut self, handle: Handle) {
+        self.record_bits.clear(handle);
     }
 
-    pub(crate) fn is_record_marked(&self, h: Handle) -> bool {
-        self.record_bits.get(h)
+    pub(crate) fn is_record_queued(&self, handle: Handle) -> bool {
+        self.record_bits.get(handle)
     }
 
-    /// No ring of this node's wants this link any more: the peer gets the records from its own neighbours, but for this node's own
-    /// and a table that it asked for.
-    pub(crate) fn end_flood(&mut self) {
+    /// Cancels queued records when the link leaves the rings. Keeps the local record and any table
+    /// transfer.
+    pub(crate) fn cancel_flooded_records(&mut self) {
         if self.synced.is_none() && !self.listener {
-            let rest = &mut *self.rest;
-            rest.records.retain(|h| *h == ME || !rest.record_bits.clear(*h));
+            let state = &mut *self.state;
+            state.records.retain(|h| *h == LOCAL || !state.record_bits.clear(*h));
         }
     }
 
-    /// Has these accusations of a member to tell. Over a stalled link only the latest wait: of a large cluster that is cut in two there
-    /// would be thousands, and whoever was away for so long finds out itself who is silent.
-    pub(crate) fn push_alarm(&mut self, h: Handle, which: Which) {
-        if self.is_stalled() && self.alarms.len() >= c::ALARMS_WAITING {
-            self.alarms.take();
+    /// Queues suspicions against a member.
+    ///
+    /// A stalled link keeps only the most recent ones. Its peer detects the other failures by
+    /// timeout.
+    pub(crate) fn queue_suspicions(&mut self, handle: Handle, mask: SuspicionMask) {
+        if self.is_stalled() && self.suspicions.len() >= c::STALLED_SUSPICIONS_MAX {
+            self.suspicions.pop();
         }
-        self.alarms.push(h, which);
+        self.suspicions.push(handle, mask);
     }
 
-    /// The fingerprint goes with the next packet, once however often this is called before.
-    pub(crate) fn tell_hash(&mut self, hash: &[u8]) {
-        if !self.once.iter().any(|s| s.0 == section::HASH) {
-            self.once.push((section::HASH, hash.to_vec()));
+    /// Queues a HASH section unless one is already queued.
+    pub(crate) fn queue_hash(&mut self, hash: &[u8]) {
+        if !self.unreliable.iter().any(|s| s.0 == section::HASH) {
+            self.unreliable.push((section::HASH, hash.to_vec()));
         }
     }
 
-    /// The next record to send.
-    pub(crate) fn take_record(&mut self) -> Option<Handle> {
-        while let Some(h) = self.records.pop() {
-            if self.record_bits.clear(h) {
-                return Some(h);
+    /// Removes and returns the next record to send.
+    pub(crate) fn pop_record(&mut self) -> Option<Handle> {
+        while let Some(handle) = self.records.pop() {
+            if self.record_bits.clear(handle) {
+                return Some(handle);
             }
         }
         None
@@ -365,294 +371,301 @@ impl Link {
             || !(self.records.is_empty()
                 && self.prunes.is_empty()
                 && self.grafts.is_empty()
-                && self.alarms.is_empty()
+                && self.suspicions.is_empty()
                 && self.claims.is_empty()
-                && self.unknown.is_empty()
-                && self.once.is_empty())
+                && self.unknown_handles.is_empty()
+                && self.unreliable.is_empty())
     }
 
-    /// Whether trees may run over it: a link that is to end, or to a listener, carries only what is asked for.
+    /// Returns whether the link can be part of a tree. Other links carry only requested rows.
     pub(crate) fn carries_rows(&self) -> bool {
         (self.ring || self.peer_ring) && !self.listener
     }
 
-    /// Whether it loses next to nothing, and the peer is sure to send something with the next wave.
-    pub(crate) fn is_calm(&self, now: Instant) -> bool {
-        self.calm_at <= now && self.carries_rows() && !self.is_border()
+    /// Returns whether loss is low enough for acknowledgements to wait for the peer's next row.
+    pub(crate) fn can_defer_ack(&self, now: Instant) -> bool {
+        self.lossy_until <= now && self.carries_rows() && !self.is_inter_zone()
     }
 
-    /// Leaves at `at` at the latest.
+    /// Schedules a flush no later than `at`.
     pub(crate) fn flush_by(&mut self, at: Instant) {
         self.flush_at = self.flush_at.min(at);
     }
 
-    // --- what the peer has
+    // Peer versions and handle mappings
 
-    /// Nothing is known of what the peer has.
-    pub(crate) fn forget_known(&mut self) {
-        self.known = Known::default();
+    /// Discards all delta bases, so that the next rows are sent in full.
+    pub(crate) fn reset_peer_versions(&mut self) {
+        self.peer_versions = PeerVersions::default();
         self.unacked.iter_mut().for_each(|s| s.rows.clear());
     }
 
-    /// What is on its way about this handle will not count when it is acknowledged.
-    pub(crate) fn forget_sent(&mut self, h: Handle) {
-        for s in &mut self.unacked {
-            s.rows.retain(|r| r.0 != h);
-            s.dict.retain(|d| *d != h);
+    /// Ignores future acknowledgements of a member's in-flight rows and dictionary entries.
+    pub(crate) fn discard_in_flight(&mut self, handle: Handle) {
+        for packet in &mut self.unacked {
+            packet.rows.retain(|r| r.0 != handle);
+            packet.dict.retain(|d| *d != handle);
         }
     }
 
-    /// What is held of a peer's handle, for [`crate::cache::fetch`]: this node's handle, or none that is in use.
-    pub(crate) fn raw_meaning(&self, peer_handle: u16) -> Handle {
-        self.meanings.get(peer_handle as usize).copied().unwrap_or(Self::UNKNOWN)
+    /// Returns the local handle or a sentinel, for [`crate::prefetch::prefetch`].
+    pub(crate) fn raw_mapping(&self, peer_handle: u16) -> Handle {
+        self.handle_map.get(peer_handle as usize).copied().unwrap_or(Self::UNKNOWN)
     }
 
-    pub(crate) fn meaning(&self, peer_handle: u16) -> Meaning {
-        match self.raw_meaning(peer_handle) {
-            Self::UNKNOWN => Meaning::Unknown,
-            Self::AWAITED => self.awaited.get(&peer_handle).map_or(Meaning::Unknown, |life| Meaning::Awaited(*life)),
-            h => Meaning::Member(h),
+    pub(crate) fn mapping(&self, peer_handle: u16) -> HandleMapping {
+        match self.raw_mapping(peer_handle) {
+            Self::UNKNOWN => HandleMapping::Unknown,
+            Self::PENDING => self.pending_handles.get(&peer_handle).map_or(HandleMapping::Unknown, |session| HandleMapping::Pending(*session)),
+            handle => HandleMapping::Member(handle),
         }
     }
 
-    pub(crate) fn put_meaning(&mut self, peer_handle: u16, m: Meaning) {
-        if self.raw_meaning(peer_handle) == Self::AWAITED {
-            self.awaited.remove(&peer_handle);
+    pub(crate) fn set_mapping(&mut self, peer_handle: u16, mapping: HandleMapping) {
+        if self.raw_mapping(peer_handle) == Self::PENDING {
+            self.pending_handles.remove(&peer_handle);
         }
-        *entry(&mut self.meanings, peer_handle, Self::UNKNOWN) = match m {
-            Meaning::Unknown => Self::UNKNOWN,
-            Meaning::Member(h) => h,
-            Meaning::Awaited(life) => {
-                self.awaited.insert(peer_handle, life);
-                Self::AWAITED
+        *entry(&mut self.handle_map, peer_handle, Self::UNKNOWN) = match mapping {
+            HandleMapping::Unknown => Self::UNKNOWN,
+            HandleMapping::Member(handle) => handle,
+            HandleMapping::Pending(session) => {
+                self.pending_handles.insert(peer_handle, session);
+                Self::PENDING
             }
         };
     }
 
-    /// Handles that waited for this record mean something now.
-    pub(crate) fn resolve(&mut self, life: u64, h: Handle) {
-        let Rest { meanings, awaited, .. } = &mut *self.rest;
-        awaited.retain(|theirs, awaited| {
-            let resolved = *awaited == life;
+    /// Resolves pending mappings once the record of `session` has arrived.
+    pub(crate) fn resolve(&mut self, session: u64, handle: Handle) {
+        let LinkState { handle_map, pending_handles, .. } = &mut *self.state;
+        pending_handles.retain(|peer_handle, pending| {
+            let resolved = *pending == session;
             if resolved {
-                meanings[*theirs as usize] = h;
+                handle_map[*peer_handle as usize] = handle;
             }
             !resolved
         });
     }
 
-    /// A row could not be taken, since what its handle means is not known.
-    pub(crate) fn lose_row(&mut self, peer_handle: u16, now: Instant) {
-        self.put_meaning(peer_handle, Meaning::Unknown);
-        self.note_lost_row(peer_handle);
-        self.tell_unknown(peer_handle, now);
-        self.flush_by(now + c::HOLD_URGENT);
+    /// Drops an unusable row and asks the peer to define its handle again.
+    pub(crate) fn reject_row(&mut self, peer_handle: u16, now: Instant) {
+        self.set_mapping(peer_handle, HandleMapping::Unknown);
+        self.record_dropped_row(peer_handle);
+        self.report_unknown(peer_handle, now);
+        self.flush_by(now + c::URGENT_DELAY);
     }
 
-    pub(crate) fn note_lost_row(&mut self, peer_handle: u16) {
-        let packet = self.reading;
-        self.lost.note(peer_handle, packet);
+    pub(crate) fn record_dropped_row(&mut self, peer_handle: u16) {
+        let packet = self.current_packet;
+        self.missing_bases.insert(peer_handle, packet);
     }
 
-    /// Whether a row may build on one that was lost.
-    pub(crate) fn lacks_base(&mut self, peer_handle: u16, whole: bool) -> bool {
-        let packet = self.reading;
-        self.lost.lacks_base(peer_handle, whole, packet)
+    /// Returns whether a row in the current packet may depend on a dropped row.
+    pub(crate) fn lacks_base(&mut self, peer_handle: u16, full: bool) -> bool {
+        let packet = self.current_packet;
+        self.missing_bases.lacks_base(peer_handle, full, packet)
     }
 
-    /// Asks the peer to tell a handle anew, twice a second at most.
-    pub(crate) fn tell_unknown(&mut self, peer_handle: u16, now: Instant) {
-        // 256 handles a second are enough to recover a link whose state was lost; the first is the oldest
-        let lately = |at: Instant| now - at < Duration::from_secs(1);
-        if self.unknown_told.len() >= 2 * 256 && self.unknown_told.first().is_some_and(|(_, at)| lately(*at)) {
+    /// Queues an UNKNOWN report, at most twice a second per handle.
+    pub(crate) fn report_unknown(&mut self, peer_handle: u16, now: Instant) {
+        // 256 handles per second are enough to recover a link's state. Entries are in time order.
+        let is_recent = |at: Instant| now - at < Duration::from_secs(1);
+        if self.unknown_reported.len() >= 2 * 256 && self.unknown_reported.first().is_some_and(|(_, at)| is_recent(*at)) {
             return;
         }
-        self.unknown_told.retain(|(_, at)| lately(*at));
-        // twice, since in the answer the row may overtake its record again
-        let told = self.unknown_told.iter().filter(|(h, _)| *h == peer_handle).count();
-        if told < 2 && !self.unknown.contains(&peer_handle) {
-            self.unknown_told.push((peer_handle, now));
-            self.unknown.push(peer_handle);
+
+        self.unknown_reported.retain(|(_, at)| is_recent(*at));
+        // Allow a second report, because the row may overtake its record again.
+        let reports = self.unknown_reported.iter().filter(|(h, _)| *h == peer_handle).count();
+        if reports < 2 && !self.unknown_handles.contains(&peer_handle) {
+            self.unknown_reported.push((peer_handle, now));
+            self.unknown_handles.push(peer_handle);
         }
     }
 
-    /// Asks the peer for an origin's rows with the next flush, however often this is called before.
-    pub(crate) fn ask_for(&mut self, h: Handle, version: Version) {
-        // mostly many are asked for one after the other, in the order of their handles
-        if self.grafts.last().is_none_or(|last| last.0 < h) {
-            self.grafts.push((h, version));
-        } else if let Err(i) = self.grafts.binary_search_by_key(&h, |g| g.0) {
-            self.grafts.insert(i, (h, version));
+    /// Queues a GRAFT, which requests an origin's rows newer than `version`. Ignores duplicates.
+    pub(crate) fn graft(&mut self, handle: Handle, version: Version) {
+        // Fast path: grafts are usually queued in handle order.
+        if self.grafts.last().is_none_or(|last| last.0 < handle) {
+            self.grafts.push((handle, version));
+        } else if let Err(i) = self.grafts.binary_search_by_key(&handle, |g| g.0) {
+            self.grafts.insert(i, (handle, version));
         }
     }
 
-    /// A handle means another life from now on: what was told and heard of the one before says nothing about it.
-    pub(crate) fn begin_life(&mut self, h: Handle) {
-        self.forget_sent(h);
-        self.dict_acked.clear(h);
-        self.known.put(h, Version::NONE);
-        self.meanings.iter_mut().filter(|m| **m == h).for_each(|m| *m = Self::UNKNOWN);
-        let sent = self.rest.unacked.iter_mut().flat_map(|s| &mut s.grafts);
-        sent.chain(&mut self.rest.grafts).filter(|g| g.0 == h).for_each(|g| g.1 = Version::NONE);
+    /// Discards the versions and mappings of a member that has started a new session.
+    pub(crate) fn reset_member(&mut self, handle: Handle) {
+        self.discard_in_flight(handle);
+        self.dict_acked.clear(handle);
+        self.peer_versions.set(handle, Version::NONE);
+        self.handle_map.iter_mut().filter(|m| **m == handle).for_each(|m| *m = Self::UNKNOWN);
+        let sent = self.state.unacked.iter_mut().flat_map(|s| &mut s.grafts);
+        sent.chain(&mut self.state.grafts).filter(|g| g.0 == handle).for_each(|g| g.1 = Version::NONE);
     }
 
-    /// Nothing may refer to a handle that is freed.
-    pub(crate) fn forget_member(&mut self, h: Handle) {
-        self.eager.clear(h);
-        self.explore.clear(h);
-        self.dirty.clear(h);
-        self.record_bits.clear(h);
-        self.dict_acked.clear(h);
-        self.known.put(h, Version::NONE);
-        self.meanings.iter_mut().filter(|m| **m == h).for_each(|m| *m = Self::UNKNOWN);
-        self.prunes.retain(|x| *x != h);
-        self.grafts.retain(|x| x.0 != h);
-        self.records.retain(|x| *x != h);
-        self.alarms.remove(h, Which::MAX);
-        for s in &mut self.unacked {
-            s.alarms.retain(|x| x.0 != h);
-            s.rows.retain(|x| x.0 != h);
-            s.dict.retain(|x| *x != h);
-            s.prunes.retain(|x| *x != h);
-            s.grafts.retain(|x| x.0 != h);
-            s.records.retain(|x| *x != h);
+    /// Removes all references to a handle before it is freed.
+    pub(crate) fn remove_member(&mut self, handle: Handle) {
+        self.eager.clear(handle);
+        self.explore.clear(handle);
+        self.dirty.clear(handle);
+        self.record_bits.clear(handle);
+        self.dict_acked.clear(handle);
+        self.peer_versions.set(handle, Version::NONE);
+        self.handle_map.iter_mut().filter(|m| **m == handle).for_each(|m| *m = Self::UNKNOWN);
+        self.prunes.retain(|x| *x != handle);
+        self.grafts.retain(|x| x.0 != handle);
+        self.records.retain(|x| *x != handle);
+        self.suspicions.remove(handle, SuspicionMask::MAX);
+
+        for packet in &mut self.unacked {
+            packet.suspicions.retain(|x| x.0 != handle);
+            packet.rows.retain(|x| x.0 != handle);
+            packet.dict.retain(|x| *x != handle);
+            packet.prunes.retain(|x| *x != handle);
+            packet.grafts.retain(|x| x.0 != handle);
+            packet.records.retain(|x| *x != handle);
         }
     }
 
-    // --- acknowledgements and round trips
+    // Loss recovery and RTT estimation
 
     pub(crate) fn is_stalled(&self) -> bool {
-        self.timeouts >= c::STALL
+        self.timeouts >= c::STALL_TIMEOUTS
     }
 
-    /// How long a packet may go unacknowledged (RFC 6298 with the peer's acknowledgement delay).
+    /// Returns the retransmission timeout: RFC 6298 plus the peer's acknowledgement delay.
     pub(crate) fn rto(&self) -> Duration {
-        let once = self.round_trip().map_or(c::RTO_FIRST, |most| (most + c::ACK_DELAY).max(c::RTO_MIN));
-        (once * (1 << self.unanswered.saturating_sub(1).min(6))).min(c::RTO_MAX)
+        let base = self.rtt_bound().map_or(c::RTO_INITIAL, |rtt| (rtt + c::ACK_DELAY).max(c::RTO_MIN));
+        (base * (1 << self.busy_timeouts.saturating_sub(1).min(6))).min(c::RTO_MAX)
     }
 
-    /// Packets that may be on their way at once.
+    /// Returns the maximum number of packets in flight.
     pub(crate) fn window_size(&self) -> usize {
-        if self.unanswered > 1 { c::WINDOW_BUSY } else { c::WINDOW }
+        if self.busy_timeouts > 1 { c::WINDOW_BUSY } else { c::WINDOW }
     }
 
-    /// What nearly every round trip keeps to; none was measured yet if there is none.
-    pub(crate) fn round_trip(&self) -> Option<Duration> {
+    /// Returns the smoothed RTT plus four deviations, or `None` before the first sample.
+    pub(crate) fn rtt_bound(&self) -> Option<Duration> {
         self.srtt.map(|srtt| srtt + 4 * self.rttvar)
     }
 
-    /// Something is on its way, or no more. Not before now, though round trips may have become shorter: a time that has passed would look
-    /// as if this node had been stopped itself.
-    pub(crate) fn watch_losses(&mut self, now: Instant) {
-        let first = self.unacked.iter().map(|s| s.at + s.patience).min();
+    /// Rearms the retransmission timer.
+    ///
+    /// The deadline is never set in the past, which the engine would mistake for a local pause.
+    pub(crate) fn set_loss_timer(&mut self, now: Instant) {
+        let first = self.unacked.iter().map(|s| s.sent_at + s.max_ack_delay).min();
         self.lost_at = first.map_or(Instant::NEVER, |at| (at + self.rto()).max(now));
     }
 
-    /// When it has something to do next.
+    /// Returns the link's earliest timer.
     pub(crate) fn deadline(&self) -> Instant {
         let sending = if self.is_stalled() { self.ack_at } else { self.flush_at.min(self.ack_at) };
         sending.min(self.lost_at).min(self.ping_at)
     }
 
-    /// A packet that must be acknowledged came; with the next wave is soon enough if it can wait.
-    pub(crate) fn owe_ack(&mut self, now: Instant, can_wait: bool) {
+    /// Schedules the acknowledgement of a data packet. A deferrable one may wait for the next wave.
+    pub(crate) fn schedule_ack(&mut self, now: Instant, deferrable: bool) {
         self.data_since_ack += 1;
         if self.data_since_ack >= c::ACK_EVERY {
             self.ack_at = now;
-        } else if !can_wait {
+        } else if !deferrable {
             self.ack_at = self.ack_at.min(now + c::ACK_DELAY);
         }
     }
 
-    pub(crate) fn ack_sent(&mut self) {
+    pub(crate) fn on_ack_sent(&mut self) {
         self.data_since_ack = 0;
         self.ack_at = Instant::NEVER;
     }
 
-    /// The highest counter heard and which of the 32 before it.
+    /// Returns the low bits of the highest received counter, and a bitmap of the 32 before it.
     pub(crate) fn acks(&self) -> (u16, u32) {
-        match self.window.next().checked_sub(1) {
+        match self.replay_window.next().checked_sub(1) {
             None => (0, 0),
-            Some(high) => {
-                let heard = |i: u64| high.checked_sub(1 + i).is_some_and(|n| n >= self.window_begins && !self.window.is_new(n));
-                (high as u16, (0..32).filter(|i| heard(*i)).fold(0, |bits, i| bits | 1 << i))
+            Some(highest) => {
+                let received = |i: u64| highest.checked_sub(1 + i).is_some_and(|n| n >= self.replay_floor && !self.replay_window.is_new(n));
+                (highest as u16, (0..32).filter(|i| received(*i)).fold(0, |bits, i| bits | 1 << i))
             }
         }
     }
 
-    /// Takes the packets that the peer acknowledges.
-    pub(crate) fn acknowledged(&mut self, now: Instant, ack: u16, acks: u32) -> Vec<Sent> {
-        let mut done = Vec::new();
+    /// Removes and returns the acknowledged packets.
+    pub(crate) fn on_ack_received(&mut self, now: Instant, ack: u16, ack_bitmap: u32) -> Vec<SentPacket> {
+        let mut acked = Vec::new();
         if self.unacked.is_empty() {
-            return done;
+            return acked;
         }
+
         let is_acked = |counter: u64| match ack.wrapping_sub(counter as u16) {
             0 => true,
-            d @ 1..=32 => acks >> (d - 1) & 1 == 1,
+            d @ 1..=32 => ack_bitmap >> (d - 1) & 1 == 1,
             _ => false,
         };
+
         let mut i = 0;
         while i < self.unacked.len() {
             if is_acked(self.unacked[i].counter) {
-                done.extend(self.unacked.remove(i));
+                acked.extend(self.unacked.remove(i));
             } else {
-                // the peer has a later one
+                // A later packet was acknowledged, so this acknowledgement is not merely deferred.
                 if (ack.wrapping_sub(self.unacked[i].counter as u16) as i16) > 0 {
-                    self.unacked[i].patience = Duration::ZERO;
+                    self.unacked[i].max_ack_delay = Duration::ZERO;
                 }
                 i += 1;
             }
         }
-        if !done.is_empty() {
-            self.unanswered = 0;
+
+        if !acked.is_empty() {
+            self.busy_timeouts = 0;
         }
-        self.watch_losses(now);
-        if done.iter().any(|s| s.bytes > c::PAYLOAD_SAFE) {
-            self.big_lost = 0;
+        self.set_loss_timer(now);
+        if acked.iter().any(|s| s.bytes > c::PAYLOAD_SAFE) {
+            self.large_packets_lost = 0;
         }
-        done
+        acked
     }
 
-    /// Gives up packets on their way: what they told is to be told again, as it is then. How many there were.
-    pub(crate) fn give_up(&mut self, now: Instant, heard: bool, is_lost: impl Fn(&Sent) -> bool) -> u64 {
+    /// Requeues the contents of in-flight packets that match `is_lost`, and returns their number.
+    pub(crate) fn on_packets_lost(&mut self, now: Instant, peer_alive: bool, is_lost: impl Fn(&SentPacket) -> bool) -> u64 {
         let mut lost = 0;
         while let Some(i) = self.unacked.iter().position(&is_lost) {
-            let Some(s) = self.unacked.remove(i) else { break };
-            self.calm_at = (self.calm_at.max(now) + c::CALM_AFTER.0).min(now + c::CALM_AFTER.1);
+            let Some(packet) = self.unacked.remove(i) else { break };
+            self.lossy_until = (self.lossy_until.max(now) + c::LOSS_PENALTY.0).min(now + c::LOSS_PENALTY.1);
             lost += 1;
-            self.lost_lately += 1;
-            self.note_lost(s.bytes, heard);
-            self.prunes.extend(&s.prunes);
-            s.alarms.iter().for_each(|(h, which)| self.alarms.push(*h, *which));
-            self.claims.extend(&s.claims);
-            s.grafts.iter().for_each(|(h, version)| self.ask_for(*h, *version));
-            s.records.iter().for_each(|h| self.mark_record(*h));
-            for (h, _) in &s.rows {
-                if self.eager.get(*h) {
-                    self.mark(*h);
+            self.packets_lost += 1;
+            self.detect_mtu_black_hole(packet.bytes, peer_alive);
+
+            self.prunes.extend(&packet.prunes);
+            packet.suspicions.iter().for_each(|(h, mask)| self.suspicions.push(*h, *mask));
+            self.claims.extend(&packet.claims);
+            packet.grafts.iter().for_each(|(h, version)| self.graft(*h, *version));
+            packet.records.iter().for_each(|h| self.queue_record(*h));
+            for (handle, _) in &packet.rows {
+                if self.eager.get(*handle) {
+                    self.queue_row(*handle);
                 }
             }
         }
         lost
     }
 
-    /// A packet was given up. Large ones lost again and again while the peer is heard: the path does not carry them.
-    fn note_lost(&mut self, bytes: usize, heard: bool) {
-        if heard && bytes > c::PAYLOAD_SAFE {
-            self.big_lost += 1;
-            if self.big_lost >= 6 {
-                self.shrink();
+    /// Lowers the payload limit if large packets to a live peer are repeatedly lost.
+    fn detect_mtu_black_hole(&mut self, bytes: usize, peer_alive: bool) {
+        if peer_alive && bytes > c::PAYLOAD_SAFE {
+            self.large_packets_lost += 1;
+            if self.large_packets_lost >= 6 {
+                self.reduce_payload();
             }
         }
     }
 
-    /// Sends smaller datagrams from now on.
-    pub(crate) fn shrink(&mut self) {
-        self.payload = c::PAYLOAD_SAFE;
-        self.big_lost = 0;
+    /// Falls back to the payload size that fits every path.
+    pub(crate) fn reduce_payload(&mut self) {
+        self.max_payload = c::PAYLOAD_SAFE;
+        self.large_packets_lost = 0;
     }
 
-    /// The echo to put into a packet: the peer's time, and how long ago it came, in 16 us.
+    /// Returns the peer's last timestamp and the time since it arrived, in units of 16 µs.
     pub(crate) fn echo(&self, now: Instant) -> (u16, u16) {
         match self.echo {
             Some((time, at)) => (time, u16::try_from((now - at).as_micros() / 16).unwrap_or(u16::MAX)),
@@ -660,11 +673,11 @@ impl Link {
         }
     }
 
-    pub(crate) fn note_echo(&mut self, peer_time_us: u64, now: Instant) {
+    pub(crate) fn record_echo(&mut self, peer_time_us: u64, now: Instant) {
         self.echo = Some(((peer_time_us / 16) as u16, now));
     }
 
-    pub(crate) fn note_rtt(&mut self, rtt: Duration) {
+    pub(crate) fn update_rtt(&mut self, rtt: Duration) {
         match self.srtt {
             None => {
                 self.srtt = Some(rtt);
@@ -677,24 +690,24 @@ impl Link {
         }
     }
 
-    pub(crate) fn note_offset(&mut self, rtt: i64, offset: i64) {
-        if self.offsets.len() >= Self::OFFSETS {
+    pub(crate) fn record_offset(&mut self, rtt: i64, offset: i64) {
+        if self.offsets.len() >= Self::OFFSETS_MAX {
             self.offsets.pop_front();
         }
         self.offsets.push_back((rtt, offset));
     }
 
-    /// The offset measured over the shortest round trip.
+    /// Returns the clock offset of the sample with the lowest RTT, in microseconds.
     pub(crate) fn offset(&self) -> Option<i64> {
         self.offsets.iter().min_by_key(|o| o.0).map(|o| o.1)
     }
 
-    /// A sign of life ends all doubt about the peer.
-    pub(crate) fn note_heard(&mut self, now: Instant) {
+    /// Resets failure detection and ends any stall.
+    pub(crate) fn on_packet_received(&mut self, now: Instant) {
         self.last_heard = now;
         self.ever_heard = true;
         if self.is_stalled() {
-            // what has waited since is due now, not then: see `watch_losses`
+            // Keep the deadline out of the past. See `set_loss_timer`.
             self.flush_at = self.flush_at.max(now);
         }
         self.timeouts = 0;

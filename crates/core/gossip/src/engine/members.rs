@@ -1,274 +1,278 @@
-//! The table: one slot a node, by handle. Handle 0 is this node itself.
+//! The member table, indexed by handle.
 
-use super::alarms::Which;
-use super::changes::Changes;
+use super::suspicions::SuspicionMask;
+use super::changes::ChangeLog;
 use super::index::Index;
 use super::zones::ZoneIndex;
-use crate::cache::fetch;
+use crate::prefetch::prefetch;
 use crate::config::constants as c;
 use crate::rng::mix;
 use crate::time::Version;
-use crate::wire::packet::{self, Alarm};
+use crate::wire::packet::{self, Suspicion};
 use crate::wire::rows::Row;
 use peermon_model::quantity::ABSENT;
 use peermon_model::vitals::SLOTS;
 use peermon_model::{Instant, MemberState, Record, ZoneSummary};
-use peermon_trust::Half;
+use peermon_trust::SessionIdentity;
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// A node's place in this table; other nodes have other numbers for it.
+/// An index into the local member table. Each node assigns its own handles.
 pub(crate) type Handle = u16;
-/// This node.
-pub(crate) const ME: Handle = 0;
-/// No link is the parent.
+/// The handle of the local node.
+pub(crate) const LOCAL: Handle = 0;
+/// The value of [`Member::parent`] when there is no parent link.
 pub(crate) const NO_LINK: u8 = 255;
 
-/// Who accuses a member: as many as it takes, since more tell nothing new.
+/// The monitors that suspect a member, up to a quorum per level.
 #[derive(Clone, Debug)]
-struct Accusation {
-    /// The latest time it is accused for.
+struct Confirmations {
+    /// Time of the latest suspicion.
     at: Version,
-    /// Those who say that it was silent, then those who say that it is dead.
-    by: [u32; 2 * c::QUORUM],
+    /// Reporters of one missed wave, followed by reporters of two.
+    reporters: [u32; 2 * c::QUORUM],
 }
 
-/// That its own zone has found a member down: other zones are told. The lower bits are those who say that it was silent, then those
-/// who say that it is dead.
-pub(crate) const LOST: Which = 1 << (2 * c::QUORUM);
+/// The mask bit of a down report for other zones. The lower bits index
+/// [`Confirmations::reporters`].
+pub(crate) const ZONE_DOWN: SuspicionMask = 1 << (2 * c::QUORUM);
 
-/// The places of a phase's accusers.
-fn places(phase: u8) -> std::ops::Range<usize> {
-    if phase == 1 { 0..c::QUORUM } else { c::QUORUM..2 * c::QUORUM }
+/// Returns the range of [`Confirmations::reporters`] that belongs to a suspicion level.
+fn level_slots(level: u8) -> std::ops::Range<usize> {
+    if level == 1 { 0..c::QUORUM } else { c::QUORUM..2 * c::QUORUM }
 }
 
-/// A record and the bytes its node signed, shared by whoever holds it.
+/// A decoded record together with its signed encoding.
 #[derive(Debug)]
-pub struct Published {
-    /// What it says.
+pub struct SignedRecord {
+    /// The decoded record.
     pub record: Arc<Record>,
-    /// The bytes its node signed, signature included.
-    pub signed: Box<[u8]>,
-    // asked for so often that they are worked out once
+    /// The encoded record, including the signature.
+    pub bytes: Box<[u8]>,
+    // Derived from the record and cached for hot paths.
     nid: u64,
     tag: u32,
     fingerprint: u64,
 }
 
-impl Published {
-    pub(crate) fn new(record: Record, signed: Box<[u8]>) -> Arc<Self> {
+impl SignedRecord {
+    pub(crate) fn new(record: Record, bytes: Box<[u8]>) -> Arc<Self> {
         let (nid, tag) = (record.id.nid(), tag(&record.salt));
         let fingerprint = mix(nid ^ mix(u64::from(record.incarnation.0) << 32 | u64::from(record.sequence.0)));
-        Arc::new(Published { record: Arc::new(record), signed, nid, tag, fingerprint })
+        Arc::new(SignedRecord { record: Arc::new(record), bytes, nid, tag, fingerprint })
     }
 }
 
-/// What only a few members have, but after a cut half of them: what few of those have lies apart once more.
+/// Seldom-used member state, allocated on demand.
+///
+/// A partition allocates it for half the members, so the rarest fields are boxed separately.
 #[derive(Clone, Debug)]
-pub(crate) struct Rare {
-    /// When to try to reach it, while it is down.
-    pub(crate) heal_at: Instant,
-    /// Rows at or before this version do not revive it.
+pub(crate) struct MemberCold {
+    /// Time of the next reconnection attempt while the member is down.
+    pub(crate) reconnect_at: Instant,
+    /// Only a row newer than this version revives the member.
     pub(crate) down_at: Version,
-    accusation: Accusation,
-    rarer: Option<Box<Rarer>>,
+    confirmations: Confirmations,
+    ext: Option<Box<MemberColdExt>>,
 }
 
-/// What only former neighbours and relays have, and those who went before this node came.
+/// State needed only for past neighbours, relays and members that were already gone when first
+/// seen.
 #[derive(Clone, Debug, Default)]
-struct Rarer {
-    /// Seconds for which it had been gone when this node was told of it.
-    gone_before: u32,
-    heard_counter: u64,
+struct MemberColdExt {
+    /// Seconds for which the member had been gone when this node learned of it.
+    prior_downtime: u32,
+    replay_floor: u64,
     summary: Option<(Version, ZoneSummary)>,
 }
 
-/// Of all the others.
-static NOTHING_RARE: Rare = Rare {
-    heal_at: Instant::ZERO,
+/// The default for members without allocated cold state.
+static EMPTY_COLD: MemberCold = MemberCold {
+    reconnect_at: Instant::ZERO,
     down_at: Version::NONE,
-    accusation: Accusation { at: Version::NONE, by: [0; _] },
-    rarer: None,
+    confirmations: Confirmations { at: Version::NONE, reporters: [0; _] },
+    ext: None,
 };
 
-/// In this order, so that [`Member::ends`] knows the first and the last field, and what searches of the table ask lies side by side.
+/// One entry of the member table.
+///
+/// The field order is fixed: fields used in table scans are adjacent, and [`Member::prefetch_hint`]
+/// relies on the first and last field.
 #[derive(Clone, Debug)]
 #[repr(C)]
 pub(crate) struct Member {
     pub(crate) version: Version,
     pub(crate) zone: ZoneIndex,
     pub(crate) state: MemberState,
-    /// Which places of the accusation are taken.
-    accusers: Which,
-    pub(crate) published: Arc<Published>,
-    rare: Option<Box<Rare>>,
-    /// When its last row, or its record, came.
-    pub(crate) heard: Instant,
-    /// Since when it is in its state.
-    pub(crate) since: Instant,
-    pub(crate) changes: Changes,
+    /// The occupied slots of [`Confirmations::reporters`].
+    suspicion_mask: SuspicionMask,
+    pub(crate) signed: Arc<SignedRecord>,
+    cold: Option<Box<MemberCold>>,
+    /// Time of the last evidence of liveness, from a row or record.
+    pub(crate) last_heard: Instant,
+    pub(crate) state_since: Instant,
+    pub(crate) changes: ChangeLog,
     pub(crate) codes: [u8; SLOTS],
-    /// The link its rows come from.
+    /// The link that delivers this member's rows.
     pub(crate) parent: u8,
 }
 
-/// What light probes have told of a member, in one byte.
+/// A member's reachability and last responding address, packed into one byte.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Probed(u8);
+pub(crate) struct ProbeStatus(u8);
 
-impl Probed {
-    pub(crate) fn new(viable: Option<bool>, answers_at: Option<usize>) -> Probed {
-        let viable = viable.map_or(0, |v| 1 + u8::from(v));
-        Probed(viable + 3 * answers_at.map_or(0, |i| i as u8 + 1))
+impl ProbeStatus {
+    pub(crate) fn new(reachable: Option<bool>, address_index: Option<usize>) -> ProbeStatus {
+        let reachable = reachable.map_or(0, |v| 1 + u8::from(v));
+        ProbeStatus(reachable + 3 * address_index.map_or(0, |i| i as u8 + 1))
     }
 
-    /// Whether this node sees it as viable, if it knows.
-    pub(crate) fn viable(self) -> Option<bool> {
+    /// Returns whether this node considers the member reachable, if known.
+    pub(crate) fn reachable(self) -> Option<bool> {
         [None, Some(false), Some(true)][usize::from(self.0 % 3)]
     }
 
-    /// Which of the addresses that it tells answered last.
-    pub(crate) fn answers_at(self) -> Option<usize> {
+    /// Returns the index of the advertised address that last responded.
+    pub(crate) fn address_index(self) -> Option<usize> {
         usize::from(self.0 / 3).checked_sub(1)
     }
 }
 
 impl Member {
-    pub(crate) fn new(published: Arc<Published>, zone: ZoneIndex, state: MemberState, now: Instant) -> Self {
+    pub(crate) fn new(signed: Arc<SignedRecord>, zone: ZoneIndex, state: MemberState, now: Instant) -> Self {
         Member {
-            published,
+            signed,
             state,
-            since: now,
-            heard: now,
+            state_since: now,
+            last_heard: now,
             version: Version::NONE,
             codes: [ABSENT; SLOTS],
-            changes: Changes::default(),
+            changes: ChangeLog::default(),
             parent: NO_LINK,
-            accusers: 0,
-            rare: None,
+            suspicion_mask: 0,
+            cold: None,
             zone,
         }
     }
 
     pub(crate) fn nid(&self) -> u64 {
-        self.published.nid
+        self.signed.nid
     }
 
-    /// Something of each cache line that it lies in, for [`fetch`].
-    pub(crate) fn ends(&self) -> u64 {
-        u64::from(self.version.0) ^ self.since.as_nanos() ^ u64::from(self.parent)
+    /// Reads a value from each cache line of the entry, for [`prefetch`].
+    pub(crate) fn prefetch_hint(&self) -> u64 {
+        u64::from(self.version.0) ^ self.state_since.as_nanos() ^ u64::from(self.parent)
     }
 
     pub(crate) fn record(&self) -> &Record {
-        &self.published.record
+        &self.signed.record
     }
 
-    /// Alive or suspect: it is in the rings, and its rows travel.
+    /// Returns whether the member is alive or suspect, and therefore on the rings.
     pub(crate) fn is_up(&self) -> bool {
         matches!(self.state, MemberState::Alive | MemberState::Suspect)
     }
 
-    pub(crate) fn half(&self) -> Half {
-        Half { id: self.record().id, salt: self.record().salt }
+    pub(crate) fn identity(&self) -> SessionIdentity {
+        SessionIdentity { id: self.record().id, salt: self.record().salt }
     }
 
-    /// The number others know its packets by.
+    /// Returns the session tag that identifies the member's packets.
     pub(crate) fn tag(&self) -> u32 {
-        self.published.tag
+        self.signed.tag
     }
 
-    /// What the present life is called by others' handles.
-    pub(crate) fn life(&self) -> u64 {
-        packet::life(self.nid(), self.tag())
+    /// Returns the id of the current session, as used in DICT sections.
+    pub(crate) fn session_id(&self) -> u64 {
+        packet::session_id(self.nid(), self.tag())
     }
 
-    /// All that was held of the life before ends with it. Its versions may have been those of another cluster's clock, so that
-    /// they say nothing about rows of this one.
-    pub(crate) fn begin_life(&mut self) {
+    /// Discards the previous session's state, whose versions may come from another cluster's clock.
+    pub(crate) fn reset_session(&mut self) {
         self.version = Version::NONE;
         self.codes = [ABSENT; SLOTS];
-        self.changes = Changes::default();
-        self.rare = None;
-        self.accusers = 0;
+        self.changes = ChangeLog::default();
+        self.cold = None;
+        self.suspicion_mask = 0;
     }
 
-    pub(crate) fn rare(&self) -> &Rare {
-        self.rare.as_deref().unwrap_or(&NOTHING_RARE)
+    pub(crate) fn cold(&self) -> &MemberCold {
+        self.cold.as_deref().unwrap_or(&EMPTY_COLD)
     }
 
-    pub(crate) fn rare_mut(&mut self) -> &mut Rare {
-        self.rare.get_or_insert_with(|| Box::new(NOTHING_RARE.clone()))
+    pub(crate) fn cold_mut(&mut self) -> &mut MemberCold {
+        self.cold.get_or_insert_with(|| Box::new(EMPTY_COLD.clone()))
     }
 
-    /// For how long it has been in its state. If it is gone, somebody else may have seen it go.
-    pub(crate) fn in_state(&self, now: Instant) -> Duration {
-        let before = if self.is_up() { 0 } else { self.rare().rarer.as_ref().map_or(0, |r| r.gone_before) };
-        now - self.since + Duration::from_secs(before.into())
+    /// Returns the time spent in the current state, including downtime reported by peers.
+    pub(crate) fn time_in_state(&self, now: Instant) -> Duration {
+        let downtime = if self.is_up() { 0 } else { self.cold().ext.as_ref().map_or(0, |r| r.prior_downtime) };
+        now - self.state_since + Duration::from_secs(downtime.into())
     }
 
-    /// For how long it had been gone when it came to be known as gone here.
-    pub(crate) fn note_gone(&mut self, before: Duration) {
-        if !before.is_zero() || self.rare().rarer.is_some() {
-            self.rarer_mut().gone_before = u32::try_from(before.as_secs()).unwrap_or(u32::MAX);
+    /// Sets how long the member had already been gone when this node learned of it.
+    pub(crate) fn set_prior_downtime(&mut self, downtime: Duration) {
+        if !downtime.is_zero() || self.cold().ext.is_some() {
+            self.ext_mut().prior_downtime = u32::try_from(downtime.as_secs()).unwrap_or(u32::MAX);
         }
     }
 
-    /// It is no longer known as down since some version, or accused.
-    pub(crate) fn forgive(&mut self) {
-        if let Some(rare) = &mut self.rare {
-            rare.down_at = Version::NONE;
+    /// Clears all suspicions and the version at which the member was declared down.
+    pub(crate) fn clear_failure_state(&mut self) {
+        if let Some(cold) = &mut self.cold {
+            cold.down_at = Version::NONE;
         }
-        self.acquit();
+        self.clear_suspicions();
     }
 
-    fn rarer_mut(&mut self) -> &mut Rarer {
-        self.rare_mut().rarer.get_or_insert_default()
+    fn ext_mut(&mut self) -> &mut MemberColdExt {
+        self.cold_mut().ext.get_or_insert_default()
     }
 
-    /// Packet counters below this have been heard on a link that is gone.
-    pub(crate) fn heard_counter(&self) -> u64 {
-        self.rare().rarer.as_ref().map_or(0, |r| r.heard_counter)
+    /// Returns the lowest packet counter to accept when a link to the member is reopened.
+    pub(crate) fn replay_floor(&self) -> u64 {
+        self.cold().ext.as_ref().map_or(0, |r| r.replay_floor)
     }
 
-    pub(crate) fn note_heard_counter(&mut self, counter: u64) {
-        let heard = &mut self.rarer_mut().heard_counter;
-        *heard = counter.max(*heard);
+    pub(crate) fn raise_replay_floor(&mut self, counter: u64) {
+        let floor = &mut self.ext_mut().replay_floor;
+        *floor = counter.max(*floor);
     }
 
-    /// What it says of its whole zone, since which row.
+    /// Returns the zone summary that this member published, and its version.
     pub(crate) fn summary(&self) -> Option<&(Version, ZoneSummary)> {
-        self.rare().rarer.as_ref().and_then(|r| r.summary.as_ref())
+        self.cold().ext.as_ref().and_then(|r| r.summary.as_ref())
     }
 
-    pub(crate) fn put_summary(&mut self, since: Version, summary: ZoneSummary) {
-        self.rarer_mut().summary = Some((since, summary));
+    pub(crate) fn set_summary(&mut self, since: Version, summary: ZoneSummary) {
+        self.ext_mut().summary = Some((since, summary));
     }
 
-    pub(crate) fn forget_summary(&mut self) {
-        if let Some(rarer) = self.rare.as_mut().and_then(|r| r.rarer.as_mut()) {
-            rarer.summary = None;
+    pub(crate) fn clear_summary(&mut self) {
+        if let Some(ext) = self.cold.as_mut().and_then(|r| r.ext.as_mut()) {
+            ext.summary = None;
         }
     }
 
-    /// It has to be tried again later, while it is down.
-    pub(crate) fn heal_at(&mut self, at: Instant) {
-        self.rare_mut().heal_at = at;
+    pub(crate) fn schedule_reconnect(&mut self, at: Instant) {
+        self.cold_mut().reconnect_at = at;
     }
 
-    /// The fields that are present.
-    pub(crate) fn present(&self) -> u32 {
+    /// Returns the mask of fields that have a value.
+    pub(crate) fn present_fields(&self) -> u32 {
         (0..SLOTS).filter(|i| self.codes[*i] != ABSENT).fold(0, |m, i| m | 1 << i)
     }
 
-    /// Takes a newer row, whole or what has changed.
-    pub(crate) fn take(&mut self, row: &Row) {
+    /// Applies a newer full or delta row.
+    pub(crate) fn apply_row(&mut self, row: &Row) {
         if row.full {
             self.codes = [ABSENT; SLOTS];
             self.changes.restart(row.version);
         } else {
-            self.changes.note(row.version, row.mask);
+            self.changes.record(row.version, row.mask);
         }
+
         let mut mask = row.mask;
         while mask != 0 {
             let i = mask.trailing_zeros() as usize;
@@ -278,93 +282,97 @@ impl Member {
         self.version = row.version;
     }
 
-    /// This member's part in the fingerprint of the set of records.
+    /// Returns this member's contribution to the membership fingerprint.
     pub(crate) fn fingerprint(&self) -> u64 {
-        self.published.fingerprint
+        self.signed.fingerprint
     }
 
-    /// Adds an accuser. If it is a new one and there were not enough: the number of accusers of that phase, and which accusation it is.
-    pub(crate) fn accuse(&mut self, alarm: &Alarm) -> Option<(usize, Which)> {
-        let (is_first, is_new) = (self.accusers == 0, self.which(alarm) == 0);
-        let free = places(alarm.phase).find(|i| is_new && self.accusers >> i & 1 == 0);
-        let accusation = &mut self.rare_mut().accusation;
-        if is_first || alarm.at.newer_than(accusation.at) {
-            accusation.at = alarm.at;
+    /// Records a suspicion and returns the number of reporters at its level, and its mask bit.
+    ///
+    /// Returns `None` for a duplicate, or if the level already has a quorum.
+    pub(crate) fn add_suspicion(&mut self, suspicion: &Suspicion) -> Option<(usize, SuspicionMask)> {
+        let (is_first, is_new) = (self.suspicion_mask == 0, self.mask_of(suspicion) == 0);
+        let free = level_slots(suspicion.level).find(|i| is_new && self.suspicion_mask >> i & 1 == 0);
+        let confirmations = &mut self.cold_mut().confirmations;
+        if is_first || suspicion.at.newer_than(confirmations.at) {
+            confirmations.at = suspicion.at;
         }
-        let place = free?;
-        accusation.by[place] = alarm.by;
-        self.accusers |= 1 << place;
-        Some((place % c::QUORUM + 1, 1 << place))
+
+        let slot = free?;
+        confirmations.reporters[slot] = suspicion.reporter;
+        self.suspicion_mask |= 1 << slot;
+        Some((slot % c::QUORUM + 1, 1 << slot))
     }
 
-    /// Who accuses it, each with its place.
-    fn accusers(&self) -> impl Iterator<Item = (usize, u32)> {
-        self.rare().accusation.by.into_iter().enumerate().filter(|(i, _)| self.accusers >> i & 1 == 1)
+    /// Returns the slot and id of each monitor that suspects the member.
+    fn reporters(&self) -> impl Iterator<Item = (usize, u32)> {
+        self.cold().confirmations.reporters.into_iter().enumerate().filter(|(i, _)| self.suspicion_mask >> i & 1 == 1)
     }
 
-    /// Which of the accusations held this is; none if it is another one.
-    pub(crate) fn which(&self, alarm: &Alarm) -> Which {
-        if alarm.phase == 3 {
-            return LOST;
+    /// Returns the mask bit of a stored suspicion, or 0 if it is not stored.
+    pub(crate) fn mask_of(&self, suspicion: &Suspicion) -> SuspicionMask {
+        if suspicion.level == 3 {
+            return ZONE_DOWN;
         }
-        self.accusers().find(|(i, by)| *by == alarm.by && places(alarm.phase).contains(i)).map_or(0, |(i, _)| 1 << i)
+        self.reporters().find(|(i, reporter)| *reporter == suspicion.reporter && level_slots(suspicion.level).contains(i)).map_or(0, |(i, _)| 1 << i)
     }
 
-    /// These accusations, as far as they still stand; `me` tells what this zone has found out.
-    pub(crate) fn accusations(&self, which: Which, me: u32) -> impl Iterator<Item = Alarm> {
-        let alarm = |at, phase, by| Alarm { nid: self.nid(), at, phase, by };
-        let lost = (which & LOST != 0 && self.state == MemberState::Down).then(|| alarm(self.rare().down_at, 3, me));
-        let asked = self.accusers().filter(move |(i, _)| which >> i & 1 == 1);
-        asked.map(move |(i, by)| alarm(self.rare().accusation.at, 1 + (i / c::QUORUM) as u8, by)).chain(lost)
+    /// Returns the suspicions in `mask` that still apply. Down reports name `local_id` as the
+    /// reporter.
+    pub(crate) fn suspicions(&self, mask: SuspicionMask, local_id: u32) -> impl Iterator<Item = Suspicion> {
+        let suspicion = |at, level, reporter| Suspicion { nid: self.nid(), at, level, reporter };
+        let zone_down = (mask & ZONE_DOWN != 0 && self.state == MemberState::Down).then(|| suspicion(self.cold().down_at, 3, local_id));
+        let selected = self.reporters().filter(move |(i, _)| mask >> i & 1 == 1);
+        selected.map(move |(i, reporter)| suspicion(self.cold().confirmations.at, 1 + (i / c::QUORUM) as u8, reporter)).chain(zone_down)
     }
 
-    /// Down for so long that whoever was to hear who accused it has heard it.
-    pub(crate) fn is_condemned(&self, now: Instant) -> bool {
-        self.state == MemberState::Down && self.accusers != 0 && now - self.since > c::ACCUSERS_KEPT
+    /// Returns whether the member has been down long enough for its suspicions to be discarded.
+    pub(crate) fn has_expired_suspicions(&self, now: Instant) -> bool {
+        self.state == MemberState::Down && self.suspicion_mask != 0 && now - self.state_since > c::SUSPICION_RETENTION
     }
 
-    /// Whether a row of this version refutes all that it is accused of.
+    /// Returns whether a row with this version refutes all suspicions.
     pub(crate) fn refutes(&self, version: Version) -> bool {
-        self.accusers == 0 || version.newer_than(self.rare().accusation.at)
+        self.suspicion_mask == 0 || version.newer_than(self.cold().confirmations.at)
     }
 
-    /// Whether anybody but this one accuses it.
-    pub(crate) fn is_accused_beside(&self, by: u32) -> bool {
-        self.accusers().any(|(_, other)| other != by)
+    pub(crate) fn is_suspected_by_other_than(&self, reporter: u32) -> bool {
+        self.reporters().any(|(_, other)| other != reporter)
     }
 
-    /// Nobody accuses it any more.
-    pub(crate) fn acquit(&mut self) {
-        self.accusers = 0;
+    /// Clears all suspicions and frees the cold state if it is no longer needed.
+    pub(crate) fn clear_suspicions(&mut self) {
+        self.suspicion_mask = 0;
         if self.is_up() {
-            self.rare.take_if(|rare| rare.rarer.is_none());
+            self.cold.take_if(|cold| cold.ext.is_none());
         }
     }
 }
 
+/// Returns a session's tag: the first four bytes of its salt.
 pub(crate) fn tag(salt: &[u8; 16]) -> u32 {
     u32::from_le_bytes([salt[0], salt[1], salt[2], salt[3]])
 }
 
-/// Makes room for some more entries of a list as long as the table: such lists are most of a node's memory, so they grow by a
-/// sixteenth rather than to double.
-pub(crate) fn make_room<T>(list: &mut Vec<T>, more: usize) {
-    if list.capacity() - list.len() < more {
-        list.reserve_exact(more.max(list.len() / 16 + 16));
+/// Reserves capacity, growing by a sixteenth instead of doubling. Per-member vectors account for
+/// most of the engine's memory.
+pub(crate) fn reserve_gradually<T>(list: &mut Vec<T>, additional: usize) {
+    if list.capacity() - list.len() < additional {
+        list.reserve_exact(additional.max(list.len() / 16 + 16));
     }
 }
 
-/// A handle's entry in such a list, which grows by `blank` ones as far as needed.
-pub(crate) fn entry<T: Clone>(list: &mut Vec<T>, h: Handle, blank: T) -> &mut T {
-    let i = usize::from(h);
+/// Returns the entry for `handle`, extending the vector with `fill` if necessary.
+pub(crate) fn entry<T: Clone>(list: &mut Vec<T>, handle: Handle, fill: T) -> &mut T {
+    let i = usize::from(handle);
     if i >= list.len() {
-        make_room(list, i + 1 - list.len());
-        list.resize(i + 1, blank);
+        reserve_gradually(list, i + 1 - list.len());
+        list.resize(i + 1, fill);
     }
     &mut list[i]
 }
 
-/// The key of a nid, or of a life, which begins alike.
+/// Returns the index key of a nid or session id, which share their upper bits.
 fn key(nid: u64) -> u16 {
     (nid >> 48) as u16
 }
@@ -375,121 +383,124 @@ pub(crate) struct Members {
     free: Vec<Handle>,
     by_nid: Index,
     by_tag: Index,
-    /// Higher halves of nids that several members have: one in a hundred clusters of 10,000 has such a pair.
-    shared_halves: BTreeSet<u32>,
-    /// By handle; apart, since this byte would make a member eight longer.
-    probed: Vec<Probed>,
-    edition: u64,
-    /// Of this edition, once somebody has asked.
-    in_order: OnceLock<Vec<(Handle, u32)>>,
+    /// Upper 32 bits shared by several nids. About 1 % of 10,000-node clusters have such a
+    /// collision.
+    ambiguous_prefixes: BTreeSet<u32>,
+    /// Indexed by handle. Storing this byte in [`Member`] would cost eight with padding.
+    probe_status: Vec<ProbeStatus>,
+    generation: u64,
+    /// Cache for [`Self::sorted`], cleared when the generation changes.
+    sorted: OnceLock<Vec<(Handle, u32)>>,
 }
 
 impl Members {
-    /// Another number whenever a record has come or gone.
-    pub(crate) fn edition(&self) -> u64 {
-        self.edition
+    /// Returns a value that changes whenever a record is added, replaced or removed.
+    pub(crate) fn generation(&self) -> u64 {
+        self.generation
     }
 
-    /// All in order of id, with their records' periods in microseconds: records lie scattered, and to visit each takes longer than all
-    /// else in a snapshot.
-    pub(crate) fn in_order(&self) -> &[(Handle, u32)] {
-        self.in_order.get_or_init(|| {
+    /// Returns all handles in id order, each with its member's period in microseconds.
+    ///
+    /// The periods are cached because reading every record would dominate the cost of a snapshot.
+    pub(crate) fn sorted(&self) -> &[(Handle, u32)] {
+        self.sorted.get_or_init(|| {
             let mut order: Vec<_> = self.iter().map(|(h, m)| (h, m.record().period.as_micros() as u32)).collect();
-            // no two members share the first 8 bytes
+            // The nid (the first 8 bytes of the id) is unique within the table.
             order.sort_by_cached_key(|(h, _)| self.at(*h).nid().swap_bytes());
             order
         })
     }
 
-    /// A record of the life with this tag comes or goes. The tag keeps the editions of two engines apart.
-    fn edit(&mut self, tag: u32) {
-        self.edition = mix(self.edition ^ u64::from(tag)) | 1;
-        self.in_order.take();
+    /// Starts a new generation. Mixing in `tag` keeps the generations of different engines
+    /// distinct.
+    fn bump_generation(&mut self, tag: u32) {
+        self.generation = mix(self.generation ^ u64::from(tag)) | 1;
+        self.sorted.take();
     }
 
-    /// Nodes in the table, this one among them.
+    /// Returns the number of members, including the local node.
     pub(crate) fn len(&self) -> usize {
         self.by_nid.len()
     }
 
     pub(crate) fn handle(&self, nid: u64) -> Option<Handle> {
-        self.by_nid.of(key(nid)).find(|h| self.at(*h).nid() == nid)
+        self.by_nid.get(key(nid)).find(|h| self.at(*h).nid() == nid)
     }
 
-    /// The only member whose nid has this higher half.
-    pub(crate) fn by_half(&self, high: u32) -> Option<Handle> {
-        let mut all = self.by_nid.of(key(u64::from(high) << 32)).filter(|h| self.at(*h).nid() >> 32 == u64::from(high));
-        all.next().filter(|_| all.next().is_none())
+    /// Returns the member whose nid has these upper 32 bits, if it is unique.
+    pub(crate) fn by_prefix(&self, prefix: u32) -> Option<Handle> {
+        let mut matches = self.by_nid.get(key(u64::from(prefix) << 32)).filter(|h| self.at(*h).nid() >> 32 == u64::from(prefix));
+        matches.next().filter(|_| matches.next().is_none())
     }
 
-    /// Whether another member's nid has the same higher half as this member's.
-    pub(crate) fn has_namesake(&self, nid: u64) -> bool {
-        self.shared_halves.contains(&((nid >> 32) as u32))
+    /// Returns whether several members share the upper 32 bits of `nid`.
+    pub(crate) fn has_ambiguous_prefix(&self, nid: u64) -> bool {
+        self.ambiguous_prefixes.contains(&((nid >> 32) as u32))
     }
 
-    /// The member in this life.
-    pub(crate) fn in_life(&self, life: u64) -> Option<Handle> {
-        self.by_nid.of(key(life)).find(|h| self.at(*h).life() == life)
+    /// Returns the member whose current session has this id.
+    pub(crate) fn by_session(&self, session_id: u64) -> Option<Handle> {
+        self.by_nid.get(key(session_id)).find(|h| self.at(*h).session_id() == session_id)
     }
 
-    /// The first wanted member after this nid, in order of nid and round about.
-    pub(crate) fn after(&self, nid: u64, wanted: impl Fn(Handle, &Member) -> bool) -> Option<&Member> {
-        let wanted = |h| Some(self.at(h)).filter(|m| wanted(h, m));
+    /// Returns the first member after `nid` that matches `filter`, wrapping around.
+    pub(crate) fn next_after(&self, nid: u64, filter: impl Fn(Handle, &Member) -> bool) -> Option<&Member> {
+        let filter = |h| Some(self.at(h)).filter(|m| filter(h, m));
         let is_passed = |m: &Member| key(m.nid()) == key(nid) && m.nid() <= nid;
-        let mut keys = self.by_nid.round(key(nid));
-        let ahead = keys.find_map(|same| same.filter_map(wanted).filter(|m| !is_passed(m)).min_by_key(|m| m.nid()));
-        ahead.or_else(|| self.by_nid.of(key(nid)).filter_map(wanted).min_by_key(|m| m.nid()))
+        let mut keys = self.by_nid.groups_from(key(nid));
+        let ahead = keys.find_map(|group| group.filter_map(filter).filter(|m| !is_passed(m)).min_by_key(|m| m.nid()));
+        ahead.or_else(|| self.by_nid.get(key(nid)).filter_map(filter).min_by_key(|m| m.nid()))
     }
 
-    /// [Fetches](fetch) these members.
-    pub(crate) fn fetch(&self, handles: impl Iterator<Item = Handle>) {
-        fetch(handles.filter_map(|h| self.get(h)).map(Member::ends));
+    /// Prefetches the given members.
+    pub(crate) fn prefetch(&self, handles: impl Iterator<Item = Handle>) {
+        prefetch(handles.filter_map(|h| self.get(h)).map(Member::prefetch_hint));
     }
 
-    /// [Fetches](fetch) these members, their names and what they are accused of.
-    pub(crate) fn fetch_whole(&self, handles: impl Iterator<Item = Handle> + Clone) {
-        self.fetch(handles.clone());
-        let beside = |m: &Member| m.nid() ^ u64::from(m.rare().accusation.at.0) ^ u64::from(m.rare().rarer.is_some());
-        fetch(handles.filter_map(|h| self.get(h)).map(beside));
+    /// Prefetches the given members with their ids and cold state.
+    pub(crate) fn prefetch_with_cold(&self, handles: impl Iterator<Item = Handle> + Clone) {
+        self.prefetch(handles.clone());
+        let cold_hint = |m: &Member| m.nid() ^ u64::from(m.cold().confirmations.at.0) ^ u64::from(m.cold().ext.is_some());
+        prefetch(handles.filter_map(|h| self.get(h)).map(cold_hint));
     }
 
-    /// [Fetches](fetch) what it takes to find these nids or lives.
-    pub(crate) fn fetch_named(&self, names: impl Iterator<Item = u64> + Clone) {
-        fetch(names.clone().map(|name| self.by_nid.near(key(name))));
-        let mut handles = Vec::with_capacity(2 * names.size_hint().0);
-        names.for_each(|name| handles.extend(self.by_nid.of(key(name))));
-        self.fetch_whole(handles.iter().copied());
+    /// Prefetches the data needed to look up the given nids or session ids.
+    pub(crate) fn prefetch_by_id(&self, ids: impl Iterator<Item = u64> + Clone) {
+        prefetch(ids.clone().map(|id| self.by_nid.prefetch_hint(key(id))));
+        let mut handles = Vec::with_capacity(2 * ids.size_hint().0);
+        ids.for_each(|id| handles.extend(self.by_nid.get(key(id))));
+        self.prefetch_with_cold(handles.iter().copied());
     }
 
-    pub(crate) fn probed(&self, h: Handle) -> Probed {
-        self.probed[usize::from(h)]
+    pub(crate) fn probe_status(&self, handle: Handle) -> ProbeStatus {
+        self.probe_status[usize::from(handle)]
     }
 
-    pub(crate) fn put_probed(&mut self, h: Handle, probed: Probed) {
-        *entry(&mut self.probed, h, Probed::default()) = probed;
+    pub(crate) fn set_probe_status(&mut self, handle: Handle, status: ProbeStatus) {
+        *entry(&mut self.probe_status, handle, ProbeStatus::default()) = status;
     }
 
-    pub(crate) fn get(&self, h: Handle) -> Option<&Member> {
-        self.slots.get(h as usize)?.as_ref()
+    pub(crate) fn get(&self, handle: Handle) -> Option<&Member> {
+        self.slots.get(handle as usize)?.as_ref()
     }
 
-    pub(crate) fn get_mut(&mut self, h: Handle) -> Option<&mut Member> {
-        self.slots.get_mut(h as usize)?.as_mut()
+    pub(crate) fn get_mut(&mut self, handle: Handle) -> Option<&mut Member> {
+        self.slots.get_mut(handle as usize)?.as_mut()
     }
 
-    /// The member of a handle that is known to be in use.
-    pub(crate) fn at(&self, h: Handle) -> &Member {
-        self.get(h).expect("the handle of a member")
+    /// Returns a member. Panics if the handle is not in use.
+    pub(crate) fn at(&self, handle: Handle) -> &Member {
+        self.get(handle).expect("handle is in use")
     }
 
-    /// As [`Self::at`], to change it.
-    pub(crate) fn at_mut(&mut self, h: Handle) -> &mut Member {
-        self.get_mut(h).expect("the handle of a member")
+    /// Returns a member mutably. Panics if the handle is not in use.
+    pub(crate) fn at_mut(&mut self, handle: Handle) -> &mut Member {
+        self.get_mut(handle).expect("handle is in use")
     }
 
-    /// The members whose packets carry this tag; nearly always one at most.
-    pub(crate) fn tagged(&self, tag: u32) -> impl Iterator<Item = Handle> {
-        self.by_tag.of(tag as u16).filter(move |h| self.at(*h).tag() == tag)
+    /// Returns the members with this session tag. Collisions are rare.
+    pub(crate) fn with_tag(&self, tag: u32) -> impl Iterator<Item = Handle> {
+        self.by_tag.get(tag as u16).filter(move |h| self.at(*h).tag() == tag)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Handle, &Member)> {
@@ -500,53 +511,55 @@ impl Members {
         self.slots.iter_mut().enumerate().filter_map(|(i, m)| Some((i as Handle, m.as_mut()?)))
     }
 
-    /// Makes room for so many members in all.
-    pub(crate) fn reserve(&mut self, all: usize) {
-        self.slots.reserve_exact(all.saturating_sub(self.slots.len()));
+    /// Reserves capacity for `total` members.
+    pub(crate) fn reserve(&mut self, total: usize) {
+        self.slots.reserve_exact(total.saturating_sub(self.slots.len()));
     }
 
     pub(crate) fn insert(&mut self, member: Member) -> Handle {
-        let h = self.free.pop().unwrap_or_else(|| {
-            make_room(&mut self.slots, 1);
+        let handle = self.free.pop().unwrap_or_else(|| {
+            reserve_gradually(&mut self.slots, 1);
             self.slots.push(None);
             (self.slots.len() - 1) as Handle
         });
-        let high = (member.nid() >> 32) as u32;
-        if self.by_half(high).is_some() {
-            self.shared_halves.insert(high);
+
+        let prefix = (member.nid() >> 32) as u32;
+        if self.by_prefix(prefix).is_some() {
+            self.ambiguous_prefixes.insert(prefix);
         }
-        self.by_nid.insert(key(member.nid()), h);
-        self.put_probed(h, Probed::default());
-        self.edit(member.tag());
-        self.by_tag.insert(member.tag() as u16, h);
-        self.slots[h as usize] = Some(member);
-        h
+
+        self.by_nid.insert(key(member.nid()), handle);
+        self.set_probe_status(handle, ProbeStatus::default());
+        self.bump_generation(member.tag());
+        self.by_tag.insert(member.tag() as u16, handle);
+        self.slots[handle as usize] = Some(member);
+        handle
     }
 
-    pub(crate) fn replace_record(&mut self, h: Handle, published: Arc<Published>) {
-        self.untag(h);
-        let m = self.at_mut(h);
-        m.published = published;
-        let tag = m.tag();
-        self.by_tag.insert(tag as u16, h);
+    pub(crate) fn replace_record(&mut self, handle: Handle, signed: Arc<SignedRecord>) {
+        self.unindex_tag(handle);
+        let member = self.at_mut(handle);
+        member.signed = signed;
+        let tag = member.tag();
+        self.by_tag.insert(tag as u16, handle);
     }
 
-    pub(crate) fn remove(&mut self, h: Handle) {
-        self.untag(h);
-        if let Some(m) = self.slots[h as usize].take() {
-            self.by_nid.remove(key(m.nid()), h);
-            let high = (m.nid() >> 32) as u32;
-            if self.by_half(high).is_some() {
-                self.shared_halves.remove(&high);
+    pub(crate) fn remove(&mut self, handle: Handle) {
+        self.unindex_tag(handle);
+        if let Some(member) = self.slots[handle as usize].take() {
+            self.by_nid.remove(key(member.nid()), handle);
+            let prefix = (member.nid() >> 32) as u32;
+            if self.by_prefix(prefix).is_some() {
+                self.ambiguous_prefixes.remove(&prefix);
             }
-            self.free.push(h);
+            self.free.push(handle);
         }
     }
 
-    fn untag(&mut self, h: Handle) {
-        let tag = self.at(h).tag();
-        self.edit(tag);
-        self.by_tag.remove(tag as u16, h);
+    fn unindex_tag(&mut self, handle: Handle) {
+        let tag = self.at(handle).tag();
+        self.bump_generation(tag);
+        self.by_tag.remove(tag as u16, handle);
     }
 }
 
@@ -559,48 +572,48 @@ mod tests {
         let mut record = engine(Instant::ZERO, 0, "here", vec![]).record().clone();
         record.id.0[..8].copy_from_slice(&nid.to_le_bytes());
         record.salt[..4].copy_from_slice(&tag.to_le_bytes());
-        Member::new(Published::new(record, Box::default()), 0, MemberState::Alive, Instant::ZERO)
+        Member::new(SignedRecord::new(record, Box::default()), 0, MemberState::Alive, Instant::ZERO)
     }
 
     #[test]
-    fn members_whose_nids_and_tags_are_alike_are_told_apart() {
+    fn lookups_distinguish_colliding_keys() {
         let nids = [0x7_0002_0000_0000, 0x7_0001_0000_0009, 0x9_0000_0000_0000, 0x7_0001_0000_0003, 5];
         let mut members = Members::default();
         let all: Vec<_> = (0..).zip(nids).map(|(n, nid)| (members.insert(member(nid, n << 16)), nid, n << 16)).collect();
-        for (h, nid, tag) in all {
-            assert_eq!([members.handle(nid), members.in_life(packet::life(nid, tag)), members.tagged(tag).next()], [Some(h); 3]);
+        for (handle, nid, tag) in all {
+            assert_eq!([members.handle(nid), members.by_session(packet::session_id(nid, tag)), members.with_tag(tag).next()], [Some(handle); 3]);
         }
-        assert_eq!(nids.map(|nid| members.after(nid, |_, _| true).map(Member::nid)), [2, 0, 4, 1, 3].map(|h| Some(nids[h])));
-        assert_eq!(members.after(nids[0], |h, _| h == 1).map(Member::nid), Some(nids[1]), "all the way round");
-        assert_eq!(nids.map(|nid| members.has_namesake(nid)), [false, true, false, true, false]);
-        assert_eq!(members.by_half(0x7_0001), None);
+        assert_eq!(nids.map(|nid| members.next_after(nid, |_, _| true).map(Member::nid)), [2, 0, 4, 1, 3].map(|h| Some(nids[h])));
+        assert_eq!(members.next_after(nids[0], |h, _| h == 1).map(Member::nid), Some(nids[1]), "search wraps around");
+        assert_eq!(nids.map(|nid| members.has_ambiguous_prefix(nid)), [false, true, false, true, false]);
+        assert_eq!(members.by_prefix(0x7_0001), None);
         members.remove(1);
-        assert_eq!((members.by_half(0x7_0001), members.has_namesake(nids[3])), (Some(3), false));
+        assert_eq!((members.by_prefix(0x7_0001), members.has_ambiguous_prefix(nids[3])), (Some(3), false));
     }
 
     #[test]
-    fn a_quorum_of_accusers_is_held_and_nothing_once_they_are_refuted() {
-        let mut m = member(1, 1);
-        let said = [(1, 7), (1, 7), (2, 7), (1, 8), (1, 9)].map(|(phase, by)| Alarm { nid: 1, at: Version(9), phase, by });
-        assert_eq!(said.map(|alarm| m.accuse(&alarm)), [Some((1, 1)), None, Some((1, 4)), Some((2, 2)), None]);
-        assert!(m.accusations(Which::MAX, 0).eq([said[0], said[3], said[2]]));
-        assert!(!m.refutes(Version(9)) && m.refutes(Version(10)));
-        m.acquit();
-        assert!(m.rare.is_none() && m.accusations(Which::MAX, 0).next().is_none());
+    fn suspicions_are_stored_up_to_quorum_until_cleared() {
+        let mut member = member(1, 1);
+        let reports = [(1, 7), (1, 7), (2, 7), (1, 8), (1, 9)].map(|(level, reporter)| Suspicion { nid: 1, at: Version(9), level, reporter });
+        assert_eq!(reports.map(|suspicion| member.add_suspicion(&suspicion)), [Some((1, 1)), None, Some((1, 4)), Some((2, 2)), None]);
+        assert!(member.suspicions(SuspicionMask::MAX, 0).eq([reports[0], reports[3], reports[2]]));
+        assert!(!member.refutes(Version(9)) && member.refutes(Version(10)));
+        member.clear_suspicions();
+        assert!(member.cold.is_none() && member.suspicions(SuspicionMask::MAX, 0).next().is_none());
     }
 
     #[test]
-    fn a_byte_holds_what_probes_tell() {
-        for viable in [None, Some(false), Some(true)] {
-            for place in std::iter::once(None).chain((0..peermon_model::limits::ADDRESSES_MAX).map(Some)) {
-                let probed = Probed::new(viable, place);
-                assert_eq!((probed.viable(), probed.answers_at()), (viable, place));
+    fn probe_status_round_trips() {
+        for reachable in [None, Some(false), Some(true)] {
+            for index in std::iter::once(None).chain((0..peermon_model::limits::ADDRESSES_MAX).map(Some)) {
+                let status = ProbeStatus::new(reachable, index);
+                assert_eq!((status.reachable(), status.address_index()), (reachable, index));
             }
         }
     }
 
     #[test]
-    fn a_member_is_small() {
+    fn member_fits_in_96_bytes() {
         assert!(size_of::<Option<Member>>() <= 96, "{}: 10,000 simulated nodes hold 10^8 of them", size_of::<Option<Member>>());
     }
 }

@@ -1,18 +1,18 @@
-//! The state machine. `docs/internals/gossip.md` explains the rules; each file here holds one of them.
+//! The gossip state machine. Each submodule implements one part of `docs/internals/gossip.md`.
 
-mod alarms;
+mod suspicions;
 mod changes;
 mod claims;
 mod clock;
-mod detect;
+mod failure_detector;
 mod flush;
-mod gaps;
+mod repair;
 mod index;
 mod join;
 mod keys;
-mod known;
+mod peer_versions;
 mod link;
-mod lost;
+mod missing_bases;
 mod members;
 mod overlay;
 mod pace;
@@ -24,276 +24,285 @@ mod sync;
 mod testing;
 #[cfg(test)]
 mod tests;
-mod touch;
+mod probe;
 mod view;
 mod wave;
 mod zones;
 
 pub use claims::ClaimError;
-pub use view::{ClockInfo, Held, LinkInfo, LinkRole};
+pub use view::{ClockInfo, MemberRef, LinkInfo, LinkRole};
 
 use crate::config::{Config, constants as c};
 use crate::counters::Counters;
 use crate::rng::Rng;
 use crate::time::Version;
-use crate::wire::packet::{Header, Hello, Kind, LINK_HEADER, NotOurs};
+use crate::wire::packet::{Header, Hello, Kind, LINK_HEADER, HeaderError};
 use clock::Clock;
 use join::Contacts;
 use keys::Rotation;
 use link::Link;
-pub use members::Published;
-use members::{Handle, ME, Members};
+pub use members::SignedRecord;
+use members::{Handle, LOCAL, Members};
 use overlay::Overlay;
-pub use pace::{Bands, PaceInfo};
+pub use pace::{Deadbands, PaceInfo};
 use peermon_model::vitals::SLOTS;
 use peermon_model::{Incarnation, Instant, MemberState, NodeId, NodeName, Record, Sequence, ZoneName, ZoneSummary};
-use peermon_trust::{CookieJar, Half, Keyring, NodeKey};
+use peermon_trust::{CookieKey, SessionIdentity, Keyring, NodeKey};
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// Where a datagram goes.
+/// The destination of a datagram.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Destination {
-    /// To this address.
+    /// A unicast address.
     Peer(SocketAddr),
-    /// To the discovery group.
+    /// The multicast discovery group.
     Discovery,
 }
 
 /// A datagram to send.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Transmit {
-    /// Where to.
+    /// The destination.
     pub to: Destination,
-    /// The datagram.
+    /// The UDP payload.
     pub payload: Vec<u8>,
 }
 
-/// What the node around the engine should know.
+/// A notification from the engine, returned by [`Engine::poll_event`].
 #[derive(Clone, PartialEq, Debug)]
 pub enum Event {
-    /// The wave has come: sample now and call [`Engine::publish`].
+    /// A sample is due. The caller should collect vitals and call [`Engine::publish`].
     SampleDue,
-    /// A member is new or entered another state.
+    /// A member joined or changed state.
     Member {
-        /// Which.
+        /// The member's id.
         id: NodeId,
-        /// Its label.
+        /// The member's name.
         name: NodeName,
-        /// The state it is in now.
+        /// The new state.
         state: MemberState,
-        /// Which life of it.
+        /// The member's incarnation.
         incarnation: Incarnation,
     },
-    /// A member published another record.
+    /// A member published a new record.
     Record {
-        /// Which.
+        /// The member's id.
         id: NodeId,
-        /// Its label.
+        /// The member's name.
         name: NodeName,
-        /// Which life of it.
+        /// The member's incarnation.
         incarnation: Incarnation,
-        /// Which version of its record.
+        /// The record's sequence number.
         sequence: Sequence,
     },
-    /// A zone is cut off from this one, or is no more.
+    /// A remote zone became stale or recovered.
     Zone {
-        /// Which.
+        /// The zone's name.
         name: ZoneName,
-        /// Nothing comes from it.
+        /// Whether rows from the zone have stopped arriving.
         stale: bool,
     },
-    /// The cluster's keys have changed: keep them.
+    /// The keyring changed. The caller should persist it.
     Keyring(Keyring),
-    /// This node had to outrank what was told of it: keep its new incarnation.
+    /// The local incarnation was raised to supersede a conflicting record. The caller should
+    /// persist it.
     Incarnation(Incarnation),
-    /// A member has answered a light probe.
-    Answered {
-        /// Which.
+    /// A member acknowledged a probe.
+    ProbeAcked {
+        /// The member's id.
         id: NodeId,
-        /// When the answer came.
+        /// Arrival time of the acknowledgement.
         at: Instant,
-        /// How long after the probe.
+        /// Round-trip time of the probe.
         rtt: Duration,
-        /// Whether it sees this node as viable, if it knows.
-        sees_me: Option<bool>,
+        /// Whether the member considers this node reachable, if it knows.
+        reaches_local: Option<bool>,
     },
     /// A member has probed this node.
     Probed {
-        /// Which.
+        /// The member's id.
         id: NodeId,
-        /// When.
+        /// Arrival time of the probe.
         at: Instant,
-        /// Whether it sees this node as viable, if it knows.
-        sees_me: Option<bool>,
+        /// Whether the member considers this node reachable, if it knows.
+        reaches_local: Option<bool>,
     },
-    /// Another machine lives under this node's key (a cloned image), and this one should make itself a new key.
+    /// Another machine uses this node's key, typically from a cloned disk image. The caller should
+    /// generate a new key.
     DuplicateId {
-        /// Where its record says it is.
+        /// The other machine's addresses.
         addresses: Vec<SocketAddr>,
     },
 }
 
-/// Why a datagram could not be sent.
+/// The reason a datagram could not be sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SendError {
-    /// Larger than the path carries (EMSGSIZE).
+    /// The datagram exceeds the path MTU (`EMSGSIZE`).
     TooBig,
-    /// No way there (ENETUNREACH, EHOSTUNREACH, ...).
+    /// There is no route (`ENETUNREACH`, `EHOSTUNREACH` and similar).
     Unreachable,
-    /// No buffer free (ENOBUFS, EAGAIN).
+    /// The send buffer is full (`ENOBUFS`, `EAGAIN`).
     NoBuffers,
 }
 
-/// Records that were read and found signed, shared by the nodes of one process. The simulator has thousands of nodes, each of
-/// which would check and keep the same records.
-pub trait SharedRecords: Send + Sync + std::fmt::Debug {
-    /// The record with exactly these bytes, if it was kept.
-    fn find(&self, signed: &[u8]) -> Option<Arc<Published>>;
-    /// Keeps a record whose signature is right.
-    fn keep(&self, published: &Arc<Published>);
-}
-
-/// What this node itself publishes.
-#[derive(Debug)]
-pub(crate) struct Own {
-    /// The codes as last measured, sent or not.
-    measured: [u8; SLOTS],
-    /// By slot: periods since it was last marked changed.
-    periods: [u32; SLOTS],
-    bands: Bands,
-    /// What this node says of its whole zone with the next row.
-    summary: Option<ZoneSummary>,
-    /// The next row counts as changed in all fields: whoever has one of a former life, or from before the clock stepped,
-    /// has a version that says nothing about this one.
-    whole: bool,
-    /// Rows published so far, and at which count the next one explores.
-    published: u32,
-    explore_at: u32,
-    /// Clashes with another life under this key.
-    clashes: u32,
-    clashed_at: Instant,
-}
-
-/// Membership and dissemination of one node.
+/// A cache of verified records, shared by the engines of one process.
 ///
-/// Time is the caller's `now`, which must not go backwards; chance comes from the seed given at the start. After any
-/// `handle_*` call, drain [`Engine::poll_transmit`] and [`Engine::poll_event`] and call [`Engine::handle_timeout`] by
-/// [`Engine::deadline`].
+/// It saves thousands of simulated nodes from verifying and storing the same records.
+pub trait SharedRecords: Send + Sync + std::fmt::Debug {
+    /// Returns the cached record with exactly this encoding.
+    fn find(&self, signed: &[u8]) -> Option<Arc<SignedRecord>>;
+    /// Caches a record whose signature has been verified.
+    fn insert(&self, record: &Arc<SignedRecord>);
+}
+
+/// Publishing state of the local node.
+#[derive(Debug)]
+pub(crate) struct LocalState {
+    /// The latest sample, which may not have been published.
+    measured: [u8; SLOTS],
+    /// Periods since the published value of each slot changed.
+    periods_since_change: [u32; SLOTS],
+    deadbands: Deadbands,
+    /// The zone summary to attach to the next row.
+    summary: Option<ZoneSummary>,
+    /// Whether the next row must be sent in full. After a restart or clock step, the versions that
+    /// peers hold are not valid delta bases.
+    send_full_row: bool,
+    rows_published: u32,
+    /// The value of `rows_published` at which to flood a row and rebuild the tree.
+    explore_at: u32,
+    /// Number of conflicts with another session that uses this node's key.
+    conflicts: u32,
+    last_conflict: Instant,
+}
+
+/// The gossip state machine of one node.
+///
+/// The engine does no I/O and never blocks. The `now` passed to its methods must be monotonic.
+/// After each `handle_*` call, drain [`Engine::poll_transmit`] and [`Engine::poll_event`], and
+/// arrange to call [`Engine::handle_timeout`] at [`Engine::deadline`].
 #[derive(Debug)]
 pub struct Engine {
     config: Config,
     key: NodeKey,
     keyring: Keyring,
     rotation: Rotation,
-    me: Half,
+    identity: SessionIdentity,
     members: Members,
     overlay: Overlay,
     zones: zones::Zones,
     claims: claims::Claims,
+    /// Open links, indexed by link id.
     links: Vec<Option<Link>>,
     links_opened: u64,
-    /// Packet counters below this have been used on links that are gone.
+    /// First packet counter of a new link. Lower values may have been used as nonces.
     counter_floor: u64,
-    /// By link: origins whose rows come from it.
-    children: Vec<u32>,
+    /// Number of origins whose parent is each link.
+    origins_per_link: Vec<u32>,
     clock: Clock,
     rng: Rng,
     shared: Option<Arc<dyn SharedRecords>>,
-    facts: crate::wire::record::KnownFacts,
+    fact_cache: crate::wire::record::FactCache,
     secret: [u8; 32],
     secrets_used: u64,
-    cookies: CookieJar,
+    cookie_key: CookieKey,
     contacts: Contacts,
-    touches: touch::Touches,
-    own: Own,
+    probes: probe::ProbeState,
+    local: LocalState,
     pace: pace::Pace,
-    /// Of all members that are up, and of those of this zone.
+    /// Fingerprints of all live members and of those in the local zone.
     set_hash: (u64, u64),
-    /// Of the same set, once somebody has asked.
+    /// Cached median budget of the live members.
     median_budget: OnceLock<Option<f64>>,
-    /// Nodes whose records were refused, and when.
-    refused: BTreeMap<u64, Instant>,
-    /// The newest row of any node that was forgotten.
-    forgotten: Version,
-    /// Bytes that may still be sent now, and since when.
+    /// Times at which records were rejected, by nid.
+    rejected: BTreeMap<u64, Instant>,
+    /// The newest row version among removed members.
+    removed_version: Version,
+    /// Token bucket for `rate_max`, in bytes.
     tokens: f64,
     tokens_at: Instant,
     publish_at: Instant,
-    /// When the last row is told again because no fresh one was given.
+    /// Deadline for repeating the last row if the caller supplies no sample.
     republish_at: Instant,
     check_at: Instant,
     check_stage: u8,
-    gaps: gaps::Gaps,
-    /// All others of this zone that are up were heard then, or later.
-    all_heard: Instant,
+    repair: repair::TreeRepair,
+    /// Lower bound on `last_heard` of the live peers in this zone, which avoids most table scans.
+    oldest_heard: Instant,
     housekeep_at: Instant,
-    /// Until then this node knows that it was stopped itself.
+    /// Suspicions are suppressed until this time after a local pause.
     stalled_until: Instant,
-    /// When it woke from a sleep in which others may have been forgotten.
-    woke: Option<Instant>,
+    /// End of the last local pause that was longer than `remove_after`.
+    resumed_at: Option<Instant>,
     leaving: bool,
-    settling: join::Settling,
-    draft: flush::Draft,
-    // used again and again: some rows of a packet, those that are to be passed on, and which of these a link wants
-    block: Vec<crate::wire::rows::Row>,
-    news: Vec<rows::News>,
-    wanted: Vec<usize>,
-    out: VecDeque<Transmit>,
+    initial_sync: join::InitialSync,
+    builder: flush::PacketBuilder,
+    // Scratch buffers for receiving and forwarding rows.
+    row_batch: Vec<crate::wire::rows::Row>,
+    forwards: Vec<rows::PendingForward>,
+    forward_indices: Vec<usize>,
+    transmits: VecDeque<Transmit>,
     events: VecDeque<Event>,
     counters: Counters,
 }
 
 impl Engine {
-    /// A node that knows only itself. `record` is what it publishes; its id, salt, sequence and flags are filled in here.
-    /// `seed` must come from a source that nobody can guess: salts, nonces and cookies are made from it.
+    /// Creates an engine whose table contains only the local node.
+    ///
+    /// The id, salt, sequence and flags of `record` are overwritten. `seed` must be
+    /// cryptographically random, because salts, nonces and cookies derive from it.
     pub fn new(
         mut config: Config,
         key: NodeKey,
         keyring: Keyring,
         mut record: Record,
-        bands: Bands,
+        deadbands: Deadbands,
         seed: [u8; 32],
         now: Instant,
     ) -> Self {
         let mut salt = [0; 16];
-        salt.copy_from_slice(&derived(&seed, b"salt", 0)[..16]);
-        let me = Half { id: key.id(), salt };
-        record.id = me.id;
+        salt.copy_from_slice(&derive_secret(&seed, b"salt", 0)[..16]);
+        let identity = SessionIdentity { id: key.id(), salt };
+
+        record.id = identity.id;
         record.salt = salt;
         record.sequence = Sequence(1);
         record.left = false;
         record.listen_only = config.listen_only;
         record.period = config.period;
         if config.budget > 0 {
-            // rows leave room for records, or nobody could join any more
-            config.budget = config.budget.min((config.rate_max * c::ROWS_MOST) as u32).max(1);
+            // Leave bandwidth for records, or new nodes could not join.
+            config.budget = config.budget.min((config.rate_max * c::ROWS_RATIO_MAX) as u32).max(1);
         }
         record.budget = config.budget;
         record.key_held = keyring.newest();
         let signed = crate::wire::record::sign(&mut record, &key);
+
         let mut members = Members::default();
         let mut zones = zones::Zones::new(record.zone.clone(), now);
-        let published = Published::new(record, signed);
-        let own = members::Member::new(published, zones::HERE, MemberState::Alive, now);
-        let mut overlay = Overlay::around(own.nid());
-        let set_hash = own.fingerprint();
+        let signed_record = SignedRecord::new(record, signed);
+        let local_member = members::Member::new(signed_record, zones::LOCAL_ZONE, MemberState::Alive, now);
+        let mut overlay = Overlay::new(local_member.nid());
+        let set_hash = local_member.fingerprint();
         if !config.listen_only {
-            overlay.insert(own.nid(), ME);
-            zones.insert(zones::HERE, own.nid(), ME, now);
+            overlay.insert(local_member.nid(), LOCAL);
+            zones.insert(zones::LOCAL_ZONE, local_member.nid(), LOCAL, now);
         }
-        members.insert(own);
+        members.insert(local_member);
+
         let mut rng_seed = [0; 8];
-        rng_seed.copy_from_slice(&derived(&seed, b"rng", 0)[..8]);
+        rng_seed.copy_from_slice(&derive_secret(&seed, b"rng", 0)[..8]);
         let mut engine = Engine {
             contacts: Contacts::new(&config, now),
-            touches: touch::Touches::new(now),
+            probes: probe::ProbeState::new(now),
             key,
-            rotation: Rotation::of(&keyring, now),
+            rotation: Rotation::new(&keyring, now),
             keyring,
-            me,
+            identity,
             members,
             overlay,
             zones,
@@ -301,114 +310,121 @@ impl Engine {
             links: Vec::new(),
             links_opened: 0,
             counter_floor: 1,
-            children: vec![0; c::LINKS_MAX],
+            origins_per_link: vec![0; c::LINKS_MAX],
             clock: Clock::new(now),
             rng: Rng::new(u64::from_le_bytes(rng_seed)),
-            cookies: CookieJar::new(&derived(&seed, b"cookies", 0)),
+            cookie_key: CookieKey::new(&derive_secret(&seed, b"cookies", 0)),
             shared: None,
-            facts: Default::default(),
+            fact_cache: Default::default(),
             secret: seed,
             secrets_used: 0,
-            own: Own {
+            local: LocalState {
                 measured: [peermon_model::quantity::ABSENT; SLOTS],
-                periods: [0; SLOTS],
-                bands,
+                periods_since_change: [0; SLOTS],
+                deadbands,
                 summary: None,
-                whole: true,
-                published: 0,
+                send_full_row: true,
+                rows_published: 0,
                 explore_at: c::EXPLORE.0,
-                clashes: 0,
-                clashed_at: now,
+                conflicts: 0,
+                last_conflict: now,
             },
             pace: pace::Pace::new(),
             median_budget: OnceLock::new(),
-            refused: BTreeMap::new(),
-            forgotten: Version::NONE,
+            rejected: BTreeMap::new(),
+            removed_version: Version::NONE,
             set_hash: if config.listen_only { (0, 0) } else { (set_hash, set_hash) },
-            tokens: config.rate_max * c::BURST,
+            tokens: config.rate_max * c::BURST_SECONDS,
             tokens_at: now,
             publish_at: Instant::NEVER,
             republish_at: Instant::NEVER,
             check_at: Instant::NEVER,
             check_stage: 0,
-            gaps: gaps::Gaps::default(),
-            all_heard: now,
+            repair: repair::TreeRepair::default(),
+            oldest_heard: now,
             housekeep_at: now,
             stalled_until: Instant::ZERO,
-            woke: None,
+            resumed_at: None,
             leaving: false,
-            settling: join::Settling::over(now),
-            draft: flush::Draft::default(),
-            block: Vec::new(),
-            news: Vec::new(),
-            wanted: Vec::new(),
-            out: VecDeque::new(),
+            initial_sync: join::InitialSync::finished(now),
+            builder: flush::PacketBuilder::default(),
+            row_batch: Vec::new(),
+            forwards: Vec::new(),
+            forward_indices: Vec::new(),
+            transmits: VecDeque::new(),
             events: VecDeque::new(),
             counters: Counters::default(),
             config,
         };
-        // rates are over the time since a sample before
+
+        // Delay the first sample so that rates cover a meaningful interval.
         engine.schedule_wave(now, engine.config.period / 4);
         engine
     }
 
-    /// Shares records with other nodes of this process.
+    /// Installs a record cache shared with other engines in this process.
     pub fn share_records(&mut self, shared: Arc<dyn SharedRecords>) {
-        shared.keep(&self.members.at(ME).published);
+        shared.insert(&self.members.at(LOCAL).signed);
         self.shared = Some(shared);
     }
 
-    /// Takes one datagram that came from `from`, on whichever socket. Its bytes are decrypted in place.
+    /// Processes a received datagram, decrypting it in place. Invalid datagrams are counted and
+    /// dropped.
     pub fn handle_datagram(&mut self, now: Instant, from: SocketAddr, datagram: &mut [u8]) {
         self.counters.rx_datagrams += 1;
-        self.counters.rx_bytes += (datagram.len() + c::HEADERS) as u64;
+        self.counters.rx_bytes += (datagram.len() + c::IP_UDP_HEADER_BYTES) as u64;
+
         let from = SocketAddr::new(from.ip().to_canonical(), from.port());
         if !self.config.allow.allows(from.ip()) {
             self.counters.dropped_address += 1;
             return;
         }
+
         match Header::read(datagram) {
-            Err(NotOurs::Short) => self.counters.dropped_short += 1,
-            Err(NotOurs::Version) => self.counters.dropped_version += 1,
-            Ok(Header::Link { kind, ring, key, tag, counter }) => {
-                if let Some((l, body)) = self.open(now, from, datagram, key, tag, counter) {
-                    self.receive(now, l, from, kind, ring, key, counter, body);
+            Err(HeaderError::Truncated) => self.counters.dropped_short += 1,
+            Err(HeaderError::UnsupportedVersion) => self.counters.dropped_version += 1,
+            Ok(Header::Link { kind, ring, key_id: key, tag, counter }) => {
+                if let Some((link_id, body)) = self.decrypt(now, from, datagram, key, tag, counter) {
+                    self.handle_link_packet(now, link_id, from, kind, ring, key, counter, body);
                 }
             }
-            Ok(Header::Hello { kind, key, nonce }) => self.first_contact(now, from, kind, key, nonce, datagram),
+            Ok(Header::Hello { kind, key_id, nonce }) => self.handle_connectionless(now, from, kind, key_id, nonce, datagram),
         }
     }
 
-    /// Does what is due at `now`.
+    /// Runs all timers that have expired at `now`.
     pub fn handle_timeout(&mut self, now: Instant) {
         let deadline = self.deadline();
-        if deadline != Instant::NEVER && now - deadline > c::LATE {
-            self.note_stall(now, now - deadline);
+        if deadline != Instant::NEVER && now - deadline > c::TIMER_TOLERANCE {
+            self.handle_local_pause(now, now - deadline);
         }
+
         if now >= self.publish_at {
-            self.wave(now);
+            self.start_wave(now);
         }
         if now >= self.republish_at {
             self.republish(now);
         }
-        // after a stall several checks are due at once
+        // Several checks can be due after a pause.
         while now >= self.check_at {
-            self.check(now);
+            self.run_wave_check(now);
         }
-        self.contact(now);
-        if now >= self.settling.quiet {
-            self.settle(now);
+
+        self.handle_contact_timers(now);
+        if now >= self.initial_sync.idle_deadline {
+            self.finish_initial_sync(now);
         }
         if now >= self.housekeep_at {
             self.housekeep(now);
         }
-        // last, since all of the above may give links something to do at once
-        for l in 0..self.links.len() {
-            self.link_timers(now, l);
+
+        // Links go last because the steps above may have queued data.
+        for link_id in 0..self.links.len() {
+            self.handle_link_timers(now, link_id);
         }
     }
 
-    /// When [`Engine::handle_timeout`] must be called next.
+    /// Returns the time at which [`Engine::handle_timeout`] must next be called.
     pub fn deadline(&self) -> Instant {
         let links = self.links.iter().flatten().map(Link::deadline);
         links
@@ -416,77 +432,76 @@ impl Engine {
                 self.publish_at,
                 self.republish_at,
                 self.check_at,
-                self.contacts.next,
+                self.contacts.deadline,
                 self.housekeep_at,
-                self.settling.quiet,
+                self.initial_sync.idle_deadline,
             ])
             .min()
             .expect("the list is not empty")
     }
 
-    /// The next datagram to send.
+    /// Returns the next datagram to send.
     pub fn poll_transmit(&mut self) -> Option<Transmit> {
-        self.out.pop_front()
+        self.transmits.pop_front()
     }
 
-    /// The next event.
+    /// Returns the next event.
     pub fn poll_event(&mut self) -> Option<Event> {
-        if self.events.is_empty() && self.events.capacity() > c::EVENTS_ROOM {
-            // thousands come at once when a large cluster is cut in two
+        if self.events.is_empty() && self.events.capacity() > c::EVENTS_IDLE_CAPACITY {
+            // Release the memory: a large partition produces thousands of events at once.
             self.events = VecDeque::new();
         }
         self.events.pop_front()
     }
 
-    /// A datagram could not be sent.
+    /// Records a failed send. [`SendError::TooBig`] lowers the payload limit for that peer.
     pub fn handle_send_error(&mut self, _now: Instant, to: SocketAddr, error: SendError) {
         match error {
             SendError::NoBuffers => self.counters.send_no_buffers += 1,
             SendError::Unreachable => self.counters.send_unreachable += 1,
             SendError::TooBig => {
                 self.counters.send_too_big += 1;
-                self.links.iter_mut().flatten().filter(|l| l.addr == to).for_each(Link::shrink);
+                self.links.iter_mut().flatten().filter(|l| l.addr == to).for_each(Link::reduce_payload);
             }
         }
     }
 
-    /// Everything counted so far.
+    /// Returns the protocol counters.
     pub fn counters(&self) -> &Counters {
         &self.counters
     }
 
-    // --- shared by the files of this folder
 
     fn now_version(&self, now: Instant) -> Version {
         self.clock.at(now).version()
     }
 
-    fn link(&mut self, l: usize) -> &mut Link {
-        self.links[l].as_mut().expect("the index of a link")
+    fn link(&mut self, link_id: usize) -> &mut Link {
+        self.links[link_id].as_mut().expect("link is open")
     }
 
-    /// The link at an index, unless it is gone by now.
-    fn link_if(&mut self, l: usize) -> Option<&mut Link> {
-        self.links.get_mut(l)?.as_mut()
+    /// Returns a link, or `None` if it has been closed.
+    fn try_link(&mut self, link_id: usize) -> Option<&mut Link> {
+        self.links.get_mut(link_id)?.as_mut()
     }
 
-    /// Indices of all links.
+    /// Returns the ids of all open links, without borrowing the engine.
     fn link_indices(&self) -> impl Iterator<Item = usize> + use<> {
         let mut present = [false; c::LINKS_MAX];
-        present.iter_mut().zip(&self.links).for_each(|(is, link)| *is = link.is_some());
+        present.iter_mut().zip(&self.links).for_each(|(is_open, link)| *is_open = link.is_some());
         (0..self.links.len()).filter(move |l| present[*l])
     }
 
-    fn link_of(&self, h: Handle) -> Option<usize> {
-        self.links.iter().position(|l| l.as_ref().is_some_and(|l| l.member == Some(h)))
+    fn link_to_member(&self, handle: Handle) -> Option<usize> {
+        self.links.iter().position(|l| l.as_ref().is_some_and(|l| l.member == Some(handle)))
     }
 
-    fn link_with(&self, half: &Half) -> Option<usize> {
-        self.links.iter().position(|l| l.as_ref().is_some_and(|l| l.peer == *half))
+    fn link_to_session(&self, peer: &SessionIdentity) -> Option<usize> {
+        self.links.iter().position(|l| l.as_ref().is_some_and(|l| l.peer == *peer))
     }
 
-    /// Opens a link to a peer in its present life, or `None` if all slots are taken.
-    fn open_link(&mut self, now: Instant, peer: Half, member: Option<Handle>, addr: SocketAddr, key: u8) -> Option<usize> {
+    /// Opens a link to `peer` and returns its id, or `None` if no slot can be freed.
+    fn open_link(&mut self, now: Instant, peer: SessionIdentity, member: Option<Handle>, addr: SocketAddr, key_id: u8) -> Option<usize> {
         let slot = match self.links.iter().position(Option::is_none) {
             Some(i) => i,
             None if self.links.len() < c::LINKS_MAX => {
@@ -494,87 +509,93 @@ impl Engine {
                 self.links.len() - 1
             }
             None => {
-                // joiners and retired links make room for those that the rings want
-                let ends = |l: &Link| !l.ring && !l.peer_ring && !l.listener;
-                let oldest = |l: &usize| self.links[*l].as_ref().map(|l| l.last_heard);
-                let spare = self.link_indices().filter(|l| self.links[*l].as_ref().is_some_and(ends)).min_by_key(oldest);
-                // Who only listens finds somebody else to listen to; a member may find nobody.
-                let listens = |l: &usize| self.links[*l].as_ref().is_some_and(|l| l.listener);
-                let listener = || self.link_indices().filter(listens).min_by_key(oldest);
-                let Some(spare) = spare.or_else(|| member.and_then(|_| listener())) else {
+                // Evict joining peers and retired links first.
+                let is_evictable = |l: &Link| !l.ring && !l.peer_ring && !l.listener;
+                let last_heard = |l: &usize| self.links[*l].as_ref().map(|l| l.last_heard);
+                let victim = self.link_indices().filter(|l| self.links[*l].as_ref().is_some_and(is_evictable)).min_by_key(last_heard);
+                // A listener can use any other node, whereas a member may have no alternative.
+                let is_listener = |l: &usize| self.links[*l].as_ref().is_some_and(|l| l.listener);
+                let oldest_listener = || self.link_indices().filter(is_listener).min_by_key(last_heard);
+                let Some(victim) = victim.or_else(|| member.and_then(|_| oldest_listener())) else {
                     self.counters.dropped_links += 1;
                     return None;
                 };
-                self.drop_link(now, spare);
-                self.links.resize_with(self.links.len().max(spare + 1), || None);
-                spare
+                self.drop_link(now, victim);
+                self.links.resize_with(self.links.len().max(victim + 1), || None);
+                victim
             }
         };
+
         self.links_opened += 1;
-        let heard = member.and_then(|h| self.members.get(h)).map_or(0, members::Member::heard_counter);
-        let mut link = Link::new(peer, addr, key, self.counter_floor, heard, self.links_opened, now);
-        if let Some(h) = member {
+        let replay_floor = member.and_then(|h| self.members.get(h)).map_or(0, members::Member::replay_floor);
+        let mut link = Link::new(peer, addr, key_id, self.counter_floor, replay_floor, self.links_opened, now);
+        if let Some(handle) = member {
             link.reserve(self.members.len());
-            link.bind(h, self.members.at(h).zone);
+            link.bind(handle, self.members.at(handle).zone);
         }
         self.links[slot] = Some(link);
         Some(slot)
     }
 
-    /// Gives a link up: what came over it is asked for elsewhere.
-    fn drop_link(&mut self, now: Instant, l: usize) {
-        let Some(link) = self.links.get_mut(l).and_then(Option::take) else { return };
+    /// Closes a link and requests the rows that it delivered from other links.
+    fn drop_link(&mut self, now: Instant, link_id: usize) {
+        let Some(link) = self.links.get_mut(link_id).and_then(Option::take) else { return };
         self.counter_floor = self.counter_floor.max(link.next_counter);
-        if let Some(m) = link.member.and_then(|h| self.members.get_mut(h)) {
-            m.note_heard_counter(link.window.next());
+        if let Some(member) = link.member.and_then(|h| self.members.get_mut(h)) {
+            member.raise_replay_floor(link.replay_window.next());
         }
-        self.adopt_orphans(now, l);
-        self.children[l] = 0;
-        // a burst of joiners must not leave a long list of empty slots behind
+
+        self.regraft_orphans(now, link_id);
+        self.origins_per_link[link_id] = 0;
+        // Trim the empty slots left by a burst of joins.
         while self.links.last().is_some_and(Option::is_none) {
             self.links.pop();
         }
     }
 
-    /// Seals a packet for a link and queues it; returns its counter and its length.
-    fn send_on(&mut self, now: Instant, l: usize, kind: Kind, dict: &[u8], sections: &[u8]) -> (u64, usize) {
+    /// Encrypts and queues a link packet. Returns its counter and its length in bytes.
+    fn send_on(&mut self, now: Instant, link_id: usize, kind: Kind, dict: &[u8], sections: &[u8]) -> (u64, usize) {
         let time = self.clock.at(now);
-        let (sending, me) = (self.keyring.sending(), self.me);
-        let link = self.links[l].as_mut().expect("the index of a link");
-        let holds_new = link.peer_key == sending
+        let (sending, identity) = (self.keyring.sending(), self.identity);
+        let link = self.links[link_id].as_mut().expect("link is open");
+        let peer_has_key = link.peer_key == sending
             || link.member.and_then(|h| self.members.get(h)).is_some_and(|m| m.record().key_held == sending);
-        let key = if holds_new || self.keyring.key(link.peer_key).is_none() { sending } else { link.peer_key };
-        let cluster = self.keyring.key(key).expect("a key that is held");
+        let key_id = if peer_has_key || self.keyring.key(link.peer_key).is_none() { sending } else { link.peer_key };
+        let cluster_key = self.keyring.key(key_id).expect("key is in the keyring");
+
         let counter = link.next_counter;
         link.next_counter += 1;
-        let (ack, acks) = link.acks();
-        let (echo, hold) = link.echo(now);
-        let mut payload = Vec::with_capacity(LINK_HEADER + crate::wire::packet::FIXED + dict.len() + 4 + sections.len() + 16);
-        Header::Link { kind, ring: link.ring, key, tag: members::tag(&me.salt), counter }.write(&mut payload);
-        crate::wire::packet::Fixed { time, echo, hold, ack, acks }.write(&mut payload);
+        let (ack, ack_bitmap) = link.acks();
+        let (echo, echo_delay) = link.echo(now);
+
+        let mut payload = Vec::with_capacity(LINK_HEADER + crate::wire::packet::PREAMBLE_BYTES + dict.len() + 4 + sections.len() + 16);
+        Header::Link { kind, ring: link.ring, key_id, tag: members::tag(&identity.salt), counter }.write(&mut payload);
+        crate::wire::packet::LinkPreamble { time, echo, echo_delay, ack, ack_bitmap }.write(&mut payload);
         if !dict.is_empty() {
             crate::wire::packet::put_section(&mut payload, crate::wire::packet::section::DICT, dict);
         }
         payload.extend_from_slice(sections);
-        link.keys(&me, key, cluster).seal(counter, &mut payload, LINK_HEADER);
-        link.ack_sent();
+
+        link.keys(&identity, key_id, cluster_key).seal(counter, &mut payload, LINK_HEADER);
+        link.on_ack_sent();
         let (to, bytes) = (link.addr, payload.len());
         self.transmit(Destination::Peer(to), payload);
         (counter, bytes)
     }
 
-    /// How long something waits for company on one link: at least so long, and at most so much longer.
-    fn drawn(&mut self, hold: (Duration, Duration)) -> Duration {
-        hold.0 + hold.1.mul_f64(self.rng.below(256) as f64 / 256.0)
+    /// Returns a batching delay of `delay.0` plus uniform jitter below `delay.1`.
+    fn jittered(&mut self, delay: (Duration, Duration)) -> Duration {
+        delay.0 + delay.1.mul_f64(self.rng.below(256) as f64 / 256.0)
     }
 
-    /// Seals a first contact and queues it.
-    fn send_hello(&mut self, to: Destination, key: u8, hello: &Hello<'_>) {
-        let Some(cluster) = self.keyring.key(key) else { return };
-        let hello_key = peermon_trust::HelloKey::derive(cluster);
+    /// Encrypts and queues a handshake message.
+    fn send_hello(&mut self, to: Destination, key_id: u8, hello: &Hello<'_>) {
+        let Some(cluster_key) = self.keyring.key(key_id) else { return };
+        let hello_key = peermon_trust::HelloKey::derive(cluster_key);
         let nonce = self.next_nonce();
+
         let mut payload = Vec::new();
-        Header::Hello { kind: hello.kind(), key, nonce }.write(&mut payload);
+        Header::Hello { kind: hello.kind(), key_id, nonce }.write(&mut payload);
         hello.write(&mut payload);
         hello_key.seal(nonce, &mut payload, crate::wire::packet::HELLO_HEADER);
         self.transmit(to, payload);
@@ -583,37 +604,39 @@ impl Engine {
     fn next_nonce(&mut self) -> [u8; peermon_trust::NONCE_BYTES] {
         let mut nonce = [0; peermon_trust::NONCE_BYTES];
         self.secrets_used += 1;
-        nonce.copy_from_slice(&derived(&self.secret, b"nonce", self.secrets_used)[..peermon_trust::NONCE_BYTES]);
+        nonce.copy_from_slice(&derive_secret(&self.secret, b"nonce", self.secrets_used)[..peermon_trust::NONCE_BYTES]);
         nonce
     }
 
     fn transmit(&mut self, to: Destination, payload: Vec<u8>) {
-        let bytes = payload.len() + c::HEADERS;
-        // what may not wait is no reason to hold everything else up for long
-        self.tokens = (self.tokens - bytes as f64).max(-c::DEBT * self.config.rate_max);
+        let bytes = payload.len() + c::IP_UDP_HEADER_BYTES;
+        // Cap the debt so that urgent traffic cannot block other traffic for long.
+        self.tokens = (self.tokens - bytes as f64).max(-c::DEBT_SECONDS * self.config.rate_max);
         self.counters.tx_datagrams += 1;
         self.counters.tx_bytes += bytes as u64;
-        self.out.push_back(Transmit { to, payload });
+        self.transmits.push_back(Transmit { to, payload });
     }
 
-    fn member_event(&mut self, h: Handle) {
-        let m = self.members.at(h);
-        let r = m.record();
-        self.events.push_back(Event::Member { id: r.id, name: r.name.clone(), state: m.state, incarnation: r.incarnation });
+    fn emit_member_event(&mut self, handle: Handle) {
+        let member = self.members.at(handle);
+        let record = member.record();
+        self.events.push_back(Event::Member { id: record.id, name: record.name.clone(), state: member.state, incarnation: record.incarnation });
     }
 
-    /// This node was stopped for so long: it has heard nobody, and that is nobody's fault.
-    fn note_stall(&mut self, now: Instant, stopped: std::time::Duration) {
+    /// Shifts liveness timestamps after the local process was paused, so that peers are not blamed
+    /// for the silence.
+    fn handle_local_pause(&mut self, now: Instant, pause: std::time::Duration) {
         self.counters.stalls += 1;
         self.stalled_until = now + self.period();
-        if stopped > self.config.remove_after {
-            self.woke = Some(now);
+        if pause > self.config.remove_after {
+            self.resumed_at = Some(now);
         }
-        for (_, m) in self.members.iter_mut() {
-            m.heard = (m.heard + stopped).min(now);
+
+        for (_, member) in self.members.iter_mut() {
+            member.last_heard = (member.last_heard + pause).min(now);
         }
-        self.zones.note_stall(now, stopped);
-        self.forget_versions_after(stopped);
+        self.zones.handle_local_pause(now, pause);
+        self.reset_versions_after_gap(pause);
         for link in self.links.iter_mut().flatten() {
             link.pings = 0;
             link.ping_at = Instant::NEVER;
@@ -621,7 +644,7 @@ impl Engine {
     }
 }
 
-/// A secret made from the seed: nobody without it can guess one from another.
-fn derived(seed: &[u8; 32], label: &[u8], n: u64) -> [u8; 32] {
+/// Derives the `n`th independent secret for `label` from the seed.
+fn derive_secret(seed: &[u8; 32], label: &[u8], n: u64) -> [u8; 32] {
     peermon_trust::derive_secret(seed, label, n)
 }

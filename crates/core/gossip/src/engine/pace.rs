@@ -1,125 +1,133 @@
-//! How often nodes publish: as often as configured, or so much less often that they stay within what they may spend.
+//! Pacing: lengthens the publishing period until the traffic fits the budget.
 //!
-//! All nodes of a cluster must agree, or one misses rows that the other does not send yet. They do without a word, since all
-//! compute it from the same things: the members, what their records say they may spend, and how long rows are. They decide
-//! at the same moments, change by factors of two so that the slower ones' waves are among the faster ones', and one that
-//! is in doubt does as its neighbours do.
+//! Nodes must agree on the period, or they would request rows that do not exist yet. Each derives
+//! it at the same cluster time from the same inputs: cluster size, median budget and mean row size.
+//! Periods change by factors of two so that waves stay aligned, and a node near a threshold follows
+//! its neighbours.
+//!
+//! A *round* is one publishing period. Significant changes within a round are published early, as
+//! triggered updates.
 
-use super::members::ME;
+use super::members::LOCAL;
 use super::{Engine, Version};
 use crate::config::{PERIODS, constants as c};
 use peermon_model::Instant;
 use peermon_model::vitals::SLOTS;
 use std::time::Duration;
 
-/// How far a vital must move to be told: by slot, in code steps.
+/// Change thresholds for each vital slot, in quantisation steps.
 #[derive(Clone, Copy, Debug)]
-pub struct Bands {
-    /// Before a change is sent with the next row at all.
-    pub dead: [u8; SLOTS],
-    /// Before a row is sent out of turn; 0: never.
-    pub note: [u8; SLOTS],
+pub struct Deadbands {
+    /// Minimum change to include in the next row.
+    pub publish: [u8; SLOTS],
+    /// Minimum change that triggers an early row, or 0 to disable triggered updates.
+    pub trigger: [u8; SLOTS],
 }
 
-impl Default for Bands {
+impl Default for Deadbands {
     fn default() -> Self {
-        Bands { dead: [1; SLOTS], note: [0; SLOTS] }
+        Deadbands { publish: [1; SLOTS], trigger: [0; SLOTS] }
     }
 }
 
-/// What publishing costs now, and what is promised for it.
+/// The current publishing period, with its estimated traffic and row age.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub struct PaceInfo {
-    /// How often rows are published now.
+    /// Time between published rows.
     pub period: Duration,
-    /// Bytes a second that a node may send, IP and UDP headers included: the median of what the members' records say. None:
-    /// no limit.
+    /// Median of the members' budgets in bytes per second, including IP and UDP headers. `None`
+    /// means unlimited.
     pub budget: Option<f64>,
-    /// Bytes a second expected at this period in a cluster of this size.
+    /// Estimated send rate in bytes per second.
     pub cost: f64,
-    /// Mean age of others' rows to expect.
+    /// Expected mean age of other nodes' rows.
     pub age_mean: Duration,
-    /// Age that nearly all of them stay below, while no datagram is lost.
-    pub age_most: Duration,
+    /// Expected upper bound on the age of nearly all rows, without packet loss.
+    pub age_max: Duration,
 }
 
 #[derive(Debug)]
 pub(super) struct Pace {
     /// Rows are published every `period << step`.
     step: u8,
-    /// A new node takes its neighbours' step before it has one of its own.
+    /// Whether `step` has been chosen. Until then, the node adopts a neighbour's step.
     decided: bool,
-    /// Mean length of a row, and the counters it was last taken from.
+    /// Moving average of the encoded row size.
     row_bytes: f64,
-    counted: (u64, u64),
-    /// Which turn it is, and whether its row is still to be published.
-    turn: u64,
+    /// Rows and row bytes sent when `row_bytes` was last updated.
+    last_counters: (u64, u64),
+    round: u64,
+    /// Whether this round's row has yet to be published.
     due: bool,
-    /// Rows that may still be sent out of turn before the next one.
-    notes_left: u8,
-    /// What rows out of turn may take of what this node sends.
-    notes: NoteAccount,
+    /// Triggered updates still allowed in this round.
+    triggers_left: u8,
+    trigger_budget: TriggeredUpdateBudget,
 }
 
-/// What rows out of turn cost: every node passes on everybody's, so all keep nearly the same account. While it is overdrawn a
-/// node holds its own rows back, except that each has its equal part for itself: who was calm for long is heard at once, however
-/// restless the others are.
+/// A token bucket for triggered updates.
+///
+/// Every node charges the updates of all nodes, so the buckets stay nearly equal. Each node also
+/// earns a private share, which lets a quiet node publish even when busy nodes have emptied the
+/// bucket.
 #[derive(Debug, Default)]
-struct NoteAccount {
-    /// Bytes a second that come in; zero while there is no budget, or none was reckoned with yet.
+struct TriggeredUpdateBudget {
+    /// Refill rate in bytes per second, or zero until a budget applies.
     rate: f64,
-    /// Bytes that may be spent now, since when, and rows that this node may send in any case.
-    left: f64,
-    at: Instant,
-    own: f64,
-    /// The sampling moment of the latest such rows, and how many they were.
+    /// Available bytes. May be negative.
+    tokens: f64,
+    refilled_at: Instant,
+    /// The private share, in rows.
+    local_credit: f64,
+    /// The sampling slot of the latest triggered updates, and their number.
     slot: (u64, u32),
 }
 
-impl NoteAccount {
+impl TriggeredUpdateBudget {
     fn refill(&mut self, now: Instant, members: usize) {
-        let came = (now - self.at).as_secs_f64() * self.rate;
-        self.left = (self.left + came).min(self.rate * NOTES_BURST);
-        self.own = (self.own + came / (NOTE_BYTES * members as f64)).min(1.0);
-        self.at = now;
+        let refill = (now - self.refilled_at).as_secs_f64() * self.rate;
+        self.tokens = (self.tokens + refill).min(self.rate * TRIGGER_BURST_SECONDS);
+        self.local_credit = (self.local_credit + refill / (TRIGGER_BYTES * members as f64)).min(1.0);
+        self.refilled_at = now;
     }
 
-    /// Whether this node may send a row out of turn.
-    fn take(&mut self) -> bool {
-        let allowed = self.own >= 1.0 || self.left >= 0.0;
+    /// Returns whether a local triggered update is allowed, and uses up the private share if so.
+    fn try_acquire(&mut self) -> bool {
+        let allowed = self.local_credit >= 1.0 || self.tokens >= 0.0;
         if allowed {
-            self.own = (self.own - 1.0).max(0.0);
+            self.local_credit = (self.local_credit - 1.0).max(0.0);
         }
         allowed
     }
 
-    /// A row out of turn, sampled at this moment, that makes every node send so many bytes.
+    /// Charges the per-node cost of a triggered update.
     fn spend(&mut self, bytes: f64) {
-        self.left = (self.left - bytes).max(-self.rate * NOTES_BURST);
+        self.tokens = (self.tokens - bytes).max(-self.rate * TRIGGER_BURST_SECONDS);
     }
 }
 
-/// Periods between two decisions.
-const DECIDE_EVERY: u64 = 16;
-/// Rows out of turn between two turns: a value that flaps must not undo the budget.
-const NOTES: u8 = 2;
-/// Rows out of turn may take what the turns leave of the budget: this share of it at least, this one at most, and so many
-/// seconds of it at once.
-const NOTES_SHARE: (f64, f64) = (0.05, 0.25);
-const NOTES_BURST: f64 = 60.0;
-/// Datagrams that a row out of turn makes each node send: one that carries it, and a part of an acknowledgement.
-const NOTE_DATAGRAMS: f64 = 1.5;
-/// Bytes that it takes alone.
-const NOTE_BYTES: f64 = c::ROW_BYTES + NOTE_DATAGRAMS * c::DATAGRAM_OVERHEAD as f64;
-/// Turns between two summaries of a zone.
-const SUMMARY_EVERY: u64 = 4;
-/// Shares of the budget at which the period is doubled, and which half the period must stay below to be halved.
-const GROW: f64 = 1.0;
-const SHRINK: f64 = 0.8;
-/// In between, neighbours that differ meet: above this share at the longer period, below it at the shorter one.
-const MEET: f64 = 0.9;
-/// With zones, rows come from afar later than from near, in packets of their own (the simulator's example `zones` shows it).
-const BORDER: f64 = 1.25;
+/// Sampling periods between pacing decisions.
+const DECISION_PERIODS: u64 = 16;
+/// Maximum triggered updates per round, so that a flapping value cannot defeat the budget.
+const TRIGGERS_PER_ROUND: u8 = 2;
+/// Minimum and maximum fraction of the budget available to triggered updates.
+const TRIGGER_BUDGET_RATIO: (f64, f64) = (0.05, 0.25);
+const TRIGGER_BURST_SECONDS: f64 = 60.0;
+/// Datagrams each node sends per triggered update, including a share of an acknowledgement.
+const TRIGGER_DATAGRAMS: f64 = 1.5;
+/// Bytes each node sends for an unbatched triggered update.
+const TRIGGER_BYTES: f64 = c::ROW_BYTES + TRIGGER_DATAGRAMS * c::DATAGRAM_OVERHEAD as f64;
+/// Rounds between zone summaries.
+const SUMMARY_ROUNDS: u64 = 4;
+/// The period doubles when its cost exceeds this fraction of the budget.
+const SLOW_DOWN_RATIO: f64 = 1.0;
+/// The period halves when the resulting cost is below this fraction of the budget.
+const SPEED_UP_RATIO: f64 = 0.8;
+/// Neighbours that disagree choose the longer period above this fraction, and the shorter one
+/// below.
+const TIE_BREAK_RATIO: f64 = 0.9;
+/// Extra cost with several zones, whose rows arrive later and in separate packets. Measured with
+/// the simulator's `zones` example.
+const MULTI_ZONE_FACTOR: f64 = 1.25;
 
 impl Pace {
     pub(super) fn new() -> Self {
@@ -127,46 +135,48 @@ impl Pace {
             step: 0,
             decided: false,
             row_bytes: c::ROW_BYTES,
-            counted: (0, 0),
-            turn: 0,
+            last_counters: (0, 0),
+            round: 0,
             due: false,
-            notes_left: NOTES,
-            notes: NoteAccount { own: 1.0, ..NoteAccount::default() },
+            triggers_left: TRIGGERS_PER_ROUND,
+            trigger_budget: TriggeredUpdateBudget { local_credit: 1.0, ..TriggeredUpdateBudget::default() },
         }
     }
 
-    /// A sample came: whether it is this turn's.
+    /// Returns whether this round's row is still due, and clears the flag.
     pub(super) fn take_due(&mut self) -> bool {
         std::mem::take(&mut self.due)
     }
 
-    /// Whether this is a turn at which a zone says what it is like as a whole.
-    pub(super) fn is_summary_turn(&self) -> bool {
-        self.turn.is_multiple_of(SUMMARY_EVERY)
+    /// Returns whether a zone summary is due in this round.
+    pub(super) fn is_summary_round(&self) -> bool {
+        self.round.is_multiple_of(SUMMARY_ROUNDS)
     }
 
-    /// A row is to be sent out of turn: whether that is allowed.
-    pub(super) fn take_note(&mut self, now: Instant, members: usize) -> bool {
-        self.notes.refill(now, members);
-        let allowed = self.notes_left > 0 && self.notes.take();
+    /// Returns whether a triggered update is allowed, and counts it if so.
+    pub(super) fn try_trigger(&mut self, now: Instant, members: usize) -> bool {
+        self.trigger_budget.refill(now, members);
+        let allowed = self.triggers_left > 0 && self.trigger_budget.try_acquire();
         if allowed {
-            self.notes_left -= 1;
+            self.triggers_left -= 1;
         }
         allowed
     }
 }
 
-/// Bytes a second that one of `members` nodes sends when rows of `row_bytes` are published every `period`.
+/// Estimates one node's send rate in bytes per second.
 ///
-/// A row crosses as many links as there are other nodes, so each node sends as many on average; packets leave on every link
-/// at each of the hops that a wave takes.
+/// Each row crosses `members - 1` links, so the average node sends that many rows per period, plus
+/// the overhead of its datagrams.
 fn cost(members: usize, row_bytes: f64, period: Duration) -> f64 {
     let rows = (members.max(2) - 1) as f64 * row_bytes;
     (rows + datagrams(members) * c::DATAGRAM_OVERHEAD as f64) / period.as_secs_f64()
 }
 
-/// Datagrams that a node sends in a wave, if all are acknowledged at once as they are at stretched periods: as the simulator counted them
-/// (example `gossip`), within 3 % for 50 to 2,200 members. At the shortest period it is a tenth less.
+/// Estimates the datagrams one node sends per wave, without deferred acknowledgements.
+///
+/// Fitted to the simulator's `gossip` example, within 3 % for 50 to 2,200 members. Deferred
+/// acknowledgements save about 10 % at the base period.
 fn datagrams(members: usize) -> f64 {
     let n = members.max(2) as f64;
     let links = (n - 1.0).min(if members < c::RINGS.1 { 2 * c::RINGS.0 } else { 2 * c::RINGS.2 } as f64);
@@ -174,148 +184,158 @@ fn datagrams(members: usize) -> f64 {
 }
 
 impl Engine {
-    /// How often rows are published now.
+    /// Returns the current publishing period.
     pub(super) fn period(&self) -> Duration {
         self.config.period * (1 << self.pace.step)
     }
 
-    /// What publishing costs, and how fresh rows are for it.
+    /// Returns the publishing period with estimates of traffic and row age.
     pub fn pace(&self) -> PaceInfo {
         let period = self.period();
-        let n = self.members_counted().max(2) as f64;
+        let n = self.rows_per_period().max(2) as f64;
         let hops = n.ln() / 4.0_f64.ln();
-        // about three quarters of the hold a hop
-        let delivery = c::HOLD.mul_f64(0.75 * hops).max(Duration::from_millis(2));
+        // Each hop takes about three quarters of the batching delay.
+        let delivery = c::BATCH_DELAY.mul_f64(0.75 * hops).max(Duration::from_millis(2));
         PaceInfo {
             period,
             budget: self.budget(),
             cost: self.cost_at(self.pace.step),
             age_mean: period / 2 + delivery,
-            age_most: period + delivery * 2,
+            age_max: period + delivery * 2,
         }
     }
 
     fn cost_at(&self, step: u8) -> f64 {
-        let border = if self.zones.remote() > 0 { BORDER } else { 1.0 };
-        border * cost(self.members_counted(), self.pace.row_bytes, self.config.period * (1 << step))
+        let factor = if self.zones.remote_members() > 0 { MULTI_ZONE_FACTOR } else { 1.0 };
+        factor * cost(self.rows_per_period(), self.pace.row_bytes, self.config.period * (1 << step))
     }
 
-    /// A row of this version was published by this node, or came as news: if it is one out of turn, it is put down as such.
-    pub(super) fn note_published(&mut self, now: Instant, version: Version) {
+    /// Charges a new local or received row to the trigger budget if it was sampled in mid-round.
+    pub(super) fn charge_triggered_update(&mut self, now: Instant, version: Version) {
         if self.pace.step == 0 {
             return;
         }
+
         let clock = self.clock.at(now);
         let sampled = clock.0.saturating_sub(version.age(clock).as_micros() as u64);
         let slot = sampled / self.config.period.as_micros() as u64;
         if slot.is_multiple_of(1 << self.pace.step) {
             return;
         }
-        // those of one moment travel together, as in a wave
-        let before = if self.pace.notes.slot.0 == slot { self.pace.notes.slot.1 } else { 0 };
-        let most = datagrams(self.members_counted());
-        let made = |notes: u32| (f64::from(notes) * NOTE_DATAGRAMS).min(most);
-        let bytes = self.pace.row_bytes + (made(before + 1) - made(before)) * c::DATAGRAM_OVERHEAD as f64;
-        self.pace.notes.slot = (slot, before + 1);
-        self.pace.notes.refill(now, self.overlay.len());
-        self.pace.notes.spend(bytes);
+
+        // Updates from the same sampling slot share datagrams.
+        let before = if self.pace.trigger_budget.slot.0 == slot { self.pace.trigger_budget.slot.1 } else { 0 };
+        let max_datagrams = datagrams(self.rows_per_period());
+        let datagrams_for = |rows: u32| (f64::from(rows) * TRIGGER_DATAGRAMS).min(max_datagrams);
+        let bytes = self.pace.row_bytes + (datagrams_for(before + 1) - datagrams_for(before)) * c::DATAGRAM_OVERHEAD as f64;
+        self.pace.trigger_budget.slot = (slot, before + 1);
+        self.pace.trigger_budget.refill(now, self.overlay.len());
+        self.pace.trigger_budget.spend(bytes);
     }
 
-    /// Members whose rows come in a period, all in all.
-    fn members_counted(&self) -> usize {
-        self.overlay.len() + self.zones.remote() / self.zones.thin() as usize
+    /// Returns the number of rows per period, allowing for thinning between zones.
+    fn rows_per_period(&self) -> usize {
+        self.overlay.len() + self.zones.remote_members() / self.zones.thinning() as usize
     }
 
-    /// What the members may spend: the median, so that one odd machine neither slows all others nor hurries them.
+    /// Returns the cluster's budget. Using the median stops one misconfigured node from setting the
+    /// pace.
     fn budget(&self) -> Option<f64> {
-        *self.median_budget.get_or_init(|| self.find_budget())
+        *self.median_budget.get_or_init(|| self.compute_median_budget())
     }
 
-    fn find_budget(&self) -> Option<f64> {
-        let mut all: Vec<u32> = self.members.iter().filter(|(_, m)| m.is_up()).map(|(_, m)| m.record().budget).collect();
-        // no limit is the highest one
-        all.iter_mut().for_each(|b| *b = b.wrapping_sub(1));
-        let middle = all.len() / 2;
-        let (_, median, _) = all.select_nth_unstable(middle);
+    fn compute_median_budget(&self) -> Option<f64> {
+        let mut budgets: Vec<u32> = self.members.iter().filter(|(_, m)| m.is_up()).map(|(_, m)| m.record().budget).collect();
+        // Wrap 0 (unlimited) so that it sorts last.
+        budgets.iter_mut().for_each(|b| *b = b.wrapping_sub(1));
+        let middle = budgets.len() / 2;
+        let (_, median, _) = budgets.select_nth_unstable(middle);
         (*median != u32::MAX).then(|| f64::from(*median + 1))
     }
 
-    /// A sampling moment: whether it is one to publish at, too.
-    pub(super) fn take_turn(&mut self, now: Instant) -> bool {
+    /// Starts a new round if one is due at this sample, and returns whether it did.
+    pub(super) fn begin_round(&mut self, now: Instant) -> bool {
         let (period, clock) = (self.config.period.as_micros() as u64, self.clock.at(now).0);
         let factor = 1 << self.pace.step;
-        let turn = clock / (period * factor);
-        if turn == self.pace.turn {
+        let round = clock / (period * factor);
+        if round == self.pace.round {
             return false;
         }
-        if (clock / period).is_multiple_of(DECIDE_EVERY.max(factor)) {
+
+        if (clock / period).is_multiple_of(DECISION_PERIODS.max(factor)) {
             self.decide_pace(now);
         }
-        self.pace.turn = clock / self.period().as_micros() as u64;
+        self.pace.round = clock / self.period().as_micros() as u64;
         self.pace.due = true;
-        self.pace.notes_left = NOTES;
+        self.pace.triggers_left = TRIGGERS_PER_ROUND;
         true
     }
 
     fn decide_pace(&mut self, now: Instant) {
         let (rows, bytes) = (self.counters.rows_sent, self.counters.row_bytes_sent);
-        let (new_rows, new_bytes) = (rows - self.pace.counted.0, bytes - self.pace.counted.1);
+        let (new_rows, new_bytes) = (rows - self.pace.last_counters.0, bytes - self.pace.last_counters.1);
         if new_rows >= 16 {
             let mean = new_bytes as f64 / new_rows as f64;
             self.pace.row_bytes += (mean.clamp(1.0, 31.0) - self.pace.row_bytes) / 4.0;
-            self.pace.counted = (rows, bytes);
+            self.pace.last_counters = (rows, bytes);
         }
-        // neighbours that reckon with the same come to one decision
-        let told: Vec<f64> = self.links.iter().flatten().filter(|l| l.ring).filter_map(|l| l.row_bytes).collect();
-        if !told.is_empty() {
-            self.pace.row_bytes = (self.pace.row_bytes + told.iter().sum::<f64>()) / (1 + told.len()) as f64;
+
+        // Average with the neighbours' estimates so that all reach the same decision.
+        let estimates: Vec<f64> = self.links.iter().flatten().filter(|l| l.ring).filter_map(|l| l.row_bytes).collect();
+        if !estimates.is_empty() {
+            self.pace.row_bytes = (self.pace.row_bytes + estimates.iter().sum::<f64>()) / (1 + estimates.len()) as f64;
         }
+
         let budget = self.budget();
         self.decide_thinning(budget);
-        self.pace.notes.refill(now, self.overlay.len());
+        self.pace.trigger_budget.refill(now, self.overlay.len());
         let Some(budget) = budget else {
             self.pace.step = 0;
             return;
         };
-        let longest = (0..8).rev().find(|s| self.config.period * (1 << s) <= PERIODS.1).unwrap_or(0);
+
+        let max_step = (0..8).rev().find(|s| self.config.period * (1 << s) <= PERIODS.1).unwrap_or(0);
         let step = self.pace.step;
         self.pace.step = if !self.pace.decided {
-            (0..longest).find(|s| self.cost_at(*s) <= budget).unwrap_or(longest)
-        } else if self.cost_at(step) > GROW * budget {
-            (step + 1).min(longest)
-        } else if step > 0 && self.cost_at(step - 1) < SHRINK * budget {
+            (0..max_step).find(|s| self.cost_at(*s) <= budget).unwrap_or(max_step)
+        } else if self.cost_at(step) > SLOW_DOWN_RATIO * budget {
+            (step + 1).min(max_step)
+        } else if step > 0 && self.cost_at(step - 1) < SPEED_UP_RATIO * budget {
             step - 1
         } else {
-            if step < longest && self.cost_at(step) > MEET * budget && self.has_neighbour_at(step + 1) {
+            if step < max_step && self.cost_at(step) > TIE_BREAK_RATIO * budget && self.has_neighbour_at(step + 1) {
                 step + 1
-            } else if step > 0 && self.cost_at(step - 1) <= MEET * budget && self.has_neighbour_at(step - 1) {
+            } else if step > 0 && self.cost_at(step - 1) <= TIE_BREAK_RATIO * budget && self.has_neighbour_at(step - 1) {
                 step - 1
             } else {
                 step
             }
         };
-        // who is alone does as those whom it will meet
-        self.pace.decided = self.overlay.len() + self.zones.remote() > 1;
-        let rest = budget - self.cost_at(self.pace.step);
-        self.pace.notes.rate = rest.clamp(NOTES_SHARE.0 * budget, NOTES_SHARE.1 * budget);
+
+        // A lone node stays undecided, so that it adopts the pace of the cluster it joins.
+        self.pace.decided = self.overlay.len() + self.zones.remote_members() > 1;
+        let unused = budget - self.cost_at(self.pace.step);
+        self.pace.trigger_budget.rate = unused.clamp(TRIGGER_BUDGET_RATIO.0 * budget, TRIGGER_BUDGET_RATIO.1 * budget);
     }
 
     fn has_neighbour_at(&self, step: u8) -> bool {
         self.links.iter().flatten().any(|l| l.ring && l.step == Some(step))
     }
 
-    /// What neighbours should know of this node's pace: its step, and the bytes of a row that it reckons with, in eighths.
-    pub(super) fn pace_told(&self) -> [u8; 2] {
+    /// Encodes the pacing step and the mean row size, in eighths of a byte, for a HASH section.
+    pub(super) fn encode_pace(&self) -> [u8; 2] {
         [self.pace.step, (self.pace.row_bytes * 8.0).round() as u8]
     }
 
-    /// A neighbour told its pace.
-    pub(super) fn note_pace(&mut self, l: usize, [step, eighths]: [u8; 2]) {
+    /// Records a neighbour's pace and adopts it if necessary.
+    pub(super) fn handle_peer_pace(&mut self, link_id: usize, [step, eighths]: [u8; 2]) {
         let step = step.min(7);
-        self.link(l).step = Some(step);
-        self.link(l).row_bytes = Some((f64::from(eighths) / 8.0).max(1.0));
-        // After a cut a small part is far from what all together can afford: it does as the others at once, not a step at a time.
-        let overspends = || self.budget().is_some_and(|b| self.cost_at(self.pace.step) > GROW * b);
+        self.link(link_id).step = Some(step);
+        self.link(link_id).row_bytes = Some((f64::from(eighths) / 8.0).max(1.0));
+
+        // A small partition that rejoins can be far over budget, so it skips the intermediate
+        // steps.
+        let overspends = || self.budget().is_some_and(|b| self.cost_at(self.pace.step) > SLOW_DOWN_RATIO * b);
         let follows = !self.pace.decided || step > self.pace.step && overspends();
         if follows && self.config.period * (1 << step) <= PERIODS.1 {
             self.pace.step = step;
@@ -323,25 +343,26 @@ impl Engine {
         }
     }
 
-    /// How often a peer on a link publishes.
-    pub(super) fn peer_period(&self, l: usize) -> Duration {
-        let Some(link) = self.links.get(l).and_then(Option::as_ref) else { return self.period() };
-        let own = link.member.and_then(|h| self.members.get(h)).map_or(self.config.period, |m| m.record().period);
-        link.step.map_or_else(|| own.max(self.period()), |s| (own * (1 << s)).min(PERIODS.1.max(own)))
+    /// Returns the publishing period of a link's peer.
+    pub(super) fn peer_period(&self, link_id: usize) -> Duration {
+        let Some(link) = self.links.get(link_id).and_then(Option::as_ref) else { return self.period() };
+        let base = link.member.and_then(|h| self.members.get(h)).map_or(self.config.period, |m| m.record().period);
+        link.step.map_or_else(|| base.max(self.period()), |s| (base * (1 << s)).min(PERIODS.1.max(base)))
     }
 
-    /// How often a member publishes, as far as this node can know.
-    pub(super) fn member_period(&self, m: &super::members::Member) -> Duration {
-        self.zone_period(m.zone).max(m.record().period)
+    /// Returns the expected interval between a member's rows.
+    pub(super) fn member_period(&self, member: &super::members::Member) -> Duration {
+        self.zone_period(member.zone).max(member.record().period)
     }
 
-    /// Whether what was measured differs so much from what was told last that it should not wait for its turn.
-    pub(super) fn is_notable(&self) -> bool {
-        let told = &self.members.at(ME).codes;
+    /// Returns whether the latest sample differs enough from the published row to trigger an
+    /// update.
+    pub(super) fn has_significant_change(&self) -> bool {
+        let published = &self.members.at(LOCAL).codes;
         let moved = |i: usize| {
-            let (band, was, is) = (self.own.bands.note[i], told[i], self.own.measured[i]);
+            let (threshold, old, new) = (self.local.deadbands.trigger[i], published[i], self.local.measured[i]);
             let absent = peermon_model::quantity::ABSENT;
-            band > 0 && was != absent && is != absent && was.abs_diff(is) >= band
+            threshold > 0 && old != absent && new != absent && old.abs_diff(new) >= threshold
         };
         (0..SLOTS).any(moved)
     }
@@ -352,11 +373,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_cost_is_near_what_the_simulator_counts() {
-        // (nodes, bytes a row, kB/s counted by `cargo run --release -p peermon-sim --example gossip`)
-        for (n, row, counted) in [(100, 2.7, 2.10), (500, 2.7, 4.19)] {
+    fn cost_estimate_matches_simulation() {
+        // Nodes, bytes per row and kB/s from `cargo run --release -p peermon-sim --example gossip`.
+        for (n, row, measured) in [(100, 2.7, 2.10), (500, 2.7, 4.19)] {
             let expected = cost(n, row, Duration::from_secs(1)) / 1e3;
-            assert!((expected / counted - 1.0).abs() < 0.15, "{n} nodes: {expected} kB/s expected, {counted} counted");
+            assert!((expected / measured - 1.0).abs() < 0.15, "{n} nodes: estimated {expected} kB/s, measured {measured}");
         }
         assert!(cost(1, 3.0, Duration::from_secs(1)) > 0.0);
         assert!(cost(1000, 3.0, Duration::from_secs(2)) * 2.0 - cost(1000, 3.0, Duration::from_secs(1)) < 1e-6);

@@ -1,357 +1,381 @@
-//! Records: who is in the cluster, flooded once per version, checked by signature before anything is believed.
+//! Publishing, verifying and flooding the signed records that define membership.
 
-use super::members::{Handle, ME, Member, Published};
-use super::zones::{HERE, ZoneIndex};
+use super::members::{Handle, LOCAL, Member, SignedRecord};
+use super::zones::{LOCAL_ZONE, ZoneIndex};
 use super::{Engine, Event, Version, c};
 use crate::wire::{Malformed, Reader, record};
 use peermon_model::{Instant, MemberState, Record, Sequence};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Handles there are: two of their numbers mean something else on links.
+/// Number of usable handles. Links reserve the top two values as sentinels.
 pub(super) const HANDLES_MAX: usize = u16::MAX as usize - 1;
 
-/// A record that somebody told.
-pub(super) struct Told {
-    pub(super) published: Arc<Published>,
-    /// Its signature is known to be right.
+/// A decoded record that may not have been verified yet.
+pub(super) struct ReceivedRecord {
+    pub(super) signed: Arc<SignedRecord>,
+    /// Whether the signature is already known to be valid.
     verified: bool,
 }
 
 impl Engine {
-    /// Publishes another record of this node: facts, addresses, notices. Identity, sequence and flags are filled in here.
+    /// Signs and publishes a new local record. Its identity, sequence and flags are overwritten.
     pub fn publish_record(&mut self, now: Instant, record: Record) {
         let left = self.leaving;
-        self.reissue(now, Record { left, ..record });
+        self.reissue_record(now, Record { left, ..record });
     }
 
-    /// This node's record as last published.
+    /// Returns the current local record.
     pub fn record(&self) -> &Record {
-        self.members.at(ME).record()
+        self.members.at(LOCAL).record()
     }
 
-    /// The same with its signature.
-    pub fn published(&self) -> &Arc<Published> {
-        &self.members.at(ME).published
+    /// Returns the current local record with its signed encoding.
+    pub fn signed_record(&self) -> &Arc<SignedRecord> {
+        &self.members.at(LOCAL).signed
     }
 
-    /// Takes records whose signatures are known to be right and a cluster's clock, as if a seed had told them. Worlds of the simulator that are
-    /// too large to join begin so. Links are opened once no more have come for a while, as after joining.
-    pub fn know(&mut self, now: Instant, time: crate::time::ClusterTime, records: &[Arc<Published>]) {
+    /// Loads a cluster time and records as if from a seed, without verifying signatures.
+    ///
+    /// The simulator uses this to start clusters that are too large to join node by node. Links
+    /// open shortly afterwards.
+    pub fn preload(&mut self, now: Instant, time: crate::time::ClusterTime, records: &[Arc<SignedRecord>]) {
         self.step_clock(now, time);
-        self.settling = super::join::Settling::told(now);
-        let me = self.me.id;
+        self.initial_sync = super::join::InitialSync::preloaded(now);
+        let local_id = self.identity.id;
         self.members.reserve(records.len());
-        for published in records.iter().filter(|p| p.record.id != me) {
-            self.take_record(now, Told { published: Arc::clone(published), verified: true }, None, None);
+        for signed in records.iter().filter(|p| p.record.id != local_id) {
+            self.apply_record(now, ReceivedRecord { signed: Arc::clone(signed), verified: true }, None, None);
         }
     }
 
-    /// Says goodbye: everybody takes this node out of the table at once. Nothing is published any more.
+    /// Announces that this node is leaving the cluster, and stops publishing rows.
     pub fn leave(&mut self, now: Instant) {
         let record = Record { left: true, ..self.record().clone() };
         self.leaving = true;
         if !self.config.listen_only {
-            self.reissue(now, record);
-            for l in self.link_indices() {
-                self.flush(now, l);
+            self.reissue_record(now, record);
+            for link_id in self.link_indices() {
+                self.flush(now, link_id);
             }
         }
     }
 
-    pub(super) fn reissue(&mut self, now: Instant, mut record: Record) {
-        let old = &self.members.at(ME).record();
-        record.id = self.me.id;
-        record.salt = self.me.salt;
+    pub(super) fn reissue_record(&mut self, now: Instant, mut record: Record) {
+        let old = &self.members.at(LOCAL).record();
+        record.id = self.identity.id;
+        record.salt = self.identity.salt;
         record.incarnation = record.incarnation.max(old.incarnation);
         record.sequence = Sequence(old.sequence.0 + 1);
         record.listen_only = self.config.listen_only;
         record.period = self.config.period;
         record.budget = self.config.budget;
         record.key_held = self.keyring.newest();
-        let signed = record::sign(&mut record, &self.key);
-        let published = Published::new(record, signed);
+
+        let bytes = record::sign(&mut record, &self.key);
+        let signed = SignedRecord::new(record, bytes);
         if let Some(shared) = &self.shared {
-            shared.keep(&published);
+            shared.insert(&signed);
         }
+
         if !self.config.listen_only {
-            let fingerprint = self.members.at(ME).fingerprint();
-            self.toggle(HERE, fingerprint);
+            let fingerprint = self.members.at(LOCAL).fingerprint();
+            self.toggle_fingerprint(LOCAL_ZONE, fingerprint);
         }
-        self.members.replace_record(ME, published);
+        self.members.replace_record(LOCAL, signed);
         if !self.config.listen_only {
-            let fingerprint = self.members.at(ME).fingerprint();
-            self.toggle(HERE, fingerprint);
-            self.flood_record(now, ME, None);
+            let fingerprint = self.members.at(LOCAL).fingerprint();
+            self.toggle_fingerprint(LOCAL_ZONE, fingerprint);
+            self.flood_record(now, LOCAL, None);
         }
     }
 
-    pub(super) fn flood_record(&mut self, now: Instant, h: Handle, from: Option<usize>) {
-        let flooding = self.overlay.flooding();
+    pub(super) fn flood_record(&mut self, now: Instant, handle: Handle, from: Option<usize>) {
+        let neighbours = self.overlay.flood_neighbours();
         for i in self.link_indices() {
-            let tellable = self.links[i].as_ref().is_some_and(|l| self.is_tellable(l, h));
-            let hold = self.drawn(c::HOLD_RECORD);
+            let visible = self.links[i].as_ref().is_some_and(|l| self.is_visible_to(l, handle));
+            let delay = self.jittered(c::RECORD_DELAY);
             let link = self.link(i);
-            // links that are to end carry no news but this node's own: their peers have rings of their own
-            let floods = link.is_border() || link.member.is_some_and(|m| flooding.contains(&m));
-            if Some(i) != from && tellable && (link.carries_rows() && floods || link.listener || h == ME) {
-                link.mark_record(h);
-                link.flush_by(now + hold);
+            // Non-ring peers get other nodes' records from their own neighbours.
+            let floods = link.is_inter_zone() || link.member.is_some_and(|m| neighbours.contains(&m));
+            if Some(i) != from && visible && (link.carries_rows() && floods || link.listener || handle == LOCAL) {
+                link.queue_record(handle);
+                link.flush_by(now + delay);
             }
         }
     }
 
-    pub(super) fn read_record(&mut self, now: Instant, l: usize, mut r: Reader<'_>) -> Result<(), Malformed> {
-        let gone = r.varint()?.checked_sub(1).map(Duration::from_secs);
-        let signed = r.0;
-        if let Some((id, rank)) = record::peek(signed)
-            && let Some(h) = self.members.handle(id.nid())
-            && self.members.at(h).record().id == id
-            && self.members.at(h).record().rank() == rank
-            && h != ME
+    pub(super) fn read_record(&mut self, now: Instant, link_id: usize, mut reader: Reader<'_>) -> Result<(), Malformed> {
+        let downtime = reader.varint()?.checked_sub(1).map(Duration::from_secs);
+        let bytes = reader.0;
+        if let Some((id, rank)) = record::peek(bytes)
+            && let Some(handle) = self.members.handle(id.nid())
+            && self.members.at(handle).record().id == id
+            && self.members.at(handle).record().rank() == rank
+            && handle != LOCAL
         {
-            let life = self.members.at(h).life();
-            let link = self.link(l);
-            link.resolve(life, h);
-            link.unmark_record(h);
+            let session = self.members.at(handle).session_id();
+            let link = self.link(link_id);
+            link.resolve(session, handle);
+            link.cancel_record(handle);
             return Ok(());
         }
-        let Ok(told) = self.read_signed(signed) else {
+
+        let Ok(received) = self.decode_record(bytes) else {
             self.counters.dropped_record += 1;
             return Ok(());
         };
-        if told.published.record.id == self.me.id {
-            self.told_of_me(now, &told);
+        if received.signed.record.id == self.identity.id {
+            self.handle_own_record(now, &received);
             return Ok(());
         }
-        let Some(h) = self.take_record(now, told, gone, Some(l)) else { return Ok(()) };
-        let life = self.members.at(h).life();
-        if let Some(link) = self.link_if(l) {
-            link.resolve(life, h);
-            link.unmark_record(h);
+
+        let Some(handle) = self.apply_record(now, received, downtime, Some(link_id)) else { return Ok(()) };
+        let session = self.members.at(handle).session_id();
+        if let Some(link) = self.try_link(link_id) {
+            link.resolve(session, handle);
+            link.cancel_record(handle);
         }
         Ok(())
     }
 
-    /// Reads a record's bytes; whether they are signed is asked later, when it is known to matter.
-    pub(super) fn read_signed(&mut self, signed: &[u8]) -> Result<Told, Malformed> {
-        if let Some(published) = self.shared.as_ref().and_then(|s| s.find(signed)) {
-            return Ok(Told { published, verified: true });
+    /// Decodes a record. The expensive signature check is deferred to [`Self::verify_record`].
+    pub(super) fn decode_record(&mut self, bytes: &[u8]) -> Result<ReceivedRecord, Malformed> {
+        if let Some(signed) = self.shared.as_ref().and_then(|s| s.find(bytes)) {
+            return Ok(ReceivedRecord { signed, verified: true });
         }
-        Ok(Told { published: Published::new(record::decode(signed, &mut self.facts)?, signed.into()), verified: false })
+        Ok(ReceivedRecord { signed: SignedRecord::new(record::decode(bytes, &mut self.fact_cache)?, bytes.into()), verified: false })
     }
 
-    pub(super) fn is_signed(&self, told: &Told) -> bool {
-        told.verified || {
-            let signed = record::is_signed(&told.published.record, &told.published.signed);
-            if let Some(shared) = self.shared.as_ref().filter(|_| signed) {
-                shared.keep(&told.published);
+    pub(super) fn verify_record(&self, received: &ReceivedRecord) -> bool {
+        received.verified || {
+            let valid = record::has_valid_signature(&received.signed.record, &received.signed.bytes);
+            if let Some(shared) = self.shared.as_ref().filter(|_| valid) {
+                shared.insert(&received.signed);
             }
-            signed
+            valid
         }
     }
 
-    /// Believes a record if it is signed, allowed and news; its member's handle, unless it was refused.
-    /// `gone`: for how long it has been so, if the peer says that it is down or has left.
-    pub(super) fn take_record(
+    /// Stores and floods a record if it is new, allowed and correctly signed.
+    ///
+    /// `downtime` is set if the sender reports the member as down or departed. Returns the member's
+    /// handle, or `None` if the record was rejected.
+    pub(super) fn apply_record(
         &mut self,
         now: Instant,
-        told: Told,
-        gone: Option<Duration>,
+        received: ReceivedRecord,
+        downtime: Option<Duration>,
         from: Option<usize>,
     ) -> Option<Handle> {
-        let record = &told.published.record;
+        let record = &received.signed.record;
         let nid = record.id.nid();
         let known = self.members.handle(nid);
-        if let Some(h) = known {
-            let m = self.members.at(h);
-            if m.record().id != record.id {
+        if let Some(handle) = known {
+            let member = self.members.at(handle);
+            if member.record().id != record.id {
                 self.counters.dropped_refused += 1;
                 return None;
             }
-            if record.rank() <= m.record().rank() {
-                if record.rank() < m.record().rank()
-                    && let Some(link) = from.and_then(|l| self.link_if(l))
+            if record.rank() <= member.record().rank() {
+                if record.rank() < member.record().rank()
+                    && let Some(link) = from.and_then(|l| self.try_link(l))
                 {
-                    // the peer is behind: tell it
-                    link.mark_record(h);
-                    link.flush_by(now + c::HOLD_URGENT);
+                    // The peer's copy is outdated.
+                    link.queue_record(handle);
+                    link.flush_by(now + c::URGENT_DELAY);
                 }
-                return Some(h);
+                return Some(handle);
             }
         }
-        if known.is_none() && gone.is_some_and(|g| g > self.config.remove_after) {
-            // the peer is about to forget it
+
+        if known.is_none() && downtime.is_some_and(|g| g > self.config.remove_after) {
+            // The member is already due for removal.
             return None;
         }
+
         let allowed = record.addresses.is_empty() || record.addresses.iter().any(|a| self.config.allow.allows(a.ip()));
         let full = known.is_none() && self.members.len() >= self.config.members_max.min(HANDLES_MAX);
-        // Who is gone makes room for who lives.
-        let gone_longest =
-            || self.members.iter().filter(|(_, m)| !m.is_up()).max_by_key(|(_, m)| m.in_state(now)).map(|(h, _)| h);
-        let spare = if full && gone.is_none() && !record.left { gone_longest() } else { None };
-        if record.listen_only || !allowed || (full && spare.is_none()) {
+        // In a full table, a live member evicts the one that has been gone longest.
+        let longest_gone =
+            || self.members.iter().filter(|(_, m)| !m.is_up()).max_by_key(|(_, m)| m.time_in_state(now)).map(|(h, _)| h);
+        let victim = if full && downtime.is_none() && !record.left { longest_gone() } else { None };
+        if record.listen_only || !allowed || (full && victim.is_none()) {
             self.counters.dropped_refused += 1;
-            self.note_refused(nid, now);
+            self.mark_rejected(nid, now);
             return None;
         }
-        if !self.is_signed(&told) {
+
+        if !self.verify_record(&received) {
             self.counters.dropped_record += 1;
             return None;
         }
-        let Some(zone) = self.zone_index(&told.published.record.zone, now) else {
+        let Some(zone) = self.zone_index(&received.signed.record.zone, now) else {
             self.counters.dropped_zone += 1;
-            self.note_refused(nid, now);
+            self.mark_rejected(nid, now);
             return None;
         };
-        if let Some(spare) = spare {
-            self.forget(now, spare);
+
+        if let Some(victim) = victim {
+            self.remove_member(now, victim);
         }
-        let h = match known {
-            Some(h) => self.replace(now, h, zone, told.published, gone),
-            None => self.admit(now, zone, told.published, gone),
+        let handle = match known {
+            Some(handle) => self.update_member(now, handle, zone, received.signed, downtime),
+            None => self.add_member(now, zone, received.signed, downtime),
         };
-        self.flood_record(now, h, from);
-        let m = self.members.at(h);
-        let r = m.record();
-        self.events.push_back(Event::Record { id: r.id, name: r.name.clone(), incarnation: r.incarnation, sequence: r.sequence });
-        Some(h)
+
+        self.flood_record(now, handle, from);
+        let member = self.members.at(handle);
+        let record = member.record();
+        self.events.push_back(Event::Record { id: record.id, name: record.name.clone(), incarnation: record.incarnation, sequence: record.sequence });
+        Some(handle)
     }
 
-    /// Nodes refused lately need not be asked about again and again.
-    fn note_refused(&mut self, nid: u64, now: Instant) {
-        self.refused.retain(|_, at| now - *at < c::REFUSED_FOR);
-        if self.refused.len() < c::REFUSED_MAX {
-            self.refused.insert(nid, now);
+    /// Remembers a rejected node so that its record is not requested repeatedly.
+    fn mark_rejected(&mut self, nid: u64, now: Instant) {
+        self.rejected.retain(|_, at| now - *at < c::REJECTED_TTL);
+        if self.rejected.len() < c::REJECTED_MAX {
+            self.rejected.insert(nid, now);
         }
     }
 
-    pub(super) fn is_refused(&self, nid: u64, now: Instant) -> bool {
-        self.refused.get(&nid).is_some_and(|at| now - *at < c::REFUSED_FOR)
+    pub(super) fn is_rejected(&self, nid: u64, now: Instant) -> bool {
+        self.rejected.get(&nid).is_some_and(|at| now - *at < c::REJECTED_TTL)
     }
 
-    pub(super) fn is_life_refused(&self, life: u64, now: Instant) -> bool {
+    pub(super) fn is_session_rejected(&self, session: u64, now: Instant) -> bool {
         let low = u64::from(u32::MAX);
-        self.refused.range(life & !low..=life | low).any(|(_, at)| now - *at < c::REFUSED_FOR)
+        self.rejected.range(session & !low..=session | low).any(|(_, at)| now - *at < c::REJECTED_TTL)
     }
 
-    fn admit(&mut self, now: Instant, zone: ZoneIndex, published: Arc<Published>, gone: Option<Duration>) -> Handle {
-        let left = published.record.left;
-        let h = self.members.insert(Member::new(published, zone, MemberState::Down, now));
-        let half = self.members.at(h).half();
-        if let Some(l) = self.link_with(&half) {
-            self.link(l).bind(h, zone);
+    fn add_member(&mut self, now: Instant, zone: ZoneIndex, signed: Arc<SignedRecord>, downtime: Option<Duration>) -> Handle {
+        let left = signed.record.left;
+        let handle = self.members.insert(Member::new(signed, zone, MemberState::Down, now));
+        let identity = self.members.at(handle).identity();
+        if let Some(link_id) = self.link_to_session(&identity) {
+            self.link(link_id).bind(handle, zone);
         }
-        if left || gone.is_some() {
-            let m = self.members.at_mut(h);
-            m.note_gone(gone.unwrap_or_default());
-            m.state = if left { MemberState::Left } else { MemberState::Down };
-            m.heal_at(now + c::HEAL_RETRY.0);
-            self.member_event(h);
+
+        if left || downtime.is_some() {
+            let member = self.members.at_mut(handle);
+            member.set_prior_downtime(downtime.unwrap_or_default());
+            member.state = if left { MemberState::Left } else { MemberState::Down };
+            member.schedule_reconnect(now + c::RECONNECT_INTERVAL.0);
+            self.emit_member_event(handle);
         } else {
-            self.revive(now, h);
+            self.mark_alive(now, handle);
         }
-        h
+        handle
     }
 
-    fn replace(&mut self, now: Instant, h: Handle, zone: ZoneIndex, published: Arc<Published>, gone: Option<Duration>) -> Handle {
-        let m = self.members.at(h);
-        let new_life = published.record.salt != m.record().salt;
-        let left = published.record.left;
-        let moves = m.zone != zone;
-        if moves {
-            if m.is_up() {
-                self.take_out(now, h, MemberState::Left);
+    fn update_member(&mut self, now: Instant, handle: Handle, zone: ZoneIndex, signed: Arc<SignedRecord>, downtime: Option<Duration>) -> Handle {
+        let member = self.members.at(handle);
+        let new_session = signed.record.salt != member.record().salt;
+        let left = signed.record.left;
+        let zone_changed = member.zone != zone;
+
+        if zone_changed {
+            if member.is_up() {
+                self.deactivate(now, handle, MemberState::Left);
             }
-            let m = self.members.at_mut(h);
-            m.zone = zone;
-            m.forget_summary();
+            let member = self.members.at_mut(handle);
+            member.zone = zone;
+            member.clear_summary();
         }
-        let m = self.members.at(h);
-        let (was_up, fingerprint) = (m.is_up(), m.fingerprint());
+
+        let member = self.members.at(handle);
+        let (was_up, fingerprint) = (member.is_up(), member.fingerprint());
         if was_up {
-            self.toggle(zone, fingerprint);
+            self.toggle_fingerprint(zone, fingerprint);
         }
-        if new_life {
-            // keys, counters and all that was known of the former life end with it
-            if let Some(l) = self.link_of(h) {
-                self.drop_link(now, l);
+        if new_session {
+            // Keys, counters, claims and rows are valid for one session only.
+            if let Some(link_id) = self.link_to_member(handle) {
+                self.drop_link(now, link_id);
             }
-            self.end_claims(self.members.at(h).tag());
-            self.members.at_mut(h).begin_life();
-            self.gaps.look_again();
-            self.links.iter_mut().flatten().for_each(|link| link.begin_life(h));
+            self.cancel_session_claims(self.members.at(handle).tag());
+            self.members.at_mut(handle).reset_session();
+            self.repair.invalidate_oldest();
+            self.links.iter_mut().flatten().for_each(|link| link.reset_member(handle));
         }
-        self.members.replace_record(h, published);
-        let half = self.members.at(h).half();
-        if new_life && let Some(l) = self.link_with(&half) {
-            self.link(l).bind(h, zone);
+
+        self.members.replace_record(handle, signed);
+        let identity = self.members.at(handle).identity();
+        if new_session && let Some(link_id) = self.link_to_session(&identity) {
+            self.link(link_id).bind(handle, zone);
         }
-        let m = self.members.at_mut(h);
-        if m.is_up() {
-            let fingerprint = m.fingerprint();
-            self.toggle(zone, fingerprint);
+        let member = self.members.at_mut(handle);
+        if member.is_up() {
+            let fingerprint = member.fingerprint();
+            self.toggle_fingerprint(zone, fingerprint);
         }
+
         if left {
-            self.leave_rings(now, h, MemberState::Left);
-        } else if new_life && gone.is_some() {
-            // a life that began and ended while nothing was heard of it
-            self.leave_rings(now, h, MemberState::Down);
-            self.members.at_mut(h).heal_at(now + c::HEAL_RETRY.0);
-        } else if !self.members.at(h).is_up() && (new_life || moves) {
-            self.revive(now, h);
-        } else if new_life {
-            self.members.at_mut(h).heard = now;
-            self.all_eager(h);
-            self.recompute(now);
-            self.member_event(h);
+            self.leave_rings(now, handle, MemberState::Left);
+        } else if new_session && downtime.is_some() {
+            // The session started and ended without this node seeing it.
+            self.leave_rings(now, handle, MemberState::Down);
+            self.members.at_mut(handle).schedule_reconnect(now + c::RECONNECT_INTERVAL.0);
+        } else if !self.members.at(handle).is_up() && (new_session || zone_changed) {
+            self.mark_alive(now, handle);
+        } else if new_session {
+            self.members.at_mut(handle).last_heard = now;
+            self.set_eager_on_all_links(handle);
+            self.update_ring_links(now);
+            self.emit_member_event(handle);
         }
-        if (left || new_life)
-            && let Some(gone) = gone
+        if (left || new_session)
+            && let Some(downtime) = downtime
         {
-            self.members.at_mut(h).note_gone(gone);
+            self.members.at_mut(handle).set_prior_downtime(downtime);
         }
-        h
+        handle
     }
 
-    /// Somebody tells of this node. If that outranks what it says itself, there was a former life with a later count, or
-    /// another machine lives under the same key.
-    pub(super) fn told_of_me(&mut self, now: Instant, told: &Told) {
-        let mine = self.record().clone();
-        let record = &told.published.record;
-        if record.salt == self.me.salt || record.rank() < mine.rank() || !self.is_signed(told) {
+    /// Handles a received record with the local node's id, raising the incarnation if it conflicts.
+    ///
+    /// A conflict comes from an earlier session with a higher incarnation, or from another machine
+    /// with the same key.
+    pub(super) fn handle_own_record(&mut self, now: Instant, received: &ReceivedRecord) {
+        let local = self.record().clone();
+        let record = &received.signed.record;
+        if record.salt == self.identity.salt || record.rank() < local.rank() || !self.verify_record(received) {
             return;
         }
-        let told = record;
-        if self.own.clashes > 0 && now - self.own.clashed_at < std::time::Duration::from_secs(1) {
-            // two machines that outrank each other must not do so at the network's speed
+
+        let conflicting = record;
+        if self.local.conflicts > 0 && now - self.local.last_conflict < std::time::Duration::from_secs(1) {
+            // Limit the rate at which two clones can supersede each other.
             return;
         }
-        self.own.clashes += 1;
-        self.own.clashed_at = now;
-        // of two machines with one key, the one with the lower salt gives way
-        if self.own.clashes >= c::DUPLICATE_CLASHES && self.me.salt < told.salt {
-            self.events.push_back(Event::DuplicateId { addresses: told.addresses.clone() });
+
+        self.local.conflicts += 1;
+        self.local.last_conflict = now;
+        // The clone with the lower salt changes its key.
+        if self.local.conflicts >= c::DUPLICATE_ID_CONFLICTS && self.identity.salt < conflicting.salt {
+            self.events.push_back(Event::DuplicateId { addresses: conflicting.addresses.clone() });
         }
-        let incarnation = peermon_model::Incarnation(told.incarnation.0.saturating_add(1));
-        let record = Record { incarnation, ..mine };
+
+        let incarnation = peermon_model::Incarnation(conflicting.incarnation.0.saturating_add(1));
+        let record = Record { incarnation, ..local };
         self.events.push_back(Event::Incarnation(incarnation));
-        self.reissue(now, record);
+        self.reissue_record(now, record);
     }
 
-    /// Forgets a member that has been gone for long.
-    pub(super) fn forget(&mut self, now: Instant, h: Handle) {
-        if let Some(l) = self.link_of(h) {
-            self.drop_link(now, l);
+    /// Removes a member from the table and frees its handle.
+    pub(super) fn remove_member(&mut self, now: Instant, handle: Handle) {
+        if let Some(link_id) = self.link_to_member(handle) {
+            self.drop_link(now, link_id);
         }
-        self.set_parent(h, super::members::NO_LINK);
+        self.set_parent(handle, super::members::NO_LINK);
         for link in self.links.iter_mut().flatten() {
-            link.forget_member(h);
+            link.remove_member(handle);
         }
-        let version = self.members.at(h).version;
-        if version != Version::NONE && (self.forgotten == Version::NONE || version.newer_than(self.forgotten)) {
-            self.forgotten = version;
+
+        let version = self.members.at(handle).version;
+        if version != Version::NONE && (self.removed_version == Version::NONE || version.newer_than(self.removed_version)) {
+            self.removed_version = version;
         }
-        self.members.remove(h);
+        self.members.remove(handle);
     }
 }

@@ -1,246 +1,263 @@
-//! Bringing two nodes to the same table: the whole of it for a joiner, what is fresh after a cut, and a cheap check that
-//! finds the rest: one fingerprint a period, and where it differs, a search by ranges (as negentropy does, 16 ways).
+//! Table transfer and anti-entropy.
+//!
+//! A joining node receives the full table, and a reconnecting node all fresh rows. Neighbours also
+//! compare a membership fingerprint every period and resolve differences by range-based set
+//! reconciliation, as in Negentropy.
 
 use super::members::{Handle, Member};
-use super::zones::{HERE, ZoneIndex};
+use super::zones::{LOCAL_ZONE, ZoneIndex};
 use super::{Engine, Version, c};
 use crate::rng::mix;
 use crate::wire::packet::section;
 use crate::wire::{Malformed, Reader};
 use peermon_model::{Incarnation, Instant, MemberState, Sequence};
 
-/// Ranges a query divides into.
-const WAYS: usize = 16;
-/// Members a range may hold to be listed rather than divided.
+/// Number of subranges per query.
+const FANOUT: usize = 16;
+/// Largest range, in members, that is listed instead of subdivided.
 const LIST_MAX: usize = 40;
-/// Depth at which a range is listed in any case: 16^6 ranges.
+/// Depth at which a range is always listed.
 const DEPTH_MAX: u8 = 6;
-/// Periods in which fingerprints must differ before it counts: news may be on its way.
-const PATIENCE: u8 = 2;
-/// Of those who left, so many are told of after a cut, the last ones.
+/// Consecutive mismatches that start a reconciliation. A single one may be an update in flight.
+const MISMATCH_THRESHOLD: u8 = 2;
+/// Maximum number of recent departures sent after a partition.
 const LEFT_MAX: usize = 32;
 
 impl Engine {
-    /// Tells a peer all that is fresh; `whole`: every record too.
-    pub(super) fn start_sync(&mut self, now: Instant, l: usize, whole: bool) {
-        self.counters.synchronisations += u64::from(whole);
-        let told = self.members.iter().filter(|(_, m)| self.is_current(m, now));
-        // the first rows of those who join at the same time are still to come
-        let has_rows = |m: &Member| m.is_up() && (self.is_fresh(m, now) || (whole && m.version == Version::NONE));
-        let fresh: Vec<(Handle, bool)> = told.map(|(h, m)| (h, has_rows(m))).collect();
-        // Who left while the two could not speak: to the peer it is only down, and no fingerprint says otherwise.
+    /// Queues all fresh rows on a link, and all records if `full_table` is set.
+    pub(super) fn start_sync(&mut self, now: Instant, link_id: usize, full_table: bool) {
+        self.counters.synchronisations += u64::from(full_table);
+        let current = self.members.iter().filter(|(_, m)| self.is_current(m, now));
+        // Include members that are joining concurrently and have no row yet.
+        let has_rows = |m: &Member| m.is_up() && (self.is_fresh(m, now) || (full_table && m.version == Version::NONE));
+        let fresh: Vec<(Handle, bool)> = current.map(|(h, m)| (h, has_rows(m))).collect();
+
+        // Fingerprints cover only live members, so departures during a partition must be sent
+        // explicitly.
         let mut left: Vec<(Instant, Handle)> =
-            self.members.iter().filter(|(_, m)| !whole && m.state == MemberState::Left).map(|(h, m)| (m.since, h)).collect();
+            self.members.iter().filter(|(_, m)| !full_table && m.state == MemberState::Left).map(|(h, m)| (m.state_since, h)).collect();
         left.sort_unstable_by_key(|(since, _)| std::cmp::Reverse(*since));
         left.truncate(LEFT_MAX);
-        let Some(link) = &self.links[l] else { return };
-        left.retain(|(_, h)| self.is_tellable(link, *h));
-        let fresh: Vec<(Handle, bool)> = fresh.into_iter().filter(|(h, _)| self.is_tellable(link, *h)).collect();
-        // how often all publish comes with the fingerprint of the next row, and for that a joiner may not be able to wait
-        let hash = (self.period() > self.config.period).then(|| self.hash_told());
-        let link = self.link(l);
+
+        let Some(link) = &self.links[link_id] else { return };
+        left.retain(|(_, h)| self.is_visible_to(link, *h));
+        let fresh: Vec<(Handle, bool)> = fresh.into_iter().filter(|(h, _)| self.is_visible_to(link, *h)).collect();
+
+        // Send a slowed pace immediately, or a joining node could time out members before their
+        // next row.
+        let hash = (self.period() > self.config.period).then(|| self.hash_section());
+        let link = self.link(link_id);
         link.synced = Some(now);
         if let Some(hash) = hash {
-            link.tell_hash(&hash);
+            link.queue_hash(&hash);
         }
-        left.iter().for_each(|(_, h)| link.mark_record(*h));
-        for (h, row) in fresh {
-            if whole {
-                link.mark_record(h);
+
+        left.iter().for_each(|(_, h)| link.queue_record(*h));
+        for (handle, has_row) in fresh {
+            if full_table {
+                link.queue_record(handle);
             }
-            if row {
-                link.eager.set(h);
-                link.mark(h);
+            if has_row {
+                link.eager.set(handle);
+                link.queue_row(handle);
             }
         }
         link.flush_by(now);
     }
 
-    /// Whether a member's latest row is one that peers can use.
-    pub(super) fn is_fresh(&self, m: &Member, now: Instant) -> bool {
-        m.version != Version::NONE && m.version.age(self.clock.at(now)) < 3 * self.member_period(m)
+    /// Returns whether a member's row is less than three periods old.
+    pub(super) fn is_fresh(&self, member: &Member, now: Instant) -> bool {
+        member.version != Version::NONE && member.version.age(self.clock.at(now)) < 3 * self.member_period(member)
     }
 
-    pub(super) fn read_hash(&mut self, now: Instant, l: usize, mut r: Reader<'_>) -> Result<(), Malformed> {
-        let theirs = r.u64()?;
-        if !r.is_empty() {
-            self.note_pace(l, [r.u8()?, r.u8()?]);
+    pub(super) fn read_hash(&mut self, now: Instant, link_id: usize, mut reader: Reader<'_>) -> Result<(), Malformed> {
+        let peer_hash = reader.u64()?;
+        if !reader.is_empty() {
+            self.handle_peer_pace(link_id, [reader.u8()?, reader.u8()?]);
         }
-        if !self.link(l).is_border() && (theirs == self.set_hash.0 || theirs == self.set_hash.1) {
-            self.zones.settle(self.is_partial());
+        if !self.link(link_id).is_inter_zone() && (peer_hash == self.set_hash.0 || peer_hash == self.set_hash.1) {
+            self.zones.mark_synced(self.is_partial());
         }
-        // while zones tell of some nodes only, what the two know differs
-        let equal = theirs == self.fingerprint() || (self.link(l).is_border() && self.is_partial());
-        let refusing = self.refused.values().any(|at| now - *at < c::REFUSED_FOR);
-        let link = self.link(l);
+
+        // With partial exports, tables in different zones are expected to differ.
+        let equal = peer_hash == self.fingerprint() || (self.link(link_id).is_inter_zone() && self.is_partial());
+        let has_rejections = self.rejected.values().any(|at| now - *at < c::REJECTED_TTL);
+        let link = self.link(link_id);
         if equal {
-            link.hash_differs = 0;
+            link.hash_mismatches = 0;
             return Ok(());
         }
-        link.hash_differs = link.hash_differs.saturating_add(1);
-        // with refused nodes about, the fingerprints never agree
-        let patience = if refusing { PATIENCE * 15 } else { PATIENCE };
-        if link.hash_differs >= patience {
-            link.hash_differs = 0;
-            self.query(now, l, 0, 0);
+
+        link.hash_mismatches = link.hash_mismatches.saturating_add(1);
+        // Fingerprints cannot match while records are being rejected, so reconcile less often.
+        let threshold = if has_rejections { MISMATCH_THRESHOLD * 15 } else { MISMATCH_THRESHOLD };
+        if link.hash_mismatches >= threshold {
+            link.hash_mismatches = 0;
+            self.send_set_query(now, link_id, 0, 0);
         }
         Ok(())
     }
 
-    /// Puts a member's fingerprint into those of the sets it belongs to, or takes it out.
-    pub(super) fn toggle(&mut self, z: ZoneIndex, fingerprint: u64) {
+    /// Adds a member to the XOR fingerprints of the membership, or removes it.
+    pub(super) fn toggle_fingerprint(&mut self, zone: ZoneIndex, fingerprint: u64) {
         self.median_budget.take();
         self.set_hash.0 ^= fingerprint;
-        if z == HERE {
+        if zone == LOCAL_ZONE {
             self.set_hash.1 ^= fingerprint;
         }
     }
 
-    /// The fingerprint of what neighbours should agree on. While zones tell of some nodes only, these change, and neighbours would
-    /// teach each other those that they are about to forget.
+    /// Returns the membership fingerprint to compare with neighbours.
+    ///
+    /// With partial exports it covers only the local zone. Otherwise neighbours would keep
+    /// reintroducing members that are no longer exported.
     pub(super) fn fingerprint(&self) -> u64 {
         if self.is_partial() { self.set_hash.1 } else { self.set_hash.0 }
     }
 
-    /// What a HASH section says: the fingerprint, and this node's pace.
-    pub(super) fn hash_told(&self) -> Vec<u8> {
+    /// Encodes the body of a HASH section: the fingerprint and the local pace.
+    pub(super) fn hash_section(&self) -> Vec<u8> {
         let mut hash = self.fingerprint().to_le_bytes().to_vec();
-        hash.extend(self.pace_told());
+        hash.extend(self.encode_pace());
         hash
     }
 
-    /// Members that are up whose hashed nid begins with `prefix` (4 bits a level).
+    /// Returns the live members whose hashed nid starts with `prefix`, at 4 bits per level.
     fn in_range(&self, depth: u8, prefix: u32) -> impl Iterator<Item = (Handle, &Member)> {
         let partial = self.is_partial();
         self.members.iter().filter(move |(h, m)| {
-            m.is_up() && (!partial || m.zone == HERE) && self.is_listed(*h) && (depth == 0 || digits(m.nid(), depth) == prefix)
+            m.is_up() && (!partial || m.zone == LOCAL_ZONE) && self.is_listed(*h) && (depth == 0 || hash_prefix(m.nid(), depth) == prefix)
         })
     }
 
-    fn fingerprints(&self, depth: u8, prefix: u32) -> [u32; WAYS] {
-        let mut sums = [0; WAYS];
-        for (_, m) in self.in_range(depth, prefix) {
-            sums[(digits(m.nid(), depth + 1) & 15) as usize] ^= m.fingerprint() as u32;
+    fn range_fingerprints(&self, depth: u8, prefix: u32) -> [u32; FANOUT] {
+        let mut sums = [0; FANOUT];
+        for (_, member) in self.in_range(depth, prefix) {
+            sums[(hash_prefix(member.nid(), depth + 1) & 15) as usize] ^= member.fingerprint() as u32;
         }
         sums
     }
 
-    fn query(&mut self, now: Instant, l: usize, depth: u8, prefix: u32) {
+    fn send_set_query(&mut self, now: Instant, link_id: usize, depth: u8, prefix: u32) {
         let mut body = vec![depth];
         body.extend_from_slice(&prefix.to_le_bytes());
-        for f in self.fingerprints(depth, prefix) {
-            body.extend_from_slice(&f.to_le_bytes());
+        for fingerprint in self.range_fingerprints(depth, prefix) {
+            body.extend_from_slice(&fingerprint.to_le_bytes());
         }
-        self.tell_once(now, l, section::SET_QUERY, body);
+        self.send_unreliable(now, link_id, section::SET_QUERY, body);
     }
 
-    fn tell_once(&mut self, now: Instant, l: usize, kind: u8, body: Vec<u8>) {
-        let link = self.link(l);
-        // one exchange at a time is plenty; the next fingerprint starts another
-        if link.once.len() < 64 {
-            link.once.push((kind, body));
-            link.flush_by(now + c::HOLD_URGENT);
+    fn send_unreliable(&mut self, now: Instant, link_id: usize, kind: u8, body: Vec<u8>) {
+        let link = self.link(link_id);
+        // Dropping is safe, because a later fingerprint mismatch restarts the exchange.
+        if link.unreliable.len() < 64 {
+            link.unreliable.push((kind, body));
+            link.flush_by(now + c::URGENT_DELAY);
         }
     }
 
-    pub(super) fn read_set_query(&mut self, now: Instant, l: usize, mut r: Reader<'_>) -> Result<(), Malformed> {
-        let (depth, prefix) = range(&mut r)?;
-        let mine = self.fingerprints(depth, prefix);
-        for (i, my) in mine.iter().enumerate() {
-            if r.u32()? == *my {
+    pub(super) fn read_set_query(&mut self, now: Instant, link_id: usize, mut reader: Reader<'_>) -> Result<(), Malformed> {
+        let (depth, prefix) = read_range(&mut reader)?;
+        let local_hashes = self.range_fingerprints(depth, prefix);
+        for (i, local_hash) in local_hashes.iter().enumerate() {
+            if reader.u32()? == *local_hash {
                 continue;
             }
             let (depth, prefix) = (depth + 1, prefix << 4 | i as u32);
             if depth >= DEPTH_MAX || self.in_range(depth, prefix).count() <= LIST_MAX {
-                self.list(now, l, depth, prefix);
+                self.send_set_list(now, link_id, depth, prefix);
             } else {
-                self.query(now, l, depth, prefix);
+                self.send_set_query(now, link_id, depth, prefix);
             }
         }
         Ok(())
     }
 
-    fn list(&mut self, now: Instant, l: usize, depth: u8, prefix: u32) {
+    fn send_set_list(&mut self, now: Instant, link_id: usize, depth: u8, prefix: u32) {
         let mut body = vec![depth];
         body.extend_from_slice(&prefix.to_le_bytes());
-        for (_, m) in self.in_range(depth, prefix).take(LIST_MAX) {
-            body.extend_from_slice(&m.nid().to_le_bytes());
-            body.extend_from_slice(&m.record().incarnation.0.to_le_bytes());
-            body.extend_from_slice(&m.record().sequence.0.to_le_bytes());
+        for (_, member) in self.in_range(depth, prefix).take(LIST_MAX) {
+            body.extend_from_slice(&member.nid().to_le_bytes());
+            body.extend_from_slice(&member.record().incarnation.0.to_le_bytes());
+            body.extend_from_slice(&member.record().sequence.0.to_le_bytes());
         }
-        self.tell_once(now, l, section::SET_LIST, body);
+        self.send_unreliable(now, link_id, section::SET_LIST, body);
     }
 
-    /// The peer lists what it has in a range: send it what it lacks, ask for what this node lacks.
-    pub(super) fn read_set_list(&mut self, now: Instant, l: usize, mut r: Reader<'_>) -> Result<(), Malformed> {
-        let (depth, prefix) = range(&mut r)?;
+    /// Compares the peer's list for a range with the local table, then sends and requests the
+    /// differences.
+    pub(super) fn read_set_list(&mut self, now: Instant, link_id: usize, mut reader: Reader<'_>) -> Result<(), Malformed> {
+        let (depth, prefix) = read_range(&mut reader)?;
         let mut want = Vec::new();
         let mut listed = Vec::new();
-        while !r.is_empty() {
-            let nid = r.u64()?;
-            let rank = (Incarnation(r.u32()?), Sequence(r.u32()?));
+        while !reader.is_empty() {
+            let nid = reader.u64()?;
+            let rank = (Incarnation(reader.u32()?), Sequence(reader.u32()?));
             listed.push(nid);
-            let Some(h) = self.members.handle(nid) else {
-                if self.is_refused(nid, now) {
+            let Some(handle) = self.members.handle(nid) else {
+                if self.is_rejected(nid, now) {
                     continue;
                 }
                 want.extend_from_slice(&nid.to_le_bytes());
                 continue;
             };
-            let (mine, up, version) = {
-                let m = self.members.at(h);
-                (m.record().rank(), m.is_up(), m.version)
+
+            let (local_rank, up, version) = {
+                let member = self.members.at(handle);
+                (member.record().rank(), member.is_up(), member.version)
             };
-            if mine > rank {
-                self.link(l).mark_record(h);
-            } else if mine < rank {
+            if local_rank > rank {
+                self.link(link_id).queue_record(handle);
+            } else if local_rank < rank {
                 want.extend_from_slice(&nid.to_le_bytes());
-            } else if !up && h != super::members::ME {
-                // it is up there and down here: its rows decide
-                self.link(l).ask_for(h, version);
+            } else if !up && handle != super::members::LOCAL {
+                // The peer considers the member up. A fresh row will revive it.
+                self.link(link_id).graft(handle, version);
             }
         }
-        let lacking: Vec<Handle> =
+
+        let missing_at_peer: Vec<Handle> =
             self.in_range(depth, prefix).filter(|(_, m)| !listed.contains(&m.nid())).map(|(h, _)| h).collect();
-        for h in lacking.into_iter().take(LIST_MAX) {
-            let link = self.link(l);
-            link.mark_record(h);
-            link.eager.set(h);
-            link.mark(h);
+        for handle in missing_at_peer.into_iter().take(LIST_MAX) {
+            let link = self.link(link_id);
+            link.queue_record(handle);
+            link.eager.set(handle);
+            link.queue_row(handle);
         }
+
         if !want.is_empty() {
-            self.tell_once(now, l, section::WANT, want);
+            self.send_unreliable(now, link_id, section::WANT, want);
         }
-        self.link(l).flush_by(now + c::HOLD_URGENT);
+        self.link(link_id).flush_by(now + c::URGENT_DELAY);
         Ok(())
     }
 
-    pub(super) fn read_want(&mut self, now: Instant, l: usize, mut r: Reader<'_>) -> Result<(), Malformed> {
-        while !r.is_empty() {
-            if let Some(h) = self.members.handle(r.u64()?)
-                && self.links[l].as_ref().is_some_and(|link| self.is_tellable(link, h))
-                && self.is_current(self.members.at(h), now)
+    pub(super) fn read_want(&mut self, now: Instant, link_id: usize, mut reader: Reader<'_>) -> Result<(), Malformed> {
+        while !reader.is_empty() {
+            if let Some(handle) = self.members.handle(reader.u64()?)
+                && self.links[link_id].as_ref().is_some_and(|link| self.is_visible_to(link, handle))
+                && self.is_current(self.members.at(handle), now)
             {
-                let link = self.link(l);
-                link.mark_record(h);
-                link.eager.set(h);
-                link.mark(h);
-                link.flush_by(now + c::HOLD_URGENT);
+                let link = self.link(link_id);
+                link.queue_record(handle);
+                link.eager.set(handle);
+                link.queue_row(handle);
+                link.flush_by(now + c::URGENT_DELAY);
             }
         }
         Ok(())
     }
 }
 
-/// The first `depth` hexadecimal digits of a member's place.
-fn digits(nid: u64, depth: u8) -> u32 {
+/// Returns the first `depth` hexadecimal digits of the hashed nid.
+fn hash_prefix(nid: u64, depth: u8) -> u32 {
     (mix(nid) >> (64 - 4 * u32::from(depth))) as u32
 }
 
-fn range(r: &mut Reader<'_>) -> Result<(u8, u32), Malformed> {
-    let (depth, prefix) = (r.u8()?, r.u32()?);
+fn read_range(reader: &mut Reader<'_>) -> Result<(u8, u32), Malformed> {
+    let (depth, prefix) = (reader.u8()?, reader.u32()?);
     if depth > DEPTH_MAX || (depth == 0 && prefix != 0) {
-        return Err(Malformed("a range too deep"));
+        return Err(Malformed("invalid reconciliation range"));
     }
     Ok((depth, prefix))
 }

@@ -1,13 +1,13 @@
-//! Nodes for tests, and a network between them.
+//! An in-memory cluster for unit tests.
 
 use crate::rng::Rng;
-use crate::{Bands, Config, Destination, Engine, Event};
+use crate::{Deadbands, Config, Destination, Engine, Event};
 use peermon_model::{Facts, Incarnation, Instant, Record, Sequence, Vitals, ZoneSummary};
 use peermon_trust::{ClusterKey, Keyring, NodeKey};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-pub(crate) const fn s(n: u64) -> Duration {
+pub(crate) const fn secs(n: u64) -> Duration {
     Duration::from_secs(n)
 }
 
@@ -15,7 +15,7 @@ pub(crate) fn address(n: usize) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, n as u8 + 1], 19810))
 }
 
-/// The `n`th node, started now.
+/// Creates the engine of node `n`.
 pub(crate) fn engine(now: Instant, n: usize, zone: &str, seeds: Vec<SocketAddr>) -> Engine {
     let key = NodeKey::from_seed(&[n as u8 + 1; 32]);
     let record = Record {
@@ -23,11 +23,11 @@ pub(crate) fn engine(now: Instant, n: usize, zone: &str, seeds: Vec<SocketAddr>)
         incarnation: Incarnation(now.as_micros() as u32 + 1),
         sequence: Sequence(0),
         salt: [0; 16],
-        name: format!("node-{n}").parse().expect("a name"),
+        name: format!("node-{n}").parse().expect("valid node name"),
         addresses: vec![address(n)],
         period: Duration::from_secs(1),
         budget: 0,
-        zone: zone.parse().expect("a name"),
+        zone: zone.parse().expect("valid zone name"),
         left: false,
         listen_only: false,
         key_held: 1,
@@ -39,40 +39,40 @@ pub(crate) fn engine(now: Instant, n: usize, zone: &str, seeds: Vec<SocketAddr>)
     let config = Config { seeds, discovery: false, ..Config::default() };
     let mut seed = [n as u8; 32];
     seed[..8].copy_from_slice(&now.as_micros().to_le_bytes());
-    Engine::new(config, key, Keyring::new(1, ClusterKey::new([9; 32])), record, Bands::default(), seed, now)
+    Engine::new(config, key, Keyring::new(1, ClusterKey::new([9; 32])), record, Deadbands::default(), seed, now)
 }
 
-/// Some nodes on a network that loses nothing, unless told to.
-pub(crate) struct Scene {
+/// Engines connected by a simulated network, which is lossless by default.
+pub(crate) struct TestCluster {
     pub(crate) engines: Vec<Option<Engine>>,
     pub(crate) now: Instant,
-    /// Which part of all datagrams is lost.
-    pub(crate) lost: f64,
-    /// Ways that are closed, from one to another.
-    pub(crate) closed: Vec<(usize, usize)>,
-    /// A node whose machine's clock stood still, and for how long.
-    pub(crate) behind: Option<(usize, Duration)>,
-    chance: Rng,
+    /// Fraction of datagrams to drop.
+    pub(crate) loss_ratio: f64,
+    /// Blocked paths, as sender and receiver.
+    pub(crate) blocked: Vec<(usize, usize)>,
+    /// A node whose monotonic clock lags, and by how much.
+    pub(crate) clock_lag: Option<(usize, Duration)>,
+    rng: Rng,
 }
 
-impl Scene {
-    /// A node in each of these zones; all know all.
+impl TestCluster {
+    /// Starts one node per entry of `zones` and runs until the cluster has converged.
     pub(crate) fn new(zones: &[&str]) -> Self {
         let seeds = |i| if i == 0 { vec![] } else { vec![address(0)] };
         let engines = zones.iter().enumerate().map(|(i, zone)| Some(engine(Instant::ZERO, i, zone, seeds(i)))).collect();
-        let mut scene = Scene { engines, now: Instant::ZERO, lost: 0.0, closed: vec![], behind: None, chance: Rng::new(5) };
-        scene.run(s(5));
-        assert!(scene.all_know_all());
-        scene
+        let mut cluster = TestCluster { engines, now: Instant::ZERO, loss_ratio: 0.0, blocked: vec![], clock_lag: None, rng: Rng::new(5) };
+        cluster.run(secs(5));
+        assert!(cluster.is_converged());
+        cluster
     }
 
-    pub(crate) fn all_know_all(&self) -> bool {
+    pub(crate) fn is_converged(&self) -> bool {
         let running = self.engines.iter().flatten();
         running.clone().all(|e| e.members_up() == running.clone().count())
     }
 
-    pub(crate) fn run(&mut self, d: Duration) {
-        let end = self.now + d;
+    pub(crate) fn run(&mut self, duration: Duration) {
+        let end = self.now + duration;
         while self.now < end {
             self.now += Duration::from_millis(1);
             for i in 0..self.engines.len() {
@@ -81,51 +81,52 @@ impl Scene {
         }
     }
 
-    /// What a node's clock shows.
-    fn local(&self, i: usize) -> Instant {
-        self.behind.filter(|b| b.0 == i).map_or(self.now, |b| self.now.before(b.1))
+    /// Returns the monotonic time of node `i`.
+    fn local_time(&self, i: usize) -> Instant {
+        self.clock_lag.filter(|b| b.0 == i).map_or(self.now, |b| self.now.before(b.1))
     }
 
     fn step(&mut self, i: usize) {
-        let now = self.local(i);
-        let Some(e) = &mut self.engines[i] else { return };
-        e.handle_timeout(now);
-        while let Some(event) = e.poll_event() {
+        let now = self.local_time(i);
+        let Some(engine) = &mut self.engines[i] else { return };
+        engine.handle_timeout(now);
+        while let Some(event) = engine.poll_event() {
             if event == Event::SampleDue {
-                if e.wants_summary() {
-                    let up = e.overlay.len() as u32;
-                    e.set_summary(ZoneSummary { up, ..ZoneSummary::default() });
+                if engine.wants_summary() {
+                    let up = engine.overlay.len() as u32;
+                    engine.set_summary(ZoneSummary { up, ..ZoneSummary::default() });
                 }
-                e.publish(now, &Vitals::default());
+                engine.publish(now, &Vitals::default());
             }
         }
-        let sent: Vec<_> = std::iter::from_fn(|| e.poll_transmit()).collect();
-        let clocks: Vec<_> = (0..self.engines.len()).map(|j| self.local(j)).collect();
-        for mut t in sent {
-            let lost = self.lost > 0.0 && (self.chance.below(1000) as f64) < self.lost * 1000.0;
-            let to = (0..self.engines.len()).find(|j| t.to == Destination::Peer(address(*j)));
-            let to = to.filter(|j| !lost && !self.closed.contains(&(i, *j)));
-            if let Some((j, e)) = to.and_then(|j| Some((j, self.engines[j].as_mut()?))) {
-                e.handle_datagram(clocks[j], address(i), &mut t.payload);
+
+        let sent: Vec<_> = std::iter::from_fn(|| engine.poll_transmit()).collect();
+        let clocks: Vec<_> = (0..self.engines.len()).map(|j| self.local_time(j)).collect();
+        for mut transmit in sent {
+            let lost = self.loss_ratio > 0.0 && (self.rng.below(1000) as f64) < self.loss_ratio * 1000.0;
+            let to = (0..self.engines.len()).find(|j| transmit.to == Destination::Peer(address(*j)));
+            let to = to.filter(|j| !lost && !self.blocked.contains(&(i, *j)));
+            if let Some((j, receiver)) = to.and_then(|j| Some((j, self.engines[j].as_mut()?))) {
+                receiver.handle_datagram(clocks[j], address(i), &mut transmit.payload);
             }
         }
     }
 
-    /// Runs until it holds; how long that took.
-    pub(crate) fn until(&mut self, most: Duration, what: &str, done: impl Fn(&Scene) -> bool) -> Duration {
+    /// Runs until `done` holds and returns the elapsed time. Panics after `timeout`.
+    pub(crate) fn run_until(&mut self, timeout: Duration, description: &str, done: impl Fn(&TestCluster) -> bool) -> Duration {
         let start = self.now;
         while !done(self) {
-            assert!(self.now - start < most, "not within {most:?}: {what}");
+            assert!(self.now - start < timeout, "timed out after {timeout:?}: {description}");
             self.run(Duration::from_millis(1));
         }
         self.now - start
     }
 
     pub(crate) fn engine(&self, i: usize) -> &Engine {
-        self.engines[i].as_ref().expect("it runs")
+        self.engines[i].as_ref().expect("node is running")
     }
 
-    pub(crate) fn at(&mut self, i: usize) -> &mut Engine {
-        self.engines[i].as_mut().expect("it runs")
+    pub(crate) fn engine_mut(&mut self, i: usize) -> &mut Engine {
+        self.engines[i].as_mut().expect("node is running")
     }
 }

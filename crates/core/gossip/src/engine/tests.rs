@@ -1,328 +1,347 @@
-//! What goes wrong only after days or years, or with few against many.
+//! Engine tests for long time spans, clock jumps and resource limits.
 
 use super::clock::Clock;
-use super::members::ME;
-use super::testing::{Scene, address, engine, s};
+use super::members::LOCAL;
+use super::testing::{TestCluster, address, engine, secs};
 use crate::time::Version;
 use peermon_model::{Instant, MemberState};
 use peermon_trust::{ClusterKey, Keyring, NodeKey};
 use std::time::Duration;
 
 const fn days(n: u64) -> Duration {
-    s(n * 24 * 3600)
+    secs(n * 24 * 3600)
 }
 
 #[test]
-fn after_a_year_without_one_forgotten_a_node_is_welcome() {
-    let mut scene = Scene::new(&["a"; 3]);
-    scene.engines[2] = None;
-    scene.run(s(8));
-    scene.now += days(2);
-    scene.run(s(3));
-    assert!(scene.engines.iter().flatten().all(|e| e.members.iter().count() == 2), "forgotten");
+fn removed_node_can_rejoin_after_a_year() {
+    let mut cluster = TestCluster::new(&["a"; 3]);
+    cluster.engines[2] = None;
+    cluster.run(secs(8));
+    cluster.now += days(2);
+    cluster.run(secs(3));
+    assert!(cluster.engines.iter().flatten().all(|e| e.members.iter().count() == 2), "failed node should be removed");
+
     for _ in 0..4 {
-        scene.now += days(99);
-        scene.run(s(10));
+        cluster.now += days(99);
+        cluster.run(secs(10));
     }
-    scene.engines[2] = Some(engine(scene.now, 2, "a", vec![address(0)]));
-    scene.run(s(15));
-    assert!(scene.all_know_all());
-    assert!(scene.engine(0).snapshot(scene.now).nodes.iter().all(|n| n.age.is_some_and(|age| age < s(2))));
+
+    cluster.engines[2] = Some(engine(cluster.now, 2, "a", vec![address(0)]));
+    cluster.run(secs(15));
+    assert!(cluster.is_converged());
+    assert!(cluster.engine(0).snapshot(cluster.now).nodes.iter().all(|n| n.age.is_some_and(|age| age < secs(2))));
 }
 
 #[test]
-fn two_who_slept_for_more_than_a_year_find_each_other() {
-    let mut scene = Scene::new(&["a"; 2]);
-    scene.now += days(400);
-    scene.run(s(10));
-    assert!(scene.all_know_all());
+fn nodes_reconnect_after_year_long_pause() {
+    let mut cluster = TestCluster::new(&["a"; 2]);
+    cluster.now += days(400);
+    cluster.run(secs(10));
+    assert!(cluster.is_converged());
 }
 
 #[test]
-fn who_has_room_for_few_understands_all_it_is_told() {
-    let mut scene = Scene::new(&["a"; 12]);
-    let mut small = engine(scene.now, 12, "a", vec![address(0)]);
+fn full_table_still_parses_packets_from_larger_cluster() {
+    let mut cluster = TestCluster::new(&["a"; 12]);
+    let mut small = engine(cluster.now, 12, "a", vec![address(0)]);
     small.config.members_max = 3;
-    scene.engines.push(Some(small));
-    scene.run(s(10));
-    let small = scene.engine(12);
+    cluster.engines.push(Some(small));
+    cluster.run(secs(10));
+
+    let small = cluster.engine(12);
     assert_eq!(small.members.len(), 3);
     assert_eq!(small.counters().dropped_malformed, 0);
-    assert!(small.snapshot(scene.now).nodes.iter().all(|n| n.age.is_some_and(|age| age < s(2))));
+    assert!(small.snapshot(cluster.now).nodes.iter().all(|n| n.age.is_some_and(|age| age < secs(2))));
 }
 
 #[test]
-fn alarms_do_not_pile_up_where_the_way_is_closed_for_good() {
-    let mut scene = Scene::new(&["a"; 6]);
-    let peer = scene.engine(0).links.iter().flatten().find(|l| l.ring).and_then(|l| l.member).expect("a neighbour");
-    let id = scene.engine(0).members.at(peer).record().id;
-    let other = (1..6).find(|i| scene.engine(*i).record().id == id).expect("one of them");
-    scene.closed = vec![(0, other), (other, 0)];
-    scene.run(s(600));
-    assert!(scene.all_know_all(), "the others bear nobody out");
-    let waiting = |e: &super::Engine| e.links.iter().flatten().map(|l| l.alarms.len()).max();
-    let most = scene.engines.iter().flatten().filter_map(waiting).max();
-    assert!(most.is_some_and(|n| n <= 256), "{most:?}");
+fn suspicion_queue_is_bounded_on_blocked_link() {
+    let mut cluster = TestCluster::new(&["a"; 6]);
+    let peer = cluster.engine(0).links.iter().flatten().find(|l| l.ring).and_then(|l| l.member).expect("node has a ring neighbour");
+    let id = cluster.engine(0).members.at(peer).record().id;
+    let other = (1..6).find(|i| cluster.engine(*i).record().id == id).expect("neighbour is in the cluster");
+
+    cluster.blocked = vec![(0, other), (other, 0)];
+    cluster.run(secs(600));
+    assert!(cluster.is_converged(), "one monitor is not a quorum");
+    let longest_queue = |e: &super::Engine| e.links.iter().flatten().map(|l| l.suspicions.len()).max();
+    let max = cluster.engines.iter().flatten().filter_map(longest_queue).max();
+    assert!(max.is_some_and(|n| n <= 256), "{max:?}");
 }
 
 #[test]
-fn a_zone_that_everybody_left_is_gone() {
-    let mut scene = Scene::new(&["a", "a", "b", "b"]);
-    let zones = |scene: &Scene| scene.engine(0).snapshot(scene.now).zones.len();
-    scene.until(s(10), "its summary", |w| w.engine(0).snapshot(w.now).zones.iter().all(|z| z.own || z.summary.is_some()));
-    assert_eq!(zones(&scene), 2);
+fn zone_is_removed_when_all_members_leave() {
+    let mut cluster = TestCluster::new(&["a", "a", "b", "b"]);
+    let zones = |cluster: &TestCluster| cluster.engine(0).snapshot(cluster.now).zones.len();
+    cluster.run_until(secs(10), "zone summary arrives", |c| c.engine(0).snapshot(c.now).zones.iter().all(|z| z.is_local || z.summary.is_some()));
+    assert_eq!(zones(&cluster), 2);
+
     for i in [2, 3] {
-        let now = scene.now;
-        scene.at(i).leave(now);
-        scene.run(s(1));
-        scene.engines[i] = None;
+        let now = cluster.now;
+        cluster.engine_mut(i).leave(now);
+        cluster.run(secs(1));
+        cluster.engines[i] = None;
     }
-    let b = |w: &Scene| w.engine(0).members.iter().filter(|(_, m)| m.state == MemberState::Left).count();
-    assert_eq!(b(&scene), 2);
-    scene.until(s(10), "the zone is gone", |w| zones(w) == 1);
+    let departed = |c: &TestCluster| c.engine(0).members.iter().filter(|(_, m)| m.state == MemberState::Left).count();
+    assert_eq!(departed(&cluster), 2);
+    cluster.run_until(secs(10), "the zone is gone", |c| zones(c) == 1);
 }
 
 #[test]
-fn zones_that_meet_an_older_cluster_go_on_hearing_of_each_other() {
-    let mut scene = Scene::new(&["a", "a", "b", "b"]);
-    // an only node whose cluster is 400 days older
-    let start = scene.now;
+fn zones_stay_fresh_after_merging_with_older_cluster() {
+    let mut cluster = TestCluster::new(&["a", "a", "b", "b"]);
+    // A single-node cluster whose clock is 400 days ahead.
+    let start = cluster.now;
     let mut older = engine(start, 4, "a", vec![]);
     older.step_clock(start, crate::time::ClusterTime(days(400).as_micros() as u64));
-    scene.engines.push(Some(older));
-    scene.run(s(3));
-    let now = scene.now;
-    scene.at(4).contact_addresses(now, &[address(0)]);
-    scene.run(s(20));
-    assert!(scene.all_know_all());
-    for e in scene.engines.iter().flatten() {
-        for zone in e.snapshot(scene.now).zones {
-            assert!(!zone.stale && zone.age.is_some_and(|age| age < s(2)), "{zone:?}");
+    cluster.engines.push(Some(older));
+    cluster.run(secs(3));
+
+    let now = cluster.now;
+    cluster.engine_mut(4).add_seeds(now, &[address(0)]);
+    cluster.run(secs(20));
+
+    assert!(cluster.is_converged());
+    for engine in cluster.engines.iter().flatten() {
+        for zone in engine.snapshot(cluster.now).zones {
+            assert!(!zone.stale && zone.age.is_some_and(|age| age < secs(2)), "{zone:?}");
         }
-        assert_ne!(e.members.at(super::members::ME).version, Version::NONE);
+        assert_ne!(engine.members.at(super::members::LOCAL).version, Version::NONE);
     }
 }
 
 #[test]
-fn a_clock_that_steps_makes_no_round_trip_look_long() {
-    let mut scene = Scene::new(&["a"; 6]);
-    let (now, ahead) = (scene.now, Duration::from_millis(700));
-    let time = scene.engine(0).cluster_time(now).0 + ahead.as_micros() as u64;
-    scene.at(0).step_clock(now, crate::time::ClusterTime(time));
+fn clock_step_does_not_inflate_rtt() {
+    let mut cluster = TestCluster::new(&["a"; 6]);
+    let (now, ahead) = (cluster.now, Duration::from_millis(700));
+    let time = cluster.engine(0).cluster_time(now).0 + ahead.as_micros() as u64;
+    cluster.engine_mut(0).step_clock(now, crate::time::ClusterTime(time));
+
     for _ in 0..3_000 {
-        scene.run(Duration::from_millis(1));
-        let longest = scene.engines.iter().flatten().flat_map(|e| e.links.iter().flatten()).filter_map(|l| l.srtt).max();
-        assert!(longest.is_some_and(|rtt| rtt < Duration::from_millis(20)), "{longest:?} after {:?}", scene.now - now);
+        cluster.run(Duration::from_millis(1));
+        let longest = cluster.engines.iter().flatten().flat_map(|e| e.links.iter().flatten()).filter_map(|l| l.srtt).max();
+        assert!(longest.is_some_and(|rtt| rtt < Duration::from_millis(20)), "{longest:?} after {:?}", cluster.now - now);
     }
 }
 
 #[test]
-fn the_dead_are_forgotten_though_nobody_lives_for_a_day() {
-    let mut scene = Scene::new(&["a"; 3]);
-    let dead = scene.engine(2).record().id.nid();
-    scene.engines[2] = None;
-    scene.run(s(8));
+fn down_member_expires_despite_node_turnover() {
+    let mut cluster = TestCluster::new(&["a"; 3]);
+    let dead = cluster.engine(2).record().id.nid();
+    cluster.engines[2] = None;
+    cluster.run(secs(8));
     let mut up = vec![0, 1];
-    // Every half day the oldest makes room for a new one.
+    // Replace the oldest node every 12 hours.
     for n in 3..9 {
-        scene.now += s(12 * 3600);
-        scene.run(s(5));
-        scene.engines.push(Some(engine(scene.now, n, "a", vec![address(up[1])])));
-        scene.run(s(5));
-        scene.engines[up.remove(0)] = None;
+        cluster.now += secs(12 * 3600);
+        cluster.run(secs(5));
+        cluster.engines.push(Some(engine(cluster.now, n, "a", vec![address(up[1])])));
+        cluster.run(secs(5));
+        cluster.engines[up.remove(0)] = None;
         up.push(n);
-        scene.run(s(8));
-        assert_eq!(scene.engine(n).members_up(), 2);
-        assert_eq!(scene.engine(n).members.handle(dead).is_some(), n < 4, "after {} half days", n - 2);
+        cluster.run(secs(8));
+        assert_eq!(cluster.engine(n).members_up(), 2);
+        assert_eq!(cluster.engine(n).members.handle(dead).is_some(), n < 4, "after {} half days", n - 2);
     }
 }
 
 #[test]
-fn who_joins_is_told_since_when_others_are_gone() {
-    let mut scene = Scene::new(&["a"; 3]);
-    let dead = scene.engine(2).record().id;
-    scene.engines[2] = None;
-    scene.run(s(1200));
-    scene.engines.push(Some(engine(scene.now, 3, "a", vec![address(0)])));
-    scene.run(s(3));
-    let seen = |i: usize| {
-        let snapshot = scene.engine(i).snapshot(scene.now);
-        let node = snapshot.nodes.iter().find(|n| n.record.id == dead).expect("it is remembered").clone();
+fn joining_node_learns_downtime_of_members() {
+    let mut cluster = TestCluster::new(&["a"; 3]);
+    let dead = cluster.engine(2).record().id;
+    cluster.engines[2] = None;
+    cluster.run(secs(1200));
+
+    cluster.engines.push(Some(engine(cluster.now, 3, "a", vec![address(0)])));
+    cluster.run(secs(3));
+
+    let view_from = |i: usize| {
+        let snapshot = cluster.engine(i).snapshot(cluster.now);
+        let node = snapshot.nodes.iter().find(|n| n.record.id == dead).expect("member is in the table").clone();
         (node.in_state, node.hidden)
     };
-    let ((first, _), (told, hidden)) = (seen(0), seen(3));
-    assert!(hidden && first.abs_diff(told) < s(2), "{first:?} {told:?}");
+    let ((at_seed, _), (at_joiner, hidden)) = (view_from(0), view_from(3));
+    assert!(hidden && at_seed.abs_diff(at_joiner) < secs(2), "{at_seed:?} {at_joiner:?}");
 }
 
 #[test]
-fn a_zone_that_comes_back_is_not_cut_off() {
-    let mut scene = Scene::new(&["a", "a", "b"]);
-    let now = scene.now;
-    scene.at(2).leave(now);
-    scene.run(s(1));
-    scene.engines[2] = None;
-    scene.run(s(10));
-    // Its record comes some time before its first row.
-    let now = scene.now;
-    let back = engine(now, 2, "b", vec![]);
-    let (time, record) = (scene.engine(0).cluster_time(now), std::sync::Arc::clone(back.published()));
-    scene.at(0).know(now, time, &[record]);
-    scene.at(0).tend_zones(now);
-    assert!(scene.engine(0).snapshot(now).zones.iter().all(|z| !z.stale));
+fn returning_zone_is_not_stale() {
+    let mut cluster = TestCluster::new(&["a", "a", "b"]);
+    let now = cluster.now;
+    cluster.engine_mut(2).leave(now);
+    cluster.run(secs(1));
+    cluster.engines[2] = None;
+    cluster.run(secs(10));
+
+    // Deliver the record without a row.
+    let now = cluster.now;
+    let returning = engine(now, 2, "b", vec![]);
+    let (time, record) = (cluster.engine(0).cluster_time(now), std::sync::Arc::clone(returning.signed_record()));
+    cluster.engine_mut(0).preload(now, time, &[record]);
+    cluster.engine_mut(0).maintain_zones(now);
+    assert!(cluster.engine(0).snapshot(now).zones.iter().all(|z| !z.stale));
 }
 
 #[test]
-fn a_key_of_the_other_half_of_a_cut_ends_too() {
+fn losing_key_of_concurrent_rotation_expires() {
     let start = Instant::ZERO;
-    let mut e = engine(start, 0, "a", vec![]);
+    let mut engine = engine(start, 0, "a", vec![]);
     for secret in [200, 100] {
         let body = [&2_u32.to_le_bytes()[..], &[secret; 32]].concat();
-        e.read_key(start, 0, crate::wire::Reader(&body)).expect("a key");
+        engine.read_key(start, 0, crate::wire::Reader(&body)).expect("valid KEY section");
     }
-    e.tend_keys(start + s(24 * 3600 + 1));
-    assert_eq!(e.keyring().iter().count(), 1);
+    engine.maintain_keys(start + secs(24 * 3600 + 1));
+    assert_eq!(engine.keyring().iter().count(), 1);
 }
 
 #[test]
-fn who_only_listens_is_no_relay() {
-    let mut scene = Scene::new(&["a"; 3]);
+fn listener_is_never_a_relay() {
+    let mut cluster = TestCluster::new(&["a"; 3]);
     let config = crate::Config { seeds: vec![address(0)], discovery: false, listen_only: true, ..Default::default() };
-    let record = engine(scene.now, 3, "a", vec![]).record().clone();
+    let record = engine(cluster.now, 3, "a", vec![]).record().clone();
     let (keys, key) = (Keyring::new(1, ClusterKey::new([9; 32])), NodeKey::from_seed(&[4; 32]));
-    let listener = crate::Engine::new(config, key, keys, record, crate::Bands::default(), [77; 32], scene.now);
-    scene.engines.push(Some(listener));
-    scene.run(s(5));
-    scene.engines[2] = None;
-    scene.run(s(8));
-    assert_eq!(scene.engine(3).snapshot(scene.now).zones[0].relays.len(), 2);
+    let listener = crate::Engine::new(config, key, keys, record, crate::Deadbands::default(), [77; 32], cluster.now);
+    cluster.engines.push(Some(listener));
+    cluster.run(secs(5));
+
+    cluster.engines[2] = None;
+    cluster.run(secs(8));
+    assert_eq!(cluster.engine(3).snapshot(cluster.now).zones[0].relays.len(), 2);
 }
 
 #[test]
-fn the_dead_make_room_for_the_living() {
-    let mut scene = Scene::new(&["a"; 3]);
-    scene.engines[2] = None;
-    scene.run(s(8));
-    scene.engines.push(Some(engine(scene.now, 3, "a", vec![address(0)])));
-    scene.engines.iter_mut().flatten().for_each(|e| e.config.members_max = 3);
-    scene.run(s(10));
-    assert!(scene.all_know_all());
+fn full_table_evicts_down_member() {
+    let mut cluster = TestCluster::new(&["a"; 3]);
+    cluster.engines[2] = None;
+    cluster.run(secs(8));
+    cluster.engines.push(Some(engine(cluster.now, 3, "a", vec![address(0)])));
+    cluster.engines.iter_mut().flatten().for_each(|e| e.config.members_max = 3);
+    cluster.run(secs(10));
+    assert!(cluster.is_converged());
 }
 
 #[test]
-fn a_later_life_that_is_over_is_no_sign_of_life() {
-    let mut scene = Scene::new(&["a"; 3]);
-    scene.engines[2] = None;
-    scene.run(s(8));
-    let now = scene.now;
+fn record_of_ended_session_does_not_revive_member() {
+    let mut cluster = TestCluster::new(&["a"; 3]);
+    cluster.engines[2] = None;
+    cluster.run(secs(8));
+
+    let now = cluster.now;
     let later = engine(now, 2, "a", vec![]);
-    let first = scene.at(0);
-    let told = first.read_signed(&later.published().signed).expect("a record");
-    first.take_record(now, told, Some(s(3600)), None);
-    let node = first.snapshot(now).nodes.into_iter().find(|n| n.record.id == later.record().id).expect("it is remembered");
-    assert!(node.state == MemberState::Down && node.in_state >= s(3600), "{:?} {:?}", node.state, node.in_state);
+    let first = cluster.engine_mut(0);
+    let received = first.decode_record(&later.signed_record().bytes).expect("valid record");
+    first.apply_record(now, received, Some(secs(3600)), None);
+    let node = first.snapshot(now).nodes.into_iter().find(|n| n.record.id == later.record().id).expect("member is in the table");
+    assert!(node.state == MemberState::Down && node.in_state >= secs(3600), "{:?} {:?}", node.state, node.in_state);
 }
 
 #[test]
-fn who_only_listens_keeps_no_member_out() {
-    let mut scene = Scene::new(&["a"; 3]);
-    scene.engines[2] = None;
-    scene.run(s(8));
-    let now = scene.now;
-    for e in scene.engines.iter_mut().flatten() {
-        let key = e.keyring.sending();
+fn member_evicts_listener_at_link_limit() {
+    let mut cluster = TestCluster::new(&["a"; 3]);
+    cluster.engines[2] = None;
+    cluster.run(secs(8));
+
+    let now = cluster.now;
+    for engine in cluster.engines.iter_mut().flatten() {
+        let key = engine.keyring.sending();
         for n in 0..=255 {
-            let half = peermon_trust::Half { id: peermon_model::NodeId([n; 32]), salt: [n; 16] };
-            if let Some(l) = e.open_link(now, half, None, address(99), key) {
-                (e.link(l).listener, e.link(l).ever_heard) = (true, true);
+            let identity = peermon_trust::SessionIdentity { id: peermon_model::NodeId([n; 32]), salt: [n; 16] };
+            if let Some(link_id) = engine.open_link(now, identity, None, address(99), key) {
+                (engine.link(link_id).listener, engine.link(link_id).ever_heard) = (true, true);
             }
         }
     }
-    scene.engines[2] = Some(engine(now, 2, "a", vec![address(0)]));
-    scene.run(s(3));
-    assert!(scene.all_know_all());
+
+    cluster.engines[2] = Some(engine(now, 2, "a", vec![address(0)]));
+    cluster.run(secs(3));
+    assert!(cluster.is_converged());
 }
 
 #[test]
-fn zones_that_come_and_go_do_not_keep_later_ones_out() {
-    let mut scene = Scene::new(&["a", "b"]);
-    let (now, e) = (scene.now, scene.at(0));
-    let b = e.zone_index(&"b".parse().expect("a name"), now);
+fn unused_zone_indices_are_reused() {
+    let mut cluster = TestCluster::new(&["a", "b"]);
+    let (now, engine) = (cluster.now, cluster.engine_mut(0));
+    let zone_b = engine.zone_index(&"b".parse().expect("valid zone name"), now);
     for n in 0..2 * peermon_model::limits::ZONES_MAX {
-        let place = e.zone_index(&format!("job-{n}").parse().expect("a name"), now);
-        assert!(place.is_some() && place != b, "job-{n}: {place:?}, where b is at {b:?}");
+        let index = engine.zone_index(&format!("job-{n}").parse().expect("valid zone name"), now);
+        assert!(index.is_some() && index != zone_b, "job-{n}: {index:?}, where b is at {zone_b:?}");
     }
 }
 
-/// Its own clock does not tell it that it slept.
+/// The monotonic clock of a suspended VM does not show the pause.
 #[test]
-fn whose_machine_was_saved_for_days_brings_nobody_back() {
-    let mut scene = Scene::new(&["a"; 14]);
-    scene.engines.iter_mut().flatten().for_each(|e| e.config.remove_after = s(20));
-    let gone = scene.engine(13).members.at(ME).nid();
-    let (saved, since) = (scene.engines[12].take(), scene.now);
-    scene.run(s(5));
-    scene.engines[13] = None;
-    scene.run(s(50));
-    assert!(scene.engines.iter().flatten().all(|e| e.members.len() == 12), "both are forgotten");
-    scene.engines[12] = saved;
-    scene.behind = Some((12, scene.now - since));
+fn resumed_vm_does_not_reintroduce_removed_members() {
+    let mut cluster = TestCluster::new(&["a"; 14]);
+    cluster.engines.iter_mut().flatten().for_each(|e| e.config.remove_after = secs(20));
+    let gone = cluster.engine(13).members.at(LOCAL).nid();
+    let (saved, since) = (cluster.engines[12].take(), cluster.now);
+    cluster.run(secs(5));
+    cluster.engines[13] = None;
+    cluster.run(secs(50));
+    assert!(cluster.engines.iter().flatten().all(|e| e.members.len() == 12), "both nodes should be removed");
+
+    cluster.engines[12] = saved;
+    cluster.clock_lag = Some((12, cluster.now - since));
     for _ in 0..150 {
-        scene.run(Duration::from_millis(100));
-        let knows_it = |i: usize| scene.engine(i).members.handle(gone).is_some();
-        assert!(!(0..12).any(knows_it));
+        cluster.run(Duration::from_millis(100));
+        let knows_removed = |i: usize| cluster.engine(i).members.handle(gone).is_some();
+        assert!(!(0..12).any(knows_removed));
     }
-    assert!(scene.all_know_all());
+    assert!(cluster.is_converged());
 }
 
-/// Its packets have the numbers that former ones had.
+/// A restored VM reuses packet counters that its peers have already seen.
 #[test]
-fn a_machine_that_was_set_back_is_heard() {
-    let mut scene = Scene::new(&["a"; 5]);
-    scene.run(s(100));
-    let now = scene.now;
-    let set_back = scene.at(4);
-    set_back.clock = Clock::new(now);
-    set_back.links.iter_mut().flatten().for_each(|l| l.next_counter = 1);
-    scene.run(s(3));
+fn vm_restored_from_snapshot_stays_alive() {
+    let mut cluster = TestCluster::new(&["a"; 5]);
+    cluster.run(secs(100));
+
+    let now = cluster.now;
+    let restored = cluster.engine_mut(4);
+    restored.clock = Clock::new(now);
+    restored.links.iter_mut().flatten().for_each(|l| l.next_counter = 1);
+
+    cluster.run(secs(3));
     for _ in 0..100 {
-        scene.run(Duration::from_millis(100));
-        assert!(scene.all_know_all());
+        cluster.run(Duration::from_millis(100));
+        assert!(cluster.is_converged());
     }
 }
 
-/// They tell their new addresses by others, and neither asks the other at one.
+/// Both links point to outdated addresses, so each node must use the address in the other's record.
 #[test]
-fn two_neighbours_with_one_address_each_that_move_together_talk_again() {
-    let mut scene = Scene::new(&["a"; 3]);
+fn neighbours_reconnect_after_both_change_address() {
+    let mut cluster = TestCluster::new(&["a"; 3]);
     for i in 0..2 {
-        scene.at(i).links.iter_mut().flatten().for_each(|l| l.addr = address(99));
+        cluster.engine_mut(i).links.iter_mut().flatten().for_each(|l| l.addr = address(99));
     }
-    scene.run(s(5));
+    cluster.run(secs(5));
     for i in 0..2 {
-        assert!(scene.engine(i).links.iter().flatten().all(|l| l.addr != address(99)));
+        assert!(cluster.engine(i).links.iter().flatten().all(|l| l.addr != address(99)));
     }
 }
 
 #[test]
-fn a_refreshed_snapshot_is_a_new_one_whatever_happened() {
-    let mut scene = Scene::new(&["a", "a", "a", "b"]);
-    scene.at(0).config.remove_after = s(6);
-    let mut kept = scene.engine(1).snapshot(scene.now);
-    type Change = fn(&mut Scene);
+fn refreshed_snapshot_equals_new_snapshot() {
+    let mut cluster = TestCluster::new(&["a", "a", "a", "b"]);
+    cluster.engine_mut(0).config.remove_after = secs(6);
+    let mut reused = cluster.engine(1).snapshot(cluster.now);
+    type Change = fn(&mut TestCluster);
     let changes: [(Change, bool); 6] = [
         (|_| {}, true),
-        (|w| w.engines[2] = None, false),
-        (|w| w.run(s(6)), true),
-        (|w| w.engines[1] = Some(engine(w.now, 1, "a", vec![address(0)])), true),
-        (|w| w.engines[2] = Some(engine(w.now, 2, "a", vec![address(0)])), true),
+        (|c| c.engines[2] = None, false),
+        (|c| c.run(secs(6)), true),
+        (|c| c.engines[1] = Some(engine(c.now, 1, "a", vec![address(0)])), true),
+        (|c| c.engines[2] = Some(engine(c.now, 2, "a", vec![address(0)])), true),
         (|_| {}, false),
     ];
-    for (n, (change, has_other_records)) in changes.into_iter().enumerate() {
-        let edition = kept.edition;
-        change(&mut scene);
-        scene.run(s(4));
-        scene.engine(0).refresh(scene.now, &mut kept);
-        assert_eq!(format!("{kept:?}"), format!("{:?}", scene.engine(0).snapshot(scene.now)), "change {n}");
-        assert_eq!(kept.edition != edition, has_other_records, "change {n}");
+
+    for (n, (change, records_changed)) in changes.into_iter().enumerate() {
+        let generation = reused.generation;
+        change(&mut cluster);
+        cluster.run(secs(4));
+        cluster.engine(0).refresh(cluster.now, &mut reused);
+        assert_eq!(format!("{reused:?}"), format!("{:?}", cluster.engine(0).snapshot(cluster.now)), "change {n}");
+        assert_eq!(reused.generation != generation, records_changed, "change {n}");
     }
 }

@@ -1,9 +1,9 @@
-//! What the engine shows to the node around it.
+//! Snapshots and other views of the engine's state.
 
 use super::Engine;
-use super::members::{Handle, ME};
-use super::zones::HERE;
-use crate::cache::fetch;
+use super::members::{Handle, LOCAL};
+use super::zones::LOCAL_ZONE;
+use crate::prefetch::prefetch;
 use crate::time::Version;
 use peermon_model::vitals::SLOTS;
 use peermon_model::{Incarnation, Instant, MemberState, NodeEntry, NodeName, Record, Snapshot, Vitals};
@@ -11,31 +11,31 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Why there is a link.
+/// The purpose of a link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LinkRole {
-    /// The rings want it.
+    /// The peer is a ring neighbour.
     Ring,
-    /// A joiner, a healed peer, or one whose view of the rings differs; it ends by itself.
+    /// A temporary link, for example to a joining or reconnecting peer.
     Extra,
-    /// The peer only listens.
+    /// The peer receives the table without being a member.
     Listener,
 }
 
-/// One peer.
+/// The status of a link.
 #[derive(Clone, PartialEq, Debug)]
 pub struct LinkInfo {
-    /// Its label, once its record is known.
+    /// The peer's name, once its record is known.
     pub name: Option<NodeName>,
-    /// Its id's first digits.
+    /// The peer's abbreviated id.
     pub short_id: String,
-    /// Where packets to it go.
+    /// The peer's current address.
     pub address: SocketAddr,
     /// Smoothed round-trip time, once measured.
     pub rtt: Option<Duration>,
-    /// Why it is there.
+    /// The purpose of the link.
     pub role: LinkRole,
-    /// Time since it was last heard.
+    /// Time since the last packet from the peer.
     pub silent: Duration,
 }
 
@@ -48,103 +48,110 @@ pub struct ClockInfo {
     pub error: Duration,
 }
 
-/// What is held of one member.
+/// A borrowed view of a member table entry.
 #[derive(Clone, Copy, Debug)]
-pub struct Held<'a> {
-    /// The first 8 bytes of its id.
+pub struct MemberRef<'a> {
+    /// The first 8 bytes of the node id.
     pub nid: u64,
-    /// How membership sees it.
+    /// The membership state.
     pub state: MemberState,
-    /// Which life of it.
+    /// The current incarnation.
     pub incarnation: Incarnation,
-    /// Which row; [`Version::NONE`]: none yet.
+    /// The row's version, or [`Version::NONE`] before the first row.
     pub version: Version,
-    /// The row, by slot.
+    /// The row's quantised values, by slot.
     pub codes: &'a [u8; SLOTS],
 }
 
-/// An entry of which only the record is right yet.
-fn blank(record: &Arc<Record>) -> NodeEntry {
+/// Creates an entry for `record` whose other fields the caller must fill in.
+fn placeholder_entry(record: &Arc<Record>) -> NodeEntry {
     let (vitals, period, age, in_state, hidden, avoided) = Default::default();
     NodeEntry { record: Arc::clone(record), state: MemberState::Down, vitals, period, age, in_state, hidden, avoided }
 }
 
 impl Engine {
-    /// The table as it is now.
+    /// Returns a snapshot of the cluster table.
     pub fn snapshot(&self, now: Instant) -> Snapshot {
-        let mut snapshot = Snapshot::empty(self.me.id);
+        let mut snapshot = Snapshot::empty(self.identity.id);
         self.refresh(now, &mut snapshot);
         snapshot
     }
 
-    /// Makes a former snapshot the table as it is now, which is several times cheaper than a new one while records stay the same.
+    /// Updates a snapshot in place. Several times faster than [`Engine::snapshot`] if no record has
+    /// changed.
     pub fn refresh(&self, now: Instant, snapshot: &mut Snapshot) {
         let clock = self.clock.at(now);
-        let listed = self.members.in_order().iter().filter(|(h, _)| self.is_listed(*h));
-        let (mut nodes, edition) = (std::mem::take(&mut snapshot.nodes), self.members.edition());
-        // in the order in which they lie, which the processor foresees
-        fetch(self.members.iter().map(|(_, m)| m.ends()));
-        if snapshot.edition != edition {
+        let listed = self.members.sorted().iter().filter(|(h, _)| self.is_listed(*h));
+        let (mut nodes, generation) = (std::mem::take(&mut snapshot.nodes), self.members.generation());
+
+        // Prefetch in memory order, because the loop below runs in id order.
+        prefetch(self.members.iter().map(|(_, m)| m.prefetch_hint()));
+        if snapshot.generation != generation {
             nodes.clear();
             nodes.reserve_exact(self.members.len());
-            nodes.extend(listed.clone().map(|(h, _)| blank(&self.members.at(*h).published.record)));
+            nodes.extend(listed.clone().map(|(h, _)| placeholder_entry(&self.members.at(*h).signed.record)));
         }
-        let here = self.zone_period(HERE);
-        for (node, &(h, period)) in nodes.iter_mut().zip(listed) {
-            let m = self.members.at(h);
-            node.state = self.shown_state(h, m);
-            node.period = Duration::from_micros(period.into()).max(if m.zone == HERE { here } else { self.zone_period(m.zone) });
-            node.vitals = m.codes.into();
-            node.age = (m.version != Version::NONE).then(|| m.version.age(clock));
-            node.in_state = m.in_state(now);
-            node.hidden = !m.is_up() && node.in_state > self.config.hide_after;
+
+        let local_period = self.zone_period(LOCAL_ZONE);
+        for (node, &(handle, period)) in nodes.iter_mut().zip(listed) {
+            let member = self.members.at(handle);
+            node.state = self.visible_state(handle, member);
+            node.period = Duration::from_micros(period.into()).max(if member.zone == LOCAL_ZONE { local_period } else { self.zone_period(member.zone) });
+            node.vitals = member.codes.into();
+            node.age = (member.version != Version::NONE).then(|| member.version.age(clock));
+            node.in_state = member.time_in_state(now);
+            node.hidden = !member.is_up() && node.in_state > self.config.hide_after;
             node.avoided = None;
         }
+
         let (zones, claims) = (self.zone_entries(now), self.claim_entries(now));
-        *snapshot = Snapshot { taken: now, me: self.me.id, nodes, edition, zones, claims, clock: Duration::from_micros(clock.0) };
+        *snapshot = Snapshot { taken: now, me: self.identity.id, nodes, generation, zones, claims, clock: Duration::from_micros(clock.0) };
     }
 
-    fn shown_state(&self, h: super::members::Handle, m: &super::members::Member) -> MemberState {
-        match m.state {
-            _ if h == ME && self.leaving => MemberState::Left,
-            MemberState::Alive | MemberState::Suspect if self.zones.is_stale(m.zone) => MemberState::Stale,
+    fn visible_state(&self, handle: super::members::Handle, member: &super::members::Member) -> MemberState {
+        match member.state {
+            _ if handle == LOCAL && self.leaving => MemberState::Left,
+            MemberState::Alive | MemberState::Suspect if self.zones.is_stale(member.zone) => MemberState::Stale,
             state => state,
         }
     }
 
-    /// Whether others have it in their tables: the only listener in this one can be this node itself.
-    pub(super) fn is_listed(&self, h: Handle) -> bool {
-        h != ME || !self.config.listen_only
+    /// Returns `false` only for the local node when it is a listener.
+    pub(super) fn is_listed(&self, handle: Handle) -> bool {
+        handle != LOCAL || !self.config.listen_only
     }
 
-    /// Whether it should answer. Of a zone that is cut off nobody can: who held that against its nodes would avoid them long after.
-    fn is_there(&self, h: Handle, m: &super::members::Member) -> bool {
-        m.is_up() && self.is_listed(h) && !self.zones.is_stale(m.zone)
+    /// Returns whether a member is expected to respond. Stale zones are excluded, so that their
+    /// nodes are not penalised after a partition heals.
+    fn is_probe_target(&self, handle: Handle, member: &super::members::Member) -> bool {
+        member.is_up() && self.is_listed(handle) && !self.zones.is_stale(member.zone)
     }
 
-    /// Since when a node is up, if it is, does not only listen, and its zone is not cut off.
+    /// Returns when a live member entered its current state, or `None` if it is not up or its zone
+    /// is stale.
     pub fn up_since(&self, id: &peermon_model::NodeId) -> Option<Instant> {
-        let h = self.members.handle(id.nid())?;
-        let m = self.members.at(h);
-        self.is_there(h, m).then_some(m.since)
+        let handle = self.members.handle(id.nid())?;
+        let member = self.members.at(handle);
+        self.is_probe_target(handle, member).then_some(member.state_since)
     }
 
-    /// The other node that is up, and does not only listen, and that follows this one in order of nid, round about.
-    pub fn up_after(&self, id: &peermon_model::NodeId) -> Option<peermon_model::NodeId> {
-        self.members.after(id.nid(), |h, m| h != ME && self.is_there(h, m)).map(|m| m.record().id)
+    /// Returns the next live peer after `id` in nid order, wrapping around and skipping stale
+    /// zones.
+    pub fn next_up_after(&self, id: &peermon_model::NodeId) -> Option<peermon_model::NodeId> {
+        self.members.next_after(id.nid(), |h, m| h != LOCAL && self.is_probe_target(h, m)).map(|m| m.record().id)
     }
 
-    /// How many other nodes are up and do not only listen.
-    pub fn others_up(&self) -> usize {
-        self.members.iter().filter(|(h, m)| *h != ME && self.is_there(*h, m)).count()
+    /// Returns the number of other live members, excluding stale zones.
+    pub fn peers_up(&self) -> usize {
+        self.members.iter().filter(|(h, m)| *h != LOCAL && self.is_probe_target(*h, m)).count()
     }
 
-    /// Takes another list of allowed address prefixes.
+    /// Replaces the list of allowed address prefixes.
     pub fn set_allow(&mut self, allow: peermon_model::AllowList) {
         self.config.allow = allow;
     }
 
-    /// All peers.
+    /// Returns the status of all open links.
     pub fn links(&self, now: Instant) -> Vec<LinkInfo> {
         let role = |l: &super::Link| match (l.listener, l.ring || l.peer_ring) {
             (true, _) => LinkRole::Listener,
@@ -165,24 +172,24 @@ impl Engine {
             .collect()
     }
 
-    /// The cluster clock's state.
+    /// Returns the synchronisation state of the cluster clock.
     pub fn clock(&self) -> ClockInfo {
         ClockInfo { locked: self.clock.is_locked(), error: self.clock.error() }
     }
 
-    /// The cluster clock itself, for tests that compare nodes.
+    /// Returns the cluster time at `now`.
     pub fn cluster_time(&self, now: Instant) -> crate::time::ClusterTime {
         self.clock.at(now)
     }
 
-    /// All rows held: whose, which version, which codes. For tests and the simulator's reference model.
+    /// Returns the origin, version and values of every stored row.
     pub fn rows(&self) -> impl Iterator<Item = (peermon_model::NodeId, Version, peermon_model::Vitals)> + '_ {
         self.members.iter().filter(|(_, m)| m.version != Version::NONE).map(|(h, m)| (m.record().id, m.version, self.row_of(h)))
     }
 
-    /// What is held of every member, without copies, for the simulator.
-    pub fn states(&self) -> impl Iterator<Item = Held<'_>> + '_ {
-        self.members.iter().map(|(_, m)| Held {
+    /// Returns a borrowed view of every member.
+    pub fn states(&self) -> impl Iterator<Item = MemberRef<'_>> + '_ {
+        self.members.iter().map(|(_, m)| MemberRef {
             nid: m.nid(),
             state: m.state,
             incarnation: m.record().incarnation,
@@ -191,33 +198,33 @@ impl Engine {
         })
     }
 
-    /// As [`Engine::states`], of one member, by the first 8 bytes of its id.
+    /// Returns the state and row version of the member with this nid.
     pub fn state_of(&self, nid: u64) -> Option<(MemberState, Version)> {
         self.members.handle(nid).map(|h| self.members.at(h)).map(|m| (m.state, m.version))
     }
 
-    /// The row this node published last, with its version; [`Version::NONE`] before the first.
-    pub fn own_row(&self) -> (Version, Vitals) {
-        (self.members.at(ME).version, self.row_of(ME))
+    /// Returns the last published row and its version, which is [`Version::NONE`] before the first.
+    pub fn local_row(&self) -> (Version, Vitals) {
+        (self.members.at(LOCAL).version, self.row_of(LOCAL))
     }
 
-    /// Which row this node published last.
-    pub fn own_version(&self) -> Version {
-        self.members.at(ME).version
+    /// Returns the version of the last published row.
+    pub fn local_version(&self) -> Version {
+        self.members.at(LOCAL).version
     }
 
-    /// Links open now, 200 at most.
+    /// Returns the number of open links.
     pub fn links_open(&self) -> usize {
         self.links.iter().flatten().count()
     }
 
-    /// Seeds that no living member answers for.
-    pub fn seeds_waiting(&self) -> Vec<SocketAddr> {
-        self.contacts.waiting()
+    /// Returns the seed addresses at which no live member is known.
+    pub fn unreached_seeds(&self) -> Vec<SocketAddr> {
+        self.contacts.unreached_seeds()
     }
 
-    /// Members that are up, this node among them unless it only listens.
+    /// Returns the number of live members, including this node unless it is a listener.
     pub fn members_up(&self) -> usize {
-        self.overlay.len() + self.zones.remote()
+        self.overlay.len() + self.zones.remote_members()
     }
 }

@@ -1,8 +1,10 @@
-//! The wave: all nodes sample at the same moment of the cluster clock, so that a period's rows travel together in few, full
-//! packets. Then the checks that follow it.
+//! The periodic cycle: publishing, post-wave checks and housekeeping.
+//!
+//! All nodes sample at the same cluster time, so that the rows of a period share a few full
+//! packets.
 
-use super::members::{Handle, ME, Member};
-use super::zones::HERE;
+use super::members::{Handle, LOCAL, Member};
+use super::zones::LOCAL_ZONE;
 use super::{Engine, Event, Version, c};
 use crate::time::{ClusterTime, ticks};
 use crate::wire::packet;
@@ -10,329 +12,354 @@ use peermon_model::vitals::SLOTS;
 use peermon_model::{Instant, MemberState, Vitals};
 use std::time::Duration;
 
-/// Checks for missing rows: so many thousandths of a period (of a second at most) after the wave began; all of them later if
-/// the first would come before the wave has passed.
-pub(super) const STAGES: [u32; 3] = [150, 250, 450];
+/// Times of the checks for missing rows, in thousandths of the period (capped at 1 s).
+pub(super) const CHECK_STAGES: [u32; 3] = [150, 250, 450];
 
 impl Engine {
-    /// Plans the next wave: `pause` from now at the earliest.
-    pub(super) fn schedule_wave(&mut self, now: Instant, pause: Duration) {
-        let (t, offset) = (self.config.period.as_micros() as u64, c::WAVE_OFFSET.as_micros() as u64);
-        let earliest = self.clock.at(now).0 + pause.as_micros() as u64;
-        let next = (earliest.saturating_sub(offset) / t + 1) * t + offset;
+    /// Schedules the next wave, at least `min_delay` from now.
+    pub(super) fn schedule_wave(&mut self, now: Instant, min_delay: Duration) {
+        let (period, offset) = (self.config.period.as_micros() as u64, c::WAVE_OFFSET.as_micros() as u64);
+        let earliest = self.clock.at(now).0 + min_delay.as_micros() as u64;
+        let next = (earliest.saturating_sub(offset) / period + 1) * period + offset;
         self.publish_at = self.clock.local(ClusterTime(next));
     }
 
-    /// When the present wave began.
+    /// Returns the local time at which the current wave started.
     pub(super) fn wave_start(&self, now: Instant) -> Instant {
-        let t = self.period().as_micros() as u64;
-        self.clock.local(ClusterTime(self.clock.at(now).0 / t * t))
+        let period = self.period().as_micros() as u64;
+        self.clock.local(ClusterTime(self.clock.at(now).0 / period * period))
     }
 
-    /// A wave begins: follow the clock, ask for a sample.
-    pub(super) fn wave(&mut self, now: Instant) {
+    /// Adjusts the clock, schedules the checks and requests a sample.
+    pub(super) fn start_wave(&mut self, now: Instant) {
         let recent = now.before(3 * self.period());
         let heard = self.links.iter().flatten().filter(|l| l.last_heard >= recent);
         let mut offsets: Vec<i64> = heard.filter_map(super::Link::offset).collect();
-        let lead = self.lead(recent);
-        let by = self.clock.follow(&mut offsets, lead);
+        let zone_offsets = self.zone_clock_offsets(recent);
+        let adjustment = self.clock.slew(&mut offsets, zone_offsets);
         for link in self.links.iter_mut().flatten() {
-            link.offsets.iter_mut().for_each(|o| o.1 -= by);
+            link.offsets.iter_mut().for_each(|o| o.1 -= adjustment);
         }
-        let is_turn = self.take_turn(now);
-        if is_turn {
+
+        let is_new_round = self.begin_round(now);
+        if is_new_round {
             self.check_stage = 0;
-            self.gaps.begin_wave(self.members.len());
-            self.check_at = self.wave_start(now) + self.stage(0);
+            self.repair.begin_wave(self.members.len());
+            self.check_at = self.wave_start(now) + self.check_delay(0);
         }
-        // the clock may have been slewed back a little since this wave
+        // The minimum delay stops a backward slew from repeating this wave.
         self.schedule_wave(now, self.config.period / 4);
+
         if self.config.listen_only || self.leaving {
-            self.keep_listening(now);
+            self.send_keepalives(now);
             return;
         }
         self.events.push_back(Event::SampleDue);
-        if is_turn {
-            // a quarter of a period is enough for any collector; after it the old row goes out again, as a sign of life
+        if is_new_round {
+            // If the collector is late, repeat the previous row as a heartbeat.
             self.republish_at = now + self.config.period / 4;
         }
     }
 
-    fn stage(&self, n: usize) -> Duration {
+    /// Returns the delay of check `n`, shifted if necessary to let the wave finish first.
+    fn check_delay(&self, n: usize) -> Duration {
         let period = self.period().min(Duration::from_secs(1));
-        let first = (period * STAGES[0] / 1000).max(c::WAVE_PASSED.min(period / 2));
-        first + period * (STAGES[n] - STAGES[0]) / 1000
+        let first = (period * CHECK_STAGES[0] / 1000).max(c::WAVE_DURATION.min(period / 2));
+        first + period * (CHECK_STAGES[n] - CHECK_STAGES[0]) / 1000
     }
 
-    /// Takes this node's row, whenever there is one, at the latest when [`Event::SampleDue`] asks for it. It is published if
-    /// it is the turn's, or says something that should not wait.
+    /// Submits the local vitals, in response to [`Event::SampleDue`] or at any other time.
+    ///
+    /// The row is published if one is due, or if a significant change triggers an early update.
     pub fn publish(&mut self, now: Instant, row: &Vitals) {
-        self.own.measured = *row.codes();
+        self.local.measured = *row.codes();
         if self.pace.take_due() {
             self.republish(now);
-        } else if self.is_notable() {
-            if self.pace.take_note(now, self.overlay.len()) {
-                self.counters.out_of_turn += 1;
+        } else if self.has_significant_change() {
+            if self.pace.try_trigger(now, self.overlay.len()) {
+                self.counters.rows_triggered += 1;
                 self.republish(now);
             } else {
-                self.counters.notes_waited += 1;
+                self.counters.rows_deferred += 1;
             }
         }
     }
 
-    /// Publishes what was last measured, with the present time.
+    /// Publishes the latest sample with the current time as its version.
     pub(super) fn republish(&mut self, now: Instant) {
         let version = self.now_version(now);
-        self.publish_as(now, version);
+        self.publish_version(now, version);
     }
 
-    /// As [`Self::republish`], newer than `than` in any case.
-    pub(super) fn republish_after(&mut self, now: Instant, than: Version) {
+    /// Publishes the latest sample with a version newer than `floor`.
+    pub(super) fn republish_after(&mut self, now: Instant, floor: Version) {
         let version = self.now_version(now);
-        self.publish_as(now, if version.newer_than(than) { version } else { Version(than.0.wrapping_add(1)) });
+        self.publish_version(now, if version.newer_than(floor) { version } else { Version(floor.0.wrapping_add(1)) });
     }
 
-    fn publish_as(&mut self, now: Instant, version: Version) {
+    fn publish_version(&mut self, now: Instant, version: Version) {
         self.republish_at = Instant::NEVER;
         if self.config.listen_only || self.leaving {
             return;
         }
-        let (own, me) = (&mut self.own, self.members.at_mut(ME));
-        // At most one row a tick, and never an older one than was told of this node before. Much older is none at all: this
-        // node slept for half a year.
-        if me.version != Version::NONE && (-(1 << 20)..=0).contains(&version.ticks_since(me.version)) {
+
+        let (local, member) = (&mut self.local, self.members.at_mut(LOCAL));
+        // Versions must increase. One that appears far older has wrapped during a long pause.
+        if member.version != Version::NONE && (-(1 << 20)..=0).contains(&version.ticks_since(member.version)) {
             return;
         }
+
         let mut fields = 0;
         for i in 0..SLOTS {
-            let (was, is) = (me.codes[i], own.measured[i]);
-            let moved = if was == peermon_model::quantity::ABSENT || is == peermon_model::quantity::ABSENT {
-                was != is
+            let (old, new) = (member.codes[i], local.measured[i]);
+            let moved = if old == peermon_model::quantity::ABSENT || new == peermon_model::quantity::ABSENT {
+                old != new
             } else {
-                was.abs_diff(is) >= own.bands.dead[i].max(1)
+                old.abs_diff(new) >= local.deadbands.publish[i].max(1)
             };
-            own.periods[i] += 1;
-            if moved || (own.periods[i] >= c::KEYFRAME && was != is) {
-                me.codes[i] = is;
+            local.periods_since_change[i] += 1;
+            if moved || (local.periods_since_change[i] >= c::KEYFRAME_PERIODS && old != new) {
+                member.codes[i] = new;
                 fields |= 1 << i;
-                own.periods[i] = 0;
+                local.periods_since_change[i] = 0;
             }
         }
-        if std::mem::take(&mut own.whole) {
-            me.changes.restart(version);
+
+        if std::mem::take(&mut local.send_full_row) {
+            member.changes.restart(version);
         } else {
-            me.changes.note(version, fields);
+            member.changes.record(version, fields);
         }
-        me.version = version;
-        me.heard = now;
-        if let Some(summary) = own.summary.take() {
-            self.take_summary(ME, version, summary);
+        member.version = version;
+        member.last_heard = now;
+        if let Some(summary) = local.summary.take() {
+            self.apply_summary(LOCAL, version, summary);
         }
-        self.note_published(now, version);
-        let own = &mut self.own;
-        own.published += 1;
-        let explores = own.published >= own.explore_at;
+        self.charge_triggered_update(now, version);
+
+        let local = &mut self.local;
+        local.rows_published += 1;
+        let explores = local.rows_published >= local.explore_at;
         if explores {
-            // spread, so that a cluster started at once does not explore at once
-            let most = c::EXPLORE.2.max((c::EXPLORE_TIME.as_micros() / self.config.period.as_micros()) as u32);
-            let next = own.published.saturating_mul(c::EXPLORE.1).min(own.published.saturating_add(most));
-            own.explore_at = next + self.rng.below((next - own.published) as usize / 2) as u32;
+            // Add jitter so that nodes started together do not flood together.
+            let max_interval = c::EXPLORE.2.max((c::EXPLORE_TIME.as_micros() / self.config.period.as_micros()) as u32);
+            let next = local.rows_published.saturating_mul(c::EXPLORE.1).min(local.rows_published.saturating_add(max_interval));
+            local.explore_at = next + self.rng.below((next - local.rows_published) as usize / 2) as u32;
         }
-        let hash = self.hash_told();
-        let (passes, exported) = (self.passes(self.members.at(ME), ME, version), self.zones.is_exported(HERE, ME));
+
+        let hash = self.hash_section();
+        let (passes, exported) = (self.passes_thinning(self.members.at(LOCAL), LOCAL, version), self.zones.is_exported(LOCAL_ZONE, LOCAL));
         for link in self.links.iter_mut().flatten() {
-            if link.is_border() && !(exported && (passes || !link.known.has_any(ME))) {
+            if link.is_inter_zone() && !(exported && (passes || !link.peer_versions.has_any(LOCAL))) {
                 continue;
             }
             if link.ring || link.peer_ring {
-                link.eager.set(ME);
+                link.eager.set(LOCAL);
                 if explores {
-                    link.explore.set(ME);
+                    link.explore.set(LOCAL);
                 }
             }
-            if link.eager.get(ME) {
-                link.mark(ME);
+            if link.eager.get(LOCAL) {
+                link.queue_row(LOCAL);
                 link.flush_by(now);
-                link.tell_hash(&hash);
+                link.queue_hash(&hash);
             }
         }
-        for l in self.link_indices() {
-            if self.link(l).flush_at <= now {
-                if self.link(l).is_stalled() {
-                    // the peer may be back, and its link to this node is stalled as well
+
+        for link_id in self.link_indices() {
+            if self.link(link_id).flush_at <= now {
+                if self.link(link_id).is_stalled() {
+                    // If both ends have stalled, only a ping can restart the link.
                     self.counters.pings += 1;
-                    self.send_on(now, l, packet::Kind::Ping, &[], &[]);
+                    self.send_on(now, link_id, packet::Kind::Ping, &[], &[]);
                 }
-                self.flush(now, l);
+                self.flush(now, link_id);
             }
         }
     }
 
-    /// What follows a wave: missing rows, silent neighbours, nodes long unheard.
-    pub(super) fn check(&mut self, now: Instant) {
-        let wave = self.wave_start(now);
+    /// Runs the next check for missing rows, silent neighbours and timed-out members.
+    pub(super) fn run_wave_check(&mut self, now: Instant) {
+        let wave_start = self.wave_start(now);
         let stage = self.check_stage as usize;
         self.check_stage += 1;
         self.check_at = match self.check_stage as usize {
-            n if n < STAGES.len() => wave + self.stage(n),
+            n if n < CHECK_STAGES.len() => wave_start + self.check_delay(n),
             _ => Instant::NEVER,
         };
-        self.ask_for_gaps(now, wave, stage);
+
+        self.request_missing_rows(now, wave_start, stage);
         if stage == 0 && now >= self.stalled_until {
-            self.ask_the_silent(now, wave);
-            self.look_around(now);
+            self.ping_silent_neighbours(now, wave_start);
+            self.contact_random_members(now);
         }
-        if stage == STAGES.len() - 1 {
-            self.declare_unheard(now);
-            self.declare_unheard_there(now);
+        if stage == CHECK_STAGES.len() - 1 {
+            self.expire_silent_members(now);
+            self.expire_remote_members(now);
         }
     }
 
-    fn declare_unheard(&mut self, now: Instant) {
-        if now - self.all_heard <= c::BACKSTOP * self.period() {
+    /// Declares members of the local zone down if their rows have stopped, without a quorum.
+    fn expire_silent_members(&mut self, now: Instant) {
+        if now - self.oldest_heard <= c::SILENCE_PERIODS * self.period() {
             return;
         }
-        let others = self.members.iter().filter(|(h, m)| *h != ME && m.zone == HERE && m.is_up());
-        self.all_heard = others.map(|(_, m)| m.heard).min().unwrap_or(now);
-        let patience = |m: &Member| if m.version == Version::NONE { c::BACKSTOP_NEWCOMER } else { c::BACKSTOP };
-        // a node that has just joined, or was alone, may still publish more often than all others
-        let told = |l: &usize| self.links[*l].as_ref().is_some_and(|l| !l.is_border() && l.step.is_some());
-        let theirs = (0..self.links.len()).filter(told).map(|l| self.peer_period(l)).max();
-        let period = theirs.unwrap_or_default().max(self.period());
-        let is_unheard = |m: &Member| {
-            let silent = now - m.heard;
-            // nobody's period is shorter than this node's, and few are silent that long: their records are looked at last
-            m.zone == HERE && m.is_up() && silent > period && silent > patience(m) * self.member_period(m).max(period)
+
+        let others = self.members.iter().filter(|(h, m)| *h != LOCAL && m.zone == LOCAL_ZONE && m.is_up());
+        self.oldest_heard = others.map(|(_, m)| m.last_heard).min().unwrap_or(now);
+        let timeout_periods = |m: &Member| if m.version == Version::NONE { c::SILENCE_PERIODS_NEWCOMER } else { c::SILENCE_PERIODS };
+        // A node that has just joined may still use a shorter period than the cluster.
+        let has_pace = |l: &usize| self.links[*l].as_ref().is_some_and(|l| !l.is_inter_zone() && l.step.is_some());
+        let slowest_peer = (0..self.links.len()).filter(has_pace).map(|l| self.peer_period(l)).max();
+        let period = slowest_peer.unwrap_or_default().max(self.period());
+
+        let has_timed_out = |m: &Member| {
+            let silent = now - m.last_heard;
+            // Test the member's own period last, because reading its record misses the cache.
+            m.zone == LOCAL_ZONE && m.is_up() && silent > period && silent > timeout_periods(m) * self.member_period(m).max(period)
         };
-        let unheard: Vec<Handle> = self.members.iter().filter(|(h, m)| *h != ME && is_unheard(m)).map(|(h, _)| h).collect();
-        // Whoever hears nothing of most others has lost them, and is no witness to other zones.
-        let is_lost = unheard.len() * 2 > self.overlay.len();
-        for o in unheard {
-            if is_lost { self.declare_down_here(now, o) } else { self.declare_down(now, o) }
+        let expired: Vec<Handle> = self.members.iter().filter(|(h, m)| *h != LOCAL && has_timed_out(m)).map(|(h, _)| h).collect();
+
+        // If most members timed out, this node is probably isolated and must not report them to
+        // other zones.
+        let is_isolated = expired.len() * 2 > self.overlay.len();
+        for handle in expired {
+            if is_isolated { self.declare_down_locally(now, handle) } else { self.declare_down(now, handle) }
         }
     }
 
-    /// A listener publishes nothing; it keeps its links open by asking.
-    fn keep_listening(&mut self, now: Instant) {
+    /// Keeps a listener's links open with pings, since it publishes no rows.
+    fn send_keepalives(&mut self, now: Instant) {
         if self.leaving {
             return;
         }
-        for l in self.link_indices() {
-            // what the rings no longer want falls idle
-            if self.link(l).retiring == Instant::NEVER {
-                self.send_on(now, l, packet::Kind::Ping, &[], &[]);
+        for link_id in self.link_indices() {
+            // Let retiring links time out.
+            if self.link(link_id).retiring_since == Instant::NEVER {
+                self.send_on(now, link_id, packet::Kind::Ping, &[], &[]);
             }
         }
-        self.recompute(now);
+        self.update_ring_links(now);
     }
 
-    /// Once a second: links nobody wants, members to forget, keys to pass on.
+    /// Maintains keys, zones and claims, and removes unused links and expired members. Runs once a
+    /// second.
     pub(super) fn housekeep(&mut self, now: Instant) {
         self.housekeep_at = now + Duration::from_secs(1);
-        self.tend_keys(now);
-        self.tend_zones(now);
-        self.tend_claims(now);
-        let since = self.now_version(now).ticks_since(self.forgotten);
-        if since > ticks(c::FORGOTTEN_COUNTS) as i32 || since < -c::FUTURE_TICKS {
-            self.forgotten = Version::NONE;
+        self.maintain_keys(now);
+        self.maintain_zones(now);
+        self.maintain_claims(now);
+
+        let since = self.now_version(now).ticks_since(self.removed_version);
+        if since > ticks(c::REMOVED_VERSION_TTL) as i32 || since < -c::FUTURE_TICKS {
+            self.removed_version = Version::NONE;
         }
-        if !self.config.listen_only && !self.settling.goes_on(now) {
-            self.recompute(now);
+        if !self.config.listen_only && !self.initial_sync.is_active(now) {
+            self.update_ring_links(now);
         }
-        let idle = c::IDLE_PERIODS * self.period().max(Duration::from_millis(500));
+
+        let idle_timeout = c::IDLE_PERIODS * self.period().max(Duration::from_millis(500));
         let listening = self.config.listen_only;
-        for l in self.link_indices() {
-            let link = self.link(l);
-            let wanted = link.ring || link.peer_ring;
-            if wanted {
-                link.retiring = Instant::NEVER;
+        for link_id in self.link_indices() {
+            let link = self.link(link_id);
+            let on_ring = link.ring || link.peer_ring;
+            if on_ring {
+                link.retiring_since = Instant::NEVER;
             }
-            let unheard = now - link.last_heard > idle;
-            if link.listener || link.member.is_none() || wanted {
-                let patience = if link.ever_heard { idle * 2 } else { idle };
-                if (!link.ring || listening) && now - link.last_heard > patience {
-                    self.drop_link(now, l);
+            let is_idle = now - link.last_heard > idle_timeout;
+            if link.listener || link.member.is_none() || on_ring {
+                let timeout = if link.ever_heard { idle_timeout * 2 } else { idle_timeout };
+                if (!link.ring || listening) && now - link.last_heard > timeout {
+                    self.drop_link(now, link_id);
                 }
             } else if now - link.opened > c::RETIRE_AFTER {
-                if unheard && (link.is_stalled() || !link.has_work()) {
-                    self.drop_link(now, l);
+                if is_idle && (link.is_stalled() || !link.has_work()) {
+                    self.drop_link(now, link_id);
                 } else {
-                    self.retire(now, l);
+                    self.retire_link(now, link_id);
                 }
             }
         }
+
         if self.members_up() < self.members.len() {
-            self.tend_gone(now);
+            self.remove_expired_members(now);
         }
     }
 
-    /// Of those who are down or have left: forgets who accused them, and at last themselves.
-    fn tend_gone(&mut self, now: Instant) {
-        for (_, m) in self.members.iter_mut().filter(|(_, m)| m.is_condemned(now)) {
-            m.acquit();
+    /// Discards old suspicions and removes members that have been gone for too long.
+    fn remove_expired_members(&mut self, now: Instant) {
+        for (_, m) in self.members.iter_mut().filter(|(_, m)| m.has_expired_suspicions(now)) {
+            m.clear_suspicions();
         }
+
         let partial = self.is_partial();
-        let gone: Vec<Handle> = self
+        let expired: Vec<Handle> = self
             .members
             .iter()
             .filter(|(_, m)| {
-                // Who comes back there may be none of those that its zone tells of, and nobody would say so.
-                let untold = m.state == MemberState::Left && m.zone != HERE && partial;
-                let after = if untold { c::LOSSES_TOLD } else { self.config.remove_after };
-                matches!(m.state, MemberState::Down | MemberState::Left) && m.in_state(now) > after
+                // Remove these early: if the member returns but is not exported, the entry would
+                // stay wrong.
+                let maybe_unexported = m.state == MemberState::Left && m.zone != LOCAL_ZONE && partial;
+                let retention = if maybe_unexported { c::DOWN_REPORT_WINDOW } else { self.config.remove_after };
+                matches!(m.state, MemberState::Down | MemberState::Left) && m.time_in_state(now) > retention
             })
             .map(|(h, _)| h)
             .collect();
-        for h in gone {
-            self.forget(now, h);
+        for handle in expired {
+            self.remove_member(now, handle);
         }
     }
 
-    /// Moves what still comes over a link to others: it is asked for there, and told off here once it comes there; or after a while in
-    /// any case, since those others may be waiting for it from here. The link then falls idle by itself.
-    fn retire(&mut self, now: Instant, l: usize) {
-        let since = self.link(l).retiring;
-        let begins = since == Instant::NEVER;
-        if !begins && now - since < c::RETIRE_PERIODS * self.period() {
+    /// Moves the trees that use a link to ring links, after which it becomes idle.
+    ///
+    /// An origin is pruned here once its rows arrive elsewhere, or after a timeout, because the new
+    /// parent may itself depend on this node.
+    fn retire_link(&mut self, now: Instant, link_id: usize) {
+        let since = self.link(link_id).retiring_since;
+        let is_first_call = since == Instant::NEVER;
+        if !is_first_call && now - since < c::RETIRE_PERIODS * self.period() {
             return;
         }
+
         let others: Vec<usize> = self
             .link_indices()
-            .filter(|x| *x != l && self.links[*x].as_ref().is_some_and(|k| k.ring && !k.is_border() && !k.is_stalled()))
+            .filter(|x| *x != link_id && self.links[*x].as_ref().is_some_and(|k| k.ring && !k.is_inter_zone() && !k.is_stalled()))
             .collect();
         if others.is_empty() {
             return;
         }
-        let comes_here = |(h, m): &(Handle, &Member)| *h != ME && m.parent == l as u8 && m.is_up();
-        let here: Vec<Handle> = self.members.iter().filter(comes_here).map(|(h, _)| h).collect();
-        let is_over = !begins && (here.is_empty() || now - since >= c::RETIRE_PERIODS_MOST * self.period());
-        for o in here {
-            // whoever wants them from here would wait for them in vain, as this node would
-            let apart: Vec<usize> = others.iter().copied().filter(|l| !self.link(*l).eager.get(o)).collect();
-            let from = if apart.is_empty() { &others } else { &apart };
-            let to = from[self.rng.below(from.len())];
-            let version = self.members.at(o).version;
-            self.link(to).ask_for(o, version);
-            self.link(to).flush_by(now + c::HOLD_URGENT);
-            if is_over {
-                self.link(l).prunes.push(o);
-                self.set_parent(o, to as u8);
+
+        let uses_link = |(h, m): &(Handle, &Member)| *h != LOCAL && m.parent == link_id as u8 && m.is_up();
+        let origins: Vec<Handle> = self.members.iter().filter(uses_link).map(|(h, _)| h).collect();
+        let is_finished = !is_first_call && (origins.is_empty() || now - since >= c::RETIRE_PERIODS_MAX * self.period());
+        for origin in origins {
+            // Grafting from a child would create a cycle.
+            let non_children: Vec<usize> = others.iter().copied().filter(|l| !self.link(*l).eager.get(origin)).collect();
+            let candidates = if non_children.is_empty() { &others } else { &non_children };
+            let new_parent = candidates[self.rng.below(candidates.len())];
+            let version = self.members.at(origin).version;
+            self.link(new_parent).graft(origin, version);
+            self.link(new_parent).flush_by(now + c::URGENT_DELAY);
+            if is_finished {
+                self.link(link_id).prunes.push(origin);
+                self.set_parent(origin, new_parent as u8);
             }
         }
-        let link = self.link(l);
-        if begins {
-            link.retiring = now;
+
+        let link = self.link(link_id);
+        if is_first_call {
+            link.retiring_since = now;
             return;
         }
-        if !is_over {
+        if !is_finished {
             return;
         }
-        link.eager.clear(ME);
-        link.flush_by(now + c::HOLD_PRUNE);
+        link.eager.clear(LOCAL);
+        link.flush_by(now + c::PRUNE_DELAY);
     }
 
-    /// The row as last published, for the table's own entry.
-    pub(super) fn row_of(&self, h: Handle) -> Vitals {
-        self.members.at(h).codes.into()
+    /// Returns a member's latest published row.
+    pub(super) fn row_of(&self, handle: Handle) -> Vitals {
+        self.members.at(handle).codes.into()
     }
 }

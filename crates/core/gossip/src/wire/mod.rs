@@ -1,6 +1,6 @@
-//! The wire format: little endian, varints (LEB128), every length checked. See `docs/internals/gossip.md`.
+//! The wire format. Integers are little-endian or LEB128 varints. See `docs/internals/gossip.md`.
 
-pub(crate) mod packed;
+pub(crate) mod compression;
 pub(crate) mod packet;
 pub(crate) mod range;
 pub(crate) mod record;
@@ -9,22 +9,22 @@ pub(crate) mod rows;
 use crate::time::ClusterTime;
 use std::net::{IpAddr, SocketAddr};
 
-/// Authentic bytes that make no sense, and where.
+/// A parse error in authenticated data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Malformed(pub(crate) &'static str);
 
-/// Takes bytes from the front; never beyond the end, never more than is there.
+/// A bounds-checked cursor over a byte slice.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Reader<'a> {
-    /// All that is left, as items that `one` reads. Each must take a byte at least.
-    pub(crate) fn list<T>(mut self, mut one: impl FnMut(&mut Self) -> Result<T, Malformed>) -> Result<Vec<T>, Malformed> {
-        let mut all = Vec::with_capacity(self.0.len() / 8);
+    /// Reads items until the input ends. `read_item` must consume at least one byte.
+    pub(crate) fn list<T>(mut self, mut read_item: impl FnMut(&mut Self) -> Result<T, Malformed>) -> Result<Vec<T>, Malformed> {
+        let mut items = Vec::with_capacity(self.0.len() / 8);
         while !self.is_empty() {
-            all.push(one(&mut self)?);
+            items.push(read_item(&mut self)?);
         }
-        Ok(all)
+        Ok(items)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -32,13 +32,13 @@ impl<'a> Reader<'a> {
     }
 
     pub(crate) fn bytes(&mut self, n: usize) -> Result<&'a [u8], Malformed> {
-        let (head, tail) = self.0.split_at_checked(n).ok_or(Malformed("cut off"))?;
+        let (head, tail) = self.0.split_at_checked(n).ok_or(Malformed("unexpected end of input"))?;
         self.0 = tail;
         Ok(head)
     }
 
     pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
-        let (head, tail) = self.0.split_first_chunk::<N>().ok_or(Malformed("cut off"))?;
+        let (head, tail) = self.0.split_first_chunk::<N>().ok_or(Malformed("unexpected end of input"))?;
         self.0 = tail;
         Ok(*head)
     }
@@ -59,7 +59,7 @@ impl<'a> Reader<'a> {
         Ok(u64::from_le_bytes(self.array()?))
     }
 
-    /// What [`put_time`] wrote: [`ClusterTime::as_sent`].
+    /// Reads a timestamp written by [`put_time`].
     pub(crate) fn time(&mut self) -> Result<ClusterTime, Malformed> {
         let b: [u8; 6] = self.array()?;
         Ok(ClusterTime::from_units(u64::from_le_bytes([b[0], b[1], b[2], b[3], b[4], b[5], 0, 0])))
@@ -74,44 +74,44 @@ impl<'a> Reader<'a> {
                 return Ok(value);
             }
         }
-        Err(Malformed("a number is too long"))
+        Err(Malformed("varint too long"))
     }
 
-    /// A text of at most 255 bytes.
-    pub(crate) fn text(&mut self) -> Result<&'a str, Malformed> {
+    /// Reads a UTF-8 string with a one-byte length prefix.
+    pub(crate) fn string(&mut self) -> Result<&'a str, Malformed> {
         let n = self.u8()? as usize;
-        std::str::from_utf8(self.bytes(n)?).map_err(|_| Malformed("a text is not UTF-8"))
+        std::str::from_utf8(self.bytes(n)?).map_err(|_| Malformed("invalid UTF-8"))
     }
 
     pub(crate) fn address(&mut self) -> Result<SocketAddr, Malformed> {
         let ip: IpAddr = match self.u8()? {
             4 => self.array::<4>()?.into(),
             6 => self.array::<16>()?.into(),
-            _ => return Err(Malformed("an address of an unknown kind")),
+            _ => return Err(Malformed("unknown address family")),
         };
         Ok(SocketAddr::new(ip, self.u16()?))
     }
 }
 
-pub(crate) fn put_varint(out: &mut Vec<u8>, mut v: u64) {
-    while v >= 0x80 {
-        out.push(v as u8 | 0x80);
-        v >>= 7;
+pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
+    while value >= 0x80 {
+        out.push(value as u8 | 0x80);
+        value >>= 7;
     }
-    out.push(v as u8);
+    out.push(value as u8);
 }
 
-pub(crate) fn varint_len(v: u64) -> usize {
-    (64 - (v | 1).leading_zeros() as usize).div_ceil(7)
+pub(crate) fn varint_len(value: u64) -> usize {
+    (64 - (value | 1).leading_zeros() as usize).div_ceil(7)
 }
 
-/// Writes a time in units of 16 us: in six bytes that is enough for 142 years.
+/// Writes a 48-bit timestamp in units of 16 µs, which covers 142 years.
 pub(crate) fn put_time(out: &mut Vec<u8>, time: ClusterTime) {
     out.extend_from_slice(&time.units().to_le_bytes()[..6]);
 }
 
-/// Writes a text of at most 255 bytes, cut at a character's edge.
-pub(crate) fn put_text(out: &mut Vec<u8>, s: &str) {
+/// Writes a length-prefixed string, truncated to 255 bytes at a character boundary.
+pub(crate) fn put_string(out: &mut Vec<u8>, s: &str) {
     let mut n = s.len().min(255);
     while !s.is_char_boundary(n) {
         n -= 1;
@@ -120,8 +120,8 @@ pub(crate) fn put_text(out: &mut Vec<u8>, s: &str) {
     out.extend_from_slice(&s.as_bytes()[..n]);
 }
 
-pub(crate) fn put_address(out: &mut Vec<u8>, a: &SocketAddr) {
-    match a.ip().to_canonical() {
+pub(crate) fn put_address(out: &mut Vec<u8>, address: &SocketAddr) {
+    match address.ip().to_canonical() {
         IpAddr::V4(ip) => {
             out.push(4);
             out.extend_from_slice(&ip.octets());
@@ -131,7 +131,7 @@ pub(crate) fn put_address(out: &mut Vec<u8>, a: &SocketAddr) {
             out.extend_from_slice(&ip.octets());
         }
     }
-    out.extend_from_slice(&a.port().to_le_bytes());
+    out.extend_from_slice(&address.port().to_le_bytes());
 }
 
 #[cfg(test)]
@@ -139,11 +139,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn varints_have_the_length_told() {
-        for v in [0, 1, 127, 128, 16_383, 16_384, u64::from(u32::MAX), 1 << 62] {
+    fn varint_round_trips_with_predicted_length() {
+        for value in [0, 1, 127, 128, 16_383, 16_384, u64::from(u32::MAX), 1 << 62] {
             let mut out = Vec::new();
-            put_varint(&mut out, v);
-            assert_eq!((out.len(), Reader(&out).varint()), (varint_len(v), Ok(v)));
+            put_varint(&mut out, value);
+            assert_eq!((out.len(), Reader(&out).varint()), (varint_len(value), Ok(value)));
         }
         assert!(Reader(&[0xff; 20]).varint().is_err() && Reader(&[0x80]).varint().is_err());
     }

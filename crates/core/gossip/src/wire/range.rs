@@ -1,21 +1,22 @@
-//! A range coder: what is likely takes less than a bit. After G. N. N. Martin, "Range encoding: an algorithm for removing redundancy
-//! from a digitised message" (1979), with the adaptive yes-or-no chances of LZMA.
+//! An adaptive binary range coder.
 //!
-//! [`Writer`] and [`Reader`] are both a [`Coder`], so that a layout is told once and goes both ways.
+//! Based on G. N. N. Martin, "Range encoding: an algorithm for removing redundancy from a digitised
+//! message" (1979), with LZMA's bit models. [`Encoder`] and [`Decoder`] both implement [`Coder`],
+//! so one function defines a format in both directions.
 
-/// How likely a yes is, in 4,096ths. It follows what comes, yet never becomes sure, so that a surprise costs 6 bits at most.
+/// The adaptive probability that a bit is set, in units of 1/4096.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Chance(u16);
+pub(crate) struct BitModel(u16);
 
-impl Chance {
+impl BitModel {
     const ONE: u16 = 1 << 12;
-    /// The farthest that a chance gets from either end.
-    const DOUBT: u16 = 1 << 6;
-    /// It moves by one part in so many, as a power of two.
-    const SPEED: u16 = 3;
+    /// Minimum distance from probabilities 0 and 1, which limits the cost of a flag to 6 bits.
+    const MARGIN: u16 = 1 << 6;
+    /// Each update moves the probability `2^-ADAPT_SHIFT` of the way to its limit.
+    const ADAPT_SHIFT: u16 = 3;
 
-    /// A chance in per cent; what is beyond 2 and 98 counts as that.
-    pub(crate) const fn percent(p: u16) -> Chance {
+    /// Creates a model from a percentage, clamped to `2..=98`.
+    pub(crate) const fn percent(p: u16) -> BitModel {
         let p = if p < 2 {
             2
         } else if p > 98 {
@@ -23,52 +24,54 @@ impl Chance {
         } else {
             p
         };
-        Chance((p as u32 * Self::ONE as u32 / 100) as u16)
+        BitModel((p as u32 * Self::ONE as u32 / 100) as u16)
     }
 
-    fn part_of(self, range: u32) -> u32 {
+    fn split(self, range: u32) -> u32 {
         (range >> 12) * u32::from(self.0)
     }
 
-    fn learn(&mut self, yes: bool) {
-        if yes {
-            self.0 += (Self::ONE - Self::DOUBT - self.0) >> Self::SPEED;
+    fn update(&mut self, bit: bool) {
+        if bit {
+            self.0 += (Self::ONE - Self::MARGIN - self.0) >> Self::ADAPT_SHIFT;
         } else {
-            self.0 -= (self.0 - Self::DOUBT) >> Self::SPEED;
+            self.0 -= (self.0 - Self::MARGIN) >> Self::ADAPT_SHIFT;
         }
     }
 }
 
-/// Writes or reads: each call takes what is to be written, and returns what was written or read.
+/// A symmetric coding interface. An encoder writes and returns the given value. A decoder ignores
+/// it and returns the decoded value.
 pub(crate) trait Coder {
-    fn flag(&mut self, chance: &mut Chance, yes: bool) -> bool;
-    /// A number of `n` bits, 16 at most, all of them equally likely.
+    /// Codes one bit and updates its model.
+    fn flag(&mut self, model: &mut BitModel, bit: bool) -> bool;
+    /// Codes a uniformly distributed value of `n` bits, where `n` is at most 16.
     fn bits(&mut self, n: u32, value: u32) -> u32;
 }
 
-/// A range below this gives up its highest byte.
-const LEAST: u32 = 1 << 24;
+/// A byte is shifted out whenever the range falls below this value.
+const RANGE_MIN: u32 = 1 << 24;
 
-/// Appends to bytes. What was written is a number in `low..low + range`, as a fraction of one.
+/// A range encoder. Its output is a binary fraction within `low..low + range`.
 #[derive(Debug)]
-pub(crate) struct Writer {
+pub(crate) struct Encoder {
     pub(crate) out: Vec<u8>,
     low: u32,
     range: u32,
 }
 
-impl Writer {
-    /// Clears `out` and writes there.
+impl Encoder {
+    /// Creates an encoder that clears and reuses `out`.
     pub(crate) fn new(mut out: Vec<u8>) -> Self {
         out.clear();
-        Writer { out, low: 0, range: u32::MAX }
+        Encoder { out, low: 0, range: u32::MAX }
     }
 
-    fn raise(&mut self, by: u32) {
+    fn add_to_low(&mut self, amount: u32) {
         let carry;
-        (self.low, carry) = self.low.overflowing_add(by);
+        (self.low, carry) = self.low.overflowing_add(amount);
         if carry {
-            // it ends within `out`: the whole stays below one
+            // The carry stops within `out`, because the fraction is less than one.
             for byte in self.out.iter_mut().rev() {
                 *byte = byte.wrapping_add(1);
                 if *byte != 0 {
@@ -78,25 +81,25 @@ impl Writer {
         }
     }
 
-    fn settle(&mut self) {
-        while self.range < LEAST {
+    fn normalise(&mut self) {
+        while self.range < RANGE_MIN {
             self.out.push((self.low >> 24) as u8);
             (self.low, self.range) = (self.low << 8, self.range << 8);
         }
     }
 
-    /// Bytes at most, if it were finished now.
+    /// Returns an upper bound on the finished size in bytes.
     pub(crate) fn len(&self) -> usize {
         self.out.len() + 4
     }
 
-    /// Ends with as few bytes as tell it: a reader takes what is beyond them for zeros.
+    /// Flushes as few bytes as possible and returns the output. The decoder pads it with zeros.
     pub(crate) fn finish(mut self) -> Vec<u8> {
         for bytes in 1..=4 {
-            let below = u32::MAX.checked_shr(8 * bytes).unwrap_or(0);
-            let up = self.low.wrapping_neg() & below;
-            if up < self.range {
-                self.raise(up);
+            let mask = u32::MAX.checked_shr(8 * bytes).unwrap_or(0);
+            let round_up = self.low.wrapping_neg() & mask;
+            if round_up < self.range {
+                self.add_to_low(round_up);
                 self.out.extend_from_slice(&self.low.to_be_bytes()[..bytes as usize]);
                 break;
             }
@@ -105,80 +108,80 @@ impl Writer {
     }
 }
 
-impl Coder for Writer {
-    fn flag(&mut self, chance: &mut Chance, yes: bool) -> bool {
-        let part = chance.part_of(self.range);
-        if yes {
-            self.range = part;
+impl Coder for Encoder {
+    fn flag(&mut self, model: &mut BitModel, bit: bool) -> bool {
+        let split = model.split(self.range);
+        if bit {
+            self.range = split;
         } else {
-            self.raise(part);
-            self.range -= part;
+            self.add_to_low(split);
+            self.range -= split;
         }
-        chance.learn(yes);
-        self.settle();
-        yes
+        model.update(bit);
+        self.normalise();
+        bit
     }
 
     fn bits(&mut self, n: u32, value: u32) -> u32 {
         self.range >>= n;
-        self.raise(value * self.range);
-        self.settle();
+        self.add_to_low(value * self.range);
+        self.normalise();
         value
     }
 }
 
-/// Reads what a [`Writer`] wrote. Of other bytes it makes something, whatever they are: who reads must know when to stop.
+/// A range decoder. Any input decodes to something, so the caller must detect the end.
 #[derive(Debug)]
-pub(crate) struct Reader<'a> {
+pub(crate) struct Decoder<'a> {
     input: &'a [u8],
-    /// Where in the range the number lies.
-    at: u32,
+    /// Offset of the encoded value within the current range.
+    code: u32,
     range: u32,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> Decoder<'a> {
     pub(crate) fn new(input: &'a [u8]) -> Self {
-        let mut r = Reader { input, at: 0, range: u32::MAX };
+        let mut decoder = Decoder { input, code: 0, range: u32::MAX };
         for _ in 0..4 {
-            r.shift();
+            decoder.shift();
         }
-        r
+        decoder
     }
 
     fn shift(&mut self) {
         let next = self.input.split_off_first().copied().unwrap_or(0);
-        self.at = self.at << 8 | u32::from(next);
+        self.code = self.code << 8 | u32::from(next);
     }
 
-    fn settle(&mut self) {
-        while self.range < LEAST {
+    fn normalise(&mut self) {
+        while self.range < RANGE_MIN {
             self.range <<= 8;
             self.shift();
         }
     }
 }
 
-impl Coder for Reader<'_> {
-    fn flag(&mut self, chance: &mut Chance, _: bool) -> bool {
-        let part = chance.part_of(self.range);
-        let yes = self.at < part;
-        if yes {
-            self.range = part;
+impl Coder for Decoder<'_> {
+    fn flag(&mut self, model: &mut BitModel, _: bool) -> bool {
+        let split = model.split(self.range);
+        let bit = self.code < split;
+        if bit {
+            self.range = split;
         } else {
-            self.at -= part;
-            self.range -= part;
+            self.code -= split;
+            self.range -= split;
         }
-        chance.learn(yes);
-        self.settle();
-        yes
+        model.update(bit);
+        self.normalise();
+        bit
     }
 
     fn bits(&mut self, n: u32, _: u32) -> u32 {
         self.range >>= n;
-        // no writer makes a number beyond the range
-        let value = (self.at / self.range).min((1 << n) - 1);
-        self.at -= value * self.range;
-        self.settle();
+        // Only invalid input needs clamping.
+        let value = (self.code / self.range).min((1 << n) - 1);
+        self.code -= value * self.range;
+        self.normalise();
         value
     }
 }
@@ -188,60 +191,60 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Flags with a chance each, and numbers of some bits.
-    fn said() -> impl Strategy<Value = Vec<(u32, u32)>> {
-        let one = prop_oneof![
+    /// Generates pairs of bit width and value. Width 0 denotes a modelled flag.
+    fn symbols() -> impl Strategy<Value = Vec<(u32, u32)>> {
+        let symbol = prop_oneof![
             8 => (Just(0), prop_oneof![9 => Just(0u32), 1 => Just(1)]),
             2 => (1..=16u32, any::<u32>()).prop_map(|(n, v)| (n, v & ((1 << n) - 1))),
             1 => (1..=16u32).prop_map(|n| (n, (1 << n) - 1)),
         ];
-        prop::collection::vec(one, 0..2_000)
+        prop::collection::vec(symbol, 0..2_000)
     }
 
-    fn say(coder: &mut impl Coder, all: &[(u32, u32)]) -> Vec<(u32, u32)> {
-        let mut chance = Chance::percent(50);
-        let said = all.iter().map(|&(n, v)| match n {
-            0 => (0, u32::from(coder.flag(&mut chance, v == 1))),
+    fn code_all(coder: &mut impl Coder, input: &[(u32, u32)]) -> Vec<(u32, u32)> {
+        let mut model = BitModel::percent(50);
+        let coded = input.iter().map(|&(n, v)| match n {
+            0 => (0, u32::from(coder.flag(&mut model, v == 1))),
             n => (n, coder.bits(n, v)),
         });
-        said.collect()
+        coded.collect()
     }
 
     proptest! {
         #[test]
-        fn what_was_written_is_read(all in said()) {
-            let mut writer = Writer::new(vec![7; 3]);
-            say(&mut writer, &all);
-            let most = writer.len();
-            let out = writer.finish();
-            prop_assert!(out.len() <= most);
-            let asked: Vec<_> = all.iter().map(|(n, _)| (*n, 0)).collect();
-            prop_assert_eq!(say(&mut Reader::new(&out), &asked), all);
+        fn symbols_round_trip(input in symbols()) {
+            let mut encoder = Encoder::new(vec![7; 3]);
+            code_all(&mut encoder, &input);
+            let max_len = encoder.len();
+            let out = encoder.finish();
+            prop_assert!(out.len() <= max_len);
+            let widths: Vec<_> = input.iter().map(|(n, _)| (*n, 0)).collect();
+            prop_assert_eq!(code_all(&mut Decoder::new(&out), &widths), input);
         }
 
         #[test]
-        fn any_bytes_can_be_read(bytes in prop::collection::vec(any::<u8>(), 0..50), asked in said()) {
-            say(&mut Reader::new(&bytes), &asked);
+        fn arbitrary_input_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..50), widths in symbols()) {
+            code_all(&mut Decoder::new(&bytes), &widths);
         }
     }
 
     #[test]
-    fn what_is_likely_takes_less_than_a_bit() {
-        let mut writer = Writer::new(Vec::new());
-        let mut chance = Chance::percent(50);
+    fn predictable_flags_take_less_than_a_bit() {
+        let mut encoder = Encoder::new(Vec::new());
+        let mut model = BitModel::percent(50);
         for _ in 0..800 {
-            writer.flag(&mut chance, true);
+            encoder.flag(&mut model, true);
         }
-        let long = writer.finish().len();
-        assert!((2..6).contains(&long), "{long} bytes for 800 times yes");
+        let len = encoder.finish().len();
+        assert!((2..6).contains(&len), "{len} bytes for 800 set flags");
     }
 
     #[test]
-    fn a_surprise_costs_six_bits_at_most() {
-        let mut chance = Chance::percent(100);
+    fn unexpected_flag_costs_at_most_six_bits() {
+        let mut model = BitModel::percent(100);
         for _ in 0..1_000 {
-            chance.learn(true);
+            model.update(true);
         }
-        assert!(Chance::ONE - chance.0 >= Chance::DOUBT);
+        assert!(BitModel::ONE - model.0 >= BitModel::MARGIN);
     }
 }

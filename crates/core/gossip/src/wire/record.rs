@@ -1,7 +1,7 @@
-//! A record's bytes: what its node signs, keeps and everybody passes on unchanged.
+//! Encoding and signing of records. Peers forward the signed bytes unchanged.
 
-use super::packed::{PLAIN_MAX, pack, unpack};
-use super::{Malformed, Reader, put_address, put_text, put_varint};
+use super::compression::{UNCOMPRESSED_MAX, deflate, inflate};
+use super::{Malformed, Reader, put_address, put_string, put_varint};
 use crate::rng::mix;
 use peermon_model::facts::FACTS;
 use peermon_model::{
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const FORMAT: u8 = 3;
-/// Notices in all.
+/// Maximum number of notices, including health findings.
 const NOTICES_MAX: usize = limits::NOTICES_MAX + limits::FINDINGS_MAX;
 const LEFT: u8 = 1;
 const LISTEN_ONLY: u8 = 2;
@@ -28,12 +28,15 @@ const UNITS: [Unit; 12] = [
     Unit::Hertz,
     Unit::Celsius,
     Unit::Watts,
-    Unit::TurnsPerMinute,
+    Unit::Rpm,
 ];
 
-/// The record's signed bytes. Facts that do not fit are left out, the least important first, and counted in it.
+/// Encodes and signs a record.
+///
+/// Facts that do not fit are removed from `record`, least important first, and counted in
+/// `facts_dropped`.
 pub(crate) fn sign(record: &mut Record, key: &NodeKey) -> Box<[u8]> {
-    debug_assert_eq!(record.id, key.id(), "a node signs for itself");
+    debug_assert_eq!(record.id, key.id(), "record must belong to the signing key");
     let facts: Vec<Fact> = record.facts.iter().cloned().collect();
     let mut kept = facts.len();
     loop {
@@ -47,6 +50,7 @@ pub(crate) fn sign(record: &mut Record, key: &NodeKey) -> Box<[u8]> {
             out.extend_from_slice(&signature);
             return out.into();
         }
+
         match kept.checked_sub(1) {
             Some(fewer) => kept = fewer,
             None => {
@@ -56,39 +60,42 @@ pub(crate) fn sign(record: &mut Record, key: &NodeKey) -> Box<[u8]> {
     }
 }
 
-/// What is signed; none if it would be too long even to unpack.
-fn encode(r: &Record, facts: &[Fact]) -> Option<Vec<u8>> {
+/// Returns the bytes to sign, or `None` if they exceed the decompression limit.
+fn encode(record: &Record, facts: &[Fact]) -> Option<Vec<u8>> {
     let mut out = vec![FORMAT];
-    out.extend_from_slice(&r.id.0);
-    out.extend_from_slice(&r.incarnation.0.to_le_bytes());
-    out.extend_from_slice(&r.sequence.0.to_le_bytes());
-    out.extend_from_slice(&r.salt);
-    out.push(if r.left { LEFT } else { 0 } | if r.listen_only { LISTEN_ONLY } else { 0 });
-    out.extend_from_slice(&(r.period.as_micros() as u64 * 64 / 1_000_000).min(u64::from(u16::MAX)).to_le_bytes()[..2]);
-    out.extend_from_slice(&r.budget.to_le_bytes());
-    out.push(r.key_held);
-    let text = text(r, facts);
-    (text.len() <= PLAIN_MAX).then(|| {
-        out.extend(pack(&text));
+    out.extend_from_slice(&record.id.0);
+    out.extend_from_slice(&record.incarnation.0.to_le_bytes());
+    out.extend_from_slice(&record.sequence.0.to_le_bytes());
+    out.extend_from_slice(&record.salt);
+    out.push(if record.left { LEFT } else { 0 } | if record.listen_only { LISTEN_ONLY } else { 0 });
+    out.extend_from_slice(&(record.period.as_micros() as u64 * 64 / 1_000_000).min(u64::from(u16::MAX)).to_le_bytes()[..2]);
+    out.extend_from_slice(&record.budget.to_le_bytes());
+    out.push(record.key_held);
+
+    let variable_part = encode_variable_part(record, facts);
+    (variable_part.len() <= UNCOMPRESSED_MAX).then(|| {
+        out.extend(deflate(&variable_part));
         out
     })
 }
 
-/// All that is of no fixed length.
-fn text(r: &Record, facts: &[Fact]) -> Vec<u8> {
+/// Encodes the variable-length fields, before compression.
+fn encode_variable_part(record: &Record, facts: &[Fact]) -> Vec<u8> {
     let mut out = Vec::new();
-    put_text(&mut out, r.name.as_str());
-    put_text(&mut out, r.zone.as_str());
-    let addresses = &r.addresses[..r.addresses.len().min(limits::ADDRESSES_MAX)];
+    put_string(&mut out, record.name.as_str());
+    put_string(&mut out, record.zone.as_str());
+
+    let addresses = &record.addresses[..record.addresses.len().min(limits::ADDRESSES_MAX)];
     out.push(addresses.len() as u8);
     addresses.iter().for_each(|a| put_address(&mut out, a));
-    let custom = &r.custom[..r.custom.len().min(limits::CUSTOM_VITALS_MAX)];
+
+    let custom = &record.custom[..record.custom.len().min(limits::CUSTOM_VITALS_MAX)];
     out.push(custom.len() as u8);
-    for c in custom {
-        put_text(&mut out, &c.name);
-        out.push(UNITS.iter().position(|u| *u == c.unit).unwrap_or(0) as u8);
-        match c.quantiser {
-            Quantiser::Ratio | Quantiser::ShareOf(_) => out.push(0),
+    for vital in custom {
+        put_string(&mut out, &vital.name);
+        out.push(UNITS.iter().position(|u| *u == vital.unit).unwrap_or(0) as u8);
+        match vital.quantiser {
+            Quantiser::Ratio | Quantiser::FractionOf(_) => out.push(0),
             Quantiser::Count => out.push(1),
             Quantiser::Log { floor } => {
                 out.push(2);
@@ -96,29 +103,31 @@ fn text(r: &Record, facts: &[Fact]) -> Vec<u8> {
             }
         }
     }
-    let notices = &r.notices[..r.notices.len().min(NOTICES_MAX)];
+
+    let notices = &record.notices[..record.notices.len().min(NOTICES_MAX)];
     out.push(notices.len() as u8);
-    for n in notices {
-        put_text(&mut out, &n.topic);
-        put_text(&mut out, &n.text);
-        out.extend_from_slice(&n.since.to_le_bytes());
+    for notice in notices {
+        put_string(&mut out, &notice.topic);
+        put_string(&mut out, &notice.text);
+        out.extend_from_slice(&notice.since.to_le_bytes());
     }
-    out.push(r.facts_dropped);
-    for f in facts {
-        put_fact(&mut out, f.kind.code, f.instance.as_deref().unwrap_or_default(), &f.value);
+
+    out.push(record.facts_dropped);
+    for fact in facts {
+        put_fact(&mut out, fact.kind.code, fact.instance.as_deref().unwrap_or_default(), &fact.value);
     }
     out
 }
 
 pub(super) fn put_fact(out: &mut Vec<u8>, code: u8, instance: &str, value: &Value) {
     let mut body = Vec::new();
-    put_text(&mut body, instance);
+    put_string(&mut body, instance);
     match value {
         Value::Text(t) => {
             body.push(2);
             body.extend_from_slice(t.as_bytes());
         }
-        // whole numbers below 2^53 are exact in both forms; the short one is the usual one
+        // Integers below 2^53 convert exactly, and are shorter as varints.
         Value::Number(n) if *n >= 0.0 && *n < 9e15 && n.fract() == 0.0 => {
             body.push(1);
             put_varint(&mut body, *n as u64);
@@ -128,6 +137,7 @@ pub(super) fn put_fact(out: &mut Vec<u8>, code: u8, instance: &str, value: &Valu
             body.extend_from_slice(&n.to_le_bytes());
         }
     }
+
     if body.len() <= 255 {
         out.push(code);
         out.push(body.len() as u8);
@@ -135,70 +145,74 @@ pub(super) fn put_fact(out: &mut Vec<u8>, code: u8, instance: &str, value: &Valu
     }
 }
 
-/// Whose record it is and its rank, without reading the rest: most copies that come are of records held already.
+/// Reads only the id and rank, so that duplicates can be dropped without decoding them.
 pub(crate) fn peek(signed: &[u8]) -> Option<(NodeId, (Incarnation, Sequence))> {
-    let mut r = Reader(signed.get(1..)?);
-    Some((NodeId(r.array().ok()?), (Incarnation(r.u32().ok()?), Sequence(r.u32().ok()?))))
+    let mut reader = Reader(signed.get(1..)?);
+    Some((NodeId(reader.array().ok()?), (Incarnation(reader.u32().ok()?), Sequence(reader.u32().ok()?))))
 }
 
-/// Facts read lately, each at the place that its bytes give it: machines tell much the same, and their records share that. A fact that
-/// has lost its place to another is only held once more.
+/// A direct-mapped cache that lets records share identical facts. A collision only costs an extra
+/// allocation.
 #[derive(Debug, Default)]
-pub(crate) struct KnownFacts(Vec<Option<Arc<Fact>>>);
+pub(crate) struct FactCache(Vec<Option<Arc<Fact>>>);
 
-impl KnownFacts {
-    /// Many times the facts of some kinds of machine.
-    const PLACES: usize = 2_048;
+impl FactCache {
+    /// Far more than the distinct facts of a few machine types.
+    const SLOTS: usize = 2_048;
 
-    fn share(&mut self, fact: Fact, bytes: &[u8]) -> Arc<Fact> {
-        self.0.resize(Self::PLACES, None);
+    fn intern(&mut self, fact: Fact, bytes: &[u8]) -> Arc<Fact> {
+        self.0.resize(Self::SLOTS, None);
         let hash = bytes.iter().fold(u64::from(fact.kind.code), |hash, byte| mix(hash) ^ u64::from(*byte));
-        match &mut self.0[mix(hash) as usize % Self::PLACES] {
-            Some(known) if **known == fact => Arc::clone(known),
-            place => Arc::clone(place.insert(Arc::new(fact))),
+        match &mut self.0[mix(hash) as usize % Self::SLOTS] {
+            Some(cached) if **cached == fact => Arc::clone(cached),
+            slot => Arc::clone(slot.insert(Arc::new(fact))),
         }
     }
 }
 
-/// Reads signed bytes without asking whether the signature is right: rank and id are at hand before the costly check.
-pub(crate) fn decode(signed: &[u8], known: &mut KnownFacts) -> Result<Record, Malformed> {
+/// Decodes a record without verifying its signature.
+pub(crate) fn decode(signed: &[u8], cache: &mut FactCache) -> Result<Record, Malformed> {
     if signed.len() > limits::RECORD_BYTES_MAX {
-        return Err(Malformed("a record is too long"));
+        return Err(Malformed("record too long"));
     }
-    let body = signed.len().checked_sub(SIGNATURE_BYTES).ok_or(Malformed("a record is too short"))?;
-    let mut r = Reader(&signed[..body]);
-    if r.u8()? != FORMAT {
-        return Err(Malformed("a record of an unknown format"));
+    let body_len = signed.len().checked_sub(SIGNATURE_BYTES).ok_or(Malformed("record too short"))?;
+    let mut reader = Reader(&signed[..body_len]);
+    if reader.u8()? != FORMAT {
+        return Err(Malformed("unknown record format"));
     }
-    let id = NodeId(r.array()?);
-    let incarnation = Incarnation(r.u32()?);
-    let sequence = Sequence(r.u32()?);
-    let salt = r.array()?;
-    let flags = r.u8()?;
-    let period = Duration::from_micros(u64::from(r.u16()?) * 1_000_000 / 64);
-    let budget = r.u32()?;
-    let key_held = r.u8()?;
-    let text = unpack(r.0)?;
-    let mut r = Reader(&text);
-    let name: NodeName = r.text()?.parse().map_err(|_| Malformed("a node name"))?;
-    let zone = r.text()?.parse().map_err(|_| Malformed("a zone name"))?;
-    let addresses = list(&mut r, limits::ADDRESSES_MAX, Reader::address)?;
-    let custom = list(&mut r, limits::CUSTOM_VITALS_MAX, custom_vital)?;
+
+    let id = NodeId(reader.array()?);
+    let incarnation = Incarnation(reader.u32()?);
+    let sequence = Sequence(reader.u32()?);
+    let salt = reader.array()?;
+    let flags = reader.u8()?;
+    let period = Duration::from_micros(u64::from(reader.u16()?) * 1_000_000 / 64);
+    let budget = reader.u32()?;
+    let key_held = reader.u8()?;
+
+    let variable_part = inflate(reader.0)?;
+    let mut reader = Reader(&variable_part);
+    let name: NodeName = reader.string()?.parse().map_err(|_| Malformed("invalid node name"))?;
+    let zone = reader.string()?.parse().map_err(|_| Malformed("invalid zone name"))?;
+    let addresses = read_list(&mut reader, limits::ADDRESSES_MAX, Reader::address)?;
+    let custom = read_list(&mut reader, limits::CUSTOM_VITALS_MAX, read_custom_vital)?;
     let notices =
-        list(&mut r, NOTICES_MAX, |r| Ok(Notice { topic: clean(r.text()?)?, text: clean(r.text()?)?, since: r.u32()? }))?;
-    let facts_dropped = r.u8()?;
+        read_list(&mut reader, NOTICES_MAX, |r| Ok(Notice { topic: printable(r.string()?)?, text: printable(r.string()?)?, since: r.u32()? }))?;
+
+    let facts_dropped = reader.u8()?;
     let mut facts = Facts::default();
-    while !r.is_empty() {
-        let code = r.u8()?;
-        let n = r.u8()? as usize;
-        let body = Reader(r.bytes(n)?);
-        // a fact this version does not know is passed on, not shown
+    while !reader.is_empty() {
+        let code = reader.u8()?;
+        let n = reader.u8()? as usize;
+        let body = Reader(reader.bytes(n)?);
+        // Skip unknown facts. They are still forwarded in the signed bytes.
         if let Some(kind) = FACTS.iter().find(|f| f.code == code) {
-            facts.insert(known.share(fact(kind, body)?, body.0));
+            facts.insert(cache.intern(read_fact(kind, body)?, body.0));
         }
     }
+
     if period < crate::config::PERIODS.0 || period > crate::config::PERIODS.1 {
-        return Err(Malformed("a period out of range"));
+        return Err(Malformed("period out of range"));
     }
     Ok(Record {
         id,
@@ -220,56 +234,56 @@ pub(crate) fn decode(signed: &[u8], known: &mut KnownFacts) -> Result<Record, Ma
     })
 }
 
-/// Whether the record's node itself signed these bytes.
-pub(crate) fn is_signed(record: &Record, signed: &[u8]) -> bool {
+/// Returns whether `signed` was signed by the node that `record` describes.
+pub(crate) fn has_valid_signature(record: &Record, signed: &[u8]) -> bool {
     signed.split_at_checked(signed.len().wrapping_sub(SIGNATURE_BYTES)).is_some_and(|(body, sig)| verify(&record.id, body, sig))
 }
 
-fn list<'a, T>(
-    r: &mut Reader<'a>,
+fn read_list<'a, T>(
+    reader: &mut Reader<'a>,
     max: usize,
     mut item: impl FnMut(&mut Reader<'a>) -> Result<T, Malformed>,
 ) -> Result<Vec<T>, Malformed> {
-    let n = r.u8()? as usize;
+    let n = reader.u8()? as usize;
     if n > max {
-        return Err(Malformed("a list is too long"));
+        return Err(Malformed("list too long"));
     }
     let mut items = Vec::with_capacity(n);
     for _ in 0..n {
-        items.push(item(r)?);
+        items.push(item(reader)?);
     }
     Ok(items)
 }
 
-fn clean(s: &str) -> Result<Box<str>, Malformed> {
-    if s.chars().any(char::is_control) { Err(Malformed("a control character in a text")) } else { Ok(s.into()) }
+fn printable(s: &str) -> Result<Box<str>, Malformed> {
+    if s.chars().any(char::is_control) { Err(Malformed("control character in string")) } else { Ok(s.into()) }
 }
 
-fn custom_vital(r: &mut Reader<'_>) -> Result<CustomVital, Malformed> {
-    let name = clean(r.text()?)?;
-    let unit = *UNITS.get(r.u8()? as usize).ok_or(Malformed("an unknown unit"))?;
-    let quantiser = match r.u8()? {
+fn read_custom_vital(reader: &mut Reader<'_>) -> Result<CustomVital, Malformed> {
+    let name = printable(reader.string()?)?;
+    let unit = *UNITS.get(reader.u8()? as usize).ok_or(Malformed("unknown unit"))?;
+    let quantiser = match reader.u8()? {
         0 => Quantiser::Ratio,
         1 => Quantiser::Count,
-        2 => match f32::from_le_bytes(r.array()?) {
+        2 => match f32::from_le_bytes(reader.array()?) {
             floor if floor.is_finite() && floor > 0.0 => Quantiser::Log { floor: f64::from(floor) },
-            _ => return Err(Malformed("a floor that is no positive number")),
+            _ => return Err(Malformed("quantiser floor is not positive")),
         },
-        _ => return Err(Malformed("an unknown quantiser")),
+        _ => return Err(Malformed("unknown quantiser")),
     };
     Ok(CustomVital { name, unit, quantiser })
 }
 
-fn fact(kind: &'static peermon_model::facts::FactKind, mut body: Reader<'_>) -> Result<Fact, Malformed> {
-    let instance = clean(body.text()?)?;
+fn read_fact(kind: &'static peermon_model::facts::FactKind, mut body: Reader<'_>) -> Result<Fact, Malformed> {
+    let instance = printable(body.string()?)?;
     let value = match body.u8()? {
         0 => match f64::from_le_bytes(body.array()?) {
             n if n.is_finite() => Value::Number(n),
-            _ => return Err(Malformed("a fact that is no number")),
+            _ => return Err(Malformed("non-finite fact value")),
         },
         1 => Value::Number(body.varint()? as f64),
-        2 => Value::text(std::str::from_utf8(body.0).map_err(|_| Malformed("a text is not UTF-8"))?),
-        _ => return Err(Malformed("a fact of an unknown type")),
+        2 => Value::text(std::str::from_utf8(body.0).map_err(|_| Malformed("invalid UTF-8"))?),
+        _ => return Err(Malformed("unknown fact type")),
     };
     Ok(Fact { kind, instance: (!instance.is_empty()).then_some(instance), value })
 }
@@ -290,7 +304,7 @@ pub(crate) mod tests {
             incarnation: Incarnation(5),
             sequence: Sequence(2),
             salt: [7; 16],
-            name: "node-1".parse().expect("a name"),
+            name: "node-1".parse().expect("valid node name"),
             addresses: vec!["10.0.0.1:19810".parse().expect("valid"), "[fd00::1]:19810".parse().expect("valid")],
             period: Duration::from_secs(1),
             budget: 0,
@@ -310,61 +324,63 @@ pub(crate) mod tests {
     }
 
     fn decode(signed: &[u8]) -> Result<Record, Malformed> {
-        super::decode(signed, &mut KnownFacts::default())
+        super::decode(signed, &mut FactCache::default())
     }
 
     #[test]
-    fn what_machines_have_in_common_is_held_once() {
-        let (key, mut known) = (NodeKey::from_seed(&[1; 32]), KnownFacts::default());
+    fn identical_facts_share_one_allocation() {
+        let (key, mut cache) = (NodeKey::from_seed(&[1; 32]), FactCache::default());
         let read = |n: u32| {
             let mut sent = record(&key);
             sent.facts.put("host.name", None, Value::text(&format!("host-{n}")));
-            let back = super::decode(&sign(&mut sent, &key), &mut known).expect("well formed");
-            assert_eq!(back, sent);
-            back
+            let decoded = super::decode(&sign(&mut sent, &key), &mut cache).expect("well formed");
+            assert_eq!(decoded, sent);
+            decoded
         };
-        // so many that some names fall on one place
-        let all: Vec<Record> = (0..300).map(read).collect();
-        let held: std::collections::BTreeSet<_> = all.iter().flat_map(|r| r.facts.iter()).map(std::ptr::from_ref).collect();
-        assert!((303..310).contains(&held.len()), "{} of 1,200", held.len());
+        // Enough host names to cause cache collisions.
+        let records: Vec<Record> = (0..300).map(read).collect();
+        let allocations: std::collections::BTreeSet<_> = records.iter().flat_map(|r| r.facts.iter()).map(std::ptr::from_ref).collect();
+        assert!((303..310).contains(&allocations.len()), "{} of 1,200", allocations.len());
     }
 
     #[test]
-    fn records_come_back_and_only_signed_ones_count() {
+    fn record_round_trips_and_tampering_is_detected() {
         let key = NodeKey::from_seed(&[1; 32]);
         let mut sent = record(&key);
         let signed = sign(&mut sent, &key);
-        let back = decode(&signed).expect("well formed");
-        assert_eq!(back, sent);
-        assert!(is_signed(&back, &signed));
+        let decoded = decode(&signed).expect("well formed");
+        assert_eq!(decoded, sent);
+        assert!(has_valid_signature(&decoded, &signed));
+
         for i in 0..signed.len() {
             let mut altered = signed.clone();
             altered[i] ^= 1;
-            assert!(decode(&altered).map_or(true, |r| !is_signed(&r, &altered)), "byte {i}");
-            assert!(decode(&signed[..i]).map_or(true, |r| !is_signed(&r, &signed[..i])), "cut at {i}");
+            assert!(decode(&altered).map_or(true, |r| !has_valid_signature(&r, &altered)), "byte {i}");
+            assert!(decode(&signed[..i]).map_or(true, |r| !has_valid_signature(&r, &signed[..i])), "truncated at {i}");
         }
     }
 
     #[test]
-    fn what_does_not_fit_is_dropped_and_counted() {
+    fn excess_facts_are_dropped_and_counted() {
         let key = NodeKey::from_seed(&[1; 32]);
         let mut sent = record(&key);
         for i in 0..40 {
-            // nothing that could be packed
+            // Random text does not compress.
             let mut rng = crate::rng::Rng::new(i);
             let text: String = (0..90).map(|_| char::from(b'!' + rng.below(90) as u8)).collect();
             sent.facts.put("nic.{}.driver", Some(&format!("eth{i}")), Value::text(&text));
         }
+
         let signed = sign(&mut sent, &key);
         assert!(signed.len() <= limits::RECORD_BYTES_MAX);
-        let back = decode(&signed).expect("well formed");
-        assert!(back.facts_dropped > 20 && back.facts.value("mem.total").is_some());
-        assert_eq!(back, sent);
+        let decoded = decode(&signed).expect("well formed");
+        assert!(decoded.facts_dropped > 20 && decoded.facts.value("mem.total").is_some());
+        assert_eq!(decoded, sent);
     }
 
     proptest! {
         #[test]
-        fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..300), at in 0..200usize, value: u8) {
+        fn arbitrary_input_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..300), at in 0..200usize, value: u8) {
             let _ = decode(&bytes);
             let key = NodeKey::from_seed(&[1; 32]);
             let mut signed = sign(&mut record(&key), &key);

@@ -1,89 +1,93 @@
-use super::{DIGITS_MAX, Index, SIGNS};
+use super::{DIGITS_MAX, Index, RESERVED_CHARS};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
-/// A folded set.
+/// The result of [`fold`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Folded {
-    /// All names that could be folded.
+    /// The node set.
     pub text: String,
-    /// Names that hold signs which mean something in sets, and so can stand in none.
-    pub left_out: Vec<String>,
+    /// Names that a node set cannot represent: empty, or with whitespace or reserved characters.
+    pub skipped: Vec<String>,
 }
 
-/// Folds names into one line. Doubles count once.
+/// Folds `names` into a node set, ignoring duplicates.
 pub fn fold<'a>(names: impl IntoIterator<Item = &'a str>) -> Folded {
     let mut folded = Folded::default();
-    // Names of one form, by the texts between their indices.
-    let mut forms: BTreeMap<String, (Vec<&str>, BTreeSet<Vec<Index>>)> = BTreeMap::new();
+    // Group the names that differ only in their indices.
+    let mut patterns: BTreeMap<String, (Vec<&str>, BTreeSet<Vec<Index>>)> = BTreeMap::new();
     for name in names {
-        if name.contains(SIGNS) || name.contains(char::is_whitespace) || name.is_empty() {
-            folded.left_out.push(name.to_string());
+        if name.contains(RESERVED_CHARS) || name.contains(char::is_whitespace) || name.is_empty() {
+            folded.skipped.push(name.to_string());
             continue;
         }
-        let (texts, indices) = split(name);
-        // No name contains the sign that joins them.
-        let form = forms.entry(texts.join("%")).or_insert_with(|| (texts, BTreeSet::new()));
-        form.1.insert(indices);
+        let (literals, indices) = split(name);
+        // `%` is reserved, so the key is unambiguous.
+        let pattern = patterns.entry(literals.join("%")).or_insert_with(|| (literals, BTreeSet::new()));
+        pattern.1.insert(indices);
     }
+
     let mut parts = Vec::new();
-    for (texts, members) in forms.into_values() {
+    for (literals, members) in patterns.into_values() {
         for block in blocks(members) {
-            let mut part = texts[0].to_string();
-            for (indices, text) in block.iter().zip(&texts[1..]) {
+            let mut part = literals[0].to_string();
+            for (indices, text) in block.iter().zip(&literals[1..]) {
                 write_indices(&mut part, indices);
                 part += text;
             }
             parts.push(part);
         }
     }
+
     folded.text = parts.join(",");
     folded
 }
 
-/// The texts before, between and behind a name's indices, and the indices.
+/// Splits a name into its `n` indices and the `n + 1` literals around them.
 fn split(name: &str) -> (Vec<&str>, Vec<Index>) {
-    let (mut texts, mut indices) = (Vec::new(), Vec::new());
-    let (mut text_start, mut at) = (0, 0);
+    let (mut literals, mut indices) = (Vec::new(), Vec::new());
+    let (mut text_start, mut offset) = (0, 0);
     let bytes = name.as_bytes();
-    while at < bytes.len() {
-        let digits = bytes[at..].iter().take_while(|b| b.is_ascii_digit()).count();
+    while offset < bytes.len() {
+        let digits = bytes[offset..].iter().take_while(|b| b.is_ascii_digit()).count();
         if (1..=DIGITS_MAX).contains(&digits)
-            && let Some(index) = Index::read(&name[at..at + digits])
+            && let Some(index) = Index::parse(&name[offset..offset + digits])
         {
-            texts.push(&name[text_start..at]);
+            literals.push(&name[text_start..offset]);
             indices.push(index);
-            text_start = at + digits;
+            text_start = offset + digits;
         }
-        at += digits.max(1);
+        offset += digits.max(1);
     }
-    texts.push(&name[text_start..]);
-    (texts, indices)
+
+    literals.push(&name[text_start..]);
+    (literals, indices)
 }
 
-/// Indices in each dimension: all of their combinations.
+/// A Cartesian product, with one set of indices per dimension.
 type Block = Vec<BTreeSet<Index>>;
 
-/// Splits points into disjoint blocks. Points that differ in the last dimension only are joined first, then blocks that differ only in the
-/// one before, and so on; the largest block comes first.
+/// Partitions `points` into blocks, largest first, by merging along each dimension from last to
+/// first.
 fn blocks(points: BTreeSet<Vec<Index>>) -> Vec<Block> {
     let dimensions = points.first().map_or(0, Vec::len);
     let mut blocks: Vec<Block> = points.into_iter().map(|p| p.into_iter().map(|i| BTreeSet::from([i])).collect()).collect();
     for d in (0..dimensions).rev() {
-        // What a block is in all other dimensions, and what all such blocks are in this one.
-        let mut joined: BTreeMap<Block, BTreeSet<Index>> = BTreeMap::new();
+        // Merge the blocks that are identical in all other dimensions.
+        let mut merged: BTreeMap<Block, BTreeSet<Index>> = BTreeMap::new();
         for mut block in blocks {
-            let here = std::mem::take(&mut block[d]);
-            joined.entry(block).or_default().extend(here);
+            let indices = std::mem::take(&mut block[d]);
+            merged.entry(block).or_default().extend(indices);
         }
-        blocks = joined
+        blocks = merged
             .into_iter()
-            .map(|(mut block, here)| {
-                block[d] = here;
+            .map(|(mut block, indices)| {
+                block[d] = indices;
                 block
             })
             .collect();
     }
+
     let size = |b: &Block| b.iter().map(BTreeSet::len).product::<usize>();
     blocks.sort_by(|a, b| size(b).cmp(&size(a)).then_with(|| a.cmp(b)));
     blocks
@@ -97,8 +101,9 @@ fn write_indices(out: &mut String, indices: &BTreeSet<Index>) {
             _ => ranges.push((i, i)),
         }
     }
-    let several = indices.len() > 1;
-    if several {
+
+    let needs_brackets = indices.len() > 1;
+    if needs_brackets {
         out.push('[');
     }
     for (n, (first, last)) in ranges.into_iter().enumerate() {
@@ -106,7 +111,7 @@ fn write_indices(out: &mut String, indices: &BTreeSet<Index>) {
         // Writing to a String cannot fail.
         let _ = if first == last { write!(out, "{comma}{first}") } else { write!(out, "{comma}{first}-{last}") };
     }
-    if several {
+    if needs_brackets {
         out.push(']');
     }
 }

@@ -1,9 +1,11 @@
-//! Sets of node names in one short line, `node[1-3,10]`, as ClusterShell folds and unfolds them.
+//! ClusterShell-compatible node sets, such as `node[1-3,10]`.
 //!
-//! Every run of digits in a name counts: `rack[1-2]n[1-2]` is four nodes. Leading zeros are part of an index, so `node[2,01,001]` is
-//! three nodes. Unfolding takes steps (`node[0-6/2]`), digits beside brackets (`n0[1-3]0`) and the operators `,` (and), `!` (without),
-//! `&` (in both), `^` (in one of them), from left to right. What it is not: it knows no groups (`@up`), since those need a
-//! cluster; whoever has one tells their members ([`unfold_with`]).
+//! Every run of digits in a name is an index, so `rack[1-2]n[1-2]` contains four nodes. Leading
+//! zeros are significant, so `node[2,01,001]` contains three.
+//!
+//! [`unfold`] also accepts steps (`node[0-6/2]`), digits next to brackets (`n0[1-3]0`) and the
+//! left-associative operators `,` (union), `!` (difference), `&` (intersection) and `^` (symmetric
+//! difference). Use [`unfold_with`] to resolve groups such as `@up`.
 //!
 //! ```
 //! use peermon_placement::nodeset::{fold, unfold};
@@ -19,12 +21,12 @@ mod parse;
 pub use fold::{Folded, fold};
 pub use parse::{NAMES_MAX, unfold, unfold_with};
 
-/// Digits of an index, at most; a longer run of digits is text like any other. It fits in 64 bits.
+/// Maximum number of digits in an index, so that it fits in a `u64`. Longer runs are plain text.
 const DIGITS_MAX: usize = 18;
-/// What means something in a set and can therefore not stand in a name.
-const SIGNS: &[char] = &['[', ']', ',', '!', '&', '^', '@', '%'];
+/// Characters that are part of the syntax and cannot appear in names.
+const RESERVED_CHARS: &[char] = &['[', ']', ',', '!', '&', '^', '@', '%'];
 
-/// A number as it is written: with its leading zeros. In order of width, then value, which is the order of ClusterShell.
+/// A possibly zero-padded number. Sorts by width and then by value, as in ClusterShell.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct Index {
     width: usize,
@@ -32,22 +34,23 @@ struct Index {
 }
 
 impl Index {
-    /// Reads digits, of which there are 1 to [`DIGITS_MAX`].
-    fn read(digits: &str) -> Option<Index> {
-        let fits = (1..=DIGITS_MAX).contains(&digits.len()) && digits.bytes().all(|b| b.is_ascii_digit());
-        fits.then(|| digits.parse().ok()).flatten().map(|value| Index { width: digits.len(), value })
+    /// Parses 1 to [`DIGITS_MAX`] ASCII digits.
+    fn parse(digits: &str) -> Option<Index> {
+        let is_valid = (1..=DIGITS_MAX).contains(&digits.len()) && digits.bytes().all(|b| b.is_ascii_digit());
+        is_valid.then(|| digits.parse().ok()).flatten().map(|value| Index { width: digits.len(), value })
     }
 
     fn is_padded(self) -> bool {
         self.width > 1 && self.value < 10u64.pow(self.width as u32 - 1)
     }
 
-    /// The next one in a range that begins with `first`: a range with leading zeros keeps its width.
+    /// Returns the successor in a range that starts at `first`, or `None` if the range cannot
+    /// continue. A zero-padded range has a fixed width.
     fn next(self, first: Index) -> Option<Index> {
         let value = self.value + 1;
         let width = if value >= 10u64.pow(self.width as u32) { self.width + 1 } else { self.width };
-        let kept = width == self.width || !first.is_padded();
-        (kept && width <= DIGITS_MAX).then_some(Index { width, value })
+        let width_allowed = width == self.width || !first.is_padded();
+        (width_allowed && width <= DIGITS_MAX).then_some(Index { width, value })
     }
 }
 

@@ -6,15 +6,16 @@ fn names(text: &str) -> Vec<String> {
     text.split(',').filter(|n| !n.is_empty()).map(Into::into).collect()
 }
 
-/// What ClusterShell 1.9.1 makes of these.
+/// The expected values come from ClusterShell 1.9.1.
 #[test]
-fn names_fold_as_clustershell_folds_them() {
+fn fold_matches_clustershell() {
     let check = |list: &str, folded: &str| {
         let list = names(list);
         assert_eq!(fold(list.iter().map(String::as_str)).text, folded, "{list:?}");
-        let back: BTreeSet<_> = unfold(folded).unwrap_or_else(|e| panic!("{e}")).into_iter().collect();
-        assert_eq!(back, list.into_iter().collect(), "{folded}");
+        let unfolded: BTreeSet<_> = unfold(folded).unwrap_or_else(|e| panic!("{e}")).into_iter().collect();
+        assert_eq!(unfolded, list.into_iter().collect(), "{folded}");
     };
+
     check("", "");
     check("node1,node2,node3,node10", "node[1-3,10]");
     check("node10,node1", "node[1,10]");
@@ -34,6 +35,7 @@ fn names_fold_as_clustershell_folds_them() {
     check("n1.lab.edu,n2.lab.edu,n10.lab.edu", "n[1-2,10].lab.edu");
     check("10.0.0.1,10.0.0.2,10.0.0.9", "10.0.0.[1-2,9]");
     check("ü1,ü2,node", "node,ü[1-2]");
+
     // A range with leading zeros keeps its width.
     let long: Vec<_> = (9..101).map(|i| format!("n{i:02}")).collect();
     check(&long.join(","), "n[09-99,100]");
@@ -41,14 +43,14 @@ fn names_fold_as_clustershell_folds_them() {
 }
 
 #[test]
-fn names_that_no_set_can_hold_are_told() {
+fn fold_reports_unrepresentable_names() {
     let folded = fold(["a1", "b[1]", "c&d", "e f", "", "a2", "f@g", "h%1"]);
     assert_eq!(folded.text, "a[1-2]");
-    assert_eq!(folded.left_out, ["b[1]", "c&d", "e f", "", "f@g", "h%1"]);
+    assert_eq!(folded.skipped, ["b[1]", "c&d", "e f", "", "f@g", "h%1"]);
 }
 
 #[test]
-fn sets_unfold_as_clustershell_unfolds_them() {
+fn unfold_matches_clustershell() {
     let check = |set: &str, list: &str| assert_eq!(unfold(set).unwrap_or_else(|e| panic!("{e}")), names(list), "{set}");
     check("", "");
     check("node[1-3,10]", "node1,node2,node3,node10");
@@ -64,33 +66,33 @@ fn sets_unfold_as_clustershell_unfolds_them() {
     check("n1!n1", "");
     check("[8-10]", "8,9,10");
 
-    let wrong = |set: &str, message: &str, marked: &str| {
+    let check_error = |set: &str, message: &str, marked: &str| {
         let e = unfold(set).expect_err(set);
         assert_eq!((e.message(), &set[e.range()]), (message, marked), "{e}");
     };
-    wrong("n[3-1]", "the range goes backwards", "3-1");
-    wrong("n[01-1]", "the ends of a range with leading zeros must have the same width", "01-1");
-    wrong("n[9-010]", "the ends of a range with leading zeros must have the same width", "9-010");
-    wrong("n[1-", "this bracket is not closed", "[");
-    wrong("n]", "this bracket was not opened", "]");
-    wrong("n[[1]]", "there is a bracket in brackets", "[");
-    wrong("n[1-2][3-4]", "brackets follow brackets", "[");
-    wrong("n[1-2]5[3-4]", "brackets follow brackets", "[");
-    wrong("n[0-6/2]0", "digits cannot follow a range with steps", "0-6/2");
-    wrong("n[0-6/0]", "the step is 0", "0-6/0");
-    wrong("n[]", "a number of up to 18 digits is wanted here", "");
-    wrong("n[1,]", "a number of up to 18 digits is wanted here", "");
-    wrong("n[a]", "a number of up to 18 digits is wanted here", "a");
-    wrong("n1,", "a name is missing here", ",");
-    wrong("!n1", "a name is missing here", "!");
-    wrong("n1,,n2", "a name is missing here", ",");
-    wrong("n1 n2", "no name holds this sign", " ");
-    wrong("n1,@up", "there is no such group here", "@up");
+    check_error("n[3-1]", "range start is greater than range end", "3-1");
+    check_error("n[01-1]", "both ends of a zero-padded range must have the same width", "01-1");
+    check_error("n[9-010]", "both ends of a zero-padded range must have the same width", "9-010");
+    check_error("n[1-", "unclosed bracket", "[");
+    check_error("n]", "unmatched closing bracket", "]");
+    check_error("n[[1]]", "nested brackets", "[");
+    check_error("n[1-2][3-4]", "adjacent ranges", "[");
+    check_error("n[1-2]5[3-4]", "adjacent ranges", "[");
+    check_error("n[0-6/2]0", "digits cannot follow a range with a step", "0-6/2");
+    check_error("n[0-6/0]", "the step cannot be 0", "0-6/0");
+    check_error("n[]", "expected a number of up to 18 digits", "");
+    check_error("n[1,]", "expected a number of up to 18 digits", "");
+    check_error("n[a]", "expected a number of up to 18 digits", "a");
+    check_error("n1,", "expected a node name", ",");
+    check_error("!n1", "expected a node name", "!");
+    check_error("n1,,n2", "expected a node name", ",");
+    check_error("n1 n2", "invalid character in node name", " ");
+    check_error("n1,@up", "unknown group", "@up");
     let many = "a[1,2]".repeat(40);
-    wrong(&many, &format!("this stands for more than {NAMES_MAX} names"), &many);
-    wrong("n[0-99999999999999999]", &format!("this stands for more than {NAMES_MAX} names"), "0-99999999999999999");
+    check_error(&many, &format!("node set expands to more than {NAMES_MAX} names"), &many);
+    check_error("n[0-99999999999999999]", &format!("node set expands to more than {NAMES_MAX} names"), "0-99999999999999999");
     assert!(unfold("a[1-999]b[1-999]c[1-999]").is_err());
-    assert!(unfold(&["n[1-60000]"; 2].join(",")).is_err(), "what is said twice costs twice");
+    assert!(unfold(&["n[1-60000]"; 2].join(",")).is_err(), "duplicates count towards the limit");
 }
 
 fn any_name() -> impl Strategy<Value = String> {
@@ -110,15 +112,15 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(500) })]
 
     #[test]
-    fn what_was_folded_unfolds(list in prop::collection::btree_set(any_name(), 0..40)) {
+    fn fold_then_unfold_round_trips(list in prop::collection::btree_set(any_name(), 0..40)) {
         let folded = fold(list.iter().map(String::as_str));
-        prop_assert!(folded.left_out.is_empty());
-        let back: BTreeSet<_> = unfold(&folded.text).unwrap_or_else(|e| panic!("{e}")).into_iter().collect();
-        prop_assert_eq!(back, list, "{}", folded.text);
+        prop_assert!(folded.skipped.is_empty());
+        let unfolded: BTreeSet<_> = unfold(&folded.text).unwrap_or_else(|e| panic!("{e}")).into_iter().collect();
+        prop_assert_eq!(unfolded, list, "{}", folded.text);
     }
 
     #[test]
-    fn any_text_is_answered(pieces in prop::collection::vec(0usize..18, 0..20), junk in "\\PC{0,6}") {
+    fn unfold_never_panics(pieces in prop::collection::vec(0usize..18, 0..20), junk in "\\PC{0,6}") {
         const PIECES: &[&str] =
             &["n", "[", "]", "1", "0", "9", "-", ",", "/", "!", "&", "^", "@", " ", "[1-3]", "[01-10/3]", "node", "99999999"];
         let text = pieces.iter().map(|i| PIECES[*i]).collect::<String>() + &junk;
@@ -133,7 +135,7 @@ proptest! {
 }
 
 #[test]
-fn groups_are_sets_like_others() {
+fn groups_work_with_set_operators() {
     let members = |group: &str| match group {
         "odd" => Some(vec!["n1".to_string(), "n3".into(), "n5".into()]),
         "role=train" => Some(vec!["n3".to_string(), "[odd],name".into()]),
@@ -144,15 +146,17 @@ fn groups_are_sets_like_others() {
     let check = |set: &str, expected: &[&str]| {
         assert_eq!(unfold_with(set, members).unwrap_or_else(|e| panic!("{e}")), expected, "{set}");
     };
+
     check("@odd", &["n1", "n3", "n5"]);
     check("n[1-4]!@odd", &["n2", "n4"]);
     check("@odd & @role=train", &["n3"]);
     check("@none,n7", &["n7"]);
     check("@role=train!n3", &["[odd],name"]);
+
     for (set, message) in
-        [("@", "no such group"), ("@up", "no such group"), ("n@odd", "no such group"), ("@all", "more than 100000 names")]
+        [("@", "unknown group"), ("@up", "unknown group"), ("n@odd", "unknown group"), ("@all", "more than 100000 names")]
     {
-        let said = unfold_with(set, members).expect_err(set).to_string();
-        assert!(said.contains(message), "{set}: {said}");
+        let error = unfold_with(set, members).expect_err(set).to_string();
+        assert!(error.contains(message), "{set}: {error}");
     }
 }

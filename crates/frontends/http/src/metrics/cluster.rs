@@ -1,138 +1,144 @@
-//! `/metrics/cluster`: every node as this one's table knows it.
+//! Builds `/metrics/cluster`: the state and vitals of every known node.
 
-use super::name::{clean, find, in_base_unit, instance_label, metric_name};
+use super::name::{sanitise, find, in_base_unit, instance_label, metric_name};
 use super::{Families, Type};
 use peermon_api::{Error, FactValue, Local, NodeView, NodesQuery, State};
-use peermon_model::Catalogue;
+use peermon_model::Registry;
 use std::collections::{HashMap, HashSet};
 
-/// Facts worth a number in dashboards: what vitals are shares of.
+/// Numeric facts to export, mostly the totals that dashboards divide vitals by.
 const FACTS: &[&str] = &["cpu.threads", "cpu.cores", "cpu.sockets", "mem.total", "swap.total", "boot.time"];
 
-/// Every node's state and age, and the vitals of those that are up: values of a node that is down would have to be shown with
-/// their age, which a scraper cannot see.
+/// Collects the state of every node and the vitals of those that are up.
+///
+/// Vitals of other nodes are omitted because Prometheus would record them as current.
 pub(crate) fn cluster(service: &dyn Local) -> Result<Families, Error> {
-    let mut f = Families::default();
-    let mut names = Names { catalogue: service.catalogue(), known: HashMap::new() };
+    let mut families = Families::default();
+    let mut names = NameCache { registry: service.registry(), entries: HashMap::new() };
     let mut nodes = service.nodes(&NodesQuery::default())?;
-    // Lists leave out who has been down for long. An alert must not end before the failure does.
-    let listed: HashSet<String> = nodes.iter().map(|n| n.id.clone()).collect();
+
+    // The default list hides nodes that have been down for long. Include them so that alerts keep
+    // firing.
+    let listed: HashSet<String> = nodes.iter().map(|node| node.id.clone()).collect();
     let down = service.nodes(&NodesQuery { state: Some(State::Down), all: true, ..NodesQuery::default() })?;
-    // But what is left of a machine that was installed anew is no failure.
-    let there: HashSet<String> = nodes.iter().filter(|n| is_up(n)).map(|n| n.name.clone()).collect();
-    nodes.extend(down.into_iter().filter(|n| !listed.contains(&n.id) && !there.contains(&n.name)));
-    for n in &nodes {
-        let id = n.id.get(..8).unwrap_or(&n.id);
-        let who = [("node", n.name.as_str()), ("id", id)];
-        standing(&mut f, n, who);
+    // Skip the old entries of reinstalled machines, which are up under a new ID.
+    let up_names: HashSet<String> = nodes.iter().filter(|node| is_up(node)).map(|node| node.name.clone()).collect();
+    nodes.extend(down.into_iter().filter(|node| !listed.contains(&node.id) && !up_names.contains(&node.name)));
+
+    for node in &nodes {
+        let id = node.id.get(..8).unwrap_or(&node.id);
+        let node_labels = [("node", node.name.as_str()), ("id", id)];
+        add_membership(&mut families, node, node_labels);
         for fact in FACTS {
-            if let Some(FactValue::Number(v)) = n.facts.get(*fact) {
-                names.add(&mut f, fact, who, *v);
+            if let Some(FactValue::Number(v)) = node.facts.get(*fact) {
+                names.add(&mut families, fact, node_labels, *v);
             }
         }
-        if is_up(n) {
-            for (vital, &value) in &n.vitals {
-                names.add(&mut f, vital, who, value);
+        if is_up(node) {
+            for (vital, &value) in &node.vitals {
+                names.add(&mut families, vital, node_labels, value);
             }
         }
     }
-    Ok(f)
+    Ok(families)
 }
 
-/// A suspect was silent for one period only; most often it is well, and an alert on it would flap.
-fn is_up(n: &NodeView) -> bool {
-    matches!(n.state, State::Alive | State::Suspect)
+/// Returns whether a node is up. Suspect nodes usually recover, so counting them as down would make
+/// alerts flap.
+fn is_up(node: &NodeView) -> bool {
+    matches!(node.state, State::Alive | State::Suspect)
 }
 
-fn standing(f: &mut Families, n: &NodeView, who: [(&str, &str); 2]) {
-    let [name, id] = who;
-    let truth = |b: bool| f64::from(u8::from(b));
-    f.add(
+fn add_membership(families: &mut Families, node: &NodeView, node_labels: [(&str, &str); 2]) {
+    let [name, id] = node_labels;
+    let as_number = |b: bool| f64::from(u8::from(b));
+    families.add(
         "peermon_node_up",
         Type::Gauge,
         "Whether the node is alive or suspect, rather than stale, down or left.",
-        &who,
-        truth(is_up(n)),
+        &node_labels,
+        as_number(is_up(node)),
     );
     for s in State::ALL {
         let labels = [name, id, ("state", s.name())];
-        f.add(
+        families.add(
             "peermon_node_state",
             Type::Gauge,
             "1 for the state the node is in, 0 for the others.",
             &labels,
-            truth(s == n.state),
+            as_number(s == node.state),
         );
     }
-    f.add("peermon_node_state_seconds", Type::Gauge, "How long the node has been in its state.", &who, n.state_seconds);
-    f.add("peermon_node_incarnation", Type::Gauge, "Which life of the node.", &who, f64::from(n.incarnation));
-    f.add("peermon_node_period_seconds", Type::Gauge, "How often the node publishes.", &who, n.period_seconds);
-    if let Some(age) = n.age_seconds {
-        f.add("peermon_node_age_seconds", Type::Gauge, "How old the node's vitals are.", &who, age);
+    families.add("peermon_node_state_seconds", Type::Gauge, "Time since the node's last state change.", &node_labels, node.state_seconds);
+    families.add("peermon_node_incarnation", Type::Gauge, "Incarnation number of the node.", &node_labels, f64::from(node.incarnation));
+    families.add("peermon_node_period_seconds", Type::Gauge, "Publishing period of the node.", &node_labels, node.period_seconds);
+    if let Some(age) = node.age_seconds {
+        families.add("peermon_node_age_seconds", Type::Gauge, "Age of the node's vitals.", &node_labels, age);
     }
-    let text = |fact: &str| match n.facts.get(fact) {
+
+    let text = |fact: &str| match node.facts.get(fact) {
         Some(FactValue::Text(t)) => t.as_str(),
         Some(FactValue::Number(_)) | None => "",
     };
     let labels = [
         name,
         id,
-        ("address", n.addresses.first().map_or("", String::as_str)),
+        ("address", node.addresses.first().map_or("", String::as_str)),
         ("os", text("os.name")),
         ("kernel", text("os.kernel")),
         ("cpu", text("cpu.model")),
         ("version", text("peermon.version")),
         ("source", text("source")),
     ];
-    f.add("peermon_node_info", Type::Gauge, "Who the node is.", &labels, 1.0);
+    families.add("peermon_node_info", Type::Gauge, "Address, system and version of the node.", &labels, 1.0);
 }
 
-/// Metric names of attributes, worked out once each: names of custom vitals have to be searched for.
-struct Names<'a> {
-    catalogue: &'a Catalogue,
-    known: HashMap<String, Known>,
+/// Caches Prometheus names, because resolving one may scan the entire registry.
+struct NameCache<'a> {
+    registry: &'a Registry,
+    entries: HashMap<String, ExportedMetric>,
 }
 
-struct Known {
-    metric: String,
+struct ExportedMetric {
+    name: String,
     help: String,
-    /// Label and value of the instance in the name.
+    /// Name and value of the instance label.
     instance: Option<(String, String)>,
-    attribute: Option<&'static peermon_model::Attribute>,
+    metric: Option<&'static peermon_model::Metric>,
 }
 
-impl Names<'_> {
-    fn add(&mut self, f: &mut Families, attribute: &str, who: [(&str, &str); 2], value: f64) {
-        if !self.known.contains_key(attribute) {
-            self.known.insert(attribute.to_string(), self.work_out(attribute));
+impl NameCache<'_> {
+    fn add(&mut self, families: &mut Families, full_name: &str, node_labels: [(&str, &str); 2], value: f64) {
+        if !self.entries.contains_key(full_name) {
+            self.entries.insert(full_name.to_string(), self.resolve(full_name));
         }
-        let k = &self.known[attribute];
-        let value = k.attribute.map_or(value, |a| in_base_unit(a, value));
-        match &k.instance {
-            None => f.add(&k.metric, Type::Gauge, &k.help, &who, value),
-            Some((label, instance)) => f.add(&k.metric, Type::Gauge, &k.help, &[who[0], who[1], (label, instance)], value),
+        let entry = &self.entries[full_name];
+        let value = entry.metric.map_or(value, |metric| in_base_unit(metric, value));
+        match &entry.instance {
+            None => families.add(&entry.name, Type::Gauge, &entry.help, &node_labels, value),
+            Some((label, instance)) => families.add(&entry.name, Type::Gauge, &entry.help, &[node_labels[0], node_labels[1], (label, instance)], value),
         }
     }
 
-    fn work_out(&self, attribute: &str) -> Known {
-        match find(self.catalogue, attribute) {
-            Some((a, instance)) => {
-                // node_exporter's names are for a machine's own page; here they would be mistaken for this host's.
-                let plain = peermon_model::Attribute { prometheus: None, ..a.clone() };
-                let metric = metric_name(&plain);
-                // The row carries a number as it is now, so it is a gauge whatever the catalogue says.
-                let metric = metric.strip_suffix("_total").unwrap_or(&metric).to_string();
-                let label = match instance_label(&plain) {
+    fn resolve(&self, full_name: &str) -> ExportedMetric {
+        match find(self.registry, full_name) {
+            Some((metric, instance)) => {
+                // Avoid node_exporter names, which dashboards would attribute to the scraped host.
+                let unaliased = peermon_model::Metric { prometheus: None, ..metric.clone() };
+                let name = metric_name(&unaliased);
+                // Vitals are instantaneous values, so they are always exported as gauges.
+                let name = name.strip_suffix("_total").unwrap_or(&name).to_string();
+                let label = match instance_label(&unaliased) {
                     l if matches!(l.as_str(), "node" | "id") => format!("of_{l}"),
                     l => l,
                 };
-                Known { metric, help: a.help.to_string(), instance: instance.map(|i| (label, i.to_string())), attribute: Some(a) }
+                ExportedMetric { name, help: metric.help.to_string(), instance: instance.map(|i| (label, i.to_string())), metric: Some(metric) }
             }
-            None => Known {
-                metric: format!("peermon_custom_{}", clean(attribute)),
-                help: "A vital that nodes' own configuration adds.".to_string(),
+            None => ExportedMetric {
+                name: format!("peermon_custom_{}", sanitise(full_name)),
+                help: "Custom vital defined in the node's configuration.".to_string(),
                 instance: None,
-                attribute: None,
+                metric: None,
             },
         }
     }

@@ -1,4 +1,4 @@
-//! Prometheus text: `/metrics` and `/metrics/cluster`.
+//! Prometheus exposition for `/metrics` and `/metrics/cluster`.
 
 mod cluster;
 mod name;

@@ -1,9 +1,9 @@
-//! The text formats: Prometheus 0.0.4 and OpenMetrics 1.0.
+//! Encoders for the Prometheus 0.0.4 and OpenMetrics 1.0 text formats.
 
 use std::collections::{BTreeMap, HashSet};
 use std::fmt::Write;
 
-/// Which of the two formats.
+/// An exposition format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Format {
     Prometheus,
@@ -11,9 +11,9 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    /// What an Accept header asks for: OpenMetrics if it is named and not less wanted than plain text.
-    pub(crate) fn asked(accept: &str) -> Format {
-        let (mut open, mut plain) = (0.0, 0.0);
+    /// Selects OpenMetrics if the `Accept` header ranks it at least as high as plain text.
+    pub(crate) fn negotiate(accept: &str) -> Format {
+        let (mut openmetrics, mut plain) = (0.0, 0.0);
         for part in accept.split(',') {
             let mut fields = part.split(';').map(str::trim);
             let kind = fields.next().unwrap_or_default().to_ascii_lowercase();
@@ -26,12 +26,13 @@ impl Format {
                 }
             }
             match kind.as_str() {
-                "application/openmetrics-text" if version.is_none_or(|v| v == "1.0.0") => open = f64::max(open, q),
+                "application/openmetrics-text" if version.is_none_or(|v| v == "1.0.0") => openmetrics = f64::max(openmetrics, q),
                 "text/plain" | "text/*" => plain = f64::max(plain, q),
                 _ => {}
             }
         }
-        if open > 0.0 && open >= plain { Format::OpenMetrics } else { Format::Prometheus }
+
+        if openmetrics > 0.0 && openmetrics >= plain { Format::OpenMetrics } else { Format::Prometheus }
     }
 
     pub(crate) const fn content_type(self) -> &'static str {
@@ -42,7 +43,7 @@ impl Format {
     }
 }
 
-/// How a family's values behave.
+/// The type of a metric family.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Type {
     Counter,
@@ -50,7 +51,7 @@ pub(crate) enum Type {
     Untyped,
 }
 
-/// All samples of an answer, those of one name together.
+/// The samples of one scrape, grouped by metric name.
 #[derive(Default)]
 pub(crate) struct Families {
     by_name: BTreeMap<String, Family>,
@@ -59,28 +60,29 @@ pub(crate) struct Families {
 struct Family {
     help: String,
     kind: Type,
-    /// Labels as text, and the value.
+    /// Formatted labels and value of each sample.
     samples: Vec<(String, f64)>,
     seen: HashSet<String>,
 }
 
 impl Families {
-    /// Adds a sample. The first one of a name decides its help and type; a second one with the same labels is left out, since
-    /// a scraper would refuse the whole answer for it.
+    /// Adds a sample. The first sample of a family sets its help and type.
+    ///
+    /// Duplicate label sets are ignored, because they would fail the entire scrape.
     pub(crate) fn add(&mut self, name: &str, kind: Type, help: &str, labels: &[(&str, &str)], value: f64) {
         let family = self.by_name.entry(name.to_string()).or_insert_with(|| {
-            // What the formats call a counter ends in _total.
+            // Counter names must end in `_total`.
             let kind = if kind == Type::Counter && !name.ends_with("_total") { Type::Untyped } else { kind };
             Family { help: help.to_string(), kind, samples: Vec::new(), seen: HashSet::new() }
         });
-        let labels = label_text(labels);
+        let labels = format_labels(labels);
         if family.seen.insert(labels.clone()) {
             family.samples.push((labels, value));
         }
     }
 
-    /// Whether there is a sample of this name.
-    pub(crate) fn has(&self, name: &str) -> bool {
+    /// Returns whether a family with this name exists.
+    pub(crate) fn contains(&self, name: &str) -> bool {
         self.by_name.contains_key(name)
     }
 
@@ -92,19 +94,22 @@ impl Families {
                 (Format::Prometheus, Type::Untyped) => (name.as_str(), "untyped"),
                 (_, Type::Gauge) => (name.as_str(), "gauge"),
                 (Format::OpenMetrics, Type::Untyped) => (name.as_str(), "unknown"),
-                // OpenMetrics names a counter's family without its ending, unless another family has that name.
+                // OpenMetrics omits `_total` from the family name. Fall back to `unknown` if that
+                // name is taken.
                 (Format::OpenMetrics, Type::Counter) => match name.strip_suffix("_total") {
-                    Some(family) if !self.has(family) => (family, "counter"),
+                    Some(family) if !self.contains(family) => (family, "counter"),
                     _ => (name.as_str(), "unknown"),
                 },
             };
+
             let help = escape(&f.help, format == Format::OpenMetrics);
             // Writing to a String cannot fail.
             let _ = write!(out, "# HELP {family} {help}\n# TYPE {family} {kind}\n");
             for (labels, value) in &f.samples {
-                let _ = writeln!(out, "{name}{labels} {}", number(*value));
+                let _ = writeln!(out, "{name}{labels} {}", format_value(*value));
             }
         }
+
         if format == Format::OpenMetrics {
             out.push_str("# EOF\n");
         }
@@ -112,13 +117,13 @@ impl Families {
     }
 }
 
-fn label_text(labels: &[(&str, &str)]) -> String {
+fn format_labels(labels: &[(&str, &str)]) -> String {
     if labels.is_empty() {
         return String::new();
     }
     let mut out = String::from("{");
     for (i, (name, value)) in labels.iter().enumerate() {
-        // A label may be given by the catalogue and by the sample; one name twice is an error to a scraper.
+        // The registry and the sample may both set a label, but duplicate names are invalid.
         if labels[..i].iter().any(|(n, _)| n == name) {
             continue;
         }
@@ -142,7 +147,7 @@ fn escape(text: &str, quotes: bool) -> String {
     out
 }
 
-fn number(value: f64) -> String {
+fn format_value(value: f64) -> String {
     match value {
         v if v.is_nan() => "NaN".into(),
         f64::INFINITY => "+Inf".into(),
@@ -157,8 +162,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn openmetrics_is_given_to_those_who_ask() {
-        for (accept, open) in [
+    fn format_follows_the_accept_header() {
+        for (accept, openmetrics) in [
             ("", false),
             ("*/*", false),
             ("text/plain", false),
@@ -167,18 +172,18 @@ mod tests {
             ("application/openmetrics-text;version=0.0.1", false),
             ("application/openmetrics-text;version=1.0.0;q=0.2,text/plain;q=0.5", false),
             ("application/openmetrics-text;q=0", false),
-            // What Prometheus 2.42 sends.
+            // Sent by Prometheus 2.42.
             (
                 "application/openmetrics-text;version=1.0.0,application/openmetrics-text;version=0.0.1;q=0.75,text/plain;version=0.0.4;q=0.5,*/*;q=0.1",
                 true,
             ),
         ] {
-            assert_eq!(Format::asked(accept) == Format::OpenMetrics, open, "{accept}");
+            assert_eq!(Format::negotiate(accept) == Format::OpenMetrics, openmetrics, "{accept}");
         }
     }
 
     #[test]
-    fn both_formats_to_the_letter() {
+    fn both_formats_render_exactly() {
         let mut f = Families::default();
         f.add("b_total", Type::Counter, "Back\\slash\nand \"quotes\".", &[("l", "a\\b\n\"c\"")], 1.0);
         f.add("a_ratio", Type::Gauge, "A.", &[], 0.25);
@@ -187,6 +192,7 @@ mod tests {
         f.add("c", Type::Counter, "Not named as a counter.", &[], f64::NEG_INFINITY);
         f.add("d_total", Type::Counter, "Beside a d.", &[], 123456789012.0);
         f.add("d", Type::Gauge, "D.", &[], f64::NAN);
+
         let prometheus = "# HELP a_ratio A.\n# TYPE a_ratio gauge\na_ratio 0.25\n\
             # HELP b_total Back\\\\slash\\nand \"quotes\".\n# TYPE b_total counter\n\
             b_total{l=\"a\\\\b\\n\\\"c\\\"\"} 1\nb_total{l=\"2\",m=\"é\"} 1e300\n\
@@ -194,12 +200,13 @@ mod tests {
             # HELP d D.\n# TYPE d gauge\nd NaN\n\
             # HELP d_total Beside a d.\n# TYPE d_total counter\nd_total 123456789012\n";
         assert_eq!(f.render(Format::Prometheus), prometheus);
-        let open = "# HELP a_ratio A.\n# TYPE a_ratio gauge\na_ratio 0.25\n\
+
+        let openmetrics = "# HELP a_ratio A.\n# TYPE a_ratio gauge\na_ratio 0.25\n\
             # HELP b Back\\\\slash\\nand \\\"quotes\\\".\n# TYPE b counter\n\
             b_total{l=\"a\\\\b\\n\\\"c\\\"\"} 1\nb_total{l=\"2\",m=\"é\"} 1e300\n\
             # HELP c Not named as a counter.\n# TYPE c unknown\nc -Inf\n\
             # HELP d D.\n# TYPE d gauge\nd NaN\n\
             # HELP d_total Beside a d.\n# TYPE d_total unknown\nd_total 123456789012\n# EOF\n";
-        assert_eq!(f.render(Format::OpenMetrics), open);
+        assert_eq!(f.render(Format::OpenMetrics), openmetrics);
     }
 }

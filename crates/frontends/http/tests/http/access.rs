@@ -1,8 +1,9 @@
-use crate::fake::Fake;
-use crate::talk::{Reply, run, run_with};
-use peermon_http::limits::Times;
+//! Tests of token authentication and `Host` validation.
+use crate::fake::FakeService;
+use crate::harness::{Response, setup, setup_with};
+use peermon_http::limits::Timeouts;
 
-const SENSITIVE: &[(&str, &str)] = &[
+const PRIVILEGED_REQUESTS: &[(&str, &str)] = &[
     ("/api/v1/invite", ""),
     ("/api/v1/keys/rotate", ""),
     ("/api/v1/announce", r#"{"topic":"t","text":"x","seconds":1}"#),
@@ -12,28 +13,29 @@ const SENSITIVE: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn without_a_token_tcp_may_read_but_not_change() {
-    let r = run();
-    for (path, body) in SENSITIVE {
-        let a = r.tcp.ask("POST", path, &[], body);
-        assert!(a.refusal(401, "unauthorised").contains("unix socket"), "{path}");
-        assert_eq!(a.header("www-authenticate"), "Bearer");
-        // A token that nobody configured opens nothing.
-        r.tcp.ask("POST", path, &[("Authorization", "Bearer ")], body).refusal(401, "unauthorised");
-        assert_eq!(r.unix.ask("POST", path, &[], body).status, 200, "{path}");
+fn tcp_is_read_only_without_a_token() {
+    let env = setup();
+    for (path, body) in PRIVILEGED_REQUESTS {
+        let response = env.tcp.request("POST", path, &[], body);
+        assert!(response.expect_error(401, "unauthorised").contains("Unix socket"), "{path}");
+        assert_eq!(response.header("www-authenticate"), "Bearer");
+        // An empty token must not match when none is configured.
+        env.tcp.request("POST", path, &[("Authorization", "Bearer ")], body).expect_error(401, "unauthorised");
+        assert_eq!(env.unix.request("POST", path, &[], body).status, 200, "{path}");
     }
-    assert_eq!(r.tcp.get("/api/v1/keys").status, 200);
+    assert_eq!(env.tcp.get("/api/v1/keys").status, 200);
 }
 
 #[test]
-fn with_a_token_tcp_needs_it_for_everything_but_health() {
-    let r = run_with(Fake::new(), Some("s3cret"), Times::default());
+fn token_is_required_on_tcp_except_for_healthz() {
+    let env = setup_with(FakeService::new(), Some("s3cret"), Timeouts::default());
     for path in ["/", "/api/v1/nodes", "/metrics", "/readyz", "/nothing", "/healthz/", "/healthz?x"] {
-        let wanted = if path == "/healthz?x" { 200 } else { 401 };
-        assert_eq!(r.tcp.get(path).status, wanted, "{path}");
+        let expected = if path == "/healthz?x" { 200 } else { 401 };
+        assert_eq!(env.tcp.get(path).status, expected, "{path}");
     }
-    assert_eq!(r.tcp.get("/healthz").body, "ok\n");
-    for (authorization, good) in [
+    assert_eq!(env.tcp.get("/healthz").body, "ok\n");
+
+    for (authorization, valid) in [
         ("Bearer s3cret", true),
         ("bearer  s3cret ", true),
         ("Bearer s3cre", false),
@@ -43,45 +45,47 @@ fn with_a_token_tcp_needs_it_for_everything_but_health() {
         ("Basic s3cret", false),
         ("Bearer\ts3cret", false),
     ] {
-        let a = r.tcp.ask("GET", "/api/v1/nodes", &[("Authorization", authorization)], "");
-        assert_eq!(a.status, if good { 200 } else { 401 }, "{authorization:?}");
-        if !good {
-            assert!(a.refusal(401, "unauthorised").contains("Bearer TOKEN"));
+        let response = env.tcp.request("GET", "/api/v1/nodes", &[("Authorization", authorization)], "");
+        assert_eq!(response.status, if valid { 200 } else { 401 }, "{authorization:?}");
+        if !valid {
+            assert!(response.expect_error(401, "unauthorised").contains("Bearer TOKEN"));
         }
     }
-    for (path, body) in SENSITIVE {
-        // With a token any Host is fine: a page elsewhere cannot know the token.
+
+    for (path, body) in PRIVILEGED_REQUESTS {
+        // Any `Host` is allowed with a token, since a DNS rebinding attacker does not know it.
         let headers = [("Authorization", "Bearer s3cret"), ("Host", "node7.example.org:19811")];
-        assert_eq!(r.tcp.ask("POST", path, &headers, body).status, 200, "{path}");
+        assert_eq!(env.tcp.request("POST", path, &headers, body).status, 200, "{path}");
     }
-    assert_eq!(r.unix.get("/api/v1/nodes").status, 200, "the socket needs no token");
-    assert!(r.server().counters()["unauthorised"] >= 7);
+    assert_eq!(env.unix.get("/api/v1/nodes").status, 200, "the socket needs no token");
+    assert!(env.server().counters()["unauthorised"] >= 7);
 }
 
-/// Other nodes ask for it every few seconds to see whether this port answers; `peermon-collector` has the request.
+/// Peers request this URL every few seconds (see the HTTP probe in `peermon-collector`).
 #[test]
-fn a_peers_try_is_no_attempt_to_get_in() {
-    let r = run_with(Fake::new(), Some("s3cret"), Times::default());
-    assert_eq!(r.tcp.get("/healthz?40718").status, 200);
-    assert_eq!(r.server().counters().get("unauthorised").copied().unwrap_or_default(), 0);
+fn peer_probe_is_not_counted_as_a_failed_login() {
+    let env = setup_with(FakeService::new(), Some("s3cret"), Timeouts::default());
+    assert_eq!(env.tcp.get("/healthz?40718").status, 200);
+    assert_eq!(env.server().counters().get("unauthorised").copied().unwrap_or_default(), 0);
 }
 
 #[test]
-fn a_page_that_points_its_name_at_us_gets_nothing() {
-    let r = run();
-    for (host, served) in
+fn dns_rebinding_is_rejected() {
+    let env = setup();
+    for (host, allowed) in
         [("localhost", true), ("127.0.0.1:19811", true), ("[::1]:1", true), ("evil.example.org", false), ("", false)]
     {
-        let a = r.tcp.ask("GET", "/api/v1/nodes", &[("Host", host)], "");
-        if served {
-            assert_eq!(a.status, 200, "{host}");
+        let response = env.tcp.request("GET", "/api/v1/nodes", &[("Host", host)], "");
+        if allowed {
+            assert_eq!(response.status, 200, "{host}");
         } else {
-            assert!(a.refusal(403, "forbidden").contains(&format!("{host:?}")), "{host}");
+            assert!(response.expect_error(403, "forbidden").contains(&format!("{host:?}")), "{host}");
         }
-        assert_eq!(r.unix.ask("GET", "/api/v1/nodes", &[("Host", host)], "").status, 200, "{host}");
+        assert_eq!(env.unix.request("GET", "/api/v1/nodes", &[("Host", host)], "").status, 200, "{host}");
     }
-    let raw = |text: &str| Reply::parse(&r.tcp.raw(text.as_bytes()));
-    raw("GET http://evil.example.org/ HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").refusal(403, "forbidden");
-    raw("GET / HTTP/1.1\r\nConnection: close\r\n\r\n").refusal(400, "bad_request");
+
+    let raw = |text: &str| Response::parse(&env.tcp.send_raw(text.as_bytes()));
+    raw("GET http://evil.example.org/ HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").expect_error(403, "forbidden");
+    raw("GET / HTTP/1.1\r\nConnection: close\r\n\r\n").expect_error(400, "bad_request");
     assert_eq!(raw("GET / HTTP/1.0\r\n\r\n").status, 200);
 }

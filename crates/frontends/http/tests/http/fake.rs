@@ -1,33 +1,33 @@
-//! A daemon that is not one: a fixed table, and calls that fail on request.
+//! A fake [`Service`] with fixed data. Special node names trigger errors, panics and hangs.
 
 use peermon_api::*;
-use peermon_model::{Attribute, Catalogue, CollectorReport, Instant, NodeId, Sample, Samples, Snapshot, Unit};
+use peermon_model::{Metric, Registry, CollectorReport, Instant, NodeId, Sample, Samples, Snapshot, Unit};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
-pub(crate) static ATTRIBUTES: &[&Attribute] = &[
-    &Attribute::counter("cpu.{}.idle.time", Unit::Seconds, "Time a processor was idle.").prom(
+pub(crate) static METRICS: &[&Metric] = &[
+    &Metric::counter("cpu.{}.idle.time", Unit::Seconds, "CPU time spent idle.").prom(
         "node_cpu_seconds_total",
         "cpu",
         &[("mode", "idle")],
     ),
-    &Attribute::counter("cpu.{}.user.time", Unit::Seconds, "Time a processor ran programs.").prom(
+    &Metric::counter("cpu.{}.user.time", Unit::Seconds, "CPU time spent in user mode.").prom(
         "node_cpu_seconds_total",
         "cpu",
         &[("mode", "user")],
     ),
-    &Attribute::counter("net.{}.rx.bytes", Unit::Bytes, "Bytes received."),
-    &Attribute::gauge("disk.{}.busy", Unit::Ratio, "Share of time a disk had work."),
-    &Attribute::gauge("fs.{}.avail", Unit::Bytes, "Bytes free.").prom("node_filesystem_avail_bytes", "", &[]),
-    &Attribute::counter("mem.faults", Unit::Count, "Page faults.").prom_untyped("node_vmstat_pgfault"),
-    &Attribute::gauge("mem.info.total", Unit::Bytes, "All memory.").prom("node_memory_MemTotal_bytes", "", &[]),
-    &Attribute::gauge("nic.{}.rate", Unit::BitsPerSecond, "Speed of a link."),
-    &Attribute::counter("gossip.dropped.replayed", Unit::Count, "Datagrams dropped since they were seen before."),
+    &Metric::counter("net.{}.rx.bytes", Unit::Bytes, "Bytes received."),
+    &Metric::gauge("disk.{}.busy", Unit::Ratio, "Fraction of time with I/O in progress."),
+    &Metric::gauge("fs.{}.avail", Unit::Bytes, "Bytes free.").prom("node_filesystem_avail_bytes", "", &[]),
+    &Metric::counter("mem.faults", Unit::Count, "Page faults.").prom_untyped("node_vmstat_pgfault"),
+    &Metric::gauge("mem.info.total", Unit::Bytes, "Total memory.").prom("node_memory_MemTotal_bytes", "", &[]),
+    &Metric::gauge("nic.{}.rate", Unit::BitsPerSecond, "Speed of a link."),
+    &Metric::counter("gossip.dropped.replayed", Unit::Count, "Replayed datagrams dropped."),
 ];
 
-pub(crate) struct Fake {
-    catalogue: Catalogue,
+pub(crate) struct FakeService {
+    registry: Registry,
     pub(crate) nodes: Vec<NodeView>,
     pub(crate) ready: Mutex<Result<(), String>>,
     sinks: Mutex<Vec<EventSink>>,
@@ -69,8 +69,8 @@ pub(crate) fn node(name: &str, digit: char, state: State) -> NodeView {
     }
 }
 
-impl Fake {
-    pub(crate) fn new() -> Arc<Fake> {
+impl FakeService {
+    pub(crate) fn new() -> Arc<FakeService> {
         let nodes = vec![
             node("alpha", 'a', State::Alive),
             node("beta", 'b', State::Suspect),
@@ -78,12 +78,12 @@ impl Fake {
             NodeView { age_seconds: None, vitals: BTreeMap::new(), ..node("twin", 'd', State::Alive) },
             node("twin", 'e', State::Left),
         ];
-        Fake::with(nodes)
+        FakeService::with_nodes(nodes)
     }
 
-    pub(crate) fn with(nodes: Vec<NodeView>) -> Arc<Fake> {
-        Arc::new(Fake {
-            catalogue: Catalogue::new([ATTRIBUTES]),
+    pub(crate) fn with_nodes(nodes: Vec<NodeView>) -> Arc<FakeService> {
+        Arc::new(FakeService {
+            registry: Registry::new([METRICS]),
             nodes,
             ready: Mutex::new(Ok(())),
             sinks: Mutex::default(),
@@ -92,16 +92,16 @@ impl Fake {
         })
     }
 
-    /// Sends an event to all readers, and tells how many there are.
+    /// Sends an event to all subscribers and returns their number.
     pub(crate) fn emit(&self, event: &Event) -> usize {
         let mut sinks = self.sinks.lock().unwrap();
         sinks.retain(|s| s.send(event.clone()));
         sinks.len()
     }
 
-    /// How many readers there are.
-    pub(crate) fn readers(&self) -> usize {
-        self.sinks.lock().unwrap().iter().filter(|s| s.wanted()).count()
+    /// Returns the number of connected subscribers.
+    pub(crate) fn subscribers(&self) -> usize {
+        self.sinks.lock().unwrap().iter().filter(|s| s.is_connected()).count()
     }
 
     /// Ends all event streams.
@@ -115,20 +115,21 @@ impl Fake {
     }
 }
 
-impl Service for Fake {
+impl Service for FakeService {
     fn nodes(&self, query: &NodesQuery) -> Result<Vec<NodeView>, Error> {
-        // It reads no expressions; what came through is in the answer.
+        // Echo expressions in an error instead of evaluating them, so that tests can check what
+        // arrived.
         if query.conditions.len() + query.order.len() > 1 {
             return Err(Error::Conflict(format!("{query:?}")));
         }
         let hidden = |n: &NodeView| n.state == State::Left || n.state == State::Down && n.state_seconds > 600.0;
-        let shown = |n: &&NodeView| query.state.is_none_or(|s| s == n.state) && (query.all || !hidden(n));
-        Ok(self.nodes.iter().filter(shown).cloned().collect())
+        let include = |n: &&NodeView| query.state.is_none_or(|s| s == n.state) && (query.all || !hidden(n));
+        Ok(self.nodes.iter().filter(include).cloned().collect())
     }
 
     fn node(&self, name_or_id: &str) -> Result<NodeView, Error> {
         match name_or_id {
-            "panics" => panic!("asked to"),
+            "panics" => panic!("panic requested by the test"),
             "held" => {
                 let held = self.held.lock().unwrap();
                 drop(self.released.wait_while(held, |h| *h).unwrap());
@@ -146,35 +147,35 @@ impl Service for Fake {
         }
     }
 
-    fn best(&self, query: &BestQuery) -> Result<BestAnswer, Error> {
+    fn best(&self, query: &BestQuery) -> Result<BestResponse, Error> {
         let best = self.nodes.iter().filter(|n| n.state == State::Alive).take(query.n.max(1));
         let best = best.map(|n| BestNode {
             name: n.name.clone(),
             id: n.id.clone(),
             address: "10.0.0.1".into(),
-            score: if query.by == By::Cpu { -query.cpu_delta } else { query.mem_delta },
+            score: if query.by == RankBy::Cpu { -query.cpu_delta } else { query.mem_delta },
             reasons: vec![format!("{query:?}")],
             age_seconds: 0.75,
         });
-        let out = |n: &NodeView| LeftOut { name: n.name.clone(), id: n.id.clone(), reason: format!("it is {}", n.state.name()) };
-        let left_out = if query.explain { self.nodes.iter().skip(1).map(out).collect() } else { Vec::new() };
-        let nodes = if query.whole { self.nodes[..1].to_vec() } else { Vec::new() };
-        Ok(BestAnswer { best: best.collect(), left_out, nodes, per_node: query.select.as_ref().map(|_| 2), claims: vec![] })
+        let excluded = |n: &NodeView| ExcludedNode { name: n.name.clone(), id: n.id.clone(), reason: format!("it is {}", n.state.name()) };
+        let left_out = if query.explain { self.nodes.iter().skip(1).map(excluded).collect() } else { Vec::new() };
+        let nodes = if query.include_nodes { self.nodes[..1].to_vec() } else { Vec::new() };
+        Ok(BestResponse { best: best.collect(), left_out, nodes, per_node: query.select.as_ref().map(|_| 2), claims: vec![] })
     }
 
-    fn series(&self, q: &SeriesQuery) -> Result<SeriesAnswer, Error> {
-        // what came over the wire shows in the answer
+    fn series(&self, q: &SeriesQuery) -> Result<SeriesResponse, Error> {
+        // Echo the parameters in the response.
         let values = vec![Some(0.25), None, Some(q.seconds)];
         let nodes = if q.node.is_empty() { vec!["alpha".to_string()] } else { q.node.clone() };
-        let attribute = |node: &String| {
-            let one = |a: &String| Series { node: node.clone(), id: "0a".into(), attribute: a.clone(), values: values.clone() };
-            q.attribute.iter().map(one).collect::<Vec<_>>()
+        let node_series = |node: &String| {
+            let series = |a: &String| Series { node: node.clone(), id: "0a".into(), metric: a.clone(), values: values.clone() };
+            q.metric.iter().map(series).collect::<Vec<_>>()
         };
-        Ok(SeriesAnswer {
+        Ok(SeriesResponse {
             step_seconds: q.points.map_or(1.0, |p| p as f64),
-            to_seconds_ago: q.fold as u8 as f64,
-            kept_seconds: 3600.0,
-            series: nodes.iter().flat_map(attribute).collect(),
+            end_seconds_ago: q.aggregate as u8 as f64,
+            retention_seconds: 3600.0,
+            series: nodes.iter().flat_map(node_series).collect(),
         })
     }
 
@@ -211,7 +212,7 @@ impl Service for Fake {
             listen: vec!["10.0.0.1:19810".into()],
             api: vec!["http://127.0.0.1:19811".into()],
             period_seconds: 1.0,
-            pace: PaceView { budget_bytes: Some(32_000.0), cost_bytes: 2_400.0, age_mean_seconds: 0.52, age_most_seconds: 1.04 },
+            pace: PaceView { budget_bytes: Some(32_000.0), cost_bytes: 2_400.0, age_mean_seconds: 0.52, age_max_seconds: 1.04 },
             nodes: BTreeMap::from([("alive".into(), 2), ("down".into(), 1)]),
             links: vec![LinkView {
                 name: "beta".into(),
@@ -221,14 +222,14 @@ impl Service for Fake {
             }],
             age_mean_seconds: Some(0.5),
             age_max_seconds: Some(1.5),
-            cpu_share: Some(0.004),
-            budget: BudgetView { cpu_share: Some(0.01), used_share: Some(0.004), stretch: 1.0, why: None },
+            cpu_ratio: Some(0.004),
+            budget: BudgetView { cpu_ratio: Some(0.01), used_ratio: Some(0.004), slowdown: 1.0, reason: None },
             resident_bytes: Some(12_000_000),
             clock_locked: true,
             clock_error_seconds: 0.001,
             seeds_waiting: vec!["10.0.0.9:19810".into()],
             counters: BTreeMap::from([("gossip.dropped.replayed".into(), 7), ("packets.sent".into(), 12345)]),
-            collectors: vec![CollectorView { name: "cpu".into(), seconds: 0.0001, every_seconds: 1.0, failure: None }],
+            collectors: vec![CollectorView { name: "cpu".into(), seconds: 0.0001, interval_seconds: 1.0, failure: None }],
         })
     }
 
@@ -242,71 +243,71 @@ impl Service for Fake {
         Ok(Invitation { token: "secret-token".into(), addresses: vec!["10.0.0.1:19810".into()] })
     }
 
-    fn join(&self, request: &JoinRequest) -> Result<JoinAnswer, Error> {
+    fn join(&self, request: &JoinRequest) -> Result<JoinResponse, Error> {
         match request.token.as_deref() {
-            Some("other") if !request.force => Err(Error::Conflict("that is another cluster; say force".into())),
-            token => Ok(JoinAnswer { contacting: request.addresses.clone(), new_cluster: token.is_some() }),
+            Some("other") if !request.force => Err(Error::Conflict("the token is for another cluster".into())),
+            token => Ok(JoinResponse { contacting: request.addresses.clone(), new_cluster: token.is_some() }),
         }
     }
 
     fn keys(&self) -> Result<Vec<KeyView>, Error> {
-        Ok(vec![KeyView { id: 1, sending: true, held_by: 2, of: 2, fingerprint: "ab12".into() }])
+        Ok(vec![KeyView { id: 1, sending: true, held_by: 2, total: 2, fingerprint: "ab12".into() }])
     }
 
     fn rotate_key(&self) -> Result<Vec<KeyView>, Error> {
         let old = self.keys()?;
-        Ok(old.into_iter().chain([KeyView { id: 2, sending: false, held_by: 1, of: 2, fingerprint: "cd34".into() }]).collect())
+        Ok(old.into_iter().chain([KeyView { id: 2, sending: false, held_by: 1, total: 2, fingerprint: "cd34".into() }]).collect())
     }
 
     fn announce(&self, a: &Announcement) -> Result<Vec<NoticeView>, Error> {
-        let shown = NoticeView { topic: a.topic.clone(), text: a.text.clone(), seconds: None };
-        Ok(if a.seconds > 0.0 { vec![shown] } else { vec![] })
+        let notice = NoticeView { topic: a.topic.clone(), text: a.text.clone(), seconds: None };
+        Ok(if a.seconds > 0.0 { vec![notice] } else { vec![] })
     }
 
-    fn health(&self) -> Result<HealthAnswer, Error> {
+    fn health(&self) -> Result<HealthResponse, Error> {
         let reason =
             ReasonView { probe: "sockets".into(), text: "no sockets left".into(), severity: "avoid".into(), seconds: 3.0 };
         let probe = ProbeView {
             probe: "sockets".into(),
             history: "..x".into(),
-            tries: 3,
+            attempts: 3,
             reason: Some(reason.clone()),
             ..ProbeView::default()
         };
-        let peer = PeerHealthView { name: "beta".into(), id: "02".repeat(32), viable: Some(true), ..PeerHealthView::default() };
-        Ok(HealthAnswer {
+        let peer = PeerHealthView { name: "beta".into(), id: "02".repeat(32), reachable: Some(true), ..PeerHealthView::default() };
+        Ok(HealthResponse {
             name: "alpha".into(),
             reasons: vec![reason],
             probes: vec![probe],
             peers: vec![peer],
-            ..HealthAnswer::default()
+            ..HealthResponse::default()
         })
     }
 
-    fn usage(&self) -> Result<UsageAnswer, Error> {
+    fn processes(&self) -> Result<ProcessesResponse, Error> {
         let process = ProcessView { pid: 7, mem: 4096, ..ProcessView::default() };
         let user = UserView { user: "ada".into(), processes: 1, ..UserView::default() };
-        Ok(UsageAnswer {
+        Ok(ProcessesResponse {
             processes: vec![process],
             users: vec![user],
-            gpus: vec![GpuUseView::default()],
-            ..UsageAnswer::default()
+            gpus: vec![GpuProcessView::default()],
+            ..ProcessesResponse::default()
         })
     }
 
-    fn parts(&self) -> Result<PartsAnswer, Error> {
-        Ok(PartsAnswer {
+    fn devices(&self) -> Result<DeviceStats, Error> {
+        Ok(DeviceStats {
             name: "alpha".into(),
-            cores: vec![CoreView { name: "0".into(), busy: Some(0.5), ..CoreView::default() }],
+            cpus: vec![CpuView { name: "0".into(), busy: Some(0.5), ..CpuView::default() }],
             disks: vec![DiskView { name: "sda".into(), read: Some(1e6), ..DiskView::default() }],
             file_systems: vec![FileSystemView {
-                point: "/".into(),
+                mountpoint: "/".into(),
                 size: Some(1 << 40),
-                answers: true,
+                responsive: true,
                 ..FileSystemView::default()
             }],
             interfaces: vec![InterfaceView { name: "eth0".into(), link: Some(true), ..InterfaceView::default() }],
-            ..PartsAnswer::default()
+            ..DeviceStats::default()
         })
     }
 
@@ -323,24 +324,24 @@ impl Service for Fake {
         self.claims()?.into_iter().find(|c| c.number == number).ok_or_else(|| Error::NotFound("no such claim".into()))
     }
 
-    fn choose(&self, request: &ChooseRequest) -> Result<BestAnswer, Error> {
-        Ok(BestAnswer { claims: self.claims()?, ..self.best(&request.query)? })
+    fn choose(&self, request: &ChooseRequest) -> Result<BestResponse, Error> {
+        Ok(BestResponse { claims: self.claims()?, ..self.best(&request.query)? })
     }
 }
 
-impl Local for Fake {
-    fn live(&self, reader: &mut LiveReader, query: &LiveQuery) -> Result<Live, Error> {
+impl Local for FakeService {
+    fn live(&self, reader: &mut LiveReader, query: &LiveQuery) -> Result<LiveUpdate, Error> {
         if query.conditions.iter().any(|c| c == "wrong") {
             return Err(Error::BadRequest("where: column 1: wrong".into()));
         }
-        // A table without nodes; what came over the wire shows in the answer.
+        // Echo the parameters in an otherwise empty update.
         let live = reader.next(&Snapshot::empty(NodeId([0; 32])), Instant::ZERO, None);
-        Ok(Live { attributes: Some(query.conditions.clone()), ages: vec![Some(query.seconds)], ..live })
+        Ok(LiveUpdate { metrics: Some(query.conditions.clone()), ages: vec![Some(query.seconds)], ..live })
     }
 
     fn samples(&self) -> Option<(Arc<Samples>, Duration)> {
         let sample = |name: &str, instance: Option<&str>, value: f64| Sample {
-            attribute: self.catalogue.find(name).unwrap(),
+            metric: self.registry.find(name).unwrap(),
             instance: instance.map(Into::into),
             labels: None,
             value,
@@ -363,16 +364,16 @@ impl Local for Fake {
         let failed = CollectorReport {
             collector: "disk",
             duration: Duration::from_millis(2),
-            every: Duration::ZERO,
+            interval: Duration::ZERO,
             failure: Some("no such file".into()),
         };
-        let well =
-            CollectorReport { collector: "cpu", duration: Duration::from_micros(100), every: Duration::ZERO, failure: None };
-        Some((Arc::new(Samples { list, reports: vec![well, failed], ..Samples::default() }), Duration::from_millis(250)))
+        let succeeded =
+            CollectorReport { collector: "cpu", duration: Duration::from_micros(100), interval: Duration::ZERO, failure: None };
+        Some((Arc::new(Samples { list, reports: vec![succeeded, failed], ..Samples::default() }), Duration::from_millis(250)))
     }
 
-    fn catalogue(&self) -> &Catalogue {
-        &self.catalogue
+    fn registry(&self) -> &Registry {
+        &self.registry
     }
 
     fn ready(&self) -> Result<(), String> {

@@ -1,8 +1,8 @@
-//! The HTTP face over real sockets, in front of a made-up daemon.
+//! Integration tests that run the HTTP server on real sockets with a fake service.
 #![allow(clippy::unwrap_used)]
 
 mod fake;
-mod talk;
+mod harness;
 
 mod abuse;
 mod access;

@@ -1,35 +1,36 @@
-use crate::fake::{Fake, node};
-use crate::talk::{Running, To, run, run_with, until};
+//! Tests of the Prometheus endpoints.
+use crate::fake::{FakeService, node};
+use crate::harness::{TestEnv, Endpoint, setup, setup_with, wait_until};
 use peermon_api::{NodeView, State};
-use peermon_http::limits::Times;
+use peermon_http::limits::Timeouts;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::net::{TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 
 const PLAIN: &str = "text/plain; version=0.0.4; charset=utf-8";
-const OPEN: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-fn text(r: &Running, path: &str) -> String {
-    let a = r.tcp.get(path);
-    assert_eq!((a.status, a.header("content-type")), (200, PLAIN));
-    a.body
+fn scrape(env: &TestEnv, path: &str) -> String {
+    let response = env.tcp.get(path);
+    assert_eq!((response.status, response.header("content-type")), (200, PLAIN));
+    response.body
 }
 
-fn has(text: &str, lines: &[&str]) {
-    for l in lines {
-        assert!(text.lines().any(|have| have == *l), "{l}\nin\n{text}");
+fn assert_has_lines(text: &str, lines: &[&str]) {
+    for expected in lines {
+        assert!(text.lines().any(|line| line == *expected), "{expected}\nin\n{text}");
     }
 }
 
 #[test]
-fn this_nodes_page_has_node_exporters_names() {
-    let r = run();
-    let t = text(&r, "/metrics");
-    has(
-        &t,
+fn node_metrics_use_node_exporter_names() {
+    let env = setup();
+    let body = scrape(&env, "/metrics");
+    assert_has_lines(
+        &body,
         &[
-            "# HELP node_cpu_seconds_total Time a processor was idle.",
+            "# HELP node_cpu_seconds_total CPU time spent idle.",
             "# TYPE node_cpu_seconds_total counter",
             "node_cpu_seconds_total{cpu=\"0\",mode=\"idle\"} 100.5",
             "node_cpu_seconds_total{cpu=\"0\",mode=\"user\"} 3",
@@ -44,7 +45,7 @@ fn this_nodes_page_has_node_exporters_names() {
             "peermon_disk_each_busy_ratio{disk=\"sda\"} 0.25",
             "peermon_nic_bytes_per_second{nic=\"eth0\"} 1000000000",
             "peermon_cpu_busy_ratio 0.25",
-            "# HELP peermon_gossip_dropped_replayed_total Datagrams dropped since they were seen before.",
+            "# HELP peermon_gossip_dropped_replayed_total Replayed datagrams dropped.",
             "peermon_gossip_dropped_replayed_total 7",
             "peermon_packets_sent_total 12345",
             "peermon_daemon_nodes{state=\"alive\"} 2",
@@ -54,17 +55,17 @@ fn this_nodes_page_has_node_exporters_names() {
             "peermon_http_requests_total 1",
         ],
     );
-    r.tcp.get("/nothing");
-    has(&text(&r, "/metrics"), &["peermon_http_requests_total 3", "peermon_http_refused_total{reason=\"not_found\"} 1"]);
-    well_formed(&t);
+    env.tcp.get("/nothing");
+    assert_has_lines(&scrape(&env, "/metrics"), &["peermon_http_requests_total 3", "peermon_http_refused_total{reason=\"not_found\"} 1"]);
+    assert_well_formed(&body);
 }
 
 #[test]
-fn the_clusters_page_has_every_node_with_its_age() {
-    let r = run();
-    let t = text(&r, "/metrics/cluster");
-    has(
-        &t,
+fn cluster_metrics_include_state_and_age_of_each_node() {
+    let env = setup();
+    let body = scrape(&env, "/metrics/cluster");
+    assert_has_lines(
+        &body,
         &[
             "peermon_node_up{node=\"alpha\",id=\"aaaaaaaa\"} 1",
             "peermon_node_up{node=\"beta\",id=\"bbbbbbbb\"} 1",
@@ -80,13 +81,13 @@ fn the_clusters_page_has_every_node_with_its_age() {
         ],
     );
     for absent in ["peermon_mem_available_bytes{node=\"gone\"", "peermon_node_age_seconds{node=\"twin\"", "id=\"eeeeeeee\""] {
-        assert!(!t.contains(absent), "{absent}");
+        assert!(!body.contains(absent), "{absent}");
     }
-    well_formed(&t);
+    assert_well_formed(&body);
 }
 
-/// What the format asks for, besides what promtool looks at.
-fn well_formed(text: &str) {
+/// Checks the rules of the exposition format that promtool does not.
+fn assert_well_formed(text: &str) {
     assert!(text.ends_with('\n'));
     let mut seen = BTreeSet::new();
     let mut types = BTreeMap::new();
@@ -95,7 +96,7 @@ fn well_formed(text: &str) {
     for line in text.lines() {
         if let Some(rest) = line.strip_prefix("# HELP ") {
             current = rest.split(' ').next().unwrap();
-            assert!(seen.insert(current), "samples of {current} are apart");
+            assert!(seen.insert(current), "samples of {current} are not contiguous");
         } else if let Some(rest) = line.strip_prefix("# TYPE ") {
             let (name, kind) = rest.split_once(' ').unwrap();
             assert_eq!(name, current);
@@ -104,35 +105,35 @@ fn well_formed(text: &str) {
             let (series, value) = line.rsplit_once(' ').unwrap();
             assert_eq!(series.split('{').next().unwrap(), current, "{line}");
             assert!(types.contains_key(current), "{line}");
-            assert!(samples.insert(series), "twice: {series}");
+            assert!(samples.insert(series), "duplicate series: {series}");
             value.parse::<f64>().unwrap();
         }
     }
 }
 
 #[test]
-fn openmetrics_for_those_who_ask() {
-    let r = run();
+fn openmetrics_is_served_when_accepted() {
+    let env = setup();
     for path in ["/metrics", "/metrics/cluster"] {
-        let a = r.tcp.ask("GET", path, &[("Accept", "application/openmetrics-text;version=1.0.0,text/plain;q=0.5")], "");
-        assert_eq!((a.status, a.header("content-type")), (200, OPEN));
-        assert!(a.body.ends_with("\n# EOF\n") && a.body.matches("# EOF").count() == 1);
+        let response = env.tcp.request("GET", path, &[("Accept", "application/openmetrics-text;version=1.0.0,text/plain;q=0.5")], "");
+        assert_eq!((response.status, response.header("content-type")), (200, OPENMETRICS));
+        assert!(response.body.ends_with("\n# EOF\n") && response.body.matches("# EOF").count() == 1);
     }
-    let a = r.tcp.ask("GET", "/metrics", &[("Accept", OPEN)], "");
-    has(&a.body, &["# TYPE node_cpu_seconds counter", "# TYPE node_vmstat_pgfault unknown"]);
+    let response = env.tcp.request("GET", "/metrics", &[("Accept", OPENMETRICS)], "");
+    assert_has_lines(&response.body, &["# TYPE node_cpu_seconds counter", "# TYPE node_vmstat_pgfault unknown"]);
 }
 
 #[test]
-fn promtool_has_nothing_to_say() {
-    let r = run();
+fn promtool_reports_no_warnings() {
+    let env = setup();
     for path in ["/metrics", "/metrics/cluster"] {
-        let Some(said) = promtool(&text(&r, path)) else { return };
-        assert_eq!(said, "", "{path}");
+        let Some(warnings) = promtool(&scrape(&env, path)) else { return };
+        assert_eq!(warnings, "", "{path}");
     }
-    assert!(!promtool("a_kilobytes 1\n").unwrap().is_empty(), "it does say something when it should");
+    assert!(!promtool("a_kilobytes 1\n").unwrap().is_empty(), "promtool should reject a non-base unit");
 }
 
-/// What `promtool check metrics` says of a page; `None` where there is no promtool.
+/// Returns the warnings from `promtool check metrics`, or `None` if promtool is not installed.
 fn promtool(page: &str) -> Option<String> {
     let mut tool = Command::new("promtool");
     tool.args(["check", "metrics"]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -140,52 +141,54 @@ fn promtool(page: &str) -> Option<String> {
         Ok(c) => c,
         Err(e) => {
             #[allow(clippy::print_stderr)]
-            let () = eprintln!("skipped: promtool cannot be run here ({e}); Debian has it in the package prometheus");
+            let () = eprintln!("skipped: cannot run promtool ({e}); install the prometheus package");
             return None;
         }
     };
+
     child.stdin.take().unwrap().write_all(page.as_bytes()).unwrap();
     let out = child.wait_with_output().unwrap();
-    let said = [out.stdout, out.stderr].concat();
-    let said = String::from_utf8(said).unwrap();
-    assert_eq!(out.status.success(), said.is_empty(), "{said}");
-    // node_exporter's own names mix cases, and dashboards depend on them; about anything else promtool must be silent.
-    let theirs = |l: &&str| l.starts_with("node_") && l.ends_with("should be written in 'snake_case' not 'camelCase'");
-    Some(said.lines().filter(|l| !theirs(l)).map(|l| format!("{l}\n")).collect())
+    let warnings = [out.stdout, out.stderr].concat();
+    let warnings = String::from_utf8(warnings).unwrap();
+    assert_eq!(out.status.success(), warnings.is_empty(), "{warnings}");
+
+    // Some node_exporter names use camel case. Dashboards depend on them, so ignore that warning.
+    let is_node_exporter_warning = |l: &&str| l.starts_with("node_") && l.ends_with("should be written in 'snake_case' not 'camelCase'");
+    Some(warnings.lines().filter(|l| !is_node_exporter_warning(l)).map(|l| format!("{l}\n")).collect())
 }
 
 #[test]
-fn strange_names_stay_inside_their_quotes() {
+fn special_characters_are_escaped() {
     let mut odd = node("we\"ird\\\n{}", 'a', State::Alive);
     odd.vitals.insert("one\"two{three}\nfour é".into(), 1.0);
     odd.vitals.insert("node.up".into(), 9.0);
     odd.id = "short".into();
-    let r = run_with(Fake::with(vec![odd]), None, Times::default());
-    let t = text(&r, "/metrics/cluster");
-    has(&t, &["peermon_node_up{node=\"we\\\"ird\\\\\\n{}\",id=\"short\"} 1"]);
-    assert!(t.contains("peermon_custom_node_up{") && t.contains("peermon_custom_one_two_three__four__{"), "{t}");
-    if let Some(said) = promtool(&t) {
-        assert_eq!(said, "");
+    let env = setup_with(FakeService::with_nodes(vec![odd]), None, Timeouts::default());
+    let body = scrape(&env, "/metrics/cluster");
+    assert_has_lines(&body, &["peermon_node_up{node=\"we\\\"ird\\\\\\n{}\",id=\"short\"} 1"]);
+    assert!(body.contains("peermon_custom_node_up{") && body.contains("peermon_custom_one_two_three__four__{"), "{body}");
+    if let Some(warnings) = promtool(&body) {
+        assert_eq!(warnings, "");
     }
 }
 
-/// A process that ends with the test, however that ends.
-struct Ending(Child);
+/// Kills the child process when the test ends, even after a panic.
+struct KillOnDrop(Child);
 
-impl Drop for Ending {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _killed = self.0.kill();
         let _waited = self.0.wait();
     }
 }
 
-/// The real thing: Debian's Prometheus asks for OpenMetrics, and takes both pages without a warning.
+/// A real Prometheus server negotiates OpenMetrics and scrapes without warnings.
 #[test]
-fn prometheus_scrapes_both_pages() {
-    let r = run();
-    let To::Tcp(target) = r.tcp else { unreachable!("the TCP door") };
+fn prometheus_scrapes_both_endpoints() {
+    let env = setup();
+    let Endpoint::Tcp(target) = env.tcp else { unreachable!("expected a TCP endpoint") };
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-    let dir = &r.place.0;
+    let dir = &env.dir.0;
     let job = |name: &str, path: &str| {
         format!("- job_name: {name}\n  metrics_path: {path}\n  static_configs: [{{targets: ['{target}']}}]\n")
     };
@@ -195,6 +198,7 @@ fn prometheus_scrapes_both_pages() {
         job("cluster", "/metrics/cluster")
     );
     std::fs::write(dir.join("p.yml"), config).unwrap();
+
     let log = std::fs::File::create(dir.join("log")).unwrap();
     let mut prometheus = Command::new("prometheus");
     prometheus.arg(format!("--config.file={}", dir.join("p.yml").display()));
@@ -202,37 +206,39 @@ fn prometheus_scrapes_both_pages() {
     prometheus.arg(format!("--web.listen-address=127.0.0.1:{port}"));
     prometheus.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
     let child = match prometheus.spawn() {
-        Ok(c) => Ending(c),
+        Ok(c) => KillOnDrop(c),
         Err(e) => {
             #[allow(clippy::print_stderr)]
-            let () = eprintln!("skipped: prometheus cannot be run here ({e}); Debian has it in the package prometheus");
+            let () = eprintln!("skipped: cannot run prometheus ({e}); install the prometheus package");
             return;
         }
     };
-    let there = To::Tcp(([127, 0, 0, 1], port).into());
+
+    let endpoint = Endpoint::Tcp(([127, 0, 0, 1], port).into());
     let value = |query: &str| -> Option<String> {
         TcpStream::connect(("127.0.0.1", port)).ok()?;
         let query = query.replace('{', "%7B").replace('}', "%7D").replace('"', "%22");
-        let answer = there.get(&format!("/api/v1/query?query={query}"));
-        // It listens before it is ready.
-        if answer.status != 200 {
+        let response = endpoint.get(&format!("/api/v1/query?query={query}"));
+        // Prometheus accepts connections before it is ready.
+        if response.status != 200 {
             return None;
         }
-        Some(answer.json()["data"]["result"][0]["value"][1].as_str()?.to_string())
+        Some(response.json()["data"]["result"][0]["value"][1].as_str()?.to_string())
     };
-    until("both pages are taken", || value("count(up==1)").as_deref() == Some("2"));
+    wait_until("both endpoints are scraped", || value("count(up==1)").as_deref() == Some("2"));
     assert_eq!(value("peermon_node_up{node=\"gone\"}").as_deref(), Some("0"));
     assert_eq!(value("node_cpu_seconds_total{mode=\"idle\",cpu=\"0\"}").as_deref(), Some("100.5"));
+
     drop(child);
     let log = std::fs::read_to_string(dir.join("log")).unwrap();
-    let complaints: Vec<_> =
+    let warnings: Vec<_> =
         log.lines().filter(|l| l.contains("scrape") && (l.contains("level=warn") || l.contains("level=error"))).collect();
-    assert!(complaints.is_empty(), "{complaints:#?}");
+    assert!(warnings.is_empty(), "{warnings:#?}");
 }
 
 #[test]
-fn who_has_been_down_for_long_stays_on_the_page() {
+fn long_dead_nodes_are_still_exported() {
     let dead = NodeView { state_seconds: 3600.0, ..node("dead", 'f', State::Down) };
-    let r = run_with(Fake::with(vec![node("alpha", 'a', State::Alive), dead]), None, Times::default());
-    has(&text(&r, "/metrics/cluster"), &["peermon_node_up{node=\"dead\",id=\"ffffffff\"} 0"]);
+    let env = setup_with(FakeService::with_nodes(vec![node("alpha", 'a', State::Alive), dead]), None, Timeouts::default());
+    assert_has_lines(&scrape(&env, "/metrics/cluster"), &["peermon_node_up{node=\"dead\",id=\"ffffffff\"} 0"]);
 }

@@ -1,10 +1,11 @@
-use crate::talk::{Reply, run};
+//! Tests of the JSON endpoints.
+use crate::harness::{Response, setup};
 use peermon_api::*;
-use peermon_model::Catalogue;
+use peermon_model::Registry;
 
-fn body<T: serde::de::DeserializeOwned>(r: &Reply) -> T {
-    assert_eq!((r.status, r.header("content-type"), r.header("cache-control")), (200, "application/json", "no-store"), "{r:?}");
-    serde_json::from_str(&r.body).unwrap()
+fn body<T: serde::de::DeserializeOwned>(response: &Response) -> T {
+    assert_eq!((response.status, response.header("content-type"), response.header("cache-control")), (200, "application/json", "no-store"), "{response:?}");
+    serde_json::from_str(&response.body).unwrap()
 }
 
 fn names(nodes: &[NodeView]) -> String {
@@ -12,98 +13,105 @@ fn names(nodes: &[NodeView]) -> String {
 }
 
 #[test]
-fn the_table_is_the_same_through_both_doors() {
-    let r = run();
-    for to in r.doors() {
+fn nodes_are_served_on_both_transports() {
+    let env = setup();
+    for endpoint in env.endpoints() {
         for (path, expected) in [
             ("/api/v1/nodes", "alpha beta gone twin"),
             ("/api/v1/nodes?all=true", "alpha beta gone twin twin"),
             ("/api/v1/nodes?state=down", "gone"),
             ("/api/v1/nodes?state=left&all=1", "twin"),
         ] {
-            let nodes: Vec<NodeView> = body(&to.get(path));
+            let nodes: Vec<NodeView> = body(&endpoint.get(path));
             assert_eq!(names(&nodes), expected, "{path}");
         }
-        let nodes: Vec<NodeView> = body(&to.get("/api/v1/nodes?all"));
-        assert_eq!(nodes, r.fake.nodes);
-        for asked in ["alpha", "%61lpha", &"a".repeat(64)] {
-            assert_eq!(body::<NodeView>(&to.get(&format!("/api/v1/nodes/{asked}"))), r.fake.nodes[0]);
+        let nodes: Vec<NodeView> = body(&endpoint.get("/api/v1/nodes?all"));
+        assert_eq!(nodes, env.fake.nodes);
+        for name_or_id in ["alpha", "%61lpha", &"a".repeat(64)] {
+            assert_eq!(body::<NodeView>(&endpoint.get(&format!("/api/v1/nodes/{name_or_id}"))), env.fake.nodes[0]);
         }
     }
 }
 
 #[test]
-fn best_passes_the_query_on() {
-    let r = run();
-    let best: BestAnswer = body(&r.tcp.get("/api/v1/best?n=1&by=cpu&cpu_delta=0.5&explain=true"));
+fn best_forwards_the_query() {
+    let env = setup();
+    let best: BestResponse = body(&env.tcp.get("/api/v1/best?n=1&by=cpu&cpu_delta=0.5&explain=true"));
     assert_eq!((best.best.len(), best.best[0].score, best.left_out.len()), (1, -0.5, 4));
-    let best: BestAnswer = body(&r.tcp.get("/api/v1/best?n=9&mem_delta=5e8"));
+    let best: BestResponse = body(&env.tcp.get("/api/v1/best?n=9&mem_delta=5e8"));
     assert_eq!((best.best.len(), best.best[0].score, best.left_out.len()), (2, 5e8, 0));
-    // How many is for `span` to say, if nobody else does.
+
+    // Without an explicit `n`, the `span` in `select` determines the count.
     for (query, n) in [(r#"{"select": "span[n=4]"}"#, "n: 0,"), ("{}", "n: 1,"), (r#"{"select": "span[n=4]", "n": 3}"#, "n: 3,")]
     {
-        let best: BestAnswer = body(&r.unix.ask("POST", "/api/v1/best", &[], &format!("{{\"query\": {query}}}")));
+        let best: BestResponse = body(&env.unix.request("POST", "/api/v1/best", &[], &format!("{{\"query\": {query}}}")));
         assert!(best.best[0].reasons[0].contains(n), "{query}: {:?}", best.best[0].reasons);
     }
 }
 
 #[test]
-fn status_keys_and_attributes() {
-    let r = run();
-    assert_eq!(r.tcp.get("/api/v1/nodes/nobody").status, 404);
-    let mut of_daemon = r.fake.status().unwrap();
-    of_daemon.counters.extend([("http.requests".to_string(), 3), ("http.refused.not_found".to_string(), 1)]);
-    assert_eq!(body::<Vec<ZoneView>>(&r.tcp.get("/api/v1/zones")), r.fake.zones().expect("it has zones"));
-    assert_eq!(body::<Status>(&r.tcp.get("/api/v1/status")), of_daemon, "with what this face counts itself");
-    assert_eq!(body::<Vec<KeyView>>(&r.tcp.get("/api/v1/keys")), r.fake.keys().unwrap());
-    let attributes: Vec<AttributeView> = body(&r.tcp.get("/api/v1/attributes"));
-    let catalogue: &Catalogue = r.fake.catalogue();
-    assert_eq!(attributes, catalogue.iter().map(AttributeView::from).collect::<Vec<_>>());
-    let busy = attributes.iter().find(|a| a.name == "disk.{}.busy").unwrap();
+fn status_zones_keys_and_metrics_match_the_service() {
+    let env = setup();
+    assert_eq!(env.tcp.get("/api/v1/nodes/missing").status, 404);
+    let mut expected = env.fake.status().unwrap();
+    expected.counters.extend([("http.requests".to_string(), 3), ("http.refused.not_found".to_string(), 1)]);
+    assert_eq!(body::<Vec<ZoneView>>(&env.tcp.get("/api/v1/zones")), env.fake.zones().expect("the fake has zones"));
+    assert_eq!(body::<Status>(&env.tcp.get("/api/v1/status")), expected, "status should include the HTTP counters");
+    assert_eq!(body::<Vec<KeyView>>(&env.tcp.get("/api/v1/keys")), env.fake.keys().unwrap());
+
+    let metrics: Vec<MetricView> = body(&env.tcp.get("/api/v1/metrics"));
+    let registry: &Registry = env.fake.registry();
+    assert_eq!(metrics, registry.iter().map(MetricView::from).collect::<Vec<_>>());
+    let busy = metrics.iter().find(|m| m.name == "disk.{}.busy").unwrap();
     assert_eq!((busy.unit.as_str(), busy.kind.as_str()), ("ratio", "gauge"));
 }
 
 #[test]
-fn calls_that_change_something() {
-    let r = run();
-    assert_eq!(body::<Invitation>(&r.unix.ask("POST", "/api/v1/invite", &[], "")), r.fake.invite().unwrap());
-    assert_eq!(body::<Vec<KeyView>>(&r.unix.ask("POST", "/api/v1/keys/rotate", &[], "")).len(), 2);
-    let join = |text: &str| r.unix.ask("POST", "/api/v1/join", &[("Content-Type", "application/json")], text);
-    let joined: JoinAnswer = body(&join(r#"{"token":"t","addresses":["10.0.0.7:1"]}"#));
-    assert_eq!(joined, JoinAnswer { contacting: vec!["10.0.0.7:1".into()], new_cluster: true });
-    assert_eq!(join(r#"{"token":"other"}"#).refusal(409, "conflict"), "that is another cluster; say force");
-    assert!(body::<JoinAnswer>(&join(r#"{"token":"other","force":true}"#)).new_cluster);
+fn write_requests_reach_the_service() {
+    let env = setup();
+    assert_eq!(body::<Invitation>(&env.unix.request("POST", "/api/v1/invite", &[], "")), env.fake.invite().unwrap());
+    assert_eq!(body::<Vec<KeyView>>(&env.unix.request("POST", "/api/v1/keys/rotate", &[], "")).len(), 2);
+
+    let join = |text: &str| env.unix.request("POST", "/api/v1/join", &[("Content-Type", "application/json")], text);
+    let joined: JoinResponse = body(&join(r#"{"token":"t","addresses":["10.0.0.7:1"]}"#));
+    assert_eq!(joined, JoinResponse { contacting: vec!["10.0.0.7:1".into()], new_cluster: true });
+    assert_eq!(join(r#"{"token":"other"}"#).expect_error(409, "conflict"), "the token is for another cluster");
+    assert!(body::<JoinResponse>(&join(r#"{"token":"other","force":true}"#)).new_cluster);
+
     let chunked = "POST /api/v1/join HTTP/1.1\r\nHost: x\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n\
                    5\r\n{\"tok\r\nc\r\nen\":\"chunk\"}\r\n0\r\n\r\n";
-    assert!(body::<JoinAnswer>(&Reply::parse(&r.unix.raw(chunked.as_bytes()))).new_cluster);
+    assert!(body::<JoinResponse>(&Response::parse(&env.unix.send_raw(chunked.as_bytes()))).new_cluster);
 }
 
 #[test]
-fn health_readiness_and_the_list_of_addresses() {
-    let r = run();
+fn health_readiness_and_index_endpoints_respond() {
+    let env = setup();
     for path in ["/healthz", "/readyz"] {
-        let a = r.tcp.get(path);
-        assert_eq!((a.status, a.body.as_str()), (200, "ok\n"), "{path}");
+        let response = env.tcp.get(path);
+        assert_eq!((response.status, response.body.as_str()), (200, "ok\n"), "{path}");
     }
-    *r.fake.ready.lock().unwrap() = Err("no samples yet".into());
-    assert_eq!(r.tcp.get("/readyz").refusal(503, "unavailable"), "no samples yet");
-    assert_eq!(r.tcp.get("/healthz").status, 200);
-    let page = r.tcp.get("/");
+
+    *env.fake.ready.lock().unwrap() = Err("no samples yet".into());
+    assert_eq!(env.tcp.get("/readyz").expect_error(503, "unavailable"), "no samples yet");
+    assert_eq!(env.tcp.get("/healthz").status, 200);
+
+    let page = env.tcp.get("/");
     assert_eq!(page.header("content-type"), "text/plain; charset=utf-8");
     for line in
         ["peermon 1.2.3 on alpha", "GET    /api/v1/nodes/{node}", "POST   /api/v1/keys/rotate", "DELETE /api/v1/claims/{number}"]
     {
         assert!(page.body.contains(line), "{line} in {}", page.body);
     }
-    let head = r.tcp.ask("HEAD", "/healthz", &[], "");
+
+    let head = env.tcp.request("HEAD", "/healthz", &[], "");
     assert_eq!((head.status, head.header("content-length"), head.body.as_str()), (200, "3", ""));
 }
 
 #[test]
-fn every_kind_of_error_has_its_status() {
-    let r = run();
+fn service_errors_map_to_status_codes() {
+    let env = setup();
     for (node, status, code) in [
-        ("nobody", 404, "not_found"),
+        ("missing", 404, "not_found"),
         ("twin", 409, "ambiguous"),
         ("conflict", 409, "conflict"),
         ("many", 429, "too_many"),
@@ -111,50 +119,51 @@ fn every_kind_of_error_has_its_status() {
         ("panics", 500, "internal"),
         ("alpha", 200, ""),
     ] {
-        let a = r.tcp.get(&format!("/api/v1/nodes/{node}"));
+        let response = env.tcp.get(&format!("/api/v1/nodes/{node}"));
         if status == 200 {
-            assert_eq!(a.status, 200, "still well after a panic");
+            assert_eq!(response.status, 200, "the server should survive a panic");
         } else {
-            a.refusal(status, code);
+            response.expect_error(status, code);
         }
     }
 }
 
 #[test]
-fn wrong_requests_are_told_what_is_wrong() {
-    let r = run();
-    for (method, path, status, code, says) in [
-        ("GET", "/nothing", 404, "not_found", "there is nothing at /nothing"),
-        ("POST", "/nothing", 404, "not_found", "there is nothing"),
-        ("GET", "/api/v1/nodes/", 404, "not_found", "there is nothing"),
-        ("GET", "/api/v1/nodes/a/b", 404, "not_found", "there is nothing"),
+fn invalid_requests_get_specific_errors() {
+    let env = setup();
+    for (method, path, status, code, expected) in [
+        ("GET", "/nothing", 404, "not_found", "/nothing not found"),
+        ("POST", "/nothing", 404, "not_found", "not found"),
+        ("GET", "/api/v1/nodes/", 404, "not_found", "not found"),
+        ("GET", "/api/v1/nodes/a/b", 404, "not_found", "not found"),
         ("GET", "/api/v1/nodes/%ff", 400, "bad_request", "name"),
-        ("GET", "/api/v1/nodes?state=well", 400, "bad_request", "state is \"well\"; it must be one of alive"),
+        ("GET", "/api/v1/nodes?state=bogus", 400, "bad_request", "invalid state \"bogus\": expected one of alive"),
         (
             "GET",
             "/api/v1/nodes?sate=alive",
             400,
             "bad_request",
-            "no parameter is named \"sate\"; there are: state, all, where, order",
+            "unknown parameter \"sate\"; expected one of state, all, where, order",
         ),
-        ("GET", "/api/v1/best?n=none", 400, "bad_request", "n is \"none\"; it must be a whole number"),
-        ("GET", "/api/v1/series?fold=sum", 400, "bad_request", "fold is \"sum\"; it must be one of mean, min, max, last"),
+        ("GET", "/api/v1/best?n=none", 400, "bad_request", "invalid n \"none\": expected an integer"),
+        ("GET", "/api/v1/series?aggregate=sum", 400, "bad_request", "invalid aggregate \"sum\": expected one of mean, min, max, last"),
         ("GET", "/api/v1/series?points=0", 400, "bad_request", "points"),
-        ("GET", "/api/v1/invite", 405, "method_not_allowed", "does not take GET"),
-        ("POST", "/api/v1/nodes", 405, "method_not_allowed", "does not take POST"),
-        ("DELETE", "/metrics", 405, "method_not_allowed", "does not take DELETE"),
-        ("OPTIONS", "/api/v1/join", 405, "method_not_allowed", "does not take OPTIONS"),
-        ("BREW", "/", 405, "method_not_allowed", "does not take BREW"),
+        ("GET", "/api/v1/invite", 405, "method_not_allowed", "does not support GET"),
+        ("POST", "/api/v1/nodes", 405, "method_not_allowed", "does not support POST"),
+        ("DELETE", "/metrics", 405, "method_not_allowed", "does not support DELETE"),
+        ("OPTIONS", "/api/v1/join", 405, "method_not_allowed", "does not support OPTIONS"),
+        ("BREW", "/", 405, "method_not_allowed", "does not support BREW"),
     ] {
-        let a = r.unix.ask(method, path, &[], "");
-        let message = a.refusal(status, code);
-        assert!(message.contains(says), "{method} {path}: {message}");
+        let response = env.unix.request(method, path, &[], "");
+        let message = response.expect_error(status, code);
+        assert!(message.contains(expected), "{method} {path}: {message}");
         if status == 405 {
             let allow = if path.contains("invite") || path.contains("join") { "POST" } else { "GET,HEAD" };
-            assert_eq!(a.header("allow"), allow, "{method} {path}");
+            assert_eq!(response.header("allow"), allow, "{method} {path}");
         }
     }
-    for (text, says) in [
+
+    for (text, expected) in [
         ("", "EOF"),
         ("{", "EOF"),
         ("[]", "join request"),
@@ -162,7 +171,7 @@ fn wrong_requests_are_told_what_is_wrong() {
         (r#"{"tokne":"x"}"#, "unknown field `tokne`"),
         (r#"{"token":7}"#, "invalid type: integer `7`"),
     ] {
-        let message = r.unix.ask("POST", "/api/v1/join", &[], text).refusal(400, "bad_request");
-        assert!(message.contains(says), "{text}: {message}");
+        let message = env.unix.request("POST", "/api/v1/join", &[], text).expect_error(400, "bad_request");
+        assert!(message.contains(expected), "{text}: {message}");
     }
 }

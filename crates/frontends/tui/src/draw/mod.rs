@@ -1,4 +1,4 @@
-//! The screen as a function of the state and the size.
+//! Renders the UI state into a buffer.
 
 mod header;
 mod health;
@@ -6,7 +6,7 @@ mod list;
 mod map;
 mod node;
 mod overlay;
-mod parts;
+mod devices;
 mod processes;
 mod section;
 mod spark;
@@ -25,11 +25,11 @@ use ratatui::layout::Rect;
 use ratatui::style::Style;
 use ratatui::text::Span;
 
-/// Rows and columns from which the header has three lines, gauges among them.
-const TALL: u16 = 16;
-const WIDE: u16 = 64;
+/// Minimum terminal size for the three-line header with gauges.
+const FULL_HEADER_MIN_HEIGHT: u16 = 16;
+const FULL_HEADER_MIN_WIDTH: u16 = 64;
 
-/// Where what stands.
+/// The regions of the screen.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Areas {
     pub(crate) header: Rect,
@@ -45,16 +45,17 @@ pub(crate) fn areas(app: &App) -> Areas {
         (_, _, 0..=3) => 0,
         (page, ..) if page.node().is_some() => 1,
         (_, _, 4..=6) => 1,
-        (_, w, h) if w >= WIDE && h >= TALL => 3,
+        (_, w, h) if w >= FULL_HEADER_MIN_WIDTH && h >= FULL_HEADER_MIN_HEIGHT => 3,
         _ => 2,
     };
     let titles = u16::from(!matches!(app.page, Page::Node(..) | Page::Process(..)) && height >= 2);
     let footer = match app.overlay {
         Overlay::Prompt(_) => 4,
-        _ if app.keyless => 0,
+        _ if app.non_interactive => 0,
         _ => u16::from(height >= 5),
     };
     let footer = footer.min(height.saturating_sub(header + titles));
+
     let row = |y: u16, height: u16| Rect { x: 0, y, width, height };
     let body = height - header - titles - footer;
     Areas {
@@ -66,91 +67,94 @@ pub(crate) fn areas(app: &App) -> Areas {
 }
 
 impl App {
-    /// Draws everything. Where the cursor of the terminal belongs, if anywhere.
+    /// Draws the UI and returns the position of the terminal cursor, if it should be visible.
     pub fn draw(&self, buffer: &mut Buffer) -> Option<(u16, u16)> {
-        let mut pen = Pen { buffer, palette: self.palette };
+        let mut painter = Painter { buffer, palette: self.palette };
         let areas = areas(self);
-        header::draw(self, &mut pen, areas.header);
+        header::draw(self, &mut painter, areas.header);
         match (&self.table, self.page) {
-            (None, _) => header::waiting(self, &mut pen, areas.body),
-            (Some(_), Page::Processes(id)) => processes::draw(self, id, &mut pen, areas.titles, areas.body),
-            (Some(table), Page::Node(id, scrolled) | Page::Process(id, scrolled)) => {
-                node::draw(self, table, id, scrolled, &mut pen, areas.body);
+            (None, _) => header::waiting(self, &mut painter, areas.body),
+            (Some(_), Page::Processes(id)) => processes::draw(self, id, &mut painter, areas.titles, areas.body),
+            (Some(table), Page::Node(id, scroll) | Page::Process(id, scroll)) => {
+                node::draw(self, table, id, scroll, &mut painter, areas.body);
             }
-            (Some(table), Page::List) => list::draw(self, table, &mut pen, areas.titles, areas.body),
-            (Some(table), Page::Map) => map::draw(self, table, &mut pen, areas.titles, areas.body),
+            (Some(table), Page::List) => list::draw(self, table, &mut painter, areas.titles, areas.body),
+            (Some(table), Page::Map) => map::draw(self, table, &mut painter, areas.titles, areas.body),
         }
+
         let screen = Rect::new(0, 0, self.size.0, self.size.1);
         if !matches!(self.overlay, Overlay::Prompt(_)) {
-            header::footer(self, &mut pen, areas.footer);
+            header::footer(self, &mut painter, areas.footer);
         }
         match &self.overlay {
-            Overlay::Prompt(prompt) => return overlay::prompt(prompt, &mut pen, areas.footer),
-            Overlay::Menu(menu) => overlay::menu(self, menu, &mut pen, screen),
-            Overlay::Help(scrolled) => overlay::help(*scrolled, &mut pen, screen),
+            Overlay::Prompt(prompt) => return overlay::prompt(prompt, &mut painter, areas.footer),
+            Overlay::Menu(menu) => overlay::menu(self, menu, &mut painter, screen),
+            Overlay::Help(scroll) => overlay::help(*scroll, &mut painter, screen),
             Overlay::None => {}
         }
         None
     }
 }
 
-/// The end of a name, which tells it from its neighbours.
-fn tail(name: &str, room: usize) -> std::borrow::Cow<'_, str> {
-    if width(name) <= room {
+/// Shortens a name to `max_width`, keeping the end because that is where node names usually differ.
+fn truncate_start(name: &str, max_width: usize) -> std::borrow::Cow<'_, str> {
+    if width(name) <= max_width {
         return name.into();
     }
-    let end = name.char_indices().map(|(i, _)| &name[i..]).find(|t| width(t) < room).unwrap_or("");
+    let end = name.char_indices().map(|(i, _)| &name[i..]).find(|t| width(t) < max_width).unwrap_or("");
     format!("…{end}").into()
 }
 
-/// Columns a text takes.
+/// Returns the display width of `text` in cells.
 pub(crate) fn width(text: &str) -> usize {
     if text.is_ascii() { text.len() } else { Span::raw(text).width() }
 }
 
-/// Writes into the buffer, inside it only.
-pub(crate) struct Pen<'a> {
+/// Draws into a buffer, clipping at its edges.
+pub(crate) struct Painter<'a> {
     pub(crate) buffer: &'a mut Buffer,
     pub(crate) palette: Palette,
 }
 
-impl Pen<'_> {
+impl Painter<'_> {
     pub(crate) fn style(&self, role: Role) -> Style {
         self.palette.style(role)
     }
 
-    /// Writes a text into at most `room` columns, with an ellipsis if it is longer; how many it took.
-    pub(crate) fn text(&mut self, x: u16, y: u16, room: u16, text: &str, style: Style) -> u16 {
+    /// Draws `text`, truncated to `max_width` with an ellipsis. Returns the width drawn.
+    pub(crate) fn text(&mut self, x: u16, y: u16, max_width: u16, text: &str, style: Style) -> u16 {
         let area = self.buffer.area;
         if y >= area.bottom() || x >= area.right() {
             return 0;
         }
-        let room = room.min(area.right() - x);
-        if room == 0 {
+        let max_width = max_width.min(area.right() - x);
+        if max_width == 0 {
             return 0;
         }
-        if width(text) <= room as usize {
-            return self.buffer.set_stringn(x, y, text, room as usize, style).0 - x;
+
+        if width(text) <= max_width as usize {
+            return self.buffer.set_stringn(x, y, text, max_width as usize, style).0 - x;
         }
-        let (end, _) = self.buffer.set_stringn(x, y, text, room as usize - 1, style);
+        let (end, _) = self.buffer.set_stringn(x, y, text, max_width as usize - 1, style);
         self.buffer.set_string(end, y, "…", style);
         end + 1 - x
     }
 
-    /// As [`Pen::text`], with its end at the right.
-    pub(crate) fn right(&mut self, x: u16, y: u16, room: u16, text: &str, style: Style) {
-        let wide = (width(text) as u16).min(room);
-        self.text(x + room - wide, y, wide, text, style);
+    /// Like [`Painter::text`], but right-aligned.
+    pub(crate) fn text_right(&mut self, x: u16, y: u16, max_width: u16, text: &str, style: Style) {
+        let text_width = (width(text) as u16).min(max_width);
+        self.text(x + max_width - text_width, y, text_width, text, style);
     }
 
-    /// Writes pieces one after the other, whole ones only but the first; how many columns they took.
-    pub(crate) fn pieces(&mut self, x: u16, y: u16, room: u16, pieces: &[(String, Style)]) -> u16 {
+    /// Draws consecutive spans until one does not fit. Only the first may be truncated. Returns the
+    /// width drawn.
+    pub(crate) fn spans(&mut self, x: u16, y: u16, max_width: u16, spans: &[(String, Style)]) -> u16 {
         let mut used = 0;
-        for (i, (text, style)) in pieces.iter().enumerate() {
-            if i > 0 && used + width(text) as u16 > room {
+        for (i, (text, style)) in spans.iter().enumerate() {
+            if i > 0 && used + width(text) as u16 > max_width {
                 break;
             }
-            used += self.text(x + used, y, room.saturating_sub(used), text, *style);
+            used += self.text(x + used, y, max_width.saturating_sub(used), text, *style);
         }
         used
     }

@@ -1,8 +1,8 @@
-//! One node's page: what is known of it, in sections; what is not measured is left out.
+//! The detail page of a node. Sections without data are omitted.
 
-use super::header::mark;
+use super::header::state_symbol;
 use super::section::{self, Section};
-use super::{Pen, areas, health, parts, processes};
+use super::{Painter, areas, health, devices, processes};
 use crate::app::{App, Page};
 use crate::history::Trace;
 use crate::table::{Id, Node, Table};
@@ -15,36 +15,38 @@ use ratatui::layout::{Position, Rect};
 use ratatui::style::Style;
 use std::collections::BTreeSet;
 
-/// Columns from which sections stand in two columns.
-const TWO_COLUMNS: u16 = 100;
-/// Processes and users of the node that answers that stand on its page; all of them have a page of their own.
-const PROCESSES: usize = 5;
-const USERS: usize = 4;
+/// Minimum terminal width for a two-column layout.
+const TWO_COLUMN_MIN_WIDTH: u16 = 100;
+/// Number of processes and users on the node page. The process list has the rest.
+const PROCESSES_MAX: usize = 5;
+const USERS_MAX: usize = 4;
 
-pub(super) fn draw(app: &App, table: &Table, id: Id, scrolled: usize, pen: &mut Pen<'_>, area: Rect) {
+pub(super) fn draw(app: &App, table: &Table, id: Id, scroll: usize, painter: &mut Painter<'_>, area: Rect) {
     let Some(n) = table.find(id) else {
-        let style = pen.style(Role::Dim);
-        pen.text(1, area.y, area.width, "This node is no longer in the table. Esc leads back.", style);
+        let style = painter.style(Role::Dim);
+        painter.text(1, area.y, area.width, "This node is no longer in the cluster. Press Esc to go back.", style);
         return;
     };
+
     let page = render(app, table, n, area.width);
-    // Since it was scrolled the terminal may have grown, or the page become shorter.
-    let scrolled = scrolled.min(usize::from(page.area.height.saturating_sub(area.height)));
-    for y in 0..area.height.min(page.area.height.saturating_sub(scrolled as u16)) {
+    // The terminal may have grown, or the page shrunk, since the last scroll.
+    let scroll = scroll.min(usize::from(page.area.height.saturating_sub(area.height)));
+    for y in 0..area.height.min(page.area.height.saturating_sub(scroll as u16)) {
         for x in 0..area.width {
-            if let Some(cell) = page.cell(Position { x, y: y + scrolled as u16 }) {
-                pen.buffer[(x, area.y + y)] = cell.clone();
+            if let Some(cell) = page.cell(Position { x, y: y + scroll as u16 }) {
+                painter.buffer[(x, area.y + y)] = cell.clone();
             }
         }
     }
-    let below = usize::from(page.area.height).saturating_sub(scrolled + usize::from(area.height));
+
+    let below = usize::from(page.area.height).saturating_sub(scroll + usize::from(area.height));
     if below > 0 && area.height > 1 {
-        let style = pen.style(Role::Accent);
-        pen.right(0, area.bottom() - 1, area.width, &format!(" ↓ {below} more "), style);
+        let style = painter.style(Role::Accent);
+        painter.text_right(0, area.bottom() - 1, area.width, &format!(" ↓ {below} more "), style);
     }
 }
 
-/// Rows of the page that do not fit on the screen.
+/// Returns the number of rows that do not fit on the screen.
 pub(crate) fn overflow(app: &App) -> usize {
     let (Some(table), Some(id)) = (&app.table, app.page.node()) else { return 0 };
     let body = areas(app).body;
@@ -52,125 +54,129 @@ pub(crate) fn overflow(app: &App) -> usize {
     page.map_or(0, |p| usize::from(p.area.height.saturating_sub(body.height)))
 }
 
+/// Renders the full page off-screen, so that it can be scrolled.
 fn render(app: &App, table: &Table, n: &Node, width: u16) -> Buffer {
     if matches!(app.page, Page::Process(..)) {
         return processes::page(app, n, width);
     }
+
     let zone = table.zones.iter().find(|z| z.name == n.view.zone);
-    let sections = [measured(app, n), told(app, n, zone)].map(|mut side| {
+    let sections = [resource_sections(app, n), info_sections(app, n, zone)].map(|mut side| {
         side.retain(|s| !s.items.is_empty());
         side
     });
-    let two = width >= TWO_COLUMNS;
-    let column = if two { (width - 3) / 2 } else { width.saturating_sub(2) };
-    let heights = sections.each_ref().map(|side| side.iter().map(|s| s.height(column)).sum::<u16>());
-    let height = 3 + if two { heights[0].max(heights[1]) } else { heights[0] + heights[1] };
+    let two_columns = width >= TWO_COLUMN_MIN_WIDTH;
+    let column_width = if two_columns { (width - 3) / 2 } else { width.saturating_sub(2) };
+    let heights = sections.each_ref().map(|side| side.iter().map(|s| s.height(column_width)).sum::<u16>());
+    let height = 3 + if two_columns { heights[0].max(heights[1]) } else { heights[0] + heights[1] };
+
     let mut page = Buffer::empty(Rect::new(0, 0, width, height));
-    let mut pen = Pen { buffer: &mut page, palette: app.palette };
-    head(app, n, &mut pen, width);
+    let mut painter = Painter { buffer: &mut page, palette: app.palette };
+    draw_heading(app, n, &mut painter, width);
     let (mut x, mut y) = (1, 3);
     for (i, side) in sections.iter().enumerate() {
-        if i == 1 && two {
-            (x, y) = (column + 2, 3);
+        if i == 1 && two_columns {
+            (x, y) = (column_width + 2, 3);
         }
-        y = section::draw(app, n, side, &mut pen, x, y, column);
+        y = section::draw(app, n, side, &mut painter, x, y, column_width);
     }
     page
 }
 
-fn head(app: &App, n: &Node, pen: &mut Pen<'_>, width: u16) {
+fn draw_heading(app: &App, n: &Node, painter: &mut Painter<'_>, width: u16) {
     let v = &n.view;
-    let waited = app.waited();
-    let state = pen.palette.state(v.state);
-    let (dim, best) = (pen.style(Role::Dim), pen.style(Role::Best));
-    let mut pieces = vec![
-        (format!(" {} ", mark(v.state)), state),
-        (v.name.clone(), pen.style(Role::Strong)),
-        (format!("  {} for {}", v.state.name(), units::seconds(v.state_seconds + waited)), state),
+    let table_age = app.table_age();
+    let state = painter.palette.state(v.state);
+    let (dim, best) = (painter.style(Role::Dim), painter.style(Role::Best));
+    let mut spans = vec![
+        (format!(" {} ", state_symbol(v.state)), state),
+        (v.name.clone(), painter.style(Role::Strong)),
+        (format!("  {} for {}", v.state.name(), units::seconds(v.state_seconds + table_age)), state),
     ];
-    if let Some(place) = n.best {
-        pieces.push((
-            if place == 0 { "  ★ the best to use now".into() } else { format!("  ★ number {} to use now", place + 1) },
+    if let Some(rank) = n.rank {
+        spans.push((
+            if rank == 0 { "  ★ best node".into() } else { format!("  ★ ranked {}", rank + 1) },
             best,
         ));
     }
     if v.this {
-        pieces.push(("  this node".into(), dim));
+        spans.push(("  this node".into(), dim));
     }
-    pen.pieces(0, 0, width, &pieces);
+    painter.spans(0, 0, width, &spans);
+
     let age = match v.age_seconds {
-        Some(age) => (format!("   values {} old", units::seconds(age + waited)), super::list::age_style(n, waited, pen)),
-        None => ("   no values have come yet".to_string(), dim),
+        Some(age) => (format!("   updated {} ago", units::seconds(age + table_age)), super::list::age_style(n, table_age, painter)),
+        None => ("   no data yet".to_string(), dim),
     };
-    let pieces =
-        [age, (format!(", told every {}", units::seconds(v.period_seconds)), dim), (format!(". {}", verdict(n)), Style::new())];
-    pen.pieces(0, 1, width, &pieces);
+    let spans =
+        [age, (format!(", interval {}", units::seconds(v.period_seconds)), dim), (format!(". {}", status(n)), Style::new())];
+    painter.spans(0, 1, width, &spans);
 }
 
-/// How it is, in words.
-fn verdict(n: &Node) -> String {
+/// Summarises the node's state and health.
+fn status(n: &Node) -> String {
     match (n.view.state, n.vital("health")) {
-        (State::Suspect, _) => "It was silent in the last period.".into(),
-        (State::Down, _) => "It answers nobody; what is shown was last heard.".into(),
-        (State::Left, _) => "It said that it leaves.".into(),
-        (State::Stale, _) => "Its zone is cut off; what is shown was last heard.".into(),
-        (State::Alive, Some(h)) if h <= 0.0 => "It must not be used.".into(),
-        (State::Alive, Some(h)) if h < 0.995 => format!("It trusts itself to {} only.", units::percent(h)),
-        (State::Alive, _) if n.view.avoided.is_some() => "It is avoided here.".into(),
-        (State::Alive, Some(_)) => "It is well.".into(),
+        (State::Suspect, _) => "Missed its last update.".into(),
+        (State::Down, _) => "Down; showing last known values.".into(),
+        (State::Left, _) => "Left the cluster.".into(),
+        (State::Stale, _) => "Zone unreachable; showing last known values.".into(),
+        (State::Alive, Some(h)) if h <= 0.0 => "Unhealthy.".into(),
+        (State::Alive, Some(h)) if h < 0.995 => format!("Degraded (health score {}).", units::percent(h)),
+        (State::Alive, _) if n.view.avoided.is_some() => "Avoided by the local node.".into(),
+        (State::Alive, Some(_)) => "Healthy.".into(),
         (State::Alive, None) => String::new(),
     }
 }
 
-/// What is measured, with charts.
-fn measured<'a>(app: &'a App, n: &'a Node) -> Vec<Section<'a>> {
+/// Builds the left column: health and resource usage.
+fn resource_sections<'a>(app: &'a App, n: &'a Node) -> Vec<Section<'a>> {
     let percent = |name: &str| n.vital(name).map(units::percent);
     let count = |fact: &str| n.number(fact).map(|c| format!("{c:.0}"));
 
-    let mut cpu = Section::new("Processor");
+    let mut cpu = Section::new("CPU");
     cpu.chart(app, n, Trace::Cpu);
     cpu.gauge("busy", n.vital("cpu.busy"), units::percent);
-    cpu.entry("waits for disks", percent("cpu.iowait"));
-    cpu.entry("taken by VMs", percent("cpu.steal"));
-    cpu.entry("kernel, most", percent("cpu.system.max3m").map(|p| format!("{p} in the last 3 min")));
+    cpu.entry("I/O wait", percent("cpu.iowait"));
+    cpu.entry("steal", percent("cpu.steal"));
+    cpu.entry("peak system", percent("cpu.system.max3m").map(|p| format!("{p} in the last 3 min")));
     let cores = [("cpu.threads", "thread"), ("cpu.cores", "core"), ("cpu.sockets", "socket")];
     let plural = |c: &str| if c == "1" { "" } else { "s" };
-    let cores = cores.iter().filter_map(|(fact, word)| count(fact).map(|c| format!("{c} {word}{}", plural(&c))));
+    let cores = cores.iter().filter_map(|(fact, noun)| count(fact).map(|c| format!("{c} {noun}{}", plural(&c))));
     let cores: Vec<String> = cores.collect();
     cpu.entry("cores", Some(cores.join(", ")));
-    let own = app.own.parts().filter(|_| n.view.this);
-    own.inspect(|own| parts::cores(&own.cores, &mut cpu));
+    let stats = app.local.devices().filter(|_| n.view.this);
+    stats.inspect(|stats| devices::cores(&stats.cpus, &mut cpu));
     cpu.entry("model", n.text("cpu.model").map(Into::into));
-    cpu.entry("temperature", n.vital("temperature.max").map(|t| format!("{t:.0} °C at the hottest sensor")));
+    cpu.entry("temperature", n.vital("temperature.max").map(|t| format!("{t:.0} °C (hottest sensor)")));
 
     let mut load = Section::new("Load");
     let threads = n.number("cpu.threads").filter(|t| *t > 0.0);
-    let per = |l: f64| threads.map_or(String::new(), |t| format!(", {} for each thread", units::short_number(l / t)));
-    load.entry("1 minute", n.vital("load.1").map(|l| format!("{}{}", units::short_number(l), per(l))));
-    load.entry("running now", n.vital("procs.running").map(|p| format!("{p:.0}")));
+    let per_thread = |l: f64| threads.map_or(String::new(), |t| format!(", {} per thread", units::short_number(l / t)));
+    load.entry("1 minute", n.vital("load.1").map(|l| format!("{}{}", units::short_number(l), per_thread(l))));
+    load.entry("runnable", n.vital("procs.running").map(|p| format!("{p:.0}")));
     load.entry("users", n.vital("users.logged_in").map(|u| format!("{u:.0} logged in")));
 
     let mut memory = Section::new("Memory");
     memory.chart(app, n, Trace::Memory);
-    let of = |used: Option<f64>, total: Option<f64>| Some(format!("{} of {}", units::bytes(used?), units::bytes(total?)));
-    let used = of(n.mem_used(), n.number("mem.total")).unwrap_or_default();
-    memory.gauge("used", Trace::Memory.of(n), |_| used.clone());
+    let used_of_total = |used: Option<f64>, total: Option<f64>| Some(format!("{} of {}", units::bytes(used?), units::bytes(total?)));
+    let used = used_of_total(n.mem_used(), n.number("mem.total")).unwrap_or_default();
+    memory.gauge("used", Trace::Memory.current(n), |_| used.clone());
     memory.entry("available", n.vital("mem.available").map(units::bytes));
-    memory.entry("swap used", of(n.vital("swap.used"), n.number("swap.total").filter(|t| *t > 0.0)));
+    memory.entry("swap used", used_of_total(n.vital("swap.used"), n.number("swap.total").filter(|t| *t > 0.0)));
 
-    own.inspect(|own| parts::memory(&own.memory, &mut memory));
+    stats.inspect(|stats| devices::memory(&stats.memory, &mut memory));
 
-    let mut pressure = Section::new("Pressure: time in which some task waited");
-    pressure.gauge("for processor", n.vital("pressure.cpu"), units::percent);
-    pressure.gauge("for memory", n.vital("pressure.memory"), units::percent);
-    pressure.gauge("for disks", n.vital("pressure.io"), units::percent);
+    let mut pressure = Section::new("Pressure (time stalled)");
+    pressure.gauge("CPU", n.vital("pressure.cpu"), units::percent);
+    pressure.gauge("memory", n.vital("pressure.memory"), units::percent);
+    pressure.gauge("I/O", n.vital("pressure.io"), units::percent);
 
     let mut disks = Section::new("Disks");
-    disks.gauge("busiest", n.vital("disk.busy"), |b| format!("{} of the time", units::percent(b)));
+    disks.gauge("busiest", n.vital("disk.busy"), |b| format!("{} utilised", units::percent(b)));
 
-    own.inspect(|own| parts::disks(&own.disks, &mut disks));
-    let mut files = Section::new("File systems");
-    own.inspect(|own| parts::file_systems(&own.file_systems, app.palette.style(Role::Bad), &mut files));
+    stats.inspect(|stats| devices::disks(&stats.disks, &mut disks));
+    let mut file_systems = Section::new("File systems");
+    stats.inspect(|stats| devices::file_systems(&stats.file_systems, app.palette.style(Role::Bad), &mut file_systems));
 
     let mut gpus = Section::new("GPUs");
     gpus.chart(app, n, Trace::Gpu);
@@ -179,72 +185,73 @@ fn measured<'a>(app: &'a App, n: &'a Node) -> Vec<Section<'a>> {
     gpus.gauge("memory", n.vital("gpu.mem.used"), |m| format!("{}{total}", units::percent(m)));
     gpus.entry("GPUs", n.number("gpu.count").filter(|c| *c > 0.0).map(|c| format!("{c:.0}")));
 
-    if let Some(usage) = app.own.usage().filter(|_| n.view.this) {
+    if let Some(usage) = app.local.usage().filter(|_| n.view.this) {
         processes::gpus(usage, &mut gpus);
     }
-    vec![health::section(app, n), cpu, memory, load, pressure, disks, files, gpus, parts::elsewhere(app, n)]
+    vec![health::section(app, n), cpu, memory, load, pressure, disks, file_systems, gpus, devices::unavailable(app, n)]
 }
 
-/// Traffic, and what was told about it once.
-fn told<'a>(app: &'a App, n: &'a Node, zone: Option<&ZoneView>) -> Vec<Section<'a>> {
+/// Builds the right column: processes, network and static information.
+fn info_sections<'a>(app: &'a App, n: &'a Node, zone: Option<&ZoneView>) -> Vec<Section<'a>> {
     let v = &n.view;
     let mut network = Section::new("Network");
     network.chart(app, n, Trace::Receive);
     network.entry("received", n.vital("net.rx.rate").map(units::rate));
     network.chart(app, n, Trace::Send);
     network.entry("sent", n.vital("net.tx.rate").map(units::rate));
-    if let Some(own) = app.own.parts().filter(|_| v.this) {
-        parts::interfaces(&own.interfaces, app.palette.style(Role::Bad), &mut network);
+    if let Some(stats) = app.local.devices().filter(|_| v.this) {
+        devices::interfaces(&stats.interfaces, app.palette.style(Role::Bad), &mut network);
     }
-    let cards: BTreeSet<&str> = v.facts.keys().filter_map(|k| Some(k.strip_prefix("nic.")?.rsplit_once('.')?.0)).collect();
-    for card in cards {
-        let told = CARD.iter().filter_map(|(what, before)| {
-            let name = format!("nic.{card}.{what}");
-            Some(format!("{before}{}", fact(&name, v.facts.get(&name)?)))
+    let nics: BTreeSet<&str> = v.facts.keys().filter_map(|k| Some(k.strip_prefix("nic.")?.rsplit_once('.')?.0)).collect();
+    for nic in nics {
+        let details = NIC_FACTS.iter().filter_map(|(suffix, prefix)| {
+            let name = format!("nic.{nic}.{suffix}");
+            Some(format!("{prefix}{}", format_fact(&name, v.facts.get(&name)?)))
         });
-        network.entry(card, Some(told.collect::<Vec<_>>().join(", ")));
+        network.entry(nic, Some(details.collect::<Vec<_>>().join(", ")));
     }
 
     let mut notices = Section::new("Notices");
-    let others = v.notices.iter().filter(|n| !health::found(n));
+    let others = v.notices.iter().filter(|n| !health::is_probe_failure(n));
     others.for_each(|notice| notices.entry(&notice.topic, Some(notice.text.clone())));
 
     let mut labels = Section::new("Labels");
     let mut facts = Section::new("Facts");
     for (name, value) in &v.facts {
         if let Some(key) = name.strip_prefix("label.") {
-            labels.entry(key, Some(fact(name, value)));
+            labels.entry(key, Some(format_fact(name, value)));
         } else if !SHOWN_ELSEWHERE.contains(&&**name) && !name.starts_with("nic.") {
-            facts.entry(name, Some(fact(name, value)));
+            facts.entry(name, Some(format_fact(name, value)));
         }
     }
     facts.entry("addresses", Some(v.addresses.join(", ")));
     facts.entry("id", Some(v.id.clone()));
     facts.entry("incarnation", Some(v.incarnation.to_string()));
 
-    let mut own = Section::new("Its own values");
+    let mut custom = Section::new("Custom vitals");
     for (name, value) in v.vitals.iter().filter(|(name, _)| vitals::find(name).is_none()) {
-        own.entry(name, Some(units::value(name, *value)));
+        custom.entry(name, Some(units::value(name, *value)));
     }
 
-    let mut place = Section::new("Zone");
+    let mut zone_section = Section::new("Zone");
     if let Some(z) = zone {
-        place.entry("name", Some(z.name.clone()));
-        let state = if z.stale { ", cut off" } else { "" };
-        place.entry("nodes", Some(format!("{} that are up{state}", z.totals.as_ref().map_or(z.nodes, |t| t.up as usize))));
-        place.entry("relays", Some(z.relays.join(", ")));
-        place.entry("values", z.age_seconds.map(|a| format!("{} old at best", units::seconds(a + app.waited()))));
+        zone_section.entry("name", Some(z.name.clone()));
+        let state = if z.stale { ", unreachable" } else { "" };
+        zone_section.entry("nodes", Some(format!("{} up{state}", z.totals.as_ref().map_or(z.nodes, |t| t.up as usize))));
+        zone_section.entry("relays", Some(z.relays.join(", ")));
+        zone_section.entry("last update", z.age_seconds.map(|a| format!("{} ago", units::seconds(a + app.table_age()))));
     } else if !v.zone.is_empty() {
-        place.entry("name", Some(v.zone.clone()));
+        zone_section.entry("name", Some(v.zone.clone()));
     }
-    let [processes, users] = processes::sections(app, n, PROCESSES, USERS);
-    vec![processes, users, network, notices, place, labels, own, facts]
+
+    let [processes, users] = processes::sections(app, n, PROCESSES_MAX, USERS_MAX);
+    vec![processes, users, network, notices, zone_section, labels, custom, facts]
 }
 
-/// What is told of a network interface, and the word before it.
-const CARD: &[(&str, &str)] = &[("speed", ""), ("duplex", ""), ("mtu", "MTU "), ("driver", ""), ("firmware", "firmware ")];
+/// The facts shown for each network interface, as (name suffix, display prefix).
+const NIC_FACTS: &[(&str, &str)] = &[("speed", ""), ("duplex", ""), ("mtu", "MTU "), ("driver", ""), ("firmware", "firmware ")];
 
-/// Facts that have their place in a section of their own.
+/// Facts omitted from the generic "Facts" section.
 const SHOWN_ELSEWHERE: &[&str] = &[
     "cpu.threads",
     "cpu.cores",
@@ -257,7 +264,7 @@ const SHOWN_ELSEWHERE: &[&str] = &[
     "boot.time",
 ];
 
-fn fact(name: &str, value: &FactValue) -> String {
+fn format_fact(name: &str, value: &FactValue) -> String {
     match value {
         FactValue::Text(t) => t.clone(),
         FactValue::Number(n) => units::value(name, *n),

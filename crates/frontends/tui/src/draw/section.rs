@@ -1,7 +1,7 @@
-//! Sections of a page: a title and what is below it, entry by entry.
+//! Titled sections, the building blocks of the detail pages.
 
-use super::header::fold;
-use super::{Pen, spark};
+use super::header::wrap;
+use super::{Painter, spark};
 use crate::app::App;
 use crate::history::Trace;
 use crate::table::Node;
@@ -9,29 +9,28 @@ use crate::theme::Role;
 use ratatui::layout::Rect;
 use ratatui::style::Style;
 
-/// Where the text of an entry begins, in so many columns.
+/// Returns the x offset of values in a section of the given width.
 pub(super) fn indent(width: u16) -> u16 {
     if width < 50 { 13 } else { 19 }
 }
-/// Rows of a chart.
-const CHART: u16 = 4;
+const CHART_HEIGHT: u16 = 4;
 
-/// What draws a row.
-pub(super) type Draw<'a> = Box<dyn Fn(&mut Pen<'_>, Rect) + 'a>;
+/// A callback that draws into an area.
+pub(super) type Draw<'a> = Box<dyn Fn(&mut Painter<'_>, Rect) + 'a>;
 
 pub(super) enum Item<'a> {
-    /// A name and what it says; long texts go on in the next lines.
+    /// A label and a value, which wraps if necessary.
     Entry(String, String, Style),
-    /// A name, a bar and what it says.
+    /// A label, a level from 0 to 1 and its formatted value.
     Gauge(&'static str, f64, String),
     Chart(Trace),
-    /// A name, the last tries of a probe, the oldest first, and what they say.
-    Tries(String, String, String, Style),
-    /// A line of its own.
-    Said(String, Style),
-    /// A row of a table, which is drawn by somebody else.
+    /// A label, recent probe results (oldest first) and a description.
+    ProbeHistory(String, String, String, Style),
+    /// Wrapped text without a label.
+    Paragraph(String, Style),
+    /// A single row drawn by a callback.
     Row(Draw<'a>),
-    /// Something as high as it needs to be at a width, which is drawn by somebody else.
+    /// A custom block: callbacks that return its height for a given width and draw it.
     Block(Box<dyn Fn(u16) -> u16 + 'a>, Draw<'a>),
 }
 
@@ -58,7 +57,7 @@ impl<'a> Section<'a> {
     }
 
     pub(super) fn chart(&mut self, app: &App, n: &Node, trace: Trace) {
-        if trace.of(n).is_some() && app.history.any() {
+        if trace.current(n).is_some() && app.history.has_data() {
             self.items.push(Item::Chart(trace));
         }
     }
@@ -71,25 +70,25 @@ impl<'a> Section<'a> {
 impl Item<'_> {
     fn height(&self, width: u16) -> u16 {
         match self {
-            Item::Entry(_, text, _) => fold(text, width.saturating_sub(indent(width)) as usize).len() as u16,
-            Item::Said(text, _) => fold(text, width.saturating_sub(1) as usize).len() as u16,
-            Item::Tries(_, tries, text, _) => tries_height(tries, text, width),
+            Item::Entry(_, text, _) => wrap(text, width.saturating_sub(indent(width)) as usize).len() as u16,
+            Item::Paragraph(text, _) => wrap(text, width.saturating_sub(1) as usize).len() as u16,
+            Item::ProbeHistory(_, history, text, _) => probe_history_height(history, text, width),
             Item::Gauge(..) | Item::Row(_) => 1,
-            Item::Chart(_) => CHART,
+            Item::Chart(_) => CHART_HEIGHT,
             Item::Block(height, _) => height(width.saturating_sub(1)),
         }
     }
 }
 
-/// Draws sections one below the other; the row after the last.
-pub(super) fn draw(app: &App, n: &Node, sections: &[Section<'_>], pen: &mut Pen<'_>, x: u16, mut y: u16, width: u16) -> u16 {
+/// Draws `sections` from top to bottom and returns the y coordinate below the last.
+pub(super) fn draw(app: &App, n: &Node, sections: &[Section<'_>], painter: &mut Painter<'_>, x: u16, mut y: u16, width: u16) -> u16 {
     for section in sections {
-        let style = pen.style(Role::Accent);
-        pen.text(x, y, width, section.title, style);
+        let style = painter.style(Role::Accent);
+        painter.text(x, y, width, section.title, style);
         y += 1;
         for item in &section.items {
             let height = item.height(width);
-            self::item(app, n, item, pen, Rect { x, y, width, height });
+            self::item(app, n, item, painter, Rect { x, y, width, height });
             y += height;
         }
         y += 1;
@@ -97,39 +96,40 @@ pub(super) fn draw(app: &App, n: &Node, sections: &[Section<'_>], pen: &mut Pen<
     y
 }
 
-fn item(app: &App, n: &Node, item: &Item<'_>, pen: &mut Pen<'_>, area: Rect) {
-    let dim = pen.style(Role::Dim);
+fn item(app: &App, n: &Node, item: &Item<'_>, painter: &mut Painter<'_>, area: Rect) {
+    let dim = painter.style(Role::Dim);
     let indent = indent(area.width);
-    let beside = Rect { x: area.x + indent, width: area.width.saturating_sub(indent), ..area };
+    let value_area = Rect { x: area.x + indent, width: area.width.saturating_sub(indent), ..area };
+
     match item {
         Item::Entry(name, text, style) => {
-            pen.text(area.x + 1, area.y, indent - 2, name, dim);
-            for (y, line) in (area.y..).zip(fold(text, beside.width as usize)) {
-                pen.text(beside.x, y, beside.width, &line, *style);
+            painter.text(area.x + 1, area.y, indent - 2, name, dim);
+            for (y, line) in (area.y..).zip(wrap(text, value_area.width as usize)) {
+                painter.text(value_area.x, y, value_area.width, &line, *style);
             }
         }
         Item::Gauge(name, level, text) => {
-            pen.text(area.x + 1, area.y, indent - 2, name, dim);
-            let bar = beside.width.saturating_sub(24).clamp(4, 30).min(beside.width);
-            spark::gauge(pen, beside.x, area.y, bar, *level);
-            pen.text(beside.x + bar + 1, area.y, beside.width.saturating_sub(bar + 1), text, Style::new());
+            painter.text(area.x + 1, area.y, indent - 2, name, dim);
+            let bar = value_area.width.saturating_sub(24).clamp(4, 30).min(value_area.width);
+            spark::gauge(painter, value_area.x, area.y, bar, *level);
+            painter.text(value_area.x + bar + 1, area.y, value_area.width.saturating_sub(bar + 1), text, Style::new());
         }
-        Item::Said(text, style) => {
-            for (y, line) in (area.y..).zip(fold(text, area.width.saturating_sub(1) as usize)) {
-                pen.text(area.x + 1, y, area.width.saturating_sub(1), &line, *style);
+        Item::Paragraph(text, style) => {
+            for (y, line) in (area.y..).zip(wrap(text, area.width.saturating_sub(1) as usize)) {
+                painter.text(area.x + 1, y, area.width.saturating_sub(1), &line, *style);
             }
         }
-        Item::Row(draw) | Item::Block(_, draw) => draw(pen, Rect { x: area.x + 1, width: area.width.saturating_sub(1), ..area }),
-        Item::Tries(name, tries, text, style) => {
-            pen.text(area.x + 1, area.y, indent - 2, name, dim);
-            let shown = shown(tries, beside.width);
-            spark::tries(pen, beside.x, area.y, shown);
-            let after = shown.len() as u16 + 2;
+        Item::Row(draw) | Item::Block(_, draw) => draw(painter, Rect { x: area.x + 1, width: area.width.saturating_sub(1), ..area }),
+        Item::ProbeHistory(name, history, text, style) => {
+            painter.text(area.x + 1, area.y, indent - 2, name, dim);
+            let visible = visible_history(history, value_area.width);
+            spark::probe_history(painter, value_area.x, area.y, visible);
+            let text_offset = visible.len() as u16 + 2;
             if area.height == 1 {
-                pen.text(beside.x + after, area.y, beside.width.saturating_sub(after), text, *style);
+                painter.text(value_area.x + text_offset, area.y, value_area.width.saturating_sub(text_offset), text, *style);
             } else {
-                for (y, line) in (area.y + 1..).zip(fold(text, beside.width as usize)) {
-                    pen.text(beside.x, y, beside.width, &line, *style);
+                for (y, line) in (area.y + 1..).zip(wrap(text, value_area.width as usize)) {
+                    painter.text(value_area.x, y, value_area.width, &line, *style);
                 }
             }
         }
@@ -139,25 +139,26 @@ fn item(app: &App, n: &Node, item: &Item<'_>, pen: &mut Pen<'_>, area: Rect) {
                 Trace::Send => "sent",
                 _ => "",
             };
-            pen.text(area.x + 1, area.y, indent - 2, name, dim);
-            let style = matches!(trace, Trace::Receive | Trace::Send).then(|| pen.style(Role::Accent));
-            spark::chart(pen, beside, app.history.cells(n.id, *trace, beside.width as usize, 1), style);
+            painter.text(area.x + 1, area.y, indent - 2, name, dim);
+            let style = matches!(trace, Trace::Receive | Trace::Send).then(|| painter.style(Role::Accent));
+            spark::chart(painter, value_area, app.history.cells(n.id, *trace, value_area.width as usize, 1), style);
         }
     }
 }
 
-/// Columns beside the tries of a probe that are left for a time.
-const TIME: u16 = 9;
+/// Width reserved for the latency beside a probe history.
+const LATENCY_WIDTH: u16 = 9;
 
-/// As many of the last tries as have room with a time beside them.
-fn shown(tries: &str, width: u16) -> &str {
-    let room = usize::from(width.saturating_sub(TIME));
-    tries.char_indices().rev().nth(room.saturating_sub(1)).map_or(tries, |(at, _)| &tries[at..])
+/// Returns the most recent probe results that fit in `width`.
+fn visible_history(history: &str, width: u16) -> &str {
+    let available = usize::from(width.saturating_sub(LATENCY_WIDTH));
+    history.char_indices().rev().nth(available.saturating_sub(1)).map_or(history, |(start, _)| &history[start..])
 }
 
-/// What tries say stands beside them, or below if it is longer.
-fn tries_height(tries: &str, text: &str, width: u16) -> u16 {
-    let beside = width.saturating_sub(indent(width));
-    let room = usize::from(beside).saturating_sub(shown(tries, beside).len() + 2);
-    if super::width(text) <= room { 1 } else { 1 + fold(text, beside as usize).len() as u16 }
+/// Returns the height of a probe history. A description that does not fit beside the results goes
+/// below them.
+fn probe_history_height(history: &str, text: &str, width: u16) -> u16 {
+    let value_width = width.saturating_sub(indent(width));
+    let available = usize::from(value_width).saturating_sub(visible_history(history, value_width).len() + 2);
+    if super::width(text) <= available { 1 } else { 1 + wrap(text, value_width as usize).len() as u16 }
 }

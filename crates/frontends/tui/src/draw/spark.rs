@@ -1,27 +1,27 @@
-//! Lines and bars of block characters.
+//! Sparklines, charts and gauges made of block characters.
 
-use super::Pen;
+use super::Painter;
 use crate::theme::Role;
 use ratatui::layout::Rect;
 use ratatui::style::Style;
 
 const EIGHTHS: [&str; 9] = [" ", "▁", "▂", "▃", "▄", "▅", "▆", "▇", "█"];
-/// Less than this is told from nothing only by a calmer colour.
-const NOTHING: f64 = 0.004;
+/// Levels below this are dimmed, to distinguish idle from low activity.
+const IDLE_LEVEL: f64 = 0.004;
 const LEFT_EIGHTHS: [&str; 8] = ["", "▏", "▎", "▍", "▌", "▋", "▊", "▉"];
 
-/// One row of levels, coloured by level unless a style is given; a gap where nothing is known.
-pub(super) fn line(pen: &mut Pen<'_>, x: u16, y: u16, levels: impl Iterator<Item = Option<f64>>, style: Option<Style>) {
+/// Draws a sparkline, coloured by level unless `style` is given. Missing values leave gaps.
+pub(super) fn line(painter: &mut Painter<'_>, x: u16, y: u16, levels: impl Iterator<Item = Option<f64>>, style: Option<Style>) {
     for (i, level) in levels.enumerate() {
         let Some(level) = level else { continue };
-        let style = if level < NOTHING { pen.style(Role::Dim) } else { style.unwrap_or_else(|| pen.palette.level(level)) };
+        let style = if level < IDLE_LEVEL { painter.style(Role::Dim) } else { style.unwrap_or_else(|| painter.palette.level(level)) };
         let symbol = EIGHTHS[((level * 8.0).ceil() as usize).clamp(1, 8)];
-        pen.text(x + i as u16, y, 1, symbol, style);
+        painter.text(x + i as u16, y, 1, symbol, style);
     }
 }
 
-/// Levels as columns of several rows.
-pub(super) fn chart(pen: &mut Pen<'_>, area: Rect, levels: impl Iterator<Item = Option<f64>>, style: Option<Style>) {
+/// Draws a bar chart that fills `area`.
+pub(super) fn chart(painter: &mut Painter<'_>, area: Rect, levels: impl Iterator<Item = Option<f64>>, style: Option<Style>) {
     let rows = usize::from(area.height);
     for (i, level) in levels.take(usize::from(area.width)).enumerate() {
         let Some(level) = level else { continue };
@@ -29,37 +29,38 @@ pub(super) fn chart(pen: &mut Pen<'_>, area: Rect, levels: impl Iterator<Item = 
         for row in 0..rows {
             let part = eighths.saturating_sub(row * 8).min(8);
             if part > 0 {
-                let style = style.unwrap_or_else(|| pen.palette.level((row as f64 + 0.5) / rows as f64));
-                pen.text(area.x + i as u16, area.bottom() - 1 - row as u16, 1, EIGHTHS[part], style);
+                let style = style.unwrap_or_else(|| painter.palette.level((row as f64 + 0.5) / rows as f64));
+                painter.text(area.x + i as u16, area.bottom() - 1 - row as u16, 1, EIGHTHS[part], style);
             }
         }
     }
 }
 
-/// The last tries of a probe, the oldest first: `.` good, `l` late, `x` failed.
-pub(super) fn tries(pen: &mut Pen<'_>, x: u16, y: u16, tries: &str) {
-    for (x, try_) in (x..).zip(tries.chars()) {
-        let (symbol, role) = match try_ {
+/// Draws probe results, oldest first. In `history`, `.` is a success, `l` is late and `x` is a
+/// failure.
+pub(super) fn probe_history(painter: &mut Painter<'_>, x: u16, y: u16, history: &str) {
+    for (x, result) in (x..).zip(history.chars()) {
+        let (symbol, role) = match result {
             '.' => ("▪", Role::Good),
             'l' => ("◦", Role::Warn),
             'x' => ("✖", Role::Bad),
             _ => (" ", Role::Dim),
         };
-        let style = pen.style(role);
-        pen.text(x, y, 1, symbol, style);
+        let style = painter.style(role);
+        painter.text(x, y, 1, symbol, style);
     }
 }
 
-/// A bar from the left, the rest dotted.
-pub(super) fn gauge(pen: &mut Pen<'_>, x: u16, y: u16, room: u16, level: f64) {
-    let eighths = (level.clamp(0.0, 1.0) * 8.0 * f64::from(room)).round() as u16;
+/// Draws a horizontal gauge with a dotted background.
+pub(super) fn gauge(painter: &mut Painter<'_>, x: u16, y: u16, width: u16, level: f64) {
+    let eighths = (level.clamp(0.0, 1.0) * 8.0 * f64::from(width)).round() as u16;
     let (full, part) = (eighths / 8, usize::from(eighths % 8));
-    let style = pen.palette.level(level);
-    pen.text(x, y, room, &"█".repeat(usize::from(full)), style);
+    let style = painter.palette.level(level);
+    painter.text(x, y, width, &"█".repeat(usize::from(full)), style);
     let rest = x + full;
-    let dim = pen.style(Role::Dim);
-    pen.text(rest, y, room - full, &"·".repeat(usize::from(room - full)), dim);
+    let dim = painter.style(Role::Dim);
+    painter.text(rest, y, width - full, &"·".repeat(usize::from(width - full)), dim);
     if part > 0 {
-        pen.text(rest, y, 1, LEFT_EIGHTHS[part], style);
+        painter.text(rest, y, 1, LEFT_EIGHTHS[part], style);
     }
 }

@@ -5,17 +5,17 @@ mod cluster;
 use crate::Failure;
 use crate::output::{Cell, Column, Output, Progress, Table};
 use crate::signals;
-use cluster::{Cluster, Member, Missing};
-use peermon_api::{BestQuery, By, NodesQuery, Service};
+use cluster::{Cluster, Member, NotReady};
+use peermon_api::{BestQuery, RankBy, NodesQuery, Service};
 use serde_json::json;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// Start a small cluster on this machine, to look at
+/// Start a demo cluster on this machine
 ///
-/// Every node is a daemon of its own on loopback. Two publish real values of this machine; the others replay recorded traces of
-/// other machines and are labelled so, so that there is something to choose between. Nothing is left behind at the end.
+/// Each node is a separate daemon on loopback. Two publish this machine's real metrics, and the
+/// rest replay recorded traces. All processes and files are removed on exit.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -24,26 +24,26 @@ Examples:
   peermon demo --exit-after 5
   peermon demo --json | jq -r '.nodes[]?.http'")]
 pub(crate) struct Args {
-    /// How many nodes
+    /// Number of nodes
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..=NODES_MAX))]
     nodes: u8,
-    /// End after so many seconds instead of waiting for Ctrl-C
+    /// Exit after this many seconds instead of waiting for Ctrl-C
     #[arg(long, value_name = "SECONDS")]
     exit_after: Option<u32>,
-    /// Print a JSON object a line for what happens: event (starting, ready, ended, stopped) and what belongs to it
+    /// Print JSON Lines, one per event: starting, ready, ended, stopped
     #[arg(long)]
     json: bool,
-    /// No line that says how far it is
+    /// Hide the progress bar
     #[arg(long, short)]
     quiet: bool,
 }
 
-/// Nodes of a demonstration: more say nothing new and slow a small machine down.
+/// Maximum cluster size; more nodes would overload a small machine.
 const NODES_MAX: i64 = 20;
-/// Time the nodes have to find each other before the demonstration gives up.
-const READY_MAX: Duration = Duration::from_secs(20);
-/// How often it looks whether they have, and whether it should end.
-const LOOK: Duration = Duration::from_millis(50);
+/// Time allowed for all nodes to discover each other.
+const READY_TIMEOUT: Duration = Duration::from_secs(20);
+/// How often to check for readiness, signals and exited daemons.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(crate) fn run(args: &Args, output: &mut Output<'_>) -> Result<(), Failure> {
     let stop = stop_signal()?;
@@ -51,107 +51,113 @@ pub(crate) fn run(args: &Args, output: &mut Output<'_>) -> Result<(), Failure> {
         true => output.json_line(&json!({ "event": "starting", "nodes": args.nodes }))?,
         false => output.hint(&format!("Starting {} daemons on loopback ...", args.nodes))?,
     }
+
     let mut progress = Progress::new(!args.quiet && !args.json);
     let mut cluster = Cluster::start(usize::from(args.nodes))?;
     let started = Instant::now();
-    while let Err(Missing { seeing, why }) = cluster.ready() {
-        progress.show(seeing, cluster.members.len(), "see all", output)?;
+    while let Err(NotReady { converged, reason }) = cluster.check_ready() {
+        progress.show(converged, cluster.members.len(), "nodes ready", output)?;
         if stop.load(Ordering::Relaxed) {
             progress.hide(output)?;
-            return end(args, cluster, output);
+            return shutdown(args, cluster, output);
         }
-        if let Some((_, ended)) = cluster.ended() {
+        if let Some((_, message)) = cluster.poll_exited() {
             progress.hide(output)?;
-            return Err(Failure::new(ended));
+            return Err(Failure::new(message));
         }
-        if started.elapsed() > READY_MAX {
+        if started.elapsed() > READY_TIMEOUT {
             progress.hide(output)?;
-            return Err(Failure::new(format!("after {} s {why}", READY_MAX.as_secs())));
+            return Err(Failure::new(format!("the cluster is not ready after {} s: {reason}", READY_TIMEOUT.as_secs())));
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
     progress.hide(output)?;
+
     let seconds = started.elapsed().as_secs_f64();
     if args.json {
-        let nodes: Vec<_> = cluster.members.iter().map(Member::json).collect();
+        let nodes: Vec<_> = cluster.members.iter().map(Member::to_json).collect();
         output.json_line(&json!({ "event": "ready", "seconds": seconds, "nodes": nodes }))?;
     } else {
-        output.hint(&format!("Each sees all after {seconds:.1} s.\n "))?;
-        show(&cluster.members, output)?;
+        output.hint(&format!("Cluster ready after {seconds:.1} s.\n "))?;
+        print_overview(&cluster.members, output)?;
         output.out.flush()?;
     }
+
     wait(args, &stop, &mut cluster, output)?;
-    end(args, cluster, output)
+    shutdown(args, cluster, output)
 }
 
-fn end(args: &Args, cluster: Cluster, output: &mut Output<'_>) -> Result<(), Failure> {
+fn shutdown(args: &Args, cluster: Cluster, output: &mut Output<'_>) -> Result<(), Failure> {
     cluster.stop()?;
     if args.json { output.json_line(&json!({ "event": "stopped" })) } else { Ok(()) }
 }
 
-/// Set once the user, the session or a service manager wants the demonstration to end.
+/// Returns a flag that is set when a termination signal arrives.
 fn stop_signal() -> Result<Arc<AtomicBool>, Failure> {
     let stop = Arc::new(AtomicBool::new(false));
-    for signal in signals::ending() {
+    for signal in signals::termination_signals() {
         let registered = signal_hook::flag::register(signal, stop.clone());
-        registered.map_err(|e| Failure::new(format!("cannot take signal {signal}: {e}")))?;
+        registered.map_err(|e| Failure::new(format!("cannot handle signal {signal}: {e}")))?;
     }
     Ok(stop)
 }
 
-/// Waits for the end. A daemon that ends meanwhile is told once: killing one is part of what there is to try.
+/// Blocks until a signal or `--exit-after`.
+///
+/// Users are invited to kill daemons, so an exit is an error only if none is left.
 fn wait(args: &Args, stop: &AtomicBool, cluster: &mut Cluster, output: &mut Output<'_>) -> Result<(), Failure> {
-    let end = args.exit_after.map(|s| Instant::now() + Duration::from_secs(u64::from(s)));
-    while !stop.load(Ordering::Relaxed) && end.is_none_or(|e| Instant::now() < e) {
-        if let Some((name, ended)) = cluster.ended() {
+    let deadline = args.exit_after.map(|s| Instant::now() + Duration::from_secs(u64::from(s)));
+    while !stop.load(Ordering::Relaxed) && deadline.is_none_or(|e| Instant::now() < e) {
+        if let Some((name, message)) = cluster.poll_exited() {
             match args.json {
-                true => output.json_line(&json!({ "event": "ended", "name": name, "text": ended }))?,
-                false => output.hint(&ended)?,
+                true => output.json_line(&json!({ "event": "ended", "name": name, "text": message }))?,
+                false => output.hint(&message)?,
             }
-            if cluster.members.iter().all(|m| !m.running()) {
-                return Err(Failure::new("all daemons of the demonstration have ended"));
+            if cluster.members.iter().all(|m| !m.is_running()) {
+                return Err(Failure::new("all demo daemons have exited"));
             }
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
     Ok(())
 }
 
-fn show(members: &[Member], output: &mut Output<'_>) -> Result<(), Failure> {
+fn print_overview(members: &[Member], output: &mut Output<'_>) -> Result<(), Failure> {
     let Some(first) = members.first() else { return Ok(()) };
     let client = first.client()?;
     super::nodes::print(&client.nodes(&NodesQuery::default())?, output.out, output.screen)?;
     if members.iter().any(|m| m.trace.is_some()) {
-        output.text("here-* publish real values of this machine; replay-* replay recorded traces of other machines.")?;
+        output.paragraph("here-* nodes publish this machine's metrics; replay-* nodes replay recorded traces.")?;
     }
-    output.line("\nWhich to use now, and why:")?;
-    let query = BestQuery { n: 1, explain: true, ..BestQuery::default() };
-    super::best::explain(&client.best(&query)?, super::best::Ranked::By(By::Both), output)?;
 
-    output.line("\nWhere they answer:")?;
+    output.line("\nBest node:")?;
+    let query = BestQuery { n: 1, explain: true, ..BestQuery::default() };
+    super::best::explain(&client.best(&query)?, super::best::Ranking::By(RankBy::Both), output)?;
+
+    output.line("\nAPI endpoints:")?;
     let mut table = Table::new(&[
         Column::text("  NAME", 255),
         Column::text("HTTP", 255),
         Column::text("SOCKET", 200),
-        Column::number("PROCESS", 210),
+        Column::number("PID", 210),
     ]);
-    for m in members {
+    for member in members {
         table.row(vec![
-            Cell::new(format!("  {}", m.name)),
-            Cell::new(format!("http://{}", m.http)),
-            Cell::new(m.socket.display().to_string()),
-            Cell::new(m.pid().to_string()),
+            Cell::new(format!("  {}", member.name)),
+            Cell::new(format!("http://{}", member.http)),
+            Cell::new(member.socket.display().to_string()),
+            Cell::new(member.pid().to_string()),
         ]);
     }
     table.print(output.out, output.screen)?;
-    if peermon_http::page_is_built_in() {
-        output.line(&format!("\nTo look at in a browser: http://{}/", first.http))?;
+    if peermon_http::has_web_ui() {
+        output.line(&format!("\nWeb UI: http://{}/", first.http))?;
     }
 
-    let me = std::env::current_exe().ok();
-    let on_path = std::env::var_os("PATH").is_some_and(|p| std::env::split_paths(&p).any(|d| me == Some(d.join("peermon"))));
-    let peermon = match me {
-        Some(me) if !on_path => me.display().to_string(),
+    let exe = std::env::current_exe().ok();
+    let on_path = std::env::var_os("PATH").is_some_and(|p| std::env::split_paths(&p).any(|d| exe == Some(d.join("peermon"))));
+    let peermon = match exe {
+        Some(exe) if !on_path => exe.display().to_string(),
         _ => "peermon".to_string(),
     };
     let last = members.last().unwrap_or(first);

@@ -1,95 +1,98 @@
-//! One ssh, and the lines that come from it.
+//! Runs one ssh process and streams its output.
 
-use crate::commands::ssh::no_ssh;
+use crate::commands::ssh::describe_spawn_error;
 use std::io::{BufRead, BufReader, Read};
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc::SyncSender;
 use std::thread;
 
-/// News that wait to be printed; beyond that the commands wait.
-pub(super) const NEWS_MAX: usize = 256;
-/// Bytes of a line that are printed as one; a longer one goes on in the next.
+/// Capacity of the event channel. A full channel applies backpressure to the commands.
+pub(super) const EVENT_QUEUE_CAPACITY: usize = 256;
+/// Longer lines are split to bound memory use.
 const LINE_BYTES_MAX: u64 = 64 * 1024;
 
-/// What is to be run, and where.
-pub(super) struct Work<'a> {
-    /// Which of the nodes.
+/// A command to run on one host.
+pub(super) struct Job<'a> {
+    /// Index into the caller's list of targets.
     pub(super) index: usize,
     pub(super) host: &'a str,
     pub(super) options: &'a [String],
-    pub(super) words: &'a str,
+    pub(super) command: &'a str,
 }
 
-/// What comes from a job.
-pub(super) enum News {
-    Line { index: usize, error: bool, line: Vec<u8> },
-    End { index: usize, ending: Ending },
+/// A line of output or the exit of a job.
+pub(super) enum JobEvent {
+    Line { index: usize, is_stderr: bool, line: Vec<u8> },
+    Exit { index: usize, outcome: Outcome },
 }
 
-/// How a job ended.
+/// The result of a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Ending {
-    Well,
-    Badly(String),
+pub(super) enum Outcome {
+    Success,
+    Failed(String),
 }
 
-/// What ssh is given for the command: a single word is a line for the shell there, several words are quoted for it.
-pub(super) fn remote_words(command: &[String]) -> String {
+/// Builds the remote shell command. A single argument is used verbatim; several are quoted.
+pub(super) fn remote_command(command: &[String]) -> String {
     if let [line] = command {
         return line.clone();
     }
-    let plain = |w: &str| !w.is_empty() && w.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:=,+@%".contains(c));
+
+    let is_shell_safe = |w: &str| !w.is_empty() && w.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:=,+@%".contains(c));
     let quoted: Vec<_> =
-        command.iter().map(|w| if plain(w) { w.clone() } else { format!("'{}'", w.replace('\'', "'\\''")) }).collect();
+        command.iter().map(|w| if is_shell_safe(w) { w.clone() } else { format!("'{}'", w.replace('\'', "'\\''")) }).collect();
     quoted.join(" ")
 }
 
-/// Starts one; its news end with [`News::End`].
-pub(super) fn start(work: &Work<'_>, news: &SyncSender<News>) {
-    let index = work.index;
+/// Starts a job in the background. Its last event is always [`JobEvent::Exit`].
+pub(super) fn start(job: &Job<'_>, events: &SyncSender<JobEvent>) {
+    let index = job.index;
     let spawned = Command::new("ssh")
         .args(["-o", "BatchMode=yes"])
-        .args(work.options)
-        // A machine that dies says nothing more, one that is out of memory may take the connection and never greet, and TCP alone
-        // waits for hours. What the options above say comes first.
+        .args(job.options)
+        // Without timeouts, a dead or hung host blocks for hours. ssh uses the first value of an
+        // option, so the user's options take precedence.
         .args(["-o", "ConnectTimeout=30", "-o", "ServerAliveInterval=60"])
-        .arg(work.host)
-        .arg(work.words)
+        .arg(job.host)
+        .arg(job.command)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn();
-    let news = news.clone();
+
+    let events = events.clone();
     thread::spawn(move || {
-        let ending = match spawned {
-            Ok(child) => follow(child, index, &news),
-            Err(e) => Ending::Badly(no_ssh(&e)),
+        let outcome = match spawned {
+            Ok(child) => wait_for_exit(child, index, &events),
+            Err(e) => Outcome::Failed(describe_spawn_error(&e)),
         };
-        // Nobody listens any more when the output was closed.
-        let _ = news.send(News::End { index, ending });
+        // The receiver is gone if standard output was closed.
+        let _ = events.send(JobEvent::Exit { index, outcome });
     });
 }
 
-fn follow(mut child: Child, index: usize, news: &SyncSender<News>) -> Ending {
-    let errors = child.stderr.take().map(|pipe| {
-        let news = news.clone();
-        thread::spawn(move || lines(pipe, index, true, &news))
+fn wait_for_exit(mut child: Child, index: usize, events: &SyncSender<JobEvent>) -> Outcome {
+    let stderr_reader = child.stderr.take().map(|pipe| {
+        let events = events.clone();
+        thread::spawn(move || forward_lines(pipe, index, true, &events))
     });
     if let Some(pipe) = child.stdout.take() {
-        lines(pipe, index, false, news);
+        forward_lines(pipe, index, false, events);
     }
-    if let Some(reader) = errors {
-        // It cannot panic; if it did, only lines are lost.
+    if let Some(reader) = stderr_reader {
+        // A panic in the reader would only lose output.
         let _ = reader.join();
     }
+
     match child.wait() {
-        Ok(status) => ending(status),
-        Err(e) => Ending::Badly(format!("ssh was lost: {e}")),
+        Ok(status) => to_outcome(status),
+        Err(e) => Outcome::Failed(format!("cannot wait for ssh: {e}")),
     }
 }
 
-fn lines(pipe: impl Read, index: usize, error: bool, news: &SyncSender<News>) {
+fn forward_lines(pipe: impl Read, index: usize, is_stderr: bool, events: &SyncSender<JobEvent>) {
     let mut reader = BufReader::new(pipe);
     loop {
         let mut line = Vec::new();
@@ -97,22 +100,23 @@ fn lines(pipe: impl Read, index: usize, error: bool, news: &SyncSender<News>) {
             Ok(0) | Err(_) => return,
             Ok(_) => {}
         }
+
         while line.last().is_some_and(|b| matches!(b, b'\n' | b'\r')) {
             line.pop();
         }
-        if news.send(News::Line { index, error, line }).is_err() {
+        if events.send(JobEvent::Line { index, is_stderr, line }).is_err() {
             return;
         }
     }
 }
 
-fn ending(status: ExitStatus) -> Ending {
+fn to_outcome(status: ExitStatus) -> Outcome {
     match (status.code(), status.signal()) {
-        (Some(0), _) => Ending::Well,
-        // ssh's own, also for a command that was killed there.
-        (Some(255), _) => Ending::Badly("exit code 255: ssh could not connect or log in, or the command was killed".into()),
-        (Some(code), _) => Ending::Badly(format!("exit code {code}")),
-        (None, signal) => Ending::Badly(format!("ended by signal {}", signal.unwrap_or_default())),
+        (Some(0), _) => Outcome::Success,
+        // ssh uses 255 for its own errors and for a remote command killed by a signal.
+        (Some(255), _) => Outcome::Failed("exit code 255: ssh could not connect or log in, or the command was killed".into()),
+        (Some(code), _) => Outcome::Failed(format!("exit code {code}")),
+        (None, signal) => Outcome::Failed(format!("killed by signal {}", signal.unwrap_or_default())),
     }
 }
 
@@ -121,10 +125,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_are_quoted_and_lines_are_not() {
-        let check = |words: &[&str], expected: &str| {
-            let words: Vec<_> = words.iter().map(|w| (*w).to_string()).collect();
-            assert_eq!(remote_words(&words), expected);
+    fn only_multiple_arguments_are_quoted() {
+        let check = |args: &[&str], expected: &str| {
+            let args: Vec<_> = args.iter().map(|w| (*w).to_string()).collect();
+            assert_eq!(remote_command(&args), expected);
         };
         check(&["ls | wc -l"], "ls | wc -l");
         check(&["ls", "-l", "a b"], "ls -l 'a b'");

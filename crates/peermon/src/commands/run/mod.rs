@@ -1,14 +1,14 @@
-//! `peermon run`: a command on several nodes at once.
+//! `peermon run`: runs a command on several nodes in parallel.
 
 mod job;
 
 use crate::Failure;
-use crate::choice::{Choice, count, hosts, tell_short};
-use crate::claiming::{Claiming, release};
+use crate::selection::{SelectionArgs, parse_count, connect_hosts, warn_if_too_few};
+use crate::claiming::{ClaimArgs, release};
 use crate::group;
-use crate::output::{Output, Progress, clean};
+use crate::output::{Output, Progress, sanitise};
 use crate::signals;
-use job::{Ending, News, Work};
+use job::{Outcome, JobEvent, Job};
 use peermon_api::{BestNode, ClaimView, NodeView, NodesQuery, Service, State};
 use peermon_placement::nodeset;
 use serde_json::json;
@@ -19,20 +19,18 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::time::{Duration, Instant};
 
-/// How soon a signal is seen while nothing else happens.
-const SIGNAL_LOOK: Duration = Duration::from_millis(100);
+/// Maximum delay before a signal is noticed.
+const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Run a command on the best nodes, over ssh
+/// Run a command on the best nodes over ssh
 ///
-/// Every line of output stands behind the node's name. On a terminal a last line says how far it is; in the end failures are summed up, and
-/// the exit code is 1 if there is any. ssh must be able to log in without asking (keys or an agent).
+/// Each output line is prefixed with the node name. If the command fails on any node, prints a
+/// summary and exits with 1. ssh must be able to log in without a prompt.
 ///
-/// With --json each line of output, and each end, is an object on a line of its own.
+/// A single argument is run by the remote shell. Multiple arguments are quoted and passed as is.
 ///
-/// A single word is a line for the shell there; several words are run as they are.
-///
-/// The best nodes are claimed for a minute (--claim, --no-claim), each until its command has ended: what --cpus, --mem and --gpus ask for,
-/// or one processor.
+/// The requested --cpus, --mem and --gpus (or one CPU) are reserved on each node for a minute, or
+/// until its command finishes.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -42,142 +40,148 @@ Examples:
   peermon run --group up -- uptime
   peermon run --group up --json -- uname -r | jq -r 'select(.line) | .line'")]
 pub(crate) struct Args {
-    /// How many nodes at most [default: 1, or what --select says in its span]
-    #[arg(short, long = "count", value_name = "N", value_parser = count)]
+    /// Maximum number of nodes [default: 1, or the span in --select]
+    #[arg(short, long = "count", value_name = "N", value_parser = parse_count)]
     n: Option<usize>,
     #[command(flatten)]
-    choice: Choice,
+    selection: SelectionArgs,
     #[command(flatten)]
-    claiming: Claiming,
-    /// On these nodes instead of the best ones, whatever their state, e.g. 'node[1-3,10]' or '@role=train!node7'; of the requirements
-    /// --label, --zone and --where narrow them down
-    #[arg(long, short = 'w', value_name = "NODESET", conflicts_with = "group", conflicts_with_all = OF_THE_BEST)]
+    claiming: ClaimArgs,
+    /// Run on a node set regardless of state, such as 'node[1-3,10]' or '@role=train!node7'.
+    /// --label, --zone and --where still apply
+    #[arg(long, short = 'w', value_name = "NODESET", conflicts_with = "group", conflicts_with_all = RANKING_OPTIONS)]
     nodes: Option<String>,
-    /// On all nodes of a group instead of the best ones: up, idle, gpufree, a label; `peermon groups` lists them. --label, --zone and
-    /// --where narrow them down
-    #[arg(long, value_name = "GROUP", conflicts_with_all = OF_THE_BEST)]
+    /// Run on every node in a group (see `peermon groups`). --label, --zone and --where still apply
+    #[arg(long, value_name = "GROUP", conflicts_with_all = RANKING_OPTIONS)]
     group: Option<String>,
     /// Use addresses instead of names
     #[arg(long, short = 'I')]
     addresses: bool,
-    /// Nodes that work at the same time; every one is an ssh here
-    #[arg(long, value_name = "N", default_value_t = 32, value_parser = count)]
-    at_once: usize,
-    /// Further options for ssh, one word each, e.g. --ssh-option=-luser
+    /// Maximum number of concurrent ssh sessions
+    #[arg(long, value_name = "N", default_value_t = 32, value_parser = parse_count)]
+    parallel: usize,
+    /// Extra argument for ssh, such as --ssh-option=-luser (repeatable)
     #[arg(long, value_name = "OPTION", allow_hyphen_values = true)]
     ssh_option: Vec<String>,
-    /// Print a JSON object a line: node, id, with stream (out, err) and line, or with well and, if it failed, why
+    /// Print JSON Lines: node, id, stream (out or err) and line for output; node, id, success and,
+    /// on failure, reason when a command exits
     #[arg(long)]
     json: bool,
-    /// No line that says how far it is
+    /// Hide the progress bar
     #[arg(long, short)]
     quiet: bool,
-    /// The command
+    /// Command to run
     #[arg(last = true, required = true, value_name = "COMMAND")]
     command: Vec<String>,
 }
 
-/// What says which nodes are the best, and nothing where nodes are named. It must not be given in vain there: the command would run on more
-/// nodes than was meant.
-const OF_THE_BEST: [&str; 8] = ["n", "cpus", "mem", "gpus", "gpu_mem", "select", "order", "claim"];
+/// Options that conflict with `--nodes` and `--group`. Ignoring them silently would run the command
+/// on more nodes than intended.
+const RANKING_OPTIONS: [&str; 8] = ["n", "cpus", "mem", "gpus", "gpu_mem", "select", "order", "claim"];
 
 pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -> Result<(), Failure> {
-    let chosen = nodes(args, service, output)?;
-    tell_short(args.n, chosen.nodes.len(), output)?;
-    let stop = signals()?;
-    let mut endings = vec![None; chosen.nodes.len()];
-    let followed = follow(args, service, &chosen, &stop, &mut endings, output);
-    let open: Vec<usize> = (0..endings.len()).filter(|i| endings[*i].is_none()).collect();
-    // Terminals that close, and `timeout`, send their signal twice; one that comes later is of somebody who does not want to wait.
+    let targets = select_targets(args, service, output)?;
+    warn_if_too_few(args.n, targets.nodes.len(), output)?;
+
+    let stop = register_signals()?;
+    let mut outcomes = vec![None; targets.nodes.len()];
+    let result = run_jobs(args, service, &targets, &stop, &mut outcomes, output);
+
+    let unfinished: Vec<usize> = (0..outcomes.len()).filter(|i| outcomes[*i].is_none()).collect();
+    // Closing terminals and `timeout` signal twice in a row. Reset the flag so that only a later
+    // signal interrupts the cleanup.
     let signal = stop.swap(0, Ordering::Relaxed);
-    // Nobody else takes back the claims of what is no longer followed.
-    for i in open.iter().take_while(|_| stop.load(Ordering::Relaxed) == 0) {
-        chosen.release(service, *i);
+    for i in unfinished.iter().take_while(|_| stop.load(Ordering::Relaxed) == 0) {
+        targets.release(service, *i);
     }
     if signal > 0 {
-        // As if it had not been taken: a shell's loop ends with Ctrl-C, too.
+        // Die from the signal, so that Ctrl-C also stops a calling shell loop.
         drop(signal_hook::low_level::emulate_default_handler(signal as i32));
     }
-    match followed {
-        Err(Failure::OutputClosed) if !open.is_empty() => Err(Failure::new(format!(
-            "nobody reads the output any more; on {} of {} nodes the command has not ended, or not begun",
-            open.len(),
-            endings.len()
+
+    match result {
+        Err(Failure::OutputClosed) if !unfinished.is_empty() => Err(Failure::new(format!(
+            "standard output was closed before the command finished on {} of {} nodes",
+            unfinished.len(),
+            outcomes.len()
         ))),
-        Ok(()) | Err(Failure::OutputClosed) => summed_up(&chosen.nodes, &endings),
+        Ok(()) | Err(Failure::OutputClosed) => summarise(&targets.nodes, &outcomes),
         Err(e) => Err(e),
     }
 }
 
-/// Which signal has come that is to end this, or 0.
-fn signals() -> Result<Arc<AtomicUsize>, Failure> {
+/// Returns a cell that holds the last termination signal received, or 0.
+fn register_signals() -> Result<Arc<AtomicUsize>, Failure> {
     let stop = Arc::new(AtomicUsize::new(0));
-    for signal in signals::ending() {
-        let taken = signal_hook::flag::register_usize(signal, stop.clone(), signal as usize);
-        taken.map_err(|e| Failure::new(format!("cannot take signal {signal}: {e}")))?;
+    for signal in signals::termination_signals() {
+        let registered = signal_hook::flag::register_usize(signal, stop.clone(), signal as usize);
+        registered.map_err(|e| Failure::new(format!("cannot handle signal {signal}: {e}")))?;
     }
     Ok(stop)
 }
 
-/// Starts the command everywhere and tells what comes of it, until all have ended or a signal comes.
-fn follow(
+/// Runs the command on all targets and prints their output. Returns early on a signal.
+fn run_jobs(
     args: &Args,
     service: &dyn Service,
-    chosen: &Chosen,
+    targets: &Targets,
     stop: &AtomicUsize,
-    endings: &mut [Option<Ending>],
+    outcomes: &mut [Option<Outcome>],
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let nodes = &chosen.nodes;
-    let hosts = hosts(service, nodes, args.addresses)?;
-    let words = job::remote_words(&args.command);
-    // Longest first, so that all names take as much room.
+    let nodes = &targets.nodes;
+    let hosts = connect_hosts(service, nodes, args.addresses)?;
+    let command = job::remote_command(&args.command);
     let width = nodes.iter().map(|n| n.name.chars().count()).max().unwrap_or_default();
+
     let mut waiting: VecDeque<usize> = (0..nodes.len()).collect();
-    let (sender, news) = sync_channel(job::NEWS_MAX);
+    let (sender, events) = sync_channel(job::EVENT_QUEUE_CAPACITY);
     let mut progress = Progress::new(!args.quiet && !args.json);
     let mut running = 0;
     let mut done = 0;
+
     while done < nodes.len() && stop.load(Ordering::Relaxed) == 0 {
-        while running < args.at_once
+        while running < args.parallel
             && let Some(index) = waiting.pop_front()
         {
-            let work = Work { index, host: &hosts[index], options: &args.ssh_option, words: &words };
-            job::start(&work, &sender);
+            let job = Job { index, host: &hosts[index], options: &args.ssh_option, command: &command };
+            job::start(&job, &sender);
             running += 1;
         }
-        match news.recv_timeout(SIGNAL_LOOK) {
-            Ok(News::Line { index, error, line }) => {
+
+        match events.recv_timeout(SIGNAL_POLL_INTERVAL) {
+            Ok(JobEvent::Line { index, is_stderr, line }) => {
                 if args.json {
                     let line = String::from_utf8_lossy(&line);
-                    let (node, stream) = (&nodes[index], if error { "err" } else { "out" });
+                    let (node, stream) = (&nodes[index], if is_stderr { "err" } else { "out" });
                     output.json_line(&json!({ "node": node.name, "id": node.id, "stream": stream, "line": line }))?;
                     continue;
                 }
+
                 progress.hide(output)?;
-                let name = clean(&nodes[index].name);
-                let to: &mut dyn Write = if error { output.hints } else { output.out };
-                write!(to, "{name:width$}: ")?;
-                to.write_all(&line)?;
-                writeln!(to)?;
-                to.flush()?;
+                let name = sanitise(&nodes[index].name);
+                let writer: &mut dyn Write = if is_stderr { output.hints } else { output.out };
+                write!(writer, "{name:width$}: ")?;
+                writer.write_all(&line)?;
+                writeln!(writer)?;
+                writer.flush()?;
             }
-            Ok(News::End { index, ending }) => {
-                chosen.release(service, index);
+            Ok(JobEvent::Exit { index, outcome }) => {
+                targets.release(service, index);
                 running -= 1;
                 done += 1;
-                endings[index] = Some(ending);
+                outcomes[index] = Some(outcome);
                 if args.json {
-                    let (node, ending) = (&nodes[index], &endings[index]);
-                    let mut told = json!({ "node": node.name, "id": node.id, "well": *ending == Some(Ending::Well) });
-                    if let Some(Ending::Badly(why)) = ending {
-                        told["why"] = why.as_str().into();
+                    let (node, outcome) = (&nodes[index], &outcomes[index]);
+                    let mut event = json!({ "node": node.name, "id": node.id, "success": *outcome == Some(Outcome::Success) });
+                    if let Some(Outcome::Failed(reason)) = outcome {
+                        event["reason"] = reason.as_str().into();
                     }
-                    output.json_line(&told)?;
+                    output.json_line(&event)?;
                 }
             }
             Err(RecvTimeoutError::Timeout) => continue,
-            // The sender is held here, so this cannot be; there is nothing to wait for if it is.
+            // Unreachable while `sender` is in scope.
             Err(RecvTimeoutError::Disconnected) => break,
         }
         progress.show(done, nodes.len(), "done", output)?;
@@ -185,49 +189,52 @@ fn follow(
     progress.hide(output)
 }
 
-/// Where to run it, and the claims of these nodes, if there are any.
-struct Chosen {
+/// The nodes to run on and their claims.
+struct Targets {
     nodes: Vec<BestNode>,
-    /// Their numbers, and when they end by themselves.
+    /// Claim number and expiry for each node; empty if nothing was claimed.
     claims: Vec<(u16, Instant)>,
 }
 
-impl Chosen {
-    /// Takes a node's claim back. After its end its number may be that of another.
+impl Targets {
+    /// Cancels a node's claim unless it has expired, as its number may have been reused.
     fn release(&self, service: &dyn Service, index: usize) {
-        let claim = self.claims.get(index).filter(|(_, until)| Instant::now() < *until);
+        let claim = self.claims.get(index).filter(|(_, expiry)| Instant::now() < *expiry);
         release(service, claim.map(|(number, _)| *number));
     }
 }
 
-fn nodes(args: &Args, service: &dyn Service, output: &mut Output<'_>) -> Result<Chosen, Failure> {
+fn select_targets(args: &Args, service: &dyn Service, output: &mut Output<'_>) -> Result<Targets, Failure> {
     if args.nodes.is_none() && args.group.is_none() {
-        let answer = args.claiming.choose(service, &args.choice.query(args.n), None, output)?;
+        let response = args.claiming.choose(service, &args.selection.query(args.n), None, output)?;
         let claim = |c: &ClaimView| (c.number, Instant::now() + Duration::from_secs_f64(c.left_seconds.max(0.0)));
-        return Ok(Chosen { nodes: answer.best, claims: answer.claims.iter().map(claim).collect() });
+        return Ok(Targets { nodes: response.best, claims: response.claims.iter().map(claim).collect() });
     }
-    let mut query = NodesQuery { all: true, conditions: narrowing(&args.choice), ..NodesQuery::default() };
+
+    let mut query = NodesQuery { all: true, conditions: filter_conditions(&args.selection), ..NodesQuery::default() };
     if let Some(group) = &args.group {
-        let members = group::condition(group);
-        group::check(service, group, &members)?;
-        query.conditions.push(members);
+        let condition = group::condition(group);
+        group::ensure_exists(service, group, &condition)?;
+        query.conditions.push(condition);
     }
+
     let mut found = service.nodes(&query)?;
     let is_gone = |n: &NodeView| matches!(n.state, State::Down | State::Left);
     if let Some(set) = &args.nodes {
-        super::nodes::keep_named(&mut found, set, service)?;
-        // What is left of a machine that was installed anew has its name, and often its address: the command would run there twice.
-        let living = service.nodes(&NodesQuery::default())?.into_iter().filter(|n| !is_gone(n)).map(|n| n.name);
-        let living: BTreeSet<String> = living.collect();
-        found.retain(|n| !is_gone(n) || !living.contains(&n.name));
+        super::nodes::retain_nodeset(&mut found, set, service)?;
+        // A reinstalled machine leaves a dead entry with the same name. Do not run there twice.
+        let live_names = service.nodes(&NodesQuery::default())?.into_iter().filter(|n| !is_gone(n)).map(|n| n.name);
+        let live_names: BTreeSet<String> = live_names.collect();
+        found.retain(|n| !is_gone(n) || !live_names.contains(&n.name));
     } else {
-        // Whoever left or died is not meant by a label.
+        // Label groups also match dead nodes.
         found.retain(|n| !is_gone(n));
     }
     if found.is_empty() {
-        return Err(Failure::new("no node is like that; `peermon nodes` lists all"));
+        return Err(Failure::new("no matching nodes; see `peermon nodes`"));
     }
-    let chosen = |n: NodeView| BestNode {
+
+    let to_target = |n: NodeView| BestNode {
         address: n
             .addresses
             .first()
@@ -239,39 +246,40 @@ fn nodes(args: &Args, service: &dyn Service, output: &mut Output<'_>) -> Result<
         score: 0.0,
         reasons: Vec::new(),
     };
-    Ok(Chosen { nodes: found.into_iter().map(chosen).collect(), claims: Vec::new() })
+    Ok(Targets { nodes: found.into_iter().map(to_target).collect(), claims: Vec::new() })
 }
 
-/// The conditions that nodes named by a set or a group must meet as well.
-fn narrowing(choice: &Choice) -> Vec<String> {
-    let labels = choice.label.iter().map(|l| group::label(l));
-    let zone = choice.zone.iter().map(|z| format!("zone == {}", group::quoted(z)));
-    choice.conditions.iter().cloned().chain(labels).chain(zone).collect()
+/// Converts `--where`, `--label` and `--zone` to filter expressions.
+fn filter_conditions(selection: &SelectionArgs) -> Vec<String> {
+    let labels = selection.label.iter().map(|l| group::label_condition(l));
+    let zone = selection.zone.iter().map(|z| format!("zone == {}", group::quote(z)));
+    selection.conditions.iter().cloned().chain(labels).chain(zone).collect()
 }
 
-/// Success, or all failures in one message, alike ones together.
-fn summed_up(nodes: &[BestNode], endings: &[Option<Ending>]) -> Result<(), Failure> {
-    let mut kinds: Vec<(String, Vec<&str>)> = Vec::new();
-    for (node, ending) in nodes.iter().zip(endings) {
-        let why = match ending {
-            Some(Ending::Well) => continue,
-            Some(Ending::Badly(why)) => why.as_str(),
-            None => "it never ended",
+/// Returns an error that groups the failed nodes by reason, if any failed.
+fn summarise(nodes: &[BestNode], outcomes: &[Option<Outcome>]) -> Result<(), Failure> {
+    let mut by_reason: Vec<(String, Vec<&str>)> = Vec::new();
+    for (node, outcome) in nodes.iter().zip(outcomes) {
+        let reason = match outcome {
+            Some(Outcome::Success) => continue,
+            Some(Outcome::Failed(reason)) => reason.as_str(),
+            None => "did not finish",
         };
-        match kinds.iter_mut().find(|k| k.0 == why) {
-            Some(kind) => kind.1.push(&node.name),
-            None => kinds.push((why.to_string(), vec![&node.name])),
+        match by_reason.iter_mut().find(|k| k.0 == reason) {
+            Some(entry) => entry.1.push(&node.name),
+            None => by_reason.push((reason.to_string(), vec![&node.name])),
         }
     }
-    if kinds.is_empty() {
+    if by_reason.is_empty() {
         return Ok(());
     }
-    let failed: usize = kinds.iter().map(|k| k.1.len()).sum();
-    let mut lines = vec![format!("it failed on {failed} of {} nodes:", nodes.len())];
-    lines.extend(kinds.into_iter().map(|(why, names)| {
+
+    let failed: usize = by_reason.iter().map(|k| k.1.len()).sum();
+    let mut lines = vec![format!("command failed on {failed} of {} nodes:", nodes.len())];
+    lines.extend(by_reason.into_iter().map(|(reason, names)| {
         let folded = nodeset::fold(names);
-        let all: Vec<_> = [folded.text].into_iter().filter(|t| !t.is_empty()).chain(folded.left_out).collect();
-        format!("  {}: {why}", all.join(","))
+        let all: Vec<_> = [folded.text].into_iter().filter(|t| !t.is_empty()).chain(folded.skipped).collect();
+        format!("  {}: {reason}", all.join(","))
     }));
     Err(Failure::new(lines.join("\n")))
 }
@@ -279,31 +287,32 @@ fn summed_up(nodes: &[BestNode], endings: &[Option<Ending>]) -> Result<(), Failu
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::Fake;
+    use crate::testing::FakeService;
     use peermon_api::BestQuery;
 
     #[test]
-    fn nodes_of_a_set_or_a_group_are_narrowed_down() {
-        let choice = Choice {
+    fn selection_options_become_filters() {
+        let selection = SelectionArgs {
             label: vec!["role=web".into(), "ssd".into()],
             zone: Some("rack \"7\"".into()),
             conditions: vec!["me".into()],
-            ..Choice::default()
+            ..SelectionArgs::default()
         };
-        assert_eq!(narrowing(&choice), ["me", "label.\"role\" == \"web\"", "tag(\"ssd\")", "zone == \"rack \\\"7\\\"\""]);
+        assert_eq!(filter_conditions(&selection), ["me", "label.\"role\" == \"web\"", "tag(\"ssd\")", "zone == \"rack \\\"7\\\"\""]);
     }
 
     #[test]
-    fn failures_are_summed_up_alike_ones_together() {
-        let best = Fake::five().best(&BestQuery { n: 2, ..BestQuery::default() }).expect("two").best;
-        let badly = |why: &str| Some(Ending::Badly(why.into()));
-        let said = |endings: &[Option<Ending>]| summed_up(&best, endings).err().map(|e| e.to_string());
-        assert_eq!(said(&[Some(Ending::Well), Some(Ending::Well)]), None);
+    fn failures_are_grouped_by_reason() {
+        let best = FakeService::five_nodes().best(&BestQuery { n: 2, ..BestQuery::default() }).expect("two").best;
+        let failed = |reason: &str| Some(Outcome::Failed(reason.into()));
+        let summary = |outcomes: &[Option<Outcome>]| summarise(&best, outcomes).err().map(|e| e.to_string());
+
+        assert_eq!(summary(&[Some(Outcome::Success), Some(Outcome::Success)]), None);
         assert_eq!(
-            said(&[badly("exit code 3"), badly("exit code 3")]).expect("failures"),
-            "it failed on 2 of 2 nodes:\n  here-[1-2]: exit code 3"
+            summary(&[failed("exit code 3"), failed("exit code 3")]).expect("failures"),
+            "command failed on 2 of 2 nodes:\n  here-[1-2]: exit code 3"
         );
-        let two = "it failed on 2 of 2 nodes:\n  here-2: exit code 3\n  here-1: it never ended";
-        assert_eq!(said(&[badly("exit code 3"), None]).expect("failures"), two);
+        let two = "command failed on 2 of 2 nodes:\n  here-2: exit code 3\n  here-1: did not finish";
+        assert_eq!(summary(&[failed("exit code 3"), None]).expect("failures"), two);
     }
 }

@@ -1,6 +1,6 @@
-//! NVIDIA's GPUs, through the driver's own library (NVML), which is loaded when there is a driver.
+//! NVIDIA GPUs, read through NVML. The library is loaded only if a driver is present.
 
-use super::{Driver, Gpu, Holder};
+use super::{Driver, Gpu, GpuProcess};
 use crate::limits::{GPU_PROCESSES_MAX, GPUS_MAX};
 use crate::root::Root;
 use nvml_wrapper::enum_wrappers::device::TemperatureSensor;
@@ -11,10 +11,10 @@ use nvml_wrapper::{Device, Nvml};
 use std::collections::HashSet;
 use std::ffi::OsStr;
 
-/// The name that comes with the driver; the one without a number comes with the compiler only.
+/// The versioned name is installed with the driver. The unversioned one needs the CUDA toolkit.
 const LIBRARY: &str = "libnvidia-ml.so.1";
-/// What shows that there is a driver; the last is Windows' way of lending a GPU to Linux.
-const MARKS: [&str; 3] = ["proc/driver/nvidia/version", "dev/nvidiactl", "dev/dxg"];
+/// Files that indicate an installed driver. `/dev/dxg` is the GPU device under WSL.
+const DRIVER_FILES: [&str; 3] = ["proc/driver/nvidia/version", "dev/nvidiactl", "dev/dxg"];
 
 pub(super) struct Nvidia {
     root: Root,
@@ -28,8 +28,8 @@ impl Nvidia {
 }
 
 impl Driver for Nvidia {
-    fn is_there(&self) -> bool {
-        self.root.is_host() && MARKS.iter().any(|m| self.root.path(m).exists())
+    fn is_present(&self) -> bool {
+        self.root.is_host() && DRIVER_FILES.iter().any(|m| self.root.path(m).exists())
     }
 
     fn read(&mut self) -> Result<Vec<Gpu>, String> {
@@ -37,7 +37,7 @@ impl Driver for Nvidia {
             Some(l) => l,
             None => {
                 let opened = Nvml::builder().lib_path(OsStr::new(LIBRARY)).init();
-                // A container may have the driver's files without its library: there is nothing to tell.
+                // A container can have the device files without the library. That is not an error.
                 match opened {
                     Err(NvmlError::LibloadingError(_) | NvmlError::DriverNotLoaded | NvmlError::LibraryNotFound) => {
                         return Ok(Vec::new());
@@ -46,30 +46,32 @@ impl Driver for Nvidia {
                 }
             }
         };
-        let told = read_all(library);
-        // After a driver's update or a lost GPU the library must be begun anew.
-        if told.is_err() {
+
+        let result = read_all(library);
+        // NVML must be reinitialised after a driver upgrade or the loss of a GPU.
+        if result.is_err() {
             self.nvml = None;
         }
-        told.map_err(|e| format!("{LIBRARY}: {e}"))
+        result.map_err(|e| format!("{LIBRARY}: {e}"))
     }
 }
 
 fn read_all(library: &Nvml) -> Result<Vec<Gpu>, NvmlError> {
     let count = library.device_count()?.min(GPUS_MAX as u32);
-    // One GPU that fell off its bus hides no other.
-    Ok((0..count).map(|i| library.device_by_index(i).map(|d| gpu(&d)).unwrap_or_default()).collect())
+    // A GPU that has fallen off the bus must not hide the others.
+    Ok((0..count).map(|i| library.device_by_index(i).map(|d| read_gpu(&d)).unwrap_or_default()).collect())
 }
 
-/// What one GPU tells. Parts of one (MIG) and older ones do not tell everything.
-fn gpu(device: &Device<'_>) -> Gpu {
+/// Reads one GPU. MIG instances and older models support only some of the queries.
+fn read_gpu(device: &Device<'_>) -> Gpu {
     let memory = device.memory_info().ok();
     let processes = [device.running_compute_processes(), device.running_graphics_processes()];
     let known = processes.iter().any(Result::is_ok);
-    // Who computes and draws is in both lists.
+    // A process can appear in both the compute and the graphics list.
     let mut seen = HashSet::new();
-    let holders = processes.into_iter().flatten().flatten().filter(|p| seen.insert(p.pid));
-    let holders = holders.take(GPU_PROCESSES_MAX).map(|p| holder(&p)).collect();
+    let unique = processes.into_iter().flatten().flatten().filter(|p| seen.insert(p.pid));
+    let unique = unique.take(GPU_PROCESSES_MAX).map(|p| convert_process(&p)).collect();
+
     Gpu {
         model: device.name().ok(),
         busy: device.utilization_rates().ok().map(|u| (f64::from(u.gpu) / 100.0).min(1.0)),
@@ -77,14 +79,14 @@ fn gpu(device: &Device<'_>) -> Gpu {
         memory_total: memory.as_ref().map(|m| m.total),
         celsius: device.temperature(TemperatureSensor::Gpu).ok().map(f64::from),
         watts: device.power_usage().ok().map(|milliwatts| f64::from(milliwatts) / 1e3),
-        processes: known.then_some(holders),
+        processes: known.then_some(unique),
     }
 }
 
-fn holder(p: &ProcessInfo) -> Holder {
+fn convert_process(p: &ProcessInfo) -> GpuProcess {
     let memory = match p.used_gpu_memory {
         UsedGpuMemory::Used(bytes) => Some(bytes),
         UsedGpuMemory::Unavailable => None,
     };
-    Holder { pid: p.pid, memory }
+    GpuProcess { pid: p.pid, memory }
 }

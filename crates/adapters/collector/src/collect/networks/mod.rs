@@ -1,17 +1,17 @@
-//! TCP connections by the network at their other end: how many, how far, how fast, and how much is lost.
+//! TCP connection counts, round-trip times, throughput and retransmissions by remote network.
 //!
-//! The kernel is asked for all of them now and then, and its answer taken a piece a round, so that a host with a hundred
-//! thousand connections spends no more on it than one with a few.
+//! The collector periodically dumps all connections and processes the dump incrementally, so its
+//! cost per round is bounded regardless of the number of connections.
 
 mod diag;
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::attributes::{attributes, put, put_of};
-use crate::limits::{CONNECTIONS_PER_ROUND, CONNECTIONS_REMEMBERED, NETWORKS_GATHERED_MAX, NETWORKS_REST, NETWORKS_TOLD};
-use diag::{Connection, Dump, Info};
+use crate::metrics::{metrics, push, push_instance};
+use crate::limits::{CONNECTIONS_PER_ROUND, TRACKED_CONNECTIONS_MAX, NETWORKS_GATHERED_MAX, NETWORKS_PAUSE_FACTOR, TOP_NETWORKS};
+use diag::{Connection, Dump, TcpInfo};
 use peermon_model::Unit::{BytesPerSecond, Count, PerSecond, Ratio, Seconds};
-use peermon_model::{Attribute, Instant, Sample};
+use peermon_model::{Metric, Instant, Sample};
 use rustix::io::Errno;
 use rustix::net::AddressFamily;
 use std::collections::HashMap;
@@ -20,41 +20,41 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-attributes! {
-    NETWORKS = &Attribute::gauge("tcp.networks", Count, "Networks at the other end of TCP connections: /24 of IPv4, /64 of IPv6.");
-    CONNECTIONS = &Attribute::gauge("tcp.to.{}.connections", Count, "TCP connections to a network.");
-    RTT = &Attribute::gauge("tcp.to.{}.rtt", Seconds, "Mean round-trip time of the TCP connections to a network.");
-    RTT_MIN = &Attribute::gauge("tcp.to.{}.rtt.min", Seconds, "Shortest round-trip time the TCP connections to a network have seen.");
-    TX_RATE = &Attribute::gauge("tcp.to.{}.tx.rate", BytesPerSecond, "Bytes per second sent to a network over TCP and acknowledged there.");
-    RX_RATE = &Attribute::gauge("tcp.to.{}.rx.rate", BytesPerSecond, "Bytes per second received from a network over TCP.");
-    RETRANSMITS = &Attribute::gauge("tcp.to.{}.retransmits.rate", PerSecond, "Segments per second sent to a network again.");
-    LOSS = &Attribute::gauge("tcp.to.{}.retransmits.share", Ratio, "Share of the segments sent to a network that were sent again.");
-    DELIVERY = &Attribute::gauge("tcp.to.{}.delivery", BytesPerSecond, "Fastest rate at which one TCP connection to a network was last seen to deliver, not held back by its program.");
+metrics! {
+    NETWORKS = &Metric::gauge("tcp.networks", Count, "Number of remote networks (IPv4 /24 or IPv6 /64) with established TCP connections.");
+    CONNECTIONS = &Metric::gauge("tcp.to.{}.connections", Count, "Established TCP connections to the network.");
+    RTT = &Metric::gauge("tcp.to.{}.rtt", Seconds, "Mean round-trip time of TCP connections to the network.");
+    RTT_MIN = &Metric::gauge("tcp.to.{}.rtt.min", Seconds, "Minimum round-trip time observed on TCP connections to the network.");
+    TX_RATE = &Metric::gauge("tcp.to.{}.tx.rate", BytesPerSecond, "Acknowledged TCP bytes sent to the network per second.");
+    RX_RATE = &Metric::gauge("tcp.to.{}.rx.rate", BytesPerSecond, "TCP bytes received from the network per second.");
+    RETRANSMITS = &Metric::gauge("tcp.to.{}.retransmits.rate", PerSecond, "TCP segments retransmitted to the network per second.");
+    LOSS = &Metric::gauge("tcp.to.{}.retransmits.share", Ratio, "Fraction of TCP segments sent to the network that were retransmissions.");
+    DELIVERY = &Metric::gauge("tcp.to.{}.delivery", BytesPerSecond, "Highest recent delivery rate of a TCP connection to the network, excluding application-limited connections.");
 }
 
-/// Both are asked for: IPv6 sockets may talk IPv4.
+/// Address families to dump. IPv6 sockets can also carry IPv4 connections.
 const FAMILIES: [AddressFamily; 2] = [AddressFamily::INET, AddressFamily::INET6];
 
-/// Where a connection leads.
+/// The group that a connection's remote address belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 enum Network {
     Local,
     Remote(IpAddr),
-    /// All that are not told one by one.
+    /// All networks that are not reported individually.
     Other,
 }
 
 impl Network {
-    fn of(c: &Connection) -> Network {
-        if c.remote.is_loopback() || c.remote == c.local {
+    fn from_connection(connection: &Connection) -> Network {
+        if connection.remote.is_loopback() || connection.remote == connection.local {
             return Network::Local;
         }
-        let bits = if c.remote.is_ipv4() { 24 } else { 64 };
-        Network::Remote(first_address(c.remote, bits))
+        let bits = if connection.remote.is_ipv4() { 24 } else { 64 };
+        Network::Remote(network_address(connection.remote, bits))
     }
 }
 
-/// As an attribute's middle: `10.1.2.0-24`, `2001:db8::-64`.
+/// Formats the network as an instance name, such as `10.1.2.0-24` or `2001:db8::-64`.
 impl fmt::Display for Network {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -65,39 +65,40 @@ impl fmt::Display for Network {
     }
 }
 
-fn first_address(address: IpAddr, bits: u32) -> IpAddr {
+fn network_address(address: IpAddr, bits: u32) -> IpAddr {
     match address {
         IpAddr::V4(a) => IpAddr::V4((a.to_bits() & (u32::MAX << (32 - bits))).into()),
         IpAddr::V6(a) => IpAddr::V6((a.to_bits() & (u128::MAX << (128 - bits))).into()),
     }
 }
 
-/// What the connections to one network do together.
+/// Aggregated statistics of the connections to one network.
 #[derive(Clone, Default, PartialEq, Debug)]
-struct Sum {
+struct NetworkStats {
     connections: u64,
     rtt_micros: u64,
-    rtt_known: u64,
+    rtt_count: u64,
     rtt_min_micros: Option<u32>,
     delivery: Option<u64>,
-    /// Since the former answer.
+    /// This and the following counters are increases since the previous scan.
     acked: u64,
     received: u64,
     retransmits: u64,
     segments: u64,
 }
 
-impl Sum {
-    fn add(&mut self, new: &Info, former: Option<&Info>) {
+impl NetworkStats {
+    fn add(&mut self, new: &TcpInfo, previous: Option<&TcpInfo>) {
         self.connections += 1;
         if new.rtt_micros > 0 {
             self.rtt_micros += u64::from(new.rtt_micros);
-            self.rtt_known += 1;
+            self.rtt_count += 1;
         }
-        let least = Some(new.min_rtt_micros).filter(|m| *m > 0 && *m < u32::MAX);
-        self.rtt_min_micros = self.rtt_min_micros.into_iter().chain(least).min();
+        let min_rtt = Some(new.min_rtt_micros).filter(|m| *m > 0 && *m < u32::MAX);
+        self.rtt_min_micros = self.rtt_min_micros.into_iter().chain(min_rtt).min();
         self.delivery = self.delivery.max(new.delivery);
-        if let Some(old) = former {
+
+        if let Some(old) = previous {
             self.acked = self.acked.saturating_add(new.acked.saturating_sub(old.acked));
             self.received = self.received.saturating_add(new.received.saturating_sub(old.received));
             self.retransmits += u64::from(new.retransmits.wrapping_sub(old.retransmits));
@@ -105,10 +106,10 @@ impl Sum {
         }
     }
 
-    fn merge(&mut self, other: &Sum) {
+    fn merge(&mut self, other: &NetworkStats) {
         self.connections += other.connections;
         self.rtt_micros += other.rtt_micros;
-        self.rtt_known += other.rtt_known;
+        self.rtt_count += other.rtt_count;
         self.rtt_min_micros = self.rtt_min_micros.into_iter().chain(other.rtt_min_micros).min();
         self.delivery = self.delivery.max(other.delivery);
         self.acked = self.acked.saturating_add(other.acked);
@@ -117,53 +118,54 @@ impl Sum {
         self.segments += other.segments;
     }
 
-    fn put(&self, name: &Arc<str>, seconds: Option<f64>, out: &mut Vec<Sample>) {
-        let seconds_of = |micros: f64| micros / 1e6;
-        put_of(out, CONNECTIONS, name, self.connections);
-        if self.rtt_known > 0 {
-            put_of(out, RTT, name, seconds_of(self.rtt_micros as f64 / self.rtt_known as f64));
+    fn push_samples(&self, name: &Arc<str>, seconds: Option<f64>, out: &mut Vec<Sample>) {
+        let to_seconds = |micros: f64| micros / 1e6;
+        push_instance(out, CONNECTIONS, name, self.connections);
+        if self.rtt_count > 0 {
+            push_instance(out, RTT, name, to_seconds(self.rtt_micros as f64 / self.rtt_count as f64));
         }
-        self.rtt_min_micros.into_iter().for_each(|m| put_of(out, RTT_MIN, name, seconds_of(f64::from(m))));
-        self.delivery.into_iter().for_each(|d| put_of(out, DELIVERY, name, d));
+        self.rtt_min_micros.into_iter().for_each(|m| push_instance(out, RTT_MIN, name, to_seconds(f64::from(m))));
+        self.delivery.into_iter().for_each(|d| push_instance(out, DELIVERY, name, d));
+
         let Some(seconds) = seconds.filter(|s| *s > 0.0) else { return };
-        for (attribute, n) in [(TX_RATE, self.acked), (RX_RATE, self.received), (RETRANSMITS, self.retransmits)] {
-            put_of(out, attribute, name, n as f64 / seconds);
+        for (metric, n) in [(TX_RATE, self.acked), (RX_RATE, self.received), (RETRANSMITS, self.retransmits)] {
+            push_instance(out, metric, name, n as f64 / seconds);
         }
         if self.segments > 0 {
-            put_of(out, LOSS, name, (self.retransmits as f64 / self.segments as f64).min(1.0));
+            push_instance(out, LOSS, name, (self.retransmits as f64 / self.segments as f64).min(1.0));
         }
     }
 }
 
-/// All connections at one time.
+/// Per-connection counters from one scan, keyed by socket cookie.
 #[derive(Default)]
-struct Picture {
+struct Snapshot {
     at: Instant,
-    connections: HashMap<u64, Info>,
-    /// There were no more than could be remembered: a connection that is not here is new since.
-    whole: bool,
+    connections: HashMap<u64, TcpInfo>,
+    /// Whether all connections fitted. If so, an unknown connection in the next scan must be new.
+    complete: bool,
 }
 
-/// An answer being taken.
-struct Taking {
+/// A scan in progress.
+struct Scan {
     family: usize,
     dump: Dump,
-    sums: HashMap<Network, Sum>,
-    picture: Picture,
+    by_network: HashMap<Network, NetworkStats>,
+    snapshot: Snapshot,
     spent: Duration,
 }
 
 struct Networks {
     is_host: bool,
-    next: Option<Instant>,
-    taking: Option<Taking>,
-    former: Option<Picture>,
+    next_scan: Option<Instant>,
+    scan: Option<Scan>,
+    previous: Option<Snapshot>,
     samples: Vec<Sample>,
 }
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
     let is_host = setup.root.is_host();
-    Box::new(Networks { is_host, next: None, taking: None, former: None, samples: Vec::new() })
+    Box::new(Networks { is_host, next_scan: None, scan: None, previous: None, samples: Vec::new() })
 }
 
 impl Collector for Networks {
@@ -171,67 +173,72 @@ impl Collector for Networks {
         if !self.is_host {
             return Ok(());
         }
-        let begun = std::time::Instant::now();
+
+        let started = std::time::Instant::now();
         let mut result = Ok(());
-        if self.taking.is_none() && self.next.is_none_or(|at| round.now >= at) {
-            // Until it is known what it costs.
-            self.next = Some(round.now + round.every);
-            self.taking = Taking::begin(round.now);
+        if self.scan.is_none() && self.next_scan.is_none_or(|at| round.now >= at) {
+            // `finish_scan` postpones this if the scan turns out to be expensive.
+            self.next_scan = Some(round.now + round.interval);
+            self.scan = Scan::start(round.now);
         }
-        if let Some(mut taking) = self.taking.take() {
-            match taking.take(self.former.as_ref()) {
+
+        if let Some(mut scan) = self.scan.take() {
+            match scan.advance(self.previous.as_ref()) {
                 Ok(true) => {
-                    taking.spent += begun.elapsed();
-                    self.end(taking, round.every);
+                    scan.spent += started.elapsed();
+                    self.finish_scan(scan, round.interval);
                 }
                 Ok(false) => {
-                    taking.spent += begun.elapsed();
-                    self.taking = Some(taking);
+                    scan.spent += started.elapsed();
+                    self.scan = Some(scan);
                 }
-                Err(e) => result = Err(CollectError::Other(format!("the kernel does not tell its TCP connections: {e}"))),
+                Err(e) => result = Err(CollectError::Other(format!("cannot list TCP connections: {e}"))),
             }
         }
+
         out.extend_from_slice(&self.samples);
         result
     }
 }
 
 impl Networks {
-    fn end(&mut self, taking: Taking, every: Duration) {
-        let at = taking.picture.at;
-        let seconds = self.former.as_ref().map(|f| at.since(f.at).as_secs_f64());
-        self.samples = told(taking.sums, seconds);
-        self.former = Some(taking.picture);
-        self.next = Some(at + every.max(taking.spent * NETWORKS_REST));
+    fn finish_scan(&mut self, scan: Scan, interval: Duration) {
+        let at = scan.snapshot.at;
+        let seconds = self.previous.as_ref().map(|f| at.since(f.at).as_secs_f64());
+        self.samples = to_samples(scan.by_network, seconds);
+        self.previous = Some(scan.snapshot);
+        self.next_scan = Some(at + interval.max(scan.spent * NETWORKS_PAUSE_FACTOR));
     }
 }
 
-impl Taking {
-    /// `None` if this kernel cannot be asked.
-    fn begin(now: Instant) -> Option<Taking> {
-        let dump = Dump::begin(FAMILIES[0]).ok()?;
-        let picture = Picture { at: now, whole: true, ..Picture::default() };
-        Some(Taking { family: 0, dump, sums: HashMap::new(), picture, spent: Duration::ZERO })
+impl Scan {
+    /// Starts a scan, or returns `None` if sock_diag is unavailable.
+    fn start(now: Instant) -> Option<Scan> {
+        let dump = Dump::start(FAMILIES[0]).ok()?;
+        let snapshot = Snapshot { at: now, complete: true, ..Snapshot::default() };
+        Some(Scan { family: 0, dump, by_network: HashMap::new(), snapshot, spent: Duration::ZERO })
     }
 
-    /// Takes as much as one round may; true at the end.
-    fn take(&mut self, former: Option<&Picture>) -> rustix::io::Result<bool> {
-        let mut taken = 0;
-        while taken < CONNECTIONS_PER_ROUND {
-            let (sums, picture) = (&mut self.sums, &mut self.picture);
-            let done = self.dump.take(|c| {
-                taken += 1;
-                add(sums, picture, former, &c);
+    /// Processes about [`CONNECTIONS_PER_ROUND`] connections. Returns `true` when the scan is
+    /// complete.
+    fn advance(&mut self, previous: Option<&Snapshot>) -> rustix::io::Result<bool> {
+        let mut processed = 0;
+        while processed < CONNECTIONS_PER_ROUND {
+            let (by_network, snapshot) = (&mut self.by_network, &mut self.snapshot);
+            let done = self.dump.read_batch(|c| {
+                processed += 1;
+                add_connection(by_network, snapshot, previous, &c);
             });
             match done {
                 Ok(false) => continue,
-                // A kernel without this family or without this way of asking has nothing to tell.
+                // Treat an unsupported address family or request as an empty result.
                 Ok(true) | Err(Errno::NOENT | Errno::OPNOTSUPP | Errno::INVAL | Errno::AGAIN) => {}
                 Err(e) => return Err(e),
             }
+
             self.family += 1;
             match FAMILIES.get(self.family) {
-                Some(family) => self.dump = Dump::begin(*family)?,
+                Some(family) => self.dump = Dump::start(*family)?,
                 None => return Ok(true),
             }
         }
@@ -239,38 +246,42 @@ impl Taking {
     }
 }
 
-fn add(sums: &mut HashMap<Network, Sum>, picture: &mut Picture, former: Option<&Picture>, c: &Connection) {
-    let network = match Network::of(c) {
-        n if sums.len() < NETWORKS_GATHERED_MAX || sums.contains_key(&n) => n,
+fn add_connection(by_network: &mut HashMap<Network, NetworkStats>, snapshot: &mut Snapshot, previous: Option<&Snapshot>, connection: &Connection) {
+    let network = match Network::from_connection(connection) {
+        n if by_network.len() < NETWORKS_GATHERED_MAX || by_network.contains_key(&n) => n,
         _ => Network::Other,
     };
-    let new = Info::default();
-    let old = former.and_then(|f| f.connections.get(&c.cookie).or_else(|| f.whole.then_some(&new)));
-    sums.entry(network).or_default().add(&c.info, old);
-    if picture.connections.len() < CONNECTIONS_REMEMBERED {
-        picture.connections.insert(c.cookie, c.info);
+
+    let zero = TcpInfo::default();
+    let old = previous.and_then(|f| f.connections.get(&connection.cookie).or_else(|| f.complete.then_some(&zero)));
+    by_network.entry(network).or_default().add(&connection.info, old);
+
+    if snapshot.connections.len() < TRACKED_CONNECTIONS_MAX {
+        snapshot.connections.insert(connection.cookie, connection.info);
     } else {
-        picture.whole = false;
+        snapshot.complete = false;
     }
 }
 
-/// The networks with most traffic one by one, the rest together.
-fn told(mut sums: HashMap<Network, Sum>, seconds: Option<f64>) -> Vec<Sample> {
+/// Returns samples for the busiest networks, with the remainder aggregated as `other`.
+fn to_samples(mut by_network: HashMap<Network, NetworkStats>, seconds: Option<f64>) -> Vec<Sample> {
     let mut out = Vec::new();
-    let mut rest = sums.remove(&Network::Other).unwrap_or_default();
-    put(&mut out, NETWORKS, sums.len() as u64);
-    let mut all: Vec<_> = sums.into_iter().collect();
-    let weight = |s: &Sum| (s.acked.saturating_add(s.received), s.connections);
-    all.sort_by(|(a, x), (b, y)| weight(y).cmp(&weight(x)).then_with(|| a.to_string().cmp(&b.to_string())));
-    for (place, (network, sum)) in all.iter().enumerate() {
-        if place < NETWORKS_TOLD {
-            sum.put(&network.to_string().into(), seconds, &mut out);
+    let mut rest = by_network.remove(&Network::Other).unwrap_or_default();
+    push(&mut out, NETWORKS, by_network.len() as u64);
+
+    let mut ranked: Vec<_> = by_network.into_iter().collect();
+    let weight = |s: &NetworkStats| (s.acked.saturating_add(s.received), s.connections);
+    ranked.sort_by(|(a, x), (b, y)| weight(y).cmp(&weight(x)).then_with(|| a.to_string().cmp(&b.to_string())));
+
+    for (rank, (network, stats)) in ranked.iter().enumerate() {
+        if rank < TOP_NETWORKS {
+            stats.push_samples(&network.to_string().into(), seconds, &mut out);
         } else {
-            rest.merge(sum);
+            rest.merge(stats);
         }
     }
     if rest.connections > 0 {
-        rest.put(&Network::Other.to_string().into(), seconds, &mut out);
+        rest.push_samples(&Network::Other.to_string().into(), seconds, &mut out);
     }
     out
 }
@@ -280,14 +291,14 @@ mod tests {
     use super::*;
 
     fn connection(cookie: u64, remote: &str, acked: u64, retransmits: u32, segments: u32) -> Connection {
-        let info = Info { rtt_micros: 2000, min_rtt_micros: 900, retransmits, segments, acked, received: 10, delivery: Some(7) };
+        let info = TcpInfo { rtt_micros: 2000, min_rtt_micros: 900, retransmits, segments, acked, received: 10, delivery: Some(7) };
         Connection { cookie, local: "10.0.0.1".parse().expect("an address"), remote: remote.parse().expect("an address"), info }
     }
 
-    fn picture(all: &[Connection], former: Option<&Picture>) -> (HashMap<Network, Sum>, Picture) {
-        let (mut sums, mut picture) = (HashMap::new(), Picture { whole: true, ..Picture::default() });
-        all.iter().for_each(|c| add(&mut sums, &mut picture, former, c));
-        (sums, picture)
+    fn aggregate(connections: &[Connection], previous: Option<&Snapshot>) -> (HashMap<Network, NetworkStats>, Snapshot) {
+        let (mut by_network, mut snapshot) = (HashMap::new(), Snapshot { complete: true, ..Snapshot::default() });
+        connections.iter().for_each(|c| add_connection(&mut by_network, &mut snapshot, previous, c));
+        (by_network, snapshot)
     }
 
     fn value(samples: &[Sample], name: &str) -> Option<f64> {
@@ -295,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn networks_have_names() {
+    fn remote_addresses_map_to_network_names() {
         for (remote, name) in [
             ("10.1.2.3", "10.1.2.0-24"),
             ("127.0.0.9", "local"),
@@ -303,20 +314,20 @@ mod tests {
             ("::1", "local"),
             ("2001:db8:0:1:2:3:4:5", "2001:db8:0:1::-64"),
         ] {
-            assert_eq!(Network::of(&connection(1, remote, 0, 0, 0)).to_string(), name);
+            assert_eq!(Network::from_connection(&connection(1, remote, 0, 0, 0)).to_string(), name);
         }
     }
 
     #[test]
-    fn rates_are_of_the_time_between_two_answers() {
-        let (sums, first) = picture(&[connection(1, "10.1.2.3", 1000, 1, 100), connection(2, "127.0.0.1", 5, 0, 5)], None);
-        let samples = told(sums, None);
+    fn rates_cover_interval_between_scans() {
+        let (by_network, first) = aggregate(&[connection(1, "10.1.2.3", 1000, 1, 100), connection(2, "127.0.0.1", 5, 0, 5)], None);
+        let samples = to_samples(by_network, None);
         assert_eq!(value(&samples, "tcp.to.10.1.2.0-24.connections"), Some(1.0));
-        assert_eq!(value(&samples, "tcp.to.10.1.2.0-24.tx.rate"), None, "one answer gives no rate");
+        assert_eq!(value(&samples, "tcp.to.10.1.2.0-24.tx.rate"), None, "the first scan has no rates");
 
-        // The first goes on, the second has ended, a third is new.
-        let (sums, _) = picture(&[connection(1, "10.1.2.3", 5000, 3, 150), connection(3, "10.1.2.9", 1000, 0, 50)], Some(&first));
-        let samples = told(sums, Some(10.0));
+        // Connection 1 continues, 2 has closed, and 3 is new.
+        let (by_network, _) = aggregate(&[connection(1, "10.1.2.3", 5000, 3, 150), connection(3, "10.1.2.9", 1000, 0, 50)], Some(&first));
+        let samples = to_samples(by_network, Some(10.0));
         for (name, expected) in [
             ("tcp.networks", Some(1.0)),
             ("tcp.to.10.1.2.0-24.connections", Some(2.0)),
@@ -334,13 +345,13 @@ mod tests {
     }
 
     #[test]
-    fn many_networks_are_told_together() {
-        let all: Vec<_> =
+    fn excess_networks_are_aggregated() {
+        let connections: Vec<_> =
             (0..5000_u32).map(|i| connection(u64::from(i), &format!("10.{}.{}.1", 1 + i / 250, i % 250), 1, 0, 1)).collect();
-        let (sums, picture) = picture(&all, None);
-        assert!(sums.len() <= NETWORKS_GATHERED_MAX + 1 && picture.whole);
-        let samples = told(sums, None);
-        let counts: Vec<f64> = samples.iter().filter(|s| std::ptr::eq(s.attribute, CONNECTIONS)).map(|s| s.value).collect();
-        assert_eq!((counts.len(), counts.iter().sum::<f64>()), (NETWORKS_TOLD + 1, 5000.0));
+        let (by_network, snapshot) = aggregate(&connections, None);
+        assert!(by_network.len() <= NETWORKS_GATHERED_MAX + 1 && snapshot.complete);
+        let samples = to_samples(by_network, None);
+        let counts: Vec<f64> = samples.iter().filter(|s| std::ptr::eq(s.metric, CONNECTIONS)).map(|s| s.value).collect();
+        assert_eq!((counts.len(), counts.iter().sum::<f64>()), (TOP_NETWORKS + 1, 5000.0));
     }
 }

@@ -1,55 +1,57 @@
-//! The processes and users that use most. A bounded number of processes is looked at in a round, all in turn, and those that
-//! used most processor time every round: what it costs does not depend on how many there are.
+//! Top processes and users by CPU, memory and disk I/O.
+//!
+//! Each round samples the busiest processes and the next few in a round-robin scan of `/proc`, so
+//! its cost does not depend on the number of processes.
 
-mod look;
+mod procfs;
 mod rank;
 
 use super::{Collector, ProcessPrivacy, Round, Setup};
 use crate::CollectError;
-use crate::attributes::{attributes, put, put_some};
-use crate::hot_file::HotFile;
+use crate::metrics::{metrics, push, push_opt};
+use crate::file::PolledFile;
 use crate::limits::{
     KERNEL_THREADS_SKIPPED, PROCESS_ENTRIES_PER_ROUND, PROCESSES_HOT, PROCESSES_INTERVAL, PROCESSES_MAX, PROCESSES_PER_ROUND,
 };
 use crate::root::Root;
-use crate::text::words;
+use crate::text::split_fields;
 use crate::user_names::UserNames;
-use look::{Look, Proc};
+use procfs::{ProcessSample, ProcReader};
 use peermon_model::Unit::{Count, Seconds};
-use peermon_model::{Attribute, Instant, Sample, Samples, Usage};
+use peermon_model::{Metric, Instant, Sample, Samples, Usage};
 use std::collections::HashMap;
 use std::sync::Arc;
 
-attributes! {
-    WATCHED = &Attribute::gauge("procs.watched", Count, "Processes whose use of the machine is known.");
-    CYCLE = &Attribute::gauge("procs.cycle", Seconds, "How long it took to look at every process once: no figure of a process is older.");
+metrics! {
+    TRACKED = &Metric::gauge("procs.watched", Count, "Number of processes whose resource usage is tracked.");
+    CYCLE = &Metric::gauge("procs.cycle", Seconds, "Duration of the last full process scan, which bounds the age of per-process values.");
 }
 
 struct Processes {
     root: Root,
     privacy: ProcessPrivacy,
-    proc: Option<Proc>,
-    known: HashMap<u32, Known>,
+    proc: Option<ProcReader>,
+    tracked: HashMap<u32, TrackedProcess>,
     hot: Vec<u32>,
-    /// Which time through all processes this is, when it began, and how long the former took.
+    /// Sequence number of the current scan of `/proc`.
     cycle: u32,
-    begun: Option<Instant>,
+    cycle_started: Option<Instant>,
     cycle_seconds: Option<f64>,
     users: UserNames,
-    boot: HotFile,
+    uptime_file: PolledFile,
     usage: Option<Arc<Usage>>,
-    ranked: Option<Instant>,
+    ranked_at: Option<Instant>,
 }
 
-/// What is known of one process.
-struct Known {
-    look: Look,
-    at: Instant,
+/// The latest sample and rates of one process.
+struct TrackedProcess {
+    sample: ProcessSample,
+    sampled_at: Instant,
     command: Arc<str>,
     cpu: Option<f64>,
     read: Option<f64>,
     written: Option<f64>,
-    /// The time through all processes in which it was last met.
+    /// The last scan that found the process.
     cycle: u32,
 }
 
@@ -58,15 +60,15 @@ pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
         root: setup.root.clone(),
         privacy: setup.processes,
         proc: None,
-        known: HashMap::new(),
+        tracked: HashMap::new(),
         hot: Vec::new(),
         cycle: 0,
-        begun: None,
+        cycle_started: None,
         cycle_seconds: None,
         users: UserNames::new(setup.root.path("etc/passwd")),
-        boot: setup.hot("proc/uptime"),
+        uptime_file: setup.polled_file("proc/uptime"),
         usage: None,
-        ranked: None,
+        ranked_at: None,
     })
 }
 
@@ -75,108 +77,116 @@ impl Collector for Processes {
         if self.privacy == ProcessPrivacy::Off {
             return Ok(());
         }
+
         let now = round.now;
         let mut proc = match self.proc.take() {
             Some(p) => p,
-            None => Proc::open(&self.root)?,
+            None => ProcReader::open(&self.root)?,
         };
-        let result = self.look_at_some(&mut proc, now);
+        let result = self.sample_batch(&mut proc, now);
         self.proc = Some(proc);
-        if self.ranked.is_none_or(|at| now.since(at) >= PROCESSES_INTERVAL) {
-            self.ranked = Some(now);
+
+        if self.ranked_at.is_none_or(|at| now.since(at) >= PROCESSES_INTERVAL) {
+            self.ranked_at = Some(now);
             self.users.refresh(now);
-            self.hot = rank::hottest(&self.known, PROCESSES_HOT);
-            let at = rank::At { now, uptime: self.uptime(), ticks_per_second: self.root.ticks_per_second() };
-            self.usage = Some(Arc::new(rank::usage(&self.known, &mut self.users, self.privacy, at)));
+            self.hot = rank::busiest(&self.tracked, PROCESSES_HOT);
+            let clock = rank::Clock { now, uptime: self.uptime(), ticks_per_second: self.root.ticks_per_second() };
+            self.usage = Some(Arc::new(rank::usage(&self.tracked, &mut self.users, self.privacy, clock)));
         }
-        put(out, WATCHED, self.known.len() as u64);
-        put_some(out, CYCLE, self.cycle_seconds);
+
+        push(out, TRACKED, self.tracked.len() as u64);
+        push_opt(out, CYCLE, self.cycle_seconds);
         result
     }
 
-    fn tell(&self, round: &mut Samples) {
+    fn attach_details(&self, round: &mut Samples) {
         round.usage.clone_from(&self.usage);
     }
 }
 
 impl Processes {
-    /// Seconds since the machine booted. Without it no process tells since when it is there; the collector of the file tells why.
+    /// Returns the seconds since boot, for calculating process ages. Errors are left to the uptime
+    /// collector to report.
     fn uptime(&mut self) -> Option<f64> {
-        let text = self.boot.read().ok()?;
-        text.real(words(text.bytes).next(), "uptime").ok()
+        let text = self.uptime_file.read().ok()?;
+        text.parse_f64(split_fields(text.bytes).next(), "uptime").ok()
     }
 
-    /// An error in one process's files keeps no other from being looked at; the first one is told.
-    fn look_at_some(&mut self, proc: &mut Proc, now: Instant) -> Result<(), CollectError> {
+    /// Samples the busiest processes and advances the scan. Continues past per-process errors and
+    /// returns the first.
+    fn sample_batch(&mut self, proc: &mut ProcReader, now: Instant) -> Result<(), CollectError> {
         let mut result = Ok(());
         for pid in std::mem::take(&mut self.hot) {
-            let done = self.look_at(proc, pid, now);
-            result = result.and(done);
+            let outcome = self.sample_process(proc, pid, now);
+            result = result.and(outcome);
             self.hot.push(pid);
         }
+
         let mut entries = 0;
-        let mut looked = 0;
-        while looked < PROCESSES_PER_ROUND && entries < PROCESS_ENTRIES_PER_ROUND {
+        let mut sampled = 0;
+        while sampled < PROCESSES_PER_ROUND && entries < PROCESS_ENTRIES_PER_ROUND {
             entries += 1;
             let Some(pid) = proc.next()? else {
                 self.end_cycle(now);
                 break;
             };
             let Some(pid) = pid else { continue };
-            let fresh = match self.known.get_mut(&pid) {
-                Some(known) => {
-                    known.cycle = self.cycle;
-                    known.at == now || known.look.kernel && !self.cycle.is_multiple_of(KERNEL_THREADS_SKIPPED)
+            let skip = match self.tracked.get_mut(&pid) {
+                Some(process) => {
+                    process.cycle = self.cycle;
+                    process.sampled_at == now || process.sample.kernel && !self.cycle.is_multiple_of(KERNEL_THREADS_SKIPPED)
                 }
-                None => self.known.len() >= PROCESSES_MAX,
+                None => self.tracked.len() >= PROCESSES_MAX,
             };
-            if !fresh {
-                looked += 1;
-                let done = self.look_at(proc, pid, now);
-                result = result.and(done);
+            if !skip {
+                sampled += 1;
+                let outcome = self.sample_process(proc, pid, now);
+                result = result.and(outcome);
             }
         }
         result
     }
 
-    /// Forgets the processes that have ended, and begins anew.
+    /// Removes the processes that the finished scan did not find, and starts the next scan.
     fn end_cycle(&mut self, now: Instant) {
-        self.known.retain(|_, k| k.cycle == self.cycle);
+        self.tracked.retain(|_, process| process.cycle == self.cycle);
         self.cycle = self.cycle.wrapping_add(1);
-        self.cycle_seconds = self.begun.map(|at| now.since(at).as_secs_f64());
-        self.begun = Some(now);
+        self.cycle_seconds = self.cycle_started.map(|at| now.since(at).as_secs_f64());
+        self.cycle_started = Some(now);
     }
 
-    fn look_at(&mut self, proc: &mut Proc, pid: u32, now: Instant) -> Result<(), CollectError> {
-        let former = self.known.get(&pid).map(|k| &k.look);
-        let Some(new) = proc.look(pid, former)? else {
-            self.known.remove(&pid);
+    fn sample_process(&mut self, proc: &mut ProcReader, pid: u32, now: Instant) -> Result<(), CollectError> {
+        let previous = self.tracked.get(&pid).map(|process| &process.sample);
+        let Some(new) = proc.sample(pid, previous)? else {
+            self.tracked.remove(&pid);
             return Ok(());
         };
+
         let cycle = self.cycle;
-        match self.known.get_mut(&pid).filter(|k| k.look.start == new.start) {
-            Some(k) => k.update(new, now, proc.command(), self.root.ticks_per_second()),
+        match self.tracked.get_mut(&pid).filter(|process| process.sample.start == new.start) {
+            Some(process) => process.update(new, now, proc.command(), self.root.ticks_per_second()),
             None => {
                 let command = proc.command().into();
-                self.known.insert(pid, Known { look: new, at: now, command, cpu: None, read: None, written: None, cycle });
+                self.tracked.insert(pid, TrackedProcess { sample: new, sampled_at: now, command, cpu: None, read: None, written: None, cycle });
             }
         }
         Ok(())
     }
 }
 
-impl Known {
-    fn update(&mut self, new: Look, now: Instant, command: &str, ticks_per_second: f64) {
-        let seconds = now.since(self.at).as_secs_f64();
+impl TrackedProcess {
+    fn update(&mut self, new: ProcessSample, now: Instant, command: &str, ticks_per_second: f64) {
+        let seconds = now.since(self.sampled_at).as_secs_f64();
         if seconds > 0.0 {
             let per_second = |old: u64, new: u64| new.saturating_sub(old) as f64 / seconds;
-            self.cpu = Some(per_second(self.look.ticks, new.ticks) / ticks_per_second);
-            let io = self.look.io.zip(new.io);
+            self.cpu = Some(per_second(self.sample.ticks, new.ticks) / ticks_per_second);
+            let io = self.sample.io.zip(new.io);
             self.read = io.map(|(old, new)| per_second(old.read, new.read));
             self.written = io.map(|(old, new)| per_second(old.written, new.written));
-            self.at = now;
+            self.sampled_at = now;
         }
-        self.look = new;
+
+        self.sample = new;
         if *self.command != *command {
             self.command = command.into();
         }

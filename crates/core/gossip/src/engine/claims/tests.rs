@@ -1,232 +1,253 @@
 use super::*;
-use crate::engine::testing::{Scene, address, engine, s};
+use crate::engine::testing::{TestCluster, address, engine, secs};
 use peermon_trust::NodeKey;
 use proptest::prelude::*;
 
-impl Scene {
+impl TestCluster {
     fn id(&self, i: usize) -> NodeId {
         NodeKey::from_seed(&[i as u8 + 1; 32]).id()
     }
 
-    fn claim(&mut self, by: usize, of: usize, seconds: u64) -> Result<u16, ClaimError> {
-        let (now, id) = (self.now, self.id(of));
-        let amounts = Amounts { cpus: 1.3, mem: 3e9, gpus: 1.0 };
-        self.at(by).claim(now, &[id], &amounts, Duration::from_secs(seconds)).map(|n| n[0])
+    fn claim(&mut self, claimant: usize, target: usize, seconds: u64) -> Result<u16, ClaimError> {
+        let (now, id) = (self.now, self.id(target));
+        let resources = Resources { cpus: 1.3, mem: 3e9, gpus: 1.0 };
+        self.engine_mut(claimant).claim(now, &[id], &resources, Duration::from_secs(seconds)).map(|n| n[0])
     }
 
-    /// What each running node shows.
-    fn seen(&self) -> impl Iterator<Item = Vec<ClaimEntry>> + '_ {
+    /// Returns the claims in each running node's snapshot.
+    fn visible_claims(&self) -> impl Iterator<Item = Vec<ClaimEntry>> + '_ {
         self.engines.iter().flatten().map(|e| e.snapshot(self.now).claims)
     }
 
     fn all_see(&self, n: usize) -> bool {
-        self.seen().all(|claims| claims.len() == n)
+        self.visible_claims().all(|claims| claims.len() == n)
     }
 }
 
 #[test]
-fn a_claim_is_everywhere_at_once_and_gone_when_cancelled_or_over() {
-    let mut scene = Scene::new(&["default"; 8]);
-    let number = scene.claim(2, 5, 3).expect("a claim");
-    let took = scene.until(s(1), "seen everywhere", |w| w.all_see(1));
-    assert!(took < Duration::from_millis(100), "{took:?}");
-    let (by, node) = (Some(scene.id(2)), scene.id(5));
-    for claims in scene.seen() {
-        let c = &claims[0];
-        assert_eq!((c.by, c.node, c.number, c.lasts), (by, node, number, s(3)));
-        // rounded up, to eighths and MiB
-        assert_eq!(c.amounts, Amounts { cpus: 1.375, mem: 2862.0 * MIB, gpus: 1.0 });
-        assert!(c.age < Duration::from_millis(150));
+fn claim_propagates_renews_cancels_and_expires() {
+    let mut cluster = TestCluster::new(&["default"; 8]);
+    let number = cluster.claim(2, 5, 3).expect("claim succeeds");
+    let elapsed = cluster.run_until(secs(1), "seen everywhere", |state| state.all_see(1));
+    assert!(elapsed < Duration::from_millis(100), "{elapsed:?}");
+    let (claimant, node) = (Some(cluster.id(2)), cluster.id(5));
+    for claims in cluster.visible_claims() {
+        let claim = &claims[0];
+        assert_eq!((claim.by, claim.node, claim.number, claim.ttl), (claimant, node, number, secs(3)));
+        // CPUs are rounded up to eighths and memory to MiB.
+        assert_eq!(claim.resources, Resources { cpus: 1.375, mem: 2862.0 * MIB, gpus: 1.0 });
+        assert!(claim.age < Duration::from_millis(150));
     }
-    // renewed in the same tick, so that the order is not the clock's
-    let now = scene.now;
-    let less = Amounts { cpus: 1.0, ..Amounts::default() };
-    scene.at(2).renew_claim(now, number, Some(&less), s(5)).expect("renewed");
-    scene.at(2).renew_claim(now, number, None, s(4)).expect("renewed");
-    scene.until(s(1), "renewed everywhere", |w| w.seen().all(|c| c[0].amounts == less && c[0].lasts == s(4)));
-    let now = scene.now;
-    assert_eq!(scene.at(3).cancel_claim(now, number), Err(ClaimError::NoSuchClaim), "it is another node's");
-    scene.at(2).cancel_claim(now, number).expect("cancelled");
-    scene.until(s(1), "cancelled everywhere", |w| w.all_see(0));
-    assert_eq!(scene.at(2).cancel_claim(now, number), Err(ClaimError::NoSuchClaim));
-    assert_eq!(scene.at(2).renew_claim(now, number, None, s(4)), Err(ClaimError::NoSuchClaim));
-    // the cancellation is held as long as the claim would have been
-    assert!(scene.engines.iter().flatten().all(|e| e.claims.held.len() == 1));
-    scene.until(s(6), "forgotten", |w| w.engines.iter().flatten().all(|e| e.claims.held.is_empty()));
-    // and one that nobody cancels ends by itself
-    scene.claim(2, 5, 2).expect("a claim");
-    scene.until(s(1), "seen everywhere", |w| w.all_see(1));
-    let took = scene.until(s(3), "ended", |w| w.all_see(0));
-    assert!(took > Duration::from_millis(1_800) && took < Duration::from_millis(2_050), "{took:?}");
+
+    // Two renewals within one tick must still be ordered.
+    let now = cluster.now;
+    let reduced = Resources { cpus: 1.0, ..Resources::default() };
+    cluster.engine_mut(2).renew_claim(now, number, Some(&reduced), secs(5)).expect("renewed");
+    cluster.engine_mut(2).renew_claim(now, number, None, secs(4)).expect("renewed");
+    cluster.run_until(secs(1), "renewed everywhere", |state| state.visible_claims().all(|c| c[0].resources == reduced && c[0].ttl == secs(4)));
+
+    let now = cluster.now;
+    assert_eq!(cluster.engine_mut(3).cancel_claim(now, number), Err(ClaimError::NoSuchClaim), "claim belongs to another node");
+    cluster.engine_mut(2).cancel_claim(now, number).expect("cancelled");
+    cluster.run_until(secs(1), "cancelled everywhere", |state| state.all_see(0));
+    assert_eq!(cluster.engine_mut(2).cancel_claim(now, number), Err(ClaimError::NoSuchClaim));
+    assert_eq!(cluster.engine_mut(2).renew_claim(now, number, None, secs(4)), Err(ClaimError::NoSuchClaim));
+
+    // The tombstone lasts until the claim would have expired.
+    assert!(cluster.engines.iter().flatten().all(|e| e.claims.table.len() == 1));
+    cluster.run_until(secs(6), "tombstone expires", |state| state.engines.iter().flatten().all(|e| e.claims.table.is_empty()));
+
+    // A claim that is not cancelled expires after its TTL.
+    cluster.claim(2, 5, 2).expect("claim succeeds");
+    cluster.run_until(secs(1), "seen everywhere", |state| state.all_see(1));
+    let elapsed = cluster.run_until(secs(3), "claim expires", |state| state.all_see(0));
+    assert!(elapsed > Duration::from_millis(1_800) && elapsed < Duration::from_millis(2_050), "{elapsed:?}");
 }
 
 #[test]
-fn claims_take_the_place_of_others() {
-    let mut scene = Scene::new(&["default"; 8]);
-    let (now, ids) = (scene.now, [3, 4, 5, 6].map(|i| scene.id(i)));
-    let (few, more) = (Amounts { cpus: 1.0, ..Amounts::default() }, Amounts { cpus: 2.0, ..Amounts::default() });
-    let bid = scene.at(2).claim(now, &ids[..3], &few, Duration::from_millis(500)).expect("claims");
-    scene.until(s(1), "the first", |w| w.all_see(3));
-    let now = scene.now;
-    let settled = scene.at(2).replace_claims(now, &bid, &[ids[3], ids[1]], &more, s(60)).expect("others");
-    assert_eq!(settled[1], bid[1], "of the same node it is the same claim");
-    assert!(!bid.contains(&settled[0]));
-    scene.until(s(1), "the others", |w| w.all_see(2));
-    for claims in scene.seen() {
-        let found = |number: u16| claims.iter().find(|c| c.number == number).map(|c| (c.node, c.amounts, c.lasts));
-        assert_eq!(found(settled[0]), Some((ids[3], more, s(60))));
-        assert_eq!(found(settled[1]), Some((ids[1], more, s(60))));
+fn replace_reuses_matching_claims_and_cancels_the_rest() {
+    let mut cluster = TestCluster::new(&["default"; 8]);
+    let (now, ids) = (cluster.now, [3, 4, 5, 6].map(|i| cluster.id(i)));
+    let (small, large) = (Resources { cpus: 1.0, ..Resources::default() }, Resources { cpus: 2.0, ..Resources::default() });
+    let bid = cluster.engine_mut(2).claim(now, &ids[..3], &small, Duration::from_millis(500)).expect("claim succeeds");
+    cluster.run_until(secs(1), "initial claims propagate", |state| state.all_see(3));
+
+    let now = cluster.now;
+    let replaced = cluster.engine_mut(2).replace_claims(now, &bid, &[ids[3], ids[1]], &large, secs(60)).expect("replacement succeeds");
+    assert_eq!(replaced[1], bid[1], "claim on the same node keeps its number");
+    assert!(!bid.contains(&replaced[0]));
+    cluster.run_until(secs(1), "replacements propagate", |state| state.all_see(2));
+    for claims in cluster.visible_claims() {
+        let found = |number: u16| claims.iter().find(|c| c.number == number).map(|c| (c.node, c.resources, c.ttl));
+        assert_eq!(found(replaced[0]), Some((ids[3], large, secs(60))));
+        assert_eq!(found(replaced[1]), Some((ids[1], large, secs(60))));
     }
-    // What is wrong changes nothing; claims that are over are no matter.
-    let now = scene.now;
-    assert_eq!(scene.at(2).replace_claims(now, &settled, &[NodeId([7; 32])], &few, s(9)), Err(ClaimError::NoSuchNode));
-    assert!(scene.all_see(2));
-    scene.at(2).replace_claims(now, &[bid[0], bid[2]], &[ids[0]], &few, s(9)).expect("another");
-    scene.until(s(1), "three", |w| w.all_see(3));
+
+    // A failed replacement has no effect, and claims that have already ended are ignored.
+    let now = cluster.now;
+    assert_eq!(cluster.engine_mut(2).replace_claims(now, &replaced, &[NodeId([7; 32])], &small, secs(9)), Err(ClaimError::NoSuchNode));
+    assert!(cluster.all_see(2));
+    cluster.engine_mut(2).replace_claims(now, &[bid[0], bid[2]], &[ids[0]], &small, secs(9)).expect("replacement succeeds");
+    cluster.run_until(secs(1), "third claim propagates", |state| state.all_see(3));
 }
 
 #[test]
-fn each_link_is_told_once() {
-    let mut scene = Scene::new(&["default"; 12]);
-    let sent = |w: &Scene| w.engines.iter().flatten().map(|e| e.counters().claims_sent).sum::<u64>();
-    let before = sent(&scene);
-    scene.claim(0, 1, 60).expect("a claim");
-    scene.run(s(3));
-    assert!(scene.all_see(1));
-    let links: usize = scene.engines.iter().flatten().map(Engine::links_open).sum::<usize>() / 2;
-    let told = sent(&scene) - before;
-    // both ends may tell each other at once, and never again
-    assert!(told >= 11 && told as usize <= links * 3 / 2, "told {told} times over {links} links");
+fn claim_is_sent_about_once_per_link() {
+    let mut cluster = TestCluster::new(&["default"; 12]);
+    let sent = |state: &TestCluster| state.engines.iter().flatten().map(|e| e.counters().claims_sent).sum::<u64>();
+    let before = sent(&cluster);
+    cluster.claim(0, 1, 60).expect("claim succeeds");
+    cluster.run(secs(3));
+    assert!(cluster.all_see(1));
+
+    let links: usize = cluster.engines.iter().flatten().map(Engine::links_open).sum::<usize>() / 2;
+    let transmissions = sent(&cluster) - before;
+    // Both ends of a link occasionally send at the same time.
+    assert!(transmissions >= 11 && transmissions as usize <= links * 3 / 2, "sent {transmissions} times over {links} links");
 }
 
 #[test]
-fn losses_are_made_good_and_newcomers_are_told() {
-    let mut scene = Scene::new(&["default"; 6]);
-    scene.lost = 0.2;
-    let numbers: Vec<u16> = (0..20).map(|i| scene.claim(i % 6, (i + 1) % 6, 60).expect("a claim")).collect();
-    scene.until(s(3), "seen everywhere", |w| w.all_see(20));
-    let now = scene.now;
-    scene.at(1).cancel_claim(now, numbers[1]).expect("cancelled");
-    scene.until(s(3), "cancelled everywhere", |w| w.all_see(19));
-    let newcomer = engine(scene.now, 6, "default", vec![address(0)]);
-    scene.engines.push(Some(newcomer));
-    scene.until(s(10), "the newcomer sees them", |w| w.all_see(19));
-    let newest = |w: &Scene| w.engines[6].as_ref().is_some_and(|e| e.claims.held.len() == 20);
-    assert!(newest(&scene), "it knows of the cancelled one, too");
+fn claims_survive_loss_and_reach_new_members() {
+    let mut cluster = TestCluster::new(&["default"; 6]);
+    cluster.loss_ratio = 0.2;
+    let numbers: Vec<u16> = (0..20).map(|i| cluster.claim(i % 6, (i + 1) % 6, 60).expect("claim succeeds")).collect();
+    cluster.run_until(secs(3), "seen everywhere", |state| state.all_see(20));
+
+    let now = cluster.now;
+    cluster.engine_mut(1).cancel_claim(now, numbers[1]).expect("cancelled");
+    cluster.run_until(secs(3), "cancelled everywhere", |state| state.all_see(19));
+
+    let newcomer = engine(cluster.now, 6, "default", vec![address(0)]);
+    cluster.engines.push(Some(newcomer));
+    cluster.run_until(secs(10), "the newcomer sees them", |state| state.all_see(19));
+    let has_tombstone = |state: &TestCluster| state.engines[6].as_ref().is_some_and(|e| e.claims.table.len() == 20);
+    assert!(has_tombstone(&cluster), "new member should receive the tombstone");
 }
 
 #[test]
-fn claims_go_with_who_made_them() {
-    let mut scene = Scene::new(&["default"; 6]);
-    scene.claim(4, 1, 60).expect("a claim");
-    scene.claim(3, 4, 60).expect("a claim");
-    scene.claim(5, 1, 60).expect("a claim");
-    scene.until(s(1), "seen everywhere", |w| w.all_see(3));
-    scene.engines[4] = None;
-    let (fifth, down) = (scene.id(4), peermon_model::MemberState::Down);
-    scene.until(s(5), "down", |w| {
-        w.engines.iter().flatten().all(|e| e.snapshot(w.now).node(&fifth).is_some_and(|n| n.state == down))
+fn claims_end_with_claimant_or_target_session() {
+    let mut cluster = TestCluster::new(&["default"; 6]);
+    cluster.claim(4, 1, 60).expect("claim succeeds");
+    cluster.claim(3, 4, 60).expect("claim succeeds");
+    cluster.claim(5, 1, 60).expect("claim succeeds");
+    cluster.run_until(secs(1), "seen everywhere", |state| state.all_see(3));
+
+    cluster.engines[4] = None;
+    let (crashed, down) = (cluster.id(4), peermon_model::MemberState::Down);
+    cluster.run_until(secs(5), "down", |state| {
+        state.engines.iter().flatten().all(|e| e.snapshot(state.now).node(&crashed).is_some_and(|n| n.state == down))
     });
-    assert!(scene.seen().all(|c| c.len() == 2 && c.iter().all(|c| c.by != Some(fifth))));
-    // one that leaves
-    let now = scene.now;
-    scene.at(5).leave(now);
-    scene.until(s(2), "gone", |w| w.engines[..4].iter().flatten().all(|e| e.snapshot(w.now).claims.len() == 1));
-    // in another life it is no longer claimed
-    let again = engine(scene.now, 4, "default", vec![address(0)]);
-    scene.engines[4] = Some(again);
-    scene.until(s(10), "forgotten", |w| w.engines[..4].iter().flatten().all(|e| e.snapshot(w.now).claims.is_empty()));
+    assert!(cluster.visible_claims().all(|c| c.len() == 2 && c.iter().all(|c| c.by != Some(crashed))));
+
+    // A claimant leaves.
+    let now = cluster.now;
+    cluster.engine_mut(5).leave(now);
+    cluster.run_until(secs(2), "gone", |state| state.engines[..4].iter().flatten().all(|e| e.snapshot(state.now).claims.len() == 1));
+
+    // A target restarts.
+    let restarted = engine(cluster.now, 4, "default", vec![address(0)]);
+    cluster.engines[4] = Some(restarted);
+    cluster.run_until(secs(10), "forgotten", |state| state.engines[..4].iter().flatten().all(|e| e.snapshot(state.now).claims.is_empty()));
 }
 
 #[test]
-fn one_node_claims_so_much_and_no_more() {
-    let mut scene = Scene::new(&["default"; 2]);
-    let (now, id) = (scene.now, scene.id(1));
-    let one = Amounts { cpus: 1.0, ..Amounts::default() };
-    let stranger = NodeId([3; 32]);
-    assert_eq!(scene.at(0).claim(now, &[id, stranger], &one, s(60)), Err(ClaimError::NoSuchNode));
-    assert_eq!(scene.at(0).snapshot(now).claims.len(), 0, "all or none");
+fn local_claims_are_limited() {
+    let mut cluster = TestCluster::new(&["default"; 2]);
+    let (now, id) = (cluster.now, cluster.id(1));
+    let one_cpu = Resources { cpus: 1.0, ..Resources::default() };
+    let unknown = NodeId([3; 32]);
+    assert_eq!(cluster.engine_mut(0).claim(now, &[id, unknown], &one_cpu, secs(60)), Err(ClaimError::NoSuchNode));
+    assert_eq!(cluster.engine_mut(0).snapshot(now).claims.len(), 0, "failed request must make no claim");
+
     let burst = c::CLAIM_BURST as usize;
-    let numbers = scene.at(0).claim(now, &vec![id; burst], &one, s(600)).expect("claims");
-    assert_eq!(scene.at(0).claim(now, &[id], &one, s(600)), Err(ClaimError::TooFast));
-    // whoever claimed and was interrupted does not come back to try again
-    scene.at(0).cancel_claim(now, numbers[0]).expect("it is taken back at once");
-    scene.run(s(16));
-    assert!(scene.all_see(burst - 1));
-    let now = scene.now;
-    scene.at(0).claim(now, &vec![id; burst - 1], &one, s(600)).expect("claims");
-    scene.run(s(1));
-    let now = scene.now;
-    assert_eq!(scene.at(0).claim(now, &[id; 2], &one, s(600)), Err(ClaimError::Full));
-    // nonsense becomes a bound or nothing
-    let wild = Amounts { cpus: 1e99, mem: f64::NAN, gpus: -3.0 };
-    scene.at(1).claim(now, &[id], &wild, s(1_000_000)).expect("a claim");
-    let shown = scene.at(1).snapshot(now).claims.into_iter().find(|c| c.by == Some(id)).expect("it is shown");
-    assert_eq!((shown.amounts, shown.lasts), (Amounts { cpus: 65535.0 / 8.0, mem: 0.0, gpus: 0.0 }, s(600)));
+    let numbers = cluster.engine_mut(0).claim(now, &vec![id; burst], &one_cpu, secs(600)).expect("claim succeeds");
+    assert_eq!(cluster.engine_mut(0).claim(now, &[id], &one_cpu, secs(600)), Err(ClaimError::RateLimited));
+
+    // Cancellation bypasses the rate limit.
+    cluster.engine_mut(0).cancel_claim(now, numbers[0]).expect("cancellation succeeds");
+    cluster.run(secs(16));
+    assert!(cluster.all_see(burst - 1));
+
+    let now = cluster.now;
+    cluster.engine_mut(0).claim(now, &vec![id; burst - 1], &one_cpu, secs(600)).expect("claim succeeds");
+    cluster.run(secs(1));
+    let now = cluster.now;
+    assert_eq!(cluster.engine_mut(0).claim(now, &[id; 2], &one_cpu, secs(600)), Err(ClaimError::TooMany));
+
+    // Out-of-range resources and TTLs are clamped.
+    let invalid = Resources { cpus: 1e99, mem: f64::NAN, gpus: -3.0 };
+    cluster.engine_mut(1).claim(now, &[id], &invalid, secs(1_000_000)).expect("claim succeeds");
+    let shown = cluster.engine_mut(1).snapshot(now).claims.into_iter().find(|c| c.by == Some(id)).expect("claim is in the snapshot");
+    assert_eq!((shown.resources, shown.ttl), (Resources { cpus: 65535.0 / 8.0, mem: 0.0, gpus: 0.0 }, secs(600)));
 }
 
-/// A link of the first of two nodes.
-fn with_link() -> (Scene, usize) {
-    let scene = Scene::new(&["default"; 2]);
-    let l = scene.engines[0].as_ref().and_then(|e| e.link_indices().next()).expect("a link");
-    (scene, l)
+/// Returns a two-node cluster and the id of the first node's link.
+fn with_link() -> (TestCluster, usize) {
+    let cluster = TestCluster::new(&["default"; 2]);
+    let link_id = cluster.engines[0].as_ref().and_then(|e| e.link_indices().next()).expect("link is open");
+    (cluster, link_id)
 }
 
 #[test]
-fn no_packet_makes_the_table_grow_without_end() {
-    let (mut scene, l) = with_link();
-    let now = scene.now;
-    let e = scene.at(0);
-    let made = e.now_version(now);
-    let mine = tag(&e.me.salt);
-    let mut tell = |by: u32, number: u32, made: Version, lasts: u32| {
-        let claim = Claim { by, number: number as u16, node: 7, made, lasts, cpus: 8, mem: 0, gpus: 0 };
-        e.hear_claim(now, l, claim);
-        (e.claims.held.len(), e.counters.dropped_claims)
+fn received_claims_are_limited() {
+    let (mut cluster, link_id) = with_link();
+    let now = cluster.now;
+    let engine = cluster.engine_mut(0);
+    let version = engine.now_version(now);
+    let local_tag = tag(&engine.identity.salt);
+    let mut receive = |claimant: u32, number: u32, version: Version, ttl: u32| {
+        let claim = Claim { claimant, number: number as u16, node: 7, version, ttl, cpus: 8, mem: 0, gpus: 0 };
+        engine.handle_claim(now, link_id, claim);
+        (engine.claims.table.len(), engine.counters.dropped_claims)
     };
-    assert_eq!(tell(1, 0, Version(made.0 + 65), 640), (0, 1), "from the future");
-    assert_eq!(tell(1, 0, made.earlier(640), 640), (0, 1), "over already");
-    assert_eq!(tell(mine, 1, made, 640), (0, 2), "not by this node");
-    let last = (0..600).map(|n| tell(1, n, made, 640)).last();
-    assert_eq!(last, Some((CLAIMS_OF_ONE_MAX, 2 + 600 - CLAIMS_OF_ONE_MAX as u64)));
-    let last = (0..5_000).map(|n| tell(100 + n, 1, made, 640)).last();
+
+    assert_eq!(receive(1, 0, Version(version.0 + 65), 640), (0, 1), "from the future");
+    assert_eq!(receive(1, 0, version.earlier(640), 640), (0, 1), "already expired");
+    assert_eq!(receive(local_tag, 1, version, 640), (0, 2), "forged local claim");
+
+    let last = (0..600).map(|n| receive(1, n, version, 640)).last();
+    assert_eq!(last, Some((CLAIMS_PER_NODE_MAX, 2 + 600 - CLAIMS_PER_NODE_MAX as u64)));
+    let last = (0..5_000).map(|n| receive(100 + n, 1, version, 640)).last();
     assert_eq!(last.map(|l| l.0), Some(CLAIMS_MAX));
-    // the same one again and again
-    let before = tell(100, 1, made, 640).1;
-    let after = (1..2_000).map(|n| tell(100, 1, Version(made.0.wrapping_sub(60_000).wrapping_add(n)), 70_000)).last();
-    assert_eq!(after.map(|l| l.1), Some(before), "older ones are no news");
-    e.claims.news.insert(100, c::CLAIM_NEWS_PER_SECOND);
-    e.hear_claim(now, l, Claim { by: 100, number: 1, node: 7, made: Version(made.0 + 1), lasts: 640, cpus: 8, mem: 0, gpus: 0 });
-    assert_eq!(e.counters.dropped_claims, before + 1, "too many in a second");
-    // nobody knows these nodes, so nothing is shown of them; and they end
-    assert_eq!(e.snapshot(now).claims.len(), 0);
-    scene.run(s(12));
-    assert_eq!((scene.at(0).claims.held.len(), scene.at(0).claims.news.len()), (0, 0));
+
+    // Repeated updates of one claim.
+    let before = receive(100, 1, version, 640).1;
+    let after = (1..2_000).map(|n| receive(100, 1, Version(version.0.wrapping_sub(60_000).wrapping_add(n)), 70_000)).last();
+    assert_eq!(after.map(|l| l.1), Some(before), "older versions are ignored, not counted");
+    engine.claims.updates.insert(100, c::CLAIM_UPDATES_PER_SECOND);
+    engine.handle_claim(now, link_id, Claim { claimant: 100, number: 1, node: 7, version: Version(version.0 + 1), ttl: 640, cpus: 8, mem: 0, gpus: 0 });
+    assert_eq!(engine.counters.dropped_claims, before + 1, "rate limit applies");
+
+    // Claims on unknown nodes are hidden and expire normally.
+    assert_eq!(engine.snapshot(now).claims.len(), 0);
+    cluster.run(secs(12));
+    assert_eq!((cluster.engine_mut(0).claims.table.len(), cluster.engine_mut(0).claims.updates.len()), (0, 0));
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
     #[test]
-    fn no_section_panics_or_breaks_a_limit(
+    fn arbitrary_claim_sections_respect_limits(
         claims in prop::collection::vec((0..4u32, 0..2000u16, any::<u32>(), any::<u32>(), 0..70_000u32, any::<u16>(), any::<u32>(), any::<u16>()), 0..200),
         bytes in prop::collection::vec(any::<u8>(), 0..300),
     ) {
-        let (mut scene, l) = with_link();
-        let now = scene.now;
-        let node = tag(&scene.at(1).me.salt);
-        let e = scene.at(0);
-        let at = e.now_version(now);
+        let (mut cluster, link_id) = with_link();
+        let now = cluster.now;
+        let node = tag(&cluster.engine_mut(1).identity.salt);
+        let engine = cluster.engine_mut(0);
+        let now_version = engine.now_version(now);
         let mut out = Vec::new();
-        for (by, number, near, made, lasts, cpus, mem, gpus) in claims {
-            let made = if near % 2 == 0 { Version(at.0.wrapping_sub(made % 40_000)) } else { Version(made) };
-            Claim { by, number, node, made, lasts, cpus, mem, gpus }.write(&mut out);
+        for (claimant, number, near, version, ttl, cpus, mem, gpus) in claims {
+            let version = if near % 2 == 0 { Version(now_version.0.wrapping_sub(version % 40_000)) } else { Version(version) };
+            Claim { claimant, number, node, version, ttl, cpus, mem, gpus }.write(&mut out);
         }
-        let _ = e.read_claims(now, l, Reader(&out));
-        let _ = e.read_claims(now, l, Reader(&bytes));
-        prop_assert!((0..4).all(|by| e.claims.of(by).count() <= CLAIMS_OF_ONE_MAX) && e.claims.held.len() <= CLAIMS_MAX);
-        for c in e.snapshot(now).claims {
-            prop_assert!(c.lasts <= s(600) && c.age < c.lasts && !c.amounts.is_nothing());
+
+        let _ = engine.read_claims(now, link_id, Reader(&out));
+        let _ = engine.read_claims(now, link_id, Reader(&bytes));
+        prop_assert!((0..4).all(|claimant| engine.claims.by_claimant(claimant).count() <= CLAIMS_PER_NODE_MAX) && engine.claims.table.len() <= CLAIMS_MAX);
+        for claim in engine.snapshot(now).claims {
+            prop_assert!(claim.ttl <= secs(600) && claim.age < claim.ttl && !claim.resources.is_empty());
         }
-        scene.run(s(1));
+        cluster.run(secs(1));
     }
 }

@@ -1,0 +1,161 @@
+//! Options for the API, history and DNS server.
+
+use super::OptionSpec;
+use super::common::{ALLOW_MAX, LISTEN_MAX, addresses, path_or_empty, quoted, quoted_list};
+use crate::config::input::{Input, format_duration, format_size};
+use peermon_model::AllowList;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+/// Valid DNS TTLs.
+const TTLS: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_mins(5);
+/// Addresses per DNS response. The maximum is more than clients try and fits in one datagram.
+const DNS_ANSWERS: RangeInclusive<i64> = 1..=16;
+/// Maximum number of name servers for the zone.
+const NAME_SERVERS_MAX: usize = 8;
+/// Valid DNS rate limits, in requests per second per client network.
+const DNS_RATES: RangeInclusive<i64> = 0..=1_000_000;
+
+pub(super) const LIST: &[OptionSpec] = &[
+    OptionSpec {
+        key: "api.http",
+        help: "Listen address of the HTTP API and web UI, or \"\" to disable them. A loopback\naddress is open to all local users; any other address requires api.token_file.\nWith 0.0.0.0 or [::], peers poll /healthz and avoid this node if it stops\nresponding.",
+        reloadable: false,
+        example: None,
+        format: |c| quoted(&c.api.http.map_or(String::new(), |a| a.to_string())),
+        apply: |c, i| {
+            c.api.http = match i.text()? {
+                "" | "off" => None,
+                _ => Some(i.parsed("ADDRESS:PORT, or empty to disable it")?),
+            };
+            Ok(())
+        },
+    },
+    OptionSpec {
+        key: "api.socket",
+        help: "Unix socket of the API, or \"\" to disable it. Commands try the socket before\nHTTP. The default for non-root users is $XDG_RUNTIME_DIR/peermon/peermon.sock.",
+        reloadable: false,
+        example: None,
+        format: |c| path_or_empty(c.api.socket.as_ref()),
+        apply: |c, i| {
+            c.api.socket = i.path()?;
+            Ok(())
+        },
+    },
+    OptionSpec {
+        key: "api.token_file",
+        help: "File (mode 0600) with the API token on its first line, or \"\" for no token. HTTP\nrequests must then send `Authorization: Bearer TOKEN`. The Unix socket relies on\nfile permissions instead.",
+        reloadable: false,
+        example: None,
+        format: |c| path_or_empty(c.api.token_file.as_ref()),
+        apply: |c, i| {
+            c.api.token_file = i.path()?;
+            Ok(())
+        },
+    },
+    OptionSpec {
+        key: "history.retention",
+        help: "How long to keep the vitals of all nodes in memory for /api/v1/series (1m to 24h).\nOne hour takes 10 to 25 kB per node.",
+        reloadable: false,
+        example: None,
+        format: |c| quoted(&format_duration(c.history.retention)),
+        apply: |c, i| {
+            c.history.retention = i.duration(&(Duration::from_mins(1)..=Duration::from_hours(24)))?;
+            Ok(())
+        },
+    },
+    OptionSpec {
+        key: "history.bytes_max",
+        help: "Memory limit for history (1MB to 16GB). At the limit, the oldest data is dropped\nand counted in `peermon status`. The packaged systemd unit limits the daemon to\n256 MB, so raise MemoryMax= if you set more than 150MB.",
+        reloadable: false,
+        example: None,
+        format: |c| quoted(&format_size(c.history.bytes_max as f64)),
+        apply: |c, i| {
+            c.history.bytes_max = i.size(&(1e6..=16e9))? as usize;
+            Ok(())
+        },
+    },
+    OptionSpec {
+        key: "dns.listen",
+        help: "Up to 8 addresses to serve DNS on (UDP and TCP), such as [\"10.0.0.8:53\"]. An\nempty list disables DNS. Port 53 requires CAP_NET_BIND_SERVICE. Avoid 0.0.0.0 on\nhosts with several addresses, because replies may have the wrong source address.",
+        reloadable: false,
+        example: None,
+        format: |c| quoted_list(&c.dns.listen),
+        apply: |c, i| {
+            c.dns.listen = addresses(i, LISTEN_MAX)?;
+            Ok(())
+        },
+    },
+    OptionSpec {
+        key: "dns.zone",
+        help: "DNS zone to serve, such as \"cluster.example.org\". It contains best.ZONE,\nbest-cpu.ZONE, best-mem.ZONE, NODE.ZONE and _peermon._udp.ZONE. Delegate the zone\nto the serving nodes, or configure your resolvers to forward it.",
+        reloadable: false,
+        example: None,
+        format: |c| quoted(&c.dns.zone),
+        apply: |c, i| {
+            c.dns.zone = i.text()?.to_string();
+            Ok(())
+        },
+    },
+    OptionSpec {
+        key: "dns.ttl",
+        help: "TTL of DNS records, in whole seconds (0s to 5m). A longer TTL reduces queries, but\nkeeps failed nodes in caches and sends more clients to the same node.",
+        reloadable: false,
+        example: None,
+        format: |c| quoted(&format_duration(c.dns.ttl)),
+        apply: |c, i| {
+            let ttl = i.duration(&TTLS)?;
+            if ttl.subsec_nanos() > 0 {
+                return Err(format!("must be whole seconds, not {}", i.describe()));
+            }
+            c.dns.ttl = ttl;
+            Ok(())
+        },
+    },
+    OptionSpec {
+        key: "dns.answers",
+        help: "Number of nodes returned for a best-node query (1 to 16). More nodes give clients\na fallback, but clients that pick one at random may get a busier node.",
+        reloadable: false,
+        example: None,
+        format: |c| c.dns.answers.to_string(),
+        apply: |c, i| {
+            c.dns.answers = i.integer(&DNS_ANSWERS)? as usize;
+            Ok(())
+        },
+    },
+    OptionSpec {
+        key: "dns.name_servers",
+        help: "Host names of up to 8 name servers, as listed in the parent zone. The default is\nns.ZONE, which resolves to this node.",
+        reloadable: false,
+        example: None,
+        format: |c| quoted_list(&c.dns.name_servers),
+        apply: |c, i| {
+            let name = |i: &Input| i.text().map(str::to_string);
+            c.dns.name_servers = i.list(NAME_SERVERS_MAX)?.iter().map(name).collect::<Result<_, _>>()?;
+            Ok(())
+        },
+    },
+    OptionSpec {
+        key: "dns.allow",
+        help: "Up to 256 networks that may send DNS queries. An empty list allows all. Other\nqueries are dropped and counted. The zone reveals node names, addresses and load,\nso set this if untrusted hosts can reach the port.",
+        reloadable: false,
+        example: None,
+        format: |c| quoted_list(&c.dns.allow.0),
+        apply: |c, i| {
+            let prefix = |i: &Input| i.parsed("an address prefix such as 10.0.0.0/8");
+            c.dns.allow = AllowList(i.list(ALLOW_MAX)?.iter().map(prefix).collect::<Result<_, _>>()?);
+            Ok(())
+        },
+    },
+    OptionSpec {
+        key: "dns.rate_max",
+        help: "DNS queries per second per client network (/24 or /56), with bursts of twice as\nmany, or 0 for no limit. Excess queries are dropped or redirected to TCP. The\nlimit protects against reflection attacks, but can delay busy resolvers.",
+        reloadable: false,
+        example: None,
+        format: |c| c.dns.rate_max.to_string(),
+        apply: |c, i| {
+            c.dns.rate_max = i.integer(&DNS_RATES)? as u32;
+            Ok(())
+        },
+    },
+];

@@ -1,0 +1,79 @@
+//! Adds eBPF metrics to the samples from the collectors.
+
+use peermon_model::Metric;
+
+/// All eBPF metrics. Empty without the `ebpf` feature.
+pub static METRICS: &[&Metric] = list();
+
+#[cfg(feature = "ebpf")]
+pub(crate) use enabled::wrap_source;
+
+#[cfg(feature = "ebpf")]
+const fn list() -> &'static [&'static Metric] {
+    peermon_ebpf::METRICS
+}
+
+#[cfg(not(feature = "ebpf"))]
+const fn list() -> &'static [&'static Metric] {
+    &[]
+}
+
+/// Logs that eBPF support is not compiled in and returns `source` unchanged.
+#[cfg(not(feature = "ebpf"))]
+pub(crate) fn beside(source: Box<dyn peermon_collector::Source>) -> Box<dyn peermon_collector::Source> {
+    tracing::warn!("eBPF unavailable: peermon was built without the `ebpf` feature");
+    source
+}
+
+#[cfg(feature = "ebpf")]
+mod enabled {
+    use peermon_collector::{Demand, Source};
+    use peermon_ebpf::{LoadResult, Probe, Reader};
+    use peermon_model::{Facts, Instant, Samples};
+
+    /// Wraps `source` to add eBPF metrics. The programs load in the background; a failure is logged
+    /// and does not affect `source`.
+    pub(crate) fn wrap_source(source: Box<dyn Source>) -> Box<dyn Source> {
+        match Reader::start(log_load_result) {
+            Ok(reader) => Box::new(EbpfSource { source, reader }),
+            Err(error) => {
+                tracing::warn!(%error, "eBPF unavailable");
+                source
+            }
+        }
+    }
+
+    fn log_load_result(result: LoadResult<'_>) {
+        let names = |programs: &[Probe]| programs.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+        match result {
+            Ok((programs, [])) => tracing::info!(measures = names(programs), "eBPF programs loaded"),
+            Ok((programs, failed)) => {
+                let reason = failed.iter().map(|(program, reason)| format!("{program}: {reason}")).collect::<Vec<_>>().join("; ");
+                tracing::warn!(measures = names(programs), without = reason, "eBPF programs partially loaded");
+            }
+            Err(error) => tracing::warn!(%error, "eBPF unavailable"),
+        }
+    }
+
+    struct EbpfSource {
+        source: Box<dyn Source>,
+        reader: Reader,
+    }
+
+    impl Source for EbpfSource {
+        fn round(&mut self, now: Instant) -> Samples {
+            self.reader.request(now);
+            let mut round = self.source.round(now);
+            self.reader.receive(&mut round);
+            round
+        }
+
+        fn set_demand(&mut self, demand: Demand) {
+            self.source.set_demand(demand);
+        }
+
+        fn facts(&mut self) -> Facts {
+            self.source.facts()
+        }
+    }
+}

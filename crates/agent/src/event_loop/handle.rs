@@ -1,0 +1,153 @@
+//! Dispatches events and messages.
+
+use super::{LEAVE_LINGER, EventLoop, housekeeping};
+use crate::clock;
+use crate::event::Event;
+use crate::message::Message;
+use crate::signals::Signal;
+use peermon_model::{Facts, Instant, Samples};
+use peermon_node::Command;
+use std::sync::Arc;
+
+/// How long old samples are served while the collectors are timing out.
+const SAMPLES_AGE_MAX: std::time::Duration = std::time::Duration::from_secs(30);
+
+impl EventLoop {
+    pub(super) fn handle(&mut self, event: Event<'_>) {
+        let now = clock::now();
+        match event {
+            Event::Datagram { from, bytes } => {
+                self.node.handle_datagram(now, from, bytes);
+                self.schedule_snapshot(now);
+            }
+            Event::Timeout => {
+                self.stats.delay = self.stats.delay.max(now - self.node.deadline());
+                self.node.handle_timeout(now);
+                self.schedule_snapshot(now);
+            }
+            Event::SamplesLate => self.handle_samples_timeout(now),
+            Event::Message(message) => self.handle_message(now, message),
+            Event::Signal(Signal::Stop) => self.stop(now, true),
+            Event::Signal(Signal::Reload) => {
+                if let Err(error) = self.reload(now) {
+                    tracing::error!(%error, "reload failed; keeping the current configuration");
+                }
+            }
+            Event::AddressesChanged => self.refresh_addresses(now),
+            Event::Tick => self.tick(now),
+        }
+
+        self.process_node_events(now);
+    }
+
+    fn handle_message(&mut self, now: Instant, message: Message) {
+        match message {
+            Message::Samples(samples) => {
+                // A late round is served locally but not gossiped.
+                let on_time = self.collector.complete_round();
+                self.handle_samples(now, samples, on_time);
+            }
+            Message::Facts(facts) => {
+                if housekeeping::has_host_facts(&self.host_facts) && !housekeeping::has_host_facts(&facts) {
+                    // Restarted collectors have no facts yet. Keep the old ones and retry.
+                    self.timers.facts = self.timers.facts.min(now + housekeeping::FACTS_RETRY_INTERVAL);
+                } else if facts != self.host_facts {
+                    let has_gpus = |f: &Facts| f.number("gpu.count").is_some();
+                    if has_gpus(&self.host_facts) && !has_gpus(&facts) {
+                        // The GPU driver may have failed temporarily, so check again soon.
+                        self.timers.facts = self.timers.facts.min(now + housekeeping::GPU_DETECTION_DELAY);
+                    }
+                    self.host_facts = facts;
+                    self.publish_facts(now);
+                }
+            }
+            Message::Probe(started, report) if started == self.prober.started => self.handle_probe_report(now, report),
+            // Ignore probers replaced by a reload, because their failures would never be cleared.
+            Message::Probe(..) => {}
+            Message::HttpProbed(id, fault) => {
+                self.node.handle_http_probe(now, &id, fault);
+                self.schedule_snapshot(now);
+            }
+            Message::PublishSnapshot(reply) => {
+                self.publish_on_request(now);
+                reply.try_send(()).ok();
+            }
+            Message::Health(reply) => drop(reply.try_send(Ok(self.health(now)))),
+            Message::SeedResolved(seed) => self.handle_resolved_seed(now, seed),
+            Message::StoreFailed(error) => self.report_state_error(&error),
+            // Sending a reply fails harmlessly if the caller has timed out.
+            Message::Invite(reply) => drop(reply.try_send(self.invite())),
+            Message::Join { invitation, contact, force, reply } => {
+                drop(reply.try_send(self.join(now, invitation, contact, force)));
+            }
+            Message::RotateKey(reply) => drop(reply.try_send(self.rotate_key(now))),
+            Message::Announce { notice, lease, reply } => drop(reply.try_send(self.announce(now, notice, lease))),
+            Message::Claim(operation, reply) => drop(reply.try_send(self.claim(now, operation))),
+            Message::Reload(reply) => drop(reply.try_send(self.reload(now))),
+            Message::Serving => {
+                let api = self.shared.api.load();
+                tracing::info!(api = %if api.is_empty() { "none".to_string() } else { api.join(", ") }, "ready");
+                self.systemd.ready();
+            }
+            Message::Stop { leave } => self.stop(now, leave),
+        }
+    }
+
+    /// Passes the node a command that is not expected to fail.
+    pub(super) fn command(&mut self, now: Instant, command: Command) {
+        if let Err(error) = self.node.handle_command(now, command) {
+            tracing::error!(%error, "node rejected a command");
+        }
+    }
+
+    /// Processes a round and makes it available to the API.
+    fn handle_samples(&mut self, now: Instant, mut samples: Samples, publish: bool) {
+        self.process_samples(now, &mut samples, publish);
+        self.shared.samples.store(Some(Arc::new((Arc::new(samples), now))));
+    }
+
+    /// Adds daemon and probe metrics, then gossips the vitals if `publish` is set.
+    fn process_samples(&mut self, now: Instant, samples: &mut Samples, publish: bool) {
+        self.add_self_metrics(samples);
+        self.add_probe_metrics(now, samples);
+        self.check_system_cpu(now, samples);
+        if publish {
+            self.node.handle_samples(now, samples);
+            self.schedule_snapshot(now);
+        }
+    }
+
+    /// Gossips an empty row after the collectors time out.
+    ///
+    /// The local API keeps serving the previous samples for a while, because timeouts happen on
+    /// overloaded hosts, where metrics matter most.
+    fn handle_samples_timeout(&mut self, now: Instant) {
+        let mut empty = self.collector.abandon_round();
+        self.process_samples(now, &mut empty, true);
+
+        let latest = match self.shared.samples.load_full().filter(|previous| now - previous.1 < SAMPLES_AGE_MAX) {
+            Some(previous) => (Samples { reports: empty.reports, ..Samples::clone(&previous.0) }, previous.1),
+            None => (empty, now),
+        };
+        self.shared.samples.store(Some(Arc::new((Arc::new(latest.0), latest.1))));
+    }
+
+    /// Begins shutdown, notifying the cluster first if `leave` is set.
+    fn stop(&mut self, now: Instant, leave: bool) {
+        if self.stop_at.is_some() {
+            // A second request stops the daemon immediately.
+            self.stop_at = Some(now);
+            return;
+        }
+
+        self.systemd.stopping();
+        let linger = if leave {
+            tracing::info!("leaving the cluster");
+            self.command(now, Command::Leave);
+            if self.node.links(now).is_empty() { std::time::Duration::ZERO } else { LEAVE_LINGER }
+        } else {
+            std::time::Duration::ZERO
+        };
+        self.stop_at = Some(now + linger);
+    }
+}

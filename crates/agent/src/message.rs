@@ -1,0 +1,94 @@
+use crate::config::ConfigError;
+use crate::net::resolve::ResolvedSeed;
+use crate::state::StateError;
+use peermon_api::{self as api, Invitation, JoinResponse, NoticeView};
+use peermon_model::{Resources, Facts, Instant, NodeId, Notice, Samples};
+use peermon_trust as trust;
+use std::net::SocketAddr;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::time::Duration;
+
+/// Capacity of the event loop's mailbox. API requests are rejected while it is full.
+pub(crate) const MAILBOX_CAPACITY: usize = 128;
+/// Timeout for requests to the event loop, which normally replies within milliseconds.
+pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A worker's result or a request, sent to the event loop by another thread.
+#[derive(Debug)]
+pub(crate) enum Message {
+    /// The collectors finished a round.
+    Samples(Samples),
+    /// The collectors gathered the host's facts.
+    Facts(Facts),
+    /// A seed's host name was resolved.
+    SeedResolved(ResolvedSeed),
+    /// A write to the state directory failed.
+    StoreFailed(StateError),
+    /// A self-probe report, tagged with the start time of the prober that produced it.
+    Probe(Instant, peermon_collector::probe::Report),
+    /// An HTTP probe of a peer finished, with the fault if it failed.
+    HttpProbed(NodeId, Option<peermon_model::PeerFault>),
+    /// Requests an immediate snapshot. Sent by the first reader after 2 s without reads.
+    PublishSnapshot(Reply<()>),
+    /// Requests the local health report.
+    Health(Reply<Result<api::HealthResponse, api::Error>>),
+    /// Requests an invitation token.
+    Invite(Reply<Result<Invitation, api::Error>>),
+    /// Contacts the given addresses, first switching cluster if the invitation is for a different
+    /// one.
+    Join {
+        invitation: Option<trust::Invitation>,
+        contact: Vec<SocketAddr>,
+        force: bool,
+        reply: Reply<Result<JoinResponse, api::Error>>,
+    },
+    /// Starts a cluster key rotation.
+    RotateKey(Reply<Result<(), api::Error>>),
+    /// Publishes a notice for the duration of `lease`.
+    Announce { notice: Notice, lease: Duration, reply: Reply<Result<Vec<NoticeView>, api::Error>> },
+    /// Modifies claims. Replies with the claim numbers once a snapshot includes the change.
+    Claim(ClaimOperation, Reply<Result<Vec<u16>, api::Error>>),
+    /// Reloads the configuration and cluster keys.
+    Reload(Reply<Result<(), ReloadError>>),
+    /// The API is ready for requests.
+    Serving,
+    /// Stops the daemon. If `leave` is set, notifies the cluster first.
+    Stop { leave: bool },
+}
+
+/// An operation on the local node's claims.
+#[derive(Debug)]
+pub(crate) enum ClaimOperation {
+    Create(Vec<NodeId>, Resources, Duration),
+    /// Replaces the claims with the given numbers.
+    Replace(Vec<u16>, Vec<NodeId>, Resources, Duration),
+    /// Changes nothing, but publishes a snapshot with all known claims.
+    PublishSnapshot,
+    Renew(u16, Option<Resources>, Duration),
+    Cancel(u16),
+}
+
+/// The sending half of a reply channel.
+pub(crate) type Reply<T> = SyncSender<T>;
+
+/// Creates a channel for a single reply.
+pub(crate) fn reply_channel<T>() -> (Reply<T>, Receiver<T>) {
+    sync_channel(1)
+}
+
+/// An error reloading the configuration.
+#[derive(Debug, thiserror::Error)]
+pub enum ReloadError {
+    /// The new configuration is invalid. The current one remains in use.
+    #[error("{0}")]
+    Config(#[from] ConfigError),
+    /// The new collectors cannot be set up. The current ones keep running.
+    #[error("{0}")]
+    Source(#[from] crate::collect::SourceError),
+    /// The cluster keys cannot be read. The current keys remain in use.
+    #[error("{0}")]
+    Keys(#[from] StateError),
+    /// The event loop did not reply.
+    #[error("the daemon is not responding; it may be shutting down")]
+    NoResponse,
+}

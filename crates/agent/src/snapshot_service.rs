@@ -1,0 +1,118 @@
+//! A service without a daemon, for benchmarks and frontend development.
+
+use crate::clock;
+use crate::message::Message;
+use crate::mailbox::{Sender, mailbox};
+use crate::service::LocalService;
+use crate::shared::{Fanout, DaemonStatus, Shared};
+use arc_swap::{ArcSwap, ArcSwapOption};
+use peermon_api::Local;
+use peermon_tsdb::{Limits, Head};
+use peermon_model::{Registry, Instant, NodeId, Samples, Snapshot};
+use std::io;
+use std::sync::Arc;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
+
+/// A read-only service backed by the last published snapshot.
+///
+/// There is no event loop, so mutating calls return an error.
+#[derive(Debug)]
+pub struct SnapshotService {
+    shared: Arc<Shared>,
+}
+
+impl SnapshotService {
+    /// Creates a service with an empty snapshot.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no file descriptor is available.
+    pub fn new(local_id: NodeId) -> io::Result<SnapshotService> {
+        // Drop the receiver so that every send fails immediately.
+        let (sender, _) = mailbox::<Message>(1)?;
+        Ok(Self::with_sender(local_id, sender))
+    }
+
+    fn with_sender(local_id: NodeId, sender: Sender<Message>) -> SnapshotService {
+        let now = clock::now();
+        let shared = Shared {
+            snapshot: ArcSwap::from_pointee(Snapshot::empty(local_id)),
+            snapshot_read_at: AtomicU64::default(),
+            samples: ArcSwapOption::from_pointee((Arc::new(Samples::default()), now)),
+            samples_read_at: AtomicU64::new(now.as_micros()),
+            status: ArcSwap::from_pointee(DaemonStatus::initial(local_id)),
+            api: ArcSwap::default(),
+            fanout: Fanout::default(),
+            sender,
+            registry: Registry::new(peermon_collector::metric_lists()),
+            started: now,
+            stopped: AtomicBool::new(false),
+            counter_sources: Mutex::default(),
+            placement_lock: Mutex::default(),
+            pending_bids: 0.into(),
+            history: Mutex::new(Head::new(Limits { retention: Duration::from_hours(1), bytes_max: 256_000_000 })),
+            rejected_requests: AtomicU64::new(0),
+        };
+        SnapshotService { shared: Arc::new(shared) }
+    }
+
+    /// Returns the current time on the clock that snapshots must use.
+    pub fn now() -> Instant {
+        clock::now()
+    }
+
+    /// Replaces the snapshot that requests are served from.
+    pub fn publish(&self, snapshot: Snapshot) {
+        self.shared.publish(snapshot);
+    }
+
+    /// Returns a handle to the API.
+    pub fn service(&self) -> Arc<dyn Local> {
+        Arc::new(LocalService(Arc::clone(&self.shared)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use peermon_api::{BestQuery, Error, NodesQuery};
+
+    #[test]
+    fn first_read_after_idle_requests_snapshot() {
+        let local_id = NodeId([7; 32]);
+        // The `clock` field identifies each snapshot.
+        let snapshot = move |clock| Snapshot { clock: Duration::from_secs(clock), ..Snapshot::empty(local_id) };
+        let (sender, messages) = mailbox::<Message>(4).expect("create eventfd");
+        let backend = SnapshotService::with_sender(local_id, sender);
+        backend.publish(snapshot(1));
+
+        let shared = Arc::clone(&backend.shared);
+        let event_loop = std::thread::spawn(move || {
+            let Some(Message::PublishSnapshot(reply)) = messages.recv_timeout(Duration::from_secs(30)) else { panic!("expected a snapshot request") };
+            shared.publish(snapshot(2));
+            reply.send(()).ok();
+            messages
+        });
+
+        let read = || backend.shared.read_snapshot().clock.as_secs();
+        // On a busy machine the read can time out and return the previous snapshot.
+        while read() != 2 {}
+        let messages = event_loop.join().expect("snapshot was requested");
+
+        backend.shared.mark_snapshot_read(clock::now() + Duration::from_mins(1));
+        read();
+        assert!(messages.try_recv().is_none(), "only the first read should request a snapshot");
+    }
+
+    #[test]
+    fn serves_reads_and_rejects_writes() {
+        let backend = SnapshotService::new(NodeId([7; 32])).expect("create eventfd");
+        let service = backend.service();
+        assert_eq!(service.nodes(&NodesQuery::default()).expect("request succeeds"), []);
+        assert!(service.best(&BestQuery::default()).expect("request succeeds").best.is_empty());
+        assert_eq!(service.ready(), Ok(()));
+        assert!(matches!(service.rotate_key(), Err(Error::TooMany(_))));
+    }
+}

@@ -1,0 +1,129 @@
+//! Runs state directory I/O on its own thread, so that a hung disk cannot make the node appear
+//! down.
+
+use super::{StateDir, StateError};
+use std::path::PathBuf;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::time::Duration;
+
+/// Maximum number of jobs queued behind a hung disk.
+const JOBS_MAX: usize = 16;
+/// Maximum time that the event loop blocks on a job. Peers would suspect the node after a longer
+/// stall.
+const CALL_TIMEOUT: Duration = Duration::from_millis(500);
+/// Time allowed for pending writes at shutdown.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
+
+type Job = Box<dyn FnOnce(&StateDir) -> Result<(), StateError> + Send>;
+
+/// Handle to the state thread, which exits when the handle is dropped.
+#[derive(Debug)]
+pub(crate) struct StateWorker {
+    jobs: Option<SyncSender<Job>>,
+    done_rx: Receiver<()>,
+    dir: PathBuf,
+}
+
+impl StateWorker {
+    /// Spawns the thread. `on_error` receives the errors of jobs queued with [`Self::store`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the thread cannot be spawned.
+    pub(crate) fn start(state: StateDir, on_error: impl Fn(StateError) + Send + 'static) -> std::io::Result<Self> {
+        let (jobs, receiver) = sync_channel::<Job>(JOBS_MAX);
+        let (done_tx, done_rx) = sync_channel(0);
+        let dir = state.dir.clone();
+
+        let work = move || {
+            for job in receiver {
+                if let Err(error) = job(&state) {
+                    on_error(error);
+                }
+            }
+            // Release the directory lock before signalling completion.
+            drop(state);
+            drop(done_tx);
+        };
+
+        std::thread::Builder::new().name("state".into()).spawn(work)?;
+        Ok(StateWorker { jobs: Some(jobs), done_rx, dir })
+    }
+
+    /// Queues a job without blocking. Jobs run in order.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StateError::Timeout`] if the queue is full.
+    pub(crate) fn store(&self, job: impl FnOnce(&StateDir) -> Result<(), StateError> + Send + 'static) -> Result<(), StateError> {
+        let sent = self.jobs.as_ref().is_some_and(|jobs| jobs.try_send(Box::new(job)).is_ok());
+        sent.then_some(()).ok_or_else(|| self.timeout_error())
+    }
+
+    /// Runs a job and blocks for up to 500 ms for its result.
+    ///
+    /// # Errors
+    ///
+    /// Returns the job's error or [`StateError::Timeout`]. A job that timed out may still run, so
+    /// the caller may need to queue a rollback.
+    pub(crate) fn call<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&StateDir) -> Result<T, StateError> + Send + 'static,
+    ) -> Result<T, StateError> {
+        let (result_tx, result_rx) = sync_channel(1);
+        self.store(move |state| {
+            result_tx.try_send(job(state)).ok();
+            Ok(())
+        })?;
+        result_rx.recv_timeout(CALL_TIMEOUT).unwrap_or_else(|_| Err(self.timeout_error()))
+    }
+
+    fn timeout_error(&self) -> StateError {
+        StateError::Timeout { path: self.dir.clone() }
+    }
+}
+
+impl Drop for StateWorker {
+    fn drop(&mut self) {
+        self.jobs = None;
+        // This returns when the thread drops its sender.
+        self.done_rx.recv_timeout(SHUTDOWN_TIMEOUT).ok();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::TempDir;
+    use std::sync::mpsc::channel;
+
+    #[test]
+    fn hung_disk_times_out_and_queued_writes_complete_later() {
+        let dir = TempDir::new();
+        let path = dir.path().join("state");
+        let (error_tx, error_rx) = channel();
+        let on_error = move |e: StateError| drop(error_tx.send(e.to_string()));
+        let worker = StateWorker::start(StateDir::open(&path, None).expect("open state directory"), on_error).expect("spawn thread");
+        assert_eq!(worker.call(|s| Ok(s.peers())).expect("request succeeds"), []);
+
+        let (resume_tx, resume_rx) = channel::<()>();
+        worker
+            .store(move |_| {
+                resume_rx.recv().expect("receive resume signal");
+                Ok(())
+            })
+            .expect("capacity is available");
+        let error = worker.call(StateDir::node_key).expect_err("worker is blocked").to_string();
+        assert!(error.contains("timed out") && error.contains(&path.display().to_string()), "{error}");
+        let peer = "10.0.0.1:5".parse().expect("valid address");
+        worker.store(move |s| s.store_peers(&[peer])).expect("capacity is available");
+        worker.store(|s| Err(StateError::Missing { path: s.dir().into() })).expect("capacity is available");
+        while worker.store(|_| Ok(())).is_ok() {}
+
+        resume_tx.send(()).expect("worker is waiting");
+        drop(worker);
+        assert!(error_rx.recv().expect("error is reported").contains("does not exist"));
+        let reopened = StateDir::open(&path, None).expect("lock was released");
+        assert_eq!(reopened.peers(), [peer]);
+    }
+}

@@ -1,0 +1,76 @@
+//! Service manager notifications; see sd_notify(3).
+
+use peermon_model::Instant;
+use sd_notify::NotifyState;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::time::Duration;
+
+/// Reports the daemon's state to systemd. Does nothing if disabled or not running under systemd.
+#[derive(Debug)]
+pub(crate) struct SystemdNotifier {
+    /// Ping interval, which is half the watchdog timeout.
+    watchdog: Option<Duration>,
+    next_ping: Instant,
+    enabled: bool,
+}
+
+impl SystemdNotifier {
+    pub(crate) fn new(enabled: bool) -> Self {
+        let watchdog = if enabled { sd_notify::watchdog_enabled().map(|w| w / 2) } else { None };
+        SystemdNotifier { watchdog, next_ping: Instant::ZERO, enabled }
+    }
+
+    fn notify(&self, states: &[NotifyState<'_>]) {
+        if self.enabled {
+            log_failure(sd_notify::notify(states));
+        }
+    }
+
+    pub(crate) fn ready(&self) {
+        self.notify(&[NotifyState::Ready]);
+    }
+
+    /// Reports the start of a reload. Must be followed by [`SystemdNotifier::ready`].
+    pub(crate) fn reloading(&self) {
+        match NotifyState::monotonic_usec_now() {
+            Ok(now) => self.notify(&[NotifyState::Reloading, now]),
+            Err(_) => self.notify(&[NotifyState::Reloading]),
+        }
+    }
+
+    pub(crate) fn stopping(&self) {
+        self.notify(&[NotifyState::Stopping, NotifyState::Status("leaving the cluster")]);
+    }
+
+    /// Sends a watchdog ping and a status line if one is due.
+    pub(crate) fn ping_watchdog(&mut self, now: Instant, status: impl FnOnce() -> String) {
+        match self.watchdog {
+            Some(interval) if now >= self.next_ping => {
+                self.next_ping = now + interval;
+                log_failure(notify_nonblocking(&format!("{}\n{}", NotifyState::Watchdog, NotifyState::Status(&status()))));
+            }
+            _ => {}
+        }
+    }
+}
+
+fn log_failure(result: std::io::Result<()>) {
+    if let Err(e) = result {
+        tracing::debug!(error = %e, "cannot notify the service manager");
+    }
+}
+
+/// Like [`sd_notify::notify`], but does not block if systemd has frozen and stopped reading.
+fn notify_nonblocking(message: &str) -> std::io::Result<()> {
+    let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
+    let address = match path.as_bytes().strip_prefix(b"@") {
+        Some(name) => SocketAddr::from_abstract_name(name)?,
+        None => SocketAddr::from_pathname(&path)?,
+    };
+
+    let socket = UnixDatagram::unbound()?;
+    socket.set_nonblocking(true)?;
+    socket.send_to_addr(message.as_bytes(), &address).map(drop)
+}

@@ -1,0 +1,145 @@
+//! Resource usage by process and user on the local host. This is not gossiped.
+
+use peermon_model::{GpuUsage, ProcessUsage, Usage, UserUsage};
+use serde::{Deserialize, Serialize};
+
+/// The processes and users that use the most resources on a host.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ProcessesResponse {
+    /// Node name.
+    pub name: String,
+    /// Processes, sorted by descending CPU usage.
+    pub processes: Vec<ProcessView>,
+    /// Users, sorted by descending CPU usage. Empty if the configuration hides users.
+    pub users: Vec<UserView>,
+    /// GPU usage by process.
+    pub gpus: Vec<GpuProcessView>,
+    /// Number of processes tracked, including those not listed.
+    pub tracked: u32,
+}
+
+/// Resource usage of one process.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ProcessView {
+    /// Process ID.
+    pub pid: u32,
+    /// Owner, or null if hidden by the configuration.
+    pub user: Option<String>,
+    /// Command name, or null if hidden by the configuration.
+    pub command: Option<String>,
+    /// Mean number of CPUs used between the last two samples. Null until the second sample.
+    pub cpus: Option<f64>,
+    /// Resident memory in bytes, including shared pages.
+    pub mem: u64,
+    /// Bytes read from disk per second, or null if unknown.
+    pub read: Option<f64>,
+    /// Bytes written to disk per second, or null if unknown.
+    pub written: Option<f64>,
+    /// Age of the sample in seconds.
+    pub age_seconds: f64,
+    /// `running`, `sleeping`, `waiting` (uninterruptible sleep), `stopped`, `zombie` or `idle`.
+    /// Null if unknown.
+    #[serde(default)]
+    pub state: Option<String>,
+    /// Parent process ID, or null if there is none.
+    #[serde(default)]
+    pub parent: Option<u32>,
+    /// Number of threads, or null if unknown.
+    #[serde(default)]
+    pub threads: Option<u32>,
+    /// Seconds since the process started, or null if unknown.
+    #[serde(default)]
+    pub running_seconds: Option<f64>,
+}
+
+/// Combined resource usage of one user's processes.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct UserView {
+    /// User name, or the numeric ID if it has no name.
+    pub user: String,
+    /// Number of processes.
+    pub processes: u32,
+    /// Number of CPUs used.
+    pub cpus: f64,
+    /// Resident memory in bytes. Shared pages are counted once per process.
+    pub mem: u64,
+    /// Bytes read from disk per second, where known.
+    pub read: f64,
+    /// Bytes written to disk per second, where known.
+    pub written: f64,
+}
+
+/// One process's usage of one GPU.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct GpuProcessView {
+    /// GPU index on this host.
+    pub gpu: u32,
+    /// Process ID.
+    pub pid: u32,
+    /// Owner, or null if hidden or unknown.
+    pub user: Option<String>,
+    /// Command name, or null if hidden or unknown.
+    pub command: Option<String>,
+    /// GPU memory in bytes, or null if unknown.
+    pub mem: Option<u64>,
+}
+
+impl ProcessesResponse {
+    /// Builds a response from usage that was collected `age_seconds` ago.
+    pub fn new(name: String, usage: Option<&Usage>, gpus: Option<&[GpuUsage]>, age_seconds: f64) -> Self {
+        let process = |p: &ProcessUsage| ProcessView {
+            pid: p.pid,
+            user: p.user.as_ref().map(ToString::to_string),
+            command: p.command.as_ref().map(ToString::to_string),
+            cpus: p.cpu,
+            mem: p.memory,
+            read: p.read,
+            written: p.written,
+            age_seconds: p.age.as_secs_f64() + age_seconds,
+            state: state_name(p.state).map(Into::into),
+            parent: (p.parent > 0).then_some(p.parent),
+            threads: Some(p.threads),
+            running_seconds: p.running.map(|r| r.as_secs_f64() + age_seconds),
+        };
+        let user = |u: &UserUsage| UserView {
+            user: u.user.to_string(),
+            processes: u.processes,
+            cpus: u.cpu,
+            mem: u.memory,
+            read: u.read,
+            written: u.written,
+        };
+        let gpu = |g: &GpuUsage| GpuProcessView {
+            gpu: g.gpu,
+            pid: g.pid,
+            user: g.user.as_ref().map(ToString::to_string),
+            command: g.command.as_ref().map(ToString::to_string),
+            mem: g.memory,
+        };
+
+        ProcessesResponse {
+            name,
+            processes: usage.map_or_else(Vec::new, |u| u.processes.iter().map(process).collect()),
+            users: usage.map_or_else(Vec::new, |u| u.users.iter().map(user).collect()),
+            gpus: gpus.map_or_else(Vec::new, |g| g.iter().map(gpu).collect()),
+            tracked: usage.map_or(0, |u| u.tracked),
+        }
+    }
+}
+
+/// Returns the name of a state letter from `/proc/PID/stat`.
+fn state_name(letter: char) -> Option<&'static str> {
+    Some(match letter {
+        'R' => "running",
+        'S' => "sleeping",
+        'D' => "waiting",
+        'T' | 't' => "stopped",
+        'Z' | 'X' => "zombie",
+        'I' => "idle",
+        _ => return None,
+    })
+}

@@ -1,0 +1,182 @@
+//! Metric definitions and the registry that indexes them by name.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+/// The base unit of a metric. Values are stored in base units and scaled only for display.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Unit {
+    /// A ratio from 0 to 1.
+    Ratio,
+    /// Bytes.
+    Bytes,
+    /// Bytes per second.
+    BytesPerSecond,
+    /// Bits per second (link speeds).
+    BitsPerSecond,
+    /// Seconds.
+    Seconds,
+    /// Events per second.
+    PerSecond,
+    /// A dimensionless count.
+    Count,
+    /// Hertz.
+    Hertz,
+    /// Degrees Celsius.
+    Celsius,
+    /// Watts.
+    Watts,
+    /// Revolutions per minute (fan speeds).
+    Rpm,
+    /// No unit: a string or a plain number.
+    None,
+}
+
+impl Unit {
+    /// Returns the name used in JSON and in the documentation.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Unit::Ratio => "ratio",
+            Unit::Bytes => "bytes",
+            Unit::BytesPerSecond => "bytes/s",
+            Unit::BitsPerSecond => "bits/s",
+            Unit::Seconds => "seconds",
+            Unit::PerSecond => "1/s",
+            Unit::Count => "count",
+            Unit::Hertz => "hertz",
+            Unit::Celsius => "celsius",
+            Unit::Watts => "watts",
+            Unit::Rpm => "rpm",
+            Unit::None => "none",
+        }
+    }
+}
+
+/// The type of a metric.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Kind {
+    /// A value that can increase and decrease.
+    Gauge,
+    /// A value that only increases. It resets when the host or the daemon restarts.
+    Counter,
+    /// Static host information: a string, or a number that rarely changes.
+    Fact,
+}
+
+impl Kind {
+    /// Returns the name used in JSON and in the documentation.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Kind::Gauge => "gauge",
+            Kind::Counter => "counter",
+            Kind::Fact => "fact",
+        }
+    }
+}
+
+/// The Prometheus name and labels of a metric, usually those of its node_exporter equivalent.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Prometheus {
+    /// The metric's name, e.g. `node_cpu_seconds_total`.
+    pub name: &'static str,
+    /// Constant labels, e.g. `mode="idle"`.
+    pub labels: &'static [(&'static str, &'static str)],
+    /// The label that holds the instance, e.g. `cpu`. Empty if the metric has no instances.
+    pub instance_label: &'static str,
+    /// Whether to expose the metric as `untyped`, as node_exporter does for some counters.
+    pub untyped: bool,
+}
+
+/// The definition of a metric.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Metric {
+    /// Lower-case dotted name, most general segment first. `{}` is a placeholder for the instance,
+    /// as in `net.{}.rx.bytes`.
+    pub name: Cow<'static, str>,
+    /// Base unit of the values.
+    pub unit: Unit,
+    /// Gauge, counter or fact.
+    pub kind: Kind,
+    /// A one-sentence description.
+    pub help: Cow<'static, str>,
+    /// Explicit Prometheus name and labels, if any.
+    pub prometheus: Option<Prometheus>,
+}
+
+impl Metric {
+    /// Defines a gauge.
+    pub const fn gauge(name: &'static str, unit: Unit, help: &'static str) -> Self {
+        Metric { name: Cow::Borrowed(name), unit, kind: Kind::Gauge, help: Cow::Borrowed(help), prometheus: None }
+    }
+
+    /// Defines a counter.
+    pub const fn counter(name: &'static str, unit: Unit, help: &'static str) -> Self {
+        Metric { name: Cow::Borrowed(name), unit, kind: Kind::Counter, help: Cow::Borrowed(help), prometheus: None }
+    }
+
+    /// Defines a fact.
+    pub const fn fact(name: &'static str, unit: Unit, help: &'static str) -> Self {
+        Metric { name: Cow::Borrowed(name), unit, kind: Kind::Fact, help: Cow::Borrowed(help), prometheus: None }
+    }
+
+    /// Sets the Prometheus name, the instance label (empty for none) and the constant labels.
+    pub const fn prom(
+        mut self,
+        name: &'static str,
+        instance_label: &'static str,
+        labels: &'static [(&'static str, &'static str)],
+    ) -> Self {
+        self.prometheus = Some(Prometheus { name, labels, instance_label, untyped: false });
+        self
+    }
+
+    /// Sets the Prometheus name and marks the metric as `untyped`.
+    pub const fn prom_untyped(mut self, name: &'static str) -> Self {
+        self.prometheus = Some(Prometheus { name, labels: &[], instance_label: "", untyped: true });
+        self
+    }
+
+    /// Returns the name with the instance filled in: `net.{}.rx.bytes` and `eth0` give
+    /// `net.eth0.rx.bytes`.
+    pub fn full_name(&self, instance: Option<&str>) -> Cow<'_, str> {
+        match instance {
+            Some(i) => Cow::Owned(self.name.replacen("{}", i, 1)),
+            None => Cow::Borrowed(&*self.name),
+        }
+    }
+}
+
+/// Metric definitions, indexed by name or name pattern.
+#[derive(Clone, Default, Debug)]
+pub struct Registry {
+    by_name: BTreeMap<&'static str, &'static Metric>,
+}
+
+impl Registry {
+    /// Creates a registry of the built-in facts and vitals and the metrics in `lists`.
+    ///
+    /// # Panics
+    ///
+    /// Panics if two metrics share a name but differ in unit or kind.
+    pub fn new<'a>(lists: impl IntoIterator<Item = &'a [&'static Metric]>) -> Self {
+        let mut by_name = BTreeMap::new();
+        let builtin = crate::facts::FACTS.iter().map(|f| &f.metric).chain(crate::vitals::VITALS.iter().map(|v| &v.metric));
+        let extra = lists.into_iter().flat_map(|l| l.iter().copied());
+
+        for metric in builtin.chain(extra) {
+            let previous = by_name.insert(&*metric.name, metric);
+            assert!(previous.is_none_or(|o| o.unit == metric.unit && o.kind == metric.kind), "conflicting definitions of metric {}", metric.name);
+        }
+        Registry { by_name }
+    }
+
+    /// Returns all metrics, sorted by name.
+    pub fn iter(&self) -> impl Iterator<Item = &'static Metric> + '_ {
+        self.by_name.values().copied()
+    }
+
+    /// Returns the metric with exactly this name or name pattern.
+    pub fn find(&self, name: &str) -> Option<&'static Metric> {
+        self.by_name.get(name).copied()
+    }
+}

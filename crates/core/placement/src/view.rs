@@ -1,0 +1,182 @@
+//! Node metrics adjusted for placement: a below-average load moves towards the cluster mean as it
+//! ages, and claimed resources are subtracted.
+
+use crate::claims::Reservation;
+use crate::{Claimed, Claims, UnmetRequirement, NodeFilter};
+use peermon_expr::{NodeKey, NodeRow, Row};
+use peermon_model::{Instant, MemberState, NodeEntry, Snapshot, facts, vitals};
+use std::time::Duration;
+
+/// Mean job duration assumed when extrapolating a stale load, in seconds. It matches the time
+/// constant of the one-minute load average.
+pub const JOB_SECONDS: f64 = 60.0;
+
+/// A snapshot at a given time, adjusted for claims and staleness.
+#[derive(Clone, Copy, Debug)]
+pub struct PlacementView<'a> {
+    pub(crate) snapshot: &'a Snapshot,
+    pub(crate) now: Instant,
+    claims: Option<&'a Claims>,
+    /// Mean load per CPU over all active nodes.
+    load_mean: f64,
+    keys: MetricKeys,
+}
+
+/// Vital slots and fact codes of the metrics involved in the adjustments.
+#[derive(Clone, Copy, Debug)]
+struct MetricKeys {
+    load: usize,
+    running: usize,
+    busy: usize,
+    available: usize,
+    threads: u8,
+    gpu_memory: usize,
+    gpus: u8,
+}
+
+impl<'a> PlacementView<'a> {
+    /// Creates a view of `snapshot` at time `now`, without claims.
+    pub fn new(snapshot: &'a Snapshot, now: Instant) -> Self {
+        let (mut load, mut cores) = (0.0, 0.0);
+        for node in &snapshot.nodes {
+            let is_active = node.state == MemberState::Alive && !node.hidden && !node.record.listen_only;
+            if let Some(l) = is_active.then(|| vital(node, "load.1")).flatten() {
+                load += l;
+                cores += cpu_count(node);
+            }
+        }
+
+        let load_mean = if cores > 0.0 { load / cores } else { 0.0 };
+        PlacementView { snapshot, now, claims: None, load_mean, keys: MetricKeys::new() }
+    }
+
+    /// Applies `claims` to the view.
+    #[must_use]
+    pub fn with_claims(mut self, claims: &'a Claims) -> Self {
+        self.claims = (!claims.is_empty()).then_some(claims);
+        self
+    }
+
+    /// Returns the resources claimed on `node`.
+    pub fn claimed(&self, node: &NodeEntry) -> Claimed {
+        self.reservation(node).explicit
+    }
+
+    pub(crate) fn reservation(&self, node: &NodeEntry) -> Reservation {
+        self.claims.and_then(|c| c.get(&node.record.id)).unwrap_or_default()
+    }
+
+    /// Checks `node` against `filter`, taking claims into account.
+    ///
+    /// The load is not adjusted for staleness here. Otherwise an idle 128-CPU node in a busy
+    /// cluster would never satisfy a request for 128 CPUs.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first requirement that the node fails.
+    pub fn check(&self, filter: &NodeFilter, node: &NodeEntry) -> Result<(), UnmetRequirement> {
+        filter.check(&AdjustedRow { adjust_for_age: false, ..self.row(node) }, self.claimed(node))
+    }
+
+    /// Returns the age of the node's metrics.
+    pub(crate) fn age(&self, node: &NodeEntry) -> Option<Duration> {
+        self.snapshot.age(node, self.now)
+    }
+
+    /// Estimates a node's current load from a report of the given age.
+    ///
+    /// Other callers may have sent jobs to an idle node since it reported. With Poisson arrivals
+    /// and a mean duration of [`JOB_SECONDS`], the expected load approaches the cluster mean
+    /// exponentially (the transient of an M/M/infinity queue). Loads above the mean are left
+    /// unchanged. See Dahlin, "Interpreting stale load information", IEEE TPDS 2000.
+    pub(crate) fn estimate_load(&self, reported: f64, cores: f64, age: Duration) -> f64 {
+        let mean = self.load_mean * cores;
+        let staleness = 1.0 - (-age.as_secs_f64() / JOB_SECONDS).exp();
+        reported + (mean - reported).max(0.0) * staleness
+    }
+
+    pub(crate) fn row(&self, node: &'a NodeEntry) -> AdjustedRow<'a> {
+        let row = NodeRow { snapshot: self.snapshot, node, now: self.now };
+        AdjustedRow { row, view: *self, reservation: self.reservation(node), adjust_for_age: true }
+    }
+}
+
+impl MetricKeys {
+    fn new() -> MetricKeys {
+        let vital = |name| vitals::find(name).expect("a built-in vital").slot.index();
+        let fact = |name| facts::find(name).expect("a built-in fact").code;
+        MetricKeys {
+            load: vital("load.1"),
+            running: vital("procs.running"),
+            busy: vital("cpu.busy"),
+            available: vital("mem.available"),
+            threads: fact("cpu.threads"),
+            gpu_memory: vital("gpu.mem.used"),
+            gpus: fact("gpu.count"),
+        }
+    }
+}
+
+/// Exposes a node's adjusted CPU, memory and GPU metrics to expressions.
+pub(crate) struct AdjustedRow<'a> {
+    row: NodeRow<'a>,
+    view: PlacementView<'a>,
+    reservation: Reservation,
+    /// Whether to apply [`PlacementView::estimate_load`].
+    adjust_for_age: bool,
+}
+
+impl AdjustedRow<'_> {
+    fn fact(&self, code: u8) -> Option<f64> {
+        self.row.number(&NodeKey::Fact(code, None))
+    }
+}
+
+impl Row<NodeKey> for AdjustedRow<'_> {
+    fn number(&self, key: &NodeKey) -> Option<f64> {
+        let (keys, Reservation { explicit: claimed, pending_cpus, pending_gpus, .. }) = (&self.view.keys, &self.reservation);
+        let reported = self.row.number(key);
+        if matches!(key, NodeKey::Vital(i, _) if *i == keys.gpu_memory) && claimed.gpus > 0.0 {
+            // Claimed GPUs count as used even if the driver reports nothing. Claims that are no
+            // longer pending are assumed to be included in the reported usage.
+            let gpus = self.fact(keys.gpus).filter(|n| *n >= 1.0).unwrap_or(1.0);
+            let used = reported.unwrap_or(0.0).max((claimed.gpus - pending_gpus) / gpus);
+            return Some((used + pending_gpus / gpus).min(1.0));
+        }
+
+        let reported = reported?;
+        Some(match key {
+            NodeKey::Vital(i, _) if *i == keys.load => {
+                let age = self.view.age(self.row.node).unwrap_or_default();
+                let load = if self.adjust_for_age { self.view.estimate_load(reported, cpu_count(self.row.node), age) } else { reported };
+                load + claimed.cpus
+            }
+            NodeKey::Vital(i, _) if *i == keys.running => reported + pending_cpus,
+            NodeKey::Vital(i, _) if *i == keys.busy => {
+                let threads = self.fact(keys.threads).filter(|t| *t >= 1.0).unwrap_or(1.0);
+                (reported + pending_cpus / threads).min(1.0)
+            }
+            NodeKey::Vital(i, _) if *i == keys.available => (reported - claimed.mem).max(0.0),
+            _ => reported,
+        })
+    }
+
+    fn text<'b>(&'b self, key: &'b NodeKey) -> Option<&'b str> {
+        self.row.text(key)
+    }
+
+    fn boolean(&self, key: &NodeKey) -> Option<bool> {
+        self.row.boolean(key)
+    }
+}
+
+/// Returns a vital if it is present, finite and non-negative.
+pub(crate) fn vital(node: &NodeEntry, name: &str) -> Option<f64> {
+    node.record.vital(&node.vitals, name).filter(|v| v.is_finite() && *v >= 0.0)
+}
+
+/// Returns the node's CPU count, or 1 if it is unknown or invalid. The fallback errs towards making
+/// the node look busy.
+pub(crate) fn cpu_count(node: &NodeEntry) -> f64 {
+    node.record.facts.number("cpu.threads").filter(|n| n.is_finite() && *n >= 1.0).unwrap_or(1.0)
+}

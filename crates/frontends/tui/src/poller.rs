@@ -1,0 +1,221 @@
+//! Polls the daemon on a background thread, so that an unresponsive daemon cannot block the UI.
+
+use crate::app::{Input, RetiredTable};
+use crate::history::{METRICS, HOLD_MAX, RawHistory, HistorySeries, Backfill};
+use crate::processes::{ProcessDetails, LocalStats};
+use crate::table::{ClusterState, PreparedTable};
+use peermon_api::{BestQuery, Error, NodesQuery, SeriesQuery, Service};
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
+use std::time::{Duration, Instant};
+
+/// Number of nodes marked as best.
+const BEST_COUNT: usize = 3;
+/// Initial retry delay. It doubles after each failure.
+const RETRY_MIN: Duration = Duration::from_millis(500);
+/// Maximum retry delay, kept short so that the UI soon notices a restarted daemon.
+const RETRY_MAX: Duration = Duration::from_secs(8);
+/// Maximum fraction of time spent on requests. With a large cluster on a slow machine, the refresh
+/// rate drops instead of saturating a CPU.
+const DUTY_CYCLE_MAX: f64 = 0.2;
+/// Capacity of the queue to the UI. If the terminal blocks, the queue fills and polling stops.
+const INPUT_QUEUE_LEN: usize = 8;
+/// Maximum history to request, in seconds.
+const BACKFILL_SECONDS_MAX: usize = 120;
+
+/// A message to the polling thread.
+enum Command {
+    SetInterval(Duration),
+    Pause(bool),
+    PollLocal(bool),
+    /// Drops a table on the polling thread.
+    Discard(#[expect(dead_code, reason = "held only to be dropped")] RetiredTable),
+}
+
+/// Reads the details of a local process, given its PID and expected age in seconds.
+///
+/// Returns `None` if the process does not exist or its age shows that the PID was reused.
+pub type ProcessInspector = Arc<dyn Fn(u32, Option<u64>) -> Option<ProcessDetails> + Send + Sync>;
+
+/// Handle of the polling and process inspection threads. After it is dropped, they exit as soon as
+/// their current blocking call returns.
+pub(crate) struct Poller {
+    commands: Sender<Command>,
+    /// Inspection has its own thread because reading `/proc` files of a hung process can block.
+    inspections: Option<SyncSender<(u32, Option<u64>)>>,
+    pub(crate) inputs: Receiver<Input>,
+}
+
+impl Poller {
+    pub(crate) fn start(service: Arc<dyn Service>, interval: Duration, inspector: Option<ProcessInspector>) -> Result<Poller, String> {
+        let (commands, command_rx) = channel();
+        let (input_tx, inputs) = sync_channel(INPUT_QUEUE_LEN);
+        let spawn_error = |e| format!("cannot start the polling thread: {e}; check the process limit (ulimit -u)");
+        let thread = |name: &str| std::thread::Builder::new().name(name.into());
+
+        let inspections = match inspector {
+            None => None,
+            Some(inspector) => {
+                let (inspections, inspection_rx) = sync_channel::<(u32, Option<u64>)>(1);
+                let input_tx = input_tx.clone();
+                let run = move || {
+                    for (pid, age_seconds) in inspection_rx {
+                        let details = inspector(pid, age_seconds).unwrap_or_default();
+                        if input_tx.send(Input::Process(pid, Box::new(details))).is_err() {
+                            return;
+                        }
+                    }
+                };
+                thread("inspect").spawn(run).map_err(spawn_error)?;
+                Some(inspections)
+            }
+        };
+
+        thread("poll").spawn(move || run(&*service, interval, &command_rx, &input_tx)).map_err(spawn_error)?;
+        Ok(Poller { commands, inspections, inputs })
+    }
+
+    pub(crate) fn poll_local(&self, enabled: bool) {
+        self.commands.send(Command::PollLocal(enabled)).ok();
+    }
+
+    pub(crate) fn inspect_process(&self, pid: u32, age_seconds: Option<u64>) {
+        // Requests are dropped while an earlier inspection is blocked.
+        self.inspections.as_ref().map(|l| l.try_send((pid, age_seconds)));
+    }
+
+    pub(crate) fn set_interval(&self, interval: Duration) {
+        self.commands.send(Command::SetInterval(interval)).ok();
+    }
+
+    pub(crate) fn discard(&self, table: RetiredTable) {
+        self.commands.send(Command::Discard(table)).ok();
+    }
+
+    pub(crate) fn pause(&self, paused: bool) {
+        self.commands.send(Command::Pause(paused)).ok();
+    }
+}
+
+fn run(service: &dyn Service, mut interval: Duration, command_rx: &Receiver<Command>, input_tx: &SyncSender<Input>) {
+    let mut retry = RETRY_MIN;
+    let (mut paused, mut poll_local) = (false, false);
+    let mut last_response: Option<Instant> = None;
+    loop {
+        if input_tx.send(Input::RequestSent).is_err() {
+            return;
+        }
+
+        let started = Instant::now();
+        let result = fetch_cluster(service);
+        let local_stats = (poll_local && result.is_ok()).then(|| fetch_local(service));
+        let elapsed = started.elapsed();
+        // Send after measuring, so that a blocked UI does not count as request time.
+        if local_stats.is_some_and(|input| input_tx.send(input).is_err()) {
+            return;
+        }
+
+        let failed = result.is_err();
+        let wait = if failed {
+            let wait = retry;
+            retry = (retry * 2).min(RETRY_MAX);
+            wait
+        } else {
+            retry = RETRY_MIN;
+            interval.max(elapsed.div_f64(DUTY_CYCLE_MAX)).saturating_sub(elapsed)
+        };
+
+        let delivered = match result {
+            Ok(cluster) => deliver(service, cluster, &mut last_response, input_tx),
+            Err(e) => input_tx.send(Input::Failed(e.to_string(), wait)).is_ok(),
+        };
+        if !delivered {
+            return;
+        }
+
+        // If the UI blocked for long, this deadline has passed and the next poll starts
+        // immediately.
+        let mut next_poll = started + elapsed + wait;
+        while paused || Instant::now() < next_poll {
+            let command = if paused {
+                command_rx.recv().map_err(|_| RecvTimeoutError::Disconnected)
+            } else {
+                command_rx.recv_timeout(next_poll.saturating_duration_since(Instant::now()))
+            };
+            match command {
+                Ok(Command::SetInterval(e)) => {
+                    if !failed {
+                        next_poll = next_poll.min(started + e);
+                    }
+                    interval = e;
+                }
+                Ok(Command::PollLocal(enabled)) => {
+                    // Fetch immediately so that a newly opened page is not empty until the next
+                    // poll.
+                    if enabled && !poll_local && !failed && input_tx.send(fetch_local(service)).is_err() {
+                        return;
+                    }
+                    poll_local = enabled;
+                }
+                Ok(Command::Pause(p)) => {
+                    paused = p;
+                    next_poll = Instant::now();
+                }
+                Ok(Command::Discard(_)) | Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return,
+            }
+        }
+    }
+}
+
+/// Sends the cluster table to the UI. Returns `false` if the UI has exited.
+///
+/// If the time since the last response would leave a gap in the sparklines (at startup, after an
+/// outage or a pause, or with a long interval), this also fetches and sends the missing history.
+fn deliver(service: &dyn Service, cluster: ClusterState, last_response: &mut Option<Instant>, input_tx: &SyncSender<Input>) -> bool {
+    let now = Instant::now();
+    let gap_seconds = last_response.replace(now).map_or(BACKFILL_SECONDS_MAX, |h| (now - h).as_secs_f64().ceil() as usize);
+    let nodes = cluster.nodes.len();
+    let prepared = PreparedTable::from(cluster);
+    let scales = (gap_seconds as u64 > HOLD_MAX).then(|| prepared.scales());
+    if input_tx.send(Input::Table(Box::new(prepared))).is_err() {
+        return false;
+    }
+
+    // If the daemon has no history, the sparklines fill up from live updates.
+    let backfill = scales.and_then(|scales| Some(Backfill::new(&fetch_history(service, nodes, gap_seconds.min(BACKFILL_SECONDS_MAX))?, &scales)));
+    backfill.is_none_or(|backfill| input_tx.send(Input::Backfill(Box::new(backfill))).is_ok())
+}
+
+/// Fetches the last `seconds` of history, at the highest resolution that fits in one response.
+fn fetch_history(service: &dyn Service, nodes: usize, seconds: usize) -> Option<RawHistory> {
+    let max_points = SeriesQuery::VALUES_MAX / (nodes.max(1) * METRICS.len());
+    let query = SeriesQuery {
+        metric: METRICS.iter().map(|a| (*a).to_string()).collect(),
+        seconds: seconds as f64,
+        points: Some(seconds.min(max_points).max(1)),
+        ..SeriesQuery::default()
+    };
+
+    let response = service.series(&query).ok()?;
+    let series = response.series.into_iter().map(|s| HistorySeries { node: s.id, metric: s.metric, values: s.values });
+    Some(RawHistory { step: response.step_seconds, age: response.end_seconds_ago, series: series.collect() })
+}
+
+/// Fetches the processes, health and devices of the daemon's own node.
+fn fetch_local(service: &dyn Service) -> Input {
+    let to_message = |e: Error| e.to_string();
+    Input::Local(Box::new(LocalStats {
+        usage: service.processes().map_err(to_message),
+        health: service.health().map_err(to_message),
+        devices: service.devices().map_err(to_message),
+    }))
+}
+
+/// Fetches the nodes, the zones and the best nodes.
+pub(crate) fn fetch_cluster(service: &dyn Service) -> Result<ClusterState, Error> {
+    let nodes = service.nodes(&NodesQuery::default())?;
+    let best = service.best(&BestQuery { n: BEST_COUNT, ..BestQuery::default() })?;
+    let zones = service.zones()?;
+    Ok(ClusterState { nodes, best: best.best.into_iter().map(|b| b.id).collect(), zones })
+}

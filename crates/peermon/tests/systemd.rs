@@ -1,0 +1,146 @@
+//! Tests the packaged unit with systemd running as PID 1 in a container.
+
+use anyhow::{Context, Result, ensure};
+use peermon_testbed::{TestDir, Testbed, find_program, report, wait_for};
+use peermon_trust::{ClusterKey, Invitation};
+use rustix::process::{Pid, Signal, kill_process};
+use std::fs;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+/// Generous enough for a heavily loaded machine.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Builds an in-memory overlay of the host's root file system and executes systemd in it.
+const BOOT_SCRIPT: &str = r#"
+set -e
+place=$1 unit=$2 users=$3 program=$4
+mount --make-rprivate /
+mount -t tmpfs tmpfs "$place"
+mkdir "$place/upper" "$place/work" "$place/root"
+mount -t overlay overlay -o "lowerdir=/,upperdir=$place/upper,workdir=$place/work" "$place/root"
+cd "$place/root"
+cp "$unit" etc/systemd/system/peermon.service
+rm -f usr/bin/peermon
+cp "$program" usr/bin/peermon
+systemd-sysusers --root=. "$users"
+echo 0123456789abcdef0123456789abcdef > etc/machine-id
+printf '[Unit]\nDefaultDependencies=no\nWants=peermon.service\n' > etc/systemd/system/only.target
+mount -t proc proc proc
+mount -t sysfs -o ro sysfs sys
+mount -t cgroup2 cgroup2 sys/fs/cgroup
+mount -t tmpfs tmpfs run
+mount -t tmpfs tmpfs tmp
+mount -t tmpfs tmpfs dev
+for device in null zero full random urandom tty; do
+    touch "dev/$device"
+    mount --bind "/dev/$device" "dev/$device"
+done
+mkdir dev/pts dev/shm
+ip link set lo up
+# Services get namespaces of their own, which must not have another root below this one.
+pivot_root . mnt
+exec chroot . /bin/bash -c 'umount --lazy /mnt && exec env -i container=other PATH=/usr/sbin:/usr/bin:/sbin:/bin /lib/systemd/systemd --system --unit=only.target'
+"#;
+
+/// A running systemd container, killed on drop.
+struct Container {
+    /// `unshare`, whose only child is systemd.
+    unshare: Child,
+}
+
+impl Container {
+    fn new(directory: &TestDir) -> Result<Container> {
+        let root = directory.path().join("booted");
+        fs::create_dir(&root).context("creating the container root")?;
+        let packaging = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../packaging");
+        let mut unshare = Command::new("unshare");
+        unshare.args([
+            "--mount",
+            "--pid",
+            "--fork",
+            "--uts",
+            "--ipc",
+            "--net",
+            "--cgroup",
+            "--kill-child",
+            "bash",
+            "-c",
+            BOOT_SCRIPT,
+            "boot",
+        ]);
+        unshare.arg(root).arg(packaging.join("peermon.service")).arg(packaging.join("peermon.sysusers"));
+        unshare.arg(env!("CARGO_BIN_EXE_peermon")).stdin(Stdio::null());
+        Ok(Container { unshare: unshare.spawn().context("unshare")? })
+    }
+
+    /// Returns systemd's PID in the host's namespace.
+    fn init_pid(&self) -> Result<i32, String> {
+        let id = self.unshare.id();
+        let children = fs::read_to_string(format!("/proc/{id}/task/{id}/children")).map_err(|e| e.to_string())?;
+        children.split_whitespace().next().and_then(|pid| pid.parse().ok()).ok_or("systemd has not started".into())
+    }
+
+    /// Runs a command in the container as root and returns its output.
+    fn run(&self, args: &[&str]) -> Result<String, String> {
+        let pid = &self.init_pid()?.to_string();
+        let out =
+            Command::new("nsenter").args(["--all", "--target", pid, "--"]).args(args).output().map_err(|e| e.to_string())?;
+        let output = String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned();
+        if out.status.success() { Ok(output) } else { Err(format!("{args:?}: {output}")) }
+    }
+
+    /// Retries a command until it succeeds and its output contains `expected`.
+    fn wait_for_output(&self, args: &[&str], expected: &str) -> Result<String> {
+        let attempt = || self.run(args).and_then(|output| if output.contains(expected) { Ok(output) } else { Err(output) });
+        let result = wait_for(&format!("{expected:?} from {args:?}"), TIMEOUT, || attempt().map(drop));
+        result.with_context(|| self.run(&["journalctl", "--no-pager", "--unit", "peermon"]).unwrap_or_else(|e| e))?;
+        attempt().map_err(anyhow::Error::msg)
+    }
+}
+
+impl Drop for Container {
+    fn drop(&mut self) {
+        // Killing PID 1 kills the whole namespace, after which `unshare` exits.
+        let killed = self.init_pid().ok().and_then(Pid::from_raw).is_some_and(|p| kill_process(p, Signal::KILL).is_ok());
+        if !killed {
+            drop(self.unshare.kill());
+        }
+        drop(self.unshare.wait());
+    }
+}
+
+#[test]
+fn unit_starts_reloads_and_restarts_the_daemon() -> Result<()> {
+    if let Err(reason) = Testbed::available().and_then(|()| find_program("systemd-sysusers").map(drop).map_err(|e| e.to_string())) {
+        report(&format!("skipped: {reason}"));
+        return Ok(());
+    }
+
+    let directory = TestDir::new()?;
+    let container = Container::new(&directory)?;
+    container.wait_for_output(&["systemctl", "is-active", "peermon"], "active")?;
+
+    // The daemon uses the system paths, and unprivileged users can query it.
+    container.wait_for_output(&["ls", "/run/peermon", "/var/lib/peermon"], "peermon.sock")?;
+    container.wait_for_output(&["runuser", "--user", "nobody", "peermon", "nodes"], "alive")?;
+
+    // The unit's sandbox must not distort metrics, for example by making / look read-only.
+    let scrape = "exec 3<>/dev/tcp/127.0.0.1/19811; printf 'GET /metrics HTTP/1.0\\r\\n\\r\\n' >&3; cat <&3";
+    let metrics = container.wait_for_output(&["bash", "-c", scrape], "node_timex_offset_seconds")?;
+    let root = metrics.lines().find(|l| l.starts_with("node_filesystem_readonly") && l.contains("mountpoint=\"/\""));
+    ensure!(root.is_some_and(|l| l.ends_with(" 0")), "{root:?}");
+
+    container.run(&["systemctl", "reload", "peermon"]).map_err(anyhow::Error::msg)?;
+
+    // The daemon's user can read an invitation that root stored while it was stopped.
+    container.run(&["systemctl", "stop", "peermon"]).map_err(anyhow::Error::msg)?;
+    let key = ClusterKey::new([7; 32]);
+    let fingerprint = key.fingerprint();
+    let token = Invitation { addresses: vec![([127, 0, 0, 1], 9).into()], generation: 5, key }.to_string();
+    container.run(&["peermon", "join", &token]).map_err(anyhow::Error::msg)?;
+    container.run(&["systemctl", "start", "peermon"]).map_err(anyhow::Error::msg)?;
+    container.wait_for_output(&["peermon", "key"], &fingerprint)?;
+    Ok(())
+}

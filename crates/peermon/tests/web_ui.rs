@@ -1,0 +1,39 @@
+//! Runs `web/e2e/run.mjs`, which tests the web UI of a demo cluster in headless Chromium.
+
+use anyhow::{Context, Result, ensure};
+use peermon_testbed::{find_program, report};
+use std::path::Path;
+use std::process::Command;
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_peermon");
+/// Names of the Chromium executable on common distributions.
+const BROWSERS: &[&str] = &["chromium", "chromium-browser", "google-chrome"];
+
+/// Describes the first missing prerequisite and how to install it.
+fn missing_prerequisite(web: &Path) -> Option<&'static str> {
+    if !peermon_http::has_web_ui() {
+        return Some("the web UI is not embedded: run `make web` and rebuild");
+    }
+    if find_program("node").is_err() || !web.join("node_modules/playwright-core").is_dir() {
+        return Some("Node.js 18+ or the npm packages are missing: run `make web`");
+    }
+    if std::env::var_os("CHROMIUM").is_none() && !BROWSERS.iter().any(|b| find_program(b).is_ok()) {
+        return Some("Chromium not found: apt-get install chromium, or set CHROMIUM");
+    }
+    None
+}
+
+#[test]
+fn web_ui_works_in_a_browser() -> Result<()> {
+    let web = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../web");
+    if let Some(reason) = missing_prerequisite(&web) {
+        report(&format!("skipped: {reason}"));
+        return Ok(());
+    }
+
+    let out = Command::new("node").arg("e2e/run.mjs").arg(PROGRAM).current_dir(&web).output().context("running node")?;
+    let output = format!("{}{}", String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr));
+    ensure!(out.status.success(), "{output}");
+    report(&output);
+    Ok(())
+}

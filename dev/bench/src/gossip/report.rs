@@ -1,0 +1,297 @@
+//! Formats the results as terminal tables and as a Markdown report.
+
+use super::cases::{LOSSES, PROTOCOLS, WAVE};
+use super::figures::Figures;
+use super::goals;
+
+/// The display format of a result.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Unit {
+    Seconds,
+    Kilobytes,
+    Bytes,
+    Number,
+    Ratio,
+    Percent,
+    Count,
+}
+
+impl Unit {
+    /// Returns the display format for a quantity key.
+    pub(crate) fn for_quantity(quantity: &str) -> Unit {
+        match quantity {
+            "sent" | "received" | "sent_first_second" | "sent_peak" | "sent_per_heal_second" | "sent_per_second" => {
+                Unit::Kilobytes
+            }
+            "row_bytes" => Unit::Bytes,
+            "datagrams" => Unit::Number,
+            "redundancy" | "rows_per_new" | "busiest" => Unit::Ratio,
+            "rows_missing" | "own_down" | "own_down_at_end" => Unit::Percent,
+            "false_suspect" | "false_down" | "later_suspect" | "later_down" | "stalls" | "suspected" | "dead" => Unit::Count,
+            _ => Unit::Seconds,
+        }
+    }
+
+    pub(crate) fn format(self, v: f64) -> String {
+        if v.is_infinite() {
+            return "never".into();
+        }
+        match self {
+            // PeerMon's ages reach tens of seconds and need fewer decimals.
+            Unit::Seconds if v >= 10.0 => format!("{v:.1} s"),
+            Unit::Seconds => format!("{v:.3} s"),
+            Unit::Kilobytes => format!("{:.2} kB", v / 1e3),
+            Unit::Bytes => format!("{v:.1} B"),
+            Unit::Number => format!("{v:.0}"),
+            Unit::Ratio => format!("{v:.3}"),
+            Unit::Percent => format!("{:.1} %", 100.0 * v),
+            Unit::Count => format!("{v:.0}"),
+        }
+    }
+}
+
+/// A titled table of formatted cells.
+#[derive(Clone, Debug)]
+pub(crate) struct Table {
+    title: String,
+    pub(crate) headers: Vec<String>,
+    pub(crate) rows: Vec<Vec<String>>,
+}
+
+impl Table {
+    pub(crate) fn new(title: &str, headers: &[&str]) -> Self {
+        Table { title: title.into(), headers: headers.iter().map(|h| (*h).to_string()).collect(), rows: Vec::new() }
+    }
+
+    pub(crate) fn print(&self) {
+        println!("\n{}", self.title);
+        let headers: Vec<&str> = self.headers.iter().map(String::as_str).collect();
+        let plain: Vec<Vec<String>> = self.rows.iter().map(|r| r.iter().map(|c| c.replace("**", "")).collect()).collect();
+        crate::table::print(&headers, &plain);
+    }
+
+    fn markdown(&self) -> String {
+        let line = |cells: &[String]| format!("| {} |\n", cells.join(" | "));
+        let rule = vec!["---".to_string(); self.headers.len()];
+        let rows: String = self.rows.iter().map(|r| line(r)).collect();
+        format!("{}{}{rows}", line(&self.headers), line(&rule))
+    }
+}
+
+/// Returns the result tables for `sizes`, then the reference comparison and the goals.
+pub(crate) fn tables(figures: &Figures, sizes: &[usize]) -> Vec<Table> {
+    let mut all: Vec<Table> = sizes.iter().flat_map(|n| [steady(figures, *n), events(figures, *n)]).collect();
+    all.extend([goals::comparison(figures), goals::goal_table(figures)]);
+    all.retain(|t| !t.rows.is_empty());
+    all
+}
+
+/// Returns the steady-state results by protocol and loss rate.
+fn steady(figures: &Figures, nodes: usize) -> Table {
+    let headers = [
+        "protocol",
+        "loss",
+        "age mean / p99 / max, s",
+        "sent, kB/s",
+        "received",
+        "sent / lower bound",
+        "rows per new",
+        "datagrams/s",
+        "busiest / mean",
+        "bytes per row",
+        "false suspect / down",
+    ];
+    let mut table = Table::new(&format!("{} nodes, steady state", thousands(nodes)), &headers);
+
+    let conditions = LOSSES.map(|(c, loss)| (c, format!("{} %", 100.0 * loss)));
+    let extra = [("full-rows", "0 %, full rows".to_string()), ("budget", "0 %, PeerMon's bandwidth".to_string())];
+    for p in PROTOCOLS {
+        for (condition, name) in conditions.iter().chain(&extra) {
+            let get = |quantity| figures.get(nodes, p.key, condition, quantity);
+            let Some(mean) = get("age_mean") else { continue };
+            let missing =
+                get("rows_missing").filter(|m| *m > 0.0).map_or(String::new(), |m| format!(", {:.2} % missing", 100.0 * m));
+            table.rows.push(vec![
+                p.name.into(),
+                name.clone(),
+                format!("{} / {} / {}{missing}", seconds(mean), number(get("age_p99"), seconds), number(get("age_max"), seconds)),
+                number(get("sent"), |v| format!("{:.2}", v / 1e3)),
+                number(get("received"), |v| format!("{:.2}", v / 1e3)),
+                number(get("redundancy"), |v| format!("{v:.2}")),
+                number(get("rows_per_new"), |v| format!("{v:.3}")),
+                number(get("datagrams"), |v| format!("{v:.0}")),
+                number(get("busiest"), |v| format!("{v:.2}")),
+                number(get("row_bytes"), |v| format!("{v:.1}")),
+                format!("{} / {}", number(get("false_suspect"), count), number(get("false_down"), count)),
+            ]);
+        }
+    }
+    table
+}
+
+/// Returns the results for crashes, partitions, joins and stalls by protocol.
+fn events(figures: &Figures, nodes: usize) -> Table {
+    let mut headers = vec!["event", "quantity"];
+    let has_results = |key| EVENTS.iter().any(|(c, quantities)| quantities.iter().any(|q| figures.get(nodes, key, c, q).is_some()));
+    let measured: Vec<_> = PROTOCOLS.iter().filter(|p| has_results(p.key)).collect();
+    headers.extend(measured.iter().map(|p| p.name));
+    let mut table = Table::new(&format!("{} nodes, events", thousands(nodes)), &headers);
+    if measured.is_empty() {
+        return table;
+    }
+
+    for (condition, quantities) in EVENTS {
+        for quantity in quantities {
+            let cells: Vec<_> = measured.iter().map(|p| figures.get(nodes, p.key, condition, quantity)).collect();
+            if cells.iter().all(Option::is_none) {
+                continue;
+            }
+            let mut row = vec![self::condition_label(condition).to_string(), self::quantity_label(quantity).to_string()];
+            row.extend(cells.into_iter().map(|v| number(v, |v| Unit::for_quantity(quantity).format(v))));
+            table.rows.push(row);
+        }
+    }
+    table
+}
+
+const CRASH: &[&str] = &[
+    "suspect_mean",
+    "suspect_worst",
+    "dead_mean",
+    "dead_worst",
+    "age_p99",
+    "age_max",
+    "sent_first_second",
+    "false_suspect",
+    "false_down",
+];
+
+const PARTITION: &[&str] = &[
+    "down_mean",
+    "down_worst",
+    "sent_peak",
+    "sent_per_heal_second",
+    "fresh",
+    "false_suspect",
+    "false_down",
+    "own_down",
+    "own_down_at_end",
+    "later_suspect",
+    "later_down",
+];
+
+const JOIN: &[&str] = &["complete", "sent_per_second", "false_suspect", "false_down"];
+
+const EVENTS: [(&str, &[&str]); 8] = [
+    ("crash", CRASH),
+    ("crash-20", CRASH),
+    ("partition", PARTITION),
+    ("partition-20", PARTITION),
+    ("join", JOIN),
+    ("join-20", JOIN),
+    ("watch-20", &["watched", "false_suspect", "false_down"]),
+    ("stalls", &["stalls", "suspected", "dead"]),
+];
+
+pub(crate) fn condition_label(key: &str) -> &str {
+    match key {
+        "loss-0" => "no loss",
+        "loss-1" => "1 % loss",
+        "loss-5" => "5 % loss",
+        "loss-20" => "20 % loss",
+        "crash" => "10 % crash at once",
+        "crash-20" | "partition-20" | "join-20" => "as above, 20 % loss",
+        "partition" => "30 s partition into halves",
+        "join" => "10 % join within 0.2 s",
+        "watch-20" => "sustained 20 % loss",
+        "stalls" => "2 % stall for 0.1 to 0.9 s each second, 30 s",
+        "full-rows" => "full rows (12 B)",
+        "budget" => "PeerMon's bandwidth",
+        other => other,
+    }
+}
+
+pub(crate) fn quantity_label(key: &str) -> &str {
+    match key {
+        "age_mean" => "age, mean",
+        "age_p99" => "age, p99",
+        "age_max" => "age, max",
+        "sent" => "sent per node per second",
+        "datagrams" => "datagrams sent per second",
+        "busiest" => "busiest node / mean",
+        "suspect_mean" => "suspected by all, mean",
+        "suspect_worst" => "suspected by all, worst",
+        "dead_mean" => "detected by all, mean",
+        "dead_worst" => "detected by all, worst",
+        "sent_first_second" => "sent per node in the first second",
+        "false_suspect" => "nodes wrongly suspected",
+        "false_down" => "nodes wrongly marked down",
+        "own_down" => "same-side pairs marked down",
+        "own_down_at_end" => "same-side pairs still down at the end",
+        "later_suspect" => "nodes suspected after healing",
+        "later_down" => "nodes marked down after healing",
+        "down_mean" => "other side marked down, mean",
+        "down_worst" => "other side marked down, worst",
+        "sent_peak" => "sent per node in the peak second",
+        "sent_per_heal_second" => "sent per node per second while healing",
+        "fresh" => "time until all rows are fresh",
+        "complete" => "time to converge",
+        "sent_per_second" => "sent per node per second",
+        "watched" => "duration",
+        "stalls" => "stalls",
+        "suspected" => "stalled nodes suspected",
+        "dead" => "stalled nodes marked down",
+        other => other,
+    }
+}
+
+/// Returns the Markdown report.
+pub(crate) fn markdown(figures: &Figures) -> String {
+    let mut page = String::from(INTRO);
+    let seeds: Vec<String> = figures
+        .sizes()
+        .into_iter()
+        .filter_map(|n| {
+            let seed = figures.get(n, WAVE.key, "run", "seed")?;
+            Some(format!("{} nodes: seed {seed:.0}", thousands(n)))
+        })
+        .collect();
+    page += &format!("Measured with `make bench-gossip`; {}.\n\n", seeds.join("; "));
+    page += "![age against bytes sent](gossip-age-bytes.svg)\n\n![age against loss](gossip-age-loss.svg)\n";
+
+    for n in figures.sizes() {
+        page += &format!("\n## {} nodes\n", thousands(n));
+        for table in [steady(figures, n), events(figures, n)] {
+            if !table.rows.is_empty() {
+                page += &format!("\n{}", table.markdown());
+            }
+        }
+    }
+
+    page += &format!("\n## Comparison with the reference simulation\n\n{REFERENCE}\n{}", goals::comparison(figures).markdown());
+    page += &format!("\n## Goals\n\n{GOALS}\n{}", goals::goal_table(figures).markdown());
+    page
+}
+
+const INTRO: &str = "# Gossip benchmark results\n\nGenerated by `make bench-gossip`. Do not edit.\n\nAll protocols run on the same simulated network. Latency is 0.15 ms plus a mean jitter of 0.1 ms,\n0.3 % of datagrams are delayed by 2 to 15 ms, and losses are independent.\n\n## Protocols\n\n- **wave** is the daemon's own code, with encryption, signatures and drifting clocks.\n- **PeerMon** is the published protocol. Each period a node sends its whole table to three peers,\n  with 28 bytes per entry, 18 entries per datagram and a TTL of 10 periods. It cycles through three\n  peer selection rules: least heard from, lowest TTL and least recently contacted. A 10 s period\n  gives its published 0.16 Mbit/s at 2,200 nodes.\n- **Newest-first push** sends one datagram of the freshest rows to a random peer every 50 ms. Rows\n  are the same size as wave's, but at least 4 bytes. A node is down after 10 silent periods.\n\nThe two baselines are unencrypted and have perfect clocks, which favours them.\n\n## Method\n\n- **Age** is the time since a row was sampled, over the rows of running nodes. After a crash, the\n  peak p99 age is reported.\n- **Bytes** include 28 bytes of IP and UDP headers per datagram. The **lower bound** is\n  (nodes - 1) x mean row size / period.\n- **Detection time** is the time until all nodes have detected a crash, averaged over the crashed\n  nodes. For wave, crashes are spread evenly over the period: twelve up to 500 nodes, four up to\n  5,000 and one above that. The worst case includes a crash just after a wave. Baseline nodes have\n  independent phases, so one crash is enough.\n- During a **partition**, nodes on the same side can mark each other down until the rings are\n  repaired. These count as false positives.\n- **Never** means not within 40 periods (15 at 10,000 nodes), or not before the partition ends.\n- Wave's **steady state** is measured between two tree rebuilds, which briefly flood rows (see\n  [gossip.md](gossip.md)). Loss rates of 5 and 20 % therefore use a separate simulation.\n\nAt 10,000 nodes, a simulated second takes a minute of CPU time, so the method differs:\n\n- All loss rates share one simulation, with two periods to settle and two to measure. Measurements\n  after the 20 % step may overlap the next tree rebuild.\n- Long-run traffic would be about 9 % higher without loss, because small changes are sent only after\n  16 periods. At 1 % loss it would be about 3 % higher, because a link counts as lossy for 10 to\n  60 s after a loss.\n- In the mass join, 909 nodes join 9,091.\n- The baselines constantly mark running nodes down. A node that was already marked down causes no\n  new event when it crashes, so *never* means that crashes are indistinguishable from false positives.\n\n## Overview\n\n";
+
+const REFERENCE: &str = "The reference is an idealised simulation that predates the implementation. Results more than 15 %\nworse are flagged. The reference differs in these ways:\n\n- Rows are 6 bytes in the loss runs, and 12 bytes in the events and for push.\n- Headers are 40 bytes for wave and 12 for the baselines, which have no network latency.\n- PeerMon orders entries by sampling time. Here it uses the TTL, as published, so its data is older.\n- Records are 60 bytes, against about 290 signed bytes here, and a new node publishes immediately\n  instead of in the next wave. Joins are therefore slower and more expensive here.\n";
+
+const GOALS: &str = "The goals assume a period of 1 s. For the CPU and memory use of real daemons, run\n`make bench-footprint` and `make bench-hybrid`.\n";
+
+/// Formats a number below one million with a thousands separator.
+pub(crate) fn thousands(n: usize) -> String {
+    if n < 1000 { n.to_string() } else { format!("{},{:03}", n / 1000, n % 1000) }
+}
+
+fn number(v: Option<f64>, format: impl Fn(f64) -> String) -> String {
+    v.map_or_else(|| "-".into(), format)
+}
+
+fn seconds(v: f64) -> String {
+    if v >= 10.0 { format!("{v:.1}") } else { format!("{v:.3}") }
+}
+
+fn count(v: f64) -> String {
+    format!("{v:.0}")
+}
