@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
-# Installs what the build (`build`), the tests and benches (`test`) or the comparisons with other protocols (`anchors`, which is
-# `test` and more) and other monitors (`monitors`) need from Debian, if it is missing and we are root.
-# Otherwise one line says what to install. Without the packages of `test` the tests that need them are skipped and say so;
-# without those of `build` nothing can be built, so that is an error.
+# Installs missing Debian packages when run as root, and otherwise prints the command to run.
+#
+#   build        needed to compile; a missing package is an error
+#   test         programs that the tests run against
+#   comparisons  `test` plus other gossip implementations
+#   monitors     other monitors, for the footprint benchmark
 set -euo pipefail
 
-level=${1:?usage: dev/xtask/deps.sh build|test|anchors|monitors}
+level=${1:?usage: dev/xtask/deps.sh build|test|comparisons|monitors}
 export PATH="$PATH:/usr/sbin:/sbin:$HOME/.cargo/bin"
 
 missing=()
@@ -14,14 +16,14 @@ need() { # COMMAND PACKAGE
 }
 
 command -v cargo >/dev/null 2>&1 || {
-    echo "Rust is missing: install it as https://rustup.rs says, then run this again." >&2
+    echo "Rust is not installed. Install it from https://rustup.rs and try again." >&2
     exit 1
 }
-need cc "gcc libc6-dev" # the sealing cipher has parts in C
-hard=${#missing[@]}
-if [ "$level" = test ] || [ "$level" = anchors ]; then
+need cc "gcc libc6-dev" # ring contains C code
+required=${#missing[@]}
+if [ "$level" = test ] || [ "$level" = comparisons ]; then
     need git git
-    need systemctl systemd # the packaged unit is tried with it
+    need systemctl systemd # runs the packaged unit
     need ip iproute2
     need nft nftables
     need prometheus prometheus
@@ -37,15 +39,15 @@ if [ "$level" = test ] || [ "$level" = anchors ]; then
     need scontrol slurm-client
     need ansible ansible-core
     need dask-ssh python3-distributed
-    /usr/bin/python3 -c "import paramiko" >/dev/null 2>&1 || missing+=(python3-paramiko) # dask-ssh logs in by it
+    /usr/bin/python3 -c "import paramiko" >/dev/null 2>&1 || missing+=(python3-paramiko) # used by dask-ssh
     need named bind9
     need tsig-keygen bind9-utils
     need dig bind9-dnsutils
     need tmux tmux
     need chromium chromium
-    need npm npm # the page is built with it; it brings nodejs
+    need npm npm # builds the web UI
 fi
-if [ "$level" = anchors ]; then
+if [ "$level" = comparisons ]; then
     need serf serf
 fi
 if [ "$level" = monitors ]; then
@@ -63,7 +65,7 @@ if ! command -v apt-get >/dev/null 2>&1; then
 elif [ "$(id -u)" != 0 ]; then
     problem="missing: run  sudo $line"
 else
-    # Debian starts a service when it is installed, unless this file says no. We only want the programs.
+    # Prevent Debian from starting the services it installs.
     policy=/usr/sbin/policy-rc.d
     if [ ! -e "$policy" ]; then
         printf '#!/bin/sh\nexit 101\n' >"$policy"
@@ -81,5 +83,5 @@ else
 fi
 [ -n "$problem" ] || exit 0
 echo "$problem" >&2
-if [ "$hard" -gt 0 ]; then exit 1; fi
-echo "The tests and benches that need them are skipped and say so." >&2
+if [ "$required" -gt 0 ]; then exit 1; fi
+echo "Tests that need these packages will be skipped, or fail under CI=true." >&2

@@ -1,182 +1,136 @@
-//! Which crate may use which: the picture of ARCHITECTURE.md as a table, compared with `cargo metadata`.
+//! Checks dependencies against the layers in ARCHITECTURE.md. A crate's directory names its layer.
 
-use crate::Findings;
-use crate::metadata::{self, Package};
+use crate::metadata::{self, Dependency};
 use anyhow::{Context, Result};
+use std::path::Path;
 
-/// What kind of crate it is, which decides what it may use.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Role {
-    /// Time, chance and bytes are arguments; has a `clippy.toml`; of other people's crates only the ones named here.
-    Pure(&'static [&'static str]),
-    /// Touches the machine.
-    Shell,
-    /// Shows the cluster: knows layer 0 only, since it is written against `api`.
-    Face,
-    /// Only ever a dev-dependency, or a tool of the repository.
-    Beside,
+/// The layers, lowest first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Layer {
+    Model,
+    Base,
+    Core,
+    Node,
+    Adapter,
+    Agent,
+    Frontend,
+    Binary,
+    Dev,
 }
-use Role::{Beside, Face, Pure, Shell};
 
-/// A crate of this workspace: package name, layer, role.
-type House = (&'static str, u8, Role);
-
-/// All of them. A new crate gets a line here, in ARCHITECTURE.md, and a `clippy.toml` if it is pure.
-const HOUSES: &[House] = &[
-    ("peermon-model", 0, Pure(&[])),
-    ("peermon-expr", 0, Pure(&[])),
-    ("peermon-trust", 0, Pure(&["ring"])),
-    ("peermon-api", 0, Pure(&["serde", "serde_json", "thiserror", "utoipa"])),
-    ("peermon-gossip", 1, Pure(&["miniz_oxide"])),
-    ("peermon-channel", 1, Pure(&[])),
-    ("peermon-pathtest", 1, Pure(&[])),
-    ("peermon-health", 1, Pure(&[])),
-    ("peermon-tsdb", 1, Pure(&[])),
-    ("peermon-placement", 1, Pure(&[])),
-    ("peermon-node", 2, Pure(&[])),
-    ("peermon-collector", 2, Shell),
-    ("peermon-ebpf", 2, Shell),
-    ("peermon-history", 2, Shell),
-    ("peermon-sandbox", 2, Shell),
-    ("peermon-client", 2, Shell),
-    ("peermon-agent", 3, Shell),
-    ("peermon-sim", 3, Shell),
-    ("peermon-http", 4, Face),
-    ("peermon-serve-text", 4, Face),
-    ("peermon-serve-shm", 4, Face),
-    ("peermon-serve-fuse", 4, Face),
-    ("peermon-dns", 4, Face),
-    ("peermon-tui", 4, Face),
-    ("peermon", 5, Shell),
-    ("peermon-testbed", 6, Beside),
-    ("peermon-bench", 6, Beside),
-    ("peermon-fuzz", 6, Beside),
-    ("xtask", 6, Beside),
+/// Directory prefixes and their layers. The first match applies.
+const DIRECTORIES: &[(&str, Layer)] = &[
+    ("crates/base/model", Layer::Model),
+    ("crates/base", Layer::Base),
+    ("crates/core", Layer::Core),
+    ("crates/node", Layer::Node),
+    ("crates/adapters", Layer::Adapter),
+    ("crates/agent", Layer::Agent),
+    ("crates/frontends", Layer::Frontend),
+    ("crates/peermon", Layer::Binary),
+    ("dev", Layer::Dev),
 ];
 
-/// The one crate of layer 0 that the others of layer 0 may use.
-const WORDS: &str = "peermon-model";
+/// Libraries that sans-IO crates may use. Any library that needs no I/O, clock or ambient
+/// randomness can be added.
+const SANS_IO_LIBRARIES: &[&str] = &[
+    "async-trait", "data-encoding", "futures-core", "ipnet", "miniz_oxide", "postcard", "rand_xoshiro", "ring", "serde", "serde_json", "strsim", "subtle", "thiserror", "utoipa",
+];
 
-/// What pure crates may use to test themselves: neither looks at the machine in a way that a result depends on.
-const PURE_TEST_TOOLS: &[&str] = &["proptest", "serde_json"];
+/// The clippy configuration that every sans-IO crate links to.
+const SANS_IO_LINTS: &str = "dev/xtask/sans-io.clippy.toml";
 
-pub(crate) fn check() -> Result<Findings> {
-    let packages = metadata::packages(&["--no-deps"])?;
-    let mut wrong = edges(&packages);
-    let root = metadata::root();
-    let canon = "dev/xtask/pure.clippy.toml";
-    let bans = std::fs::read_to_string(root.join(canon)).with_context(|| format!("reading {canon}"))?;
-    let pure = packages.iter().filter(|p| matches!(house(&p.name), Some((_, _, Pure(_))))).count();
-    for p in &packages {
-        let Some((_, _, Pure(_))) = house(&p.name) else { continue };
-        let copy = format!("crates/{}/clippy.toml", p.name.trim_start_matches("peermon-"));
-        if std::fs::read_to_string(root.join(&copy)).ok().as_deref() != Some(&*bans) {
-            wrong.push(format!("{} is pure, but its bans are missing or differ: cp {canon} {copy}", p.name));
-        }
-    }
-    let seen = format!("{} crates, {pure} of them pure", packages.len());
-    Ok(Findings { wrong, notes: Vec::new(), seen })
-}
+pub(crate) fn check() -> Result<Vec<String>> {
+    let lints = std::fs::read(metadata::root().join(SANS_IO_LINTS)).with_context(|| format!("cannot read {SANS_IO_LINTS}"))?;
 
-fn house(package: &str) -> Option<House> {
-    HOUSES.iter().find(|(name, ..)| *name == package).copied()
-}
+    let mut violations = Vec::new();
+    for package in metadata::packages()? {
+        let name = &package.name;
+        let layer = Layer::from_path(&package.manifest_path).with_context(|| format!("{name} is in no layer's directory; see ARCHITECTURE.md"))?;
 
-/// Every edge that the table does not allow.
-fn edges(packages: &[Package]) -> Vec<String> {
-    let mut wrong = Vec::new();
-    for p in packages {
-        let Some(user) = house(&p.name) else {
-            wrong.push(format!("{} has no layer: add it to HOUSES in dev/xtask/src/layers.rs and to ARCHITECTURE.md", p.name));
-            continue;
-        };
-        for d in &p.dependencies {
-            if let Err(why) = may_use(user, &d.name, d.dev) {
-                wrong.push(format!("{} must not {}use {}: {why}", p.name, if d.dev { "in its tests " } else { "" }, d.name));
+        for dependency in &package.dependencies {
+            if let Err(reason) = layer.check_dependency(dependency) {
+                violations.push(format!("{name} must not depend on {}: {reason}", dependency.name));
             }
         }
+
+        let config = package.manifest_path.with_file_name("clippy.toml");
+        if layer.is_sans_io() && !std::fs::read(&config).is_ok_and(|content| content == lints) {
+            violations.push(format!("{name} lacks the sans-IO lints; run: ln -sfr {SANS_IO_LINTS} {}", config.display()));
+        }
     }
-    wrong
+    Ok(violations)
 }
 
-/// Whether one crate may use another, and why not.
-fn may_use(user: House, used: &str, dev: bool) -> Result<(), String> {
-    let (name, layer, role) = user;
-    let Some((_, below, used_role)) = house(used) else {
-        return match role {
-            Pure(_) if dev && PURE_TEST_TOOLS.contains(&used) => Ok(()),
-            Pure(allowed) if !allowed.contains(&used) => {
-                Err(format!("a pure crate uses only {allowed:?} of other people's crates"))
+impl Layer {
+    fn from_path(path: &Path) -> Option<Layer> {
+        let path = path.strip_prefix(metadata::root()).unwrap_or(path);
+        DIRECTORIES.iter().find(|(directory, _)| path.starts_with(directory)).map(|(_, layer)| *layer)
+    }
+
+    fn is_sans_io(self) -> bool {
+        self <= Layer::Node
+    }
+
+    /// Checks that a crate in this layer may use `dependency`.
+    fn check_dependency(self, dependency: &Dependency) -> Result<(), &'static str> {
+        let Some(path) = &dependency.path else {
+            if self.is_sans_io() && !dependency.is_dev() && !SANS_IO_LIBRARIES.contains(&dependency.name.as_str()) {
+                return Err("if it does no I/O, add it to SANS_IO_LIBRARIES in dev/xtask/src/layers.rs");
             }
-            _ => Ok(()),
+            return Ok(());
         };
-    };
-    // Tests of shells and faces may join anything, in any direction: that is how a face is tried against a real daemon.
-    // A pure crate's tests stay pure, so that they replay.
-    if role == Beside || (dev && !matches!(role, Pure(_))) {
-        return Ok(());
-    }
-    if used_role == Beside {
-        return Err("it is a tool of the repository, at most a dev-dependency".into());
-    }
-    if layer == 0 && below == 0 {
-        return if used == WORDS && name != WORDS {
+        let target = Layer::from_path(path).ok_or("it is in no layer's directory")?;
+
+        // Integration tests may combine any crates, but tests of sans-IO crates stay deterministic.
+        if self == Layer::Dev || (dependency.is_dev() && !self.is_sans_io()) {
             Ok(())
+        } else if target >= self {
+            Err("dependencies must point to a lower layer")
+        } else if self == Layer::Frontend && target > Layer::Base {
+            Err("frontends may only use crates/base")
         } else {
-            Err(format!("of layer 0 only {WORDS} may be used within it"))
-        };
+            Ok(())
+        }
     }
-    if below >= layer {
-        return Err(format!("layer {layer} uses lower layers only, and that is layer {below}"));
-    }
-    if role == Face && below != 0 {
-        return Err("a face is written against peermon-api and knows layer 0 only".into());
-    }
-    if matches!(role, Pure(_)) && !matches!(used_role, Pure(_)) {
-        return Err("a pure crate uses pure crates only".into());
-    }
-    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metadata::Dependency;
 
     #[test]
-    fn edges_that_the_house_allows_and_forbids() {
-        /// (user, used, in tests, part of the complaint or empty)
+    fn dependencies_follow_the_layers() {
+        /// The crate, its dependency, whether that is a dev-dependency, and part of the error.
         const CASES: &[(&str, &str, bool, &str)] = &[
-            ("peermon-trust", "peermon-model", false, ""),
-            ("peermon-model", "peermon-trust", false, "only peermon-model"),
-            ("peermon-api", "peermon-trust", false, "only peermon-model"),
-            ("peermon-gossip", "peermon-trust", false, ""),
-            ("peermon-gossip", "peermon-placement", false, "lower layers only"),
-            ("peermon-gossip", "peermon-node", false, "lower layers only"),
-            ("peermon-gossip", "peermon-collector", true, "lower layers only"),
-            ("peermon-gossip", "peermon-testbed", true, "at most a dev-dependency"),
-            ("peermon-gossip", "rand", false, "uses only"),
-            ("peermon-gossip", "proptest", true, ""),
-            ("peermon-trust", "ring", false, ""),
-            ("peermon-node", "peermon-gossip", false, ""),
-            ("peermon-node", "peermon-collector", false, "lower layers only"),
-            ("peermon-agent", "peermon-collector", false, ""),
-            ("peermon-agent", "peermon-sim", false, "lower layers only"),
-            ("peermon-http", "peermon-api", false, ""),
-            ("peermon-http", "peermon-node", false, "knows layer 0 only"),
-            ("peermon-http", "peermon-serve-text", false, "lower layers only"),
-            ("peermon-http", "peermon-client", true, ""),
-            ("peermon", "peermon-http", false, ""),
-            ("peermon", "peermon-testbed", true, ""),
-            ("peermon", "peermon-testbed", false, "at most a dev-dependency"),
-            ("peermon-testbed", "peermon-client", false, ""),
-            ("peermon-surprise", "peermon-model", false, "has no layer"),
+            ("crates/base/trust", "crates/base/model", false, ""),
+            ("crates/base/model", "crates/base/trust", false, "lower"),
+            ("crates/base/api", "crates/base/trust", false, "lower"),
+            ("crates/core/gossip", "crates/base/trust", false, ""),
+            ("crates/core/gossip", "crates/core/health", false, "lower"),
+            ("crates/core/gossip", "dev/testbed", true, "lower"),
+            ("crates/core/gossip", "rand", false, "no I/O"),
+            ("crates/core/gossip", "thiserror", false, ""),
+            ("crates/core/gossip", "proptest", true, ""),
+            ("crates/node", "crates/core/gossip", false, ""),
+            ("crates/node", "crates/adapters/client", false, "lower"),
+            ("crates/agent", "crates/adapters/client", false, ""),
+            ("crates/agent", "dev/sim", false, "lower"),
+            ("crates/frontends/http", "crates/base/api", false, ""),
+            ("crates/frontends/http", "crates/node", false, "only use"),
+            ("crates/frontends/http", "crates/agent", true, ""),
+            ("crates/peermon", "crates/frontends/http", false, ""),
+            ("crates/peermon", "dev/testbed", true, ""),
+            ("crates/peermon", "crates/unknown", false, "no layer"),
+            ("dev/bench", "dev/testbed", false, ""),
         ];
-        for (user, used, dev, complaint) in CASES {
-            let dependencies = vec![Dependency { name: (*used).into(), dev: *dev, optional: false }];
-            let found = edges(&[Package { name: (*user).into(), dependencies, ..Package::default() }]).join("\n");
-            assert_eq!(complaint.is_empty(), found.is_empty(), "{user} -> {used}: {found}");
-            assert!(found.contains(complaint), "{user} -> {used}: {found}");
+        for &(from, to, dev, expected) in CASES {
+            let dependency = Dependency { name: to.into(), kind: dev.then(|| "dev".into()), optional: false, path: to.contains('/').then(|| to.into()) };
+            let layer = Layer::from_path(Path::new(from)).expect("known directory");
+
+            let error = layer.check_dependency(&dependency).err().unwrap_or_default();
+            assert_eq!(error.is_empty(), expected.is_empty(), "{from} -> {to}: {error}");
+            assert!(error.contains(expected), "{from} -> {to}: {error}");
         }
     }
 }

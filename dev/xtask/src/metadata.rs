@@ -1,75 +1,54 @@
-//! What `cargo metadata` says, as far as the checks need it.
+//! The workspace's packages, as reported by `cargo metadata`.
 
 use anyhow::{Context, Result, ensure};
-use serde_json::Value;
-use std::path::PathBuf;
+use serde::Deserialize;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// One package.
-#[derive(Clone, Debug, Default)]
+/// A workspace member.
+#[derive(Debug, Default, Deserialize)]
 pub(crate) struct Package {
     pub(crate) name: String,
-    pub(crate) version: String,
-    pub(crate) licence: Option<String>,
-    /// Whether it came from a registry, rather than from this repository.
-    pub(crate) foreign: bool,
+    pub(crate) manifest_path: PathBuf,
     pub(crate) dependencies: Vec<Dependency>,
 }
 
-/// One entry of a package's manifest.
-#[derive(Clone, Debug)]
+/// A dependency declared in a manifest.
+#[derive(Debug, Default, Deserialize)]
 pub(crate) struct Dependency {
     pub(crate) name: String,
-    /// In `[dev-dependencies]`.
-    pub(crate) dev: bool,
-    /// Only built with a feature that asks for it.
+    /// `dev`, `build`, or `None` for a normal dependency.
+    pub(crate) kind: Option<String>,
     pub(crate) optional: bool,
+    /// The directory of a workspace member, or `None` for a third-party crate.
+    pub(crate) path: Option<PathBuf>,
 }
 
-/// The repository's root.
-pub(crate) fn root() -> PathBuf {
-    let here = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
-    here.ancestors().nth(2).map_or(here.clone(), PathBuf::from)
+impl Dependency {
+    pub(crate) fn is_dev(&self) -> bool {
+        self.kind.as_deref() == Some("dev")
+    }
 }
 
-/// All packages that cargo reports with these further arguments.
-pub(crate) fn packages(arguments: &[&str]) -> Result<Vec<Package>> {
-    let out = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
-        .args(["metadata", "--format-version", "1", "--locked"])
-        .args(arguments)
+/// Returns the root directory of the repository.
+pub(crate) fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this crate is in dev/xtask")
+}
+
+/// Runs `cargo metadata` and returns the workspace members.
+pub(crate) fn packages() -> Result<Vec<Package>> {
+    #[derive(Deserialize)]
+    struct Metadata {
+        packages: Vec<Package>,
+    }
+
+    let output = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
+        .args(["metadata", "--format-version", "1", "--locked", "--no-deps"])
         .current_dir(root())
         .output()
-        .context("running cargo metadata")?;
-    ensure!(out.status.success(), "cargo metadata failed: {}", String::from_utf8_lossy(&out.stderr).trim());
-    let all: Value = serde_json::from_slice(&out.stdout).context("reading the answer of cargo metadata")?;
-    parse(&all)
-}
+        .context("cannot run cargo metadata")?;
+    ensure!(output.status.success(), "cargo metadata failed: {}", String::from_utf8_lossy(&output.stderr).trim());
 
-fn parse(all: &Value) -> Result<Vec<Package>> {
-    let text = |v: &Value, key: &str| v[key].as_str().map(str::to_string);
-    let list = all["packages"].as_array().context("cargo metadata names no packages")?;
-    // Without --no-deps the answer lists every package of the lock file; the resolved graph says which ones are used here.
-    let used: Option<Vec<&str>> =
-        all["resolve"]["nodes"].as_array().map(|nodes| nodes.iter().filter_map(|n| n["id"].as_str()).collect());
-    let mut packages = Vec::new();
-    for p in list {
-        if used.as_ref().is_some_and(|u| !p["id"].as_str().is_some_and(|id| u.contains(&id))) {
-            continue;
-        }
-        let dependencies = p["dependencies"].as_array().map(Vec::as_slice).unwrap_or_default();
-        packages.push(Package {
-            name: text(p, "name").context("a package without a name")?,
-            version: text(p, "version").unwrap_or_default(),
-            licence: text(p, "license"),
-            foreign: !p["source"].is_null(),
-            dependencies: dependencies
-                .iter()
-                .filter_map(|d| {
-                    Some(Dependency { name: text(d, "name")?, dev: d["kind"] == "dev", optional: d["optional"] == true })
-                })
-                .collect(),
-        });
-    }
-    packages.sort_by(|a, b| (&a.name, &a.version).cmp(&(&b.name, &b.version)));
-    Ok(packages)
+    let metadata: Metadata = serde_json::from_slice(&output.stdout).context("cannot parse cargo metadata")?;
+    Ok(metadata.packages)
 }

@@ -1,0 +1,20 @@
+#!/usr/bin/env bash
+# Runs the workspace's tests for the given cargo targets, then lists the tests that were skipped.
+set -uo pipefail
+
+TEST_SKIP_LOG=$(mktemp)
+export TEST_SKIP_LOG
+trap 'rm -f "$TEST_SKIP_LOG"' EXIT
+
+if cargo nextest --version >/dev/null 2>&1; then
+    cargo nextest run --workspace --locked --no-fail-fast "$@"
+else
+    cargo test --workspace --locked --no-fail-fast "$@"
+fi
+status=$?
+
+if [ -s "$TEST_SKIP_LOG" ]; then
+    printf '\nSkipped on this machine:\n'
+    sort -u "$TEST_SKIP_LOG" | sed 's/^/  /'
+fi
+exit "$status"
