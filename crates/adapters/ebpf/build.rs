@@ -10,7 +10,8 @@ fn main() {
         println!("cargo:rerun-if-changed=bpf/{file}");
     }
 
-    let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo should set OUT_DIR")).join("capture.o");
+    let out =
+        PathBuf::from(env::var_os("OUT_DIR").expect("cargo should set OUT_DIR")).join("capture.o");
     let little_endian = env::var("CARGO_CFG_TARGET_ENDIAN").as_deref() != Ok("big");
     let origin = match compile(&out, if little_endian { "el" } else { "eb" }) {
         Ok(clang) => clang,
@@ -29,10 +30,22 @@ fn main() {
 
 /// Compiles the programs to `out`. Returns the compiler version or a one-line error.
 fn compile(out: &Path, endian: &str) -> Result<String, String> {
-    let version = Command::new("clang").arg("--version").output().map_err(|_| "clang not found".to_string())?;
-    let version = String::from_utf8_lossy(&version.stdout).lines().next().unwrap_or("clang").trim().to_string();
+    let version = Command::new("clang")
+        .arg("--version")
+        .output()
+        .map_err(|_| "clang not found".to_string())?;
+    let version = String::from_utf8_lossy(&version.stdout)
+        .lines()
+        .next()
+        .unwrap_or("clang")
+        .trim()
+        .to_string();
 
-    let result = Command::new("sh").arg("bpf/build.sh").arg(out).arg(endian).output();
+    let result = Command::new("sh")
+        .arg("bpf/build.sh")
+        .arg(out)
+        .arg(endian)
+        .output();
     match result {
         Ok(output) if output.status.success() => Ok(version),
         _ => Err(format!("compilation with {version} failed")),

@@ -55,7 +55,14 @@ pub(crate) enum ThrottleChange {
 
 impl CpuBudget {
     pub(crate) fn new(limit: Option<f64>) -> Self {
-        CpuBudget { limit, window_start: None, used: None, recent: VecDeque::new(), slowdown: 1.0, low_usage_windows: 0 }
+        CpuBudget {
+            limit,
+            window_start: None,
+            used: None,
+            recent: VecDeque::new(),
+            slowdown: 1.0,
+            low_usage_windows: 0,
+        }
     }
 
     /// Changes the limit and keeps the measurements.
@@ -107,10 +114,15 @@ impl CpuBudget {
         let mean = self.recent.iter().sum::<f64>() / self.recent.len() as f64;
 
         let previous = self.slowdown;
-        self.low_usage_windows = if utilisation < LOW_USAGE { self.low_usage_windows.saturating_add(1) } else { 0 };
+        self.low_usage_windows = if utilisation < LOW_USAGE {
+            self.low_usage_windows.saturating_add(1)
+        } else {
+            0
+        };
         if utilisation > 1.0 && mean > limit {
             self.recent.clear();
-            self.slowdown = (previous * utilisation.clamp(*STEP_UP.start(), *STEP_UP.end())).min(SLOWDOWN_MAX);
+            self.slowdown =
+                (previous * utilisation.clamp(*STEP_UP.start(), *STEP_UP.end())).min(SLOWDOWN_MAX);
             return match previous {
                 1.0 => Some(ThrottleChange::Started),
                 SLOWDOWN_MAX => Some(ThrottleChange::Exhausted),
@@ -137,9 +149,12 @@ impl CpuBudget {
             () if used <= limit => {
                 format!("CPU usage is {used:.2}% with throttling; the budget is {limit}%")
             }
-            () if self.slowdown < SLOWDOWN_MAX => format!("CPU usage is {used:.2}%; the budget is {limit}%"),
+            () if self.slowdown < SLOWDOWN_MAX => {
+                format!("CPU usage is {used:.2}%; the budget is {limit}%")
+            }
             () => format!(
-                "CPU usage is {used:.2}% at maximum throttling; the budget of {limit}% is too small for vitals, gossip, self-probes and API requests"
+                "CPU usage is {used:.2}% at maximum throttling; the budget of {limit}% is too \
+                 small for vitals, gossip, self-probes and API requests"
             ),
         };
         Some(reason)
@@ -152,7 +167,12 @@ mod tests {
 
     /// Simulates a daemon with the given fixed and deferrable CPU costs. Returns the slowdown after
     /// each window and all state changes.
-    fn run(budget: &mut CpuBudget, fixed: f64, deferrable: f64, windows: usize) -> (Vec<f64>, Vec<ThrottleChange>) {
+    fn run(
+        budget: &mut CpuBudget,
+        fixed: f64,
+        deferrable: f64,
+        windows: usize,
+    ) -> (Vec<f64>, Vec<ThrottleChange>) {
         let (mut slowdowns, mut changes) = (Vec::new(), Vec::new());
         for _ in 0..windows {
             changes.extend(budget.adjust(fixed + deferrable / budget.slowdown()));
@@ -167,8 +187,14 @@ mod tests {
 
     #[test]
     fn no_throttling_within_budget() {
-        assert_eq!(run(&mut at_one_percent(), 0.002, 0.006, 100), (vec![1.0; 100], vec![]));
-        assert_eq!(run(&mut CpuBudget::new(None), 0.5, 0.5, 100), (vec![1.0; 100], vec![]));
+        assert_eq!(
+            run(&mut at_one_percent(), 0.002, 0.006, 100),
+            (vec![1.0; 100], vec![])
+        );
+        assert_eq!(
+            run(&mut CpuBudget::new(None), 0.5, 0.5, 100),
+            (vec![1.0; 100], vec![])
+        );
     }
 
     #[test]
@@ -177,10 +203,19 @@ mod tests {
             let mut budget = at_one_percent();
             let (slowdowns, changes) = run(&mut budget, 0.002, deferrable, 200);
             assert_eq!(changes, [ThrottleChange::Started], "{deferrable}");
-            assert!(slowdowns.is_sorted() && slowdowns.windows(2).all(|w| w[1] <= w[0] * STEP_UP.end()), "{slowdowns:?}");
+            assert!(
+                slowdowns.is_sorted() && slowdowns.windows(2).all(|w| w[1] <= w[0] * STEP_UP.end()),
+                "{slowdowns:?}"
+            );
             let cost = 0.002 + deferrable / budget.slowdown();
-            assert!((0.007..=0.01).contains(&cost), "{deferrable}: cost {cost} should be just within the budget");
-            assert_eq!(slowdowns[20], slowdowns[199], "slowdown should be stable: {slowdowns:?}");
+            assert!(
+                (0.007..=0.01).contains(&cost),
+                "{deferrable}: cost {cost} should be just within the budget"
+            );
+            assert_eq!(
+                slowdowns[20], slowdowns[199],
+                "slowdown should be stable: {slowdowns:?}"
+            );
         }
     }
 
@@ -190,9 +225,21 @@ mod tests {
         run(&mut budget, 0.002, 0.05, 50);
         let peak = budget.slowdown();
         let (slowdowns, changes) = run(&mut budget, 0.002, 0.002, 50);
-        assert_eq!(slowdowns[..LOW_USAGE_WINDOWS as usize - 1], [peak; LOW_USAGE_WINDOWS as usize - 1], "a brief drop in usage should be ignored");
-        assert!(slowdowns.windows(2).all(|w| w[1] >= w[0] / STEP_DOWN / NEAR_ONE), "{slowdowns:?}");
-        assert_eq!((changes, budget.slowdown(), budget.reason()), (vec![ThrottleChange::Stopped], 1.0, None));
+        assert_eq!(
+            slowdowns[..LOW_USAGE_WINDOWS as usize - 1],
+            [peak; LOW_USAGE_WINDOWS as usize - 1],
+            "a brief drop in usage should be ignored"
+        );
+        assert!(
+            slowdowns
+                .windows(2)
+                .all(|w| w[1] >= w[0] / STEP_DOWN / NEAR_ONE),
+            "{slowdowns:?}"
+        );
+        assert_eq!(
+            (changes, budget.slowdown(), budget.reason()),
+            (vec![ThrottleChange::Stopped], 1.0, None)
+        );
     }
 
     #[test]
@@ -210,7 +257,13 @@ mod tests {
     fn burst_once_a_minute_is_ignored() {
         let mut budget = at_one_percent();
         let minutes = [0.003, 0.003, 0.003, 0.003, 0.003, 0.02].repeat(60);
-        assert_eq!(minutes.into_iter().filter_map(|used| budget.adjust(used)).collect::<Vec<_>>(), []);
+        assert_eq!(
+            minutes
+                .into_iter()
+                .filter_map(|used| budget.adjust(used))
+                .collect::<Vec<_>>(),
+            []
+        );
     }
 
     #[test]
@@ -220,10 +273,17 @@ mod tests {
         let (slowdowns, changes) = run(&mut budget, 0.03, 0.01, 10);
         assert_eq!(slowdowns[9], SLOWDOWN_MAX);
         assert!(
-            changes[0] == ThrottleChange::Started && changes[1..].iter().all(|c| *c == ThrottleChange::Exhausted) && changes.len() > 3,
+            changes[0] == ThrottleChange::Started
+                && changes[1..].iter().all(|c| *c == ThrottleChange::Exhausted)
+                && changes.len() > 3,
             "{changes:?}"
         );
-        assert!(budget.reason().expect("collectors are throttled").contains("too small"));
+        assert!(
+            budget
+                .reason()
+                .expect("collectors are throttled")
+                .contains("too small")
+        );
 
         budget.set_limit(None);
         assert_eq!((budget.slowdown(), budget.reason()), (1.0, None));
@@ -234,12 +294,21 @@ mod tests {
         let mut budget = at_one_percent();
         let at = |s: u64| Instant::from_millis(s * 1000);
         // A burst of 80 ms in one second, then nothing.
-        let totals = (0..=10).map(|s| (at(s), Duration::from_millis(if s == 0 { 500 } else { 580 })));
-        let changes: Vec<_> = totals.filter_map(|(now, cpu_time)| budget.update(now, cpu_time)).collect();
+        let totals =
+            (0..=10).map(|s| (at(s), Duration::from_millis(if s == 0 { 500 } else { 580 })));
+        let changes: Vec<_> = totals
+            .filter_map(|(now, cpu_time)| budget.update(now, cpu_time))
+            .collect();
         assert_eq!((changes, budget.used()), (vec![], Some(0.008)));
 
-        assert_eq!(budget.update(at(20), Duration::from_millis(780)), Some(ThrottleChange::Started));
+        assert_eq!(
+            budget.update(at(20), Duration::from_millis(780)),
+            Some(ThrottleChange::Started)
+        );
         assert_eq!(budget.slowdown(), 2.0);
-        assert_eq!(budget.reason().as_deref(), Some("CPU usage is 2.00%; the budget is 1%"));
+        assert_eq!(
+            budget.reason().as_deref(),
+            Some("CPU usage is 2.00%; the budget is 1%")
+        );
     }
 }

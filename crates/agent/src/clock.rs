@@ -14,7 +14,9 @@ pub(crate) fn now() -> Instant {
 
 /// Returns the Unix time in seconds, or 0 if the wall clock is before 1970.
 pub(crate) fn unix_seconds() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs())
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .map_or(0, |d| d.as_secs())
 }
 
 /// Returns the CPU time used by this process.
@@ -29,12 +31,17 @@ pub(crate) fn thread_time() -> Duration {
 
 fn nanos(t: Timespec) -> u64 {
     // Neither field is ever negative for these clocks.
-    (t.tv_sec as u64).saturating_mul(1_000_000_000).saturating_add(t.tv_nsec as u64)
+    (t.tv_sec as u64)
+        .saturating_mul(1_000_000_000)
+        .saturating_add(t.tv_nsec as u64)
 }
 
 /// Converts a duration to a `Timespec`, saturating on overflow.
 pub(crate) fn timespec(d: Duration) -> Timespec {
-    Timespec { tv_sec: i64::try_from(d.as_secs()).unwrap_or(i64::MAX), tv_nsec: d.subsec_nanos().into() }
+    Timespec {
+        tv_sec: i64::try_from(d.as_secs()).unwrap_or(i64::MAX),
+        tv_nsec: d.subsec_nanos().into(),
+    }
 }
 
 /// Detects a system suspend by comparing `CLOCK_BOOTTIME` with `CLOCK_MONOTONIC`.
@@ -48,7 +55,9 @@ const SUSPEND_MIN: Duration = Duration::from_millis(100);
 
 impl SuspendDetector {
     pub(crate) fn new() -> Self {
-        SuspendDetector { suspended: total_suspended() }
+        SuspendDetector {
+            suspended: total_suspended(),
+        }
     }
 
     /// Returns the time spent suspended since the previous call, if any.
@@ -57,7 +66,9 @@ impl SuspendDetector {
     }
 
     fn update(&mut self, suspended: Duration) -> Option<Duration> {
-        let gap = suspended.checked_sub(self.suspended).filter(|g| *g >= SUSPEND_MIN)?;
+        let gap = suspended
+            .checked_sub(self.suspended)
+            .filter(|g| *g >= SUSPEND_MIN)?;
         self.suspended = suspended;
         Some(gap)
     }
@@ -75,10 +86,15 @@ mod tests {
 
     #[test]
     fn suspend_is_reported_once() {
-        let mut detector = SuspendDetector { suspended: Duration::from_secs(5) };
+        let mut detector = SuspendDetector {
+            suspended: Duration::from_secs(5),
+        };
         assert_eq!(detector.update(Duration::from_secs(5)), None);
         assert_eq!(detector.update(Duration::from_micros(5_000_040)), None);
-        assert_eq!(detector.update(Duration::from_secs(65)), Some(Duration::from_mins(1)));
+        assert_eq!(
+            detector.update(Duration::from_secs(65)),
+            Some(Duration::from_mins(1))
+        );
         assert_eq!(detector.update(Duration::from_secs(65)), None);
     }
 

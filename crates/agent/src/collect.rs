@@ -1,6 +1,6 @@
 //! The collector thread. The event loop sends it requests and never blocks on the results.
 
-use crate::config::{Config, VitalConfig, ValueSource};
+use crate::config::{Config, ValueSource, VitalConfig};
 use crate::{clock, ebpf, realtime};
 use peermon_collector::limits::TRACE_BYTES_MAX;
 use peermon_collector::replay::{self, Replay, TraceError};
@@ -73,8 +73,16 @@ impl CollectorHandle {
             }
         };
 
-        std::thread::Builder::new().name("collect".into()).stack_size(STACK_BYTES).spawn(work)?;
-        Ok(CollectorHandle { requests, deadline: None, timeout: (period * 3 / 4).min(TIMEOUT_MAX), late_rounds: 0 })
+        std::thread::Builder::new()
+            .name("collect".into())
+            .stack_size(STACK_BYTES)
+            .spawn(work)?;
+        Ok(CollectorHandle {
+            requests,
+            deadline: None,
+            timeout: (period * 3 / 4).min(TIMEOUT_MAX),
+            late_rounds: 0,
+        })
     }
 
     /// Requests a round of samples. A round that is already running satisfies the request.
@@ -108,7 +116,10 @@ impl CollectorHandle {
     pub(crate) fn abandon_round(&mut self) -> Samples {
         self.deadline = None;
         self.late_rounds += 1;
-        let failure = format!("timed out after {} ms; published without samples", self.timeout.as_millis());
+        let failure = format!(
+            "timed out after {} ms; published without samples",
+            self.timeout.as_millis()
+        );
         Samples {
             list: Vec::new(),
             reports: vec![CollectorReport {
@@ -127,7 +138,8 @@ impl CollectorHandle {
 pub enum SourceError {
     /// The collector configuration is invalid.
     #[error(
-        "cannot set up the collectors: {0}; check `without_collectors`, `collector_periods` and `vital` in the configuration"
+        "cannot set up the collectors: {0}; check `without_collectors`, `collector_periods` and \
+         `vital` in the configuration"
     )]
     Host(#[from] peermon_collector::ConfigError),
     /// The trace is neither built in nor a readable file.
@@ -154,24 +166,58 @@ pub(crate) fn build_source(config: &Config) -> Result<Box<dyn Source>, SourceErr
         ValueSource::Host => {
             let custom = |v: &VitalConfig| {
                 let help = "Custom value defined in this node's configuration.";
-                Some(CustomMetric::new(&v.published.name, v.published.unit, help, v.file.as_ref()?, v.factor))
+                Some(CustomMetric::new(
+                    &v.published.name,
+                    v.published.unit,
+                    help,
+                    v.file.as_ref()?,
+                    v.factor,
+                ))
             };
-            let custom = config.vitals.iter().filter_map(custom).collect::<Result<_, _>>()?;
+            let custom = config
+                .vitals
+                .iter()
+                .filter_map(custom)
+                .collect::<Result<_, _>>()?;
             let without = config.without_collectors.clone();
-            let published = config.vitals.iter().map(|v| v.published.name.to_string()).collect();
+            let published = config
+                .vitals
+                .iter()
+                .map(|v| v.published.name.to_string())
+                .collect();
             let (round, periods) = (Some(config.period), config.collector_periods.clone());
             let (system_window, processes) = (Some(config.probes.cpu_window), config.processes);
-            let host = peermon_collector::Config { custom, disabled: without, round, intervals: periods, published, system_window, processes };
+            let host = peermon_collector::Config {
+                custom,
+                disabled: without,
+                round,
+                intervals: periods,
+                published,
+                system_window,
+                processes,
+            };
 
             let host = Box::new(Runner::new(&Root::host(), host)?);
-            Ok(if config.ebpf { ebpf::wrap_source(host) } else { host })
+            Ok(if config.ebpf {
+                ebpf::wrap_source(host)
+            } else {
+                host
+            })
         }
-        ValueSource::Replay { trace, offset: from } => {
+        ValueSource::Replay {
+            trace,
+            offset: from,
+        } => {
             let replay = match Replay::builtin(trace) {
                 Some(replay) => replay,
                 None => {
-                    let text = read_trace(trace).map_err(|source| SourceError::TraceFile { trace: trace.clone(), source })?;
-                    let name = Path::new(trace).file_stem().map_or_else(|| trace.clone(), |s| s.to_string_lossy().into_owned());
+                    let text = read_trace(trace).map_err(|source| SourceError::TraceFile {
+                        trace: trace.clone(),
+                        source,
+                    })?;
+                    let name = Path::new(trace)
+                        .file_stem()
+                        .map_or_else(|| trace.clone(), |s| s.to_string_lossy().into_owned());
                     Replay::parse(&name, &text)?
                 }
             };
@@ -183,6 +229,8 @@ pub(crate) fn build_source(config: &Config) -> Result<Box<dyn Source>, SourceErr
 fn read_trace(path: &str) -> io::Result<String> {
     let mut text = String::new();
     // Read one extra byte so that the parser can detect an oversized trace.
-    std::fs::File::open(path)?.take(TRACE_BYTES_MAX as u64 + 1).read_to_string(&mut text)?;
+    std::fs::File::open(path)?
+        .take(TRACE_BYTES_MAX as u64 + 1)
+        .read_to_string(&mut text)?;
     Ok(text)
 }

@@ -20,7 +20,9 @@ const fn list() -> &'static [&'static Metric] {
 
 /// Logs that eBPF support is not compiled in and returns `source` unchanged.
 #[cfg(not(feature = "ebpf"))]
-pub(crate) fn beside(source: Box<dyn peermon_collector::Source>) -> Box<dyn peermon_collector::Source> {
+pub(crate) fn beside(
+    source: Box<dyn peermon_collector::Source>,
+) -> Box<dyn peermon_collector::Source> {
     tracing::warn!("eBPF unavailable: peermon was built without the `ebpf` feature");
     source
 }
@@ -44,12 +46,28 @@ mod enabled {
     }
 
     fn log_load_result(result: LoadResult<'_>) {
-        let names = |programs: &[Probe]| programs.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+        let names = |programs: &[Probe]| {
+            programs
+                .iter()
+                .map(ToString::to_string)
+                .collect::<Vec<_>>()
+                .join(", ")
+        };
         match result {
-            Ok((programs, [])) => tracing::info!(measures = names(programs), "eBPF programs loaded"),
+            Ok((programs, [])) => {
+                tracing::info!(measures = names(programs), "eBPF programs loaded")
+            }
             Ok((programs, failed)) => {
-                let reason = failed.iter().map(|(program, reason)| format!("{program}: {reason}")).collect::<Vec<_>>().join("; ");
-                tracing::warn!(measures = names(programs), without = reason, "eBPF programs partially loaded");
+                let reason = failed
+                    .iter()
+                    .map(|(program, reason)| format!("{program}: {reason}"))
+                    .collect::<Vec<_>>()
+                    .join("; ");
+                tracing::warn!(
+                    measures = names(programs),
+                    without = reason,
+                    "eBPF programs partially loaded"
+                );
             }
             Err(error) => tracing::warn!(%error, "eBPF unavailable"),
         }

@@ -40,7 +40,11 @@ impl Drop for LogGuard {
             drop(writer);
             drop(done_tx);
         };
-        if std::thread::Builder::new().name("log-flush".into()).spawn(flush).is_ok() {
+        if std::thread::Builder::new()
+            .name("log-flush".into())
+            .spawn(flush)
+            .is_ok()
+        {
             done_rx.recv_timeout(FLUSH_TIMEOUT).ok();
         }
     }
@@ -49,22 +53,33 @@ impl Drop for LogGuard {
 /// Installs the global logger. Returns `None` if one is already installed.
 pub fn init(log: Log) -> Option<LogGuard> {
     let (filter, handle) = reload::Layer::new(filter(log.level));
-    let thread = NonBlockingBuilder::default().buffered_lines_limit(LINES_MAX).lossy(true).thread_name("log");
+    let thread = NonBlockingBuilder::default()
+        .buffered_lines_limit(LINES_MAX)
+        .lossy(true)
+        .thread_name("log");
     let (writer, guard) = thread.finish(std::io::stderr());
     let dropped = writer.error_counter();
 
     let layer = fmt::layer().with_writer(writer).with_target(false);
     let registry = tracing_subscriber::registry().with(filter);
     let installed = match log.format {
-        LogFormat::Text => registry.with(layer.with_ansi(std::io::stderr().is_terminal())).try_init(),
+        LogFormat::Text => registry
+            .with(layer.with_ansi(std::io::stderr().is_terminal()))
+            .try_init(),
         LogFormat::Json => registry.with(layer.json().flatten_event(true)).try_init(),
     };
-    (installed.is_ok() && LEVEL.set(handle).is_ok() && DROPPED.set(dropped).is_ok()).then_some(LogGuard { writer: Some(guard) })
+    (installed.is_ok() && LEVEL.set(handle).is_ok() && DROPPED.set(dropped).is_ok()).then_some(
+        LogGuard {
+            writer: Some(guard),
+        },
+    )
 }
 
 /// Returns the number of lines dropped because the queue was full.
 pub(crate) fn dropped_lines() -> u64 {
-    DROPPED.get().map_or(0, |dropped| dropped.dropped_lines() as u64)
+    DROPPED
+        .get()
+        .map_or(0, |dropped| dropped.dropped_lines() as u64)
 }
 
 /// Changes the log level. Has no effect before [`init`].
@@ -95,7 +110,11 @@ pub(crate) struct LogRateLimiter {
 
 impl LogRateLimiter {
     pub(crate) const fn new(interval: Duration) -> Self {
-        LogRateLimiter { interval, next: Instant::ZERO, suppressed: 0 }
+        LogRateLimiter {
+            interval,
+            next: Instant::ZERO,
+            suppressed: 0,
+        }
     }
 
     /// Returns `Some` if a message may be logged now.

@@ -23,7 +23,10 @@ pub(crate) struct Mailbox<T> {
 
 impl<T> Clone for Sender<T> {
     fn clone(&self) -> Self {
-        Sender { queue: self.queue.clone(), waker: Arc::clone(&self.waker) }
+        Sender {
+            queue: self.queue.clone(),
+            waker: Arc::clone(&self.waker),
+        }
     }
 }
 
@@ -31,7 +34,13 @@ impl<T> Clone for Sender<T> {
 pub(crate) fn mailbox<T>(capacity: usize) -> io::Result<(Sender<T>, Mailbox<T>)> {
     let (tx, rx) = sync_channel(capacity);
     let waker = Arc::new(eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC)?);
-    Ok((Sender { queue: tx, waker: Arc::clone(&waker) }, Mailbox { queue: rx, waker }))
+    Ok((
+        Sender {
+            queue: tx,
+            waker: Arc::clone(&waker),
+        },
+        Mailbox { queue: rx, waker },
+    ))
 }
 
 impl<T> Sender<T> {
@@ -89,7 +98,15 @@ mod tests {
 
     fn is_readable(m: &Mailbox<u32>) -> bool {
         let mut fds = [PollFd::from_borrowed_fd(m.waker(), PollFlags::IN)];
-        poll(&mut fds, Some(&Timespec { tv_sec: 0, tv_nsec: 0 })).expect("poll") == 1
+        poll(
+            &mut fds,
+            Some(&Timespec {
+                tv_sec: 0,
+                tv_nsec: 0,
+            }),
+        )
+        .expect("poll")
+            == 1
     }
 
     #[test]

@@ -2,7 +2,7 @@ use crate::config::ConfigError;
 use crate::net::resolve::ResolvedSeed;
 use crate::state::StateError;
 use peermon_api::{self as api, Invitation, JoinResponse, NoticeView};
-use peermon_model::{Resources, Facts, Instant, NodeId, Notice, Samples};
+use peermon_model::{Facts, Instant, NodeId, Notice, Resources, Samples};
 use peermon_trust as trust;
 use std::net::SocketAddr;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -45,7 +45,11 @@ pub(crate) enum Message {
     /// Starts a cluster key rotation.
     RotateKey(Reply<Result<(), api::Error>>),
     /// Publishes a notice for the duration of `lease`.
-    Announce { notice: Notice, lease: Duration, reply: Reply<Result<Vec<NoticeView>, api::Error>> },
+    Announce {
+        notice: Notice,
+        lease: Duration,
+        reply: Reply<Result<Vec<NoticeView>, api::Error>>,
+    },
     /// Modifies claims. Replies with the claim numbers once a snapshot includes the change.
     Claim(ClaimOperation, Reply<Result<Vec<u16>, api::Error>>),
     /// Reloads the configuration and cluster keys.

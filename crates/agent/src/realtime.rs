@@ -15,13 +15,24 @@ const CAP_IPC_LOCK: u64 = 1 << 14;
 /// Fails without `CAP_SYS_NICE` or a sufficient `RLIMIT_RTPRIO`.
 #[allow(unsafe_code)]
 pub(crate) fn raise_thread_priority(inherit: bool) -> std::io::Result<()> {
-    let policy = libc::SCHED_FIFO | if inherit { 0 } else { libc::SCHED_RESET_ON_FORK };
+    let policy = libc::SCHED_FIFO
+        | if inherit {
+            0
+        } else {
+            libc::SCHED_RESET_ON_FORK
+        };
     // SAFETY: `parameters` outlives the call, which only reads it. PID 0 means the calling thread.
     let result = unsafe {
-        let parameters = libc::sched_param { sched_priority: PRIORITY };
+        let parameters = libc::sched_param {
+            sched_priority: PRIORITY,
+        };
         libc::sched_setscheduler(0, policy, &raw const parameters)
     };
-    if result == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }
+    if result == 0 {
+        Ok(())
+    } else {
+        Err(std::io::Error::last_os_error())
+    }
 }
 
 /// Locks the process's current and future pages into RAM.
@@ -32,7 +43,9 @@ pub(crate) fn raise_thread_priority(inherit: bool) -> std::io::Result<()> {
 /// later allocations fail.
 pub(crate) fn lock_memory() -> Result<(), String> {
     let unlimited = getrlimit(Resource::Memlock).current.is_none();
-    if !unlimited && !has_cap_ipc_lock(&std::fs::read_to_string("/proc/self/status").unwrap_or_default()) {
+    if !unlimited
+        && !has_cap_ipc_lock(&std::fs::read_to_string("/proc/self/status").unwrap_or_default())
+    {
         return Err("requires CAP_IPC_LOCK or an unlimited RLIMIT_MEMLOCK".into());
     }
 
@@ -43,7 +56,8 @@ pub(crate) fn lock_memory() -> Result<(), String> {
 
 fn has_cap_ipc_lock(status: &str) -> bool {
     let line = status.lines().find_map(|l| l.strip_prefix("CapEff:"));
-    line.and_then(|l| u64::from_str_radix(l.trim(), 16).ok()).is_some_and(|caps| caps & CAP_IPC_LOCK != 0)
+    line.and_then(|l| u64::from_str_radix(l.trim(), 16).ok())
+        .is_some_and(|caps| caps & CAP_IPC_LOCK != 0)
 }
 
 #[cfg(test)]
@@ -53,6 +67,10 @@ mod tests {
     #[test]
     fn parses_effective_capabilities() {
         assert!(has_cap_ipc_lock("Name:\tx\nCapEff:\t000001ffffffffff\n"));
-        assert!(!has_cap_ipc_lock("CapEff:\t0000000000000000\n") && !has_cap_ipc_lock("") && !has_cap_ipc_lock("CapEff: xyz"));
+        assert!(
+            !has_cap_ipc_lock("CapEff:\t0000000000000000\n")
+                && !has_cap_ipc_lock("")
+                && !has_cap_ipc_lock("CapEff: xyz")
+        );
     }
 }

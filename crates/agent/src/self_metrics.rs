@@ -1,14 +1,21 @@
 //! Metrics about the daemon itself.
 
 use crate::budget::CpuBudget;
-use peermon_model::{Metric, Kind, Sample, Samples, Unit};
+use peermon_model::{Kind, Metric, Sample, Samples, Unit};
 use std::borrow::Cow;
 use std::sync::OnceLock;
 
-static DELAY: Metric =
-    Metric::gauge("peermon.loop.delay", Unit::Seconds, "Maximum event loop timer delay since the previous round.");
+static DELAY: Metric = Metric::gauge(
+    "peermon.loop.delay",
+    Unit::Seconds,
+    "Maximum event loop timer delay since the previous round.",
+);
 
-static BUDGET: Metric = Metric::gauge("self.cpu.budget", Unit::Ratio, "CPU budget of the daemon, as a fraction of one CPU.");
+static BUDGET: Metric = Metric::gauge(
+    "self.cpu.budget",
+    Unit::Ratio,
+    "CPU budget of the daemon, as a fraction of one CPU.",
+);
 static SLOWDOWN: Metric = Metric::gauge(
     "self.slowdown",
     Unit::None,
@@ -19,15 +26,33 @@ static SLOWDOWN: Metric = Metric::gauge(
 const COUNTERS: &[(&str, &str)] = &[
     ("peermon.loop.iterations", "Event loop iterations."),
     ("peermon.loop.snapshots", "Cluster snapshots published."),
-    ("peermon.rounds.late", "Rounds published without samples because the collectors timed out."),
-    ("peermon.state.failures", "Failed writes to the state directory."),
+    (
+        "peermon.rounds.late",
+        "Rounds published without samples because the collectors timed out.",
+    ),
+    (
+        "peermon.state.failures",
+        "Failed writes to the state directory.",
+    ),
     ("peermon.sleeps", "System suspends detected."),
-    ("peermon.identities", "Node keys regenerated because another machine had the same key."),
+    (
+        "peermon.identities",
+        "Node keys regenerated because another machine had the same key.",
+    ),
     ("peermon.reloads", "Successful configuration reloads."),
-    ("peermon.sockets.reopened", "Sockets reopened after repeated errors."),
+    (
+        "peermon.sockets.reopened",
+        "Sockets reopened after repeated errors.",
+    ),
     ("peermon.sockets.errors", "Socket receive errors."),
-    ("peermon.dropped.oversized", "Datagrams dropped for exceeding the maximum size."),
-    ("peermon.dropped.log", "Log lines dropped because the output was blocked."),
+    (
+        "peermon.dropped.oversized",
+        "Datagrams dropped for exceeding the maximum size.",
+    ),
+    (
+        "peermon.dropped.log",
+        "Log lines dropped because the output was blocked.",
+    ),
 ];
 
 static ALL: OnceLock<Vec<&'static Metric>> = OnceLock::new();
@@ -36,23 +61,50 @@ static ALL: OnceLock<Vec<&'static Metric>> = OnceLock::new();
 /// `node_counters`.
 ///
 /// The list is built on the first call and lives until the process exits.
-pub(crate) fn metrics(node_counters: impl Iterator<Item = (&'static str, &'static str)>) -> &'static [&'static Metric] {
+pub(crate) fn metrics(
+    node_counters: impl Iterator<Item = (&'static str, &'static str)>,
+) -> &'static [&'static Metric] {
     ALL.get_or_init(|| {
         let counters = COUNTERS.iter().copied().chain(node_counters);
         let entry = |(name, help): (&'static str, &'static str)| {
             let (name, help) = (Cow::Borrowed(name), Cow::Borrowed(help));
-            let unit = if name.ends_with("bytes") { Unit::Bytes } else { Unit::Count };
-            &*Box::leak(Box::new(Metric { name, unit, kind: Kind::Counter, help, prometheus: None }))
+            let unit = if name.ends_with("bytes") {
+                Unit::Bytes
+            } else {
+                Unit::Count
+            };
+            &*Box::leak(Box::new(Metric {
+                name,
+                unit,
+                kind: Kind::Counter,
+                help,
+                prometheus: None,
+            }))
         };
-        [&DELAY, &BUDGET, &SLOWDOWN].into_iter().chain(counters.map(entry)).collect()
+        [&DELAY, &BUDGET, &SLOWDOWN]
+            .into_iter()
+            .chain(counters.map(entry))
+            .collect()
     })
 }
 
 /// Appends the daemon's metrics to a round of samples.
-pub(crate) fn add(samples: &mut Samples, counters: &[(&'static str, u64)], delay_seconds: f64, budget: &CpuBudget) {
-    let sample = |metric, value| Sample { metric, instance: None, labels: None, value };
+pub(crate) fn add(
+    samples: &mut Samples,
+    counters: &[(&'static str, u64)],
+    delay_seconds: f64,
+    budget: &CpuBudget,
+) {
+    let sample = |metric, value| Sample {
+        metric,
+        instance: None,
+        labels: None,
+        value,
+    };
     samples.list.push(sample(&DELAY, delay_seconds));
-    samples.list.extend(budget.limit().map(|limit| sample(&BUDGET, limit)));
+    samples
+        .list
+        .extend(budget.limit().map(|limit| sample(&BUDGET, limit)));
     samples.list.push(sample(&SLOWDOWN, budget.slowdown()));
 
     for metric in ALL.get().into_iter().flatten() {
@@ -77,10 +129,31 @@ mod tests {
     fn daemon_metrics_are_registered_and_sampled() {
         let registry = peermon_model::Registry::new([metrics([].into_iter())]);
         let mut samples = Samples::default();
-        add(&mut samples, &[("peermon.loop.iterations", 7)], 0.25, &CpuBudget::new(Some(0.01)));
-        assert_eq!((samples.value("peermon.loop.iterations"), samples.value("peermon.loop.delay")), (Some(7.0), Some(0.25)));
-        assert_eq!((samples.value("self.cpu.budget"), samples.value("self.slowdown")), (Some(0.01), Some(1.0)));
-        assert!(COUNTERS.iter().all(|(name, _)| registry.find(name).is_some()));
+        add(
+            &mut samples,
+            &[("peermon.loop.iterations", 7)],
+            0.25,
+            &CpuBudget::new(Some(0.01)),
+        );
+        assert_eq!(
+            (
+                samples.value("peermon.loop.iterations"),
+                samples.value("peermon.loop.delay")
+            ),
+            (Some(7.0), Some(0.25))
+        );
+        assert_eq!(
+            (
+                samples.value("self.cpu.budget"),
+                samples.value("self.slowdown")
+            ),
+            (Some(0.01), Some(1.0))
+        );
+        assert!(
+            COUNTERS
+                .iter()
+                .all(|(name, _)| registry.find(name).is_some())
+        );
     }
 
     #[test]

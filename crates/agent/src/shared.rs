@@ -5,11 +5,11 @@
 use crate::budget::CpuBudget;
 use crate::clock;
 use crate::config::VitalConfig;
-use crate::message::{Message, reply_channel};
 use crate::mailbox::Sender;
+use crate::message::{Message, reply_channel};
 use arc_swap::{ArcSwap, ArcSwapOption};
 use peermon_api::{Event, EventSink, EventStream};
-use peermon_model::{Metric, Registry, Instant, NodeId, Samples, Snapshot};
+use peermon_model::{Instant, Metric, NodeId, Registry, Samples, Snapshot};
 use peermon_node::PaceInfo;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -68,23 +68,34 @@ pub(crate) struct Shared {
 impl Shared {
     /// Warns about custom vitals that match no metric, which usually indicates a typo.
     pub(crate) fn warn_unknown_vitals(&self, vitals: &[VitalConfig]) {
-        for name in vitals.iter().filter(|v| v.file.is_none()).map(|v| &*v.published.name) {
-            let provides = |a: &Metric| a.name == *name || peermon_expr::instance(&a.name, name).is_some();
+        for name in vitals
+            .iter()
+            .filter(|v| v.file.is_none())
+            .map(|v| &*v.published.name)
+        {
+            let provides =
+                |a: &Metric| a.name == *name || peermon_expr::instance(&a.name, name).is_some();
             if !self.registry.iter().any(provides) {
-                tracing::warn!(vital = name, "no collector provides this vital; check its name or set `file`");
+                tracing::warn!(
+                    vital = name,
+                    "no collector provides this vital; check its name or set `file`"
+                );
             }
         }
     }
 
     /// Returns the latest samples and records the read.
     pub(crate) fn read_samples(&self) -> Option<Arc<(Arc<Samples>, Instant)>> {
-        self.samples_read_at.store(clock::now().as_micros(), Ordering::Relaxed);
+        self.samples_read_at
+            .store(clock::now().as_micros(), Ordering::Relaxed);
         self.samples.load_full()
     }
 
     /// Returns whether samples were read recently.
     pub(crate) fn has_sample_readers(&self, now: Instant) -> bool {
-        now.since(Instant::from_micros(self.samples_read_at.load(Ordering::Relaxed))) < SAMPLES_IDLE_AFTER
+        now.since(Instant::from_micros(
+            self.samples_read_at.load(Ordering::Relaxed),
+        )) < SAMPLES_IDLE_AFTER
     }
 
     /// Returns the current snapshot. After 2 s without reads, requests a fresh one and blocks for
@@ -102,18 +113,24 @@ impl Shared {
     }
 
     pub(crate) fn mark_snapshot_read(&self, now: Instant) {
-        self.snapshot_read_at.store(now.as_micros(), Ordering::Relaxed);
+        self.snapshot_read_at
+            .store(now.as_micros(), Ordering::Relaxed);
     }
 
     /// Returns whether a snapshot was read recently.
     pub(crate) fn has_snapshot_readers(&self, now: Instant) -> bool {
-        now.since(Instant::from_micros(self.snapshot_read_at.load(Ordering::Relaxed))) < SNAPSHOT_IDLE_AFTER
+        now.since(Instant::from_micros(
+            self.snapshot_read_at.load(Ordering::Relaxed),
+        )) < SNAPSHOT_IDLE_AFTER
     }
 
     /// Publishes a snapshot and appends its rows to the history. Returns the previous snapshot for
     /// reuse if no reader holds it.
     pub(crate) fn publish(&self, snapshot: Snapshot) -> Option<Snapshot> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner).append(&snapshot);
+        self.history
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .append(&snapshot);
         Arc::into_inner(self.snapshot.swap(Arc::new(snapshot)))
     }
 }
@@ -235,12 +252,23 @@ mod tests {
     #[test]
     fn subscribers_are_limited_and_removed_on_disconnect() {
         let fanout = Fanout::default();
-        let mut streams: Vec<_> = (0..SUBSCRIBERS_MAX).map(|_| fanout.subscribe().expect("capacity is available")).collect();
+        let mut streams: Vec<_> = (0..SUBSCRIBERS_MAX)
+            .map(|_| fanout.subscribe().expect("capacity is available"))
+            .collect();
         assert!(fanout.subscribe().is_none());
 
         streams.truncate(1);
-        streams.push(fanout.subscribe().expect("dropped streams free their slots"));
-        let event = Event::Record { name: "a".into(), id: "b".into(), incarnation: 1, sequence: 2 };
+        streams.push(
+            fanout
+                .subscribe()
+                .expect("dropped streams free their slots"),
+        );
+        let event = Event::Record {
+            name: "a".into(),
+            id: "b".into(),
+            incarnation: 1,
+            sequence: 2,
+        };
         fanout.broadcast(&event);
         assert_eq!(streams[0].next(Duration::ZERO), NextEvent::Event(event));
         assert!(fanout.subscribe().is_some());

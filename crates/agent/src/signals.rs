@@ -18,7 +18,11 @@ pub(crate) enum Signal {
     Reload,
 }
 
-const SIGNALS: &[(i32, Signal)] = &[(SIGTERM, Signal::Stop), (SIGINT, Signal::Stop), (SIGHUP, Signal::Reload)];
+const SIGNALS: &[(i32, Signal)] = &[
+    (SIGTERM, Signal::Stop),
+    (SIGINT, Signal::Stop),
+    (SIGHUP, Signal::Reload),
+];
 
 /// Installed signal handlers, which are unregistered on drop.
 #[derive(Debug)]
@@ -34,12 +38,21 @@ impl Signals {
         reader.set_nonblocking(true)?;
         writer.set_nonblocking(true)?;
 
-        let mut signals = Signals { reader, raised: Vec::new(), ids: Vec::new() };
+        let mut signals = Signals {
+            reader,
+            raised: Vec::new(),
+            ids: Vec::new(),
+        };
         for (number, signal) in SIGNALS {
             let flag = Arc::new(AtomicBool::new(false));
             // Register the flag first so that it is set before the loop wakes.
-            signals.ids.push(signal_hook::flag::register(*number, Arc::clone(&flag))?);
-            signals.ids.push(signal_hook::low_level::pipe::register(*number, writer.try_clone()?)?);
+            signals
+                .ids
+                .push(signal_hook::flag::register(*number, Arc::clone(&flag))?);
+            signals.ids.push(signal_hook::low_level::pipe::register(
+                *number,
+                writer.try_clone()?,
+            )?);
             signals.raised.push((flag, *signal));
         }
         Ok(signals)
@@ -52,7 +65,10 @@ impl Signals {
     /// Returns and clears a pending signal. `Stop` takes priority over `Reload`.
     pub(crate) fn take(&mut self) -> Option<Signal> {
         while matches!(self.reader.read(&mut [0; 64]), Ok(n) if n > 0) {}
-        self.raised.iter().find(|(flag, _)| flag.swap(false, Ordering::SeqCst)).map(|(_, s)| *s)
+        self.raised
+            .iter()
+            .find(|(flag, _)| flag.swap(false, Ordering::SeqCst))
+            .map(|(_, s)| *s)
     }
 }
 
@@ -73,10 +89,16 @@ mod tests {
         let mut signals = Signals::install().expect("signals");
         assert_eq!(signals.take(), None);
         signal_hook::low_level::raise(SIGHUP).expect("raise signal");
-        assert_eq!((signals.take(), signals.take()), (Some(Signal::Reload), None));
+        assert_eq!(
+            (signals.take(), signals.take()),
+            (Some(Signal::Reload), None)
+        );
 
         signal_hook::low_level::raise(SIGTERM).expect("raise signal");
         signal_hook::low_level::raise(SIGHUP).expect("raise signal");
-        assert_eq!((signals.take(), signals.take(), signals.take()), (Some(Signal::Stop), Some(Signal::Reload), None));
+        assert_eq!(
+            (signals.take(), signals.take(), signals.take()),
+            (Some(Signal::Stop), Some(Signal::Reload), None)
+        );
     }
 }

@@ -1,14 +1,14 @@
 //! A service without a daemon, for benchmarks and frontend development.
 
 use crate::clock;
-use crate::message::Message;
 use crate::mailbox::{Sender, mailbox};
+use crate::message::Message;
 use crate::service::LocalService;
-use crate::shared::{Fanout, DaemonStatus, Shared};
+use crate::shared::{DaemonStatus, Fanout, Shared};
 use arc_swap::{ArcSwap, ArcSwapOption};
 use peermon_api::Local;
-use peermon_tsdb::{Limits, Head};
-use peermon_model::{Registry, Instant, NodeId, Samples, Snapshot};
+use peermon_model::{Instant, NodeId, Registry, Samples, Snapshot};
+use peermon_tsdb::{Head, Limits};
 use std::io;
 use std::sync::Arc;
 use std::sync::Mutex;
@@ -52,10 +52,15 @@ impl SnapshotService {
             counter_sources: Mutex::default(),
             placement_lock: Mutex::default(),
             pending_bids: 0.into(),
-            history: Mutex::new(Head::new(Limits { retention: Duration::from_hours(1), bytes_max: 256_000_000 })),
+            history: Mutex::new(Head::new(Limits {
+                retention: Duration::from_hours(1),
+                bytes_max: 256_000_000,
+            })),
             rejected_requests: AtomicU64::new(0),
         };
-        SnapshotService { shared: Arc::new(shared) }
+        SnapshotService {
+            shared: Arc::new(shared),
+        }
     }
 
     /// Returns the current time on the clock that snapshots must use.
@@ -83,14 +88,21 @@ mod tests {
     fn first_read_after_idle_requests_snapshot() {
         let local_id = NodeId([7; 32]);
         // The `clock` field identifies each snapshot.
-        let snapshot = move |clock| Snapshot { clock: Duration::from_secs(clock), ..Snapshot::empty(local_id) };
+        let snapshot = move |clock| Snapshot {
+            clock: Duration::from_secs(clock),
+            ..Snapshot::empty(local_id)
+        };
         let (sender, messages) = mailbox::<Message>(4).expect("create eventfd");
         let backend = SnapshotService::with_sender(local_id, sender);
         backend.publish(snapshot(1));
 
         let shared = Arc::clone(&backend.shared);
         let event_loop = std::thread::spawn(move || {
-            let Some(Message::PublishSnapshot(reply)) = messages.recv_timeout(Duration::from_secs(30)) else { panic!("expected a snapshot request") };
+            let Some(Message::PublishSnapshot(reply)) =
+                messages.recv_timeout(Duration::from_secs(30))
+            else {
+                panic!("expected a snapshot request")
+            };
             shared.publish(snapshot(2));
             reply.send(()).ok();
             messages
@@ -101,17 +113,33 @@ mod tests {
         while read() != 2 {}
         let messages = event_loop.join().expect("snapshot was requested");
 
-        backend.shared.mark_snapshot_read(clock::now() + Duration::from_mins(1));
+        backend
+            .shared
+            .mark_snapshot_read(clock::now() + Duration::from_mins(1));
         read();
-        assert!(messages.try_recv().is_none(), "only the first read should request a snapshot");
+        assert!(
+            messages.try_recv().is_none(),
+            "only the first read should request a snapshot"
+        );
     }
 
     #[test]
     fn serves_reads_and_rejects_writes() {
         let backend = SnapshotService::new(NodeId([7; 32])).expect("create eventfd");
         let service = backend.service();
-        assert_eq!(service.nodes(&NodesQuery::default()).expect("request succeeds"), []);
-        assert!(service.best(&BestQuery::default()).expect("request succeeds").best.is_empty());
+        assert_eq!(
+            service
+                .nodes(&NodesQuery::default())
+                .expect("request succeeds"),
+            []
+        );
+        assert!(
+            service
+                .best(&BestQuery::default())
+                .expect("request succeeds")
+                .best
+                .is_empty()
+        );
         assert_eq!(service.ready(), Ok(()));
         assert!(matches!(service.rotate_key(), Err(Error::TooMany(_))));
     }

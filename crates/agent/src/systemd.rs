@@ -18,8 +18,16 @@ pub(crate) struct SystemdNotifier {
 
 impl SystemdNotifier {
     pub(crate) fn new(enabled: bool) -> Self {
-        let watchdog = if enabled { sd_notify::watchdog_enabled().map(|w| w / 2) } else { None };
-        SystemdNotifier { watchdog, next_ping: Instant::ZERO, enabled }
+        let watchdog = if enabled {
+            sd_notify::watchdog_enabled().map(|w| w / 2)
+        } else {
+            None
+        };
+        SystemdNotifier {
+            watchdog,
+            next_ping: Instant::ZERO,
+            enabled,
+        }
     }
 
     fn notify(&self, states: &[NotifyState<'_>]) {
@@ -41,7 +49,10 @@ impl SystemdNotifier {
     }
 
     pub(crate) fn stopping(&self) {
-        self.notify(&[NotifyState::Stopping, NotifyState::Status("leaving the cluster")]);
+        self.notify(&[
+            NotifyState::Stopping,
+            NotifyState::Status("leaving the cluster"),
+        ]);
     }
 
     /// Sends a watchdog ping and a status line if one is due.
@@ -49,7 +60,11 @@ impl SystemdNotifier {
         match self.watchdog {
             Some(interval) if now >= self.next_ping => {
                 self.next_ping = now + interval;
-                log_failure(notify_nonblocking(&format!("{}\n{}", NotifyState::Watchdog, NotifyState::Status(&status()))));
+                log_failure(notify_nonblocking(&format!(
+                    "{}\n{}",
+                    NotifyState::Watchdog,
+                    NotifyState::Status(&status())
+                )));
             }
             _ => {}
         }
@@ -64,7 +79,9 @@ fn log_failure(result: std::io::Result<()>) {
 
 /// Like [`sd_notify::notify`], but does not block if systemd has frozen and stopped reading.
 fn notify_nonblocking(message: &str) -> std::io::Result<()> {
-    let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
+    let Some(path) = std::env::var_os("NOTIFY_SOCKET") else {
+        return Ok(());
+    };
     let address = match path.as_bytes().strip_prefix(b"@") {
         Some(name) => SocketAddr::from_abstract_name(name)?,
         None => SocketAddr::from_pathname(&path)?,

@@ -43,16 +43,28 @@ fn main() {
 
     let mut files = Vec::new();
     if dist.join("index.html").is_file() {
-        collect_files(&dist, &mut files).unwrap_or_else(|e| panic!("cannot read the web UI in {}: {e}", dist.display()));
+        collect_files(&dist, &mut files)
+            .unwrap_or_else(|e| panic!("cannot read the web UI in {}: {e}", dist.display()));
     }
     files.sort();
-    let bytes: u64 = files.iter().map(|f| fs::metadata(f).map_or(0, |m| m.len())).sum();
-    assert!(bytes <= ASSET_BYTES_MAX as u64, "the web UI is {bytes} bytes; the limit is {ASSET_BYTES_MAX}");
+    let bytes: u64 = files
+        .iter()
+        .map(|f| fs::metadata(f).map_or(0, |m| m.len()))
+        .sum();
+    assert!(
+        bytes <= ASSET_BYTES_MAX as u64,
+        "the web UI is {bytes} bytes; the limit is {ASSET_BYTES_MAX}"
+    );
 
     let mut table = "static FILES: &[File] = &[\n".to_string();
     for (i, file) in files.iter().enumerate() {
-        let path = file.strip_prefix(&dist).expect("the file is inside web/dist").to_str().unwrap_or_default();
-        embed_file(&mut table, i, path, file, &out).unwrap_or_else(|e| panic!("cannot embed {}: {e}", file.display()));
+        let path = file
+            .strip_prefix(&dist)
+            .expect("the file is inside web/dist")
+            .to_str()
+            .unwrap_or_default();
+        embed_file(&mut table, i, path, file, &out)
+            .unwrap_or_else(|e| panic!("cannot embed {}: {e}", file.display()));
     }
     table += "];\n";
     fs::write(out.join("assets.rs"), table).expect("OUT_DIR is writable");
@@ -74,13 +86,21 @@ fn collect_files(dir: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
 /// Copies a file and its compressed form to `out`, and appends its entry to `table`.
 fn embed_file(table: &mut String, i: usize, path: &str, file: &Path, out: &Path) -> io::Result<()> {
     let plain = fs::read(file)?;
-    let error = |reason: &str| io::Error::other(format!("{reason}; see crates/frontends/http/build.rs"));
-    if path.is_empty() || !path.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_./".contains(&b)) {
-        return Err(error("file names may contain only letters, digits, `-`, `_` and `.`"));
+    let error =
+        |reason: &str| io::Error::other(format!("{reason}; see crates/frontends/http/build.rs"));
+    if path.is_empty()
+        || !path
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || b"-_./".contains(&b))
+    {
+        return Err(error(
+            "file names may contain only letters, digits, `-`, `_` and `.`",
+        ));
     }
     let extension = path.rsplit('.').next().unwrap_or_default();
     let known = CONTENT_TYPES.iter().find(|(e, _, _)| *e == extension);
-    let (_, content_type, compressible) = known.ok_or_else(|| error(&format!("unknown file extension .{extension}")))?;
+    let (_, content_type, compressible) =
+        known.ok_or_else(|| error(&format!("unknown file extension .{extension}")))?;
 
     fs::write(out.join(i.to_string()), &plain)?;
     let gzip = match compressible {
@@ -97,12 +117,16 @@ fn embed_file(table: &mut String, i: usize, path: &str, file: &Path, out: &Path)
     let etag = content_hash(&plain);
     writeln!(
         table,
-        "File {{ path: \"/{path}\", content_type: \"{content_type}\", hashed: {hashed}, etag: \"W/\\\"{etag:016x}\\\"\", plain: include_bytes!(concat!(env!(\"OUT_DIR\"), \"/{i}\")), gzip: {gzip} }},"
+        "File {{ path: \"/{path}\", content_type: \"{content_type}\", hashed: {hashed}, etag: \
+         \"W/\\\"{etag:016x}\\\"\", plain: include_bytes!(concat!(env!(\"OUT_DIR\"), \"/{i}\")), \
+         gzip: {gzip} }},"
     )
     .map_err(io::Error::other)
 }
 
 /// Computes the FNV-1a hash used for entity tags.
 fn content_hash(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |h, b| (h ^ u64::from(*b)).wrapping_mul(0x0100_0000_01b3))
+    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |h, b| {
+        (h ^ u64::from(*b)).wrapping_mul(0x0100_0000_01b3)
+    })
 }

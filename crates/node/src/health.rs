@@ -3,7 +3,7 @@
 
 use crate::Node;
 use peermon_gossip::Event;
-use peermon_health::{PeerStatus, LocalHealth, PeerView, Peers, Problem, ProbeState};
+use peermon_health::{LocalHealth, PeerStatus, PeerView, Peers, ProbeState, Problem};
 use peermon_model::{Instant, NodeId, Notice, Outcome, ProbeResult, Severity, Snapshot, limits};
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,12 +38,28 @@ pub(crate) struct Health {
 impl Health {
     pub(crate) fn new(now: Instant, local_id: NodeId, notices: Vec<Notice>) -> Self {
         let dirty = !notices.is_empty();
-        Health { local: LocalHealth::default(), peers: Peers::new(now, local_id), membership_changed: true, next_publish: now, dirty, clock_offset: 0, notices }
+        Health {
+            local: LocalHealth::default(),
+            peers: Peers::new(now, local_id),
+            membership_changed: true,
+            next_publish: now,
+            dirty,
+            clock_offset: 0,
+            notices,
+        }
     }
 
     pub(crate) fn deadline(&self, probes: bool) -> Instant {
-        let next_publish = if self.dirty { self.next_publish } else { Instant::NEVER };
-        if probes { self.peers.deadline().min(next_publish) } else { next_publish }
+        let next_publish = if self.dirty {
+            self.next_publish
+        } else {
+            Instant::NEVER
+        };
+        if probes {
+            self.peers.deadline().min(next_publish)
+        } else {
+            next_publish
+        }
     }
 
     pub(crate) fn score(&self, now: Instant) -> f64 {
@@ -79,7 +95,10 @@ impl Node {
 
     /// Returns the reachability details of a live peer.
     pub fn peer(&self, now: Instant, id: &NodeId) -> Option<PeerView> {
-        self.health.peers.view(now, id).or_else(|| self.engine.up_since(id).map(PeerView::unknown))
+        self.health
+            .peers
+            .view(now, id)
+            .or_else(|| self.engine.up_since(id).map(PeerView::unknown))
     }
 
     /// Returns `(reachable, total)` over the peers whose reachability is known.
@@ -98,7 +117,12 @@ impl Node {
     }
 
     /// Records the result of an HTTP probe. `fault` is `None` on success.
-    pub fn handle_http_probe(&mut self, now: Instant, id: &NodeId, fault: Option<peermon_model::PeerFault>) {
+    pub fn handle_http_probe(
+        &mut self,
+        now: Instant,
+        id: &NodeId,
+        fault: Option<peermon_model::PeerFault>,
+    ) {
         if self.is_peer(id) {
             self.health.peers.handle_http_probe(now, id, fault);
         }
@@ -108,8 +132,17 @@ impl Node {
     pub(crate) fn intercept_event(&mut self, event: Event) -> Option<Event> {
         match event {
             Event::ProbeAcked { id, .. } | Event::Probed { id, .. } if !self.is_peer(&id) => {}
-            Event::ProbeAcked { id, at, rtt, reaches_local } => self.health.peers.handle_ack(at, &id, rtt, reaches_local),
-            Event::Probed { id, at, reaches_local } => self.health.peers.handle_probe(at, &id, reaches_local),
+            Event::ProbeAcked {
+                id,
+                at,
+                rtt,
+                reaches_local,
+            } => self.health.peers.handle_ack(at, &id, rtt, reaches_local),
+            Event::Probed {
+                id,
+                at,
+                reaches_local,
+            } => self.health.peers.handle_probe(at, &id, reaches_local),
             Event::Member { .. } | Event::Zone { .. } => {
                 self.health.membership_changed = true;
                 return Some(event);
@@ -135,7 +168,10 @@ impl Node {
 
         let step = u32::try_from(step).unwrap_or(u32::MAX);
         let mut notices = self.spec.notices.clone();
-        notices.iter_mut().filter(|n| n.since > 0).for_each(|n| n.since = n.since.saturating_add(step));
+        notices
+            .iter_mut()
+            .filter(|n| n.since > 0)
+            .for_each(|n| n.since = n.since.saturating_add(step));
         self.update_record(now, |spec| spec.notices = notices);
     }
 
@@ -169,7 +205,9 @@ impl Node {
         if is_round_due {
             if std::mem::take(&mut self.health.membership_changed) {
                 let others = self.engine.peers_up();
-                self.health.peers.update_membership(others, |id| self.engine.up_since(id).is_some());
+                self.health
+                    .peers
+                    .update_membership(others, |id| self.engine.up_since(id).is_some());
             }
             for (id, sent, lost) in self.engine.take_loss_stats() {
                 if self.is_peer(&id) {
@@ -178,8 +216,13 @@ impl Node {
             }
         }
 
-        for id in self.health.peers.poll_probes(now, |id| self.engine.next_up_after(id)) {
-            self.engine.probe(now, &id, is_reachable(self.health.peers.reachability(&id)));
+        for id in self
+            .health
+            .peers
+            .poll_probes(now, |id| self.engine.next_up_after(id))
+        {
+            self.engine
+                .probe(now, &id, is_reachable(self.health.peers.reachability(&id)));
         }
 
         if is_round_due {
@@ -188,7 +231,10 @@ impl Node {
             }
 
             let result = self.connectivity_result(now);
-            let improved = |r: &&Problem| r.probe == PEERS_PROBE && (result.outcome == Outcome::Good || result.severity < r.severity);
+            let improved = |r: &&Problem| {
+                r.probe == PEERS_PROBE
+                    && (result.outcome == Outcome::Good || result.severity < r.severity)
+            };
             if self.health.local.problems().iter().any(improved) {
                 // PeerStatus already has hysteresis, so clear the problem immediately.
                 self.remove_probe(now, PEERS_PROBE, None);
@@ -200,7 +246,8 @@ impl Node {
     /// Evaluates the `peers` probe. If most paths fail, the problem is probably local.
     fn connectivity_result(&self, now: Instant) -> ProbeResult {
         let quorum = (self.health.peers.up() / 2).clamp(*QUORUM.start(), *QUORUM.end());
-        let is_minority = |(reachable, total): (usize, usize)| total >= quorum && reachable * 2 < total;
+        let is_minority =
+            |(reachable, total): (usize, usize)| total >= quorum && reachable * 2 < total;
 
         // Avoid scanning thousands of peers when none has a problem.
         let has_problems = self.health.peers.has_problems();
@@ -216,7 +263,11 @@ impl Node {
         ProbeResult {
             probe: PEERS_PROBE,
             instance: None,
-            outcome: if message.is_empty() { Outcome::Good } else { Outcome::Failed },
+            outcome: if message.is_empty() {
+                Outcome::Good
+            } else {
+                Outcome::Failed
+            },
             severity,
             elapsed: Duration::ZERO,
             message: message.into(),
@@ -230,16 +281,36 @@ impl Node {
         let old = self.spec.notices.clone();
         let since = |n: &Notice, at: u32| {
             let same = old.iter().find(|o| o.topic == n.topic && o.text == n.text);
-            same.map(|o| o.since).filter(|s| *s > 0 && (n.since == 0 || s.abs_diff(at) <= TIMESTAMP_TOLERANCE)).unwrap_or(at)
+            same.map(|o| o.since)
+                .filter(|s| *s > 0 && (n.since == 0 || s.abs_diff(at) <= TIMESTAMP_TOLERANCE))
+                .unwrap_or(at)
         };
 
-        let user_notices = self.health.notices.iter().map(|n| Notice { since: since(n, clock), ..n.clone() });
-        let health_notices = self.health.local.problems().into_iter().take(limits::FINDINGS_MAX).map(|r| {
-            let at = clock.saturating_sub(now.since(r.since).as_secs().min(u64::from(u32::MAX)) as u32).max(1);
-            let text = sanitise(&r.message, limits::NOTICE_TEXT_BYTES_MAX);
-            let notice = Notice { topic: format!("{}{}", Notice::HEALTH, r.probe).into(), text: text.into(), since: at };
-            Notice { since: since(&notice, at), ..notice }
+        let user_notices = self.health.notices.iter().map(|n| Notice {
+            since: since(n, clock),
+            ..n.clone()
         });
+        let health_notices = self
+            .health
+            .local
+            .problems()
+            .into_iter()
+            .take(limits::FINDINGS_MAX)
+            .map(|r| {
+                let at = clock
+                    .saturating_sub(now.since(r.since).as_secs().min(u64::from(u32::MAX)) as u32)
+                    .max(1);
+                let text = sanitise(&r.message, limits::NOTICE_TEXT_BYTES_MAX);
+                let notice = Notice {
+                    topic: format!("{}{}", Notice::HEALTH, r.probe).into(),
+                    text: text.into(),
+                    since: at,
+                };
+                Notice {
+                    since: since(&notice, at),
+                    ..notice
+                }
+            });
 
         let notices: Vec<Notice> = user_notices.chain(health_notices).collect();
         self.update_record(now, |spec| spec.notices = notices);
@@ -279,6 +350,9 @@ mod probes {
 
     #[test]
     fn sanitise_truncates_at_char_boundary() {
-        assert_eq!((sanitise("a\u{1b}b", 80), sanitise("aä", 2), sanitise("", 3)), ("ab".into(), "a".into(), String::new()));
+        assert_eq!(
+            (sanitise("a\u{1b}b", 80), sanitise("aä", 2), sanitise("", 3)),
+            ("ab".into(), "a".into(), String::new())
+        );
     }
 }

@@ -30,16 +30,16 @@ mod row;
 mod zone;
 
 pub use peermon_gossip::{
-    ClaimError, ClockInfo, Destination, Event, LinkInfo, LinkRole, PERIODS, PaceInfo, SignedRecord, SendError, SharedRecords,
-    Transmit,
+    ClaimError, ClockInfo, Destination, Event, LinkInfo, LinkRole, PERIODS, PaceInfo, SendError,
+    SharedRecords, SignedRecord, Transmit,
 };
 
-pub use peermon_health::{DEPTH, History, PeerStatus, PeerView, Problem, ProbeState};
+pub use peermon_health::{DEPTH, History, PeerStatus, PeerView, ProbeState, Problem};
 
 use peermon_gossip::{ClusterTime, Engine};
 use peermon_model::{
-    AllowList, Resources, CustomVital, Facts, Incarnation, Instant, NodeId, NodeName, Notice, Record, Samples, Sequence, Snapshot,
-    Vitals, ZoneName, limits,
+    AllowList, CustomVital, Facts, Incarnation, Instant, NodeId, NodeName, Notice, Record,
+    Resources, Samples, Sequence, Snapshot, Vitals, ZoneName, limits,
 };
 use peermon_trust::{ClusterKey, Keyring, KeyringError, NodeKey};
 use std::net::SocketAddr;
@@ -168,7 +168,13 @@ struct RecordSpec {
 impl Node {
     /// Creates a node with no peers. `seed` must be unpredictable, because salts, nonces and
     /// cookies are derived from it.
-    pub fn new(config: Config, identity: Identity, keyring: Keyring, seed: [u8; 32], now: Instant) -> Self {
+    pub fn new(
+        config: Config,
+        identity: Identity,
+        keyring: Keyring,
+        seed: [u8; 32],
+        now: Instant,
+    ) -> Self {
         let spec = RecordSpec {
             name: config.name,
             facts: config.facts,
@@ -212,9 +218,26 @@ impl Node {
             key_rotation_timeout: config.key_rotation_timeout,
         };
 
-        let health = health::Health::new(now, record.id, truncated(config.notices, limits::NOTICES_MAX));
-        let engine = Engine::new(gossip, identity.key, keyring, record, row::deadbands(), seed, now);
-        Node { engine, spec, health, exporter: zone::ZoneExporter::default() }
+        let health = health::Health::new(
+            now,
+            record.id,
+            truncated(config.notices, limits::NOTICES_MAX),
+        );
+        let engine = Engine::new(
+            gossip,
+            identity.key,
+            keyring,
+            record,
+            row::deadbands(),
+            seed,
+            now,
+        );
+        Node {
+            engine,
+            spec,
+            health,
+            exporter: zone::ZoneExporter::default(),
+        }
     }
 
     /// Shares decoded records with other nodes in this process, to save memory in simulations.
@@ -223,7 +246,12 @@ impl Node {
     }
 
     /// Installs a cluster time and member records without joining, for simulations.
-    pub fn preload(&mut self, now: Instant, time: ClusterTime, records: &[std::sync::Arc<SignedRecord>]) {
+    pub fn preload(
+        &mut self,
+        now: Instant,
+        time: ClusterTime,
+        records: &[std::sync::Arc<SignedRecord>],
+    ) {
         self.engine.preload(now, time, records);
     }
 
@@ -237,7 +265,12 @@ impl Node {
     /// An empty round publishes a row without values, so peers see that the node is alive but do
     /// not use stale data.
     pub fn handle_samples(&mut self, now: Instant, samples: &Samples) {
-        let row = row::quantise(self.engine.record(), &self.spec.custom, samples, self.health.score(now));
+        let row = row::quantise(
+            self.engine.record(),
+            &self.spec.custom,
+            samples,
+            self.health.score(now),
+        );
         self.handle_row(now, &row);
     }
 
@@ -260,12 +293,16 @@ impl Node {
 
     /// Updates the advertised addresses.
     pub fn handle_addresses(&mut self, now: Instant, addresses: Vec<SocketAddr>) {
-        self.update_record(now, |spec| spec.addresses = truncated(addresses, limits::ADDRESSES_MAX));
+        self.update_record(now, |spec| {
+            spec.addresses = truncated(addresses, limits::ADDRESSES_MAX)
+        });
     }
 
     /// Replaces the custom vital definitions.
     pub fn handle_custom(&mut self, now: Instant, custom: Vec<CustomVital>) {
-        self.update_record(now, |spec| spec.custom = truncated(custom, limits::CUSTOM_VITALS_MAX));
+        self.update_record(now, |spec| {
+            spec.custom = truncated(custom, limits::CUSTOM_VITALS_MAX)
+        });
     }
 
     /// Replaces the list of allowed networks.
@@ -283,8 +320,21 @@ impl Node {
         let previous = self.spec.clone();
         change(&mut self.spec);
         if self.spec != previous {
-            let RecordSpec { name, facts, addresses, custom, notices } = self.spec.clone();
-            let record = Record { name, facts, addresses, custom, notices, ..self.engine.record().clone() };
+            let RecordSpec {
+                name,
+                facts,
+                addresses,
+                custom,
+                notices,
+            } = self.spec.clone();
+            let record = Record {
+                name,
+                facts,
+                addresses,
+                custom,
+                notices,
+                ..self.engine.record().clone()
+            };
             self.engine.publish_record(now, record);
         }
     }
@@ -310,7 +360,13 @@ impl Node {
     /// # Errors
     ///
     /// See [`Engine::claim`]. No claims are created on error.
-    pub fn claim(&mut self, now: Instant, nodes: &[NodeId], resources: &Resources, duration: Duration) -> Result<Vec<u16>, ClaimError> {
+    pub fn claim(
+        &mut self,
+        now: Instant,
+        nodes: &[NodeId],
+        resources: &Resources,
+        duration: Duration,
+    ) -> Result<Vec<u16>, ClaimError> {
         self.engine.claim(now, nodes, resources, duration)
     }
 
@@ -327,7 +383,8 @@ impl Node {
         resources: &Resources,
         duration: Duration,
     ) -> Result<Vec<u16>, ClaimError> {
-        self.engine.replace_claims(now, previous, nodes, resources, duration)
+        self.engine
+            .replace_claims(now, previous, nodes, resources, duration)
     }
 
     /// Sets a local claim to expire `duration` from now, optionally changing its resources.
@@ -367,7 +424,9 @@ impl Node {
 
     /// Returns the time at which [`Node::handle_timeout`] must next be called.
     pub fn deadline(&self) -> Instant {
-        self.engine.deadline().min(self.health.deadline(self.probes_peers()))
+        self.engine
+            .deadline()
+            .min(self.health.deadline(self.probes_peers()))
     }
 
     /// Returns the next datagram to send.
@@ -415,7 +474,11 @@ impl Node {
 
     /// Returns all counters as `(name, value)` pairs.
     pub fn counters(&self) -> Vec<(&'static str, u64)> {
-        self.engine.counters().iter().map(|(name, _, value)| (name, value)).collect()
+        self.engine
+            .counters()
+            .iter()
+            .map(|(name, _, value)| (name, value))
+            .collect()
     }
 
     /// Returns the state of each gossip link.
@@ -464,7 +527,9 @@ mod tests {
     fn noise(seed: u64, bytes: usize) -> String {
         let mut state = seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1;
         let next = |_| {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            state = state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1_442_695_040_888_963_407);
             char::from(b'!' + (state >> 57) as u8 % 90)
         };
         (0..bytes).map(next).collect()
@@ -472,10 +537,22 @@ mod tests {
 
     #[test]
     fn notice_age_survives_cluster_clock_step() {
-        let identity = Identity { key: NodeKey::from_seed(&[1; 32]), incarnation: Incarnation(1) };
+        let identity = Identity {
+            key: NodeKey::from_seed(&[1; 32]),
+            incarnation: Incarnation(1),
+        };
         let config = Config::named("a".parse().expect("valid name"));
-        let mut node = Node::new(config, identity, Keyring::new(1, ClusterKey::new([2; 32])), [3; 32], Instant::ZERO);
-        node.handle_notices(Instant::from_millis(5_000), vec![Notice::new("work", "new fan")]);
+        let mut node = Node::new(
+            config,
+            identity,
+            Keyring::new(1, ClusterKey::new([2; 32])),
+            [3; 32],
+            Instant::ZERO,
+        );
+        node.handle_notices(
+            Instant::from_millis(5_000),
+            vec![Notice::new("work", "new fan")],
+        );
 
         let now = Instant::from_millis(10_000);
         node.preload(now, ClusterTime(30 * 86_400 * 1_000_000), &[]);
@@ -487,15 +564,28 @@ mod tests {
 
     #[test]
     fn dropped_facts_return_when_notice_is_removed() {
-        let identity = Identity { key: NodeKey::from_seed(&[1; 32]), incarnation: Incarnation(1) };
+        let identity = Identity {
+            key: NodeKey::from_seed(&[1; 32]),
+            incarnation: Incarnation(1),
+        };
         let config = Config::named("a".parse().expect("valid name"));
-        let mut node = Node::new(config, identity, Keyring::new(1, ClusterKey::new([2; 32])), [3; 32], Instant::ZERO);
+        let mut node = Node::new(
+            config,
+            identity,
+            Keyring::new(1, ClusterKey::new([2; 32])),
+            [3; 32],
+            Instant::ZERO,
+        );
 
         let mut facts = Facts::default();
         loop {
             let mut extended = facts.clone();
             let n = extended.len() as u64;
-            extended.put("label.{}", Some(&format!("l{n:02}")), Value::text(&noise(n, limits::FACT_TEXT_BYTES_MAX)));
+            extended.put(
+                "label.{}",
+                Some(&format!("l{n:02}")),
+                Value::text(&noise(n, limits::FACT_TEXT_BYTES_MAX)),
+            );
             node.handle_facts(Instant::ZERO, extended.clone());
             if node.record().facts_dropped > 0 {
                 break;
@@ -505,11 +595,18 @@ mod tests {
         node.handle_facts(Instant::ZERO, facts.clone());
         assert_eq!(node.record().facts, facts, "all facts should fit");
 
-        let notice = Notice { topic: "work".into(), text: noise(99, limits::NOTICE_TEXT_BYTES_MAX).into(), since: 1 };
+        let notice = Notice {
+            topic: "work".into(),
+            text: noise(99, limits::NOTICE_TEXT_BYTES_MAX).into(),
+            since: 1,
+        };
         node.handle_notices(Instant::ZERO, vec![notice]);
         assert!(node.record().facts_dropped > 0 && node.record().notices.len() == 1);
 
         node.handle_notices(Instant::ZERO, Vec::new());
-        assert_eq!((node.record().facts_dropped, &node.record().facts), (0, &facts));
+        assert_eq!(
+            (node.record().facts_dropped, &node.record().facts),
+            (0, &facts)
+        );
     }
 }

@@ -6,15 +6,23 @@ use peermon_model::{CustomVital, Record, Samples};
 
 /// Vitals that matter for placement, with the change (in steps of 0.5%) that triggers an immediate
 /// update.
-const TRIGGER_THRESHOLDS: &[(&str, u8)] =
-    &[("cpu.busy", 80), ("mem.available", 40), ("gpu.busy", 80), ("gpu.mem.used", 40), ("pressure.memory", 60), ("health", 20)];
+const TRIGGER_THRESHOLDS: &[(&str, u8)] = &[
+    ("cpu.busy", 80),
+    ("mem.available", 40),
+    ("gpu.busy", 80),
+    ("gpu.mem.used", 40),
+    ("pressure.memory", 60),
+    ("health", 20),
+];
 
 /// Returns the change thresholds for each slot. Custom vitals are coarse enough to need none.
 pub(crate) fn deadbands() -> Deadbands {
     let mut bands = Deadbands::default();
     for vital in VITALS {
         bands.publish[vital.slot.index()] = vital.dead_band;
-        let trigger = TRIGGER_THRESHOLDS.iter().find(|(name, _)| *name == vital.metric.name);
+        let trigger = TRIGGER_THRESHOLDS
+            .iter()
+            .find(|(name, _)| *name == vital.metric.name);
         bands.trigger[vital.slot.index()] = trigger.map_or(0, |(_, steps)| *steps);
     }
     bands
@@ -22,13 +30,27 @@ pub(crate) fn deadbands() -> Deadbands {
 
 /// Builds a row from a round of samples. The `health` vital is the lower of `score` and the
 /// fraction of collectors that succeeded.
-pub(crate) fn quantise(record: &Record, custom: &[CustomVital], samples: &Samples, score: f64) -> Vitals {
+pub(crate) fn quantise(
+    record: &Record,
+    custom: &[CustomVital],
+    samples: &Samples,
+    score: f64,
+) -> Vitals {
     let mut row = Vitals::default();
     for vital in VITALS {
         let is_health = vital.metric.name == "health";
-        let value = if is_health { Some(collector_success_ratio(samples).min(score)) } else { find_value(samples, &vital.metric.name) };
+        let value = if is_health {
+            Some(collector_success_ratio(samples).min(score))
+        } else {
+            find_value(samples, &vital.metric.name)
+        };
         if let Some(value) = value {
-            row.put(vital.slot, vital.quantiser.encode(value, record.scale(&vital.quantiser)));
+            row.put(
+                vital.slot,
+                vital
+                    .quantiser
+                    .encode(value, record.scale(&vital.quantiser)),
+            );
         }
     }
 
@@ -43,10 +65,22 @@ pub(crate) fn quantise(record: &Record, custom: &[CustomVital], samples: &Sample
 /// Looks up a sample by full name. Samples without an instance are tried first, as that needs no
 /// allocation.
 fn find_value(samples: &Samples, name: &str) -> Option<f64> {
-    let plain = samples.list.iter().find(|s| s.instance.is_none() && s.metric.name == name);
+    let plain = samples
+        .list
+        .iter()
+        .find(|s| s.instance.is_none() && s.metric.name == name);
     plain.map(|s| s.value).or_else(|| {
-        let with_instance = || samples.list.iter().find(|s| s.instance.is_some() && s.name() == name);
-        VITALS.iter().all(|vital| vital.metric.name != name).then(with_instance)?.map(|s| s.value)
+        let with_instance = || {
+            samples
+                .list
+                .iter()
+                .find(|s| s.instance.is_some() && s.name() == name)
+        };
+        VITALS
+            .iter()
+            .all(|vital| vital.metric.name != name)
+            .then(with_instance)?
+            .map(|s| s.value)
     })
 }
 
@@ -55,13 +89,18 @@ fn collector_success_ratio(samples: &Samples) -> f64 {
     if total == 0 {
         return 0.0;
     }
-    samples.reports.iter().filter(|r| r.failure.is_none()).count() as f64 / total as f64
+    samples
+        .reports
+        .iter()
+        .filter(|r| r.failure.is_none())
+        .count() as f64
+        / total as f64
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use peermon_model::{Metric, CollectorReport, Facts, Quantiser, Sample, Unit, Value, vitals};
+    use peermon_model::{CollectorReport, Facts, Metric, Quantiser, Sample, Unit, Value, vitals};
     use std::time::Duration;
 
     static SDA: Metric = Metric::gauge("disk.{}.busy", Unit::Ratio, "Busy.");
@@ -72,12 +111,24 @@ mod tests {
         let mut facts = Facts::default();
         facts.put("mem.total", None, Value::Number(8e9));
         config.facts = facts;
-        config.custom = vec![CustomVital { name: "disk.sda.busy".into(), unit: Unit::Ratio, quantiser: Quantiser::Ratio }];
+        config.custom = vec![CustomVital {
+            name: "disk.sda.busy".into(),
+            unit: Unit::Ratio,
+            quantiser: Quantiser::Ratio,
+        }];
         let custom = config.custom.clone();
-        let identity =
-            crate::Identity { key: peermon_trust::NodeKey::from_seed(&[1; 32]), incarnation: peermon_model::Incarnation(1) };
+        let identity = crate::Identity {
+            key: peermon_trust::NodeKey::from_seed(&[1; 32]),
+            incarnation: peermon_model::Incarnation(1),
+        };
         let keys = peermon_trust::Keyring::new(1, peermon_trust::ClusterKey::new([2; 32]));
-        let node = crate::Node::new(config, identity, keys, [3; 32], peermon_model::Instant::ZERO);
+        let node = crate::Node::new(
+            config,
+            identity,
+            keys,
+            [3; 32],
+            peermon_model::Instant::ZERO,
+        );
 
         let sample = |name: &str, value| Sample {
             metric: &vitals::find(name).expect("built-in vital").metric,
@@ -89,23 +140,50 @@ mod tests {
             list: vec![
                 sample("cpu.busy", 0.25),
                 sample("mem.available", 2e9),
-                Sample { metric: &SDA, instance: Some("sda".into()), labels: None, value: 0.5 },
+                Sample {
+                    metric: &SDA,
+                    instance: Some("sda".into()),
+                    labels: None,
+                    value: 0.5,
+                },
             ],
             reports: vec![
-                CollectorReport { collector: "cpu", duration: Duration::ZERO, interval: Duration::ZERO, failure: None },
-                CollectorReport { collector: "net", duration: Duration::ZERO, interval: Duration::ZERO, failure: Some("no".into()) },
+                CollectorReport {
+                    collector: "cpu",
+                    duration: Duration::ZERO,
+                    interval: Duration::ZERO,
+                    failure: None,
+                },
+                CollectorReport {
+                    collector: "net",
+                    duration: Duration::ZERO,
+                    interval: Duration::ZERO,
+                    failure: Some("no".into()),
+                },
             ],
             ..Samples::default()
         };
 
         let row = quantise(node.record(), &custom, &samples, 1.0);
-        let decoded: Vec<_> = node.record().vitals(&row).map(|(n, _, vital)| (n.to_string(), vital)).collect();
+        let decoded: Vec<_> = node
+            .record()
+            .vitals(&row)
+            .map(|(n, _, vital)| (n.to_string(), vital))
+            .collect();
         assert_eq!(
             decoded,
-            [("cpu.busy".into(), 0.25), ("mem.available".into(), 2e9), ("health".into(), 0.5), ("disk.sda.busy".into(), 0.5)]
+            [
+                ("cpu.busy".into(), 0.25),
+                ("mem.available".into(), 2e9),
+                ("health".into(), 0.5),
+                ("disk.sda.busy".into(), 0.5)
+            ]
         );
 
         let empty = quantise(node.record(), &custom, &Samples::default(), 1.0);
-        assert_eq!(node.record().vitals(&empty).collect::<Vec<_>>(), [("health", Unit::Ratio, 0.0)]);
+        assert_eq!(
+            node.record().vitals(&empty).collect::<Vec<_>>(),
+            [("health", Unit::Ratio, 0.0)]
+        );
     }
 }

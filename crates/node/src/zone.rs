@@ -56,7 +56,11 @@ impl ZoneExporter {
 
         let snapshot = engine.snapshot(now);
         let zone = engine.record().zone.clone();
-        let members: Vec<&NodeEntry> = snapshot.nodes.iter().filter(|node| node.record.zone == zone && !node.record.listen_only).collect();
+        let members: Vec<&NodeEntry> = snapshot
+            .nodes
+            .iter()
+            .filter(|node| node.record.zone == zone && !node.record.listen_only)
+            .collect();
         if engine.wants_summary() {
             engine.set_summary(summary(&members));
         }
@@ -71,9 +75,24 @@ impl ZoneExporter {
                 self.scores.clear();
             }
 
-            let up = members.iter().filter(|node| is_up(node)).map(|node| (node.record.id, capacity_score(node)));
-            self.scores = up.map(|(id, new)| (id, self.scores.get(&id).map_or(new, |old| old.smoothed(new)))).collect();
-            let exported = engine.exports().into_iter().flatten().filter(|_| !warming_up).collect();
+            let up = members
+                .iter()
+                .filter(|node| is_up(node))
+                .map(|node| (node.record.id, capacity_score(node)));
+            self.scores = up
+                .map(|(id, new)| {
+                    (
+                        id,
+                        self.scores.get(&id).map_or(new, |old| old.smoothed(new)),
+                    )
+                })
+                .collect();
+            let exported = engine
+                .exports()
+                .into_iter()
+                .flatten()
+                .filter(|_| !warming_up)
+                .collect();
             engine.set_exports(now, Some(&select_exports(&self.scores, &exported)));
         }
     }
@@ -82,7 +101,10 @@ impl ZoneExporter {
 impl CapacityScore {
     fn smoothed(self, new: CapacityScore) -> CapacityScore {
         let blend = |old: f64, new: f64| old + (new - old) * SMOOTHING;
-        CapacityScore { cpus: blend(self.cpus, new.cpus), gpus: blend(self.gpus, new.gpus) }
+        CapacityScore {
+            cpus: blend(self.cpus, new.cpus),
+            gpus: blend(self.gpus, new.gpus),
+        }
     }
 }
 
@@ -91,20 +113,31 @@ fn is_up(node: &NodeEntry) -> bool {
 }
 
 fn fact(node: &NodeEntry, name: &str) -> f64 {
-    node.record.facts.number(name).filter(|v| v.is_finite()).unwrap_or(0.0)
+    node.record
+        .facts
+        .number(name)
+        .filter(|v| v.is_finite())
+        .unwrap_or(0.0)
 }
 
 fn vital(node: &NodeEntry, name: &str) -> Option<f64> {
-    node.record.vital(&node.vitals, name).filter(|v| v.is_finite())
+    node.record
+        .vital(&node.vitals, name)
+        .filter(|v| v.is_finite())
 }
 
 fn summary(nodes: &[&NodeEntry]) -> ZoneSummary {
     let up = || nodes.iter().copied().filter(|node| is_up(node));
     let threads: f64 = up().map(|node| fact(node, "cpu.threads")).sum();
-    let busy: f64 = up().map(|node| vital(node, "cpu.busy").unwrap_or(0.0) * fact(node, "cpu.threads")).sum();
+    let busy: f64 = up()
+        .map(|node| vital(node, "cpu.busy").unwrap_or(0.0) * fact(node, "cpu.threads"))
+        .sum();
     ZoneSummary {
         up: up().count() as u32,
-        down: nodes.iter().filter(|node| node.state == MemberState::Down).count() as u32,
+        down: nodes
+            .iter()
+            .filter(|node| node.state == MemberState::Down)
+            .count() as u32,
         threads: threads as u32,
         gpus: up().map(|node| fact(node, "gpu.count")).sum::<f64>() as u32,
         mem_total: up().map(|node| fact(node, "mem.total")).sum(),
@@ -116,33 +149,74 @@ fn summary(nodes: &[&NodeEntry]) -> ZoneSummary {
 fn capacity_score(node: &NodeEntry) -> CapacityScore {
     let idle = (1.0 - vital(node, "cpu.busy").unwrap_or(1.0)) * fact(node, "cpu.threads").max(1.0);
     let total = fact(node, "mem.total");
-    let free = vital(node, "mem.available").map_or(0.0, |a| if total > 0.0 { (a / total).min(1.0) } else { 0.0 });
+    let free = vital(node, "mem.available").map_or(0.0, |a| {
+        if total > 0.0 {
+            (a / total).min(1.0)
+        } else {
+            0.0
+        }
+    });
     let health = vital(node, "health").unwrap_or(1.0);
     // `gpu.busy` covers only the busiest GPU, so it has less weight than memory use.
-    let gpu = (1.0 - vital(node, "gpu.busy").unwrap_or(0.0) / 2.0) * (1.0 - vital(node, "gpu.mem.used").unwrap_or(0.0));
-    CapacityScore { cpus: idle * (0.25 + 0.75 * free) * health, gpus: fact(node, "gpu.count") * gpu * health }
+    let gpu = (1.0 - vital(node, "gpu.busy").unwrap_or(0.0) / 2.0)
+        * (1.0 - vital(node, "gpu.mem.used").unwrap_or(0.0));
+    CapacityScore {
+        cpus: idle * (0.25 + 0.75 * free) * health,
+        gpus: fact(node, "gpu.count") * gpu * health,
+    }
 }
 
 /// Returns the nodes to export, given those that are currently exported.
-fn select_exports(scores: &BTreeMap<NodeId, CapacityScore>, exported: &BTreeSet<NodeId>) -> Vec<NodeId> {
-    let with_gpus: Vec<(NodeId, f64)> = scores.iter().map(|(id, w)| (*id, w.gpus)).filter(|w| w.1 > 0.0).collect();
+fn select_exports(
+    scores: &BTreeMap<NodeId, CapacityScore>,
+    exported: &BTreeSet<NodeId>,
+) -> Vec<NodeId> {
+    let with_gpus: Vec<(NodeId, f64)> = scores
+        .iter()
+        .map(|(id, w)| (*id, w.gpus))
+        .filter(|w| w.1 > 0.0)
+        .collect();
     let mut chosen = top_with_hysteresis(with_gpus, exported, GPU_EXPORTS);
-    let others: Vec<(NodeId, f64)> = scores.iter().filter(|w| !chosen.contains(w.0)).map(|(id, w)| (*id, w.cpus)).collect();
-    chosen.extend(top_with_hysteresis(others, exported, EXPORTS - chosen.len()));
+    let others: Vec<(NodeId, f64)> = scores
+        .iter()
+        .filter(|w| !chosen.contains(w.0))
+        .map(|(id, w)| (*id, w.cpus))
+        .collect();
+    chosen.extend(top_with_hysteresis(
+        others,
+        exported,
+        EXPORTS - chosen.len(),
+    ));
     chosen
 }
 
 /// Returns up to `limit` of the best nodes, preferring those already exported.
 ///
 /// Scores are compared in steps of √2, and ties go to the lowest ID.
-fn top_with_hysteresis(nodes: Vec<(NodeId, f64)>, exported: &BTreeSet<NodeId>, limit: usize) -> Vec<NodeId> {
+fn top_with_hysteresis(
+    nodes: Vec<(NodeId, f64)>,
+    exported: &BTreeSet<NodeId>,
+    limit: usize,
+) -> Vec<NodeId> {
     let step = |score: f64| (score.max(1e-9).log2() * 2.0).floor() as i32;
-    let mut ranked: Vec<(i32, NodeId)> = nodes.into_iter().map(|(id, score)| (-step(score), id)).collect();
+    let mut ranked: Vec<(i32, NodeId)> = nodes
+        .into_iter()
+        .map(|(id, score)| (-step(score), id))
+        .collect();
     ranked.sort_unstable();
 
-    let cutoff = ranked.get(limit.saturating_sub(1)).map_or(i32::MAX, |r| r.0.saturating_add(HYSTERESIS_STEPS));
-    let (retained, others): (Vec<_>, Vec<_>) = ranked.into_iter().partition(|(step, id)| *step <= cutoff && exported.contains(id));
-    retained.into_iter().chain(others).map(|r| r.1).take(limit).collect()
+    let cutoff = ranked
+        .get(limit.saturating_sub(1))
+        .map_or(i32::MAX, |r| r.0.saturating_add(HYSTERESIS_STEPS));
+    let (retained, others): (Vec<_>, Vec<_>) = ranked
+        .into_iter()
+        .partition(|(step, id)| *step <= cutoff && exported.contains(id));
+    retained
+        .into_iter()
+        .chain(others)
+        .map(|r| r.1)
+        .take(limit)
+        .collect()
 }
 
 #[cfg(test)]
@@ -154,39 +228,75 @@ mod tests {
     }
 
     fn zone(cpus: impl Fn(u8) -> f64, gpus: impl Fn(u8) -> f64) -> BTreeMap<NodeId, CapacityScore> {
-        (0..100).map(|i| (id(i), CapacityScore { cpus: cpus(i), gpus: gpus(i) })).collect()
+        (0..100)
+            .map(|i| {
+                (
+                    id(i),
+                    CapacityScore {
+                        cpus: cpus(i),
+                        gpus: gpus(i),
+                    },
+                )
+            })
+            .collect()
     }
 
     #[test]
     fn small_score_changes_keep_exports() {
-        let first = select_exports(&zone(|i| 8.0 - f64::from(i % 7) * 0.05, |_| 0.0), &BTreeSet::new());
+        let first = select_exports(
+            &zone(|i| 8.0 - f64::from(i % 7) * 0.05, |_| 0.0),
+            &BTreeSet::new(),
+        );
         assert_eq!(first.len(), EXPORTS);
         let exported: BTreeSet<NodeId> = first.iter().copied().collect();
-        let later = select_exports(&zone(|i| 8.0 - f64::from((i + 3) % 5) * 0.4, |_| 0.0), &exported);
+        let later = select_exports(
+            &zone(|i| 8.0 - f64::from((i + 3) % 5) * 0.4, |_| 0.0),
+            &exported,
+        );
         assert_eq!(later.into_iter().collect::<BTreeSet<_>>(), exported);
     }
 
     #[test]
     fn only_busy_node_is_replaced() {
-        let exported: BTreeSet<NodeId> = select_exports(&zone(|_| 8.0, |_| 0.0), &BTreeSet::new()).into_iter().collect();
+        let exported: BTreeSet<NodeId> = select_exports(&zone(|_| 8.0, |_| 0.0), &BTreeSet::new())
+            .into_iter()
+            .collect();
         let busy = *exported.first().expect("exports are not empty");
-        let later: BTreeSet<NodeId> =
-            select_exports(&zone(|i| if id(i) == busy { 2.0 } else { 8.0 }, |_| 0.0), &exported).into_iter().collect();
+        let later: BTreeSet<NodeId> = select_exports(
+            &zone(|i| if id(i) == busy { 2.0 } else { 8.0 }, |_| 0.0),
+            &exported,
+        )
+        .into_iter()
+        .collect();
         assert_eq!(later.len(), EXPORTS);
         assert_eq!(exported.difference(&later).collect::<Vec<_>>(), [&busy]);
     }
 
     #[test]
     fn gpu_nodes_are_exported_despite_fewer_cpus() {
-        let chosen = select_exports(&zone(f64::from, |i| if i < 3 { 2.0 } else { 0.0 }), &BTreeSet::new());
+        let chosen = select_exports(
+            &zone(f64::from, |i| if i < 3 { 2.0 } else { 0.0 }),
+            &BTreeSet::new(),
+        );
         assert_eq!(chosen.len(), EXPORTS);
         assert!((0..3).all(|i| chosen.contains(&id(i))) && chosen.contains(&id(99)));
     }
 
     #[test]
     fn smoothing_damps_brief_load() {
-        let (idle, busy) = (CapacityScore { cpus: 8.0, gpus: 0.0 }, CapacityScore { cpus: 0.0, gpus: 0.0 });
+        let (idle, busy) = (
+            CapacityScore {
+                cpus: 8.0,
+                gpus: 0.0,
+            },
+            CapacityScore {
+                cpus: 0.0,
+                gpus: 0.0,
+            },
+        );
         let smoothed = idle.smoothed(busy);
-        assert!(smoothed.cpus > 5.0 && smoothed.smoothed(busy).smoothed(busy).smoothed(busy).cpus < 2.0);
+        assert!(
+            smoothed.cpus > 5.0 && smoothed.smoothed(busy).smoothed(busy).smoothed(busy).cpus < 2.0
+        );
     }
 }

@@ -1,9 +1,9 @@
 //! Options and helpers for claiming the selected nodes.
 
 use crate::Failure;
-use crate::selection::no_eligible_nodes;
 use crate::output::Output;
-use peermon_api::{BestResponse, BestQuery, ChooseRequest, ClaimTerms, Error, Service};
+use crate::selection::no_eligible_nodes;
+use peermon_api::{BestQuery, BestResponse, ChooseRequest, ClaimTerms, Error, Service};
 
 /// Claim options for commands that claim by default.
 #[derive(clap::Args, Clone, Debug, Default)]
@@ -26,14 +26,34 @@ pub(crate) struct ClaimArgs {
 
 /// Parses and validates a claim duration in seconds.
 pub(crate) fn parse_claim_seconds(text: &str) -> Result<f64, String> {
-    let seconds = text.strip_suffix('s').unwrap_or(text).parse().map_err(|_| "expected seconds, such as 60".to_string())?;
-    ClaimTerms { seconds: Some(seconds), ..ClaimTerms::default() }.duration().map_err(|e| e.to_string())?;
+    let seconds = text
+        .strip_suffix('s')
+        .unwrap_or(text)
+        .parse()
+        .map_err(|_| "expected seconds, such as 60".to_string())?;
+    ClaimTerms {
+        seconds: Some(seconds),
+        ..ClaimTerms::default()
+    }
+    .duration()
+    .map_err(|e| e.to_string())?;
     Ok(seconds)
 }
 
 /// Builds a request that selects nodes and claims the first `max_nodes` of them.
-pub(crate) fn choose_request(query: BestQuery, seconds: Option<f64>, max_nodes: Option<usize>) -> ChooseRequest {
-    ChooseRequest { query, claim: ClaimTerms { seconds, ..ClaimTerms::default() }, max_nodes }
+pub(crate) fn choose_request(
+    query: BestQuery,
+    seconds: Option<f64>,
+    max_nodes: Option<usize>,
+) -> ChooseRequest {
+    ChooseRequest {
+        query,
+        claim: ClaimTerms {
+            seconds,
+            ..ClaimTerms::default()
+        },
+        max_nodes,
+    }
 }
 
 impl ClaimArgs {
@@ -50,24 +70,34 @@ impl ClaimArgs {
         max_nodes: Option<usize>,
         output: &mut Output<'_>,
     ) -> Result<BestResponse, Failure> {
-        let claimed = (!self.no_claim).then(|| service.choose(&choose_request(query.clone(), self.claim, max_nodes)));
+        let claimed = (!self.no_claim)
+            .then(|| service.choose(&choose_request(query.clone(), self.claim, max_nodes)));
         let response = match claimed {
             Some(Ok(response)) => response,
             Some(Err(e)) if self.claim.is_none() && is_claim_error(&e) => {
-                output.hint(&format!("Continuing without a claim (silence with --no-claim): {e}"))?;
+                output.hint(&format!(
+                    "Continuing without a claim (silence with --no-claim): {e}"
+                ))?;
                 service.best(query)?
             }
             Some(Err(e)) => return Err(e.into()),
             None => service.best(query)?,
         };
 
-        if response.best.is_empty() { Err(no_eligible_nodes(service, query)?) } else { Ok(response) }
+        if response.best.is_empty() {
+            Err(no_eligible_nodes(service, query)?)
+        } else {
+            Ok(response)
+        }
     }
 }
 
 /// Returns whether the same selection could succeed without claims.
 fn is_claim_error(e: &Error) -> bool {
-    matches!(e, Error::Unauthorised(_) | Error::TooMany(_) | Error::Conflict(_))
+    matches!(
+        e,
+        Error::Unauthorised(_) | Error::TooMany(_) | Error::Conflict(_)
+    )
 }
 
 /// Cancels claims. Errors are ignored because claims expire anyway.

@@ -14,7 +14,12 @@ use std::process::ExitCode;
 /// Run `peermon daemon` on every machine. The daemons exchange metrics, so each has a view of the
 /// whole cluster that is about a second old. The other commands query the local daemon.
 #[derive(Parser, Debug)]
-#[command(name = "peermon", version, max_term_width = 100, arg_required_else_help = true)]
+#[command(
+    name = "peermon",
+    version,
+    max_term_width = 100,
+    arg_required_else_help = true
+)]
 #[command(after_help = "\
 Examples:
   peermon demo                      a small cluster on this machine, to look at
@@ -35,7 +40,12 @@ pub(crate) struct Cli {
 pub(crate) struct ConnectArgs {
     /// Daemon to connect to: http://HOST:PORT or a socket path [default: $PEERMON_API, or the local
     /// daemon]
-    #[arg(long, global = true, value_name = "URL|SOCKET", help_heading = "Daemon")]
+    #[arg(
+        long,
+        global = true,
+        value_name = "URL|SOCKET",
+        help_heading = "Daemon"
+    )]
     pub(crate) api: Option<String>,
     /// File containing the HTTP API token
     #[arg(long, global = true, value_name = "FILE", help_heading = "Daemon")]
@@ -52,7 +62,11 @@ enum Invocation {
 impl Invocation {
     fn parse() -> Invocation {
         let name = std::env::args_os().next().map(PathBuf::from);
-        match name.as_ref().and_then(|n| n.file_name()).and_then(|n| n.to_str()) {
+        match name
+            .as_ref()
+            .and_then(|n| n.file_name())
+            .and_then(|n| n.to_str())
+        {
             Some("smarterssh") => Invocation::SmarterSsh(SmarterSsh::parse()),
             Some("autompigen") => Invocation::AutoMpiGen(AutoMpiGen::parse()),
             _ => Invocation::Peermon(Cli::parse()),
@@ -86,7 +100,11 @@ pub(crate) fn main() -> ExitCode {
     let mut out = BufWriter::new(stdout);
     // Do not lock stderr: the daemon logs to it from other threads.
     let mut hints = stderr;
-    let mut output = Output { out: &mut out, hints: &mut hints, screen };
+    let mut output = Output {
+        out: &mut out,
+        hints: &mut hints,
+        screen,
+    };
 
     let result = invocation.run(&mut output);
     let result = result.and_then(|()| Ok(out.flush()?));
@@ -97,7 +115,10 @@ pub(crate) fn main() -> ExitCode {
             out.flush().ok();
             let width = Screen::detect(&hints).width;
             let text = format!("{name}: {e}");
-            let lines: Vec<_> = text.lines().map(|line| wrap(&sanitise(line), width, 2)).collect();
+            let lines: Vec<_> = text
+                .lines()
+                .map(|line| wrap(&sanitise(line), width, 2))
+                .collect();
             writeln!(hints, "{}", lines.join("\n")).ok();
             ExitCode::FAILURE
         }
@@ -123,13 +144,20 @@ mod tests {
             assert!(help.contains("Example"), "{path} --help has no example");
             assert!(command.get_about().is_some(), "{path} has no description");
 
-            let examples = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            let examples = command
+                .get_after_help()
+                .map(ToString::to_string)
+                .unwrap_or_default();
             // clap wraps long lines, which would break a copied example.
-            assert!(examples.lines().all(|l| l.len() <= 80), "{path} has an example wider than 80 columns");
+            assert!(
+                examples.lines().all(|l| l.len() <= 80),
+                "{path} has an example wider than 80 columns"
+            );
 
             for arg in command.get_arguments().filter(|arg| !arg.is_hide_set()) {
                 assert!(
-                    arg.get_help().is_some() || ["help", "version"].contains(&arg.get_id().as_str()),
+                    arg.get_help().is_some()
+                        || ["help", "version"].contains(&arg.get_id().as_str()),
                     "{path} {} has no help",
                     arg.get_id()
                 );
@@ -151,7 +179,9 @@ mod tests {
         // `ssh` execs another program, `daemon` has --log-format, and the rest print no data.
         const EXEMPT: &[&str] = &["ssh", "daemon", "completions", "man", "help"];
         fn check(command: &clap::Command, path: &str) {
-            let has_json = command.get_arguments().any(|a| a.get_long() == Some("json"));
+            let has_json = command
+                .get_arguments()
+                .any(|a| a.get_long() == Some("json"));
             assert!(has_json, "{path} has no --json");
             command
                 .get_subcommands()
@@ -160,7 +190,9 @@ mod tests {
         }
 
         let cli = Cli::command();
-        let commands = cli.get_subcommands().filter(|c| !EXEMPT.contains(&c.get_name()));
+        let commands = cli
+            .get_subcommands()
+            .filter(|c| !EXEMPT.contains(&c.get_name()));
         commands.for_each(|c| check(c, c.get_name()));
     }
 }

@@ -20,14 +20,20 @@ const TOKEN_ENV: &str = "PEERMON_TOKEN";
 
 /// Returns a client for the configured daemon, or for the first one at a default location.
 pub(crate) fn connect(connection: &ConnectArgs) -> Result<Client, Failure> {
-    Ok(Client::new(find_target(connection, &Target::defaults())?, token(connection)?)?)
+    Ok(Client::new(
+        find_target(connection, &Target::defaults())?,
+        token(connection)?,
+    )?)
 }
 
 /// Like [`connect`], but skips the default TCP port. Use it for requests that carry secrets.
 ///
 /// While the daemon is stopped, any local user could listen on that port and impersonate it.
 pub(crate) fn connect_trusted(connection: &ConnectArgs) -> Result<Client, Failure> {
-    Ok(Client::new(trusted_target(connection)?, token(connection)?)?)
+    Ok(Client::new(
+        trusted_target(connection)?,
+        token(connection)?,
+    )?)
 }
 
 /// Like [`connect_trusted`], but returns `None` if no daemon is configured or found.
@@ -50,8 +56,19 @@ fn find_target(connection: &ConnectArgs, candidates: &[Target]) -> Result<Target
     let environment = std::env::var(API_ENV).ok();
     let started = Instant::now();
     loop {
-        let found = Target::find(connection.api.as_deref(), environment.as_deref(), candidates);
-        if !matches!(found, Err(Error::Unavailable(_))) || started.elapsed() >= if is_daemon_starting() { STARTUP_TIMEOUT } else { STARTUP_GRACE } {
+        let found = Target::find(
+            connection.api.as_deref(),
+            environment.as_deref(),
+            candidates,
+        );
+        if !matches!(found, Err(Error::Unavailable(_)))
+            || started.elapsed()
+                >= if is_daemon_starting() {
+                    STARTUP_TIMEOUT
+                } else {
+                    STARTUP_GRACE
+                }
+        {
             return found;
         }
         std::thread::sleep(STARTUP_GRACE / 10);
@@ -62,7 +79,9 @@ fn find_target(connection: &ConnectArgs, candidates: &[Target]) -> Result<Target
 fn is_daemon_starting() -> bool {
     let file = DefaultPaths::for_current_user().state_dir.join(PID);
     let modified = std::fs::metadata(&file).and_then(|m| m.modified());
-    let is_running = || std::fs::read_to_string(&file).is_ok_and(|pid| Path::new("/proc").join(pid.trim()).exists());
+    let is_running = || {
+        std::fs::read_to_string(&file).is_ok_and(|pid| Path::new("/proc").join(pid.trim()).exists())
+    };
     modified.is_ok_and(|at| at.elapsed().is_ok_and(|age| age < STARTUP_TIMEOUT)) && is_running()
 }
 
@@ -77,12 +96,17 @@ fn token(connection: &ConnectArgs) -> Result<Option<String>, Failure> {
 pub(crate) fn read_token_file(file: &Path) -> Result<String, Failure> {
     let path = file.display();
     let text = std::fs::read_to_string(file);
-    let text =
-        text.map_err(|e| Failure::new(format!("cannot read the token file {path}: {e}; check --token-file")))?;
+    let text = text.map_err(|e| {
+        Failure::new(format!(
+            "cannot read the token file {path}: {e}; check --token-file"
+        ))
+    })?;
 
     match text.lines().next().map(str::trim) {
         Some(line) if !line.is_empty() => Ok(line.to_string()),
-        _ => Err(Failure::new(format!("the token file {path} is empty; write a long random token to it"))),
+        _ => Err(Failure::new(format!(
+            "the token file {path} is empty; write a long random token to it"
+        ))),
     }
 }
 

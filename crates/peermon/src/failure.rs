@@ -33,7 +33,9 @@ impl From<io::Error> for Failure {
     fn from(e: io::Error) -> Self {
         match e.kind() {
             io::ErrorKind::BrokenPipe => Failure::OutputClosed,
-            _ => Failure::Message(format!("cannot write output: {e}; check the destination file or pipe")),
+            _ => Failure::Message(format!(
+                "cannot write output: {e}; check the destination file or pipe"
+            )),
         }
     }
 }

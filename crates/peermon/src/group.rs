@@ -45,7 +45,11 @@ pub(crate) fn quote(text: &str) -> String {
 }
 
 /// Fails unless `name` is a built-in group or some node matches its `condition`.
-pub(crate) fn ensure_exists(service: &dyn Service, name: &str, condition: &str) -> Result<(), Failure> {
+pub(crate) fn ensure_exists(
+    service: &dyn Service,
+    name: &str,
+    condition: &str,
+) -> Result<(), Failure> {
     let is_builtin = BUILTIN_GROUPS.iter().any(|g| g.0 == name);
     if is_builtin {
         return Ok(());
@@ -60,7 +64,11 @@ pub(crate) fn ensure_exists(service: &dyn Service, name: &str, condition: &str) 
     };
 
     // An invalid label name produces an invalid expression, hence `BadRequest`.
-    let query = NodesQuery { all: true, conditions: vec![condition.to_string()], ..NodesQuery::default() };
+    let query = NodesQuery {
+        all: true,
+        conditions: vec![condition.to_string()],
+        ..NodesQuery::default()
+    };
     match service.nodes(&query) {
         Ok(nodes) if !nodes.is_empty() => Ok(()),
         Ok(_) | Err(peermon_api::Error::BadRequest(_)) => Err(unknown_group(())),
@@ -70,12 +78,21 @@ pub(crate) fn ensure_exists(service: &dyn Service, name: &str, condition: &str) 
 
 /// Returns the groups defined by a node's labels, omitting names that other tools cannot parse.
 pub(crate) fn from_labels(node: &NodeView) -> BTreeSet<String> {
-    let labels = node.facts.iter().filter_map(|(name, value)| Some((name.strip_prefix(LABEL_PREFIX)?, value)));
+    let labels = node
+        .facts
+        .iter()
+        .filter_map(|(name, value)| Some((name.strip_prefix(LABEL_PREFIX)?, value)));
     let groups = labels.flat_map(|(key, value)| match value {
         FactValue::Text(v) => [Some(key.to_string()), Some(format!("{key}={v}"))],
         FactValue::Number(_) => [Some(key.to_string()), None],
     });
-    groups.flatten().filter(|g| g.chars().all(|c| c.is_alphanumeric() || matches!(c, '-' | '_' | '.' | '=' | '+'))).collect()
+    groups
+        .flatten()
+        .filter(|g| {
+            g.chars()
+                .all(|c| c.is_alphanumeric() || matches!(c, '-' | '_' | '.' | '=' | '+'))
+        })
+        .collect()
 }
 
 #[cfg(test)]
@@ -87,9 +104,13 @@ mod tests {
     fn group_conditions_compile() {
         let check = |name: &str| {
             let text = condition(name);
-            text.parse::<Expression>().and_then(|e| e.condition(&NodeSchema::new())).unwrap_or_else(|e| panic!("{name}: {e}"));
+            text.parse::<Expression>()
+                .and_then(|e| e.condition(&NodeSchema::new()))
+                .unwrap_or_else(|e| panic!("{name}: {e}"));
         };
         BUILTIN_GROUPS.iter().for_each(|g| check(g.0));
-        ["role", "role=train", "gpu-type=a\"100\\", "x=y=z"].into_iter().for_each(check);
+        ["role", "role=train", "gpu-type=a\"100\\", "x=y=z"]
+            .into_iter()
+            .for_each(check);
     }
 }

@@ -1,6 +1,5 @@
 //! The `peermon` executable: the daemon and all command-line tools.
 
-mod selection;
 mod claiming;
 mod cli;
 mod commands;
@@ -9,6 +8,7 @@ mod failure;
 mod group;
 mod output;
 mod process;
+mod selection;
 mod signals;
 #[cfg(test)]
 mod testing;

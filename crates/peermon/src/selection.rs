@@ -3,7 +3,9 @@
 use crate::Failure;
 use crate::output::{Output, parse_bytes, sanitise};
 use clap::ValueEnum;
-use peermon_api::{BestResponse, BestNode, BestQuery, RankBy, Error, NodeView, NodesQuery, Service, State};
+use peermon_api::{
+    BestNode, BestQuery, BestResponse, Error, NodeView, NodesQuery, RankBy, Service, State,
+};
 
 /// Node requirements and ranking options.
 #[derive(clap::Args, Clone, Debug)]
@@ -31,13 +33,29 @@ pub(crate) struct SelectionArgs {
     #[arg(long = "where", value_name = "EXPR")]
     pub(crate) conditions: Vec<String>,
     /// Requirements in LSF syntax: `select[...] order[...] span[...]`
-    #[arg(long, value_name = "LSF", help = "Requirements in LSF syntax: 'select[mem>4G] order[r1m] span[n=4]'")]
+    #[arg(
+        long,
+        value_name = "LSF",
+        help = "Requirements in LSF syntax: 'select[mem>4G] order[r1m] span[n=4]'"
+    )]
     pub(crate) select: Option<String>,
     /// Rank by lowest load per core, most available memory, or both
-    #[arg(long, value_enum, default_value = "both", value_name = "RESOURCE", help_heading = "Order")]
+    #[arg(
+        long,
+        value_enum,
+        default_value = "both",
+        value_name = "RESOURCE",
+        help_heading = "Order"
+    )]
     pub(crate) by: RankByArg,
     /// Rank by an expression, highest first; repeat to break ties
-    #[arg(long, value_name = "EXPR", conflicts_with = "by", allow_hyphen_values = true, help_heading = "Order")]
+    #[arg(
+        long,
+        value_name = "EXPR",
+        conflicts_with = "by",
+        allow_hyphen_values = true,
+        help_heading = "Order"
+    )]
     pub(crate) order: Vec<String>,
     /// Ignore differences in load per core below this
     #[arg(long, value_name = "LOAD", default_value_t = BestQuery::default().cpu_delta, value_parser = parse_load, help_heading = "Order")]
@@ -57,18 +75,28 @@ pub(crate) enum RankByArg {
 
 /// Parses a node count.
 pub(crate) fn parse_count(text: &str) -> Result<usize, String> {
-    let n = text.parse().ok().filter(|n| (1..=BestQuery::N_MAX).contains(n));
+    let n = text
+        .parse()
+        .ok()
+        .filter(|n| (1..=BestQuery::N_MAX).contains(n));
     n.ok_or_else(|| format!("expected an integer from 1 to {}", BestQuery::N_MAX))
 }
 
 fn parse_load(text: &str) -> Result<f64, String> {
-    let load = text.parse().ok().filter(|l: &f64| l.is_finite() && *l >= 0.0);
+    let load = text
+        .parse()
+        .ok()
+        .filter(|l: &f64| l.is_finite() && *l >= 0.0);
     load.ok_or_else(|| "expected a non-negative number, such as 0.1".to_string())
 }
 
 impl Default for SelectionArgs {
     fn default() -> Self {
-        let BestQuery { cpu_delta, mem_delta, .. } = BestQuery::default();
+        let BestQuery {
+            cpu_delta,
+            mem_delta,
+            ..
+        } = BestQuery::default();
         SelectionArgs {
             cpus: None,
             mem: None,
@@ -118,17 +146,29 @@ impl SelectionArgs {
 }
 
 /// Returns the best nodes, or an error with the exclusion reasons if none is eligible.
-pub(crate) fn select_nodes(service: &dyn Service, query: &BestQuery) -> Result<BestResponse, Failure> {
+pub(crate) fn select_nodes(
+    service: &dyn Service,
+    query: &BestQuery,
+) -> Result<BestResponse, Failure> {
     let response = service.best(query)?;
-    if response.best.is_empty() { Err(no_eligible_nodes(service, query)?) } else { Ok(response) }
+    if response.best.is_empty() {
+        Err(no_eligible_nodes(service, query)?)
+    } else {
+        Ok(response)
+    }
 }
 
 /// Prints a hint if fewer than the requested `n` nodes were found.
-pub(crate) fn warn_if_too_few(n: Option<usize>, found: usize, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn warn_if_too_few(
+    n: Option<usize>,
+    found: usize,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     match n {
-        Some(n) if found < n => {
-            output.hint(&format!("Only {found} of {n} requested nodes are eligible; see `peermon best -n {n} --explain`."))
-        }
+        Some(n) if found < n => output.hint(&format!(
+            "Only {found} of {n} requested nodes are eligible; see `peermon best -n {n} \
+             --explain`."
+        )),
         _ => Ok(()),
     }
 }
@@ -136,22 +176,41 @@ pub(crate) fn warn_if_too_few(n: Option<usize>, found: usize, output: &mut Outpu
 /// Builds the error for an empty selection by repeating `query` with `explain` set.
 ///
 /// This is a second request because explaining thousands of nodes costs more than ranking them.
-pub(crate) fn no_eligible_nodes(service: &dyn Service, query: &BestQuery) -> Result<Failure, Failure> {
-    Ok(Failure::new(describe_exclusions(&service.best(&BestQuery { explain: true, ..query.clone() })?)))
+pub(crate) fn no_eligible_nodes(
+    service: &dyn Service,
+    query: &BestQuery,
+) -> Result<Failure, Failure> {
+    Ok(Failure::new(describe_exclusions(&service.best(
+        &BestQuery {
+            explain: true,
+            ..query.clone()
+        },
+    )?)))
 }
 
 /// Lists the first few excluded nodes with their reasons.
 fn describe_exclusions(response: &BestResponse) -> String {
     const SHOWN_MAX: usize = 8;
     if response.left_out.is_empty() {
-        return "no eligible nodes: the daemon knows no nodes; check `peermon status`"
-            .to_string();
+        return "no eligible nodes: the daemon knows no nodes; check `peermon status`".to_string();
     }
 
-    let mut lines = vec![format!("no eligible nodes ({} excluded):", response.left_out.len())];
-    lines.extend(response.left_out.iter().take(SHOWN_MAX).map(|l| format!("  {}: {}", l.name, l.reason)));
+    let mut lines = vec![format!(
+        "no eligible nodes ({} excluded):",
+        response.left_out.len()
+    )];
+    lines.extend(
+        response
+            .left_out
+            .iter()
+            .take(SHOWN_MAX)
+            .map(|l| format!("  {}: {}", l.name, l.reason)),
+    );
     if response.left_out.len() > SHOWN_MAX {
-        lines.push(format!("  ... and {} more; see `peermon best --explain`", response.left_out.len() - SHOWN_MAX));
+        lines.push(format!(
+            "  ... and {} more; see `peermon best --explain`",
+            response.left_out.len() - SHOWN_MAX
+        ));
     }
     lines.join("\n")
 }
@@ -164,12 +223,19 @@ pub(crate) fn connect_host(node: &BestNode, use_addresses: bool) -> Result<Strin
     let is_valid_host = |text: &str| {
         let first = text.chars().next();
         first.is_some_and(|c| c.is_alphanumeric() || c == ':' || c == '_')
-            && text.chars().all(|c| c.is_alphanumeric() || matches!(c, '.' | '-' | '_' | ':' | '%'))
+            && text
+                .chars()
+                .all(|c| c.is_alphanumeric() || matches!(c, '.' | '-' | '_' | ':' | '%'))
     };
 
     let lower = node.name.to_ascii_lowercase();
-    let is_localhost = lower.starts_with("localhost") || lower.ends_with(".localhost") || lower == "ip6-localhost";
-    let host = if use_addresses || is_localhost || !is_valid_host(&node.name) { &node.address } else { &node.name };
+    let is_localhost =
+        lower.starts_with("localhost") || lower.ends_with(".localhost") || lower == "ip6-localhost";
+    let host = if use_addresses || is_localhost || !is_valid_host(&node.name) {
+        &node.address
+    } else {
+        &node.name
+    };
     if is_valid_host(host) {
         return Ok(host.clone());
     }
@@ -184,20 +250,37 @@ pub(crate) fn connect_host(node: &BestNode, use_addresses: bool) -> Result<Strin
 const SINGLE_LOOKUPS_MAX: usize = 16;
 
 /// Applies [`connect_host`] to each node, using the address if the name is not unique.
-pub(crate) fn connect_hosts(service: &dyn Service, nodes: &[BestNode], use_addresses: bool) -> Result<Vec<String>, Failure> {
+pub(crate) fn connect_hosts(
+    service: &dyn Service,
+    nodes: &[BestNode],
+    use_addresses: bool,
+) -> Result<Vec<String>, Failure> {
     // A node with the same name may exist outside the selection.
     let look_up_each = nodes.len() <= SINGLE_LOOKUPS_MAX;
     let mut names: Vec<String> = if look_up_each {
         nodes.iter().map(|n| n.name.clone()).collect()
     } else {
         let is_live = |n: &NodeView| !matches!(n.state, State::Down | State::Left);
-        service.nodes(&NodesQuery::default())?.into_iter().filter(is_live).map(|n| n.name).collect()
+        service
+            .nodes(&NodesQuery::default())?
+            .into_iter()
+            .filter(is_live)
+            .map(|n| n.name)
+            .collect()
     };
     names.sort_unstable();
 
-    let is_duplicate = |name: &str| names.partition_point(|n| n.as_str() <= name) - names.partition_point(|n| n.as_str() < name) > 1;
-    let is_ambiguous = |name: &str| is_duplicate(name) || look_up_each && matches!(service.node(name), Err(Error::Ambiguous(_)));
-    nodes.iter().map(|n| connect_host(n, use_addresses || is_ambiguous(&n.name))).collect()
+    let is_duplicate = |name: &str| {
+        names.partition_point(|n| n.as_str() <= name) - names.partition_point(|n| n.as_str() < name)
+            > 1
+    };
+    let is_ambiguous = |name: &str| {
+        is_duplicate(name) || look_up_each && matches!(service.node(name), Err(Error::Ambiguous(_)))
+    };
+    nodes
+        .iter()
+        .map(|n| connect_host(n, use_addresses || is_ambiguous(&n.name)))
+        .collect()
 }
 
 #[cfg(test)]
@@ -215,12 +298,21 @@ mod tests {
             reasons: vec![],
             age_seconds: 0.0,
         };
-        let nodes = [node("debian", "10.0.0.1"), node("debian", "10.0.0.2"), node("a", "10.0.0.3")];
-        assert_eq!(connect_hosts(&FakeService::five_nodes(), &nodes, false).expect("valid hosts"), ["10.0.0.1", "10.0.0.2", "a"]);
+        let nodes = [
+            node("debian", "10.0.0.1"),
+            node("debian", "10.0.0.2"),
+            node("a", "10.0.0.3"),
+        ];
+        assert_eq!(
+            connect_hosts(&FakeService::five_nodes(), &nodes, false).expect("valid hosts"),
+            ["10.0.0.1", "10.0.0.2", "a"]
+        );
 
         // Only one of the two nodes with this name is selected.
         let fake = FakeService::duplicate_names();
-        let name = fake.nodes(&NodesQuery::default()).expect("node list")[0].name.clone();
+        let name = fake.nodes(&NodesQuery::default()).expect("node list")[0]
+            .name
+            .clone();
         for others in [0, SINGLE_LOOKUPS_MAX] {
             let mut nodes = vec![node(&name, "10.0.0.4")];
             nodes.extend((0..others).map(|i| node(&format!("n{i}"), "10.0.0.5")));
@@ -241,7 +333,11 @@ mod tests {
                 reasons: vec![],
                 age_seconds: 0.0,
             };
-            assert_eq!(connect_host(&node, use_addresses).ok().as_deref(), expected, "{name} {address}");
+            assert_eq!(
+                connect_host(&node, use_addresses).ok().as_deref(),
+                expected,
+                "{name} {address}"
+            );
         };
 
         check("node-1.lab", "10.0.0.1", false, Some("node-1.lab"));

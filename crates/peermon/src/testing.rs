@@ -7,12 +7,18 @@ use std::path::Path;
 
 /// Returns a colourless terminal that is `width` columns wide.
 pub(crate) fn terminal(width: usize) -> Screen {
-    Screen { terminal: true, width: Some(width), colour: false }
+    Screen {
+        terminal: true,
+        width: Some(width),
+        colour: false,
+    }
 }
 
 /// Compares `actual` with `tests/expected/FILE`. Set `UPDATE_EXPECTED=1` to rewrite the file.
 pub(crate) fn check_text(file: &str, actual: &str) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/expected").join(file);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("tests/expected")
+        .join(file);
     if std::env::var_os("UPDATE_EXPECTED").is_some() {
         std::fs::write(&path, actual).expect("write golden file");
     }
@@ -30,12 +36,22 @@ pub(crate) struct FakeService {
     claims: std::sync::Mutex<Vec<ClaimView>>,
 }
 
-fn node(number: u8, name: &str, state: State, age: Option<f64>, source: Option<&str>, vitals: &[(&str, f64)]) -> NodeView {
+fn node(
+    number: u8,
+    name: &str,
+    state: State,
+    age: Option<f64>,
+    source: Option<&str>,
+    vitals: &[(&str, f64)],
+) -> NodeView {
     let text = |t: &str| FactValue::Text(t.to_string());
     let mut facts = BTreeMap::from([
         ("host.name".to_string(), text("bench")),
         ("cpu.threads".to_string(), FactValue::Number(8.0)),
-        ("mem.total".to_string(), FactValue::Number(32.0 * 1073741824.0)),
+        (
+            "mem.total".to_string(),
+            FactValue::Number(32.0 * 1073741824.0),
+        ),
         ("os.name".to_string(), text("Debian GNU/Linux 12")),
         ("boot.time".to_string(), FactValue::Number(1_700_000_000.0)),
         ("nic.eth0.speed".to_string(), FactValue::Number(1e10)),
@@ -76,16 +92,48 @@ fn vitals(busy: f64, load: f64, available: f64) -> [(&'static str, f64); 6] {
 
 impl FakeService {
     fn new(nodes: Vec<NodeView>, best: BestResponse) -> FakeService {
-        FakeService { nodes, best, claims: std::sync::Mutex::default() }
+        FakeService {
+            nodes,
+            best,
+            claims: std::sync::Mutex::default(),
+        }
     }
 
     /// Five nodes, including one suspect, one down and one without metrics.
     pub(crate) fn five_nodes() -> FakeService {
         let mut nodes = vec![
-            node(1, "here-1", State::Alive, Some(0.42), None, &vitals(0.12, 0.6, 24.1)),
-            node(2, "here-2", State::Alive, Some(4.0), None, &vitals(0.13, 0.6, 24.1)),
-            node(3, "replay-busy-with-a-long-name", State::Suspect, Some(1.3), Some("replay busy"), &vitals(1.0, 17.25, 3.5)),
-            node(4, "replay-idle", State::Down, Some(200.0), Some("replay idle"), &vitals(0.004, 0.0, 30.9)),
+            node(
+                1,
+                "here-1",
+                State::Alive,
+                Some(0.42),
+                None,
+                &vitals(0.12, 0.6, 24.1),
+            ),
+            node(
+                2,
+                "here-2",
+                State::Alive,
+                Some(4.0),
+                None,
+                &vitals(0.13, 0.6, 24.1),
+            ),
+            node(
+                3,
+                "replay-busy-with-a-long-name",
+                State::Suspect,
+                Some(1.3),
+                Some("replay busy"),
+                &vitals(1.0, 17.25, 3.5),
+            ),
+            node(
+                4,
+                "replay-idle",
+                State::Down,
+                Some(200.0),
+                Some("replay idle"),
+                &vitals(0.004, 0.0, 30.9),
+            ),
             node(5, "機械", State::Alive, None, None, &[]),
         ];
         nodes[0].notices.push(NoticeView {
@@ -114,11 +162,24 @@ impl FakeService {
                 &["7 of 8 CPUs idle, 24.1 GiB available", "highest score"],
             ),
         ];
-        let excluded = |n: &NodeView, reason: &str| ExcludedNode { name: n.name.clone(), id: n.id.clone(), reason: reason.to_string() };
-        let left_out =
-            vec![excluded(&nodes[3], "down for 75 s"), excluded(&nodes[4], "no metrics received yet")];
+        let excluded = |n: &NodeView, reason: &str| ExcludedNode {
+            name: n.name.clone(),
+            id: n.id.clone(),
+            reason: reason.to_string(),
+        };
+        let left_out = vec![
+            excluded(&nodes[3], "down for 75 s"),
+            excluded(&nodes[4], "no metrics received yet"),
+        ];
 
-        FakeService::new(nodes, BestResponse { best, left_out, ..BestResponse::default() })
+        FakeService::new(
+            nodes,
+            BestResponse {
+                best,
+                left_out,
+                ..BestResponse::default()
+            },
+        )
     }
 
     /// Like [`Self::five_nodes`], with the two tied best nodes swapped.
@@ -150,7 +211,13 @@ impl FakeService {
     /// Five nodes, none of them eligible for placement.
     pub(crate) fn none_eligible() -> FakeService {
         let FakeService { nodes, best, .. } = FakeService::five_nodes();
-        FakeService::new(nodes, BestResponse { best: vec![], ..best })
+        FakeService::new(
+            nodes,
+            BestResponse {
+                best: vec![],
+                ..best
+            },
+        )
     }
 
     /// Two nodes with the same name.
@@ -164,23 +231,45 @@ impl FakeService {
 
 impl Service for FakeService {
     fn nodes(&self, query: &NodesQuery) -> Result<Vec<NodeView>, Error> {
-        Ok(self.nodes.iter().filter(|n| query.state.is_none_or(|s| n.state == s)).cloned().collect())
+        Ok(self
+            .nodes
+            .iter()
+            .filter(|n| query.state.is_none_or(|s| n.state == s))
+            .cloned()
+            .collect())
     }
 
     fn node(&self, name: &str) -> Result<NodeView, Error> {
         if self.nodes.iter().filter(|n| n.name == name).count() > 1 {
             return Err(Error::Ambiguous(format!("several nodes match {name:?}")));
         }
-        let found = self.nodes.iter().find(|n| n.name == name || n.id.starts_with(name)).cloned();
+        let found = self
+            .nodes
+            .iter()
+            .find(|n| n.name == name || n.id.starts_with(name))
+            .cloned();
         found.ok_or_else(|| Error::NotFound(format!("unknown node {name}; see `peermon nodes`")))
     }
 
     fn best(&self, query: &BestQuery) -> Result<BestResponse, Error> {
         let best: Vec<BestNode> = self.best.best.iter().take(query.n).cloned().collect();
-        let left_out = if query.explain { self.best.left_out.clone() } else { vec![] };
+        let left_out = if query.explain {
+            self.best.left_out.clone()
+        } else {
+            vec![]
+        };
         let node_view = |b: &BestNode| self.nodes.iter().find(|n| n.id == b.id).cloned();
-        let nodes = if query.include_nodes { best.iter().filter_map(node_view).collect() } else { vec![] };
-        Ok(BestResponse { best, left_out, nodes, ..BestResponse::default() })
+        let nodes = if query.include_nodes {
+            best.iter().filter_map(node_view).collect()
+        } else {
+            vec![]
+        };
+        Ok(BestResponse {
+            best,
+            left_out,
+            nodes,
+            ..BestResponse::default()
+        })
     }
 
     fn zones(&self) -> Result<Vec<ZoneView>, Error> {
@@ -192,7 +281,11 @@ impl Service for FakeService {
             period_seconds: 1.0,
             partial: !this,
             nodes: if this { 3 } else { 2 },
-            relays: if this { vec!["here-1".into(), "here-2".into()] } else { vec!["there-1".into()] },
+            relays: if this {
+                vec!["here-1".into(), "here-2".into()]
+            } else {
+                vec!["there-1".into()]
+            },
             totals: (!this).then_some(ZoneTotals {
                 up: 20,
                 down: 1,
@@ -218,12 +311,26 @@ impl Service for FakeService {
             };
             let current = n.vitals.get(metric);
             let values = (0..points).map(|i| Some(current? * scale_at(i)?)).collect();
-            Series { node: n.name.clone(), id: n.id.clone(), metric: metric.clone(), values }
+            Series {
+                node: n.name.clone(),
+                id: n.id.clone(),
+                metric: metric.clone(),
+                values,
+            }
         };
 
-        let series = self.nodes.iter().filter(is_selected).flat_map(|n| query.metric.iter().map(move |a| make_series(n, a)));
+        let series = self
+            .nodes
+            .iter()
+            .filter(is_selected)
+            .flat_map(|n| query.metric.iter().map(move |a| make_series(n, a)));
         let step_seconds = query.seconds / points as f64;
-        Ok(SeriesResponse { step_seconds, end_seconds_ago: 0.4, retention_seconds: 3600.0, series: series.collect() })
+        Ok(SeriesResponse {
+            step_seconds,
+            end_seconds_ago: 0.4,
+            retention_seconds: 3600.0,
+            series: series.collect(),
+        })
     }
 
     fn status(&self) -> Result<Status, Error> {
@@ -234,10 +341,22 @@ impl Service for FakeService {
             incarnation: 3,
             uptime_seconds: 312.0,
             listen: vec!["127.0.0.1:40001".to_string()],
-            api: vec!["/run/peermon/peermon.sock".to_string(), "http://127.0.0.1:19811".to_string()],
+            api: vec![
+                "/run/peermon/peermon.sock".to_string(),
+                "http://127.0.0.1:19811".to_string(),
+            ],
             period_seconds: 1.0,
-            pace: PaceView { budget_bytes: Some(32_000.0), cost_bytes: 2_400.0, age_mean_seconds: 0.52, age_max_seconds: 1.04 },
-            nodes: BTreeMap::from([("alive".to_string(), 3), ("suspect".to_string(), 1), ("down".to_string(), 1)]),
+            pace: PaceView {
+                budget_bytes: Some(32_000.0),
+                cost_bytes: 2_400.0,
+                age_mean_seconds: 0.52,
+                age_max_seconds: 1.04,
+            },
+            nodes: BTreeMap::from([
+                ("alive".to_string(), 3),
+                ("suspect".to_string(), 1),
+                ("down".to_string(), 1),
+            ]),
             links: vec![
                 LinkView {
                     name: "here-2".to_string(),
@@ -271,7 +390,12 @@ impl Service for FakeService {
                 ("gossip.sent.bytes".to_string(), 123_456),
             ]),
             collectors: vec![
-                CollectorView { name: "cpu".to_string(), seconds: 0.000_031, interval_seconds: 1.0, failure: None },
+                CollectorView {
+                    name: "cpu".to_string(),
+                    seconds: 0.000_031,
+                    interval_seconds: 1.0,
+                    failure: None,
+                },
                 CollectorView {
                     name: "filesystem".to_string(),
                     seconds: 2.0,
@@ -285,39 +409,86 @@ impl Service for FakeService {
     fn events(&self) -> Result<EventStream, Error> {
         let (sink, stream) = EventStream::pair();
         let (name, id) = ("replay-idle".to_string(), "04".repeat(32));
-        sink.send(Event::Member { name: name.clone(), id: id.clone(), state: State::Down, incarnation: 3 });
-        sink.send(Event::Record { name, id, incarnation: 4, sequence: 1 });
+        sink.send(Event::Member {
+            name: name.clone(),
+            id: id.clone(),
+            state: State::Down,
+            incarnation: 3,
+        });
+        sink.send(Event::Record {
+            name,
+            id,
+            incarnation: 4,
+            sequence: 1,
+        });
         sink.send(Event::Lost { count: 7 });
         Ok(stream)
     }
 
     fn invite(&self) -> Result<Invitation, Error> {
-        Ok(Invitation { token: "pm1-token".to_string(), addresses: vec!["10.0.0.1:19810".to_string()] })
+        Ok(Invitation {
+            token: "pm1-token".to_string(),
+            addresses: vec!["10.0.0.1:19810".to_string()],
+        })
     }
 
     fn join(&self, request: &JoinRequest) -> Result<JoinResponse, Error> {
-        Ok(JoinResponse { contacting: request.addresses.clone(), new_cluster: request.token.is_some() })
+        Ok(JoinResponse {
+            contacting: request.addresses.clone(),
+            new_cluster: request.token.is_some(),
+        })
     }
 
     fn keys(&self) -> Result<Vec<KeyView>, Error> {
-        Ok(vec![KeyView { id: 1, sending: true, held_by: 3, total: 3, fingerprint: "a1b2c3d4".to_string() }])
+        Ok(vec![KeyView {
+            id: 1,
+            sending: true,
+            held_by: 3,
+            total: 3,
+            fingerprint: "a1b2c3d4".to_string(),
+        }])
     }
 
     fn rotate_key(&self) -> Result<Vec<KeyView>, Error> {
         Ok(vec![
-            KeyView { id: 1, sending: true, held_by: 3, total: 3, fingerprint: "a1b2c3d4".to_string() },
-            KeyView { id: 2, sending: false, held_by: 1, total: 3, fingerprint: "0badcafe".to_string() },
+            KeyView {
+                id: 1,
+                sending: true,
+                held_by: 3,
+                total: 3,
+                fingerprint: "a1b2c3d4".to_string(),
+            },
+            KeyView {
+                id: 2,
+                sending: false,
+                held_by: 1,
+                total: 3,
+                fingerprint: "0badcafe".to_string(),
+            },
         ])
     }
 
     fn announce(&self, announcement: &Announcement) -> Result<Vec<NoticeView>, Error> {
-        let notice = NoticeView { topic: announcement.topic.clone(), text: announcement.text.clone(), seconds: None };
-        Ok(if announcement.seconds > 0.0 { vec![notice] } else { vec![] })
+        let notice = NoticeView {
+            topic: announcement.topic.clone(),
+            text: announcement.text.clone(),
+            seconds: None,
+        };
+        Ok(if announcement.seconds > 0.0 {
+            vec![notice]
+        } else {
+            vec![]
+        })
     }
 
     fn health(&self) -> Result<HealthResponse, Error> {
         let text = "name server 10.0.0.53 is not responding".to_string();
-        let reason = ReasonView { probe: "resolver".into(), text, severity: "avoid".into(), seconds: 75.0 };
+        let reason = ReasonView {
+            probe: "resolver".into(),
+            text,
+            severity: "avoid".into(),
+            seconds: 75.0,
+        };
         let probe = |probe: &str, instance: Option<&str>, history: &str, reason| ProbeView {
             probe: probe.into(),
             instance: instance.map(Into::into),
@@ -345,12 +516,26 @@ impl Service for FakeService {
             score: 0.0,
             reasons: vec![reason.clone()],
             probes: vec![
-                probe("resolver", Some("10.0.0.53"), "............................xxxx", Some(reason)),
+                probe(
+                    "resolver",
+                    Some("10.0.0.53"),
+                    "............................xxxx",
+                    Some(reason),
+                ),
                 probe("sockets", None, "................................", None),
             ],
-            outbound: Reachability { reachable: 1, total: 2 },
-            inbound: Reachability { reachable: 2, total: 2 },
-            peers: vec![peer("near-2", true, "........"), peer("node-3", false, "........x")],
+            outbound: Reachability {
+                reachable: 1,
+                total: 2,
+            },
+            inbound: Reachability {
+                reachable: 2,
+                total: 2,
+            },
+            peers: vec![
+                peer("near-2", true, "........"),
+                peer("node-3", false, "........x"),
+            ],
         })
     }
 
@@ -369,12 +554,28 @@ impl Service for FakeService {
             threads: Some(4),
             running_seconds: Some(300.0),
         };
-        let user = UserView { user: "ada".into(), processes: 2, cpus: 3.5, mem: 6 << 30, read: 0.0, written: 24e6 };
-        let gpu = GpuProcessView { gpu: 0, pid: 4711, user: None, command: None, mem: Some(2 << 30) };
+        let user = UserView {
+            user: "ada".into(),
+            processes: 2,
+            cpus: 3.5,
+            mem: 6 << 30,
+            read: 0.0,
+            written: 24e6,
+        };
+        let gpu = GpuProcessView {
+            gpu: 0,
+            pid: 4711,
+            user: None,
+            command: None,
+            mem: Some(2 << 30),
+        };
 
         Ok(ProcessesResponse {
             name: "here-1".into(),
-            processes: vec![process(4711, Some(3.5), "solver"), process(12, None, "less")],
+            processes: vec![
+                process(4711, Some(3.5), "solver"),
+                process(12, None, "less"),
+            ],
             users: vec![user],
             gpus: vec![gpu],
             tracked: 90,
@@ -388,7 +589,9 @@ impl Service for FakeService {
     fn cancel_claim(&self, number: u16) -> Result<ClaimView, Error> {
         let mut claims = self.claims.lock().expect("not poisoned");
         let index = claims.iter().position(|c| c.number == number);
-        index.map(|i| claims.remove(i)).ok_or_else(|| Error::NotFound("no claim with this number".into()))
+        index
+            .map(|i| claims.remove(i))
+            .ok_or_else(|| Error::NotFound("no claim with this number".into()))
     }
 
     fn choose(&self, request: &ChooseRequest) -> Result<BestResponse, Error> {
@@ -396,7 +599,11 @@ impl Service for FakeService {
         let mut response = self.best(&request.query)?;
 
         let mut claims = self.claims.lock().expect("not poisoned");
-        for b in response.best.iter().take(request.max_nodes.unwrap_or(usize::MAX)) {
+        for b in response
+            .best
+            .iter()
+            .take(request.max_nodes.unwrap_or(usize::MAX))
+        {
             let claim = ClaimView {
                 number: claims.len() as u16 + 1,
                 node: b.name.clone(),

@@ -16,10 +16,16 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Builds a `peermon` command isolated from the user's configuration.
 fn peermon(home: &Path) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_peermon"));
-    for (name, _) in std::env::vars_os().filter(|(n, _)| n.to_string_lossy().starts_with("PEERMON_")) {
+    for (name, _) in
+        std::env::vars_os().filter(|(n, _)| n.to_string_lossy().starts_with("PEERMON_"))
+    {
         command.env_remove(name);
     }
-    command.env("HOME", home).env("TMPDIR", home).env("NO_COLOR", "1").stdin(Stdio::null());
+    command
+        .env("HOME", home)
+        .env("TMPDIR", home)
+        .env("NO_COLOR", "1")
+        .stdin(Stdio::null());
     command
 }
 
@@ -28,7 +34,10 @@ fn text(bytes: &[u8]) -> String {
 }
 
 fn run(home: &Path, args: &[&str]) -> Result<Output> {
-    peermon(home).args(args).output().with_context(|| format!("running peermon {args:?}"))
+    peermon(home)
+        .args(args)
+        .output()
+        .with_context(|| format!("running peermon {args:?}"))
 }
 
 #[test]
@@ -64,7 +73,10 @@ fn missing_daemon_gives_a_one_line_error() -> Result<()> {
         assert_eq!(text(&out.stdout), "", "{command:?}");
         assert_eq!(stderr.lines().count(), 1, "{command:?}: {stderr}");
         for part in ["peermon: ", "nothing.sock", "peermon daemon"] {
-            assert!(stderr.contains(part), "{command:?}: expected {part:?} in {stderr}");
+            assert!(
+                stderr.contains(part),
+                "{command:?}: expected {part:?} in {stderr}"
+            );
         }
     }
     Ok(())
@@ -85,13 +97,25 @@ fn blocked_log_output_does_not_stall_the_daemon() -> Result<()> {
 
     let (socket, state) = (path("socket"), path("state"));
     let mut daemon = peermon(dir.path());
-    daemon.args(["daemon", "--listen", "127.0.0.1:0", "--http", "off", "--socket", &socket, "--state-dir", &state]);
+    daemon.args([
+        "daemon",
+        "--listen",
+        "127.0.0.1:0",
+        "--http",
+        "off",
+        "--socket",
+        &socket,
+        "--state-dir",
+        &state,
+    ]);
     let mut daemon = daemon.stderr(full).spawn().context("starting a daemon")?;
 
     // `invite` is handled by the event loop, so it shows that the loop is running.
-    let responded = wait_for("an invitation", TIMEOUT, || match run(dir.path(), &["--api", &socket, "invite"]) {
-        Ok(out) if out.status.success() => Ok(()),
-        other => Err(format!("{other:?}")),
+    let responded = wait_for("an invitation", TIMEOUT, || {
+        match run(dir.path(), &["--api", &socket, "invite"]) {
+            Ok(out) if out.status.success() => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
     });
     daemon.kill().context("killing the daemon")?;
     daemon.wait().context("waiting for the daemon")?;
@@ -108,28 +132,72 @@ fn errors_name_the_invalid_argument() -> Result<()> {
         (&["nodse"], 2, &["nodse", "nodes"]),
         (&["top", "--theme", "pink"], 2, &["--theme", "pink", "dark"]),
         (&["top", "--refresh", "0"], 2, &["--refresh", "0.5"]),
-        (&["series", "--last", "7 parsecs"], 2, &["--last", "7 parsecs", "10m"]),
-        (&["series", "--aggregate", "sum"], 2, &["--aggregate", "mean, min, max, last"]),
+        (
+            &["series", "--last", "7 parsecs"],
+            2,
+            &["--last", "7 parsecs", "10m"],
+        ),
+        (
+            &["series", "--aggregate", "sum"],
+            2,
+            &["--aggregate", "mean, min, max, last"],
+        ),
         (&["best", "-n", "0"], 2, &["--count", "from 1 to 100000"]),
         (&["best", "--mem", "8 parsecs"], 2, &["--mem", "8GiB"]),
         (&["run", "-n", "2"], 2, &["<COMMAND>"]),
-        (&["run", "-n", "2", "-w", "a", "--", "true"], 2, &["--count", "--nodes"]),
-        (&["run", "--group", "up", "--cpus", "4", "--", "true"], 2, &["--group", "--cpus"]),
-        (&["run", "-w", "a", "--claim=9", "--", "true"], 2, &["--nodes", "--claim"]),
-        (&["hostfile", "--format", "lam"], 2, &["lam", "openmpi, mpich"]),
+        (
+            &["run", "-n", "2", "-w", "a", "--", "true"],
+            2,
+            &["--count", "--nodes"],
+        ),
+        (
+            &["run", "--group", "up", "--cpus", "4", "--", "true"],
+            2,
+            &["--group", "--cpus"],
+        ),
+        (
+            &["run", "-w", "a", "--claim=9", "--", "true"],
+            2,
+            &["--nodes", "--claim"],
+        ),
+        (
+            &["hostfile", "--format", "lam"],
+            2,
+            &["lam", "openmpi, mpich"],
+        ),
         (&["ssh", "--proxy", "0"], 2, &["--proxy", "0"]),
         (&["join"], 2, &["TOKEN"]),
         (&["join", "pm1-nonsense"], 1, &["`peermon invite`"]),
         (&["join", "-"], 1, &["`peermon invite`"]),
         (&["--api", "ftp://x", "nodes"], 1, &["ftp://x"]),
-        (&["daemon", "--listen", "nowhere"], 1, &["gossip.listen", "nowhere"]),
-        (&["daemon", "--period", "7 parsecs"], 1, &["period", "7 parsecs"]),
+        (
+            &["daemon", "--listen", "nowhere"],
+            1,
+            &["gossip.listen", "nowhere"],
+        ),
+        (
+            &["daemon", "--period", "7 parsecs"],
+            1,
+            &["period", "7 parsecs"],
+        ),
         (&["daemon", "--name", "a b"], 1, &["name", "a b"]),
         (&["daemon", "--label", "rack"], 1, &["labels", "rack"]),
         (&["daemon", "--log", "loud"], 1, &["log.level", "loud"]),
-        (&["daemon", "--config", "/nonexistent/x.toml"], 1, &["/nonexistent/x.toml"]),
-        (&["daemon", "--config", bad], 1, &["bad.toml", "nmae", "name"]),
-        (&["daemon", "--with-parent", "1", "--print-config"], 1, &["process 1"]),
+        (
+            &["daemon", "--config", "/nonexistent/x.toml"],
+            1,
+            &["/nonexistent/x.toml"],
+        ),
+        (
+            &["daemon", "--config", bad],
+            1,
+            &["bad.toml", "nmae", "name"],
+        ),
+        (
+            &["daemon", "--with-parent", "1", "--print-config"],
+            1,
+            &["process 1"],
+        ),
         (&["man", "/proc/nothing"], 1, &["/proc/nothing"]),
         (&["demo", "--nodes", "999"], 2, &["--nodes", "999"]),
     ];
@@ -139,9 +207,15 @@ fn errors_name_the_invalid_argument() -> Result<()> {
         let stderr = text(&out.stderr);
         assert_eq!(out.status.code(), Some(*code), "{args:?}: {stderr}");
         for part in *parts {
-            assert!(stderr.contains(part), "{args:?}: expected {part:?} in {stderr}");
+            assert!(
+                stderr.contains(part),
+                "{args:?}: expected {part:?} in {stderr}"
+            );
         }
-        assert!(!stderr.contains("panicked") && !stderr.contains("Error {"), "{args:?}: {stderr}");
+        assert!(
+            !stderr.contains("panicked") && !stderr.contains("Error {"),
+            "{args:?}: {stderr}"
+        );
     }
     Ok(())
 }
@@ -171,21 +245,42 @@ fn help_manual_and_completions_are_generated() -> Result<()> {
         "man",
     ];
 
-    let out = run(dir.path(), &["man", dir.path().join("man1").to_str().context("a temporary path")?])?;
+    let out = run(
+        dir.path(),
+        &[
+            "man",
+            dir.path()
+                .join("man1")
+                .to_str()
+                .context("a temporary path")?,
+        ],
+    )?;
     ensure!(out.status.success(), "{}", text(&out.stderr));
     for name in names {
-        assert!(help.contains(&format!("  {name}")), "--help does not list {name}");
+        assert!(
+            help.contains(&format!("  {name}")),
+            "--help does not list {name}"
+        );
         let command_help = run(dir.path(), &[name, "--help"])?;
-        assert!(command_help.status.success() && text(&command_help.stdout).contains("Example"), "{name} --help has no example");
+        assert!(
+            command_help.status.success() && text(&command_help.stdout).contains("Example"),
+            "{name} --help has no example"
+        );
         let page = fs::read_to_string(dir.path().join(format!("man1/peermon-{name}.1")))
             .with_context(|| format!("reading the manual page for {name}"))?;
-        assert!(page.contains(".SH NAME") && page.contains("Example"), "{name}");
+        assert!(
+            page.contains(".SH NAME") && page.contains("Example"),
+            "{name}"
+        );
     }
 
     assert!(text(&run(dir.path(), &["man"])?.stdout).contains(".TH peermon 1"));
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         let script = run(dir.path(), &["completions", shell])?;
-        assert!(script.status.success() && text(&script.stdout).contains("peermon"), "{shell}");
+        assert!(
+            script.status.success() && text(&script.stdout).contains("peermon"),
+            "{shell}"
+        );
     }
     let version = text(&run(dir.path(), &["--version"])?.stdout);
     assert_eq!(version, format!("peermon {}\n", env!("CARGO_PKG_VERSION")));
@@ -194,11 +289,20 @@ fn help_manual_and_completions_are_generated() -> Result<()> {
 
 /// Checks that a command exits quietly when its output is closed, as with `| head -0`.
 fn check_closed_pipe(mut command: Command) -> Result<()> {
-    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().context("starting")?;
+    let mut child = command
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .context("starting")?;
     drop(child.stdout.take());
     let out = child.wait_with_output().context("waiting")?;
     let stderr = text(&out.stderr);
-    ensure!(out.status.success(), "{:?}: {} {stderr}", command, out.status);
+    ensure!(
+        out.status.success(),
+        "{:?}: {} {stderr}",
+        command,
+        out.status
+    );
     ensure!(stderr.is_empty(), "{command:?}: {stderr}");
     Ok(())
 }
@@ -206,7 +310,12 @@ fn check_closed_pipe(mut command: Command) -> Result<()> {
 #[test]
 fn closed_pipe_is_not_an_error() -> Result<()> {
     let dir = TestDir::new()?;
-    for args in [&["completions", "bash"][..], &["man"], &["--help"], &["daemon", "--print-config"]] {
+    for args in [
+        &["completions", "bash"][..],
+        &["man"],
+        &["--help"],
+        &["daemon", "--print-config"],
+    ] {
         let mut command = peermon(dir.path());
         command.args(args);
         check_closed_pipe(command)?;
@@ -251,20 +360,44 @@ fn printed_configuration_round_trips() -> Result<()> {
         "idle-desktop",
     ];
 
-    let first = run(dir.path(), &[&["daemon", "--print-config"], &flags[..]].concat())?;
+    let first = run(
+        dir.path(),
+        &[&["daemon", "--print-config"], &flags[..]].concat(),
+    )?;
     ensure!(first.status.success(), "{}", text(&first.stderr));
     let file = dir.path().join("peermon.toml");
     fs::write(&file, &first.stdout).context("writing")?;
-    let second = run(dir.path(), &["daemon", "--print-config", "--config", file.to_str().context("a temporary path")?])?;
+    let second = run(
+        dir.path(),
+        &[
+            "daemon",
+            "--print-config",
+            "--config",
+            file.to_str().context("a temporary path")?,
+        ],
+    )?;
     ensure!(second.status.success(), "{}", text(&second.stderr));
 
-    let options =
-        |out: &Output| text(&out.stdout).lines().filter(|l| !l.starts_with('#')).map(ToString::to_string).collect::<Vec<_>>();
+    let options = |out: &Output| {
+        text(&out.stdout)
+            .lines()
+            .filter(|l| !l.starts_with('#'))
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+    };
     assert_eq!(options(&first), options(&second));
-    for line in
-        ["name = \"größe\"", "listen_only = true", "period = \"500ms\"", "api.http = \"\"", "source = \"replay:idle-desktop\""]
-    {
-        assert!(options(&first).iter().any(|l| l == line), "{line} is not in {:?}", options(&first));
+    for line in [
+        "name = \"größe\"",
+        "listen_only = true",
+        "period = \"500ms\"",
+        "api.http = \"\"",
+        "source = \"replay:idle-desktop\"",
+    ] {
+        assert!(
+            options(&first).iter().any(|l| l == line),
+            "{line} is not in {:?}",
+            options(&first)
+        );
     }
     Ok(())
 }
@@ -287,7 +420,12 @@ impl Demo {
             .spawn()
             .context("starting the demo")?;
         let stdout = BufReader::new(child.stdout.take().context("stdout is piped")?);
-        let mut demo = Demo { child, banner: String::new(), socket: String::new(), pids: vec![] };
+        let mut demo = Demo {
+            child,
+            banner: String::new(),
+            socket: String::new(),
+            pids: vec![],
+        };
 
         for line in stdout.lines() {
             let line = line.context("reading stdout")?;
@@ -299,22 +437,34 @@ impl Demo {
         }
         if !demo.banner.contains("Ctrl-C") {
             let mut stderr = String::new();
-            demo.child.stderr.take().context("stderr is piped")?.read_to_string(&mut stderr).context("reading stderr")?;
+            demo.child
+                .stderr
+                .take()
+                .context("stderr is piped")?
+                .read_to_string(&mut stderr)
+                .context("reading stderr")?;
             anyhow::bail!("the demo exited early: {}{stderr}", demo.banner);
         }
 
-        let socket = demo.banner.lines().find_map(|l| l.trim().strip_prefix("export PEERMON_API="));
+        let socket = demo
+            .banner
+            .lines()
+            .find_map(|l| l.trim().strip_prefix("export PEERMON_API="));
         demo.socket = socket.context("no socket path in the output")?.to_string();
         let row = |l: &str| -> Option<(String, i32)> {
             let fields: Vec<_> = l.split_whitespace().collect();
-            (fields.len() == 4 && fields[1].starts_with("http://")).then(|| Some((fields[0].to_string(), fields[3].parse().ok()?)))?
+            (fields.len() == 4 && fields[1].starts_with("http://"))
+                .then(|| Some((fields[0].to_string(), fields[3].parse().ok()?)))?
         };
         demo.pids = demo.banner.lines().filter_map(row).collect();
         Ok(demo)
     }
 
     fn run(&self, home: &Path, args: &[&str]) -> Result<Output> {
-        let out = peermon(home).env("PEERMON_API", &self.socket).args(args).output();
+        let out = peermon(home)
+            .env("PEERMON_API", &self.socket)
+            .args(args)
+            .output();
         out.with_context(|| format!("running peermon {args:?}"))
     }
 
@@ -326,7 +476,8 @@ impl Demo {
     }
 
     fn json(&self, home: &Path, args: &[&str]) -> Result<Value> {
-        serde_json::from_str(&self.stdout(home, args)?).with_context(|| format!("parsing the output of {args:?}"))
+        serde_json::from_str(&self.stdout(home, args)?)
+            .with_context(|| format!("parsing the output of {args:?}"))
     }
 }
 
@@ -340,23 +491,48 @@ impl Drop for Demo {
 
 fn is_running(pid: i32) -> bool {
     // A zombie still accepts signals but counts as exited.
-    let is_zombie = || fs::read_to_string(format!("/proc/{pid}/stat")).ok()?.rsplit_once(") ").map(|(_, rest)| rest.starts_with('Z'));
+    let is_zombie = || {
+        fs::read_to_string(format!("/proc/{pid}/stat"))
+            .ok()?
+            .rsplit_once(") ")
+            .map(|(_, rest)| rest.starts_with('Z'))
+    };
     Pid::from_raw(pid).is_some_and(|p| test_kill_process(p).is_ok()) && is_zombie() == Some(false)
 }
 
 #[test]
 fn demo_json_reports_lifecycle_events() -> Result<()> {
     let dir = TestDir::new()?;
-    let out = run(dir.path(), &["demo", "--nodes", "2", "--exit-after", "0", "--json"])?;
-    ensure!(out.status.success() && out.stderr.is_empty(), "{}", text(&out.stderr));
+    let out = run(
+        dir.path(),
+        &["demo", "--nodes", "2", "--exit-after", "0", "--json"],
+    )?;
+    ensure!(
+        out.status.success() && out.stderr.is_empty(),
+        "{}",
+        text(&out.stderr)
+    );
 
     let printed = text(&out.stdout);
-    let lines: Vec<Value> = printed.lines().map(serde_json::from_str).collect::<Result<_, _>>().context(printed.clone())?;
-    let events: Vec<_> = lines.iter().map(|l| l["event"].as_str().unwrap_or("none")).collect();
+    let lines: Vec<Value> = printed
+        .lines()
+        .map(serde_json::from_str)
+        .collect::<Result<_, _>>()
+        .context(printed.clone())?;
+    let events: Vec<_> = lines
+        .iter()
+        .map(|l| l["event"].as_str().unwrap_or("none"))
+        .collect();
     assert_eq!(events, ["starting", "ready", "stopped"], "{printed}");
     let first = &lines[1]["nodes"][0];
     assert_eq!(first["name"], "here-1");
-    assert!(first["http"].as_str().is_some_and(|h| h.starts_with("http://127.0.0.1:")) && first["pid"].is_u64(), "{first}");
+    assert!(
+        first["http"]
+            .as_str()
+            .is_some_and(|h| h.starts_with("http://127.0.0.1:"))
+            && first["pid"].is_u64(),
+        "{first}"
+    );
     Ok(())
 }
 
@@ -367,10 +543,28 @@ fn demo_serves_every_command_and_cleans_up() -> Result<()> {
     let mut demo = Demo::start(home)?;
     let names: Vec<_> = demo.pids.iter().map(|(n, _)| n.clone()).collect();
     assert_eq!(names.len(), 5, "{}", demo.banner);
-    assert_eq!(names.iter().filter(|n| n.starts_with("here-")).count(), 2, "{names:?}");
-    assert_eq!(names.iter().filter(|n| n.starts_with("replay-")).count(), 3, "{names:?}");
-    for part in ["NAME", "AVAILABLE", "replay", "Best node:", "recorded traces"] {
-        assert!(demo.banner.contains(part), "expected {part:?} in the demo output:\n{}", demo.banner);
+    assert_eq!(
+        names.iter().filter(|n| n.starts_with("here-")).count(),
+        2,
+        "{names:?}"
+    );
+    assert_eq!(
+        names.iter().filter(|n| n.starts_with("replay-")).count(),
+        3,
+        "{names:?}"
+    );
+    for part in [
+        "NAME",
+        "AVAILABLE",
+        "replay",
+        "Best node:",
+        "recorded traces",
+    ] {
+        assert!(
+            demo.banner.contains(part),
+            "expected {part:?} in the demo output:\n{}",
+            demo.banner
+        );
     }
 
     let nodes = demo.json(home, &["nodes", "--json"])?;
@@ -379,28 +573,66 @@ fn demo_serves_every_command_and_cleans_up() -> Result<()> {
     for node in list {
         let name = node["name"].as_str().context("a name")?;
         assert_eq!(node["id"].as_str().map(str::len), Some(64), "{name}");
-        assert!(node["addresses"][0].as_str().is_some_and(|a| a.starts_with("127.0.0.1:")), "{name}: {}", node["addresses"]);
+        assert!(
+            node["addresses"][0]
+                .as_str()
+                .is_some_and(|a| a.starts_with("127.0.0.1:")),
+            "{name}: {}",
+            node["addresses"]
+        );
         assert_eq!(node["state"], "alive", "{name}");
-        assert!(node["age_seconds"].as_f64().is_some_and(|a| (0.0..60.0).contains(&a)), "{name}: {}", node["age_seconds"]);
-        assert!(node["vitals"]["mem.available"].as_f64().is_some_and(|m| m > 0.0), "{name}: {}", node["vitals"]);
-        let replayed = node["facts"]["source"].as_str().is_some_and(|s| s.starts_with("replay"));
-        assert_eq!(replayed, name.starts_with("replay-"), "{name}: {}", node["facts"]);
+        assert!(
+            node["age_seconds"]
+                .as_f64()
+                .is_some_and(|a| (0.0..60.0).contains(&a)),
+            "{name}: {}",
+            node["age_seconds"]
+        );
+        assert!(
+            node["vitals"]["mem.available"]
+                .as_f64()
+                .is_some_and(|m| m > 0.0),
+            "{name}: {}",
+            node["vitals"]
+        );
+        let replayed = node["facts"]["source"]
+            .as_str()
+            .is_some_and(|s| s.starts_with("replay"));
+        assert_eq!(
+            replayed,
+            name.starts_with("replay-"),
+            "{name}: {}",
+            node["facts"]
+        );
     }
     assert!(demo.stdout(home, &["nodes"])?.starts_with("NAME"));
     assert!(demo.stdout(home, &["nodes", "--state", "down"])?.is_empty());
 
     let best = demo.json(home, &["best", "-n", "9", "--json"])?;
     let first = &best[0];
-    assert!(first["score"].is_f64() && first["reasons"][0].is_string(), "{best}");
+    assert!(
+        first["score"].is_f64() && first["reasons"][0].is_string(),
+        "{best}"
+    );
     let name = demo.stdout(home, &["best"])?;
     assert!(names.contains(&name.trim().to_string()), "{name:?}");
-    assert!(demo.stdout(home, &["best", "-n", "5", "--by", "mem", "--explain"])?.contains("memory available"));
+    assert!(
+        demo.stdout(home, &["best", "-n", "5", "--by", "mem", "--explain"])?
+            .contains("memory available")
+    );
 
     let shown = demo.stdout(home, &["show", "here-1"])?;
-    assert!(shown.starts_with("here-1 (this node), alive") && shown.contains("mem.available"), "{shown}");
+    assert!(
+        shown.starts_with("here-1 (this node), alive") && shown.contains("mem.available"),
+        "{shown}"
+    );
     let unknown = demo.run(home, &["show", "missing"])?;
     assert_eq!(unknown.status.code(), Some(1));
-    assert!(text(&unknown.stderr).contains("missing"), "{}", text(&unknown.stderr));
+    assert!(
+        text(&unknown.stderr).contains("missing"),
+        "{}",
+        text(&unknown.stderr)
+    );
 
     let status = demo.json(home, &["status", "--json"])?;
     assert_eq!(status["name"], "here-1");
@@ -408,37 +640,78 @@ fn demo_serves_every_command_and_cleans_up() -> Result<()> {
     assert!(demo.stdout(home, &["status", "--all"])?.contains("gossip"));
     let id = demo.stdout(home, &["key", "show-node-id"])?;
     assert_eq!(status["id"].as_str(), Some(id.trim()));
-    assert_eq!(demo.json(home, &["key", "list", "--json"])?[0]["sending"], true);
+    assert_eq!(
+        demo.json(home, &["key", "list", "--json"])?[0]["sending"],
+        true
+    );
     let token = demo.stdout(home, &["invite"])?;
-    assert!(token.starts_with("pm1-") && token.lines().count() == 1, "{token:?}");
-    assert!(demo.stdout(home, &["join", token.trim()])?.contains("through"), "joining with the node's own token failed");
+    assert!(
+        token.starts_with("pm1-") && token.lines().count() == 1,
+        "{token:?}"
+    );
+    assert!(
+        demo.stdout(home, &["join", token.trim()])?
+            .contains("through"),
+        "joining with the node's own token failed"
+    );
 
-    for args in [&["nodes"][..], &["status"], &["nodes", "--json"], &["best", "-n", "5"], &["events"]] {
+    for args in [
+        &["nodes"][..],
+        &["status"],
+        &["nodes", "--json"],
+        &["best", "-n", "5"],
+        &["events"],
+    ] {
         let mut command = peermon(home);
         command.env("PEERMON_API", &demo.socket).args(args);
         check_closed_pipe(command)?;
     }
 
     // Killing a node produces a `down` event and excludes it from placement.
-    let (victim, pid) = demo.pids.iter().find(|(n, _)| n == "here-2").context("here-2")?.clone();
+    let (victim, pid) = demo
+        .pids
+        .iter()
+        .find(|(n, _)| n == "here-2")
+        .context("here-2")?
+        .clone();
     let mut follower = peermon(home);
-    follower.env("PEERMON_API", &demo.socket).args(["events", "--json"]).stdout(Stdio::piped());
+    follower
+        .env("PEERMON_API", &demo.socket)
+        .args(["events", "--json"])
+        .stdout(Stdio::piped());
     let mut follower = follower.spawn().context("starting peermon events")?;
     let events = BufReader::new(follower.stdout.take().context("stdout is piped")?);
     let (sender, lines) = std::sync::mpsc::channel();
-    std::thread::spawn(move || events.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
+    std::thread::spawn(move || {
+        events
+            .lines()
+            .map_while(Result::ok)
+            .try_for_each(|line| sender.send(line))
+    });
 
     // Trigger record events until one arrives, which proves that the stream is open.
     wait_for("a first event", TIMEOUT, || {
-        drop(demo.run(home, &["key", "rotate"]).map_err(|e| e.to_string())?);
-        lines.recv_timeout(Duration::from_secs(1)).map(drop).map_err(|e| e.to_string())
+        drop(
+            demo.run(home, &["key", "rotate"])
+                .map_err(|e| e.to_string())?,
+        );
+        lines
+            .recv_timeout(Duration::from_secs(1))
+            .map(drop)
+            .map_err(|e| e.to_string())
     })?;
 
-    kill_process(Pid::from_raw(pid).context("a process")?, Signal::KILL).context("killing here-2")?;
+    kill_process(Pid::from_raw(pid).context("a process")?, Signal::KILL)
+        .context("killing here-2")?;
     loop {
-        let line = lines.recv_timeout(TIMEOUT).context("waiting for the down event")?;
+        let line = lines
+            .recv_timeout(TIMEOUT)
+            .context("waiting for the down event")?;
         let event: Value = serde_json::from_str(&line).context("an event")?;
-        if event["event"] == "member" && event["name"] == victim.as_str() && event["state"] == "down" {
+        if event["event"] == "member"
+            && event["name"] == victim.as_str()
+            && event["state"] == "down"
+        {
             break;
         }
     }
@@ -449,8 +722,14 @@ fn demo_serves_every_command_and_cleans_up() -> Result<()> {
     assert!(!eligible.lines().any(|l| l == victim), "{eligible}");
     // The snapshot can lag the event by a few milliseconds.
     wait_for("the exclusion reason", TIMEOUT, || {
-        let explained = demo.stdout(home, &["best", "-n", "9", "--explain"]).map_err(|e| e.to_string())?;
-        if explained.contains("here-2: down") { Ok(()) } else { Err(explained) }
+        let explained = demo
+            .stdout(home, &["best", "-n", "9", "--explain"])
+            .map_err(|e| e.to_string())?;
+        if explained.contains("here-2: down") {
+            Ok(())
+        } else {
+            Err(explained)
+        }
     })?;
 
     kill_process(Pid::from_child(&demo.child), Signal::TERM).context("stopping the demo")?;
@@ -459,8 +738,17 @@ fn demo_serves_every_command_and_cleans_up() -> Result<()> {
     for (name, pid) in &demo.pids {
         assert!(!is_running(*pid), "{name} is still running");
     }
-    let remaining: Vec<_> = fs::read_dir(home).context("listing temporary files")?.flatten().map(|e| e.file_name()).collect();
-    assert!(!remaining.iter().any(|f| f.to_string_lossy().starts_with("peermon-demo")), "{remaining:?}");
+    let remaining: Vec<_> = fs::read_dir(home)
+        .context("listing temporary files")?
+        .flatten()
+        .map(|e| e.file_name())
+        .collect();
+    assert!(
+        !remaining
+            .iter()
+            .any(|f| f.to_string_lossy().starts_with("peermon-demo")),
+        "{remaining:?}"
+    );
     Ok(())
 }
 
@@ -473,9 +761,11 @@ fn killing_the_demo_kills_its_daemons() -> Result<()> {
     demo.child.wait().context("waiting for the demo")?;
     let pids = demo.pids.clone();
     assert_eq!(pids.len(), 5);
-    wait_for("the daemons to exit", TIMEOUT, || match pids.iter().find(|(_, pid)| is_running(*pid)) {
-        Some((name, _)) => Err(format!("{name} is still running")),
-        None => Ok(()),
+    wait_for("the daemons to exit", TIMEOUT, || {
+        match pids.iter().find(|(_, pid)| is_running(*pid)) {
+            Some((name, _)) => Err(format!("{name} is still running")),
+            None => Ok(()),
+        }
     })?;
     Ok(())
 }
@@ -499,29 +789,60 @@ impl TestDaemon {
     fn start(home: &Path, name: &str) -> Result<TestDaemon> {
         let dir = home.join(name);
         fs::create_dir_all(&dir).context("creating the daemon's directory")?;
-        fs::write(dir.join("peermon.toml"), "discovery.enabled = false\n").context("writing the configuration")?;
+        fs::write(dir.join("peermon.toml"), "discovery.enabled = false\n")
+            .context("writing the configuration")?;
         let path = |file: &str| dir.join(file).display().to_string();
         let log = fs::File::create(dir.join("log")).context("creating the log")?;
 
         let child = peermon(home)
-            .args(["daemon", "--name", name, "--listen", "127.0.0.1:0", "--http", "off", "--socket", &path("sock")])
-            .args(["--state-dir", &path("state"), "--config", &path("peermon.toml")])
+            .args([
+                "daemon",
+                "--name",
+                name,
+                "--listen",
+                "127.0.0.1:0",
+                "--http",
+                "off",
+                "--socket",
+                &path("sock"),
+            ])
+            .args([
+                "--state-dir",
+                &path("state"),
+                "--config",
+                &path("peermon.toml"),
+            ])
             .stderr(log)
             .spawn()
             .context("starting a daemon")?;
-        let daemon = TestDaemon { child, socket: path("sock") };
+        let daemon = TestDaemon {
+            child,
+            socket: path("sock"),
+        };
 
         wait_for("the API to respond", TIMEOUT, || {
             let out = run(home, &["--api", &daemon.socket, "status"]).map_err(|e| e.to_string())?;
-            if out.status.success() { Ok(()) } else { Err(text(&out.stderr)) }
+            if out.status.success() {
+                Ok(())
+            } else {
+                Err(text(&out.stderr))
+            }
         })?;
         Ok(daemon)
     }
 
     fn nodes(&self, home: &Path) -> Result<Vec<String>> {
-        let out = run(home, &["--api", &self.socket, "nodes", "--json", "--state", "alive"])?;
+        let out = run(
+            home,
+            &["--api", &self.socket, "nodes", "--json", "--state", "alive"],
+        )?;
         let list: Value = serde_json::from_slice(&out.stdout).with_context(|| text(&out.stderr))?;
-        Ok(list.as_array().into_iter().flatten().filter_map(|n| Some(n["name"].as_str()?.to_string())).collect())
+        Ok(list
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(|n| Some(n["name"].as_str()?.to_string()))
+            .collect())
     }
 }
 
@@ -536,41 +857,70 @@ impl Drop for TestDaemon {
 fn token_joins_running_and_stopped_daemons() -> Result<()> {
     let dir = TestDir::new()?;
     let home = dir.path();
-    let (first, mut second) = (TestDaemon::start(home, "first")?, TestDaemon::start(home, "second")?);
+    let (first, mut second) = (
+        TestDaemon::start(home, "first")?,
+        TestDaemon::start(home, "second")?,
+    );
 
     let token = text(&run(home, &["--api", &first.socket, "invite"])?.stdout);
     let joined = run(home, &["--api", &second.socket, "join", token.trim()])?;
     ensure!(joined.status.success(), "{}", text(&joined.stderr));
-    assert!(text(&joined.stdout).starts_with("Joining the cluster through 127.0.0.1:"), "{}", text(&joined.stdout));
+    assert!(
+        text(&joined.stdout).starts_with("Joining the cluster through 127.0.0.1:"),
+        "{}",
+        text(&joined.stdout)
+    );
     let mut expected = vec!["first", "second"];
 
     // Without --api, `join` would reconfigure a real daemon on this machine.
     let third = if run(home, &["status"])?.status.success() {
-        peermon_testbed::report("skipped: offline join, because a daemon is running on this machine");
+        peermon_testbed::report(
+            "skipped: offline join, because a daemon is running on this machine",
+        );
         None
     } else {
         let state = home.join("third/state").display().to_string();
         let stored = run(home, &["join", token.trim(), "--state-dir", &state])?;
         ensure!(stored.status.success(), "{}", text(&stored.stderr));
-        assert!(text(&stored.stdout).contains(&state) && text(&stored.stderr).contains("peermon daemon"), "{stored:?}");
+        assert!(
+            text(&stored.stdout).contains(&state)
+                && text(&stored.stderr).contains("peermon daemon"),
+            "{stored:?}"
+        );
         expected.push("third");
         Some(TestDaemon::start(home, "third")?)
     };
 
-    for daemon in [Some(&first), Some(&second), third.as_ref()].into_iter().flatten() {
+    for daemon in [Some(&first), Some(&second), third.as_ref()]
+        .into_iter()
+        .flatten()
+    {
         wait_for("membership to converge", TIMEOUT, || {
             let seen = daemon.nodes(home).map_err(|e| e.to_string())?;
-            if seen == expected { Ok(()) } else { Err(format!("{seen:?}")) }
+            if seen == expected {
+                Ok(())
+            } else {
+                Err(format!("{seen:?}"))
+            }
         })?;
     }
 
     // SIGTERM causes a graceful leave.
-    kill_process(Pid::from_child(&second.child), Signal::TERM).context("stopping the second daemon")?;
-    let status = second.child.wait().context("waiting for the second daemon")?;
+    kill_process(Pid::from_child(&second.child), Signal::TERM)
+        .context("stopping the second daemon")?;
+    let status = second
+        .child
+        .wait()
+        .context("waiting for the second daemon")?;
     assert!(status.success(), "{status}");
     wait_for("the leave to propagate", TIMEOUT, || {
-        let out = run(home, &["--api", &first.socket, "nodes", "--state", "left"]).map_err(|e| e.to_string())?;
-        if text(&out.stdout).contains("second") { Ok(()) } else { Err(text(&out.stderr)) }
+        let out = run(home, &["--api", &first.socket, "nodes", "--state", "left"])
+            .map_err(|e| e.to_string())?;
+        if text(&out.stdout).contains("second") {
+            Ok(())
+        } else {
+            Err(text(&out.stderr))
+        }
     })?;
     Ok(())
 }

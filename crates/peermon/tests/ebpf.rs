@@ -3,7 +3,7 @@
 
 use anyhow::{Context, Result, ensure};
 use peermon_api::{NodesQuery, Service};
-use peermon_testbed::{Daemon, TestDir, DaemonSpec, find_program, report, wait_for};
+use peermon_testbed::{Daemon, DaemonSpec, TestDir, find_program, report, wait_for};
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
@@ -16,7 +16,9 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts `program` as a daemon and returns it with its HTTP address.
 fn start(program: &Path, directory: &TestDir) -> Result<(Daemon, SocketAddr)> {
-    let http = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|l| l.local_addr()).context("looking for a free port")?;
+    let http = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
+        .and_then(|l| l.local_addr())
+        .context("looking for a free port")?;
     let spec = DaemonSpec {
         name: "captured".into(),
         listen: (Ipv4Addr::LOCALHOST, 0).into(),
@@ -34,15 +36,28 @@ fn metrics(address: SocketAddr) -> Result<String> {
     let mut stream = TcpStream::connect(address)?;
     write!(stream, "GET /metrics HTTP/1.0\r\nHost: {address}\r\n\r\n")?;
     stream.read_to_string(&mut response)?;
-    let (head, body) = response.split_once("\r\n\r\n").context("malformed HTTP response")?;
-    ensure!(head.starts_with("HTTP/1.0 200") || head.starts_with("HTTP/1.1 200"), "{head}");
+    let (head, body) = response
+        .split_once("\r\n\r\n")
+        .context("malformed HTTP response")?;
+    ensure!(
+        head.starts_with("HTTP/1.0 200") || head.starts_with("HTTP/1.1 200"),
+        "{head}"
+    );
     Ok(body.into())
 }
 
 /// Waits for the log line that reports whether eBPF is available.
 fn ebpf_log_line(daemon: &Daemon) -> Result<String> {
-    let line = || daemon.log().lines().find(|l| l.contains("kernel capture")).map(str::to_string);
-    wait_for("the eBPF log line", TIMEOUT, || line().map(drop).ok_or_else(|| daemon.log()))?;
+    let line = || {
+        daemon
+            .log()
+            .lines()
+            .find(|l| l.contains("kernel capture"))
+            .map(str::to_string)
+    };
+    wait_for("the eBPF log line", TIMEOUT, || {
+        line().map(drop).ok_or_else(|| daemon.log())
+    })?;
     line().context("the log line disappeared")
 }
 
@@ -81,14 +96,28 @@ fn ebpf_metrics_are_exported() -> Result<()> {
             None => Ok(()),
         }
     })?;
-    wait_for("the eBPF collector", TIMEOUT, || if has_collector(&daemon, "kernel")? { Ok(()) } else { Err("none".into()) })?;
+    wait_for("the eBPF collector", TIMEOUT, || {
+        if has_collector(&daemon, "kernel")? {
+            Ok(())
+        } else {
+            Err("none".into())
+        }
+    })?;
 
     let Ok(promtool) = find_program("promtool") else {
         report("skipped: promtool not found: apt-get install prometheus");
         return Ok(());
     };
-    let mut check = Command::new(promtool).args(["check", "metrics"]).stdin(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-    check.stdin.take().context("stdin is piped")?.write_all(metrics(http)?.as_bytes())?;
+    let mut check = Command::new(promtool)
+        .args(["check", "metrics"])
+        .stdin(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()?;
+    check
+        .stdin
+        .take()
+        .context("stdin is piped")?
+        .write_all(metrics(http)?.as_bytes())?;
     let stderr = String::from_utf8(check.wait_with_output()?.stderr)?;
     ensure!(!stderr.contains("kernel"), "{stderr}");
     Ok(())
@@ -114,14 +143,34 @@ fn unprivileged_daemon_logs_once_and_continues() -> Result<()> {
     let (daemon, http) = start(&script, &directory)?;
     let line = ebpf_log_line(&daemon)?;
     ensure!(line.contains("no kernel capture"), "{line}");
-    ensure!(line.contains("CAP_BPF") || line.contains("needs"), "the log does not name the requirement: {line}");
+    ensure!(
+        line.contains("CAP_BPF") || line.contains("needs"),
+        "the log does not name the requirement: {line}"
+    );
 
     wait_for("the daemon's first vitals", TIMEOUT, || {
-        let nodes = daemon.client().nodes(&NodesQuery::default()).map_err(|e| e.to_string())?;
-        if nodes.iter().any(|n| n.vitals.len() > 3) { Ok(()) } else { Err(format!("{nodes:?}")) }
+        let nodes = daemon
+            .client()
+            .nodes(&NodesQuery::default())
+            .map_err(|e| e.to_string())?;
+        if nodes.iter().any(|n| n.vitals.len() > 3) {
+            Ok(())
+        } else {
+            Err(format!("{nodes:?}"))
+        }
     })?;
-    ensure!(!has_collector(&daemon, "kernel").map_err(anyhow::Error::msg)?, "the collector should be absent");
-    ensure!(!metrics(http)?.contains("peermon_kernel_"), "unexpected eBPF metrics");
-    ensure!(daemon.log().matches("kernel capture").count() == 1, "expected one log line: {}", daemon.log());
+    ensure!(
+        !has_collector(&daemon, "kernel").map_err(anyhow::Error::msg)?,
+        "the collector should be absent"
+    );
+    ensure!(
+        !metrics(http)?.contains("peermon_kernel_"),
+        "unexpected eBPF metrics"
+    );
+    ensure!(
+        daemon.log().matches("kernel capture").count() == 1,
+        "expected one log line: {}",
+        daemon.log()
+    );
     Ok(())
 }

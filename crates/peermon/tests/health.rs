@@ -3,7 +3,10 @@
 
 use anyhow::{Context, Result, ensure};
 use peermon_api::{BestQuery, Service};
-use peermon_testbed::{Cluster, Family, Host, Impairment, SmallDisk, DaemonSpec, WITHOUT_PROBES, report, wait_for, within, within_since};
+use peermon_testbed::{
+    Cluster, DaemonSpec, Family, Host, Impairment, SmallDisk, WITHOUT_PROBES, report, wait_for,
+    within, within_since,
+};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::mount::{MountFlags, UnmountFlags, mount, mount_remount, unmount};
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit, setpriority_process};
@@ -40,7 +43,11 @@ const LOW_FD_LIMIT: u64 = 40;
 /// Returns the problems that [`OBSERVER`] knows of for `node`: its notices and failed peer probes.
 fn problems(cluster: &Cluster, node: usize) -> Result<Vec<String>, String> {
     let view = cluster.view(OBSERVER, node)?;
-    let notices = view.notices.into_iter().filter(|n| n.topic.starts_with("health.")).map(|n| n.text);
+    let notices = view
+        .notices
+        .into_iter()
+        .filter(|n| n.topic.starts_with("health."))
+        .map(|n| n.text);
     Ok(notices.chain(view.avoided).collect())
 }
 
@@ -48,7 +55,10 @@ fn problems(cluster: &Cluster, node: usize) -> Result<Vec<String>, String> {
 fn check_fault(cluster: &Cluster, node: usize, expected: &str) -> Result<(), String> {
     let found = problems(cluster, node)?;
     if !found.iter().any(|f| f.contains(expected)) {
-        return Err(format!("{} reports {found:?}, expected {expected:?}", cluster.daemons[node].name()));
+        return Err(format!(
+            "{} reports {found:?}, expected {expected:?}",
+            cluster.daemons[node].name()
+        ));
     }
     check_eligible(cluster, node, false)
 }
@@ -56,13 +66,23 @@ fn check_fault(cluster: &Cluster, node: usize, expected: &str) -> Result<(), Str
 fn check_eligible(cluster: &Cluster, node: usize, expected: bool) -> Result<(), String> {
     let name = cluster.daemons[node].name();
     let eligible = cluster.eligible_nodes(OBSERVER)?.iter().any(|o| o == name);
-    if eligible == expected { Ok(()) } else { Err(format!("{name} is {}eligible", if eligible { "" } else { "not " })) }
+    if eligible == expected {
+        Ok(())
+    } else {
+        Err(format!(
+            "{name} is {}eligible",
+            if eligible { "" } else { "not " }
+        ))
+    }
 }
 
 fn check_healthy(cluster: &Cluster, node: usize) -> Result<(), String> {
     match problems(cluster, node)? {
         found if found.is_empty() => check_eligible(cluster, node, true),
-        found => Err(format!("{} reports {found:?}", cluster.daemons[node].name())),
+        found => Err(format!(
+            "{} reports {found:?}",
+            cluster.daemons[node].name()
+        )),
     }
 }
 
@@ -70,14 +90,19 @@ fn check_healthy(cluster: &Cluster, node: usize) -> Result<(), String> {
 fn faults_are_detected_explained_and_cleared() {
     let setup = || Cluster::without_daemons(BINARY, 8, Family::Both);
     Cluster::test(setup, |cluster| {
-        let dirs: Vec<PathBuf> = (0..8).map(|i| cluster.directory.path().join(format!("place-{i}"))).collect();
-        dirs.iter().try_for_each(std::fs::create_dir).context("creating probe directories")?;
+        let dirs: Vec<PathBuf> = (0..8)
+            .map(|i| cluster.directory.path().join(format!("place-{i}")))
+            .collect();
+        dirs.iter()
+            .try_for_each(std::fs::create_dir)
+            .context("creating probe directories")?;
         let disks = [FULL_DISK, READ_ONLY].map(|i| SmallDisk::mount(&dirs[i], 1 << 20));
         let [full, read_only] = disks;
         let (full, _read_only) = (full?, read_only?);
         let token = cluster.directory.path().join("token");
         std::fs::write(&token, "0123456789abcdef0123456789abcdef\n").context("writing a token")?;
-        std::fs::set_permissions(&token, std::fs::Permissions::from_mode(0o600)).context("setting token permissions")?;
+        std::fs::set_permissions(&token, std::fs::Permissions::from_mode(0o600))
+            .context("setting token permissions")?;
         let fuse = Fuse::mount(&dirs[HUNG_MOUNT])?;
         let dns = NameServer::start(&cluster.testbed.hosts()[BROKEN_DNS], cluster)?;
 
@@ -98,14 +123,29 @@ fn faults_are_detected_explained_and_cleared() {
                 http = Some((Ipv4Addr::UNSPECIFIED, 19811).into());
                 config += &format!("api.token_file = \"{}\"\n", token.display());
             }
-            cluster.add(DaemonSpec { http, config: spec.config.replace(WITHOUT_PROBES, "") + &config, ..spec })?;
+            cluster.add(DaemonSpec {
+                http,
+                config: spec.config.replace(WITHOUT_PROBES, "") + &config,
+                ..spec
+            })?;
         }
 
-        within(JOIN_BOUND, "initial convergence", || cluster.check_converged())?;
-        wait_for("the resolver probe", DETECTION_BOUND * 8, || check_probe_passes(cluster, BROKEN_DNS, "resolver"))?;
-        wait_for("the write probe", DETECTION_BOUND * 4, || check_probe_passes(cluster, FULL_DISK, "write").and_then(|()| check_probe_passes(cluster, READ_ONLY, "write")))?;
-        wait_for("the mount probe", DETECTION_BOUND * 4, || check_probe_passes(cluster, HUNG_MOUNT, "mount"))?;
-        wait_for("all nodes to be healthy", DETECTION_BOUND * 4, || (0..8).try_for_each(|i| check_healthy(cluster, i)))?;
+        within(JOIN_BOUND, "initial convergence", || {
+            cluster.check_converged()
+        })?;
+        wait_for("the resolver probe", DETECTION_BOUND * 8, || {
+            check_probe_passes(cluster, BROKEN_DNS, "resolver")
+        })?;
+        wait_for("the write probe", DETECTION_BOUND * 4, || {
+            check_probe_passes(cluster, FULL_DISK, "write")
+                .and_then(|()| check_probe_passes(cluster, READ_ONLY, "write"))
+        })?;
+        wait_for("the mount probe", DETECTION_BOUND * 4, || {
+            check_probe_passes(cluster, HUNG_MOUNT, "mount")
+        })?;
+        wait_for("all nodes to be healthy", DETECTION_BOUND * 4, || {
+            (0..8).try_for_each(|i| check_healthy(cluster, i))
+        })?;
 
         report("injecting all faults");
         let start = Instant::now();
@@ -114,40 +154,80 @@ fn faults_are_detected_explained_and_cleared() {
         fuse.hangs.store(true, Ordering::Relaxed);
         full.fill()?;
         let no_flags = c"";
-        mount_remount(&dirs[READ_ONLY], MountFlags::RDONLY, no_flags).context("making a file system read-only")?;
+        mount_remount(&dirs[READ_ONLY], MountFlags::RDONLY, no_flags)
+            .context("making a file system read-only")?;
         // The loss affects inbound packets only.
-        cluster.testbed.impair(LOSSY, Impairment { loss_percent: 80, ..Impairment::default() })?;
+        cluster.testbed.impair(
+            LOSSY,
+            Impairment {
+                loss_percent: 80,
+                ..Impairment::default()
+            },
+        )?;
 
-        let detected = |node: usize, expected: &str| within_since(start, DETECTION_BOUND, &format!("detected: {expected}"), || check_fault(cluster, node, expected));
+        let detected = |node: usize, expected: &str| {
+            within_since(
+                start,
+                DETECTION_BOUND,
+                &format!("detected: {expected}"),
+                || check_fault(cluster, node, expected),
+            )
+        };
         detected(FD_LIMITED, "no sockets left")?;
         detected(FULL_DISK, "is on a full file system")?;
         detected(READ_ONLY, "is on a read-only file system")?;
         detected(HUNG_MOUNT, "does not answer")?;
         detected(BROKEN_DNS, "does not answer")?;
         // The reason depends on whether the observer is a ring neighbour of the node.
-        let reasons = ["are lost", "did not answer", "missed probes", "get no answers"];
-        let loss_detected =
-            || reasons.iter().map(|r| check_fault(cluster, LOSSY, r)).find(Result::is_ok).unwrap_or_else(|| check_fault(cluster, LOSSY, "loss"));
+        let reasons = [
+            "are lost",
+            "did not answer",
+            "missed probes",
+            "get no answers",
+        ];
+        let loss_detected = || {
+            reasons
+                .iter()
+                .map(|r| check_fault(cluster, LOSSY, r))
+                .find(Result::is_ok)
+                .unwrap_or_else(|| check_fault(cluster, LOSSY, "loss"))
+        };
         within_since(start, DETECTION_BOUND, "detected: loss", loss_detected)?;
 
-        let notices = cluster.view(OBSERVER, FULL_DISK).map_err(anyhow::Error::msg)?.notices;
-        let since = notices.iter().find(|n| n.topic == "health.write").and_then(|n| n.seconds).context("the notice has no start time")?;
-        ensure!(since <= start.elapsed().as_secs_f64() + 2.0, "the fault started {since} s ago");
+        let notices = cluster
+            .view(OBSERVER, FULL_DISK)
+            .map_err(anyhow::Error::msg)?
+            .notices;
+        let since = notices
+            .iter()
+            .find(|n| n.topic == "health.write")
+            .and_then(|n| n.seconds)
+            .context("the notice has no start time")?;
+        ensure!(
+            since <= start.elapsed().as_secs_f64() + 2.0,
+            "the fault started {since} s ago"
+        );
 
         report("injecting wrong, then slow, DNS responses");
         dns.set_mode(Mode::WrongAddress);
-        within(DETECTION_BOUND, "detected: wrong addresses", || check_fault(cluster, BROKEN_DNS, "wrong addresses"))?;
+        within(DETECTION_BOUND, "detected: wrong addresses", || {
+            check_fault(cluster, BROKEN_DNS, "wrong addresses")
+        })?;
         dns.set_mode(Mode::Slow);
-        within(DETECTION_BOUND, "detected: slow DNS", || check_fault(cluster, BROKEN_DNS, "late"))?;
+        within(DETECTION_BOUND, "detected: slow DNS", || {
+            check_fault(cluster, BROKEN_DNS, "late")
+        })?;
 
         report("blocking an API port");
         let firewall = [
             "nft",
             "add table inet shut; add chain inet shut in { type filter hook input priority 0; }; \
-                       add rule inet shut in iifname eth0 tcp dport 19811 reject",
+             add rule inet shut in iifname eth0 tcp dport 19811 reject",
         ];
         cluster.testbed.hosts()[FIREWALLED].run(&firewall)?;
-        within(DETECTION_BOUND * 2, "detected: blocked port", || check_fault(cluster, FIREWALLED, "does not accept connections"))?;
+        within(DETECTION_BOUND * 2, "detected: blocked port", || {
+            check_fault(cluster, FIREWALLED, "does not accept connections")
+        })?;
 
         report("removing all faults");
         cluster.testbed.hosts()[FIREWALLED].run(&["nft", "delete table inet shut"])?;
@@ -155,9 +235,12 @@ fn faults_are_detected_explained_and_cleared() {
         dns.set_mode(Mode::Correct);
         fuse.hangs.store(false, Ordering::Relaxed);
         full.free_space()?;
-        mount_remount(&dirs[READ_ONLY], MountFlags::empty(), no_flags).context("remounting read-write")?;
+        mount_remount(&dirs[READ_ONLY], MountFlags::empty(), no_flags)
+            .context("remounting read-write")?;
         cluster.testbed.impair(LOSSY, Impairment::default())?;
-        within(RECOVERY_BOUND, "recovery", || (0..8).try_for_each(|i| check_healthy(cluster, i)))
+        within(RECOVERY_BOUND, "recovery", || {
+            (0..8).try_for_each(|i| check_healthy(cluster, i))
+        })
     });
 }
 
@@ -172,15 +255,33 @@ const CPU_STEP: Duration = Duration::from_secs(5);
 /// Returns why [`OBSERVER`] excludes `node` from placement, or an error if it is eligible.
 fn exclusion_reason(cluster: &Cluster, node: usize) -> Result<String, String> {
     let name = cluster.daemons[node].name();
-    let query = BestQuery { n: 9, explain: true, ..BestQuery::default() };
-    let response = cluster.daemons[OBSERVER].client().best(&query).map_err(|e| e.to_string())?;
-    let found = response.left_out.into_iter().find(|l| l.name == name).map(|l| l.reason);
+    let query = BestQuery {
+        n: 9,
+        explain: true,
+        ..BestQuery::default()
+    };
+    let response = cluster.daemons[OBSERVER]
+        .client()
+        .best(&query)
+        .map_err(|e| e.to_string())?;
+    let found = response
+        .left_out
+        .into_iter()
+        .find(|l| l.name == name)
+        .map(|l| l.reason);
     found.ok_or_else(|| format!("{name} is eligible"))
 }
 
 fn check_excluded(cluster: &Cluster, node: usize, reasons: &[&str]) -> Result<(), String> {
     let reason = exclusion_reason(cluster, node)?;
-    if reasons.iter().any(|r| reason.contains(r)) { Ok(()) } else { Err(format!("{} is excluded: {reason}", cluster.daemons[node].name())) }
+    if reasons.iter().any(|r| reason.contains(r)) {
+        Ok(())
+    } else {
+        Err(format!(
+            "{} is excluded: {reason}",
+            cluster.daemons[node].name()
+        ))
+    }
 }
 
 #[test]
@@ -191,38 +292,72 @@ fn stopped_unreachable_and_overloaded_nodes_are_excluded() {
             let spec = cluster.spec(i);
             // Keep only the CPU probe. Real-time priority keeps the daemons running under load.
             let config = spec.config.replace(WITHOUT_PROBES, "")
-                + "realtime = \"auto\"\nprobes.cpu_window = \"10s\"\n\
-                   probes.without = [\"sockets\", \"resolver\", \"mount\", \"write\", \"fork\", \"limits\", \"ssh\", \"time\", \"kmsg\"]\n";
+                + "realtime = \"auto\"\nprobes.cpu_window = \"10s\"\nprobes.without = \
+                   [\"sockets\", \"resolver\", \"mount\", \"write\", \"fork\", \"limits\", \
+                   \"ssh\", \"time\", \"kmsg\"]\n";
             cluster.add(DaemonSpec { config, ..spec })?;
         }
 
-        within(JOIN_BOUND, "initial convergence", || cluster.check_converged())?;
+        within(JOIN_BOUND, "initial convergence", || {
+            cluster.check_converged()
+        })?;
         let all_healthy = |cluster: &Cluster| (0..4).try_for_each(|i| check_healthy(cluster, i));
-        wait_for("all nodes to be healthy", CPU_WINDOW * 4, || all_healthy(cluster))?;
+        wait_for("all nodes to be healthy", CPU_WINDOW * 4, || {
+            all_healthy(cluster)
+        })?;
 
         report("stopping one daemon");
         cluster.daemons[STOPPED].signal(Signal::STOP)?;
-        within(DETECTION_BOUND, "detected: stopped daemon", || check_excluded(cluster, STOPPED, &["down"]))?;
+        within(DETECTION_BOUND, "detected: stopped daemon", || {
+            check_excluded(cluster, STOPPED, &["down"])
+        })?;
         cluster.daemons[STOPPED].signal(Signal::CONT)?;
-        within(RECOVERY_BOUND, "recovery after SIGCONT", || all_healthy(cluster))?;
+        within(RECOVERY_BOUND, "recovery after SIGCONT", || {
+            all_healthy(cluster)
+        })?;
 
         report("dropping one node's inbound packets");
         let others = (0..4).filter(|i| *i != INBOUND_BLOCKED).collect();
-        cluster.testbed.impair(INBOUND_BLOCKED, Impairment { drop_from: others, ..Impairment::default() })?;
-        let reasons = ["did not answer", "missed probes", "get no answers", "are lost", "down"];
-        within(DETECTION_BOUND, "detected: inbound loss", || check_excluded(cluster, INBOUND_BLOCKED, &reasons))?;
-        cluster.testbed.impair(INBOUND_BLOCKED, Impairment::default())?;
-        within(RECOVERY_BOUND, "recovery from inbound loss", || all_healthy(cluster))?;
+        cluster.testbed.impair(
+            INBOUND_BLOCKED,
+            Impairment {
+                drop_from: others,
+                ..Impairment::default()
+            },
+        )?;
+        let reasons = [
+            "did not answer",
+            "missed probes",
+            "get no answers",
+            "are lost",
+            "down",
+        ];
+        within(DETECTION_BOUND, "detected: inbound loss", || {
+            check_excluded(cluster, INBOUND_BLOCKED, &reasons)
+        })?;
+        cluster
+            .testbed
+            .impair(INBOUND_BLOCKED, Impairment::default())?;
+        within(RECOVERY_BOUND, "recovery from inbound loss", || {
+            all_healthy(cluster)
+        })?;
 
         // The hosts share one kernel, so all of them become unhealthy.
         report("saturating the CPUs with system time");
         let load = SystemCpuLoad::start()?;
-        let all_report_it = || (0..4).try_for_each(|i| check_fault(cluster, i, "the kernel itself used over 95 %"));
+        let all_report_it =
+            || (0..4).try_for_each(|i| check_fault(cluster, i, "the kernel itself used over 95 %"));
         within(DETECTION_BOUND, "detected: system CPU", all_report_it)?;
-        let eligible = cluster.eligible_nodes(OBSERVER).map_err(anyhow::Error::msg)?;
+        let eligible = cluster
+            .eligible_nodes(OBSERVER)
+            .map_err(anyhow::Error::msg)?;
         ensure!(eligible.is_empty(), "{eligible:?} are still eligible");
         drop(load);
-        within(CPU_WINDOW + CPU_STEP + RECOVERY_BOUND, "recovery from system CPU load", || all_healthy(cluster))
+        within(
+            CPU_WINDOW + CPU_STEP + RECOVERY_BOUND,
+            "recovery from system CPU load",
+            || all_healthy(cluster),
+        )
     });
 }
 
@@ -235,9 +370,13 @@ struct SystemCpuLoad(Vec<Child>);
 impl SystemCpuLoad {
     fn start() -> Result<Self> {
         let mut load = SystemCpuLoad(Vec::new());
-        for _ in 0..std::thread::available_parallelism().context("counting CPUs")?.get() {
+        for _ in 0..std::thread::available_parallelism()
+            .context("counting CPUs")?
+            .get()
+        {
             let mut dd = Command::new("setsid");
-            dd.args(["dd", "if=/dev/zero", "of=/dev/null", "bs=16M"]).stderr(Stdio::null());
+            dd.args(["dd", "if=/dev/zero", "of=/dev/null", "bs=16M"])
+                .stderr(Stdio::null());
             load.0.push(dd.spawn().context("starting dd")?);
         }
 
@@ -247,13 +386,18 @@ impl SystemCpuLoad {
             // With autogroup scheduling, the session needs the priority too. The new session exists
             // once `setsid` has executed `dd`.
             let process = PathBuf::from(format!("/proc/{}", child.id()));
-            wait_for("setsid to execute dd", DETECTION_BOUND, || match std::fs::read_to_string(process.join("comm")) {
-                Ok(name) if name.trim_end() == "dd" => Ok(()),
-                other => Err(format!("not yet: {other:?}")),
-            })?;
+            wait_for(
+                "setsid to execute dd",
+                DETECTION_BOUND,
+                || match std::fs::read_to_string(process.join("comm")) {
+                    Ok(name) if name.trim_end() == "dd" => Ok(()),
+                    other => Err(format!("not yet: {other:?}")),
+                },
+            )?;
             let group = process.join("autogroup");
             if group.exists() {
-                std::fs::write(&group, LOAD_NICENESS.to_string()).context("giving dd's session priority")?;
+                std::fs::write(&group, LOAD_NICENESS.to_string())
+                    .context("giving dd's session priority")?;
             }
         }
         Ok(load)
@@ -270,20 +414,39 @@ impl Drop for SystemCpuLoad {
 
 /// Checks that every instance of `probe` last succeeded. The resolver must have tried each name.
 fn check_probe_passes(cluster: &Cluster, i: usize, probe: &str) -> Result<(), String> {
-    let health = cluster.daemons[i].client().health().map_err(|e| e.to_string())?;
+    let health = cluster.daemons[i]
+        .client()
+        .health()
+        .map_err(|e| e.to_string())?;
     let probes = health.probes.iter().filter(|p| p.probe == probe);
-    if probes.clone().count() > 0 && probes.clone().all(|p| p.history.ends_with('.') && (probe != "resolver" || p.attempts > 6)) {
+    if probes.clone().count() > 0
+        && probes
+            .clone()
+            .all(|p| p.history.ends_with('.') && (probe != "resolver" || p.attempts > 6))
+    {
         return Ok(());
     }
-    Err(format!("{probe} of {}: {:?}", cluster.daemons[i].name(), probes.collect::<Vec<_>>()))
+    Err(format!(
+        "{probe} of {}: {:?}",
+        cluster.daemons[i].name(),
+        probes.collect::<Vec<_>>()
+    ))
 }
 
 /// Sets a daemon's open file limit, or restores it with `None`.
 fn limit_files(cluster: &Cluster, i: usize, max: Option<u64>) -> Result<()> {
-    let pid = cluster.daemons[i].pid().and_then(|p| Pid::from_raw(p.try_into().ok()?)).context("the daemon is not running")?;
+    let pid = cluster.daemons[i]
+        .pid()
+        .and_then(|p| Pid::from_raw(p.try_into().ok()?))
+        .context("the daemon is not running")?;
     let before = rustix::process::getrlimit(Resource::Nofile);
-    let limit = Rlimit { current: max.or(before.current), maximum: before.maximum };
-    prlimit(Some(pid), Resource::Nofile, limit).context("limiting the open files of a daemon").map(drop)
+    let limit = Rlimit {
+        current: max.or(before.current),
+        maximum: before.maximum,
+    };
+    prlimit(Some(pid), Resource::Nofile, limit)
+        .context("limiting the open files of a daemon")
+        .map(drop)
 }
 
 /// An empty FUSE file system that can be made to hang.
@@ -295,22 +458,45 @@ struct Fuse {
 
 impl Fuse {
     fn mount(path: &Path) -> Result<Self> {
-        let mut device = std::fs::File::options().read(true).write(true).open("/dev/fuse").context("opening /dev/fuse")?;
-        let options = format!("fd={},rootmode=40000,user_id=0,group_id=0", device.as_raw_fd());
+        let mut device = std::fs::File::options()
+            .read(true)
+            .write(true)
+            .open("/dev/fuse")
+            .context("opening /dev/fuse")?;
+        let options = format!(
+            "fd={},rootmode=40000,user_id=0,group_id=0",
+            device.as_raw_fd()
+        );
         let options = std::ffi::CString::new(options).context("mount options")?;
-        mount("test", path, "fuse", MountFlags::empty(), options.as_c_str()).context("mounting a FUSE file system")?;
+        mount(
+            "test",
+            path,
+            "fuse",
+            MountFlags::empty(),
+            options.as_c_str(),
+        )
+        .context("mounting a FUSE file system")?;
 
-        let fuse = Fuse { path: path.into(), hangs: Arc::default(), stopped: Arc::default() };
+        let fuse = Fuse {
+            path: path.into(),
+            hangs: Arc::default(),
+            stopped: Arc::default(),
+        };
         let (hangs, stopped) = (Arc::clone(&fuse.hangs), Arc::clone(&fuse.stopped));
         std::thread::spawn(move || {
             let mut request = vec![0; 64 << 10];
             while !stopped.load(Ordering::Relaxed) {
-                let wait = rustix::time::Timespec { tv_sec: 0, tv_nsec: 20_000_000 };
+                let wait = rustix::time::Timespec {
+                    tv_sec: 0,
+                    tv_nsec: 20_000_000,
+                };
                 let mut fds = [PollFd::new(&device, PollFlags::IN)];
                 if hangs.load(Ordering::Relaxed) {
                     std::thread::sleep(Duration::from_millis(20));
                 } else if poll(&mut fds, Some(&wait)).is_ok_and(|n| n > 0) {
-                    let Ok(n) = device.read(&mut request) else { return };
+                    let Ok(n) = device.read(&mut request) else {
+                        return;
+                    };
                     if let Some(reply) = fuse_reply(&request[..n]) {
                         // The request may have been interrupted.
                         device.write_all(&reply).ok();
@@ -334,7 +520,11 @@ impl Drop for Fuse {
 /// Builds the reply to a FUSE request (see `include/uapi/linux/fuse.h`).
 fn fuse_reply(request: &[u8]) -> Option<Vec<u8>> {
     const ENOSYS_REPLY: i32 = -38;
-    let read_u32 = |offset: usize| Some(u32::from_le_bytes(request.get(offset..offset + 4)?.try_into().ok()?));
+    let read_u32 = |offset: usize| {
+        Some(u32::from_le_bytes(
+            request.get(offset..offset + 4)?.try_into().ok()?,
+        ))
+    };
     let (opcode, unique) = (read_u32(4)?, request.get(8..16)?);
     let (error, body) = match opcode {
         // INIT: version 7.31
@@ -388,9 +578,17 @@ const SLOW_DELAY: Duration = Duration::from_millis(1_200);
 
 impl NameServer {
     fn start(host: &Host, cluster: &Cluster) -> Result<Self> {
-        let records: Vec<(String, IpAddr)> =
-            cluster.testbed.hosts().iter().enumerate().map(|(i, h)| (format!("node-{}", i + 1), h.address())).collect();
-        let server = NameServer { mode: Arc::default(), stopped: Arc::default() };
+        let records: Vec<(String, IpAddr)> = cluster
+            .testbed
+            .hosts()
+            .iter()
+            .enumerate()
+            .map(|(i, h)| (format!("node-{}", i + 1), h.address()))
+            .collect();
+        let server = NameServer {
+            mode: Arc::default(),
+            stopped: Arc::default(),
+        };
         let (mode, stopped) = (Arc::clone(&server.mode), Arc::clone(&server.stopped));
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 53));
         host.set_nameservers(&[address.ip()])?;
@@ -403,12 +601,15 @@ impl NameServer {
             while !stopped.load(Ordering::Relaxed) {
                 let mode = MODES[usize::from(mode.load(Ordering::Relaxed))];
                 if let Ok((n, from)) = socket.recv_from(&mut query)
-                    && let Some(response) = dns_response(&query[..n], &records, mode == Mode::WrongAddress)
+                    && let Some(response) =
+                        dns_response(&query[..n], &records, mode == Mode::WrongAddress)
                 {
                     match mode {
                         Mode::Silent => {}
                         Mode::Slow => delayed.push((Instant::now() + SLOW_DELAY, response, from)),
-                        Mode::Correct | Mode::WrongAddress => drop(socket.send_to(&response, from)?),
+                        Mode::Correct | Mode::WrongAddress => {
+                            drop(socket.send_to(&response, from)?)
+                        }
                     }
                 }
                 for (_, response, to) in delayed.extract_if(.., |(at, ..)| *at <= Instant::now()) {
@@ -446,7 +647,18 @@ fn dns_response(query: &[u8], records: &[(String, IpAddr)], falsify: bool) -> Op
 
     let address = records.iter().find(|(n, _)| *n == name).map(|(_, a)| *a);
     let mut out = query[..end].to_vec();
-    out[2..12].copy_from_slice(&[0x81, if address.is_some() { 0x80 } else { 0x83 }, 0, 1, 0, 0, 0, 0, 0, 0]);
+    out[2..12].copy_from_slice(&[
+        0x81,
+        if address.is_some() { 0x80 } else { 0x83 },
+        0,
+        1,
+        0,
+        0,
+        0,
+        0,
+        0,
+        0,
+    ]);
     if let (Some(IpAddr::V4(ip)), true) = (address, is_type_a) {
         out[7] = 1;
         out.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 0, 0, 4]);

@@ -20,13 +20,19 @@ fn installed(programs: &[(&str, &str)]) -> bool {
     programs.iter().all(|(program, package)| {
         let found = find_program(program).is_ok();
         if !found {
-            report(&format!("skipped: {program} not found: apt-get install {package}"));
+            report(&format!(
+                "skipped: {program} not found: apt-get install {package}"
+            ));
         }
         found
     })
 }
 
-const SSH: &[(&str, &str)] = &[("ssh", "openssh-client"), ("sshd", "openssh-server"), ("ssh-keygen", "openssh-client")];
+const SSH: &[(&str, &str)] = &[
+    ("ssh", "openssh-client"),
+    ("sshd", "openssh-server"),
+    ("ssh-keygen", "openssh-client"),
+];
 
 /// Runs `body` on a three-node cluster with SSH servers. `node-3` has the label `role=train`.
 fn with_cluster(programs: &[(&str, &str)], body: impl FnOnce(&SshEnv, &mut Cluster) -> Result<()>) {
@@ -55,16 +61,22 @@ fn with_cluster(programs: &[(&str, &str)], body: impl FnOnce(&SshEnv, &mut Clust
 }
 
 fn wait_until_eligible(cluster: &Cluster) -> Result<()> {
-    wait_for("all nodes to be eligible", TIMEOUT, || match cluster.eligible_nodes(0)?.len() {
-        3 => Ok(()),
-        n => Err(format!("{n} are eligible")),
+    wait_for("all nodes to be eligible", TIMEOUT, || {
+        match cluster.eligible_nodes(0)?.len() {
+            3 => Ok(()),
+            n => Err(format!("{n} are eligible")),
+        }
     })
     .map(drop)
 }
 
 /// Returns the non-empty lines, trimmed and sorted.
 fn sorted(text: &str) -> Vec<&str> {
-    let mut lines: Vec<_> = text.lines().map(str::trim).filter(|l| !l.is_empty()).collect();
+    let mut lines: Vec<_> = text
+        .lines()
+        .map(str::trim)
+        .filter(|l| !l.is_empty())
+        .collect();
     lines.sort_unstable();
     lines
 }
@@ -73,34 +85,80 @@ const ALL: [&str; 3] = ["node-1", "node-2", "node-3"];
 
 #[test]
 fn mpi_and_parallel_accept_hostfiles() {
-    let launchers = [("mpirun.openmpi", "openmpi-bin"), ("mpiexec.mpich", "mpich"), ("parallel", "parallel")];
+    let launchers = [
+        ("mpirun.openmpi", "openmpi-bin"),
+        ("mpiexec.mpich", "mpich"),
+        ("parallel", "parallel"),
+    ];
     with_cluster(&launchers, |env, _| {
         let file = |format: &str| -> Result<String> {
             let path = env.path(format);
-            env.run(&["peermon", "hostfile", "-n", "3", "--slots", "1", "--format", format, &path])?;
+            env.run(&[
+                "peermon", "hostfile", "-n", "3", "--slots", "1", "--format", format, &path,
+            ])?;
             Ok(path)
         };
 
         let openmpi = file("openmpi")?;
-        let mpirun = ["mpirun.openmpi", "--allow-run-as-root", "--mca", "plm_rsh_agent", "ssh", "--hostfile", &openmpi];
+        let mpirun = [
+            "mpirun.openmpi",
+            "--allow-run-as-root",
+            "--mca",
+            "plm_rsh_agent",
+            "ssh",
+            "--hostfile",
+            &openmpi,
+        ];
         let output = env.run(&[&mpirun[..], &["-n", "3", "hostname"]].concat())?;
         assert_eq!(sorted(&output), ALL, "mpirun (Open MPI): {output}");
 
         let mpich = file("mpich")?;
-        let output = env.run(&["mpiexec.mpich", "-launcher", "ssh", "-f", &mpich, "-n", "3", "hostname"])?;
+        let output = env.run(&[
+            "mpiexec.mpich",
+            "-launcher",
+            "ssh",
+            "-f",
+            &mpich,
+            "-n",
+            "3",
+            "hostname",
+        ])?;
         assert_eq!(sorted(&output), ALL, "mpiexec (MPICH): {output}");
 
         let parallel = file("parallel")?;
-        let output = env.run(&["parallel", "--will-cite", "--slf", &parallel, "--nonall", "hostname"])?;
+        let output = env.run(&[
+            "parallel",
+            "--will-cite",
+            "--slf",
+            &parallel,
+            "--nonall",
+            "hostname",
+        ])?;
         assert_eq!(sorted(&output), ALL, "parallel: {output}");
 
         // The `autompigen` link, with one slot per CPU.
         let classic = env.path("classic");
         env.run(&["autompigen", "-n", "3", "-q", &classic])?;
         let text = std::fs::read_to_string(&classic)?;
-        ensure!(text.lines().count() == 3 && text.lines().all(|l| l.starts_with("node-") && l.contains(" slots=")), "{text}");
-        let output = env.run(&[&mpirun[..6], &[&classic, "--map-by", "node", "-n", "3", "hostname"]].concat())?;
-        assert_eq!(sorted(&output), ALL, "mpirun with autompigen's file: {output}");
+        ensure!(
+            text.lines().count() == 3
+                && text
+                    .lines()
+                    .all(|l| l.starts_with("node-") && l.contains(" slots=")),
+            "{text}"
+        );
+        let output = env.run(
+            &[
+                &mpirun[..6],
+                &[&classic, "--map-by", "node", "-n", "3", "hostname"],
+            ]
+            .concat(),
+        )?;
+        assert_eq!(
+            sorted(&output),
+            ALL,
+            "mpirun with autompigen's file: {output}"
+        );
         Ok(())
     });
 }
@@ -108,34 +166,81 @@ fn mpi_and_parallel_accept_hostfiles() {
 /// Writes a hostfile with one slot on each node and returns its path.
 fn hostfile(env: &SshEnv, format: &str) -> Result<String> {
     let path = env.path(format);
-    env.run(&["peermon", "hostfile", "-n", "3", "--slots", "1", "--no-claim", "--format", format, &path])?;
+    env.run(&[
+        "peermon",
+        "hostfile",
+        "-n",
+        "3",
+        "--slots",
+        "1",
+        "--no-claim",
+        "--format",
+        format,
+        &path,
+    ])?;
     Ok(path)
 }
 
 /// Debian lacks Intel MPI, so its format is tested with MPICH, which uses the same Hydra launcher.
 #[test]
 fn hydra_slurm_and_pdsh_accept_hostfiles() {
-    let programs = [("mpiexec.hydra", "mpich"), ("scontrol", "slurm-client"), ("pdsh", "pdsh"), ("parallel", "parallel")];
+    let programs = [
+        ("mpiexec.hydra", "mpich"),
+        ("scontrol", "slurm-client"),
+        ("pdsh", "pdsh"),
+        ("parallel", "parallel"),
+    ];
     with_cluster(&programs, |env, _| {
         let intel = hostfile(env, "intel")?;
-        let output = env.run(&["mpiexec.hydra", "-launcher", "ssh", "-machinefile", &intel, "-n", "3", "hostname"])?;
+        let output = env.run(&[
+            "mpiexec.hydra",
+            "-launcher",
+            "ssh",
+            "-machinefile",
+            &intel,
+            "-n",
+            "3",
+            "hostname",
+        ])?;
         assert_eq!(sorted(&output), ALL, "mpiexec.hydra: {output}");
 
         // `scontrol` needs a configuration file but no running controller.
         let conf = env.path("slurm.conf");
-        std::fs::write(&conf, "ClusterName=test\nSlurmctldHost=node-1\nNodeName=node-[1-3]\n")?;
+        std::fs::write(
+            &conf,
+            "ClusterName=test\nSlurmctldHost=node-1\nNodeName=node-[1-3]\n",
+        )?;
         let nodelist = std::fs::read_to_string(hostfile(env, "slurm-nodelist")?)?;
         assert_eq!(nodelist, "node-[1-3]\n");
-        let scontrol =
-            |entity: &str, list: &str| env.run(&["env", &format!("SLURM_CONF={conf}"), "scontrol", "show", entity, list]);
+        let scontrol = |entity: &str, list: &str| {
+            env.run(&[
+                "env",
+                &format!("SLURM_CONF={conf}"),
+                "scontrol",
+                "show",
+                entity,
+                list,
+            ])
+        };
         assert_eq!(sorted(&scontrol("hostnames", nodelist.trim())?), ALL);
-        assert_eq!(scontrol("hostlist", &ALL.join(","))?, nodelist, "Slurm folds the names differently");
+        assert_eq!(
+            scontrol("hostlist", &ALL.join(","))?,
+            nodelist,
+            "Slurm folds the names differently"
+        );
 
         let pdsh = hostfile(env, "pdsh")?;
         let expected = ["node-1: node-1", "node-2: node-2", "node-3: node-3"];
         let output = env.run(&["pdsh", "-R", "ssh", "-w", &format!("^{pdsh}"), "hostname"])?;
         assert_eq!(sorted(&output), expected, "pdsh -w ^FILE");
-        let output = env.run(&["env", &format!("WCOLL={pdsh}"), "pdsh", "-R", "ssh", "hostname"])?;
+        let output = env.run(&[
+            "env",
+            &format!("WCOLL={pdsh}"),
+            "pdsh",
+            "-R",
+            "ssh",
+            "hostname",
+        ])?;
         assert_eq!(sorted(&output), expected, "pdsh with WCOLL");
         Ok(())
     });
@@ -143,45 +248,95 @@ fn hydra_slurm_and_pdsh_accept_hostfiles() {
 
 #[test]
 fn ansible_accepts_the_inventory() {
-    with_cluster(&[("ansible-inventory", "ansible-core"), ("ansible", "ansible-core")], |env, _| {
-        // Ansible reads this format from a dynamic inventory script.
-        let (json, inventory) = (hostfile(env, "ansible")?, env.path("inventory"));
-        std::fs::write(&inventory, format!("#!/bin/sh\nexec cat {json}\n"))?;
-        std::fs::set_permissions(&inventory, std::fs::Permissions::from_mode(0o755))?;
+    with_cluster(
+        &[
+            ("ansible-inventory", "ansible-core"),
+            ("ansible", "ansible-core"),
+        ],
+        |env, _| {
+            // Ansible reads this format from a dynamic inventory script.
+            let (json, inventory) = (hostfile(env, "ansible")?, env.path("inventory"));
+            std::fs::write(&inventory, format!("#!/bin/sh\nexec cat {json}\n"))?;
+            std::fs::set_permissions(&inventory, std::fs::Permissions::from_mode(0o755))?;
 
-        let output = env.run(&["ansible-inventory", "-i", &inventory, "--list"])?;
-        let list: serde_json::Value = serde_json::from_str(&output).with_context(|| output.clone())?;
-        let mut hosts: Vec<&str> = list["best"]["hosts"].as_array().into_iter().flatten().filter_map(|h| h.as_str()).collect();
-        hosts.sort_unstable();
-        assert_eq!(hosts, ALL, "{output}");
-        assert_eq!(list["_meta"]["hostvars"]["node-2"]["peermon"]["slots"], 1, "{output}");
+            let output = env.run(&["ansible-inventory", "-i", &inventory, "--list"])?;
+            let list: serde_json::Value =
+                serde_json::from_str(&output).with_context(|| output.clone())?;
+            let mut hosts: Vec<&str> = list["best"]["hosts"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter_map(|h| h.as_str())
+                .collect();
+            hosts.sort_unstable();
+            assert_eq!(hosts, ALL, "{output}");
+            assert_eq!(
+                list["_meta"]["hostvars"]["node-2"]["peermon"]["slots"], 1,
+                "{output}"
+            );
 
-        let output = env.run(&["ansible", "best", "-i", &inventory, "-m", "raw", "-a", "hostname"])?;
-        for name in ALL {
-            ensure!(output.contains(&format!("{name} | CHANGED | rc=0 >>\n{name}")), "{output}");
-        }
-        Ok(())
-    });
+            let output = env.run(&[
+                "ansible", "best", "-i", &inventory, "-m", "raw", "-a", "hostname",
+            ])?;
+            for name in ALL {
+                ensure!(
+                    output.contains(&format!("{name} | CHANGED | rc=0 >>\n{name}")),
+                    "{output}"
+                );
+            }
+            Ok(())
+        },
+    );
 }
 
 #[test]
 fn dask_ssh_starts_a_scheduler_and_workers() {
-    if !Command::new("/usr/bin/python3").args(["-c", "import paramiko"]).output().is_ok_and(|o| o.status.success()) {
+    if !Command::new("/usr/bin/python3")
+        .args(["-c", "import paramiko"])
+        .output()
+        .is_ok_and(|o| o.status.success())
+    {
         return report("skipped: paramiko not found: apt-get install python3-paramiko");
     }
     with_cluster(&[("dask-ssh", "python3-distributed")], |env, _| {
         let (hosts, log) = (hostfile(env, "dask")?, env.path("dask.log"));
-        let options = ["--ssh-username", "root", "--remote-python", "/usr/bin/python3", "--nthreads", "1"];
+        let options = [
+            "--ssh-username",
+            "root",
+            "--remote-python",
+            "/usr/bin/python3",
+            "--nthreads",
+            "1",
+        ];
         let key = env.path("login");
-        let args = [&["dask-ssh", "--hostfile", &hosts, "--ssh-private-key", &key][..], &options].concat();
+        let args = [
+            &["dask-ssh", "--hostfile", &hosts, "--ssh-private-key", &key][..],
+            &options,
+        ]
+        .concat();
         let out = std::fs::File::create(&log)?;
-        let mut child = env.command(&args).stdout(out.try_clone()?).stderr(out).spawn().context("running dask-ssh")?;
+        let mut child = env
+            .command(&args)
+            .stdout(out.try_clone()?)
+            .stderr(out)
+            .spawn()
+            .context("running dask-ssh")?;
 
-        let first = std::fs::read_to_string(&hosts)?.lines().next().unwrap_or_default().to_string();
+        let first = std::fs::read_to_string(&hosts)?
+            .lines()
+            .next()
+            .unwrap_or_default()
+            .to_string();
         let result = wait_for("a scheduler and its workers", TIMEOUT, || {
             let output = std::fs::read_to_string(&log).map_err(|e| e.to_string())?;
-            let has = |role: &str, name: &str| output.lines().any(|l| l.contains(role) && l.contains(name));
-            if has("scheduler", &first) && ALL.iter().all(|name| has("worker", name)) { Ok(()) } else { Err(output) }
+            let has = |role: &str, name: &str| {
+                output.lines().any(|l| l.contains(role) && l.contains(name))
+            };
+            if has("scheduler", &first) && ALL.iter().all(|name| has("worker", name)) {
+                Ok(())
+            } else {
+                Err(output)
+            }
         });
         child.kill().context("killing dask-ssh")?;
         child.wait().context("waiting for dask-ssh")?;
@@ -197,7 +352,9 @@ from ray.autoscaler._private.util import prepare_config, validate_config
 config = prepare_config(yaml.safe_load(open(sys.argv[1])))
 validate_config(config)
 print(config['provider']['head_ip'], *config['provider']['worker_ips'])";
-    let Ok(ray) = find_program("ray") else { return report("skipped: ray not found: pip install 'ray[default]'") };
+    let Ok(ray) = find_program("ray") else {
+        return report("skipped: ray not found: pip install 'ray[default]'");
+    };
     let python = ray.with_file_name("python3").display().to_string();
     with_cluster(&[], |env, _| {
         let output = env.run(&[&python, "-c", VALIDATE, &hostfile(env, "ray")?])?;
@@ -210,7 +367,9 @@ print(config['provider']['head_ip'], *config['provider']['worker_ips'])";
 fn watched_hostfile_drops_a_stopped_node() {
     with_cluster(&[], |env, cluster| {
         let path = env.path("watched");
-        let mut command = env.command(&["peermon", "hostfile", "-n", "3", "-f", "plain", "--watch", "1", &path]);
+        let mut command = env.command(&[
+            "peermon", "hostfile", "-n", "3", "-f", "plain", "--watch", "1", &path,
+        ]);
         let mut child = command.spawn().context("starting the watcher")?;
         let hosts = || std::fs::read_to_string(&path).map_err(|e| e.to_string());
         let check_hosts = |expected: &[&str]| match hosts()? {
@@ -220,7 +379,9 @@ fn watched_hostfile_drops_a_stopped_node() {
 
         let result = wait_for("three hosts", TIMEOUT, || check_hosts(&ALL)).and_then(|_| {
             cluster.daemons[1].stop()?;
-            wait_for("the stopped node to be removed", TIMEOUT, || check_hosts(&["node-1", "node-3"]))
+            wait_for("the stopped node to be removed", TIMEOUT, || {
+                check_hosts(&["node-1", "node-3"])
+            })
         });
         child.kill().context("killing the watcher")?;
         child.wait().context("waiting for the watcher")?;
@@ -235,7 +396,16 @@ fn ssh_logs_in_to_the_best_node() {
         let is_node = |output: &str| names.contains(output.trim());
         let output = env.run(&["peermon", "ssh", "--", "hostname"])?;
         ensure!(is_node(&output), "peermon ssh: {output}");
-        let output = env.run(&["peermon", "ssh", "--label", "role=train", "-I", "--", "-q", "hostname"])?;
+        let output = env.run(&[
+            "peermon",
+            "ssh",
+            "--label",
+            "role=train",
+            "-I",
+            "--",
+            "-q",
+            "hostname",
+        ])?;
         assert_eq!(output.trim(), "node-3");
 
         // These aliases come from the ssh_config example in docs/placement.md.
@@ -246,13 +416,19 @@ fn ssh_logs_in_to_the_best_node() {
 
         let output = env.run(&["smarterssh", "-m", "hostname"])?;
         let lines: Vec<_> = output.lines().collect();
-        ensure!(matches!(lines[..], [first, name] if first == format!("sshing into {name}") && is_node(name)), "smarterssh: {output}");
+        ensure!(
+            matches!(lines[..], [first, name] if first == format!("sshing into {name}") && is_node(name)),
+            "smarterssh: {output}"
+        );
         let output = env.run(&["smarterssh", "-n", "3"])?;
         assert_eq!(sorted(&output), ALL);
 
         let out = env.output(&["peermon", "ssh", "--cpus", "4000000"])?;
         let output = String::from_utf8_lossy(&out.stderr);
-        ensure!(!out.status.success() && output.contains("4000000 idle"), "{output}");
+        ensure!(
+            !out.status.success() && output.contains("4000000 idle"),
+            "{output}"
+        );
         // The remote exit status is passed through.
         let out = env.output(&["peermon", "ssh", "--", "exit 7"])?;
         assert_eq!(out.status.code(), Some(7));
@@ -266,26 +442,80 @@ fn run_executes_on_several_nodes() {
         let expected = ["node-1: node-1", "node-2: node-2", "node-3: node-3"];
         let output = env.run(&["peermon", "run", "-n", "3", "--", "hostname"])?;
         assert_eq!(sorted(&output), expected);
-        let output = env.run(&["peermon", "run", "-w", "node-[1-3]!node-2", "--parallel", "1", "--", "hostname; echo 'a  b'"])?;
-        assert_eq!(sorted(&output), ["node-1: a  b", "node-1: node-1", "node-3: a  b", "node-3: node-3"]);
-        let output = env.run(&["peermon", "run", "--group", "role=train", "--", "printf", "%s\\n", "it's", "$HOME"])?;
+        let output = env.run(&[
+            "peermon",
+            "run",
+            "-w",
+            "node-[1-3]!node-2",
+            "--parallel",
+            "1",
+            "--",
+            "hostname; echo 'a  b'",
+        ])?;
+        assert_eq!(
+            sorted(&output),
+            [
+                "node-1: a  b",
+                "node-1: node-1",
+                "node-3: a  b",
+                "node-3: node-3"
+            ]
+        );
+        let output = env.run(&[
+            "peermon",
+            "run",
+            "--group",
+            "role=train",
+            "--",
+            "printf",
+            "%s\\n",
+            "it's",
+            "$HOME",
+        ])?;
         assert_eq!(output, "node-3: it's\nnode-3: $HOME\n");
 
         let output = env.run(&["peermon", "run", "-w", "@up!@role=train", "--", "hostname"])?;
         assert_eq!(sorted(&output), expected[..2]);
-        assert_eq!(env.run(&["peermon", "nodes", "--fold", "node-1,@role=train"])?, "node-[1,3]\n");
-        assert_eq!(env.run(&["peermon", "nodes", "--fold", "@*"])?, "node-[1-3]\n");
+        assert_eq!(
+            env.run(&["peermon", "nodes", "--fold", "node-1,@role=train"])?,
+            "node-[1,3]\n"
+        );
+        assert_eq!(
+            env.run(&["peermon", "nodes", "--fold", "@*"])?,
+            "node-[1-3]\n"
+        );
         let out = env.output(&["peermon", "nodes", "@rolf"])?;
         let stderr = String::from_utf8_lossy(&out.stderr);
         ensure!(stderr.contains("unknown group \"rolf\""), "{stderr}");
 
         // The load above may have made a node briefly suspect.
         wait_until_eligible(cluster)?;
-        let out = env.output(&["peermon", "run", "-n", "3", "--", "echo out; echo err >&2; test $(hostname) = node-2"])?;
-        let (output, stderr) = (String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr));
-        assert_eq!((out.status.code(), output.lines().count()), (Some(1), 3), "{output}{stderr}");
-        ensure!(stderr.lines().filter(|l| l.ends_with(": err")).count() == 3, "{stderr}");
-        ensure!(stderr.ends_with("peermon: command failed on 2 of 3 nodes:\n  node-[1,3]: exit code 1\n"), "{stderr}");
+        let out = env.output(&[
+            "peermon",
+            "run",
+            "-n",
+            "3",
+            "--",
+            "echo out; echo err >&2; test $(hostname) = node-2",
+        ])?;
+        let (output, stderr) = (
+            String::from_utf8_lossy(&out.stdout),
+            String::from_utf8_lossy(&out.stderr),
+        );
+        assert_eq!(
+            (out.status.code(), output.lines().count()),
+            (Some(1), 3),
+            "{output}{stderr}"
+        );
+        ensure!(
+            stderr.lines().filter(|l| l.ends_with(": err")).count() == 3,
+            "{stderr}"
+        );
+        ensure!(
+            stderr
+                .ends_with("peermon: command failed on 2 of 3 nodes:\n  node-[1,3]: exit code 1\n"),
+            "{stderr}"
+        );
         let out = env.output(&["peermon", "run", "-w", "node-1,node-9", "--", "true"])?;
         let stderr = String::from_utf8_lossy(&out.stderr);
         ensure!(stderr.contains("no node is named node-9"), "{stderr}");
@@ -296,29 +526,56 @@ fn run_executes_on_several_nodes() {
 #[test]
 fn selected_nodes_are_claimed_until_the_job_ends() {
     with_cluster(&[], |env, cluster| {
-        let claims = |node: usize| cluster.daemons[node].client().claims().map_err(|e| e.to_string());
+        let claims = |node: usize| {
+            cluster.daemons[node]
+                .client()
+                .claims()
+                .map_err(|e| e.to_string())
+        };
         let wait_for_claims = |description: &str, n: usize| {
-            wait_for(description, TIMEOUT, || match (0..3).map(claims).collect::<std::result::Result<Vec<_>, String>>()? {
-                all if all.iter().all(|c| c.len() == n) => Ok(()),
-                all => Err(format!("{all:?}")),
+            wait_for(description, TIMEOUT, || {
+                match (0..3)
+                    .map(claims)
+                    .collect::<std::result::Result<Vec<_>, String>>()?
+                {
+                    all if all.iter().all(|c| c.len() == n) => Ok(()),
+                    all => Err(format!("{all:?}")),
+                }
             })
         };
         let cancel = || -> Result<()> {
-            let numbers: Vec<String> = cluster.daemons[0].client().claims()?.iter().map(|c| c.number.to_string()).collect();
-            let args: Vec<&str> =
-                ["peermon", "claims", "cancel"].into_iter().chain(numbers.iter().map(String::as_str)).collect();
+            let numbers: Vec<String> = cluster.daemons[0]
+                .client()
+                .claims()?
+                .iter()
+                .map(|c| c.number.to_string())
+                .collect();
+            let args: Vec<&str> = ["peermon", "claims", "cancel"]
+                .into_iter()
+                .chain(numbers.iter().map(String::as_str))
+                .collect();
             let output = env.run(&args)?;
-            ensure!(output.lines().count() == numbers.len() && output.contains("released"), "{output}");
+            ensure!(
+                output.lines().count() == numbers.len() && output.contains("released"),
+                "{output}"
+            );
             wait_for_claims("cancellation", 0).map(drop)
         };
 
         // The nodes report the same load, so only claims can spread these selections.
         let mut chosen = Vec::new();
         for _ in 0..3 {
-            chosen.push(env.run(&["peermon", "best", "--by", "cpu", "--claim=300"])?.trim().to_string());
+            chosen.push(
+                env.run(&["peermon", "best", "--by", "cpu", "--claim=300"])?
+                    .trim()
+                    .to_string(),
+            );
         }
         assert_eq!(sorted(&chosen.join("\n")), ALL);
-        report(&format!("three claims reached all nodes after {:?}", wait_for_claims("claims to propagate", 3)?));
+        report(&format!(
+            "three claims reached all nodes after {:?}",
+            wait_for_claims("claims to propagate", 3)?
+        ));
         let listed = env.run(&["peermon", "claims"])?;
         ensure!(ALL.iter().all(|n| listed.contains(n)), "{listed}");
         let output = env.run(&["peermon", "best", "--explain"])?;
@@ -329,7 +586,10 @@ fn selected_nodes_are_claimed_until_the_job_ends() {
         let check_claims_during = |args: &[&str], name: &str, n: usize| -> Result<()> {
             let file = env.path(name);
             let wait = format!("until test -e {file}; do sleep 0.1; done");
-            let mut child = env.command(&[args, &[&wait]].concat()).spawn().context("starting the job")?;
+            let mut child = env
+                .command(&[args, &[&wait]].concat())
+                .spawn()
+                .context("starting the job")?;
             let started = wait_for_claims("the job's claims", n);
             std::fs::write(&file, "").context("creating the marker file")?;
             let status = child.wait().context("waiting for the job")?;
@@ -341,21 +601,44 @@ fn selected_nodes_are_claimed_until_the_job_ends() {
         check_claims_during(&["ssh", "best"], "ssh-ends", 1)?;
 
         // After a signal or a closed pipe, `run` releases its claims and fails.
-        let mut child =
-            env.command(&["peermon", "run", "-n", "3", "--claim=300", "--", "sleep", "50"]).spawn().context("starting the job")?;
+        let mut child = env
+            .command(&[
+                "peermon",
+                "run",
+                "-n",
+                "3",
+                "--claim=300",
+                "--",
+                "sleep",
+                "50",
+            ])
+            .spawn()
+            .context("starting the job")?;
         wait_for_claims("the job's claims", 3)?;
-        rustix::process::kill_process(rustix::process::Pid::from_child(&child), rustix::process::Signal::TERM)
-            .context("signalling the job")?;
+        rustix::process::kill_process(
+            rustix::process::Pid::from_child(&child),
+            rustix::process::Signal::TERM,
+        )
+        .context("signalling the job")?;
         ensure!(!child.wait().context("waiting for the job")?.success());
         wait_for_claims("release after SIGTERM", 0)?;
-        let args = "set -o pipefail; peermon run -n 3 --parallel 1 --claim=300 -- 'echo a; sleep 1; echo b' | head -1";
-        ensure!(!env.command(&["bash", "-c", args]).status().context("running the pipeline")?.success());
+        let args = "set -o pipefail; peermon run -n 3 --parallel 1 --claim=300 -- 'echo a; sleep \
+                    1; echo b' | head -1";
+        ensure!(
+            !env.command(&["bash", "-c", args])
+                .status()
+                .context("running the pipeline")?
+                .success()
+        );
         wait_for_claims("release after a closed pipe", 0)?;
 
         let file = env.path("claimed");
         env.run(&["peermon", "hostfile", "-n", "2", "--slots", "claim", &file])?;
         let text = std::fs::read_to_string(&file)?;
-        ensure!(text.lines().count() == 2 && text.lines().all(|l| l.ends_with(" slots=1")), "{text}");
+        ensure!(
+            text.lines().count() == 2 && text.lines().all(|l| l.ends_with(" slots=1")),
+            "{text}"
+        );
         wait_for_claims("two hosts claimed", 2)?;
         cancel()?;
 
@@ -378,31 +661,51 @@ fn selected_nodes_are_claimed_until_the_job_ends() {
 
 #[test]
 fn clustershell_resolves_groups() {
-    with_cluster(&[("clush", "clustershell"), ("nodeset", "clustershell")], |env, cluster| {
-        let output = env.run(&["clush", "-w", "@live:up", "hostname"])?;
-        assert_eq!(sorted(&output), ["node-1: node-1", "node-2: node-2", "node-3: node-3"]);
-        let output = env.run(&["clush", "-w", "@live:role=train", "hostname"])?;
-        assert_eq!(output, "node-3: node-3\n");
+    with_cluster(
+        &[("clush", "clustershell"), ("nodeset", "clustershell")],
+        |env, cluster| {
+            let output = env.run(&["clush", "-w", "@live:up", "hostname"])?;
+            assert_eq!(
+                sorted(&output),
+                ["node-1: node-1", "node-2: node-2", "node-3: node-3"]
+            );
+            let output = env.run(&["clush", "-w", "@live:role=train", "hostname"])?;
+            assert_eq!(output, "node-3: node-3\n");
 
-        let nodeset = |args: &[&str]| env.run(&[&["nodeset"], args].concat());
-        assert_eq!(nodeset(&["-f", "@live:up"])?, "node-[1-3]\n");
-        assert_eq!(nodeset(&["-f", "@live:*"])?, "node-[1-3]\n");
-        let groups = nodeset(&["-l", "-s", "live"])?;
-        for group in ["@live:up", "@live:idle", "@live:gpufree", "@live:role", "@live:role=train"] {
-            ensure!(groups.lines().any(|l| l == group), "{group} is not in {groups}");
-        }
-        ensure!(nodeset(&["-l", "-s", "live", "node-3"])?.contains("@live:role=train"), "reverse lookup failed");
+            let nodeset = |args: &[&str]| env.run(&[&["nodeset"], args].concat());
+            assert_eq!(nodeset(&["-f", "@live:up"])?, "node-[1-3]\n");
+            assert_eq!(nodeset(&["-f", "@live:*"])?, "node-[1-3]\n");
+            let groups = nodeset(&["-l", "-s", "live"])?;
+            for group in [
+                "@live:up",
+                "@live:idle",
+                "@live:gpufree",
+                "@live:role",
+                "@live:role=train",
+            ] {
+                ensure!(
+                    groups.lines().any(|l| l == group),
+                    "{group} is not in {groups}"
+                );
+            }
+            ensure!(
+                nodeset(&["-l", "-s", "live", "node-3"])?.contains("@live:role=train"),
+                "reverse lookup failed"
+            );
 
-        cluster.daemons[1].stop()?;
-        wait_for("the stopped node to leave the group", TIMEOUT, || {
-            match env.run(&["peermon", "nodes", "--fold", "--group", "up"]).map_err(|e| e.to_string())?.as_str() {
+            cluster.daemons[1].stop()?;
+            wait_for("the stopped node to leave the group", TIMEOUT, || match env
+                .run(&["peermon", "nodes", "--fold", "--group", "up"])
+                .map_err(|e| e.to_string())?
+                .as_str()
+            {
                 "node-[1,3]\n" => Ok(()),
                 other => Err(other.to_string()),
-            }
-        })?;
-        assert_eq!(nodeset(&["-f", "@live:up"])?, "node-[1,3]\n");
-        Ok(())
-    });
+            })?;
+            assert_eq!(nodeset(&["-f", "@live:up"])?, "node-[1,3]\n");
+            Ok(())
+        },
+    );
 }
 
 /// One-dimensional sets must fold to the same text. Others must expand to the same names.
@@ -413,16 +716,26 @@ fn node_sets_match_clustershell() -> Result<()> {
     }
 
     let nodeset = |args: &[&str]| -> Result<String> {
-        let out = Command::new("nodeset").args(args).output().context("running nodeset")?;
-        ensure!(out.status.success(), "nodeset {args:?}: {}", String::from_utf8_lossy(&out.stderr));
+        let out = Command::new("nodeset")
+            .args(args)
+            .output()
+            .context("running nodeset")?;
+        ensure!(
+            out.status.success(),
+            "nodeset {args:?}: {}",
+            String::from_utf8_lossy(&out.stderr)
+        );
         Ok(String::from_utf8(out.stdout)?.trim_end().to_string())
     };
-    let fold = |names: &[String]| peermon_placement::nodeset::fold(names.iter().map(String::as_str)).text;
+    let fold =
+        |names: &[String]| peermon_placement::nodeset::fold(names.iter().map(String::as_str)).text;
 
     // A fixed-seed LCG keeps the test deterministic.
     let mut state = 7u64;
     let mut random_below = |n: u64| {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        state = state
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
         (state >> 33) % n
     };
 
@@ -434,7 +747,11 @@ fn node_sets_match_clustershell() -> Result<()> {
                 let first = index(random_below(120), 1 + random_below(3) * random_below(2));
                 let prefix = ["node", "gpu-", "n"][random_below(3) as usize];
                 let suffix = ["", "", ".lab"][random_below(3) as usize];
-                if multi_dimensional { format!("{prefix}{first}x{}{suffix}", random_below(6)) } else { format!("{prefix}{first}{suffix}") }
+                if multi_dimensional {
+                    format!("{prefix}{first}x{}{suffix}", random_below(6))
+                } else {
+                    format!("{prefix}{first}{suffix}")
+                }
             })
             .collect();
         let names: Vec<String> = names.into_iter().collect();
@@ -445,15 +762,36 @@ fn node_sets_match_clustershell() -> Result<()> {
         }
         let expected: BTreeSet<&str> = names.iter().map(String::as_str).collect();
         let unfolded = nodeset(&["-e", "-S", ",", &ours])?;
-        assert_eq!(unfolded.split(',').collect::<BTreeSet<_>>(), expected, "ClusterShell expanding {ours}");
-        let unfolded = peermon_placement::nodeset::unfold(&theirs).map_err(|e| anyhow::anyhow!("{e}"))?;
-        assert_eq!(unfolded.iter().map(String::as_str).collect::<BTreeSet<_>>(), expected, "peermon expanding {theirs}");
+        assert_eq!(
+            unfolded.split(',').collect::<BTreeSet<_>>(),
+            expected,
+            "ClusterShell expanding {ours}"
+        );
+        let unfolded =
+            peermon_placement::nodeset::unfold(&theirs).map_err(|e| anyhow::anyhow!("{e}"))?;
+        assert_eq!(
+            unfolded.iter().map(String::as_str).collect::<BTreeSet<_>>(),
+            expected,
+            "peermon expanding {theirs}"
+        );
     }
 
-    for set in ["n[1-20/3]!n4", "a[01-12]&a[03-99]", "a[1-9]^a[5-12]", "x0[1-3]5", "r[1-3]n[1-2],r9n9", "n[1-3],n[5-9]&n[2-6]!n6"]
-    {
+    for set in [
+        "n[1-20/3]!n4",
+        "a[01-12]&a[03-99]",
+        "a[1-9]^a[5-12]",
+        "x0[1-3]5",
+        "r[1-3]n[1-2],r9n9",
+        "n[1-3],n[5-9]&n[2-6]!n6",
+    ] {
         let ours = peermon_placement::nodeset::unfold(set).map_err(|e| anyhow::anyhow!("{e}"))?;
-        assert_eq!(ours, nodeset(&["-e", "-S", ",", set])?.split(',').collect::<Vec<_>>(), "{set}");
+        assert_eq!(
+            ours,
+            nodeset(&["-e", "-S", ",", set])?
+                .split(',')
+                .collect::<Vec<_>>(),
+            "{set}"
+        );
     }
     Ok(())
 }

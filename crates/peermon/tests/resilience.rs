@@ -5,7 +5,10 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use peermon_api::{Error, Event, EventStream, FactValue, NextEvent, NodesQuery, Service, State};
-use peermon_testbed::{Cluster, Family, Impairment, MARGIN, PORT, Signal, SmallDisk, DaemonSpec, report, wait_for, within, within_since};
+use peermon_testbed::{
+    Cluster, DaemonSpec, Family, Impairment, MARGIN, PORT, Signal, SmallDisk, report, wait_for,
+    within, within_since,
+};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Command;
@@ -40,7 +43,9 @@ fn four_nodes() -> Result<Cluster> {
 
 /// Waits until all daemons see all others.
 fn wait_for_convergence(cluster: &Cluster, bound: Duration, when: &str) -> Result<()> {
-    within(bound, &format!("convergence {when}"), || cluster.check_converged())
+    within(bound, &format!("convergence {when}"), || {
+        cluster.check_converged()
+    })
 }
 
 /// Checks that daemon `i` sees `node` as alive with fresh vitals.
@@ -48,19 +53,40 @@ fn check_fresh(cluster: &Cluster, i: usize, node: usize) -> Result<(), String> {
     cluster.check_state(i, node, State::Alive)?;
     match cluster.view(i, node)?.age_seconds {
         Some(age) if age <= AGE_BOUND.as_secs_f64() => Ok(()),
-        age => Err(format!("on {}, the vitals of {} are {age:?} s old", cluster.daemons[i].name(), cluster.daemons[node].name())),
+        age => Err(format!(
+            "on {}, the vitals of {} are {age:?} s old",
+            cluster.daemons[i].name(),
+            cluster.daemons[node].name()
+        )),
     }
 }
 
 /// Checks that all `observers` see `node` in `state`.
-fn check_state(cluster: &Cluster, observers: &[usize], node: usize, state: State) -> Result<(), String> {
-    observers.iter().try_for_each(|&i| cluster.check_state(i, node, state))
+fn check_state(
+    cluster: &Cluster,
+    observers: &[usize],
+    node: usize,
+    state: State,
+) -> Result<(), String> {
+    observers
+        .iter()
+        .try_for_each(|&i| cluster.check_state(i, node, state))
 }
 
 /// Runs `check` repeatedly until `duration` after `start`, and returns its first error.
-fn check_invariant(start: Instant, duration: Duration, description: &str, mut check: impl FnMut() -> Result<(), String>) -> Result<()> {
+fn check_invariant(
+    start: Instant,
+    duration: Duration,
+    description: &str,
+    mut check: impl FnMut() -> Result<(), String>,
+) -> Result<()> {
     while start.elapsed() < duration {
-        check().map_err(anyhow::Error::msg).with_context(|| format!("{description}, after {:.1} s", start.elapsed().as_secs_f64()))?;
+        check().map_err(anyhow::Error::msg).with_context(|| {
+            format!(
+                "{description}, after {:.1} s",
+                start.elapsed().as_secs_f64()
+            )
+        })?;
         // Leave CPU time for the daemons.
         std::thread::sleep(Duration::from_millis(100));
     }
@@ -68,7 +94,11 @@ fn check_invariant(start: Instant, duration: Duration, description: &str, mut ch
 }
 
 fn counters(cluster: &Cluster, i: usize) -> Result<BTreeMap<String, u64>, String> {
-    Ok(cluster.daemons[i].client().status().map_err(|e| format!("{}: {e}", cluster.daemons[i].name()))?.counters)
+    Ok(cluster.daemons[i]
+        .client()
+        .status()
+        .map_err(|e| format!("{}: {e}", cluster.daemons[i].name()))?
+        .counters)
 }
 
 /// Checks that a counter of daemon `i` has reached `at_least`.
@@ -84,7 +114,12 @@ struct MembershipWatch(Vec<(String, EventStream)>);
 
 impl MembershipWatch {
     fn new(cluster: &Cluster, observers: &[usize]) -> Result<MembershipWatch> {
-        let streams = observers.iter().map(|&i| Ok((cluster.daemons[i].name().to_string(), cluster.daemons[i].client().events()?)));
+        let streams = observers.iter().map(|&i| {
+            Ok((
+                cluster.daemons[i].name().to_string(),
+                cluster.daemons[i].client().events()?,
+            ))
+        });
         Ok(MembershipWatch(streams.collect::<Result<_>>()?))
     }
 
@@ -94,7 +129,10 @@ impl MembershipWatch {
             while let NextEvent::Event(e) = stream.next(Duration::from_millis(50)) {
                 match e {
                     Event::Member { name, state, .. } => {
-                        ensure!(state <= State::Suspect || name == allowed, "{observer} declared {name} {state:?}");
+                        ensure!(
+                            state <= State::Suspect || name == allowed,
+                            "{observer} declared {name} {state:?}"
+                        );
                     }
                     Event::Lost { count } => bail!("{count} events of {observer} were lost"),
                     Event::Record { .. } => {}
@@ -111,7 +149,11 @@ fn recovers_from_link_loss_and_address_change() {
         let mut cluster = Cluster::without_daemons(BINARY, 4, Family::Both)?;
         for i in 0..4 {
             let spec = cluster.spec(i);
-            let listen = if i == 2 { (Ipv4Addr::UNSPECIFIED, PORT).into() } else { spec.listen };
+            let listen = if i == 2 {
+                (Ipv4Addr::UNSPECIFIED, PORT).into()
+            } else {
+                spec.listen
+            };
             cluster.add(DaemonSpec { listen, ..spec })?;
         }
         Ok(cluster)
@@ -119,10 +161,15 @@ fn recovers_from_link_loss_and_address_change() {
     Cluster::test(setup, |cluster| {
         let others = [0, 1, 3];
         let addresses = |cluster: &Cluster, expected: SocketAddr| {
-            others.iter().try_for_each(|&i| match cluster.view(i, 2)?.addresses {
-                list if list == [expected.to_string()] => Ok(()),
-                list => Err(format!("{} knows node-3 at {list:?}", cluster.daemons[i].name())),
-            })
+            others
+                .iter()
+                .try_for_each(|&i| match cluster.view(i, 2)?.addresses {
+                    list if list == [expected.to_string()] => Ok(()),
+                    list => Err(format!(
+                        "{} knows node-3 at {list:?}",
+                        cluster.daemons[i].name()
+                    )),
+                })
         };
         wait_for_convergence(cluster, JOIN_BOUND, "at the start")?;
         let old = SocketAddr::new(cluster.testbed.hosts()[2].address(), PORT);
@@ -131,31 +178,62 @@ fn recovers_from_link_loss_and_address_change() {
 
         let disconnected = Instant::now();
         cluster.testbed.link_down(2)?;
-        within_since(disconnected, DETECTION_BOUND, "link loss is detected", || check_state(cluster, &others, 2, State::Down))?;
+        within_since(
+            disconnected,
+            DETECTION_BOUND,
+            "link loss is detected",
+            || check_state(cluster, &others, 2, State::Down),
+        )?;
         let max_age = (AGE_BOUND * MARGIN).as_secs_f64();
-        check_invariant(disconnected, OUTAGE_DURATION, "both sides keep running", || {
-            cluster.check_group_converged(&others)?;
-            check_state(cluster, &others, 2, State::Down)?;
-            match cluster.view(2, 2)?.age_seconds {
-                Some(local_age) if local_age < max_age => cluster.check_state(2, 2, State::Alive),
-                local_age => Err(format!("local vitals are {local_age:?} s old")),
-            }
-        })?;
+        check_invariant(
+            disconnected,
+            OUTAGE_DURATION,
+            "both sides keep running",
+            || {
+                cluster.check_group_converged(&others)?;
+                check_state(cluster, &others, 2, State::Down)?;
+                match cluster.view(2, 2)?.age_seconds {
+                    Some(local_age) if local_age < max_age => {
+                        cluster.check_state(2, 2, State::Alive)
+                    }
+                    local_age => Err(format!("local vitals are {local_age:?} s old")),
+                }
+            },
+        )?;
 
         cluster.testbed.link_up(2)?;
         wait_for_convergence(cluster, HEAL_BOUND, "after the link recovers")?;
-        within(HEAL_BOUND, "vitals are fresh again", || others.iter().try_for_each(|&i| check_fresh(cluster, i, 2)))?;
+        within(HEAL_BOUND, "vitals are fresh again", || {
+            others.iter().try_for_each(|&i| check_fresh(cluster, i, 2))
+        })?;
         addresses(cluster, old).map_err(anyhow::Error::msg)?;
 
         let disconnected = Instant::now();
         cluster.testbed.set_address(2, None)?;
-        within_since(disconnected, DETECTION_BOUND, "address loss is detected", || check_state(cluster, &others, 2, State::Down))?;
+        within_since(
+            disconnected,
+            DETECTION_BOUND,
+            "address loss is detected",
+            || check_state(cluster, &others, 2, State::Down),
+        )?;
         cluster.testbed.set_address(2, Some(33))?;
         let moved = Instant::now();
         let new = SocketAddr::new(Ipv4Addr::new(10, 77, 0, 33).into(), PORT);
-        within_since(moved, HEAL_BOUND, "the new address propagates", || addresses(cluster, new))?;
-        within_since(moved, HEAL_BOUND, "convergence after the address change", || cluster.check_converged())?;
-        within_since(moved, HEAL_BOUND, "vitals are fresh after the address change", || others.iter().try_for_each(|&i| check_fresh(cluster, i, 2)))?;
+        within_since(moved, HEAL_BOUND, "the new address propagates", || {
+            addresses(cluster, new)
+        })?;
+        within_since(
+            moved,
+            HEAL_BOUND,
+            "convergence after the address change",
+            || cluster.check_converged(),
+        )?;
+        within_since(
+            moved,
+            HEAL_BOUND,
+            "vitals are fresh after the address change",
+            || others.iter().try_for_each(|&i| check_fresh(cluster, i, 2)),
+        )?;
         watch.check_none_down_except("node-3")
     });
 }
@@ -166,42 +244,63 @@ fn keeps_running_on_a_full_disk() {
         || Cluster::without_daemons(BINARY, 3, Family::Both),
         |cluster| {
             // Just enough for the state files at 4 kB each.
-            let disk = match SmallDisk::mount(&cluster.directory.path().join("node-2/state"), 64 * 1024) {
-                Ok(disk) => disk,
-                Err(e) => {
-                    report(&format!("skipped: {e:#}"));
-                    return Ok(());
-                }
-            };
+            let disk =
+                match SmallDisk::mount(&cluster.directory.path().join("node-2/state"), 64 * 1024) {
+                    Ok(disk) => disk,
+                    Err(e) => {
+                        report(&format!("skipped: {e:#}"));
+                        return Ok(());
+                    }
+                };
             (0..3).try_for_each(|i| cluster.add(cluster.spec(i)))?;
             wait_for_convergence(cluster, JOIN_BOUND, "at the start")?;
             let watch = MembershipWatch::new(cluster, &[0, 2])?;
             disk.fill()?;
-            let stored = std::fs::read_to_string(cluster.daemons[1].state_dir().join("cluster.keys")).context("reading the keys")?;
+            let stored =
+                std::fs::read_to_string(cluster.daemons[1].state_dir().join("cluster.keys"))
+                    .context("reading the keys")?;
 
             let keys = cluster.daemons[0].client().rotate_key()?;
             ensure!(keys.len() == 2, "{keys:?}");
             within(JOIN_BOUND, "the keys are rotated", || {
                 (0..3).try_for_each(|i| {
-                    let keys = cluster.daemons[i].client().keys().map_err(|e| e.to_string())?;
+                    let keys = cluster.daemons[i]
+                        .client()
+                        .keys()
+                        .map_err(|e| e.to_string())?;
                     let done = keys.len() == 2 && keys.last().is_some_and(|k| k.sending);
-                    if done { Ok(()) } else { Err(format!("{} has {keys:?}", cluster.daemons[i].name())) }
+                    if done {
+                        Ok(())
+                    } else {
+                        Err(format!("{} has {keys:?}", cluster.daemons[i].name()))
+                    }
                 })
             })?;
-            within(JOIN_BOUND, "the failure is counted", || check_counter(cluster, 1, "peermon.state.failures", 1))?;
+            within(JOIN_BOUND, "the failure is counted", || {
+                check_counter(cluster, 1, "peermon.state.failures", 1)
+            })?;
             within(JOIN_BOUND, "the failure is logged with a hint", || {
                 let log = cluster.daemons[1].log();
-                let found = log.contains("cannot store") && log.contains("make room on that file system");
+                let found =
+                    log.contains("cannot store") && log.contains("make room on that file system");
                 if found { Ok(()) } else { Err(log) }
             })?;
-            let now = std::fs::read_to_string(cluster.daemons[1].state_dir().join("cluster.keys")).context("reading the keys")?;
-            ensure!(now == stored, "stored keys changed from {stored:?} to {now:?}");
+            let now = std::fs::read_to_string(cluster.daemons[1].state_dir().join("cluster.keys"))
+                .context("reading the keys")?;
+            ensure!(
+                now == stored,
+                "stored keys changed from {stored:?} to {now:?}"
+            );
 
             let config = format!("{}labels.rack = \"r7\"\n", cluster.spec(1).config);
             cluster.daemons[1].configure(&config)?;
             cluster.daemons[1].signal(Signal::HUP)?;
-            within(UPDATE_BOUND, "record changes still propagate", || check_rack_label(cluster, 0, 1, "r7").and(check_rack_label(cluster, 2, 1, "r7")))?;
-            within(HEAL_BOUND, "vitals are fresh", || check_fresh(cluster, 0, 1).and(check_fresh(cluster, 2, 1)))?;
+            within(UPDATE_BOUND, "record changes still propagate", || {
+                check_rack_label(cluster, 0, 1, "r7").and(check_rack_label(cluster, 2, 1, "r7"))
+            })?;
+            within(HEAL_BOUND, "vitals are fresh", || {
+                check_fresh(cluster, 0, 1).and(check_fresh(cluster, 2, 1))
+            })?;
             watch.check_none_down_except("")?;
 
             let before = cluster.view(0, 1).map_err(anyhow::Error::msg)?.incarnation;
@@ -210,13 +309,20 @@ fn keeps_running_on_a_full_disk() {
             cluster.daemons[1].restart()?;
             wait_for_convergence(cluster, JOIN_BOUND, "after restarting with the old keys")?;
             let log = cluster.daemons[1].log().split_off(log_offset);
-            ensure!(log.contains("WARN") && log.contains("cannot store"), "no warning in the log: {log}");
-            ensure!(cluster.view(0, 1).map_err(anyhow::Error::msg)?.incarnation > before, "the incarnation did not increase");
+            ensure!(
+                log.contains("WARN") && log.contains("cannot store"),
+                "no warning in the log: {log}"
+            );
+            ensure!(
+                cluster.view(0, 1).map_err(anyhow::Error::msg)?.incarnation > before,
+                "the incarnation did not increase"
+            );
 
             // A first start must fail, because the node's identity cannot be stored.
             cluster.daemons[1].kill()?;
             let id = cluster.view(0, 1).map_err(anyhow::Error::msg)?.id;
-            std::fs::remove_file(cluster.daemons[1].state_dir().join("node.key")).context("removing the node key")?;
+            std::fs::remove_file(cluster.daemons[1].state_dir().join("node.key"))
+                .context("removing the node key")?;
             disk.fill()?;
             let log_offset = cluster.daemons[1].log().len();
             cluster.daemons[1].restart()?;
@@ -226,15 +332,30 @@ fn keeps_running_on_a_full_disk() {
                 status.map(drop).ok_or_else(|| "still running".into())
             })?;
             let log = cluster.daemons[1].log().split_off(log_offset);
-            ensure!(status.is_some_and(|s| s.code() == Some(1)), "exit status {status:?}");
-            ensure!(log.contains("node.key") && log.contains("make room on that file system"), "unexpected log: {log}");
+            ensure!(
+                status.is_some_and(|s| s.code() == Some(1)),
+                "exit status {status:?}"
+            );
+            ensure!(
+                log.contains("node.key") && log.contains("make room on that file system"),
+                "unexpected log: {log}"
+            );
 
             disk.free_space()?;
             cluster.daemons[1].restart()?;
             within(JOIN_BOUND, "the node joins with a new identity", || {
-                let nodes = cluster.daemons[0].client().nodes(&NodesQuery::default()).map_err(|e| e.to_string())?;
-                let new = nodes.iter().any(|n| n.name == "node-2" && n.id != id && n.state == State::Alive);
-                if new { Ok(()) } else { Err(format!("{nodes:?}")) }
+                let nodes = cluster.daemons[0]
+                    .client()
+                    .nodes(&NodesQuery::default())
+                    .map_err(|e| e.to_string())?;
+                let new = nodes
+                    .iter()
+                    .any(|n| n.name == "node-2" && n.id != id && n.state == State::Alive);
+                if new {
+                    Ok(())
+                } else {
+                    Err(format!("{nodes:?}"))
+                }
             })
         },
     );
@@ -244,7 +365,11 @@ fn keeps_running_on_a_full_disk() {
 fn check_rack_label(cluster: &Cluster, i: usize, node: usize, rack: &str) -> Result<(), String> {
     match cluster.view(i, node)?.facts.get("label.rack") {
         Some(FactValue::Text(text)) if text == rack => Ok(()),
-        other => Err(format!("{} shows the rack of {} as {other:?}", cluster.daemons[i].name(), cluster.daemons[node].name())),
+        other => Err(format!(
+            "{} shows the rack of {} as {other:?}",
+            cluster.daemons[i].name(),
+            cluster.daemons[node].name()
+        )),
     }
 }
 
@@ -258,17 +383,30 @@ fn suspended_daemon_rejoins_without_false_failures() {
 
         let stop = Instant::now();
         cluster.daemons[2].signal(Signal::STOP)?;
-        within_since(stop, DETECTION_BOUND, "the suspended node is marked down", || check_state(cluster, &others, 2, State::Down))?;
-        check_invariant(stop, STOP_DURATION, "the other nodes stay alive", || cluster.check_group_converged(&others))?;
+        within_since(
+            stop,
+            DETECTION_BOUND,
+            "the suspended node is marked down",
+            || check_state(cluster, &others, 2, State::Down),
+        )?;
+        check_invariant(stop, STOP_DURATION, "the other nodes stay alive", || {
+            cluster.check_group_converged(&others)
+        })?;
 
         let resumed = Instant::now();
         cluster.daemons[2].signal(Signal::CONT)?;
-        within_since(resumed, JOIN_BOUND, "convergence after resuming", || cluster.check_converged())?;
+        within_since(resumed, JOIN_BOUND, "convergence after resuming", || {
+            cluster.check_converged()
+        })?;
         within_since(resumed, JOIN_BOUND, "all vitals are fresh", || {
-            (0..4).try_for_each(|i| check_fresh(cluster, i, 2)).and_then(|()| (0..4).try_for_each(|i| check_fresh(cluster, 2, i)))
+            (0..4)
+                .try_for_each(|i| check_fresh(cluster, i, 2))
+                .and_then(|()| (0..4).try_for_each(|i| check_fresh(cluster, 2, i)))
         })?;
         // A false failure would be declared within this time.
-        check_invariant(resumed, ISOLATION_BOUND, "all nodes stay alive", || cluster.check_converged())?;
+        check_invariant(resumed, ISOLATION_BOUND, "all nodes stay alive", || {
+            cluster.check_converged()
+        })?;
         check_counter(cluster, 2, "gossip.stalls", 1).map_err(anyhow::Error::msg)?;
         watch.check_none_down_except("node-3")
     });
@@ -292,18 +430,27 @@ fn rejoins_after_the_clock_moves_back() {
             cluster.daemons[2].restart()?;
             let check_newer = |cluster: &Cluster, previous: u32| {
                 cluster.check_converged()?;
-                [0, 1, 2].iter().try_for_each(|&i| match cluster.view(i, 2)?.incarnation {
-                    n if n > previous => check_fresh(cluster, i, 2),
-                    n => Err(format!("{} shows incarnation {n}, expected more than {previous}", cluster.daemons[i].name())),
-                })
+                [0, 1, 2]
+                    .iter()
+                    .try_for_each(|&i| match cluster.view(i, 2)?.incarnation {
+                        n if n > previous => check_fresh(cluster, i, 2),
+                        n => Err(format!(
+                            "{} shows incarnation {n}, expected more than {previous}",
+                            cluster.daemons[i].name()
+                        )),
+                    })
             };
-            within(JOIN_BOUND, "rejoin with a future incarnation", || check_newer(cluster, ahead))?;
+            within(JOIN_BOUND, "rejoin with a future incarnation", || {
+                check_newer(cluster, ahead)
+            })?;
 
             cluster.daemons[2].kill()?;
             std::fs::remove_file(&file).context("removing the incarnation")?;
             let ahead = incarnation(cluster).map_err(anyhow::Error::msg)?;
             cluster.daemons[2].restart()?;
-            within(JOIN_BOUND, "rejoin without a stored incarnation", || check_newer(cluster, ahead))
+            within(JOIN_BOUND, "rejoin without a stored incarnation", || {
+                check_newer(cluster, ahead)
+            })
         },
     );
 }
@@ -314,7 +461,10 @@ fn recovers_from_full_send_buffers() {
         let mut cluster = Cluster::without_daemons(BINARY, 4, Family::Both)?;
         for i in 0..4 {
             let spec = cluster.spec(i);
-            cluster.add(DaemonSpec { config: format!("{}period = \"125ms\"\n", spec.config), ..spec })?;
+            cluster.add(DaemonSpec {
+                config: format!("{}period = \"125ms\"\n", spec.config),
+                ..spec
+            })?;
         }
         Ok(cluster)
     };
@@ -323,19 +473,44 @@ fn recovers_from_full_send_buffers() {
         wait_for_convergence(cluster, JOIN_BOUND, "at the start")?;
         let watch = MembershipWatch::new(cluster, &others)?;
 
-        let resent = counters(cluster, 2).map_err(anyhow::Error::msg)?.get("gossip.resent").copied().unwrap_or(0);
-        cluster.testbed.impair(2, Impairment { rate_bits: Some(8_000), ..Impairment::default() })?;
-        within(BUFFER_FILL_BOUND, "retransmissions are counted", || check_counter(cluster, 2, "gossip.resent", resent + 5))?;
+        let resent = counters(cluster, 2)
+            .map_err(anyhow::Error::msg)?
+            .get("gossip.resent")
+            .copied()
+            .unwrap_or(0);
+        cluster.testbed.impair(
+            2,
+            Impairment {
+                rate_bits: Some(8_000),
+                ..Impairment::default()
+            },
+        )?;
+        within(BUFFER_FILL_BOUND, "retransmissions are counted", || {
+            check_counter(cluster, 2, "gossip.resent", resent + 5)
+        })?;
         cluster.testbed.heal()?;
         wait_for_convergence(cluster, HEAL_BOUND, "after removing the rate limit")?;
 
-        cluster.testbed.impair(2, Impairment { rate_bits: Some(1_000), queue_bytes: Some(1 << 20), ..Impairment::default() })?;
-        within(BUFFER_FILL_BOUND, "buffer overflows are counted", || check_counter(cluster, 2, "gossip.send.no_buffers", 5))?;
+        cluster.testbed.impair(
+            2,
+            Impairment {
+                rate_bits: Some(1_000),
+                queue_bytes: Some(1 << 20),
+                ..Impairment::default()
+            },
+        )?;
+        within(BUFFER_FILL_BOUND, "buffer overflows are counted", || {
+            check_counter(cluster, 2, "gossip.send.no_buffers", 5)
+        })?;
         check_state(cluster, &[2], 2, State::Alive).map_err(anyhow::Error::msg)?;
-        cluster.check_group_converged(&others).map_err(anyhow::Error::msg)?;
+        cluster
+            .check_group_converged(&others)
+            .map_err(anyhow::Error::msg)?;
         cluster.testbed.heal()?;
         wait_for_convergence(cluster, HEAL_BOUND, "after the buffers drain")?;
-        within(HEAL_BOUND, "vitals are fresh", || others.iter().try_for_each(|&i| check_fresh(cluster, i, 2)))?;
+        within(HEAL_BOUND, "vitals are fresh", || {
+            others.iter().try_for_each(|&i| check_fresh(cluster, i, 2))
+        })?;
         watch.check_none_down_except("node-3")
     });
 }
@@ -350,37 +525,74 @@ fn isolated_node_reports_accurate_ages() {
         // Peer vitals were at most `max_age` old at the partition. `slack` covers clock skew.
         let (max_age, slack) = ((AGE_BOUND * MARGIN).as_secs_f64(), 0.25);
         let (mut samples, mut isolated_after) = (0, None);
-        check_invariant(partitioned, OUTAGE_DURATION, "the isolated node responds", || {
-            let since = partitioned.elapsed().as_secs_f64();
-            let nodes = cluster.daemons[3].client().nodes(&NodesQuery::default()).map_err(|e| e.to_string())?;
-            if nodes.len() != 4 {
-                return Err(format!("expected 4 nodes, got {}", nodes.len()));
-            }
-            for n in nodes {
-                let age = n.age_seconds.ok_or_else(|| format!("{} has no age", n.name))?;
-                let plausible = if n.this { age < max_age } else { age > since - slack && age < since + max_age };
-                if !plausible || (n.this && n.state != State::Alive) {
-                    return Err(format!("{since:.2} s into the partition, {} is {:?} and {age:.2} s old", n.name, n.state));
+        check_invariant(
+            partitioned,
+            OUTAGE_DURATION,
+            "the isolated node responds",
+            || {
+                let since = partitioned.elapsed().as_secs_f64();
+                let nodes = cluster.daemons[3]
+                    .client()
+                    .nodes(&NodesQuery::default())
+                    .map_err(|e| e.to_string())?;
+                if nodes.len() != 4 {
+                    return Err(format!("expected 4 nodes, got {}", nodes.len()));
                 }
-            }
+                for n in nodes {
+                    let age = n
+                        .age_seconds
+                        .ok_or_else(|| format!("{} has no age", n.name))?;
+                    let plausible = if n.this {
+                        age < max_age
+                    } else {
+                        age > since - slack && age < since + max_age
+                    };
+                    if !plausible || (n.this && n.state != State::Alive) {
+                        return Err(format!(
+                            "{since:.2} s into the partition, {} is {:?} and {age:.2} s old",
+                            n.name, n.state
+                        ));
+                    }
+                }
 
-            samples += 1;
-            let eligible = cluster.eligible_nodes(3)?;
-            if eligible == ["node-4"] {
-                isolated_after = isolated_after.or(Some(partitioned.elapsed().as_secs_f64()));
-            }
-            if eligible.iter().any(|name| name == "node-4") { Ok(()) } else { Err(format!("eligible nodes: {eligible:?}")) }
-        })?;
+                samples += 1;
+                let eligible = cluster.eligible_nodes(3)?;
+                if eligible == ["node-4"] {
+                    isolated_after = isolated_after.or(Some(partitioned.elapsed().as_secs_f64()));
+                }
+                if eligible.iter().any(|name| name == "node-4") {
+                    Ok(())
+                } else {
+                    Err(format!("eligible nodes: {eligible:?}"))
+                }
+            },
+        )?;
 
-        report(&format!("measured: ages were accurate in all {samples} samples of the isolated node"));
-        let isolated_after = isolated_after.with_context(|| format!("still eligible: {:?}", cluster.eligible_nodes(3)))?;
-        report(&format!("measured: all peers excluded after {isolated_after:.1} s (bound {:.1} s)", ISOLATION_BOUND.as_secs_f64()));
-        (0..3).try_for_each(|node| cluster.check_state(3, node, State::Down)).map_err(anyhow::Error::msg)?;
+        report(&format!(
+            "measured: ages were accurate in all {samples} samples of the isolated node"
+        ));
+        let isolated_after = isolated_after
+            .with_context(|| format!("still eligible: {:?}", cluster.eligible_nodes(3)))?;
+        report(&format!(
+            "measured: all peers excluded after {isolated_after:.1} s (bound {:.1} s)",
+            ISOLATION_BOUND.as_secs_f64()
+        ));
+        (0..3)
+            .try_for_each(|node| cluster.check_state(3, node, State::Down))
+            .map_err(anyhow::Error::msg)?;
 
         for (command, lines) in [("best", 1), ("nodes", 5)] {
-            let out = Command::new(BINARY).arg(command).arg("--api").arg(cluster.daemons[3].socket()).output().context("running peermon")?;
+            let out = Command::new(BINARY)
+                .arg(command)
+                .arg("--api")
+                .arg(cluster.daemons[3].socket())
+                .output()
+                .context("running peermon")?;
             let text = String::from_utf8_lossy(&out.stdout);
-            ensure!(out.status.success() && text.lines().count() == lines, "peermon {command}: {out:?}");
+            ensure!(
+                out.status.success() && text.lines().count() == lines,
+                "peermon {command}: {out:?}"
+            );
             ensure!(text.contains("node-4"), "peermon {command}: {text}");
         }
 
@@ -400,20 +612,40 @@ fn reload_applies_valid_and_rejects_invalid_configuration() {
             let notice = "notice = [{ topic = \"maintenance\", text = \"down on Friday\" }]\n";
             cluster.daemons[0].configure(&format!("{base}labels.rack = \"r1\"\n{notice}"))?;
             cluster.daemons[0].signal(Signal::HUP)?;
-            within(UPDATE_BOUND, "another node shows the new label and notice", || {
-                check_rack_label(cluster, 1, 0, "r1")?;
-                let notices = cluster.view(1, 0)?.notices;
-                let found = notices.iter().any(|n| n.topic == "maintenance" && n.text == "down on Friday");
-                if found { Ok(()) } else { Err(format!("notices: {notices:?}")) }
-            })?;
+            within(
+                UPDATE_BOUND,
+                "another node shows the new label and notice",
+                || {
+                    check_rack_label(cluster, 1, 0, "r1")?;
+                    let notices = cluster.view(1, 0)?.notices;
+                    let found = notices
+                        .iter()
+                        .any(|n| n.topic == "maintenance" && n.text == "down on Friday");
+                    if found {
+                        Ok(())
+                    } else {
+                        Err(format!("notices: {notices:?}"))
+                    }
+                },
+            )?;
             let socket = cluster.daemons[1].socket();
-            let out = Command::new(BINARY).args(["show", "node-1", "--api"]).arg(socket).output().context("running peermon show")?;
+            let out = Command::new(BINARY)
+                .args(["show", "node-1", "--api"])
+                .arg(socket)
+                .output()
+                .context("running peermon show")?;
             let text = String::from_utf8_lossy(&out.stdout);
-            ensure!(text.contains("maintenance: down on Friday") && text.contains("r1"), "peermon show: {out:?}");
+            ensure!(
+                text.contains("maintenance: down on Friday") && text.contains("r1"),
+                "peermon show: {out:?}"
+            );
 
             for (broken, expected) in [
                 ("labels.rack = \"r2\"\nperiod = \"often\"\n", "period"),
-                ("labels.rack = \"r2\"\nno_such_option = 1\n", "no_such_option"),
+                (
+                    "labels.rack = \"r2\"\nno_such_option = 1\n",
+                    "no_such_option",
+                ),
                 ("labels.rack = \"r2\nthis is no TOML", "peermon.toml"),
             ] {
                 let log_offset = cluster.daemons[0].log().len();
@@ -422,20 +654,38 @@ fn reload_applies_valid_and_rejects_invalid_configuration() {
                 within(UPDATE_BOUND, "the failed reload is logged", || {
                     let log = cluster.daemons[0].log().split_off(log_offset);
                     let found = log.contains("reload failed") && log.contains(expected);
-                    if found { Ok(()) } else { Err(format!("unexpected log: {log}")) }
+                    if found {
+                        Ok(())
+                    } else {
+                        Err(format!("unexpected log: {log}"))
+                    }
                 })?;
-                check_rack_label(cluster, 0, 0, "r1").and(check_rack_label(cluster, 1, 0, "r1")).map_err(anyhow::Error::msg)?;
+                check_rack_label(cluster, 0, 0, "r1")
+                    .and(check_rack_label(cluster, 1, 0, "r1"))
+                    .map_err(anyhow::Error::msg)?;
             }
 
             cluster.daemons[0].configure(&format!("{base}labels.rack = \"r3\"\n"))?;
             cluster.daemons[0].signal(Signal::HUP)?;
-            within(UPDATE_BOUND, "the next valid configuration propagates", || {
-                check_rack_label(cluster, 1, 0, "r3")?;
-                let notices = cluster.view(1, 0)?.notices;
-                if notices.is_empty() { Ok(()) } else { Err(format!("remaining notices: {notices:?}")) }
-            })?;
+            within(
+                UPDATE_BOUND,
+                "the next valid configuration propagates",
+                || {
+                    check_rack_label(cluster, 1, 0, "r3")?;
+                    let notices = cluster.view(1, 0)?.notices;
+                    if notices.is_empty() {
+                        Ok(())
+                    } else {
+                        Err(format!("remaining notices: {notices:?}"))
+                    }
+                },
+            )?;
             let view = cluster.view(1, 0).map_err(anyhow::Error::msg)?;
-            ensure!(view.state == State::Alive, "unexpected state {:?}", view.state);
+            ensure!(
+                view.state == State::Alive,
+                "unexpected state {:?}",
+                view.state
+            );
             check_counter(cluster, 0, "peermon.reloads", 2).map_err(anyhow::Error::msg)
         },
     );
@@ -448,20 +698,34 @@ fn sigterm_leaves_gracefully() {
 
         let signalled = Instant::now();
         cluster.daemons[2].signal(Signal::TERM)?;
-        within_since(signalled, LEAVE_BOUND, "all peers see the leave", || check_state(cluster, &[0, 1, 3], 2, State::Left))?;
+        within_since(signalled, LEAVE_BOUND, "all peers see the leave", || {
+            check_state(cluster, &[0, 1, 3], 2, State::Left)
+        })?;
         let mut status = None;
         wait_for("the daemon to exit", JOIN_BOUND * MARGIN, || {
             status = cluster.daemons[2].try_wait().map_err(|e| e.to_string())?;
             status.map(drop).ok_or_else(|| "still running".into())
         })?;
-        report(&format!("measured: exited {:.2} s after SIGTERM", signalled.elapsed().as_secs_f64()));
-        ensure!(status.is_some_and(|s| s.code() == Some(0)), "exit status {status:?}");
+        report(&format!(
+            "measured: exited {:.2} s after SIGTERM",
+            signalled.elapsed().as_secs_f64()
+        ));
+        ensure!(
+            status.is_some_and(|s| s.code() == Some(0)),
+            "exit status {status:?}"
+        );
 
         for i in [0, 1, 3] {
             let eligible = cluster.eligible_nodes(i).map_err(anyhow::Error::msg)?;
-            ensure!(eligible.iter().all(|name| name != "node-3"), "node-{} selects {eligible:?}", i + 1);
+            ensure!(
+                eligible.iter().all(|name| name != "node-3"),
+                "node-{} selects {eligible:?}",
+                i + 1
+            );
         }
-        cluster.check_group_converged(&[0, 1, 3]).map_err(anyhow::Error::msg)
+        cluster
+            .check_group_converged(&[0, 1, 3])
+            .map_err(anyhow::Error::msg)
     });
 }
 
@@ -470,34 +734,73 @@ fn listen_only_node_receives_but_is_not_listed() {
     let setup = || {
         let mut cluster = Cluster::without_daemons(BINARY, 4, Family::Both)?;
         (0..3).try_for_each(|i| cluster.add(cluster.spec(i)))?;
-        cluster.add(DaemonSpec { flags: vec!["--listen-only".into()], ..cluster.spec(3) })?;
+        cluster.add(DaemonSpec {
+            flags: vec!["--listen-only".into()],
+            ..cluster.spec(3)
+        })?;
         Ok(cluster)
     };
     Cluster::test(setup, |cluster| {
         let publishers = [0, 1, 2];
-        within(JOIN_BOUND, "the publishers and the listener converge", || {
-            cluster.check_group_converged(&publishers)?;
-            publishers.iter().try_for_each(|&node| check_fresh(cluster, 3, node))
-        })?;
+        within(
+            JOIN_BOUND,
+            "the publishers and the listener converge",
+            || {
+                cluster.check_group_converged(&publishers)?;
+                publishers
+                    .iter()
+                    .try_for_each(|&node| check_fresh(cluster, 3, node))
+            },
+        )?;
 
-        let all = NodesQuery { all: true, ..NodesQuery::default() };
+        let all = NodesQuery {
+            all: true,
+            ..NodesQuery::default()
+        };
         let served = || {
-            let roles = publishers.iter().map(|&i| Ok(cluster.daemons[i].client().status().map_err(|e| e.to_string())?.links));
-            let links: Vec<_> = roles.collect::<Result<Vec<_>, String>>()?.into_iter().flatten().collect();
-            if links.iter().any(|l| l.role == "listener") { Ok(()) } else { Err(format!("links: {links:?}")) }
+            let roles = publishers.iter().map(|&i| {
+                Ok(cluster.daemons[i]
+                    .client()
+                    .status()
+                    .map_err(|e| e.to_string())?
+                    .links)
+            });
+            let links: Vec<_> = roles
+                .collect::<Result<Vec<_>, String>>()?
+                .into_iter()
+                .flatten()
+                .collect();
+            if links.iter().any(|l| l.role == "listener") {
+                Ok(())
+            } else {
+                Err(format!("links: {links:?}"))
+            }
         };
         within(JOIN_BOUND, "a publisher links to the listener", served)?;
 
         for i in 0..4 {
-            let names: Vec<String> = cluster.daemons[i].client().nodes(&all)?.into_iter().map(|n| n.name).collect();
-            ensure!(names == ["node-1", "node-2", "node-3"], "node-{} shows {names:?}", i + 1);
+            let names: Vec<String> = cluster.daemons[i]
+                .client()
+                .nodes(&all)?
+                .into_iter()
+                .map(|n| n.name)
+                .collect();
+            ensure!(
+                names == ["node-1", "node-2", "node-3"],
+                "node-{} shows {names:?}",
+                i + 1
+            );
             let mut eligible = cluster.eligible_nodes(i).map_err(anyhow::Error::msg)?;
             eligible.sort();
             ensure!(eligible == names, "node-{} selects {eligible:?}", i + 1);
         }
         for i in publishers {
             let result = cluster.daemons[i].client().node("node-4");
-            ensure!(matches!(result, Err(Error::NotFound(_))), "node-{} returned {result:?}", i + 1);
+            ensure!(
+                matches!(result, Err(Error::NotFound(_))),
+                "node-{} returned {result:?}",
+                i + 1
+            );
         }
         Ok(())
     });

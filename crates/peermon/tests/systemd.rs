@@ -70,32 +70,64 @@ impl Container {
             BOOT_SCRIPT,
             "boot",
         ]);
-        unshare.arg(root).arg(packaging.join("peermon.service")).arg(packaging.join("peermon.sysusers"));
-        unshare.arg(env!("CARGO_BIN_EXE_peermon")).stdin(Stdio::null());
-        Ok(Container { unshare: unshare.spawn().context("unshare")? })
+        unshare
+            .arg(root)
+            .arg(packaging.join("peermon.service"))
+            .arg(packaging.join("peermon.sysusers"));
+        unshare
+            .arg(env!("CARGO_BIN_EXE_peermon"))
+            .stdin(Stdio::null());
+        Ok(Container {
+            unshare: unshare.spawn().context("unshare")?,
+        })
     }
 
     /// Returns systemd's PID in the host's namespace.
     fn init_pid(&self) -> Result<i32, String> {
         let id = self.unshare.id();
-        let children = fs::read_to_string(format!("/proc/{id}/task/{id}/children")).map_err(|e| e.to_string())?;
-        children.split_whitespace().next().and_then(|pid| pid.parse().ok()).ok_or("systemd has not started".into())
+        let children = fs::read_to_string(format!("/proc/{id}/task/{id}/children"))
+            .map_err(|e| e.to_string())?;
+        children
+            .split_whitespace()
+            .next()
+            .and_then(|pid| pid.parse().ok())
+            .ok_or("systemd has not started".into())
     }
 
     /// Runs a command in the container as root and returns its output.
     fn run(&self, args: &[&str]) -> Result<String, String> {
         let pid = &self.init_pid()?.to_string();
-        let out =
-            Command::new("nsenter").args(["--all", "--target", pid, "--"]).args(args).output().map_err(|e| e.to_string())?;
+        let out = Command::new("nsenter")
+            .args(["--all", "--target", pid, "--"])
+            .args(args)
+            .output()
+            .map_err(|e| e.to_string())?;
         let output = String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned();
-        if out.status.success() { Ok(output) } else { Err(format!("{args:?}: {output}")) }
+        if out.status.success() {
+            Ok(output)
+        } else {
+            Err(format!("{args:?}: {output}"))
+        }
     }
 
     /// Retries a command until it succeeds and its output contains `expected`.
     fn wait_for_output(&self, args: &[&str], expected: &str) -> Result<String> {
-        let attempt = || self.run(args).and_then(|output| if output.contains(expected) { Ok(output) } else { Err(output) });
-        let result = wait_for(&format!("{expected:?} from {args:?}"), TIMEOUT, || attempt().map(drop));
-        result.with_context(|| self.run(&["journalctl", "--no-pager", "--unit", "peermon"]).unwrap_or_else(|e| e))?;
+        let attempt = || {
+            self.run(args).and_then(|output| {
+                if output.contains(expected) {
+                    Ok(output)
+                } else {
+                    Err(output)
+                }
+            })
+        };
+        let result = wait_for(&format!("{expected:?} from {args:?}"), TIMEOUT, || {
+            attempt().map(drop)
+        });
+        result.with_context(|| {
+            self.run(&["journalctl", "--no-pager", "--unit", "peermon"])
+                .unwrap_or_else(|e| e)
+        })?;
         attempt().map_err(anyhow::Error::msg)
     }
 }
@@ -103,7 +135,11 @@ impl Container {
 impl Drop for Container {
     fn drop(&mut self) {
         // Killing PID 1 kills the whole namespace, after which `unshare` exits.
-        let killed = self.init_pid().ok().and_then(Pid::from_raw).is_some_and(|p| kill_process(p, Signal::KILL).is_ok());
+        let killed = self
+            .init_pid()
+            .ok()
+            .and_then(Pid::from_raw)
+            .is_some_and(|p| kill_process(p, Signal::KILL).is_ok());
         if !killed {
             drop(self.unshare.kill());
         }
@@ -113,7 +149,11 @@ impl Drop for Container {
 
 #[test]
 fn unit_starts_reloads_and_restarts_the_daemon() -> Result<()> {
-    if let Err(reason) = Testbed::available().and_then(|()| find_program("systemd-sysusers").map(drop).map_err(|e| e.to_string())) {
+    if let Err(reason) = Testbed::available().and_then(|()| {
+        find_program("systemd-sysusers")
+            .map(drop)
+            .map_err(|e| e.to_string())
+    }) {
         report(&format!("skipped: {reason}"));
         return Ok(());
     }
@@ -124,23 +164,43 @@ fn unit_starts_reloads_and_restarts_the_daemon() -> Result<()> {
 
     // The daemon uses the system paths, and unprivileged users can query it.
     container.wait_for_output(&["ls", "/run/peermon", "/var/lib/peermon"], "peermon.sock")?;
-    container.wait_for_output(&["runuser", "--user", "nobody", "peermon", "nodes"], "alive")?;
+    container.wait_for_output(
+        &["runuser", "--user", "nobody", "peermon", "nodes"],
+        "alive",
+    )?;
 
     // The unit's sandbox must not distort metrics, for example by making / look read-only.
-    let scrape = "exec 3<>/dev/tcp/127.0.0.1/19811; printf 'GET /metrics HTTP/1.0\\r\\n\\r\\n' >&3; cat <&3";
-    let metrics = container.wait_for_output(&["bash", "-c", scrape], "node_timex_offset_seconds")?;
-    let root = metrics.lines().find(|l| l.starts_with("node_filesystem_readonly") && l.contains("mountpoint=\"/\""));
+    let scrape =
+        "exec 3<>/dev/tcp/127.0.0.1/19811; printf 'GET /metrics HTTP/1.0\\r\\n\\r\\n' >&3; cat <&3";
+    let metrics =
+        container.wait_for_output(&["bash", "-c", scrape], "node_timex_offset_seconds")?;
+    let root = metrics
+        .lines()
+        .find(|l| l.starts_with("node_filesystem_readonly") && l.contains("mountpoint=\"/\""));
     ensure!(root.is_some_and(|l| l.ends_with(" 0")), "{root:?}");
 
-    container.run(&["systemctl", "reload", "peermon"]).map_err(anyhow::Error::msg)?;
+    container
+        .run(&["systemctl", "reload", "peermon"])
+        .map_err(anyhow::Error::msg)?;
 
     // The daemon's user can read an invitation that root stored while it was stopped.
-    container.run(&["systemctl", "stop", "peermon"]).map_err(anyhow::Error::msg)?;
+    container
+        .run(&["systemctl", "stop", "peermon"])
+        .map_err(anyhow::Error::msg)?;
     let key = ClusterKey::new([7; 32]);
     let fingerprint = key.fingerprint();
-    let token = Invitation { addresses: vec![([127, 0, 0, 1], 9).into()], generation: 5, key }.to_string();
-    container.run(&["peermon", "join", &token]).map_err(anyhow::Error::msg)?;
-    container.run(&["systemctl", "start", "peermon"]).map_err(anyhow::Error::msg)?;
+    let token = Invitation {
+        addresses: vec![([127, 0, 0, 1], 9).into()],
+        generation: 5,
+        key,
+    }
+    .to_string();
+    container
+        .run(&["peermon", "join", &token])
+        .map_err(anyhow::Error::msg)?;
+    container
+        .run(&["systemctl", "start", "peermon"])
+        .map_err(anyhow::Error::msg)?;
     container.wait_for_output(&["peermon", "key"], &fingerprint)?;
     Ok(())
 }

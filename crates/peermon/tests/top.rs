@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use peermon_api::Service;
-use peermon_testbed::{Daemon, TestDir, Signal, DaemonSpec, find_program, report, wait_for};
+use peermon_testbed::{Daemon, DaemonSpec, Signal, TestDir, find_program, report, wait_for};
 use rustix::process::{Pid, kill_process};
 use std::net::{Ipv4Addr, UdpSocket};
 use std::path::Path;
@@ -23,19 +23,41 @@ impl Tmux {
         let socket = dir.join(format!("tmux-{name}")).display().to_string();
         let tmux = Tmux { socket };
         let (x, y) = (columns.to_string(), rows.to_string());
-        tmux.run(&["-f", "/dev/null", "-u", "new-session", "-d", "-s", "t", "-x", &x, "-y", &y, command])?;
+        tmux.run(&[
+            "-f",
+            "/dev/null",
+            "-u",
+            "new-session",
+            "-d",
+            "-s",
+            "t",
+            "-x",
+            &x,
+            "-y",
+            &y,
+            command,
+        ])?;
         Ok(tmux)
     }
 
     fn run(&self, args: &[&str]) -> Result<String> {
-        let out =
-            Command::new("tmux").args(["-S", &self.socket]).args(args).env_remove("TMUX").output().context("running tmux")?;
-        ensure!(out.status.success(), "tmux {args:?}: {}", String::from_utf8_lossy(&out.stderr));
+        let out = Command::new("tmux")
+            .args(["-S", &self.socket])
+            .args(args)
+            .env_remove("TMUX")
+            .output()
+            .context("running tmux")?;
+        ensure!(
+            out.status.success(),
+            "tmux {args:?}: {}",
+            String::from_utf8_lossy(&out.stderr)
+        );
         Ok(String::from_utf8_lossy(&out.stdout).into_owned())
     }
 
     fn send_keys(&self, send_keys: &[&str]) -> Result<()> {
-        self.run(&[&["send-keys", "-t", "t"], send_keys].concat()).map(drop)
+        self.run(&[&["send-keys", "-t", "t"], send_keys].concat())
+            .map(drop)
     }
 
     fn screen(&self) -> Result<String> {
@@ -43,11 +65,19 @@ impl Tmux {
     }
 
     /// Waits until the screen satisfies `predicate` and returns its text.
-    fn wait_for_screen(&self, description: &str, predicate: impl Fn(&str) -> bool) -> Result<String> {
+    fn wait_for_screen(
+        &self,
+        description: &str,
+        predicate: impl Fn(&str) -> bool,
+    ) -> Result<String> {
         let mut last = String::new();
         wait_for(description, TIMEOUT, || {
             last = self.screen().map_err(|e| e.to_string())?;
-            if predicate(&last) { Ok(()) } else { Err(format!("the screen is\n{last}")) }
+            if predicate(&last) {
+                Ok(())
+            } else {
+                Err(format!("the screen is\n{last}"))
+            }
         })?;
         Ok(last)
     }
@@ -111,7 +141,11 @@ fn start_cluster(directory: &TestDir) -> Result<Vec<Daemon>> {
     for i in 0..3 {
         let spec = DaemonSpec {
             name: format!("node-{i}"),
-            listen: if i == 0 { first } else { (Ipv4Addr::LOCALHOST, 0).into() },
+            listen: if i == 0 {
+                first
+            } else {
+                (Ipv4Addr::LOCALHOST, 0).into()
+            },
             http: None,
             join: if i == 0 { Vec::new() } else { vec![first] },
             key: [3; 32],
@@ -122,7 +156,13 @@ fn start_cluster(directory: &TestDir) -> Result<Vec<Daemon>> {
     }
 
     // `top` exits if the daemon is unavailable at startup.
-    wait_for("the API to respond", TIMEOUT, || daemons[0].client().status().map(drop).map_err(|e| e.to_string()))?;
+    wait_for("the API to respond", TIMEOUT, || {
+        daemons[0]
+            .client()
+            .status()
+            .map(drop)
+            .map_err(|e| e.to_string())
+    })?;
     Ok(daemons)
 }
 
@@ -130,7 +170,8 @@ fn check_navigation(directory: &TestDir) -> Result<()> {
     let mut daemons = start_cluster(directory)?;
     let socket = daemons[0].socket().display().to_string();
     let top = format!(
-        "env -u NO_COLOR -u COLORTERM PEERMON_API={socket} TERM=tmux-256color {PROGRAM} top --columns state,cpu,mem,load"
+        "env -u NO_COLOR -u COLORTERM PEERMON_API={socket} TERM=tmux-256color {PROGRAM} top \
+         --columns state,cpu,mem,load"
     );
 
     // The node list and cluster summary.
@@ -142,36 +183,57 @@ fn check_navigation(directory: &TestDir) -> Result<()> {
 
     // Node details, an invalid filter, a valid filter and the map.
     tmux.send_keys(&["Down", "Down", "Enter"])?;
-    tmux.wait_for_screen("the details of node-1", |s| s.contains("node-1") && s.contains("Processor") && !s.contains("NAME"))?;
+    tmux.wait_for_screen("the details of node-1", |s| {
+        s.contains("node-1") && s.contains("Processor") && !s.contains("NAME")
+    })?;
     tmux.send_keys(&["Escape"])?;
     tmux.wait_for_screen("the list", |s| s.contains("NAME"))?;
     tmux.send_keys(&["/", "nmae == 'node-2'"])?;
-    tmux.wait_for_screen("the filter error", |s| s.contains("^^^^") && s.contains("did you mean name?"))?;
+    tmux.wait_for_screen("the filter error", |s| {
+        s.contains("^^^^") && s.contains("did you mean name?")
+    })?;
     tmux.send_keys(&["C-u", "name == 'node-2'", "Enter"])?;
-    tmux.wait_for_screen("one node", |s| s.contains("1 of 3 with") && !s.contains("node-1 "))?;
+    tmux.wait_for_screen("one node", |s| {
+        s.contains("1 of 3 with") && !s.contains("node-1 ")
+    })?;
     tmux.send_keys(&["Escape"])?;
-    tmux.wait_for_screen("all nodes", |s| s.contains("node-1 ") && !s.contains("1 of 3"))?;
+    tmux.wait_for_screen("all nodes", |s| {
+        s.contains("node-1 ") && !s.contains("1 of 3")
+    })?;
     tmux.send_keys(&["m"])?;
-    tmux.wait_for_screen("the map", |s| s.contains("to use now") && s.contains("node-2"))?;
+    tmux.wait_for_screen("the map", |s| {
+        s.contains("to use now") && s.contains("node-2")
+    })?;
     tmux.send_keys(&["m"])?;
 
     // The local node also shows health checks and processes.
     tmux.run(&["resize-window", "-t", "t", "-x", "120", "-y", "40"])?;
     tmux.send_keys(&["Home", "Enter"])?;
     tmux.wait_for_screen("health, probes and processes", |s| {
-        s.contains("well: up for") && s.contains("sockets") && s.contains("Enter shows them") && s.contains("Users")
+        s.contains("well: up for")
+            && s.contains("sockets")
+            && s.contains("Enter shows them")
+            && s.contains("Users")
     })?;
     tmux.run(&["resize-window", "-t", "t", "-x", "120", "-y", "100"])?;
     tmux.wait_for_screen("CPU, memory and interface details", |s| {
-        s.contains("busiest core") && s.contains("cache") && s.contains("interface") && s.contains(" lo ")
+        s.contains("busiest core")
+            && s.contains("cache")
+            && s.contains("interface")
+            && s.contains(" lo ")
     })?;
     tmux.run(&["resize-window", "-t", "t", "-x", "120", "-y", "40"])?;
 
     tmux.send_keys(&["Enter"])?;
     // On an idle machine, no process may be running.
-    let listed = |s: &str| s.contains("▼CPU") && s.contains("THR") && (s.contains(" runs ") || s.contains(" sleeps "));
+    let listed = |s: &str| {
+        s.contains("▼CPU") && s.contains("THR") && (s.contains(" runs ") || s.contains(" sleeps "))
+    };
     let processes = tmux.wait_for_screen("the processes", listed)?;
-    ensure!(processes.contains("100% is one processor"), "missing legend:\n{processes}");
+    ensure!(
+        processes.contains("100% is one processor"),
+        "missing legend:\n{processes}"
+    );
     tmux.send_keys(&["G", "Enter"])?;
     tmux.wait_for_screen("a process with its command line", |s| {
         s.contains("What it uses") && s.contains("started") && s.contains(" of node-0")
@@ -187,30 +249,46 @@ fn check_navigation(directory: &TestDir) -> Result<()> {
 
     // Resizing.
     tmux.run(&["resize-window", "-t", "t", "-x", "40", "-y", "10"])?;
-    tmux.wait_for_screen("a small screen", |s| s.contains("NAME▲") && s.contains(" cpu ") && s.lines().count() <= 10)?;
+    tmux.wait_for_screen("a small screen", |s| {
+        s.contains("NAME▲") && s.contains(" cpu ") && s.lines().count() <= 10
+    })?;
     tmux.run(&["resize-window", "-t", "t", "-x", "100", "-y", "24"])?;
-    tmux.wait_for_screen("a larger screen", |s| s.contains("STATE") && s.lines().count() > 20)?;
+    tmux.wait_for_screen("a larger screen", |s| {
+        s.contains("STATE") && s.lines().count() > 20
+    })?;
 
     // The UI stays responsive while the daemon is suspended, killed and restarted.
     daemons[0].signal(Signal::STOP)?;
-    tmux.wait_for_screen("the timeout warning", |s| s.contains("no answer for") && s.contains("values"))?;
+    tmux.wait_for_screen("the timeout warning", |s| {
+        s.contains("no answer for") && s.contains("values")
+    })?;
     tmux.send_keys(&["?"])?;
     tmux.wait_for_screen("help while disconnected", |s| s.contains("hold still"))?;
     tmux.send_keys(&["Escape"])?;
-    tmux.wait_for_screen("the list", |s| s.contains("NAME") && !s.contains("hold still"))?;
+    tmux.wait_for_screen("the list", |s| {
+        s.contains("NAME") && !s.contains("hold still")
+    })?;
     tmux.send_keys(&["Home", "Enter", "Enter"])?;
-    tmux.wait_for_screen("cached processes while disconnected", |s| s.contains("no answer for") && s.contains("▼CPU"))?;
+    tmux.wait_for_screen("cached processes while disconnected", |s| {
+        s.contains("no answer for") && s.contains("▼CPU")
+    })?;
     tmux.send_keys(&["Escape"])?;
     tmux.wait_for_screen("the node", |s| s.contains("Health"))?;
     tmux.send_keys(&["Escape"])?;
     tmux.wait_for_screen("the list", |s| s.contains("NAME"))?;
 
     daemons[0].signal(Signal::CONT)?;
-    tmux.wait_for_screen("recovery", |s| !s.contains("no answer") && s.contains("asks node-0"))?;
+    tmux.wait_for_screen("recovery", |s| {
+        !s.contains("no answer") && s.contains("asks node-0")
+    })?;
     daemons[0].kill()?;
-    tmux.wait_for_screen("the connection error", |s| s.contains("no answer for") && s.contains("Asked again in"))?;
+    tmux.wait_for_screen("the connection error", |s| {
+        s.contains("no answer for") && s.contains("Asked again in")
+    })?;
     daemons[0].restart()?;
-    tmux.wait_for_screen("reconnection", |s| !s.contains("no answer") && s.contains("● 3 up"))?;
+    tmux.wait_for_screen("reconnection", |s| {
+        !s.contains("no answer") && s.contains("● 3 up")
+    })?;
     Ok(())
 }
 
@@ -218,12 +296,22 @@ fn check_navigation(directory: &TestDir) -> Result<()> {
 fn check_terminal_restored(directory: &TestDir) -> Result<()> {
     let daemons = start_cluster(directory)?;
     let socket = daemons[0].socket().display().to_string();
-    let line = format!("PEERMON_API={socket} {PROGRAM} top; echo ended with $?; stty -a; sleep 600");
+    let line =
+        format!("PEERMON_API={socket} {PROGRAM} top; echo ended with $?; stty -a; sleep 600");
     for exit_method in ["q", "C-c", "TERM", "HUP"] {
-        let tmux = Tmux::start(directory.path(), exit_method, 80, 20, &format!("sh -c '{line}'"))?;
+        let tmux = Tmux::start(
+            directory.path(),
+            exit_method,
+            80,
+            20,
+            &format!("sh -c '{line}'"),
+        )?;
         tmux.wait_for_screen("the list", |s| s.contains("NAME▲"))?;
         let modes = |format: &str| tmux.run(&["display-message", "-p", "-t", "t", format]);
-        ensure!(modes("#{alternate_on}#{mouse_sgr_flag}")?.trim() == "11", "{exit_method}: expected alternate screen and mouse capture");
+        ensure!(
+            modes("#{alternate_on}#{mouse_sgr_flag}")?.trim() == "11",
+            "{exit_method}: expected alternate screen and mouse capture"
+        );
 
         let signal = match exit_method {
             "TERM" => Some(Signal::TERM),
@@ -232,12 +320,21 @@ fn check_terminal_restored(directory: &TestDir) -> Result<()> {
         };
         match signal {
             None => tmux.send_keys(&[exit_method])?,
-            Some(signal) => kill_process(first_child(&modes("#{pane_pid}")?)?, signal).context("signalling peermon top")?,
+            Some(signal) => kill_process(first_child(&modes("#{pane_pid}")?)?, signal)
+                .context("signalling peermon top")?,
         }
 
-        let screen = tmux.wait_for_screen("the shell again", |s| s.contains("ended with 0") && s.contains("icanon"))?;
-        ensure!(!screen.contains("-icanon") && !screen.contains("-echo "), "{exit_method}: the terminal is still raw:\n{screen}");
-        ensure!(modes("#{alternate_on}#{mouse_sgr_flag}#{cursor_flag}")?.trim() == "001", "{exit_method}: the screen was not restored");
+        let screen = tmux.wait_for_screen("the shell again", |s| {
+            s.contains("ended with 0") && s.contains("icanon")
+        })?;
+        ensure!(
+            !screen.contains("-icanon") && !screen.contains("-echo "),
+            "{exit_method}: the terminal is still raw:\n{screen}"
+        );
+        ensure!(
+            modes("#{alternate_on}#{mouse_sgr_flag}#{cursor_flag}")?.trim() == "001",
+            "{exit_method}: the screen was not restored"
+        );
     }
 
     // Closing the terminal must end the process.
@@ -258,7 +355,10 @@ fn check_terminal_restored(directory: &TestDir) -> Result<()> {
 fn first_child(parent: &str) -> Result<Pid> {
     let file = format!("/proc/{0}/task/{0}/children", parent.trim());
     let children = std::fs::read_to_string(&file).with_context(|| file.clone())?;
-    let first = children.split_whitespace().next().and_then(|p| Pid::from_raw(p.parse().ok()?));
+    let first = children
+        .split_whitespace()
+        .next()
+        .and_then(|p| Pid::from_raw(p.parse().ok()?));
     first.with_context(|| format!("no child in {file}"))
 }
 

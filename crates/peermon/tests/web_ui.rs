@@ -31,8 +31,17 @@ fn web_ui_works_in_a_browser() -> Result<()> {
         return Ok(());
     }
 
-    let out = Command::new("node").arg("e2e/run.mjs").arg(PROGRAM).current_dir(&web).output().context("running node")?;
-    let output = format!("{}{}", String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr));
+    let out = Command::new("node")
+        .arg("e2e/run.mjs")
+        .arg(PROGRAM)
+        .current_dir(&web)
+        .output()
+        .context("running node")?;
+    let output = format!(
+        "{}{}",
+        String::from_utf8_lossy(&out.stdout),
+        String::from_utf8_lossy(&out.stderr)
+    );
     ensure!(out.status.success(), "{output}");
     report(&output);
     Ok(())

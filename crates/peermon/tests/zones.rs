@@ -24,8 +24,14 @@ fn lan_nodes(lan: usize) -> std::ops::Range<usize> {
 }
 
 fn zone(cluster: &Cluster, i: usize, lan: usize) -> Result<ZoneView, String> {
-    let zones = cluster.daemons[i].client().zones().map_err(|e| e.to_string())?;
-    zones.into_iter().find(|z| z.name == format!("lan-{lan}")).ok_or_else(|| format!("daemon {i} knows no zone lan-{lan}"))
+    let zones = cluster.daemons[i]
+        .client()
+        .zones()
+        .map_err(|e| e.to_string())?;
+    zones
+        .into_iter()
+        .find(|z| z.name == format!("lan-{lan}"))
+        .ok_or_else(|| format!("daemon {i} knows no zone lan-{lan}"))
 }
 
 #[test]
@@ -33,33 +39,54 @@ fn zones_survive_relay_failure_and_partition() {
     Cluster::test(
         || Cluster::lans(BINARY, &LAN_SIZES),
         |cluster| {
-            within(JOIN_BOUND, "convergence across three zones", || cluster.check_converged())?;
+            within(JOIN_BOUND, "convergence across three zones", || {
+                cluster.check_converged()
+            })?;
             let totals = || {
                 for (i, lan) in (0..12).flat_map(|i| (0..3).map(move |lan| (i, lan))) {
                     let z = zone(cluster, i, lan)?;
                     let up = z.totals.as_ref().map(|t| t.up);
-                    if up != Some(4) || z.stale || z.relays.len() != 3 || z.this != lan_nodes(lan).contains(&i) {
+                    if up != Some(4)
+                        || z.stale
+                        || z.relays.len() != 3
+                        || z.this != lan_nodes(lan).contains(&i)
+                    {
                         return Err(format!("daemon {i} shows {z:?}"));
                     }
                 }
                 Ok(())
             };
             within(JOIN_BOUND * 2, "zone totals propagate", totals)?;
-            within(JOIN_BOUND, "nodes in all zones are eligible", || match cluster.eligible_nodes(0)?.len() {
-                12 => Ok(()),
-                n => Err(format!("{n} are eligible")),
-            })?;
-            let oldest = cluster.max_age(&(0..12).collect::<Vec<_>>()).map_err(anyhow::Error::msg)?;
+            within(
+                JOIN_BOUND,
+                "nodes in all zones are eligible",
+                || match cluster.eligible_nodes(0)?.len() {
+                    12 => Ok(()),
+                    n => Err(format!("{n} are eligible")),
+                },
+            )?;
+            let oldest = cluster
+                .max_age(&(0..12).collect::<Vec<_>>())
+                .map_err(anyhow::Error::msg)?;
             report(&format!("oldest vitals: {oldest:.3} s"));
 
             // Kill the active relay of the second zone.
             let relay = zone(cluster, 0, 1).map_err(anyhow::Error::msg)?.relays[0].clone();
-            let dead = cluster.daemons.iter().position(|d| d.name() == relay).context("unknown relay")?;
-            ensure!(lan_nodes(1).contains(&dead), "{relay} is a relay of another zone");
+            let dead = cluster
+                .daemons
+                .iter()
+                .position(|d| d.name() == relay)
+                .context("unknown relay")?;
+            ensure!(
+                lan_nodes(1).contains(&dead),
+                "{relay} is a relay of another zone"
+            );
             cluster.daemons[dead].kill()?;
             let others: Vec<usize> = (0..12).filter(|i| *i != dead).collect();
             within(DETECTION_BOUND, "all nodes mark the relay down", || {
-                others.iter().try_for_each(|i| cluster.check_state(*i, dead, State::Down))
+                others
+                    .iter()
+                    .try_for_each(|i| cluster.check_state(*i, dead, State::Down))
             })?;
             within(JOIN_BOUND, "the relay is replaced", || {
                 cluster.check_group_converged(&others)?;
@@ -72,29 +99,49 @@ fn zones_survive_relay_failure_and_partition() {
                 }
             })?;
             cluster.daemons[dead].restart()?;
-            within(JOIN_BOUND, "the restarted node rejoins", || cluster.check_converged())?;
+            within(JOIN_BOUND, "the restarted node rejoins", || {
+                cluster.check_converged()
+            })?;
 
             // Disconnect the third LAN's uplink.
             cluster.testbed.isolate(2)?;
-            let separated = |i: usize, j: usize| lan_nodes(2).contains(&i) != lan_nodes(2).contains(&j);
+            let separated =
+                |i: usize, j: usize| lan_nodes(2).contains(&i) != lan_nodes(2).contains(&j);
             within(STALE_BOUND, "each side marks the other stale", || {
                 for (i, j) in (0..12).flat_map(|i| (0..12).map(move |j| (i, j))) {
-                    cluster.check_state(i, j, if separated(i, j) { State::Stale } else { State::Alive })?;
+                    cluster.check_state(
+                        i,
+                        j,
+                        if separated(i, j) {
+                            State::Stale
+                        } else {
+                            State::Alive
+                        },
+                    )?;
                 }
                 Ok(())
             })?;
             within(STALE_BOUND, "stale nodes are excluded", || {
                 let eligible = cluster.eligible_nodes(0)?;
-                let stale = lan_nodes(2).map(|i| cluster.daemons[i].name().to_string()).find(|name| eligible.contains(name));
+                let stale = lan_nodes(2)
+                    .map(|i| cluster.daemons[i].name().to_string())
+                    .find(|name| eligible.contains(name));
                 stale.map_or(Ok(()), |name| Err(format!("{name} is eligible")))
             })?;
-            ensure!(zone(cluster, 0, 2).map_err(anyhow::Error::msg)?.stale && !zone(cluster, 0, 1).map_err(anyhow::Error::msg)?.stale);
+            ensure!(
+                zone(cluster, 0, 2).map_err(anyhow::Error::msg)?.stale
+                    && !zone(cluster, 0, 1).map_err(anyhow::Error::msg)?.stale
+            );
 
             cluster.testbed.rejoin(2)?;
             within(HEAL_BOUND, "vitals are fresh after the partition", || {
                 cluster.check_converged()?;
                 let oldest = cluster.max_age(&(0..12).collect::<Vec<_>>())?;
-                if oldest < 1.5 { Ok(()) } else { Err(format!("oldest vitals: {oldest} s")) }
+                if oldest < 1.5 {
+                    Ok(())
+                } else {
+                    Err(format!("oldest vitals: {oldest} s"))
+                }
             })
         },
     );

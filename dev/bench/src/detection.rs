@@ -20,12 +20,25 @@ pub fn put_detections(figures: &mut Figures, detections: &[Detection]) {
         }
     };
 
-    mean("suspect.first", &|d| d.suspected.iter().copied().reduce(f64::min));
+    mean("suspect.first", &|d| {
+        d.suspected.iter().copied().reduce(f64::min)
+    });
     // Count only crashes that every peer suspected.
-    mean("suspect.all", &|d| d.suspected.iter().copied().reduce(f64::max).filter(|_| d.suspected.len() >= d.down.len()));
+    mean("suspect.all", &|d| {
+        d.suspected
+            .iter()
+            .copied()
+            .reduce(f64::max)
+            .filter(|_| d.suspected.len() >= d.down.len())
+    });
     mean("down.first", &|d| d.down.iter().copied().reduce(f64::min));
     mean("down.all", &|d| d.down.iter().copied().reduce(f64::max));
-    if let Some(worst) = detections.iter().flat_map(|d| &d.down).copied().reduce(f64::max) {
+    if let Some(worst) = detections
+        .iter()
+        .flat_map(|d| &d.down)
+        .copied()
+        .reduce(f64::max)
+    {
         figures.put("down.worst", worst);
     }
 }
@@ -38,12 +51,25 @@ mod tests {
     fn detection_times_are_averaged_over_crashes() {
         let mut f = Figures::default();
         let detections = [
-            Detection { suspected: vec![1.0, 1.5], down: vec![2.0, 3.0] },
-            Detection { suspected: vec![2.0], down: vec![4.0, 7.0] },
+            Detection {
+                suspected: vec![1.0, 1.5],
+                down: vec![2.0, 3.0],
+            },
+            Detection {
+                suspected: vec![2.0],
+                down: vec![4.0, 7.0],
+            },
             Detection::default(),
         ];
         put_detections(&mut f, &detections);
-        let actual = ["suspect.first", "suspect.all", "down.first", "down.all", "down.worst"].map(|k| f.value(k));
+        let actual = [
+            "suspect.first",
+            "suspect.all",
+            "down.first",
+            "down.all",
+            "down.worst",
+        ]
+        .map(|k| f.value(k));
         assert_eq!(actual, [1.5, 1.5, 3.0, 5.0, 7.0].map(Some));
 
         let mut empty = Figures::default();

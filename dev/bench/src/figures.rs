@@ -18,7 +18,12 @@ pub struct Figure {
 }
 
 const fn figure(key: &'static str, label: &'static str, scale: f64, digits: usize) -> Figure {
-    Figure { key, label, scale, digits }
+    Figure {
+        key,
+        label,
+        scale,
+        digits,
+    }
 }
 
 /// All quantities, in display order.
@@ -54,7 +59,10 @@ impl Figures {
     ///
     /// Panics if `key` is not in [`ALL`].
     pub fn put(&mut self, key: &str, value: f64) {
-        let known = ALL.iter().find(|f| f.key == key).expect("key should be listed in ALL");
+        let known = ALL
+            .iter()
+            .find(|f| f.key == key)
+            .expect("key should be listed in ALL");
         self.0.insert(known.key, value);
     }
 
@@ -78,7 +86,10 @@ impl Figures {
 
     /// Serialises the values as `key value` lines.
     pub fn to_lines(&self) -> String {
-        self.0.iter().map(|(key, value)| format!("{key} {value}\n")).collect()
+        self.0
+            .iter()
+            .map(|(key, value)| format!("{key} {value}\n"))
+            .collect()
     }
 
     /// Parses the output of [`Figures::to_lines`].
@@ -89,9 +100,18 @@ impl Figures {
     pub fn parse(text: &str) -> Result<Figures> {
         let mut figures = Figures::default();
         for line in text.lines() {
-            let (key, value) = line.split_once(' ').with_context(|| format!("expected a key and a value in {line:?}"))?;
-            let Some(known) = ALL.iter().find(|f| f.key == key) else { bail!("unknown key in {line:?}") };
-            figures.0.insert(known.key, value.parse().with_context(|| format!("invalid number in {line:?}"))?);
+            let (key, value) = line
+                .split_once(' ')
+                .with_context(|| format!("expected a key and a value in {line:?}"))?;
+            let Some(known) = ALL.iter().find(|f| f.key == key) else {
+                bail!("unknown key in {line:?}")
+            };
+            figures.0.insert(
+                known.key,
+                value
+                    .parse()
+                    .with_context(|| format!("invalid number in {line:?}"))?,
+            );
         }
         Ok(figures)
     }
@@ -118,8 +138,17 @@ mod tests {
         put_ages(&mut f, vec![3.0, 1.0, 2.0]);
         assert_eq!(Figures::parse(&f.to_lines()).expect("valid lines"), f);
 
-        let formatted: Vec<_> = ALL.iter().filter(|a| f.value(a.key).is_some()).map(|a| (a.key, f.format(a))).collect();
-        let expected = [("age.mean", "2.000"), ("age.p99", "3.000"), ("age.max", "3.000"), ("cpu", "1.250")];
+        let formatted: Vec<_> = ALL
+            .iter()
+            .filter(|a| f.value(a.key).is_some())
+            .map(|a| (a.key, f.format(a)))
+            .collect();
+        let expected = [
+            ("age.mean", "2.000"),
+            ("age.p99", "3.000"),
+            ("age.max", "3.000"),
+            ("cpu", "1.250"),
+        ];
         assert_eq!(formatted, expected.map(|(k, v)| (k, v.to_string())));
         assert_eq!(Figures::default().format(&ALL[0]), "-");
 

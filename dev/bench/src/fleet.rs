@@ -3,15 +3,15 @@
 //! The daemons replay recorded traces, so that results reflect the protocol rather than contention
 //! on `/proc`.
 
-use crate::figures::{Figures, put_ages};
-use crate::process::{CpuSample, ProcessMonitor};
-use crate::preflight::{self, Requirements};
 use crate::detection::{Detection, put_detections};
+use crate::figures::{Figures, put_ages};
+use crate::preflight::{self, Requirements};
+use crate::process::{CpuSample, ProcessMonitor};
 use crate::udp::UdpCounters;
 use anyhow::{Context, Result, bail, ensure};
 use peermon_api::{Event, EventStream, NextEvent, NodesQuery, Service, State, Status};
 use peermon_collector::replay::BUILTIN;
-use peermon_testbed::{Daemon, TestDir, DaemonSpec, wait_for};
+use peermon_testbed::{Daemon, DaemonSpec, TestDir, wait_for};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -101,7 +101,11 @@ impl Fleet {
                 listen: address(i),
                 http: None,
                 // Two seeds share the join load.
-                join: [0, 1].into_iter().filter(|s| *s != i).map(address).collect(),
+                join: [0, 1]
+                    .into_iter()
+                    .filter(|s| *s != i)
+                    .map(address)
+                    .collect(),
                 key: [2; 32],
                 config: "discovery.enabled = false\nlog.level = \"warn\"\n".into(),
                 flags: vec!["--replay".into(), trace(i)],
@@ -109,8 +113,15 @@ impl Fleet {
             daemons.push(Daemon::start(peermon, None, &directory, spec)?);
         }
 
-        let mut fleet = Fleet { daemons, join_seconds: 0.0, _directory: directory };
-        fleet.join_seconds = wait_for("the cluster to converge", JOIN_TIMEOUT, || fleet.check_converged())?.as_secs_f64();
+        let mut fleet = Fleet {
+            daemons,
+            join_seconds: 0.0,
+            _directory: directory,
+        };
+        fleet.join_seconds = wait_for("the cluster to converge", JOIN_TIMEOUT, || {
+            fleet.check_converged()
+        })?
+        .as_secs_f64();
         Ok(fleet)
     }
 
@@ -126,10 +137,17 @@ impl Fleet {
     /// Describes the first daemon that does not.
     pub fn check_converged(&self) -> Result<(), String> {
         self.daemons.iter().try_for_each(|daemon| {
-            let status = daemon.client().status().map_err(|e| format!("{}: {e}\n{}", daemon.name(), daemon.log()))?;
+            let status = daemon
+                .client()
+                .status()
+                .map_err(|e| format!("{}: {e}\n{}", daemon.name(), daemon.log()))?;
             let alive = status.nodes.get("alive").copied().unwrap_or(0);
             let nodes = self.daemons.len();
-            if alive == nodes { Ok(()) } else { Err(format!("{} sees {alive} of {nodes}", daemon.name())) }
+            if alive == nodes {
+                Ok(())
+            } else {
+                Err(format!("{} sees {alive} of {nodes}", daemon.name()))
+            }
         })
     }
 
@@ -148,7 +166,10 @@ impl Fleet {
     ///
     /// Fails if a daemon does not respond or has no row for an alive peer.
     pub fn ages(&self, duration: Duration) -> Result<Ages> {
-        let mut ages = Ages { seconds: Vec::new(), false_positives: 0 };
+        let mut ages = Ages {
+            seconds: Vec::new(),
+            false_positives: 0,
+        };
         let start = Instant::now();
         let mut next = start;
         for daemon in self.daemons.iter().cycle() {
@@ -160,7 +181,9 @@ impl Fleet {
             ages.false_positives += self.daemons.len().saturating_sub(nodes.len());
             for n in nodes.iter().filter(|n| !n.this) {
                 if n.state == State::Alive {
-                    let age = n.age_seconds.with_context(|| format!("{} has no vitals for {}", daemon.name(), n.name))?;
+                    let age = n.age_seconds.with_context(|| {
+                        format!("{} has no vitals for {}", daemon.name(), n.name)
+                    })?;
                     ages.seconds.push(age);
                 } else {
                     ages.false_positives += 1;
@@ -180,7 +203,11 @@ impl Fleet {
     /// Fails if the daemon was not running or detection times out.
     pub fn crash(&mut self, index: usize) -> Result<Detection> {
         let mut victim = self.daemons.remove(index);
-        let streams: Vec<EventStream> = self.daemons.iter().map(|daemon| Ok(daemon.client().events()?)).collect::<Result<_>>()?;
+        let streams: Vec<EventStream> = self
+            .daemons
+            .iter()
+            .map(|daemon| Ok(daemon.client().events()?))
+            .collect::<Result<_>>()?;
         let mut suspected = vec![None; streams.len()];
         let mut down = vec![None; streams.len()];
 
@@ -199,7 +226,9 @@ impl Fleet {
             }
 
             for (i, stream) in streams.iter().enumerate() {
-                while let Some(state) = next_state_change(stream, victim.name(), self.daemons[i].name())? {
+                while let Some(state) =
+                    next_state_change(stream, victim.name(), self.daemons[i].name())?
+                {
                     let seconds = killed.elapsed().as_secs_f64();
                     match state {
                         State::Suspect => suspected[i].get_or_insert(seconds),
@@ -211,7 +240,10 @@ impl Fleet {
             std::thread::sleep(EVENT_POLL_INTERVAL);
         }
 
-        Ok(Detection { suspected: suspected.into_iter().flatten().collect(), down: down.into_iter().flatten().collect() })
+        Ok(Detection {
+            suspected: suspected.into_iter().flatten().collect(),
+            down: down.into_iter().flatten().collect(),
+        })
     }
 
     /// Measures cost, data age and crash detection, in that order.
@@ -227,7 +259,8 @@ impl Fleet {
         let mut figures = Figures::default();
         figures.put("lost", UdpCounters::now()?.lost_since(&datagrams));
         figures.put("joined", self.join_seconds);
-        let mean = |field: fn(&Cost) -> f64| costs.iter().map(field).sum::<f64>() / costs.len() as f64;
+        let mean =
+            |field: fn(&Cost) -> f64| costs.iter().map(field).sum::<f64>() / costs.len() as f64;
         figures.put("cpu", mean(|c| c.cpu));
         figures.put("memory", mean(|c| c.anonymous));
         figures.put("resident", mean(|c| c.resident));
@@ -235,7 +268,10 @@ impl Fleet {
         figures.put("sent.packets", mean(|c| c.datagrams));
         figures.put("row.bytes", mean(|c| c.row_bytes));
         figures.put("redundancy", mean(|c| c.redundancy));
-        figures.put("false_positives", ages.false_positives as f64 / (ages.seconds.len() + ages.false_positives).max(1) as f64);
+        figures.put(
+            "false_positives",
+            ages.false_positives as f64 / (ages.seconds.len() + ages.false_positives).max(1) as f64,
+        );
         put_ages(&mut figures, ages.seconds);
 
         let mut detections = Vec::new();
@@ -254,11 +290,21 @@ impl Fleet {
 ///
 /// Fails if a daemon exits or does not respond.
 pub fn costs(daemons: &[Daemon], duration: Duration) -> Result<Vec<Cost>> {
-    let mut monitors: Vec<ProcessMonitor> =
-        daemons.iter().map(|daemon| Ok(ProcessMonitor::new(daemon.pid().context("the daemon exited")?))).collect::<Result<_>>()?;
+    let mut monitors: Vec<ProcessMonitor> = daemons
+        .iter()
+        .map(|daemon| {
+            Ok(ProcessMonitor::new(
+                daemon.pid().context("the daemon exited")?,
+            ))
+        })
+        .collect::<Result<_>>()?;
     let mut start = Vec::new();
     for (daemon, monitor) in daemons.iter().zip(&mut monitors) {
-        start.push(Reading { status: daemon.client().status()?, at: Instant::now(), usage: monitor.sample()? });
+        start.push(Reading {
+            status: daemon.client().status()?,
+            at: Instant::now(),
+            usage: monitor.sample()?,
+        });
     }
 
     std::thread::sleep(duration);
@@ -266,8 +312,17 @@ pub fn costs(daemons: &[Daemon], duration: Duration) -> Result<Vec<Cost>> {
     for ((daemon, monitor), before) in daemons.iter().zip(&mut monitors).zip(&start) {
         let usage = monitor.sample()?;
         let memory = monitor.memory()?;
-        let after = Reading { status: daemon.client().status()?, at: Instant::now(), usage };
-        costs.push(Cost::between(before, &after, memory.resident as f64, memory.anonymous as f64)?);
+        let after = Reading {
+            status: daemon.client().status()?,
+            at: Instant::now(),
+            usage,
+        };
+        costs.push(Cost::between(
+            before,
+            &after,
+            memory.resident as f64,
+            memory.anonymous as f64,
+        )?);
     }
     Ok(costs)
 }
@@ -275,7 +330,8 @@ pub fn costs(daemons: &[Daemon], duration: Duration) -> Result<Vec<Cost>> {
 /// Returns evenly spaced nodes to kill, excluding the seeds. Each index assumes that earlier
 /// victims have been removed.
 pub fn victims(nodes: usize) -> impl Iterator<Item = usize> {
-    (0..CRASHES.min(nodes.saturating_sub(3))).map(move |k| 2 + (nodes - 3 - k) * (k + 1) / (CRASHES + 1))
+    (0..CRASHES.min(nodes.saturating_sub(3)))
+        .map(move |k| 2 + (nodes - 3 - k) * (k + 1) / (CRASHES + 1))
 }
 
 /// Returns the `--replay` argument for daemon `i`: a distinct combination of trace and offset.
@@ -293,14 +349,23 @@ pub fn name(i: usize) -> String {
 /// and a few kB per peer.
 fn requirements(nodes: usize) -> Requirements {
     let memory = (16 << 20) + (nodes as u64) * (8 << 10);
-    Requirements { processes: nodes, threads: 8, files: 64, harness_files: 2, memory, port: PORT }
+    Requirements {
+        processes: nodes,
+        threads: 8,
+        files: 64,
+        harness_files: 2,
+        memory,
+        port: PORT,
+    }
 }
 
 /// Returns the next queued state change of `subject`, without blocking.
 fn next_state_change(stream: &EventStream, subject: &str, observer: &str) -> Result<Option<State>> {
     loop {
         match stream.next(Duration::ZERO) {
-            NextEvent::Event(Event::Member { name, state, .. }) if name == subject => return Ok(Some(state)),
+            NextEvent::Event(Event::Member { name, state, .. }) if name == subject => {
+                return Ok(Some(state));
+            }
             NextEvent::Event(Event::Lost { count }) => {
                 bail!("{count} events from {observer} were lost: this machine is overloaded")
             }
@@ -315,7 +380,11 @@ impl Cost {
     fn between(before: &Reading, after: &Reading, resident: f64, anonymous: f64) -> Result<Cost> {
         let seconds = after.at.duration_since(before.at).as_secs_f64();
         let rate = |name| -> Result<f64> {
-            Ok((counter(&after.status, name)?.saturating_sub(counter(&before.status, name)?)) as f64 / seconds)
+            Ok(
+                (counter(&after.status, name)?.saturating_sub(counter(&before.status, name)?))
+                    as f64
+                    / seconds,
+            )
         };
         let cost = before.usage.rates_until(&after.usage);
         let rows = rate("gossip.rows.new")?;
@@ -337,7 +406,12 @@ impl Cost {
 }
 
 fn counter(status: &Status, name: &str) -> Result<u64> {
-    status.counters.get(name).copied().with_context(|| format!("counter {name} is missing from the daemon's status: {:?}", status.counters.keys()))
+    status.counters.get(name).copied().with_context(|| {
+        format!(
+            "counter {name} is missing from the daemon's status: {:?}",
+            status.counters.keys()
+        )
+    })
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use peermon_api::Service;
 use peermon_bench::fleet::{Cost, costs};
 use peermon_sim::ClusterEmulator;
-use peermon_testbed::{Daemon, TestDir, DaemonSpec};
+use peermon_testbed::{Daemon, DaemonSpec, TestDir};
 use rustix::event::{PollFd, PollFlags, Timespec, epoll, poll};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
@@ -18,26 +18,60 @@ const KEY: [u8; 32] = [2; 32];
 const SETTLE: Duration = Duration::from_secs(40);
 /// The configurations measured: the defaults, and one with no self-probes, no process tracking and
 /// minimal history.
-const PROFILES: [(&str, &str); 2] =
-    [("default", ""), ("minimal", "history.retention = \"1min\"\nprocesses = \"off\"\nprobes.without = [\"all\"]\n")];
+const PROFILES: [(&str, &str); 2] = [
+    ("default", ""),
+    (
+        "minimal",
+        "history.retention = \"1min\"\nprocesses = \"off\"\nprobes.without = [\"all\"]\n",
+    ),
+];
 
 pub(crate) fn run(peermon: &Path, sizes: &[usize], duration: Duration) -> Result<()> {
     let hard_limit = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: hard_limit, maximum: hard_limit }).context("raising the open file limit")?;
+    setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: hard_limit,
+            maximum: hard_limit,
+        },
+    )
+    .context("raising the open file limit")?;
 
-    let runs: Vec<_> = sizes.iter().flat_map(|nodes| PROFILES.map(|profile| (*nodes, profile))).collect();
+    let runs: Vec<_> = sizes
+        .iter()
+        .flat_map(|nodes| PROFILES.map(|profile| (*nodes, profile)))
+        .collect();
     let rows: Result<Vec<_>> = std::thread::scope(|scope| {
         let start = |&(nodes, (profile, config)): &(usize, (&'static str, &'static str))| {
             // Stagger the clusters so that their waves do not coincide.
             std::thread::sleep(Duration::from_secs(1) / runs.len() as u32);
             let epoch = Instant::now();
-            scope.spawn(move || Ok(row(nodes, profile, &measure(peermon, nodes, config, epoch, duration)?)))
+            scope.spawn(move || {
+                Ok(row(
+                    nodes,
+                    profile,
+                    &measure(peermon, nodes, config, epoch, duration)?,
+                ))
+            })
         };
         let threads: Vec<_> = runs.iter().map(start).collect();
-        threads.into_iter().map(|t| t.join().expect("measurement thread panicked")).collect()
+        threads
+            .into_iter()
+            .map(|t| t.join().expect("measurement thread panicked"))
+            .collect()
     });
 
-    let headers = ["", "nodes", "% of a core", "resident, MB", "heap, MB", "wake-ups/s", "sent, kB/s", "datagrams/s", "rows / new"];
+    let headers = [
+        "",
+        "nodes",
+        "% of a core",
+        "resident, MB",
+        "heap, MB",
+        "wake-ups/s",
+        "sent, kB/s",
+        "datagrams/s",
+        "rows / new",
+    ];
     table::print(&headers, &rows?);
     Ok(())
 }
@@ -53,17 +87,40 @@ fn row(nodes: usize, profile: &str, cost: &Cost) -> Vec<String> {
         (cost.datagrams, 0),
         (cost.redundancy, 2),
     ];
-    std::iter::once(profile.into()).chain(figures.map(|(value, digits)| format!("{value:.digits$}"))).collect()
+    std::iter::once(profile.into())
+        .chain(figures.map(|(value, digits)| format!("{value:.digits$}")))
+        .collect()
 }
 
-fn measure(peermon: &Path, nodes: usize, config: &str, epoch: Instant, duration: Duration) -> Result<Cost> {
+fn measure(
+    peermon: &Path,
+    nodes: usize,
+    config: &str,
+    epoch: Instant,
+    duration: Duration,
+) -> Result<Cost> {
     // Each peer gets its own loopback address to avoid running out of ports.
-    let bind = |i| UdpSocket::bind((Ipv4Addr::from_bits(Ipv4Addr::LOCALHOST.to_bits() + i as u32), 0));
-    let sockets: Vec<UdpSocket> =
-        (1..nodes).map(bind).collect::<Result<_, _>>().context("opening a socket for each node: raise `ulimit -Hn`")?;
-    let addresses: Vec<SocketAddr> = sockets.iter().map(UdpSocket::local_addr).collect::<Result<_, _>>()?;
+    let bind = |i| {
+        UdpSocket::bind((
+            Ipv4Addr::from_bits(Ipv4Addr::LOCALHOST.to_bits() + i as u32),
+            0,
+        ))
+    };
+    let sockets: Vec<UdpSocket> = (1..nodes)
+        .map(bind)
+        .collect::<Result<_, _>>()
+        .context("opening a socket for each node: raise `ulimit -Hn`")?;
+    let addresses: Vec<SocketAddr> = sockets
+        .iter()
+        .map(UdpSocket::local_addr)
+        .collect::<Result<_, _>>()?;
     let daemon_address = bind(0)?.local_addr()?;
-    let mut peers = ClusterEmulator::new(&addresses, daemon_address, KEY, peermon_model::Instant::ZERO);
+    let mut peers = ClusterEmulator::new(
+        &addresses,
+        daemon_address,
+        KEY,
+        peermon_model::Instant::ZERO,
+    );
 
     let spec = DaemonSpec {
         name: "guest".into(),
@@ -71,15 +128,22 @@ fn measure(peermon: &Path, nodes: usize, config: &str, epoch: Instant, duration:
         http: None,
         join: vec![addresses[0]],
         key: KEY,
-        config: format!("discovery.enabled = false\nlog.level = \"warn\"\nbudget = \"0\"\n{config}"),
+        config: format!(
+            "discovery.enabled = false\nlog.level = \"warn\"\nbudget = \"0\"\n{config}"
+        ),
         flags: Vec::new(),
     };
     let directory = TestDir::new()?;
     let daemon = Daemon::start(peermon, None, &directory, spec)?;
 
     std::thread::scope(|scope| {
-        let observer = scope.spawn(|| observe(&daemon, nodes, duration).with_context(|| format!("daemon log:\n{}", daemon.log())));
-        forward(&mut peers, &sockets, daemon_address, epoch, || observer.is_finished())?;
+        let observer = scope.spawn(|| {
+            observe(&daemon, nodes, duration)
+                .with_context(|| format!("daemon log:\n{}", daemon.log()))
+        });
+        forward(&mut peers, &sockets, daemon_address, epoch, || {
+            observer.is_finished()
+        })?;
         observer.join().expect("observer thread panicked")
     })
 }
@@ -88,29 +152,54 @@ fn observe(daemon: &Daemon, nodes: usize, duration: Duration) -> Result<Cost> {
     std::thread::sleep(SETTLE);
     let cost = costs(std::slice::from_ref(daemon), duration)?[0];
 
-    let alive = daemon.client().status()?.nodes.get("alive").copied().unwrap_or(0);
+    let alive = daemon
+        .client()
+        .status()?
+        .nodes
+        .get("alive")
+        .copied()
+        .unwrap_or(0);
     let received_ratio = cost.rows / (nodes - 1) as f64;
     ensure!(
         alive == nodes && received_ratio > 0.95,
-        "the daemon saw {alive} of {nodes} nodes and {:.0}% of their rows: this machine is overloaded, reduce --nodes",
+        "the daemon saw {alive} of {nodes} nodes and {:.0}% of their rows: this machine is \
+         overloaded, reduce --nodes",
         received_ratio * 100.0
     );
     Ok(cost)
 }
 
 /// Forwards datagrams between the simulated peers and the daemon.
-fn forward(peers: &mut ClusterEmulator, sockets: &[UdpSocket], daemon_address: SocketAddr, epoch: Instant, is_done: impl Fn() -> bool) -> Result<()> {
+fn forward(
+    peers: &mut ClusterEmulator,
+    sockets: &[UdpSocket],
+    daemon_address: SocketAddr,
+    epoch: Instant,
+    is_done: impl Fn() -> bool,
+) -> Result<()> {
     let now = || peermon_model::Instant::ZERO + epoch.elapsed();
     let poller = epoll::create(epoll::CreateFlags::CLOEXEC)?;
     for (i, socket) in (0..).zip(sockets) {
-        epoll::add(&poller, socket, epoll::EventData::new_u64(i), epoll::EventFlags::IN)?;
+        epoll::add(
+            &poller,
+            socket,
+            epoll::EventData::new_u64(i),
+            epoll::EventFlags::IN,
+        )?;
     }
 
     let (mut ready, mut datagram) = (Vec::with_capacity(16), [0; 2_048]);
     while !is_done() {
         // Wait with `poll`, because epoll timeouts have only millisecond resolution.
-        poll(&mut [PollFd::new(&poller, PollFlags::IN)], Some(&Timespec::try_from(peers.deadline() - now())?))?;
-        epoll::wait(&poller, rustix::buffer::spare_capacity(&mut ready), Some(&Timespec::default()))?;
+        poll(
+            &mut [PollFd::new(&poller, PollFlags::IN)],
+            Some(&Timespec::try_from(peers.deadline() - now())?),
+        )?;
+        epoll::wait(
+            &poller,
+            rustix::buffer::spare_capacity(&mut ready),
+            Some(&Timespec::default()),
+        )?;
         for to in ready.drain(..).map(|event| event.data.u64() as usize) {
             let (len, from) = sockets[to].recv_from(&mut datagram)?;
             if from == daemon_address {

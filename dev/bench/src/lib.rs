@@ -4,10 +4,10 @@
 
 #![expect(clippy::print_stdout, reason = "benchmarks print their results")]
 
+pub mod detection;
 pub mod figures;
 pub mod fleet;
-pub mod process;
 pub mod preflight;
+pub mod process;
 pub mod table;
-pub mod detection;
 pub mod udp;

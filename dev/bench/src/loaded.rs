@@ -4,7 +4,7 @@
 use crate::table;
 use anyhow::Result;
 use peermon_api::{NodeView, Service};
-use peermon_testbed::{Daemon, TestDir, DaemonSpec, wait_for};
+use peermon_testbed::{Daemon, DaemonSpec, TestDir, wait_for};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
@@ -30,7 +30,8 @@ struct Figures {
 pub(crate) fn run(peermon: &Path, duration: Duration) -> Result<()> {
     let cores = std::thread::available_parallelism()?.get();
     println!(
-        "two daemons at 1 Hz, idle and then with {} busy loops on {cores} cores and {} MiB of memory being rewritten; {} s each",
+        "two daemons at 1 Hz, idle and then with {} busy loops on {cores} cores and {} MiB of \
+         memory being rewritten; {} s each",
         LOOPS_PER_CORE * cores,
         MEMORY_BYTES >> 20,
         duration.as_secs()
@@ -43,7 +44,8 @@ pub(crate) fn run(peermon: &Path, duration: Duration) -> Result<()> {
         let seed = wait_for_listen(&first)?;
         let second = start(peermon, &directory, "peer", realtime, Some(seed))?;
         wait_for("the daemons to connect", TIMEOUT, || {
-            view(&second, "measured").and_then(|v| v.age_seconds.map(drop).ok_or("no values yet".into()))
+            view(&second, "measured")
+                .and_then(|v| v.age_seconds.map(drop).ok_or("no values yet".into()))
         })?;
 
         let idle = measure(&second, duration)?;
@@ -68,11 +70,26 @@ pub(crate) fn run(peermon: &Path, duration: Duration) -> Result<()> {
     }
 
     println!();
-    table::print(&["", "age at the peer, median", "p99", "local read, median", "p99"], &rows);
+    table::print(
+        &[
+            "",
+            "age at the peer, median",
+            "p99",
+            "local read, median",
+            "p99",
+        ],
+        &rows,
+    );
     Ok(())
 }
 
-fn start(peermon: &Path, directory: &TestDir, name: &str, realtime: &str, join: Option<SocketAddr>) -> Result<Daemon> {
+fn start(
+    peermon: &Path,
+    directory: &TestDir,
+    name: &str,
+    realtime: &str,
+    join: Option<SocketAddr>,
+) -> Result<Daemon> {
     let spec = DaemonSpec {
         name: name.into(),
         listen: (Ipv4Addr::LOCALHOST, 0).into(),
@@ -88,7 +105,10 @@ fn start(peermon: &Path, directory: &TestDir, name: &str, realtime: &str, join: 
 fn wait_for_listen(daemon: &Daemon) -> Result<SocketAddr> {
     let mut address = None;
     wait_for("the first daemon", TIMEOUT, || {
-        let status = daemon.client().status().map_err(|e| format!("{e}\n{}", daemon.log()))?;
+        let status = daemon
+            .client()
+            .status()
+            .map_err(|e| format!("{e}\n{}", daemon.log()))?;
         address = status.listen.first().and_then(|a| a.parse().ok());
         address.map(drop).ok_or_else(|| "not listening yet".into())
     })?;
@@ -110,12 +130,20 @@ fn measure(peer: &Daemon, duration: Duration) -> Result<Figures> {
         ages.extend(node.age_seconds);
         std::thread::sleep(SAMPLE_INTERVAL);
     }
-    Ok(Figures { age: median_and_p99(ages), read: median_and_p99(reads) })
+    Ok(Figures {
+        age: median_and_p99(ages),
+        read: median_and_p99(reads),
+    })
 }
 
 fn median_and_p99(mut values: Vec<f64>) -> (f64, f64) {
     values.sort_by(f64::total_cmp);
-    let quantile = |q: f64| values.get(((values.len() as f64 - 1.0) * q).round() as usize).copied().unwrap_or(f64::NAN);
+    let quantile = |q: f64| {
+        values
+            .get(((values.len() as f64 - 1.0) * q).round() as usize)
+            .copied()
+            .unwrap_or(f64::NAN)
+    };
     (quantile(0.5), quantile(0.99))
 }
 

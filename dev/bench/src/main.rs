@@ -1,17 +1,21 @@
 //! Benchmarks of real daemons and simulated clusters, run by the `make bench-*` targets.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "benchmarks print their results")]
+#![expect(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "benchmarks print their results"
+)]
 
-mod hybrid;
 mod cluster;
-mod soak;
 mod footprint;
 mod gossip;
+mod hybrid;
 mod loaded;
-mod synthetic;
 mod placement;
 mod scale;
+mod soak;
+mod synthetic;
 
 use anyhow::{Context, Result, bail, ensure};
 use peermon_bench::table;
@@ -67,17 +71,36 @@ fn run() -> Result<()> {
         _ => {}
     }
 
-    let mut options = Options { peermon: "target/release/peermon".into(), seconds: None, nodes: None };
+    let mut options = Options {
+        peermon: "target/release/peermon".into(),
+        seconds: None,
+        nodes: None,
+    };
     while let Some(arg) = args.next() {
-        let value = args.next().with_context(|| format!("{arg} needs a value\n{USAGE}"))?;
-        let number = || value.parse::<u64>().ok().filter(|n| *n > 0).with_context(|| format!("{arg} {value:?} is not a positive integer"));
+        let value = args
+            .next()
+            .with_context(|| format!("{arg} needs a value\n{USAGE}"))?;
+        let number = || {
+            value
+                .parse::<u64>()
+                .ok()
+                .filter(|n| *n > 0)
+                .with_context(|| format!("{arg} {value:?} is not a positive integer"))
+        };
         match arg.as_str() {
             "--peermon" => options.peermon = value.into(),
             "--seconds" => options.seconds = Some(number()?),
             "--nodes" => {
                 let n = number()?;
-                let max = if bench == "hybrid" { HYBRID_NODES_MAX } else { NODES_MAX };
-                ensure!((2..=max).contains(&n), "--nodes {n}: must be from 2 to {max}");
+                let max = if bench == "hybrid" {
+                    HYBRID_NODES_MAX
+                } else {
+                    NODES_MAX
+                };
+                ensure!(
+                    (2..=max).contains(&n),
+                    "--nodes {n}: must be from 2 to {max}"
+                );
                 options.nodes = Some(n as usize);
             }
             _ => bail!("unknown option {arg}\n{USAGE}"),
@@ -86,7 +109,9 @@ fn run() -> Result<()> {
 
     let peermon = &options.peermon;
     // Use an absolute path, because the daemons run in other directories.
-    options.peermon = peermon.canonicalize().with_context(|| format!("{}: build it with `make build`", peermon.display()))?;
+    options.peermon = peermon
+        .canonicalize()
+        .with_context(|| format!("{}: build it with `make build`", peermon.display()))?;
 
     let seconds = |default| Duration::from_secs(options.seconds.unwrap_or(default));
     match bench.as_str() {
@@ -95,7 +120,11 @@ fn run() -> Result<()> {
         "loaded" => loaded::run(&options.peermon, seconds(20)),
         "cluster" => cluster::run(&options.peermon, options.nodes.unwrap_or(100), seconds(30)),
         "scale" => scale::run(&options.peermon, options.nodes.unwrap_or(300), seconds(30)),
-        "hybrid" => hybrid::run(&options.peermon, &options.nodes.map_or(vec![500, 2_200], |n| vec![n]), seconds(120)),
+        "hybrid" => hybrid::run(
+            &options.peermon,
+            &options.nodes.map_or(vec![500, 2_200], |n| vec![n]),
+            seconds(120),
+        ),
         _ => bail!("{USAGE}"),
     }
 }

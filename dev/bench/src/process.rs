@@ -51,7 +51,10 @@ pub struct Memory {
 impl ProcessMonitor {
     /// Creates a monitor for `pid`.
     pub fn new(pid: u32) -> Self {
-        ProcessMonitor { pid, threads: BTreeMap::new() }
+        ProcessMonitor {
+            pid,
+            threads: BTreeMap::new(),
+        }
     }
 
     /// Samples the CPU usage of all threads.
@@ -64,20 +67,43 @@ impl ProcessMonitor {
     /// Fails if the process has exited.
     pub fn sample(&mut self) -> Result<CpuSample> {
         let tasks = format!("/proc/{}/task", self.pid);
-        for entry in fs::read_dir(&tasks).with_context(|| format!("{tasks}: the process has exited"))?.flatten() {
-            let Ok(tid) = entry.file_name().to_string_lossy().parse() else { continue };
+        for entry in fs::read_dir(&tasks)
+            .with_context(|| format!("{tasks}: the process has exited"))?
+            .flatten()
+        {
+            let Ok(tid) = entry.file_name().to_string_lossy().parse() else {
+                continue;
+            };
             // If the thread has just exited, keep its previous values.
-            let Ok(schedstat) = fs::read_to_string(entry.path().join("schedstat")) else { continue };
-            let Ok(status) = fs::read_to_string(entry.path().join("status")) else { continue };
-            let nanos = schedstat.split_whitespace().next().and_then(|n| n.parse().ok()).unwrap_or(0);
+            let Ok(schedstat) = fs::read_to_string(entry.path().join("schedstat")) else {
+                continue;
+            };
+            let Ok(status) = fs::read_to_string(entry.path().join("status")) else {
+                continue;
+            };
+            let nanos = schedstat
+                .split_whitespace()
+                .next()
+                .and_then(|n| n.parse().ok())
+                .unwrap_or(0);
             let sleeps = field(&status, "voluntary_ctxt_switches:").unwrap_or(0);
             let preempted = field(&status, "nonvoluntary_ctxt_switches:").unwrap_or(0);
-            self.threads.insert(tid, CpuCounters { on_cpu: Duration::from_nanos(nanos), sleeps, preempted });
+            self.threads.insert(
+                tid,
+                CpuCounters {
+                    on_cpu: Duration::from_nanos(nanos),
+                    sleeps,
+                    preempted,
+                },
+            );
         }
 
         let mut total = CpuCounters::default();
         self.threads.values().for_each(|t| total.add(t));
-        Ok(CpuSample { at: Instant::now(), total })
+        Ok(CpuSample {
+            at: Instant::now(),
+            total,
+        })
     }
 
     /// Returns the current memory use.
@@ -87,9 +113,17 @@ impl ProcessMonitor {
     /// Fails if the process has exited.
     pub fn memory(&self) -> Result<Memory> {
         let path = format!("/proc/{}/status", self.pid);
-        let status = fs::read_to_string(&path).with_context(|| format!("{path}: the process has exited"))?;
-        let kib = |name| field(&status, name).map(|n| n * 1024).with_context(|| format!("{path} has no {name}"));
-        Ok(Memory { resident: kib("VmRSS:")?, anonymous: kib("RssAnon:")? })
+        let status =
+            fs::read_to_string(&path).with_context(|| format!("{path}: the process has exited"))?;
+        let kib = |name| {
+            field(&status, name)
+                .map(|n| n * 1024)
+                .with_context(|| format!("{path} has no {name}"))
+        };
+        Ok(Memory {
+            resident: kib("VmRSS:")?,
+            anonymous: kib("RssAnon:")?,
+        })
     }
 }
 
@@ -111,7 +145,10 @@ pub struct TreeMonitor {
 impl TreeMonitor {
     /// Creates a monitor for the process tree under `root`.
     pub fn new(root: u32) -> Self {
-        TreeMonitor { root, monitors: BTreeMap::new() }
+        TreeMonitor {
+            root,
+            monitors: BTreeMap::new(),
+        }
     }
 
     /// Samples the total CPU usage. Exited children count with their last sampled values.
@@ -121,7 +158,10 @@ impl TreeMonitor {
     /// Fails if the root process has exited.
     pub fn sample(&mut self) -> Result<CpuSample> {
         for pid in descendants(self.root) {
-            let (monitor, total) = self.monitors.entry(pid).or_insert_with(|| (ProcessMonitor::new(pid), CpuCounters::default()));
+            let (monitor, total) = self
+                .monitors
+                .entry(pid)
+                .or_insert_with(|| (ProcessMonitor::new(pid), CpuCounters::default()));
             match monitor.sample() {
                 Ok(sample) => *total = sample.total,
                 Err(e) if pid == self.root => return Err(e),
@@ -131,7 +171,10 @@ impl TreeMonitor {
 
         let mut total = CpuCounters::default();
         self.monitors.values().for_each(|(_, t)| total.add(t));
-        Ok(CpuSample { at: Instant::now(), total })
+        Ok(CpuSample {
+            at: Instant::now(),
+            total,
+        })
     }
 
     /// Returns the total memory use. Shared pages count once per process.
@@ -141,9 +184,14 @@ impl TreeMonitor {
     /// Fails if the root process has exited.
     pub fn memory(&self) -> Result<Memory> {
         let mut total = ProcessMonitor::new(self.root).memory()?;
-        for pid in descendants(self.root).into_iter().filter(|p| *p != self.root) {
+        for pid in descendants(self.root)
+            .into_iter()
+            .filter(|p| *p != self.root)
+        {
             // The child may have just exited.
-            let Ok(m) = ProcessMonitor::new(pid).memory() else { continue };
+            let Ok(m) = ProcessMonitor::new(pid).memory() else {
+                continue;
+            };
             total.resident += m.resident;
             total.anonymous += m.anonymous;
         }
@@ -161,15 +209,31 @@ pub fn descendants(root: u32) -> Vec<u32> {
     let parent = |pid: u32| -> Option<u32> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         // The command name is in parentheses and can itself contain them.
-        stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()
+        stat.rsplit_once(')')?
+            .1
+            .split_whitespace()
+            .nth(1)?
+            .parse()
+            .ok()
     };
-    let pids = fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(|e| e.file_name().to_str()?.parse().ok());
-    let parents: Vec<(u32, u32)> = pids.filter_map(|pid: u32| Some((pid, parent(pid)?))).collect();
+    let pids = fs::read_dir("/proc")
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(|e| e.file_name().to_str()?.parse().ok());
+    let parents: Vec<(u32, u32)> = pids
+        .filter_map(|pid: u32| Some((pid, parent(pid)?)))
+        .collect();
 
     let mut tree = vec![root];
     let mut next = 0;
     while let Some(pid) = tree.get(next).copied() {
-        tree.extend(parents.iter().filter(|(child, p)| *p == pid && *child != root).map(|(child, _)| *child));
+        tree.extend(
+            parents
+                .iter()
+                .filter(|(child, p)| *p == pid && *child != root)
+                .map(|(child, _)| *child),
+        );
         next += 1;
     }
     tree
@@ -185,16 +249,28 @@ impl CpuSample {
     pub fn rates_until(&self, now: &CpuSample) -> CpuRates {
         let seconds = now.at.duration_since(self.at).as_secs_f64();
         CpuRates {
-            cpu: now.total.on_cpu.saturating_sub(self.total.on_cpu).as_secs_f64() / seconds,
+            cpu: now
+                .total
+                .on_cpu
+                .saturating_sub(self.total.on_cpu)
+                .as_secs_f64()
+                / seconds,
             wakeups: now.total.sleeps.saturating_sub(self.total.sleeps) as f64 / seconds,
-            switches: (now.total.sleeps + now.total.preempted).saturating_sub(self.total.sleeps + self.total.preempted) as f64
+            switches: (now.total.sleeps + now.total.preempted)
+                .saturating_sub(self.total.sleeps + self.total.preempted)
+                as f64
                 / seconds,
         }
     }
 }
 
 fn field(text: &str, name: &str) -> Option<u64> {
-    text.lines().find_map(|l| l.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
+    text.lines()
+        .find_map(|l| l.strip_prefix(name))?
+        .split_whitespace()
+        .next()?
+        .parse()
+        .ok()
 }
 
 #[cfg(test)]
@@ -203,7 +279,10 @@ mod tests {
 
     #[test]
     fn tree_monitor_includes_children() {
-        let mut shell = std::process::Command::new("sh").args(["-c", "sleep 60 & wait"]).spawn().expect("a shell");
+        let mut shell = std::process::Command::new("sh")
+            .args(["-c", "sleep 60 & wait"])
+            .spawn()
+            .expect("a shell");
         let mut tree = TreeMonitor::new(shell.id());
         let deadline = Instant::now() + Duration::from_secs(30);
         while tree.count() < 2 && Instant::now() < deadline {
@@ -213,7 +292,13 @@ mod tests {
         tree.sample().expect("shell is running");
         let pids = descendants(shell.id());
         assert_eq!((pids.len(), tree.monitors.len()), (2, 2), "{pids:?}");
-        assert!(tree.memory().expect("shell is running").resident > ProcessMonitor::new(shell.id()).memory().expect("shell is running").resident);
+        assert!(
+            tree.memory().expect("shell is running").resident
+                > ProcessMonitor::new(shell.id())
+                    .memory()
+                    .expect("shell is running")
+                    .resident
+        );
 
         for pid in pids {
             let pid = rustix::process::Pid::from_raw(pid as i32).expect("non-zero pid");

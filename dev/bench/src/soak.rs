@@ -8,7 +8,7 @@ use crate::table;
 use anyhow::{Context, Result, bail};
 use peermon_api::{NodesQuery, Service};
 use peermon_bench::process::ProcessMonitor;
-use peermon_testbed::{Daemon, TestDir, DaemonSpec, wait_for};
+use peermon_testbed::{Daemon, DaemonSpec, TestDir, wait_for};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -48,7 +48,8 @@ pub(crate) fn run(peermon: &Path, duration: Duration) -> Result<()> {
             join: seed.into_iter().collect(),
             key: [4; 32],
             config: format!(
-                "discovery.enabled = false\nperiod = \"{}ms\"\nhistory.retention = \"{RETENTION}\"\nbudget = \"0\"\ncpu_budget = \"off\"\n",
+                "discovery.enabled = false\nperiod = \"{}ms\"\nhistory.retention = \
+                 \"{RETENTION}\"\nbudget = \"0\"\ncpu_budget = \"off\"\n",
                 PERIOD.as_millis()
             ),
             flags: Vec::new(),
@@ -56,7 +57,10 @@ pub(crate) fn run(peermon: &Path, duration: Duration) -> Result<()> {
         let daemon = Daemon::start(peermon, None, &directory, spec)?;
         if seed.is_none() {
             wait_for("the first daemon", TIMEOUT, || {
-                let status = daemon.client().status().map_err(|e| format!("{e}\n{}", daemon.log()))?;
+                let status = daemon
+                    .client()
+                    .status()
+                    .map_err(|e| format!("{e}\n{}", daemon.log()))?;
                 seed = status.listen.first().and_then(|a| a.parse().ok());
                 seed.map(drop).ok_or_else(|| "not listening yet".into())
             })?;
@@ -66,12 +70,21 @@ pub(crate) fn run(peermon: &Path, duration: Duration) -> Result<()> {
 
     let pid = daemons[0].pid().context("the daemon exited")?;
     wait_for("the cluster to converge", TIMEOUT, || {
-        let nodes = daemons[0].client().nodes(&NodesQuery::default()).map_err(|e| e.to_string())?;
-        if nodes.len() == DAEMONS { Ok(()) } else { Err(format!("{} of {DAEMONS}", nodes.len())) }
+        let nodes = daemons[0]
+            .client()
+            .nodes(&NodesQuery::default())
+            .map_err(|e| e.to_string())?;
+        if nodes.len() == DAEMONS {
+            Ok(())
+        } else {
+            Err(format!("{} of {DAEMONS}", nodes.len()))
+        }
     })?;
 
     println!(
-        "{DAEMONS} daemons, period {} ms, history.retention {RETENTION}, for {:.0} min (equivalent to {:.1} h)\none peer restarts every minute; the node list and /metrics are read every {} s",
+        "{DAEMONS} daemons, period {} ms, history.retention {RETENTION}, for {:.0} min \
+         (equivalent to {:.1} h)\none peer restarts every minute; the node list and /metrics are \
+         read every {} s",
         PERIOD.as_millis(),
         duration.as_secs_f64() / 60.0,
         duration.as_secs_f64() * SPEEDUP / 3600.0,
@@ -81,7 +94,12 @@ pub(crate) fn run(peermon: &Path, duration: Duration) -> Result<()> {
     report(&samples, duration)
 }
 
-fn sample_memory(daemons: &mut [Daemon], pid: u32, http: SocketAddr, duration: Duration) -> Result<Vec<MemorySample>> {
+fn sample_memory(
+    daemons: &mut [Daemon],
+    pid: u32,
+    http: SocketAddr,
+    duration: Duration,
+) -> Result<Vec<MemorySample>> {
     let mut monitor = ProcessMonitor::new(pid);
     let before = monitor.sample()?;
     let start = Instant::now();
@@ -93,42 +111,68 @@ fn sample_memory(daemons: &mut [Daemon], pid: u32, http: SocketAddr, duration: D
         // Count failed requests instead of aborting: a peer may be restarting.
         failures += u32::from(daemons[0].client().nodes(&NodesQuery::default()).is_err());
         let memory = monitor.memory()?;
-        samples.push(MemorySample { at: start.elapsed(), resident: memory.resident as f64, anonymous: memory.anonymous as f64 });
+        samples.push(MemorySample {
+            at: start.elapsed(),
+            resident: memory.resident as f64,
+            anonymous: memory.anonymous as f64,
+        });
 
         if start.elapsed() >= RESTART_INTERVAL * (restarts + 1) {
             let peer = 1 + restarts as usize % (DAEMONS - 1);
             // Alternate between a graceful stop and SIGKILL.
-            if restarts % 2 == 0 { daemons[peer].stop() } else { daemons[peer].kill() }?;
+            if restarts % 2 == 0 {
+                daemons[peer].stop()
+            } else {
+                daemons[peer].kill()
+            }?;
             daemons[peer].restart()?;
             restarts += 1;
         }
     }
 
     let cost = before.rates_until(&monitor.sample()?);
-    println!("{restarts} peer restarts, {failures} failed requests, {:.2}% of one core", cost.cpu * 100.0);
+    println!(
+        "{restarts} peer restarts, {failures} failed requests, {:.2}% of one core",
+        cost.cpu * 100.0
+    );
     Ok(samples)
 }
 
 fn report(samples: &[MemorySample], duration: Duration) -> Result<()> {
     let mean = |from: f64, to: f64, field: fn(&MemorySample) -> f64| {
-        let within = samples.iter().filter(|s| (from..to).contains(&(s.at.as_secs_f64() / duration.as_secs_f64()))).map(field);
+        let within = samples
+            .iter()
+            .filter(|s| (from..to).contains(&(s.at.as_secs_f64() / duration.as_secs_f64())))
+            .map(field);
         let (n, sum) = within.fold((0, 0.0), |(n, sum), v| (n + 1, sum + v));
         if n == 0 { f64::NAN } else { sum / f64::from(n) }
     };
 
     let rows = (0..REPORT_ROWS).map(|i| {
-        let (from, to) = (f64::from(i) / f64::from(REPORT_ROWS), f64::from(i + 1) / f64::from(REPORT_ROWS));
+        let (from, to) = (
+            f64::from(i) / f64::from(REPORT_ROWS),
+            f64::from(i + 1) / f64::from(REPORT_ROWS),
+        );
         vec![
-            format!("up to {:.1} h", duration.as_secs_f64() * to * SPEEDUP / 3600.0),
+            format!(
+                "up to {:.1} h",
+                duration.as_secs_f64() * to * SPEEDUP / 3600.0
+            ),
             format!("{:.2} MB", mean(from, to, |s| s.resident) / 1e6),
             format!("{:.2} MB", mean(from, to, |s| s.anonymous) / 1e6),
         ]
     });
     println!();
-    table::print(&["", "resident, mean", "heap, stacks"], &rows.collect::<Vec<_>>());
+    table::print(
+        &["", "resident, mean", "heap, stacks"],
+        &rows.collect::<Vec<_>>(),
+    );
 
     let growth = mean(0.75, 1.1, |s| s.anonymous) - mean(0.5, 0.75, |s| s.anonymous);
-    println!("\nheap and stack growth from the third to the last quarter: {:+.0} kB", growth / 1e3);
+    println!(
+        "\nheap and stack growth from the third to the last quarter: {:+.0} kB",
+        growth / 1e3
+    );
     if growth > GROWTH_BYTES_MAX {
         bail!("memory grew by {:.0} kB in the last quarter", growth / 1e3);
     }

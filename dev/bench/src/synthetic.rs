@@ -2,8 +2,10 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use peermon_agent::SnapshotService;
-use peermon_model::{Facts, Incarnation, MemberState, NodeEntry, NodeId, Record, Sequence, Snapshot, Value, ZoneName};
 use peermon_http::{Config, Server};
+use peermon_model::{
+    Facts, Incarnation, MemberState, NodeEntry, NodeId, Record, Sequence, Snapshot, Value, ZoneName,
+};
 use peermon_sim::{Rng, Series};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -11,7 +13,12 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-pub(crate) const USAGE: &str = "usage: peermon-bench table [OPTIONS]\n\nServes a synthetic cluster that replays recorded load, until interrupted. Connect to it with\n`peermon --api FILE` or PEERMON_API=FILE.\n\n  --nodes N         Cluster size, 1 to 20000 [default: 2200]\n  --socket FILE     API socket [default: /tmp/peermon-table.sock]\n  --http ADDR:PORT  Also serve on this loopback address, without a token\n  --time N          Time N runs of `peermon best` and exit\n  --peermon FILE    Binary to time [default: target/release/peermon]";
+pub(crate) const USAGE: &str = "usage: peermon-bench table [OPTIONS]\n\nServes a synthetic cluster that replays recorded \
+     load, until interrupted. Connect to it with\n`peermon --api FILE` or PEERMON_API=FILE.\n\n  \
+     --nodes N         Cluster size, 1 to 20000 [default: 2200]\n  --socket FILE     API socket \
+     [default: /tmp/peermon-table.sock]\n  --http ADDR:PORT  Also serve on this loopback address, \
+     without a token\n  --time N          Time N runs of `peermon best` and exit\n  --peermon \
+     FILE    Binary to time [default: target/release/peermon]";
 
 /// Twice the design size of a zone.
 const NODES_MAX: usize = 20_000;
@@ -34,10 +41,15 @@ struct Options {
 pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<()> {
     let options = parse(args)?;
     let machines = machines(options.nodes);
-    let service = SnapshotService::new(machines[0].record.id).context("creating the snapshot service")?;
+    let service =
+        SnapshotService::new(machines[0].record.id).context("creating the snapshot service")?;
     service.publish(snapshot(&machines));
 
-    let config = Config { unix: Some(options.socket.clone()), tcp: options.http.into_iter().collect(), ..Config::default() };
+    let config = Config {
+        unix: Some(options.socket.clone()),
+        tcp: options.http.into_iter().collect(),
+        ..Config::default()
+    };
     let server = Server::start(config, service.service())?;
     println!("{} nodes at {}", options.nodes, server.urls().join(" and "));
 
@@ -70,16 +82,30 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<Options> {
     };
 
     while let Some(arg) = args.next() {
-        let value = args.next().with_context(|| format!("{arg} needs a value\n{USAGE}"))?;
-        let number = || value.parse::<usize>().ok().filter(|n| *n > 0).with_context(|| format!("{arg} {value:?} is not a positive integer"));
+        let value = args
+            .next()
+            .with_context(|| format!("{arg} needs a value\n{USAGE}"))?;
+        let number = || {
+            value
+                .parse::<usize>()
+                .ok()
+                .filter(|n| *n > 0)
+                .with_context(|| format!("{arg} {value:?} is not a positive integer"))
+        };
         match arg.as_str() {
             "--nodes" => {
                 options.nodes = number()?;
-                ensure!(options.nodes <= NODES_MAX, "--nodes {value}: must be from 1 to {NODES_MAX}");
+                ensure!(
+                    options.nodes <= NODES_MAX,
+                    "--nodes {value}: must be from 1 to {NODES_MAX}"
+                );
             }
             "--socket" => options.socket = value.into(),
             "--http" => {
-                let address = value.parse().ok().with_context(|| format!("--http {value:?} is not ADDRESS:PORT"))?;
+                let address = value
+                    .parse()
+                    .ok()
+                    .with_context(|| format!("--http {value:?} is not ADDRESS:PORT"))?;
                 options.http = Some(address);
             }
             "--time" => options.time = Some(number()?),
@@ -95,16 +121,36 @@ fn time_best(peermon: &Path, socket: &Path, runs: usize) -> Result<()> {
     let mut latencies = Vec::with_capacity(runs);
     for _ in 0..runs {
         let started = Instant::now();
-        let status = Command::new(peermon).arg("best").env("PEERMON_API", socket).stdout(Stdio::null()).status();
-        let status = status.with_context(|| format!("running {}: build it with `make build`", peermon.display()))?;
+        let status = Command::new(peermon)
+            .arg("best")
+            .env("PEERMON_API", socket)
+            .stdout(Stdio::null())
+            .status();
+        let status = status.with_context(|| {
+            format!("running {}: build it with `make build`", peermon.display())
+        })?;
         latencies.push(started.elapsed().as_secs_f64() * 1e3);
-        ensure!(status.success(), "{} best failed: {status}", peermon.display());
+        ensure!(
+            status.success(),
+            "{} best failed: {status}",
+            peermon.display()
+        );
     }
 
     latencies.sort_by(f64::total_cmp);
-    let quantile = |q: f64| latencies[((latencies.len() as f64 * q) as usize).min(latencies.len() - 1)];
-    let verdict = if quantile(0.5) < BEST_MS_MAX { "met" } else { "missed" };
-    println!("peermon best, {runs} runs: median {:.1} ms, p99 {:.1} ms; goal of {BEST_MS_MAX} ms {verdict}", quantile(0.5), quantile(0.99));
+    let quantile =
+        |q: f64| latencies[((latencies.len() as f64 * q) as usize).min(latencies.len() - 1)];
+    let verdict = if quantile(0.5) < BEST_MS_MAX {
+        "met"
+    } else {
+        "missed"
+    };
+    println!(
+        "peermon best, {runs} runs: median {:.1} ms, p99 {:.1} ms; goal of {BEST_MS_MAX} ms \
+         {verdict}",
+        quantile(0.5),
+        quantile(0.99)
+    );
     Ok(())
 }
 
@@ -122,9 +168,20 @@ fn machines(n: usize) -> Vec<Machine> {
     let machines = (0..n).map(|i| {
         let threads = [4.0, 8.0, 16.0, 32.0, 64.0][rng.below(5)];
         let mut facts = Facts::default();
-        let numbers = [("cpu.threads", threads), ("cpu.cores", threads / 2.0), ("mem.total", threads * 4e9), ("swap.total", 8e9)];
-        numbers.iter().for_each(|(name, v)| facts.put(name, None, Value::Number(*v)));
-        for (name, text) in [("os.name", "Debian GNU/Linux 13"), ("os.arch", "x86_64"), ("cpu.model", "Synthetic CPU")] {
+        let numbers = [
+            ("cpu.threads", threads),
+            ("cpu.cores", threads / 2.0),
+            ("mem.total", threads * 4e9),
+            ("swap.total", 8e9),
+        ];
+        numbers
+            .iter()
+            .for_each(|(name, v)| facts.put(name, None, Value::Number(*v)));
+        for (name, text) in [
+            ("os.name", "Debian GNU/Linux 13"),
+            ("os.arch", "x86_64"),
+            ("cpu.model", "Synthetic CPU"),
+        ] {
             facts.put(name, None, Value::text(text));
         }
 
@@ -136,7 +193,9 @@ fn machines(n: usize) -> Vec<Machine> {
             incarnation: Incarnation(1),
             sequence: Sequence(1),
             salt: [0; 16],
-            name: format!("node{:04}", i + 1).parse().expect("valid node name"),
+            name: format!("node{:04}", i + 1)
+                .parse()
+                .expect("valid node name"),
             zone: ZoneName::default(),
             addresses: vec![([10, a, b, c], 19_810).into()],
             period: PERIOD,
@@ -152,7 +211,12 @@ fn machines(n: usize) -> Vec<Machine> {
 
         let series = &Series::all()[rng.below(Series::all().len())];
         let offset = rng.below(series.rows.len());
-        Machine { record: Arc::new(record), series, offset, phase: PERIOD.mul_f64(rng.next_f64()) }
+        Machine {
+            record: Arc::new(record),
+            series,
+            offset,
+            phase: PERIOD.mul_f64(rng.next_f64()),
+        }
     });
     machines.collect()
 }
@@ -194,8 +258,19 @@ mod tests {
     fn snapshot_is_complete_fresh_and_sorted() {
         let snapshot = snapshot(&machines(300));
         assert_eq!(snapshot.nodes.len(), 300);
-        assert!(snapshot.nodes.iter().all(|n| n.age.is_some_and(|a| a < PERIOD) && n.record.vital(&n.vitals, "load.1").is_some()));
-        assert!(snapshot.nodes.windows(2).all(|w| w[0].record.id < w[1].record.id));
+        assert!(
+            snapshot
+                .nodes
+                .iter()
+                .all(|n| n.age.is_some_and(|a| a < PERIOD)
+                    && n.record.vital(&n.vitals, "load.1").is_some())
+        );
+        assert!(
+            snapshot
+                .nodes
+                .windows(2)
+                .all(|w| w[0].record.id < w[1].record.id)
+        );
     }
 
     #[test]
@@ -207,7 +282,10 @@ mod tests {
             ("--time", "--time"),
             ("--http x", "--http \"x\""),
         ] {
-            let error = parse(text.split_whitespace().map(String::from)).err().map(|e| e.to_string()).unwrap_or_default();
+            let error = parse(text.split_whitespace().map(String::from))
+                .err()
+                .map(|e| e.to_string())
+                .unwrap_or_default();
             assert!(error.contains(expected), "{text}: {error}");
         }
     }

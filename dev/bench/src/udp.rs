@@ -35,8 +35,19 @@ impl UdpCounters {
 fn parse(text: &str) -> Option<UdpCounters> {
     let mut lines = text.lines().filter_map(|l| l.strip_prefix("Udp:"));
     let (names, values) = (lines.next()?, lines.next()?);
-    let value = |name| names.split_whitespace().zip(values.split_whitespace()).find(|(n, _)| *n == name)?.1.parse().ok();
-    Some(UdpCounters { sent: value("OutDatagrams")?, lost: value("RcvbufErrors")? })
+    let value = |name| {
+        names
+            .split_whitespace()
+            .zip(values.split_whitespace())
+            .find(|(n, _)| *n == name)?
+            .1
+            .parse()
+            .ok()
+    };
+    Some(UdpCounters {
+        sent: value("OutDatagrams")?,
+        lost: value("RcvbufErrors")?,
+    })
 }
 
 #[cfg(test)]
@@ -45,8 +56,8 @@ mod tests {
 
     #[test]
     fn udp_counters_are_parsed() {
-        let text =
-            "Tcp: A OutDatagrams\nTcp: 1 2\nUdp: InDatagrams OutDatagrams RcvbufErrors\nUdp: 7 40 3\nUdpLite: RcvbufErrors\n";
+        let text = "Tcp: A OutDatagrams\nTcp: 1 2\nUdp: InDatagrams OutDatagrams \
+                    RcvbufErrors\nUdp: 7 40 3\nUdpLite: RcvbufErrors\n";
         let counts = UdpCounters { sent: 40, lost: 3 };
         assert_eq!(parse(text), Some(counts));
         assert!((counts.lost_since(&UdpCounters { sent: 20, lost: 2 }) - 0.05).abs() < 1e-9);

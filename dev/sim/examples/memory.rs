@@ -5,15 +5,18 @@
 //! ```
 #![allow(clippy::print_stdout)]
 
-use peermon_tsdb::{CHUNK_ROWS, Chunk, ROW_BYTES, Row};
 use peermon_model::Instant;
 use peermon_model::vitals::SLOTS;
 use peermon_sim::Series;
+use peermon_tsdb::{CHUNK_ROWS, Chunk, ROW_BYTES, Row};
 
 const ROWS: usize = 3600;
 
 fn main() {
-    println!("{:14}{:>12}{:>12}{:>16}{:>14}", "workload", "bytes/row", "kB/hour", "bytes/value", "of raw size");
+    println!(
+        "{:14}{:>12}{:>12}{:>16}{:>14}",
+        "workload", "bytes/row", "kB/hour", "bytes/value", "of raw size"
+    );
     let (mut total_bytes, mut values) = (0, 0);
     for series in Series::all() {
         let rows: Vec<Row> = series
@@ -22,10 +25,21 @@ fn main() {
             .cycle()
             .take(ROWS)
             .enumerate()
-            .map(|(i, v)| Row { at: Instant::from_millis(i as u64 * 1000 + i as u64 * 7 % 5), codes: *v.codes() })
+            .map(|(i, v)| Row {
+                at: Instant::from_millis(i as u64 * 1000 + i as u64 * 7 % 5),
+                codes: *v.codes(),
+            })
             .collect();
-        let bytes: usize = rows.chunks(CHUNK_ROWS).map(|c| Chunk::from_rows(c).bytes()).sum();
-        let present = (0..SLOTS).filter(|s| rows.iter().any(|r| r.codes[*s] != peermon_model::quantity::ABSENT)).count();
+        let bytes: usize = rows
+            .chunks(CHUNK_ROWS)
+            .map(|c| Chunk::from_rows(c).bytes())
+            .sum();
+        let present = (0..SLOTS)
+            .filter(|s| {
+                rows.iter()
+                    .any(|r| r.codes[*s] != peermon_model::quantity::ABSENT)
+            })
+            .count();
         print_row(&series.name, bytes, ROWS, present * ROWS);
         total_bytes += bytes;
         values += present * ROWS;

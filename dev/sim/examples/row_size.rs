@@ -44,26 +44,55 @@ fn main() -> Result<(), std::num::ParseIntError> {
     let nodes = std::env::args().nth(1).map_or(Ok(100), |n| n.parse())?;
     let bands = current_deadbands();
     for s in Series::all() {
-        assert_eq!(apply_deadbands(&codes(s), &bands, KEYFRAMES), published(s), "{}: the model disagrees with the real node", s.name);
+        assert_eq!(
+            apply_deadbands(&codes(s), &bands, KEYFRAMES),
+            published(s),
+            "{}: the model disagrees with the real node",
+            s.name
+        );
     }
 
-    println!("workload         bytes/row  fields/s  unchanged |  no deadbands: fields/s | most active vitals");
+    println!(
+        "workload         bytes/row  fields/s  unchanged |  no deadbands: fields/s | most active \
+         vitals"
+    );
     for s in Series::all() {
         let name: &'static str = &s.name;
-        print_row(name, measure_row_bytes(nodes, Workload::Only(name)), &[(s, 1.0)], &bands);
+        print_row(
+            name,
+            measure_row_bytes(nodes, Workload::Only(name)),
+            &[(s, 1.0)],
+            &bands,
+        );
     }
     let mix = mix();
-    print_row("mixed", measure_row_bytes(nodes, Workload::Mixed), &mix, &bands);
+    print_row(
+        "mixed",
+        measure_row_bytes(nodes, Workload::Mixed),
+        &mix,
+        &bands,
+    );
 
-    println!("\nchanges per 100 s by deadband (current one in brackets); mixed workload, no keyframes");
+    println!(
+        "\nchanges per 100 s by deadband (current one in brackets); mixed workload, no keyframes"
+    );
     println!("vital               1      2      3      4      5      6      8     10");
     for v in VITALS {
         let i = v.slot.index();
         let cells = [1, 2, 3, 4, 5, 6, 8, 10].map(|band| {
             let mut other = bands;
             other[i] = band;
-            let mark = if band == v.dead_band { ['[', ']'] } else { [' ', ' '] };
-            format!("{}{:4.1}{}", mark[0], 100.0 * rates(&mix, &other, Never)[i], mark[1])
+            let mark = if band == v.dead_band {
+                ['[', ']']
+            } else {
+                [' ', ' ']
+            };
+            format!(
+                "{}{:4.1}{}",
+                mark[0],
+                100.0 * rates(&mix, &other, Never)[i],
+                mark[1]
+            )
         });
         println!("{:17} {}", v.metric.name, cells.join(" "));
     }
@@ -77,26 +106,47 @@ fn main() -> Result<(), std::num::ParseIntError> {
         ("all every 32", Together(32)),
         ("none", Never),
     ] {
-        println!("{label:15} {:.2}", rates(&mix, &bands, keyframes).iter().sum::<f64>());
+        println!(
+            "{label:15} {:.2}",
+            rates(&mix, &bands, keyframes).iter().sum::<f64>()
+        );
     }
 
-    let (moves, changed) = (rates(&mix, &bands, KEYFRAMES), weighted_mean(&mix, |s| 1.0 - unchanged(s, &bands)));
+    let (moves, changed) = (
+        rates(&mix, &bands, KEYFRAMES),
+        weighted_mean(&mix, |s| 1.0 - unchanged(s, &bands)),
+    );
     let to_small_code = rates_where(&mix, &bands, KEYFRAMES, |code| code < 16);
     println!("\n% of changed rows that include the vital, and % of those with a new code below 16");
     for v in VITALS.iter().filter(|v| moves[v.slot.index()] > 0.0) {
         let i = v.slot.index();
-        println!("{:17} {:3.0} {:3.0}", v.metric.name, 100.0 * moves[i] / changed, 100.0 * to_small_code[i] / moves[i]);
+        println!(
+            "{:17} {:3.0} {:3.0}",
+            v.metric.name,
+            100.0 * moves[i] / changed,
+            100.0 * to_small_code[i] / moves[i]
+        );
     }
     Ok(())
 }
 
 /// Prints one row of the first table.
 fn print_row(name: &str, row_bytes: f64, workloads: &[(&Series, f64)], bands: &Deadbands) {
-    let (filtered, unfiltered) = (rates(workloads, bands, KEYFRAMES), rates(workloads, &[1; SLOTS], Never));
+    let (filtered, unfiltered) = (
+        rates(workloads, bands, KEYFRAMES),
+        rates(workloads, &[1; SLOTS], Never),
+    );
     let unchanged = weighted_mean(workloads, |s| unchanged(s, bands));
-    let mut top: Vec<_> = VITALS.iter().map(|v| (filtered[v.slot.index()], &*v.metric.name)).collect();
+    let mut top: Vec<_> = VITALS
+        .iter()
+        .map(|v| (filtered[v.slot.index()], &*v.metric.name))
+        .collect();
     top.sort_by(|a, b| b.0.total_cmp(&a.0));
-    let top: Vec<_> = top.iter().take(3).map(|(r, n)| format!("{n} {r:.2}")).collect();
+    let top: Vec<_> = top
+        .iter()
+        .take(3)
+        .map(|(r, n)| format!("{n} {r:.2}"))
+        .collect();
     println!(
         "{name:14} {row_bytes:11.2} {:9.2} {:9.0}% | {:23.2} | {}",
         filtered.iter().sum::<f64>(),
@@ -108,7 +158,10 @@ fn print_row(name: &str, row_bytes: f64, workloads: &[(&Series, f64)], bands: &D
 
 /// Returns the ratio of rows in which no vital changed.
 fn unchanged(s: &Series, bands: &Deadbands) -> f64 {
-    mean(&changes(&apply_deadbands(&codes(s), bands, KEYFRAMES)), |c| f64::from(c.is_empty()))
+    mean(
+        &changes(&apply_deadbands(&codes(s), bands, KEYFRAMES)),
+        |c| f64::from(c.is_empty()),
+    )
 }
 
 /// Simulates a cluster and returns the mean encoded row size, including each datagram's base
@@ -131,7 +184,12 @@ fn measure_row_bytes(nodes: usize, workload: Workload) -> f64 {
 /// Returns each counter summed over all nodes.
 fn totals(world: &World) -> BTreeMap<&'static str, u64> {
     let mut sum = BTreeMap::new();
-    for (name, value) in world.hosts.iter().filter_map(|h| h.node.as_ref()).flat_map(Node::counters) {
+    for (name, value) in world
+        .hosts
+        .iter()
+        .filter_map(|h| h.node.as_ref())
+        .flat_map(Node::counters)
+    {
         *sum.entry(name).or_insert(0) += value;
     }
     sum
@@ -139,32 +197,61 @@ fn totals(world: &World) -> BTreeMap<&'static str, u64> {
 
 /// Returns the recorded workloads with their weights in [`Workload::Mixed`].
 fn mix() -> Vec<(&'static Series, f64)> {
-    let weight =
-        |s: &Series| if ["idle", "interactive"].contains(&&*s.name) { 0.25 } else { 0.5 / (Series::all().len() - 2) as f64 };
+    let weight = |s: &Series| {
+        if ["idle", "interactive"].contains(&&*s.name) {
+            0.25
+        } else {
+            0.5 / (Series::all().len() - 2) as f64
+        }
+    };
     Series::all().iter().map(|s| (s, weight(s))).collect()
 }
 
 fn current_deadbands() -> Deadbands {
     let mut bands = [1; SLOTS];
-    VITALS.iter().for_each(|v| bands[v.slot.index()] = v.dead_band);
+    VITALS
+        .iter()
+        .for_each(|v| bands[v.slot.index()] = v.dead_band);
     bands
 }
 
 fn codes(s: &Series) -> Vec<Codes> {
-    s.rows.iter().cycle().take(ROUNDS * s.rows.len()).map(|r| *r.codes()).collect()
+    s.rows
+        .iter()
+        .cycle()
+        .take(ROUNDS * s.rows.len())
+        .map(|r| *r.codes())
+        .collect()
 }
 
 /// Returns the rows that a real node publishes for a series.
 fn published(s: &Series) -> Vec<Codes> {
-    let identity = Identity { key: NodeKey::from_seed(&[1; 32]), incarnation: Incarnation(1) };
+    let identity = Identity {
+        key: NodeKey::from_seed(&[1; 32]),
+        incarnation: Incarnation(1),
+    };
     let config = Config::named("alone".parse().expect("a valid name"));
-    let mut node = Node::new(config, identity, Keyring::new(1, ClusterKey::new([2; 32])), [3; 32], Instant::ZERO);
+    let mut node = Node::new(
+        config,
+        identity,
+        Keyring::new(1, ClusterKey::new([2; 32])),
+        [3; 32],
+        Instant::ZERO,
+    );
 
     let mut sent = Vec::new();
     for i in 0..ROUNDS * s.rows.len() {
         let now = next_sample(&mut node);
         node.handle_row(now, &s.rows[i % s.rows.len()]);
-        sent.push(*node.engine().rows().next().expect("the local row").2.codes());
+        sent.push(
+            *node
+                .engine()
+                .rows()
+                .next()
+                .expect("the local row")
+                .2
+                .codes(),
+        );
     }
     sent
 }
@@ -186,7 +273,11 @@ fn apply_deadbands(measured: &[Codes], bands: &Deadbands, keyframes: Keyframes) 
     let next = |(second, row): (usize, &Codes)| {
         for i in 0..SLOTS {
             let (previous, current) = (sent[i], row[i]);
-            let moved = if previous == ABSENT || current == ABSENT { previous != current } else { previous.abs_diff(current) >= bands[i] };
+            let moved = if previous == ABSENT || current == ABSENT {
+                previous != current
+            } else {
+                previous.abs_diff(current) >= bands[i]
+            };
             since[i] += 1;
             let due = match keyframes {
                 Each(n) => since[i] >= n,
@@ -204,7 +295,12 @@ fn apply_deadbands(measured: &[Codes], bands: &Deadbands, keyframes: Keyframes) 
 
 /// Returns the `(slot, new code)` pairs that changed in each second.
 fn changes(sent: &[Codes]) -> Vec<Vec<(usize, u8)>> {
-    let changed = |pair: &[Codes]| (0..SLOTS).filter(|i| pair[0][*i] != pair[1][*i]).map(|i| (i, pair[1][i])).collect();
+    let changed = |pair: &[Codes]| {
+        (0..SLOTS)
+            .filter(|i| pair[0][*i] != pair[1][*i])
+            .map(|i| (i, pair[1][i]))
+            .collect()
+    };
     sent.windows(2).map(changed).collect()
 }
 
@@ -222,7 +318,12 @@ fn rates(workloads: &[(&Series, f64)], bands: &Deadbands, keyframes: Keyframes) 
 }
 
 /// Like [`rates`], but only counts changes whose new code satisfies `include`.
-fn rates_where(workloads: &[(&Series, f64)], bands: &Deadbands, keyframes: Keyframes, include: fn(u8) -> bool) -> [f64; SLOTS] {
+fn rates_where(
+    workloads: &[(&Series, f64)],
+    bands: &Deadbands,
+    keyframes: Keyframes,
+    include: fn(u8) -> bool,
+) -> [f64; SLOTS] {
     let mut totals = [0.0; SLOTS];
     for (s, weight) in workloads {
         let seconds = changes(&apply_deadbands(&codes(s), bands, keyframes));

@@ -25,9 +25,18 @@ const STAGGER: Duration = Duration::from_millis(250);
 const STUB_ZONE_SIZE: usize = 20;
 
 fn main() -> Result<(), String> {
-    let parse = |a: String| a.parse().map_err(|_| format!("expected an integer, got {a:?}"));
-    let args: Vec<usize> = std::env::args().skip(1).map(parse).collect::<Result<_, _>>()?;
-    let (zone_size, zones) = (args.first().copied().unwrap_or(50), args.get(1).copied().unwrap_or(4));
+    let parse = |a: String| {
+        a.parse()
+            .map_err(|_| format!("expected an integer, got {a:?}"))
+    };
+    let args: Vec<usize> = std::env::args()
+        .skip(1)
+        .map(parse)
+        .collect::<Result<_, _>>()?;
+    let (zone_size, zones) = (
+        args.first().copied().unwrap_or(50),
+        args.get(1).copied().unwrap_or(4),
+    );
     let mut world = World::new(1);
     world.allow_false_positives();
     let full_zones = args.get(5).copied().unwrap_or(zones);
@@ -40,7 +49,11 @@ fn main() -> Result<(), String> {
     }
 
     for z in 0..zones {
-        let size = if z < full_zones { zone_size } else { zone_size.min(STUB_ZONE_SIZE) };
+        let size = if z < full_zones {
+            zone_size
+        } else {
+            zone_size.min(STUB_ZONE_SIZE)
+        };
         // Join every zone through the first one, as is usual in practice. A chain of zones would
         // accumulate clock offsets.
         let via = z % zone_size;
@@ -48,21 +61,29 @@ fn main() -> Result<(), String> {
             world.network.set_site(h, z);
         }
         for other in 0..z {
-            world.network.set_site_latency(z, other, Duration::from_millis(5));
+            world
+                .network
+                .set_site_latency(z, other, Duration::from_millis(5));
         }
         world.run_for(STAGGER);
     }
     world.run_for(Duration::from_secs(warm_up));
 
     let counters_before = counters(&world);
-    let before: Vec<(u64, u64)> = world.hosts.iter().map(|h| (h.tx_bytes, h.tx_datagrams)).collect();
+    let before: Vec<(u64, u64)> = world
+        .hosts
+        .iter()
+        .map(|h| (h.tx_bytes, h.tx_datagrams))
+        .collect();
     // Index 0 is the observer's own zone, and index 1 covers the others.
     let mut ages = [Vec::new(), Vec::new()];
     let mut missing = [0, 0];
     for step in 0..MEASURED_SECONDS * 13 {
         world.run_for(Duration::from_secs_f64(0.076_393_2));
         let i = step as usize * 37 % (zone_size * full_zones.min(zones));
-        let Some(node) = world.hosts[i].node.as_ref() else { continue };
+        let Some(node) = world.hosts[i].node.as_ref() else {
+            continue;
+        };
         let table = node.snapshot(world.local_time(i));
         for n in table.nodes.iter().filter(|n| n.record.id != node.id()) {
             let is_remote = usize::from(n.record.zone != node.record().zone);
@@ -76,15 +97,39 @@ fn main() -> Result<(), String> {
     let seconds = f64::from(MEASURED_SECONDS) * 13.0 * 0.076_393_2;
     let sent = |i: usize| {
         let h = &world.hosts[i];
-        ((h.tx_bytes - before[i].0) as f64 / seconds, (h.tx_datagrams - before[i].1) as f64 / seconds)
+        (
+            (h.tx_bytes - before[i].0) as f64 / seconds,
+            (h.tx_datagrams - before[i].1) as f64 / seconds,
+        )
     };
-    let is_relay = |i: &usize| world.hosts[*i].node.as_ref().is_some_and(|n| n.engine().is_relay());
+    let is_relay = |i: &usize| {
+        world.hosts[*i]
+            .node
+            .as_ref()
+            .is_some_and(|n| n.engine().is_relay())
+    };
     let full_zone_hosts = zone_size * full_zones.min(zones);
-    println!("{} simulated nodes ({} in {full_zones} full zones) represent {}", world.hosts.len(), full_zone_hosts, zone_size * zones);
+    println!(
+        "{} simulated nodes ({} in {full_zones} full zones) represent {}",
+        world.hosts.len(),
+        full_zone_hosts,
+        zone_size * zones
+    );
     for (label, hosts) in [
-        ("relays in full zones", (0..full_zone_hosts).filter(is_relay).collect::<Vec<_>>()),
-        ("other nodes in full zones", (0..full_zone_hosts).filter(|i| !is_relay(i)).collect()),
-        ("relays in stub zones", (full_zone_hosts..world.hosts.len()).filter(is_relay).collect()),
+        (
+            "relays in full zones",
+            (0..full_zone_hosts).filter(is_relay).collect::<Vec<_>>(),
+        ),
+        (
+            "other nodes in full zones",
+            (0..full_zone_hosts).filter(|i| !is_relay(i)).collect(),
+        ),
+        (
+            "relays in stub zones",
+            (full_zone_hosts..world.hosts.len())
+                .filter(is_relay)
+                .collect(),
+        ),
     ] {
         if hosts.is_empty() {
             continue;
@@ -131,26 +176,51 @@ fn main() -> Result<(), String> {
         let unconverged = (0..full_zone_hosts).filter(|i| {
             let node = world.hosts[*i].node.as_ref().expect("the node is running");
             let snapshot = node.snapshot(world.local_time(*i));
-            snapshot.nodes.iter().filter(|n| n.record.zone == node.record().zone).count() < zone_size
+            snapshot
+                .nodes
+                .iter()
+                .filter(|n| n.record.zone == node.record().zone)
+                .count()
+                < zone_size
         });
-        println!("{} nodes in full zones have an incomplete view of their zone", unconverged.count());
+        println!(
+            "{} nodes in full zones have an incomplete view of their zone",
+            unconverged.count()
+        );
 
         println!("counters per node per second:");
         for (name, n) in counters(&world) {
-            println!("{name}: {:.3}", (n - counters_before[name]) / world.hosts.len() as f64 / seconds);
+            println!(
+                "{name}: {:.3}",
+                (n - counters_before[name]) / world.hosts.len() as f64 / seconds
+            );
         }
 
         let mut transitions = std::collections::BTreeMap::<(u64, String, bool), usize>::new();
         for (i, host) in world.hosts.iter().enumerate() {
             for (at, j, state) in host.transitions() {
-                *transitions.entry((at.as_micros() / 500_000, format!("{state:?}"), i / zone_size == j / zone_size)).or_default() += 1;
+                *transitions
+                    .entry((
+                        at.as_micros() / 500_000,
+                        format!("{state:?}"),
+                        i / zone_size == j / zone_size,
+                    ))
+                    .or_default() += 1;
             }
         }
         println!("{transitions:?}");
 
         let mut periods = std::collections::BTreeMap::<Duration, usize>::new();
         for host in &world.hosts {
-            *periods.entry(host.node.as_ref().expect("the node is running").pace().period).or_default() += 1;
+            *periods
+                .entry(
+                    host.node
+                        .as_ref()
+                        .expect("the node is running")
+                        .pace()
+                        .period,
+                )
+                .or_default() += 1;
         }
         println!("{periods:?}");
     }
@@ -160,7 +230,12 @@ fn main() -> Result<(), String> {
 /// Returns each counter summed over all nodes.
 fn counters(world: &World) -> std::collections::BTreeMap<&'static str, f64> {
     let mut sum = std::collections::BTreeMap::new();
-    for (name, value) in world.hosts.iter().filter_map(|h| h.node.as_ref()).flat_map(peermon_node::Node::counters) {
+    for (name, value) in world
+        .hosts
+        .iter()
+        .filter_map(|h| h.node.as_ref())
+        .flat_map(peermon_node::Node::counters)
+    {
         *sum.entry(name).or_default() += value as f64;
     }
     sum

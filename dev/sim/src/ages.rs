@@ -20,7 +20,11 @@ impl Ages {
 
     /// Returns the mean in seconds, or 0 if the histogram is empty.
     pub fn mean(&self) -> f64 {
-        self.counts.iter().map(|(age, n)| age.as_secs_f64() * *n as f64).sum::<f64>() / self.total.max(1) as f64
+        self.counts
+            .iter()
+            .map(|(age, n)| age.as_secs_f64() * *n as f64)
+            .sum::<f64>()
+            / self.total.max(1) as f64
     }
 
     /// Returns the `q`-quantile (0 to 1) in seconds, or 0 if the histogram is empty.
@@ -36,7 +40,10 @@ impl Ages {
 
     /// Returns the maximum in seconds, or 0 if the histogram is empty.
     pub fn max(&self) -> f64 {
-        self.counts.keys().next_back().map_or(0.0, Duration::as_secs_f64)
+        self.counts
+            .keys()
+            .next_back()
+            .map_or(0.0, Duration::as_secs_f64)
     }
 }
 
@@ -63,6 +70,13 @@ mod tests {
             assert_eq!(histogram.quantile(i as f64 / 6.0 + 0.01), age.as_secs_f64());
         }
         assert!((histogram.mean() - 20.0 / 6.0).abs() < 1e-9);
-        assert_eq!((histogram.max(), histogram.quantile(1.0), Ages::default().quantile(0.5)), (9.0, 9.0, 0.0));
+        assert_eq!(
+            (
+                histogram.max(),
+                histogram.quantile(1.0),
+                Ages::default().quantile(0.5)
+            ),
+            (9.0, 9.0, 0.0)
+        );
     }
 }

@@ -52,7 +52,12 @@ const EXTERNAL_ADDRESS: ([u8; 4], u16) = ([192, 0, 2, 7], 53);
 
 impl Attacker {
     pub(crate) fn new(seed: u64) -> Self {
-        Attacker { sent: AttackStats::default(), rng: Rng::new(seed), rate: 0.0, captures: VecDeque::new() }
+        Attacker {
+            sent: AttackStats::default(),
+            rng: Rng::new(seed),
+            rate: 0.0,
+            captures: VecDeque::new(),
+        }
     }
 
     pub(crate) fn set_rate(&mut self, rate: f64) {
@@ -65,7 +70,8 @@ impl Attacker {
 
     /// Returns the time until the next datagram, or `None` if the attacker is disabled.
     pub(crate) fn next_delay(&mut self) -> Option<Duration> {
-        self.is_active().then(|| Duration::from_secs_f64(self.rng.exponential(1.0 / self.rate)))
+        self.is_active()
+            .then(|| Duration::from_secs_f64(self.rng.exponential(1.0 / self.rate)))
     }
 
     pub(crate) fn observe(&mut self, at: Instant, from: SocketAddr, to: usize, payload: &[u8]) {
@@ -73,7 +79,12 @@ impl Attacker {
             return;
         }
 
-        let capture = Capture { at, from, to, payload: payload.to_vec() };
+        let capture = Capture {
+            at,
+            from,
+            to,
+            payload: payload.to_vec(),
+        };
         if self.captures.len() < CAPTURES_MAX {
             self.captures.push_back(capture);
         } else {
@@ -84,7 +95,11 @@ impl Attacker {
     }
 
     /// Returns the source address, destination host and payload of the next malicious datagram.
-    pub(crate) fn forge(&mut self, now: Instant, hosts: &[Host]) -> Option<(SocketAddr, usize, Vec<u8>)> {
+    pub(crate) fn forge(
+        &mut self,
+        now: Instant,
+        hosts: &[Host],
+    ) -> Option<(SocketAddr, usize, Vec<u8>)> {
         let random_host = self.rng.below(hosts.len());
         let from = match self.rng.below(3) {
             0 => SocketAddr::from(EXTERNAL_ADDRESS),
@@ -95,13 +110,24 @@ impl Attacker {
         if kind == 0 {
             self.sent.garbage += 1;
             let bytes = self.rng.below(PAYLOAD_MAX);
-            return Some((from, random_host, (0..bytes).map(|_| self.rng.next_u64() as u8).collect()));
+            return Some((
+                from,
+                random_host,
+                (0..bytes).map(|_| self.rng.next_u64() as u8).collect(),
+            ));
         }
 
         let k = self.rng.below(self.captures.len().max(1));
-        let capture = self.captures.get(k).filter(|c| now - c.at >= REPLAY_DELAY_MIN)?;
+        let capture = self
+            .captures
+            .get(k)
+            .filter(|c| now - c.at >= REPLAY_DELAY_MIN)?;
         let (to, mut payload) = (capture.to, capture.payload.clone());
-        let from = if self.rng.random_bool(0.5) { capture.from } else { from };
+        let from = if self.rng.random_bool(0.5) {
+            capture.from
+        } else {
+            from
+        };
         match kind {
             1 => {
                 self.sent.truncated += 1;
@@ -123,7 +149,11 @@ impl Attacker {
             _ => {
                 self.sent.reflected += 1;
                 let sender = hosts.iter().position(|h| h.address == capture.from);
-                let to = if self.rng.random_bool(0.5) { sender.unwrap_or(random_host) } else { random_host };
+                let to = if self.rng.random_bool(0.5) {
+                    sender.unwrap_or(random_host)
+                } else {
+                    random_host
+                };
                 Some((from, to, payload))
             }
         }

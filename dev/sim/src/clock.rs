@@ -15,14 +15,23 @@ pub(crate) struct HostClock {
 impl HostClock {
     /// Creates a clock that reads `initial` at world time 0 and gains `drift` seconds per second.
     pub(crate) fn new(initial: Duration, drift: f64) -> Self {
-        HostClock { base_world: Instant::ZERO, base_local: Instant::ZERO + initial, drift }
+        HostClock {
+            base_world: Instant::ZERO,
+            base_local: Instant::ZERO + initial,
+            drift,
+        }
     }
 
     pub(crate) fn to_local(&self, now: Instant) -> Instant {
         let elapsed = now.as_nanos() - self.base_world.as_nanos();
         // Use floating point only for the drift, so that the result keeps nanosecond precision.
         let gained = (elapsed as f64 * self.drift) as i64;
-        Instant::from_nanos(self.base_local.as_nanos().saturating_add(elapsed).saturating_add_signed(gained))
+        Instant::from_nanos(
+            self.base_local
+                .as_nanos()
+                .saturating_add(elapsed)
+                .saturating_add_signed(gained),
+        )
     }
 
     /// Returns the world time at which this clock reads `local`, rounded up.
@@ -32,12 +41,22 @@ impl HostClock {
         }
         let elapsed = local.as_nanos().saturating_sub(self.base_local.as_nanos());
         let gained = (elapsed as f64 * (self.drift / (1.0 + self.drift))) as i64;
-        Instant::from_nanos(self.base_world.as_nanos().saturating_add(elapsed).saturating_add_signed(-gained).saturating_add(2))
+        Instant::from_nanos(
+            self.base_world
+                .as_nanos()
+                .saturating_add(elapsed)
+                .saturating_add_signed(-gained)
+                .saturating_add(2),
+        )
     }
 
     /// Changes the drift at world time `now` without stepping the clock.
     pub(crate) fn set_drift(&mut self, now: Instant, drift: f64) {
-        *self = HostClock { base_world: now, base_local: self.to_local(now), drift };
+        *self = HostClock {
+            base_world: now,
+            base_local: self.to_local(now),
+            drift,
+        };
     }
 }
 
@@ -56,7 +75,10 @@ mod tests {
                 assert!(local > last);
                 last = local;
                 let wake = clock.to_world(local);
-                assert!(clock.to_local(wake) >= local && wake.as_nanos() - now.as_nanos() < 200, "{ppm} ppm: {now:?} {wake:?}");
+                assert!(
+                    clock.to_local(wake) >= local && wake.as_nanos() - now.as_nanos() < 200,
+                    "{ppm} ppm: {now:?} {wake:?}"
+                );
                 if i == 1_000 {
                     clock.set_drift(now, -ppm * 1e-6);
                 }
@@ -64,7 +86,10 @@ mod tests {
 
             let elapsed = 1_999.0 * 86.399_999_977;
             let error = last.as_secs_f64() - 1e6 - elapsed;
-            assert!(error.abs() < 200e-6 * 86.4 * 1.001, "opposite drifts should cancel: {error}");
+            assert!(
+                error.abs() < 200e-6 * 86.4 * 1.001,
+                "opposite drifts should cancel: {error}"
+            );
         }
     }
 }

@@ -65,24 +65,56 @@ impl ClusterEmulator {
         let (mut rng, records) = (Rng::new(1), Arc::<RecordCache>::default());
         let new_peer = |(i, address): (usize, &SocketAddr)| {
             let defaults = Config::named(format!("node-{i}").parse().expect("a valid name"));
-            let config = Config { addresses: vec![*address], facts: facts(i), discovery: false, budget: 0, ..defaults };
+            let config = Config {
+                addresses: vec![*address],
+                facts: facts(i),
+                discovery: false,
+                budget: 0,
+                ..defaults
+            };
             let seed = std::array::from_fn(|_| rng.next_u64() as u8);
-            let identity = Identity { key: NodeKey::from_seed(&seed), incarnation: Incarnation(1) };
-            let mut engine = Node::new(config, identity, Keyring::new(1, ClusterKey::new(key)), seed, now).into_engine();
+            let identity = Identity {
+                key: NodeKey::from_seed(&seed),
+                incarnation: Incarnation(1),
+            };
+            let mut engine = Node::new(
+                config,
+                identity,
+                Keyring::new(1, ClusterKey::new(key)),
+                seed,
+                now,
+            )
+            .into_engine();
             engine.share_records(records.clone());
-            Peer { engine, machine: Machine::new(&mut rng, Workload::Mixed) }
+            Peer {
+                engine,
+                machine: Machine::new(&mut rng, Workload::Mixed),
+            }
         };
         let peers = addresses.iter().enumerate().map(new_peer).collect();
 
         let (deliveries, out) = Default::default();
-        let mut emulator = ClusterEmulator { peers, guest, records, full_peers: vec![], neighbours: vec![0], wave_start: now, deliveries, out };
+        let mut emulator = ClusterEmulator {
+            peers,
+            guest,
+            records,
+            full_peers: vec![],
+            neighbours: vec![0],
+            wave_start: now,
+            deliveries,
+            out,
+        };
         emulator.promote(now, 0);
         emulator
     }
 
     /// Handles a datagram from the guest to the peer with index `to`.
     pub fn handle_datagram(&mut self, now: Instant, to: usize, datagram: &[u8]) {
-        let at = if self.full_peers.contains(&to) { now } else { self.wave_start };
+        let at = if self.full_peers.contains(&to) {
+            now
+        } else {
+            self.wave_start
+        };
         let engine = &mut self.peers[to].engine;
         engine.handle_datagram(at, self.guest, &mut datagram.to_vec());
         if engine.counters().dropped_unknown_sender > 0 && !self.full_peers.contains(&to) {
@@ -110,8 +142,14 @@ impl ClusterEmulator {
 
     /// Returns the time at which [`Self::handle_timeout`] must be called next.
     pub fn deadline(&self) -> Instant {
-        let delivery = self.deliveries.front().map_or(Instant::NEVER, |(at, _)| *at);
-        self.full_peers.iter().map(|i| self.peers[*i].engine.deadline()).fold(delivery, Instant::min)
+        let delivery = self
+            .deliveries
+            .front()
+            .map_or(Instant::NEVER, |(at, _)| *at);
+        self.full_peers
+            .iter()
+            .map(|i| self.peers[*i].engine.deadline())
+            .fold(delivery, Instant::min)
     }
 
     /// Returns the next datagram for the guest, with the index of its sender.
@@ -129,37 +167,62 @@ impl ClusterEmulator {
     /// Queues peer `i`'s datagrams for the guest. Returns `true` if the peer published a row.
     fn drain(&mut self, now: Instant, i: usize) -> bool {
         let Peer { engine, machine } = &mut self.peers[i];
-        let sampled = std::iter::from_fn(|| engine.poll_event()).filter(|e| *e == Event::SampleDue).count() > 0;
+        let sampled = std::iter::from_fn(|| engine.poll_event())
+            .filter(|e| *e == Event::SampleDue)
+            .count()
+            > 0;
         if sampled {
             engine.publish(now, &machine.sample());
         }
 
         let sent = std::iter::from_fn(|| engine.poll_transmit());
-        self.out.extend(sent.filter(|t| t.to == Destination::Peer(self.guest)).map(|t| (i, t.payload)));
+        self.out.extend(
+            sent.filter(|t| t.to == Destination::Peer(self.guest))
+                .map(|t| (i, t.payload)),
+        );
         sampled
     }
 
     fn begin_wave(&mut self, now: Instant) {
         let clock = self.peers[self.neighbours[0]].engine.cluster_time(now).0;
         if let Some(other) = (0..self.peers.len()).find(|i| !self.full_peers.contains(i)) {
-            let behind = clock.saturating_sub(self.peers[other].engine.cluster_time(self.wave_start).0);
+            let behind =
+                clock.saturating_sub(self.peers[other].engine.cluster_time(self.wave_start).0);
             self.wave_start += Duration::from_micros(behind) + HOP_DELAY / 2;
         }
 
         let links = |i: &usize| self.peers[*i].engine.links(now);
-        let is_neighbour = |i: &usize| links(i).iter().any(|l| l.address == self.guest && l.role == LinkRole::Ring);
-        let neighbours: Vec<usize> = self.full_peers.iter().copied().filter(is_neighbour).collect();
+        let is_neighbour = |i: &usize| {
+            links(i)
+                .iter()
+                .any(|l| l.address == self.guest && l.role == LinkRole::Ring)
+        };
+        let neighbours: Vec<usize> = self
+            .full_peers
+            .iter()
+            .copied()
+            .filter(is_neighbour)
+            .collect();
         if !neighbours.is_empty() {
             self.neighbours = neighbours;
         }
 
         let neighbour_count = self.neighbours.len();
-        let hops = (0..=self.hops(self.peers.len())).flat_map(|hops| (0..neighbour_count).map(move |neighbour| Delivery::Hop { hops, neighbour }));
+        let hops = (0..=self.hops(self.peers.len())).flat_map(|hops| {
+            (0..neighbour_count).map(move |neighbour| Delivery::Hop { hops, neighbour })
+        });
         // Stagger the deliveries, so that the guest wakes up for each datagram.
         let times = (0..).map(|n| now + HOP_DELAY + HOP_DELAY * n / neighbour_count as u32);
         self.deliveries = times.zip(hops).collect();
-        let wave_end = self.deliveries.back().map_or(now, |(at, _)| *at + 2 * HOP_DELAY);
-        self.deliveries.extend(self.full_peers.iter().map(|i| (wave_end, Delivery::Remaining(*i))));
+        let wave_end = self
+            .deliveries
+            .back()
+            .map_or(now, |(at, _)| *at + 2 * HOP_DELAY);
+        self.deliveries.extend(
+            self.full_peers
+                .iter()
+                .map(|i| (wave_end, Delivery::Remaining(*i))),
+        );
     }
 
     /// Returns the distance from `origin` to the neighbour that delivers its rows.
@@ -170,10 +233,19 @@ impl ClusterEmulator {
     fn deliver(&mut self, now: Instant, delivery: Delivery) {
         let (peer_count, neighbour_count) = (self.peers.len(), self.neighbours.len());
         let (receiver, origins): (usize, Vec<usize>) = match delivery {
-            Delivery::Hop { hops, neighbour } => {
-                (self.neighbours[neighbour], (neighbour..peer_count).step_by(neighbour_count).filter(|o| self.hops(*o) == hops).collect())
-            }
-            Delivery::Remaining(i) => (i, (0..peer_count).filter(|o| self.neighbours[(o + 1) % neighbour_count] != i).collect()),
+            Delivery::Hop { hops, neighbour } => (
+                self.neighbours[neighbour],
+                (neighbour..peer_count)
+                    .step_by(neighbour_count)
+                    .filter(|o| self.hops(*o) == hops)
+                    .collect(),
+            ),
+            Delivery::Remaining(i) => (
+                i,
+                (0..peer_count)
+                    .filter(|o| self.neighbours[(o + 1) % neighbour_count] != i)
+                    .collect(),
+            ),
         };
 
         for origin in origins {
@@ -182,7 +254,11 @@ impl ClusterEmulator {
                 self.drain(self.wave_start, origin);
             }
             if let Ok([receiver, origin]) = self.peers.get_disjoint_mut([receiver, origin]) {
-                receiver.engine.inject_row(now, &origin.engine, matches!(delivery, Delivery::Hop { .. }));
+                receiver.engine.inject_row(
+                    now,
+                    &origin.engine,
+                    matches!(delivery, Delivery::Hop { .. }),
+                );
             }
         }
     }
@@ -196,13 +272,28 @@ mod tests {
     /// The guest's traffic should match that of a node in a fully simulated 500-node cluster.
     #[test]
     fn guest_receives_and_forwards_each_row_once() {
-        let addresses: Vec<SocketAddr> = (0..500).map(|i| ([10, 0, 0, 1], 1_000 + i).into()).collect();
+        let addresses: Vec<SocketAddr> = (0..500)
+            .map(|i| ([10, 0, 0, 1], 1_000 + i).into())
+            .collect();
         let (guest_address, others) = addresses.split_last().expect("the list is not empty");
         let mut now = Instant::ZERO;
         let mut emulator = ClusterEmulator::new(others, *guest_address, [2; 32], now);
-        let config = Config { addresses: vec![*guest_address], seeds: vec![others[0]], ..Config::named("guest".parse().expect("a valid name")) };
-        let identity = Identity { key: NodeKey::from_seed(&[1; 32]), incarnation: Incarnation(1) };
-        let mut guest = Node::new(config, identity, Keyring::new(1, ClusterKey::new([2; 32])), [3; 32], now);
+        let config = Config {
+            addresses: vec![*guest_address],
+            seeds: vec![others[0]],
+            ..Config::named("guest".parse().expect("a valid name"))
+        };
+        let identity = Identity {
+            key: NodeKey::from_seed(&[1; 32]),
+            incarnation: Incarnation(1),
+        };
+        let mut guest = Node::new(
+            config,
+            identity,
+            Keyring::new(1, ClusterKey::new([2; 32])),
+            [3; 32],
+            now,
+        );
 
         let [before, after] = [30_500, 40_500].map(|end| {
             while now < Instant::from_millis(end) {
@@ -226,14 +317,34 @@ mod tests {
             }
 
             let c = guest.engine().counters();
-            [c.rows_new, c.rows_received, c.rows_sent, c.rx_datagrams, c.tx_datagrams]
+            [
+                c.rows_new,
+                c.rows_received,
+                c.rows_sent,
+                c.rx_datagrams,
+                c.tx_datagrams,
+            ]
         });
 
-        let [new, received, sent, rx_datagrams, tx_datagrams] = std::array::from_fn(|i| (after[i] - before[i] + 5) / 10);
+        let [new, received, sent, rx_datagrams, tx_datagrams] =
+            std::array::from_fn(|i| (after[i] - before[i] + 5) / 10);
         assert_eq!(new, 499);
-        assert!(received < 510 && (480..530).contains(&sent), "{received} rows received, {sent} sent");
-        assert!([rx_datagrams, tx_datagrams].iter().all(|n| (34..44).contains(n)), "{rx_datagrams} datagrams received, {tx_datagrams} sent");
+        assert!(
+            received < 510 && (480..530).contains(&sent),
+            "{received} rows received, {sent} sent"
+        );
+        assert!(
+            [rx_datagrams, tx_datagrams]
+                .iter()
+                .all(|n| (34..44).contains(n)),
+            "{rx_datagrams} datagrams received, {tx_datagrams} sent"
+        );
         let table = guest.snapshot(now);
-        assert!(table.nodes.iter().all(|n| n.state == MemberState::Alive && n.avoided.is_none()));
+        assert!(
+            table
+                .nodes
+                .iter()
+                .all(|n| n.state == MemberState::Alive && n.avoided.is_none())
+        );
     }
 }

@@ -18,25 +18,25 @@
 //! ```
 
 mod ages;
+mod attacker;
 pub mod baseline;
 mod clock;
-mod attacker;
+mod emulator;
 pub mod jobs;
 mod machine;
 mod model;
 mod network;
 mod queue;
-mod rng;
 mod record_cache;
-mod emulator;
+mod rng;
 pub mod traces;
 mod world;
 
 pub use ages::Ages;
 pub use attacker::AttackStats;
-pub use machine::Workload;
-pub use network::{BurstLoss, Partitions, DropReason, Drops, RateLimit, Network, Path, BurstScope};
-pub use rng::Rng;
 pub use emulator::ClusterEmulator;
+pub use machine::Workload;
+pub use network::{BurstLoss, BurstScope, DropReason, Drops, Network, Partitions, Path, RateLimit};
+pub use rng::Rng;
 pub use traces::Series;
 pub use world::{Host, World};

@@ -30,7 +30,10 @@ const STRESS_VITALS: usize = 10;
 /// Returns the facts of a typical server with two NICs. A realistic size matters, because records
 /// make up most of the traffic during a join.
 pub(crate) fn facts(i: usize) -> Facts {
-    let (name, addresses) = (format!("host-{i}"), format!("10.0.{}.{} 10.1.{0}.{1}", i / 250, i % 250 + 1));
+    let (name, addresses) = (
+        format!("host-{i}"),
+        format!("10.0.{}.{} 10.1.{0}.{1}", i / 250, i % 250 + 1),
+    );
     let texts = [
         ("host.name", &*name),
         ("host.addresses", &*addresses),
@@ -57,12 +60,24 @@ pub(crate) fn facts(i: usize) -> Facts {
         ("tcp.wmem_max", 212_992.0),
     ];
     let mut facts = Facts::default();
-    texts.into_iter().for_each(|(fact, text)| facts.put(fact, None, Value::text(text)));
-    numbers.into_iter().for_each(|(fact, number)| facts.put(fact, None, Value::Number(number)));
+    texts
+        .into_iter()
+        .for_each(|(fact, text)| facts.put(fact, None, Value::text(text)));
+    numbers
+        .into_iter()
+        .for_each(|(fact, number)| facts.put(fact, None, Value::Number(number)));
     for nic in ["eno1", "eno2"] {
         facts.put("nic.{}.speed", Some(nic), Value::Number(10e9));
-        facts.put("nic.{}.driver", Some(nic), Value::text("ice 6.1.0-28-amd64"));
-        facts.put("nic.{}.firmware", Some(nic), Value::text("4.40 0x8001c967 1.3534.0"));
+        facts.put(
+            "nic.{}.driver",
+            Some(nic),
+            Value::text("ice 6.1.0-28-amd64"),
+        );
+        facts.put(
+            "nic.{}.firmware",
+            Some(nic),
+            Value::text("4.40 0x8001c967 1.3534.0"),
+        );
         facts.put("nic.{}.mtu", Some(nic), Value::Number(1500.0));
         facts.put("nic.{}.duplex", Some(nic), Value::text("full"));
     }
@@ -89,23 +104,41 @@ impl Machine {
     ///
     /// Panics if [`Workload::Only`] names an unknown workload.
     pub(crate) fn new(rng: &mut Rng, workload: Workload) -> Self {
-        let series = match workload {
-            Workload::Mixed => {
-                let quiet = rng.random_bool(QUIET_RATIO);
-                let candidates: Vec<_> = Series::all().iter().filter(|s| QUIET.contains(&&*s.name) == quiet).collect();
-                Some(candidates[rng.below(candidates.len())])
-            }
-            Workload::Only(name) => {
-                let names = || Series::all().iter().map(|s| &*s.name).collect::<Vec<_>>().join(", ");
-                Some(Series::find(name).unwrap_or_else(|| panic!("unknown workload {name:?}; available: {}", names())))
-            }
-            Workload::Demo => Some(&Series::demo()[rng.below(Series::demo().len())]),
-            Workload::RandomWalk => None,
-        };
+        let series =
+            match workload {
+                Workload::Mixed => {
+                    let quiet = rng.random_bool(QUIET_RATIO);
+                    let candidates: Vec<_> = Series::all()
+                        .iter()
+                        .filter(|s| QUIET.contains(&&*s.name) == quiet)
+                        .collect();
+                    Some(candidates[rng.below(candidates.len())])
+                }
+                Workload::Only(name) => {
+                    let names = || {
+                        Series::all()
+                            .iter()
+                            .map(|s| &*s.name)
+                            .collect::<Vec<_>>()
+                            .join(", ")
+                    };
+                    Some(Series::find(name).unwrap_or_else(|| {
+                        panic!("unknown workload {name:?}; available: {}", names())
+                    }))
+                }
+                Workload::Demo => Some(&Series::demo()[rng.below(Series::demo().len())]),
+                Workload::RandomWalk => None,
+            };
 
         let recorded = series.map(|s| (s, rng.below(s.rows.len())));
         let levels: [f64; SYNTHETIC_VITALS] = std::array::from_fn(|_| 150.0 * rng.next_f64());
-        Machine { recorded, change_probability: 0.15 + 0.35 * rng.next_f64(), rng: Rng::new(levels[0].to_bits()), levels, stress: false }
+        Machine {
+            recorded,
+            change_probability: 0.15 + 0.35 * rng.next_f64(),
+            rng: Rng::new(levels[0].to_bits()),
+            levels,
+            stress: false,
+        }
     }
 
     /// Returns the next row. The series advances by one row per call, regardless of the period.
@@ -141,19 +174,34 @@ mod tests {
         let rng = &mut Rng::new(1);
         let mut machine = Machine::new(rng, Workload::Only("compile"));
         let first: Vec<_> = series.rows.iter().map(|_| machine.sample()).collect();
-        let position = (0..first.len()).find(|position| first.iter().eq(series.rows.iter().cycle().skip(*position).take(first.len())));
+        let position = (0..first.len()).find(|position| {
+            first
+                .iter()
+                .eq(series.rows.iter().cycle().skip(*position).take(first.len()))
+        });
         assert!(position.is_some(), "expected a rotation of the series");
-        assert!(first.iter().all(|row| machine.sample() == *row), "the series should repeat");
+        assert!(
+            first.iter().all(|row| machine.sample() == *row),
+            "the series should repeat"
+        );
     }
 
     #[test]
     fn mixed_workload_is_deterministic_and_balanced() {
-        let kind = |seed| Machine::new(&mut Rng::new(seed), Workload::Mixed).recorded.map(|(s, position)| (&*s.name, position));
+        let kind = |seed| {
+            Machine::new(&mut Rng::new(seed), Workload::Mixed)
+                .recorded
+                .map(|(s, position)| (&*s.name, position))
+        };
         assert!((0..50).all(|seed| kind(seed) == kind(seed)));
 
         let samples: Vec<_> = (0..2_000).filter_map(kind).collect();
         let quiet = samples.iter().filter(|k| QUIET.contains(&k.0)).count();
-        assert!((900..1_100).contains(&quiet), "{quiet} of {} are quiet", samples.len());
+        assert!(
+            (900..1_100).contains(&quiet),
+            "{quiet} of {} are quiet",
+            samples.len()
+        );
         for s in Series::all() {
             let count = samples.iter().filter(|k| k.0 == s.name).count();
             assert!(count > 60, "{count} of {} are {}", samples.len(), s.name);
@@ -167,7 +215,12 @@ mod tests {
         machine.stress = true;
         let rows: Vec<_> = (0..50).map(|_| machine.sample()).collect();
         for pair in rows.windows(2) {
-            let changed = pair[0].codes().iter().zip(pair[1].codes()).filter(|(a, b)| a.abs_diff(**b) >= 10).count();
+            let changed = pair[0]
+                .codes()
+                .iter()
+                .zip(pair[1].codes())
+                .filter(|(a, b)| a.abs_diff(**b) >= 10)
+                .count();
             assert_eq!(changed, STRESS_VITALS);
         }
     }

@@ -116,7 +116,8 @@ const LINKS_MAX: usize = 200;
 impl HostTruth {
     /// Returns the `n`th published row, unless it has been evicted.
     fn row(&self, n: u64) -> Option<&PublishedRow> {
-        self.rows.get(usize::try_from(n.checked_sub(self.evicted_rows)?).ok()?)
+        self.rows
+            .get(usize::try_from(n.checked_sub(self.evicted_rows)?).ok()?)
     }
 
     /// Returns the number that the next published row will get.
@@ -166,7 +167,11 @@ impl Model {
     }
 
     fn stride(&self) -> usize {
-        if self.hosts() <= FULLY_TRACKED_HOSTS_MAX { 1 } else { self.hosts() / TRACKED_HOSTS }
+        if self.hosts() <= FULLY_TRACKED_HOSTS_MAX {
+            1
+        } else {
+            self.hosts() / TRACKED_HOSTS
+        }
     }
 
     /// Returns `host`'s last view of `member`, or `None` if `host` is not tracked.
@@ -219,16 +224,46 @@ impl Model {
     }
 
     /// Records a published row and checks that its version was not used for different content.
-    pub(crate) fn record_published(&mut self, at: Instant, host: usize, incarnation: u32, version: Version, row: Vitals, offset: i64) {
-        let history = if self.hosts() <= FULLY_TRACKED_HOSTS_MAX { HISTORY.0 } else { HISTORY.1 };
+    pub(crate) fn record_published(
+        &mut self,
+        at: Instant,
+        host: usize,
+        incarnation: u32,
+        version: Version,
+        row: Vitals,
+        offset: i64,
+    ) {
+        let history = if self.hosts() <= FULLY_TRACKED_HOSTS_MAX {
+            HISTORY.0
+        } else {
+            HISTORY.1
+        };
         let truth = &mut self.truth[host];
-        let duplicate = truth.rows.iter().rev().take(HISTORY.1).find(|p| p.version == version && p.incarnation == incarnation);
-        assert!(duplicate.is_none_or(|p| p.row == row), "host {host} published two different rows with {version:?}");
+        let duplicate = truth
+            .rows
+            .iter()
+            .rev()
+            .take(HISTORY.1)
+            .find(|p| p.version == version && p.incarnation == incarnation);
+        assert!(
+            duplicate.is_none_or(|p| p.row == row),
+            "host {host} published two different rows with {version:?}"
+        );
 
-        truth.rows.push_back(PublishedRow { version, incarnation, at, offset, row });
+        truth.rows.push_back(PublishedRow {
+            version,
+            incarnation,
+            at,
+            offset,
+            row,
+        });
         while truth.rows.len() > history {
             truth.evicted_rows += 1;
-            let old = truth.rows.pop_front().expect("the history is not empty").version;
+            let old = truth
+                .rows
+                .pop_front()
+                .expect("the history is not empty")
+                .version;
             if old.newer_than(truth.evicted_version) {
                 truth.evicted_version = old;
             }
@@ -236,44 +271,89 @@ impl Model {
     }
 
     /// Checks the content, age and ordering of the row that `host` holds for `member`.
-    pub(crate) fn check_row(&mut self, now: Instant, host: usize, member: usize, observed: ObservedRow<'_>) {
+    pub(crate) fn check_row(
+        &mut self,
+        now: Instant,
+        host: usize,
+        member: usize,
+        observed: ObservedRow<'_>,
+    ) {
         let truth = &self.truth[member];
-        let mut row_number = self.observations.get(host).and_then(|s| s.get(member)).map_or(0, |s| s.row_number);
+        let mut row_number = self
+            .observations
+            .get(host)
+            .and_then(|s| s.get(member))
+            .map_or(0, |s| s.row_number);
         // Try the previously observed row first: it usually has not changed.
-        let same = |p: &&PublishedRow| p.version == observed.version && p.row.codes() == observed.codes;
+        let same =
+            |p: &&PublishedRow| p.version == observed.version && p.row.codes() == observed.codes;
         // One datagram can trigger two publications, by stepping the clock and by carrying a
         // suspicion to refute. Both rows are sent, but the simulator only records the second.
-        let superseded = |p: &&PublishedRow| p.version.earlier(1) == observed.version && p.row.codes() == observed.codes;
+        let superseded = |p: &&PublishedRow| {
+            p.version.earlier(1) == observed.version && p.row.codes() == observed.codes
+        };
         let published = truth.row(row_number).filter(same).or_else(|| {
             let mut search = |predicate: &dyn Fn(&&PublishedRow) -> bool| {
                 row_number = truth.next_row_number();
-                truth.rows.iter().rev().inspect(|_| row_number -= 1).find(predicate)
+                truth
+                    .rows
+                    .iter()
+                    .rev()
+                    .inspect(|_| row_number -= 1)
+                    .find(predicate)
             };
             search(&same).or_else(|| search(&superseded))
         });
 
-        let known = || observed.version.newer_than(truth.evicted_version) || truth.rows.iter().any(|p| p.version == observed.version);
+        let known = || {
+            observed.version.newer_than(truth.evicted_version)
+                || truth.rows.iter().any(|p| p.version == observed.version)
+        };
         let incarnation = published.map_or(0, |p| p.incarnation);
         match published {
             Some(p) => {
                 let clocks_agree = (observed.offset - p.offset).abs() <= CLOCK_TOLERANCE_MICROS / 2;
                 let true_age = now - p.at;
                 let age_correct = observed.age.abs_diff(true_age) <= AGE_ERROR;
-                assert!(!clocks_agree || age_correct, "host {host} reports age {:?} for a row of host {member} that is {true_age:?} old", observed.age);
+                assert!(
+                    !clocks_agree || age_correct,
+                    "host {host} reports age {:?} for a row of host {member} that is {true_age:?} \
+                     old",
+                    observed.age
+                );
             }
             None if known() => {
-                let published: Vec<_> = truth.rows.iter().filter(|p| p.version == observed.version).collect();
-                panic!("host {host} holds {observed:?} for host {member}, which published {published:?}");
+                let published: Vec<_> = truth
+                    .rows
+                    .iter()
+                    .filter(|p| p.version == observed.version)
+                    .collect();
+                panic!(
+                    "host {host} holds {observed:?} for host {member}, which published \
+                     {published:?}"
+                );
             }
             None => {}
         }
 
         if let Some(last) = self.observation_mut(host, member) {
             last.row_number = row_number;
-            let (before, previous_incarnation) = (std::mem::replace(&mut last.version, observed.version), std::mem::replace(&mut last.row_incarnation, incarnation));
+            let (before, previous_incarnation) = (
+                std::mem::replace(&mut last.version, observed.version),
+                std::mem::replace(&mut last.row_incarnation, incarnation),
+            );
             // Versions from different incarnations may come from unrelated cluster clocks.
-            let regressed = if incarnation == 0 || incarnation == previous_incarnation { before.newer_than(observed.version) } else { incarnation < previous_incarnation };
-            assert!(!regressed, "host {host} regressed from {before:?} to {:?} for host {member} (incarnation {previous_incarnation} to {incarnation})", observed.version);
+            let regressed = if incarnation == 0 || incarnation == previous_incarnation {
+                before.newer_than(observed.version)
+            } else {
+                incarnation < previous_incarnation
+            };
+            assert!(
+                !regressed,
+                "host {host} regressed from {before:?} to {:?} for host {member} (incarnation \
+                 {previous_incarnation} to {incarnation})",
+                observed.version
+            );
         }
     }
 
@@ -289,26 +369,44 @@ impl Model {
     ) {
         if let Some(last) = self.observation_mut(host, member) {
             let before = std::mem::replace(&mut last.incarnation, incarnation);
-            assert!(before <= incarnation, "host {host} regressed from incarnation {before} to {incarnation} for host {member}");
+            assert!(
+                before <= incarnation,
+                "host {host} regressed from incarnation {before} to {incarnation} for host \
+                 {member}"
+            );
             let left = last.left_incarnation;
             if state == MemberState::Left {
                 last.left_incarnation = incarnation;
             }
-            let resurrected = matches!(state, MemberState::Alive | MemberState::Suspect) && left == incarnation;
-            assert!(!resurrected, "host {host} marked host {member} {state} after it left in incarnation {incarnation}");
+            let resurrected =
+                matches!(state, MemberState::Alive | MemberState::Suspect) && left == incarnation;
+            assert!(
+                !resurrected,
+                "host {host} marked host {member} {state} after it left in incarnation \
+                 {incarnation}"
+            );
         }
 
         match state {
             MemberState::Left => {
                 let did_leave = self.left.contains(&(member, incarnation));
-                assert!(did_leave, "host {host} wrongly marked host {member} as left in incarnation {incarnation}");
+                assert!(
+                    did_leave,
+                    "host {host} wrongly marked host {member} as left in incarnation {incarnation}"
+                );
             }
             MemberState::Down => {
                 self.record_network(now, network);
                 let faults = [host, member].map(|i| self.truth[i].fault_at);
-                let cause = faults.into_iter().chain([self.severe_at]).any(|at| recent(at, now, FAULT_GRACE));
+                let cause = faults
+                    .into_iter()
+                    .chain([self.severe_at])
+                    .any(|at| recent(at, now, FAULT_GRACE));
                 let excused = self.allow_false_positives || cause || !self.truth[member].running;
-                assert!(excused, "host {host} marked healthy host {member} as down at {now:?}");
+                assert!(
+                    excused,
+                    "host {host} marked healthy host {member} as down at {now:?}"
+                );
             }
             MemberState::Alive | MemberState::Suspect | MemberState::Stale => {}
         }
@@ -316,18 +414,29 @@ impl Model {
 
     /// Checks that a host's cluster clock has neither run ahead nor stepped back.
     pub(crate) fn check_clock(&mut self, now: Instant, host: usize, offset: i64) {
-        let max_offset = INITIAL_CLOCK_MICROS + CLOCK_LEAD_MAX.1 + (now.as_micros() as f64 * CLOCK_LEAD_MAX.0) as i64;
-        assert!(offset <= max_offset, "host {host}'s cluster clock is {offset} us ahead; the limit is {max_offset} us");
+        let max_offset = INITIAL_CLOCK_MICROS
+            + CLOCK_LEAD_MAX.1
+            + (now.as_micros() as f64 * CLOCK_LEAD_MAX.0) as i64;
+        assert!(
+            offset <= max_offset,
+            "host {host}'s cluster clock is {offset} us ahead; the limit is {max_offset} us"
+        );
 
         if let Some((then, before)) = self.truth[host].clock.replace((now, offset)) {
-            let max_slew = BACKWARD_SLEW_MAX.0 + ((now - then).as_secs_f64() * BACKWARD_SLEW_MAX.1) as i64;
-            assert!(before - offset <= max_slew, "host {host}'s cluster clock jumped back by {} us", before - offset);
+            let max_slew =
+                BACKWARD_SLEW_MAX.0 + ((now - then).as_secs_f64() * BACKWARD_SLEW_MAX.1) as i64;
+            assert!(
+                before - offset <= max_slew,
+                "host {host}'s cluster clock jumped back by {} us",
+                before - offset
+            );
         }
     }
 
     /// Checks that a host's clock does not stay out of sync with its live members.
     pub(crate) fn check_agreement(&mut self, now: Instant, host: usize, skewed: bool) {
-        let excused = recent(self.severe_at, now, CLOCK_SYNC_GRACE) || self.has_recent_fault(now, host);
+        let excused =
+            recent(self.severe_at, now, CLOCK_SYNC_GRACE) || self.has_recent_fault(now, host);
         let truth = &mut self.truth[host];
         if !skewed || excused {
             truth.skewed_since = None;

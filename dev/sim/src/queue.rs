@@ -22,7 +22,12 @@ pub(crate) struct Queue<T> {
 
 impl<T> Queue<T> {
     pub(crate) fn new() -> Self {
-        Queue { heap: BinaryHeap::new(), slots: Vec::new(), free: Vec::new(), sequence: 0 }
+        Queue {
+            heap: BinaryHeap::new(),
+            slots: Vec::new(),
+            free: Vec::new(),
+            sequence: 0,
+        }
     }
 
     pub(crate) fn push(&mut self, at: Instant, step: T) {
@@ -37,14 +42,22 @@ impl<T> Queue<T> {
             }
         };
 
-        assert!(slot >> SLOT_BITS == 0 && self.sequence.leading_zeros() >= SLOT_BITS, "event queue key overflow");
-        self.heap.push(Reverse(u128::from(at.as_nanos()) << 64 | u128::from(self.sequence << SLOT_BITS | u64::from(slot))));
+        assert!(
+            slot >> SLOT_BITS == 0 && self.sequence.leading_zeros() >= SLOT_BITS,
+            "event queue key overflow"
+        );
+        self.heap.push(Reverse(
+            u128::from(at.as_nanos()) << 64
+                | u128::from(self.sequence << SLOT_BITS | u64::from(slot)),
+        ));
         self.sequence += 1;
     }
 
     /// Returns the time of the next step.
     pub(crate) fn next_at(&self) -> Option<Instant> {
-        self.heap.peek().map(|Reverse(key)| Instant::from_nanos((key >> 64) as u64))
+        self.heap
+            .peek()
+            .map(|Reverse(key)| Instant::from_nanos((key >> 64) as u64))
     }
 
     /// Removes and returns the next step if it is due at or before `end`.
@@ -52,7 +65,9 @@ impl<T> Queue<T> {
         let at = self.next_at().filter(|at| *at <= end)?;
         let slot = self.heap.pop()?.0 as u32 % (1 << SLOT_BITS);
         self.free.push(slot);
-        let step = self.slots[slot as usize].take().expect("every key has its step");
+        let step = self.slots[slot as usize]
+            .take()
+            .expect("every key has its step");
         Some((at, step))
     }
 }
@@ -69,11 +84,16 @@ mod tests {
             for (t, c) in [(at(3), 'c'), (at(1), 'a'), (at(3), 'd'), (at(2), 'b')] {
                 queue.push(t, c);
             }
-            let order: String = std::iter::from_fn(|| queue.pop_until(at(3))).map(|s| s.1).collect();
+            let order: String = std::iter::from_fn(|| queue.pop_until(at(3)))
+                .map(|s| s.1)
+                .collect();
             assert_eq!(order, "abcd");
         }
 
         queue.push(Instant::from_millis(99), 'z');
-        assert_eq!((queue.pop_until(Instant::from_millis(98)), queue.slots.len()), (None, 4));
+        assert_eq!(
+            (queue.pop_until(Instant::from_millis(98)), queue.slots.len()),
+            (None, 4)
+        );
     }
 }

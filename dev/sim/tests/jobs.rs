@@ -1,22 +1,36 @@
 //! Compares placement policies in the job simulator. Seeds are fixed, so results are reproducible.
 
 use peermon_placement::RankBy;
-use peermon_sim::jobs::{Policy, Decay, Kind, Outcome, Scenario};
+use peermon_sim::jobs::{Decay, Kind, Outcome, Policy, Scenario};
 
-const CLAIMS: Policy = Policy::Ranked { by: RankBy::Both, claims: Some(Decay::Daemon), declares_needs: false, bids: true };
+const CLAIMS: Policy = Policy::Ranked {
+    by: RankBy::Both,
+    claims: Some(Decay::Daemon),
+    declares_needs: false,
+    bids: true,
+};
 
 /// Runs 20 minutes of jobs at 30 % offered load on each of two 50-node clusters.
 fn stream(policy: Policy) -> Outcome {
     let mut outcome = Outcome::default();
     for seed in 1..=2 {
-        let scenario = Scenario { offered_load: 0.3, warm_up: 600.0, seconds: 1_200.0, ..Scenario::stream(50, seed) };
+        let scenario = Scenario {
+            offered_load: 0.3,
+            warm_up: 600.0,
+            seconds: 1_200.0,
+            ..Scenario::stream(50, seed)
+        };
         outcome.merge(scenario.run(policy));
     }
     outcome
 }
 
 fn bursts(window: f64, policy: Policy) -> Outcome {
-    let scenario = Scenario { warm_up: 600.0, seconds: 3_600.0, ..Scenario::bursts(50, 50, window, 5) };
+    let scenario = Scenario {
+        warm_up: 600.0,
+        seconds: 3_600.0,
+        ..Scenario::bursts(50, 50, window, 5)
+    };
     scenario.run(policy)
 }
 
@@ -24,14 +38,26 @@ fn bursts(window: f64, policy: Policy) -> Outcome {
 #[track_caller]
 fn assert_slower(kind: Option<Kind>, fast: &Outcome, slow: &Outcome, factor: f64) {
     let (fast, slow) = (fast.mean(kind), slow.mean(kind));
-    assert!(slow > fast * factor, "{kind:?}: {slow:.3} is not {factor} times {fast:.3}");
+    assert!(
+        slow > fast * factor,
+        "{kind:?}: {slow:.3} is not {factor} times {fast:.3}"
+    );
 }
 
 #[test]
 fn ranking_beats_random_and_approaches_the_oracle() {
-    let [oracle, claims, both, random] = [Policy::Oracle, CLAIMS, Policy::by(RankBy::Both), Policy::Random].map(stream);
+    let [oracle, claims, both, random] = [
+        Policy::Oracle,
+        CLAIMS,
+        Policy::by(RankBy::Both),
+        Policy::Random,
+    ]
+    .map(stream);
     assert!(oracle.completed.len() > 500 && oracle.completed.len() == random.completed.len());
-    assert!(oracle.completed.iter().all(|d| d.slowdown > 0.999), "slowdown cannot be below 1");
+    assert!(
+        oracle.completed.iter().all(|d| d.slowdown > 0.999),
+        "slowdown cannot be below 1"
+    );
 
     assert_slower(None, &oracle, &claims, 1.0);
     // Claims barely help with Poisson arrivals: they save 0.2 % over ten clusters.
@@ -44,12 +70,18 @@ fn ranking_beats_random_and_approaches_the_oracle() {
     assert_slower(Some(Kind::Cpu), &both, &random, 2.0);
     assert_slower(Some(Kind::Parallel), &both, &random, 1.83);
 
-    assert!(claims.mean(None) < 1.1 * oracle.mean(None), "{} {}", claims.mean(None), oracle.mean(None));
+    assert!(
+        claims.mean(None) < 1.1 * oracle.mean(None),
+        "{} {}",
+        claims.mean(None),
+        oracle.mean(None)
+    );
 }
 
 #[test]
 fn combined_ranking_beats_cpu_or_memory_alone() {
-    let [both, cpu, mem] = [RankBy::Both, RankBy::Cpu, RankBy::Mem].map(|by| stream(Policy::by(by)));
+    let [both, cpu, mem] =
+        [RankBy::Both, RankBy::Cpu, RankBy::Mem].map(|by| stream(Policy::by(by)));
     assert_slower(None, &both, &cpu, 1.3);
     assert_slower(None, &both, &mem, 1.3);
 }
@@ -57,8 +89,14 @@ fn combined_ranking_beats_cpu_or_memory_alone() {
 #[test]
 fn tie_breaks_and_claims_spread_bursts() {
     let assert_near_oracle = |kind, window, policy, limit: f64| {
-        let (actual, ideal) = (bursts(window, policy).mean(Some(kind)), bursts(window, Policy::Oracle).mean(Some(kind)));
-        assert!(actual < limit * ideal, "{kind:?} within {window} s: {actual:.3}, oracle {ideal:.3}");
+        let (actual, ideal) = (
+            bursts(window, policy).mean(Some(kind)),
+            bursts(window, Policy::Oracle).mean(Some(kind)),
+        );
+        assert!(
+            actual < limit * ideal,
+            "{kind:?} within {window} s: {actual:.3}, oracle {ideal:.3}"
+        );
     };
     assert_near_oracle(Kind::Memory, 0.0, Policy::by(RankBy::Both), 1.1);
     assert_near_oracle(Kind::Cpu, 0.0, Policy::by(RankBy::Both), 1.1);
@@ -80,7 +118,14 @@ fn tie_breaks_and_claims_spread_bursts() {
 
 #[test]
 fn runs_are_deterministic() {
-    let run = |seed, policy| Scenario { warm_up: 60.0, seconds: 300.0, ..Scenario::stream(50, seed) }.run(policy);
+    let run = |seed, policy| {
+        Scenario {
+            warm_up: 60.0,
+            seconds: 300.0,
+            ..Scenario::stream(50, seed)
+        }
+        .run(policy)
+    };
     assert_eq!(run(7, CLAIMS), run(7, CLAIMS));
     assert_ne!(run(7, CLAIMS), run(8, CLAIMS));
 }

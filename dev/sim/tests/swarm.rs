@@ -14,7 +14,7 @@
 
 use peermon_model::MemberState;
 use peermon_node::Command;
-use peermon_sim::{BurstLoss, RateLimit, Rng, BurstScope, World};
+use peermon_sim::{BurstLoss, BurstScope, RateLimit, Rng, World};
 use peermon_trust::ClusterKey;
 use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -90,8 +90,16 @@ fn run_seeds(test: &str, regressions: &[u64], zoned: bool) {
     if let Some(seeds) = seeds_from_env() {
         return search(test, &[], seeds, Duration::MAX, zoned);
     }
-    let day = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs() / 86_400);
-    search(test, regressions, day * SEEDS_PER_DAY..(day + 1) * SEEDS_PER_DAY, SEARCH_TIME, zoned);
+    let day = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .map_or(0, |d| d.as_secs() / 86_400);
+    search(
+        test,
+        regressions,
+        day * SEEDS_PER_DAY..(day + 1) * SEEDS_PER_DAY,
+        SEARCH_TIME,
+        zoned,
+    );
 }
 
 #[test]
@@ -118,15 +126,26 @@ fn search(test: &str, regressions: &[u64], new: Range<u64>, time: Duration, zone
                 return;
             }
             let (n, seed) = match next.lock().expect("the lock is not poisoned").next() {
-                Some((n, seed)) if n < regressions.len() || search_start.get_or_init(Instant::now).elapsed() < time => (n, seed),
+                Some((n, seed))
+                    if n < regressions.len()
+                        || search_start.get_or_init(Instant::now).elapsed() < time =>
+                {
+                    (n, seed)
+                }
                 _ => return,
             };
 
             tried.fetch_add(1, Ordering::Relaxed);
             // A named thread puts the seed in the panic message.
-            let thread = std::thread::Builder::new().name(format!("seed {seed}")).spawn(move || run_world(seed, zoned, verbose));
+            let thread = std::thread::Builder::new()
+                .name(format!("seed {seed}"))
+                .spawn(move || run_world(seed, zoned, verbose));
             if thread.expect("a thread").join().is_err() {
-                println!("world {n} failed: SWARM={seed}..{} cargo nextest run -p peermon-sim --test swarm {test}", seed + 1);
+                println!(
+                    "world {n} failed: SWARM={seed}..{} cargo nextest run -p peermon-sim --test \
+                     swarm {test}",
+                    seed + 1
+                );
                 failed.lock().expect("the lock is not poisoned").push(seed);
             }
         }
@@ -135,7 +154,12 @@ fn search(test: &str, regressions: &[u64], new: Range<u64>, time: Duration, zone
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|s| (0..cores).for_each(|_| drop(s.spawn(work))));
 
-    println!("{} worlds: {} regression seeds, new seeds from {}", tried.into_inner(), regressions.len(), new.start);
+    println!(
+        "{} worlds: {} regression seeds, new seeds from {}",
+        tried.into_inner(),
+        regressions.len(),
+        new.start
+    );
     let failed = failed.into_inner().expect("the lock is not poisoned");
     assert!(failed.is_empty(), "failed seeds: {failed:?}");
 }
@@ -146,7 +170,13 @@ fn run_world(seed: u64, zoned: bool, verbose: bool) {
     // Zones use a separate generator, so they do not alter the single-zone regression seeds.
     let mut zone_rng = Rng::new(!seed);
     let zones = if zoned { 2 + zone_rng.below(4) } else { 1 };
-    let mut injector = FaultInjector { stopped: Vec::new(), rotations: 0, verbose, zones, zone_rng };
+    let mut injector = FaultInjector {
+        stopped: Vec::new(),
+        rotations: 0,
+        verbose,
+        zones,
+        zone_rng,
+    };
     world.template.key_overlap = Duration::from_secs(3600);
 
     let n = 2 + world.rng.below(24);
@@ -158,8 +188,12 @@ fn run_world(seed: u64, zoned: bool, verbose: bool) {
     }
     if world.rng.random_bool(0.2) {
         (0..n).for_each(|i| world.network.set_site(i, i % 3));
-        world.network.set_site_latency(0, 1, Duration::from_millis(20));
-        world.network.set_site_latency(1, 2, Duration::from_millis(80));
+        world
+            .network
+            .set_site_latency(0, 1, Duration::from_millis(20));
+        world
+            .network
+            .set_site_latency(1, 2, Duration::from_millis(80));
     }
 
     for _ in 0..(5 + world.rng.below(25)) {
@@ -196,22 +230,43 @@ impl FaultInjector {
         let first = world.hosts.len();
         for i in first..first + n {
             self.choose_zone(world);
-            let seeds = if i == first { vec![] } else { vec![world.hosts[first].address] };
+            let seeds = if i == first {
+                vec![]
+            } else {
+                vec![world.hosts[first].address]
+            };
             world.add_host(seeds);
         }
-        self.log(world, || format!("{:?}", world.hosts.iter().map(|h| h.zone.as_str()).collect::<Vec<_>>()));
+        self.log(world, || {
+            format!(
+                "{:?}",
+                world
+                    .hosts
+                    .iter()
+                    .map(|h| h.zone.as_str())
+                    .collect::<Vec<_>>()
+            )
+        });
     }
 
     /// Picks a random zone for the hosts added next.
     fn choose_zone(&mut self, world: &mut World) {
         if self.zones > 1 {
-            world.template.zone = format!("zone-{}", self.zone_rng.below(self.zones)).parse().expect("a valid name");
+            world.template.zone = format!("zone-{}", self.zone_rng.below(self.zones))
+                .parse()
+                .expect("a valid name");
         }
     }
 
     fn log(&self, world: &World, message: impl FnOnce() -> String) {
         if self.verbose {
-            println!("{:>9.3} s, {} of {} running: {}", world.now.as_secs_f64(), world.running().count(), world.hosts.len(), message());
+            println!(
+                "{:>9.3} s, {} of {} running: {}",
+                world.now.as_secs_f64(),
+                world.running().count(),
+                world.hosts.len(),
+                message()
+            );
         }
     }
 
@@ -227,7 +282,9 @@ impl FaultInjector {
                 format!("{i} crashes")
             }
             2 | 3 if !self.stopped.is_empty() => {
-                let i = self.stopped.swap_remove(world.rng.below(self.stopped.len()));
+                let i = self
+                    .stopped
+                    .swap_remove(world.rng.below(self.stopped.len()));
                 let seeds = random_seeds(world);
                 let message = format!("{i} starts with {seeds:?}");
                 world.start(i, seeds);
@@ -245,18 +302,26 @@ impl FaultInjector {
             }
             6 => {
                 let host_count = world.hosts.len();
-                let (a, b): (Vec<usize>, Vec<usize>) = (0..host_count).partition(|_| world.rng.random_bool(0.5));
+                let (a, b): (Vec<usize>, Vec<usize>) =
+                    (0..host_count).partition(|_| world.rng.random_bool(0.5));
                 world.network.partition(&a, &b);
                 format!("{a:?} are partitioned from {b:?}")
             }
             7 => {
-                let pair = (world.rng.below(world.hosts.len()), world.rng.below(world.hosts.len()));
+                let pair = (
+                    world.rng.below(world.hosts.len()),
+                    world.rng.below(world.hosts.len()),
+                );
                 world.network.partitions.insert(pair);
                 format!("path {pair:?} is blocked")
             }
             8 => {
                 let i = random_host(world);
-                let (blocked, direction) = if world.rng.random_bool(0.5) { (&mut world.network.drop_inbound, "inbound") } else { (&mut world.network.drop_outbound, "outbound") };
+                let (blocked, direction) = if world.rng.random_bool(0.5) {
+                    (&mut world.network.drop_inbound, "inbound")
+                } else {
+                    (&mut world.network.drop_outbound, "outbound")
+                };
                 blocked.insert(i);
                 format!("{i} drops {direction} traffic")
             }
@@ -274,7 +339,13 @@ impl FaultInjector {
             12 => {
                 let scope = [BurstScope::Pair, BurstScope::Host][world.rng.below(2)];
                 let bad = Duration::from_millis([20, 100, 500][world.rng.below(3)]);
-                world.network.burst = Some(BurstLoss { good: bad * 9, bad, loss_good: 0.0, loss_bad: 0.9, scope });
+                world.network.burst = Some(BurstLoss {
+                    good: bad * 9,
+                    bad,
+                    loss_good: 0.0,
+                    loss_bad: 0.9,
+                    scope,
+                });
                 format!("{:?}", world.network.burst)
             }
             13 => {
@@ -285,7 +356,13 @@ impl FaultInjector {
             }
             14 => {
                 let i = random_host(world);
-                world.network.set_rate_limit(i, Some(RateLimit { rate: 16e3, queue: 3_200 }));
+                world.network.set_rate_limit(
+                    i,
+                    Some(RateLimit {
+                        rate: 16e3,
+                        queue: 3_200,
+                    }),
+                );
                 format!("{i} is rate-limited")
             }
             15 => {
@@ -316,7 +393,12 @@ impl FaultInjector {
                     let key = ClusterKey::new([world.rng.next_u64() as u8; 32]);
                     // Key IDs are one byte. Avoid collisions, which cannot be resolved after a
                     // partition.
-                    if world.hosts.iter().filter_map(|h| h.node.as_ref()).all(|n| n.keyring().key(key.id()).is_none()) {
+                    if world
+                        .hosts
+                        .iter()
+                        .filter_map(|h| h.node.as_ref())
+                        .all(|n| n.keyring().key(key.id()).is_none())
+                    {
                         break key;
                     }
                 };
@@ -353,7 +435,11 @@ impl FaultInjector {
         world.command(0, Command::Contact(addresses));
         self.log(world, || "all faults removed".into());
 
-        let elapsed = world.run_until_converged(if self.rotations > 0 { KEY_RECOVERY_TIMEOUT } else { RECOVERY_TIMEOUT });
+        let elapsed = world.run_until_converged(if self.rotations > 0 {
+            KEY_RECOVERY_TIMEOUT
+        } else {
+            RECOVERY_TIMEOUT
+        });
         self.log(world, || format!("converged after {elapsed:?}"));
         let settled = world.now + SUSPICION_GRACE;
         // Remote zones' periods are estimated over several seconds; wait for a fault-free estimate.
@@ -375,10 +461,20 @@ impl FaultInjector {
         assert!(ages.max() < max_age, "maximum row age: {}", ages.max());
 
         // Small offsets are slewed at 5 ms per second.
-        world.run_until(Duration::from_secs(30), "clocks agree", |w| w.clock_spread() < Duration::from_millis(10));
-        let not_alive = world.running().flat_map(|i| world.views_of(i)).filter(|s| *s != MemberState::Alive).count();
+        world.run_until(Duration::from_secs(30), "clocks agree", |w| {
+            w.clock_spread() < Duration::from_millis(10)
+        });
+        let not_alive = world
+            .running()
+            .flat_map(|i| world.views_of(i))
+            .filter(|s| *s != MemberState::Alive)
+            .count();
         assert_eq!(not_alive, 0);
-        assert_eq!(world.transitions_since(settled)[1], 0, "false positives after recovery");
+        assert_eq!(
+            world.transitions_since(settled)[1],
+            0,
+            "false positives after recovery"
+        );
         world.check_all();
     }
 }
@@ -386,5 +482,7 @@ impl FaultInjector {
 fn random_seeds(world: &mut World) -> Vec<std::net::SocketAddr> {
     let running: Vec<usize> = world.running().collect();
     let picks = if running.is_empty() { 0 } else { 2 };
-    (0..picks).map(|_| world.hosts[running[world.rng.below(running.len())]].address).collect()
+    (0..picks)
+        .map(|_| world.hosts[running[world.rng.below(running.len())]].address)
+        .collect()
 }

@@ -33,7 +33,12 @@ impl Cluster {
     /// See [`Testbed::new`].
     pub fn without_daemons(binary: &str, count: usize, family: Family) -> Result<Cluster> {
         let (testbed, directory) = (Testbed::new(count, family)?, TestDir::new()?);
-        Ok(Cluster { daemons: Vec::new(), testbed, directory, binary: binary.into() })
+        Ok(Cluster {
+            daemons: Vec::new(),
+            testbed,
+            directory,
+            binary: binary.into(),
+        })
     }
 
     /// Creates `count` hosts and starts a daemon on each, configured by [`Cluster::spec`].
@@ -55,12 +60,23 @@ impl Cluster {
     /// See [`Testbed::lans`] and [`Daemon::start`].
     pub fn lans(binary: &str, sizes: &[usize]) -> Result<Cluster> {
         let (testbed, directory) = (Testbed::lans(sizes)?, TestDir::new()?);
-        let mut cluster = Cluster { daemons: Vec::new(), testbed, directory, binary: binary.into() };
+        let mut cluster = Cluster {
+            daemons: Vec::new(),
+            testbed,
+            directory,
+            binary: binary.into(),
+        };
 
-        let lans = sizes.iter().enumerate().flat_map(|(lan, size)| std::iter::repeat_n(lan, *size));
+        let lans = sizes
+            .iter()
+            .enumerate()
+            .flat_map(|(lan, size)| std::iter::repeat_n(lan, *size));
         for (i, lan) in lans.enumerate() {
             let spec = cluster.spec(i);
-            cluster.add(DaemonSpec { config: format!("{}zone = \"lan-{lan}\"\n", spec.config), ..spec })?;
+            cluster.add(DaemonSpec {
+                config: format!("{}zone = \"lan-{lan}\"\n", spec.config),
+                ..spec
+            })?;
         }
         Ok(cluster)
     }
@@ -87,7 +103,12 @@ impl Cluster {
     /// See [`Daemon::start`].
     pub fn add(&mut self, spec: DaemonSpec) -> Result<()> {
         let host = &self.testbed.hosts()[self.daemons.len()];
-        self.daemons.push(Daemon::start(&self.binary, Some(host), &self.directory, spec)?);
+        self.daemons.push(Daemon::start(
+            &self.binary,
+            Some(host),
+            &self.directory,
+            spec,
+        )?);
         Ok(())
     }
 
@@ -98,7 +119,10 @@ impl Cluster {
     /// Fails if the daemon does not respond or does not know the member.
     pub fn view(&self, i: usize, member: usize) -> Result<NodeView, String> {
         let name = self.daemons[member].name();
-        self.daemons[i].client().node(name).map_err(|e| format!("querying {} for {name}: {e}", self.daemons[i].name()))
+        self.daemons[i]
+            .client()
+            .node(name)
+            .map_err(|e| format!("querying {} for {name}: {e}", self.daemons[i].name()))
     }
 
     /// Checks that daemon `i` sees `member` in `state`.
@@ -111,7 +135,11 @@ impl Cluster {
         if actual == state {
             Ok(())
         } else {
-            Err(format!("{} shows {} as {actual:?}", self.daemons[i].name(), self.daemons[member].name()))
+            Err(format!(
+                "{} shows {} as {actual:?}",
+                self.daemons[i].name(),
+                self.daemons[member].name()
+            ))
         }
     }
 
@@ -121,10 +149,19 @@ impl Cluster {
     ///
     /// Describes the first pair that fails the check.
     pub fn check_group_converged(&self, group: &[usize]) -> Result<(), String> {
-        for (&i, &member) in group.iter().flat_map(|i| group.iter().map(move |member| (i, member))) {
+        for (&i, &member) in group
+            .iter()
+            .flat_map(|i| group.iter().map(move |member| (i, member)))
+        {
             self.check_state(i, member, State::Alive)?;
             let age = self.view(i, member)?.age_seconds;
-            age.ok_or_else(|| format!("{} has no vitals for {}", self.daemons[i].name(), self.daemons[member].name()))?;
+            age.ok_or_else(|| {
+                format!(
+                    "{} has no vitals for {}",
+                    self.daemons[i].name(),
+                    self.daemons[member].name()
+                )
+            })?;
         }
         Ok(())
     }
@@ -144,8 +181,14 @@ impl Cluster {
     ///
     /// Fails if the daemon does not respond.
     pub fn eligible_nodes(&self, i: usize) -> Result<Vec<String>, String> {
-        let query = BestQuery { n: 100, ..BestQuery::default() };
-        let response = self.daemons[i].client().best(&query).map_err(|e| format!("{}: {e}", self.daemons[i].name()))?;
+        let query = BestQuery {
+            n: 100,
+            ..BestQuery::default()
+        };
+        let response = self.daemons[i]
+            .client()
+            .best(&query)
+            .map_err(|e| format!("{}: {e}", self.daemons[i].name()))?;
         Ok(response.best.into_iter().map(|b| b.name).collect())
     }
 
@@ -157,7 +200,10 @@ impl Cluster {
     /// Fails if any of those vitals are missing.
     pub fn max_age(&self, group: &[usize]) -> Result<f64, String> {
         let mut max_age: f64 = 0.0;
-        for (&i, &member) in group.iter().flat_map(|i| group.iter().map(move |member| (i, member))) {
+        for (&i, &member) in group
+            .iter()
+            .flat_map(|i| group.iter().map(move |member| (i, member)))
+        {
             max_age = max_age.max(self.view(i, member)?.age_seconds.ok_or("no vitals")?);
         }
         Ok(max_age)
@@ -169,7 +215,10 @@ impl Cluster {
     ///
     /// Panics if either closure fails. The cluster is dropped during the panic, so the daemons
     /// print their logs.
-    pub fn test(setup: impl FnOnce() -> Result<Cluster>, test: impl FnOnce(&mut Cluster) -> Result<()>) {
+    pub fn test(
+        setup: impl FnOnce() -> Result<Cluster>,
+        test: impl FnOnce(&mut Cluster) -> Result<()>,
+    ) {
         if let Err(reason) = Testbed::available() {
             report(&format!("skipped: {reason}"));
             return;

@@ -50,16 +50,31 @@ impl Daemon {
     /// # Errors
     ///
     /// Fails if the files cannot be written or the process cannot be spawned.
-    pub fn start(binary: &Path, host: Option<&Host>, directory: &TestDir, spec: DaemonSpec) -> Result<Daemon> {
+    pub fn start(
+        binary: &Path,
+        host: Option<&Host>,
+        directory: &TestDir,
+        spec: DaemonSpec,
+    ) -> Result<Daemon> {
         let path = directory.path().join(&spec.name);
         std::fs::create_dir_all(&path).with_context(|| format!("creating {}", path.display()))?;
-        let mut daemon = Daemon { spec, binary: binary.into(), host: host.cloned(), directory: path, child: None };
+        let mut daemon = Daemon {
+            spec,
+            binary: binary.into(),
+            host: host.cloned(),
+            directory: path,
+            child: None,
+        };
 
         create_private_dir(&daemon.state_dir())?;
-        let hex = daemon.spec.key.iter().fold(String::new(), |mut text, byte| {
-            let _ = write!(text, "{byte:02x}");
-            text
-        });
+        let hex = daemon
+            .spec
+            .key
+            .iter()
+            .fold(String::new(), |mut text, byte| {
+                let _ = write!(text, "{byte:02x}");
+                text
+            });
         write_private(&daemon.key_file(), &format!("{hex}\n"))?;
 
         daemon.configure(&daemon.spec.config.clone())?;
@@ -74,20 +89,30 @@ impl Daemon {
     /// See [`Daemon::start`].
     pub fn restart(&mut self) -> Result<()> {
         let file = |name: &str| self.directory.join(name);
-        let log = File::options().create(true).append(true).open(file("log")).context("opening the daemon's log")?;
+        let log = File::options()
+            .create(true)
+            .append(true)
+            .open(file("log"))
+            .context("opening the daemon's log")?;
 
         let mut command = match &self.host {
             Some(host) => host.command(&self.binary),
             None => Command::new(&self.binary),
         };
-        for (name, _) in std::env::vars_os().filter(|(n, _)| n.to_string_lossy().starts_with("PEERMON_")) {
+        for (name, _) in
+            std::env::vars_os().filter(|(n, _)| n.to_string_lossy().starts_with("PEERMON_"))
+        {
             command.env_remove(name);
         }
 
-        command.arg("daemon")
+        command
+            .arg("daemon")
             .args(["--name", &self.spec.name])
             .args(["--listen", &self.spec.listen.to_string()])
-            .args(["--http", &self.spec.http.map_or("off".into(), |a| a.to_string())])
+            .args([
+                "--http",
+                &self.spec.http.map_or("off".into(), |a| a.to_string()),
+            ])
             .arg("--socket")
             .arg(self.socket())
             .arg("--state-dir")
@@ -103,8 +128,15 @@ impl Daemon {
         command.args(["--with-parent", &std::process::id().to_string()]);
         command.args(&self.spec.flags);
 
-        command.stdin(Stdio::null()).stdout(log.try_clone().context("duplicating the log file handle")?).stderr(log);
-        self.child = Some(command.spawn().with_context(|| format!("starting {}", self.binary.display()))?);
+        command
+            .stdin(Stdio::null())
+            .stdout(log.try_clone().context("duplicating the log file handle")?)
+            .stderr(log);
+        self.child = Some(
+            command
+                .spawn()
+                .with_context(|| format!("starting {}", self.binary.display()))?,
+        );
         Ok(())
     }
 
@@ -156,7 +188,8 @@ impl Daemon {
 
     /// Returns an API client for the daemon's Unix socket.
     pub fn client(&self) -> Client {
-        Client::new(Target::Unix(self.socket()), None).expect("a Unix socket target is always valid")
+        Client::new(Target::Unix(self.socket()), None)
+            .expect("a Unix socket target is always valid")
     }
 
     /// Sends `signal` to the daemon.
@@ -165,12 +198,19 @@ impl Daemon {
     ///
     /// Fails if the daemon is not running.
     pub fn signal(&mut self, signal: Signal) -> Result<()> {
-        let Some(child) = &mut self.child else { bail!("{} is not running", self.name()) };
+        let Some(child) = &mut self.child else {
+            bail!("{} is not running", self.name())
+        };
         if let Some(status) = child.try_wait().context("checking the daemon's status")? {
-            bail!("{} exited unexpectedly ({status}):\n{}", self.name(), self.log());
+            bail!(
+                "{} exited unexpectedly ({status}):\n{}",
+                self.name(),
+                self.log()
+            );
         }
         let pid = rustix::process::Pid::from_child(child);
-        rustix::process::kill_process(pid, signal).with_context(|| format!("sending {signal:?} to {}", self.name()))
+        rustix::process::kill_process(pid, signal)
+            .with_context(|| format!("sending {signal:?} to {}", self.name()))
     }
 
     /// Returns the exit status if the daemon has exited, and marks it as stopped. Does not block.
@@ -179,7 +219,9 @@ impl Daemon {
     ///
     /// Fails if the process status cannot be read.
     pub fn try_wait(&mut self) -> Result<Option<ExitStatus>> {
-        let Some(child) = &mut self.child else { return Ok(None) };
+        let Some(child) = &mut self.child else {
+            return Ok(None);
+        };
         let status = child.try_wait().context("checking the daemon's status")?;
         if status.is_some() {
             self.child = None;
@@ -193,9 +235,15 @@ impl Daemon {
     ///
     /// Fails if the daemon is not running.
     pub fn kill(&mut self) -> Result<()> {
-        let Some(mut child) = self.child.take() else { bail!("{} is not running", self.name()) };
+        let Some(mut child) = self.child.take() else {
+            bail!("{} is not running", self.name())
+        };
         if let Some(status) = child.try_wait().context("checking the daemon's status")? {
-            bail!("{} exited unexpectedly ({status}):\n{}", self.name(), self.log());
+            bail!(
+                "{} exited unexpectedly ({status}):\n{}",
+                self.name(),
+                self.log()
+            );
         }
         child.kill().context("killing the daemon")?;
         child.wait().context("waiting for the daemon")?;
@@ -209,16 +257,20 @@ impl Daemon {
     /// Fails if the daemon is not running, does not exit in time or exits unsuccessfully.
     pub fn stop(&mut self) -> Result<()> {
         self.signal(Signal::TERM)?;
-        let Some(mut child) = self.child.take() else { bail!("{} is not running", self.name()) };
+        let Some(mut child) = self.child.take() else {
+            bail!("{} is not running", self.name())
+        };
 
         let mut status = None;
-        let exited = wait_for("the daemon to exit", STOP_TIMEOUT, || match child.try_wait() {
-            Ok(None) => Err(format!("{} is still running", self.spec.name)),
-            Ok(exit_status) => {
-                status = exit_status;
-                Ok(())
+        let exited = wait_for("the daemon to exit", STOP_TIMEOUT, || {
+            match child.try_wait() {
+                Ok(None) => Err(format!("{} is still running", self.spec.name)),
+                Ok(exit_status) => {
+                    status = exit_status;
+                    Ok(())
+                }
+                Err(e) => Err(e.to_string()),
             }
-            Err(e) => Err(e.to_string()),
         });
         if exited.is_err() {
             child.kill().context("killing the daemon")?;
@@ -239,7 +291,9 @@ impl Drop for Daemon {
             let log = self.log();
             let lines: Vec<&str> = log.lines().collect();
             report(&format!("--- end of the log of {}:", self.name()));
-            lines[lines.len().saturating_sub(12)..].iter().for_each(|line| report(line));
+            lines[lines.len().saturating_sub(12)..]
+                .iter()
+                .for_each(|line| report(line));
         }
 
         if let Some(mut child) = self.child.take() {
@@ -252,13 +306,22 @@ impl Drop for Daemon {
 
 fn create_private_dir(path: &Path) -> Result<()> {
     use std::os::unix::fs::DirBuilderExt as _;
-    let result = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
+    let result = std::fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(path);
     result.with_context(|| format!("creating {}", path.display()))
 }
 
 fn write_private(path: &Path, text: &str) -> Result<()> {
     use std::io::Write as _;
     use std::os::unix::fs::OpenOptionsExt as _;
-    let file = File::options().create(true).truncate(true).write(true).mode(0o600).open(path);
-    file.and_then(|mut f| f.write_all(text.as_bytes())).with_context(|| format!("writing {}", path.display()))
+    let file = File::options()
+        .create(true)
+        .truncate(true)
+        .write(true)
+        .mode(0o600)
+        .open(path);
+    file.and_then(|mut f| f.write_all(text.as_bytes()))
+        .with_context(|| format!("writing {}", path.display()))
 }

@@ -22,9 +22,16 @@ impl SmallDisk {
     /// Fails without root privileges.
     pub fn mount(path: &Path, bytes: usize) -> Result<SmallDisk> {
         std::fs::create_dir_all(path).with_context(|| format!("creating {}", path.display()))?;
-        let options = std::ffi::CString::new(format!("size={bytes},mode=0700")).context("mount options")?;
-        mount("tmpfs", path, "tmpfs", MountFlags::empty(), options.as_c_str())
-            .with_context(|| format!("mounting a tmpfs on {}", path.display()))?;
+        let options =
+            std::ffi::CString::new(format!("size={bytes},mode=0700")).context("mount options")?;
+        mount(
+            "tmpfs",
+            path,
+            "tmpfs",
+            MountFlags::empty(),
+            options.as_c_str(),
+        )
+        .with_context(|| format!("mounting a tmpfs on {}", path.display()))?;
         Ok(SmallDisk { path: path.into() })
     }
 
@@ -34,7 +41,11 @@ impl SmallDisk {
     ///
     /// Fails on any I/O error other than running out of space.
     pub fn fill(&self) -> Result<()> {
-        let mut filler = File::options().create(true).append(true).open(self.path.join(FILLER)).context("opening the filler")?;
+        let mut filler = File::options()
+            .create(true)
+            .append(true)
+            .open(self.path.join(FILLER))
+            .context("opening the filler")?;
         loop {
             match filler.write(&[0; 1024]) {
                 Ok(_) => {}
@@ -64,9 +75,16 @@ impl Drop for SmallDisk {
 pub(crate) fn remove_leftovers() {
     let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     // Testbed paths contain no characters that `/proc/self/mounts` escapes.
-    for path in mounts.lines().filter_map(|l| l.split(' ').nth(1)).map(Path::new).filter(|p| p.starts_with(std::env::temp_dir()))
+    for path in mounts
+        .lines()
+        .filter_map(|l| l.split(' ').nth(1))
+        .map(Path::new)
+        .filter(|p| p.starts_with(std::env::temp_dir()))
     {
-        if path.components().any(|c| owner_is_gone(&c.as_os_str().to_string_lossy())) {
+        if path
+            .components()
+            .any(|c| owner_is_gone(&c.as_os_str().to_string_lossy()))
+        {
             detach(path);
         }
     }

@@ -23,16 +23,25 @@ pub(crate) fn rules(impairment: &Impairment, blocked_macs: &[String]) -> String 
     let mut drops = String::new();
     // Match on MAC addresses to cover neighbour discovery, multicast and both address families.
     if !blocked_macs.is_empty() {
-        let _ = writeln!(drops, "iifname \"eth0\" ether saddr {{ {} }} drop", blocked_macs.join(", "));
+        let _ = writeln!(
+            drops,
+            "iifname \"eth0\" ether saddr {{ {} }} drop",
+            blocked_macs.join(", ")
+        );
     }
     if impairment.loss_percent > 0 {
-        let _ = writeln!(drops, "iifname \"eth0\" numgen random mod 100 < {} drop", impairment.loss_percent);
+        let _ = writeln!(
+            drops,
+            "iifname \"eth0\" numgen random mod 100 < {} drop",
+            impairment.loss_percent
+        );
     }
 
     if !drops.is_empty() {
         let _ = writeln!(
             text,
-            "table inet testbed {{\nchain in {{\ntype filter hook input priority 0; policy accept;\n{drops}}}\n}}"
+            "table inet testbed {{\nchain in {{\ntype filter hook input priority 0; policy \
+             accept;\n{drops}}}\n}}"
         );
     }
     text
@@ -41,12 +50,21 @@ pub(crate) fn rules(impairment: &Impairment, blocked_macs: &[String]) -> String 
 /// Sets or removes a host's outgoing rate limit.
 pub(crate) fn limit_rate(host: &Host, impairment: &Impairment) -> Result<()> {
     let Some(bits) = impairment.rate_bits else {
-        return host.run(&["tc", "qdisc", "delete", "dev", "eth0", "root"]).map(drop);
+        return host
+            .run(&["tc", "qdisc", "delete", "dev", "eth0", "root"])
+            .map(drop);
     };
 
     let rate = format!("{bits}bit");
-    let (bound, amount) = impairment.queue_bytes.map_or(("latency", "50ms".into()), |bytes| ("limit", bytes.to_string()));
+    let (bound, amount) = impairment
+        .queue_bytes
+        .map_or(("latency", "50ms".into()), |bytes| {
+            ("limit", bytes.to_string())
+        });
     // Allow bursts of about ten full-size packets.
-    let limit = ["tc", "qdisc", "replace", "dev", "eth0", "root", "tbf", "rate", &rate, "burst", "16kb", bound, &amount];
+    let limit = [
+        "tc", "qdisc", "replace", "dev", "eth0", "root", "tbf", "rate", &rate, "burst", "16kb",
+        bound, &amount,
+    ];
     host.run(&limit).map(drop)
 }

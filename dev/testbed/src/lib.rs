@@ -31,4 +31,4 @@ pub use disk::SmallDisk;
 pub use impair::Impairment;
 pub use net::{Family, Host, Testbed, find_program};
 pub use rustix::process::Signal;
-pub use wait::{TestDir, MARGIN, report, wait_for, within, within_since};
+pub use wait::{MARGIN, TestDir, report, wait_for, within, within_since};

@@ -47,8 +47,8 @@ pub struct Host {
 
 /// Rules that test for the kernel features needed by [`Testbed::impair`]. They do not come from
 /// [`impair::rules`], so that a bug there fails tests instead of skipping them.
-const TRIAL_RULES: &str = "add table inet t; add chain inet t i { type filter hook input priority 0; };\n\
-                           add rule inet t i numgen random mod 100 < 20 drop";
+const TRIAL_RULES: &str = "add table inet t; add chain inet t i { type filter hook input priority \
+                           0; };\nadd rule inet t i numgen random mod 100 < 20 drop";
 
 /// Host numbers must fit in the last octet of an address.
 const HOSTS_MAX: usize = 250;
@@ -101,11 +101,16 @@ impl Host {
     ///
     /// Fails if the host's `resolv.conf` cannot be written.
     pub fn set_nameservers(&self, servers: &[IpAddr]) -> Result<()> {
-        let text: String = servers.iter().map(|ip| format!("nameserver {ip}\n")).collect();
+        let text: String = servers
+            .iter()
+            .map(|ip| format!("nameserver {ip}\n"))
+            .collect();
         let directory = self.etc_dir();
-        std::fs::create_dir_all(&directory).with_context(|| format!("creating {}", directory.display()))?;
+        std::fs::create_dir_all(&directory)
+            .with_context(|| format!("creating {}", directory.display()))?;
         // `ip netns exec` bind-mounts this file over /etc/resolv.conf.
-        std::fs::write(directory.join("resolv.conf"), text).with_context(|| format!("writing into {}", directory.display()))
+        std::fs::write(directory.join("resolv.conf"), text)
+            .with_context(|| format!("writing into {}", directory.display()))
     }
 
     fn etc_dir(&self) -> PathBuf {
@@ -122,13 +127,17 @@ impl Host {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<std::thread::JoinHandle<Result<T>>> {
         let path = Path::new("/run/netns").join(&self.namespace);
-        let network = std::fs::File::open(&path).with_context(|| format!("opening {}", path.display()))?;
+        let network =
+            std::fs::File::open(&path).with_context(|| format!("opening {}", path.display()))?;
         let run = move || {
             use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
-            move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network)).context("entering the network namespace")?;
+            move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network))
+                .context("entering the network namespace")?;
             Ok(work())
         };
-        std::thread::Builder::new().spawn(run).context("starting a thread")
+        std::thread::Builder::new()
+            .spawn(run)
+            .context("starting a thread")
     }
 
     /// Loads an nftables ruleset on this host.
@@ -150,10 +159,16 @@ impl Testbed {
             return Err("network namespaces need root".into());
         }
         for (program, package) in [("ip", "iproute2"), ("nft", "nftables"), ("tc", "iproute2")] {
-            find_program(program).map_err(|_| format!("{program} not found; run apt-get install {package}"))?;
+            find_program(program)
+                .map_err(|_| format!("{program} not found; run apt-get install {package}"))?;
         }
 
-        let trial_host = Host { namespace: format!("{}-try", unique_name()), index: 1, lan: 0, family: Family::Both };
+        let trial_host = Host {
+            namespace: format!("{}-try", unique_name()),
+            index: 1,
+            lan: 0,
+            family: Family::Both,
+        };
         let result = ip(&["netns", "add", &trial_host.namespace])
             .and_then(|()| trial_host.run(&["ip", "link", "add", "br0", "type", "bridge"]))
             .and_then(|_| trial_host.load_rules(TRIAL_RULES));
@@ -167,7 +182,10 @@ impl Testbed {
     ///
     /// Fails if `count` exceeds 250 or the namespaces cannot be set up.
     pub fn new(count: usize, family: Family) -> Result<Testbed> {
-        ensure!(count <= HOSTS_MAX, "{count} hosts exceed the limit of {HOSTS_MAX}");
+        ensure!(
+            count <= HOSTS_MAX,
+            "{count} hosts exceed the limit of {HOSTS_MAX}"
+        );
         let mut testbed = Testbed::empty()?;
         testbed.add_lan(count, family)?;
         Ok(testbed)
@@ -180,25 +198,59 @@ impl Testbed {
     /// See [`Testbed::new`].
     pub fn lans(sizes: &[usize]) -> Result<Testbed> {
         let count: usize = sizes.iter().sum();
-        ensure!(count <= HOSTS_MAX, "{count} hosts exceed the limit of {HOSTS_MAX}");
+        ensure!(
+            count <= HOSTS_MAX,
+            "{count} hosts exceed the limit of {HOSTS_MAX}"
+        );
 
         let mut testbed = Testbed::empty()?;
         let core = testbed.add_switch("core")?;
         for (lan, size) in sizes.iter().enumerate() {
             testbed.add_lan(*size, Family::Both)?;
             let router = testbed.switches[lan + 1].clone();
-            in_namespace(&router, &["address", "add", &format!("10.77.{lan}.254/24"), "dev", "br0"])?;
+            in_namespace(
+                &router,
+                &[
+                    "address",
+                    "add",
+                    &format!("10.77.{lan}.254/24"),
+                    "dev",
+                    "br0",
+                ],
+            )?;
 
             let port = format!("lan{lan}");
-            in_namespace(&core, &["link", "add", &port, "type", "veth", "peer", "name", UPLINK, "netns", &router])?;
+            in_namespace(
+                &core,
+                &[
+                    "link", "add", &port, "type", "veth", "peer", "name", UPLINK, "netns", &router,
+                ],
+            )?;
             in_namespace(&core, &["link", "set", &port, "master", "br0", "up"])?;
-            in_namespace(&router, &["address", "add", &format!("10.78.0.{}/24", lan + 1), "dev", UPLINK])?;
+            in_namespace(
+                &router,
+                &[
+                    "address",
+                    "add",
+                    &format!("10.78.0.{}/24", lan + 1),
+                    "dev",
+                    UPLINK,
+                ],
+            )?;
 
-            let router_host = Host { namespace: router, index: 0, lan: lan as u8, family: Family::Both };
+            let router_host = Host {
+                namespace: router,
+                index: 0,
+                lan: lan as u8,
+                family: Family::Both,
+            };
             router_host.run(&["sysctl", "-q", "-w", "net.ipv4.ip_forward=1"])?;
             for host in testbed.hosts.iter().filter(|h| usize::from(h.lan) == lan) {
                 let gateway = format!("10.77.{lan}.254");
-                in_namespace(&host.namespace, &["route", "replace", "default", "via", &gateway])?;
+                in_namespace(
+                    &host.namespace,
+                    &["route", "replace", "default", "via", &gateway],
+                )?;
             }
         }
 
@@ -227,7 +279,10 @@ impl Testbed {
         let router = &self.switches[lan + 1];
         in_namespace(router, &["link", "set", UPLINK, "up"])?;
         for other in (0..self.switches.len() - 1).filter(|other| *other != lan) {
-            let (to, via) = (format!("10.77.{other}.0/24"), format!("10.78.0.{}", other + 1));
+            let (to, via) = (
+                format!("10.77.{other}.0/24"),
+                format!("10.78.0.{}", other + 1),
+            );
             in_namespace(router, &["route", "replace", &to, "via", &via])?;
         }
         Ok(())
@@ -236,8 +291,15 @@ impl Testbed {
     fn empty() -> Result<Testbed> {
         let lock = acquire_lock()?;
         remove_leftovers();
-        let (name, hosts, switches, impairments) = (unique_name(), Vec::new(), Vec::new(), Vec::new());
-        Ok(Testbed { name, hosts, switches, impairments, _lock: lock })
+        let (name, hosts, switches, impairments) =
+            (unique_name(), Vec::new(), Vec::new(), Vec::new());
+        Ok(Testbed {
+            name,
+            hosts,
+            switches,
+            impairments,
+            _lock: lock,
+        })
     }
 
     fn add_switch(&mut self, suffix: &str) -> Result<String> {
@@ -245,7 +307,18 @@ impl Testbed {
         ip(&["netns", "add", &switch])?;
         self.switches.push(switch.clone());
         // Disable multicast snooping: without an IGMP querier, group memberships would expire.
-        in_namespace(&switch, &["link", "add", "br0", "type", "bridge", "mcast_snooping", "0"])?;
+        in_namespace(
+            &switch,
+            &[
+                "link",
+                "add",
+                "br0",
+                "type",
+                "bridge",
+                "mcast_snooping",
+                "0",
+            ],
+        )?;
         in_namespace(&switch, &["link", "set", "br0", "up"])?;
         Ok(switch)
     }
@@ -255,7 +328,12 @@ impl Testbed {
         let switch = self.add_switch(&format!("sw{lan}"))?;
         let first = self.hosts.len() + 1;
         for index in (first..first + count).map(|i| i as u8) {
-            let host = Host { namespace: format!("{}-{index}", self.name), index, lan, family };
+            let host = Host {
+                namespace: format!("{}-{index}", self.name),
+                index,
+                lan,
+                family,
+            };
             ip(&["netns", "add", &host.namespace])?;
             self.hosts.push(host.clone());
             self.impairments.push(Impairment::default());
@@ -276,11 +354,16 @@ impl Testbed {
     /// Fails if `nft` or `tc` fails.
     pub fn impair(&mut self, to: usize, impairment: Impairment) -> Result<()> {
         let host = &self.hosts[to];
-        let blocked_macs: Vec<String> = impairment.drop_from.iter().map(|h| self.hosts[*h].mac()).collect();
+        let blocked_macs: Vec<String> = impairment
+            .drop_from
+            .iter()
+            .map(|h| self.hosts[*h].mac())
+            .collect();
         host.load_rules(&impair::rules(&impairment, &blocked_macs))?;
 
         let before = &self.impairments[to];
-        if (impairment.rate_bits, impairment.queue_bytes) != (before.rate_bits, before.queue_bytes) {
+        if (impairment.rate_bits, impairment.queue_bytes) != (before.rate_bits, before.queue_bytes)
+        {
             impair::limit_rate(host, &impairment)?;
         }
         self.impairments[to] = impairment;
@@ -303,8 +386,16 @@ impl Testbed {
     /// See [`Testbed::impair`].
     pub fn partition(&mut self, side: &[usize]) -> Result<()> {
         for to in 0..self.hosts.len() {
-            let drop_from = (0..self.hosts.len()).filter(|from| side.contains(from) != side.contains(&to)).collect();
-            self.impair(to, Impairment { drop_from, ..self.impairments[to].clone() })?;
+            let drop_from = (0..self.hosts.len())
+                .filter(|from| side.contains(from) != side.contains(&to))
+                .collect();
+            self.impair(
+                to,
+                Impairment {
+                    drop_from,
+                    ..self.impairments[to].clone()
+                },
+            )?;
         }
         Ok(())
     }
@@ -324,7 +415,10 @@ impl Testbed {
     ///
     /// Fails if `ip` fails.
     pub fn link_down(&mut self, host: usize) -> Result<()> {
-        in_namespace(&self.hosts[host].namespace, &["link", "set", "eth0", "down"])
+        in_namespace(
+            &self.hosts[host].namespace,
+            &["link", "set", "eth0", "down"],
+        )
     }
 
     /// Brings a host's interface up, and restores its IPv6 address and default route.
@@ -347,7 +441,16 @@ impl Testbed {
         match last_octet {
             None => Ok(()),
             Some(last_octet) => {
-                in_namespace(name, &["address", "add", &format!("10.77.0.{last_octet}/24"), "dev", "eth0"])?;
+                in_namespace(
+                    name,
+                    &[
+                        "address",
+                        "add",
+                        &format!("10.77.0.{last_octet}/24"),
+                        "dev",
+                        "eth0",
+                    ],
+                )?;
                 in_namespace(name, &["route", "replace", "default", "dev", "eth0"])
             }
         }
@@ -356,12 +459,22 @@ impl Testbed {
 
 impl Drop for Testbed {
     fn drop(&mut self) {
-        for etc in self.hosts.iter().map(Host::etc_dir).filter(|etc| etc.exists()) {
+        for etc in self
+            .hosts
+            .iter()
+            .map(Host::etc_dir)
+            .filter(|etc| etc.exists())
+        {
             if let Err(e) = std::fs::remove_dir_all(&etc) {
                 report(&format!("cannot remove {}: {e}", etc.display()));
             }
         }
-        for namespace in self.hosts.iter().map(|h| h.namespace.clone()).chain(self.switches.clone()) {
+        for namespace in self
+            .hosts
+            .iter()
+            .map(|h| h.namespace.clone())
+            .chain(self.switches.clone())
+        {
             remove_namespace(&namespace);
         }
     }
@@ -370,11 +483,26 @@ impl Drop for Testbed {
 fn connect(switch: &str, host: &Host) -> Result<()> {
     let (port, name, mac) = (format!("port{}", host.index), &host.namespace, host.mac());
     // Create both ends inside their namespaces, so that the real network is never touched.
-    in_namespace(switch, &["link", "add", &port, "type", "veth", "peer", "name", "eth0", "address", &mac, "netns", name])?;
+    in_namespace(
+        switch,
+        &[
+            "link", "add", &port, "type", "veth", "peer", "name", "eth0", "address", &mac, "netns",
+            name,
+        ],
+    )?;
     in_namespace(switch, &["link", "set", &port, "master", "br0", "up"])?;
     in_namespace(name, &["link", "set", "lo", "up"])?;
     if host.family == Family::Both {
-        in_namespace(name, &["address", "add", &format!("10.77.{}.{}/24", host.lan, host.index), "dev", "eth0"])?;
+        in_namespace(
+            name,
+            &[
+                "address",
+                "add",
+                &format!("10.77.{}.{}/24", host.lan, host.index),
+                "dev",
+                "eth0",
+            ],
+        )?;
     }
     bring_up(host)
 }
@@ -383,7 +511,17 @@ fn bring_up(host: &Host) -> Result<()> {
     let name = &host.namespace;
     in_namespace(name, &["link", "set", "eth0", "up"])?;
     // Skip duplicate address detection, so that the address is usable immediately.
-    in_namespace(name, &["address", "replace", &format!("{}/64", host.address_v6()), "dev", "eth0", "nodad"])?;
+    in_namespace(
+        name,
+        &[
+            "address",
+            "replace",
+            &format!("{}/64", host.address_v6()),
+            "dev",
+            "eth0",
+            "nodad",
+        ],
+    )?;
     // Multicast needs a default route.
     if host.family == Family::Both {
         in_namespace(name, &["route", "replace", "default", "dev", "eth0"])?;
@@ -394,15 +532,24 @@ fn bring_up(host: &Host) -> Result<()> {
 /// Takes the machine-wide testbed lock, blocking until it is free.
 fn acquire_lock() -> Result<File> {
     let path = std::env::temp_dir().join(format!("{PREFIX}.lock"));
-    let file = File::options().create(true).truncate(false).write(true).open(&path);
+    let file = File::options()
+        .create(true)
+        .truncate(false)
+        .write(true)
+        .open(&path);
     let file = file.with_context(|| format!("opening {}", path.display()))?;
-    rustix::fs::flock(&file, FlockOperation::LockExclusive).context("acquiring the testbed lock")?;
+    rustix::fs::flock(&file, FlockOperation::LockExclusive)
+        .context("acquiring the testbed lock")?;
     Ok(file)
 }
 
 /// Removes the namespaces, processes and mounts left behind by killed test runs.
 fn remove_leftovers() {
-    for entry in std::fs::read_dir("/run/netns").into_iter().flatten().flatten() {
+    for entry in std::fs::read_dir("/run/netns")
+        .into_iter()
+        .flatten()
+        .flatten()
+    {
         let name = entry.file_name().to_string_lossy().into_owned();
         if owner_is_gone(&name) {
             remove_namespace(&name);
@@ -416,7 +563,11 @@ fn remove_namespace(name: &str) {
     let mut list = command("ip");
     list.args(["netns", "pids", name]);
     let pids = output(list, "").unwrap_or_default();
-    for pid in pids.split_whitespace().filter_map(|p| p.parse().ok()).filter_map(rustix::process::Pid::from_raw) {
+    for pid in pids
+        .split_whitespace()
+        .filter_map(|p| p.parse().ok())
+        .filter_map(rustix::process::Pid::from_raw)
+    {
         // Ignore errors: the process may already have exited.
         let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
     }
@@ -447,8 +598,12 @@ fn command(program: &str) -> Command {
 /// Fails if the program is not installed.
 pub fn find_program(program: &str) -> Result<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let directories = std::env::split_paths(&path).chain(["/usr/sbin", "/sbin", "/usr/bin", "/bin"].map(PathBuf::from));
-    directories.map(|p| p.join(program)).find(|p| p.is_file()).with_context(|| format!("{program} not found"))
+    let directories = std::env::split_paths(&path)
+        .chain(["/usr/sbin", "/sbin", "/usr/bin", "/bin"].map(PathBuf::from));
+    directories
+        .map(|p| p.join(program))
+        .find(|p| p.is_file())
+        .with_context(|| format!("{program} not found"))
 }
 
 /// Runs a command with `input` on its standard input, and returns its standard output.
@@ -461,12 +616,20 @@ fn output(mut cmd: Command, input: &str) -> Result<String> {
         .spawn()
         .with_context(|| format!("running {command_line}"))?;
     if let Some(mut stdin) = child.stdin.take() {
-        stdin.write_all(input.as_bytes()).with_context(|| format!("writing to {command_line}"))?;
+        stdin
+            .write_all(input.as_bytes())
+            .with_context(|| format!("writing to {command_line}"))?;
     }
 
-    let out = child.wait_with_output().with_context(|| format!("running {command_line}"))?;
+    let out = child
+        .wait_with_output()
+        .with_context(|| format!("running {command_line}"))?;
     if !out.status.success() {
-        bail!("{command_line} failed ({}): {}", out.status, String::from_utf8_lossy(&out.stderr).trim());
+        bail!(
+            "{command_line} failed ({}): {}",
+            out.status,
+            String::from_utf8_lossy(&out.stderr).trim()
+        );
     }
     Ok(String::from_utf8_lossy(&out.stdout).into_owned())
 }

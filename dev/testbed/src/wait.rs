@@ -12,12 +12,21 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// # Errors
 ///
 /// Fails after `timeout`, with the last error from `check`.
-pub fn wait_for(description: &str, timeout: Duration, mut check: impl FnMut() -> Result<(), String>) -> Result<Duration> {
+pub fn wait_for(
+    description: &str,
+    timeout: Duration,
+    mut check: impl FnMut() -> Result<(), String>,
+) -> Result<Duration> {
     let start = Instant::now();
     loop {
-        let Err(last_error) = check() else { return Ok(start.elapsed()) };
+        let Err(last_error) = check() else {
+            return Ok(start.elapsed());
+        };
         if start.elapsed() >= timeout {
-            bail!("waited {:.1} s for {description}: {last_error}", timeout.as_secs_f64());
+            bail!(
+                "waited {:.1} s for {description}: {last_error}",
+                timeout.as_secs_f64()
+            );
         }
         std::thread::sleep(POLL_INTERVAL);
     }
@@ -31,7 +40,11 @@ pub const MARGIN: u32 = 4;
 /// # Errors
 ///
 /// Fails after [`MARGIN`] times `bound`.
-pub fn within(bound: Duration, description: &str, check: impl FnMut() -> Result<(), String>) -> Result<()> {
+pub fn within(
+    bound: Duration,
+    description: &str,
+    check: impl FnMut() -> Result<(), String>,
+) -> Result<()> {
     within_since(Instant::now(), bound, description, check)
 }
 
@@ -40,10 +53,19 @@ pub fn within(bound: Duration, description: &str, check: impl FnMut() -> Result<
 /// # Errors
 ///
 /// Fails after [`MARGIN`] times `bound`, counted from the call.
-pub fn within_since(start: Instant, bound: Duration, description: &str, check: impl FnMut() -> Result<(), String>) -> Result<()> {
+pub fn within_since(
+    start: Instant,
+    bound: Duration,
+    description: &str,
+    check: impl FnMut() -> Result<(), String>,
+) -> Result<()> {
     wait_for(description, bound * MARGIN, check)?;
     let elapsed = start.elapsed();
-    report(&format!("measured: {description}: {:.2} s (bound {:.1} s)", elapsed.as_secs_f64(), bound.as_secs_f64()));
+    report(&format!(
+        "measured: {description}: {:.2} s (bound {:.1} s)",
+        elapsed.as_secs_f64(),
+        bound.as_secs_f64()
+    ));
     Ok(())
 }
 
@@ -88,12 +110,19 @@ pub(crate) const PREFIX: &str = "pmt";
 /// Returns a name that is unique on this machine and contains the process ID.
 pub(crate) fn unique_name() -> String {
     static COUNT: AtomicU32 = AtomicU32::new(0);
-    format!("{PREFIX}{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed))
+    format!(
+        "{PREFIX}{}-{}",
+        std::process::id(),
+        COUNT.fetch_add(1, Ordering::Relaxed)
+    )
 }
 
 /// Returns `true` if `name` came from [`unique_name`] in a process that has exited.
 pub(crate) fn owner_is_gone(name: &str) -> bool {
-    let owner = name.strip_prefix(PREFIX).and_then(|rest| rest.split('-').next()).and_then(|pid| pid.parse::<u32>().ok());
+    let owner = name
+        .strip_prefix(PREFIX)
+        .and_then(|rest| rest.split('-').next())
+        .and_then(|pid| pid.parse::<u32>().ok());
     owner.is_some_and(|pid| !Path::new(&format!("/proc/{pid}")).exists())
 }
 
@@ -113,11 +142,16 @@ mod tests {
         let mut polls = 0;
         let result = wait_for("three polls", Duration::from_secs(60), || {
             polls += 1;
-            if polls == 3 { Ok(()) } else { Err(format!("{polls}")) }
+            if polls == 3 {
+                Ok(())
+            } else {
+                Err(format!("{polls}"))
+            }
         });
         assert!(result.is_ok());
 
-        let error = wait_for("the daemon", Duration::ZERO, || Err("not ready".into())).expect_err("the check never succeeds");
+        let error = wait_for("the daemon", Duration::ZERO, || Err("not ready".into()))
+            .expect_err("the check never succeeds");
         assert_eq!(error.to_string(), "waited 0.0 s for the daemon: not ready");
     }
 }

@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 const LOCK: &str = "dev/bench/comparisons/Cargo.lock";
 
 pub(crate) fn check() -> Result<Vec<String>> {
-    let lock = std::fs::read_to_string(metadata::root().join(LOCK)).with_context(|| format!("cannot read {LOCK}"))?;
+    let lock = std::fs::read_to_string(metadata::root().join(LOCK))
+        .with_context(|| format!("cannot read {LOCK}"))?;
     let locked = parse_lock(&lock);
     let members = metadata::packages()?;
     Ok(missing(&locked, &members))
@@ -25,7 +26,11 @@ fn parse_lock(lock: &str) -> BTreeMap<&str, Vec<&str>> {
             packages.entry(name).or_default();
         } else if let Some(dependency) = line.strip_prefix(" \"") {
             // A version follows the name if several versions are locked.
-            let dependency = dependency.trim_end_matches([',', '"']).split(' ').next().unwrap_or_default();
+            let dependency = dependency
+                .trim_end_matches([',', '"'])
+                .split(' ')
+                .next()
+                .unwrap_or_default();
             packages.entry(name).or_default().push(dependency);
         }
     }
@@ -35,10 +40,17 @@ fn parse_lock(lock: &str) -> BTreeMap<&str, Vec<&str>> {
 fn missing(locked: &BTreeMap<&str, Vec<&str>>, members: &[Package]) -> Vec<String> {
     let mut violations = Vec::new();
     for p in members {
-        let Some(known) = locked.get(p.name.as_str()) else { continue };
-        for d in p.dependencies.iter().filter(|d| !d.is_dev() && !d.optional && !known.contains(&d.name.as_str())) {
+        let Some(known) = locked.get(p.name.as_str()) else {
+            continue;
+        };
+        for d in p
+            .dependencies
+            .iter()
+            .filter(|d| !d.is_dev() && !d.optional && !known.contains(&d.name.as_str()))
+        {
             violations.push(format!(
-                "{LOCK} lacks the dependency of {} on {}; run: cargo update --workspace --manifest-path dev/bench/comparisons/Cargo.toml",
+                "{LOCK} lacks the dependency of {} on {}; run: cargo update --workspace \
+                 --manifest-path dev/bench/comparisons/Cargo.toml",
                 p.name, d.name
             ));
         }
@@ -53,11 +65,28 @@ mod tests {
 
     #[test]
     fn missing_dependency_is_reported() {
-        let lock = "[[package]]\nname = \"a\"\nversion = \"1\"\ndependencies = [\n \"b\",\n \"c 2.0.0\",\n]\n\n[[package]]\nname = \"b\"\n";
-        let needs = |name: &str, optional| Dependency { name: name.into(), optional, ..Dependency::default() };
-        let package = |name: &str, dependencies| Package { name: name.into(), dependencies, ..Package::default() };
+        let lock = "[[package]]\nname = \"a\"\nversion = \"1\"\ndependencies = [\n \"b\",\n \"c \
+                    2.0.0\",\n]\n\n[[package]]\nname = \"b\"\n";
+        let needs = |name: &str, optional| Dependency {
+            name: name.into(),
+            optional,
+            ..Dependency::default()
+        };
+        let package = |name: &str, dependencies| Package {
+            name: name.into(),
+            dependencies,
+            ..Package::default()
+        };
         let members = [
-            package("a", vec![needs("b", false), needs("c", false), needs("d", false), needs("e", true)]),
+            package(
+                "a",
+                vec![
+                    needs("b", false),
+                    needs("c", false),
+                    needs("d", false),
+                    needs("e", true),
+                ],
+            ),
             package("x", vec![needs("y", false)]),
         ];
         let violations = missing(&parse_lock(lock), &members);

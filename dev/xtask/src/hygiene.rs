@@ -16,11 +16,31 @@ struct Ban {
 const SOURCES: &[&str] = &[".rs", ".py", ".sh", ".ts", ".js", "Makefile", ".toml"];
 
 const BANS: &[Ban] = &[
-    Ban { text: "/root/", suffixes: &[], reason: "machine-specific path; use a relative one" },
-    Ban { text: "/home/", suffixes: &[], reason: "machine-specific path; use a relative one" },
-    Ban { text: "todo!(", suffixes: SOURCES, reason: "a stub; implement or remove it" },
-    Ban { text: "unimplemented!(", suffixes: SOURCES, reason: "a stub; implement or remove it" },
-    Ban { text: "FIXME", suffixes: SOURCES, reason: "unfinished work; finish it or document the limitation" },
+    Ban {
+        text: "/root/",
+        suffixes: &[],
+        reason: "machine-specific path; use a relative one",
+    },
+    Ban {
+        text: "/home/",
+        suffixes: &[],
+        reason: "machine-specific path; use a relative one",
+    },
+    Ban {
+        text: "todo!(",
+        suffixes: SOURCES,
+        reason: "a stub; implement or remove it",
+    },
+    Ban {
+        text: "unimplemented!(",
+        suffixes: SOURCES,
+        reason: "a stub; implement or remove it",
+    },
+    Ban {
+        text: "FIXME",
+        suffixes: SOURCES,
+        reason: "unfinished work; finish it or document the limitation",
+    },
     Ban {
         text: "\"resolved\": \"http",
         suffixes: &["package-lock.json"],
@@ -40,18 +60,30 @@ const FILE_BYTES_MAX: u64 = 4 << 20;
 pub(crate) fn check() -> Result<Vec<String>> {
     let root = metadata::root();
     let out = Command::new("git")
-        .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
+        .args([
+            "ls-files",
+            "-z",
+            "--cached",
+            "--others",
+            "--exclude-standard",
+        ])
         .current_dir(root)
         .output()
         .context("cannot run git ls-files")?;
-    ensure!(out.status.success(), "git ls-files failed: {}", String::from_utf8_lossy(&out.stderr).trim());
+    ensure!(
+        out.status.success(),
+        "git ls-files failed: {}",
+        String::from_utf8_lossy(&out.stderr).trim()
+    );
 
     let listed = String::from_utf8(out.stdout).context("a file name is not UTF-8: rename it")?;
     let mut violations = Vec::new();
     for name in listed.split('\0').filter(|n| !n.is_empty()) {
         let path = root.join(name);
         // Skip deleted files and symbolic links.
-        let Ok(metadata) = path.symlink_metadata() else { continue };
+        let Ok(metadata) = path.symlink_metadata() else {
+            continue;
+        };
         if !metadata.is_file() || metadata.len() > FILE_BYTES_MAX {
             continue;
         }
@@ -70,19 +102,26 @@ fn check_file(name: &str, text: &str) -> Vec<String> {
     if name == THIS_FILE {
         return violations;
     }
-    
+
     // Fixtures contain the paths of the hosts they were recorded on.
     let recorded = Path::new(name).starts_with("testdata");
     for (i, line) in text.lines().enumerate() {
         for ban in BANS {
             let applies = ban.suffixes.is_empty() || ban.suffixes.iter().any(|e| name.ends_with(e));
-            if applies && !(recorded && ban.text.starts_with('/')) && contains_banned(line, ban.text) {
+            if applies
+                && !(recorded && ban.text.starts_with('/'))
+                && contains_banned(line, ban.text)
+            {
                 violations.push(format!("{name}:{}: {:?}: {}", i + 1, ban.text, ban.reason));
             }
         }
         let lock = name.ends_with(".lock") || name.ends_with("-lock.json");
         if lock && line.contains("://") && line.trim() != CARGO_SOURCE {
-            violations.push(format!("{name}:{}: a download URL in a lock file: {}", i + 1, line.trim()));
+            violations.push(format!(
+                "{name}:{}: a download URL in a lock file: {}",
+                i + 1,
+                line.trim()
+            ));
         }
     }
     violations
@@ -92,7 +131,10 @@ fn check_file(name: &str, text: &str) -> Vec<String> {
 fn contains_banned(line: &str, word: &str) -> bool {
     line.match_indices(word).any(|(at, _)| {
         let before = line[..at].chars().next_back();
-        !word.starts_with('/') || !before.is_some_and(|c| c.is_alphanumeric() || matches!(c, '.' | '-' | '_' | '}' | '*' | '$'))
+        !word.starts_with('/')
+            || !before.is_some_and(|c| {
+                c.is_alphanumeric() || matches!(c, '.' | '-' | '_' | '}' | '*' | '$')
+            })
     })
 }
 
@@ -112,15 +154,35 @@ mod tests {
             ("a.rs", "fn f() { unimplemented!(\"later\") }", "a stub"),
             ("a.rs", "// FIXME: later", "unfinished"),
             ("a.md", "we search for FIXME", ""),
-            ("web/package-lock.json", "\"resolved\": \"https://x/y.tgz\"", "a download URL"),
-            ("Cargo.lock", "source = \"registry+https://github.com/rust-lang/crates.io-index\"", ""),
-            ("Cargo.lock", "source = \"git+https://example.org/x\"", "a download URL in a lock file"),
-            ("web/package-lock.json", "\"resolved\": \"https://example.org/x.tgz\"", "a download URL in a lock file"),
+            (
+                "web/package-lock.json",
+                "\"resolved\": \"https://x/y.tgz\"",
+                "a download URL",
+            ),
+            (
+                "Cargo.lock",
+                "source = \"registry+https://github.com/rust-lang/crates.io-index\"",
+                "",
+            ),
+            (
+                "Cargo.lock",
+                "source = \"git+https://example.org/x\"",
+                "a download URL in a lock file",
+            ),
+            (
+                "web/package-lock.json",
+                "\"resolved\": \"https://example.org/x.tgz\"",
+                "a download URL in a lock file",
+            ),
             (THIS_FILE, "FIXME /root/", ""),
         ];
         for (file, text, expected) in CASES {
             let found = check_file(file, text).join("\n");
-            assert_eq!(expected.is_empty(), found.is_empty(), "{file}: {text}: {found}");
+            assert_eq!(
+                expected.is_empty(),
+                found.is_empty(),
+                "{file}: {text}: {found}"
+            );
             assert!(found.contains(expected), "{file}: {text}: {found}");
         }
     }

@@ -34,29 +34,50 @@ const DIRECTORIES: &[(&str, Layer)] = &[
 /// Libraries that sans-IO crates may use. Any library that needs no I/O, clock or ambient
 /// randomness can be added.
 const SANS_IO_LIBRARIES: &[&str] = &[
-    "async-trait", "data-encoding", "futures-core", "ipnet", "miniz_oxide", "postcard", "rand_xoshiro", "ring", "serde", "serde_json", "strsim", "subtle", "thiserror", "utoipa",
+    "async-trait",
+    "data-encoding",
+    "futures-core",
+    "ipnet",
+    "miniz_oxide",
+    "postcard",
+    "rand_xoshiro",
+    "ring",
+    "serde",
+    "serde_json",
+    "strsim",
+    "subtle",
+    "thiserror",
+    "utoipa",
 ];
 
 /// The clippy configuration that every sans-IO crate links to.
 const SANS_IO_LINTS: &str = "dev/xtask/sans-io.clippy.toml";
 
 pub(crate) fn check() -> Result<Vec<String>> {
-    let lints = std::fs::read(metadata::root().join(SANS_IO_LINTS)).with_context(|| format!("cannot read {SANS_IO_LINTS}"))?;
+    let lints = std::fs::read(metadata::root().join(SANS_IO_LINTS))
+        .with_context(|| format!("cannot read {SANS_IO_LINTS}"))?;
 
     let mut violations = Vec::new();
     for package in metadata::packages()? {
         let name = &package.name;
-        let layer = Layer::from_path(&package.manifest_path).with_context(|| format!("{name} is in no layer's directory; see ARCHITECTURE.md"))?;
+        let layer = Layer::from_path(&package.manifest_path)
+            .with_context(|| format!("{name} is in no layer's directory; see ARCHITECTURE.md"))?;
 
         for dependency in &package.dependencies {
             if let Err(reason) = layer.check_dependency(dependency) {
-                violations.push(format!("{name} must not depend on {}: {reason}", dependency.name));
+                violations.push(format!(
+                    "{name} must not depend on {}: {reason}",
+                    dependency.name
+                ));
             }
         }
 
         let config = package.manifest_path.with_file_name("clippy.toml");
         if layer.is_sans_io() && !std::fs::read(&config).is_ok_and(|content| content == lints) {
-            violations.push(format!("{name} lacks the sans-IO lints; run: ln -sfr {SANS_IO_LINTS} {}", config.display()));
+            violations.push(format!(
+                "{name} lacks the sans-IO lints; run: ln -sfr {SANS_IO_LINTS} {}",
+                config.display()
+            ));
         }
     }
     Ok(violations)
@@ -65,7 +86,10 @@ pub(crate) fn check() -> Result<Vec<String>> {
 impl Layer {
     fn from_path(path: &Path) -> Option<Layer> {
         let path = path.strip_prefix(metadata::root()).unwrap_or(path);
-        DIRECTORIES.iter().find(|(directory, _)| path.starts_with(directory)).map(|(_, layer)| *layer)
+        DIRECTORIES
+            .iter()
+            .find(|(directory, _)| path.starts_with(directory))
+            .map(|(_, layer)| *layer)
     }
 
     fn is_sans_io(self) -> bool {
@@ -75,8 +99,13 @@ impl Layer {
     /// Checks that a crate in this layer may use `dependency`.
     fn check_dependency(self, dependency: &Dependency) -> Result<(), &'static str> {
         let Some(path) = &dependency.path else {
-            if self.is_sans_io() && !dependency.is_dev() && !SANS_IO_LIBRARIES.contains(&dependency.name.as_str()) {
-                return Err("if it does no I/O, add it to SANS_IO_LIBRARIES in dev/xtask/src/layers.rs");
+            if self.is_sans_io()
+                && !dependency.is_dev()
+                && !SANS_IO_LIBRARIES.contains(&dependency.name.as_str())
+            {
+                return Err(
+                    "if it does no I/O, add it to SANS_IO_LIBRARIES in dev/xtask/src/layers.rs",
+                );
             }
             return Ok(());
         };
@@ -125,11 +154,23 @@ mod tests {
             ("dev/bench", "dev/testbed", false, ""),
         ];
         for &(from, to, dev, expected) in CASES {
-            let dependency = Dependency { name: to.into(), kind: dev.then(|| "dev".into()), optional: false, path: to.contains('/').then(|| to.into()) };
+            let dependency = Dependency {
+                name: to.into(),
+                kind: dev.then(|| "dev".into()),
+                optional: false,
+                path: to.contains('/').then(|| to.into()),
+            };
             let layer = Layer::from_path(Path::new(from)).expect("known directory");
 
-            let error = layer.check_dependency(&dependency).err().unwrap_or_default();
-            assert_eq!(error.is_empty(), expected.is_empty(), "{from} -> {to}: {error}");
+            let error = layer
+                .check_dependency(&dependency)
+                .err()
+                .unwrap_or_default();
+            assert_eq!(
+                error.is_empty(),
+                expected.is_empty(),
+                "{from} -> {to}: {error}"
+            );
             assert!(error.contains(expected), "{from} -> {to}: {error}");
         }
     }

@@ -1,6 +1,10 @@
 //! Repository checks run by `make check`. `cargo xtask` lists them.
 
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
+#![expect(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "a command-line tool"
+)]
 
 mod comparisons;
 mod hygiene;
@@ -17,14 +21,29 @@ struct Check {
 }
 
 const CHECKS: &[Check] = &[
-    Check { name: "layers", description: "dependencies point to lower layers, and sans-IO crates do no I/O", run: layers::check },
-    Check { name: "comparisons", description: "the lock file of dev/bench/comparisons is up to date", run: comparisons::check },
-    Check { name: "hygiene", description: "no machine-specific paths, stubs or download URLs", run: hygiene::check },
+    Check {
+        name: "layers",
+        description: "dependencies point to lower layers, and sans-IO crates do no I/O",
+        run: layers::check,
+    },
+    Check {
+        name: "comparisons",
+        description: "the lock file of dev/bench/comparisons is up to date",
+        run: comparisons::check,
+    },
+    Check {
+        name: "hygiene",
+        description: "no machine-specific paths, stubs or download URLs",
+        run: hygiene::check,
+    },
 ];
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let selected: Vec<&Check> = CHECKS.iter().filter(|check| arguments == ["all"] || arguments == [check.name]).collect();
+    let selected: Vec<&Check> = CHECKS
+        .iter()
+        .filter(|check| arguments == ["all"] || arguments == [check.name])
+        .collect();
     if selected.is_empty() {
         eprintln!("usage: cargo xtask all|CHECK\n\nChecks:");
         for check in CHECKS {

@@ -32,7 +32,10 @@ impl Dependency {
 
 /// Returns the root directory of the repository.
 pub(crate) fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this crate is in dev/xtask")
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .ancestors()
+        .nth(2)
+        .expect("this crate is in dev/xtask")
 }
 
 /// Runs `cargo metadata` and returns the workspace members.
@@ -47,8 +50,13 @@ pub(crate) fn packages() -> Result<Vec<Package>> {
         .current_dir(root())
         .output()
         .context("cannot run cargo metadata")?;
-    ensure!(output.status.success(), "cargo metadata failed: {}", String::from_utf8_lossy(&output.stderr).trim());
+    ensure!(
+        output.status.success(),
+        "cargo metadata failed: {}",
+        String::from_utf8_lossy(&output.stderr).trim()
+    );
 
-    let metadata: Metadata = serde_json::from_slice(&output.stdout).context("cannot parse cargo metadata")?;
+    let metadata: Metadata =
+        serde_json::from_slice(&output.stdout).context("cannot parse cargo metadata")?;
     Ok(metadata.packages)
 }

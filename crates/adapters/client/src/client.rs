@@ -1,11 +1,12 @@
 //! Maps [`Service`] calls to HTTP requests.
-use crate::http::{Response, HttpError, Request, send_request, percent_encode};
+use crate::http::{HttpError, Request, Response, percent_encode, send_request};
 use crate::target::{Target, no_daemon};
 use crate::{events, limits};
 use peermon_api::{
-    Announcement, BestResponse, BestQuery, RankBy, ChooseRequest, ClaimRequest, ClaimView, Error, EventStream, HealthResponse,
-    Invitation, JoinResponse, JoinRequest, KeyView, NodeView, NodesQuery, NoticeView, DeviceStats, SeriesResponse, SeriesQuery,
-    Service, Status, ProcessesResponse, ZoneView,
+    Announcement, BestQuery, BestResponse, ChooseRequest, ClaimRequest, ClaimView, DeviceStats,
+    Error, EventStream, HealthResponse, Invitation, JoinRequest, JoinResponse, KeyView, NodeView,
+    NodesQuery, NoticeView, ProcessesResponse, RankBy, SeriesQuery, SeriesResponse, Service,
+    Status, ZoneView,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -33,7 +34,11 @@ pub struct Timeouts {
 
 impl Default for Timeouts {
     fn default() -> Self {
-        Timeouts { connect: limits::CONNECT_TIMEOUT, response: limits::RESPONSE_TIMEOUT, stream_idle: limits::STREAM_IDLE_TIMEOUT }
+        Timeouts {
+            connect: limits::CONNECT_TIMEOUT,
+            response: limits::RESPONSE_TIMEOUT,
+            stream_idle: limits::STREAM_IDLE_TIMEOUT,
+        }
     }
 }
 
@@ -52,16 +57,31 @@ impl Client {
     /// # Errors
     ///
     /// See [`Client::new`].
-    pub fn with_timeouts(target: Target, token: Option<String>, timeouts: Timeouts) -> Result<Client, Error> {
-        if token.as_ref().is_some_and(|t| t.is_empty() || !t.bytes().all(|b| b.is_ascii_graphic())) {
-            let message =
-                "the API token must be visible ASCII characters without spaces; copy it from the daemon's api.token_file";
+    pub fn with_timeouts(
+        target: Target,
+        token: Option<String>,
+        timeouts: Timeouts,
+    ) -> Result<Client, Error> {
+        if token
+            .as_ref()
+            .is_some_and(|t| t.is_empty() || !t.bytes().all(|b| b.is_ascii_graphic()))
+        {
+            let message = "the API token must be visible ASCII characters without spaces; copy it \
+                           from the daemon's api.token_file";
             return Err(Error::BadRequest(message.into()));
         }
 
         let non_zero = |d: Duration| d.max(Duration::from_millis(1));
-        let timeouts = Timeouts { connect: non_zero(timeouts.connect), response: non_zero(timeouts.response), stream_idle: non_zero(timeouts.stream_idle) };
-        Ok(Client { target, token, timeouts })
+        let timeouts = Timeouts {
+            connect: non_zero(timeouts.connect),
+            response: non_zero(timeouts.response),
+            stream_idle: non_zero(timeouts.stream_idle),
+        };
+        Ok(Client {
+            target,
+            token,
+            timeouts,
+        })
     }
 
     /// Returns the daemon's address.
@@ -73,31 +93,64 @@ impl Client {
         self.call("GET", path, None)
     }
 
-    fn post<T: DeserializeOwned>(&self, path: &str, body: Option<&impl Serialize>) -> Result<T, Error> {
+    fn post<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: Option<&impl Serialize>,
+    ) -> Result<T, Error> {
         let body = body.map(|b| serde_json::to_vec(b).expect("API types serialise to JSON"));
         self.call("POST", path, body.as_deref())
     }
 
-    fn call<T: DeserializeOwned>(&self, method: &'static str, path: &str, body: Option<&[u8]>) -> Result<T, Error> {
+    fn call<T: DeserializeOwned>(
+        &self,
+        method: &'static str,
+        path: &str,
+        body: Option<&[u8]>,
+    ) -> Result<T, Error> {
         let mut response = self.send(method, path, body, "application/json")?;
-        let bytes = response.read_body().map_err(|error| self.request_error(&error))?;
-        serde_json::from_slice(&bytes).map_err(|e| self.unexpected_response(&format!("invalid JSON for {path} ({e})")))
+        let bytes = response
+            .read_body()
+            .map_err(|error| self.request_error(&error))?;
+        serde_json::from_slice(&bytes)
+            .map_err(|e| self.unexpected_response(&format!("invalid JSON for {path} ({e})")))
     }
 
     /// Sends a request. Any status other than 200 becomes an error.
-    fn send(&self, method: &'static str, path: &str, body: Option<&[u8]>, accept: &'static str) -> Result<Response, Error> {
-        let stream = self.target.connect(self.timeouts.connect).map_err(|e| self.connect_error(&e))?;
+    fn send(
+        &self,
+        method: &'static str,
+        path: &str,
+        body: Option<&[u8]>,
+        accept: &'static str,
+    ) -> Result<Response, Error> {
+        let stream = self
+            .target
+            .connect(self.timeouts.connect)
+            .map_err(|e| self.connect_error(&e))?;
         let host = match &self.target {
             Target::Unix(_) => "localhost".to_string(),
-            http @ Target::Http { .. } => http.to_string().trim_start_matches("http://").to_string(),
+            http @ Target::Http { .. } => {
+                http.to_string().trim_start_matches("http://").to_string()
+            }
         };
-        let request = Request { method, path, host: &host, token: self.token.as_deref(), accept, body };
+        let request = Request {
+            method,
+            path,
+            host: &host,
+            token: self.token.as_deref(),
+            accept,
+            body,
+        };
 
-        let mut response = send_request(stream, &request, self.timeouts.response).map_err(|error| self.request_error(&error))?;
+        let mut response = send_request(stream, &request, self.timeouts.response)
+            .map_err(|error| self.request_error(&error))?;
         if response.status == 200 {
             return Ok(response);
         }
-        let bytes = response.read_body().map_err(|error| self.request_error(&error))?;
+        let bytes = response
+            .read_body()
+            .map_err(|error| self.request_error(&error))?;
         Err(self.decode_error(response.status, &bytes))
     }
 
@@ -113,7 +166,10 @@ impl Client {
             message: String,
         }
 
-        let Ok(Body { error: Detail { code, message } }) = serde_json::from_slice(body) else {
+        let Ok(Body {
+            error: Detail { code, message },
+        }) = serde_json::from_slice(body)
+        else {
             return self.unexpected_response(&format!("status {status} without an error message"));
         };
 
@@ -133,11 +189,14 @@ impl Client {
 
     fn connect_error(&self, e: &io::Error) -> Error {
         match e.kind() {
-            io::ErrorKind::NotFound if matches!(self.target, Target::Unix(_)) => no_daemon(&self.target.to_string()),
+            io::ErrorKind::NotFound if matches!(self.target, Target::Unix(_)) => {
+                no_daemon(&self.target.to_string())
+            }
             io::ErrorKind::ConnectionRefused => no_daemon(&self.target.to_string()),
             io::ErrorKind::PermissionDenied => {
                 let message = format!(
-                    "permission denied for the daemon at {}; join the socket's group, or select another daemon with --api",
+                    "permission denied for the daemon at {}; join the socket's group, or select \
+                     another daemon with --api",
                     self.target
                 );
                 Error::Unauthorised(message)
@@ -149,14 +208,25 @@ impl Client {
     fn request_error(&self, error: &HttpError) -> Error {
         match error {
             HttpError::Protocol(detail) => self.unexpected_response(detail),
-            HttpError::Io(e) if matches!(e.kind(), io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock) => {
+            HttpError::Io(e)
+                if matches!(
+                    e.kind(),
+                    io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock
+                ) =>
+            {
                 let seconds = self.timeouts.response.as_secs_f64();
-                let message =
-                    format!("the daemon at {} did not respond within {seconds} s; check its log or restart it", self.target);
+                let message = format!(
+                    "the daemon at {} did not respond within {seconds} s; check its log or \
+                     restart it",
+                    self.target
+                );
                 Error::Unavailable(message)
             }
             HttpError::Io(e) => {
-                let message = format!("lost the connection to the daemon at {} ({e}); check its log and try again", self.target);
+                let message = format!(
+                    "lost the connection to the daemon at {} ({e}); check its log and try again",
+                    self.target
+                );
                 Error::Unavailable(message)
             }
         }
@@ -164,7 +234,8 @@ impl Client {
 
     fn unexpected_response(&self, detail: &str) -> Error {
         let message = format!(
-            "unexpected response from {}: {detail}; check that --api points to a peermon daemon of the same version",
+            "unexpected response from {}: {detail}; check that --api points to a peermon daemon \
+             of the same version",
             self.target
         );
         Error::Unavailable(message)
@@ -174,7 +245,9 @@ impl Client {
 impl std::fmt::Debug for Client {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         // Omit the token to keep it out of logs.
-        f.debug_struct("Client").field("target", &self.target).finish_non_exhaustive()
+        f.debug_struct("Client")
+            .field("target", &self.target)
+            .finish_non_exhaustive()
     }
 }
 
@@ -188,7 +261,10 @@ struct UrlBuilder {
 
 impl UrlBuilder {
     fn new(path: &str) -> UrlBuilder {
-        UrlBuilder { path: path.to_string(), separator: '?' }
+        UrlBuilder {
+            path: path.to_string(),
+            separator: '?',
+        }
     }
 
     fn param(&mut self, name: &str, value: &(impl ToString + ?Sized)) {
@@ -215,7 +291,9 @@ impl Service for Client {
 
     fn node(&self, name_or_id: &str) -> Result<NodeView, Error> {
         if name_or_id.is_empty() {
-            return Err(Error::BadRequest("the node name is empty; run `peermon nodes` to list nodes".into()));
+            return Err(Error::BadRequest(
+                "the node name is empty; run `peermon nodes` to list nodes".into(),
+            ));
         }
         self.get(&format!("/api/v1/nodes/{}", percent_encode(name_or_id)))
     }

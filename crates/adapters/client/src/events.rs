@@ -1,6 +1,6 @@
 //! Reads server-sent events into an [`EventStream`].
 
-use crate::http::{Response, HttpError};
+use crate::http::{HttpError, Response};
 use crate::limits;
 use peermon_api::{Error, Event, EventSink, EventStream};
 use std::io;
@@ -11,16 +11,29 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Spawns a thread that forwards events until the daemon closes the stream, `idle_timeout` expires
 /// or the receiver is dropped.
-pub(crate) fn spawn_reader(mut response: Response, idle_timeout: Duration) -> Result<EventStream, Error> {
+pub(crate) fn spawn_reader(
+    mut response: Response,
+    idle_timeout: Duration,
+) -> Result<EventStream, Error> {
     response.clear_deadline();
     let (sink, stream) = EventStream::pair();
-    let spawn_error = |e| Error::Unavailable(format!("cannot start the event reader thread: {e}; check the process limit"));
-    std::thread::Builder::new().name("events".into()).spawn(move || run(response, &sink, idle_timeout)).map_err(spawn_error)?;
+    let spawn_error = |e| {
+        Error::Unavailable(format!(
+            "cannot start the event reader thread: {e}; check the process limit"
+        ))
+    };
+    std::thread::Builder::new()
+        .name("events".into())
+        .spawn(move || run(response, &sink, idle_timeout))
+        .map_err(spawn_error)?;
     Ok(stream)
 }
 
 fn run(mut response: Response, sink: &EventSink, idle_timeout: Duration) {
-    if response.set_read_timeout(POLL_INTERVAL.min(idle_timeout)).is_err() {
+    if response
+        .set_read_timeout(POLL_INTERVAL.min(idle_timeout))
+        .is_err()
+    {
         return;
     }
 
@@ -34,7 +47,12 @@ fn run(mut response: Response, sink: &EventSink, idle_timeout: Duration) {
                     return;
                 }
             }
-            Err(HttpError::Io(e)) if matches!(e.kind(), io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock) => {
+            Err(HttpError::Io(e))
+                if matches!(
+                    e.kind(),
+                    io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock
+                ) =>
+            {
                 if last_read.elapsed() >= idle_timeout {
                     return;
                 }
@@ -64,7 +82,9 @@ impl EventParser {
                 continue;
             }
 
-            let line = String::from_utf8_lossy(&self.line).trim_end_matches('\r').to_string();
+            let line = String::from_utf8_lossy(&self.line)
+                .trim_end_matches('\r')
+                .to_string();
             self.line.clear();
             if line.is_empty() {
                 // Skip unknown event types, which a newer daemon may send.
@@ -102,7 +122,11 @@ mod tests {
                     true
                 }));
             }
-            assert_eq!(seen, [Event::Lost { count: 1 }, Event::Lost { count: 2 }], "chunk size {size}");
+            assert_eq!(
+                seen,
+                [Event::Lost { count: 1 }, Event::Lost { count: 2 }],
+                "chunk size {size}"
+            );
         }
     }
 
@@ -111,7 +135,13 @@ mod tests {
         let mut parser = EventParser::default();
         assert!(!parser.feed(&vec![b'x'; limits::LINE_BYTES_MAX + 1], |_| true));
         let mut parser = EventParser::default();
-        assert!(!parser.feed(&b"data:xxxxxxxxxxxxxxx\n".repeat(limits::LINE_BYTES_MAX / 10), |_| true));
-        assert!(!EventParser::default().feed(b"data:{\"event\":\"lost\",\"count\":2}\n\n", |_| false), "a closed receiver should stop the parser");
+        assert!(!parser.feed(
+            &b"data:xxxxxxxxxxxxxxx\n".repeat(limits::LINE_BYTES_MAX / 10),
+            |_| true
+        ));
+        assert!(
+            !EventParser::default().feed(b"data:{\"event\":\"lost\",\"count\":2}\n\n", |_| false),
+            "a closed receiver should stop the parser"
+        );
     }
 }

@@ -37,14 +37,25 @@ pub(crate) struct Request<'a> {
 
 impl Request<'_> {
     fn encode(&self) -> Vec<u8> {
-        let Request { method, path, host, accept, .. } = self;
-        let mut head = format!("{method} {path} HTTP/1.1\r\nHost: {host}\r\nAccept: {accept}\r\nConnection: close\r\n");
+        let Request {
+            method,
+            path,
+            host,
+            accept,
+            ..
+        } = self;
+        let mut head = format!(
+            "{method} {path} HTTP/1.1\r\nHost: {host}\r\nAccept: {accept}\r\nConnection: close\r\n"
+        );
         if let Some(token) = self.token {
             head += &format!("Authorization: Bearer {token}\r\n");
         }
         let body = match (self.body, *method) {
             (Some(body), _) => {
-                head += &format!("Content-Type: application/json\r\nContent-Length: {}\r\n", body.len());
+                head += &format!(
+                    "Content-Type: application/json\r\nContent-Length: {}\r\n",
+                    body.len()
+                );
                 body
             }
             (None, "POST") => {
@@ -85,17 +96,30 @@ enum Framing {
 /// Sends a request and reads the response headers.
 ///
 /// `timeout` also covers the body unless [`Response::clear_deadline`] is called.
-pub(crate) fn send_request(stream: Box<dyn Stream>, request: &Request<'_>, timeout: Duration) -> Result<Response, HttpError> {
+pub(crate) fn send_request(
+    stream: Box<dyn Stream>,
+    request: &Request<'_>,
+    timeout: Duration,
+) -> Result<Response, HttpError> {
     stream.set_write_limit(timeout)?;
     let deadline = Some(Instant::now() + timeout);
-    let mut response = Response { status: 0, framing: Framing::Ended, stream, buffer: Vec::new(), consumed: 0, deadline };
+    let mut response = Response {
+        status: 0,
+        framing: Framing::Ended,
+        stream,
+        buffer: Vec::new(),
+        consumed: 0,
+        deadline,
+    };
 
     // A server may send an error and close before reading the entire request, so try to read even
     // if writing fails.
     let sent = response.stream.write_all(&request.encode());
     loop {
         match (response.read_headers(request.method), sent.as_ref().err()) {
-            (Err(HttpError::Io(_)), Some(e)) => return Err(io::Error::new(e.kind(), e.to_string()).into()),
+            (Err(HttpError::Io(_)), Some(e)) => {
+                return Err(io::Error::new(e.kind(), e.to_string()).into());
+            }
             (Err(e), _) => return Err(e),
             // Skip interim 1xx responses.
             (Ok(()), _) if response.status < 200 => {}
@@ -119,7 +143,10 @@ impl Response {
         let mut body = Vec::new();
         while let Some(chunk) = self.read_chunk()? {
             if body.len() + chunk.len() > limits::BODY_BYTES_MAX {
-                return protocol_error(format!("the body is larger than {} bytes", limits::BODY_BYTES_MAX));
+                return protocol_error(format!(
+                    "the body is larger than {} bytes",
+                    limits::BODY_BYTES_MAX
+                ));
             }
             body.extend_from_slice(&chunk);
         }
@@ -147,11 +174,15 @@ impl Response {
         if self.unread().is_empty() && !self.fill_buffer()? {
             return match self.framing {
                 Framing::UntilClose => Ok(None),
-                _ => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "truncated response body").into()),
+                _ => Err(
+                    io::Error::new(io::ErrorKind::UnexpectedEof, "truncated response body").into(),
+                ),
             };
         }
 
-        let n = usize::try_from(remaining).unwrap_or(usize::MAX).min(self.unread().len());
+        let n = usize::try_from(remaining)
+            .unwrap_or(usize::MAX)
+            .min(self.unread().len());
         let chunk = self.unread()[..n].to_vec();
         self.consumed += n;
         match &mut self.framing {
@@ -205,24 +236,41 @@ impl Response {
             }
             searched = self.unread().len();
             if searched > limits::HEADER_BYTES_MAX {
-                return protocol_error(format!("a header line is longer than {} bytes", limits::HEADER_BYTES_MAX));
+                return protocol_error(format!(
+                    "a header line is longer than {} bytes",
+                    limits::HEADER_BYTES_MAX
+                ));
             }
             if !self.fill_buffer()? {
-                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "truncated response headers").into());
+                return Err(io::Error::new(
+                    io::ErrorKind::UnexpectedEof,
+                    "truncated response headers",
+                )
+                .into());
             }
         };
 
-        let line = String::from_utf8_lossy(&self.unread()[..end]).trim_end_matches('\r').to_string();
+        let line = String::from_utf8_lossy(&self.unread()[..end])
+            .trim_end_matches('\r')
+            .to_string();
         self.consumed += end + 1;
         Ok(line)
     }
 
     fn read_headers(&mut self, method: &str) -> Result<(), HttpError> {
         let status_line = self.read_line()?;
-        let status = status_line.strip_prefix("HTTP/1.").and_then(|rest| rest.split(' ').nth(1)).and_then(|s| s.parse::<u16>().ok());
+        let status = status_line
+            .strip_prefix("HTTP/1.")
+            .and_then(|rest| rest.split(' ').nth(1))
+            .and_then(|s| s.parse::<u16>().ok());
         self.status = match status {
             Some(s @ 100..600) => s,
-            _ => return protocol_error(format!("invalid status line {:?}", status_line.chars().take(40).collect::<String>())),
+            _ => {
+                return protocol_error(format!(
+                    "invalid status line {:?}",
+                    status_line.chars().take(40).collect::<String>()
+                ));
+            }
         };
 
         let mut size = status_line.len();
@@ -232,13 +280,18 @@ impl Response {
             let line = self.read_line()?;
             size += line.len();
             if size > limits::HEADER_BYTES_MAX {
-                return protocol_error(format!("the headers are larger than {} bytes", limits::HEADER_BYTES_MAX));
+                return protocol_error(format!(
+                    "the headers are larger than {} bytes",
+                    limits::HEADER_BYTES_MAX
+                ));
             }
             if line.is_empty() {
                 break;
             }
 
-            let Some((name, value)) = line.split_once(':') else { return protocol_error("a header has no colon") };
+            let Some((name, value)) = line.split_once(':') else {
+                return protocol_error("a header has no colon");
+            };
             let value = value.trim();
             match name.to_ascii_lowercase().as_str() {
                 "content-length" => match value.parse::<u64>() {
@@ -252,10 +305,15 @@ impl Response {
         }
 
         self.framing = match length {
-            _ if method == "HEAD" || self.status < 200 || matches!(self.status, 204 | 304) => Framing::Ended,
+            _ if method == "HEAD" || self.status < 200 || matches!(self.status, 204 | 304) => {
+                Framing::Ended
+            }
             _ if chunked => Framing::Chunked(0),
             Some(n) if n > limits::BODY_BYTES_MAX as u64 => {
-                return protocol_error(format!("the body is larger than {} bytes", limits::BODY_BYTES_MAX));
+                return protocol_error(format!(
+                    "the body is larger than {} bytes",
+                    limits::BODY_BYTES_MAX
+                ));
             }
             Some(n) => Framing::Length(n),
             None => Framing::UntilClose,
@@ -293,7 +351,9 @@ pub(crate) fn percent_encode(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for b in text.bytes() {
         match b {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => out.push(b as char),
+            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => {
+                out.push(b as char)
+            }
             _ => out += &format!("%{b:02X}"),
         }
     }

@@ -35,8 +35,11 @@ impl Target {
     pub fn parse(text: &str) -> Result<Target, Error> {
         let truncated: String = text.chars().take(200).collect();
         let invalid = |reason: &str| {
-            let hint = "expected http://HOST:PORT or a socket path such as /run/peermon/peermon.sock";
-            Err(Error::BadRequest(format!("invalid daemon address {truncated:?}: {reason}; {hint}")))
+            let hint =
+                "expected http://HOST:PORT or a socket path such as /run/peermon/peermon.sock";
+            Err(Error::BadRequest(format!(
+                "invalid daemon address {truncated:?}: {reason}; {hint}"
+            )))
         };
 
         if text.is_empty() {
@@ -57,7 +60,10 @@ impl Target {
             };
         }
 
-        let path = text.strip_prefix("unix://").or_else(|| text.strip_prefix("unix:")).unwrap_or(text);
+        let path = text
+            .strip_prefix("unix://")
+            .or_else(|| text.strip_prefix("unix:"))
+            .unwrap_or(text);
         if path.contains("://") {
             return invalid("unsupported scheme");
         }
@@ -65,7 +71,9 @@ impl Target {
             return invalid("the path contains a NUL byte");
         }
         if !path.contains('/') && path == text {
-            return invalid(&format!("did you mean http://{truncated} or ./{truncated}?"));
+            return invalid(&format!(
+                "did you mean http://{truncated} or ./{truncated}?"
+            ));
         }
         if path.is_empty() {
             return invalid("the path is empty");
@@ -77,10 +85,22 @@ impl Target {
     /// loopback HTTP.
     pub fn defaults() -> Vec<Target> {
         let root = rustix::process::geteuid().is_root();
-        let user = if root { None } else { user_socket(|name| env::var_os(name).map(PathBuf::from)) };
+        let user = if root {
+            None
+        } else {
+            user_socket(|name| env::var_os(name).map(PathBuf::from))
+        };
         let system = PathBuf::from("/run/peermon/peermon.sock");
-        let http = Target::Http { host: "127.0.0.1".into(), port: DEFAULT_PORT };
-        [system].into_iter().chain(user).map(Target::Unix).chain([http]).collect()
+        let http = Target::Http {
+            host: "127.0.0.1".into(),
+            port: DEFAULT_PORT,
+        };
+        [system]
+            .into_iter()
+            .chain(user)
+            .map(Target::Unix)
+            .chain([http])
+            .collect()
     }
 
     /// Selects a daemon: `explicit` (`--api`), else `environment` (`PEERMON_API`), else the first
@@ -93,8 +113,14 @@ impl Target {
     /// - [`Error::BadRequest`] if the configured address is invalid.
     /// - [`Error::Unauthorised`] if the only socket found is inaccessible to this user.
     /// - [`Error::Unavailable`] if no candidate accepts a connection.
-    pub fn find(explicit: Option<&str>, environment: Option<&str>, candidates: &[Target]) -> Result<Target, Error> {
-        let configured = explicit.map(|t| (t, "--api")).or(environment.filter(|t| !t.is_empty()).map(|t| (t, "PEERMON_API")));
+    pub fn find(
+        explicit: Option<&str>,
+        environment: Option<&str>,
+        candidates: &[Target],
+    ) -> Result<Target, Error> {
+        let configured = explicit.map(|t| (t, "--api")).or(environment
+            .filter(|t| !t.is_empty())
+            .map(|t| (t, "PEERMON_API")));
         if let Some((text, source)) = configured {
             return Target::parse(text).map_err(|e| Error::BadRequest(format!("{source}: {e}")));
         }
@@ -104,14 +130,20 @@ impl Target {
             match candidate.connect(limits::CONNECT_TIMEOUT) {
                 Ok(_) => return Ok(candidate.clone()),
                 // An inaccessible directory gives the same error even if it contains no socket.
-                Err(e) if e.kind() == io::ErrorKind::PermissionDenied && candidate.socket_exists() => denied = denied.or(Some(candidate)),
+                Err(e)
+                    if e.kind() == io::ErrorKind::PermissionDenied && candidate.socket_exists() =>
+                {
+                    denied = denied.or(Some(candidate))
+                }
                 Err(_) => tried.push(candidate.to_string()),
             }
         }
 
         if let Some(candidate) = denied {
             let hint = "run as root or join the socket's group";
-            return Err(Error::Unauthorised(format!("permission denied for the daemon at {candidate}; {hint}")));
+            return Err(Error::Unauthorised(format!(
+                "permission denied for the daemon at {candidate}; {hint}"
+            )));
         }
         Err(no_daemon(&tried.join(" or ")))
     }
@@ -126,7 +158,8 @@ impl Target {
         match self {
             Target::Unix(path) => Ok(Box::new(UnixStream::connect(path)?)),
             Target::Http { host, port } => {
-                let mut last_error = io::Error::new(io::ErrorKind::NotFound, "the host name did not resolve");
+                let mut last_error =
+                    io::Error::new(io::ErrorKind::NotFound, "the host name did not resolve");
                 for address in (host.as_str(), *port).to_socket_addrs()? {
                     match TcpStream::connect_timeout(&address, timeout) {
                         Ok(s) => {
@@ -148,13 +181,21 @@ impl Target {
 /// Relative paths are ignored, as the XDG Base Directory Specification requires.
 fn user_socket(variable: impl Fn(&str) -> Option<PathBuf>) -> Option<PathBuf> {
     let absolute = |name: &str| variable(name).filter(|p| p.is_absolute());
-    let state = || absolute("XDG_STATE_HOME").or_else(|| absolute("HOME").map(|home| home.join(".local/state")));
-    absolute("XDG_RUNTIME_DIR").or_else(state).map(|d| d.join("peermon/peermon.sock"))
+    let state = || {
+        absolute("XDG_STATE_HOME")
+            .or_else(|| absolute("HOME").map(|home| home.join(".local/state")))
+    };
+    absolute("XDG_RUNTIME_DIR")
+        .or_else(state)
+        .map(|d| d.join("peermon/peermon.sock"))
 }
 
 /// Returns the error for an unreachable daemon.
 pub(crate) fn no_daemon(candidates: &str) -> Error {
-    let message = format!("cannot connect to a peermon daemon at {candidates}; start one with `peermon daemon`, or select one with --api");
+    let message = format!(
+        "cannot connect to a peermon daemon at {candidates}; start one with `peermon daemon`, or \
+         select one with --api"
+    );
     Error::Unavailable(message)
 }
 
@@ -162,7 +203,12 @@ fn parse_authority(authority: &str) -> Result<(String, u16), &'static str> {
     let (host, port) = match authority.strip_prefix('[') {
         Some(rest) => {
             let (host, port) = rest.split_once(']').ok_or("missing closing bracket")?;
-            (host, port.strip_prefix(':').or(port.is_empty().then_some("")).ok_or("unexpected text after the bracket")?)
+            (
+                host,
+                port.strip_prefix(':')
+                    .or(port.is_empty().then_some(""))
+                    .ok_or("unexpected text after the bracket")?,
+            )
         }
         None => authority.split_once(':').unwrap_or((authority, "")),
     };
@@ -170,14 +216,21 @@ fn parse_authority(authority: &str) -> Result<(String, u16), &'static str> {
     if host.is_empty() {
         return Err("the host is missing");
     }
-    if !host.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_' | ':' | '%')) {
+    if !host
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_' | ':' | '%'))
+    {
         return Err("invalid character in the host");
     }
 
     let port = match port {
         "" => DEFAULT_PORT,
         p if p.contains(':') => return Err("an IPv6 address needs brackets"),
-        p => p.parse().ok().filter(|&p| p != 0).ok_or("the port is not a number from 1 to 65535")?,
+        p => p
+            .parse()
+            .ok()
+            .filter(|&p| p != 0)
+            .ok_or("the port is not a number from 1 to 65535")?,
     };
     Ok((host.to_string(), port))
 }
@@ -186,7 +239,9 @@ impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Target::Unix(path) => write!(f, "{}", path.display()),
-            Target::Http { host, port } if host.contains(':') => write!(f, "http://[{host}]:{port}"),
+            Target::Http { host, port } if host.contains(':') => {
+                write!(f, "http://[{host}]:{port}")
+            }
             Target::Http { host, port } => write!(f, "http://{host}:{port}"),
         }
     }
@@ -223,18 +278,41 @@ mod tests {
     use super::*;
 
     fn http(host: &str, port: u16) -> Target {
-        Target::Http { host: host.into(), port }
+        Target::Http {
+            host: host.into(),
+            port,
+        }
     }
 
     #[test]
     fn valid_targets_parse_and_display() {
         for (text, target, displayed) in [
-            ("http://127.0.0.1:19811", http("127.0.0.1", 19811), "http://127.0.0.1:19811"),
-            ("http://node7.lab:80/", http("node7.lab", 80), "http://node7.lab:80"),
-            ("http://localhost", http("localhost", 19811), "http://localhost:19811"),
+            (
+                "http://127.0.0.1:19811",
+                http("127.0.0.1", 19811),
+                "http://127.0.0.1:19811",
+            ),
+            (
+                "http://node7.lab:80/",
+                http("node7.lab", 80),
+                "http://node7.lab:80",
+            ),
+            (
+                "http://localhost",
+                http("localhost", 19811),
+                "http://localhost:19811",
+            ),
             ("http://[::1]:7", http("::1", 7), "http://[::1]:7"),
-            ("http://[fe80::1%eth0]", http("fe80::1%eth0", 19811), "http://[fe80::1%eth0]:19811"),
-            ("/run/peermon/peermon.sock", Target::Unix("/run/peermon/peermon.sock".into()), "/run/peermon/peermon.sock"),
+            (
+                "http://[fe80::1%eth0]",
+                http("fe80::1%eth0", 19811),
+                "http://[fe80::1%eth0]:19811",
+            ),
+            (
+                "/run/peermon/peermon.sock",
+                Target::Unix("/run/peermon/peermon.sock".into()),
+                "/run/peermon/peermon.sock",
+            ),
             ("./s", Target::Unix("./s".into()), "./s"),
             ("unix:/a/b", Target::Unix("/a/b".into()), "/a/b"),
             ("unix:///a/b", Target::Unix("/a/b".into()), "/a/b"),
@@ -268,39 +346,71 @@ mod tests {
             ("/a\0b", "NUL byte"),
         ] {
             let e = Target::parse(text).expect_err(text);
-            assert!(matches!(e, Error::BadRequest(_)) && e.to_string().contains(expected), "{text}: {e}");
+            assert!(
+                matches!(e, Error::BadRequest(_)) && e.to_string().contains(expected),
+                "{text}: {e}"
+            );
         }
     }
 
     #[test]
     fn flag_overrides_the_environment() {
         let find = |a, b| Target::find(a, b, &[]);
-        assert_eq!(find(Some("/a/s"), Some("/b/s")), Ok(Target::Unix("/a/s".into())));
+        assert_eq!(
+            find(Some("/a/s"), Some("/b/s")),
+            Ok(Target::Unix("/a/s".into()))
+        );
         assert_eq!(find(None, Some("/b/s")), Ok(Target::Unix("/b/s".into())));
-        let e = find(Some("x"), Some("/b/s")).expect_err("invalid address").to_string();
+        let e = find(Some("x"), Some("/b/s"))
+            .expect_err("invalid address")
+            .to_string();
         assert!(e.starts_with("--api: "), "{e}");
-        let e = find(None, Some("x")).expect_err("invalid address").to_string();
+        let e = find(None, Some("x"))
+            .expect_err("invalid address")
+            .to_string();
         assert!(e.starts_with("PEERMON_API: "), "{e}");
-        assert!(matches!(find(None, Some("")), Err(Error::Unavailable(_))), "an empty variable should count as unset");
+        assert!(
+            matches!(find(None, Some("")), Err(Error::Unavailable(_))),
+            "an empty variable should count as unset"
+        );
     }
 
     #[test]
     fn user_socket_follows_xdg_variables() {
         let check = |vars: &'static [(&'static str, &'static str)], expected: Option<&str>| {
-            let found = user_socket(|n| vars.iter().find(|(k, _)| *k == n).map(|(_, v)| PathBuf::from(v)));
+            let found = user_socket(|n| {
+                vars.iter()
+                    .find(|(k, _)| *k == n)
+                    .map(|(_, v)| PathBuf::from(v))
+            });
             assert_eq!(found, expected.map(PathBuf::from), "{vars:?}");
         };
-        check(&[("HOME", "/h"), ("XDG_RUNTIME_DIR", "/run/user/7")], Some("/run/user/7/peermon/peermon.sock"));
-        check(&[("HOME", "/h"), ("XDG_RUNTIME_DIR", "")], Some("/h/.local/state/peermon/peermon.sock"));
-        check(&[("HOME", "/h"), ("XDG_STATE_HOME", "/s")], Some("/s/peermon/peermon.sock"));
-        check(&[("HOME", "/h"), ("XDG_STATE_HOME", "s")], Some("/h/.local/state/peermon/peermon.sock"));
+        check(
+            &[("HOME", "/h"), ("XDG_RUNTIME_DIR", "/run/user/7")],
+            Some("/run/user/7/peermon/peermon.sock"),
+        );
+        check(
+            &[("HOME", "/h"), ("XDG_RUNTIME_DIR", "")],
+            Some("/h/.local/state/peermon/peermon.sock"),
+        );
+        check(
+            &[("HOME", "/h"), ("XDG_STATE_HOME", "/s")],
+            Some("/s/peermon/peermon.sock"),
+        );
+        check(
+            &[("HOME", "/h"), ("XDG_STATE_HOME", "s")],
+            Some("/h/.local/state/peermon/peermon.sock"),
+        );
         check(&[], None);
     }
 
     #[test]
     fn defaults_end_with_loopback() {
         let candidates = Target::defaults();
-        assert_eq!(candidates.first(), Some(&Target::Unix("/run/peermon/peermon.sock".into())));
+        assert_eq!(
+            candidates.first(),
+            Some(&Target::Unix("/run/peermon/peermon.sock".into()))
+        );
         assert_eq!(candidates.last(), Some(&http("127.0.0.1", 19811)));
     }
 }

@@ -29,7 +29,10 @@ fn temp_path(name: &str) -> PathBuf {
 fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
-        assert!(start.elapsed() < TIMEOUT, "timed out waiting until {description}");
+        assert!(
+            start.elapsed() < TIMEOUT,
+            "timed out waiting until {description}"
+        );
         std::thread::sleep(Duration::from_millis(2));
     }
 }
@@ -44,10 +47,26 @@ struct TestEnv {
 fn setup(token: Option<&str>) -> TestEnv {
     let fake = FakeService::new();
     let tcp = vec![([127, 0, 0, 1], 0).into()];
-    let server = Server::start(Config { tcp, unix: Some(temp_path("s")), token: token.map(Into::into) }, fake.clone()).unwrap();
-    let [tcp, unix] = &server.urls()[..] else { panic!("expected a TCP and a Unix endpoint") };
-    let client = |text: &str| Client::new(Target::parse(text).unwrap(), token.map(Into::into)).unwrap();
-    TestEnv { fake, unix: client(unix), tcp: client(tcp), server }
+    let server = Server::start(
+        Config {
+            tcp,
+            unix: Some(temp_path("s")),
+            token: token.map(Into::into),
+        },
+        fake.clone(),
+    )
+    .unwrap();
+    let [tcp, unix] = &server.urls()[..] else {
+        panic!("expected a TCP and a Unix endpoint")
+    };
+    let client =
+        |text: &str| Client::new(Target::parse(text).unwrap(), token.map(Into::into)).unwrap();
+    TestEnv {
+        fake,
+        unix: client(unix),
+        tcp: client(tcp),
+        server,
+    }
 }
 
 #[test]
@@ -56,9 +75,19 @@ fn client_results_match_direct_service_calls() {
     for client in [&env.unix, &env.tcp] {
         for query in [
             NodesQuery::default(),
-            NodesQuery { state: Some(State::Down), ..NodesQuery::default() },
-            NodesQuery { all: true, ..NodesQuery::default() },
-            NodesQuery { state: Some(State::Left), all: true, ..NodesQuery::default() },
+            NodesQuery {
+                state: Some(State::Down),
+                ..NodesQuery::default()
+            },
+            NodesQuery {
+                all: true,
+                ..NodesQuery::default()
+            },
+            NodesQuery {
+                state: Some(State::Left),
+                all: true,
+                ..NodesQuery::default()
+            },
             NodesQuery {
                 conditions: vec!["a > 80% && b != \"+ü\"".into(), "me".into()],
                 order: vec!["-load.1".into(), "x".into()],
@@ -67,7 +96,16 @@ fn client_results_match_direct_service_calls() {
         ] {
             assert_eq!(client.nodes(&query), env.fake.nodes(&query));
         }
-        for name in ["alpha", "missing", "twin", "conflict", "many", "unavailable", "a/b?c#d%20 é\n", &"b".repeat(64)] {
+        for name in [
+            "alpha",
+            "missing",
+            "twin",
+            "conflict",
+            "many",
+            "unavailable",
+            "a/b?c#d%20 é\n",
+            &"b".repeat(64),
+        ] {
             assert_eq!(client.node(name), env.fake.node(name), "{name}");
         }
 
@@ -90,14 +128,26 @@ fn client_results_match_direct_service_calls() {
                 select: None,
                 include_nodes: true,
             },
-            BestQuery { by: RankBy::Mem, cpu_delta: 1e-9, mem_delta: 1e300, ..BestQuery::default() },
-            BestQuery { n: 0, select: Some("select[mem>4G && ut<50%] order[r1m:-mem]".into()), ..BestQuery::default() },
+            BestQuery {
+                by: RankBy::Mem,
+                cpu_delta: 1e-9,
+                mem_delta: 1e300,
+                ..BestQuery::default()
+            },
+            BestQuery {
+                n: 0,
+                select: Some("select[mem>4G && ut<50%] order[r1m:-mem]".into()),
+                ..BestQuery::default()
+            },
         ] {
             assert_eq!(client.best(&query), env.fake.best(&query));
         }
 
         for query in [
-            SeriesQuery { metric: vec!["cpu.busy".into()], ..SeriesQuery::default() },
+            SeriesQuery {
+                metric: vec!["cpu.busy".into()],
+                ..SeriesQuery::default()
+            },
             SeriesQuery {
                 node: vec!["a b".into(), "c".into()],
                 metric: vec!["cpu.busy".into(), "x&y".into()],
@@ -110,25 +160,52 @@ fn client_results_match_direct_service_calls() {
         }
 
         let mut status = client.status();
-        let http = status.as_mut().map(|s| s.counters.extract_if(.., |name, _| name.starts_with("http.")).count());
-        assert!(matches!(http, Ok(1..)), "status should include HTTP counters: {http:?}");
+        let http = status.as_mut().map(|s| {
+            s.counters
+                .extract_if(.., |name, _| name.starts_with("http."))
+                .count()
+        });
+        assert!(
+            matches!(http, Ok(1..)),
+            "status should include HTTP counters: {http:?}"
+        );
         assert_eq!(status, env.fake.status());
         assert_eq!(client.keys(), env.fake.keys());
         assert_eq!(client.rotate_key(), env.fake.rotate_key());
 
         assert_eq!(client.claims(), env.fake.claims());
-        let terms = ClaimTerms { cpus: Some(2.5), ..ClaimTerms::default() };
-        let claim = ClaimRequest { node: Some("alpha".into()), claim: terms, ..ClaimRequest::default() };
+        let terms = ClaimTerms {
+            cpus: Some(2.5),
+            ..ClaimTerms::default()
+        };
+        let claim = ClaimRequest {
+            node: Some("alpha".into()),
+            claim: terms,
+            ..ClaimRequest::default()
+        };
         assert_eq!(client.claim(&claim), env.fake.claim(&claim));
         assert_eq!(client.cancel_claim(7), env.fake.cancel_claim(7));
         assert_eq!(client.cancel_claim(9), env.fake.cancel_claim(9));
-        let query = BestQuery { n: 2, cpus: Some(1), conditions: vec!["me".into()], ..BestQuery::default() };
-        let request = ChooseRequest { query, claim: terms, max_nodes: Some(1) };
+        let query = BestQuery {
+            n: 2,
+            cpus: Some(1),
+            conditions: vec!["me".into()],
+            ..BestQuery::default()
+        };
+        let request = ChooseRequest {
+            query,
+            claim: terms,
+            max_nodes: Some(1),
+        };
         assert_eq!(client.choose(&request), env.fake.choose(&request));
 
         assert_eq!(client.invite(), env.fake.invite());
         for (token, force) in [("t", false), ("other", false), ("other", true)] {
-            let request = JoinRequest { token: Some(token.into()), addresses: vec!["10.0.0.1:1".into()], force };
+            let request = JoinRequest {
+                token: Some(token.into()),
+                addresses: vec!["10.0.0.1:1".into()],
+                force,
+            };
             assert_eq!(client.join(&request), env.fake.join(&request));
         }
     }
@@ -137,34 +214,68 @@ fn client_results_match_direct_service_calls() {
 #[test]
 fn http_errors_map_to_api_errors() {
     let env = setup(None);
-    let bad = env.tcp.best(&BestQuery { n: 0, ..Default::default() }).unwrap_err();
-    assert!(matches!(&bad, Error::BadRequest(m) if m.contains("invalid n \"0\"")), "{bad}");
+    let bad = env
+        .tcp
+        .best(&BestQuery {
+            n: 0,
+            ..Default::default()
+        })
+        .unwrap_err();
+    assert!(
+        matches!(&bad, Error::BadRequest(m) if m.contains("invalid n \"0\"")),
+        "{bad}"
+    );
     assert!(matches!(env.tcp.invite(), Err(Error::Unauthorised(m)) if m.contains("Unix socket")));
     assert!(matches!(
-        env.tcp.join(&JoinRequest { token: Some("x".repeat(100_000)), ..Default::default() }),
+        env.tcp.join(&JoinRequest {
+            token: Some("x".repeat(100_000)),
+            ..Default::default()
+        }),
         Err(Error::Unauthorised(_))
     ));
-    let large = env.unix.join(&JoinRequest { token: Some("x".repeat(100_000)), ..Default::default() }).unwrap_err();
-    assert!(matches!(&large, Error::BadRequest(m) if m.contains("too large")), "{large}");
+    let large = env
+        .unix
+        .join(&JoinRequest {
+            token: Some("x".repeat(100_000)),
+            ..Default::default()
+        })
+        .unwrap_err();
+    assert!(
+        matches!(&large, Error::BadRequest(m) if m.contains("too large")),
+        "{large}"
+    );
     let long = env.unix.node(&"x".repeat(15_000)).unwrap_err();
-    assert!(matches!(&long, Error::BadRequest(m) if m.contains("bytes long")), "{long}");
+    assert!(
+        matches!(&long, Error::BadRequest(m) if m.contains("bytes long")),
+        "{long}"
+    );
     assert!(matches!(env.unix.node("panics"), Err(Error::Unavailable(m)) if m.contains("log")));
     assert!(matches!(env.unix.node(""), Err(Error::BadRequest(_))));
 
     let env = setup(Some("s3cret"));
     for token in [None, Some("wrong")] {
         let client = Client::new(env.tcp.target().clone(), token.map(Into::into)).unwrap();
-        assert!(matches!(client.nodes(&NodesQuery::default()), Err(Error::Unauthorised(m)) if m.contains("token")));
+        assert!(
+            matches!(client.nodes(&NodesQuery::default()), Err(Error::Unauthorised(m)) if m.contains("token"))
+        );
     }
     for bad in ["", "a b", "a\r\nX: y", "é"] {
         let e = Client::new(env.tcp.target().clone(), Some(bad.into())).unwrap_err();
-        assert!(matches!(&e, Error::BadRequest(m) if m.contains("api.token_file")), "{bad:?}: {e}");
+        assert!(
+            matches!(&e, Error::BadRequest(m) if m.contains("api.token_file")),
+            "{bad:?}: {e}"
+        );
     }
     assert!(!format!("{:?}", env.tcp).contains("s3cret"));
 }
 
 fn event(i: u32) -> Event {
-    Event::Record { name: "beta".into(), id: "bb".into(), incarnation: 1, sequence: i }
+    Event::Record {
+        name: "beta".into(),
+        id: "bb".into(),
+        incarnation: 1,
+        sequence: i,
+    }
 }
 
 #[test]
@@ -172,7 +283,12 @@ fn events_arrive_until_either_side_closes() {
     let env = setup(None);
     for client in [&env.unix, &env.tcp] {
         let stream = client.events().unwrap();
-        let member = Event::Member { name: "a".into(), id: "aa".into(), state: State::Suspect, incarnation: 7 };
+        let member = Event::Member {
+            name: "a".into(),
+            id: "aa".into(),
+            state: State::Suspect,
+            incarnation: 7,
+        };
         for e in [member, event(1), event(2), Event::Lost { count: 9 }] {
             assert_eq!(env.fake.emit(&e), 1);
             assert_eq!(stream.next(TIMEOUT), NextEvent::Event(e));
@@ -197,25 +313,45 @@ fn events_arrive_until_either_side_closes() {
 #[test]
 fn missing_daemon_error_suggests_starting_one() {
     let socket = temp_path("none");
-    let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let free = TcpListener::bind("127.0.0.1:0")
+        .unwrap()
+        .local_addr()
+        .unwrap();
     let refused = temp_path("stale");
     drop(UnixListener::bind(&refused).unwrap());
-    for text in [socket.display().to_string(), refused.display().to_string(), format!("http://{free}")] {
+    for text in [
+        socket.display().to_string(),
+        refused.display().to_string(),
+        format!("http://{free}"),
+    ] {
         let client = Client::new(Target::parse(&text).unwrap(), None).unwrap();
         let e = client.status().unwrap_err();
-        let expected = format!("cannot connect to a peermon daemon at {text}; start one with `peermon daemon`, or select one with --api");
+        let expected = format!(
+            "cannot connect to a peermon daemon at {text}; start one with `peermon daemon`, or \
+             select one with --api"
+        );
         assert_eq!(e, Error::Unavailable(expected));
         assert_eq!(client.events().unwrap_err(), e);
     }
     std::fs::remove_file(refused).unwrap();
 
-    let client = Client::new(Target::parse("http://no-such-host.invalid:1").unwrap(), None).unwrap();
-    assert!(matches!(client.status(), Err(Error::Unavailable(m)) if m.contains("http://no-such-host.invalid:1")));
+    let client = Client::new(
+        Target::parse("http://no-such-host.invalid:1").unwrap(),
+        None,
+    )
+    .unwrap();
+    assert!(
+        matches!(client.status(), Err(Error::Unavailable(m)) if m.contains("http://no-such-host.invalid:1"))
+    );
 
-    let candidates = [Target::Unix(socket.clone()), Target::parse(&format!("http://{free}")).unwrap()];
+    let candidates = [
+        Target::Unix(socket.clone()),
+        Target::parse(&format!("http://{free}")).unwrap(),
+    ];
     let e = Target::find(None, None, &candidates).unwrap_err();
     let expected = format!(
-        "cannot connect to a peermon daemon at {} or http://{free}; start one with `peermon daemon`, or select one with --api",
+        "cannot connect to a peermon daemon at {} or http://{free}; start one with `peermon \
+         daemon`, or select one with --api",
         socket.display()
     );
     assert_eq!(e, Error::Unavailable(expected));
@@ -227,9 +363,15 @@ fn find_selects_the_first_reachable_candidate() {
     let missing = Target::Unix(temp_path("none"));
     let (unix, tcp) = (env.unix.target().clone(), env.tcp.target().clone());
     let find = |candidates: &[Target]| Target::find(None, None, candidates);
-    assert_eq!(find(&[missing.clone(), unix.clone(), tcp.clone()]), Ok(unix.clone()));
+    assert_eq!(
+        find(&[missing.clone(), unix.clone(), tcp.clone()]),
+        Ok(unix.clone())
+    );
     assert_eq!(find(&[missing.clone(), tcp.clone(), unix]), Ok(tcp));
-    assert_eq!(Target::find(Some("/x/y"), None, &[missing]), Ok(Target::Unix("/x/y".into())));
+    assert_eq!(
+        Target::find(Some("/x/y"), None, &[missing]),
+        Ok(Target::Unix("/x/y".into()))
+    );
 }
 
 /// Starts a server that replies to one request with `response`, then closes unless `keep_open` is
@@ -253,7 +395,10 @@ fn serve_once(response: Vec<u8>, keep_open: bool) -> Target {
             let _ended = s.read(&mut buffer);
         }
     });
-    Target::Http { host: "127.0.0.1".into(), port }
+    Target::Http {
+        host: "127.0.0.1".into(),
+        port,
+    }
 }
 
 fn default_client(target: Target) -> Client {
@@ -261,7 +406,10 @@ fn default_client(target: Target) -> Client {
 }
 
 fn short_timeout_client(target: Target) -> Client {
-    let timeouts = Timeouts { response: Duration::from_millis(150), ..Timeouts::default() };
+    let timeouts = Timeouts {
+        response: Duration::from_millis(150),
+        ..Timeouts::default()
+    };
     Client::with_timeouts(target, None, timeouts).unwrap()
 }
 
@@ -269,66 +417,145 @@ fn short_timeout_client(target: Target) -> Client {
 fn malformed_responses_report_the_reason() {
     let json = serde_json::to_string(&FakeService::new().status().unwrap()).unwrap();
     let head = "HTTP/1.1 200 OK\r\n";
-    let huge = format!("{head}X-Huge: {}\r\n\r\n", "x".repeat(limits::HEADER_BYTES_MAX * 4));
+    let huge = format!(
+        "{head}X-Huge: {}\r\n\r\n",
+        "x".repeat(limits::HEADER_BYTES_MAX * 4)
+    );
     let many = format!("{head}{}\r\n", "X: y\r\n".repeat(limits::HEADER_BYTES_MAX));
     for (response, expected) in [
         ("", "lost the connection"),
-        ("SSH-2.0-OpenSSH_9.2\r\n", "invalid status line \"SSH-2.0-OpenSSH_9.2\""),
+        (
+            "SSH-2.0-OpenSSH_9.2\r\n",
+            "invalid status line \"SSH-2.0-OpenSSH_9.2\"",
+        ),
         ("\u{0}\u{1}\u{2}", "lost the connection"),
         ("\u{0}\u{1}\u{2}\n", "invalid status line"),
         ("HTTP/1.1 OK\r\n\r\n", "invalid status line \"HTTP/1.1 OK\""),
         ("HTTP/1.1 99 no\r\n\r\n", "invalid status line"),
-        ("HTTP/1.1 200 OK\r\nContent-Length: 10\r\n", "lost the connection"),
-        ("HTTP/1.1 200 OK\r\nContent-Length: 1000\r\n\r\n{\"name\":", "lost the connection"),
-        ("HTTP/1.1 200 OK\r\nContent-Length: ten\r\n\r\n", "invalid Content-Length"),
-        ("HTTP/1.1 200 OK\r\nContent-Length: -1\r\n\r\n", "invalid Content-Length"),
-        ("HTTP/1.1 200 OK\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\n{}", "invalid Content-Length"),
-        ("HTTP/1.1 200 OK\r\nContent-Length: 99999999999\r\n\r\n", "larger than"),
+        (
+            "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n",
+            "lost the connection",
+        ),
+        (
+            "HTTP/1.1 200 OK\r\nContent-Length: 1000\r\n\r\n{\"name\":",
+            "lost the connection",
+        ),
+        (
+            "HTTP/1.1 200 OK\r\nContent-Length: ten\r\n\r\n",
+            "invalid Content-Length",
+        ),
+        (
+            "HTTP/1.1 200 OK\r\nContent-Length: -1\r\n\r\n",
+            "invalid Content-Length",
+        ),
+        (
+            "HTTP/1.1 200 OK\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\n{}",
+            "invalid Content-Length",
+        ),
+        (
+            "HTTP/1.1 200 OK\r\nContent-Length: 99999999999\r\n\r\n",
+            "larger than",
+        ),
         ("HTTP/1.1 200 OK\r\nno colon\r\n\r\n", "no colon"),
-        ("HTTP/1.1 200 OK\r\nTransfer-Encoding: gzip\r\n\r\n", "unsupported Transfer-Encoding"),
-        ("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nxyz\r\n", "invalid chunk size"),
-        ("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n-1\r\n", "invalid chunk size"),
-        ("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nfffffffffffffffff\r\n", "chunk size is too large"),
-        ("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nffffffffffffffff\r\nabc", "lost the connection"),
-        ("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\n{}XX\r\n0\r\n\r\n", "longer than its declared size"),
-        ("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\n{}\r\n", "lost the connection"),
-        ("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}", "invalid JSON for /api/v1/status (missing field"),
+        (
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: gzip\r\n\r\n",
+            "unsupported Transfer-Encoding",
+        ),
+        (
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nxyz\r\n",
+            "invalid chunk size",
+        ),
+        (
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n-1\r\n",
+            "invalid chunk size",
+        ),
+        (
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nfffffffffffffffff\r\n",
+            "chunk size is too large",
+        ),
+        (
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nffffffffffffffff\r\nabc",
+            "lost the connection",
+        ),
+        (
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\n{}XX\r\n0\r\n\r\n",
+            "longer than its declared size",
+        ),
+        (
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\n{}\r\n",
+            "lost the connection",
+        ),
+        (
+            "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}",
+            "invalid JSON for /api/v1/status (missing field",
+        ),
         ("HTTP/1.1 200 OK\r\n\r\n<html>", "invalid JSON"),
-        ("HTTP/1.1 204 No Content\r\n\r\n", "status 204 without an error message"),
-        ("HTTP/1.1 302 Found\r\nLocation: http://elsewhere/\r\n\r\n", "status 302 without an error message"),
-        ("HTTP/1.1 500 Oops\r\nContent-Length: 4\r\n\r\noops", "status 500 without an error message"),
+        (
+            "HTTP/1.1 204 No Content\r\n\r\n",
+            "status 204 without an error message",
+        ),
+        (
+            "HTTP/1.1 302 Found\r\nLocation: http://elsewhere/\r\n\r\n",
+            "status 302 without an error message",
+        ),
+        (
+            "HTTP/1.1 500 Oops\r\nContent-Length: 4\r\n\r\noops",
+            "status 500 without an error message",
+        ),
         (&huge, "longer than"),
         (&many, "the headers are larger than"),
     ] {
         let client = default_client(serve_once(response.into(), false));
         let e = client.status().unwrap_err();
         let address = client.target().to_string();
-        assert!(matches!(&e, Error::Unavailable(m) if m.contains(expected) && m.contains(&address)), "{response:.80}: {e}");
+        assert!(
+            matches!(&e, Error::Unavailable(m) if m.contains(expected) && m.contains(&address)),
+            "{response:.80}: {e}"
+        );
     }
 
     // Unusual but valid responses are accepted.
     for response in [
         format!("HTTP/1.0 200 OK\r\n\r\n{json}"),
-        format!("HTTP/1.1 200\r\ncontent-LENGTH:{}\r\n\r\n{json}and more", json.len()),
-        format!("HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\ncontent-length: {}\n\n{json}", json.len()),
         format!(
-            "HTTP/1.1 200 OK\r\nTransfer-Encoding: Chunked\r\n\r\n5;x=y\r\n{}\r\n{:X}\r\n{}\r\n0\r\nTrailer: x\r\n\r\n",
+            "HTTP/1.1 200\r\ncontent-LENGTH:{}\r\n\r\n{json}and more",
+            json.len()
+        ),
+        format!(
+            "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\ncontent-length: {}\n\n{json}",
+            json.len()
+        ),
+        format!(
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: \
+             Chunked\r\n\r\n5;x=y\r\n{}\r\n{:X}\r\n{}\r\n0\r\nTrailer: x\r\n\r\n",
             &json[..5],
             json.len() - 5,
             &json[5..]
         ),
     ] {
-        assert_eq!(default_client(serve_once(response.clone().into(), false)).status(), FakeService::new().status(), "{response}");
+        assert_eq!(
+            default_client(serve_once(response.clone().into(), false)).status(),
+            FakeService::new().status(),
+            "{response}"
+        );
     }
 }
 
 #[test]
 fn incomplete_responses_time_out() {
-    for partial in
-        ["", "HTTP/1.1 200 OK\r\nConte", "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\n{", "HTTP/1.1 100 Continue\r\n\r\n"]
-    {
-        let e = short_timeout_client(serve_once(partial.into(), true)).status().unwrap_err();
-        assert!(matches!(&e, Error::Unavailable(m) if m.contains("did not respond within 0.15 s")), "{partial:?}: {e}");
+    for partial in [
+        "",
+        "HTTP/1.1 200 OK\r\nConte",
+        "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\n{",
+        "HTTP/1.1 100 Continue\r\n\r\n",
+    ] {
+        let e = short_timeout_client(serve_once(partial.into(), true))
+            .status()
+            .unwrap_err();
+        assert!(
+            matches!(&e, Error::Unavailable(m) if m.contains("did not respond within 0.15 s")),
+            "{partial:?}: {e}"
+        );
     }
 
     // The timeout covers the entire response, even if data keeps trickling in.
@@ -340,22 +567,50 @@ fn incomplete_responses_time_out() {
             std::thread::sleep(Duration::from_millis(10));
         }
     });
-    let e = short_timeout_client(Target::Http { host: "127.0.0.1".into(), port }).status().unwrap_err();
-    assert!(e.to_string().contains("did not respond within 0.15 s"), "{e}");
+    let e = short_timeout_client(Target::Http {
+        host: "127.0.0.1".into(),
+        port,
+    })
+    .status()
+    .unwrap_err();
+    assert!(
+        e.to_string().contains("did not respond within 0.15 s"),
+        "{e}"
+    );
     trickle.join().unwrap();
 }
 
 #[test]
 fn idle_or_malformed_event_stream_closes() {
-    let head = "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n";
+    let head =
+        "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n";
     let message = "data: {\"event\":\"lost\",\"count\":1}\n\n";
     let chunk = format!("{:x}\r\n{message}\r\n", message.len());
-    for (rest, keep_open) in [("", true), ("", false), ("zz\r\n", false), ("5\r\nab", true)] {
-        let timeouts = Timeouts { stream_idle: Duration::from_millis(150), ..Timeouts::default() };
+    for (rest, keep_open) in [
+        ("", true),
+        ("", false),
+        ("zz\r\n", false),
+        ("5\r\nab", true),
+    ] {
+        let timeouts = Timeouts {
+            stream_idle: Duration::from_millis(150),
+            ..Timeouts::default()
+        };
         let server = serve_once(format!("{head}{chunk}{rest}").into(), keep_open);
-        let stream = Client::with_timeouts(server, None, timeouts).unwrap().events().unwrap();
-        assert_eq!(stream.next(TIMEOUT), NextEvent::Event(Event::Lost { count: 1 }), "{rest:?}");
-        assert_eq!(stream.next(TIMEOUT), NextEvent::Closed, "{rest:?} {keep_open}");
+        let stream = Client::with_timeouts(server, None, timeouts)
+            .unwrap()
+            .events()
+            .unwrap();
+        assert_eq!(
+            stream.next(TIMEOUT),
+            NextEvent::Event(Event::Lost { count: 1 }),
+            "{rest:?}"
+        );
+        assert_eq!(
+            stream.next(TIMEOUT),
+            NextEvent::Closed,
+            "{rest:?} {keep_open}"
+        );
     }
 }
 

@@ -41,10 +41,18 @@ fn main() -> Result<(), Box<dyn Error>> {
     let requested: usize = args.first().map_or(Ok(100_000), |n| n.parse())?;
     let started = Clock::now();
     let holders = SocketHolders::open(requested)?;
-    println!("opened {} sockets from {} processes in {:.1} s", holders.sockets, holders.processes.len(), started.elapsed().as_secs_f64());
+    println!(
+        "opened {} sockets from {} processes in {:.1} s",
+        holders.sockets,
+        holders.processes.len(),
+        started.elapsed().as_secs_f64()
+    );
 
     let setup = Setup::new(&Root::host(), []);
-    let entry = COLLECTORS.iter().find(|e| e.name == "networks").ok_or("the networks collector is missing")?;
+    let entry = COLLECTORS
+        .iter()
+        .find(|e| e.name == "networks")
+        .ok_or("the networks collector is missing")?;
     let mut collector = (entry.make)(&setup);
     let mut second = 0;
 
@@ -54,13 +62,18 @@ fn main() -> Result<(), Box<dyn Error>> {
         // A round that costs almost nothing means that the scan has finished.
         while rounds < ROUNDS_MAX {
             second += 1;
-            let round = Round::new(Instant::from_millis(second * 1000), &setup).with_interval(limits::NETWORKS_INTERVAL);
+            let round = Round::new(Instant::from_millis(second * 1000), &setup)
+                .with_interval(limits::NETWORKS_INTERVAL);
             let mut out = Vec::new();
             let before = cpu_time();
             collector.collect(&round, &mut out)?;
             let spent = cpu_time().saturating_sub(before);
 
-            let connections: f64 = out.iter().filter(|s| s.name().ends_with(".connections")).map(|s| s.value).sum();
+            let connections: f64 = out
+                .iter()
+                .filter(|s| s.name().ends_with(".connections"))
+                .map(|s| s.value)
+                .sum();
             if spent < Duration::from_micros(50) && reported == Some(connections) && rounds > 0 {
                 break;
             }
@@ -74,17 +87,21 @@ fn main() -> Result<(), Box<dyn Error>> {
 
         let mean_micros = |d: Duration, n: u64| d.as_secs_f64() * 1e6 / n.max(1) as f64;
         println!(
-            "scan {scan}: {} connections in {rounds} rounds (mean {:.0} µs, max {:.0} µs); {:.2} µs per connection, {:.1} ms in total; next scan after {:.0} s",
+            "scan {scan}: {} connections in {rounds} rounds (mean {:.0} µs, max {:.0} µs); {:.2} \
+             µs per connection, {:.1} ms in total; next scan after {:.0} s",
             reported.unwrap_or_default(),
             mean_micros(total, rounds),
             max.as_secs_f64() * 1e6,
             mean_micros(total, holders.sockets as u64),
             total.as_secs_f64() * 1e3,
-            (total * limits::NETWORKS_PAUSE_FACTOR).max(limits::NETWORKS_INTERVAL).as_secs_f64(),
+            (total * limits::NETWORKS_PAUSE_FACTOR)
+                .max(limits::NETWORKS_INTERVAL)
+                .as_secs_f64(),
         );
 
         // Skip the pause between scans.
-        second += (total * limits::NETWORKS_PAUSE_FACTOR).as_secs() + limits::NETWORKS_INTERVAL.as_secs();
+        second +=
+            (total * limits::NETWORKS_PAUSE_FACTOR).as_secs() + limits::NETWORKS_INTERVAL.as_secs();
     }
     Ok(())
 }
@@ -93,8 +110,14 @@ fn main() -> Result<(), Box<dyn Error>> {
 fn raise_file_limit(requested: usize) -> usize {
     let limit = getrlimit(Resource::Nofile);
     let need = requested as u64 + RESERVED_FILES;
-    let hard_limit = Rlimit { current: Some(need), maximum: limit.maximum.map(|m| m.max(need)) };
-    let soft_limit = Rlimit { current: limit.maximum.or(Some(need)).map(|m| m.min(need)), maximum: limit.maximum };
+    let hard_limit = Rlimit {
+        current: Some(need),
+        maximum: limit.maximum.map(|m| m.max(need)),
+    };
+    let soft_limit = Rlimit {
+        current: limit.maximum.or(Some(need)).map(|m| m.min(need)),
+        maximum: limit.maximum,
+    };
     if limit.current.is_some_and(|c| c < need) && setrlimit(Resource::Nofile, hard_limit).is_err() {
         setrlimit(Resource::Nofile, soft_limit).ok();
     }
@@ -113,16 +136,23 @@ impl SocketHolders {
     /// Opens `requested` sockets, using as many children as the file descriptor limit requires.
     fn open(requested: usize) -> Result<SocketHolders, Box<dyn Error>> {
         let per_process = raise_file_limit(requested) / 2 * 2;
-        let mut holders = SocketHolders { sockets: 0, processes: Vec::new() };
+        let mut holders = SocketHolders {
+            sockets: 0,
+            processes: Vec::new(),
+        };
         while holders.sockets < requested && holders.processes.len() < PROCESSES_MAX {
             let sockets = per_process.min(requested - holders.sockets);
             let network = holders.processes.len() + 1;
             let mut child = Command::new(std::env::current_exe()?);
-            child.args([HOLD, &network.to_string(), &sockets.to_string()]).stdin(Stdio::piped()).stdout(Stdio::piped());
+            child
+                .args([HOLD, &network.to_string(), &sockets.to_string()])
+                .stdin(Stdio::piped())
+                .stdout(Stdio::piped());
             let mut child = child.spawn()?;
 
             let mut line = String::new();
-            BufReader::new(child.stdout.take().ok_or("child has no stdout")?).read_line(&mut line)?;
+            BufReader::new(child.stdout.take().ok_or("child has no stdout")?)
+                .read_line(&mut line)?;
             holders.processes.push(child);
             holders.sockets += line.trim().parse::<usize>()?;
         }
@@ -151,7 +181,9 @@ fn hold_sockets(network: u8, sockets: usize) -> Result<(), Box<dyn Error>> {
             let local_addr = new.local_addr()?;
             listener = Some((new, local_addr));
         }
-        let Some((listener, local_addr)) = &listener else { continue };
+        let Some((listener, local_addr)) = &listener else {
+            continue;
+        };
         streams.push(TcpStream::connect(local_addr)?);
         streams.push(listener.accept()?.0);
     }

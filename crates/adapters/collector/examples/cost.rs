@@ -41,16 +41,30 @@ fn main() -> Result<(), Box<dyn Error>> {
         round_times.push(started.elapsed());
         samples = round.list.len();
         for report in round.reports {
-            costs.entry(report.collector).or_default().push(report.duration);
+            costs
+                .entry(report.collector)
+                .or_default()
+                .push(report.duration);
             if let Some(error) = report.failure {
                 println!("{} failed: {error}", report.collector);
             }
         }
     }
     let after = cpu_time();
-    let spent = (after.tv_sec - before.tv_sec) as f64 + (after.tv_nsec - before.tv_nsec) as f64 / 1e9;
+    let spent =
+        (after.tv_sec - before.tv_sec) as f64 + (after.tv_nsec - before.tv_nsec) as f64 / 1e9;
 
-    let mut table: Vec<_> = costs.into_iter().map(|(name, durations)| (mean(&durations), median(durations.clone()), max(&durations), name)).collect();
+    let mut table: Vec<_> = costs
+        .into_iter()
+        .map(|(name, durations)| {
+            (
+                mean(&durations),
+                median(durations.clone()),
+                max(&durations),
+                name,
+            )
+        })
+        .collect();
     table.sort_by(|a, b| b.cmp(a));
     println!("collector       mean µs  median µs     max µs");
     let micros = |d: Duration| d.as_nanos() as f64 / 1e3;
@@ -58,15 +72,27 @@ fn main() -> Result<(), Box<dyn Error>> {
         let [a, b, c] = values.map(micros);
         println!("{name:<12} {a:>10.1} {b:>10.1} {c:>10.1}");
     };
-    table.iter().for_each(|(mean, median, max, name)| print_row(name, [*mean, *median, *max]));
-    print_row("all", [table.iter().map(|t| t.0).sum(), table.iter().map(|t| t.1).sum(), table.iter().map(|t| t.2).sum()]);
+    table
+        .iter()
+        .for_each(|(mean, median, max, name)| print_row(name, [*mean, *median, *max]));
+    print_row(
+        "all",
+        [
+            table.iter().map(|t| t.0).sum(),
+            table.iter().map(|t| t.1).sum(),
+            table.iter().map(|t| t.2).sum(),
+        ],
+    );
     println!(
         "{:<12} {:>10.1} {:>10.1}             (caller latency, including thread hand-offs)",
         "round",
         mean(&round_times).as_nanos() as f64 / 1e3,
         median(round_times).as_nanos() as f64 / 1e3
     );
-    println!("{samples} samples; {:.1} µs of CPU time per round across all threads", spent / rounds as f64 * 1e6);
+    println!(
+        "{samples} samples; {:.1} µs of CPU time per round across all threads",
+        spent / rounds as f64 * 1e6
+    );
     Ok(())
 }
 

@@ -20,15 +20,28 @@ use std::path::{Path, PathBuf};
 fn main() -> Result<(), Box<dyn Error>> {
     let usage = "usage: record SECONDS FILE COMMENT [GROUP]";
     let mut args = std::env::args().skip(1);
-    let (seconds, file, comment) = (args.next().ok_or(usage)?, args.next().ok_or(usage)?, args.next().ok_or(usage)?);
+    let (seconds, file, comment) = (
+        args.next().ok_or(usage)?,
+        args.next().ok_or(usage)?,
+        args.next().ok_or(usage)?,
+    );
     let mut out = File::create(&file).map_err(|e| format!("creating {file}: {e}"))?;
-    let seconds = seconds.parse().map_err(|e| format!("invalid number of seconds {seconds:?}: {e}"))?;
+    let seconds = seconds
+        .parse()
+        .map_err(|e| format!("invalid number of seconds {seconds:?}: {e}"))?;
 
     match args.next() {
-        None => replay::record(&mut Runner::new(&Root::host(), Config::default())?, seconds, &comment, &mut out)?,
+        None => replay::record(
+            &mut Runner::new(&Root::host(), Config::default())?,
+            seconds,
+            &comment,
+            &mut out,
+        )?,
         Some(group) => {
-            let root_dir = std::env::temp_dir().join(format!("peermon-record-{}", std::process::id()));
-            let mut source = CgroupSource::new(Path::new(&group), &root_dir).map_err(|e| format!("reading {group}: {e}"))?;
+            let root_dir =
+                std::env::temp_dir().join(format!("peermon-record-{}", std::process::id()));
+            let mut source = CgroupSource::new(Path::new(&group), &root_dir)
+                .map_err(|e| format!("reading {group}: {e}"))?;
             let result = replay::record(&mut source, seconds, &comment, &mut out);
             fs::remove_dir_all(&root_dir)?;
             result?;
@@ -70,12 +83,22 @@ impl CgroupSource {
             }
         }
         for name in ["cpu", "memory", "io"] {
-            symlink(group.join(format!("{name}.pressure")), proc.join("pressure").join(name))?;
+            symlink(
+                group.join(format!("{name}.pressure")),
+                proc.join("pressure").join(name),
+            )?;
         }
 
         let runner = Runner::new(&Root::host_at(root_dir), Config::default())?;
         let cpus = std::thread::available_parallelism()?.get() as u64;
-        let mut source = CgroupSource { group: group.into(), proc, cpus, load: None, rounds: 0, runner };
+        let mut source = CgroupSource {
+            group: group.into(),
+            proc,
+            cpus,
+            load: None,
+            rounds: 0,
+            runner,
+        };
         source.refresh(Instant::ZERO)?;
         Ok(source)
     }
@@ -83,17 +106,23 @@ impl CgroupSource {
     fn refresh(&mut self, now: Instant) -> io::Result<()> {
         let stat = fs::read_to_string(self.group.join("cpu.stat"))?;
         let ticks = |name: &str| {
-            let line = stat.lines().find_map(|l| l.strip_prefix(name)?.trim().parse::<u64>().ok());
-            line.map(|micros| micros / TICK_MICROS).ok_or_else(|| io::Error::other(format!("cpu.stat has no {name}")))
+            let line = stat
+                .lines()
+                .find_map(|l| l.strip_prefix(name)?.trim().parse::<u64>().ok());
+            line.map(|micros| micros / TICK_MICROS)
+                .ok_or_else(|| io::Error::other(format!("cpu.stat has no {name}")))
         };
         let (user, system) = (ticks("user_usec ")?, ticks("system_usec ")?);
 
         // The large offset keeps the derived idle time from saturating at zero.
-        let total_ticks =
-            self.cpus * (u64::try_from(now.since(Instant::ZERO).as_micros()).unwrap_or(u64::MAX) / TICK_MICROS + (1 << 32));
+        let total_ticks = self.cpus
+            * (u64::try_from(now.since(Instant::ZERO).as_micros()).unwrap_or(u64::MAX)
+                / TICK_MICROS
+                + (1 << 32));
         let (running, waiting) = self.tasks()?;
         let stat = format!(
-            "cpu  {user} 0 {system} {} 0 0 0 0 0 0\nprocs_running {running}\nprocs_blocked {waiting}\n",
+            "cpu  {user} 0 {system} {} 0 0 0 0 0 0\nprocs_running {running}\nprocs_blocked \
+             {waiting}\n",
             total_ticks.saturating_sub(user + system)
         );
         fs::write(self.proc.join("stat"), stat)?;
@@ -105,7 +134,13 @@ impl CgroupSource {
             *load = *load * LOAD_DECAY + active * (1.0 - LOAD_DECAY);
         }
         self.rounds += 1;
-        fs::write(self.proc.join("loadavg"), format!("{load:.2} {load:.2} {load:.2} {running}/{} 1\n", running.max(1)))
+        fs::write(
+            self.proc.join("loadavg"),
+            format!(
+                "{load:.2} {load:.2} {load:.2} {running}/{} 1\n",
+                running.max(1)
+            ),
+        )
     }
 
     /// Returns the numbers of runnable and uninterruptible tasks in the cgroup.

@@ -8,16 +8,30 @@ use std::net::{IpAddr, Ipv6Addr};
 /// empty if the interfaces cannot be listed.
 pub fn interface_addresses() -> Vec<IpAddr> {
     let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
-    filter_and_sort(interfaces.iter().filter(|i| i.is_oper_up() && !i.is_loopback()).map(|i| (i.name.as_str(), i.ip())))
+    filter_and_sort(
+        interfaces
+            .iter()
+            .filter(|i| i.is_oper_up() && !i.is_loopback())
+            .map(|i| (i.name.as_str(), i.ip())),
+    )
 }
 
 /// Name prefixes of container and VM interfaces, which are usually unreachable from other hosts.
-const HOST_LOCAL_PREFIXES: &[&str] = &["docker", "br-", "virbr", "cni", "flannel", "cali", "lxcbr", "lxdbr", "podman", "veth", "vnet", "tap"];
+const HOST_LOCAL_PREFIXES: &[&str] = &[
+    "docker", "br-", "virbr", "cni", "flannel", "cali", "lxcbr", "lxdbr", "podman", "veth", "vnet",
+    "tap",
+];
 
 fn filter_and_sort<'a>(candidates: impl Iterator<Item = (&'a str, IpAddr)>) -> Vec<IpAddr> {
     let mut list: Vec<_> = candidates
         .filter(|(_, ip)| is_routable(ip))
-        .map(|(name, ip)| (ip.is_ipv6(), HOST_LOCAL_PREFIXES.iter().any(|p| name.starts_with(p)), ip))
+        .map(|(name, ip)| {
+            (
+                ip.is_ipv6(),
+                HOST_LOCAL_PREFIXES.iter().any(|p| name.starts_with(p)),
+                ip,
+            )
+        })
         .collect();
 
     // The stable sort preserves the kernel's order within each group.
@@ -59,9 +73,16 @@ mod tests {
             ("eth1", "192.0.2.7"),
             ("eth1", "10.1.2.3"),
         ];
-        let addresses = filter_and_sort(interfaces.iter().map(|(n, a)| (*n, a.parse().expect("valid address"))));
+        let addresses = filter_and_sort(
+            interfaces
+                .iter()
+                .map(|(n, a)| (*n, a.parse().expect("valid address"))),
+        );
         let addresses: Vec<_> = addresses.iter().map(ToString::to_string).collect();
-        assert_eq!(addresses, ["10.1.2.3", "192.0.2.7", "172.17.0.1", "2001:db8::5"]);
+        assert_eq!(
+            addresses,
+            ["10.1.2.3", "192.0.2.7", "172.17.0.1", "2001:db8::5"]
+        );
     }
 
     #[test]

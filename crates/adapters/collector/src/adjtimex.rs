@@ -14,7 +14,11 @@ pub(crate) struct ClockState {
 /// Returns the clock state, or `None` if the system call is not permitted.
 pub(crate) fn read() -> Option<ClockState> {
     let (_, timex) = read_raw()?;
-    let nanos_per_unit = if timex.status & libc::STA_NANO != 0 { 1 } else { 1_000 };
+    let nanos_per_unit = if timex.status & libc::STA_NANO != 0 {
+        1
+    } else {
+        1_000
+    };
     Some(ClockState {
         synchronised: timex.status & libc::STA_UNSYNC == 0,
         offset: Duration::from_nanos(timex.offset.unsigned_abs().saturating_mul(nanos_per_unit)),

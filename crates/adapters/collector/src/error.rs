@@ -41,7 +41,10 @@ pub enum CollectError {
 
 impl CollectError {
     pub(crate) fn read(file: &Path, cause: io::Error) -> Self {
-        CollectError::Read { file: file.to_path_buf(), cause }
+        CollectError::Read {
+            file: file.to_path_buf(),
+            cause,
+        }
     }
 }
 

@@ -23,14 +23,35 @@ pub(crate) struct Rings {
 
 /// Returns driver information, or `None` if the interface does not exist or support the query.
 pub(crate) fn driver_info(interface: &str) -> Option<DriverInfo> {
-    let response = query(interface, EthtoolDrvinfo { command: ETHTOOL_GDRVINFO, ..EthtoolDrvinfo::EMPTY })?;
-    Some(DriverInfo { driver: from_c_string(&response.driver), version: from_c_string(&response.version), firmware: from_c_string(&response.firmware) })
+    let response = query(
+        interface,
+        EthtoolDrvinfo {
+            command: ETHTOOL_GDRVINFO,
+            ..EthtoolDrvinfo::EMPTY
+        },
+    )?;
+    Some(DriverInfo {
+        driver: from_c_string(&response.driver),
+        version: from_c_string(&response.version),
+        firmware: from_c_string(&response.firmware),
+    })
 }
 
 /// Returns the ring sizes, or `None` if the interface does not exist or support the query.
 pub(crate) fn rings(interface: &str) -> Option<Rings> {
-    let response = query(interface, EthtoolRingparam { command: ETHTOOL_GRINGPARAM, ..EthtoolRingparam::default() })?;
-    Some(Rings { rx: response.rx, rx_max: response.rx_max, tx: response.tx, tx_max: response.tx_max })
+    let response = query(
+        interface,
+        EthtoolRingparam {
+            command: ETHTOOL_GRINGPARAM,
+            ..EthtoolRingparam::default()
+        },
+    )?;
+    Some(Rings {
+        rx: response.rx,
+        rx_max: response.rx_max,
+        tx: response.tx,
+        tx_max: response.tx_max,
+    })
 }
 
 fn query<A: EthtoolPayload>(interface: &str, payload: A) -> Option<A> {
@@ -39,7 +60,11 @@ fn query<A: EthtoolPayload>(interface: &str, payload: A) -> Option<A> {
         return None;
     }
 
-    let mut request = Ifreq { name: [0; IFNAMSIZ], data: std::ptr::null_mut(), padding: [0; 16] };
+    let mut request = Ifreq {
+        name: [0; IFNAMSIZ],
+        data: std::ptr::null_mut(),
+        padding: [0; 16],
+    };
     request.name[..name.len()].copy_from_slice(name);
     let socket = socket(AddressFamily::INET, SocketType::DGRAM, None).ok()?;
     call(&socket, EthtoolIoctl { request, payload }).ok()
@@ -122,7 +147,11 @@ unsafe impl EthtoolPayload for EthtoolDrvinfo {}
 #[allow(unsafe_code)]
 unsafe impl EthtoolPayload for EthtoolRingparam {}
 
-const _: () = assert!(size_of::<EthtoolDrvinfo>() == 196 && size_of::<EthtoolRingparam>() == 36 && size_of::<Ifreq>() >= 32);
+const _: () = assert!(
+    size_of::<EthtoolDrvinfo>() == 196
+        && size_of::<EthtoolRingparam>() == 36
+        && size_of::<Ifreq>() >= 32
+);
 
 /// An `ifreq` together with the payload that it points to.
 struct EthtoolIoctl<A> {
@@ -155,7 +184,10 @@ unsafe impl<A: EthtoolPayload> Ioctl for EthtoolIoctl<A> {
 }
 
 #[allow(unsafe_code)]
-fn call<A: EthtoolPayload>(socket: &impl std::os::fd::AsFd, operation: EthtoolIoctl<A>) -> rustix::io::Result<A> {
+fn call<A: EthtoolPayload>(
+    socket: &impl std::os::fd::AsFd,
+    operation: EthtoolIoctl<A>,
+) -> rustix::io::Result<A> {
     // SAFETY: `EthtoolIoctl` describes this ioctl correctly; see its `Ioctl` implementation.
     unsafe { ioctl(socket, operation) }
 }

@@ -99,7 +99,13 @@ where
 {
     /// Creates an executor whose threads are named `name`. `work` must not panic.
     pub(crate) fn new(name: &'static str, work: fn(&mut S, &A) -> R, timeouts: Timeouts) -> Self {
-        TimeoutExecutor { name, work, timeouts, worker: None, stuck: Vec::new() }
+        TimeoutExecutor {
+            name,
+            work,
+            timeouts,
+            worker: None,
+            stuck: Vec::new(),
+        }
     }
 
     /// Runs the tasks in order and returns their outcomes. Blocks for at most `timeouts.total`.
@@ -152,7 +158,11 @@ where
             if until <= now {
                 break guard.running.clone();
             }
-            guard = worker.work_done.wait_timeout(guard, until - now).unwrap_or_else(PoisonError::into_inner).0;
+            guard = worker
+                .work_done
+                .wait_timeout(guard, until - now)
+                .unwrap_or_else(PoisonError::into_inner)
+                .0;
         };
 
         outcomes.append(&mut guard.done);
@@ -161,7 +171,11 @@ where
             guard.shutdown = true;
             outcomes.push((key.clone(), Outcome::Hung));
             self.worker = None;
-            self.stuck.push(Stuck { key, since, worker: Arc::clone(worker) });
+            self.stuck.push(Stuck {
+                key,
+                since,
+                worker: Arc::clone(worker),
+            });
         }
         remaining
     }
@@ -174,10 +188,17 @@ where
             if guard.running.is_some() {
                 return true;
             }
-            recovered.extend(guard.done.drain(..).filter_map(|(key, outcome)| match outcome {
-                Outcome::Done { state, .. } | Outcome::NotRun { state, .. } => Some((key, state)),
-                Outcome::Hung => None,
-            }));
+            recovered.extend(
+                guard
+                    .done
+                    .drain(..)
+                    .filter_map(|(key, outcome)| match outcome {
+                        Outcome::Done { state, .. } | Outcome::NotRun { state, .. } => {
+                            Some((key, state))
+                        }
+                        Outcome::Hung => None,
+                    }),
+            );
             false
         });
         recovered
@@ -196,7 +217,8 @@ where
             return Err(NotRun::TooManyStuck);
         }
 
-        let worker = spawn_worker(self.name, self.work).map_err(|e| NotRun::SpawnFailed(e.to_string()))?;
+        let worker =
+            spawn_worker(self.name, self.work).map_err(|e| NotRun::SpawnFailed(e.to_string()))?;
         self.worker = Some(Arc::clone(&worker));
         Ok(worker)
     }
@@ -218,21 +240,49 @@ impl<K, S, A, R> Shared<K, S, A, R> {
     }
 }
 
-fn skip_all<K, S, R>(outcomes: &mut Vec<(K, Outcome<S, R>)>, remaining: VecDeque<(K, S)>, reason: &NotRun) {
-    outcomes.extend(remaining.into_iter().map(|(k, state)| (k, Outcome::NotRun { state, reason: reason.clone() })));
+fn skip_all<K, S, R>(
+    outcomes: &mut Vec<(K, Outcome<S, R>)>,
+    remaining: VecDeque<(K, S)>,
+    reason: &NotRun,
+) {
+    outcomes.extend(remaining.into_iter().map(|(k, state)| {
+        (
+            k,
+            Outcome::NotRun {
+                state,
+                reason: reason.clone(),
+            },
+        )
+    }));
 }
 
-fn spawn_worker<K, S, A, R>(name: &'static str, work: fn(&mut S, &A) -> R) -> io::Result<Arc<Shared<K, S, A, R>>>
+fn spawn_worker<K, S, A, R>(
+    name: &'static str,
+    work: fn(&mut S, &A) -> R,
+) -> io::Result<Arc<Shared<K, S, A, R>>>
 where
     K: Clone + Send + 'static,
     S: Send + 'static,
     A: Clone + Send + 'static,
     R: Send + 'static,
 {
-    let queue = WorkQueue { queue: VecDeque::new(), context: None, running: None, done: Vec::new(), shutdown: false };
-    let shared = Arc::new(Shared { state: Mutex::new(queue), work_ready: Condvar::new(), work_done: Condvar::new() });
+    let queue = WorkQueue {
+        queue: VecDeque::new(),
+        context: None,
+        running: None,
+        done: Vec::new(),
+        shutdown: false,
+    };
+    let shared = Arc::new(Shared {
+        state: Mutex::new(queue),
+        work_ready: Condvar::new(),
+        work_done: Condvar::new(),
+    });
     let worker = Arc::clone(&shared);
-    thread::Builder::new().name(name.into()).stack_size(THREAD_STACK_BYTES).spawn(move || worker_loop(&worker, work))?;
+    thread::Builder::new()
+        .name(name.into())
+        .stack_size(THREAD_STACK_BYTES)
+        .spawn(move || worker_loop(&worker, work))?;
     Ok(shared)
 }
 
@@ -240,8 +290,13 @@ where
 fn worker_loop<K: Clone, S, A: Clone, R>(shared: &Shared<K, S, A, R>, work: fn(&mut S, &A) -> R) {
     let mut guard = shared.lock();
     while !guard.shutdown {
-        let (Some(context), Some((key, mut state))) = (guard.context.clone(), guard.queue.pop_front()) else {
-            guard = shared.work_ready.wait(guard).unwrap_or_else(PoisonError::into_inner);
+        let (Some(context), Some((key, mut state))) =
+            (guard.context.clone(), guard.queue.pop_front())
+        else {
+            guard = shared
+                .work_ready
+                .wait(guard)
+                .unwrap_or_else(PoisonError::into_inner);
             continue;
         };
 
@@ -254,7 +309,14 @@ fn worker_loop<K: Clone, S, A: Clone, R>(shared: &Shared<K, S, A, R>, work: fn(&
 
         guard = shared.lock();
         guard.running = None;
-        guard.done.push((key, Outcome::Done { state, result, elapsed }));
+        guard.done.push((
+            key,
+            Outcome::Done {
+                state,
+                result,
+                elapsed,
+            },
+        ));
         if guard.queue.is_empty() {
             guard.context = None;
             shared.work_done.notify_one();
@@ -283,7 +345,11 @@ mod tests {
 
     fn test_executor(stuck_max: usize) -> TimeoutExecutor<&'static str, Task, u32, u32> {
         // The timeout is long enough for quick tasks to finish even on a slow host.
-        let timeouts = Timeouts { task: Duration::from_millis(800), total: Duration::from_secs(60), stuck_max };
+        let timeouts = Timeouts {
+            task: Duration::from_millis(800),
+            total: Duration::from_secs(60),
+            stuck_max,
+        };
         TimeoutExecutor::new("test-executor", work, timeouts)
     }
 
@@ -298,10 +364,15 @@ mod tests {
             Outcome::Hung => "hung".into(),
             Outcome::NotRun { reason, .. } => format!("{reason:?}"),
         };
-        outcomes.iter().map(|(k, o)| format!("{k} {}", describe(o))).collect()
+        outcomes
+            .iter()
+            .map(|(k, o)| format!("{k} {}", describe(o)))
+            .collect()
     }
 
-    fn wait_for_recovery(executor: &mut TimeoutExecutor<&'static str, Task, u32, u32>) -> Vec<&'static str> {
+    fn wait_for_recovery(
+        executor: &mut TimeoutExecutor<&'static str, Task, u32, u32>,
+    ) -> Vec<&'static str> {
         loop {
             let recovered = executor.take_recovered();
             if !recovered.is_empty() {
@@ -314,14 +385,26 @@ mod tests {
     #[test]
     fn hung_task_does_not_block_others_and_recovers() {
         let mut executor = test_executor(4);
-        assert_eq!(summarise(&executor.run(vec![("a", Task::Quick), ("b", Task::Quick)], &1)), ["a 2", "b 2"]);
+        assert_eq!(
+            summarise(&executor.run(vec![("a", Task::Quick), ("b", Task::Quick)], &1)),
+            ["a 2", "b 2"]
+        );
 
         let (open, blocked) = gate();
-        let outcomes = executor.run(vec![("a", Task::Quick), ("stuck", blocked), ("b", Task::Quick)], &2);
+        let outcomes = executor.run(
+            vec![("a", Task::Quick), ("stuck", blocked), ("b", Task::Quick)],
+            &2,
+        );
         assert_eq!(summarise(&outcomes), ["a 3", "stuck hung", "b 3"]);
-        assert_eq!(executor.hung().map(|(k, _)| *k).collect::<Vec<_>>(), ["stuck"]);
+        assert_eq!(
+            executor.hung().map(|(k, _)| *k).collect::<Vec<_>>(),
+            ["stuck"]
+        );
         assert!(executor.take_recovered().is_empty());
-        assert_eq!(summarise(&executor.run(vec![("a", Task::Quick)], &3)), ["a 4"]);
+        assert_eq!(
+            summarise(&executor.run(vec![("a", Task::Quick)], &3)),
+            ["a 4"]
+        );
 
         drop(open);
         assert_eq!(wait_for_recovery(&mut executor), ["stuck"]);
@@ -338,15 +421,28 @@ mod tests {
 
         drop(open1);
         assert_eq!(wait_for_recovery(&mut executor), ["1"]);
-        assert_eq!(summarise(&executor.run(vec![("3", Task::Quick)], &0)), ["3 1"]);
+        assert_eq!(
+            summarise(&executor.run(vec![("3", Task::Quick)], &0)),
+            ["3 1"]
+        );
     }
 
     #[test]
     fn total_timeout_skips_remaining_tasks() {
-        let timeouts = Timeouts { task: Duration::from_secs(3600), total: Duration::from_millis(800), stuck_max: 9 };
+        let timeouts = Timeouts {
+            task: Duration::from_secs(3600),
+            total: Duration::from_millis(800),
+            stuck_max: 9,
+        };
         let mut executor = TimeoutExecutor::new("test-executor", work, timeouts);
         let (_open, blocked) = gate();
-        assert_eq!(summarise(&executor.run(vec![("1", blocked), ("2", Task::Quick)], &0)), ["1 hung", "2 DeadlineExceeded"]);
-        assert_eq!(summarise(&executor.run(vec![("2", Task::Quick)], &0)), ["2 1"]);
+        assert_eq!(
+            summarise(&executor.run(vec![("1", blocked), ("2", Task::Quick)], &0)),
+            ["1 hung", "2 DeadlineExceeded"]
+        );
+        assert_eq!(
+            summarise(&executor.run(vec![("2", Task::Quick)], &0)),
+            ["2 1"]
+        );
     }
 }

@@ -26,16 +26,28 @@ pub fn gather(root: &Root) -> Facts {
     add_memory_facts(root, &mut facts);
     put_text(&mut facts, "os.name", os_name(root));
     put_text(&mut facts, "os.kernel", read("proc/sys/kernel/osrelease"));
-    let arch = read("proc/sys/kernel/arch").or_else(|| root.is_host().then(|| std::env::consts::ARCH.to_string()));
+    let arch = read("proc/sys/kernel/arch")
+        .or_else(|| root.is_host().then(|| std::env::consts::ARCH.to_string()));
     put_text(&mut facts, "os.arch", arch);
-    put_text(&mut facts, "host.virtualisation", Some(virtualisation(root)));
+    put_text(
+        &mut facts,
+        "host.virtualisation",
+        Some(virtualisation(root)),
+    );
     put_number(&mut facts, "boot.time", boot_time(root));
-    put_text(&mut facts, "peermon.version", Some(env!("CARGO_PKG_VERSION").into()));
+    put_text(
+        &mut facts,
+        "peermon.version",
+        Some(env!("CARGO_PKG_VERSION").into()),
+    );
     add_interface_facts(root, &mut facts);
     add_tcp_facts(root, &mut facts);
 
     if root.is_host() {
-        let addresses: Vec<_> = interface_addresses().iter().map(ToString::to_string).collect();
+        let addresses: Vec<_> = interface_addresses()
+            .iter()
+            .map(ToString::to_string)
+            .collect();
         put_text(&mut facts, "host.addresses", Some(addresses.join(" ")));
     }
     facts
@@ -62,12 +74,17 @@ fn add_cpu_facts(root: &Root, facts: &mut Facts) {
 
     for line in text.split(|b| *b == b'\n') {
         let mut parts = line.splitn(2, |b| *b == b':');
-        let (key, value) = (parts.next().unwrap_or_default().trim_ascii(), parts.next().unwrap_or_default().trim_ascii());
+        let (key, value) = (
+            parts.next().unwrap_or_default().trim_ascii(),
+            parts.next().unwrap_or_default().trim_ascii(),
+        );
         match key {
             b"processor" => cpus.extend(parse_u64(value)),
             b"physical id" => socket = parse_u64(value),
             b"core id" => core = parse_u64(value),
-            b"model name" | b"Model" | b"cpu model" if model.is_none() => model = Some(lossy_str(value).into_owned()),
+            b"model name" | b"Model" | b"cpu model" if model.is_none() => {
+                model = Some(lossy_str(value).into_owned())
+            }
             _ => continue,
         }
         if let (Some(s), b"core id") = (socket, key) {
@@ -81,18 +98,36 @@ fn add_cpu_facts(root: &Root, facts: &mut Facts) {
     }
 
     // Core IDs can repeat across dies or clusters, but each core has a unique sibling list.
-    let siblings = |n: &u64| read_trimmed(&root.path(&format!("sys/devices/system/cpu/cpu{n}/topology/thread_siblings_list")));
+    let siblings = |n: &u64| {
+        read_trimmed(&root.path(&format!(
+            "sys/devices/system/cpu/cpu{n}/topology/thread_siblings_list"
+        )))
+    };
     let sibling_sets: HashSet<String> = cpus.iter().filter_map(siblings).collect();
     let nonzero = |n: usize| (n > 0).then_some(n as u64);
     put_number(facts, "cpu.threads", nonzero(cpus.len()));
-    put_number(facts, "cpu.cores", nonzero(if sibling_sets.is_empty() { cores.len() } else { sibling_sets.len() }));
+    put_number(
+        facts,
+        "cpu.cores",
+        nonzero(if sibling_sets.is_empty() {
+            cores.len()
+        } else {
+            sibling_sets.len()
+        }),
+    );
     put_number(facts, "cpu.sockets", nonzero(sockets.len()));
     put_text(facts, "cpu.model", model);
 }
 
 fn read_topology(root: &Root, cores: &mut HashSet<(u64, u64)>, sockets: &mut HashSet<u64>) {
-    for entry in fs::read_dir(root.path("sys/devices/system/cpu")).into_iter().flatten().flatten() {
-        let id = |file: &str| parse_u64(read_trimmed(&entry.path().join("topology").join(file))?.as_bytes());
+    for entry in fs::read_dir(root.path("sys/devices/system/cpu"))
+        .into_iter()
+        .flatten()
+        .flatten()
+    {
+        let id = |file: &str| {
+            parse_u64(read_trimmed(&entry.path().join("topology").join(file))?.as_bytes())
+        };
         if let (Some(socket), Some(core)) = (id("physical_package_id"), id("core_id")) {
             sockets.insert(socket);
             cores.insert((socket, core));
@@ -103,7 +138,9 @@ fn read_topology(root: &Root, cores: &mut HashSet<(u64, u64)>, sockets: &mut Has
 fn add_memory_facts(root: &Root, facts: &mut Facts) {
     let text = read_or_empty(root, "proc/meminfo");
     let field = |key: &[u8]| {
-        let line = text.split(|b| *b == b'\n').find_map(|l| l.strip_prefix(key))?;
+        let line = text
+            .split(|b| *b == b'\n')
+            .find_map(|l| l.strip_prefix(key))?;
         parse_u64(split_fields(line).next()?)?.checked_mul(1024)
     };
     put_number(facts, "mem.total", field(b"MemTotal:"));
@@ -111,14 +148,22 @@ fn add_memory_facts(root: &Root, facts: &mut Facts) {
 }
 
 fn os_name(root: &Root) -> Option<String> {
-    let text = ["etc/os-release", "usr/lib/os-release"].into_iter().find_map(|p| read_trimmed(&root.path(p)))?;
+    let text = ["etc/os-release", "usr/lib/os-release"]
+        .into_iter()
+        .find_map(|p| read_trimmed(&root.path(p)))?;
     let value = text.lines().find_map(|l| l.strip_prefix("PRETTY_NAME="))?;
     Some(value.trim_matches(['"', '\'']).to_string())
 }
 
 fn boot_time(root: &Root) -> Option<u64> {
     let text = read_or_empty(root, "proc/stat");
-    parse_u64(split_fields(text.split(|b| *b == b'\n').find_map(|l| l.strip_prefix(b"btime "))?).next()?)
+    parse_u64(
+        split_fields(
+            text.split(|b| *b == b'\n')
+                .find_map(|l| l.strip_prefix(b"btime "))?,
+        )
+        .next()?,
+    )
 }
 
 /// Substrings of the DMI vendor and product names, with the hypervisor that each indicates. The
@@ -155,12 +200,15 @@ fn virtualisation(root: &Root) -> String {
         return kind;
     }
 
-    let dmi = ["sys_vendor", "product_name"].map(|file| read(&format!("sys/class/dmi/id/{file}")).unwrap_or_default());
+    let dmi = ["sys_vendor", "product_name"]
+        .map(|file| read(&format!("sys/class/dmi/id/{file}")).unwrap_or_default());
     let dmi = dmi.join(" ");
 
     // Bare-metal cloud instances have the same DMI vendor as VMs, so check the CPU flag too.
     let cpuinfo = read_or_empty(root, "proc/cpuinfo");
-    let line = cpuinfo.split(|b| *b == b'\n').find(|l| l.starts_with(b"flags"));
+    let line = cpuinfo
+        .split(|b| *b == b'\n')
+        .find(|l| l.starts_with(b"flags"));
     let has_hypervisor_flag = line.map(|l| split_fields(l).any(|w| w == b"hypervisor"));
     match HYPERVISORS.iter().find(|(marker, _)| dmi.contains(marker)) {
         Some((_, kind)) if has_hypervisor_flag != Some(false) => (*kind).into(),
@@ -171,8 +219,12 @@ fn virtualisation(root: &Root) -> String {
 
 fn add_interface_facts(root: &Root, facts: &mut Facts) {
     let dir = root.path("sys/class/net");
-    let mut names: Vec<String> =
-        fs::read_dir(&dir).into_iter().flatten().flatten().filter_map(|e| e.file_name().into_string().ok()).collect();
+    let mut names: Vec<String> = fs::read_dir(&dir)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(|e| e.file_name().into_string().ok())
+        .collect();
     names.retain(|n| is_nic(&dir.join(n)));
     names.sort();
 
@@ -184,14 +236,35 @@ fn add_interface_facts(root: &Root, facts: &mut Facts) {
             }
         };
         let text = |t: &str| (!t.is_empty()).then(|| Value::text(t));
-        let info = if root.is_host() { driver_info(nic) } else { None }.unwrap_or_default();
+        let info = if root.is_host() {
+            driver_info(nic)
+        } else {
+            None
+        }
+        .unwrap_or_default();
         let info = fill_from_sysfs(info, &sys);
 
-        put("nic.{}.speed", speed_megabits(&sys).map(|m| Value::Number(m * 1e6)));
-        put("nic.{}.driver", text(format!("{} {}", info.driver, info.version).trim()));
+        put(
+            "nic.{}.speed",
+            speed_megabits(&sys).map(|m| Value::Number(m * 1e6)),
+        );
+        put(
+            "nic.{}.driver",
+            text(format!("{} {}", info.driver, info.version).trim()),
+        );
         put("nic.{}.firmware", text(&info.firmware));
-        put("nic.{}.mtu", read_trimmed(&sys.join("mtu")).and_then(|m| parse_u64(m.as_bytes())).map(|m| Value::Number(m as f64)));
-        put("nic.{}.duplex", read_trimmed(&sys.join("duplex")).filter(|d| d != "unknown").and_then(|d| text(&d)));
+        put(
+            "nic.{}.mtu",
+            read_trimmed(&sys.join("mtu"))
+                .and_then(|m| parse_u64(m.as_bytes()))
+                .map(|m| Value::Number(m as f64)),
+        );
+        put(
+            "nic.{}.duplex",
+            read_trimmed(&sys.join("duplex"))
+                .filter(|d| d != "unknown")
+                .and_then(|d| text(&d)),
+        );
     }
 }
 
@@ -204,7 +277,9 @@ fn is_nic(sys: &Path) -> bool {
 fn fill_from_sysfs(mut info: DriverInfo, sys: &Path) -> DriverInfo {
     if info.driver.is_empty() {
         let link = fs::read_link(sys.join("device/driver")).ok();
-        info.driver = link.and_then(|l| Some(l.file_name()?.to_string_lossy().into_owned())).unwrap_or_default();
+        info.driver = link
+            .and_then(|l| Some(l.file_name()?.to_string_lossy().into_owned()))
+            .unwrap_or_default();
     }
     if info.driver.is_empty() && sys.join("bonding").exists() {
         info.driver = "bonding".into();
@@ -226,23 +301,50 @@ const TCP_OPTIONS: [(&str, &str); 4] = [
 fn add_tcp_facts(root: &Root, facts: &mut Facts) {
     let ipv4 = |file: &str| read_trimmed(&root.path("proc/sys/net/ipv4").join(file));
     let core = |file: &str| read_trimmed(&root.path("proc/sys/net/core").join(file));
-    let normalise = |text: Option<String>| text.map(|t| t.split_whitespace().collect::<Vec<_>>().join(" "));
+    let normalise =
+        |text: Option<String>| text.map(|t| t.split_whitespace().collect::<Vec<_>>().join(" "));
 
     put_text(facts, "tcp.congestion", ipv4("tcp_congestion_control"));
     put_text(facts, "tcp.rmem", normalise(ipv4("tcp_rmem")));
     put_text(facts, "tcp.wmem", normalise(ipv4("tcp_wmem")));
-    put_number(facts, "tcp.rmem_max", core("rmem_max").and_then(|t| parse_u64(t.as_bytes())));
-    put_number(facts, "tcp.wmem_max", core("wmem_max").and_then(|t| parse_u64(t.as_bytes())));
+    put_number(
+        facts,
+        "tcp.rmem_max",
+        core("rmem_max").and_then(|t| parse_u64(t.as_bytes())),
+    );
+    put_number(
+        facts,
+        "tcp.wmem_max",
+        core("wmem_max").and_then(|t| parse_u64(t.as_bytes())),
+    );
     put_text(facts, "tcp.qdisc", core("default_qdisc"));
 
-    let options: Vec<_> = TCP_OPTIONS.iter().filter_map(|(file, option)| Some((ipv4(file)?, *option))).collect();
+    let options: Vec<_> = TCP_OPTIONS
+        .iter()
+        .filter_map(|(file, option)| Some((ipv4(file)?, *option)))
+        .collect();
     if !options.is_empty() {
-        let enabled: Vec<_> = options.iter().filter(|(value, _)| value != "0").map(|(_, option)| *option).collect();
-        put_text(facts, "tcp.options", Some(if enabled.is_empty() { "none".into() } else { enabled.join(" ") }));
+        let enabled: Vec<_> = options
+            .iter()
+            .filter(|(value, _)| value != "0")
+            .map(|(_, option)| *option)
+            .collect();
+        put_text(
+            facts,
+            "tcp.options",
+            Some(if enabled.is_empty() {
+                "none".into()
+            } else {
+                enabled.join(" ")
+            }),
+        );
     }
 }
 
 /// Returns the contents of a file, or an empty vector on any error.
 fn read_or_empty(root: &Root, path: &str) -> Vec<u8> {
-    read_bounded(&root.path(path), FILE_BYTES_MAX).ok().flatten().unwrap_or_default()
+    read_bounded(&root.path(path), FILE_BYTES_MAX)
+        .ok()
+        .flatten()
+        .unwrap_or_default()
 }

@@ -23,19 +23,29 @@ pub(crate) struct PolledFile {
 impl PolledFile {
     /// Creates a handle that opens `path` on the first read.
     pub(crate) fn new(path: PathBuf) -> Self {
-        PolledFile { path, file: None, buffer: Vec::new() }
+        PolledFile {
+            path,
+            file: None,
+            buffer: Vec::new(),
+        }
     }
 
     /// Returns the current contents. A missing file is an error.
     pub(crate) fn read(&mut self) -> Result<Text<'_>, CollectError> {
         self.fill().map_err(|e| to_collect_error(&self.path, e))?;
-        Ok(Text { file: &self.path, bytes: &self.buffer })
+        Ok(Text {
+            file: &self.path,
+            bytes: &self.buffer,
+        })
     }
 
     /// Returns the current contents, or `None` if the kernel does not provide the file.
     pub(crate) fn read_optional(&mut self) -> Result<Option<Text<'_>>, CollectError> {
         match self.fill() {
-            Ok(()) => Ok(Some(Text { file: &self.path, bytes: &self.buffer })),
+            Ok(()) => Ok(Some(Text {
+                file: &self.path,
+                bytes: &self.buffer,
+            })),
             Err(e) if is_absent(&e) => Ok(None),
             Err(e) => Err(to_collect_error(&self.path, e)),
         }
@@ -72,7 +82,10 @@ pub(crate) fn read_bounded(path: &Path, max: usize) -> Result<Option<Vec<u8>>, C
     match open(path).and_then(|f| read_from_start(&f, &mut bytes, max)) {
         Ok(()) => Ok(Some(bytes)),
         Err(e) if is_absent(&e) => Ok(None),
-        Err(e) if e.kind() == io::ErrorKind::FileTooLarge => Err(CollectError::TooLarge { file: path.to_path_buf(), max }),
+        Err(e) if e.kind() == io::ErrorKind::FileTooLarge => Err(CollectError::TooLarge {
+            file: path.to_path_buf(),
+            max,
+        }),
         Err(e) => Err(CollectError::read(path, e)),
     }
 }
@@ -86,7 +99,11 @@ pub(crate) fn read_trimmed(path: &Path) -> Option<String> {
 
 /// Opens a file with `O_NONBLOCK`, so that a FIFO at `path` cannot block the caller.
 fn open(path: &Path) -> io::Result<File> {
-    Ok(File::from(rustix::fs::open(path, OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK, Mode::empty())?))
+    Ok(File::from(rustix::fs::open(
+        path,
+        OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK,
+        Mode::empty(),
+    )?))
 }
 
 fn read_from_start(file: &File, buffer: &mut Vec<u8>, max: usize) -> io::Result<()> {
@@ -116,13 +133,24 @@ fn is_absent(e: &io::Error) -> bool {
     let errno = e.raw_os_error().map(Errno::from_raw_os_error);
     matches!(
         errno,
-        Some(Errno::NOENT | Errno::OPNOTSUPP | Errno::INVAL | Errno::NODEV | Errno::NXIO | Errno::NOTDIR | Errno::NODATA)
+        Some(
+            Errno::NOENT
+                | Errno::OPNOTSUPP
+                | Errno::INVAL
+                | Errno::NODEV
+                | Errno::NXIO
+                | Errno::NOTDIR
+                | Errno::NODATA
+        )
     )
 }
 
 fn to_collect_error(path: &Path, e: io::Error) -> CollectError {
     if e.kind() == io::ErrorKind::FileTooLarge {
-        return CollectError::TooLarge { file: path.to_path_buf(), max: FILE_BYTES_MAX };
+        return CollectError::TooLarge {
+            file: path.to_path_buf(),
+            max: FILE_BYTES_MAX,
+        };
     }
     CollectError::read(path, e)
 }

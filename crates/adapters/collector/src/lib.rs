@@ -20,29 +20,31 @@
 
 mod addresses;
 mod adjtimex;
-mod metrics;
 mod collect;
 mod error;
 mod ethtool;
+mod executor;
 pub mod facts;
 mod file;
-mod executor;
 pub mod limits;
+mod metrics;
 mod mounts;
-mod schedule;
 pub mod probe;
 mod rate;
 pub mod replay;
 mod root;
 mod runner;
+mod schedule;
 mod sysfs;
 mod text;
 mod user_names;
 
 pub use addresses::interface_addresses;
 pub use collect::custom::CustomMetric;
-pub use collect::{COLLECTORS, Collector, Entry, Priority, ProcessPrivacy, Round, Setup, ScheduledBy, metric_lists};
+pub use collect::{
+    COLLECTORS, Collector, Entry, Priority, ProcessPrivacy, Round, ScheduledBy, Setup, metric_lists,
+};
 pub use error::{CollectError, ConfigError};
-pub use schedule::{Demand, interval_max};
 pub use root::{FileSystemSize, Root};
 pub use runner::{Config, Runner, Source};
+pub use schedule::{Demand, interval_max};

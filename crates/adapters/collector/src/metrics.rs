@@ -38,19 +38,38 @@ const fn bytes_eq(a: &[u8], b: &[u8]) -> bool {
 
 /// Appends a host-wide sample.
 pub(crate) fn push(out: &mut Vec<Sample>, metric: &'static Metric, value: impl IntoValue) {
-    out.push(Sample { metric, instance: None, labels: None, value: value.into_value() });
+    out.push(Sample {
+        metric,
+        instance: None,
+        labels: None,
+        value: value.into_value(),
+    });
 }
 
 /// Appends a host-wide sample if `value` is `Some`.
-pub(crate) fn push_opt(out: &mut Vec<Sample>, metric: &'static Metric, value: Option<impl IntoValue>) {
+pub(crate) fn push_opt(
+    out: &mut Vec<Sample>,
+    metric: &'static Metric,
+    value: Option<impl IntoValue>,
+) {
     if let Some(v) = value {
         push(out, metric, v);
     }
 }
 
 /// Appends a sample for one instance, such as a CPU or a disk.
-pub(crate) fn push_instance(out: &mut Vec<Sample>, metric: &'static Metric, instance: &Arc<str>, value: impl IntoValue) {
-    out.push(Sample { metric, instance: Some(Arc::clone(instance)), labels: None, value: value.into_value() });
+pub(crate) fn push_instance(
+    out: &mut Vec<Sample>,
+    metric: &'static Metric,
+    instance: &Arc<str>,
+    value: impl IntoValue,
+) {
+    out.push(Sample {
+        metric,
+        instance: Some(Arc::clone(instance)),
+        labels: None,
+        value: value.into_value(),
+    });
 }
 
 /// Appends a sample for one instance if `value` is `Some`.
@@ -96,5 +115,6 @@ pub(crate) fn by_prometheus_suffix(
     list: &'static [&'static Metric],
     prefix: &'static str,
 ) -> impl Iterator<Item = (&'static str, &'static Metric)> {
-    list.iter().filter_map(move |metric| Some((metric.prometheus?.name.strip_prefix(prefix)?, *metric)))
+    list.iter()
+        .filter_map(move |metric| Some((metric.prometheus?.name.strip_prefix(prefix)?, *metric)))
 }

@@ -11,7 +11,15 @@ pub(crate) fn unescape(field: &[u8]) -> Vec<u8> {
     let mut rest = field;
     while let Some((&first, tail)) = rest.split_first() {
         match (first, tail) {
-            (b'\\', [a @ b'0'..=b'3', b @ b'0'..=b'7', c @ b'0'..=b'7', after @ ..]) => {
+            (
+                b'\\',
+                [
+                    a @ b'0'..=b'3',
+                    b @ b'0'..=b'7',
+                    c @ b'0'..=b'7',
+                    after @ ..,
+                ],
+            ) => {
                 out.push((a - b'0') << 6 | (b - b'0') << 3 | (c - b'0'));
                 rest = after;
             }
@@ -40,8 +48,12 @@ pub(crate) fn mountinfo_to_mounts(mountinfo: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     for line in mountinfo.split(|b| *b == b'\n') {
         let fields: Vec<_> = split_fields(line).collect();
-        let type_index = fields.iter().position(|w| *w == b"-").map(|index| index + 1);
-        if let Some(&[fs_type, device, options]) = type_index.and_then(|index| fields.get(index..index + 3))
+        let type_index = fields
+            .iter()
+            .position(|w| *w == b"-")
+            .map(|index| index + 1);
+        if let Some(&[fs_type, device, options]) =
+            type_index.and_then(|index| fields.get(index..index + 3))
             && let Some(mountpoint) = fields.get(4)
         {
             out.extend([device, mountpoint, fs_type, options].join(&b' '));
@@ -64,17 +76,22 @@ pub(crate) fn is_read_only_on_host(init_mounts: &[u8], dir: &Path) -> Option<boo
         let mut fields = split_fields(line);
         let mountpoint = PathBuf::from(OsString::from_vec(unescape(fields.nth(1)?)));
         let options = fields.nth(1)?;
-        dir.starts_with(&mountpoint).then(|| (mountpoint.components().count(), is_read_only(options)))
+        dir.starts_with(&mountpoint)
+            .then(|| (mountpoint.components().count(), is_read_only(options)))
     });
 
     // On a tie, `max_by_key` returns the last mount, which is the one that shadows the others.
-    mounts.max_by_key(|(depth, _)| *depth).map(|(_, read_only)| read_only)
+    mounts
+        .max_by_key(|(depth, _)| *depth)
+        .map(|(_, read_only)| read_only)
 }
 
 /// Returns whether `mountpoint` is strictly below an autofs directory, and so may expire when
 /// unused. Direct autofs mounts are treated as permanent.
 pub(crate) fn is_automounted(mountpoint: &Path, autofs_dirs: &[PathBuf]) -> bool {
-    autofs_dirs.iter().any(|a| mountpoint != a && mountpoint.starts_with(a))
+    autofs_dirs
+        .iter()
+        .any(|a| mountpoint != a && mountpoint.starts_with(a))
 }
 
 #[cfg(test)]
@@ -89,8 +106,18 @@ mod tests {
 
     #[test]
     fn server_is_parsed_from_device() {
-        let servers = ["nas:/h/ada", "//nas/ada", "[fd00::1]:/h", "/dev/sda1", "sshfs#ada@nas:"].map(server);
-        assert_eq!(servers, [Some("nas"), Some("nas"), Some("[fd00::1]"), None, None]);
+        let servers = [
+            "nas:/h/ada",
+            "//nas/ada",
+            "[fd00::1]:/h",
+            "/dev/sda1",
+            "sshfs#ada@nas:",
+        ]
+        .map(server);
+        assert_eq!(
+            servers,
+            [Some("nas"), Some("nas"), Some("[fd00::1]"), None, None]
+        );
     }
 
     #[test]
@@ -98,7 +125,14 @@ mod tests {
         let init_mounts =
             b"/dev/a / ext4 rw,noatime 0 0\n/dev/b /data xfs ro 0 0\n/dev/c /data xfs rw 0 0\n/dev/d /data/old xfs rw,ro 0 0\n";
         let read_only = |dir: &str| is_read_only_on_host(init_mounts, Path::new(dir));
-        assert_eq!((read_only("/tmp"), read_only("/data/new"), read_only("/data/old/x")), (Some(false), Some(false), Some(true)));
+        assert_eq!(
+            (
+                read_only("/tmp"),
+                read_only("/data/new"),
+                read_only("/data/old/x")
+            ),
+            (Some(false), Some(false), Some(true))
+        );
         assert_eq!(is_read_only_on_host(b"", Path::new("/tmp")), None);
     }
 
@@ -106,7 +140,10 @@ mod tests {
     fn mountinfo_conversion_uses_superblock_options() {
         let info = b"36 35 8:1 / / ro,relatime shared:1 - ext4 /dev/a rw,errors=remount-ro\n\
             37 36 8:2 / /my\\040data ro - xfs /dev/b ro\nshort - x\n\n";
-        assert_eq!(mountinfo_to_mounts(info), b"/dev/a / ext4 rw,errors=remount-ro\n/dev/b /my\\040data xfs ro\n");
+        assert_eq!(
+            mountinfo_to_mounts(info),
+            b"/dev/a / ext4 rw,errors=remount-ro\n/dev/b /my\\040data xfs ro\n"
+        );
     }
 
     proptest! {

@@ -23,7 +23,11 @@ impl<T> RateTracker<T> {
     /// Returns `None` for the first reading. A reading within [`INTERVAL_MIN`] of the previous one
     /// is discarded and also returns `None`.
     pub(crate) fn replace(&mut self, now: Instant, new: T) -> Option<(f64, T)> {
-        if self.last.as_ref().is_some_and(|(previous_at, _)| now.since(*previous_at) < INTERVAL_MIN) {
+        if self
+            .last
+            .as_ref()
+            .is_some_and(|(previous_at, _)| now.since(*previous_at) < INTERVAL_MIN)
+        {
             return None;
         }
         let (previous_at, old) = self.last.replace((now, new))?;
@@ -55,8 +59,15 @@ mod tests {
     fn rate_requires_previous_reading_and_elapsed_time() {
         let mut tracker = RateTracker::default();
         assert_eq!(tracker.replace(Instant::from_millis(1000), 5), None);
-        assert_eq!(tracker.replace(Instant::from_millis(1001), 6), None, "too soon");
-        assert_eq!(tracker.replace(Instant::from_millis(3000), 7), Some((2.0, 5)));
+        assert_eq!(
+            tracker.replace(Instant::from_millis(1001), 6),
+            None,
+            "too soon"
+        );
+        assert_eq!(
+            tracker.replace(Instant::from_millis(3000), 7),
+            Some((2.0, 5))
+        );
         assert_eq!(per_second(5, 9, 2.0), Some(2.0));
         assert_eq!(per_second(9, 5, 2.0), None, "counter reset");
         assert_eq!(time_ratio(1.0, 9.0, 2.0), Some(1.0));

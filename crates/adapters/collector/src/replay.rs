@@ -19,7 +19,7 @@ use crate::limits::TRACE_BYTES_MAX;
 use crate::runner::Source;
 use peermon_model::facts::FACTS;
 use peermon_model::vitals::{self, VITALS};
-use peermon_model::{Metric, CollectorReport, Facts, Instant, Sample, Samples, Unit, Value};
+use peermon_model::{CollectorReport, Facts, Instant, Metric, Sample, Samples, Unit, Value};
 use std::io::{self, Write};
 use std::thread;
 use std::time::Duration;
@@ -72,42 +72,74 @@ impl Replay {
     ///
     /// Returns an error if the trace is malformed, has no rows, or exceeds [`TRACE_BYTES_MAX`].
     pub fn parse(name: &str, text: &str) -> Result<Self, TraceError> {
-        let error_at = |line: usize, reason: String| TraceError { name: name.into(), line, reason };
+        let error_at = |line: usize, reason: String| TraceError {
+            name: name.into(),
+            line,
+            reason,
+        };
         if text.len() > TRACE_BYTES_MAX {
-            return Err(error_at(0, format!("trace is larger than {TRACE_BYTES_MAX} bytes")));
+            return Err(error_at(
+                0,
+                format!("trace is larger than {TRACE_BYTES_MAX} bytes"),
+            ));
         }
 
-        let mut lines =
-            text.lines().enumerate().map(|(i, l)| (i + 1, l.trim())).filter(|(_, l)| !l.is_empty() && !l.starts_with('#'));
+        let mut lines = text
+            .lines()
+            .enumerate()
+            .map(|(i, l)| (i + 1, l.trim()))
+            .filter(|(_, l)| !l.is_empty() && !l.starts_with('#'));
         match lines.next() {
             Some((_, HEADER)) => {}
-            other => return Err(error_at(other.map_or(0, |(n, _)| n), format!("expected the header \"{HEADER}\""))),
+            other => {
+                return Err(error_at(
+                    other.map_or(0, |(n, _)| n),
+                    format!("expected the header \"{HEADER}\""),
+                ));
+            }
         }
 
-        let mut replay = Replay { facts: Facts::default(), columns: Vec::new(), rows: Vec::new(), started: None };
+        let mut replay = Replay {
+            facts: Facts::default(),
+            columns: Vec::new(),
+            rows: Vec::new(),
+            started: None,
+        };
         for (n, line) in lines {
             let (keyword, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
             match keyword {
-                "fact" if replay.columns.is_empty() => parse_fact(&mut replay.facts, rest).map_err(|e| error_at(n, e))?,
-                "vitals" if replay.columns.is_empty() => replay.columns = parse_columns(rest).map_err(|e| error_at(n, e))?,
-                _ if replay.columns.is_empty() => {
-                    return Err(error_at(n, "expected \"fact NAME VALUE\" or \"vitals NAME...\"".into()));
+                "fact" if replay.columns.is_empty() => {
+                    parse_fact(&mut replay.facts, rest).map_err(|e| error_at(n, e))?
                 }
-                _ => replay.rows.push(parse_row(line, replay.columns.len()).map_err(|e| error_at(n, e))?),
+                "vitals" if replay.columns.is_empty() => {
+                    replay.columns = parse_columns(rest).map_err(|e| error_at(n, e))?
+                }
+                _ if replay.columns.is_empty() => {
+                    return Err(error_at(
+                        n,
+                        "expected \"fact NAME VALUE\" or \"vitals NAME...\"".into(),
+                    ));
+                }
+                _ => replay
+                    .rows
+                    .push(parse_row(line, replay.columns.len()).map_err(|e| error_at(n, e))?),
             }
         }
 
         if replay.rows.is_empty() {
             return Err(error_at(0, "no data rows".into()));
         }
-        replay.facts.put("source", None, Value::text(&format!("replay {name}")));
+        replay
+            .facts
+            .put("source", None, Value::text(&format!("replay {name}")));
         Ok(replay)
     }
 
     /// Starts playback at `offset`, so that nodes replaying the same trace report different values.
     pub fn starting_at(mut self, offset: Duration) -> Self {
         let rows = self.rows.len();
-        self.rows.rotate_left((offset.as_secs() % rows as u64) as usize);
+        self.rows
+            .rotate_left((offset.as_secs() % rows as u64) as usize);
         self
     }
 
@@ -123,12 +155,26 @@ impl Source for Replay {
         let step = (now - started).as_nanos() / STEP.as_nanos();
         let row = &self.rows[(step % self.rows.len() as u128) as usize];
         let sample = |(metric, value): (&&'static Metric, &Option<f64>)| {
-            Some(Sample { metric, instance: None, labels: None, value: (*value)? })
+            Some(Sample {
+                metric,
+                instance: None,
+                labels: None,
+                value: (*value)?,
+            })
         };
 
         // Report one successful collector, because a round without reports counts as unhealthy.
-        let report = CollectorReport { collector: "replay", duration: Duration::ZERO, interval: Duration::ZERO, failure: None };
-        Samples { list: self.columns.iter().zip(row).filter_map(sample).collect(), reports: vec![report], ..Samples::default() }
+        let report = CollectorReport {
+            collector: "replay",
+            duration: Duration::ZERO,
+            interval: Duration::ZERO,
+            failure: None,
+        };
+        Samples {
+            list: self.columns.iter().zip(row).filter_map(sample).collect(),
+            reports: vec![report],
+            ..Samples::default()
+        }
     }
 
     fn facts(&mut self) -> Facts {
@@ -138,9 +184,15 @@ impl Source for Replay {
 
 fn parse_columns(names: &str) -> Result<Vec<&'static Metric>, String> {
     let column = |name| Some(&vitals::find(name)?.metric);
-    let metrics = names.split_whitespace().map(|n| column(n).ok_or_else(|| format!("unknown vital {n:?}")));
+    let metrics = names
+        .split_whitespace()
+        .map(|n| column(n).ok_or_else(|| format!("unknown vital {n:?}")));
     let metrics: Vec<&'static Metric> = metrics.collect::<Result<_, _>>()?;
-    match metrics.iter().enumerate().find(|(i, a)| metrics[..*i].iter().any(|b| b.name == a.name)) {
+    match metrics
+        .iter()
+        .enumerate()
+        .find(|(i, a)| metrics[..*i].iter().any(|b| b.name == a.name))
+    {
         Some((_, duplicate)) => Err(format!("duplicate column {}", duplicate.name)),
         None if metrics.is_empty() => Err("expected at least one vital".into()),
         None => Ok(metrics),
@@ -153,19 +205,31 @@ fn parse_row(line: &str, columns: usize) -> Result<Vec<Option<f64>>, String> {
         Ok(v) if v.is_finite() => Ok(Some(v)),
         _ => Err(format!("{field:?} is not a number")),
     };
-    let row: Vec<_> = line.split_whitespace().map(value).collect::<Result<_, _>>()?;
-    if row.len() == columns { Ok(row) } else { Err(format!("row has {} values, expected {columns}", row.len())) }
+    let row: Vec<_> = line
+        .split_whitespace()
+        .map(value)
+        .collect::<Result<_, _>>()?;
+    if row.len() == columns {
+        Ok(row)
+    } else {
+        Err(format!("row has {} values, expected {columns}", row.len()))
+    }
 }
 
 /// Parses a fact such as `cpu.threads 16` or `nic.eth0.mtu 1500` and adds it to `facts`.
 fn parse_fact(facts: &mut Facts, line: &str) -> Result<(), String> {
-    let (name, value) = line.split_once(char::is_whitespace).ok_or("expected \"fact NAME VALUE\"")?;
+    let (name, value) = line
+        .split_once(char::is_whitespace)
+        .ok_or("expected \"fact NAME VALUE\"")?;
     let (kind, instance) = FACTS
         .iter()
         .find_map(|k| match k.metric.name.split_once("{}") {
             None => (k.metric.name == name).then_some((k, None)),
             Some((before, after)) => {
-                let instance = name.strip_prefix(before)?.strip_suffix(after).filter(|i| !i.is_empty())?;
+                let instance = name
+                    .strip_prefix(before)?
+                    .strip_suffix(after)
+                    .filter(|i| !i.is_empty())?;
                 Some((k, Some(instance)))
             }
         })
@@ -187,7 +251,12 @@ fn parse_fact(facts: &mut Facts, line: &str) -> Result<(), String> {
 /// # Errors
 ///
 /// Returns any error from writing to `out`. The rows already written remain valid.
-pub fn record(source: &mut dyn Source, seconds: u32, comment: &str, out: &mut dyn Write) -> io::Result<()> {
+pub fn record(
+    source: &mut dyn Source,
+    seconds: u32,
+    comment: &str,
+    out: &mut dyn Write,
+) -> io::Result<()> {
     let start = std::time::Instant::now();
     let now = || Instant::from_nanos(u64::try_from(start.elapsed().as_nanos()).unwrap_or(u64::MAX));
 
@@ -195,20 +264,38 @@ pub fn record(source: &mut dyn Source, seconds: u32, comment: &str, out: &mut dy
         writeln!(out, "# {line}")?;
     }
     writeln!(out, "{HEADER}")?;
-    for f in source.facts().iter().filter(|f| f.kind.metric.name != "source") {
-        writeln!(out, "fact {} {}", f.kind.metric.full_name(f.instance.as_deref()), f.value)?;
+    for f in source
+        .facts()
+        .iter()
+        .filter(|f| f.kind.metric.name != "source")
+    {
+        writeln!(
+            out,
+            "fact {} {}",
+            f.kind.metric.full_name(f.instance.as_deref()),
+            f.value
+        )?;
     }
 
     // The first round has no rates, so the second determines the columns.
     source.round(now());
     thread::sleep(STEP);
     let mut samples = source.round(now());
-    let available = |s: &Samples| VITALS.iter().map(|v| &*v.metric.name).filter(|n| s.value(n).is_some()).collect::<Vec<_>>();
+    let available = |s: &Samples| {
+        VITALS
+            .iter()
+            .map(|v| &*v.metric.name)
+            .filter(|n| s.value(n).is_some())
+            .collect::<Vec<_>>()
+    };
     let columns = available(&samples);
     writeln!(out, "vitals {}", columns.join(" "))?;
 
     for i in 0..seconds {
-        let values: Vec<_> = columns.iter().map(|c| samples.value(c).map_or(ABSENT.into(), format_value)).collect();
+        let values: Vec<_> = columns
+            .iter()
+            .map(|c| samples.value(c).map_or(ABSENT.into(), format_value))
+            .collect();
         writeln!(out, "{}", values.join(" "))?;
         thread::sleep((STEP * (i + 2)).saturating_sub(start.elapsed()));
         samples = source.round(now());
@@ -229,7 +316,9 @@ fn format_value(value: f64) -> String {
 mod tests {
     use super::*;
 
-    const TRACE: &str = "# synthetic\npeermon-trace 1\nfact cpu.threads 16\nfact nic.eth0.mtu 9000\nfact host.name a b\nvitals load.1 cpu.busy\n1.5 0.25\n2 -\n# between\n3 0.75\n";
+    const TRACE: &str = "# synthetic\npeermon-trace 1\nfact cpu.threads 16\nfact nic.eth0.mtu \
+                         9000\nfact host.name a b\nvitals load.1 cpu.busy\n1.5 0.25\n2 -\n# \
+                         between\n3 0.75\n";
 
     #[test]
     fn replay_loops() {
@@ -249,7 +338,9 @@ mod tests {
         assert_eq!(at(52_000), (Some(3.0), Some(0.75)));
         assert_eq!(at(53_000), (Some(1.5), Some(0.25)));
 
-        let mut later = Replay::parse("x", TRACE).expect("a trace").starting_at(Duration::from_secs(4));
+        let mut later = Replay::parse("x", TRACE)
+            .expect("a trace")
+            .starting_at(Duration::from_secs(4));
         assert_eq!(later.round(Instant::ZERO).value("load.1"), Some(2.0));
         assert_eq!(later.length(), Duration::from_secs(3));
     }
@@ -257,18 +348,53 @@ mod tests {
     #[test]
     fn parse_errors_include_line_number() {
         for (text, error) in [
-            ("", "trace x, line 0: expected the header \"peermon-trace 1\""),
-            ("hello", "trace x, line 1: expected the header \"peermon-trace 1\""),
-            ("peermon-trace 1\nfact x 1", "trace x, line 2: unknown fact \"x\""),
-            ("peermon-trace 1\nfact cpu.threads many", "trace x, line 2: cpu.threads must be a number, found \"many\""),
-            ("peermon-trace 1\n1 2", "trace x, line 2: expected \"fact NAME VALUE\" or \"vitals NAME...\""),
-            ("peermon-trace 1\nvitals load.1 load.1", "trace x, line 2: duplicate column load.1"),
-            ("peermon-trace 1\nvitals speed", "trace x, line 2: unknown vital \"speed\""),
-            ("peermon-trace 1\nvitals load.1\n1 2", "trace x, line 3: row has 2 values, expected 1"),
-            ("peermon-trace 1\nvitals load.1\ninf", "trace x, line 3: \"inf\" is not a number"),
-            ("peermon-trace 1\nvitals load.1", "trace x, line 0: no data rows"),
+            (
+                "",
+                "trace x, line 0: expected the header \"peermon-trace 1\"",
+            ),
+            (
+                "hello",
+                "trace x, line 1: expected the header \"peermon-trace 1\"",
+            ),
+            (
+                "peermon-trace 1\nfact x 1",
+                "trace x, line 2: unknown fact \"x\"",
+            ),
+            (
+                "peermon-trace 1\nfact cpu.threads many",
+                "trace x, line 2: cpu.threads must be a number, found \"many\"",
+            ),
+            (
+                "peermon-trace 1\n1 2",
+                "trace x, line 2: expected \"fact NAME VALUE\" or \"vitals NAME...\"",
+            ),
+            (
+                "peermon-trace 1\nvitals load.1 load.1",
+                "trace x, line 2: duplicate column load.1",
+            ),
+            (
+                "peermon-trace 1\nvitals speed",
+                "trace x, line 2: unknown vital \"speed\"",
+            ),
+            (
+                "peermon-trace 1\nvitals load.1\n1 2",
+                "trace x, line 3: row has 2 values, expected 1",
+            ),
+            (
+                "peermon-trace 1\nvitals load.1\ninf",
+                "trace x, line 3: \"inf\" is not a number",
+            ),
+            (
+                "peermon-trace 1\nvitals load.1",
+                "trace x, line 0: no data rows",
+            ),
         ] {
-            assert_eq!(Replay::parse("x", text).map(|_| ()).map_err(|e| e.to_string()), Err(error.into()));
+            assert_eq!(
+                Replay::parse("x", text)
+                    .map(|_| ())
+                    .map_err(|e| e.to_string()),
+                Err(error.into())
+            );
         }
     }
 
@@ -277,11 +403,22 @@ mod tests {
         for (name, text) in BUILTIN {
             let mut replay = Replay::builtin(name).expect("trace exists");
             assert!(replay.length() >= Duration::from_secs(60), "{name}");
-            assert!(text.starts_with('#') && text.contains("synthetic"), "{name} must state which values are synthetic");
+            assert!(
+                text.starts_with('#') && text.contains("synthetic"),
+                "{name} must state which values are synthetic"
+            );
             let (facts, first) = (replay.facts(), replay.round(Instant::ZERO));
-            assert_eq!(facts.value("source"), Some(&Value::text(&format!("replay {name}"))));
-            let is_within = |part: &str, total: &str| first.value(part).unwrap_or(0.0) <= facts.number(total).unwrap_or(0.0);
-            assert!(is_within("mem.available", "mem.total") && is_within("swap.used", "swap.total"), "{name}");
+            assert_eq!(
+                facts.value("source"),
+                Some(&Value::text(&format!("replay {name}")))
+            );
+            let is_within = |part: &str, total: &str| {
+                first.value(part).unwrap_or(0.0) <= facts.number(total).unwrap_or(0.0)
+            };
+            assert!(
+                is_within("mem.available", "mem.total") && is_within("swap.used", "swap.total"),
+                "{name}"
+            );
             for vital in ["cpu.busy", "mem.available", "load.1", "net.rx.rate"] {
                 assert!(first.value(vital).is_some(), "{name} has no {vital}");
             }
@@ -294,7 +431,10 @@ mod tests {
         let mut text = Vec::new();
         record(&mut source, 1, "two\nlines", &mut text).expect("written");
         let text = String::from_utf8(text).expect("text");
-        assert!(text.starts_with("# two\n# lines\npeermon-trace 1\nfact host.name a b\n"), "{text}");
+        assert!(
+            text.starts_with("# two\n# lines\npeermon-trace 1\nfact host.name a b\n"),
+            "{text}"
+        );
 
         let mut recorded = Replay::parse("y", &text).expect("a trace");
         assert_eq!(recorded.facts().number("cpu.threads"), Some(16.0));

@@ -50,16 +50,30 @@ impl Root {
     ///
     /// It has 4 KiB pages and 100 clock ticks per second. Data that requires other system calls is
     /// not collected.
-    pub fn at(base: impl Into<PathBuf>, statfs: impl Fn(&Path) -> io::Result<FileSystemSize> + Send + Sync + 'static) -> Self {
-        Root { base: base.into(), host: false, page_bytes: 4096, ticks_per_second: 100, statfs: Arc::new(statfs) }
+    pub fn at(
+        base: impl Into<PathBuf>,
+        statfs: impl Fn(&Path) -> io::Result<FileSystemSize> + Send + Sync + 'static,
+    ) -> Self {
+        Root {
+            base: base.into(),
+            host: false,
+            page_bytes: 4096,
+            ticks_per_second: 100,
+            statfs: Arc::new(statfs),
+        }
     }
 
     /// Returns the local host with its root mounted at `base`, such as `/host` in a container.
     pub fn host_at(base: impl Into<PathBuf>) -> Self {
         let base = base.into();
         let prefix = base.clone();
-        let statfs = move |mount: &Path| host_statfs(&prefix.join(mount.strip_prefix("/").unwrap_or(mount)));
-        Root { base, statfs: Arc::new(statfs), ..Root::host() }
+        let statfs =
+            move |mount: &Path| host_statfs(&prefix.join(mount.strip_prefix("/").unwrap_or(mount)));
+        Root {
+            base,
+            statfs: Arc::new(statfs),
+            ..Root::host()
+        }
     }
 
     /// Resolves a relative path, such as `proc/stat`, against the root.
@@ -87,7 +101,10 @@ impl Root {
 
 impl fmt::Debug for Root {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Root").field("base", &self.base).field("host", &self.host).finish_non_exhaustive()
+        f.debug_struct("Root")
+            .field("base", &self.base)
+            .field("host", &self.host)
+            .finish_non_exhaustive()
     }
 }
 

@@ -1,19 +1,21 @@
 //! Scheduling of collectors, with isolation from hangs and panics.
 
-use crate::metrics::metrics;
 use crate::collect::custom::{CustomMetric, check_count, matches};
-use crate::collect::{COLLECTORS, Collector, Entry, Priority, ProcessPrivacy, Round, Setup, ScheduledBy};
-use crate::error::ConfigError;
-use crate::facts;
-use crate::executor::{TimeoutExecutor, NotRun, Outcome, Timeouts};
-use crate::limits::{
-    COLLECTOR_TIMEOUT, FACTS_TIMEOUT, HUNG_COLLECTORS_MAX, BACKOFF_ROUNDS_MAX, ROUND_TIMEOUT, SENSORS_INTERVAL,
-    SYSTEM_WINDOW_MAX,
+use crate::collect::{
+    COLLECTORS, Collector, Entry, Priority, ProcessPrivacy, Round, ScheduledBy, Setup,
 };
-use crate::schedule::{Demand, Schedule};
+use crate::error::ConfigError;
+use crate::executor::{NotRun, Outcome, TimeoutExecutor, Timeouts};
+use crate::facts;
+use crate::limits::{
+    BACKOFF_ROUNDS_MAX, COLLECTOR_TIMEOUT, FACTS_TIMEOUT, HUNG_COLLECTORS_MAX, ROUND_TIMEOUT,
+    SENSORS_INTERVAL, SYSTEM_WINDOW_MAX,
+};
+use crate::metrics::metrics;
 use crate::root::Root;
+use crate::schedule::{Demand, Schedule};
 use peermon_model::Unit::{Count, None as NoUnit, Seconds};
-use peermon_model::{Metric, CollectorReport, Facts, Instant, Sample, Samples};
+use peermon_model::{CollectorReport, Facts, Instant, Metric, Sample, Samples};
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -105,15 +107,37 @@ impl Runner {
     ///
     /// Returns an error if `config` names an unknown collector or has too many custom metrics.
     pub fn new(root: &Root, config: Config) -> Result<Self, ConfigError> {
-        let Config { custom, disabled, round, intervals, published, system_window, processes } = config;
+        let Config {
+            custom,
+            disabled,
+            round,
+            intervals,
+            published,
+            system_window,
+            processes,
+        } = config;
         let names = || COLLECTORS.iter().map(|e| e.name);
-        if let Some(given) = disabled.iter().chain(intervals.keys()).find(|w| !names().any(|n| n == **w)) {
-            return Err(ConfigError::UnknownCollector { given: given.clone(), known: names().collect::<Vec<_>>().join(", ") });
+        if let Some(given) = disabled
+            .iter()
+            .chain(intervals.keys())
+            .find(|w| !names().any(|n| n == **w))
+        {
+            return Err(ConfigError::UnknownCollector {
+                given: given.clone(),
+                known: names().collect::<Vec<_>>().join(", "),
+            });
         }
         check_count(&custom)?;
 
-        let entries = COLLECTORS.iter().filter(|e| !disabled.iter().any(|w| w == e.name)).copied();
-        let timeouts = Timeouts { task: COLLECTOR_TIMEOUT, total: ROUND_TIMEOUT, stuck_max: HUNG_COLLECTORS_MAX };
+        let entries = COLLECTORS
+            .iter()
+            .filter(|e| !disabled.iter().any(|w| w == e.name))
+            .copied();
+        let timeouts = Timeouts {
+            task: COLLECTOR_TIMEOUT,
+            total: ROUND_TIMEOUT,
+            stuck_max: HUNG_COLLECTORS_MAX,
+        };
         let setup = Setup::new(root, custom).with_processes(processes);
         let setup = setup.with_system_window(system_window.unwrap_or(SYSTEM_WINDOW_MAX));
         let mut runner = Runner::from_entries(setup, entries, timeouts);
@@ -121,15 +145,29 @@ impl Runner {
         let round = round.unwrap_or(DEFAULT_ROUND_INTERVAL);
         for slot in &mut runner.slots {
             // A published name can be an instance of a template such as `fs.{}.used`.
-            let provides = |name: &String| slot.entry.metrics.iter().any(|a| matches(&a.name, name));
-            let priority = if published.iter().any(provides) { Priority::Published } else { slot.entry.priority };
-            slot.schedule = Schedule::new(&slot.entry, priority, intervals.get(slot.entry.name).copied(), round);
+            let provides =
+                |name: &String| slot.entry.metrics.iter().any(|a| matches(&a.name, name));
+            let priority = if published.iter().any(provides) {
+                Priority::Published
+            } else {
+                slot.entry.priority
+            };
+            slot.schedule = Schedule::new(
+                &slot.entry,
+                priority,
+                intervals.get(slot.entry.name).copied(),
+                round,
+            );
         }
 
         Ok(runner)
     }
 
-    fn from_entries(setup: Setup, entries: impl Iterator<Item = Entry>, timeouts: Timeouts) -> Self {
+    fn from_entries(
+        setup: Setup,
+        entries: impl Iterator<Item = Entry>,
+        timeouts: Timeouts,
+    ) -> Self {
         let new_slot = |entry: Entry| Slot {
             entry,
             label: entry.name.into(),
@@ -142,14 +180,22 @@ impl Runner {
             consecutive_timeouts: 0,
             resume_round: 0,
         };
-        let facts_timeouts = Timeouts { task: FACTS_TIMEOUT, total: FACTS_TIMEOUT, stuck_max: 1 };
+        let facts_timeouts = Timeouts {
+            task: FACTS_TIMEOUT,
+            total: FACTS_TIMEOUT,
+            stuck_max: 1,
+        };
 
         Runner {
             slots: entries.map(new_slot).collect(),
             executor: TimeoutExecutor::new("peermon-collect", Task::run, timeouts),
             rounds: 0,
             samples_expected: 0,
-            facts_executor: TimeoutExecutor::new("peermon-facts", |facts, root| *facts = facts::gather(root), facts_timeouts),
+            facts_executor: TimeoutExecutor::new(
+                "peermon-facts",
+                |facts, root| *facts = facts::gather(root),
+                facts_timeouts,
+            ),
             facts: Facts::default(),
             demand: Demand::default(),
             setup,
@@ -160,7 +206,12 @@ impl Runner {
     fn last_report(&self, index: usize) -> CollectorReport {
         let slot = &self.slots[index];
         let interval = slot.schedule.interval(self.demand);
-        CollectorReport { collector: slot.entry.name, duration: slot.elapsed, interval, failure: slot.failure.clone() }
+        CollectorReport {
+            collector: slot.entry.name,
+            duration: slot.elapsed,
+            interval,
+            failure: slot.failure.clone(),
+        }
     }
 
     /// Records a failure and returns the updated report.
@@ -185,11 +236,18 @@ impl Runner {
     fn take_due_tasks(&mut self, now: Instant) -> Vec<(usize, Task)> {
         let (rounds, demand) = (self.rounds, self.demand);
         let due = |slot: &Slot| {
-            let interval_elapsed = slot.entry.scheduled_by == ScheduledBy::Collector || slot.last_run.is_none_or(|at| slot.schedule.is_due(demand, now.since(at)));
+            let interval_elapsed = slot.entry.scheduled_by == ScheduledBy::Collector
+                || slot
+                    .last_run
+                    .is_none_or(|at| slot.schedule.is_due(demand, now.since(at)));
             interval_elapsed && slot.resume_round <= rounds
         };
 
-        let due_slots = self.slots.iter_mut().enumerate().filter(|(_, slot)| due(slot));
+        let due_slots = self
+            .slots
+            .iter_mut()
+            .enumerate()
+            .filter(|(_, slot)| due(slot));
         due_slots
             .filter_map(|(i, slot)| {
                 let mut task = slot.task.take()?;
@@ -207,17 +265,32 @@ impl Runner {
             let slot = &mut self.slots[index];
             // An infrequent collector that did produce samples is merely slow, so it gets no
             // backoff. Some sensors take a second to read.
-            let is_slow = slot.entry.scheduled_by == ScheduledBy::Runner && !task.out.is_empty() && slot.schedule.interval(demand) >= SENSORS_INTERVAL;
-            slot.consecutive_timeouts = if is_slow { 1 } else { slot.consecutive_timeouts + 1 };
+            let is_slow = slot.entry.scheduled_by == ScheduledBy::Runner
+                && !task.out.is_empty()
+                && slot.schedule.interval(demand) >= SENSORS_INTERVAL;
+            slot.consecutive_timeouts = if is_slow {
+                1
+            } else {
+                slot.consecutive_timeouts + 1
+            };
             let pause = (1_u64 << (slot.consecutive_timeouts - 1).min(32)) - 1;
             slot.resume_round = self.rounds + pause.min(BACKOFF_ROUNDS_MAX);
             slot.task = Some(task);
         }
     }
 
-    fn handle_outcome(&mut self, index: usize, outcome: Outcome<Task, Result<(), String>>, round: &mut Samples) -> CollectorReport {
+    fn handle_outcome(
+        &mut self,
+        index: usize,
+        outcome: Outcome<Task, Result<(), String>>,
+        round: &mut Samples,
+    ) -> CollectorReport {
         match outcome {
-            Outcome::Done { state, result, elapsed } => {
+            Outcome::Done {
+                state,
+                result,
+                elapsed,
+            } => {
                 let slot = &mut self.slots[index];
                 round.list.extend_from_slice(&state.out);
                 state.collector.attach_details(round);
@@ -232,14 +305,22 @@ impl Runner {
             }
             Outcome::Hung => {
                 let timeout_ms = COLLECTOR_TIMEOUT.as_millis();
-                self.fail(index, COLLECTOR_TIMEOUT, format!("timed out after {timeout_ms} ms"))
+                self.fail(
+                    index,
+                    COLLECTOR_TIMEOUT,
+                    format!("timed out after {timeout_ms} ms"),
+                )
             }
             Outcome::NotRun { state, reason } => {
                 let slot = &mut self.slots[index];
                 (slot.task, slot.last_run) = (Some(state), None);
                 let message = match reason {
-                    NotRun::DeadlineExceeded => "skipped: earlier collectors used up the round's time limit".into(),
-                    NotRun::TooManyStuck => format!("skipped: {HUNG_COLLECTORS_MAX} other collectors are hung"),
+                    NotRun::DeadlineExceeded => {
+                        "skipped: earlier collectors used up the round's time limit".into()
+                    }
+                    NotRun::TooManyStuck => {
+                        format!("skipped: {HUNG_COLLECTORS_MAX} other collectors are hung")
+                    }
                     NotRun::SpawnFailed(e) => format!("skipped: cannot spawn a thread: {e}"),
                 };
                 self.fail(index, Duration::ZERO, message)
@@ -249,9 +330,16 @@ impl Runner {
 
     /// Records a failure for a collector that is still hung or backing off.
     fn report_hung(&mut self, index: usize) -> CollectorReport {
-        let since = self.executor.hung().find(|(key, _)| **key == index).map(|(_, since)| since);
+        let since = self
+            .executor
+            .hung()
+            .find(|(key, _)| **key == index)
+            .map(|(_, since)| since);
         let message = match since {
-            Some(since) => format!("timed out and still blocked after {} s; will retry once it returns", since.as_secs()),
+            Some(since) => format!(
+                "timed out and still blocked after {} s; will retry once it returns",
+                since.as_secs()
+            ),
             None => "backing off after a timeout".into(),
         };
         self.fail(index, since.unwrap_or_default(), message)
@@ -264,7 +352,10 @@ impl Source for Runner {
         self.recover_tasks();
 
         let tasks = self.take_due_tasks(now);
-        let mut round = Samples { list: Vec::with_capacity(self.samples_expected), ..Samples::default() };
+        let mut round = Samples {
+            list: Vec::with_capacity(self.samples_expected),
+            ..Samples::default()
+        };
         let mut reports: Vec<Option<CollectorReport>> = self.slots.iter().map(|_| None).collect();
         for (index, outcome) in self.executor.run(tasks, &Round::new(now, &self.setup)) {
             reports[index] = Some(self.handle_outcome(index, outcome, &mut round));
@@ -272,10 +363,16 @@ impl Source for Runner {
 
         let complete_report = |(i, report): (usize, Option<CollectorReport>)| match report {
             Some(report) => report,
-            None if self.slots[i].task.is_some() && self.slots[i].resume_round <= self.rounds => self.reuse_samples(i, &mut round),
+            None if self.slots[i].task.is_some() && self.slots[i].resume_round <= self.rounds => {
+                self.reuse_samples(i, &mut round)
+            }
             None => self.report_hung(i),
         };
-        round.reports = reports.into_iter().enumerate().map(complete_report).collect();
+        round.reports = reports
+            .into_iter()
+            .enumerate()
+            .map(complete_report)
+            .collect();
 
         for (slot, report) in self.slots.iter().zip(&round.reports) {
             let stats = [
@@ -283,7 +380,12 @@ impl Source for Runner {
                 (SUCCESS, f64::from(u8::from(report.failure.is_none()))),
                 (FAILURES, slot.failures as f64),
             ];
-            let sample = |(metric, value)| Sample { metric, instance: Some(Arc::clone(&slot.label)), labels: None, value };
+            let sample = |(metric, value)| Sample {
+                metric,
+                instance: Some(Arc::clone(&slot.label)),
+                labels: None,
+                value,
+            };
             round.list.extend(stats.map(sample));
         }
 
@@ -296,13 +398,23 @@ impl Source for Runner {
     }
 
     fn facts(&mut self) -> Facts {
-        let late = self.facts_executor.take_recovered().pop().map(|((), facts)| facts);
-        let fresh = match self.facts_executor.run(vec![((), Facts::default())], &self.setup.root).pop() {
+        let late = self
+            .facts_executor
+            .take_recovered()
+            .pop()
+            .map(|((), facts)| facts);
+        let fresh = match self
+            .facts_executor
+            .run(vec![((), Facts::default())], &self.setup.root)
+            .pop()
+        {
             Some(((), Outcome::Done { state, .. })) => Some(state),
             _ => None,
         };
 
-        self.facts = fresh.or(late).unwrap_or_else(|| std::mem::take(&mut self.facts));
+        self.facts = fresh
+            .or(late)
+            .unwrap_or_else(|| std::mem::take(&mut self.facts));
         let mut facts = self.facts.clone();
         self.setup.gpus.add_to(&mut facts);
         facts
@@ -311,19 +423,30 @@ impl Source for Runner {
 
 impl Task {
     fn new(entry: Entry, setup: &Setup) -> Self {
-        Task { collector: (entry.make)(setup), interval: Duration::ZERO, out: Vec::new(), setup: setup.clone(), entry }
+        Task {
+            collector: (entry.make)(setup),
+            interval: Duration::ZERO,
+            out: Vec::new(),
+            setup: setup.clone(),
+            entry,
+        }
     }
 
     fn run(&mut self, round: &Round) -> Result<(), String> {
         self.out.clear();
         let round = round.with_interval(self.interval);
-        match catch_unwind(AssertUnwindSafe(|| self.collector.collect(&round, &mut self.out))) {
+        match catch_unwind(AssertUnwindSafe(|| {
+            self.collector.collect(&round, &mut self.out)
+        })) {
             Ok(result) => result.map_err(|e| e.to_string()),
             Err(_) => {
                 // The collector's state may be inconsistent after a panic, so recreate it.
                 self.out.clear();
                 self.collector = (self.entry.make)(&self.setup);
-                Err("collector panicked; please report this bug and include the daemon's log".into())
+                Err(
+                    "collector panicked; please report this bug and include the daemon's log"
+                        .into(),
+                )
             }
         }
     }
@@ -348,8 +471,17 @@ mod tests {
     impl Collector for Gated {
         fn collect(&mut self, _: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
             let blocked = BLOCKED.lock().expect("lock is not poisoned");
-            drop(UNBLOCKED.wait_while(blocked, |c| *c).expect("lock is not poisoned"));
-            out.push(Sample { metric: SUCCESS, instance: Some("gated".into()), labels: None, value: 7.0 });
+            drop(
+                UNBLOCKED
+                    .wait_while(blocked, |c| *c)
+                    .expect("lock is not poisoned"),
+            );
+            out.push(Sample {
+                metric: SUCCESS,
+                instance: Some("gated".into()),
+                labels: None,
+                value: 7.0,
+            });
             Ok(())
         }
     }
@@ -359,7 +491,12 @@ mod tests {
     impl Collector for Counting {
         fn collect(&mut self, _: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
             self.0 += 1.0;
-            out.push(Sample { metric: FAILURES, instance: Some("rounds".into()), labels: None, value: self.0 });
+            out.push(Sample {
+                metric: FAILURES,
+                instance: Some("rounds".into()),
+                labels: None,
+                value: self.0,
+            });
             Ok(())
         }
     }
@@ -374,17 +511,31 @@ mod tests {
     fn test_runner(entries: &[Entry]) -> Runner {
         let root = Root::at("/nonexistent", |_| Err(std::io::ErrorKind::NotFound.into()));
         // The timeout is long enough for healthy collectors on a slow host.
-        let timeouts = Timeouts { task: Duration::from_millis(800), total: Duration::from_secs(60), stuck_max: 2 };
+        let timeouts = Timeouts {
+            task: Duration::from_millis(800),
+            total: Duration::from_secs(60),
+            stuck_max: 2,
+        };
         Runner::from_entries(Setup::new(&root, []), entries.iter().copied(), timeouts)
     }
 
     fn entry(name: &'static str, make: fn(&Setup) -> Box<dyn Collector>) -> Entry {
-        Entry { name, metrics: &[], make, interval: Duration::ZERO, priority: Priority::Published, scheduled_by: ScheduledBy::Runner }
+        Entry {
+            name,
+            metrics: &[],
+            make,
+            interval: Duration::ZERO,
+            priority: Priority::Published,
+            scheduled_by: ScheduledBy::Runner,
+        }
     }
 
     #[test]
     fn hung_collector_is_reported_and_recovers() {
-        let mut runner = test_runner(&[entry("gated", |_| Box::new(Gated)), entry("counting", |_| Box::new(Counting(0.0)))]);
+        let mut runner = test_runner(&[
+            entry("gated", |_| Box::new(Gated)),
+            entry("counting", |_| Box::new(Counting(0.0))),
+        ]);
         let mut seconds = 0;
         let mut round = |runner: &mut Runner| {
             seconds += 1;
@@ -392,90 +543,210 @@ mod tests {
         };
         let (gated, rounds) = ("collector.gated.success", "collector.rounds.failures");
         let samples = round(&mut runner);
-        assert_eq!((samples.value(gated), samples.value(rounds)), (Some(7.0), Some(1.0)));
+        assert_eq!(
+            (samples.value(gated), samples.value(rounds)),
+            (Some(7.0), Some(1.0))
+        );
 
         set_blocked(true);
         for n in 2..5 {
             let samples = round(&mut runner);
-            assert_eq!(samples.value(rounds), Some(f64::from(n)), "the other collector keeps its state");
+            assert_eq!(
+                samples.value(rounds),
+                Some(f64::from(n)),
+                "the other collector keeps its state"
+            );
             assert_eq!(samples.value(gated), Some(0.0));
             let message = samples.reports[0].failure.as_deref().unwrap_or_default();
             assert!(message.starts_with("timed out"), "{message}");
-            assert_eq!(samples.value("collector.gated.failures"), Some(f64::from(n - 1)));
-            assert_eq!(runner.executor.hung().count(), 1, "a hung collector holds only one thread");
+            assert_eq!(
+                samples.value("collector.gated.failures"),
+                Some(f64::from(n - 1))
+            );
+            assert_eq!(
+                runner.executor.hung().count(),
+                1,
+                "a hung collector holds only one thread"
+            );
         }
 
         set_blocked(false);
-        let recovered = (0..1_000_000).map(|_| round(&mut runner)).find(|samples| samples.reports[0].failure.is_none()).expect("collector recovers");
+        let recovered = (0..1_000_000)
+            .map(|_| round(&mut runner))
+            .find(|samples| samples.reports[0].failure.is_none())
+            .expect("collector recovers");
         assert_eq!(recovered.value(gated), Some(7.0));
         assert_eq!(runner.executor.hung().count(), 0);
     }
 
     #[test]
     fn on_demand_collector_reuses_samples_between_runs() {
-        let on_demand = |e: Entry| Entry { priority: Priority::OnDemand, ..e };
+        let on_demand = |e: Entry| Entry {
+            priority: Priority::OnDemand,
+            ..e
+        };
         let counting = entry("counting", |_| Box::new(Counting(0.0)));
         let mut runner = test_runner(&[on_demand(counting)]);
         let mut run_counts = |demand: Demand, seconds: std::ops::Range<u64>| {
             runner.set_demand(demand);
             let rounds = seconds.map(|s| runner.round(Instant::from_millis(s * 1000)));
-            rounds.map(|s| s.value("collector.rounds.failures").expect("sample is present in every round") as u64).collect::<Vec<_>>()
+            rounds
+                .map(|s| {
+                    s.value("collector.rounds.failures")
+                        .expect("sample is present in every round") as u64
+                })
+                .collect::<Vec<_>>()
         };
 
-        let (idle, throttled) = (Demand { has_readers: false, slowdown: 1.0 }, Demand { has_readers: true, slowdown: 3.0 });
+        let (idle, throttled) = (
+            Demand {
+                has_readers: false,
+                slowdown: 1.0,
+            },
+            Demand {
+                has_readers: true,
+                slowdown: 3.0,
+            },
+        );
         assert_eq!(run_counts(Demand::default(), 0..4), [1, 2, 3, 4]);
         let counts = run_counts(idle, 4..64);
-        assert_eq!((counts[0], counts[59]), (4, 6), "runs every 30 s while idle: {counts:?}");
-        assert_eq!(run_counts(Demand::default(), 64..67), [7, 8, 9], "resumes as soon as there is a reader");
+        assert_eq!(
+            (counts[0], counts[59]),
+            (4, 6),
+            "runs every 30 s while idle: {counts:?}"
+        );
+        assert_eq!(
+            run_counts(Demand::default(), 64..67),
+            [7, 8, 9],
+            "resumes as soon as there is a reader"
+        );
         assert_eq!(run_counts(throttled, 67..73), [9, 9, 10, 10, 10, 11]);
 
         let mut runner = test_runner(&[counting]);
-        runner.set_demand(Demand { has_readers: false, slowdown: 16.0 });
-        let rounds = (0..5).map(|s| runner.round(Instant::from_millis(s * 1000)).value("collector.rounds.failures"));
-        assert_eq!(rounds.last(), Some(Some(5.0)), "published collectors run in every round");
+        runner.set_demand(Demand {
+            has_readers: false,
+            slowdown: 16.0,
+        });
+        let rounds = (0..5).map(|s| {
+            runner
+                .round(Instant::from_millis(s * 1000))
+                .value("collector.rounds.failures")
+        });
+        assert_eq!(
+            rounds.last(),
+            Some(Some(5.0)),
+            "published collectors run in every round"
+        );
     }
 
     #[test]
     fn configured_intervals_apply() {
         let host = |config| Runner::new(&Root::host(), config).expect("valid configuration");
         let interval = |runner: &mut Runner, name: &str| {
-            let report = runner.round(Instant::ZERO).reports.into_iter().find(|r| r.collector == name);
+            let report = runner
+                .round(Instant::ZERO)
+                .reports
+                .into_iter()
+                .find(|r| r.collector == name);
             report.expect("collector is enabled").interval.as_secs_f64()
         };
         let mut defaults = host(Config::default());
-        assert_eq!((interval(&mut defaults, "cpu"), interval(&mut defaults, "rings")), (1.0, 60.0));
-        defaults.set_demand(Demand { has_readers: false, slowdown: 1.0 });
-        assert_eq!((interval(&mut defaults, "cpu"), interval(&mut defaults, "sockets")), (1.0, 30.0));
+        assert_eq!(
+            (
+                interval(&mut defaults, "cpu"),
+                interval(&mut defaults, "rings")
+            ),
+            (1.0, 60.0)
+        );
+        defaults.set_demand(Demand {
+            has_readers: false,
+            slowdown: 1.0,
+        });
+        assert_eq!(
+            (
+                interval(&mut defaults, "cpu"),
+                interval(&mut defaults, "sockets")
+            ),
+            (1.0, 30.0)
+        );
 
-        let intervals = [("rings", 5), ("cpu", 2)].map(|(n, s)| (n.to_string(), Duration::from_secs(s)));
+        let intervals =
+            [("rings", 5), ("cpu", 2)].map(|(n, s)| (n.to_string(), Duration::from_secs(s)));
         let mut configured = host(Config {
             intervals: intervals.into(),
             published: vec!["tcp.established".into()],
             round: Some(Duration::from_secs(4)),
             ..Config::default()
         });
-        assert_eq!((interval(&mut configured, "cpu"), interval(&mut configured, "rings")), (4.0, 5.0), "an interval is at least one round");
-        configured.set_demand(Demand { has_readers: false, slowdown: 16.0 });
-        assert_eq!((interval(&mut configured, "tcp"), interval(&mut configured, "sockets")), (4.0, 64.0), "tcp provides a published metric");
+        assert_eq!(
+            (
+                interval(&mut configured, "cpu"),
+                interval(&mut configured, "rings")
+            ),
+            (4.0, 5.0),
+            "an interval is at least one round"
+        );
+        configured.set_demand(Demand {
+            has_readers: false,
+            slowdown: 16.0,
+        });
+        assert_eq!(
+            (
+                interval(&mut configured, "tcp"),
+                interval(&mut configured, "sockets")
+            ),
+            (4.0, 64.0),
+            "tcp provides a published metric"
+        );
     }
 
     #[test]
     fn panic_fails_only_its_collector() {
-        let mut runner = test_runner(&[entry("panicking", |_| Box::new(Panicking)), entry("counting", |_| Box::new(Counting(0.0)))]);
+        let mut runner = test_runner(&[
+            entry("panicking", |_| Box::new(Panicking)),
+            entry("counting", |_| Box::new(Counting(0.0))),
+        ]);
         for n in 1..3 {
             let samples = runner.round(Instant::from_millis(n * 1000));
-            assert!(samples.reports[0].failure.as_deref().is_some_and(|f| f.contains("panicked")));
+            assert!(
+                samples.reports[0]
+                    .failure
+                    .as_deref()
+                    .is_some_and(|f| f.contains("panicked"))
+            );
             assert_eq!(samples.value("collector.rounds.failures"), Some(n as f64));
-            assert_eq!(samples.value("collector.panicking.failures"), Some(n as f64));
+            assert_eq!(
+                samples.value("collector.panicking.failures"),
+                Some(n as f64)
+            );
         }
     }
 
     #[test]
     fn disabled_collectors_are_validated_and_skipped() {
-        let runner_without = |name: &str| Runner::new(&Root::host(), Config { disabled: vec![name.into()], ..Config::default() });
-        let error = runner_without("cpux").map(|_| ()).expect_err("no such collector").to_string();
-        assert!(error.starts_with("unknown collector \"cpux\"; available collectors: cpu, load,"), "{error}");
-        let samples = runner_without("cpu").expect("valid configuration").round(Instant::ZERO);
-        assert!(samples.reports.iter().all(|r| r.collector != "cpu") && samples.value("load.1").is_some());
+        let runner_without = |name: &str| {
+            Runner::new(
+                &Root::host(),
+                Config {
+                    disabled: vec![name.into()],
+                    ..Config::default()
+                },
+            )
+        };
+        let error = runner_without("cpux")
+            .map(|_| ())
+            .expect_err("no such collector")
+            .to_string();
+        assert!(
+            error.starts_with("unknown collector \"cpux\"; available collectors: cpu, load,"),
+            "{error}"
+        );
+        let samples = runner_without("cpu")
+            .expect("valid configuration")
+            .round(Instant::ZERO);
+        assert!(
+            samples.reports.iter().all(|r| r.collector != "cpu")
+                && samples.value("load.1").is_some()
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! Collection intervals, adjusted for reader activity and the CPU budget.
 
 use crate::collect::{Entry, Priority};
-use crate::limits::{PUBLISHED_INTERVAL_MAX, IDLE_INTERVAL, THROTTLED_INTERVAL_MAX};
+use crate::limits::{IDLE_INTERVAL, PUBLISHED_INTERVAL_MAX, THROTTLED_INTERVAL_MAX};
 use std::time::Duration;
 
 /// The current demand for samples, which determines how often collectors run.
@@ -17,7 +17,10 @@ pub struct Demand {
 impl Default for Demand {
     /// Runs every collector at its normal interval.
     fn default() -> Self {
-        Demand { has_readers: true, slowdown: 1.0 }
+        Demand {
+            has_readers: true,
+            slowdown: 1.0,
+        }
     }
 }
 
@@ -31,8 +34,16 @@ pub(crate) struct Schedule {
 
 impl Schedule {
     /// Creates a schedule whose interval is `configured` or the default, but at least one `round`.
-    pub(crate) fn new(entry: &Entry, priority: Priority, configured: Option<Duration>, round: Duration) -> Self {
-        Schedule { base: configured.unwrap_or(entry.interval).max(round), priority }
+    pub(crate) fn new(
+        entry: &Entry,
+        priority: Priority,
+        configured: Option<Duration>,
+        round: Duration,
+    ) -> Self {
+        Schedule {
+            base: configured.unwrap_or(entry.interval).max(round),
+            priority,
+        }
     }
 
     /// Returns the interval between runs under `demand`.
@@ -41,8 +52,15 @@ impl Schedule {
             return self.base;
         }
 
-        let throttled = self.base.mul_f64(demand.slowdown.clamp(1.0, f64::from(u16::MAX))).min(THROTTLED_INTERVAL_MAX.max(self.base));
-        if demand.has_readers || self.priority == Priority::Continuous { throttled } else { throttled.max(IDLE_INTERVAL) }
+        let throttled = self
+            .base
+            .mul_f64(demand.slowdown.clamp(1.0, f64::from(u16::MAX)))
+            .min(THROTTLED_INTERVAL_MAX.max(self.base));
+        if demand.has_readers || self.priority == Priority::Continuous {
+            throttled
+        } else {
+            throttled.max(IDLE_INTERVAL)
+        }
     }
 
     /// Returns whether a run is due `elapsed` after the previous one, allowing 10% for timer
@@ -55,7 +73,11 @@ impl Schedule {
 /// Returns the longest configurable interval for a collector, or `None` if the name is unknown.
 pub fn interval_max(collector: &str) -> Option<Duration> {
     let entry = crate::COLLECTORS.iter().find(|e| e.name == collector)?;
-    Some(if entry.priority == Priority::Published { PUBLISHED_INTERVAL_MAX } else { crate::limits::INTERVAL_MAX })
+    Some(if entry.priority == Priority::Published {
+        PUBLISHED_INTERVAL_MAX
+    } else {
+        crate::limits::INTERVAL_MAX
+    })
 }
 
 #[cfg(test)]
@@ -65,15 +87,31 @@ mod tests {
     const ROUND: Duration = Duration::from_secs(1);
 
     /// Checks the effective interval, in seconds, for a given priority and demand.
-    fn check(priority: Priority, default_seconds: u64, has_readers: bool, slowdown: f64, expected: f64) {
-        let entry = Entry { interval: Duration::from_secs(default_seconds), ..crate::COLLECTORS[0] };
-        let interval = Schedule::new(&entry, priority, None, ROUND).interval(Demand { has_readers, slowdown });
-        assert_eq!(interval.as_secs_f64(), expected, "{priority:?}, default {default_seconds} s, readers {has_readers}, slowdown {slowdown}");
+    fn check(
+        priority: Priority,
+        default_seconds: u64,
+        has_readers: bool,
+        slowdown: f64,
+        expected: f64,
+    ) {
+        let entry = Entry {
+            interval: Duration::from_secs(default_seconds),
+            ..crate::COLLECTORS[0]
+        };
+        let interval = Schedule::new(&entry, priority, None, ROUND).interval(Demand {
+            has_readers,
+            slowdown,
+        });
+        assert_eq!(
+            interval.as_secs_f64(),
+            expected,
+            "{priority:?}, default {default_seconds} s, readers {has_readers}, slowdown {slowdown}"
+        );
     }
 
     #[test]
     fn interval_depends_on_priority_and_demand() {
-        use Priority::{OnDemand, Published, Continuous};
+        use Priority::{Continuous, OnDemand, Published};
 
         // Gossiped metrics are never slowed down.
         check(Published, 0, false, 16.0, 1.0);
@@ -98,7 +136,12 @@ mod tests {
 
     #[test]
     fn slightly_early_round_is_due() {
-        let schedule = Schedule::new(&crate::COLLECTORS[0], Priority::OnDemand, Some(Duration::from_secs(5)), ROUND);
+        let schedule = Schedule::new(
+            &crate::COLLECTORS[0],
+            Priority::OnDemand,
+            Some(Duration::from_secs(5)),
+            ROUND,
+        );
         let due = |ms| schedule.is_due(Demand::default(), Duration::from_millis(ms));
         assert!(!due(4000) && due(4990) && due(5010));
     }

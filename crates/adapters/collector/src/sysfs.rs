@@ -9,16 +9,25 @@ use std::path::{Path, PathBuf};
 
 /// Returns the sorted entries of a directory, or an empty vector if it cannot be read.
 pub(crate) fn entries(dir: &Path) -> Vec<PathBuf> {
-    let mut paths: Vec<PathBuf> = fs::read_dir(dir).into_iter().flatten().flatten().map(|e| e.path()).collect();
+    let mut paths: Vec<PathBuf> = fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|e| e.path())
+        .collect();
     paths.sort();
     paths
 }
 
 /// Returns up to `max` entries named `prefix` plus a number (`cpu0`, `node3`), in numeric order.
 pub(crate) fn numbered_entries(dir: &Path, prefix: &str, max: usize) -> Vec<(u64, PathBuf)> {
-    let number = |name: &std::ffi::OsStr| crate::text::parse_u64(name.as_encoded_bytes().strip_prefix(prefix.as_bytes())?);
+    let number = |name: &std::ffi::OsStr| {
+        crate::text::parse_u64(name.as_encoded_bytes().strip_prefix(prefix.as_bytes())?)
+    };
     let files = fs::read_dir(dir).into_iter().flatten().flatten();
-    let mut paths: Vec<(u64, PathBuf)> = files.filter_map(|e| Some((number(&e.file_name())?, e.path()))).collect();
+    let mut paths: Vec<(u64, PathBuf)> = files
+        .filter_map(|e| Some((number(&e.file_name())?, e.path())))
+        .collect();
     paths.sort();
     paths.truncate(max);
     paths
@@ -26,20 +35,33 @@ pub(crate) fn numbered_entries(dir: &Path, prefix: &str, max: usize) -> Vec<(u64
 
 /// Returns whether a device is runtime-suspended. Reading its sensors would wake it.
 pub(crate) fn is_suspended(device: &Path) -> bool {
-    crate::file::read_trimmed(&device.join("power/runtime_status")).is_some_and(|s| s == "suspended")
+    crate::file::read_trimmed(&device.join("power/runtime_status"))
+        .is_some_and(|s| s == "suspended")
 }
 
 /// Returns the last component of a path.
 pub(crate) fn file_name(path: &Path) -> String {
-    path.file_name().unwrap_or_default().to_string_lossy().into_owned()
+    path.file_name()
+        .unwrap_or_default()
+        .to_string_lossy()
+        .into_owned()
 }
 
 /// Reads an integer from a file. Returns `None` if the file is missing or permission is denied.
 pub(crate) fn read_u64(path: &Path) -> Result<Option<u64>, CollectError> {
     match read_value(path) {
-        Ok(Some(bytes)) => Text { file: path, bytes: &bytes }.parse_u64(Some(bytes.trim_ascii()), "the value").map(Some),
+        Ok(Some(bytes)) => Text {
+            file: path,
+            bytes: &bytes,
+        }
+        .parse_u64(Some(bytes.trim_ascii()), "the value")
+        .map(Some),
         Ok(None) => Ok(None),
-        Err(CollectError::Read { cause, .. }) if cause.kind() == io::ErrorKind::PermissionDenied => Ok(None),
+        Err(CollectError::Read { cause, .. })
+            if cause.kind() == io::ErrorKind::PermissionDenied =>
+        {
+            Ok(None)
+        }
         Err(e) => Err(e),
     }
 }

@@ -20,16 +20,33 @@ impl<'a> Text<'a> {
     }
 
     /// Parses `token` as an unsigned integer. `field` names it in the error message.
-    pub(crate) fn parse_u64(&self, token: Option<&[u8]>, field: impl Display) -> Result<u64, CollectError> {
-        token.and_then(parse_u64).ok_or_else(|| self.parse_error(token, field, "an integer"))
+    pub(crate) fn parse_u64(
+        &self,
+        token: Option<&[u8]>,
+        field: impl Display,
+    ) -> Result<u64, CollectError> {
+        token
+            .and_then(parse_u64)
+            .ok_or_else(|| self.parse_error(token, field, "an integer"))
     }
 
     /// Parses `token` as a finite floating-point number. `field` names it in the error message.
-    pub(crate) fn parse_f64(&self, token: Option<&[u8]>, field: impl Display) -> Result<f64, CollectError> {
-        token.and_then(parse_f64).ok_or_else(|| self.parse_error(token, field, "a number"))
+    pub(crate) fn parse_f64(
+        &self,
+        token: Option<&[u8]>,
+        field: impl Display,
+    ) -> Result<f64, CollectError> {
+        token
+            .and_then(parse_f64)
+            .ok_or_else(|| self.parse_error(token, field, "a number"))
     }
 
-    pub(crate) fn parse_error(&self, found: Option<&[u8]>, field: impl Display, expected: &'static str) -> CollectError {
+    pub(crate) fn parse_error(
+        &self,
+        found: Option<&[u8]>,
+        field: impl Display,
+        expected: &'static str,
+    ) -> CollectError {
         let found = String::from_utf8_lossy(found.unwrap_or_default());
         CollectError::Parse {
             file: self.file.to_path_buf(),
@@ -42,7 +59,8 @@ impl<'a> Text<'a> {
 
 /// Splits a line into whitespace-separated fields.
 pub(crate) fn split_fields(line: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {
-    line.split(u8::is_ascii_whitespace).filter(|w| !w.is_empty())
+    line.split(u8::is_ascii_whitespace)
+        .filter(|w| !w.is_empty())
 }
 
 /// Parses an unsigned decimal integer. Returns `None` on invalid input or overflow.
@@ -58,7 +76,11 @@ pub(crate) fn parse_u64(token: &[u8]) -> Option<u64> {
 
 /// Parses a finite floating-point number.
 pub(crate) fn parse_f64(token: &[u8]) -> Option<f64> {
-    str::from_utf8(token).ok()?.parse().ok().filter(|n: &f64| n.is_finite())
+    str::from_utf8(token)
+        .ok()?
+        .parse()
+        .ok()
+        .filter(|n: &f64| n.is_finite())
 }
 
 /// Converts bytes to a string, replacing invalid UTF-8.

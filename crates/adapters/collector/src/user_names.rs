@@ -23,27 +23,47 @@ pub(crate) struct UserNames {
 impl UserNames {
     /// Creates an empty cache. Call [`Self::refresh`] to load `file`.
     pub(crate) fn new(file: PathBuf) -> Self {
-        UserNames { file, checked_at: None, modified: None, names: HashMap::new() }
+        UserNames {
+            file,
+            checked_at: None,
+            modified: None,
+            names: HashMap::new(),
+        }
     }
 
     /// Reloads the file if it has changed, checking at most once per [`USER_NAMES_INTERVAL`].
     pub(crate) fn refresh(&mut self, now: Instant) {
-        if self.checked_at.is_some_and(|at| now.since(at) < USER_NAMES_INTERVAL) {
+        if self
+            .checked_at
+            .is_some_and(|at| now.since(at) < USER_NAMES_INTERVAL)
+        {
             return;
         }
 
         self.checked_at = Some(now);
-        let modified = std::fs::metadata(&self.file).and_then(|m| m.modified()).ok();
+        let modified = std::fs::metadata(&self.file)
+            .and_then(|m| m.modified())
+            .ok();
         if self.modified.is_none() || self.modified != modified {
             self.modified = modified;
-            let text = read_bounded(&self.file, FILE_BYTES_MAX).ok().flatten().unwrap_or_default();
-            self.names = text.split(|b| *b == b'\n').filter_map(parse_passwd_line).collect();
+            let text = read_bounded(&self.file, FILE_BYTES_MAX)
+                .ok()
+                .flatten()
+                .unwrap_or_default();
+            self.names = text
+                .split(|b| *b == b'\n')
+                .filter_map(parse_passwd_line)
+                .collect();
         }
     }
 
     /// Returns the user's name, or the UID as a string if the user is unknown.
     pub(crate) fn name(&mut self, uid: u32) -> Arc<str> {
-        Arc::clone(self.names.entry(uid).or_insert_with(|| uid.to_string().into()))
+        Arc::clone(
+            self.names
+                .entry(uid)
+                .or_insert_with(|| uid.to_string().into()),
+        )
     }
 }
 
@@ -51,7 +71,10 @@ impl UserNames {
 fn parse_passwd_line(line: &[u8]) -> Option<(u32, Arc<str>)> {
     let mut fields = line.split(|b| *b == b':');
     let user = fields.next().filter(|u| !u.is_empty())?;
-    Some((parse_u64(fields.nth(1)?)?.try_into().ok()?, lossy_str(user).into()))
+    Some((
+        parse_u64(fields.nth(1)?)?.try_into().ok()?,
+        lossy_str(user).into(),
+    ))
 }
 
 #[cfg(test)]
@@ -62,12 +85,21 @@ mod tests {
     fn unknown_users_fall_back_to_uid() {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("passwd");
-        std::fs::write(&file, "root:x:0:0::/root:/bin/sh\nada:x:1000:1000\n:x:7:7\nnonsense\nbob:x:-1:0\n").expect("written");
+        std::fs::write(
+            &file,
+            "root:x:0:0::/root:/bin/sh\nada:x:1000:1000\n:x:7:7\nnonsense\nbob:x:-1:0\n",
+        )
+        .expect("written");
 
         let mut names = UserNames::new(file);
         assert_eq!(&*names.name(1000), "1000", "before the list is read");
         names.refresh(Instant::ZERO);
-        for (uid, name) in [(0, "root"), (1000, "ada"), (7, "7"), (4_294_967_295, "4294967295")] {
+        for (uid, name) in [
+            (0, "root"),
+            (1000, "ada"),
+            (7, "7"),
+            (4_294_967_295, "4294967295"),
+        ] {
             assert_eq!(&*names.name(uid), name);
         }
     }

@@ -32,7 +32,14 @@ impl Server {
     }
 }
 
-const SIZE: FileSystemSize = FileSystemSize { size: 1000, free: 500, available: 500, files: 10, files_free: 5, read_only: false };
+const SIZE: FileSystemSize = FileSystemSize {
+    size: 1000,
+    free: 500,
+    available: 500,
+    files: 10,
+    files_free: 5,
+    read_only: false,
+};
 
 /// Time limit for reaching an expected state. Even a busy host needs only about a second.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -51,12 +58,22 @@ fn new_runner(base: &Path, mounts: &str, server: &Arc<Server>) -> Runner {
 }
 
 fn failure<'a>(samples: &'a Samples, collector: &str) -> Option<&'a str> {
-    samples.reports.iter().find(|r| r.collector == collector).unwrap().failure.as_deref()
+    samples
+        .reports
+        .iter()
+        .find(|r| r.collector == collector)
+        .unwrap()
+        .failure
+        .as_deref()
 }
 
 /// Runs rounds until `condition` holds. Retries are needed because even a healthy file system can
 /// time out on a slow host.
-fn run_until(host: &mut Runner, now: &mut Instant, condition: impl Fn(&Samples) -> bool) -> Samples {
+fn run_until(
+    host: &mut Runner,
+    now: &mut Instant,
+    condition: impl Fn(&Samples) -> bool,
+) -> Samples {
     let deadline = std::time::Instant::now() + TIMEOUT;
     loop {
         *now += limits::FILE_SYSTEMS_INTERVAL;
@@ -64,9 +81,16 @@ fn run_until(host: &mut Runner, now: &mut Instant, condition: impl Fn(&Samples) 
         if condition(&samples) {
             return samples;
         }
-        let file_systems: Vec<_> =
-            samples.list.iter().filter(|sample| sample.metric.name.starts_with("fs.")).map(|sample| (sample.name(), sample.value)).collect();
-        assert!(std::time::Instant::now() < deadline, "timed out; the last round had {file_systems:?}");
+        let file_systems: Vec<_> = samples
+            .list
+            .iter()
+            .filter(|sample| sample.metric.name.starts_with("fs."))
+            .map(|sample| (sample.name(), sample.value))
+            .collect();
+        assert!(
+            std::time::Instant::now() < deadline,
+            "timed out; the last round had {file_systems:?}"
+        );
         std::thread::yield_now();
     }
 }
@@ -76,24 +100,58 @@ fn dead_mount_is_skipped_and_recovers() {
     let (dir, server, mut now) = (tempfile::tempdir().unwrap(), Arc::default(), Instant::ZERO);
     let mounts = "/dev/a / ext4 rw 0 0\nnas:/x /net/x nfs rw 0 0\nnas:/y /net/y nfs rw 0 0\n";
     let mut host = new_runner(dir.path(), mounts, &server);
-    let samples = run_until(&mut host, &mut now, |samples| samples.value("fs.net-x.size").is_some() && samples.value("fs.net-y.size").is_some());
-    assert_eq!((samples.value("fs.root.size"), samples.value("fs.hung"), samples.value("fs.net-x.error")), (Some(1000.0), Some(0.0), Some(0.0)));
+    let samples = run_until(&mut host, &mut now, |samples| {
+        samples.value("fs.net-x.size").is_some() && samples.value("fs.net-y.size").is_some()
+    });
+    assert_eq!(
+        (
+            samples.value("fs.root.size"),
+            samples.value("fs.hung"),
+            samples.value("fs.net-x.error")
+        ),
+        (Some(1000.0), Some(0.0), Some(0.0))
+    );
 
     server.set_dead(true);
-    let samples = run_until(&mut host, &mut now, |samples| samples.value("fs.hung") == Some(1.0) && samples.value("fs.root.size").is_some());
-    assert_eq!(samples.value("fs.net-x.size"), None, "an unresponsive mount has no size");
-    assert_eq!((samples.value("fs.net-x.error"), samples.value("fs.net-y.error")), (Some(1.0), Some(1.0)));
-    assert!(samples.value("load.1").is_some() && samples.value("mem.available").is_some(), "other collectors are unaffected");
+    let samples = run_until(&mut host, &mut now, |samples| {
+        samples.value("fs.hung") == Some(1.0) && samples.value("fs.root.size").is_some()
+    });
+    assert_eq!(
+        samples.value("fs.net-x.size"),
+        None,
+        "an unresponsive mount has no size"
+    );
+    assert_eq!(
+        (
+            samples.value("fs.net-x.error"),
+            samples.value("fs.net-y.error")
+        ),
+        (Some(1.0), Some(1.0))
+    );
+    assert!(
+        samples.value("load.1").is_some() && samples.value("mem.available").is_some(),
+        "other collectors are unaffected"
+    );
     let message = failure(&samples, "filesystems").unwrap();
-    assert!(message.contains("/net/") && message.contains("has not responded"), "{message}");
+    assert!(
+        message.contains("/net/") && message.contains("has not responded"),
+        "{message}"
+    );
 
     // The server's other mount is skipped, so only one thread is stuck.
-    let samples = run_until(&mut host, &mut now, |samples| samples.value("fs.root.size").is_some());
+    let samples = run_until(&mut host, &mut now, |samples| {
+        samples.value("fs.root.size").is_some()
+    });
     assert_eq!(samples.value("fs.hung"), Some(1.0));
 
     server.set_dead(false);
-    let samples = run_until(&mut host, &mut now, |samples| samples.value("fs.net-x.size").is_some() && samples.value("fs.net-y.size").is_some());
-    assert_eq!((samples.value("fs.hung"), failure(&samples, "filesystems")), (Some(0.0), None));
+    let samples = run_until(&mut host, &mut now, |samples| {
+        samples.value("fs.net-x.size").is_some() && samples.value("fs.net-y.size").is_some()
+    });
+    assert_eq!(
+        (samples.value("fs.hung"), failure(&samples, "filesystems")),
+        (Some(0.0), None)
+    );
 }
 
 /// Querying all of the mounts takes longer than the batch timeout.
@@ -102,7 +160,9 @@ fn slow_mounts_are_queried_in_rotation() {
     const MOUNTS: usize = 100;
     let (dir, mut now) = (tempfile::tempdir().unwrap(), Instant::ZERO);
     copy_over(&fixture("small-vm"), dir.path());
-    let mounts: String = (0..MOUNTS).map(|i| format!("nas:/{i} /net/{i} nfs rw 0 0\n")).collect();
+    let mounts: String = (0..MOUNTS)
+        .map(|i| format!("nas:/{i} /net/{i} nfs rw 0 0\n"))
+        .collect();
     fs::write(dir.path().join("proc/mounts"), mounts).unwrap();
     let root = Root::at(dir.path(), |_| {
         std::thread::sleep(Duration::from_millis(5));
@@ -111,26 +171,54 @@ fn slow_mounts_are_queried_in_rotation() {
     let mut host = Runner::new(&root, Config::default()).unwrap();
 
     let count = |samples: &Samples, suffix: &str, value: f64| {
-        samples.list.iter().filter(|sample| sample.name().starts_with("fs.net-") && sample.name().ends_with(suffix) && sample.value == value).count()
+        samples
+            .list
+            .iter()
+            .filter(|sample| {
+                sample.name().starts_with("fs.net-")
+                    && sample.name().ends_with(suffix)
+                    && sample.value == value
+            })
+            .count()
     };
-    let samples = run_until(&mut host, &mut now, |samples| count(samples, ".size", 1000.0) == MOUNTS);
+    let samples = run_until(&mut host, &mut now, |samples| {
+        count(samples, ".size", 1000.0) == MOUNTS
+    });
     assert_eq!(count(&samples, ".error", 1.0), 0);
 }
 
 #[test]
 fn dead_servers_do_not_hide_local_disks() {
-    let (dir, server, mut now) = (tempfile::tempdir().unwrap(), Arc::<Server>::default(), Instant::ZERO);
-    let servers: String = (0..40).map(|i| format!("nas{i}:/ /net/{i} nfs rw 0 0\n")).collect();
+    let (dir, server, mut now) = (
+        tempfile::tempdir().unwrap(),
+        Arc::<Server>::default(),
+        Instant::ZERO,
+    );
+    let servers: String = (0..40)
+        .map(|i| format!("nas{i}:/ /net/{i} nfs rw 0 0\n"))
+        .collect();
     server.set_dead(true);
-    let mut host = new_runner(dir.path(), &format!("{servers}/dev/a / ext4 rw 0 0\n"), &server);
+    let mut host = new_runner(
+        dir.path(),
+        &format!("{servers}/dev/a / ext4 rw 0 0\n"),
+        &server,
+    );
 
     let limit = (limits::HUNG_STATFS_MAX - limits::HUNG_STATFS_LOCAL) as f64;
-    let samples = run_until(&mut host, &mut now, |samples| samples.value("fs.hung") >= Some(limit) && samples.value("fs.net-39.error") == Some(1.0));
-    assert_eq!((samples.value("fs.39.error"), samples.value("fs.root.size")), (None, Some(1000.0)));
+    let samples = run_until(&mut host, &mut now, |samples| {
+        samples.value("fs.hung") >= Some(limit) && samples.value("fs.net-39.error") == Some(1.0)
+    });
+    assert_eq!(
+        (samples.value("fs.39.error"), samples.value("fs.root.size")),
+        (None, Some(1000.0))
+    );
     for _ in 0..5 {
         now += Duration::from_secs(10);
         let samples = host.round(now);
-        assert!(samples.value("fs.hung").unwrap() <= limits::HUNG_STATFS_MAX as f64, "stuck threads are bounded");
+        assert!(
+            samples.value("fs.hung").unwrap() <= limits::HUNG_STATFS_MAX as f64,
+            "stuck threads are bounded"
+        );
     }
     server.set_dead(false);
 }

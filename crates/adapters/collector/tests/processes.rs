@@ -13,7 +13,14 @@ use std::time::Duration;
 use support::{copy_over, fixture};
 
 /// Writes the `/proc` files of a process. Names that start with `k` become kernel threads.
-fn write_process(base: &Path, pid: u32, name: &str, ticks: u64, pages: u64, io: Option<(u64, u64)>) {
+fn write_process(
+    base: &Path,
+    pid: u32,
+    name: &str,
+    ticks: u64,
+    pages: u64,
+    io: Option<(u64, u64)>,
+) {
     let dir = base.join(format!("proc/{pid}"));
     fs::create_dir_all(&dir).unwrap();
     let stat = format!(
@@ -22,7 +29,9 @@ fn write_process(base: &Path, pid: u32, name: &str, ticks: u64, pages: u64, io: 
     );
     fs::write(dir.join("stat"), stat).unwrap();
     if let Some((read, written)) = io {
-        let text = format!("rchar: 9\nread_bytes: {read}\nwrite_bytes: {written}\ncancelled_write_bytes: 0\n");
+        let text = format!(
+            "rchar: 9\nread_bytes: {read}\nwrite_bytes: {written}\ncancelled_write_bytes: 0\n"
+        );
         fs::write(dir.join("io"), text).unwrap();
     }
 }
@@ -41,16 +50,32 @@ fn test_host(processes: ProcessPrivacy) -> TestHost {
         fs::remove_dir_all(dir.path().join("proc").join(pid)).unwrap();
     }
     let uid = fs::metadata(dir.path()).unwrap().uid();
-    fs::write(dir.path().join("etc/passwd"), format!("someone:x:{uid}:1::/:/bin/sh\n")).unwrap();
+    fs::write(
+        dir.path().join("etc/passwd"),
+        format!("someone:x:{uid}:1::/:/bin/sh\n"),
+    )
+    .unwrap();
     let root = Root::at(dir.path(), |_| Err(std::io::ErrorKind::NotFound.into()));
-    let runner = Runner::new(&root, Config { processes, ..Config::default() }).unwrap();
-    TestHost { dir, runner, second: 0 }
+    let runner = Runner::new(
+        &root,
+        Config {
+            processes,
+            ..Config::default()
+        },
+    )
+    .unwrap();
+    TestHost {
+        dir,
+        runner,
+        second: 0,
+    }
 }
 
 impl TestHost {
     fn round(&mut self) -> peermon_model::Samples {
         self.second += 1;
-        self.runner.round(Instant::ZERO + Duration::from_secs(self.second))
+        self.runner
+            .round(Instant::ZERO + Duration::from_secs(self.second))
     }
 
     /// Runs rounds until the process list satisfies `condition`.
@@ -59,11 +84,19 @@ impl TestHost {
     }
 
     /// Like [`Self::run_until`], but calls `before_round` before each round.
-    fn run_until_with(&mut self, before_round: impl Fn(&Path, u64), condition: impl Fn(&Usage) -> bool) -> Arc<Usage> {
+    fn run_until_with(
+        &mut self,
+        before_round: impl Fn(&Path, u64),
+        condition: impl Fn(&Usage) -> bool,
+    ) -> Arc<Usage> {
         for _ in 0..200 {
             before_round(self.dir.path(), self.second);
             let round = self.round();
-            let failure = round.reports.iter().find(|r| r.collector == "processes").and_then(|r| r.failure.clone());
+            let failure = round
+                .reports
+                .iter()
+                .find(|r| r.collector == "processes")
+                .and_then(|r| r.failure.clone());
             assert_eq!(failure, None);
             if let Some(usage) = round.usage.filter(|usage| condition(usage)) {
                 return usage;
@@ -81,21 +114,52 @@ fn top_processes_and_users_are_reported() {
     write_process(host.dir.path(), 20, "a (b) c", 100, 1000, None);
     write_process(host.dir.path(), 21, "kworker/0:1", 5, 0, None);
     let first = host.run_until(|usage| usage.tracked == 3);
-    assert!(first.processes.iter().all(|p| p.cpu.is_none()), "the first sample has no rate: {first:?}");
+    assert!(
+        first.processes.iter().all(|p| p.cpu.is_none()),
+        "the first sample has no rate: {first:?}"
+    );
 
     let work = |base: &Path, second: u64| {
-        write_process(base, 1, "init", 100, 10, Some((second * 5_000_000, second * 1_000_000)));
+        write_process(
+            base,
+            1,
+            "init",
+            100,
+            10,
+            Some((second * 5_000_000, second * 1_000_000)),
+        );
         write_process(base, 20, "a (b) c", 100 + second * 150, 2000, None);
     };
-    let latest = host.run_until_with(work, |usage| usage.processes.iter().all(|p| p.cpu.is_some()) && usage.processes[0].cpu == Some(1.5));
+    let latest = host.run_until_with(work, |usage| {
+        usage.processes.iter().all(|p| p.cpu.is_some()) && usage.processes[0].cpu == Some(1.5)
+    });
     let p = &latest.processes[0];
-    assert_eq!((p.pid, p.user.as_deref(), p.command.as_deref(), p.memory), (20, Some("someone"), Some("a (b) c"), 2000 * 4096));
-    assert_eq!((p.read, p.written), (None, None), "the process has no io file");
+    assert_eq!(
+        (p.pid, p.user.as_deref(), p.command.as_deref(), p.memory),
+        (20, Some("someone"), Some("a (b) c"), 2000 * 4096)
+    );
+    assert_eq!(
+        (p.read, p.written),
+        (None, None),
+        "the process has no io file"
+    );
     // The process started 520 ticks (5.2 s) after boot.
-    assert_eq!((p.state, p.parent, p.threads, p.running), ('S', 1, 1, Some(Duration::from_millis(94_800))));
+    assert_eq!(
+        (p.state, p.parent, p.threads, p.running),
+        ('S', 1, 1, Some(Duration::from_millis(94_800)))
+    );
     let user = &latest.users[0];
-    assert_eq!((&*user.user, user.processes, user.memory), ("someone", 3, 2010 * 4096));
-    assert!(latest.processes.iter().any(|p| p.pid == 1 && p.read == Some(5e6) && p.written == Some(1e6)), "{latest:?}");
+    assert_eq!(
+        (&*user.user, user.processes, user.memory),
+        ("someone", 3, 2010 * 4096)
+    );
+    assert!(
+        latest
+            .processes
+            .iter()
+            .any(|p| p.pid == 1 && p.read == Some(5e6) && p.written == Some(1e6)),
+        "{latest:?}"
+    );
 
     fs::remove_dir_all(host.dir.path().join("proc/20")).unwrap();
     host.run_until(|usage| usage.tracked == 2 && usage.processes.iter().all(|p| p.pid != 20));
@@ -104,9 +168,18 @@ fn top_processes_and_users_are_reported() {
     let reuse_pid = |base: &Path, second: u64| {
         write_process(base, 1, "init", 100, 10, None);
         let stat = fs::read_to_string(base.join("proc/1/stat")).unwrap();
-        fs::write(base.join("proc/1/stat"), stat.replace(" 51 ", &format!(" {second} "))).unwrap();
+        fs::write(
+            base.join("proc/1/stat"),
+            stat.replace(" 51 ", &format!(" {second} ")),
+        )
+        .unwrap();
     };
-    host.run_until_with(reuse_pid, |usage| usage.processes.iter().any(|p| p.pid == 1 && p.cpu.is_none()));
+    host.run_until_with(reuse_pid, |usage| {
+        usage
+            .processes
+            .iter()
+            .any(|p| p.pid == 1 && p.cpu.is_none())
+    });
 }
 
 #[test]
@@ -122,17 +195,30 @@ fn scan_is_incremental_but_busy_processes_are_always_sampled() {
         rounds += 1;
         assert!(rounds < 2 * PROCESS_COUNT, "the scan finds every process");
     }
-    assert!(rounds as usize >= PROCESS_COUNT as usize / limits::PROCESSES_PER_ROUND - 1, "the scan finished in only {rounds} rounds");
+    assert!(
+        rounds as usize >= PROCESS_COUNT as usize / limits::PROCESSES_PER_ROUND - 1,
+        "the scan finished in only {rounds} rounds"
+    );
 
     let mut ticks = 0;
     let mut work = |host: &mut TestHost| {
         ticks += 100;
         write_process(host.dir.path(), 77, "x", ticks, 1, None);
     };
-    let busy_process = |usage: &Usage| usage.processes.iter().find(|p| p.pid == 77).map(|p| (p.cpu, p.age));
+    let busy_process = |usage: &Usage| {
+        usage
+            .processes
+            .iter()
+            .find(|p| p.pid == 77)
+            .map(|p| (p.cpu, p.age))
+    };
     for _ in 0..2 * PROCESS_COUNT {
         work(&mut host);
-        if host.round().usage.is_some_and(|usage| busy_process(&usage).is_some_and(|(cpu, _)| cpu > Some(0.0))) {
+        if host
+            .round()
+            .usage
+            .is_some_and(|usage| busy_process(&usage).is_some_and(|(cpu, _)| cpu > Some(0.0)))
+        {
             break;
         }
     }
@@ -145,27 +231,44 @@ fn scan_is_incremental_but_busy_processes_are_always_sampled() {
     work(&mut host);
     let usage = host.round().usage.unwrap();
     let (cpu, age) = busy_process(&usage).unwrap();
-    assert!(cpu > Some(0.9) && age <= Duration::from_secs(1), "a busy process is sampled in every round: {cpu:?} {age:?}");
+    assert!(
+        cpu > Some(0.9) && age <= Duration::from_secs(1),
+        "a busy process is sampled in every round: {cpu:?} {age:?}"
+    );
     assert!(usage.processes.len() <= 3 * limits::TOP_PROCESSES && usage.tracked == PROCESS_COUNT);
 }
 
 #[test]
 fn privacy_level_limits_reported_details() {
-    for (privacy, listed, named) in
-        [(ProcessPrivacy::Names, true, true), (ProcessPrivacy::Numbers, true, false), (ProcessPrivacy::Off, false, false)]
-    {
+    for (privacy, listed, named) in [
+        (ProcessPrivacy::Names, true, true),
+        (ProcessPrivacy::Numbers, true, false),
+        (ProcessPrivacy::Off, false, false),
+    ] {
         let mut host = test_host(privacy);
         write_process(host.dir.path(), 7, "secret", 1, 1, None);
         host.round();
         host.round();
         let round = host.round();
-        assert_eq!(round.value("procs.watched").is_some(), listed, "{privacy:?}");
+        assert_eq!(
+            round.value("procs.watched").is_some(),
+            listed,
+            "{privacy:?}"
+        );
         let Some(usage) = round.usage.filter(|_| listed) else {
             assert!(!listed, "{privacy:?}");
             continue;
         };
         let p = usage.processes.iter().find(|p| p.pid == 7).unwrap();
-        assert_eq!((p.user.is_some(), p.command.is_some(), usage.users.is_empty()), (named, named, !named), "{privacy:?}");
+        assert_eq!(
+            (
+                p.user.is_some(),
+                p.command.is_some(),
+                usage.users.is_empty()
+            ),
+            (named, named, !named),
+            "{privacy:?}"
+        );
     }
 }
 
@@ -176,9 +279,15 @@ fn own_process_is_found_on_local_host() {
     let mut memory = vec![1_u8; 64 << 20];
     for second in 1..2000 {
         memory.fill(second as u8);
-        let usage = runner.round(Instant::ZERO + Duration::from_secs(second)).usage.unwrap();
+        let usage = runner
+            .round(Instant::ZERO + Duration::from_secs(second))
+            .usage
+            .unwrap();
         if let Some(p) = usage.processes.iter().find(|p| p.pid == own_pid) {
-            assert!(p.user.is_some() && p.command.is_some() && p.memory > 1 << 20, "{p:?}");
+            assert!(
+                p.user.is_some() && p.command.is_some() && p.memory > 1 << 20,
+                "{p:?}"
+            );
             return;
         }
         if usage.processes.len() >= 3 * limits::TOP_PROCESSES {

@@ -48,7 +48,10 @@ fn measure(seconds: u32) -> Result<(), Box<dyn Error>> {
     let started = Clock::now();
     let cpu_before = thread_cpu_seconds();
     let mut capture = Capture::load()?;
-    let (wall, cpu) = (started.elapsed().as_secs_f64() * 1e3, (thread_cpu_seconds() - cpu_before) * 1e3);
+    let (wall, cpu) = (
+        started.elapsed().as_secs_f64() * 1e3,
+        (thread_cpu_seconds() - cpu_before) * 1e3,
+    );
     println!("eBPF object: {OBJECT_ORIGIN}; loaded in {wall:.1} ms ({cpu:.1} ms of CPU time)");
     for (probe, error) in capture.rejected() {
         println!("{probe} unavailable: {error}");
@@ -62,25 +65,44 @@ fn measure(seconds: u32) -> Result<(), Box<dyn Error>> {
         thread::sleep((PERIOD * n).saturating_sub(start.elapsed()));
         samples.clear();
         let before = thread_cpu_seconds();
-        capture.read(Instant::from_nanos(start.elapsed().as_nanos() as u64), &mut samples)?;
+        capture.read(
+            Instant::from_nanos(start.elapsed().as_nanos() as u64),
+            &mut samples,
+        )?;
         reads.push(thread_cpu_seconds() - before);
     }
 
     let elapsed = start.elapsed().as_secs_f64();
-    println!("{:<22} {:>12} {:>10} {:>16}", "tracepoint", "events/s", "ns/event", "% of one core");
+    println!(
+        "{:<22} {:>12} {:>10} {:>16}",
+        "tracepoint", "events/s", "ns/event", "% of one core"
+    );
     let mut total = Duration::ZERO;
     for stats in capture.program_stats()? {
         let ns_per_event = stats.time.as_nanos() as f64 / stats.events.max(1) as f64;
         let percent = stats.time.as_secs_f64() / elapsed * 100.0;
-        println!("{:<22} {:>12.0} {ns_per_event:>10.0} {percent:>15.3}%", stats.tracepoint, stats.events as f64 / elapsed);
+        println!(
+            "{:<22} {:>12.0} {ns_per_event:>10.0} {percent:>15.3}%",
+            stats.tracepoint,
+            stats.events as f64 / elapsed
+        );
         total += stats.time;
     }
     drop(stats_guard);
-    println!("{:<22} {:>12} {:>10} {:>15.3}%", "total", "", "", total.as_secs_f64() / elapsed * 100.0);
+    println!(
+        "{:<22} {:>12} {:>10} {:>15.3}%",
+        "total",
+        "",
+        "",
+        total.as_secs_f64() / elapsed * 100.0
+    );
 
     reads.sort_by(f64::total_cmp);
     let median = reads[reads.len() / 2] * 1e6;
-    println!("read: median {median:.0} µs of CPU time per period, {} samples", samples.len());
+    println!(
+        "read: median {median:.0} µs of CPU time per period, {} samples",
+        samples.len()
+    );
     for s in samples.iter().filter(|s| s.instance.is_none()) {
         println!("{:<24} {:.9}", s.name(), s.value);
     }
@@ -110,7 +132,10 @@ fn compare(trips: &AtomicU64) -> Result<(), Box<dyn Error>> {
         list.sort_by(f64::total_cmp);
     }
     let (a, b) = (without[REPEATS / 2], with[REPEATS / 2]);
-    println!("round trips/s: {a:.0} without eBPF, {b:.0} with; overhead {:.0} ns each", (1.0 / b - 1.0 / a) * 1e9);
+    println!(
+        "round trips/s: {a:.0} without eBPF, {b:.0} with; overhead {:.0} ns each",
+        (1.0 / b - 1.0 / a) * 1e9
+    );
     Ok(())
 }
 
@@ -125,7 +150,11 @@ fn ping_pong(stop: &AtomicBool, trips: &AtomicU64) {
 
         thread::spawn(move || {
             let mut byte = [0];
-            while server.read_exact(&mut byte).and_then(|()| server.write_all(&byte)).is_ok() {}
+            while server
+                .read_exact(&mut byte)
+                .and_then(|()| server.write_all(&byte))
+                .is_ok()
+            {}
         });
 
         let mut byte = [7];

@@ -1,12 +1,12 @@
 //! Loads the eBPF programs and reads their maps.
 
-use crate::metrics::{self, HistogramMetrics};
-use crate::error::{LoadError, ReadError, find_io_error, error_chain};
+use crate::error::{LoadError, ReadError, error_chain, find_io_error};
 use crate::histogram::{Histogram, RawHistogram};
+use crate::metrics::{self, HistogramMetrics};
 use aya::maps::{Array, Map, MapData, MapError, PerCpuArray};
 use aya::programs::BtfTracePoint;
 use aya::{Btf, Ebpf, EbpfLoader, include_bytes_aligned};
-use peermon_model::{Metric, Instant, Sample};
+use peermon_model::{Instant, Metric, Sample};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,14 +36,26 @@ pub enum Probe {
 }
 
 impl Probe {
-    const ALL: [Probe; 4] = [Probe::RunQueue, Probe::Block, Probe::TcpRtt, Probe::TcpRetransmits];
+    const ALL: [Probe; 4] = [
+        Probe::RunQueue,
+        Probe::Block,
+        Probe::TcpRtt,
+        Probe::TcpRetransmits,
+    ];
 
     /// Returns the names of the programs in `bpf/capture.bpf.c` and their tracepoints.
     const fn programs(self) -> &'static [(&'static str, &'static str)] {
         match self {
             // Attach the program that removes map entries first, so that none leak.
-            Probe::RunQueue => &[("switch_to", "sched_switch"), ("wakeup", "sched_wakeup"), ("wakeup_new", "sched_wakeup_new")],
-            Probe::Block => &[("complete", "block_rq_complete"), ("issue", "block_rq_issue")],
+            Probe::RunQueue => &[
+                ("switch_to", "sched_switch"),
+                ("wakeup", "sched_wakeup"),
+                ("wakeup_new", "sched_wakeup_new"),
+            ],
+            Probe::Block => &[
+                ("complete", "block_rq_complete"),
+                ("issue", "block_rq_issue"),
+            ],
             Probe::TcpRtt => &[("segment", "tcp_probe")],
             Probe::TcpRetransmits => &[("retransmit", "tcp_retransmit_skb")],
         }
@@ -94,7 +106,10 @@ const BLOCK_DROPS: u32 = 2;
 
 impl fmt::Debug for Capture {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Capture").field("probes", &self.probes).field("rejected", &self.rejected).finish_non_exhaustive()
+        f.debug_struct("Capture")
+            .field("probes", &self.probes)
+            .field("rejected", &self.rejected)
+            .finish_non_exhaustive()
     }
 }
 
@@ -108,13 +123,19 @@ impl Capture {
         if OBJECT.is_empty() {
             return Err(LoadError::NotBuilt(OBJECT_ORIGIN));
         }
-        let release = rustix::system::uname().release().to_string_lossy().into_owned();
+        let release = rustix::system::uname()
+            .release()
+            .to_string_lossy()
+            .into_owned();
         if parse_version(&release).is_some_and(|found| found < KERNEL_MIN) {
             return Err(LoadError::OldKernel { found: release });
         }
 
         let btf = Btf::from_sys_fs().map_err(|e| LoadError::NoBtf(error_chain(&e)))?;
-        let mut bpf = EbpfLoader::new().btf(Some(&btf)).load(OBJECT).map_err(|e| load_error(&e))?;
+        let mut bpf = EbpfLoader::new()
+            .btf(Some(&btf))
+            .load(OBJECT)
+            .map_err(|e| load_error(&e))?;
 
         let mut probes = Vec::new();
         let mut rejected = Vec::new();
@@ -136,10 +157,22 @@ impl Capture {
         Capture::from_loaded(bpf, probes, rejected).map_err(|e| LoadError::Other(e.to_string()))
     }
 
-    fn from_loaded(mut bpf: Ebpf, probes: Vec<Probe>, rejected: Vec<(Probe, String)>) -> Result<Self, ReadError> {
+    fn from_loaded(
+        mut bpf: Ebpf,
+        probes: Vec<Probe>,
+        rejected: Vec<(Probe, String)>,
+    ) -> Result<Self, ReadError> {
         let owners = [Probe::RunQueue, Probe::Block, Probe::TcpRtt, Probe::TcpRtt];
-        let states = owners.into_iter().zip(metrics::histogram_metrics()).zip(0..);
-        let states = states.map(|((probe, metrics), index)| HistogramState { index, probe, metrics, previous: Histogram::EMPTY });
+        let states = owners
+            .into_iter()
+            .zip(metrics::histogram_metrics())
+            .zip(0..);
+        let states = states.map(|((probe, metrics), index)| HistogramState {
+            index,
+            probe,
+            metrics,
+            previous: Histogram::EMPTY,
+        });
         let label = |power: &usize| (*power, format!("{}", (*power as f64).exp2() / 1e9).into());
         Ok(Capture {
             states: states.filter(|r| probes.contains(&r.probe)).collect(),
@@ -148,7 +181,10 @@ impl Capture {
             epoch_map: take_map(&mut bpf, "epoch")?,
             epoch: 0,
             retransmits: None,
-            dropped: [(Probe::RunQueue, "runq".into()), (Probe::Block, "block".into())],
+            dropped: [
+                (Probe::RunQueue, "runq".into()),
+                (Probe::Block, "block".into()),
+            ],
             bucket_labels: BUCKET_POWERS.iter().map(label).collect(),
             inf_label: "+Inf".into(),
             bpf,
@@ -176,10 +212,15 @@ impl Capture {
     pub fn read(&mut self, now: Instant, out: &mut Vec<Sample>) -> Result<(), ReadError> {
         let closed_epoch = self.epoch;
         self.epoch += 1;
-        self.epoch_map.set(0, self.epoch, 0).map_err(|e| read_error("epoch", &e))?;
+        self.epoch_map
+            .set(0, self.epoch, 0)
+            .map_err(|e| read_error("epoch", &e))?;
 
         for state in &mut self.states {
-            let raw = self.histograms.get(&state.index, 0).map_err(|e| read_error("histograms", &e))?;
+            let raw = self
+                .histograms
+                .get(&state.index, 0)
+                .map_err(|e| read_error("histograms", &e))?;
             let total = Histogram::merge(raw.iter(), closed_epoch);
             let delta = total.since(&state.previous);
             push_if_some(out, state.metrics.p50, delta.quantile(0.5));
@@ -189,8 +230,14 @@ impl Capture {
             }
 
             if let Some(cumulative) = &state.metrics.cumulative {
-                let bucket = |label: &Arc<str>, n: u64| sample(cumulative.bucket, Some(Arc::clone(label)), n as f64);
-                out.extend(self.bucket_labels.iter().map(|(power, label)| bucket(label, total.count_below(*power))));
+                let bucket = |label: &Arc<str>, n: u64| {
+                    sample(cumulative.bucket, Some(Arc::clone(label)), n as f64)
+                };
+                out.extend(
+                    self.bucket_labels
+                        .iter()
+                        .map(|(power, label)| bucket(label, total.count_below(*power))),
+                );
                 let count = total.count();
                 out.push(bucket(&self.inf_label, count));
                 out.push(sample(cumulative.sum, None, total.sum as f64 / 1e9));
@@ -202,20 +249,28 @@ impl Capture {
         if self.probes.contains(&Probe::TcpRetransmits) {
             let count = self.counter(RETRANSMITS)?;
             let previous = self.retransmits.replace((now, count));
-            let rate = previous.and_then(|(then, old)| per_second(count.wrapping_sub(old), now.since(then)));
+            let rate = previous
+                .and_then(|(then, old)| per_second(count.wrapping_sub(old), now.since(then)));
             push_if_some(out, metrics::RETRANSMITS, rate);
         }
 
         for ((probe, label), index) in self.dropped.iter().zip([RUNQ_DROPS, BLOCK_DROPS]) {
             if self.probes.contains(probe) {
-                out.push(sample(metrics::DROPPED, Some(Arc::clone(label)), self.counter(index)? as f64));
+                out.push(sample(
+                    metrics::DROPPED,
+                    Some(Arc::clone(label)),
+                    self.counter(index)? as f64,
+                ));
             }
         }
         Ok(())
     }
 
     fn counter(&self, index: u32) -> Result<u64, ReadError> {
-        let raw = self.counters.get(&index, 0).map_err(|e| read_error("counters", &e))?;
+        let raw = self
+            .counters
+            .get(&index, 0)
+            .map_err(|e| read_error("counters", &e))?;
         Ok(raw.iter().fold(0, |sum, n| sum.wrapping_add(*n)))
     }
 
@@ -226,8 +281,13 @@ impl Capture {
     /// Fails if the kernel does not return program information.
     pub fn program_ids(&self) -> Result<Vec<u32>, ReadError> {
         let programs = self.probes.iter().flat_map(|p| p.programs());
-        let ids = programs.filter_map(|(name, _)| Some(self.bpf.program(name)?.info().map(|i| i.id()))).collect::<Result<_, _>>();
-        ids.map_err(|e| ReadError { map: "program ids", cause: error_chain(&e) })
+        let ids = programs
+            .filter_map(|(name, _)| Some(self.bpf.program(name)?.info().map(|i| i.id())))
+            .collect::<Result<_, _>>();
+        ids.map_err(|e| ReadError {
+            map: "program ids",
+            cause: error_chain(&e),
+        })
     }
 
     /// Returns each program's run count and CPU time.
@@ -242,10 +302,17 @@ impl Capture {
         let programs = self.probes.iter().flat_map(|p| p.programs());
         let read_stats = |(name, tracepoint): &(&'static str, &'static str)| {
             let info = self.bpf.program(name)?.info();
-            Some(info.map(|i| ProgramStats { tracepoint, events: i.run_count(), time: i.run_time() }))
+            Some(info.map(|i| ProgramStats {
+                tracepoint,
+                events: i.run_count(),
+                time: i.run_time(),
+            }))
         };
         let stats = programs.filter_map(read_stats).collect::<Result<_, _>>();
-        stats.map_err(|e| ReadError { map: "program statistics", cause: error_chain(&e) })
+        stats.map_err(|e| ReadError {
+            map: "program statistics",
+            cause: error_chain(&e),
+        })
     }
 }
 
@@ -267,12 +334,17 @@ pub struct ProgramStats {
 ///
 /// Fails if the process lacks permission.
 pub fn enable_stats() -> Result<impl Drop + fmt::Debug, ReadError> {
-    aya::sys::enable_stats(aya::sys::Stats::RunTime).map_err(|e| ReadError { map: "statistics", cause: error_chain(&e) })
+    aya::sys::enable_stats(aya::sys::Stats::RunTime).map_err(|e| ReadError {
+        map: "statistics",
+        cause: error_chain(&e),
+    })
 }
 
 fn attach(bpf: &mut Ebpf, btf: &Btf, probe: Probe) -> Result<(), Box<dyn std::error::Error>> {
     for (name, tracepoint) in probe.programs() {
-        let program = bpf.program_mut(name).ok_or_else(|| format!("program {name} not found"))?;
+        let program = bpf
+            .program_mut(name)
+            .ok_or_else(|| format!("program {name} not found"))?;
         let program: &mut BtfTracePoint = program.try_into()?;
         program.load(tracepoint, btf)?;
         program.attach()?;
@@ -289,18 +361,32 @@ fn detach(bpf: &mut Ebpf, probe: Probe) {
     }
 }
 
-fn take_map<T: TryFrom<Map, Error = MapError>>(bpf: &mut Ebpf, name: &'static str) -> Result<T, ReadError> {
-    let map = bpf.take_map(name).ok_or(ReadError { map: name, cause: "map not found".into() })?;
+fn take_map<T: TryFrom<Map, Error = MapError>>(
+    bpf: &mut Ebpf,
+    name: &'static str,
+) -> Result<T, ReadError> {
+    let map = bpf.take_map(name).ok_or(ReadError {
+        map: name,
+        cause: "map not found".into(),
+    })?;
     map.try_into().map_err(|e: MapError| read_error(name, &e))
 }
 
 fn read_error(map: &'static str, e: &MapError) -> ReadError {
-    ReadError { map, cause: error_chain(e) }
+    ReadError {
+        map,
+        cause: error_chain(e),
+    }
 }
 
 fn load_error(e: &(dyn std::error::Error + 'static)) -> LoadError {
-    match find_io_error(e).and_then(std::io::Error::raw_os_error).map(rustix::io::Errno::from_raw_os_error) {
-        Some(rustix::io::Errno::PERM | rustix::io::Errno::ACCESS) => LoadError::PermissionDenied(error_chain(e)),
+    match find_io_error(e)
+        .and_then(std::io::Error::raw_os_error)
+        .map(rustix::io::Errno::from_raw_os_error)
+    {
+        Some(rustix::io::Errno::PERM | rustix::io::Errno::ACCESS) => {
+            LoadError::PermissionDenied(error_chain(e))
+        }
         _ => LoadError::Other(error_chain(e)),
     }
 }
@@ -316,7 +402,12 @@ fn per_second(n: u64, elapsed: Duration) -> Option<f64> {
 }
 
 fn sample(metric: &'static Metric, instance: Option<Arc<str>>, value: f64) -> Sample {
-    Sample { metric, instance, labels: None, value }
+    Sample {
+        metric,
+        instance,
+        labels: None,
+        value,
+    }
 }
 
 fn push_if_some(out: &mut Vec<Sample>, metric: &'static Metric, value: Option<f64>) {
@@ -329,22 +420,32 @@ mod tests {
 
     #[test]
     fn kernel_release_is_parsed() {
-        let check = |release: &str, expected: Option<(u32, u32)>| assert_eq!(parse_version(release), expected, "{release}");
+        let check = |release: &str, expected: Option<(u32, u32)>| {
+            assert_eq!(parse_version(release), expected, "{release}")
+        };
         check("6.18.44-fc-v595", Some((6, 18)));
         check("5.14.0-427.el9.x86_64", Some((5, 14)));
         check("6.1", Some((6, 1)));
         check("4.18.0-553.el8_10.x86_64", Some((4, 18)));
         check("strange", None);
-        assert!(parse_version("5.4.0").expect("numbers") < KERNEL_MIN && parse_version("5.14.0").expect("numbers") >= KERNEL_MIN);
+        assert!(
+            parse_version("5.4.0").expect("numbers") < KERNEL_MIN
+                && parse_version("5.14.0").expect("numbers") >= KERNEL_MIN
+        );
     }
 
     #[test]
     fn prebuilt_object_matches_source() {
         let file = |name: &str| {
-            let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("bpf").join(name);
+            let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR"))
+                .join("bpf")
+                .join(name);
             std::fs::read(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
         };
-        let source: Vec<u8> = ["kernel.h", "capture.bpf.c", "build.sh"].into_iter().flat_map(file).collect();
+        let source: Vec<u8> = ["kernel.h", "capture.bpf.c", "build.sh"]
+            .into_iter()
+            .flat_map(file)
+            .collect();
         let hash = ring::digest::digest(&ring::digest::SHA256, &source);
         let hex: String = hash.as_ref().iter().map(|b| format!("{b:02x}")).collect();
         let recorded = String::from_utf8(file("capture.o.source")).expect("a hash");
@@ -352,7 +453,8 @@ mod tests {
         assert_eq!(
             recorded.trim(),
             hex,
-            "the source has changed: run crates/adapters/ebpf/bpf/build.sh, which needs clang, and commit both"
+            "the source has changed: run crates/adapters/ebpf/bpf/build.sh, which needs clang, \
+             and commit both"
         );
         assert!(has_all_programs(&file("capture.o")));
     }
@@ -360,6 +462,9 @@ mod tests {
     /// Returns `true` if the object has a section for every tracepoint.
     fn has_all_programs(object: &[u8]) -> bool {
         let object = String::from_utf8_lossy(object);
-        Probe::ALL.iter().flat_map(|p| p.programs()).all(|(_, tracepoint)| object.contains(&format!("tp_btf/{tracepoint}")))
+        Probe::ALL
+            .iter()
+            .flat_map(|p| p.programs())
+            .all(|(_, tracepoint)| object.contains(&format!("tp_btf/{tracepoint}")))
     }
 }

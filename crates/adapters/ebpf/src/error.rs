@@ -11,7 +11,10 @@ pub enum LoadError {
         found: String,
     },
     /// The kernel provides no BTF type information.
-    #[error("cannot read /sys/kernel/btf/vmlinux ({0}); eBPF metrics need a kernel built with CONFIG_DEBUG_INFO_BTF")]
+    #[error(
+        "cannot read /sys/kernel/btf/vmlinux ({0}); eBPF metrics need a kernel built with \
+         CONFIG_DEBUG_INFO_BTF"
+    )]
     NoBtf(String),
     /// The process lacks the required capabilities.
     #[error("permission denied; eBPF needs CAP_BPF and CAP_PERFMON, or root ({0})")]
@@ -56,7 +59,9 @@ pub(crate) fn error_chain(error: &dyn std::error::Error) -> String {
 const ERROR_CHARS_MAX: usize = 400;
 
 /// Returns the first I/O error in the chain of causes.
-pub(crate) fn find_io_error<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a io::Error> {
+pub(crate) fn find_io_error<'a>(
+    error: &'a (dyn std::error::Error + 'static),
+) -> Option<&'a io::Error> {
     let mut next = Some(error);
     while let Some(e) = next {
         if let Some(io) = e.downcast_ref::<io::Error>() {

@@ -16,10 +16,17 @@ pub(crate) struct Histogram {
 }
 
 impl Histogram {
-    pub(crate) const EMPTY: Histogram = Histogram { slots: [0; SLOTS], sum: 0, max: 0 };
+    pub(crate) const EMPTY: Histogram = Histogram {
+        slots: [0; SLOTS],
+        sum: 0,
+        max: 0,
+    };
 
     /// Sums per-CPU histograms, taking the maximum from `epoch`.
-    pub(crate) fn merge<'a>(per_cpu: impl IntoIterator<Item = &'a RawHistogram>, epoch: u64) -> Self {
+    pub(crate) fn merge<'a>(
+        per_cpu: impl IntoIterator<Item = &'a RawHistogram>,
+        epoch: u64,
+    ) -> Self {
         let mut merged = Histogram::EMPTY;
         for raw in per_cpu {
             for (slot, n) in merged.slots.iter_mut().zip(raw) {
@@ -27,9 +34,16 @@ impl Histogram {
             }
             merged.sum = merged.sum.wrapping_add(raw[SLOTS]);
 
-            let [max_epoch, max, previous_epoch, previous_max] = [raw[SLOTS + 1], raw[SLOTS + 2], raw[SLOTS + 3], raw[SLOTS + 4]];
+            let [max_epoch, max, previous_epoch, previous_max] = [
+                raw[SLOTS + 1],
+                raw[SLOTS + 2],
+                raw[SLOTS + 3],
+                raw[SLOTS + 4],
+            ];
             // An event in the next epoch may already have moved the maximum to the previous pair.
-            let longest = [(max_epoch, max), (previous_epoch, previous_max)].into_iter().find(|(max_epoch, _)| *max_epoch == epoch);
+            let longest = [(max_epoch, max), (previous_epoch, previous_max)]
+                .into_iter()
+                .find(|(max_epoch, _)| *max_epoch == epoch);
             merged.max = merged.max.max(longest.map_or(0, |(_, max)| max));
         }
         merged
@@ -41,7 +55,11 @@ impl Histogram {
         for (i, slot) in slots.iter_mut().enumerate() {
             *slot = self.slots[i].wrapping_sub(previous.slots[i]);
         }
-        Histogram { slots, sum: self.sum.wrapping_sub(previous.sum), max: self.max }
+        Histogram {
+            slots,
+            sum: self.sum.wrapping_sub(previous.sum),
+            max: self.max,
+        }
     }
 
     pub(crate) fn count(&self) -> u64 {
@@ -63,7 +81,13 @@ impl Histogram {
             if *n > 0 && (before + n) as f64 >= rank {
                 let fraction = (rank - before as f64 - 0.5) / *n as f64;
                 let ns = (k as f64 + fraction).exp2();
-                return Some(if self.max > 0 { ns.min(self.max as f64) } else { ns } / 1e9);
+                return Some(
+                    if self.max > 0 {
+                        ns.min(self.max as f64)
+                    } else {
+                        ns
+                    } / 1e9,
+                );
             }
             before += n;
         }
@@ -76,7 +100,10 @@ mod tests {
     use super::*;
 
     fn histogram(events: &[(usize, u64)], max: u64) -> Histogram {
-        let mut h = Histogram { max, ..Histogram::EMPTY };
+        let mut h = Histogram {
+            max,
+            ..Histogram::EMPTY
+        };
         for (slot, n) in events {
             h.slots[*slot] += n;
         }
@@ -86,15 +113,27 @@ mod tests {
     #[test]
     fn quantile_falls_in_expected_slot() {
         let check = |events: &[(usize, u64)], max: u64, q: f64, low_ns: f64, high_ns: f64| {
-            let actual = histogram(events, max).quantile(q).expect("histogram is not empty") * 1e9;
-            assert!(low_ns <= actual && actual <= high_ns, "{events:?} max {max} q {q}: {actual} not in {low_ns}..{high_ns}");
+            let actual = histogram(events, max)
+                .quantile(q)
+                .expect("histogram is not empty")
+                * 1e9;
+            assert!(
+                low_ns <= actual && actual <= high_ns,
+                "{events:?} max {max} q {q}: {actual} not in {low_ns}..{high_ns}"
+            );
         };
 
         check(&[(0, 1)], 0, 0.5, 1.0, 2.0);
         check(&[(10, 1)], 1100, 0.5, 1024.0, 1100.0);
         check(&[(10, 99), (20, 1)], 2_000_000, 0.5, 1024.0, 2048.0);
         check(&[(10, 99), (20, 1)], 2_000_000, 0.99, 1024.0, 2048.0);
-        check(&[(10, 98), (20, 2)], 1_100_000, 0.99, 1_048_576.0, 1_100_000.0);
+        check(
+            &[(10, 98), (20, 2)],
+            1_100_000,
+            0.99,
+            1_048_576.0,
+            1_100_000.0,
+        );
         check(&[(10, 1), (11, 1), (12, 1)], 0, 0.0, 1024.0, 2048.0);
         check(&[(10, 1), (11, 1), (12, 1)], 0, 1.0, 4096.0, 8192.0);
         check(&[(40, 3)], 0, 0.99, 1.0995e12, 2.2e12);
@@ -112,13 +151,24 @@ mod tests {
         };
         let per_cpu = [
             raw(3, 5, 50, [7, 15, 6, 99]),
-            raw(3, 1, 9, [8, 77, 7, 14]),   // Already has an event in epoch 8.
+            raw(3, 1, 9, [8, 77, 7, 14]), // Already has an event in epoch 8.
             raw(4, 2, 40, [5, 1000, 4, 1]), // Has no event in epoch 7.
         ];
 
         let actual = Histogram::merge(&per_cpu, 7);
-        assert_eq!((actual.slots[3], actual.slots[4], actual.sum, actual.max), (6, 2, 99, 15));
-        assert_eq!((actual.count(), actual.count_below(3), actual.count_below(4), actual.count_below(99)), (8, 0, 6, 8));
+        assert_eq!(
+            (actual.slots[3], actual.slots[4], actual.sum, actual.max),
+            (6, 2, 99, 15)
+        );
+        assert_eq!(
+            (
+                actual.count(),
+                actual.count_below(3),
+                actual.count_below(4),
+                actual.count_below(99)
+            ),
+            (8, 0, 6, 8)
+        );
         assert_eq!(Histogram::merge(&per_cpu, 8).max, 77);
         assert_eq!(Histogram::merge(&per_cpu, 9).max, 0);
 

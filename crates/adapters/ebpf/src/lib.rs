@@ -18,13 +18,13 @@
 //! # Ok::<(), peermon_ebpf::ReadError>(())
 //! ```
 
-mod metrics;
 mod capture;
 mod error;
 mod histogram;
+mod metrics;
 mod reader;
 
-pub use metrics::METRICS;
-pub use capture::{Capture, ProgramStats, OBJECT_ORIGIN, Probe, enable_stats};
+pub use capture::{Capture, OBJECT_ORIGIN, Probe, ProgramStats, enable_stats};
 pub use error::{LoadError, ReadError};
+pub use metrics::METRICS;
 pub use reader::{LoadResult, Reader};

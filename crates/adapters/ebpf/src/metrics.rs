@@ -54,10 +54,30 @@ pub(crate) struct CumulativeMetrics {
 pub(crate) fn histogram_metrics() -> [HistogramMetrics; 4] {
     let cumulative = |bucket, sum, count| Some(CumulativeMetrics { bucket, sum, count });
     [
-        HistogramMetrics { p50: RUNQ_P50, p99: RUNQ_P99, max: Some(RUNQ_MAX), cumulative: cumulative(RUNQ_BUCKET, RUNQ_SUM, RUNQ_COUNT) },
-        HistogramMetrics { p50: BLOCK_P50, p99: BLOCK_P99, max: Some(BLOCK_MAX), cumulative: cumulative(BLOCK_BUCKET, BLOCK_SUM, BLOCK_COUNT) },
-        HistogramMetrics { p50: RTT_P50, p99: RTT_P99, max: None, cumulative: cumulative(RTT_BUCKET, RTT_SUM, RTT_COUNT) },
-        HistogramMetrics { p50: LOCAL_P50, p99: LOCAL_P99, max: None, cumulative: None },
+        HistogramMetrics {
+            p50: RUNQ_P50,
+            p99: RUNQ_P99,
+            max: Some(RUNQ_MAX),
+            cumulative: cumulative(RUNQ_BUCKET, RUNQ_SUM, RUNQ_COUNT),
+        },
+        HistogramMetrics {
+            p50: BLOCK_P50,
+            p99: BLOCK_P99,
+            max: Some(BLOCK_MAX),
+            cumulative: cumulative(BLOCK_BUCKET, BLOCK_SUM, BLOCK_COUNT),
+        },
+        HistogramMetrics {
+            p50: RTT_P50,
+            p99: RTT_P99,
+            max: None,
+            cumulative: cumulative(RTT_BUCKET, RTT_SUM, RTT_COUNT),
+        },
+        HistogramMetrics {
+            p50: LOCAL_P50,
+            p99: LOCAL_P99,
+            max: None,
+            cumulative: None,
+        },
     ]
 }
 
@@ -71,11 +91,29 @@ mod tests {
     fn names_are_valid_and_unique() {
         let mut seen = BTreeSet::new();
         for metric in METRICS {
-            assert!(metric.name.len() <= METRIC_NAME_BYTES_MAX && metric.help.ends_with('.'), "{}: {}", metric.name, metric.help);
-            assert!(metric.name.starts_with("kernel.") && seen.insert(&*metric.name), "{}", metric.name);
+            assert!(
+                metric.name.len() <= METRIC_NAME_BYTES_MAX && metric.help.ends_with('.'),
+                "{}: {}",
+                metric.name,
+                metric.help
+            );
+            assert!(
+                metric.name.starts_with("kernel.") && seen.insert(&*metric.name),
+                "{}",
+                metric.name
+            );
             if let Some(p) = metric.prometheus {
-                assert!(p.name.starts_with("peermon_kernel_") && seen.insert(p.name), "{}", p.name);
-                assert_eq!(p.instance_label.is_empty(), !metric.name.contains("{}"), "{}", metric.name);
+                assert!(
+                    p.name.starts_with("peermon_kernel_") && seen.insert(p.name),
+                    "{}",
+                    p.name
+                );
+                assert_eq!(
+                    p.instance_label.is_empty(),
+                    !metric.name.contains("{}"),
+                    "{}",
+                    metric.name
+                );
             }
         }
     }

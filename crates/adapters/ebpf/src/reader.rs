@@ -62,7 +62,9 @@ impl Reader {
             let capture = Capture::load();
             on_load(capture.as_ref().map(|c| (c.probes(), c.rejected())));
             let mut capture = capture.ok()?;
-            Some(move |now, samples: &mut Vec<Sample>| capture.read(now, samples).map_err(|e| e.to_string()))
+            Some(move |now, samples: &mut Vec<Sample>| {
+                capture.read(now, samples).map_err(|e| e.to_string())
+            })
         })
     }
 
@@ -82,15 +84,30 @@ impl Reader {
                 let started = std::time::Instant::now();
                 let mut samples = Vec::new();
                 let failure = read(now, &mut samples).err();
-                if response_tx.send(Response { samples, elapsed: started.elapsed(), failure }).is_err() {
+                if response_tx
+                    .send(Response {
+                        samples,
+                        elapsed: started.elapsed(),
+                        failure,
+                    })
+                    .is_err()
+                {
                     return;
                 }
             }
         };
 
-        let builder = thread::Builder::new().name("peermon-ebpf".into()).stack_size(STACK_BYTES);
+        let builder = thread::Builder::new()
+            .name("peermon-ebpf".into())
+            .stack_size(STACK_BYTES);
         builder.spawn(work).map_err(LoadError::Spawn)?;
-        Ok(Reader { requests, responses, ready, state: State::Idle, timeout: READ_TIMEOUT })
+        Ok(Reader {
+            requests,
+            responses,
+            ready,
+            state: State::Idle,
+            timeout: READ_TIMEOUT,
+        })
     }
 
     /// Starts a read without blocking. Call [`Reader::receive`] for the result.
@@ -100,10 +117,19 @@ impl Reader {
         }
 
         // Discard a late response. Its percentiles are lost, but the counters are cumulative.
-        if self.state == State::Overdue && self.responses.try_recv().is_err_and(|e| e == TryRecvError::Empty) {
+        if self.state == State::Overdue
+            && self
+                .responses
+                .try_recv()
+                .is_err_and(|e| e == TryRecvError::Empty)
+        {
             return;
         }
-        self.state = if self.requests.try_send(now).is_ok() { State::Pending } else { State::Exited };
+        self.state = if self.requests.try_send(now).is_ok() {
+            State::Pending
+        } else {
+            State::Exited
+        };
     }
 
     /// Waits up to 100 ms for the requested samples and appends them and a report to `round`. Does
@@ -113,8 +139,15 @@ impl Reader {
             match self.responses.recv_timeout(self.timeout) {
                 Ok(mut response) => {
                     round.list.append(&mut response.samples);
-                    let Response { elapsed, failure, .. } = response;
-                    round.reports.push(CollectorReport { collector: NAME, duration: elapsed, interval: Duration::ZERO, failure });
+                    let Response {
+                        elapsed, failure, ..
+                    } = response;
+                    round.reports.push(CollectorReport {
+                        collector: NAME,
+                        duration: elapsed,
+                        interval: Duration::ZERO,
+                        failure,
+                    });
                     return;
                 }
                 Err(RecvTimeoutError::Timeout) => self.state = State::Overdue,
@@ -124,9 +157,14 @@ impl Reader {
 
         let failure = match self.state {
             State::Overdue => {
-                format!("timed out after {} ms; skipped until the read completes", self.timeout.as_millis())
+                format!(
+                    "timed out after {} ms; skipped until the read completes",
+                    self.timeout.as_millis()
+                )
             }
-            State::Exited => "the reader thread exited unexpectedly; please report this bug and include the log".into(),
+            State::Exited => "the reader thread exited unexpectedly; please report this bug and \
+                              include the log"
+                .into(),
             State::Idle | State::Pending => return,
         };
         round.reports.push(CollectorReport {
@@ -153,7 +191,10 @@ mod tests {
         reader.request(Instant::from_millis(seconds * 1000));
         reader.receive(&mut round);
         let failures = round.reports.into_iter().filter_map(|r| r.failure);
-        (round.list.iter().map(|s| s.value).collect(), failures.collect())
+        (
+            round.list.iter().map(|s| s.value).collect(),
+            failures.collect(),
+        )
     }
 
     fn wait_until_ready(reader: &Reader) {
@@ -169,7 +210,12 @@ mod tests {
         let mut reader = Reader::with_loader(move || {
             let _: Result<(), _> = loaded.recv();
             Some(move |now: Instant, samples: &mut Vec<Sample>| {
-                samples.push(Sample { metric: RETRANSMITS, instance: None, labels: None, value: now.as_secs_f64() });
+                samples.push(Sample {
+                    metric: RETRANSMITS,
+                    instance: None,
+                    labels: None,
+                    value: now.as_secs_f64(),
+                });
                 match now.as_secs_f64() {
                     2.0 => gate.recv().map_err(|e| e.to_string()),
                     5.0 => Err("refused".into()),
@@ -178,7 +224,11 @@ mod tests {
             })
         })
         .expect("a thread");
-        assert_eq!(round(&mut reader, 0), (vec![], String::new()), "should not block during loading");
+        assert_eq!(
+            round(&mut reader, 0),
+            (vec![], String::new()),
+            "should not block during loading"
+        );
 
         loading.send(()).expect("loader is waiting");
         wait_until_ready(&reader);
@@ -188,29 +238,52 @@ mod tests {
         reader.timeout = READ_TIMEOUT;
         for second in [2, 3] {
             let (samples, failure) = round(&mut reader, second);
-            assert!(samples.is_empty() && failure.contains("timed out after 100 ms"), "{second}: {samples:?} {failure}");
+            assert!(
+                samples.is_empty() && failure.contains("timed out after 100 ms"),
+                "{second}: {samples:?} {failure}"
+            );
         }
 
         unblock.send(()).expect("worker is blocked");
         reader.timeout = LONG_TIMEOUT;
-        let recovered = std::iter::repeat_with(|| round(&mut reader, 4)).find(|(samples, _)| !samples.is_empty());
-        assert_eq!(recovered, Some((vec![4.0], String::new())), "the late response should be discarded");
-        assert_eq!(round(&mut reader, 5), (vec![5.0], "refused".into()), "partial samples should be kept");
+        let recovered = std::iter::repeat_with(|| round(&mut reader, 4))
+            .find(|(samples, _)| !samples.is_empty());
+        assert_eq!(
+            recovered,
+            Some((vec![4.0], String::new())),
+            "the late response should be discarded"
+        );
+        assert_eq!(
+            round(&mut reader, 5),
+            (vec![5.0], "refused".into()),
+            "partial samples should be kept"
+        );
     }
 
     #[test]
     fn load_failure_is_silent_but_panic_is_reported() {
         type Read = fn(Instant, &mut Vec<Sample>) -> Result<(), String>;
         let mut unloaded = Reader::with_loader(|| None::<Read>).expect("a thread");
-        let mut panicking = Reader::with_loader(|| Some((|_, _| panic!("deliberate panic")) as Read)).expect("a thread");
+        let mut panicking =
+            Reader::with_loader(|| Some((|_, _| panic!("deliberate panic")) as Read))
+                .expect("a thread");
         wait_until_ready(&panicking);
 
         // Printing the panic can take longer than the read timeout.
-        let failure = std::iter::repeat_with(|| round(&mut panicking, 1).1).find(|t| !t.contains("timed out"));
-        assert!(failure.as_ref().is_some_and(|t| t.contains("thread exited")), "{failure:?}");
+        let failure = std::iter::repeat_with(|| round(&mut panicking, 1).1)
+            .find(|t| !t.contains("timed out"));
+        assert!(
+            failure
+                .as_ref()
+                .is_some_and(|t| t.contains("thread exited")),
+            "{failure:?}"
+        );
         for second in 1..4 {
             assert_eq!(round(&mut unloaded, second), (vec![], String::new()));
-            assert!(round(&mut panicking, second).1.contains("thread exited"), "{second}");
+            assert!(
+                round(&mut panicking, second).1.contains("thread exited"),
+                "{second}"
+            );
         }
     }
 
@@ -224,6 +297,9 @@ mod tests {
             })
         });
         drop(reader.expect("a thread"));
-        assert!(receiver.recv().is_err(), "the worker should drop the sender");
+        assert!(
+            receiver.recv().is_err(),
+            "the worker should drop the sender"
+        );
     }
 }

@@ -24,14 +24,22 @@ fn load_or_skip(probe: Probe) -> Option<Capture> {
             Some((_, error)) => skip(error),
             None => return Some(c),
         },
-        Err(error @ (LoadError::PermissionDenied(_) | LoadError::OldKernel { .. } | LoadError::NoBtf(_))) => skip(&error),
+        Err(
+            error @ (LoadError::PermissionDenied(_)
+            | LoadError::OldKernel { .. }
+            | LoadError::NoBtf(_)),
+        ) => skip(&error),
         Err(error) => panic!("{error}"),
     }
     None
 }
 
 /// Runs `load` and reads samples until `extract` returns a value.
-fn read_until<T>(capture: &mut Capture, load: impl Fn(&AtomicBool) + Sync, extract: impl Fn(&Round) -> Option<T>) -> T {
+fn read_until<T>(
+    capture: &mut Capture,
+    load: impl Fn(&AtomicBool) + Sync,
+    extract: impl Fn(&Round) -> Option<T>,
+) -> T {
     let stop = AtomicBool::new(false);
     let started = Clock::now();
     let mut latest = Round(Vec::new());
@@ -51,7 +59,12 @@ fn read_until<T>(capture: &mut Capture, load: impl Fn(&AtomicBool) + Sync, extra
         stop.store(true, Ordering::Relaxed);
         found
     })
-    .unwrap_or_else(|| panic!("expected samples did not appear; last round: {:?}", latest.named()))
+    .unwrap_or_else(|| {
+        panic!(
+            "expected samples did not appear; last round: {:?}",
+            latest.named()
+        )
+    })
 }
 
 struct Round(Vec<Sample>);
@@ -62,13 +75,18 @@ impl Round {
     }
 
     fn named(&self) -> Vec<(String, f64)> {
-        self.0.iter().map(|s| (s.name().into_owned(), s.value)).collect()
+        self.0
+            .iter()
+            .map(|s| (s.name().into_owned(), s.value))
+            .collect()
     }
 }
 
 #[test]
 fn oversubscription_raises_run_queue_latency() {
-    let Some(mut capture) = load_or_skip(Probe::RunQueue) else { return };
+    let Some(mut capture) = load_or_skip(Probe::RunQueue) else {
+        return;
+    };
     let cpus = thread::available_parallelism().expect("CPU count").get();
     let busy = |stop: &AtomicBool| {
         thread::scope(|s| {
@@ -85,7 +103,11 @@ fn oversubscription_raises_run_queue_latency() {
     // Three of every four threads are waiting, for time slices that last milliseconds.
     let previous = Cell::new((Clock::now(), f64::INFINITY));
     let (p50, max) = read_until(&mut capture, busy, |r| {
-        let (p50, p99, max) = (r.value("kernel.runq.p50")?, r.value("kernel.runq.p99")?, r.value("kernel.runq.max")?);
+        let (p50, p99, max) = (
+            r.value("kernel.runq.p50")?,
+            r.value("kernel.runq.p99")?,
+            r.value("kernel.runq.max")?,
+        );
         assert!(0.0 < p50 && p50 <= p99 && p99 <= max, "{:?}", r.named());
         let seconds = r.value("kernel.runq.seconds")?;
         let (then, old) = previous.replace((Clock::now(), seconds));
@@ -97,12 +119,19 @@ fn oversubscription_raises_run_queue_latency() {
 
 #[test]
 fn fsync_records_block_latency() {
-    let Some(mut capture) = load_or_skip(Probe::Block) else { return };
-    let path = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("kernel-load-{}", std::process::id()));
+    let Some(mut capture) = load_or_skip(Probe::Block) else {
+        return;
+    };
+    let path = std::path::Path::new(env!("CARGO_TARGET_TMPDIR"))
+        .join(format!("kernel-load-{}", std::process::id()));
     let mut file = File::create(&path).expect("create test file");
-    file.write_all(&[1]).and_then(|()| file.sync_all()).expect("write and sync");
+    file.write_all(&[1])
+        .and_then(|()| file.sync_all())
+        .expect("write and sync");
     let sectors_before = sectors_written();
-    file.write_all(&[2]).and_then(|()| file.sync_all()).expect("write and sync");
+    file.write_all(&[2])
+        .and_then(|()| file.sync_all())
+        .expect("write and sync");
     if sectors_written() == sectors_before {
         std::fs::remove_file(&path).ok();
         return eprintln!("skipped: {} is not on a block device", path.display());
@@ -110,11 +139,18 @@ fn fsync_records_block_latency() {
 
     let write = |stop: &AtomicBool| {
         while !stop.load(Ordering::Relaxed) {
-            (&file).write_all(&[0; 8192]).and_then(|()| file.sync_all()).expect("write and sync");
+            (&file)
+                .write_all(&[0; 8192])
+                .and_then(|()| file.sync_all())
+                .expect("write and sync");
         }
     };
     let (p50, max) = read_until(&mut capture, write, |r| {
-        let (p50, p99, max) = (r.value("kernel.block.p50")?, r.value("kernel.block.p99")?, r.value("kernel.block.max")?);
+        let (p50, p99, max) = (
+            r.value("kernel.block.p50")?,
+            r.value("kernel.block.p99")?,
+            r.value("kernel.block.max")?,
+        );
         assert!(p50 <= p99 && p99 <= max, "{:?}", r.named());
         (r.value("kernel.block.count")? > 20.0).then_some((p50, max))
     });
@@ -127,7 +163,9 @@ fn fsync_records_block_latency() {
 /// Returns the sectors written to each block device.
 fn sectors_written() -> Vec<String> {
     let text = std::fs::read_to_string("/proc/diskstats").unwrap_or_default();
-    text.lines().filter_map(|l| l.split_whitespace().nth(9).map(str::to_string)).collect()
+    text.lines()
+        .filter_map(|l| l.split_whitespace().nth(9).map(str::to_string))
+        .collect()
 }
 
 /// Exchanges single bytes over TCP until `stop` is set.
@@ -140,7 +178,10 @@ fn ping_pong(stop: &AtomicBool, from: &str, to: &str) {
         stream.set_nodelay(true).expect("set TCP_NODELAY");
         let mut byte = [7];
         while !stop.load(Ordering::Relaxed) {
-            stream.write_all(&byte).and_then(|()| stream.read_exact(&mut byte)).expect("echo");
+            stream
+                .write_all(&byte)
+                .and_then(|()| stream.read_exact(&mut byte))
+                .expect("echo");
         }
     });
 }
@@ -149,40 +190,62 @@ fn echo(listener: &TcpListener) {
     let (mut stream, _) = listener.accept().expect("accept");
     stream.set_nodelay(true).expect("set TCP_NODELAY");
     let mut byte = [0];
-    while stream.read_exact(&mut byte).and_then(|()| stream.write_all(&byte)).is_ok() {}
+    while stream
+        .read_exact(&mut byte)
+        .and_then(|()| stream.write_all(&byte))
+        .is_ok()
+    {}
 }
 
 fn connect(from: &str, to: SocketAddr) -> TcpStream {
     use rustix::net::{AddressFamily, SocketType, bind, connect, socket};
-    let family = if to.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
+    let family = if to.is_ipv4() {
+        AddressFamily::INET
+    } else {
+        AddressFamily::INET6
+    };
     let s = socket(family, SocketType::STREAM, None).expect("a socket");
-    bind(&s, &format!("{from}:0").parse::<SocketAddr>().expect("an address")).expect("an address of this host");
+    bind(
+        &s,
+        &format!("{from}:0")
+            .parse::<SocketAddr>()
+            .expect("an address"),
+    )
+    .expect("an address of this host");
     connect(&s, &to).expect("connect");
     TcpStream::from(s)
 }
 
 #[test]
 fn local_rtt_is_reported_separately() {
-    let Some(mut capture) = load_or_skip(Probe::TcpRtt) else { return };
+    let Some(mut capture) = load_or_skip(Probe::TcpRtt) else {
+        return;
+    };
     for address in ["127.0.0.1", "[::1]"] {
         if TcpListener::bind(format!("{address}:0")).is_err() {
             eprintln!("skipped: cannot bind {address}");
             continue;
         }
-        let p50 = read_until(&mut capture, |stop| ping_pong(stop, address, address), |r| r.value("kernel.tcp.local.rtt.p50"));
+        let p50 = read_until(
+            &mut capture,
+            |stop| ping_pong(stop, address, address),
+            |r| r.value("kernel.tcp.local.rtt.p50"),
+        );
         assert!(1e-7 < p50 && p50 < 1.0, "{address}: {p50}");
     }
 }
 
 #[test]
 fn remote_rtt_and_retransmits_are_recorded() {
-    let Some(_) = load_or_skip(Probe::TcpRtt).and(load_or_skip(Probe::TcpRetransmits)) else { return };
+    let Some(_) = load_or_skip(Probe::TcpRtt).and(load_or_skip(Probe::TcpRetransmits)) else {
+        return;
+    };
     // Two different addresses count as two hosts. A SYN sent to the dead-end link is retransmitted
     // after a second.
-    let setup = "ip link set lo up && ip addr add 10.77.0.1/32 dev lo && ip addr add 10.77.0.2/32 dev lo && \
-                   ip link add nowhere type veth peer name beyond && ip addr add 10.78.0.1/24 dev nowhere && \
-                   ip link set nowhere up && ip link set beyond up && \
-                   ip neigh add 10.78.0.2 lladdr 02:00:00:00:00:02 dev nowhere";
+    let setup = "ip link set lo up && ip addr add 10.77.0.1/32 dev lo && ip addr add 10.77.0.2/32 \
+                 dev lo && ip link add nowhere type veth peer name beyond && ip addr add \
+                 10.78.0.1/24 dev nowhere && ip link set nowhere up && ip link set beyond up && \
+                 ip neigh add 10.78.0.2 lladdr 02:00:00:00:00:02 dev nowhere";
     let in_namespace = |script: &str| {
         let mut c = Command::new("unshare");
         c.args(["--net", "sh", "-c", script, "sh"]);
@@ -191,38 +254,71 @@ fn remote_rtt_and_retransmits_are_recorded() {
 
     match in_namespace(setup).output() {
         Ok(output) if output.status.success() => {}
-        Ok(output) => return eprintln!("skipped: no network namespace: {}", String::from_utf8_lossy(&output.stderr)),
+        Ok(output) => {
+            return eprintln!(
+                "skipped: no network namespace: {}",
+                String::from_utf8_lossy(&output.stderr)
+            );
+        }
         Err(e) => return eprintln!("skipped: cannot run unshare or ip: {e}"),
     }
 
     let test_binary = std::env::current_exe().expect("path of the test binary");
     let script = format!("{setup} && exec \"$@\"");
-    let test = ["--exact", "remote_tcp_in_namespace", "--include-ignored", "--nocapture"];
-    let output = in_namespace(&script).arg(test_binary).args(test).output().expect("run unshare");
-    assert!(output.status.success(), "{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let test = [
+        "--exact",
+        "remote_tcp_in_namespace",
+        "--include-ignored",
+        "--nocapture",
+    ];
+    let output = in_namespace(&script)
+        .arg(test_binary)
+        .args(test)
+        .output()
+        .expect("run unshare");
+    assert!(
+        output.status.success(),
+        "{}{}",
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr)
+    );
     assert!(String::from_utf8_lossy(&output.stdout).contains("1 passed"));
 }
 
 #[test]
 #[ignore = "run in a network namespace by remote_rtt_and_retransmits_are_recorded"]
 fn remote_tcp_in_namespace() {
-    let Some(mut capture) = load_or_skip(Probe::TcpRtt) else { return };
+    let Some(mut capture) = load_or_skip(Probe::TcpRtt) else {
+        return;
+    };
     let (from, to) = ("10.77.0.1", "10.77.0.2");
-    let p50 = read_until(&mut capture, |stop| ping_pong(stop, from, to), |r| r.value("kernel.tcp.rtt.p50"));
+    let p50 = read_until(
+        &mut capture,
+        |stop| ping_pong(stop, from, to),
+        |r| r.value("kernel.tcp.rtt.p50"),
+    );
     assert!(1e-7 < p50 && p50 < 1.0, "{p50}");
 
     let connect_to_black_hole = |_: &AtomicBool| {
         let unreachable = "10.78.0.2:9".parse().expect("an address");
-        TcpStream::connect_timeout(&unreachable, Duration::from_millis(3500)).expect_err("connection should time out");
+        TcpStream::connect_timeout(&unreachable, Duration::from_millis(3500))
+            .expect_err("connection should time out");
     };
-    read_until(&mut capture, connect_to_black_hole, |r| r.value("kernel.tcp.retransmits").filter(|rate| *rate > 0.0));
+    read_until(&mut capture, connect_to_black_hole, |r| {
+        r.value("kernel.tcp.retransmits").filter(|rate| *rate > 0.0)
+    });
 }
 
 #[test]
 fn drop_unloads_programs() {
-    let Some(capture) = load_or_skip(Probe::RunQueue) else { return };
+    let Some(capture) = load_or_skip(Probe::RunQueue) else {
+        return;
+    };
     let ids = capture.program_ids().expect("program ids");
-    assert!(ids.len() >= 3 && ids.iter().all(|id| is_loaded(*id)), "{ids:?}");
+    assert!(
+        ids.len() >= 3 && ids.iter().all(|id| is_loaded(*id)),
+        "{ids:?}"
+    );
 
     drop(capture);
     // The kernel frees programs after an RCU grace period.
@@ -234,7 +330,9 @@ fn drop_unloads_programs() {
 }
 
 fn is_loaded(id: u32) -> bool {
-    aya::programs::loaded_programs().filter_map(Result::ok).any(|p| p.id() == id)
+    aya::programs::loaded_programs()
+        .filter_map(Result::ok)
+        .any(|p| p.id() == id)
 }
 
 #[test]
@@ -252,13 +350,21 @@ fn unprivileged_load_reports_permission_denied() {
 
     let test_binary = std::env::current_exe().expect("path of the test binary");
     // Copy the binary, because the unprivileged user may not have access to the build directory.
-    let dir = std::path::Path::new("/tmp").join(format!("peermon-ebpf-test-{}", std::process::id()));
+    let dir =
+        std::path::Path::new("/tmp").join(format!("peermon-ebpf-test-{}", std::process::id()));
     std::fs::create_dir(&dir).expect("create temporary directory");
     let copy = dir.join("test");
     std::fs::copy(test_binary, &copy).expect("copy the test binary");
 
-    let test = ["--exact", "unprivileged_load_reports_permission_denied", "--nocapture"];
-    let chmod = Command::new("chmod").args(["-R", "a+rx"]).arg(&dir).status();
+    let test = [
+        "--exact",
+        "unprivileged_load_reports_permission_denied",
+        "--nocapture",
+    ];
+    let chmod = Command::new("chmod")
+        .args(["-R", "a+rx"])
+        .arg(&dir)
+        .status();
     let output = Command::new("setpriv")
         .args(["--reuid=65534", "--regid=65534", "--clear-groups"])
         .arg(&copy)
@@ -271,6 +377,15 @@ fn unprivileged_load_reports_permission_denied() {
         (Ok(_), Ok(output)) => output,
         (_, e) => return eprintln!("skipped: cannot run setpriv: {e:?}"),
     };
-    let printed = format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success() && printed.contains("1 passed") && !printed.contains("as this user"), "{printed}");
+    let printed = format!(
+        "{}{}",
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr)
+    );
+    assert!(
+        output.status.success()
+            && printed.contains("1 passed")
+            && !printed.contains("as this user"),
+        "{printed}"
+    );
 }

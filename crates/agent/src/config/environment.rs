@@ -26,13 +26,17 @@ pub(super) struct Environment {
 pub(super) fn read(variables: impl IntoIterator<Item = (OsString, OsString)>) -> Environment {
     let mut environment = Environment::default();
     for (name, value) in variables {
-        let Some(name) = name.to_str().filter(|n| n.starts_with(PREFIX)) else { continue };
+        let Some(name) = name.to_str().filter(|n| n.starts_with(PREFIX)) else {
+            continue;
+        };
         if name == CONFIG {
             environment.config = (!value.is_empty()).then(|| PathBuf::from(value));
         } else if let Some(option) = OPTIONS.iter().find(|o| o.variable() == name) {
             environment.values.push((option, value));
         } else if !CLIENT_VARIABLES.contains(&name) {
-            environment.warnings.push(format!("ignoring unknown environment variable {name}"));
+            environment
+                .warnings
+                .push(format!("ignoring unknown environment variable {name}"));
         }
     }
     environment
@@ -47,7 +51,9 @@ impl Environment {
                 message,
             };
             let text = OsStr::to_str(value).ok_or_else(|| invalid("must be UTF-8".to_string()))?;
-            option.apply(config, &Input::String(text.to_string())).map_err(invalid)?;
+            option
+                .apply(config, &Input::String(text.to_string()))
+                .map_err(invalid)?;
         }
         Ok(())
     }

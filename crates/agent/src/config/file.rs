@@ -3,7 +3,7 @@
 use super::environment::Environment;
 use super::input::Input;
 use super::options;
-use super::{Config, ConfigError, Overrides, DefaultPaths};
+use super::{Config, ConfigError, DefaultPaths, Overrides};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use toml::Spanned;
@@ -25,13 +25,18 @@ pub(super) fn find(
     match read(path) {
         Ok(text) => Ok(Some((path.clone(), text))),
         Err(e) if explicit.is_none() && e.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(ConfigError::Read { path: path.clone(), source }),
+        Err(source) => Err(ConfigError::Read {
+            path: path.clone(),
+            source,
+        }),
     }
 }
 
 fn read(path: &Path) -> std::io::Result<String> {
     let mut text = String::new();
-    std::fs::File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_string(&mut text)?;
+    std::fs::File::open(path)?
+        .take(FILE_BYTES_MAX + 1)
+        .read_to_string(&mut text)?;
     if text.len() as u64 > FILE_BYTES_MAX {
         return Err(std::io::Error::other("file is larger than 1 MiB"));
     }
@@ -41,8 +46,10 @@ fn read(path: &Path) -> std::io::Result<String> {
 /// Parses `text` and applies its options to `config`.
 pub(super) fn apply(config: &mut Config, path: &Path, text: &str) -> Result<(), ConfigError> {
     let location = |offset: usize| format!("{} line {}", path.display(), line_number(text, offset));
-    let table = DeTable::parse(text)
-        .map_err(|e| ConfigError::Syntax { location: location(e.span().map_or(0, |s| s.start)), message: e.message().to_string() })?;
+    let table = DeTable::parse(text).map_err(|e| ConfigError::Syntax {
+        location: location(e.span().map_or(0, |s| s.start)),
+        message: e.message().to_string(),
+    })?;
 
     // Sort by position so that the first error in the file is reported.
     let mut entries = Vec::new();
@@ -51,9 +58,19 @@ pub(super) fn apply(config: &mut Config, path: &Path, text: &str) -> Result<(), 
 
     for (offset, key, value) in entries {
         let Some(option) = options::find(&key) else {
-            return Err(ConfigError::Unknown { location: location(offset), suggestion: options::suggest(&key), key });
+            return Err(ConfigError::Unknown {
+                location: location(offset),
+                suggestion: options::suggest(&key),
+                key,
+            });
         };
-        option.apply(config, &value).map_err(|message| ConfigError::Value { location: location(offset), key, message })?;
+        option
+            .apply(config, &value)
+            .map_err(|message| ConfigError::Value {
+                location: location(offset),
+                key,
+                message,
+            })?;
     }
     Ok(())
 }
@@ -64,7 +81,9 @@ fn flatten(prefix: &str, table: &DeTable<'_>, out: &mut Vec<(usize, String, Inpu
     for (key, value) in table {
         let full_key = format!("{prefix}{}", key.get_ref());
         match value.get_ref() {
-            DeValue::Table(inner) if options::is_section(&full_key) => flatten(&format!("{full_key}."), inner, out),
+            DeValue::Table(inner) if options::is_section(&full_key) => {
+                flatten(&format!("{full_key}."), inner, out)
+            }
             _ => out.push((key.span().start, full_key, to_input(value))),
         }
     }
@@ -73,14 +92,20 @@ fn flatten(prefix: &str, table: &DeTable<'_>, out: &mut Vec<(usize, String, Inpu
 fn to_input(value: &Spanned<DeValue<'_>>) -> Input {
     match value.get_ref() {
         DeValue::String(s) => Input::String(s.to_string()),
-        DeValue::Integer(n) => {
-            i64::from_str_radix(n.as_str(), n.radix()).map_or(Input::Other("a number that is too large"), Input::Integer)
-        }
-        DeValue::Float(x) => x.as_str().parse().map_or(Input::Other("an invalid number"), Input::Float),
+        DeValue::Integer(n) => i64::from_str_radix(n.as_str(), n.radix())
+            .map_or(Input::Other("a number that is too large"), Input::Integer),
+        DeValue::Float(x) => x
+            .as_str()
+            .parse()
+            .map_or(Input::Other("an invalid number"), Input::Float),
         DeValue::Boolean(b) => Input::Boolean(*b),
         DeValue::Datetime(_) => Input::Other("a date"),
         DeValue::Array(items) => Input::List(items.iter().map(to_input).collect()),
-        DeValue::Table(t) => Input::Table(t.iter().map(|(k, v)| (k.get_ref().to_string(), to_input(v))).collect()),
+        DeValue::Table(t) => Input::Table(
+            t.iter()
+                .map(|(k, v)| (k.get_ref().to_string(), to_input(v)))
+                .collect(),
+        ),
     }
 }
 

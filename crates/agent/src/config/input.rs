@@ -18,8 +18,15 @@ pub(super) enum Input {
     Other(&'static str),
 }
 
-const DURATIONS: &[(&str, f64)] =
-    &[("us", 1e-6), ("ms", 1e-3), ("s", 1.0), ("m", 60.0), ("min", 60.0), ("h", 3600.0), ("d", 86400.0)];
+const DURATIONS: &[(&str, f64)] = &[
+    ("us", 1e-6),
+    ("ms", 1e-3),
+    ("s", 1.0),
+    ("m", 60.0),
+    ("min", 60.0),
+    ("h", 3600.0),
+    ("d", 86400.0),
+];
 const SIZES: &[(&str, f64)] = &[
     ("", 1.0),
     ("B", 1.0),
@@ -50,11 +57,17 @@ impl Input {
     }
 
     /// Parses an optional limit. Returns `None` if the value equals `no_limit`.
-    pub(super) fn limit<T>(&self, no_limit: &str, parse: impl FnOnce(&Self) -> Result<T, String>) -> Result<Option<T>, String> {
+    pub(super) fn limit<T>(
+        &self,
+        no_limit: &str,
+        parse: impl FnOnce(&Self) -> Result<T, String>,
+    ) -> Result<Option<T>, String> {
         match self {
             Input::String(t) if *t == no_limit => Ok(None),
             Input::Integer(0) if no_limit == "0" => Ok(None),
-            _ => parse(self).map(Some).map_err(|e| format!("{e}; use \"{no_limit}\" for no limit")),
+            _ => parse(self)
+                .map(Some)
+                .map_err(|e| format!("{e}; use \"{no_limit}\" for no limit")),
         }
     }
 
@@ -84,7 +97,8 @@ impl Input {
             Input::String(t) => t.trim().parse().ok(),
             _ => None,
         };
-        n.filter(|n| range.contains(n)).map_or_else(|| self.mismatch(expected), Ok)
+        n.filter(|n| range.contains(n))
+            .map_or_else(|| self.mismatch(expected), Ok)
     }
 
     pub(super) fn float(&self) -> Result<f64, String> {
@@ -94,39 +108,66 @@ impl Input {
             Input::String(t) => t.trim().parse().ok(),
             _ => None,
         };
-        x.filter(|x: &f64| x.is_finite()).map_or_else(|| self.mismatch("a number"), Ok)
+        x.filter(|x: &f64| x.is_finite())
+            .map_or_else(|| self.mismatch("a number"), Ok)
     }
 
     pub(super) fn duration(&self, range: &RangeInclusive<Duration>) -> Result<Duration, String> {
-        let expected = || format!("a duration from {} to {}", format_duration(*range.start()), format_duration(*range.end()));
+        let expected = || {
+            format!(
+                "a duration from {} to {}",
+                format_duration(*range.start()),
+                format_duration(*range.end())
+            )
+        };
         let seconds = match self {
             Input::String(t) => parse_with_unit(t, DURATIONS),
             _ => None,
         };
         // Check the range first, because `from_secs_f64` panics on overflow.
-        let duration = seconds.filter(|s| (0.0..1e9).contains(s)).map(Duration::from_secs_f64);
-        duration.filter(|d| range.contains(d)).map_or_else(|| self.mismatch(expected()), Ok)
+        let duration = seconds
+            .filter(|s| (0.0..1e9).contains(s))
+            .map(Duration::from_secs_f64);
+        duration
+            .filter(|d| range.contains(d))
+            .map_or_else(|| self.mismatch(expected()), Ok)
     }
 
     pub(super) fn size(&self, range: &RangeInclusive<f64>) -> Result<f64, String> {
-        let expected = || format!("a size from {} to {}", format_size(*range.start()), format_size(*range.end()));
+        let expected = || {
+            format!(
+                "a size from {} to {}",
+                format_size(*range.start()),
+                format_size(*range.end())
+            )
+        };
         let bytes = match self {
             Input::String(t) => parse_with_unit(t, SIZES),
             Input::Integer(n) => Some(*n as f64),
             Input::Float(x) => Some(*x),
             _ => None,
         };
-        bytes.filter(|b| range.contains(b)).map_or_else(|| self.mismatch(expected()), Ok)
+        bytes
+            .filter(|b| range.contains(b))
+            .map_or_else(|| self.mismatch(expected()), Ok)
     }
 
     /// Parses a percentage such as `1%` or `0.5 %` into a ratio.
     pub(super) fn percent(&self, range: &RangeInclusive<f64>) -> Result<f64, String> {
-        let expected = || format!("a percentage from {} to {}", format_percent(*range.start()), format_percent(*range.end()));
+        let expected = || {
+            format!(
+                "a percentage from {} to {}",
+                format_percent(*range.start()),
+                format_percent(*range.end())
+            )
+        };
         let ratio = match self {
             Input::String(t) => parse_with_unit(t, &[("%", 0.01)]),
             _ => None,
         };
-        ratio.filter(|s| range.contains(s)).map_or_else(|| self.mismatch(expected()), Ok)
+        ratio
+            .filter(|s| range.contains(s))
+            .map_or_else(|| self.mismatch(expected()), Ok)
     }
 
     /// Parses a path, or returns `None` for an empty string. `~` is not expanded.
@@ -140,7 +181,9 @@ impl Input {
 
     /// Parses a string with `FromStr`. `expected` describes the format in the error message.
     pub(super) fn parsed<T: FromStr>(&self, expected: &str) -> Result<T, String> {
-        let t = self.text().map_err(|_| format!("must be {expected}, not {}", self.describe()))?;
+        let t = self
+            .text()
+            .map_err(|_| format!("must be {expected}, not {}", self.describe()))?;
         t.trim().parse().or_else(|_| self.mismatch(expected))
     }
 
@@ -148,11 +191,19 @@ impl Input {
     pub(super) fn list(&self, max_len: usize) -> Result<Vec<Input>, String> {
         let items = match self {
             Input::List(items) => items.clone(),
-            Input::String(t) => t.split(',').map(str::trim).filter(|t| !t.is_empty()).map(|t| Input::String(t.to_string())).collect(),
+            Input::String(t) => t
+                .split(',')
+                .map(str::trim)
+                .filter(|t| !t.is_empty())
+                .map(|t| Input::String(t.to_string()))
+                .collect(),
             _ => return self.mismatch("a list"),
         };
         if items.len() > max_len {
-            return Err(format!("has {} items; the maximum is {max_len}", items.len()));
+            return Err(format!(
+                "has {} items; the maximum is {max_len}",
+                items.len()
+            ));
         }
         Ok(items)
     }
@@ -161,7 +212,9 @@ impl Input {
 /// Parses a number followed by one of `units` (case-sensitive).
 fn parse_with_unit(text: &str, units: &[(&str, f64)]) -> Option<f64> {
     let text = text.trim();
-    let split = text.find(|c: char| !(c.is_ascii_digit() || c == '.')).unwrap_or(text.len());
+    let split = text
+        .find(|c: char| !(c.is_ascii_digit() || c == '.'))
+        .unwrap_or(text.len());
     let (number, unit) = text.split_at(split);
     let factor = units.iter().find(|(name, _)| *name == unit.trim_start())?.1;
     let value = number.parse::<f64>().ok()? * factor;
@@ -204,18 +257,46 @@ mod tests {
 
     #[test]
     fn parses_durations_and_sizes() {
-        let duration = |t: &str| Input::String(t.into()).duration(&(Duration::ZERO..=Duration::from_hours(1000)));
-        for (text, seconds) in
-            [("1s", 1.0), ("250ms", 0.25), ("1.5s", 1.5), ("15m", 900.0), ("2 h", 7200.0), ("7d", 604_800.0), ("300us", 0.0003)]
-        {
-            assert_eq!(duration(text), Ok(Duration::from_secs_f64(seconds)), "{text}");
+        let duration = |t: &str| {
+            Input::String(t.into()).duration(&(Duration::ZERO..=Duration::from_hours(1000)))
+        };
+        for (text, seconds) in [
+            ("1s", 1.0),
+            ("250ms", 0.25),
+            ("1.5s", 1.5),
+            ("15m", 900.0),
+            ("2 h", 7200.0),
+            ("7d", 604_800.0),
+            ("300us", 0.0003),
+        ] {
+            assert_eq!(
+                duration(text),
+                Ok(Duration::from_secs_f64(seconds)),
+                "{text}"
+            );
         }
-        for bad in ["", "1", "s", "-1s", "1e9s", "1 fortnight", "99999999999999999999d", "1..5s", "١s"] {
+        for bad in [
+            "",
+            "1",
+            "s",
+            "-1s",
+            "1e9s",
+            "1 fortnight",
+            "99999999999999999999d",
+            "1..5s",
+            "١s",
+        ] {
             assert!(duration(bad).is_err(), "{bad}");
         }
 
         let size = |t: &str| Input::String(t.into()).size(&(0.0..=1e12));
-        for (text, bytes) in [("16kB", 16e3), ("1MB", 1e6), ("1 KiB", 1024.0), ("512", 512.0), ("0.5GB", 5e8)] {
+        for (text, bytes) in [
+            ("16kB", 16e3),
+            ("1MB", 1e6),
+            ("1 KiB", 1024.0),
+            ("512", 512.0),
+            ("0.5GB", 5e8),
+        ] {
             assert_eq!(size(text), Ok(bytes), "{text}");
         }
         for bad in ["", "kB", "16kb", "16 K", "-1", "NaN", "inf", "1e3"] {
@@ -226,12 +307,29 @@ mod tests {
     #[test]
     fn formatted_values_round_trip() {
         let all = Duration::ZERO..=Duration::from_hours(10_000);
-        for micros in [0, 1, 15_625, 250_000, 1_000_000, 90_000_000, 3_600_000_000, 86_400_000_000, 604_800_000_000] {
+        for micros in [
+            0,
+            1,
+            15_625,
+            250_000,
+            1_000_000,
+            90_000_000,
+            3_600_000_000,
+            86_400_000_000,
+            604_800_000_000,
+        ] {
             let d = Duration::from_micros(micros);
-            assert_eq!(Input::String(format_duration(d)).duration(&all), Ok(d), "{d:?}");
+            assert_eq!(
+                Input::String(format_duration(d)).duration(&all),
+                Ok(d),
+                "{d:?}"
+            );
         }
         for bytes in [0.0, 1.0, 999.0, 1000.0, 16e3, 1.5e6, 2e9] {
-            assert_eq!(Input::String(format_size(bytes)).size(&(0.0..=1e12)), Ok(bytes));
+            assert_eq!(
+                Input::String(format_size(bytes)).size(&(0.0..=1e12)),
+                Ok(bytes)
+            );
         }
     }
 }

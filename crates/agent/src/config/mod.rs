@@ -22,8 +22,8 @@ pub use overrides::Overrides;
 pub use paths::DefaultPaths;
 pub use sample::sample;
 pub use seed::Seed;
-pub use tables::VitalConfig;
 pub(crate) use tables::TOPIC_BYTES_MAX;
+pub use tables::VitalConfig;
 
 use peermon_collector::limits::SYSTEM_WINDOW_MAX;
 use peermon_model::{AllowList, Facts, NodeName, Notice, Value, ZoneName, limits};
@@ -262,7 +262,10 @@ impl Config {
                 write: crate::event_loop::probes::default_write_dirs(),
             },
             gossip: Gossip {
-                listen: vec![(Ipv4Addr::UNSPECIFIED, GOSSIP_PORT).into(), (Ipv6Addr::UNSPECIFIED, GOSSIP_PORT).into()],
+                listen: vec![
+                    (Ipv4Addr::UNSPECIFIED, GOSSIP_PORT).into(),
+                    (Ipv6Addr::UNSPECIFIED, GOSSIP_PORT).into(),
+                ],
                 advertise: Vec::new(),
                 allow: AllowList::default(),
                 rate_max: 256_000.0,
@@ -273,13 +276,19 @@ impl Config {
                 key_overlap: Duration::from_hours(24),
                 key_rotation_timeout: Duration::from_hours(1),
             },
-            discovery: Discovery { enabled: true, group: DISCOVERY_GROUP },
+            discovery: Discovery {
+                enabled: true,
+                group: DISCOVERY_GROUP,
+            },
             api: Api {
                 http: Some((Ipv4Addr::LOCALHOST, HTTP_PORT).into()),
                 socket: Some(paths.socket.clone()),
                 token_file: None,
             },
-            history: peermon_tsdb::Limits { retention: Duration::from_hours(1), bytes_max: 64_000_000 },
+            history: peermon_tsdb::Limits {
+                retention: Duration::from_hours(1),
+                bytes_max: 64_000_000,
+            },
             dns: Dns {
                 listen: Vec::new(),
                 zone: String::new(),
@@ -289,7 +298,10 @@ impl Config {
                 allow: AllowList::default(),
                 rate_max: 100,
             },
-            log: Log { level: LogLevel::Info, format: LogFormat::Text },
+            log: Log {
+                level: LogLevel::Info,
+                format: LogFormat::Text,
+            },
             labels: BTreeMap::new(),
             notices: Vec::new(),
             vitals: Vec::new(),
@@ -304,7 +316,11 @@ impl Config {
     ///
     /// Returns the first problem found, with its location.
     pub fn load(overrides: &Overrides) -> Result<Self, ConfigError> {
-        Self::load_with(overrides, &DefaultPaths::for_current_user(), std::env::vars_os())
+        Self::load_with(
+            overrides,
+            &DefaultPaths::for_current_user(),
+            std::env::vars_os(),
+        )
     }
 
     /// Like [`Config::load`], with explicit default paths and environment.
@@ -328,8 +344,11 @@ impl Config {
         overrides.apply(&mut config)?;
         validate::check(&config)?;
 
-        config.origin =
-            Some(Origin { overrides: overrides.clone(), file: file.map(|(path, _)| path), warnings: environment.warnings });
+        config.origin = Some(Origin {
+            overrides: overrides.clone(),
+            file: file.map(|(path, _)| path),
+            warnings: environment.warnings,
+        });
         Ok(config)
     }
 
@@ -343,22 +362,42 @@ impl Config {
     ///
     /// Fails like [`Config::load`], or with [`ConfigError::Read`] on timeout.
     pub fn reload(&self) -> Result<Self, ConfigError> {
-        let Some(origin) = &self.origin else { return Ok(self.clone()) };
+        let Some(origin) = &self.origin else {
+            return Ok(self.clone());
+        };
         let (overrides, owns_process) = (origin.overrides.clone(), self.owns_process);
 
         let (result_tx, result_rx) = sync_channel(1);
         let read = move || drop(result_tx.try_send(Config::load(&overrides)));
-        let started = std::thread::Builder::new().name("reload".into()).spawn(read);
-        let result =
-            started.and_then(|_| result_rx.recv_timeout(RELOAD_TIMEOUT).map_err(|_| std::io::Error::other("timed out")));
+        let started = std::thread::Builder::new()
+            .name("reload".into())
+            .spawn(read);
+        let result = started.and_then(|_| {
+            result_rx
+                .recv_timeout(RELOAD_TIMEOUT)
+                .map_err(|_| std::io::Error::other("timed out"))
+        });
 
-        let path = || origin.file.clone().unwrap_or_else(|| DefaultPaths::for_current_user().config);
-        Ok(Config { owns_process, ..result.map_err(|source| ConfigError::Read { path: path(), source })?? })
+        let path = || {
+            origin
+                .file
+                .clone()
+                .unwrap_or_else(|| DefaultPaths::for_current_user().config)
+        };
+        Ok(Config {
+            owns_process,
+            ..result.map_err(|source| ConfigError::Read {
+                path: path(),
+                source,
+            })??
+        })
     }
 
     /// Returns the configured node name, or one derived from the host name.
     pub fn node_name(&self) -> NodeName {
-        self.name.clone().unwrap_or_else(|| node_name_from_host(&rustix::system::uname().nodename().to_string_lossy()))
+        self.name.clone().unwrap_or_else(|| {
+            node_name_from_host(&rustix::system::uname().nodename().to_string_lossy())
+        })
     }
 
     /// Returns the facts that come from the configuration: labels, API port and version.
@@ -368,28 +407,51 @@ impl Config {
             facts.put("label.{}", Some(key), Value::text(value));
         }
         // Peers connect to an advertised address, which only a wildcard socket is certain to serve.
-        if let Some(http) = self.api.http.filter(|a| a.ip().is_unspecified() && a.port() > 0) {
+        if let Some(http) = self
+            .api
+            .http
+            .filter(|a| a.ip().is_unspecified() && a.port() > 0)
+        {
             facts.put("api.port", None, Value::Number(http.port().into()));
         }
-        facts.put("peermon.version", None, Value::text(env!("CARGO_PKG_VERSION")));
+        facts.put(
+            "peermon.version",
+            None,
+            Value::text(env!("CARGO_PKG_VERSION")),
+        );
         facts
     }
 
     /// Returns the keys of options that differ in `other` and require a restart.
     pub fn restart_needed(&self, other: &Config) -> Vec<&'static str> {
-        OPTIONS.iter().filter(|o| !o.reloadable && o.format(self) != o.format(other)).map(|o| o.key).collect()
+        OPTIONS
+            .iter()
+            .filter(|o| !o.reloadable && o.format(self) != o.format(other))
+            .map(|o| o.key)
+            .collect()
     }
 }
 
 /// Converts a host name to a valid node name, replacing invalid characters with `-`.
 fn node_name_from_host(host: &str) -> NodeName {
-    let sanitise = |c: char| if c.is_ascii_alphanumeric() || "-_.".contains(c) { c } else { '-' };
-    let text: String = host.chars().map(sanitise).take(limits::NAME_BYTES_MAX).collect();
+    let sanitise = |c: char| {
+        if c.is_ascii_alphanumeric() || "-_.".contains(c) {
+            c
+        } else {
+            '-'
+        }
+    };
+    let text: String = host
+        .chars()
+        .map(sanitise)
+        .take(limits::NAME_BYTES_MAX)
+        .collect();
     let text = match text.trim_start_matches(['.', '-']) {
         "" => "unnamed",
         text => text,
     };
-    text.parse().expect("a sanitised host name is a valid node name")
+    text.parse()
+        .expect("a sanitised host name is a valid node name")
 }
 
 #[cfg(test)]

@@ -22,13 +22,21 @@ impl Overrides {
     /// Sets an option by key, such as `gossip.rate_max`. The value has the same syntax as the
     /// environment variable.
     pub fn set(&mut self, key: &str, value: impl Into<String>) -> &mut Self {
-        self.values.push((key.to_string(), Input::String(value.into())));
+        self.values
+            .push((key.to_string(), Input::String(value.into())));
         self
     }
 
     /// Sets a list option.
-    pub fn list<T: Into<String>>(&mut self, key: &str, values: impl IntoIterator<Item = T>) -> &mut Self {
-        let items = values.into_iter().map(|v| Input::String(v.into())).collect();
+    pub fn list<T: Into<String>>(
+        &mut self,
+        key: &str,
+        values: impl IntoIterator<Item = T>,
+    ) -> &mut Self {
+        let items = values
+            .into_iter()
+            .map(|v| Input::String(v.into()))
+            .collect();
         self.values.push((key.to_string(), Input::List(items)));
         self
     }
@@ -37,9 +45,19 @@ impl Overrides {
         for (key, value) in &self.values {
             let location = "command line".to_string();
             let Some(option) = options::find(key) else {
-                return Err(ConfigError::Unknown { location, key: key.clone(), suggestion: options::suggest(key) });
+                return Err(ConfigError::Unknown {
+                    location,
+                    key: key.clone(),
+                    suggestion: options::suggest(key),
+                });
             };
-            option.apply(config, value).map_err(|message| ConfigError::Value { location, key: key.clone(), message })?;
+            option
+                .apply(config, value)
+                .map_err(|message| ConfigError::Value {
+                    location,
+                    key: key.clone(),
+                    message,
+                })?;
         }
         Ok(())
     }

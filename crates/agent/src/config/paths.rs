@@ -37,10 +37,14 @@ impl DefaultPaths {
         let state = state.unwrap_or_else(|| home.join(".local/state/peermon"));
         // Outside a login session there is no runtime directory. The state directory is also
         // private.
-        let runtime = absolute("RUNTIME_DIRECTORY").or_else(|| xdg_dir("XDG_RUNTIME_DIR")).unwrap_or_else(|| state.clone());
+        let runtime = absolute("RUNTIME_DIRECTORY")
+            .or_else(|| xdg_dir("XDG_RUNTIME_DIR"))
+            .unwrap_or_else(|| state.clone());
 
         DefaultPaths {
-            config: config.unwrap_or_else(|| home.join(".config/peermon")).join("peermon.toml"),
+            config: config
+                .unwrap_or_else(|| home.join(".config/peermon"))
+                .join("peermon.toml"),
             socket: runtime.join("peermon.sock"),
             state_dir: state,
         }
@@ -48,7 +52,11 @@ impl DefaultPaths {
 
     /// Returns the system-wide paths for root and per-user paths otherwise.
     pub fn for_current_user() -> Self {
-        if rustix::process::geteuid().is_root() { Self::system() } else { Self::user(|name| var_os(name).map(PathBuf::from)) }
+        if rustix::process::geteuid().is_root() {
+            Self::system()
+        } else {
+            Self::user(|name| var_os(name).map(PathBuf::from))
+        }
     }
 }
 
@@ -59,13 +67,33 @@ mod tests {
     #[test]
     fn user_paths_follow_xdg_and_systemd() {
         let with_env = |vars: &'static [(&'static str, &'static str)]| {
-            DefaultPaths::user(move |n| vars.iter().find(|(k, _)| *k == n).map(|(_, v)| PathBuf::from(v)))
+            DefaultPaths::user(move |n| {
+                vars.iter()
+                    .find(|(k, _)| *k == n)
+                    .map(|(_, v)| PathBuf::from(v))
+            })
         };
-        let paths = with_env(&[("HOME", "/people/ann"), ("XDG_RUNTIME_DIR", "/run/user/7"), ("XDG_STATE_HOME", "relative")]);
-        assert_eq!(paths.config, PathBuf::from("/people/ann/.config/peermon/peermon.toml"));
-        assert_eq!(paths.state_dir, PathBuf::from("/people/ann/.local/state/peermon"));
-        assert_eq!(paths.socket, PathBuf::from("/run/user/7/peermon/peermon.sock"));
-        assert_eq!(with_env(&[("HOME", "/h")]).socket, PathBuf::from("/h/.local/state/peermon/peermon.sock"));
+        let paths = with_env(&[
+            ("HOME", "/people/ann"),
+            ("XDG_RUNTIME_DIR", "/run/user/7"),
+            ("XDG_STATE_HOME", "relative"),
+        ]);
+        assert_eq!(
+            paths.config,
+            PathBuf::from("/people/ann/.config/peermon/peermon.toml")
+        );
+        assert_eq!(
+            paths.state_dir,
+            PathBuf::from("/people/ann/.local/state/peermon")
+        );
+        assert_eq!(
+            paths.socket,
+            PathBuf::from("/run/user/7/peermon/peermon.sock")
+        );
+        assert_eq!(
+            with_env(&[("HOME", "/h")]).socket,
+            PathBuf::from("/h/.local/state/peermon/peermon.sock")
+        );
 
         // The environment of the packaged systemd unit.
         let systemd_vars = [
@@ -74,6 +102,12 @@ mod tests {
             ("RUNTIME_DIRECTORY", "/run/peermon"),
             ("CONFIGURATION_DIRECTORY", "/etc/peermon"),
         ];
-        assert_eq!(DefaultPaths::user(|n| systemd_vars.iter().find(|(k, _)| *k == n).map(|(_, v)| v.into())), DefaultPaths::system());
+        assert_eq!(
+            DefaultPaths::user(|n| systemd_vars
+                .iter()
+                .find(|(k, _)| *k == n)
+                .map(|(_, v)| v.into())),
+            DefaultPaths::system()
+        );
     }
 }

@@ -1,7 +1,13 @@
-use super::{Config, OPTIONS, DefaultPaths};
+use super::{Config, DefaultPaths, OPTIONS};
 use std::fmt::Write;
 
-const HEADER: &str = "# Sample peermon configuration, showing every option with its default value.\n#\n# To change an option, remove the `#` before it. To use an example table, remove `## ` from\n# each of its lines. Flags override environment variables, which override this file.\n#\n# Check the file with `peermon daemon --print-config`. `systemctl reload peermon` (SIGHUP)\n# applies the options marked \"reload\" and reports errors only in the log. The other options\n# require a restart.\n";
+const HEADER: &str = "# Sample peermon configuration, showing every option with its default \
+                      value.\n#\n# To change an option, remove the `#` before it. To use an \
+                      example table, remove `## ` from\n# each of its lines. Flags override \
+                      environment variables, which override this file.\n#\n# Check the file with \
+                      `peermon daemon --print-config`. `systemctl reload peermon` (SIGHUP)\n# \
+                      applies the options marked \"reload\" and reports errors only in the log. \
+                      The other options\n# require a restart.\n";
 
 /// Generates the sample configuration, `packaging/peermon.toml`, from [`OPTIONS`].
 pub fn sample() -> String {
@@ -22,10 +28,18 @@ pub fn sample() -> String {
             let _ = writeln!(text, "{}", format!("# {line}").trim_end());
         }
 
-        let when = if option.reloadable { "reload" } else { "restart" };
+        let when = if option.reloadable {
+            "reload"
+        } else {
+            "restart"
+        };
         // Arrays of tables cannot be set through the environment.
         let file_only = option.example.is_some_and(|e| e.starts_with("[["));
-        let source = if file_only { "No environment variable".to_string() } else { format!("Environment: {}", option.variable()) };
+        let source = if file_only {
+            "No environment variable".to_string()
+        } else {
+            format!("Environment: {}", option.variable())
+        };
         let _ = writeln!(text, "# {source}. Applied on {when}.");
 
         match option.example {

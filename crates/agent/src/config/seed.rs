@@ -22,9 +22,17 @@ impl FromStr for Seed {
     /// [`GOSSIP_PORT`].
     fn from_str(s: &str) -> Result<Self, ()> {
         if let Ok(address) = s.parse::<SocketAddr>() {
-            return if address.port() == 0 { Err(()) } else { Ok(Seed::Address(address)) };
+            return if address.port() == 0 {
+                Err(())
+            } else {
+                Ok(Seed::Address(address))
+            };
         }
-        if let Ok(ip) = s.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>() {
+        if let Ok(ip) = s
+            .trim_start_matches('[')
+            .trim_end_matches(']')
+            .parse::<IpAddr>()
+        {
             return Ok(Seed::Address((ip, GOSSIP_PORT).into()));
         }
 
@@ -35,7 +43,11 @@ impl FromStr for Seed {
         let is_valid_char = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
         // A string of only digits and dots is a mistyped address.
         let is_numeric = host.chars().all(|c| c.is_ascii_digit() || c == '.');
-        if host.is_empty() || host.len() > HOST_BYTES_MAX || !host.chars().all(is_valid_char) || is_numeric {
+        if host.is_empty()
+            || host.len() > HOST_BYTES_MAX
+            || !host.chars().all(is_valid_char)
+            || is_numeric
+        {
             return Err(());
         }
         Ok(Seed::Name(host.to_string(), port))
@@ -66,9 +78,23 @@ mod tests {
             ("node-1.lab", "node-1.lab:19810"),
             ("node_1:7", "node_1:7"),
         ] {
-            assert_eq!(text.parse::<Seed>().map(|s| s.to_string()), Ok(expected.to_string()), "{text}");
+            assert_eq!(
+                text.parse::<Seed>().map(|s| s.to_string()),
+                Ok(expected.to_string()),
+                "{text}"
+            );
         }
-        for bad in ["", ":7", "10.0.0", "10.0.0.1:0", "10.0.0.1:70000", "a b", "a:b:c", "http://x", "é"] {
+        for bad in [
+            "",
+            ":7",
+            "10.0.0",
+            "10.0.0.1:0",
+            "10.0.0.1:70000",
+            "a b",
+            "a:b:c",
+            "http://x",
+            "é",
+        ] {
             assert!(bad.parse::<Seed>().is_err(), "{bad}");
         }
     }

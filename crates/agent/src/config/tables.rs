@@ -42,15 +42,24 @@ fn pairs(input: &Input, max_len: usize, syntax: &str) -> Result<Vec<(String, Str
         _ => {
             let pair = |i: &Input| -> Result<(String, String), String> {
                 let text = i.text()?;
-                let (k, v) = text.split_once('=').ok_or_else(|| format!("must be {syntax}, not {text:?}"))?;
+                let (k, v) = text
+                    .split_once('=')
+                    .ok_or_else(|| format!("must be {syntax}, not {text:?}"))?;
                 Ok((k.trim().to_string(), v.trim().to_string()))
             };
-            input.list(max_len)?.iter().map(pair).collect::<Result<_, _>>()?
+            input
+                .list(max_len)?
+                .iter()
+                .map(pair)
+                .collect::<Result<_, _>>()?
         }
     };
 
     if pairs.len() > max_len {
-        return Err(format!("has {} {syntax} entries; the maximum is {max_len}", pairs.len()));
+        return Err(format!(
+            "has {} {syntax} entries; the maximum is {max_len}",
+            pairs.len()
+        ));
     }
     Ok(pairs)
 }
@@ -61,8 +70,13 @@ pub(super) fn collector(name: &str) -> Result<&'static str, String> {
     names().find(|n| *n == name).ok_or_else(|| {
         let name: String = name.chars().take(40).collect();
         match options::closest_match(&name, names()) {
-            Some(suggestion) => format!("contains unknown collector {name:?}; did you mean {suggestion:?}?"),
-            None => format!("contains unknown collector {name:?}; expected one of {}", names().collect::<Vec<_>>().join(", ")),
+            Some(suggestion) => {
+                format!("contains unknown collector {name:?}; did you mean {suggestion:?}?")
+            }
+            None => format!(
+                "contains unknown collector {name:?}; expected one of {}",
+                names().collect::<Vec<_>>().join(", ")
+            ),
         }
     })
 }
@@ -76,7 +90,9 @@ pub(super) fn collector_periods(input: &Input) -> Result<BTreeMap<String, Durati
         let range = PERIOD_MIN..=max_period;
         let parse = |input: Input| input.duration(&range);
         let period = parse(Input::String(period)).map_err(|e| match max_period {
-            PUBLISHED_INTERVAL_MAX => format!("entry {name:?} {e} (this collector provides vitals)"),
+            PUBLISHED_INTERVAL_MAX => {
+                format!("entry {name:?} {e} (this collector provides vitals)")
+            }
             _ => format!("entry {name:?} {e}"),
         })?;
         periods.insert(name.to_string(), period);
@@ -90,13 +106,21 @@ pub(super) fn labels(input: &Input) -> Result<BTreeMap<String, String>, String> 
     for (key, value) in &pairs {
         if key.is_empty()
             || key.len() > LABEL_KEY_BYTES_MAX
-            || !key.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
+            || !key
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
         {
             let key: String = key.chars().take(40).collect();
-            return Err(format!("key {key:?} must be 1 to {LABEL_KEY_BYTES_MAX} letters, digits, dots, dashes or underscores"));
+            return Err(format!(
+                "key {key:?} must be 1 to {LABEL_KEY_BYTES_MAX} letters, digits, dots, dashes or \
+                 underscores"
+            ));
         }
         if value.len() > limits::FACT_TEXT_BYTES_MAX {
-            return Err(format!("entry {key:?} is longer than {} bytes", limits::FACT_TEXT_BYTES_MAX));
+            return Err(format!(
+                "entry {key:?} is longer than {} bytes",
+                limits::FACT_TEXT_BYTES_MAX
+            ));
         }
     }
     Ok(pairs.into_iter().collect())
@@ -114,10 +138,17 @@ fn scalar(input: &Input) -> Result<String, String> {
 pub(super) fn notices(input: &Input) -> Result<Vec<Notice>, String> {
     let parse_entry = |i: &Input| -> Result<Notice, String> {
         let mut fields = Fields::new(i, &["topic", "text"])?;
-        let (topic, text) = (fields.text("topic", TOPIC_BYTES_MAX)?, fields.text("text", limits::NOTICE_TEXT_BYTES_MAX)?);
+        let (topic, text) = (
+            fields.text("topic", TOPIC_BYTES_MAX)?,
+            fields.text("text", limits::NOTICE_TEXT_BYTES_MAX)?,
+        );
         Ok(Notice::new(topic, text))
     };
-    input.list(limits::NOTICES_MAX)?.iter().map(parse_entry).collect()
+    input
+        .list(limits::NOTICES_MAX)?
+        .iter()
+        .map(parse_entry)
+        .collect()
 }
 
 /// A metric that a node publishes in addition to the built-in vitals.
@@ -143,30 +174,60 @@ pub(super) fn vitals(input: &Input) -> Result<Vec<VitalConfig>, String> {
         let unit = fields.text("unit", 16)?;
         let unit = *UNITS.iter().find(|u| u.name() == unit).ok_or_else(|| {
             let known: Vec<_> = UNITS.iter().map(|u| u.name()).collect();
-            format!("has unknown unit {unit:?}; expected one of {}", known.join(", "))
+            format!(
+                "has unknown unit {unit:?}; expected one of {}",
+                known.join(", ")
+            )
         })?;
 
         let floor = fields.number("floor")?;
         let quantiser = match (unit, floor) {
-            (_, Some(floor)) if floor <= 0.0 => return Err(format!("floor must be greater than 0, not {floor}")),
+            (_, Some(floor)) if floor <= 0.0 => {
+                return Err(format!("floor must be greater than 0, not {floor}"));
+            }
             (_, Some(floor)) => Quantiser::Log { floor },
             (Unit::Ratio, None) => Quantiser::Ratio,
             (Unit::Count | Unit::Celsius, None) => Quantiser::Count,
-            (_, None) => return Err(format!("{name:?} requires `floor`, the smallest non-zero value in {}", unit.name())),
+            (_, None) => {
+                return Err(format!(
+                    "{name:?} requires `floor`, the smallest non-zero value in {}",
+                    unit.name()
+                ));
+            }
         };
 
-        let file = fields.find("file").map(Input::path).transpose().map_err(|e| format!("file {e}"))?.flatten();
+        let file = fields
+            .find("file")
+            .map(Input::path)
+            .transpose()
+            .map_err(|e| format!("file {e}"))?
+            .flatten();
         if let Some(f) = file.as_ref().filter(|f| !f.is_absolute()) {
-            return Err(format!("file {:?} for {name:?} must be an absolute path", f.display().to_string()));
+            return Err(format!(
+                "file {:?} for {name:?} must be an absolute path",
+                f.display().to_string()
+            ));
         }
         let factor = match (fields.number("factor")?, &file) {
             (Some(_), None) => return Err(format!("{name:?} sets `factor` without `file`")),
             (factor, _) => factor.unwrap_or(1.0),
         };
 
-        Ok(VitalConfig { published: CustomVital { name: name.into(), unit, quantiser }, file, factor })
+        Ok(VitalConfig {
+            published: CustomVital {
+                name: name.into(),
+                unit,
+                quantiser,
+            },
+            file,
+            factor,
+        })
     };
-    input.list(limits::CUSTOM_VITALS_MAX)?.iter().map(parse_entry).collect()
+    input
+        .list(limits::CUSTOM_VITALS_MAX)?
+        .iter()
+        .map(parse_entry)
+        .collect()
 }
 
 /// The fields of one TOML table.
@@ -175,10 +236,17 @@ struct Fields<'a>(&'a [(String, Input)]);
 impl<'a> Fields<'a> {
     fn new(input: &'a Input, known: &[&str]) -> Result<Self, String> {
         let Input::Table(pairs) = input else {
-            return Err(format!("must be a list of tables with the fields {}, not {}", known.join(", "), input.describe()));
+            return Err(format!(
+                "must be a list of tables with the fields {}, not {}",
+                known.join(", "),
+                input.describe()
+            ));
         };
         match pairs.iter().find(|(k, _)| !known.contains(&k.as_str())) {
-            Some((k, _)) => Err(format!("has unknown field {k:?}; expected one of {}", known.join(", "))),
+            Some((k, _)) => Err(format!(
+                "has unknown field {k:?}; expected one of {}",
+                known.join(", ")
+            )),
             None => Ok(Fields(pairs)),
         }
     }
@@ -203,6 +271,9 @@ impl<'a> Fields<'a> {
     }
 
     fn number(&mut self, key: &str) -> Result<Option<f64>, String> {
-        self.find(key).map(Input::float).transpose().map_err(|e| format!("{key} {e}"))
+        self.find(key)
+            .map(Input::float)
+            .transpose()
+            .map_err(|e| format!("{key} {e}"))
     }
 }

@@ -9,19 +9,34 @@ fn parse_file(text: &str) -> Result<Config, ConfigError> {
     Ok(config)
 }
 
-fn load(flags: &Overrides, file: Option<&str>, variables: &[(&str, &str)]) -> Result<Config, ConfigError> {
+fn load(
+    flags: &Overrides,
+    file: Option<&str>,
+    variables: &[(&str, &str)],
+) -> Result<Config, ConfigError> {
     let dir = crate::testing::TempDir::new();
-    let paths = DefaultPaths { config: dir.path().join("peermon.toml"), ..DefaultPaths::system() };
+    let paths = DefaultPaths {
+        config: dir.path().join("peermon.toml"),
+        ..DefaultPaths::system()
+    };
     if let Some(text) = file {
         std::fs::write(&paths.config, text).expect("writing the file");
     }
-    Config::load_with(flags, &paths, variables.iter().map(|(k, v)| ((*k).into(), (*v).into())))
+    Config::load_with(
+        flags,
+        &paths,
+        variables.iter().map(|(k, v)| ((*k).into(), (*v).into())),
+    )
 }
 
 /// Uncomments every option in the sample.
 fn uncommented(sample: &str) -> String {
     let option = |l: &str| l.starts_with('#') && l.len() > 1 && !l[1..].starts_with([' ', '#']);
-    sample.lines().map(|l| if option(l) { &l[1..] } else { l }).collect::<Vec<_>>().join("\n")
+    sample
+        .lines()
+        .map(|l| if option(l) { &l[1..] } else { l })
+        .collect::<Vec<_>>()
+        .join("\n")
 }
 
 #[test]
@@ -31,17 +46,36 @@ fn committed_sample_is_up_to_date() {
         std::fs::write(&path, sample()).expect("writing the sample");
     }
     let committed = std::fs::read_to_string(&path).expect("sample file exists");
-    assert_eq!(committed, sample(), "run with UPDATE_SAMPLE=1 to regenerate packaging/peermon.toml");
+    assert_eq!(
+        committed,
+        sample(),
+        "run with UPDATE_SAMPLE=1 to regenerate packaging/peermon.toml"
+    );
 }
 
 #[test]
 fn sample_matches_defaults() {
     let text = uncommented(&sample());
-    assert_eq!(parse_file(&text).expect("the sample is valid"), Config::defaults(&DefaultPaths::system()));
+    assert_eq!(
+        parse_file(&text).expect("the sample is valid"),
+        Config::defaults(&DefaultPaths::system())
+    );
     for option in OPTIONS.iter().filter(|o| o.example.is_none()) {
-        let leaf = option.key.rsplit('.').next().expect("rsplit yields at least one item");
-        assert!(text.lines().any(|l| l.starts_with(&format!("{leaf} = "))), "{} is not in the sample", option.key);
-        assert!(!option.help.is_empty() && option.help.lines().all(|l| l.len() <= 125), "{}", option.key);
+        let leaf = option
+            .key
+            .rsplit('.')
+            .next()
+            .expect("rsplit yields at least one item");
+        assert!(
+            text.lines().any(|l| l.starts_with(&format!("{leaf} = "))),
+            "{} is not in the sample",
+            option.key
+        );
+        assert!(
+            !option.help.is_empty() && option.help.lines().all(|l| l.len() <= 125),
+            "{}",
+            option.key
+        );
     }
 }
 
@@ -50,7 +84,12 @@ fn sample_examples_are_valid() {
     for option in OPTIONS {
         if let Some(example) = option.example {
             let config = parse_file(example).unwrap_or_else(|e| panic!("{}: {e}", option.key));
-            assert_ne!(option.format(&config), option.format(&Config::defaults(&DefaultPaths::system())), "{}", option.key);
+            assert_ne!(
+                option.format(&config),
+                option.format(&Config::defaults(&DefaultPaths::system())),
+                "{}",
+                option.key
+            );
         }
     }
 }
@@ -58,7 +97,13 @@ fn sample_examples_are_valid() {
 #[test]
 fn flags_override_environment_and_file() {
     let check = |flags: &Overrides, file, variables: &[(&str, &str)], rate_max: f64| {
-        assert_eq!(load(flags, file, variables).expect("valid input").gossip.rate_max, rate_max);
+        assert_eq!(
+            load(flags, file, variables)
+                .expect("valid input")
+                .gossip
+                .rate_max,
+            rate_max
+        );
     };
     let file = Some("[gossip]\nrate_max = \"20kB\"\n");
     let mut flag = Overrides::default();
@@ -66,7 +111,12 @@ fn flags_override_environment_and_file() {
 
     check(&Overrides::default(), None, &[], 256e3);
     check(&Overrides::default(), file, &[], 20e3);
-    check(&Overrides::default(), file, &[("PEERMON_GOSSIP_RATE_MAX", "30kB")], 30e3);
+    check(
+        &Overrides::default(),
+        file,
+        &[("PEERMON_GOSSIP_RATE_MAX", "30kB")],
+        30e3,
+    );
     check(&flag, file, &[("PEERMON_GOSSIP_RATE_MAX", "30kB")], 40e3);
 }
 
@@ -110,26 +160,72 @@ fn parses_all_value_types() {
 
     assert_eq!(config.name.as_ref().map(NodeName::as_str), Some("node-1"));
     assert_eq!(config.period, Duration::from_millis(500));
-    assert_eq!(config.source, ValueSource::Replay { trace: "/tmp/a@b".into(), offset: Duration::from_secs(90) });
+    assert_eq!(
+        config.source,
+        ValueSource::Replay {
+            trace: "/tmp/a@b".into(),
+            offset: Duration::from_secs(90)
+        }
+    );
     assert_eq!(config.join[1], Seed::Name("seed.lab".into(), 7000));
-    let periods = config.collector_periods.iter().map(|(k, d)| (k.as_str(), d.as_secs()));
-    assert_eq!((periods.collect::<Vec<_>>(), config.cpu_budget), (vec![("cpu", 5), ("fans", 60)], Some(0.015)));
-    assert_eq!((config.listen_only, config.discovery.enabled, config.api.http, config.api.socket.clone()), (true, false, None, None));
+    let periods = config
+        .collector_periods
+        .iter()
+        .map(|(k, d)| (k.as_str(), d.as_secs()));
+    assert_eq!(
+        (periods.collect::<Vec<_>>(), config.cpu_budget),
+        (vec![("cpu", 5), ("fans", 60)], Some(0.015))
+    );
+    assert_eq!(
+        (
+            config.listen_only,
+            config.discovery.enabled,
+            config.api.http,
+            config.api.socket.clone()
+        ),
+        (true, false, None, None)
+    );
     assert_eq!(config.facts().label("slot"), Some("7"));
-    assert_eq!((config.notices.len(), config.vitals.len(), config.gossip.members_max), (1, 1, 50));
-    assert_eq!((config.log.level, config.log.format), (LogLevel::Debug, LogFormat::Json));
+    assert_eq!(
+        (
+            config.notices.len(),
+            config.vitals.len(),
+            config.gossip.members_max
+        ),
+        (1, 1, 50)
+    );
+    assert_eq!(
+        (config.log.level, config.log.format),
+        (LogLevel::Debug, LogFormat::Json)
+    );
 }
 
 #[test]
 fn printed_config_round_trips() {
-    let to_toml = |config: &Config| OPTIONS.iter().map(|o| format!("{} = {}\n", o.key, o.format(config))).collect::<String>();
-    let examples: String = OPTIONS.iter().filter_map(|o| o.example).map(|e| format!("{e}\n")).collect();
+    let to_toml = |config: &Config| {
+        OPTIONS
+            .iter()
+            .map(|o| format!("{} = {}\n", o.key, o.format(config)))
+            .collect::<String>()
+    };
+    let examples: String = OPTIONS
+        .iter()
+        .filter_map(|o| o.example)
+        .map(|e| format!("{e}\n"))
+        .collect();
     let floor = "[[vital]]\nmetric = \"x\"\nunit = \"bytes/s\"\nfloor = 0.5\n";
-    let more = "budget = \"0\"\njoin = [\"a.lab\"]\nsource = \"replay:x@90s\"\nwithout_collectors = [\"users\"]\ncpu_budget = \"off\"\ngossip.allow = [\"10.0.0.0/8\"]\n\
-         dns.listen = [\"127.0.0.1:53\"]\ndns.zone = \"a.b\"\ndns.name_servers = [\"c.d\"]\ndns.allow = [\"10.0.0.0/8\"]\n";
+    let more = "budget = \"0\"\njoin = [\"a.lab\"]\nsource = \"replay:x@90s\"\nwithout_collectors \
+                = [\"users\"]\ncpu_budget = \"off\"\ngossip.allow = [\"10.0.0.0/8\"]\ndns.listen \
+                = [\"127.0.0.1:53\"]\ndns.zone = \"a.b\"\ndns.name_servers = [\"c.d\"]\ndns.allow \
+                = [\"10.0.0.0/8\"]\n";
     for text in [String::new(), format!("{more}{examples}{floor}")] {
         let config = parse_file(&text).expect("valid input");
-        assert_eq!(parse_file(&to_toml(&config)).expect("valid input"), config, "{}", to_toml(&config));
+        assert_eq!(
+            parse_file(&to_toml(&config)).expect("valid input"),
+            config,
+            "{}",
+            to_toml(&config)
+        );
     }
 }
 
@@ -144,12 +240,24 @@ fn zero_budget_is_accepted() {
 fn errors_describe_problem_and_location() {
     // (file contents, expected fragments of the error message)
     let cases: &[(&str, &[&str])] = &[
-        ("nmae = \"x\"", &["p.toml line 1", "\"nmae\"", "did you mean \"name\"?"]),
-        ("\n[gossip]\n\nrate_mx = \"1kB\"", &["line 4", "\"gossip.rate_mx\"", "\"gossip.rate_max\""]),
-        ("[gosip]\nlisten = []", &["line 1", "\"gosip\"", "\"gossip\""]),
+        (
+            "nmae = \"x\"",
+            &["p.toml line 1", "\"nmae\"", "did you mean \"name\"?"],
+        ),
+        (
+            "\n[gossip]\n\nrate_mx = \"1kB\"",
+            &["line 4", "\"gossip.rate_mx\"", "\"gossip.rate_max\""],
+        ),
+        (
+            "[gosip]\nlisten = []",
+            &["line 1", "\"gosip\"", "\"gossip\""],
+        ),
         ("rate_max = \"1kB\"", &["\"gossip.rate_max\""]),
         ("zzzzzz = 1", &["packaging/peermon.toml"]),
-        ("period = \"5 parsecs\"", &["line 1", "period", "125ms", "16s", "parsecs"]),
+        (
+            "period = \"5 parsecs\"",
+            &["line 1", "period", "125ms", "16s", "parsecs"],
+        ),
         ("period = 1", &["must be a duration"]),
         ("period = \"300ms\"", &["1/64"]),
         ("name = \"a b\"", &["line 1", "not a node name"]),
@@ -162,41 +270,95 @@ fn errors_describe_problem_and_location() {
         ("[gossip]\nlisten = [\"127.0.0.1\"]", &["ADDRESS:PORT"]),
         ("[gossip]\nlisten = []", &["is empty"]),
         ("[gossip]\nmembers_max = 1", &["from 2 to 65534"]),
-        ("[gossip]\nmembers_max = 99999999999999999999", &["too large"]),
+        (
+            "[gossip]\nmembers_max = 99999999999999999999",
+            &["too large"],
+        ),
         ("[gossip]\nhide_after = \"2d\"", &["remove_after"]),
-        ("[gossip]\nadvertise = [\"0.0.0.0:1\"]", &["specific address"]),
+        (
+            "[gossip]\nadvertise = [\"0.0.0.0:1\"]",
+            &["specific address"],
+        ),
         ("[discovery]\ngroup = \"10.0.0.1:5\"", &["multicast"]),
         ("[api]\nhttp = \"0.0.0.0:80\"", &["api.token_file"]),
-        ("[dns]\nlisten = [\"127.0.0.1:53\"]", &["dns.zone", "cluster.example.org"]),
+        (
+            "[dns]\nlisten = [\"127.0.0.1:53\"]",
+            &["dns.zone", "cluster.example.org"],
+        ),
         ("[dns]\nttl = \"1500ms\"", &["whole seconds"]),
         ("[dns]\nanswers = 17", &["from 1 to 16"]),
-        ("[log]\nlevel = \"loud\"", &["error, warn, info, debug, trace"]),
+        (
+            "[log]\nlevel = \"loud\"",
+            &["error, warn, info, debug, trace"],
+        ),
         ("[labels]\n\"a b\" = \"x\"", &["label", "a b"]),
         ("cpu_budget = \"2\"", &["0.05%", "100%"]),
-        ("cpu_budget = \"0.01%\"", &["a percentage from 0.05% to 100%"]),
-        ("cpu_budget = 1", &["a percentage from", "\"off\" for no limit"]),
-        ("budget = \"12 miles\"", &["a size from 500B to 1GB", "12 miles", "\"0\" for no limit"]),
+        (
+            "cpu_budget = \"0.01%\"",
+            &["a percentage from 0.05% to 100%"],
+        ),
+        (
+            "cpu_budget = 1",
+            &["a percentage from", "\"off\" for no limit"],
+        ),
+        (
+            "budget = \"12 miles\"",
+            &["a size from 500B to 1GB", "12 miles", "\"0\" for no limit"],
+        ),
         ("budget = 3", &["500B"]),
-        ("without_collectors = [\"fan\"]", &["unknown collector", "did you mean \"fans\"?"]),
-        ("[collector_periods]\ncgruops = \"1m\"", &["\"cgruops\"", "did you mean \"cgroups\"?"]),
-        ("[collector_periods]\nqqqqqqqqqq = \"1m\"", &["qqq", "cpu, load, procs"]),
-        ("[collector_periods]\nfans = \"2h\"", &["\"fans\"", "from 125ms to 1h"]),
-        ("[collector_periods]\ncpu = \"30s\"", &["\"cpu\"", "from 125ms to 10s", "provides vitals"]),
+        (
+            "without_collectors = [\"fan\"]",
+            &["unknown collector", "did you mean \"fans\"?"],
+        ),
+        (
+            "[collector_periods]\ncgruops = \"1m\"",
+            &["\"cgruops\"", "did you mean \"cgroups\"?"],
+        ),
+        (
+            "[collector_periods]\nqqqqqqqqqq = \"1m\"",
+            &["qqq", "cpu, load, procs"],
+        ),
+        (
+            "[collector_periods]\nfans = \"2h\"",
+            &["\"fans\"", "from 125ms to 1h"],
+        ),
+        (
+            "[collector_periods]\ncpu = \"30s\"",
+            &["\"cpu\"", "from 125ms to 10s", "provides vitals"],
+        ),
         ("[collector_periods]\ncpu = 5", &["\"cpu\"", "a duration"]),
         ("collector_periods = \"cpu\"", &["NAME=PERIOD"]),
         ("[[notice]]\ntopic = \"t\"", &["requires \"text\""]),
-        ("[[notice]]\ntopic = \"t\"\ntext = \"x\"\nwhen = 3", &["unknown field \"when\""]),
-        ("[[vital]]\nmetric = \"cpu.busy\"\nunit = \"ratio\"", &["built-in"]),
-        ("[[vital]]\nmetric = \"x\"\nunit = \"furlongs\"", &["furlongs", "celsius"]),
+        (
+            "[[notice]]\ntopic = \"t\"\ntext = \"x\"\nwhen = 3",
+            &["unknown field \"when\""],
+        ),
+        (
+            "[[vital]]\nmetric = \"cpu.busy\"\nunit = \"ratio\"",
+            &["built-in"],
+        ),
+        (
+            "[[vital]]\nmetric = \"x\"\nunit = \"furlongs\"",
+            &["furlongs", "celsius"],
+        ),
         ("[[vital]]\nmetric = \"x\"\nunit = \"bytes\"", &["floor"]),
-        ("[[vital]]\nmetric = \"x\"\nunit = \"ratio\"\nfile = \"x\"", &["absolute path"]),
-        ("[[vital]]\nmetric = \"x\"\nunit = \"ratio\"\nfactor = 2", &["without `file`"]),
+        (
+            "[[vital]]\nmetric = \"x\"\nunit = \"ratio\"\nfile = \"x\"",
+            &["absolute path"],
+        ),
+        (
+            "[[vital]]\nmetric = \"x\"\nunit = \"ratio\"\nfactor = 2",
+            &["without `file`"],
+        ),
     ];
 
     for (text, expected) in cases {
         let message = parse_file(text).expect_err(text).to_string();
         for fragment in *expected {
-            assert!(message.contains(fragment), "{text:?}: expected {fragment:?} in {message:?}");
+            assert!(
+                message.contains(fragment),
+                "{text:?}: expected {fragment:?} in {message:?}"
+            );
         }
     }
 }
@@ -204,13 +366,23 @@ fn errors_describe_problem_and_location() {
 #[test]
 fn errors_identify_variable_or_flag() {
     let none = Overrides::default();
-    let message = load(&none, None, &[("PEERMON_PERIOD", "often")]).expect_err("invalid input").to_string();
-    assert!(message.contains("PEERMON_PERIOD") && message.contains("often"), "{message}");
+    let message = load(&none, None, &[("PEERMON_PERIOD", "often")])
+        .expect_err("invalid input")
+        .to_string();
+    assert!(
+        message.contains("PEERMON_PERIOD") && message.contains("often"),
+        "{message}"
+    );
 
     let mut flag = Overrides::default();
     flag.set("gossip.listne", "x");
-    let message = load(&flag, None, &[]).expect_err("invalid input").to_string();
-    assert!(message.contains("command line") && message.contains("gossip.listen"), "{message}");
+    let message = load(&flag, None, &[])
+        .expect_err("invalid input")
+        .to_string();
+    assert!(
+        message.contains("command line") && message.contains("gossip.listen"),
+        "{message}"
+    );
 
     let config = load(
         &none,
@@ -223,7 +395,14 @@ fn errors_identify_variable_or_flag() {
         ],
     )
     .expect("valid input");
-    assert_eq!((config.join.len(), config.labels.len(), config.collector_periods.len()), (2, 2, 2));
+    assert_eq!(
+        (
+            config.join.len(),
+            config.labels.len(),
+            config.collector_periods.len()
+        ),
+        (2, 2, 2)
+    );
     assert!(config.origin.expect("loaded").warnings[0].contains("PEERMON_TYPO"));
 }
 
@@ -231,7 +410,9 @@ fn errors_identify_variable_or_flag() {
 fn only_explicit_config_file_must_exist() {
     let mut named = Overrides::default();
     named.config = Some("/nonexistent/peermon.toml".into());
-    let message = load(&named, None, &[]).expect_err("file is missing").to_string();
+    let message = load(&named, None, &[])
+        .expect_err("file is missing")
+        .to_string();
     assert!(message.contains("/nonexistent/peermon.toml"), "{message}");
     load(&Overrides::default(), None, &[]).expect("defaults");
 }
@@ -248,7 +429,13 @@ fn reload_rereads_file() {
 
     std::fs::write(&file, "period = \"2s\"\n[labels]\na = \"2\"").expect("write file");
     let reloaded = config.reload().expect("valid input");
-    assert_eq!((reloaded.labels["a"].as_str(), reloaded.name.as_ref().map(NodeName::as_str)), ("2", Some("n")));
+    assert_eq!(
+        (
+            reloaded.labels["a"].as_str(),
+            reloaded.name.as_ref().map(NodeName::as_str)
+        ),
+        ("2", Some("n"))
+    );
     assert_eq!(config.restart_needed(&reloaded), ["period"]);
 
     std::fs::write(&file, "period = 2").expect("write file");
@@ -256,9 +443,19 @@ fn reload_rereads_file() {
 
     // Opening a FIFO without a writer blocks, like a hung network file system.
     std::fs::remove_file(&file).expect("removed");
-    rustix::fs::mknodat(rustix::fs::CWD, &file, rustix::fs::FileType::Fifo, rustix::fs::Mode::RWXU, 0).expect("create FIFO");
+    rustix::fs::mknodat(
+        rustix::fs::CWD,
+        &file,
+        rustix::fs::FileType::Fifo,
+        rustix::fs::Mode::RWXU,
+        0,
+    )
+    .expect("create FIFO");
     let message = config.reload().expect_err("read times out").to_string();
-    assert!(message.contains("c.toml") && message.contains("timed out"), "{message}");
+    assert!(
+        message.contains("c.toml") && message.contains("timed out"),
+        "{message}"
+    );
     std::fs::write(&file, "").expect("unblock the reader");
 }
 
@@ -279,7 +476,11 @@ fn host_names_are_sanitised() {
 /// Generates lines that resemble configuration, some of them valid.
 fn lines() -> impl Strategy<Value = String> {
     let keys = prop::sample::select(
-        OPTIONS.iter().map(|o| o.key).chain(["gossip", "[gossip]", "[[notice]]", "[labels]", "x"]).collect::<Vec<_>>(),
+        OPTIONS
+            .iter()
+            .map(|o| o.key)
+            .chain(["gossip", "[gossip]", "[[notice]]", "[labels]", "x"])
+            .collect::<Vec<_>>(),
     );
     let values = prop_oneof![
         Just("\"1s\"".to_string()),
@@ -291,7 +492,8 @@ fn lines() -> impl Strategy<Value = String> {
         Just("{ topic = \"a\", text = \"b\" }".to_string()),
         Just("1979-05-27T07:32:00Z".to_string()),
     ];
-    (keys, prop::sample::select(vec!["=", "", ".x="]), values).prop_map(|(k, eq, v)| format!("{k}{eq}{v}"))
+    (keys, prop::sample::select(vec!["=", "", ".x="]), values)
+        .prop_map(|(k, eq, v)| format!("{k}{eq}{v}"))
 }
 
 proptest! {

@@ -9,17 +9,24 @@ const PERIOD_STEP: Duration = Duration::from_nanos(1_000_000_000 / 64);
 pub(super) fn check(config: &Config) -> Result<(), ConfigError> {
     let invalid = |message: String| Err(ConfigError::Invalid(message));
     if config.gossip.listen.is_empty() {
-        return invalid("gossip.listen is empty; add an address or omit the option to use the default".into());
+        return invalid(
+            "gossip.listen is empty; add an address or omit the option to use the default".into(),
+        );
     }
 
-    if !config.period.as_nanos().is_multiple_of(PERIOD_STEP.as_nanos()) {
-        return invalid(format!("period is {:?}; it must be a multiple of 15.625 ms (1/64 s), e.g. 500ms, 1s, 2s", config.period));
+    if !config
+        .period
+        .as_nanos()
+        .is_multiple_of(PERIOD_STEP.as_nanos())
+    {
+        return invalid(format!(
+            "period is {:?}; it must be a multiple of 15.625 ms (1/64 s), e.g. 500ms, 1s, 2s",
+            config.period
+        ));
     }
 
     if config.gossip.hide_after >= config.gossip.remove_after {
-        return invalid(
-            "gossip.hide_after must be shorter than gossip.remove_after".into(),
-        );
+        return invalid("gossip.hide_after must be shorter than gossip.remove_after".into());
     }
 
     if let Some(http) = config.api.http
@@ -27,21 +34,31 @@ pub(super) fn check(config: &Config) -> Result<(), ConfigError> {
         && config.api.token_file.is_none()
     {
         return invalid(format!(
-            "api.http ({http}) is reachable from other hosts; set api.token_file (--token-file) or listen on 127.0.0.1"
+            "api.http ({http}) is reachable from other hosts; set api.token_file (--token-file) \
+             or listen on 127.0.0.1"
         ));
     }
 
-    if let Some(a) = config.gossip.advertise.iter().find(|a| a.ip().is_unspecified() || a.port() == 0) {
-        return invalid(format!("gossip.advertise requires a specific address and port, not {a}"));
+    if let Some(a) = config
+        .gossip
+        .advertise
+        .iter()
+        .find(|a| a.ip().is_unspecified() || a.port() == 0)
+    {
+        return invalid(format!(
+            "gossip.advertise requires a specific address and port, not {a}"
+        ));
     }
 
     if !config.dns.listen.is_empty() && config.dns.zone.is_empty() {
         return invalid("dns.listen requires dns.zone, such as \"cluster.example.org\"".into());
     }
 
-    if let Some(v) =
-        config.vitals.iter().enumerate().find(|(i, v)| config.vitals[..*i].iter().any(|w| w.published.name == v.published.name))
-    {
+    if let Some(v) = config.vitals.iter().enumerate().find(|(i, v)| {
+        config.vitals[..*i]
+            .iter()
+            .any(|w| w.published.name == v.published.name)
+    }) {
         return invalid(format!("vital {:?} is defined twice", v.1.published.name));
     }
     Ok(())

@@ -1,7 +1,7 @@
 use crate::clock;
 use crate::config::Config;
-use crate::message::{REPLY_TIMEOUT, Message, ReloadError, reply_channel};
 use crate::event_loop::{self, StartError};
+use crate::message::{Message, REPLY_TIMEOUT, ReloadError, reply_channel};
 use crate::service::LocalService;
 use crate::shared::Shared;
 use peermon_api::Local;
@@ -32,9 +32,18 @@ impl Daemon {
     /// left running.
     pub fn start(config: Config) -> Result<Self, StartError> {
         let (event_loop, shared) = event_loop::start(config)?;
-        let thread = std::thread::Builder::new().name("peermon".into()).stack_size(STACK_BYTES).spawn(move || event_loop.run());
-        let thread = thread.map_err(|source| StartError::System { operation: "start the event loop thread", source })?;
-        Ok(Daemon { shared, thread: Some(thread) })
+        let thread = std::thread::Builder::new()
+            .name("peermon".into())
+            .stack_size(STACK_BYTES)
+            .spawn(move || event_loop.run());
+        let thread = thread.map_err(|source| StartError::System {
+            operation: "start the event loop thread",
+            source,
+        })?;
+        Ok(Daemon {
+            shared,
+            thread: Some(thread),
+        })
     }
 
     /// Returns a thread-safe handle to the daemon's API. The handle may outlive the daemon.
@@ -55,8 +64,15 @@ impl Daemon {
     }
 
     /// Adds a frontend's counters to `peermon status`.
-    pub fn register_counters(&self, counts: impl Fn() -> Vec<(&'static str, u64)> + Send + 'static) {
-        let mut sources = self.shared.counter_sources.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    pub fn register_counters(
+        &self,
+        counts: impl Fn() -> Vec<(&'static str, u64)> + Send + 'static,
+    ) {
+        let mut sources = self
+            .shared
+            .counter_sources
+            .lock()
+            .unwrap_or_else(std::sync::PoisonError::into_inner);
         sources.push(crate::shared::CounterSource(Box::new(counts)));
     }
 
@@ -71,7 +87,9 @@ impl Daemon {
         if !self.shared.sender.try_send(Message::Reload(reply_tx)) {
             return Err(ReloadError::NoResponse);
         }
-        reply_rx.recv_timeout(REPLY_TIMEOUT).unwrap_or(Err(ReloadError::NoResponse))
+        reply_rx
+            .recv_timeout(REPLY_TIMEOUT)
+            .unwrap_or(Err(ReloadError::NoResponse))
     }
 
     /// Blocks until the daemon is stopped by a signal or a [`StopHandle`].
@@ -98,7 +116,10 @@ impl Daemon {
     fn send_stop(&self, leave: bool) {
         // Spinning is acceptable because a full mailbox drains within milliseconds.
         let deadline = clock::now() + REPLY_TIMEOUT;
-        while !self.is_stopped() && !self.shared.sender.try_send(Message::Stop { leave }) && clock::now() < deadline {
+        while !self.is_stopped()
+            && !self.shared.sender.try_send(Message::Stop { leave })
+            && clock::now() < deadline
+        {
             std::thread::yield_now();
         }
     }

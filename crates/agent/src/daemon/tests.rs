@@ -4,8 +4,8 @@ use super::*;
 use crate::config::{DefaultPaths, Seed};
 use crate::testing::TempDir;
 use peermon_api::{
-    BestQuery, ChooseRequest, ClaimRequest, ClaimTerms, Error, Aggregation, JoinRequest, NextEvent, NodeView, NodesQuery, SeriesQuery,
-    State,
+    Aggregation, BestQuery, ChooseRequest, ClaimRequest, ClaimTerms, Error, JoinRequest, NextEvent,
+    NodeView, NodesQuery, SeriesQuery, State,
 };
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -29,7 +29,11 @@ impl TestCluster {
     /// Returns a loopback-only configuration with the shared cluster key.
     fn config(&self, name: &str) -> Config {
         let dir = self.state_dir(name);
-        let paths = DefaultPaths { config: dir.join("peermon.toml"), socket: dir.join("socket"), state_dir: dir };
+        let paths = DefaultPaths {
+            config: dir.join("peermon.toml"),
+            socket: dir.join("socket"),
+            state_dir: dir,
+        };
         let mut config = Config::defaults(&paths);
         config.name = Some(name.parse().expect("valid name"));
         config.period = PERIOD;
@@ -66,7 +70,11 @@ impl TestCluster {
 
     fn start(&self, name: &str, seeds: &[&Daemon]) -> Daemon {
         let mut config = self.config(name);
-        config.join = seeds.iter().flat_map(|daemon| daemon.addresses()).map(Seed::Address).collect();
+        config.join = seeds
+            .iter()
+            .flat_map(|daemon| daemon.addresses())
+            .map(Seed::Address)
+            .collect();
         Daemon::start(config).expect(name)
     }
 }
@@ -74,7 +82,8 @@ impl TestCluster {
 fn write_secret(path: &Path, text: &str) {
     use std::os::unix::fs::PermissionsExt;
     std::fs::write(path, text).expect("write file");
-    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).expect("set permissions");
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))
+        .expect("set permissions");
 }
 
 /// Calls `poll` until it returns `Some`. Panics after [`TIMEOUT`].
@@ -84,22 +93,42 @@ fn wait_for<T>(description: &str, mut poll: impl FnMut() -> Option<T>) -> T {
         if let Some(t) = poll() {
             return t;
         }
-        assert!(Instant::now() < deadline, "timed out after {TIMEOUT:?} waiting for: {description}");
+        assert!(
+            Instant::now() < deadline,
+            "timed out after {TIMEOUT:?} waiting for: {description}"
+        );
         std::thread::sleep(Duration::from_millis(10));
     }
 }
 
 fn node(daemon: &Daemon, name: &str) -> Option<NodeView> {
-    daemon.service().nodes(&NodesQuery { all: true, ..NodesQuery::default() }).expect("request succeeds").into_iter().find(|n| n.name == name)
+    daemon
+        .service()
+        .nodes(&NodesQuery {
+            all: true,
+            ..NodesQuery::default()
+        })
+        .expect("request succeeds")
+        .into_iter()
+        .find(|n| n.name == name)
 }
 
 /// Waits until `daemon` reports the named node in `state`.
 fn wait_for_state(daemon: &Daemon, name: &str, state: State) -> NodeView {
-    wait_for(&format!("{name} is {state:?}"), || node(daemon, name).filter(|n| n.state == state))
+    wait_for(&format!("{name} is {state:?}"), || {
+        node(daemon, name).filter(|n| n.state == state)
+    })
 }
 
 fn counter(daemon: &Daemon, name: &str) -> u64 {
-    daemon.service().status().expect("request succeeds").counters.get(name).copied().unwrap_or(0)
+    daemon
+        .service()
+        .status()
+        .expect("request succeeds")
+        .counters
+        .get(name)
+        .copied()
+        .unwrap_or(0)
 }
 
 #[test]
@@ -111,30 +140,60 @@ fn daemons_form_cluster_and_serve_requests() {
 
     for daemon in [&a, &b, &c] {
         for name in ["a", "b", "c"] {
-            let n = wait_for(name, || node(daemon, name).filter(|n| n.state == State::Alive && n.vitals.contains_key("cpu.busy")));
-            assert!(n.facts.contains_key("cpu.threads") && n.facts.contains_key("mem.total"), "{:?}", n.facts);
+            let n = wait_for(name, || {
+                node(daemon, name)
+                    .filter(|n| n.state == State::Alive && n.vitals.contains_key("cpu.busy"))
+            });
+            assert!(
+                n.facts.contains_key("cpu.threads") && n.facts.contains_key("mem.total"),
+                "{:?}",
+                n.facts
+            );
             assert!(n.age_seconds.expect("a row was received") < TIMEOUT.as_secs_f64());
         }
 
         let best = wait_for("three eligible nodes", || {
-            let q = BestQuery { n: 10, explain: true, ..BestQuery::default() };
+            let q = BestQuery {
+                n: 10,
+                explain: true,
+                ..BestQuery::default()
+            };
             let response = daemon.service().best(&q).expect("request succeeds");
-            (response.best.len() == 3 || response.left_out.iter().any(|l| l.reason.contains("system"))).then_some(response)
+            (response.best.len() == 3
+                || response
+                    .left_out
+                    .iter()
+                    .any(|l| l.reason.contains("system")))
+            .then_some(response)
         });
-        assert!(best.best.iter().all(|n| n.address == "127.0.0.1" && n.score > 0.0), "{best:?}");
+        assert!(
+            best.best
+                .iter()
+                .all(|n| n.address == "127.0.0.1" && n.score > 0.0),
+            "{best:?}"
+        );
 
-        let status = wait_for("status", || Some(daemon.service().status().expect("request succeeds")).filter(|s| s.links.len() == 2));
+        let status = wait_for("status", || {
+            Some(daemon.service().status().expect("request succeeds"))
+                .filter(|s| s.links.len() == 2)
+        });
         assert_eq!(status.nodes["alive"], 3);
         assert_eq!(status.listen.len(), 1);
         assert!(status.resident_bytes.is_some() && !status.collectors.is_empty());
-        assert!(status.counters["peermon.loop.iterations"] > 0 && status.counters.contains_key("gossip.dropped.replayed"));
+        assert!(
+            status.counters["peermon.loop.iterations"] > 0
+                && status.counters.contains_key("gossip.dropped.replayed")
+        );
         daemon.service().ready().expect("ready");
         let (samples, _) = daemon.service().samples().expect("samples are available");
         assert!(samples.value("peermon.loop.delay").is_some() && samples.value("load.1").is_some());
     }
 
     assert!(a.service().node("b").expect("entry exists").name == "b");
-    assert!(matches!(a.service().node("missing"), Err(Error::NotFound(_))));
+    assert!(matches!(
+        a.service().node("missing"),
+        Err(Error::NotFound(_))
+    ));
     assert!(a.service().registry().find("gossip.rx.bytes").is_some());
 }
 
@@ -142,27 +201,68 @@ fn daemons_form_cluster_and_serve_requests() {
 fn reports_device_statistics() {
     let cluster = TestCluster::new();
     let a = cluster.start("a", &[]);
-    let last_read = || a.shared.samples_read_at.load(std::sync::atomic::Ordering::Relaxed);
+    let last_read = || {
+        a.shared
+            .samples_read_at
+            .load(std::sync::atomic::Ordering::Relaxed)
+    };
     let before = last_read();
     a.service().processes().expect("request succeeds");
-    assert_eq!(last_read(), before, "listing processes should not count as reading samples");
+    assert_eq!(
+        last_read(),
+        before,
+        "listing processes should not count as reading samples"
+    );
 
     let devices = wait_for("per-CPU usage", || {
         let devices = a.service().devices().expect("request succeeds");
-        let complete = devices.cpus.iter().any(|c| c.busy.is_some() && c.system.is_some() && c.iowait.is_some());
+        let complete = devices
+            .cpus
+            .iter()
+            .any(|c| c.busy.is_some() && c.system.is_some() && c.iowait.is_some());
         (complete && !devices.name.is_empty()).then_some(devices)
     });
-    assert!(last_read() > before, "listing devices should count as reading samples");
+    assert!(
+        last_read() > before,
+        "listing devices should count as reading samples"
+    );
 
     let stat = std::fs::read_to_string("/proc/stat").expect("/proc is mounted");
-    let cpus = stat.lines().filter(|l| l.starts_with("cpu") && !l.starts_with("cpu ")).count();
+    let cpus = stat
+        .lines()
+        .filter(|l| l.starts_with("cpu") && !l.starts_with("cpu "))
+        .count();
     assert_eq!((devices.name.as_str(), devices.cpus.len()), ("a", cpus));
     assert!(devices.age_seconds >= 0.0 && devices.age_seconds < TIMEOUT.as_secs_f64());
-    let (total, available) = (devices.memory.total.expect("value is present"), devices.memory.available.expect("value is present"));
-    assert!(available > 0 && available < total && devices.memory.cached.is_some(), "{:?}", devices.memory);
-    let lo = devices.interfaces.iter().find(|i| i.name == "lo").expect("loopback interface exists");
-    assert!(lo.received.is_some() && lo.sent.is_some() && lo.drops.is_some() && lo.received_bytes.is_some(), "{lo:?}");
-    assert!(devices.file_systems.iter().all(|f| f.mountpoint.starts_with('/') && !f.kind.is_empty()), "{:?}", devices.file_systems);
+    let (total, available) = (
+        devices.memory.total.expect("value is present"),
+        devices.memory.available.expect("value is present"),
+    );
+    assert!(
+        available > 0 && available < total && devices.memory.cached.is_some(),
+        "{:?}",
+        devices.memory
+    );
+    let lo = devices
+        .interfaces
+        .iter()
+        .find(|i| i.name == "lo")
+        .expect("loopback interface exists");
+    assert!(
+        lo.received.is_some()
+            && lo.sent.is_some()
+            && lo.drops.is_some()
+            && lo.received_bytes.is_some(),
+        "{lo:?}"
+    );
+    assert!(
+        devices
+            .file_systems
+            .iter()
+            .all(|f| f.mountpoint.starts_with('/') && !f.kind.is_empty()),
+        "{:?}",
+        devices.file_systems
+    );
 }
 
 #[test]
@@ -174,14 +274,35 @@ fn exceeding_cpu_budget_throttles_collectors() {
     let a = Daemon::start(config).expect("a");
 
     let status = || a.service().status().expect("request succeeds");
-    let throttled = wait_for("throttling", || Some(status()).filter(|s| s.budget.slowdown > 1.0));
-    assert!(throttled.budget.reason.as_deref().is_some_and(|w| w.contains("the budget is 0.0001%")), "{:?}", throttled.budget);
-    let interval = |s: &peermon_api::Status, name: &str| s.collectors.iter().find(|c| c.name == name).expect("collector is enabled").interval_seconds;
+    let throttled = wait_for("throttling", || {
+        Some(status()).filter(|s| s.budget.slowdown > 1.0)
+    });
+    assert!(
+        throttled
+            .budget
+            .reason
+            .as_deref()
+            .is_some_and(|w| w.contains("the budget is 0.0001%")),
+        "{:?}",
+        throttled.budget
+    );
+    let interval = |s: &peermon_api::Status, name: &str| {
+        s.collectors
+            .iter()
+            .find(|c| c.name == name)
+            .expect("collector is enabled")
+            .interval_seconds
+    };
 
-    let throttled = wait_for("longer collector intervals", || Some(status()).filter(|s| interval(s, "processes") >= PERIOD.as_secs_f64() * 2.0));
+    let throttled = wait_for("longer collector intervals", || {
+        Some(status()).filter(|s| interval(s, "processes") >= PERIOD.as_secs_f64() * 2.0)
+    });
     assert_eq!(interval(&throttled, "cpu"), PERIOD.as_secs_f64());
     let (samples, _) = a.service().samples().expect("samples are available");
-    assert!(samples.value("self.slowdown").is_some_and(|s| s > 1.0) && samples.value("self.cpu.budget") == Some(1e-6));
+    assert!(
+        samples.value("self.slowdown").is_some_and(|s| s > 1.0)
+            && samples.value("self.cpu.budget") == Some(1e-6)
+    );
 }
 
 #[test]
@@ -198,14 +319,27 @@ fn crash_leave_and_restart_update_membership() {
     drop(b);
     wait_for_state(&a, "b", State::Down);
     wait_for_state(&c, "b", State::Down);
-    let placement = a.service().best(&BestQuery { n: 9, explain: true, ..BestQuery::default() }).expect("request succeeds");
-    assert!(placement.best.iter().all(|n| n.name != "b") && placement.left_out.iter().any(|l| l.name == "b"), "{placement:?}");
+    let placement = a
+        .service()
+        .best(&BestQuery {
+            n: 9,
+            explain: true,
+            ..BestQuery::default()
+        })
+        .expect("request succeeds");
+    assert!(
+        placement.best.iter().all(|n| n.name != "b")
+            && placement.left_out.iter().any(|l| l.name == "b"),
+        "{placement:?}"
+    );
 
     c.stop();
     wait_for_state(&a, "c", State::Left);
 
     let b = cluster.start("b", &[&a]);
-    wait_for("a new incarnation of b", || node(&a, "b").filter(|n| n.state == State::Alive && n.incarnation > first));
+    wait_for("a new incarnation of b", || {
+        node(&a, "b").filter(|n| n.state == State::Alive && n.incarnation > first)
+    });
     wait_for_state(&b, "a", State::Alive);
 
     let mut received = Vec::new();
@@ -215,7 +349,10 @@ fn crash_leave_and_restart_update_membership() {
         }
     }
     for expected in [("b", State::Alive), ("b", State::Down), ("c", State::Left)] {
-        assert!(received.iter().any(|(n, s)| (n.as_str(), *s) == expected), "{expected:?} is not in {received:?}");
+        assert!(
+            received.iter().any(|(n, s)| (n.as_str(), *s) == expected),
+            "{expected:?} is not in {received:?}"
+        );
     }
 
     let service = a.service();
@@ -235,12 +372,22 @@ fn snapshot_is_updated_before_event_is_sent() {
     let deadline = Instant::now() + TIMEOUT;
     let mut received = Vec::new();
     while received.last() != Some(&State::Down) {
-        assert!(Instant::now() < deadline, "no down event for b; received {received:?}");
+        assert!(
+            Instant::now() < deadline,
+            "no down event for b; received {received:?}"
+        );
         match events.next(Duration::from_millis(100)) {
             NextEvent::Event(peermon_api::Event::Member { name, state, .. }) if name == "b" => {
                 let found = node(&a, "b").expect("entry exists").state;
-                let rank = |s| [State::Alive, State::Suspect, State::Down].iter().position(|candidate| *candidate == s);
-                assert!(rank(found) >= rank(state), "event has {state:?}, snapshot has {found:?}");
+                let rank = |s| {
+                    [State::Alive, State::Suspect, State::Down]
+                        .iter()
+                        .position(|candidate| *candidate == s)
+                };
+                assert!(
+                    rank(found) >= rank(state),
+                    "event has {state:?}, snapshot has {found:?}"
+                );
                 received.push(state);
                 // Dropping a daemon simulates a crash.
                 b = None;
@@ -266,48 +413,95 @@ fn restart_rejoins_through_stored_peers() {
 fn node_joins_with_token() {
     let cluster = TestCluster::new();
     // Without a shared key file, each daemon creates its own cluster.
-    let start_standalone = |name: &str| Daemon::start(Config { cluster_key_file: None, ..cluster.config(name) }).expect(name);
-    let (a, b, c) = (start_standalone("a"), start_standalone("b"), start_standalone("c"));
-    let key = |daemon: &Daemon| daemon.service().keys().expect("request succeeds")[0].fingerprint.clone();
+    let start_standalone = |name: &str| {
+        Daemon::start(Config {
+            cluster_key_file: None,
+            ..cluster.config(name)
+        })
+        .expect(name)
+    };
+    let (a, b, c) = (
+        start_standalone("a"),
+        start_standalone("b"),
+        start_standalone("c"),
+    );
+    let key = |daemon: &Daemon| {
+        daemon.service().keys().expect("request succeeds")[0]
+            .fingerprint
+            .clone()
+    };
     assert_ne!(key(&a), key(&b));
 
     let invitation = a.service().invite().expect("create invitation");
-    assert_eq!(invitation.addresses, a.addresses().iter().map(ToString::to_string).collect::<Vec<_>>());
+    assert_eq!(
+        invitation.addresses,
+        a.addresses()
+            .iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+    );
     let join = |daemon: &Daemon, token: &str, force| {
-        daemon.service().join(&JoinRequest { token: Some(token.into()), addresses: Vec::new(), force })
+        daemon.service().join(&JoinRequest {
+            token: Some(token.into()),
+            addresses: Vec::new(),
+            force,
+        })
     };
     let response = join(&b, &invitation.token, false).expect("join succeeds");
-    assert!(response.new_cluster && response.contacting == invitation.addresses, "{response:?}");
+    assert!(
+        response.new_cluster && response.contacting == invitation.addresses,
+        "{response:?}"
+    );
     wait_for_state(&a, "b", State::Alive);
     wait_for_state(&b, "a", State::Alive);
     assert_eq!(key(&a), key(&b));
 
     // Reusing the token only contacts the addresses again.
-    assert!(!join(&b, &invitation.token, false).expect("join succeeds").new_cluster);
+    assert!(
+        !join(&b, &invitation.token, false)
+            .expect("join succeeds")
+            .new_cluster
+    );
 
     // Now that b has a peer, switching clusters requires `force`.
     let other = c.service().invite().expect("create invitation").token;
-    let e = join(&b, &other, false).expect_err("in a cluster").to_string();
+    let e = join(&b, &other, false)
+        .expect_err("in a cluster")
+        .to_string();
     assert!(e.contains("1 other") && e.contains("--force"), "{e}");
     wait_for_state(&a, "b", State::Alive);
     assert!(join(&b, &other, true).expect("join succeeds").new_cluster);
     wait_for_state(&c, "b", State::Alive);
     wait_for_state(&a, "b", State::Left);
-    assert!(node(&c, "a").is_none(), "members of the old cluster should be forgotten");
+    assert!(
+        node(&c, "a").is_none(),
+        "members of the old cluster should be forgotten"
+    );
 
     // The switch survives a restart.
     b.stop();
     let b = start_standalone("b");
     wait_for_state(&b, "c", State::Alive);
 
-    for (token, expected) in [("pm1-xyz", "invalid invitation token"), ("", "invalid invitation token")] {
+    for (token, expected) in [
+        ("pm1-xyz", "invalid invitation token"),
+        ("", "invalid invitation token"),
+    ] {
         let e = join(&a, token, false).expect_err(token).to_string();
         assert!(e.contains(expected), "{e}");
     }
-    let e =
-        a.service().join(&JoinRequest { addresses: vec!["nowhere.lab".into()], ..JoinRequest::default() }).expect_err("host names are rejected");
+    let e = a
+        .service()
+        .join(&JoinRequest {
+            addresses: vec!["nowhere.lab".into()],
+            ..JoinRequest::default()
+        })
+        .expect_err("host names are rejected");
     assert!(matches!(e, Error::BadRequest(_)), "{e}");
-    assert!(matches!(a.service().join(&JoinRequest::default()), Err(Error::BadRequest(_))));
+    assert!(matches!(
+        a.service().join(&JoinRequest::default()),
+        Err(Error::BadRequest(_))
+    ));
 }
 
 #[test]
@@ -323,24 +517,58 @@ fn wrong_cluster_key_is_rejected_and_counted() {
 
     let dropped = || {
         let counters = a.service().status().expect("request succeeds").counters;
-        counters.iter().filter(|(k, _)| k.starts_with("gossip.dropped.")).map(|(_, v)| v).sum::<u64>()
+        counters
+            .iter()
+            .filter(|(k, _)| k.starts_with("gossip.dropped."))
+            .map(|(_, v)| v)
+            .sum::<u64>()
     };
     wait_for("dropped packets", || (dropped() >= 3).then_some(()));
-    assert_eq!(a.service().nodes(&NodesQuery::default()).expect("request succeeds").len(), 1);
-    assert_eq!(outsider.service().nodes(&NodesQuery::default()).expect("request succeeds").len(), 1);
+    assert_eq!(
+        a.service()
+            .nodes(&NodesQuery::default())
+            .expect("request succeeds")
+            .len(),
+        1
+    );
+    assert_eq!(
+        outsider
+            .service()
+            .nodes(&NodesQuery::default())
+            .expect("request succeeds")
+            .len(),
+        1
+    );
     let waiting = wait_for("the seed is shown as waiting", || {
-        let s = outsider.service().status().expect("request succeeds").seeds_waiting;
+        let s = outsider
+            .service()
+            .status()
+            .expect("request succeeds")
+            .seeds_waiting;
         (!s.is_empty()).then_some(s)
     });
-    assert_eq!(waiting, a.addresses().iter().map(ToString::to_string).collect::<Vec<_>>());
+    assert_eq!(
+        waiting,
+        a.addresses()
+            .iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+    );
 }
 
 #[test]
 fn rotated_key_survives_restart() {
     let cluster = TestCluster::new();
     let start_standalone = |name: &str, seeds: &[&Daemon]| {
-        let mut config = Config { cluster_key_file: None, ..cluster.config(name) };
-        config.join = seeds.iter().flat_map(|daemon| daemon.addresses()).map(Seed::Address).collect();
+        let mut config = Config {
+            cluster_key_file: None,
+            ..cluster.config(name)
+        };
+        config.join = seeds
+            .iter()
+            .flat_map(|daemon| daemon.addresses())
+            .map(Seed::Address)
+            .collect();
         std::fs::create_dir_all(&config.state_dir).expect("creation succeeds");
         if !config.state_dir.join("cluster.keys").exists() {
             write_secret(&config.state_dir.join("cluster.keys"), &"11".repeat(32));
@@ -353,12 +581,28 @@ fn rotated_key_survives_restart() {
     wait_for_state(&a, "b", State::Alive);
     wait_for_state(&b, "a", State::Alive);
     let before = a.service().keys().expect("request succeeds");
-    assert_eq!((before.len(), before[0].sending, before[0].held_by, before[0].total), (1, true, 2, 2), "{before:?}");
+    assert_eq!(
+        (
+            before.len(),
+            before[0].sending,
+            before[0].held_by,
+            before[0].total
+        ),
+        (1, true, 2, 2),
+        "{before:?}"
+    );
 
     let obstacle = cluster.state_dir("a").join("cluster.keys.new/x");
     std::fs::create_dir_all(&obstacle).expect("creation succeeds");
-    let e = a.service().rotate_key().expect_err("key cannot be stored").to_string();
-    assert!(e.contains("nothing was changed") && e.contains("cluster.keys"), "{e}");
+    let e = a
+        .service()
+        .rotate_key()
+        .expect_err("key cannot be stored")
+        .to_string();
+    assert!(
+        e.contains("nothing was changed") && e.contains("cluster.keys"),
+        "{e}"
+    );
     std::fs::remove_dir_all(obstacle.parent().expect("path has a parent")).expect("removed");
 
     a.service().rotate_key().expect("start rotation");
@@ -370,12 +614,17 @@ fn rotated_key_survives_restart() {
         assert_ne!(keys[0].fingerprint, keys[1].fingerprint);
     }
 
-    let new = a.service().keys().expect("request succeeds")[1].fingerprint.clone();
+    let new = a.service().keys().expect("request succeeds")[1]
+        .fingerprint
+        .clone();
     b.stop();
     let b = start_standalone("b", &[]);
     wait_for_state(&b, "a", State::Alive);
     let keys = b.service().keys().expect("request succeeds");
-    assert!(keys.iter().any(|k| k.fingerprint == new && k.sending), "{keys:?}");
+    assert!(
+        keys.iter().any(|k| k.fingerprint == new && k.sending),
+        "{keys:?}"
+    );
 }
 
 #[test]
@@ -384,10 +633,15 @@ fn seed_names_are_resolved_and_reloadable() {
     let (a, b) = (cluster.start("a", &[]), cluster.start("b", &[]));
     let file = cluster.0.path().join("c.toml");
     let seed = |daemon: &Daemon| {
-        std::fs::write(&file, format!("join = [\"localhost:{}\"]\n", daemon.addresses()[0].port())).expect("write file");
+        std::fs::write(
+            &file,
+            format!("join = [\"localhost:{}\"]\n", daemon.addresses()[0].port()),
+        )
+        .expect("write file");
     };
     seed(&a);
-    let c = Daemon::start(Config::load(&cluster.flags("c", &file)).expect("valid input")).expect("start daemon");
+    let c = Daemon::start(Config::load(&cluster.flags("c", &file)).expect("valid input"))
+        .expect("start daemon");
     wait_for_state(&c, "a", State::Alive);
     assert!(node(&c, "b").is_none());
 
@@ -409,20 +663,25 @@ fn reload_applies_reloadable_options() {
     let label = |daemon: &Daemon, expected: &str| {
         wait_for(expected, || {
             let n = node(daemon, "b")?;
-            (n.facts.get("label.rack") == Some(&peermon_api::FactValue::Text(expected.into()))).then_some(n)
+            (n.facts.get("label.rack") == Some(&peermon_api::FactValue::Text(expected.into())))
+                .then_some(n)
         })
     };
     label(&a, "r1");
 
     std::fs::write(
         &file,
-        "period = \"1s\"\n[labels]\nrack = \"r2\"\n[[notice]]\ntopic = \"maintenance\"\ntext = \"soon\"\n[[vital]]\nmetric = \"load.5\"\nunit = \"1/s\"\nfloor = 0.01\n",
+        "period = \"1s\"\n[labels]\nrack = \"r2\"\n[[notice]]\ntopic = \"maintenance\"\ntext = \
+         \"soon\"\n[[vital]]\nmetric = \"load.5\"\nunit = \"1/s\"\nfloor = 0.01\n",
     )
     .expect("write file");
     b.reload().expect("reload succeeds");
     let n = label(&a, "r2");
     assert_eq!(n.notices.len(), 1);
-    assert_eq!(n.period_seconds, 0.25, "changing the period requires a restart");
+    assert_eq!(
+        n.period_seconds, 0.25,
+        "changing the period requires a restart"
+    );
 
     // A syntax error is reported and changes nothing.
     std::fs::write(&file, "[labels]\nrack = 5.5.5\n").expect("write file");
@@ -430,7 +689,9 @@ fn reload_applies_reloadable_options() {
     assert!(e.contains("b.toml line 2"), "{e}");
 
     // The same applies to an error that only the collectors detect.
-    let invalid = "[labels]\nrack = \"r3\"\n[[notice]]\ntopic = \"maintenance\"\ntext = \"now\"\n[[vital]]\nmetric = \"Room\"\nunit = \"celsius\"\nfile = \"/run/room\"\n";
+    let invalid = "[labels]\nrack = \"r3\"\n[[notice]]\ntopic = \"maintenance\"\ntext = \
+                   \"now\"\n[[vital]]\nmetric = \"Room\"\nunit = \"celsius\"\nfile = \
+                   \"/run/room\"\n";
     std::fs::write(&file, invalid).expect("write file");
     let e = b.reload().expect_err("invalid metric name").to_string();
     assert!(e.contains("Room"), "{e}");
@@ -448,8 +709,15 @@ fn reload_rereads_key_file() {
         path
     };
     let (old, new) = ("21".repeat(32), "22".repeat(32));
-    let a = Daemon::start(Config { cluster_key_file: Some(keys("a", &new)), ..cluster.config("a") }).expect("start daemon");
-    let mut config = Config { cluster_key_file: Some(keys("b", &old)), ..cluster.config("b") };
+    let a = Daemon::start(Config {
+        cluster_key_file: Some(keys("a", &new)),
+        ..cluster.config("a")
+    })
+    .expect("start daemon");
+    let mut config = Config {
+        cluster_key_file: Some(keys("b", &old)),
+        ..cluster.config("b")
+    };
     config.join = a.addresses().into_iter().map(Seed::Address).collect();
     let b = Daemon::start(config).expect("start daemon");
     assert!(node(&b, "a").is_none());
@@ -468,7 +736,10 @@ fn reload_rereads_key_file() {
 fn listen_only_node_is_not_listed() {
     let cluster = TestCluster::new();
     let a = cluster.start("a", &[]);
-    let mut config = Config { listen_only: true, ..cluster.config("watcher") };
+    let mut config = Config {
+        listen_only: true,
+        ..cluster.config("watcher")
+    };
     config.join = a.addresses().into_iter().map(Seed::Address).collect();
     let watcher = Daemon::start(config).expect("start daemon");
     wait_for_state(&watcher, "a", State::Alive);
@@ -506,11 +777,18 @@ fn cloned_node_gets_new_identity() {
     copy_identity(&from, &copy);
     let c = cluster.start("copy", &[&a]);
     wait_for("distinct node IDs", || (id(&b) != id(&c)).then_some(()));
-    assert_eq!(counter(&b, "peermon.identities") + counter(&c, "peermon.identities"), 1);
+    assert_eq!(
+        counter(&b, "peermon.identities") + counter(&c, "peermon.identities"),
+        1
+    );
     for name in ["b", "copy"] {
         wait_for(name, || node(&a, name).filter(|n| n.state == State::Alive));
     }
-    let renewed = if counter(&b, "peermon.identities") == 1 { from } else { copy };
+    let renewed = if counter(&b, "peermon.identities") == 1 {
+        from
+    } else {
+        copy
+    };
     assert!(renewed.join("node.key.old").exists());
 }
 
@@ -527,10 +805,21 @@ fn startup_errors_explain_cause() {
 
     check(&|c| c.state_dir = cluster.state_dir("a"), "another daemon");
     check(&|c| c.gossip.listen = a.addresses(), "--listen");
-    check(&|c| c.cluster_key_file = Some(cluster.state_dir("nothing")), "does not exist");
-    check(&|c| c.without_collectors = vec!["weather".into()], "weather");
     check(
-        &|c| c.source = crate::config::ValueSource::Replay { trace: "no-such".into(), offset: Duration::ZERO },
+        &|c| c.cluster_key_file = Some(cluster.state_dir("nothing")),
+        "does not exist",
+    );
+    check(
+        &|c| c.without_collectors = vec!["weather".into()],
+        "weather",
+    );
+    check(
+        &|c| {
+            c.source = crate::config::ValueSource::Replay {
+                trace: "no-such".into(),
+                offset: Duration::ZERO,
+            }
+        },
         "cannot read trace \"no-such\"",
     );
 }
@@ -540,7 +829,10 @@ fn replay_node_runs_despite_storage_failures() {
     let cluster = TestCluster::new();
     let mut config = cluster.config("a");
     let (trace, _) = peermon_collector::replay::BUILTIN[0];
-    config.source = crate::config::ValueSource::Replay { trace: trace.into(), offset: Duration::from_secs(3) };
+    config.source = crate::config::ValueSource::Replay {
+        trace: trace.into(),
+        offset: Duration::from_secs(3),
+    };
     // Directories in place of the temporary files make writes fail, even for root.
     for f in ["incarnation.new/x", "peers.new/x"] {
         std::fs::create_dir_all(config.state_dir.join(f)).expect("creation succeeds");
@@ -548,8 +840,13 @@ fn replay_node_runs_despite_storage_failures() {
     let a = Daemon::start(config).expect("storage failures are not fatal");
     let b = cluster.start("b", &[&a]);
     let n = wait_for_state(&b, "a", State::Alive);
-    assert_eq!(n.facts.get("source"), Some(&peermon_api::FactValue::Text(format!("replay {trace}"))));
-    wait_for("a counted failure", || (counter(&a, "peermon.state.failures") > 0).then_some(()));
+    assert_eq!(
+        n.facts.get("source"),
+        Some(&peermon_api::FactValue::Text(format!("replay {trace}")))
+    );
+    wait_for("a counted failure", || {
+        (counter(&a, "peermon.state.failures") > 0).then_some(())
+    });
 }
 
 /// A source that blocks on the mutex in every round after the first.
@@ -576,21 +873,42 @@ fn node_stays_alive_when_collectors_hang() {
     let guard = gate.lock().expect("not poisoned");
     let mut config = cluster.config("b");
     config.join = a.addresses().into_iter().map(Seed::Address).collect();
-    let (event_loop, shared) = event_loop::start_with(config, Box::new(HangingSource(Arc::clone(&gate), false))).expect("start daemon");
-    let b = Daemon { shared, thread: Some(std::thread::spawn(move || event_loop.run())) };
+    let (event_loop, shared) =
+        event_loop::start_with(config, Box::new(HangingSource(Arc::clone(&gate), false)))
+            .expect("start daemon");
+    let b = Daemon {
+        shared,
+        thread: Some(std::thread::spawn(move || event_loop.run())),
+    };
 
     let events = a.service().events().expect("subscribe to events");
-    wait_for("rounds are late", || (counter(&b, "peermon.rounds.late") >= 8).then_some(()));
+    wait_for("rounds are late", || {
+        (counter(&b, "peermon.rounds.late") >= 8).then_some(())
+    });
     assert_eq!(node(&a, "b").expect("entry exists").state, State::Alive);
     while let NextEvent::Event(e) = events.next(Duration::ZERO) {
         let bad = matches!(&e, peermon_api::Event::Member { name, state: State::Suspect | State::Down, .. } if name == "b");
         assert!(!bad, "{e:?}");
     }
     let status = b.service().status().expect("request succeeds");
-    assert!(status.collectors[0].failure.as_ref().is_some_and(|f| f.contains("timed out")), "{:?}", status.collectors);
+    assert!(
+        status.collectors[0]
+            .failure
+            .as_ref()
+            .is_some_and(|f| f.contains("timed out")),
+        "{:?}",
+        status.collectors
+    );
 
     drop(guard);
-    wait_for("collectors to recover", || b.service().status().expect("request succeeds").collectors.is_empty().then_some(()));
+    wait_for("collectors to recover", || {
+        b.service()
+            .status()
+            .expect("request succeeds")
+            .collectors
+            .is_empty()
+            .then_some(())
+    });
 }
 
 #[test]
@@ -610,24 +928,52 @@ fn announcements_propagate_and_expire() {
     let a = cluster.start("a", &[]);
     let b = cluster.start("b", &[&a]);
     let announce = |text: &str, seconds: f64| {
-        b.service().announce(&peermon_api::Announcement { topic: "dns.keeper".into(), text: text.into(), seconds })
+        b.service().announce(&peermon_api::Announcement {
+            topic: "dns.keeper".into(),
+            text: text.into(),
+            seconds,
+        })
     };
-    let texts = |daemon: &Daemon| node(daemon, "b").map(|n| n.notices.into_iter().map(|n| n.text).collect::<Vec<_>>());
+    let texts = |daemon: &Daemon| {
+        node(daemon, "b").map(|n| n.notices.into_iter().map(|n| n.text).collect::<Vec<_>>())
+    };
 
     for text in ["one", "two", "three", "four"] {
         announce(text, 60.0).expect("announced");
     }
-    assert_eq!(announce("five", 60.0).expect_err("the limit is four").status(), 429);
+    assert_eq!(
+        announce("five", 60.0)
+            .expect_err("the limit is four")
+            .status(),
+        429
+    );
     assert_eq!(announce("one", 60.0).expect("renewed").len(), 4);
     announce("two", 0.0).expect("withdraw notice");
     announce("three", 0.01).expect("shorten lease");
-    wait_for("remaining notices", || texts(&a).filter(|t| *t == ["four", "one"]));
+    wait_for("remaining notices", || {
+        texts(&a).filter(|t| *t == ["four", "one"])
+    });
 
-    for (topic, text, seconds) in
-        [("", "x", 1.0), ("t", &*"x".repeat(81), 1.0), ("t", "a\nb", 1.0), ("t", "x", -1.0), ("t", "x", f64::NAN)]
-    {
-        let invalid = peermon_api::Announcement { topic: topic.into(), text: text.into(), seconds };
-        assert_eq!(b.service().announce(&invalid).expect_err("invalid input").status(), 400, "{invalid:?}");
+    for (topic, text, seconds) in [
+        ("", "x", 1.0),
+        ("t", &*"x".repeat(81), 1.0),
+        ("t", "a\nb", 1.0),
+        ("t", "x", -1.0),
+        ("t", "x", f64::NAN),
+    ] {
+        let invalid = peermon_api::Announcement {
+            topic: topic.into(),
+            text: text.into(),
+            seconds,
+        };
+        assert_eq!(
+            b.service()
+                .announce(&invalid)
+                .expect_err("invalid input")
+                .status(),
+            400,
+            "{invalid:?}"
+        );
     }
 }
 
@@ -637,38 +983,94 @@ fn claims_propagate_until_cancelled_or_expired() {
     let a = cluster.start("a", &[]);
     let (b, c) = (cluster.start("b", &[&a]), cluster.start("c", &[&a]));
     for daemon in [&a, &b, &c] {
-        ["a", "b", "c"].iter().for_each(|n| drop(wait_for_state(daemon, n, State::Alive)));
+        ["a", "b", "c"]
+            .iter()
+            .for_each(|n| drop(wait_for_state(daemon, n, State::Alive)));
     }
     let request = |node: &str, seconds: f64| ClaimRequest {
         node: Some(node.into()),
-        claim: ClaimTerms { cpus: Some(2.0), seconds: Some(seconds), ..ClaimTerms::default() },
+        claim: ClaimTerms {
+            cpus: Some(2.0),
+            seconds: Some(seconds),
+            ..ClaimTerms::default()
+        },
         ..ClaimRequest::default()
     };
     let claims = |daemon: &Daemon| daemon.service().claims().expect("request succeeds");
-    let wait_for_claims = |daemon: &Daemon, n: usize| wait_for("expected number of claims", || Some(claims(daemon)).filter(|c| c.len() == n));
+    let wait_for_claims = |daemon: &Daemon, n: usize| {
+        wait_for("expected number of claims", || {
+            Some(claims(daemon)).filter(|c| c.len() == n)
+        })
+    };
 
-    let created = a.service().claim(&request("c", 300.0)).expect("create claim");
-    assert_eq!((created.node.as_str(), created.by.as_deref(), created.own, created.cpus), ("c", Some("a"), true, 2.0));
+    let created = a
+        .service()
+        .claim(&request("c", 300.0))
+        .expect("create claim");
+    assert_eq!(
+        (
+            created.node.as_str(),
+            created.by.as_deref(),
+            created.own,
+            created.cpus
+        ),
+        ("c", Some("a"), true, 2.0)
+    );
     // The claim is visible immediately on the daemon that created it.
     assert_eq!(claims(&a).len(), 1);
     for daemon in [&b, &c] {
         let remote = wait_for_claims(daemon, 1).remove(0);
-        assert_eq!((remote.node.as_str(), remote.by.as_deref(), remote.own), ("c", Some("a"), false));
-        assert!(remote.age_seconds < 10.0 && (280.0..=300.0).contains(&remote.left_seconds), "{remote:?}");
+        assert_eq!(
+            (remote.node.as_str(), remote.by.as_deref(), remote.own),
+            ("c", Some("a"), false)
+        );
+        assert!(
+            remote.age_seconds < 10.0 && (280.0..=300.0).contains(&remote.left_seconds),
+            "{remote:?}"
+        );
     }
 
     // Only the owner can cancel or renew a claim.
-    assert_eq!(b.service().cancel_claim(created.number).expect_err("not the owner").status(), 404);
+    assert_eq!(
+        b.service()
+            .cancel_claim(created.number)
+            .expect_err("not the owner")
+            .status(),
+        404
+    );
     let renewal = |seconds: f64| ClaimRequest {
         number: Some(created.number),
-        claim: ClaimTerms { seconds: Some(seconds), ..ClaimTerms::default() },
+        claim: ClaimTerms {
+            seconds: Some(seconds),
+            ..ClaimTerms::default()
+        },
         ..ClaimRequest::default()
     };
-    assert_eq!(b.service().claim(&renewal(10.0)).expect_err("not the owner").status(), 404);
-    assert_eq!(a.service().claim(&renewal(500.0)).expect("renewed").cpus, 2.0);
-    wait_for("renewal to reach b", || claims(&b).first().filter(|c| c.left_seconds > 400.0).map(drop));
+    assert_eq!(
+        b.service()
+            .claim(&renewal(10.0))
+            .expect_err("not the owner")
+            .status(),
+        404
+    );
+    assert_eq!(
+        a.service().claim(&renewal(500.0)).expect("renewed").cpus,
+        2.0
+    );
+    wait_for("renewal to reach b", || {
+        claims(&b)
+            .first()
+            .filter(|c| c.left_seconds > 400.0)
+            .map(drop)
+    });
 
-    assert_eq!(a.service().cancel_claim(created.number).expect("cancelled").node, "c");
+    assert_eq!(
+        a.service()
+            .cancel_claim(created.number)
+            .expect("cancelled")
+            .node,
+        "c"
+    );
     assert_eq!(claims(&a).len(), 0);
     wait_for_claims(&b, 0);
 
@@ -682,10 +1084,32 @@ fn claims_propagate_until_cancelled_or_expired() {
         (request("c", 0.0), 400),
         (request("c", 1e9), 400),
         (ClaimRequest::default(), 400),
-        (ClaimRequest { node: Some("c".into()), ..renewal(5.0) }, 400),
-        (ClaimRequest { claim: ClaimTerms { cpus: Some(f64::NAN), ..ClaimTerms::default() }, ..request("c", 5.0) }, 400),
+        (
+            ClaimRequest {
+                node: Some("c".into()),
+                ..renewal(5.0)
+            },
+            400,
+        ),
+        (
+            ClaimRequest {
+                claim: ClaimTerms {
+                    cpus: Some(f64::NAN),
+                    ..ClaimTerms::default()
+                },
+                ..request("c", 5.0)
+            },
+            400,
+        ),
     ] {
-        assert_eq!(a.service().claim(&invalid).expect_err("invalid input").status(), status, "{invalid:?}");
+        assert_eq!(
+            a.service()
+                .claim(&invalid)
+                .expect_err("invalid input")
+                .status(),
+            status,
+            "{invalid:?}"
+        );
     }
 }
 
@@ -695,14 +1119,22 @@ fn concurrent_placements_choose_different_nodes() {
     let a = cluster.start("a", &[]);
     let (_b, _c) = (cluster.start("b", &[&a]), cluster.start("c", &[&a]));
     wait_for("all nodes eligible", || {
-        let query = BestQuery { n: 3, ..BestQuery::default() };
+        let query = BestQuery {
+            n: 3,
+            ..BestQuery::default()
+        };
         Some(a.service().best(&query).expect("request succeeds").best).filter(|b| b.len() == 3)
     });
 
     // All three daemons report the same host. A huge claim outweighs its actual load.
     let choose = || {
-        let request =
-            ChooseRequest { claim: ClaimTerms { cpus: Some(500.0), ..ClaimTerms::default() }, ..ChooseRequest::default() };
+        let request = ChooseRequest {
+            claim: ClaimTerms {
+                cpus: Some(500.0),
+                ..ClaimTerms::default()
+            },
+            ..ChooseRequest::default()
+        };
         let response = a.service().choose(&request).expect("placement succeeds");
         assert_eq!((response.best.len(), response.claims.len()), (1, 1));
         assert_eq!(response.claims[0].node, response.best[0].name);
@@ -710,23 +1142,59 @@ fn concurrent_placements_choose_different_nodes() {
     };
     let mut chosen: Vec<String> = std::thread::scope(|s| {
         let threads: Vec<_> = (0..3).map(|_| s.spawn(choose)).collect();
-        threads.into_iter().map(|t| t.join().expect("join thread")).collect()
+        threads
+            .into_iter()
+            .map(|t| t.join().expect("join thread"))
+            .collect()
     });
     chosen.sort();
     assert_eq!(chosen, ["a", "b", "c"]);
 
-    let explained = a.service().best(&BestQuery { n: 3, explain: true, ..BestQuery::default() }).expect("request succeeds");
-    let mentions_claims = |reasons: &[String]| reasons.iter().any(|r| r.contains("reserved by claims") && r.contains("CPU"));
-    assert!(explained.best.iter().all(|b| mentions_claims(&b.reasons)), "{explained:?}");
+    let explained = a
+        .service()
+        .best(&BestQuery {
+            n: 3,
+            explain: true,
+            ..BestQuery::default()
+        })
+        .expect("request succeeds");
+    let mentions_claims = |reasons: &[String]| {
+        reasons
+            .iter()
+            .any(|r| r.contains("reserved by claims") && r.contains("CPU"))
+    };
+    assert!(
+        explained.best.iter().all(|b| mentions_claims(&b.reasons)),
+        "{explained:?}"
+    );
 
     // `max_nodes` limits how many of the results are claimed.
-    let limited = ChooseRequest { query: BestQuery { n: 3, ..BestQuery::default() }, max_nodes: Some(2), ..ChooseRequest::default() };
+    let limited = ChooseRequest {
+        query: BestQuery {
+            n: 3,
+            ..BestQuery::default()
+        },
+        max_nodes: Some(2),
+        ..ChooseRequest::default()
+    };
     let response = a.service().choose(&limited).expect("placement succeeds");
     assert_eq!((response.best.len(), response.claims.len()), (3, 2));
 
     // An empty result is not an error and creates no claims.
-    let unsatisfiable = ChooseRequest { query: BestQuery { cpus: Some(1_000_000), ..BestQuery::default() }, ..ChooseRequest::default() };
-    assert_eq!(a.service().choose(&unsatisfiable).expect("request succeeds").best, []);
+    let unsatisfiable = ChooseRequest {
+        query: BestQuery {
+            cpus: Some(1_000_000),
+            ..BestQuery::default()
+        },
+        ..ChooseRequest::default()
+    };
+    assert_eq!(
+        a.service()
+            .choose(&unsatisfiable)
+            .expect("request succeeds")
+            .best,
+        []
+    );
     assert_eq!(a.service().claims().expect("request succeeds").len(), 5);
 }
 
@@ -735,12 +1203,25 @@ fn concurrent_placements_across_daemons_spread_out() {
     const ROUNDS: usize = 3;
     let cluster = TestCluster::new();
     let first = cluster.start("a", &[]);
-    let mut daemons: Vec<Daemon> = ["b", "c", "d", "e"].iter().map(|n| cluster.start(n, &[&first])).collect();
+    let mut daemons: Vec<Daemon> = ["b", "c", "d", "e"]
+        .iter()
+        .map(|n| cluster.start(n, &[&first]))
+        .collect();
     daemons.push(first);
     for daemon in &daemons {
         wait_for("all nodes eligible", || {
-            let query = BestQuery { n: 5, ..BestQuery::default() };
-            Some(daemon.service().best(&query).expect("request succeeds").best).filter(|b| b.len() == 5)
+            let query = BestQuery {
+                n: 5,
+                ..BestQuery::default()
+            };
+            Some(
+                daemon
+                    .service()
+                    .best(&query)
+                    .expect("request succeeds")
+                    .best,
+            )
+            .filter(|b| b.len() == 5)
         });
     }
 
@@ -748,29 +1229,63 @@ fn concurrent_placements_across_daemons_spread_out() {
     for _ in 0..ROUNDS {
         let start = std::sync::Barrier::new(daemons.len());
         let choose = |daemon: &Daemon| {
-            let terms = ClaimTerms { cpus: Some(500.0), ..ClaimTerms::default() };
+            let terms = ClaimTerms {
+                cpus: Some(500.0),
+                ..ClaimTerms::default()
+            };
             start.wait();
-            daemon.service().choose(&ChooseRequest { claim: terms, ..ChooseRequest::default() }).expect("placement succeeds")
+            daemon
+                .service()
+                .choose(&ChooseRequest {
+                    claim: terms,
+                    ..ChooseRequest::default()
+                })
+                .expect("placement succeeds")
         };
         let responses: Vec<_> = std::thread::scope(|s| {
-            let threads: Vec<_> = daemons.iter().map(|daemon| s.spawn(|| choose(daemon))).collect();
-            threads.into_iter().map(|t| t.join().expect("join thread")).collect()
+            let threads: Vec<_> = daemons
+                .iter()
+                .map(|daemon| s.spawn(|| choose(daemon)))
+                .collect();
+            threads
+                .into_iter()
+                .map(|t| t.join().expect("join thread"))
+                .collect()
         });
 
-        let nodes: std::collections::BTreeSet<_> = responses.iter().map(|a| a.best[0].name.clone()).collect();
+        let nodes: std::collections::BTreeSet<_> =
+            responses.iter().map(|a| a.best[0].name.clone()).collect();
         used += nodes.len();
         for (daemon, response) in daemons.iter().zip(&responses) {
             assert_eq!((response.claims.len(), response.claims[0].own), (1, true));
-            assert!(response.claims[0].left_seconds > 50.0, "the bid should have become a claim: {response:?}");
-            daemon.service().cancel_claim(response.claims[0].number).expect("cancelled");
+            assert!(
+                response.claims[0].left_seconds > 50.0,
+                "the bid should have become a claim: {response:?}"
+            );
+            daemon
+                .service()
+                .cancel_claim(response.claims[0].number)
+                .expect("cancelled");
         }
         for daemon in &daemons {
-            wait_for("no claims", || Some(()).filter(|()| daemon.service().claims().expect("request succeeds").is_empty()));
+            wait_for("no claims", || {
+                Some(()).filter(|()| {
+                    daemon
+                        .service()
+                        .claims()
+                        .expect("request succeeds")
+                        .is_empty()
+                })
+            });
         }
     }
 
     // If all bids arrive in time, the total is 15. Random choices would average about 10.
-    assert!(used >= 13, "{used} nodes of {} were used", ROUNDS * daemons.len());
+    assert!(
+        used >= 13,
+        "{used} nodes of {} were used",
+        ROUNDS * daemons.len()
+    );
 }
 
 #[test]
@@ -790,17 +1305,37 @@ fn series_returns_history() {
     };
 
     let both = wait_for("ten values of both nodes", || {
-        let response = query_series(&[], &["mem.available", "cpu.busy"], 5.0, None).expect("request succeeds");
+        let response =
+            query_series(&[], &["mem.available", "cpu.busy"], 5.0, None).expect("request succeeds");
         let known = |v: &[Option<f64>]| v.iter().flatten().count();
-        (response.series.len() == 4 && response.series.iter().all(|s| known(&s.values) >= 10)).then_some(response)
+        (response.series.len() == 4 && response.series.iter().all(|s| known(&s.values) >= 10))
+            .then_some(response)
     });
-    assert_eq!((both.step_seconds, both.retention_seconds), (PERIOD.as_secs_f64(), 3600.0));
-    let order: Vec<_> = both.series.iter().map(|s| (s.node.as_str(), s.metric.as_str(), s.values.len())).collect();
-    assert_eq!(order, [("a", "mem.available", 20), ("a", "cpu.busy", 20), ("b", "mem.available", 20), ("b", "cpu.busy", 20)]);
+    assert_eq!(
+        (both.step_seconds, both.retention_seconds),
+        (PERIOD.as_secs_f64(), 3600.0)
+    );
+    let order: Vec<_> = both
+        .series
+        .iter()
+        .map(|s| (s.node.as_str(), s.metric.as_str(), s.values.len()))
+        .collect();
+    assert_eq!(
+        order,
+        [
+            ("a", "mem.available", 20),
+            ("a", "cpu.busy", 20),
+            ("b", "mem.available", 20),
+            ("b", "cpu.busy", 20)
+        ]
+    );
 
     // The latest point matches the snapshot to four significant digits.
     let shown = wait_for("the same value in both", || {
-        let now = query_series(&["a"], &["mem.available"], 5.0, Some(1)).expect("request succeeds").series[0].values[0];
+        let now = query_series(&["a"], &["mem.available"], 5.0, Some(1))
+            .expect("request succeeds")
+            .series[0]
+            .values[0];
         let table = node(&b, "a").expect("entry exists").vitals["mem.available"];
         now.filter(|v| (v / table - 1.0).abs() < 1e-3)
     });
@@ -810,13 +1345,21 @@ fn series_returns_history() {
     for (node, metric, seconds, points, expected) in [
         (&["z"][..], &["load.1"][..], 5.0, None, "z"),
         (&[], &[], 5.0, None, "specify a metric"),
-        (&[], &["load.9"], 5.0, None, "unknown vital \"load.9\"; available vitals: cpu.busy"),
+        (
+            &[],
+            &["load.9"],
+            5.0,
+            None,
+            "unknown vital \"load.9\"; available vitals: cpu.busy",
+        ),
         (&[], &["load.1"], 3601.0, None, "history.retention"),
         (&[], &["load.1"], f64::NAN, None, "seconds must be"),
         (&[], &["load.1"], 5.0, Some(51), "points must be"),
         (&[], &["load.1"; 3], 3600.0, Some(10_001), "points must be"),
     ] {
-        let error = query_series(node, metric, seconds, points).expect_err(expected).to_string();
+        let error = query_series(node, metric, seconds, points)
+            .expect_err(expected)
+            .to_string();
         assert!(error.contains(expected), "{error}");
     }
 }

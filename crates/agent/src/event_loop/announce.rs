@@ -8,19 +8,28 @@ use std::time::Duration;
 impl EventLoop {
     /// Publishes or renews a notice, or withdraws it if `lease` is zero. Returns all current
     /// notices.
-    pub(super) fn announce(&mut self, now: Instant, notice: Notice, lease: Duration) -> Result<Vec<NoticeView>, Error> {
-        self.announced.retain(|(n, expiry)| !(n.topic == notice.topic && n.text == notice.text) && *expiry > now);
+    pub(super) fn announce(
+        &mut self,
+        now: Instant,
+        notice: Notice,
+        lease: Duration,
+    ) -> Result<Vec<NoticeView>, Error> {
+        self.announced.retain(|(n, expiry)| {
+            !(n.topic == notice.topic && n.text == notice.text) && *expiry > now
+        });
         if !lease.is_zero() {
             if self.config.notices.len() + self.announced.len() >= limits::NOTICES_MAX {
                 self.publish_notices(now);
                 return Err(Error::TooMany(format!(
-                    "a node can publish at most {} notices, including configured ones; withdraw one first",
+                    "a node can publish at most {} notices, including configured ones; withdraw \
+                     one first",
                     limits::NOTICES_MAX
                 )));
             }
             // Keep the list sorted so that a renewal does not change the record.
             self.announced.push((notice, now + lease));
-            self.announced.sort_by(|(a, _), (b, _)| (&a.topic, &a.text).cmp(&(&b.topic, &b.text)));
+            self.announced
+                .sort_by(|(a, _), (b, _)| (&a.topic, &a.text).cmp(&(&b.topic, &b.text)));
         }
 
         self.publish_notices(now);
@@ -43,6 +52,11 @@ impl EventLoop {
     }
 
     fn notices(&self) -> Vec<Notice> {
-        self.config.notices.iter().chain(self.announced.iter().map(|(n, _)| n)).cloned().collect()
+        self.config
+            .notices
+            .iter()
+            .chain(self.announced.iter().map(|(n, _)| n))
+            .cloned()
+            .collect()
     }
 }

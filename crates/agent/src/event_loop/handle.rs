@@ -1,6 +1,6 @@
 //! Dispatches events and messages.
 
-use super::{LEAVE_LINGER, EventLoop, housekeeping};
+use super::{EventLoop, LEAVE_LINGER, housekeeping};
 use crate::clock;
 use crate::event::Event;
 use crate::message::Message;
@@ -48,20 +48,30 @@ impl EventLoop {
                 self.handle_samples(now, samples, on_time);
             }
             Message::Facts(facts) => {
-                if housekeeping::has_host_facts(&self.host_facts) && !housekeeping::has_host_facts(&facts) {
+                if housekeeping::has_host_facts(&self.host_facts)
+                    && !housekeeping::has_host_facts(&facts)
+                {
                     // Restarted collectors have no facts yet. Keep the old ones and retry.
-                    self.timers.facts = self.timers.facts.min(now + housekeeping::FACTS_RETRY_INTERVAL);
+                    self.timers.facts = self
+                        .timers
+                        .facts
+                        .min(now + housekeeping::FACTS_RETRY_INTERVAL);
                 } else if facts != self.host_facts {
                     let has_gpus = |f: &Facts| f.number("gpu.count").is_some();
                     if has_gpus(&self.host_facts) && !has_gpus(&facts) {
                         // The GPU driver may have failed temporarily, so check again soon.
-                        self.timers.facts = self.timers.facts.min(now + housekeeping::GPU_DETECTION_DELAY);
+                        self.timers.facts = self
+                            .timers
+                            .facts
+                            .min(now + housekeeping::GPU_DETECTION_DELAY);
                     }
                     self.host_facts = facts;
                     self.publish_facts(now);
                 }
             }
-            Message::Probe(started, report) if started == self.prober.started => self.handle_probe_report(now, report),
+            Message::Probe(started, report) if started == self.prober.started => {
+                self.handle_probe_report(now, report)
+            }
             // Ignore probers replaced by a reload, because their failures would never be cleared.
             Message::Probe(..) => {}
             Message::HttpProbed(id, fault) => {
@@ -77,11 +87,20 @@ impl EventLoop {
             Message::StoreFailed(error) => self.report_state_error(&error),
             // Sending a reply fails harmlessly if the caller has timed out.
             Message::Invite(reply) => drop(reply.try_send(self.invite())),
-            Message::Join { invitation, contact, force, reply } => {
+            Message::Join {
+                invitation,
+                contact,
+                force,
+                reply,
+            } => {
                 drop(reply.try_send(self.join(now, invitation, contact, force)));
             }
             Message::RotateKey(reply) => drop(reply.try_send(self.rotate_key(now))),
-            Message::Announce { notice, lease, reply } => drop(reply.try_send(self.announce(now, notice, lease))),
+            Message::Announce {
+                notice,
+                lease,
+                reply,
+            } => drop(reply.try_send(self.announce(now, notice, lease))),
             Message::Claim(operation, reply) => drop(reply.try_send(self.claim(now, operation))),
             Message::Reload(reply) => drop(reply.try_send(self.reload(now))),
             Message::Serving => {
@@ -103,7 +122,9 @@ impl EventLoop {
     /// Processes a round and makes it available to the API.
     fn handle_samples(&mut self, now: Instant, mut samples: Samples, publish: bool) {
         self.process_samples(now, &mut samples, publish);
-        self.shared.samples.store(Some(Arc::new((Arc::new(samples), now))));
+        self.shared
+            .samples
+            .store(Some(Arc::new((Arc::new(samples), now))));
     }
 
     /// Adds daemon and probe metrics, then gossips the vitals if `publish` is set.
@@ -125,11 +146,24 @@ impl EventLoop {
         let mut empty = self.collector.abandon_round();
         self.process_samples(now, &mut empty, true);
 
-        let latest = match self.shared.samples.load_full().filter(|previous| now - previous.1 < SAMPLES_AGE_MAX) {
-            Some(previous) => (Samples { reports: empty.reports, ..Samples::clone(&previous.0) }, previous.1),
+        let latest = match self
+            .shared
+            .samples
+            .load_full()
+            .filter(|previous| now - previous.1 < SAMPLES_AGE_MAX)
+        {
+            Some(previous) => (
+                Samples {
+                    reports: empty.reports,
+                    ..Samples::clone(&previous.0)
+                },
+                previous.1,
+            ),
             None => (empty, now),
         };
-        self.shared.samples.store(Some(Arc::new((Arc::new(latest.0), latest.1))));
+        self.shared
+            .samples
+            .store(Some(Arc::new((Arc::new(latest.0), latest.1))));
     }
 
     /// Begins shutdown, notifying the cluster first if `leave` is set.
@@ -144,7 +178,11 @@ impl EventLoop {
         let linger = if leave {
             tracing::info!("leaving the cluster");
             self.command(now, Command::Leave);
-            if self.node.links(now).is_empty() { std::time::Duration::ZERO } else { LEAVE_LINGER }
+            if self.node.links(now).is_empty() {
+                std::time::Duration::ZERO
+            } else {
+                LEAVE_LINGER
+            }
         } else {
             std::time::Duration::ZERO
         };

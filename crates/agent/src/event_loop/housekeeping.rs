@@ -79,27 +79,45 @@ impl EventLoop {
 
         let snapshot = self.shared.snapshot.load();
         self.systemd.ping_watchdog(now, || {
-            let alive = snapshot.nodes.iter().filter(|n| n.state == MemberState::Alive).count();
+            let alive = snapshot
+                .nodes
+                .iter()
+                .filter(|n| n.state == MemberState::Alive)
+                .count();
             format!("{alive} of {} nodes alive", snapshot.nodes.len())
         });
     }
 
     /// Returns the reader activity and slowdown that determine the collector intervals.
     pub(super) fn demand(&self, now: Instant) -> Demand {
-        Demand { has_readers: self.shared.has_sample_readers(now), slowdown: self.budget.slowdown() }
+        Demand {
+            has_readers: self.shared.has_sample_readers(now),
+            slowdown: self.budget.slowdown(),
+        }
     }
 
     /// Updates the collector slowdown and logs state changes.
     fn enforce_cpu_budget(&mut self, now: Instant) {
-        let Some(change) = self.budget.update(now, clock::process_time()) else { return };
+        let Some(change) = self.budget.update(now, clock::process_time()) else {
+            return;
+        };
         let slowdown = (self.budget.slowdown() * 10.0).round() / 10.0;
         let reason = self.budget.reason().unwrap_or_default();
         match change {
-            ThrottleChange::Started => tracing::info!(slowdown, reason, "throttling collectors to meet the CPU budget"),
+            ThrottleChange::Started => tracing::info!(
+                slowdown,
+                reason,
+                "throttling collectors to meet the CPU budget"
+            ),
             ThrottleChange::Stopped => tracing::info!("collectors are no longer throttled"),
             ThrottleChange::Exhausted => {
                 if let Some(suppressed) = self.logs.budget.check(now) {
-                    tracing::warn!(slowdown, reason, suppressed, "CPU budget exceeded despite throttling");
+                    tracing::warn!(
+                        slowdown,
+                        reason,
+                        suppressed,
+                        "CPU budget exceeded despite throttling"
+                    );
                 }
             }
         }
@@ -137,7 +155,9 @@ impl EventLoop {
         if !self.config.discovery.enabled {
             return;
         }
-        if let Err(error) = self.sockets.open_discovery(self.config.discovery.group, &self.interfaces)
+        if let Err(error) = self
+            .sockets
+            .open_discovery(self.config.discovery.group, &self.interfaces)
             && let Some(suppressed) = self.logs.discovery.check(now)
         {
             tracing::info!(%error, suppressed, "LAN discovery unavailable; using seeds only");
@@ -146,7 +166,10 @@ impl EventLoop {
 
     /// Passes the host and configuration facts to the node.
     pub(super) fn publish_facts(&mut self, now: Instant) {
-        self.node.handle_facts(now, super::start::merged_facts(&self.config, &self.host_facts));
+        self.node.handle_facts(
+            now,
+            super::start::merged_facts(&self.config, &self.host_facts),
+        );
         self.schedule_snapshot(now);
     }
 
@@ -155,12 +178,21 @@ impl EventLoop {
         let peers = self.peers();
         if !peers.is_empty() {
             self.seeds.peers.clone_from(&peers);
-            self.store(move |state| if same_addresses(&peers, &state.peers()) { Ok(()) } else { state.store_peers(&peers) });
+            self.store(move |state| {
+                if same_addresses(&peers, &state.peers()) {
+                    Ok(())
+                } else {
+                    state.store_peers(&peers)
+                }
+            });
         }
     }
 
     /// Queues a write to the state directory without blocking.
-    pub(super) fn store(&mut self, job: impl FnOnce(&StateDir) -> Result<(), StateError> + Send + 'static) {
+    pub(super) fn store(
+        &mut self,
+        job: impl FnOnce(&StateDir) -> Result<(), StateError> + Send + 'static,
+    ) {
         if let Err(error) = self.state.store(job) {
             self.report_state_error(&error);
         }
@@ -170,7 +202,10 @@ impl EventLoop {
     fn peers(&self) -> Vec<SocketAddr> {
         let now = clock::now();
         let snapshot = self.node.snapshot(now);
-        let alive = snapshot.nodes.iter().filter(|n| n.state == MemberState::Alive && n.record.id != self.id);
+        let alive = snapshot
+            .nodes
+            .iter()
+            .filter(|n| n.state == MemberState::Alive && n.record.id != self.id);
         let mut peers: Vec<SocketAddr> = self.node.links(now).iter().map(|l| l.address).collect();
         for address in alive.filter_map(|n| n.record.addresses.first()) {
             if !peers.contains(address) {
@@ -194,7 +229,12 @@ impl EventLoop {
 
     /// Appends the daemon's metrics to `samples`.
     pub(super) fn add_self_metrics(&mut self, samples: &mut Samples) {
-        self_metrics::add(samples, &self.counters(), self.stats.delay.as_secs_f64(), &self.budget);
+        self_metrics::add(
+            samples,
+            &self.counters(),
+            self.stats.delay.as_secs_f64(),
+            &self.budget,
+        );
         self.stats.delay = Duration::ZERO;
     }
 
@@ -220,7 +260,8 @@ impl EventLoop {
     pub(super) fn publish_status(&mut self, now: Instant) {
         let (since, used) = self.timers.cpu_baseline;
         let used_now = clock::process_time();
-        let cpu_ratio = (now > since).then(|| (used_now.saturating_sub(used)).as_secs_f64() / (now - since).as_secs_f64());
+        let cpu_ratio = (now > since)
+            .then(|| (used_now.saturating_sub(used)).as_secs_f64() / (now - since).as_secs_f64());
         self.timers.cpu_baseline = (now, used_now);
 
         let clock = self.node.clock();
@@ -246,7 +287,12 @@ impl EventLoop {
             links: links.collect(),
             clock_locked: clock.locked,
             clock_error_seconds: clock.error.as_secs_f64(),
-            seeds_waiting: self.node.seeds_waiting().iter().map(ToString::to_string).collect(),
+            seeds_waiting: self
+                .node
+                .seeds_waiting()
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
             cpu_ratio,
             budget: self.budget.clone(),
             resident_bytes: self_metrics::resident_bytes(),
@@ -262,7 +308,11 @@ pub(super) fn advertised_addresses(
     bound: &[SocketAddr],
     interfaces: &[interfaces::Interface],
 ) -> Vec<SocketAddr> {
-    if config.gossip.advertise.is_empty() { interfaces::advertised(bound, interfaces) } else { config.gossip.advertise.clone() }
+    if config.gossip.advertise.is_empty() {
+        interfaces::advertised(bound, interfaces)
+    } else {
+        config.gossip.advertise.clone()
+    }
 }
 
 /// Returns whether all non-loopback addresses have disappeared. This is not advertised: no peer is
@@ -295,7 +345,11 @@ mod tests {
 
     #[test]
     fn distinguishes_outage_from_address_change() {
-        let list = |l: &[&str]| l.iter().map(|a| a.parse().expect(a)).collect::<Vec<SocketAddr>>();
+        let list = |l: &[&str]| {
+            l.iter()
+                .map(|a| a.parse().expect(a))
+                .collect::<Vec<SocketAddr>>()
+        };
         for (current, previous, expected) in [
             (&["127.0.0.1:1"][..], &["10.0.0.1:1"][..], true),
             (&[], &["10.0.0.1:1"], true),
@@ -303,13 +357,20 @@ mod tests {
             (&["127.0.0.1:1"], &["127.0.0.1:2"], false),
             (&["10.0.0.1:1"], &["127.0.0.1:1"], false),
         ] {
-            assert_eq!(is_network_down(&list(current), &list(previous)), expected, "{current:?} after {previous:?}");
+            assert_eq!(
+                is_network_down(&list(current), &list(previous)),
+                expected,
+                "{current:?} after {previous:?}"
+            );
         }
     }
 
     #[test]
     fn address_comparison_ignores_order() {
-        let (a, b) = (SocketAddr::from(([10, 0, 0, 1], 1)), SocketAddr::from(([10, 0, 0, 2], 1)));
+        let (a, b) = (
+            SocketAddr::from(([10, 0, 0, 1], 1)),
+            SocketAddr::from(([10, 0, 0, 2], 1)),
+        );
         assert!(same_addresses(&[a, b], &[b, a]) && !same_addresses(&[a], &[a, b]));
     }
 }

@@ -3,9 +3,9 @@
 
 mod announce;
 mod claim;
-mod http_probe;
 mod handle;
 mod housekeeping;
+mod http_probe;
 mod output;
 pub(crate) mod probes;
 mod requests;
@@ -22,9 +22,9 @@ use crate::clock::{self, SuspendDetector, timespec};
 use crate::collect::CollectorHandle;
 use crate::config::Config;
 use crate::event::Event;
-use crate::message::Message;
 use crate::log::LogRateLimiter;
 use crate::mailbox::Mailbox;
+use crate::message::Message;
 use crate::net::interfaces::Interface;
 use crate::net::resolve::Resolver;
 use crate::net::{AddressWatch, DATAGRAM_BYTES_MAX, Sockets};
@@ -171,8 +171,13 @@ impl EventLoop {
                 if batch_done && self.node.deadline() + TIMER_DELAY_MAX <= clock::now() {
                     break;
                 }
-                let Some((length, from)) = self.sockets.receive(index, buffer) else { break };
-                self.handle(Event::Datagram { from, bytes: &mut buffer[..length] });
+                let Some((length, from)) = self.sockets.receive(index, buffer) else {
+                    break;
+                };
+                self.handle(Event::Datagram {
+                    from,
+                    bytes: &mut buffer[..length],
+                });
             }
             // Send the replies before reading the next socket.
             self.flush();
@@ -187,7 +192,9 @@ impl EventLoop {
         if ready.mailbox {
             self.mailbox.reset();
             for count in 1..=MESSAGE_BATCH {
-                let Some(message) = self.mailbox.try_recv() else { break };
+                let Some(message) = self.mailbox.try_recv() else {
+                    break;
+                };
                 self.handle(Event::Message(message));
                 if count == MESSAGE_BATCH {
                     // Handle any remaining messages in the next iteration.
@@ -200,7 +207,8 @@ impl EventLoop {
             if let Some(watch) = &self.watch {
                 watch.drain();
             }
-            self.timers.addresses = clock::now().max(self.timers.addresses_last + ADDRESS_CHECK_INTERVAL_MIN);
+            self.timers.addresses =
+                clock::now().max(self.timers.addresses_last + ADDRESS_CHECK_INTERVAL_MIN);
         }
 
         let now = clock::now();
@@ -233,20 +241,35 @@ impl EventLoop {
             self.collector.deadline(),
             self.stop_at,
         ];
-        let next = deadlines.into_iter().flatten().min().unwrap_or(Instant::NEVER);
+        let next = deadlines
+            .into_iter()
+            .flatten()
+            .min()
+            .unwrap_or(Instant::NEVER);
         let timeout = timespec((next - now).min(POLL_TIMEOUT_MAX));
 
         let mut fds: Vec<PollFd<'_>> = Vec::with_capacity(16);
         let input = |fd| PollFd::from_borrowed_fd(fd, PollFlags::IN);
         fds.push(input(self.mailbox.waker()));
-        let signals = self.signals.as_ref().map(|s| (fds.len(), fds.push(input(s.fd()))).0);
-        let watch = self.watch.as_ref().map(|w| (fds.len(), fds.push(input(w.fd()))).0);
+        let signals = self
+            .signals
+            .as_ref()
+            .map(|s| (fds.len(), fds.push(input(s.fd()))).0);
+        let watch = self
+            .watch
+            .as_ref()
+            .map(|w| (fds.len(), fds.push(input(w.fd()))).0);
         let first_socket = fds.len();
         fds.extend(self.sockets.fds().map(input));
 
         if poll(&mut fds, Some(&timeout)).is_err() {
             // After `EINTR` or `ENOMEM`, try the inputs anyway. They are all non-blocking.
-            return Ready { mailbox: true, signal: true, addresses: false, sockets: u32::MAX >> (32 - (fds.len() - first_socket)) };
+            return Ready {
+                mailbox: true,
+                signal: true,
+                addresses: false,
+                sockets: u32::MAX >> (32 - (fds.len() - first_socket)),
+            };
         }
 
         let is_ready = |i: usize| !fds[i].revents().is_empty();
@@ -264,7 +287,9 @@ impl EventLoop {
 fn enable_realtime() {
     match realtime::raise_thread_priority(false) {
         Ok(()) => tracing::info!("real-time priority enabled"),
-        Err(error) => tracing::warn!(%error, "cannot enable real-time priority; requires CAP_SYS_NICE or RLIMIT_RTPRIO"),
+        Err(error) => {
+            tracing::warn!(%error, "cannot enable real-time priority; requires CAP_SYS_NICE or RLIMIT_RTPRIO")
+        }
     }
     match realtime::lock_memory() {
         Ok(()) => tracing::info!("memory locked"),

@@ -56,7 +56,12 @@ impl EventLoop {
         while let Some(event) = self.node.poll_event() {
             match event {
                 Event::SampleDue => self.collector.request_round(now, self.demand(now)),
-                Event::Member { id, name, state, incarnation } => {
+                Event::Member {
+                    id,
+                    name,
+                    state,
+                    incarnation,
+                } => {
                     if self.shared.has_snapshot_readers(now) || !self.shared.fanout.is_empty() {
                         self.publish_within(now, SNAPSHOT_INTERVAL_MIN);
                     }
@@ -64,13 +69,38 @@ impl EventLoop {
                         tracing::info!(%name, id = %id.short(), %state, suppressed, "member state changed");
                     }
                     let (name, id) = (name.to_string(), id.to_string());
-                    self.queue_event(now, api::Event::Member { name, id, state: state.into(), incarnation: incarnation.0 });
+                    self.queue_event(
+                        now,
+                        api::Event::Member {
+                            name,
+                            id,
+                            state: state.into(),
+                            incarnation: incarnation.0,
+                        },
+                    );
                 }
-                Event::Zone { name, stale: true } => tracing::warn!(zone = %name, "zone is unreachable"),
-                Event::Zone { name, stale: false } => tracing::info!(zone = %name, "zone is reachable again"),
-                Event::Record { id, name, incarnation, sequence } => {
+                Event::Zone { name, stale: true } => {
+                    tracing::warn!(zone = %name, "zone is unreachable")
+                }
+                Event::Zone { name, stale: false } => {
+                    tracing::info!(zone = %name, "zone is reachable again")
+                }
+                Event::Record {
+                    id,
+                    name,
+                    incarnation,
+                    sequence,
+                } => {
                     let (name, id) = (name.to_string(), id.to_string());
-                    self.queue_event(now, api::Event::Record { name, id, incarnation: incarnation.0, sequence: sequence.0 });
+                    self.queue_event(
+                        now,
+                        api::Event::Record {
+                            name,
+                            id,
+                            incarnation: incarnation.0,
+                            sequence: sequence.0,
+                        },
+                    );
                 }
                 Event::Keyring(keyring) => self.handle_keyring_change(now, keyring),
                 Event::Incarnation(incarnation) => self.handle_incarnation_change(now, incarnation),
@@ -100,14 +130,25 @@ impl EventLoop {
         if self.timers.snapshot.is_none() {
             let interval = self.timers.snapshot_interval;
             let idle_interval = SNAPSHOT_IDLE_INTERVAL.min(self.config.period / 2);
-            self.publish_within(now, if self.shared.has_snapshot_readers(now) { interval } else { interval.max(idle_interval) });
+            self.publish_within(
+                now,
+                if self.shared.has_snapshot_readers(now) {
+                    interval
+                } else {
+                    interval.max(idle_interval)
+                },
+            );
         }
     }
 
     /// Schedules a snapshot no later than `interval` after the previous one.
     fn publish_within(&mut self, now: Instant, interval: Duration) {
         let due = (self.timers.snapshot_last + interval).max(now);
-        self.timers.snapshot = Some(self.timers.snapshot.map_or(due, |scheduled| scheduled.min(due)));
+        self.timers.snapshot = Some(
+            self.timers
+                .snapshot
+                .map_or(due, |scheduled| scheduled.min(due)),
+        );
     }
 
     /// Publishes a snapshot for a new reader, unless one was just published.
@@ -128,15 +169,22 @@ impl EventLoop {
     pub(super) fn publish(&mut self, now: Instant) {
         // Measure CPU time rather than elapsed time, which preemption would inflate on a busy host.
         let before = clock::thread_time();
-        let mut snapshot = self.spare_snapshot.take().unwrap_or_else(|| Snapshot::empty(self.id));
+        let mut snapshot = self
+            .spare_snapshot
+            .take()
+            .unwrap_or_else(|| Snapshot::empty(self.id));
         self.node.refresh(now, &mut snapshot);
         self.spare_snapshot = self.shared.publish(snapshot);
-        self.pending_events.drain(..).for_each(|event| self.shared.fanout.broadcast(&event));
+        self.pending_events
+            .drain(..)
+            .for_each(|event| self.shared.fanout.broadcast(&event));
 
         let cost = clock::thread_time().saturating_sub(before);
         self.stats.snapshots += 1;
         self.timers.snapshot = None;
         self.timers.snapshot_last = now;
-        self.timers.snapshot_interval = SNAPSHOT_INTERVAL_MIN.max(cost * SNAPSHOT_COST_FACTOR).min(Duration::from_secs(1));
+        self.timers.snapshot_interval = SNAPSHOT_INTERVAL_MIN
+            .max(cost * SNAPSHOT_COST_FACTOR)
+            .min(Duration::from_secs(1));
     }
 }

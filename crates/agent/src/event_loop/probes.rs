@@ -3,12 +3,12 @@
 
 use super::EventLoop;
 use crate::config::{Config, ValueSource};
-use crate::message::Message;
 use crate::mailbox::Sender;
-use peermon_api::{HealthResponse, PeerHealthView, ProbeView, ReasonView, Reachability};
-use peermon_collector::probe::{self, KINDS, Probes, Report, ProbeContext};
-use peermon_model::{Metric, Instant, MemberState, Notice, Sample, Samples, Unit};
-use peermon_node::{PeerStatus, Problem, ProbeState};
+use crate::message::Message;
+use peermon_api::{HealthResponse, PeerHealthView, ProbeView, Reachability, ReasonView};
+use peermon_collector::probe::{self, KINDS, ProbeContext, Probes, Report};
+use peermon_model::{Instant, MemberState, Metric, Notice, Sample, Samples, Unit};
+use peermon_node::{PeerStatus, ProbeState, Problem};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -19,12 +19,31 @@ const CONTEXT_INITIAL_DELAY: Duration = Duration::from_secs(2);
 /// Number of peers whose names the resolver probe looks up.
 const CONTEXT_PEERS_MAX: usize = 16;
 
-static SCORE: Metric = Metric::gauge("health.score", Unit::Ratio, "Health score from the self-probes, from 0 (unusable) to 1 (healthy).");
-static REACHABLE: Metric = Metric::gauge("peers.reachable", Unit::Count, "Peers that this node can reach reliably.");
-static KNOWN: Metric = Metric::gauge("peers.known", Unit::Count, "Peers whose reachability from this node is known.");
-static REACHABLE_BY: Metric = Metric::gauge("peers.reachable_by", Unit::Count, "Peers that report this node as reachable.");
-static KNOWN_BY: Metric =
-    Metric::gauge("peers.known_by", Unit::Count, "Peers that recently reported whether they can reach this node.");
+static SCORE: Metric = Metric::gauge(
+    "health.score",
+    Unit::Ratio,
+    "Health score from the self-probes, from 0 (unusable) to 1 (healthy).",
+);
+static REACHABLE: Metric = Metric::gauge(
+    "peers.reachable",
+    Unit::Count,
+    "Peers that this node can reach reliably.",
+);
+static KNOWN: Metric = Metric::gauge(
+    "peers.known",
+    Unit::Count,
+    "Peers whose reachability from this node is known.",
+);
+static REACHABLE_BY: Metric = Metric::gauge(
+    "peers.reachable_by",
+    Unit::Count,
+    "Peers that report this node as reachable.",
+);
+static KNOWN_BY: Metric = Metric::gauge(
+    "peers.known_by",
+    Unit::Count,
+    "Peers that recently reported whether they can reach this node.",
+);
 
 /// Health and reachability metrics.
 pub(crate) static METRICS: &[&Metric] = &[&SCORE, &REACHABLE, &KNOWN, &REACHABLE_BY, &KNOWN_BY];
@@ -43,11 +62,19 @@ pub(crate) struct ProberHandle {
 impl ProberHandle {
     /// Starts the probes, unless they are disabled or the node replays a trace.
     pub(crate) fn start(config: &Config, sender: &Sender<Message>, now: Instant) -> Self {
-        let context = ProbeContext { write_dirs: config.probes.write.clone(), ..ProbeContext::default() };
+        let context = ProbeContext {
+            write_dirs: config.probes.write.clone(),
+            ..ProbeContext::default()
+        };
         let sender = sender.clone();
-        let start = || Probes::start(&config.probes.without, context, move |report| sender.send(Message::Probe(now, report)));
+        let start = || {
+            Probes::start(&config.probes.without, context, move |report| {
+                sender.send(Message::Probe(now, report))
+            })
+        };
         let probes = match config.source {
-            ValueSource::Host if !config.probes.without.iter().any(|w| w == "all") => match start() {
+            ValueSource::Host if !config.probes.without.iter().any(|w| w == "all") => match start()
+            {
                 Ok(probes) => Some(probes),
                 Err(error) => {
                     tracing::error!(%error, "cannot start self-probes; continuing without them");
@@ -56,7 +83,12 @@ impl ProberHandle {
             },
             _ => None,
         };
-        ProberHandle { probes, started: now, next_update: now + CONTEXT_INITIAL_DELAY, peers: Vec::new() }
+        ProberHandle {
+            probes,
+            started: now,
+            next_update: now + CONTEXT_INITIAL_DELAY,
+            peers: Vec::new(),
+        }
     }
 }
 
@@ -64,14 +96,22 @@ impl EventLoop {
     /// Restarts the probes with the current configuration and discards their results.
     pub(super) fn restart_probes(&mut self, now: Instant) {
         self.prober = ProberHandle::start(&self.config, &self.shared.sender, now);
-        let stale: Vec<_> = self.node.probes().map(|(probe, instance, _)| (probe, instance.cloned())).collect();
-        stale.iter().for_each(|(probe, instance)| self.node.remove_probe(now, probe, instance.as_ref()));
+        let stale: Vec<_> = self
+            .node
+            .probes()
+            .map(|(probe, instance, _)| (probe, instance.cloned()))
+            .collect();
+        stale
+            .iter()
+            .for_each(|(probe, instance)| self.node.remove_probe(now, probe, instance.as_ref()));
     }
 
     pub(super) fn handle_probe_report(&mut self, now: Instant, report: Report) {
         match report {
             Report::Result(result) => self.node.handle_probe(now, &result),
-            Report::Removed(probe, instance) => self.node.remove_probe(now, probe, instance.as_ref()),
+            Report::Removed(probe, instance) => {
+                self.node.remove_probe(now, probe, instance.as_ref())
+            }
         }
         self.schedule_snapshot(now);
     }
@@ -89,29 +129,60 @@ impl EventLoop {
     /// Sends the current membership to the probes when it changes or an update is due.
     pub(super) fn update_probe_context(&mut self, now: Instant) {
         let snapshot = self.shared.snapshot.load();
-        let up = snapshot.nodes.iter().filter(|n| n.state == MemberState::Alive);
-        let peers = up.clone().filter(|n| n.record.id != self.id).take(CONTEXT_PEERS_MAX);
-        let peers =
-            peers.map(|n| (n.record.name.to_string(), n.record.addresses.iter().map(|a| a.ip().to_canonical()).collect()));
+        let up = snapshot
+            .nodes
+            .iter()
+            .filter(|n| n.state == MemberState::Alive);
+        let peers = up
+            .clone()
+            .filter(|n| n.record.id != self.id)
+            .take(CONTEXT_PEERS_MAX);
+        let peers = peers.map(|n| {
+            (
+                n.record.name.to_string(),
+                n.record
+                    .addresses
+                    .iter()
+                    .map(|a| a.ip().to_canonical())
+                    .collect(),
+            )
+        });
         let peers: Vec<_> = peers.collect();
 
         // Send changes immediately, because DNS may already reflect them.
         let is_due = self.prober.next_update <= now || peers != self.prober.peers;
-        let Some(probes) = self.prober.probes.as_ref().filter(|_| is_due) else { return };
+        let Some(probes) = self.prober.probes.as_ref().filter(|_| is_due) else {
+            return;
+        };
         self.prober.next_update = now + CONTEXT_INTERVAL;
         self.prober.peers.clone_from(&peers);
-        probes.set_context(ProbeContext { peers, members: up.count(), write_dirs: self.config.probes.write.clone() });
+        probes.set_context(ProbeContext {
+            peers,
+            members: up.count(),
+            write_dirs: self.config.probes.write.clone(),
+        });
     }
 
     /// Appends the probe and health metrics to `samples`.
     pub(super) fn add_probe_metrics(&self, now: Instant, samples: &mut Samples) {
         let mut push = |metric, instance: Option<&std::sync::Arc<str>>, value| {
-            samples.list.push(Sample { metric, instance: instance.cloned(), labels: None, value });
+            samples.list.push(Sample {
+                metric,
+                instance: instance.cloned(),
+                labels: None,
+                value,
+            });
         };
 
         for (name, instance, state) in self.node.probes() {
-            let Some(kind) = KINDS.iter().find(|k| k.name == name) else { continue };
-            push(kind.failed, instance, f64::from(state.history.failed() + state.history.late()));
+            let Some(kind) = KINDS.iter().find(|k| k.name == name) else {
+                continue;
+            };
+            push(
+                kind.failed,
+                instance,
+                f64::from(state.history.failed() + state.history.late()),
+            );
             if let Some(mean) = state.mean {
                 push(kind.time, instance, mean);
             }
@@ -119,7 +190,12 @@ impl EventLoop {
 
         let (outbound, inbound) = (self.node.outbound(), self.node.inbound(now));
         push(&SCORE, None, self.node.health_score(now));
-        for (metric, n) in [(&REACHABLE, outbound.0), (&KNOWN, outbound.1), (&REACHABLE_BY, inbound.0), (&KNOWN_BY, inbound.1)] {
+        for (metric, n) in [
+            (&REACHABLE, outbound.0),
+            (&KNOWN, outbound.1),
+            (&REACHABLE_BY, inbound.0),
+            (&KNOWN_BY, inbound.1),
+        ] {
             push(metric, None, n as f64);
         }
     }
@@ -132,15 +208,18 @@ impl EventLoop {
             severity: r.severity.name().to_string(),
             seconds: (now - r.since).as_secs_f64(),
         };
-        let probe = |(name, instance, state): (&'static str, Option<&std::sync::Arc<str>>, &ProbeState)| ProbeView {
-            probe: name.to_string(),
-            instance: instance.map(ToString::to_string),
-            history: state.history.to_string(),
-            attempts: state.attempts,
-            seconds: state.duration.as_secs_f64(),
-            mean_seconds: state.mean,
-            reason: state.problem.as_ref().map(reason),
-        };
+        let probe =
+            |(name, instance, state): (&'static str, Option<&std::sync::Arc<str>>, &ProbeState)| {
+                ProbeView {
+                    probe: name.to_string(),
+                    instance: instance.map(ToString::to_string),
+                    history: state.history.to_string(),
+                    attempts: state.attempts,
+                    seconds: state.duration.as_secs_f64(),
+                    mean_seconds: state.mean,
+                    reason: state.problem.as_ref().map(reason),
+                }
+            };
         let visibility = |(reachable, total)| Reachability { reachable, total };
 
         let snapshot = self.shared.snapshot.load();

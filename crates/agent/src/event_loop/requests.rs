@@ -7,7 +7,7 @@ use crate::collect::{self, CollectorHandle};
 use crate::config::Config;
 use crate::message::ReloadError;
 use crate::net::interfaces;
-use crate::state::{self, StoredIncarnation, StateDir, StateError};
+use crate::state::{self, StateDir, StateError, StoredIncarnation};
 use peermon_api::{Error, Invitation, JoinResponse};
 use peermon_collector::Source;
 use peermon_model::{Incarnation, Instant, MemberState};
@@ -22,21 +22,41 @@ impl EventLoop {
         let mut addresses = self.addresses.clone();
         interfaces::truncate_keeping_families(&mut addresses, trust::Invitation::ADDRESSES_MAX / 2);
         let snapshot = self.shared.snapshot.load();
-        let others = snapshot.nodes.iter().filter(|n| n.state == MemberState::Alive && n.record.id != self.id);
-        for a in others.filter_map(|n| n.record.addresses.first()).chain(&self.addresses) {
+        let others = snapshot
+            .nodes
+            .iter()
+            .filter(|n| n.state == MemberState::Alive && n.record.id != self.id);
+        for a in others
+            .filter_map(|n| n.record.addresses.first())
+            .chain(&self.addresses)
+        {
             if !addresses.contains(a) && addresses.len() < trust::Invitation::ADDRESSES_MAX {
                 addresses.push(*a);
             }
         }
         if addresses.is_empty() {
-            return Err(Error::Unavailable("this node has no reachable address; set gossip.advertise".into()));
+            return Err(Error::Unavailable(
+                "this node has no reachable address; set gossip.advertise".into(),
+            ));
         }
 
         let id = self.keyring.newest();
-        let key = self.keyring.key(id).unwrap_or_else(|| self.keyring.sending_key()).clone();
+        let key = self
+            .keyring
+            .key(id)
+            .unwrap_or_else(|| self.keyring.sending_key())
+            .clone();
         let generation = self.keyring.generation(id).unwrap_or(1);
-        let token = trust::Invitation { addresses: addresses.clone(), generation, key }.to_string();
-        Ok(Invitation { token, addresses: addresses.iter().map(ToString::to_string).collect() })
+        let token = trust::Invitation {
+            addresses: addresses.clone(),
+            generation,
+            key,
+        }
+        .to_string();
+        Ok(Invitation {
+            token,
+            addresses: addresses.iter().map(ToString::to_string).collect(),
+        })
     }
 
     /// Contacts the given addresses, first switching cluster if the invitation has an unknown key.
@@ -51,10 +71,15 @@ impl EventLoop {
         let new_cluster = foreign.is_some();
         if let Some(invitation) = foreign {
             let snapshot = self.node.snapshot(now);
-            let others = snapshot.nodes.iter().filter(|n| n.record.id != self.id && n.state == MemberState::Alive).count();
+            let others = snapshot
+                .nodes
+                .iter()
+                .filter(|n| n.record.id != self.id && n.state == MemberState::Alive)
+                .count();
             if others > 0 && !force {
                 return Err(Error::Conflict(format!(
-                    "the token is for a different cluster, and this node's cluster has {others} other node(s); use --force to switch clusters"
+                    "the token is for a different cluster, and this node's cluster has {others} \
+                     other node(s); use --force to switch clusters"
                 )));
             }
 
@@ -76,13 +101,18 @@ impl EventLoop {
         self.command(now, Command::Contact(contact));
         self.publish(now);
         self.publish_status(now);
-        Ok(JoinResponse { contacting, new_cluster })
+        Ok(JoinResponse {
+            contacting,
+            new_cluster,
+        })
     }
 
     /// Starts a key rotation. The new key is used for sending once all members have it.
     pub(super) fn rotate_key(&mut self, now: Instant) -> Result<(), Error> {
         if self.keyring.newest() != self.keyring.sending() {
-            return Err(Error::Conflict("a key rotation is already in progress; see `peermon key list`".into()));
+            return Err(Error::Conflict(
+                "a key rotation is already in progress; see `peermon key list`".into(),
+            ));
         }
 
         // Check that the key file is writable, or this node would be locked out after a restart.
@@ -97,7 +127,9 @@ impl EventLoop {
             }
         };
 
-        self.node.handle_command(now, Command::RotateKey(key)).map_err(|e| Error::Conflict(e.to_string()))?;
+        self.node
+            .handle_command(now, Command::RotateKey(key))
+            .map_err(|e| Error::Conflict(e.to_string()))?;
         self.process_node_events(now);
         self.publish_status(now);
         Ok(())
@@ -110,17 +142,25 @@ impl EventLoop {
         then: impl FnOnce(&StateDir) -> Result<T, StateError> + Send + 'static,
     ) -> Result<T, Error> {
         let (new, current) = (keyring.clone(), self.keyring.clone());
-        let result = self.state.call(move |state| state.store_keyring(&new).and_then(|()| then(state)));
+        let result = self
+            .state
+            .call(move |state| state.store_keyring(&new).and_then(|()| then(state)));
         result.map_err(|error| {
             // The write may have succeeded or may finish later, so roll it back.
             self.store(move |state| state.sync_keyring(&current).map(drop));
-            Error::Unavailable(format!("cannot store the cluster key, so nothing was changed: {error}"))
+            Error::Unavailable(format!(
+                "cannot store the cluster key, so nothing was changed: {error}"
+            ))
         })
     }
 
     /// Stores the updated cluster keys.
     pub(super) fn handle_keyring_change(&mut self, _now: Instant, keyring: Keyring) {
-        tracing::info!(newest = keyring.newest(), sending = keyring.sending(), "cluster keys changed");
+        tracing::info!(
+            newest = keyring.newest(),
+            sending = keyring.sending(),
+            "cluster keys changed"
+        );
         self.keyring = keyring.clone();
         self.store(move |state| state.store_keyring(&keyring));
     }
@@ -150,7 +190,10 @@ impl EventLoop {
     /// Replaces the node with a new incarnation, which rejoins with an empty member list.
     fn restart_node(&mut self, now: Instant, key: NodeKey) {
         let minimum = clock::unix_seconds().max(u64::from(self.incarnation.0) + 1);
-        let stored = self.state.call(move |state| Ok(state.next_incarnation(minimum))).unwrap_or_else(|error| StoredIncarnation::unstored(minimum, error));
+        let stored = self
+            .state
+            .call(move |state| Ok(state.next_incarnation(minimum)))
+            .unwrap_or_else(|error| StoredIncarnation::unstored(minimum, error));
         if let Some(error) = &stored.error {
             self.report_state_error(error);
         }
@@ -158,7 +201,13 @@ impl EventLoop {
         self.id = key.id();
         self.incarnation = stored.incarnation;
         let seeds = self.all_seeds();
-        let config = start::node_config(&self.config, &self.host_facts, self.addresses.clone(), seeds, self.sockets.families());
+        let config = start::node_config(
+            &self.config,
+            &self.host_facts,
+            self.addresses.clone(),
+            seeds,
+            self.sockets.families(),
+        );
         self.node = start::new_node(config, key, stored.incarnation, self.keyring.clone(), now);
         self.publish_notices(now);
         self.publish(now);
@@ -166,7 +215,12 @@ impl EventLoop {
 
     /// Replaces the collector thread. The old one exits when its handle is dropped.
     fn restart_collectors(&mut self, source: Box<dyn Source>) {
-        match CollectorHandle::start(source, self.config.period, self.config.realtime, start::collector_callback(&self.shared.sender)) {
+        match CollectorHandle::start(
+            source,
+            self.config.period,
+            self.config.realtime,
+            start::collector_callback(&self.shared.sender),
+        ) {
             Ok(mut collector) => {
                 collector.late_rounds = self.collector.late_rounds;
                 collector.request_unpublished_round(self.demand(clock::now()));
@@ -174,9 +228,14 @@ impl EventLoop {
                 // The `cpu` probe depends on samples that may no longer be collected.
                 self.node.remove_probe(clock::now(), "cpu", None);
                 // Delay the next refresh until the new collectors have detected the GPUs.
-                self.timers.facts = self.timers.facts.max(clock::now() + housekeeping::GPU_DETECTION_DELAY);
+                self.timers.facts = self
+                    .timers
+                    .facts
+                    .max(clock::now() + housekeeping::GPU_DETECTION_DELAY);
             }
-            Err(error) => tracing::error!(%error, "cannot restart the collectors; keeping the current ones"),
+            Err(error) => {
+                tracing::error!(%error, "cannot restart the collectors; keeping the current ones")
+            }
         }
     }
 
@@ -203,8 +262,17 @@ impl EventLoop {
         // Complete all fallible steps before changing any state.
         let source = if collectors_changed {
             // Options that require a restart keep their current values.
-            let (period, source, ebpf) = (self.config.period, self.config.source.clone(), self.config.ebpf);
-            Some(collect::build_source(&Config { period, source, ebpf, ..new.clone() })?)
+            let (period, source, ebpf) = (
+                self.config.period,
+                self.config.source.clone(),
+                self.config.ebpf,
+            );
+            Some(collect::build_source(&Config {
+                period,
+                source,
+                ebpf,
+                ..new.clone()
+            })?)
         } else {
             None
         };
@@ -212,7 +280,11 @@ impl EventLoop {
         let current = self.keyring.clone();
         let keyring = match self.state.call(move |state| state.sync_keyring(&current)) {
             // A failed write does not invalidate the configuration and is retried later.
-            Err(error @ StateError::Io { operation: "write", .. }) => {
+            Err(
+                error @ StateError::Io {
+                    operation: "write", ..
+                },
+            ) => {
                 self.report_state_error(&error);
                 None
             }
@@ -230,7 +302,10 @@ impl EventLoop {
         if let Some(source) = source {
             self.shared.warn_unknown_vitals(&new.vitals);
             self.restart_collectors(source);
-            self.node.handle_custom(now, new.vitals.iter().map(|v| v.published.clone()).collect());
+            self.node.handle_custom(
+                now,
+                new.vitals.iter().map(|v| v.published.clone()).collect(),
+            );
         }
         if new.probes != self.config.probes {
             self.config.probes.clone_from(&new.probes);
@@ -253,7 +328,11 @@ impl EventLoop {
         self.publish_facts(now);
         self.refresh_addresses(now);
         if let Some(keyring) = keyring {
-            tracing::info!(newest = keyring.newest(), sending = keyring.sending(), "cluster keys reloaded");
+            tracing::info!(
+                newest = keyring.newest(),
+                sending = keyring.sending(),
+                "cluster keys reloaded"
+            );
             self.keyring = keyring.clone();
             self.command(now, Command::SetKeyring(keyring.clone()));
             self.store(move |state| state.sync_keyring(&keyring).map(drop));

@@ -22,19 +22,28 @@ impl EventLoop {
     /// Updates the addresses of a seed after a DNS lookup.
     pub(super) fn handle_resolved_seed(&mut self, now: Instant, resolved: ResolvedSeed) {
         // A reload may have removed this seed during the lookup.
-        if !self.config.join.iter().any(|seed| seed.to_string() == resolved.name) {
+        if !self
+            .config
+            .join
+            .iter()
+            .any(|seed| seed.to_string() == resolved.name)
+        {
             return;
         }
 
         let previous = self.configured_seeds();
-        self.seeds.resolved.insert(resolved.name, resolved.addresses);
+        self.seeds
+            .resolved
+            .insert(resolved.name, resolved.addresses);
         self.contact_seeds(now, previous);
     }
 
     /// Replaces the configured seeds.
     pub(super) fn set_seeds(&mut self, now: Instant, join: Vec<Seed>) {
         let previous = self.configured_seeds();
-        self.seeds.resolved.retain(|name, _| join.iter().any(|seed| seed.to_string() == *name));
+        self.seeds
+            .resolved
+            .retain(|name, _| join.iter().any(|seed| seed.to_string() == *name));
         self.config.join = join;
         self.contact_seeds(now, previous);
         self.resolver = Resolver::start(&self.config.join, start::resolver_callback(&self.shared));
@@ -53,13 +62,18 @@ impl EventLoop {
 
     fn configured_seeds(&self) -> Vec<SocketAddr> {
         let resolved = self.seeds.resolved.values().flatten().copied();
-        let addresses = resolve::addresses(&self.config.join).into_iter().chain(resolved);
+        let addresses = resolve::addresses(&self.config.join)
+            .into_iter()
+            .chain(resolved);
         remote_addresses(addresses, &self.sockets.bound(), &self.interfaces)
     }
 
     /// Returns the configured seeds and stored peers.
     pub(super) fn all_seeds(&self) -> Vec<SocketAddr> {
-        let addresses = self.configured_seeds().into_iter().chain(self.seeds.peers.iter().copied());
+        let addresses = self
+            .configured_seeds()
+            .into_iter()
+            .chain(self.seeds.peers.iter().copied());
         remote_addresses(addresses, &self.sockets.bound(), &self.interfaces)
     }
 }

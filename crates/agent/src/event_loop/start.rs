@@ -1,27 +1,27 @@
 //! Builds the event loop from a configuration.
 
 use super::seeds::Seeds;
-use super::{LogLimiters, EventLoop, LoopStats, Timers, housekeeping};
+use super::{EventLoop, LogLimiters, LoopStats, Timers, housekeeping};
 use crate::budget::CpuBudget;
 use crate::clock::{self, SuspendDetector};
-use crate::collect::{self, Response, CollectorHandle, SourceError};
+use crate::collect::{self, CollectorHandle, Response, SourceError};
 use crate::config::Config;
-use crate::message::{MAILBOX_CAPACITY, Message};
 use crate::log::LogRateLimiter;
 use crate::mailbox::{Sender, mailbox};
+use crate::message::{MAILBOX_CAPACITY, Message};
 use crate::net::resolve::{self, ResolvedSeed, Resolver};
 use crate::net::{AddressWatch, SocketError, Sockets, interfaces};
-use crate::shared::{Fanout, DaemonStatus, Shared};
+use crate::shared::{DaemonStatus, Fanout, Shared};
 use crate::signals::Signals;
-use crate::state::{self, StateWorker, StateDir, StateError};
+use crate::state::{self, StateDir, StateError, StateWorker};
 use crate::systemd::SystemdNotifier;
 use crate::{ebpf, self_metrics};
 use arc_swap::{ArcSwap, ArcSwapOption};
 use peermon_collector::{Demand, Source};
-use peermon_tsdb::Head;
-use peermon_model::{Registry, Facts, Incarnation, Instant, Snapshot};
+use peermon_model::{Facts, Incarnation, Instant, Registry, Snapshot};
 use peermon_node::{Identity, Node};
 use peermon_trust::{Keyring, NodeKey};
+use peermon_tsdb::Head;
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
@@ -71,15 +71,22 @@ pub(crate) fn start(config: Config) -> Result<(EventLoop, Arc<Shared>), StartErr
 }
 
 /// Like [`start`], with an explicit source of samples.
-pub(crate) fn start_with(config: Config, source: Box<dyn Source>) -> Result<(EventLoop, Arc<Shared>), StartError> {
+pub(crate) fn start_with(
+    config: Config,
+    source: Box<dyn Source>,
+) -> Result<(EventLoop, Arc<Shared>), StartError> {
     for warning in config.origin.iter().flat_map(|o| &o.warnings) {
         tracing::warn!("{warning}");
     }
-    let is_world_accessible = |f: &&PathBuf| f.metadata().is_ok_and(|m| m.permissions().mode() & 0o007 != 0);
+    let is_world_accessible = |f: &&PathBuf| {
+        f.metadata()
+            .is_ok_and(|m| m.permissions().mode() & 0o007 != 0)
+    };
     if let Some(file) = config.api.token_file.as_ref().filter(is_world_accessible) {
         let file = file.display();
         tracing::warn!(
-            "API token file {file} is accessible to all users and grants access to the cluster key; run: chmod o= {file}"
+            "API token file {file} is accessible to all users and grants access to the cluster \
+             key; run: chmod o= {file}"
         );
     }
 
@@ -88,11 +95,21 @@ pub(crate) fn start_with(config: Config, source: Box<dyn Source>) -> Result<(Eve
     let keyring = state.drop_expired_keys(state.keyring()?, config.gossip.key_overlap);
     let peers = state.peers();
     let mut sockets = Sockets::open(&config.gossip.listen)?;
-    let signals = if config.owns_process { Some(Signals::install().map_err(system_error("install signal handlers"))?) } else { None };
-    let (sender, mailbox) = mailbox::<Message>(MAILBOX_CAPACITY).map_err(system_error("create an eventfd"))?;
+    let signals = if config.owns_process {
+        Some(Signals::install().map_err(system_error("install signal handlers"))?)
+    } else {
+        None
+    };
+    let (sender, mailbox) =
+        mailbox::<Message>(MAILBOX_CAPACITY).map_err(system_error("create an eventfd"))?;
 
-    let collector = CollectorHandle::start(source, config.period, config.realtime, collector_callback(&sender))
-        .map_err(system_error("start the collector thread"))?;
+    let collector = CollectorHandle::start(
+        source,
+        config.period,
+        config.realtime,
+        collector_callback(&sender),
+    )
+    .map_err(system_error("start the collector thread"))?;
     collector.request_facts();
     collector.request_unpublished_round(Demand::default());
     let mut host_facts = Facts::default();
@@ -113,13 +130,25 @@ pub(crate) fn start_with(config: Config, source: Box<dyn Source>) -> Result<(Eve
     let stored = state.next_incarnation(clock::unix_seconds());
     let now = clock::now();
     let state = start_state_worker(state, &sender)?;
-    let known = resolve::addresses(&config.join).into_iter().chain(peers.iter().copied());
+    let known = resolve::addresses(&config.join)
+        .into_iter()
+        .chain(peers.iter().copied());
     let seeds = super::seeds::remote_addresses(known, &sockets.bound(), &interfaces);
-    let settings = node_config(&config, &host_facts, addresses.clone(), seeds, sockets.families());
+    let settings = node_config(
+        &config,
+        &host_facts,
+        addresses.clone(),
+        seeds,
+        sockets.families(),
+    );
     let id = key.id();
     let node = new_node(settings, key, stored.incarnation, keyring.clone(), now);
 
-    let counters = node.engine().counters().iter().map(|(name, help, _)| (name, help));
+    let counters = node
+        .engine()
+        .counters()
+        .iter()
+        .map(|(name, help, _)| (name, help));
     let lists = peermon_collector::metric_lists()
         .chain([ebpf::METRICS, self_metrics::metrics(counters)])
         .chain(super::probes::metric_lists());
@@ -159,7 +188,10 @@ pub(crate) fn start_with(config: Config, source: Box<dyn Source>) -> Result<(Eve
         sockets,
         addresses,
         interfaces,
-        seeds: Seeds { peers, ..Seeds::default() },
+        seeds: Seeds {
+            peers,
+            ..Seeds::default()
+        },
         watch: AddressWatch::open(),
         signals,
         mailbox,
@@ -201,7 +233,12 @@ impl Timers {
             addresses: now + super::TICK,
             addresses_last: now,
             listen_only_round: now,
-            facts: now + if facts_known { housekeeping::GPU_DETECTION_DELAY } else { housekeeping::FACTS_RETRY_INTERVAL },
+            facts: now
+                + if facts_known {
+                    housekeeping::GPU_DETECTION_DELAY
+                } else {
+                    housekeeping::FACTS_RETRY_INTERVAL
+                },
             // Store the first peers early in case the daemon restarts soon.
             peers: now + Duration::from_secs(30),
             snapshot: Some(now),
@@ -253,12 +290,27 @@ pub(super) fn merged_facts(config: &Config, host: &Facts) -> Facts {
 }
 
 /// Creates a node with a fresh random seed.
-pub(super) fn new_node(config: peermon_node::Config, key: NodeKey, incarnation: Incarnation, keyring: Keyring, now: Instant) -> Node {
-    Node::new(config, Identity { key, incarnation }, keyring, state::random(), now)
+pub(super) fn new_node(
+    config: peermon_node::Config,
+    key: NodeKey,
+    incarnation: Incarnation,
+    keyring: Keyring,
+    now: Instant,
+) -> Node {
+    Node::new(
+        config,
+        Identity { key, incarnation },
+        keyring,
+        state::random(),
+        now,
+    )
 }
 
 /// Starts the state thread and forwards its errors to the event loop.
-fn start_state_worker(state: StateDir, sender: &Sender<Message>) -> Result<StateWorker, StartError> {
+fn start_state_worker(
+    state: StateDir,
+    sender: &Sender<Message>,
+) -> Result<StateWorker, StartError> {
     let sender = sender.clone();
     // Do not block: the event loop may be waiting for this thread.
     let on_error = move |error| {
@@ -268,7 +320,9 @@ fn start_state_worker(state: StateDir, sender: &Sender<Message>) -> Result<State
 }
 
 /// Returns a callback that forwards collector results to the event loop.
-pub(super) fn collector_callback(sender: &Sender<Message>) -> impl Fn(Response) -> bool + Send + use<> {
+pub(super) fn collector_callback(
+    sender: &Sender<Message>,
+) -> impl Fn(Response) -> bool + Send + use<> {
     let sender = sender.clone();
     move |response| {
         sender.send(match response {
@@ -279,7 +333,9 @@ pub(super) fn collector_callback(sender: &Sender<Message>) -> impl Fn(Response) 
 }
 
 /// Returns a callback that forwards resolved seeds to the event loop.
-pub(super) fn resolver_callback(shared: &Shared) -> impl Fn(ResolvedSeed) -> bool + Clone + Send + use<> {
+pub(super) fn resolver_callback(
+    shared: &Shared,
+) -> impl Fn(ResolvedSeed) -> bool + Clone + Send + use<> {
     let sender = shared.sender.clone();
     move |seed| sender.send(Message::SeedResolved(seed))
 }

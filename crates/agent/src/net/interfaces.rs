@@ -14,7 +14,13 @@ pub(crate) struct Interface {
 /// Returns all interface addresses, or an empty list on error.
 pub(crate) fn read() -> Vec<Interface> {
     let all = if_addrs::get_if_addrs().unwrap_or_default();
-    all.into_iter().map(|i| Interface { ip: i.ip(), up: i.is_oper_up(), name: i.name }).collect()
+    all.into_iter()
+        .map(|i| Interface {
+            ip: i.ip(),
+            up: i.is_oper_up(),
+            name: i.name,
+        })
+        .collect()
 }
 
 /// Returns the addresses to advertise for the `bound` sockets, best first.
@@ -28,7 +34,10 @@ pub(crate) fn advertised(bound: &[SocketAddr], interfaces: &[Interface]) -> Vec<
             continue;
         }
         let same_family = |i: &&Interface| i.ip.is_ipv4() == socket.is_ipv4() && i.up;
-        let ranked = interfaces.iter().filter(same_family).filter_map(|i| Some((rank(i)?, SocketAddr::new(i.ip, socket.port()))));
+        let ranked = interfaces
+            .iter()
+            .filter(same_family)
+            .filter_map(|i| Some((rank(i)?, SocketAddr::new(i.ip, socket.port()))));
         candidates.extend(ranked);
     }
 
@@ -53,8 +62,13 @@ pub(crate) fn advertised(bound: &[SocketAddr], interfaces: &[Interface]) -> Vec<
 
 /// Truncates the list but keeps an address of each family, because a peer may support only one.
 pub(crate) fn truncate_keeping_families(addresses: &mut Vec<SocketAddr>, max_len: usize) {
-    let Some((kept, rest)) = addresses.split_at_checked(max_len) else { return };
-    let other = rest.iter().find(|a| kept.iter().all(|k| k.is_ipv4() != a.is_ipv4())).copied();
+    let Some((kept, rest)) = addresses.split_at_checked(max_len) else {
+        return;
+    };
+    let other = rest
+        .iter()
+        .find(|a| kept.iter().all(|k| k.is_ipv4() != a.is_ipv4()))
+        .copied();
     addresses.truncate(max_len);
     if let (Some(other), Some(last)) = (other, addresses.last_mut()) {
         *last = other;
@@ -62,11 +76,20 @@ pub(crate) fn truncate_keeping_families(addresses: &mut Vec<SocketAddr>, max_len
 }
 
 /// Returns whether a datagram sent to `address` would reach one of the `bound` sockets.
-pub(crate) fn is_local(address: &SocketAddr, bound: &[SocketAddr], interfaces: &[Interface]) -> bool {
+pub(crate) fn is_local(
+    address: &SocketAddr,
+    bound: &[SocketAddr],
+    interfaces: &[Interface],
+) -> bool {
     let ip = address.ip().to_canonical();
     let is_local_ip = || ip.is_loopback() || interfaces.iter().any(|i| i.ip == ip);
-    let receives = |b: &&SocketAddr| b.ip() == ip || (b.ip().is_unspecified() && b.is_ipv4() == ip.is_ipv4() && is_local_ip());
-    bound.iter().filter(|b| b.port() == address.port()).any(|b| receives(&b))
+    let receives = |b: &&SocketAddr| {
+        b.ip() == ip || (b.ip().is_unspecified() && b.is_ipv4() == ip.is_ipv4() && is_local_ip())
+    };
+    bound
+        .iter()
+        .filter(|b| b.port() == address.port())
+        .any(|b| receives(&b))
 }
 
 const RANK_LOOPBACK: u8 = 9;
@@ -77,11 +100,16 @@ const RANK_VIRTUAL: u8 = 4;
 /// use it.
 fn rank(interface: &Interface) -> Option<u8> {
     // Host-internal bridges and tunnels often have the same address on every host.
-    let virtual_prefixes = ["docker", "virbr", "cni", "flannel", "cali", "lxcbr", "lxdbr", "podman", "veth", "vnet"];
+    let virtual_prefixes = [
+        "docker", "virbr", "cni", "flannel", "cali", "lxcbr", "lxdbr", "podman", "veth", "vnet",
+    ];
     // Docker uses `br-` and 12 hex digits. Bridges such as `br-ex` and `br-lan` carry real
     // addresses.
     let is_docker_id = |id: &str| id.len() == 12 && id.bytes().all(|b| b.is_ascii_hexdigit());
-    let is_virtual = interface.name.strip_prefix("br-").is_some_and(is_docker_id) || virtual_prefixes.iter().any(|p| interface.name.starts_with(p));
+    let is_virtual = interface.name.strip_prefix("br-").is_some_and(is_docker_id)
+        || virtual_prefixes
+            .iter()
+            .any(|p| interface.name.starts_with(p));
     let base = RANK_VIRTUAL * u8::from(is_virtual);
 
     match interface.ip {
@@ -99,33 +127,79 @@ mod tests {
     use super::*;
 
     /// Bound sockets, interfaces (a `-` prefix means down) and expected advertised addresses.
-    type Case = (&'static [&'static str], &'static [(&'static str, &'static str)], &'static [&'static str]);
+    type Case = (
+        &'static [&'static str],
+        &'static [(&'static str, &'static str)],
+        &'static [&'static str],
+    );
     const CASES: &[Case] = &[
-        (&["0.0.0.0:1"], &[("lo", "127.0.0.1"), ("eth0", "10.0.0.1")], &["10.0.0.1:1"]),
+        (
+            &["0.0.0.0:1"],
+            &[("lo", "127.0.0.1"), ("eth0", "10.0.0.1")],
+            &["10.0.0.1:1"],
+        ),
         (&["0.0.0.0:1"], &[("lo", "127.0.0.1")], &["127.0.0.1:1"]),
         (&["0.0.0.0:1"], &[], &[]),
         (&["127.0.0.1:7"], &[("eth0", "10.0.0.1")], &["127.0.0.1:7"]),
         (
             &["[::]:2", "0.0.0.0:1"],
-            &[("docker0", "172.17.0.1"), ("eth0", "10.0.0.1"), ("eth0", "fe80::1"), ("eth0", "fd00::1"), ("eth0", "2001:db8::1")],
+            &[
+                ("docker0", "172.17.0.1"),
+                ("eth0", "10.0.0.1"),
+                ("eth0", "fe80::1"),
+                ("eth0", "fd00::1"),
+                ("eth0", "2001:db8::1"),
+            ],
             &["10.0.0.1:1", "[2001:db8::1]:2", "[fd00::1]:2"],
         ),
-        (&["0.0.0.0:1"], &[("lo", "127.0.0.1"), ("docker0", "172.17.0.1")], &["172.17.0.1:1"]),
         (
             &["0.0.0.0:1"],
-            &[("br-0a1b2c3d4e5f", "172.18.0.1"), ("br-ex", "192.168.1.5"), ("tap0", "10.8.0.2")],
+            &[("lo", "127.0.0.1"), ("docker0", "172.17.0.1")],
+            &["172.17.0.1:1"],
+        ),
+        (
+            &["0.0.0.0:1"],
+            &[
+                ("br-0a1b2c3d4e5f", "172.18.0.1"),
+                ("br-ex", "192.168.1.5"),
+                ("tap0", "10.8.0.2"),
+            ],
             &["192.168.1.5:1", "10.8.0.2:1"],
         ),
-        (&["0.0.0.0:1"], &[("-eth0", "10.0.0.1"), ("eth1", "10.0.0.2"), ("eth2", "169.254.0.9")], &["10.0.0.2:1"]),
-        (&["0.0.0.0:1", "10.0.0.2:1"], &[("eth1", "10.0.0.2")], &["10.0.0.2:1"]),
         (
             &["0.0.0.0:1"],
-            &[("a", "10.0.0.1"), ("b", "10.0.0.2"), ("c", "10.0.0.3"), ("d", "10.0.0.4"), ("e", "10.0.0.5")],
+            &[
+                ("-eth0", "10.0.0.1"),
+                ("eth1", "10.0.0.2"),
+                ("eth2", "169.254.0.9"),
+            ],
+            &["10.0.0.2:1"],
+        ),
+        (
+            &["0.0.0.0:1", "10.0.0.2:1"],
+            &[("eth1", "10.0.0.2")],
+            &["10.0.0.2:1"],
+        ),
+        (
+            &["0.0.0.0:1"],
+            &[
+                ("a", "10.0.0.1"),
+                ("b", "10.0.0.2"),
+                ("c", "10.0.0.3"),
+                ("d", "10.0.0.4"),
+                ("e", "10.0.0.5"),
+            ],
             &["10.0.0.1:1", "10.0.0.2:1", "10.0.0.3:1", "10.0.0.4:1"],
         ),
         (
             &["0.0.0.0:1", "[::]:1"],
-            &[("a", "10.0.0.1"), ("b", "10.0.0.2"), ("c", "10.0.0.3"), ("d", "10.0.0.4"), ("d", "2001:db8::1")],
+            &[
+                ("a", "10.0.0.1"),
+                ("b", "10.0.0.2"),
+                ("c", "10.0.0.3"),
+                ("d", "10.0.0.4"),
+                ("d", "2001:db8::1"),
+            ],
             &["10.0.0.1:1", "10.0.0.2:1", "10.0.0.3:1", "[2001:db8::1]:1"],
         ),
     ];
@@ -142,7 +216,10 @@ mod tests {
                 })
                 .collect();
             let bound: Vec<SocketAddr> = bound.iter().map(|b| b.parse().expect(b)).collect();
-            let actual: Vec<_> = advertised(&bound, &interfaces).iter().map(ToString::to_string).collect();
+            let actual: Vec<_> = advertised(&bound, &interfaces)
+                .iter()
+                .map(ToString::to_string)
+                .collect();
             assert_eq!(actual, *expected);
         }
     }
@@ -150,7 +227,11 @@ mod tests {
     #[test]
     fn recognises_local_addresses() {
         let interfaces = [("lo", "127.0.0.1"), ("eth0", "10.0.0.1")];
-        let interfaces = interfaces.map(|(name, ip)| Interface { name: name.into(), ip: ip.parse().expect(ip), up: true });
+        let interfaces = interfaces.map(|(name, ip)| Interface {
+            name: name.into(),
+            ip: ip.parse().expect(ip),
+            up: true,
+        });
         for (address, bound, expected) in [
             ("127.0.1.1:1", "0.0.0.0:1", true),
             ("10.0.0.1:1", "0.0.0.0:1", true),
@@ -162,7 +243,11 @@ mod tests {
             ("127.0.0.1:1", "127.0.0.1:1", true),
         ] {
             let socket = |a: &str| a.parse::<SocketAddr>().expect("valid address");
-            assert_eq!(is_local(&socket(address), &[socket(bound)], &interfaces), expected, "{address} at {bound}");
+            assert_eq!(
+                is_local(&socket(address), &[socket(bound)], &interfaces),
+                expected,
+                "{address} at {bound}"
+            );
         }
     }
 

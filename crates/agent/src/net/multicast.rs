@@ -29,14 +29,19 @@ impl Multicast {
 
         let mut joined = Vec::new();
         let mut last_error = io::Error::other("no interface has an IPv4 address");
-        for ip in interfaces.iter().filter(|i| i.up).filter_map(|i| match i.ip {
-            IpAddr::V4(ip) => Some(ip),
-            IpAddr::V6(_) => None,
-        }) {
+        for ip in interfaces
+            .iter()
+            .filter(|i| i.up)
+            .filter_map(|i| match i.ip {
+                IpAddr::V4(ip) => Some(ip),
+                IpAddr::V6(_) => None,
+            })
+        {
             match socket.join_multicast_v4_n(group.ip(), &InterfaceIndexOrAddress::Address(ip)) {
                 Ok(()) => joined.push(ip),
                 // This interface already joined through another address.
-                Err(e) if e.raw_os_error() == Some(rustix::io::Errno::ADDRINUSE.raw_os_error()) => {}
+                Err(e) if e.raw_os_error() == Some(rustix::io::Errno::ADDRINUSE.raw_os_error()) => {
+                }
                 Err(e) => last_error = e,
             }
         }
@@ -44,7 +49,11 @@ impl Multicast {
         if joined.is_empty() {
             return Err(last_error);
         }
-        Ok(Multicast { socket: socket.into(), group, interfaces: joined })
+        Ok(Multicast {
+            socket: socket.into(),
+            group,
+            interfaces: joined,
+        })
     }
 
     /// Sends an announcement on every interface. Returns `true` if at least one send succeeded.
@@ -52,8 +61,12 @@ impl Multicast {
         let options = socket2::SockRef::from(gossip);
         let mut sent = false;
         for ip in &self.interfaces {
-            let configured = options.set_multicast_if_v4(ip).and_then(|()| options.set_multicast_ttl_v4(TTL));
-            sent |= configured.and_then(|()| gossip.send_to(payload, self.group)).is_ok();
+            let configured = options
+                .set_multicast_if_v4(ip)
+                .and_then(|()| options.set_multicast_ttl_v4(TTL));
+            sent |= configured
+                .and_then(|()| gossip.send_to(payload, self.group))
+                .is_ok();
         }
         sent
     }

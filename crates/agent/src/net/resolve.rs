@@ -51,7 +51,10 @@ pub(crate) struct Resolver {
 impl Resolver {
     /// Spawns threads for the host names in `seeds`. `on_resolved` receives each result and returns
     /// `false` to stop its thread.
-    pub(crate) fn start(seeds: &[Seed], on_resolved: impl Fn(ResolvedSeed) -> bool + Clone + Send + 'static) -> Self {
+    pub(crate) fn start(
+        seeds: &[Seed],
+        on_resolved: impl Fn(ResolvedSeed) -> bool + Clone + Send + 'static,
+    ) -> Self {
         let names = names(seeds);
         let mut batches = vec![Vec::new(); names.len().min(THREADS_MAX)];
         for (i, name) in names.into_iter().enumerate() {
@@ -63,22 +66,37 @@ impl Resolver {
             let (stop, stopped) = sync_channel(0);
             let on_resolved = on_resolved.clone();
             let work = move || resolve_periodically(&batch, &stopped, on_resolved);
-            let thread = std::thread::Builder::new().name("resolve".into()).stack_size(STACK_BYTES).spawn(work);
-            thread.map(|_| stop).map_err(|e| tracing::warn!(error = %e, "cannot start the seed resolver thread")).ok()
+            let thread = std::thread::Builder::new()
+                .name("resolve".into())
+                .stack_size(STACK_BYTES)
+                .spawn(work);
+            thread
+                .map(|_| stop)
+                .map_err(|e| tracing::warn!(error = %e, "cannot start the seed resolver thread"))
+                .ok()
         };
-        Resolver { _stop: batches.into_iter().filter_map(start).collect() }
+        Resolver {
+            _stop: batches.into_iter().filter_map(start).collect(),
+        }
     }
 }
 
 /// Resolves `names` repeatedly until stopped.
-fn resolve_periodically(names: &[(String, u16)], stopped: &Receiver<()>, on_resolved: impl Fn(ResolvedSeed) -> bool) {
+fn resolve_periodically(
+    names: &[(String, u16)],
+    stopped: &Receiver<()>,
+    on_resolved: impl Fn(ResolvedSeed) -> bool,
+) {
     loop {
         let mut failed = false;
         for (host, port) in names {
             match (host.as_str(), *port).to_socket_addrs() {
                 Ok(addresses) => {
                     let addresses = addresses.take(ADDRESSES_PER_NAME_MAX).collect();
-                    if !on_resolved(ResolvedSeed { name: format!("{host}:{port}"), addresses }) {
+                    if !on_resolved(ResolvedSeed {
+                        name: format!("{host}:{port}"),
+                        addresses,
+                    }) {
                         return;
                     }
                 }
@@ -89,7 +107,12 @@ fn resolve_periodically(names: &[(String, u16)], stopped: &Receiver<()>, on_reso
             }
         }
 
-        if stopped.recv_timeout(if failed { RETRY_INTERVAL } else { REFRESH_INTERVAL }) != Err(RecvTimeoutError::Timeout) {
+        if stopped.recv_timeout(if failed {
+            RETRY_INTERVAL
+        } else {
+            REFRESH_INTERVAL
+        }) != Err(RecvTimeoutError::Timeout)
+        {
             return;
         }
     }

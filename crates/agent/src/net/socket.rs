@@ -34,18 +34,25 @@ pub enum SocketError {
         source: io::Error,
     },
     /// The host supports none of the configured address families.
-    #[error("no address in gossip.listen is usable on this host; set one with --listen ADDRESS:PORT")]
+    #[error(
+        "no address in gossip.listen is usable on this host; set one with --listen ADDRESS:PORT"
+    )]
     NoUsableAddress,
 }
 
 fn hint(address: SocketAddr, e: &io::Error) -> String {
     match e.kind() {
         ErrorKind::AddrInUse => format!(
-            "; stop the program using port {} (possibly another peermon) or choose another port with --listen ADDRESS:PORT",
+            "; stop the program using port {} (possibly another peermon) or choose another port \
+             with --listen ADDRESS:PORT",
             address.port()
         ),
-        ErrorKind::AddrNotAvailable => "; this host has no such address, so use one of its addresses or 0.0.0.0".to_string(),
-        ErrorKind::PermissionDenied => "; ports below 1024 require privileges, so choose a higher port".to_string(),
+        ErrorKind::AddrNotAvailable => {
+            "; this host has no such address, so use one of its addresses or 0.0.0.0".to_string()
+        }
+        ErrorKind::PermissionDenied => {
+            "; ports below 1024 require privileges, so choose a higher port".to_string()
+        }
         _ => String::new(),
     }
 }
@@ -93,18 +100,34 @@ impl Sockets {
         let mut list = Vec::new();
         for address in listen {
             match open(*address) {
-                Ok((socket, local)) => list.push(GossipSocket { socket, local, errors: 0 }),
+                Ok((socket, local)) => list.push(GossipSocket {
+                    socket,
+                    local,
+                    errors: 0,
+                }),
                 Err(e) if address.ip().is_unspecified() && is_unsupported_family(&e) => {
                     tracing::warn!(%address, error = %e, "address family not supported; skipping");
                 }
-                Err(source) => return Err(SocketError::Bind { address: *address, source }),
+                Err(source) => {
+                    return Err(SocketError::Bind {
+                        address: *address,
+                        source,
+                    });
+                }
             }
         }
 
         if list.is_empty() {
             return Err(SocketError::NoUsableAddress);
         }
-        Ok(Sockets { list, multicast: None, routes: HashMap::new(), reopened: 0, oversized: 0, receive_errors: 0 })
+        Ok(Sockets {
+            list,
+            multicast: None,
+            routes: HashMap::new(),
+            reopened: 0,
+            oversized: 0,
+            receive_errors: 0,
+        })
     }
 
     /// Returns the local addresses of the gossip sockets.
@@ -114,21 +137,42 @@ impl Sockets {
 
     /// Returns whether there are IPv4 and IPv6 sockets, in that order.
     pub(crate) fn families(&self) -> (bool, bool) {
-        (self.list.iter().any(|g| g.local.is_ipv4()), self.list.iter().any(|g| g.local.is_ipv6()))
+        (
+            self.list.iter().any(|g| g.local.is_ipv4()),
+            self.list.iter().any(|g| g.local.is_ipv6()),
+        )
     }
 
     /// Opens the discovery socket on `interfaces`. The previous one is closed even on failure.
-    pub(crate) fn open_discovery(&mut self, group: SocketAddrV4, interfaces: &[Interface]) -> io::Result<()> {
+    pub(crate) fn open_discovery(
+        &mut self,
+        group: SocketAddrV4,
+        interfaces: &[Interface],
+    ) -> io::Result<()> {
         self.multicast = None;
-        let v4 = self.list.iter().find(|g| g.local.is_ipv4()).ok_or_else(|| io::Error::other("no IPv4 socket"))?;
+        let v4 = self
+            .list
+            .iter()
+            .find(|g| g.local.is_ipv4())
+            .ok_or_else(|| io::Error::other("no IPv4 socket"))?;
         let bound = v4.local.ip();
 
         // A socket bound to one address can only use that interface. A wildcard socket uses
         // loopback only as a last resort.
-        let accepts = |i: &&Interface| if bound.is_unspecified() { !i.ip.is_loopback() } else { i.ip == bound };
+        let accepts = |i: &&Interface| {
+            if bound.is_unspecified() {
+                !i.ip.is_loopback()
+            } else {
+                i.ip == bound
+            }
+        };
         let mut usable: Vec<Interface> = interfaces.iter().filter(accepts).cloned().collect();
         if usable.iter().all(|i| i.ip.is_ipv6()) {
-            usable = interfaces.iter().filter(|i| i.ip.is_loopback()).cloned().collect();
+            usable = interfaces
+                .iter()
+                .filter(|i| i.ip.is_loopback())
+                .cloned()
+                .collect();
         }
 
         self.multicast = Some(Multicast::open(group, &usable)?);
@@ -142,13 +186,20 @@ impl Sockets {
 
     /// Returns the descriptors to poll, in the index order of [`Sockets::receive`].
     pub(crate) fn fds(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
-        self.list.iter().map(|g| g.socket.as_fd()).chain(self.multicast.iter().map(|m| m.socket.as_fd()))
+        self.list
+            .iter()
+            .map(|g| g.socket.as_fd())
+            .chain(self.multicast.iter().map(|m| m.socket.as_fd()))
     }
 
     /// Receives a datagram without blocking and returns its length and source.
     ///
     /// Also returns `None` after [`SKIPPED_MAX`] oversized datagrams, when more may be queued.
-    pub(crate) fn receive(&mut self, index: usize, buffer: &mut [u8; DATAGRAM_BYTES_MAX]) -> Option<(usize, SocketAddr)> {
+    pub(crate) fn receive(
+        &mut self,
+        index: usize,
+        buffer: &mut [u8; DATAGRAM_BYTES_MAX],
+    ) -> Option<(usize, SocketAddr)> {
         for _ in 0..SKIPPED_MAX {
             let socket = match self.list.get(index) {
                 Some(g) => &g.socket,
@@ -178,7 +229,9 @@ impl Sockets {
 
     /// Sends a datagram to a peer without blocking.
     pub(crate) fn send(&mut self, to: SocketAddr, payload: &[u8]) -> SendOutcome {
-        let Some(index) = self.route(to) else { return SendOutcome::Unreachable };
+        let Some(index) = self.route(to) else {
+            return SendOutcome::Unreachable;
+        };
         loop {
             let Err(e) = self.list[index].socket.send_to(payload, to) else {
                 self.record_success(index);
@@ -216,14 +269,19 @@ impl Sockets {
 
     /// Returns the number of sockets in the address family of `to`.
     fn count_in_family(&self, to: SocketAddr) -> usize {
-        self.list.iter().filter(|g| g.local.is_ipv4() == to.is_ipv4()).count()
+        self.list
+            .iter()
+            .filter(|g| g.local.is_ipv4() == to.is_ipv4())
+            .count()
     }
 
     /// Selects the socket for a peer: the one that last received from it, or else the one with the
     /// kernel's preferred source address.
     fn route(&mut self, to: SocketAddr) -> Option<usize> {
         let find = |accepts: &dyn Fn(IpAddr) -> bool| {
-            self.list.iter().position(|g| g.local.is_ipv4() == to.is_ipv4() && accepts(g.local.ip()))
+            self.list
+                .iter()
+                .position(|g| g.local.is_ipv4() == to.is_ipv4() && accepts(g.local.ip()))
         };
         if self.count_in_family(to) <= 1 {
             return find(&|_| true);
@@ -292,13 +350,19 @@ impl Sockets {
                 g.socket = socket;
                 self.reopened += 1;
             }
-            Err(e) => tracing::warn!(address = %g.local, error = %e, "cannot reopen socket; will retry"),
+            Err(e) => {
+                tracing::warn!(address = %g.local, error = %e, "cannot reopen socket; will retry")
+            }
         }
     }
 }
 
 fn open(address: SocketAddr) -> io::Result<(UdpSocket, SocketAddr)> {
-    let domain = if address.is_ipv4() { Domain::IPV4 } else { Domain::IPV6 };
+    let domain = if address.is_ipv4() {
+        Domain::IPV4
+    } else {
+        Domain::IPV6
+    };
     let socket = Socket::new(domain, Type::DGRAM, Some(Protocol::UDP))?;
     socket.set_nonblocking(true)?;
 
@@ -323,14 +387,21 @@ fn open(address: SocketAddr) -> io::Result<(UdpSocket, SocketAddr)> {
 
 /// Returns the source address that the kernel would use for `to`, without sending anything.
 fn source_address(to: SocketAddr) -> Option<IpAddr> {
-    let any = if to.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
+    let any = if to.is_ipv4() {
+        IpAddr::V4(Ipv4Addr::UNSPECIFIED)
+    } else {
+        IpAddr::V6(Ipv6Addr::UNSPECIFIED)
+    };
     let socket = UdpSocket::bind((any, 0)).ok()?;
     socket.connect(to).ok()?;
     Some(socket.local_addr().ok()?.ip())
 }
 
 fn is_unsupported_family(e: &io::Error) -> bool {
-    matches!(Errno::from_io_error(e), Some(Errno::AFNOSUPPORT | Errno::ADDRNOTAVAIL | Errno::PROTONOSUPPORT))
+    matches!(
+        Errno::from_io_error(e),
+        Some(Errno::AFNOSUPPORT | Errno::ADDRNOTAVAIL | Errno::PROTONOSUPPORT)
+    )
 }
 
 #[cfg(test)]
@@ -343,8 +414,22 @@ mod tests {
 
     fn wait_readable(s: &Sockets) {
         use rustix::event::{PollFd, PollFlags, Timespec, poll};
-        let mut fds: Vec<_> = s.fds().map(|f| PollFd::from_borrowed_fd(f, PollFlags::IN)).collect();
-        assert!(poll(&mut fds, Some(&Timespec { tv_sec: 10, tv_nsec: 0 })).expect("poll") > 0, "timed out waiting for a datagram");
+        let mut fds: Vec<_> = s
+            .fds()
+            .map(|f| PollFd::from_borrowed_fd(f, PollFlags::IN))
+            .collect();
+        assert!(
+            poll(
+                &mut fds,
+                Some(&Timespec {
+                    tv_sec: 10,
+                    tv_nsec: 0
+                })
+            )
+            .expect("poll")
+                > 0,
+            "timed out waiting for a datagram"
+        );
     }
 
     #[test]
@@ -363,43 +448,83 @@ mod tests {
     fn receive_returns_during_oversized_flood() {
         let (mut a, mut b) = (loopback(), loopback());
         for _ in 0..SKIPPED_MAX + 5 {
-            assert_eq!(a.send(b.bound()[0], &[1; DATAGRAM_BYTES_MAX]), SendOutcome::Sent);
+            assert_eq!(
+                a.send(b.bound()[0], &[1; DATAGRAM_BYTES_MAX]),
+                SendOutcome::Sent
+            );
         }
         wait_readable(&b);
-        assert_eq!((b.receive(0, &mut [0; DATAGRAM_BYTES_MAX]), b.oversized), (None, SKIPPED_MAX as u64));
+        assert_eq!(
+            (b.receive(0, &mut [0; DATAGRAM_BYTES_MAX]), b.oversized),
+            (None, SKIPPED_MAX as u64)
+        );
     }
 
     #[test]
     fn reply_uses_receiving_socket() {
-        let list = |l: &[&str]| l.iter().map(|a| a.parse().expect(a)).collect::<Vec<SocketAddr>>();
-        let mut multihomed = Sockets::open(&list(&["127.0.0.2:0", "127.0.0.1:0"])).expect("sockets");
+        let list = |l: &[&str]| {
+            l.iter()
+                .map(|a| a.parse().expect(a))
+                .collect::<Vec<SocketAddr>>()
+        };
+        let mut multihomed =
+            Sockets::open(&list(&["127.0.0.2:0", "127.0.0.1:0"])).expect("sockets");
         let (mut new_peer, mut peer) = (loopback(), loopback());
         let mut buffer = [0; DATAGRAM_BYTES_MAX];
 
         // The first contact uses the kernel's preferred source, 127.0.0.1.
-        assert_eq!(multihomed.send(new_peer.bound()[0], b"first"), SendOutcome::Sent);
+        assert_eq!(
+            multihomed.send(new_peer.bound()[0], b"first"),
+            SendOutcome::Sent
+        );
         wait_readable(&new_peer);
-        assert_eq!(new_peer.receive(0, &mut buffer), Some((5, multihomed.bound()[1])));
+        assert_eq!(
+            new_peer.receive(0, &mut buffer),
+            Some((5, multihomed.bound()[1]))
+        );
 
         assert_eq!(peer.send(multihomed.bound()[0], b"ping"), SendOutcome::Sent);
         wait_readable(&multihomed);
-        assert_eq!(multihomed.receive(0, &mut buffer), Some((4, peer.bound()[0])));
-        assert_eq!(multihomed.send(peer.bound()[0], b"answer"), SendOutcome::Sent);
+        assert_eq!(
+            multihomed.receive(0, &mut buffer),
+            Some((4, peer.bound()[0]))
+        );
+        assert_eq!(
+            multihomed.send(peer.bound()[0], b"answer"),
+            SendOutcome::Sent
+        );
         wait_readable(&peer);
-        assert_eq!(peer.receive(0, &mut buffer), Some((6, multihomed.bound()[0])));
+        assert_eq!(
+            peer.receive(0, &mut buffer),
+            Some((6, multihomed.bound()[0]))
+        );
     }
 
     #[test]
     fn errors_are_classified() {
         let mut a = loopback();
-        assert_eq!(a.send("[::1]:9".parse().expect("valid address"), b"x"), SendOutcome::Unreachable, "no IPv6 socket");
-        assert_eq!(a.send("127.0.0.1:9".parse().expect("valid address"), &[0; 65_508]), SendOutcome::TooBig);
+        assert_eq!(
+            a.send("[::1]:9".parse().expect("valid address"), b"x"),
+            SendOutcome::Unreachable,
+            "no IPv6 socket"
+        );
+        assert_eq!(
+            a.send("127.0.0.1:9".parse().expect("valid address"), &[0; 65_508]),
+            SendOutcome::TooBig
+        );
         assert_eq!(a.announce(b"x"), SendOutcome::Unreachable, "no discovery");
 
         let in_use = a.bound();
-        let e = Sockets::open(&in_use).expect_err("port is in use").to_string();
-        assert!(e.contains(&in_use[0].to_string()) && e.contains("--listen"), "{e}");
-        let e = Sockets::open(&["192.0.2.1:0".parse().expect("valid address")]).expect_err("address is not local").to_string();
+        let e = Sockets::open(&in_use)
+            .expect_err("port is in use")
+            .to_string();
+        assert!(
+            e.contains(&in_use[0].to_string()) && e.contains("--listen"),
+            "{e}"
+        );
+        let e = Sockets::open(&["192.0.2.1:0".parse().expect("valid address")])
+            .expect_err("address is not local")
+            .to_string();
         assert!(e.contains("no such address"), "{e}");
     }
 

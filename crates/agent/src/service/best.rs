@@ -1,14 +1,21 @@
-use super::nodes::{compile_all, check_count, bad_parameter};
-use peermon_api::{BestResponse, BestNode, BestQuery, RankBy, Error, ExcludedNode, NodeView};
+use super::nodes::{bad_parameter, check_count, compile_all};
+use peermon_api::{BestNode, BestQuery, BestResponse, Error, ExcludedNode, NodeView, RankBy};
 use peermon_expr::{Expression, NodeSchema};
 use peermon_model::{Instant, NodeId, Snapshot};
 use peermon_placement::bidding::{self, Prediction};
 use peermon_placement::lsf::Lsf;
-use peermon_placement::{self as placement, RankedNode, Claims, Label, Order, OrderedNode, Requirements, PlacementView};
+use peermon_placement::{
+    self as placement, Claims, Label, Order, OrderedNode, PlacementView, RankedNode, Requirements,
+};
 use std::time::Duration;
 
 /// Returns the best nodes in a snapshot, taking claims into account.
-pub(super) fn rank(snapshot: &Snapshot, query: &BestQuery, now: Instant, entropy: [u8; 32]) -> Result<BestResponse, Error> {
+pub(super) fn rank(
+    snapshot: &Snapshot,
+    query: &BestQuery,
+    now: Instant,
+    entropy: [u8; 32],
+) -> Result<BestResponse, Error> {
     choose(snapshot, query, now, entropy, None).map(|chosen| chosen.0)
 }
 
@@ -31,13 +38,21 @@ pub(super) fn choose(
     entropy: [u8; 32],
     bidder: Option<Bidder<'_>>,
 ) -> Result<(BestResponse, bool), Error> {
-    let lsf = query.select.as_deref().map(Lsf::parse).transpose().map_err(|e| bad_parameter("select", &e))?;
+    let lsf = query
+        .select
+        .as_deref()
+        .map(Lsf::parse)
+        .transpose()
+        .map_err(|e| bad_parameter("select", &e))?;
     let n = match (&lsf, query.n) {
         (Some(lsf), 0) => lsf.nodes.unwrap_or(1),
         (_, n) => n,
     };
     if n == 0 || n > BestQuery::N_MAX {
-        return Err(Error::BadRequest(format!("n must be 1 to {}, not {n}", BestQuery::N_MAX)));
+        return Err(Error::BadRequest(format!(
+            "n must be 1 to {}, not {n}",
+            BestQuery::N_MAX
+        )));
     }
     for (name, amount) in [
         ("cpu_delta", Some(query.cpu_delta)),
@@ -46,18 +61,24 @@ pub(super) fn choose(
         ("gpu_mem", query.gpu_mem),
     ] {
         if let Some(a) = amount.filter(|a| !a.is_finite() || *a < 0.0) {
-            return Err(Error::BadRequest(format!("{name} must be 0 or more, not {a}")));
+            return Err(Error::BadRequest(format!(
+                "{name} must be 0 or more, not {a}"
+            )));
         }
     }
 
     let mut required = requirements(query)?;
     let schema = NodeSchema::from_snapshot(snapshot);
-    required.conditions = compile_all("where", &query.conditions, |e| e.condition(&schema).map(|_| e.clone()))?;
+    required.conditions = compile_all("where", &query.conditions, |e| {
+        e.condition(&schema).map(|_| e.clone())
+    })?;
     if let Some(lsf) = &lsf {
         lsf.add_to(&mut required);
     }
     // The `where` conditions were validated above, so any error here comes from `select`.
-    let filter = required.compile(snapshot).map_err(|e| bad_parameter("select", &e))?;
+    let filter = required
+        .compile(snapshot)
+        .map_err(|e| bad_parameter("select", &e))?;
     let order = order(snapshot, query, lsf.as_ref())?;
 
     let seed = u64::from_le_bytes(entropy[..8].try_into().expect("the slice has eight bytes"));
@@ -67,9 +88,22 @@ pub(super) fn choose(
         let view = PlacementView::new(snapshot, now).with_claims(claims);
         let id = |i: usize| snapshot.nodes[i].record.id;
         match &order {
-            Some(order) => view.rank_by(n, order, &filter, seed).best.iter().map(|p| id(p.index)).collect(),
+            Some(order) => view
+                .rank_by(n, order, &filter, seed)
+                .best
+                .iter()
+                .map(|p| id(p.index))
+                .collect(),
             None => view
-                .rank(&placement::Query { n, parallel_job: n > 1, ..ranking }, &filter, seed)
+                .rank(
+                    &placement::Query {
+                        n,
+                        parallel_job: n > 1,
+                        ..ranking
+                    },
+                    &filter,
+                    seed,
+                )
                 .best
                 .iter()
                 .map(|c| id(c.index))
@@ -79,56 +113,115 @@ pub(super) fn choose(
 
     let Prediction { claims, seed } = match bidder {
         Some(b) => bidding::predict_claims(snapshot, now, b.bid, seed, top_nodes),
-        None => Prediction { claims: Claims::from_snapshot(snapshot, now), seed },
+        None => Prediction {
+            claims: Claims::from_snapshot(snapshot, now),
+            seed,
+        },
     };
 
     let view = PlacementView::new(snapshot, now).with_claims(&claims);
     let (best, left_out) = match &order {
         Some(order) => {
             let ranked = view.rank_by(n, order, &filter, seed);
-            (ranked.best.iter().map(|p| from_ordered(&view, snapshot, p, order)).collect(), ranked.excluded)
+            (
+                ranked
+                    .best
+                    .iter()
+                    .map(|p| from_ordered(&view, snapshot, p, order))
+                    .collect(),
+                ranked.excluded,
+            )
         }
         None => {
             let ranked = view.rank(&ranking, &filter, seed);
-            (ranked.best.iter().map(|c| from_ranked(snapshot, c, &ranking)).collect::<Vec<_>>(), ranked.excluded)
+            (
+                ranked
+                    .best
+                    .iter()
+                    .map(|c| from_ranked(snapshot, c, &ranking))
+                    .collect::<Vec<_>>(),
+                ranked.excluded,
+            )
         }
     };
 
     let nodes = if query.include_nodes {
-        best.iter().map(|(i, _)| NodeView::from_entry(&snapshot.nodes[*i], snapshot, now)).collect()
+        best.iter()
+            .map(|(i, _)| NodeView::from_entry(&snapshot.nodes[*i], snapshot, now))
+            .collect()
     } else {
         Vec::new()
     };
-    let has_alternatives = left_out.iter().any(|(_, reason)| matches!(reason, placement::ExclusionReason::Outranked { .. }));
+    let has_alternatives = left_out
+        .iter()
+        .any(|(_, reason)| matches!(reason, placement::ExclusionReason::Outranked { .. }));
     let left_out = if query.explain {
-        left_out.iter().map(|(i, reason)| self::excluded_node(snapshot, *i, reason)).collect()
+        left_out
+            .iter()
+            .map(|(i, reason)| self::excluded_node(snapshot, *i, reason))
+            .collect()
     } else {
         Vec::new()
     };
     let per_node = lsf.and_then(|l| l.per_node);
     let best = best.into_iter().map(|b| b.1).collect();
-    Ok((BestResponse { best, left_out, nodes, per_node, claims: Vec::new() }, has_alternatives))
+    Ok((
+        BestResponse {
+            best,
+            left_out,
+            nodes,
+            per_node,
+            claims: Vec::new(),
+        },
+        has_alternatives,
+    ))
 }
 
 /// Builds the requirements from all parameters except `where` and `select`.
 fn requirements(query: &BestQuery) -> Result<Requirements, Error> {
     check_count("label", &query.label)?;
-    let labels = query.label.iter().map(|l| l.parse::<Label>().map_err(|e| bad_parameter("label", &e))).collect::<Result<_, _>>()?;
-    let zone = query.zone.as_ref().map(|z| z.parse().map_err(|e| bad_parameter("zone", &e))).transpose()?;
-    Ok(Requirements { cpus: query.cpus, mem: query.mem, gpus: query.gpus, gpu_mem: query.gpu_mem, labels, zone, conditions: Vec::new() })
+    let labels = query
+        .label
+        .iter()
+        .map(|l| l.parse::<Label>().map_err(|e| bad_parameter("label", &e)))
+        .collect::<Result<_, _>>()?;
+    let zone = query
+        .zone
+        .as_ref()
+        .map(|z| z.parse().map_err(|e| bad_parameter("zone", &e)))
+        .transpose()?;
+    Ok(Requirements {
+        cpus: query.cpus,
+        mem: query.mem,
+        gpus: query.gpus,
+        gpu_mem: query.gpu_mem,
+        labels,
+        zone,
+        conditions: Vec::new(),
+    })
 }
 
 /// Compiles the ordering from `order` or `select`. Returns `None` if `by` applies.
-fn order(snapshot: &Snapshot, query: &BestQuery, lsf: Option<&Lsf>) -> Result<Option<Order>, Error> {
+fn order(
+    snapshot: &Snapshot,
+    query: &BestQuery,
+    lsf: Option<&Lsf>,
+) -> Result<Option<Order>, Error> {
     if query.order.is_empty() {
         let Some(lsf) = lsf else { return Ok(None) };
-        return lsf.order(Order::DEFAULT_DELTA, snapshot).map_err(|e| bad_parameter("select", &e));
+        return lsf
+            .order(Order::DEFAULT_DELTA, snapshot)
+            .map_err(|e| bad_parameter("select", &e));
     }
 
     let schema = NodeSchema::from_snapshot(snapshot);
     // Compile each key separately so that an error identifies it.
-    let keys: Vec<Expression> = compile_all("order", &query.order, |e| e.measure(&schema).map(|_| e.clone()))?;
-    Order::new(&keys, Order::DEFAULT_DELTA, snapshot).map(Some).map_err(|e| bad_parameter("order", &e))
+    let keys: Vec<Expression> = compile_all("order", &query.order, |e| {
+        e.measure(&schema).map(|_| e.clone())
+    })?;
+    Order::new(&keys, Order::DEFAULT_DELTA, snapshot)
+        .map(Some)
+        .map_err(|e| bad_parameter("order", &e))
 }
 
 fn to_placement(query: &BestQuery, n: usize, together: bool) -> placement::Query {
@@ -137,34 +230,68 @@ fn to_placement(query: &BestQuery, n: usize, together: bool) -> placement::Query
         RankBy::Mem => placement::RankBy::Mem,
         RankBy::Both => placement::RankBy::Both,
     };
-    placement::Query { n, by, cpu_delta: query.cpu_delta, mem_delta: query.mem_delta, parallel_job: together }
+    placement::Query {
+        n,
+        by,
+        cpu_delta: query.cpu_delta,
+        mem_delta: query.mem_delta,
+        parallel_job: together,
+    }
 }
 
 fn from_ranked(snapshot: &Snapshot, c: &RankedNode, query: &placement::Query) -> (usize, BestNode) {
-    (c.index, best_node(snapshot, c.index, c.score, c.reasons(query), c.age))
+    (
+        c.index,
+        best_node(snapshot, c.index, c.score, c.reasons(query), c.age),
+    )
 }
 
-fn from_ordered(view: &PlacementView<'_>, snapshot: &Snapshot, p: &OrderedNode, order: &Order) -> (usize, BestNode) {
+fn from_ordered(
+    view: &PlacementView<'_>,
+    snapshot: &Snapshot,
+    p: &OrderedNode,
+    order: &Order,
+) -> (usize, BestNode) {
     // Always use the first sort key, so that clients can compare the scores of different nodes.
     let score = p.keys.first().copied().flatten().unwrap_or(f64::MIN);
-    (p.index, best_node(snapshot, p.index, score, order.reasons(view, p), p.age))
+    (
+        p.index,
+        best_node(snapshot, p.index, score, order.reasons(view, p), p.age),
+    )
 }
 
-fn best_node(snapshot: &Snapshot, index: usize, score: f64, reasons: Vec<String>, age: Duration) -> BestNode {
+fn best_node(
+    snapshot: &Snapshot,
+    index: usize,
+    score: f64,
+    reasons: Vec<String>,
+    age: Duration,
+) -> BestNode {
     let record = &snapshot.nodes[index].record;
     BestNode {
         name: record.name.to_string(),
         id: record.id.to_string(),
-        address: record.addresses.first().map_or(String::new(), |a| a.ip().to_string()),
+        address: record
+            .addresses
+            .first()
+            .map_or(String::new(), |a| a.ip().to_string()),
         score,
         reasons,
         age_seconds: age.as_secs_f64(),
     }
 }
 
-fn excluded_node(snapshot: &Snapshot, index: usize, reason: &placement::ExclusionReason) -> ExcludedNode {
+fn excluded_node(
+    snapshot: &Snapshot,
+    index: usize,
+    reason: &placement::ExclusionReason,
+) -> ExcludedNode {
     let record = &snapshot.nodes[index].record;
-    ExcludedNode { name: record.name.to_string(), id: record.id.to_string(), reason: reason.to_string() }
+    ExcludedNode {
+        name: record.name.to_string(),
+        id: record.id.to_string(),
+        reason: reason.to_string(),
+    }
 }
 
 #[cfg(test)]
@@ -177,7 +304,9 @@ mod tests {
         let check = |change: fn(&mut BestQuery), expected: &str| {
             let mut query = BestQuery::default();
             change(&mut query);
-            let e = rank(&empty, &query, Instant::ZERO, [0; 32]).expect_err(expected).to_string();
+            let e = rank(&empty, &query, Instant::ZERO, [0; 32])
+                .expect_err(expected)
+                .to_string();
             assert!(e.contains(expected), "{e}");
         };
 
@@ -187,17 +316,50 @@ mod tests {
         check(|query| query.mem_delta = -1.0, "mem_delta");
         check(|query| query.mem = Some(f64::INFINITY), "mem must be");
         check(|query| query.gpu_mem = Some(-1.0), "gpu_mem must be");
-        check(|query| query.label = vec!["=x".into()], "label: \"=x\" is not a label");
-        check(|query| query.label = vec!["x".into(); 99], "label is given 99 times");
-        check(|query| query.zone = Some("rack 7".into()), "zone: \"rack 7\" is not a zone name");
-        check(|query| query.conditions = vec!["me".into(), "cpu.bsy < 1".into()], "where: column 1: no attribute is named cpu.bsy");
-        check(|query| query.conditions = vec!["mem.available".into()], "where: column 1");
-        check(|query| query.order = vec!["name".into()], "order: column 1: a number is wanted here");
+        check(
+            |query| query.label = vec!["=x".into()],
+            "label: \"=x\" is not a label",
+        );
+        check(
+            |query| query.label = vec!["x".into(); 99],
+            "label is given 99 times",
+        );
+        check(
+            |query| query.zone = Some("rack 7".into()),
+            "zone: \"rack 7\" is not a zone name",
+        );
+        check(
+            |query| query.conditions = vec!["me".into(), "cpu.bsy < 1".into()],
+            "where: column 1: no attribute is named cpu.bsy",
+        );
+        check(
+            |query| query.conditions = vec!["mem.available".into()],
+            "where: column 1",
+        );
+        check(
+            |query| query.order = vec!["name".into()],
+            "order: column 1: a number is wanted here",
+        );
         check(|query| query.order = vec!["1 +".into()], "order: column 4");
-        check(|query| query.select = Some("select[mem >]".into()), "select: column 13");
-        check(|query| query.select = Some("select[pg > 1]".into()), "select: column 8: pg is not in the table");
-        check(|query| query.select = Some("order[name]".into()), "select: column 7");
-        check(|query| query.select = Some("select[mem + ut > 1]".into()), "select: column");
-        assert_eq!(rank(&empty, &BestQuery::default(), Instant::ZERO, [0; 32]), Ok(BestResponse::default()));
+        check(
+            |query| query.select = Some("select[mem >]".into()),
+            "select: column 13",
+        );
+        check(
+            |query| query.select = Some("select[pg > 1]".into()),
+            "select: column 8: pg is not in the table",
+        );
+        check(
+            |query| query.select = Some("order[name]".into()),
+            "select: column 7",
+        );
+        check(
+            |query| query.select = Some("select[mem + ut > 1]".into()),
+            "select: column",
+        );
+        assert_eq!(
+            rank(&empty, &BestQuery::default(), Instant::ZERO, [0; 32]),
+            Ok(BestResponse::default())
+        );
     }
 }

@@ -8,14 +8,15 @@ mod status;
 
 use crate::clock;
 use crate::config::TOPIC_BYTES_MAX;
-use crate::message::{REPLY_TIMEOUT, Message, Reply, reply_channel};
+use crate::message::{Message, REPLY_TIMEOUT, Reply, reply_channel};
 use crate::shared::{SUBSCRIBERS_MAX, Shared};
 use peermon_api::{
-    Announcement, BestResponse, BestQuery, ChooseRequest, ClaimRequest, ClaimView, Error, EventStream, HealthResponse, Invitation,
-    JoinResponse, JoinRequest, KeyView, LiveUpdate, LiveQuery, LiveReader, Local, NodeView, NodesQuery, NoticeView, DeviceStats,
-    SeriesResponse, SeriesQuery, Service, Status, ProcessesResponse, ZoneView,
+    Announcement, BestQuery, BestResponse, ChooseRequest, ClaimRequest, ClaimView, DeviceStats,
+    Error, EventStream, HealthResponse, Invitation, JoinRequest, JoinResponse, KeyView, LiveQuery,
+    LiveReader, LiveUpdate, Local, NodeView, NodesQuery, NoticeView, ProcessesResponse,
+    SeriesQuery, SeriesResponse, Service, Status, ZoneView,
 };
-use peermon_model::{Registry, MemberState, Notice, Samples, Snapshot, limits};
+use peermon_model::{MemberState, Notice, Registry, Samples, Snapshot, limits};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -35,18 +36,26 @@ impl LocalService {
     }
 
     /// Sends a request to the event loop and blocks for up to [`REPLY_TIMEOUT`].
-    fn call<T>(&self, message: impl FnOnce(Reply<Result<T, Error>>) -> Message) -> Result<T, Error> {
+    fn call<T>(
+        &self,
+        message: impl FnOnce(Reply<Result<T, Error>>) -> Message,
+    ) -> Result<T, Error> {
         let (reply_tx, reply_rx) = reply_channel();
         if self.0.stopped.load(Ordering::Acquire) {
             return Err(Error::Unavailable("the daemon is stopping".into()));
         }
         if !self.0.sender.try_send(message(reply_tx)) {
             self.0.rejected_requests.fetch_add(1, Ordering::Relaxed);
-            return Err(Error::TooMany("too many pending requests; try again in a second".into()));
+            return Err(Error::TooMany(
+                "too many pending requests; try again in a second".into(),
+            ));
         }
 
-        reply_rx.recv_timeout(REPLY_TIMEOUT)
-            .unwrap_or_else(|_| Err(Error::Unavailable("the daemon is not responding; it may be shutting down".into())))
+        reply_rx.recv_timeout(REPLY_TIMEOUT).unwrap_or_else(|_| {
+            Err(Error::Unavailable(
+                "the daemon is not responding; it may be shutting down".into(),
+            ))
+        })
     }
 }
 
@@ -57,11 +66,17 @@ impl Service for LocalService {
 
     fn node(&self, name_or_id: &str) -> Result<NodeView, Error> {
         let snapshot = self.snapshot();
-        peermon_api::find_node(&snapshot, name_or_id).map(|entry| NodeView::from_entry(entry, &snapshot, clock::now()))
+        peermon_api::find_node(&snapshot, name_or_id)
+            .map(|entry| NodeView::from_entry(entry, &snapshot, clock::now()))
     }
 
     fn best(&self, query: &BestQuery) -> Result<BestResponse, Error> {
-        best::rank(&self.snapshot(), query, clock::now(), crate::state::random())
+        best::rank(
+            &self.snapshot(),
+            query,
+            clock::now(),
+            crate::state::random(),
+        )
     }
 
     fn health(&self) -> Result<HealthResponse, Error> {
@@ -73,7 +88,12 @@ impl Service for LocalService {
         let name = self.0.status.load().name.clone();
         Ok(latest.map_or_else(ProcessesResponse::default, |latest| {
             let age = (clock::now() - latest.1).as_secs_f64();
-            ProcessesResponse::new(name, latest.0.usage.as_deref(), latest.0.gpu_usage.as_deref(), age)
+            ProcessesResponse::new(
+                name,
+                latest.0.usage.as_deref(),
+                latest.0.gpu_usage.as_deref(),
+                age,
+            )
         }))
     }
 
@@ -81,8 +101,13 @@ impl Service for LocalService {
         let latest = self.0.read_samples();
         let name = self.0.status.load().name.clone();
         Ok(match latest {
-            Some(latest) => DeviceStats::from_samples(name, &latest.0, (clock::now() - latest.1).as_secs_f64()),
-            None => DeviceStats { name, ..DeviceStats::default() },
+            Some(latest) => {
+                DeviceStats::from_samples(name, &latest.0, (clock::now() - latest.1).as_secs_f64())
+            }
+            None => DeviceStats {
+                name,
+                ..DeviceStats::default()
+            },
         })
     }
 
@@ -99,10 +124,11 @@ impl Service for LocalService {
     }
 
     fn events(&self) -> Result<EventStream, Error> {
-        self.0
-            .fanout
-            .subscribe()
-            .ok_or_else(|| Error::TooMany(format!("too many event streams (maximum {SUBSCRIBERS_MAX}); close one first")))
+        self.0.fanout.subscribe().ok_or_else(|| {
+            Error::TooMany(format!(
+                "too many event streams (maximum {SUBSCRIBERS_MAX}); close one first"
+            ))
+        })
     }
 
     fn invite(&self) -> Result<Invitation, Error> {
@@ -111,33 +137,56 @@ impl Service for LocalService {
 
     fn join(&self, request: &JoinRequest) -> Result<JoinResponse, Error> {
         if request.addresses.len() > JOIN_ADDRESSES_MAX {
-            return Err(Error::BadRequest(format!("too many addresses (maximum {JOIN_ADDRESSES_MAX}); one member is enough")));
+            return Err(Error::BadRequest(format!(
+                "too many addresses (maximum {JOIN_ADDRESSES_MAX}); one member is enough"
+            )));
         }
 
-        let invitation = request.token.as_ref().map(|t| t.parse::<peermon_trust::Invitation>()).transpose();
+        let invitation = request
+            .token
+            .as_ref()
+            .map(|t| t.parse::<peermon_trust::Invitation>())
+            .transpose();
         let invitation = invitation.map_err(|e| Error::BadRequest(e.to_string()))?;
 
         // Reject host names, because resolving them could block.
         let address = |text: &String| match text.parse() {
             Ok(crate::config::Seed::Address(a)) => Ok(a),
             _ => Err(Error::BadRequest(format!(
-                "{text:?} is not ADDRESS or ADDRESS:PORT; use the `join` configuration option for host names"
+                "{text:?} is not ADDRESS or ADDRESS:PORT; use the `join` configuration option for \
+                 host names"
             ))),
         };
-        let mut contact: Vec<SocketAddr> = request.addresses.iter().map(address).collect::<Result<_, _>>()?;
+        let mut contact: Vec<SocketAddr> = request
+            .addresses
+            .iter()
+            .map(address)
+            .collect::<Result<_, _>>()?;
         contact.extend(invitation.iter().flat_map(|i| i.addresses.iter().copied()));
         if contact.is_empty() {
-            return Err(Error::BadRequest("specify an address or a token from `peermon invite`".into()));
+            return Err(Error::BadRequest(
+                "specify an address or a token from `peermon invite`".into(),
+            ));
         }
 
         let force = request.force;
-        self.call(|reply| Message::Join { invitation, contact, force, reply })
+        self.call(|reply| Message::Join {
+            invitation,
+            contact,
+            force,
+            reply,
+        })
     }
 
     fn keys(&self) -> Result<Vec<KeyView>, Error> {
         let health = self.0.status.load();
         let snapshot = self.snapshot();
-        let alive = || snapshot.nodes.iter().filter(|n| n.state == MemberState::Alive);
+        let alive = || {
+            snapshot
+                .nodes
+                .iter()
+                .filter(|n| n.state == MemberState::Alive)
+        };
         let position = |id: u8| health.keys.iter().position(|k| k.id == id);
         // Nodes advertise their newest key. Keys are installed in order, so they also have the
         // older ones.
@@ -161,7 +210,10 @@ impl Service for LocalService {
     fn announce(&self, announcement: &Announcement) -> Result<Vec<NoticeView>, Error> {
         let validate = |field: &str, text: &str, max_bytes: usize| match text.trim() {
             t if t.is_empty() || t.len() > max_bytes || t.chars().any(char::is_control) => {
-                Err(Error::BadRequest(format!("announcement {field} must be 1 to {max_bytes} bytes without control characters")))
+                Err(Error::BadRequest(format!(
+                    "announcement {field} must be 1 to {max_bytes} bytes without control \
+                     characters"
+                )))
             }
             t => Ok(t.into()),
         };
@@ -184,7 +236,15 @@ impl Service for LocalService {
         }
 
         let lease = Duration::from_secs_f64(announcement.seconds);
-        self.call(|reply| Message::Announce { notice: Notice { topic, text, since: 0 }, lease, reply })
+        self.call(|reply| Message::Announce {
+            notice: Notice {
+                topic,
+                text,
+                since: 0,
+            },
+            lease,
+            reply,
+        })
     }
 
     fn claims(&self) -> Result<Vec<ClaimView>, Error> {

@@ -1,9 +1,9 @@
 use super::nodes::check_count;
-use peermon_api::{Error, Aggregation, Series, SeriesResponse, SeriesQuery};
-use peermon_tsdb::{Grid, SeriesView, Head, Row, resample};
+use peermon_api::{Aggregation, Error, Series, SeriesQuery, SeriesResponse};
 use peermon_model::quantity::Quantiser;
 use peermon_model::vitals::{self, Slot};
 use peermon_model::{Instant, NodeEntry, Snapshot};
+use peermon_tsdb::{Grid, Head, Row, SeriesView, resample};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -22,7 +22,9 @@ pub(super) fn query_range(
     check_count("metric", &query.metric)?;
     check_count("node", &query.node)?;
     if query.metric.is_empty() {
-        return Err(Error::BadRequest("specify a metric, such as metric=cpu.busy".into()));
+        return Err(Error::BadRequest(
+            "specify a metric, such as metric=cpu.busy".into(),
+        ));
     }
 
     let locked = || history.lock().unwrap_or_else(PoisonError::into_inner);
@@ -36,9 +38,17 @@ pub(super) fn query_range(
     }
 
     let nodes = selected_nodes(snapshot, query)?;
-    let period = nodes.iter().map(|n| n.period.as_secs_f64()).fold(f64::INFINITY, f64::min).clamp(STEP_MIN, query.seconds);
-    let points = query.points.unwrap_or(((query.seconds / period).round() as usize).clamp(1, SeriesQuery::DEFAULT_POINTS));
-    if !(1..=SeriesQuery::POINTS_MAX).contains(&points) || query.seconds / (points as f64) < STEP_MIN {
+    let period = nodes
+        .iter()
+        .map(|n| n.period.as_secs_f64())
+        .fold(f64::INFINITY, f64::min)
+        .clamp(STEP_MIN, query.seconds);
+    let points = query.points.unwrap_or(
+        ((query.seconds / period).round() as usize).clamp(1, SeriesQuery::DEFAULT_POINTS),
+    );
+    if !(1..=SeriesQuery::POINTS_MAX).contains(&points)
+        || query.seconds / (points as f64) < STEP_MIN
+    {
         return Err(Error::BadRequest(format!(
             "points must be 1 to {} and at least {STEP_MIN} s apart, not {points}",
             SeriesQuery::POINTS_MAX
@@ -52,14 +62,26 @@ pub(super) fn query_range(
     }
 
     for name in &query.metric {
-        if vitals::find(name).is_none() && !snapshot.nodes.iter().any(|n| n.record.custom.iter().any(|c| *c.name == **name)) {
+        if vitals::find(name).is_none()
+            && !snapshot
+                .nodes
+                .iter()
+                .any(|n| n.record.custom.iter().any(|c| *c.name == **name))
+        {
             let names: Vec<&str> = vitals::VITALS.iter().map(|v| &*v.metric.name).collect();
-            return Err(Error::BadRequest(format!("unknown vital {name:?}; available vitals: {}", names.join(", "))));
+            return Err(Error::BadRequest(format!(
+                "unknown vital {name:?}; available vitals: {}",
+                names.join(", ")
+            )));
         }
     }
 
     let step = Duration::from_secs_f64(query.seconds / points as f64);
-    let grid = Grid { end: now, step, points };
+    let grid = Grid {
+        end: now,
+        step,
+        points,
+    };
     let aggregation = match query.aggregate {
         Aggregation::Mean => peermon_tsdb::Aggregation::Mean,
         Aggregation::Min => peermon_tsdb::Aggregation::Min,
@@ -71,28 +93,53 @@ pub(super) fn query_range(
     for node in nodes {
         // Lock per node, because the event loop needs the same lock.
         let stored = locked().get(&node.record.id);
-        let rows = stored.as_ref().map(|k| k.rows(grid.start())).unwrap_or_default();
+        let rows = stored
+            .as_ref()
+            .map(|k| k.rows(grid.start()))
+            .unwrap_or_default();
         for name in &query.metric {
             let values = match (Decoder::new(node, name), &stored) {
                 (Some(decoder), Some(view)) => {
                     let stale_after = node.period.mul_f64(STALE_AFTER_PERIODS);
-                    resample(&rows, &grid, stale_after, aggregation, |r| decoder.value(view, r)).into_iter().map(|v| v.map(rounded)).collect()
+                    resample(&rows, &grid, stale_after, aggregation, |r| {
+                        decoder.value(view, r)
+                    })
+                    .into_iter()
+                    .map(|v| v.map(rounded))
+                    .collect()
                 }
                 _ => vec![None; points],
             };
             let record = &node.record;
-            series.push(Series { node: record.name.to_string(), id: record.id.to_string(), metric: name.clone(), values });
+            series.push(Series {
+                node: record.name.to_string(),
+                id: record.id.to_string(),
+                metric: name.clone(),
+                values,
+            });
         }
     }
 
-    Ok(SeriesResponse { step_seconds: step.as_secs_f64(), end_seconds_ago: 0.0, retention_seconds: retention.as_secs_f64(), series })
+    Ok(SeriesResponse {
+        step_seconds: step.as_secs_f64(),
+        end_seconds_ago: 0.0,
+        retention_seconds: retention.as_secs_f64(),
+        series,
+    })
 }
 
-fn selected_nodes<'a>(snapshot: &'a Snapshot, query: &SeriesQuery) -> Result<Vec<&'a NodeEntry>, Error> {
+fn selected_nodes<'a>(
+    snapshot: &'a Snapshot,
+    query: &SeriesQuery,
+) -> Result<Vec<&'a NodeEntry>, Error> {
     let mut nodes: Vec<&NodeEntry> = if query.node.is_empty() {
         snapshot.nodes.iter().filter(|n| !n.hidden).collect()
     } else {
-        query.node.iter().map(|name| peermon_api::find_node(snapshot, name)).collect::<Result<_, _>>()?
+        query
+            .node
+            .iter()
+            .map(|name| peermon_api::find_node(snapshot, name))
+            .collect::<Result<_, _>>()?
     };
     nodes.sort_by(|a, b| (&a.record.name, a.record.id).cmp(&(&b.record.name, b.record.id)));
     nodes.dedup_by_key(|n| n.record.id);
@@ -112,17 +159,28 @@ impl Decoder {
         let record = &node.record;
         if let Some(v) = vitals::find(name) {
             let scale = record.scale(&v.quantiser);
-            return Some(Decoder { slot: v.slot, quantiser: v.quantiser, scale, custom: false });
+            return Some(Decoder {
+                slot: v.slot,
+                quantiser: v.quantiser,
+                scale,
+                custom: false,
+            });
         }
         let i = record.custom.iter().position(|c| *c.name == *name)?;
-        Some(Decoder { slot: Slot::custom(i)?, quantiser: record.custom[i].quantiser, scale: None, custom: true })
+        Some(Decoder {
+            slot: Slot::custom(i)?,
+            quantiser: record.custom[i].quantiser,
+            scale: None,
+            custom: true,
+        })
     }
 
     fn value(&self, view: &SeriesView, row: &Row) -> Option<f64> {
         if self.custom && row.at < view.custom_since {
             return None;
         }
-        self.quantiser.decode(row.codes[self.slot.index()], self.scale)
+        self.quantiser
+            .decode(row.codes[self.slot.index()], self.scale)
     }
 }
 

@@ -7,21 +7,55 @@ use std::time::Duration;
 /// Builds the status response from the latest published state.
 pub(super) fn build(shared: &Shared, now: Instant) -> Status {
     let (status, snapshot) = (shared.status.load_full(), shared.read_snapshot());
-    let visible = || snapshot.nodes.iter().filter(|n| !n.record.listen_only && !n.hidden);
+    let visible = || {
+        snapshot
+            .nodes
+            .iter()
+            .filter(|n| !n.record.listen_only && !n.hidden)
+    };
     let nodes = State::ALL.iter().map(|s| {
-        let count = visible().filter(|n| n.state == MemberState::from(*s)).count();
+        let count = visible()
+            .filter(|n| n.state == MemberState::from(*s))
+            .count();
         (s.name().to_string(), count)
     });
-    let ages: Vec<Duration> = visible().filter(|n| n.state == MemberState::Alive).filter_map(|n| snapshot.age(n, now)).collect();
+    let ages: Vec<Duration> = visible()
+        .filter(|n| n.state == MemberState::Alive)
+        .filter_map(|n| snapshot.age(n, now))
+        .collect();
 
-    let mut counters: std::collections::BTreeMap<_, _> = status.counters.iter().map(|(k, v)| ((*k).to_string(), *v)).collect();
+    let mut counters: std::collections::BTreeMap<_, _> = status
+        .counters
+        .iter()
+        .map(|(k, v)| ((*k).to_string(), *v))
+        .collect();
     // Poisoning is harmless: a panicking callback does not modify the list.
-    for source in shared.counter_sources.lock().unwrap_or_else(std::sync::PoisonError::into_inner).iter() {
-        counters.extend((source.0)().into_iter().map(|(name, n)| (name.to_string(), n)));
+    for source in shared
+        .counter_sources
+        .lock()
+        .unwrap_or_else(std::sync::PoisonError::into_inner)
+        .iter()
+    {
+        counters.extend(
+            (source.0)()
+                .into_iter()
+                .map(|(name, n)| (name.to_string(), n)),
+        );
     }
-    counters.insert("peermon.requests.refused".to_string(), shared.rejected_requests.load(Ordering::Relaxed));
-    let history = shared.history.lock().unwrap_or_else(std::sync::PoisonError::into_inner).stats();
-    for (name, n) in [("rows", history.rows), ("bytes", history.bytes as u64), ("rows.dropped", history.rows_dropped)] {
+    counters.insert(
+        "peermon.requests.refused".to_string(),
+        shared.rejected_requests.load(Ordering::Relaxed),
+    );
+    let history = shared
+        .history
+        .lock()
+        .unwrap_or_else(std::sync::PoisonError::into_inner)
+        .stats();
+    for (name, n) in [
+        ("rows", history.rows),
+        ("bytes", history.bytes as u64),
+        ("rows.dropped", history.rows_dropped),
+    ] {
         counters.insert(format!("history.{name}"), n);
     }
 
@@ -61,7 +95,8 @@ pub(super) fn build(shared: &Shared, now: Instant) -> Status {
                 role: l.role.to_string(),
             })
             .collect(),
-        age_mean_seconds: (!ages.is_empty()).then(|| ages.iter().sum::<Duration>().as_secs_f64() / ages.len() as f64),
+        age_mean_seconds: (!ages.is_empty())
+            .then(|| ages.iter().sum::<Duration>().as_secs_f64() / ages.len() as f64),
         age_max_seconds: ages.iter().max().map(Duration::as_secs_f64),
         cpu_ratio: status.cpu_ratio,
         budget: BudgetView {

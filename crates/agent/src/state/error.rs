@@ -81,7 +81,9 @@ fn io_hint(source: &io::Error) -> &'static str {
         io::ErrorKind::PermissionDenied => {
             "; make the daemon's user its owner or choose another directory with --state-dir DIR"
         }
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "; free some space on that file system",
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+            "; free some space on that file system"
+        }
         io::ErrorKind::ReadOnlyFilesystem => "; choose a writable directory with --state-dir DIR",
         _ => "",
     }

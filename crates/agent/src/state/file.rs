@@ -11,10 +11,18 @@ const FILE_BYTES_MAX: u64 = 64 * 1024;
 
 /// Creates the directory if necessary and checks that other users cannot write to it.
 pub(super) fn ensure_private_directory(dir: &Path) -> Result<(), StateError> {
-    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(io_error("create directory", dir))?;
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(dir)
+        .map_err(io_error("create directory", dir))?;
     let mode = fs::metadata(dir).map_err(io_error("stat", dir))?.mode() & 0o7777;
     if mode & 0o022 != 0 {
-        return Err(StateError::InsecurePermissions { path: dir.to_path_buf(), mode, fix: "go-w" });
+        return Err(StateError::InsecurePermissions {
+            path: dir.to_path_buf(),
+            mode,
+            fix: "go-w",
+        });
     }
     Ok(())
 }
@@ -29,11 +37,17 @@ pub(super) fn read_secret(path: &Path) -> Result<Option<String>, StateError> {
 
     let mode = file.metadata().map_err(io_error("stat", path))?.mode() & 0o7777;
     if mode & 0o077 != 0 {
-        return Err(StateError::InsecurePermissions { path: path.to_path_buf(), mode, fix: "600" });
+        return Err(StateError::InsecurePermissions {
+            path: path.to_path_buf(),
+            mode,
+            fix: "600",
+        });
     }
 
     let mut bytes = Vec::new();
-    file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).map_err(io_error("read", path))?;
+    file.take(FILE_BYTES_MAX)
+        .read_to_end(&mut bytes)
+        .map_err(io_error("read", path))?;
     // The caller's parser rejects any replacement characters.
     Ok(Some(String::from_utf8_lossy(&bytes).into_owned()))
 }
@@ -42,16 +56,25 @@ pub(super) fn read_secret(path: &Path) -> Result<Option<String>, StateError> {
 ///
 /// Symbolic links are not followed, because root may be working in another user's directory.
 pub(super) fn open_or_create(path: &Path) -> io::Result<File> {
-    match OpenOptions::new().write(true).create_new(true).mode(0o600).open(path) {
+    match OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)
+    {
         Ok(file) => {
-            if let Some(directory) = path.parent().filter(|_| rustix::process::geteuid().is_root()) {
+            if let Some(directory) = path
+                .parent()
+                .filter(|_| rustix::process::geteuid().is_root())
+            {
                 copy_owner(&file, directory)?;
             }
             Ok(file)
         }
-        Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {
-            OpenOptions::new().write(true).custom_flags(rustix::fs::OFlags::NOFOLLOW.bits() as i32).open(path)
-        }
+        Err(e) if e.kind() == io::ErrorKind::AlreadyExists => OpenOptions::new()
+            .write(true)
+            .custom_flags(rustix::fs::OFlags::NOFOLLOW.bits() as i32)
+            .open(path),
         Err(e) => Err(e),
     }
 }
@@ -77,8 +100,15 @@ pub(super) fn write(path: &Path, text: &str) -> Result<(), StateError> {
         }
 
         // The parent of a bare file name is the current directory.
-        let directory = path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
+        let directory = path
+            .parent()
+            .filter(|p| !p.as_os_str().is_empty())
+            .unwrap_or(Path::new("."));
+        let mut file = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&temporary)?;
         if rustix::process::geteuid().is_root() {
             copy_owner(&file, if path.exists() { path } else { directory })?;
         }
@@ -96,7 +126,14 @@ pub(super) fn write(path: &Path, text: &str) -> Result<(), StateError> {
     })
 }
 
-pub(super) fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StateError {
+pub(super) fn io_error(
+    operation: &'static str,
+    path: &Path,
+) -> impl FnOnce(io::Error) -> StateError {
     let path = path.to_path_buf();
-    move |source| StateError::Io { operation, path, source }
+    move |source| StateError::Io {
+        operation,
+        path,
+        source,
+    }
 }

@@ -26,12 +26,24 @@ impl Lock {
             Ok(()) => {
                 let file = lock_file(dir)?;
                 // The PID file is only informational, so errors are ignored.
-                drop(file::write(&dir.join(PID), &format!("{}\n", std::process::id())));
-                Ok(Lock { _dir: handle, _file: file })
+                drop(file::write(
+                    &dir.join(PID),
+                    &format!("{}\n", std::process::id()),
+                ));
+                Ok(Lock {
+                    _dir: handle,
+                    _file: file,
+                })
             }
             Err(rustix::io::Errno::WOULDBLOCK) => {
-                let pid = file::read_secret(&dir.join(PID)).ok().flatten().and_then(|t| t.trim().parse().ok());
-                Err(StateError::Locked { path: dir.to_path_buf(), holder: LockHolder::Process(pid) })
+                let pid = file::read_secret(&dir.join(PID))
+                    .ok()
+                    .flatten()
+                    .and_then(|t| t.trim().parse().ok());
+                Err(StateError::Locked {
+                    path: dir.to_path_buf(),
+                    holder: LockHolder::Process(pid),
+                })
             }
             Err(e) => Err(file::io_error("lock", dir)(e.into())),
         }
@@ -41,10 +53,15 @@ impl Lock {
 /// Locks the lock file. Returns `None` if the file system is read-only or does not support locks.
 fn lock_file(dir: &Path) -> Result<Option<File>, StateError> {
     // Never replace the file, because another machine may hold a lock on it.
-    let Ok(file) = file::open_or_create(&dir.join(LOCK)) else { return Ok(None) };
+    let Ok(file) = file::open_or_create(&dir.join(LOCK)) else {
+        return Ok(None);
+    };
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(Some(file)),
-        Err(rustix::io::Errno::WOULDBLOCK) => Err(StateError::Locked { path: dir.to_path_buf(), holder: LockHolder::OtherMachine }),
+        Err(rustix::io::Errno::WOULDBLOCK) => Err(StateError::Locked {
+            path: dir.to_path_buf(),
+            holder: LockHolder::OtherMachine,
+        }),
         Err(_) => Ok(None),
     }
 }
@@ -59,10 +76,18 @@ mod tests {
         let dir = crate::testing::TempDir::new();
         drop(Lock::acquire(dir.path()).expect("directory is unlocked"));
 
-        let other = File::options().write(true).open(dir.path().join(LOCK)).expect("open lock file");
+        let other = File::options()
+            .write(true)
+            .open(dir.path().join(LOCK))
+            .expect("open lock file");
         flock(&other, FlockOperation::LockExclusive).expect("lock was released");
-        let message = Lock::acquire(dir.path()).expect_err("file is locked").to_string();
-        assert!(message.starts_with("a daemon on another machine is using the state directory"), "{message}");
+        let message = Lock::acquire(dir.path())
+            .expect_err("file is locked")
+            .to_string();
+        assert!(
+            message.starts_with("a daemon on another machine is using the state directory"),
+            "{message}"
+        );
 
         drop(other);
         Lock::acquire(dir.path()).expect("lock was released");

@@ -12,12 +12,12 @@
 
 mod error;
 mod file;
-mod worker;
 mod lock;
+mod worker;
 
 pub use error::StateError;
-pub(crate) use worker::StateWorker;
 pub use lock::PID;
+pub(crate) use worker::StateWorker;
 
 use peermon_model::{Incarnation, NodeId};
 use peermon_trust::{ClusterKey, Invitation, Keyring, KeyringError, NodeKey};
@@ -58,7 +58,10 @@ pub struct StoredIncarnation {
 impl StoredIncarnation {
     /// Derives an incarnation from the clock when storage is unavailable.
     pub(crate) fn unstored(unix_seconds: u64, error: StateError) -> Self {
-        StoredIncarnation { incarnation: Incarnation(incarnation_from_time(unix_seconds)), error: Some(error) }
+        StoredIncarnation {
+            incarnation: Incarnation(incarnation_from_time(unix_seconds)),
+            error: Some(error),
+        }
     }
 }
 
@@ -78,7 +81,12 @@ impl StateDir {
         file::ensure_private_directory(dir)?;
         let lock = lock::Lock::acquire(dir)?;
         let key_file = cluster_key_file.map_or_else(|| dir.join(CLUSTER_KEYS), Path::to_path_buf);
-        Ok(StateDir { dir: dir.to_path_buf(), key_file, last_synced: RefCell::default(), _lock: lock })
+        Ok(StateDir {
+            dir: dir.to_path_buf(),
+            key_file,
+            last_synced: RefCell::default(),
+            _lock: lock,
+        })
     }
 
     /// Loads the node key, generating it on first use.
@@ -89,10 +97,12 @@ impl StateDir {
     pub fn node_key(&self) -> Result<NodeKey, StateError> {
         let path = self.dir.join(NODE_KEY);
         match file::read_secret(&path)? {
-            Some(text) => Ok(NodeKey::from_seed(&parse_seed(&text).ok_or_else(|| StateError::Corrupt {
-                path,
-                expected: "a node key (64 hexadecimal digits)".to_string(),
-                hint: "restore it from a backup, or remove it to give this node a new identity",
+            Some(text) => Ok(NodeKey::from_seed(&parse_seed(&text).ok_or_else(|| {
+                StateError::Corrupt {
+                    path,
+                    expected: "a node key (64 hexadecimal digits)".to_string(),
+                    hint: "restore it from a backup, or remove it to give this node a new identity",
+                }
             })?)),
             None => self.new_node_key(),
         }
@@ -131,10 +141,17 @@ impl StateDir {
     /// would otherwise never expire them.
     pub(crate) fn drop_expired_keys(&self, mut keyring: Keyring, overlap: Duration) -> Keyring {
         // Use ctime, because copying a file can preserve its mtime.
-        let changed_at = std::fs::metadata(&self.key_file).ok().and_then(|m| u64::try_from(m.ctime()).ok());
-        let expired = changed_at.is_some_and(|at| crate::clock::unix_seconds().saturating_sub(at) >= overlap.as_secs());
+        let changed_at = std::fs::metadata(&self.key_file)
+            .ok()
+            .and_then(|m| u64::try_from(m.ctime()).ok());
+        let expired = changed_at
+            .is_some_and(|at| crate::clock::unix_seconds().saturating_sub(at) >= overlap.as_secs());
         if expired && keyring.sending() == keyring.newest() {
-            let old_ids: Vec<u8> = keyring.iter().map(|k| k.0).filter(|id| *id != keyring.sending()).collect();
+            let old_ids: Vec<u8> = keyring
+                .iter()
+                .map(|k| k.0)
+                .filter(|id| *id != keyring.sending())
+                .collect();
             old_ids.into_iter().for_each(|id| drop(keyring.remove(id)));
         }
         keyring
@@ -184,7 +201,9 @@ impl StateDir {
     fn read_keyring(&self) -> Result<Option<Keyring>, StateError> {
         match file::read_secret(&self.key_file)? {
             Some(text) => self.parse_keyring(&text).map(Some),
-            None if self.key_file != self.dir.join(CLUSTER_KEYS) => Err(StateError::Missing { path: self.key_file.clone() }),
+            None if self.key_file != self.dir.join(CLUSTER_KEYS) => Err(StateError::Missing {
+                path: self.key_file.clone(),
+            }),
             None => Ok(None),
         }
     }
@@ -205,7 +224,11 @@ impl StateDir {
     pub fn store_keyring(&self, keyring: &Keyring) -> Result<(), StateError> {
         let written = file::write(&self.key_file, &keyring.to_text());
         // If only the final directory sync failed, the file already has the new keys.
-        if written.is_ok() || self.read_keyring().is_ok_and(|on_disk| on_disk.as_ref() == Some(keyring)) {
+        if written.is_ok()
+            || self
+                .read_keyring()
+                .is_ok_and(|on_disk| on_disk.as_ref() == Some(keyring))
+        {
             self.last_synced.replace(Some(keyring.clone()));
         }
         written
@@ -239,7 +262,10 @@ impl StateDir {
 
         let incarnation = Incarnation(last.map_or(0, |n| n.saturating_add(1)).max(from_time));
         let write_error = file::write(&path, &format!("{incarnation}\n")).err();
-        StoredIncarnation { incarnation, error: write_error.or(read_error) }
+        StoredIncarnation {
+            incarnation,
+            error: write_error.or(read_error),
+        }
     }
 
     /// Stores an incarnation that was raised while running.
@@ -254,8 +280,14 @@ impl StateDir {
     /// Returns the stored peer addresses. They are only hints, so errors and invalid lines are
     /// ignored.
     pub fn peers(&self) -> Vec<SocketAddr> {
-        let text = file::read_secret(&self.dir.join(PEERS)).ok().flatten().unwrap_or_default();
-        text.lines().filter_map(|l| l.trim().parse().ok()).take(PEERS_MAX).collect()
+        let text = file::read_secret(&self.dir.join(PEERS))
+            .ok()
+            .flatten()
+            .unwrap_or_default();
+        text.lines()
+            .filter_map(|l| l.trim().parse().ok())
+            .take(PEERS_MAX)
+            .collect()
     }
 
     /// Stores up to [`PEERS_MAX`] addresses for the next start.
@@ -278,24 +310,37 @@ impl StateDir {
 /// # Errors
 ///
 /// Fails if the directory is locked by a running daemon or cannot be written.
-pub fn store_invitation(dir: &Path, cluster_key_file: Option<&Path>, invitation: &Invitation) -> Result<(), StateError> {
+pub fn store_invitation(
+    dir: &Path,
+    cluster_key_file: Option<&Path>,
+    invitation: &Invitation,
+) -> Result<(), StateError> {
     let state = StateDir::open(dir, cluster_key_file)?;
     let mut peers = invitation.addresses.clone();
     let known = match file::read_secret(&state.key_file)? {
-        Some(text) => state.parse_keyring(&text).ok().filter(|k| k.iter().any(|(_, key)| *key == invitation.key)),
+        Some(text) => state
+            .parse_keyring(&text)
+            .ok()
+            .filter(|k| k.iter().any(|(_, key)| *key == invitation.key)),
         None => None,
     };
 
     match known {
         // This is the same cluster, so keep the existing keys and peers.
         Some(_) => peers.extend(state.peers()),
-        None => state.store_keyring(&Keyring::new(invitation.generation, invitation.key.clone()))?,
+        None => {
+            state.store_keyring(&Keyring::new(invitation.generation, invitation.key.clone()))?
+        }
     }
     state.store_peers(&peers)
 }
 
 fn format_peers(peers: &[SocketAddr]) -> String {
-    peers.iter().take(PEERS_MAX).map(|p| format!("{p}\n")).collect()
+    peers
+        .iter()
+        .take(PEERS_MAX)
+        .map(|p| format!("{p}\n"))
+        .collect()
 }
 
 fn parse_seed(text: &str) -> Option<[u8; 32]> {
@@ -311,7 +356,9 @@ fn hex(bytes: &[u8]) -> String {
 pub(crate) fn random() -> [u8; 32] {
     use ring::rand::SecureRandom;
     let mut bytes = [0; 32];
-    ring::rand::SystemRandom::new().fill(&mut bytes).expect("getrandom(2) is available since Linux 3.17");
+    ring::rand::SystemRandom::new()
+        .fill(&mut bytes)
+        .expect("getrandom(2) is available since Linux 3.17");
     bytes
 }
 

@@ -4,7 +4,11 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
 fn mode(path: &Path) -> u32 {
-    fs::metadata(path).expect("entry exists").permissions().mode() & 0o7777
+    fs::metadata(path)
+        .expect("entry exists")
+        .permissions()
+        .mode()
+        & 0o7777
 }
 
 fn chmod(path: &Path, mode: u32) {
@@ -20,7 +24,10 @@ fn keys_are_persistent_and_private() {
     let dir = TempDir::new();
     let (id, keyring) = {
         let state = open(&dir);
-        (state.node_key().expect("creation succeeds").id(), state.keyring().expect("creation succeeds"))
+        (
+            state.node_key().expect("creation succeeds").id(),
+            state.keyring().expect("creation succeeds"),
+        )
     };
 
     let state = open(&dir);
@@ -36,8 +43,14 @@ fn keys_are_persistent_and_private() {
 fn directory_is_locked_while_open() {
     let dir = TempDir::new();
     let first = open(&dir);
-    let message = StateDir::open(first.dir(), None).expect_err("locked").to_string();
-    assert!(message.contains(&format!("process {}", std::process::id())) && message.contains("--state-dir"), "{message}");
+    let message = StateDir::open(first.dir(), None)
+        .expect_err("locked")
+        .to_string();
+    assert!(
+        message.contains(&format!("process {}", std::process::id()))
+            && message.contains("--state-dir"),
+        "{message}"
+    );
     drop(first);
     open(&dir);
 }
@@ -51,15 +64,26 @@ fn insecure_permissions_are_rejected() {
     for (name, m) in [(NODE_KEY, 0o644), (CLUSTER_KEYS, 0o640), (NODE_KEY, 0o602)] {
         let path = state.dir().join(name);
         chmod(&path, m);
-        let e = state.node_key().map(|_| ()).and_then(|()| state.keyring().map(|_| ())).expect_err(name).to_string();
-        assert!(e.contains(&format!("mode {m:04o}")) && e.contains(&format!("chmod 600 {}", path.display())), "{e}");
+        let e = state
+            .node_key()
+            .map(|_| ())
+            .and_then(|()| state.keyring().map(|_| ()))
+            .expect_err(name)
+            .to_string();
+        assert!(
+            e.contains(&format!("mode {m:04o}"))
+                && e.contains(&format!("chmod 600 {}", path.display())),
+            "{e}"
+        );
         chmod(&path, 0o600);
     }
 
     let path = state.dir().to_path_buf();
     drop(state);
     chmod(&path, 0o777);
-    let e = StateDir::open(&path, None).expect_err("directory is world-writable").to_string();
+    let e = StateDir::open(&path, None)
+        .expect_err("directory is world-writable")
+        .to_string();
     assert!(e.contains("chmod go-w"), "{e}");
 }
 
@@ -72,17 +96,39 @@ fn corrupt_files_are_reported_and_keys_preserved() {
         for name in [NODE_KEY, CLUSTER_KEYS, INCARNATION] {
             file::write(&state.dir().join(name), text).expect("write file");
         }
-        assert!(matches!(state.node_key(), Err(StateError::Corrupt { .. })), "{text:?}");
-        assert!(matches!(state.keyring(), Err(StateError::Corrupt { .. })), "{text:?}");
-        assert_eq!(fs::read_to_string(state.dir().join(NODE_KEY)).expect("entry exists"), text);
+        assert!(
+            matches!(state.node_key(), Err(StateError::Corrupt { .. })),
+            "{text:?}"
+        );
+        assert!(
+            matches!(state.keyring(), Err(StateError::Corrupt { .. })),
+            "{text:?}"
+        );
+        assert_eq!(
+            fs::read_to_string(state.dir().join(NODE_KEY)).expect("entry exists"),
+            text
+        );
         let stored = state.next_incarnation(1000);
         assert_eq!(stored.incarnation, Incarnation(1000), "{text:?}");
-        assert!(matches!(stored.error, Some(StateError::Corrupt { .. })), "{text:?}");
+        assert!(
+            matches!(stored.error, Some(StateError::Corrupt { .. })),
+            "{text:?}"
+        );
     }
 
-    fs::write(state.dir().join(PEERS), b"10.0.0.1:5\n\xff\xfe\nrubbish\n[::1]:7\n").expect("write file");
+    fs::write(
+        state.dir().join(PEERS),
+        b"10.0.0.1:5\n\xff\xfe\nrubbish\n[::1]:7\n",
+    )
+    .expect("write file");
     chmod(&state.dir().join(PEERS), 0o600);
-    assert_eq!(state.peers(), ["10.0.0.1:5".parse().expect("valid address"), "[::1]:7".parse().expect("valid address")]);
+    assert_eq!(
+        state.peers(),
+        [
+            "10.0.0.1:5".parse().expect("valid address"),
+            "[::1]:7".parse().expect("valid address")
+        ]
+    );
 }
 
 #[test]
@@ -90,9 +136,15 @@ fn incarnation_never_decreases() {
     let dir = TempDir::new();
     let state = open(&dir);
     // (Unix time, expected incarnation)
-    for (clock, expected) in
-        [(1000, 1000), (1000, 1001), (5, 1002), (5000, 5000), (u64::MAX, u32::MAX - 1), (0, u32::MAX), (0, u32::MAX)]
-    {
+    for (clock, expected) in [
+        (1000, 1000),
+        (1000, 1001),
+        (5, 1002),
+        (5000, 5000),
+        (u64::MAX, u32::MAX - 1),
+        (0, u32::MAX),
+        (0, u32::MAX),
+    ] {
         let stored = state.next_incarnation(clock);
         assert_eq!(stored.incarnation, Incarnation(expected), "at {clock}");
         assert!(stored.error.is_none());
@@ -109,7 +161,10 @@ fn incarnation_is_allocated_despite_write_failure() {
     let stored = state.next_incarnation(77);
     assert_eq!(stored.incarnation, Incarnation(77));
     let message = stored.error.expect("error is reported").to_string();
-    assert!(message.contains("cannot write") && message.contains("incarnation"), "{message}");
+    assert!(
+        message.contains("cannot write") && message.contains("incarnation"),
+        "{message}"
+    );
     state.store_peers(&[]).expect_err("error is reported");
 }
 
@@ -117,22 +172,40 @@ fn incarnation_is_allocated_despite_write_failure() {
 fn directory_creation_failure_is_reported() {
     let dir = TempDir::new();
     fs::write(dir.path().join("file"), "").expect("write file");
-    let e = StateDir::open(&dir.path().join("file/state"), None).expect_err("parent is a file").to_string();
-    assert!(e.contains("cannot create directory") && e.contains("file/state"), "{e}");
+    let e = StateDir::open(&dir.path().join("file/state"), None)
+        .expect_err("parent is a file")
+        .to_string();
+    assert!(
+        e.contains("cannot create directory") && e.contains("file/state"),
+        "{e}"
+    );
 }
 
 #[test]
 fn explicit_key_file_is_required_and_used() {
     let dir = TempDir::new();
     let keys = dir.path().join("keys");
-    let state = StateDir::open(&dir.path().join("state"), Some(&keys)).expect("open state directory");
+    let state =
+        StateDir::open(&dir.path().join("state"), Some(&keys)).expect("open state directory");
     let e = state.keyring().expect_err("file is missing").to_string();
-    assert!(e.contains("does not exist") && e.contains("peermon join"), "{e}");
+    assert!(
+        e.contains("does not exist") && e.contains("peermon join"),
+        "{e}"
+    );
 
     file::write(&keys, &"0b".repeat(32)).expect("write file");
-    assert_eq!(state.keyring().expect("a bare key"), Keyring::new(1, ClusterKey::new([11; 32])));
-    state.store_keyring(&Keyring::new(2, ClusterKey::new([3; 32]))).expect("store state");
-    assert!(fs::read_to_string(&keys).expect("entry exists").contains("2 0303"));
+    assert_eq!(
+        state.keyring().expect("a bare key"),
+        Keyring::new(1, ClusterKey::new([11; 32]))
+    );
+    state
+        .store_keyring(&Keyring::new(2, ClusterKey::new([3; 32])))
+        .expect("store state");
+    assert!(
+        fs::read_to_string(&keys)
+            .expect("entry exists")
+            .contains("2 0303")
+    );
     assert!(!state.dir().join(CLUSTER_KEYS).exists());
 }
 
@@ -145,9 +218,16 @@ fn renewing_node_key_keeps_backup() {
 
     let new = state.renew_node_key(old).expect("creation succeeds").id();
     assert_ne!(old, new);
-    assert_eq!(state.renew_node_key(old).expect("entry exists").id(), new, "a retry should return the same new key");
+    assert_eq!(
+        state.renew_node_key(old).expect("entry exists").id(),
+        new,
+        "a retry should return the same new key"
+    );
     assert_eq!(state.node_key().expect("load stored state").id(), new);
-    assert_eq!(fs::read_to_string(state.dir().join("node.key.old")).expect("load stored state"), text);
+    assert_eq!(
+        fs::read_to_string(state.dir().join("node.key.old")).expect("load stored state"),
+        text
+    );
 }
 
 #[test]
@@ -155,7 +235,11 @@ fn invitation_is_stored_for_next_start() {
     let dir = TempDir::new();
     let path = dir.path().join("state");
     let address = |n: u8| SocketAddr::from(([10, 0, 0, n], 19810));
-    let invitation = Invitation { addresses: vec![address(1)], generation: 3, key: ClusterKey::new([8; 32]) };
+    let invitation = Invitation {
+        addresses: vec![address(1)],
+        generation: 3,
+        key: ClusterKey::new([8; 32]),
+    };
     {
         let state = open(&dir);
         state.keyring().expect("generate keyring");
@@ -166,12 +250,31 @@ fn invitation_is_stored_for_next_start() {
     store_invitation(&path, None, &invitation).expect("store state");
     {
         let state = open(&dir);
-        assert_eq!(state.keyring().expect("load keyring"), Keyring::new(3, ClusterKey::new([8; 32])));
-        assert_eq!(state.peers(), [address(1)], "peers of the old cluster should be dropped");
+        assert_eq!(
+            state.keyring().expect("load keyring"),
+            Keyring::new(3, ClusterKey::new([8; 32]))
+        );
+        assert_eq!(
+            state.peers(),
+            [address(1)],
+            "peers of the old cluster should be dropped"
+        );
     }
 
-    store_invitation(&path, None, &Invitation { addresses: vec![address(2)], ..invitation }).expect("store state");
-    assert_eq!(open(&dir).peers(), [address(2), address(1)], "peers of the same cluster should be kept");
+    store_invitation(
+        &path,
+        None,
+        &Invitation {
+            addresses: vec![address(2)],
+            ..invitation
+        },
+    )
+    .expect("store state");
+    assert_eq!(
+        open(&dir).peers(),
+        [address(2), address(1)],
+        "peers of the same cluster should be kept"
+    );
 }
 
 #[test]
@@ -179,13 +282,32 @@ fn old_key_expires_across_restarts() {
     let dir = TempDir::new();
     let state = open(&dir);
     let mut keyring = Keyring::new(1, ClusterKey::new([1; 32]));
-    keyring.install(2, ClusterKey::new([2; 32])).expect("capacity is available");
+    keyring
+        .install(2, ClusterKey::new([2; 32]))
+        .expect("capacity is available");
     state.store_keyring(&keyring).expect("store state");
 
-    let remaining = |keyring: &Keyring, overlap| state.drop_expired_keys(keyring.clone(), overlap).iter().count();
-    assert_eq!(remaining(&keyring, Duration::ZERO), 2, "the new key is not in use yet");
-    keyring.send_with(keyring.newest()).expect("key is installed");
-    assert_eq!((remaining(&keyring, Duration::from_hours(24)), remaining(&keyring, Duration::ZERO)), (2, 1));
+    let remaining = |keyring: &Keyring, overlap| {
+        state
+            .drop_expired_keys(keyring.clone(), overlap)
+            .iter()
+            .count()
+    };
+    assert_eq!(
+        remaining(&keyring, Duration::ZERO),
+        2,
+        "the new key is not in use yet"
+    );
+    keyring
+        .send_with(keyring.newest())
+        .expect("key is installed");
+    assert_eq!(
+        (
+            remaining(&keyring, Duration::from_hours(24)),
+            remaining(&keyring, Duration::ZERO)
+        ),
+        (2, 1)
+    );
 }
 
 #[test]
@@ -200,10 +322,18 @@ fn files_written_by_root_get_directory_owner() {
         return;
     }
 
-    let invitation = Invitation { addresses: vec![], generation: 1, key: ClusterKey::new([8; 32]) };
+    let invitation = Invitation {
+        addresses: vec![],
+        generation: 1,
+        key: ClusterKey::new([8; 32]),
+    };
     store_invitation(&path, None, &invitation).expect("store state");
     for name in [CLUSTER_KEYS, PEERS] {
-        assert_eq!(fs::metadata(path.join(name)).expect("entry exists").uid(), OTHER_UID, "{name}");
+        assert_eq!(
+            fs::metadata(path.join(name)).expect("entry exists").uid(),
+            OTHER_UID,
+            "{name}"
+        );
     }
 }
 
@@ -212,19 +342,31 @@ fn sync_retries_failed_writes_and_adopts_external_changes() {
     let dir = TempDir::new();
     let state = open(&dir);
     let first = state.keyring().expect("creation succeeds");
-    let (rotated, external) = (Keyring::new(2, ClusterKey::new([2; 32])), Keyring::new(3, ClusterKey::new([3; 32])));
+    let (rotated, external) = (
+        Keyring::new(2, ClusterKey::new([2; 32])),
+        Keyring::new(3, ClusterKey::new([3; 32])),
+    );
     assert_eq!(state.sync_keyring(&first).expect("read"), None);
 
     // Simulate a failed write during rotation: the file still has the old key.
     assert_eq!(state.sync_keyring(&rotated).expect("store state"), None);
     assert_eq!(state.keyring().expect("read"), rotated);
 
-    file::write(&state.dir().join(CLUSTER_KEYS), &external.to_text()).expect("write key file externally");
+    file::write(&state.dir().join(CLUSTER_KEYS), &external.to_text())
+        .expect("write key file externally");
     for _ in 0..2 {
-        assert_eq!(state.sync_keyring(&rotated).expect("read"), Some(external.clone()), "external keys are returned until adopted");
+        assert_eq!(
+            state.sync_keyring(&rotated).expect("read"),
+            Some(external.clone()),
+            "external keys are returned until adopted"
+        );
     }
 
     fs::remove_file(state.dir().join(CLUSTER_KEYS)).expect("entry exists");
-    assert_eq!(state.sync_keyring(&external).expect("recreate key file"), None, "a missing file must not create a new cluster");
+    assert_eq!(
+        state.sync_keyring(&external).expect("recreate key file"),
+        None,
+        "a missing file must not create a new cluster"
+    );
     assert_eq!(state.keyring().expect("read"), external);
 }

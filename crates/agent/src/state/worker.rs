@@ -30,7 +30,10 @@ impl StateWorker {
     /// # Errors
     ///
     /// Fails if the thread cannot be spawned.
-    pub(crate) fn start(state: StateDir, on_error: impl Fn(StateError) + Send + 'static) -> std::io::Result<Self> {
+    pub(crate) fn start(
+        state: StateDir,
+        on_error: impl Fn(StateError) + Send + 'static,
+    ) -> std::io::Result<Self> {
         let (jobs, receiver) = sync_channel::<Job>(JOBS_MAX);
         let (done_tx, done_rx) = sync_channel(0);
         let dir = state.dir.clone();
@@ -46,8 +49,14 @@ impl StateWorker {
             drop(done_tx);
         };
 
-        std::thread::Builder::new().name("state".into()).spawn(work)?;
-        Ok(StateWorker { jobs: Some(jobs), done_rx, dir })
+        std::thread::Builder::new()
+            .name("state".into())
+            .spawn(work)?;
+        Ok(StateWorker {
+            jobs: Some(jobs),
+            done_rx,
+            dir,
+        })
     }
 
     /// Queues a job without blocking. Jobs run in order.
@@ -55,8 +64,14 @@ impl StateWorker {
     /// # Errors
     ///
     /// Returns [`StateError::Timeout`] if the queue is full.
-    pub(crate) fn store(&self, job: impl FnOnce(&StateDir) -> Result<(), StateError> + Send + 'static) -> Result<(), StateError> {
-        let sent = self.jobs.as_ref().is_some_and(|jobs| jobs.try_send(Box::new(job)).is_ok());
+    pub(crate) fn store(
+        &self,
+        job: impl FnOnce(&StateDir) -> Result<(), StateError> + Send + 'static,
+    ) -> Result<(), StateError> {
+        let sent = self
+            .jobs
+            .as_ref()
+            .is_some_and(|jobs| jobs.try_send(Box::new(job)).is_ok());
         sent.then_some(()).ok_or_else(|| self.timeout_error())
     }
 
@@ -75,11 +90,15 @@ impl StateWorker {
             result_tx.try_send(job(state)).ok();
             Ok(())
         })?;
-        result_rx.recv_timeout(CALL_TIMEOUT).unwrap_or_else(|_| Err(self.timeout_error()))
+        result_rx
+            .recv_timeout(CALL_TIMEOUT)
+            .unwrap_or_else(|_| Err(self.timeout_error()))
     }
 
     fn timeout_error(&self) -> StateError {
-        StateError::Timeout { path: self.dir.clone() }
+        StateError::Timeout {
+            path: self.dir.clone(),
+        }
     }
 }
 
@@ -103,8 +122,15 @@ mod tests {
         let path = dir.path().join("state");
         let (error_tx, error_rx) = channel();
         let on_error = move |e: StateError| drop(error_tx.send(e.to_string()));
-        let worker = StateWorker::start(StateDir::open(&path, None).expect("open state directory"), on_error).expect("spawn thread");
-        assert_eq!(worker.call(|s| Ok(s.peers())).expect("request succeeds"), []);
+        let worker = StateWorker::start(
+            StateDir::open(&path, None).expect("open state directory"),
+            on_error,
+        )
+        .expect("spawn thread");
+        assert_eq!(
+            worker.call(|s| Ok(s.peers())).expect("request succeeds"),
+            []
+        );
 
         let (resume_tx, resume_rx) = channel::<()>();
         worker
@@ -113,16 +139,35 @@ mod tests {
                 Ok(())
             })
             .expect("capacity is available");
-        let error = worker.call(StateDir::node_key).expect_err("worker is blocked").to_string();
-        assert!(error.contains("timed out") && error.contains(&path.display().to_string()), "{error}");
+        let error = worker
+            .call(StateDir::node_key)
+            .expect_err("worker is blocked")
+            .to_string();
+        assert!(
+            error.contains("timed out") && error.contains(&path.display().to_string()),
+            "{error}"
+        );
         let peer = "10.0.0.1:5".parse().expect("valid address");
-        worker.store(move |s| s.store_peers(&[peer])).expect("capacity is available");
-        worker.store(|s| Err(StateError::Missing { path: s.dir().into() })).expect("capacity is available");
+        worker
+            .store(move |s| s.store_peers(&[peer]))
+            .expect("capacity is available");
+        worker
+            .store(|s| {
+                Err(StateError::Missing {
+                    path: s.dir().into(),
+                })
+            })
+            .expect("capacity is available");
         while worker.store(|_| Ok(())).is_ok() {}
 
         resume_tx.send(()).expect("worker is waiting");
         drop(worker);
-        assert!(error_rx.recv().expect("error is reported").contains("does not exist"));
+        assert!(
+            error_rx
+                .recv()
+                .expect("error is reported")
+                .contains("does not exist")
+        );
         let reopened = StateDir::open(&path, None).expect("lock was released");
         assert_eq!(reopened.peers(), [peer]);
     }

@@ -1,7 +1,7 @@
 //! Claims: short-lived reservations for jobs whose load is not yet visible in a node's metrics.
 
 use crate::{BestQuery, Error, find_node};
-use peermon_model::{Resources, ClaimEntry, Instant, Snapshot, limits};
+use peermon_model::{ClaimEntry, Instant, Resources, Snapshot, limits};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -55,10 +55,16 @@ impl ClaimTerms {
     ///
     /// Returns [`Error::BadRequest`] if a value is out of range or all values are zero.
     pub fn amounts(&self) -> Result<Option<Resources>, Error> {
-        let fields = [("cpus", self.cpus, CPUS_MAX), ("mem", self.mem, MEM_MAX), ("gpus", self.gpus, GPUS_MAX)];
+        let fields = [
+            ("cpus", self.cpus, CPUS_MAX),
+            ("mem", self.mem, MEM_MAX),
+            ("gpus", self.gpus, GPUS_MAX),
+        ];
         for (name, amount, max) in fields {
             if let Some(a) = amount.filter(|a| !(0.0..=max).contains(a)) {
-                return Err(Error::BadRequest(format!("claimed {name} must be between 0 and {max}, got {a}")));
+                return Err(Error::BadRequest(format!(
+                    "claimed {name} must be between 0 and {max}, got {a}"
+                )));
             }
         }
 
@@ -67,9 +73,15 @@ impl ClaimTerms {
         }
 
         let amount = |i: usize| fields[i].1.unwrap_or(0.0);
-        let amounts = Resources { cpus: amount(0), mem: amount(1), gpus: amount(2) };
+        let amounts = Resources {
+            cpus: amount(0),
+            mem: amount(1),
+            gpus: amount(2),
+        };
         if amounts.is_empty() {
-            return Err(Error::BadRequest("the claim is empty; set cpus, mem or gpus, or cancel it with DELETE".into()));
+            return Err(Error::BadRequest(
+                "the claim is empty; set cpus, mem or gpus, or cancel it with DELETE".into(),
+            ));
         }
         Ok(Some(amounts))
     }
@@ -120,7 +132,10 @@ impl ChooseRequest {
         let q = &self.query;
         let requested = Resources {
             // Clamp oversized requests. Placement will report that no node is large enough.
-            cpus: q.cpus.filter(|n| *n > 0).map_or(1.0, |n| f64::from(n).min(CPUS_MAX)),
+            cpus: q
+                .cpus
+                .filter(|n| *n > 0)
+                .map_or(1.0, |n| f64::from(n).min(CPUS_MAX)),
             mem: q.mem.filter(|m| *m > 0.0).map_or(0.0, |m| m.min(MEM_MAX)),
             gpus: q.gpus.map_or(0.0, |n| f64::from(n).min(GPUS_MAX)),
         };
@@ -181,8 +196,15 @@ impl ClaimView {
 
 /// Returns the claims that are active at `now`, sorted by node, originator and number.
 pub fn claims(snapshot: &Snapshot, now: Instant) -> Vec<ClaimView> {
-    let mut views: Vec<ClaimView> = snapshot.claims.iter().filter_map(|c| ClaimView::from_entry(c, snapshot, now)).collect();
-    views.sort_by(|a, b| (&a.node, &a.node_id, &a.by, &a.by_id, a.number).cmp(&(&b.node, &b.node_id, &b.by, &b.by_id, b.number)));
+    let mut views: Vec<ClaimView> = snapshot
+        .claims
+        .iter()
+        .filter_map(|c| ClaimView::from_entry(c, snapshot, now))
+        .collect();
+    views.sort_by(|a, b| {
+        (&a.node, &a.node_id, &a.by, &a.by_id, a.number)
+            .cmp(&(&b.node, &b.node_id, &b.by, &b.by_id, b.number))
+    });
     views
 }
 
@@ -195,7 +217,9 @@ impl ClaimRequest {
     pub fn target(&self, snapshot: &Snapshot) -> Result<peermon_model::NodeId, Error> {
         match (&self.node, self.number) {
             (Some(node), None) => find_node(snapshot, node).map(|n| n.record.id),
-            _ => Err(Error::BadRequest("specify either a node to claim or the number of a claim to renew".into())),
+            _ => Err(Error::BadRequest(
+                "specify either a node to claim or the number of a claim to renew".into(),
+            )),
         }
     }
 }
@@ -207,32 +231,111 @@ mod tests {
     #[test]
     fn resources_default_to_the_query_then_to_one_cpu() {
         let check = |query: BestQuery, claim: ClaimTerms, expected: (f64, f64, f64)| {
-            let a = ChooseRequest { query, claim, max_nodes: None }.amounts().expect("amounts");
+            let a = ChooseRequest {
+                query,
+                claim,
+                max_nodes: None,
+            }
+            .amounts()
+            .expect("amounts");
             assert_eq!((a.cpus, a.mem, a.gpus), expected);
         };
 
-        let requested = BestQuery { cpus: Some(4), mem: Some(8e9), ..BestQuery::default() };
+        let requested = BestQuery {
+            cpus: Some(4),
+            mem: Some(8e9),
+            ..BestQuery::default()
+        };
         check(BestQuery::default(), ClaimTerms::default(), (1.0, 0.0, 0.0));
-        check(BestQuery { cpus: Some(0), ..BestQuery::default() }, ClaimTerms::default(), (1.0, 0.0, 0.0));
+        check(
+            BestQuery {
+                cpus: Some(0),
+                ..BestQuery::default()
+            },
+            ClaimTerms::default(),
+            (1.0, 0.0, 0.0),
+        );
         check(requested.clone(), ClaimTerms::default(), (4.0, 8e9, 0.0));
-        check(BestQuery { cpus: Some(4_000_000), ..BestQuery::default() }, ClaimTerms::default(), (8191.0, 0.0, 0.0));
-        check(BestQuery { gpus: Some(1), ..BestQuery::default() }, ClaimTerms::default(), (1.0, 0.0, 1.0));
-        check(requested, ClaimTerms { cpus: Some(0.5), ..ClaimTerms::default() }, (0.5, 0.0, 0.0));
+        check(
+            BestQuery {
+                cpus: Some(4_000_000),
+                ..BestQuery::default()
+            },
+            ClaimTerms::default(),
+            (8191.0, 0.0, 0.0),
+        );
+        check(
+            BestQuery {
+                gpus: Some(1),
+                ..BestQuery::default()
+            },
+            ClaimTerms::default(),
+            (1.0, 0.0, 1.0),
+        );
+        check(
+            requested,
+            ClaimTerms {
+                cpus: Some(0.5),
+                ..ClaimTerms::default()
+            },
+            (0.5, 0.0, 0.0),
+        );
     }
 
     #[test]
     fn invalid_terms_name_the_field() {
         let check = |terms: ClaimTerms, expected: &str| {
-            let e = terms.amounts().and(terms.duration().map(drop)).expect_err(expected).to_string();
+            let e = terms
+                .amounts()
+                .and(terms.duration().map(drop))
+                .expect_err(expected)
+                .to_string();
             assert!(e.contains(expected), "{e}");
         };
 
         let defaults = ClaimTerms::default();
-        check(ClaimTerms { cpus: Some(-1.0), ..defaults }, "claimed cpus must be between 0 and 8191, got -1");
-        check(ClaimTerms { mem: Some(f64::NAN), ..defaults }, "claimed mem");
-        check(ClaimTerms { gpus: Some(1e9), ..defaults }, "claimed gpus");
-        check(ClaimTerms { cpus: Some(0.0), mem: Some(0.0), ..defaults }, "the claim is empty");
-        check(ClaimTerms { seconds: Some(0.5), ..defaults }, "1 to 600 seconds, got 0.5");
-        check(ClaimTerms { seconds: Some(f64::INFINITY), ..defaults }, "renew it");
+        check(
+            ClaimTerms {
+                cpus: Some(-1.0),
+                ..defaults
+            },
+            "claimed cpus must be between 0 and 8191, got -1",
+        );
+        check(
+            ClaimTerms {
+                mem: Some(f64::NAN),
+                ..defaults
+            },
+            "claimed mem",
+        );
+        check(
+            ClaimTerms {
+                gpus: Some(1e9),
+                ..defaults
+            },
+            "claimed gpus",
+        );
+        check(
+            ClaimTerms {
+                cpus: Some(0.0),
+                mem: Some(0.0),
+                ..defaults
+            },
+            "the claim is empty",
+        );
+        check(
+            ClaimTerms {
+                seconds: Some(0.5),
+                ..defaults
+            },
+            "1 to 600 seconds, got 0.5",
+        );
+        check(
+            ClaimTerms {
+                seconds: Some(f64::INFINITY),
+                ..defaults
+            },
+            "renew it",
+        );
     }
 }

@@ -145,13 +145,16 @@ impl DeviceStats {
     /// Groups `samples` by device.
     pub fn from_samples(name: String, samples: &Samples, age_seconds: f64) -> Self {
         let mut builder = StatsBuilder::default();
-        samples.list.iter().for_each(|sample| builder.add_sample(sample));
+        samples
+            .list
+            .iter()
+            .for_each(|sample| builder.add_sample(sample));
         let mut file_systems = builder.file_systems.list;
         file_systems.sort_by(|a, b| a.mountpoint.cmp(&b.mountpoint));
 
         DeviceStats {
             name,
-            age_seconds: age_seconds,
+            age_seconds,
             cpus: builder.cpus.list,
             memory: builder.memory,
             disks: builder.disks.list,
@@ -169,19 +172,27 @@ struct DeviceList<T> {
 
 impl<T> Default for DeviceList<T> {
     fn default() -> Self {
-        DeviceList { list: Vec::new(), indices: BTreeMap::new() }
+        DeviceList {
+            list: Vec::new(),
+            indices: BTreeMap::new(),
+        }
     }
 }
 
 impl<T> DeviceList<T> {
     /// Returns the device named `instance`. A missing device is added only if `create` is given.
-    fn get_or_create(&mut self, instance: &Arc<str>, create: Option<impl FnOnce() -> T>) -> Option<&mut T> {
+    fn get_or_create(
+        &mut self,
+        instance: &Arc<str>,
+        create: Option<impl FnOnce() -> T>,
+    ) -> Option<&mut T> {
         let index = match (self.indices.get(instance), create) {
             (Some(index), _) => *index,
             (None, None) => return None,
             (None, Some(create)) => {
                 self.list.push(create());
-                self.indices.insert(Arc::clone(instance), self.list.len() - 1);
+                self.indices
+                    .insert(Arc::clone(instance), self.list.len() - 1);
                 self.list.len() - 1
             }
         };
@@ -233,8 +244,16 @@ impl StatsBuilder {
 
     fn add_cpu(&mut self, instance: &Arc<str>, suffix: &str, value: f64) {
         // Only time counters prove that a CPU exists. A cached frequency can outlive its CPU.
-        let create = || CpuView { name: instance.to_string(), ..CpuView::default() };
-        let Some(cpu) = self.cpus.get_or_create(instance, matches!(suffix, "busy" | "user.seconds").then_some(create)) else { return };
+        let create = || CpuView {
+            name: instance.to_string(),
+            ..CpuView::default()
+        };
+        let Some(cpu) = self.cpus.get_or_create(
+            instance,
+            matches!(suffix, "busy" | "user.seconds").then_some(create),
+        ) else {
+            return;
+        };
         match suffix {
             "busy" => cpu.busy = Some(value),
             "system" => cpu.system = Some(value),
@@ -245,8 +264,13 @@ impl StatsBuilder {
     }
 
     fn add_disk(&mut self, instance: &Arc<str>, suffix: &str, value: f64) {
-        let create = || DiskView { name: instance.to_string(), ..DiskView::default() };
-        let Some(disk) = self.disks.get_or_create(instance, Some(create)) else { return };
+        let create = || DiskView {
+            name: instance.to_string(),
+            ..DiskView::default()
+        };
+        let Some(disk) = self.disks.get_or_create(instance, Some(create)) else {
+            return;
+        };
         match suffix {
             "busy" => disk.busy = Some(value),
             "read.rate" => disk.read = Some(value),
@@ -260,8 +284,14 @@ impl StatsBuilder {
     }
 
     fn add_file_system(&mut self, instance: &Arc<str>, suffix: &str, sample: &Sample) {
-        let create = || FileSystemView { mountpoint: instance.to_string(), responsive: true, ..FileSystemView::default() };
-        let Some(fs) = self.file_systems.get_or_create(instance, Some(create)) else { return };
+        let create = || FileSystemView {
+            mountpoint: instance.to_string(),
+            responsive: true,
+            ..FileSystemView::default()
+        };
+        let Some(fs) = self.file_systems.get_or_create(instance, Some(create)) else {
+            return;
+        };
 
         for (label, value) in sample.labels.iter().flat_map(|l| l.iter()) {
             let field = match *label {
@@ -288,8 +318,16 @@ impl StatsBuilder {
     fn add_interface(&mut self, instance: &Arc<str>, suffix: &str, value: f64) {
         // Only the byte counter proves that an interface exists. Cached queue and ring sizes can
         // outlive it.
-        let create = || InterfaceView { name: instance.to_string(), ..InterfaceView::default() };
-        let Some(net) = self.interfaces.get_or_create(instance, (suffix == "rx.bytes").then_some(create)) else { return };
+        let create = || InterfaceView {
+            name: instance.to_string(),
+            ..InterfaceView::default()
+        };
+        let Some(net) = self
+            .interfaces
+            .get_or_create(instance, (suffix == "rx.bytes").then_some(create))
+        else {
+            return;
+        };
         match suffix {
             "rx.rate" => net.received = Some(value),
             "tx.rate" => net.sent = Some(value),
@@ -337,12 +375,24 @@ mod tests {
     /// samples.
     fn device_stats(samples: &[(&str, &str, f64)]) -> DeviceStats {
         let sample = |(name, instance, value): &(&str, &str, f64)| Sample {
-            metric: METRICS.iter().find(|a| a.name == *name).expect("metric should be registered"),
+            metric: METRICS
+                .iter()
+                .find(|a| a.name == *name)
+                .expect("metric should be registered"),
             instance: (!instance.is_empty()).then(|| (*instance).into()),
-            labels: name.starts_with("fs").then(|| [("mountpoint", format!("/{instance}")), ("fstype", "ext4".into())].into()),
+            labels: name.starts_with("fs").then(|| {
+                [
+                    ("mountpoint", format!("/{instance}")),
+                    ("fstype", "ext4".into()),
+                ]
+                .into()
+            }),
             value: *value,
         };
-        let samples = Samples { list: samples.iter().map(sample).collect(), ..Samples::default() };
+        let samples = Samples {
+            list: samples.iter().map(sample).collect(),
+            ..Samples::default()
+        };
         DeviceStats::from_samples("a".into(), &samples, 0.5)
     }
 
@@ -367,11 +417,33 @@ mod tests {
         ]);
 
         assert_eq!((stats.name.as_str(), stats.age_seconds), ("a", 0.5));
-        let cpu = |name: &str| CpuView { name: name.into(), ..CpuView::default() };
-        let second = CpuView { busy: Some(0.5), system: Some(0.25), frequency: Some(3e9), ..cpu("1") };
+        let cpu = |name: &str| CpuView {
+            name: name.into(),
+            ..CpuView::default()
+        };
+        let second = CpuView {
+            busy: Some(0.5),
+            system: Some(0.25),
+            frequency: Some(3e9),
+            ..cpu("1")
+        };
         assert_eq!(stats.cpus, [cpu("0"), second]);
-        assert_eq!(stats.memory, MemoryView { total: Some(64), swap_in: Some(1.5), ..MemoryView::default() });
-        assert_eq!(stats.disks, [DiskView { name: "sda".into(), latency_seconds: Some(0.01), ..DiskView::default() }]);
+        assert_eq!(
+            stats.memory,
+            MemoryView {
+                total: Some(64),
+                swap_in: Some(1.5),
+                ..MemoryView::default()
+            }
+        );
+        assert_eq!(
+            stats.disks,
+            [DiskView {
+                name: "sda".into(),
+                latency_seconds: Some(0.01),
+                ..DiskView::default()
+            }]
+        );
 
         let fs = |mountpoint: &str, size, responsive| FileSystemView {
             mountpoint: mountpoint.into(),
@@ -380,7 +452,10 @@ mod tests {
             responsive,
             ..FileSystemView::default()
         };
-        assert_eq!(stats.file_systems, [fs("/a", None, false), fs("/b", Some(100), true)]);
+        assert_eq!(
+            stats.file_systems,
+            [fs("/a", None, false), fs("/b", Some(100), true)]
+        );
 
         let eth0 = InterfaceView {
             name: "eth0".into(),
@@ -394,7 +469,18 @@ mod tests {
 
     #[test]
     fn cached_samples_do_not_recreate_removed_devices() {
-        let stats = device_stats(&[("cpu.{}.frequency", "7", 3e9), ("cpu.core.{}.throttles", "0", 1.0), ("net.{}.rx.ring", "veth9", 512.0)]);
-        assert_eq!(stats, DeviceStats { name: "a".into(), age_seconds: 0.5, ..DeviceStats::default() });
+        let stats = device_stats(&[
+            ("cpu.{}.frequency", "7", 3e9),
+            ("cpu.core.{}.throttles", "0", 1.0),
+            ("net.{}.rx.ring", "veth9", 512.0),
+        ]);
+        assert_eq!(
+            stats,
+            DeviceStats {
+                name: "a".into(),
+                age_seconds: 0.5,
+                ..DeviceStats::default()
+            }
+        );
     }
 }

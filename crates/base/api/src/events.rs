@@ -1,6 +1,8 @@
 //! Cluster events and the bounded channel that delivers them to a subscriber.
 use serde::{Deserialize, Serialize};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TryRecvError, TrySendError, sync_channel};
+use std::sync::mpsc::{
+    Receiver, RecvTimeoutError, SyncSender, TryRecvError, TrySendError, sync_channel,
+};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicU64, atomic::Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -92,7 +94,13 @@ impl EventStream {
     pub fn pair() -> (EventSink, EventStream) {
         let (tx, rx) = sync_channel(Self::QUEUE_MAX);
         let shared = Arc::new(Shared::default());
-        (EventSink { queue: Some(tx), shared: shared.clone() }, EventStream { queue: rx, shared })
+        (
+            EventSink {
+                queue: Some(tx),
+                shared: shared.clone(),
+            },
+            EventStream { queue: rx, shared },
+        )
     }
 
     /// Waits up to `timeout` for the next event. Dropped events are reported first, as
@@ -135,7 +143,9 @@ impl EventSink {
     /// Queues an event without blocking, or drops it if the queue is full. Returns `false` if the
     /// receiver has disconnected.
     pub fn send(&self, event: Event) -> bool {
-        let Some(queue) = &self.queue else { return false };
+        let Some(queue) = &self.queue else {
+            return false;
+        };
         match queue.try_send(event) {
             Ok(()) => {
                 self.shared.wake();
@@ -186,7 +196,12 @@ mod tests {
     const NO_WAIT: Duration = Duration::ZERO;
 
     fn record(sequence: u32) -> Event {
-        Event::Record { name: "a".into(), id: "00".into(), incarnation: 1, sequence }
+        Event::Record {
+            name: "a".into(),
+            id: "00".into(),
+            incarnation: 1,
+            sequence,
+        }
     }
 
     #[test]
@@ -204,9 +219,15 @@ mod tests {
     fn slow_receiver_gets_a_count_of_dropped_events() {
         let (sink, stream) = EventStream::pair();
         for i in 0..EventStream::QUEUE_MAX as u32 + 7 {
-            assert!(sink.send(record(i)), "a full queue should not disconnect the sink");
+            assert!(
+                sink.send(record(i)),
+                "a full queue should not disconnect the sink"
+            );
         }
-        assert_eq!(stream.next(NO_WAIT), NextEvent::Event(Event::Lost { count: 7 }));
+        assert_eq!(
+            stream.next(NO_WAIT),
+            NextEvent::Event(Event::Lost { count: 7 })
+        );
         assert_eq!(stream.next(NO_WAIT), NextEvent::Event(record(0)));
         assert!(sink.send(record(9999)));
         let rest = std::iter::from_fn(|| match stream.next(NO_WAIT) {
@@ -243,7 +264,10 @@ mod tests {
         assert_eq!(stream.poll(&mut cx), Poll::Pending);
         sink.send(record(1));
         assert_eq!(calls.0.load(Ordering::SeqCst), 1);
-        assert_eq!(stream.poll(&mut cx), Poll::Ready(NextEvent::Event(record(1))));
+        assert_eq!(
+            stream.poll(&mut cx),
+            Poll::Ready(NextEvent::Event(record(1)))
+        );
         assert_eq!(stream.poll(&mut cx), Poll::Pending);
 
         drop(sink);
@@ -255,10 +279,19 @@ mod tests {
     fn events_are_tagged_json() {
         for (event, json) in [
             (Event::Lost { count: 3 }, r#"{"event":"lost","count":3}"#),
-            (record(2), r#"{"event":"record","name":"a","id":"00","incarnation":1,"sequence":2}"#),
+            (
+                record(2),
+                r#"{"event":"record","name":"a","id":"00","incarnation":1,"sequence":2}"#,
+            ),
         ] {
-            assert_eq!(serde_json::to_string(&event).expect("event should serialise"), json);
-            assert_eq!(serde_json::from_str::<Event>(json).expect("event should deserialise"), event);
+            assert_eq!(
+                serde_json::to_string(&event).expect("event should serialise"),
+                json
+            );
+            assert_eq!(
+                serde_json::from_str::<Event>(json).expect("event should deserialise"),
+                event
+            );
             assert!(json.contains(&format!(r#""event":"{}""#, event.kind())));
         }
     }

@@ -7,24 +7,24 @@
 //! The doc comments of the serialisable types also appear in the OpenAPI document.
 
 mod claims;
+mod devices;
 mod events;
 mod health;
 mod live;
-mod devices;
+mod processes;
 mod series;
 mod types;
-mod processes;
 mod view;
 
 pub use claims::{ChooseRequest, ClaimRequest, ClaimTerms, ClaimView, claims};
+pub use devices::{CpuView, DeviceStats, DiskView, FileSystemView, InterfaceView, MemoryView};
 pub use events::{Event, EventSink, EventStream, NextEvent};
-pub use health::{HealthResponse, PeerHealthView, ProbeView, ReasonView, Reachability};
-pub use live::{LiveUpdate, LiveNode, LiveQuery, LiveReader, LiveRow};
-pub use devices::{CpuView, DiskView, FileSystemView, InterfaceView, MemoryView, DeviceStats};
-pub use series::{Aggregation, Series, SeriesResponse, SeriesQuery};
-pub use types::*;
+pub use health::{HealthResponse, PeerHealthView, ProbeView, Reachability, ReasonView};
+pub use live::{LiveNode, LiveQuery, LiveReader, LiveRow, LiveUpdate};
 pub use processes::{GpuProcessView, ProcessView, ProcessesResponse, UserView};
-pub use view::{list_nodes, find_node, select_nodes, zones};
+pub use series::{Aggregation, Series, SeriesQuery, SeriesResponse};
+pub use types::*;
+pub use view::{find_node, list_nodes, select_nodes, zones};
 
 use peermon_model::{Registry, Samples};
 use std::sync::Arc;
@@ -47,17 +47,23 @@ pub trait Service: Send + Sync {
 
     /// Returns the results of this node's self-probes and peer probes.
     fn health(&self) -> Result<HealthResponse, Error> {
-        Err(Error::Unavailable("health probes are not available here; connect to a running daemon".into()))
+        Err(Error::Unavailable(
+            "health probes are not available here; connect to a running daemon".into(),
+        ))
     }
 
     /// Returns the processes and users that use the most resources on this host.
     fn processes(&self) -> Result<ProcessesResponse, Error> {
-        Err(Error::Unavailable("process statistics are not available here; connect to a running daemon".into()))
+        Err(Error::Unavailable(
+            "process statistics are not available here; connect to a running daemon".into(),
+        ))
     }
 
     /// Returns statistics for each CPU, disk, file system and network interface of this host.
     fn devices(&self) -> Result<DeviceStats, Error> {
-        Err(Error::Unavailable("device statistics are not available here; connect to a running daemon".into()))
+        Err(Error::Unavailable(
+            "device statistics are not available here; connect to a running daemon".into(),
+        ))
     }
 
     /// Returns all zones: the local zone first, then the others by name.
@@ -65,7 +71,9 @@ pub trait Service: Send + Sync {
 
     /// Returns the recent history of vitals, resampled to evenly spaced points.
     fn series(&self, _: &SeriesQuery) -> Result<SeriesResponse, Error> {
-        Err(Error::Unavailable("history is not available here; connect to a running daemon".into()))
+        Err(Error::Unavailable(
+            "history is not available here; connect to a running daemon".into(),
+        ))
     }
 
     /// Returns the daemon's status, resource usage and counters.
@@ -111,7 +119,9 @@ pub trait Service: Send + Sync {
 }
 
 fn claims_unavailable<T>() -> Result<T, Error> {
-    Err(Error::Unavailable("claims are not available here; connect to a running daemon".into()))
+    Err(Error::Unavailable(
+        "claims are not available here; connect to a running daemon".into(),
+    ))
 }
 
 /// Extends [`Service`] with data that is only available inside the daemon process.
@@ -124,7 +134,9 @@ pub trait Local: Service {
 
     /// Returns the changes to the node table since the last call with this `reader`.
     fn live(&self, _reader: &mut LiveReader, _: &LiveQuery) -> Result<LiveUpdate, Error> {
-        Err(Error::Unavailable("live updates are not available here; connect to a running daemon".into()))
+        Err(Error::Unavailable(
+            "live updates are not available here; connect to a running daemon".into(),
+        ))
     }
 
     /// Checks that the first samples and the node table are available. The error says what is

@@ -1,7 +1,7 @@
 //! Incremental updates of the node table, for user interfaces that refresh continuously.
 
 use crate::{NodeView, NodesQuery, select_nodes};
-use peermon_model::{Instant, MemberState, NodeEntry, NodeId, Record, Snapshot, Vitals, PeerFault};
+use peermon_model::{Instant, MemberState, NodeEntry, NodeId, PeerFault, Record, Snapshot, Vitals};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,7 +29,10 @@ impl LiveQuery {
 
 impl Default for LiveQuery {
     fn default() -> Self {
-        LiveQuery { seconds: 1.0, conditions: Vec::new() }
+        LiveQuery {
+            seconds: 1.0,
+            conditions: Vec::new(),
+        }
     }
 }
 
@@ -99,9 +102,17 @@ struct SentNode {
 impl LiveReader {
     /// Returns the changes since the previous call. Nodes accepted by `filter` are listed in
     /// `matches`.
-    pub fn next(&mut self, snapshot: &Snapshot, now: Instant, filter: Option<&dyn Fn(&NodeEntry) -> bool>) -> LiveUpdate {
+    pub fn next(
+        &mut self,
+        snapshot: &Snapshot,
+        now: Instant,
+        filter: Option<&dyn Fn(&NodeEntry) -> bool>,
+    ) -> LiveUpdate {
         let visible = select_nodes(snapshot, &NodesQuery::default());
-        let mut update = LiveUpdate { matches: filter.map(|_| Vec::new()), ..LiveUpdate::default() };
+        let mut update = LiveUpdate {
+            matches: filter.map(|_| Vec::new()),
+            ..LiveUpdate::default()
+        };
         for sent in self.sent.iter_mut().flatten() {
             sent.present = false;
         }
@@ -110,15 +121,27 @@ impl LiveReader {
         let metrics_before = self.metrics.len();
         let mut added = Vec::new();
         for node in &visible {
-            match self.indices.get(&node.record.id).and_then(|p| Some((*p, self.sent[*p].as_mut()?))) {
+            match self
+                .indices
+                .get(&node.record.id)
+                .and_then(|p| Some((*p, self.sent[*p].as_mut()?)))
+            {
                 Some((index, sent)) => {
                     sent.present = true;
-                    let record_unchanged = Arc::ptr_eq(&sent.record, &node.record) || same_record(&sent.record, &node.record);
-                    if !record_unchanged || (sent.state, sent.avoided, sent.period) != (node.state, node.avoided, node.period) {
-                        update.nodes.push(LiveNode { index, node: without_vitals(node, snapshot, now) });
+                    let record_unchanged = Arc::ptr_eq(&sent.record, &node.record)
+                        || same_record(&sent.record, &node.record);
+                    if !record_unchanged
+                        || (sent.state, sent.avoided, sent.period)
+                            != (node.state, node.avoided, node.period)
+                    {
+                        update.nodes.push(LiveNode {
+                            index,
+                            node: without_vitals(node, snapshot, now),
+                        });
                     }
                     let row_changed = !record_unchanged || sent.vitals != node.vitals;
-                    (sent.record, sent.state, sent.avoided) = (node.record.clone(), node.state, node.avoided);
+                    (sent.record, sent.state, sent.avoided) =
+                        (node.record.clone(), node.state, node.avoided);
                     sent.period = node.period;
                     sent.vitals = node.vitals;
                     if row_changed {
@@ -136,25 +159,41 @@ impl LiveReader {
                 update.removed.push(index);
             }
         }
-        let mut free =
-            (0..).filter(|p| self.sent.get(*p).is_none_or(Option::is_none)).take(added.len()).collect::<Vec<_>>().into_iter();
+        let mut free = (0..)
+            .filter(|p| self.sent.get(*p).is_none_or(Option::is_none))
+            .take(added.len())
+            .collect::<Vec<_>>()
+            .into_iter();
         for node in added {
             let index = free.next().expect("one free index per new node");
             let (id, record, vitals) = (node.record.id, node.record.clone(), node.vitals);
-            let sent = SentNode { id, record, state: node.state, avoided: node.avoided, period: node.period, vitals, present: true };
+            let sent = SentNode {
+                id,
+                record,
+                state: node.state,
+                avoided: node.avoided,
+                period: node.period,
+                vitals,
+                present: true,
+            };
             if index >= self.sent.len() {
                 self.sent.resize_with(index + 1, || None);
             }
             self.sent[index] = Some(sent);
             self.indices.insert(node.record.id, index);
-            update.nodes.push(LiveNode { index, node: without_vitals(node, snapshot, now) });
+            update.nodes.push(LiveNode {
+                index,
+                node: without_vitals(node, snapshot, now),
+            });
             update.rows.push(self.build_row(index, node));
         }
 
         update.ages = vec![None; self.sent.len()];
         for node in &visible {
             let index = self.indices[&node.record.id];
-            update.ages[index] = snapshot.age(node, now).map(|a| (a.as_secs_f64() * 100.0).round() / 100.0);
+            update.ages[index] = snapshot
+                .age(node, now)
+                .map(|a| (a.as_secs_f64() * 100.0).round() / 100.0);
             if let (Some(filter), Some(matches)) = (filter, update.matches.as_mut())
                 && filter(node)
             {
@@ -175,7 +214,8 @@ impl LiveReader {
                 Some(i) => *i,
                 None => {
                     self.metrics.push(name.to_string());
-                    self.columns.insert(name.to_string(), self.metrics.len() - 1);
+                    self.columns
+                        .insert(name.to_string(), self.metrics.len() - 1);
                     self.metrics.len() - 1
                 }
             };
@@ -189,11 +229,15 @@ impl LiveReader {
 }
 
 fn same_record(a: &Record, b: &Record) -> bool {
-    (a.incarnation, a.sequence, &a.notices, a.period) == (b.incarnation, b.sequence, &b.notices, b.period)
+    (a.incarnation, a.sequence, &a.notices, a.period)
+        == (b.incarnation, b.sequence, &b.notices, b.period)
 }
 
 fn without_vitals(node: &NodeEntry, snapshot: &Snapshot, now: Instant) -> NodeView {
-    NodeView { vitals: BTreeMap::new(), ..NodeView::from_entry(node, snapshot, now) }
+    NodeView {
+        vitals: BTreeMap::new(),
+        ..NodeView::from_entry(node, snapshot, now)
+    }
 }
 
 /// Rounds to four significant digits, which exceeds the precision of quantised vitals.
@@ -253,14 +297,30 @@ mod tests {
     }
 
     fn table(nodes: &[NodeEntry]) -> Snapshot {
-        Snapshot { nodes: nodes.to_vec(), ..Snapshot::empty(NodeId([1; 32])) }
+        Snapshot {
+            nodes: nodes.to_vec(),
+            ..Snapshot::empty(NodeId([1; 32]))
+        }
     }
 
     /// Formats an update's removed indices, changed nodes and rows on one line.
     fn summarise(update: &LiveUpdate) -> String {
-        let nodes: Vec<_> = update.nodes.iter().map(|n| format!("{}={}:{}", n.index, n.node.name, n.node.state.name())).collect();
-        let rows: Vec<_> = update.rows.iter().map(|r| format!("{}:{:?}", r.0, r.1[0].unwrap_or(-1.0))).collect();
-        format!("removed {:?} nodes {} rows {}", update.removed, nodes.join(" "), rows.join(" "))
+        let nodes: Vec<_> = update
+            .nodes
+            .iter()
+            .map(|n| format!("{}={}:{}", n.index, n.node.name, n.node.state.name()))
+            .collect();
+        let rows: Vec<_> = update
+            .rows
+            .iter()
+            .map(|r| format!("{}:{:?}", r.0, r.1[0].unwrap_or(-1.0)))
+            .collect();
+        format!(
+            "removed {:?} nodes {} rows {}",
+            update.removed,
+            nodes.join(" "),
+            rows.join(" ")
+        )
     }
 
     #[test]
@@ -270,31 +330,81 @@ mod tests {
         let now = Instant::ZERO;
         let mut next_update = |nodes: &[NodeEntry]| reader.next(&table(nodes), now, None);
         let first = next_update(&[a.clone(), b.clone()]);
-        assert_eq!(summarise(&first), "removed [] nodes 0=n1:alive 1=n2:alive rows 0:0.5 1:0.25");
-        assert_eq!(first.metrics.as_deref(), Some(&["cpu.busy".to_string()][..]));
-        assert_eq!((first.ages, first.matches), (vec![Some(0.44), Some(0.44)], None));
-        assert!(first.nodes.iter().all(|n| n.node.vitals.is_empty() && !n.node.facts.is_empty()));
+        assert_eq!(
+            summarise(&first),
+            "removed [] nodes 0=n1:alive 1=n2:alive rows 0:0.5 1:0.25"
+        );
+        assert_eq!(
+            first.metrics.as_deref(),
+            Some(&["cpu.busy".to_string()][..])
+        );
+        assert_eq!(
+            (first.ages, first.matches),
+            (vec![Some(0.44), Some(0.44)], None)
+        );
+        assert!(
+            first
+                .nodes
+                .iter()
+                .all(|n| n.node.vitals.is_empty() && !n.node.facts.is_empty())
+        );
 
         let unchanged = next_update(&[a.clone(), b.clone()]);
-        assert_eq!((summarise(&unchanged).as_str(), unchanged.metrics), ("removed [] nodes  rows ", None));
+        assert_eq!(
+            (summarise(&unchanged).as_str(), unchanged.metrics),
+            ("removed [] nodes  rows ", None)
+        );
 
-        let busy = NodeEntry { vitals: entry(2, 0.75).vitals, ..b.clone() };
-        assert_eq!(summarise(&next_update(&[a.clone(), busy.clone()])), "removed [] nodes  rows 1:0.75");
-        let down = NodeEntry { state: MemberState::Down, ..busy };
-        assert_eq!(summarise(&next_update(&[a.clone(), down.clone()])), "removed [] nodes 1=n2:down rows ");
+        let busy = NodeEntry {
+            vitals: entry(2, 0.75).vitals,
+            ..b.clone()
+        };
+        assert_eq!(
+            summarise(&next_update(&[a.clone(), busy.clone()])),
+            "removed [] nodes  rows 1:0.75"
+        );
+        let down = NodeEntry {
+            state: MemberState::Down,
+            ..busy
+        };
+        assert_eq!(
+            summarise(&next_update(&[a.clone(), down.clone()])),
+            "removed [] nodes 1=n2:down rows "
+        );
 
         let mut newer = a.clone();
         Arc::make_mut(&mut newer.record).sequence = Sequence(2);
-        assert_eq!(summarise(&next_update(&[newer.clone(), down.clone()])), "removed [] nodes 0=n1:alive rows 0:0.5");
-        let avoided = NodeEntry { avoided: Some(PeerFault::Loss), ..down.clone() };
-        assert_eq!(summarise(&next_update(&[newer.clone(), avoided])), "removed [] nodes 1=n2:down rows ");
-        assert_eq!(summarise(&next_update(&[newer.clone(), down.clone()])), "removed [] nodes 1=n2:down rows ");
+        assert_eq!(
+            summarise(&next_update(&[newer.clone(), down.clone()])),
+            "removed [] nodes 0=n1:alive rows 0:0.5"
+        );
+        let avoided = NodeEntry {
+            avoided: Some(PeerFault::Loss),
+            ..down.clone()
+        };
+        assert_eq!(
+            summarise(&next_update(&[newer.clone(), avoided])),
+            "removed [] nodes 1=n2:down rows "
+        );
+        assert_eq!(
+            summarise(&next_update(&[newer.clone(), down.clone()])),
+            "removed [] nodes 1=n2:down rows "
+        );
 
         // A hidden node counts as removed, and its index is reused.
-        let hidden = NodeEntry { hidden: true, ..newer };
-        assert_eq!(summarise(&next_update(&[hidden, down.clone(), c.clone()])), "removed [0] nodes 0=n3:alive rows 0:1.0");
+        let hidden = NodeEntry {
+            hidden: true,
+            ..newer
+        };
+        assert_eq!(
+            summarise(&next_update(&[hidden, down.clone(), c.clone()])),
+            "removed [0] nodes 0=n3:alive rows 0:1.0"
+        );
         let last = next_update(&[c]);
-        assert_eq!((summarise(&last).as_str(), last.ages), ("removed [1] nodes  rows ", vec![Some(0.44), None]));
+        assert_eq!(
+            (summarise(&last).as_str(), last.ages),
+            ("removed [1] nodes  rows ", vec![Some(0.44), None])
+        );
     }
 
     #[test]
@@ -308,7 +418,12 @@ mod tests {
 
     #[test]
     fn values_round_to_four_significant_digits() {
-        let check = |v: f64, text: &str| assert_eq!(serde_json::to_string(&round_significant(v)).expect("a number"), text);
+        let check = |v: f64, text: &str| {
+            assert_eq!(
+                serde_json::to_string(&round_significant(v)).expect("a number"),
+                text
+            )
+        };
         check(0.0, "0.0");
         check(1.0 / 3.0, "0.3333");
         check(24_391_836_303.36, "24390000000.0");
@@ -321,7 +436,13 @@ mod tests {
     fn update_round_trips_through_json() {
         let update = LiveReader::default().next(&table(&[entry(1, 0.5)]), Instant::ZERO, None);
         let text = serde_json::to_string(&update).expect("update should serialise");
-        assert!(text.contains(r#""rows":[[0,[0.5]]],"ages":[0.44]"#), "{text}");
-        assert_eq!(serde_json::from_str::<LiveUpdate>(&text).expect("update should deserialise"), update);
+        assert!(
+            text.contains(r#""rows":[[0,[0.5]]],"ages":[0.44]"#),
+            "{text}"
+        );
+        assert_eq!(
+            serde_json::from_str::<LiveUpdate>(&text).expect("update should deserialise"),
+            update
+        );
     }
 }

@@ -90,7 +90,12 @@ pub struct GpuProcessView {
 
 impl ProcessesResponse {
     /// Builds a response from usage that was collected `age_seconds` ago.
-    pub fn new(name: String, usage: Option<&Usage>, gpus: Option<&[GpuUsage]>, age_seconds: f64) -> Self {
+    pub fn new(
+        name: String,
+        usage: Option<&Usage>,
+        gpus: Option<&[GpuUsage]>,
+        age_seconds: f64,
+    ) -> Self {
         let process = |p: &ProcessUsage| ProcessView {
             pid: p.pid,
             user: p.user.as_ref().map(ToString::to_string),

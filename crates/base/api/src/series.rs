@@ -33,7 +33,13 @@ impl SeriesQuery {
 
 impl Default for SeriesQuery {
     fn default() -> Self {
-        SeriesQuery { node: Vec::new(), metric: Vec::new(), seconds: 300.0, points: None, aggregate: Aggregation::Mean }
+        SeriesQuery {
+            node: Vec::new(),
+            metric: Vec::new(),
+            seconds: 300.0,
+            points: None,
+            aggregate: Aggregation::Mean,
+        }
     }
 }
 
@@ -55,7 +61,12 @@ pub enum Aggregation {
 
 impl Aggregation {
     /// All aggregation functions.
-    pub const ALL: [Aggregation; 4] = [Aggregation::Mean, Aggregation::Min, Aggregation::Max, Aggregation::Last];
+    pub const ALL: [Aggregation; 4] = [
+        Aggregation::Mean,
+        Aggregation::Min,
+        Aggregation::Max,
+        Aggregation::Last,
+    ];
 
     /// Returns the name used in queries.
     pub const fn name(self) -> &'static str {

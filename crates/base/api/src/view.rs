@@ -1,7 +1,9 @@
 //! Conversions from model types to API types.
 
-use crate::{MetricView, Error, FactValue, NodeView, NodesQuery, NoticeView, State, ZoneTotals, ZoneView};
-use peermon_model::{Metric, Instant, MemberState, NodeEntry, Notice, Snapshot, Value, ZoneEntry};
+use crate::{
+    Error, FactValue, MetricView, NodeView, NodesQuery, NoticeView, State, ZoneTotals, ZoneView,
+};
+use peermon_model::{Instant, MemberState, Metric, NodeEntry, Notice, Snapshot, Value, ZoneEntry};
 use std::collections::BTreeMap;
 
 /// Returns the nodes that match the `state` and `all` fields of `query`, sorted by name and ID.
@@ -9,7 +11,9 @@ use std::collections::BTreeMap;
 /// Listen-only nodes are excluded. The caller must apply the `conditions` and `order` expressions.
 pub fn select_nodes<'a>(snapshot: &'a Snapshot, query: &NodesQuery) -> Vec<&'a NodeEntry> {
     let include = |n: &&NodeEntry| {
-        (query.all || !n.hidden) && !n.record.listen_only && query.state.is_none_or(|s| s == State::from(n.state))
+        (query.all || !n.hidden)
+            && !n.record.listen_only
+            && query.state.is_none_or(|s| s == State::from(n.state))
     };
     let mut nodes: Vec<&NodeEntry> = snapshot.nodes.iter().filter(include).collect();
     nodes.sort_by(|a, b| (&a.record.name, a.record.id).cmp(&(&b.record.name, b.record.id)));
@@ -18,7 +22,10 @@ pub fn select_nodes<'a>(snapshot: &'a Snapshot, query: &NodesQuery) -> Vec<&'a N
 
 /// Returns views of the nodes from [`select_nodes`], with ages computed at `now`.
 pub fn list_nodes(snapshot: &Snapshot, query: &NodesQuery, now: Instant) -> Vec<NodeView> {
-    select_nodes(snapshot, query).into_iter().map(|n| NodeView::from_entry(n, snapshot, now)).collect()
+    select_nodes(snapshot, query)
+        .into_iter()
+        .map(|n| NodeView::from_entry(n, snapshot, now))
+        .collect()
 }
 
 /// Looks up a node by name, full ID, or an ID prefix of at least 4 digits.
@@ -62,7 +69,12 @@ pub fn find_node<'a>(snapshot: &'a Snapshot, text: &str) -> Result<&'a NodeEntry
 /// Returns all zones: the local zone first, then the others by name.
 pub fn zones(snapshot: &Snapshot, now: Instant) -> Vec<ZoneView> {
     let elapsed = now - snapshot.taken;
-    let up = |n: &&NodeEntry| matches!(n.state, MemberState::Alive | MemberState::Suspect | MemberState::Stale);
+    let up = |n: &&NodeEntry| {
+        matches!(
+            n.state,
+            MemberState::Alive | MemberState::Suspect | MemberState::Stale
+        )
+    };
     let view = |z: &ZoneEntry| ZoneView {
         name: z.name.to_string(),
         this: z.is_local,
@@ -70,8 +82,17 @@ pub fn zones(snapshot: &Snapshot, now: Instant) -> Vec<ZoneView> {
         age_seconds: z.age.map(|a| (a + elapsed).as_secs_f64()),
         period_seconds: z.period.as_secs_f64(),
         partial: z.partial,
-        nodes: snapshot.nodes.iter().filter(up).filter(|n| n.record.zone == z.name && !n.record.listen_only).count(),
-        relays: z.relays.iter().filter_map(|id| Some(snapshot.node(id)?.record.name.to_string())).collect(),
+        nodes: snapshot
+            .nodes
+            .iter()
+            .filter(up)
+            .filter(|n| n.record.zone == z.name && !n.record.listen_only)
+            .count(),
+        relays: z
+            .relays
+            .iter()
+            .filter_map(|id| Some(snapshot.node(id)?.record.name.to_string()))
+            .collect(),
         totals: z.summary.map(|s| ZoneTotals {
             up: s.up,
             down: s.down,
@@ -90,8 +111,13 @@ impl NodeView {
     /// represent them.
     pub fn from_entry(entry: &NodeEntry, snapshot: &Snapshot, now: Instant) -> NodeView {
         let record = &entry.record;
-        let facts = record.facts.iter().filter(|f| f.value.number().is_none_or(f64::is_finite));
-        let vitals = record.vitals(&entry.vitals).filter(|(_, _, value)| value.is_finite());
+        let facts = record
+            .facts
+            .iter()
+            .filter(|f| f.value.number().is_none_or(f64::is_finite));
+        let vitals = record
+            .vitals(&entry.vitals)
+            .filter(|(_, _, value)| value.is_finite());
         NodeView {
             name: record.name.to_string(),
             id: record.id.to_string(),
@@ -102,9 +128,25 @@ impl NodeView {
             age_seconds: snapshot.age(entry, now).map(|a| a.as_secs_f64()),
             incarnation: record.incarnation.0,
             period_seconds: entry.period.as_secs_f64(),
-            facts: facts.map(|f| (f.kind.metric.full_name(f.instance.as_deref()).into_owned(), (&f.value).into())).collect(),
-            vitals: vitals.map(|(name, _, value)| (name.to_string(), value)).collect::<BTreeMap<_, _>>(),
-            notices: record.notices.iter().map(|n| NoticeView { seconds: notice_age(n, snapshot, now), ..n.into() }).collect(),
+            facts: facts
+                .map(|f| {
+                    (
+                        f.kind.metric.full_name(f.instance.as_deref()).into_owned(),
+                        (&f.value).into(),
+                    )
+                })
+                .collect(),
+            vitals: vitals
+                .map(|(name, _, value)| (name.to_string(), value))
+                .collect::<BTreeMap<_, _>>(),
+            notices: record
+                .notices
+                .iter()
+                .map(|n| NoticeView {
+                    seconds: notice_age(n, snapshot, now),
+                    ..n.into()
+                })
+                .collect(),
             avoided: entry.avoided.map(|reason| reason.to_string()),
             this: record.id == snapshot.me,
         }
@@ -143,7 +185,13 @@ impl From<State> for MemberState {
 
 impl State {
     /// All states.
-    pub const ALL: [State; 5] = [State::Alive, State::Suspect, State::Stale, State::Down, State::Left];
+    pub const ALL: [State; 5] = [
+        State::Alive,
+        State::Suspect,
+        State::Stale,
+        State::Down,
+        State::Left,
+    ];
 
     /// Returns the lowercase name used in JSON and user interfaces.
     pub const fn name(self) -> &'static str {
@@ -168,7 +216,11 @@ impl From<&Value> for FactValue {
 
 impl From<&Notice> for NoticeView {
     fn from(n: &Notice) -> NoticeView {
-        NoticeView { topic: n.topic.to_string(), text: n.text.to_string(), seconds: None }
+        NoticeView {
+            topic: n.topic.to_string(),
+            text: n.text.to_string(),
+            seconds: None,
+        }
     }
 }
 
@@ -186,7 +238,10 @@ impl From<&Metric> for MetricView {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use peermon_model::{CustomVital, Facts, Incarnation, NodeId, Quantiser, Record, Sequence, Slot, Unit, Vitals, vitals};
+    use peermon_model::{
+        CustomVital, Facts, Incarnation, NodeId, Quantiser, Record, Sequence, Slot, Unit, Vitals,
+        vitals,
+    };
     use std::sync::Arc;
     use std::time::Duration;
 
@@ -196,9 +251,15 @@ mod tests {
         facts.put("swap.total", None, Value::Number(f64::NAN));
         facts.put("nic.{}.speed", Some("eth0"), Value::Number(1e10));
         facts.put("cpu.model", None, Value::text("Example 9000"));
-        let custom = CustomVital { name: "queue.length".into(), unit: Unit::Count, quantiser: Quantiser::Count };
+        let custom = CustomVital {
+            name: "queue.length".into(),
+            unit: Unit::Count,
+            quantiser: Quantiser::Count,
+        };
         let record = Record {
-            id: NodeId(std::array::from_fn(|i| if i == 0 { first_byte } else { i as u8 })),
+            id: NodeId(std::array::from_fn(|i| {
+                if i == 0 { first_byte } else { i as u8 }
+            })),
             incarnation: Incarnation(3),
             sequence: Sequence(1),
             salt: [0; 16],
@@ -250,9 +311,22 @@ mod tests {
 
     #[test]
     fn name_resolves_to_the_live_node_after_a_reinstall() {
-        let s = table(vec![entry("a", 7, MemberState::Down), entry("a", 8, MemberState::Alive)]);
-        assert_eq!(find_node(&s, "a").expect("the live node should match").record.id.0[0], 8);
-        let both = table(vec![entry("a", 7, MemberState::Alive), entry("a", 8, MemberState::Alive)]);
+        let s = table(vec![
+            entry("a", 7, MemberState::Down),
+            entry("a", 8, MemberState::Alive),
+        ]);
+        assert_eq!(
+            find_node(&s, "a")
+                .expect("the live node should match")
+                .record
+                .id
+                .0[0],
+            8
+        );
+        let both = table(vec![
+            entry("a", 7, MemberState::Alive),
+            entry("a", 8, MemberState::Alive),
+        ]);
         assert!(matches!(find_node(&both, "a"), Err(Error::Ambiguous(_))));
     }
 
@@ -264,10 +338,26 @@ mod tests {
         assert_eq!(v.state_seconds, 9.6);
         assert_eq!(v.facts["nic.eth0.speed"], FactValue::Number(1e10));
         assert_eq!(v.facts["cpu.model"], FactValue::Text("Example 9000".into()));
-        assert!(!v.facts.contains_key("swap.total") && !v.vitals.contains_key("swap.used"), "NaN should be omitted");
-        assert_eq!(v.vitals.into_iter().collect::<Vec<_>>(), [("mem.available".into(), 32e9), ("queue.length".into(), 7.0)]);
-        assert_eq!((v.this, v.incarnation, v.addresses), (true, 3, vec!["10.0.0.1:19810".to_string()]));
-        assert_eq!(v.notices, [NoticeView { topic: "maintenance".into(), text: "new fan".into(), seconds: None }]);
+        assert!(
+            !v.facts.contains_key("swap.total") && !v.vitals.contains_key("swap.used"),
+            "NaN should be omitted"
+        );
+        assert_eq!(
+            v.vitals.into_iter().collect::<Vec<_>>(),
+            [("mem.available".into(), 32e9), ("queue.length".into(), 7.0)]
+        );
+        assert_eq!(
+            (v.this, v.incarnation, v.addresses),
+            (true, 3, vec!["10.0.0.1:19810".to_string()])
+        );
+        assert_eq!(
+            v.notices,
+            [NoticeView {
+                topic: "maintenance".into(),
+                text: "new fan".into(),
+                seconds: None
+            }]
+        );
     }
 
     #[test]
@@ -275,7 +365,10 @@ mod tests {
         let s = table(vec![entry("a", 0xaa, MemberState::Suspect)]);
         let v = NodeView::from_entry(&s.nodes[0], &s, s.taken);
         let text = serde_json::to_string(&v).expect("view should serialise");
-        assert_eq!(serde_json::from_str::<NodeView>(&text).expect("view should deserialise"), v);
+        assert_eq!(
+            serde_json::from_str::<NodeView>(&text).expect("view should deserialise"),
+            v
+        );
     }
 
     #[test]
@@ -284,17 +377,43 @@ mod tests {
         old.hidden = true;
         let mut listener = entry("listener", 4, MemberState::Alive);
         Arc::make_mut(&mut listener.record).listen_only = true;
-        let nodes = vec![entry("b", 9, MemberState::Alive), entry("a", 8, MemberState::Down), entry("a", 7, MemberState::Alive)];
+        let nodes = vec![
+            entry("b", 9, MemberState::Alive),
+            entry("a", 8, MemberState::Down),
+            entry("a", 7, MemberState::Alive),
+        ];
         let s = table([nodes, vec![old, listener]].concat());
         let names = |query: NodesQuery| {
             let list = list_nodes(&s, &query, s.taken);
-            list.iter().map(|n| format!("{}{}", n.name, &n.id[1..2])).collect::<Vec<_>>().join(" ")
+            list.iter()
+                .map(|n| format!("{}{}", n.name, &n.id[1..2]))
+                .collect::<Vec<_>>()
+                .join(" ")
         };
 
         assert_eq!(names(NodesQuery::default()), "a7 a8 b9");
-        assert_eq!(names(NodesQuery { all: true, ..Default::default() }), "a7 a8 b9 old3");
-        assert_eq!(names(NodesQuery { state: Some(State::Down), ..Default::default() }), "a8");
-        assert_eq!(names(NodesQuery { state: Some(State::Down), all: true, ..Default::default() }), "a8 old3");
+        assert_eq!(
+            names(NodesQuery {
+                all: true,
+                ..Default::default()
+            }),
+            "a7 a8 b9 old3"
+        );
+        assert_eq!(
+            names(NodesQuery {
+                state: Some(State::Down),
+                ..Default::default()
+            }),
+            "a8"
+        );
+        assert_eq!(
+            names(NodesQuery {
+                state: Some(State::Down),
+                all: true,
+                ..Default::default()
+            }),
+            "a8 old3"
+        );
     }
 
     #[test]
@@ -305,8 +424,18 @@ mod tests {
             entry("twin", 9, MemberState::Alive),
         ]);
         assert_eq!(find_node(&s, "a").expect("unique name").record.id.0[0], 7);
-        assert_eq!(find_node(&s, "0901").expect("unique ID prefix").record.id.0[0], 9);
-        assert_eq!(find_node(&s, &s.nodes[1].record.id.to_string()).expect("full ID").record.id.0[0], 8);
+        assert_eq!(
+            find_node(&s, "0901").expect("unique ID prefix").record.id.0[0],
+            9
+        );
+        assert_eq!(
+            find_node(&s, &s.nodes[1].record.id.to_string())
+                .expect("full ID")
+                .record
+                .id
+                .0[0],
+            8
+        );
 
         let e = find_node(&s, "twin").expect_err("duplicate name");
         assert_eq!((e.code(), e.status()), ("ambiguous", 409));
@@ -321,7 +450,10 @@ mod tests {
     fn state_names_and_error_codes_match_json() {
         for s in State::ALL {
             assert_eq!(State::from(MemberState::from(s)), s);
-            assert_eq!(serde_json::to_string(&s).expect("state should serialise"), format!("{:?}", s.name()));
+            assert_eq!(
+                serde_json::to_string(&s).expect("state should serialise"),
+                format!("{:?}", s.name())
+            );
         }
 
         let m = || "x".to_string();
@@ -336,7 +468,10 @@ mod tests {
         ] {
             let json = serde_json::to_value(&e).expect("error should serialise");
             assert_eq!(json, serde_json::json!({"code": e.code(), "message": "x"}));
-            assert_eq!(serde_json::from_value::<Error>(json).expect("error should deserialise"), e);
+            assert_eq!(
+                serde_json::from_value::<Error>(json).expect("error should deserialise"),
+                e
+            );
         }
     }
 }

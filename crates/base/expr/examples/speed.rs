@@ -2,11 +2,16 @@
 //!
 //! Each expression is compiled once and evaluated repeatedly for 2,200 nodes. The fastest round is
 //! reported, to exclude noise from other processes.
-#![allow(clippy::print_stdout, clippy::disallowed_methods, clippy::disallowed_types)]
+#![allow(
+    clippy::print_stdout,
+    clippy::disallowed_methods,
+    clippy::disallowed_types
+)]
 
 use peermon_expr::{Expression, NodeRow, NodeSchema};
 use peermon_model::{
-    Facts, Incarnation, Instant, MemberState, NodeEntry, NodeId, Record, Sequence, Snapshot, Value, Vitals, vitals,
+    Facts, Incarnation, Instant, MemberState, NodeEntry, NodeId, Record, Sequence, Snapshot, Value,
+    Vitals, vitals,
 };
 use std::hint::black_box;
 use std::sync::Arc;
@@ -31,7 +36,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("{:>9} {:>10}  expression", "ns", "compile us");
     for text in CONDITIONS {
         let started = std::time::Instant::now();
-        let condition = text.parse::<Expression>()?.condition(&NodeSchema::from_snapshot(&snapshot))?;
+        let condition = text
+            .parse::<Expression>()?
+            .condition(&NodeSchema::from_snapshot(&snapshot))?;
         let compile_time = started.elapsed();
 
         let mut best = Duration::MAX;
@@ -39,14 +46,21 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             let started = std::time::Instant::now();
             for _ in 0..PASSES {
                 for node in &snapshot.nodes {
-                    black_box(condition.evaluate(&NodeRow { snapshot: &snapshot, node, now: snapshot.taken }));
+                    black_box(condition.evaluate(&NodeRow {
+                        snapshot: &snapshot,
+                        node,
+                        now: snapshot.taken,
+                    }));
                 }
             }
             best = best.min(started.elapsed());
         }
 
         let ns = best.as_nanos() as f64 / (PASSES * NODES) as f64;
-        println!("{ns:>9.1} {:>10.1}  {text}", compile_time.as_nanos() as f64 / 1e3);
+        println!(
+            "{ns:>9.1} {:>10.1}  {text}",
+            compile_time.as_nanos() as f64 / 1e3
+        );
     }
     Ok(())
 }
@@ -64,9 +78,18 @@ fn build_snapshot() -> Result<Snapshot, Box<dyn std::error::Error>> {
             ("os.arch", "x86_64"),
             ("host.virtualisation", "none"),
         ];
-        texts.iter().for_each(|(k, v)| facts.put(k, None, Value::text(v)));
-        let numbers = [("cpu.threads", 16.0), ("cpu.cores", 8.0), ("mem.total", 64e9), ("swap.total", 8e9)];
-        numbers.iter().for_each(|(k, v)| facts.put(k, None, Value::Number(*v)));
+        texts
+            .iter()
+            .for_each(|(k, v)| facts.put(k, None, Value::text(v)));
+        let numbers = [
+            ("cpu.threads", 16.0),
+            ("cpu.cores", 8.0),
+            ("mem.total", 64e9),
+            ("swap.total", 8e9),
+        ];
+        numbers
+            .iter()
+            .for_each(|(k, v)| facts.put(k, None, Value::Number(*v)));
         facts.put("label.{}", Some("big"), Value::text("yes"));
 
         let mut id = [0; 32];
@@ -91,7 +114,9 @@ fn build_snapshot() -> Result<Snapshot, Box<dyn std::error::Error>> {
         };
 
         let mut row = Vitals::default();
-        vitals::VITALS.iter().for_each(|v| row.put(v.slot, (i % 200) as u8));
+        vitals::VITALS
+            .iter()
+            .for_each(|v| row.put(v.slot, (i % 200) as u8));
         nodes.push(NodeEntry {
             record: Arc::new(record),
             state: MemberState::Alive,

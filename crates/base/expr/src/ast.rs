@@ -107,7 +107,13 @@ pub(crate) enum Function {
 /// The built-in functions: (name, function, minimum arguments, maximum arguments, usage).
 pub(crate) static FUNCTIONS: &[(&str, Function, usize, usize, &str)] = &[
     ("known", Function::Known, 1, 1, "known(METRIC)"),
-    ("default", Function::Default, 2, 2, "default(VALUE, FALLBACK)"),
+    (
+        "default",
+        Function::Default,
+        2,
+        2,
+        "default(VALUE, FALLBACK)",
+    ),
     ("if", Function::If, 3, 3, "if(CONDITION, THEN, ELSE)"),
     ("min", Function::Min, 2, 8, "min(A, B, ...)"),
     ("max", Function::Max, 2, 8, "max(A, B, ...)"),
@@ -117,10 +123,34 @@ pub(crate) static FUNCTIONS: &[(&str, Function, usize, usize, &str)] = &[
     ("round", Function::Round, 1, 1, "round(NUMBER)"),
     ("sqrt", Function::Sqrt, 1, 1, "sqrt(NUMBER)"),
     ("log2", Function::Log2, 1, 1, "log2(NUMBER)"),
-    ("contains", Function::Contains, 2, 2, "contains(STRING, SUBSTRING)"),
-    ("starts_with", Function::StartsWith, 2, 2, "starts_with(STRING, PREFIX)"),
-    ("ends_with", Function::EndsWith, 2, 2, "ends_with(STRING, SUFFIX)"),
-    ("version_at_least", Function::VersionAtLeast, 2, 2, "version_at_least(STRING, \"6.1\")"),
+    (
+        "contains",
+        Function::Contains,
+        2,
+        2,
+        "contains(STRING, SUBSTRING)",
+    ),
+    (
+        "starts_with",
+        Function::StartsWith,
+        2,
+        2,
+        "starts_with(STRING, PREFIX)",
+    ),
+    (
+        "ends_with",
+        Function::EndsWith,
+        2,
+        2,
+        "ends_with(STRING, SUFFIX)",
+    ),
+    (
+        "version_at_least",
+        Function::VersionAtLeast,
+        2,
+        2,
+        "version_at_least(STRING, \"6.1\")",
+    ),
     ("tag", Function::Tag, 1, 1, "tag(LABEL)"),
 ];
 
@@ -142,7 +172,11 @@ impl Ast {
 
     /// Formats the node, in parentheses if it binds less tightly than `precedence`.
     fn fmt_operand(&self, f: &mut fmt::Formatter<'_>, precedence: u8) -> fmt::Result {
-        if self.precedence() < precedence { write!(f, "({self})") } else { write!(f, "{self}") }
+        if self.precedence() < precedence {
+            write!(f, "({self})")
+        } else {
+            write!(f, "{self}")
+        }
     }
 }
 
@@ -173,7 +207,14 @@ impl fmt::Display for Ast {
             }
             Node::Binary(op, a, b) => {
                 let precedence = op.precedence();
-                a.fmt_operand(f, if precedence == COMPARISON { precedence + 1 } else { precedence })?;
+                a.fmt_operand(
+                    f,
+                    if precedence == COMPARISON {
+                        precedence + 1
+                    } else {
+                        precedence
+                    },
+                )?;
                 write!(f, " {} ", op.symbol())?;
                 b.fmt_operand(f, precedence + 1)
             }
@@ -215,7 +256,11 @@ impl fmt::Display for Name {
             if i > 0 {
                 f.write_str(".")?;
             }
-            if s.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') { f.write_str(s)? } else { fmt_quoted(f, s)? }
+            if s.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
+                f.write_str(s)?
+            } else {
+                fmt_quoted(f, s)?
+            }
         }
         Ok(())
     }

@@ -1,17 +1,18 @@
 //! The type checker: resolves names, checks types and units, folds constants and emits a program.
 
 use crate::ast::{Ast, BinaryOp, COMPARISON, Function, Node};
-use crate::error::{Span, Diagnostic};
+use crate::error::{Diagnostic, Span};
 use crate::lex::Name;
-use crate::program::{Compare, OpId, NumberOp, Program, TextOp, BoolOp, Input};
+use crate::program::{BoolOp, Compare, Input, NumberOp, OpId, Program, TextOp};
+use crate::schema::{Schema, Type};
 use crate::suggest;
 use crate::text;
 use crate::unit::Dimension;
-use crate::schema::{Schema, Type};
 use peermon_model::Unit;
 
 /// The hint for names such as `label.gpu-type`.
-const QUOTING_HINT: &str = "quote name segments that contain special characters: label.\"gpu-type\"";
+const QUOTING_HINT: &str =
+    "quote name segments that contain special characters: label.\"gpu-type\"";
 
 /// The type of a subexpression and the operation that computes it.
 #[derive(Clone, Copy, Debug)]
@@ -33,7 +34,11 @@ pub(crate) struct NumberInfo {
 
 impl NumberInfo {
     fn new(dimension: Dimension) -> Self {
-        NumberInfo { dimension, is_ratio: false, is_zero: false }
+        NumberInfo {
+            dimension,
+            is_ratio: false,
+            is_zero: false,
+        }
     }
 }
 
@@ -45,7 +50,11 @@ pub(crate) struct Checker<'a, V: Schema> {
 
 impl<'a, V: Schema> Checker<'a, V> {
     pub(crate) fn new(text: &'a str, schema: &'a V) -> Self {
-        Checker { text, schema, program: Program::new() }
+        Checker {
+            text,
+            schema,
+            program: Program::new(),
+        }
     }
 
     pub(crate) fn check(&mut self, ast: &Ast) -> Result<Typed, Diagnostic> {
@@ -53,18 +62,33 @@ impl<'a, V: Schema> Checker<'a, V> {
             Node::Number(n, unit) => {
                 let value = n * unit.map_or(1.0, |u| u.scale);
                 if !value.is_finite() {
-                    return Err(Diagnostic::new(ast.span, "the number is too large").hint("the maximum is 1e308"));
+                    return Err(Diagnostic::new(ast.span, "the number is too large")
+                        .hint("the maximum is 1e308"));
                 }
                 let dimension = unit.map_or(Dimension::PLAIN, |u| u.dimension);
                 let is_zero = *n == 0.0 && unit.is_none();
-                Ok(self.push_number(NumberOp::Constant(value), NumberInfo { dimension, is_ratio: false, is_zero }))
+                Ok(self.push_number(
+                    NumberOp::Constant(value),
+                    NumberInfo {
+                        dimension,
+                        is_ratio: false,
+                        is_zero,
+                    },
+                ))
             }
             Node::Text(t) => Ok(self.push_text(TextOp::Constant(t.clone()), None)),
             Node::Bool(t) => Ok(self.push_bool(BoolOp::Constant(*t))),
             Node::Name(name) => self.name(name, ast.span),
             Node::Neg(a) => {
                 let (id, info) = self.expect_number(a)?;
-                self.push_folded(NumberOp::Neg(id), NumberInfo { is_ratio: false, ..info }, ast.span)
+                self.push_folded(
+                    NumberOp::Neg(id),
+                    NumberInfo {
+                        is_ratio: false,
+                        ..info
+                    },
+                    ast.span,
+                )
             }
             Node::Not(a) => {
                 let id = self.expect_bool(a)?;
@@ -72,9 +96,15 @@ impl<'a, V: Schema> Checker<'a, V> {
             }
             Node::Binary(op, a, b) if matches!(op, BinaryOp::And | BinaryOp::Or) => {
                 let (a, b) = (self.expect_bool(a)?, self.expect_bool(b)?);
-                Ok(self.push_bool(if *op == BinaryOp::And { BoolOp::And(a, b) } else { BoolOp::Or(a, b) }))
+                Ok(self.push_bool(if *op == BinaryOp::And {
+                    BoolOp::And(a, b)
+                } else {
+                    BoolOp::Or(a, b)
+                }))
             }
-            Node::Binary(op, a, b) if op.precedence() == COMPARISON => self.comparison(*op, a, b, ast.span),
+            Node::Binary(op, a, b) if op.precedence() == COMPARISON => {
+                self.comparison(*op, a, b, ast.span)
+            }
             Node::Binary(op, a, b) => self.arithmetic(*op, a, b, ast.span),
             Node::In(a, list, negated) => self.membership(a, list, *negated, ast.span),
             Node::Call(function, list) => self.call(*function, list, ast.span),
@@ -87,25 +117,42 @@ impl<'a, V: Schema> Checker<'a, V> {
     }
 
     /// Adds a numeric operation, folding it to a constant if all its operands are constant.
-    fn push_folded(&mut self, op: NumberOp, info: NumberInfo, span: Span) -> Result<Typed, Diagnostic> {
+    fn push_folded(
+        &mut self,
+        op: NumberOp,
+        info: NumberInfo,
+        span: Span,
+    ) -> Result<Typed, Diagnostic> {
         let constant = |id: &OpId| self.program.constant_number(*id).is_some();
         let is_constant = match &op {
             NumberOp::Constant(_) => true,
             NumberOp::Metric(..) | NumberOp::If(..) | NumberOp::Default(..) => false,
-            NumberOp::Neg(a) | NumberOp::Abs(a) | NumberOp::Floor(a) | NumberOp::Ceil(a) => constant(a),
+            NumberOp::Neg(a) | NumberOp::Abs(a) | NumberOp::Floor(a) | NumberOp::Ceil(a) => {
+                constant(a)
+            }
             NumberOp::Round(a) | NumberOp::Sqrt(a) | NumberOp::Log2(a) => constant(a),
-            NumberOp::Add(a, b) | NumberOp::Sub(a, b) | NumberOp::Mul(a, b) => constant(a) && constant(b),
+            NumberOp::Add(a, b) | NumberOp::Sub(a, b) | NumberOp::Mul(a, b) => {
+                constant(a) && constant(b)
+            }
             NumberOp::Div(_, b) if self.program.constant_number(*b) == Some(0.0) => {
                 return Err(Diagnostic::new(span, "division by zero"));
             }
-            NumberOp::Div(a, b) | NumberOp::Min(a, b) | NumberOp::Max(a, b) => constant(a) && constant(b),
+            NumberOp::Div(a, b) | NumberOp::Min(a, b) | NumberOp::Max(a, b) => {
+                constant(a) && constant(b)
+            }
         };
 
-        let Typed::Number(id, info) = self.push_number(op, info) else { return Err(Diagnostic::new(span, "expected a number")) };
+        let Typed::Number(id, info) = self.push_number(op, info) else {
+            return Err(Diagnostic::new(span, "expected a number"));
+        };
         if is_constant {
             let value = self.program.fold(id);
-            let value = value
-                .ok_or_else(|| Diagnostic::new(span, "undefined result: overflow, or an invalid argument to sqrt or log2"))?;
+            let value = value.ok_or_else(|| {
+                Diagnostic::new(
+                    span,
+                    "undefined result: overflow, or an invalid argument to sqrt or log2",
+                )
+            })?;
             self.program.numbers[usize::from(id)] = NumberOp::Constant(value);
         }
         Ok(Typed::Number(id, info))
@@ -143,8 +190,14 @@ impl<'a, V: Schema> Checker<'a, V> {
         let index = match self.program.inputs.iter().position(|u| *u.name == *full) {
             Some(i) => i,
             None => {
-                let Some((key, ty)) = self.schema.find(&full) else { return Err(self.unknown_name(name, span)) };
-                self.program.inputs.push(Input { key, name: full.into(), ty });
+                let Some((key, ty)) = self.schema.find(&full) else {
+                    return Err(self.unknown_name(name, span));
+                };
+                self.program.inputs.push(Input {
+                    key,
+                    name: full.into(),
+                    ty,
+                });
                 self.program.inputs.len() - 1
             }
         };
@@ -154,7 +207,14 @@ impl<'a, V: Schema> Checker<'a, V> {
             Type::Number(unit) => {
                 let (dimension, scale) = Dimension::from_unit(unit);
                 let is_ratio = unit == Unit::Ratio;
-                self.push_number(NumberOp::Metric(id, scale), NumberInfo { dimension, is_ratio, is_zero: false })
+                self.push_number(
+                    NumberOp::Metric(id, scale),
+                    NumberInfo {
+                        dimension,
+                        is_ratio,
+                        is_zero: false,
+                    },
+                )
             }
             Type::Text => self.push_text(TextOp::Metric(id), None),
             Type::Choice(list) => self.push_text(TextOp::Metric(id), Some(list)),
@@ -173,7 +233,12 @@ impl<'a, V: Schema> Checker<'a, V> {
             let parts: Vec<_> = n.split('.').collect();
             if parts.len() == name.segments.len() {
                 names.push(
-                    parts.iter().zip(&name.segments).map(|(p, s)| if *p == "{}" { s } else { *p }).collect::<Vec<_>>().join("."),
+                    parts
+                        .iter()
+                        .zip(&name.segments)
+                        .map(|(p, s)| if *p == "{}" { s } else { *p })
+                        .collect::<Vec<_>>()
+                        .join("."),
                 );
             } else {
                 names.push(n.to_string());
@@ -187,7 +252,13 @@ impl<'a, V: Schema> Checker<'a, V> {
             return error.hint(format!("did you mean {nearest}?"));
         }
 
-        let join_first = |list: Vec<&String>| list.iter().take(8).map(|s| s.as_str()).collect::<Vec<_>>().join(", ");
+        let join_first = |list: Vec<&String>| {
+            list.iter()
+                .take(8)
+                .map(|s| s.as_str())
+                .collect::<Vec<_>>()
+                .join(", ")
+        };
         let suffix = format!(".{full}");
         let suffix_matches: Vec<_> = names.iter().filter(|n| n.ends_with(&suffix)).collect();
         let prefix = format!("{}.", name.segments[0]);
@@ -197,7 +268,9 @@ impl<'a, V: Schema> Checker<'a, V> {
         } else if !prefix_matches.is_empty() {
             error.hint(format!("similar metrics: {}", join_first(prefix_matches)))
         } else if name.as_word().is_some() {
-            error.hint(format!("write \"{full}\" for a string, or tag({full}) to test for a label"))
+            error.hint(format!(
+                "write \"{full}\" for a string, or tag({full}) to test for a label"
+            ))
         } else {
             error
         }
@@ -227,9 +300,17 @@ impl<'a, V: Schema> Checker<'a, V> {
         match self.check(ast)? {
             Typed::Number(id, info) => Ok((id, info)),
             other => {
-                let error = Diagnostic::new(ast.span, format!("expected a number, found {}", self.describe(other)));
-                let ends_at_hyphen = matches!(&ast.node, Node::Name(name) if self.ends_at_hyphen(name, ast.span));
-                Err(if ends_at_hyphen { error.hint(QUOTING_HINT) } else { error })
+                let error = Diagnostic::new(
+                    ast.span,
+                    format!("expected a number, found {}", self.describe(other)),
+                );
+                let ends_at_hyphen =
+                    matches!(&ast.node, Node::Name(name) if self.ends_at_hyphen(name, ast.span));
+                Err(if ends_at_hyphen {
+                    error.hint(QUOTING_HINT)
+                } else {
+                    error
+                })
             }
         }
     }
@@ -238,10 +319,15 @@ impl<'a, V: Schema> Checker<'a, V> {
         match self.check(ast)? {
             Typed::Bool(id) => Ok(id),
             other => {
-                let error = Diagnostic::new(ast.span, format!("expected a condition, found {}", self.describe(other)));
+                let error = Diagnostic::new(
+                    ast.span,
+                    format!("expected a condition, found {}", self.describe(other)),
+                );
                 let source = self.source(ast.span);
                 Err(match other {
-                    Typed::Number(_, info) if info.is_ratio => error.hint(format!("compare it: {source} < 50%")),
+                    Typed::Number(_, info) if info.is_ratio => {
+                        error.hint(format!("compare it: {source} < 50%"))
+                    }
                     Typed::Number(..) => error.hint(format!("compare it: {source} > ...")),
                     _ => error.hint(format!("compare it: {source} == \"...\"")),
                 })
@@ -253,9 +339,15 @@ impl<'a, V: Schema> Checker<'a, V> {
         match self.check(ast)? {
             Typed::Text(id, _) => Ok(id),
             other => {
-                let error = Diagnostic::new(ast.span, format!("expected a string, found {}", self.describe(other)));
+                let error = Diagnostic::new(
+                    ast.span,
+                    format!("expected a string, found {}", self.describe(other)),
+                );
                 Err(match ast.node {
-                    Node::Number(..) => error.hint(format!("put strings in quotes: \"{}\"", self.source(ast.span))),
+                    Node::Number(..) => error.hint(format!(
+                        "put strings in quotes: \"{}\"",
+                        self.source(ast.span)
+                    )),
                     _ => error,
                 })
             }
@@ -266,56 +358,93 @@ impl<'a, V: Schema> Checker<'a, V> {
     fn expect_literal<'b>(&self, ast: &'b Ast) -> Result<&'b str, Diagnostic> {
         match &ast.node {
             Node::Text(t) => Ok(t),
-            _ => {
-                Err(Diagnostic::new(ast.span, "expected a quoted string")
-                    .hint("patterns and versions must be string literals"))
-            }
+            _ => Err(Diagnostic::new(ast.span, "expected a quoted string")
+                .hint("patterns and versions must be string literals")),
         }
     }
 
     /// Returns the common unit of two numbers, or an error if they are incompatible.
-    fn unify_units(&self, a: (&Ast, NumberInfo), b: (&Ast, NumberInfo), span: Span) -> Result<NumberInfo, Diagnostic> {
+    fn unify_units(
+        &self,
+        a: (&Ast, NumberInfo),
+        b: (&Ast, NumberInfo),
+        span: Span,
+    ) -> Result<NumberInfo, Diagnostic> {
         if a.1.dimension == b.1.dimension || b.1.is_zero {
-            return Ok(NumberInfo { is_zero: a.1.is_zero && b.1.is_zero, ..a.1 });
+            return Ok(NumberInfo {
+                is_zero: a.1.is_zero && b.1.is_zero,
+                ..a.1
+            });
         }
         if a.1.is_zero {
             return Ok(b.1);
         }
 
-        let describe = |x: (&Ast, NumberInfo)| format!("{} is {}", self.source(x.0.span), x.1.dimension);
+        let describe =
+            |x: (&Ast, NumberInfo)| format!("{} is {}", self.source(x.0.span), x.1.dimension);
         let error = Diagnostic::new(span, format!("{}, but {}", describe(a), describe(b)));
         // A bare number next to a value with a unit most likely lacks its unit.
         let is_bare = |x: &Ast| matches!(x.node, Node::Number(_, None));
         let (number, other) = if is_bare(a.0) { (a.0, b.1) } else { (b.0, a.1) };
         Err(match other.dimension.example() {
-            Some(unit) if is_bare(number) => error.hint(format!("add a unit, e.g. {}{unit}", self.source(number.span))),
+            Some(unit) if is_bare(number) => error.hint(format!(
+                "add a unit, e.g. {}{unit}",
+                self.source(number.span)
+            )),
             _ => error.hint("values must have compatible units to be compared or added"),
         })
     }
 
-    fn arithmetic(&mut self, op: BinaryOp, a: &Ast, b: &Ast, span: Span) -> Result<Typed, Diagnostic> {
+    fn arithmetic(
+        &mut self,
+        op: BinaryOp,
+        a: &Ast,
+        b: &Ast,
+        span: Span,
+    ) -> Result<Typed, Diagnostic> {
         let ((left, ml), (right, mr)) = (self.expect_number(a)?, self.expect_number(b)?);
         let (number, dimension) = match op {
-            BinaryOp::Add => (NumberOp::Add(left, right), self.unify_units((a, ml), (b, mr), span)?.dimension),
-            BinaryOp::Sub => (NumberOp::Sub(left, right), self.unify_units((a, ml), (b, mr), span)?.dimension),
+            BinaryOp::Add => (
+                NumberOp::Add(left, right),
+                self.unify_units((a, ml), (b, mr), span)?.dimension,
+            ),
+            BinaryOp::Sub => (
+                NumberOp::Sub(left, right),
+                self.unify_units((a, ml), (b, mr), span)?.dimension,
+            ),
             _ => {
-                let (number, sign) =
-                    if op == BinaryOp::Mul { (NumberOp::Mul(left, right), 1) } else { (NumberOp::Div(left, right), -1) };
+                let (number, sign) = if op == BinaryOp::Mul {
+                    (NumberOp::Mul(left, right), 1)
+                } else {
+                    (NumberOp::Div(left, right), -1)
+                };
                 let dimension = ml.dimension.product(mr.dimension, sign);
-                let error =
-                    || Diagnostic::new(span, "the exponent of the resulting unit is too large").hint("divide by a value of the same unit first");
+                let error = || {
+                    Diagnostic::new(span, "the exponent of the resulting unit is too large")
+                        .hint("divide by a value of the same unit first")
+                };
                 (number, dimension.ok_or_else(error)?)
             }
         };
         self.push_folded(number, NumberInfo::new(dimension), span)
     }
 
-    fn comparison(&mut self, op: BinaryOp, a: &Ast, b: &Ast, span: Span) -> Result<Typed, Diagnostic> {
+    fn comparison(
+        &mut self,
+        op: BinaryOp,
+        a: &Ast,
+        b: &Ast,
+        span: Span,
+    ) -> Result<Typed, Diagnostic> {
         if matches!(op, BinaryOp::Like | BinaryOp::NotLike) {
             let id = self.expect_text(a)?;
             let pattern = self.expect_literal(b)?;
             let like = self.push_bool(BoolOp::Like(id, pattern.into()));
-            return Ok(if op == BinaryOp::Like { like } else { self.negated(like) });
+            return Ok(if op == BinaryOp::Like {
+                like
+            } else {
+                self.negated(like)
+            });
         }
 
         let comparison = match op {
@@ -331,7 +460,10 @@ impl<'a, V: Schema> Checker<'a, V> {
         let typed = match (self.check(a)?, self.check(b)?) {
             (Typed::Number(l, ml), Typed::Number(r, mr)) => {
                 self.unify_units((a, ml), (b, mr), span)?;
-                let (cl, cr) = (self.program.constant_number(l), self.program.constant_number(r));
+                let (cl, cr) = (
+                    self.program.constant_number(l),
+                    self.program.constant_number(r),
+                );
                 if let (Some(l), Some(r)) = (cl, cr) {
                     return Err(constant_comparison(span, a, b, compare(comparison, l, r)));
                 }
@@ -350,30 +482,51 @@ impl<'a, V: Schema> Checker<'a, V> {
                         check_choice(list, t, other.span)?;
                     }
                 }
-                if let (TextOp::Constant(l), TextOp::Constant(r)) =
-                    (&self.program.texts[usize::from(l)], &self.program.texts[usize::from(r)])
-                {
-                    return Err(constant_comparison(span, a, b, (l == r) == (comparison == Compare::Equal)));
+                if let (TextOp::Constant(l), TextOp::Constant(r)) = (
+                    &self.program.texts[usize::from(l)],
+                    &self.program.texts[usize::from(r)],
+                ) {
+                    return Err(constant_comparison(
+                        span,
+                        a,
+                        b,
+                        (l == r) == (comparison == Compare::Equal),
+                    ));
                 }
                 self.push_bool(BoolOp::TextEqual(l, r))
             }
             (Typed::Text(..), Typed::Text(..)) => {
-                return Err(
-                    Diagnostic::new(span, "strings cannot be ordered").hint("for versions, write version_at_least(os.kernel, \"6.1\")")
-                );
+                return Err(Diagnostic::new(span, "strings cannot be ordered")
+                    .hint("for versions, write version_at_least(os.kernel, \"6.1\")"));
             }
             (Typed::Bool(l), Typed::Bool(r)) if equality => self.push_bool(BoolOp::BoolEqual(l, r)),
-            (Typed::Bool(_), Typed::Bool(_)) => return Err(Diagnostic::new(span, "booleans cannot be ordered")),
+            (Typed::Bool(_), Typed::Bool(_)) => {
+                return Err(Diagnostic::new(span, "booleans cannot be ordered"));
+            }
             (l, r) => {
                 let (l, r) = (self.describe(l), self.describe(r));
-                let error = Diagnostic::new(span, format!("{} is {l}, but {} is {r}", self.source(a.span), self.source(b.span)));
+                let error = Diagnostic::new(
+                    span,
+                    format!(
+                        "{} is {l}, but {} is {r}",
+                        self.source(a.span),
+                        self.source(b.span)
+                    ),
+                );
                 return Err(match (&a.node, &b.node) {
-                    (_, Node::Number(..)) => error.hint(format!("put strings in quotes: \"{}\"", self.source(b.span))),
+                    (_, Node::Number(..)) => error.hint(format!(
+                        "put strings in quotes: \"{}\"",
+                        self.source(b.span)
+                    )),
                     _ => error,
                 });
             }
         };
-        Ok(if comparison == Compare::NotEqual { self.negated(typed) } else { typed })
+        Ok(if comparison == Compare::NotEqual {
+            self.negated(typed)
+        } else {
+            typed
+        })
     }
 
     fn negated(&mut self, typed: Typed) -> Typed {
@@ -386,14 +539,25 @@ impl<'a, V: Schema> Checker<'a, V> {
     /// Returns the error for comparing a ratio with a constant outside 0 to 1.
     fn ratio_out_of_range(&self, ratio: &Ast, other: &Ast, constant: f64) -> Diagnostic {
         let (ratio, number) = (self.source(ratio.span), self.source(other.span));
-        let error = Diagnostic::new(other.span, format!("{number} is out of range: {ratio} is a ratio from 0 to 1"));
+        let error = Diagnostic::new(
+            other.span,
+            format!("{number} is out of range: {ratio} is a ratio from 0 to 1"),
+        );
         match other.node {
-            Node::Number(n, None) if (0.0..=100.0).contains(&constant) => error.hint(format!("write {n}%")),
+            Node::Number(n, None) if (0.0..=100.0).contains(&constant) => {
+                error.hint(format!("write {n}%"))
+            }
             _ => error.hint("use a value from 0% to 100%"),
         }
     }
 
-    fn membership(&mut self, a: &Ast, list: &[Ast], negated: bool, span: Span) -> Result<Typed, Diagnostic> {
+    fn membership(
+        &mut self,
+        a: &Ast,
+        list: &[Ast],
+        negated: bool,
+        span: Span,
+    ) -> Result<Typed, Diagnostic> {
         let typed = match self.check(a)? {
             Typed::Number(id, info) => {
                 let mut numbers = Vec::new();
@@ -401,7 +565,10 @@ impl<'a, V: Schema> Checker<'a, V> {
                     let (n, mn) = self.expect_number(item)?;
                     self.unify_units((a, info), (item, mn), item.span)?;
                     // The parser allows only literals in lists.
-                    let n = self.program.constant_number(n).ok_or_else(|| Diagnostic::new(item.span, "expected a number"))?;
+                    let n = self
+                        .program
+                        .constant_number(n)
+                        .ok_or_else(|| Diagnostic::new(item.span, "expected a number"))?;
                     if info.is_ratio && !(0.0..=1.0).contains(&n) {
                         return Err(self.ratio_out_of_range(a, item, n));
                     }
@@ -415,7 +582,10 @@ impl<'a, V: Schema> Checker<'a, V> {
                     let Node::Text(t) = &item.node else {
                         return Err(Diagnostic::new(
                             item.span,
-                            format!("expected a quoted string, because {} is a string", self.source(a.span)),
+                            format!(
+                                "expected a quoted string, because {} is a string",
+                                self.source(a.span)
+                            ),
                         )
                         .hint(format!("write \"{}\"", self.source(item.span))));
                     };
@@ -424,7 +594,12 @@ impl<'a, V: Schema> Checker<'a, V> {
                 }
                 self.push_bool(BoolOp::InTexts(id, texts.into()))
             }
-            Typed::Bool(_) => return Err(Diagnostic::new(span, "lists can contain only numbers and strings")),
+            Typed::Bool(_) => {
+                return Err(Diagnostic::new(
+                    span,
+                    "lists can contain only numbers and strings",
+                ));
+            }
         };
         Ok(if negated { self.negated(typed) } else { typed })
     }
@@ -440,9 +615,15 @@ impl<'a, V: Schema> Checker<'a, V> {
             Function::Default => match (self.check(&list[0])?, self.check(&list[1])?) {
                 (Typed::Number(a, ma), Typed::Number(b, mb)) => {
                     let info = self.unify_units((&list[0], ma), (&list[1], mb), span)?;
-                    self.push_folded(NumberOp::Default(a, b), NumberInfo::new(info.dimension), span)
+                    self.push_folded(
+                        NumberOp::Default(a, b),
+                        NumberInfo::new(info.dimension),
+                        span,
+                    )
                 }
-                (Typed::Text(a, _), Typed::Text(b, _)) => Ok(self.push_text(TextOp::Default(a, b), None)),
+                (Typed::Text(a, _), Typed::Text(b, _)) => {
+                    Ok(self.push_text(TextOp::Default(a, b), None))
+                }
                 (Typed::Bool(a), Typed::Bool(b)) => Ok(self.push_bool(BoolOp::Default(a, b))),
                 (a, b) => Err(self.type_mismatch(a, b, span)),
             },
@@ -451,9 +632,15 @@ impl<'a, V: Schema> Checker<'a, V> {
                 match (self.check(&list[1])?, self.check(&list[2])?) {
                     (Typed::Number(a, ma), Typed::Number(b, mb)) => {
                         let info = self.unify_units((&list[1], ma), (&list[2], mb), span)?;
-                        self.push_folded(NumberOp::If(c, a, b), NumberInfo::new(info.dimension), span)
+                        self.push_folded(
+                            NumberOp::If(c, a, b),
+                            NumberInfo::new(info.dimension),
+                            span,
+                        )
                     }
-                    (Typed::Text(a, _), Typed::Text(b, _)) => Ok(self.push_text(TextOp::If(c, a, b), None)),
+                    (Typed::Text(a, _), Typed::Text(b, _)) => {
+                        Ok(self.push_text(TextOp::If(c, a, b), None))
+                    }
                     (Typed::Bool(a), Typed::Bool(b)) => Ok(self.push_bool(BoolOp::If(c, a, b))),
                     (a, b) => Err(self.type_mismatch(a, b, span)),
                 }
@@ -472,10 +659,19 @@ impl<'a, V: Schema> Checker<'a, V> {
             Function::Sqrt | Function::Log2 => {
                 let (id, info) = self.expect_number(&list[0])?;
                 if info.dimension != Dimension::PLAIN {
-                    let message = format!("{} expects a number without a unit, found {}", function.name(), info.dimension);
-                    return Err(Diagnostic::new(list[0].span, message).hint("divide by a value of the same unit first"));
+                    let message = format!(
+                        "{} expects a number without a unit, found {}",
+                        function.name(),
+                        info.dimension
+                    );
+                    return Err(Diagnostic::new(list[0].span, message)
+                        .hint("divide by a value of the same unit first"));
                 }
-                let op = if function == Function::Sqrt { NumberOp::Sqrt(id) } else { NumberOp::Log2(id) };
+                let op = if function == Function::Sqrt {
+                    NumberOp::Sqrt(id)
+                } else {
+                    NumberOp::Log2(id)
+                };
                 self.push_folded(op, NumberInfo::new(Dimension::PLAIN), span)
             }
             Function::Contains | Function::StartsWith | Function::EndsWith => {
@@ -490,7 +686,10 @@ impl<'a, V: Schema> Checker<'a, V> {
                 let id = self.expect_text(&list[0])?;
                 let min_version = self.expect_literal(&list[1])?;
                 if text::numbers(min_version).next().is_none() {
-                    return Err(Diagnostic::new(list[1].span, "a version must contain a number").hint("e.g. \"6.1\""));
+                    return Err(
+                        Diagnostic::new(list[1].span, "a version must contain a number")
+                            .hint("e.g. \"6.1\""),
+                    );
                 }
                 Ok(self.push_bool(BoolOp::VersionAtLeast(id, min_version.into())))
             }
@@ -503,25 +702,38 @@ impl<'a, V: Schema> Checker<'a, V> {
             Node::Name(name) => name.full(),
             Node::Text(text) => text.to_string(),
             _ => {
-                return Err(
-                    Diagnostic::new(ast.span, "expected a label name").hint("write tag(big) or tag(\"big-memory\")")
-                );
+                return Err(Diagnostic::new(ast.span, "expected a label name")
+                    .hint("write tag(big) or tag(\"big-memory\")"));
             }
         };
 
-        let name = Name { segments: vec!["label".into(), label.into()] };
+        let name = Name {
+            segments: vec!["label".into(), label.into()],
+        };
         match self.name(&name, ast.span)? {
             Typed::Text(id, _) => Ok(self.push_bool(BoolOp::KnownText(id))),
-            _ => Err(Diagnostic::new(ast.span, "labels are not available in this context")),
+            _ => Err(Diagnostic::new(
+                ast.span,
+                "labels are not available in this context",
+            )),
         }
     }
 
-    fn min_or_max(&mut self, function: Function, list: &[Ast], span: Span) -> Result<Typed, Diagnostic> {
+    fn min_or_max(
+        &mut self,
+        function: Function,
+        list: &[Ast],
+        span: Span,
+    ) -> Result<Typed, Diagnostic> {
         let (mut id, mut info) = self.expect_number(&list[0])?;
         for (i, ast) in list.iter().enumerate().skip(1) {
             let (next, mn) = self.expect_number(ast)?;
             info = self.unify_units((&list[i - 1], info), (ast, mn), ast.span)?;
-            let op = if function == Function::Min { NumberOp::Min(id, next) } else { NumberOp::Max(id, next) };
+            let op = if function == Function::Min {
+                NumberOp::Min(id, next)
+            } else {
+                NumberOp::Max(id, next)
+            };
             if let Typed::Number(combined, _) = self.push_folded(op, info, span)? {
                 id = combined;
             }
@@ -530,7 +742,15 @@ impl<'a, V: Schema> Checker<'a, V> {
     }
 
     fn type_mismatch(&self, a: Typed, b: Typed, span: Span) -> Diagnostic {
-        Diagnostic::new(span, format!("mismatched types: {} and {}", self.describe(a), self.describe(b))).hint("both values must have the same type")
+        Diagnostic::new(
+            span,
+            format!(
+                "mismatched types: {} and {}",
+                self.describe(a),
+                self.describe(b)
+            ),
+        )
+        .hint("both values must have the same type")
     }
 }
 
@@ -547,9 +767,16 @@ fn compare(comparison: Compare, a: f64, b: f64) -> bool {
 
 /// Returns the error for a comparison of two constants.
 fn constant_comparison(span: Span, a: &Ast, b: &Ast, result: bool) -> Diagnostic {
-    let error = Diagnostic::new(span, format!("this comparison is always {result}: it uses no metric"));
+    let error = Diagnostic::new(
+        span,
+        format!("this comparison is always {result}: it uses no metric"),
+    );
     let text = matches!((&a.node, &b.node), (Node::Text(_), Node::Text(_)));
-    if text { error.hint("write metric names without quotes") } else { error }
+    if text {
+        error.hint("write metric names without quotes")
+    } else {
+        error
+    }
 }
 
 fn check_choice(list: &[&str], text: &str, span: Span) -> Result<(), Diagnostic> {

@@ -1,7 +1,7 @@
 //! Aliases for other query languages. For example, LSF's `r1m` expands to `load.1 / cpu.threads`.
 
 use crate::ast::{Ast, BinaryOp, COMPARISON, Node};
-use crate::error::{Span, Diagnostic};
+use crate::error::{Diagnostic, Span};
 use crate::unit::{self, UnitSuffix};
 
 /// A name that expands to an expression.
@@ -27,7 +27,11 @@ pub struct Dialect {
 }
 
 /// The standard language, with no aliases.
-pub(crate) static PLAIN: Dialect = Dialect { aliases: &[], functions: &[], unsupported: &[] };
+pub(crate) static PLAIN: Dialect = Dialect {
+    aliases: &[],
+    functions: &[],
+    unsupported: &[],
+};
 
 /// Nesting depth reserved for the parentheses that an expanded alias can add.
 const ALIAS_DEPTH: u32 = 4;
@@ -35,22 +39,43 @@ const ALIAS_DEPTH: u32 = 4;
 impl Dialect {
     /// Returns the nesting depth at which the parser starts.
     pub(crate) fn initial_depth(&self) -> u32 {
-        if self.aliases.is_empty() { 0 } else { ALIAS_DEPTH }
+        if self.aliases.is_empty() {
+            0
+        } else {
+            ALIAS_DEPTH
+        }
     }
 
     pub(crate) fn function<'a>(&self, word: &'a str) -> &'a str {
-        self.functions.iter().find(|f| f.0 == word).map_or(word, |f| f.1)
+        self.functions
+            .iter()
+            .find(|f| f.0 == word)
+            .map_or(word, |f| f.1)
     }
 
     /// Expands an alias, returning its tree and the number of nodes below the root.
-    pub(crate) fn expand(&self, word: &str, span: Span) -> Result<Option<(Ast, usize)>, Diagnostic> {
+    pub(crate) fn expand(
+        &self,
+        word: &str,
+        span: Span,
+    ) -> Result<Option<(Ast, usize)>, Diagnostic> {
         if let Some((_, hint)) = self.unsupported.iter().find(|r| r.0 == word) {
             return Err(Diagnostic::new(span, format!("{word} is not supported")).hint(*hint));
         }
 
-        let Some(alias) = self.aliases.iter().find(|a| a.name == word) else { return Ok(None) };
+        let Some(alias) = self.aliases.iter().find(|a| a.name == word) else {
+            return Ok(None);
+        };
         let mut ast = crate::parse::parse(alias.expansion, 0..alias.expansion.len(), &PLAIN)
-            .map_err(|e| Diagnostic::new(span, format!("alias {word} expands to the invalid expression {:?}: {}", alias.expansion, e.message)))?;
+            .map_err(|e| {
+                Diagnostic::new(
+                    span,
+                    format!(
+                        "alias {word} expands to the invalid expression {:?}: {}",
+                        alias.expansion, e.message
+                    ),
+                )
+            })?;
         let node_count = set_span(&mut ast, span);
         ast.default_unit = unit::find(alias.unit);
         Ok(Some((ast, node_count - 1)))
@@ -88,7 +113,9 @@ fn set_span(ast: &mut Ast, span: Span) -> usize {
     1 + match &mut ast.node {
         Node::Neg(a) | Node::Not(a) => set_span(a, span),
         Node::Binary(_, a, b) => set_span(a, span) + set_span(b, span),
-        Node::In(a, list, _) => set_span(a, span) + list.iter_mut().map(|a| set_span(a, span)).sum::<usize>(),
+        Node::In(a, list, _) => {
+            set_span(a, span) + list.iter_mut().map(|a| set_span(a, span)).sum::<usize>()
+        }
         Node::Call(_, list) => list.iter_mut().map(|a| set_span(a, span)).sum(),
         _ => 0,
     }

@@ -20,11 +20,17 @@ impl PartialEq for Span {
 impl Span {
     /// Creates a span. Offsets fit in `u32` because of [`crate::limits::LENGTH_MAX`].
     pub(crate) fn new(start: usize, end: usize) -> Span {
-        Span { start: start as u32, end: end as u32 }
+        Span {
+            start: start as u32,
+            end: end as u32,
+        }
     }
 
     pub(crate) fn to(self, end: Span) -> Span {
-        Span { start: self.start, end: end.end }
+        Span {
+            start: self.start,
+            end: end.end,
+        }
     }
 
     pub(crate) fn range(self) -> Range<usize> {
@@ -42,7 +48,11 @@ pub(crate) struct Diagnostic {
 
 impl Diagnostic {
     pub(crate) fn new(span: Span, message: impl Into<String>) -> Diagnostic {
-        Diagnostic { span, message: message.into(), hint: None }
+        Diagnostic {
+            span,
+            message: message.into(),
+            hint: None,
+        }
     }
 
     pub(crate) fn hint(mut self, hint: impl Into<String>) -> Diagnostic {
@@ -51,7 +61,12 @@ impl Diagnostic {
     }
 
     pub(crate) fn into_error(self, text: &str) -> Error {
-        Error { text: text.into(), span: self.span, message: self.message.into(), hint: self.hint.map(Into::into) }
+        Error {
+            text: text.into(),
+            span: self.span,
+            message: self.message.into(),
+            hint: self.hint.map(Into::into),
+        }
     }
 }
 
@@ -104,10 +119,19 @@ impl Error {
     /// Returns the source line and the error's start and end offsets within it.
     fn line(&self) -> (&str, usize, usize) {
         let floor = |i: usize| self.text.floor_char_boundary(i.min(self.text.len()));
-        let (start, end) = (floor(self.span.start as usize), floor(self.span.end as usize));
+        let (start, end) = (
+            floor(self.span.start as usize),
+            floor(self.span.end as usize),
+        );
         let first = self.text[..start].rfind('\n').map_or(0, |i| i + 1);
-        let last = self.text[start..].find('\n').map_or(self.text.len(), |i| start + i);
-        (&self.text[first..last], start - first, end.clamp(start, last) - first)
+        let last = self.text[start..]
+            .find('\n')
+            .map_or(self.text.len(), |i| start + i);
+        (
+            &self.text[first..last],
+            start - first,
+            end.clamp(start, last) - first,
+        )
     }
 }
 
@@ -118,13 +142,23 @@ impl fmt::Display for Error {
         let width = line[start..end].chars().count().max(1);
 
         // Show only the part of a long line that surrounds the error.
-        let skipped = if before + width <= EXCERPT_CHARS_MAX { 0 } else { before.saturating_sub(EXCERPT_CHARS_MAX / 4) };
-        let excerpt: String =
-            line.chars().skip(skipped).take(EXCERPT_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect();
+        let skipped = if before + width <= EXCERPT_CHARS_MAX {
+            0
+        } else {
+            before.saturating_sub(EXCERPT_CHARS_MAX / 4)
+        };
+        let excerpt: String = line
+            .chars()
+            .skip(skipped)
+            .take(EXCERPT_CHARS_MAX)
+            .map(|c| if c.is_control() { ' ' } else { c })
+            .collect();
 
         writeln!(f, "column {}: {}", before + 1, self.message)?;
         writeln!(f, "  {excerpt}")?;
-        let width = width.min(EXCERPT_CHARS_MAX.saturating_sub(before - skipped)).max(1);
+        let width = width
+            .min(EXCERPT_CHARS_MAX.saturating_sub(before - skipped))
+            .max(1);
         write!(f, "  {}{}", " ".repeat(before - skipped), "^".repeat(width))?;
         match &self.hint {
             Some(hint) => write!(f, "\n  {hint}"),

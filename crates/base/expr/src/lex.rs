@@ -1,6 +1,6 @@
 //! The lexer.
 
-use crate::error::{Span, Diagnostic};
+use crate::error::{Diagnostic, Span};
 use crate::unit::{self, UnitSuffix};
 use std::ops::Range;
 
@@ -36,11 +36,16 @@ pub(crate) enum Token {
 }
 
 /// Longer symbols come first, so that `<=` is not read as `<`.
-const SYMBOLS: &[&str] = &["&&", "||", "==", "!=", "<=", ">=", "!~", "<", ">", "~", "!", "+", "-", "*", "/", "(", ")", ","];
+const SYMBOLS: &[&str] = &[
+    "&&", "||", "==", "!=", "<=", ">=", "!~", "<", ">", "~", "!", "+", "-", "*", "/", "(", ")", ",",
+];
 
 pub(crate) fn tokenise(text: &str, range: Range<usize>) -> Result<Vec<(Token, Span)>, Diagnostic> {
     let end = range.end;
-    let mut lexer = Lexer { text: &text[..end], pos: range.start };
+    let mut lexer = Lexer {
+        text: &text[..end],
+        pos: range.start,
+    };
     let mut list = Vec::new();
     loop {
         lexer.take_while(char::is_whitespace);
@@ -82,8 +87,12 @@ impl<'a> Lexer<'a> {
 
     fn token(&mut self) -> Result<Token, Diagnostic> {
         let start = self.pos;
-        let Some(c) = self.peek() else { return Ok(Token::End) };
-        if c.is_ascii_digit() || (c == '.' && self.rest()[1..].starts_with(|d: char| d.is_ascii_digit())) {
+        let Some(c) = self.peek() else {
+            return Ok(Token::End);
+        };
+        if c.is_ascii_digit()
+            || (c == '.' && self.rest()[1..].starts_with(|d: char| d.is_ascii_digit()))
+        {
             return self.number();
         }
         if c == '"' || c == '\'' {
@@ -97,7 +106,10 @@ impl<'a> Lexer<'a> {
             return Ok(Token::Symbol(symbol));
         }
 
-        let error = Diagnostic::new(Span::new(start, start + c.len_utf8()), format!("unexpected character {c:?}"));
+        let error = Diagnostic::new(
+            Span::new(start, start + c.len_utf8()),
+            format!("unexpected character {c:?}"),
+        );
         Err(match c {
             '=' => error.hint("use == to compare"),
             '&' => error.hint("use && or `and`"),
@@ -127,9 +139,13 @@ impl<'a> Lexer<'a> {
 
         let digits = &self.text[start..self.pos];
         let span = Span::new(start, self.pos);
-        let value: f64 = digits.parse().map_err(|_| Diagnostic::new(span, format!("{digits:?} is not a number")))?;
+        let value: f64 = digits
+            .parse()
+            .map_err(|_| Diagnostic::new(span, format!("{digits:?} is not a number")))?;
         if !value.is_finite() {
-            return Err(Diagnostic::new(span, "the number is too large").hint("the maximum is 1e308"));
+            return Err(
+                Diagnostic::new(span, "the number is too large").hint("the maximum is 1e308")
+            );
         }
         Ok(Token::Number(value, self.unit()?))
     }
@@ -149,7 +165,10 @@ impl<'a> Lexer<'a> {
         }
 
         // "/s" is part of the unit unless it starts a longer name, as in `100MB/sum`.
-        let per_second = self.rest().strip_prefix("/s").is_some_and(|r| !r.starts_with(is_word_char))
+        let per_second = self
+            .rest()
+            .strip_prefix("/s")
+            .is_some_and(|r| !r.starts_with(is_word_char))
             && unit::find(&self.text[unit_start..self.pos + 2]).is_some();
         if per_second && (adjacent || unit_start == start || self.pos > unit_start) {
             self.pos += 2;
@@ -160,12 +179,18 @@ impl<'a> Lexer<'a> {
         if adjacent {
             let span = Span::new(unit_start, self.pos);
             if found.is_none() {
-                return Err(Diagnostic::new(span, format!("{word:?} is not a unit")).hint(unit::suggestion(word)));
+                return Err(Diagnostic::new(span, format!("{word:?} is not a unit"))
+                    .hint(unit::suggestion(word)));
             }
             if self.rest().starts_with(is_word_char) {
-                return Err(Diagnostic::new(span, "unexpected character after the unit").hint("insert a space or an operator"));
+                return Err(Diagnostic::new(span, "unexpected character after the unit")
+                    .hint("insert a space or an operator"));
             }
-        } else if found.is_none() || self.rest().starts_with(|c| is_word_char(c) || c == '.' || c == '(') {
+        } else if found.is_none()
+            || self
+                .rest()
+                .starts_with(|c| is_word_char(c) || c == '.' || c == '(')
+        {
             self.pos = start;
             return Ok(None);
         }
@@ -186,13 +211,26 @@ impl<'a> Lexer<'a> {
                 }
                 '\\' => match chars.next() {
                     Some((_, e @ ('\\' | '"' | '\''))) => text.push(e),
-                    _ => return Err(Diagnostic::new(span, "invalid escape: only quotes and backslashes can be escaped")),
+                    _ => {
+                        return Err(Diagnostic::new(
+                            span,
+                            "invalid escape: only quotes and backslashes can be escaped",
+                        ));
+                    }
                 },
-                _ if c.is_control() => return Err(Diagnostic::new(span, "strings cannot contain control characters")),
+                _ if c.is_control() => {
+                    return Err(Diagnostic::new(
+                        span,
+                        "strings cannot contain control characters",
+                    ));
+                }
                 _ => text.push(c),
             }
         }
-        Err(Diagnostic::new(Span::new(start, self.text.len()), "unterminated string").hint(format!("add a closing {quote}")))
+        Err(
+            Diagnostic::new(Span::new(start, self.text.len()), "unterminated string")
+                .hint(format!("add a closing {quote}")),
+        )
     }
 
     fn name(&mut self) -> Result<Token, Diagnostic> {
@@ -205,8 +243,11 @@ impl<'a> Lexer<'a> {
                 _ => self.take_while(is_word_char).into(),
             };
             if segment.is_empty() {
-                return Err(Diagnostic::new(Span::new(from - 1, self.pos), "a name cannot end with a dot")
-                    .hint("quote name segments that contain special characters: label.\"gpu-type\""));
+                return Err(Diagnostic::new(
+                    Span::new(from - 1, self.pos),
+                    "a name cannot end with a dot",
+                )
+                .hint("quote name segments that contain special characters: label.\"gpu-type\""));
             }
             segments.push(segment);
         }
@@ -221,11 +262,19 @@ mod tests {
     #[test]
     fn number_consumes_only_its_unit() {
         let check = |text: &str, value: f64, word: &str, remaining: &[Token]| {
-            let list: Vec<_> = tokenise(text, 0..text.len()).expect(text).into_iter().map(|t| t.0).collect();
+            let list: Vec<_> = tokenise(text, 0..text.len())
+                .expect(text)
+                .into_iter()
+                .map(|t| t.0)
+                .collect();
             assert_eq!(list[0], Token::Number(value, unit::find(word)), "{text}");
             assert_eq!(&list[1..list.len() - 1], remaining, "{text}");
         };
-        let name = |n: &str| Token::Name(Name { segments: n.split('.').map(Into::into).collect() });
+        let name = |n: &str| {
+            Token::Name(Name {
+                segments: n.split('.').map(Into::into).collect(),
+            })
+        };
 
         check("4GiB", 4.0, "GiB", &[]);
         check("4 GiB", 4.0, "GiB", &[]);

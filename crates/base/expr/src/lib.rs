@@ -37,18 +37,18 @@ pub mod limits;
 mod node;
 mod parse;
 mod program;
+mod schema;
 mod suggest;
 #[cfg(test)]
 mod tests;
 mod text;
 mod unit;
-mod schema;
 
 pub use dialect::{Alias, Dialect};
 pub use error::Error;
 pub use node::{NODE_NAMES, NodeKey, NodeRow, NodeSchema};
-pub use unit::Dimension;
 pub use schema::{Row, Schema, Type, instance};
+pub use unit::Dimension;
 
 use check::{Checker, Typed};
 use program::{OpId, Program};
@@ -90,7 +90,10 @@ impl Expression {
     /// Panics if `range` is out of bounds or not on character boundaries.
     pub fn parse_range(text: &str, range: Range<usize>, dialect: &Dialect) -> Result<Self, Error> {
         let ast = parse::parse(text, range, dialect).map_err(|e| e.into_error(text))?;
-        Ok(Expression { text: text.into(), ast })
+        Ok(Expression {
+            text: text.into(),
+            ast,
+        })
     }
 
     /// Returns the arithmetic negation, which reverses a sort key. The result compiles only if the
@@ -101,7 +104,14 @@ impl Expression {
             ast::Node::Neg(inner) => inner.node,
             node => ast::Node::Neg(Box::new(ast::Ast { node, ..self.ast })),
         };
-        Expression { text: self.text, ast: ast::Ast { node, span, default_unit: None } }
+        Expression {
+            text: self.text,
+            ast: ast::Ast {
+                node,
+                span,
+                default_unit: None,
+            },
+        }
     }
 
     /// Compiles a boolean expression.
@@ -111,8 +121,13 @@ impl Expression {
     /// Fails on unknown names, mismatched types or units, or a non-boolean result.
     pub fn condition<V: Schema>(&self, schema: &V) -> Result<Condition<V::Key>, Error> {
         let mut checker = Checker::new(&self.text, schema);
-        let root = checker.expect_bool(&self.ast).map_err(|e| e.into_error(&self.text))?;
-        Ok(Condition { program: checker.program, root })
+        let root = checker
+            .expect_bool(&self.ast)
+            .map_err(|e| e.into_error(&self.text))?;
+        Ok(Condition {
+            program: checker.program,
+            root,
+        })
     }
 
     /// Compiles a numeric expression.
@@ -122,8 +137,14 @@ impl Expression {
     /// Fails on unknown names, mismatched types or units, or a non-numeric result.
     pub fn measure<V: Schema>(&self, schema: &V) -> Result<Measure<V::Key>, Error> {
         let mut checker = Checker::new(&self.text, schema);
-        let (root, info) = checker.expect_number(&self.ast).map_err(|e| e.into_error(&self.text))?;
-        Ok(Measure { program: checker.program, root, dimension: info.dimension })
+        let (root, info) = checker
+            .expect_number(&self.ast)
+            .map_err(|e| e.into_error(&self.text))?;
+        Ok(Measure {
+            program: checker.program,
+            root,
+            dimension: info.dimension,
+        })
     }
 
     /// Compiles a boolean or numeric expression.
@@ -133,15 +154,24 @@ impl Expression {
     /// Fails on unknown names, mismatched types or units, or a string result.
     pub fn compile<V: Schema>(&self, schema: &V) -> Result<Compiled<V::Key>, Error> {
         let mut checker = Checker::new(&self.text, schema);
-        let typed = checker.check(&self.ast).map_err(|e| e.into_error(&self.text))?;
+        let typed = checker
+            .check(&self.ast)
+            .map_err(|e| e.into_error(&self.text))?;
         let program = checker.program;
         Ok(match typed {
-            Typed::Number(root, info) => Compiled::Measure(Measure { program, root, dimension: info.dimension }),
+            Typed::Number(root, info) => Compiled::Measure(Measure {
+                program,
+                root,
+                dimension: info.dimension,
+            }),
             Typed::Bool(root) => Compiled::Condition(Condition { program, root }),
             Typed::Text(..) => {
-                return Err(error::Diagnostic::new(self.ast.span, "expected a condition or a number, found a string")
-                    .hint("compare it with another string")
-                    .into_error(&self.text));
+                return Err(error::Diagnostic::new(
+                    self.ast.span,
+                    "expected a condition or a number, found a string",
+                )
+                .hint("compare it with another string")
+                .into_error(&self.text));
             }
         })
     }

@@ -1,7 +1,9 @@
 //! The schema and row type for evaluating expressions against nodes.
 
 use crate::schema::{Row, Schema, Type, instance};
-use peermon_model::{Instant, MemberState, NodeEntry, Quantiser, Snapshot, Unit, Value, facts, vitals};
+use peermon_model::{
+    Instant, MemberState, NodeEntry, Quantiser, Snapshot, Unit, Value, facts, vitals,
+};
 use std::time::Duration;
 
 /// The names of all membership states.
@@ -48,13 +50,43 @@ pub enum NodeKey {
 pub static NODE_NAMES: &[(&str, NodeKey, Type, &str)] = &[
     ("name", NodeKey::Name, Type::Text, "The node's name."),
     ("zone", NodeKey::Zone, Type::Text, "The node's zone."),
-    ("state", NodeKey::State, Type::Choice(STATES), "Membership state: alive, suspect, down, left or stale."),
-    ("state.age", NodeKey::StateAge, Type::Number(Unit::Seconds), "Time spent in the current state."),
-    ("age", NodeKey::Age, Type::Number(Unit::Seconds), "Age of the latest vitals."),
-    ("period", NodeKey::Period, Type::Number(Unit::Seconds), "Expected time between updates."),
+    (
+        "state",
+        NodeKey::State,
+        Type::Choice(STATES),
+        "Membership state: alive, suspect, down, left or stale.",
+    ),
+    (
+        "state.age",
+        NodeKey::StateAge,
+        Type::Number(Unit::Seconds),
+        "Time spent in the current state.",
+    ),
+    (
+        "age",
+        NodeKey::Age,
+        Type::Number(Unit::Seconds),
+        "Age of the latest vitals.",
+    ),
+    (
+        "period",
+        NodeKey::Period,
+        Type::Number(Unit::Seconds),
+        "Expected time between updates.",
+    ),
     ("me", NodeKey::Me, Type::Bool, "True for the local node."),
-    ("listen_only", NodeKey::ListenOnly, Type::Bool, "True for listen-only nodes, which are not eligible for jobs."),
-    ("hidden", NodeKey::Hidden, Type::Bool, "True if the node has been offline for so long that listings omit it."),
+    (
+        "listen_only",
+        NodeKey::ListenOnly,
+        Type::Bool,
+        "True for listen-only nodes, which are not eligible for jobs.",
+    ),
+    (
+        "hidden",
+        NodeKey::Hidden,
+        Type::Bool,
+        "True if the node has been offline for so long that listings omit it.",
+    ),
 ];
 
 const NOTICE: &str = "notice.{}";
@@ -111,8 +143,12 @@ impl Schema for NodeSchema {
         facts::FACTS.iter().find_map(|f| {
             let pattern = &*f.metric.name;
             let instance_name = instance(pattern, name);
-            (instance_name.is_some() || (pattern == name && !pattern.contains("{}")))
-                .then(|| (NodeKey::Fact(f.code, instance_name.map(Into::into)), Type::from_metric(&f.metric)))
+            (instance_name.is_some() || (pattern == name && !pattern.contains("{}"))).then(|| {
+                (
+                    NodeKey::Fact(f.code, instance_name.map(Into::into)),
+                    Type::from_metric(&f.metric),
+                )
+            })
         })
     }
 
@@ -139,7 +175,10 @@ pub struct NodeRow<'a> {
 impl NodeRow<'_> {
     fn fact(&self, code: u8, instance_name: Option<&str>) -> Option<&Value> {
         let facts = &self.node.record.facts;
-        facts.iter().find(|f| f.kind.code == code && f.instance.as_deref() == instance_name).map(|f| &f.value)
+        facts
+            .iter()
+            .find(|f| f.kind.code == code && f.instance.as_deref() == instance_name)
+            .map(|f| &f.value)
     }
 }
 
@@ -153,13 +192,20 @@ impl Row<NodeKey> for NodeRow<'_> {
                 let scale = scale.and_then(|code| self.fact(code, None)?.number());
                 v.quantiser.decode(self.node.vitals.code(v.slot), scale)
             }
-            NodeKey::Fact(code, instance_name) => self.fact(*code, instance_name.as_deref())?.number(),
+            NodeKey::Fact(code, instance_name) => {
+                self.fact(*code, instance_name.as_deref())?.number()
+            }
             NodeKey::Age => seconds(self.snapshot.age(self.node, self.now)?),
             NodeKey::Period => seconds(self.node.period),
             NodeKey::StateAge => seconds(self.node.in_state + (self.now - self.snapshot.taken)),
             NodeKey::Custom(name, unit) => {
-                let i = record.custom.iter().position(|c| c.name == *name && c.unit == *unit)?;
-                record.custom[i].quantiser.decode(self.node.vitals.code(vitals::Slot::custom(i)?), None)
+                let i = record
+                    .custom
+                    .iter()
+                    .position(|c| c.name == *name && c.unit == *unit)?;
+                record.custom[i]
+                    .quantiser
+                    .decode(self.node.vitals.code(vitals::Slot::custom(i)?), None)
             }
             _ => None,
         }
@@ -171,11 +217,17 @@ impl Row<NodeKey> for NodeRow<'_> {
             NodeKey::Name => Some(record.name.as_str()),
             NodeKey::Zone => Some(record.zone.as_str()),
             NodeKey::State => Some(self.node.state.name()),
-            NodeKey::Fact(code, instance_name) => match self.fact(*code, instance_name.as_deref())? {
-                Value::Text(t) => Some(t),
-                Value::Number(_) => None,
-            },
-            NodeKey::Notice(topic) => record.notices.iter().find(|n| n.topic == *topic).map(|n| &*n.text),
+            NodeKey::Fact(code, instance_name) => {
+                match self.fact(*code, instance_name.as_deref())? {
+                    Value::Text(t) => Some(t),
+                    Value::Number(_) => None,
+                }
+            }
+            NodeKey::Notice(topic) => record
+                .notices
+                .iter()
+                .find(|n| n.topic == *topic)
+                .map(|n| &*n.text),
             _ => None,
         }
     }

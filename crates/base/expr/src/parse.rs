@@ -2,7 +2,7 @@
 
 use crate::ast::{Ast, BinaryOp, COMPARISON, FUNCTIONS, Function, Node};
 use crate::dialect::{Dialect, apply_default_unit};
-use crate::error::{Span, Diagnostic};
+use crate::error::{Diagnostic, Span};
 use crate::lex::{Name, Token, tokenise};
 use crate::limits::{DEPTH_MAX, LENGTH_MAX, NODES_MAX};
 use crate::suggest;
@@ -12,14 +12,27 @@ use std::ops::Range;
 pub(crate) fn parse(text: &str, range: Range<usize>, dialect: &Dialect) -> Result<Ast, Diagnostic> {
     if text.len() > LENGTH_MAX {
         let end = text.floor_char_boundary(LENGTH_MAX);
-        let message = format!("the expression has {} bytes; the maximum is {LENGTH_MAX}", text.len());
-        return Err(Diagnostic::new(Span::new(end, end), message).hint("replace long lists with labels"));
+        let message = format!(
+            "the expression has {} bytes; the maximum is {LENGTH_MAX}",
+            text.len()
+        );
+        return Err(
+            Diagnostic::new(Span::new(end, end), message).hint("replace long lists with labels")
+        );
     }
 
     let tokens = tokenise(text, range)?;
-    let mut parser = Parser { tokens, pos: 0, depth: dialect.initial_depth(), nodes: 0, dialect };
+    let mut parser = Parser {
+        tokens,
+        pos: 0,
+        depth: dialect.initial_depth(),
+        nodes: 0,
+        dialect,
+    };
     if parser.peek() == &Token::End {
-        return Err(Diagnostic::new(parser.span(), "empty expression").hint("example: cpu.busy < 50%"));
+        return Err(
+            Diagnostic::new(parser.span(), "empty expression").hint("example: cpu.busy < 50%")
+        );
     }
     let ast = parser.expression(0)?;
     if parser.peek() != &Token::End {
@@ -29,7 +42,10 @@ pub(crate) fn parse(text: &str, range: Range<usize>, dialect: &Dialect) -> Resul
     // The canonical form must also be short enough to parse.
     let canonical_len = ast.to_string().len();
     if canonical_len > LENGTH_MAX {
-        let message = format!("in canonical form the expression has {canonical_len} bytes; the maximum is {LENGTH_MAX}");
+        let message = format!(
+            "in canonical form the expression has {canonical_len} bytes; the maximum is \
+             {LENGTH_MAX}"
+        );
         return Err(Diagnostic::new(ast.span, message).hint("replace long lists with labels"));
     }
     Ok(ast)
@@ -92,7 +108,10 @@ impl Parser<'_> {
             return Ok(self.next().1);
         }
         match self.peek() {
-            Token::End => Err(Diagnostic::new(opening, format!("unclosed parenthesis: expected {symbol:?}"))),
+            Token::End => Err(Diagnostic::new(
+                opening,
+                format!("unclosed parenthesis: expected {symbol:?}"),
+            )),
             _ => Err(self.unexpected_token()),
         }
     }
@@ -109,16 +128,26 @@ impl Parser<'_> {
     fn new_node(&mut self, node: Node, span: Span) -> Result<Ast, Diagnostic> {
         self.nodes += 1;
         if self.nodes > NODES_MAX {
-            return Err(Diagnostic::new(span, format!("the expression has more than {NODES_MAX} terms"))
-                .hint("replace long lists with a label or a pattern such as name ~ \"gpu-*\""));
+            return Err(Diagnostic::new(
+                span,
+                format!("the expression has more than {NODES_MAX} terms"),
+            )
+            .hint("replace long lists with a label or a pattern such as name ~ \"gpu-*\""));
         }
-        Ok(Ast { node, span, default_unit: None })
+        Ok(Ast {
+            node,
+            span,
+            default_unit: None,
+        })
     }
 
     fn descend(&mut self, levels: u32) -> Result<(), Diagnostic> {
         self.depth += levels;
         if self.depth > DEPTH_MAX {
-            return Err(Diagnostic::new(self.span(), format!("the expression is nested more than {DEPTH_MAX} deep")));
+            return Err(Diagnostic::new(
+                self.span(),
+                format!("the expression is nested more than {DEPTH_MAX} deep"),
+            ));
         }
         Ok(())
     }
@@ -139,15 +168,22 @@ impl Parser<'_> {
         // Tracks a preceding comparison, to reject `a < b < c`.
         let mut compared = false;
         loop {
-            let negated =
-                self.is_word("not") && matches!(self.tokens.get(self.pos + 1), Some((Token::Name(n), _)) if n.as_word() == Some("in"));
+            let negated = self.is_word("not")
+                && matches!(self.tokens.get(self.pos + 1), Some((Token::Name(n), _)) if n.as_word() == Some("in"));
             let is_in = negated || self.is_word("in");
-            let precedence = if is_in { COMPARISON } else { self.operator().map_or(0, BinaryOp::precedence) };
+            let precedence = if is_in {
+                COMPARISON
+            } else {
+                self.operator().map_or(0, BinaryOp::precedence)
+            };
             if precedence == 0 || precedence < min_precedence {
                 return Ok(left);
             }
             if precedence == COMPARISON && std::mem::replace(&mut compared, true) {
-                return Err(Diagnostic::new(self.span(), "comparisons cannot be chained").hint("write a < b && b < c"));
+                return Err(
+                    Diagnostic::new(self.span(), "comparisons cannot be chained")
+                        .hint("write a < b && b < c"),
+                );
             }
             if precedence < COMPARISON {
                 compared = false;
@@ -162,8 +198,15 @@ impl Parser<'_> {
                     let (left, right) = apply_default_unit(op, left, right);
                     let span = start.to(right.span);
                     let is_additive = matches!(op, BinaryOp::Add | BinaryOp::Sub);
-                    let default_unit = left.default_unit.or(right.default_unit).filter(|_| is_additive);
-                    (Node::Binary(op, Box::new(left), Box::new(right)), span, default_unit)
+                    let default_unit = left
+                        .default_unit
+                        .or(right.default_unit)
+                        .filter(|_| is_additive);
+                    (
+                        Node::Binary(op, Box::new(left), Box::new(right)),
+                        span,
+                        default_unit,
+                    )
                 }
                 None => {
                     if negated {
@@ -189,7 +232,14 @@ impl Parser<'_> {
         let inner = Box::new(self.unary()?);
         self.depth -= 1;
         let span = start.to(inner.span);
-        self.new_node(if not { Node::Not(inner) } else { Node::Neg(inner) }, span)
+        self.new_node(
+            if not {
+                Node::Not(inner)
+            } else {
+                Node::Neg(inner)
+            },
+            span,
+        )
     }
 
     fn primary(&mut self) -> Result<Ast, Diagnostic> {
@@ -234,7 +284,10 @@ impl Parser<'_> {
             Some(word) => {
                 if let Some((expansion, extra_nodes)) = self.dialect.expand(word, span)? {
                     self.nodes += extra_nodes;
-                    return Ok(Ast { default_unit: expansion.default_unit, ..self.new_node(expansion.node, span)? });
+                    return Ok(Ast {
+                        default_unit: expansion.default_unit,
+                        ..self.new_node(expansion.node, span)?
+                    });
                 }
             }
             None => {}
@@ -244,12 +297,16 @@ impl Parser<'_> {
 
     fn call(&mut self, name: &Name, span: Span) -> Result<Ast, Diagnostic> {
         let word = self.dialect.function(name.as_word().unwrap_or(""));
-        let Some((_, function, min_args, max_args, usage)) = FUNCTIONS.iter().find(|f| f.0 == word) else {
+        let Some((_, function, min_args, max_args, usage)) = FUNCTIONS.iter().find(|f| f.0 == word)
+        else {
             let error = Diagnostic::new(span, format!("unknown function {name}"));
             let nearest = suggest::nearest(&name.full(), FUNCTIONS.iter().map(|f| f.0));
             return Err(match nearest {
                 Some(n) => error.hint(format!("did you mean {n}?")),
-                None => error.hint(format!("available functions: {}", FUNCTIONS.iter().map(|f| f.0).collect::<Vec<_>>().join(", "))),
+                None => error.hint(format!(
+                    "available functions: {}",
+                    FUNCTIONS.iter().map(|f| f.0).collect::<Vec<_>>().join(", ")
+                )),
             });
         };
 
@@ -259,7 +316,11 @@ impl Parser<'_> {
         if !self.is_symbol(")") {
             loop {
                 // A label name must not be expanded as an alias.
-                let label = if *function == Function::Tag { self.label() } else { None };
+                let label = if *function == Function::Tag {
+                    self.label()
+                } else {
+                    None
+                };
                 args.push(match label {
                     Some((name, span)) => self.new_node(Node::Name(name), span)?,
                     None => self.expression(0)?,
@@ -276,10 +337,17 @@ impl Parser<'_> {
         let span = span.to(end);
         if args.len() < *min_args || args.len() > *max_args {
             let given = args.len();
-            let expected = if min_args == max_args { min_args.to_string() } else { format!("{min_args} to {max_args}") };
+            let expected = if min_args == max_args {
+                min_args.to_string()
+            } else {
+                format!("{min_args} to {max_args}")
+            };
             return Err(Diagnostic::new(
                 span,
-                format!("{word} takes {expected} argument{}, not {given}", if *max_args == 1 { "" } else { "s" }),
+                format!(
+                    "{word} takes {expected} argument{}, not {given}",
+                    if *max_args == 1 { "" } else { "s" }
+                ),
             )
             .hint(format!("usage: {usage}")));
         }
@@ -288,8 +356,13 @@ impl Parser<'_> {
 
     /// Consumes a name that forms the entire argument and is not a keyword.
     fn label(&mut self) -> Option<(Name, Span)> {
-        let Token::Name(name) = self.peek() else { return None };
-        let is_keyword = matches!(name.as_word(), Some("true" | "false" | "and" | "or" | "in" | "not"));
+        let Token::Name(name) = self.peek() else {
+            return None;
+        };
+        let is_keyword = matches!(
+            name.as_word(),
+            Some("true" | "false" | "and" | "or" | "in" | "not")
+        );
         let is_last = matches!(self.tokens.get(self.pos + 1), Some((Token::Symbol(")"), _)));
         let name = name.clone();
         (is_last && !is_keyword).then(|| (name, self.next().1))
@@ -299,7 +372,9 @@ impl Parser<'_> {
     fn literals(&mut self) -> Result<(Vec<Ast>, Span), Diagnostic> {
         let open = self.span();
         if !self.is_symbol("(") {
-            return Err(self.unexpected_token().hint("put the list in parentheses: zone in (\"a\", \"b\")"));
+            return Err(self
+                .unexpected_token()
+                .hint("put the list in parentheses: zone in (\"a\", \"b\")"));
         }
 
         self.descend(1)?;
@@ -312,7 +387,8 @@ impl Parser<'_> {
                 node => matches!(node, Node::Number(..) | Node::Text(_)),
             };
             if !literal {
-                let error = Diagnostic::new(item.span, "lists can contain only numbers and strings");
+                let error =
+                    Diagnostic::new(item.span, "lists can contain only numbers and strings");
                 return Err(match &item.node {
                     Node::Name(n) => error.hint(format!("put strings in quotes: \"{}\"", n.full())),
                     _ => error,
@@ -343,14 +419,22 @@ impl Parser<'_> {
             };
 
         match self.peek() {
-            Token::End => Diagnostic::new(span, "unexpected end of expression").hint("add the missing value"),
-            Token::Symbol(")") if after_value => Diagnostic::new(span, "unmatched closing parenthesis"),
-            Token::Symbol(",") => Diagnostic::new(span, "unexpected comma outside a function call or list")
-                .hint("join conditions with && or ||"),
+            Token::End => {
+                Diagnostic::new(span, "unexpected end of expression").hint("add the missing value")
+            }
+            Token::Symbol(")") if after_value => {
+                Diagnostic::new(span, "unmatched closing parenthesis")
+            }
+            Token::Symbol(",") => {
+                Diagnostic::new(span, "unexpected comma outside a function call or list")
+                    .hint("join conditions with && or ||")
+            }
             _ if operator && !after_value => Diagnostic::new(span, "expected a value"),
             Token::Symbol(_) if after_value => Diagnostic::new(span, "expected an operator"),
             Token::Symbol(_) => Diagnostic::new(span, "expected a value"),
-            _ => Diagnostic::new(span, "expected an operator").hint("join conditions with && or ||"),
+            _ => {
+                Diagnostic::new(span, "expected an operator").hint("join conditions with && or ||")
+            }
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Compiled expressions and their evaluator.
 
 use crate::limits::TEXT_STEPS_MAX;
+use crate::schema::{EmptyRow, Row, Type};
 use crate::text;
 use crate::unit;
-use crate::schema::{EmptyRow, Row, Type};
 use std::cell::Cell;
 
 /// An index into one of a program's lists. Their length is roughly bounded by
@@ -95,7 +95,12 @@ pub(crate) struct Program<K> {
 
 impl<K> Program<K> {
     pub(crate) fn new() -> Self {
-        Program { inputs: Vec::new(), numbers: Vec::new(), bools: Vec::new(), texts: Vec::new() }
+        Program {
+            inputs: Vec::new(),
+            numbers: Vec::new(),
+            bools: Vec::new(),
+            texts: Vec::new(),
+        }
     }
 
     pub(crate) fn number<R: Row<K>>(&self, id: OpId, row: &R) -> Option<f64> {
@@ -128,17 +133,27 @@ impl<K> Program<K> {
     }
 
     fn evaluator<'a, R>(&'a self, row: &'a R) -> Evaluator<'a, K, R> {
-        Evaluator { program: self, row, fuel: Cell::new(TEXT_STEPS_MAX) }
+        Evaluator {
+            program: self,
+            row,
+            fuel: Cell::new(TEXT_STEPS_MAX),
+        }
     }
 
     /// Returns the name and formatted value of each input.
     pub(crate) fn values<R: Row<K>>(&self, row: &R) -> Vec<(&str, Option<String>)> {
         let display = |input: &Input<K>| match input.ty {
-            Type::Number(unit) => row.number(&input.key).filter(|n| n.is_finite()).map(|n| unit::format_value(n, unit)),
+            Type::Number(unit) => row
+                .number(&input.key)
+                .filter(|n| n.is_finite())
+                .map(|n| unit::format_value(n, unit)),
             Type::Text | Type::Choice(_) => row.text(&input.key).map(|t| format!("{t:?}")),
             Type::Bool => row.boolean(&input.key).map(|t| t.to_string()),
         };
-        self.inputs.iter().map(|input| (&*input.name, display(input))).collect()
+        self.inputs
+            .iter()
+            .map(|input| (&*input.name, display(input)))
+            .collect()
     }
 }
 
@@ -154,7 +169,12 @@ impl<'a, K, R: Row<K>> Evaluator<'a, K, R> {
     fn number(&self, id: OpId) -> f64 {
         let n = match &self.program.numbers[usize::from(id)] {
             NumberOp::Constant(n) => return *n,
-            NumberOp::Metric(a, scale) => self.row.number(&self.program.inputs[usize::from(*a)].key).unwrap_or(f64::NAN) * scale,
+            NumberOp::Metric(a, scale) => {
+                self.row
+                    .number(&self.program.inputs[usize::from(*a)].key)
+                    .unwrap_or(f64::NAN)
+                    * scale
+            }
             NumberOp::Neg(a) => -self.number(*a),
             NumberOp::Add(a, b) => self.number(*a) + self.number(*b),
             NumberOp::Sub(a, b) => self.number(*a) - self.number(*b),
@@ -237,9 +257,13 @@ impl<'a, K, R: Row<K>> Evaluator<'a, K, R> {
             }
             BoolOp::Like(a, pattern) => text::like(&self.fuel, self.text(*a)?, pattern),
             BoolOp::Contains(a, b) => text::contains(&self.fuel, self.text(*a)?, self.text(*b)?),
-            BoolOp::StartsWith(a, b) => text::starts_with(&self.fuel, self.text(*a)?, self.text(*b)?),
+            BoolOp::StartsWith(a, b) => {
+                text::starts_with(&self.fuel, self.text(*a)?, self.text(*b)?)
+            }
             BoolOp::EndsWith(a, b) => text::ends_with(&self.fuel, self.text(*a)?, self.text(*b)?),
-            BoolOp::VersionAtLeast(a, min_version) => text::version_at_least(&self.fuel, self.text(*a)?, min_version),
+            BoolOp::VersionAtLeast(a, min_version) => {
+                text::version_at_least(&self.fuel, self.text(*a)?, min_version)
+            }
             BoolOp::KnownNumber(a) => Some(!self.number(*a).is_nan()),
             BoolOp::KnownText(a) => Some(self.text(*a).is_some()),
             BoolOp::KnownBool(a) => Some(self.boolean(*a).is_some()),

@@ -1,6 +1,6 @@
 //! The traits that supply names at compile time and values at evaluation time.
 
-use peermon_model::{Metric, Kind, Unit};
+use peermon_model::{Kind, Metric, Unit};
 
 /// The type of a name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -74,5 +74,7 @@ impl<K> Row<K> for EmptyRow {
 /// The instance may contain dots. Returns `None` if `name` does not match or `pattern` has no `{}`.
 pub fn instance<'a>(pattern: &str, name: &'a str) -> Option<&'a str> {
     let (prefix, suffix) = pattern.split_once("{}")?;
-    name.strip_prefix(prefix)?.strip_suffix(suffix).filter(|i| !i.is_empty())
+    name.strip_prefix(prefix)?
+        .strip_suffix(suffix)
+        .filter(|i| !i.is_empty())
 }

@@ -5,7 +5,10 @@ use peermon_model::limits::METRIC_NAME_BYTES_MAX;
 
 /// Returns the closest candidate within an edit distance of a third of the length of `word`. The
 /// first candidate wins a tie.
-pub(crate) fn nearest<S: AsRef<str>>(word: &str, candidates: impl IntoIterator<Item = S>) -> Option<S> {
+pub(crate) fn nearest<S: AsRef<str>>(
+    word: &str,
+    candidates: impl IntoIterator<Item = S>,
+) -> Option<S> {
     if word.len() > METRIC_NAME_BYTES_MAX {
         return None;
     }
@@ -26,7 +29,12 @@ pub(crate) fn nearest<S: AsRef<str>>(word: &str, candidates: impl IntoIterator<I
 ///
 /// See Damerau, "A technique for computer detection and correction of spelling errors" (1964).
 fn distance(a: &str, b: &str) -> usize {
-    let letters = |s: &str| s.chars().take(METRIC_NAME_BYTES_MAX).map(|c| c.to_ascii_lowercase()).collect::<Vec<_>>();
+    let letters = |s: &str| {
+        s.chars()
+            .take(METRIC_NAME_BYTES_MAX)
+            .map(|c| c.to_ascii_lowercase())
+            .collect::<Vec<_>>()
+    };
     let (a, b) = (letters(a), letters(b));
 
     let mut two_rows_up: Vec<usize> = Vec::new();

@@ -79,7 +79,9 @@ fn parse(text: &str) -> Expression {
 #[test]
 fn conditions_evaluate_to_true_false_or_unknown() {
     let check = |text: &str, expected: Option<bool>| {
-        let condition = parse(text).condition(&TestSchema).unwrap_or_else(|e| panic!("{e}"));
+        let condition = parse(text)
+            .condition(&TestSchema)
+            .unwrap_or_else(|e| panic!("{e}"));
         assert_eq!(condition.evaluate(&TestRow), expected, "{text}");
     };
 
@@ -113,7 +115,10 @@ fn conditions_evaluate_to_true_false_or_unknown() {
     check("me == (load.1 > 3)", Some(false));
     check("!me || !(load.1 > 3)", Some(true));
     check("tag(big) && !tag(small)", Some(true));
-    check("tag(\"gpu-type\") && label.\"gpu-type\" == \"a100\"", Some(true));
+    check(
+        "tag(\"gpu-type\") && label.\"gpu-type\" == \"a100\"",
+        Some(true),
+    );
     check("contains(os.kernel, \"amd\")", Some(true));
     check("starts_with(os.kernel, zone)", Some(false));
     check("ends_with(os.kernel, \"64\")", Some(true));
@@ -134,11 +139,17 @@ fn conditions_evaluate_to_true_false_or_unknown() {
     check("gone.text not in (\"a\")", None);
     check("gone.number not in (1)", None);
     check("label.small !~ \"*\"", None);
-    check("known(gone.number) || known(gone.text) || known(gone.truth)", Some(false));
+    check(
+        "known(gone.number) || known(gone.text) || known(gone.truth)",
+        Some(false),
+    );
     check("known(cpu.busy) && known(zone) && known(me)", Some(true));
     check("default(gone.number, 3) > 2", Some(true));
     check("default(gone.text, zone) == \"rack-7\"", Some(true));
-    check("default(gone.truth, false) || default(me, false)", Some(true));
+    check(
+        "default(gone.truth, false) || default(me, false)",
+        Some(true),
+    );
     check("load.1 / gone.number > 0", None);
     check("load.1 / (load.1 - 2) > 0", None);
     check("known(load.1 / (load.1 - 2))", Some(false));
@@ -154,9 +165,18 @@ fn conditions_evaluate_to_true_false_or_unknown() {
     check("min(cpu.threads, 4, load.1) == 2", Some(true));
     check("max(mem.available, 5GB) == 5GB", Some(true));
     check("abs(1 - load.1) == 1", Some(true));
-    check("floor(load.1 / 4 * 3) == 1 && ceil(load.1 / 4 * 3) == 2 && round(load.1 / 4 * 3) == 2", Some(true));
-    check("sqrt(cpu.threads * load.1) == 4 && log2(cpu.threads) == 3", Some(true));
-    check("if(me, load.1, 7) == 2 && if(me, zone, \"\") == \"rack-7\" && if(!me, false, true)", Some(true));
+    check(
+        "floor(load.1 / 4 * 3) == 1 && ceil(load.1 / 4 * 3) == 2 && round(load.1 / 4 * 3) == 2",
+        Some(true),
+    );
+    check(
+        "sqrt(cpu.threads * load.1) == 4 && log2(cpu.threads) == 3",
+        Some(true),
+    );
+    check(
+        "if(me, load.1, 7) == 2 && if(me, zone, \"\") == \"rack-7\" && if(!me, false, true)",
+        Some(true),
+    );
     check("true", Some(true));
     check("false && gone.truth", Some(false));
 }
@@ -166,20 +186,47 @@ fn errors_have_message_span_and_hint() {
     let check = |text: &str, message: &str, marked: &str, hint: &str| {
         let error = match text.parse::<Expression>() {
             Err(e) => e,
-            Ok(e) => e.condition(&TestSchema).err().unwrap_or_else(|| panic!("{text} should be rejected")),
+            Ok(e) => e
+                .condition(&TestSchema)
+                .err()
+                .unwrap_or_else(|| panic!("{text} should be rejected")),
         };
         assert_eq!(
-            (error.message(), &text[error.range()], error.hint().unwrap_or("")),
+            (
+                error.message(),
+                &text[error.range()],
+                error.hint().unwrap_or("")
+            ),
             (message, marked, hint),
             "{text}\n{error}"
         );
     };
 
     check("", "empty expression", "", "example: cpu.busy < 50%");
-    check("cpu.bsy < 1", "unknown metric cpu.bsy", "cpu.bsy", "did you mean cpu.busy?");
-    check("available > 1GB", "unknown metric available", "available", "did you mean mem.available?");
-    check("mem.free > 1GB", "unknown metric mem.free", "mem.free", "similar metrics: mem.available, mem.total");
-    check("zone == rack", "unknown metric rack", "rack", "write \"rack\" for a string, or tag(rack) to test for a label");
+    check(
+        "cpu.bsy < 1",
+        "unknown metric cpu.bsy",
+        "cpu.bsy",
+        "did you mean cpu.busy?",
+    );
+    check(
+        "available > 1GB",
+        "unknown metric available",
+        "available",
+        "did you mean mem.available?",
+    );
+    check(
+        "mem.free > 1GB",
+        "unknown metric mem.free",
+        "mem.free",
+        "similar metrics: mem.available, mem.total",
+    );
+    check(
+        "zone == rack",
+        "unknown metric rack",
+        "rack",
+        "write \"rack\" for a string, or tag(rack) to test for a label",
+    );
     check(
         "label.gpu-type == \"x\"",
         "unknown metric label.gpu",
@@ -192,7 +239,12 @@ fn errors_have_message_span_and_hint() {
         "mem.available > 4",
         "add a unit, e.g. 4GiB",
     );
-    check("5 < age", "5 is a number without a unit, but age is a duration", "5 < age", "add a unit, e.g. 5s");
+    check(
+        "5 < age",
+        "5 is a number without a unit, but age is a duration",
+        "5 < age",
+        "add a unit, e.g. 5s",
+    );
     check(
         "age + mem.total > 1s",
         "age is a duration, but mem.total is a size in bytes",
@@ -205,44 +257,114 @@ fn errors_have_message_span_and_hint() {
         "mem.available",
         "values must have compatible units to be compared or added",
     );
-    check("cpu.busy < 80", "80 is out of range: cpu.busy is a ratio from 0 to 1", "80", "write 80%");
-    check("120% > cpu.busy", "120% is out of range: cpu.busy is a ratio from 0 to 1", "120%", "use a value from 0% to 100%");
-    check("cpu.busy in (1, 2)", "2 is out of range: cpu.busy is a ratio from 0 to 1", "2", "write 2%");
-    check("mem.available > 4gib", "\"gib\" is not a unit", "gib", "write GiB");
-    check("age > 5m", "\"m\" is not a unit", "m", "write min (minutes) or M (MiB)");
+    check(
+        "cpu.busy < 80",
+        "80 is out of range: cpu.busy is a ratio from 0 to 1",
+        "80",
+        "write 80%",
+    );
+    check(
+        "120% > cpu.busy",
+        "120% is out of range: cpu.busy is a ratio from 0 to 1",
+        "120%",
+        "use a value from 0% to 100%",
+    );
+    check(
+        "cpu.busy in (1, 2)",
+        "2 is out of range: cpu.busy is a ratio from 0 to 1",
+        "2",
+        "write 2%",
+    );
+    check(
+        "mem.available > 4gib",
+        "\"gib\" is not a unit",
+        "gib",
+        "write GiB",
+    );
+    check(
+        "age > 5m",
+        "\"m\" is not a unit",
+        "m",
+        "write min (minutes) or M (MiB)",
+    );
     check(
         "age > 5parsec",
         "\"parsec\" is not a unit",
         "parsec",
         "valid units include % KiB MiB GiB MB GB MB/s Gbit/s us ms s min h d /s MHz GHz C",
     );
-    check("cpu.busy", "expected a condition, found a ratio from 0 to 1", "cpu.busy", "compare it: cpu.busy < 50%");
-    check("zone && me", "expected a condition, found a string", "zone", "compare it: zone == \"...\"");
-    check("zone == 7", "zone is a string, but 7 is a number without a unit", "zone == 7", "put strings in quotes: \"7\"");
+    check(
+        "cpu.busy",
+        "expected a condition, found a ratio from 0 to 1",
+        "cpu.busy",
+        "compare it: cpu.busy < 50%",
+    );
+    check(
+        "zone && me",
+        "expected a condition, found a string",
+        "zone",
+        "compare it: zone == \"...\"",
+    );
+    check(
+        "zone == 7",
+        "zone is a string, but 7 is a number without a unit",
+        "zone == 7",
+        "put strings in quotes: \"7\"",
+    );
     check(
         "os.kernel >= \"6.1\"",
         "strings cannot be ordered",
         "os.kernel >= \"6.1\"",
         "for versions, write version_at_least(os.kernel, \"6.1\")",
     );
-    check("state == \"alvie\"", "invalid value \"alvie\"", "\"alvie\"", "did you mean \"alive\"?");
-    check("state in (\"on\")", "invalid value \"on\"", "\"on\"", "expected one of alive, suspect, down");
+    check(
+        "state == \"alvie\"",
+        "invalid value \"alvie\"",
+        "\"alvie\"",
+        "did you mean \"alive\"?",
+    );
+    check(
+        "state in (\"on\")",
+        "invalid value \"on\"",
+        "\"on\"",
+        "expected one of alive, suspect, down",
+    );
     check(
         "zone ~ os.kernel",
         "expected a quoted string",
         "os.kernel",
         "patterns and versions must be string literals",
     );
-    check("version_at_least(os.kernel, \"x\")", "a version must contain a number", "\"x\"", "e.g. \"6.1\"");
-    check("4GB > 1GB", "this comparison is always true: it uses no metric", "4GB > 1GB", "");
+    check(
+        "version_at_least(os.kernel, \"x\")",
+        "a version must contain a number",
+        "\"x\"",
+        "e.g. \"6.1\"",
+    );
+    check(
+        "4GB > 1GB",
+        "this comparison is always true: it uses no metric",
+        "4GB > 1GB",
+        "",
+    );
     check(
         "me && 'zone' == 'b'",
         "this comparison is always false: it uses no metric",
         "'zone' == 'b'",
         "write metric names without quotes",
     );
-    check("load.1 / (2 - 2) > 1", "division by zero", "load.1 / (2 - 2)", "");
-    check("sqrt(1 - 2) > load.1", "undefined result: overflow, or an invalid argument to sqrt or log2", "sqrt(1 - 2)", "");
+    check(
+        "load.1 / (2 - 2) > 1",
+        "division by zero",
+        "load.1 / (2 - 2)",
+        "",
+    );
+    check(
+        "sqrt(1 - 2) > load.1",
+        "undefined result: overflow, or an invalid argument to sqrt or log2",
+        "sqrt(1 - 2)",
+        "",
+    );
     check(
         "log2(mem.total) > 1",
         "log2 expects a number without a unit, found a size in bytes",
@@ -255,18 +377,68 @@ fn errors_have_message_span_and_hint() {
         "mem.total*mem.total*mem.total*mem.total*mem.total",
         "divide by a value of the same unit first",
     );
-    check("knwn(me)", "unknown function knwn", "knwn", "did you mean known?");
-    check("known()", "known takes 1 argument, not 0", "known()", "usage: known(METRIC)");
-    check("min(1) > 2", "min takes 2 to 8 arguments, not 1", "min(1)", "usage: min(A, B, ...)");
-    check("if(me, 1, zone) > 1", "mismatched types: a number without a unit and a string", "if(me, 1, zone)", "both values must have the same type");
-    check("load.1 = 2", "unexpected character '='", "=", "use == to compare");
-    check("me & me", "unexpected character '&'", "&", "use && or `and`");
-    check("me {", "unexpected character '{'", "{", "use parentheses for grouping");
-    check("1 < load.1 < 3", "comparisons cannot be chained", "<", "write a < b && b < c");
+    check(
+        "knwn(me)",
+        "unknown function knwn",
+        "knwn",
+        "did you mean known?",
+    );
+    check(
+        "known()",
+        "known takes 1 argument, not 0",
+        "known()",
+        "usage: known(METRIC)",
+    );
+    check(
+        "min(1) > 2",
+        "min takes 2 to 8 arguments, not 1",
+        "min(1)",
+        "usage: min(A, B, ...)",
+    );
+    check(
+        "if(me, 1, zone) > 1",
+        "mismatched types: a number without a unit and a string",
+        "if(me, 1, zone)",
+        "both values must have the same type",
+    );
+    check(
+        "load.1 = 2",
+        "unexpected character '='",
+        "=",
+        "use == to compare",
+    );
+    check(
+        "me & me",
+        "unexpected character '&'",
+        "&",
+        "use && or `and`",
+    );
+    check(
+        "me {",
+        "unexpected character '{'",
+        "{",
+        "use parentheses for grouping",
+    );
+    check(
+        "1 < load.1 < 3",
+        "comparisons cannot be chained",
+        "<",
+        "write a < b && b < c",
+    );
     check("(me", "unclosed parenthesis: expected \")\"", "(", "");
     check("me)", "unmatched closing parenthesis", ")", "");
-    check("me me", "expected an operator", "me", "join conditions with && or ||");
-    check("me &&", "unexpected end of expression", "", "add the missing value");
+    check(
+        "me me",
+        "expected an operator",
+        "me",
+        "join conditions with && or ||",
+    );
+    check(
+        "me &&",
+        "unexpected end of expression",
+        "",
+        "add the missing value",
+    );
     check("&& me", "expected a value", "&&", "");
     check(
         "me, me",
@@ -274,35 +446,78 @@ fn errors_have_message_span_and_hint() {
         ",",
         "join conditions with && or ||",
     );
-    check("zone in \"a\"", "expected an operator", "\"a\"", "put the list in parentheses: zone in (\"a\", \"b\")");
-    check("zone in (a)", "lists can contain only numbers and strings", "a", "put strings in quotes: \"a\"");
-    check("zone == \"a", "unterminated string", "\"a", "add a closing \"");
-    check("zone == \"\\n\"", "invalid escape: only quotes and backslashes can be escaped", "\\", "");
+    check(
+        "zone in \"a\"",
+        "expected an operator",
+        "\"a\"",
+        "put the list in parentheses: zone in (\"a\", \"b\")",
+    );
+    check(
+        "zone in (a)",
+        "lists can contain only numbers and strings",
+        "a",
+        "put strings in quotes: \"a\"",
+    );
+    check(
+        "zone == \"a",
+        "unterminated string",
+        "\"a",
+        "add a closing \"",
+    );
+    check(
+        "zone == \"\\n\"",
+        "invalid escape: only quotes and backslashes can be escaped",
+        "\\",
+        "",
+    );
     check(
         "label. == 1",
         "a name cannot end with a dot",
         ".",
         "quote name segments that contain special characters: label.\"gpu-type\"",
     );
-    check("load.1 > 1e999", "the number is too large", "1e999", "the maximum is 1e308");
-    check("mem.total > 1e308GB", "the number is too large", "1e308GB", "the maximum is 1e308");
+    check(
+        "load.1 > 1e999",
+        "the number is too large",
+        "1e999",
+        "the maximum is 1e308",
+    );
+    check(
+        "mem.total > 1e308GB",
+        "the number is too large",
+        "1e308GB",
+        "the maximum is 1e308",
+    );
 }
 
 #[test]
 fn carets_mark_the_error_span() {
     let check = |text: &str, expected: &str| {
-        let e = text.parse::<Expression>().and_then(|e| e.condition(&TestSchema)).expect_err(text);
+        let e = text
+            .parse::<Expression>()
+            .and_then(|e| e.condition(&TestSchema))
+            .expect_err(text);
         assert_eq!(e.to_string(), expected);
     };
     check(
         "zone == \"ü\" && zne == \"\"",
-        "column 16: unknown metric zne\n  zone == \"ü\" && zne == \"\"\n                 ^^^\n  did you mean zone?",
+        "column 16: unknown metric zne\n  zone == \"ü\" && zne == \"\"\n                 ^^^\n  \
+         did you mean zone?",
     );
-    check("me\n  && mee", "column 6: unknown metric mee\n    && mee\n       ^^^\n  did you mean me?");
-    check("me &&", "column 6: unexpected end of expression\n  me &&\n       ^\n  add the missing value");
+    check(
+        "me\n  && mee",
+        "column 6: unknown metric mee\n    && mee\n       ^^^\n  did you mean me?",
+    );
+    check(
+        "me &&",
+        "column 6: unexpected end of expression\n  me &&\n       ^\n  add the missing value",
+    );
 
     // A long line is cropped around the error.
-    let e = format!("{} && mee", ["me"; 60].join(" && ")).parse::<Expression>().expect("valid syntax").condition(&TestSchema);
+    let e = format!("{} && mee", ["me"; 60].join(" && "))
+        .parse::<Expression>()
+        .expect("valid syntax")
+        .condition(&TestSchema);
     let e = e.expect_err("a mistyped name");
     assert_eq!(e.column(), 361);
     let rendered = e.to_string();
@@ -323,13 +538,34 @@ fn exceeding_a_limit_is_an_error() {
 
     check(&"x".repeat(LENGTH_MAX + 1), "the maximum is 4096");
     check(&"é".repeat(LENGTH_MAX), "the maximum is 4096");
-    check(&vec!["1"; LENGTH_MAX / 3 + 1].join("||"), "more than 400 terms");
-    check(&format!("zone in ({})", vec!["'\"\"\"\"\"\"\"\"'"; 350].join(",")), "in canonical form");
-    check(&format!("{}me{}", "(".repeat(33), ")".repeat(33)), "nested more than 32 deep");
-    check(&format!("{}me", "!".repeat(1000)), "nested more than 32 deep");
-    check(&format!("{}1", "-".repeat(1000)), "nested more than 32 deep");
-    check(&format!("{}me", "not ".repeat(1000)), "nested more than 32 deep");
-    check(&format!("{}me", "known(".repeat(600)), "nested more than 32 deep");
+    check(
+        &vec!["1"; LENGTH_MAX / 3 + 1].join("||"),
+        "more than 400 terms",
+    );
+    check(
+        &format!("zone in ({})", vec!["'\"\"\"\"\"\"\"\"'"; 350].join(",")),
+        "in canonical form",
+    );
+    check(
+        &format!("{}me{}", "(".repeat(33), ")".repeat(33)),
+        "nested more than 32 deep",
+    );
+    check(
+        &format!("{}me", "!".repeat(1000)),
+        "nested more than 32 deep",
+    );
+    check(
+        &format!("{}1", "-".repeat(1000)),
+        "nested more than 32 deep",
+    );
+    check(
+        &format!("{}me", "not ".repeat(1000)),
+        "nested more than 32 deep",
+    );
+    check(
+        &format!("{}me", "known(".repeat(600)),
+        "nested more than 32 deep",
+    );
 
     let names = |n: usize| vec!["me"; n].join("&&");
     parse(&names(NODES_MAX / 2));
@@ -354,7 +590,11 @@ fn evaluation_stops_at_step_limit() {
         }
     }
 
-    assert_eq!(condition.evaluate(&TextRow("0".repeat(1_000_000))), None, "should reach the step limit");
+    assert_eq!(
+        condition.evaluate(&TextRow("0".repeat(1_000_000))),
+        None,
+        "should reach the step limit"
+    );
     assert_eq!(condition.evaluate(&TextRow("0".repeat(999))), Some(false));
 }
 
@@ -373,7 +613,9 @@ fn non_finite_inputs_are_unknown() {
         }
     }
 
-    let condition = parse("load.1 < 5").condition(&TestSchema).expect("a condition");
+    let condition = parse("load.1 < 5")
+        .condition(&TestSchema)
+        .expect("a condition");
     let measure = parse("load.1").measure(&TestSchema).expect("a number");
     for value in [f64::NAN, f64::INFINITY, f64::NEG_INFINITY] {
         assert_eq!(condition.evaluate(&NumberRow(value)), None);
@@ -385,30 +627,84 @@ fn non_finite_inputs_are_unknown() {
 #[test]
 fn measures_report_value_and_dimension() {
     let check = |text: &str, value: f64, dimension: Dimension| {
-        let m = parse(text).measure(&TestSchema).unwrap_or_else(|e| panic!("{e}"));
-        assert_eq!((m.value(&TestRow), m.dimension()), (Some(value), dimension), "{text}");
+        let m = parse(text)
+            .measure(&TestSchema)
+            .unwrap_or_else(|e| panic!("{e}"));
+        assert_eq!(
+            (m.value(&TestRow), m.dimension()),
+            (Some(value), dimension),
+            "{text}"
+        );
     };
-    check("mem.available / (1 + load.1 / cpu.threads)", 3.2e9, Dimension::BYTES);
+    check(
+        "mem.available / (1 + load.1 / cpu.threads)",
+        3.2e9,
+        Dimension::BYTES,
+    );
     check("nic.speed", 125e6, Dimension::BYTES_PER_SECOND);
     check("mem.available / nic.speed", 32.0, Dimension::SECONDS);
     check("1 / age", 2.0, Dimension::PER_SECOND);
 
-    let c = parse("mem.available > 1GB && load.1 < gone.number && mem.available < 1TB && state == zone && me").condition(&TestSchema);
+    let c = parse(
+        "mem.available > 1GB && load.1 < gone.number && mem.available < 1TB && state == zone && me",
+    )
+    .condition(&TestSchema);
     let c = c.expect("a condition");
-    assert_eq!(c.names().collect::<Vec<_>>(), ["mem.available", "load.1", "gone.number", "state", "zone", "me"]);
+    assert_eq!(
+        c.names().collect::<Vec<_>>(),
+        [
+            "mem.available",
+            "load.1",
+            "gone.number",
+            "state",
+            "zone",
+            "me"
+        ]
+    );
     let values = c.values(&TestRow);
-    let values: Vec<_> = values.iter().map(|(n, v)| format!("{n}={}", v.as_deref().unwrap_or("?"))).collect();
-    assert_eq!(values, ["mem.available=3.73 GiB", "load.1=2", "gone.number=?", "state=\"alive\"", "zone=\"rack-7\"", "me=true"]);
+    let values: Vec<_> = values
+        .iter()
+        .map(|(n, v)| format!("{n}={}", v.as_deref().unwrap_or("?")))
+        .collect();
+    assert_eq!(
+        values,
+        [
+            "mem.available=3.73 GiB",
+            "load.1=2",
+            "gone.number=?",
+            "state=\"alive\"",
+            "zone=\"rack-7\"",
+            "me=true"
+        ]
+    );
 
-    assert!(matches!(parse("me").compile(&TestSchema), Ok(Compiled::Condition(_))));
-    assert!(matches!(parse("load.1").compile(&TestSchema), Ok(Compiled::Measure(_))));
-    assert!(parse("zone").compile(&TestSchema).is_err_and(|e| e.message() == "expected a condition or a number, found a string"));
+    assert!(matches!(
+        parse("me").compile(&TestSchema),
+        Ok(Compiled::Condition(_))
+    ));
+    assert!(matches!(
+        parse("load.1").compile(&TestSchema),
+        Ok(Compiled::Measure(_))
+    ));
+    assert!(
+        parse("zone")
+            .compile(&TestSchema)
+            .is_err_and(|e| e.message() == "expected a condition or a number, found a string")
+    );
 }
 
 static DIALECT: Dialect = Dialect {
     aliases: &[
-        Alias { name: "mem", expansion: "mem.available", unit: "MiB" },
-        Alias { name: "r1m", expansion: "load.1 / cpu.threads", unit: "" },
+        Alias {
+            name: "mem",
+            expansion: "mem.available",
+            unit: "MiB",
+        },
+        Alias {
+            name: "r1m",
+            expansion: "load.1 / cpu.threads",
+            unit: "",
+        },
     ],
     functions: &[("defined", "known")],
     unsupported: &[("pg", "order by something else")],
@@ -417,7 +713,8 @@ static DIALECT: Dialect = Dialect {
 #[test]
 fn dialect_aliases_are_expanded() {
     let check = |text: &str, expected: &str| {
-        let e = Expression::parse_range(text, 0..text.len(), &DIALECT).unwrap_or_else(|e| panic!("{e}"));
+        let e = Expression::parse_range(text, 0..text.len(), &DIALECT)
+            .unwrap_or_else(|e| panic!("{e}"));
         assert_eq!(e.to_string(), expected);
         e.condition(&TestSchema).unwrap_or_else(|e| panic!("{e}"));
     };
@@ -430,11 +727,18 @@ fn dialect_aliases_are_expanded() {
     check("r1m*2 < 0.5", "load.1 / cpu.threads * 2 < 0.5");
     check("2*r1m < 0.5", "2 * (load.1 / cpu.threads) < 0.5");
     check("mem*2 > 4G", "mem.available * 2 > 4GiB");
-    check("defined(mem) && mem.total>1G", "known(mem.available) && mem.total > 1GiB");
+    check(
+        "defined(mem) && mem.total>1G",
+        "known(mem.available) && mem.total > 1GiB",
+    );
 
     let source = "select[pg < 5]";
     let e = Expression::parse_range(source, 7..13, &DIALECT).expect_err("unsupported name");
-    assert_eq!((&source[e.range()], e.message(), e.hint()), ("pg", "pg is not supported", Some("order by something else")));
-    let e = Expression::parse_range("select[me &&]", 7..12, &DIALECT).expect_err("incomplete expression");
+    assert_eq!(
+        (&source[e.range()], e.message(), e.hint()),
+        ("pg", "pg is not supported", Some("order by something else"))
+    );
+    let e = Expression::parse_range("select[me &&]", 7..12, &DIALECT)
+        .expect_err("incomplete expression");
     assert_eq!(e.column(), 13);
 }

@@ -7,7 +7,9 @@ pub(crate) type Fuel<'a> = &'a std::cell::Cell<u32>;
 
 /// Deducts `steps`, or returns `None` if too few remain.
 fn spend(fuel: Fuel<'_>, steps: usize) -> Option<()> {
-    let remaining = u32::try_from(steps).ok().and_then(|s| fuel.get().checked_sub(s));
+    let remaining = u32::try_from(steps)
+        .ok()
+        .and_then(|s| fuel.get().checked_sub(s));
     fuel.set(remaining.unwrap_or(0));
     remaining.map(|_| ())
 }
@@ -77,7 +79,9 @@ pub(crate) fn version_at_least(fuel: Fuel<'_>, text: &str, min_version: &str) ->
     let (mut actual, mut required) = (numbers(text).peekable(), numbers(min_version));
     actual.peek()?;
     loop {
-        let Some(w) = required.next() else { return Some(true) };
+        let Some(w) = required.next() else {
+            return Some(true);
+        };
         match actual.next().unwrap_or(0).cmp(&w) {
             Ordering::Less => return Some(false),
             Ordering::Greater => return Some(true),
@@ -88,7 +92,9 @@ pub(crate) fn version_at_least(fuel: Fuel<'_>, text: &str, min_version: &str) ->
 
 /// Returns the decimal numbers in `text`, saturating at `u64::MAX`.
 pub(crate) fn numbers(text: &str) -> impl Iterator<Item = u64> + '_ {
-    let runs = text.split(|c: char| !c.is_ascii_digit()).filter(|r| !r.is_empty());
+    let runs = text
+        .split(|c: char| !c.is_ascii_digit())
+        .filter(|r| !r.is_empty());
     runs.map(|r| r.parse().unwrap_or(u64::MAX))
 }
 
@@ -100,7 +106,11 @@ mod tests {
     #[test]
     fn glob_patterns_match() {
         let check = |text: &str, pattern: &str, expected: bool| {
-            assert_eq!(like(&Cell::new(10_000), text, pattern), Some(expected), "{text} ~ {pattern}");
+            assert_eq!(
+                like(&Cell::new(10_000), text, pattern),
+                Some(expected),
+                "{text} ~ {pattern}"
+            );
         };
         check("", "", true);
         check("", "*", true);
@@ -124,7 +134,10 @@ mod tests {
     #[test]
     fn pathological_pattern_exhausts_budget() {
         let fuel = Cell::new(1_000);
-        assert_eq!(like(&fuel, &"a".repeat(500), &format!("*{}b", "a".repeat(250))), None);
+        assert_eq!(
+            like(&fuel, &"a".repeat(500), &format!("*{}b", "a".repeat(250))),
+            None
+        );
         assert_eq!(fuel.get(), 0);
         assert_eq!(equal(&fuel, "a", "a"), None);
     }
@@ -132,7 +145,11 @@ mod tests {
     #[test]
     fn versions_compare_numerically() {
         let check = |text: &str, min_version: &str, expected: Option<bool>| {
-            assert_eq!(version_at_least(&Cell::new(10_000), text, min_version), expected, "{text} {min_version}");
+            assert_eq!(
+                version_at_least(&Cell::new(10_000), text, min_version),
+                expected,
+                "{text} {min_version}"
+            );
         };
         check("6.1.0-18-amd64", "6.1", Some(true));
         check("5.10.0", "6.1", Some(false));

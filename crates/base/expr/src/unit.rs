@@ -17,7 +17,11 @@ pub struct Dimension {
 }
 
 const fn dimension(data: i8, time: i8, temperature: i8) -> Dimension {
-    Dimension { data, time, temperature }
+    Dimension {
+        data,
+        time,
+        temperature,
+    }
 }
 
 impl Dimension {
@@ -38,7 +42,9 @@ impl Dimension {
     pub const fn from_unit(unit: Unit) -> (Dimension, f64) {
         match unit {
             // The language has no suffixes for watts or rpm, so they are dimensionless.
-            Unit::Ratio | Unit::Count | Unit::Watts | Unit::Rpm | Unit::None => (Dimension::PLAIN, 1.0),
+            Unit::Ratio | Unit::Count | Unit::Watts | Unit::Rpm | Unit::None => {
+                (Dimension::PLAIN, 1.0)
+            }
             Unit::Bytes => (Dimension::BYTES, 1.0),
             Unit::BytesPerSecond => (Dimension::BYTES_PER_SECOND, 1.0),
             Unit::BitsPerSecond => (Dimension::BYTES_PER_SECOND, 0.125),
@@ -52,7 +58,11 @@ impl Dimension {
     /// exponent exceeds [`POWER_MAX`].
     pub(crate) fn product(self, other: Dimension, sign: i8) -> Option<Dimension> {
         let sum = |a: i8, b: i8| Some(a + sign * b).filter(|p| p.abs() <= POWER_MAX);
-        Some(dimension(sum(self.data, other.data)?, sum(self.time, other.time)?, sum(self.temperature, other.temperature)?))
+        Some(dimension(
+            sum(self.data, other.data)?,
+            sum(self.time, other.time)?,
+            sum(self.temperature, other.temperature)?,
+        ))
     }
 
     /// Returns a typical unit suffix, for use in hints.
@@ -81,7 +91,11 @@ impl fmt::Display for Dimension {
         }
 
         f.write_str("a value in")?;
-        for (power, name) in [(self.data, "byte"), (self.time, "second"), (self.temperature, "degree")] {
+        for (power, name) in [
+            (self.data, "byte"),
+            (self.time, "second"),
+            (self.temperature, "degree"),
+        ] {
             match power {
                 0 => {}
                 1 => write!(f, " {name}")?,
@@ -104,11 +118,26 @@ pub(crate) struct UnitSuffix {
 }
 
 const fn unit(symbol: &'static str, scale: f64, dimension: Dimension) -> UnitSuffix {
-    UnitSuffix { symbol, canonical: symbol, scale, dimension }
+    UnitSuffix {
+        symbol,
+        canonical: symbol,
+        scale,
+        dimension,
+    }
 }
 
-const fn alias(symbol: &'static str, canonical: &'static str, scale: f64, dimension: Dimension) -> UnitSuffix {
-    UnitSuffix { symbol, canonical, scale, dimension }
+const fn alias(
+    symbol: &'static str,
+    canonical: &'static str,
+    scale: f64,
+    dimension: Dimension,
+) -> UnitSuffix {
+    UnitSuffix {
+        symbol,
+        canonical,
+        scale,
+        dimension,
+    }
 }
 
 const KI: f64 = 1024.0;
@@ -178,13 +207,19 @@ pub(crate) fn find(symbol: &str) -> Option<&'static UnitSuffix> {
 
 /// Returns a hint for an unknown suffix.
 pub(crate) fn suggestion(symbol: &str) -> String {
-    let ambiguous = [("m", "min (minutes) or M (MiB)"), ("Mb", "MB or Mbit/s"), ("Gb", "GB or Gbit/s"), ("Kb", "kB or kbit/s")];
+    let ambiguous = [
+        ("m", "min (minutes) or M (MiB)"),
+        ("Mb", "MB or Mbit/s"),
+        ("Gb", "GB or Gbit/s"),
+        ("Kb", "kB or kbit/s"),
+    ];
     if let Some((_, options)) = ambiguous.iter().find(|(w, _)| *w == symbol) {
         return format!("write {options}");
     }
     match UNITS.iter().find(|u| u.symbol.eq_ignore_ascii_case(symbol)) {
         Some(u) => format!("write {}", u.symbol),
-        None => "valid units include % KiB MiB GiB MB GB MB/s Gbit/s us ms s min h d /s MHz GHz C".to_string(),
+        None => "valid units include % KiB MiB GiB MB GB MB/s Gbit/s us ms s min h d /s MHz GHz C"
+            .to_string(),
     }
 }
 
@@ -203,7 +238,11 @@ pub(crate) fn format_value(value: f64, unit: Unit) -> String {
         Unit::Ratio => format!("{} %", (value * 1000.0).round() / 10.0),
         Unit::Bytes => scaled(value, KI, ["B", "KiB", "MiB", "GiB", "TiB"]),
         Unit::BytesPerSecond => scaled(value, 1e3, ["B/s", "kB/s", "MB/s", "GB/s", "TB/s"]),
-        Unit::BitsPerSecond => scaled(value, 1e3, ["bit/s", "kbit/s", "Mbit/s", "Gbit/s", "Tbit/s"]),
+        Unit::BitsPerSecond => scaled(
+            value,
+            1e3,
+            ["bit/s", "kbit/s", "Mbit/s", "Gbit/s", "Tbit/s"],
+        ),
         Unit::Hertz => scaled(value, 1e3, ["Hz", "kHz", "MHz", "GHz", "THz"]),
         Unit::Seconds => format!("{} s", (value * 1000.0).round() / 1000.0),
         Unit::PerSecond => format!("{} /s", (value * 100.0).round() / 100.0),
@@ -222,8 +261,17 @@ mod tests {
     fn aliases_match_their_canonical_unit() {
         for (i, u) in UNITS.iter().enumerate() {
             let c = find(u.canonical).expect("a canonical unit is in the list");
-            assert_eq!((c.symbol, c.scale, c.dimension), (u.canonical, u.scale, u.dimension), "{}", u.symbol);
-            assert!(UNITS[..i].iter().all(|v| v.symbol != u.symbol), "duplicate suffix {}", u.symbol);
+            assert_eq!(
+                (c.symbol, c.scale, c.dimension),
+                (u.canonical, u.scale, u.dimension),
+                "{}",
+                u.symbol
+            );
+            assert!(
+                UNITS[..i].iter().all(|v| v.symbol != u.symbol),
+                "duplicate suffix {}",
+                u.symbol
+            );
         }
     }
 
@@ -234,8 +282,14 @@ mod tests {
             d = d.product(Dimension::BYTES, 1).expect("within the limit");
         }
         assert_eq!(d.product(Dimension::BYTES, 1), None);
-        assert_eq!(Dimension::BYTES.product(Dimension::SECONDS, -1), Some(Dimension::BYTES_PER_SECOND));
-        assert_eq!(Dimension::BYTES.product(Dimension::BYTES, -1), Some(Dimension::PLAIN));
+        assert_eq!(
+            Dimension::BYTES.product(Dimension::SECONDS, -1),
+            Some(Dimension::BYTES_PER_SECOND)
+        );
+        assert_eq!(
+            Dimension::BYTES.product(Dimension::BYTES, -1),
+            Some(Dimension::PLAIN)
+        );
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Facts: static host information, such as the CPU model and total memory.
 
-use crate::metric::{Metric, Unit};
 use crate::limits;
+use crate::metric::{Metric, Unit};
 use std::fmt;
 use std::sync::Arc;
 
@@ -54,7 +54,10 @@ pub struct FactKind {
 }
 
 const fn fact(code: u8, name: &'static str, unit: Unit, help: &'static str) -> FactKind {
-    FactKind { code, metric: Metric::fact(name, unit, help) }
+    FactKind {
+        code,
+        metric: Metric::fact(name, unit, help),
+    }
 }
 
 /// All facts, most important first. An oversized record drops facts from the end.
@@ -66,31 +69,126 @@ pub static FACTS: &[FactKind] = &[
     fact(5, "mem.total", Unit::Bytes, "Total usable memory."),
     fact(6, "swap.total", Unit::Bytes, "Total swap space."),
     fact(7, "cpu.model", Unit::None, "CPU model name."),
-    fact(8, "os.name", Unit::None, "Operating system name and version."),
+    fact(
+        8,
+        "os.name",
+        Unit::None,
+        "Operating system name and version.",
+    ),
     fact(9, "os.kernel", Unit::None, "Kernel release."),
     fact(10, "os.arch", Unit::None, "CPU architecture."),
-    fact(11, "host.virtualisation", Unit::None, "Hypervisor or container type, or none on bare metal."),
-    fact(12, "boot.time", Unit::Seconds, "Boot time in Unix seconds, by the node's clock."),
-    fact(13, "source", Unit::None, "Origin of the values if they are not measured on the host, such as replay NAME."),
+    fact(
+        11,
+        "host.virtualisation",
+        Unit::None,
+        "Hypervisor or container type, or none on bare metal.",
+    ),
+    fact(
+        12,
+        "boot.time",
+        Unit::Seconds,
+        "Boot time in Unix seconds, by the node's clock.",
+    ),
+    fact(
+        13,
+        "source",
+        Unit::None,
+        "Origin of the values if they are not measured on the host, such as replay NAME.",
+    ),
     fact(14, "peermon.version", Unit::None, "Daemon version."),
-    fact(17, "api.port", Unit::None, "TCP port of the HTTP API, if it listens on all addresses."),
+    fact(
+        17,
+        "api.port",
+        Unit::None,
+        "TCP port of the HTTP API, if it listens on all addresses.",
+    ),
     fact(15, "gpu.count", Unit::Count, "Number of GPUs."),
-    fact(16, "gpu.mem.total", Unit::Bytes, "Total memory of all GPUs."),
+    fact(
+        16,
+        "gpu.mem.total",
+        Unit::Bytes,
+        "Total memory of all GPUs.",
+    ),
     fact(18, "gpu.model", Unit::None, "GPU model names."),
-    fact(20, "label.{}", Unit::None, "Label set by the administrator."),
-    fact(30, "nic.{}.speed", Unit::BitsPerSecond, "Link speed of the network interface."),
-    fact(31, "nic.{}.driver", Unit::None, "Driver name and version of the network interface."),
-    fact(32, "nic.{}.firmware", Unit::None, "Firmware version of the network interface."),
-    fact(33, "nic.{}.mtu", Unit::Bytes, "MTU of the network interface."),
-    fact(34, "nic.{}.duplex", Unit::None, "Duplex mode of the network interface."),
-    fact(40, "tcp.congestion", Unit::None, "Default TCP congestion control algorithm."),
-    fact(41, "tcp.rmem", Unit::None, "Minimum, default and maximum TCP receive buffer size in bytes."),
-    fact(42, "tcp.wmem", Unit::None, "Minimum, default and maximum TCP send buffer size in bytes."),
-    fact(43, "tcp.rmem_max", Unit::Bytes, "Largest receive buffer that a program can request."),
-    fact(44, "tcp.wmem_max", Unit::Bytes, "Largest send buffer that a program can request."),
+    fact(
+        20,
+        "label.{}",
+        Unit::None,
+        "Label set by the administrator.",
+    ),
+    fact(
+        30,
+        "nic.{}.speed",
+        Unit::BitsPerSecond,
+        "Link speed of the network interface.",
+    ),
+    fact(
+        31,
+        "nic.{}.driver",
+        Unit::None,
+        "Driver name and version of the network interface.",
+    ),
+    fact(
+        32,
+        "nic.{}.firmware",
+        Unit::None,
+        "Firmware version of the network interface.",
+    ),
+    fact(
+        33,
+        "nic.{}.mtu",
+        Unit::Bytes,
+        "MTU of the network interface.",
+    ),
+    fact(
+        34,
+        "nic.{}.duplex",
+        Unit::None,
+        "Duplex mode of the network interface.",
+    ),
+    fact(
+        40,
+        "tcp.congestion",
+        Unit::None,
+        "Default TCP congestion control algorithm.",
+    ),
+    fact(
+        41,
+        "tcp.rmem",
+        Unit::None,
+        "Minimum, default and maximum TCP receive buffer size in bytes.",
+    ),
+    fact(
+        42,
+        "tcp.wmem",
+        Unit::None,
+        "Minimum, default and maximum TCP send buffer size in bytes.",
+    ),
+    fact(
+        43,
+        "tcp.rmem_max",
+        Unit::Bytes,
+        "Largest receive buffer that a program can request.",
+    ),
+    fact(
+        44,
+        "tcp.wmem_max",
+        Unit::Bytes,
+        "Largest send buffer that a program can request.",
+    ),
     fact(45, "tcp.qdisc", Unit::None, "Default queueing discipline."),
-    fact(46, "tcp.options", Unit::None, "Enabled TCP features among window scaling, timestamps, SACK and MTU probing."),
-    fact(50, "host.addresses", Unit::None, "All non-loopback IP addresses, IPv4 first."),
+    fact(
+        46,
+        "tcp.options",
+        Unit::None,
+        "Enabled TCP features among window scaling, timestamps, SACK and MTU probing.",
+    ),
+    fact(
+        50,
+        "host.addresses",
+        Unit::None,
+        "All non-loopback IP addresses, IPv4 first.",
+    ),
 ];
 
 /// Returns the fact definition with this name or name pattern.
@@ -130,7 +228,11 @@ impl Facts {
     /// Panics if `pattern` is not in [`FACTS`].
     pub fn put(&mut self, pattern: &str, instance: Option<&str>, value: Value) {
         let kind = find(pattern).expect("pattern should be listed in FACTS");
-        self.insert(Fact { kind, instance: instance.map(Into::into), value });
+        self.insert(Fact {
+            kind,
+            instance: instance.map(Into::into),
+            value,
+        });
     }
 
     /// Adds a fact, replacing any with the same name and instance.
@@ -138,7 +240,10 @@ impl Facts {
         let fact = fact.into();
         let position = |k: &FactKind| FACTS.iter().position(|f| f.code == k.code);
         let key = (position(fact.kind), &fact.instance);
-        match self.list.binary_search_by(|f| (position(f.kind), &f.instance).cmp(&key)) {
+        match self
+            .list
+            .binary_search_by(|f| (position(f.kind), &f.instance).cmp(&key))
+        {
             Ok(i) => self.list[i] = fact,
             Err(i) => self.list.insert(i, fact),
         }
@@ -161,7 +266,10 @@ impl Facts {
 
     /// Returns the value of a fact that has no instance.
     pub fn value(&self, name: &str) -> Option<&Value> {
-        self.list.iter().find(|f| f.instance.is_none() && f.kind.metric.name == name).map(|f| &f.value)
+        self.list
+            .iter()
+            .find(|f| f.instance.is_none() && f.kind.metric.name == name)
+            .map(|f| &f.value)
     }
 
     /// Returns the value of a numeric fact that has no instance.
@@ -171,10 +279,13 @@ impl Facts {
 
     /// Returns the value of the label `key`.
     pub fn label(&self, key: &str) -> Option<&str> {
-        self.list.iter().find(|f| f.kind.code == 20 && f.instance.as_deref() == Some(key)).and_then(|f| match &f.value {
-            Value::Text(t) => Some(&**t),
-            Value::Number(_) => None,
-        })
+        self.list
+            .iter()
+            .find(|f| f.kind.code == 20 && f.instance.as_deref() == Some(key))
+            .and_then(|f| match &f.value {
+                Value::Text(t) => Some(&**t),
+                Value::Number(_) => None,
+            })
     }
 }
 
@@ -191,21 +302,35 @@ mod tests {
         f.put("nic.{}.mtu", Some("eth0"), Value::Number(1500.0));
         f.put("host.name", None, Value::text("b"));
 
-        let names: Vec<_> = f.iter().map(|f| f.kind.metric.full_name(f.instance.as_deref()).into_owned()).collect();
-        assert_eq!(names, ["host.name", "mem.total", "nic.eth0.mtu", "nic.eth1.mtu"]);
+        let names: Vec<_> = f
+            .iter()
+            .map(|f| f.kind.metric.full_name(f.instance.as_deref()).into_owned())
+            .collect();
+        assert_eq!(
+            names,
+            ["host.name", "mem.total", "nic.eth0.mtu", "nic.eth1.mtu"]
+        );
         assert_eq!(f.value("host.name"), Some(&Value::text("b")));
     }
 
     #[test]
     fn codes_are_unique() {
         for (i, a) in FACTS.iter().enumerate() {
-            assert!(FACTS[..i].iter().all(|b| b.code != a.code && b.metric.name != a.metric.name), "{}", a.metric.name);
+            assert!(
+                FACTS[..i]
+                    .iter()
+                    .all(|b| b.code != a.code && b.metric.name != a.metric.name),
+                "{}",
+                a.metric.name
+            );
         }
     }
 
     #[test]
     fn text_is_truncated_at_char_boundary() {
-        let Value::Text(t) = Value::text(&"é".repeat(100)) else { panic!("expected a string") };
+        let Value::Text(t) = Value::text(&"é".repeat(100)) else {
+            panic!("expected a string")
+        };
         assert_eq!(t.len(), limits::FACT_TEXT_BYTES_MAX);
         assert_eq!(Value::text(" a\u{1}b\n"), Value::Text("ab".into()));
     }

@@ -48,8 +48,11 @@ impl std::error::Error for ParseNodeIdError {}
 impl FromStr for NodeId {
     type Err = ParseNodeIdError;
     fn from_str(s: &str) -> Result<Self, ParseNodeIdError> {
-        let digits: Vec<u8> =
-            s.bytes().map(|c| (c as char).to_digit(16).map(|d| d as u8)).collect::<Option<_>>().ok_or(ParseNodeIdError)?;
+        let digits: Vec<u8> = s
+            .bytes()
+            .map(|c| (c as char).to_digit(16).map(|d| d as u8))
+            .collect::<Option<_>>()
+            .ok_or(ParseNodeIdError)?;
         let (pairs, rest) = digits.as_chunks::<2>();
         if !rest.is_empty() || pairs.len() != 32 {
             return Err(ParseNodeIdError);
@@ -113,15 +116,27 @@ impl std::error::Error for ParseNodeNameError {}
 impl FromStr for NodeName {
     type Err = ParseNodeNameError;
     fn from_str(s: &str) -> Result<Self, ParseNodeNameError> {
-        let invalid = |reason| Err(ParseNodeNameError { input: s.chars().take(80).collect(), reason });
+        let invalid = |reason| {
+            Err(ParseNodeNameError {
+                input: s.chars().take(80).collect(),
+                reason,
+            })
+        };
         if s.is_empty() {
             return invalid("it is empty");
         }
         if s.len() > limits::NAME_BYTES_MAX {
             return invalid("it is longer than 63 bytes");
         }
-        if !s.chars().all(|c| c.is_alphanumeric() || matches!(c, '.' | '-' | '_')) || s.starts_with(['.', '-']) {
-            return invalid("use only letters, digits, dots, dashes and underscores, and do not start with a dot or a dash");
+        if !s
+            .chars()
+            .all(|c| c.is_alphanumeric() || matches!(c, '.' | '-' | '_'))
+            || s.starts_with(['.', '-'])
+        {
+            return invalid(
+                "use only letters, digits, dots, dashes and underscores, and do not start with a \
+                 dot or a dash",
+            );
         }
 
         Ok(NodeName(s.into()))
@@ -148,7 +163,15 @@ mod tests {
     fn id_round_trips_and_rejects_invalid_input() {
         let id = NodeId(std::array::from_fn(|i| i as u8 * 7));
         assert_eq!(id.to_string().parse(), Ok(id));
-        for bad in ["", "00", "zz", &"0".repeat(63), &"0".repeat(65), "é", &"é".repeat(32)] {
+        for bad in [
+            "",
+            "00",
+            "zz",
+            &"0".repeat(63),
+            &"0".repeat(65),
+            "é",
+            &"é".repeat(32),
+        ] {
             assert_eq!(bad.parse::<NodeId>(), Err(ParseNodeIdError), "{bad}");
         }
     }
@@ -159,8 +182,23 @@ mod tests {
             assert_eq!(good.parse::<NodeName>().expect(good).as_str(), good);
         }
 
-        let injections = ["-oProxyCommand=x", "$(x)", "{{x}}", "a;b", "a|b", "a[1-2]", "a@b", "a!b", "a=b", "..", "-"];
-        for bad in ["", "a b", "a/b", "a\nb", "\"", "a,b", &"x".repeat(64)].into_iter().chain(injections) {
+        let injections = [
+            "-oProxyCommand=x",
+            "$(x)",
+            "{{x}}",
+            "a;b",
+            "a|b",
+            "a[1-2]",
+            "a@b",
+            "a!b",
+            "a=b",
+            "..",
+            "-",
+        ];
+        for bad in ["", "a b", "a/b", "a\nb", "\"", "a,b", &"x".repeat(64)]
+            .into_iter()
+            .chain(injections)
+        {
             assert!(bad.parse::<NodeName>().is_err(), "{bad:?}");
         }
     }

@@ -14,11 +14,11 @@
 //! assert_eq!((start + Duration::from_millis(1500)) - start, Duration::from_millis(1500));
 //! ```
 
-pub mod metric;
 mod claim;
 pub mod facts;
 mod id;
 pub mod limits;
+pub mod metric;
 mod prefix;
 mod probe;
 pub mod quantity;
@@ -30,12 +30,12 @@ mod usage;
 pub mod vitals;
 mod zone;
 
-pub use metric::{Metric, Registry, Kind, Prometheus, Unit};
-pub use claim::{Resources, ClaimEntry};
+pub use claim::{ClaimEntry, Resources};
 pub use facts::{Fact, Facts, Value};
 pub use id::{Incarnation, NodeId, NodeName, ParseNodeIdError, ParseNodeNameError};
+pub use metric::{Kind, Metric, Prometheus, Registry, Unit};
 pub use prefix::{AllowList, IpPrefix, ParsePrefixError};
-pub use probe::{Outcome, ProbeResult, Severity, PeerFault};
+pub use probe::{Outcome, PeerFault, ProbeResult, Severity};
 pub use quantity::Quantiser;
 pub use record::{CustomVital, Notice, Record, Sequence};
 pub use sample::{CollectorReport, Sample, Samples};

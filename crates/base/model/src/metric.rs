@@ -106,17 +106,35 @@ pub struct Metric {
 impl Metric {
     /// Defines a gauge.
     pub const fn gauge(name: &'static str, unit: Unit, help: &'static str) -> Self {
-        Metric { name: Cow::Borrowed(name), unit, kind: Kind::Gauge, help: Cow::Borrowed(help), prometheus: None }
+        Metric {
+            name: Cow::Borrowed(name),
+            unit,
+            kind: Kind::Gauge,
+            help: Cow::Borrowed(help),
+            prometheus: None,
+        }
     }
 
     /// Defines a counter.
     pub const fn counter(name: &'static str, unit: Unit, help: &'static str) -> Self {
-        Metric { name: Cow::Borrowed(name), unit, kind: Kind::Counter, help: Cow::Borrowed(help), prometheus: None }
+        Metric {
+            name: Cow::Borrowed(name),
+            unit,
+            kind: Kind::Counter,
+            help: Cow::Borrowed(help),
+            prometheus: None,
+        }
     }
 
     /// Defines a fact.
     pub const fn fact(name: &'static str, unit: Unit, help: &'static str) -> Self {
-        Metric { name: Cow::Borrowed(name), unit, kind: Kind::Fact, help: Cow::Borrowed(help), prometheus: None }
+        Metric {
+            name: Cow::Borrowed(name),
+            unit,
+            kind: Kind::Fact,
+            help: Cow::Borrowed(help),
+            prometheus: None,
+        }
     }
 
     /// Sets the Prometheus name, the instance label (empty for none) and the constant labels.
@@ -126,13 +144,23 @@ impl Metric {
         instance_label: &'static str,
         labels: &'static [(&'static str, &'static str)],
     ) -> Self {
-        self.prometheus = Some(Prometheus { name, labels, instance_label, untyped: false });
+        self.prometheus = Some(Prometheus {
+            name,
+            labels,
+            instance_label,
+            untyped: false,
+        });
         self
     }
 
     /// Sets the Prometheus name and marks the metric as `untyped`.
     pub const fn prom_untyped(mut self, name: &'static str) -> Self {
-        self.prometheus = Some(Prometheus { name, labels: &[], instance_label: "", untyped: true });
+        self.prometheus = Some(Prometheus {
+            name,
+            labels: &[],
+            instance_label: "",
+            untyped: true,
+        });
         self
     }
 
@@ -160,12 +188,19 @@ impl Registry {
     /// Panics if two metrics share a name but differ in unit or kind.
     pub fn new<'a>(lists: impl IntoIterator<Item = &'a [&'static Metric]>) -> Self {
         let mut by_name = BTreeMap::new();
-        let builtin = crate::facts::FACTS.iter().map(|f| &f.metric).chain(crate::vitals::VITALS.iter().map(|v| &v.metric));
+        let builtin = crate::facts::FACTS
+            .iter()
+            .map(|f| &f.metric)
+            .chain(crate::vitals::VITALS.iter().map(|v| &v.metric));
         let extra = lists.into_iter().flat_map(|l| l.iter().copied());
 
         for metric in builtin.chain(extra) {
             let previous = by_name.insert(&*metric.name, metric);
-            assert!(previous.is_none_or(|o| o.unit == metric.unit && o.kind == metric.kind), "conflicting definitions of metric {}", metric.name);
+            assert!(
+                previous.is_none_or(|o| o.unit == metric.unit && o.kind == metric.kind),
+                "conflicting definitions of metric {}",
+                metric.name
+            );
         }
         Registry { by_name }
     }

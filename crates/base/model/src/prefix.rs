@@ -16,7 +16,11 @@ pub struct ParsePrefixError(String);
 
 impl fmt::Display for ParsePrefixError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} is not an address prefix; expected a value such as 10.0.0.0/8 or fd00::/8", self.0)
+        write!(
+            f,
+            "{:?} is not an address prefix; expected a value such as 10.0.0.0/8 or fd00::/8",
+            self.0
+        )
     }
 }
 impl std::error::Error for ParsePrefixError {}
@@ -30,7 +34,11 @@ fn to_bits(ip: IpAddr) -> (u128, bool) {
 }
 
 fn mask(len: u8) -> u128 {
-    if len == 0 { 0 } else { !0 << (128 - u32::from(len)) }
+    if len == 0 {
+        0
+    } else {
+        !0 << (128 - u32::from(len))
+    }
 }
 
 impl IpPrefix {
@@ -56,13 +64,21 @@ impl FromStr for IpPrefix {
         if len > max_len {
             return Err(invalid());
         }
-        Ok(IpPrefix { bits: bits & mask(len), len, v4 })
+        Ok(IpPrefix {
+            bits: bits & mask(len),
+            len,
+            v4,
+        })
     }
 }
 
 impl fmt::Display for IpPrefix {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ip: IpAddr = if self.v4 { IpAddr::V4(((self.bits >> 96) as u32).into()) } else { IpAddr::V6(self.bits.into()) };
+        let ip: IpAddr = if self.v4 {
+            IpAddr::V4(((self.bits >> 96) as u32).into())
+        } else {
+            IpAddr::V6(self.bits.into())
+        };
         write!(f, "{ip}/{}", self.len)
     }
 }
@@ -95,12 +111,29 @@ mod tests {
             ("fd00::/8", "fd12::1", true),
             ("::/0", "fe80::1", true),
         ] {
-            assert_eq!(prefix.parse::<IpPrefix>().expect(prefix).contains(ip.parse().expect(ip)), expected, "{prefix} {ip}");
+            assert_eq!(
+                prefix
+                    .parse::<IpPrefix>()
+                    .expect(prefix)
+                    .contains(ip.parse().expect(ip)),
+                expected,
+                "{prefix} {ip}"
+            );
         }
 
-        for bad in ["", "10.0.0.0/33", "::/129", "ten", "10.0.0.0/", "10.0.0.0/-1"] {
+        for bad in [
+            "",
+            "10.0.0.0/33",
+            "::/129",
+            "ten",
+            "10.0.0.0/",
+            "10.0.0.0/-1",
+        ] {
             assert!(bad.parse::<IpPrefix>().is_err(), "{bad}");
         }
-        assert_eq!("10.1.2.3/8".parse::<IpPrefix>().expect("valid").to_string(), "10.0.0.0/8");
+        assert_eq!(
+            "10.1.2.3/8".parse::<IpPrefix>().expect("valid").to_string(),
+            "10.0.0.0/8"
+        );
     }
 }

@@ -74,7 +74,13 @@ mod tests {
         (Quantiser::Ratio, None, 0.0, 0.0, 0.0),
         (Quantiser::Ratio, None, 0.123, 0.0, 0.0025),
         (Quantiser::Ratio, None, 1.0, 0.0, 0.0),
-        (Quantiser::FractionOf("mem.total"), Some(64e9), 13e9, 0.0, 64e9 / 400.0),
+        (
+            Quantiser::FractionOf("mem.total"),
+            Some(64e9),
+            13e9,
+            0.0,
+            64e9 / 400.0,
+        ),
         (Quantiser::Log { floor: 1000.0 }, None, 999.0, 0.0, 999.0),
         (Quantiser::Log { floor: 1000.0 }, None, 125e6, 0.05, 0.0),
         (Quantiser::Log { floor: 1.0 / 64.0 }, None, 3.17, 0.05, 0.0),
@@ -85,7 +91,10 @@ mod tests {
     fn round_trip_is_within_tolerance() {
         for (q, scale, v, rel, abs) in CASES {
             let decoded = q.decode(q.encode(*v, *scale), *scale).expect("present");
-            assert!((decoded - v).abs() <= abs + rel * v + 1e-9, "{q:?} {v} decoded as {decoded}");
+            assert!(
+                (decoded - v).abs() <= abs + rel * v + 1e-9,
+                "{q:?} {v} decoded as {decoded}"
+            );
         }
     }
 
@@ -97,6 +106,9 @@ mod tests {
         assert_eq!(Quantiser::Count.encode(1e9, None), 254);
         assert_eq!(Quantiser::Log { floor: 1.0 }.encode(1e30, None), 254);
         assert_eq!(Quantiser::FractionOf("mem.total").encode(5.0, None), ABSENT);
-        assert_eq!(Quantiser::FractionOf("swap.total").encode(0.0, Some(0.0)), 0);
+        assert_eq!(
+            Quantiser::FractionOf("swap.total").encode(0.0, Some(0.0)),
+            0
+        );
     }
 }

@@ -37,7 +37,11 @@ impl Notice {
 
     /// Creates a notice. The node sets `since` when it publishes the notice.
     pub fn new(topic: impl Into<Box<str>>, text: impl Into<Box<str>>) -> Self {
-        Notice { topic: topic.into(), text: text.into(), since: 0 }
+        Notice {
+            topic: topic.into(),
+            text: text.into(),
+            since: 0,
+        }
     }
 }
 
@@ -89,20 +93,31 @@ impl Record {
     /// Returns the named vital in base units, or `None` if the node does not report it.
     pub fn vital(&self, row: &Vitals, name: &str) -> Option<f64> {
         if let Some(v) = vitals::find(name) {
-            return v.quantiser.decode(row.code(v.slot), self.scale(&v.quantiser));
+            return v
+                .quantiser
+                .decode(row.code(v.slot), self.scale(&v.quantiser));
         }
         let i = self.custom.iter().position(|c| &*c.name == name)?;
-        self.custom[i].quantiser.decode(row.code(vitals::Slot::custom(i)?), None)
+        self.custom[i]
+            .quantiser
+            .decode(row.code(vitals::Slot::custom(i)?), None)
     }
 
     /// Returns the name, unit and value of each vital that the node reports, in slot order.
-    pub fn vitals<'a>(&'a self, row: &'a Vitals) -> impl Iterator<Item = (&'a str, Unit, f64)> + 'a {
+    pub fn vitals<'a>(
+        &'a self,
+        row: &'a Vitals,
+    ) -> impl Iterator<Item = (&'a str, Unit, f64)> + 'a {
         let builtin = vitals::VITALS.iter().filter_map(|v| {
-            let value = v.quantiser.decode(row.code(v.slot), self.scale(&v.quantiser))?;
+            let value = v
+                .quantiser
+                .decode(row.code(v.slot), self.scale(&v.quantiser))?;
             Some((&*v.metric.name, v.metric.unit, value))
         });
         let custom = self.custom.iter().enumerate().filter_map(|(i, c)| {
-            let value = c.quantiser.decode(row.code(vitals::Slot::custom(i)?), None)?;
+            let value = c
+                .quantiser
+                .decode(row.code(vitals::Slot::custom(i)?), None)?;
             Some((&*c.name, c.unit, value))
         });
         builtin.chain(custom)

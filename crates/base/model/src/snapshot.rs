@@ -1,4 +1,4 @@
-use crate::{ClaimEntry, Instant, NodeId, Record, Vitals, PeerFault, ZoneEntry};
+use crate::{ClaimEntry, Instant, NodeId, PeerFault, Record, Vitals, ZoneEntry};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -93,7 +93,10 @@ impl Snapshot {
 
     /// Returns the node with this id.
     pub fn node(&self, id: &NodeId) -> Option<&NodeEntry> {
-        self.nodes.binary_search_by(|n| n.record.id.cmp(id)).ok().map(|i| &self.nodes[i])
+        self.nodes
+            .binary_search_by(|n| n.record.id.cmp(id))
+            .ok()
+            .map(|i| &self.nodes[i])
     }
 
     /// Returns the age of a node's row at `now`.
@@ -108,10 +111,17 @@ impl Snapshot {
     pub fn matching<'a>(&'a self, text: &str) -> Vec<&'a NodeEntry> {
         let lower = text.to_ascii_lowercase();
         let hex = lower.len() >= 4 && lower.bytes().all(|b| b.is_ascii_hexdigit());
-        let named: Vec<_> = self.nodes.iter().filter(|n| n.record.name.as_str() == text).collect();
+        let named: Vec<_> = self
+            .nodes
+            .iter()
+            .filter(|n| n.record.name.as_str() == text)
+            .collect();
         if !named.is_empty() || !hex {
             return named;
         }
-        self.nodes.iter().filter(|n| n.record.id.to_string().starts_with(&lower)).collect()
+        self.nodes
+            .iter()
+            .filter(|n| n.record.id.to_string().starts_with(&lower))
+            .collect()
     }
 }

@@ -58,7 +58,11 @@ impl Instant {
 
 const fn nanos(d: Duration) -> u64 {
     let n = d.as_nanos();
-    if n > u64::MAX as u128 { u64::MAX } else { n as u64 }
+    if n > u64::MAX as u128 {
+        u64::MAX
+    } else {
+        n as u64
+    }
 }
 
 impl Add<Duration> for Instant {

@@ -45,13 +45,30 @@ pub struct Vital {
     pub dead_band: u8,
 }
 
-const fn vital(slot: usize, name: &'static str, unit: Unit, quantiser: Quantiser, dead_band: u8, help: &'static str) -> Vital {
-    Vital { metric: Metric::gauge(name, unit, help), slot: Slot(slot as u8), quantiser, dead_band }
+const fn vital(
+    slot: usize,
+    name: &'static str,
+    unit: Unit,
+    quantiser: Quantiser,
+    dead_band: u8,
+    help: &'static str,
+) -> Vital {
+    Vital {
+        metric: Metric::gauge(name, unit, help),
+        slot: Slot(slot as u8),
+        quantiser,
+        dead_band,
+    }
 }
 
 /// Sets the name that node_exporter uses for this vital.
 const fn with_prometheus_name(prometheus: &'static str, mut v: Vital) -> Vital {
-    v.metric.prometheus = Some(Prometheus { name: prometheus, labels: &[], instance_label: "", untyped: false });
+    v.metric.prometheus = Some(Prometheus {
+        name: prometheus,
+        labels: &[],
+        instance_label: "",
+        untyped: false,
+    });
     v
 }
 
@@ -78,9 +95,30 @@ pub static VITALS: &[Vital] = &[
             "Memory available to new programs without swapping.",
         ),
     ),
-    vital(2, "disk.busy", Unit::Ratio, Quantiser::Ratio, 10, "Utilisation of the busiest disk in the last period."),
-    vital(3, "net.rx.rate", Unit::BytesPerSecond, RATE, 4, "Bytes received per second by all network cards."),
-    vital(4, "net.tx.rate", Unit::BytesPerSecond, RATE, 4, "Bytes sent per second by all network cards."),
+    vital(
+        2,
+        "disk.busy",
+        Unit::Ratio,
+        Quantiser::Ratio,
+        10,
+        "Utilisation of the busiest disk in the last period.",
+    ),
+    vital(
+        3,
+        "net.rx.rate",
+        Unit::BytesPerSecond,
+        RATE,
+        4,
+        "Bytes received per second by all network cards.",
+    ),
+    vital(
+        4,
+        "net.tx.rate",
+        Unit::BytesPerSecond,
+        RATE,
+        4,
+        "Bytes sent per second by all network cards.",
+    ),
     with_prometheus_name(
         "node_load1",
         vital(
@@ -106,9 +144,17 @@ pub static VITALS: &[Vital] = &[
         Unit::Ratio,
         Quantiser::Ratio,
         2,
-        "Peak fraction of CPU time spent in the kernel in the last 3 minutes (option probes.cpu_window).",
+        "Peak fraction of CPU time spent in the kernel in the last 3 minutes (option \
+         probes.cpu_window).",
     ),
-    vital(8, "swap.used", Unit::Bytes, Quantiser::FractionOf("swap.total"), 2, "Swap space in use."),
+    vital(
+        8,
+        "swap.used",
+        Unit::Bytes,
+        Quantiser::FractionOf("swap.total"),
+        2,
+        "Swap space in use.",
+    ),
     vital(
         9,
         "pressure.cpu",
@@ -125,10 +171,24 @@ pub static VITALS: &[Vital] = &[
         4,
         "Fraction of the last period in which at least one task waited for memory.",
     ),
-    vital(11, "pressure.io", Unit::Ratio, Quantiser::Ratio, 10, "Fraction of the last period in which at least one task waited for I/O."),
+    vital(
+        11,
+        "pressure.io",
+        Unit::Ratio,
+        Quantiser::Ratio,
+        10,
+        "Fraction of the last period in which at least one task waited for I/O.",
+    ),
     with_prometheus_name(
         "node_procs_running",
-        vital(12, "procs.running", Unit::Count, Quantiser::Count, 4, "Number of runnable processes."),
+        vital(
+            12,
+            "procs.running",
+            Unit::Count,
+            Quantiser::Count,
+            4,
+            "Number of runnable processes.",
+        ),
     ),
     vital(
         13,
@@ -138,11 +198,46 @@ pub static VITALS: &[Vital] = &[
         4,
         "Fraction of CPU time stolen by the hypervisor in the last period.",
     ),
-    vital(14, "users.logged_in", Unit::Count, Quantiser::Count, 1, "Distinct users logged in."),
-    vital(15, "gpu.busy", Unit::Ratio, Quantiser::Ratio, 4, "Utilisation of the busiest GPU."),
-    vital(16, "gpu.mem.used", Unit::Ratio, Quantiser::Ratio, 2, "Fraction of total GPU memory in use."),
-    vital(17, "temperature.max", Unit::Celsius, Quantiser::Count, 2, "Temperature of the hottest sensor."),
-    vital(18, "health", Unit::Ratio, Quantiser::Ratio, 1, "Health score from self-probes: 1 is healthy, 0 is unusable."),
+    vital(
+        14,
+        "users.logged_in",
+        Unit::Count,
+        Quantiser::Count,
+        1,
+        "Distinct users logged in.",
+    ),
+    vital(
+        15,
+        "gpu.busy",
+        Unit::Ratio,
+        Quantiser::Ratio,
+        4,
+        "Utilisation of the busiest GPU.",
+    ),
+    vital(
+        16,
+        "gpu.mem.used",
+        Unit::Ratio,
+        Quantiser::Ratio,
+        2,
+        "Fraction of total GPU memory in use.",
+    ),
+    vital(
+        17,
+        "temperature.max",
+        Unit::Celsius,
+        Quantiser::Count,
+        2,
+        "Temperature of the hottest sensor.",
+    ),
+    vital(
+        18,
+        "health",
+        Unit::Ratio,
+        Quantiser::Ratio,
+        1,
+        "Health score from self-probes: 1 is healthy, 0 is unusable.",
+    ),
 ];
 
 /// Returns the built-in vital with this name.
@@ -158,7 +253,9 @@ pub struct Vitals {
 
 impl Default for Vitals {
     fn default() -> Self {
-        Vitals { codes: [ABSENT; SLOTS] }
+        Vitals {
+            codes: [ABSENT; SLOTS],
+        }
     }
 }
 
@@ -195,7 +292,10 @@ mod tests {
             assert_eq!(v.slot.index(), i, "{}", v.metric.name);
         }
         assert_eq!(VITALS.len(), FIRST_CUSTOM);
-        assert_eq!(Slot::custom(crate::limits::CUSTOM_VITALS_MAX - 1), Slot::new(SLOTS - 1));
+        assert_eq!(
+            Slot::custom(crate::limits::CUSTOM_VITALS_MAX - 1),
+            Slot::new(SLOTS - 1)
+        );
         assert_eq!(Slot::custom(crate::limits::CUSTOM_VITALS_MAX), None);
     }
 }

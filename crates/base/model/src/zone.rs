@@ -19,7 +19,11 @@ impl ZoneName {
 impl Default for ZoneName {
     /// Returns the zone used when none is configured.
     fn default() -> Self {
-        ZoneName("default".parse().expect("the default zone name should be valid"))
+        ZoneName(
+            "default"
+                .parse()
+                .expect("the default zone name should be valid"),
+        )
     }
 }
 
@@ -101,9 +105,15 @@ mod tests {
 
     #[test]
     fn zone_names_follow_node_name_rules() {
-        assert_eq!("rack-7".parse::<ZoneName>().expect("valid").to_string(), "rack-7");
+        assert_eq!(
+            "rack-7".parse::<ZoneName>().expect("valid").to_string(),
+            "rack-7"
+        );
         assert_eq!(ZoneName::default().as_str(), "default");
-        let e = "rack 7".parse::<ZoneName>().expect_err("white space").to_string();
+        let e = "rack 7"
+            .parse::<ZoneName>()
+            .expect_err("white space")
+            .to_string();
         assert!(e.starts_with("\"rack 7\" is not a zone name: "), "{e}");
     }
 }

@@ -14,7 +14,10 @@ impl ClusterKey {
     pub fn new(secret: [u8; 32]) -> Self {
         let mut tagged = b"peermon key id".to_vec();
         tagged.extend_from_slice(&secret);
-        ClusterKey { secret, id: digest64(&tagged) as u8 }
+        ClusterKey {
+            secret,
+            id: digest64(&tagged) as u8,
+        }
     }
 
     /// Returns the raw secret, for writing key files and invitations.
@@ -81,12 +84,25 @@ pub enum KeyringError {
 impl fmt::Display for KeyringError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            KeyringError::Empty => f.write_str("no keys found; expected a line of 64 hexadecimal digits"),
-            KeyringError::InvalidLine(n) => write!(f, "line {n} is invalid; expected [GENERATION] 64-HEX-DIGITS [sending]"),
-            KeyringError::DuplicateId(id) => write!(f, "two keys have the ID {id}; remove or regenerate one of them"),
-            KeyringError::Full => write!(f, "more than {} keys; remove the oldest", Keyring::KEYS_MAX),
+            KeyringError::Empty => {
+                f.write_str("no keys found; expected a line of 64 hexadecimal digits")
+            }
+            KeyringError::InvalidLine(n) => write!(
+                f,
+                "line {n} is invalid; expected [GENERATION] 64-HEX-DIGITS [sending]"
+            ),
+            KeyringError::DuplicateId(id) => write!(
+                f,
+                "two keys have the ID {id}; remove or regenerate one of them"
+            ),
+            KeyringError::Full => {
+                write!(f, "more than {} keys; remove the oldest", Keyring::KEYS_MAX)
+            }
             KeyringError::Unknown(id) => write!(f, "unknown key {id}"),
-            KeyringError::Sending(id) => write!(f, "key {id} is used for sending; switch to another key first"),
+            KeyringError::Sending(id) => write!(
+                f,
+                "key {id} is used for sending; switch to another key first"
+            ),
         }
     }
 }
@@ -99,7 +115,10 @@ impl Keyring {
 
     /// Creates a keyring with a single key.
     pub fn new(generation: u32, key: ClusterKey) -> Self {
-        Keyring { sending: key.id(), keys: vec![(generation, key)] }
+        Keyring {
+            sending: key.id(),
+            keys: vec![(generation, key)],
+        }
     }
 
     /// Returns the key with the given ID.
@@ -119,7 +138,8 @@ impl Keyring {
 
     /// Returns the key that encrypts outgoing datagrams.
     pub fn sending_key(&self) -> &ClusterKey {
-        self.key(self.sending).expect("the sending key is always in the keyring")
+        self.key(self.sending)
+            .expect("the sending key is always in the keyring")
     }
 
     /// Iterates over `(id, key)` pairs, oldest first.
@@ -134,7 +154,11 @@ impl Keyring {
 
     /// Returns the generation for the next rotation.
     pub fn next_generation(&self) -> u32 {
-        self.keys.last().expect("a keyring is never empty").0.saturating_add(1)
+        self.keys
+            .last()
+            .expect("a keyring is never empty")
+            .0
+            .saturating_add(1)
     }
 
     /// Adds a key for decryption. Does nothing if the key is already present.
@@ -151,7 +175,8 @@ impl Keyring {
         }
 
         self.keys.push((generation, key));
-        self.keys.sort_by(|a, b| (a.0, &a.1.secret).cmp(&(b.0, &b.1.secret)));
+        self.keys
+            .sort_by(|a, b| (a.0, &a.1.secret).cmp(&(b.0, &b.1.secret)));
         Ok(())
     }
 
@@ -182,10 +207,15 @@ impl Keyring {
 
     /// Formats the keyring as a key file. The result contains the secrets.
     pub fn to_text(&self) -> String {
-        let mut text = String::from("# peermon cluster keys; keep secret. GENERATION KEY [sending]\n");
+        let mut text =
+            String::from("# peermon cluster keys; keep secret. GENERATION KEY [sending]\n");
         for (generation, key) in &self.keys {
             let hex: String = key.secret.iter().map(|b| format!("{b:02x}")).collect();
-            let mark = if key.id() == self.sending { " sending" } else { "" };
+            let mark = if key.id() == self.sending {
+                " sending"
+            } else {
+                ""
+            };
             writeln!(text, "{generation} {hex}{mark}").expect("writing to a String cannot fail");
         }
         text
@@ -217,14 +247,20 @@ impl Keyring {
                 _ => return Err(invalid()),
             };
             // Keys use the same encoding as node IDs.
-            let key = ClusterKey::new(hex.parse::<peermon_model::NodeId>().map_err(|_| invalid())?.0); 
+            let key = ClusterKey::new(
+                hex.parse::<peermon_model::NodeId>()
+                    .map_err(|_| invalid())?
+                    .0,
+            );
             if is_sending {
                 sending = Some(key.id());
             }
 
             match &mut keyring {
                 None => keyring = Some(Keyring::new(generation, key)),
-                Some(r) if r.key(key.id()).is_some() => return Err(KeyringError::DuplicateId(key.id())),
+                Some(r) if r.key(key.id()).is_some() => {
+                    return Err(KeyringError::DuplicateId(key.id()));
+                }
                 Some(r) => r.install(generation, key)?,
             }
         }
@@ -244,7 +280,10 @@ mod tests {
     #[test]
     fn parses_bare_key() {
         let keyring = Keyring::from_text(&format!("{}\n", "0a".repeat(32))).expect("valid key");
-        assert_eq!((keyring.generation(keyring.sending()), keyring.sending_key()), (Some(1), &ClusterKey::new([10; 32])));
+        assert_eq!(
+            (keyring.generation(keyring.sending()), keyring.sending_key()),
+            (Some(1), &ClusterKey::new([10; 32]))
+        );
     }
 
     #[test]
@@ -256,10 +295,16 @@ mod tests {
             ("# nothing\n".into(), KeyringError::Empty),
             (format!("{}\nxyz", k(0)), KeyringError::InvalidLine(2)),
             (format!("x {}", k(0)), KeyringError::InvalidLine(1)),
-            (format!("1 {} sending please", k(0)), KeyringError::InvalidLine(1)),
+            (
+                format!("1 {} sending please", k(0)),
+                KeyringError::InvalidLine(1),
+            ),
             ("sending".into(), KeyringError::InvalidLine(1)),
             (format!("1 {0}\n2 {0}", k(0)), KeyringError::DuplicateId(id)),
-            (format!("1 {}\n2 {}\n3 {}\n4 {}\n5 {}", k(0), k(1), k(2), k(3), k(4)), KeyringError::Full),
+            (
+                format!("1 {}\n2 {}\n3 {}\n4 {}\n5 {}", k(0), k(1), k(2), k(3), k(4)),
+                KeyringError::Full,
+            ),
         ] {
             assert_eq!(Keyring::from_text(&text), Err(error), "{text}");
         }
@@ -269,19 +314,31 @@ mod tests {
     fn old_key_is_removable_only_after_switching() {
         let (old, new) = (ClusterKey::new([1; 32]), ClusterKey::new([2; 32]));
         let mut keyring = Keyring::new(1, old.clone());
-        keyring.install(keyring.next_generation(), new.clone()).expect("capacity is available");
+        keyring
+            .install(keyring.next_generation(), new.clone())
+            .expect("capacity is available");
         assert_eq!((keyring.sending(), keyring.newest()), (old.id(), new.id()));
-        assert_eq!(keyring.remove(old.id()), Err(KeyringError::Sending(old.id())));
+        assert_eq!(
+            keyring.remove(old.id()),
+            Err(KeyringError::Sending(old.id()))
+        );
 
         keyring.send_with(new.id()).expect("key is installed");
         keyring.remove(old.id()).expect("key is installed");
         assert_eq!(keyring.iter().count(), 1);
-        assert_eq!(keyring.send_with(old.id()), Err(KeyringError::Unknown(old.id())));
+        assert_eq!(
+            keyring.send_with(old.id()),
+            Err(KeyringError::Unknown(old.id()))
+        );
     }
 
     #[test]
     fn key_order_is_independent_of_insertion_order() {
-        let (a, b, c) = (ClusterKey::new([1; 32]), ClusterKey::new([2; 32]), ClusterKey::new([3; 32]));
+        let (a, b, c) = (
+            ClusterKey::new([1; 32]),
+            ClusterKey::new([2; 32]),
+            ClusterKey::new([3; 32]),
+        );
         let mut first = Keyring::new(1, a.clone());
         let mut second = first.clone();
         first.install(2, b.clone()).expect("capacity is available");

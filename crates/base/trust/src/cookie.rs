@@ -30,7 +30,11 @@ impl CookieKey {
     pub fn is_valid(&self, slot: u64, peer: &[u8], cookie: &[u8; COOKIE_BYTES]) -> bool {
         [slot, slot.wrapping_sub(1)].iter().any(|s| {
             // Compare in constant time.
-            self.cookie(*s, peer).iter().zip(cookie).fold(0, |d, (a, b)| d | (a ^ b)) == 0
+            self.cookie(*s, peer)
+                .iter()
+                .zip(cookie)
+                .fold(0, |d, (a, b)| d | (a ^ b))
+                == 0
         })
     }
 }
@@ -50,6 +54,10 @@ mod tests {
         let key = CookieKey::new(&[1; 32]);
         let cookie = key.cookie(7, b"a");
         assert!(key.is_valid(7, b"a", &cookie) && key.is_valid(8, b"a", &cookie));
-        assert!(!key.is_valid(9, b"a", &cookie) && !key.is_valid(7, b"b", &cookie) && !CookieKey::new(&[2; 32]).is_valid(7, b"a", &cookie));
+        assert!(
+            !key.is_valid(9, b"a", &cookie)
+                && !key.is_valid(7, b"b", &cookie)
+                && !CookieKey::new(&[2; 32]).is_valid(7, b"a", &cookie)
+        );
     }
 }

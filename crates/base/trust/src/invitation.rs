@@ -41,7 +41,12 @@ pub struct ParseInvitationError(&'static str);
 
 impl fmt::Display for ParseInvitationError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "invalid invitation token: {}; copy the complete token from `peermon invite`, starting with {PREFIX}", self.0)
+        write!(
+            f,
+            "invalid invitation token: {}; copy the complete token from `peermon invite`, \
+             starting with {PREFIX}",
+            self.0
+        )
     }
 }
 impl std::error::Error for ParseInvitationError {}
@@ -75,13 +80,17 @@ impl FromStr for Invitation {
     type Err = ParseInvitationError;
     fn from_str(s: &str) -> Result<Self, ParseInvitationError> {
         let s = s.trim().to_ascii_lowercase();
-        let digits = s.strip_prefix(PREFIX).ok_or(ParseInvitationError("missing prefix"))?;
+        let digits = s
+            .strip_prefix(PREFIX)
+            .ok_or(ParseInvitationError("missing prefix"))?;
         if digits.len() > 400 {
             return Err(ParseInvitationError("too long"));
         }
 
         let bytes = decode_base32(digits).ok_or(ParseInvitationError("invalid character"))?;
-        let (body, checksum) = bytes.split_last_chunk::<4>().ok_or(ParseInvitationError("too short"))?;
+        let (body, checksum) = bytes
+            .split_last_chunk::<4>()
+            .ok_or(ParseInvitationError("too short"))?;
         if digest64(body).to_le_bytes()[..4] != *checksum {
             return Err(ParseInvitationError("checksum mismatch"));
         }
@@ -92,8 +101,14 @@ impl FromStr for Invitation {
         let mut addresses = Vec::new();
         while let Some((family, tail)) = rest.split_first() {
             let (ip, tail): (IpAddr, &[u8]) = match family {
-                4 => tail.split_first_chunk::<4>().map(|(a, t)| ((*a).into(), t)).ok_or_else(truncated)?,
-                6 => tail.split_first_chunk::<16>().map(|(a, t)| ((*a).into(), t)).ok_or_else(truncated)?,
+                4 => tail
+                    .split_first_chunk::<4>()
+                    .map(|(a, t)| ((*a).into(), t))
+                    .ok_or_else(truncated)?,
+                6 => tail
+                    .split_first_chunk::<16>()
+                    .map(|(a, t)| ((*a).into(), t))
+                    .ok_or_else(truncated)?,
                 _ => return Err(ParseInvitationError("unknown address family")),
             };
             let (port, tail) = tail.split_first_chunk::<2>().ok_or_else(truncated)?;
@@ -104,7 +119,11 @@ impl FromStr for Invitation {
         if addresses.len() > Self::ADDRESSES_MAX {
             return Err(ParseInvitationError("too many addresses"));
         }
-        Ok(Invitation { addresses, generation: u32::from_le_bytes(*generation), key: ClusterKey::new(*key) })
+        Ok(Invitation {
+            addresses,
+            generation: u32::from_le_bytes(*generation),
+            key: ClusterKey::new(*key),
+        })
     }
 }
 
@@ -150,8 +169,16 @@ mod tests {
     use proptest::prelude::*;
 
     fn token() -> String {
-        let addresses = vec!["10.0.0.1:19810".parse().expect("valid input"), "[fd00::1]:1".parse().expect("valid input")];
-        Invitation { addresses, generation: 3, key: ClusterKey::new(std::array::from_fn(|i| i as u8)) }.to_string()
+        let addresses = vec![
+            "10.0.0.1:19810".parse().expect("valid input"),
+            "[fd00::1]:1".parse().expect("valid input"),
+        ];
+        Invitation {
+            addresses,
+            generation: 3,
+            key: ClusterKey::new(std::array::from_fn(|i| i as u8)),
+        }
+        .to_string()
     }
 
     #[test]
@@ -161,8 +188,17 @@ mod tests {
         for i in 0..valid.len() {
             let mut altered = valid.clone().into_bytes();
             altered[i] = if altered[i] == b'x' { b'y' } else { b'x' };
-            assert!(String::from_utf8(altered).expect("ascii").parse::<Invitation>().is_err(), "character {i}");
-            assert!(valid[..i].parse::<Invitation>().is_err(), "truncated at {i}");
+            assert!(
+                String::from_utf8(altered)
+                    .expect("ascii")
+                    .parse::<Invitation>()
+                    .is_err(),
+                "character {i}"
+            );
+            assert!(
+                valid[..i].parse::<Invitation>().is_err(),
+                "truncated at {i}"
+            );
         }
     }
 

@@ -37,7 +37,7 @@ pub use cookie::{COOKIE_BYTES, CookieKey};
 pub use invitation::{Invitation, ParseInvitationError};
 pub use node_key::{NodeKey, SIGNATURE_BYTES, verify};
 pub use replay::ReplayWindow;
-pub use seal::{SessionIdentity, HelloKey, NONCE_BYTES, PairKeys, TAG_BYTES};
+pub use seal::{HelloKey, NONCE_BYTES, PairKeys, SessionIdentity, TAG_BYTES};
 
 /// Returns the first 8 bytes of the SHA-256 digest as a little-endian integer.
 pub fn digest64(data: &[u8]) -> u64 {
@@ -49,7 +49,8 @@ pub fn digest64(data: &[u8]) -> u64 {
 
 /// Derives an independent secret from `seed`, using HMAC-SHA-256 over `label` and `n`.
 pub fn derive_secret(seed: &[u8; 32], label: &[u8], n: u64) -> [u8; 32] {
-    let mut context = ring::hmac::Context::with_key(&ring::hmac::Key::new(ring::hmac::HMAC_SHA256, seed));
+    let mut context =
+        ring::hmac::Context::with_key(&ring::hmac::Key::new(ring::hmac::HMAC_SHA256, seed));
     context.update(label);
     context.update(&n.to_le_bytes());
     let mut secret = [0; 32];

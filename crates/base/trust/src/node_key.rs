@@ -14,10 +14,14 @@ pub struct NodeKey {
 impl NodeKey {
     /// Derives the key pair from a secret seed of 32 random bytes.
     pub fn from_seed(seed: &[u8; 32]) -> Self {
-        let pair = Ed25519KeyPair::from_seed_unchecked(seed).expect("any 32 bytes are a valid Ed25519 seed");
+        let pair = Ed25519KeyPair::from_seed_unchecked(seed)
+            .expect("any 32 bytes are a valid Ed25519 seed");
         let mut id = [0; 32];
         id.copy_from_slice(pair.public_key().as_ref());
-        NodeKey { pair, id: NodeId(id) }
+        NodeKey {
+            pair,
+            id: NodeId(id),
+        }
     }
 
     /// Returns the public key, which is the node ID.
@@ -41,5 +45,7 @@ impl fmt::Debug for NodeKey {
 
 /// Returns whether `signature` is a valid signature of `message` by node `id`.
 pub fn verify(id: &NodeId, message: &[u8], signature: &[u8]) -> bool {
-    UnparsedPublicKey::new(&ED25519, &id.0).verify(message, signature).is_ok()
+    UnparsedPublicKey::new(&ED25519, &id.0)
+        .verify(message, signature)
+        .is_ok()
 }

@@ -8,7 +8,10 @@ pub struct ReplayWindow {
 
 impl Default for ReplayWindow {
     fn default() -> Self {
-        ReplayWindow { next: 0, bits: [0; Self::WORDS] }
+        ReplayWindow {
+            next: 0,
+            bits: [0; Self::WORDS],
+        }
     }
 }
 
@@ -19,7 +22,10 @@ impl ReplayWindow {
 
     /// Creates a window that rejects all counters below `next`.
     pub fn starting_at(next: u64) -> Self {
-        ReplayWindow { next, bits: [!0; Self::WORDS] }
+        ReplayWindow {
+            next,
+            bits: [!0; Self::WORDS],
+        }
     }
 
     /// Returns the highest accepted counter plus one.
@@ -31,7 +37,9 @@ impl ReplayWindow {
     ///
     /// Check this before decrypting, and call [`Self::accept`] only after authentication.
     pub fn is_new(&self, counter: u64) -> bool {
-        counter >= self.next || (self.next - counter <= Self::SPAN && self.bits[word_index(counter)] >> (counter % 64) & 1 == 0)
+        counter >= self.next
+            || (self.next - counter <= Self::SPAN
+                && self.bits[word_index(counter)] >> (counter % 64) & 1 == 0)
     }
 
     /// Marks a counter as seen. Returns `false` if it is a duplicate or too old.
@@ -84,7 +92,9 @@ mod tests {
     #[test]
     fn restored_window_rejects_older_counters() {
         let mut window = ReplayWindow::starting_at(100);
-        assert!(!window.accept(99) && window.accept(101) && window.accept(100) && !window.accept(100));
+        assert!(
+            !window.accept(99) && window.accept(101) && window.accept(100) && !window.accept(100)
+        );
         let mut end = ReplayWindow::starting_at(u64::MAX - 1);
         assert!(end.accept(u64::MAX - 1));
     }

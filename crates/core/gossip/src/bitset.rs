@@ -5,7 +5,9 @@ pub(crate) struct BitSet(Vec<u64>);
 
 impl BitSet {
     pub(crate) fn get(&self, i: u16) -> bool {
-        self.0.get(i as usize / 64).is_some_and(|w| w >> (i % 64) & 1 == 1)
+        self.0
+            .get(i as usize / 64)
+            .is_some_and(|w| w >> (i % 64) & 1 == 1)
     }
 
     /// Clears the set and returns the indices that were set, in ascending order.

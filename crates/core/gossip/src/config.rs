@@ -102,11 +102,14 @@ pub(crate) mod constants {
     pub(crate) const BATCH_DELAY_UNLOCKED: Duration = Duration::from_millis(64);
     /// Minimum batching delay and maximum added jitter for suspicions. Per-link jitter makes it
     /// unlikely that both ends send each other the same message.
-    pub(crate) const SUSPICION_DELAY: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(4));
+    pub(crate) const SUSPICION_DELAY: (Duration, Duration) =
+        (Duration::from_millis(1), Duration::from_millis(4));
     /// Minimum batching delay and maximum added jitter for flooded records.
-    pub(crate) const RECORD_DELAY: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(6));
+    pub(crate) const RECORD_DELAY: (Duration, Duration) =
+        (Duration::from_millis(2), Duration::from_millis(6));
     /// Minimum batching delay and maximum added jitter for claims.
-    pub(crate) const CLAIM_DELAY: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(7));
+    pub(crate) const CLAIM_DELAY: (Duration, Duration) =
+        (Duration::from_millis(1), Duration::from_millis(7));
     /// Batching delay for urgent messages, such as grafts and their responses.
     pub(crate) const URGENT_DELAY: Duration = Duration::from_millis(2);
     /// Maximum time a prune waits to be piggybacked on another packet.
@@ -118,7 +121,8 @@ pub(crate) mod constants {
     pub(crate) const ACK_EVERY: u32 = 8;
     /// Time for which each lost packet disables deferred acknowledgements, and the cap on the
     /// total.
-    pub(crate) const LOSS_PENALTY: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(60));
+    pub(crate) const LOSS_PENALTY: (Duration, Duration) =
+        (Duration::from_secs(10), Duration::from_secs(60));
     /// Maximum number of unacknowledged packets per link.
     pub(crate) const WINDOW: usize = 16;
     /// Replaces [`WINDOW`] for an overloaded peer, which sends packets but acknowledges none.
@@ -223,11 +227,13 @@ pub(crate) mod constants {
     /// Periods of silence after which a non-ring link is closed.
     pub(crate) const IDLE_PERIODS: u32 = 4;
     /// Initial and maximum interval between attempts to reach a seed.
-    pub(crate) const SEED_RETRY: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(10));
+    pub(crate) const SEED_RETRY: (Duration, Duration) =
+        (Duration::from_millis(250), Duration::from_secs(10));
     /// Time a joining node waits for the first record before it repeats the handshake.
     pub(crate) const TABLE_TIMEOUT: Duration = Duration::from_secs(1);
     /// Initial and maximum interval between attempts to reach a member that is down.
-    pub(crate) const RECONNECT_INTERVAL: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
+    pub(crate) const RECONNECT_INTERVAL: (Duration, Duration) =
+        (Duration::from_secs(2), Duration::from_secs(60));
     /// Time for which the newest version among removed members is the lower bound for first rows.
     /// No peer holds older rows after that.
     pub(crate) const REMOVED_VERSION_TTL: Duration = Duration::from_secs(3600);
@@ -262,7 +268,8 @@ pub(crate) mod constants {
     pub(crate) const COOKIE_SLOT: Duration = Duration::from_secs(30);
     /// Idle timeout and overall timeout of the initial sync. A joining node opens ring links only
     /// afterwards, because a partial table yields the wrong neighbours.
-    pub(crate) const INITIAL_SYNC: (Duration, Duration) = (Duration::from_millis(30), Duration::from_millis(500));
+    pub(crate) const INITIAL_SYNC: (Duration, Duration) =
+        (Duration::from_millis(30), Duration::from_millis(500));
     /// Overall timeout of the initial sync on slow paths, in round trips.
     pub(crate) const INITIAL_SYNC_RTTS: u32 = 8;
     /// Time after which a node exports its zone even if its table never matched a neighbour's.

@@ -55,10 +55,10 @@
 //! ```
 
 mod bitset;
-mod prefetch;
 mod config;
 mod counters;
 mod engine;
+mod prefetch;
 mod rng;
 mod time;
 mod wire;
@@ -66,7 +66,7 @@ mod wire;
 pub use config::{Config, PERIODS};
 pub use counters::Counters;
 pub use engine::{
-    Deadbands, ClaimError, ClockInfo, Destination, Engine, Event, MemberRef, LinkInfo, LinkRole, PaceInfo, SignedRecord, SendError,
-    SharedRecords, Transmit,
+    ClaimError, ClockInfo, Deadbands, Destination, Engine, Event, LinkInfo, LinkRole, MemberRef,
+    PaceInfo, SendError, SharedRecords, SignedRecord, Transmit,
 };
 pub use time::{ClusterTime, Version};

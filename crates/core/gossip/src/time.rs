@@ -88,7 +88,10 @@ impl Version {
 /// Converts a duration to ticks, rounding down.
 pub(crate) fn ticks(duration: Duration) -> u32 {
     let from_seconds = duration.as_secs().saturating_mul(TICKS_PER_SECOND);
-    u32::try_from(from_seconds.saturating_add(u64::from(duration.subsec_micros()) / MICROS_PER_TICK)).unwrap_or(u32::MAX / 4)
+    u32::try_from(
+        from_seconds.saturating_add(u64::from(duration.subsec_micros()) / MICROS_PER_TICK),
+    )
+    .unwrap_or(u32::MAX / 4)
 }
 
 #[cfg(test)]
@@ -100,13 +103,18 @@ mod tests {
         let (old, new) = (Version(u32::MAX - 1), Version(3));
         assert!(new.newer_than(old) && !old.newer_than(new) && !new.newer_than(new));
         assert_eq!(new.ticks_since(old), 5);
-        assert!(Version(u32::MAX / 2 + 9).newer_than(Version::NONE) && !Version::NONE.newer_than(old));
+        assert!(
+            Version(u32::MAX / 2 + 9).newer_than(Version::NONE) && !Version::NONE.newer_than(old)
+        );
     }
 
     #[test]
     fn age_has_sub_tick_precision() {
         let version = ClusterTime(10_000_000).version();
-        assert_eq!(version.age(ClusterTime(10_500_000)), Duration::from_millis(500));
+        assert_eq!(
+            version.age(ClusterTime(10_500_000)),
+            Duration::from_millis(500)
+        );
         assert_eq!(version.age(ClusterTime(9_000_000)), Duration::ZERO);
     }
 }

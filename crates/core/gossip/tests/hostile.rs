@@ -1,7 +1,7 @@
 //! Replayed, truncated, modified and forged datagrams must be counted and dropped without changing
 //! any state.
 
-use peermon_gossip::{Deadbands, Config, Destination, Engine, Transmit};
+use peermon_gossip::{Config, Deadbands, Destination, Engine, Transmit};
 use peermon_model::{Facts, Incarnation, Instant, NodeId, Record, Sequence, Vitals, vitals::Slot};
 use peermon_trust::{ClusterKey, Keyring, NodeKey};
 use proptest::prelude::*;
@@ -36,8 +36,20 @@ fn engine_at(now: Instant, n: u8, secret: u8, seeds: Vec<SocketAddr>) -> Engine 
         notices: vec![],
         facts_dropped: 0,
     };
-    let config = Config { seeds, discovery: false, ..Config::default() };
-    Engine::new(config, key, Keyring::new(1, ClusterKey::new([secret; 32])), record, Deadbands::default(), [n; 32], now)
+    let config = Config {
+        seeds,
+        discovery: false,
+        ..Config::default()
+    };
+    Engine::new(
+        config,
+        key,
+        Keyring::new(1, ClusterKey::new([secret; 32])),
+        record,
+        Deadbands::default(),
+        [n; 32],
+        now,
+    )
 }
 
 /// A small cluster that captures every datagram.
@@ -49,8 +61,16 @@ struct TestCluster {
 
 impl TestCluster {
     fn new() -> Self {
-        let engines = vec![engine(1, 9, vec![]), engine(2, 9, vec![address(1)]), engine(3, 9, vec![address(1)])];
-        let mut cluster = TestCluster { engines, now: Instant::ZERO, captured: Vec::new() };
+        let engines = vec![
+            engine(1, 9, vec![]),
+            engine(2, 9, vec![address(1)]),
+            engine(3, 9, vec![address(1)]),
+        ];
+        let mut cluster = TestCluster {
+            engines,
+            now: Instant::ZERO,
+            captured: Vec::new(),
+        };
         cluster.run(Duration::from_secs(4));
         assert!(cluster.engines.iter().all(|e| e.members_up() == 3));
         cluster
@@ -68,11 +88,21 @@ impl TestCluster {
                         self.engines[i].publish(self.now, &row);
                     }
                 }
-                while let Some(Transmit { to: Destination::Peer(to), payload }) = self.engines[i].poll_transmit() {
+                while let Some(Transmit {
+                    to: Destination::Peer(to),
+                    payload,
+                }) = self.engines[i].poll_transmit()
+                {
                     let from = address(i as u8 + 1);
                     self.captured.push((from, to, payload.clone()));
-                    if let Some(receiver) = (1..=self.engines.len()).find(|n| address(*n as u8) == to) {
-                        self.engines[receiver - 1].handle_datagram(self.now, from, &mut payload.clone());
+                    if let Some(receiver) =
+                        (1..=self.engines.len()).find(|n| address(*n as u8) == to)
+                    {
+                        self.engines[receiver - 1].handle_datagram(
+                            self.now,
+                            from,
+                            &mut payload.clone(),
+                        );
                     }
                 }
             }
@@ -82,18 +112,36 @@ impl TestCluster {
     /// Returns the first node's state as a string, for comparison.
     fn table(&self) -> String {
         let engine = &self.engines[0];
-        let nodes: Vec<_> = engine.snapshot(self.now).nodes.iter().map(|n| (n.record.id, n.state, n.record.rank())).collect();
-        format!("{nodes:?} {:?} {:?}", engine.rows().collect::<Vec<_>>(), engine.cluster_time(self.now))
+        let nodes: Vec<_> = engine
+            .snapshot(self.now)
+            .nodes
+            .iter()
+            .map(|n| (n.record.id, n.state, n.record.rank()))
+            .collect();
+        format!(
+            "{nodes:?} {:?} {:?}",
+            engine.rows().collect::<Vec<_>>(),
+            engine.cluster_time(self.now)
+        )
     }
 
     /// Delivers a datagram to the first node and returns the drop counters that increased.
     fn inject(&mut self, from: SocketAddr, mut datagram: Vec<u8>) -> Vec<&'static str> {
         let drop_counters = |e: &Engine| -> Vec<(&'static str, u64)> {
-            e.counters().iter().filter(|c| c.0.starts_with("gossip.dropped.")).map(|c| (c.0, c.2)).collect()
+            e.counters()
+                .iter()
+                .filter(|c| c.0.starts_with("gossip.dropped."))
+                .map(|c| (c.0, c.2))
+                .collect()
         };
         let before = drop_counters(&self.engines[0]);
         self.engines[0].handle_datagram(self.now, from, &mut datagram);
-        drop_counters(&self.engines[0]).iter().zip(&before).filter(|(a, b)| a.1 > b.1).map(|(a, _)| a.0).collect()
+        drop_counters(&self.engines[0])
+            .iter()
+            .zip(&before)
+            .filter(|(a, b)| a.1 > b.1)
+            .map(|(a, _)| a.0)
+            .collect()
     }
 }
 
@@ -105,19 +153,32 @@ fn row(value: u8) -> Vitals {
 
 /// Returns the last 50 link packets sent to the first node.
 fn recent_link_packets(cluster: &TestCluster) -> Vec<(SocketAddr, Vec<u8>)> {
-    let to_first = cluster.captured.iter().filter(|(_, to, p)| *to == address(1) && p[0] & 7 < 3);
-    to_first.rev().take(50).map(|(from, _, p)| (*from, p.clone())).collect()
+    let to_first = cluster
+        .captured
+        .iter()
+        .filter(|(_, to, p)| *to == address(1) && p[0] & 7 < 3);
+    to_first
+        .rev()
+        .take(50)
+        .map(|(from, _, p)| (*from, p.clone()))
+        .collect()
 }
 
 #[test]
 fn clusters_merge_across_half_the_version_range() {
-    let mut cluster = TestCluster { engines: vec![engine(1, 9, vec![])], now: Instant::ZERO, captured: Vec::new() };
+    let mut cluster = TestCluster {
+        engines: vec![engine(1, 9, vec![])],
+        now: Instant::ZERO,
+        captured: Vec::new(),
+    };
     cluster.run(Duration::from_secs(3));
 
     // Two new nodes meet one whose clock is 400 days ahead, so their versions are incomparable.
     cluster.now += Duration::from_secs(400 * 24 * 3600);
     cluster.engines.push(engine_at(cluster.now, 2, 9, vec![]));
-    cluster.engines.push(engine_at(cluster.now, 3, 9, vec![address(2)]));
+    cluster
+        .engines
+        .push(engine_at(cluster.now, 3, 9, vec![address(2)]));
     cluster.run(Duration::from_secs(3));
 
     let now = cluster.now;
@@ -126,8 +187,19 @@ fn clusters_merge_across_half_the_version_range() {
     cluster.run(Duration::from_secs(9));
 
     for engine in &cluster.engines {
-        let ages: Vec<_> = engine.snapshot(cluster.now).nodes.iter().map(|n| n.age).collect();
-        assert!(ages.len() == 3 && ages.iter().all(|a| a.is_some_and(|a| a < Duration::from_millis(1_200))), "{ages:?}");
+        let ages: Vec<_> = engine
+            .snapshot(cluster.now)
+            .nodes
+            .iter()
+            .map(|n| n.age)
+            .collect();
+        assert!(
+            ages.len() == 3
+                && ages
+                    .iter()
+                    .all(|a| a.is_some_and(|a| a < Duration::from_millis(1_200))),
+            "{ages:?}"
+        );
         assert_eq!(engine.members_up(), 3);
     }
 }
@@ -148,7 +220,10 @@ fn replayed_packets_are_dropped() {
         cluster.engines[1].handle_datagram(cluster.now, *from, &mut second);
     }
     let counters = *cluster.engines[1].counters();
-    assert_eq!(counters.dropped_forged + counters.dropped_unknown_sender + counters.dropped_replayed, datagrams.len() as u64);
+    assert_eq!(
+        counters.dropped_forged + counters.dropped_unknown_sender + counters.dropped_replayed,
+        datagrams.len() as u64
+    );
 }
 
 #[test]
@@ -192,15 +267,26 @@ fn wrong_cluster_key_is_rejected() {
     let before = cluster.table();
     let mut outsider = engine(4, 8, vec![address(1)]);
     outsider.handle_timeout(cluster.now);
-    let hello = outsider.poll_transmit().expect("outsider contacts its seed");
-    assert_eq!(cluster.inject(address(4), hello.payload.clone()), ["gossip.dropped.key"]);
+    let hello = outsider
+        .poll_transmit()
+        .expect("outsider contacts its seed");
+    assert_eq!(
+        cluster.inject(address(4), hello.payload.clone()),
+        ["gossip.dropped.key"]
+    );
 
     // A matching key id is not enough.
     let mut same_id = hello.payload;
     same_id[1] = ClusterKey::new([9; 32]).id();
-    assert_eq!(cluster.inject(address(4), same_id), ["gossip.dropped.forged"]);
+    assert_eq!(
+        cluster.inject(address(4), same_id),
+        ["gossip.dropped.forged"]
+    );
     assert_eq!(cluster.table(), before);
-    assert!(cluster.engines[0].poll_transmit().is_none(), "outsider must get no response");
+    assert!(
+        cluster.engines[0].poll_transmit().is_none(),
+        "outsider must get no response"
+    );
 }
 
 #[test]
@@ -208,17 +294,26 @@ fn disallowed_source_is_dropped_before_parsing() {
     let mut cluster = TestCluster::new();
     let allow = peermon_model::AllowList(vec!["10.0.0.0/30".parse().expect("a prefix")]);
     cluster.engines[0].set_allow(allow);
-    assert_eq!(cluster.inject("192.168.0.1:1".parse().expect("valid"), vec![0x10; 100]), ["gossip.dropped.address"]);
+    assert_eq!(
+        cluster.inject("192.168.0.1:1".parse().expect("valid"), vec![0x10; 100]),
+        ["gossip.dropped.address"]
+    );
 }
 
 #[test]
 fn cookie_is_bound_to_source_address() {
     let mut cluster = TestCluster::new();
-    let join =
-        cluster.captured.iter().find(|(f, to, p)| *f == address(2) && *to == address(1) && p[0] & 7 == 3 && p.len() > 200).cloned();
+    let join = cluster
+        .captured
+        .iter()
+        .find(|(f, to, p)| *f == address(2) && *to == address(1) && p[0] & 7 == 3 && p.len() > 200)
+        .cloned();
     let (_, _, join) = join.expect("join message was captured");
     let before = cluster.table();
-    assert_eq!(cluster.inject("10.9.9.9:5".parse().expect("valid"), join), ["gossip.dropped.cookie"]);
+    assert_eq!(
+        cluster.inject("10.9.9.9:5".parse().expect("valid"), join),
+        ["gossip.dropped.cookie"]
+    );
     assert_eq!(cluster.table(), before);
 }
 
@@ -229,9 +324,24 @@ fn cloned_node_key_is_detected() {
     let clone = engine(3, 9, vec![address(1)]);
     cluster.engines.push({
         let key = NodeKey::from_seed(&[3; 32]);
-        let record = Record { addresses: vec![address(4)], ..clone.record().clone() };
-        let config = Config { seeds: vec![address(1)], discovery: false, ..Config::default() };
-        Engine::new(config, key, Keyring::new(1, ClusterKey::new([9; 32])), record, Deadbands::default(), [77; 32], cluster.now)
+        let record = Record {
+            addresses: vec![address(4)],
+            ..clone.record().clone()
+        };
+        let config = Config {
+            seeds: vec![address(1)],
+            discovery: false,
+            ..Config::default()
+        };
+        Engine::new(
+            config,
+            key,
+            Keyring::new(1, ClusterKey::new([9; 32])),
+            record,
+            Deadbands::default(),
+            [77; 32],
+            cluster.now,
+        )
     });
 
     let mut duplicate_events = 0;
@@ -241,20 +351,33 @@ fn cloned_node_key_is_detected() {
             cluster.engines[i].handle_timeout(cluster.now);
             while let Some(event) = cluster.engines[i].poll_event() {
                 match event {
-                    peermon_gossip::Event::SampleDue => cluster.engines[i].publish(cluster.now, &row(3)),
+                    peermon_gossip::Event::SampleDue => {
+                        cluster.engines[i].publish(cluster.now, &row(3))
+                    }
                     peermon_gossip::Event::DuplicateId { .. } => duplicate_events += 1,
                     _ => {}
                 }
             }
-            while let Some(Transmit { to: Destination::Peer(to), payload }) = cluster.engines[i].poll_transmit() {
+            while let Some(Transmit {
+                to: Destination::Peer(to),
+                payload,
+            }) = cluster.engines[i].poll_transmit()
+            {
                 if let Some(receiver) = (1..=4).find(|n| address(*n) == to) {
-                    cluster.engines[receiver as usize - 1].handle_datagram(cluster.now, address(i as u8 + 1), &mut payload.clone());
+                    cluster.engines[receiver as usize - 1].handle_datagram(
+                        cluster.now,
+                        address(i as u8 + 1),
+                        &mut payload.clone(),
+                    );
                 }
             }
         }
     }
 
-    assert!(duplicate_events > 0, "one clone should report a duplicate id");
+    assert!(
+        duplicate_events > 0,
+        "one clone should report a duplicate id"
+    );
     let ids: Vec<NodeId> = cluster.engines.iter().map(|e| e.record().id).collect();
     assert_eq!(ids[2], ids[3]);
 }
@@ -263,20 +386,32 @@ fn cloned_node_key_is_detected() {
 fn probe_to(cluster: &mut TestCluster, target: usize) -> Vec<u8> {
     let (now, id) = (cluster.now, cluster.engines[target].record().id);
     cluster.engines[1].probe(now, &id, Some(false));
-    std::iter::from_fn(|| cluster.engines[1].poll_transmit()).find(|t| t.payload[0] & 7 == 6).expect("probe was sent").payload
+    std::iter::from_fn(|| cluster.engines[1].poll_transmit())
+        .find(|t| t.payload[0] & 7 == 6)
+        .expect("probe was sent")
+        .payload
 }
 
 #[test]
 fn replayed_misdirected_and_expired_probes_are_dropped() {
     let mut cluster = TestCluster::new();
     let (valid, misdirected) = (probe_to(&mut cluster, 0), probe_to(&mut cluster, 2));
-    assert_eq!(cluster.inject(address(2), misdirected), ["gossip.dropped.replayed"]);
+    assert_eq!(
+        cluster.inject(address(2), misdirected),
+        ["gossip.dropped.replayed"]
+    );
     assert!(cluster.inject(address(2), valid.clone()).is_empty());
-    assert_eq!(cluster.inject(address(2), valid), ["gossip.dropped.replayed"]);
+    assert_eq!(
+        cluster.inject(address(2), valid),
+        ["gossip.dropped.replayed"]
+    );
 
     let late = probe_to(&mut cluster, 0);
     cluster.now += Duration::from_secs(4);
-    assert_eq!(cluster.inject(address(2), late), ["gossip.dropped.replayed"]);
+    assert_eq!(
+        cluster.inject(address(2), late),
+        ["gossip.dropped.replayed"]
+    );
 }
 
 #[test]
@@ -284,7 +419,10 @@ fn flood_with_unknown_key_does_not_exhaust_rate_limit() {
     let mut cluster = TestCluster::new();
     let other = ClusterKey::new([8; 32]).id();
     for n in 0..6_000_u32 {
-        cluster.inject(address(77), [&[0x23, other][..], &n.to_le_bytes(), &[0; 8]].concat());
+        cluster.inject(
+            address(77),
+            [&[0x23, other][..], &n.to_le_bytes(), &[0; 8]].concat(),
+        );
     }
     let probe = probe_to(&mut cluster, 0);
     assert!(cluster.inject(address(2), probe).is_empty());

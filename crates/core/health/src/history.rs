@@ -68,11 +68,13 @@ impl History {
     /// Iterates over the outcomes, newest first.
     pub fn iter(&self) -> impl Iterator<Item = Outcome> + use<> {
         let history = *self;
-        (0..history.len).map(move |i| match (history.failed >> i & 1, history.late >> i & 1) {
-            (1, _) => Outcome::Failed,
-            (_, 1) => Outcome::Late,
-            _ => Outcome::Good,
-        })
+        (0..history.len).map(
+            move |i| match (history.failed >> i & 1, history.late >> i & 1) {
+                (1, _) => Outcome::Failed,
+                (_, 1) => Outcome::Late,
+                _ => Outcome::Good,
+            },
+        )
     }
 }
 
@@ -98,7 +100,11 @@ mod tests {
     use proptest::prelude::*;
 
     fn outcome() -> impl Strategy<Value = Outcome> {
-        prop_oneof![Just(Outcome::Good), Just(Outcome::Late), Just(Outcome::Failed)]
+        prop_oneof![
+            Just(Outcome::Good),
+            Just(Outcome::Late),
+            Just(Outcome::Failed)
+        ]
     }
 
     proptest! {
@@ -119,7 +125,9 @@ mod tests {
     #[test]
     fn displays_oldest_first() {
         let mut history = History::default();
-        [Outcome::Failed, Outcome::Late, Outcome::Good].iter().for_each(|o| history.push(*o));
+        [Outcome::Failed, Outcome::Late, Outcome::Good]
+            .iter()
+            .for_each(|o| history.push(*o));
         assert_eq!(history.to_string(), "xl.");
     }
 }

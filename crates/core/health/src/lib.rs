@@ -14,7 +14,7 @@ mod local;
 mod peers;
 
 pub use history::{DEPTH, History};
-pub use local::{LocalHealth, RECOVERY, Problem, ProbeState};
+pub use local::{LocalHealth, ProbeState, Problem, RECOVERY};
 pub use peers::{PeerStatus, PeerView, Peers};
 
 /// Consecutive successes needed to clear a failure, as in CoDeeN.

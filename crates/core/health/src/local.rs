@@ -1,6 +1,6 @@
 //! Health of the local host, derived from its self-probes.
 
-use crate::{RECOVERY_STREAK, History};
+use crate::{History, RECOVERY_STREAK};
 use peermon_model::{Instant, Outcome, ProbeResult, Severity};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -80,7 +80,9 @@ impl LocalHealth {
         state.attempts += 1;
         if result.outcome != Outcome::Failed {
             let duration = result.elapsed.as_secs_f64();
-            state.mean = Some(state.mean.map_or(duration, |m| m + (duration - m) / MEAN_WINDOW.min(state.attempts as f64)));
+            state.mean = Some(state.mean.map_or(duration, |m| {
+                m + (duration - m) / MEAN_WINDOW.min(state.attempts as f64)
+            }));
         }
 
         let changed = state.update_problem(now, result);
@@ -91,7 +93,12 @@ impl LocalHealth {
     }
 
     /// Removes a probe instance, for example after an unmount. Returns `true` if it had a problem.
-    pub fn remove(&mut self, now: Instant, probe: &'static str, instance: Option<&Arc<str>>) -> bool {
+    pub fn remove(
+        &mut self,
+        now: Instant,
+        probe: &'static str,
+        instance: Option<&Arc<str>>,
+    ) -> bool {
         let previous_score = self.score(now);
         let removed = self.probes.remove(&(probe, instance.cloned()));
         let failed = removed.is_some_and(|t| t.problem.is_some());
@@ -110,7 +117,11 @@ impl LocalHealth {
     }
 
     fn worst_severity(&self) -> Option<Severity> {
-        self.probes.values().filter_map(|t| t.problem.as_ref()).map(|r| r.severity).max()
+        self.probes
+            .values()
+            .filter_map(|t| t.problem.as_ref())
+            .map(|r| r.severity)
+            .max()
     }
 
     /// Returns the health score, from 0 (unusable) to 1 (healthy).
@@ -130,14 +141,20 @@ impl LocalHealth {
 
     /// Returns the current problems, most severe first and then oldest first.
     pub fn problems(&self) -> Vec<&Problem> {
-        let mut problems: Vec<&Problem> = self.probes.values().filter_map(|t| t.problem.as_ref()).collect();
+        let mut problems: Vec<&Problem> = self
+            .probes
+            .values()
+            .filter_map(|t| t.problem.as_ref())
+            .collect();
         problems.sort_by_key(|r| (std::cmp::Reverse(r.severity), r.since));
         problems
     }
 
     /// Iterates over the probes as `(name, instance, state)`.
     pub fn probes(&self) -> impl Iterator<Item = (&'static str, Option<&Arc<str>>, &ProbeState)> {
-        self.probes.iter().map(|((probe, instance), state)| (*probe, instance.as_ref(), state))
+        self.probes
+            .iter()
+            .map(|((probe, instance), state)| (*probe, instance.as_ref(), state))
     }
 }
 
@@ -146,21 +163,32 @@ impl ProbeState {
     fn update_problem(&mut self, now: Instant, result: &ProbeResult) -> bool {
         let severity = match result.outcome {
             Outcome::Good => {
-                let recovered = self.problem.is_some() && self.history.success_streak() >= RECOVERY_STREAK;
+                let recovered =
+                    self.problem.is_some() && self.history.success_streak() >= RECOVERY_STREAK;
                 if recovered {
                     self.problem = None;
                 }
                 return recovered;
             }
-            Outcome::Late if self.history.bad_in_last(LATE_THRESHOLD.1) < LATE_THRESHOLD.0 => Severity::Degraded,
+            Outcome::Late if self.history.bad_in_last(LATE_THRESHOLD.1) < LATE_THRESHOLD.0 => {
+                Severity::Degraded
+            }
             Outcome::Late | Outcome::Failed => result.severity,
         };
 
         let since = self.problem.as_ref().map_or(now, |r| r.since);
         // The severity never decreases until the problem clears.
-        let severity = self.problem.as_ref().map_or(severity, |r| r.severity.max(severity));
-        let problem =
-            Problem { probe: result.probe, instance: result.instance.clone(), severity, since, message: result.message.clone() };
+        let severity = self
+            .problem
+            .as_ref()
+            .map_or(severity, |r| r.severity.max(severity));
+        let problem = Problem {
+            probe: result.probe,
+            instance: result.instance.clone(),
+            severity,
+            since,
+            message: result.message.clone(),
+        };
         let changed = self.problem.as_ref() != Some(&problem);
         self.problem = Some(problem);
         changed
@@ -174,7 +202,14 @@ mod probes {
 
     fn result(probe: &'static str, outcome: Outcome, severity: Severity) -> ProbeResult {
         let message = if outcome == Good { "" } else { "probe failed" };
-        ProbeResult { probe, instance: None, outcome, severity, elapsed: Duration::from_millis(10), message: message.into() }
+        ProbeResult {
+            probe,
+            instance: None,
+            outcome,
+            severity,
+            elapsed: Duration::from_millis(10),
+            message: message.into(),
+        }
     }
 
     /// Records one outcome per second and checks the score after each, in percent.
@@ -194,9 +229,21 @@ mod probes {
 
     #[test]
     fn score_drops_immediately_and_recovers_gradually() {
-        check(Severity::Avoid, &[Good, Failed, Good, Good], &[100, 0, 0, 0]);
-        check(Severity::Degraded, &[Good, Failed, Good, Late], &[100, 50, 50, 50]);
-        check(Severity::Avoid, &[Late, Good, Good, Good, Late, Late], &[50, 50, 50, 50, 50, 0]);
+        check(
+            Severity::Avoid,
+            &[Good, Failed, Good, Good],
+            &[100, 0, 0, 0],
+        );
+        check(
+            Severity::Degraded,
+            &[Good, Failed, Good, Late],
+            &[100, 50, 50, 50],
+        );
+        check(
+            Severity::Avoid,
+            &[Late, Good, Good, Good, Late, Late],
+            &[50, 50, 50, 50, 50, 0],
+        );
 
         let mut attempts = vec![Failed];
         attempts.extend([Good; 15]);
@@ -210,12 +257,27 @@ mod probes {
         let mut health = LocalHealth::default();
         let at = Instant::from_millis;
         assert!(health.record(at(1_000), &result("resolver", Failed, Severity::Degraded)));
-        assert!(!health.record(at(2_000), &result("resolver", Failed, Severity::Degraded)), "the problem is unchanged");
+        assert!(
+            !health.record(at(2_000), &result("resolver", Failed, Severity::Degraded)),
+            "the problem is unchanged"
+        );
         assert!(health.record(at(3_000), &result("mounts", Failed, Severity::Avoid)));
-        let seen: Vec<_> = health.problems().iter().map(|r| (r.probe, r.since.as_micros() / 1_000, &*r.message)).collect();
-        assert_eq!(seen, [("mounts", 3_000, "probe failed"), ("resolver", 1_000, "probe failed")]);
+        let seen: Vec<_> = health
+            .problems()
+            .iter()
+            .map(|r| (r.probe, r.since.as_micros() / 1_000, &*r.message))
+            .collect();
+        assert_eq!(
+            seen,
+            [
+                ("mounts", 3_000, "probe failed"),
+                ("resolver", 1_000, "probe failed")
+            ]
+        );
 
-        assert!(health.remove(at(4_000), "mounts", None) && !health.remove(at(4_000), "mounts", None));
+        assert!(
+            health.remove(at(4_000), "mounts", None) && !health.remove(at(4_000), "mounts", None)
+        );
         assert_eq!((health.problems().len(), health.score(at(4_000))), (1, 0.5));
 
         let mut other = result("resolver", Failed, Severity::Avoid);
@@ -226,9 +288,15 @@ mod probes {
     #[test]
     fn score_recovers_after_one_minute() {
         let mut health = LocalHealth::default();
-        health.record(Instant::from_millis(1_000), &result("sockets", Failed, Severity::Avoid));
+        health.record(
+            Instant::from_millis(1_000),
+            &result("sockets", Failed, Severity::Avoid),
+        );
         for s in 2..=13 {
-            health.record(Instant::from_millis(s * 1_000), &result("sockets", Good, Severity::Avoid));
+            health.record(
+                Instant::from_millis(s * 1_000),
+                &result("sockets", Good, Severity::Avoid),
+            );
         }
         let score = |s: u64| health.score(Instant::from_millis(s * 1_000));
         assert!((score(13), score(43), score(73), score(99)) == (0.5, 0.75, 1.0, 1.0));

@@ -1,6 +1,6 @@
 //! Tracks which peers the local node can reach, and which peers can reach it.
 
-use crate::{RECOVERY_STREAK, History};
+use crate::{History, RECOVERY_STREAK};
 use peermon_model::{Instant, NodeId, Outcome, PeerFault};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -164,7 +164,11 @@ impl Peers {
     /// Returns the peers to probe now: retransmissions, the round-robin target and failing peers.
     ///
     /// `next` returns the live peer after a given ID, and must cycle through all of them.
-    pub fn poll_probes(&mut self, now: Instant, next: impl Fn(&NodeId) -> Option<NodeId>) -> Vec<NodeId> {
+    pub fn poll_probes(
+        &mut self,
+        now: Instant,
+        next: impl Fn(&NodeId) -> Option<NodeId>,
+    ) -> Vec<NodeId> {
         let mut due = Vec::new();
         if now.since(self.last_poll) > STALL_THRESHOLD {
             // The local process was stalled, so missing acknowledgements are not the peers' fault.
@@ -190,7 +194,11 @@ impl Peers {
         if now < self.next_round {
             return due;
         }
-        self.next_round = if now.since(self.next_round) >= ROUND_INTERVAL { now + ROUND_INTERVAL } else { self.next_round + ROUND_INTERVAL };
+        self.next_round = if now.since(self.next_round) >= ROUND_INTERVAL {
+            now + ROUND_INTERVAL
+        } else {
+            self.next_round + ROUND_INTERVAL
+        };
 
         let is_free = |id: &NodeId| !self.pending.contains_key(id);
         // At most `pending.len()` candidates can already have a probe in flight.
@@ -200,15 +208,30 @@ impl Peers {
 
         // Rotate through the failing peers, so that permanent failures do not starve the rest.
         let after = (Bound::Excluded(self.recheck_cursor), Bound::Unbounded);
-        let candidates = self.active.range(after).chain(self.active.range(..=self.recheck_cursor));
-        let rechecks = candidates.filter(|id| self.peers[*id].needs_recheck() && is_free(id) && !targets.contains(id)).copied();
+        let candidates = self
+            .active
+            .range(after)
+            .chain(self.active.range(..=self.recheck_cursor));
+        let rechecks = candidates
+            .filter(|id| self.peers[*id].needs_recheck() && is_free(id) && !targets.contains(id))
+            .copied();
         let rechecks: Vec<NodeId> = rechecks.take(RECHECKS_MAX).collect();
         self.recheck_cursor = rechecks.last().copied().unwrap_or(self.recheck_cursor);
         targets.extend(rechecks);
 
         for id in &targets {
-            self.pending.insert(*id, PendingProbe { started: now, transmissions: 1 });
-            if let Some(peer) = self.peers.get_mut(id).filter(|p| p.reachability == PeerStatus::Reachable) {
+            self.pending.insert(
+                *id,
+                PendingProbe {
+                    started: now,
+                    transmissions: 1,
+                },
+            );
+            if let Some(peer) = self
+                .peers
+                .get_mut(id)
+                .filter(|p| p.reachability == PeerStatus::Reachable)
+            {
                 peer.recovery_unreported = false;
             }
         }
@@ -225,7 +248,10 @@ impl Peers {
     pub fn take_changes(&mut self) -> Vec<(NodeId, PeerStatus)> {
         let mut changed = Vec::new();
         self.active.retain(|id| {
-            let peer = self.peers.get_mut(id).expect("every active peer has an entry");
+            let peer = self
+                .peers
+                .get_mut(id)
+                .expect("every active peer has an entry");
             changed.extend(std::mem::take(&mut peer.changed).then_some((*id, peer.reachability)));
             peer.has_problem()
         });
@@ -243,7 +269,8 @@ impl Peers {
 
     /// Iterates over the peers whose last HTTP probe failed, in ID order.
     pub fn http_failures(&self) -> impl Iterator<Item = (NodeId, PeerFault)> {
-        self.active().filter_map(|(id, p)| Some((*id, p.http_fault?)))
+        self.active()
+            .filter_map(|(id, p)| Some((*id, p.http_fault?)))
     }
 
     /// Iterates over the avoided peers and the reason for each.
@@ -256,12 +283,27 @@ impl Peers {
 
     /// Returns the time at which [`Peers::poll_probes`] must next be called.
     pub fn deadline(&self) -> Instant {
-        let next_timeout = |a: &PendingProbe| a.started + RETRANSMIT_AFTER.get(a.transmissions - 1).copied().unwrap_or(PROBE_TIMEOUT);
-        self.pending.values().map(next_timeout).fold(self.next_round, Instant::min)
+        let next_timeout = |a: &PendingProbe| {
+            a.started
+                + RETRANSMIT_AFTER
+                    .get(a.transmissions - 1)
+                    .copied()
+                    .unwrap_or(PROBE_TIMEOUT)
+        };
+        self.pending
+            .values()
+            .map(next_timeout)
+            .fold(self.next_round, Instant::min)
     }
 
     /// Records a probe acknowledgement and the peer's report about the local node.
-    pub fn handle_ack(&mut self, now: Instant, id: &NodeId, rtt: Duration, reaches_local: Option<bool>) {
+    pub fn handle_ack(
+        &mut self,
+        now: Instant,
+        id: &NodeId,
+        rtt: Duration,
+        reaches_local: Option<bool>,
+    ) {
         let peer = activate(&mut self.peers, &mut self.active, now, id);
         peer.record_report(now, reaches_local);
         peer.rtt = Some(rtt);
@@ -286,9 +328,11 @@ impl Peers {
 
         let peer = activate(&mut self.peers, &mut self.active, now, id);
         let ratio = (f64::from(lost) / f64::from(sent)).min(1.0);
-        let weight = LOSS_SMOOTHING.0 * f64::from(sent.min(LOSS_SMOOTHING.1)) / f64::from(LOSS_SMOOTHING.1);
+        let weight =
+            LOSS_SMOOTHING.0 * f64::from(sent.min(LOSS_SMOOTHING.1)) / f64::from(LOSS_SMOOTHING.1);
         peer.loss += (ratio - peer.loss) * weight;
-        peer.is_lossy = peer.loss >= LOSS_THRESHOLDS.0 || (lost >= BURST_LOSS.0 && ratio >= BURST_LOSS.1);
+        peer.is_lossy =
+            peer.loss >= LOSS_THRESHOLDS.0 || (lost >= BURST_LOSS.0 && ratio >= BURST_LOSS.1);
 
         let outcome = match peer.is_lossy {
             true => Outcome::Failed,
@@ -307,8 +351,15 @@ impl Peers {
             return;
         }
 
-        peer.closed_since = if fault == Some(PeerFault::Connect) { peer.closed_since.or(Some(now)) } else { None };
-        if peer.closed_since.is_some_and(|since| now.since(since) >= PORT_CLOSED_AFTER) {
+        peer.closed_since = if fault == Some(PeerFault::Connect) {
+            peer.closed_since.or(Some(now))
+        } else {
+            None
+        };
+        if peer
+            .closed_since
+            .is_some_and(|since| now.since(since) >= PORT_CLOSED_AFTER)
+        {
             (peer.http_worked, peer.closed_since, peer.http_fault) = (false, None, None);
             return peer.update_reachability(now);
         }
@@ -324,13 +375,20 @@ impl Peers {
 
     /// Returns a peer's reachability.
     pub fn reachability(&self, id: &NodeId) -> PeerStatus {
-        self.peers.get(id).map_or(PeerStatus::Unknown, |p| p.reachability)
+        self.peers
+            .get(id)
+            .map_or(PeerStatus::Unknown, |p| p.reachability)
     }
 
     /// Returns a peer's details, or `None` if there are no results for it.
     pub fn view(&self, now: Instant, id: &NodeId) -> Option<PeerView> {
         let peer = self.peers.get(id)?;
-        let reachable_time = peer.reachable_time + if peer.reachability == PeerStatus::Reachable { now.since(peer.since) } else { Duration::ZERO };
+        let reachable_time = peer.reachable_time
+            + if peer.reachability == PeerStatus::Reachable {
+                now.since(peer.since)
+            } else {
+                Duration::ZERO
+            };
         let total_seconds = now.since(peer.first_seen).as_secs_f64();
         Some(PeerView {
             reachability: peer.reachability,
@@ -338,8 +396,15 @@ impl Peers {
             history: peer.history,
             rtt: peer.rtt,
             http_fault: peer.http_fault,
-            reachable_ratio: if total_seconds > 0.0 { reachable_time.as_secs_f64() / total_seconds } else { 0.0 },
-            reaches_local: peer.reaches_local.filter(|(_, at)| now.since(*at) <= self.report_ttl()).map(|(reachable, _)| reachable),
+            reachable_ratio: if total_seconds > 0.0 {
+                reachable_time.as_secs_f64() / total_seconds
+            } else {
+                0.0
+            },
+            reaches_local: peer
+                .reaches_local
+                .filter(|(_, at)| now.since(*at) <= self.report_ttl())
+                .map(|(reachable, _)| reachable),
         })
     }
 
@@ -350,14 +415,30 @@ impl Peers {
 
     /// Returns `(reachable, total)` over the peers whose reachability is known.
     pub fn outbound(&self) -> (usize, usize) {
-        let reachable = self.peers.values().filter(|p| p.reachability == PeerStatus::Reachable).count();
-        (reachable, self.peers.values().filter(|p| p.reachability != PeerStatus::Unknown).count())
+        let reachable = self
+            .peers
+            .values()
+            .filter(|p| p.reachability == PeerStatus::Reachable)
+            .count();
+        (
+            reachable,
+            self.peers
+                .values()
+                .filter(|p| p.reachability != PeerStatus::Unknown)
+                .count(),
+        )
     }
 
     /// Returns `(reachable, total)` over the recent reports from peers about this node.
     pub fn inbound(&self, now: Instant) -> (usize, usize) {
-        let reports = self.peers.values().filter_map(|p| p.reaches_local).filter(|(_, at)| now.since(*at) <= self.report_ttl());
-        reports.fold((0, 0), |(reachable, total), (reached, _)| (reachable + usize::from(reached), total + 1))
+        let reports = self
+            .peers
+            .values()
+            .filter_map(|p| p.reaches_local)
+            .filter(|(_, at)| now.since(*at) <= self.report_ttl());
+        reports.fold((0, 0), |(reachable, total), (reached, _)| {
+            (reachable + usize::from(reached), total + 1)
+        })
     }
 
     fn report_ttl(&self) -> Duration {
@@ -409,7 +490,9 @@ impl Peer {
     }
 
     fn has_problem(&self) -> bool {
-        self.needs_recheck() || self.http_fault.is_some() || self.reaches_local.is_some_and(|(reachable, _)| !reachable)
+        self.needs_recheck()
+            || self.http_fault.is_some()
+            || self.reaches_local.is_some_and(|(reachable, _)| !reachable)
     }
 
     fn record(&mut self, now: Instant, outcome: Outcome) {
@@ -431,15 +514,27 @@ impl Peer {
         let recovered = history.success_streak() >= RECOVERY_STREAK.min(history.len());
 
         // Successful UDP probes do not clear an HTTP failure.
-        let reachability = if let Some(fault @ (PeerFault::Connect | PeerFault::Data)) = self.http_fault {
-            PeerStatus::Avoided(fault)
-        } else if failed_last {
-            PeerStatus::Avoided(if self.is_lossy { PeerFault::Loss } else { PeerFault::Missed })
-        } else if !recovered && (history.failed() >= FAILURE_THRESHOLD || matches!(self.reachability, PeerStatus::Avoided(_))) {
-            PeerStatus::Avoided(if self.is_lossy { PeerFault::Loss } else { PeerFault::Recovering })
-        } else {
-            PeerStatus::Reachable
-        };
+        let reachability =
+            if let Some(fault @ (PeerFault::Connect | PeerFault::Data)) = self.http_fault {
+                PeerStatus::Avoided(fault)
+            } else if failed_last {
+                PeerStatus::Avoided(if self.is_lossy {
+                    PeerFault::Loss
+                } else {
+                    PeerFault::Missed
+                })
+            } else if !recovered
+                && (history.failed() >= FAILURE_THRESHOLD
+                    || matches!(self.reachability, PeerStatus::Avoided(_)))
+            {
+                PeerStatus::Avoided(if self.is_lossy {
+                    PeerFault::Loss
+                } else {
+                    PeerFault::Recovering
+                })
+            } else {
+                PeerStatus::Reachable
+            };
 
         let kind = |o: PeerStatus| std::mem::discriminant(&o);
         if kind(reachability) != kind(self.reachability) {
@@ -481,13 +576,21 @@ mod tests {
     fn http_failure_persists_until_http_succeeds() {
         let mut tracker = peers(1);
         tracker.handle_http_probe(at(500), &id(1), Some(PeerFault::Connect));
-        assert_eq!(tracker.reachability(&id(1)), PeerStatus::Unknown, "a port that never responded may be firewalled");
+        assert_eq!(
+            tracker.reachability(&id(1)),
+            PeerStatus::Unknown,
+            "a port that never responded may be firewalled"
+        );
 
         tracker.handle_http_probe(at(900), &id(1), None);
         tracker.handle_http_probe(at(1_000), &id(1), Some(PeerFault::Connect));
         for s in 2..40 {
             tracker.handle_link_stats(at(s * 1_000), &id(1), 10, 0);
-            assert_eq!(tracker.reachability(&id(1)), PeerStatus::Avoided(PeerFault::Connect), "after {s} s");
+            assert_eq!(
+                tracker.reachability(&id(1)),
+                PeerStatus::Avoided(PeerFault::Connect),
+                "after {s} s"
+            );
         }
 
         tracker.handle_http_probe(at(40_000), &id(1), None);
@@ -503,7 +606,10 @@ mod tests {
                 tracker.handle_http_probe(at(s * 1_000), &id(1), Some(PeerFault::Connect));
             }
             tracker.handle_link_stats(at(s * 1_000), &id(1), 10, 0);
-            assert!(s > 600 || tracker.reachability(&id(1)) == PeerStatus::Avoided(PeerFault::Connect), "after {s} s");
+            assert!(
+                s > 600 || tracker.reachability(&id(1)) == PeerStatus::Avoided(PeerFault::Connect),
+                "after {s} s"
+            );
         }
         assert_eq!(tracker.reachability(&id(1)), PeerStatus::Reachable);
     }
@@ -515,12 +621,26 @@ mod tests {
         for s in 1..=6 {
             for target in tracker.poll_probes(at(s * 1_000), next(3)) {
                 order.push(target.0[0]);
-                tracker.handle_ack(at(s * 1_000 + 5), &target, Duration::from_millis(5), Some(true));
+                tracker.handle_ack(
+                    at(s * 1_000 + 5),
+                    &target,
+                    Duration::from_millis(5),
+                    Some(true),
+                );
             }
         }
         assert_eq!(order, [1, 2, 3, 1, 2, 3]);
-        assert_eq!((tracker.outbound(), tracker.inbound(at(6_000))), ((3, 3), (3, 3)));
-        assert_eq!(tracker.view(at(6_000), &id(1)).expect("peer is tracked").rtt, Some(Duration::from_millis(5)));
+        assert_eq!(
+            (tracker.outbound(), tracker.inbound(at(6_000))),
+            ((3, 3), (3, 3))
+        );
+        assert_eq!(
+            tracker
+                .view(at(6_000), &id(1))
+                .expect("peer is tracked")
+                .rtt,
+            Some(Duration::from_millis(5))
+        );
     }
 
     #[test]
@@ -542,7 +662,10 @@ mod tests {
             assert!(t < 10_000 && tracker.deadline() > at(t));
         }
         assert_eq!((sent, t), (vec![1_000, 1_300, 2_000, 4_000], 4_000));
-        assert_eq!(tracker.reachability(&id(1)), PeerStatus::Avoided(PeerFault::Missed));
+        assert_eq!(
+            tracker.reachability(&id(1)),
+            PeerStatus::Avoided(PeerFault::Missed)
+        );
 
         let mut successes = 0;
         while tracker.reachability(&id(1)) != PeerStatus::Reachable {
@@ -550,17 +673,31 @@ mod tests {
             for target in tracker.poll_probes(at(t), next(1)) {
                 tracker.handle_ack(at(t + 1), &target, Duration::from_millis(1), None);
                 successes += 1;
-                assert!(successes < 40 && (successes < 12) == (tracker.reachability(&id(1)) == PeerStatus::Avoided(PeerFault::Recovering)), "{successes}");
+                assert!(
+                    successes < 40
+                        && (successes < 12)
+                            == (tracker.reachability(&id(1))
+                                == PeerStatus::Avoided(PeerFault::Recovering)),
+                    "{successes}"
+                );
             }
         }
         assert_eq!(successes, 12);
-        assert_eq!(tracker.view(at(t), &id(1)).expect("peer is tracked").history.to_string(), "x............");
+        assert_eq!(
+            tracker
+                .view(at(t), &id(1))
+                .expect("peer is tracked")
+                .history
+                .to_string(),
+            "x............"
+        );
     }
 
     #[test]
     fn silent_peers_do_not_starve_rechecks() {
         let mut tracker = peers(100);
-        let responds = |target: &NodeId, ms: u64| target.0[0] > 20 && (target.0[0] != 90 || ms > 100_000);
+        let responds =
+            |target: &NodeId, ms: u64| target.0[0] > 20 && (target.0[0] != 90 || ms > 100_000);
         let mut recovered_at = None;
         for ms in (0..200_000).step_by(100) {
             for target in tracker.poll_probes(at(ms), next(100)) {
@@ -582,12 +719,32 @@ mod tests {
         for t in [1_300, 2_000, 3_000, 4_000] {
             tracker.poll_probes(at(t), next(1));
         }
-        assert_eq!(tracker.reachability(&id(1)), PeerStatus::Avoided(PeerFault::Missed));
-        assert!(tracker.deadline() > at(4_000), "the deadline should advance");
+        assert_eq!(
+            tracker.reachability(&id(1)),
+            PeerStatus::Avoided(PeerFault::Missed)
+        );
+        assert!(
+            tracker.deadline() > at(4_000),
+            "the deadline should advance"
+        );
         tracker.handle_ack(at(4_001), &id(1), Duration::from_millis(3_001), None);
-        assert_eq!(tracker.view(at(4_001), &id(1)).expect("peer is tracked").history.to_string(), "l");
+        assert_eq!(
+            tracker
+                .view(at(4_001), &id(1))
+                .expect("peer is tracked")
+                .history
+                .to_string(),
+            "l"
+        );
         tracker.handle_ack(at(4_002), &id(1), Duration::from_millis(2), None);
-        assert_eq!(tracker.view(at(4_002), &id(1)).expect("peer is tracked").history.to_string(), "l.");
+        assert_eq!(
+            tracker
+                .view(at(4_002), &id(1))
+                .expect("peer is tracked")
+                .history
+                .to_string(),
+            "l."
+        );
     }
 
     #[test]
@@ -603,20 +760,31 @@ mod tests {
         let mut tracker = peers(2);
         tracker.handle_link_stats(at(1_000), &id(1), 10, 8);
         tracker.handle_link_stats(at(1_000), &id(2), 10, 1);
-        assert_eq!(tracker.reachability(&id(1)), PeerStatus::Avoided(PeerFault::Loss));
+        assert_eq!(
+            tracker.reachability(&id(1)),
+            PeerStatus::Avoided(PeerFault::Loss)
+        );
         assert_eq!(tracker.reachability(&id(2)), PeerStatus::Reachable);
 
         for s in 2..20 {
             tracker.handle_link_stats(at(s * 1_000), &id(1), 10, 0);
             tracker.handle_link_stats(at(s * 1_000), &id(2), 6, [1, 3, 0, 2][s as usize % 4]);
-            assert_eq!(tracker.reachability(&id(2)), PeerStatus::Reachable, "moderate loss should be tolerated");
+            assert_eq!(
+                tracker.reachability(&id(2)),
+                PeerStatus::Reachable,
+                "moderate loss should be tolerated"
+            );
         }
         assert_eq!(tracker.reachability(&id(1)), PeerStatus::Reachable);
 
         for s in 20..26 {
             tracker.handle_link_stats(at(s * 1_000), &id(2), 10, 6);
         }
-        assert_eq!(tracker.reachability(&id(2)), PeerStatus::Avoided(PeerFault::Loss), "sustained loss above 50% should fail");
+        assert_eq!(
+            tracker.reachability(&id(2)),
+            PeerStatus::Avoided(PeerFault::Loss),
+            "sustained loss above 50% should fail"
+        );
 
         // Losing a few packets is not enough evidence.
         let mut tracker = peers(1);
@@ -630,19 +798,40 @@ mod tests {
         tracker.handle_http_probe(at(900), &id(1), None);
         tracker.handle_http_probe(at(1_000), &id(1), Some(PeerFault::Connect));
         tracker.handle_link_stats(at(1_500), &id(1), 10, 0);
-        assert_eq!(tracker.reachability(&id(1)), PeerStatus::Avoided(PeerFault::Connect), "gossip should not clear an HTTP failure");
+        assert_eq!(
+            tracker.reachability(&id(1)),
+            PeerStatus::Avoided(PeerFault::Connect),
+            "gossip should not clear an HTTP failure"
+        );
         tracker.handle_http_probe(at(1_600), &id(1), Some(PeerFault::Resolve));
-        assert_eq!(tracker.view(at(1_600), &id(1)).expect("peer is tracked").history.len(), 3, "resolver faults are local");
+        assert_eq!(
+            tracker
+                .view(at(1_600), &id(1))
+                .expect("peer is tracked")
+                .history
+                .len(),
+            3,
+            "resolver faults are local"
+        );
         tracker.handle_http_probe(at(2_000), &id(1), None);
-        assert_ne!(tracker.reachability(&id(1)), PeerStatus::Avoided(PeerFault::Connect));
+        assert_ne!(
+            tracker.reachability(&id(1)),
+            PeerStatus::Avoided(PeerFault::Connect)
+        );
     }
 
     #[test]
     fn reports_expire_and_departed_peers_are_removed() {
         let mut tracker = peers(2);
         tracker.handle_probe(at(1_000), &id(2), Some(false));
-        assert_eq!((tracker.inbound(at(31_000)), tracker.inbound(at(31_001))), ((0, 1), (0, 0)));
+        assert_eq!(
+            (tracker.inbound(at(31_000)), tracker.inbound(at(31_001))),
+            ((0, 1), (0, 0))
+        );
         tracker.update_membership(1, |i| *i == id(1));
-        assert_eq!((tracker.inbound(at(3_000)), tracker.view(at(3_000), &id(2))), ((0, 0), None));
+        assert_eq!(
+            (tracker.inbound(at(3_000)), tracker.view(at(3_000), &id(2))),
+            ((0, 0), None)
+        );
     }
 }

@@ -1,12 +1,17 @@
 //! Measures how long it takes to rank 2,200 nodes, reporting the fastest of several rounds.
 //!
 //! Run it with `cargo run --release -p peermon-placement --example choose`.
-#![allow(clippy::print_stdout, clippy::disallowed_methods, clippy::disallowed_types)]
+#![allow(
+    clippy::print_stdout,
+    clippy::disallowed_methods,
+    clippy::disallowed_types
+)]
 
 use peermon_model::{
-    Facts, Incarnation, Instant, MemberState, NodeEntry, NodeId, Record, Sequence, Snapshot, Value, Vitals, vitals,
+    Facts, Incarnation, Instant, MemberState, NodeEntry, NodeId, Record, Sequence, Snapshot, Value,
+    Vitals, vitals,
 };
-use peermon_placement::{Claimed, Claims, Order, Query, Requirements, PlacementView, NodeFilter};
+use peermon_placement::{Claimed, Claims, NodeFilter, Order, PlacementView, Query, Requirements};
 use std::hint::black_box;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +24,14 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let now = snapshot.taken;
     let mut claims = Claims::default();
     for node in snapshot.nodes.iter().step_by(10) {
-        claims.add(node.record.id, Claimed { cpus: 4.0, mem: 8e9, gpus: 0.0 });
+        claims.add(
+            node.record.id,
+            Claimed {
+                cpus: 4.0,
+                mem: 8e9,
+                gpus: 0.0,
+            },
+        );
     }
     let requirements = Requirements {
         cpus: Some(4),
@@ -27,18 +39,47 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         conditions: vec!["cpu.busy < 90% && name ~ \"node*\"".parse()?],
         ..Requirements::default()
     };
-    let order = Order::new(&["mem.available / (1 + load.1 / cpu.threads)".parse()?], Order::DEFAULT_DELTA, &snapshot)?;
-    let (match_all, query) = (NodeFilter::default(), Query { n: 4, ..Query::default() });
+    let order = Order::new(
+        &["mem.available / (1 + load.1 / cpu.threads)".parse()?],
+        Order::DEFAULT_DELTA,
+        &snapshot,
+    )?;
+    let (match_all, query) = (
+        NodeFilter::default(),
+        Query {
+            n: 4,
+            ..Query::default()
+        },
+    );
 
     println!("{:>9}  for {NODES} nodes", "us");
-    report("best 4 by CPU and memory", || PlacementView::new(&snapshot, now).rank(&query, &match_all, 1).best.len());
+    report("best 4 by CPU and memory", || {
+        PlacementView::new(&snapshot, now)
+            .rank(&query, &match_all, 1)
+            .best
+            .len()
+    });
     report("with claims on every tenth node", || {
-        PlacementView::new(&snapshot, now).with_claims(&claims).rank(&query, &match_all, 1).best.len()
+        PlacementView::new(&snapshot, now)
+            .with_claims(&claims)
+            .rank(&query, &match_all, 1)
+            .best
+            .len()
     });
     report("with requirements, compiled each time", || {
-        requirements.compile(&snapshot).map_or(0, |filter| PlacementView::new(&snapshot, now).rank(&query, &filter, 1).best.len())
+        requirements.compile(&snapshot).map_or(0, |filter| {
+            PlacementView::new(&snapshot, now)
+                .rank(&query, &filter, 1)
+                .best
+                .len()
+        })
     });
-    report("best 4 by expression", || PlacementView::new(&snapshot, now).rank_by(4, &order, &match_all, 1).best.len());
+    report("best 4 by expression", || {
+        PlacementView::new(&snapshot, now)
+            .rank_by(4, &order, &match_all, 1)
+            .best
+            .len()
+    });
     Ok(())
 }
 
@@ -80,11 +121,16 @@ fn build_snapshot() -> Result<Snapshot, Box<dyn std::error::Error>> {
         };
 
         let mut row = Vitals::default();
-        for (name, value) in
-            [("cpu.busy", (i % 100) as f64 / 100.0), ("load.1", (i % 20) as f64), ("mem.available", 1e9 * (i % 61) as f64)]
-        {
+        for (name, value) in [
+            ("cpu.busy", (i % 100) as f64 / 100.0),
+            ("load.1", (i % 20) as f64),
+            ("mem.available", 1e9 * (i % 61) as f64),
+        ] {
             let v = vitals::find(name).ok_or("no such vital")?;
-            row.put(v.slot, v.quantiser.encode(value, record.scale(&v.quantiser)));
+            row.put(
+                v.slot,
+                v.quantiser.encode(value, record.scale(&v.quantiser)),
+            );
         }
 
         nodes.push(NodeEntry {

@@ -13,7 +13,7 @@
 
 use crate::rng::Rng;
 use crate::{Claimed, Claims, decay};
-use peermon_model::{Resources, ClaimEntry, Instant, NodeId, Snapshot};
+use peermon_model::{ClaimEntry, Instant, NodeId, Resources, Snapshot};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -71,11 +71,17 @@ pub fn predict_claims(
             own_priority = own_priority.or(Some(priority(claim)));
         } else if age >= claim.ttl {
         } else if claim.ttl > BID_TTL {
-            claims.add_reservation(claim.node, decay::remaining(&claim.resources, age, claim.ttl));
+            claims.add_reservation(
+                claim.node,
+                decay::remaining(&claim.resources, age, claim.ttl),
+            );
         } else {
             match bids.last_mut().filter(|b| b.continues_with(claim)) {
                 Some(bid) => bid.claims.push(claim),
-                None => bids.push(Bid { priority: priority(claim), claims: vec![claim] }),
+                None => bids.push(Bid {
+                    priority: priority(claim),
+                    claims: vec![claim],
+                }),
             }
         }
     }
@@ -88,15 +94,24 @@ pub fn predict_claims(
         let mut nodes_ranked = 0;
         for bid in bids {
             nodes_ranked += snapshot.nodes.len();
-            let competes = bid.claims.iter().any(|c| eligible.contains(&c.node)) && nodes_ranked <= RANKED_NODES_MAX;
-            let nodes =
-                if competes { choose(&claims, bid.claims.len(), bid.priority.1) } else { bid.claims.iter().map(|c| c.node).collect() };
+            let competes = bid.claims.iter().any(|c| eligible.contains(&c.node))
+                && nodes_ranked <= RANKED_NODES_MAX;
+            let nodes = if competes {
+                choose(&claims, bid.claims.len(), bid.priority.1)
+            } else {
+                bid.claims.iter().map(|c| c.node).collect()
+            };
             let Resources { cpus, mem, gpus } = bid.claims[0].resources;
-            nodes.into_iter().for_each(|node| claims.add(node, Claimed { cpus, mem, gpus }));
+            nodes
+                .into_iter()
+                .for_each(|node| claims.add(node, Claimed { cpus, mem, gpus }));
         }
     }
 
-    Prediction { claims, seed: own_priority.map_or(seed, |own_priority| own_priority.1) }
+    Prediction {
+        claims,
+        seed: own_priority.map_or(seed, |own_priority| own_priority.1),
+    }
 }
 
 /// Sort key for bids: oldest first, then by a hash that also serves as the bid's tie-break seed.
@@ -106,7 +121,10 @@ type Priority = (Reverse<Duration>, u64);
 ///
 /// Every node computes the same order, because claim ages do not depend on arrival time.
 fn priority(first: &ClaimEntry) -> Priority {
-    (Reverse(first.age), Rng::new(Rng::new(first.claimant.into()).next_u64() ^ u64::from(first.number)).next_u64())
+    (
+        Reverse(first.age),
+        Rng::new(Rng::new(first.claimant.into()).next_u64() ^ u64::from(first.number)).next_u64(),
+    )
 }
 
 impl Bid<'_> {
@@ -114,8 +132,12 @@ impl Bid<'_> {
     /// node, and the same claimant, age and resources.
     fn continues_with(&self, next: &ClaimEntry) -> bool {
         let last = self.claims[self.claims.len() - 1];
-        (last.claimant, last.number.wrapping_add(1), last.age, last.resources)
-            == (next.claimant, next.number, next.age, next.resources)
+        (
+            last.claimant,
+            last.number.wrapping_add(1),
+            last.age,
+            last.resources,
+        ) == (next.claimant, next.number, next.age, next.resources)
             && self.claims.iter().all(|c| c.node != next.node)
     }
 }

@@ -45,7 +45,10 @@ impl Claims {
         for claim in &snapshot.claims {
             let age = claim.age + (now - snapshot.taken);
             if age < claim.ttl {
-                claims.add_reservation(claim.node, decay::remaining(&claim.resources, age, claim.ttl));
+                claims.add_reservation(
+                    claim.node,
+                    decay::remaining(&claim.resources, age, claim.ttl),
+                );
             }
         }
         claims
@@ -54,7 +57,15 @@ impl Claims {
     /// Adds a claim for a job that has not started yet.
     pub fn add(&mut self, node: NodeId, claimed: Claimed) {
         let cpus_without_memory = if claimed.mem > 0.0 { 0.0 } else { claimed.cpus };
-        self.add_reservation(node, Reservation { explicit: claimed, pending_cpus: claimed.cpus, pending_gpus: claimed.gpus, cpus_without_memory });
+        self.add_reservation(
+            node,
+            Reservation {
+                explicit: claimed,
+                pending_cpus: claimed.cpus,
+                pending_gpus: claimed.gpus,
+                cpus_without_memory,
+            },
+        );
     }
 
     /// Adds an already decayed claim.
@@ -90,12 +101,27 @@ impl Claimed {
 
 impl fmt::Display for Claimed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let format_number = |n: f64| if n.fract() == 0.0 { format!("{n:.0}") } else { format!("{n:.2}") };
-        let format_count = |n: f64, noun: &str| format!("{} {noun}{}", format_number(n), if n == 1.0 { "" } else { "s" });
+        let format_number = |n: f64| {
+            if n.fract() == 0.0 {
+                format!("{n:.0}")
+            } else {
+                format!("{n:.2}")
+            }
+        };
+        let format_count = |n: f64, noun: &str| {
+            format!(
+                "{} {noun}{}",
+                format_number(n),
+                if n == 1.0 { "" } else { "s" }
+            )
+        };
 
         let parts = [
             (self.cpus >= 0.005, format_count(self.cpus, "CPU")),
-            (self.mem >= 1e6, format!("{:.1} GiB of memory", self.mem / (1024.0 * 1024.0 * 1024.0))),
+            (
+                self.mem >= 1e6,
+                format!("{:.1} GiB of memory", self.mem / (1024.0 * 1024.0 * 1024.0)),
+            ),
             (self.gpus >= 0.005, format_count(self.gpus, "GPU")),
         ];
 

@@ -30,10 +30,31 @@ pub(crate) fn remaining(resources: &Resources, age: Duration, ttl: Duration) -> 
 
     let ttl_ratio = 1.0 - age / ttl;
     let cpus = resources.cpus * (-age / LOAD_TIME_CONSTANT_SECONDS).exp();
-    let pending_cpus = if age < CPU_PENDING_SECONDS { resources.cpus } else { 0.0 };
-    let cpus_without_memory = if resources.mem > 0.0 { 0.0 } else { resources.cpus * ttl_ratio };
-    let pending_gpus = if age < GPU_PENDING_SECONDS { resources.gpus } else { 0.0 };
-    Reservation { explicit: Claimed { cpus, mem: resources.mem * ttl_ratio, gpus: resources.gpus }, pending_cpus, pending_gpus, cpus_without_memory }
+    let pending_cpus = if age < CPU_PENDING_SECONDS {
+        resources.cpus
+    } else {
+        0.0
+    };
+    let cpus_without_memory = if resources.mem > 0.0 {
+        0.0
+    } else {
+        resources.cpus * ttl_ratio
+    };
+    let pending_gpus = if age < GPU_PENDING_SECONDS {
+        resources.gpus
+    } else {
+        0.0
+    };
+    Reservation {
+        explicit: Claimed {
+            cpus,
+            mem: resources.mem * ttl_ratio,
+            gpus: resources.gpus,
+        },
+        pending_cpus,
+        pending_gpus,
+        cpus_without_memory,
+    }
 }
 
 #[cfg(test)]
@@ -42,11 +63,25 @@ mod tests {
 
     #[test]
     fn decayed_claim_complements_load_average() {
-        let resources = Resources { cpus: 4.0, mem: 8e9, gpus: 2.0 };
+        let resources = Resources {
+            cpus: 4.0,
+            mem: 8e9,
+            gpus: 2.0,
+        };
         let check = |age: f64, cpus: f64, pending_cpus: f64, mem: f64, gpus: f64| {
-            let Reservation { explicit: claimed, pending_cpus: busy, .. } =
-                super::remaining(&resources, Duration::from_secs_f64(age), Duration::from_secs(60));
-            assert!((claimed.cpus - cpus).abs() < 0.01 && (claimed.mem - mem).abs() < 1e6, "{age}: {claimed:?}");
+            let Reservation {
+                explicit: claimed,
+                pending_cpus: busy,
+                ..
+            } = super::remaining(
+                &resources,
+                Duration::from_secs_f64(age),
+                Duration::from_secs(60),
+            );
+            assert!(
+                (claimed.cpus - cpus).abs() < 0.01 && (claimed.mem - mem).abs() < 1e6,
+                "{age}: {claimed:?}"
+            );
             assert_eq!((claimed.gpus, busy), (gpus, pending_cpus), "{age}");
         };
 
@@ -61,8 +96,18 @@ mod tests {
         let mut load = 0.0;
         for step in 1..12 {
             load = (load * 1884.0 + 4.0 * (2048.0 - 1884.0)) / 2048.0;
-            let claimed = super::remaining(&resources, Duration::from_secs(5 * step), Duration::from_secs(60)).explicit;
-            assert!((load + claimed.cpus - 4.0).abs() < 0.01, "after {} s: {load} and {}", 5 * step, claimed.cpus);
+            let claimed = super::remaining(
+                &resources,
+                Duration::from_secs(5 * step),
+                Duration::from_secs(60),
+            )
+            .explicit;
+            assert!(
+                (load + claimed.cpus - 4.0).abs() < 0.01,
+                "after {} s: {load} and {}",
+                5 * step,
+                claimed.cpus
+            );
         }
     }
 }

@@ -1,5 +1,5 @@
 use crate::view::{cpu_count, vital};
-use crate::{RankBy, Claimed, PlacementView, UnmetRequirement};
+use crate::{Claimed, PlacementView, RankBy, UnmetRequirement};
 use peermon_model::{MemberState, NodeEntry, Notice, PeerFault};
 use std::fmt;
 use std::time::Duration;
@@ -85,7 +85,9 @@ impl fmt::Display for ExclusionReason {
                 age.as_secs_f64(),
                 limit.as_secs_f64()
             ),
-            ExclusionReason::Unhealthy(notice) if notice.is_empty() => f.write_str("unhealthy: reports health 0"),
+            ExclusionReason::Unhealthy(notice) if notice.is_empty() => {
+                f.write_str("unhealthy: reports health 0")
+            }
             ExclusionReason::Unhealthy(notice) => write!(f, "unhealthy: {notice}"),
             ExclusionReason::Avoided(fault) => write!(f, "avoided by this node: {fault}"),
             ExclusionReason::SystemCpu(ratio) => write!(
@@ -97,7 +99,10 @@ impl fmt::Display for ExclusionReason {
             ExclusionReason::MissingMetric(name) => write!(f, "no valid value for {name}"),
             ExclusionReason::Unmet(unmet) => unmet.fmt(f),
             ExclusionReason::NoSortKey => f.write_str("no value for any sort expression"),
-            ExclusionReason::Outranked { rank, total, n } => write!(f, "eligible, but ranked {rank} of {total} with {n} requested"),
+            ExclusionReason::Outranked { rank, total, n } => write!(
+                f,
+                "eligible, but ranked {rank} of {total} with {n} requested"
+            ),
         }
     }
 }
@@ -129,7 +134,10 @@ impl PlacementView<'_> {
             return Err(ExclusionReason::ListenOnly);
         }
         if node.state != MemberState::Alive {
-            return Err(ExclusionReason::NotAlive(node.state, node.in_state + (self.now - self.snapshot.taken)));
+            return Err(ExclusionReason::NotAlive(
+                node.state,
+                node.in_state + (self.now - self.snapshot.taken),
+            ));
         }
 
         let age = self.age(node).ok_or(ExclusionReason::NoMetrics)?;
@@ -139,8 +147,13 @@ impl PlacementView<'_> {
         }
 
         if vital(node, "health") == Some(0.0) {
-            let notice = record.notices.iter().find(|n| n.topic.starts_with(Notice::HEALTH));
-            return Err(ExclusionReason::Unhealthy(notice.map_or_else(Box::default, |n| n.text.clone())));
+            let notice = record
+                .notices
+                .iter()
+                .find(|n| n.topic.starts_with(Notice::HEALTH));
+            return Err(ExclusionReason::Unhealthy(
+                notice.map_or_else(Box::default, |n| n.text.clone()),
+            ));
         }
         if let Some(fault) = node.avoided {
             return Err(ExclusionReason::Avoided(fault));
@@ -153,7 +166,11 @@ impl PlacementView<'_> {
     }
 
     /// Returns the capacity of an eligible node. Metrics that `by` does not use default to 0.
-    pub(crate) fn capacity(&self, node: &NodeEntry, by: RankBy) -> Result<Capacity, ExclusionReason> {
+    pub(crate) fn capacity(
+        &self,
+        node: &NodeEntry,
+        by: RankBy,
+    ) -> Result<Capacity, ExclusionReason> {
         let age = self.check_eligible(node)?;
 
         let read_vital = |name, required: bool| match vital(node, name) {
@@ -165,8 +182,14 @@ impl PlacementView<'_> {
 
         let (cores, reservation) = (cpu_count(node), self.reservation(node));
         let claimed = reservation.explicit;
-        let total = node.record.facts.number("mem.total").filter(|t| t.is_finite() && *t > 0.0).unwrap_or(0.0);
-        let assumed_memory = (reservation.cpus_without_memory / cores).min(1.0) * total * ASSUMED_MEMORY_RATIO;
+        let total = node
+            .record
+            .facts
+            .number("mem.total")
+            .filter(|t| t.is_finite() && *t > 0.0)
+            .unwrap_or(0.0);
+        let assumed_memory =
+            (reservation.cpus_without_memory / cores).min(1.0) * total * ASSUMED_MEMORY_RATIO;
 
         let health = vital(node, "health").unwrap_or(1.0).clamp(HEALTH_MIN, 1.0);
         let load = reported.map_or(0.0, |l| self.estimate_load(l, cores, age) + claimed.cpus);

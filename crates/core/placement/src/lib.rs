@@ -33,9 +33,8 @@
 //! assert!(rank(&empty, &Query::default(), Instant::ZERO, 7).best.is_empty());
 //! ```
 
-mod rng;
-mod claims;
 pub mod bidding;
+mod claims;
 mod decay;
 mod eligible;
 pub mod lsf;
@@ -43,15 +42,21 @@ pub mod nodeset;
 mod order;
 mod rank;
 mod requirements;
-mod view;
+mod rng;
 #[cfg(test)]
 mod tests;
+mod view;
 
 pub use claims::{Claimed, Claims};
-pub use eligible::{AGE_MAX_PERIODS, ExclusionReason, ASSUMED_MEMORY_RATIO, SYSTEM_CPU_MAX};
-pub use order::{Order, OrderedNodes, OrderedNode};
-pub use rank::{RankedNode, SATURATION_PENALTY, JOB_THREADS, MEMORY_CAP_QUANTILE, PARALLEL_MEMORY_CAP_QUANTILE, Ranking, rank};
-pub use requirements::{Label, ParseLabelError, Requirements, UnmetRequirement, NodeFilter, parse_bytes};
+pub use eligible::{AGE_MAX_PERIODS, ASSUMED_MEMORY_RATIO, ExclusionReason, SYSTEM_CPU_MAX};
+pub use order::{Order, OrderedNode, OrderedNodes};
+pub use rank::{
+    JOB_THREADS, MEMORY_CAP_QUANTILE, PARALLEL_MEMORY_CAP_QUANTILE, RankedNode, Ranking,
+    SATURATION_PENALTY, rank,
+};
+pub use requirements::{
+    Label, NodeFilter, ParseLabelError, Requirements, UnmetRequirement, parse_bytes,
+};
 pub use view::{JOB_SECONDS, PlacementView};
 
 #[cfg(doc)]
@@ -100,6 +105,12 @@ pub struct Query {
 
 impl Default for Query {
     fn default() -> Self {
-        Query { n: 1, by: RankBy::Both, cpu_delta: 0.25, mem_delta: 1e9, parallel_job: false }
+        Query {
+            n: 1,
+            by: RankBy::Both,
+            cpu_delta: 0.25,
+            mem_delta: 1e9,
+            parallel_job: false,
+        }
     }
 }

@@ -15,7 +15,11 @@ use peermon_model::Snapshot;
 use std::ops::Range;
 
 const fn alias(name: &'static str, expansion: &'static str, unit: &'static str) -> Alias {
-    Alias { name, expansion, unit }
+    Alias {
+        name,
+        expansion,
+        unit,
+    }
 }
 
 /// LSF's load indices and functions, with their peermon equivalents.
@@ -43,11 +47,23 @@ pub static DIALECT: Dialect = Dialect {
     ],
     functions: &[("defined", "known")],
     unsupported: &[
-        ("r15m", "only the one-minute load average is available; use r1m"),
-        ("pg", "use pressure.memory, the ratio of time that tasks were stalled on memory"),
+        (
+            "r15m",
+            "only the one-minute load average is available; use r1m",
+        ),
+        (
+            "pg",
+            "use pressure.memory, the ratio of time that tasks were stalled on memory",
+        ),
         ("io", "use disk.busy, the utilisation of the busiest disk"),
-        ("it", "terminal idle time is not measured; use ls, the number of logged-in users"),
-        ("tmp", "free disk space is not shared with other nodes; use a label"),
+        (
+            "it",
+            "terminal idle time is not measured; use ls, the number of logged-in users",
+        ),
+        (
+            "tmp",
+            "free disk space is not shared with other nodes; use a label",
+        ),
     ],
 };
 
@@ -82,8 +98,15 @@ impl Lsf {
         let mut seen: Vec<&str> = Vec::new();
         let mut offset = 0;
 
-        while let Some(start) = text[offset..].find(|c: char| !c.is_whitespace()).map(|i| offset + i) {
-            let section = &text[start..start + text[start..].find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(text.len() - start)];
+        while let Some(start) = text[offset..]
+            .find(|c: char| !c.is_whitespace())
+            .map(|i| offset + i)
+        {
+            let section = &text[start
+                ..start
+                    + text[start..]
+                        .find(|c: char| !c.is_ascii_alphabetic())
+                        .unwrap_or(text.len() - start)];
             let open = start + section.len();
             if !text[open..].starts_with('[') {
                 if !seen.is_empty() {
@@ -96,8 +119,12 @@ impl Lsf {
 
             let close = find_closing_bracket(text, open)?;
             if seen.contains(&section) {
-                return Err(Error::new(text, start..close + 1, format!("duplicate {section} section"))
-                    .with_hint("use one section, and combine conditions with &&"));
+                return Err(Error::new(
+                    text,
+                    start..close + 1,
+                    format!("duplicate {section} section"),
+                )
+                .with_hint("use one section, and combine conditions with &&"));
             }
             seen.push(section);
 
@@ -107,8 +134,12 @@ impl Lsf {
                 "order" => lsf.order = parse_order(text, body)?,
                 "span" => lsf.parse_span(text, body)?,
                 _ => {
-                    return Err(Error::new(text, start..open, format!("unknown section {section:?}"))
-                        .with_hint("valid sections are select[...], order[...] and span[...]"));
+                    return Err(Error::new(
+                        text,
+                        start..open,
+                        format!("unknown section {section:?}"),
+                    )
+                    .with_hint("valid sections are select[...], order[...] and span[...]"));
                 }
             }
             offset = close + 1;
@@ -116,7 +147,8 @@ impl Lsf {
 
         if seen.is_empty() {
             return Err(
-                Error::new(text, 0..text.len(), "empty resource requirement").with_hint("for example: select[mem>4G] order[r1m]")
+                Error::new(text, 0..text.len(), "empty resource requirement")
+                    .with_hint("for example: select[mem>4G] order[r1m]"),
             );
         }
         Ok(lsf)
@@ -133,16 +165,27 @@ impl Lsf {
     ///
     /// See [`Order::new`].
     pub fn order(&self, delta: f64, snapshot: &Snapshot) -> Result<Option<Order>, Error> {
-        if self.order.is_empty() { Ok(None) } else { Order::new(&self.order, delta, snapshot).map(Some) }
+        if self.order.is_empty() {
+            Ok(None)
+        } else {
+            Order::new(&self.order, delta, snapshot).map(Some)
+        }
     }
 
     fn parse_span(&mut self, text: &str, range: Range<usize>) -> Result<(), Error> {
         let body = text[range.clone()].trim();
-        let error =
-            |message: &str| Error::new(text, range.clone(), message).with_hint("for example: span[n=4], span[hosts=1] or span[ptile=2]");
+        let error = |message: &str| {
+            Error::new(text, range.clone(), message)
+                .with_hint("for example: span[n=4], span[hosts=1] or span[ptile=2]")
+        };
 
-        let (key, number) = body.split_once('=').ok_or_else(|| error("expected KEY=NUMBER"))?;
-        let number: usize = number.trim().parse().map_err(|_| error("expected an integer after ="))?;
+        let (key, number) = body
+            .split_once('=')
+            .ok_or_else(|| error("expected KEY=NUMBER"))?;
+        let number: usize = number
+            .trim()
+            .parse()
+            .map_err(|_| error("expected an integer after ="))?;
         if number == 0 || number > SPAN_MAX {
             return Err(error("the number must be between 1 and 100000"));
         }
@@ -158,8 +201,12 @@ impl Lsf {
 
 /// Returns the offset of the first unquoted `]` after `open`.
 fn find_closing_bracket(text: &str, open: usize) -> Result<usize, Error> {
-    let end = unquoted_chars(text, open + 1..text.len()).find(|(_, c)| *c == ']').map(|(i, _)| i);
-    end.ok_or_else(|| Error::new(text, open..open + 1, "unclosed bracket").with_hint("end the section with ]"))
+    let end = unquoted_chars(text, open + 1..text.len())
+        .find(|(_, c)| *c == ']')
+        .map(|(i, _)| i);
+    end.ok_or_else(|| {
+        Error::new(text, open..open + 1, "unclosed bracket").with_hint("end the section with ]")
+    })
 }
 
 /// Returns the characters in `range` that are outside quotes, with their byte offsets.
@@ -167,38 +214,50 @@ fn unquoted_chars(text: &str, range: Range<usize>) -> impl Iterator<Item = (usiz
     let start = range.start;
     let mut quote = None;
     let mut escaped = false;
-    text[range].char_indices().filter_map(move |(i, c)| match quote {
-        Some(_) if std::mem::take(&mut escaped) => None,
-        Some(q) => {
-            escaped = c == '\\';
-            if c == q {
-                quote = None;
+    text[range]
+        .char_indices()
+        .filter_map(move |(i, c)| match quote {
+            Some(_) if std::mem::take(&mut escaped) => None,
+            Some(q) => {
+                escaped = c == '\\';
+                if c == q {
+                    quote = None;
+                }
+                None
             }
-            None
-        }
-        None if matches!(c, '"' | '\'') => {
-            quote = Some(c);
-            None
-        }
-        None => Some((start + i, c)),
-    })
+            None if matches!(c, '"' | '\'') => {
+                quote = Some(c);
+                None
+            }
+            None => Some((start + i, c)),
+        })
 }
 
 /// Parses the body of `order[...]` into keys for which higher is better.
 fn parse_order(text: &str, range: Range<usize>) -> Result<Vec<Expression>, Error> {
     let mut keys = Vec::new();
     let mut start = range.start;
-    let ends = unquoted_chars(text, range.clone()).filter(|(_, c)| *c == ':').map(|(i, _)| i);
+    let ends = unquoted_chars(text, range.clone())
+        .filter(|(_, c)| *c == ':')
+        .map(|(i, _)| i);
     for end in ends.chain([range.end]) {
         if keys.len() == ORDER_KEYS_MAX {
-            return Err(Error::new(text, start..range.end, format!("more than {ORDER_KEYS_MAX} sort keys")));
+            return Err(Error::new(
+                text,
+                start..range.end,
+                format!("more than {ORDER_KEYS_MAX} sort keys"),
+            ));
         }
 
         let name = text[start..end].trim();
         let name = name.strip_prefix('-').map_or(name, str::trim_start);
         let expression = Expression::parse_range(text, start..end, &DIALECT)?;
         // If the user reversed the index with `-`, the two negations cancel.
-        keys.push(if LOWER_IS_BETTER.contains(&name) { expression.negated() } else { expression });
+        keys.push(if LOWER_IS_BETTER.contains(&name) {
+            expression.negated()
+        } else {
+            expression
+        });
         start = end + 1;
     }
     Ok(keys)

@@ -1,7 +1,7 @@
 //! Ranks nodes by user-defined expressions.
 
 use crate::rng::Rng;
-use crate::{ExclusionReason, PlacementView, NodeFilter};
+use crate::{ExclusionReason, NodeFilter, PlacementView};
 use peermon_expr::{Dimension, Error, Expression, Measure, NodeKey, NodeSchema};
 use peermon_model::Snapshot;
 use std::cmp::Ordering;
@@ -33,9 +33,16 @@ impl Order {
     pub fn new(keys: &[Expression], delta: f64, snapshot: &Snapshot) -> Result<Order, Error> {
         let schema = NodeSchema::from_snapshot(snapshot);
         let sources = keys.iter().map(ToString::to_string).collect();
-        let keys = keys.iter().map(|k| k.measure(&schema)).collect::<Result<_, _>>()?;
+        let keys = keys
+            .iter()
+            .map(|k| k.measure(&schema))
+            .collect::<Result<_, _>>()?;
         // `max` also maps NaN to 0.
-        Ok(Order { keys, sources, delta: delta.max(0.0) })
+        Ok(Order {
+            keys,
+            sources,
+            delta: delta.max(0.0),
+        })
     }
 
     /// Returns a human-readable explanation of a node's rank.
@@ -48,7 +55,9 @@ impl Order {
             .zip(&self.sources)
             .zip(&ranked.keys)
             .map(|((key, text), value)| {
-                let Some(value) = value else { return format!("{text} is unknown") };
+                let Some(value) = value else {
+                    return format!("{text} is unknown");
+                };
                 let mut reason = format!("{text} = {}", format_value(*value, key.dimension()));
                 let inputs: Vec<String> = key
                     .values(&row)
@@ -71,7 +80,10 @@ impl Order {
         reasons.push(crate::rank::describe_better(ranked.better));
         if ranked.tied > 1 {
             let percent = self.delta * 100.0;
-            reasons.push(format!("one of {} tied nodes (within {percent:.0} %), ordered randomly", ranked.tied));
+            reasons.push(format!(
+                "one of {} tied nodes (within {percent:.0} %), ordered randomly",
+                ranked.tied
+            ));
         }
         reasons
     }
@@ -111,7 +123,11 @@ impl PlacementView<'_> {
         let mut result = OrderedNodes::default();
         let mut rows = Vec::new();
         for (index, node) in self.snapshot.nodes.iter().enumerate() {
-            let age = match self.check_eligible(node).and_then(|age| self.check(filter, node).map(|()| age).map_err(ExclusionReason::Unmet)) {
+            let age = match self.check_eligible(node).and_then(|age| {
+                self.check(filter, node)
+                    .map(|()| age)
+                    .map_err(ExclusionReason::Unmet)
+            }) {
                 Ok(age) => age,
                 Err(reason) => {
                     result.excluded.push((index, reason));
@@ -125,18 +141,36 @@ impl PlacementView<'_> {
                 result.excluded.push((index, ExclusionReason::NoSortKey));
                 continue;
             }
-            rows.push(OrderedNode { index, keys, age, rank: 0, tied: 0, better: 0 });
+            rows.push(OrderedNode {
+                index,
+                keys,
+                age,
+                rank: 0,
+                tied: 0,
+                better: 0,
+            });
         }
 
         // Make the result independent of the snapshot's order.
         rows.sort_by_key(|r| self.snapshot.nodes[r.index].record.id);
-        let tie_break = |r: &OrderedNode| Rng::for_node(seed, &self.snapshot.nodes[r.index].record.id).next_u64();
+        let tie_break = |r: &OrderedNode| {
+            Rng::for_node(seed, &self.snapshot.nodes[r.index].record.id).next_u64()
+        };
         sort_and_group(&mut rows, 0, order, &tie_break, 0);
 
         let total = rows.len();
         let outranked = rows.split_off(n.min(total));
         result.best = rows;
-        let outranked = outranked.into_iter().map(|r| (r.index, ExclusionReason::Outranked { rank: r.rank, total, n }));
+        let outranked = outranked.into_iter().map(|r| {
+            (
+                r.index,
+                ExclusionReason::Outranked {
+                    rank: r.rank,
+                    total,
+                    n,
+                },
+            )
+        });
         result.excluded.splice(0..0, outranked);
         result
     }
@@ -144,7 +178,13 @@ impl PlacementView<'_> {
 
 /// Recursively sorts `rows`, which tie on all keys before `key`, and assigns their ranks. `better`
 /// is the number of rows ranked ahead of them.
-fn sort_and_group(rows: &mut [OrderedNode], key: usize, order: &Order, tie_break: &dyn Fn(&OrderedNode) -> u64, mut better: usize) {
+fn sort_and_group(
+    rows: &mut [OrderedNode],
+    key: usize,
+    order: &Order,
+    tie_break: &dyn Fn(&OrderedNode) -> u64,
+    mut better: usize,
+) {
     if key == order.keys.len() {
         rows.sort_by_cached_key(tie_break);
         let tied = rows.len();
@@ -155,7 +195,11 @@ fn sort_and_group(rows: &mut [OrderedNode], key: usize, order: &Order, tie_break
     }
 
     rows.sort_by(|a, b| highest_first(a.keys[key], b.keys[key]));
-    let min_scale = if order.keys[key].dimension() == Dimension::PLAIN { 1.0 } else { 0.0 };
+    let min_scale = if order.keys[key].dimension() == Dimension::PLAIN {
+        1.0
+    } else {
+        0.0
+    };
     let mut rest = rows;
     while let Some(leader) = rest.first().map(|r| r.keys[key]) {
         let is_tied = |r: &OrderedNode| match (leader, r.keys[key]) {

@@ -1,7 +1,7 @@
-use crate::rng::Rng;
 use crate::eligible::Capacity;
+use crate::rng::Rng;
 use crate::view::vital;
-use crate::{RankBy, Claimed, Query, ExclusionReason, PlacementView, NodeFilter};
+use crate::{Claimed, ExclusionReason, NodeFilter, PlacementView, Query, RankBy};
 use peermon_model::{Instant, Snapshot};
 use std::time::Duration;
 
@@ -79,9 +79,14 @@ impl RankedNode {
                     memory += &format!(" (scored as {:.1} GiB)", gib(self.scored_memory));
                 }
                 let (load, with_job) = (self.load_per_core, self.scored_load);
-                let saturated = if self.saturated { format!(", {SATURATION_PENALTY}x penalty for no idle CPU") } else { String::new() };
+                let saturated = if self.saturated {
+                    format!(", {SATURATION_PENALTY}x penalty for no idle CPU")
+                } else {
+                    String::new()
+                };
                 format!(
-                    "{memory}, load per core {load:.2} ({with_job:.2} with {JOB_THREADS} more threads){saturated}; score {:.1} GiB",
+                    "{memory}, load per core {load:.2} ({with_job:.2} with {JOB_THREADS} more \
+                     threads){saturated}; score {:.1} GiB",
                     gib(self.score)
                 )
             }
@@ -92,7 +97,8 @@ impl RankedNode {
         if query.by.uses_cpu() && !has_claims && self.load_per_core - self.reported_load >= 0.005 {
             let (reported, age) = (self.reported_load, self.age.as_secs_f64());
             reasons.push(format!(
-                "reported load per core {reported:.2} is {age:.1} s old; adjusted towards the cluster mean"
+                "reported load per core {reported:.2} is {age:.1} s old; adjusted towards the \
+                 cluster mean"
             ));
         }
 
@@ -101,7 +107,10 @@ impl RankedNode {
                 bytes if bytes < 1e6 => String::new(),
                 bytes => format!(", plus {:.1} GiB assumed for CPU-only claims", gib(bytes)),
             };
-            reasons.push(format!("reserved by claims: {}{assumed_memory}", self.claimed));
+            reasons.push(format!(
+                "reserved by claims: {}{assumed_memory}",
+                self.claimed
+            ));
         }
 
         reasons.push(describe_better(self.better));
@@ -112,7 +121,8 @@ impl RankedNode {
                 RankBy::Both => format!("{} load per core and {gb} GB", query.cpu_delta),
             };
             reasons.push(format!(
-                "one of {} tied nodes (within {deltas}), ordered randomly, weighted by spare capacity",
+                "one of {} tied nodes (within {deltas}), ordered randomly, weighted by spare \
+                 capacity",
                 self.tied
             ));
         }
@@ -170,18 +180,38 @@ impl PlacementView<'_> {
     pub fn rank(&self, query: &Query, filter: &NodeFilter, seed: u64) -> Ranking {
         let mut excluded = Vec::new();
         let mut candidates = Vec::new();
-        let memory_cap = if query.by == RankBy::Both { self.memory_cap(query.parallel_job) } else { f64::INFINITY };
+        let memory_cap = if query.by == RankBy::Both {
+            self.memory_cap(query.parallel_job)
+        } else {
+            f64::INFINITY
+        };
 
         for (index, node) in self.snapshot.nodes.iter().enumerate() {
             let checked = self.capacity(node, query.by);
-            match checked.and_then(|capacity| self.check(filter, node).map(|()| capacity).map_err(ExclusionReason::Unmet)) {
+            match checked.and_then(|capacity| {
+                self.check(filter, node)
+                    .map(|()| capacity)
+                    .map_err(ExclusionReason::Unmet)
+            }) {
                 Ok(capacity) => {
-                    let job_load = if query.by == RankBy::Both { JOB_THREADS / capacity.cores } else { 0.0 };
+                    let job_load = if query.by == RankBy::Both {
+                        JOB_THREADS / capacity.cores
+                    } else {
+                        0.0
+                    };
                     // A single-CPU node is rarely fully idle, so half a CPU is enough there.
                     let min_idle = (capacity.cores / 2.0).min(1.0);
-                    let saturated = query.by == RankBy::Both && (1.0 - capacity.load_per_core) * capacity.cores < min_idle - 1e-9;
-                    let (load_per_core, available) = (capacity.load_per_core + job_load, capacity.available.min(memory_cap));
-                    let inputs = ScoreInputs { load_per_core, available, saturated };
+                    let saturated = query.by == RankBy::Both
+                        && (1.0 - capacity.load_per_core) * capacity.cores < min_idle - 1e-9;
+                    let (load_per_core, available) = (
+                        capacity.load_per_core + job_load,
+                        capacity.available.min(memory_cap),
+                    );
+                    let inputs = ScoreInputs {
+                        load_per_core,
+                        available,
+                        saturated,
+                    };
                     candidates.push(Candidate {
                         index,
                         capacity,
@@ -202,8 +232,16 @@ impl PlacementView<'_> {
     ///
     /// It uses reported values, so that a claim on one node does not change other nodes' scores.
     fn memory_cap(&self, parallel_job: bool) -> f64 {
-        let quantile = if parallel_job { PARALLEL_MEMORY_CAP_QUANTILE } else { MEMORY_CAP_QUANTILE };
-        let eligible = self.snapshot.nodes.iter().filter(|n| self.check_eligible(n).is_ok());
+        let quantile = if parallel_job {
+            PARALLEL_MEMORY_CAP_QUANTILE
+        } else {
+            MEMORY_CAP_QUANTILE
+        };
+        let eligible = self
+            .snapshot
+            .nodes
+            .iter()
+            .filter(|n| self.check_eligible(n).is_ok());
         let mut reported: Vec<f64> = eligible.filter_map(|n| vital(n, "mem.available")).collect();
         if reported.is_empty() {
             return f64::INFINITY;
@@ -224,7 +262,10 @@ fn build_ranking(
 ) -> Ranking {
     let id = |c: &Candidate| snapshot.nodes[c.index].record.id;
     candidates.sort_by(|a, b| {
-        let by_score = b.score.total_cmp(&a.score).then(b.inputs.available.total_cmp(&a.inputs.available));
+        let by_score = b
+            .score
+            .total_cmp(&a.score)
+            .then(b.inputs.available.total_cmp(&a.inputs.available));
         by_score.then_with(|| id(a).cmp(&id(b)))
     });
     let groups = assign_groups(&mut candidates, query);
@@ -242,14 +283,29 @@ fn build_ranking(
     let mut best = Vec::with_capacity(query.n.min(total));
     let mut outranked = Vec::new();
     let mut better = 0;
-    let sizes = groups.iter().flat_map(|size| std::iter::repeat_n(*size, *size)).chain(std::iter::repeat(1));
+    let sizes = groups
+        .iter()
+        .flat_map(|size| std::iter::repeat_n(*size, *size))
+        .chain(std::iter::repeat(1));
     for (i, (c, tied)) in candidates.iter().zip(sizes).enumerate() {
         if i > 0 && c.group != candidates[i - 1].group {
             better = i;
         }
         if i < query.n {
-            let Capacity { load_per_core, reported_load, available, age, claimed, assumed_memory, .. } = c.capacity;
-            let ScoreInputs { load_per_core: scored_load, available: scored_memory, saturated } = c.inputs;
+            let Capacity {
+                load_per_core,
+                reported_load,
+                available,
+                age,
+                claimed,
+                assumed_memory,
+                ..
+            } = c.capacity;
+            let ScoreInputs {
+                load_per_core: scored_load,
+                available: scored_memory,
+                saturated,
+            } = c.inputs;
             best.push(RankedNode {
                 index: c.index,
                 score: c.score,
@@ -267,19 +323,30 @@ fn build_ranking(
                 better,
             });
         } else {
-            outranked.push((c.index, ExclusionReason::Outranked { rank: i + 1, total, n: query.n }));
+            outranked.push((
+                c.index,
+                ExclusionReason::Outranked {
+                    rank: i + 1,
+                    total,
+                    n: query.n,
+                },
+            ));
         }
     }
 
     outranked.append(&mut excluded);
-    Ranking { best, excluded: outranked }
+    Ranking {
+        best,
+        excluded: outranked,
+    }
 }
 
 /// Shuffles a tie group, weighting each node by its fraction of the group's idle CPUs or memory
 /// (the smaller of the two for [`RankBy::Both`]). A burst of jobs then fills nodes in proportion to
 /// their size.
 fn shuffle_ties(tied: &mut [Candidate], by: RankBy, rng_for: impl Fn(&Candidate) -> Rng) {
-    let idle = |c: &Candidate| (c.capacity.cores * (1.0 - c.capacity.load_per_core)).max(IDLE_CPUS_MIN);
+    let idle =
+        |c: &Candidate| (c.capacity.cores * (1.0 - c.capacity.load_per_core)).max(IDLE_CPUS_MIN);
     let memory = |c: &Candidate| c.capacity.available.max(1.0);
     let total_idle: f64 = tied.iter().map(idle).sum();
     let total_memory: f64 = tied.iter().map(memory).sum();
@@ -301,7 +368,15 @@ fn score(by: RankBy, inputs: ScoreInputs) -> f64 {
         // Subtract rather than negate, so that an idle node scores 0.0 and not -0.0.
         RankBy::Cpu => 0.0 - inputs.load_per_core,
         RankBy::Mem => inputs.available,
-        RankBy::Both => inputs.available / (1.0 + inputs.load_per_core) / if inputs.saturated { SATURATION_PENALTY } else { 1.0 },
+        RankBy::Both => {
+            inputs.available
+                / (1.0 + inputs.load_per_core)
+                / if inputs.saturated {
+                    SATURATION_PENALTY
+                } else {
+                    1.0
+                }
+        }
     }
 }
 
@@ -324,8 +399,11 @@ fn assign_groups(candidates: &mut [Candidate], query: &Query) -> Vec<usize> {
 
         let best = candidates[leader].inputs;
         // Stop scanning below the lowest score a member can have, with a margin for rounding.
-        let worst =
-            ScoreInputs { load_per_core: best.load_per_core + cpu_delta, available: (best.available - mem_delta).max(0.0), ..best };
+        let worst = ScoreInputs {
+            load_per_core: best.load_per_core + cpu_delta,
+            available: (best.available - mem_delta).max(0.0),
+            ..best
+        };
         let floor = score(query.by, worst);
         let floor = floor - floor.abs() * 1e-9;
 
@@ -335,8 +413,10 @@ fn assign_groups(candidates: &mut [Candidate], query: &Query) -> Vec<usize> {
                 break;
             }
             let is_tied = c.inputs.saturated == best.saturated
-                && (!query.by.uses_cpu() || (c.inputs.load_per_core - best.load_per_core).abs() <= cpu_delta)
-                && (!query.by.uses_memory() || (c.inputs.available - best.available).abs() <= mem_delta);
+                && (!query.by.uses_cpu()
+                    || (c.inputs.load_per_core - best.load_per_core).abs() <= cpu_delta)
+                && (!query.by.uses_memory()
+                    || (c.inputs.available - best.available).abs() <= mem_delta);
             if c.group.is_none() && is_tied {
                 c.group = Some(sizes.len());
                 size += 1;

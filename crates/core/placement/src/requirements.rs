@@ -27,7 +27,11 @@ pub struct ParseLabelError(String);
 
 impl fmt::Display for ParseLabelError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "invalid label {:?}: expected KEY or KEY=VALUE without control characters", self.0)
+        write!(
+            f,
+            "invalid label {:?}: expected KEY or KEY=VALUE without control characters",
+            self.0
+        )
     }
 }
 impl std::error::Error for ParseLabelError {}
@@ -39,7 +43,10 @@ impl FromStr for Label {
         if key.is_empty() || s.contains(char::is_control) {
             return Err(ParseLabelError(s.into()));
         }
-        Ok(Label { key: key.into(), value: value.map(Into::into) })
+        Ok(Label {
+            key: key.into(),
+            value: value.map(Into::into),
+        })
     }
 }
 
@@ -50,11 +57,16 @@ impl FromStr for Label {
 /// Returns an error unless `text` is a non-negative constant with a byte unit.
 pub fn parse_bytes(text: &str) -> Result<f64, Error> {
     let amount = text.parse::<Expression>()?.measure(&NodeSchema::new())?;
-    let error = |message: &str| Error::new(text, 0..text.len(), message).with_hint("for example: 8GiB, 8G or 500MB");
+    let error = |message: &str| {
+        Error::new(text, 0..text.len(), message).with_hint("for example: 8GiB, 8G or 500MB")
+    };
     if amount.names().next().is_some() || amount.dimension() != Dimension::BYTES {
         return Err(error("expected a memory size"));
     }
-    amount.constant().filter(|b| *b >= 0.0).ok_or_else(|| error("a memory size cannot be negative"))
+    amount
+        .constant()
+        .filter(|b| *b >= 0.0)
+        .ok_or_else(|| error("a memory size cannot be negative"))
 }
 
 /// The resources and properties that a job needs. The default matches every node.
@@ -87,23 +99,34 @@ impl Requirements {
         let schema = NodeSchema::from_snapshot(snapshot);
         let mut filter = NodeFilter::default();
         let mut add = |description: String, text: String| -> Result<(), Error> {
-            filter.conditions.push((description, text.parse::<Expression>()?.condition(&schema)?));
+            filter
+                .conditions
+                .push((description, text.parse::<Expression>()?.condition(&schema)?));
             Ok(())
         };
 
         // Skip zero amounts, so that they also match nodes that do not report the metric.
         if let Some(n) = self.cpus.filter(|n| *n > 0) {
             let idle = f64::from(n) - LOAD_TOLERANCE;
-            add(format!("{n} idle CPUs"), format!("cpu.threads >= {n} && cpu.threads - load.1 >= {idle}"))?;
+            add(
+                format!("{n} idle CPUs"),
+                format!("cpu.threads >= {n} && cpu.threads - load.1 >= {idle}"),
+            )?;
         }
         if let Some(b) = self.mem.filter(|b| *b > 0.0) {
-            add(format!("{:.1} GiB of memory available", gib(b)), format!("mem.available >= {}B", clamp_bytes(b)))?;
+            add(
+                format!("{:.1} GiB of memory available", gib(b)),
+                format!("mem.available >= {}B", clamp_bytes(b)),
+            )?;
         }
         if let Some(n) = self.gpus.filter(|n| *n > 0) {
             let plural = if n == 1 { "" } else { "s" };
             add(format!("{n} GPU{plural}"), format!("gpu.count >= {n}"))?;
             // Some drivers do not report memory usage.
-            let free = format!("gpu.count * (1 - default(gpu.mem.used, 0)) >= {}", f64::from(n) * (1.0 - GPU_TOLERANCE));
+            let free = format!(
+                "gpu.count * (1 - default(gpu.mem.used, 0)) >= {}",
+                f64::from(n) * (1.0 - GPU_TOLERANCE)
+            );
             add(format!("{n} free GPU{plural}"), free)?;
         }
         if let Some(b) = self.gpu_mem.filter(|b| *b > 0.0) {
@@ -115,14 +138,22 @@ impl Requirements {
             let key = quoted(key);
             match value {
                 None => add(format!("label {key}"), format!("tag({key})"))?,
-                Some(v) => add(format!("label {key} with value {}", quoted(v)), format!("label.{key} == {}", quoted(v)))?,
+                Some(v) => add(
+                    format!("label {key} with value {}", quoted(v)),
+                    format!("label.{key} == {}", quoted(v)),
+                )?,
             }
         }
         if let Some(zone) = &self.zone {
-            add(format!("zone {zone}"), format!("zone == {}", quoted(zone.as_str())))?;
+            add(
+                format!("zone {zone}"),
+                format!("zone == {}", quoted(zone.as_str())),
+            )?;
         }
         for e in &self.conditions {
-            filter.conditions.push((e.to_string(), e.condition(&schema)?));
+            filter
+                .conditions
+                .push((e.to_string(), e.condition(&schema)?));
         }
 
         Ok(filter)
@@ -135,7 +166,11 @@ fn gib(bytes: f64) -> f64 {
 
 /// Clamps `bytes` to a finite, non-negative value that is valid as an expression literal.
 fn clamp_bytes(bytes: f64) -> f64 {
-    if bytes.is_nan() { 0.0 } else { bytes.clamp(0.0, 1e300) }
+    if bytes.is_nan() {
+        0.0
+    } else {
+        bytes.clamp(0.0, 1e300)
+    }
 }
 
 fn quoted(text: &str) -> String {
@@ -150,13 +185,22 @@ pub struct NodeFilter {
 
 impl NodeFilter {
     /// Checks a node and returns the first requirement that it fails.
-    pub(crate) fn check(&self, row: &impl Row<NodeKey>, claimed: Claimed) -> Result<(), UnmetRequirement> {
+    pub(crate) fn check(
+        &self,
+        row: &impl Row<NodeKey>,
+        claimed: Claimed,
+    ) -> Result<(), UnmetRequirement> {
         for (description, condition) in &self.conditions {
             let result = condition.evaluate(row);
             if result != Some(true) {
                 let values = condition.values(row);
                 let values = values.into_iter().map(|(n, v)| (n.into(), v)).collect();
-                return Err(UnmetRequirement { description: description.clone(), known: result.is_some(), values, claimed });
+                return Err(UnmetRequirement {
+                    description: description.clone(),
+                    known: result.is_some(),
+                    values,
+                    claimed,
+                });
             }
         }
         Ok(())
@@ -178,7 +222,11 @@ pub struct UnmetRequirement {
 
 impl fmt::Display for UnmetRequirement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let verdict = if self.known { "does not meet" } else { "cannot check" };
+        let verdict = if self.known {
+            "does not meet"
+        } else {
+            "cannot check"
+        };
         write!(f, "{verdict} requirement: {}", self.description)?;
 
         for (i, (name, value)) in self.values.iter().enumerate() {
@@ -192,6 +240,10 @@ impl fmt::Display for UnmetRequirement {
             f.write_str(")")?;
         }
 
-        if self.claimed.is_negligible() { Ok(()) } else { write!(f, "; reserved by claims: {}", self.claimed) }
+        if self.claimed.is_negligible() {
+            Ok(())
+        } else {
+            write!(f, "; reserved by claims: {}", self.claimed)
+        }
     }
 }

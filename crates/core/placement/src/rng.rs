@@ -48,7 +48,14 @@ mod tests {
     fn matches_splitmix64_test_vector() {
         let mut rng = Rng::new(1_234_567);
         let actual: Vec<u64> = (0..3).map(|_| rng.next_u64()).collect();
-        assert_eq!(actual, [6_457_827_717_110_365_317, 3_203_168_211_198_807_973, 9_817_491_932_198_370_423]);
+        assert_eq!(
+            actual,
+            [
+                6_457_827_717_110_365_317,
+                3_203_168_211_198_807_973,
+                9_817_491_932_198_370_423
+            ]
+        );
     }
 
     #[test]
@@ -60,12 +67,18 @@ mod tests {
             let keys = weights.map(|w| rng.weighted_key(w));
             assert!(keys.iter().all(|p| p.is_finite() && *p >= 0.0));
             let min = keys.iter().copied().fold(f64::INFINITY, f64::min);
-            wins[keys.iter().position(|p| *p == min).expect("the minimum is one of the keys")] += 1;
+            wins[keys
+                .iter()
+                .position(|p| *p == min)
+                .expect("the minimum is one of the keys")] += 1;
         }
 
         // The standard deviation is below 60.
         let near = |n: u32, expected: u32| n.abs_diff(expected) < 250;
-        assert!(near(wins[0], 2_000) && near(wins[1], 4_000) && near(wins[2], 8_000), "{wins:?}");
+        assert!(
+            near(wins[0], 2_000) && near(wins[1], 4_000) && near(wins[2], 8_000),
+            "{wins:?}"
+        );
     }
 
     #[test]
@@ -82,6 +95,9 @@ mod tests {
 
         assert_eq!(counts.len(), 24);
         // Each count has mean 1,000 and standard deviation 31.
-        assert!(counts.values().all(|n| (850..1150).contains(n)), "{counts:?}");
+        assert!(
+            counts.values().all(|n| (850..1150).contains(n)),
+            "{counts:?}"
+        );
     }
 }

@@ -1,14 +1,15 @@
-use crate::{AGE_MAX_PERIODS, RankBy, Query, ExclusionReason, rank};
+use crate::{AGE_MAX_PERIODS, ExclusionReason, Query, RankBy, rank};
 use peermon_model::{
-    Facts, Incarnation, Instant, MemberState, NodeEntry, NodeId, Record, Sequence, Snapshot, Value, Vitals, vitals,
+    Facts, Incarnation, Instant, MemberState, NodeEntry, NodeId, Record, Sequence, Snapshot, Value,
+    Vitals, vitals,
 };
 use proptest::prelude::*;
 use std::sync::Arc;
 use std::time::Duration;
 
 mod bidding;
-mod view;
 mod requirements;
+mod view;
 
 const GB: f64 = 1e9;
 const NOW: Instant = Instant::from_millis(100_000);
@@ -70,10 +71,18 @@ fn entry(number: u8, m: &Machine) -> NodeEntry {
     };
 
     let mut row = Vitals::default();
-    for (name, value) in [("load.1", m.load), ("mem.available", m.memory), ("cpu.system.max3m", m.system), ("health", m.health)] {
+    for (name, value) in [
+        ("load.1", m.load),
+        ("mem.available", m.memory),
+        ("cpu.system.max3m", m.system),
+        ("health", m.health),
+    ] {
         let v = vitals::find(name).expect("a vital");
         if let Some(value) = value {
-            row.put(v.slot, v.quantiser.encode(value, record.scale(&v.quantiser)));
+            row.put(
+                v.slot,
+                v.quantiser.encode(value, record.scale(&v.quantiser)),
+            );
         }
     }
 
@@ -90,7 +99,11 @@ fn entry(number: u8, m: &Machine) -> NodeEntry {
 }
 
 fn snapshot_of(machines: &[Machine]) -> Snapshot {
-    let nodes = machines.iter().enumerate().map(|(i, m)| entry(i as u8, m)).collect();
+    let nodes = machines
+        .iter()
+        .enumerate()
+        .map(|(i, m)| entry(i as u8, m))
+        .collect();
     Snapshot {
         taken: NOW,
         me: NodeId([0; 32]),
@@ -103,7 +116,12 @@ fn snapshot_of(machines: &[Machine]) -> Snapshot {
 }
 
 fn query_all(by: RankBy) -> Query {
-    Query { n: usize::MAX, by, cpu_delta: 0.1, ..Query::default() }
+    Query {
+        n: usize::MAX,
+        by,
+        cpu_delta: 0.1,
+        ..Query::default()
+    }
 }
 
 /// Returns the tie groups of a ranking, each as a sorted list of node indices.
@@ -114,7 +132,10 @@ fn groups(machines: &[Machine], query: &Query, seed: u64) -> Vec<Vec<usize>> {
         if i == c.better {
             groups.push(Vec::new());
         }
-        groups.last_mut().expect("the first node starts a group").push(c.index);
+        groups
+            .last_mut()
+            .expect("the first node starts a group")
+            .push(c.index);
     }
     groups.iter_mut().for_each(|g| g.sort_unstable());
     groups
@@ -129,7 +150,11 @@ fn better_nodes_come_first() {
         machine(8.0, 1.0, 190.0 * GB), // load per core 8, score 21 / 3
     ];
     let check = |by, expected: &[usize]| {
-        let actual: Vec<_> = rank(&snapshot_of(&machines), &query_all(by), NOW, 1).best.iter().map(|c| c.index).collect();
+        let actual: Vec<_> = rank(&snapshot_of(&machines), &query_all(by), NOW, 1)
+            .best
+            .iter()
+            .map(|c| c.index)
+            .collect();
         assert_eq!(actual, expected, "{by:?}");
     };
 
@@ -141,56 +166,220 @@ fn better_nodes_come_first() {
 #[test]
 fn tie_groups_are_relative_to_their_leader() {
     // Each node is within one delta of the next, but ties do not chain.
-    let chain: Vec<_> = (0..5).map(|i| machine(0.0, 4.0, 100.0 * GB - f64::from(i) * GB)).collect();
-    assert_eq!(groups(&chain, &query_all(RankBy::Mem), 1), [vec![0, 1], vec![2, 3], vec![4]]);
-    assert_eq!(groups(&chain, &Query { mem_delta: 0.0, ..query_all(RankBy::Mem) }, 1).len(), 5);
-    assert_eq!(groups(&chain, &Query { mem_delta: f64::NAN, ..query_all(RankBy::Mem) }, 1).len(), 5);
-    assert_eq!(groups(&chain, &Query { mem_delta: f64::INFINITY, ..query_all(RankBy::Both) }, 1).len(), 1);
+    let chain: Vec<_> = (0..5)
+        .map(|i| machine(0.0, 4.0, 100.0 * GB - f64::from(i) * GB))
+        .collect();
+    assert_eq!(
+        groups(&chain, &query_all(RankBy::Mem), 1),
+        [vec![0, 1], vec![2, 3], vec![4]]
+    );
+    assert_eq!(
+        groups(
+            &chain,
+            &Query {
+                mem_delta: 0.0,
+                ..query_all(RankBy::Mem)
+            },
+            1
+        )
+        .len(),
+        5
+    );
+    assert_eq!(
+        groups(
+            &chain,
+            &Query {
+                mem_delta: f64::NAN,
+                ..query_all(RankBy::Mem)
+            },
+            1
+        )
+        .len(),
+        5
+    );
+    assert_eq!(
+        groups(
+            &chain,
+            &Query {
+                mem_delta: f64::INFINITY,
+                ..query_all(RankBy::Both)
+            },
+            1
+        )
+        .len(),
+        1
+    );
 
     // Node 1 has the closer score, but its memory differs from node 0's by more than the delta.
-    let mixed = [machine(0.0, 4.0, 100.0 * GB), machine(0.0, 4.0, 95.0 * GB), machine(0.25, 4.0, 99.0 * GB)];
-    assert_eq!(groups(&mixed, &query_all(RankBy::Both), 1), [vec![0, 2], vec![1]]);
+    let mixed = [
+        machine(0.0, 4.0, 100.0 * GB),
+        machine(0.0, 4.0, 95.0 * GB),
+        machine(0.25, 4.0, 99.0 * GB),
+    ];
+    assert_eq!(
+        groups(&mixed, &query_all(RankBy::Both), 1),
+        [vec![0, 2], vec![1]]
+    );
 }
 
 #[test]
 fn excluded_nodes_have_a_reason() {
     let good = machine(0.0, 4.0, 50.0 * GB);
     let check = |by: RankBy, m: Machine, reason: &str| {
-        let ranking = rank(&snapshot_of(&[good.clone(), m.clone()]), &query_all(by), NOW, 1);
-        let reasons: Vec<_> = ranking.excluded.iter().map(|(i, r)| (*i, r.to_string())).collect();
+        let ranking = rank(
+            &snapshot_of(&[good.clone(), m.clone()]),
+            &query_all(by),
+            NOW,
+            1,
+        );
+        let reasons: Vec<_> = ranking
+            .excluded
+            .iter()
+            .map(|(i, r)| (*i, r.to_string()))
+            .collect();
         assert_eq!(ranking.best.len() + reasons.len(), 2);
         match reason {
             "" => assert_eq!(reasons, [], "{m:?}"),
-            _ => assert!(matches!(&reasons[..], [(1, s)] if s.contains(reason)), "{reason}: {reasons:?}"),
+            _ => assert!(
+                matches!(&reasons[..], [(1, s)] if s.contains(reason)),
+                "{reason}: {reasons:?}"
+            ),
         }
     };
 
     let m = || machine(0.0, 4.0, 150.0 * GB);
     check(RankBy::Both, m(), "");
-    check(RankBy::Both, Machine { hidden: true, ..m() }, "hidden");
-    check(RankBy::Both, Machine { listen_only: true, ..m() }, "listen-only");
-    check(RankBy::Both, Machine { state: MemberState::Suspect, ..m() }, "suspect: missed its last update (for 3 s)");
-    check(RankBy::Both, Machine { state: MemberState::Down, ..m() }, "down");
-    check(RankBy::Both, Machine { state: MemberState::Left, ..m() }, "left");
+    check(
+        RankBy::Both,
+        Machine {
+            hidden: true,
+            ..m()
+        },
+        "hidden",
+    );
+    check(
+        RankBy::Both,
+        Machine {
+            listen_only: true,
+            ..m()
+        },
+        "listen-only",
+    );
+    check(
+        RankBy::Both,
+        Machine {
+            state: MemberState::Suspect,
+            ..m()
+        },
+        "suspect: missed its last update (for 3 s)",
+    );
+    check(
+        RankBy::Both,
+        Machine {
+            state: MemberState::Down,
+            ..m()
+        },
+        "down",
+    );
+    check(
+        RankBy::Both,
+        Machine {
+            state: MemberState::Left,
+            ..m()
+        },
+        "left",
+    );
     check(RankBy::Both, Machine { age: None, ..m() }, "no metrics");
-    check(RankBy::Both, Machine { age: Some(10_000), ..m() }, "");
-    check(RankBy::Both, Machine { age: Some(10_100), ..m() }, "metrics are 10.1 s old; the limit is 10 periods (10.0 s)");
-    check(RankBy::Both, Machine { health: Some(0.0), ..m() }, "health 0");
-    check(RankBy::Both, Machine { health: None, ..m() }, "");
-    check(RankBy::Both, Machine { system: Some(0.95), ..m() }, "");
-    check(RankBy::Both, Machine { system: Some(0.96), ..m() }, "system CPU usage reached 96.0 %");
-    check(RankBy::Both, Machine { system: None, ..m() }, "");
+    check(
+        RankBy::Both,
+        Machine {
+            age: Some(10_000),
+            ..m()
+        },
+        "",
+    );
+    check(
+        RankBy::Both,
+        Machine {
+            age: Some(10_100),
+            ..m()
+        },
+        "metrics are 10.1 s old; the limit is 10 periods (10.0 s)",
+    );
+    check(
+        RankBy::Both,
+        Machine {
+            health: Some(0.0),
+            ..m()
+        },
+        "health 0",
+    );
+    check(
+        RankBy::Both,
+        Machine {
+            health: None,
+            ..m()
+        },
+        "",
+    );
+    check(
+        RankBy::Both,
+        Machine {
+            system: Some(0.95),
+            ..m()
+        },
+        "",
+    );
+    check(
+        RankBy::Both,
+        Machine {
+            system: Some(0.96),
+            ..m()
+        },
+        "system CPU usage reached 96.0 %",
+    );
+    check(
+        RankBy::Both,
+        Machine {
+            system: None,
+            ..m()
+        },
+        "",
+    );
     check(RankBy::Both, Machine { load: None, ..m() }, "load.1");
-    check(RankBy::Both, Machine { memory: None, ..m() }, "mem.available");
-    check(RankBy::Cpu, Machine { memory: None, ..m() }, "");
+    check(
+        RankBy::Both,
+        Machine {
+            memory: None,
+            ..m()
+        },
+        "mem.available",
+    );
+    check(
+        RankBy::Cpu,
+        Machine {
+            memory: None,
+            ..m()
+        },
+        "",
+    );
     check(RankBy::Mem, Machine { load: None, ..m() }, "");
     check(RankBy::Both, Machine { cores: None, ..m() }, "");
 }
 
 #[test]
 fn missing_or_invalid_cpu_count_defaults_to_one() {
-    for cores in [None, Some(0.0), Some(-4.0), Some(f64::NAN), Some(f64::INFINITY)] {
-        let m = Machine { cores, ..machine(2.0, 4.0, 50.0 * GB) };
+    for cores in [
+        None,
+        Some(0.0),
+        Some(-4.0),
+        Some(f64::NAN),
+        Some(f64::INFINITY),
+    ] {
+        let m = Machine {
+            cores,
+            ..machine(2.0, 4.0, 50.0 * GB)
+        };
         let load = rank(&snapshot_of(&[m]), &query_all(RankBy::Both), NOW, 1).best[0].load_per_core;
         assert!((load - 2.0).abs() < 0.1, "{cores:?} gave {load}");
     }
@@ -200,17 +389,41 @@ fn missing_or_invalid_cpu_count_defaults_to_one() {
 fn metrics_keep_ageing_after_the_snapshot() {
     let snapshot = snapshot_of(&[machine(0.0, 4.0, 50.0 * GB)]);
     let later = NOW + Duration::from_secs(u64::from(AGE_MAX_PERIODS));
-    assert_eq!(rank(&snapshot, &query_all(RankBy::Both), NOW, 1).best[0].age, Duration::from_millis(500));
-    assert!(matches!(&rank(&snapshot, &query_all(RankBy::Both), later, 1).excluded[..], [(0, ExclusionReason::TooOld { .. })]));
+    assert_eq!(
+        rank(&snapshot, &query_all(RankBy::Both), NOW, 1).best[0].age,
+        Duration::from_millis(500)
+    );
+    assert!(matches!(
+        &rank(&snapshot, &query_all(RankBy::Both), later, 1).excluded[..],
+        [(0, ExclusionReason::TooOld { .. })]
+    ));
 }
 
 #[test]
 fn outranked_nodes_report_their_rank() {
-    let mut machines: Vec<_> = [80.0, 90.0, 100.0].into_iter().map(|gb| machine(0.0, 4.0, gb * GB)).collect();
-    machines.push(Machine { listen_only: true, ..machine(0.0, 4.0, 0.0) });
-    let ranking = rank(&snapshot_of(&machines), &Query { n: 1, ..Query::default() }, NOW, 1);
+    let mut machines: Vec<_> = [80.0, 90.0, 100.0]
+        .into_iter()
+        .map(|gb| machine(0.0, 4.0, gb * GB))
+        .collect();
+    machines.push(Machine {
+        listen_only: true,
+        ..machine(0.0, 4.0, 0.0)
+    });
+    let ranking = rank(
+        &snapshot_of(&machines),
+        &Query {
+            n: 1,
+            ..Query::default()
+        },
+        NOW,
+        1,
+    );
     assert_eq!(ranking.best.len(), 1);
-    let reasons: Vec<_> = ranking.excluded.iter().map(|(i, r)| format!("{i} {r}")).collect();
+    let reasons: Vec<_> = ranking
+        .excluded
+        .iter()
+        .map(|(i, r)| format!("{i} {r}"))
+        .collect();
     assert_eq!(
         reasons,
         [
@@ -225,7 +438,8 @@ fn outranked_nodes_report_their_rank() {
     assert_eq!(
         last.reasons(&query_all(RankBy::Both)),
         [
-            "74.5 GiB of memory available, load per core 0.00 (1.00 with 4 more threads); score 37.3 GiB",
+            "74.5 GiB of memory available, load per core 0.00 (1.00 with 4 more threads); score \
+             37.3 GiB",
             "2 eligible nodes are better"
         ]
     );
@@ -233,7 +447,9 @@ fn outranked_nodes_report_their_rank() {
 
 #[test]
 fn tied_nodes_win_equally_often() {
-    let machines: Vec<_> = (0..5).map(|i| machine(0.0, 4.0, if i < 4 { 100.0 } else { 50.0 } * GB)).collect();
+    let machines: Vec<_> = (0..5)
+        .map(|i| machine(0.0, 4.0, if i < 4 { 100.0 } else { 50.0 } * GB))
+        .collect();
     let snapshot = snapshot_of(&machines);
     let mut wins = [0u32; 5];
     const CALLS: u32 = 4_000;
@@ -243,13 +459,18 @@ fn tied_nodes_win_equally_often() {
 
     assert_eq!(wins[4], 0, "node 4 is outside the tie group");
     // Each count has mean 1,000 and standard deviation 27.
-    assert!(wins[..4].iter().all(|n| (880..1120).contains(n)), "{wins:?}");
+    assert!(
+        wins[..4].iter().all(|n| (880..1120).contains(n)),
+        "{wins:?}"
+    );
 }
 
 #[test]
 fn memory_above_the_cap_does_not_outweigh_load() {
     // The 60th percentile is 35 GB, so 64 GB and 190 GB are both scored as 35 GB.
-    let mut machines: Vec<_> = (0..6).map(|i| machine(0.0, 16.0, f64::from(30 + i) * GB)).collect();
+    let mut machines: Vec<_> = (0..6)
+        .map(|i| machine(0.0, 16.0, f64::from(30 + i) * GB))
+        .collect();
     machines.push(machine(0.0, 16.0, 64.0 * GB));
     machines.push(machine(0.0, 16.0, 64.0 * GB));
     machines.push(machine(16.0, 16.0, 190.0 * GB));
@@ -262,32 +483,61 @@ fn memory_above_the_cap_does_not_outweigh_load() {
     assert_eq!(top_group(&best), [4, 5, 6, 7]);
 
     // For a parallel job the cap drops to 32 GB.
-    let parallel = rank(&snapshot_of(&machines), &Query { parallel_job: true, ..query_all(RankBy::Both) }, NOW, 1).best;
+    let parallel = rank(
+        &snapshot_of(&machines),
+        &Query {
+            parallel_job: true,
+            ..query_all(RankBy::Both)
+        },
+        NOW,
+        1,
+    )
+    .best;
     assert_eq!(top_group(&parallel), [1, 2, 3, 4, 5, 6, 7]);
 
-    let busy = best.iter().find(|c| c.index == 8).expect("the node is eligible");
-    assert!(busy.better >= 6 && busy.scored_memory < 40.0 * GB, "{busy:?}");
+    let busy = best
+        .iter()
+        .find(|c| c.index == 8)
+        .expect("the node is eligible");
+    assert!(
+        busy.better >= 6 && busy.scored_memory < 40.0 * GB,
+        "{busy:?}"
+    );
     let reasons = busy.reasons(&query_all(RankBy::Both));
-    assert!(reasons[0].contains("(scored as 32.6 GiB), load per core"), "{reasons:?}");
+    assert!(
+        reasons[0].contains("(scored as 32.6 GiB), load per core"),
+        "{reasons:?}"
+    );
 }
 
 #[test]
 fn ranking_and_tie_break_favour_more_idle_cpus() {
     let idle = |cores: f64| machine(0.0, cores, 100.0 * GB);
     let snapshot = snapshot_of(&[idle(2.0), idle(64.0), idle(64.0)]);
-    assert_eq!(rank(&snapshot, &query_all(RankBy::Both), NOW, 1).best[2].index, 0);
+    assert_eq!(
+        rank(&snapshot, &query_all(RankBy::Both), NOW, 1).best[2].index,
+        0
+    );
 
     // The tie-break weights are 32:64 by idle CPUs, 1:1 by memory, and the smaller of the two
     // fractions for both.
     let snapshot = snapshot_of(&[machine(16.0, 48.0, 100.0 * GB), idle(64.0)]);
     let large_node_wins = |by| {
-        let query = Query { cpu_delta: 0.5, ..query_all(by) };
-        (0..6_000).filter(|seed| rank(&snapshot, &query, NOW, *seed).best[0].index == 1).count()
+        let query = Query {
+            cpu_delta: 0.5,
+            ..query_all(by)
+        };
+        (0..6_000)
+            .filter(|seed| rank(&snapshot, &query, NOW, *seed).best[0].index == 1)
+            .count()
     };
     // The standard deviation is below 40.
     let actual = [RankBy::Cpu, RankBy::Mem, RankBy::Both].map(large_node_wins);
     let near = |n: usize, expected: usize| n.abs_diff(expected) < 150;
-    assert!(near(actual[0], 4_000) && near(actual[1], 3_000) && near(actual[2], 3_600), "{actual:?}");
+    assert!(
+        near(actual[0], 4_000) && near(actual[1], 3_000) && near(actual[2], 3_600),
+        "{actual:?}"
+    );
 }
 
 fn any_machine() -> impl Strategy<Value = Machine> {
@@ -299,22 +549,35 @@ fn any_machine() -> impl Strategy<Value = Machine> {
     ];
     let optional = |probability: f64, v| prop::option::weighted(probability, v);
     (
-        (optional(0.95, 0.0..64.0), optional(0.9, -1.0..64.0), optional(0.95, 0.0..200.0 * GB)),
+        (
+            optional(0.95, 0.0..64.0),
+            optional(0.9, -1.0..64.0),
+            optional(0.95, 0.0..200.0 * GB),
+        ),
         (optional(0.9, 0.0..1.0f64), optional(0.9, 0.0..1.0f64)),
-        (state, optional(0.95, 0.0..12_000.0), prop::bool::weighted(0.05), prop::bool::weighted(0.05)),
-    )
-        .prop_map(|((load, cores, memory), (system, health), (state, age, hidden, listen_only))| Machine {
-            load,
-            // Round to a few distinct values to produce ties.
-            cores: cores.map(f64::round),
-            memory: memory.map(|m| (m / GB / 4.0).round() * 4.0 * GB),
-            system,
-            health: health.map(|h| (h * 4.0).round() / 4.0),
+        (
             state,
-            age: age.map(|a| a as u64),
-            hidden,
-            listen_only,
-        })
+            optional(0.95, 0.0..12_000.0),
+            prop::bool::weighted(0.05),
+            prop::bool::weighted(0.05),
+        ),
+    )
+        .prop_map(
+            |((load, cores, memory), (system, health), (state, age, hidden, listen_only))| {
+                Machine {
+                    load,
+                    // Round to a few distinct values to produce ties.
+                    cores: cores.map(f64::round),
+                    memory: memory.map(|m| (m / GB / 4.0).round() * 4.0 * GB),
+                    system,
+                    health: health.map(|h| (h * 4.0).round() / 4.0),
+                    state,
+                    age: age.map(|a| a as u64),
+                    hidden,
+                    listen_only,
+                }
+            },
+        )
 }
 
 fn any_query() -> impl Strategy<Value = Query> {

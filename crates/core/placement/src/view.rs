@@ -2,7 +2,7 @@
 //! ages, and claimed resources are subtracted.
 
 use crate::claims::Reservation;
-use crate::{Claimed, Claims, UnmetRequirement, NodeFilter};
+use crate::{Claimed, Claims, NodeFilter, UnmetRequirement};
 use peermon_expr::{NodeKey, NodeRow, Row};
 use peermon_model::{Instant, MemberState, NodeEntry, Snapshot, facts, vitals};
 use std::time::Duration;
@@ -39,7 +39,8 @@ impl<'a> PlacementView<'a> {
     pub fn new(snapshot: &'a Snapshot, now: Instant) -> Self {
         let (mut load, mut cores) = (0.0, 0.0);
         for node in &snapshot.nodes {
-            let is_active = node.state == MemberState::Alive && !node.hidden && !node.record.listen_only;
+            let is_active =
+                node.state == MemberState::Alive && !node.hidden && !node.record.listen_only;
             if let Some(l) = is_active.then(|| vital(node, "load.1")).flatten() {
                 load += l;
                 cores += cpu_count(node);
@@ -47,7 +48,13 @@ impl<'a> PlacementView<'a> {
         }
 
         let load_mean = if cores > 0.0 { load / cores } else { 0.0 };
-        PlacementView { snapshot, now, claims: None, load_mean, keys: MetricKeys::new() }
+        PlacementView {
+            snapshot,
+            now,
+            claims: None,
+            load_mean,
+            keys: MetricKeys::new(),
+        }
     }
 
     /// Applies `claims` to the view.
@@ -63,7 +70,9 @@ impl<'a> PlacementView<'a> {
     }
 
     pub(crate) fn reservation(&self, node: &NodeEntry) -> Reservation {
-        self.claims.and_then(|c| c.get(&node.record.id)).unwrap_or_default()
+        self.claims
+            .and_then(|c| c.get(&node.record.id))
+            .unwrap_or_default()
     }
 
     /// Checks `node` against `filter`, taking claims into account.
@@ -75,7 +84,13 @@ impl<'a> PlacementView<'a> {
     ///
     /// Returns the first requirement that the node fails.
     pub fn check(&self, filter: &NodeFilter, node: &NodeEntry) -> Result<(), UnmetRequirement> {
-        filter.check(&AdjustedRow { adjust_for_age: false, ..self.row(node) }, self.claimed(node))
+        filter.check(
+            &AdjustedRow {
+                adjust_for_age: false,
+                ..self.row(node)
+            },
+            self.claimed(node),
+        )
     }
 
     /// Returns the age of the node's metrics.
@@ -96,8 +111,17 @@ impl<'a> PlacementView<'a> {
     }
 
     pub(crate) fn row(&self, node: &'a NodeEntry) -> AdjustedRow<'a> {
-        let row = NodeRow { snapshot: self.snapshot, node, now: self.now };
-        AdjustedRow { row, view: *self, reservation: self.reservation(node), adjust_for_age: true }
+        let row = NodeRow {
+            snapshot: self.snapshot,
+            node,
+            now: self.now,
+        };
+        AdjustedRow {
+            row,
+            view: *self,
+            reservation: self.reservation(node),
+            adjust_for_age: true,
+        }
     }
 }
 
@@ -134,13 +158,23 @@ impl AdjustedRow<'_> {
 
 impl Row<NodeKey> for AdjustedRow<'_> {
     fn number(&self, key: &NodeKey) -> Option<f64> {
-        let (keys, Reservation { explicit: claimed, pending_cpus, pending_gpus, .. }) = (&self.view.keys, &self.reservation);
+        let (
+            keys,
+            Reservation {
+                explicit: claimed,
+                pending_cpus,
+                pending_gpus,
+                ..
+            },
+        ) = (&self.view.keys, &self.reservation);
         let reported = self.row.number(key);
         if matches!(key, NodeKey::Vital(i, _) if *i == keys.gpu_memory) && claimed.gpus > 0.0 {
             // Claimed GPUs count as used even if the driver reports nothing. Claims that are no
             // longer pending are assumed to be included in the reported usage.
             let gpus = self.fact(keys.gpus).filter(|n| *n >= 1.0).unwrap_or(1.0);
-            let used = reported.unwrap_or(0.0).max((claimed.gpus - pending_gpus) / gpus);
+            let used = reported
+                .unwrap_or(0.0)
+                .max((claimed.gpus - pending_gpus) / gpus);
             return Some((used + pending_gpus / gpus).min(1.0));
         }
 
@@ -148,7 +182,12 @@ impl Row<NodeKey> for AdjustedRow<'_> {
         Some(match key {
             NodeKey::Vital(i, _) if *i == keys.load => {
                 let age = self.view.age(self.row.node).unwrap_or_default();
-                let load = if self.adjust_for_age { self.view.estimate_load(reported, cpu_count(self.row.node), age) } else { reported };
+                let load = if self.adjust_for_age {
+                    self.view
+                        .estimate_load(reported, cpu_count(self.row.node), age)
+                } else {
+                    reported
+                };
                 load + claimed.cpus
             }
             NodeKey::Vital(i, _) if *i == keys.running => reported + pending_cpus,
@@ -172,11 +211,17 @@ impl Row<NodeKey> for AdjustedRow<'_> {
 
 /// Returns a vital if it is present, finite and non-negative.
 pub(crate) fn vital(node: &NodeEntry, name: &str) -> Option<f64> {
-    node.record.vital(&node.vitals, name).filter(|v| v.is_finite() && *v >= 0.0)
+    node.record
+        .vital(&node.vitals, name)
+        .filter(|v| v.is_finite() && *v >= 0.0)
 }
 
 /// Returns the node's CPU count, or 1 if it is unknown or invalid. The fallback errs towards making
 /// the node look busy.
 pub(crate) fn cpu_count(node: &NodeEntry) -> f64 {
-    node.record.facts.number("cpu.threads").filter(|n| n.is_finite() && *n >= 1.0).unwrap_or(1.0)
+    node.record
+        .facts
+        .number("cpu.threads")
+        .filter(|n| n.is_finite() && *n >= 1.0)
+        .unwrap_or(1.0)
 }

@@ -10,7 +10,7 @@
 //! 1 bit, gamma  per changed slot: sign and magnitude of the delta
 //! ```
 
-use crate::bits::{BitWriter, BitReader};
+use crate::bits::{BitReader, BitWriter};
 use peermon_model::Instant;
 use peermon_model::vitals::SLOTS;
 use std::time::Duration;
@@ -63,26 +63,47 @@ impl ChunkEncoder {
     /// Starts a chunk with an uncompressed first row.
     pub(crate) fn new(first: &Row) -> Self {
         let mut bits = BitWriter::default();
-        first.codes.iter().for_each(|code| bits.write(8, (*code).into()));
-        ChunkEncoder { start: first.at, end: first.at, codes: first.codes, interval: 0, rows: 1, active_slots: 0, bits }
+        first
+            .codes
+            .iter()
+            .for_each(|code| bits.write(8, (*code).into()));
+        ChunkEncoder {
+            start: first.at,
+            end: first.at,
+            codes: first.codes,
+            interval: 0,
+            rows: 1,
+            active_slots: 0,
+            bits,
+        }
     }
 
     /// Appends a later row. The chunk must have fewer than [`CHUNK_ROWS`] rows.
     pub(crate) fn push(&mut self, row: &Row) {
         // Round to the nearest tick, so that slight jitter does not change the interval.
-        let ticks = |at: Instant| ((at.as_micros() - self.start.as_micros() + TICK_MICROS / 2) / TICK_MICROS) as i64;
+        let ticks = |at: Instant| {
+            ((at.as_micros() - self.start.as_micros() + TICK_MICROS / 2) / TICK_MICROS) as i64
+        };
         let interval = ticks(row.at) - ticks(self.end);
-        self.bits.write_gamma(2 * interval.abs_diff(self.interval) + u64::from(interval <= self.interval));
+        self.bits.write_gamma(
+            2 * interval.abs_diff(self.interval) + u64::from(interval <= self.interval),
+        );
 
-        let changed = (0..SLOTS).fold(0, |mask, i| mask | u32::from(row.codes[i] != self.codes[i]) << i);
+        let changed = (0..SLOTS).fold(0, |mask, i| {
+            mask | u32::from(row.codes[i] != self.codes[i]) << i
+        });
         self.bits.write(1, (changed != 0).into());
         if changed != 0 {
-            slots(changed & !self.active_slots).for_each(|slot| self.bits.write(1 + SLOT_BITS, 1 | (slot as u64) << 1));
+            slots(changed & !self.active_slots)
+                .for_each(|slot| self.bits.write(1 + SLOT_BITS, 1 | (slot as u64) << 1));
             self.bits.write(1, 0);
             self.active_slots |= changed;
 
-            let flags = slots(self.active_slots).enumerate().fold(0, |flags, (n, slot)| flags | (changed >> slot & 1) << n);
-            self.bits.write(self.active_slots.count_ones(), flags.into());
+            let flags = slots(self.active_slots)
+                .enumerate()
+                .fold(0, |flags, (n, slot)| flags | (changed >> slot & 1) << n);
+            self.bits
+                .write(self.active_slots.count_ones(), flags.into());
             for slot in slots(changed) {
                 let delta = row.codes[slot].wrapping_sub(self.codes[slot]).cast_signed();
                 self.bits.write(1, (delta < 0).into());
@@ -115,7 +136,12 @@ impl ChunkEncoder {
 
     /// Returns a chunk with the rows appended so far.
     pub(crate) fn to_chunk(&self) -> Chunk {
-        Chunk { start: self.start, end: self.end, rows: self.rows, data: self.bits.to_words() }
+        Chunk {
+            start: self.start,
+            end: self.end,
+            rows: self.rows,
+            data: self.bits.to_words(),
+        }
     }
 }
 
@@ -159,12 +185,19 @@ impl Chunk {
     /// Decodes the rows, oldest first. Timestamps are accurate to a few milliseconds.
     pub fn rows(&self) -> Vec<Row> {
         let mut bits = BitReader::new(&self.data);
-        let mut row = Row { at: self.start, codes: std::array::from_fn(|_| bits.read(8) as u8) };
+        let mut row = Row {
+            at: self.start,
+            codes: std::array::from_fn(|_| bits.read(8) as u8),
+        };
         let (mut rows, mut interval, mut active_slots) = (vec![row; self.len()], 0, 0_u32);
 
         for next in &mut rows[1..] {
             let delta = bits.read_gamma();
-            interval = if delta % 2 == 1 { interval - delta / 2 } else { interval + delta / 2 };
+            interval = if delta % 2 == 1 {
+                interval - delta / 2
+            } else {
+                interval + delta / 2
+            };
             row.at += Duration::from_micros(interval * TICK_MICROS);
 
             if bits.read(1) == 1 {
@@ -172,10 +205,16 @@ impl Chunk {
                     active_slots |= 1 << bits.read(SLOT_BITS);
                 }
                 let flags = bits.read(active_slots.count_ones()) as u32;
-                let changed = slots(active_slots).enumerate().fold(0, |changed, (n, slot)| changed | (flags >> n & 1) << slot);
+                let changed = slots(active_slots)
+                    .enumerate()
+                    .fold(0, |changed, (n, slot)| changed | (flags >> n & 1) << slot);
                 for slot in slots(changed) {
                     let (negative, delta) = (bits.read(1) == 1, bits.read_gamma() as u8);
-                    row.codes[slot] = row.codes[slot].wrapping_add(if negative { delta.wrapping_neg() } else { delta });
+                    row.codes[slot] = row.codes[slot].wrapping_add(if negative {
+                        delta.wrapping_neg()
+                    } else {
+                        delta
+                    });
                 }
             }
             *next = row;

@@ -86,8 +86,16 @@ impl SeriesView {
     /// Returns the rows at or after `from`, oldest first, preceded by the last earlier row.
     pub fn rows(&self, from: Instant) -> Vec<Row> {
         // The preceding row may be in a chunk that ends before `from`.
-        let chunk = self.chunks.partition_point(|c| c.end() < from).saturating_sub(1);
-        let mut rows: Vec<Row> = self.chunks.iter().skip(chunk).flat_map(|c| c.rows()).collect();
+        let chunk = self
+            .chunks
+            .partition_point(|c| c.end() < from)
+            .saturating_sub(1);
+        let mut rows: Vec<Row> = self
+            .chunks
+            .iter()
+            .skip(chunk)
+            .flat_map(|c| c.rows())
+            .collect();
         let first = rows.partition_point(|r| r.at < from).saturating_sub(1);
         rows.drain(..first);
         rows
@@ -97,7 +105,13 @@ impl SeriesView {
 impl Head {
     /// Creates an empty store.
     pub fn new(limits: Limits) -> Self {
-        Head { limits, nodes: Vec::new(), eviction_queue: VecDeque::new(), last_sweep: Instant::ZERO, stats: Stats::default() }
+        Head {
+            limits,
+            nodes: Vec::new(),
+            eviction_queue: VecDeque::new(),
+            last_sweep: Instant::ZERO,
+            stats: Stats::default(),
+        }
     }
 
     /// Appends the new rows in `snapshot` and evicts old chunks.
@@ -108,11 +122,22 @@ impl Head {
         let (mut existing, mut added) = (self.nodes.iter_mut().peekable(), Vec::new());
         for node in &snapshot.nodes {
             let is_same = |series: &NodeSeries| Arc::ptr_eq(&series.record, &node.record);
-            while existing.next_if(|series| !is_same(series) && series.record.id < node.record.id).is_some() {}
-            let series = existing.next_if(|series| is_same(series) || series.record.id == node.record.id);
-            let Some(row) = latest_row(node, snapshot.taken) else { continue };
+            while existing
+                .next_if(|series| !is_same(series) && series.record.id < node.record.id)
+                .is_some()
+            {}
+            let series =
+                existing.next_if(|series| is_same(series) || series.record.id == node.record.id);
+            let Some(row) = latest_row(node, snapshot.taken) else {
+                continue;
+            };
             match series {
-                Some(series) => self.eviction_queue.extend(series.append(&node.record, &row, self.limits.retention, &mut self.stats)),
+                Some(series) => self.eviction_queue.extend(series.append(
+                    &node.record,
+                    &row,
+                    self.limits.retention,
+                    &mut self.stats,
+                )),
                 None => added.push(NodeSeries::new(&node.record, &row, &mut self.stats)),
             }
         }
@@ -129,17 +154,30 @@ impl Head {
     /// Returns a view of a node's rows, or `None` if none are stored.
     pub fn get(&self, node: &NodeId) -> Option<SeriesView> {
         let series = &self.nodes[self.index_of(node)?];
-        let chunks = series.chunks.iter().cloned().chain([Arc::new(series.open_chunk.to_chunk())]).collect();
-        Some(SeriesView { chunks, custom_since: series.custom_since })
+        let chunks = series
+            .chunks
+            .iter()
+            .cloned()
+            .chain([Arc::new(series.open_chunk.to_chunk())])
+            .collect();
+        Some(SeriesView {
+            chunks,
+            custom_since: series.custom_since,
+        })
     }
 
     fn index_of(&self, node: &NodeId) -> Option<usize> {
-        self.nodes.binary_search_by(|series| series.record.id.cmp(node)).ok()
+        self.nodes
+            .binary_search_by(|series| series.record.id.cmp(node))
+            .ok()
     }
 
     /// Returns the current size statistics.
     pub fn stats(&self) -> Stats {
-        Stats { nodes: self.nodes.len(), ..self.stats }
+        Stats {
+            nodes: self.nodes.len(),
+            ..self.stats
+        }
     }
 
     /// Returns the configured retention time.
@@ -153,7 +191,10 @@ impl Head {
         while let Some(id) = self.eviction_queue.front() {
             let index = self.index_of(id).expect("a queued node should exist");
             let series = &mut self.nodes[index];
-            let chunk = series.chunks.front().expect("a queued node should have a chunk");
+            let chunk = series
+                .chunks
+                .front()
+                .expect("a queued node should have a chunk");
             let over_limit = self.stats.bytes > self.limits.bytes_max;
             if chunk.end() >= cutoff && !over_limit {
                 break;
@@ -190,8 +231,13 @@ impl Head {
 
 /// Returns the node's row, or `None` if it has none or the row predates the local clock's epoch.
 fn latest_row(node: &NodeEntry, taken: Instant) -> Option<Row> {
-    let at = taken.as_nanos().checked_sub(node.age?.as_nanos().try_into().ok()?)?;
-    Some(Row { at: Instant::from_nanos(at), codes: *node.vitals.codes() })
+    let at = taken
+        .as_nanos()
+        .checked_sub(node.age?.as_nanos().try_into().ok()?)?;
+    Some(Row {
+        at: Instant::from_nanos(at),
+        codes: *node.vitals.codes(),
+    })
 }
 
 impl NodeSeries {
@@ -199,17 +245,31 @@ impl NodeSeries {
         let open_chunk = ChunkEncoder::new(first);
         stats.bytes += NODE_OVERHEAD_BYTES + open_chunk.heap_bytes();
         stats.rows += 1;
-        NodeSeries { record: Arc::clone(record), chunks: VecDeque::new(), open_chunk, custom_since: first.at }
+        NodeSeries {
+            record: Arc::clone(record),
+            chunks: VecDeque::new(),
+            open_chunk,
+            custom_since: first.at,
+        }
     }
 
     /// Appends `row` unless it is a duplicate. Returns the node's id if this closed a chunk.
-    fn append(&mut self, record: &Arc<Record>, row: &Row, retention: Duration, stats: &mut Stats) -> Option<NodeId> {
+    fn append(
+        &mut self,
+        record: &Arc<Record>,
+        row: &Row,
+        retention: Duration,
+        stats: &mut Stats,
+    ) -> Option<NodeId> {
         if row.at < self.open_chunk.end() + DUPLICATE_WINDOW {
             return None;
         }
 
-        let mut close_chunk = self.open_chunk.len() == CHUNK_ROWS || self.open_chunk.start() + retention < row.at;
-        if !Arc::ptr_eq(&self.record, record) && std::mem::replace(&mut self.record, Arc::clone(record)).custom != record.custom {
+        let mut close_chunk =
+            self.open_chunk.len() == CHUNK_ROWS || self.open_chunk.start() + retention < row.at;
+        if !Arc::ptr_eq(&self.record, record)
+            && std::mem::replace(&mut self.record, Arc::clone(record)).custom != record.custom
+        {
             self.custom_since = row.at;
             // A chunk's first timestamp is exact, so rounding cannot move this row to before
             // `custom_since`.

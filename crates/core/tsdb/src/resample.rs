@@ -40,13 +40,24 @@ impl Grid {
 ///
 /// A step without rows repeats the previous row's value if that row is at most `lookback` old.
 /// Otherwise the step is `None`.
-pub fn resample(rows: &[Row], grid: &Grid, lookback: Duration, aggregation: Aggregation, value: impl Fn(&Row) -> Option<f64>) -> Vec<Option<f64>> {
+pub fn resample(
+    rows: &[Row],
+    grid: &Grid,
+    lookback: Duration,
+    aggregation: Aggregation,
+    value: impl Fn(&Row) -> Option<f64>,
+) -> Vec<Option<f64>> {
     // Steps before the local clock's epoch have no data.
-    let before_epoch = grid.points - grid.points.min((grid.end.as_nanos() as u128 / grid.step.as_nanos().max(1)) as usize);
+    let before_epoch = grid.points
+        - grid
+            .points
+            .min((grid.end.as_nanos() as u128 / grid.step.as_nanos().max(1)) as usize);
     let mut values = vec![None; before_epoch];
 
     let mut next = 0;
-    let mut start = grid.end.before(grid.step * (grid.points - before_epoch) as u32);
+    let mut start = grid
+        .end
+        .before(grid.step * (grid.points - before_epoch) as u32);
     for _ in before_epoch..grid.points {
         let end = start + grid.step;
         while rows.get(next + 1).is_some_and(|r| r.at <= start) {
@@ -55,7 +66,11 @@ pub fn resample(rows: &[Row], grid: &Grid, lookback: Duration, aggregation: Aggr
 
         let mut accumulator = Accumulator::default();
         let mut has_rows = false;
-        for row in rows[next..].iter().take_while(|r| r.at < end).filter(|r| r.at >= start) {
+        for row in rows[next..]
+            .iter()
+            .take_while(|r| r.at < end)
+            .filter(|r| r.at >= start)
+        {
             has_rows = true;
             if let Some(v) = value(row) {
                 accumulator.add(v);
@@ -64,7 +79,9 @@ pub fn resample(rows: &[Row], grid: &Grid, lookback: Duration, aggregation: Aggr
 
         // Look back only if the step has no rows. A row that lacks the value ends the series.
         if !has_rows {
-            let previous = rows.get(next).filter(|r| r.at < end && start.since(r.at) <= lookback);
+            let previous = rows
+                .get(next)
+                .filter(|r| r.at < end && start.since(r.at) <= lookback);
             if let Some(v) = previous.and_then(&value) {
                 accumulator.add(v);
             }
@@ -87,7 +104,11 @@ struct Accumulator {
 
 impl Accumulator {
     fn add(&mut self, v: f64) {
-        (self.min, self.max) = if self.count == 0 { (v, v) } else { (self.min.min(v), self.max.max(v)) };
+        (self.min, self.max) = if self.count == 0 {
+            (v, v)
+        } else {
+            (self.min.min(v), self.max.max(v))
+        };
         self.count += 1;
         self.sum += v;
         self.last = v;

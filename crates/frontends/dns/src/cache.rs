@@ -4,7 +4,9 @@ use crate::limits::{NODES_AGE_MAX, RANKING_AGE_MAX, SRV_TARGETS_MAX};
 use crate::names::{self, ID_DIGITS_MIN};
 use crate::zone::Zone;
 use hickory_proto::rr::Name;
-use peermon_api::{BestNode, BestQuery, RankBy, Error, FactValue, NodeView, NodesQuery, Service, State};
+use peermon_api::{
+    BestNode, BestQuery, Error, FactValue, NodeView, NodesQuery, RankBy, Service, State,
+};
 use peermon_model::Instant;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
@@ -30,7 +32,11 @@ pub(crate) struct Entry {
 
 impl Entry {
     fn new(node: NodeView) -> Entry {
-        let sockets: Vec<SocketAddr> = node.addresses.iter().filter_map(|a| a.parse().ok()).collect();
+        let sockets: Vec<SocketAddr> = node
+            .addresses
+            .iter()
+            .filter_map(|a| a.parse().ok())
+            .collect();
         let mut addresses: Vec<IpAddr> = Vec::new();
         for a in sockets.iter().map(|s| s.ip().to_canonical()) {
             let link_local = matches!(a, IpAddr::V6(v6) if v6.is_unicast_link_local());
@@ -75,7 +81,10 @@ pub(crate) struct NodeIndex {
 
 impl NodeIndex {
     fn new(views: Vec<NodeView>) -> NodeIndex {
-        let mut nodes = NodeIndex { entries: views.into_iter().map(Entry::new).collect(), ..NodeIndex::default() };
+        let mut nodes = NodeIndex {
+            entries: views.into_iter().map(Entry::new).collect(),
+            ..NodeIndex::default()
+        };
         for (i, entry) in nodes.entries.iter().enumerate() {
             nodes.by_id.insert(entry.id.clone(), i);
             let name = entry.name.to_ascii_lowercase().into_bytes();
@@ -97,11 +106,16 @@ impl NodeIndex {
         }
 
         let digits = std::str::from_utf8(name).ok();
-        let Some(digits) = digits.filter(|d| d.len() >= ID_DIGITS_MIN && d.bytes().all(|b| b.is_ascii_hexdigit())) else {
+        let Some(digits) =
+            digits.filter(|d| d.len() >= ID_DIGITS_MIN && d.bytes().all(|b| b.is_ascii_hexdigit()))
+        else {
             return Vec::new();
         };
         let candidates = self.by_id.range(digits.to_string()..);
-        candidates.take_while(|(id, _)| id.starts_with(digits)).map(|(_, i)| &self.entries[*i]).collect()
+        candidates
+            .take_while(|(id, _)| id.starts_with(digits))
+            .map(|(_, i)| &self.entries[*i])
+            .collect()
     }
 
     /// Returns whether any node's name is a subdomain of `name`.
@@ -121,8 +135,13 @@ impl NodeIndex {
     /// Returns a fully qualified name that resolves only to this node.
     pub(crate) fn unique_name(&self, entry: &Entry, zone: &Zone) -> Option<Name> {
         let lower = entry.name.to_ascii_lowercase();
-        let unique = self.by_name.get(lower.as_bytes()).is_some_and(|indices| indices.len() == 1);
-        let by_name = (unique && names::reserved(lower.as_bytes()).is_none()).then(|| zone.subdomain(&entry.name)).flatten();
+        let unique = self
+            .by_name
+            .get(lower.as_bytes())
+            .is_some_and(|indices| indices.len() == 1);
+        let by_name = (unique && names::reserved(lower.as_bytes()).is_none())
+            .then(|| zone.subdomain(&entry.name))
+            .flatten();
         // A full ID exceeds the 63-byte label limit, and half of it is unique in practice.
         by_name.or_else(|| zone.subdomain(entry.id.get(..32)?))
     }
@@ -146,7 +165,11 @@ pub(crate) struct NodeCache {
 
 impl NodeCache {
     pub(crate) fn new(service: Arc<dyn Service>) -> NodeCache {
-        NodeCache { service, nodes: None, rankings: Vec::new() }
+        NodeCache {
+            service,
+            nodes: None,
+            rankings: Vec::new(),
+        }
     }
 
     /// Returns the node index and its age, refreshing it if it has expired.
@@ -163,8 +186,17 @@ impl NodeCache {
     }
 
     /// Returns the best nodes, ranking them again if the cached result has expired.
-    pub(crate) fn best(&mut self, kind: RankingKind, n: usize, now: Instant) -> Result<Ranking, Error> {
-        if let Some((_, _, ranking)) = self.rankings.iter().find(|(k, fetched, _)| *k == kind && now - *fetched < RANKING_AGE_MAX) {
+    pub(crate) fn best(
+        &mut self,
+        kind: RankingKind,
+        n: usize,
+        now: Instant,
+    ) -> Result<Ranking, Error> {
+        if let Some((_, _, ranking)) = self
+            .rankings
+            .iter()
+            .find(|(k, fetched, _)| *k == kind && now - *fetched < RANKING_AGE_MAX)
+        {
             return Ok(ranking.clone());
         }
 
@@ -172,7 +204,15 @@ impl NodeCache {
             RankingKind::Best(by) => (by, n),
             RankingKind::Srv => (RankBy::Both, SRV_TARGETS_MAX),
         };
-        let ranking = Arc::new(self.service.best(&BestQuery { n, by, ..BestQuery::default() })?.best);
+        let ranking = Arc::new(
+            self.service
+                .best(&BestQuery {
+                    n,
+                    by,
+                    ..BestQuery::default()
+                })?
+                .best,
+        );
         self.rankings.retain(|(k, ..)| *k != kind);
         self.rankings.push((kind, now, ranking.clone()));
         Ok(ranking)

@@ -60,7 +60,10 @@ impl Counters {
 
     /// Iterates over counter names and values.
     pub fn iter(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
-        NAMES.iter().zip(&self.0).map(|(name, n)| (*name, n.load(Ordering::Relaxed)))
+        NAMES
+            .iter()
+            .zip(&self.0)
+            .map(|(name, n)| (*name, n.load(Ordering::Relaxed)))
     }
 
     #[cfg(test)]

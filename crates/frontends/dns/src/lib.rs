@@ -25,18 +25,18 @@
 //! # Ok::<(), peermon_dns::StartError>(())
 //! ```
 
-mod responder;
+mod cache;
 mod counters;
 pub mod ddns;
 pub mod limits;
 mod names;
 mod rate;
 mod request;
+mod responder;
 mod server;
-mod cache;
 mod zone;
 
-pub use responder::{Responder, Transport};
 pub use counters::Counters;
+pub use responder::{Responder, Transport};
 pub use server::{Config, Server, StartError};
 pub use zone::Zone;

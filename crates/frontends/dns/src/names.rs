@@ -37,5 +37,8 @@ pub(crate) const RESERVED: &[(&str, Reserved)] = &[
 
 /// Looks up a lowercase relative name among the reserved names.
 pub(crate) fn reserved(name: &[u8]) -> Option<Reserved> {
-    RESERVED.iter().find(|(text, _)| text.as_bytes() == name).map(|(_, kind)| *kind)
+    RESERVED
+        .iter()
+        .find(|(text, _)| text.as_bytes() == name)
+        .map(|(_, kind)| *kind)
 }

@@ -1,6 +1,6 @@
 //! Per-network rate limiting.
 
-use crate::limits::{RATE_PREFIX_BITS, RATE_BUCKETS_MAX};
+use crate::limits::{RATE_BUCKETS_MAX, RATE_PREFIX_BITS};
 use peermon_model::Instant;
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -24,7 +24,14 @@ impl RateLimiter {
     /// Creates a limiter with a burst of twice `per_second`. Zero disables the limit.
     pub(crate) fn new(per_second: u32) -> RateLimiter {
         let per_second = f64::from(per_second);
-        RateLimiter { per_second, buckets: HashMap::new(), overflow: Bucket { tokens: per_second * 2.0, updated: Instant::ZERO } }
+        RateLimiter {
+            per_second,
+            buckets: HashMap::new(),
+            overflow: Bucket {
+                tokens: per_second * 2.0,
+                updated: Instant::ZERO,
+            },
+        }
     }
 
     /// Takes a token from the client's bucket. Returns `false` if it is empty.
@@ -37,10 +44,15 @@ impl RateLimiter {
         let network = network(client);
         if !self.buckets.contains_key(&network) && self.buckets.len() >= RATE_BUCKETS_MAX {
             // A full bucket is equivalent to a new one, so it can be evicted.
-            self.buckets.retain(|_, b| b.tokens + (now - b.updated).as_secs_f64() * rate < burst);
+            self.buckets
+                .retain(|_, b| b.tokens + (now - b.updated).as_secs_f64() * rate < burst);
         }
-        let bucket = if self.buckets.len() < RATE_BUCKETS_MAX || self.buckets.contains_key(&network) {
-            self.buckets.entry(network).or_insert(Bucket { tokens: burst, updated: now })
+        let bucket = if self.buckets.len() < RATE_BUCKETS_MAX || self.buckets.contains_key(&network)
+        {
+            self.buckets.entry(network).or_insert(Bucket {
+                tokens: burst,
+                updated: now,
+            })
         } else {
             &mut self.overflow
         };
@@ -57,8 +69,12 @@ impl RateLimiter {
 
 fn network(client: IpAddr) -> IpAddr {
     match client.to_canonical() {
-        IpAddr::V4(a) => Ipv4Addr::from_bits(a.to_bits() & (u32::MAX << (32 - RATE_PREFIX_BITS.0))).into(),
-        IpAddr::V6(a) => Ipv6Addr::from_bits(a.to_bits() & (u128::MAX << (128 - RATE_PREFIX_BITS.1))).into(),
+        IpAddr::V4(a) => {
+            Ipv4Addr::from_bits(a.to_bits() & (u32::MAX << (32 - RATE_PREFIX_BITS.0))).into()
+        }
+        IpAddr::V6(a) => {
+            Ipv6Addr::from_bits(a.to_bits() & (u128::MAX << (128 - RATE_PREFIX_BITS.1))).into()
+        }
     }
 }
 
@@ -75,12 +91,20 @@ mod tests {
     fn each_network_has_its_own_rate_and_burst() {
         let mut limiter = RateLimiter::new(10);
         let (client, neighbour, other_network) = ("10.0.0.1", "10.0.0.9", "10.0.1.1");
-        let mut request = |address: &str, ms| limiter.try_acquire(address.parse().expect(address), at(ms));
+        let mut request =
+            |address: &str, ms| limiter.try_acquire(address.parse().expect(address), at(ms));
         assert_eq!((0..50).filter(|_| request(client, 0)).count(), 20);
-        assert!(!request(neighbour, 0), "addresses in one /24 should share a bucket");
+        assert!(
+            !request(neighbour, 0),
+            "addresses in one /24 should share a bucket"
+        );
         assert!(request(other_network, 0));
         assert_eq!((0..50).filter(|_| request(client, 500)).count(), 5);
-        assert_eq!((0..50).filter(|_| request("::ffff:10.0.0.3", 1000)).count(), 5, "IPv4-mapped addresses should count as IPv4");
+        assert_eq!(
+            (0..50).filter(|_| request("::ffff:10.0.0.3", 1000)).count(),
+            5,
+            "IPv4-mapped addresses should count as IPv4"
+        );
     }
 
     #[test]
@@ -90,9 +114,17 @@ mod tests {
         for i in 0..RATE_BUCKETS_MAX {
             assert!(limiter.try_acquire(address(i), at(0)));
         }
-        assert_eq!((0..50).filter(|i| limiter.try_acquire(address(RATE_BUCKETS_MAX + i), at(0))).count(), 2);
+        assert_eq!(
+            (0..50)
+                .filter(|i| limiter.try_acquire(address(RATE_BUCKETS_MAX + i), at(0)))
+                .count(),
+            2
+        );
         assert_eq!(limiter.buckets.len(), RATE_BUCKETS_MAX);
-        assert!(limiter.try_acquire(address(RATE_BUCKETS_MAX), at(5000)), "refilled buckets should be evicted");
+        assert!(
+            limiter.try_acquire(address(RATE_BUCKETS_MAX), at(5000)),
+            "refilled buckets should be evicted"
+        );
         assert_eq!(limiter.buckets.len(), 1);
 
         let mut unlimited = RateLimiter::new(0);

@@ -28,7 +28,11 @@ pub(crate) enum ParseError {
 /// Parses a request that contains exactly one question.
 pub(crate) fn parse(bytes: &[u8]) -> Result<Question, ParseError> {
     let mut decoder = BinDecoder::new(bytes);
-    let Header { metadata: header, counts, .. } = Header::read(&mut decoder).map_err(|_| ParseError::Ignore)?;
+    let Header {
+        metadata: header,
+        counts,
+        ..
+    } = Header::read(&mut decoder).map_err(|_| ParseError::Ignore)?;
     if header.message_type == MessageType::Response {
         return Err(ParseError::Ignore);
     }
@@ -37,11 +41,16 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Question, ParseError> {
     }
 
     let single_question = counts.queries == 1 && counts.answers == 0 && counts.authorities == 0;
-    if !single_question || counts.additionals > limits::REQUEST_RECORDS_MAX || bytes.len() > limits::REQUEST_BYTES_MAX {
+    if !single_question
+        || counts.additionals > limits::REQUEST_RECORDS_MAX
+        || bytes.len() > limits::REQUEST_BYTES_MAX
+    {
         return Err(ParseError::Malformed(header));
     }
 
-    let Ok(query) = Query::read(&mut decoder) else { return Err(ParseError::Malformed(header)) };
+    let Ok(query) = Query::read(&mut decoder) else {
+        return Err(ParseError::Malformed(header));
+    };
     let mut edns = None;
     for _ in 0..counts.additionals {
         match Record::read(&mut decoder) {
@@ -56,5 +65,9 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Question, ParseError> {
             Err(_) => return Err(ParseError::Malformed(header)),
         }
     }
-    Ok(Question { header, query, edns })
+    Ok(Question {
+        header,
+        query,
+        edns,
+    })
 }

@@ -1,10 +1,10 @@
 //! Builds DNS responses from the cluster state.
 
-use crate::counters::{Counters, Counter};
-use crate::limits::{UDP_BYTES_MAX, UDP_BYTES_WITHOUT_EDNS};
-use crate::names::{self, Reserved, NS};
-use crate::request::{self, ParseError, Question};
 use crate::cache::{Entry, NodeCache, RankingKind};
+use crate::counters::{Counter, Counters};
+use crate::limits::{UDP_BYTES_MAX, UDP_BYTES_WITHOUT_EDNS};
+use crate::names::{self, NS, Reserved};
+use crate::request::{self, ParseError, Question};
 use crate::zone::Zone;
 use hickory_proto::op::{Edns, Message, MessageType, Metadata, ResponseCode};
 use hickory_proto::rr::rdata::{A, AAAA, HINFO, NS as NsData, SOA, SRV, TXT};
@@ -42,21 +42,35 @@ struct Lookup {
 
 impl Lookup {
     fn new(answers: Vec<RData>) -> Lookup {
-        Lookup { code: ResponseCode::NoError, answers, additionals: Vec::new() }
+        Lookup {
+            code: ResponseCode::NoError,
+            answers,
+            additionals: Vec::new(),
+        }
     }
 }
 
 impl Responder {
     /// Creates a responder that reads nodes from `service`.
     pub fn new(zone: Zone, service: Arc<dyn Service>, counters: Arc<Counters>) -> Responder {
-        Responder { zone, cache: NodeCache::new(service), counters }
+        Responder {
+            zone,
+            cache: NodeCache::new(service),
+            counters,
+        }
     }
 
     /// Returns the encoded response to `request`, or `None` if the request should be dropped.
     ///
     /// `now` is a monotonic time used for caching. `serial` is the SOA serial, normally the Unix
     /// time.
-    pub fn respond(&mut self, request: &[u8], transport: Transport, now: Instant, serial: u32) -> Option<Vec<u8>> {
+    pub fn respond(
+        &mut self,
+        request: &[u8],
+        transport: Transport,
+        now: Instant,
+        serial: u32,
+    ) -> Option<Vec<u8>> {
         let counters = self.counters.clone();
         let question = match request::parse(request) {
             Ok(q) => q,
@@ -82,8 +96,14 @@ impl Responder {
         }
 
         let name = question.query.name();
-        let relative = self.zone.relative(name).filter(|_| question.query.query_class() == DNSClass::IN);
-        let transfer = matches!(question.query.query_type(), RecordType::AXFR | RecordType::IXFR);
+        let relative = self
+            .zone
+            .relative(name)
+            .filter(|_| question.query.query_class() == DNSClass::IN);
+        let transfer = matches!(
+            question.query.query_type(),
+            RecordType::AXFR | RecordType::IXFR
+        );
         let Some(relative) = relative.filter(|_| !transfer) else {
             counters.increment(Counter::Refused);
             set_code(&mut message, ResponseCode::Refused);
@@ -110,8 +130,18 @@ impl Responder {
                     let soa = Record::from_rdata(self.zone.origin().clone(), ttl, self.soa(serial));
                     message.add_authority(soa);
                 }
-                message.add_answers(lookup.answers.into_iter().map(|data| Record::from_rdata(name.clone(), ttl, data)));
-                message.add_additionals(lookup.additionals.into_iter().map(|(name, data)| Record::from_rdata(name, ttl, data)));
+                message.add_answers(
+                    lookup
+                        .answers
+                        .into_iter()
+                        .map(|data| Record::from_rdata(name.clone(), ttl, data)),
+                );
+                message.add_additionals(
+                    lookup
+                        .additionals
+                        .into_iter()
+                        .map(|(name, data)| Record::from_rdata(name, ttl, data)),
+                );
             }
         }
         encode_to_fit(message, &question, transport, &counters)
@@ -126,12 +156,20 @@ impl Responder {
         encode(&message)
     }
 
-    fn look_up(&mut self, name: &[u8], record_type: RecordType, now: Instant, serial: u32) -> Result<Lookup, Error> {
+    fn look_up(
+        &mut self,
+        name: &[u8],
+        record_type: RecordType,
+        now: Instant,
+        serial: u32,
+    ) -> Result<Lookup, Error> {
         let reserved = names::reserved(name);
         if reserved == Some(Reserved::NameServer) && !self.zone.name_servers.is_empty() {
             return self.node(name, record_type, now);
         }
-        let Some(reserved) = reserved else { return self.node(name, record_type, now) };
+        let Some(reserved) = reserved else {
+            return self.node(name, record_type, now);
+        };
 
         // Answer ANY with one small record to limit amplification (RFC 8482).
         if record_type == RecordType::ANY {
@@ -141,44 +179,77 @@ impl Responder {
         match reserved {
             Reserved::EmptyNonTerminal => Ok(Lookup::new(Vec::new())),
             Reserved::Origin => self.origin(record_type, now, serial),
-            Reserved::NameServer => Ok(Lookup::new(addresses(&self.own_addresses(now)?, record_type))),
+            Reserved::NameServer => Ok(Lookup::new(addresses(
+                &self.own_addresses(now)?,
+                record_type,
+            ))),
             Reserved::Best(by) => self.best(RankingKind::Best(by), record_type, now),
             Reserved::Service => self.srv_records(record_type, now),
         }
     }
 
-    fn origin(&mut self, record_type: RecordType, now: Instant, serial: u32) -> Result<Lookup, Error> {
+    fn origin(
+        &mut self,
+        record_type: RecordType,
+        now: Instant,
+        serial: u32,
+    ) -> Result<Lookup, Error> {
         match record_type {
             RecordType::SOA => Ok(Lookup::new(vec![self.soa(serial)])),
             RecordType::NS => {
-                let mut lookup = Lookup::new(self.name_servers().into_iter().map(|n| RData::NS(NsData(n))).collect());
+                let mut lookup = Lookup::new(
+                    self.name_servers()
+                        .into_iter()
+                        .map(|n| RData::NS(NsData(n)))
+                        .collect(),
+                );
                 if self.zone.name_servers.is_empty() {
                     let own = self.own_addresses(now)?;
-                    lookup.additionals =
-                        self.zone.subdomain(NS).into_iter().flat_map(|n| own.iter().map(move |a| (n.clone(), address(*a)))).collect();
+                    lookup.additionals = self
+                        .zone
+                        .subdomain(NS)
+                        .into_iter()
+                        .flat_map(|n| own.iter().map(move |a| (n.clone(), address(*a))))
+                        .collect();
                 }
                 Ok(lookup)
             }
             RecordType::TXT => {
                 let (nodes, _) = self.cache.nodes(now)?;
                 let up = nodes.entries.iter().filter(|r| r.is_up()).count();
-                Ok(Lookup::new(vec![txt(vec![format!("nodes={}", nodes.entries.len()), format!("up={up}")])]))
+                Ok(Lookup::new(vec![txt(vec![
+                    format!("nodes={}", nodes.entries.len()),
+                    format!("up={up}"),
+                ])]))
             }
             _ => Ok(Lookup::new(Vec::new())),
         }
     }
 
-    fn best(&mut self, kind: RankingKind, record_type: RecordType, now: Instant) -> Result<Lookup, Error> {
-        if !matches!(record_type, RecordType::A | RecordType::AAAA | RecordType::TXT) {
+    fn best(
+        &mut self,
+        kind: RankingKind,
+        record_type: RecordType,
+        now: Instant,
+    ) -> Result<Lookup, Error> {
+        if !matches!(
+            record_type,
+            RecordType::A | RecordType::AAAA | RecordType::TXT
+        ) {
             return Ok(Lookup::new(Vec::new()));
         }
 
         let best = self.cache.best(kind, self.zone.answers, now)?;
         let (nodes, cache_age) = self.cache.nodes(now)?;
-        let entries = best.iter().filter_map(|b| nodes.with_id(&b.id)).filter(|r| r.is_up());
+        let entries = best
+            .iter()
+            .filter_map(|b| nodes.with_id(&b.id))
+            .filter(|r| r.is_up());
         Ok(Lookup::new(match record_type {
             RecordType::TXT => entries.map(|r| node_txt(r, cache_age)).collect(),
-            _ => entries.filter_map(|r| addresses(&r.addresses, record_type).into_iter().next()).collect(),
+            _ => entries
+                .filter_map(|r| addresses(&r.addresses, record_type).into_iter().next())
+                .collect(),
         }))
     }
 
@@ -190,32 +261,72 @@ impl Responder {
         let best = self.cache.best(RankingKind::Srv, 0, now)?;
         let (nodes, _) = self.cache.nodes(now)?;
         let mut lookup = Lookup::new(Vec::new());
-        let entries = best.iter().filter_map(|b| nodes.with_id(&b.id)).filter(|r| r.is_up());
+        let entries = best
+            .iter()
+            .filter_map(|b| nodes.with_id(&b.id))
+            .filter(|r| r.is_up());
         for (rank, entry) in entries.enumerate() {
-            let Some(target) = nodes.unique_name(entry, &self.zone) else { continue };
+            let Some(target) = nodes.unique_name(entry, &self.zone) else {
+                continue;
+            };
             let priority = u16::try_from(rank).unwrap_or(u16::MAX);
-            lookup.answers.push(RData::SRV(SRV::new(priority, 1, entry.port, target.clone())));
-            lookup.additionals.extend(entry.addresses.iter().map(|a| (target.clone(), address(*a))));
+            lookup.answers.push(RData::SRV(SRV::new(
+                priority,
+                1,
+                entry.port,
+                target.clone(),
+            )));
+            lookup.additionals.extend(
+                entry
+                    .addresses
+                    .iter()
+                    .map(|a| (target.clone(), address(*a))),
+            );
         }
         Ok(lookup)
     }
 
-    fn node(&mut self, name: &[u8], record_type: RecordType, now: Instant) -> Result<Lookup, Error> {
+    fn node(
+        &mut self,
+        name: &[u8],
+        record_type: RecordType,
+        now: Instant,
+    ) -> Result<Lookup, Error> {
         let (nodes, cache_age) = self.cache.nodes(now)?;
         let entries: Vec<&Entry> = nodes.resolve(name);
-        if entries.is_empty() && self.zone.name_servers.iter().any(|n| self.zone.relative(n).as_deref() == Some(name)) {
+        if entries.is_empty()
+            && self
+                .zone
+                .name_servers
+                .iter()
+                .any(|n| self.zone.relative(n).as_deref() == Some(name))
+        {
             // An in-zone name server must resolve, to match the glue records in the parent zone.
-            return Ok(Lookup::new(addresses(&self.own_addresses(now)?, record_type)));
+            return Ok(Lookup::new(addresses(
+                &self.own_addresses(now)?,
+                record_type,
+            )));
         }
         if entries.is_empty() {
-            let code = if nodes.is_non_terminal(name) { ResponseCode::NoError } else { ResponseCode::NXDomain };
-            return Ok(Lookup { code, ..Lookup::new(Vec::new()) });
+            let code = if nodes.is_non_terminal(name) {
+                ResponseCode::NoError
+            } else {
+                ResponseCode::NXDomain
+            };
+            return Ok(Lookup {
+                code,
+                ..Lookup::new(Vec::new())
+            });
         }
 
         Ok(Lookup::new(match record_type {
             RecordType::ANY => vec![minimal_any()],
             RecordType::TXT => entries.iter().map(|r| node_txt(r, cache_age)).collect(),
-            _ => entries.iter().filter(|r| r.is_up()).flat_map(|r| addresses(&r.addresses, record_type)).collect(),
+            _ => entries
+                .iter()
+                .filter(|r| r.is_up())
+                .flat_map(|r| addresses(&r.addresses, record_type))
+                .collect(),
         }))
     }
 
@@ -238,15 +349,34 @@ impl Responder {
     /// timers are nominal, since the zone has no secondaries.
     fn soa(&self, serial: u32) -> RData {
         let origin = self.zone.origin();
-        let primary = self.name_servers().into_iter().next().unwrap_or_else(|| origin.clone());
-        let mailbox = self.zone.subdomain("hostmaster").unwrap_or_else(|| origin.clone());
-        RData::SOA(SOA::new(primary, mailbox, serial, 3600, 600, 86400, self.zone.ttl))
+        let primary = self
+            .name_servers()
+            .into_iter()
+            .next()
+            .unwrap_or_else(|| origin.clone());
+        let mailbox = self
+            .zone
+            .subdomain("hostmaster")
+            .unwrap_or_else(|| origin.clone());
+        RData::SOA(SOA::new(
+            primary,
+            mailbox,
+            serial,
+            3600,
+            600,
+            86400,
+            self.zone.ttl,
+        ))
     }
 }
 
 /// Creates a response that echoes the question and has no records yet.
 fn empty_response(question: &Question) -> Message {
-    let mut message = Message::new(question.header.id, MessageType::Response, question.header.op_code);
+    let mut message = Message::new(
+        question.header.id,
+        MessageType::Response,
+        question.header.op_code,
+    );
     message.metadata.recursion_desired = question.header.recursion_desired;
     message.metadata.checking_disabled = question.header.checking_disabled;
     message.add_query(question.query.clone());
@@ -275,7 +405,12 @@ fn set_code(message: &mut Message, code: ResponseCode) {
 
 /// Encodes `message` within the client's size limit, dropping the additional section first and
 /// truncating if that is not enough.
-fn encode_to_fit(mut message: Message, question: &Question, transport: Transport, counters: &Counters) -> Option<Vec<u8>> {
+fn encode_to_fit(
+    mut message: Message,
+    question: &Question,
+    transport: Transport,
+    counters: &Counters,
+) -> Option<Vec<u8>> {
     let max_bytes = match (transport, &question.edns) {
         (Transport::Tcp, _) => u16::MAX,
         (Transport::Udp, None) => UDP_BYTES_WITHOUT_EDNS,
@@ -299,7 +434,10 @@ fn encode_to_fit(mut message: Message, question: &Question, transport: Transport
 }
 
 fn encode(message: &Message) -> Option<Vec<u8>> {
-    message.to_vec().map_err(|error| tracing::debug!(%error, "cannot encode a DNS response")).ok()
+    message
+        .to_vec()
+        .map_err(|error| tracing::debug!(%error, "cannot encode a DNS response"))
+        .ok()
 }
 
 fn minimal_any() -> RData {
@@ -315,14 +453,24 @@ fn address(ip: IpAddr) -> RData {
 
 /// Returns records for the addresses that match `record_type` (A or AAAA).
 fn addresses(ips: &[IpAddr], record_type: RecordType) -> Vec<RData> {
-    ips.iter().map(|a| address(*a)).filter(|data| data.record_type() == record_type).collect()
+    ips.iter()
+        .map(|a| address(*a))
+        .filter(|data| data.record_type() == record_type)
+        .collect()
 }
 
 /// Builds a TXT record with a node's state and load.
 fn node_txt(entry: &Entry, cache_age: Duration) -> RData {
-    let mut strings = vec![format!("node={}", entry.name), format!("id={}", entry.id.get(..16).unwrap_or(&entry.id))];
+    let mut strings = vec![
+        format!("node={}", entry.name),
+        format!("id={}", entry.id.get(..16).unwrap_or(&entry.id)),
+    ];
     strings.push(format!("state={}", entry.state.name()));
-    strings.extend(entry.age.map(|a| format!("age={:.1}", a + cache_age.as_secs_f64())));
+    strings.extend(
+        entry
+            .age
+            .map(|a| format!("age={:.1}", a + cache_age.as_secs_f64())),
+    );
     strings.extend(entry.load.map(|l| format!("load={l:.2}")));
     strings.extend(entry.threads.map(|t| format!("cpus={t}")));
     strings.extend(entry.mem_available.map(|m| format!("mem_available={m:.0}")));

@@ -1,11 +1,12 @@
 //! UDP and TCP listeners for the [`Responder`].
 
-use crate::responder::{Responder, Transport};
-use crate::counters::{Counters, Counter};
+use crate::counters::{Counter, Counters};
 use crate::limits::{
-    ANSWERS_MAX, CONNECTIONS_MAX, CONNECTIONS_PER_ADDRESS_MAX, RATE_SLIP, REQUEST_BYTES_MAX, TCP_IDLE_TIMEOUT, TCP_WRITE_TIMEOUT,
+    ANSWERS_MAX, CONNECTIONS_MAX, CONNECTIONS_PER_ADDRESS_MAX, RATE_SLIP, REQUEST_BYTES_MAX,
+    TCP_IDLE_TIMEOUT, TCP_WRITE_TIMEOUT,
 };
 use crate::rate::RateLimiter;
+use crate::responder::{Responder, Transport};
 use crate::zone::{self, Zone};
 use peermon_api::Service;
 use peermon_model::{AllowList, Instant};
@@ -113,13 +114,26 @@ impl Server {
     pub fn start(config: &Config, service: Arc<dyn Service>) -> Result<Server, StartError> {
         let mut zone = Zone::new(&config.zone)?;
         zone.ttl = config.ttl;
-        zone.answers =
-            Some(config.answers).filter(|n| (1..=ANSWERS_MAX).contains(n)).ok_or(StartError::Answers(config.answers))?;
-        zone.name_servers = config.name_servers.iter().map(|n| zone::parse_name(n)).collect::<Result<_, _>>()?;
+        zone.answers = Some(config.answers)
+            .filter(|n| (1..=ANSWERS_MAX).contains(n))
+            .ok_or(StartError::Answers(config.answers))?;
+        zone.name_servers = config
+            .name_servers
+            .iter()
+            .map(|n| zone::parse_name(n))
+            .collect::<Result<_, _>>()?;
 
-        let sockets = config.listen.iter().map(|a| bind(*a, &config.listen)).collect::<Result<Vec<_>, _>>()?;
+        let sockets = config
+            .listen
+            .iter()
+            .map(|a| bind(*a, &config.listen))
+            .collect::<Result<Vec<_>, _>>()?;
         let addresses: Vec<SocketAddr> = sockets.iter().map(|(_, _, a)| *a).collect();
-        zone.addresses = addresses.iter().map(SocketAddr::ip).filter(|a| !a.is_unspecified()).collect();
+        zone.addresses = addresses
+            .iter()
+            .map(SocketAddr::ip)
+            .filter(|a| !a.is_unspecified())
+            .collect();
         zone.addresses.dedup();
 
         let counters = Arc::new(Counters::default());
@@ -133,7 +147,10 @@ impl Server {
             started: std::time::Instant::now(),
         });
 
-        let runtime = Builder::new_current_thread().enable_all().build().map_err(StartError::Thread)?;
+        let runtime = Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(StartError::Thread)?;
         {
             let _guard = runtime.enter();
             for (udp, tcp, _) in sockets {
@@ -150,8 +167,16 @@ impl Server {
             runtime.block_on(async { drop(stopped.wait_for(|stop| *stop).await) });
             runtime.shutdown_timeout(Duration::ZERO);
         };
-        let thread = std::thread::Builder::new().name("dns".into()).spawn(run).map_err(StartError::Thread)?;
-        Ok(Server { addresses, counters, stop, thread: Some(thread) })
+        let thread = std::thread::Builder::new()
+            .name("dns".into())
+            .spawn(run)
+            .map_err(StartError::Thread)?;
+        Ok(Server {
+            addresses,
+            counters,
+            stop,
+            thread: Some(thread),
+        })
     }
 
     /// Returns the bound addresses with their actual ports.
@@ -184,13 +209,24 @@ type Bound = (std::net::UdpSocket, std::net::TcpListener, SocketAddr);
 /// Binds UDP and TCP sockets on the same port. `listen` contains all configured addresses.
 fn bind(address: SocketAddr, listen: &[SocketAddr]) -> Result<Bound, StartError> {
     // A dual-stack socket would conflict with a separate IPv4 socket on the same port.
-    let only_v6 = address.is_ipv6() && listen.iter().any(|a| a.is_ipv4() && a.port() == address.port());
-    let bind_error = |protocol| move |source| StartError::Bind { address, protocol, source };
+    let only_v6 = address.is_ipv6()
+        && listen
+            .iter()
+            .any(|a| a.is_ipv4() && a.port() == address.port());
+    let bind_error = |protocol| {
+        move |source| StartError::Bind {
+            address,
+            protocol,
+            source,
+        }
+    };
 
     let mut attempt = 0;
     loop {
         attempt += 1;
-        let udp: std::net::UdpSocket = open(address, Type::DGRAM, only_v6).map_err(bind_error("UDP"))?.into();
+        let udp: std::net::UdpSocket = open(address, Type::DGRAM, only_v6)
+            .map_err(bind_error("UDP"))?
+            .into();
         let local = udp.local_addr().map_err(bind_error("UDP"))?;
         let tcp = match open(local, Type::STREAM, only_v6).map(std::net::TcpListener::from) {
             Err(_) if address.port() == 0 && attempt < PORT_ATTEMPTS => continue,
@@ -224,13 +260,16 @@ impl Shared {
     }
 
     fn respond(&self, request: &[u8], transport: Transport) -> Option<Vec<u8>> {
-        let unix = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs());
+        let unix = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .map_or(0, |d| d.as_secs());
         // The 32-bit serial wraps in 2106, which serial arithmetic (RFC 1982) allows.
         lock(&self.responder).respond(request, transport, self.now(), unix as u32)
     }
 
     fn within_rate(&self, client: IpAddr, transport: Transport) -> bool {
-        lock(&self.limiters[usize::from(transport == Transport::Tcp)]).try_acquire(client, self.now())
+        lock(&self.limiters[usize::from(transport == Transport::Tcp)])
+            .try_acquire(client, self.now())
     }
 }
 
@@ -267,7 +306,11 @@ async fn serve_udp(socket: UdpSocket, shared: Arc<Shared>) {
 
         let response = if shared.within_rate(peer.ip(), Transport::Udp) {
             shared.respond(request, Transport::Udp)
-        } else if shared.counters.increment(Counter::RateLimited).is_multiple_of(RATE_SLIP) {
+        } else if shared
+            .counters
+            .increment(Counter::RateLimited)
+            .is_multiple_of(RATE_SLIP)
+        {
             lock(&shared.responder).truncated_response(request)
         } else {
             None
@@ -316,11 +359,16 @@ impl ConnectionPermit {
     fn acquire(shared: &Arc<Shared>, client: IpAddr) -> Option<ConnectionPermit> {
         let mut open = lock(&shared.connections);
         let client_count = open.get(&client).copied().unwrap_or(0);
-        if open.values().sum::<usize>() >= CONNECTIONS_MAX || client_count >= CONNECTIONS_PER_ADDRESS_MAX {
+        if open.values().sum::<usize>() >= CONNECTIONS_MAX
+            || client_count >= CONNECTIONS_PER_ADDRESS_MAX
+        {
             return None;
         }
         open.insert(client, client_count + 1);
-        Some(ConnectionPermit { shared: shared.clone(), client })
+        Some(ConnectionPermit {
+            shared: shared.clone(),
+            client,
+        })
     }
 }
 
@@ -341,7 +389,9 @@ async fn serve_connection(mut stream: TcpStream, client: IpAddr, permit: Connect
     loop {
         let request = async {
             let length = usize::from(stream.read_u16().await?);
-            let Some(body) = buffer.get_mut(..length) else { return Ok(None) };
+            let Some(body) = buffer.get_mut(..length) else {
+                return Ok(None);
+            };
             stream.read_exact(body).await?;
             io::Result::Ok(Some(length))
         };
@@ -365,8 +415,12 @@ async fn serve_connection(mut stream: TcpStream, client: IpAddr, permit: Connect
             return;
         }
 
-        let Some(response) = shared.respond(&buffer[..length], Transport::Tcp) else { return };
-        let Ok(response_length) = u16::try_from(response.len()) else { return };
+        let Some(response) = shared.respond(&buffer[..length], Transport::Tcp) else {
+            return;
+        };
+        let Ok(response_length) = u16::try_from(response.len()) else {
+            return;
+        };
         let framed = [&response_length.to_be_bytes()[..], &response].concat();
         match timeout(TCP_WRITE_TIMEOUT, stream.write_all(&framed)).await {
             Ok(Ok(())) => {}

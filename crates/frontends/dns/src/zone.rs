@@ -28,7 +28,13 @@ impl Zone {
     /// Returns [`StartError::Name`] if `origin` is not a valid DNS name.
     pub fn new(origin: &str) -> Result<Zone, StartError> {
         let origin = parse_name(origin)?;
-        Ok(Zone { origin, ttl: 5, answers: 3, name_servers: Vec::new(), addresses: Vec::new() })
+        Ok(Zone {
+            origin,
+            ttl: 5,
+            answers: 3,
+            name_servers: Vec::new(),
+            addresses: Vec::new(),
+        })
     }
 
     /// Returns the zone's fully qualified name.
@@ -52,14 +58,23 @@ impl Zone {
         }
 
         // `num_labels` would not count a leading `*`.
-        let depth = name.iter().count().checked_sub(self.origin.iter().count())?;
+        let depth = name
+            .iter()
+            .count()
+            .checked_sub(self.origin.iter().count())?;
         let mut text = Vec::new();
         for (i, label) in name.iter().take(depth).enumerate() {
             if i > 0 {
                 text.push(b'.');
             }
             // Replace dots inside a label with NUL, so that they cannot match a label separator.
-            text.extend(label.iter().map(|b| if *b == b'.' { 0 } else { b.to_ascii_lowercase() }));
+            text.extend(label.iter().map(|b| {
+                if *b == b'.' {
+                    0
+                } else {
+                    b.to_ascii_lowercase()
+                }
+            }));
         }
         Some(text)
     }
@@ -67,7 +82,10 @@ impl Zone {
 
 /// Parses a fully qualified name. The trailing dot is optional.
 pub(crate) fn parse_name(text: &str) -> Result<Name, StartError> {
-    let invalid = |reason: String| StartError::Name { name: text.chars().take(80).collect(), reason };
+    let invalid = |reason: String| StartError::Name {
+        name: text.chars().take(80).collect(),
+        reason,
+    };
     let mut name = Name::from_ascii(text).map_err(|e| invalid(e.to_string()))?;
     name.set_fqdn(true);
     if name.is_root() {

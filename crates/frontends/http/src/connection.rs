@@ -1,12 +1,12 @@
 //! Accepts connections and serves HTTP/1 on them, enforcing the connection limits.
 
 use crate::access::{self, Transport};
-use crate::gzip::gzip;
 use crate::error::{ApiError, ErrorCode};
+use crate::gzip::gzip;
 use crate::routes::App;
 use crate::sessions::AddressPermit;
 use crate::stream::GuardedStream;
-use crate::{limits, login, assets};
+use crate::{assets, limits, login};
 use axum::Router;
 use axum::body::Body;
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
@@ -49,7 +49,13 @@ impl Listener {
                 let (stream, peer) = l.accept().await?;
                 // Disable Nagle's algorithm so that small events are sent immediately.
                 stream.set_nodelay(true)?;
-                (Box::new(stream), Transport::Tcp { local: *local, peer })
+                (
+                    Box::new(stream),
+                    Transport::Tcp {
+                        local: *local,
+                        peer,
+                    },
+                )
             }
             Listener::Unix(l) => (Box::new(l.accept().await?.0), Transport::Unix),
         })
@@ -60,7 +66,12 @@ impl Listener {
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Accepts connections until `stopped` becomes true.
-pub(crate) async fn accept(listener: LimitedListener, router: Router, app: Arc<App>, mut stopped: watch::Receiver<bool>) {
+pub(crate) async fn accept(
+    listener: LimitedListener,
+    router: Router,
+    app: Arc<App>,
+    mut stopped: watch::Receiver<bool>,
+) {
     let rejections = Arc::new(Semaphore::new(limits::REJECTIONS_MAX));
     loop {
         let stream = tokio::select! {
@@ -79,7 +90,14 @@ pub(crate) async fn accept(listener: LimitedListener, router: Router, app: Arc<A
 
         match ConnectionPermit::acquire(transport, &listener, &app) {
             Ok(permit) => {
-                tokio::spawn(serve(stream, transport, router.clone(), app.clone(), stopped.clone(), permit));
+                tokio::spawn(serve(
+                    stream,
+                    transport,
+                    router.clone(),
+                    app.clone(),
+                    stopped.clone(),
+                    permit,
+                ));
             }
             Err(reason) => {
                 app.counters.increment("connections");
@@ -99,19 +117,35 @@ struct ConnectionPermit {
 
 impl ConnectionPermit {
     /// Acquires a permit, or returns a message that names the exceeded limit.
-    fn acquire(transport: Transport, listener: &LimitedListener, app: &App) -> Result<ConnectionPermit, String> {
-        let limit_message = |n, source: &str| format!("too many connections{source} (limit {n}); close some or try again later");
-        let per_address = match transport {
-            Transport::Unix => None,
-            Transport::Tcp { peer, .. } => {
-                let permit = app.connection_limiter.acquire(peer.ip());
-                let source = || format!(" from {}", peer.ip());
-                Some(permit.ok_or_else(|| limit_message(limits::CONNECTIONS_PER_ADDRESS_MAX, &source()))?)
-            }
+    fn acquire(
+        transport: Transport,
+        listener: &LimitedListener,
+        app: &App,
+    ) -> Result<ConnectionPermit, String> {
+        let limit_message = |n, source: &str| {
+            format!("too many connections{source} (limit {n}); close some or try again later")
         };
+        let per_address =
+            match transport {
+                Transport::Unix => None,
+                Transport::Tcp { peer, .. } => {
+                    let permit = app.connection_limiter.acquire(peer.ip());
+                    let source = || format!(" from {}", peer.ip());
+                    Some(permit.ok_or_else(|| {
+                        limit_message(limits::CONNECTIONS_PER_ADDRESS_MAX, &source())
+                    })?)
+                }
+            };
 
-        let global = listener.permits.clone().try_acquire_owned().map_err(|_| limit_message(limits::CONNECTIONS_MAX, ""))?;
-        Ok(ConnectionPermit { _global: global, _per_address: per_address })
+        let global = listener
+            .permits
+            .clone()
+            .try_acquire_owned()
+            .map_err(|_| limit_message(limits::CONNECTIONS_MAX, ""))?;
+        Ok(ConnectionPermit {
+            _global: global,
+            _per_address: per_address,
+        })
     }
 }
 
@@ -129,12 +163,25 @@ async fn serve(
     let service = service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
         let (router, app) = (router.clone(), service_app.clone());
         // `poll_without_shutdown` requires an `Unpin` future.
-        Box::pin(async move { Ok::<_, Infallible>(handle_request(request.map(Body::new), transport, router, &app).await) })
+        Box::pin(async move {
+            Ok::<_, Infallible>(
+                handle_request(request.map(Body::new), transport, router, &app).await,
+            )
+        })
     });
 
     let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(app.timeouts.header).max_buf_size(limits::HEADER_BYTES_MAX);
-    let mut connection = http.serve_connection(TokioIo::new(GuardedStream::new(stream, app.timeouts.write, counters.clone())), service);
+    http.timer(TokioTimer::new())
+        .header_read_timeout(app.timeouts.header)
+        .max_buf_size(limits::HEADER_BYTES_MAX);
+    let mut connection = http.serve_connection(
+        TokioIo::new(GuardedStream::new(
+            stream,
+            app.timeouts.write,
+            counters.clone(),
+        )),
+        service,
+    );
 
     let mut stopping = false;
     let result = loop {
@@ -153,7 +200,13 @@ async fn serve(
         && let Some(error) = protocol_error(&e, !parts.read_buf.is_empty(), app.timeouts.header)
     {
         counters.increment(error.code);
-        drop(timeout(limits::LINGER_TIMEOUT, stream.write_all(&error.to_raw_response())).await);
+        drop(
+            timeout(
+                limits::LINGER_TIMEOUT,
+                stream.write_all(&error.to_raw_response()),
+            )
+            .await,
+        );
     }
 
     // Lingering would delay shutdown.
@@ -163,13 +216,28 @@ async fn serve(
 }
 
 /// Returns a response for errors on which hyper would close the connection silently.
-fn protocol_error(e: &hyper::Error, request_started: bool, header_timeout: Duration) -> Option<ApiError> {
+fn protocol_error(
+    e: &hyper::Error,
+    request_started: bool,
+    header_timeout: Duration,
+) -> Option<ApiError> {
     if e.is_timeout() && request_started {
-        let message = format!("request headers were not received within {} s", header_timeout.as_secs_f64());
-        Some(ApiError::new(StatusCode::REQUEST_TIMEOUT, "timeout", message))
+        let message = format!(
+            "request headers were not received within {} s",
+            header_timeout.as_secs_f64()
+        );
+        Some(ApiError::new(
+            StatusCode::REQUEST_TIMEOUT,
+            "timeout",
+            message,
+        ))
     } else if e.is_parse_version_h2() {
         let message = "HTTP/2 is not supported; use HTTP/1.1";
-        Some(ApiError::new(StatusCode::HTTP_VERSION_NOT_SUPPORTED, "bad_version", message))
+        Some(ApiError::new(
+            StatusCode::HTTP_VERSION_NOT_SUPPORTED,
+            "bad_version",
+            message,
+        ))
     } else {
         None
     }
@@ -178,7 +246,12 @@ fn protocol_error(e: &hyper::Error, request_started: bool, header_timeout: Durat
 /// Sends a 503 response to a connection that exceeds a limit.
 async fn reject(mut stream: Box<dyn Stream>, reason: String, _permit: OwnedSemaphorePermit) {
     let error = ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "too_many", reason);
-    if let Ok(Ok(())) = timeout(limits::LINGER_TIMEOUT, stream.write_all(&error.to_raw_response())).await {
+    if let Ok(Ok(())) = timeout(
+        limits::LINGER_TIMEOUT,
+        stream.write_all(&error.to_raw_response()),
+    )
+    .await
+    {
         linger(stream).await;
     }
 }
@@ -204,7 +277,12 @@ async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
 }
 
 /// Authorises and routes a request, then applies compression and common headers.
-async fn handle_request(mut request: hyper::Request<Body>, transport: Transport, router: Router, app: &App) -> Response {
+async fn handle_request(
+    mut request: hyper::Request<Body>,
+    transport: Transport,
+    router: Router,
+    app: &App,
+) -> Response {
     app.counters.increment("requests");
     request.extensions_mut().insert(transport);
     let gzip = transport != Transport::Unix && assets::accepts_gzip(request.headers());
@@ -215,7 +293,11 @@ async fn handle_request(mut request: hyper::Request<Body>, transport: Transport,
             Err(never) => match never {},
         },
         // Redirect browsers to the login form. Other clients receive the JSON error.
-        Err(r) if r.status == StatusCode::UNAUTHORIZED && assets::accepts_html(request.headers()) => login::redirect(login::PATH),
+        Err(r)
+            if r.status == StatusCode::UNAUTHORIZED && assets::accepts_html(request.headers()) =>
+        {
+            login::redirect(login::PATH)
+        }
         Err(error) => error.into_response(),
     };
     if let Some(ErrorCode(code)) = response.extensions().get() {
@@ -227,7 +309,9 @@ async fn handle_request(mut request: hyper::Request<Body>, transport: Transport,
     }
 
     let headers = response.headers_mut();
-    headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
+    headers
+        .entry(header::CACHE_CONTROL)
+        .or_insert(HeaderValue::from_static("no-store"));
     for (name, value) in SECURITY_HEADERS {
         headers.insert(name, HeaderValue::from_static(value));
     }
@@ -240,27 +324,52 @@ const SECURITY_HEADERS: [(HeaderName, &str); 5] = [
     (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
     (
         header::CONTENT_SECURITY_POLICY,
-        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; font-src 'self'; \
-         base-uri 'none'; form-action 'self'; frame-ancestors 'none'",
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; \
+         connect-src 'self'; font-src 'self'; base-uri 'none'; form-action 'self'; \
+         frame-ancestors 'none'",
     ),
     // With `no-referrer`, browsers would send `Origin: null` for the login form.
     (header::REFERRER_POLICY, "same-origin"),
-    (HeaderName::from_static("cross-origin-opener-policy"), "same-origin"),
-    (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
+    (
+        HeaderName::from_static("cross-origin-opener-policy"),
+        "same-origin",
+    ),
+    (
+        HeaderName::from_static("cross-origin-resource-policy"),
+        "same-origin",
+    ),
 ];
 
 /// Compresses a response with gzip if it is large, textual and not streamed.
 async fn compress(response: Response) -> Response {
-    let content_type = response.headers().get(header::CONTENT_TYPE).map_or(&b""[..], |v| v.as_bytes());
-    let is_text = [&b"application/json"[..], b"text/plain", b"application/openmetrics-text"].iter().any(|m| content_type.starts_with(m));
-    let is_large = response.body().size_hint().exact().is_some_and(|n| n >= limits::GZIP_BYTES_MIN as u64);
+    let content_type = response
+        .headers()
+        .get(header::CONTENT_TYPE)
+        .map_or(&b""[..], |v| v.as_bytes());
+    let is_text = [
+        &b"application/json"[..],
+        b"text/plain",
+        b"application/openmetrics-text",
+    ]
+    .iter()
+    .any(|m| content_type.starts_with(m));
+    let is_large = response
+        .body()
+        .size_hint()
+        .exact()
+        .is_some_and(|n| n >= limits::GZIP_BYTES_MIN as u64);
     if !is_text || !is_large || response.headers().contains_key(header::CONTENT_ENCODING) {
         return response;
     }
 
     let (mut parts, body) = response.into_parts();
     let Ok(plain) = axum::body::to_bytes(body, usize::MAX).await else {
-        return ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", "cannot buffer the response; try again").into_response();
+        return ApiError::new(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "internal",
+            "cannot buffer the response; try again",
+        )
+        .into_response();
     };
 
     // Compressing a large node list takes tens of milliseconds, so keep it off the I/O thread.
@@ -268,10 +377,16 @@ async fn compress(response: Response) -> Response {
         let plain = plain.clone();
         move || gzip(&plain, limits::GZIP_LEVEL)
     });
-    let Ok(compressed) = compressed.await else { return Response::from_parts(parts, plain.into()) };
+    let Ok(compressed) = compressed.await else {
+        return Response::from_parts(parts, plain.into());
+    };
 
     parts.headers.remove(header::CONTENT_LENGTH);
-    parts.headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-    parts.headers.append(header::VARY, HeaderValue::from_static("accept-encoding"));
+    parts
+        .headers
+        .insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    parts
+        .headers
+        .append(header::VARY, HeaderValue::from_static("accept-encoding"));
     Response::from_parts(parts, compressed.into())
 }

@@ -35,13 +35,21 @@ pub(crate) struct ApiError {
 
 impl ApiError {
     pub(crate) fn new(status: StatusCode, code: &'static str, message: impl Into<String>) -> Self {
-        ApiError { status, code, message: message.into() }
+        ApiError {
+            status,
+            code,
+            message: message.into(),
+        }
     }
 
     /// Serialises the response body.
     pub(crate) fn to_json(&self) -> Vec<u8> {
-        let detail = ErrorDetail { code: self.code.to_string(), message: self.message.clone() };
-        let mut bytes = serde_json::to_vec(&ErrorBody { error: detail }).expect("strings serialise to JSON");
+        let detail = ErrorDetail {
+            code: self.code.to_string(),
+            message: self.message.clone(),
+        };
+        let mut bytes =
+            serde_json::to_vec(&ErrorBody { error: detail }).expect("strings serialise to JSON");
         bytes.push(b'\n');
         bytes
     }
@@ -50,7 +58,8 @@ impl ApiError {
     pub(crate) fn to_raw_response(&self) -> Vec<u8> {
         let body = self.to_json();
         let head = format!(
-            "HTTP/1.1 {} {}\r\ncontent-type: application/json\r\ncontent-length: {}\r\nconnection: close\r\n\r\n",
+            "HTTP/1.1 {} {}\r\ncontent-type: application/json\r\ncontent-length: \
+             {}\r\nconnection: close\r\n\r\n",
             self.status.as_u16(),
             self.status.canonical_reason().unwrap_or("Error"),
             body.len()
@@ -62,16 +71,25 @@ impl ApiError {
 impl From<Error> for ApiError {
     fn from(e: Error) -> ApiError {
         let status = StatusCode::from_u16(e.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        ApiError { status, code: e.code(), message: e.to_string() }
+        ApiError {
+            status,
+            code: e.code(),
+            message: e.to_string(),
+        }
     }
 }
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        let detail = ErrorDetail { code: self.code.to_string(), message: self.message };
+        let detail = ErrorDetail {
+            code: self.code.to_string(),
+            message: self.message,
+        };
         let mut response = (self.status, Json(ErrorBody { error: detail })).into_response();
         if self.status == StatusCode::UNAUTHORIZED {
-            response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+            response
+                .headers_mut()
+                .insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
         response.extensions_mut().insert(ErrorCode(self.code));
         response
@@ -92,12 +110,20 @@ impl Counters {
     /// Increments a counter. `key` is `requests`, an error code, `connections` (limit exceeded),
     /// `accept` (failed) or `unread` (write timeout).
     pub(crate) fn increment(&self, key: &'static str) {
-        *self.counts.lock().unwrap_or_else(PoisonError::into_inner).entry(key).or_default() += 1;
+        *self
+            .counts
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .entry(key)
+            .or_default() += 1;
     }
 
     /// Returns the current counts.
     pub(crate) fn snapshot(&self) -> BTreeMap<&'static str, u64> {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.counts
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
     }
 
     /// Returns the counts under their status names, such as `http.requests` and
@@ -107,6 +133,9 @@ impl Counters {
             "requests" => "http.requests".to_string(),
             _ => format!("http.refused.{key}"),
         };
-        self.snapshot().into_iter().map(|(key, n)| (name(key), n)).collect()
+        self.snapshot()
+            .into_iter()
+            .map(|(key, n)| (name(key), n))
+            .collect()
     }
 }

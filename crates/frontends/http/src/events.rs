@@ -1,7 +1,7 @@
 //! Member and record changes as server-sent events.
 
-use crate::limits;
 use crate::error::ApiError;
+use crate::limits;
 use crate::routes::App;
 use axum::response::sse::{self, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
@@ -16,20 +16,37 @@ use tokio::sync::OwnedSemaphorePermit;
 
 /// Returns a streaming response that ends when the server stops or `session` expires. The stream
 /// holds `permit` until the client disconnects.
-pub(crate) fn respond(events: EventStream, app: &Arc<App>, session: Option<String>, permit: OwnedSemaphorePermit) -> Response {
+pub(crate) fn respond(
+    events: EventStream,
+    app: &Arc<App>,
+    session: Option<String>,
+    permit: OwnedSemaphorePermit,
+) -> Response {
     let mut stopped = app.stopped.clone();
     let stop = Box::pin(async move {
         drop(stopped.wait_for(|stop| *stop).await);
     });
-    let keep_alive = KeepAlive::new().interval(app.timeouts.keep_alive).text("keep-alive");
-    let stream =
-        Sse::new(Subscription { events, stop, app: app.clone(), session, confirmed: false, _permit: permit }).keep_alive(keep_alive);
+    let keep_alive = KeepAlive::new()
+        .interval(app.timeouts.keep_alive)
+        .text("keep-alive");
+    let stream = Sse::new(Subscription {
+        events,
+        stop,
+        app: app.clone(),
+        session,
+        confirmed: false,
+        _permit: permit,
+    })
+    .keep_alive(keep_alive);
     (crate::live::UNBUFFERED, stream).into_response()
 }
 
 /// Returns the error for exceeding [`limits::SUBSCRIBERS_MAX`].
 pub(crate) fn too_many_subscribers() -> ApiError {
-    let message = format!("too many open streams (limit {}); close one, or poll /api/v1/nodes instead", limits::SUBSCRIBERS_MAX);
+    let message = format!(
+        "too many open streams (limit {}); close one, or poll /api/v1/nodes instead",
+        limits::SUBSCRIBERS_MAX
+    );
     Error::TooMany(message).into()
 }
 
@@ -59,7 +76,10 @@ impl Stream for Subscription {
         match self.events.poll(cx) {
             Poll::Pending => Poll::Pending,
             Poll::Ready(NextEvent::Event(_))
-                if self.session.as_deref().is_some_and(|id| !self.app.sessions.refresh(id, Instant::now())) =>
+                if self
+                    .session
+                    .as_deref()
+                    .is_some_and(|id| !self.app.sessions.refresh(id, Instant::now())) =>
             {
                 Poll::Ready(None)
             }

@@ -15,7 +15,9 @@ pub(crate) fn gzip(bytes: &[u8], level: u8) -> Vec<u8> {
 
 /// Computes the ISO 3309 CRC-32 for the gzip trailer.
 fn crc(bytes: &[u8]) -> u32 {
-    !bytes.iter().fold(!0, |crc, b| TABLE[usize::from(crc as u8 ^ b)] ^ (crc >> 8))
+    !bytes
+        .iter()
+        .fold(!0, |crc, b| TABLE[usize::from(crc as u8 ^ b)] ^ (crc >> 8))
 }
 
 static TABLE: [u32; 256] = {
@@ -25,7 +27,11 @@ static TABLE: [u32; 256] = {
         let mut c = n as u32;
         let mut bit = 0;
         while bit < 8 {
-            c = if c & 1 == 1 { 0xedb8_8320 ^ (c >> 1) } else { c >> 1 };
+            c = if c & 1 == 1 {
+                0xedb8_8320 ^ (c >> 1)
+            } else {
+                c >> 1
+            };
             bit += 1;
         }
         table[n] = c;
@@ -51,7 +57,10 @@ mod tests {
                 let output = gzip(bytes, level);
                 let (body, trailer) = output[10..].split_at(output.len() - 18);
                 assert_eq!(decompress_to_vec(body).expect("deflate"), bytes);
-                assert_eq!(trailer, [crc(bytes).to_le_bytes(), (bytes.len() as u32).to_le_bytes()].concat());
+                assert_eq!(
+                    trailer,
+                    [crc(bytes).to_le_bytes(), (bytes.len() as u32).to_le_bytes()].concat()
+                );
             }
         }
     }

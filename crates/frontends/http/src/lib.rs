@@ -28,7 +28,9 @@
 //! ```
 
 mod access;
+mod assets;
 mod connection;
+mod error;
 mod events;
 mod gzip;
 pub mod limits;
@@ -37,15 +39,13 @@ mod live;
 mod login;
 pub mod metrics;
 mod origin;
-mod assets;
 mod query;
-mod error;
 mod routes;
 mod server;
 mod sessions;
 mod stream;
 
-pub use listen::StartError;
 pub use assets::has_web_ui;
+pub use listen::StartError;
 pub use routes::openapi;
 pub use server::{Config, Server};

@@ -81,6 +81,12 @@ pub struct Timeouts {
 
 impl Default for Timeouts {
     fn default() -> Self {
-        Timeouts { header: HEADER_TIMEOUT, body: BODY_TIMEOUT, call: CALL_TIMEOUT, write: WRITE_TIMEOUT, keep_alive: KEEP_ALIVE }
+        Timeouts {
+            header: HEADER_TIMEOUT,
+            body: BODY_TIMEOUT,
+            call: CALL_TIMEOUT,
+            write: WRITE_TIMEOUT,
+            keep_alive: KEEP_ALIVE,
+        }
     }
 }

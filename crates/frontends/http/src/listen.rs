@@ -11,7 +11,10 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// A TCP address could not be bound.
-    #[error("cannot listen for HTTP on {address}: {source}; free the port or choose another with --http ADDR:PORT")]
+    #[error(
+        "cannot listen for HTTP on {address}: {source}; free the port or choose another with \
+         --http ADDR:PORT"
+    )]
     Tcp {
         /// The requested address.
         address: SocketAddr,
@@ -20,7 +23,8 @@ pub enum StartError {
     },
     /// A non-loopback address was configured without a token.
     #[error(
-        "serving HTTP on non-loopback address {address} requires a token; set api.token_file or --token-file, or listen on 127.0.0.1"
+        "serving HTTP on non-loopback address {address} requires a token; set api.token_file or \
+         --token-file, or listen on 127.0.0.1"
     )]
     TokenRequired {
         /// The requested address.
@@ -28,7 +32,8 @@ pub enum StartError {
     },
     /// The token cannot be sent in a header.
     #[error(
-        "the HTTP token must be 1 to 256 visible ASCII characters without spaces; correct the file named by api.token_file"
+        "the HTTP token must be 1 to 256 visible ASCII characters without spaces; correct the \
+         file named by api.token_file"
     )]
     InvalidToken,
     /// Another daemon is listening on the Unix socket.
@@ -59,7 +64,10 @@ pub enum StartError {
 }
 
 /// Binds a non-blocking TCP listener and returns it with its actual address.
-pub(crate) fn bind_tcp(address: SocketAddr, token: Option<&str>) -> Result<(TcpListener, SocketAddr), StartError> {
+pub(crate) fn bind_tcp(
+    address: SocketAddr,
+    token: Option<&str>,
+) -> Result<(TcpListener, SocketAddr), StartError> {
     if token.is_none() && !address.ip().to_canonical().is_loopback() {
         return Err(StartError::TokenRequired { address });
     }
@@ -76,7 +84,9 @@ pub(crate) fn bind_tcp(address: SocketAddr, token: Option<&str>) -> Result<(TcpL
 /// Checks that the token can be sent in an HTTP header.
 pub(crate) fn validate_token(token: Option<&str>) -> Result<(), StartError> {
     match token {
-        Some(t) if t.is_empty() || t.len() > 256 || !t.bytes().all(|b| b.is_ascii_graphic()) => Err(StartError::InvalidToken),
+        Some(t) if t.is_empty() || t.len() > 256 || !t.bytes().all(|b| b.is_ascii_graphic()) => {
+            Err(StartError::InvalidToken)
+        }
         _ => Ok(()),
     }
 }
@@ -90,7 +100,8 @@ pub(crate) struct SocketFile {
 
 impl Drop for SocketFile {
     fn drop(&mut self) {
-        let same_file = fs::symlink_metadata(&self.path).is_ok_and(|metadata| (metadata.dev(), metadata.ino()) == self.device_and_inode);
+        let same_file = fs::symlink_metadata(&self.path)
+            .is_ok_and(|metadata| (metadata.dev(), metadata.ino()) == self.device_and_inode);
         if same_file && let Err(e) = fs::remove_file(&self.path) {
             tracing::warn!(path = %self.path.display(), error = %e, "cannot remove the socket file");
         }
@@ -103,7 +114,13 @@ const SOCKET_MODE: u32 = 0o660;
 /// Binds a non-blocking Unix listener, creating its directory and replacing a stale socket if
 /// needed.
 pub(crate) fn bind_unix(path: &Path) -> Result<(UnixListener, SocketFile), StartError> {
-    let error = |action| move |source| StartError::Unix { action, path: path.to_path_buf(), source };
+    let error = |action| {
+        move |source| StartError::Unix {
+            action,
+            path: path.to_path_buf(),
+            source,
+        }
+    };
     if let Some(parent) = path.parent().filter(|p| !p.as_os_str().is_empty()) {
         fs::create_dir_all(parent).map_err(error("create the directory for"))?;
     }
@@ -111,21 +128,33 @@ pub(crate) fn bind_unix(path: &Path) -> Result<(UnixListener, SocketFile), Start
     match fs::symlink_metadata(path) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => {}
         Err(e) => return Err(error("stat")(e)),
-        Ok(metadata) if !metadata.file_type().is_socket() => return Err(StartError::NotASocket { path: path.to_path_buf() }),
+        Ok(metadata) if !metadata.file_type().is_socket() => {
+            return Err(StartError::NotASocket {
+                path: path.to_path_buf(),
+            });
+        }
         Ok(_) => match UnixStream::connect(path) {
             Err(e) if e.kind() == io::ErrorKind::ConnectionRefused => {
                 fs::remove_file(path).map_err(error("remove the stale socket"))?;
             }
             Err(e) if e.kind() == io::ErrorKind::NotFound => {}
             // After a full backlog or a permission error, the socket may still be in use.
-            Ok(_) | Err(_) => return Err(StartError::SocketInUse { path: path.to_path_buf() }),
+            Ok(_) | Err(_) => {
+                return Err(StartError::SocketInUse {
+                    path: path.to_path_buf(),
+                });
+            }
         },
     }
 
     let listener = UnixListener::bind(path).map_err(error("listen on"))?;
     let metadata = fs::symlink_metadata(path).map_err(error("stat"))?;
-    let file = SocketFile { path: path.to_path_buf(), device_and_inode: (metadata.dev(), metadata.ino()) };
-    fs::set_permissions(path, fs::Permissions::from_mode(SOCKET_MODE)).map_err(error("set permissions on"))?;
+    let file = SocketFile {
+        path: path.to_path_buf(),
+        device_and_inode: (metadata.dev(), metadata.ino()),
+    };
+    fs::set_permissions(path, fs::Permissions::from_mode(SOCKET_MODE))
+        .map_err(error("set permissions on"))?;
     listener.set_nonblocking(true).map_err(error("listen on"))?;
     Ok((listener, file))
 }

@@ -5,7 +5,7 @@ use crate::routes::App;
 use axum::response::sse::{self, Sse};
 use axum::response::{IntoResponse, Response};
 use futures_core::Stream;
-use peermon_api::{Error, LiveUpdate, LiveQuery, LiveReader};
+use peermon_api::{Error, LiveQuery, LiveReader, LiveUpdate};
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -50,7 +50,10 @@ pub(crate) async fn respond(
                 _ = stopped.wait_for(|stop| *stop) => return,
             }
 
-            if session.as_deref().is_some_and(|id| !app.sessions.refresh(id, Instant::now())) {
+            if session
+                .as_deref()
+                .is_some_and(|id| !app.sessions.refresh(id, Instant::now()))
+            {
                 return;
             }
             // End the stream on error. The client will reconnect.
@@ -68,7 +71,11 @@ pub(crate) async fn respond(
 pub(crate) const UNBUFFERED: [(&str, &str); 1] = [("x-accel-buffering", "no")];
 
 /// Computes the next update as JSON and returns it with the advanced reader.
-async fn next_update(app: &App, mut reader: LiveReader, query: &LiveQuery) -> Result<(LiveReader, String), ApiError> {
+async fn next_update(
+    app: &App,
+    mut reader: LiveReader,
+    query: &LiveQuery,
+) -> Result<(LiveReader, String), ApiError> {
     let query = query.clone();
     let compute = move |service: &dyn peermon_api::Local| -> Result<(LiveReader, String), Error> {
         let update: LiveUpdate = service.live(&mut reader, &query)?;
@@ -84,6 +91,8 @@ impl Stream for UpdateStream {
     type Item = Result<sse::Event, Infallible>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.0.poll_recv(cx).map(|update| update.map(|text| Ok(sse::Event::default().event("live").data(text))))
+        self.0
+            .poll_recv(cx)
+            .map(|update| update.map(|text| Ok(sse::Event::default().event("live").data(text))))
     }
 }

@@ -11,10 +11,19 @@ const DESTINATION: &str = "sec-fetch-dest";
 
 /// Rejects requests that the browser marks as cross-origin, except top-level navigation.
 pub(crate) fn check_fetch_metadata(method: &Method, headers: &HeaderMap) -> Result<(), ApiError> {
-    let header_is = |name: &str, expected: &str| headers.get(name).is_some_and(|v| v.as_bytes() == expected.as_bytes());
+    let header_is = |name: &str, expected: &str| {
+        headers
+            .get(name)
+            .is_some_and(|v| v.as_bytes() == expected.as_bytes())
+    };
     match headers.get(SITE).map(HeaderValue::as_bytes) {
         None | Some(b"same-origin" | b"none") => Ok(()),
-        _ if is_safe(method) && header_is(MODE, "navigate") && header_is(DESTINATION, "document") => Ok(()),
+        _ if is_safe(method)
+            && header_is(MODE, "navigate")
+            && header_is(DESTINATION, "document") =>
+        {
+            Ok(())
+        }
         _ => Err(forbidden("cross-origin requests are not allowed")),
     }
 }
@@ -23,7 +32,9 @@ pub(crate) fn check_fetch_metadata(method: &Method, headers: &HeaderMap) -> Resu
 pub(crate) fn check_cookie_request(method: &Method, headers: &HeaderMap) -> Result<(), ApiError> {
     match is_safe(method) || headers.contains_key(SITE) || headers.contains_key(header::ORIGIN) {
         true => check_write_origin(method, headers),
-        false => Err(forbidden("cookie-authenticated writes require an Origin header")),
+        false => Err(forbidden(
+            "cookie-authenticated writes require an Origin header",
+        )),
     }
 }
 
@@ -40,10 +51,14 @@ pub(crate) fn check_write_origin(method: &Method, headers: &HeaderMap) -> Result
         return Ok(());
     }
 
-    let Some(origin) = headers.get(header::ORIGIN) else { return Ok(()) };
+    let Some(origin) = headers.get(header::ORIGIN) else {
+        return Ok(());
+    };
     // The scheme is `https` behind a TLS-terminating proxy.
     let origin = origin.to_str().unwrap_or_default();
-    let authority = origin.strip_prefix("http://").or_else(|| origin.strip_prefix("https://"));
+    let authority = origin
+        .strip_prefix("http://")
+        .or_else(|| origin.strip_prefix("https://"));
     let host = headers.get(header::HOST).and_then(|h| h.to_str().ok());
     match authority.zip(host) {
         Some((a, h)) if a.eq_ignore_ascii_case(h) => Ok(()),
@@ -67,7 +82,9 @@ mod tests {
 
     fn headers(text: &'static str) -> HeaderMap {
         let pairs = text.split(';').filter_map(|h| h.trim().split_once(": "));
-        pairs.map(|(n, v)| (HeaderName::from_static(n), HeaderValue::from_static(v))).collect()
+        pairs
+            .map(|(n, v)| (HeaderName::from_static(n), HeaderValue::from_static(v)))
+            .collect()
     }
 
     #[test]
@@ -79,15 +96,27 @@ mod tests {
             (Method::POST, "", true),
             (Method::GET, "sec-fetch-site: same-origin", true),
             (Method::GET, "sec-fetch-site: none", true),
-            (Method::GET, "sec-fetch-site: same-site; sec-fetch-mode: no-cors", false),
-            (Method::GET, "sec-fetch-site: cross-site; sec-fetch-mode: cors", false),
+            (
+                Method::GET,
+                "sec-fetch-site: same-site; sec-fetch-mode: no-cors",
+                false,
+            ),
+            (
+                Method::GET,
+                "sec-fetch-site: cross-site; sec-fetch-mode: cors",
+                false,
+            ),
             (Method::GET, "sec-fetch-site: nonsense", false),
             (Method::GET, link, true),
             (Method::HEAD, link, true),
             (Method::POST, link, false),
             (Method::GET, frame, false),
         ] {
-            assert_eq!(check_fetch_metadata(&method, &headers(input)).is_ok(), allowed, "{method} {input}");
+            assert_eq!(
+                check_fetch_metadata(&method, &headers(input)).is_ok(),
+                allowed,
+                "{method} {input}"
+            );
         }
     }
 
@@ -99,18 +128,49 @@ mod tests {
             (Method::DELETE, "", false),
             (Method::POST, "sec-fetch-site: same-origin", true),
             (Method::POST, "sec-fetch-site: same-site", false),
-            (Method::POST, "host: node7:19811; origin: http://node7:19811", true),
-            (Method::POST, "host: node7:19811; origin: https://NODE7:19811", true),
-            (Method::DELETE, "host: node7:19811; origin: http://node7:19812", false),
-            (Method::POST, "host: node7:19811; origin: http://evil.example.org", false),
+            (
+                Method::POST,
+                "host: node7:19811; origin: http://node7:19811",
+                true,
+            ),
+            (
+                Method::POST,
+                "host: node7:19811; origin: https://NODE7:19811",
+                true,
+            ),
+            (
+                Method::DELETE,
+                "host: node7:19811; origin: http://node7:19812",
+                false,
+            ),
+            (
+                Method::POST,
+                "host: node7:19811; origin: http://evil.example.org",
+                false,
+            ),
             (Method::POST, "host: node7:19811; origin: null", false),
-            (Method::POST, "host: node7:19811; origin: node7:19811", false),
+            (
+                Method::POST,
+                "host: node7:19811; origin: node7:19811",
+                false,
+            ),
             (Method::POST, "origin: http://node7:19811", false),
-            (Method::POST, "sec-fetch-site: same-origin; host: a; origin: https://b", true),
+            (
+                Method::POST,
+                "sec-fetch-site: same-origin; host: a; origin: https://b",
+                true,
+            ),
         ] {
-            assert_eq!(check_cookie_request(&method, &headers(input)).is_ok(), allowed, "{method} {input}");
+            assert_eq!(
+                check_cookie_request(&method, &headers(input)).is_ok(),
+                allowed,
+                "{method} {input}"
+            );
         }
-        assert!(check_write_origin(&Method::POST, &headers("")).is_ok(), "non-browser clients should be allowed");
+        assert!(
+            check_write_origin(&Method::POST, &headers("")).is_ok(),
+            "non-browser clients should be allowed"
+        );
         assert!(check_write_origin(&Method::POST, &headers("host: a; origin: null")).is_err());
     }
 }

@@ -2,7 +2,9 @@
 
 use axum::extract::Query;
 use axum::http::Uri;
-use peermon_api::{BestQuery, RankBy, Error, Aggregation, LiveQuery, NodesQuery, SeriesQuery, State};
+use peermon_api::{
+    Aggregation, BestQuery, Error, LiveQuery, NodesQuery, RankBy, SeriesQuery, State,
+};
 use std::fmt::Display;
 
 /// Parses the query of `/api/v1/nodes`.
@@ -22,7 +24,10 @@ pub(crate) fn nodes(uri: &Uri) -> Result<NodesQuery, Error> {
 
 /// Parses the query of `/api/v1/best`.
 pub(crate) fn best(uri: &Uri) -> Result<BestQuery, Error> {
-    let mut query = BestQuery { n: 0, ..BestQuery::default() };
+    let mut query = BestQuery {
+        n: 0,
+        ..BestQuery::default()
+    };
     for_each_parameter(uri, BEST_PARAMETERS, |name, value| {
         let text = || value.to_string();
         match name {
@@ -58,20 +63,27 @@ pub(crate) fn apply_default_count(query: &mut BestQuery) {
 /// Parses the query of `/api/v1/series`.
 pub(crate) fn series(uri: &Uri) -> Result<SeriesQuery, Error> {
     let mut query = SeriesQuery::default();
-    for_each_parameter(uri, &["node", "metric", "seconds", "points", "aggregate"], |name, value| {
-        match name {
-            "node" => query.node.push(value.to_string()),
-            "metric" => query.metric.push(value.to_string()),
-            "seconds" => query.seconds = parse_non_negative(name, value)?,
-            "points" => query.points = Some(parse_in_range(name, value, 1, SeriesQuery::POINTS_MAX)?),
-            _ => {
-                let names = Aggregation::ALL.map(Aggregation::name).join(", ");
-                let aggregate = Aggregation::ALL.into_iter().find(|f| f.name() == value);
-                query.aggregate = aggregate.ok_or_else(|| invalid(name, value, format!("one of {names}")))?;
+    for_each_parameter(
+        uri,
+        &["node", "metric", "seconds", "points", "aggregate"],
+        |name, value| {
+            match name {
+                "node" => query.node.push(value.to_string()),
+                "metric" => query.metric.push(value.to_string()),
+                "seconds" => query.seconds = parse_non_negative(name, value)?,
+                "points" => {
+                    query.points = Some(parse_in_range(name, value, 1, SeriesQuery::POINTS_MAX)?)
+                }
+                _ => {
+                    let names = Aggregation::ALL.map(Aggregation::name).join(", ");
+                    let aggregate = Aggregation::ALL.into_iter().find(|f| f.name() == value);
+                    query.aggregate =
+                        aggregate.ok_or_else(|| invalid(name, value, format!("one of {names}")))?;
+                }
             }
-        }
-        Ok(())
-    })?;
+            Ok(())
+        },
+    )?;
     Ok(query)
 }
 
@@ -87,8 +99,15 @@ pub(crate) fn live(uri: &Uri) -> Result<LiveQuery, Error> {
         if LiveQuery::INTERVAL_RANGE.contains(&query.seconds) {
             return Ok(());
         }
-        let (min, max) = (LiveQuery::INTERVAL_RANGE.start(), LiveQuery::INTERVAL_RANGE.end());
-        Err(invalid(name, value, format!("a number from {min} to {max}")))
+        let (min, max) = (
+            LiveQuery::INTERVAL_RANGE.start(),
+            LiveQuery::INTERVAL_RANGE.end(),
+        );
+        Err(invalid(
+            name,
+            value,
+            format!("a number from {min} to {max}"),
+        ))
     })?;
     Ok(query)
 }
@@ -115,16 +134,29 @@ const BEST_PARAMETERS: &[&str] = &[
 const REPEATABLE: &[&str] = &["label", "where", "order", "node", "metric"];
 
 /// Calls `visit` with each name and value, rejecting unknown and duplicate parameters.
-fn for_each_parameter(uri: &Uri, known: &[&str], mut visit: impl FnMut(&str, &str) -> Result<(), Error>) -> Result<(), Error> {
-    let Query(pairs) = Query::<Vec<(String, String)>>::try_from_uri(uri)
-        .map_err(|e| Error::BadRequest(format!("invalid query string: {e}; expected name=value&name=value")))?;
+fn for_each_parameter(
+    uri: &Uri,
+    known: &[&str],
+    mut visit: impl FnMut(&str, &str) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let Query(pairs) = Query::<Vec<(String, String)>>::try_from_uri(uri).map_err(|e| {
+        Error::BadRequest(format!(
+            "invalid query string: {e}; expected name=value&name=value"
+        ))
+    })?;
 
     for (i, (name, value)) in pairs.iter().enumerate() {
         if !known.contains(&name.as_str()) {
-            return Err(Error::BadRequest(format!("unknown parameter {:?}; expected one of {}", truncate(name), known.join(", "))));
+            return Err(Error::BadRequest(format!(
+                "unknown parameter {:?}; expected one of {}",
+                truncate(name),
+                known.join(", ")
+            )));
         }
         if !REPEATABLE.contains(&name.as_str()) && pairs[..i].iter().any(|(n, _)| n == name) {
-            return Err(Error::BadRequest(format!("parameter {name} must not be repeated")));
+            return Err(Error::BadRequest(format!(
+                "parameter {name} must not be repeated"
+            )));
         }
         visit(name, value)?;
     }
@@ -133,7 +165,10 @@ fn for_each_parameter(uri: &Uri, known: &[&str], mut visit: impl FnMut(&str, &st
 
 fn parse_state(value: &str) -> Result<State, Error> {
     let names = State::ALL.map(State::name).join(", ");
-    State::ALL.into_iter().find(|s| s.name() == value).ok_or_else(|| invalid("state", value, format!("one of {names}")))
+    State::ALL
+        .into_iter()
+        .find(|s| s.name() == value)
+        .ok_or_else(|| invalid("state", value, format!("one of {names}")))
 }
 
 fn parse_rank_by(value: &str) -> Result<RankBy, Error> {
@@ -156,12 +191,18 @@ fn parse_bool(name: &str, value: &str) -> Result<bool, Error> {
 fn parse_in_range(name: &str, value: &str, min: usize, max: usize) -> Result<usize, Error> {
     match value.parse() {
         Ok(n) if n >= min && n <= max => Ok(n),
-        _ => Err(invalid(name, value, format!("an integer from {min} to {max}"))),
+        _ => Err(invalid(
+            name,
+            value,
+            format!("an integer from {min} to {max}"),
+        )),
     }
 }
 
 fn parse_count(name: &str, value: &str) -> Result<u32, Error> {
-    value.parse().map_err(|_| invalid(name, value, "a non-negative integer"))
+    value
+        .parse()
+        .map_err(|_| invalid(name, value, "a non-negative integer"))
 }
 
 fn parse_non_negative(name: &str, value: &str) -> Result<f64, Error> {
@@ -172,7 +213,10 @@ fn parse_non_negative(name: &str, value: &str) -> Result<f64, Error> {
 }
 
 fn invalid(name: &str, value: &str, expected: impl Display) -> Error {
-    Error::BadRequest(format!("invalid {name} {:?}: expected {expected}", truncate(value)))
+    Error::BadRequest(format!(
+        "invalid {name} {:?}: expected {expected}",
+        truncate(value)
+    ))
 }
 
 fn truncate(s: &str) -> String {
@@ -191,15 +235,40 @@ mod tests {
     fn valid_queries_are_parsed() {
         let parse_nodes = |q: &str| nodes(&uri(q)).expect(q);
         assert_eq!(parse_nodes(""), NodesQuery::default());
-        assert_eq!(parse_nodes("all"), NodesQuery { all: true, ..NodesQuery::default() });
-        assert_eq!(parse_nodes("state=down&all=false"), NodesQuery { state: Some(State::Down), ..NodesQuery::default() });
+        assert_eq!(
+            parse_nodes("all"),
+            NodesQuery {
+                all: true,
+                ..NodesQuery::default()
+            }
+        );
+        assert_eq!(
+            parse_nodes("state=down&all=false"),
+            NodesQuery {
+                state: Some(State::Down),
+                ..NodesQuery::default()
+            }
+        );
         let parsed = parse_nodes("where=me&where=age+%3C+5s&order=-load.1");
-        assert_eq!((parsed.conditions, parsed.order), (vec!["me".into(), "age < 5s".into()], vec!["-load.1".into()]));
+        assert_eq!(
+            (parsed.conditions, parsed.order),
+            (vec!["me".into(), "age < 5s".into()], vec!["-load.1".into()])
+        );
 
         let q = best(&uri("n=3&by=cpu&cpu_delta=0.5&mem_delta=1e9&explain=1")).expect("a query");
-        assert_eq!(q, BestQuery { n: 3, by: RankBy::Cpu, cpu_delta: 0.5, explain: true, ..BestQuery::default() });
-        let q =
-            best(&uri("cpus=2&mem=4e9&gpus=1&gpu_mem=1e9&label=a&label=b%3Dc&zone=z&where=me&order=1&include_nodes")).expect("a query");
+        assert_eq!(
+            q,
+            BestQuery {
+                n: 3,
+                by: RankBy::Cpu,
+                cpu_delta: 0.5,
+                explain: true,
+                ..BestQuery::default()
+            }
+        );
+        let q = best(&uri("cpus=2&mem=4e9&gpus=1&gpu_mem=1e9&label=a&label=b%\
+                           3Dc&zone=z&where=me&order=1&include_nodes"))
+        .expect("a query");
         let expected = BestQuery {
             cpus: Some(2),
             mem: Some(4e9),
@@ -215,40 +284,88 @@ mod tests {
         assert_eq!(q, expected);
 
         let q = best(&uri("select=span%5Bn%3D4%5D")).expect("a query");
-        assert_eq!(q, BestQuery { n: 0, select: Some("span[n=4]".into()), ..BestQuery::default() });
+        assert_eq!(
+            q,
+            BestQuery {
+                n: 0,
+                select: Some("span[n=4]".into()),
+                ..BestQuery::default()
+            }
+        );
         assert_eq!(best(&uri("")).expect("a query"), BestQuery::default());
     }
 
     #[test]
     fn errors_name_the_parameter() {
         for (query, expected) in [
-            ("n=0", "invalid n \"0\": expected an integer from 1 to 100000"),
+            (
+                "n=0",
+                "invalid n \"0\": expected an integer from 1 to 100000",
+            ),
             ("n=-1", "invalid n \"-1\""),
             ("n=1e3", "invalid n \"1e3\""),
-            ("n=99999999999999999999999", "invalid n \"99999999999999999999999\""),
-            ("by=luck", "invalid by \"luck\": expected one of cpu, mem, both"),
-            ("cpu_delta=NaN", "invalid cpu_delta \"NaN\": expected a non-negative number"),
+            (
+                "n=99999999999999999999999",
+                "invalid n \"99999999999999999999999\"",
+            ),
+            (
+                "by=luck",
+                "invalid by \"luck\": expected one of cpu, mem, both",
+            ),
+            (
+                "cpu_delta=NaN",
+                "invalid cpu_delta \"NaN\": expected a non-negative number",
+            ),
             ("cpu_delta=-0.1", "cpu_delta"),
             ("mem_delta=inf", "mem_delta"),
-            ("explain=perhaps", "invalid explain \"perhaps\": expected true or false"),
-            ("m=1", "unknown parameter \"m\"; expected one of n, by, cpu_delta, mem_delta, explain, cpus"),
+            (
+                "explain=perhaps",
+                "invalid explain \"perhaps\": expected true or false",
+            ),
+            (
+                "m=1",
+                "unknown parameter \"m\"; expected one of n, by, cpu_delta, mem_delta, explain, \
+                 cpus",
+            ),
             ("n=1&n=2", "parameter n must not be repeated"),
-            ("cpus=-1", "invalid cpus \"-1\": expected a non-negative integer"),
+            (
+                "cpus=-1",
+                "invalid cpus \"-1\": expected a non-negative integer",
+            ),
             ("gpus=99999999999", "gpus"),
-            ("mem=8GiB", "invalid mem \"8GiB\": expected a non-negative number"),
+            (
+                "mem=8GiB",
+                "invalid mem \"8GiB\": expected a non-negative number",
+            ),
             ("%ff=1", "unknown parameter"),
             ("&&&=&", "unknown parameter \"\""),
         ] {
             let e = best(&uri(query)).expect_err(query);
-            assert!(matches!(e, Error::BadRequest(_)) && e.to_string().contains(expected), "{query}: {e}");
+            assert!(
+                matches!(e, Error::BadRequest(_)) && e.to_string().contains(expected),
+                "{query}: {e}"
+            );
         }
 
-        let e = live(&uri("seconds=0.1")).expect_err("interval is too short").to_string();
-        assert_eq!(e, "invalid seconds \"0.1\": expected a number from 0.25 to 60");
-        let expected = LiveQuery { seconds: 2.0, conditions: vec!["me".into()] };
+        let e = live(&uri("seconds=0.1"))
+            .expect_err("interval is too short")
+            .to_string();
+        assert_eq!(
+            e,
+            "invalid seconds \"0.1\": expected a number from 0.25 to 60"
+        );
+        let expected = LiveQuery {
+            seconds: 2.0,
+            conditions: vec!["me".into()],
+        };
         assert_eq!(live(&uri("seconds=2&where=me")), Ok(expected));
 
-        let e = nodes(&uri("state=Alive")).expect_err("case matters").to_string();
-        assert_eq!(e, "invalid state \"Alive\": expected one of alive, suspect, stale, down, left");
+        let e = nodes(&uri("state=Alive"))
+            .expect_err("case matters")
+            .to_string();
+        assert_eq!(
+            e,
+            "invalid state \"Alive\": expected one of alive, suspect, stale, down, left"
+        );
     }
 }

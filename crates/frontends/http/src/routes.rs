@@ -1,10 +1,10 @@
 //! Request handlers. Their doc comments become the summaries in the OpenAPI document.
 
 use crate::access::{self, Privileged, Transport};
+use crate::error::{ApiError, Counters, ErrorBody};
 use crate::metrics::{self, Format};
-use crate::error::{Counters, ErrorBody, ApiError};
-use crate::sessions::{AuthThrottle, Sessions, ConnectionLimiter};
-use crate::{events, limits, live, login, origin, assets, query};
+use crate::sessions::{AuthThrottle, ConnectionLimiter, Sessions};
+use crate::{assets, events, limits, live, login, origin, query};
 use axum::Router;
 use axum::body::{Body, Bytes};
 use axum::extract::rejection::PathRejection;
@@ -13,9 +13,10 @@ use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use peermon_api::{
-    Announcement, MetricView, BestResponse, BestQuery, ChooseRequest, ClaimRequest, ClaimView, Error, Event, HealthResponse,
-    Invitation, JoinResponse, JoinRequest, KeyView, LiveUpdate, LiveQuery, Local, NodeView, NodesQuery, NoticeView, DeviceStats,
-    SeriesResponse, SeriesQuery, Status, ProcessesResponse, ZoneView,
+    Announcement, BestQuery, BestResponse, ChooseRequest, ClaimRequest, ClaimView, DeviceStats,
+    Error, Event, HealthResponse, Invitation, JoinRequest, JoinResponse, KeyView, LiveQuery,
+    LiveUpdate, Local, MetricView, NodeView, NodesQuery, NoticeView, ProcessesResponse,
+    SeriesQuery, SeriesResponse, Status, ZoneView,
 };
 use serde::Serialize;
 use std::fmt;
@@ -69,15 +70,27 @@ impl App {
         call: impl FnOnce(&dyn Local) -> T + Send + 'static,
     ) -> Result<T, ApiError> {
         let service = self.service.clone();
-        match timeout(self.timeouts.call, tokio::task::spawn_blocking(move || call(&*service))).await {
+        match timeout(
+            self.timeouts.call,
+            tokio::task::spawn_blocking(move || call(&*service)),
+        )
+        .await
+        {
             Ok(Ok(t)) => Ok(t),
             Ok(Err(_)) => {
                 let message = "internal error; see the daemon's log";
-                Err(ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", message))
+                Err(ApiError::new(
+                    StatusCode::INTERNAL_SERVER_ERROR,
+                    "internal",
+                    message,
+                ))
             }
             Err(_) => {
                 let seconds = self.timeouts.call.as_secs_f64();
-                let message = format!("the daemon did not respond within {seconds} s; check its log and the system load");
+                let message = format!(
+                    "the daemon did not respond within {seconds} s; check its log and the system \
+                     load"
+                );
                 Err(Error::Unavailable(message).into())
             }
         }
@@ -88,7 +101,9 @@ impl App {
         &self,
         call: impl FnOnce(&dyn Local) -> Result<T, Error> + Send + 'static,
     ) -> Result<Response, ApiError> {
-        let serialised = self.call(|service| call(service).map(|t| serde_json::to_vec(&t))).await??;
+        let serialised = self
+            .call(|service| call(service).map(|t| serde_json::to_vec(&t)))
+            .await??;
         let mut bytes = serialised.map_err(|e| {
             let message = format!("cannot serialise the response: {e}");
             ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", message)
@@ -109,7 +124,9 @@ impl fmt::Debug for App {
 pub(crate) fn router(app: Arc<App>) -> Router {
     // Discard each route's schema before building the next. Together they take 1 MB, which the
     // allocator would retain.
-    let routers = ROUTES.iter().map(|route| OpenApiRouter::default().routes(route()).split_for_parts().0);
+    let routers = ROUTES
+        .iter()
+        .map(|route| OpenApiRouter::default().routes(route()).split_for_parts().0);
     routers
         .fold(Router::new(), Router::merge)
         .route(login::STYLE_PATH, get(login_style))
@@ -120,7 +137,13 @@ pub(crate) fn router(app: Arc<App>) -> Router {
 
 /// Builds the OpenAPI 3.1 document.
 pub fn openapi() -> utoipa::openapi::OpenApi {
-    ROUTES.iter().fold(OpenApiRouter::with_openapi(Document::openapi()), |router, route| router.routes(route())).into_openapi()
+    ROUTES
+        .iter()
+        .fold(
+            OpenApiRouter::with_openapi(Document::openapi()),
+            |router, route| router.routes(route()),
+        )
+        .into_openapi()
 }
 
 /// Top-level metadata of the OpenAPI document.
@@ -140,7 +163,10 @@ struct Security;
 impl utoipa::Modify for Security {
     fn modify(&self, document: &mut utoipa::openapi::OpenApi) {
         let token = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
-        document.components.get_or_insert_default().add_security_scheme("token", token);
+        document
+            .components
+            .get_or_insert_default()
+            .add_security_scheme("token", token);
     }
 }
 
@@ -198,11 +224,24 @@ async fn index(State(app): AppState, headers: HeaderMap) -> Response {
         Ok(Err(_)) | Err(_) => "peermon\n\n".to_string(),
     };
 
-    let mut list = heading + if assets::has_web_ui() { WEB_UI_HINT } else { NO_WEB_UI_HINT };
+    let mut list = heading
+        + if assets::has_web_ui() {
+            WEB_UI_HINT
+        } else {
+            NO_WEB_UI_HINT
+        };
     for (path, item) in openapi().paths.paths {
-        for (method, operation) in [("GET", item.get), ("POST", item.post), ("DELETE", item.delete)] {
+        for (method, operation) in [
+            ("GET", item.get),
+            ("POST", item.post),
+            ("DELETE", item.delete),
+        ] {
             if let Some(o) = operation {
-                let _ = writeln!(list, "{method:6} {path:24} {}", o.summary.unwrap_or_default());
+                let _ = writeln!(
+                    list,
+                    "{method:6} {path:24} {}",
+                    o.summary.unwrap_or_default()
+                );
             }
         }
     }
@@ -210,7 +249,9 @@ async fn index(State(app): AppState, headers: HeaderMap) -> Response {
 }
 
 const WEB_UI_HINT: &str = "Open this URL in a browser to use the web UI. API endpoints:\n\n";
-const NO_WEB_UI_HINT: &str = "This build does not include the web UI. To add it, run `make web` (requires npm), rebuild\npeermon and restart the daemon. You can also use `peermon top`. API endpoints:\n\n";
+const NO_WEB_UI_HINT: &str = "This build does not include the web UI. To add it, run `make web` \
+                              (requires npm), rebuild\npeermon and restart the daemon. You can \
+                              also use `peermon top`. API endpoints:\n\n";
 
 /// Shows the login form.
 #[utoipa::path(get, path = "/login", responses(
@@ -229,7 +270,13 @@ async fn login_form(State(app): AppState, transport: Transport) -> Response {
     (status = 401, description = "Incorrect token", body = String, content_type = "text/html"),
     (status = 429, description = "Too many failed attempts from this address", body = String, content_type = "text/html"),
     (status = "default", description = "Error", body = ErrorBody)))]
-async fn log_in(State(app): AppState, transport: Transport, method: Method, headers: HeaderMap, body: Body) -> ApiResult {
+async fn log_in(
+    State(app): AppState,
+    transport: Transport,
+    method: Method,
+    headers: HeaderMap,
+    body: Body,
+) -> ApiResult {
     origin::check_write_origin(&method, &headers)?;
     let bytes = read_body(&headers, body, app.timeouts.body).await?;
     login::log_in(&app, transport, &bytes)
@@ -239,7 +286,12 @@ async fn log_in(State(app): AppState, transport: Transport, method: Method, head
 #[utoipa::path(post, path = "/logout", responses(
     (status = 303, description = "Clears the session cookie and redirects to the login form"),
     (status = "default", description = "Error", body = ErrorBody)))]
-async fn log_out(State(app): AppState, transport: Transport, method: Method, headers: HeaderMap) -> ApiResult {
+async fn log_out(
+    State(app): AppState,
+    transport: Transport,
+    method: Method,
+    headers: HeaderMap,
+) -> ApiResult {
     origin::check_cookie_request(&method, &headers)?;
     Ok(login::log_out(&app, transport, &headers))
 }
@@ -262,7 +314,8 @@ async fn nodes(State(app): AppState, uri: Uri) -> ApiResult {
     (status = 200, description = "The node", body = NodeView),
     (status = "default", description = "Error", body = ErrorBody)))]
 async fn node(State(app): AppState, path: Result<Path<String>, PathRejection>) -> ApiResult {
-    let Path(node) = path.map_err(|e| Error::BadRequest(format!("invalid node name in the URL: {e}")))?;
+    let Path(node) =
+        path.map_err(|e| Error::BadRequest(format!("invalid node name in the URL: {e}")))?;
     app.json(move |s| s.node(&node)).await
 }
 
@@ -310,9 +363,17 @@ async fn status(State(app): AppState) -> ApiResult {
 #[utoipa::path(get, path = "/api/v1/events", responses(
     (status = 200, description = "`member`, `record` and `lost` events, each containing an `Event`", body = String, content_type = "text/event-stream"),
     (status = "default", description = "Error", body = ErrorBody)))]
-async fn stream_events(State(app): AppState, transport: Transport, headers: HeaderMap) -> ApiResult {
+async fn stream_events(
+    State(app): AppState,
+    transport: Transport,
+    headers: HeaderMap,
+) -> ApiResult {
     let session = session(&app, transport, &headers);
-    let permit = app.subscribers.clone().try_acquire_owned().map_err(|_| events::too_many_subscribers())?;
+    let permit = app
+        .subscribers
+        .clone()
+        .try_acquire_owned()
+        .map_err(|_| events::too_many_subscribers())?;
     let stream = app.call(|s| s.events()).await??;
     Ok(events::respond(stream, &app, session, permit))
 }
@@ -320,7 +381,12 @@ async fn stream_events(State(app): AppState, transport: Transport, headers: Head
 /// Returns the session ID if the request was authenticated by cookie.
 fn session(app: &App, transport: Transport, headers: &HeaderMap) -> Option<String> {
     match transport {
-        Transport::Tcp { local, .. } if app.token.is_some() && headers.get(header::AUTHORIZATION).is_none_or(access::is_basic) => {
+        Transport::Tcp { local, .. }
+            if app.token.is_some()
+                && headers
+                    .get(header::AUTHORIZATION)
+                    .is_none_or(access::is_basic) =>
+        {
             login::session_id(headers, local.port()).map(ToString::to_string)
         }
         _ => None,
@@ -331,10 +397,19 @@ fn session(app: &App, transport: Transport, headers: &HeaderMap) -> Option<Strin
 #[utoipa::path(get, path = "/api/v1/live", params(LiveQuery), responses(
     (status = 200, description = "`live` events, each containing a `LiveUpdate`", body = String, content_type = "text/event-stream"),
     (status = "default", description = "Error", body = ErrorBody)))]
-async fn stream_live(State(app): AppState, transport: Transport, uri: Uri, headers: HeaderMap) -> ApiResult {
+async fn stream_live(
+    State(app): AppState,
+    transport: Transport,
+    uri: Uri,
+    headers: HeaderMap,
+) -> ApiResult {
     let q = query::live(&uri)?;
     let session = session(&app, transport, &headers);
-    let permit = app.subscribers.clone().try_acquire_owned().map_err(|_| events::too_many_subscribers())?;
+    let permit = app
+        .subscribers
+        .clone()
+        .try_acquire_owned()
+        .map_err(|_| events::too_many_subscribers())?;
     live::respond(app.clone(), q, session, permit, app.stopped.clone()).await
 }
 
@@ -343,7 +418,13 @@ async fn stream_live(State(app): AppState, transport: Transport, uri: Uri, heade
     (status = 200, description = "The metric descriptions", body = Vec<MetricView>),
     (status = "default", description = "Error", body = ErrorBody)))]
 async fn list_metrics(State(app): AppState) -> ApiResult {
-    app.json(|s| Ok(s.registry().iter().map(MetricView::from).collect::<Vec<_>>())).await
+    app.json(|s| {
+        Ok(s.registry()
+            .iter()
+            .map(MetricView::from)
+            .collect::<Vec<_>>())
+    })
+    .await
 }
 
 /// Joins a cluster by token, or contacts more seed addresses.
@@ -353,11 +434,15 @@ async fn list_metrics(State(app): AppState) -> ApiResult {
 async fn join(_: Privileged, State(app): AppState, headers: HeaderMap, body: Body) -> ApiResult {
     let bytes = read_body(&headers, body, app.timeouts.body).await?;
     let request: JoinRequest = serde_json::from_slice(&bytes).map_err(|e| {
-        Error::BadRequest(format!("invalid join request: {e}; expected JSON such as {{\"token\": \"...\"}}"))
+        Error::BadRequest(format!(
+            "invalid join request: {e}; expected JSON such as {{\"token\": \"...\"}}"
+        ))
     })?;
     if request.token.is_none() && request.addresses.is_empty() {
         return Err(Error::BadRequest(
-            "a join request needs a token or addresses; run `peermon invite` on a member to get a token".into(),
+            "a join request needs a token or addresses; run `peermon invite` on a member to get a \
+             token"
+                .into(),
         )
         .into());
     }
@@ -392,11 +477,18 @@ async fn rotate_key(_: Privileged, State(app): AppState) -> ApiResult {
 #[utoipa::path(post, path = "/api/v1/announce", request_body = Announcement, security(("token" = [])), responses(
     (status = 200, description = "This node's current notices", body = Vec<NoticeView>),
     (status = "default", description = "Error", body = ErrorBody)))]
-async fn announce(_: Privileged, State(app): AppState, headers: HeaderMap, body: Body) -> ApiResult {
+async fn announce(
+    _: Privileged,
+    State(app): AppState,
+    headers: HeaderMap,
+    body: Body,
+) -> ApiResult {
     let bytes = read_body(&headers, body, app.timeouts.body).await?;
     let announcement: Announcement = serde_json::from_slice(&bytes).map_err(|e| {
         let example = r#"{"topic": "...", "text": "...", "seconds": 10}"#;
-        Error::BadRequest(format!("invalid announcement: {e}; expected JSON such as {example}"))
+        Error::BadRequest(format!(
+            "invalid announcement: {e}; expected JSON such as {example}"
+        ))
     })?;
     app.json(move |s| s.announce(&announcement)).await
 }
@@ -409,7 +501,9 @@ async fn choose(_: Privileged, State(app): AppState, headers: HeaderMap, body: B
     let bytes = read_body(&headers, body, app.timeouts.body).await?;
     let mut request: ChooseRequest = serde_json::from_slice(&bytes).map_err(|e| {
         let example = r#"{"query": {"n": 2, "cpus": 4}, "claim": {"seconds": 60}}"#;
-        Error::BadRequest(format!("invalid placement request: {e}; expected JSON such as {example}"))
+        Error::BadRequest(format!(
+            "invalid placement request: {e}; expected JSON such as {example}"
+        ))
     })?;
     query::apply_default_count(&mut request.query);
     app.json(move |s| s.choose(&request)).await
@@ -455,7 +549,9 @@ async fn claim(_: Privileged, State(app): AppState, headers: HeaderMap, body: Bo
     let bytes = read_body(&headers, body, app.timeouts.body).await?;
     let request: ClaimRequest = serde_json::from_slice(&bytes).map_err(|e| {
         let example = r#"{"node": "node-7", "claim": {"cpus": 2, "seconds": 60}}"#;
-        Error::BadRequest(format!("invalid claim request: {e}; expected JSON such as {example}"))
+        Error::BadRequest(format!(
+            "invalid claim request: {e}; expected JSON such as {example}"
+        ))
     })?;
     app.json(move |s| s.claim(&request)).await
 }
@@ -465,7 +561,11 @@ async fn claim(_: Privileged, State(app): AppState, headers: HeaderMap, body: Bo
     security(("token" = [])), responses(
     (status = 200, description = "The cancelled claim", body = ClaimView),
     (status = "default", description = "Error", body = ErrorBody)))]
-async fn cancel_claim(_: Privileged, State(app): AppState, path: Result<Path<u16>, PathRejection>) -> ApiResult {
+async fn cancel_claim(
+    _: Privileged,
+    State(app): AppState,
+    path: Result<Path<u16>, PathRejection>,
+) -> ApiResult {
     let invalid = |e| Error::BadRequest(format!("invalid claim number in the URL: {e}"));
     let Path(number) = path.map_err(invalid)?;
     app.json(move |s| s.cancel_claim(number)).await
@@ -478,7 +578,9 @@ async fn cancel_claim(_: Privileged, State(app): AppState, path: Result<Path<u16
 async fn metrics_node(State(app): AppState, headers: HeaderMap) -> ApiResult {
     let format = Format::negotiate(accept(&headers));
     let http = app.counters.snapshot();
-    let text = app.call(move |s| metrics::node(s, &http).map(|f| f.render(format))).await??;
+    let text = app
+        .call(move |s| metrics::node(s, &http).map(|f| f.render(format)))
+        .await??;
     Ok(([(header::CONTENT_TYPE, format.content_type())], text).into_response())
 }
 
@@ -488,7 +590,9 @@ async fn metrics_node(State(app): AppState, headers: HeaderMap) -> ApiResult {
     (status = "default", description = "Error", body = ErrorBody)))]
 async fn metrics_cluster(State(app): AppState, headers: HeaderMap) -> ApiResult {
     let format = Format::negotiate(accept(&headers));
-    let text = app.call(move |s| metrics::cluster(s).map(|f| f.render(format))).await??;
+    let text = app
+        .call(move |s| metrics::cluster(s).map(|f| f.render(format)))
+        .await??;
     Ok(([(header::CONTENT_TYPE, format.content_type())], text).into_response())
 }
 
@@ -522,7 +626,9 @@ async fn static_file(method: Method, uri: Uri, headers: HeaderMap) -> ApiResult 
             Method::GET | Method::HEAD => Ok(file),
             _ => {
                 let mut response = method_not_allowed(method, uri).await.into_response();
-                response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET,HEAD"));
+                response
+                    .headers_mut()
+                    .insert(header::ALLOW, HeaderValue::from_static("GET,HEAD"));
                 Ok(response)
             }
         };
@@ -535,28 +641,59 @@ async fn static_file(method: Method, uri: Uri, headers: HeaderMap) -> ApiResult 
 
 async fn method_not_allowed(method: Method, uri: Uri) -> ApiError {
     let method: String = method.as_str().chars().take(20).collect();
-    let message = format!("{} does not support {method}; see the Allow header", uri.path());
-    ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", message)
+    let message = format!(
+        "{} does not support {method}; see the Allow header",
+        uri.path()
+    );
+    ApiError::new(
+        StatusCode::METHOD_NOT_ALLOWED,
+        "method_not_allowed",
+        message,
+    )
 }
 
 fn accept(headers: &HeaderMap) -> &str {
-    headers.get(header::ACCEPT).and_then(|v: &HeaderValue| v.to_str().ok()).unwrap_or_default()
+    headers
+        .get(header::ACCEPT)
+        .and_then(|v: &HeaderValue| v.to_str().ok())
+        .unwrap_or_default()
 }
 
 /// Reads a request body, enforcing the size limit and timeout.
-async fn read_body(headers: &HeaderMap, body: Body, time_limit: Duration) -> Result<Bytes, ApiError> {
+async fn read_body(
+    headers: &HeaderMap,
+    body: Body,
+    time_limit: Duration,
+) -> Result<Bytes, ApiError> {
     let too_large = || {
-        let message = format!("the request body is too large; the limit is {} bytes", limits::BODY_BYTES_MAX);
+        let message = format!(
+            "the request body is too large; the limit is {} bytes",
+            limits::BODY_BYTES_MAX
+        );
         ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", message)
     };
-    let declared_length = headers.get(header::CONTENT_LENGTH).and_then(|v| v.to_str().ok()).and_then(|v| v.parse::<u64>().ok());
+    let declared_length = headers
+        .get(header::CONTENT_LENGTH)
+        .and_then(|v| v.to_str().ok())
+        .and_then(|v| v.parse::<u64>().ok());
     if declared_length.is_some_and(|n| n > limits::BODY_BYTES_MAX as u64) {
         return Err(too_large());
     }
 
     let seconds = time_limit.as_secs_f64();
-    let timed_out = |_| ApiError::new(StatusCode::REQUEST_TIMEOUT, "timeout", format!("the request body was not received within {seconds} s"));
-    let result = timeout(time_limit, axum::body::to_bytes(body, limits::BODY_BYTES_MAX)).await.map_err(timed_out)?;
+    let timed_out = |_| {
+        ApiError::new(
+            StatusCode::REQUEST_TIMEOUT,
+            "timeout",
+            format!("the request body was not received within {seconds} s"),
+        )
+    };
+    let result = timeout(
+        time_limit,
+        axum::body::to_bytes(body, limits::BODY_BYTES_MAX),
+    )
+    .await
+    .map_err(timed_out)?;
     result.map_err(|e| {
         // Connection errors have a `hyper::Error` in their source chain. Any other error is the
         // size limit.
@@ -564,7 +701,8 @@ async fn read_body(headers: &HeaderMap, body: Body, time_limit: Duration) -> Res
         while let Some(c) = cause {
             if c.is::<hyper::Error>() {
                 let detail = c.source().map_or(String::new(), |s| format!(": {s}"));
-                return Error::BadRequest(format!("cannot read the request body: {c}{detail}")).into();
+                return Error::BadRequest(format!("cannot read the request body: {c}{detail}"))
+                    .into();
             }
             cause = c.source();
         }

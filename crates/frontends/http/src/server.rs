@@ -52,10 +52,18 @@ impl Server {
     /// # Errors
     ///
     /// See [`Server::start`].
-    pub fn start_with(config: Config, timeouts: limits::Timeouts, service: Arc<dyn Local>) -> Result<Server, StartError> {
+    pub fn start_with(
+        config: Config,
+        timeouts: limits::Timeouts,
+        service: Arc<dyn Local>,
+    ) -> Result<Server, StartError> {
         let token = config.token.as_deref();
         listen::validate_token(token)?;
-        let tcp = config.tcp.iter().map(|&a| listen::bind_tcp(a, token)).collect::<Result<Vec<_>, _>>()?;
+        let tcp = config
+            .tcp
+            .iter()
+            .map(|&a| listen::bind_tcp(a, token))
+            .collect::<Result<Vec<_>, _>>()?;
         let unix = config.unix.as_deref().map(listen::bind_unix).transpose()?;
         let (unix, socket) = unix.unzip();
         let addresses = tcp.iter().map(|(_, a)| *a).collect();
@@ -80,14 +88,27 @@ impl Server {
             // Do not wait for hung calls, since the daemon is exiting.
             runtime.shutdown_timeout(Duration::ZERO);
         };
-        let thread = std::thread::Builder::new().name("http".into()).spawn(run).map_err(StartError::Thread)?;
-        Ok(Server { addresses, stop, app, thread: Some(thread), socket })
+        let thread = std::thread::Builder::new()
+            .name("http".into())
+            .spawn(run)
+            .map_err(StartError::Thread)?;
+        Ok(Server {
+            addresses,
+            stop,
+            app,
+            thread: Some(thread),
+            socket,
+        })
     }
 
     /// Returns the `http://ADDRESS:PORT` URL of each listener, followed by the Unix socket path.
     pub fn urls(&self) -> Vec<String> {
         let socket = self.socket.iter().map(|s| s.path.display().to_string());
-        self.addresses.iter().map(|a| format!("http://{a}")).chain(socket).collect()
+        self.addresses
+            .iter()
+            .map(|a| format!("http://{a}"))
+            .chain(socket)
+            .collect()
     }
 
     /// Returns the number of `requests` and the number of errors by reason.
@@ -117,18 +138,28 @@ impl Drop for Server {
 
 /// Registers the sockets with the runtime. All TCP listeners share one connection limit; the Unix
 /// socket has its own.
-fn register_listeners(runtime: &Runtime, tcp: Vec<(TcpListener, SocketAddr)>, unix: Option<UnixListener>) -> Result<Vec<LimitedListener>, StartError> {
+fn register_listeners(
+    runtime: &Runtime,
+    tcp: Vec<(TcpListener, SocketAddr)>,
+    unix: Option<UnixListener>,
+) -> Result<Vec<LimitedListener>, StartError> {
     let _guard = runtime.enter();
     let tcp_permits = Arc::new(Semaphore::new(limits::CONNECTIONS_MAX));
     let mut listeners = Vec::new();
     for (listener, address) in tcp {
         let listener = tokio::net::TcpListener::from_std(listener).map_err(StartError::Thread)?;
-        listeners.push(LimitedListener { socket: connection::Listener::Tcp(listener, address), permits: tcp_permits.clone() });
+        listeners.push(LimitedListener {
+            socket: connection::Listener::Tcp(listener, address),
+            permits: tcp_permits.clone(),
+        });
     }
     if let Some(listener) = unix {
         let listener = tokio::net::UnixListener::from_std(listener).map_err(StartError::Thread)?;
         let permits = Arc::new(Semaphore::new(limits::CONNECTIONS_MAX));
-        listeners.push(LimitedListener { socket: connection::Listener::Unix(listener), permits });
+        listeners.push(LimitedListener {
+            socket: connection::Listener::Unix(listener),
+            permits,
+        });
     }
     Ok(listeners)
 }
@@ -137,7 +168,12 @@ async fn serve(listeners: Vec<LimitedListener>, app: Arc<App>, mut stopped: watc
     let router = routes::router(app.clone());
     let permits: Vec<_> = listeners.iter().map(|d| d.permits.clone()).collect();
     for listener in listeners {
-        tokio::spawn(connection::accept(listener, router.clone(), app.clone(), stopped.clone()));
+        tokio::spawn(connection::accept(
+            listener,
+            router.clone(),
+            app.clone(),
+            stopped.clone(),
+        ));
     }
 
     // An error means that the sender was dropped, which also stops the server.
@@ -147,7 +183,10 @@ async fn serve(listeners: Vec<LimitedListener>, app: Arc<App>, mut stopped: watc
             drop(p.acquire_many(limits::CONNECTIONS_MAX as u32).await);
         }
     };
-    if tokio::time::timeout(limits::SHUTDOWN_TIMEOUT, drained).await.is_err() {
+    if tokio::time::timeout(limits::SHUTDOWN_TIMEOUT, drained)
+        .await
+        .is_err()
+    {
         tracing::debug!("shutdown timed out; closing the remaining HTTP connections");
     }
 }

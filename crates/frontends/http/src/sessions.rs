@@ -32,9 +32,14 @@ impl Sessions {
         });
 
         let mut sessions = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        sessions.retain(|_, last_used| now.saturating_duration_since(*last_used) < limits::SESSION_IDLE_TIMEOUT);
+        sessions.retain(|_, last_used| {
+            now.saturating_duration_since(*last_used) < limits::SESSION_IDLE_TIMEOUT
+        });
         while sessions.len() >= limits::SESSIONS_MAX {
-            let oldest = sessions.iter().min_by_key(|(_, last_used)| **last_used).map(|(hash, _)| *hash);
+            let oldest = sessions
+                .iter()
+                .min_by_key(|(_, last_used)| **last_used)
+                .map(|(hash, _)| *hash);
             oldest.map(|hash| sessions.remove(&hash));
         }
         sessions.insert(hash(&id), now);
@@ -45,7 +50,9 @@ impl Sessions {
     pub(crate) fn refresh(&self, id: &str, now: Instant) -> bool {
         let mut sessions = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match sessions.get_mut(&hash(id)) {
-            Some(last_used) if now.saturating_duration_since(*last_used) < limits::SESSION_IDLE_TIMEOUT => {
+            Some(last_used)
+                if now.saturating_duration_since(*last_used) < limits::SESSION_IDLE_TIMEOUT =>
+            {
                 *last_used = now;
                 true
             }
@@ -55,12 +62,18 @@ impl Sessions {
 
     /// Ends a session, if it exists.
     pub(crate) fn close(&self, id: &str) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&hash(id));
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .remove(&hash(id));
     }
 }
 
 fn hash(id: &str) -> [u8; 32] {
-    digest(&SHA256, id.as_bytes()).as_ref().try_into().expect("SHA-256 has 32 bytes")
+    digest(&SHA256, id.as_bytes())
+        .as_ref()
+        .try_into()
+        .expect("SHA-256 has 32 bytes")
 }
 
 /// Limits failed logins per address within a fixed window.
@@ -73,7 +86,8 @@ impl AuthThrottle {
         let failures = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match failures.get(&throttle_key(address)) {
             Some((since, n)) if *n >= limits::AUTH_FAILURES_MAX => {
-                match limits::AUTH_FAILURE_WINDOW.checked_sub(now.saturating_duration_since(*since)) {
+                match limits::AUTH_FAILURE_WINDOW.checked_sub(now.saturating_duration_since(*since))
+                {
                     Some(remaining) if !remaining.is_zero() => Err(remaining),
                     _ => Ok(()),
                 }
@@ -85,11 +99,14 @@ impl AuthThrottle {
     /// Counts a failed attempt from `address`.
     pub(crate) fn record_failure(&self, address: IpAddr, now: Instant) {
         let mut failures = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let expired = |since: &Instant| now.saturating_duration_since(*since) >= limits::AUTH_FAILURE_WINDOW;
+        let expired =
+            |since: &Instant| now.saturating_duration_since(*since) >= limits::AUTH_FAILURE_WINDOW;
         failures.retain(|_, (since, _)| !expired(since));
         // Bound memory use. Per-address limits would not stop an attacker with this many addresses
         // anyway.
-        if failures.len() < limits::THROTTLED_ADDRESSES_MAX || failures.contains_key(&throttle_key(address)) {
+        if failures.len() < limits::THROTTLED_ADDRESSES_MAX
+            || failures.contains_key(&throttle_key(address))
+        {
             failures.entry(throttle_key(address)).or_insert((now, 0)).1 += 1;
         }
     }
@@ -145,25 +162,44 @@ mod tests {
         assert!(a != b && a.len() == 2 * ID_BYTES);
 
         let before_expiry = now + limits::SESSION_IDLE_TIMEOUT - Duration::from_secs(1);
-        assert!(sessions.refresh(&a, before_expiry), "a should still be valid");
+        assert!(
+            sessions.refresh(&a, before_expiry),
+            "a should still be valid"
+        );
         sessions.close("unknown");
         let at_expiry = now + limits::SESSION_IDLE_TIMEOUT;
-        assert_eq!((sessions.refresh(&a, at_expiry), sessions.refresh(&b, at_expiry)), (true, false), "only the idle session should expire");
+        assert_eq!(
+            (
+                sessions.refresh(&a, at_expiry),
+                sessions.refresh(&b, at_expiry)
+            ),
+            (true, false),
+            "only the idle session should expire"
+        );
 
         sessions.close(&a);
         assert!(!sessions.refresh(&a, at_expiry));
-        assert!(!sessions.refresh("", at_expiry) && !sessions.refresh(&"x".repeat(5000), at_expiry));
+        assert!(
+            !sessions.refresh("", at_expiry) && !sessions.refresh(&"x".repeat(5000), at_expiry)
+        );
     }
 
     #[test]
     fn least_recently_used_session_is_evicted() {
         let (sessions, now) = (Sessions::default(), Instant::now());
         let at = |i: usize| now + Duration::from_secs(i as u64);
-        let ids: Vec<_> = (0..limits::SESSIONS_MAX).map(|i| sessions.open(at(i)).expect("random numbers")).collect();
+        let ids: Vec<_> = (0..limits::SESSIONS_MAX)
+            .map(|i| sessions.open(at(i)).expect("random numbers"))
+            .collect();
         assert!(sessions.refresh(&ids[0], at(limits::SESSIONS_MAX)));
-        let new = sessions.open(at(limits::SESSIONS_MAX + 1)).expect("random numbers");
+        let new = sessions
+            .open(at(limits::SESSIONS_MAX + 1))
+            .expect("random numbers");
         let then = at(limits::SESSIONS_MAX + 2);
-        assert_eq!([&ids[0], &ids[1], &ids[2], &new].map(|id| sessions.refresh(id, then)), [true, false, true, true]);
+        assert_eq!(
+            [&ids[0], &ids[1], &ids[2], &new].map(|id| sessions.refresh(id, then)),
+            [true, false, true, true]
+        );
     }
 
     #[test]
@@ -175,11 +211,19 @@ mod tests {
             throttle.record_failure(ip("2001:db8::1"), now);
         }
 
-        assert_eq!(throttle.check(ip("2001:db8::2"), now), Err(limits::AUTH_FAILURE_WINDOW), "same /64 prefix");
+        assert_eq!(
+            throttle.check(ip("2001:db8::2"), now),
+            Err(limits::AUTH_FAILURE_WINDOW),
+            "same /64 prefix"
+        );
         for other in ["2001:db8:0:1::1", "::1", "10.0.0.1", "::ffff:10.0.0.1"] {
             assert!(throttle.check(ip(other), now).is_ok(), "{other}");
         }
-        assert!(throttle.check(ip("2001:db8::2"), now + limits::AUTH_FAILURE_WINDOW).is_ok());
+        assert!(
+            throttle
+                .check(ip("2001:db8::2"), now + limits::AUTH_FAILURE_WINDOW)
+                .is_ok()
+        );
     }
 
     #[test]
@@ -188,8 +232,14 @@ mod tests {
         for i in 0..limits::THROTTLED_ADDRESSES_MAX as u32 + 10 {
             throttle.record_failure(std::net::Ipv4Addr::from_bits(i).into(), now);
         }
-        assert_eq!(throttle.0.lock().expect("not poisoned").len(), limits::THROTTLED_ADDRESSES_MAX);
-        throttle.record_failure(std::net::Ipv4Addr::from_bits(1).into(), now + limits::AUTH_FAILURE_WINDOW);
+        assert_eq!(
+            throttle.0.lock().expect("not poisoned").len(),
+            limits::THROTTLED_ADDRESSES_MAX
+        );
+        throttle.record_failure(
+            std::net::Ipv4Addr::from_bits(1).into(),
+            now + limits::AUTH_FAILURE_WINDOW,
+        );
         assert_eq!(throttle.0.lock().expect("not poisoned").len(), 1);
     }
 }

@@ -1,8 +1,8 @@
 //! A stream wrapper that adds a write timeout and replaces hyper's empty error responses with JSON
 //! errors.
 
+use crate::error::{ApiError, Counters};
 use crate::limits;
-use crate::error::{Counters, ApiError};
 use axum::http::StatusCode;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -26,13 +26,23 @@ pub(crate) struct GuardedStream<S> {
 
 impl<S> GuardedStream<S> {
     pub(crate) fn new(stream: S, write_timeout: Duration, counters: Arc<Counters>) -> Self {
-        GuardedStream { stream, counters, write_timeout, stalled: None, replacement: None }
+        GuardedStream {
+            stream,
+            counters,
+            write_timeout,
+            stalled: None,
+            replacement: None,
+        }
     }
 }
 
 impl<S: AsyncWrite + Unpin> GuardedStream<S> {
     /// Returns `result`, or a timeout error if writes have been blocked for too long.
-    fn apply_timeout(&mut self, cx: &mut Context<'_>, result: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+    fn apply_timeout(
+        &mut self,
+        cx: &mut Context<'_>,
+        result: Poll<io::Result<usize>>,
+    ) -> Poll<io::Result<usize>> {
         if result.is_ready() {
             self.stalled = None;
             return result;
@@ -42,7 +52,10 @@ impl<S: AsyncWrite + Unpin> GuardedStream<S> {
         let timer = self.stalled.get_or_insert_with(|| Box::pin(sleep(timeout)));
         ready!(timer.as_mut().poll(cx));
         self.counters.increment("unread");
-        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client stopped reading the response")))
+        Poll::Ready(Err(io::Error::new(
+            io::ErrorKind::TimedOut,
+            "the client stopped reading the response",
+        )))
     }
 
     fn write_replacement(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -65,7 +78,11 @@ impl<S: AsyncWrite + Unpin> GuardedStream<S> {
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for GuardedStream<S> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         let this = &mut *self;
         if this.replacement.is_none() {
             let Some(error) = replace_hyper_error(buf) else {
@@ -84,8 +101,14 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for GuardedStream<S> {
         self.stream.is_write_vectored()
     }
 
-    fn poll_write_vectored(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bufs: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
-        let [first, ..] = bufs else { return Poll::Ready(Ok(0)) };
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let [first, ..] = bufs else {
+            return Poll::Ready(Ok(0));
+        };
         if self.replacement.is_some() || replace_hyper_error(first).is_some() {
             return self.poll_write(cx, first);
         }
@@ -104,15 +127,23 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for GuardedStream<S> {
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for GuardedStream<S> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_read(cx, buf)
     }
 }
 
 /// Returns a replacement if hyper generated `response`. Only hyper sends errors with an empty body.
 fn replace_hyper_error(response: &[u8]) -> Option<ApiError> {
-    let status = response.strip_prefix(b"HTTP/1.1 ").or_else(|| response.strip_prefix(b"HTTP/1.0 "))?.get(..3)?;
-    let empty = response.ends_with(b"\r\n\r\n") && response.windows(19).any(|w| w == b"content-length: 0\r\n");
+    let status = response
+        .strip_prefix(b"HTTP/1.1 ")
+        .or_else(|| response.strip_prefix(b"HTTP/1.0 "))?
+        .get(..3)?;
+    let empty = response.ends_with(b"\r\n\r\n")
+        && response.windows(19).any(|w| w == b"content-length: 0\r\n");
     if !empty {
         return None;
     }
@@ -124,13 +155,26 @@ fn replace_hyper_error(response: &[u8]) -> Option<ApiError> {
             "malformed HTTP/1 request; GET / lists all endpoints",
         )),
         b"414" => {
-            let message = format!("the URL is too long; the limit is {} bytes", limits::URL_BYTES_MAX);
-            Some(ApiError::new(StatusCode::URI_TOO_LONG, "uri_too_long", message))
+            let message = format!(
+                "the URL is too long; the limit is {} bytes",
+                limits::URL_BYTES_MAX
+            );
+            Some(ApiError::new(
+                StatusCode::URI_TOO_LONG,
+                "uri_too_long",
+                message,
+            ))
         }
         b"431" => {
-            let message =
-                format!("the request headers are too large; the limit is {} bytes and 100 headers", limits::HEADER_BYTES_MAX);
-            Some(ApiError::new(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "head_too_large", message))
+            let message = format!(
+                "the request headers are too large; the limit is {} bytes and 100 headers",
+                limits::HEADER_BYTES_MAX
+            );
+            Some(ApiError::new(
+                StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
+                "head_too_large",
+                message,
+            ))
         }
         _ => None,
     }
@@ -143,16 +187,36 @@ mod tests {
     #[test]
     fn only_hyper_errors_are_replaced() {
         for (response, status) in [
-            ("HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\ndate: now\r\n\r\n", Some(400)),
-            ("HTTP/1.1 431 Request Header Fields Too Large\r\nconnection: close\r\ncontent-length: 0\r\n\r\n", Some(431)),
-            ("HTTP/1.1 414 URI Too Long\r\ncontent-length: 0\r\n\r\n", Some(414)),
-            ("HTTP/1.1 400 Bad Request\r\ncontent-length: 05\r\n\r\n", None),
+            (
+                "HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\ndate: now\r\n\r\n",
+                Some(400),
+            ),
+            (
+                "HTTP/1.1 431 Request Header Fields Too Large\r\nconnection: \
+                 close\r\ncontent-length: 0\r\n\r\n",
+                Some(431),
+            ),
+            (
+                "HTTP/1.1 414 URI Too Long\r\ncontent-length: 0\r\n\r\n",
+                Some(414),
+            ),
+            (
+                "HTTP/1.1 400 Bad Request\r\ncontent-length: 05\r\n\r\n",
+                None,
+            ),
             ("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n", None),
-            ("HTTP/1.1 400 Bad Request\r\ncontent-length: 3\r\n\r\nabc", None),
+            (
+                "HTTP/1.1 400 Bad Request\r\ncontent-length: 3\r\n\r\nabc",
+                None,
+            ),
             ("", None),
             ("HTTP/1.1 4", None),
         ] {
-            assert_eq!(replace_hyper_error(response.as_bytes()).map(|r| r.status.as_u16()), status, "{response}");
+            assert_eq!(
+                replace_hyper_error(response.as_bytes()).map(|r| r.status.as_u16()),
+                status,
+                "{response}"
+            );
         }
     }
 }

@@ -23,7 +23,8 @@ fn main() -> Result<(), std::num::ParseIntError> {
     let nodes: usize = std::env::args().nth(1).map_or(Ok(2200), |n| n.parse())?;
     println!("{nodes} nodes, {ROUNDS} rounds; median and maximum");
 
-    let text = serde_json::to_string(&fixtures::cluster(nodes, 0).nodes).expect("nodes serialise to JSON");
+    let text =
+        serde_json::to_string(&fixtures::cluster(nodes, 0).nodes).expect("nodes serialise to JSON");
     let mut read = Vec::new();
     for _ in 0..10 {
         let started = Clock::now();
@@ -31,7 +32,10 @@ fn main() -> Result<(), std::num::ParseIntError> {
         read.push(started.elapsed());
         assert_eq!(views.len(), nodes);
     }
-    report(&format!("parse {:.1} MB of JSON", text.len() as f64 / 1e6), &mut read);
+    report(
+        &format!("parse {:.1} MB of JSON", text.len() as f64 / 1e6),
+        &mut read,
+    );
     drop(text);
 
     let before = resident_mb();
@@ -44,9 +48,16 @@ fn main() -> Result<(), std::num::ParseIntError> {
         ("node 200x60", 200, 60, "\n\n"),
         ("processes 200x60", 200, 60, "\n\n\n"),
     ] {
-        let mut app = App::new(&Options::default(), (columns, rows), Instant::from_millis(0)).expect("default options are valid");
-        let mut terminal = Terminal::new(TestBackend::new(columns, rows)).expect("test backend cannot fail");
-        let (mut prepare, mut apply, mut draw, mut key) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let mut app = App::new(
+            &Options::default(),
+            (columns, rows),
+            Instant::from_millis(0),
+        )
+        .expect("default options are valid");
+        let mut terminal =
+            Terminal::new(TestBackend::new(columns, rows)).expect("test backend cannot fail");
+        let (mut prepare, mut apply, mut draw, mut key) =
+            (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for second in 0..ROUNDS {
             let cluster = fixtures::cluster(nodes, second);
             let now = Instant::from_millis(second * 1000);
@@ -57,12 +68,19 @@ fn main() -> Result<(), std::num::ParseIntError> {
             let started = Clock::now();
             app.handle(Input::Table(prepared), now);
             if second > 0 {
-                app.handle(Input::Local(Box::new(fixtures::local_stats(48, second))), now);
+                app.handle(
+                    Input::Local(Box::new(fixtures::local_stats(48, second))),
+                    now,
+                );
             }
             apply.push(started.elapsed());
 
             for key in keys.chars().filter(|_| second == 0) {
-                let code = if key == '\n' { KeyCode::Enter } else { KeyCode::Char(key) };
+                let code = if key == '\n' {
+                    KeyCode::Enter
+                } else {
+                    KeyCode::Char(key)
+                };
                 app.handle(Input::Key(KeyEvent::new(code, KeyModifiers::NONE)), now);
             }
             // Not timed, because the real UI drops tables on the polling thread.
@@ -73,7 +91,10 @@ fn main() -> Result<(), std::num::ParseIntError> {
             draw.push(started.elapsed());
 
             let started = Clock::now();
-            app.handle(Input::Key(KeyEvent::new(KeyCode::PageDown, KeyModifiers::NONE)), now);
+            app.handle(
+                Input::Key(KeyEvent::new(KeyCode::PageDown, KeyModifiers::NONE)),
+                now,
+            );
             frame(&mut terminal, &app);
             key.push(started.elapsed());
         }
@@ -83,7 +104,11 @@ fn main() -> Result<(), std::num::ParseIntError> {
         report(&format!("{name}: draw frame"), &mut draw);
         report(&format!("{name}: key and frame"), &mut key);
     }
-    println!("resident {:.1} MB, before the first table {:.1} MB", resident_mb(), before);
+    println!(
+        "resident {:.1} MB, before the first table {:.1} MB",
+        resident_mb(),
+        before
+    );
     Ok(())
 }
 
@@ -97,12 +122,18 @@ fn frame(terminal: &mut Terminal<TestBackend>, app: &App) {
 fn report(label: &str, times: &mut [Duration]) {
     times.sort();
     let ms = |t: Duration| t.as_secs_f64() * 1e3;
-    println!("{label:<40} {:>8.2} ms {:>8.2} ms", ms(times[times.len() / 2]), ms(times[times.len() - 1]));
+    println!(
+        "{label:<40} {:>8.2} ms {:>8.2} ms",
+        ms(times[times.len() / 2]),
+        ms(times[times.len() - 1])
+    );
 }
 
 /// Returns the resident memory of this process in MB.
 fn resident_mb() -> f64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|l| l.strip_prefix("VmRSS:"));
-    line.and_then(|l| l.split_whitespace().next()?.parse::<f64>().ok()).unwrap_or(f64::NAN) / 1e3
+    line.and_then(|l| l.split_whitespace().next()?.parse::<f64>().ok())
+        .unwrap_or(f64::NAN)
+        / 1e3
 }

@@ -1,10 +1,10 @@
 //! The UI state machine. It performs no I/O.
 
-use crate::column::{self, COLUMNS, NAME, ColumnIndex};
+use crate::column::{self, COLUMNS, ColumnIndex, NAME};
 use crate::filter::Filter;
-use crate::history::{History, Backfill};
+use crate::history::{Backfill, History};
 use crate::menu::Menu;
-use crate::processes::{ProcessDetails, LocalState, LocalStats};
+use crate::processes::{LocalState, LocalStats, ProcessDetails};
 use crate::prompt::Prompt;
 use crate::table::{Id, PreparedTable, Table, Totals, natural_cmp};
 use crate::theme::{ColourDepth, Palette, Theme};
@@ -237,15 +237,28 @@ impl App {
     /// scale.
     pub fn new(options: &Options, size: (u16, u16), now: Instant) -> Result<App, String> {
         let column = |name: &str| {
-            let names = || COLUMNS.iter().map(|c| c.name).collect::<Vec<_>>().join(", ");
-            column::find(name).ok_or_else(|| format!("unknown column {name:?}; valid columns: {}", names()))
+            let names = || {
+                COLUMNS
+                    .iter()
+                    .map(|c| c.name)
+                    .collect::<Vec<_>>()
+                    .join(", ")
+            };
+            column::find(name)
+                .ok_or_else(|| format!("unknown column {name:?}; valid columns: {}", names()))
         };
         let (sort, reversed) = match options.sort.as_deref() {
             None => (NAME, false),
-            Some(s) => (column(s.strip_prefix('-').unwrap_or(s))?, s.starts_with('-')),
+            Some(s) => (
+                column(s.strip_prefix('-').unwrap_or(s))?,
+                s.starts_with('-'),
+            ),
         };
 
-        let mut enabled: Vec<bool> = COLUMNS.iter().map(|c| c.default && options.columns.is_empty()).collect();
+        let mut enabled: Vec<bool> = COLUMNS
+            .iter()
+            .map(|c| c.default && options.columns.is_empty())
+            .collect();
         enabled[NAME] = true;
         for name in &options.columns {
             enabled[column(name)?] = true;
@@ -253,16 +266,25 @@ impl App {
 
         let map = options.map.as_deref().map(|name| match column(name)? {
             index if has_level(index) => Ok(index),
-            _ => Err(format!("column {name:?} cannot colour the heat map; try cpu, mem or net")),
+            _ => Err(format!(
+                "column {name:?} cannot colour the heat map; try cpu, mem or net"
+            )),
         });
         let map = map.transpose()?;
 
         Ok(App {
             endpoint: options.endpoint.clone(),
-            palette: Palette { theme: options.theme, depth: options.depth },
+            palette: Palette {
+                theme: options.theme,
+                depth: options.depth,
+            },
             now,
             size,
-            connection: Connection { last_response: now, pending_since: None, failed: None },
+            connection: Connection {
+                last_response: now,
+                pending_since: None,
+                failed: None,
+            },
             table: None,
             history: History::default(),
             enabled,
@@ -286,7 +308,10 @@ impl App {
             return_page: Page::List,
             overlay: Overlay::None,
             local: LocalState::new(),
-            refresh: REFRESH_INTERVALS.iter().position(|r| *r >= options.refresh).unwrap_or(REFRESH_INTERVALS.len() - 1),
+            refresh: REFRESH_INTERVALS
+                .iter()
+                .position(|r| *r >= options.refresh)
+                .unwrap_or(REFRESH_INTERVALS.len() - 1),
             paused: false,
             last_click: None,
             non_interactive: false,
@@ -321,7 +346,9 @@ impl App {
                 self.connection.failed = Some((error, self.now + retry));
             }
             // Redraw once a second to update the displayed ages.
-            Input::Tick => return self.now.as_nanos() / 1_000_000_000 != previous.as_nanos() / 1_000_000_000,
+            Input::Tick => {
+                return self.now.as_nanos() / 1_000_000_000 != previous.as_nanos() / 1_000_000_000;
+            }
         }
         true
     }
@@ -373,14 +400,22 @@ impl App {
     }
 
     fn update_table(&mut self, prepared: PreparedTable) {
-        self.connection = Connection { last_response: self.now, pending_since: None, failed: None };
+        self.connection = Connection {
+            last_response: self.now,
+            pending_since: None,
+            failed: None,
+        };
         // Discard a response that was in flight when the user paused, unless it is the first.
         if self.paused && self.table.is_some() {
             self.retired = Some(RetiredTable(prepared.table));
             return;
         }
 
-        let PreparedTable { mut table, has_data, name_width } = prepared;
+        let PreparedTable {
+            mut table,
+            has_data,
+            name_width,
+        } = prepared;
         table.received_at = self.now;
         self.history.record(&table.nodes, self.now);
         self.has_data = has_data;
@@ -393,7 +428,11 @@ impl App {
     pub(crate) fn rebuild_lines(&mut self) {
         let Some(table) = &self.table else { return };
         let table_age = self.table_age();
-        let is_match = |i: &usize| self.filter.as_ref().is_none_or(|f| f.matches(&table.nodes[*i], table_age));
+        let is_match = |i: &usize| {
+            self.filter
+                .as_ref()
+                .is_none_or(|f| f.matches(&table.nodes[*i], table_age))
+        };
         let mut order: Vec<usize> = (0..table.nodes.len()).filter(is_match).collect();
         column::sort(&mut order, &table.nodes, self.sort, self.reversed);
 
@@ -408,14 +447,22 @@ impl App {
 
             let mut members: Vec<_> = members.into_iter().collect();
             // Nodes without the label come last.
-            members.sort_by(|(a, _), (b, _)| a.is_empty().cmp(&b.is_empty()).then_with(|| natural_cmp(a, b)));
+            members.sort_by(|(a, _), (b, _)| {
+                a.is_empty()
+                    .cmp(&b.is_empty())
+                    .then_with(|| natural_cmp(a, b))
+            });
 
             let mut lines = Vec::new();
             for (name, nodes) in members {
                 let totals = Totals::from_nodes(nodes.iter().map(|i| &table.nodes[*i]));
                 let collapsed = self.collapsed.contains(&name);
                 lines.push(Line::Group(self.groups.len()));
-                self.groups.push(GroupLine { name, totals, collapsed });
+                self.groups.push(GroupLine {
+                    name,
+                    totals,
+                    collapsed,
+                });
                 if !collapsed {
                     lines.extend(nodes.into_iter().map(Line::Node));
                 }
@@ -427,7 +474,9 @@ impl App {
     }
 
     fn group_name(&self, node: usize) -> String {
-        let Some(node) = self.table.as_ref().and_then(|t| t.nodes.get(node)) else { return String::new() };
+        let Some(node) = self.table.as_ref().and_then(|t| t.nodes.get(node)) else {
+            return String::new();
+        };
         match &self.group {
             GroupBy::None => String::new(),
             GroupBy::Zone => node.view.zone.clone(),
@@ -454,7 +503,9 @@ impl App {
 
     /// Returns the seconds since the table was received.
     pub(crate) fn table_age(&self) -> f64 {
-        self.table.as_ref().map_or(0.0, |t| (self.now - t.received_at).as_secs_f64())
+        self.table
+            .as_ref()
+            .map_or(0.0, |t| (self.now - t.received_at).as_secs_f64())
     }
 
     /// Returns how many seconds the daemon has been unavailable, or `None` if it is responding.
@@ -468,8 +519,12 @@ impl App {
 
         let since = (self.now - self.connection.last_response).as_secs_f64();
         match (&self.connection.failed, self.connection.pending_since) {
-            (Some((error, next)), _) => Some((since, Some((error, next.since(self.now).as_secs_f64())))),
-            (None, Some(sent_at)) if self.now - sent_at >= UNRESPONSIVE_AFTER => Some(((self.now - sent_at).as_secs_f64(), None)),
+            (Some((error, next)), _) => {
+                Some((since, Some((error, next.since(self.now).as_secs_f64()))))
+            }
+            (None, Some(sent_at)) if self.now - sent_at >= UNRESPONSIVE_AFTER => {
+                Some(((self.now - sent_at).as_secs_f64(), None))
+            }
             _ => None,
         }
     }
@@ -485,8 +540,14 @@ impl App {
     pub(crate) fn cursor_line(&self) -> Option<usize> {
         let table = self.table.as_ref()?;
         match self.cursor.as_ref()? {
-            Selection::Node(id) => self.lines.iter().position(|l| matches!(l, Line::Node(i) if table.nodes[*i].id == *id)),
-            Selection::Group(name) => self.lines.iter().position(|l| matches!(l, Line::Group(g) if self.groups[*g].name == *name)),
+            Selection::Node(id) => self
+                .lines
+                .iter()
+                .position(|l| matches!(l, Line::Node(i) if table.nodes[*i].id == *id)),
+            Selection::Group(name) => self
+                .lines
+                .iter()
+                .position(|l| matches!(l, Line::Group(g) if self.groups[*g].name == *name)),
         }
     }
 

@@ -30,7 +30,11 @@ pub(crate) enum Content {
     Text(for<'a> fn(&'a Node) -> Cow<'a, str>),
     Number(fn(&Node) -> Option<f64>, fn(f64) -> String),
     /// A number, plus a level from 0 to 1 that determines its colour.
-    Level(fn(&Node) -> Option<f64>, fn(f64) -> String, fn(&Node) -> Option<f64>),
+    Level(
+        fn(&Node) -> Option<f64>,
+        fn(f64) -> String,
+        fn(&Node) -> Option<f64>,
+    ),
     /// An age in seconds, which keeps advancing between updates.
     Clock(fn(&Node) -> Option<f64>),
 }
@@ -58,10 +62,46 @@ macro_rules! column {
 
 /// All columns, in display order.
 pub(crate) static COLUMNS: &[Column] = &[
-    column!("name", "NAME", 8, 255, true, None, Text(|n| Cow::Borrowed(&n.view.name)), "Node name"),
-    column!("state", "STATE", 7, 190, true, None, Text(|n| Cow::Borrowed(n.view.state.name())), "Membership state"),
-    column!("age", "AGE", 5, 235, true, None, Clock(|n| n.view.age_seconds), "Time since the last update"),
-    column!("zone", "ZONE", 8, 120, false, None, Text(|n| Cow::Borrowed(&n.view.zone)), "Zone name"),
+    column!(
+        "name",
+        "NAME",
+        8,
+        255,
+        true,
+        None,
+        Text(|n| Cow::Borrowed(&n.view.name)),
+        "Node name"
+    ),
+    column!(
+        "state",
+        "STATE",
+        7,
+        190,
+        true,
+        None,
+        Text(|n| Cow::Borrowed(n.view.state.name())),
+        "Membership state"
+    ),
+    column!(
+        "age",
+        "AGE",
+        5,
+        235,
+        true,
+        None,
+        Clock(|n| n.view.age_seconds),
+        "Time since the last update"
+    ),
+    column!(
+        "zone",
+        "ZONE",
+        8,
+        120,
+        false,
+        None,
+        Text(|n| Cow::Borrowed(&n.view.zone)),
+        "Zone name"
+    ),
     column!(
         "cpu",
         "CPU",
@@ -69,7 +109,11 @@ pub(crate) static COLUMNS: &[Column] = &[
         250,
         true,
         Some(Trace::Cpu),
-        Level(|n| n.vital("cpu.busy"), units::short_percent, |n| n.vital("cpu.busy")),
+        Level(
+            |n| n.vital("cpu.busy"),
+            units::short_percent,
+            |n| n.vital("cpu.busy")
+        ),
         "CPU utilisation"
     ),
     column!(
@@ -79,7 +123,11 @@ pub(crate) static COLUMNS: &[Column] = &[
         245,
         true,
         Some(Trace::Memory),
-        Level(|n| Trace::Memory.current(n), units::short_percent, |n| Trace::Memory.current(n)),
+        Level(
+            |n| Trace::Memory.current(n),
+            units::short_percent,
+            |n| Trace::Memory.current(n)
+        ),
         "Memory in use"
     ),
     column!(
@@ -99,10 +147,23 @@ pub(crate) static COLUMNS: &[Column] = &[
         240,
         true,
         Some(Trace::Load),
-        Level(|n| n.vital("load.1"), units::short_number, |n| Trace::Load.current(n)),
+        Level(
+            |n| n.vital("load.1"),
+            units::short_number,
+            |n| Trace::Load.current(n)
+        ),
         "1-minute load average, coloured by load per thread"
     ),
-    column!("cores", "CORE", 4, 200, true, None, Number(|n| n.number("cpu.threads"), units::short_count), "Hardware threads"),
+    column!(
+        "cores",
+        "CORE",
+        4,
+        200,
+        true,
+        None,
+        Number(|n| n.number("cpu.threads"), units::short_count),
+        "Hardware threads"
+    ),
     column!(
         "net",
         "NET",
@@ -113,8 +174,26 @@ pub(crate) static COLUMNS: &[Column] = &[
         Number(Node::traffic, units::short_rate),
         "Bytes received and sent per second"
     ),
-    column!("rx", "RX", 5, 100, false, None, Number(|n| n.vital("net.rx.rate"), units::short_rate), "Bytes received per second"),
-    column!("tx", "TX", 5, 99, false, None, Number(|n| n.vital("net.tx.rate"), units::short_rate), "Bytes sent per second"),
+    column!(
+        "rx",
+        "RX",
+        5,
+        100,
+        false,
+        None,
+        Number(|n| n.vital("net.rx.rate"), units::short_rate),
+        "Bytes received per second"
+    ),
+    column!(
+        "tx",
+        "TX",
+        5,
+        99,
+        false,
+        None,
+        Number(|n| n.vital("net.tx.rate"), units::short_rate),
+        "Bytes sent per second"
+    ),
     column!(
         "press",
         "PRES",
@@ -132,7 +211,11 @@ pub(crate) static COLUMNS: &[Column] = &[
         180,
         true,
         Some(Trace::Disk),
-        Level(|n| n.vital("disk.busy"), units::short_percent, |n| n.vital("disk.busy")),
+        Level(
+            |n| n.vital("disk.busy"),
+            units::short_percent,
+            |n| n.vital("disk.busy")
+        ),
         "Utilisation of the busiest disk"
     ),
     column!(
@@ -142,7 +225,11 @@ pub(crate) static COLUMNS: &[Column] = &[
         60,
         false,
         None,
-        Level(|n| n.vital("cpu.iowait"), units::short_percent, |n| n.vital("cpu.iowait")),
+        Level(
+            |n| n.vital("cpu.iowait"),
+            units::short_percent,
+            |n| n.vital("cpu.iowait")
+        ),
         "CPU time spent waiting for I/O"
     ),
     column!(
@@ -152,7 +239,11 @@ pub(crate) static COLUMNS: &[Column] = &[
         205,
         true,
         Some(Trace::Gpu),
-        Level(|n| n.vital("gpu.busy"), units::short_percent, |n| n.vital("gpu.busy")),
+        Level(
+            |n| n.vital("gpu.busy"),
+            units::short_percent,
+            |n| n.vital("gpu.busy")
+        ),
         "Utilisation of the busiest GPU"
     ),
     column!(
@@ -162,7 +253,11 @@ pub(crate) static COLUMNS: &[Column] = &[
         170,
         true,
         None,
-        Level(|n| n.vital("gpu.mem.used"), units::short_percent, |n| n.vital("gpu.mem.used")),
+        Level(
+            |n| n.vital("gpu.mem.used"),
+            units::short_percent,
+            |n| n.vital("gpu.mem.used")
+        ),
         "GPU memory in use"
     ),
     column!(
@@ -172,7 +267,11 @@ pub(crate) static COLUMNS: &[Column] = &[
         90,
         false,
         None,
-        Level(|n| n.vital("temperature.max"), |t| format!("{t:.0}°"), |n| Some((n.vital("temperature.max")? - 30.0) / 65.0)),
+        Level(
+            |n| n.vital("temperature.max"),
+            |t| format!("{t:.0}°"),
+            |n| Some((n.vital("temperature.max")? - 30.0) / 65.0)
+        ),
         "Highest sensor temperature, in degrees Celsius"
     ),
     column!(
@@ -185,8 +284,26 @@ pub(crate) static COLUMNS: &[Column] = &[
         Number(|n| n.vital("procs.running"), units::short_count),
         "Runnable processes"
     ),
-    column!("users", "USR", 3, 85, false, None, Number(|n| n.vital("users.logged_in"), units::short_count), "Users logged in"),
-    column!("swap", "SWAP", 5, 70, false, None, Number(|n| n.vital("swap.used"), units::short_bytes), "Swap space in use"),
+    column!(
+        "users",
+        "USR",
+        3,
+        85,
+        false,
+        None,
+        Number(|n| n.vital("users.logged_in"), units::short_count),
+        "Users logged in"
+    ),
+    column!(
+        "swap",
+        "SWAP",
+        5,
+        70,
+        false,
+        None,
+        Number(|n| n.vital("swap.used"), units::short_bytes),
+        "Swap space in use"
+    ),
     column!(
         "health",
         "HLTH",
@@ -194,10 +311,23 @@ pub(crate) static COLUMNS: &[Column] = &[
         195,
         true,
         None,
-        Level(|n| n.vital("health"), units::short_percent, |n| Some(1.0 - n.vital("health")?)),
+        Level(
+            |n| n.vital("health"),
+            units::short_percent,
+            |n| Some(1.0 - n.vital("health")?)
+        ),
         "Health score from the node's self-probes"
     ),
-    column!("since", "SINCE", 5, 75, false, None, Clock(|n| Some(n.view.state_seconds)), "Time in the current state"),
+    column!(
+        "since",
+        "SINCE",
+        5,
+        75,
+        false,
+        None,
+        Clock(|n| Some(n.view.state_seconds)),
+        "Time in the current state"
+    ),
     column!(
         "version",
         "VERSION",
@@ -228,7 +358,16 @@ pub(crate) static COLUMNS: &[Column] = &[
         Text(|n| Cow::Borrowed(n.text("source").unwrap_or(""))),
         "Data source, if the values are not measured by the node"
     ),
-    column!("id", "ID", 8, 40, false, None, Text(|n| Cow::Borrowed(n.view.id.get(..8).unwrap_or(&n.view.id))), "Node ID"),
+    column!(
+        "id",
+        "ID",
+        8,
+        40,
+        false,
+        None,
+        Text(|n| Cow::Borrowed(n.view.id.get(..8).unwrap_or(&n.view.id))),
+        "Node ID"
+    ),
 ];
 
 impl Column {
@@ -295,10 +434,14 @@ pub(crate) fn sort(order: &mut [usize], nodes: &[Node], by: ColumnIndex, reverse
         return order.sort_by(|a, b| directed(a.cmp(b)));
     }
     if column.name == "state" {
-        return order.sort_by(|a, b| directed(severity(&nodes[*a]).cmp(&severity(&nodes[*b])).reverse()).then(a.cmp(b)));
+        return order.sort_by(|a, b| {
+            directed(severity(&nodes[*a]).cmp(&severity(&nodes[*b])).reverse()).then(a.cmp(b))
+        });
     }
     if let Text(text) = column.content {
-        return order.sort_by(|a, b| directed(natural_cmp(&text(&nodes[*a]), &text(&nodes[*b]))).then(a.cmp(b)));
+        return order.sort_by(|a, b| {
+            directed(natural_cmp(&text(&nodes[*a]), &text(&nodes[*b]))).then(a.cmp(b))
+        });
     }
 
     let values: Vec<Option<f64>> = nodes.iter().map(|n| column.value(n)).collect();

@@ -33,28 +33,46 @@ impl Filter {
         let condition = text.parse::<Expression>().and_then(|e| {
             let unitless = e.condition(&schema);
             let fallback_units = || CUSTOM_UNITS.iter().filter(|_| !schema.custom.is_empty());
-            unitless.or_else(|error| fallback_units().find_map(|unit| e.condition(&FilterSchema { unit: *unit, ..schema.clone() }).ok()).ok_or(error))
+            unitless.or_else(|error| {
+                fallback_units()
+                    .find_map(|unit| {
+                        e.condition(&FilterSchema {
+                            unit: *unit,
+                            ..schema.clone()
+                        })
+                        .ok()
+                    })
+                    .ok_or(error)
+            })
         });
 
         let rule = match condition {
             Ok(condition) => Rule::Condition(condition),
-            Err(_) if is_name(text) && schema.find(text).is_none() => Rule::Name(text.to_lowercase()),
+            Err(_) if is_name(text) && schema.find(text).is_none() => {
+                Rule::Name(text.to_lowercase())
+            }
             Err(e) => return Err(e),
         };
-        Ok(Some(Filter { text: text.to_string(), rule }))
+        Ok(Some(Filter {
+            text: text.to_string(),
+            rule,
+        }))
     }
 
     /// Returns whether `node` matches. A condition whose result is unknown does not match.
     pub(crate) fn matches(&self, node: &Node, table_age: f64) -> bool {
         match &self.rule {
             Rule::Name(substring) => node.view.name.to_lowercase().contains(substring),
-            Rule::Condition(condition) => condition.evaluate(&FilterRow { node, table_age }) == Some(true),
+            Rule::Condition(condition) => {
+                condition.evaluate(&FilterRow { node, table_age }) == Some(true)
+            }
         }
     }
 }
 
 fn is_name(text: &str) -> bool {
-    text.chars().all(|c| c.is_alphanumeric() || "-_.".contains(c))
+    text.chars()
+        .all(|c| c.is_alphanumeric() || "-_.".contains(c))
 }
 
 /// A resolved identifier and its name.
@@ -63,8 +81,15 @@ struct Key(NodeKey, Box<str>);
 
 /// Candidate units for custom vitals. The API does not report their unit, so the parser uses the
 /// first that type-checks.
-const CUSTOM_UNITS: [Unit; 7] =
-    [Unit::Celsius, Unit::Bytes, Unit::Seconds, Unit::Watts, Unit::BytesPerSecond, Unit::PerSecond, Unit::Hertz];
+const CUSTOM_UNITS: [Unit; 7] = [
+    Unit::Celsius,
+    Unit::Bytes,
+    Unit::Seconds,
+    Unit::Watts,
+    Unit::BytesPerSecond,
+    Unit::PerSecond,
+    Unit::Hertz,
+];
 
 /// The identifiers a filter may use: the built-in ones and the custom vitals in the table.
 #[derive(Clone)]
@@ -77,9 +102,19 @@ struct FilterSchema {
 impl FilterSchema {
     fn new(table: Option<&Table>) -> FilterSchema {
         let builtin = NodeSchema::new();
-        let vitals = table.iter().flat_map(|t| &t.nodes).flat_map(|n| n.view.vitals.keys());
-        let custom = vitals.filter(|name| builtin.find(name).is_none()).cloned().collect();
-        FilterSchema { builtin, custom, unit: Unit::None }
+        let vitals = table
+            .iter()
+            .flat_map(|t| &t.nodes)
+            .flat_map(|n| n.view.vitals.keys());
+        let custom = vitals
+            .filter(|name| builtin.find(name).is_none())
+            .cloned()
+            .collect();
+        FilterSchema {
+            builtin,
+            custom,
+            unit: Unit::None,
+        }
     }
 }
 
@@ -89,7 +124,10 @@ impl Schema for FilterSchema {
     fn find(&self, name: &str) -> Option<(Key, Type)> {
         if self.custom.contains(name) {
             let unit = self.unit;
-            return Some((Key(NodeKey::Custom(name.into(), unit), name.into()), Type::Number(unit)));
+            return Some((
+                Key(NodeKey::Custom(name.into(), unit), name.into()),
+                Type::Number(unit),
+            ));
         }
         let (key, value_type) = self.builtin.find(name)?;
         Some((Key(key, name.into()), value_type))
@@ -130,7 +168,11 @@ impl Row<Key> for FilterRow<'_> {
                 FactValue::Text(t) => Some(t),
                 FactValue::Number(_) => None,
             },
-            NodeKey::Notice(topic) => view.notices.iter().find(|n| *n.topic == **topic).map(|n| n.text.as_str()),
+            NodeKey::Notice(topic) => view
+                .notices
+                .iter()
+                .find(|n| *n.topic == **topic)
+                .map(|n| n.text.as_str()),
             _ => None,
         }
     }

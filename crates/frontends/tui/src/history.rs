@@ -48,17 +48,24 @@ impl Trace {
     ///
     /// Traffic uses a logarithmic scale from 1 kB/s to 10 GB/s. Load is divided by the number of
     /// threads.
-    fn level(self, vital: &dyn Fn(&str) -> Option<f64>, number: &dyn Fn(&str) -> Option<f64>) -> Option<f64> {
+    fn level(
+        self,
+        vital: &dyn Fn(&str) -> Option<f64>,
+        number: &dyn Fn(&str) -> Option<f64>,
+    ) -> Option<f64> {
         let traffic = |rate: f64| (rate.max(1e3) / 1e3).log10() / 7.0;
         let level = match self {
             Trace::Cpu => vital("cpu.busy")?,
-            Trace::Memory => 1.0 - vital("mem.available")? / number("mem.total").filter(|t| *t > 0.0)?,
+            Trace::Memory => {
+                1.0 - vital("mem.available")? / number("mem.total").filter(|t| *t > 0.0)?
+            }
             Trace::Network => traffic(vital("net.rx.rate")? + vital("net.tx.rate")?),
             Trace::Receive => traffic(vital("net.rx.rate")?),
             Trace::Send => traffic(vital("net.tx.rate")?),
-            Trace::Pressure => {
-                ["pressure.cpu", "pressure.memory", "pressure.io"].iter().filter_map(|p| vital(p)).reduce(f64::max)?
-            }
+            Trace::Pressure => ["pressure.cpu", "pressure.memory", "pressure.io"]
+                .iter()
+                .filter_map(|p| vital(p))
+                .reduce(f64::max)?,
             Trace::Load => vital("load.1")? / number("cpu.threads").filter(|t| *t > 0.0)?,
             Trace::Disk => vital("disk.busy")?,
             Trace::Gpu => vital("gpu.busy")?,
@@ -114,7 +121,10 @@ pub(crate) type Levels = [u8; Trace::ALL.len()];
 pub(crate) const UNKNOWN_LEVELS: Levels = [UNKNOWN; Trace::ALL.len()];
 
 /// Computes the quantised level of every trace.
-pub(crate) fn levels(vital: &dyn Fn(&str) -> Option<f64>, number: &dyn Fn(&str) -> Option<f64>) -> Levels {
+pub(crate) fn levels(
+    vital: &dyn Fn(&str) -> Option<f64>,
+    number: &dyn Fn(&str) -> Option<f64>,
+) -> Levels {
     Trace::ALL.map(|t| t.level(vital, number).map_or(UNKNOWN, quantise))
 }
 
@@ -131,7 +141,10 @@ impl Backfill {
     /// Converts `history` to levels, skipping nodes that are missing from `scales`.
     pub fn new(history: &RawHistory, scales: &Scales) -> Backfill {
         let mut by_node: BTreeMap<Id, Vec<&HistorySeries>> = BTreeMap::new();
-        history.series.iter().for_each(|s| by_node.entry(Id::new(&s.node)).or_default().push(s));
+        history
+            .series
+            .iter()
+            .for_each(|s| by_node.entry(Id::new(&s.node)).or_default().push(s));
 
         let node = |(id, series): (Id, Vec<&HistorySeries>)| {
             // Series can differ in length, so align them at the newest sample.
@@ -139,15 +152,26 @@ impl Backfill {
             let levels_at = |back: usize| {
                 let vital = |name: &str| {
                     let values = &series.iter().find(|s| s.metric == name)?.values;
-                    values.get(values.len().checked_sub(1 + back)?).copied().flatten()
+                    values
+                        .get(values.len().checked_sub(1 + back)?)
+                        .copied()
+                        .flatten()
                 };
                 levels(&vital, &|fact| scales.number(id, fact))
             };
             (id, (0..longest).rev().map(levels_at).collect())
         };
 
-        let nodes = by_node.into_iter().filter(|(id, _)| scales.contains(*id)).map(node).collect();
-        Backfill { step: history.step, age: history.age, nodes }
+        let nodes = by_node
+            .into_iter()
+            .filter(|(id, _)| scales.contains(*id))
+            .map(node)
+            .collect();
+        Backfill {
+            step: history.step,
+            age: history.age,
+            nodes,
+        }
     }
 }
 
@@ -180,11 +204,18 @@ impl History {
 
         self.newest = Some(point);
         for n in nodes {
-            let rings = self.rings.entry(n.id).or_insert_with(|| Box::new([[UNKNOWN; POINTS]; Trace::ALL.len()]));
+            let rings = self
+                .rings
+                .entry(n.id)
+                .or_insert_with(|| Box::new([[UNKNOWN; POINTS]; Trace::ALL.len()]));
             if !n.is_fresh() {
                 continue;
             }
-            for (ring, code) in rings.iter_mut().zip(n.levels).filter(|(_, code)| *code != UNKNOWN) {
+            for (ring, code) in rings
+                .iter_mut()
+                .zip(n.levels)
+                .filter(|(_, code)| *code != UNKNOWN)
+            {
                 for p in (point + 1).saturating_sub(held.max(1))..=point {
                     ring[slot(p)] = code;
                 }
@@ -205,10 +236,14 @@ impl History {
         }
 
         for (id, samples) in &backfill.nodes {
-            let Some(rings) = self.rings.get_mut(id) else { continue };
+            let Some(rings) = self.rings.get_mut(id) else {
+                continue;
+            };
             for back in 1..(POINTS as u64).min(newest + 1) {
                 let steps_back = ((back as f64 - backfill.age).max(0.0) / backfill.step) as usize;
-                let Some(i) = samples.len().checked_sub(1 + steps_back) else { break };
+                let Some(i) = samples.len().checked_sub(1 + steps_back) else {
+                    break;
+                };
                 for (ring, level) in rings.iter_mut().zip(samples[i]) {
                     let cell = &mut ring[slot(newest - back)];
                     if *cell == UNKNOWN {
@@ -221,8 +256,17 @@ impl History {
 
     /// Returns the last `cells` averages of `per_cell` points each, oldest first. The newest cell
     /// may cover fewer points.
-    pub(crate) fn cells(&self, id: Id, trace: Trace, cells: usize, per_cell: usize) -> impl Iterator<Item = Option<f64>> {
-        let ring = self.rings.get(&id).and_then(|r| r.get(Trace::ALL.iter().position(|t| *t == trace)?));
+    pub(crate) fn cells(
+        &self,
+        id: Id,
+        trace: Trace,
+        cells: usize,
+        per_cell: usize,
+    ) -> impl Iterator<Item = Option<f64>> {
+        let ring = self
+            .rings
+            .get(&id)
+            .and_then(|r| r.get(Trace::ALL.iter().position(|t| *t == trace)?));
         let per = per_cell.max(1) as u64;
         let newest = self.newest.unwrap_or(0);
         let last = newest / per;
@@ -242,7 +286,10 @@ impl History {
 
     /// Returns whether any trace has more than one point.
     pub(crate) fn has_data(&self) -> bool {
-        self.rings.values().any(|r| r.iter().any(|ring| ring.iter().filter(|c| **c != UNKNOWN).count() > 1))
+        self.rings.values().any(|r| {
+            r.iter()
+                .any(|ring| ring.iter().filter(|c| **c != UNKNOWN).count() > 1)
+        })
     }
 }
 

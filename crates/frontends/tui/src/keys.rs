@@ -1,13 +1,15 @@
 //! Keyboard and mouse handling.
 
-use crate::app::{App, Line, Effect, Overlay, Page, REFRESH_INTERVALS, Selection};
+use crate::app::{App, Effect, Line, Overlay, Page, REFRESH_INTERVALS, Selection};
 use crate::column::COLUMNS;
 use crate::draw;
-use crate::menu::{MenuKind, Menu};
+use crate::menu::{Menu, MenuKind};
 use crate::processes::Move;
 use crate::prompt::{Prompt, PromptOutcome};
 use crate::table::Id;
-use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyEventKind, KeyModifiers, MouseButton, MouseEvent, MouseEventKind};
+use ratatui::crossterm::event::{
+    KeyCode, KeyEvent, KeyEventKind, KeyModifiers, MouseButton, MouseEvent, MouseEventKind,
+};
 use ratatui::layout::{Position, Rect};
 use std::time::Duration;
 
@@ -18,12 +20,27 @@ const WHEEL_LINES: usize = 3;
 
 /// The key reference, as (keys, description).
 pub(crate) const HELP: &[(&str, &str)] = &[
-    ("up down  k j", "Move one line; on the map also left and right (h l)"),
-    ("PgUp PgDn", "Move one page (Ctrl-B Ctrl-F); Home and End (G) jump to the first and last line"),
-    ("Enter", "Open a node, its process list or a process; collapse or expand a group"),
+    (
+        "up down  k j",
+        "Move one line; on the map also left and right (h l)",
+    ),
+    (
+        "PgUp PgDn",
+        "Move one page (Ctrl-B Ctrl-F); Home and End (G) jump to the first and last line",
+    ),
+    (
+        "Enter",
+        "Open a node, its process list or a process; collapse or expand a group",
+    ),
     ("Esc", "Go back; in the list, clear the filter or selection"),
-    ("s  S  < >", "Sort: choose a column, reverse, previous or next column"),
-    ("/", "Filter by name or by an expression such as cpu.busy > 90%"),
+    (
+        "s  S  < >",
+        "Sort: choose a column, reverse, previous or next column",
+    ),
+    (
+        "/",
+        "Filter by name or by an expression such as cpu.busy > 90%",
+    ),
     ("g", "Cycle grouping: by zone, by each label, none"),
     ("m", "Toggle the heat map; c chooses the metric"),
     ("c", "Choose columns"),
@@ -33,7 +50,11 @@ pub(crate) const HELP: &[(&str, &str)] = &[
     ("left right", "Show the previous or next node or process"),
     ("Ctrl-L  Ctrl-Z", "Redraw; suspend"),
     ("q", "Quit"),
-    ("mouse", "Scroll with the wheel; click a heading to sort, click a row to select it, double-click to open it"),
+    (
+        "mouse",
+        "Scroll with the wheel; click a heading to sort, click a row to select it, double-click \
+         to open it",
+    ),
 ];
 
 /// A vertical cursor movement.
@@ -104,8 +125,12 @@ impl App {
     fn key_in_help(&mut self, scroll: usize, key: KeyEvent) {
         let max_scroll = draw::help_overflow(self);
         self.overlay = match key.code {
-            KeyCode::Up | KeyCode::Char('k') | KeyCode::PageUp => Overlay::Help(scroll.saturating_sub(1)),
-            KeyCode::Down | KeyCode::Char('j') | KeyCode::PageDown => Overlay::Help((scroll + 1).min(max_scroll)),
+            KeyCode::Up | KeyCode::Char('k') | KeyCode::PageUp => {
+                Overlay::Help(scroll.saturating_sub(1))
+            }
+            KeyCode::Down | KeyCode::Char('j') | KeyCode::PageDown => {
+                Overlay::Help((scroll + 1).min(max_scroll))
+            }
             _ => Overlay::None,
         };
     }
@@ -135,7 +160,9 @@ impl App {
             KeyCode::Char('p') if matches!(self.page, Page::Node(..)) => self.enter(),
             code if self.page.node().is_some() => self.key_in_processes(code),
             KeyCode::Char('s') => self.overlay = Overlay::Menu(Menu::open(self, MenuKind::Sort)),
-            KeyCode::Char('c') if self.page == Page::Map => self.overlay = Overlay::Menu(Menu::open(self, MenuKind::Colour)),
+            KeyCode::Char('c') if self.page == Page::Map => {
+                self.overlay = Overlay::Menu(Menu::open(self, MenuKind::Colour))
+            }
             KeyCode::Char('c') => self.overlay = Overlay::Menu(Menu::open(self, MenuKind::Columns)),
             KeyCode::Char('S') => {
                 self.reversed = !self.reversed;
@@ -154,7 +181,9 @@ impl App {
     }
 
     fn key_in_processes(&mut self, code: KeyCode) {
-        let Page::Processes(id) = self.page else { return };
+        let Page::Processes(id) = self.page else {
+            return;
+        };
         match code {
             KeyCode::Char('S') => self.move_processes(id, Move::Reverse),
             KeyCode::Char('<' | ',') => self.move_processes(id, Move::Sort(-1)),
@@ -169,21 +198,34 @@ impl App {
     }
 
     fn step_refresh_interval(&mut self, delta: isize) {
-        self.refresh = self.refresh.saturating_add_signed(delta).min(REFRESH_INTERVALS.len() - 1);
+        self.refresh = self
+            .refresh
+            .saturating_add_signed(delta)
+            .min(REFRESH_INTERVALS.len() - 1);
         self.emit(Effect::SetInterval(self.refresh_interval()));
     }
 
     fn toggle_map(&mut self) {
-        self.open_page(if self.page == Page::Map { Page::List } else { Page::Map });
+        self.open_page(if self.page == Page::Map {
+            Page::List
+        } else {
+            Page::Map
+        });
         self.top = 0;
         self.scroll_to_cursor();
     }
 
     /// Sorts by the column to the left or right of the current sort column.
     fn sort_by_adjacent(&mut self, delta: isize) {
-        let visible: Vec<_> = (0..COLUMNS.len()).filter(|c| self.enabled[*c] && self.has_data[*c]).collect();
+        let visible: Vec<_> = (0..COLUMNS.len())
+            .filter(|c| self.enabled[*c] && self.has_data[*c])
+            .collect();
         let index = visible.iter().position(|c| *c == self.sort);
-        let next = index.map_or(0, |index| index.saturating_add_signed(delta).min(visible.len().saturating_sub(1)));
+        let next = index.map_or(0, |index| {
+            index
+                .saturating_add_signed(delta)
+                .min(visible.len().saturating_sub(1))
+        });
         if let Some(column) = visible.get(next) {
             self.sort = *column;
             self.reversed = false;
@@ -257,11 +299,19 @@ impl App {
                 let shown: Vec<_> = self
                     .lines
                     .iter()
-                    .filter_map(|l| if let Line::Node(i) = l { Some(table.nodes[*i].id) } else { None })
+                    .filter_map(|l| {
+                        if let Line::Node(i) = l {
+                            Some(table.nodes[*i].id)
+                        } else {
+                            None
+                        }
+                    })
                     .collect();
 
                 let index = shown.iter().position(|n| *n == id);
-                let next = index.map_or(0, |index| index.saturating_add_signed(delta)).min(shown.len().saturating_sub(1));
+                let next = index
+                    .map_or(0, |index| index.saturating_add_signed(delta))
+                    .min(shown.len().saturating_sub(1));
                 if let Some(next) = shown.get(next) {
                     self.open_page(Page::Node(*next, 0));
                     self.cursor = Some(Selection::Node(*next));
@@ -325,7 +375,10 @@ impl App {
     }
 
     pub(crate) fn handle_mouse(&mut self, mouse: MouseEvent) -> bool {
-        let position = Position { x: mouse.column, y: mouse.row };
+        let position = Position {
+            x: mouse.column,
+            y: mouse.row,
+        };
         match mouse.kind {
             MouseEventKind::ScrollUp => self.wheel(-1),
             MouseEventKind::ScrollDown => self.wheel(1),
@@ -336,16 +389,24 @@ impl App {
     }
 
     fn wheel(&mut self, direction: isize) {
-        let key = if direction < 0 { KeyCode::Up } else { KeyCode::Down };
+        let key = if direction < 0 {
+            KeyCode::Up
+        } else {
+            KeyCode::Down
+        };
         match (&self.overlay, self.page) {
             (Overlay::None, Page::List) => {
                 // A very short terminal has no body rows.
                 let rows = (draw::areas(self).body.height as usize).max(1);
-                let target = self.top.saturating_add_signed(direction * WHEEL_LINES as isize);
+                let target = self
+                    .top
+                    .saturating_add_signed(direction * WHEEL_LINES as isize);
                 self.top = target.min(self.lines.len().saturating_sub(rows));
                 // Keep the cursor within the visible lines.
                 if let Some(line) = self.cursor_line() {
-                    self.cursor = self.selection_at(line.clamp(self.top, (self.top + rows).min(self.lines.len()) - 1));
+                    self.cursor = self.selection_at(
+                        line.clamp(self.top, (self.top + rows).min(self.lines.len()) - 1),
+                    );
                 }
             }
             (Overlay::Prompt(_), _) => {}
@@ -365,8 +426,12 @@ impl App {
             Overlay::Menu(mut menu) => {
                 let area = menu.area(Rect::new(0, 0, self.size.0, self.size.1));
                 let rows = area.height.saturating_sub(2) as usize;
-                if area.contains(position) && position.y > area.y && (position.y - area.y) as usize <= rows {
-                    menu.selected = (menu.top(rows) + (position.y - area.y - 1) as usize).min(menu.items.len().saturating_sub(1));
+                if area.contains(position)
+                    && position.y > area.y
+                    && (position.y - area.y) as usize <= rows
+                {
+                    menu.selected = (menu.top(rows) + (position.y - area.y - 1) as usize)
+                        .min(menu.items.len().saturating_sub(1));
                     self.apply_menu_choice(menu);
                 }
                 return;
@@ -384,13 +449,18 @@ impl App {
                 }
                 return;
             }
-            Page::List if areas.body.contains(position) => self.selection_at(self.top + (position.y - areas.body.y) as usize),
+            Page::List if areas.body.contains(position) => {
+                self.selection_at(self.top + (position.y - areas.body.y) as usize)
+            }
             Page::Map if areas.body.contains(position) => self.map_selection_at(position),
             _ => return,
         };
         let Some(selection) = selection else { return };
 
-        let is_double_click = self.last_click.take().is_some_and(|(s, clicked_at)| s == selection && self.now - clicked_at < DOUBLE_CLICK);
+        let is_double_click = self
+            .last_click
+            .take()
+            .is_some_and(|(s, clicked_at)| s == selection && self.now - clicked_at < DOUBLE_CLICK);
         self.cursor = Some(selection.clone());
         if is_double_click {
             self.enter();
@@ -404,8 +474,14 @@ impl App {
             return self.move_processes(id, Move::SortAt(position.x));
         }
 
-        let Some(row) = draw::process_row_at(self, position) else { return };
-        let pid = self.local.sorted_processes().get(self.local.top + row).map(|p| p.pid);
+        let Some(row) = draw::process_row_at(self, position) else {
+            return;
+        };
+        let pid = self
+            .local
+            .sorted_processes()
+            .get(self.local.top + row)
+            .map(|p| p.pid);
         if pid.is_some() && pid == self.local.cursor {
             return self.open_process(id);
         }

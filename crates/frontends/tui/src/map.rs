@@ -29,10 +29,16 @@ impl Grid {
         // With many groups the map scrolls at any cell width, so stop shrinking cells once that
         // saves no rows.
         let min_rows = rows(lines, columns.max(1)).len();
-        let mut best = Grid { cell_width: 1, rows: Vec::new() };
+        let mut best = Grid {
+            cell_width: 1,
+            rows: Vec::new(),
+        };
         for cell in CELL_WIDTHS {
             let per_row = (columns / cell).max(1);
-            best = Grid { cell_width: cell, rows: rows(lines, per_row) };
+            best = Grid {
+                cell_width: cell,
+                rows: rows(lines, per_row),
+            };
             if best.rows.len() <= height.max(min_rows) {
                 break;
             }
@@ -69,22 +75,40 @@ impl App {
 
     /// Returns the index of the first visible row.
     pub(crate) fn map_top(&self, grid: &Grid) -> usize {
-        self.top.min(grid.rows.len().saturating_sub(draw::areas(self).body.height as usize))
+        self.top.min(
+            grid.rows
+                .len()
+                .saturating_sub(draw::areas(self).body.height as usize),
+        )
     }
 
     pub(crate) fn map_selection_at(&self, position: Position) -> Option<Selection> {
         let (grid, body) = (self.grid(), draw::areas(self).body);
-        let row = grid.rows.get(self.map_top(&grid) + (position.y - body.y) as usize)?;
-        let Row::Cells(from, to) = row else { return None };
+        let row = grid
+            .rows
+            .get(self.map_top(&grid) + (position.y - body.y) as usize)?;
+        let Row::Cells(from, to) = row else {
+            return None;
+        };
         let line = from + (position.x - body.x) as usize / grid.cell_width;
-        if line < *to { self.selection_at(line) } else { None }
+        if line < *to {
+            self.selection_at(line)
+        } else {
+            None
+        }
     }
 
     /// Moves the cursor by `delta` cells.
     pub(crate) fn move_map_cells(&mut self, delta: isize) {
-        let nodes: Vec<usize> = (0..self.lines.len()).filter(|i| matches!(self.lines[*i], Line::Node(_))).collect();
-        let index = self.cursor_line().and_then(|l| nodes.iter().position(|n| *n == l));
-        let target = index.map_or(0, |index| index.saturating_add_signed(delta)).min(nodes.len().saturating_sub(1));
+        let nodes: Vec<usize> = (0..self.lines.len())
+            .filter(|i| matches!(self.lines[*i], Line::Node(_)))
+            .collect();
+        let index = self
+            .cursor_line()
+            .and_then(|l| nodes.iter().position(|n| *n == l));
+        let target = index
+            .map_or(0, |index| index.saturating_add_signed(delta))
+            .min(nodes.len().saturating_sub(1));
         if let Some(line) = nodes.get(target) {
             self.cursor = self.selection_at(*line);
             self.scroll_to_cursor();
@@ -94,10 +118,16 @@ impl App {
     /// Moves the cursor by `delta` rows, skipping group headings.
     pub(crate) fn move_map_rows(&mut self, delta: isize) {
         let grid = self.grid();
-        let Some((row, cell)) = self.cursor_line().and_then(|l| grid.locate(l)) else { return self.move_map_cells(0) };
-        let cells: Vec<usize> = (0..grid.rows.len()).filter(|r| matches!(grid.rows[*r], Row::Cells(..))).collect();
+        let Some((row, cell)) = self.cursor_line().and_then(|l| grid.locate(l)) else {
+            return self.move_map_cells(0);
+        };
+        let cells: Vec<usize> = (0..grid.rows.len())
+            .filter(|r| matches!(grid.rows[*r], Row::Cells(..)))
+            .collect();
         let index = cells.iter().position(|r| *r == row).unwrap_or(0);
-        let target = index.saturating_add_signed(delta).min(cells.len().saturating_sub(1));
+        let target = index
+            .saturating_add_signed(delta)
+            .min(cells.len().saturating_sub(1));
         if let Some(Row::Cells(from, end)) = cells.get(target).map(|r| &grid.rows[*r]) {
             self.cursor = self.selection_at((from + cell).min(end - 1));
             self.scroll_to_cursor();
@@ -133,15 +163,40 @@ mod tests {
         ] {
             let lines: Vec<Line> = (0..nodes).map(Line::Node).collect();
             let grid = Grid::new(&lines, columns, height);
-            assert_eq!((grid.cell_width, grid.rows.len()), (cell, rows), "{nodes} in {columns} x {height}");
+            assert_eq!(
+                (grid.cell_width, grid.rows.len()),
+                (cell, rows),
+                "{nodes} in {columns} x {height}"
+            );
         }
 
-        let lines = [Line::Group(0), Line::Node(0), Line::Node(1), Line::Group(1), Line::Node(2)];
+        let lines = [
+            Line::Group(0),
+            Line::Node(0),
+            Line::Node(1),
+            Line::Group(1),
+            Line::Node(2),
+        ];
         let grid = Grid::new(&lines, 16, 9);
-        assert_eq!(grid.rows, [Row::Title(0), Row::Cells(1, 2), Row::Cells(2, 3), Row::Title(1), Row::Cells(4, 5)]);
+        assert_eq!(
+            grid.rows,
+            [
+                Row::Title(0),
+                Row::Cells(1, 2),
+                Row::Cells(2, 3),
+                Row::Title(1),
+                Row::Cells(4, 5)
+            ]
+        );
         assert_eq!((grid.locate(2), grid.locate(0)), (Some((2, 0)), None));
 
-        let groups: Vec<Line> = (0..10).flat_map(|g| std::iter::once(Line::Group(g)).chain((0..5).map(Line::Node))).collect();
-        assert_eq!(Grid::new(&groups, 80, 19).cell_width, 16, "ten groups of five need 20 rows at any cell width");
+        let groups: Vec<Line> = (0..10)
+            .flat_map(|g| std::iter::once(Line::Group(g)).chain((0..5).map(Line::Node)))
+            .collect();
+        assert_eq!(
+            Grid::new(&groups, 80, 19).cell_width,
+            16,
+            "ten groups of five need 20 rows at any cell width"
+        );
     }
 }

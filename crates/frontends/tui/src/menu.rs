@@ -1,7 +1,7 @@
 //! Pop-up menus for the sort column, the visible columns and the heat map metric.
 
 use crate::app::{App, Overlay, has_level};
-use crate::column::{COLUMNS, NAME, ColumnIndex};
+use crate::column::{COLUMNS, ColumnIndex, NAME};
 use ratatui::layout::Rect;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -32,14 +32,26 @@ impl Menu {
             MenuKind::Columns => NAME,
             MenuKind::Colour => app.colour,
         };
-        Menu { kind, selected: items.iter().position(|c| *c == current).unwrap_or(0), items }
+        Menu {
+            kind,
+            selected: items.iter().position(|c| *c == current).unwrap_or(0),
+            items,
+        }
     }
 
     /// Returns the menu's area, including its border.
     pub(crate) fn area(&self, screen: Rect) -> Rect {
         let width = 74.min(screen.width);
-        let height = (self.items.len() as u16 + 2).min(screen.height.saturating_sub(2)).max(3).min(screen.height);
-        Rect { x: (screen.width - width) / 2, y: (screen.height - height) / 2, width, height }
+        let height = (self.items.len() as u16 + 2)
+            .min(screen.height.saturating_sub(2))
+            .max(3)
+            .min(screen.height);
+        Rect {
+            x: (screen.width - width) / 2,
+            y: (screen.height - height) / 2,
+            width,
+            height,
+        }
     }
 
     /// Returns the index of the first visible item in a menu of height `rows`.
@@ -52,7 +64,9 @@ impl App {
     /// Applies the selected item. The column menu stays open so that several columns can be
     /// toggled.
     pub(crate) fn apply_menu_choice(&mut self, menu: Menu) {
-        let Some(column) = menu.items.get(menu.selected).copied() else { return self.overlay = Overlay::None };
+        let Some(column) = menu.items.get(menu.selected).copied() else {
+            return self.overlay = Overlay::None;
+        };
         match menu.kind {
             MenuKind::Columns => {
                 self.enabled[column] = !self.enabled[column];

@@ -77,9 +77,20 @@ pub struct ReportTotals {
 /// # Errors
 ///
 /// See [`ReportError`].
-pub fn render_text(service: &dyn Service, options: &Options, columns: u16) -> Result<String, ReportError> {
+pub fn render_text(
+    service: &dyn Service,
+    options: &Options,
+    columns: u16,
+) -> Result<String, ReportError> {
     let cluster = poller::fetch_cluster(service).map_err(ReportError::Daemon)?;
-    let mut app = build_app(cluster, &Options { theme: Theme::Plain, ..options.clone() }, columns)?;
+    let mut app = build_app(
+        cluster,
+        &Options {
+            theme: Theme::Plain,
+            ..options.clone()
+        },
+        columns,
+    )?;
 
     let mut text = String::new();
     let body = draw::areas(&app).body;
@@ -89,7 +100,11 @@ pub fn render_text(service: &dyn Service, options: &Options, columns: u16) -> Re
 
         // Only the first chunk includes the header.
         let from = if app.top == 0 { 0 } else { body.y };
-        let to = if app.lines.is_empty() { body.bottom() } else { body.y + (app.lines.len() - app.top).min(CHUNK_ROWS.into()) as u16 };
+        let to = if app.lines.is_empty() {
+            body.bottom()
+        } else {
+            body.y + (app.lines.len() - app.top).min(CHUNK_ROWS.into()) as u16
+        };
         (from..to).for_each(|y| append_row(&buffer, y, &mut text));
 
         app.top += usize::from(body.height);
@@ -111,10 +126,20 @@ pub fn report(service: &dyn Service, options: &Options) -> Result<Report, Report
     let cluster = poller::fetch_cluster(service).map_err(ReportError::Daemon)?;
     let (best, zones) = (cluster.best.clone(), cluster.zones.clone());
     let app = build_app(cluster, options, 80)?;
-    let Some(table) = &app.table else { return Err(ReportError::Option("internal error: the cluster table is missing".into())) };
+    let Some(table) = &app.table else {
+        return Err(ReportError::Option(
+            "internal error: the cluster table is missing".into(),
+        ));
+    };
 
     let t: &Totals = &table.totals;
-    let shown = app.lines.iter().filter_map(|l| if let crate::app::Line::Node(i) = l { table.nodes.get(*i) } else { None });
+    let shown = app.lines.iter().filter_map(|l| {
+        if let crate::app::Line::Node(i) = l {
+            table.nodes.get(*i)
+        } else {
+            None
+        }
+    });
     Ok(Report {
         totals: ReportTotals {
             up: t.up,
@@ -143,7 +168,8 @@ fn build_app(cluster: ClusterState, options: &Options, columns: u16) -> Result<A
     app.non_interactive = true;
     app.page = Page::List;
     app.handle(Input::Table(Box::new(cluster.into())), now);
-    app.set_filter(options.filter.as_deref().unwrap_or("")).map_err(ReportError::Filter)?;
+    app.set_filter(options.filter.as_deref().unwrap_or(""))
+        .map_err(ReportError::Filter)?;
 
     let header_height = draw::areas(&app).body.y;
     app.size = (columns, CHUNK_ROWS + header_height);

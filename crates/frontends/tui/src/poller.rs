@@ -1,8 +1,8 @@
 //! Polls the daemon on a background thread, so that an unresponsive daemon cannot block the UI.
 
 use crate::app::{Input, RetiredTable};
-use crate::history::{METRICS, HOLD_MAX, RawHistory, HistorySeries, Backfill};
-use crate::processes::{ProcessDetails, LocalStats};
+use crate::history::{Backfill, HOLD_MAX, HistorySeries, METRICS, RawHistory};
+use crate::processes::{LocalStats, ProcessDetails};
 use crate::table::{ClusterState, PreparedTable};
 use peermon_api::{BestQuery, Error, NodesQuery, SeriesQuery, Service};
 use std::sync::Arc;
@@ -47,10 +47,16 @@ pub(crate) struct Poller {
 }
 
 impl Poller {
-    pub(crate) fn start(service: Arc<dyn Service>, interval: Duration, inspector: Option<ProcessInspector>) -> Result<Poller, String> {
+    pub(crate) fn start(
+        service: Arc<dyn Service>,
+        interval: Duration,
+        inspector: Option<ProcessInspector>,
+    ) -> Result<Poller, String> {
         let (commands, command_rx) = channel();
         let (input_tx, inputs) = sync_channel(INPUT_QUEUE_LEN);
-        let spawn_error = |e| format!("cannot start the polling thread: {e}; check the process limit (ulimit -u)");
+        let spawn_error = |e| {
+            format!("cannot start the polling thread: {e}; check the process limit (ulimit -u)")
+        };
         let thread = |name: &str| std::thread::Builder::new().name(name.into());
 
         let inspections = match inspector {
@@ -61,7 +67,10 @@ impl Poller {
                 let run = move || {
                     for (pid, age_seconds) in inspection_rx {
                         let details = inspector(pid, age_seconds).unwrap_or_default();
-                        if input_tx.send(Input::Process(pid, Box::new(details))).is_err() {
+                        if input_tx
+                            .send(Input::Process(pid, Box::new(details)))
+                            .is_err()
+                        {
                             return;
                         }
                     }
@@ -71,8 +80,14 @@ impl Poller {
             }
         };
 
-        thread("poll").spawn(move || run(&*service, interval, &command_rx, &input_tx)).map_err(spawn_error)?;
-        Ok(Poller { commands, inspections, inputs })
+        thread("poll")
+            .spawn(move || run(&*service, interval, &command_rx, &input_tx))
+            .map_err(spawn_error)?;
+        Ok(Poller {
+            commands,
+            inspections,
+            inputs,
+        })
     }
 
     pub(crate) fn poll_local(&self, enabled: bool) {
@@ -81,7 +96,9 @@ impl Poller {
 
     pub(crate) fn inspect_process(&self, pid: u32, age_seconds: Option<u64>) {
         // Requests are dropped while an earlier inspection is blocked.
-        self.inspections.as_ref().map(|l| l.try_send((pid, age_seconds)));
+        self.inspections
+            .as_ref()
+            .map(|l| l.try_send((pid, age_seconds)));
     }
 
     pub(crate) fn set_interval(&self, interval: Duration) {
@@ -97,7 +114,12 @@ impl Poller {
     }
 }
 
-fn run(service: &dyn Service, mut interval: Duration, command_rx: &Receiver<Command>, input_tx: &SyncSender<Input>) {
+fn run(
+    service: &dyn Service,
+    mut interval: Duration,
+    command_rx: &Receiver<Command>,
+    input_tx: &SyncSender<Input>,
+) {
     let mut retry = RETRY_MIN;
     let (mut paused, mut poll_local) = (false, false);
     let mut last_response: Option<Instant> = None;
@@ -122,7 +144,9 @@ fn run(service: &dyn Service, mut interval: Duration, command_rx: &Receiver<Comm
             wait
         } else {
             retry = RETRY_MIN;
-            interval.max(elapsed.div_f64(DUTY_CYCLE_MAX)).saturating_sub(elapsed)
+            interval
+                .max(elapsed.div_f64(DUTY_CYCLE_MAX))
+                .saturating_sub(elapsed)
         };
 
         let delivered = match result {
@@ -138,7 +162,9 @@ fn run(service: &dyn Service, mut interval: Duration, command_rx: &Receiver<Comm
         let mut next_poll = started + elapsed + wait;
         while paused || Instant::now() < next_poll {
             let command = if paused {
-                command_rx.recv().map_err(|_| RecvTimeoutError::Disconnected)
+                command_rx
+                    .recv()
+                    .map_err(|_| RecvTimeoutError::Disconnected)
             } else {
                 command_rx.recv_timeout(next_poll.saturating_duration_since(Instant::now()))
             };
@@ -152,7 +178,11 @@ fn run(service: &dyn Service, mut interval: Duration, command_rx: &Receiver<Comm
                 Ok(Command::PollLocal(enabled)) => {
                     // Fetch immediately so that a newly opened page is not empty until the next
                     // poll.
-                    if enabled && !poll_local && !failed && input_tx.send(fetch_local(service)).is_err() {
+                    if enabled
+                        && !poll_local
+                        && !failed
+                        && input_tx.send(fetch_local(service)).is_err()
+                    {
                         return;
                     }
                     poll_local = enabled;
@@ -172,9 +202,18 @@ fn run(service: &dyn Service, mut interval: Duration, command_rx: &Receiver<Comm
 ///
 /// If the time since the last response would leave a gap in the sparklines (at startup, after an
 /// outage or a pause, or with a long interval), this also fetches and sends the missing history.
-fn deliver(service: &dyn Service, cluster: ClusterState, last_response: &mut Option<Instant>, input_tx: &SyncSender<Input>) -> bool {
+fn deliver(
+    service: &dyn Service,
+    cluster: ClusterState,
+    last_response: &mut Option<Instant>,
+    input_tx: &SyncSender<Input>,
+) -> bool {
     let now = Instant::now();
-    let gap_seconds = last_response.replace(now).map_or(BACKFILL_SECONDS_MAX, |h| (now - h).as_secs_f64().ceil() as usize);
+    let gap_seconds = last_response
+        .replace(now)
+        .map_or(BACKFILL_SECONDS_MAX, |h| {
+            (now - h).as_secs_f64().ceil() as usize
+        });
     let nodes = cluster.nodes.len();
     let prepared = PreparedTable::from(cluster);
     let scales = (gap_seconds as u64 > HOLD_MAX).then(|| prepared.scales());
@@ -183,7 +222,12 @@ fn deliver(service: &dyn Service, cluster: ClusterState, last_response: &mut Opt
     }
 
     // If the daemon has no history, the sparklines fill up from live updates.
-    let backfill = scales.and_then(|scales| Some(Backfill::new(&fetch_history(service, nodes, gap_seconds.min(BACKFILL_SECONDS_MAX))?, &scales)));
+    let backfill = scales.and_then(|scales| {
+        Some(Backfill::new(
+            &fetch_history(service, nodes, gap_seconds.min(BACKFILL_SECONDS_MAX))?,
+            &scales,
+        ))
+    });
     backfill.is_none_or(|backfill| input_tx.send(Input::Backfill(Box::new(backfill))).is_ok())
 }
 
@@ -198,8 +242,16 @@ fn fetch_history(service: &dyn Service, nodes: usize, seconds: usize) -> Option<
     };
 
     let response = service.series(&query).ok()?;
-    let series = response.series.into_iter().map(|s| HistorySeries { node: s.id, metric: s.metric, values: s.values });
-    Some(RawHistory { step: response.step_seconds, age: response.end_seconds_ago, series: series.collect() })
+    let series = response.series.into_iter().map(|s| HistorySeries {
+        node: s.id,
+        metric: s.metric,
+        values: s.values,
+    });
+    Some(RawHistory {
+        step: response.step_seconds,
+        age: response.end_seconds_ago,
+        series: series.collect(),
+    })
 }
 
 /// Fetches the processes, health and devices of the daemon's own node.
@@ -215,7 +267,14 @@ fn fetch_local(service: &dyn Service) -> Input {
 /// Fetches the nodes, the zones and the best nodes.
 pub(crate) fn fetch_cluster(service: &dyn Service) -> Result<ClusterState, Error> {
     let nodes = service.nodes(&NodesQuery::default())?;
-    let best = service.best(&BestQuery { n: BEST_COUNT, ..BestQuery::default() })?;
+    let best = service.best(&BestQuery {
+        n: BEST_COUNT,
+        ..BestQuery::default()
+    })?;
     let zones = service.zones()?;
-    Ok(ClusterState { nodes, best: best.best.into_iter().map(|b| b.id).collect(), zones })
+    Ok(ClusterState {
+        nodes,
+        best: best.best.into_iter().map(|b| b.id).collect(),
+        zones,
+    })
 }

@@ -3,7 +3,7 @@
 use crate::app::{App, Effect, Page};
 use crate::table::{Id, sanitise};
 use crate::units;
-use peermon_api::{HealthResponse, DeviceStats, ProcessView, ProcessesResponse};
+use peermon_api::{DeviceStats, HealthResponse, ProcessView, ProcessesResponse};
 use peermon_model::Instant;
 use std::cmp::Ordering;
 
@@ -67,12 +67,20 @@ pub(crate) enum Content {
     Pid,
     Text(fn(&ProcessView) -> Option<&str>),
     /// A number and its formatter, sorted in descending order.
-    Number(fn(&ProcessView, &ProcessesResponse) -> Option<f64>, fn(f64) -> String),
+    Number(
+        fn(&ProcessView, &ProcessesResponse) -> Option<f64>,
+        fn(f64) -> String,
+    ),
 }
 use Content::{Number, Pid, Text};
 
 const fn column(title: &'static str, width: u16, priority: u8, content: Content) -> Column {
-    Column { title, width, priority, content }
+    Column {
+        title,
+        width,
+        priority,
+        content,
+    }
 }
 
 /// All columns, in display order. The last one fills the remaining width.
@@ -80,12 +88,27 @@ pub(crate) static COLUMNS: &[Column] = &[
     column("PID", 8, 250, Pid),
     column("USER", 10, 230, Text(|p| p.user.as_deref())),
     column("CPU", 6, 249, Number(|p, _| p.cpus, format_cpu)),
-    column("MEM", 6, 248, Number(|p, _| Some(p.mem as f64), units::short_bytes)),
+    column(
+        "MEM",
+        6,
+        248,
+        Number(|p, _| Some(p.mem as f64), units::short_bytes),
+    ),
     column("GMEM", 6, 225, Number(gpu_memory, units::short_bytes)),
     column("READ", 6, 215, Number(|p, _| p.read, units::short_rate)),
     column("WRITE", 6, 216, Number(|p, _| p.written, units::short_rate)),
-    column("THR", 5, 205, Number(|p, _| p.threads.map(f64::from), units::short_count)),
-    column("TIME", 5, 210, Number(|p, _| p.running_seconds, units::short_seconds)),
+    column(
+        "THR",
+        5,
+        205,
+        Number(|p, _| p.threads.map(f64::from), units::short_count),
+    ),
+    column(
+        "TIME",
+        5,
+        210,
+        Number(|p, _| p.running_seconds, units::short_seconds),
+    ),
     column("STATE", 7, 200, Text(|p| p.state.as_deref())),
     column("COMMAND", 15, 255, Text(|p| p.command.as_deref())),
 ];
@@ -106,13 +129,20 @@ pub(crate) fn format_cpu(cpus: f64) -> String {
 
 /// Returns the memory that a process uses across all GPUs, in bytes.
 pub(crate) fn gpu_memory(p: &ProcessView, usage: &ProcessesResponse) -> Option<f64> {
-    let allocations = usage.gpus.iter().filter(|g| g.pid == p.pid).filter_map(|g| g.mem);
+    let allocations = usage
+        .gpus
+        .iter()
+        .filter(|g| g.pid == p.pid)
+        .filter_map(|g| g.mem);
     allocations.map(|m| m as f64).reduce(|a, b| a + b)
 }
 
 impl LocalState {
     pub(crate) fn new() -> LocalState {
-        LocalState { sort: CPU_COLUMN, ..LocalState::default() }
+        LocalState {
+            sort: CPU_COLUMN,
+            ..LocalState::default()
+        }
     }
 
     pub(crate) fn usage(&self) -> Option<&ProcessesResponse> {
@@ -131,28 +161,55 @@ impl LocalState {
     pub(crate) fn update(&mut self, mut stats: LocalStats, now: Instant) {
         if let Ok(usage) = &mut stats.usage {
             let users = usage.users.iter_mut().map(|u| &mut u.user);
-            let gpus = usage.gpus.iter_mut().flat_map(|g| [&mut g.user, &mut g.command]).flatten();
-            let processes = usage.processes.iter_mut().flat_map(|p| [&mut p.user, &mut p.command, &mut p.state]).flatten();
+            let gpus = usage
+                .gpus
+                .iter_mut()
+                .flat_map(|g| [&mut g.user, &mut g.command])
+                .flatten();
+            let processes = usage
+                .processes
+                .iter_mut()
+                .flat_map(|p| [&mut p.user, &mut p.command, &mut p.state])
+                .flatten();
             users.chain(gpus).chain(processes).for_each(sanitise);
         }
 
         if let Ok(health) = &mut stats.health {
-            let reasons = health.reasons.iter_mut().chain(health.probes.iter_mut().filter_map(|p| p.reason.as_mut()));
-            reasons.flat_map(|r| [&mut r.probe, &mut r.text, &mut r.severity]).for_each(sanitise);
+            let reasons = health
+                .reasons
+                .iter_mut()
+                .chain(health.probes.iter_mut().filter_map(|p| p.reason.as_mut()));
+            reasons
+                .flat_map(|r| [&mut r.probe, &mut r.text, &mut r.severity])
+                .for_each(sanitise);
             for p in &mut health.probes {
-                p.instance.iter_mut().chain([&mut p.probe, &mut p.history]).for_each(sanitise);
+                p.instance
+                    .iter_mut()
+                    .chain([&mut p.probe, &mut p.history])
+                    .for_each(sanitise);
             }
             for p in &mut health.peers {
-                p.reason.iter_mut().chain(&mut p.http).chain([&mut p.name, &mut p.history]).for_each(sanitise);
+                p.reason
+                    .iter_mut()
+                    .chain(&mut p.http)
+                    .chain([&mut p.name, &mut p.history])
+                    .for_each(sanitise);
             }
         }
 
         if let Ok(devices) = &mut stats.devices {
-            let file_systems = devices.file_systems.iter_mut().flat_map(|f| [&mut f.mountpoint, &mut f.device, &mut f.kind]);
+            let file_systems = devices
+                .file_systems
+                .iter_mut()
+                .flat_map(|f| [&mut f.mountpoint, &mut f.device, &mut f.kind]);
             let cores = devices.cpus.iter_mut().map(|c| &mut c.name);
             let disks = devices.disks.iter_mut().map(|d| &mut d.name);
             let interfaces = devices.interfaces.iter_mut().map(|i| &mut i.name);
-            file_systems.chain(cores).chain(disks).chain(interfaces).for_each(sanitise);
+            file_systems
+                .chain(cores)
+                .chain(disks)
+                .chain(interfaces)
+                .for_each(sanitise);
         }
 
         if let (Some((process, removed)), Ok(usage)) = (&mut self.process, &stats.usage) {
@@ -165,21 +222,40 @@ impl LocalState {
     }
 
     pub(crate) fn set_details(&mut self, pid: u32, mut details: ProcessDetails) {
-        let ProcessDetails { command_line, executable, working_dir, cgroup, .. } = &mut details;
-        [command_line, executable, working_dir, cgroup].into_iter().flatten().for_each(sanitise);
+        let ProcessDetails {
+            command_line,
+            executable,
+            working_dir,
+            cgroup,
+            ..
+        } = &mut details;
+        [command_line, executable, working_dir, cgroup]
+            .into_iter()
+            .flatten()
+            .for_each(sanitise);
         self.details = Some((pid, details));
     }
 
     /// Returns the processes in display order.
     pub(crate) fn sorted_processes(&self) -> Vec<&ProcessView> {
-        let Some(usage) = self.usage() else { return Vec::new() };
+        let Some(usage) = self.usage() else {
+            return Vec::new();
+        };
         let mut processes: Vec<&ProcessView> = usage.processes.iter().collect();
         let compare = |a: &&ProcessView, b: &&ProcessView| {
-            let directed = |order: Ordering| if self.reversed { order.reverse() } else { order };
+            let directed = |order: Ordering| {
+                if self.reversed {
+                    order.reverse()
+                } else {
+                    order
+                }
+            };
             let order = match &COLUMNS[self.sort].content {
                 Pid => directed(a.pid.cmp(&b.pid)),
                 Text(get) => known_first(get(a), get(b), |x, y| directed(x.cmp(y))),
-                Number(get, _) => known_first(get(a, usage), get(b, usage), |x, y| directed(y.total_cmp(x))),
+                Number(get, _) => known_first(get(a, usage), get(b, usage), |x, y| {
+                    directed(y.total_cmp(x))
+                }),
             };
             order.then(a.pid.cmp(&b.pid))
         };
@@ -216,7 +292,10 @@ pub(crate) enum Move {
 impl App {
     /// Returns whether `id` is the daemon's own node.
     pub(crate) fn is_local(&self, id: Id) -> bool {
-        self.table.as_ref().and_then(|t| t.find(id)).is_some_and(|n| n.view.this)
+        self.table
+            .as_ref()
+            .and_then(|t| t.find(id))
+            .is_some_and(|n| n.view.this)
     }
 
     /// Applies new local statistics, unless the UI is paused and already has some.
@@ -232,17 +311,30 @@ impl App {
     /// Requests the details of the open process, if it is still listed.
     pub(crate) fn request_details(&mut self) {
         if let (Page::Process(..), Some((p, false))) = (self.page, &self.local.process) {
-            self.emit(Effect::InspectProcess(p.pid, p.running_seconds.map(|r| r.max(0.0) as u64)));
+            self.emit(Effect::InspectProcess(
+                p.pid,
+                p.running_seconds.map(|r| r.max(0.0) as u64),
+            ));
         }
     }
 
     pub(crate) fn move_processes(&mut self, id: Id, step: Move) {
-        let order: Vec<u32> = self.local.sorted_processes().iter().map(|p| p.pid).collect();
+        let order: Vec<u32> = self
+            .local
+            .sorted_processes()
+            .iter()
+            .map(|p| p.pid)
+            .collect();
         let last = order.len().saturating_sub(1);
-        let index = self.local.cursor.and_then(|pid| order.iter().position(|p| *p == pid));
+        let index = self
+            .local
+            .cursor
+            .and_then(|pid| order.iter().position(|p| *p == pid));
 
         let target = match step {
-            Move::Rows(delta) => index.map_or(self.local.top, |index| index.saturating_add_signed(delta)).min(last),
+            Move::Rows(delta) => index
+                .map_or(self.local.top, |index| index.saturating_add_signed(delta))
+                .min(last),
             Move::First => 0,
             Move::Last => last,
             Move::Reverse => {
@@ -251,8 +343,14 @@ impl App {
             }
             Move::Sort(delta) => {
                 let visible: Vec<usize> = crate::draw::process_columns(self).collect();
-                let index = visible.iter().position(|c| *c == self.local.sort).unwrap_or(0);
-                if let Some(column) = visible.get(index.saturating_add_signed(delta)).filter(|c| **c != self.local.sort) {
+                let index = visible
+                    .iter()
+                    .position(|c| *c == self.local.sort)
+                    .unwrap_or(0);
+                if let Some(column) = visible
+                    .get(index.saturating_add_signed(delta))
+                    .filter(|c| **c != self.local.sort)
+                {
                     self.local.sort_by(*column);
                 }
                 return self.scroll_to_process();
@@ -274,9 +372,18 @@ impl App {
 
     /// Opens the selected process, or selects the first visible one if there is no selection.
     pub(crate) fn open_process(&mut self, id: Id) {
-        let process = self.local.sorted_processes().into_iter().find(|p| Some(p.pid) == self.local.cursor).cloned();
+        let process = self
+            .local
+            .sorted_processes()
+            .into_iter()
+            .find(|p| Some(p.pid) == self.local.cursor)
+            .cloned();
         let Some(process) = process else {
-            self.local.cursor = self.local.sorted_processes().get(self.local.top).map(|p| p.pid);
+            self.local.cursor = self
+                .local
+                .sorted_processes()
+                .get(self.local.top)
+                .map(|p| p.pid);
             return;
         };
         self.local.process = Some((process, false));
@@ -288,10 +395,16 @@ impl App {
     pub(crate) fn scroll_to_process(&mut self) {
         let rows = crate::draw::process_rows(self).max(1);
         let order = self.local.sorted_processes();
-        let index = self.local.cursor.and_then(|pid| order.iter().position(|p| p.pid == pid));
+        let index = self
+            .local
+            .cursor
+            .and_then(|pid| order.iter().position(|p| p.pid == pid));
         let max_top = order.len().saturating_sub(rows);
         if let Some(index) = index {
-            self.local.top = self.local.top.clamp((index + 1).saturating_sub(rows), index);
+            self.local.top = self
+                .local
+                .top
+                .clamp((index + 1).saturating_sub(rows), index);
         }
         self.local.top = self.local.top.min(max_top);
     }

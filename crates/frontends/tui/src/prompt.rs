@@ -31,7 +31,11 @@ pub(crate) enum PromptOutcome {
 impl Prompt {
     pub(crate) fn new(text: &str) -> Prompt {
         let text: Vec<char> = text.chars().collect();
-        Prompt { cursor: text.len(), text, error: None }
+        Prompt {
+            cursor: text.len(),
+            text,
+            error: None,
+        }
     }
 
     pub(crate) fn handle_key(&mut self, key: KeyEvent, table: Option<&Table>) -> PromptOutcome {

@@ -35,8 +35,17 @@ impl From<ClusterState> for PreparedTable {
     fn from(cluster: ClusterState) -> PreparedTable {
         let table = Table::new(cluster);
         let has_data = COLUMNS.iter().map(|c| c.has_data(&table.nodes)).collect();
-        let name_width = table.nodes.iter().map(|n| crate::draw::width(&n.view.name)).max().unwrap_or(0);
-        PreparedTable { table, has_data, name_width }
+        let name_width = table
+            .nodes
+            .iter()
+            .map(|n| crate::draw::width(&n.view.name))
+            .max()
+            .unwrap_or(0);
+        PreparedTable {
+            table,
+            has_data,
+            name_width,
+        }
     }
 }
 
@@ -75,9 +84,10 @@ impl Id {
         let digits = id.get(..32).unwrap_or(id);
         Id(u128::from_str_radix(digits, 16).unwrap_or_else(|_| {
             // Hash IDs that are not hexadecimal with FNV-1a.
-            id.bytes().fold(0x6c62_272e_07bb_0142_62b8_2175_6295_c58d, |h, b| {
-                (h ^ u128::from(b)).wrapping_mul(0x0000_0000_0100_0000_0000_0000_0000_013b)
-            })
+            id.bytes()
+                .fold(0x6c62_272e_07bb_0142_62b8_2175_6295_c58d, |h, b| {
+                    (h ^ u128::from(b)).wrapping_mul(0x0000_0000_0100_0000_0000_0000_0000_013b)
+                })
         }))
     }
 }
@@ -108,8 +118,14 @@ pub(crate) struct Table {
 impl Table {
     fn new(cluster: ClusterState) -> Table {
         let best: Vec<Id> = cluster.best.iter().map(|id| Id::new(id)).collect();
-        let mut nodes: Vec<Node> = cluster.nodes.into_iter().map(|v| Node::new(v, &best)).collect();
-        nodes.sort_by(|a, b| natural_cmp(&a.view.name, &b.view.name).then_with(|| a.view.id.cmp(&b.view.id)));
+        let mut nodes: Vec<Node> = cluster
+            .nodes
+            .into_iter()
+            .map(|v| Node::new(v, &best))
+            .collect();
+        nodes.sort_by(|a, b| {
+            natural_cmp(&a.view.name, &b.view.name).then_with(|| a.view.id.cmp(&b.view.id))
+        });
 
         let mut zones = cluster.zones;
         for z in &mut zones {
@@ -117,8 +133,17 @@ impl Table {
             z.relays.iter_mut().for_each(sanitise);
         }
 
-        let labels = nodes.iter().flat_map(|n| n.view.facts.keys().filter_map(|k| k.strip_prefix("label."))).map(Into::into);
-        Table { labels: labels.collect(), totals: Totals::from_cluster(&nodes, &zones), nodes, zones, received_at: Instant::ZERO }
+        let labels = nodes
+            .iter()
+            .flat_map(|n| n.view.facts.keys().filter_map(|k| k.strip_prefix("label.")))
+            .map(Into::into);
+        Table {
+            labels: labels.collect(),
+            totals: Totals::from_cluster(&nodes, &zones),
+            nodes,
+            zones,
+            received_at: Instant::ZERO,
+        }
     }
 
     pub(crate) fn find(&self, id: Id) -> Option<&Node> {
@@ -142,7 +167,12 @@ impl Node {
             sanitise(&mut n.text);
         }
 
-        let mut node = Node { rank: best.iter().position(|b| *b == id), id, view, levels: history::UNKNOWN_LEVELS };
+        let mut node = Node {
+            rank: best.iter().position(|b| *b == id),
+            id,
+            view,
+            levels: history::UNKNOWN_LEVELS,
+        };
         node.levels = history::levels(&|name| node.vital(name), &|fact| node.number(fact));
         node
     }
@@ -168,7 +198,8 @@ impl Node {
     /// Returns whether the node is up and its vitals are recent.
     pub(crate) fn is_fresh(&self) -> bool {
         let is_stale = |age: f64| age > STALE_PERIODS * self.view.period_seconds.max(1.0);
-        matches!(self.view.state, State::Alive | State::Suspect) && !self.view.age_seconds.is_none_or(is_stale)
+        matches!(self.view.state, State::Alive | State::Suspect)
+            && !self.view.age_seconds.is_none_or(is_stale)
     }
 
     pub(crate) fn label<'a>(&'a self, key: &str) -> Option<Cow<'a, str>> {
@@ -184,7 +215,10 @@ impl Node {
 
     /// Returns the highest of CPU, memory and I/O pressure.
     pub(crate) fn pressure(&self) -> Option<f64> {
-        ["pressure.cpu", "pressure.memory", "pressure.io"].iter().filter_map(|p| self.vital(p)).reduce(f64::max)
+        ["pressure.cpu", "pressure.memory", "pressure.io"]
+            .iter()
+            .filter_map(|p| self.vital(p))
+            .reduce(f64::max)
     }
 
     /// Returns the bytes received plus the bytes sent per second.
@@ -230,8 +264,11 @@ impl Totals {
     /// Computes cluster totals, using the zone summary for zones that list only some of their
     /// nodes.
     fn from_cluster(nodes: &[Node], zones: &[ZoneView]) -> Totals {
-        let summarised: Vec<_> =
-            zones.iter().filter(|z| z.partial && !z.stale).filter_map(|z| Some((z, z.totals.as_ref()?))).collect();
+        let summarised: Vec<_> = zones
+            .iter()
+            .filter(|z| z.partial && !z.stale)
+            .filter_map(|z| Some((z, z.totals.as_ref()?)))
+            .collect();
         let partial = |n: &Node| summarised.iter().any(|(z, _)| z.name == n.view.zone);
         let mut totals = Totals::from_nodes(nodes.iter().filter(|n| !partial(n)));
         let listed = Totals::from_nodes(nodes.iter().filter(|n| partial(n)));
@@ -247,7 +284,11 @@ impl Totals {
             totals.mem_used += (z.mem_total - z.mem_available).max(0.0);
         }
 
-        (totals.load, totals.rx, totals.tx) = (totals.load + listed.load, totals.rx + listed.rx, totals.tx + listed.tx);
+        (totals.load, totals.rx, totals.tx) = (
+            totals.load + listed.load,
+            totals.rx + listed.rx,
+            totals.tx + listed.tx,
+        );
         totals.is_lower_bound = !summarised.is_empty();
         totals
     }
@@ -288,19 +329,29 @@ impl Totals {
 
     /// Returns CPU utilisation, from 0 to 1.
     pub(crate) fn cpu(&self) -> f64 {
-        if self.measured_threads > 0.0 { self.busy / self.measured_threads } else { 0.0 }
+        if self.measured_threads > 0.0 {
+            self.busy / self.measured_threads
+        } else {
+            0.0
+        }
     }
 
     /// Returns memory utilisation, from 0 to 1.
     pub(crate) fn mem(&self) -> f64 {
-        if self.mem_total > 0.0 { self.mem_used / self.mem_total } else { 0.0 }
+        if self.mem_total > 0.0 {
+            self.mem_used / self.mem_total
+        } else {
+            0.0
+        }
     }
 }
 
 /// Removes control, zero-width and bidirectional formatting characters, so that remote strings
 /// cannot inject terminal escape sequences or disguise text.
 pub(crate) fn sanitise(text: &mut String) {
-    let is_unsafe = |c: char| c.is_control() || matches!(c as u32, 0x200b..=0x200f | 0x202a..=0x202e | 0x2060..=0x2069);
+    let is_unsafe = |c: char| {
+        c.is_control() || matches!(c as u32, 0x200b..=0x200f | 0x202a..=0x202e | 0x2060..=0x2069)
+    };
     if text.contains(is_unsafe) {
         text.retain(|c| !is_unsafe(c));
     }
@@ -341,9 +392,16 @@ mod tests {
 
     #[test]
     fn natural_order_compares_digits_numerically() {
-        let mut names = ["node-10", "node-2", "a", "node-02", "node-1-b", "node", "node-1", "10", "9"];
+        let mut names = [
+            "node-10", "node-2", "a", "node-02", "node-1-b", "node", "node-1", "10", "9",
+        ];
         names.sort_by(|a, b| natural_cmp(a, b));
-        assert_eq!(names, ["9", "10", "a", "node", "node-1", "node-1-b", "node-02", "node-2", "node-10"]);
+        assert_eq!(
+            names,
+            [
+                "9", "10", "a", "node", "node-1", "node-1-b", "node-02", "node-2", "node-10"
+            ]
+        );
     }
 
     #[test]

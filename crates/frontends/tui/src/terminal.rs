@@ -1,12 +1,14 @@
 //! Terminal setup, restoration and the event loop.
 
-use crate::app::{App, Input, Options, Effect};
-use crate::poller::{ProcessInspector, Poller};
+use crate::app::{App, Effect, Input, Options};
+use crate::poller::{Poller, ProcessInspector};
 use peermon_api::Service;
 use peermon_model::Instant;
 use ratatui::backend::CrosstermBackend;
 use ratatui::crossterm::event::{self, Event};
-use ratatui::crossterm::terminal::{EnterAlternateScreen, LeaveAlternateScreen, disable_raw_mode, enable_raw_mode};
+use ratatui::crossterm::terminal::{
+    EnterAlternateScreen, LeaveAlternateScreen, disable_raw_mode, enable_raw_mode,
+};
 use ratatui::crossterm::{cursor, execute, style::Print};
 use ratatui::{Terminal, layout::Position};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
@@ -41,7 +43,12 @@ type Screen = Terminal<CrosstermBackend<BufWriter<Stdout>>>;
 /// # Errors
 ///
 /// Returns a message if an option is invalid, the first request fails or terminal I/O fails.
-pub fn run(service: Arc<dyn Service>, options: &Options, mouse: bool, inspector: Option<ProcessInspector>) -> Result<(), String> {
+pub fn run(
+    service: Arc<dyn Service>,
+    options: &Options,
+    mouse: bool,
+    inspector: Option<ProcessInspector>,
+) -> Result<(), String> {
     let started = Clock::now();
     let now = || Instant::from_nanos(started.elapsed().as_nanos() as u64);
     let size = ratatui::crossterm::terminal::size().map_err(|e| terminal_error(&e))?;
@@ -49,7 +56,10 @@ pub fn run(service: Arc<dyn Service>, options: &Options, mouse: bool, inspector:
     let poller = Poller::start(service, app.refresh_interval(), inspector)?;
 
     while started.elapsed() < STARTUP_TIMEOUT {
-        match poller.inputs.recv_timeout(STARTUP_TIMEOUT.saturating_sub(started.elapsed())) {
+        match poller
+            .inputs
+            .recv_timeout(STARTUP_TIMEOUT.saturating_sub(started.elapsed()))
+        {
             Ok(Input::Failed(error, _)) => return Err(error),
             Ok(input @ Input::Table(_)) => {
                 app.handle(input, now());
@@ -84,7 +94,10 @@ fn spawn_signal_handler(stop: Arc<AtomicBool>) -> Result<(), String> {
             std::process::exit(128 + signal);
         }
     };
-    std::thread::Builder::new().name("signals".into()).spawn(wait_for_signal).map_err(setup_error)?;
+    std::thread::Builder::new()
+        .name("signals".into())
+        .spawn(wait_for_signal)
+        .map_err(setup_error)?;
     Ok(())
 }
 
@@ -93,7 +106,13 @@ fn terminal_error(e: &io::Error) -> String {
 }
 
 /// Handles input, performs effects and draws until the user quits or `stop` is set.
-fn event_loop(app: &mut App, poller: &Poller, stop: &AtomicBool, mouse: bool, now: &dyn Fn() -> Instant) -> io::Result<()> {
+fn event_loop(
+    app: &mut App,
+    poller: &Poller,
+    stop: &AtomicBool,
+    mouse: bool,
+    now: &dyn Fn() -> Instant,
+) -> io::Result<()> {
     let mut screen = Terminal::new(CrosstermBackend::new(BufWriter::new(io::stdout())))?;
     let mut changed = true;
     let mut last_frame: Option<Clock> = None;
@@ -138,7 +157,9 @@ fn event_loop(app: &mut App, poller: &Poller, stop: &AtomicBool, mouse: bool, no
                 Effect::SetInterval(interval) => poller.set_interval(interval),
                 Effect::Pause(paused) => poller.pause(paused),
                 Effect::PollLocal(enabled) => poller.poll_local(enabled),
-                Effect::InspectProcess(pid, age_seconds) => poller.inspect_process(pid, age_seconds),
+                Effect::InspectProcess(pid, age_seconds) => {
+                    poller.inspect_process(pid, age_seconds)
+                }
             }
         }
 
@@ -192,7 +213,12 @@ impl Drop for TerminalGuard {
 }
 
 fn enter(mouse: bool) -> io::Result<()> {
-    execute!(io::stdout(), EnterAlternateScreen, cursor::Hide, Print(if mouse { MOUSE_ON } else { "" }))
+    execute!(
+        io::stdout(),
+        EnterAlternateScreen,
+        cursor::Hide,
+        Print(if mouse { MOUSE_ON } else { "" })
+    )
 }
 
 /// Restores the terminal. Errors are ignored because they mean that it has closed.

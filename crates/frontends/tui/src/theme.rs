@@ -63,7 +63,12 @@ impl ColourDepth {
         match non_empty("COLORTERM").as_deref() {
             Some("truecolor" | "24bit") => ColourDepth::TrueColour,
             _ if term.ends_with("-direct") => ColourDepth::TrueColour,
-            _ if term.contains("256color") || term.contains("kitty") || term.contains("alacritty") => ColourDepth::Ansi256,
+            _ if term.contains("256color")
+                || term.contains("kitty")
+                || term.contains("alacritty") =>
+            {
+                ColourDepth::Ansi256
+            }
             _ if term.starts_with("vt") => ColourDepth::Mono,
             _ => ColourDepth::Ansi16,
         }
@@ -112,35 +117,74 @@ impl Palette {
         if self.is_plain() {
             return match role {
                 Role::Text | Role::Dim | Role::Good => style,
-                Role::Strong | Role::Accent | Role::Best | Role::Warn | Role::Bad => style.add_modifier(Modifier::BOLD),
+                Role::Strong | Role::Accent | Role::Best | Role::Warn | Role::Bad => {
+                    style.add_modifier(Modifier::BOLD)
+                }
                 Role::Heading => style.add_modifier(Modifier::UNDERLINED),
                 Role::Cursor | Role::Alert => style.add_modifier(Modifier::REVERSED),
             };
         }
 
         let light = self.theme == Theme::Light;
-        let fg = |dark: Swatch, on_light: Swatch| style.fg(self.colour(&if light { on_light } else { dark }));
+        let fg = |dark: Swatch, on_light: Swatch| {
+            style.fg(self.colour(&if light { on_light } else { dark }))
+        };
         match role {
             Role::Text => style,
             Role::Strong => style.add_modifier(Modifier::BOLD),
-            Role::Dim => fg(Swatch(126, 136, 148, Color::DarkGray), Swatch(112, 116, 122, Color::DarkGray)),
-            Role::Accent => fg(Swatch(118, 182, 214, Color::Cyan), Swatch(18, 92, 150, Color::Blue)),
-            Role::Good => fg(Swatch(132, 186, 122, Color::Green), Swatch(36, 118, 52, Color::Green)),
-            Role::Warn => fg(Swatch(222, 180, 92, Color::Yellow), Swatch(160, 98, 0, Color::Yellow)),
-            Role::Bad => fg(Swatch(226, 104, 104, Color::Red), Swatch(184, 30, 36, Color::Red)),
-            Role::Best => {
-                fg(Swatch(240, 208, 110, Color::LightYellow), Swatch(150, 96, 0, Color::Magenta)).add_modifier(Modifier::BOLD)
+            Role::Dim => fg(
+                Swatch(126, 136, 148, Color::DarkGray),
+                Swatch(112, 116, 122, Color::DarkGray),
+            ),
+            Role::Accent => fg(
+                Swatch(118, 182, 214, Color::Cyan),
+                Swatch(18, 92, 150, Color::Blue),
+            ),
+            Role::Good => fg(
+                Swatch(132, 186, 122, Color::Green),
+                Swatch(36, 118, 52, Color::Green),
+            ),
+            Role::Warn => fg(
+                Swatch(222, 180, 92, Color::Yellow),
+                Swatch(160, 98, 0, Color::Yellow),
+            ),
+            Role::Bad => fg(
+                Swatch(226, 104, 104, Color::Red),
+                Swatch(184, 30, 36, Color::Red),
+            ),
+            Role::Best => fg(
+                Swatch(240, 208, 110, Color::LightYellow),
+                Swatch(150, 96, 0, Color::Magenta),
+            )
+            .add_modifier(Modifier::BOLD),
+            Role::Heading if self.depth == ColourDepth::Ansi16 => {
+                style.add_modifier(Modifier::UNDERLINED)
             }
-            Role::Heading if self.depth == ColourDepth::Ansi16 => style.add_modifier(Modifier::UNDERLINED),
             Role::Heading => style
-                .bg(self.colour(&if light { Swatch(228, 233, 239, Color::Gray) } else { Swatch(38, 44, 54, Color::Black) }))
-                .fg(self.colour(&if light { Swatch(70, 76, 84, Color::Black) } else { Swatch(170, 180, 192, Color::Gray) })),
-            Role::Cursor if self.depth == ColourDepth::Ansi16 => style.add_modifier(Modifier::REVERSED),
-            Role::Cursor => {
-                style.bg(self.colour(&if light { Swatch(208, 225, 242, Color::Gray) } else { Swatch(52, 64, 82, Color::Black) }))
+                .bg(self.colour(&if light {
+                    Swatch(228, 233, 239, Color::Gray)
+                } else {
+                    Swatch(38, 44, 54, Color::Black)
+                }))
+                .fg(self.colour(&if light {
+                    Swatch(70, 76, 84, Color::Black)
+                } else {
+                    Swatch(170, 180, 192, Color::Gray)
+                })),
+            Role::Cursor if self.depth == ColourDepth::Ansi16 => {
+                style.add_modifier(Modifier::REVERSED)
             }
+            Role::Cursor => style.bg(self.colour(&if light {
+                Swatch(208, 225, 242, Color::Gray)
+            } else {
+                Swatch(52, 64, 82, Color::Black)
+            })),
             Role::Alert => style
-                .bg(self.colour(&if light { Swatch(196, 44, 48, Color::Red) } else { Swatch(150, 48, 52, Color::Red) }))
+                .bg(self.colour(&if light {
+                    Swatch(196, 44, 48, Color::Red)
+                } else {
+                    Swatch(150, 48, 52, Color::Red)
+                }))
                 .fg(self.colour(&Swatch(255, 255, 255, Color::White)))
                 .add_modifier(Modifier::BOLD),
         }
@@ -158,7 +202,11 @@ impl Palette {
 
     /// Returns the text style for a level from 0 (idle) to 1 (saturated).
     pub(crate) fn level(self, level: f64) -> Style {
-        if self.is_plain() { Style::new() } else { Style::new().fg(self.colour(&self.heat(level, false))) }
+        if self.is_plain() {
+            Style::new()
+        } else {
+            Style::new().fg(self.colour(&self.heat(level, false)))
+        }
     }
 
     /// Returns the style of a heat map cell: a background for `level` and a contrasting foreground.
@@ -169,23 +217,59 @@ impl Palette {
 
         let swatch = self.heat(level, true);
         let dark = u32::from(swatch.0) * 3 + u32::from(swatch.1) * 6 + u32::from(swatch.2) < 1250;
-        let text = if dark { Swatch(240, 240, 240, Color::White) } else { Swatch(20, 22, 26, Color::Black) };
-        let text = if self.depth == ColourDepth::Ansi16 { Color::Black } else { self.colour(&text) };
+        let text = if dark {
+            Swatch(240, 240, 240, Color::White)
+        } else {
+            Swatch(20, 22, 26, Color::Black)
+        };
+        let text = if self.depth == ColourDepth::Ansi16 {
+            Color::Black
+        } else {
+            self.colour(&text)
+        };
         Style::new().bg(self.colour(&swatch)).fg(text)
     }
 
     /// Interpolates the heat gradient, for a cell background if `cell` is set and otherwise for
     /// text.
     fn heat(self, level: f64, cell: bool) -> Swatch {
-        let level = if level.is_finite() { level.clamp(0.0, 1.0) } else { 0.0 };
+        let level = if level.is_finite() {
+            level.clamp(0.0, 1.0)
+        } else {
+            0.0
+        };
         let stops: [(f64, u8, u8, u8); 4] = match (self.theme, cell) {
-            (Theme::Light, false) => [(0.0, 60, 126, 110), (0.5, 128, 118, 20), (0.8, 186, 92, 10), (1.0, 188, 32, 38)],
-            (Theme::Light, true) => [(0.0, 206, 230, 222), (0.5, 244, 228, 150), (0.8, 244, 178, 110), (1.0, 226, 96, 92)],
-            (_, false) => [(0.0, 104, 168, 154), (0.5, 204, 190, 104), (0.8, 226, 150, 84), (1.0, 226, 96, 96)],
-            (_, true) => [(0.0, 34, 70, 78), (0.5, 138, 124, 52), (0.8, 182, 106, 48), (1.0, 192, 62, 62)],
+            (Theme::Light, false) => [
+                (0.0, 60, 126, 110),
+                (0.5, 128, 118, 20),
+                (0.8, 186, 92, 10),
+                (1.0, 188, 32, 38),
+            ],
+            (Theme::Light, true) => [
+                (0.0, 206, 230, 222),
+                (0.5, 244, 228, 150),
+                (0.8, 244, 178, 110),
+                (1.0, 226, 96, 92),
+            ],
+            (_, false) => [
+                (0.0, 104, 168, 154),
+                (0.5, 204, 190, 104),
+                (0.8, 226, 150, 84),
+                (1.0, 226, 96, 96),
+            ],
+            (_, true) => [
+                (0.0, 34, 70, 78),
+                (0.5, 138, 124, 52),
+                (0.8, 182, 106, 48),
+                (1.0, 192, 62, 62),
+            ],
         };
 
-        let i = stops.iter().rposition(|s| s.0 <= level).unwrap_or(0).min(stops.len() - 2);
+        let i = stops
+            .iter()
+            .rposition(|s| s.0 <= level)
+            .unwrap_or(0)
+            .min(stops.len() - 2);
         let ((a, ar, ag, ab), (b, br, bg, bb)) = (stops[i], stops[i + 1]);
         let t = (level - a) / (b - a);
         let mix = |x: u8, y: u8| (f64::from(x) + (f64::from(y) - f64::from(x)) * t).round() as u8;
@@ -234,17 +318,31 @@ mod tests {
 
     #[test]
     fn depth_is_detected_from_environment() {
-        let detect = |env: &[(&str, &str)]| ColourDepth::detect(|n| env.iter().find(|v| v.0 == n).map(|v| v.1.to_string()));
+        let detect = |env: &[(&str, &str)]| {
+            ColourDepth::detect(|n| env.iter().find(|v| v.0 == n).map(|v| v.1.to_string()))
+        };
         for (env, expected) in [
-            (&[("TERM", "xterm-256color"), ("COLORTERM", "truecolor")][..], ColourDepth::TrueColour),
+            (
+                &[("TERM", "xterm-256color"), ("COLORTERM", "truecolor")][..],
+                ColourDepth::TrueColour,
+            ),
             (&[("TERM", "xterm-direct")], ColourDepth::TrueColour),
             (&[("TERM", "screen-256color")], ColourDepth::Ansi256),
             (&[("TERM", "xterm")], ColourDepth::Ansi16),
             (&[("TERM", "linux"), ("COLORTERM", "")], ColourDepth::Ansi16),
             (&[("TERM", "vt100")], ColourDepth::Mono),
-            (&[("TERM", "dumb"), ("COLORTERM", "truecolor")], ColourDepth::Mono),
-            (&[("TERM", "xterm-256color"), ("NO_COLOR", "1")], ColourDepth::Mono),
-            (&[("TERM", "xterm-256color"), ("NO_COLOR", "")], ColourDepth::Ansi256),
+            (
+                &[("TERM", "dumb"), ("COLORTERM", "truecolor")],
+                ColourDepth::Mono,
+            ),
+            (
+                &[("TERM", "xterm-256color"), ("NO_COLOR", "1")],
+                ColourDepth::Mono,
+            ),
+            (
+                &[("TERM", "xterm-256color"), ("NO_COLOR", "")],
+                ColourDepth::Ansi256,
+            ),
             (&[], ColourDepth::Ansi16),
         ] {
             assert_eq!(detect(env), expected, "{env:?}");
@@ -266,8 +364,22 @@ mod tests {
 
     #[test]
     fn plain_palette_uses_no_colours() {
-        for palette in [Palette { theme: Theme::Plain, depth: ColourDepth::TrueColour }, Palette { theme: Theme::Dark, depth: ColourDepth::Mono }] {
-            for style in [palette.level(1.0), palette.cell(1.0), palette.style(Role::Alert), palette.state(State::Down)] {
+        for palette in [
+            Palette {
+                theme: Theme::Plain,
+                depth: ColourDepth::TrueColour,
+            },
+            Palette {
+                theme: Theme::Dark,
+                depth: ColourDepth::Mono,
+            },
+        ] {
+            for style in [
+                palette.level(1.0),
+                palette.cell(1.0),
+                palette.style(Role::Alert),
+                palette.state(State::Down),
+            ] {
                 assert_eq!((style.fg, style.bg), (None, None));
             }
         }

@@ -13,7 +13,11 @@ fn short(n: f64, base: f64, suffixes: &[&str]) -> String {
         i += 1;
     }
     let name = suffixes[i];
-    if i == 0 || n.abs() >= 99.95 { format!("{n:.0}{name}") } else { format!("{n:.1}{name}") }
+    if i == 0 || n.abs() >= 99.95 {
+        format!("{n:.0}{name}")
+    } else {
+        format!("{n:.1}{name}")
+    }
 }
 
 /// Formats a size in 5 cells, using powers of 1024: `24.1G`.
@@ -45,7 +49,11 @@ pub(crate) fn short_count(n: f64) -> String {
 
 /// Formats a ratio as a percentage in 4 cells: `7%`, `100%`.
 pub(crate) fn short_percent(ratio: f64) -> String {
-    if ratio.is_finite() { format!("{:.0}%", (ratio * 100.0).clamp(-99.0, 999.0)) } else { "?".into() }
+    if ratio.is_finite() {
+        format!("{:.0}%", (ratio * 100.0).clamp(-99.0, 999.0))
+    } else {
+        "?".into()
+    }
 }
 
 /// Formats a duration in 4 cells: `0.4s`, `12s`, `3m`, `5h`, `12d`.
@@ -75,7 +83,11 @@ pub(crate) fn short_latency(s: f64) -> String {
         a if a < 0.9995 => (s * 1e3, "ms"),
         _ => (s.clamp(-99.0, 9999.0), "s"),
     };
-    if n.abs() < 9.95 && name != "µs" { format!("{n:.1} {name}") } else { format!("{n:.0} {name}") }
+    if n.abs() < 9.95 && name != "µs" {
+        format!("{n:.1} {name}")
+    } else {
+        format!("{n:.0} {name}")
+    }
 }
 
 /// Formats `n` in the largest unit of `steps` (size, name) that gives at least 1. The last unit
@@ -83,7 +95,10 @@ pub(crate) fn short_latency(s: f64) -> String {
 fn long(n: f64, steps: &[(f64, &str)]) -> String {
     let last = steps.len() - 1;
     // Switch units slightly early, so that rounding never prints 1000 or 1024.
-    let i = steps.iter().position(|(size, _)| n.abs() >= size * 0.9995).unwrap_or(last);
+    let i = steps
+        .iter()
+        .position(|(size, _)| n.abs() >= size * 0.9995)
+        .unwrap_or(last);
     let (size, name) = steps[i];
     let v = n / size;
     if !v.is_finite() {
@@ -98,12 +113,31 @@ fn long(n: f64, steps: &[(f64, &str)]) -> String {
 /// Formats a size: `24.1 GiB`.
 pub(crate) fn bytes(n: f64) -> String {
     const K: f64 = 1024.0;
-    long(n, &[(K * K * K * K * K, "PiB"), (K * K * K * K, "TiB"), (K * K * K, "GiB"), (K * K, "MiB"), (K, "KiB"), (1.0, "B")])
+    long(
+        n,
+        &[
+            (K * K * K * K * K, "PiB"),
+            (K * K * K * K, "TiB"),
+            (K * K * K, "GiB"),
+            (K * K, "MiB"),
+            (K, "KiB"),
+            (1.0, "B"),
+        ],
+    )
 }
 
 /// Formats bytes per second: `1.2 MB/s`.
 pub(crate) fn rate(n: f64) -> String {
-    long(n, &[(1e12, "TB/s"), (1e9, "GB/s"), (1e6, "MB/s"), (1e3, "kB/s"), (1.0, "B/s")])
+    long(
+        n,
+        &[
+            (1e12, "TB/s"),
+            (1e9, "GB/s"),
+            (1e6, "MB/s"),
+            (1e3, "kB/s"),
+            (1.0, "B/s"),
+        ],
+    )
 }
 
 /// Formats a ratio as a percentage, with one decimal below 10 %.
@@ -137,9 +171,13 @@ pub(crate) fn seconds(s: f64) -> String {
 
 /// Returns the unit of a built-in vital or fact.
 fn unit(name: &str) -> Option<Unit> {
-    let is_match = |pattern: &str| pattern == name || peermon_expr::instance(pattern, name).is_some();
+    let is_match =
+        |pattern: &str| pattern == name || peermon_expr::instance(pattern, name).is_some();
     let vital = vitals::VITALS.iter().map(|v| &v.metric);
-    vital.chain(facts::FACTS.iter().map(|f| &f.metric)).find(|a| is_match(&a.name)).map(|a| a.unit)
+    vital
+        .chain(facts::FACTS.iter().map(|f| &f.metric))
+        .find(|a| is_match(&a.name))
+        .map(|a| a.unit)
 }
 
 /// Formats a value in the unit of the metric `name`.
@@ -150,7 +188,10 @@ pub(crate) fn value(name: &str, n: f64) -> String {
         Some(Unit::Bytes) => bytes(n),
         Some(Unit::Ratio) => percent(n),
         Some(Unit::BytesPerSecond) => rate(n),
-        Some(Unit::BitsPerSecond) => long(n, &[(1e9, "Gb/s"), (1e6, "Mb/s"), (1e3, "kb/s"), (1.0, "b/s")]),
+        Some(Unit::BitsPerSecond) => long(
+            n,
+            &[(1e9, "Gb/s"), (1e6, "Mb/s"), (1e3, "kb/s"), (1.0, "b/s")],
+        ),
         Some(Unit::Seconds) => seconds(n),
         Some(Unit::Celsius) => format!("{n:.0} °C"),
         _ if n.fract() == 0.0 && n.abs() < 1e9 => format!("{n:.0}"),
@@ -199,11 +240,19 @@ mod tests {
 
         let mut n = 1e-3;
         while n < 1e15 {
-            for text in [short_bytes(n), short_rate(n), short_number(n), short_count(n)] {
+            for text in [
+                short_bytes(n),
+                short_rate(n),
+                short_number(n),
+                short_count(n),
+            ] {
                 assert!(text.len() <= 5, "{n}: {text}");
             }
             assert!(short_latency(n).chars().count() <= 6, "{n}");
-            assert!(short_seconds(n).len() <= 4 && short_percent(n).len() <= 4, "{n}");
+            assert!(
+                short_seconds(n).len() <= 4 && short_percent(n).len() <= 4,
+                "{n}"
+            );
             n *= 1.07;
         }
     }

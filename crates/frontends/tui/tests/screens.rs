@@ -3,10 +3,15 @@
 mod fixtures;
 
 use peermon_model::Instant;
-use peermon_tui::{ClusterState, App, ProcessDetails, Input, Options, Effect, LocalStats, RawHistory, HistorySeries, PreparedTable, Backfill};
+use peermon_tui::{
+    App, Backfill, ClusterState, Effect, HistorySeries, Input, LocalStats, Options, PreparedTable,
+    ProcessDetails, RawHistory,
+};
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
-use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers, MouseButton, MouseEvent, MouseEventKind};
+use ratatui::crossterm::event::{
+    KeyCode, KeyEvent, KeyModifiers, MouseButton, MouseEvent, MouseEventKind,
+};
 use std::path::Path;
 use std::time::Duration;
 
@@ -21,16 +26,24 @@ struct Harness {
 
 impl Harness {
     fn empty(options: &Options, (columns, rows): (u16, u16)) -> Harness {
-        let app = App::new(options, (columns, rows), Instant::from_millis(0)).expect("options are valid");
-        let terminal = Terminal::new(TestBackend::new(columns, rows)).expect("test backend cannot fail");
-        Harness { app, now: 0, terminal }
+        let app =
+            App::new(options, (columns, rows), Instant::from_millis(0)).expect("options are valid");
+        let terminal =
+            Terminal::new(TestBackend::new(columns, rows)).expect("test backend cannot fail");
+        Harness {
+            app,
+            now: 0,
+            terminal,
+        }
     }
 
     fn with_cluster(nodes: usize, options: &Options, size: (u16, u16)) -> Harness {
         let mut ui = Harness::empty(options, size);
         for second in 0..WARMUP_SECONDS {
             ui.now = second * 1000;
-            ui.send(Input::Table(Box::new(fixtures::cluster(nodes, second).into())));
+            ui.send(Input::Table(Box::new(
+                fixtures::cluster(nodes, second).into(),
+            )));
         }
         ui
     }
@@ -39,7 +52,10 @@ impl Harness {
     fn on_local_node(processes: u32, size: (u16, u16)) -> Harness {
         let mut ui = Harness::with_cluster(12, &Options::default(), size);
         ui.press("home enter");
-        ui.send(Input::Local(Box::new(fixtures::local_stats(processes, WARMUP_SECONDS))));
+        ui.send(Input::Local(Box::new(fixtures::local_stats(
+            processes,
+            WARMUP_SECONDS,
+        ))));
         ui
     }
 
@@ -60,7 +76,8 @@ impl Harness {
     fn press(&mut self, keys: &str) {
         for (i, part) in keys.split('"').enumerate() {
             if i % 2 == 1 {
-                part.chars().for_each(|c| self.key(KeyCode::Char(c), KeyModifiers::NONE));
+                part.chars()
+                    .for_each(|c| self.key(KeyCode::Char(c), KeyModifiers::NONE));
                 continue;
             }
             for word in part.split_whitespace() {
@@ -85,7 +102,12 @@ impl Harness {
     }
 
     fn mouse(&mut self, kind: MouseEventKind, column: u16, row: u16) {
-        self.send(Input::Mouse(MouseEvent { kind, column, row, modifiers: KeyModifiers::NONE }));
+        self.send(Input::Mouse(MouseEvent {
+            kind,
+            column,
+            row,
+            modifiers: KeyModifiers::NONE,
+        }));
     }
 
     fn click(&mut self, column: u16, row: u16) {
@@ -108,9 +130,18 @@ impl Harness {
             while x < buffer.area.width {
                 let symbol = buffer[(x, y)].symbol();
                 line.push_str(symbol);
-                x += if symbol.chars().all(|c| c < '\u{1100}' || ('\u{2000}'..'\u{2e80}').contains(&c)) { 1 } else { 2 };
+                x += if symbol
+                    .chars()
+                    .all(|c| c < '\u{1100}' || ('\u{2000}'..'\u{2e80}').contains(&c))
+                {
+                    1
+                } else {
+                    2
+                };
             }
-            let reversed = buffer[(buffer.area.width - 1, y)].modifier.contains(ratatui::style::Modifier::REVERSED);
+            let reversed = buffer[(buffer.area.width - 1, y)]
+                .modifier
+                .contains(ratatui::style::Modifier::REVERSED);
             text.push(if reversed { '>' } else { '|' });
             text.push_str(line.trim_end());
             text.push('\n');
@@ -122,14 +153,17 @@ impl Harness {
 /// Compares `actual` with a snapshot in `tests/expected`. Set `UPDATE_EXPECTED=1` to rewrite the
 /// snapshot.
 fn check(file: &str, actual: &str) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/expected").join(file);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("tests/expected")
+        .join(file);
     if std::env::var_os("UPDATE_EXPECTED").is_some() {
         std::fs::write(&path, actual).expect("snapshot is writable");
     }
     let expected = std::fs::read_to_string(&path).unwrap_or_default();
     assert!(
         expected == actual,
-        "{file} differs.\nexpected:\n{expected}\nactual:\n{actual}\nTo accept the change, rerun with UPDATE_EXPECTED=1."
+        "{file} differs.\nexpected:\n{expected}\nactual:\n{actual}\nTo accept the change, rerun \
+         with UPDATE_EXPECTED=1."
     );
 }
 
@@ -146,18 +180,54 @@ fn cluster_views_match_snapshots() {
         ("sorted.txt", 12, 80, 20, "> > >"),
         ("sort_menu.txt", 12, 80, 24, "s down down down down"),
         ("sort_chosen.txt", 12, 80, 20, "s down down down enter S"),
-        ("columns_menu.txt", 12, 80, 24, "c down down space down space"),
-        ("columns_chosen.txt", 12, 80, 20, "c down down space down space esc"),
+        (
+            "columns_menu.txt",
+            12,
+            80,
+            24,
+            "c down down space down space",
+        ),
+        (
+            "columns_chosen.txt",
+            12,
+            80,
+            20,
+            "c down down space down space esc",
+        ),
         ("grouped.txt", 120, 80, 16, "g down enter end"),
         ("grouped_by_label.txt", 120, 100, 16, "g g pgdn"),
         ("filter_help.txt", 12, 80, 20, "/"),
-        ("filter_invalid.txt", 12, 80, 20, "/ \"cpu.busy > 3 GiB\" left"),
-        ("filter_invalid_submitted.txt", 12, 80, 20, "/ \"cpu.bsy > 3\" enter"),
-        ("filter.txt", 30, 80, 20, "/ \"cpu.busy > 50% && zone == 'row-0'\" enter"),
+        (
+            "filter_invalid.txt",
+            12,
+            80,
+            20,
+            "/ \"cpu.busy > 3 GiB\" left",
+        ),
+        (
+            "filter_invalid_submitted.txt",
+            12,
+            80,
+            20,
+            "/ \"cpu.bsy > 3\" enter",
+        ),
+        (
+            "filter.txt",
+            30,
+            80,
+            20,
+            "/ \"cpu.busy > 50% && zone == 'row-0'\" enter",
+        ),
         ("filter_name.txt", 30, 80, 20, "/ \"ode-2\" enter"),
         ("filter_no_match.txt", 30, 80, 20, "/ \"missing\" enter"),
         ("node_120x50.txt", 12, 120, 50, "j enter"),
-        ("node_80x24.txt", 12, 80, 24, "j enter right right down down down"),
+        (
+            "node_80x24.txt",
+            12,
+            80,
+            24,
+            "j enter right right down down down",
+        ),
         ("node_40x10.txt", 12, 40, 10, "j enter end"),
         ("map_80x24.txt", 30, 80, 24, "m right right"),
         ("map_2200.txt", 2200, 120, 40, "m right down down"),
@@ -178,7 +248,13 @@ fn local_node_and_process_views_match_snapshots() {
         ("local_80x24.txt", 20, 80, 24, ""),
         ("local_200x50.txt", 20, 200, 50, ""),
         ("local_no_processes_80x50.txt", 0, 80, 50, "end"),
-        ("remote_120x50.txt", 20, 120, 50, "right right right right right right right"),
+        (
+            "remote_120x50.txt",
+            20,
+            120,
+            50,
+            "right right right right right right right",
+        ),
         ("processes_80x24.txt", 60, 80, 24, "enter"),
         ("processes_200x50.txt", 60, 200, 50, "enter down down down"),
         ("processes_40x10.txt", 60, 40, 10, "enter pgdn pgdn"),
@@ -206,16 +282,25 @@ fn device_views_match_snapshots() {
     for (file, cores, devices, columns, rows, keys) in CASES {
         let mut ui = Harness::on_local_node(3, (*columns, *rows));
         let stats = fixtures::local_stats(3, WARMUP_SECONDS);
-        ui.send(Input::Local(Box::new(LocalStats { devices: Ok(fixtures::devices(*cores, *devices, WARMUP_SECONDS)), ..stats })));
+        ui.send(Input::Local(Box::new(LocalStats {
+            devices: Ok(fixtures::devices(*cores, *devices, WARMUP_SECONDS)),
+            ..stats
+        })));
         ui.press(keys);
         check(file, &ui.screen());
     }
 
     let mut ui = Harness::on_local_node(3, (120, 80));
-    let stats = LocalStats { devices: Err("not found: /api/v1/devices".into()), ..fixtures::local_stats(3, WARMUP_SECONDS) };
+    let stats = LocalStats {
+        devices: Err("not found: /api/v1/devices".into()),
+        ..fixtures::local_stats(3, WARMUP_SECONDS)
+    };
     ui.send(Input::Local(Box::new(stats)));
     let screen = ui.screen();
-    assert!(screen.contains("not found: /api/v1/devices") && screen.contains("solver"), "{screen}");
+    assert!(
+        screen.contains("not found: /api/v1/devices") && screen.contains("solver"),
+        "{screen}"
+    );
 }
 
 #[test]
@@ -223,11 +308,17 @@ fn open_process_is_inspected_until_it_exits() {
     let mut ui = Harness::on_local_node(20, (80, 30));
     ui.press("enter down enter");
     let effects: Vec<Effect> = std::iter::from_fn(|| ui.app.poll_effect()).collect();
-    let Some(Effect::InspectProcess(pid, Some(_))) = effects.last().copied() else { panic!("{effects:?}") };
+    let Some(Effect::InspectProcess(pid, Some(_))) = effects.last().copied() else {
+        panic!("{effects:?}")
+    };
     assert_eq!(effects[0], Effect::PollLocal(true));
 
     let details = ProcessDetails {
-        command_line: Some("solver --all \u{1b}[2J --input /data/ada/meshes/wing.msh --output /data/ada/results/wing".into()),
+        command_line: Some(
+            "solver --all \u{1b}[2J --input /data/ada/meshes/wing.msh --output \
+             /data/ada/results/wing"
+                .into(),
+        ),
         executable: Some("/usr/bin/solver".into()),
         working_dir: Some("/data/ada".into()),
         open_files: Some(12),
@@ -237,19 +328,43 @@ fn open_process_is_inspected_until_it_exits() {
     check("process_details.txt", &ui.screen());
 
     // A long command line leaves the other fields visible and appears in full at the end.
-    let script = format!("bash -c {} the end", "echo one line of a long script; ".repeat(100));
-    ui.send(Input::Process(pid, Box::new(ProcessDetails { command_line: Some(script), ..details })));
+    let script = format!(
+        "bash -c {} the end",
+        "echo one line of a long script; ".repeat(100)
+    );
+    ui.send(Input::Process(
+        pid,
+        Box::new(ProcessDetails {
+            command_line: Some(script),
+            ..details
+        }),
+    ));
     let screen = ui.screen();
-    assert!(screen.contains("open files") && screen.contains("Full command line"), "{screen}");
+    assert!(
+        screen.contains("open files") && screen.contains("Full command line"),
+        "{screen}"
+    );
     ui.press("G");
     assert!(ui.screen().contains("the end"), "{}", ui.screen());
     ui.press("home");
 
     // Each update triggers another inspection until the process exits.
-    ui.send(Input::Local(Box::new(fixtures::local_stats(20, WARMUP_SECONDS + 1))));
-    assert!(matches!(ui.app.poll_effect(), Some(Effect::InspectProcess(requested, _)) if requested == pid));
-    ui.send(Input::Local(Box::new(fixtures::local_stats(0, WARMUP_SECONDS + 2))));
-    assert_eq!(ui.app.poll_effect(), None, "an exited process must not be inspected");
+    ui.send(Input::Local(Box::new(fixtures::local_stats(
+        20,
+        WARMUP_SECONDS + 1,
+    ))));
+    assert!(
+        matches!(ui.app.poll_effect(), Some(Effect::InspectProcess(requested, _)) if requested == pid)
+    );
+    ui.send(Input::Local(Box::new(fixtures::local_stats(
+        0,
+        WARMUP_SECONDS + 2,
+    ))));
+    assert_eq!(
+        ui.app.poll_effect(),
+        None,
+        "an exited process must not be inspected"
+    );
     assert!(ui.screen().contains("Exited"), "{}", ui.screen());
 
     ui.press("esc esc esc");
@@ -261,7 +376,8 @@ fn open_process_is_inspected_until_it_exits() {
 fn mouse_selects_sorts_and_opens_processes() {
     let mut ui = Harness::on_local_node(60, (80, 24));
     ui.press("enter");
-    let line = |ui: &mut Harness, y: usize| ui.screen().lines().nth(y).expect("line exists").to_string();
+    let line =
+        |ui: &mut Harness, y: usize| ui.screen().lines().nth(y).expect("line exists").to_string();
     ui.click(5, 6);
     assert!(line(&mut ui, 6).starts_with('>'), "{}", ui.screen());
     ui.mouse(MouseEventKind::ScrollDown, 5, 10);
@@ -278,7 +394,13 @@ fn mouse_selects_sorts_and_opens_processes() {
 
 #[test]
 fn daemon_outage_is_reported_until_recovery() {
-    let mut ui = Harness::empty(&Options { endpoint: "the daemon at /run/x".into(), ..Options::default() }, (80, 16));
+    let mut ui = Harness::empty(
+        &Options {
+            endpoint: "the daemon at /run/x".into(),
+            ..Options::default()
+        },
+        (80, 16),
+    );
     ui.send(Input::RequestSent);
     let mut screens = ui.screen();
     ui.advance(5000);
@@ -289,15 +411,24 @@ fn daemon_outage_is_reported_until_recovery() {
     ui.advance(1000);
     ui.send(Input::RequestSent);
     ui.advance(2900);
-    assert!(!ui.screen().contains("no response"), "a short delay is not an outage");
+    assert!(
+        !ui.screen().contains("no response"),
+        "a short delay is not an outage"
+    );
     ui.advance(5000);
     screens += &ui.screen();
 
-    ui.send(Input::Failed("the daemon at /run/x closed the connection; check its log".into(), Duration::from_secs(2)));
+    ui.send(Input::Failed(
+        "the daemon at /run/x closed the connection; check its log".into(),
+        Duration::from_secs(2),
+    ));
     ui.advance(1000);
     screens += &ui.screen();
 
-    assert!(ui.send(Input::Table(Box::new(fixtures::cluster(3, 20).into()))), "a new table triggers a redraw");
+    assert!(
+        ui.send(Input::Table(Box::new(fixtures::cluster(3, 20).into()))),
+        "a new table triggers a redraw"
+    );
     assert!(ui.screen().contains("node-1") && !ui.screen().contains("no response"));
     check("outage.txt", &screens);
 }
@@ -311,7 +442,10 @@ fn keys_emit_effects() {
     let before = ui.screen();
     assert!(before.contains("paused"), "{before}");
     ui.send(Input::Table(Box::new(fixtures::cluster(9, 50).into())));
-    assert!(!ui.screen().contains("node-8"), "a paused UI must ignore updates");
+    assert!(
+        !ui.screen().contains("node-8"),
+        "a paused UI must ignore updates"
+    );
 
     ui.press("space q");
     ui.key(KeyCode::Char('c'), KeyModifiers::CONTROL);
@@ -335,8 +469,15 @@ fn keys_emit_effects() {
 fn mouse_actions_match_keyboard_actions() {
     let (options, size) = (Options::default(), (80, 24));
     let locate = |screen: &str, text: &str| {
-        let (y, line) = screen.lines().enumerate().find(|(_, l)| l.contains(text)).expect(text);
-        let x = line[..line.find(text).expect("line contains the text")].chars().count() - 1;
+        let (y, line) = screen
+            .lines()
+            .enumerate()
+            .find(|(_, l)| l.contains(text))
+            .expect(text);
+        let x = line[..line.find(text).expect("line contains the text")]
+            .chars()
+            .count()
+            - 1;
         (x as u16, y as u16)
     };
     let mut ui = Harness::with_cluster(40, &options, size);
@@ -346,7 +487,11 @@ fn mouse_actions_match_keyboard_actions() {
     ui.click(x, y);
     let mut keyboard_ui = Harness::with_cluster(40, &options, size);
     keyboard_ui.press("s down down down down down enter");
-    assert!(keyboard_ui.screen().contains("▼MEM"), "{}", keyboard_ui.screen());
+    assert!(
+        keyboard_ui.screen().contains("▼MEM"),
+        "{}",
+        keyboard_ui.screen()
+    );
     assert_eq!(ui.screen(), keyboard_ui.screen());
     ui.click(x, y);
     keyboard_ui.press("S");
@@ -356,7 +501,12 @@ fn mouse_actions_match_keyboard_actions() {
     let mut ui = Harness::with_cluster(40, &options, size);
     let (x, y) = locate(&ui.screen(), "node-7 ");
     ui.click(x, y);
-    assert!(ui.screen().lines().nth(y.into()).is_some_and(|l| l.starts_with('>')));
+    assert!(
+        ui.screen()
+            .lines()
+            .nth(y.into())
+            .is_some_and(|l| l.starts_with('>'))
+    );
     ui.advance(600);
     ui.click(x, y);
     assert!(ui.screen().contains("NAME"));
@@ -370,7 +520,10 @@ fn mouse_actions_match_keyboard_actions() {
         ui.mouse(MouseEventKind::ScrollDown, 5, 10);
     }
     let screen = ui.screen();
-    assert!(screen.contains("node-39 ") && !screen.contains("node-7 "), "{screen}");
+    assert!(
+        screen.contains("node-39 ") && !screen.contains("node-7 "),
+        "{screen}"
+    );
 
     // Clicking a menu item applies it.
     ui.press("s");
@@ -394,19 +547,31 @@ fn wheel_stops_at_end_of_list_on_short_terminals() {
 
 #[test]
 fn cursor_follows_node_when_order_changes() {
-    let mut ui = Harness::with_cluster(40, &Options { sort: Some("cpu".into()), ..Options::default() }, (80, 24));
+    let mut ui = Harness::with_cluster(
+        40,
+        &Options {
+            sort: Some("cpu".into()),
+            ..Options::default()
+        },
+        (80, 24),
+    );
     ui.press("down down");
     let selected_name = |screen: &str| {
-        screen
-            .lines()
-            .find(|l| l.starts_with('>'))
-            .map(|l| l.split_whitespace().find(|w| w.contains('-')).expect("row has a node name").to_string())
+        screen.lines().find(|l| l.starts_with('>')).map(|l| {
+            l.split_whitespace()
+                .find(|w| w.contains('-'))
+                .expect("row has a node name")
+                .to_string()
+        })
     };
     let before = selected_name(&ui.screen()).expect("a row is selected");
     for second in WARMUP_SECONDS..WARMUP_SECONDS + 20 {
         ui.now = second * 1000;
         ui.send(Input::Table(Box::new(fixtures::cluster(40, second).into())));
-        assert_eq!(selected_name(&ui.screen()).expect("a row is selected"), before);
+        assert_eq!(
+            selected_name(&ui.screen()).expect("a row is selected"),
+            before
+        );
     }
 }
 
@@ -419,15 +584,34 @@ fn backfill_populates_sparklines() {
     let prepared = PreparedTable::from(cluster);
     let scales = prepared.scales();
     ui.send(Input::Table(Box::new(prepared)));
-    assert!(!ui.screen().contains('▅'), "sparklines should start empty: {}", ui.screen());
+    assert!(
+        !ui.screen().contains('▅'),
+        "sparklines should start empty: {}",
+        ui.screen()
+    );
 
-    let series = HistorySeries { node: id, metric: "cpu.busy".into(), values: vec![Some(0.6); 120] };
-    let malformed = HistorySeries { node: "unknown".into(), metric: "cpu.busy".into(), values: vec![None, Some(f64::NAN)] };
-    let history = RawHistory { step: 1.0, age: 0.0, series: vec![series, malformed] };
+    let series = HistorySeries {
+        node: id,
+        metric: "cpu.busy".into(),
+        values: vec![Some(0.6); 120],
+    };
+    let malformed = HistorySeries {
+        node: "unknown".into(),
+        metric: "cpu.busy".into(),
+        values: vec![None, Some(f64::NAN)],
+    };
+    let history = RawHistory {
+        step: 1.0,
+        age: 0.0,
+        series: vec![series, malformed],
+    };
     ui.send(Input::Backfill(Box::new(Backfill::new(&history, &scales))));
 
     let screen = ui.screen();
-    let line = screen.lines().find(|l| l.contains("node-1")).expect("node-1 is listed");
+    let line = screen
+        .lines()
+        .find(|l| l.contains("node-1"))
+        .expect("node-1 is listed");
     assert!(line.contains("▅▅▅▅▅▅"), "{screen}");
 }
 
@@ -436,7 +620,9 @@ fn remote_strings_cannot_inject_escape_sequences() {
     let mut cluster = fixtures::cluster(2, 0);
     cluster.nodes[0].name = "a\u{1b}[2Jb\u{202e}c".into();
     cluster.nodes[1].zone = "\u{7}z".into();
-    cluster.nodes[1].vitals.insert("cpu.busy".into(), f64::INFINITY);
+    cluster.nodes[1]
+        .vitals
+        .insert("cpu.busy".into(), f64::INFINITY);
     cluster.nodes[1].vitals.insert("load.1".into(), -1e300);
     cluster.nodes[1].period_seconds = 0.0;
 
@@ -446,7 +632,12 @@ fn remote_strings_cannot_inject_escape_sequences() {
     for keys in ["", "down enter", "right", "esc m", "m"] {
         ui.press(keys);
         let screen = ui.screen();
-        assert!(!screen.chars().any(|c| c != '\n' && (c.is_control() || c == '\u{202e}')), "{screen:?}");
+        assert!(
+            !screen
+                .chars()
+                .any(|c| c != '\n' && (c.is_control() || c == '\u{202e}')),
+            "{screen:?}"
+        );
     }
 }
 
@@ -475,12 +666,35 @@ mod properties {
             ]),
         ];
         let key = (code, any::<bool>()).prop_map(|(code, control)| {
-            Input::Key(KeyEvent::new(code, if control { KeyModifiers::CONTROL } else { KeyModifiers::NONE }))
+            Input::Key(KeyEvent::new(
+                code,
+                if control {
+                    KeyModifiers::CONTROL
+                } else {
+                    KeyModifiers::NONE
+                },
+            ))
         });
-        let kinds = [MouseEventKind::ScrollUp, MouseEventKind::ScrollDown, MouseEventKind::Down(MouseButton::Left)];
-        let mouse = (proptest::sample::select(kinds.to_vec()), 0..140_u16, 0..60_u16)
-            .prop_map(|(kind, column, row)| Input::Mouse(MouseEvent { kind, column, row, modifiers: KeyModifiers::NONE }));
-        let cluster = (0..130_usize, 0..100_u64).prop_map(|(n, s)| Input::Table(Box::new(fixtures::cluster(n, s).into())));
+        let kinds = [
+            MouseEventKind::ScrollUp,
+            MouseEventKind::ScrollDown,
+            MouseEventKind::Down(MouseButton::Left),
+        ];
+        let mouse = (
+            proptest::sample::select(kinds.to_vec()),
+            0..140_u16,
+            0..60_u16,
+        )
+            .prop_map(|(kind, column, row)| {
+                Input::Mouse(MouseEvent {
+                    kind,
+                    column,
+                    row,
+                    modifiers: KeyModifiers::NONE,
+                })
+            });
+        let cluster = (0..130_usize, 0..100_u64)
+            .prop_map(|(n, s)| Input::Table(Box::new(fixtures::cluster(n, s).into())));
         prop_oneof![
             12 => key,
             3 => mouse,

@@ -1,9 +1,13 @@
 use crate::Failure;
-use crate::selection::{SelectionArgs, parse_count, connect_hosts, no_eligible_nodes, warn_if_too_few};
 use crate::claiming::{choose_request, parse_claim_seconds};
-use crate::output::{Cell, Column, Output, Screen, Table, age, bytes, sanitise, wrap, short_number};
+use crate::output::{
+    Cell, Column, Output, Screen, Table, age, bytes, sanitise, short_number, wrap,
+};
+use crate::selection::{
+    SelectionArgs, connect_hosts, no_eligible_nodes, parse_count, warn_if_too_few,
+};
 use owo_colors::Style;
-use peermon_api::{BestResponse, BestNode, BestQuery, RankBy, Service};
+use peermon_api::{BestNode, BestQuery, BestResponse, RankBy, Service};
 use peermon_placement::lsf::Lsf;
 use std::io::Write;
 
@@ -57,11 +61,25 @@ pub(crate) enum Ranking {
     Expression,
 }
 
-pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -> Result<(), Failure> {
-    let query = BestQuery { explain: args.explain, ..args.choice.query(args.n) };
-    let custom_order =
-        !query.order.is_empty() || query.select.as_ref().is_some_and(|s| Lsf::parse(s).is_ok_and(|l| !l.order.is_empty()));
-    let ranking = if custom_order { Ranking::Expression } else { Ranking::By(query.by) };
+pub(crate) fn run(
+    args: &Args,
+    service: &dyn Service,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let query = BestQuery {
+        explain: args.explain,
+        ..args.choice.query(args.n)
+    };
+    let custom_order = !query.order.is_empty()
+        || query
+            .select
+            .as_ref()
+            .is_some_and(|s| Lsf::parse(s).is_ok_and(|l| !l.order.is_empty()));
+    let ranking = if custom_order {
+        Ranking::Expression
+    } else {
+        Ranking::By(query.by)
+    };
 
     let response = match args.claim {
         Some(_) => service.choose(&choose_request(query.clone(), args.claim, None))?,
@@ -72,7 +90,9 @@ pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -
         (true, true) => output.json(&response)?,
         (true, false) => output.json(&response.best)?,
         (false, true) => explain(&response, ranking, output)?,
-        (false, false) if output.screen.terminal && !args.addresses => print_table(&response.best, ranking, output.out, output.screen)?,
+        (false, false) if output.screen.terminal && !args.addresses => {
+            print_table(&response.best, ranking, output.out, output.screen)?
+        }
         (false, false) => {
             for host in connect_hosts(service, &response.best, args.addresses)? {
                 output.line(&host)?;
@@ -83,7 +103,11 @@ pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -
     if response.best.is_empty() {
         return Err(no_eligible_nodes(service, &query)?);
     }
-    if args.json || args.explain { Ok(()) } else { warn_if_too_few(args.n, response.best.len(), output) }
+    if args.json || args.explain {
+        Ok(())
+    } else {
+        warn_if_too_few(args.n, response.best.len(), output)
+    }
 }
 
 /// Formats a score in the unit of its ranking.
@@ -98,7 +122,12 @@ fn format_score(ranking: Ranking, score: f64) -> String {
 }
 
 /// Prints the selected nodes as a table.
-pub(crate) fn print_table(best: &[BestNode], ranking: Ranking, out: &mut dyn Write, screen: Screen) -> Result<(), Failure> {
+pub(crate) fn print_table(
+    best: &[BestNode],
+    ranking: Ranking,
+    out: &mut dyn Write,
+    screen: Screen,
+) -> Result<(), Failure> {
     if best.is_empty() {
         return Ok(());
     }
@@ -132,7 +161,11 @@ pub(crate) fn print_table(best: &[BestNode], ranking: Ranking, out: &mut dyn Wri
 }
 
 /// Prints the reasons for each selected and excluded node.
-pub(crate) fn explain(response: &BestResponse, ranking: Ranking, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn explain(
+    response: &BestResponse,
+    ranking: Ranking,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let screen = output.screen;
     for (i, node) in response.best.iter().enumerate() {
         let name = screen.paint(&sanitise(&node.name), Style::new().bold());
@@ -144,14 +177,30 @@ pub(crate) fn explain(response: &BestResponse, ranking: Ranking, output: &mut Ou
             sanitise(&node.address)
         ))?;
         for reason in &node.reasons {
-            output.line(&wrap(&format!("     {}", sanitise(reason)), screen.width, 5))?;
+            output.line(&wrap(
+                &format!("     {}", sanitise(reason)),
+                screen.width,
+                5,
+            ))?;
         }
     }
 
     if !response.left_out.is_empty() {
-        output.line(if response.best.is_empty() { "Excluded:" } else { "\nExcluded:" })?;
+        output.line(if response.best.is_empty() {
+            "Excluded:"
+        } else {
+            "\nExcluded:"
+        })?;
         for excluded in &response.left_out {
-            output.line(&wrap(&format!("   {}: {}", sanitise(&excluded.name), sanitise(&excluded.reason)), screen.width, 5))?;
+            output.line(&wrap(
+                &format!(
+                    "   {}: {}",
+                    sanitise(&excluded.name),
+                    sanitise(&excluded.reason)
+                ),
+                screen.width,
+                5,
+            ))?;
         }
     }
     Ok(())
@@ -171,7 +220,9 @@ mod tests {
     }
 
     fn args(line: &str) -> Args {
-        TestCli::try_parse_from(format!("best {line}").split_whitespace()).map(|l| l.args).expect(line)
+        TestCli::try_parse_from(format!("best {line}").split_whitespace())
+            .map(|l| l.args)
+            .expect(line)
     }
 
     fn best(line: &str, service: &FakeService, screen: Screen) -> (String, Result<(), Failure>) {
@@ -182,22 +233,44 @@ mod tests {
 
     #[test]
     fn piped_output_has_names_only() {
-        assert_eq!(best("", &FakeService::five_nodes(), Screen::PIPE).0, "here-2\n");
-        assert_eq!(best("-n 2", &FakeService::five_nodes(), Screen::PIPE).0, "here-2\nhere-1\n");
-        assert_eq!(best("-I", &FakeService::five_nodes(), Screen::PIPE).0, "127.0.0.1\n");
+        assert_eq!(
+            best("", &FakeService::five_nodes(), Screen::PIPE).0,
+            "here-2\n"
+        );
+        assert_eq!(
+            best("-n 2", &FakeService::five_nodes(), Screen::PIPE).0,
+            "here-2\nhere-1\n"
+        );
+        assert_eq!(
+            best("-I", &FakeService::five_nodes(), Screen::PIPE).0,
+            "127.0.0.1\n"
+        );
         // In `ssh $(peermon best)`, this name would be parsed as an option.
-        assert_eq!(best("", &FakeService::best_named("-oProxyCommand=reboot"), Screen::PIPE).0, "127.0.0.1\n");
+        assert_eq!(
+            best(
+                "",
+                &FakeService::best_named("-oProxyCommand=reboot"),
+                Screen::PIPE
+            )
+            .0,
+            "127.0.0.1\n"
+        );
     }
 
     #[test]
     fn too_few_nodes_prints_a_hint() {
         let hints = |line: &str| {
-            let (out, hints, result) = capture(Screen::PIPE, |o| run(&args(line), &FakeService::five_nodes(), o));
+            let (out, hints, result) = capture(Screen::PIPE, |o| {
+                run(&args(line), &FakeService::five_nodes(), o)
+            });
             result.expect("eligible nodes");
             assert!(out.contains("here-1"), "{out}");
             hints
         };
-        assert_eq!(hints("-n 9"), "Only 2 of 9 requested nodes are eligible; see `peermon best -n 9 --explain`.\n");
+        assert_eq!(
+            hints("-n 9"),
+            "Only 2 of 9 requested nodes are eligible; see `peermon best -n 9 --explain`.\n"
+        );
         // These formats need no hint.
         assert_eq!(hints("-n 9 --json"), "");
         assert_eq!(hints("-n 9 --explain"), "");
@@ -223,52 +296,102 @@ mod tests {
             conditions: vec!["me".into()],
             ..BestQuery::default()
         };
-        let line = "--count 3 --by cpu --cpus 8 --mem 16G --gpus 1 --gpu-mem 500MB --label a --label b=c --zone z --where me";
+        let line = "--count 3 --by cpu --cpus 8 --mem 16G --gpus 1 --gpu-mem 500MB --label a \
+                    --label b=c --zone z --where me";
         assert_eq!(query(line), expected);
-        assert_eq!(query("--order -load.1 --order age").order, ["-load.1", "age"]);
+        assert_eq!(
+            query("--order -load.1 --order age").order,
+            ["-load.1", "age"]
+        );
         // With n = 0, the daemon takes the count from the span.
-        assert_eq!((query("--select span[n=4]").n, query("-n 2 --select span[n=4]").n), (0, 2));
+        assert_eq!(
+            (
+                query("--select span[n=4]").n,
+                query("-n 2 --select span[n=4]").n
+            ),
+            (0, 2)
+        );
     }
 
     #[test]
     fn output_matches_golden_files() {
-        check_text("best_100.txt", &best("-n 2", &FakeService::five_nodes(), terminal(100)).0);
-        check_text("best_40.txt", &best("-n 2", &FakeService::five_nodes(), terminal(40)).0);
-        check_text("best_explain_pipe.txt", &best("-n 2 --explain", &FakeService::five_nodes(), Screen::PIPE).0);
-        check_text("best_explain_50.txt", &best("-n 2 --explain", &FakeService::five_nodes(), terminal(50)).0);
+        check_text(
+            "best_100.txt",
+            &best("-n 2", &FakeService::five_nodes(), terminal(100)).0,
+        );
+        check_text(
+            "best_40.txt",
+            &best("-n 2", &FakeService::five_nodes(), terminal(40)).0,
+        );
+        check_text(
+            "best_explain_pipe.txt",
+            &best("-n 2 --explain", &FakeService::five_nodes(), Screen::PIPE).0,
+        );
+        check_text(
+            "best_explain_50.txt",
+            &best("-n 2 --explain", &FakeService::five_nodes(), terminal(50)).0,
+        );
     }
 
     #[test]
     fn nodes_are_claimed_only_on_request() {
         let fake = FakeService::five_nodes();
-        let claims = || fake.claims().expect("claims").iter().map(|c| (c.cpus, c.gpus, c.left_seconds)).collect::<Vec<_>>();
+        let claims = || {
+            fake.claims()
+                .expect("claims")
+                .iter()
+                .map(|c| (c.cpus, c.gpus, c.left_seconds))
+                .collect::<Vec<_>>()
+        };
         best("-n 2", &fake, Screen::PIPE).1.expect("two");
         assert_eq!(claims(), []);
-        assert_eq!(best("-n 2 --claim", &fake, Screen::PIPE).0, "here-2\nhere-1\n");
-        best("--claim=90 --cpus 4 --gpus 2", &fake, Screen::PIPE).1.expect("one");
-        assert_eq!(claims(), [(1.0, 0.0, 60.0), (1.0, 0.0, 60.0), (4.0, 2.0, 90.0)]);
+        assert_eq!(
+            best("-n 2 --claim", &fake, Screen::PIPE).0,
+            "here-2\nhere-1\n"
+        );
+        best("--claim=90 --cpus 4 --gpus 2", &fake, Screen::PIPE)
+            .1
+            .expect("one");
+        assert_eq!(
+            claims(),
+            [(1.0, 0.0, 60.0), (1.0, 0.0, 60.0), (4.0, 2.0, 90.0)]
+        );
     }
 
     #[test]
     fn json_is_an_array_unless_explained() {
-        let parse = |line| serde_json::from_str::<serde_json::Value>(&best(line, &FakeService::five_nodes(), Screen::PIPE).0).expect("JSON");
+        let parse = |line| {
+            serde_json::from_str::<serde_json::Value>(
+                &best(line, &FakeService::five_nodes(), Screen::PIPE).0,
+            )
+            .expect("JSON")
+        };
         let list = parse("-n 2 --json");
         assert_eq!(list.as_array().map(Vec::len), Some(2));
         assert_eq!(list[0]["name"], "here-2");
         assert_eq!(list[0]["score"], 25.85e9);
         assert_eq!(list[0]["reasons"][1], "highest score");
-        assert_eq!(parse("-n 2 --json --explain")["left_out"][1]["reason"], "no metrics received yet");
+        assert_eq!(
+            parse("-n 2 --json --explain")["left_out"][1]["reason"],
+            "no metrics received yet"
+        );
     }
 
     #[test]
     fn empty_selection_fails_with_reasons() {
         let (out, result) = best("--json", &FakeService::empty(), Screen::PIPE);
         assert_eq!(out, "[]\n");
-        assert!(result.expect_err("no nodes").to_string().starts_with("no eligible nodes: the daemon knows no nodes"));
+        assert!(
+            result
+                .expect_err("no nodes")
+                .to_string()
+                .starts_with("no eligible nodes: the daemon knows no nodes")
+        );
 
         let (out, result) = best("", &FakeService::none_eligible(), terminal(80));
         assert_eq!(out, "");
-        let expected = "no eligible nodes (2 excluded):\n  replay-idle: down for 75 s\n  機械: no metrics received yet";
+        let expected = "no eligible nodes (2 excluded):\n  replay-idle: down for 75 s\n  機械: no \
+                        metrics received yet";
         assert_eq!(result.expect_err("none eligible").to_string(), expected);
     }
 
@@ -288,7 +411,10 @@ mod tests {
             ("--by cpu --order load.1", "cannot be used with"),
             ("--by disk", "possible values: cpu, mem, both"),
         ] {
-            let error = TestCli::try_parse_from(format!("best {line}").split_whitespace()).err().expect(line).to_string();
+            let error = TestCli::try_parse_from(format!("best {line}").split_whitespace())
+                .err()
+                .expect(line)
+                .to_string();
             assert!(error.contains(message), "{line}: {error}");
         }
     }

@@ -47,14 +47,22 @@ struct Cancel {
     json: bool,
 }
 
-pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn run(
+    args: &Args,
+    service: &dyn Service,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     if let Some(Action::Cancel(cancel)) = &args.action {
         let (mut cancelled, mut errors) = (Vec::new(), Vec::new());
         // Keep going if a claim has already expired.
         for number in &cancel.numbers {
             match service.cancel_claim(*number) {
                 Ok(claim) if cancel.json => cancelled.push(claim),
-                Ok(claim) => output.line(&format!("{number}: released {} on {}", format_resources(&claim), sanitise(&claim.node)))?,
+                Ok(claim) => output.line(&format!(
+                    "{number}: released {} on {}",
+                    format_resources(&claim),
+                    sanitise(&claim.node)
+                ))?,
                 Err(e) => errors.push(format!("{number}: {e}")),
             }
         }
@@ -62,7 +70,11 @@ pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -
         if cancel.json {
             output.json(&cancelled)?;
         }
-        return if errors.is_empty() { Ok(()) } else { Err(Failure::new(errors.join("\n"))) };
+        return if errors.is_empty() {
+            Ok(())
+        } else {
+            Err(Failure::new(errors.join("\n")))
+        };
     }
 
     let claims = service.claims()?;
@@ -82,9 +94,14 @@ pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -
         Column::text("BY", 200).shrinks_to(14),
         Column::number("NUMBER", 210),
     ]);
-    let nonzero_cell = |n: f64, format: fn(f64) -> String| Cell::optional((n > 0.0).then_some(n), format);
+    let nonzero_cell =
+        |n: f64, format: fn(f64) -> String| Cell::optional((n > 0.0).then_some(n), format);
     for claim in &claims {
-        let style = if claim.own { Style::new().bold() } else { Style::new() };
+        let style = if claim.own {
+            Style::new().bold()
+        } else {
+            Style::new()
+        };
         table.row(vec![
             Cell::new(&claim.node),
             nonzero_cell(claim.cpus, format_count),
@@ -100,7 +117,11 @@ pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -
 
 /// Formats a CPU or GPU count, which may be fractional.
 fn format_count(n: f64) -> String {
-    if n.fract() == 0.0 { format!("{n:.0}") } else { short_number(n) }
+    if n.fract() == 0.0 {
+        format!("{n:.0}")
+    } else {
+        short_number(n)
+    }
 }
 
 /// Lists the non-zero resources of a claim.
@@ -110,7 +131,12 @@ fn format_resources(claim: &ClaimView) -> String {
         (claim.mem, format!("{} of memory", bytes(claim.mem))),
         (claim.gpus, format!("{} GPUs", format_count(claim.gpus))),
     ];
-    parts.into_iter().filter(|p| p.0 > 0.0).map(|p| p.1).collect::<Vec<_>>().join(", ")
+    parts
+        .into_iter()
+        .filter(|p| p.0 > 0.0)
+        .map(|p| p.1)
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 #[cfg(test)]
@@ -126,8 +152,13 @@ mod tests {
         args: Args,
     }
 
-    fn claims(line: &[&str], service: &FakeService, screen: Screen) -> (String, String, Result<(), Failure>) {
-        let line = TestCli::try_parse_from([&["claims"], line].concat()).unwrap_or_else(|e| panic!("{e}"));
+    fn claims(
+        line: &[&str],
+        service: &FakeService,
+        screen: Screen,
+    ) -> (String, String, Result<(), Failure>) {
+        let line =
+            TestCli::try_parse_from([&["claims"], line].concat()).unwrap_or_else(|e| panic!("{e}"));
         capture(screen, |o| run(&line.args, service, o))
     }
 
@@ -138,18 +169,35 @@ mod tests {
         assert_eq!(claims(&["--json"], &fake, Screen::PIPE).0, "[]\n");
 
         for cpus in [1, 8] {
-            let query = peermon_api::BestQuery { cpus: Some(cpus), ..peermon_api::BestQuery::default() };
-            fake.choose(&crate::claiming::choose_request(query, None, None)).expect("claimed");
+            let query = peermon_api::BestQuery {
+                cpus: Some(cpus),
+                ..peermon_api::BestQuery::default()
+            };
+            fake.choose(&crate::claiming::choose_request(query, None, None))
+                .expect("claimed");
         }
         let (out, _, _) = claims(&[], &fake, terminal(80));
-        assert!(out.contains("NODE") && out.contains("here-2") && out.contains("60 s"), "{out}");
+        assert!(
+            out.contains("NODE") && out.contains("here-2") && out.contains("60 s"),
+            "{out}"
+        );
 
         let (out, _, result) = claims(&["cancel", "2"], &fake, Screen::PIPE);
-        assert_eq!((out.as_str(), result.is_ok()), ("2: released 8 CPUs on here-2\n", true));
-        let json: serde_json::Value = serde_json::from_str(&claims(&["--json"], &fake, Screen::PIPE).0).expect("JSON");
-        assert_eq!((json.as_array().map(Vec::len), &json[0]["number"]), (Some(1), &1.into()));
+        assert_eq!(
+            (out.as_str(), result.is_ok()),
+            ("2: released 8 CPUs on here-2\n", true)
+        );
+        let json: serde_json::Value =
+            serde_json::from_str(&claims(&["--json"], &fake, Screen::PIPE).0).expect("JSON");
+        assert_eq!(
+            (json.as_array().map(Vec::len), &json[0]["number"]),
+            (Some(1), &1.into())
+        );
 
-        let error = claims(&["cancel", "2"], &fake, Screen::PIPE).2.expect_err("already cancelled").to_string();
+        let error = claims(&["cancel", "2"], &fake, Screen::PIPE)
+            .2
+            .expect_err("already cancelled")
+            .to_string();
         assert!(error.contains("no claim"), "{error}");
         assert!(TestCli::try_parse_from(["claims", "cancel"]).is_err());
         assert!(TestCli::try_parse_from(["claims", "cancel", "70000"]).is_err());

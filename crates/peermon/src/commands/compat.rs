@@ -4,19 +4,21 @@
 
 use super::{hostfile, ssh};
 use crate::Failure;
-use crate::selection::{select_nodes, parse_count, connect_hosts};
 use crate::cli::ConnectArgs;
 use crate::connect::connect;
 use crate::output::{Cell, Column, Output, Table, short_number};
+use crate::selection::{connect_hosts, parse_count, select_nodes};
 use clap::Parser;
-use peermon_api::{BestResponse, BestQuery, RankBy, FactValue, NodeView, Service};
+use peermon_api::{BestQuery, BestResponse, FactValue, NodeView, RankBy, Service};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 /// Log in to the node with the least load and the most memory.
 #[derive(Parser, Debug)]
 #[command(name = "smarterssh", version, max_term_width = 100)]
-#[command(after_help = "Examples:\n  smarterssh\n  smarterssh -m -- uptime\n  smarterssh -i -n 5 -v")]
+#[command(
+    after_help = "Examples:\n  smarterssh\n  smarterssh -m -- uptime\n  smarterssh -i -n 5 -v"
+)]
 pub(crate) struct SmarterSsh {
     #[command(flatten)]
     common: CommonArgs,
@@ -27,14 +29,21 @@ pub(crate) struct SmarterSsh {
     #[arg(short, long)]
     info: bool,
     /// Arguments passed to ssh after the host name
-    #[arg(value_name = "SSH ARGUMENTS", trailing_var_arg = true, allow_hyphen_values = true)]
+    #[arg(
+        value_name = "SSH ARGUMENTS",
+        trailing_var_arg = true,
+        allow_hyphen_values = true
+    )]
     ssh_args: Vec<OsString>,
 }
 
 /// Write an Open MPI hostfile of the nodes with the least load and the most memory.
 #[derive(Parser, Debug)]
 #[command(name = "autompigen", version, max_term_width = 100)]
-#[command(after_help = "Examples:\n  autompigen -n 4 hosts\n  autompigen -n 32 -q -x hosts\n  autompigen -n 4 -s 2 hosts")]
+#[command(
+    after_help = "Examples:\n  autompigen -n 4 hosts\n  autompigen -n 32 -q -x hosts\n  \
+                  autompigen -n 4 -s 2 hosts"
+)]
 pub(crate) struct AutoMpiGen {
     #[command(flatten)]
     common: CommonArgs,
@@ -95,7 +104,10 @@ const HOSTFILE_MEM_DELTA: f64 = 1e8;
 
 impl CommonArgs {
     fn connection(&self) -> ConnectArgs {
-        ConnectArgs { api: self.port.map(|p| format!("http://127.0.0.1:{p}")), token_file: None }
+        ConnectArgs {
+            api: self.port.map(|p| format!("http://127.0.0.1:{p}")),
+            token_file: None,
+        }
     }
 
     fn query(&self, n: usize, mem_delta: f64) -> BestQuery {
@@ -105,12 +117,29 @@ impl CommonArgs {
             _ => RankBy::Both,
         };
         // A constant score makes all nodes tie, and ties are broken randomly.
-        let order = if self.random { vec!["0".to_string()] } else { Vec::new() };
+        let order = if self.random {
+            vec!["0".to_string()]
+        } else {
+            Vec::new()
+        };
         let mem_delta = self.mem_delta.unwrap_or(mem_delta);
-        BestQuery { n, by, cpu_delta: self.cpu_delta, mem_delta, order, include_nodes: true, ..BestQuery::default() }
+        BestQuery {
+            n,
+            by,
+            cpu_delta: self.cpu_delta,
+            mem_delta,
+            order,
+            include_nodes: true,
+            ..BestQuery::default()
+        }
     }
 
-    fn list(&self, service: &dyn Service, response: &BestResponse, output: &mut Output<'_>) -> Result<(), Failure> {
+    fn list(
+        &self,
+        service: &dyn Service,
+        response: &BestResponse,
+        output: &mut Output<'_>,
+    ) -> Result<(), Failure> {
         let hosts = connect_hosts(service, &response.best, self.addresses)?;
         if !self.verbose {
             return hosts.iter().try_for_each(|h| output.line(h));
@@ -148,7 +177,12 @@ impl SmarterSsh {
     }
 
     fn run_with(&self, service: &dyn Service, output: &mut Output<'_>) -> Result<(), Failure> {
-        let response = select_nodes(service, &self.common.query(self.n.unwrap_or(1), BestQuery::default().mem_delta))?;
+        let response = select_nodes(
+            service,
+            &self
+                .common
+                .query(self.n.unwrap_or(1), BestQuery::default().mem_delta),
+        )?;
         if self.info || self.n.is_some() || self.common.verbose {
             return self.common.list(service, &response, output);
         }
@@ -177,10 +211,17 @@ impl AutoMpiGen {
             response.best.truncate(taken);
             response.nodes.truncate(taken);
             if found < self.n {
-                output.hint(&format!("The {taken} eligible nodes have only {found} of {} requested CPUs.", self.n))?;
+                output.hint(&format!(
+                    "The {taken} eligible nodes have only {found} of {} requested CPUs.",
+                    self.n
+                ))?;
             }
         } else if response.best.len() < self.n {
-            output.hint(&format!("Only {} of {} requested nodes are eligible.", response.best.len(), self.n))?;
+            output.hint(&format!(
+                "Only {} of {} requested nodes are eligible.",
+                response.best.len(),
+                self.n
+            ))?;
         }
 
         if self.common.verbose || self.info {
@@ -190,14 +231,31 @@ impl AutoMpiGen {
             _ if self.info => Ok(()),
             Some(file) => self.write(service, file, &response),
             None if self.common.verbose => Ok(()),
-            None => Err(Failure::new("missing hostfile; use `autompigen -n 4 hosts`, or -i to list the nodes")),
+            None => Err(Failure::new(
+                "missing hostfile; use `autompigen -n 4 hosts`, or -i to list the nodes",
+            )),
         }
     }
 
-    fn write(&self, service: &dyn Service, file: &Path, response: &BestResponse) -> Result<(), Failure> {
-        let slots = |node| if self.quantify { Some(cpu_count(node).unwrap_or(1)) } else { self.slots };
+    fn write(
+        &self,
+        service: &dyn Service,
+        file: &Path,
+        response: &BestResponse,
+    ) -> Result<(), Failure> {
+        let slots = |node| {
+            if self.quantify {
+                Some(cpu_count(node).unwrap_or(1))
+            } else {
+                self.slots
+            }
+        };
         let hosts = connect_hosts(service, &response.best, self.common.addresses)?;
-        let lines: Vec<_> = hosts.into_iter().zip(&response.nodes).map(|(host, node)| (host, slots(node))).collect();
+        let lines: Vec<_> = hosts
+            .into_iter()
+            .zip(&response.nodes)
+            .map(|(host, node)| (host, slots(node)))
+            .collect();
         hostfile::write_openmpi(file, &lines)
     }
 }
@@ -210,7 +268,9 @@ mod tests {
 
     fn ssh(line: &str) -> String {
         let args = SmarterSsh::try_parse_from(line.split(' ')).unwrap_or_else(|e| panic!("{e}"));
-        let (out, _, result) = capture(Screen::PIPE, |o| args.run_with(&FakeService::five_nodes(), o));
+        let (out, _, result) = capture(Screen::PIPE, |o| {
+            args.run_with(&FakeService::five_nodes(), o)
+        });
         result.map_or_else(|e| e.to_string(), |()| out)
     }
 
@@ -218,26 +278,41 @@ mod tests {
     fn smarterssh_lists_and_exits() {
         assert_eq!(ssh("smarterssh -i"), "here-2\n");
         assert_eq!(ssh("smarterssh -n 2 -I"), "127.0.0.1\n127.0.0.1\n");
-        let table = "NAME    CPU LOAD  FREE MEM (KB)  CPU CORES\nhere-2      0.60       25877178          8\n";
+        let table = "NAME    CPU LOAD  FREE MEM (KB)  CPU CORES\nhere-2      0.60       25877178          \
+             8\n";
         assert_eq!(ssh("smarterssh --verbose"), table);
     }
 
     #[test]
     fn flags_match_the_original_tools() {
         let query = |line: &str| {
-            let args = SmarterSsh::try_parse_from(line.split(' ')).unwrap_or_else(|e| panic!("{e}"));
-            (args.common.query(1, 1e9), args.common.connection().api, args.ssh_args)
+            let args =
+                SmarterSsh::try_parse_from(line.split(' ')).unwrap_or_else(|e| panic!("{e}"));
+            (
+                args.common.query(1, 1e9),
+                args.common.connection().api,
+                args.ssh_args,
+            )
         };
         let (q, api, ssh_args) = query("smarterssh -c -p 1981 -- -X uptime");
-        assert_eq!((q.by, api.as_deref(), ssh_args.len()), (RankBy::Cpu, Some("http://127.0.0.1:1981"), 2));
+        assert_eq!(
+            (q.by, api.as_deref(), ssh_args.len()),
+            (RankBy::Cpu, Some("http://127.0.0.1:1981"), 2)
+        );
         assert_eq!(query("smarterssh --mem").0.by, RankBy::Mem);
         assert_eq!(query("smarterssh -r").0.order, ["0"]);
 
         for invalid in ["smarterssh -c -m", "smarterssh -n 0", "smarterssh -p 0"] {
-            assert!(SmarterSsh::try_parse_from(invalid.split(' ')).is_err(), "{invalid}");
+            assert!(
+                SmarterSsh::try_parse_from(invalid.split(' ')).is_err(),
+                "{invalid}"
+            );
         }
         for invalid in ["autompigen -q -s 2 f", "autompigen -x f", "autompigen -n"] {
-            assert!(AutoMpiGen::try_parse_from(invalid.split(' ')).is_err(), "{invalid}");
+            assert!(
+                AutoMpiGen::try_parse_from(invalid.split(' ')).is_err(),
+                "{invalid}"
+            );
         }
     }
 
@@ -246,22 +321,44 @@ mod tests {
         let dir = peermon_testbed::TestDir::new().expect("a directory");
         let file = dir.path().join("hosts");
         let check = |line: &str, expected: &str, hint: &str| {
-            let args = AutoMpiGen::try_parse_from(line.split(' ').chain([file.to_str().expect("a path")]));
+            let args =
+                AutoMpiGen::try_parse_from(line.split(' ').chain([file.to_str().expect("a path")]));
             let args = args.unwrap_or_else(|e| panic!("{e}"));
-            let (_, hints, result) = capture(Screen::PIPE, |o| args.run_with(&FakeService::five_nodes(), o));
+            let (_, hints, result) = capture(Screen::PIPE, |o| {
+                args.run_with(&FakeService::five_nodes(), o)
+            });
             result.unwrap_or_else(|e| panic!("{e}"));
             assert_eq!(
-                (std::fs::read_to_string(&file).expect("written"), hints.trim_end()),
+                (
+                    std::fs::read_to_string(&file).expect("written"),
+                    hints.trim_end()
+                ),
                 (expected.to_string(), hint),
                 "{line}"
             );
         };
 
         check("autompigen", "here-2\n", "");
-        check("autompigen -n 2 -s 3", "here-2 slots=3\nhere-1 slots=3\n", "");
-        check("autompigen -n 9 -q", "here-2 slots=8\nhere-1 slots=8\n", "Only 2 of 9 requested nodes are eligible.");
+        check(
+            "autompigen -n 2 -s 3",
+            "here-2 slots=3\nhere-1 slots=3\n",
+            "",
+        );
+        check(
+            "autompigen -n 9 -q",
+            "here-2 slots=8\nhere-1 slots=8\n",
+            "Only 2 of 9 requested nodes are eligible.",
+        );
         check("autompigen -n 8 -q -x", "here-2 slots=8\n", "");
-        check("autompigen -n 9 -q -x -I", "127.0.0.1 slots=8\n127.0.0.1 slots=8\n", "");
-        check("autompigen -n 20 -q -x", "here-2 slots=8\nhere-1 slots=8\n", "The 2 eligible nodes have only 16 of 20 requested CPUs.");
+        check(
+            "autompigen -n 9 -q -x -I",
+            "127.0.0.1 slots=8\n127.0.0.1 slots=8\n",
+            "",
+        );
+        check(
+            "autompigen -n 20 -q -x",
+            "here-2 slots=8\nhere-1 slots=8\n",
+            "The 2 eligible nodes have only 16 of 20 requested CPUs.",
+        );
     }
 }

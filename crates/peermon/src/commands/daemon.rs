@@ -76,7 +76,11 @@ pub(crate) struct Args {
     with_parent: Option<i32>,
 }
 
-pub(crate) fn run(args: &Args, connection: &ConnectArgs, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn run(
+    args: &Args,
+    connection: &ConnectArgs,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     if let Some(parent) = args.with_parent {
         exit_with_parent(parent)?;
     }
@@ -95,7 +99,11 @@ fn serve(config: Config) -> Result<(), Failure> {
     let _logging = peermon_agent::init_log(config.log);
     let (api, dns) = (config.api.clone(), dns_config(&config));
     let token = api.token_file.as_deref().map(read_token_file).transpose()?;
-    let http_config = peermon_http::Config { tcp: api.http.into_iter().collect(), unix: api.socket, token };
+    let http_config = peermon_http::Config {
+        tcp: api.http.into_iter().collect(),
+        unix: api.socket,
+        token,
+    };
 
     let daemon = Daemon::start(config).map_err(failure_with_causes)?;
     let server = match Server::start(http_config, daemon.service()) {
@@ -106,7 +114,10 @@ fn serve(config: Config) -> Result<(), Failure> {
         }
     };
 
-    let dns_server = match dns.map(|dns| peermon_dns::Server::start(&dns, daemon.service())).transpose() {
+    let dns_server = match dns
+        .map(|dns| peermon_dns::Server::start(&dns, daemon.service()))
+        .transpose()
+    {
         Ok(dns_server) => dns_server,
         Err(e) => {
             server.stop();
@@ -160,7 +171,12 @@ fn failure_with_causes(e: impl std::error::Error) -> Failure {
 /// Converts the path given for `flag` to a string. Configuration values must be UTF-8.
 pub(crate) fn path_to_string(flag: &str, path: &Path) -> Result<String, Failure> {
     let text = path.to_str().map(ToString::to_string);
-    text.ok_or_else(|| Failure::new(format!("{flag} {} is not UTF-8; choose another path", path.display())))
+    text.ok_or_else(|| {
+        Failure::new(format!(
+            "{flag} {} is not UTF-8; choose another path",
+            path.display()
+        ))
+    })
 }
 
 /// Converts command-line flags to configuration overrides.
@@ -171,7 +187,11 @@ fn overrides(args: &Args, connection: &ConnectArgs) -> Result<Overrides, Failure
     let paths = [
         ("--socket", "api.socket", &args.socket),
         ("--state-dir", "state_dir", &args.state_dir),
-        ("--cluster-key-file", "cluster_key_file", &args.cluster_key_file),
+        (
+            "--cluster-key-file",
+            "cluster_key_file",
+            &args.cluster_key_file,
+        ),
         ("--token-file", "api.token_file", &connection.token_file),
     ];
     for (flag, key, path) in paths {
@@ -195,7 +215,11 @@ fn overrides(args: &Args, connection: &ConnectArgs) -> Result<Overrides, Failure
         }
     }
 
-    for (key, list) in [("gossip.listen", &args.listen), ("join", &args.join), ("labels", &args.label)] {
+    for (key, list) in [
+        ("gossip.listen", &args.listen),
+        ("join", &args.join),
+        ("labels", &args.label),
+    ] {
         if !list.is_empty() {
             flags.list(key, list.clone());
         }
@@ -213,10 +237,15 @@ fn overrides(args: &Args, connection: &ConnectArgs) -> Result<Overrides, Failure
 /// Prints the effective configuration as loadable TOML.
 fn print_config(config: &Config, output: &mut Output<'_>) -> Result<(), Failure> {
     match config.origin.as_ref().and_then(|o| o.file.as_ref()) {
-        Some(file) => output.line(&format!("# from {}, the environment and the flags", file.display()))?,
+        Some(file) => output.line(&format!(
+            "# from {}, the environment and the flags",
+            file.display()
+        ))?,
         None => output.line("# from the environment and the flags (no configuration file)")?,
     }
-    OPTIONS.iter().try_for_each(|o| output.line(&format!("{} = {}", o.key, o.format(config))))
+    OPTIONS
+        .iter()
+        .try_for_each(|o| output.line(&format!("{} = {}", o.key, o.format(config))))
 }
 
 /// Asks the kernel to kill this process when its parent exits.

@@ -1,10 +1,10 @@
 use crate::Failure;
-use crate::selection::SelectionArgs;
 use crate::output::{Output, sanitise};
+use crate::selection::SelectionArgs;
 use crate::signals;
 use peermon_api::{Announcement, BestNode, BestQuery, NextEvent, NodeView, NodesQuery, Service};
-use peermon_dns::ddns::exchange::{ExchangeError, RecordSet, NameServer};
-use peermon_dns::ddns::{self, Updater, Key, NAME_BYTES_MAX, ClusterView, TOPIC, Leadership};
+use peermon_dns::ddns::exchange::{ExchangeError, NameServer, RecordSet};
+use peermon_dns::ddns::{self, ClusterView, Key, Leadership, NAME_BYTES_MAX, TOPIC, Updater};
 use peermon_dns::limits::ANSWERS_MAX;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
@@ -64,7 +64,12 @@ pub(crate) struct Args {
 
 impl Args {
     /// Prints and flushes a status message.
-    fn report(&self, text: &str, addresses: Option<&BTreeSet<IpAddr>>, output: &mut Output<'_>) -> Result<(), Failure> {
+    fn report(
+        &self,
+        text: &str,
+        addresses: Option<&BTreeSet<IpAddr>>,
+        output: &mut Output<'_>,
+    ) -> Result<(), Failure> {
         if !self.json {
             output.line(&sanitise(text))?;
             return Ok(output.out.flush()?);
@@ -94,16 +99,30 @@ const RETRY_DELAYS: (Duration, Duration) = (Duration::from_secs(2), Duration::fr
 /// Limit on how often the delay doubles when an updater steps down repeatedly.
 const BACKOFF_DOUBLINGS_MAX: u32 = 7;
 
-pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn run(
+    args: &Args,
+    service: &dyn Service,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let name = ddns::parse_name(&args.name).map_err(failure)?;
     if ddns::announcement(&name).len() > NAME_BYTES_MAX {
-        return Err(Failure::new(format!("{} is longer than {NAME_BYTES_MAX} bytes; use a shorter name", args.name)));
+        return Err(Failure::new(format!(
+            "{} is longer than {NAME_BYTES_MAX} bytes; use a shorter name",
+            args.name
+        )));
     }
 
-    let zone = args.dns_zone.as_deref().map(ddns::parse_name).transpose().map_err(failure)?;
+    let zone = args
+        .dns_zone
+        .as_deref()
+        .map(ddns::parse_name)
+        .transpose()
+        .map_err(failure)?;
     let key = read_key_file(&args.key_file)?;
-    let key = Key::parse(&key).map_err(|e| Failure::new(format!("{}: {e}", args.key_file.display())))?;
-    let server = NameServer::find(resolve_server(&args.server)?, name.clone(), zone, key).map_err(failure)?;
+    let key =
+        Key::parse(&key).map_err(|e| Failure::new(format!("{}: {e}", args.key_file.display())))?;
+    let server = NameServer::find(resolve_server(&args.server)?, name.clone(), zone, key)
+        .map_err(failure)?;
     if args.once || args.dry_run {
         return update_once(args, service, &server, &name, output);
     }
@@ -119,7 +138,16 @@ pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -
     }
 
     let mut update_loop = UpdateLoop::new(args, service, server, &name);
-    args.report(&format!("managing {} in zone {} on {}", name, update_loop.server.zone(), args.server), None, output)?;
+    args.report(
+        &format!(
+            "managing {} in zone {} on {}",
+            name,
+            update_loop.server.zone(),
+            args.server
+        ),
+        None,
+        output,
+    )?;
     while !stop.load(Ordering::Relaxed) {
         update_loop.step(output)?;
     }
@@ -133,24 +161,48 @@ fn failure(e: impl std::error::Error) -> Failure {
 /// Reads the key file, rejecting it if it is accessible to all users.
 fn read_key_file(path: &Path) -> Result<String, Failure> {
     let file = path.display();
-    let to_failure = |e: std::io::Error| Failure::new(format!("cannot read the key file {file}: {e}; check --key-file"));
-    let mode = std::fs::metadata(path).map_err(to_failure)?.permissions().mode();
+    let to_failure = |e: std::io::Error| {
+        Failure::new(format!(
+            "cannot read the key file {file}: {e}; check --key-file"
+        ))
+    };
+    let mode = std::fs::metadata(path)
+        .map_err(to_failure)?
+        .permissions()
+        .mode();
     if mode & 0o007 != 0 {
-        return Err(Failure::new(format!("the key file {file} is accessible to all users; run: chmod o= {file}")));
+        return Err(Failure::new(format!(
+            "the key file {file} is accessible to all users; run: chmod o= {file}"
+        )));
     }
     std::fs::read_to_string(path).map_err(to_failure)
 }
 
 /// Resolves a host name or address with an optional port.
 fn resolve_server(text: &str) -> Result<SocketAddr, Failure> {
-    let bare: Option<IpAddr> = text.trim_start_matches('[').trim_end_matches(']').parse().ok();
+    let bare: Option<IpAddr> = text
+        .trim_start_matches('[')
+        .trim_end_matches(']')
+        .parse()
+        .ok();
     if let Some(ip) = bare {
         return Ok((ip, DNS_PORT).into());
     }
 
-    let resolved = if text.contains(':') { text.to_socket_addrs() } else { (text, DNS_PORT).to_socket_addrs() };
-    let to_failure = |reason: String| Failure::new(format!("--server {text:?}: {reason}; expected ADDRESS, ADDRESS:PORT, HOST or HOST:PORT"));
-    resolved.map_err(|e| to_failure(e.to_string()))?.next().ok_or_else(|| to_failure("no address found".into()))
+    let resolved = if text.contains(':') {
+        text.to_socket_addrs()
+    } else {
+        (text, DNS_PORT).to_socket_addrs()
+    };
+    let to_failure = |reason: String| {
+        Failure::new(format!(
+            "--server {text:?}: {reason}; expected ADDRESS, ADDRESS:PORT, HOST or HOST:PORT"
+        ))
+    };
+    resolved
+        .map_err(|e| to_failure(e.to_string()))?
+        .next()
+        .ok_or_else(|| to_failure("no address found".into()))
 }
 
 /// Fails if the name has addresses that peermon did not create, unless `--adopt` is set.
@@ -158,13 +210,20 @@ fn check_ownership(args: &Args, records: &RecordSet) -> Result<(), ExchangeError
     if args.adopt || records.writer().is_some() || records.addresses.is_empty() {
         return Ok(());
     }
-    Err(ExchangeError::Unmanaged { name: args.name.clone(), addresses: format_addresses(&records.addresses) })
+    Err(ExchangeError::Unmanaged {
+        name: args.name.clone(),
+        addresses: format_addresses(&records.addresses),
+    })
 }
 
 fn format_addresses(addresses: &BTreeSet<IpAddr>) -> String {
     match addresses.len() {
         0 => "no address".into(),
-        _ => addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "),
+        _ => addresses
+            .iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+            .join(", "),
     }
 }
 
@@ -179,30 +238,51 @@ fn update_once(
     let records = server.read().map_err(failure)?;
     check_ownership(args, &records).map_err(failure)?;
 
-    let (nodes, best) = (service.nodes(&NodesQuery::default())?, ranking(args, service)?);
+    let (nodes, best) = (
+        service.nodes(&NodesQuery::default())?,
+        ranking(args, service)?,
+    );
     if best.is_empty() {
-        return Err(Failure::new("no eligible nodes, so DNS was not updated; see `peermon best --explain`"));
+        return Err(Failure::new(
+            "no eligible nodes, so DNS was not updated; see `peermon best --explain`",
+        ));
     }
 
     let id = service.status()?.id;
     let fqdn = ddns::parse_name(&args.name).map_err(failure)?;
-    let view = ClusterView { nodes: &nodes, best: &best };
-    let desired = Updater::new(&fqdn, peermon_model::Instant::ZERO).desired_addresses(view, args.count.into());
+    let view = ClusterView {
+        nodes: &nodes,
+        best: &best,
+    };
+    let desired = Updater::new(&fqdn, peermon_model::Instant::ZERO)
+        .desired_addresses(view, args.count.into());
 
     if args.dry_run {
         let script = server.script(&records, &desired, args.ttl, &id);
         return script.lines().try_for_each(|l| output.line(l));
     }
-    server.write(&records, &desired, args.ttl, &id).map_err(failure)?;
-    args.report(&format!("{name} is now {}", format_addresses(&desired)), Some(&desired), output)
+    server
+        .write(&records, &desired, args.ttl, &id)
+        .map_err(failure)?;
+    args.report(
+        &format!("{name} is now {}", format_addresses(&desired)),
+        Some(&desired),
+        output,
+    )
 }
 
 fn retry_after(e: &ExchangeError) -> Duration {
-    if e.is_transient() { RETRY_DELAYS.0 } else { RETRY_DELAYS.1 }
+    if e.is_transient() {
+        RETRY_DELAYS.0
+    } else {
+        RETRY_DELAYS.1
+    }
 }
 
 fn ranking(args: &Args, service: &dyn Service) -> Result<Vec<BestNode>, Failure> {
-    Ok(service.best(&args.selection.query(Some(BestQuery::N_MAX)))?.best)
+    Ok(service
+        .best(&args.selection.query(Some(BestQuery::N_MAX)))?
+        .best)
 }
 
 /// State of a running `peermon dns` command.
@@ -232,14 +312,23 @@ struct UpdateLoop<'a> {
 }
 
 impl<'a> UpdateLoop<'a> {
-    fn new(args: &'a Args, service: &'a dyn Service, server: NameServer, name: &ddns::Name) -> Self {
+    fn new(
+        args: &'a Args,
+        service: &'a dyn Service,
+        server: NameServer,
+        name: &ddns::Name,
+    ) -> Self {
         let now = Instant::now();
         UpdateLoop {
             args,
             service,
             server,
             updater: Updater::new(name, peermon_model::Instant::ZERO),
-            announcement: Announcement { topic: TOPIC.into(), text: ddns::announcement(name), seconds: LEASE.as_secs_f64() },
+            announcement: Announcement {
+                topic: TOPIC.into(),
+                text: ddns::announcement(name),
+                seconds: LEASE.as_secs_f64(),
+            },
             started: now,
             events: None,
             nodes: Vec::new(),
@@ -306,7 +395,8 @@ impl<'a> UpdateLoop<'a> {
             self.events = Some(self.service.events()?);
             self.stale = true;
             // A restarted daemon needs time to learn about the other updaters.
-            self.updater.restart(peermon_model::Instant::ZERO + self.started.elapsed());
+            self.updater
+                .restart(peermon_model::Instant::ZERO + self.started.elapsed());
         }
 
         let expired = |at: Option<Instant>, max_age| at.is_none_or(|at| at.elapsed() >= max_age);
@@ -325,9 +415,13 @@ impl<'a> UpdateLoop<'a> {
 
     /// Withdraws the announcement so that another updater, if there is one, takes over.
     fn step_down(&mut self) {
-        let view = ClusterView { nodes: &self.nodes, best: &self.best };
+        let view = ClusterView {
+            nodes: &self.nodes,
+            best: &self.best,
+        };
         // The lease expires even if the withdrawal fails.
-        self.stepped_down = self.updater.has_standby(view) && self.service.announce(&self.withdrawal()).is_ok();
+        self.stepped_down =
+            self.updater.has_standby(view) && self.service.announce(&self.withdrawal()).is_ok();
         if self.stepped_down {
             let pause = self.not_before.saturating_duration_since(Instant::now());
             self.not_before += pause * ((1 << self.step_downs) - 1);
@@ -338,7 +432,12 @@ impl<'a> UpdateLoop<'a> {
     /// Rejoins the election if the name server accepts updates again. Returns whether it did.
     fn try_resume(&mut self, now: peermon_model::Instant) -> bool {
         // Skip the backoff if no other updater is left.
-        if Instant::now() < self.not_before && self.updater.has_standby(ClusterView { nodes: &self.nodes, best: &self.best }) {
+        if Instant::now() < self.not_before
+            && self.updater.has_standby(ClusterView {
+                nodes: &self.nodes,
+                best: &self.best,
+            })
+        {
             return false;
         }
         match self.server.check() {
@@ -355,7 +454,10 @@ impl<'a> UpdateLoop<'a> {
     }
 
     fn withdrawal(&self) -> Announcement {
-        Announcement { seconds: 0.0, ..self.announcement.clone() }
+        Announcement {
+            seconds: 0.0,
+            ..self.announcement.clone()
+        }
     }
 
     /// Updates the records if this node is the leader. Returns a status message, if any.
@@ -363,10 +465,15 @@ impl<'a> UpdateLoop<'a> {
         let now = peermon_model::Instant::ZERO + self.started.elapsed();
         let name = &self.args.name;
         if self.stepped_down {
-            return self.try_resume(now).then(|| format!("the name server accepts updates again; resuming management of {name}"));
+            return self.try_resume(now).then(|| {
+                format!("the name server accepts updates again; resuming management of {name}")
+            });
         }
 
-        let view = ClusterView { nodes: &self.nodes, best: &self.best };
+        let view = ClusterView {
+            nodes: &self.nodes,
+            best: &self.best,
+        };
         let leadership = self.updater.leadership(view, now);
         if leadership != Leadership::Leader {
             self.written = None;
@@ -375,9 +482,13 @@ impl<'a> UpdateLoop<'a> {
         match leadership {
             Leadership::Starting => None,
             Leadership::NotAnnounced => Some(
-                "cannot announce this updater: the node is listen-only or its record is full".into(),
+                "cannot announce this updater: the node is listen-only or its record is full"
+                    .into(),
             ),
-            Leadership::Follower(other, id) => Some(format!("{other} ({}) manages {name}; standing by", id.get(..8).unwrap_or(&id))),
+            Leadership::Follower(other, id) => Some(format!(
+                "{other} ({}) manages {name}; standing by",
+                id.get(..8).unwrap_or(&id)
+            )),
             Leadership::Yielding(id) => Some(format!(
                 "unreachable node {id} manages {name}; yielding for {} s",
                 ddns::YIELD_DURATION.as_secs()
@@ -392,10 +503,19 @@ impl<'a> UpdateLoop<'a> {
                     self.written = None;
                     self.not_before = Instant::now() + retry_after(&e);
                     // Stepping down cannot help with errors that every updater would get.
-                    if !matches!(e, ExchangeError::Conflict(_) | ExchangeError::Unmanaged { .. } | ExchangeError::Alias { .. }) {
+                    if !matches!(
+                        e,
+                        ExchangeError::Conflict(_)
+                            | ExchangeError::Unmanaged { .. }
+                            | ExchangeError::Alias { .. }
+                    ) {
                         self.step_down();
                     }
-                    let suffix = if self.stepped_down { "; handing over to another updater" } else { "" };
+                    let suffix = if self.stepped_down {
+                        "; handing over to another updater"
+                    } else {
+                        ""
+                    };
                     Some(format!("{name} could not be updated: {e}{suffix}"))
                 }
             },
@@ -403,9 +523,14 @@ impl<'a> UpdateLoop<'a> {
     }
 
     fn update(&mut self, now: peermon_model::Instant) -> Result<Option<String>, ExchangeError> {
-        let view = ClusterView { nodes: &self.nodes, best: &self.best };
+        let view = ClusterView {
+            nodes: &self.nodes,
+            best: &self.best,
+        };
         let desired = self.updater.desired_addresses(view, self.args.count.into());
-        let due = self.read_at.is_none_or(|at| at.elapsed() >= VERIFY_INTERVAL);
+        let due = self
+            .read_at
+            .is_none_or(|at| at.elapsed() >= VERIFY_INTERVAL);
         if self.written.as_ref() == Some(&desired) && !due {
             return Ok(None);
         }
@@ -419,14 +544,29 @@ impl<'a> UpdateLoop<'a> {
         }
 
         let written_by_us = records.writer() == Some(local_id);
-        if written_by_us && records.addresses == desired && (desired.is_empty() || records.ttl == self.args.ttl) {
+        if written_by_us
+            && records.addresses == desired
+            && (desired.is_empty() || records.ttl == self.args.ttl)
+        {
             let first = self.written.replace(desired).is_none();
-            return Ok(first.then(|| format!("{} is {}", self.args.name, format_addresses(&records.addresses))));
+            return Ok(first.then(|| {
+                format!(
+                    "{} is {}",
+                    self.args.name,
+                    format_addresses(&records.addresses)
+                )
+            }));
         }
 
-        self.server.write(&records, &desired, self.args.ttl, local_id)?;
+        self.server
+            .write(&records, &desired, self.args.ttl, local_id)?;
         self.updater.record_write();
-        let line = format!("{} is now {} (was {})", self.args.name, format_addresses(&desired), format_addresses(&records.addresses));
+        let line = format!(
+            "{} is now {} (was {})",
+            self.args.name,
+            format_addresses(&desired),
+            format_addresses(&records.addresses)
+        );
         self.written = Some(desired);
         Ok(Some(line))
     }
@@ -435,8 +575,14 @@ impl<'a> UpdateLoop<'a> {
     fn shutdown(&mut self, output: &mut Output<'_>) -> Result<(), Failure> {
         // The lease expires even if the withdrawal fails.
         drop(self.service.announce(&self.withdrawal()));
-        if !self.updater.has_standby(ClusterView { nodes: &self.nodes, best: &self.best }) {
-            output.hint(&format!("No other node manages {}; its records will no longer be updated.", self.args.name))?;
+        if !self.updater.has_standby(ClusterView {
+            nodes: &self.nodes,
+            best: &self.best,
+        }) {
+            output.hint(&format!(
+                "No other node manages {}; its records will no longer be updated.",
+                self.args.name
+            ))?;
         }
         Ok(())
     }
@@ -448,7 +594,8 @@ mod tests {
     use crate::output::{Screen, capture};
     use crate::testing::FakeService;
 
-    const KEY: &str = "key k { algorithm hmac-sha256; secret \"AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=\"; };";
+    const KEY: &str = "key k { algorithm hmac-sha256; secret \
+                       \"AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=\"; };";
 
     fn args(name: &str, server: &str, key_file: PathBuf) -> Args {
         let (name, server) = (name.to_string(), server.to_string());
@@ -472,14 +619,16 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("k");
         std::fs::write(&path, text).expect("written");
-        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode)).expect("set permissions");
+        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode))
+            .expect("set permissions");
         (directory, path)
     }
 
     #[test]
     fn invalid_arguments_are_reported() {
         let check = |args: Args, expected: &[&str]| {
-            let (_, _, result) = capture(Screen::PIPE, |o| run(&args, &FakeService::five_nodes(), o));
+            let (_, _, result) =
+                capture(Screen::PIPE, |o| run(&args, &FakeService::five_nodes(), o));
             let e = result.expect_err(expected[0]).to_string();
             assert!(expected.iter().all(|w| e.contains(w)), "{e}");
         };
@@ -487,16 +636,40 @@ mod tests {
         let (_dir, world_readable) = key_file(KEY, 0o644);
         let (_dir, bad) = key_file("nonsense", 0o600);
 
-        check(args("a..b", "127.0.0.1", good.clone()), &["\"a..b\" is not a DNS name"]);
-        check(args(&format!("{}.{}.org", "a".repeat(60), "b".repeat(60)), "127.0.0.1", good.clone()), &["80 bytes"]);
-        check(args("a.b", "127.0.0.1", "/nowhere/k".into()), &["/nowhere/k"]);
+        check(
+            args("a..b", "127.0.0.1", good.clone()),
+            &["\"a..b\" is not a DNS name"],
+        );
+        check(
+            args(
+                &format!("{}.{}.org", "a".repeat(60), "b".repeat(60)),
+                "127.0.0.1",
+                good.clone(),
+            ),
+            &["80 bytes"],
+        );
+        check(
+            args("a.b", "127.0.0.1", "/nowhere/k".into()),
+            &["/nowhere/k"],
+        );
         check(args("a.b", "127.0.0.1", world_readable), &["chmod o="]);
         check(args("a.b", "127.0.0.1", bad), &["tsig-keygen"]);
-        check(args("a.b", "127.0.0.1:x", good.clone()), &["127.0.0.1:x", "HOST:PORT"]);
+        check(
+            args("a.b", "127.0.0.1:x", good.clone()),
+            &["127.0.0.1:x", "HOST:PORT"],
+        );
         // Bind and drop a listener to find a closed port.
-        let free = std::net::TcpListener::bind("127.0.0.1:0").and_then(|l| l.local_addr()).expect("a port");
-        check(args("a.b", &free.to_string(), good.clone()), &["cannot reach the name server", &free.to_string()]);
-        let zone = Args { dns_zone: Some("other.org".into()), ..args("a.b", &free.to_string(), good) };
+        let free = std::net::TcpListener::bind("127.0.0.1:0")
+            .and_then(|l| l.local_addr())
+            .expect("a port");
+        check(
+            args("a.b", &free.to_string(), good.clone()),
+            &["cannot reach the name server", &free.to_string()],
+        );
+        let zone = Args {
+            dns_zone: Some("other.org".into()),
+            ..args("a.b", &free.to_string(), good)
+        };
         check(zone, &["outside the zone"]);
     }
 

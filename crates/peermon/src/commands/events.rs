@@ -28,13 +28,19 @@ pub(crate) struct Args {
 
 fn parse_seconds(text: &str) -> Result<Duration, String> {
     let seconds = text.parse::<f64>().ok().filter(|s| (0.0..=1e9).contains(s));
-    seconds.map(Duration::from_secs_f64).ok_or_else(|| "expected a number of seconds, such as 10".to_string())
+    seconds
+        .map(Duration::from_secs_f64)
+        .ok_or_else(|| "expected a number of seconds, such as 10".to_string())
 }
 
 /// How often an idle stream checks for a closed pipe.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn run(
+    args: &Args,
+    service: &dyn Service,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let stream = service.events()?;
     let deadline = args.timeout.map(|t| Instant::now() + t);
     let mut seen = 0;
@@ -47,7 +53,9 @@ pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -
         if remaining.is_some_and(|l| l.is_zero()) {
             return match args.count {
                 None => Ok(()),
-                Some(count) => Err(Failure::new(format!("timed out after {seen} of {count} events"))),
+                Some(count) => Err(Failure::new(format!(
+                    "timed out after {seen} of {count} events"
+                ))),
             };
         }
 
@@ -56,7 +64,9 @@ pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -
             NextEvent::Timeout if is_stdout_closed() => return Err(Failure::OutputClosed),
             NextEvent::Timeout => {}
             NextEvent::Closed => {
-                return Err(Failure::new("the daemon closed the stream; check `peermon status`"));
+                return Err(Failure::new(
+                    "the daemon closed the stream; check `peermon status`",
+                ));
             }
             NextEvent::Event(event) => {
                 print(&event, args.json, output)?;
@@ -71,7 +81,8 @@ pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -
 fn is_stdout_closed() -> bool {
     let stdout = std::io::stdout();
     let mut polled = [PollFd::new(&stdout, PollFlags::empty())];
-    poll(&mut polled, Some(&Timespec::default())).is_ok() && polled[0].revents().contains(PollFlags::ERR)
+    poll(&mut polled, Some(&Timespec::default())).is_ok()
+        && polled[0].revents().contains(PollFlags::ERR)
 }
 
 fn print(event: &Event, json: bool, output: &mut Output<'_>) -> Result<(), Failure> {
@@ -80,14 +91,36 @@ fn print(event: &Event, json: bool, output: &mut Output<'_>) -> Result<(), Failu
         return output.line(&line);
     }
 
-    let node_label = |name: &str, id: &str| format!("{} ({})", sanitise(name), sanitise(id.get(..8).unwrap_or(id)));
+    let node_label = |name: &str, id: &str| {
+        format!(
+            "{} ({})",
+            sanitise(name),
+            sanitise(id.get(..8).unwrap_or(id))
+        )
+    };
     let line = match event {
-        Event::Member { name, id, state, incarnation } => {
+        Event::Member {
+            name,
+            id,
+            state,
+            incarnation,
+        } => {
             let state = output.screen.paint(state.name(), state_style(*state));
-            format!("{} is {state}, incarnation {incarnation}", node_label(name, id))
+            format!(
+                "{} is {state}, incarnation {incarnation}",
+                node_label(name, id)
+            )
         }
-        Event::Record { name, id, incarnation, sequence } => {
-            format!("{} published new facts, version {incarnation}.{sequence}", node_label(name, id))
+        Event::Record {
+            name,
+            id,
+            incarnation,
+            sequence,
+        } => {
+            format!(
+                "{} published new facts, version {incarnation}.{sequence}",
+                node_label(name, id)
+            )
         }
         Event::Lost { count } => format!("dropped {count} events: the reader is too slow"),
     };
@@ -107,27 +140,60 @@ mod tests {
 
     #[test]
     fn prints_one_line_per_event() {
-        let (out, result) = follow(&Args { count: Some(3), timeout: None, json: false });
+        let (out, result) = follow(&Args {
+            count: Some(3),
+            timeout: None,
+            json: false,
+        });
         result.expect("three events");
         // The position of the `Lost` event is unspecified.
-        for line in
-            ["replay-idle (04040404) is down, incarnation 3\n", "replay-idle (04040404) published new facts, version 4.1\n"]
-        {
+        for line in [
+            "replay-idle (04040404) is down, incarnation 3\n",
+            "replay-idle (04040404) published new facts, version 4.1\n",
+        ] {
             assert!(out.contains(line), "{out}");
         }
 
-        let (out, _) = follow(&Args { count: Some(1), timeout: None, json: true });
+        let (out, _) = follow(&Args {
+            count: Some(1),
+            timeout: None,
+            json: true,
+        });
         assert!(serde_json::from_str::<Event>(&out).is_ok(), "{out}");
     }
 
     #[test]
     fn closed_stream_and_timeout_are_errors() {
-        let (_, result) = follow(&Args { count: None, timeout: None, json: false });
-        assert!(result.expect_err("the stream ended").to_string().starts_with("the daemon closed the stream"));
+        let (_, result) = follow(&Args {
+            count: None,
+            timeout: None,
+            json: false,
+        });
+        assert!(
+            result
+                .expect_err("the stream ended")
+                .to_string()
+                .starts_with("the daemon closed the stream")
+        );
 
         let zero = Some(Duration::ZERO);
-        assert!(follow(&Args { count: None, timeout: zero, json: false }).1.is_ok());
-        let (_, result) = follow(&Args { count: Some(9), timeout: zero, json: false });
-        assert_eq!(result.expect_err("too few").to_string(), "timed out after 0 of 9 events");
+        assert!(
+            follow(&Args {
+                count: None,
+                timeout: zero,
+                json: false
+            })
+            .1
+            .is_ok()
+        );
+        let (_, result) = follow(&Args {
+            count: Some(9),
+            timeout: zero,
+            json: false,
+        });
+        assert_eq!(
+            result.expect_err("too few").to_string(),
+            "timed out after 0 of 9 events"
+        );
     }
 }

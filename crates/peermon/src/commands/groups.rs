@@ -31,12 +31,22 @@ struct Group {
     nodes: Vec<String>,
 }
 
-pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn run(
+    args: &Args,
+    service: &dyn Service,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let mut groups = Vec::new();
     for (name, condition, _) in BUILTIN_GROUPS {
-        let query = NodesQuery { conditions: vec![(*condition).to_string()], ..NodesQuery::default() };
+        let query = NodesQuery {
+            conditions: vec![(*condition).to_string()],
+            ..NodesQuery::default()
+        };
         let nodes = service.nodes(&query)?.into_iter().map(|n| n.name).collect();
-        groups.push(Group { name: (*name).to_string(), nodes });
+        groups.push(Group {
+            name: (*name).to_string(),
+            nodes,
+        });
     }
 
     let mut labels: BTreeMap<String, Vec<String>> = BTreeMap::new();
@@ -46,7 +56,11 @@ pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -
         }
     }
     labels.retain(|name, _| BUILTIN_GROUPS.iter().all(|g| g.0 != name));
-    groups.extend(labels.into_iter().map(|(name, nodes)| Group { name, nodes }));
+    groups.extend(
+        labels
+            .into_iter()
+            .map(|(name, nodes)| Group { name, nodes }),
+    );
 
     if let Some(node) = &args.of {
         let name = service.node(node)?.name;
@@ -57,7 +71,9 @@ pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -
         return output.json(&groups);
     }
     if !output.screen.terminal {
-        return groups.iter().try_for_each(|g| output.line(&sanitise(&g.name)));
+        return groups
+            .iter()
+            .try_for_each(|g| output.line(&sanitise(&g.name)));
     }
 
     let mut table = Table::new(&[
@@ -66,9 +82,16 @@ pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -
         Column::text("DESCRIPTION", 200).wraps_to(20),
     ]);
     for g in &groups {
-        let builtin = BUILTIN_GROUPS.iter().find(|f| f.0 == g.name).map(|f| f.2.to_string());
+        let builtin = BUILTIN_GROUPS
+            .iter()
+            .find(|f| f.0 == g.name)
+            .map(|f| f.2.to_string());
         let description = builtin.unwrap_or_else(|| format!("labelled {}", g.name));
-        table.row(vec![Cell::new(&g.name), Cell::new(g.nodes.len().to_string()), Cell::new(description)]);
+        table.row(vec![
+            Cell::new(&g.name),
+            Cell::new(g.nodes.len().to_string()),
+            Cell::new(description),
+        ]);
     }
     table.print(output.out, output.screen)
 }
@@ -81,10 +104,14 @@ mod tests {
 
     #[test]
     fn piped_output_has_names_only() {
-        let list = |args: &Args| capture(Screen::PIPE, |o| run(args, &FakeService::five_nodes(), o)).0;
+        let list =
+            |args: &Args| capture(Screen::PIPE, |o| run(args, &FakeService::five_nodes(), o)).0;
         // `room=VALUE` is omitted because the value contains control characters.
         assert_eq!(list(&Args::default()), "up\ndown\nidle\ngpufree\nroom\n");
-        let json = list(&Args { json: true, of: Some("here-1".into()) });
+        let json = list(&Args {
+            json: true,
+            of: Some("here-1".into()),
+        });
         let json: serde_json::Value = serde_json::from_str(&json).expect("JSON");
         assert_eq!(json[0]["nodes"].as_array().map(Vec::len), Some(5));
     }

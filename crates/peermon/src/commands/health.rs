@@ -22,7 +22,11 @@ pub(crate) struct Args {
     json: bool,
 }
 
-pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn run(
+    args: &Args,
+    service: &dyn Service,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let health = service.health()?;
     if args.json {
         return output.json(&health);
@@ -37,18 +41,39 @@ fn print_summary(health: &HealthResponse, output: &mut Output<'_>) -> Result<(),
     let screen = output.screen;
     let (status, style) = match health.score {
         score if score <= 0.0 => ("is unhealthy", Style::new().red()),
-        score if score < 1.0 && health.reasons.is_empty() => ("is recovering", Style::new().yellow()),
+        score if score < 1.0 && health.reasons.is_empty() => {
+            ("is recovering", Style::new().yellow())
+        }
         score if score < 1.0 => ("is degraded", Style::new().yellow()),
         _ => ("is healthy", Style::new().green()),
     };
     let name = screen.paint(&sanitise(&health.name), Style::new().bold());
-    output.line(&format!("{name} {} (health score {:.0}%)", screen.paint(status, style), health.score * 100.0))?;
+    output.line(&format!(
+        "{name} {} (health score {:.0}%)",
+        screen.paint(status, style),
+        health.score * 100.0
+    ))?;
 
     for reason in &health.reasons {
-        output.entry(&reason.severity, &format!("{}, for {}", reason.text, seconds(reason.seconds)))?;
+        output.entry(
+            &reason.severity,
+            &format!("{}, for {}", reason.text, seconds(reason.seconds)),
+        )?;
     }
-    output.entry("outbound", &format!("{} of {} peers reachable", health.outbound.reachable, health.outbound.total))?;
-    output.entry("inbound", &format!("reachable from {} of {} peers", health.inbound.reachable, health.inbound.total))
+    output.entry(
+        "outbound",
+        &format!(
+            "{} of {} peers reachable",
+            health.outbound.reachable, health.outbound.total
+        ),
+    )?;
+    output.entry(
+        "inbound",
+        &format!(
+            "reachable from {} of {} peers",
+            health.inbound.reachable, health.inbound.total
+        ),
+    )
 }
 
 fn print_probes(health: &HealthResponse, output: &mut Output<'_>) -> Result<(), Failure> {
@@ -65,7 +90,11 @@ fn print_probes(health: &HealthResponse, output: &mut Output<'_>) -> Result<(), 
         Column::text("PROBLEM", 250).wraps_to(20),
     ]);
     for probe in &health.probes {
-        let style = if probe.reason.is_some() { Style::new().red() } else { Style::new() };
+        let style = if probe.reason.is_some() {
+            Style::new().red()
+        } else {
+            Style::new()
+        };
         table.row(vec![
             Cell::new(format!("  {}", probe.probe)),
             Cell::new(probe.instance.as_deref().unwrap_or_default()),
@@ -94,8 +123,14 @@ fn print_peers(health: &HealthResponse, output: &mut Output<'_>) -> Result<(), F
     ]);
     for peer in &health.peers {
         let unreachable = peer.reachable == Some(false);
-        let style = if unreachable { Style::new().red() } else { Style::new() };
-        let problem = peer.reason.as_ref().map_or_else(String::new, |reason| format!("avoided for {}: {reason}", seconds(peer.seconds)));
+        let style = if unreachable {
+            Style::new().red()
+        } else {
+            Style::new()
+        };
+        let problem = peer.reason.as_ref().map_or_else(String::new, |reason| {
+            format!("avoided for {}: {reason}", seconds(peer.seconds))
+        });
         let inbound = |reachable: bool| if reachable { "ok" } else { "failing" };
         table.row(vec![
             Cell::new(format!("  {}", sanitise(&peer.name))),
@@ -128,7 +163,9 @@ mod tests {
     use crate::testing::{FakeService, check_text, terminal};
 
     fn health(json: bool, screen: Screen) -> String {
-        let (out, _, result) = capture(screen, |o| run(&Args { json }, &FakeService::five_nodes(), o));
+        let (out, _, result) = capture(screen, |o| {
+            run(&Args { json }, &FakeService::five_nodes(), o)
+        });
         result.expect("command succeeds");
         out
     }

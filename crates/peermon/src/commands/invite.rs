@@ -17,7 +17,11 @@ pub(crate) struct Args {
     json: bool,
 }
 
-pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn run(
+    args: &Args,
+    service: &dyn Service,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let invitation = service.invite()?;
     if args.json {
         return output.json(&invitation);
@@ -30,7 +34,8 @@ pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -
 
     output.out.flush()?;
     output.hint(&format!(
-        "\nOn the other machine, run: peermon join TOKEN\nIt will contact {}. Keep the token secret.",
+        "\nOn the other machine, run: peermon join TOKEN\nIt will contact {}. Keep the token \
+         secret.",
         invitation.addresses.join(", ")
     ))
 }
@@ -46,10 +51,27 @@ mod tests {
         let check = |json, screen: Screen, out: &str, hint: &str| {
             let (o, h, _) = capture(screen, |o| run(&Args { json }, &FakeService::alone(), o));
             assert_eq!(o, out);
-            assert!(if hint.is_empty() { h.is_empty() } else { h.contains(hint) }, "{h}");
+            assert!(
+                if hint.is_empty() {
+                    h.is_empty()
+                } else {
+                    h.contains(hint)
+                },
+                "{h}"
+            );
         };
         check(false, Screen::PIPE, "pm1-token\n", "");
-        check(false, terminal(80), "pm1-token\n", "peermon join TOKEN\nIt will contact 10.0.0.1:19810.");
-        check(true, Screen::PIPE, "{\n  \"token\": \"pm1-token\",\n  \"addresses\": [\n    \"10.0.0.1:19810\"\n  ]\n}\n", "");
+        check(
+            false,
+            terminal(80),
+            "pm1-token\n",
+            "peermon join TOKEN\nIt will contact 10.0.0.1:19810.",
+        );
+        check(
+            true,
+            Screen::PIPE,
+            "{\n  \"token\": \"pm1-token\",\n  \"addresses\": [\n    \"10.0.0.1:19810\"\n  ]\n}\n",
+            "",
+        );
     }
 }

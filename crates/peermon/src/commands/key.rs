@@ -59,14 +59,19 @@ enum Action {
     },
 }
 
-pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn run(
+    args: &Args,
+    service: &dyn Service,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     match args.action {
         None => print(&service.keys()?, args.json, output),
         Some(Action::List { json }) => print(&service.keys()?, json, output),
         Some(Action::Rotate { json, wait, quiet }) => {
             let mut keys = service.rotate_key()?;
             if wait {
-                keys = wait_until_active(keys, service, &mut Progress::new(!json && !quiet), output)?;
+                keys =
+                    wait_until_active(keys, service, &mut Progress::new(!json && !quiet), output)?;
             }
 
             print(&keys, json, output)?;
@@ -75,7 +80,8 @@ pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -
                 return Ok(());
             }
             output.hint(
-                "The new key takes effect once all members have it; see `peermon key list` for progress. Existing invitation tokens expire with the old key.",
+                "The new key takes effect once all members have it; see `peermon key list` for \
+                 progress. Existing invitation tokens expire with the old key.",
             )
         }
         Some(Action::ShowNodeId { json }) => {
@@ -97,12 +103,16 @@ fn wait_until_active(
 ) -> Result<Vec<KeyView>, Failure> {
     let started = Instant::now();
     // Keys are sorted oldest first.
-    let Some(fingerprint) = keys.last().map(|k| k.fingerprint.clone()) else { return Ok(keys) };
+    let Some(fingerprint) = keys.last().map(|k| k.fingerprint.clone()) else {
+        return Ok(keys);
+    };
 
     loop {
         let key = keys.iter().find(|k| k.fingerprint == fingerprint);
         let Some(key) = key else {
-            return Err(Failure::new("another rotation replaced this one; see `peermon key list`"));
+            return Err(Failure::new(
+                "another rotation replaced this one; see `peermon key list`",
+            ));
         };
         if key.sending {
             progress.hide(output)?;
@@ -112,12 +122,18 @@ fn wait_until_active(
             progress.hide(output)?;
             let (held, total, timeout) = (key.held_by, key.total, WAIT_TIMEOUT.as_secs());
             return Err(Failure::new(format!(
-                "only {held} of {total} nodes have the new key after {timeout} s; rotation continues in the background, see `peermon key list`"
+                "only {held} of {total} nodes have the new key after {timeout} s; rotation \
+                 continues in the background, see `peermon key list`"
             )));
         }
 
         // Keep the bar visible between full distribution and activation.
-        progress.show(key.held_by.min(key.total.saturating_sub(1)), key.total, "nodes have the new key", output)?;
+        progress.show(
+            key.held_by.min(key.total.saturating_sub(1)),
+            key.total,
+            "nodes have the new key",
+            output,
+        )?;
         std::thread::sleep(POLL_INTERVAL);
         keys = service.keys()?;
     }
@@ -138,7 +154,11 @@ fn print(keys: &[KeyView], json: bool, output: &mut Output<'_>) -> Result<(), Fa
         table.row(vec![
             Cell::new(k.id.to_string()),
             Cell::new(&k.fingerprint),
-            Cell::new(if k.sending { "sending, receiving" } else { "receiving" }),
+            Cell::new(if k.sending {
+                "sending, receiving"
+            } else {
+                "receiving"
+            }),
             Cell::new(format!("{} of {} alive nodes", k.held_by, k.total)),
         ]);
     }
@@ -152,32 +172,68 @@ mod tests {
     use crate::testing::FakeService;
 
     fn check(action: Option<Action>, expected: &str) {
-        let (out, _, result) = capture(Screen::PIPE, |o| run(&Args { json: false, action }, &FakeService::five_nodes(), o));
+        let (out, _, result) = capture(Screen::PIPE, |o| {
+            run(
+                &Args {
+                    json: false,
+                    action,
+                },
+                &FakeService::five_nodes(),
+                o,
+            )
+        });
         result.expect("command succeeds");
         assert_eq!(out, expected);
     }
 
     #[test]
     fn wait_returns_once_the_newest_key_is_active() {
-        let key = |id, sending| KeyView { id, sending, held_by: 1, total: 1, fingerprint: format!("{id:08x}") };
+        let key = |id, sending| KeyView {
+            id,
+            sending,
+            held_by: 1,
+            total: 1,
+            fingerprint: format!("{id:08x}"),
+        };
         let keys = vec![key(1, false), key(2, true)];
-        let wait = |o: &mut Output<'_>| wait_until_active(keys, &FakeService::five_nodes(), &mut Progress::new(false), o).map(drop);
-        capture(Screen::PIPE, wait).2.expect("key is already active");
+        let wait = |o: &mut Output<'_>| {
+            wait_until_active(
+                keys,
+                &FakeService::five_nodes(),
+                &mut Progress::new(false),
+                o,
+            )
+            .map(drop)
+        };
+        capture(Screen::PIPE, wait)
+            .2
+            .expect("key is already active");
     }
 
     #[test]
     fn subcommands_print_keys_and_node_id() {
-        let one_key = "KEY  FINGERPRINT  USED FOR            HELD BY\n  1  a1b2c3d4     sending, receiving  3 of 3 alive nodes\n";
+        let one_key = "KEY  FINGERPRINT  USED FOR            HELD BY\n  1  a1b2c3d4     sending, \
+                       receiving  3 of 3 alive nodes\n";
         check(None, one_key);
         check(Some(Action::List { json: false }), one_key);
         check(
-            Some(Action::Rotate { json: false, wait: false, quiet: false }),
+            Some(Action::Rotate {
+                json: false,
+                wait: false,
+                quiet: false,
+            }),
             &format!("{one_key}  2  0badcafe     receiving           1 of 3 alive nodes\n"),
         );
-        check(Some(Action::ShowNodeId { json: false }), &format!("{}\n", "01".repeat(32)));
+        check(
+            Some(Action::ShowNodeId { json: false }),
+            &format!("{}\n", "01".repeat(32)),
+        );
         check(
             Some(Action::ShowNodeId { json: true }),
-            &format!("{{\n  \"id\": \"{}\",\n  \"name\": \"here-1\"\n}}\n", "01".repeat(32)),
+            &format!(
+                "{{\n  \"id\": \"{}\",\n  \"name\": \"here-1\"\n}}\n",
+                "01".repeat(32)
+            ),
         );
     }
 }

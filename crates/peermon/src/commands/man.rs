@@ -25,8 +25,12 @@ pub(crate) fn run(args: &Args, output: &mut Output<'_>) -> Result<(), Failure> {
         return Ok(output.out.write_all(&page)?);
     };
 
-    let to_failure =
-        |e| Failure::new(format!("cannot write the manual to {}: {e}; choose a writable directory", dir.display()));
+    let to_failure = |e| {
+        Failure::new(format!(
+            "cannot write the manual to {}: {e}; choose a writable directory",
+            dir.display()
+        ))
+    };
     fs::create_dir_all(dir).map_err(to_failure)?;
     clap_mangen::generate_to(Cli::command(), dir).map_err(to_failure)
 }

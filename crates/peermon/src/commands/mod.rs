@@ -61,7 +61,11 @@ pub(crate) enum Command {
 
 impl Command {
     /// Runs the subcommand, connecting to the daemon if it needs one.
-    pub(crate) fn run(self, connection: &ConnectArgs, output: &mut Output<'_>) -> Result<(), Failure> {
+    pub(crate) fn run(
+        self,
+        connection: &ConnectArgs,
+        output: &mut Output<'_>,
+    ) -> Result<(), Failure> {
         match self {
             Command::Daemon(args) => daemon::run(&args, connection, output),
             Command::Demo(args) => demo::run(&args, output),

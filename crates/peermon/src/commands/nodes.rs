@@ -1,6 +1,8 @@
 use crate::Failure;
 use crate::group;
-use crate::output::{Cell, Column, Output, Screen, Table, age, bytes, sanitise, percent, rate, short_number};
+use crate::output::{
+    Cell, Column, Output, Screen, Table, age, bytes, percent, rate, sanitise, short_number,
+};
 use clap::ValueEnum;
 use owo_colors::Style;
 use peermon_api::{FactValue, NodeView, NodesQuery, Service, State};
@@ -57,7 +59,11 @@ enum StateFilter {
     Left,
 }
 
-pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn run(
+    args: &Args,
+    service: &dyn Service,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let state = args.state.map(|s| match s {
         StateFilter::Alive => State::Alive,
         StateFilter::Suspect => State::Suspect,
@@ -74,7 +80,12 @@ pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -
 
     // A search for failed nodes should also find those that failed hours ago.
     let all = args.all || matches!(state, Some(State::Down | State::Left));
-    let mut nodes = service.nodes(&NodesQuery { state, all, conditions, order: args.order.clone() })?;
+    let mut nodes = service.nodes(&NodesQuery {
+        state,
+        all,
+        conditions,
+        order: args.order.clone(),
+    })?;
     if let Some(set) = &args.names {
         retain_nodeset(&mut nodes, set, service)?;
     }
@@ -92,19 +103,28 @@ pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -
     let filtered = args.names.is_some() || args.group.is_some() || !args.conditions.is_empty();
     match (&nodes[..], args.state) {
         ([], _) if filtered => output.hint("No matching nodes. See `peermon nodes --all`."),
-        ([], Some(s)) => output.hint(&format!("No nodes in state {}. See `peermon nodes --all`.", format!("{s:?}").to_lowercase())),
+        ([], Some(s)) => output.hint(&format!(
+            "No nodes in state {}. See `peermon nodes --all`.",
+            format!("{s:?}").to_lowercase()
+        )),
         ([], None) => output.hint(
-            "This listen-only daemon knows no nodes yet. Run `peermon invite` on a member, then `peermon join TOKEN` here.",
+            "This listen-only daemon knows no nodes yet. Run `peermon invite` on a member, then \
+             `peermon join TOKEN` here.",
         ),
         ([only], None) if only.this && !filtered => output.hint(
-            "This node has no peers yet. Run `peermon invite` here, then `peermon join TOKEN` on another machine.",
+            "This node has no peers yet. Run `peermon invite` here, then `peermon join TOKEN` on \
+             another machine.",
         ),
         _ => Ok(()),
     }
 }
 
 /// Retains the nodes in the node set `set`. Fails if the set contains an unknown name.
-pub(super) fn retain_nodeset(nodes: &mut Vec<NodeView>, set: &str, service: &dyn Service) -> Result<(), Failure> {
+pub(super) fn retain_nodeset(
+    nodes: &mut Vec<NodeView>,
+    set: &str,
+    service: &dyn Service,
+) -> Result<(), Failure> {
     let mut group_error = None;
     let names = nodeset::unfold_with(set, |group| match group_members(group, service) {
         Ok(names) => Some(names),
@@ -116,7 +136,10 @@ pub(super) fn retain_nodeset(nodes: &mut Vec<NodeView>, set: &str, service: &dyn
     let names: BTreeSet<String> = match (group_error, names) {
         // The group error is more specific than the parser's.
         (Some(e), _) => return Err(e),
-        (None, names) => names.map_err(|e| Failure::new(format!("invalid node set {set:?}: {e}")))?.into_iter().collect(),
+        (None, names) => names
+            .map_err(|e| Failure::new(format!("invalid node set {set:?}: {e}")))?
+            .into_iter()
+            .collect(),
     };
 
     nodes.retain(|n| names.contains(&n.name));
@@ -126,13 +149,24 @@ pub(super) fn retain_nodeset(nodes: &mut Vec<NodeView>, set: &str, service: &dyn
     }
 
     // A node that exists but was removed by another filter is not an error.
-    let all = service.nodes(&NodesQuery { all: true, ..NodesQuery::default() })?;
+    let all = service.nodes(&NodesQuery {
+        all: true,
+        ..NodesQuery::default()
+    })?;
     let known: BTreeSet<&str> = all.iter().map(|n| n.name.as_str()).collect();
-    let unknown = nodeset::fold(names.iter().map(String::as_str).filter(|n| !known.contains(n))).text;
+    let unknown = nodeset::fold(
+        names
+            .iter()
+            .map(String::as_str)
+            .filter(|n| !known.contains(n)),
+    )
+    .text;
     if unknown.is_empty() {
         Ok(())
     } else {
-        Err(Failure::new(format!("no node is named {unknown}; see `peermon nodes --all`")))
+        Err(Failure::new(format!(
+            "no node is named {unknown}; see `peermon nodes --all`"
+        )))
     }
 }
 
@@ -147,7 +181,10 @@ fn group_members(group: &str, service: &dyn Service) -> Result<Vec<String>, Fail
 
     let condition = group::condition(group);
     group::ensure_exists(service, group, &condition)?;
-    let mut members = service.nodes(&NodesQuery { conditions: vec![condition], ..NodesQuery::default() })?;
+    let mut members = service.nodes(&NodesQuery {
+        conditions: vec![condition],
+        ..NodesQuery::default()
+    })?;
     // Ignore the dead entry that a reinstalled machine leaves under the same name.
     members.retain(|m| is_live(m) || !all.iter().any(|n| is_live(n) && n.name == m.name));
 
@@ -168,7 +205,8 @@ fn is_live(node: &NodeView) -> bool {
 fn find_name_conflict<'a>(all: &'a [NodeView], members: &[NodeView]) -> Option<&'a NodeView> {
     let ids: BTreeSet<&str> = members.iter().map(|n| n.id.as_str()).collect();
     let names: BTreeSet<&str> = members.iter().map(|n| n.name.as_str()).collect();
-    all.iter().find(|n| is_live(n) && names.contains(n.name.as_str()) && !ids.contains(n.id.as_str()))
+    all.iter()
+        .find(|n| is_live(n) && names.contains(n.name.as_str()) && !ids.contains(n.id.as_str()))
 }
 
 /// Prints the names as a node set, or nothing if the list is empty.
@@ -176,13 +214,24 @@ fn print_folded(nodes: &[NodeView], output: &mut Output<'_>) -> Result<(), Failu
     let folded = nodeset::fold(nodes.iter().map(|n| n.name.as_str()));
     if !folded.skipped.is_empty() {
         let names: Vec<_> = folded.skipped.iter().map(|n| sanitise(n)).collect();
-        output.hint(&format!("Omitted names that contain node set operators: {}", names.join(" ")))?;
+        output.hint(&format!(
+            "Omitted names that contain node set operators: {}",
+            names.join(" ")
+        ))?;
     }
-    if folded.text.is_empty() { Ok(()) } else { output.line(&sanitise(&folded.text)) }
+    if folded.text.is_empty() {
+        Ok(())
+    } else {
+        output.line(&sanitise(&folded.text))
+    }
 }
 
 /// Prints the table of nodes.
-pub(crate) fn print(nodes: &[NodeView], out: &mut dyn Write, screen: Screen) -> Result<(), Failure> {
+pub(crate) fn print(
+    nodes: &[NodeView],
+    out: &mut dyn Write,
+    screen: Screen,
+) -> Result<(), Failure> {
     let show_source = nodes.iter().any(|n| source(n).is_some());
     let duplicates = duplicate_names(nodes);
     let mut columns = vec![
@@ -216,7 +265,11 @@ pub(crate) fn print(nodes: &[NodeView], out: &mut dyn Write, screen: Screen) -> 
             Some(FactValue::Number(v)) => Some(*v),
             _ => None,
         };
-        let name = Cell::new(&node.name).styled(if node.this { Style::new().bold() } else { Style::new() });
+        let name = Cell::new(&node.name).styled(if node.this {
+            Style::new().bold()
+        } else {
+            Style::new()
+        });
         let mut row = vec![
             name,
             Cell::new(node.state.name()).styled(state_style(node.state)),
@@ -243,7 +296,11 @@ pub(crate) fn print(nodes: &[NodeView], out: &mut dyn Write, screen: Screen) -> 
 
     table.print(out, screen)?;
     if screen.terminal {
-        writeln!(out, "{}", screen.paint(&summary(nodes), Style::new().dimmed()))?;
+        writeln!(
+            out,
+            "{}",
+            screen.paint(&summary(nodes), Style::new().dimmed())
+        )?;
     }
     Ok(())
 }
@@ -259,14 +316,32 @@ fn source(node: &NodeView) -> Option<&str> {
 /// Returns the names used by more than one node.
 fn duplicate_names(nodes: &[NodeView]) -> BTreeSet<&str> {
     let mut seen = BTreeSet::new();
-    nodes.iter().map(|n| n.name.as_str()).filter(|name| !seen.insert(*name)).collect()
+    nodes
+        .iter()
+        .map(|n| n.name.as_str())
+        .filter(|name| !seen.insert(*name))
+        .collect()
 }
 
 fn summary(nodes: &[NodeView]) -> String {
     let count = |s| nodes.iter().filter(|n| n.state == s).count();
-    let states = [State::Alive, State::Suspect, State::Stale, State::Down, State::Left];
-    let parts: Vec<_> = states.into_iter().filter(|s| count(*s) > 0).map(|s| format!("{} {}", count(s), s.name())).collect();
-    let nodes = if nodes.len() == 1 { "1 node".to_string() } else { format!("{} nodes", nodes.len()) };
+    let states = [
+        State::Alive,
+        State::Suspect,
+        State::Stale,
+        State::Down,
+        State::Left,
+    ];
+    let parts: Vec<_> = states
+        .into_iter()
+        .filter(|s| count(*s) > 0)
+        .map(|s| format!("{} {}", count(s), s.name()))
+        .collect();
+    let nodes = if nodes.len() == 1 {
+        "1 node".to_string()
+    } else {
+        format!("{} nodes", nodes.len())
+    };
     format!("{nodes}: {}", parts.join(", "))
 }
 
@@ -309,11 +384,42 @@ mod tests {
         check(&service, &Args::default(), terminal(100), "nodes_100.txt");
         check(&service, &Args::default(), terminal(60), "nodes_60.txt");
         check(&service, &Args::default(), terminal(30), "nodes_30.txt");
-        check(&service, &Args::default(), Screen { colour: true, ..terminal(60) }, "nodes_colour.txt");
-        check(&service, &Args { state: Some(StateFilter::Left), ..Args::default() }, Screen::PIPE, "nodes_none_left.txt");
-        check(&FakeService::alone(), &Args::default(), terminal(80), "nodes_alone.txt");
-        check(&FakeService::empty(), &Args::default(), terminal(80), "nodes_empty.txt");
-        check(&FakeService::duplicate_names(), &Args::default(), terminal(70), "nodes_namesakes.txt");
+        check(
+            &service,
+            &Args::default(),
+            Screen {
+                colour: true,
+                ..terminal(60)
+            },
+            "nodes_colour.txt",
+        );
+        check(
+            &service,
+            &Args {
+                state: Some(StateFilter::Left),
+                ..Args::default()
+            },
+            Screen::PIPE,
+            "nodes_none_left.txt",
+        );
+        check(
+            &FakeService::alone(),
+            &Args::default(),
+            terminal(80),
+            "nodes_alone.txt",
+        );
+        check(
+            &FakeService::empty(),
+            &Args::default(),
+            terminal(80),
+            "nodes_empty.txt",
+        );
+        check(
+            &FakeService::duplicate_names(),
+            &Args::default(),
+            terminal(70),
+            "nodes_namesakes.txt",
+        );
     }
 
     #[test]
@@ -324,31 +430,74 @@ mod tests {
             (out, hints, result.map_err(|e| e.to_string()))
         };
 
-        let folded = Args { fold: true, ..Args::default() };
-        assert_eq!(run(&folded).0, "here-[1-2],replay-busy-with-a-long-name,replay-idle,機械\n");
-        let named = |set: &str| Args { fold: true, names: Some(set.into()), ..Args::default() };
-        assert_eq!(run(&named("here-[1-2]!here-1")), ("here-2\n".into(), String::new(), Ok(())));
-        assert_eq!(run(&Args { state: Some(StateFilter::Down), ..named("here-1") }), (String::new(), String::new(), Ok(())));
+        let folded = Args {
+            fold: true,
+            ..Args::default()
+        };
+        assert_eq!(
+            run(&folded).0,
+            "here-[1-2],replay-busy-with-a-long-name,replay-idle,機械\n"
+        );
+        let named = |set: &str| Args {
+            fold: true,
+            names: Some(set.into()),
+            ..Args::default()
+        };
+        assert_eq!(
+            run(&named("here-[1-2]!here-1")),
+            ("here-2\n".into(), String::new(), Ok(()))
+        );
+        assert_eq!(
+            run(&Args {
+                state: Some(StateFilter::Down),
+                ..named("here-1")
+            }),
+            (String::new(), String::new(), Ok(()))
+        );
 
         let error = run(&named("here-[1-4],x")).2.expect_err("unknown nodes");
-        assert_eq!(error, "no node is named here-[3-4],x; see `peermon nodes --all`");
+        assert_eq!(
+            error,
+            "no node is named here-[3-4],x; see `peermon nodes --all`"
+        );
         let error = run(&named("here-[1-")).2.expect_err("invalid node set");
-        assert!(error.starts_with("invalid node set \"here-[1-\": column 6"), "{error}");
+        assert!(
+            error.starts_with("invalid node set \"here-[1-\": column 6"),
+            "{error}"
+        );
     }
 
     #[test]
     fn name_shared_with_a_live_non_member_conflicts() {
-        let mut all = FakeService::duplicate_names().nodes(&NodesQuery::default()).expect("node list");
+        let mut all = FakeService::duplicate_names()
+            .nodes(&NodesQuery::default())
+            .expect("node list");
         assert_eq!(find_name_conflict(&all, &all), None);
         let members = [all[0].clone()];
-        assert_eq!(find_name_conflict(&all, &members).map(|n| &n.id), Some(&all[1].id));
+        assert_eq!(
+            find_name_conflict(&all, &members).map(|n| &n.id),
+            Some(&all[1].id)
+        );
         all[1].state = State::Down;
-        assert_eq!(find_name_conflict(&all, &members), None, "dead nodes do not conflict");
+        assert_eq!(
+            find_name_conflict(&all, &members),
+            None,
+            "dead nodes do not conflict"
+        );
     }
 
     #[test]
     fn json_has_the_documented_fields() {
-        let (out, hints, result) = capture(Screen::PIPE, |o| run(&Args { json: true, ..Args::default() }, &FakeService::five_nodes(), o));
+        let (out, hints, result) = capture(Screen::PIPE, |o| {
+            run(
+                &Args {
+                    json: true,
+                    ..Args::default()
+                },
+                &FakeService::five_nodes(),
+                o,
+            )
+        });
         result.expect("command succeeds");
         assert_eq!(hints, "");
         let list: serde_json::Value = serde_json::from_str(&out).expect("JSON");
@@ -363,7 +512,16 @@ mod tests {
         assert_eq!(first["vitals"]["cpu.busy"], 0.12);
         assert_eq!(list[4]["age_seconds"], serde_json::Value::Null);
 
-        let (out, _, _) = capture(Screen::PIPE, |o| run(&Args { json: true, ..Args::default() }, &FakeService::empty(), o));
+        let (out, _, _) = capture(Screen::PIPE, |o| {
+            run(
+                &Args {
+                    json: true,
+                    ..Args::default()
+                },
+                &FakeService::empty(),
+                o,
+            )
+        });
         assert_eq!(out, "[]\n");
     }
 }

@@ -1,6 +1,6 @@
 use crate::Failure;
-use crate::output::{Cell, Column, Output, Table, age, bytes, sanitise, rate, short_number};
-use peermon_api::{ProcessView, Service, ProcessesResponse};
+use crate::output::{Cell, Column, Output, Table, age, bytes, rate, sanitise, short_number};
+use peermon_api::{ProcessView, ProcessesResponse, Service};
 
 /// Show the top processes and users on this machine
 ///
@@ -22,21 +22,36 @@ pub(crate) struct Args {
     json: bool,
 }
 
-pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn run(
+    args: &Args,
+    service: &dyn Service,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let usage = service.processes()?;
     if args.json {
         return output.json(&usage);
     }
-    if args.users { print_users(&usage, output) } else { print_processes(&usage, output) }
+    if args.users {
+        print_users(&usage, output)
+    } else {
+        print_processes(&usage, output)
+    }
 }
 
 fn print_processes(usage: &ProcessesResponse, output: &mut Output<'_>) -> Result<(), Failure> {
     if usage.processes.is_empty() {
-        return output.hint("No process data: nothing has been sampled yet, or the `processes` option is off.");
+        return output.hint(
+            "No process data: nothing has been sampled yet, or the `processes` option is off.",
+        );
     }
 
     let gpu_memory = |process: &ProcessView| {
-        let per_gpu: Vec<f64> = usage.gpus.iter().filter(|g| g.pid == process.pid).filter_map(|g| Some(g.mem? as f64)).collect();
+        let per_gpu: Vec<f64> = usage
+            .gpus
+            .iter()
+            .filter(|g| g.pid == process.pid)
+            .filter_map(|g| Some(g.mem? as f64))
+            .collect();
         (!per_gpu.is_empty()).then(|| per_gpu.iter().sum::<f64>())
     };
     let mut columns = vec![
@@ -65,7 +80,10 @@ fn print_processes(usage: &ProcessesResponse, output: &mut Output<'_>) -> Result
         if !usage.gpus.is_empty() {
             cells.push(Cell::optional(gpu_memory(process), bytes));
         }
-        cells.extend([Cell::new(age(process.age_seconds)), Cell::optional(process.command.as_deref(), sanitise)]);
+        cells.extend([
+            Cell::new(age(process.age_seconds)),
+            Cell::optional(process.command.as_deref(), sanitise),
+        ]);
         table.row(cells);
     }
     table.print(output.out, output.screen)
@@ -73,7 +91,9 @@ fn print_processes(usage: &ProcessesResponse, output: &mut Output<'_>) -> Result
 
 fn print_users(usage: &ProcessesResponse, output: &mut Output<'_>) -> Result<(), Failure> {
     if usage.users.is_empty() {
-        return output.hint("No user data: nothing has been sampled yet, or the `processes` option hides users.");
+        return output.hint(
+            "No user data: nothing has been sampled yet, or the `processes` option hides users.",
+        );
     }
 
     let mut table = Table::new(&[
@@ -104,7 +124,9 @@ mod tests {
     use crate::testing::{FakeService, check_text, terminal};
 
     fn ps(users: bool, json: bool, screen: Screen) -> String {
-        let (out, _, result) = capture(screen, |o| run(&Args { users, json }, &FakeService::five_nodes(), o));
+        let (out, _, result) = capture(screen, |o| {
+            run(&Args { users, json }, &FakeService::five_nodes(), o)
+        });
         result.expect("command succeeds");
         out
     }
@@ -118,7 +140,8 @@ mod tests {
 
     #[test]
     fn json_is_one_object() {
-        let v: serde_json::Value = serde_json::from_str(&ps(false, true, Screen::PIPE)).expect("JSON");
+        let v: serde_json::Value =
+            serde_json::from_str(&ps(false, true, Screen::PIPE)).expect("JSON");
         assert_eq!(v["processes"][0]["pid"], 4711);
     }
 }

@@ -1,7 +1,7 @@
 use crate::Failure;
 use crate::output::{self, Cell, Column, Output, Screen, Table, find_metric, seconds};
 use owo_colors::Style;
-use peermon_api::{Aggregation, Series, SeriesResponse, SeriesQuery, Service};
+use peermon_api::{Aggregation, Series, SeriesQuery, SeriesResponse, Service};
 use peermon_model::Unit;
 
 /// Show metric history
@@ -38,7 +38,13 @@ pub(crate) struct Args {
 }
 
 /// Metrics shown when nodes are named.
-const DEFAULT_METRICS: &[&str] = &["cpu.busy", "mem.available", "load.1", "net.rx.rate", "net.tx.rate"];
+const DEFAULT_METRICS: &[&str] = &[
+    "cpu.busy",
+    "mem.available",
+    "load.1",
+    "net.rx.rate",
+    "net.tx.rate",
+];
 /// Metrics shown for the whole cluster: one line per node.
 const DEFAULT_CLUSTER_METRICS: &[&str] = &["cpu.busy"];
 /// Chart width in piped output.
@@ -62,20 +68,39 @@ fn parse_duration(text: &str) -> Result<f64, String> {
     };
     let seconds = digits.trim().parse::<f64>().unwrap_or(f64::NAN) * unit;
     let valid = (seconds.is_finite() && seconds > 0.0).then_some(seconds);
-    valid.ok_or_else(|| format!("invalid duration {text:?}; expected a value such as 90s, 10m or 1h"))
+    valid.ok_or_else(|| {
+        format!("invalid duration {text:?}; expected a value such as 90s, 10m or 1h")
+    })
 }
 
 fn parse_aggregation(text: &str) -> Result<Aggregation, String> {
     let names = Aggregation::ALL.map(Aggregation::name).join(", ");
-    Aggregation::ALL.into_iter().find(|f| f.name() == text).ok_or_else(|| format!("expected one of {names}"))
+    Aggregation::ALL
+        .into_iter()
+        .find(|f| f.name() == text)
+        .ok_or_else(|| format!("expected one of {names}"))
 }
 
-pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -> Result<(), Failure> {
-    let defaults = if args.node.is_empty() { DEFAULT_CLUSTER_METRICS } else { DEFAULT_METRICS };
-    let width = chart_width(output.screen).min((args.last / STEP_MIN) as usize).max(1);
+pub(crate) fn run(
+    args: &Args,
+    service: &dyn Service,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let defaults = if args.node.is_empty() {
+        DEFAULT_CLUSTER_METRICS
+    } else {
+        DEFAULT_METRICS
+    };
+    let width = chart_width(output.screen)
+        .min((args.last / STEP_MIN) as usize)
+        .max(1);
     let query = SeriesQuery {
         node: args.node.clone(),
-        metric: if args.metric.is_empty() { defaults.iter().map(ToString::to_string).collect() } else { args.metric.clone() },
+        metric: if args.metric.is_empty() {
+            defaults.iter().map(ToString::to_string).collect()
+        } else {
+            args.metric.clone()
+        },
         seconds: args.last,
         points: if args.json { args.points } else { Some(width) },
         aggregate: args.aggregate,
@@ -92,11 +117,22 @@ pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -
 }
 
 fn chart_width(screen: Screen) -> usize {
-    screen.width.map_or(CHART_WIDTH, |w| w.saturating_sub(OTHER_COLUMNS_WIDTH).clamp(CHART_WIDTH_MIN, CHART_WIDTH_MAX))
+    screen.width.map_or(CHART_WIDTH, |w| {
+        w.saturating_sub(OTHER_COLUMNS_WIDTH)
+            .clamp(CHART_WIDTH_MIN, CHART_WIDTH_MAX)
+    })
 }
 
-fn print_table(response: &SeriesResponse, args: &Args, output: &mut Output<'_>) -> Result<(), Failure> {
-    let (last, step, aggregate) = (seconds(args.last), seconds(response.step_seconds), args.aggregate.name());
+fn print_table(
+    response: &SeriesResponse,
+    args: &Args,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let (last, step, aggregate) = (
+        seconds(args.last),
+        seconds(response.step_seconds),
+        args.aggregate.name(),
+    );
     let mut table = Table::new(&[
         Column::text("NODE", 250).shrinks_to(8),
         Column::text("METRIC", 255),
@@ -122,10 +158,17 @@ fn print_table(response: &SeriesResponse, args: &Args, output: &mut Output<'_>) 
     }
     table.print(output.out, output.screen)?;
 
-    let is_empty = response.series.iter().all(|s| s.values.iter().all(Option::is_none));
+    let is_empty = response
+        .series
+        .iter()
+        .all(|s| s.values.iter().all(Option::is_none));
     match is_empty {
-        true => output.hint(&format!("No samples in the last {last}. The daemon may have just started.")),
-        false => output.hint(&format!("Last {last}; each point is the {aggregate} over {step}.")),
+        true => output.hint(&format!(
+            "No samples in the last {last}. The daemon may have just started."
+        )),
+        false => output.hint(&format!(
+            "Last {last}; each point is the {aggregate} over {step}."
+        )),
     }
 }
 
@@ -151,7 +194,11 @@ mod tests {
     use crate::testing::{FakeService, check_text, terminal};
 
     fn args(nodes: &[&str]) -> Args {
-        Args { node: nodes.iter().map(ToString::to_string).collect(), last: 300.0, ..Args::default() }
+        Args {
+            node: nodes.iter().map(ToString::to_string).collect(),
+            last: 300.0,
+            ..Args::default()
+        }
     }
 
     fn render(args: &Args, screen: Screen) -> String {
@@ -163,26 +210,57 @@ mod tests {
     #[test]
     fn output_matches_golden_files() {
         check_text("series_pipe.txt", &render(&args(&["here-1"]), Screen::PIPE));
-        check_text("series_80.txt", &render(&args(&["here-1", "機械"]), terminal(80)));
-        check_text("series_40.txt", &render(&Args { aggregate: Aggregation::Max, ..args(&[]) }, terminal(40)));
-        check_text("series_nothing.txt", &render(&args(&["機械"]), terminal(100)));
+        check_text(
+            "series_80.txt",
+            &render(&args(&["here-1", "機械"]), terminal(80)),
+        );
+        check_text(
+            "series_40.txt",
+            &render(
+                &Args {
+                    aggregate: Aggregation::Max,
+                    ..args(&[])
+                },
+                terminal(40),
+            ),
+        );
+        check_text(
+            "series_nothing.txt",
+            &render(&args(&["機械"]), terminal(100)),
+        );
     }
 
     #[test]
     fn json_has_the_requested_points() {
-        let args = Args { json: true, points: Some(4), metric: vec!["load.1".into()], ..args(&["here-1"]) };
+        let args = Args {
+            json: true,
+            points: Some(4),
+            metric: vec!["load.1".into()],
+            ..args(&["here-1"])
+        };
         let (out, _, _) = capture(Screen::PIPE, |o| run(&args, &FakeService::five_nodes(), o));
         let v: serde_json::Value = serde_json::from_str(&out).expect("JSON");
-        assert_eq!((&v["step_seconds"], v["series"][0]["values"].as_array().map(Vec::len)), (&75.0.into(), Some(4)));
+        assert_eq!(
+            (
+                &v["step_seconds"],
+                v["series"][0]["values"].as_array().map(Vec::len)
+            ),
+            (&75.0.into(), Some(4))
+        );
         assert_eq!(v["series"][0]["metric"], "load.1");
     }
 
     #[test]
     fn parses_durations_and_aggregations() {
-        for (text, seconds) in
-            [("90", Some(90.0)), ("90s", Some(90.0)), ("1.5 h", Some(5400.0)), ("10m", Some(600.0)), ("2min", Some(120.0))]
-                .into_iter()
-                .chain(["", "0", "-5m", "m", "10 parsecs", "NaN", "infs", "1e999h"].map(|bad| (bad, None)))
+        for (text, seconds) in [
+            ("90", Some(90.0)),
+            ("90s", Some(90.0)),
+            ("1.5 h", Some(5400.0)),
+            ("10m", Some(600.0)),
+            ("2min", Some(120.0)),
+        ]
+        .into_iter()
+        .chain(["", "0", "-5m", "m", "10 parsecs", "NaN", "infs", "1e999h"].map(|bad| (bad, None)))
         {
             assert_eq!(parse_duration(text).ok(), seconds, "{text:?}");
         }
@@ -192,12 +270,21 @@ mod tests {
     #[test]
     fn sparklines_scale_from_zero_to_the_maximum() {
         for (metric, values, expected) in [
-            ("cpu.busy", &[Some(0.0), Some(0.5), Some(1.0), None, Some(2.0)][..], "▁▄█ █"),
+            (
+                "cpu.busy",
+                &[Some(0.0), Some(0.5), Some(1.0), None, Some(2.0)][..],
+                "▁▄█ █",
+            ),
             ("load.1", &[Some(0.0), Some(2.0), Some(16.0)], "▁▁█"),
             ("load.1", &[Some(0.0), None], "▁ "),
             ("my.own", &[], ""),
         ] {
-            let s = Series { node: String::new(), id: String::new(), metric: metric.into(), values: values.to_vec() };
+            let s = Series {
+                node: String::new(),
+                id: String::new(),
+                metric: metric.into(),
+                values: values.to_vec(),
+            };
             assert_eq!(sparkline(&s), expected, "{metric} {values:?}");
         }
     }

@@ -19,7 +19,11 @@ pub(crate) struct Args {
     json: bool,
 }
 
-pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn run(
+    args: &Args,
+    service: &dyn Service,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let node = service.node(&args.node)?;
     if args.json {
         return output.json(&node);
@@ -34,22 +38,42 @@ fn print_summary(node: &NodeView, output: &mut Output<'_>) -> Result<(), Failure
     let screen = output.screen;
     let suffix = if node.this { " (this node)" } else { "" };
     let state = screen.paint(node.state.name(), state_style(node.state));
-    output.line(&format!("{}{suffix}, {state} for {}", screen.paint(&sanitise(&node.name), Style::new().bold()), seconds(node.state_seconds)))?;
+    output.line(&format!(
+        "{}{suffix}, {state} for {}",
+        screen.paint(&sanitise(&node.name), Style::new().bold()),
+        seconds(node.state_seconds)
+    ))?;
 
-    let addresses = if node.addresses.is_empty() { "none known".to_string() } else { node.addresses.join(", ") };
-    let freshness = node.age_seconds.map_or("none received yet".to_string(), |a| format!("{} old", age(a)));
+    let addresses = if node.addresses.is_empty() {
+        "none known".to_string()
+    } else {
+        node.addresses.join(", ")
+    };
+    let freshness = node
+        .age_seconds
+        .map_or("none received yet".to_string(), |a| {
+            format!("{} old", age(a))
+        });
     let mut lines = vec![
         ("id", node.id.clone()),
         ("zone", node.zone.clone()),
         ("addresses", addresses),
-        ("metrics", format!("{freshness}, published every {}", seconds(node.period_seconds))),
+        (
+            "metrics",
+            format!(
+                "{freshness}, published every {}",
+                seconds(node.period_seconds)
+            ),
+        ),
         ("incarnation", node.incarnation.to_string()),
     ];
     if let Some(reason) = &node.avoided {
         lines.push(("avoided", format!("by this node: {reason}")));
     }
     for notice in &node.notices {
-        let duration = notice.seconds.map_or_else(String::new, |s| format!(", for {}", seconds(s)));
+        let duration = notice
+            .seconds
+            .map_or_else(String::new, |s| format!(", for {}", seconds(s)));
         match notice.topic.strip_prefix("health.") {
             Some(_) => lines.push(("unhealthy", format!("{}{duration}", notice.text))),
             None => lines.push(("notice", format!("{}: {}", notice.topic, notice.text))),
@@ -67,13 +91,17 @@ fn print_vitals(node: &NodeView, output: &mut Output<'_>) -> Result<(), Failure>
         return Ok(());
     }
 
-    let mut table =
-        Table::new(&[Column::text("  VITAL", 255), Column::number("VALUE", 255), Column::text("DESCRIPTION", 10).wraps_to(20)]);
+    let mut table = Table::new(&[
+        Column::text("  VITAL", 255),
+        Column::number("VALUE", 255),
+        Column::text("DESCRIPTION", 10).wraps_to(20),
+    ]);
     for (name, value) in &node.vitals {
         table.row(vec![
             Cell::new(format!("  {name}")),
             Cell::new(output::value(name, *value)),
-            Cell::new(find_metric(name).map_or("Custom metric.", |a| &a.help)).styled(Style::new().dimmed()),
+            Cell::new(find_metric(name).map_or("Custom metric.", |a| &a.help))
+                .styled(Style::new().dimmed()),
         ]);
     }
 
@@ -86,7 +114,10 @@ fn print_facts(node: &NodeView, output: &mut Output<'_>) -> Result<(), Failure> 
         return Ok(());
     }
 
-    let mut table = Table::new(&[Column::text("  FACT", 255), Column::text("VALUE", 255).wraps_to(20)]);
+    let mut table = Table::new(&[
+        Column::text("  FACT", 255),
+        Column::text("VALUE", 255).wraps_to(20),
+    ]);
     for (name, value) in &node.facts {
         let value = match value {
             FactValue::Text(t) => t.clone(),
@@ -106,7 +137,16 @@ mod tests {
     use crate::testing::{FakeService, check_text, terminal};
 
     fn show(node: &str, json: bool, screen: Screen) -> (String, Result<(), Failure>) {
-        let (out, _, result) = capture(screen, |o| run(&Args { node: node.to_string(), json }, &FakeService::five_nodes(), o));
+        let (out, _, result) = capture(screen, |o| {
+            run(
+                &Args {
+                    node: node.to_string(),
+                    json,
+                },
+                &FakeService::five_nodes(),
+                o,
+            )
+        });
         (out, result)
     }
 
@@ -119,13 +159,17 @@ mod tests {
 
     #[test]
     fn json_is_one_object() {
-        let v: serde_json::Value = serde_json::from_str(&show("here-1", true, Screen::PIPE).0).expect("JSON");
+        let v: serde_json::Value =
+            serde_json::from_str(&show("here-1", true, Screen::PIPE).0).expect("JSON");
         assert_eq!(v["notices"][0]["topic"], "maintenance");
     }
 
     #[test]
     fn unknown_node_is_an_error() {
         let (_, result) = show("missing", false, Screen::PIPE);
-        assert_eq!(result.expect_err("no such node").to_string(), "unknown node missing; see `peermon nodes`");
+        assert_eq!(
+            result.expect_err("no such node").to_string(),
+            "unknown node missing; see `peermon nodes`"
+        );
     }
 }

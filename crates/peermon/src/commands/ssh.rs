@@ -1,9 +1,9 @@
 use crate::Failure;
-use crate::selection::{SelectionArgs, connect_hosts};
-use crate::claiming::{ClaimArgs, release, choose_request};
+use crate::claiming::{ClaimArgs, choose_request, release};
 use crate::output::Output;
+use crate::selection::{SelectionArgs, connect_hosts};
 use crate::signals;
-use peermon_api::{BestResponse, BestNode, BestQuery, ClaimRequest, ClaimTerms, Service};
+use peermon_api::{BestNode, BestQuery, BestResponse, ClaimRequest, ClaimTerms, Service};
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -47,9 +47,16 @@ const PROXY_CANDIDATES: usize = 3;
 /// Connection timeout per address.
 const PROXY_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn run(
+    args: &Args,
+    service: &dyn Service,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     if let Some(port) = args.proxy {
-        let query = BestQuery { include_nodes: true, ..args.selection.query(Some(PROXY_CANDIDATES)) };
+        let query = BestQuery {
+            include_nodes: true,
+            ..args.selection.query(Some(PROXY_CANDIDATES))
+        };
         let response = args.claiming.choose(service, &query, Some(1), output)?;
         let claimed = response.claims.first().map(|c| c.number);
 
@@ -58,7 +65,14 @@ pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -
             // Move the claim to the node that accepted the connection.
             Ok((_, rank)) if *rank > 0 => {
                 release(service, claimed);
-                claimed.and_then(|_| claim_fallback(service, &args.claiming, &args.selection, &response.best[*rank].id))
+                claimed.and_then(|_| {
+                    claim_fallback(
+                        service,
+                        &args.claiming,
+                        &args.selection,
+                        &response.best[*rank].id,
+                    )
+                })
             }
             Ok(_) => claimed,
             Err(_) => {
@@ -72,13 +86,24 @@ pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -
         return result;
     }
 
-    let query = BestQuery { n: 1, ..args.selection.query(Some(1)) };
+    let query = BestQuery {
+        n: 1,
+        ..args.selection.query(Some(1))
+    };
     let response = args.claiming.choose(service, &query, None, output)?;
-    exec_ssh(&connect_hosts(service, &response.best[..1], args.addresses)?[0], &args.arguments, output)
+    exec_ssh(
+        &connect_hosts(service, &response.best[..1], args.addresses)?[0],
+        &args.arguments,
+        output,
+    )
 }
 
 /// Replaces this process with ssh. Returns only on error.
-pub(super) fn exec_ssh(host: &str, arguments: &[OsString], output: &mut Output<'_>) -> Result<(), Failure> {
+pub(super) fn exec_ssh(
+    host: &str,
+    arguments: &[OsString],
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     output.out.flush()?;
     let e = Command::new("ssh").arg(host).args(arguments).exec();
     Err(Failure::new(describe_spawn_error(&e)))
@@ -86,17 +111,36 @@ pub(super) fn exec_ssh(host: &str, arguments: &[OsString], output: &mut Output<'
 
 /// Formats the error for a failure to start ssh.
 pub(super) fn describe_spawn_error(e: &io::Error) -> String {
-    format!("cannot run ssh: {e}; install an OpenSSH client, or use `peermon best` with another program")
+    format!(
+        "cannot run ssh: {e}; install an OpenSSH client, or use `peermon best` with another \
+         program"
+    )
 }
 
 /// Claims the node `id` and returns the claim number.
-fn claim_fallback(service: &dyn Service, claiming: &ClaimArgs, selection: &SelectionArgs, id: &str) -> Option<u16> {
+fn claim_fallback(
+    service: &dyn Service,
+    claiming: &ClaimArgs,
+    selection: &SelectionArgs,
+    id: &str,
+) -> Option<u16> {
     let request = choose_request(selection.query(Some(1)), claiming.claim, None);
     let resources = request.amounts().ok()?;
-    let claim =
-        ClaimTerms { cpus: Some(resources.cpus), mem: Some(resources.mem), gpus: Some(resources.gpus), seconds: request.claim.seconds };
+    let claim = ClaimTerms {
+        cpus: Some(resources.cpus),
+        mem: Some(resources.mem),
+        gpus: Some(resources.gpus),
+        seconds: request.claim.seconds,
+    };
     // A failed claim must not prevent the login.
-    service.claim(&ClaimRequest { node: Some(id.to_string()), number: None, claim }).ok().map(|c| c.number)
+    service
+        .claim(&ClaimRequest {
+            node: Some(id.to_string()),
+            number: None,
+            claim,
+        })
+        .ok()
+        .map(|c| c.number)
 }
 
 /// Connects to the first reachable node. Returns the stream and the node's index in the ranking.
@@ -119,14 +163,26 @@ fn connect(response: &BestResponse, port: u16) -> Result<(TcpStream, usize), Fai
         errors.push(format!("{} ({error})", node.name));
     }
 
-    Err(Failure::new(format!("cannot connect to port {port} on {}; check that an ssh server is running", errors.join(", "))))
+    Err(Failure::new(format!(
+        "cannot connect to port {port} on {}; check that an ssh server is running",
+        errors.join(", ")
+    )))
 }
 
 /// Returns the node's distinct addresses, preferred address first.
 fn addresses(response: &BestResponse, node: &BestNode) -> Vec<IpAddr> {
     let view = response.nodes.iter().find(|n| n.id == node.id);
-    let advertised = view.into_iter().flat_map(|n| &n.addresses).filter_map(|a| Some(a.parse::<SocketAddr>().ok()?.ip()));
-    let mut ips: Vec<IpAddr> = node.address.parse().ok().into_iter().chain(advertised).collect();
+    let advertised = view
+        .into_iter()
+        .flat_map(|n| &n.addresses)
+        .filter_map(|a| Some(a.parse::<SocketAddr>().ok()?.ip()));
+    let mut ips: Vec<IpAddr> = node
+        .address
+        .parse()
+        .ok()
+        .into_iter()
+        .chain(advertised)
+        .collect();
     let mut seen = BTreeSet::new();
     ips.retain(|ip| seen.insert(*ip));
     ips
@@ -200,19 +256,36 @@ mod tests {
         let port = listener.local_addr().expect("an address").port();
 
         // Nothing listens on 127.0.0.2.
-        let mut response =
-            BestResponse { best: vec![node("a", ""), node("b", "127.0.0.2"), node("c", "127.0.0.1")], ..BestResponse::default() };
+        let mut response = BestResponse {
+            best: vec![
+                node("a", ""),
+                node("b", "127.0.0.2"),
+                node("c", "127.0.0.1"),
+            ],
+            ..BestResponse::default()
+        };
         assert_eq!(connect(&response, port).expect("third node accepts").1, 2);
 
         response.best.truncate(2);
-        let error = connect(&response, port).expect_err("no reachable node").to_string();
-        assert!(error.contains("a (no address), b (") && error.contains("ssh server"), "{error}");
+        let error = connect(&response, port)
+            .expect_err("no reachable node")
+            .to_string();
+        assert!(
+            error.contains("a (no address), b (") && error.contains("ssh server"),
+            "{error}"
+        );
 
         // A multihomed node whose first address is unreachable.
-        let mut view = crate::testing::FakeService::five_nodes().nodes(&peermon_api::NodesQuery::default()).expect("nodes").remove(0);
+        let mut view = crate::testing::FakeService::five_nodes()
+            .nodes(&peermon_api::NodesQuery::default())
+            .expect("nodes")
+            .remove(0);
         view.id.clone_from(&response.best[0].id);
         view.addresses = vec!["255.255.255.255:9".into(), "127.0.0.1:9".into()];
         response.nodes = vec![view];
-        assert_eq!(connect(&response, port).expect("second address accepts").1, 0);
+        assert_eq!(
+            connect(&response, port).expect("second address accepts").1,
+            0
+        );
     }
 }

@@ -19,7 +19,11 @@ pub(crate) struct Args {
     json: bool,
 }
 
-pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn run(
+    args: &Args,
+    service: &dyn Service,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let status = service.status()?;
     if args.json {
         return output.json(&status);
@@ -32,7 +36,9 @@ pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -
 }
 
 fn print_summary(status: &Status, output: &mut Output<'_>) -> Result<(), Failure> {
-    let name = output.screen.paint(&crate::output::sanitise(&status.name), Style::new().bold());
+    let name = output
+        .screen
+        .paint(&crate::output::sanitise(&status.name), Style::new().bold());
     output.line(&format!(
         "{name}: peermon {}, up for {}, incarnation {}",
         status.version,
@@ -40,40 +46,104 @@ fn print_summary(status: &Status, output: &mut Output<'_>) -> Result<(), Failure
         status.incarnation
     ))?;
 
-    let or_none = |list: &[String]| if list.is_empty() { "none".to_string() } else { list.join(", ") };
+    let or_none = |list: &[String]| {
+        if list.is_empty() {
+            "none".to_string()
+        } else {
+            list.join(", ")
+        }
+    };
     // List states in lifecycle order.
     let known = ["alive", "suspect", "stale", "down", "left"];
-    let others = status.nodes.keys().map(String::as_str).filter(|k| !known.contains(k));
-    let states = known.into_iter().chain(others).filter_map(|k| Some((k, *status.nodes.get(k)?))).filter(|(_, n)| *n > 0);
+    let others = status
+        .nodes
+        .keys()
+        .map(String::as_str)
+        .filter(|k| !known.contains(k));
+    let states = known
+        .into_iter()
+        .chain(others)
+        .filter_map(|k| Some((k, *status.nodes.get(k)?)))
+        .filter(|(_, n)| *n > 0);
     let nodes: Vec<_> = states.map(|(k, n)| format!("{n} {k}")).collect();
     let ages = match (status.age_mean_seconds, status.age_max_seconds) {
         (Some(mean), Some(max)) => format!("mean {}, max {}", age(mean), age(max)),
         _ => "no metrics yet".to_string(),
     };
-    let cpu = status.cpu_ratio.map_or("CPU not measured yet".to_string(), |c| format!("{:.2}% of one core", c * 100.0));
-    let memory = status.resident_bytes.map_or(String::new(), |b| format!(", {} of memory", bytes(b as f64)));
-    let clock = if status.clock_locked { "synchronised" } else { "not synchronised yet" };
+    let cpu = status
+        .cpu_ratio
+        .map_or("CPU not measured yet".to_string(), |c| {
+            format!("{:.2}% of one core", c * 100.0)
+        });
+    let memory = status.resident_bytes.map_or(String::new(), |b| {
+        format!(", {} of memory", bytes(b as f64))
+    });
+    let clock = if status.clock_locked {
+        "synchronised"
+    } else {
+        "not synchronised yet"
+    };
 
     output.entry("id", &status.id)?;
-    output.entry("gossip", &format!("{}, every {}", or_none(&status.listen), seconds(status.period_seconds)))?;
-    let traffic_limit = status.pace.budget_bytes.map_or("no limit".to_string(), |b| format!("budget {}", rate(b)));
-    output.entry("traffic", &format!("about {} ({traffic_limit})", rate(status.pace.cost_bytes)))?;
-    let (mean, max) = (age(status.pace.age_mean_seconds), age(status.pace.age_max_seconds));
-    output.entry("target age", &format!("mean {mean}, max {max} without packet loss"))?;
+    output.entry(
+        "gossip",
+        &format!(
+            "{}, every {}",
+            or_none(&status.listen),
+            seconds(status.period_seconds)
+        ),
+    )?;
+    let traffic_limit = status
+        .pace
+        .budget_bytes
+        .map_or("no limit".to_string(), |b| format!("budget {}", rate(b)));
+    output.entry(
+        "traffic",
+        &format!("about {} ({traffic_limit})", rate(status.pace.cost_bytes)),
+    )?;
+    let (mean, max) = (
+        age(status.pace.age_mean_seconds),
+        age(status.pace.age_max_seconds),
+    );
+    output.entry(
+        "target age",
+        &format!("mean {mean}, max {max} without packet loss"),
+    )?;
     output.entry("api", &or_none(&status.api))?;
-    output.entry("nodes", &if nodes.is_empty() { "none".to_string() } else { nodes.join(", ") })?;
+    output.entry(
+        "nodes",
+        &if nodes.is_empty() {
+            "none".to_string()
+        } else {
+            nodes.join(", ")
+        },
+    )?;
     output.entry("metric age", &ages)?;
     output.entry("usage", &format!("{cpu}{memory}"))?;
 
-    let budget = status.budget.cpu_ratio.map_or("no limit".to_string(), |b| format!("{}% of one core", (b * 1e4).round() / 100.0));
+    let budget = status.budget.cpu_ratio.map_or("no limit".to_string(), |b| {
+        format!("{}% of one core", (b * 1e4).round() / 100.0)
+    });
     let throttling = match &status.budget.reason {
-        Some(reason) => format!("; low-priority collectors slowed {:.1}x: {reason}", status.budget.slowdown),
+        Some(reason) => format!(
+            "; low-priority collectors slowed {:.1}x: {reason}",
+            status.budget.slowdown
+        ),
         None => String::new(),
     };
     output.entry("CPU budget", &format!("{budget}{throttling}"))?;
-    output.entry("clock", &format!("{clock}, offset {}", seconds(status.clock_error_seconds)))?;
+    output.entry(
+        "clock",
+        &format!("{clock}, offset {}", seconds(status.clock_error_seconds)),
+    )?;
     if !status.seeds_waiting.is_empty() {
-        output.entry("waiting for", &format!("{} (no response yet; retrying)", status.seeds_waiting.join(", ")))?;
+        output.entry(
+            "waiting for",
+            &format!(
+                "{} (no response yet; retrying)",
+                status.seeds_waiting.join(", ")
+            ),
+        )?;
     }
     Ok(())
 }
@@ -103,7 +173,11 @@ fn print_links(status: &Status, output: &mut Output<'_>) -> Result<(), Failure> 
 }
 
 fn print_collectors(status: &Status, all: bool, output: &mut Output<'_>) -> Result<(), Failure> {
-    let shown: Vec<_> = status.collectors.iter().filter(|c| all || c.failure.is_some()).collect();
+    let shown: Vec<_> = status
+        .collectors
+        .iter()
+        .filter(|c| all || c.failure.is_some())
+        .collect();
     if shown.is_empty() {
         return Ok(());
     }
@@ -119,8 +193,17 @@ fn print_collectors(status: &Status, all: bool, output: &mut Output<'_>) -> Resu
             Some(f) => Cell::new(f).styled(Style::new().red()),
             None => Cell::new("none"),
         };
-        let interval = if collector.interval_seconds > 0.0 { Cell::new(seconds(collector.interval_seconds)) } else { Cell::new("every round") };
-        table.row(vec![Cell::new(format!("  {}", collector.name)), Cell::new(seconds(collector.seconds)), interval, failure]);
+        let interval = if collector.interval_seconds > 0.0 {
+            Cell::new(seconds(collector.interval_seconds))
+        } else {
+            Cell::new("every round")
+        };
+        table.row(vec![
+            Cell::new(format!("  {}", collector.name)),
+            Cell::new(seconds(collector.seconds)),
+            interval,
+            failure,
+        ]);
     }
 
     output.line("")?;
@@ -131,16 +214,26 @@ fn print_counters(status: &Status, all: bool, output: &mut Output<'_>) -> Result
     // By default, show only error counters. A 404 is the client's error, not the daemon's.
     let not_found = "http.refused.not_found";
     let is_error_counter = |name: &str| {
-        name != not_found && ["drop", "lost", "fail", "reject", "refused", "error"].iter().any(|w| name.contains(w))
+        name != not_found
+            && ["drop", "lost", "fail", "reject", "refused", "error"]
+                .iter()
+                .any(|w| name.contains(w))
     };
-    let shown: Vec<_> = status.counters.iter().filter(|(name, n)| all || (**n > 0 && is_error_counter(name))).collect();
+    let shown: Vec<_> = status
+        .counters
+        .iter()
+        .filter(|(name, n)| all || (**n > 0 && is_error_counter(name)))
+        .collect();
     if shown.is_empty() {
         return Ok(());
     }
 
     let mut table = Table::new(&[Column::text("  COUNTER", 255), Column::number("TOTAL", 255)]);
     for (name, n) in shown {
-        table.row(vec![Cell::new(format!("  {name}")), Cell::new(n.to_string())]);
+        table.row(vec![
+            Cell::new(format!("  {name}")),
+            Cell::new(n.to_string()),
+        ]);
     }
 
     output.line("")?;
@@ -156,18 +249,42 @@ mod tests {
     #[test]
     fn output_matches_golden_files() {
         let check = |args: Args, screen, file| {
-            let (out, hints, result) = capture(screen, |o| run(&args, &FakeService::five_nodes(), o));
+            let (out, hints, result) =
+                capture(screen, |o| run(&args, &FakeService::five_nodes(), o));
             result.expect("command succeeds");
             assert_eq!(hints, "");
             check_text(file, &out);
         };
-        check(Args { all: false, json: false }, Screen::PIPE, "status_pipe.txt");
-        check(Args { all: true, json: false }, terminal(60), "status_all_60.txt");
+        check(
+            Args {
+                all: false,
+                json: false,
+            },
+            Screen::PIPE,
+            "status_pipe.txt",
+        );
+        check(
+            Args {
+                all: true,
+                json: false,
+            },
+            terminal(60),
+            "status_all_60.txt",
+        );
     }
 
     #[test]
     fn json_is_one_object() {
-        let (out, _, _) = capture(Screen::PIPE, |o| run(&Args { all: false, json: true }, &FakeService::five_nodes(), o));
+        let (out, _, _) = capture(Screen::PIPE, |o| {
+            run(
+                &Args {
+                    all: false,
+                    json: true,
+                },
+                &FakeService::five_nodes(),
+                o,
+            )
+        });
         let v: serde_json::Value = serde_json::from_str(&out).expect("JSON");
         assert_eq!(v["nodes"]["alive"], 3);
         assert_eq!(v["counters"]["gossip.dropped.replayed"], 2);

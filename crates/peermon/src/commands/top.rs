@@ -6,7 +6,7 @@ use crate::process;
 use clap::ValueEnum;
 use peermon_api::Service;
 use peermon_client::Target;
-use peermon_tui::{ColourDepth, Options, ReportError, REFRESH_INTERVALS, Theme};
+use peermon_tui::{ColourDepth, Options, REFRESH_INTERVALS, ReportError, Theme};
 use std::io::IsTerminal;
 use std::path::Path;
 use std::sync::Arc;
@@ -69,12 +69,19 @@ enum ThemeArg {
 }
 
 fn parse_refresh(text: &str) -> Result<f64, String> {
-    let (min, max) = (REFRESH_INTERVALS[0], REFRESH_INTERVALS[REFRESH_INTERVALS.len() - 1]);
+    let (min, max) = (
+        REFRESH_INTERVALS[0],
+        REFRESH_INTERVALS[REFRESH_INTERVALS.len() - 1],
+    );
     let seconds = text.parse().ok().filter(|s| (min..=max).contains(s));
     seconds.ok_or_else(|| format!("expected {min} to {max} seconds"))
 }
 
-pub(crate) fn run(args: &Args, connection: &ConnectArgs, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn run(
+    args: &Args,
+    connection: &ConnectArgs,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let client = connect(connection)?;
     let options = Options {
         endpoint: format!("the daemon at {}", client.target()),
@@ -93,8 +100,10 @@ pub(crate) fn run(args: &Args, connection: &ConnectArgs, output: &mut Output<'_>
 
     output.out.flush()?;
     // A Unix socket implies a local daemon unless it is forwarded, which `read_details` detects.
-    let read_details = matches!(client.target(), Target::Unix(_))
-        .then(|| -> peermon_tui::ProcessInspector { Arc::new(|pid, seconds| process::read_details(Path::new("/proc"), pid, seconds)) });
+    let read_details =
+        matches!(client.target(), Target::Unix(_)).then(|| -> peermon_tui::ProcessInspector {
+            Arc::new(|pid, seconds| process::read_details(Path::new("/proc"), pid, seconds))
+        });
     peermon_tui::run(Arc::new(client), &options, !args.no_mouse, read_details).map_err(Failure::new)
 }
 
@@ -115,7 +124,12 @@ fn options(args: &Args) -> Options {
     }
 }
 
-fn print(args: &Args, options: &Options, service: &dyn Service, output: &mut Output<'_>) -> Result<(), Failure> {
+fn print(
+    args: &Args,
+    options: &Options,
+    service: &dyn Service,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let to_failure = |p: ReportError| match p {
         ReportError::Daemon(e) => e.into(),
         ReportError::Option(message) => Failure::new(message),
@@ -125,7 +139,10 @@ fn print(args: &Args, options: &Options, service: &dyn Service, output: &mut Out
         return output.json(&peermon_tui::report(service, options).map_err(to_failure)?);
     }
 
-    let columns = output.screen.width.map_or(PIPE_COLUMNS, |w| w.min(500) as u16);
+    let columns = output
+        .screen
+        .width
+        .map_or(PIPE_COLUMNS, |w| w.min(500) as u16);
     let text = peermon_tui::render_text(service, options, columns).map_err(to_failure)?;
     Ok(output.out.write_all(text.as_bytes())?)
 }
@@ -137,7 +154,9 @@ mod tests {
     use crate::testing::{FakeService, check_text, terminal};
 
     fn once(args: &Args, screen: Screen) -> (String, Result<(), Failure>) {
-        let (out, hints, result) = capture(screen, |o| print(args, &options(args), &FakeService::five_nodes(), o));
+        let (out, hints, result) = capture(screen, |o| {
+            print(args, &options(args), &FakeService::five_nodes(), o)
+        });
         assert_eq!(hints, "");
         (out, result)
     }
@@ -146,32 +165,78 @@ mod tests {
     fn once_is_plain_text() {
         check_text("top_pipe.txt", &once(&Args::default(), Screen::PIPE).0);
         check_text("top_60.txt", &once(&Args::default(), terminal(60)).0);
-        let zones = Args { group: Some("room".into()), sort: Some("-mem".into()), ..Args::default() };
+        let zones = Args {
+            group: Some("room".into()),
+            sort: Some("-mem".into()),
+            ..Args::default()
+        };
         check_text("top_group_80.txt", &once(&zones, terminal(80)).0);
     }
 
     #[test]
     fn json_is_one_object() {
-        let busy = Args { condition: Some("cpu.busy > 0.5%".into()), sort: Some("cpu".into()), json: true, ..Args::default() };
+        let busy = Args {
+            condition: Some("cpu.busy > 0.5%".into()),
+            sort: Some("cpu".into()),
+            json: true,
+            ..Args::default()
+        };
         let (out, result) = once(&busy, Screen::PIPE);
         result.expect("command succeeds");
         let v: serde_json::Value = serde_json::from_str(&out).expect("JSON");
-        let names: Vec<_> = v["nodes"].as_array().expect("nodes").iter().filter_map(|n| n["name"].as_str()).collect();
+        let names: Vec<_> = v["nodes"]
+            .as_array()
+            .expect("nodes")
+            .iter()
+            .filter_map(|n| n["name"].as_str())
+            .collect();
         assert_eq!(names, ["replay-busy-with-a-long-name", "here-2", "here-1"]);
-        assert_eq!((&v["totals"]["up"], &v["totals"]["down"]), (&3.into(), &1.into()));
+        assert_eq!(
+            (&v["totals"]["up"], &v["totals"]["down"]),
+            (&3.into(), &1.into())
+        );
         assert_eq!(v["best"][0], "02".repeat(32));
     }
 
     #[test]
     fn invalid_options_are_reported() {
         for (args, expected) in [
-            (Args { sort: Some("speed".into()), ..Args::default() }, &["\"speed\"", "cpu, mem"][..]),
-            (Args { map: Some("name".into()), ..Args::default() }, &["\"name\"", "no scale"]),
-            (Args { columns: vec!["cpu".into(), "x".into()], ..Args::default() }, &["\"x\""]),
-            (Args { condition: Some("cpu.bsuy > 1".into()), ..Args::default() }, &["--where: column 1", "^^^^^^^^", "cpu.busy"]),
+            (
+                Args {
+                    sort: Some("speed".into()),
+                    ..Args::default()
+                },
+                &["\"speed\"", "cpu, mem"][..],
+            ),
+            (
+                Args {
+                    map: Some("name".into()),
+                    ..Args::default()
+                },
+                &["\"name\"", "no scale"],
+            ),
+            (
+                Args {
+                    columns: vec!["cpu".into(), "x".into()],
+                    ..Args::default()
+                },
+                &["\"x\""],
+            ),
+            (
+                Args {
+                    condition: Some("cpu.bsuy > 1".into()),
+                    ..Args::default()
+                },
+                &["--where: column 1", "^^^^^^^^", "cpu.busy"],
+            ),
         ] {
-            let message = once(&args, Screen::PIPE).1.map_or_else(|e| e.to_string(), |()| String::new());
-            assert!(expected.iter().all(|p| message.contains(p)), "{args:?}: {message}");
+            let message = once(&args, Screen::PIPE)
+                .1
+                .map_or_else(|e| e.to_string(), |()| String::new());
+            assert!(
+                expected.iter().all(|p| message.contains(p)),
+                "{args:?}: {message}"
+            );
         }
     }
 }

@@ -18,7 +18,11 @@ pub(crate) struct Args {
     json: bool,
 }
 
-pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn run(
+    args: &Args,
+    service: &dyn Service,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let zones = service.zones()?;
     if args.json {
         return output.json(&zones);
@@ -40,10 +44,20 @@ pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -
         Column::text("RELAYS", 120).shrinks_to(12),
     ]);
     for zone in &zones {
-        let totals = |f: &dyn Fn(&peermon_api::ZoneTotals) -> String| Cell::optional(zone.totals.as_ref(), f);
+        let totals = |f: &dyn Fn(&peermon_api::ZoneTotals) -> String| {
+            Cell::optional(zone.totals.as_ref(), f)
+        };
         table.row(vec![
-            Cell::new(&zone.name).styled(if zone.this { Style::new().bold() } else { Style::new() }),
-            Cell::new(state(zone)).styled(if zone.stale { Style::new().yellow() } else { Style::new().green() }),
+            Cell::new(&zone.name).styled(if zone.this {
+                Style::new().bold()
+            } else {
+                Style::new()
+            }),
+            Cell::new(state(zone)).styled(if zone.stale {
+                Style::new().yellow()
+            } else {
+                Style::new().green()
+            }),
             Cell::optional(zone.age_seconds, age),
             Cell::new(seconds(zone.period_seconds)),
             totals(&|t| t.up.to_string()),
@@ -53,7 +67,11 @@ pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -
             totals(&|t| bytes(t.mem_available)),
             totals(&|t| bytes(t.mem_total)),
             totals(&|t| t.gpus.to_string()),
-            Cell::new(if zone.partial { format!("{} best", zone.nodes) } else { zone.nodes.to_string() }),
+            Cell::new(if zone.partial {
+                format!("{} best", zone.nodes)
+            } else {
+                zone.nodes.to_string()
+            }),
             Cell::new(zone.relays.join(", ")),
         ]);
     }
@@ -61,7 +79,8 @@ pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -
 
     match &zones[..] {
         [only] if only.relays.is_empty() => output.hint(
-            "There is one zone. Set the `zone` option to separate sites connected by slow, expensive or unreliable links.",
+            "There is one zone. Set the `zone` option to separate sites connected by slow, \
+             expensive or unreliable links.",
         ),
         _ => Ok(()),
     }
@@ -70,7 +89,9 @@ pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -
 fn state(zone: &ZoneView) -> &'static str {
     match zone {
         ZoneView { stale: true, .. } => "stale",
-        ZoneView { age_seconds: None, .. } => "silent",
+        ZoneView {
+            age_seconds: None, ..
+        } => "silent",
         _ => "fresh",
     }
 }
@@ -83,8 +104,13 @@ mod tests {
 
     #[test]
     fn output_matches_golden_files() {
-        for (screen, file) in [(Screen::PIPE, "zones_pipe.txt"), (terminal(60), "zones_60.txt")] {
-            let (out, hints, result) = capture(screen, |o| run(&Args { json: false }, &FakeService::five_nodes(), o));
+        for (screen, file) in [
+            (Screen::PIPE, "zones_pipe.txt"),
+            (terminal(60), "zones_60.txt"),
+        ] {
+            let (out, hints, result) = capture(screen, |o| {
+                run(&Args { json: false }, &FakeService::five_nodes(), o)
+            });
             result.expect("command succeeds");
             check_text(file, &format!("{out}--- hints\n{hints}"));
         }
@@ -92,8 +118,13 @@ mod tests {
 
     #[test]
     fn json_is_an_array() {
-        let (out, _, _) = capture(Screen::PIPE, |o| run(&Args { json: true }, &FakeService::five_nodes(), o));
+        let (out, _, _) = capture(Screen::PIPE, |o| {
+            run(&Args { json: true }, &FakeService::five_nodes(), o)
+        });
         let v: serde_json::Value = serde_json::from_str(&out).expect("JSON");
-        assert_eq!((v[1]["name"].as_str(), v[1]["totals"]["up"].as_u64()), (Some("rack-7"), Some(20)));
+        assert_eq!(
+            (v[1]["name"].as_str(), v[1]["totals"]["up"].as_u64()),
+            (Some("rack-7"), Some(20))
+        );
     }
 }

@@ -8,7 +8,9 @@ mod units;
 pub(crate) use progress::Progress;
 pub(crate) use table::{Cell, Column, Table};
 pub(crate) use text::{sanitise, wrap};
-pub(crate) use units::{age, parse_bytes, find_metric, bytes, percent, rate, seconds, short_number, value};
+pub(crate) use units::{
+    age, bytes, find_metric, parse_bytes, percent, rate, seconds, short_number, value,
+};
 
 use crate::Failure;
 use owo_colors::Style;
@@ -37,7 +39,11 @@ pub(crate) struct Screen {
 
 impl Screen {
     /// A pipe or a file.
-    pub(crate) const PIPE: Screen = Screen { terminal: false, width: None, colour: false };
+    pub(crate) const PIPE: Screen = Screen {
+        terminal: false,
+        width: None,
+        colour: false,
+    };
 
     /// Inspects a standard stream. `NO_COLOR` and `TERM=dumb` disable colours.
     pub(crate) fn detect(stream: &(impl IsTerminal + AsFd)) -> Screen {
@@ -45,17 +51,31 @@ impl Screen {
             return Screen::PIPE;
         }
 
-        let reported = rustix::termios::tcgetwinsize(stream).ok().map(|w| usize::from(w.ws_col)).filter(|w| *w > 0);
+        let reported = rustix::termios::tcgetwinsize(stream)
+            .ok()
+            .map(|w| usize::from(w.ws_col))
+            .filter(|w| *w > 0);
         let from_env = || std::env::var("COLUMNS").ok().and_then(|c| c.parse().ok());
-        let width = reported.or_else(from_env).unwrap_or(WIDTH_DEFAULT).max(WIDTH_MIN);
-        let plain =
-            std::env::var_os("NO_COLOR").is_some_and(|v| !v.is_empty()) || std::env::var_os("TERM").is_some_and(|t| t == "dumb");
-        Screen { terminal: true, width: Some(width), colour: !plain }
+        let width = reported
+            .or_else(from_env)
+            .unwrap_or(WIDTH_DEFAULT)
+            .max(WIDTH_MIN);
+        let plain = std::env::var_os("NO_COLOR").is_some_and(|v| !v.is_empty())
+            || std::env::var_os("TERM").is_some_and(|t| t == "dumb");
+        Screen {
+            terminal: true,
+            width: Some(width),
+            colour: !plain,
+        }
     }
 
     /// Applies `style` if colours are enabled.
     pub(crate) fn paint(&self, text: &str, style: Style) -> String {
-        if self.colour { style.style(text).to_string() } else { text.to_string() }
+        if self.colour {
+            style.style(text).to_string()
+        } else {
+            text.to_string()
+        }
     }
 }
 
@@ -82,9 +102,22 @@ impl Output<'_> {
 
     /// Prints a label and its value, which is sanitised and wrapped with a hanging indent.
     pub(crate) fn entry(&mut self, label: &str, text: &str) -> Result<(), Failure> {
-        let wrapped = wrap(&sanitise(text), self.screen.width.map(|w| w.saturating_sub(ENTRY_INDENT).max(WIDTH_MIN)), 0);
+        let wrapped = wrap(
+            &sanitise(text),
+            self.screen
+                .width
+                .map(|w| w.saturating_sub(ENTRY_INDENT).max(WIDTH_MIN)),
+            0,
+        );
         let mut lines = wrapped.lines();
-        self.line(format!("  {label:<w$}{}", lines.next().unwrap_or_default(), w = ENTRY_INDENT - 2).trim_end())?;
+        self.line(
+            format!(
+                "  {label:<w$}{}",
+                lines.next().unwrap_or_default(),
+                w = ENTRY_INDENT - 2
+            )
+            .trim_end(),
+        )?;
         lines.try_for_each(|l| self.line(&format!("{:ENTRY_INDENT$}{l}", "")))
     }
 
@@ -117,7 +150,11 @@ pub(crate) fn capture(
     f: impl FnOnce(&mut Output<'_>) -> Result<(), Failure>,
 ) -> (String, String, Result<(), Failure>) {
     let (mut out, mut hints) = (Vec::new(), Vec::new());
-    let result = f(&mut Output { out: &mut out, hints: &mut hints, screen });
+    let result = f(&mut Output {
+        out: &mut out,
+        hints: &mut hints,
+        screen,
+    });
     let text = |v| String::from_utf8(v).expect("commands print UTF-8");
     (text(out), text(hints), result)
 }

@@ -1,6 +1,6 @@
 //! Aligned tables that fit the terminal by dropping and truncating low-priority columns.
 
-use super::text::{sanitise, wrap, truncate, width};
+use super::text::{sanitise, truncate, width, wrap};
 use super::{Screen, WIDTH_MIN};
 use crate::Failure;
 use owo_colors::Style;
@@ -23,12 +23,24 @@ pub(crate) struct Column {
 impl Column {
     /// Creates a left-aligned column.
     pub(crate) const fn text(header: &'static str, priority: u8) -> Self {
-        Column { header, align_right: false, priority, min_width: None, wraps: false }
+        Column {
+            header,
+            align_right: false,
+            priority,
+            min_width: None,
+            wraps: false,
+        }
     }
 
     /// Creates a right-aligned column.
     pub(crate) const fn number(header: &'static str, priority: u8) -> Self {
-        Column { header, align_right: true, priority, min_width: None, wraps: false }
+        Column {
+            header,
+            align_right: true,
+            priority,
+            min_width: None,
+            wraps: false,
+        }
     }
 
     /// Allows truncation down to `min_width`.
@@ -54,7 +66,10 @@ pub(crate) struct Cell {
 impl Cell {
     /// Creates a cell, removing control characters from `text`.
     pub(crate) fn new(text: impl AsRef<str>) -> Self {
-        Cell { text: sanitise(text.as_ref()), style: Style::new() }
+        Cell {
+            text: sanitise(text.as_ref()),
+            style: Style::new(),
+        }
     }
 
     /// Creates the placeholder for a missing value.
@@ -91,7 +106,10 @@ pub(crate) struct Table {
 impl Table {
     /// Creates an empty table.
     pub(crate) fn new(columns: &[Column]) -> Self {
-        Table { columns: columns.to_vec(), rows: Vec::new() }
+        Table {
+            columns: columns.to_vec(),
+            rows: Vec::new(),
+        }
     }
 
     /// Appends a row, which must have one cell per column.
@@ -104,7 +122,14 @@ impl Table {
     pub(crate) fn print(&self, out: &mut dyn Write, screen: Screen) -> Result<(), Failure> {
         let layout = self.layout(screen.width);
         let bold = Style::new().bold();
-        let headers: Vec<_> = self.columns.iter().map(|c| Cell { text: c.header.to_string(), style: bold }).collect();
+        let headers: Vec<_> = self
+            .columns
+            .iter()
+            .map(|c| Cell {
+                text: c.header.to_string(),
+                style: bold,
+            })
+            .collect();
 
         for row in std::iter::once(&headers).chain(&self.rows) {
             let mut line = String::new();
@@ -112,13 +137,21 @@ impl Table {
             for (i, (column, max_width)) in layout.iter().enumerate() {
                 let cell = &row[*column];
                 let (wraps, last) = (self.columns[*column].wraps, i + 1 == layout.len());
-                let text = if wraps && last { wrap(&cell.text, Some(*max_width), 0) } else { truncate(&cell.text, *max_width) };
+                let text = if wraps && last {
+                    wrap(&cell.text, Some(*max_width), 0)
+                } else {
+                    truncate(&cell.text, *max_width)
+                };
                 let mut parts = text.lines();
                 let text = parts.next().unwrap_or_default();
 
                 let pad = max_width.saturating_sub(width(text));
                 let gap = if i > 0 { GAP } else { 0 };
-                let (before, after) = if self.columns[*column].align_right { (pad, 0) } else { (0, pad) };
+                let (before, after) = if self.columns[*column].align_right {
+                    (pad, 0)
+                } else {
+                    (0, pad)
+                };
                 pending_spaces += gap + before;
                 if !text.is_empty() {
                     line.push_str(&" ".repeat(pending_spaces));
@@ -130,7 +163,11 @@ impl Table {
 
                 let indent = layout[..i].iter().map(|(_, w)| w + GAP).sum::<usize>();
                 for part in parts {
-                    line.push_str(&format!("\n{:indent$}{}", "", screen.paint(part, cell.style)));
+                    line.push_str(&format!(
+                        "\n{:indent$}{}",
+                        "",
+                        screen.paint(part, cell.style)
+                    ));
                 }
             }
             writeln!(out, "{line}")?;
@@ -140,20 +177,51 @@ impl Table {
 
     /// Returns the index and width of each visible column.
     fn layout(&self, max_width: Option<usize>) -> Vec<(usize, usize)> {
-        let natural_width = |i: usize| self.rows.iter().map(|r| width(&r[i].text)).max().unwrap_or(0).max(width(self.columns[i].header));
-        let mut shown: Vec<(usize, usize)> = (0..self.columns.len()).map(|i| (i, natural_width(i))).collect();
-        let Some(max_width) = max_width.map(|m| m.max(WIDTH_MIN)) else { return shown };
+        let natural_width = |i: usize| {
+            self.rows
+                .iter()
+                .map(|r| width(&r[i].text))
+                .max()
+                .unwrap_or(0)
+                .max(width(self.columns[i].header))
+        };
+        let mut shown: Vec<(usize, usize)> = (0..self.columns.len())
+            .map(|i| (i, natural_width(i)))
+            .collect();
+        let Some(max_width) = max_width.map(|m| m.max(WIDTH_MIN)) else {
+            return shown;
+        };
 
-        let total = |shown: &[(usize, usize)]| shown.iter().map(|(_, w)| w).sum::<usize>() + GAP * (shown.len() - 1);
+        let total = |shown: &[(usize, usize)]| {
+            shown.iter().map(|(_, w)| w).sum::<usize>() + GAP * (shown.len() - 1)
+        };
         // Width that shrinking may save before a column of this priority is dropped.
         let slack = |shown: &[(usize, usize)], priority: u8| -> usize {
-            let floor = if priority < ESSENTIAL_PRIORITY { READABLE_WIDTH } else { 0 };
-            shown.iter().filter_map(|(i, w)| self.columns[*i].min_width.map(|min_width| w.saturating_sub(min_width.max(floor)))).sum()
+            let floor = if priority < ESSENTIAL_PRIORITY {
+                READABLE_WIDTH
+            } else {
+                0
+            };
+            shown
+                .iter()
+                .filter_map(|(i, w)| {
+                    self.columns[*i]
+                        .min_width
+                        .map(|min_width| w.saturating_sub(min_width.max(floor)))
+                })
+                .sum()
         };
 
         while shown.len() > 1 {
-            let priorities = shown.iter().enumerate().map(|(position, (i, _))| (self.columns[*i].priority, position));
-            let Some((priority, position)) = priorities.min_by_key(|(priority, position)| (*priority, std::cmp::Reverse(*position))) else { break };
+            let priorities = shown
+                .iter()
+                .enumerate()
+                .map(|(position, (i, _))| (self.columns[*i].priority, position));
+            let Some((priority, position)) = priorities
+                .min_by_key(|(priority, position)| (*priority, std::cmp::Reverse(*position)))
+            else {
+                break;
+            };
             if priority == u8::MAX || total(&shown) - slack(&shown, priority) <= max_width {
                 break;
             }
@@ -166,7 +234,9 @@ impl Table {
         order.sort_by_key(|position| self.columns[shown[*position].0].priority);
         for position in order {
             let (column, w) = &mut shown[position];
-            let spare = self.columns[*column].min_width.map_or(0, |min_width| w.saturating_sub(min_width));
+            let spare = self.columns[*column]
+                .min_width
+                .map_or(0, |min_width| w.saturating_sub(min_width));
             *w -= spare.min(excess);
             excess -= spare.min(excess);
         }
@@ -190,12 +260,29 @@ mod tests {
             ("機械-two", "down", "-", ""),
             ("a-long-name-that-goes-on", "alive", "24 GiB", "x"),
         ] {
-            table.row([name, state, mem, note].into_iter().map(Cell::new).collect());
+            table.row(
+                [name, state, mem, note]
+                    .into_iter()
+                    .map(Cell::new)
+                    .collect(),
+            );
         }
 
         let mut out = Vec::new();
-        table.print(&mut out, Screen { width: max_width, ..Screen::PIPE }).expect("write to a Vec");
-        assert_eq!(String::from_utf8(out).expect("UTF-8"), expected, "width {max_width:?}");
+        table
+            .print(
+                &mut out,
+                Screen {
+                    width: max_width,
+                    ..Screen::PIPE
+                },
+            )
+            .expect("write to a Vec");
+        assert_eq!(
+            String::from_utf8(out).expect("UTF-8"),
+            expected,
+            "width {max_width:?}"
+        );
     }
 
     #[test]
@@ -245,10 +332,22 @@ a-long-n…  alive  24 GiB
             Column::text("SOURCE", 220).shrinks_to(4),
             Column::text("HELP", 230).wraps_to(10),
         ]);
-        table.row(["node-1", "measured", "What it says to people."].map(Cell::new).to_vec());
+        table.row(
+            ["node-1", "measured", "What it says to people."]
+                .map(Cell::new)
+                .to_vec(),
+        );
 
         let mut out = Vec::new();
-        table.print(&mut out, Screen { width: Some(25), ..Screen::PIPE }).expect("write to a Vec");
+        table
+            .print(
+                &mut out,
+                Screen {
+                    width: Some(25),
+                    ..Screen::PIPE
+                },
+            )
+            .expect("write to a Vec");
         let expected = "\
 NAME    SOU…  HELP
 node-1  mea…  What it
@@ -261,9 +360,24 @@ node-1  mea…  What it
     #[test]
     fn styles_do_not_affect_alignment() {
         let mut table = Table::new(&[Column::text("A", 255), Column::number("B", 255)]);
-        table.row(vec![Cell::new("x").styled(Style::new().red()), Cell::new("1")]);
+        table.row(vec![
+            Cell::new("x").styled(Style::new().red()),
+            Cell::new("1"),
+        ]);
         let mut out = Vec::new();
-        table.print(&mut out, Screen { terminal: true, width: Some(80), colour: true }).expect("write to a Vec");
-        assert_eq!(String::from_utf8(out).expect("UTF-8"), "\u{1b}[1mA\u{1b}[0m  \u{1b}[1mB\u{1b}[0m\n\u{1b}[31mx\u{1b}[0m  1\n");
+        table
+            .print(
+                &mut out,
+                Screen {
+                    terminal: true,
+                    width: Some(80),
+                    colour: true,
+                },
+            )
+            .expect("write to a Vec");
+        assert_eq!(
+            String::from_utf8(out).expect("UTF-8"),
+            "\u{1b}[1mA\u{1b}[0m  \u{1b}[1mB\u{1b}[0m\n\u{1b}[31mx\u{1b}[0m  1\n"
+        );
     }
 }

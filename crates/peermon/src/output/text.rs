@@ -5,10 +5,19 @@ fn char_width(c: char) -> usize {
     match c as u32 {
         0..=0x1f | 0x7f..=0x9f => 0,
         0x300..=0x36f | 0x483..=0x489 | 0x591..=0x5bd | 0x610..=0x61a | 0x64b..=0x65f => 0,
-        0x1ab0..=0x1aff | 0x1dc0..=0x1dff | 0x200b..=0x200f | 0x2060..=0x2064 | 0x20d0..=0x20ff => 0,
+        0x1ab0..=0x1aff | 0x1dc0..=0x1dff | 0x200b..=0x200f | 0x2060..=0x2064 | 0x20d0..=0x20ff => {
+            0
+        }
         0xfe00..=0xfe0f | 0xfe20..=0xfe2f | 0xfeff | 0xe0100..=0xe01ef => 0,
-        0x1100..=0x115f | 0x2e80..=0x303e | 0x3041..=0x33ff | 0x3400..=0x4dbf | 0x4e00..=0x9fff => 2,
-        0xa000..=0xa4cf | 0xac00..=0xd7a3 | 0xf900..=0xfaff | 0xfe30..=0xfe6f | 0xff00..=0xff60 | 0xffe0..=0xffe6 => 2,
+        0x1100..=0x115f | 0x2e80..=0x303e | 0x3041..=0x33ff | 0x3400..=0x4dbf | 0x4e00..=0x9fff => {
+            2
+        }
+        0xa000..=0xa4cf
+        | 0xac00..=0xd7a3
+        | 0xf900..=0xfaff
+        | 0xfe30..=0xfe6f
+        | 0xff00..=0xff60
+        | 0xffe0..=0xffe6 => 2,
         0x1f300..=0x1f64f | 0x1f680..=0x1f6ff | 0x1f900..=0x1faff | 0x20000..=0x3fffd => 2,
         _ => 1,
     }
@@ -22,7 +31,10 @@ pub(crate) fn width(text: &str) -> usize {
 /// Removes control and bidirectional characters, so that peers cannot inject escape sequences.
 pub(crate) fn sanitise(text: &str) -> String {
     text.chars()
-        .filter(|c| !c.is_control() && !matches!(*c as u32, 0x200b..=0x200f | 0x202a..=0x202e | 0x2060..=0x2069))
+        .filter(|c| {
+            !c.is_control()
+                && !matches!(*c as u32, 0x200b..=0x200f | 0x202a..=0x202e | 0x2060..=0x2069)
+        })
         .collect()
 }
 
@@ -51,7 +63,9 @@ pub(crate) fn truncate(text: &str, max_width: usize) -> String {
 ///
 /// Long words are never split, so that addresses and tokens can be copied.
 pub(crate) fn wrap(text: &str, max_width: Option<usize>, indent: usize) -> String {
-    let Some(max_width) = max_width else { return text.to_string() };
+    let Some(max_width) = max_width else {
+        return text.to_string();
+    };
 
     let leading_spaces: String = text.chars().take_while(|c| *c == ' ').collect();
     let mut wrapped = leading_spaces.clone();
@@ -80,9 +94,15 @@ mod tests {
 
     #[test]
     fn width_counts_terminal_columns() {
-        for (text, expected) in
-            [("", 0), ("node-1", 6), ("größe", 5), ("gro\u{308}ße", 5), ("機械", 4), ("🖥", 2), ("\u{1b}[1m", 3)]
-        {
+        for (text, expected) in [
+            ("", 0),
+            ("node-1", 6),
+            ("größe", 5),
+            ("gro\u{308}ße", 5),
+            ("機械", 4),
+            ("🖥", 2),
+            ("\u{1b}[1m", 3),
+        ] {
             assert_eq!(width(text), expected, "{text:?}");
         }
     }

@@ -20,7 +20,10 @@ pub(crate) fn short_number(n: f64) -> String {
 fn scaled(n: f64, steps: &[(f64, &str)]) -> String {
     let last = steps.len() - 1;
     // Values just below a boundary would otherwise round to 1000 or 1024.
-    let i = steps.iter().position(|(size, _)| n.abs() >= size * 0.9995).unwrap_or(last);
+    let i = steps
+        .iter()
+        .position(|(size, _)| n.abs() >= size * 0.9995)
+        .unwrap_or(last);
     let (size, name) = steps[i];
     let v = n / size;
     match i {
@@ -34,17 +37,32 @@ fn scaled(n: f64, steps: &[(f64, &str)]) -> String {
 /// Formats a size: `24.1 GiB`.
 pub(crate) fn bytes(n: f64) -> String {
     const KIB: f64 = 1024.0;
-    scaled(n, &[(KIB * KIB * KIB * KIB, "TiB"), (KIB * KIB * KIB, "GiB"), (KIB * KIB, "MiB"), (KIB, "KiB"), (1.0, "B")])
+    scaled(
+        n,
+        &[
+            (KIB * KIB * KIB * KIB, "TiB"),
+            (KIB * KIB * KIB, "GiB"),
+            (KIB * KIB, "MiB"),
+            (KIB, "KiB"),
+            (1.0, "B"),
+        ],
+    )
 }
 
 /// Formats bytes per second: `1.2 MB/s`.
 pub(crate) fn rate(n: f64) -> String {
-    scaled(n, &[(1e9, "GB/s"), (1e6, "MB/s"), (1e3, "kB/s"), (1.0, "B/s")])
+    scaled(
+        n,
+        &[(1e9, "GB/s"), (1e6, "MB/s"), (1e3, "kB/s"), (1.0, "B/s")],
+    )
 }
 
 /// Formats bits per second: `10.0 Gb/s`.
 fn bit_rate(n: f64) -> String {
-    scaled(n, &[(1e9, "Gb/s"), (1e6, "Mb/s"), (1e3, "kb/s"), (1.0, "b/s")])
+    scaled(
+        n,
+        &[(1e9, "Gb/s"), (1e6, "Mb/s"), (1e3, "kb/s"), (1.0, "b/s")],
+    )
 }
 
 /// Formats a ratio as a percentage, with one decimal below 10%.
@@ -85,7 +103,11 @@ pub(crate) fn seconds(s: f64) -> String {
 
 /// Formats the age of a sample with a resolution of 0.1 s.
 pub(crate) fn age(s: f64) -> String {
-    if s.abs() < 0.099_95 { format!("{s:.1} s") } else { seconds(s) }
+    if s.abs() < 0.099_95 {
+        format!("{s:.1} s")
+    } else {
+        seconds(s)
+    }
 }
 
 /// Formats a value according to its unit.
@@ -110,12 +132,22 @@ fn with_unit(unit: Unit, n: f64) -> String {
 pub(crate) fn find_metric(name: &str) -> Option<&'static Metric> {
     let matches = |pattern: &str| match pattern.split_once("{}") {
         None => pattern == name,
-        Some((before, after)) => name.len() > before.len() + after.len() && name.starts_with(before) && name.ends_with(after),
+        Some((before, after)) => {
+            name.len() > before.len() + after.len()
+                && name.starts_with(before)
+                && name.ends_with(after)
+        }
     };
     let vitals = peermon_model::vitals::VITALS.iter().map(|v| &v.metric);
     let facts = peermon_model::facts::FACTS.iter().map(|f| &f.metric);
-    let collected = peermon_collector::metric_lists().chain([peermon_agent::KERNEL_METRICS]).flatten().copied();
-    vitals.chain(facts).chain(collected).find(|metric| matches(&metric.name))
+    let collected = peermon_collector::metric_lists()
+        .chain([peermon_agent::KERNEL_METRICS])
+        .flatten()
+        .copied();
+    vitals
+        .chain(facts)
+        .chain(collected)
+        .find(|metric| matches(&metric.name))
 }
 
 /// Formats a value in the unit of the metric `name`, or as a plain number if it is unknown.
@@ -139,20 +171,35 @@ fn timestamp(unix: f64) -> String {
     let shifted = days + 719_468;
     let era = shifted / 146_097;
     let day_of_era = shifted % 146_097;
-    let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
+    let year_of_era =
+        (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
     let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
     let shifted_month = (5 * day_of_year + 2) / 153;
     let day = day_of_year - (153 * shifted_month + 2) / 5 + 1;
-    let month = if shifted_month < 10 { shifted_month + 3 } else { shifted_month - 9 };
+    let month = if shifted_month < 10 {
+        shifted_month + 3
+    } else {
+        shifted_month - 9
+    };
     let year = era * 400 + year_of_era + i64::from(month <= 2);
-    format!("{year}-{month:02}-{day:02} {:02}:{:02} UTC", second / 3600, second % 3600 / 60)
+    format!(
+        "{year}-{month:02}-{day:02} {:02}:{:02} UTC",
+        second / 3600,
+        second % 3600 / 60
+    )
 }
 
 /// Parses a size such as `500MB`, `1.5 GiB`, `2G` (the same as `2GiB`) or a number of bytes.
 pub(crate) fn parse_bytes(text: &str) -> Result<f64, String> {
-    let plain = text.trim().parse().ok().filter(|b: &f64| b.is_finite() && *b >= 0.0);
+    let plain = text
+        .trim()
+        .parse()
+        .ok()
+        .filter(|b: &f64| b.is_finite() && *b >= 0.0);
     let bytes = plain.or_else(|| peermon_placement::parse_bytes(text).ok());
-    bytes.ok_or_else(|| format!("{text:?} is not an amount of memory; expected a size such as 8GiB, 8G or 500MB"))
+    bytes.ok_or_else(|| {
+        format!("{text:?} is not an amount of memory; expected a size such as 8GiB, 8G or 500MB")
+    })
 }
 
 #[cfg(test)]
@@ -240,7 +287,18 @@ mod tests {
         ] {
             assert_eq!(parse_bytes(text), Ok(expected), "{text}");
         }
-        for text in ["", "GB", "-1", "1 light-year", "1XB", "inf", "NaN", "1i", "ö", "8s"] {
+        for text in [
+            "",
+            "GB",
+            "-1",
+            "1 light-year",
+            "1XB",
+            "inf",
+            "NaN",
+            "1i",
+            "ö",
+            "8s",
+        ] {
             assert!(parse_bytes(text).is_err(), "{text}");
         }
     }

@@ -10,7 +10,10 @@ use std::time::Duration;
 
 pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_peermon");
 /// The packaged ClusterShell group source.
-const GROUP_SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../packaging/clustershell/peermon.conf");
+const GROUP_SOURCE: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/../../packaging/clustershell/peermon.conf"
+);
 /// The guide whose ssh_config example is tested.
 const PLACEMENT_GUIDE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/placement.md");
 
@@ -31,7 +34,12 @@ impl SshEnv {
         let directory = cluster.directory.path().join("ssh");
         fs::create_dir(&directory).context("creating a directory")?;
         let hosts = cluster.testbed.hosts();
-        let mut env = SshEnv { directory, socket: cluster.daemons[0].socket(), first_host: hosts[0].clone(), servers: Vec::new() };
+        let mut env = SshEnv {
+            directory,
+            socket: cluster.daemons[0].socket(),
+            first_host: hosts[0].clone(),
+            servers: Vec::new(),
+        };
 
         // sshd needs its privilege separation directory, which its service normally creates.
         fs::create_dir_all("/run/sshd").context("creating /run/sshd")?;
@@ -50,8 +58,9 @@ impl SshEnv {
 
         let mut config = documented_ssh_config()?;
         config += &format!(
-            "Host *\n    IdentityFile {0}/login\n    UserKnownHostsFile {0}/known\n    GlobalKnownHostsFile /dev/null\n    \
-             StrictHostKeyChecking yes\n    LogLevel ERROR\n    IdentitiesOnly yes\n",
+            "Host *\n    IdentityFile {0}/login\n    UserKnownHostsFile {0}/known\n    \
+                 GlobalKnownHostsFile /dev/null\n    StrictHostKeyChecking yes\n    LogLevel \
+                 ERROR\n    IdentitiesOnly yes\n",
             env.directory.display()
         );
         env.write("config", &config)?;
@@ -70,34 +79,57 @@ impl SshEnv {
 
     /// Builds a command that runs on the first host and uses that host's daemon.
     pub(crate) fn command(&self, args: &[&str]) -> Command {
-        let path = format!("{}:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", self.path("bin"));
+        let path = format!(
+            "{}:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+            self.path("bin")
+        );
         let mut command = self.host_command(&self.first_host, "node-1");
         // `env` resolves the program with the new PATH.
-        command.arg("/usr/bin/env").arg(format!("PATH={path}")).arg(format!("PEERMON_API={}", self.socket.display()));
-        command.arg(format!("CLUSTERSHELL_CFGDIR={}", self.path("clustershell"))).arg(format!("HOME={}", self.directory.display()));
+        command
+            .arg("/usr/bin/env")
+            .arg(format!("PATH={path}"))
+            .arg(format!("PEERMON_API={}", self.socket.display()));
+        command
+            .arg(format!("CLUSTERSHELL_CFGDIR={}", self.path("clustershell")))
+            .arg(format!("HOME={}", self.directory.display()));
         // Turn a hang into a failure that includes the output so far.
-        command.args(["timeout", "--kill-after=5", TIMEOUT_SECONDS]).args(args).stdin(Stdio::null());
+        command
+            .args(["timeout", "--kill-after=5", TIMEOUT_SECONDS])
+            .args(args)
+            .stdin(Stdio::null());
         command
     }
 
     /// Builds a command prefix that runs on `host` with a private host name and `/etc/hosts`.
     fn host_command(&self, host: &Host, name: &str) -> Command {
         let mut command = host.command("/usr/bin/unshare");
-        let script = format!("hostname {name} && mount --bind {} /etc/hosts && exec \"$@\"", self.path("hosts"));
+        let script = format!(
+            "hostname {name} && mount --bind {} /etc/hosts && exec \"$@\"",
+            self.path("hosts")
+        );
         command.args(["-u", "/bin/sh", "-c", &script, "sh"]);
         command
     }
 
     /// Runs a command to completion.
     pub(crate) fn output(&self, args: &[&str]) -> Result<Output> {
-        self.command(args).output().with_context(|| format!("running {args:?}"))
+        self.command(args)
+            .output()
+            .with_context(|| format!("running {args:?}"))
     }
 
     /// Runs a command that must succeed and returns its standard output.
     pub(crate) fn run(&self, args: &[&str]) -> Result<String> {
         let out = self.output(args)?;
-        let (stdout, stderr) = (String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr));
-        ensure!(out.status.success(), "{args:?} failed ({}):\n{stdout}{stderr}", out.status);
+        let (stdout, stderr) = (
+            String::from_utf8_lossy(&out.stdout),
+            String::from_utf8_lossy(&out.stderr),
+        );
+        ensure!(
+            out.status.success(),
+            "{args:?} failed ({}):\n{stdout}{stderr}",
+            out.status
+        );
         Ok(stdout.into_owned())
     }
 
@@ -111,10 +143,24 @@ impl SshEnv {
 
     fn generate_key(&self, name: &str) -> Result<()> {
         let out = Command::new(find_program("ssh-keygen")?)
-            .args(["-q", "-t", "ed25519", "-N", "", "-C", name, "-f", &self.path(name)])
+            .args([
+                "-q",
+                "-t",
+                "ed25519",
+                "-N",
+                "",
+                "-C",
+                name,
+                "-f",
+                &self.path(name),
+            ])
             .output();
         let out = out.context("running ssh-keygen")?;
-        ensure!(out.status.success(), "ssh-keygen: {}", String::from_utf8_lossy(&out.stderr));
+        ensure!(
+            out.status.success(),
+            "ssh-keygen: {}",
+            String::from_utf8_lossy(&out.stderr)
+        );
         Ok(())
     }
 
@@ -122,16 +168,30 @@ impl SshEnv {
     fn install_programs(&self) -> Result<()> {
         let bin = self.directory.join("bin");
         fs::create_dir(&bin).context("creating a directory")?;
-        let ssh = format!("#!/bin/sh\nexec {} -F {} \"$@\"\n", find_program("ssh")?.display(), self.path("config"));
+        let ssh = format!(
+            "#!/bin/sh\nexec {} -F {} \"$@\"\n",
+            find_program("ssh")?.display(),
+            self.path("config")
+        );
         self.write("bin/ssh", &ssh)?;
-        fs::set_permissions(bin.join("ssh"), fs::Permissions::from_mode(0o755)).context("making ssh executable")?;
+        fs::set_permissions(bin.join("ssh"), fs::Permissions::from_mode(0o755))
+            .context("making ssh executable")?;
         for name in ["peermon", "smarterssh", "autompigen"] {
             symlink(BINARY, bin.join(name)).context("linking")?;
         }
 
-        fs::create_dir_all(self.directory.join("clustershell/groups.conf.d")).context("creating a directory")?;
-        self.write("clustershell/groups.conf", "[Main]\ndefault: live\nconfdir: $CFGDIR/groups.conf.d\n")?;
-        fs::copy(GROUP_SOURCE, self.directory.join("clustershell/groups.conf.d/peermon.conf")).context("copying the group source")?;
+        fs::create_dir_all(self.directory.join("clustershell/groups.conf.d"))
+            .context("creating a directory")?;
+        self.write(
+            "clustershell/groups.conf",
+            "[Main]\ndefault: live\nconfdir: $CFGDIR/groups.conf.d\n",
+        )?;
+        fs::copy(
+            GROUP_SOURCE,
+            self.directory
+                .join("clustershell/groups.conf.d/peermon.conf"),
+        )
+        .context("copying the group source")?;
         Ok(())
     }
 
@@ -141,8 +201,8 @@ impl SshEnv {
     /// to the shared home directory.
     fn start_sshd(&mut self, host: &Host, name: &str) -> Result<()> {
         let config = format!(
-            "ListenAddress {}\nHostKey {}\nAuthorizedKeysFile {}\nStrictModes no\nUsePAM no\nPidFile none\nPermitRootLogin yes\n\
-             PasswordAuthentication no\nSetEnv SHLVL=1\n",
+            "ListenAddress {}\nHostKey {}\nAuthorizedKeysFile {}\nStrictModes no\nUsePAM \
+             no\nPidFile none\nPermitRootLogin yes\nPasswordAuthentication no\nSetEnv SHLVL=1\n",
             host.address(),
             self.path(name),
             self.path("login.pub")
@@ -150,15 +210,27 @@ impl SshEnv {
         let file = format!("{name}.sshd");
         self.write(&file, &config)?;
 
-        let log = fs::File::create(self.path(&format!("{name}.log"))).context("creating the log")?;
+        let log =
+            fs::File::create(self.path(&format!("{name}.log"))).context("creating the log")?;
         let mut command = self.host_command(host, name);
-        command.arg(find_program("sshd")?).args(["-D", "-e", "-f", &self.path(&file)]);
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
+        command
+            .arg(find_program("sshd")?)
+            .args(["-D", "-e", "-f", &self.path(&file)]);
+        command
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(log);
         self.servers.push(command.spawn().context("starting sshd")?);
 
         wait_for("the ssh server", Duration::from_secs(60), || {
-            let log = self.read(&format!("{name}.log")).map_err(|e| e.to_string())?;
-            if log.contains("Server listening") { Ok(()) } else { Err(log) }
+            let log = self
+                .read(&format!("{name}.log"))
+                .map_err(|e| e.to_string())?;
+            if log.contains("Server listening") {
+                Ok(())
+            } else {
+                Err(log)
+            }
         })?;
         Ok(())
     }
@@ -167,8 +239,12 @@ impl SshEnv {
 /// Extracts the ssh_config example from the placement guide.
 fn documented_ssh_config() -> Result<String> {
     let guide = fs::read_to_string(PLACEMENT_GUIDE).context("reading docs/placement.md")?;
-    let (_, rest) = guide.split_once("```ssh_config\n").context("the guide has no ssh_config block")?;
-    let (entries, _) = rest.split_once("```").context("unterminated ssh_config block")?;
+    let (_, rest) = guide
+        .split_once("```ssh_config\n")
+        .context("the guide has no ssh_config block")?;
+    let (entries, _) = rest
+        .split_once("```")
+        .context("unterminated ssh_config block")?;
     Ok(entries.to_string())
 }
 

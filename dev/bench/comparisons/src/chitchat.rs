@@ -8,7 +8,8 @@ use crate::records::Records;
 use anyhow::{Context, Result, bail};
 use chitchat::transport::UdpTransport;
 use chitchat::{
-    Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, ProtocolVersion, Version, spawn_chitchat,
+    Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, ProtocolVersion,
+    Version, spawn_chitchat,
 };
 use peermon_bench::figures::{Figures, put_ages};
 use peermon_bench::fleet::{CRASH_INTERVAL, name, victims};
@@ -47,10 +48,20 @@ struct Cluster {
 
 /// Measures a cluster with the given gossip interval.
 pub(crate) fn run(nodes: usize, interval: Duration, length: Duration) -> Result<Figures> {
-    room::check(&Need { programs: nodes, threads: 0, files: 2, own_files: 1, memory: 4 << 20, port: PORT })?;
+    room::check(&Need {
+        programs: nodes,
+        threads: 0,
+        files: 2,
+        own_files: 1,
+        memory: 4 << 20,
+        port: PORT,
+    })?;
     let mut me = Watch::new(std::process::id());
     let before = me.memory()?.anonymous;
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("starting threads")?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()
+        .context("starting threads")?;
     let mut figures = Figures::default();
 
     runtime.block_on(async {
@@ -58,7 +69,10 @@ pub(crate) fn run(nodes: usize, interval: Duration, length: Duration) -> Result<
         let started = Instant::now();
         while !cluster.complete().await {
             if started.elapsed() > JOIN_MAX {
-                bail!("the cluster did not converge within {} s", JOIN_MAX.as_secs());
+                bail!(
+                    "the cluster did not converge within {} s",
+                    JOIN_MAX.as_secs()
+                );
             }
             tokio::time::sleep(LOOK).await;
         }
@@ -70,7 +84,10 @@ pub(crate) fn run(nodes: usize, interval: Duration, length: Duration) -> Result<
         let used = me.look()?;
         let sent = tokio::task::spawn_blocking(move || Loopback::over(length)).await??;
         figures.put("cpu", used.until(&me.look()?).cpu / nodes as f64);
-        figures.put("memory", me.memory()?.anonymous.saturating_sub(before) as f64 / nodes as f64);
+        figures.put(
+            "memory",
+            me.memory()?.anonymous.saturating_sub(before) as f64 / nodes as f64,
+        );
         sent.put(&mut figures, nodes);
         let (ages, wrong) = cluster.ages(length).await;
         put_ages(&mut figures, ages);
@@ -90,7 +107,11 @@ pub(crate) fn run(nodes: usize, interval: Duration, length: Duration) -> Result<
 
 impl Cluster {
     async fn start(nodes: usize, interval: Duration) -> Result<Cluster> {
-        let mut cluster = Cluster { nodes: Vec::new(), ids: BTreeMap::new(), histories: Vec::new() };
+        let mut cluster = Cluster {
+            nodes: Vec::new(),
+            ids: BTreeMap::new(),
+            histories: Vec::new(),
+        };
         let address = |i: usize| SocketAddr::from((Ipv4Addr::LOCALHOST, PORT + i as u16));
         for i in 0..nodes {
             let id = ChitchatId::new(name(i), 0, address(i));
@@ -100,7 +121,11 @@ impl Cluster {
                 gossip_interval: interval,
                 listen_addr: address(i),
                 // Two seeds share the join load, as for peermon.
-                seed_nodes: [0, 1].into_iter().filter(|s| *s != i).map(|s| address(s).to_string()).collect(),
+                seed_nodes: [0, 1]
+                    .into_iter()
+                    .filter(|s| *s != i)
+                    .map(|s| address(s).to_string())
+                    .collect(),
                 failure_detector_config: FailureDetectorConfig::default(),
                 marked_for_deletion_grace_period: Duration::from_secs(3600),
                 catchup_callback: None,
@@ -112,7 +137,12 @@ impl Cluster {
             let handle = spawn_chitchat(config, Vec::new(), &UdpTransport).await?;
             let history = History::default();
             let wait = PERIOD.mul_f64((i as f64 * FANOUT).fract());
-            tokio::spawn(publish(handle.chitchat(), Records::of(i)?, history.clone(), wait));
+            tokio::spawn(publish(
+                handle.chitchat(),
+                Records::of(i)?,
+                history.clone(),
+                wait,
+            ));
             cluster.ids.insert(id, i);
             cluster.nodes.push(handle);
             cluster.histories.push(history);
@@ -126,7 +156,12 @@ impl Cluster {
     /// large cluster always has some false positive.
     async fn complete(&self) -> bool {
         for node in &self.nodes {
-            let known = |c: &mut Chitchat| c.node_states().values().filter(|s| s.max_version() > 0).count();
+            let known = |c: &mut Chitchat| {
+                c.node_states()
+                    .values()
+                    .filter(|s| s.max_version() > 0)
+                    .count()
+            };
             if node.with_chitchat(known).await < self.nodes.len() {
                 return false;
             }
@@ -149,7 +184,8 @@ impl Cluster {
             let (has, alive): (Vec<(usize, Version)>, usize) = node
                 .with_chitchat(|c| {
                     let states = c.node_states().iter();
-                    let has = states.filter_map(|(id, s)| Some((*self.ids.get(id)?, s.max_version())));
+                    let has =
+                        states.filter_map(|(id, s)| Some((*self.ids.get(id)?, s.max_version())));
                     (has.collect(), c.live_nodes().count())
                 })
                 .await;
@@ -158,7 +194,10 @@ impl Cluster {
             // `live_nodes` includes the node itself.
             wrong += self.nodes.len().saturating_sub(alive);
             for (of, version) in has.into_iter().filter(|(of, _)| *of != i) {
-                ages.extend(sampled(&self.histories[of], version).map(|at| now.saturating_duration_since(at).as_secs_f64()));
+                ages.extend(
+                    sampled(&self.histories[of], version)
+                        .map(|at| now.saturating_duration_since(at).as_secs_f64()),
+                );
             }
         }
         (ages, wrong as f64 / looks.max(1) as f64)
@@ -175,20 +214,33 @@ impl Cluster {
         let mut down = vec![None; self.nodes.len()];
         while down.iter().any(Option::is_none) {
             if killed.elapsed() > DETECTION_TIMEOUT {
-                bail!("not all nodes detected the crash within {} s", DETECTION_TIMEOUT.as_secs());
+                bail!(
+                    "not all nodes detected the crash within {} s",
+                    DETECTION_TIMEOUT.as_secs()
+                );
             }
             for (node, when) in self.nodes.iter().zip(&mut down) {
-                let dead = node.with_chitchat(|c| c.dead_nodes().any(|d| *d == id)).await;
+                let dead = node
+                    .with_chitchat(|c| c.dead_nodes().any(|d| *d == id))
+                    .await;
                 *when = dead.then(|| when.unwrap_or_else(|| killed.elapsed().as_secs_f64()));
             }
             tokio::time::sleep(LOOK).await;
         }
-        Ok(Detection { suspected: Vec::new(), down: down.into_iter().flatten().collect() })
+        Ok(Detection {
+            suspected: Vec::new(),
+            down: down.into_iter().flatten().collect(),
+        })
     }
 }
 
 /// Publishes a node's values every period after an initial delay, until the process exits.
-async fn publish(chitchat: Arc<tokio::sync::Mutex<Chitchat>>, mut records: Records, history: History, wait: Duration) {
+async fn publish(
+    chitchat: Arc<tokio::sync::Mutex<Chitchat>>,
+    mut records: Records,
+    history: History,
+    wait: Duration,
+) {
     tokio::time::sleep(wait).await;
     let mut ticks = tokio::time::interval(PERIOD);
     loop {
@@ -215,7 +267,11 @@ async fn publish(chitchat: Arc<tokio::sync::Mutex<Chitchat>>, mut records: Recor
 /// Returns the sampling time of the newest publication that is complete at `version`.
 fn sampled(history: &History, version: Version) -> Option<Instant> {
     let history = history.lock().unwrap_or_else(PoisonError::into_inner);
-    history.iter().rev().find(|(v, _)| *v <= version).map(|(_, at)| *at)
+    history
+        .iter()
+        .rev()
+        .find(|(v, _)| *v <= version)
+        .map(|(_, at)| *at)
 }
 
 #[cfg(test)]
@@ -227,16 +283,29 @@ mod tests {
         let t = Instant::now();
         let at = |s| t + Duration::from_secs(s);
         let history = History::new(Mutex::new([(3, at(1)), (5, at(2)), (9, at(4))].into()));
-        for (version, want) in [(2, None), (3, Some(1)), (4, Some(1)), (5, Some(2)), (8, Some(2)), (9, Some(4)), (12, Some(4))] {
+        for (version, want) in [
+            (2, None),
+            (3, Some(1)),
+            (4, Some(1)),
+            (5, Some(2)),
+            (8, Some(2)),
+            (9, Some(4)),
+            (12, Some(4)),
+        ] {
             assert_eq!(sampled(&history, version), want.map(at), "{version}");
         }
     }
 
     #[test]
     fn a_small_cluster_forms_publishes_and_notices_a_death() {
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("threads");
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .enable_all()
+            .build()
+            .expect("threads");
         runtime.block_on(async {
-            let mut cluster = Cluster::start(5, Duration::from_millis(50)).await.expect("five nodes");
+            let mut cluster = Cluster::start(5, Duration::from_millis(50))
+                .await
+                .expect("five nodes");
             while !cluster.complete().await {
                 tokio::time::sleep(LOOK).await;
             }

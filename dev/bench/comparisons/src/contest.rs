@@ -25,10 +25,26 @@ pub(crate) struct Contestant {
 
 /// All systems, in column order.
 pub(crate) static CONTESTANTS: &[Contestant] = &[
-    Contestant { name: "peermon", program: None, measure: peermon },
-    Contestant { name: "chitchat", program: None, measure: |_, n, t| chitchat::run(n, Duration::from_secs(1), t) },
-    Contestant { name: "chitchat-0.25s", program: None, measure: |_, n, t| chitchat::run(n, Duration::from_millis(250), t) },
-    Contestant { name: "serf", program: Some(serf::PROGRAM), measure: |_, n, t| serf::run(n, t) },
+    Contestant {
+        name: "peermon",
+        program: None,
+        measure: peermon,
+    },
+    Contestant {
+        name: "chitchat",
+        program: None,
+        measure: |_, n, t| chitchat::run(n, Duration::from_secs(1), t),
+    },
+    Contestant {
+        name: "chitchat-0.25s",
+        program: None,
+        measure: |_, n, t| chitchat::run(n, Duration::from_millis(250), t),
+    },
+    Contestant {
+        name: "serf",
+        program: Some(serf::PROGRAM),
+        measure: |_, n, t| serf::run(n, t),
+    },
 ];
 
 impl Contestant {
@@ -40,8 +56,17 @@ impl Contestant {
 
 /// Returns the system with this name.
 pub(crate) fn find(name: &str) -> Result<&'static Contestant> {
-    let names = || CONTESTANTS.iter().map(|c| c.name).collect::<Vec<_>>().join(", ");
-    CONTESTANTS.iter().find(|c| c.name == name).with_context(|| format!("unknown system {name:?}; expected one of {}", names()))
+    let names = || {
+        CONTESTANTS
+            .iter()
+            .map(|c| c.name)
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
+    CONTESTANTS
+        .iter()
+        .find(|c| c.name == name)
+        .with_context(|| format!("unknown system {name:?}; expected one of {}", names()))
 }
 
 /// Measures peermon. Traffic is taken from the kernel's counters, as for the other systems.

@@ -23,8 +23,15 @@ impl Loopback {
         let (start, before) = (Instant::now(), now()?);
         work();
         let after = now()?;
-        let (bytes, packets) = (after.0.saturating_sub(before.0), after.1.saturating_sub(before.1));
-        Ok(Loopback { bytes, packets, seconds: start.elapsed().as_secs_f64() })
+        let (bytes, packets) = (
+            after.0.saturating_sub(before.0),
+            after.1.saturating_sub(before.1),
+        );
+        Ok(Loopback {
+            bytes,
+            packets,
+            seconds: start.elapsed().as_secs_f64(),
+        })
     }
 
     /// Records the rates per node.
@@ -44,7 +51,11 @@ fn now() -> Result<(u64, u64)> {
 
 /// Parses the transmit counters, which are in columns 9 and 10.
 fn parse(text: &str) -> Option<(u64, u64)> {
-    let mut words = text.lines().find_map(|l| l.trim_start().strip_prefix("lo:"))?.split_whitespace().skip(8);
+    let mut words = text
+        .lines()
+        .find_map(|l| l.trim_start().strip_prefix("lo:"))?
+        .split_whitespace()
+        .skip(8);
     Some((words.next()?.parse().ok()?, words.next()?.parse().ok()?))
 }
 
@@ -54,8 +65,9 @@ mod tests {
 
     #[test]
     fn the_loopback_line_is_read() {
-        let text = "Inter-|   Receive |  Transmit\n face |bytes packets errs drop fifo frame compressed multicast|bytes packets\n\
-            eth0: 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16\n    lo: 100 2 0 0 0 0 0 0 300 4 0 0 0 0 0 0\n";
+        let text = "Inter-|   Receive |  Transmit\n face |bytes packets errs drop fifo frame \
+                    compressed multicast|bytes packets\neth0: 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 \
+                    16\n    lo: 100 2 0 0 0 0 0 0 300 4 0 0 0 0 0 0\n";
         assert_eq!(parse(text), Some((300, 4)));
         assert_eq!(parse("eth0: 1 2 3"), None);
         assert!(now().is_ok());

@@ -26,9 +26,16 @@ impl Records {
     pub(crate) fn of(i: usize) -> Result<Records> {
         let wanted = trace(i);
         let (name, from) = wanted.split_once('@').context("expected TRACE@OFFSET")?;
-        let from: u64 = from.trim_end_matches('s').parse().context("invalid trace offset")?;
+        let from: u64 = from
+            .trim_end_matches('s')
+            .parse()
+            .context("invalid trace offset")?;
         let replay = Replay::builtin(name).with_context(|| format!("unknown trace {name}"))?;
-        Ok(Records { replay: replay.starting_at(Duration::from_secs(from)), second: 0, told: vec![None; VITALS.len()] })
+        Ok(Records {
+            replay: replay.starting_at(Duration::from_secs(from)),
+            second: 0,
+            told: vec![None; VITALS.len()],
+        })
     }
 
     /// Advances one second and returns the changed keys and values. The last pair is a timestamp,
@@ -40,15 +47,18 @@ impl Records {
 
         let mut changes = Vec::new();
         for (v, told) in VITALS.iter().zip(&mut self.told) {
-            let Some(value) = samples.value(&v.attribute.name) else { continue };
+            let Some(value) = samples.value(&v.attribute.name) else {
+                continue;
+            };
             let scale = match v.quantiser {
                 Quantiser::FractionOf(fact) => facts.number(fact),
                 _ => None,
             };
             let code = v.quantiser.encode(value, scale);
 
-            let moved =
-                told.is_none_or(|(before, age)| code != before && (code.abs_diff(before) >= v.dead_band || age >= STALE_AFTER));
+            let moved = told.is_none_or(|(before, age)| {
+                code != before && (code.abs_diff(before) >= v.dead_band || age >= STALE_AFTER)
+            });
             match told {
                 Some((_, age)) if !moved => *age += 1,
                 _ => {

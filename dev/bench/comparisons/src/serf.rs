@@ -45,17 +45,31 @@ struct Agent {
 
 /// Measures a cluster.
 pub(crate) fn run(nodes: usize, length: Duration) -> Result<Figures> {
-    room::check(&Need { programs: nodes, threads: 16, files: 64, own_files: 2, memory: 48 << 20, port: PORT })?;
+    room::check(&Need {
+        programs: nodes,
+        threads: 16,
+        files: 64,
+        own_files: 2,
+        memory: 48 << 20,
+        port: PORT,
+    })?;
     let program = find(PROGRAM)?;
     let directory = TestDir::new()?;
-    let mut agents = (0..nodes).map(|i| Agent::start(&program, directory.path(), i)).collect::<Result<Vec<_>>>()?;
+    let mut agents = (0..nodes)
+        .map(|i| Agent::start(&program, directory.path(), i))
+        .collect::<Result<Vec<_>>>()?;
 
     let mut figures = Figures::default();
     let joined = wait_for("the cluster to converge", JOIN_MAX, || {
         for a in &mut agents {
             a.follow(|_| ()).map_err(|e| format!("{e:#}"))?;
         }
-        agents.iter().find(|a| a.members < nodes).map_or(Ok(()), |a| Err(format!("{} sees {} of {nodes}", a.name, a.members)))
+        agents
+            .iter()
+            .find(|a| a.members < nodes)
+            .map_or(Ok(()), |a| {
+                Err(format!("{} sees {} of {nodes}", a.name, a.members))
+            })
     })?;
     figures.put("joined", joined.as_secs_f64());
     std::thread::sleep(SETTLE);
@@ -82,7 +96,10 @@ pub(crate) fn run(nodes: usize, length: Duration) -> Result<Figures> {
         a.follow(|_| ())?;
         wrong += nodes.saturating_sub(a.members);
     }
-    figures.put("false_positives", wrong as f64 / (nodes * (nodes - 1)) as f64);
+    figures.put(
+        "false_positives",
+        wrong as f64 / (nodes * (nodes - 1)) as f64,
+    );
 
     let mut deaths = Vec::new();
     for v in victims(nodes) {
@@ -107,7 +124,11 @@ fn death(agents: &mut [Agent], victim: Agent) -> Result<Detection> {
     let mut times = vec![(None, None); agents.len()];
     while times.iter().any(|(_, failed)| failed.is_none()) {
         let since = killed.elapsed();
-        ensure!(since < DETECTION_TIMEOUT, "not all agents detected within {} s that {victim_name} failed", DETECTION_TIMEOUT.as_secs());
+        ensure!(
+            since < DETECTION_TIMEOUT,
+            "not all agents detected within {} s that {victim_name} failed",
+            DETECTION_TIMEOUT.as_secs()
+        );
         for (agent, (suspected, failed)) in agents.iter_mut().zip(&mut times) {
             agent.follow(|line| {
                 if says(line, SUSPECTED, &victim_name) {
@@ -121,12 +142,16 @@ fn death(agents: &mut [Agent], victim: Agent) -> Result<Detection> {
     }
 
     let (suspected, down): (Vec<_>, Vec<_>) = times.into_iter().unzip();
-    Ok(Detection { suspected: suspected.into_iter().flatten().collect(), down: down.into_iter().flatten().collect() })
+    Ok(Detection {
+        suspected: suspected.into_iter().flatten().collect(),
+        down: down.into_iter().flatten().collect(),
+    })
 }
 
 /// Returns `true` if a log line reports `event` for `member`.
 fn says(line: &str, what: &str, of: &str) -> bool {
-    line.split_once(what).is_some_and(|(_, rest)| rest.split(' ').next() == Some(of))
+    line.split_once(what)
+        .is_some_and(|(_, rest)| rest.split(' ').next() == Some(of))
 }
 
 impl Agent {
@@ -135,7 +160,8 @@ impl Agent {
         let path = directory.join(format!("{name}.log"));
         let out = File::create(&path).with_context(|| format!("creating {}", path.display()))?;
 
-        let address = |first: u16, i: usize| format!("{}:{}", Ipv4Addr::LOCALHOST, first + i as u16);
+        let address =
+            |first: u16, i: usize| format!("{}:{}", Ipv4Addr::LOCALHOST, first + i as u16);
         let mut c = Command::new(program);
         c.arg("agent")
             .arg(format!("-node={name}"))
@@ -148,16 +174,28 @@ impl Agent {
             c.arg(format!("-retry-join={}", address(PORT, seed)));
         }
 
-        c.stdin(Stdio::null()).stdout(out.try_clone().context("sharing the log")?).stderr(out);
-        let child = c.spawn().with_context(|| format!("starting {}", program.display()))?;
+        c.stdin(Stdio::null())
+            .stdout(out.try_clone().context("sharing the log")?)
+            .stderr(out);
+        let child = c
+            .spawn()
+            .with_context(|| format!("starting {}", program.display()))?;
         let log = File::open(&path).with_context(|| format!("opening {}", path.display()))?;
-        Ok(Agent { name, child, log, read: String::new(), members: 0 })
+        Ok(Agent {
+            name,
+            child,
+            log,
+            read: String::new(),
+            members: 0,
+        })
     }
 
     /// Passes each new log line to `on_line` and updates the member count.
     fn follow(&mut self, mut each: impl FnMut(&str)) -> Result<()> {
         let mut more = Vec::new();
-        self.log.read_to_end(&mut more).with_context(|| format!("reading the log of {}", self.name))?;
+        self.log
+            .read_to_end(&mut more)
+            .with_context(|| format!("reading the log of {}", self.name))?;
         self.read.push_str(&String::from_utf8_lossy(&more));
 
         let end = self.read.rfind('\n').map_or(0, |at| at + 1);
@@ -189,15 +227,31 @@ mod tests {
     #[test]
     fn logs_are_understood() {
         for (line, what, of, want) in [
-            ("    2024/05/01 12:00:00 [INFO] serf: EventMemberFailed: node-007 127.0.0.1", FAILED, "node-007", true),
-            ("    2024/05/01 12:00:00 [INFO] serf: EventMemberFailed: node-007 127.0.0.1", FAILED, "node-00", false),
             (
-                "    2024/05/01 12:00:00 [INFO] memberlist: Suspect node-007 has failed, no acks received",
+                "    2024/05/01 12:00:00 [INFO] serf: EventMemberFailed: node-007 127.0.0.1",
+                FAILED,
+                "node-007",
+                true,
+            ),
+            (
+                "    2024/05/01 12:00:00 [INFO] serf: EventMemberFailed: node-007 127.0.0.1",
+                FAILED,
+                "node-00",
+                false,
+            ),
+            (
+                "    2024/05/01 12:00:00 [INFO] memberlist: Suspect node-007 has failed, no acks \
+                 received",
                 SUSPECTED,
                 "node-007",
                 true,
             ),
-            ("    2024/05/01 12:00:00 [INFO] serf: EventMemberJoin: node-007 127.0.0.1", FAILED, "node-007", false),
+            (
+                "    2024/05/01 12:00:00 [INFO] serf: EventMemberJoin: node-007 127.0.0.1",
+                FAILED,
+                "node-007",
+                false,
+            ),
         ] {
             assert_eq!(says(line, what, of), want, "{line}");
         }

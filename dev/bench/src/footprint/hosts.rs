@@ -29,11 +29,12 @@ impl Hosts {
     /// Describes the setup for the report.
     pub(super) fn describe(&self) -> String {
         match &self.testbed {
-            Ok(_) => {
-                "each monitor has its own network namespace; traffic includes Ethernet headers"
-                    .into()
-            }
-            Err(reason) => format!("traffic is not measured because network namespaces are unavailable: {reason}"),
+            Ok(_) => "each monitor has its own network namespace; traffic includes Ethernet \
+                      headers"
+                .into(),
+            Err(reason) => format!(
+                "traffic is not measured because network namespaces are unavailable: {reason}"
+            ),
         }
     }
 
@@ -42,12 +43,14 @@ impl Hosts {
     }
 
     pub(super) fn address(&self, i: usize) -> IpAddr {
-        self.host(i).map_or(Ipv4Addr::LOCALHOST.into(), Host::address)
+        self.host(i)
+            .map_or(Ipv4Addr::LOCALHOST.into(), Host::address)
     }
 
     /// Returns a command that runs `program` on host `i`.
     pub(super) fn command(&self, i: usize, program: &std::path::Path) -> Command {
-        self.host(i).map_or_else(|| Command::new(program), |h| h.command(program))
+        self.host(i)
+            .map_or_else(|| Command::new(program), |h| h.command(program))
     }
 
     /// Returns the total bytes sent and received by host `i`, if available.
@@ -76,7 +79,9 @@ impl Hosts {
 
         let thread = match self.host(i) {
             Some(host) => host.spawn_thread(work)?,
-            None => std::thread::Builder::new().spawn(move || Ok(work())).context("starting a thread")?,
+            None => std::thread::Builder::new()
+                .spawn(move || Ok(work()))
+                .context("starting a thread")?,
         };
         Ok(Scraper { stopping, thread })
     }
@@ -96,7 +101,10 @@ impl Scraper {
     /// Fails if any scrape failed or none completed.
     pub(super) fn stop(self) -> Result<()> {
         self.stopping.store(true, Ordering::Relaxed);
-        let scrapes = self.thread.join().map_err(|_| anyhow!("the scraper panicked"))???;
+        let scrapes = self
+            .thread
+            .join()
+            .map_err(|_| anyhow!("the scraper panicked"))???;
         anyhow::ensure!(scrapes > 0, "no scrape completed");
         Ok(())
     }

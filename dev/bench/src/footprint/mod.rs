@@ -2,16 +2,16 @@
 //!
 //! If possible, each runs in its own network namespace so that its traffic can be counted.
 
-mod monitors;
 mod hosts;
+mod monitors;
 
 use crate::table;
 use anyhow::{Context, Result, bail};
+use hosts::Hosts;
 use monitors::Monitor;
 use peermon_api::{NodesQuery, Service};
-use peermon_bench::process::{CpuRates, TreeMonitor, Memory, CpuSample};
-use peermon_testbed::{Daemon, TestDir, DaemonSpec, wait_for};
-use hosts::Hosts;
+use peermon_bench::process::{CpuRates, CpuSample, Memory, TreeMonitor};
+use peermon_testbed::{Daemon, DaemonSpec, TestDir, wait_for};
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -59,7 +59,8 @@ pub(crate) fn run(peermon: &Path, duration: Duration) -> Result<()> {
     let directory = TestDir::new()?;
     let token = directory.path().join("token");
     std::fs::write(&token, format!("{TOKEN}\n")).context("writing a token")?;
-    std::fs::set_permissions(&token, std::fs::Permissions::from_mode(0o600)).context("setting the token's permissions")?;
+    std::fs::set_permissions(&token, std::fs::Permissions::from_mode(0o600))
+        .context("setting the token's permissions")?;
 
     let hosts = Hosts::new(DAEMONS + monitors::ALL.len())?;
     let daemon = |host: usize, join: Vec<SocketAddr>, http: Option<SocketAddr>| {
@@ -70,10 +71,16 @@ pub(crate) fn run(peermon: &Path, duration: Duration) -> Result<()> {
             http,
             join,
             key: [1; 32],
-            config: format!("discovery.enabled = false\napi.token_file = \"{}\"\n", token.display()),
+            config: format!(
+                "discovery.enabled = false\napi.token_file = \"{}\"\n",
+                token.display()
+            ),
             flags: Vec::new(),
         };
-        Ok::<_, anyhow::Error>((Daemon::start(peermon, hosts.host(host), &directory, spec)?, listen))
+        Ok::<_, anyhow::Error>((
+            Daemon::start(peermon, hosts.host(host), &directory, spec)?,
+            listen,
+        ))
     };
 
     let http = SocketAddr::new(hosts.address(SCRAPED_HOST), free_address()?.port());
@@ -81,9 +88,16 @@ pub(crate) fn run(peermon: &Path, duration: Duration) -> Result<()> {
     let (idle, _) = daemon(IDLE_HOST, vec![seed], None)?;
     let (scraped, _) = daemon(SCRAPED_HOST, vec![seed], Some(http))?;
     wait_for("the cluster to converge", TIMEOUT, || {
-        let nodes = idle.client().nodes(&NodesQuery::default()).map_err(|e| format!("{e}\n{}", idle.log()))?;
+        let nodes = idle
+            .client()
+            .nodes(&NodesQuery::default())
+            .map_err(|e| format!("{e}\n{}", idle.log()))?;
         let reporting = nodes.iter().filter(|n| n.vitals.len() > 3).count();
-        if reporting == DAEMONS { Ok(()) } else { Err(format!("{reporting} of {DAEMONS} have values")) }
+        if reporting == DAEMONS {
+            Ok(())
+        } else {
+            Err(format!("{reporting} of {DAEMONS} have values"))
+        }
     })?;
 
     let mut running: Vec<(usize, Monitor)> = Vec::new();
@@ -95,19 +109,40 @@ pub(crate) fn run(peermon: &Path, duration: Duration) -> Result<()> {
     }
 
     println!(
-        "measuring all monitors together at 1 Hz for {} s after a {} s warm-up; the peermon cluster has three nodes",
+        "measuring all monitors together at 1 Hz for {} s after a {} s warm-up; the peermon \
+         cluster has three nodes",
         duration.as_secs(),
         WARM_UP.as_secs()
     );
     println!("{}", hosts.describe());
 
-    let subject =
-        |name: &str, host: usize, pid: u32| Subject { name: name.into(), host, tree: TreeMonitor::new(pid), start: None, end: None };
+    let subject = |name: &str, host: usize, pid: u32| Subject {
+        name: name.into(),
+        host,
+        tree: TreeMonitor::new(pid),
+        start: None,
+        end: None,
+    };
     let pid = |d: &Daemon| d.pid().context("a daemon exited");
-    let mut subjects = vec![subject("peermon daemon", IDLE_HOST, pid(&idle)?), subject("peermon daemon, scraped at 1 Hz", SCRAPED_HOST, pid(&scraped)?)];
-    subjects.extend(running.iter().map(|(host, monitor)| subject(&monitor.name, *host, monitor.pid())));
+    let mut subjects = vec![
+        subject("peermon daemon", IDLE_HOST, pid(&idle)?),
+        subject(
+            "peermon daemon, scraped at 1 Hz",
+            SCRAPED_HOST,
+            pid(&scraped)?,
+        ),
+    ];
+    subjects.extend(
+        running
+            .iter()
+            .map(|(host, monitor)| subject(&monitor.name, *host, monitor.pid())),
+    );
     let mut targets = vec![http];
-    targets.extend(running.iter().filter_map(|(_, monitor)| monitor.scrape_address));
+    targets.extend(
+        running
+            .iter()
+            .filter_map(|(_, monitor)| monitor.scrape_address),
+    );
 
     measure(&hosts, &mut subjects, targets, duration)?;
     report(&subjects);
@@ -116,8 +151,16 @@ pub(crate) fn run(peermon: &Path, duration: Duration) -> Result<()> {
 }
 
 /// Measures the subjects while scraping each target once per second.
-fn measure(hosts: &Hosts, subjects: &mut [Subject], targets: Vec<SocketAddr>, duration: Duration) -> Result<()> {
-    let scrapers = targets.into_iter().map(|target| hosts.start_scraper(SCRAPER_HOST, target)).collect::<Result<Vec<_>>>()?;
+fn measure(
+    hosts: &Hosts,
+    subjects: &mut [Subject],
+    targets: Vec<SocketAddr>,
+    duration: Duration,
+) -> Result<()> {
+    let scrapers = targets
+        .into_iter()
+        .map(|target| hosts.start_scraper(SCRAPER_HOST, target))
+        .collect::<Result<Vec<_>>>()?;
     std::thread::sleep(WARM_UP);
     for subject in subjects.iter_mut() {
         subject.start = Some((subject.tree.sample()?, hosts.traffic(subject.host)));
@@ -126,15 +169,21 @@ fn measure(hosts: &Hosts, subjects: &mut [Subject], targets: Vec<SocketAddr>, du
     let start = Instant::now();
     while start.elapsed() < duration {
         // Sample repeatedly to account for short-lived children.
-        subjects.iter_mut().try_for_each(|subject| subject.tree.sample().map(drop))?;
+        subjects
+            .iter_mut()
+            .try_for_each(|subject| subject.tree.sample().map(drop))?;
         std::thread::sleep(PERIOD);
     }
 
     for subject in subjects.iter_mut() {
-        let Some((before, traffic)) = subject.start.take() else { continue };
+        let Some((before, traffic)) = subject.start.take() else {
+            continue;
+        };
         let (end, traffic_end) = (subject.tree.sample()?, hosts.traffic(subject.host));
         let seconds = before.seconds_until(&end);
-        let rate = |from: [u64; 2], to: [u64; 2]| [0, 1].map(|i| to[i].saturating_sub(from[i]) as f64 / seconds);
+        let rate = |from: [u64; 2], to: [u64; 2]| {
+            [0, 1].map(|i| to[i].saturating_sub(from[i]) as f64 / seconds)
+        };
         subject.end = Some(Measurement {
             cost: before.rates_until(&end),
             memory: subject.tree.memory()?,
@@ -146,11 +195,16 @@ fn measure(hosts: &Hosts, subjects: &mut [Subject], targets: Vec<SocketAddr>, du
 }
 
 fn report(subjects: &[Subject]) {
-    let baseline = subjects.first().and_then(|subject| subject.end.as_ref()).map(|m| (m.cost.cpu, m.memory.resident as f64));
+    let baseline = subjects
+        .first()
+        .and_then(|subject| subject.end.as_ref())
+        .map(|m| (m.cost.cpu, m.memory.resident as f64));
     let mut rows = Vec::new();
     for subject in subjects {
         let Some(m) = &subject.end else { continue };
-        let ratio = |value: f64, select: fn((f64, f64)) -> f64| baseline.map_or("-".into(), |o| format!("{:.1} x", value / select(o)));
+        let ratio = |value: f64, select: fn((f64, f64)) -> f64| {
+            baseline.map_or("-".into(), |o| format!("{:.1} x", value / select(o)))
+        };
         let traffic = |i: usize| m.traffic.map_or("-".into(), |w| format!("{:.0}", w[i]));
         rows.push(vec![
             subject.name.clone(),
@@ -166,11 +220,27 @@ fn report(subjects: &[Subject]) {
         ]);
     }
 
-    let goal = ["goal", "", &format!("{:.3} %", CPU_GOAL * 100.0), "", &format!("{:.1} MB", RESIDENT_GOAL / 1e6)];
+    let goal = [
+        "goal",
+        "",
+        &format!("{:.3} %", CPU_GOAL * 100.0),
+        "",
+        &format!("{:.1} MB", RESIDENT_GOAL / 1e6),
+    ];
     rows.push(goal.map(String::from).to_vec());
     println!();
-    let headers =
-        ["", "processes", "of one core", "", "resident", "", "heap, stacks", "switches/s", "sent, bytes/s", "received, bytes/s"];
+    let headers = [
+        "",
+        "processes",
+        "of one core",
+        "",
+        "resident",
+        "",
+        "heap, stacks",
+        "switches/s",
+        "sent, bytes/s",
+        "received, bytes/s",
+    ];
     table::print(&headers, &rows);
 }
 
@@ -193,7 +263,8 @@ fn report_collectors(daemon: &Daemon) -> Result<()> {
         }
     }
 
-    let cost_per_second = |c: &peermon_api::CollectorView| c.seconds / c.interval_seconds.max(status.period_seconds);
+    let cost_per_second =
+        |c: &peermon_api::CollectorView| c.seconds / c.interval_seconds.max(status.period_seconds);
     let mut list: Vec<_> = status.collectors.iter().collect();
     list.sort_by(|a, b| cost_per_second(b).total_cmp(&cost_per_second(a)));
     let micros = |seconds: f64| format!("{:.0} us", seconds * 1e6);
@@ -201,12 +272,26 @@ fn report_collectors(daemon: &Daemon) -> Result<()> {
         .iter()
         .map(|c| {
             let failure = c.failure.clone().unwrap_or_default();
-            vec![c.name.clone(), micros(c.seconds), format!("{:.0} s", c.interval_seconds), micros(cost_per_second(c)), failure]
+            vec![
+                c.name.clone(),
+                micros(c.seconds),
+                format!("{:.0} s", c.interval_seconds),
+                micros(cost_per_second(c)),
+                failure,
+            ]
         })
         .collect();
-    rows.push(vec!["total".into(), String::new(), String::new(), micros(list.iter().map(|c| cost_per_second(c)).sum())]);
+    rows.push(vec![
+        "total".into(),
+        String::new(),
+        String::new(),
+        micros(list.iter().map(|c| cost_per_second(c)).sum()),
+    ]);
     println!("\ncollectors while /metrics is scraped:");
-    table::print(&["collector", "per run", "interval", "per second", "failure"], &rows);
+    table::print(
+        &["collector", "per run", "interval", "per second", "failure"],
+        &rows,
+    );
     Ok(())
 }
 
@@ -219,13 +304,24 @@ pub(crate) fn free_address() -> Result<SocketAddr> {
 /// Fetches `/metrics` and returns the size of the response.
 pub(crate) fn scrape(address: SocketAddr) -> Result<usize> {
     let mut response = Vec::new();
-    let mut stream = TcpStream::connect(address).with_context(|| format!("connecting to {address}"))?;
-    stream.set_read_timeout(Some(TIMEOUT)).context("setting the read timeout")?;
-    write!(stream, "GET /metrics HTTP/1.0\r\nHost: {address}\r\nAuthorization: Bearer {TOKEN}\r\n\r\n")
-        .with_context(|| format!("sending a request to {address}"))?;
-    stream.read_to_end(&mut response).with_context(|| format!("reading from {address}"))?;
+    let mut stream =
+        TcpStream::connect(address).with_context(|| format!("connecting to {address}"))?;
+    stream
+        .set_read_timeout(Some(TIMEOUT))
+        .context("setting the read timeout")?;
+    write!(
+        stream,
+        "GET /metrics HTTP/1.0\r\nHost: {address}\r\nAuthorization: Bearer {TOKEN}\r\n\r\n"
+    )
+    .with_context(|| format!("sending a request to {address}"))?;
+    stream
+        .read_to_end(&mut response)
+        .with_context(|| format!("reading from {address}"))?;
     if !response.starts_with(b"HTTP/1.0 200") && !response.starts_with(b"HTTP/1.1 200") {
-        bail!("unexpected response from {address}: {}", String::from_utf8_lossy(&response[..response.len().min(80)]));
+        bail!(
+            "unexpected response from {address}: {}",
+            String::from_utf8_lossy(&response[..response.len().min(80)])
+        );
     }
     Ok(response.len())
 }

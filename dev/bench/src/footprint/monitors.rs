@@ -47,9 +47,11 @@ impl Drop for Monitor {
         };
 
         signal(self.pid(), Signal::TERM);
-        let exited = wait_for("the monitor to exit", STOP_TIMEOUT, || match self.child.try_wait() {
-            Ok(None) => Err("still running".into()),
-            _ => Ok(()),
+        let exited = wait_for("the monitor to exit", STOP_TIMEOUT, || {
+            match self.child.try_wait() {
+                Ok(None) => Err("still running".into()),
+                _ => Ok(()),
+            }
         });
         if exited.is_err() {
             signal(self.pid(), Signal::KILL);
@@ -57,17 +59,26 @@ impl Drop for Monitor {
         }
 
         let is_running = |pid: &u32| std::fs::exists(format!("/proc/{pid}")).unwrap_or(false);
-        tree.into_iter().skip(1).filter(is_running).for_each(|pid| signal(pid, Signal::KILL));
+        tree.into_iter()
+            .skip(1)
+            .filter(is_running)
+            .for_each(|pid| signal(pid, Signal::KILL));
     }
 }
 
 fn start(mut command: Command, name: &str) -> Result<Child> {
-    command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    command
+        .process_group(0)
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null());
     command.spawn().with_context(|| format!("starting {name}"))
 }
 
 fn installed(program: &str, package: &str) -> Result<PathBuf> {
-    find_program(program).with_context(|| format!("{program} is not installed: apt-get install --no-install-recommends {package}"))
+    find_program(program).with_context(|| {
+        format!("{program} is not installed: apt-get install --no-install-recommends {package}")
+    })
 }
 
 /// Starts node_exporter, which collects only when scraped.
@@ -76,10 +87,16 @@ fn node_exporter(hosts: &Hosts, i: usize, _: &Path) -> Result<Monitor> {
     let scrape_address = SocketAddr::new(hosts.address(i), free_address()?.port());
     let mut command = hosts.command(i, &installed(name, name)?);
     command.arg(format!("--web.listen-address={scrape_address}"));
-    let monitor = Monitor { name: "node_exporter, scraped at 1 Hz".into(), scrape_address: Some(scrape_address), child: start(command, name)? };
+    let monitor = Monitor {
+        name: "node_exporter, scraped at 1 Hz".into(),
+        scrape_address: Some(scrape_address),
+        child: start(command, name)?,
+    };
 
     wait_for("node_exporter to respond", TIMEOUT, || {
-        let scraper = hosts.start_scraper(super::SCRAPER_HOST, scrape_address).map_err(|e| format!("{e:#}"))?;
+        let scraper = hosts
+            .start_scraper(super::SCRAPER_HOST, scrape_address)
+            .map_err(|e| format!("{e:#}"))?;
         std::thread::sleep(READY_POLL_INTERVAL);
         scraper.stop().map_err(|e| format!("{e:#}"))
     })?;
@@ -89,37 +106,66 @@ fn node_exporter(hosts: &Hosts, i: usize, _: &Path) -> Result<Monitor> {
 /// Starts gmond, collecting all default groups every second and sending them by unicast.
 fn gmond(hosts: &Hosts, i: usize, directory: &Path) -> Result<Monitor> {
     let program = installed("gmond", "ganglia-monitor")?;
-    let default = Command::new(&program).arg("-t").output().context("reading gmond's default configuration")?;
-    let receiver = SocketAddr::new(hosts.address(0), if hosts.host(0).is_some() { GANGLIA_PORT } else { free_address()?.port() });
+    let default = Command::new(&program)
+        .arg("-t")
+        .output()
+        .context("reading gmond's default configuration")?;
+    let receiver = SocketAddr::new(
+        hosts.address(0),
+        if hosts.host(0).is_some() {
+            GANGLIA_PORT
+        } else {
+            free_address()?.port()
+        },
+    );
     let path = directory.join("gmond.conf");
-    let text = gmond_at_1_hz(&String::from_utf8_lossy(&default.stdout), receiver, &gmond_modules()?)?;
+    let text = gmond_at_1_hz(
+        &String::from_utf8_lossy(&default.stdout),
+        receiver,
+        &gmond_modules()?,
+    )?;
     std::fs::write(&path, text).context("writing gmond.conf")?;
 
     start_sink(hosts, receiver)?;
     let mut command = hosts.command(i, &program);
     command.arg("-c").arg(&path);
-    Ok(Monitor { name: "gmond, sending at 1 Hz".into(), scrape_address: None, child: start(command, "gmond")? })
+    Ok(Monitor {
+        name: "gmond, sending at 1 Hz".into(),
+        scrape_address: None,
+        child: start(command, "gmond")?,
+    })
 }
 
 /// Finds gmond's module directory. Debian's default configuration has the wrong path, and without
 /// modules gmond silently collects nothing.
 fn gmond_modules() -> Result<PathBuf> {
     let entries = std::fs::read_dir("/usr/lib").context("looking for gmond's modules")?;
-    let candidates = entries.flatten().map(|e| e.path().join("ganglia")).chain([PathBuf::from("/usr/lib/ganglia")]);
-    candidates.into_iter().find(|p| p.join("modcpu.so").exists()).context("cannot find gmond's modules under /usr/lib")
+    let candidates = entries
+        .flatten()
+        .map(|e| e.path().join("ganglia"))
+        .chain([PathBuf::from("/usr/lib/ganglia")]);
+    candidates
+        .into_iter()
+        .find(|p| p.join("modcpu.so").exists())
+        .context("cannot find gmond's modules under /usr/lib")
 }
 
 /// Discards gmond's datagrams, which would otherwise trigger ICMP errors.
 fn start_sink(hosts: &Hosts, receiver: SocketAddr) -> Result<()> {
     let drain = move || {
-        let Ok(socket) = UdpSocket::bind(receiver) else { return };
+        let Ok(socket) = UdpSocket::bind(receiver) else {
+            return;
+        };
         let mut bytes = [0; 2048];
         // Runs until the benchmark exits.
         while socket.recv(&mut bytes).is_ok() {}
     };
     match hosts.host(0) {
         Some(host) => host.spawn_thread(drain).map(drop),
-        None => std::thread::Builder::new().spawn(drain).map(drop).context("starting a thread"),
+        None => std::thread::Builder::new()
+            .spawn(drain)
+            .map(drop)
+            .context("starting a thread"),
     }
 }
 
@@ -129,7 +175,9 @@ fn gmond_at_1_hz(default: &str, receiver: SocketAddr, modules: &Path) -> Result<
     let mut skipping = false;
     for line in default.lines() {
         let key = line.split_whitespace().next().unwrap_or_default();
-        if line.starts_with("udp_send_channel") || line.starts_with("udp_recv_channel") || line.starts_with("tcp_accept_channel")
+        if line.starts_with("udp_send_channel")
+            || line.starts_with("udp_recv_channel")
+            || line.starts_with("tcp_accept_channel")
         {
             skipping = true;
         }
@@ -153,7 +201,11 @@ fn gmond_at_1_hz(default: &str, receiver: SocketAddr, modules: &Path) -> Result<
     if !out.contains("collect_every = 1\n") {
         bail!("unrecognised gmond configuration format");
     }
-    out += &format!("udp_send_channel {{\n  host = {}\n  port = {}\n}}\n", receiver.ip(), receiver.port());
+    out += &format!(
+        "udp_send_channel {{\n  host = {}\n  port = {}\n}}\n",
+        receiver.ip(),
+        receiver.port()
+    );
     Ok(out)
 }
 
@@ -164,14 +216,18 @@ fn netdata(hosts: &Hosts, i: usize, directory: &Path) -> Result<Monitor> {
     for name in ["etc", "cache", "lib", "log"] {
         std::fs::create_dir_all(root.join(name)).context("creating Netdata's directories")?;
     }
-    std::fs::write(root.join("etc/.opt-out-from-anonymous-statistics"), "").context("disabling Netdata's telemetry")?;
+    std::fs::write(root.join("etc/.opt-out-from-anonymous-statistics"), "")
+        .context("disabling Netdata's telemetry")?;
 
     let subdirectory = |name: &str| root.join(name).display().to_string();
     let text = format!(
-        "[global]\nrun as user = {}\nupdate every = 1\n\
-         [directories]\nconfig = {}\ncache = {}\nlib = {}\nlog = {}\nhome = {}\n\
-         [web]\nbind to = 127.0.0.1:{NETDATA_PORT}\n",
-        if rustix::process::geteuid().is_root() { "root" } else { "" },
+        "[global]\nrun as user = {}\nupdate every = 1\n[directories]\nconfig = {}\ncache = \
+         {}\nlib = {}\nlog = {}\nhome = {}\n[web]\nbind to = 127.0.0.1:{NETDATA_PORT}\n",
+        if rustix::process::geteuid().is_root() {
+            "root"
+        } else {
+            ""
+        },
         subdirectory("etc"),
         subdirectory("cache"),
         subdirectory("lib"),
@@ -183,7 +239,11 @@ fn netdata(hosts: &Hosts, i: usize, directory: &Path) -> Result<Monitor> {
 
     let mut command = hosts.command(i, &program);
     command.arg("-D").arg("-c").arg(&path);
-    Ok(Monitor { name: "Netdata, idle".into(), scrape_address: None, child: start(command, "netdata")? })
+    Ok(Monitor {
+        name: "Netdata, idle".into(),
+        scrape_address: None,
+        child: start(command, "netdata")?,
+    })
 }
 
 #[cfg(test)]
@@ -192,16 +252,22 @@ mod tests {
 
     #[test]
     fn gmond_config_is_rewritten_to_1_hz() {
-        let default = "globals {\n  daemonize = yes\n  setuid = yes\n}\nmodules {\n  module {\n    path = \"modcpu.so\"\n  }\n}\nudp_send_channel {\n  mcast_join = 1.2.3.4\n}\n\
-                       collection_group {\n  collect_every = 20\n  time_threshold = 90\n  metric {\n    name = \"x\"\n  }\n}\n";
+        let default = "globals {\n  daemonize = yes\n  setuid = yes\n}\nmodules {\n  module {\n    path = \
+             \"modcpu.so\"\n  }\n}\nudp_send_channel {\n  mcast_join = \
+             1.2.3.4\n}\ncollection_group {\n  collect_every = 20\n  time_threshold = 90\n  \
+             metric {\n    name = \"x\"\n  }\n}\n";
         let receiver = SocketAddr::from(([10, 0, 0, 1], 8649));
         let text = gmond_at_1_hz(default, receiver, Path::new("/m")).expect("valid configuration");
         assert!(
-            text.contains("daemonize = no") && text.contains("collect_every = 1\n") && !text.contains("mcast_join"),
+            text.contains("daemonize = no")
+                && text.contains("collect_every = 1\n")
+                && !text.contains("mcast_join"),
             "{text}"
         );
         assert!(
-            text.contains("host = 10.0.0.1\n") && text.contains("name = \"x\"") && text.contains("path = \"/m/modcpu.so\"\n"),
+            text.contains("host = 10.0.0.1\n")
+                && text.contains("name = \"x\"")
+                && text.contains("path = \"/m/modcpu.so\"\n"),
             "{text}"
         );
         assert!(gmond_at_1_hz("nothing", receiver, Path::new("/m")).is_err());

@@ -1,6 +1,6 @@
 //! Implements [`Cluster`] for the baseline protocols.
 
-use super::cluster::{Cluster, Traffic, PeerState};
+use super::cluster::{Cluster, PeerState, Traffic};
 use peermon_model::Instant;
 use peermon_sim::Network;
 use peermon_sim::baseline::{BaselineCluster, Protocol};
@@ -66,7 +66,12 @@ impl<P: Protocol> Cluster for BaselineCluster<P> {
 
     fn transitions(&self, i: usize, since: Instant) -> Vec<(Instant, usize, PeerState)> {
         let peer_state = |up| if up { PeerState::Up } else { PeerState::Down };
-        self.hosts[i].transitions.iter().filter(|t| t.0 >= since).map(|(at, peer, up)| (*at, *peer, peer_state(*up))).collect()
+        self.hosts[i]
+            .transitions
+            .iter()
+            .filter(|t| t.0 >= since)
+            .map(|(at, peer, up)| (*at, *peer, peer_state(*up)))
+            .collect()
     }
 
     fn clear_transitions(&mut self) {
@@ -98,5 +103,7 @@ impl<P: Protocol> Cluster for BaselineCluster<P> {
 
 fn random_seeds<P: Protocol>(cluster: &mut BaselineCluster<P>) -> Vec<usize> {
     let running: Vec<usize> = BaselineCluster::running(cluster).collect();
-    (0..SEEDS.min(running.len())).map(|_| running[cluster.rng.below(running.len())]).collect()
+    (0..SEEDS.min(running.len()))
+        .map(|_| running[cluster.rng.below(running.len())])
+        .collect()
 }

@@ -2,7 +2,7 @@
 
 use super::cluster::{Cluster, JOINING_MAX};
 use super::figures::Figures;
-use super::scenario::{Sink, Timing, Scenario};
+use super::scenario::{Scenario, Sink, Timing};
 use anyhow::{Context, Result};
 use peermon_sim::World;
 use peermon_sim::baseline::{BaselineCluster, PeerMon, PeerMonOptions, Push, PushOptions};
@@ -23,14 +23,35 @@ const fn secs(n: u64) -> Duration {
 }
 
 /// The protocol that peermon implements.
-pub(crate) const WAVE: Protocol = Protocol { key: "wave", name: "wave (this project)", period: secs(1) };
-pub(crate) const PEERMON_SLOW: Protocol = Protocol { key: "peermon-10s", name: "PeerMon, 10 s", period: secs(10) };
-pub(crate) const PEERMON_FAST: Protocol = Protocol { key: "peermon-1s", name: "PeerMon, 1 s", period: secs(1) };
-pub(crate) const PUSH: Protocol = Protocol { key: "push", name: "newest-first push", period: secs(1) };
+pub(crate) const WAVE: Protocol = Protocol {
+    key: "wave",
+    name: "wave (this project)",
+    period: secs(1),
+};
+pub(crate) const PEERMON_SLOW: Protocol = Protocol {
+    key: "peermon-10s",
+    name: "PeerMon, 10 s",
+    period: secs(10),
+};
+pub(crate) const PEERMON_FAST: Protocol = Protocol {
+    key: "peermon-1s",
+    name: "PeerMon, 1 s",
+    period: secs(1),
+};
+pub(crate) const PUSH: Protocol = Protocol {
+    key: "push",
+    name: "newest-first push",
+    period: secs(1),
+};
 pub(crate) const PROTOCOLS: [Protocol; 4] = [WAVE, PEERMON_SLOW, PEERMON_FAST, PUSH];
 
 /// The steady-state conditions and their packet loss rates.
-pub(crate) const LOSSES: [(&str, f64); 4] = [("loss-0", 0.0), ("loss-1", 0.01), ("loss-5", 0.05), ("loss-20", 0.2)];
+pub(crate) const LOSSES: [(&str, f64); 4] = [
+    ("loss-0", 0.0),
+    ("loss-1", 0.01),
+    ("loss-5", 0.05),
+    ("loss-20", 0.2),
+];
 
 /// Higher loss rates belong to [`Run::HeavyLosses`].
 const LIGHT_LOSS_MAX: f64 = 0.01;
@@ -73,8 +94,16 @@ pub(crate) enum Run {
 }
 
 impl Run {
-    pub(crate) const ALL: [Run; 8] =
-        [Run::Losses, Run::HeavyLosses, Run::Events, Run::Join, Run::Partition, Run::LossyEvents, Run::FullRows, Run::Budget];
+    pub(crate) const ALL: [Run; 8] = [
+        Run::Losses,
+        Run::HeavyLosses,
+        Run::Events,
+        Run::Join,
+        Run::Partition,
+        Run::LossyEvents,
+        Run::FullRows,
+        Run::Budget,
+    ];
 
     /// Returns the identifier for `--runs`.
     pub(crate) fn key(self) -> &'static str {
@@ -155,7 +184,13 @@ pub(crate) fn cases(nodes: usize, protocol: Protocol) -> Vec<Case> {
         }
         runs.extend(budget_period(nodes).map(|_| Run::Budget));
     }
-    runs.into_iter().map(|run| Case { nodes, protocol, run }).collect()
+    runs.into_iter()
+        .map(|run| Case {
+            nodes,
+            protocol,
+            run,
+        })
+        .collect()
 }
 
 impl Case {
@@ -165,11 +200,26 @@ impl Case {
         match self.protocol.key {
             "wave" => self.measure_wave(plan, sink),
             "push" => {
-                let row_bytes = row_bytes(known, self.nodes).context("wave's row size has not been measured at this cluster size")?;
-                let options = PushOptions { period: secs(1), tick: PUSH_TICK, row_bytes, payload_max: PUSH_PAYLOAD };
+                let row_bytes = row_bytes(known, self.nodes)
+                    .context("wave's row size has not been measured at this cluster size")?;
+                let options = PushOptions {
+                    period: secs(1),
+                    tick: PUSH_TICK,
+                    row_bytes,
+                    payload_max: PUSH_PAYLOAD,
+                };
                 self.run_scenario(plan, BaselineCluster::<Push>::new(seed, options), sink);
             }
-            _ => self.run_scenario(plan, BaselineCluster::<PeerMon>::new(seed, PeerMonOptions { period: self.protocol.period }), sink),
+            _ => self.run_scenario(
+                plan,
+                BaselineCluster::<PeerMon>::new(
+                    seed,
+                    PeerMonOptions {
+                        period: self.protocol.period,
+                    },
+                ),
+                sink,
+            ),
         }
         Ok(())
     }
@@ -190,23 +240,45 @@ impl Case {
         // with the period.
         let (timing, period) = (self.timing(plan), world.template.period);
         let periods = |n: u32| (timing.period * n).div_duration_f64(period).ceil() as u32;
-        let timing =
-            Timing { period, warm_up: periods(timing.warm_up), window: periods(timing.window), timeout: periods(timing.timeout), ..timing };
+        let timing = Timing {
+            period,
+            warm_up: periods(timing.warm_up),
+            window: periods(timing.window),
+            timeout: periods(timing.timeout),
+            ..timing
+        };
 
         let mut scenario = Scenario::start(world, self.nodes, timing, plan.seed, sink);
-        let condition = if self.run == Run::Budget { "budget" } else { "full-rows" };
+        let condition = if self.run == Run::Budget {
+            "budget"
+        } else {
+            "full-rows"
+        };
         scenario.steady(condition);
     }
 
     fn run_scenario(&self, plan: &Plan, cluster: impl Cluster, sink: Sink<'_>) {
         // In large clusters, joining nodes count towards the total so that it fits in memory.
         let large = self.is_large();
-        let joining = if self.run == Run::Join || self.is_shortened() { self.nodes / 11 } else { 0 };
-        let mut scenario = Scenario::start(cluster, self.nodes - joining, self.timing(plan), plan.seed, sink);
+        let joining = if self.run == Run::Join || self.is_shortened() {
+            self.nodes / 11
+        } else {
+            0
+        };
+        let mut scenario = Scenario::start(
+            cluster,
+            self.nodes - joining,
+            self.timing(plan),
+            plan.seed,
+            sink,
+        );
 
         if matches!(self.run, Run::Losses | Run::HeavyLosses) {
             let heavy = self.run == Run::HeavyLosses;
-            let in_this_run = |loss: f64| loss <= plan.loss_max && (self.protocol != WAVE || large || (loss > LIGHT_LOSS_MAX) == heavy);
+            let in_this_run = |loss: f64| {
+                loss <= plan.loss_max
+                    && (self.protocol != WAVE || large || (loss > LIGHT_LOSS_MAX) == heavy)
+            };
             for (condition, loss) in LOSSES.into_iter().filter(|l| in_this_run(l.1)) {
                 if loss > 0.0 {
                     scenario.set_loss(loss);
@@ -265,12 +337,43 @@ impl Case {
             false => (45, 8, 12),
         };
         let timing = match self.protocol.key {
-            "wave" => Timing { period, warm_up, settle, window, timeout: 20, crashes },
-            _ if self.is_shortened() => Timing { period, warm_up: 5, settle: 2, window: 12, timeout: 15, crashes: 1 },
+            "wave" => Timing {
+                period,
+                warm_up,
+                settle,
+                window,
+                timeout: 20,
+                crashes,
+            },
+            _ if self.is_shortened() => Timing {
+                period,
+                warm_up: 5,
+                settle: 2,
+                window: 12,
+                timeout: 15,
+                crashes: 1,
+            },
             // Baseline rows are up to 8 periods old and detection takes 10. Nodes have independent
             // phases, so one crash is representative.
-            _ => Timing { period, warm_up: 20, settle: 12, window: 12, timeout: 40, crashes: 1 },
+            _ => Timing {
+                period,
+                warm_up: 20,
+                settle: 12,
+                window: 12,
+                timeout: 40,
+                crashes: 1,
+            },
         };
-        if plan.brief { Timing { warm_up: 12, settle: 4, window: 4, crashes: timing.crashes.min(2), ..timing } } else { timing }
+        if plan.brief {
+            Timing {
+                warm_up: 12,
+                settle: 4,
+                window: 4,
+                crashes: timing.crashes.min(2),
+                ..timing
+            }
+        } else {
+            timing
+        }
     }
 }

@@ -90,8 +90,15 @@ impl Cluster for World {
     }
 
     fn phase(&self, period: Duration) -> Duration {
-        let i = World::running(self).next().expect("at least one node should be running");
-        let clock = self.hosts[i].node.as_ref().expect("node should be running").engine().cluster_time(self.local_time(i));
+        let i = World::running(self)
+            .next()
+            .expect("at least one node should be running");
+        let clock = self.hosts[i]
+            .node
+            .as_ref()
+            .expect("node should be running")
+            .engine()
+            .cluster_time(self.local_time(i));
         Duration::from_micros(clock.0 % period.as_micros() as u64)
     }
 
@@ -125,7 +132,11 @@ impl Cluster for World {
     fn traffic(&self, i: usize) -> Traffic {
         let host = &self.hosts[i];
         let (tx_bytes, tx_datagrams, rx_bytes) = (host.tx_bytes, host.tx_datagrams, host.rx_bytes);
-        let rows = host.node.as_ref().map(|n| *n.engine().counters()).unwrap_or_default();
+        let rows = host
+            .node
+            .as_ref()
+            .map(|n| *n.engine().counters())
+            .unwrap_or_default();
         Traffic {
             tx_bytes,
             tx_datagrams,
@@ -143,19 +154,31 @@ impl Cluster for World {
             MemberState::Suspect => PeerState::Suspect,
             MemberState::Down | MemberState::Left => PeerState::Down,
         };
-        self.hosts[i].transitions().filter(|t| t.0 >= since).map(|(at, peer, state)| (at, peer, peer_state(state))).collect()
+        self.hosts[i]
+            .transitions()
+            .filter(|t| t.0 >= since)
+            .map(|(at, peer, state)| (at, peer, peer_state(state)))
+            .collect()
     }
 
     fn clear_transitions(&mut self) {
-        self.hosts.iter_mut().for_each(|host| host.discard_transitions(self.now));
+        self.hosts
+            .iter_mut()
+            .for_each(|host| host.discard_transitions(self.now));
     }
 
     fn ages(&mut self, observers: usize) -> Vec<Option<Duration>> {
         let running = World::running(self).count();
         let ages = World::ages(self, observers);
-        let mut all: Vec<_> = ages.into_iter().map(|a| (a < MISSING_ROW_AGE).then_some(a)).collect();
+        let mut all: Vec<_> = ages
+            .into_iter()
+            .map(|a| (a < MISSING_ROW_AGE).then_some(a))
+            .collect();
         // Members that an observer has never heard of also count as missing.
-        all.resize((observers.min(running) * running.saturating_sub(1)).max(all.len()), None);
+        all.resize(
+            (observers.min(running) * running.saturating_sub(1)).max(all.len()),
+            None,
+        );
         all
     }
 
@@ -166,15 +189,25 @@ impl Cluster for World {
     fn all_fresh(&self, limit: Duration) -> bool {
         let running = World::running(self).count();
         World::running(self).all(|i| {
-            let engine = self.hosts[i].node.as_ref().expect("node should be running").engine();
+            let engine = self.hosts[i]
+                .node
+                .as_ref()
+                .expect("node should be running")
+                .engine();
             let clock = engine.cluster_time(self.local_time(i));
             // A missing row appears as old as the cluster.
-            engine.states().filter(|row| row.version.age(clock) <= limit).count() >= running
+            engine
+                .states()
+                .filter(|row| row.version.age(clock) <= limit)
+                .count()
+                >= running
         })
     }
 }
 
 fn random_seeds(world: &mut World) -> Vec<SocketAddr> {
     let running: Vec<usize> = World::running(world).collect();
-    (0..SEEDS.min(running.len())).map(|_| world.hosts[running[world.rng.below(running.len())]].address).collect()
+    (0..SEEDS.min(running.len()))
+        .map(|_| world.hosts[running[world.rng.below(running.len())]].address)
+        .collect()
 }

@@ -26,12 +26,28 @@ pub(crate) struct Figures {
 impl Figures {
     pub(crate) fn put(&mut self, nodes: usize, protocol: &str, figures: Vec<Figure>) {
         for f in figures {
-            self.values.insert((nodes, protocol.into(), f.condition.into(), f.quantity.into()), rounded(f.value));
+            self.values.insert(
+                (
+                    nodes,
+                    protocol.into(),
+                    f.condition.into(),
+                    f.quantity.into(),
+                ),
+                rounded(f.value),
+            );
         }
     }
 
-    pub(crate) fn get(&self, nodes: usize, protocol: &str, condition: &str, quantity: &str) -> Option<f64> {
-        self.values.get(&(nodes, protocol.into(), condition.into(), quantity.into())).copied()
+    pub(crate) fn get(
+        &self,
+        nodes: usize,
+        protocol: &str,
+        condition: &str,
+        quantity: &str,
+    ) -> Option<f64> {
+        self.values
+            .get(&(nodes, protocol.into(), condition.into(), quantity.into()))
+            .copied()
     }
 
     /// Returns the cluster sizes that have results, in ascending order.
@@ -48,7 +64,8 @@ impl Figures {
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Figures::default()),
             Err(e) => return Err(e).with_context(|| format!("reading {}", path.display())),
         };
-        Figures::parse(&text).with_context(|| format!("cannot parse {}; delete it to start again", path.display()))
+        Figures::parse(&text)
+            .with_context(|| format!("cannot parse {}; delete it to start again", path.display()))
     }
 
     fn parse(text: &str) -> Result<Figures> {
@@ -57,13 +74,23 @@ impl Figures {
             if i == 0 && line == HEADER {
                 continue;
             }
-            let [nodes, protocol, condition, quantity, value] = line.split('\t').collect::<Vec<_>>()[..] else {
+            let [nodes, protocol, condition, quantity, value] =
+                line.split('\t').collect::<Vec<_>>()[..]
+            else {
                 bail!("line {}: expected five columns", i + 1);
             };
-            let key =
-                (nodes.parse().with_context(|| format!("line {}: invalid node count {nodes:?}", i + 1))?, protocol.into());
-            let value = value.parse().with_context(|| format!("line {}: {value:?} is not a number", i + 1))?;
-            figures.values.insert((key.0, key.1, condition.into(), quantity.into()), value);
+            let key = (
+                nodes
+                    .parse()
+                    .with_context(|| format!("line {}: invalid node count {nodes:?}", i + 1))?,
+                protocol.into(),
+            );
+            let value = value
+                .parse()
+                .with_context(|| format!("line {}: {value:?} is not a number", i + 1))?;
+            figures
+                .values
+                .insert((key.0, key.1, condition.into(), quantity.into()), value);
         }
         Ok(figures)
     }
@@ -73,14 +100,23 @@ impl Figures {
     }
 
     fn to_tsv(&self) -> String {
-        let line = |((n, p, c, q), v): (&(usize, String, String, String), &f64)| format!("{n}\t{p}\t{c}\t{q}\t{v}\n");
-        format!("{HEADER}\n{}", self.values.iter().map(line).collect::<String>())
+        let line = |((n, p, c, q), v): (&(usize, String, String, String), &f64)| {
+            format!("{n}\t{p}\t{c}\t{q}\t{v}\n")
+        };
+        format!(
+            "{HEADER}\n{}",
+            self.values.iter().map(line).collect::<String>()
+        )
     }
 }
 
 /// Rounds to six significant digits. Integers, such as seeds, are kept exactly.
 fn rounded(v: f64) -> f64 {
-    if v.fract() == 0.0 { v } else { format!("{v:.5e}").parse().unwrap_or(v) }
+    if v.fract() == 0.0 {
+        v
+    } else {
+        format!("{v:.5e}").parse().unwrap_or(v)
+    }
 }
 
 #[cfg(test)]
@@ -90,20 +126,35 @@ mod tests {
     #[test]
     fn tsv_round_trips() {
         let mut figures = Figures::default();
-        let figure = |quantity, value| Figure { condition: "crash", quantity, value };
-        figures.put(500, "wave", vec![figure("dead", 1.839_521_7), figure("suspect", f64::INFINITY)]);
+        let figure = |quantity, value| Figure {
+            condition: "crash",
+            quantity,
+            value,
+        };
+        figures.put(
+            500,
+            "wave",
+            vec![
+                figure("dead", 1.839_521_7),
+                figure("suspect", f64::INFINITY),
+            ],
+        );
         figures.put(50, "wave", vec![figure("seed", 2_077_900_457.0)]);
         let text = figures.to_tsv();
         assert_eq!(
             text,
             format!(
-                "{HEADER}\n50\twave\tcrash\tseed\t2077900457\n500\twave\tcrash\tdead\t1.83952\n500\twave\tcrash\tsuspect\tinf\n"
+                "{HEADER}\n50\twave\tcrash\tseed\t2077900457\n500\twave\tcrash\tdead\t1.83952\\
+                 n500\twave\tcrash\tsuspect\tinf\n"
             )
         );
 
         let parsed = Figures::parse(&text).unwrap();
         assert_eq!((parsed.to_tsv(), parsed.sizes()), (text, vec![50, 500]));
-        assert_eq!(parsed.get(500, "wave", "crash", "suspect"), Some(f64::INFINITY));
+        assert_eq!(
+            parsed.get(500, "wave", "crash", "suspect"),
+            Some(f64::INFINITY)
+        );
 
         for invalid in ["50\twave", "x\ta\tb\tc\t1", "50\ta\tb\tc\tfast"] {
             assert!(Figures::parse(invalid).is_err(), "{invalid}");

@@ -1,13 +1,13 @@
 //! Simulates gossip under loss, crashes, partitions and joins, and compares it with baseline
 //! protocols and with its goals.
 
+mod baselines;
 mod cases;
 mod cluster;
-mod baselines;
 mod figures;
 mod goals;
-mod report;
 mod plot;
+mod report;
 mod scenario;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -50,15 +50,29 @@ pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<()> {
 
     let mut figures = Figures::read(&tsv_path)?;
     println!("seed {}; nodes {:?}", options.seed, options.nodes);
-    let (seed, watch, loss_max, threads) = (options.seed, options.watch, options.loss_max, options.threads);
-    let plan = Plan { seed, watch, loss_max, threads, brief: false };
+    let (seed, watch, loss_max, threads) = (
+        options.seed,
+        options.watch,
+        options.loss_max,
+        options.threads,
+    );
+    let plan = Plan {
+        seed,
+        watch,
+        loss_max,
+        threads,
+        brief: false,
+    };
     measure(&mut figures, &options, &plan, &tsv_path)?;
 
     write(&figures, &options.out)?;
     for table in report::tables(&figures, &options.nodes) {
         table.print();
     }
-    println!("wrote {0}/gossip-figures.md, {0}/gossip-figures.tsv and the plots", options.out.display());
+    println!(
+        "wrote {0}/gossip-figures.md, {0}/gossip-figures.tsv and the plots",
+        options.out.display()
+    );
     Ok(())
 }
 
@@ -88,25 +102,47 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<Options> {
 
     let mut jobs = None;
     while let Some(arg) = args.next() {
-        let value = args.next().with_context(|| format!("{arg} needs a value\n{USAGE}"))?;
-        let number = |value: &str| value.trim().parse::<u64>().with_context(|| format!("{arg} {value:?} is not a number"));
+        let value = args
+            .next()
+            .with_context(|| format!("{arg} needs a value\n{USAGE}"))?;
+        let number = |value: &str| {
+            value
+                .trim()
+                .parse::<u64>()
+                .with_context(|| format!("{arg} {value:?} is not a number"))
+        };
         match arg.as_str() {
             "--nodes" => {
-                options.nodes = value.split(',').map(|n| Ok(number(n)? as usize)).collect::<Result<_>>()?;
+                options.nodes = value
+                    .split(',')
+                    .map(|n| Ok(number(n)? as usize))
+                    .collect::<Result<_>>()?;
                 let invalid = options.nodes.iter().find(|n| !NODES.contains(n));
-                ensure!(invalid.is_none(), "--nodes {value}: each must be from {} to {}", NODES.start(), NODES.end());
+                ensure!(
+                    invalid.is_none(),
+                    "--nodes {value}: each must be from {} to {}",
+                    NODES.start(),
+                    NODES.end()
+                );
             }
             "--only" => {
                 let find = |key: &str| PROTOCOLS.into_iter().find(|p| p.key == key.trim());
                 let known = PROTOCOLS.map(|p| p.key).join(", ");
-                let parse_item =
-                    |key| find(key).with_context(|| format!("--only {key:?}: unknown protocol; expected one of {known}"));
+                let parse_item = |key| {
+                    find(key).with_context(|| {
+                        format!("--only {key:?}: unknown protocol; expected one of {known}")
+                    })
+                };
                 options.only = value.split(',').map(parse_item).collect::<Result<_>>()?;
             }
             "--runs" => {
                 let known = Run::ALL.map(Run::key).join(", ");
                 let find = |key: &str| Run::ALL.into_iter().find(|r| r.key() == key.trim());
-                let parse_item = |key| find(key).with_context(|| format!("--runs {key:?}: unknown run; expected one of {known}"));
+                let parse_item = |key| {
+                    find(key).with_context(|| {
+                        format!("--runs {key:?}: unknown run; expected one of {known}")
+                    })
+                };
                 options.runs = value.split(',').map(parse_item).collect::<Result<_>>()?;
             }
             "--seed" => options.seed = number(&value)?,
@@ -128,23 +164,34 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<Options> {
 ///
 /// Push cases run last because they use the row size measured for wave.
 fn measure(figures: &mut Figures, options: &Options, plan: &Plan, tsv_path: &Path) -> Result<()> {
-    let cases = options.nodes.iter().flat_map(|n| options.only.iter().flat_map(|p| cases::cases(*n, *p)));
-    let cases = cases.filter(|c| options.runs.contains(&c.run) && c.run.min_loss() <= options.loss_max);
+    let cases = options
+        .nodes
+        .iter()
+        .flat_map(|n| options.only.iter().flat_map(|p| cases::cases(*n, *p)));
+    let cases =
+        cases.filter(|c| options.runs.contains(&c.run) && c.run.min_loss() <= options.loss_max);
     let (last, first): (Vec<Case>, Vec<Case>) = cases.partition(|c| c.protocol == PUSH);
-    ensure!(last.len() + first.len() > 0, "nothing to measure: the selected runs do not apply to these protocols and sizes\n{USAGE}");
+    ensure!(
+        last.len() + first.len() > 0,
+        "nothing to measure: the selected runs do not apply to these protocols and sizes\n{USAGE}"
+    );
 
     // Check the dependency now rather than after hours of simulation.
     for Case { nodes, .. } in &last {
-        let is_scheduled = first.iter().any(|c| c.nodes == *nodes && c.protocol == WAVE && c.run == Run::Losses);
+        let is_scheduled = first
+            .iter()
+            .any(|c| c.nodes == *nodes && c.protocol == WAVE && c.run == Run::Losses);
         ensure!(
             is_scheduled || cases::row_bytes(figures, *nodes).is_some(),
-            "newest-first push needs wave's row size at {nodes} nodes: run --only wave --runs losses first"
+            "newest-first push needs wave's row size at {nodes} nodes: run --only wave --runs \
+             losses first"
         );
     }
 
     for stage in [first, last] {
         let total = stage.len();
-        let queue: Mutex<VecDeque<(usize, Case)>> = Mutex::new(stage.into_iter().enumerate().collect());
+        let queue: Mutex<VecDeque<(usize, Case)>> =
+            Mutex::new(stage.into_iter().enumerate().collect());
         let shared = Mutex::new(&mut *figures);
         // Locking in the `while let` condition would hold the lock for the whole loop body.
         let next = || queue.lock().expect("lock poisoned").pop_front();
@@ -161,11 +208,19 @@ fn measure(figures: &mut Figures, options: &Options, plan: &Plan, tsv_path: &Pat
                     }
                 };
                 case.measure(plan, &known, &record)?;
-                record(Figure { condition: "run", quantity: "seed", value: plan.seed as f64 });
+                record(Figure {
+                    condition: "run",
+                    quantity: "seed",
+                    value: plan.seed as f64,
+                });
 
                 let seconds = started.elapsed().as_secs_f64();
                 let (nodes, name) = (case.nodes, case.protocol.name);
-                eprintln!("[{}/{total}] {nodes} nodes, {name}, {}: {seconds:.0} s", i + 1, case.run.name());
+                eprintln!(
+                    "[{}/{total}] {nodes} nodes, {name}, {}: {seconds:.0} s",
+                    i + 1,
+                    case.run.name()
+                );
                 shared.lock().expect("lock poisoned").write(tsv_path)?;
             }
             Ok(())
@@ -173,7 +228,9 @@ fn measure(figures: &mut Figures, options: &Options, plan: &Plan, tsv_path: &Pat
 
         std::thread::scope(|scope| {
             let workers: Vec<_> = (0..options.jobs).map(|_| scope.spawn(work)).collect();
-            workers.into_iter().try_for_each(|w| w.join().expect("simulation thread panicked"))
+            workers
+                .into_iter()
+                .try_for_each(|w| w.join().expect("simulation thread panicked"))
         })?;
     }
     Ok(())

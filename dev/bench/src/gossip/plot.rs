@@ -14,7 +14,10 @@ const COLOURS: [&str; 4] = ["#0072b2", "#d55e00", "#e69f00", "#009e73"];
 
 /// Returns the file name and content of each plot.
 pub(crate) fn all(figures: &Figures) -> [(&'static str, String); 2] {
-    [("gossip-age-bytes.svg", age_bytes(figures)), ("gossip-age-loss.svg", age_loss(figures))]
+    [
+        ("gossip-age-bytes.svg", age_bytes(figures)),
+        ("gossip-age-loss.svg", age_loss(figures)),
+    ]
 }
 
 /// Plots mean and p99 age against traffic, with one line per protocol and one point per size.
@@ -22,15 +25,30 @@ fn age_bytes(figures: &Figures) -> String {
     let lines = PROTOCOLS.iter().zip(COLOURS).map(|(p, colour)| {
         let dots = figures.sizes().into_iter().filter_map(|n| {
             let get = |quantity| figures.get(n, p.key, "loss-0", quantity);
-            Some(Dot { x: get("sent")? / 1e3, y: get("age_mean")?, bar_top: get("age_p99")?, text: thousands(n) })
+            Some(Dot {
+                x: get("sent")? / 1e3,
+                y: get("age_mean")?,
+                bar_top: get("age_p99")?,
+                text: thousands(n),
+            })
         });
-        Line { name: p.name.into(), colour, dots: dots.collect() }
+        Line {
+            name: p.name.into(),
+            colour,
+            dots: dots.collect(),
+        }
     });
 
     let plot = Plot {
         title: "Data age against traffic without loss, by cluster size",
-        x: Axis { name: "sent per node, kB/s", log: true },
-        y: Axis { name: "age, s: mean (dot) to p99 (bar)", log: true },
+        x: Axis {
+            name: "sent per node, kB/s",
+            log: true,
+        },
+        y: Axis {
+            name: "age, s: mean (dot) to p99 (bar)",
+            log: true,
+        },
         lines: lines.collect(),
     };
     plot.svg()
@@ -38,22 +56,46 @@ fn age_bytes(figures: &Figures) -> String {
 
 /// Plots p99 age against loss for the largest size that has results for all protocols.
 fn age_loss(figures: &Figures) -> String {
-    let has_results = |n: usize, p: &Protocol| figures.get(n, p.key, "loss-20", "age_p99").is_some();
-    let size = figures.sizes().into_iter().rfind(|n| PROTOCOLS.iter().all(|p| has_results(*n, p)));
-    let size = size.or_else(|| figures.sizes().last().copied()).unwrap_or(0);
+    let has_results =
+        |n: usize, p: &Protocol| figures.get(n, p.key, "loss-20", "age_p99").is_some();
+    let size = figures
+        .sizes()
+        .into_iter()
+        .rfind(|n| PROTOCOLS.iter().all(|p| has_results(*n, p)));
+    let size = size
+        .or_else(|| figures.sizes().last().copied())
+        .unwrap_or(0);
     let lines = PROTOCOLS.iter().zip(COLOURS).map(|(p, colour)| {
         let dots = LOSSES.iter().filter_map(|(condition, loss)| {
             let age = figures.get(size, p.key, condition, "age_p99")?;
-            Some(Dot { x: 100.0 * loss, y: age, bar_top: age, text: String::new() })
+            Some(Dot {
+                x: 100.0 * loss,
+                y: age,
+                bar_top: age,
+                text: String::new(),
+            })
         });
-        Line { name: p.name.into(), colour, dots: dots.collect() }
+        Line {
+            name: p.name.into(),
+            colour,
+            dots: dots.collect(),
+        }
     });
 
-    let title = format!("99th percentile age against packet loss, {} nodes", thousands(size));
+    let title = format!(
+        "99th percentile age against packet loss, {} nodes",
+        thousands(size)
+    );
     let plot = Plot {
         title: &title,
-        x: Axis { name: "datagrams lost, %", log: false },
-        y: Axis { name: "age, p99, s", log: true },
+        x: Axis {
+            name: "datagrams lost, %",
+            log: false,
+        },
+        y: Axis {
+            name: "age, p99, s",
+            log: true,
+        },
         lines: lines.collect(),
     };
     plot.svg()
@@ -86,20 +128,40 @@ impl Axis<'_> {
         let max = finite().fold(f64::MIN_POSITIVE, f64::max);
         if !self.log {
             let step = (max / 4.0).max(1.0);
-            return (0.0, max.max(1.0), (0..=4).map(|i| f64::from(i) * step).collect());
+            return (
+                0.0,
+                max.max(1.0),
+                (0..=4).map(|i| f64::from(i) * step).collect(),
+            );
         }
 
         let min = finite().filter(|v| *v > 0.0).fold(max, f64::min);
-        let ticks = (-6..=9).flat_map(|power| [1.0, 2.0, 5.0].map(|digit| digit * 10f64.powi(power)));
+        let ticks =
+            (-6..=9).flat_map(|power| [1.0, 2.0, 5.0].map(|digit| digit * 10f64.powi(power)));
         let ticks: Vec<f64> = ticks.collect();
         let low = ticks.iter().copied().rfind(|m| *m <= min).unwrap_or(min);
-        let high = ticks.iter().copied().find(|m| *m >= max && *m > low).unwrap_or(max);
-        (low, high, ticks.into_iter().filter(|m| *m >= low && *m <= high).collect())
+        let high = ticks
+            .iter()
+            .copied()
+            .find(|m| *m >= max && *m > low)
+            .unwrap_or(max);
+        (
+            low,
+            high,
+            ticks
+                .into_iter()
+                .filter(|m| *m >= low && *m <= high)
+                .collect(),
+        )
     }
 
     /// Returns the position of `v` along the axis, from 0 to 1.
     fn position(self, v: f64, low: f64, high: f64) -> f64 {
-        let position = if self.log { (v / low).ln() / (high / low).ln() } else { (v - low) / (high - low) };
+        let position = if self.log {
+            (v / low).ln() / (high / low).ln()
+        } else {
+            (v - low) / (high - low)
+        };
         position.clamp(0.0, 1.0)
     }
 }
@@ -134,7 +196,12 @@ impl Plot<'_> {
         out.text(((left + right) / 2.0, bottom + 42.0), "middle", self.x.name);
         out.text((left, top - 8.0), "start", self.y.name);
 
-        for (i, line) in self.lines.iter().enumerate().filter(|(_, l)| !l.dots.is_empty()) {
+        for (i, line) in self
+            .lines
+            .iter()
+            .enumerate()
+            .filter(|(_, l)| !l.dots.is_empty())
+        {
             let points: Vec<(f64, f64)> = line.dots.iter().map(|d| (x(d.x), y(d.y))).collect();
             out.path(&points, line.colour);
             for (dot, point) in line.dots.iter().zip(points) {
@@ -161,35 +228,52 @@ impl Svg {
     fn new(title: &str) -> Self {
         let (width, height) = SIZE;
         let mut svg = Svg(format!(
-            "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height}\" font-family=\"sans-serif\" \
-             font-size=\"13\">\n<title>{title}</title>\n<rect width=\"{width}\" height=\"{height}\" fill=\"white\"/>\n"
+            "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height}\" \
+             font-family=\"sans-serif\" font-size=\"13\">\n<title>{title}</title>\n<rect \
+             width=\"{width}\" height=\"{height}\" fill=\"white\"/>\n"
         ));
         svg.text((PLOT_AREA.0, 18.0), "start", title);
         svg
     }
 
     fn put(&mut self, element: std::fmt::Arguments<'_>) {
-        self.0.write_fmt(element).expect("writing to a String cannot fail");
+        self.0
+            .write_fmt(element)
+            .expect("writing to a String cannot fail");
         self.0.push('\n');
     }
 
     fn line(&mut self, a: (f64, f64), b: (f64, f64), colour: &str) {
         let ((x1, y1), (x2, y2)) = (a, b);
-        self.put(format_args!("<line x1=\"{x1:.1}\" y1=\"{y1:.1}\" x2=\"{x2:.1}\" y2=\"{y2:.1}\" stroke=\"{colour}\"/>"));
+        self.put(format_args!(
+            "<line x1=\"{x1:.1}\" y1=\"{y1:.1}\" x2=\"{x2:.1}\" y2=\"{y2:.1}\" \
+             stroke=\"{colour}\"/>"
+        ));
     }
 
     fn path(&mut self, points: &[(f64, f64)], colour: &str) {
-        let points: Vec<String> = points.iter().map(|(x, y)| format!("{x:.1},{y:.1}")).collect();
-        self.put(format_args!("<polyline points=\"{}\" fill=\"none\" stroke=\"{colour}\"/>", points.join(" ")));
+        let points: Vec<String> = points
+            .iter()
+            .map(|(x, y)| format!("{x:.1},{y:.1}"))
+            .collect();
+        self.put(format_args!(
+            "<polyline points=\"{}\" fill=\"none\" stroke=\"{colour}\"/>",
+            points.join(" ")
+        ));
     }
 
     fn dot(&mut self, (x, y): (f64, f64), colour: &str) {
-        self.put(format_args!("<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"4\" fill=\"{colour}\"/>"));
+        self.put(format_args!(
+            "<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"4\" fill=\"{colour}\"/>"
+        ));
     }
 
     fn text(&mut self, (x, y): (f64, f64), anchor: &str, text: &str) {
         if !text.is_empty() {
-            self.put(format_args!("<text x=\"{x:.1}\" y=\"{y:.1}\" text-anchor=\"{anchor}\" fill=\"#222\">{text}</text>"));
+            self.put(format_args!(
+                "<text x=\"{x:.1}\" y=\"{y:.1}\" text-anchor=\"{anchor}\" \
+                 fill=\"#222\">{text}</text>"
+            ));
         }
     }
 
@@ -205,11 +289,23 @@ mod tests {
 
     #[test]
     fn axis_bounds_are_round_numbers() {
-        let log = Axis { name: "", log: true };
-        assert_eq!(log.scale(&[0.6, 30.0]), (0.5, 50.0, vec![0.5, 1.0, 2.0, 5.0, 10.0, 20.0, 50.0]));
+        let log = Axis {
+            name: "",
+            log: true,
+        };
+        assert_eq!(
+            log.scale(&[0.6, 30.0]),
+            (0.5, 50.0, vec![0.5, 1.0, 2.0, 5.0, 10.0, 20.0, 50.0])
+        );
         assert!((log.position(5.0, 0.5, 50.0) - 0.5).abs() < 1e-9);
-        let linear = Axis { name: "", log: false };
-        assert_eq!(linear.scale(&[0.0, 20.0]), (0.0, 20.0, vec![0.0, 5.0, 10.0, 15.0, 20.0]));
+        let linear = Axis {
+            name: "",
+            log: false,
+        };
+        assert_eq!(
+            linear.scale(&[0.0, 20.0]),
+            (0.0, 20.0, vec![0.0, 5.0, 10.0, 15.0, 20.0])
+        );
 
         // Missing or timed-out results must still give a valid axis.
         for values in [&[][..], &[f64::INFINITY], &[0.0]] {
@@ -221,7 +317,10 @@ mod tests {
     #[test]
     fn empty_results_give_valid_svg() {
         for (name, plot) in all(&Figures::default()) {
-            assert!(plot.starts_with("<svg") && !plot.contains("NaN") && !plot.contains("inf"), "{name}: {plot}");
+            assert!(
+                plot.starts_with("<svg") && !plot.contains("NaN") && !plot.contains("inf"),
+                "{name}: {plot}"
+            );
         }
     }
 }

@@ -20,14 +20,18 @@ impl Unit {
     /// Returns the display format for a quantity key.
     pub(crate) fn for_quantity(quantity: &str) -> Unit {
         match quantity {
-            "sent" | "received" | "sent_first_second" | "sent_peak" | "sent_per_heal_second" | "sent_per_second" => {
-                Unit::Kilobytes
-            }
+            "sent"
+            | "received"
+            | "sent_first_second"
+            | "sent_peak"
+            | "sent_per_heal_second"
+            | "sent_per_second" => Unit::Kilobytes,
             "row_bytes" => Unit::Bytes,
             "datagrams" => Unit::Number,
             "redundancy" | "rows_per_new" | "busiest" => Unit::Ratio,
             "rows_missing" | "own_down" | "own_down_at_end" => Unit::Percent,
-            "false_suspect" | "false_down" | "later_suspect" | "later_down" | "stalls" | "suspected" | "dead" => Unit::Count,
+            "false_suspect" | "false_down" | "later_suspect" | "later_down" | "stalls"
+            | "suspected" | "dead" => Unit::Count,
             _ => Unit::Seconds,
         }
     }
@@ -60,13 +64,21 @@ pub(crate) struct Table {
 
 impl Table {
     pub(crate) fn new(title: &str, headers: &[&str]) -> Self {
-        Table { title: title.into(), headers: headers.iter().map(|h| (*h).to_string()).collect(), rows: Vec::new() }
+        Table {
+            title: title.into(),
+            headers: headers.iter().map(|h| (*h).to_string()).collect(),
+            rows: Vec::new(),
+        }
     }
 
     pub(crate) fn print(&self) {
         println!("\n{}", self.title);
         let headers: Vec<&str> = self.headers.iter().map(String::as_str).collect();
-        let plain: Vec<Vec<String>> = self.rows.iter().map(|r| r.iter().map(|c| c.replace("**", "")).collect()).collect();
+        let plain: Vec<Vec<String>> = self
+            .rows
+            .iter()
+            .map(|r| r.iter().map(|c| c.replace("**", "")).collect())
+            .collect();
         crate::table::print(&headers, &plain);
     }
 
@@ -80,7 +92,10 @@ impl Table {
 
 /// Returns the result tables for `sizes`, then the reference comparison and the goals.
 pub(crate) fn tables(figures: &Figures, sizes: &[usize]) -> Vec<Table> {
-    let mut all: Vec<Table> = sizes.iter().flat_map(|n| [steady(figures, *n), events(figures, *n)]).collect();
+    let mut all: Vec<Table> = sizes
+        .iter()
+        .flat_map(|n| [steady(figures, *n), events(figures, *n)])
+        .collect();
     all.extend([goals::comparison(figures), goals::goal_table(figures)]);
     all.retain(|t| !t.rows.is_empty());
     all
@@ -101,20 +116,34 @@ fn steady(figures: &Figures, nodes: usize) -> Table {
         "bytes per row",
         "false suspect / down",
     ];
-    let mut table = Table::new(&format!("{} nodes, steady state", thousands(nodes)), &headers);
+    let mut table = Table::new(
+        &format!("{} nodes, steady state", thousands(nodes)),
+        &headers,
+    );
 
     let conditions = LOSSES.map(|(c, loss)| (c, format!("{} %", 100.0 * loss)));
-    let extra = [("full-rows", "0 %, full rows".to_string()), ("budget", "0 %, PeerMon's bandwidth".to_string())];
+    let extra = [
+        ("full-rows", "0 %, full rows".to_string()),
+        ("budget", "0 %, PeerMon's bandwidth".to_string()),
+    ];
     for p in PROTOCOLS {
         for (condition, name) in conditions.iter().chain(&extra) {
             let get = |quantity| figures.get(nodes, p.key, condition, quantity);
-            let Some(mean) = get("age_mean") else { continue };
-            let missing =
-                get("rows_missing").filter(|m| *m > 0.0).map_or(String::new(), |m| format!(", {:.2} % missing", 100.0 * m));
+            let Some(mean) = get("age_mean") else {
+                continue;
+            };
+            let missing = get("rows_missing")
+                .filter(|m| *m > 0.0)
+                .map_or(String::new(), |m| format!(", {:.2} % missing", 100.0 * m));
             table.rows.push(vec![
                 p.name.into(),
                 name.clone(),
-                format!("{} / {} / {}{missing}", seconds(mean), number(get("age_p99"), seconds), number(get("age_max"), seconds)),
+                format!(
+                    "{} / {} / {}{missing}",
+                    seconds(mean),
+                    number(get("age_p99"), seconds),
+                    number(get("age_max"), seconds)
+                ),
                 number(get("sent"), |v| format!("{:.2}", v / 1e3)),
                 number(get("received"), |v| format!("{:.2}", v / 1e3)),
                 number(get("redundancy"), |v| format!("{v:.2}")),
@@ -122,7 +151,11 @@ fn steady(figures: &Figures, nodes: usize) -> Table {
                 number(get("datagrams"), |v| format!("{v:.0}")),
                 number(get("busiest"), |v| format!("{v:.2}")),
                 number(get("row_bytes"), |v| format!("{v:.1}")),
-                format!("{} / {}", number(get("false_suspect"), count), number(get("false_down"), count)),
+                format!(
+                    "{} / {}",
+                    number(get("false_suspect"), count),
+                    number(get("false_down"), count)
+                ),
             ]);
         }
     }
@@ -132,7 +165,13 @@ fn steady(figures: &Figures, nodes: usize) -> Table {
 /// Returns the results for crashes, partitions, joins and stalls by protocol.
 fn events(figures: &Figures, nodes: usize) -> Table {
     let mut headers = vec!["event", "quantity"];
-    let has_results = |key| EVENTS.iter().any(|(c, quantities)| quantities.iter().any(|q| figures.get(nodes, key, c, q).is_some()));
+    let has_results = |key| {
+        EVENTS.iter().any(|(c, quantities)| {
+            quantities
+                .iter()
+                .any(|q| figures.get(nodes, key, c, q).is_some())
+        })
+    };
     let measured: Vec<_> = PROTOCOLS.iter().filter(|p| has_results(p.key)).collect();
     headers.extend(measured.iter().map(|p| p.name));
     let mut table = Table::new(&format!("{} nodes, events", thousands(nodes)), &headers);
@@ -142,12 +181,22 @@ fn events(figures: &Figures, nodes: usize) -> Table {
 
     for (condition, quantities) in EVENTS {
         for quantity in quantities {
-            let cells: Vec<_> = measured.iter().map(|p| figures.get(nodes, p.key, condition, quantity)).collect();
+            let cells: Vec<_> = measured
+                .iter()
+                .map(|p| figures.get(nodes, p.key, condition, quantity))
+                .collect();
             if cells.iter().all(Option::is_none) {
                 continue;
             }
-            let mut row = vec![self::condition_label(condition).to_string(), self::quantity_label(quantity).to_string()];
-            row.extend(cells.into_iter().map(|v| number(v, |v| Unit::for_quantity(quantity).format(v))));
+            let mut row = vec![
+                self::condition_label(condition).to_string(),
+                self::quantity_label(quantity).to_string(),
+            ];
+            row.extend(
+                cells
+                    .into_iter()
+                    .map(|v| number(v, |v| Unit::for_quantity(quantity).format(v))),
+            );
             table.rows.push(row);
         }
     }
@@ -256,8 +305,12 @@ pub(crate) fn markdown(figures: &Figures) -> String {
             Some(format!("{} nodes: seed {seed:.0}", thousands(n)))
         })
         .collect();
-    page += &format!("Measured with `make bench-gossip`; {}.\n\n", seeds.join("; "));
-    page += "![age against bytes sent](gossip-age-bytes.svg)\n\n![age against loss](gossip-age-loss.svg)\n";
+    page += &format!(
+        "Measured with `make bench-gossip`; {}.\n\n",
+        seeds.join("; ")
+    );
+    page += "![age against bytes sent](gossip-age-bytes.svg)\n\n![age against \
+             loss](gossip-age-loss.svg)\n";
 
     for n in figures.sizes() {
         page += &format!("\n## {} nodes\n", thousands(n));
@@ -268,20 +321,67 @@ pub(crate) fn markdown(figures: &Figures) -> String {
         }
     }
 
-    page += &format!("\n## Comparison with the reference simulation\n\n{REFERENCE}\n{}", goals::comparison(figures).markdown());
-    page += &format!("\n## Goals\n\n{GOALS}\n{}", goals::goal_table(figures).markdown());
+    page += &format!(
+        "\n## Comparison with the reference simulation\n\n{REFERENCE}\n{}",
+        goals::comparison(figures).markdown()
+    );
+    page += &format!(
+        "\n## Goals\n\n{GOALS}\n{}",
+        goals::goal_table(figures).markdown()
+    );
     page
 }
 
-const INTRO: &str = "# Gossip benchmark results\n\nGenerated by `make bench-gossip`. Do not edit.\n\nAll protocols run on the same simulated network. Latency is 0.15 ms plus a mean jitter of 0.1 ms,\n0.3 % of datagrams are delayed by 2 to 15 ms, and losses are independent.\n\n## Protocols\n\n- **wave** is the daemon's own code, with encryption, signatures and drifting clocks.\n- **PeerMon** is the published protocol. Each period a node sends its whole table to three peers,\n  with 28 bytes per entry, 18 entries per datagram and a TTL of 10 periods. It cycles through three\n  peer selection rules: least heard from, lowest TTL and least recently contacted. A 10 s period\n  gives its published 0.16 Mbit/s at 2,200 nodes.\n- **Newest-first push** sends one datagram of the freshest rows to a random peer every 50 ms. Rows\n  are the same size as wave's, but at least 4 bytes. A node is down after 10 silent periods.\n\nThe two baselines are unencrypted and have perfect clocks, which favours them.\n\n## Method\n\n- **Age** is the time since a row was sampled, over the rows of running nodes. After a crash, the\n  peak p99 age is reported.\n- **Bytes** include 28 bytes of IP and UDP headers per datagram. The **lower bound** is\n  (nodes - 1) x mean row size / period.\n- **Detection time** is the time until all nodes have detected a crash, averaged over the crashed\n  nodes. For wave, crashes are spread evenly over the period: twelve up to 500 nodes, four up to\n  5,000 and one above that. The worst case includes a crash just after a wave. Baseline nodes have\n  independent phases, so one crash is enough.\n- During a **partition**, nodes on the same side can mark each other down until the rings are\n  repaired. These count as false positives.\n- **Never** means not within 40 periods (15 at 10,000 nodes), or not before the partition ends.\n- Wave's **steady state** is measured between two tree rebuilds, which briefly flood rows (see\n  [gossip.md](gossip.md)). Loss rates of 5 and 20 % therefore use a separate simulation.\n\nAt 10,000 nodes, a simulated second takes a minute of CPU time, so the method differs:\n\n- All loss rates share one simulation, with two periods to settle and two to measure. Measurements\n  after the 20 % step may overlap the next tree rebuild.\n- Long-run traffic would be about 9 % higher without loss, because small changes are sent only after\n  16 periods. At 1 % loss it would be about 3 % higher, because a link counts as lossy for 10 to\n  60 s after a loss.\n- In the mass join, 909 nodes join 9,091.\n- The baselines constantly mark running nodes down. A node that was already marked down causes no\n  new event when it crashes, so *never* means that crashes are indistinguishable from false positives.\n\n## Overview\n\n";
+const INTRO: &str = "# Gossip benchmark results\n\nGenerated by `make bench-gossip`. Do not edit.\n\nAll \
+     protocols run on the same simulated network. Latency is 0.15 ms plus a mean jitter of 0.1 \
+     ms,\n0.3 % of datagrams are delayed by 2 to 15 ms, and losses are independent.\n\n## \
+     Protocols\n\n- **wave** is the daemon's own code, with encryption, signatures and drifting \
+     clocks.\n- **PeerMon** is the published protocol. Each period a node sends its whole table \
+     to three peers,\n  with 28 bytes per entry, 18 entries per datagram and a TTL of 10 periods. \
+     It cycles through three\n  peer selection rules: least heard from, lowest TTL and least \
+     recently contacted. A 10 s period\n  gives its published 0.16 Mbit/s at 2,200 nodes.\n- \
+     **Newest-first push** sends one datagram of the freshest rows to a random peer every 50 ms. \
+     Rows\n  are the same size as wave's, but at least 4 bytes. A node is down after 10 silent \
+     periods.\n\nThe two baselines are unencrypted and have perfect clocks, which favours \
+     them.\n\n## Method\n\n- **Age** is the time since a row was sampled, over the rows of \
+     running nodes. After a crash, the\n  peak p99 age is reported.\n- **Bytes** include 28 bytes \
+     of IP and UDP headers per datagram. The **lower bound** is\n  (nodes - 1) x mean row size / \
+     period.\n- **Detection time** is the time until all nodes have detected a crash, averaged \
+     over the crashed\n  nodes. For wave, crashes are spread evenly over the period: twelve up to \
+     500 nodes, four up to\n  5,000 and one above that. The worst case includes a crash just \
+     after a wave. Baseline nodes have\n  independent phases, so one crash is enough.\n- During a \
+     **partition**, nodes on the same side can mark each other down until the rings are\n  \
+     repaired. These count as false positives.\n- **Never** means not within 40 periods (15 at \
+     10,000 nodes), or not before the partition ends.\n- Wave's **steady state** is measured \
+     between two tree rebuilds, which briefly flood rows (see\n  [gossip.md](gossip.md)). Loss \
+     rates of 5 and 20 % therefore use a separate simulation.\n\nAt 10,000 nodes, a simulated \
+     second takes a minute of CPU time, so the method differs:\n\n- All loss rates share one \
+     simulation, with two periods to settle and two to measure. Measurements\n  after the 20 % \
+     step may overlap the next tree rebuild.\n- Long-run traffic would be about 9 % higher \
+     without loss, because small changes are sent only after\n  16 periods. At 1 % loss it would \
+     be about 3 % higher, because a link counts as lossy for 10 to\n  60 s after a loss.\n- In \
+     the mass join, 909 nodes join 9,091.\n- The baselines constantly mark running nodes down. A \
+     node that was already marked down causes no\n  new event when it crashes, so *never* means \
+     that crashes are indistinguishable from false positives.\n\n## Overview\n\n";
 
-const REFERENCE: &str = "The reference is an idealised simulation that predates the implementation. Results more than 15 %\nworse are flagged. The reference differs in these ways:\n\n- Rows are 6 bytes in the loss runs, and 12 bytes in the events and for push.\n- Headers are 40 bytes for wave and 12 for the baselines, which have no network latency.\n- PeerMon orders entries by sampling time. Here it uses the TTL, as published, so its data is older.\n- Records are 60 bytes, against about 290 signed bytes here, and a new node publishes immediately\n  instead of in the next wave. Joins are therefore slower and more expensive here.\n";
+const REFERENCE: &str = "The reference is an idealised simulation that predates the implementation. Results more than \
+     15 %\nworse are flagged. The reference differs in these ways:\n\n- Rows are 6 bytes in the \
+     loss runs, and 12 bytes in the events and for push.\n- Headers are 40 bytes for wave and 12 \
+     for the baselines, which have no network latency.\n- PeerMon orders entries by sampling \
+     time. Here it uses the TTL, as published, so its data is older.\n- Records are 60 bytes, \
+     against about 290 signed bytes here, and a new node publishes immediately\n  instead of in \
+     the next wave. Joins are therefore slower and more expensive here.\n";
 
-const GOALS: &str = "The goals assume a period of 1 s. For the CPU and memory use of real daemons, run\n`make bench-footprint` and `make bench-hybrid`.\n";
+const GOALS: &str = "The goals assume a period of 1 s. For the CPU and memory use of real \
+                     daemons, run\n`make bench-footprint` and `make bench-hybrid`.\n";
 
 /// Formats a number below one million with a thousands separator.
 pub(crate) fn thousands(n: usize) -> String {
-    if n < 1000 { n.to_string() } else { format!("{},{:03}", n / 1000, n % 1000) }
+    if n < 1000 {
+        n.to_string()
+    } else {
+        format!("{},{:03}", n / 1000, n % 1000)
+    }
 }
 
 fn number(v: Option<f64>, format: impl Fn(f64) -> String) -> String {
@@ -289,7 +389,11 @@ fn number(v: Option<f64>, format: impl Fn(f64) -> String) -> String {
 }
 
 fn seconds(v: f64) -> String {
-    if v >= 10.0 { format!("{v:.1}") } else { format!("{v:.3}") }
+    if v >= 10.0 {
+        format!("{v:.1}")
+    } else {
+        format!("{v:.3}")
+    }
 }
 
 fn count(v: f64) -> String {

@@ -1,6 +1,6 @@
 //! Scenarios that inject faults into a simulated cluster and measure the effects.
 
-use super::cluster::{Cluster, Traffic, PeerState};
+use super::cluster::{Cluster, PeerState, Traffic};
 use super::figures::Figure;
 use peermon_model::Instant;
 use peermon_sim::{Ages, Rng};
@@ -66,9 +66,21 @@ pub(crate) type Sink<'a> = &'a dyn Fn(Figure);
 
 impl<'a, C: Cluster> Scenario<'a, C> {
     /// Starts a cluster of `n` nodes and warms it up.
-    pub(crate) fn start(mut cluster: C, n: usize, timing: Timing, seed: u64, sink: Sink<'a>) -> Self {
+    pub(crate) fn start(
+        mut cluster: C,
+        n: usize,
+        timing: Timing,
+        seed: u64,
+        sink: Sink<'a>,
+    ) -> Self {
         cluster.start_cluster(n);
-        let mut scenario = Scenario { cluster, timing, rng: Rng::new(seed ^ 0x5107), sink, last_progress: std::time::Instant::now() };
+        let mut scenario = Scenario {
+            cluster,
+            timing,
+            rng: Rng::new(seed ^ 0x5107),
+            sink,
+            last_progress: std::time::Instant::now(),
+        };
         scenario.wait(timing.timeout, C::is_converged);
         scenario.advance_periods(timing.warm_up);
         scenario
@@ -89,7 +101,10 @@ impl<'a, C: Cluster> Scenario<'a, C> {
         let seconds = (self.cluster.now() - start).as_secs_f64();
         let nodes = running.len() as f64;
         let after = running.iter().map(|i| self.cluster.traffic(*i));
-        let traffic: Vec<Traffic> = after.zip(before).map(|(a, b)| traffic_delta(&a, &b)).collect();
+        let traffic: Vec<Traffic> = after
+            .zip(before)
+            .map(|(a, b)| traffic_delta(&a, &b))
+            .collect();
         let sum = |field: fn(&Traffic) -> u64| traffic.iter().map(field).sum::<u64>() as f64;
         let tx = sum(|t| t.tx_bytes) / nodes / seconds;
         let row_bytes = sum(|t| t.row_bytes_sent) / sum(|t| t.rows_sent);
@@ -100,8 +115,16 @@ impl<'a, C: Cluster> Scenario<'a, C> {
         self.put(condition, "sent", tx);
         self.put(condition, "received", sum(|t| t.rx_bytes) / nodes / seconds);
         self.put(condition, "redundancy", tx / bound);
-        self.put(condition, "rows_per_new", sum(|t| t.rows_received) / sum(|t| t.rows_new));
-        self.put(condition, "datagrams", sum(|t| t.tx_datagrams) / nodes / seconds);
+        self.put(
+            condition,
+            "rows_per_new",
+            sum(|t| t.rows_received) / sum(|t| t.rows_new),
+        );
+        self.put(
+            condition,
+            "datagrams",
+            sum(|t| t.tx_datagrams) / nodes / seconds,
+        );
         self.put(condition, "busiest", busiest / seconds / tx);
         self.put(condition, "row_bytes", row_bytes);
         self.put_false_positives(condition, start, |_, _| true);
@@ -115,7 +138,11 @@ impl<'a, C: Cluster> Scenario<'a, C> {
         while self.cluster.now() - start < duration {
             self.advance(MINUTE.min(duration - (self.cluster.now() - start)));
             self.put_false_positives(condition, start, |_, _| true);
-            self.put(condition, "watched", (self.cluster.now() - start).as_secs_f64());
+            self.put(
+                condition,
+                "watched",
+                (self.cluster.now() - start).as_secs_f64(),
+            );
         }
     }
 
@@ -130,7 +157,9 @@ impl<'a, C: Cluster> Scenario<'a, C> {
         }
 
         let elapsed = self.wait(self.timing.timeout, C::is_converged);
-        let complete = elapsed.map_or(f64::INFINITY, |_| (self.cluster.now() - start).as_secs_f64());
+        let complete = elapsed.map_or(f64::INFINITY, |_| {
+            (self.cluster.now() - start).as_secs_f64()
+        });
         let remainder = SECOND.saturating_sub(self.cluster.now() - start);
         self.advance(remainder);
 
@@ -138,7 +167,11 @@ impl<'a, C: Cluster> Scenario<'a, C> {
         let seconds = (self.cluster.now() - start).as_secs_f64();
         let nodes = self.cluster.running().len() as f64;
         self.put(condition, "complete", complete);
-        self.put(condition, "sent_per_second", (self.sent() - before) as f64 / nodes / seconds);
+        self.put(
+            condition,
+            "sent_per_second",
+            (self.sent() - before) as f64 / nodes / seconds,
+        );
         self.put_false_positives(condition, start, |_, _| true);
         self.advance_periods(self.timing.settle);
     }
@@ -149,7 +182,9 @@ impl<'a, C: Cluster> Scenario<'a, C> {
         let (period, crashes) = (self.timing.period, self.timing.crashes);
         // Detection time is a sawtooth function of the phase, so the midpoints of equal intervals
         // give its mean.
-        let mut phases: Vec<Duration> = (0..crashes).map(|round| period * (2 * round + 1) / (2 * crashes)).collect();
+        let mut phases: Vec<Duration> = (0..crashes)
+            .map(|round| period * (2 * round + 1) / (2 * crashes))
+            .collect();
         // Add the worst case, just after a wave.
         let measures_worst = C::HAS_SUSPICION && crashes > 1;
         phases.extend(measures_worst.then_some(period / WORST_PHASE_DIVISOR));
@@ -157,7 +192,11 @@ impl<'a, C: Cluster> Scenario<'a, C> {
         let mut rounds = Vec::new();
         for (round, target) in phases.iter().enumerate() {
             let current = self.cluster.phase(period);
-            self.advance(if *target >= current { *target - current } else { *target + period - current });
+            self.advance(if *target >= current {
+                *target - current
+            } else {
+                *target + period - current
+            });
             let (victims, crash) = self.crash_once();
             rounds.push(crash);
             if !is_last || round + 1 < phases.len() {
@@ -165,11 +204,17 @@ impl<'a, C: Cluster> Scenario<'a, C> {
             }
         }
 
-        let mean = |field: fn(&CrashResult) -> f64| rounds.iter().take(crashes as usize).map(field).sum::<f64>() / f64::from(crashes);
+        let mean = |field: fn(&CrashResult) -> f64| {
+            rounds.iter().take(crashes as usize).map(field).sum::<f64>() / f64::from(crashes)
+        };
         let max = |field: fn(&CrashResult) -> f64| rounds.iter().map(field).fold(0.0, f64::max);
         if C::HAS_SUSPICION {
             self.put(condition, "suspect_mean", mean(|r| r.suspect.mean));
-            self.put(condition, "false_suspect", rounds.iter().map(|r| r.false_positives.0 as f64).sum());
+            self.put(
+                condition,
+                "false_suspect",
+                rounds.iter().map(|r| r.false_positives.0 as f64).sum(),
+            );
         }
         if measures_worst {
             self.put(condition, "suspect_worst", max(|r| r.suspect.worst));
@@ -181,14 +226,22 @@ impl<'a, C: Cluster> Scenario<'a, C> {
         self.put(condition, "age_p99", max(|r| r.age_p99));
         self.put(condition, "age_max", max(|r| r.age_max));
         self.put(condition, "sent_first_second", mean(|r| r.sent));
-        self.put(condition, "false_down", rounds.iter().map(|r| r.false_positives.1 as f64).sum());
+        self.put(
+            condition,
+            "false_down",
+            rounds.iter().map(|r| r.false_positives.1 as f64).sum(),
+        );
     }
 
     /// Crashes 10% of the nodes and returns them with the measurements.
     fn crash_once(&mut self) -> (Vec<usize>, CrashResult) {
         let running = self.cluster.running();
         let victims = self.choose(&running, tenth(running.len()));
-        let before: u64 = running.iter().filter(|i| !victims.contains(i)).map(|i| self.cluster.traffic(*i).tx_bytes).sum();
+        let before: u64 = running
+            .iter()
+            .filter(|i| !victims.contains(i))
+            .map(|i| self.cluster.traffic(*i).tx_bytes)
+            .sum();
         let at = self.begin_phase();
         for i in &victims {
             self.cluster.crash(*i);
@@ -197,7 +250,9 @@ impl<'a, C: Cluster> Scenario<'a, C> {
         let observers = self.cluster.running();
         let mut samples = self.sample_ages(SECOND);
         let sent = (self.sent() - before) as f64 / observers.len() as f64;
-        samples.extend(self.sample_ages((self.timing.period * POST_CRASH_PERIODS).saturating_sub(SECOND)));
+        samples.extend(
+            self.sample_ages((self.timing.period * POST_CRASH_PERIODS).saturating_sub(SECOND)),
+        );
 
         let end = at + self.timing.period * self.timing.timeout;
         let dead = loop {
@@ -211,9 +266,27 @@ impl<'a, C: Cluster> Scenario<'a, C> {
         let false_positives = self.false_positives(at, |_, subject| !victims.contains(&subject));
 
         // Report the peak over time, not the mean.
-        let age_p99 = samples.iter().map(|l| Ages::from_samples(l.iter().flatten().copied()).quantile(0.99)).fold(0.0, f64::max);
-        let age_max = samples.iter().flatten().flatten().max().map_or(0.0, Duration::as_secs_f64);
-        (victims, CrashResult { suspect: suspect.summary(), dead: dead.summary(), age_p99, age_max, sent, false_positives })
+        let age_p99 = samples
+            .iter()
+            .map(|l| Ages::from_samples(l.iter().flatten().copied()).quantile(0.99))
+            .fold(0.0, f64::max);
+        let age_max = samples
+            .iter()
+            .flatten()
+            .flatten()
+            .max()
+            .map_or(0.0, Duration::as_secs_f64);
+        (
+            victims,
+            CrashResult {
+                suspect: suspect.summary(),
+                dead: dead.summary(),
+                age_p99,
+                age_max,
+                sent,
+                false_positives,
+            },
+        )
     }
 
     fn restart(&mut self, victims: &[usize]) {
@@ -227,19 +300,39 @@ impl<'a, C: Cluster> Scenario<'a, C> {
     /// Separates the even nodes from the odd ones for 30 s, then measures recovery.
     pub(crate) fn partition(&mut self, condition: &'static str) {
         let in_first_half = |i: usize| i.is_multiple_of(2);
-        let (a, b): (Vec<usize>, Vec<usize>) = self.cluster.running().into_iter().partition(|i| in_first_half(*i));
+        let (a, b): (Vec<usize>, Vec<usize>) = self
+            .cluster
+            .running()
+            .into_iter()
+            .partition(|i| in_first_half(*i));
         let partitioned_at = self.begin_phase();
         self.cluster.network().partition(&a, &b);
         let peak_sent = self.peak(PARTITION_DURATION);
 
-        let sides = [self.detection_times(&a, &b, partitioned_at, Criterion::Down), self.detection_times(&b, &a, partitioned_at, Criterion::Down)];
-        let false_positives = self.false_positives(partitioned_at, |observer, subject| in_first_half(observer) == in_first_half(subject));
+        let sides = [
+            self.detection_times(&a, &b, partitioned_at, Criterion::Down),
+            self.detection_times(&b, &a, partitioned_at, Criterion::Down),
+        ];
+        let false_positives = self.false_positives(partitioned_at, |observer, subject| {
+            in_first_half(observer) == in_first_half(subject)
+        });
         let pair_count = |side: &[usize]| side.len() * side.len().saturating_sub(1);
         let pairs = (pair_count(&a) + pair_count(&b)).max(1) as f64;
-        let same_side_down = (self.pairs_marked_down(&a, partitioned_at) + self.pairs_marked_down(&b, partitioned_at)) as f64 / pairs;
-        let still_down = (self.detection_times(&a, &a, partitioned_at, Criterion::Down).detected + self.detection_times(&b, &b, partitioned_at, Criterion::Down).detected) as f64;
+        let same_side_down = (self.pairs_marked_down(&a, partitioned_at)
+            + self.pairs_marked_down(&b, partitioned_at)) as f64
+            / pairs;
+        let still_down = (self
+            .detection_times(&a, &a, partitioned_at, Criterion::Down)
+            .detected
+            + self
+                .detection_times(&b, &b, partitioned_at, Criterion::Down)
+                .detected) as f64;
 
-        self.put(condition, "down_mean", (sides[0].mean_of_pairs() + sides[1].mean_of_pairs()) / 2.0);
+        self.put(
+            condition,
+            "down_mean",
+            (sides[0].mean_of_pairs() + sides[1].mean_of_pairs()) / 2.0,
+        );
         self.put(condition, "down_worst", sides[0].worst.max(sides[1].worst));
         self.put(condition, "sent_peak", peak_sent);
         if C::HAS_SUSPICION {
@@ -253,8 +346,14 @@ impl<'a, C: Cluster> Scenario<'a, C> {
         self.cluster.network().partitions.clear();
         let before = self.sent();
         let fresh_age = self.timing.period.mul_f64(FRESH_PERIODS);
-        let elapsed = self.wait(self.timing.timeout, |c: &C| c.all_fresh(fresh_age.max(c.now() - healed_at)));
-        self.put(condition, "fresh", elapsed.map_or(f64::INFINITY, |t| t.as_secs_f64()));
+        let elapsed = self.wait(self.timing.timeout, |c: &C| {
+            c.all_fresh(fresh_age.max(c.now() - healed_at))
+        });
+        self.put(
+            condition,
+            "fresh",
+            elapsed.map_or(f64::INFINITY, |t| t.as_secs_f64()),
+        );
 
         let remainder = SECOND.saturating_sub(self.cluster.now() - healed_at);
         self.advance(remainder);
@@ -278,7 +377,12 @@ impl<'a, C: Cluster> Scenario<'a, C> {
             let before = self.timing.period.mul_f64(self.rng.next_f64());
             self.advance(before);
             // Exclude the previous victims, because consecutive stalls could merge into a long one.
-            let running: Vec<usize> = self.cluster.running().into_iter().filter(|i| !stalled.contains(i)).collect();
+            let running: Vec<usize> = self
+                .cluster
+                .running()
+                .into_iter()
+                .filter(|i| !stalled.contains(i))
+                .collect();
             let count = ((running.len() as f64 * STALLED.0).round() as usize).max(1);
             stalled = self.choose(&running, count);
             for i in stalled.iter().copied() {
@@ -302,11 +406,16 @@ impl<'a, C: Cluster> Scenario<'a, C> {
         let count_marked = |target: PeerState| {
             let was_marked = |(at, i): &&(Instant, usize)| {
                 let changes = transitions.get(i).into_iter().flatten();
-                changes.filter(|t| t.1 == target).any(|t| t.0 >= *at && t.0 - *at < STALL_WINDOW)
+                changes
+                    .filter(|t| t.1 == target)
+                    .any(|t| t.0 >= *at && t.0 - *at < STALL_WINDOW)
             };
             stalls.iter().filter(was_marked).count() as f64
         };
-        let (suspected, dead) = (count_marked(PeerState::Suspect), count_marked(PeerState::Down));
+        let (suspected, dead) = (
+            count_marked(PeerState::Suspect),
+            count_marked(PeerState::Down),
+        );
         self.put(condition, "stalls", stalls.len() as f64);
         self.put(condition, "suspected", suspected);
         self.put(condition, "dead", dead);
@@ -325,7 +434,11 @@ impl<'a, C: Cluster> Scenario<'a, C> {
             self.cluster.run_for(STEP.min(end - self.cluster.now()));
             if self.last_progress.elapsed() >= PROGRESS_INTERVAL {
                 self.last_progress = std::time::Instant::now();
-                eprintln!("{} nodes: {:.1} simulated seconds", self.cluster.running().len(), self.cluster.now().as_secs_f64());
+                eprintln!(
+                    "{} nodes: {:.1} simulated seconds",
+                    self.cluster.running().len(),
+                    self.cluster.now().as_secs_f64()
+                );
             }
         }
     }
@@ -351,7 +464,12 @@ impl<'a, C: Cluster> Scenario<'a, C> {
     fn sample_ages(&mut self, duration: Duration) -> Vec<Vec<Option<Duration>>> {
         let (mut samples, end) = (Vec::new(), self.cluster.now() + duration);
         while self.cluster.now() < end {
-            self.advance(self.timing.period.mul_f64(SAMPLE_INTERVAL).min(end - self.cluster.now()));
+            self.advance(
+                self.timing
+                    .period
+                    .mul_f64(SAMPLE_INTERVAL)
+                    .min(end - self.cluster.now()),
+            );
             samples.push(self.cluster.ages(OBSERVERS));
         }
         samples
@@ -359,7 +477,11 @@ impl<'a, C: Cluster> Scenario<'a, C> {
 
     /// Returns the total bytes sent by the running nodes.
     fn sent(&self) -> u64 {
-        self.cluster.running().into_iter().map(|i| self.cluster.traffic(i).tx_bytes).sum()
+        self.cluster
+            .running()
+            .into_iter()
+            .map(|i| self.cluster.traffic(i).tx_bytes)
+            .sum()
     }
 
     /// Runs for `duration` and returns the mean bytes sent per node in the busiest second.
@@ -376,20 +498,33 @@ impl<'a, C: Cluster> Scenario<'a, C> {
     /// Chooses `count` candidates at random, without replacement.
     fn choose(&mut self, candidates: &[usize], count: usize) -> Vec<usize> {
         let mut remaining = candidates.to_vec();
-        (0..count.min(candidates.len())).map(|_| remaining.swap_remove(self.rng.below(remaining.len()))).collect()
+        (0..count.min(candidates.len()))
+            .map(|_| remaining.swap_remove(self.rng.below(remaining.len())))
+            .collect()
     }
 
     /// Returns how long after `since` the observers detected the failure of the subjects.
-    fn detection_times(&self, observers: &[usize], subjects: &[usize], since: Instant, criterion: Criterion) -> DetectionTimes {
-        let index: HashMap<usize, usize> = subjects.iter().enumerate().map(|(k, s)| (*s, k)).collect();
+    fn detection_times(
+        &self,
+        observers: &[usize],
+        subjects: &[usize],
+        since: Instant,
+        criterion: Criterion,
+    ) -> DetectionTimes {
+        let index: HashMap<usize, usize> =
+            subjects.iter().enumerate().map(|(k, s)| (*s, k)).collect();
         let mut worst = vec![0.0_f64; subjects.len()];
         let (mut sum, mut count, mut detected) = (0.0, 0, 0);
         for i in observers {
             let mut times = vec![None; subjects.len()];
             for (at, subject, state) in self.cluster.transitions(*i, since) {
-                let Some(k) = index.get(&subject) else { continue };
+                let Some(k) = index.get(&subject) else {
+                    continue;
+                };
                 match criterion {
-                    Criterion::FirstSuspicion if state != PeerState::Up => times[*k] = times[*k].or(Some(at)),
+                    Criterion::FirstSuspicion if state != PeerState::Up => {
+                        times[*k] = times[*k].or(Some(at))
+                    }
                     Criterion::Down if state == PeerState::Down => times[*k] = Some(at),
                     // A retracted detection does not count.
                     Criterion::Down if state == PeerState::Up => times[*k] = None,
@@ -405,14 +540,24 @@ impl<'a, C: Cluster> Scenario<'a, C> {
                 detected += usize::from(t.is_some());
             }
         }
-        DetectionTimes { sum, count, detected, worst: worst.iter().copied().fold(0.0, f64::max), by_subject: worst }
+        DetectionTimes {
+            sum,
+            count,
+            detected,
+            worst: worst.iter().copied().fold(0.0, f64::max),
+            by_subject: worst,
+        }
     }
 
     /// Counts the ordered pairs in `nodes` in which one marked the other down after `since`.
     fn pairs_marked_down(&self, nodes: &[usize], since: Instant) -> usize {
         let members: HashSet<usize> = nodes.iter().copied().collect();
         let marked = |observer: &usize| {
-            let down_events = self.cluster.transitions(*observer, since).into_iter().filter(|t| t.2 == PeerState::Down && members.contains(&t.1));
+            let down_events = self
+                .cluster
+                .transitions(*observer, since)
+                .into_iter()
+                .filter(|t| t.2 == PeerState::Down && members.contains(&t.1));
             down_events.map(|t| t.1).collect::<HashSet<_>>().len()
         };
         nodes.iter().map(marked).sum()
@@ -420,13 +565,24 @@ impl<'a, C: Cluster> Scenario<'a, C> {
 
     /// Counts the running nodes that were (suspected, marked down) after `since`, considering only
     /// pairs for which `include(observer, subject)` is true.
-    fn false_positives(&self, since: Instant, include: impl Fn(usize, usize) -> bool) -> (usize, usize) {
+    fn false_positives(
+        &self,
+        since: Instant,
+        include: impl Fn(usize, usize) -> bool,
+    ) -> (usize, usize) {
         let running: HashSet<usize> = self.cluster.running().into_iter().collect();
         let (mut suspect, mut down) = (HashSet::new(), HashSet::new());
         for observer in &running {
             for (_, subject, state) in self.cluster.transitions(*observer, since) {
-                if state != PeerState::Up && running.contains(&subject) && include(*observer, subject) {
-                    let marked = if state == PeerState::Suspect { &mut suspect } else { &mut down };
+                if state != PeerState::Up
+                    && running.contains(&subject)
+                    && include(*observer, subject)
+                {
+                    let marked = if state == PeerState::Suspect {
+                        &mut suspect
+                    } else {
+                        &mut down
+                    };
                     marked.insert(subject);
                 }
             }
@@ -435,10 +591,19 @@ impl<'a, C: Cluster> Scenario<'a, C> {
     }
 
     fn put(&mut self, condition: &'static str, quantity: &'static str, value: f64) {
-        (self.sink)(Figure { condition, quantity, value });
+        (self.sink)(Figure {
+            condition,
+            quantity,
+            value,
+        });
     }
 
-    fn put_false_positives(&mut self, condition: &'static str, since: Instant, include: impl Fn(usize, usize) -> bool) {
+    fn put_false_positives(
+        &mut self,
+        condition: &'static str,
+        since: Instant,
+        include: impl Fn(usize, usize) -> bool,
+    ) {
         let (suspect, down) = self.false_positives(since, include);
         if C::HAS_SUSPICION {
             self.put(condition, "false_suspect", suspect as f64);
@@ -484,7 +649,10 @@ impl DetectionTimes {
     }
 
     fn summary(&self) -> DetectionSummary {
-        DetectionSummary { mean: self.by_subject.iter().sum::<f64>() / self.by_subject.len().max(1) as f64, worst: self.worst }
+        DetectionSummary {
+            mean: self.by_subject.iter().sum::<f64>() / self.by_subject.len().max(1) as f64,
+            worst: self.worst,
+        }
     }
 }
 

@@ -1,15 +1,19 @@
 //! Simulates job placement and compares each policy's slowdown with random choice and an oracle.
 
-mod report;
 mod plot;
+mod report;
 
 use anyhow::{Context, Result, bail, ensure};
 use peermon_placement::RankBy;
-use peermon_sim::jobs::{Policy, Decay, Kind, Outcome, Scenario};
+use peermon_sim::jobs::{Decay, Kind, Outcome, Policy, Scenario};
 use std::path::PathBuf;
 use std::sync::Mutex;
 
-pub(crate) const USAGE: &str = "usage: peermon-bench placement [OPTIONS]\n\nSimulates jobs on shared machines under each placement policy. Prints the results and writes\nplacement-figures.md and its plot.\n\n  --nodes LIST     Cluster sizes, 50 to 2000 [default: 50,500]\n  --seeds N        Repetitions at 50 nodes; larger sizes use proportionally fewer [default: 10]\n  --jobs N         Parallel runs [default: 2]\n  --out DIRECTORY  Output directory [default: docs/internals]";
+pub(crate) const USAGE: &str = "usage: peermon-bench placement [OPTIONS]\n\nSimulates jobs on shared machines under each \
+     placement policy. Prints the results and writes\nplacement-figures.md and its plot.\n\n  \
+     --nodes LIST     Cluster sizes, 50 to 2000 [default: 50,500]\n  --seeds N        Repetitions \
+     at 50 nodes; larger sizes use proportionally fewer [default: 10]\n  --jobs N         \
+     Parallel runs [default: 2]\n  --out DIRECTORY  Output directory [default: docs/internals]";
 
 /// A burst needs at least 50 nodes. Larger clusters take hours.
 const NODES: std::ops::RangeInclusive<usize> = 50..=2_000;
@@ -26,12 +30,22 @@ const BURSTS_SECONDS: f64 = 7_200.0;
 type NamedPolicy = (&'static str, Policy);
 
 const fn ranked(by: RankBy, claims: Option<Decay>, needs: bool) -> Policy {
-    Policy::Ranked { by, claims, declares_needs: needs, bids: false }
+    Policy::Ranked {
+        by,
+        claims,
+        declares_needs: needs,
+        bids: false,
+    }
 }
 
 /// Returns a policy that uses claims as the daemon does.
 const fn claiming(needs: bool, bids: bool) -> Policy {
-    Policy::Ranked { by: RankBy::Both, claims: Some(Decay::Daemon), declares_needs: needs, bids }
+    Policy::Ranked {
+        by: RankBy::Both,
+        claims: Some(Decay::Daemon),
+        declares_needs: needs,
+        bids,
+    }
 }
 
 const POLICIES: &[NamedPolicy] = &[
@@ -48,14 +62,38 @@ const POLICIES: &[NamedPolicy] = &[
 
 const DECAYS: &[NamedPolicy] = &[
     ("no claims", ranked(RankBy::Both, None, false)),
-    ("constant for 60 s", ranked(RankBy::Both, Some(Decay::Step), false)),
-    ("linear over 60 s", ranked(RankBy::Both, Some(Decay::Linear), false)),
-    ("daemon's rule", ranked(RankBy::Both, Some(Decay::Daemon), false)),
-    ("exp(-t / 60 s), 60 s", ranked(RankBy::Both, Some(Decay::Exponential(60.0)), false)),
-    ("exp(-t / 20 s), 60 s", ranked(RankBy::Both, Some(Decay::Exponential(20.0)), false)),
-    ("constant until the row is 5 s newer", ranked(RankBy::Both, Some(Decay::UntilReported(5.0)), false)),
-    ("fading until the row is 10 s newer", ranked(RankBy::Both, Some(Decay::Fading(10.0)), false)),
-    ("fading until the row is 30 s newer", ranked(RankBy::Both, Some(Decay::Fading(30.0)), false)),
+    (
+        "constant for 60 s",
+        ranked(RankBy::Both, Some(Decay::Step), false),
+    ),
+    (
+        "linear over 60 s",
+        ranked(RankBy::Both, Some(Decay::Linear), false),
+    ),
+    (
+        "daemon's rule",
+        ranked(RankBy::Both, Some(Decay::Daemon), false),
+    ),
+    (
+        "exp(-t / 60 s), 60 s",
+        ranked(RankBy::Both, Some(Decay::Exponential(60.0)), false),
+    ),
+    (
+        "exp(-t / 20 s), 60 s",
+        ranked(RankBy::Both, Some(Decay::Exponential(20.0)), false),
+    ),
+    (
+        "constant until the row is 5 s newer",
+        ranked(RankBy::Both, Some(Decay::UntilReported(5.0)), false),
+    ),
+    (
+        "fading until the row is 10 s newer",
+        ranked(RankBy::Both, Some(Decay::Fading(10.0)), false),
+    ),
+    (
+        "fading until the row is 30 s newer",
+        ranked(RankBy::Both, Some(Decay::Fading(30.0)), false),
+    ),
 ];
 
 /// A workload that produces one result table.
@@ -82,13 +120,23 @@ const EXPERIMENTS: &[Experiment] = &[
 
 impl Experiment {
     fn policies(self) -> &'static [NamedPolicy] {
-        if matches!(self, Experiment::Decays(_)) { DECAYS } else { POLICIES }
+        if matches!(self, Experiment::Decays(_)) {
+            DECAYS
+        } else {
+            POLICIES
+        }
     }
 
     fn scenario(self, nodes: usize, seed: u64) -> Scenario {
         match self {
-            Experiment::Stream(offered) | Experiment::Decays(offered) => Scenario { offered_load: offered, ..Scenario::stream(nodes, seed) },
-            Experiment::Bursts(window) => Scenario { seconds: BURSTS_SECONDS, ..Scenario::bursts(nodes, BURST_USERS, window, seed) },
+            Experiment::Stream(offered) | Experiment::Decays(offered) => Scenario {
+                offered_load: offered,
+                ..Scenario::stream(nodes, seed)
+            },
+            Experiment::Bursts(window) => Scenario {
+                seconds: BURSTS_SECONDS,
+                ..Scenario::bursts(nodes, BURST_USERS, window, seed)
+            },
         }
     }
 }
@@ -129,24 +177,53 @@ pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<()> {
         table.print();
     }
 
-    for (name, text) in [("placement-figures.md", report::markdown(&results, options.seeds)), ("placement.svg", plot::svg(&results))] {
+    for (name, text) in [
+        (
+            "placement-figures.md",
+            report::markdown(&results, options.seeds),
+        ),
+        ("placement.svg", plot::svg(&results)),
+    ] {
         let path = out.join(name);
         std::fs::write(&path, text).with_context(|| format!("writing {}", path.display()))?;
     }
-    println!("\nwrote {0}/placement-figures.md and {0}/placement.svg", out.display());
+    println!(
+        "\nwrote {0}/placement-figures.md and {0}/placement.svg",
+        out.display()
+    );
     Ok(())
 }
 
 fn parse(mut args: impl Iterator<Item = String>) -> Result<Options> {
-    let mut options = Options { nodes: vec![50, 500], seeds: 10, jobs: 2, out: "docs/internals".into() };
+    let mut options = Options {
+        nodes: vec![50, 500],
+        seeds: 10,
+        jobs: 2,
+        out: "docs/internals".into(),
+    };
     while let Some(arg) = args.next() {
-        let value = args.next().with_context(|| format!("{arg} needs a value\n{USAGE}"))?;
-        let number = |value: &str| value.trim().parse::<u64>().with_context(|| format!("{arg} {value:?} is not a number"));
+        let value = args
+            .next()
+            .with_context(|| format!("{arg} needs a value\n{USAGE}"))?;
+        let number = |value: &str| {
+            value
+                .trim()
+                .parse::<u64>()
+                .with_context(|| format!("{arg} {value:?} is not a number"))
+        };
         match arg.as_str() {
             "--nodes" => {
-                options.nodes = value.split(',').map(|n| Ok(number(n)? as usize)).collect::<Result<_>>()?;
+                options.nodes = value
+                    .split(',')
+                    .map(|n| Ok(number(n)? as usize))
+                    .collect::<Result<_>>()?;
                 let invalid = options.nodes.iter().find(|n| !NODES.contains(n));
-                ensure!(invalid.is_none(), "--nodes {value}: each must be from {} to {}", NODES.start(), NODES.end());
+                ensure!(
+                    invalid.is_none(),
+                    "--nodes {value}: each must be from {} to {}",
+                    NODES.start(),
+                    NODES.end()
+                );
             }
             "--seeds" => options.seeds = number(&value)?.clamp(1, SEEDS_MAX),
             "--jobs" => options.jobs = (number(&value)? as usize).clamp(1, JOBS_MAX),
@@ -166,9 +243,20 @@ fn measure(options: &Options) -> Vec<Results> {
     let mut results: Vec<Results> = options
         .nodes
         .iter()
-        .flat_map(|nodes| EXPERIMENTS.iter().map(|experiment| Results { nodes: *nodes, experiment: *experiment, policies: Vec::new() }))
+        .flat_map(|nodes| {
+            EXPERIMENTS.iter().map(|experiment| Results {
+                nodes: *nodes,
+                experiment: *experiment,
+                policies: Vec::new(),
+            })
+        })
         .collect();
-    let tasks = results.iter().enumerate().flat_map(|(i, r)| r.experiment.policies().iter().map(move |policy| (i, r.nodes, r.experiment, *policy)));
+    let tasks = results.iter().enumerate().flat_map(|(i, r)| {
+        r.experiment
+            .policies()
+            .iter()
+            .map(move |policy| (i, r.nodes, r.experiment, *policy))
+    });
     let tasks: Vec<_> = tasks.collect();
 
     let progress = Mutex::new((0, vec![None; tasks.len()]));
@@ -179,13 +267,19 @@ fn measure(options: &Options) -> Vec<Results> {
                 progress.0 += 1;
                 progress.0 - 1
             };
-            let Some((_, nodes, experiment, (name, chooser))) = tasks.get(index) else { return };
+            let Some((_, nodes, experiment, (name, chooser))) = tasks.get(index) else {
+                return;
+            };
 
             let mut combined = Outcome::default();
             for seed in 1..=clusters(*nodes, options.seeds) {
                 combined.merge(experiment.scenario(*nodes, seed).run(*chooser));
             }
-            eprintln!("[{}/{}] {nodes} nodes, {experiment:?}, {name}", index + 1, tasks.len());
+            eprintln!(
+                "[{}/{}] {nodes} nodes, {experiment:?}, {name}",
+                index + 1,
+                tasks.len()
+            );
             progress.lock().expect("lock poisoned").1[index] = Some(combined);
         }
     };
@@ -193,7 +287,9 @@ fn measure(options: &Options) -> Vec<Results> {
 
     let (_, outcomes) = progress.into_inner().expect("lock poisoned");
     for ((i, _, _, (name, _)), outcome) in tasks.iter().zip(outcomes) {
-        results[*i].policies.push((*name, outcome.expect("every task should have finished")));
+        results[*i]
+            .policies
+            .push((*name, outcome.expect("every task should have finished")));
     }
     results
 }
@@ -214,28 +310,56 @@ mod tests {
     #[test]
     fn options_are_parsed_and_validated() {
         let parsed = options("--nodes 50,100 --seeds 3 --jobs 900 --out x").unwrap();
-        assert_eq!(parsed, Options { nodes: vec![50, 100], seeds: 3, jobs: JOBS_MAX, out: "x".into() });
-        for (text, expected) in
-            [("--nodes 5", "from 50 to 2000"), ("--seeds x", "--seeds \"x\""), ("--what 1", "--what"), ("--out", "--out")]
-        {
+        assert_eq!(
+            parsed,
+            Options {
+                nodes: vec![50, 100],
+                seeds: 3,
+                jobs: JOBS_MAX,
+                out: "x".into()
+            }
+        );
+        for (text, expected) in [
+            ("--nodes 5", "from 50 to 2000"),
+            ("--seeds x", "--seeds \"x\""),
+            ("--what 1", "--what"),
+            ("--out", "--out"),
+        ] {
             let error = options(text).unwrap_err().to_string();
             assert!(error.contains(expected), "{text}: {error}");
         }
-        assert_eq!((clusters(50, 10), clusters(500, 10), clusters(2_000, 10)), (10, 1, 1));
+        assert_eq!(
+            (clusters(50, 10), clusters(500, 10), clusters(2_000, 10)),
+            (10, 1, 1)
+        );
     }
 
     #[test]
     fn report_and_plot_contain_results() {
         let results: Vec<Results> = [Experiment::Stream(0.2), Experiment::Bursts(0.0)]
             .map(|experiment| {
-                let small = Scenario { warm_up: 30.0, seconds: 60.0, ..experiment.scenario(50, 1) };
+                let small = Scenario {
+                    warm_up: 30.0,
+                    seconds: 60.0,
+                    ..experiment.scenario(50, 1)
+                };
                 let policies = [POLICIES[0], POLICIES[3], POLICIES[4], POLICIES[8]];
-                Results { nodes: 50, experiment, policies: policies.map(|(name, c)| (name, small.run(c))).into() }
+                Results {
+                    nodes: 50,
+                    experiment,
+                    policies: policies.map(|(name, c)| (name, small.run(c))).into(),
+                }
             })
             .into();
 
         let (page, plot) = (report::markdown(&results, 1), plot::svg(&results));
-        assert!(page.contains("| by both |") && page.contains("max per node"), "{page}");
-        assert!(plot.starts_with("<svg") && plot.contains("oracle") && !plot.contains("NaN"), "{plot}");
+        assert!(
+            page.contains("| by both |") && page.contains("max per node"),
+            "{page}"
+        );
+        assert!(
+            plot.starts_with("<svg") && plot.contains("oracle") && !plot.contains("NaN"),
+            "{plot}"
+        );
     }
 }

@@ -1,6 +1,6 @@
 //! Formats the results as terminal tables and as a Markdown report.
 
-use super::{BURSTS_SECONDS, Results, BURST_USERS, Experiment, clusters, mean};
+use super::{BURST_USERS, BURSTS_SECONDS, Experiment, Results, clusters, mean};
 use peermon_sim::jobs::{Kind, Outcome};
 
 /// PeerMon's published speed-ups over random choice, in the order of [`Kind::ALL`].
@@ -32,7 +32,12 @@ impl Table {
         let line = |cells: &[String]| format!("| {} |\n", cells.join(" | "));
         let rule = vec!["---".to_string(); self.headers.len()];
         let rows: String = self.rows.iter().map(|r| line(r)).collect();
-        format!("\n### {}\n\n{}{}{rows}", self.title, line(&self.headers), line(&rule))
+        format!(
+            "\n### {}\n\n{}{}{rows}",
+            self.title,
+            line(&self.headers),
+            line(&rule)
+        )
     }
 }
 
@@ -42,7 +47,9 @@ impl Experiment {
             Experiment::Stream(offered) => format!("Job stream at {:.0} % load", 100.0 * offered),
             Experiment::Bursts(0.0) => format!("{BURST_USERS} simultaneous users"),
             Experiment::Bursts(window) => format!("{BURST_USERS} users within {window} s"),
-            Experiment::Decays(offered) => format!("Claim decay rules at {:.0} % load", 100.0 * offered),
+            Experiment::Decays(offered) => {
+                format!("Claim decay rules at {:.0} % load", 100.0 * offered)
+            }
         }
     }
 }
@@ -52,7 +59,14 @@ pub(super) fn table(results: &Results) -> Table {
     for kind in Kind::ALL {
         headers.push(format!("{}: mean", kind.name()));
         headers.push("p99".into());
-        headers.push(if matches!(results.experiment, Experiment::Bursts(_)) { "max per node" } else { "speed-up" }.into());
+        headers.push(
+            if matches!(results.experiment, Experiment::Bursts(_)) {
+                "max per node"
+            } else {
+                "speed-up"
+            }
+            .into(),
+        );
     }
     headers.extend(["all: mean".to_string(), "vs oracle".into()]);
 
@@ -64,16 +78,24 @@ pub(super) fn table(results: &Results) -> Table {
             row.push(number(outcome.quantile(Some(kind), 0.99), 2));
             row.push(match results.experiment {
                 Experiment::Bursts(_) => number(outcome.mean_peak_processes(kind), 1),
-                _ => random.map_or("-".into(), |r| number(mean(r, Some(kind)) / mean(outcome, Some(kind)), 2)),
+                _ => random.map_or("-".into(), |r| {
+                    number(mean(r, Some(kind)) / mean(outcome, Some(kind)), 2)
+                }),
             });
         }
         row.push(number(mean(outcome, None), 3));
-        row.push(oracle.map_or("-".into(), |best| percent(mean(outcome, None) / mean(best, None))));
+        row.push(oracle.map_or("-".into(), |best| {
+            percent(mean(outcome, None) / mean(best, None))
+        }));
         row
     };
 
     let title = format!("{} nodes. {}", results.nodes, results.experiment.title());
-    let mut table = Table { title, headers, rows: results.policies.iter().map(row).collect() };
+    let mut table = Table {
+        title,
+        headers,
+        rows: results.policies.iter().map(row).collect(),
+    };
 
     // Remove empty columns.
     for column in (0..table.headers.len()).rev() {
@@ -87,15 +109,38 @@ pub(super) fn table(results: &Results) -> Table {
 
 /// Returns a table of the goals and verdicts by job kind.
 fn goals(results: &[Results]) -> Table {
-    let headers = ["goal", "nodes", "scenario", "job kind", "target", "measured", "verdict"].map(String::from).to_vec();
-    let mut table = Table { title: "Results against goals".into(), headers, rows: Vec::new() };
-    let mut add_row = |goal: &str, result: &Results, kind: Kind, limit: f64, value: f64, verdict: &str| {
-        let cells = [goal, &result.nodes.to_string(), &result.experiment.title(), kind.name(), &number(limit, 2), &number(value, 2), verdict];
-        table.rows.push(cells.map(String::from).to_vec());
+    let headers = [
+        "goal", "nodes", "scenario", "job kind", "target", "measured", "verdict",
+    ]
+    .map(String::from)
+    .to_vec();
+    let mut table = Table {
+        title: "Results against goals".into(),
+        headers,
+        rows: Vec::new(),
     };
+    let mut add_row =
+        |goal: &str, result: &Results, kind: Kind, limit: f64, value: f64, verdict: &str| {
+            let cells = [
+                goal,
+                &result.nodes.to_string(),
+                &result.experiment.title(),
+                kind.name(),
+                &number(limit, 2),
+                &number(value, 2),
+                verdict,
+            ];
+            table.rows.push(cells.map(String::from).to_vec());
+        };
 
     for result in results {
-        let (Some(ours), Some(random), Some(oracle)) = (result.get(DEFAULT_POLICY), result.get(RANDOM), result.get(ORACLE)) else { continue };
+        let (Some(ours), Some(random), Some(oracle)) = (
+            result.get(DEFAULT_POLICY),
+            result.get(RANDOM),
+            result.get(ORACLE),
+        ) else {
+            continue;
+        };
         for (kind, goal) in Kind::ALL.into_iter().zip(SPEEDUP_GOALS) {
             let slowdown = |outcome: &Outcome| mean(outcome, Some(kind));
             let gap = slowdown(ours) / slowdown(oracle);
@@ -104,13 +149,44 @@ fn goals(results: &[Results]) -> Table {
                 let oracle_speedup = slowdown(random) / slowdown(oracle);
                 let verdict = match speedup {
                     v if v >= goal => "met".to_string(),
-                    _ if oracle_speedup < goal => format!("unattainable: the oracle reaches {oracle_speedup:.2}"),
+                    _ if oracle_speedup < goal => {
+                        format!("unattainable: the oracle reaches {oracle_speedup:.2}")
+                    }
                     _ => MISSED.to_string(),
                 };
-                add_row("PeerMon's speed-up over random", result, kind, goal, speedup, &verdict);
-                add_row("slowdown relative to the oracle", result, kind, ORACLE_RATIO_MAX, gap, if gap <= ORACLE_RATIO_MAX { "met" } else { MISSED });
+                add_row(
+                    "PeerMon's speed-up over random",
+                    result,
+                    kind,
+                    goal,
+                    speedup,
+                    &verdict,
+                );
+                add_row(
+                    "slowdown relative to the oracle",
+                    result,
+                    kind,
+                    ORACLE_RATIO_MAX,
+                    gap,
+                    if gap <= ORACLE_RATIO_MAX {
+                        "met"
+                    } else {
+                        MISSED
+                    },
+                );
             } else {
-                add_row("slowdown relative to ideal spreading", result, kind, ORACLE_RATIO_MAX, gap, if gap <= ORACLE_RATIO_MAX { "met" } else { MISSED });
+                add_row(
+                    "slowdown relative to ideal spreading",
+                    result,
+                    kind,
+                    ORACLE_RATIO_MAX,
+                    gap,
+                    if gap <= ORACLE_RATIO_MAX {
+                        "met"
+                    } else {
+                        MISSED
+                    },
+                );
             }
         }
     }
@@ -122,9 +198,13 @@ pub(super) fn markdown(results: &[Results], seeds: u64) -> String {
     let mut page = INTRO.to_string();
     let mut sizes: Vec<usize> = results.iter().map(|result| result.nodes).collect();
     sizes.dedup();
-    let runs: Vec<String> = sizes.iter().map(|n| format!("{n} nodes: {}", clusters(*n, seeds))).collect();
+    let runs: Vec<String> = sizes
+        .iter()
+        .map(|n| format!("{n} nodes: {}", clusters(*n, seeds)))
+        .collect();
     page += &format!(
-        "Clusters simulated: {}. Each runs a one-hour job stream after a\n20-minute warm-up, and {:.0} bursts.\n\n",
+        "Clusters simulated: {}. Each runs a one-hour job stream after a\n20-minute warm-up, and \
+         {:.0} bursts.\n\n",
         runs.join(", "),
         BURSTS_SECONDS / 600.0
     );
@@ -132,18 +212,59 @@ pub(super) fn markdown(results: &[Results], seeds: u64) -> String {
 
     for n in sizes {
         page += &format!("\n## {n} nodes\n");
-        results.iter().filter(|result| result.nodes == n).for_each(|result| page += &table(result).markdown());
+        results
+            .iter()
+            .filter(|result| result.nodes == n)
+            .for_each(|result| page += &table(result).markdown());
     }
     page += &format!("\n## Goals\n{}", goals(results).markdown());
     page
 }
 
 fn number(v: f64, digits: usize) -> String {
-    if v.is_finite() { format!("{v:.digits$}") } else { "-".into() }
+    if v.is_finite() {
+        format!("{v:.digits$}")
+    } else {
+        "-".into()
+    }
 }
 
 fn percent(ratio: f64) -> String {
-    if ratio.is_finite() { format!("{:+.1} %", 100.0 * (ratio - 1.0)) } else { "-".into() }
+    if ratio.is_finite() {
+        format!("{:+.1} %", 100.0 * (ratio - 1.0))
+    } else {
+        "-".into()
+    }
 }
 
-const INTRO: &str = "# Placement benchmark results\n\nGenerated by `make bench-placement`. Do not edit.\n\nJobs run on simulated machines shared with other users. **Slowdown** is a job's run time divided by\nits run time on an idle machine with enough resources. **Speed-up** is the mean slowdown under random\nplacement divided by the mean slowdown under the policy. It depends strongly on how many machines are\noverloaded, so several loads are shown. The distance from the oracle depends much less on the load.\n\n## Model\n\n**Machines** have 4, 8, 16, 32 or 64 cores (25, 30, 25, 12 and 8 % of them) and 2, 4 or 8 GB per core.\nCPUs are shared in proportion to demand. When memory is overcommitted, the fraction of accesses that\nfault equals the fraction of pages not in memory, and a fault costs 0.1 ms (an SSD). Accesses are\n4 us apart in a memory-bound job, 20 us in a parallel job and 100 us in a CPU-bound job.\n\n**Background load** leaves 60 % of machines nearly idle (0.05 threads per core, 10 % of memory), 25 %\nin use (0.5, 40 %) and 15 % overloaded (1.5, 90 %). Mutka and Livny (1991) and Acharya et al. (1997)\nfound 60 to 80 % idle. CPU and memory levels change independently, every 10 minutes on average.\nBackground tasks have 1, 2 or 4 threads, are runnable 30 to 100 % of the time and last 5 to 500 s.\nAllocations take 2 to 20 % of memory for 20 to 1,200 s. Placed jobs do not slow this load.\n\n**Jobs** arrive as a Poisson process, run for 10 to 600 s (log-uniform; Downey 1997) and allocate\ntheir memory within 4 s. In a burst, all users submit the same 60 s job. A parallel job ends with its\nslowest process.\n\n| Kind | Mix | In a stream | In a burst |\n| --- | --- | --- | --- |\n| memory-bound | 40 % | 1 thread, 1 to 32 GB | 1 thread, 4 GB |\n| CPU-bound | 40 % | 1, 2, 4, 8 or 16 threads, 0.5 GB | 2 threads |\n| parallel | 20 % | 8 machines, 2 threads and 4 GB each | 8 processes, 1 thread and 1 GB each |\n\n**Policies** other than random and the oracle use the daemon's ranking code. Rows are published once\nper second with the daemon's quantisation and deadbands, and arrive 0 to 60 ms later. Load averages\nare computed as in Linux. Each user submits from a different node and breaks ties independently.\n\n- **Claims** reserve one CPU per machine, or the requested resources. Other nodes see them after\n  60 ms. An 80 ms bidding round precedes each claim, except in the rows marked *without bids*.\n- **Requests** means that jobs declare their needs with `--cpus` and `--mem`.\n- The **oracle** knows the exact current state and minimises the slowdown of the job and of those it\n  joins. It cannot predict arrivals, so differences of a few percent are not significant.\n\n## Overview\n\n";
+const INTRO: &str = "# Placement benchmark results\n\nGenerated by `make bench-placement`. Do not edit.\n\nJobs \
+     run on simulated machines shared with other users. **Slowdown** is a job's run time divided \
+     by\nits run time on an idle machine with enough resources. **Speed-up** is the mean slowdown \
+     under random\nplacement divided by the mean slowdown under the policy. It depends strongly \
+     on how many machines are\noverloaded, so several loads are shown. The distance from the \
+     oracle depends much less on the load.\n\n## Model\n\n**Machines** have 4, 8, 16, 32 or 64 \
+     cores (25, 30, 25, 12 and 8 % of them) and 2, 4 or 8 GB per core.\nCPUs are shared in \
+     proportion to demand. When memory is overcommitted, the fraction of accesses that\nfault \
+     equals the fraction of pages not in memory, and a fault costs 0.1 ms (an SSD). Accesses \
+     are\n4 us apart in a memory-bound job, 20 us in a parallel job and 100 us in a CPU-bound \
+     job.\n\n**Background load** leaves 60 % of machines nearly idle (0.05 threads per core, 10 % \
+     of memory), 25 %\nin use (0.5, 40 %) and 15 % overloaded (1.5, 90 %). Mutka and Livny (1991) \
+     and Acharya et al. (1997)\nfound 60 to 80 % idle. CPU and memory levels change \
+     independently, every 10 minutes on average.\nBackground tasks have 1, 2 or 4 threads, are \
+     runnable 30 to 100 % of the time and last 5 to 500 s.\nAllocations take 2 to 20 % of memory \
+     for 20 to 1,200 s. Placed jobs do not slow this load.\n\n**Jobs** arrive as a Poisson \
+     process, run for 10 to 600 s (log-uniform; Downey 1997) and allocate\ntheir memory within 4 \
+     s. In a burst, all users submit the same 60 s job. A parallel job ends with its\nslowest \
+     process.\n\n| Kind | Mix | In a stream | In a burst |\n| --- | --- | --- | --- |\n| \
+     memory-bound | 40 % | 1 thread, 1 to 32 GB | 1 thread, 4 GB |\n| CPU-bound | 40 % | 1, 2, 4, \
+     8 or 16 threads, 0.5 GB | 2 threads |\n| parallel | 20 % | 8 machines, 2 threads and 4 GB \
+     each | 8 processes, 1 thread and 1 GB each |\n\n**Policies** other than random and the \
+     oracle use the daemon's ranking code. Rows are published once\nper second with the daemon's \
+     quantisation and deadbands, and arrive 0 to 60 ms later. Load averages\nare computed as in \
+     Linux. Each user submits from a different node and breaks ties independently.\n\n- \
+     **Claims** reserve one CPU per machine, or the requested resources. Other nodes see them \
+     after\n  60 ms. An 80 ms bidding round precedes each claim, except in the rows marked \
+     *without bids*.\n- **Requests** means that jobs declare their needs with `--cpus` and \
+     `--mem`.\n- The **oracle** knows the exact current state and minimises the slowdown of the \
+     job and of those it\n  joins. It cannot predict arrivals, so differences of a few percent \
+     are not significant.\n\n## Overview\n\n";

@@ -80,7 +80,14 @@ impl<P: Protocol> BaselineCluster<P> {
     /// Creates an empty cluster.
     pub fn new(seed: u64, options: P::Options) -> Self {
         let (network, queue) = (Network::default(), Queue::new());
-        BaselineCluster { now: Instant::ZERO, hosts: Vec::new(), network, rng: Rng::new(seed), options, queue }
+        BaselineCluster {
+            now: Instant::ZERO,
+            hosts: Vec::new(),
+            network,
+            rng: Rng::new(seed),
+            options,
+            queue,
+        }
     }
 
     /// Starts `n` hosts, each with up to three seeds.
@@ -89,9 +96,13 @@ impl<P: Protocol> BaselineCluster<P> {
         for i in first..first + n {
             // The first hosts know each other and the rest know earlier hosts, so the graph is
             // connected.
-            let mut seeds: Vec<usize> = (first..first + n.min(SEEDS + 1)).filter(|s| *s != i).collect();
+            let mut seeds: Vec<usize> = (first..first + n.min(SEEDS + 1))
+                .filter(|s| *s != i)
+                .collect();
             if i - first > SEEDS {
-                seeds = (0..SEEDS).map(|_| first + self.rng.below(i - first)).collect();
+                seeds = (0..SEEDS)
+                    .map(|_| first + self.rng.below(i - first))
+                    .collect();
             }
             seeds.dedup();
             self.add_host(seeds);
@@ -100,9 +111,19 @@ impl<P: Protocol> BaselineCluster<P> {
 
     /// Adds a host, starts its node and returns its index.
     pub fn add_host(&mut self, seeds: Vec<usize>) -> usize {
-        let (transitions, rows_before, wake_at) = (Vec::new(), RowCounters::default(), Instant::NEVER);
+        let (transitions, rows_before, wake_at) =
+            (Vec::new(), RowCounters::default(), Instant::NEVER);
         let (tx_bytes, tx_datagrams, rx_bytes, rx_datagrams) = (0, 0, 0, 0);
-        self.hosts.push(BaselineHost { node: None, tx_bytes, tx_datagrams, rx_bytes, rx_datagrams, transitions, rows_before, wake_at });
+        self.hosts.push(BaselineHost {
+            node: None,
+            tx_bytes,
+            tx_datagrams,
+            rx_bytes,
+            rx_datagrams,
+            transitions,
+            rows_before,
+            wake_at,
+        });
         let i = self.hosts.len() - 1;
         self.start(i, seeds);
         i
@@ -136,7 +157,9 @@ impl<P: Protocol> BaselineCluster<P> {
                         self.queue.push(at, Step::Deliver { to, from, payload });
                     }
                 }
-                Step::Ingress { to, from, payload } | Step::Deliver { to, from, payload } => self.deliver(to, from, &payload),
+                Step::Ingress { to, from, payload } | Step::Deliver { to, from, payload } => {
+                    self.deliver(to, from, &payload)
+                }
                 Step::Wake { host } => self.wake(host),
             }
         }
@@ -145,14 +168,19 @@ impl<P: Protocol> BaselineCluster<P> {
 
     /// Returns the indices of the hosts with a running node.
     pub fn running(&self) -> impl Iterator<Item = usize> + '_ {
-        self.hosts.iter().enumerate().filter(|(_, h)| h.node.is_some()).map(|(i, _)| i)
+        self.hosts
+            .iter()
+            .enumerate()
+            .filter(|(_, h)| h.node.is_some())
+            .map(|(i, _)| i)
     }
 
     /// Returns `true` if every running node considers every other one up and has a row for it.
     pub fn is_converged(&self) -> bool {
         self.running().all(|i| {
             let node = self.hosts[i].node.as_ref().expect("the node is running");
-            self.running().all(|j| i == j || node.is_up(j as Peer) && node.sampled_at(j as Peer).is_some())
+            self.running()
+                .all(|j| i == j || node.is_up(j as Peer) && node.sampled_at(j as Peer).is_some())
         })
     }
 
@@ -181,7 +209,10 @@ impl<P: Protocol> BaselineCluster<P> {
         host.wake_at = Instant::NEVER;
         if let Some(node) = &mut host.node {
             node.handle_timeout(self.now);
-            assert!(node.deadline() > self.now, "host {i} did not advance its deadline and would spin");
+            assert!(
+                node.deadline() > self.now,
+                "host {i} did not advance its deadline and would spin"
+            );
             self.drain(i);
         }
     }
@@ -213,12 +244,28 @@ impl<P: Protocol> BaselineCluster<P> {
             return;
         }
 
-        let [first, second] = self.network.send(&mut self.rng, self.now, from, to, payload.len());
+        let [first, second] = self
+            .network
+            .send(&mut self.rng, self.now, from, to, payload.len());
         if let Some(delay) = second {
-            self.queue.push(self.now + delay, Step::Ingress { to, from: from as Peer, payload: payload.clone() });
+            self.queue.push(
+                self.now + delay,
+                Step::Ingress {
+                    to,
+                    from: from as Peer,
+                    payload: payload.clone(),
+                },
+            );
         }
         if let Some(delay) = first {
-            self.queue.push(self.now + delay, Step::Ingress { to, from: from as Peer, payload });
+            self.queue.push(
+                self.now + delay,
+                Step::Ingress {
+                    to,
+                    from: from as Peer,
+                    payload,
+                },
+            );
         }
     }
 }
@@ -249,8 +296,13 @@ mod tests {
 
         // In a full mesh, a row's age is at most one period, plus the latency, plus one more period
         // because TTLs cannot order rows more precisely.
-        let pairs = (0..4).flat_map(|i| (0..4).map(move |j| (i, j))).filter(|(i, j)| i != j);
-        assert!(pairs.map(|(i, j)| cluster.age(i, j).expect("a row")).max() < Some(Duration::from_millis(2_050)));
+        let pairs = (0..4)
+            .flat_map(|i| (0..4).map(move |j| (i, j)))
+            .filter(|(i, j)| i != j);
+        assert!(
+            pairs.map(|(i, j)| cluster.age(i, j).expect("a row")).max()
+                < Some(Duration::from_millis(2_050))
+        );
     }
 
     #[test]
@@ -266,16 +318,29 @@ mod tests {
         // decrement may follow immediately.
         let span = Duration::from_secs(8)..Duration::from_secs(11);
         for i in cluster.running() {
-            let transitions: Vec<_> = cluster.hosts[i].transitions.iter().filter(|t| t.0 > killed).collect();
+            let transitions: Vec<_> = cluster.hosts[i]
+                .transitions
+                .iter()
+                .filter(|t| t.0 > killed)
+                .collect();
             assert!(transitions.iter().all(|t| t.1 == 4), "{transitions:?}");
-            assert!(transitions.last().is_some_and(|t| !t.2 && span.contains(&(t.0 - killed))), "{killed:?}: {transitions:?}");
+            assert!(
+                transitions
+                    .last()
+                    .is_some_and(|t| !t.2 && span.contains(&(t.0 - killed))),
+                "{killed:?}: {transitions:?}"
+            );
         }
     }
 
     #[test]
     fn push_detects_and_recovers_from_partition() {
-        let options =
-            PushOptions { period: Duration::from_secs(1), tick: Duration::from_millis(50), row_bytes: 6.0, payload_max: 1_352 };
+        let options = PushOptions {
+            period: Duration::from_secs(1),
+            tick: Duration::from_millis(50),
+            row_bytes: 6.0,
+            payload_max: 1_352,
+        };
         let mut cluster = BaselineCluster::<Push>::new(4, options);
         cluster.start_cluster(20);
         cluster.run_for(Duration::from_secs(5));
@@ -289,7 +354,9 @@ mod tests {
         cluster.network.partition(&a, &b);
         cluster.run_for(Duration::from_secs(15));
         let node = cluster.hosts[0].node.as_ref().expect("the node is running");
-        assert!(a.iter().all(|i| node.is_up(*i as Peer)) && b.iter().all(|i| !node.is_up(*i as Peer)));
+        assert!(
+            a.iter().all(|i| node.is_up(*i as Peer)) && b.iter().all(|i| !node.is_up(*i as Peer))
+        );
 
         cluster.network.partitions.clear();
         cluster.run_for(Duration::from_secs(2));
@@ -299,12 +366,20 @@ mod tests {
     #[test]
     fn runs_are_deterministic() {
         let run = |seed| {
-            let mut cluster = BaselineCluster::<PeerMon>::new(seed, PeerMonOptions { period: Duration::from_secs(1) });
+            let mut cluster = BaselineCluster::<PeerMon>::new(
+                seed,
+                PeerMonOptions {
+                    period: Duration::from_secs(1),
+                },
+            );
             cluster.network.loss = 0.2;
             cluster.start_cluster(12);
             cluster.run_for(Duration::from_secs(20));
             let ages: Vec<_> = (0..12).map(|i| cluster.age(i, 11 - i)).collect();
-            (ages, cluster.hosts.iter().map(|h| h.rx_bytes).collect::<Vec<_>>())
+            (
+                ages,
+                cluster.hosts.iter().map(|h| h.rx_bytes).collect::<Vec<_>>(),
+            )
         };
         assert!(run(5) == run(5) && run(5) != run(6));
     }

@@ -39,7 +39,11 @@ enum Heuristic {
     LeastRecentlyContacted,
 }
 
-const HEURISTICS: [Heuristic; 3] = [Heuristic::LowestInDegree, Heuristic::LowestTtl, Heuristic::LeastRecentlyContacted];
+const HEURISTICS: [Heuristic; 3] = [
+    Heuristic::LowestInDegree,
+    Heuristic::LowestTtl,
+    Heuristic::LeastRecentlyContacted,
+];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Entry {
@@ -76,7 +80,20 @@ impl Protocol for PeerMon {
         let (out, transitions) = (VecDeque::new(), VecDeque::new());
         let (table, last_sent, senders) = (Vec::new(), Vec::new(), Vec::new());
         let period = options.period;
-        PeerMon { period, me, seeds, table, last_sent, periods: 0, senders, due, out, transitions, rows: RowCounters::default(), rng }
+        PeerMon {
+            period,
+            me,
+            seeds,
+            table,
+            last_sent,
+            periods: 0,
+            senders,
+            due,
+            out,
+            transitions,
+            rows: RowCounters::default(),
+            rng,
+        }
     }
 
     fn handle_datagram(&mut self, _now: Instant, from: Peer, payload: &[u8]) {
@@ -85,14 +102,24 @@ impl Protocol for PeerMon {
         }
 
         for bytes in payload.chunks_exact(ENTRY_BYTES) {
-            let word = |i: usize| u32::from_le_bytes(bytes[4 * i..4 * i + 4].try_into().expect("four bytes of an entry"));
+            let word = |i: usize| {
+                u32::from_le_bytes(
+                    bytes[4 * i..4 * i + 4]
+                        .try_into()
+                        .expect("four bytes of an entry"),
+                )
+            };
             let (peer, ttl) = (word(0), word(2).min(u32::from(TTL_MAX)) as u8);
             self.rows.received += 1;
             if peer == self.me || ttl == 0 || peer > Peer::from(u16::MAX) {
                 continue;
             }
 
-            let entry = Entry { ttl, in_degree: word(3).min(u32::from(u16::MAX)) as u16, row: word(5) };
+            let entry = Entry {
+                ttl,
+                in_degree: word(3).min(u32::from(u16::MAX)) as u16,
+                row: word(5),
+            };
             let slot = self.slot(peer);
             // The TTL is the only indication of age. Letting the later arrival win ties makes rows
             // 7 % fresher.
@@ -100,7 +127,8 @@ impl Protocol for PeerMon {
                 continue;
             }
 
-            let (is_new_peer, is_newer) = (slot.is_none(), slot.is_none_or(|old| old.row < entry.row));
+            let (is_new_peer, is_newer) =
+                (slot.is_none(), slot.is_none_or(|old| old.row < entry.row));
             *slot = Some(entry);
             self.rows.new += u64::from(is_newer);
             if is_new_peer {
@@ -118,7 +146,11 @@ impl Protocol for PeerMon {
         self.periods += 1;
         self.expire_entries();
         let in_degree = std::mem::take(&mut self.senders).len() as u16;
-        *self.slot(self.me) = Some(Entry { ttl: TTL_MAX, in_degree, row: stamp(now) });
+        *self.slot(self.me) = Some(Entry {
+            ttl: TTL_MAX,
+            in_degree,
+            row: stamp(now),
+        });
 
         let targets = self.choose(HEURISTICS[self.periods as usize % HEURISTICS.len()]);
         for peer in &targets {
@@ -189,7 +221,9 @@ impl PeerMon {
     fn choose(&mut self, heuristic: Heuristic) -> Vec<Peer> {
         let mut peers = Vec::with_capacity(self.table.len());
         for (i, slot) in self.table.iter().enumerate() {
-            let Some(entry) = slot.filter(|_| i as Peer != self.me) else { continue };
+            let Some(entry) = slot.filter(|_| i as Peer != self.me) else {
+                continue;
+            };
             let key = match heuristic {
                 Heuristic::LowestInDegree => u32::from(entry.in_degree),
                 Heuristic::LowestTtl => u32::from(entry.ttl),
@@ -212,10 +246,21 @@ impl PeerMon {
         let mut bytes = Vec::with_capacity(self.table.len() * ENTRY_BYTES);
         for (i, entry) in self.table.iter().enumerate() {
             let Some(e) = entry else { continue };
-            let words = [i as u32, PORT, e.ttl.into(), e.in_degree.into(), 16, e.row, 0];
+            let words = [
+                i as u32,
+                PORT,
+                e.ttl.into(),
+                e.in_degree.into(),
+                16,
+                e.row,
+                0,
+            ];
             bytes.extend_from_slice(words.map(u32::to_le_bytes).as_flattened());
         }
-        bytes.chunks(ENTRIES_PER_DATAGRAM * ENTRY_BYTES).map(<[u8]>::to_vec).collect()
+        bytes
+            .chunks(ENTRIES_PER_DATAGRAM * ENTRY_BYTES)
+            .map(<[u8]>::to_vec)
+            .collect()
     }
 }
 
@@ -226,7 +271,13 @@ mod tests {
     const PERIOD: Duration = Duration::from_secs(10);
 
     fn node(me: Peer, seeds: &[Peer]) -> PeerMon {
-        let mut node = PeerMon::new(&Options { period: PERIOD }, me, seeds.to_vec(), Rng::new(1), Instant::ZERO);
+        let mut node = PeerMon::new(
+            &Options { period: PERIOD },
+            me,
+            seeds.to_vec(),
+            Rng::new(1),
+            Instant::ZERO,
+        );
         node.due = Instant::ZERO;
         node
     }
@@ -237,7 +288,10 @@ mod tests {
 
     /// Encodes one entry, independently of the code under test.
     fn entry(peer: u32, ttl: u32, in_degree: u32, row: u32) -> Vec<u8> {
-        [peer, PORT, ttl, in_degree, 16, row, 0].into_iter().flat_map(u32::to_le_bytes).collect()
+        [peer, PORT, ttl, in_degree, 16, row, 0]
+            .into_iter()
+            .flat_map(u32::to_le_bytes)
+            .collect()
     }
 
     #[test]
@@ -246,7 +300,14 @@ mod tests {
         a.handle_timeout(Instant::ZERO);
         assert_eq!(sent(&mut a), [1, 2, 3].map(|p| (p, entry(0, 10, 0, 0))));
         assert_eq!(a.deadline(), Instant::ZERO + PERIOD);
-        assert_eq!(a.rows(), RowCounters { sent: 3, sent_bytes: 84, ..RowCounters::default() });
+        assert_eq!(
+            a.rows(),
+            RowCounters {
+                sent: 3,
+                sent_bytes: 84,
+                ..RowCounters::default()
+            }
+        );
     }
 
     #[test]
@@ -254,17 +315,27 @@ mod tests {
         let mut a = node(0, &[]);
         a.handle_datagram(Instant::ZERO, 7, &entry(7, 9, 0, 500));
         // The second entry is newer, but loses because of its lower TTL.
-        a.handle_datagram(Instant::ZERO, 8, &[entry(7, 9, 0, 900), entry(7, 8, 0, 950)].concat());
+        a.handle_datagram(
+            Instant::ZERO,
+            8,
+            &[entry(7, 9, 0, 900), entry(7, 8, 0, 950)].concat(),
+        );
         assert_eq!(a.sampled_at(7), Some(Instant::from_millis(900)));
         a.handle_datagram(Instant::ZERO, 8, &entry(7, 10, 0, 940));
-        assert_eq!((a.sampled_at(7), a.rows().received, a.rows().new), (Some(Instant::from_millis(940)), 4, 3));
+        assert_eq!(
+            (a.sampled_at(7), a.rows().received, a.rows().new),
+            (Some(Instant::from_millis(940)), 4, 3)
+        );
 
         for period in 0..10 {
             assert!(a.is_up(7), "period {period}");
             a.handle_timeout(a.deadline());
         }
         assert!(!a.is_up(7) && a.is_up(0));
-        assert_eq!(std::iter::from_fn(|| a.poll_transition()).collect::<Vec<_>>(), [(7, true), (7, false)]);
+        assert_eq!(
+            std::iter::from_fn(|| a.poll_transition()).collect::<Vec<_>>(),
+            [(7, true), (7, false)]
+        );
     }
 
     #[test]
@@ -299,7 +370,16 @@ mod tests {
     #[test]
     fn invalid_entries_are_ignored() {
         let mut a = node(0, &[]);
-        a.handle_datagram(Instant::ZERO, 1, &[entry(3, 0, 0, 0), entry(u32::MAX, 10, 0, 0), entry(0, 10, 0, 9)].concat());
+        a.handle_datagram(
+            Instant::ZERO,
+            1,
+            &[
+                entry(3, 0, 0, 0),
+                entry(u32::MAX, 10, 0, 0),
+                entry(0, 10, 0, 9),
+            ]
+            .concat(),
+        );
         a.handle_datagram(Instant::ZERO, 1, &entry(4, 10, 0, 0)[..27]);
         assert!([0, 3, 4].iter().all(|p| !a.is_up(*p)));
     }

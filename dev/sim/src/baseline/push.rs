@@ -61,7 +61,10 @@ impl Protocol for Push {
     type Options = Options;
 
     fn new(options: &Options, me: Peer, seeds: Vec<Peer>, mut rng: Rng, now: Instant) -> Self {
-        let due = (now + options.period.mul_f64(rng.next_f64()), now + options.tick.mul_f64(rng.next_f64()));
+        let due = (
+            now + options.period.mul_f64(rng.next_f64()),
+            now + options.tick.mul_f64(rng.next_f64()),
+        );
         let (out, transitions) = (VecDeque::new(), VecDeque::new());
         let (table, discovered, up) = (Vec::new(), Vec::new(), Vec::new());
         let mut node = Push {
@@ -83,7 +86,9 @@ impl Protocol for Push {
     }
 
     fn handle_datagram(&mut self, _now: Instant, _from: Peer, payload: &[u8]) {
-        let Some((head, body)) = payload.split_first_chunk::<HEADER_BYTES>() else { return };
+        let Some((head, body)) = payload.split_first_chunk::<HEADER_BYTES>() else {
+            return;
+        };
         let newest = u32::from_le_bytes([head[4], head[5], head[6], head[7]]);
         let count = u16::from_le_bytes([head[8], head[9]]) as usize;
         for bytes in body.chunks_exact(ROW_HEAD_BYTES).take(count) {
@@ -153,7 +158,8 @@ impl Push {
         let newer = stamp.saturating_add(1) > self.table[i];
         if newer {
             if self.table[i] == 0 && peer != self.me && !self.seeds.contains(&peer) {
-                self.discovered.insert(self.discovered.partition_point(|p| *p < peer), peer);
+                self.discovered
+                    .insert(self.discovered.partition_point(|p| *p < peer), peer);
             }
             self.recent.push(peer as u16);
             self.table[i] = stamp.saturating_add(1);
@@ -174,8 +180,17 @@ impl Push {
     /// Picks a random peer from the seeds and all discovered peers, including those that are down.
     fn random_peer(&mut self) -> Option<Peer> {
         let peers = self.seeds.len() + self.discovered.len();
-        let index = if peers > 0 { self.rng.below(peers) } else { return None };
-        Some(self.seeds.get(index).copied().unwrap_or_else(|| self.discovered[index - self.seeds.len()]))
+        let index = if peers > 0 {
+            self.rng.below(peers)
+        } else {
+            return None;
+        };
+        Some(
+            self.seeds
+                .get(index)
+                .copied()
+                .unwrap_or_else(|| self.discovered[index - self.seeds.len()]),
+        )
     }
 
     fn timeout_ms(&self) -> u32 {
@@ -186,19 +201,27 @@ impl Push {
     fn encode_freshest(&mut self, now: Instant) -> Vec<u8> {
         let limit = stamp(now).saturating_sub(self.timeout_ms().min(u32::from(u16::MAX)));
         let mut seen = vec![false; self.table.len()];
-        self.recent.retain(|peer| !std::mem::replace(&mut seen[usize::from(*peer)], true));
-        let mut rows: Vec<_> = self.recent.iter().map(|peer| (self.table[usize::from(*peer)] - 1, *peer)).collect();
+        self.recent
+            .retain(|peer| !std::mem::replace(&mut seen[usize::from(*peer)], true));
+        let mut rows: Vec<_> = self
+            .recent
+            .iter()
+            .map(|peer| (self.table[usize::from(*peer)] - 1, *peer))
+            .collect();
         rows.retain(|(stamp, _)| *stamp >= limit);
 
         let max_rows = self.options.rows_per_datagram();
         if rows.len() > max_rows {
-            rows.select_nth_unstable_by_key(max_rows, |(stamp, peer)| u64::from(!stamp) << 16 | u64::from(*peer));
+            rows.select_nth_unstable_by_key(max_rows, |(stamp, peer)| {
+                u64::from(!stamp) << 16 | u64::from(*peer)
+            });
             rows.truncate(max_rows);
         }
         self.recent = rows.iter().map(|r| r.1).collect();
 
         let newest = rows.iter().map(|r| r.0).max().unwrap_or(0);
-        let bytes = (rows.len() as f64 * self.options.row_bytes.max(ROW_HEAD_BYTES as f64)).round() as usize;
+        let bytes = (rows.len() as f64 * self.options.row_bytes.max(ROW_HEAD_BYTES as f64)).round()
+            as usize;
         let mut datagram = Vec::with_capacity(HEADER_BYTES + bytes);
         datagram.extend(self.me.to_le_bytes());
         datagram.extend(newest.to_le_bytes());
@@ -220,8 +243,12 @@ impl Push {
 mod tests {
     use super::*;
 
-    const OPTIONS: Options =
-        Options { period: Duration::from_secs(1), tick: Duration::from_millis(50), row_bytes: 6.5, payload_max: 1_352 };
+    const OPTIONS: Options = Options {
+        period: Duration::from_secs(1),
+        tick: Duration::from_millis(50),
+        row_bytes: 6.5,
+        payload_max: 1_352,
+    };
 
     fn at(ms: u64) -> Instant {
         Instant::from_millis(ms)
@@ -240,12 +267,21 @@ mod tests {
         let (to, datagram) = a.poll_transmit().expect("a tick sends");
         // The header plus one row of 6.5 bytes, rounded up.
         assert_eq!((to, datagram.len()), (1, 12 + 7));
-        assert_eq!(datagram[..16], [0, 0, 0, 0, 0xe8, 3, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0]);
+        assert_eq!(
+            datagram[..16],
+            [0, 0, 0, 0, 0xe8, 3, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0]
+        );
 
         b.handle_datagram(at(1_001), 0, &datagram);
         b.handle_datagram(at(1_002), 0, &datagram);
-        assert_eq!((b.sampled_at(0), b.rows().received, b.rows().new), (Some(at(1_000)), 2, 1));
-        assert_eq!((b.poll_transition(), b.poll_transition()), (Some((0, true)), None));
+        assert_eq!(
+            (b.sampled_at(0), b.rows().received, b.rows().new),
+            (Some(at(1_000)), 2, 1)
+        );
+        assert_eq!(
+            (b.poll_transition(), b.poll_transition()),
+            (Some((0, true)), None)
+        );
 
         // The seed has now discovered a peer to send to.
         b.handle_timeout(at(1_000));
@@ -254,8 +290,15 @@ mod tests {
 
     #[test]
     fn datagram_contains_only_the_freshest_rows() {
-        let small = Options { row_bytes: 10.0, payload_max: 12 + 35, ..OPTIONS };
-        assert_eq!((small.rows_per_datagram(), OPTIONS.rows_per_datagram()), (3, 206));
+        let small = Options {
+            row_bytes: 10.0,
+            payload_max: 12 + 35,
+            ..OPTIONS
+        };
+        assert_eq!(
+            (small.rows_per_datagram(), OPTIONS.rows_per_datagram()),
+            (3, 206)
+        );
         let mut a = node(small, 0, &[]);
         for peer in 1..=9 {
             a.put(peer, 100 * peer);
@@ -264,7 +307,9 @@ mod tests {
 
         let mut b = node(small, 10, &[]);
         b.handle_datagram(at(1_000), 0, &a.encode_freshest(at(1_000)));
-        let held: Vec<_> = (0..10).filter_map(|p| Some((p, b.sampled_at(p)?))).collect();
+        let held: Vec<_> = (0..10)
+            .filter_map(|p| Some((p, b.sampled_at(p)?)))
+            .collect();
         assert_eq!(held, [(7, at(700)), (8, at(800)), (9, at(900))]);
     }
 
@@ -285,7 +330,10 @@ mod tests {
 
         a.put(0, 12_000);
         b.handle_datagram(at(12_003), 0, &a.encode_freshest(at(12_000)));
-        assert_eq!(std::iter::from_fn(|| b.poll_transition()).collect::<Vec<_>>(), [(0, true), (0, false), (0, true)]);
+        assert_eq!(
+            std::iter::from_fn(|| b.poll_transition()).collect::<Vec<_>>(),
+            [(0, true), (0, false), (0, true)]
+        );
     }
 
     #[test]

@@ -62,7 +62,11 @@ pub(crate) struct Job {
 impl Job {
     /// Returns the number of machines that the job needs.
     pub(crate) fn width(&self) -> usize {
-        if self.kind == Kind::Parallel { PARALLEL_WIDTH } else { 1 }
+        if self.kind == Kind::Parallel {
+            PARALLEL_WIDTH
+        } else {
+            1
+        }
     }
 }
 
@@ -124,7 +128,15 @@ fn random_job(rng: &mut Rng, at: f64, nodes: usize) -> Job {
         Kind::Cpu => (threads, CPU_JOB_MEMORY),
         Kind::Parallel => PARALLEL_PROCESS,
     };
-    Job { kind, at, from: rng.below(nodes), seed: rng.next_u64(), threads, memory, seconds: log_uniform(rng, SECONDS) }
+    Job {
+        kind,
+        at,
+        from: rng.below(nodes),
+        seed: rng.next_u64(),
+        threads,
+        memory,
+        seconds: log_uniform(rng, SECONDS),
+    }
 }
 
 /// Long enough for the previous burst to finish and for load averages to decay.
@@ -153,7 +165,15 @@ pub(crate) fn bursts(scenario: &Scenario, size: usize, window: f64, rng: &mut Rn
                 let other = i + rng.below(submitters.len() - i);
                 submitters.swap(i, other);
                 let at = start + window * rng.next_f64();
-                Job { kind, at, from: submitters[i], seed: rng.next_u64(), threads, memory, seconds: BURST_SECONDS }
+                Job {
+                    kind,
+                    at,
+                    from: submitters[i],
+                    seed: rng.next_u64(),
+                    threads,
+                    memory,
+                    seconds: BURST_SECONDS,
+                }
             })
             .collect();
         burst.sort_by(|a, b| a.at.total_cmp(&b.at));

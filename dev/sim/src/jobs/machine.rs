@@ -29,9 +29,21 @@ struct LoadLevel {
 /// Machines are idle 60 to 80 % of the time (Mutka and Livny 1991; Acharya et al. 1997), while a
 /// few are overloaded, as the PeerMon paper observes. CPU and memory levels are independent.
 const LOAD_LEVELS: [LoadLevel; 3] = [
-    LoadLevel { probability: 0.60, threads: 0.05, memory: 0.1 },
-    LoadLevel { probability: 0.25, threads: 0.5, memory: 0.4 },
-    LoadLevel { probability: 0.15, threads: 1.5, memory: 0.9 },
+    LoadLevel {
+        probability: 0.60,
+        threads: 0.05,
+        memory: 0.1,
+    },
+    LoadLevel {
+        probability: 0.25,
+        threads: 0.5,
+        memory: 0.4,
+    },
+    LoadLevel {
+        probability: 0.15,
+        threads: 1.5,
+        memory: 0.9,
+    },
 ];
 /// Mean time between changes of load level.
 const LEVEL_SECONDS: f64 = 600.0;
@@ -136,17 +148,34 @@ impl Machine {
         self.advance(now);
         let i = usize::from(resource == Resource::Memory);
         if self.levels[i].1 <= now {
-            self.levels[i] = (random_level(&mut self.rng), now + self.rng.exponential(LEVEL_SECONDS));
+            self.levels[i] = (
+                random_level(&mut self.rng),
+                now + self.rng.exponential(LEVEL_SECONDS),
+            );
         } else {
             let (task, seconds) = match resource {
                 Resource::Cpu => {
                     let threads = self.threads()[self.rng.below(3)];
                     let duty = DUTY.0 + (DUTY.1 - DUTY.0) * self.rng.next_f64();
-                    (BackgroundTask { threads, duty, memory: 0.0 }, RUN_SECONDS)
+                    (
+                        BackgroundTask {
+                            threads,
+                            duty,
+                            memory: 0.0,
+                        },
+                        RUN_SECONDS,
+                    )
                 }
                 Resource::Memory => {
                     let memory = self.memory * log_uniform(&mut self.rng, HOLD_RATIO);
-                    (BackgroundTask { threads: 0, duty: 0.0, memory }, HOLD_SECONDS)
+                    (
+                        BackgroundTask {
+                            threads: 0,
+                            duty: 0.0,
+                            memory,
+                        },
+                        HOLD_SECONDS,
+                    )
                 }
             };
             let until = now + log_uniform(&mut self.rng, seconds);
@@ -163,10 +192,14 @@ impl Machine {
         let level = LOAD_LEVELS[self.levels[i].0];
         let mean_interval = match resource {
             Resource::Cpu => {
-                let threads = self.threads().map(f64::from).iter().sum::<f64>() / 3.0 * (DUTY.0 + DUTY.1) / 2.0;
+                let threads = self.threads().map(f64::from).iter().sum::<f64>() / 3.0
+                    * (DUTY.0 + DUTY.1)
+                    / 2.0;
                 threads * log_uniform_mean(RUN_SECONDS) / (level.threads * self.cores)
             }
-            Resource::Memory => log_uniform_mean(HOLD_RATIO) * log_uniform_mean(HOLD_SECONDS) / level.memory,
+            Resource::Memory => {
+                log_uniform_mean(HOLD_RATIO) * log_uniform_mean(HOLD_SECONDS) / level.memory
+            }
         };
         (now + self.rng.exponential(mean_interval)).min(self.levels[i].1)
     }
@@ -180,7 +213,15 @@ impl Machine {
     pub(crate) fn start(&mut self, now: f64, job: usize, spec: &super::job::Job) {
         self.advance(now);
         let (threads, memory) = (spec.threads, spec.memory);
-        self.processes.push(Process { job, threads, memory, ramp_step: 0, fault_cost: spec.kind.fault_cost(), remaining: spec.seconds, rate: 1.0 });
+        self.processes.push(Process {
+            job,
+            threads,
+            memory,
+            ramp_step: 0,
+            fault_cost: spec.kind.fault_cost(),
+            remaining: spec.seconds,
+            rate: 1.0,
+        });
         self.update_rates();
     }
 
@@ -197,7 +238,10 @@ impl Machine {
     /// Returns the time at which the next process or background task finishes.
     pub(crate) fn next_end(&self) -> f64 {
         let background = self.background.iter().map(|o| o.0);
-        let processes = self.processes.iter().map(|p| self.at + (p.remaining / p.rate).max(0.0));
+        let processes = self
+            .processes
+            .iter()
+            .map(|p| self.at + (p.remaining / p.rate).max(0.0));
         background.chain(processes).fold(f64::INFINITY, f64::min)
     }
 
@@ -206,7 +250,12 @@ impl Machine {
         self.advance(now);
         // Allow a microsecond for rounding errors.
         let done = |p: &Process| p.remaining <= 1e-6;
-        let ended = self.processes.iter().filter(|p| done(p)).map(|p| p.job).collect();
+        let ended = self
+            .processes
+            .iter()
+            .filter(|p| done(p))
+            .map(|p| p.job)
+            .collect();
         self.processes.retain(|p| !done(p));
         self.background.retain(|o| o.0 > now + 1e-9);
         self.update_rates();
@@ -219,21 +268,37 @@ impl Machine {
         let total_slowdown = |m: &Machine| m.processes.iter().map(|p| 1.0 / p.rate).sum::<f64>();
         // Assume that every process has allocated all of its memory.
         let mut projected = self.clone();
-        projected.processes.iter_mut().for_each(|p| p.ramp_step = RAMP_STEPS);
+        projected
+            .processes
+            .iter_mut()
+            .for_each(|p| p.ramp_step = RAMP_STEPS);
         projected.update_rates();
         let before = total_slowdown(&projected);
 
         let (threads, memory) = (spec.threads, spec.memory);
         let fault_cost = spec.kind.fault_cost();
-        projected.processes.push(Process { job: usize::MAX, threads, memory, ramp_step: RAMP_STEPS, fault_cost, remaining: 1.0, rate: 1.0 });
+        projected.processes.push(Process {
+            job: usize::MAX,
+            threads,
+            memory,
+            ramp_step: RAMP_STEPS,
+            fault_cost,
+            remaining: 1.0,
+            rate: 1.0,
+        });
         projected.update_rates();
-        (total_slowdown(&projected) - before, (projected.demand / projected.cores).max(projected.used_memory() / projected.memory))
+        (
+            total_slowdown(&projected) - before,
+            (projected.demand / projected.cores).max(projected.used_memory() / projected.memory),
+        )
     }
 
     /// Updates the load average in the same way as the kernel.
     pub(crate) fn update_load(&mut self, now: f64) {
         self.advance(now);
-        let active = (self.active_background_threads() + self.processes.iter().map(|p| p.threads).sum::<f64>()) as u64 * FIXED_1;
+        let active = (self.active_background_threads()
+            + self.processes.iter().map(|p| p.threads).sum::<f64>()) as u64
+            * FIXED_1;
         let mut load = self.load * EXP_1 + active * (FIXED_1 - EXP_1);
         if active >= self.load {
             load += FIXED_1 - 1;
@@ -247,11 +312,22 @@ impl Machine {
         let period = (now - self.since).max(1e-3);
 
         // Add the noise that intermittent background threads cause in a short sample.
-        let mean: f64 = self.background.iter().map(|o| f64::from(o.1.threads) * o.1.duty).sum();
-        let sampled = (0..4).map(|_| self.active_background_threads()).sum::<f64>() / 4.0;
+        let mean: f64 = self
+            .background
+            .iter()
+            .map(|o| f64::from(o.1.threads) * o.1.duty)
+            .sum();
+        let sampled = (0..4)
+            .map(|_| self.active_background_threads())
+            .sum::<f64>()
+            / 4.0;
         let noise = (sampled - mean) / self.cores;
 
-        let waiting: f64 = self.processes.iter().map(|p| p.threads / (1.0 + p.fault_cost * self.miss_ratio)).sum();
+        let waiting: f64 = self
+            .processes
+            .iter()
+            .map(|p| p.threads / (1.0 + p.fault_cost * self.miss_ratio))
+            .sum();
         let sample = Sample {
             busy: (self.busy / period + noise).clamp(0.0, 1.0),
             cpu_pressure: (self.cpu_pressure / period).min(1.0),
@@ -263,30 +339,50 @@ impl Machine {
             load: self.load as f64 / FIXED_1 as f64,
         };
 
-        (self.since, self.busy, self.cpu_pressure, self.memory_pressure) = (now, 0.0, 0.0, 0.0);
+        (
+            self.since,
+            self.busy,
+            self.cpu_pressure,
+            self.memory_pressure,
+        ) = (now, 0.0, 0.0, 0.0);
         sample
     }
 
     fn active_background_threads(&mut self) -> f64 {
         let mut active = 0;
         for (_, task) in &self.background {
-            active += (0..task.threads).filter(|_| self.rng.random_bool(task.duty)).count();
+            active += (0..task.threads)
+                .filter(|_| self.rng.random_bool(task.duty))
+                .count();
         }
         active as f64
     }
 
     fn used_memory(&self) -> f64 {
         let allocated = |p: &Process| p.memory * f64::from(p.ramp_step) / f64::from(RAMP_STEPS);
-        SYSTEM_MEMORY + self.background.iter().map(|o| o.1.memory).sum::<f64>() + self.processes.iter().map(allocated).sum::<f64>()
+        SYSTEM_MEMORY
+            + self.background.iter().map(|o| o.1.memory).sum::<f64>()
+            + self.processes.iter().map(allocated).sum::<f64>()
     }
 
     fn advance(&mut self, now: f64) {
         let elapsed = (now - self.at).max(0.0);
         self.at = self.at.max(now);
-        self.processes.iter_mut().for_each(|p| p.remaining -= elapsed * p.rate);
+        self.processes
+            .iter_mut()
+            .for_each(|p| p.remaining -= elapsed * p.rate);
         self.busy += elapsed * (self.demand / self.cores).min(1.0);
-        self.cpu_pressure += if self.demand > self.cores { elapsed } else { 0.0 };
-        let stall = self.processes.iter().map(|p| p.fault_cost).fold(BACKGROUND_FAULT_COST, f64::max) * self.miss_ratio;
+        self.cpu_pressure += if self.demand > self.cores {
+            elapsed
+        } else {
+            0.0
+        };
+        let stall = self
+            .processes
+            .iter()
+            .map(|p| p.fault_cost)
+            .fold(BACKGROUND_FAULT_COST, f64::max)
+            * self.miss_ratio;
         self.memory_pressure += elapsed * stall / (1.0 + stall);
     }
 
@@ -299,17 +395,29 @@ impl Machine {
         self.miss_ratio = (1.0 - self.memory / self.used_memory()).max(0.0);
         let miss_ratio = self.miss_ratio;
 
-        let background: f64 = self.background.iter().map(|o| f64::from(o.1.threads) * o.1.duty).sum();
+        let background: f64 = self
+            .background
+            .iter()
+            .map(|o| f64::from(o.1.threads) * o.1.duty)
+            .sum();
         let wait = |fault_cost: f64| 1.0 + fault_cost * miss_ratio;
-        self.demand = background / wait(BACKGROUND_FAULT_COST) + self.processes.iter().map(|p| p.threads / wait(p.fault_cost)).sum::<f64>();
+        self.demand = background / wait(BACKGROUND_FAULT_COST)
+            + self
+                .processes
+                .iter()
+                .map(|p| p.threads / wait(p.fault_cost))
+                .sum::<f64>();
         let cpu_ratio = (self.cores / self.demand).min(1.0);
-        self.processes.iter_mut().for_each(|p| p.rate = cpu_ratio / wait(p.fault_cost));
+        self.processes
+            .iter_mut()
+            .for_each(|p| p.rate = cpu_ratio / wait(p.fault_cost));
     }
 }
 
 fn random_level(rng: &mut Rng) -> usize {
     let sample = rng.next_f64();
-    usize::from(sample >= LOAD_LEVELS[0].probability) + usize::from(sample >= LOAD_LEVELS[0].probability + LOAD_LEVELS[1].probability)
+    usize::from(sample >= LOAD_LEVELS[0].probability)
+        + usize::from(sample >= LOAD_LEVELS[0].probability + LOAD_LEVELS[1].probability)
 }
 
 #[cfg(test)]
@@ -324,7 +432,15 @@ mod tests {
     }
 
     fn job(kind: Kind, threads: f64, memory: f64) -> Job {
-        Job { kind, at: 0.0, from: 0, seed: 0, threads, memory, seconds: 100.0 }
+        Job {
+            kind,
+            at: 0.0,
+            from: 0,
+            seed: 0,
+            threads,
+            memory,
+            seconds: 100.0,
+        }
     }
 
     /// Starts `count` copies of a job and returns the slowdown of each.
@@ -340,7 +456,10 @@ mod tests {
     fn cpu_and_memory_contention_slow_jobs_down() {
         let check = |count, spec: Job, low: f64, high: f64| {
             let actual = slowdown(&mut idle_machine(4.0, 16e9), &spec, count);
-            assert!((low..=high).contains(&actual), "{count} of {spec:?}: {actual}");
+            assert!(
+                (low..=high).contains(&actual),
+                "{count} of {spec:?}: {actual}"
+            );
         };
         check(1, job(Kind::Cpu, 4.0, 1e9), 1.0, 1.0);
         check(2, job(Kind::Cpu, 4.0, 1e9), 2.0, 2.0);
@@ -361,8 +480,14 @@ mod tests {
 
         // After a minute the load average has reached 1 - 1/e of the load.
         let sample = m.measure(60.0);
-        assert!((2.4..2.7).contains(&sample.load) && (sample.busy - 0.5).abs() < 1e-9, "{sample:?}");
-        assert_eq!((sample.running, sample.swapped, sample.available), (4.0, 0.0, 21e9));
+        assert!(
+            (2.4..2.7).contains(&sample.load) && (sample.busy - 0.5).abs() < 1e-9,
+            "{sample:?}"
+        );
+        assert_eq!(
+            (sample.running, sample.swapped, sample.available),
+            (4.0, 0.0, 21e9)
+        );
 
         assert!(m.end(99.0).is_empty());
         assert_eq!(m.end(100.0), [0]);
@@ -374,7 +499,8 @@ mod tests {
         let (mut threads, mut used_memory, mut samples) = (0.0, 0.0, 0.0);
         for seed in 0..60 {
             let mut m = Machine::new(16.0, 64e9, Rng::new(seed));
-            let mut next = [Resource::Cpu, Resource::Memory].map(|s| (m.next_background_event(0.0, s), s));
+            let mut next =
+                [Resource::Cpu, Resource::Memory].map(|s| (m.next_background_event(0.0, s), s));
             for second in 0..6_000 {
                 let now = f64::from(second);
                 for (at, resource) in &mut next {
@@ -392,8 +518,19 @@ mod tests {
         }
 
         let (threads, used_memory) = (threads / samples, used_memory / samples);
-        let expected = |field: fn(&LoadLevel) -> f64| LOAD_LEVELS.iter().map(|h| h.probability * field(h)).sum::<f64>();
-        assert!((threads / expected(|h| h.threads) - 1.0).abs() < 0.25, "{threads}");
-        assert!((used_memory / expected(|h| h.memory) - 1.0).abs() < 0.25, "{used_memory}");
+        let expected = |field: fn(&LoadLevel) -> f64| {
+            LOAD_LEVELS
+                .iter()
+                .map(|h| h.probability * field(h))
+                .sum::<f64>()
+        };
+        assert!(
+            (threads / expected(|h| h.threads) - 1.0).abs() < 0.25,
+            "{threads}"
+        );
+        assert!(
+            (used_memory / expected(|h| h.memory) - 1.0).abs() < 0.25,
+            "{used_memory}"
+        );
     }
 }

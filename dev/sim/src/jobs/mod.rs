@@ -9,23 +9,23 @@
 //! for every policy. Networks, disks, caches and user behaviour are not modelled, and jobs do not
 //! delay background work.
 
-mod policy;
 mod job;
 mod machine;
 mod outcome;
+mod policy;
 mod publisher;
 
-pub use policy::{CLAIM_SECONDS, Policy, Decay};
 pub use job::{Kind, PARALLEL_WIDTH};
 pub use outcome::{Burst, CompletedJob, Outcome};
+pub use policy::{CLAIM_SECONDS, Decay, Policy};
 
 use crate::Rng;
 use crate::queue::Queue;
-use policy::{Claim, View};
 use job::Job;
 use machine::{LOAD_SECONDS, Machine, Resource};
 use peermon_model::Instant;
 use peermon_placement::bidding;
+use policy::{Claim, View};
 use publisher::{PERIOD, Publisher};
 
 /// The arrival pattern of jobs.
@@ -82,7 +82,10 @@ impl Scenario {
 
     /// Creates a scenario with bursts of `size` jobs, each spread over `window` seconds.
     pub fn bursts(nodes: usize, size: usize, window: f64, seed: u64) -> Scenario {
-        Scenario { arrivals: Arrivals::Bursts { size, window }, ..Scenario::stream(nodes, seed) }
+        Scenario {
+            arrivals: Arrivals::Bursts { size, window },
+            ..Scenario::stream(nodes, seed)
+        }
     }
 
     /// Simulates the scenario with `policy` until all jobs have finished or timed out.
@@ -139,14 +142,21 @@ impl<'a> Simulation<'a> {
                 percentile < sum
             });
             let cores = cores.map_or(CORES[0].0, |c| c.0);
-            let memory = (cores * MEMORY_PER_CORE[rng.below(MEMORY_PER_CORE.len())]).clamp(MEMORY.0, MEMORY.1);
+            let memory = (cores * MEMORY_PER_CORE[rng.below(MEMORY_PER_CORE.len())])
+                .clamp(MEMORY.0, MEMORY.1);
             let mut machine = Machine::new(cores, memory, Rng::new(rng.next_u64()));
 
             for resource in [Resource::Cpu, Resource::Memory] {
-                queue.push(instant(machine.next_background_event(0.0, resource)), Step::Background(i, resource));
+                queue.push(
+                    instant(machine.next_background_event(0.0, resource)),
+                    Step::Background(i, resource),
+                );
             }
             queue.push(instant(rng.next_f64() * LOAD_SECONDS), Step::UpdateLoad(i));
-            queue.push(instant(rng.next_f64() * PERIOD.as_secs_f64()), Step::Publish(i));
+            queue.push(
+                instant(rng.next_f64() * PERIOD.as_secs_f64()),
+                Step::Publish(i),
+            );
             machines.push(machine);
             publishers.push(Publisher::new(i, cores, memory));
         }
@@ -156,7 +166,9 @@ impl<'a> Simulation<'a> {
             Arrivals::Stream => job::stream(scenario, cores, &mut rng),
             Arrivals::Bursts { size, window } => job::bursts(scenario, size, window, &mut rng),
         };
-        jobs.iter().enumerate().for_each(|(i, j)| queue.push(instant(j.at), Step::Submit(i)));
+        jobs.iter()
+            .enumerate()
+            .for_each(|(i, j)| queue.push(instant(j.at), Step::Submit(i)));
 
         let running = vec![0; jobs.len()];
         let unfinished = jobs.len();
@@ -183,7 +195,12 @@ impl<'a> Simulation<'a> {
             self.step(at.as_secs_f64(), step);
         }
 
-        for (job, _) in self.jobs.iter().zip(&self.running).filter(|(_, running)| **running > 0) {
+        for (job, _) in self
+            .jobs
+            .iter()
+            .zip(&self.running)
+            .filter(|(_, running)| **running > 0)
+        {
             self.outcome.record_completion(self.scenario, job, end);
             self.outcome.timed_out += 1;
         }
@@ -194,7 +211,10 @@ impl<'a> Simulation<'a> {
         match step {
             Step::Submit(job) if self.policy.bids() => {
                 self.choose(now, job, bidding::BID_TTL.as_secs_f64());
-                self.queue.push(instant(now + bidding::BID_WAIT.as_secs_f64()), Step::Settle(job));
+                self.queue.push(
+                    instant(now + bidding::BID_WAIT.as_secs_f64()),
+                    Step::Settle(job),
+                );
             }
             Step::Submit(job) | Step::Settle(job) => self.place(now, job),
             Step::Grow(i, job) => {
@@ -208,7 +228,8 @@ impl<'a> Simulation<'a> {
                     self.running[job] -= 1;
                     if self.running[job] == 0 {
                         self.unfinished -= 1;
-                        self.outcome.record_completion(self.scenario, &self.jobs[job], now);
+                        self.outcome
+                            .record_completion(self.scenario, &self.jobs[job], now);
                     }
                 }
                 self.schedule_end(i);
@@ -216,17 +237,20 @@ impl<'a> Simulation<'a> {
             Step::End(..) => {}
             Step::Background(i, resource) => {
                 let next = self.machines[i].background_event(now, resource);
-                self.queue.push(instant(next), Step::Background(i, resource));
+                self.queue
+                    .push(instant(next), Step::Background(i, resource));
                 self.schedule_end(i);
             }
             Step::UpdateLoad(i) => {
                 self.machines[i].update_load(now);
-                self.queue.push(instant(now + LOAD_SECONDS), Step::UpdateLoad(i));
+                self.queue
+                    .push(instant(now + LOAD_SECONDS), Step::UpdateLoad(i));
             }
             Step::Publish(i) => {
                 let measured = self.machines[i].measure(now);
                 self.publishers[i].publish(now, &measured);
-                self.queue.push(instant(now + PERIOD.as_secs_f64()), Step::Publish(i));
+                self.queue
+                    .push(instant(now + PERIOD.as_secs_f64()), Step::Publish(i));
             }
         }
     }
@@ -234,7 +258,8 @@ impl<'a> Simulation<'a> {
     /// Selects machines for a job and claims them for `ttl` seconds, replacing any earlier bid.
     fn choose(&mut self, now: f64, number: usize, ttl: f64) -> Vec<usize> {
         let job = self.jobs[number];
-        self.claims.retain(|c| now - c.at < c.ttl && now - c.cancelled_at < self.scenario.claim_delay);
+        self.claims
+            .retain(|c| now - c.at < c.ttl && now - c.cancelled_at < self.scenario.claim_delay);
         let view = View {
             now,
             machines: &self.machines,
@@ -246,7 +271,10 @@ impl<'a> Simulation<'a> {
         let chosen = self.policy.choose(&view, number, &job);
 
         let resources = self.policy.claims(&job);
-        self.claims.iter_mut().filter(|c| c.job == number).for_each(|c| c.cancelled_at = now);
+        self.claims
+            .iter_mut()
+            .filter(|c| c.job == number)
+            .for_each(|c| c.cancelled_at = now);
         for target in &chosen {
             self.last_claim_number = self.last_claim_number.wrapping_add(1);
             self.claims.push(Claim {
@@ -267,10 +295,12 @@ impl<'a> Simulation<'a> {
         let chosen = self.choose(now, number, CLAIM_SECONDS);
         let job = self.jobs[number];
         self.running[number] = chosen.len();
-        self.outcome.record_placement(self.scenario, number, &chosen);
+        self.outcome
+            .record_placement(self.scenario, number, &chosen);
         for target in chosen {
             self.machines[target].start(now, number, &job);
-            self.queue.push(instant(now + 0.1), Step::Grow(target, number));
+            self.queue
+                .push(instant(now + 0.1), Step::Grow(target, number));
             self.schedule_end(target);
         }
     }
@@ -278,7 +308,8 @@ impl<'a> Simulation<'a> {
     fn schedule_end(&mut self, i: usize) {
         let at = self.machines[i].next_end();
         if at.is_finite() {
-            self.queue.push(instant(at), Step::End(i, self.machines[i].generation));
+            self.queue
+                .push(instant(at), Step::End(i, self.machines[i].generation));
         }
     }
 }

@@ -36,14 +36,25 @@ pub struct Outcome {
 impl Outcome {
     pub(crate) fn record_completion(&mut self, scenario: &Scenario, job: &Job, ended: f64) {
         if job.at >= scenario.warm_up {
-            self.completed.push(CompletedJob { kind: job.kind, slowdown: (ended - job.at) / job.seconds });
+            self.completed.push(CompletedJob {
+                kind: job.kind,
+                slowdown: (ended - job.at) / job.seconds,
+            });
         }
     }
 
-    pub(crate) fn record_placement(&mut self, scenario: &Scenario, number: usize, machines: &[usize]) {
-        let Arrivals::Bursts { size, .. } = scenario.arrivals else { return };
+    pub(crate) fn record_placement(
+        &mut self,
+        scenario: &Scenario,
+        number: usize,
+        machines: &[usize],
+    ) {
+        let Arrivals::Bursts { size, .. } = scenario.arrivals else {
+            return;
+        };
         let burst = number / size;
-        self.bursts.resize(self.bursts.len().max(burst + 1), Burst::default());
+        self.bursts
+            .resize(self.bursts.len().max(burst + 1), Burst::default());
         self.bursts[burst].kind = Some(Kind::ALL[burst % Kind::ALL.len()]);
         for i in machines {
             *self.bursts[burst].per_machine.entry(*i).or_default() += 1;
@@ -78,12 +89,20 @@ impl Outcome {
     /// Returns the number of processes on the most heavily used machine, averaged over the bursts
     /// of `kind`, or NaN if there are none.
     pub fn mean_peak_processes(&self, kind: Kind) -> f64 {
-        let peaks: Vec<f64> =
-            self.bursts.iter().filter(|b| b.kind == Some(kind)).filter_map(|b| b.per_machine.values().max()).map(|n| *n as f64).collect();
+        let peaks: Vec<f64> = self
+            .bursts
+            .iter()
+            .filter(|b| b.kind == Some(kind))
+            .filter_map(|b| b.per_machine.values().max())
+            .map(|n| *n as f64)
+            .collect();
         peaks.iter().sum::<f64>() / peaks.len() as f64
     }
 
     fn slowdowns(&self, kind: Option<Kind>) -> impl Iterator<Item = f64> {
-        self.completed.iter().filter(move |d| kind.is_none_or(|k| k == d.kind)).map(|d| d.slowdown)
+        self.completed
+            .iter()
+            .filter(move |d| kind.is_none_or(|k| k == d.kind))
+            .map(|d| d.slowdown)
     }
 }

@@ -4,8 +4,8 @@ use super::job::Job;
 use super::machine::Machine;
 use super::publisher::{Publisher, id, snapshot_at};
 use crate::Rng;
-use peermon_model::{Resources, ClaimEntry, Instant, Snapshot};
-use peermon_placement::{RankBy, Claimed, Claims, Query, Requirements, PlacementView, bidding};
+use peermon_model::{ClaimEntry, Instant, Resources, Snapshot};
+use peermon_placement::{Claimed, Claims, PlacementView, Query, RankBy, Requirements, bidding};
 use std::time::Duration;
 
 /// The function by which a claim's weight decreases over time.
@@ -69,7 +69,12 @@ pub enum Policy {
 impl Policy {
     /// Returns a policy that only ranks, without claims, declared needs or bids.
     pub const fn by(by: RankBy) -> Policy {
-        Policy::Ranked { by, claims: None, declares_needs: false, bids: false }
+        Policy::Ranked {
+            by,
+            claims: None,
+            declares_needs: false,
+            bids: false,
+        }
     }
 }
 
@@ -113,28 +118,58 @@ impl Policy {
         match self {
             Policy::Random => fill_randomly(Vec::new(), n, width, job.seed),
             Policy::Oracle => {
-                let mut costs: Vec<_> = view.machines.iter().map(|m| m.cost(job)).zip(0..n).collect();
+                let mut costs: Vec<_> = view
+                    .machines
+                    .iter()
+                    .map(|m| m.cost(job))
+                    .zip(0..n)
+                    .collect();
                 let total = |c: &((f64, f64), usize)| c.0.0 + UTILISATION_WEIGHT * c.0.1;
                 costs.sort_by(|a, b| total(a).total_cmp(&total(b)));
                 costs.into_iter().take(width).map(|c| c.1).collect()
             }
-            Policy::Ranked { by, claims, declares_needs, .. } => {
+            Policy::Ranked {
+                by,
+                claims,
+                declares_needs,
+                ..
+            } => {
                 let mut snapshot = snapshot_at(view.publishers, job.from, view.now, view.row_delay);
                 if claims == Some(Decay::Daemon) {
                     snapshot.claims = view.entries(job.from);
                 }
 
-                let query = Query { n: width, by, parallel_job: width > 1, ..Query::default() };
+                let query = Query {
+                    n: width,
+                    by,
+                    parallel_job: width > 1,
+                    ..Query::default()
+                };
                 let compile = |declares_needs: bool| {
-                    let resources = Requirements { cpus: Some(job.threads as u32), mem: Some(job.memory), ..Default::default() };
-                    let requirements = if declares_needs { resources } else { Requirements::default() };
-                    requirements.compile(&snapshot).expect("plain amounts always compile")
+                    let resources = Requirements {
+                        cpus: Some(job.threads as u32),
+                        mem: Some(job.memory),
+                        ..Default::default()
+                    };
+                    let requirements = if declares_needs {
+                        resources
+                    } else {
+                        Requirements::default()
+                    };
+                    requirements
+                        .compile(&snapshot)
+                        .expect("plain amounts always compile")
                 };
                 let filters = [compile(declares_needs), compile(false)];
 
                 let rank = |claims: &Claims, width: usize, seed: u64| {
-                    let placement = PlacementView::new(&snapshot, snapshot.taken).with_claims(claims);
-                    let query = Query { n: width, parallel_job: width > 1, ..query };
+                    let placement =
+                        PlacementView::new(&snapshot, snapshot.taken).with_claims(claims);
+                    let query = Query {
+                        n: width,
+                        parallel_job: width > 1,
+                        ..query
+                    };
                     let mut chosen = Vec::with_capacity(width.min(n));
                     for filter in &filters[usize::from(!declares_needs)..] {
                         for c in placement.rank(&query, filter, seed).best {
@@ -152,15 +187,30 @@ impl Policy {
                 let (claimed, seed) = match claims {
                     None => (Claims::default(), job.seed),
                     Some(Decay::Daemon) if self.bids() => {
-                        let own_bid: Vec<u16> =
-                            view.claims.iter().filter(|c| c.job == number && c.cancelled_at > view.now).map(|c| c.number).collect();
+                        let own_bid: Vec<u16> = view
+                            .claims
+                            .iter()
+                            .filter(|c| c.job == number && c.cancelled_at > view.now)
+                            .map(|c| c.number)
+                            .collect();
                         let ids = |claims: &Claims, n: usize, seed: u64| {
-                            rank(claims, n, seed).into_iter().map(|i| snapshot.nodes[i].record.id).collect()
+                            rank(claims, n, seed)
+                                .into_iter()
+                                .map(|i| snapshot.nodes[i].record.id)
+                                .collect()
                         };
-                        let prediction = bidding::predict_claims(&snapshot, snapshot.taken, &own_bid, job.seed, ids);
+                        let prediction = bidding::predict_claims(
+                            &snapshot,
+                            snapshot.taken,
+                            &own_bid,
+                            job.seed,
+                            ids,
+                        );
                         (prediction.claims, prediction.seed)
                     }
-                    Some(Decay::Daemon) => (Claims::from_snapshot(&snapshot, snapshot.taken), job.seed),
+                    Some(Decay::Daemon) => {
+                        (Claims::from_snapshot(&snapshot, snapshot.taken), job.seed)
+                    }
                     Some(decay) => (decayed_claims(view, job, &snapshot, decay), job.seed),
                 };
                 fill_randomly(rank(&claimed, width, seed), n, width, job.seed)
@@ -171,21 +221,41 @@ impl Policy {
     /// Returns the resources to claim per machine: the job's declared needs, or else one CPU.
     pub(crate) fn claims(self, job: &Job) -> Resources {
         match self {
-            Policy::Ranked { declares_needs: true, .. } => Resources { cpus: job.threads, mem: job.memory, gpus: 0.0 },
-            _ => Resources { cpus: 1.0, ..Resources::default() },
+            Policy::Ranked {
+                declares_needs: true,
+                ..
+            } => Resources {
+                cpus: job.threads,
+                mem: job.memory,
+                gpus: 0.0,
+            },
+            _ => Resources {
+                cpus: 1.0,
+                ..Resources::default()
+            },
         }
     }
 
     /// Returns `true` if the policy bids before it claims.
     pub(crate) fn bids(self) -> bool {
-        matches!(self, Policy::Ranked { bids: true, claims: Some(_), .. })
+        matches!(
+            self,
+            Policy::Ranked {
+                bids: true,
+                claims: Some(_),
+                ..
+            }
+        )
     }
 }
 
 impl View<'_> {
     /// Returns the claims in `observer`'s table.
     fn entries(&self, observer: usize) -> Vec<ClaimEntry> {
-        let visible = self.claims.iter().filter(|c| c.is_visible(self.now, observer, self.claim_delay));
+        let visible = self
+            .claims
+            .iter()
+            .filter(|c| c.is_visible(self.now, observer, self.claim_delay));
         let entry = |c: &Claim| ClaimEntry {
             by: Some(id(c.from)),
             claimant: c.from as u32,
@@ -222,10 +292,19 @@ fn decayed_claims(view: &View<'_>, job: &Job, snapshot: &Snapshot, decay: Decay)
     for c in view.claims {
         let age = view.now - c.at;
         let visible = c.is_visible(view.now, job.from, view.claim_delay);
-        let row_age = snapshot.age(&snapshot.nodes[c.target], now(view.now)).map_or(f64::INFINITY, |a| a.as_secs_f64());
+        let row_age = snapshot
+            .age(&snapshot.nodes[c.target], now(view.now))
+            .map_or(f64::INFINITY, |a| a.as_secs_f64());
         let weight = decay.weight(age, age - row_age);
         if visible && weight > 0.0 {
-            claims.add(id(c.target), Claimed { cpus: c.resources.cpus * weight, mem: c.resources.mem * weight, gpus: 0.0 });
+            claims.add(
+                id(c.target),
+                Claimed {
+                    cpus: c.resources.cpus * weight,
+                    mem: c.resources.mem * weight,
+                    gpus: 0.0,
+                },
+            );
         }
     }
     claims

@@ -3,7 +3,8 @@
 use super::machine::Sample;
 use peermon_model::vitals::{self, SLOTS};
 use peermon_model::{
-    Facts, Incarnation, Instant, MemberState, NodeEntry, NodeId, Record, Sequence, Snapshot, Value, Vitals, ZoneName,
+    Facts, Incarnation, Instant, MemberState, NodeEntry, NodeId, Record, Sequence, Snapshot, Value,
+    Vitals, ZoneName,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +30,11 @@ impl Publisher {
     /// Creates a publisher with a record but no rows.
     pub(crate) fn new(number: usize, cores: f64, memory: f64) -> Publisher {
         let mut facts = Facts::default();
-        for (name, value) in [("cpu.threads", cores), ("mem.total", memory), ("swap.total", memory)] {
+        for (name, value) in [
+            ("cpu.threads", cores),
+            ("mem.total", memory),
+            ("swap.total", memory),
+        ] {
             facts.put(name, None, Value::Number(value));
         }
 
@@ -51,7 +56,12 @@ impl Publisher {
             notices: Vec::new(),
             facts_dropped: 0,
         };
-        Publisher { record: Arc::new(record), codes: Vitals::default(), periods_unsent: [0; SLOTS], rows: [None; RETAINED_ROWS] }
+        Publisher {
+            record: Arc::new(record),
+            codes: Vitals::default(),
+            periods_unsent: [0; SLOTS],
+            rows: [None; RETAINED_ROWS],
+        }
     }
 
     /// Publishes a row, suppressing changes within the deadband until the next keyframe.
@@ -70,10 +80,17 @@ impl Publisher {
 
         for (name, value) in values {
             let v = vitals::find(name).expect("a built-in vital");
-            let (slot, code) = (v.slot, v.quantiser.encode(value, self.record.scale(&v.quantiser)));
-            let (previous, periods_unsent) = (self.codes.code(slot), &mut self.periods_unsent[slot.index()]);
+            let (slot, code) = (
+                v.slot,
+                v.quantiser.encode(value, self.record.scale(&v.quantiser)),
+            );
+            let (previous, periods_unsent) = (
+                self.codes.code(slot),
+                &mut self.periods_unsent[slot.index()],
+            );
             *periods_unsent += 1;
-            let moved = previous == peermon_model::quantity::ABSENT || previous.abs_diff(code) >= v.dead_band.max(1);
+            let moved = previous == peermon_model::quantity::ABSENT
+                || previous.abs_diff(code) >= v.dead_band.max(1);
             if moved || (*periods_unsent >= KEYFRAME_INTERVAL && previous != code) {
                 self.codes.put(slot, code);
                 *periods_unsent = 0;
@@ -87,7 +104,11 @@ impl Publisher {
 
     /// Returns the newest row that is at least `delay` seconds old.
     fn row(&self, now: f64, delay: f64) -> Option<(f64, Vitals)> {
-        self.rows.iter().flatten().find(|r| r.0 + delay <= now).copied()
+        self.rows
+            .iter()
+            .flatten()
+            .find(|r| r.0 + delay <= now)
+            .copied()
     }
 
     fn entry(&self, now: f64, delay: f64) -> NodeEntry {
@@ -109,8 +130,16 @@ impl Publisher {
 /// up to `delay` seconds.
 pub(crate) fn snapshot_at(publishers: &[Publisher], from: usize, now: f64, delay: f64) -> Snapshot {
     let nodes = publishers.iter().enumerate().map(|(i, publisher)| {
-        let hash = mix(publisher.rows[0].map_or(0, |r| r.0.to_bits()) ^ (from as u64) << 32 ^ i as u64);
-        publisher.entry(now, if i == from { 0.0 } else { delay * (hash >> 11) as f64 / (1u64 << 53) as f64 })
+        let hash =
+            mix(publisher.rows[0].map_or(0, |r| r.0.to_bits()) ^ (from as u64) << 32 ^ i as u64);
+        publisher.entry(
+            now,
+            if i == from {
+                0.0
+            } else {
+                delay * (hash >> 11) as f64 / (1u64 << 53) as f64
+            },
+        )
     });
     Snapshot {
         taken: Instant::from_nanos((now * 1e9) as u64),
@@ -142,7 +171,15 @@ mod tests {
     use super::*;
 
     fn sample(busy: f64, load: f64) -> Sample {
-        Sample { busy, cpu_pressure: 0.0, memory_pressure: 0.0, available: 8e9, swapped: 0.0, running: 1.0, load }
+        Sample {
+            busy,
+            cpu_pressure: 0.0,
+            memory_pressure: 0.0,
+            available: 8e9,
+            swapped: 0.0,
+            running: 1.0,
+            load,
+        }
     }
 
     #[test]
@@ -151,22 +188,43 @@ mod tests {
         let observed = |publishers: &[Publisher], from, now, name: &str| {
             let t = snapshot_at(publishers, from, now, 0.06);
             let node = &t.nodes[0];
-            (node.record.vital(&node.vitals, name), t.age(node, t.taken).map(|a| (a.as_secs_f64() * 1e3).round()))
+            (
+                node.record.vital(&node.vitals, name),
+                t.age(node, t.taken)
+                    .map(|a| (a.as_secs_f64() * 1e3).round()),
+            )
         };
         assert_eq!(observed(&publishers, 1, 9.0, "cpu.busy"), (None, None));
 
         publishers[0].publish(10.0, &sample(0.5, 1.0));
-        assert_eq!(observed(&publishers, 0, 10.0, "cpu.busy"), (Some(0.5), Some(0.0)), "the local row has no delay");
+        assert_eq!(
+            observed(&publishers, 0, 10.0, "cpu.busy"),
+            (Some(0.5), Some(0.0)),
+            "the local row has no delay"
+        );
         assert_eq!(observed(&publishers, 1, 10.0, "cpu.busy"), (None, None));
-        assert_eq!(observed(&publishers, 1, 10.06, "cpu.busy"), (Some(0.5), Some(60.0)));
+        assert_eq!(
+            observed(&publishers, 1, 10.06, "cpu.busy"),
+            (Some(0.5), Some(60.0))
+        );
 
         // This change is within the deadband of four 0.5 % steps.
         publishers[0].publish(11.0, &sample(0.51, 1.0));
-        assert_eq!(observed(&publishers, 1, 10.9999, "cpu.busy"), (Some(0.5), Some(1000.0)));
-        assert_eq!(observed(&publishers, 1, 11.06, "cpu.busy"), (Some(0.5), Some(60.0)));
+        assert_eq!(
+            observed(&publishers, 1, 10.9999, "cpu.busy"),
+            (Some(0.5), Some(1000.0))
+        );
+        assert_eq!(
+            observed(&publishers, 1, 11.06, "cpu.busy"),
+            (Some(0.5), Some(60.0))
+        );
 
         (12..30).for_each(|t| publishers[0].publish(f64::from(t), &sample(0.51, 1.0)));
-        assert_eq!(observed(&publishers, 1, 29.5, "cpu.busy"), (Some(0.51), Some(500.0)), "the keyframe publishes the change");
+        assert_eq!(
+            observed(&publishers, 1, 29.5, "cpu.busy"),
+            (Some(0.51), Some(500.0)),
+            "the keyframe publishes the change"
+        );
 
         publishers[0].publish(30.0, &sample(0.9, 1.0));
         assert_eq!(observed(&publishers, 1, 30.5, "cpu.busy").0, Some(0.9));

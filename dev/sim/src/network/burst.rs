@@ -59,17 +59,36 @@ const RESAMPLE_CYCLES: u32 = 16;
 
 impl GilbertElliott {
     /// Returns `true` if a datagram sent at `now` is lost.
-    pub(super) fn should_drop(&mut self, burst: &BurstLoss, rng: &mut Rng, now: Instant, from: usize, to: usize) -> bool {
+    pub(super) fn should_drop(
+        &mut self,
+        burst: &BurstLoss,
+        rng: &mut Rng,
+        now: Instant,
+        from: usize,
+        to: usize,
+    ) -> bool {
         let (from, to) = (from as u32, to as u32);
         match burst.scope {
             BurstScope::Pair => self.drops_on(burst, rng, now, (from, to)),
-            BurstScope::Host => self.drops_on(burst, rng, now, (from, from)) || self.drops_on(burst, rng, now, (to, to)),
+            BurstScope::Host => {
+                self.drops_on(burst, rng, now, (from, from))
+                    || self.drops_on(burst, rng, now, (to, to))
+            }
         }
     }
 
-    fn drops_on(&mut self, burst: &BurstLoss, rng: &mut Rng, now: Instant, path: (u32, u32)) -> bool {
+    fn drops_on(
+        &mut self,
+        burst: &BurstLoss,
+        rng: &mut Rng,
+        now: Instant,
+        path: (u32, u32),
+    ) -> bool {
         let cycle = burst.good + burst.bad;
-        let state = self.0.entry(path).or_insert(State { bad: false, until: Instant::ZERO });
+        let state = self.0.entry(path).or_insert(State {
+            bad: false,
+            until: Instant::ZERO,
+        });
         if now > state.until + cycle * RESAMPLE_CYCLES || state.until == Instant::ZERO {
             state.bad = rng.random_bool(burst.bad.as_secs_f64() / cycle.as_secs_f64());
             state.until = now + state_duration(burst, state.bad, rng);
@@ -79,7 +98,11 @@ impl GilbertElliott {
             state.until += state_duration(burst, state.bad, rng);
         }
 
-        let loss = if state.bad { burst.loss_bad } else { burst.loss_good };
+        let loss = if state.bad {
+            burst.loss_bad
+        } else {
+            burst.loss_good
+        };
         rng.random_bool(loss)
     }
 
@@ -103,16 +126,34 @@ mod tests {
     fn losses_are_correlated_and_match_the_mean() {
         for scope in [BurstScope::Pair, BurstScope::Host] {
             let (good, bad) = (Duration::from_millis(900), Duration::from_millis(100));
-            let burst = BurstLoss { good, bad, loss_good: 0.0, loss_bad: 0.9, scope };
+            let burst = BurstLoss {
+                good,
+                bad,
+                loss_good: 0.0,
+                loss_bad: 0.9,
+                scope,
+            };
             let (mut model, mut rng) = (GilbertElliott::default(), Rng::new(5));
-            let lost: Vec<bool> =
-                (0..400_000u64).map(|i| model.should_drop(&burst, &mut rng, Instant::from_millis(5 * i), 1, 2)).collect();
+            let lost: Vec<bool> = (0..400_000u64)
+                .map(|i| model.should_drop(&burst, &mut rng, Instant::from_millis(5 * i), 1, 2))
+                .collect();
             let ratio = lost.iter().filter(|l| **l).count() as f64 / lost.len() as f64;
-            assert!((ratio - burst.mean_loss()).abs() < 0.01, "{scope:?}: {ratio} for {}", burst.mean_loss());
+            assert!(
+                (ratio - burst.mean_loss()).abs() < 0.01,
+                "{scope:?}: {ratio} for {}",
+                burst.mean_loss()
+            );
 
-            let after_a_loss = lost.windows(2).filter(|w| w[0]).map(|w| f64::from(u8::from(w[1])));
+            let after_a_loss = lost
+                .windows(2)
+                .filter(|w| w[0])
+                .map(|w| f64::from(u8::from(w[1])));
             let (n, sum) = after_a_loss.fold((0.0, 0.0), |(n, s), l| (n + 1.0, s + l));
-            assert!(sum / n > 0.75, "probability of a loss after a loss: {}", sum / n);
+            assert!(
+                sum / n > 0.75,
+                "probability of a loss after a loss: {}",
+                sum / n
+            );
         }
     }
 }

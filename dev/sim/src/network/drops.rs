@@ -60,6 +60,13 @@ impl Drops {
 
 impl fmt::Debug for Drops {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_map().entries(DropReason::ALL.iter().map(|d| (d, self.get(*d))).filter(|d| d.1 > 0)).finish()
+        f.debug_map()
+            .entries(
+                DropReason::ALL
+                    .iter()
+                    .map(|d| (d, self.get(*d)))
+                    .filter(|d| d.1 > 0),
+            )
+            .finish()
     }
 }

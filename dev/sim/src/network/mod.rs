@@ -10,8 +10,8 @@ pub(crate) use rate_limit::HEADER_BYTES;
 pub use rate_limit::RateLimit;
 
 use crate::Rng;
-use rate_limit::{Shaper, Direction};
 use peermon_model::Instant;
+use rate_limit::{Direction, Shaper};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;
@@ -99,8 +99,12 @@ impl Partitions {
     }
 
     fn contains(&self, from: usize, to: usize) -> bool {
-        let separates =
-            |sides: &Vec<[bool; 2]>| sides.get(from).zip(sides.get(to)).is_some_and(|(f, t)| f[0] && t[1] || f[1] && t[0]);
+        let separates = |sides: &Vec<[bool; 2]>| {
+            sides
+                .get(from)
+                .zip(sides.get(to))
+                .is_some_and(|(f, t)| f[0] && t[1] || f[1] && t[0])
+        };
         self.pairs.contains(&(from, to)) || self.groups.iter().any(separates)
     }
 
@@ -127,7 +131,14 @@ pub(crate) type Copies = [Option<Duration>; 2];
 
 impl Network {
     /// Decides if and when a datagram of `payload` bytes arrives, and counts it if it is dropped.
-    pub(crate) fn send(&mut self, rng: &mut Rng, now: Instant, from: usize, to: usize, payload: usize) -> Copies {
+    pub(crate) fn send(
+        &mut self,
+        rng: &mut Rng,
+        now: Instant,
+        from: usize,
+        to: usize,
+        payload: usize,
+    ) -> Copies {
         match self.delays(rng, now, from, to, payload) {
             Ok(copies) => copies,
             Err(reason) => {
@@ -137,18 +148,37 @@ impl Network {
         }
     }
 
-    fn delays(&mut self, rng: &mut Rng, now: Instant, from: usize, to: usize, payload: usize) -> Result<Copies, DropReason> {
-        let path = if self.paths.is_empty() { &self.common } else { self.paths.get(&(from, to)).unwrap_or(&self.common) };
+    fn delays(
+        &mut self,
+        rng: &mut Rng,
+        now: Instant,
+        from: usize,
+        to: usize,
+        payload: usize,
+    ) -> Result<Copies, DropReason> {
+        let path = if self.paths.is_empty() {
+            &self.common
+        } else {
+            self.paths.get(&(from, to)).unwrap_or(&self.common)
+        };
         if payload > path.payload_max {
             return Err(DropReason::TooBig);
         }
 
         let queueing = match self.shapers.get_mut(&from) {
-            Some(shaper) => shaper.enqueue(Direction::Out, now, payload).ok_or(DropReason::QueueFull)? - now,
+            Some(shaper) => {
+                shaper
+                    .enqueue(Direction::Out, now, payload)
+                    .ok_or(DropReason::QueueFull)?
+                    - now
+            }
             None => Duration::ZERO,
         };
 
-        if self.drop_outbound.contains(&from) || self.drop_inbound.contains(&to) || self.partitions.contains(from, to) {
+        if self.drop_outbound.contains(&from)
+            || self.drop_inbound.contains(&to)
+            || self.partitions.contains(from, to)
+        {
             return Err(DropReason::Partition);
         }
         if rng.random_bool(path.loss) {
@@ -183,7 +213,9 @@ impl Network {
     /// rate-limited.
     pub(crate) fn min_latency(&self) -> Option<Duration> {
         let latencies = self.paths.values().chain([&self.common]).map(|p| p.latency);
-        latencies.min().filter(|min| !min.is_zero() && self.shapers.is_empty())
+        latencies
+            .min()
+            .filter(|min| !min.is_zero() && self.shapers.is_empty())
     }
 
     /// Returns `true` if `host` has a rate limit.
@@ -193,7 +225,9 @@ impl Network {
 
     /// Returns the path from one host to another, creating it from the default on first use.
     pub fn path(&mut self, from: usize, to: usize) -> &mut Path {
-        self.paths.entry((from, to)).or_insert_with(|| self.common.clone())
+        self.paths
+            .entry((from, to))
+            .or_insert_with(|| self.common.clone())
     }
 
     /// Sets or removes the rate limit of `host`.
@@ -220,7 +254,10 @@ impl Network {
             return Duration::ZERO;
         }
         let site = |host| self.sites.get(&host).copied().unwrap_or(0);
-        self.site_latencies.get(&(site(from), site(to))).copied().unwrap_or(Duration::ZERO)
+        self.site_latencies
+            .get(&(site(from), site(to)))
+            .copied()
+            .unwrap_or(Duration::ZERO)
     }
 
     /// Blocks all traffic between the hosts in `a` and those in `b`.
@@ -246,7 +283,9 @@ impl Network {
     ///
     /// One isolated host is enough, because nodes that join through it inherit its down reports.
     pub(crate) fn is_severe(&self) -> bool {
-        let partitioned = !(self.partitions.is_empty() && self.drop_inbound.is_empty() && self.drop_outbound.is_empty());
+        let partitioned = !(self.partitions.is_empty()
+            && self.drop_inbound.is_empty()
+            && self.drop_outbound.is_empty());
         partitioned || self.common.is_severe() || self.paths.values().any(Path::is_severe)
     }
 
@@ -264,7 +303,8 @@ const REQUIRED_PAYLOAD: usize = 1_172;
 
 impl Path {
     fn delay(&self, rng: &mut Rng) -> Duration {
-        let mut d = self.latency + Duration::from_secs_f64(rng.exponential(self.jitter.as_secs_f64()));
+        let mut d =
+            self.latency + Duration::from_secs_f64(rng.exponential(self.jitter.as_secs_f64()));
         if rng.random_bool(self.spikes) {
             d += Duration::from_secs_f64(0.002 + 0.013 * rng.next_f64());
         }
@@ -275,7 +315,9 @@ impl Path {
     }
 
     fn is_severe(&self) -> bool {
-        let burst = self.burst.is_some_and(|b| b.mean_loss() + self.loss > TOLERATED_LOSS || b.bad > TOLERATED_BURST);
+        let burst = self
+            .burst
+            .is_some_and(|b| b.mean_loss() + self.loss > TOLERATED_LOSS || b.bad > TOLERATED_BURST);
         self.loss > TOLERATED_LOSS || burst || self.payload_max < REQUIRED_PAYLOAD
     }
 }
@@ -292,13 +334,31 @@ mod tests {
     /// `(delivered, duplicated, mean delay in ms, reordered)`.
     fn send_test_traffic(network: &mut Network) -> (usize, usize, f64, usize) {
         let mut rng = Rng::new(3);
-        let sent: Vec<(Instant, Copies)> =
-            (0..1_000).map(|i| (Instant::from_millis(i), network.send(&mut rng, Instant::from_millis(i), 1, 2, 1_000))).collect();
-        let arrived: Vec<Instant> = sent.iter().filter_map(|(at, c)| Some(*at + c[0]?)).collect();
+        let sent: Vec<(Instant, Copies)> = (0..1_000)
+            .map(|i| {
+                (
+                    Instant::from_millis(i),
+                    network.send(&mut rng, Instant::from_millis(i), 1, 2, 1_000),
+                )
+            })
+            .collect();
+        let arrived: Vec<Instant> = sent
+            .iter()
+            .filter_map(|(at, c)| Some(*at + c[0]?))
+            .collect();
         let duplicated = sent.iter().filter(|s| s.1[1].is_some()).count();
-        let delays: f64 = sent.iter().filter_map(|s| s.1[0]).map(|d| d.as_secs_f64() * 1e3).sum();
+        let delays: f64 = sent
+            .iter()
+            .filter_map(|s| s.1[0])
+            .map(|d| d.as_secs_f64() * 1e3)
+            .sum();
         let reordered = arrived.windows(2).filter(|w| w[1] < w[0]).count();
-        (arrived.len(), duplicated, delays / arrived.len().max(1) as f64, reordered)
+        (
+            arrived.len(),
+            duplicated,
+            delays / arrived.len().max(1) as f64,
+            reordered,
+        )
     }
 
     #[test]
@@ -312,45 +372,141 @@ mod tests {
             let result = send_test_traffic(&mut network);
             assert!(ok(result), "{label}: {result:?}");
             let dropped = drop.map_or(0, |d| network.drops.get(d));
-            assert_eq!((dropped, network.drops.total()), (1_000 - result.0 as u64, dropped), "{label}: {:?}", network.drops);
+            assert_eq!(
+                (dropped, network.drops.total()),
+                (1_000 - result.0 as u64, dropped),
+                "{label}: {:?}",
+                network.drops
+            );
 
             network.heal();
             network.site_latencies.clear();
-            assert_eq!(send_test_traffic(&mut network), send_test_traffic(&mut Network::default()), "heal should undo {label}");
+            assert_eq!(
+                send_test_traffic(&mut network),
+                send_test_traffic(&mut Network::default()),
+                "heal should undo {label}"
+            );
         };
 
         let quiet = |d: f64| (0.2..0.4).contains(&d);
-        check("no fault", &|_| (), None, &|(n, duplicated, d, _)| n == 1_000 && duplicated == 0 && quiet(d));
-        check("loss", &|n| n.loss = 0.2, Some(DropReason::Loss), &|(n, ..)| (750..850).contains(&n));
-        check("duplicates", &|n| n.duplicates = 0.1, None, &|(n, duplicated, ..)| n == 1_000 && (70..130).contains(&duplicated));
-        check("reordering", &|n| (n.reorder, n.reorder_delay) = (0.1, ms(5)), None, &|(.., late)| (60..130).contains(&late));
-        check("size", &|n| n.payload_max = 999, Some(DropReason::TooBig), &|(n, ..)| n == 0);
-        check("partition", &|n| n.partition(&[2], &[0, 1]), Some(DropReason::Partition), &|(n, ..)| n == 0);
-        check("receiver drops inbound", &|n| n.drop_inbound = [2].into(), Some(DropReason::Partition), &|(n, ..)| n == 0);
-        check("sender drops outbound", &|n| n.drop_outbound = [1].into(), Some(DropReason::Partition), &|(n, ..)| n == 0);
-        check("sender drops inbound", &|n| n.drop_inbound = [1].into(), None, &|(n, ..)| n == 1_000);
-        check("forward path loss", &|n| n.path(1, 2).loss = 1.0, Some(DropReason::Loss), &|(n, ..)| n == 0);
-        check("reverse path loss", &|n| n.path(2, 1).loss = 1.0, None, &|(n, ..)| n == 1_000);
-        let limit = RateLimit { rate: 514_000.0, queue: 100_000 };
-        check("rate limit", &|n| n.set_rate_limit(1, Some(limit)), Some(DropReason::QueueFull), &|(n, _, d, _)| {
-            (590..610).contains(&n) && d > 100.0
+        check("no fault", &|_| (), None, &|(n, duplicated, d, _)| {
+            n == 1_000 && duplicated == 0 && quiet(d)
         });
+        check(
+            "loss",
+            &|n| n.loss = 0.2,
+            Some(DropReason::Loss),
+            &|(n, ..)| (750..850).contains(&n),
+        );
+        check("duplicates", &|n| n.duplicates = 0.1, None, &|(
+            n,
+            duplicated,
+            ..,
+        )| {
+            n == 1_000 && (70..130).contains(&duplicated)
+        });
+        check(
+            "reordering",
+            &|n| (n.reorder, n.reorder_delay) = (0.1, ms(5)),
+            None,
+            &|(.., late)| (60..130).contains(&late),
+        );
+        check(
+            "size",
+            &|n| n.payload_max = 999,
+            Some(DropReason::TooBig),
+            &|(n, ..)| n == 0,
+        );
+        check(
+            "partition",
+            &|n| n.partition(&[2], &[0, 1]),
+            Some(DropReason::Partition),
+            &|(n, ..)| n == 0,
+        );
+        check(
+            "receiver drops inbound",
+            &|n| n.drop_inbound = [2].into(),
+            Some(DropReason::Partition),
+            &|(n, ..)| n == 0,
+        );
+        check(
+            "sender drops outbound",
+            &|n| n.drop_outbound = [1].into(),
+            Some(DropReason::Partition),
+            &|(n, ..)| n == 0,
+        );
+        check(
+            "sender drops inbound",
+            &|n| n.drop_inbound = [1].into(),
+            None,
+            &|(n, ..)| n == 1_000,
+        );
+        check(
+            "forward path loss",
+            &|n| n.path(1, 2).loss = 1.0,
+            Some(DropReason::Loss),
+            &|(n, ..)| n == 0,
+        );
+        check(
+            "reverse path loss",
+            &|n| n.path(2, 1).loss = 1.0,
+            None,
+            &|(n, ..)| n == 1_000,
+        );
+        let limit = RateLimit {
+            rate: 514_000.0,
+            queue: 100_000,
+        };
+        check(
+            "rate limit",
+            &|n| n.set_rate_limit(1, Some(limit)),
+            Some(DropReason::QueueFull),
+            &|(n, _, d, _)| (590..610).contains(&n) && d > 100.0,
+        );
         let sites = |n: &mut Network| {
             n.set_site(2, 1);
             n.set_site_latency(0, 1, ms(30));
         };
-        check("sites", &sites, None, &|(n, _, d, _)| n == 1_000 && quiet(d - 30.0));
-        let burst = BurstLoss { good: ms(50), bad: ms(50), loss_good: 0.0, loss_bad: 1.0, scope: BurstScope::Pair };
-        check("bursts", &|n| n.burst = Some(burst), Some(DropReason::Burst), &|(n, ..)| (300..700).contains(&n));
+        check("sites", &sites, None, &|(n, _, d, _)| {
+            n == 1_000 && quiet(d - 30.0)
+        });
+        let burst = BurstLoss {
+            good: ms(50),
+            bad: ms(50),
+            loss_good: 0.0,
+            loss_bad: 1.0,
+            scope: BurstScope::Pair,
+        };
+        check(
+            "bursts",
+            &|n| n.burst = Some(burst),
+            Some(DropReason::Burst),
+            &|(n, ..)| (300..700).contains(&n),
+        );
     }
 
     #[test]
     fn rate_limit_applies_to_inbound_traffic() {
         let mut network = Network::default();
-        network.set_rate_limit(2, Some(RateLimit { rate: 1_028.0, queue: 2_056 }));
+        network.set_rate_limit(
+            2,
+            Some(RateLimit {
+                rate: 1_028.0,
+                queue: 2_056,
+            }),
+        );
         let now = Instant::from_millis(5);
         let delivery: Vec<_> = (0..3).map(|_| network.receive(now, 2, 1_000)).collect();
-        assert_eq!(delivery, [Some(now + ms(1_000)), Some(now + ms(2_000)), None]);
-        assert_eq!((network.receive(now, 1, 1_000), network.drops.get(DropReason::QueueFull)), (Some(now), 1));
+        assert_eq!(
+            delivery,
+            [Some(now + ms(1_000)), Some(now + ms(2_000)), None]
+        );
+        assert_eq!(
+            (
+                network.receive(now, 1, 1_000),
+                network.drops.get(DropReason::QueueFull)
+            ),
+            (Some(now), 1)
+        );
     }
 }

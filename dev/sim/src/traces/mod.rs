@@ -94,20 +94,41 @@ impl Series {
         let mut lines = lines.filter(|(_, l)| !l.is_empty() && !l.starts_with('#'));
         match lines.next() {
             Some((_, HEADER)) => {}
-            other => return Err(error(other.map_or(0, |l| l.0), format!("expected the header \"{HEADER}\""))),
+            other => {
+                return Err(error(
+                    other.map_or(0, |l| l.0),
+                    format!("expected the header \"{HEADER}\""),
+                ));
+            }
         }
 
-        let Some((n, Some(names))) = lines.next().map(|(n, l)| (n, l.strip_prefix("vitals "))) else {
-            return Err(error(0, "expected \"vitals NAME...\" after the first line".into()));
+        let Some((n, Some(names))) = lines.next().map(|(n, l)| (n, l.strip_prefix("vitals ")))
+        else {
+            return Err(error(
+                0,
+                "expected \"vitals NAME...\" after the first line".into(),
+            ));
         };
-        let slot = |name| vitals::find(name).map(|v| v.slot).ok_or_else(|| error(n, format!("{name:?} is not a vital")));
-        let columns: Vec<Slot> = names.split_whitespace().map(slot).collect::<Result<_, _>>()?;
+        let slot = |name| {
+            vitals::find(name)
+                .map(|v| v.slot)
+                .ok_or_else(|| error(n, format!("{name:?} is not a vital")))
+        };
+        let columns: Vec<Slot> = names
+            .split_whitespace()
+            .map(slot)
+            .collect::<Result<_, _>>()?;
 
-        let rows: Vec<Vitals> = lines.map(|(n, l)| parse_row(l, &columns).map_err(|e| error(n, e))).collect::<Result<_, _>>()?;
+        let rows: Vec<Vitals> = lines
+            .map(|(n, l)| parse_row(l, &columns).map_err(|e| error(n, e)))
+            .collect::<Result<_, _>>()?;
         if rows.is_empty() {
             return Err(error(0, "no data rows".into()));
         }
-        Ok(Series { name: name.into(), rows })
+        Ok(Series {
+            name: name.into(),
+            rows,
+        })
     }
 
     /// Formats the series with a leading `comment`, omitting vitals that are always missing.
@@ -116,9 +137,13 @@ impl Series {
         let columns: Vec<_> = VITALS.iter().filter(|v| is_present(v.slot)).collect();
 
         let mut text = String::new();
-        comment.lines().for_each(|line| text.extend(["# ", line, "\n"]));
+        comment
+            .lines()
+            .for_each(|line| text.extend(["# ", line, "\n"]));
         text.extend([HEADER, "\nvitals"]);
-        columns.iter().for_each(|v| text.extend([" ", &v.metric.name]));
+        columns
+            .iter()
+            .for_each(|v| text.extend([" ", &v.metric.name]));
 
         for row in &self.rows {
             let mut separator = '\n';
@@ -139,13 +164,24 @@ impl Series {
 fn parse_row(line: &str, columns: &[Slot]) -> Result<Vitals, String> {
     let fields: Vec<&str> = line.split_whitespace().collect();
     if fields.len() != columns.len() {
-        return Err(format!("found {} codes, expected {}", fields.len(), columns.len()));
+        return Err(format!(
+            "found {} codes, expected {}",
+            fields.len(),
+            columns.len()
+        ));
     }
 
     let mut row = Vitals::default();
-    for (field, slot) in fields.into_iter().zip(columns).filter(|(w, _)| *w != ABSENT_FIELD) {
+    for (field, slot) in fields
+        .into_iter()
+        .zip(columns)
+        .filter(|(w, _)| *w != ABSENT_FIELD)
+    {
         let code = field.parse().ok().filter(|c| *c != ABSENT);
-        row.put(*slot, code.ok_or_else(|| format!("{field:?} is not a code from 0 to {}", ABSENT - 1))?);
+        row.put(
+            *slot,
+            code.ok_or_else(|| format!("{field:?} is not a code from 0 to {}", ABSENT - 1))?,
+        );
     }
     Ok(row)
 }
@@ -160,7 +196,11 @@ mod tests {
             assert!(s.rows.len() >= 119, "{} has {} rows", s.name, s.rows.len());
             let changes = |name: &str| {
                 let slot = vitals::find(name).expect("a vital").slot;
-                assert!(s.rows.iter().all(|r| r.code(slot) != ABSENT), "{} lacks {name}", s.name);
+                assert!(
+                    s.rows.iter().all(|r| r.code(slot) != ABSENT),
+                    "{} lacks {name}",
+                    s.name
+                );
                 s.rows.iter().any(|r| r.code(slot) != s.rows[0].code(slot))
             };
             assert!(changes("cpu.busy"), "{}", s.name);
@@ -174,15 +214,42 @@ mod tests {
     #[test]
     fn parse_errors_name_the_line() {
         for (text, error) in [
-            ("", "series x, line 0: expected the header \"peermon-rows 1\""),
-            ("# a\nhello", "series x, line 2: expected the header \"peermon-rows 1\""),
-            ("peermon-rows 1", "series x, line 0: expected \"vitals NAME...\" after the first line"),
-            ("peermon-rows 1\n1 2", "series x, line 0: expected \"vitals NAME...\" after the first line"),
-            ("peermon-rows 1\nvitals speed", "series x, line 2: \"speed\" is not a vital"),
-            ("peermon-rows 1\nvitals load.1", "series x, line 0: no data rows"),
-            ("peermon-rows 1\nvitals load.1\n1 2", "series x, line 3: found 2 codes, expected 1"),
-            ("peermon-rows 1\nvitals load.1\n255", "series x, line 3: \"255\" is not a code from 0 to 254"),
-            ("peermon-rows 1\nvitals load.1\n1\n-\nx", "series x, line 5: \"x\" is not a code from 0 to 254"),
+            (
+                "",
+                "series x, line 0: expected the header \"peermon-rows 1\"",
+            ),
+            (
+                "# a\nhello",
+                "series x, line 2: expected the header \"peermon-rows 1\"",
+            ),
+            (
+                "peermon-rows 1",
+                "series x, line 0: expected \"vitals NAME...\" after the first line",
+            ),
+            (
+                "peermon-rows 1\n1 2",
+                "series x, line 0: expected \"vitals NAME...\" after the first line",
+            ),
+            (
+                "peermon-rows 1\nvitals speed",
+                "series x, line 2: \"speed\" is not a vital",
+            ),
+            (
+                "peermon-rows 1\nvitals load.1",
+                "series x, line 0: no data rows",
+            ),
+            (
+                "peermon-rows 1\nvitals load.1\n1 2",
+                "series x, line 3: found 2 codes, expected 1",
+            ),
+            (
+                "peermon-rows 1\nvitals load.1\n255",
+                "series x, line 3: \"255\" is not a code from 0 to 254",
+            ),
+            (
+                "peermon-rows 1\nvitals load.1\n1\n-\nx",
+                "series x, line 5: \"x\" is not a code from 0 to 254",
+            ),
         ] {
             assert_eq!(Series::parse("x", text).map(|_| ()), Err(error.into()));
         }

@@ -49,12 +49,20 @@ impl Host {
         }
     }
 
-    fn receive(&mut self, now: Instant, from: SocketAddr, mut payload: Vec<u8>, effects: &mut Vec<Effect>) {
+    fn receive(
+        &mut self,
+        now: Instant,
+        from: SocketAddr,
+        mut payload: Vec<u8>,
+        effects: &mut Vec<Effect>,
+    ) {
         let paused = self.paused_until > now;
         let dropped = match &mut self.node {
             None => DropReason::NoDaemon,
             Some(_) if paused && self.suspended => DropReason::Suspended,
-            Some(_) if paused && self.socket_buffer.len() >= SOCKET_BUFFER => DropReason::BufferFull,
+            Some(_) if paused && self.socket_buffer.len() >= SOCKET_BUFFER => {
+                DropReason::BufferFull
+            }
             Some(_) if paused => return self.socket_buffer.push((from, payload)),
             Some(node) => {
                 self.rx_bytes += (payload.len() + HEADER_BYTES) as u64;
@@ -76,13 +84,23 @@ impl Host {
             self.receive(now, from, payload, effects);
         }
 
-        let Some(node) = self.node.as_mut().filter(|_| self.wake_at <= now) else { return };
+        let Some(node) = self.node.as_mut().filter(|_| self.wake_at <= now) else {
+            return;
+        };
         self.wake_at = Instant::NEVER;
         let local = self.clock.to_local(now);
         if node.deadline() <= local {
             node.handle_timeout(local);
-            assert!(node.deadline() > local, "{} did not advance its deadline and would spin", self.address);
-            assert!(self.was_paused || node.engine().counters().stalls == 0, "{} detected a stall without being paused", self.address);
+            assert!(
+                node.deadline() > local,
+                "{} did not advance its deadline and would spin",
+                self.address
+            );
+            assert!(
+                self.was_paused || node.engine().counters().stalls == 0,
+                "{} detected a stall without being paused",
+                self.address
+            );
         }
         self.drain(now, effects);
     }
@@ -94,13 +112,27 @@ impl Host {
             match event {
                 Event::SampleDue => {
                     let row = self.machine.sample();
-                    self.node.as_mut().expect("the node is running").handle_row(local, &row);
+                    self.node
+                        .as_mut()
+                        .expect("the node is running")
+                        .handle_row(local, &row);
                 }
-                Event::Member { id, state, incarnation, .. } => effects.push(Effect::Transition { id, incarnation, state }),
+                Event::Member {
+                    id,
+                    state,
+                    incarnation,
+                    ..
+                } => effects.push(Effect::Transition {
+                    id,
+                    incarnation,
+                    state,
+                }),
                 Event::Keyring(keyring) => self.keyring = keyring,
                 Event::Incarnation(n) => self.incarnation = n.0,
                 Event::Record { .. } | Event::DuplicateId { .. } | Event::Zone { .. } => {}
-                Event::ProbeAcked { .. } | Event::Probed { .. } => unreachable!("the node handles these internally"),
+                Event::ProbeAcked { .. } | Event::Probed { .. } => {
+                    unreachable!("the node handles these internally")
+                }
             }
         }
 
@@ -108,7 +140,12 @@ impl Host {
         if node.engine().local_version() != self.published {
             let (version, row) = node.engine().local_row();
             self.published = version;
-            effects.push(Effect::Published { incarnation: self.incarnation, version, row, offset: clock_offset(node, local, now) });
+            effects.push(Effect::Published {
+                incarnation: self.incarnation,
+                version,
+                row,
+                offset: clock_offset(node, local, now),
+            });
         }
 
         while let Some(transmit) = node.poll_transmit() {

@@ -55,19 +55,36 @@ struct Transition(u64);
 
 impl Transition {
     const TICK_NANOS: u64 = 10_000;
-    const STATES: [MemberState; 5] =
-        [MemberState::Alive, MemberState::Suspect, MemberState::Down, MemberState::Left, MemberState::Stale];
+    const STATES: [MemberState; 5] = [
+        MemberState::Alive,
+        MemberState::Suspect,
+        MemberState::Down,
+        MemberState::Left,
+        MemberState::Stale,
+    ];
 
     fn new(at: Instant, member: usize, state: MemberState) -> Self {
-        assert!(member < 1 << 17, "host {member} exceeds the limit of 131,072 hosts");
-        let state = Self::STATES.iter().position(|s| *s == state).expect("STATES lists every state");
+        assert!(
+            member < 1 << 17,
+            "host {member} exceeds the limit of 131,072 hosts"
+        );
+        let state = Self::STATES
+            .iter()
+            .position(|s| *s == state)
+            .expect("STATES lists every state");
         // Round up, so that the event never appears earlier than it occurred.
-        Transition(at.as_nanos().div_ceil(Self::TICK_NANOS) << 20 | (member as u64) << 3 | state as u64)
+        Transition(
+            at.as_nanos().div_ceil(Self::TICK_NANOS) << 20 | (member as u64) << 3 | state as u64,
+        )
     }
 
     fn unpack(self) -> (Instant, usize, MemberState) {
         let at = Instant::ZERO + Duration::from_nanos((self.0 >> 20) * Self::TICK_NANOS);
-        (at, (self.0 >> 3) as usize & ((1 << 17) - 1), Self::STATES[self.0 as usize & 7])
+        (
+            at,
+            (self.0 >> 3) as usize & ((1 << 17) - 1),
+            Self::STATES[self.0 as usize & 7],
+        )
     }
 }
 
@@ -81,7 +98,8 @@ impl Host {
         if not_alive || self.not_alive[member] {
             if self.transitions.len() == self.transitions.capacity() {
                 // Grow slowly: doubling would waste gigabytes when a large cluster is partitioned.
-                self.transitions.reserve_exact(self.transitions.len() / 8 + 16);
+                self.transitions
+                    .reserve_exact(self.transitions.len() / 8 + 16);
             }
             self.transitions.push(Transition::new(now, member, state));
             self.not_alive[member] = not_alive;
@@ -90,7 +108,12 @@ impl Host {
 
     /// Discards the transitions recorded before `before`, to free memory.
     pub fn discard_transitions(&mut self, before: Instant) {
-        self.transitions = self.transitions.iter().copied().filter(|t| t.unpack().0 >= before).collect();
+        self.transitions = self
+            .transitions
+            .iter()
+            .copied()
+            .filter(|t| t.unpack().0 >= before)
+            .collect();
     }
 
     /// Returns the state changes reported by this host as `(time, member, state)`, oldest first.
@@ -133,7 +156,11 @@ impl World {
     pub fn start_cluster_with_key(&mut self, key: &ClusterKey, n: usize) {
         let first = self.hosts.len();
         for i in 0..n {
-            let seeds = if i == 0 { vec![] } else { vec![self.hosts[first].address] };
+            let seeds = if i == 0 {
+                vec![]
+            } else {
+                vec![self.hosts[first].address]
+            };
             self.add_host_with_key(key.clone(), seeds);
         }
     }
@@ -146,11 +173,22 @@ impl World {
             self.add_host(vec![]);
         }
 
-        let clock =
-            |w: &World, i: usize| w.hosts[i].node.as_ref().expect("the node was just started").engine().cluster_time(w.local_time(i));
-        let time = (first..first + n).map(|i| clock(self, i)).max().expect("at least one host");
-        let mut records: Vec<_> =
-            self.hosts[first..].iter().filter_map(|h| Some(h.node.as_ref()?.engine().signed_record().clone())).collect();
+        let clock = |w: &World, i: usize| {
+            w.hosts[i]
+                .node
+                .as_ref()
+                .expect("the node was just started")
+                .engine()
+                .cluster_time(w.local_time(i))
+        };
+        let time = (first..first + n)
+            .map(|i| clock(self, i))
+            .max()
+            .expect("at least one host");
+        let mut records: Vec<_> = self.hosts[first..]
+            .iter()
+            .filter_map(|h| Some(h.node.as_ref()?.engine().signed_record().clone()))
+            .collect();
         // Insert in table order: 10^8 out-of-order insertions would take minutes.
         records.sort_by_key(|p| p.record.id.nid());
 
@@ -162,10 +200,15 @@ impl World {
     /// Starts `n` hosts in the zone `name` and returns their indices. Their seeds are host 0 and
     /// the first of the new hosts.
     pub fn start_zone(&mut self, name: &str, n: usize) -> Range<usize> {
-        let previous_zone = std::mem::replace(&mut self.template.zone, name.parse().expect("a valid name"));
+        let previous_zone =
+            std::mem::replace(&mut self.template.zone, name.parse().expect("a valid name"));
         let first = self.hosts.len();
         for i in first..first + n {
-            let seeds = [0, first].into_iter().filter(|s| *s < i).map(address).collect();
+            let seeds = [0, first]
+                .into_iter()
+                .filter(|s| *s < i)
+                .map(address)
+                .collect();
             self.add_host(seeds);
         }
         self.template.zone = previous_zone;
@@ -175,10 +218,17 @@ impl World {
     /// Like [`World::start_zone`], but only the first new host contacts `via`, and the rest join
     /// through it. This avoids overloading host 0 in large worlds.
     pub fn start_zone_via(&mut self, name: &str, n: usize, via: usize) -> Range<usize> {
-        let previous_zone = std::mem::replace(&mut self.template.zone, name.parse().expect("a valid name"));
+        let previous_zone =
+            std::mem::replace(&mut self.template.zone, name.parse().expect("a valid name"));
         let first = self.hosts.len();
         for i in first..first + n {
-            self.add_host([if i == first { via } else { first }].into_iter().filter(|s| *s < i).map(address).collect());
+            self.add_host(
+                [if i == first { via } else { first }]
+                    .into_iter()
+                    .filter(|s| *s < i)
+                    .map(address)
+                    .collect(),
+            );
         }
         self.template.zone = previous_zone;
         first..first + n
@@ -193,7 +243,8 @@ impl World {
     pub fn add_host_with_key(&mut self, key: ClusterKey, seeds: Vec<SocketAddr>) -> usize {
         let i = self.hosts.len();
         let mut seed = [0; 32];
-        seed.chunks_mut(8).for_each(|c| c.copy_from_slice(&self.rng.next_u64().to_le_bytes()));
+        seed.chunks_mut(8)
+            .for_each(|c| c.copy_from_slice(&self.rng.next_u64().to_le_bytes()));
         let id = NodeKey::from_seed(&seed).id();
         let mut machine = Machine::new(&mut self.rng, self.workload);
         machine.stress = self.stress;
@@ -236,11 +287,17 @@ impl World {
         config.name = format!("node-{i}").parse().expect("a valid name");
         let real = self.hosts[i].address;
         let unroutable = SocketAddr::from(([192, 168, (i >> 8) as u8, i as u8], PORT));
-        config.addresses = if self.unroutable_first_address { vec![unroutable, real] } else { vec![real] };
+        config.addresses = if self.unroutable_first_address {
+            vec![unroutable, real]
+        } else {
+            vec![real]
+        };
         config.seeds = seeds;
 
         let mut entropy = [0; 32];
-        entropy.chunks_mut(8).for_each(|c| c.copy_from_slice(&self.rng.next_u64().to_le_bytes()));
+        entropy
+            .chunks_mut(8)
+            .for_each(|c| c.copy_from_slice(&self.rng.next_u64().to_le_bytes()));
         let now = self.local_time(i);
         let host = &mut self.hosts[i];
         host.incarnation += 1;
@@ -249,7 +306,10 @@ impl World {
         host.not_alive.clear();
         self.model.record_start(self.now, i);
 
-        let identity = Identity { key: NodeKey::from_seed(&host.seed), incarnation: Incarnation(host.incarnation) };
+        let identity = Identity {
+            key: NodeKey::from_seed(&host.seed),
+            incarnation: Incarnation(host.incarnation),
+        };
         let mut node = Node::new(config, identity, host.keyring.clone(), entropy, now);
         node.share_records(self.record_cache.clone());
         host.node = Some(node);
@@ -267,7 +327,12 @@ mod tests {
         for host in [0, 1, 254, 255, 256, 65_535, 99_999] {
             assert_eq!(index_of(address(host)), Some(host));
         }
-        for other in ["11.0.0.1:19810", "10.0.0.1:19811", "10.0.0.0:19810", "[::1]:19810"] {
+        for other in [
+            "11.0.0.1:19810",
+            "10.0.0.1:19811",
+            "10.0.0.0:19810",
+            "[::1]:19810",
+        ] {
             assert_eq!(index_of(other.parse().expect("an address")), None);
         }
     }

@@ -27,13 +27,17 @@ impl World {
         // Start with the host that failed last time, since it is the most likely to fail again.
         let first = self.last_unconverged.get();
         let n = self.hosts.len();
-        let unconverged = (0..n).map(|k| (first + k) % n).find(|i| !self.has_full_view(*i, running));
+        let unconverged = (0..n)
+            .map(|k| (first + k) % n)
+            .find(|i| !self.has_full_view(*i, running));
         self.last_unconverged.set(unconverged.unwrap_or(0));
         unconverged.is_none()
     }
 
     fn has_full_view(&self, i: usize, running: usize) -> bool {
-        let Some(node) = &self.hosts[i].node else { return true };
+        let Some(node) = &self.hosts[i].node else {
+            return true;
+        };
         let engine = node.engine();
         // Do the cheap check first.
         engine.members_up() >= running && {
@@ -48,19 +52,29 @@ impl World {
 
     /// Returns the indices of the hosts with a running daemon.
     pub fn running(&self) -> impl Iterator<Item = usize> + '_ {
-        self.hosts.iter().enumerate().filter(|(_, h)| h.node.is_some()).map(|(i, _)| i)
+        self.hosts
+            .iter()
+            .enumerate()
+            .filter(|(_, h)| h.node.is_some())
+            .map(|(i, _)| i)
     }
 
     /// Returns the state of host `i` according to each other running node that knows it.
     pub fn views_of(&self, i: usize) -> Vec<MemberState> {
         let nid = self.hosts[i].id.nid();
         let others = self.hosts.iter().enumerate().filter(|(j, _)| *j != i);
-        others.filter_map(|(_, h)| Some(h.node.as_ref()?.engine().state_of(nid)?.0)).collect()
+        others
+            .filter_map(|(_, h)| Some(h.node.as_ref()?.engine().state_of(nid)?.0))
+            .collect()
     }
 
     /// Counts the transitions to `[suspect, down, left]` reported by all nodes since `since`.
     pub fn transitions_since(&self, since: Instant) -> [usize; 3] {
-        let transitions = self.hosts.iter().flat_map(super::host::Host::transitions).filter(|t| t.0 >= since);
+        let transitions = self
+            .hosts
+            .iter()
+            .flat_map(super::host::Host::transitions)
+            .filter(|t| t.0 >= since);
         transitions.fold([0; 3], |mut n, (_, _, state)| {
             match state {
                 MemberState::Alive | MemberState::Stale => {}
@@ -84,12 +98,20 @@ impl World {
 
         let mut ages = Vec::new();
         for i in running {
-            let engine = self.hosts[i].node.as_ref().expect("the node is running").engine();
+            let engine = self.hosts[i]
+                .node
+                .as_ref()
+                .expect("the node is running")
+                .engine();
             let clock = engine.cluster_time(self.local_time(i));
             for member in engine.states() {
                 let j = self.model.host(member.nid);
                 if j != i && self.hosts[j].node.is_some() {
-                    ages.push(if member.version == Version::NONE { MISSING_ROW_AGE } else { member.version.age(clock) });
+                    ages.push(if member.version == Version::NONE {
+                        MISSING_ROW_AGE
+                    } else {
+                        member.version.age(clock)
+                    });
                 }
             }
         }
@@ -101,11 +123,18 @@ impl World {
         let mut lines = Vec::new();
         for (i, host) in self.hosts.iter().enumerate() {
             let Some(node) = &host.node else { continue };
-            for n in node.snapshot(self.local_time(i)).nodes.iter().filter(|n| n.age.is_none_or(|a| a > self.template.period * 3 / 2))
+            for n in node
+                .snapshot(self.local_time(i))
+                .nodes
+                .iter()
+                .filter(|n| n.age.is_none_or(|a| a > self.template.period * 3 / 2))
             {
                 let j = self.model.host(n.record.id.nid());
                 if self.hosts[j].node.is_some() {
-                    lines.push(format!("host {i}'s row of host {j} has age {:?} ({}, period {:?})", n.age, n.state, n.period));
+                    lines.push(format!(
+                        "host {i}'s row of host {j} has age {:?} ({}, period {:?})",
+                        n.age, n.state, n.period
+                    ));
                 }
             }
         }
@@ -127,7 +156,15 @@ impl World {
 
     /// Returns the largest difference between the cluster clocks of running nodes.
     pub fn clock_spread(&self) -> Duration {
-        let offsets = || self.hosts.iter().filter_map(|h| Some(clock_offset(h.node.as_ref()?, h.clock.to_local(self.now), self.now)));
+        let offsets = || {
+            self.hosts.iter().filter_map(|h| {
+                Some(clock_offset(
+                    h.node.as_ref()?,
+                    h.clock.to_local(self.now),
+                    self.now,
+                ))
+            })
+        };
         let (min, max) = (offsets().min().unwrap_or(0), offsets().max().unwrap_or(0));
         Duration::from_micros(max.abs_diff(min))
     }

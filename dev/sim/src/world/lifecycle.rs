@@ -37,14 +37,19 @@ impl World {
         self.resume(i);
         let now = self.local_time(i);
         if let Some(node) = &mut self.hosts[i].node {
-            node.handle_command(now, command).expect("the command should succeed");
+            node.handle_command(now, command)
+                .expect("the command should succeed");
             self.drain(i);
         }
     }
 
     /// Calls `action` with host `i`'s node and local time, then processes the node's output.
     /// Returns `None` if the daemon is not running.
-    pub fn with_node<T>(&mut self, i: usize, action: impl FnOnce(&mut Node, Instant) -> T) -> Option<T> {
+    pub fn with_node<T>(
+        &mut self,
+        i: usize,
+        action: impl FnOnce(&mut Node, Instant) -> T,
+    ) -> Option<T> {
         self.resume(i);
         let now = self.local_time(i);
         let result = self.hosts[i].node.as_mut().map(|node| action(node, now));
@@ -104,7 +109,12 @@ impl World {
 
     /// Restarts `hosts` gracefully one at a time, as in an upgrade. Each is stopped for `downtime`,
     /// and the next restart follows after `interval`.
-    pub fn rolling_restart(&mut self, hosts: impl IntoIterator<Item = usize>, downtime: Duration, interval: Duration) {
+    pub fn rolling_restart(
+        &mut self,
+        hosts: impl IntoIterator<Item = usize>,
+        downtime: Duration,
+        interval: Duration,
+    ) {
         for i in hosts {
             self.leave(i);
             self.run_for(downtime);

@@ -1,10 +1,10 @@
 //! The simulation's event loop.
 
-mod inspect;
+mod driver;
 mod host;
+mod inspect;
 mod lifecycle;
 mod parallel;
-mod driver;
 
 pub use host::Host;
 
@@ -13,19 +13,27 @@ use crate::machine::Workload;
 use crate::model::{Model, ObservedRow};
 use crate::queue::Queue;
 use crate::{Network, Rng, network::DropReason};
+use driver::{Effect, Input};
 use peermon_gossip::Version;
 use peermon_model::{Instant, MemberState};
 use peermon_node::{Config, Destination, Node, Transmit};
 use std::net::SocketAddr;
 use std::time::Duration;
-use driver::{Effect, Input};
 
 #[derive(Debug)]
 enum Step {
     /// A datagram reaches the receiver's rate limiter.
-    Ingress { to: usize, from: SocketAddr, payload: Vec<u8> },
+    Ingress {
+        to: usize,
+        from: SocketAddr,
+        payload: Vec<u8>,
+    },
     /// A datagram leaves the rate limiter and is delivered.
-    Deliver { to: usize, from: SocketAddr, payload: Vec<u8> },
+    Deliver {
+        to: usize,
+        from: SocketAddr,
+        payload: Vec<u8>,
+    },
     /// A node's timer fires, or a paused node resumes.
     Wake { host: usize },
     /// The attacker sends a datagram.
@@ -130,10 +138,18 @@ impl World {
     /// # Panics
     ///
     /// Panics with `description` after `timeout`.
-    pub fn run_until(&mut self, timeout: Duration, description: &str, mut done: impl FnMut(&World) -> bool) -> Duration {
+    pub fn run_until(
+        &mut self,
+        timeout: Duration,
+        description: &str,
+        mut done: impl FnMut(&World) -> bool,
+    ) -> Duration {
         let start = self.now;
         while !done(self) {
-            assert!(self.now - start < timeout, "timed out after {timeout:?}: {description}");
+            assert!(
+                self.now - start < timeout,
+                "timed out after {timeout:?}: {description}"
+            );
             self.run_for(Duration::from_millis(10));
         }
         self.now - start
@@ -143,7 +159,9 @@ impl World {
     pub fn set_attack(&mut self, rate: Option<f64>) {
         let was_active = self.attacker.as_ref().is_some_and(Attacker::is_active);
         let seed = self.hosts.len() as u64 ^ self.now.as_nanos();
-        self.attacker.get_or_insert_with(|| Attacker::new(seed)).set_rate(rate.unwrap_or(0.0));
+        self.attacker
+            .get_or_insert_with(|| Attacker::new(seed))
+            .set_rate(rate.unwrap_or(0.0));
         if rate.is_some() && !was_active {
             self.queue.push(self.now, Step::Attack);
         }
@@ -182,9 +200,12 @@ impl World {
     }
 
     fn inject_attack(&mut self) {
-        let Some(attacker) = &mut self.attacker else { return };
+        let Some(attacker) = &mut self.attacker else {
+            return;
+        };
         if let Some((from, to, payload)) = attacker.forge(self.now, &self.hosts) {
-            self.queue.push(self.now, Step::Ingress { to, from, payload });
+            self.queue
+                .push(self.now, Step::Ingress { to, from, payload });
         }
         if let Some(delay) = attacker.next_delay() {
             self.queue.push(self.now + delay, Step::Attack);
@@ -192,7 +213,9 @@ impl World {
     }
 
     fn dispatch(&mut self, i: usize, input: Input) {
-        self.run_host(i, |host, now, effects| host.handle_input(now, input, effects));
+        self.run_host(i, |host, now, effects| {
+            host.handle_input(now, input, effects)
+        });
     }
 
     /// Processes the pending output of host `i`.
@@ -204,20 +227,33 @@ impl World {
     fn run_host(&mut self, i: usize, action: impl FnOnce(&mut Host, Instant, &mut Vec<Effect>)) {
         let mut effects = std::mem::take(&mut self.effects);
         action(&mut self.hosts[i], self.now, &mut effects);
-        effects.drain(..).for_each(|effect| self.apply_effect(i, effect));
+        effects
+            .drain(..)
+            .for_each(|effect| self.apply_effect(i, effect));
         self.effects = effects;
     }
 
     fn apply_effect(&mut self, i: usize, effect: Effect) {
         match effect {
             Effect::Dropped(reason) => self.network.drops.count(reason),
-            Effect::Transition { id, incarnation, state } => {
+            Effect::Transition {
+                id,
+                incarnation,
+                state,
+            } => {
                 let j = self.model.host(id.nid());
                 self.hosts[i].record_transition(self.now, j, state);
-                self.model.check_transition(self.now, &self.network, i, j, incarnation.0, state);
+                self.model
+                    .check_transition(self.now, &self.network, i, j, incarnation.0, state);
             }
-            Effect::Published { incarnation, version, row, offset } => {
-                self.model.record_published(self.now, i, incarnation, version, row, offset);
+            Effect::Published {
+                incarnation,
+                version,
+                row,
+                offset,
+            } => {
+                self.model
+                    .record_published(self.now, i, incarnation, version, row, offset);
             }
             Effect::Sent(transmit) => self.send(i, transmit),
             Effect::WakeAt(at) => self.queue.push(at, Step::Wake { host: i }),
@@ -226,7 +262,10 @@ impl World {
 
     fn send(&mut self, i: usize, transmit: Transmit) {
         let (from, bytes) = (self.hosts[i].address, transmit.payload.len());
-        assert!(bytes <= PAYLOAD_LIMIT, "host {i} sent an oversized datagram of {bytes} bytes");
+        assert!(
+            bytes <= PAYLOAD_LIMIT,
+            "host {i} sent an oversized datagram of {bytes} bytes"
+        );
 
         match transmit.to {
             Destination::Peer(address) => {
@@ -239,17 +278,38 @@ impl World {
 
                 let [first, second] = self.network.send(&mut self.rng, self.now, i, to, bytes);
                 if let Some(delay) = second {
-                    self.queue.push(self.now + delay, Step::Ingress { to, from, payload: transmit.payload.clone() });
+                    self.queue.push(
+                        self.now + delay,
+                        Step::Ingress {
+                            to,
+                            from,
+                            payload: transmit.payload.clone(),
+                        },
+                    );
                 }
                 if let Some(delay) = first {
-                    self.queue.push(self.now + delay, Step::Ingress { to, from, payload: transmit.payload });
+                    self.queue.push(
+                        self.now + delay,
+                        Step::Ingress {
+                            to,
+                            from,
+                            payload: transmit.payload,
+                        },
+                    );
                 }
             }
             Destination::Discovery => {
                 for to in (0..self.model.hosts()).filter(|to| *to != i) {
                     let copies = self.network.send(&mut self.rng, self.now, i, to, bytes);
                     for delay in copies.into_iter().flatten() {
-                        self.queue.push(self.now + delay + MULTICAST_DELAY, Step::Ingress { to, from, payload: transmit.payload.clone() });
+                        self.queue.push(
+                            self.now + delay + MULTICAST_DELAY,
+                            Step::Ingress {
+                                to,
+                                from,
+                                payload: transmit.payload.clone(),
+                            },
+                        );
                     }
                 }
             }
@@ -264,10 +324,25 @@ impl World {
         let clock = node.engine().cluster_time(local);
         let offset = clock_offset(node, local, self.now);
 
-        for (k, member) in node.engine().states().enumerate().filter(|(_, h)| h.version != Version::NONE) {
+        for (k, member) in node
+            .engine()
+            .states()
+            .enumerate()
+            .filter(|(_, h)| h.version != Version::NONE)
+        {
             let j = self.model.host_cached(i, k, member.nid);
             let age = member.version.age(clock);
-            self.model.check_row(self.now, i, j, ObservedRow { version: member.version, codes: member.codes, age, offset });
+            self.model.check_row(
+                self.now,
+                i,
+                j,
+                ObservedRow {
+                    version: member.version,
+                    codes: member.codes,
+                    age,
+                    offset,
+                },
+            );
         }
     }
 
@@ -289,7 +364,8 @@ impl World {
         for (i, host) in self.hosts.iter().enumerate() {
             let Some(node) = &host.node else { continue };
             let local = host.clock.to_local(self.now);
-            self.model.check_clock(self.now, i, clock_offset(node, local, self.now));
+            self.model
+                .check_clock(self.now, i, clock_offset(node, local, self.now));
             self.model.check_links(i, node.engine().links_open());
         }
 
@@ -302,7 +378,9 @@ impl World {
 
         // In large worlds, check one random host and one tracked observer.
         let random = self.observer_rng.below(self.hosts.len());
-        let tracked = self.model.nearest_tracked(self.observer_rng.below(self.hosts.len()));
+        let tracked = self
+            .model
+            .nearest_tracked(self.observer_rng.below(self.hosts.len()));
         for i in [random, tracked] {
             self.check(i);
             self.check_agreement(i);
@@ -325,8 +403,14 @@ impl World {
             let is_fresh = member.state == MemberState::Alive
                 && member.version != Version::NONE
                 && other.published.ticks_since(member.version) < FRESH_TICKS;
-            let peer = other.node.as_ref().filter(|_| is_fresh && other.paused_until <= self.now);
-            peer.is_some_and(|n| (clock_offset(n, other.clock.to_local(self.now), self.now) - own_offset).abs() > crate::model::CLOCK_TOLERANCE_MICROS)
+            let peer = other
+                .node
+                .as_ref()
+                .filter(|_| is_fresh && other.paused_until <= self.now);
+            peer.is_some_and(|n| {
+                (clock_offset(n, other.clock.to_local(self.now), self.now) - own_offset).abs()
+                    > crate::model::CLOCK_TOLERANCE_MICROS
+            })
         });
         self.model.check_agreement(self.now, i, skewed);
     }

@@ -34,7 +34,9 @@ impl World {
             return false;
         }
 
-        let Some(lookahead) = self.network.min_latency() else { return false };
+        let Some(lookahead) = self.network.min_latency() else {
+            return false;
+        };
         while let Some(first) = self.queue.next_at().filter(|at| *at <= end) {
             // End the window just before the earliest possible arrival of a new datagram.
             self.run_window(end.min(first + (lookahead - Duration::from_nanos(1))));
@@ -47,40 +49,70 @@ impl World {
         let mut scheduled = Vec::new();
         while let Some((at, step)) = self.queue.pop_until(end) {
             let (host, input) = match step {
-                Step::Ingress { to, from, payload } | Step::Deliver { to, from, payload } => (to, Input::Datagram { from, payload }),
+                Step::Ingress { to, from, payload } | Step::Deliver { to, from, payload } => {
+                    (to, Input::Datagram { from, payload })
+                }
                 Step::Wake { host } => (host, Input::Wake),
                 Step::Attack => continue,
             };
             scheduled.push((at, host));
-            queues.entry(host / GROUP_SIZE).or_insert_with(Queue::new).push(at, (host, input));
+            queues
+                .entry(host / GROUP_SIZE)
+                .or_insert_with(Queue::new)
+                .push(at, (host, input));
         }
 
-        let pending = self.hosts.chunks_mut(GROUP_SIZE).enumerate().filter_map(|(n, hosts)| Some((n, hosts, queues.remove(&n)?)));
+        let pending = self
+            .hosts
+            .chunks_mut(GROUP_SIZE)
+            .enumerate()
+            .filter_map(|(n, hosts)| Some((n, hosts, queues.remove(&n)?)));
         let pending = Mutex::new(pending);
         let work = || -> Vec<(usize, GroupOutput)> {
-            let groups = std::iter::from_fn(|| pending.lock().expect("nothing panics under this lock").next());
-            groups.map(|(n, hosts, queue)| (n, run_group(hosts, n * GROUP_SIZE, queue, end))).collect()
+            let groups = std::iter::from_fn(|| {
+                pending
+                    .lock()
+                    .expect("nothing panics under this lock")
+                    .next()
+            });
+            groups
+                .map(|(n, hosts, queue)| (n, run_group(hosts, n * GROUP_SIZE, queue, end)))
+                .collect()
         };
 
-        let threads = if scheduled.len() < PARALLEL_STEPS_MIN { 1 } else { self.threads };
+        let threads = if scheduled.len() < PARALLEL_STEPS_MIN {
+            1
+        } else {
+            self.threads
+        };
         let outputs = std::thread::scope(|scope| {
             let workers: Vec<_> = (1..threads).map(|_| scope.spawn(work)).collect();
             let mut outputs = work();
-            outputs.extend(workers.into_iter().flat_map(|t| t.join().unwrap_or_else(|payload| std::panic::resume_unwind(payload))));
+            outputs.extend(workers.into_iter().flat_map(|t| {
+                t.join()
+                    .unwrap_or_else(|payload| std::panic::resume_unwind(payload))
+            }));
             outputs
         });
-        let mut outputs: BTreeMap<_, _> = outputs.into_iter().map(|(n, d)| (n, (d.effect_counts.into_iter(), d.effects.into_iter()))).collect();
+        let mut outputs: BTreeMap<_, _> = outputs
+            .into_iter()
+            .map(|(n, d)| (n, (d.effect_counts.into_iter(), d.effects.into_iter())))
+            .collect();
 
         // Apply the effects in order. At equal times, steps scheduled before this window come
         // first.
         let (mut scheduled, mut new_timers) = (scheduled.into_iter().peekable(), Queue::new());
         let mut check_due = None;
         while let Some((at, host)) = match new_timers.next_at() {
-            Some(at) => scheduled.next_if(|p| p.0 <= at).or_else(|| new_timers.pop_until(end)),
+            Some(at) => scheduled
+                .next_if(|p| p.0 <= at)
+                .or_else(|| new_timers.pop_until(end)),
             None => scheduled.next(),
         } {
             self.now = at;
-            let (effect_counts, effects) = outputs.get_mut(&(host / GROUP_SIZE)).expect("every group has run");
+            let (effect_counts, effects) = outputs
+                .get_mut(&(host / GROUP_SIZE))
+                .expect("every group has run");
             let count = effect_counts.next().expect("every step has run");
             for effect in effects.take(count) {
                 match effect {
@@ -99,7 +131,12 @@ impl World {
 }
 
 /// Runs the steps of one group until `end`. `first` is the index of the group's first host.
-fn run_group(hosts: &mut [Host], first: usize, mut queue: Queue<(usize, Input)>, end: Instant) -> GroupOutput {
+fn run_group(
+    hosts: &mut [Host],
+    first: usize,
+    mut queue: Queue<(usize, Input)>,
+    end: Instant,
+) -> GroupOutput {
     let mut output = GroupOutput::default();
     while let Some((at, (host, input))) = queue.pop_until(end) {
         let before = output.effects.len();
@@ -134,13 +171,30 @@ mod tests {
 
             // This also covers the periodic checks, which share a generator with age sampling.
             let ages = world.measure_ages(2, 5).mean();
-            let hosts =
-                world.hosts.iter().map(|h| (h.tx_bytes, h.rx_datagrams, h.transitions().collect::<Vec<_>>())).collect::<Vec<_>>();
-            (hosts, world.rng.next_u64(), world.network.drops.total(), ages)
+            let hosts = world
+                .hosts
+                .iter()
+                .map(|h| {
+                    (
+                        h.tx_bytes,
+                        h.rx_datagrams,
+                        h.transitions().collect::<Vec<_>>(),
+                    )
+                })
+                .collect::<Vec<_>>();
+            (
+                hosts,
+                world.rng.next_u64(),
+                world.network.drops.total(),
+                ages,
+            )
         };
 
         let sequential = run(1);
-        assert!(sequential.0.iter().any(|h| !h.2.is_empty()), "the crash should be detected");
+        assert!(
+            sequential.0.iter().any(|h| !h.2.is_empty()),
+            "the crash should be detected"
+        );
         assert!(sequential == run(2) && sequential == run(5));
     }
 }

@@ -1,26 +1,41 @@
 //! Propagation of claims, and their effect on concurrent placements.
 
 use crate::{cluster, counter, ms, secs};
-use peermon_model::{Resources, Instant, NodeId, Snapshot};
-use peermon_placement::{Claims, Query, Requirements, PlacementView, bidding, rank};
+use peermon_model::{Instant, NodeId, Resources, Snapshot};
+use peermon_placement::{Claims, PlacementView, Query, Requirements, bidding, rank};
 use peermon_sim::{Rng, World};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The resources of each job. The simulated machines have 16 CPUs and 64 GB.
-const JOB: Resources = Resources { cpus: 4.0, mem: 4e9, gpus: 0.0 };
+const JOB: Resources = Resources {
+    cpus: 4.0,
+    mem: 4e9,
+    gpus: 0.0,
+};
 
 fn snapshot_of(world: &World, i: usize) -> (Snapshot, Instant) {
     let now = world.local_time(i);
-    (world.hosts[i].node.as_ref().expect("the node is running").snapshot(now), now)
+    (
+        world.hosts[i]
+            .node
+            .as_ref()
+            .expect("the node is running")
+            .snapshot(now),
+        now,
+    )
 }
 
 fn best(snapshot: &Snapshot, now: Instant, seed: u64, claims: bool) -> NodeId {
     let query = Query::default();
     let ranking = if claims {
         let claims = Claims::from_snapshot(snapshot, now);
-        let match_all = Requirements::default().compile(snapshot).expect("empty requirements compile");
-        PlacementView::new(snapshot, now).with_claims(&claims).rank(&query, &match_all, seed)
+        let match_all = Requirements::default()
+            .compile(snapshot)
+            .expect("empty requirements compile");
+        PlacementView::new(snapshot, now)
+            .with_claims(&claims)
+            .rank(&query, &match_all, seed)
     } else {
         rank(snapshot, &query, now, seed)
     };
@@ -32,7 +47,9 @@ fn best(snapshot: &Snapshot, now: Instant, seed: u64, claims: bool) -> NodeId {
 fn place_jobs(world: &mut World, window: Duration, claims: bool) -> Vec<usize> {
     let n = world.hosts.len();
     let mut rng = Rng::new(9);
-    let mut schedule: Vec<(Duration, usize)> = (0..n).map(|i| (window.mul_f64(rng.next_f64()), i)).collect();
+    let mut schedule: Vec<(Duration, usize)> = (0..n)
+        .map(|i| (window.mul_f64(rng.next_f64()), i))
+        .collect();
     schedule.sort_unstable();
 
     let (start, mut jobs) = (world.now, BTreeMap::<NodeId, usize>::new());
@@ -43,7 +60,10 @@ fn place_jobs(world: &mut World, window: Duration, claims: bool) -> Vec<usize> {
         let node = best(&snapshot, now, rng.next_u64(), claims);
         *jobs.entry(node).or_default() += 1;
         if claims {
-            world.with_node(i, |n, now| n.claim(now, &[node], &JOB, secs(60))).expect("the node is running").expect("a claim");
+            world
+                .with_node(i, |n, now| n.claim(now, &[node], &JOB, secs(60)))
+                .expect("the node is running")
+                .expect("a claim");
         }
     }
 
@@ -62,9 +82,22 @@ fn claims_spread_fifty_jobs() {
             place_jobs(&mut world, window, claims)
         };
         let (without, with) = (run(false), run(true));
-        let describe = |jobs: &[usize]| format!("max {:2} jobs per node, {:2} nodes used", jobs[0], jobs.len());
-        println!("loss {loss:.2}, within {window:?}: without claims {}; with claims {}", describe(&without), describe(&with));
-        assert!(with[0] <= max_per_node && with[0] <= without[0] && with.len() >= without.len(), "{without:?} {with:?}");
+        let describe = |jobs: &[usize]| {
+            format!(
+                "max {:2} jobs per node, {:2} nodes used",
+                jobs[0],
+                jobs.len()
+            )
+        };
+        println!(
+            "loss {loss:.2}, within {window:?}: without claims {}; with claims {}",
+            describe(&without),
+            describe(&with)
+        );
+        assert!(
+            with[0] <= max_per_node && with[0] <= without[0] && with.len() >= without.len(),
+            "{without:?} {with:?}"
+        );
         (without, with)
     };
 
@@ -85,11 +118,24 @@ fn place_jobs_with_bids(world: &mut World) -> Vec<usize> {
     for settle in [false, true] {
         for (i, bid) in bids.iter_mut().enumerate() {
             let (snapshot, now) = snapshot_of(world, i);
-            let match_all = Requirements::default().compile(&snapshot).expect("empty requirements compile");
+            let match_all = Requirements::default()
+                .compile(&snapshot)
+                .expect("empty requirements compile");
             let choose = |claims: &Claims, n: usize, seed: u64| -> Vec<NodeId> {
                 let view = PlacementView::new(&snapshot, now).with_claims(claims);
-                let best = view.rank(&Query { n, ..Query::default() }, &match_all, seed).best;
-                best.iter().map(|c| snapshot.nodes[c.index].record.id).collect()
+                let best = view
+                    .rank(
+                        &Query {
+                            n,
+                            ..Query::default()
+                        },
+                        &match_all,
+                        seed,
+                    )
+                    .best;
+                best.iter()
+                    .map(|c| snapshot.nodes[c.index].record.id)
+                    .collect()
             };
             let prediction = bidding::predict_claims(&snapshot, now, bid, rng.next_u64(), choose);
             let node = choose(&prediction.claims, 1, prediction.seed);
@@ -99,7 +145,9 @@ fn place_jobs_with_bids(world: &mut World) -> Vec<usize> {
 
             let ttl = if settle { secs(60) } else { bidding::BID_TTL };
             let previous = std::mem::take(bid);
-            let result = world.with_node(i, |n, now| n.replace_claims(now, &previous, &node, &JOB, ttl));
+            let result = world.with_node(i, |n, now| {
+                n.replace_claims(now, &previous, &node, &JOB, ttl)
+            });
             *bid = result.expect("the node is running").expect("a claim");
         }
         world.run_for(bidding::BID_WAIT);
@@ -117,8 +165,15 @@ fn bids_spread_fifty_simultaneous_jobs() {
         world.network.common.loss = loss;
         world.run_for(secs(30));
         let jobs = place_jobs_with_bids(&mut world);
-        println!("loss {loss:.2}: max {} jobs per node, {} nodes used", jobs[0], jobs.len());
-        assert!(jobs[0] <= max_per_node && jobs.len() >= min_nodes, "{jobs:?}");
+        println!(
+            "loss {loss:.2}: max {} jobs per node, {} nodes used",
+            jobs[0],
+            jobs.len()
+        );
+        assert!(
+            jobs[0] <= max_per_node && jobs.len() >= min_nodes,
+            "{jobs:?}"
+        );
     }
 }
 
@@ -131,7 +186,12 @@ fn measure_claim_cost(n: usize, loss: f64, claims: bool) -> (u64, u64, Duration)
 
     let sum = |w: &World| {
         let nodes = w.hosts.iter().filter_map(|h| h.node.as_ref());
-        nodes.fold((0, 0), |(b, k), n| (b + counter(n, "gossip.tx.bytes"), k + counter(n, "gossip.claims.sent")))
+        nodes.fold((0, 0), |(b, k), n| {
+            (
+                b + counter(n, "gossip.tx.bytes"),
+                k + counter(n, "gossip.claims.sent"),
+            )
+        })
     };
     let (before, start, mut longest) = (sum(&world), world.now, Duration::ZERO);
     for k in 0..5 {
@@ -139,8 +199,14 @@ fn measure_claim_cost(n: usize, loss: f64, claims: bool) -> (u64, u64, Duration)
         world.run_for(ms(500));
         if claims {
             let (claimant, target) = (k * 7, world.hosts[k * 7 + 1].id);
-            world.with_node(claimant, |n, now| n.claim(now, &[target], &JOB, secs(60))).expect("the node is running").expect("a claim");
-            let propagated = |w: &World| w.running().all(|i| snapshot_of(w, i).0.claims.len() == k + 1);
+            world
+                .with_node(claimant, |n, now| n.claim(now, &[target], &JOB, secs(60)))
+                .expect("the node is running")
+                .expect("a claim");
+            let propagated = |w: &World| {
+                w.running()
+                    .all(|i| snapshot_of(w, i).0.claims.len() == k + 1)
+            };
             longest = longest.max(world.run_until(secs(1), "seen everywhere", propagated));
         }
         let delay = (start + secs(k as u64 + 1)) - world.now;
@@ -154,15 +220,28 @@ fn measure_claim_cost(n: usize, loss: f64, claims: bool) -> (u64, u64, Duration)
 #[test]
 fn claims_propagate_quickly_and_cheaply() {
     for (n, loss) in [(50, 0.0), (50, 0.05), (200, 0.0)] {
-        let ((baseline, _, _), (bytes, transmissions, longest)) = (measure_claim_cost(n, loss, false), measure_claim_cost(n, loss, true));
-        let per_node = |sum: u64| sum as f64 / (5 * n) as f64;
-        let (transmissions, bytes) = (per_node(transmissions), per_node(bytes.saturating_sub(baseline)));
-        println!(
-            "{n} nodes, loss {loss}: propagated within {longest:?}; {transmissions:.2} transmissions and {bytes:.0} bytes per claim per node"
+        let ((baseline, _, _), (bytes, transmissions, longest)) = (
+            measure_claim_cost(n, loss, false),
+            measure_claim_cost(n, loss, true),
         );
-        assert!(longest < ms(if loss > 0.0 { 300 } else { 80 }), "{longest:?}");
+        let per_node = |sum: u64| sum as f64 / (5 * n) as f64;
+        let (transmissions, bytes) = (
+            per_node(transmissions),
+            per_node(bytes.saturating_sub(baseline)),
+        );
+        println!(
+            "{n} nodes, loss {loss}: propagated within {longest:?}; {transmissions:.2} \
+             transmissions and {bytes:.0} bytes per claim per node"
+        );
+        assert!(
+            longest < ms(if loss > 0.0 { 300 } else { 80 }),
+            "{longest:?}"
+        );
         // With loss, the two runs drop different packets, so their difference is noisier.
-        assert!(bytes < if loss > 0.0 { 1_000.0 } else { 600.0 } && transmissions < if n > 50 { 4.0 } else { 3.0 });
+        assert!(
+            bytes < if loss > 0.0 { 1_000.0 } else { 600.0 }
+                && transmissions < if n > 50 { 4.0 } else { 3.0 }
+        );
     }
 }
 
@@ -178,18 +257,27 @@ fn claims_propagate_across_zones() {
     // Claim one node in the local zone and one in a remote zone.
     for target in [3, 20] {
         let id = world.hosts[target].id;
-        world.with_node(2, |n, now| n.claim(now, &[id], &JOB, secs(60))).expect("the node is running").expect("a claim");
+        world
+            .with_node(2, |n, now| n.claim(now, &[id], &JOB, secs(60)))
+            .expect("the node is running")
+            .expect("a claim");
     }
-    let propagated = |w: &World, n: usize| w.running().all(|i| snapshot_of(w, i).0.claims.len() == n);
+    let propagated =
+        |w: &World, n: usize| w.running().all(|i| snapshot_of(w, i).0.claims.len() == n);
     let elapsed = world.run_until(secs(1), "seen in all zones", |w| propagated(w, 2));
     println!("seen in all zones after {elapsed:?}");
 
-    world.with_node(2, |n, now| n.cancel_claim(now, 1)).expect("the node is running").expect("cancelled");
+    world
+        .with_node(2, |n, now| n.cancel_claim(now, 1))
+        .expect("the node is running")
+        .expect("cancelled");
     world.run_until(secs(1), "cancelled in all zones", |w| propagated(w, 1));
 
     // A node that joins later also receives the claim.
     let newcomer = world.start_zone("b", 1).start;
-    world.run_until(secs(10), "the new node receives the claim", |w| snapshot_of(w, newcomer).0.claims.len() == 1);
+    world.run_until(secs(10), "the new node receives the claim", |w| {
+        snapshot_of(w, newcomer).0.claims.len() == 1
+    });
 }
 
 #[test]
@@ -202,11 +290,20 @@ fn claims_merge_after_partition() {
 
     for (claimant, target) in [(1, 2), (7, 8)] {
         let id = world.hosts[target].id;
-        world.with_node(claimant, |n, now| n.claim(now, &[id], &JOB, secs(300))).expect("the node is running").expect("a claim");
+        world
+            .with_node(claimant, |n, now| n.claim(now, &[id], &JOB, secs(300)))
+            .expect("the node is running")
+            .expect("a claim");
     }
     world.run_for(secs(2));
-    assert!(world.running().all(|i| snapshot_of(&world, i).0.claims.len() == 1));
+    assert!(
+        world
+            .running()
+            .all(|i| snapshot_of(&world, i).0.claims.len() == 1)
+    );
 
     world.network.heal();
-    world.run_until(secs(60), "both sides have both claims", |w| w.running().all(|i| snapshot_of(w, i).0.claims.len() == 2));
+    world.run_until(secs(60), "both sides have both claims", |w| {
+        w.running().all(|i| snapshot_of(w, i).0.claims.len() == 2)
+    });
 }

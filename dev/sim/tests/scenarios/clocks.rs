@@ -17,7 +17,11 @@ fn max_spread(world: &mut peermon_sim::World, duration: Duration) -> Duration {
 #[test]
 fn clocks_stay_synchronised_despite_drift() {
     // Typical quartz, worst-case quartz (2.6 to 5.4 ms over ten seeds), and 20 % loss.
-    for (seed, ppm, loss, limit) in [(50, 50.0, 0.0, ms(2)), (51, 200.0, 0.0, ms(7)), (52, 50.0, 0.2, ms(4))] {
+    for (seed, ppm, loss, limit) in [
+        (50, 50.0, 0.0, ms(2)),
+        (51, 200.0, 0.0, ms(7)),
+        (52, 50.0, 0.2, ms(4)),
+    ] {
         let mut world = cluster(seed, 60);
         for i in 0..60 {
             let rate = ppm * (2.0 * world.rng.next_f64() - 1.0);

@@ -1,6 +1,6 @@
 //! Hosts that join, leave, crash, pause and restart.
 
-use crate::{cluster, ms, secs, down_reports, suspect_reports};
+use crate::{cluster, down_reports, ms, secs, suspect_reports};
 use peermon_model::MemberState::{Alive, Down, Left, Suspect};
 use peermon_node::Command;
 use peermon_sim::World;
@@ -17,7 +17,10 @@ fn prejoined_cluster_converges_in_two_waves() {
     let elapsed = world.run_until(secs(3), "convergence", World::is_converged);
     world.run_for(secs(20));
 
-    let (joined, sent) = (world.is_converged(), world.hosts.iter().map(|h| h.tx_bytes).sum::<u64>());
+    let (joined, sent) = (
+        world.is_converged(),
+        world.hosts.iter().map(|h| h.tx_bytes).sum::<u64>(),
+    );
     world.run_for(secs(10));
     let sent = (world.hosts.iter().map(|h| h.tx_bytes).sum::<u64>() - sent) as f64 / 200.0 / 10.0;
     println!("converged after {elapsed:?}; {sent:.0} B/s per node");
@@ -31,21 +34,50 @@ fn crash_is_detected_within_two_waves_and_node_rejoins() {
         world.run_for(secs(4) + ms(137 * seed));
 
         world.crash(n - 1);
-        let suspected = world.run_until(ms(1_500), "suspect", |w| w.views_of(n - 1).iter().all(|v| matches!(v, Suspect | Down)));
+        let suspected = world.run_until(ms(1_500), "suspect", |w| {
+            w.views_of(n - 1)
+                .iter()
+                .all(|v| matches!(v, Suspect | Down))
+        });
         // With two nodes, no peer can confirm the suspicion, so detection takes an extra wave.
         let timeout = ms(if n == 2 { 3_600 } else { 2_600 });
-        let elapsed = world.run_until(timeout - suspected, "down", |w| w.views_of(n - 1).iter().all(|v| *v == Down));
-        assert_eq!(down_reports(&world), n - 1, "no other node should be declared down");
+        let elapsed = world.run_until(timeout - suspected, "down", |w| {
+            w.views_of(n - 1).iter().all(|v| *v == Down)
+        });
+        assert_eq!(
+            down_reports(&world),
+            n - 1,
+            "no other node should be declared down"
+        );
 
         world.run_for(secs(5));
         let seeds = vec![world.hosts[0].address];
         world.start(n - 1, seeds);
         let rejoined = world.run_until_converged(secs(3));
-        println!("{n} nodes: suspect after {suspected:?}, down after {:?}, back after {rejoined:?}", suspected + elapsed);
+        println!(
+            "{n} nodes: suspect after {suspected:?}, down after {:?}, back after {rejoined:?}",
+            suspected + elapsed
+        );
 
-        let id = world.hosts[n - 1].node.as_ref().expect("the node is running").id();
-        let table = world.hosts[0].node.as_ref().expect("the node is running").snapshot(world.local_time(0));
-        assert_eq!(table.node(&id).expect("the node has rejoined").record.incarnation.0, 2);
+        let id = world.hosts[n - 1]
+            .node
+            .as_ref()
+            .expect("the node is running")
+            .id();
+        let table = world.hosts[0]
+            .node
+            .as_ref()
+            .expect("the node is running")
+            .snapshot(world.local_time(0));
+        assert_eq!(
+            table
+                .node(&id)
+                .expect("the node has rejoined")
+                .record
+                .incarnation
+                .0,
+            2
+        );
     }
 }
 
@@ -55,9 +87,14 @@ fn graceful_leave_propagates_immediately() {
     world.run_for(secs(3));
 
     world.leave(7);
-    world.run_until(ms(200), "every node sees the departure", |w| w.views_of(7).iter().all(|v| *v == Left));
+    world.run_until(ms(200), "every node sees the departure", |w| {
+        w.views_of(7).iter().all(|v| *v == Left)
+    });
     world.run_for(secs(10));
-    assert_eq!((world.views_of(7), down_reports(&world)), (vec![Left; 19], 0));
+    assert_eq!(
+        (world.views_of(7), down_reports(&world)),
+        (vec![Left; 19], 0)
+    );
 
     let seeds = vec![world.hosts[3].address];
     world.start(7, seeds);
@@ -71,7 +108,10 @@ fn nodes_retry_until_their_seed_starts() {
     let late = world.hosts[0].address;
     world.crash(0);
     world.run_for(secs(60));
-    assert!(world.running().all(|i| world.views_of(i).is_empty()), "nodes cannot meet without the seed");
+    assert!(
+        world.running().all(|i| world.views_of(i).is_empty()),
+        "nodes cannot meet without the seed"
+    );
 
     world.start(0, vec![]);
     let elapsed = world.run_until_converged(secs(15));
@@ -92,7 +132,9 @@ fn only_long_pauses_count_as_failures() {
     assert_eq!(down_reports(&world), 0);
 
     world.pause_for(5, secs(20));
-    world.run_until(secs(4), "the paused node is declared down", |w| w.views_of(5).iter().all(|v| *v == Down));
+    world.run_until(secs(4), "the paused node is declared down", |w| {
+        w.views_of(5).iter().all(|v| *v == Down)
+    });
     world.run_for(secs(20));
     world.run_until_converged(secs(3));
 }
@@ -142,8 +184,14 @@ fn join_converges_between_waves() {
         let mut world = cluster(seed, 150);
         world.run_for(secs(15));
 
-        let phase = |w: &World| w.hosts[0].node.as_ref().map_or(0, |n| n.engine().cluster_time(w.local_time(0)).0 / 1_000 % 1_000);
-        world.run_until(secs(2), "the wave's repair phase has ended", |w| (500..520).contains(&phase(w)));
+        let phase = |w: &World| {
+            w.hosts[0].node.as_ref().map_or(0, |n| {
+                n.engine().cluster_time(w.local_time(0)).0 / 1_000 % 1_000
+            })
+        };
+        world.run_until(secs(2), "the wave's repair phase has ended", |w| {
+            (500..520).contains(&phase(w))
+        });
         for i in 0..15 {
             world.add_host(vec![world.hosts[i * 9].address]);
             world.run_for(ms(10));
@@ -165,7 +213,14 @@ fn joining_node_redirects_other_joiners() {
         world.run_for(ms(1));
     }
 
-    let records_complete = |w: &World| w.running().all(|i| w.hosts[i].node.as_ref().is_some_and(|x| x.engine().members_up() == 304));
+    let records_complete = |w: &World| {
+        w.running().all(|i| {
+            w.hosts[i]
+                .node
+                .as_ref()
+                .is_some_and(|x| x.engine().members_up() == 304)
+        })
+    };
     let elapsed = world.run_until(secs(5), "records converge", records_complete);
     println!("records converged after {elapsed:?}");
     // A node that only reaches other joiners retries after a second.
@@ -180,11 +235,22 @@ fn simultaneous_crashes_are_detected() {
     for i in 0..10 {
         world.crash(i * 10 + 3);
     }
-    world.run_until(ms(2_600), "all crashes are detected", |w| (0..10).all(|i| w.views_of(i * 10 + 3).iter().all(|v| *v == Down)));
-    assert_eq!(down_reports(&world), 900, "no other node should be declared down");
+    world.run_until(ms(2_600), "all crashes are detected", |w| {
+        (0..10).all(|i| w.views_of(i * 10 + 3).iter().all(|v| *v == Down))
+    });
+    assert_eq!(
+        down_reports(&world),
+        900,
+        "no other node should be declared down"
+    );
 
     let ages = world.measure_ages(5, 20);
-    assert!(ages.quantile(0.99) < 1.3 && ages.max() < 2.5, "live rows stay fresh: {} {}", ages.quantile(0.99), ages.max());
+    assert!(
+        ages.quantile(0.99) < 1.3 && ages.max() < 2.5,
+        "live rows stay fresh: {} {}",
+        ages.quantile(0.99),
+        ages.max()
+    );
 }
 
 #[test]
@@ -197,7 +263,9 @@ fn clusters_with_the_same_key_merge() {
     // Start a second, independent cluster of ten nodes.
     let a = world.add_host(vec![]);
     let seed = world.hosts[a].address;
-    let second: Vec<usize> = std::iter::once(a).chain((0..9).map(|_| world.add_host(vec![seed]))).collect();
+    let second: Vec<usize> = std::iter::once(a)
+        .chain((0..9).map(|_| world.add_host(vec![seed])))
+        .collect();
     world.network.partition(&first, &second);
     world.run_for(secs(10));
 
@@ -208,7 +276,11 @@ fn clusters_with_the_same_key_merge() {
 
     world.run_for(secs(5));
     let ages = world.measure_ages(5, 20);
-    assert!(ages.mean() < 0.55, "clocks should be synchronised; mean age {}", ages.mean());
+    assert!(
+        ages.mean() < 0.55,
+        "clocks should be synchronised; mean age {}",
+        ages.mean()
+    );
 }
 
 #[test]
@@ -231,7 +303,11 @@ fn down_member_is_hidden_then_removed() {
 
     world.crash(5);
     let entry = |w: &World| {
-        let table = w.hosts[0].node.as_ref().expect("the node is running").snapshot(w.local_time(0));
+        let table = w.hosts[0]
+            .node
+            .as_ref()
+            .expect("the node is running")
+            .snapshot(w.local_time(0));
         table.node(&w.hosts[5].id).map(|n| (n.state, n.hidden))
     };
     world.run_for(secs(5));
@@ -282,13 +358,22 @@ fn suspended_host_rejoins_on_resume() {
     world.run_for(secs(5));
 
     world.suspend_for(9, secs(30));
-    let elapsed = world.run_until(secs(4), "the suspended host is declared down", |w| w.views_of(9).iter().all(|v| *v == Down));
+    let elapsed = world.run_until(secs(4), "the suspended host is declared down", |w| {
+        w.views_of(9).iter().all(|v| *v == Down)
+    });
 
     world.run_for(secs(30) - elapsed);
     let rejoined = world.run_until_converged(secs(3));
     world.run_for(secs(20));
-    println!("down after {elapsed:?}, back {rejoined:?} after it woke; clocks {:?}", world.clock_spread());
-    assert_eq!(down_reports(&world), 39, "only the suspended host should be declared down");
+    println!(
+        "down after {elapsed:?}, back {rejoined:?} after it woke; clocks {:?}",
+        world.clock_spread()
+    );
+    assert_eq!(
+        down_reports(&world),
+        39,
+        "only the suspended host should be declared down"
+    );
     assert!(world.measure_ages(5, 40).quantile(0.99) < 1.1);
     assert!(world.clock_spread() < ms(5));
 }
@@ -305,7 +390,14 @@ fn rolling_restart_causes_no_false_positives() {
     world.run_for(secs(10));
     let ages = world.measure_ages(5, 20);
     assert!(ages.quantile(0.99) < 1.1, "{}", ages.quantile(0.99));
-    let restarted = world.hosts[0].node.as_ref().expect("the node is running").engine().states().filter(|m| m.incarnation.0 == 2).count();
+    let restarted = world.hosts[0]
+        .node
+        .as_ref()
+        .expect("the node is running")
+        .engine()
+        .states()
+        .filter(|m| m.incarnation.0 == 2)
+        .count();
     assert_eq!(restarted, 50);
 }
 
@@ -316,16 +408,27 @@ fn merging_clusters_causes_no_false_positives() {
     world.run_for(secs(20));
     world.start_cluster(30);
     world.run_for(secs(20));
-    assert!(world.clock_spread() > secs(15), "the clusters have independent clocks");
+    assert!(
+        world.clock_spread() > secs(15),
+        "the clusters have independent clocks"
+    );
 
     let contact = world.hosts[50].address;
     world.command(3, Command::Contact(vec![contact]));
     let elapsed = world.run_until_converged(secs(5));
     world.run_for(secs(30));
     let ages = world.measure_ages(5, 20);
-    println!("40 and 30 nodes merged in {elapsed:?}; clock spread {:?}", world.clock_spread());
+    println!(
+        "40 and 30 nodes merged in {elapsed:?}; clock spread {:?}",
+        world.clock_spread()
+    );
     assert_eq!(down_reports(&world), 0);
-    assert!(world.clock_spread() < ms(5) && ages.quantile(0.99) < 1.1, "{:?} {}", world.clock_spread(), ages.quantile(0.99));
+    assert!(
+        world.clock_spread() < ms(5) && ages.quantile(0.99) < 1.1,
+        "{:?} {}",
+        world.clock_spread(),
+        ages.quantile(0.99)
+    );
 }
 
 #[test]
@@ -409,11 +512,18 @@ fn resumed_host_does_not_resurrect_removed_member() {
     world.run_for(secs(5));
     world.leave(5);
     world.run_for(secs(50));
-    assert_eq!(world.views_of(5), [Alive], "only the suspended host still lists it");
+    assert_eq!(
+        world.views_of(5),
+        [Alive],
+        "only the suspended host still lists it"
+    );
 
     let start = world.now;
     world.run_for(secs(25));
-    let reports = (1..8).flat_map(|i| world.hosts[i].transitions()).filter(|t| t.0 >= start && t.1 == 5).count();
+    let reports = (1..8)
+        .flat_map(|i| world.hosts[i].transitions())
+        .filter(|t| t.0 >= start && t.1 == 5)
+        .count();
     assert_eq!(reports, 0);
 }
 
@@ -434,7 +544,16 @@ fn node_with_one_reachable_peer_stays_alive() {
 
         let start = world.now;
         world.run_for(secs(60));
-        let down = |i: usize| world.hosts[i].transitions().filter(|t| t.0 >= start && t.1 == 14 && t.2 == Down).count();
-        assert_eq!((0..14).map(down).sum::<usize>(), 0, "only host {gateway} is reachable");
+        let down = |i: usize| {
+            world.hosts[i]
+                .transitions()
+                .filter(|t| t.0 >= start && t.1 == 14 && t.2 == Down)
+                .count()
+        };
+        assert_eq!(
+            (0..14).map(down).sum::<usize>(),
+            0,
+            "only host {gateway} is reachable"
+        );
     }
 }

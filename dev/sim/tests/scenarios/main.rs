@@ -4,9 +4,9 @@
 
 mod claims;
 mod clocks;
-mod performance;
 mod hosts;
 mod network;
+mod performance;
 mod security;
 mod zones;
 
@@ -32,7 +32,12 @@ fn cluster(seed: u64, n: usize) -> World {
 
 /// Counts how often any node has marked a member as down.
 fn down_reports(world: &World) -> usize {
-    world.hosts.iter().flat_map(peermon_sim::Host::transitions).filter(|t| t.2 == Down).count()
+    world
+        .hosts
+        .iter()
+        .flat_map(peermon_sim::Host::transitions)
+        .filter(|t| t.2 == Down)
+        .count()
 }
 
 /// Counts how often any node has marked a member as suspect.
@@ -42,5 +47,9 @@ fn suspect_reports(world: &World) -> usize {
 
 /// Returns the value of the named counter.
 fn counter(node: &peermon_node::Node, name: &str) -> u64 {
-    node.counters().into_iter().find(|c| c.0 == name).expect("the counter exists").1
+    node.counters()
+        .into_iter()
+        .find(|c| c.0 == name)
+        .expect("the counter exists")
+        .1
 }

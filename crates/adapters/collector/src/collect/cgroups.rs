@@ -2,15 +2,15 @@
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::metrics::{metrics, push, push_instance, push_instance_opt};
 use crate::file::read_bounded;
 use crate::limits::{CGROUP_ENTRIES_MAX, CGROUP_NAME_BYTES_MAX, CGROUPS_MAX, FILE_BYTES_MAX};
+use crate::metrics::{metrics, push, push_instance, push_instance_opt};
 use crate::rate::{RateTracker, per_second};
 use crate::root::Root;
 use crate::sysfs::read_u64;
 use crate::text::{Text, split_fields};
 use peermon_model::Unit::{Bytes, Count, Seconds};
-use peermon_model::{Metric, Instant, Sample};
+use peermon_model::{Instant, Metric, Sample};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -38,7 +38,10 @@ struct Cgroups {
 }
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
-    Box::new(Cgroups { root: setup.root.clone(), previous: BTreeMap::new() })
+    Box::new(Cgroups {
+        root: setup.root.clone(),
+        previous: BTreeMap::new(),
+    })
 }
 
 impl Collector for Cgroups {
@@ -47,7 +50,11 @@ impl Collector for Cgroups {
         let hierarchy = Hierarchy::detect(root);
         let mut groups = hierarchy.groups();
         if !groups.is_empty() {
-            push(out, NOT_SHOWN, groups.len().saturating_sub(CGROUPS_MAX) as u64);
+            push(
+                out,
+                NOT_SHOWN,
+                groups.len().saturating_sub(CGROUPS_MAX) as u64,
+            );
         }
 
         groups.truncate(CGROUPS_MAX);
@@ -55,19 +62,35 @@ impl Collector for Cgroups {
 
         for group in groups {
             let usage = hierarchy.read(&group, out)?;
-            usage
-                .nanoseconds
-                .into_iter()
-                .for_each(|ns| push_cpu_usage(previous.entry(Arc::clone(&group.name)).or_default(), &group, ns, round.now, out));
+            usage.nanoseconds.into_iter().for_each(|ns| {
+                push_cpu_usage(
+                    previous.entry(Arc::clone(&group.name)).or_default(),
+                    &group,
+                    ns,
+                    round.now,
+                    out,
+                )
+            });
         }
         Ok(())
     }
 }
 
-fn push_cpu_usage(previous: &mut RateTracker<u64>, group: &Group, nanoseconds: u64, now: Instant, out: &mut Vec<Sample>) {
+fn push_cpu_usage(
+    previous: &mut RateTracker<u64>,
+    group: &Group,
+    nanoseconds: u64,
+    now: Instant,
+    out: &mut Vec<Sample>,
+) {
     push_instance(out, CPU, &group.name, nanoseconds as f64 / 1e9);
     if let Some((seconds, old)) = previous.replace(now, nanoseconds) {
-        push_instance_opt(out, CPU_USED, &group.name, per_second(old, nanoseconds, seconds).map(|n| n / 1e9));
+        push_instance_opt(
+            out,
+            CPU_USED,
+            &group.name,
+            per_second(old, nanoseconds, seconds).map(|n| n / 1e9),
+        );
     }
 }
 
@@ -94,27 +117,45 @@ struct Usage {
 impl Hierarchy {
     fn detect(root: &Root) -> Hierarchy {
         let base = root.path("sys/fs/cgroup");
-        if base.join("cgroup.controllers").exists() { Hierarchy::V2(base) } else { Hierarchy::V1(base) }
+        if base.join("cgroup.controllers").exists() {
+            Hierarchy::V2(base)
+        } else {
+            Hierarchy::V1(base)
+        }
     }
 
     /// Returns the top-level cgroups followed by their children, each level sorted by path.
     fn groups(&self) -> Vec<Group> {
         let roots = match self {
             Hierarchy::V2(base) => vec![base.clone()],
-            Hierarchy::V1(base) => V1_CONTROLLERS.iter().map(|controller| base.join(controller)).collect(),
+            Hierarchy::V1(base) => V1_CONTROLLERS
+                .iter()
+                .map(|controller| base.join(controller))
+                .collect(),
         };
         let children = |paths: &BTreeSet<PathBuf>| {
             let mut found = BTreeSet::new();
             for (root, path) in roots.iter().flat_map(|r| paths.iter().map(move |p| (r, p))) {
                 let remaining = CGROUP_ENTRIES_MAX.saturating_sub(found.len());
-                found.extend(directories(&root.join(path)).take(remaining).map(|name| path.join(name)));
+                found.extend(
+                    directories(&root.join(path))
+                        .take(remaining)
+                        .map(|name| path.join(name)),
+                );
             }
             found
         };
 
         let first = children(&BTreeSet::from([PathBuf::new()]));
         let second = children(&first);
-        first.into_iter().chain(second).map(|path| Group { name: instance_name(&path), path }).collect()
+        first
+            .into_iter()
+            .chain(second)
+            .map(|path| Group {
+                name: instance_name(&path),
+                path,
+            })
+            .collect()
     }
 
     fn read(&self, group: &Group, out: &mut Vec<Sample>) -> Result<Usage, CollectError> {
@@ -127,7 +168,9 @@ impl Hierarchy {
 
 fn directories(dir: &Path) -> impl Iterator<Item = std::ffi::OsString> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    entries.filter(|e| e.file_type().is_ok_and(|t| t.is_dir())).map(|e| e.file_name())
+    entries
+        .filter(|e| e.file_type().is_ok_and(|t| t.is_dir()))
+        .map(|e| e.file_name())
 }
 
 /// Converts a cgroup path to a name, replacing `/` with `:` and shortening container IDs to 12
@@ -159,10 +202,18 @@ fn instance_name(path: &Path) -> Arc<str> {
 }
 
 /// Returns the values of `keys` from a file of `key value` lines.
-fn read_keyed<const N: usize>(path: &Path, keys: [&str; N]) -> Result<[Option<u64>; N], CollectError> {
+fn read_keyed<const N: usize>(
+    path: &Path,
+    keys: [&str; N],
+) -> Result<[Option<u64>; N], CollectError> {
     let mut values = [None; N];
-    let Some(bytes) = read_file(path)? else { return Ok(values) };
-    let text = Text { file: path, bytes: &bytes };
+    let Some(bytes) = read_file(path)? else {
+        return Ok(values);
+    };
+    let text = Text {
+        file: path,
+        bytes: &bytes,
+    };
     for line in text.lines() {
         let mut fields = split_fields(line);
         let key = fields.next().unwrap_or_default();
@@ -176,7 +227,11 @@ fn read_keyed<const N: usize>(path: &Path, keys: [&str; N]) -> Result<[Option<u6
 /// Reads a cgroup file. Returns `None` if the cgroup was removed or permission is denied.
 fn read_file(path: &Path) -> Result<Option<Vec<u8>>, CollectError> {
     match read_bounded(path, FILE_BYTES_MAX) {
-        Err(CollectError::Read { cause, .. }) if cause.kind() == std::io::ErrorKind::PermissionDenied => Ok(None),
+        Err(CollectError::Read { cause, .. })
+            if cause.kind() == std::io::ErrorKind::PermissionDenied =>
+        {
+            Ok(None)
+        }
         read => read,
     }
 }
@@ -186,17 +241,29 @@ fn read_v2(dir: &Path, name: &Arc<str>, out: &mut Vec<Sample>) -> Result<Usage, 
     push_instance_opt(out, THROTTLED, name, throttled.map(|t| t as f64 / 1e6));
     push_instance_opt(out, MEMORY, name, read_u64(&dir.join("memory.current"))?);
     // The file contains "max" if there is no limit.
-    push_instance_opt(out, MEMORY_MAX, name, read_u64(&dir.join("memory.max")).unwrap_or(None));
+    push_instance_opt(
+        out,
+        MEMORY_MAX,
+        name,
+        read_u64(&dir.join("memory.max")).unwrap_or(None),
+    );
     let [kills] = read_keyed(&dir.join("memory.events"), ["oom_kill"])?;
     push_instance_opt(out, KILLS, name, kills);
 
     let path = dir.join("io.stat");
     if let Some(bytes) = read_file(&path)? {
         // Format: `8:0 rbytes=1 wbytes=2 rios=3 ...`
-        let text = Text { file: &path, bytes: &bytes };
+        let text = Text {
+            file: &path,
+            bytes: &bytes,
+        };
         for (key, metric) in [("rbytes=", READ), ("wbytes=", WRITTEN)] {
             let mut sum = 0_u64;
-            for field in text.lines().flat_map(split_fields).filter_map(|w| w.strip_prefix(key.as_bytes())) {
+            for field in text
+                .lines()
+                .flat_map(split_fields)
+                .filter_map(|w| w.strip_prefix(key.as_bytes()))
+            {
                 sum = sum.saturating_add(text.parse_u64(Some(field), key)?);
             }
             push_instance(out, metric, name, sum);
@@ -204,7 +271,9 @@ fn read_v2(dir: &Path, name: &Arc<str>, out: &mut Vec<Sample>) -> Result<Usage, 
     }
 
     push_instance_opt(out, PROCESSES, name, read_u64(&dir.join("pids.current"))?);
-    Ok(Usage { nanoseconds: usage.map(|u| u.saturating_mul(1000)) })
+    Ok(Usage {
+        nanoseconds: usage.map(|u| u.saturating_mul(1000)),
+    })
 }
 
 fn read_v1(base: &Path, group: &Group, out: &mut Vec<Sample>) -> Result<Usage, CollectError> {
@@ -212,26 +281,49 @@ fn read_v1(base: &Path, group: &Group, out: &mut Vec<Sample>) -> Result<Usage, C
     let file = |controller: &str, file: &str| base.join(controller).join(&group.path).join(file);
     let [throttled] = read_keyed(&file("cpu", "cpu.stat"), ["throttled_time"])?;
     push_instance_opt(out, THROTTLED, name, throttled.map(|t| t as f64 / 1e9));
-    push_instance_opt(out, MEMORY, name, read_u64(&file("memory", "memory.usage_in_bytes"))?);
-    push_instance_opt(out, MEMORY_MAX, name, read_u64(&file("memory", "memory.limit_in_bytes"))?.filter(|m| *m < NO_LIMIT));
+    push_instance_opt(
+        out,
+        MEMORY,
+        name,
+        read_u64(&file("memory", "memory.usage_in_bytes"))?,
+    );
+    push_instance_opt(
+        out,
+        MEMORY_MAX,
+        name,
+        read_u64(&file("memory", "memory.limit_in_bytes"))?.filter(|m| *m < NO_LIMIT),
+    );
     let [kills] = read_keyed(&file("memory", "memory.oom_control"), ["oom_kill"])?;
     push_instance_opt(out, KILLS, name, kills);
 
     let path = file("blkio", "blkio.throttle.io_service_bytes_recursive");
     if let Some(bytes) = read_file(&path)? {
         // Format: `8:0 Read 1`
-        let text = Text { file: &path, bytes: &bytes };
+        let text = Text {
+            file: &path,
+            bytes: &bytes,
+        };
         for (key, metric) in [("Read", READ), ("Write", WRITTEN)] {
             let mut sum = 0_u64;
-            for line in text.lines().filter(|l| split_fields(l).nth(1) == Some(key.as_bytes())) {
+            for line in text
+                .lines()
+                .filter(|l| split_fields(l).nth(1) == Some(key.as_bytes()))
+            {
                 sum = sum.saturating_add(text.parse_u64(split_fields(line).nth(2), key)?);
             }
             push_instance(out, metric, name, sum);
         }
     }
 
-    push_instance_opt(out, PROCESSES, name, read_u64(&file("pids", "pids.current"))?);
-    Ok(Usage { nanoseconds: read_u64(&file("cpuacct", "cpuacct.usage"))? })
+    push_instance_opt(
+        out,
+        PROCESSES,
+        name,
+        read_u64(&file("pids", "pids.current"))?,
+    );
+    Ok(Usage {
+        nanoseconds: read_u64(&file("cpuacct", "cpuacct.usage"))?,
+    })
 }
 
 #[cfg(test)]
@@ -242,8 +334,14 @@ mod tests {
     fn instance_names_are_shortened() {
         let long = "0123456789abcdef".repeat(4);
         for (path, name) in [
-            ("system.slice/ssh.service", "system.slice:ssh.service".to_string()),
-            (&format!("system.slice/docker-{long}.scope"), "system.slice:docker-0123456789ab.scope".into()),
+            (
+                "system.slice/ssh.service",
+                "system.slice:ssh.service".to_string(),
+            ),
+            (
+                &format!("system.slice/docker-{long}.scope"),
+                "system.slice:docker-0123456789ab.scope".into(),
+            ),
             (&format!("docker/{long}"), "docker:0123456789ab".into()),
             (&"x".repeat(99), "x".repeat(CGROUP_NAME_BYTES_MAX)),
             (&"é".repeat(99), "é".repeat(CGROUP_NAME_BYTES_MAX / 2)),

@@ -2,12 +2,12 @@
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::metrics::{metrics, push, push_instance};
 use crate::limits::{CLOCKS_CPUS_MAX, CLOCKS_TIME_PER_ROUND};
+use crate::metrics::{metrics, push, push_instance};
 use crate::root::Root;
 use crate::sysfs::{numbered_entries, read_u64};
 use peermon_model::Unit::{Count, Hertz};
-use peermon_model::{Metric, Instant, Sample};
+use peermon_model::{Instant, Metric, Sample};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -62,7 +62,10 @@ pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
 impl Collector for Clocks {
     fn collect(&mut self, round: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
         let mut result = Ok(());
-        if self.scan_started.is_none_or(|at| round.now.since(at) >= round.interval) {
+        if self
+            .scan_started
+            .is_none_or(|at| round.now.since(at) >= round.interval)
+        {
             self.scan_started = Some(round.now);
             self.start_scan();
         }
@@ -80,17 +83,31 @@ impl Clocks {
     /// Lists the CPUs and restarts the scan.
     fn start_scan(&mut self) {
         let mut cores = BTreeSet::new();
-        let dirs = numbered_entries(&self.root.path("sys/devices/system/cpu"), "cpu", CLOCKS_CPUS_MAX);
+        let dirs = numbered_entries(
+            &self.root.path("sys/devices/system/cpu"),
+            "cpu",
+            CLOCKS_CPUS_MAX,
+        );
         let cpus = dirs.into_iter().filter_map(|(number, dir)| {
             let throttles = dir.join("thermal_throttle").exists();
             let id = |file: &str| read_u64(&dir.join("topology").join(file)).ok().flatten();
-            let core = throttles.then(|| Some((id("physical_package_id")?, id("core_id")?))).flatten();
+            let core = throttles
+                .then(|| Some((id("physical_package_id")?, id("core_id")?)))
+                .flatten();
             let core = core.filter(|c| cores.insert(*c));
-            (core.is_some() || dir.join("cpufreq").exists()).then(|| Cpu { name: number.to_string().into(), dir, core })
+            (core.is_some() || dir.join("cpufreq").exists()).then(|| Cpu {
+                name: number.to_string().into(),
+                dir,
+                core,
+            })
         });
 
         let old = std::mem::replace(&mut self.cpus, cpus.collect());
-        if old.iter().map(|cpu| &cpu.name).ne(self.cpus.iter().map(|cpu| &cpu.name)) {
+        if old
+            .iter()
+            .map(|cpu| &cpu.name)
+            .ne(self.cpus.iter().map(|cpu| &cpu.name))
+        {
             self.samples = self.cpus.iter().map(|_| Vec::new()).collect();
         }
         self.next = 0;
@@ -119,40 +136,74 @@ impl Clocks {
     fn update_totals(&mut self) {
         self.totals.clear();
         let all = || self.samples.iter().flatten();
-        let frequencies: Vec<f64> = all().filter(|s| std::ptr::eq(s.metric, FREQUENCY)).map(|s| s.value).collect();
+        let frequencies: Vec<f64> = all()
+            .filter(|s| std::ptr::eq(s.metric, FREQUENCY))
+            .map(|s| s.value)
+            .collect();
         if !frequencies.is_empty() {
-            push(&mut self.totals, FREQUENCY_MEAN, frequencies.iter().sum::<f64>() / frequencies.len() as f64);
+            push(
+                &mut self.totals,
+                FREQUENCY_MEAN,
+                frequencies.iter().sum::<f64>() / frequencies.len() as f64,
+            );
         }
 
-        let cores: Vec<f64> = all().filter(|s| std::ptr::eq(s.metric, CORE_THROTTLES)).map(|s| s.value).collect();
+        let cores: Vec<f64> = all()
+            .filter(|s| std::ptr::eq(s.metric, CORE_THROTTLES))
+            .map(|s| s.value)
+            .collect();
         if !cores.is_empty() {
-            push(&mut self.totals, THROTTLES, cores.iter().sum::<f64>() + self.packages.values().sum::<u64>() as f64);
+            push(
+                &mut self.totals,
+                THROTTLES,
+                cores.iter().sum::<f64>() + self.packages.values().sum::<u64>() as f64,
+            );
         }
 
         for (package, n) in &self.packages {
-            push_instance(&mut self.totals, PACKAGE_THROTTLES, &package.to_string().into(), *n);
+            push_instance(
+                &mut self.totals,
+                PACKAGE_THROTTLES,
+                &package.to_string().into(),
+                *n,
+            );
         }
     }
 }
 
 impl Cpu {
-    fn read(&self, out: &mut Vec<Sample>, packages: &mut BTreeMap<u64, u64>) -> Result<(), CollectError> {
-        let frequencies = [("scaling_cur_freq", FREQUENCY), ("scaling_min_freq", FREQUENCY_MIN), ("scaling_max_freq", FREQUENCY_MAX)];
+    fn read(
+        &self,
+        out: &mut Vec<Sample>,
+        packages: &mut BTreeMap<u64, u64>,
+    ) -> Result<(), CollectError> {
+        let frequencies = [
+            ("scaling_cur_freq", FREQUENCY),
+            ("scaling_min_freq", FREQUENCY_MIN),
+            ("scaling_max_freq", FREQUENCY_MAX),
+        ];
         for (file, metric) in frequencies {
             let path = self.dir.join("cpufreq").join(file);
             // The file contains "<unknown>" if the driver cannot measure the frequency.
-            let kilohertz = if metric == FREQUENCY { read_u64(&path).unwrap_or(None) } else { read_u64(&path)? };
+            let kilohertz = if metric == FREQUENCY {
+                read_u64(&path).unwrap_or(None)
+            } else {
+                read_u64(&path)?
+            };
             if let Some(k) = kilohertz {
                 push_instance(out, metric, &self.name, k as f64 * 1e3);
             }
         }
 
-        let Some((package, core)) = self.core else { return Ok(()) };
+        let Some((package, core)) = self.core else {
+            return Ok(());
+        };
         let throttles = |file: &str| read_throttle_count(&self.dir, file);
         if let Some(n) = throttles("core_throttle_count")? {
             push_instance(out, CORE_THROTTLES, &format!("{package}-{core}").into(), n);
             if let Some(sample) = out.last_mut() {
-                sample.labels = Some([("core", core.to_string()), ("package", package.to_string())].into());
+                sample.labels =
+                    Some([("core", core.to_string()), ("package", package.to_string())].into());
             }
         }
 

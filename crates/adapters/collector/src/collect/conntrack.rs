@@ -2,8 +2,8 @@
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::metrics::{metrics, push};
 use crate::file::PolledFile;
+use crate::metrics::{metrics, push};
 use crate::text::split_fields;
 use peermon_model::Unit::{Count, Ratio};
 use peermon_model::{Metric, Sample};
@@ -21,16 +21,23 @@ struct Conntrack {
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
     let file = |name: &str| setup.polled_file(&format!("proc/sys/net/netfilter/{name}"));
-    Box::new(Conntrack { count: file("nf_conntrack_count"), limit: file("nf_conntrack_max") })
+    Box::new(Conntrack {
+        count: file("nf_conntrack_count"),
+        limit: file("nf_conntrack_max"),
+    })
 }
 
 impl Collector for Conntrack {
     fn collect(&mut self, _: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
-        let Some(text) = self.count.read_optional()? else { return Ok(()) };
+        let Some(text) = self.count.read_optional()? else {
+            return Ok(());
+        };
         let count = text.parse_u64(split_fields(text.bytes).next(), "the entry count")?;
         push(out, ENTRIES, count);
 
-        let Some(text) = self.limit.read_optional()? else { return Ok(()) };
+        let Some(text) = self.limit.read_optional()? else {
+            return Ok(());
+        };
         let limit = text.parse_u64(split_fields(text.bytes).next(), "the entry limit")?;
         push(out, LIMIT, limit);
         if limit > 0 {

@@ -6,7 +6,7 @@ use crate::metrics::{metrics, push, push_instance, push_opt, vital};
 use crate::rate::RateTracker;
 use crate::text::{Text, lossy_str, split_fields};
 use peermon_model::Unit::{Ratio, Seconds};
-use peermon_model::{Metric, Instant, Sample};
+use peermon_model::{Instant, Metric, Sample};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,17 +32,35 @@ metrics! {
     CPU_GUEST_NICE = &guest("cpu.{}.guest_nice.seconds", "Time the CPU spent running low-priority guests. Included in nice time.", &[("mode", "nice")]);
 }
 
-const fn mode(name: &'static str, help: &'static str, labels: &'static [(&'static str, &'static str)]) -> Metric {
+const fn mode(
+    name: &'static str,
+    help: &'static str,
+    labels: &'static [(&'static str, &'static str)],
+) -> Metric {
     Metric::counter(name, Seconds, help).prom("node_cpu_seconds_total", "cpu", labels)
 }
 
-const fn guest(name: &'static str, help: &'static str, labels: &'static [(&'static str, &'static str)]) -> Metric {
+const fn guest(
+    name: &'static str,
+    help: &'static str,
+    labels: &'static [(&'static str, &'static str)],
+) -> Metric {
     Metric::counter(name, Seconds, help).prom("node_cpu_guest_seconds_total", "cpu", labels)
 }
 
 /// Metrics in the column order of a `cpu` line in `/proc/stat`.
-const MODES: [&&Metric; 10] =
-    [&CPU_USER, &CPU_NICE, &CPU_SYSTEM, &CPU_IDLE, &CPU_IOWAIT, &CPU_IRQ, &CPU_SOFTIRQ, &CPU_STEAL, &CPU_GUEST, &CPU_GUEST_NICE];
+const MODES: [&&Metric; 10] = [
+    &CPU_USER,
+    &CPU_NICE,
+    &CPU_SYSTEM,
+    &CPU_IDLE,
+    &CPU_IOWAIT,
+    &CPU_IRQ,
+    &CPU_SOFTIRQ,
+    &CPU_STEAL,
+    &CPU_GUEST,
+    &CPU_GUEST_NICE,
+];
 /// Number of required columns. Old kernels lack steal and guest time.
 const MODES_MIN: usize = 7;
 
@@ -87,14 +105,21 @@ impl Collector for Cpu {
 
         let mut index = 0;
         for line in text.lines() {
-            let Some(id) = line.strip_prefix(b"cpu") else { break };
+            let Some(id) = line.strip_prefix(b"cpu") else {
+                break;
+            };
             let times = parse_times(&text, line)?;
             if id.first().is_some_and(u8::is_ascii_whitespace) {
                 if let Some((_, old)) = self.previous.replace(round.now, times) {
                     self.push_totals(round.now, ratios(&old, &times), out);
                 }
             } else {
-                self.push_cpu(index, split_fields(id).next().unwrap_or_default(), times, out);
+                self.push_cpu(
+                    index,
+                    split_fields(id).next().unwrap_or_default(),
+                    times,
+                    out,
+                );
                 index += 1;
             }
         }
@@ -119,7 +144,11 @@ impl Cpu {
 
     fn push_cpu(&mut self, index: usize, id: &[u8], times: Times, out: &mut Vec<Sample>) {
         // CPU hotplug can add or remove lines in the middle of the list.
-        if self.cpus.get(index).is_none_or(|(known, _)| known.as_bytes() != id) {
+        if self
+            .cpus
+            .get(index)
+            .is_none_or(|(known, _)| known.as_bytes() != id)
+        {
             self.cpus.truncate(index);
             self.cpus.push((lossy_str(id).into(), times));
         }
@@ -186,7 +215,10 @@ struct WindowedMax {
 
 impl WindowedMax {
     fn new(window: Duration) -> Self {
-        WindowedMax { window, buckets: std::collections::VecDeque::new() }
+        WindowedMax {
+            window,
+            buckets: std::collections::VecDeque::new(),
+        }
     }
 
     fn add(&mut self, now: Instant, value: f64) {
@@ -222,7 +254,10 @@ mod tests {
 
     #[test]
     fn hotplug_counter_reset_is_not_reported_as_busy() {
-        let at = |system, idle| Times { ticks: [133, 0, system, idle, 40, 6, 6, 21, 0, 0], count: 10 };
+        let at = |system, idle| Times {
+            ticks: [133, 0, system, idle, 40, 6, 6, 21, 0, 0],
+            count: 10,
+        };
         assert!(ratios(&at(177, 226_681), &at(178, 114_431)).is_none());
         assert!(ratios(&at(177, 226_681), &at(277, 226_680)).is_some_and(|s| s.busy == 1.0));
     }

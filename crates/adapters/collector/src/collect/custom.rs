@@ -1,12 +1,12 @@
 //! Custom metrics, each read from a file that contains one number.
 
 use super::{Collector, Round, Setup};
-use crate::metrics::push;
 use crate::limits::{CUSTOM_VALUES_MAX, VALUE_FILE_BYTES_MAX};
+use crate::metrics::push;
 use crate::text::{Text, split_fields};
 use crate::{CollectError, ConfigError};
 use peermon_model::limits::METRIC_NAME_BYTES_MAX;
-use peermon_model::{Metric, Kind, Sample, Unit};
+use peermon_model::{Kind, Metric, Sample, Unit};
 use rustix::fs::{FileType, Mode, OFlags};
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
@@ -28,14 +28,30 @@ impl CustomMetric {
     ///
     /// Returns an error if `file` is relative, or if `name` is too long, belongs to a built-in
     /// metric, or is not made of dot-separated segments of `a-z`, `0-9` and `_`.
-    pub fn new(name: &str, unit: Unit, help: &str, file: &Path, factor: f64) -> Result<Self, ConfigError> {
+    pub fn new(
+        name: &str,
+        unit: Unit,
+        help: &str,
+        file: &Path,
+        factor: f64,
+    ) -> Result<Self, ConfigError> {
         if let Some(reason) = name_error(name) {
-            return Err(ConfigError::CustomName { given: name.chars().take(80).collect(), reason });
+            return Err(ConfigError::CustomName {
+                given: name.chars().take(80).collect(),
+                reason,
+            });
         }
         if !file.is_absolute() {
-            return Err(ConfigError::CustomFile { name: name.into(), given: file.display().to_string() });
+            return Err(ConfigError::CustomFile {
+                name: name.into(),
+                given: file.display().to_string(),
+            });
         }
-        Ok(CustomMetric { metric: intern(name, unit, help), file: file.to_path_buf(), factor })
+        Ok(CustomMetric {
+            metric: intern(name, unit, help),
+            file: file.to_path_buf(),
+            factor,
+        })
     }
 
     /// Returns the metric's registry entry.
@@ -46,7 +62,11 @@ impl CustomMetric {
 
 /// Returns the reason why `name` is invalid, if it is.
 fn name_error(name: &str) -> Option<&'static str> {
-    let is_segment = |w: &str| !w.is_empty() && w.bytes().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'_'));
+    let is_segment = |w: &str| {
+        !w.is_empty()
+            && w.bytes()
+                .all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'_'))
+    };
     if name.len() > METRIC_NAME_BYTES_MAX {
         return Some("names are limited to 64 bytes");
     }
@@ -55,16 +75,20 @@ fn name_error(name: &str) -> Option<&'static str> {
     }
 
     let registry = peermon_model::Registry::new(super::metric_lists());
-    registry.iter().any(|a| matches(&a.name, name)).then_some("a built-in metric already has this name")
+    registry
+        .iter()
+        .any(|a| matches(&a.name, name))
+        .then_some("a built-in metric already has this name")
 }
 
 /// Returns whether `name` matches `pattern`, in which `{}` stands for a non-empty instance name.
 pub(crate) fn matches(pattern: &str, name: &str) -> bool {
     match pattern.split_once("{}") {
         None => pattern == name,
-        Some((before, after)) => {
-            name.strip_prefix(before).and_then(|rest| rest.strip_suffix(after)).is_some_and(|instance| !instance.is_empty())
-        }
+        Some((before, after)) => name
+            .strip_prefix(before)
+            .and_then(|rest| rest.strip_suffix(after))
+            .is_some_and(|instance| !instance.is_empty()),
     }
 }
 
@@ -72,8 +96,13 @@ pub(crate) fn matches(pattern: &str, name: &str) -> bool {
 /// does not leak memory.
 fn intern(name: &str, unit: Unit, help: &str) -> &'static Metric {
     static INTERNED: Mutex<Vec<&'static Metric>> = Mutex::new(Vec::new());
-    let new =
-        Metric { name: Cow::Owned(name.into()), unit, kind: Kind::Gauge, help: Cow::Owned(help.into()), prometheus: None };
+    let new = Metric {
+        name: Cow::Owned(name.into()),
+        unit,
+        kind: Kind::Gauge,
+        help: Cow::Owned(help.into()),
+        prometheus: None,
+    };
     let mut interned = INTERNED.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(existing) = interned.iter().find(|a| ***a == new) {
         return existing;
@@ -87,7 +116,10 @@ fn intern(name: &str, unit: Unit, help: &str) -> &'static Metric {
 /// Checks the number of custom metrics against [`CUSTOM_VALUES_MAX`].
 pub(crate) fn check_count(values: &[CustomMetric]) -> Result<(), ConfigError> {
     match values.len() {
-        given if given > CUSTOM_VALUES_MAX => Err(ConfigError::TooManyCustom { given, max: CUSTOM_VALUES_MAX }),
+        given if given > CUSTOM_VALUES_MAX => Err(ConfigError::TooManyCustom {
+            given,
+            max: CUSTOM_VALUES_MAX,
+        }),
         _ => Ok(()),
     }
 }
@@ -95,8 +127,19 @@ pub(crate) fn check_count(values: &[CustomMetric]) -> Result<(), ConfigError> {
 struct Custom(Vec<(CustomMetric, PathBuf)>);
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
-    let resolve = |v: &CustomMetric| setup.root.path("").join(v.file.strip_prefix("/").unwrap_or(&v.file));
-    Box::new(Custom(setup.custom.iter().map(|v| (v.clone(), resolve(v))).collect()))
+    let resolve = |v: &CustomMetric| {
+        setup
+            .root
+            .path("")
+            .join(v.file.strip_prefix("/").unwrap_or(&v.file))
+    };
+    Box::new(Custom(
+        setup
+            .custom
+            .iter()
+            .map(|v| (v.clone(), resolve(v)))
+            .collect(),
+    ))
 }
 
 impl Collector for Custom {
@@ -115,15 +158,26 @@ impl Collector for Custom {
 /// Reads the first number in a file. FIFOs and terminals are rejected because they could block.
 fn read(path: &Path) -> Result<f64, CollectError> {
     let read_error = |e: rustix::io::Errno| CollectError::read(path, e.into());
-    let file = rustix::fs::open(path, OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK, Mode::empty()).map_err(read_error)?;
+    let file = rustix::fs::open(
+        path,
+        OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK,
+        Mode::empty(),
+    )
+    .map_err(read_error)?;
     let stat = rustix::fs::fstat(&file).map_err(read_error)?;
     if FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile {
-        return Err(CollectError::Other(format!("cannot read a custom metric from {}: not a regular file", path.display())));
+        return Err(CollectError::Other(format!(
+            "cannot read a custom metric from {}: not a regular file",
+            path.display()
+        )));
     }
 
     let mut bytes = [0; VALUE_FILE_BYTES_MAX];
     let length = rustix::io::pread(&file, &mut bytes, 0).map_err(read_error)?;
-    let text = Text { file: path, bytes: &bytes[..length] };
+    let text = Text {
+        file: path,
+        bytes: &bytes[..length],
+    };
     text.parse_f64(split_fields(text.bytes).next(), "the first field")
 }
 
@@ -132,7 +186,13 @@ mod tests {
     use super::*;
 
     fn new(name: &str, file: &str) -> Result<CustomMetric, ConfigError> {
-        CustomMetric::new(name, Unit::Celsius, "Ambient temperature.", Path::new(file), 0.001)
+        CustomMetric::new(
+            name,
+            Unit::Celsius,
+            "Ambient temperature.",
+            Path::new(file),
+            0.001,
+        )
     }
 
     #[test]
@@ -151,12 +211,18 @@ mod tests {
         ] {
             assert_eq!(new(name, "/x").is_ok(), valid, "{name}");
         }
-        assert!(matches!(new("room.temperature", "x"), Err(ConfigError::CustomFile { .. })));
+        assert!(matches!(
+            new("room.temperature", "x"),
+            Err(ConfigError::CustomFile { .. })
+        ));
     }
 
     #[test]
     fn identical_definitions_are_interned() {
-        let (a, b) = (new("room.kept", "/x").expect("valid metric"), new("room.kept", "/y").expect("valid metric"));
+        let (a, b) = (
+            new("room.kept", "/x").expect("valid metric"),
+            new("room.kept", "/y").expect("valid metric"),
+        );
         assert!(std::ptr::eq(a.metric, b.metric));
     }
 }

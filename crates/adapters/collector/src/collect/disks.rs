@@ -2,9 +2,9 @@
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::metrics::{metrics, push, push_instance, push_instance_opt, vital};
 use crate::file::PolledFile;
 use crate::limits::DISKS_MAX;
+use crate::metrics::{metrics, push, push_instance, push_instance_opt, vital};
 use crate::rate::{RateTracker, max_opt, per_second, time_ratio};
 use crate::root::Root;
 use crate::text::{Text, lossy_str, split_fields};
@@ -35,7 +35,12 @@ metrics! {
     FLUSHES = &counter("disk.{}.flush.ops", Count, "Flushes completed.", "node_disk_flush_requests_total");
 }
 
-const fn counter(name: &'static str, unit: peermon_model::Unit, help: &'static str, prometheus: &'static str) -> Metric {
+const fn counter(
+    name: &'static str,
+    unit: peermon_model::Unit,
+    help: &'static str,
+    prometheus: &'static str,
+) -> Metric {
     Metric::counter(name, unit, help).prom(prometheus, "device", &[])
 }
 
@@ -92,20 +97,36 @@ enum DeviceKind {
 }
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
-    Box::new(Disks { file: setup.polled_file("proc/diskstats"), root: setup.root.clone(), devices: Vec::new() })
+    Box::new(Disks {
+        file: setup.polled_file("proc/diskstats"),
+        root: setup.root.clone(),
+        devices: Vec::new(),
+    })
 }
 
 impl Collector for Disks {
     fn collect(&mut self, round: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
-        let Some(text) = self.file.read_optional()? else { return Ok(()) };
+        let Some(text) = self.file.read_optional()? else {
+            return Ok(());
+        };
         let mut busiest: Option<f64> = None;
         for (index, line) in text.lines().take(DISKS_MAX).enumerate() {
             let mut fields = split_fields(line).skip(2);
-            let Some(id) = fields.next() else { return Err(text.parse_error(Some(line), "a line", "device statistics")) };
-            if self.devices.get(index).is_none_or(|d| d.name.as_bytes() != id) {
+            let Some(id) = fields.next() else {
+                return Err(text.parse_error(Some(line), "a line", "device statistics"));
+            };
+            if self
+                .devices
+                .get(index)
+                .is_none_or(|d| d.name.as_bytes() != id)
+            {
                 self.devices.truncate(index);
                 let id = lossy_str(id);
-                self.devices.push(Device { kind: classify(&self.root, &id), name: id.into(), previous: RateTracker::default() });
+                self.devices.push(Device {
+                    kind: classify(&self.root, &id),
+                    name: id.into(),
+                    previous: RateTracker::default(),
+                });
             }
 
             let device = &mut self.devices[index];
@@ -119,7 +140,9 @@ impl Collector for Disks {
             }
 
             let new = RATE_COLUMNS.map(|c| columns[c]);
-            let Some((seconds, old)) = device.previous.replace(round.now, new) else { continue };
+            let Some((seconds, old)) = device.previous.replace(round.now, new) else {
+                continue;
+            };
             let busy = device.push_rates(&old, &new, seconds, out);
             if device.kind == DeviceKind::Disk {
                 busiest = max_opt(busiest, busy);
@@ -133,11 +156,27 @@ impl Collector for Disks {
 
 impl Device {
     /// Appends the rates over `seconds` and returns the fraction of that time the device was busy.
-    fn push_rates(&self, old: &Counters, new: &Counters, seconds: f64, out: &mut Vec<Sample>) -> Option<f64> {
+    fn push_rates(
+        &self,
+        old: &Counters,
+        new: &Counters,
+        seconds: f64,
+        out: &mut Vec<Sample>,
+    ) -> Option<f64> {
         let rate = |i: usize| per_second(old[i], new[i], seconds);
         let busy = time_ratio(old[2] as f64 / 1e3, new[2] as f64 / 1e3, seconds);
-        push_instance_opt(out, READ_RATE, &self.name, rate(0).map(|s| s * SECTOR_BYTES));
-        push_instance_opt(out, WRITE_RATE, &self.name, rate(1).map(|s| s * SECTOR_BYTES));
+        push_instance_opt(
+            out,
+            READ_RATE,
+            &self.name,
+            rate(0).map(|s| s * SECTOR_BYTES),
+        );
+        push_instance_opt(
+            out,
+            WRITE_RATE,
+            &self.name,
+            rate(1).map(|s| s * SECTOR_BYTES),
+        );
         push_instance_opt(out, BUSY, &self.name, busy);
         push_instance_opt(out, READS_RATE, &self.name, rate(3));
         push_instance_opt(out, WRITES_RATE, &self.name, rate(4));
@@ -149,7 +188,9 @@ impl Device {
 /// Returns the mean latency in seconds, or `None` if no request completed or a counter was reset.
 fn latency(old: &Counters, new: &Counters) -> Option<f64> {
     let delta = |i: usize| new[i].checked_sub(old[i]);
-    let completed = delta(3)?.checked_add(delta(4)?).filter(|completed| *completed > 0)?;
+    let completed = delta(3)?
+        .checked_add(delta(4)?)
+        .filter(|completed| *completed > 0)?;
     Some(delta(5)?.checked_add(delta(6)?)? as f64 / 1e3 / completed as f64)
 }
 
@@ -172,13 +213,20 @@ fn parse_columns<'a>(
 /// Classifies a device. Partitions are recognised by their absence from `/sys/block`, or by name if
 /// sysfs is unavailable.
 fn classify(root: &Root, device: &str) -> DeviceKind {
-    if ["loop", "ram", "zram", "fd", "sr", "nbd"].iter().any(|p| is_numbered(device, p)) {
+    if ["loop", "ram", "zram", "fd", "sr", "nbd"]
+        .iter()
+        .any(|p| is_numbered(device, p))
+    {
         return DeviceKind::Ignored;
     }
 
     let blocks = root.path("sys/block");
     // sysfs replaces `/` in device names with `!`.
-    let is_whole_device = if blocks.is_dir() { blocks.join(device.replace('/', "!")).exists() } else { !is_partition_name(device) };
+    let is_whole_device = if blocks.is_dir() {
+        blocks.join(device.replace('/', "!")).exists()
+    } else {
+        !is_partition_name(device)
+    };
     match is_whole_device {
         false => DeviceKind::Ignored,
         true if is_numbered(device, "dm-") || is_numbered(device, "md") => DeviceKind::Stacked,
@@ -187,7 +235,9 @@ fn classify(root: &Root, device: &str) -> DeviceKind {
 }
 
 fn is_numbered(device: &str, prefix: &str) -> bool {
-    device.strip_prefix(prefix).is_some_and(|n| !n.is_empty() && n.bytes().all(|b| b.is_ascii_digit()))
+    device
+        .strip_prefix(prefix)
+        .is_some_and(|n| !n.is_empty() && n.bytes().all(|b| b.is_ascii_digit()))
 }
 
 /// Returns whether the name has a form such as `sda1`, `nvme0n1p2` or `mmcblk0p1`.
@@ -198,7 +248,9 @@ fn is_partition_name(device: &str) -> bool {
     }
     match stem.strip_suffix('p') {
         Some(disk) => disk.ends_with(|c: char| c.is_ascii_digit()),
-        None => ["sd", "hd", "vd", "xvd"].iter().any(|p| stem.starts_with(p)),
+        None => ["sd", "hd", "vd", "xvd"]
+            .iter()
+            .any(|p| stem.starts_with(p)),
     }
 }
 
@@ -208,11 +260,20 @@ mod tests {
 
     #[test]
     fn latency_averages_completed_requests() {
-        let counters = |reads, writes, read_ms, write_ms| [0, 0, 0, reads, writes, read_ms, write_ms];
+        let counters =
+            |reads, writes, read_ms, write_ms| [0, 0, 0, reads, writes, read_ms, write_ms];
         let old = counters(10, 20, 100, 400);
-        assert_eq!(latency(&old, &counters(14, 26, 120, 480)), Some(0.01), "10 operations in 100 ms");
+        assert_eq!(
+            latency(&old, &counters(14, 26, 120, 480)),
+            Some(0.01),
+            "10 operations in 100 ms"
+        );
         assert_eq!(latency(&old, &old), None, "no completed requests");
-        assert_eq!(latency(&old, &counters(1, 30, 110, 500)), None, "counter reset");
+        assert_eq!(
+            latency(&old, &counters(1, 30, 110, 500)),
+            None,
+            "counter reset"
+        );
     }
 
     #[test]

@@ -2,9 +2,9 @@
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::metrics::{metrics, push_instance};
 use crate::file::read_trimmed;
 use crate::limits::DISKS_MAX;
+use crate::metrics::{metrics, push_instance};
 use crate::root::Root;
 use crate::sysfs::{entries, file_name, numbered_entries};
 use peermon_model::Unit::{Count, None as NoUnit, Ratio};
@@ -31,7 +31,10 @@ impl Collector for Drives {
         for (number, dir) in numbered_entries(&self.0.path("sys/class/nvme"), "nvme", DISKS_MAX) {
             read_nvme(&format!("nvme{number}").into(), &dir, out);
         }
-        entries(&self.0.path("sys/block")).iter().take(DISKS_MAX).for_each(|disk| read_scsi_or_mmc(disk, out));
+        entries(&self.0.path("sys/block"))
+            .iter()
+            .take(DISKS_MAX)
+            .for_each(|disk| read_scsi_or_mmc(disk, out));
         Ok(())
     }
 }
@@ -40,9 +43,18 @@ fn read_nvme(device: &Arc<str>, dir: &Path, out: &mut Vec<Sample>) {
     let read = |file: &str| read_trimmed(&dir.join(file)).unwrap_or_default();
     let state = read("state");
     push_instance(out, LIVE, device, state == "live");
-    let labels =
-        [("firmware_revision", read("firmware_rev")), ("model", read("model")), ("serial", read("serial")), ("state", state)];
-    out.push(Sample { metric: NVME_INFO, instance: Some(Arc::clone(device)), labels: Some(labels.into()), value: 1.0 });
+    let labels = [
+        ("firmware_revision", read("firmware_rev")),
+        ("model", read("model")),
+        ("serial", read("serial")),
+        ("state", state),
+    ];
+    out.push(Sample {
+        metric: NVME_INFO,
+        instance: Some(Arc::clone(device)),
+        labels: Some(labels.into()),
+        value: 1.0,
+    });
 }
 
 /// Appends samples for a SCSI, SATA or eMMC device. Other devices are ignored.
@@ -57,15 +69,26 @@ fn read_scsi_or_mmc(disk: &Path, out: &mut Vec<Sample>) {
     let read = |file: &str| read_trimmed(&disk.join("device").join(file));
     if scsi {
         let state = read("state");
-        state.into_iter().for_each(|s| push_instance(out, LIVE, &device, s == "running"));
+        state
+            .into_iter()
+            .for_each(|s| push_instance(out, LIVE, &device, s == "running"));
         for (file, metric) in [("ioerr_cnt", ERRORS), ("iotmo_cnt", TIMEOUTS)] {
-            read(file).and_then(|w| parse_hex(&w)).into_iter().for_each(|n| push_instance(out, metric, &device, n));
+            read(file)
+                .and_then(|w| parse_hex(&w))
+                .into_iter()
+                .for_each(|n| push_instance(out, metric, &device, n));
         }
     } else if let Some(estimates) = read("life_time") {
         // There is one estimate per cell type: 0x01 means up to 10% used, 0x0a up to 100%, 0x0b
         // exceeded, and 0 unknown.
-        let worst = estimates.split_whitespace().filter_map(parse_hex).filter(|n| (1..=11).contains(n)).max();
-        worst.into_iter().for_each(|n| push_instance(out, WORN, &device, (n as f64 / 10.0).min(1.0)));
+        let worst = estimates
+            .split_whitespace()
+            .filter_map(parse_hex)
+            .filter(|n| (1..=11).contains(n))
+            .max();
+        worst
+            .into_iter()
+            .for_each(|n| push_instance(out, WORN, &device, (n as f64 / 10.0).min(1.0)));
     }
 }
 

@@ -2,8 +2,8 @@
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::metrics::{metrics, push, push_instance};
 use crate::limits::MEMORY_CONTROLLERS_MAX;
+use crate::metrics::{metrics, push, push_instance};
 use crate::root::Root;
 use crate::sysfs::{numbered_entries, read_u64};
 use peermon_model::{Metric, Sample, Unit::Count};
@@ -28,11 +28,20 @@ impl Collector for Edac {
 }
 
 fn read(root: &Root, out: &mut Vec<Sample>) -> Result<(), CollectError> {
-    let controllers = numbered_entries(&root.path("sys/devices/system/edac/mc"), "mc", MEMORY_CONTROLLERS_MAX);
-    for (file, controller_metric, total_metric) in [("ce_count", CORRECTED, CORRECTED_ALL), ("ue_count", UNCORRECTED, UNCORRECTED_ALL)] {
+    let controllers = numbered_entries(
+        &root.path("sys/devices/system/edac/mc"),
+        "mc",
+        MEMORY_CONTROLLERS_MAX,
+    );
+    for (file, controller_metric, total_metric) in [
+        ("ce_count", CORRECTED, CORRECTED_ALL),
+        ("ue_count", UNCORRECTED, UNCORRECTED_ALL),
+    ] {
         let mut sum: Option<u64> = None;
         for (number, dir) in &controllers {
-            let Some(n) = read_u64(&dir.join(file))? else { continue };
+            let Some(n) = read_u64(&dir.join(file))? else {
+                continue;
+            };
             push_instance(out, controller_metric, &number.to_string().into(), n);
             sum = Some(sum.unwrap_or(0).saturating_add(n));
         }

@@ -3,9 +3,9 @@
 use super::temperature::chip_name;
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::metrics::{metrics, push_instance};
-use crate::file::{read_value, read_trimmed};
+use crate::file::{read_trimmed, read_value};
 use crate::limits::SENSORS_MAX;
+use crate::metrics::{metrics, push_instance};
 use crate::root::Root;
 use crate::sysfs::{entries, file_name, is_suspended};
 use crate::text::Text;
@@ -36,13 +36,23 @@ impl Collector for Fans {
 fn read_all(root: &Root, out: &mut Vec<Sample>) -> Result<(), CollectError> {
     let mut chips = entries(&root.path("sys/class/hwmon"));
     chips.retain(|chip| !is_suspended(&chip.join("device")));
-    let fans = chips.iter().flat_map(|chip| entries(chip).into_iter().filter_map(move |f| Some((chip, fan_name(&f)?))));
+    let fans = chips.iter().flat_map(|chip| {
+        entries(chip)
+            .into_iter()
+            .filter_map(move |f| Some((chip, fan_name(&f)?)))
+    });
 
     for (chip, fan) in fans.take(SENSORS_MAX) {
         let input = chip.join(format!("{fan}_input"));
         // Reading an unconnected fan fails with a driver-specific error.
-        let Ok(Some(bytes)) = read_value(&input) else { continue };
-        let rpm = Text { file: &input, bytes: &bytes }.parse_u64(Some(bytes.trim_ascii()), "the fan speed")?;
+        let Ok(Some(bytes)) = read_value(&input) else {
+            continue;
+        };
+        let rpm = Text {
+            file: &input,
+            bytes: &bytes,
+        }
+        .parse_u64(Some(bytes.trim_ascii()), "the fan speed")?;
 
         let instance: Arc<str> = format!("{}.{fan}", file_name(chip)).into();
         let labels: Arc<[_]> = [("chip", chip_name(chip)), ("sensor", fan.clone())].into();

@@ -5,16 +5,18 @@
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::metrics::{metrics, push, push_instance};
+use crate::executor::{NotRun, Outcome, TimeoutExecutor, Timeouts};
 use crate::file::PolledFile;
-use crate::executor::{TimeoutExecutor, NotRun, Outcome, Timeouts};
-use crate::limits::{FILE_SYSTEMS_MAX, HUNG_STATFS_LOCAL, HUNG_STATFS_MAX, STATFS_TIMEOUT, STATFS_BATCH_TIMEOUT};
-use crate::mounts::{mountinfo_to_mounts, is_automounted, is_read_only, server, unescape};
+use crate::limits::{
+    FILE_SYSTEMS_MAX, HUNG_STATFS_LOCAL, HUNG_STATFS_MAX, STATFS_BATCH_TIMEOUT, STATFS_TIMEOUT,
+};
+use crate::metrics::{metrics, push, push_instance};
+use crate::mounts::{is_automounted, is_read_only, mountinfo_to_mounts, server, unescape};
 use crate::rate::max_opt;
 use crate::root::{FileSystemSize, Root};
 use crate::text::split_fields;
 use peermon_model::Unit::{Bytes, Count, None as NoUnit, Ratio};
-use peermon_model::{Metric, Instant, Sample};
+use peermon_model::{Instant, Metric, Sample};
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsString;
 use std::io;
@@ -36,7 +38,12 @@ metrics! {
 }
 
 /// Declares a gauge whose samples carry the labels `device`, `fstype` and `mountpoint`.
-const fn gauge(name: &'static str, unit: peermon_model::Unit, help: &'static str, prometheus: &'static str) -> Metric {
+const fn gauge(
+    name: &'static str,
+    unit: peermon_model::Unit,
+    help: &'static str,
+    prometheus: &'static str,
+) -> Metric {
     Metric::gauge(name, unit, help).prom(prometheus, "", &[])
 }
 
@@ -67,12 +74,19 @@ const IGNORED_TYPES: &[&str] = &[
     "tracefs",
 ];
 /// Directories that contain only system and container mounts.
-const IGNORED_PREFIXES: &[&str] =
-    &["/dev", "/proc", "/sys", "/run/credentials", "/var/lib/docker", "/var/lib/containers/storage", "/run/docker"];
+const IGNORED_PREFIXES: &[&str] = &[
+    "/dev",
+    "/proc",
+    "/sys",
+    "/run/credentials",
+    "/var/lib/docker",
+    "/var/lib/containers/storage",
+    "/run/docker",
+];
 /// Network and cluster file systems, which can hang.
 const REMOTE_TYPES: &[&str] = &[
-    "9p", "afs", "beegfs", "ceph", "cifs", "fhgfs", "gfs2", "gpfs", "lustre", "ncpfs", "nfs", "nfs4", "ocfs2", "orangefs",
-    "pvfs2", "smb3", "virtiofs",
+    "9p", "afs", "beegfs", "ceph", "cifs", "fhgfs", "gfs2", "gpfs", "lustre", "ncpfs", "nfs",
+    "nfs4", "ocfs2", "orangefs", "pvfs2", "smb3", "virtiofs",
 ];
 
 type StatfsExecutor = TimeoutExecutor<usize, Arc<Mount>, Root, io::Result<FileSystemSize>>;
@@ -114,7 +128,11 @@ struct Mount {
 }
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
-    let timeouts = Timeouts { task: STATFS_TIMEOUT, total: STATFS_BATCH_TIMEOUT, stuck_max: HUNG_STATFS_MAX };
+    let timeouts = Timeouts {
+        task: STATFS_TIMEOUT,
+        total: STATFS_BATCH_TIMEOUT,
+        stuck_max: HUNG_STATFS_MAX,
+    };
     Box::new(FileSystems {
         mounts: setup.polled_file("proc/mounts"),
         init_mounts: setup.polled_file("proc/1/mounts"),
@@ -123,7 +141,11 @@ pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
         mounts_text: Vec::new(),
         init_mounts_text: Vec::new(),
         list: Vec::new(),
-        executor: TimeoutExecutor::new("peermon-statfs", |mount, root: &Root| root.statfs(&mount.mountpoint), timeouts),
+        executor: TimeoutExecutor::new(
+            "peermon-statfs",
+            |mount, root: &Root| root.statfs(&mount.mountpoint),
+            timeouts,
+        ),
         hung: Vec::new(),
         next_call: 0,
         sizes: HashMap::new(),
@@ -135,10 +157,18 @@ pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
 
 impl Collector for FileSystems {
     fn collect(&mut self, round: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
-        let recovered: HashSet<usize> = self.executor.take_recovered().into_iter().map(|(call, _)| call).collect();
+        let recovered: HashSet<usize> = self
+            .executor
+            .take_recovered()
+            .into_iter()
+            .map(|(call, _)| call)
+            .collect();
         self.hung.retain(|(call, _)| !recovered.contains(call));
 
-        if self.last_refresh.is_none_or(|at| round.now.since(at) >= round.interval) {
+        if self
+            .last_refresh
+            .is_none_or(|at| round.now.since(at) >= round.interval)
+        {
             self.last_refresh = Some(round.now);
             self.read_mounts()?;
             self.refresh();
@@ -146,10 +176,16 @@ impl Collector for FileSystems {
 
         out.extend_from_slice(&self.samples);
         push(out, HUNG, self.hung.len() as u64);
-        match self.executor.hung().zip(&self.hung).find(|((_, since), _)| *since > STATFS_TIMEOUT) {
+        match self
+            .executor
+            .hung()
+            .zip(&self.hung)
+            .find(|((_, since), _)| *since > STATFS_TIMEOUT)
+        {
             None => Ok(()),
             Some(((_, since), (_, mount))) => Err(CollectError::Other(format!(
-                "file system {} has not responded for {} s and is skipped until it does ({} unresponsive in total)",
+                "file system {} has not responded for {} s and is skipped until it does ({} \
+                 unresponsive in total)",
                 mount.mountpoint.display(),
                 since.as_secs(),
                 self.hung.len(),
@@ -163,13 +199,19 @@ impl FileSystems {
         let text = self.mounts.read()?;
         let init_mounts = match self.init_mounts.read_optional() {
             Ok(Some(init_mounts)) => init_mounts.bytes.to_vec(),
-            _ => self.mountinfo.read_optional().ok().flatten().map_or_else(Vec::new, |t| mountinfo_to_mounts(t.bytes)),
+            _ => self
+                .mountinfo
+                .read_optional()
+                .ok()
+                .flatten()
+                .map_or_else(Vec::new, |t| mountinfo_to_mounts(t.bytes)),
         };
 
         if text.bytes != self.mounts_text || init_mounts != self.init_mounts_text {
             self.mounts_text = text.bytes.to_vec();
             self.list = parse(text.bytes, &init_mounts);
-            self.sizes.retain(|instance, _| self.list.iter().any(|m| m.instance == *instance));
+            self.sizes
+                .retain(|instance, _| self.list.iter().any(|m| m.instance == *instance));
             self.init_mounts_text = init_mounts;
         }
         Ok(())
@@ -180,16 +222,27 @@ impl FileSystems {
     fn refresh(&mut self) {
         self.samples.clear();
         let mut seen = HashSet::new();
-        let (first_batch, second_batch): (Vec<_>, Vec<_>) =
-            self.list.iter().cloned().partition(|m| m.server.as_ref().is_none_or(|s| seen.insert(s.clone())));
-        let fullest = max_opt(self.query_batch(first_batch), self.query_batch(second_batch));
-        fullest.into_iter().for_each(|f| push(&mut self.samples, FULLEST, f));
+        let (first_batch, second_batch): (Vec<_>, Vec<_>) = self
+            .list
+            .iter()
+            .cloned()
+            .partition(|m| m.server.as_ref().is_none_or(|s| seen.insert(s.clone())));
+        let fullest = max_opt(
+            self.query_batch(first_batch),
+            self.query_batch(second_batch),
+        );
+        fullest
+            .into_iter()
+            .for_each(|f| push(&mut self.samples, FULLEST, f));
     }
 
     /// Queries a batch of mounts and returns the highest usage ratio among the writable local ones.
     fn query_batch(&mut self, mounts: Vec<Arc<Mount>>) -> Option<f64> {
-        let (mut eligible, skipped): (Vec<_>, Vec<_>) = mounts.into_iter().partition(|m| self.can_query(m));
-        skipped.iter().for_each(|m| push_error(&mut self.samples, m));
+        let (mut eligible, skipped): (Vec<_>, Vec<_>) =
+            mounts.into_iter().partition(|m| self.can_query(m));
+        skipped
+            .iter()
+            .for_each(|m| push_error(&mut self.samples, m));
         if eligible.is_empty() {
             return None;
         }
@@ -200,17 +253,37 @@ impl FileSystems {
 
         let (first_call, mut started) = (self.next_call, 0);
         self.next_call += eligible.len();
-        let tasks = eligible.iter().cloned().enumerate().map(|(i, m)| (first_call + i, m)).collect();
+        let tasks = eligible
+            .iter()
+            .cloned()
+            .enumerate()
+            .map(|(i, m)| (first_call + i, m))
+            .collect();
         let mut fullest = None;
         let outcomes = self.executor.run(tasks, &self.root);
-        let (total, missed_deadline) = (outcomes.len(), |o: &Outcome<_, _>| matches!(o, Outcome::NotRun { reason: NotRun::DeadlineExceeded, .. }));
+        let (total, missed_deadline) = (outcomes.len(), |o: &Outcome<_, _>| {
+            matches!(
+                o,
+                Outcome::NotRun {
+                    reason: NotRun::DeadlineExceeded,
+                    ..
+                }
+            )
+        });
         let deadline_exceeded = outcomes.iter().any(|(_, o)| missed_deadline(o));
 
         for (call, outcome) in outcomes {
             started += usize::from(!matches!(outcome, Outcome::NotRun { .. }));
             match outcome {
-                Outcome::Done { state, result: Ok(size), .. } => {
-                    let size = FileSystemSize { read_only: state.read_only.unwrap_or(size.read_only), ..size };
+                Outcome::Done {
+                    state,
+                    result: Ok(size),
+                    ..
+                } => {
+                    let size = FileSystemSize {
+                        read_only: state.read_only.unwrap_or(size.read_only),
+                        ..size
+                    };
                     self.sizes.insert(Arc::clone(&state.instance), size);
                     let used = push_usage(&mut self.samples, &state, size);
                     if !state.may_hang && !size.read_only {
@@ -218,12 +291,23 @@ impl FileSystems {
                     }
                 }
                 // Lack of permission does not indicate a fault in the file system.
-                Outcome::Done { result: Err(e), .. } if e.kind() == std::io::ErrorKind::PermissionDenied => {}
-                Outcome::Done { state, result: Err(_), .. }
-                | Outcome::NotRun { state, reason: NotRun::TooManyStuck | NotRun::SpawnFailed(_) } => {
+                Outcome::Done { result: Err(e), .. }
+                    if e.kind() == std::io::ErrorKind::PermissionDenied => {}
+                Outcome::Done {
+                    state,
+                    result: Err(_),
+                    ..
+                }
+                | Outcome::NotRun {
+                    state,
+                    reason: NotRun::TooManyStuck | NotRun::SpawnFailed(_),
+                } => {
                     push_error(&mut self.samples, &state);
                 }
-                Outcome::NotRun { state, reason: NotRun::DeadlineExceeded } => self.push_cached(&state),
+                Outcome::NotRun {
+                    state,
+                    reason: NotRun::DeadlineExceeded,
+                } => self.push_cached(&state),
                 Outcome::Hung => {
                     let mount = &eligible[call - first_call];
                     // If the batch ran out of time, this call may just have started late.
@@ -253,7 +337,9 @@ impl FileSystems {
     /// Returns `false` if the mount or its server is already hung, or if the mount could hang and
     /// only the threads reserved for local file systems are left.
     fn can_query(&self, mount: &Mount) -> bool {
-        let is_related = |h: &Mount| h.labels == mount.labels || (h.server.is_some() && h.server == mount.server);
+        let is_related = |h: &Mount| {
+            h.labels == mount.labels || (h.server.is_some() && h.server == mount.server)
+        };
         let scarce = self.hung.len() >= HUNG_STATFS_MAX - HUNG_STATFS_LOCAL;
         !(self.hung.iter().any(|(_, h)| is_related(h)) || mount.may_hang && scarce)
     }
@@ -269,7 +355,10 @@ fn push_usage(out: &mut Vec<Sample>, mount: &Mount, stats: FileSystemSize) -> Op
         return None;
     }
 
-    let usable = stats.size.saturating_sub(stats.free).saturating_add(stats.available);
+    let usable = stats
+        .size
+        .saturating_sub(stats.free)
+        .saturating_add(stats.available);
     let used = (usable > 0).then(|| 1.0 - stats.available as f64 / usable as f64);
     for (metric, value) in [
         (SIZE, stats.size as f64),
@@ -282,13 +371,19 @@ fn push_usage(out: &mut Vec<Sample>, mount: &Mount, stats: FileSystemSize) -> Op
     ] {
         push_labelled(out, metric, mount, value);
     }
-    used.into_iter().for_each(|u| push_instance(out, USED, &mount.instance, u));
+    used.into_iter()
+        .for_each(|u| push_instance(out, USED, &mount.instance, u));
     used
 }
 
 fn push_labelled(out: &mut Vec<Sample>, metric: &'static Metric, mount: &Mount, value: f64) {
     let instance = Some(Arc::clone(&mount.instance));
-    out.push(Sample { metric, instance, labels: Some(Arc::clone(&mount.labels)), value });
+    out.push(Sample {
+        metric,
+        instance,
+        labels: Some(Arc::clone(&mount.labels)),
+        value,
+    });
 }
 
 /// Parses `/proc/mounts` and returns the mounts to report. `init_mounts` is the table of PID 1.
@@ -298,16 +393,26 @@ fn push_labelled(out: &mut Vec<Sample>, metric: &'static Metric, mount: &Mount, 
 fn parse(text: &[u8], init_mounts: &[u8]) -> Vec<Arc<Mount>> {
     let init_mounts = init_mounts.split(|b| *b == b'\n').filter_map(|line| {
         let mut fields = split_fields(line);
-        Some(((fields.next()?, fields.next()?), is_read_only(fields.nth(1)?)))
+        Some((
+            (fields.next()?, fields.next()?),
+            is_read_only(fields.nth(1)?),
+        ))
     });
     let init_mounts: HashMap<_, _> = init_mounts.collect();
 
     let (mut list, mut autofs_dirs) = (Vec::<Mount>::new(), Vec::new());
     for line in text.split(|b| *b == b'\n') {
         let mut fields = split_fields(line);
-        let (Some(device), Some(mountpoint), Some(fs_type)) = (fields.next(), fields.next(), fields.next()) else { continue };
+        let (Some(device), Some(mountpoint), Some(fs_type)) =
+            (fields.next(), fields.next(), fields.next())
+        else {
+            continue;
+        };
         let read_only = init_mounts.get(&(device, mountpoint)).copied();
-        let (device, mountpoint) = (unescape(device), PathBuf::from(OsString::from_vec(unescape(mountpoint))));
+        let (device, mountpoint) = (
+            unescape(device),
+            PathBuf::from(OsString::from_vec(unescape(mountpoint))),
+        );
         let fs_type = String::from_utf8_lossy(fs_type).into_owned();
         list.retain(|m| m.mountpoint != mountpoint);
 
@@ -316,7 +421,12 @@ fn parse(text: &[u8], init_mounts: &[u8]) -> Vec<Arc<Mount>> {
             continue;
         }
         if is_reported(&mountpoint, &fs_type) {
-            let new = new_mount(&String::from_utf8_lossy(&device), mountpoint, fs_type, &list);
+            let new = new_mount(
+                &String::from_utf8_lossy(&device),
+                mountpoint,
+                fs_type,
+                &list,
+            );
             list.push(Mount { read_only, ..new });
         } else if fs_type == "autofs" {
             autofs_dirs.push(mountpoint);
@@ -324,7 +434,11 @@ fn parse(text: &[u8], init_mounts: &[u8]) -> Vec<Arc<Mount>> {
     }
 
     let mut servers = HashSet::new();
-    list.retain(|m| m.server.is_none() || !is_automounted(&m.mountpoint, &autofs_dirs) || servers.insert(m.server.clone()));
+    list.retain(|m| {
+        m.server.is_none()
+            || !is_automounted(&m.mountpoint, &autofs_dirs)
+            || servers.insert(m.server.clone())
+    });
     list.sort_by_key(|m| m.may_hang);
     list.truncate(FILE_SYSTEMS_MAX);
     list.into_iter().map(Arc::new).collect()
@@ -332,14 +446,25 @@ fn parse(text: &[u8], init_mounts: &[u8]) -> Vec<Arc<Mount>> {
 
 fn new_mount(device: &str, mountpoint: PathBuf, fs_type: String, others: &[Mount]) -> Mount {
     let server = server(device);
-    let may_hang = REMOTE_TYPES.contains(&&*fs_type) || fs_type.starts_with("fuse") || server.is_some();
+    let may_hang =
+        REMOTE_TYPES.contains(&&*fs_type) || fs_type.starts_with("fuse") || server.is_some();
     let mut instance = instance_name(&mountpoint.to_string_lossy());
     while others.iter().any(|m| *m.instance == *instance) {
         instance.push('_');
     }
-    let labels =
-        Arc::new([("device", device.to_string()), ("fstype", fs_type), ("mountpoint", mountpoint.to_string_lossy().into_owned())]);
-    Mount { server: server.map(str::to_string), instance: instance.into(), mountpoint, labels, may_hang, read_only: None }
+    let labels = Arc::new([
+        ("device", device.to_string()),
+        ("fstype", fs_type),
+        ("mountpoint", mountpoint.to_string_lossy().into_owned()),
+    ]);
+    Mount {
+        server: server.map(str::to_string),
+        instance: instance.into(),
+        mountpoint,
+        labels,
+        may_hang,
+        read_only: None,
+    }
 }
 
 /// Converts a mount point to an instance name: `/` becomes `root`, and `/var/lib` becomes
@@ -347,14 +472,19 @@ fn new_mount(device: &str, mountpoint: PathBuf, fs_type: String, others: &[Mount
 fn instance_name(mountpoint: &str) -> String {
     match mountpoint.trim_matches('/') {
         "" => "root".into(),
-        path => path.replace(|c: char| c == '/' || c.is_whitespace() || c.is_control(), "-"),
+        path => path.replace(
+            |c: char| c == '/' || c.is_whitespace() || c.is_control(),
+            "-",
+        ),
     }
 }
 
 fn is_reported(mountpoint: &std::path::Path, fs_type: &str) -> bool {
     // Overlays duplicate their backing file system, so keep one only if it is a container's root.
     let is_duplicate = fs_type == "overlay" && mountpoint != std::path::Path::new("/");
-    !is_duplicate && !IGNORED_TYPES.contains(&fs_type) && !IGNORED_PREFIXES.iter().any(|p| mountpoint.starts_with(p))
+    !is_duplicate
+        && !IGNORED_TYPES.contains(&fs_type)
+        && !IGNORED_PREFIXES.iter().any(|p| mountpoint.starts_with(p))
 }
 
 #[cfg(test)]
@@ -366,7 +496,10 @@ mod tests {
         let text = b"/dev/sda1 / ext4 rw 0 0\nproc /proc proc rw 0 0\nnas:/x /mnt/my\\040files nfs4 rw 0 0\n\
             //win/share /mnt/my-files cifs rw 0 0\noverlay /var/lib/docker/overlay2/1/merged overlay rw 0 0\n\
             /dev/old /data xfs rw 0 0\n/dev/new /data ext4 rw 0 0\nshort line\n";
-        let actual: Vec<_> = parse(text, b"").iter().map(|m| format!("{} {} {:?}", m.instance, m.labels[0].1, m.server)).collect();
+        let actual: Vec<_> = parse(text, b"")
+            .iter()
+            .map(|m| format!("{} {} {:?}", m.instance, m.labels[0].1, m.server))
+            .collect();
         let expected = [
             "root /dev/sda1 None",
             "data /dev/new None",
@@ -380,15 +513,25 @@ mod tests {
     fn read_only_flag_comes_from_init_mounts() {
         let text = b"/dev/a / ext4 ro 0 0\n/dev/b /old ext4 ro 0 0\n/dev/c /own ext4 ro 0 0\n";
         let init_mounts = b"/dev/a / ext4 rw,noatime 0 0\n/dev/b /old ext4 noatime,ro 0 0\n";
-        let actual: Vec<_> = parse(text, init_mounts).iter().map(|m| m.read_only).collect();
-        assert_eq!(actual, [Some(false), Some(true)], "mounts private to the daemon are omitted");
+        let actual: Vec<_> = parse(text, init_mounts)
+            .iter()
+            .map(|m| m.read_only)
+            .collect();
+        assert_eq!(
+            actual,
+            [Some(false), Some(true)],
+            "mounts private to the daemon are omitted"
+        );
     }
 
     #[test]
     fn one_automount_per_server_is_kept() {
         let text = b"auto.people /people autofs rw 0 0\nnas:/h/ada /people/ada nfs4 rw 0 0\nnas:/h/bob /people/bob nfs4 rw 0 0\n\
             systemd-1 /sw autofs rw 0 0\nnas:/sw /sw nfs4 rw 0 0\n";
-        let actual: Vec<_> = parse(text, b"").iter().map(|m| m.instance.to_string()).collect();
+        let actual: Vec<_> = parse(text, b"")
+            .iter()
+            .map(|m| m.instance.to_string())
+            .collect();
         assert_eq!(actual, ["people-ada", "sw"]);
     }
 }

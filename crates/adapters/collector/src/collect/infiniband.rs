@@ -2,14 +2,14 @@
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::metrics::{metrics, push_instance, push_instance_opt};
 use crate::file::read_trimmed;
 use crate::limits::INFINIBAND_PORTS_MAX;
+use crate::metrics::{metrics, push_instance, push_instance_opt};
 use crate::rate::{RateTracker, per_second};
 use crate::root::Root;
 use crate::sysfs::{entries, file_name, numbered_entries, read_u64};
 use peermon_model::Unit::{Bytes, BytesPerSecond, Count, None as NoUnit};
-use peermon_model::{Metric, Instant, Sample};
+use peermon_model::{Instant, Metric, Sample};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -31,7 +31,12 @@ metrics! {
     SPEED = &Metric::gauge("infiniband.{}.speed_bytes", BytesPerSecond, "Link speed in bytes per second.").prom("node_infiniband_rate_bytes_per_second", "", &[]);
 }
 
-const fn counter(name: &'static str, unit: peermon_model::Unit, help: &'static str, prometheus: &'static str) -> Metric {
+const fn counter(
+    name: &'static str,
+    unit: peermon_model::Unit,
+    help: &'static str,
+    prometheus: &'static str,
+) -> Metric {
     Metric::counter(name, unit, help).prom(prometheus, "", &[])
 }
 
@@ -55,14 +60,24 @@ struct Infiniband {
 }
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
-    Box::new(Infiniband { root: setup.root.clone(), previous: BTreeMap::new() })
+    Box::new(Infiniband {
+        root: setup.root.clone(),
+        previous: BTreeMap::new(),
+    })
 }
 
 impl Collector for Infiniband {
     fn collect(&mut self, round: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
         let ports = list_ports(&self.root.path("sys/class/infiniband"));
-        self.previous.retain(|name, _| ports.iter().any(|p| p.name == *name));
-        ports.iter().try_for_each(|p| p.read(round.now, self.previous.entry(Arc::clone(&p.name)).or_default(), out))
+        self.previous
+            .retain(|name, _| ports.iter().any(|p| p.name == *name));
+        ports.iter().try_for_each(|p| {
+            p.read(
+                round.now,
+                self.previous.entry(Arc::clone(&p.name)).or_default(),
+                out,
+            )
+        })
     }
 }
 
@@ -78,7 +93,11 @@ fn list_ports(dir: &Path) -> Vec<Port> {
         for (number, dir) in numbered_entries(&device.join("ports"), "", INFINIBAND_PORTS_MAX) {
             let name = file_name(&device);
             let labels = [("device", name.clone()), ("port", number.to_string())].into();
-            ports.push(Port { name: format!("{name}.{number}").into(), dir, labels });
+            ports.push(Port {
+                name: format!("{name}.{number}").into(),
+                dir,
+                labels,
+            });
         }
     }
     ports.truncate(INFINIBAND_PORTS_MAX);
@@ -86,11 +105,18 @@ fn list_ports(dir: &Path) -> Vec<Port> {
 }
 
 impl Port {
-    fn read(&self, now: Instant, previous: &mut RateTracker<[Option<u64>; 2]>, out: &mut Vec<Sample>) -> Result<(), CollectError> {
+    fn read(
+        &self,
+        now: Instant,
+        previous: &mut RateTracker<[Option<u64>; 2]>,
+        out: &mut Vec<Sample>,
+    ) -> Result<(), CollectError> {
         let first = out.len();
         let mut traffic = [None; 2];
         for (index, (file, metric, scale)) in COUNTERS.into_iter().enumerate() {
-            let Some(n) = read_u64(&self.dir.join("counters").join(file))? else { continue };
+            let Some(n) = read_u64(&self.dir.join("counters").join(file))? else {
+                continue;
+            };
             let n = n.saturating_mul(scale);
             push_instance(out, metric, &self.name, n);
             if let Some(t) = traffic.get_mut(index) {
@@ -102,7 +128,9 @@ impl Port {
         // The formats are "4: ACTIVE" and "100 Gb/sec (4X EDR)".
         let state = read("state").and_then(|s| s.split(':').next()?.trim().parse::<u64>().ok());
         push_instance_opt(out, STATE, &self.name, state);
-        let gigabits = read("rate").and_then(|r| r.split_whitespace().next()?.parse::<f64>().ok()).filter(|g| g.is_finite());
+        let gigabits = read("rate")
+            .and_then(|r| r.split_whitespace().next()?.parse::<f64>().ok())
+            .filter(|g| g.is_finite());
         push_instance_opt(out, SPEED, &self.name, gigabits.map(|g| g * 1e9 / 8.0));
 
         for sample in &mut out[first..] {
@@ -111,7 +139,9 @@ impl Port {
 
         if let Some((seconds, old)) = previous.replace(now, traffic) {
             for (i, rate) in [RX_RATE, TX_RATE].into_iter().enumerate() {
-                let rates = old[i].zip(traffic[i]).and_then(|(old, new)| per_second(old, new, seconds));
+                let rates = old[i]
+                    .zip(traffic[i])
+                    .and_then(|(old, new)| per_second(old, new, seconds));
                 push_instance_opt(out, rate, &self.name, rates);
             }
         }

@@ -2,8 +2,8 @@
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::metrics::{metrics, push, vital};
 use crate::file::PolledFile;
+use crate::metrics::{metrics, push, vital};
 use crate::text::split_fields;
 use peermon_model::{Metric, Sample, Unit::Count};
 
@@ -23,8 +23,11 @@ impl Collector for Load {
     fn collect(&mut self, _: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
         let text = self.0.read()?;
         let mut fields = split_fields(text.bytes);
-        for (metric, field) in [(LOAD_1, "the 1-minute average"), (LOAD_5, "the 5-minute average"), (LOAD_15, "the 15-minute average")]
-        {
+        for (metric, field) in [
+            (LOAD_1, "the 1-minute average"),
+            (LOAD_5, "the 5-minute average"),
+            (LOAD_15, "the 15-minute average"),
+        ] {
             push(out, metric, text.parse_f64(fields.next(), field)?);
         }
         Ok(())

@@ -2,13 +2,13 @@
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::metrics::{metrics, by_prometheus_suffix, push, push_opt, vital};
 use crate::file::{PolledFile, read_bounded};
 use crate::limits::FILE_BYTES_MAX;
+use crate::metrics::{by_prometheus_suffix, metrics, push, push_opt, vital};
 use crate::rate::{RateTracker, per_second};
 use crate::text::{parse_u64, split_fields};
 use peermon_model::Unit::{Bytes, BytesPerSecond, Count};
-use peermon_model::{Metric, Instant, Sample};
+use peermon_model::{Instant, Metric, Sample};
 
 metrics! {
     AVAILABLE = vital("mem.available");
@@ -88,8 +88,13 @@ struct Memory {
 }
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
-    let mounts = read_bounded(&setup.root.path("proc/mounts"), FILE_BYTES_MAX).ok().flatten().unwrap_or_default();
-    let is_container = mounts.split(|b| *b == b'\n').any(|line| split_fields(line).nth(1) == Some(b"/proc/meminfo"));
+    let mounts = read_bounded(&setup.root.path("proc/mounts"), FILE_BYTES_MAX)
+        .ok()
+        .flatten()
+        .unwrap_or_default();
+    let is_container = mounts
+        .split(|b| *b == b'\n')
+        .any(|line| split_fields(line).nth(1) == Some(b"/proc/meminfo"));
     Box::new(Memory {
         meminfo: setup.polled_file("proc/meminfo"),
         vmstat: setup.polled_file("proc/vmstat"),
@@ -122,14 +127,20 @@ impl Memory {
                 self.lines.push((key.to_vec(), meminfo_metric(key)));
             }
 
-            let Some(metric) = self.lines[index].1 else { continue };
+            let Some(metric) = self.lines[index].1 else {
+                continue;
+            };
             let value = text.parse_u64(fields.next(), crate::text::lossy_str(key))?;
             let value = match fields.next() {
                 Some(b"kB") => value.saturating_mul(1024),
                 _ => value,
             };
             // `MemAvailable` does not include the reclaimable part of the ZFS ARC.
-            let value = if std::ptr::eq(metric, AVAILABLE) { value.saturating_add(zfs) } else { value };
+            let value = if std::ptr::eq(metric, AVAILABLE) {
+                value.saturating_add(zfs)
+            } else {
+                value
+            };
             push(out, metric, value);
             if std::ptr::eq(metric, SWAP_TOTAL) {
                 swap_total = Some(value);
@@ -138,12 +149,20 @@ impl Memory {
             }
         }
 
-        push_opt(out, SWAP_USED, swap_total.zip(swap_free).map(|(total, free)| total.saturating_sub(free)));
+        push_opt(
+            out,
+            SWAP_USED,
+            swap_total
+                .zip(swap_free)
+                .map(|(total, free)| total.saturating_sub(free)),
+        );
         Ok(())
     }
 
     fn collect_vmstat(&mut self, now: Instant, out: &mut Vec<Sample>) -> Result<(), CollectError> {
-        let Some(text) = self.vmstat.read_optional()? else { return Ok(()) };
+        let Some(text) = self.vmstat.read_optional()? else {
+            return Ok(());
+        };
         let mut swapped = [None, None];
         for line in text.lines() {
             // Skip most of the roughly 200 lines without splitting them.
@@ -152,7 +171,10 @@ impl Memory {
             }
             let mut fields = split_fields(line);
             let key = fields.next().unwrap_or_default();
-            let Some((field, metric)) = self.paging.iter().find(|(k, _)| k.as_bytes() == key) else { continue };
+            let Some((field, metric)) = self.paging.iter().find(|(k, _)| k.as_bytes() == key)
+            else {
+                continue;
+            };
             let value = text.parse_u64(fields.next(), field)?;
             push(out, metric, value);
             match *field {
@@ -164,7 +186,9 @@ impl Memory {
 
         if let Some((seconds, old)) = self.swapped.replace(now, swapped) {
             for (i, rate) in [SWAP_IN_RATE, SWAP_OUT_RATE].into_iter().enumerate() {
-                let pages = old[i].zip(swapped[i]).and_then(|(old, new)| per_second(old, new, seconds));
+                let pages = old[i]
+                    .zip(swapped[i])
+                    .and_then(|(old, new)| per_second(old, new, seconds));
                 push_opt(out, rate, pages.map(|p| p * self.page_bytes as f64));
             }
         }
@@ -174,17 +198,30 @@ impl Memory {
 
 /// Returns the size of the ZFS ARC above its minimum, or 0 without ZFS.
 fn reclaimable_arc_bytes(arcstats: &mut PolledFile) -> u64 {
-    let Ok(Some(text)) = arcstats.read_optional() else { return 0 };
+    let Ok(Some(text)) = arcstats.read_optional() else {
+        return 0;
+    };
     // The columns are name, type and value.
     let field = |name: &[u8]| {
-        let mut line = text.lines().map(split_fields).find_map(|mut fields| (fields.next() == Some(name)).then_some(fields))?;
+        let mut line = text
+            .lines()
+            .map(split_fields)
+            .find_map(|mut fields| (fields.next() == Some(name)).then_some(fields))?;
         parse_u64(line.nth(1)?)
     };
-    field(b"size").zip(field(b"c_min")).map_or(0, |(size, min_size)| size.saturating_sub(min_size))
+    field(b"size")
+        .zip(field(b"c_min"))
+        .map_or(0, |(size, min_size)| size.saturating_sub(min_size))
 }
 
 /// Returns the metric for a `meminfo` key such as `Active(anon):`.
 fn meminfo_metric(key: &[u8]) -> Option<&'static Metric> {
-    let key = str::from_utf8(key).ok()?.strip_suffix(':')?.replace('(', "_").replace(')', "");
-    by_prometheus_suffix(METRICS, "node_memory_").find(|(k, _)| k.strip_suffix("_bytes").unwrap_or(k) == key).map(|(_, a)| a)
+    let key = str::from_utf8(key)
+        .ok()?
+        .strip_suffix(':')?
+        .replace('(', "_")
+        .replace(')', "");
+    by_prometheus_suffix(METRICS, "node_memory_")
+        .find(|(k, _)| k.strip_suffix("_bytes").unwrap_or(k) == key)
+        .map(|(_, a)| a)
 }

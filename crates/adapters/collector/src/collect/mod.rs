@@ -36,12 +36,13 @@ pub(crate) use net::speed_megabits;
 use crate::error::CollectError;
 use crate::file::PolledFile;
 use crate::limits::{
-    CGROUPS_INTERVAL, CLOCKS_INTERVAL, FILE_SYSTEMS_INTERVAL, GPU_INTERVAL, HARDWARE_INTERVAL, INFINIBAND_INTERVAL,
-    NETWORKS_INTERVAL, NUMA_INTERVAL, RAID_INTERVAL, RINGS_INTERVAL, SENSORS_INTERVAL, SYSTEM_WINDOW_MAX, TIMEX_INTERVAL,
+    CGROUPS_INTERVAL, CLOCKS_INTERVAL, FILE_SYSTEMS_INTERVAL, GPU_INTERVAL, HARDWARE_INTERVAL,
+    INFINIBAND_INTERVAL, NETWORKS_INTERVAL, NUMA_INTERVAL, RAID_INTERVAL, RINGS_INTERVAL,
+    SENSORS_INTERVAL, SYSTEM_WINDOW_MAX, TIMEX_INTERVAL,
 };
 use crate::root::Root;
 use crate::text::Text;
-use peermon_model::{Metric, Instant, Sample, Samples};
+use peermon_model::{Instant, Metric, Sample, Samples};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -75,13 +76,20 @@ pub struct Round {
 impl Round {
     /// Creates a round at `now` with a zero interval, so that every collector is due.
     pub fn new(now: Instant, setup: &Setup) -> Self {
-        Round { now, interval: Duration::ZERO, stat: Arc::clone(&setup.stat) }
+        Round {
+            now,
+            interval: Duration::ZERO,
+            stat: Arc::clone(&setup.stat),
+        }
     }
 
     /// Returns a copy with the given collection interval.
     #[must_use]
     pub fn with_interval(&self, with_interval: Duration) -> Self {
-        Round { interval: with_interval, ..self.clone() }
+        Round {
+            interval: with_interval,
+            ..self.clone()
+        }
     }
 
     /// Returns `/proc/stat`, which is read only once per round because it is expensive on large
@@ -189,25 +197,48 @@ pub enum ScheduledBy {
     Collector,
 }
 
-const fn entry(name: &'static str, metrics: &'static [&'static Metric], make: fn(&Setup) -> Box<dyn Collector>) -> Entry {
-    Entry { name, metrics, make, interval: Duration::ZERO, priority: Priority::OnDemand, scheduled_by: ScheduledBy::Runner }
+const fn entry(
+    name: &'static str,
+    metrics: &'static [&'static Metric],
+    make: fn(&Setup) -> Box<dyn Collector>,
+) -> Entry {
+    Entry {
+        name,
+        metrics,
+        make,
+        interval: Duration::ZERO,
+        priority: Priority::OnDemand,
+        scheduled_by: ScheduledBy::Runner,
+    }
 }
 
 impl Entry {
     const fn with_interval(self, with_interval: Duration) -> Self {
-        Entry { interval: with_interval, ..self }
+        Entry {
+            interval: with_interval,
+            ..self
+        }
     }
 
     const fn published(self) -> Self {
-        Entry { priority: Priority::Published, ..self }
+        Entry {
+            priority: Priority::Published,
+            ..self
+        }
     }
 
     const fn continuous(self) -> Self {
-        Entry { priority: Priority::Continuous, ..self }
+        Entry {
+            priority: Priority::Continuous,
+            ..self
+        }
     }
 
     const fn self_scheduled(self) -> Self {
-        Entry { scheduled_by: ScheduledBy::Collector, ..self }
+        Entry {
+            scheduled_by: ScheduledBy::Collector,
+            ..self
+        }
     }
 }
 
@@ -233,21 +264,35 @@ pub static COLLECTORS: &[Entry] = &[
     entry("net", net::METRICS, net::make).published(),
     entry("rings", rings::METRICS, rings::make).with_interval(RINGS_INTERVAL),
     entry("infiniband", infiniband::METRICS, infiniband::make).with_interval(INFINIBAND_INTERVAL),
-    entry("networks", networks::METRICS, networks::make).with_interval(NETWORKS_INTERVAL).self_scheduled(),
+    entry("networks", networks::METRICS, networks::make)
+        .with_interval(NETWORKS_INTERVAL)
+        .self_scheduled(),
     entry("cgroups", cgroups::METRICS, cgroups::make).with_interval(CGROUPS_INTERVAL),
-    entry("clocks", clocks::METRICS, clocks::make).with_interval(CLOCKS_INTERVAL).self_scheduled(),
+    entry("clocks", clocks::METRICS, clocks::make)
+        .with_interval(CLOCKS_INTERVAL)
+        .self_scheduled(),
     entry("edac", edac::METRICS, edac::make).with_interval(HARDWARE_INTERVAL),
     entry("drives", drives::METRICS, drives::make).with_interval(HARDWARE_INTERVAL),
     entry("fans", fans::METRICS, fans::make).with_interval(SENSORS_INTERVAL),
-    entry("temperature", temperature::METRICS, temperature::make).published().with_interval(SENSORS_INTERVAL),
-    entry("gpu", gpu::METRICS, gpu::make).published().with_interval(GPU_INTERVAL).self_scheduled(),
-    entry("filesystems", filesystems::METRICS, filesystems::make).with_interval(FILE_SYSTEMS_INTERVAL).self_scheduled(),
+    entry("temperature", temperature::METRICS, temperature::make)
+        .published()
+        .with_interval(SENSORS_INTERVAL),
+    entry("gpu", gpu::METRICS, gpu::make)
+        .published()
+        .with_interval(GPU_INTERVAL)
+        .self_scheduled(),
+    entry("filesystems", filesystems::METRICS, filesystems::make)
+        .with_interval(FILE_SYSTEMS_INTERVAL)
+        .self_scheduled(),
     entry("custom", &[], custom::make).published(),
 ];
 
 /// Returns the metrics of all collectors and of the runner, for [`peermon_model::Registry::new`].
 pub fn metric_lists() -> impl Iterator<Item = &'static [&'static Metric]> {
-    COLLECTORS.iter().map(|e| e.metrics).chain([crate::runner::METRICS])
+    COLLECTORS
+        .iter()
+        .map(|e| e.metrics)
+        .chain([crate::runner::METRICS])
 }
 
 /// A file and its cached contents, with the time of the round in which they were read.
@@ -262,7 +307,10 @@ struct SharedFile {
 impl SharedFile {
     fn new(root: &Root, path: &str) -> Self {
         let path = root.path(path);
-        SharedFile { state: Mutex::new((PolledFile::new(path.clone()), None)), path }
+        SharedFile {
+            state: Mutex::new((PolledFile::new(path.clone()), None)),
+            path,
+        }
     }
 
     fn read(&self, now: Instant) -> Result<SharedText<'_>, CollectError> {
@@ -276,7 +324,10 @@ impl SharedFile {
             *cached = Some((now, bytes));
         }
 
-        Ok(SharedText { guard, path: &self.path })
+        Ok(SharedText {
+            guard,
+            path: &self.path,
+        })
     }
 }
 
@@ -288,8 +339,16 @@ pub(crate) struct SharedText<'a> {
 
 impl SharedText<'_> {
     pub(crate) fn text(&self) -> Text<'_> {
-        let bytes = self.guard.1.as_ref().map(|(_, b)| b.as_slice()).unwrap_or_default();
-        Text { file: self.path, bytes }
+        let bytes = self
+            .guard
+            .1
+            .as_ref()
+            .map(|(_, b)| b.as_slice())
+            .unwrap_or_default();
+        Text {
+            file: self.path,
+            bytes,
+        }
     }
 }
 
@@ -305,16 +364,42 @@ mod tests {
         let mut prometheus = BTreeMap::new();
         for metric in registry.iter() {
             let expanded = metric.name.replace("{}", "x");
-            assert!(expanded.bytes().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'_')), "{}", metric.name);
-            assert!(metric.name.len() <= METRIC_NAME_BYTES_MAX && metric.help.ends_with('.'), "{}: {}", metric.name, metric.help);
+            assert!(
+                expanded
+                    .bytes()
+                    .all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'_')),
+                "{}",
+                metric.name
+            );
+            assert!(
+                metric.name.len() <= METRIC_NAME_BYTES_MAX && metric.help.ends_with('.'),
+                "{}: {}",
+                metric.name,
+                metric.help
+            );
 
             if let Some(p) = &metric.prometheus {
                 let key = (p.name, p.labels);
-                assert_eq!(prometheus.insert(key, &metric.name), None, "{} is used by two metrics", p.name);
+                assert_eq!(
+                    prometheus.insert(key, &metric.name),
+                    None,
+                    "{} is used by two metrics",
+                    p.name
+                );
                 // These samples carry several labels instead of one instance label.
-                let labelled = ["node_filesystem_", "node_hwmon_", "node_infiniband_", "node_cpu_core_throttles_total"];
+                let labelled = [
+                    "node_filesystem_",
+                    "node_hwmon_",
+                    "node_infiniband_",
+                    "node_cpu_core_throttles_total",
+                ];
                 let labelled = labelled.iter().any(|l| p.name.starts_with(l));
-                assert_eq!(p.instance_label.is_empty(), labelled || !metric.name.contains("{}"), "{}", metric.name);
+                assert_eq!(
+                    p.instance_label.is_empty(),
+                    labelled || !metric.name.contains("{}"),
+                    "{}",
+                    metric.name
+                );
             }
         }
     }
@@ -323,10 +408,24 @@ mod tests {
     fn each_host_vital_has_one_published_collector() {
         let not_collected = ["health"];
         for vital in peermon_model::vitals::VITALS {
-            let n = COLLECTORS.iter().filter(|e| e.metrics.iter().any(|a| a.name == vital.metric.name)).count();
-            assert_eq!(n, usize::from(!not_collected.contains(&&*vital.metric.name)), "{}", vital.metric.name);
-            let provider = COLLECTORS.iter().find(|e| e.metrics.iter().any(|a| a.name == vital.metric.name));
-            assert!(provider.is_none_or(|e| e.priority == Priority::Published), "the collector of {} must be published", vital.metric.name);
+            let n = COLLECTORS
+                .iter()
+                .filter(|e| e.metrics.iter().any(|a| a.name == vital.metric.name))
+                .count();
+            assert_eq!(
+                n,
+                usize::from(!not_collected.contains(&&*vital.metric.name)),
+                "{}",
+                vital.metric.name
+            );
+            let provider = COLLECTORS
+                .iter()
+                .find(|e| e.metrics.iter().any(|a| a.name == vital.metric.name));
+            assert!(
+                provider.is_none_or(|e| e.priority == Priority::Published),
+                "the collector of {} must be published",
+                vital.metric.name
+            );
         }
     }
 }

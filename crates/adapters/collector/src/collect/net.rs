@@ -2,14 +2,14 @@
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::metrics::{metrics, push, push_instance, push_instance_opt, vital};
 use crate::file::{PolledFile, read_trimmed};
 use crate::limits::{INTERFACES_MAX, LINK_INTERVAL};
+use crate::metrics::{metrics, push, push_instance, push_instance_opt, vital};
 use crate::rate::{RateTracker, per_second};
 use crate::root::Root;
 use crate::text::{Text, lossy_str, split_fields};
 use peermon_model::Unit::{BitsPerSecond, Bytes, BytesPerSecond, Count, None as NoUnit, PerSecond};
-use peermon_model::{Metric, Instant, Sample};
+use peermon_model::{Instant, Metric, Sample};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -48,11 +48,21 @@ metrics! {
     INFO = &link("net.{}.info", NoUnit, "Always 1. The labels describe the interface.", "node_network_info");
 }
 
-const fn counter(name: &'static str, unit: peermon_model::Unit, help: &'static str, prometheus: &'static str) -> Metric {
+const fn counter(
+    name: &'static str,
+    unit: peermon_model::Unit,
+    help: &'static str,
+    prometheus: &'static str,
+) -> Metric {
     Metric::counter(name, unit, help).prom(prometheus, "device", &[])
 }
 
-const fn link(name: &'static str, unit: peermon_model::Unit, help: &'static str, prometheus: &'static str) -> Metric {
+const fn link(
+    name: &'static str,
+    unit: peermon_model::Unit,
+    help: &'static str,
+    prometheus: &'static str,
+) -> Metric {
     Metric::gauge(name, unit, help).prom(prometheus, "device", &[])
 }
 
@@ -101,13 +111,20 @@ struct Interface {
 }
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
-    Box::new(Net { file: setup.polled_file("proc/net/dev"), root: setup.root.clone(), interfaces: Vec::new(), links_read: None })
+    Box::new(Net {
+        file: setup.polled_file("proc/net/dev"),
+        root: setup.root.clone(),
+        interfaces: Vec::new(),
+        links_read: None,
+    })
 }
 
 impl Collector for Net {
     fn collect(&mut self, round: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
         let text = self.file.read()?;
-        let read_links = self.links_read.is_none_or(|at| round.now.since(at) >= LINK_INTERVAL);
+        let read_links = self
+            .links_read
+            .is_none_or(|at| round.now.since(at) >= LINK_INTERVAL);
         if read_links {
             self.links_read = Some(round.now);
         }
@@ -122,12 +139,23 @@ impl Collector for Net {
                 return Err(text.parse_error(Some(line), "a line", "interface statistics"));
             };
             let id = line[..colon].trim_ascii();
-            if self.interfaces.get(index).is_none_or(|i| i.name.as_bytes() != id) {
+            if self
+                .interfaces
+                .get(index)
+                .is_none_or(|i| i.name.as_bytes() != id)
+            {
                 // Adding or removing an interface shifts the following lines. Keep their rate
                 // state.
-                match self.interfaces.iter().skip(index).position(|i| i.name.as_bytes() == id) {
+                match self
+                    .interfaces
+                    .iter()
+                    .skip(index)
+                    .position(|i| i.name.as_bytes() == id)
+                {
                     Some(offset) => self.interfaces.swap(index, index + offset),
-                    None => self.interfaces.insert(index, Interface::new(&self.root, &lossy_str(id))),
+                    None => self
+                        .interfaces
+                        .insert(index, Interface::new(&self.root, &lossy_str(id))),
                 }
             }
 
@@ -135,7 +163,9 @@ impl Collector for Net {
             if read_links || interface.link.is_empty() {
                 interface.read_link();
             }
-            if let Some(rates) = interface.push_samples(&text, &line[colon + 1..], round.now, out)? {
+            if let Some(rates) =
+                interface.push_samples(&text, &line[colon + 1..], round.now, out)?
+            {
                 let sum = sums[usize::from(interface.is_physical)].get_or_insert([0.0; 2]);
                 sum[0] += rates[0];
                 sum[1] += rates[1];
@@ -156,7 +186,14 @@ impl Collector for Net {
 impl Interface {
     fn new(root: &Root, name: &str) -> Self {
         let sys = root.path("sys/class/net").join(name);
-        Interface { in_totals: false, is_physical: false, name: name.into(), sys, previous: RateTracker::default(), link: Vec::new() }
+        Interface {
+            in_totals: false,
+            is_physical: false,
+            name: name.into(),
+            sys,
+            previous: RateTracker::default(),
+            link: Vec::new(),
+        }
     }
 
     /// Appends the interface's samples. Returns its receive and transmit rates if they count
@@ -171,7 +208,10 @@ impl Interface {
         let mut counters = [0_u64; RATES.len()];
         let mut fields = split_fields(columns);
         for (i, metric) in COLUMNS.iter().enumerate() {
-            let value = text.parse_u64(fields.next(), format_args!("{} column {}", self.name, i + 1))?;
+            let value = text.parse_u64(
+                fields.next(),
+                format_args!("{} column {}", self.name, i + 1),
+            )?;
             push_instance(out, metric, &self.name, value);
             if let Some((_, rate)) = RATE_COLUMNS.iter().find(|(column, _)| *column == i) {
                 counters[*rate] = counters[*rate].saturating_add(value);
@@ -179,12 +219,18 @@ impl Interface {
         }
         out.extend_from_slice(&self.link);
 
-        let Some((seconds, old)) = self.previous.replace(now, counters) else { return Ok(None) };
-        let rates: [_; RATES.len()] = std::array::from_fn(|i| per_second(old[i], counters[i], seconds));
+        let Some((seconds, old)) = self.previous.replace(now, counters) else {
+            return Ok(None);
+        };
+        let rates: [_; RATES.len()] =
+            std::array::from_fn(|i| per_second(old[i], counters[i], seconds));
         for (metric, rate) in RATES.iter().zip(rates) {
             push_instance_opt(out, metric, &self.name, rate);
         }
-        Ok(rates[0].zip(rates[1]).map(|(r, t)| [r, t]).filter(|_| self.in_totals))
+        Ok(rates[0]
+            .zip(rates[1])
+            .map(|(r, t)| [r, t])
+            .filter(|_| self.in_totals))
     }
 
     /// Refreshes the link properties. All files are optional because containers may lack sysfs.
@@ -203,21 +249,47 @@ impl Interface {
         push_instance_opt(out, QUEUE, &self.name, number("tx_queue_len"));
         let megabits = speed_megabits(&self.sys);
         push_instance_opt(out, SPEED, &self.name, megabits.map(|m| m * 1e6));
-        push_instance_opt(out, SPEED_BYTES, &self.name, megabits.map(|m| m * 1e6 / 8.0));
-        push_instance_opt(out, FULL_DUPLEX, &self.name, duplex.as_ref().filter(|d| *d != "unknown").map(|d| d == "full"));
+        push_instance_opt(
+            out,
+            SPEED_BYTES,
+            &self.name,
+            megabits.map(|m| m * 1e6 / 8.0),
+        );
+        push_instance_opt(
+            out,
+            FULL_DUPLEX,
+            &self.name,
+            duplex
+                .as_ref()
+                .filter(|d| *d != "unknown")
+                .map(|d| d == "full"),
+        );
 
-        let up = read("flags").and_then(|f| u64::from_str_radix(f.trim_start_matches("0x"), 16).ok()).map(|f| f & 1 == 1);
+        let up = read("flags")
+            .and_then(|f| u64::from_str_radix(f.trim_start_matches("0x"), 16).ok())
+            .map(|f| f & 1 == 1);
         let labels = [
             ("address", read("address")),
-            ("adminstate", up.map(|u| if u { "up" } else { "down" }.into())),
+            (
+                "adminstate",
+                up.map(|u| if u { "up" } else { "down" }.into()),
+            ),
             ("broadcast", read("broadcast")),
             ("duplex", duplex),
             ("ifalias", read("ifalias")),
             ("operstate", state),
         ];
         if labels.iter().any(|(_, v)| v.is_some()) {
-            let labels = labels.into_iter().map(|(k, v)| (k, v.unwrap_or_default())).collect();
-            out.push(Sample { metric: INFO, instance: Some(Arc::clone(&self.name)), labels: Some(labels), value: 1.0 });
+            let labels = labels
+                .into_iter()
+                .map(|(k, v)| (k, v.unwrap_or_default()))
+                .collect();
+            out.push(Sample {
+                metric: INFO,
+                instance: Some(Arc::clone(&self.name)),
+                labels: Some(labels),
+                value: 1.0,
+            });
         }
 
         self.in_totals = &*self.name != "lo" && !is_stacked(&self.sys);
@@ -228,11 +300,18 @@ impl Interface {
 /// Returns the link speed in Mbit/s, or `None` for disconnected and virtual links.
 pub(crate) fn speed_megabits(sys: &Path) -> Option<f64> {
     // Older kernels print -1 (unknown) as 4294967295.
-    read_trimmed(&sys.join("speed"))?.parse::<f64>().ok().filter(|m| *m > 0.0 && *m < 4_294_967_295.0)
+    read_trimmed(&sys.join("speed"))?
+        .parse::<f64>()
+        .ok()
+        .filter(|m| *m > 0.0 && *m < 4_294_967_295.0)
 }
 
 /// Returns whether the interface is layered on others, as bonds, bridges and VLANs are.
 fn is_stacked(sys: &Path) -> bool {
-    let Ok(files) = fs::read_dir(sys) else { return false };
-    files.flatten().any(|f| f.file_name().as_encoded_bytes().starts_with(b"lower_"))
+    let Ok(files) = fs::read_dir(sys) else {
+        return false;
+    };
+    files
+        .flatten()
+        .any(|f| f.file_name().as_encoded_bytes().starts_with(b"lower_"))
 }

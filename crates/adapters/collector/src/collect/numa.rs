@@ -2,9 +2,9 @@
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::metrics::{metrics, by_prometheus_suffix, push, push_instance};
 use crate::file::read_value;
 use crate::limits::NUMA_NODES_MAX;
+use crate::metrics::{by_prometheus_suffix, metrics, push, push_instance};
 use crate::root::Root;
 use crate::sysfs::numbered_entries;
 use crate::text::{Text, lossy_str, split_fields};
@@ -42,23 +42,34 @@ pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
 
 impl Collector for Numa {
     fn collect(&mut self, _: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
-        let nodes = numbered_entries(&self.0.path("sys/devices/system/node"), "node", NUMA_NODES_MAX);
+        let nodes = numbered_entries(
+            &self.0.path("sys/devices/system/node"),
+            "node",
+            NUMA_NODES_MAX,
+        );
         if !nodes.is_empty() {
             push(out, NODES, nodes.len() as u64);
         }
-        nodes.iter().try_for_each(|(number, dir)| read(&number.to_string().into(), dir, out))
+        nodes
+            .iter()
+            .try_for_each(|(number, dir)| read(&number.to_string().into(), dir, out))
     }
 }
 
 fn read(node: &Arc<str>, dir: &Path, out: &mut Vec<Sample>) -> Result<(), CollectError> {
     let path = dir.join("meminfo");
     if let Some(bytes) = read_value(&path)? {
-        let text = Text { file: &path, bytes: &bytes };
+        let text = Text {
+            file: &path,
+            bytes: &bytes,
+        };
         // Format: `Node 0 MemTotal: 65536 kB`
         for line in text.lines() {
             let mut fields = split_fields(line).skip(2);
             let key = lossy_str(fields.next().unwrap_or_default());
-            let Some(metric) = find_metric(key.trim_end_matches(':')) else { continue };
+            let Some(metric) = find_metric(key.trim_end_matches(':')) else {
+                continue;
+            };
             let kilobytes = text.parse_u64(fields.next(), &*key)?;
             push_instance(out, metric, node, kilobytes.saturating_mul(1024));
         }
@@ -66,11 +77,16 @@ fn read(node: &Arc<str>, dir: &Path, out: &mut Vec<Sample>) -> Result<(), Collec
 
     let path = dir.join("numastat");
     if let Some(bytes) = read_value(&path)? {
-        let text = Text { file: &path, bytes: &bytes };
+        let text = Text {
+            file: &path,
+            bytes: &bytes,
+        };
         for line in text.lines() {
             let mut fields = split_fields(line);
             let key = lossy_str(fields.next().unwrap_or_default());
-            let Some(metric) = find_metric(&format!("{key}_total")) else { continue };
+            let Some(metric) = find_metric(&format!("{key}_total")) else {
+                continue;
+            };
             push_instance(out, metric, node, text.parse_u64(fields.next(), &*key)?);
         }
     }
@@ -78,5 +94,7 @@ fn read(node: &Arc<str>, dir: &Path, out: &mut Vec<Sample>) -> Result<(), Collec
 }
 
 fn find_metric(key: &str) -> Option<&'static Metric> {
-    by_prometheus_suffix(METRICS, "node_memory_numa_").find(|(k, _)| *k == key).map(|(_, a)| a)
+    by_prometheus_suffix(METRICS, "node_memory_numa_")
+        .find(|(k, _)| *k == key)
+        .map(|(_, a)| a)
 }

@@ -2,8 +2,8 @@
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::metrics::{metrics, push, push_opt, vital};
 use crate::file::PolledFile;
+use crate::metrics::{metrics, push, push_opt, vital};
 use crate::rate::{RateTracker, time_ratio};
 use crate::text::{Text, split_fields};
 use peermon_model::Unit::{Ratio, Seconds};
@@ -40,28 +40,56 @@ struct Resource {
 struct Pressure(Vec<Resource>);
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
-    let stall = |line, ratio, seconds| Stall { line, ratio, seconds, previous: RateTracker::default() };
-    let resource = |path, stalls| Resource { file: setup.polled_file(path), stalls };
+    let stall = |line, ratio, seconds| Stall {
+        line,
+        ratio,
+        seconds,
+        previous: RateTracker::default(),
+    };
+    let resource = |path, stalls| Resource {
+        file: setup.polled_file(path),
+        stalls,
+    };
     Box::new(Pressure(vec![
         resource("proc/pressure/cpu", vec![stall(b"some", CPU, CPU_SECONDS)]),
         resource(
             "proc/pressure/memory",
-            vec![stall(b"some", MEMORY, MEMORY_SECONDS), stall(b"full", MEMORY_FULL, MEMORY_FULL_SECONDS)],
+            vec![
+                stall(b"some", MEMORY, MEMORY_SECONDS),
+                stall(b"full", MEMORY_FULL, MEMORY_FULL_SECONDS),
+            ],
         ),
-        resource("proc/pressure/io", vec![stall(b"some", IO, IO_SECONDS), stall(b"full", IO_FULL, IO_FULL_SECONDS)]),
-        resource("proc/pressure/irq", vec![stall(b"full", IRQ_FULL, IRQ_FULL_SECONDS)]),
+        resource(
+            "proc/pressure/io",
+            vec![
+                stall(b"some", IO, IO_SECONDS),
+                stall(b"full", IO_FULL, IO_FULL_SECONDS),
+            ],
+        ),
+        resource(
+            "proc/pressure/irq",
+            vec![stall(b"full", IRQ_FULL, IRQ_FULL_SECONDS)],
+        ),
     ]))
 }
 
 impl Collector for Pressure {
     fn collect(&mut self, round: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
         for resource in &mut self.0 {
-            let Some(text) = resource.file.read_optional()? else { continue };
+            let Some(text) = resource.file.read_optional()? else {
+                continue;
+            };
             for stall in &mut resource.stalls {
-                let Some(micros) = parse_total(&text, stall.line)? else { continue };
+                let Some(micros) = parse_total(&text, stall.line)? else {
+                    continue;
+                };
                 let seconds = micros as f64 / 1e6;
                 let previous = stall.previous.replace(round.now, seconds);
-                push_opt(out, stall.ratio, previous.and_then(|(elapsed, old)| time_ratio(old, seconds, elapsed)));
+                push_opt(
+                    out,
+                    stall.ratio,
+                    previous.and_then(|(elapsed, old)| time_ratio(old, seconds, elapsed)),
+                );
                 push(out, stall.seconds, seconds);
             }
         }
@@ -72,7 +100,9 @@ impl Collector for Pressure {
 /// Returns the `total=` field of a line, in microseconds. The kernel's moving averages react too
 /// slowly to describe a single interval.
 fn parse_total(text: &Text<'_>, line: &[u8]) -> Result<Option<u64>, CollectError> {
-    let Some(found) = text.lines().find(|l| split_fields(l).next() == Some(line)) else { return Ok(None) };
+    let Some(found) = text.lines().find(|l| split_fields(l).next() == Some(line)) else {
+        return Ok(None);
+    };
     let field = split_fields(found).find_map(|w| w.strip_prefix(b"total="));
     text.parse_u64(field, "total").map(Some)
 }

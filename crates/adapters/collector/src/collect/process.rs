@@ -2,12 +2,12 @@
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::metrics::{metrics, push, push_opt};
 use crate::file::PolledFile;
+use crate::metrics::{metrics, push, push_opt};
 use crate::root::Root;
 use crate::text::split_fields;
 use peermon_model::Unit::{Bytes, Count, Ratio, Seconds};
-use peermon_model::{Metric, Instant, Sample};
+use peermon_model::{Instant, Metric, Sample};
 use std::fs;
 
 metrics! {
@@ -44,24 +44,43 @@ struct CpuUsage {
 }
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
-    Box::new(Process { stat: setup.polled_file("proc/self/stat"), root: setup.root.clone(), cpu_usage: CpuUsage::default() })
+    Box::new(Process {
+        stat: setup.polled_file("proc/self/stat"),
+        root: setup.root.clone(),
+        cpu_usage: CpuUsage::default(),
+    })
 }
 
 impl Collector for Process {
     fn collect(&mut self, round: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
-        let Some(text) = self.stat.read_optional()? else { return Ok(()) };
+        let Some(text) = self.stat.read_optional()? else {
+            return Ok(());
+        };
 
         // The command name is in parentheses and can itself contain parentheses.
-        let after_name = text.bytes.iter().rposition(|b| *b == b')').map_or(0, |i| i + 1);
+        let after_name = text
+            .bytes
+            .iter()
+            .rposition(|b| *b == b')')
+            .map_or(0, |i| i + 1);
         let fields = split_fields(&text.bytes[after_name..]);
-        let number = |index: usize| text.parse_u64(fields.clone().nth(index), format_args!("field {}", index + 3));
+        let number = |index: usize| {
+            text.parse_u64(
+                fields.clone().nth(index),
+                format_args!("field {}", index + 3),
+            )
+        };
 
         let ticks = number(USER_TICKS)?.saturating_add(number(SYSTEM_TICKS)?);
         let seconds = ticks as f64 / self.root.ticks_per_second();
         push(out, CPU, seconds);
         push(out, THREADS, number(THREAD_COUNT)?);
         push(out, VIRTUAL, number(VIRTUAL_BYTES)?);
-        push(out, RESIDENT, number(RESIDENT_PAGES)?.saturating_mul(self.root.page_bytes()));
+        push(
+            out,
+            RESIDENT,
+            number(RESIDENT_PAGES)?.saturating_mul(self.root.page_bytes()),
+        );
         push_opt(out, FILES, open_files(&self.root));
         push_opt(out, CPU_RATIO, self.cpu_usage.update(round.now, seconds));
         Ok(())
@@ -83,6 +102,9 @@ impl CpuUsage {
 /// Counts open file descriptors. Newer kernels report the count as the directory's size.
 fn open_files(root: &Root) -> Option<u64> {
     let dir = root.path("proc/self/fd");
-    let count = fs::metadata(&dir).ok().map(|m| m.len()).filter(|n| root.is_host() && *n > 0);
+    let count = fs::metadata(&dir)
+        .ok()
+        .map(|m| m.len())
+        .filter(|n| root.is_host() && *n > 0);
     count.or_else(|| Some(fs::read_dir(&dir).ok()?.count() as u64))
 }

@@ -2,8 +2,8 @@
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::metrics::{metrics, push, push_opt, vital};
 use crate::file::PolledFile;
+use crate::metrics::{metrics, push, push_opt, vital};
 use crate::rate::{RateTracker, per_second};
 use crate::text::split_fields;
 use peermon_model::Unit::{Count, PerSecond};
@@ -22,8 +22,11 @@ metrics! {
 }
 
 /// Key in `/proc/stat`, counter metric and rate metric.
-const COUNTERS: [(&str, &&Metric, &&Metric); 3] =
-    [("ctxt", &SWITCHES, &SWITCHES_RATE), ("intr", &INTERRUPTS, &INTERRUPTS_RATE), ("processes", &FORKS, &FORKS_RATE)];
+const COUNTERS: [(&str, &&Metric, &&Metric); 3] = [
+    ("ctxt", &SWITCHES, &SWITCHES_RATE),
+    ("intr", &INTERRUPTS, &INTERRUPTS_RATE),
+    ("processes", &FORKS, &FORKS_RATE),
+];
 const GAUGES: [(&str, &&Metric); 2] = [("procs_running", &RUNNING), ("procs_blocked", &BLOCKED)];
 
 struct Procs {
@@ -32,7 +35,10 @@ struct Procs {
 }
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
-    Box::new(Procs { loadavg: setup.polled_file("proc/loadavg"), previous: RateTracker::default() })
+    Box::new(Procs {
+        loadavg: setup.polled_file("proc/loadavg"),
+        previous: RateTracker::default(),
+    })
 }
 
 impl Collector for Procs {
@@ -46,7 +52,9 @@ impl Collector for Procs {
                 let key = fields.next().unwrap_or_default();
                 if let Some(i) = COUNTERS.iter().position(|(k, ..)| k.as_bytes() == key) {
                     counts[i] = Some(text.parse_u64(fields.next(), COUNTERS[i].0)?);
-                } else if let Some((field, metric)) = GAUGES.iter().find(|(k, _)| k.as_bytes() == key) {
+                } else if let Some((field, metric)) =
+                    GAUGES.iter().find(|(k, _)| k.as_bytes() == key)
+                {
                     push(out, metric, text.parse_u64(fields.next(), field)?);
                 }
             }
@@ -55,7 +63,9 @@ impl Collector for Procs {
         let previous = self.previous.replace(round.now, counts);
         for (i, (_, counter, rate)) in COUNTERS.iter().enumerate() {
             push_opt(out, counter, counts[i]);
-            let value = previous.as_ref().and_then(|(seconds, old)| per_second(old[i]?, counts[i]?, *seconds));
+            let value = previous
+                .as_ref()
+                .and_then(|(seconds, old)| per_second(old[i]?, counts[i]?, *seconds));
             push_opt(out, rate, value);
         }
         self.push_total(out)

@@ -2,10 +2,10 @@
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::metrics::{metrics, push, push_instance};
 use crate::file::PolledFile;
 use crate::limits::RAID_ARRAYS_MAX;
-use crate::text::{Text, lossy_str, parse_u64, parse_f64, split_fields};
+use crate::metrics::{metrics, push, push_instance};
+use crate::text::{Text, lossy_str, parse_f64, parse_u64, split_fields};
 use peermon_model::Unit::{Count, None as NoUnit, Ratio};
 use peermon_model::{Metric, Sample};
 use std::sync::Arc;
@@ -26,12 +26,16 @@ struct Raid {
 }
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
-    Box::new(Raid { file: setup.polled_file("proc/mdstat") })
+    Box::new(Raid {
+        file: setup.polled_file("proc/mdstat"),
+    })
 }
 
 impl Collector for Raid {
     fn collect(&mut self, _: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
-        self.file.read_optional()?.map_or(Ok(()), |text| read(&text, out))
+        self.file
+            .read_optional()?
+            .map_or(Ok(()), |text| read(&text, out))
     }
 }
 
@@ -57,7 +61,9 @@ fn read(text: &Text<'_>, out: &mut Vec<Sample>) -> Result<(), CollectError> {
             }
             arrays.push(parse_array(text, line)?);
         } else if let Some(array) = arrays.last_mut().filter(|_| indented) {
-            array.counts = array.counts.or_else(|| split_fields(line).find_map(parse_counts));
+            array.counts = array
+                .counts
+                .or_else(|| split_fields(line).find_map(parse_counts));
             array.sync = array.sync.or_else(|| parse_sync_progress(line));
         }
     }
@@ -68,12 +74,19 @@ fn read(text: &Text<'_>, out: &mut Vec<Sample>) -> Result<(), CollectError> {
         let missing = required.saturating_sub(active);
         degraded += u64::from(missing > 0);
         push_instance(out, ACTIVE, &array.name, array.active);
-        for (metric, value) in
-            [(REQUIRED, required), (DISKS_ACTIVE, active), (DISKS_FAILED, array.failed), (DISKS_SPARE, array.spare), (DEGRADED, missing)]
-        {
+        for (metric, value) in [
+            (REQUIRED, required),
+            (DISKS_ACTIVE, active),
+            (DISKS_FAILED, array.failed),
+            (DISKS_SPARE, array.spare),
+            (DEGRADED, missing),
+        ] {
             push_instance(out, metric, &array.name, value);
         }
-        array.sync.into_iter().for_each(|s| push_instance(out, SYNC, &array.name, s));
+        array
+            .sync
+            .into_iter()
+            .for_each(|s| push_instance(out, SYNC, &array.name, s));
     }
 
     if !arrays.is_empty() {
@@ -86,7 +99,9 @@ fn read(text: &Text<'_>, out: &mut Vec<Sample>) -> Result<(), CollectError> {
 fn parse_array(text: &Text<'_>, line: &[u8]) -> Result<Array, CollectError> {
     let mut parts = line.splitn(2, |b| *b == b':');
     let id = parts.next().unwrap_or_default().trim_ascii();
-    let rest = parts.next().ok_or_else(|| text.parse_error(Some(line), "a line", "an array name followed by a colon"))?;
+    let rest = parts.next().ok_or_else(|| {
+        text.parse_error(Some(line), "a line", "an array name followed by a colon")
+    })?;
     let disks = split_fields(rest).filter(|w| w.contains(&b'['));
     let marked = |mark: &[u8]| disks.clone().filter(|d| d.ends_with(mark)).count() as u64;
     let (failed, spare) = (marked(b"(F)"), marked(b"(S)"));
@@ -110,7 +125,8 @@ fn parse_counts(field: &[u8]) -> Option<(u64, u64)> {
 
 /// Parses a line such as `[==>..] recovery = 12.6% (37043392/292945152) finish=127.5min`.
 fn parse_sync_progress(line: &[u8]) -> Option<f64> {
-    let is_syncing = split_fields(line).any(|w| matches!(w, b"recovery" | b"resync" | b"reshape" | b"check"));
+    let is_syncing =
+        split_fields(line).any(|w| matches!(w, b"recovery" | b"resync" | b"reshape" | b"check"));
     let percent = split_fields(line).find_map(|w| parse_f64(w.strip_suffix(b"%")?))?;
     (is_syncing && (0.0..=100.0).contains(&percent)).then_some(percent / 100.0)
 }
@@ -122,15 +138,29 @@ mod tests {
 
     fn collect(mdstat: &str) -> Vec<(String, f64)> {
         let mut out = Vec::new();
-        read(&Text { file: Path::new("mdstat"), bytes: mdstat.as_bytes() }, &mut out).expect("valid mdstat");
-        out.iter().map(|s| (s.name().into_owned(), s.value)).collect()
+        read(
+            &Text {
+                file: Path::new("mdstat"),
+                bytes: mdstat.as_bytes(),
+            },
+            &mut out,
+        )
+        .expect("valid mdstat");
+        out.iter()
+            .map(|s| (s.name().into_owned(), s.value))
+            .collect()
     }
 
     #[test]
     fn raid0_is_not_reported_as_degraded() {
-        let raid0 =
-            collect("Personalities : [raid0]\nmd1 : active raid0 sdb[1] sda[0]\n      1000 blocks super 1.2 512k chunks\n\n");
-        assert!(raid0.contains(&("raid.md1.disks.required".into(), 2.0)) && raid0.contains(&("raid.degraded".into(), 0.0)));
+        let raid0 = collect(
+            "Personalities : [raid0]\nmd1 : active raid0 sdb[1] sda[0]\n      1000 blocks super \
+             1.2 512k chunks\n\n",
+        );
+        assert!(
+            raid0.contains(&("raid.md1.disks.required".into(), 2.0))
+                && raid0.contains(&("raid.degraded".into(), 0.0))
+        );
         assert_eq!(collect("Personalities : \nunused devices: <none>\n"), []);
     }
 }

@@ -2,9 +2,9 @@
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::metrics::{metrics, push_instance};
 use crate::ethtool::rings;
 use crate::limits::RINGS_INTERFACES_MAX;
+use crate::metrics::{metrics, push_instance};
 use crate::root::Root;
 use crate::sysfs::{entries, file_name, numbered_entries};
 use peermon_model::{Metric, Sample, Unit::Count};
@@ -38,7 +38,11 @@ impl Collector for Rings {
 /// Appends samples for hardware devices. Virtual interfaces have no rings.
 fn read(root: &Root, out: &mut Vec<Sample>) {
     let interfaces = entries(&root.path("sys/class/net"));
-    for dir in interfaces.iter().filter(|d| d.join("device").exists()).take(RINGS_INTERFACES_MAX) {
+    for dir in interfaces
+        .iter()
+        .filter(|d| d.join("device").exists())
+        .take(RINGS_INTERFACES_MAX)
+    {
         let name = file_name(dir);
         let device: Arc<str> = name.as_str().into();
         let mut push_nonzero = |metric, n: u64| {
@@ -48,10 +52,18 @@ fn read(root: &Root, out: &mut Vec<Sample>) {
         };
 
         for (prefix, metric) in [("rx-", RX_QUEUES), ("tx-", TX_QUEUES)] {
-            push_nonzero(metric, numbered_entries(&dir.join("queues"), prefix, QUEUES_MAX).len() as u64);
+            push_nonzero(
+                metric,
+                numbered_entries(&dir.join("queues"), prefix, QUEUES_MAX).len() as u64,
+            );
         }
         if let Some(r) = root.is_host().then(|| rings(&name)).flatten() {
-            for (metric, n) in [(RX_RING, r.rx), (RX_RING_MAX, r.rx_max), (TX_RING, r.tx), (TX_RING_MAX, r.tx_max)] {
+            for (metric, n) in [
+                (RX_RING, r.rx),
+                (RX_RING_MAX, r.rx_max),
+                (TX_RING, r.tx),
+                (TX_RING_MAX, r.tx_max),
+            ] {
                 push_nonzero(metric, u64::from(n));
             }
         }

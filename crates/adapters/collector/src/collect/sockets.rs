@@ -2,8 +2,8 @@
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::metrics::{metrics, push};
 use crate::file::PolledFile;
+use crate::metrics::{metrics, push};
 use crate::text::split_fields;
 use peermon_model::Unit::{Bytes, Count};
 use peermon_model::{Metric, Sample};
@@ -44,7 +44,10 @@ struct Sockets {
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
     Box::new(Sockets {
-        files: [setup.polled_file("proc/net/sockstat"), setup.polled_file("proc/net/sockstat6")],
+        files: [
+            setup.polled_file("proc/net/sockstat"),
+            setup.polled_file("proc/net/sockstat6"),
+        ],
         file_nr: setup.polled_file("proc/sys/fs/file-nr"),
         page_bytes: setup.root.page_bytes(),
     })
@@ -53,13 +56,19 @@ pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
 impl Collector for Sockets {
     fn collect(&mut self, _: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
         for file in &mut self.files {
-            let Some(text) = file.read_optional()? else { continue };
+            let Some(text) = file.read_optional()? else {
+                continue;
+            };
             for line in text.lines() {
                 let mut fields = split_fields(line);
                 let protocol = fields.next().unwrap_or_default();
                 while let (Some(key), value) = (fields.next(), fields.next()) {
-                    let wanted = FIELDS.iter().find(|(t, k, _)| t.as_bytes() == protocol && k.as_bytes() == key);
-                    let Some((protocol, key, metric)) = wanted else { continue };
+                    let wanted = FIELDS
+                        .iter()
+                        .find(|(t, k, _)| t.as_bytes() == protocol && k.as_bytes() == key);
+                    let Some((protocol, key, metric)) = wanted else {
+                        continue;
+                    };
                     let value = text.parse_u64(value, format_args!("{protocol} {key}"))?;
                     push(out, metric, value);
                     if std::ptr::eq(**metric, TCP_PAGES) {
@@ -69,10 +78,16 @@ impl Collector for Sockets {
             }
         }
 
-        let Some(text) = self.file_nr.read_optional()? else { return Ok(()) };
+        let Some(text) = self.file_nr.read_optional()? else {
+            return Ok(());
+        };
         let mut fields = split_fields(text.bytes);
         push(out, FILES, text.parse_u64(fields.next(), "open files")?);
-        push(out, FILES_MAX, text.parse_u64(fields.nth(1), "the open file limit")?);
+        push(
+            out,
+            FILES_MAX,
+            text.parse_u64(fields.nth(1), "the open file limit")?,
+        );
         Ok(())
     }
 }

@@ -2,9 +2,9 @@
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::metrics::{metrics, push, push_instance};
 use crate::file::PolledFile;
 use crate::limits::SOFTNET_CPUS_MAX;
+use crate::metrics::{metrics, push, push_instance};
 use crate::text::split_fields;
 use peermon_model::Unit::Count;
 use peermon_model::{Metric, Sample};
@@ -32,26 +32,46 @@ struct Softnet {
 }
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
-    Box::new(Softnet { file: setup.polled_file("proc/net/softnet_stat"), names: Vec::new() })
+    Box::new(Softnet {
+        file: setup.polled_file("proc/net/softnet_stat"),
+        names: Vec::new(),
+    })
 }
 
 impl Collector for Softnet {
     fn collect(&mut self, _: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
-        let Some(text) = self.file.read_optional()? else { return Ok(()) };
+        let Some(text) = self.file.read_optional()? else {
+            return Ok(());
+        };
         let mut totals = [0_u64; 2];
         for (index, line) in text.lines().take(SOFTNET_CPUS_MAX).enumerate() {
             let columns = split_fields(line);
             let mut values = [0; 3];
-            for (i, (value, field)) in values.iter_mut().zip(columns.clone().map(Some).chain(std::iter::repeat(None))).enumerate()
+            for (i, (value, field)) in values
+                .iter_mut()
+                .zip(columns.clone().map(Some).chain(std::iter::repeat(None)))
+                .enumerate()
             {
                 let number = field.and_then(parse_hex);
                 *value = number.ok_or_else(|| {
-                    text.parse_error(field, format_args!("line {} column {}", index + 1, i + 1), "a hexadecimal number")
+                    text.parse_error(
+                        field,
+                        format_args!("line {} column {}", index + 1, i + 1),
+                        "a hexadecimal number",
+                    )
                 })?;
             }
 
-            let cpu = columns.clone().nth(CPU_COLUMN).and_then(parse_hex).unwrap_or(index as u64);
-            if self.names.get(index).is_none_or(|(number, _)| *number != cpu) {
+            let cpu = columns
+                .clone()
+                .nth(CPU_COLUMN)
+                .and_then(parse_hex)
+                .unwrap_or(index as u64);
+            if self
+                .names
+                .get(index)
+                .is_none_or(|(number, _)| *number != cpu)
+            {
                 self.names.truncate(index);
                 self.names.push((cpu, cpu.to_string().into()));
             }
@@ -60,7 +80,10 @@ impl Collector for Softnet {
             for (metric, value) in [PROCESSED, DROPPED, SQUEEZED].into_iter().zip(values) {
                 push_instance(out, metric, name, value);
             }
-            totals = [totals[0].saturating_add(values[1]), totals[1].saturating_add(values[2])];
+            totals = [
+                totals[0].saturating_add(values[1]),
+                totals[1].saturating_add(values[2]),
+            ];
         }
 
         push(out, DROPPED_ALL, totals[0]);

@@ -2,8 +2,8 @@
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::metrics::{metrics, by_prometheus_suffix, push, push_opt};
 use crate::file::PolledFile;
+use crate::metrics::{by_prometheus_suffix, metrics, push, push_opt};
 use crate::rate::{RateTracker, per_second};
 use crate::text::{Text, lossy_str, split_fields};
 use peermon_model::Unit::{Bytes, Count, PerSecond, Ratio};
@@ -53,8 +53,14 @@ struct Pair {
 }
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
-    let table = |path| Table { file: setup.polled_file(path), pairs: Vec::new() };
-    Box::new(Tcp { files: [table("proc/net/snmp"), table("proc/net/netstat")], previous: RateTracker::default() })
+    let table = |path| Table {
+        file: setup.polled_file(path),
+        pairs: Vec::new(),
+    };
+    Box::new(Tcp {
+        files: [table("proc/net/snmp"), table("proc/net/netstat")],
+        previous: RateTracker::default(),
+    })
 }
 
 impl Collector for Tcp {
@@ -71,13 +77,17 @@ impl Collector for Tcp {
             })?;
         }
 
-        let Some((seconds, old)) = self.previous.replace(round.now, counts) else { return Ok(()) };
+        let Some((seconds, old)) = self.previous.replace(round.now, counts) else {
+            return Ok(());
+        };
         let rate = |i: usize| per_second(old[i]?, counts[i]?, seconds);
         push_opt(out, RETRANSMIT_RATE, rate(1));
 
         // `OutSegs` excludes retransmissions. The ratio is undefined if nothing was sent.
-        let ratio =
-            rate(1).zip(rate(0)).filter(|(resent, sent)| resent + sent > 0.0).map(|(resent, sent)| resent / (resent + sent));
+        let ratio = rate(1)
+            .zip(rate(0))
+            .filter(|(resent, sent)| resent + sent > 0.0)
+            .map(|(resent, sent)| resent / (resent + sent));
         push_opt(out, RETRANSMIT_RATIO, ratio);
         Ok(())
     }
@@ -85,13 +95,18 @@ impl Collector for Tcp {
 
 impl Table {
     fn read(&mut self, mut on_value: impl FnMut(&'static Metric, u64)) -> Result<(), CollectError> {
-        let Some(text) = self.file.read_optional()? else { return Ok(()) };
+        let Some(text) = self.file.read_optional()? else {
+            return Ok(());
+        };
         let mut lines = text.lines();
         let mut index = 0;
         while let (Some(names), Some(values)) = (lines.next(), lines.next()) {
             if self.pairs.get(index).is_none_or(|p| p.names != names) {
                 self.pairs.truncate(index);
-                self.pairs.push(Pair { names: names.to_vec(), columns: select_columns(names) });
+                self.pairs.push(Pair {
+                    names: names.to_vec(),
+                    columns: select_columns(names),
+                });
             }
             let pair = &self.pairs[index];
             if !pair.columns.is_empty() {
@@ -115,7 +130,13 @@ fn read_pair(
         let field = || lossy_str(split_fields(&pair.names).nth(*column).unwrap_or_default());
         let protocol = || lossy_str(split_fields(&pair.names).next().unwrap_or_default());
         let value = token.and_then(crate::text::parse_u64);
-        let value = value.ok_or_else(|| text.parse_error(token, format_args!("{} {}", protocol(), field()), "an integer"))?;
+        let value = value.ok_or_else(|| {
+            text.parse_error(
+                token,
+                format_args!("{} {}", protocol(), field()),
+                "an integer",
+            )
+        })?;
         on_value(metric, value);
     }
     Ok(())
@@ -124,11 +145,17 @@ fn read_pair(
 /// Returns the index and metric of each known column in a header line, in column order.
 fn select_columns(names: &[u8]) -> Vec<(usize, &'static Metric)> {
     let mut fields = split_fields(names).enumerate();
-    let Some((_, protocol)) = fields.next() else { return Vec::new() };
+    let Some((_, protocol)) = fields.next() else {
+        return Vec::new();
+    };
     let protocol = lossy_str(protocol).trim_end_matches(':').to_string();
     let metric = |field: &[u8]| {
         let full = format!("{protocol}_{}", lossy_str(field));
-        by_prometheus_suffix(METRICS, "node_netstat_").find(|(k, _)| *k == full).map(|(_, a)| a)
+        by_prometheus_suffix(METRICS, "node_netstat_")
+            .find(|(k, _)| *k == full)
+            .map(|(_, a)| a)
     };
-    fields.filter_map(|(i, field)| Some((i, metric(field)?))).collect()
+    fields
+        .filter_map(|(i, field)| Some((i, metric(field)?)))
+        .collect()
 }

@@ -2,9 +2,9 @@
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::metrics::{metrics, push, push_instance, vital};
-use crate::file::{read_value, read_trimmed};
+use crate::file::{read_trimmed, read_value};
 use crate::limits::SENSORS_MAX;
+use crate::metrics::{metrics, push, push_instance, vital};
 use crate::rate::max_opt;
 use crate::root::Root;
 use crate::sysfs::{entries, file_name, is_suspended};
@@ -51,7 +51,9 @@ fn read_all(root: &Root, out: &mut Vec<Sample>) -> Result<(), CollectError> {
 
     let mut hottest: Option<f64> = None;
     for sensor in sensors {
-        let Some(celsius) = read_celsius(&sensor.input)? else { continue };
+        let Some(celsius) = read_celsius(&sensor.input)? else {
+            continue;
+        };
         push_instance(out, sensor.metric, &sensor.instance, celsius);
         if let Some(sample) = out.last_mut() {
             sample.labels = Some(sensor.labels);
@@ -66,17 +68,28 @@ fn read_all(root: &Root, out: &mut Vec<Sample>) -> Result<(), CollectError> {
 /// Reads a sensor. Returns `None` if the reading is unavailable or implausible.
 fn read_celsius(input: &Path) -> Result<Option<f64>, CollectError> {
     // Reading a suspended or unconnected sensor fails with a driver-specific error.
-    let Ok(Some(bytes)) = read_value(input) else { return Ok(None) };
-    let text = Text { file: input, bytes: &bytes };
+    let Ok(Some(bytes)) = read_value(input) else {
+        return Ok(None);
+    };
+    let text = Text {
+        file: input,
+        bytes: &bytes,
+    };
     let millidegrees = text.parse_f64(Some(bytes.trim_ascii()), "temperature")?;
     Ok(Some(millidegrees / 1000.0).filter(|c| PLAUSIBLE_CELSIUS.contains(c)))
 }
 
 fn hwmon_sensors(dir: &Path) -> Vec<Sensor> {
     let mut sensors = Vec::new();
-    for chip in entries(dir).into_iter().filter(|chip| !is_suspended(&chip.join("device"))) {
+    for chip in entries(dir)
+        .into_iter()
+        .filter(|chip| !is_suspended(&chip.join("device")))
+    {
         let chip_name = chip_name(&chip);
-        for input in entries(&chip).into_iter().filter(|f| is_input(&file_name(f))) {
+        for input in entries(&chip)
+            .into_iter()
+            .filter(|f| is_input(&file_name(f)))
+        {
             let sensor = file_name(&input).trim_end_matches("_input").to_string();
             if read_trimmed(&chip.join(format!("{sensor}_fault"))).is_some_and(|f| f == "1") {
                 continue;
@@ -101,7 +114,8 @@ pub(super) fn chip_name(chip: &Path) -> String {
         (None, Some(device)) => device,
         _ => file_name(chip),
     };
-    name.to_ascii_lowercase().replace(|c: char| !c.is_ascii_alphanumeric(), "_")
+    name.to_ascii_lowercase()
+        .replace(|c: char| !c.is_ascii_alphanumeric(), "_")
 }
 
 fn thermal_zones(dir: &Path) -> Vec<Sensor> {
@@ -109,11 +123,18 @@ fn thermal_zones(dir: &Path) -> Vec<Sensor> {
         let number = file_name(&path).strip_prefix("thermal_zone")?.to_string();
         let kind = read_trimmed(&path.join("type")).unwrap_or_default();
         let labels = Arc::new([("type", kind)]);
-        Some(Sensor { metric: ZONE, instance: number.into(), labels, input: path.join("temp") })
+        Some(Sensor {
+            metric: ZONE,
+            instance: number.into(),
+            labels,
+            input: path.join("temp"),
+        })
     };
     entries(dir).into_iter().filter_map(zone).collect()
 }
 
 fn is_input(file: &str) -> bool {
-    file.strip_prefix("temp").and_then(|f| f.strip_suffix("_input")).is_some_and(|n| n.parse::<u32>().is_ok())
+    file.strip_prefix("temp")
+        .and_then(|f| f.strip_suffix("_input"))
+        .is_some_and(|n| n.parse::<u32>().is_ok())
 }

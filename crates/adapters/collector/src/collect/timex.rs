@@ -24,7 +24,9 @@ struct Timex {
 }
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
-    Box::new(Timex { is_host: setup.root.is_host() })
+    Box::new(Timex {
+        is_host: setup.root.is_host(),
+    })
 }
 
 impl Collector for Timex {
@@ -34,7 +36,9 @@ impl Collector for Timex {
         }
 
         // A sandbox may forbid the call.
-        let Some((state, timex)) = read_raw() else { return Ok(()) };
+        let Some((state, timex)) = read_raw() else {
+            return Ok(());
+        };
         push_samples(out, state, &timex);
         Ok(())
     }
@@ -43,7 +47,11 @@ impl Collector for Timex {
 fn push_samples(out: &mut Vec<Sample>, state: i32, timex: &libc::timex) {
     let nano = timex.status & libc::STA_NANO != 0;
     push(out, SYNCHRONISED, state != libc::TIME_ERROR);
-    push(out, OFFSET, timex.offset as f64 / if nano { 1e9 } else { 1e6 });
+    push(
+        out,
+        OFFSET,
+        timex.offset as f64 / if nano { 1e9 } else { 1e6 },
+    );
     push(out, ERROR_MAX, timex.maxerror as f64 / 1e6);
     push(out, ERROR, timex.esterror as f64 / 1e6);
     push(out, FREQUENCY, 1.0 + timex.freq as f64 / FREQUENCY_UNIT);
@@ -57,13 +65,23 @@ mod tests {
     #[test]
     fn values_are_converted_to_base_units() {
         let (_, mut timex) = read_raw().expect("adjtimex is permitted");
-        (timex.offset, timex.maxerror, timex.esterror, timex.freq, timex.tai, timex.status) = (-1500, 250_000, 40, 65_536 * 12, 37, libc::STA_NANO);
+        (
+            timex.offset,
+            timex.maxerror,
+            timex.esterror,
+            timex.freq,
+            timex.tai,
+            timex.status,
+        ) = (-1500, 250_000, 40, 65_536 * 12, 37, libc::STA_NANO);
         let values = |state, timex: &libc::timex| {
             let mut out = Vec::new();
             push_samples(&mut out, state, timex);
             out.iter().map(|s| s.value).collect::<Vec<_>>()
         };
-        assert_eq!(values(libc::TIME_OK, &timex), [1.0, -1.5e-6, 0.25, 4e-5, 1.0 + 12e-6, 37.0]);
+        assert_eq!(
+            values(libc::TIME_OK, &timex),
+            [1.0, -1.5e-6, 0.25, 4e-5, 1.0 + 12e-6, 37.0]
+        );
         timex.status = 0;
         assert_eq!(values(libc::TIME_ERROR, &timex)[..2], [0.0, -1.5e-3]);
     }

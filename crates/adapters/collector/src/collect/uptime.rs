@@ -2,8 +2,8 @@
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::metrics::{metrics, push};
 use crate::file::PolledFile;
+use crate::metrics::{metrics, push};
 use crate::text::split_fields;
 use peermon_model::{Metric, Sample, Unit::Seconds};
 
@@ -21,12 +21,20 @@ pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
 impl Collector for Uptime {
     fn collect(&mut self, round: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
         let text = self.0.read()?;
-        push(out, UPTIME, text.parse_f64(split_fields(text.bytes).next(), "uptime")?);
+        push(
+            out,
+            UPTIME,
+            text.parse_f64(split_fields(text.bytes).next(), "uptime")?,
+        );
 
         let stat = round.stat()?;
         let text = stat.text();
         if let Some(booted) = text.lines().find_map(|l| l.strip_prefix(b"btime ")) {
-            push(out, BOOTED, text.parse_u64(split_fields(booted).next(), "btime")?);
+            push(
+                out,
+                BOOTED,
+                text.parse_u64(split_fields(booted).next(), "btime")?,
+            );
         }
         Ok(())
     }

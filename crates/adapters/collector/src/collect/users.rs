@@ -2,9 +2,9 @@
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
-use crate::metrics::{metrics, push, vital};
 use crate::file::{read_bounded, read_trimmed};
 use crate::limits::FILE_BYTES_MAX;
+use crate::metrics::{metrics, push, vital};
 use crate::root::Root;
 use peermon_model::{Metric, Sample, Unit::Count};
 use rustix::process::{Pid, test_kill_process};
@@ -18,7 +18,11 @@ metrics! {
 
 /// Possible sizes of glibc's `struct utmp`, native size first. The fields used here have the same
 /// offsets in both layouts.
-const RECORD_BYTES: [usize; 2] = if cfg!(target_arch = "aarch64") { [400, 384] } else { [384, 400] };
+const RECORD_BYTES: [usize; 2] = if cfg!(target_arch = "aarch64") {
+    [400, 384]
+} else {
+    [384, 400]
+};
 const USER_PROCESS: i16 = 7;
 
 struct Users(Root);
@@ -31,11 +35,21 @@ impl Collector for Users {
     fn collect(&mut self, _: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
         // Reopen the file each time because it can be replaced.
         for path in ["run/utmp", "var/run/utmp"].map(|p| self.0.path(p)) {
-            let Some(records) = read_bounded(&path, FILE_BYTES_MAX)? else { continue };
-            let Some(size) = RECORD_BYTES.into_iter().find(|size| records.len().is_multiple_of(*size)) else {
+            let Some(records) = read_bounded(&path, FILE_BYTES_MAX)? else {
+                continue;
+            };
+            let Some(size) = RECORD_BYTES
+                .into_iter()
+                .find(|size| records.len().is_multiple_of(*size))
+            else {
                 let found = format!("{} bytes", records.len());
                 let expected = "a multiple of 384 or 400 bytes";
-                return Err(CollectError::Parse { file: path, field: "the length".into(), found, expected });
+                return Err(CollectError::Parse {
+                    file: path,
+                    field: "the length".into(),
+                    found,
+                    expected,
+                });
             };
 
             let is_host = self.0.is_host();
@@ -70,7 +84,9 @@ fn logged_in(records: &[u8], size: usize, is_alive: impl Fn(i32) -> bool) -> (us
 
 fn is_alive(pid: i32) -> bool {
     // A corrupt file can contain negative PIDs, which rustix does not accept.
-    let Some(pid) = (pid > 0).then(|| Pid::from_raw(pid)).flatten() else { return false };
+    let Some(pid) = (pid > 0).then(|| Pid::from_raw(pid)).flatten() else {
+        return false;
+    };
     test_kill_process(pid) != Err(rustix::io::Errno::SRCH)
 }
 
@@ -78,11 +94,19 @@ fn is_alive(pid: i32) -> bool {
 fn systemd_users(root: &Root) -> Option<u64> {
     let files = fs::read_dir(root.path("run/systemd/sessions")).ok()?;
     let user = |text: String| {
-        let field = |key: &str| text.lines().find_map(|l| l.strip_prefix(key)).map(str::to_string);
-        let is_login = matches!(field("STATE=")?.as_str(), "active" | "online") && field("CLASS=")?.starts_with("user");
+        let field = |key: &str| {
+            text.lines()
+                .find_map(|l| l.strip_prefix(key))
+                .map(str::to_string)
+        };
+        let is_login = matches!(field("STATE=")?.as_str(), "active" | "online")
+            && field("CLASS=")?.starts_with("user");
         if is_login { field("UID=") } else { None }
     };
-    let users: HashSet<_> = files.flatten().filter_map(|f| user(read_trimmed(&f.path())?)).collect();
+    let users: HashSet<_> = files
+        .flatten()
+        .filter_map(|f| user(read_trimmed(&f.path())?))
+        .collect();
     Some(users.len() as u64)
 }
 
@@ -109,7 +133,10 @@ mod tests {
             record(8, 13, ""),
         ];
         assert_eq!(logged_in(&records.concat(), 384, |pid| pid != 99), (2, 3));
-        let longer: Vec<u8> = records.iter().flat_map(|r| r.iter().copied().chain([0; 16])).collect();
+        let longer: Vec<u8> = records
+            .iter()
+            .flat_map(|r| r.iter().copied().chain([0; 16]))
+            .collect();
         assert_eq!(logged_in(&longer, 400, |pid| pid != 99), (2, 3));
         assert_eq!(logged_in(&[], 384, |_| true), (0, 0));
         assert!(is_alive(std::process::id() as i32) && !is_alive(0) && !is_alive(-1));

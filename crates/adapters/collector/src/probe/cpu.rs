@@ -3,7 +3,7 @@
 //!
 //! The check comes from CoDeeN. It evaluates collected samples, so it has no scheduled targets.
 
-use super::{Kind, TargetSpec, ProbeContext, probe_metrics};
+use super::{Kind, ProbeContext, TargetSpec, probe_metrics};
 use peermon_model::{Outcome, ProbeResult, Samples, Severity};
 use std::time::Duration;
 
@@ -11,7 +11,12 @@ use std::time::Duration;
 const SYSTEM_CPU_MAX: f64 = 0.95;
 
 probe_metrics!("cpu", "checks system CPU usage");
-pub(super) const KIND: Kind = Kind { name: "cpu", failed: &FAILED, time: &TIME, discover };
+pub(super) const KIND: Kind = Kind {
+    name: "cpu",
+    failed: &FAILED,
+    time: &TIME,
+    discover,
+};
 
 fn discover(_: &ProbeContext) -> Vec<TargetSpec> {
     Vec::new()
@@ -21,7 +26,10 @@ fn discover(_: &ProbeContext) -> Vec<TargetSpec> {
 pub fn system_cpu(samples: &Samples) -> Option<ProbeResult> {
     let peak = samples.value("cpu.system.max3m")?;
     let (outcome, message) = if peak > SYSTEM_CPU_MAX {
-        (Outcome::Failed, "system CPU usage exceeded 95% in the last 3 minutes")
+        (
+            Outcome::Failed,
+            "system CPU usage exceeded 95% in the last 3 minutes",
+        )
     } else {
         (Outcome::Good, "")
     };
@@ -45,9 +53,21 @@ mod tests {
     fn usage_above_threshold_fails() {
         let metric = &vitals::find("cpu.system.max3m").expect("a vital").metric;
         for (ratio, expected) in [(0.5, Outcome::Good), (0.96, Outcome::Failed)] {
-            let list = vec![Sample { metric, instance: None, labels: None, value: ratio }];
-            let result = system_cpu(&Samples { list, ..Samples::default() }).expect("a value");
-            assert_eq!((result.outcome, result.message.is_empty()), (expected, expected == Outcome::Good));
+            let list = vec![Sample {
+                metric,
+                instance: None,
+                labels: None,
+                value: ratio,
+            }];
+            let result = system_cpu(&Samples {
+                list,
+                ..Samples::default()
+            })
+            .expect("a value");
+            assert_eq!(
+                (result.outcome, result.message.is_empty()),
+                (expected, expected == Outcome::Good)
+            );
         }
         assert_eq!(system_cpu(&Samples::default()), None);
     }

@@ -1,6 +1,6 @@
 //! Checks that new processes can be started.
 
-use super::{Kind, TargetSpec, Probe, ProbeContext, ProbeOutcome, probe_metrics};
+use super::{Kind, Probe, ProbeContext, ProbeOutcome, TargetSpec, probe_metrics};
 use peermon_model::Severity;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -13,10 +13,21 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const PROGRAMS: [&str; 2] = ["/bin/true", "/usr/bin/true"];
 
 probe_metrics!("fork", "starts a process");
-pub(super) const KIND: Kind = Kind { name: "fork", failed: &FAILED, time: &TIME, discover };
+pub(super) const KIND: Kind = Kind {
+    name: "fork",
+    failed: &FAILED,
+    time: &TIME,
+    discover,
+};
 
 fn discover(_: &ProbeContext) -> Vec<TargetSpec> {
-    let Some(program) = PROGRAMS.into_iter().map(Path::new).find(|p| p.try_exists().unwrap_or(true)) else { return Vec::new() };
+    let Some(program) = PROGRAMS
+        .into_iter()
+        .map(Path::new)
+        .find(|p| p.try_exists().unwrap_or(true))
+    else {
+        return Vec::new();
+    };
     vec![TargetSpec {
         instance: None,
         interval: INTERVAL,
@@ -33,10 +44,17 @@ struct Fork(PathBuf);
 
 impl Probe for Fork {
     fn run(&mut self, _: &ProbeContext) -> Option<ProbeOutcome> {
-        let result = Command::new(&self.0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).status();
+        let result = Command::new(&self.0)
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .status();
         match result {
             Ok(status) if status.success() => ProbeOutcome::good(),
-            Ok(status) => ProbeOutcome::failed(Severity::Degraded, format!("{} failed: {status}", self.0.display())),
+            Ok(status) => ProbeOutcome::failed(
+                Severity::Degraded,
+                format!("{} failed: {status}", self.0.display()),
+            ),
             Err(e) => {
                 let reason = match e.kind() {
                     ErrorKind::WouldBlock => "process limit reached".to_string(),
@@ -54,13 +72,22 @@ mod tests {
     use super::*;
 
     fn check(program: &str, expected: &str) {
-        assert_eq!(Fork(program.into()).run(&ProbeContext::default()).expect("probe returns a result").message, expected);
+        assert_eq!(
+            Fork(program.into())
+                .run(&ProbeContext::default())
+                .expect("probe returns a result")
+                .message,
+            expected
+        );
     }
 
     #[test]
     fn spawn_and_exit_failures_are_reported() {
         check("/bin/true", "");
         check("/bin/false", "/bin/false failed: exit status: 1");
-        check("/no/such/program", "cannot start a process: No such file or directory (os error 2)");
+        check(
+            "/no/such/program",
+            "cannot start a process: No such file or directory (os error 2)",
+        );
     }
 }

@@ -26,9 +26,12 @@ pub fn probe_http(name: &str, addresses: &[SocketAddr]) -> Result<Duration, Peer
     let mut connected = Err(PeerFault::Connect);
     for address in addresses {
         started = Instant::now();
-        connected =
-            TcpStream::connect_timeout(address, TIMEOUT).map(|s| (s, address)).map_err(|e| match rustix::io::Errno::from_io_error(&e) {
-                Some(rustix::io::Errno::MFILE | rustix::io::Errno::NFILE | rustix::io::Errno::NOBUFS) => PeerFault::Socket,
+        connected = TcpStream::connect_timeout(address, TIMEOUT)
+            .map(|s| (s, address))
+            .map_err(|e| match rustix::io::Errno::from_io_error(&e) {
+                Some(
+                    rustix::io::Errno::MFILE | rustix::io::Errno::NFILE | rustix::io::Errno::NOBUFS,
+                ) => PeerFault::Socket,
                 _ => PeerFault::Connect,
             });
         if !matches!(connected, Err(PeerFault::Connect)) {
@@ -39,11 +42,16 @@ pub fn probe_http(name: &str, addresses: &[SocketAddr]) -> Result<Duration, Peer
     let (mut stream, address) = connected?;
     let data_fault = |_| PeerFault::Data;
     stream.set_read_timeout(Some(TIMEOUT)).map_err(data_fault)?;
-    stream.set_write_timeout(Some(TIMEOUT)).map_err(data_fault)?;
+    stream
+        .set_write_timeout(Some(TIMEOUT))
+        .map_err(data_fault)?;
 
     // A random query string defeats any cache on the path.
     let nonce = super::resolver::random_id();
-    let request = format!("GET {PATH}?{nonce} HTTP/1.1\r\nHost: {address}\r\nCache-Control: no-store\r\nConnection: close\r\n\r\n");
+    let request = format!(
+        "GET {PATH}?{nonce} HTTP/1.1\r\nHost: {address}\r\nCache-Control: no-store\r\nConnection: \
+         close\r\n\r\n"
+    );
     stream.write_all(request.as_bytes()).map_err(data_fault)?;
 
     let mut prefix = [0; RESPONSE_PREFIX.len()];
@@ -55,7 +63,10 @@ pub fn probe_http(name: &str, addresses: &[SocketAddr]) -> Result<Duration, Peer
 
     // Resolve last because it can be slowest. Node names need not exist in DNS, so only a temporary
     // resolver failure counts as a fault.
-    let hints = AddrInfoHints { socktype: SockType::Stream.into(), ..AddrInfoHints::default() };
+    let hints = AddrInfoHints {
+        socktype: SockType::Stream.into(),
+        ..AddrInfoHints::default()
+    };
     match getaddrinfo(Some(name), None, Some(hints)) {
         Err(e) if matches!(e.kind(), LookupErrorKind::Again) => Err(PeerFault::Resolve),
         _ => Ok(elapsed),
@@ -69,8 +80,9 @@ mod tests {
 
     /// Probes a server that sends `response`, or a closed port if that is `None`.
     fn check(response: Option<&'static [u8]>, expected: Result<(), PeerFault>) {
-        let closed_port =
-            TcpListener::bind("127.0.0.1:0").and_then(|l| l.local_addr()).expect("free port");
+        let closed_port = TcpListener::bind("127.0.0.1:0")
+            .and_then(|l| l.local_addr())
+            .expect("free port");
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = listener.local_addr().expect("an address");
         let server = response.map(|response| {
@@ -83,8 +95,14 @@ mod tests {
             })
         });
 
-        assert_eq!(probe_http("localhost", &[closed_port, address]).map(drop), expected, "{response:?}");
-        server.into_iter().for_each(|s| s.join().expect("server thread succeeds"));
+        assert_eq!(
+            probe_http("localhost", &[closed_port, address]).map(drop),
+            expected,
+            "{response:?}"
+        );
+        server
+            .into_iter()
+            .for_each(|s| s.join().expect("server thread succeeds"));
     }
 
     #[test]

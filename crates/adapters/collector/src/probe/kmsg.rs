@@ -1,6 +1,6 @@
 //! Watches the kernel log for disk errors, hung tasks and OOM kills.
 
-use super::{Kind, TargetSpec, Probe, ProbeContext, ProbeOutcome, probe_metrics};
+use super::{Kind, Probe, ProbeContext, ProbeOutcome, TargetSpec, probe_metrics};
 use peermon_model::Severity;
 use rustix::fs::{Mode, OFlags, SeekFrom};
 use rustix::io::Errno;
@@ -14,7 +14,12 @@ const LINES_MAX: usize = 500;
 const LINE_BYTES: usize = 8192;
 
 probe_metrics!("kmsg", "scans the kernel log for errors");
-pub(super) const KIND: Kind = Kind { name: "kmsg", failed: &FAILED, time: &TIME, discover };
+pub(super) const KIND: Kind = Kind {
+    name: "kmsg",
+    failed: &FAILED,
+    time: &TIME,
+    discover,
+};
 
 fn discover(_: &ProbeContext) -> Vec<TargetSpec> {
     vec![TargetSpec {
@@ -25,7 +30,12 @@ fn discover(_: &ProbeContext) -> Vec<TargetSpec> {
         timeout_message: "reading the kernel log is slow".into(),
         severity: Severity::Degraded,
         optional: false,
-        make: Box::new(|| Box::new(KernelLog { file: open(), active: None })),
+        make: Box::new(|| {
+            Box::new(KernelLog {
+                file: open(),
+                active: None,
+            })
+        }),
     }]
 }
 
@@ -38,17 +48,33 @@ struct Rule {
 
 static RULES: [Rule; 3] = [
     Rule {
-        patterns: &["I/O error", "EXT4-fs error", "XFS (", "BTRFS error", "Medium Error", "critical medium error"],
+        patterns: &[
+            "I/O error",
+            "EXT4-fs error",
+            "XFS (",
+            "BTRFS error",
+            "Medium Error",
+            "critical medium error",
+        ],
         message: "the kernel reported disk errors",
         hold_time: Duration::from_mins(10),
     },
     Rule {
-        patterns: &["blocked for more than", "soft lockup", "hard LOCKUP", "self-detected stall"],
+        patterns: &[
+            "blocked for more than",
+            "soft lockup",
+            "hard LOCKUP",
+            "self-detected stall",
+        ],
         message: "the kernel reported hung tasks",
         hold_time: Duration::from_mins(2),
     },
     Rule {
-        patterns: &["Out of memory: Killed", "Memory cgroup out of memory: Killed", "oom-kill:"],
+        patterns: &[
+            "Out of memory: Killed",
+            "Memory cgroup out of memory: Killed",
+            "oom-kill:",
+        ],
         message: "the kernel killed a process: out of memory",
         hold_time: Duration::from_mins(1),
     },
@@ -61,7 +87,12 @@ const REMOVABLE_DRIVES: [&str; 2] = ["dev fd", "dev sr"];
 
 /// Opens the kernel log at its end. Returns `None` if it is not readable.
 fn open() -> Option<OwnedFd> {
-    let file = rustix::fs::open("/dev/kmsg", OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty()).ok()?;
+    let file = rustix::fs::open(
+        "/dev/kmsg",
+        OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC,
+        Mode::empty(),
+    )
+    .ok()?;
     rustix::fs::seek(&file, SeekFrom::End(0)).ok()?;
     Some(file)
 }
@@ -97,7 +128,9 @@ impl Probe for KernelLog {
         }
 
         match self.active {
-            Some((rule, until)) if Instant::now() < until => ProbeOutcome::failed(Severity::Degraded, rule.message),
+            Some((rule, until)) if Instant::now() < until => {
+                ProbeOutcome::failed(Severity::Degraded, rule.message)
+            }
             _ => ProbeOutcome::good(),
         }
     }
@@ -109,10 +142,17 @@ impl Probe for KernelLog {
 fn match_rule(record: &str) -> Option<&'static Rule> {
     let (head, text) = record.split_once(';')?;
     let priority: u32 = head.split(',').next()?.parse().ok()?;
-    let text = text.lines().next().filter(|t| !REMOVABLE_DRIVES.iter().any(|d| t.contains(d)))?;
+    let text = text
+        .lines()
+        .next()
+        .filter(|t| !REMOVABLE_DRIVES.iter().any(|d| t.contains(d)))?;
 
-    let is_match =
-        |rule: &&Rule| rule.patterns.iter().any(|m| text.contains(m) && (*m != "XFS (" || XFS_ERROR_PATTERNS.iter().any(|t| text.contains(t))));
+    let is_match = |rule: &&Rule| {
+        rule.patterns.iter().any(|m| {
+            text.contains(m)
+                && (*m != "XFS (" || XFS_ERROR_PATTERNS.iter().any(|t| text.contains(t)))
+        })
+    };
     (priority >> 3 == 0).then(|| RULES.iter().find(is_match))?
 }
 
@@ -122,20 +162,45 @@ mod tests {
     use proptest::prelude::*;
 
     fn check(record: &str, expected: Option<&str>) {
-        assert_eq!(match_rule(record).map(|rule| rule.message), expected, "{record}");
+        assert_eq!(
+            match_rule(record).map(|rule| rule.message),
+            expected,
+            "{record}"
+        );
     }
 
     #[test]
     fn rules_match_kernel_messages() {
         let memory = Some("the kernel killed a process: out of memory");
-        check("3,1,2,-;Out of memory: Killed process 77 (cc1plus) total-vm:1kB\n", memory);
-        check("6,1,2,-;oom-kill:constraint=CONSTRAINT_MEMCG,task=stress\n", memory);
-        check("3,1,2,-;blk_update_request: I/O error, dev fd0, sector 0\n", None);
-        check("11,1,2,-;Out of memory: Killed process 77, says a program\n", None);
-        check("3,1,2,-;blk_update_request: I/O error, dev sda, sector 5\n", Some("the kernel reported disk errors"));
-        check("3,1,2,-;INFO: task nfsd:12 blocked for more than 120 seconds.\n", Some("the kernel reported hung tasks"));
+        check(
+            "3,1,2,-;Out of memory: Killed process 77 (cc1plus) total-vm:1kB\n",
+            memory,
+        );
+        check(
+            "6,1,2,-;oom-kill:constraint=CONSTRAINT_MEMCG,task=stress\n",
+            memory,
+        );
+        check(
+            "3,1,2,-;blk_update_request: I/O error, dev fd0, sector 0\n",
+            None,
+        );
+        check(
+            "11,1,2,-;Out of memory: Killed process 77, says a program\n",
+            None,
+        );
+        check(
+            "3,1,2,-;blk_update_request: I/O error, dev sda, sector 5\n",
+            Some("the kernel reported disk errors"),
+        );
+        check(
+            "3,1,2,-;INFO: task nfsd:12 blocked for more than 120 seconds.\n",
+            Some("the kernel reported hung tasks"),
+        );
         check("6,1,2,-;XFS (sda1): Mounting V5 Filesystem\n", None);
-        check("1,1,2,-;XFS (sda1): metadata I/O error in x\n", Some("the kernel reported disk errors"));
+        check(
+            "1,1,2,-;XFS (sda1): metadata I/O error in x\n",
+            Some("the kernel reported disk errors"),
+        );
         check("6,1,2,-;usb 1-1: new device\n SUBSYSTEM=I/O error\n", None);
         check("", None);
     }
@@ -144,11 +209,22 @@ mod tests {
     fn shorter_hold_time_does_not_replace_longer() {
         let (kernel, log) = std::os::unix::net::UnixDatagram::pair().expect("a pair");
         log.set_nonblocking(true).expect("set");
-        let mut log = KernelLog { file: Some(log.into()), active: None };
-        for record in ["3,1,2,-;I/O error, dev sda, sector 5\n", "6,2,3,-;oom-kill:task=x\n"] {
+        let mut log = KernelLog {
+            file: Some(log.into()),
+            active: None,
+        };
+        for record in [
+            "3,1,2,-;I/O error, dev sda, sector 5\n",
+            "6,2,3,-;oom-kill:task=x\n",
+        ] {
             kernel.send(record.as_bytes()).expect("sent");
         }
-        assert_eq!(log.run(&ProbeContext::default()).expect("probe returns a result").message, "the kernel reported disk errors");
+        assert_eq!(
+            log.run(&ProbeContext::default())
+                .expect("probe returns a result")
+                .message,
+            "the kernel reported disk errors"
+        );
     }
 
     proptest! {

@@ -1,6 +1,6 @@
 //! Checks for exhaustion of process IDs, file descriptors and entropy.
 
-use super::{Kind, TargetSpec, Probe, ProbeContext, ProbeOutcome, probe_metrics};
+use super::{Kind, Probe, ProbeContext, ProbeOutcome, TargetSpec, probe_metrics};
 use peermon_model::Severity;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,12 @@ const USAGE_MAX: f64 = 0.95;
 const ENTROPY_LOW: f64 = 0.05;
 
 probe_metrics!("limits", "checks process IDs, open files and entropy");
-pub(super) const KIND: Kind = Kind { name: "limits", failed: &FAILED, time: &TIME, discover };
+pub(super) const KIND: Kind = Kind {
+    name: "limits",
+    failed: &FAILED,
+    time: &TIME,
+    discover,
+};
 
 fn discover(_: &ProbeContext) -> Vec<TargetSpec> {
     vec![TargetSpec {
@@ -24,7 +29,11 @@ fn discover(_: &ProbeContext) -> Vec<TargetSpec> {
         timeout_message: "reading /proc is slow".into(),
         severity: Severity::Degraded,
         optional: false,
-        make: Box::new(|| Box::new(Limits { proc: "/proc".into() })),
+        make: Box::new(|| {
+            Box::new(Limits {
+                proc: "/proc".into(),
+            })
+        }),
     }]
 }
 
@@ -36,19 +45,38 @@ impl Probe for Limits {
     fn run(&mut self, _: &ProbeContext) -> Option<ProbeOutcome> {
         let number = |path: &str| read_field(&self.proc.join(path), 0);
         let tasks = task_count(&self.proc);
-        let limit = [number("sys/kernel/pid_max"), number("sys/kernel/threads-max")].into_iter().flatten().reduce(f64::min);
-        if tasks.zip(limit).is_some_and(|(tasks, limit)| tasks > USAGE_MAX * limit) {
+        let limit = [
+            number("sys/kernel/pid_max"),
+            number("sys/kernel/threads-max"),
+        ]
+        .into_iter()
+        .flatten()
+        .reduce(f64::min);
+        if tasks
+            .zip(limit)
+            .is_some_and(|(tasks, limit)| tasks > USAGE_MAX * limit)
+        {
             return ProbeOutcome::failed(Severity::Avoid, "process IDs are nearly exhausted");
         }
 
         let files = self.proc.join("sys/fs/file-nr");
-        if read_field(&files, 0).zip(read_field(&files, 2)).is_some_and(|(open, limit)| open > USAGE_MAX * limit) {
-            return ProbeOutcome::failed(Severity::Avoid, "the system-wide open file limit is nearly reached");
+        if read_field(&files, 0)
+            .zip(read_field(&files, 2))
+            .is_some_and(|(open, limit)| open > USAGE_MAX * limit)
+        {
+            return ProbeOutcome::failed(
+                Severity::Avoid,
+                "the system-wide open file limit is nearly reached",
+            );
         }
 
-        let entropy = number("sys/kernel/random/entropy_avail").zip(number("sys/kernel/random/poolsize"));
+        let entropy =
+            number("sys/kernel/random/entropy_avail").zip(number("sys/kernel/random/poolsize"));
         if entropy.is_some_and(|(available, pool)| available < ENTROPY_LOW * pool) {
-            return ProbeOutcome::failed(Severity::Degraded, "entropy is low; reading random numbers may block");
+            return ProbeOutcome::failed(
+                Severity::Degraded,
+                "entropy is low; reading random numbers may block",
+            );
         }
 
         ProbeOutcome::good()
@@ -57,12 +85,24 @@ impl Probe for Limits {
 
 /// Reads the whitespace-separated field at `index` as a number.
 fn read_field(path: &Path, index: usize) -> Option<f64> {
-    fs::read_to_string(path).ok()?.split_whitespace().nth(index)?.parse().ok()
+    fs::read_to_string(path)
+        .ok()?
+        .split_whitespace()
+        .nth(index)?
+        .parse()
+        .ok()
 }
 
 /// Returns the total from the `running/total` field of `loadavg`.
 fn task_count(proc: &Path) -> Option<f64> {
-    fs::read_to_string(proc.join("loadavg")).ok()?.split_whitespace().nth(3)?.split_once('/')?.1.parse().ok()
+    fs::read_to_string(proc.join("loadavg"))
+        .ok()?
+        .split_whitespace()
+        .nth(3)?
+        .split_once('/')?
+        .1
+        .parse()
+        .ok()
 }
 
 #[cfg(test)]
@@ -84,7 +124,11 @@ mod tests {
         write("sys/kernel/random/entropy_avail", entropy);
         write("sys/kernel/random/poolsize", "4096\n");
 
-        let result = Limits { proc: dir.path().into() }.run(&ProbeContext::default()).expect("probe returns a result");
+        let result = Limits {
+            proc: dir.path().into(),
+        }
+        .run(&ProbeContext::default())
+        .expect("probe returns a result");
         assert_eq!(result.message, expected);
         assert_eq!(result.outcome == Outcome::Good, expected.is_empty());
     }
@@ -92,9 +136,24 @@ mod tests {
     #[test]
     fn exhausted_resources_are_reported() {
         check("0.1 0.1 0.1 1/900 77\n", "100 0 1000\n", "3000\n", "");
-        check("0.1 0.1 0.1 1/960 77\n", "100 0 1000\n", "3000\n", "process IDs are nearly exhausted");
-        check("0.1 0.1 0.1 1/900 77\n", "960 0 1000\n", "3000\n", "the system-wide open file limit is nearly reached");
-        check("0.1 0.1 0.1 1/900 77\n", "1 0 1000\n", "100\n", "entropy is low; reading random numbers may block");
+        check(
+            "0.1 0.1 0.1 1/960 77\n",
+            "100 0 1000\n",
+            "3000\n",
+            "process IDs are nearly exhausted",
+        );
+        check(
+            "0.1 0.1 0.1 1/900 77\n",
+            "960 0 1000\n",
+            "3000\n",
+            "the system-wide open file limit is nearly reached",
+        );
+        check(
+            "0.1 0.1 0.1 1/900 77\n",
+            "1 0 1000\n",
+            "100\n",
+            "entropy is low; reading random numbers may block",
+        );
         check("nonsense", "", "x", "");
     }
 }

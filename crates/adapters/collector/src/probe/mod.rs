@@ -4,8 +4,8 @@
 //! runs as late or failed. `peermon-health` turns the results into a health score.
 
 mod cpu;
-mod http;
 mod fork;
+mod http;
 mod kmsg;
 mod limits;
 mod mounts;
@@ -85,11 +85,19 @@ struct ProbeOutcome {
 
 impl ProbeOutcome {
     fn good() -> Option<ProbeOutcome> {
-        Some(ProbeOutcome { outcome: Outcome::Good, severity: Severity::Degraded, message: String::new() })
+        Some(ProbeOutcome {
+            outcome: Outcome::Good,
+            severity: Severity::Degraded,
+            message: String::new(),
+        })
     }
 
     fn failed(severity: Severity, message: impl Into<String>) -> Option<ProbeOutcome> {
-        Some(ProbeOutcome { outcome: Outcome::Failed, severity, message: message.into() })
+        Some(ProbeOutcome {
+            outcome: Outcome::Failed,
+            severity,
+            message: message.into(),
+        })
     }
 }
 
@@ -124,7 +132,9 @@ const INTERVAL_MAX: Duration = Duration::from_secs(30);
 /// Lengthens `interval` in large clusters to limit the load on shared servers.
 fn scaled_interval(interval: Duration, context: &ProbeContext) -> Duration {
     let members = u32::try_from(context.members).unwrap_or(u32::MAX);
-    interval.max(Duration::from_secs(1) * members / SERVER_PROBES_PER_SECOND).min(INTERVAL_MAX)
+    interval
+        .max(Duration::from_secs(1) * members / SERVER_PROBES_PER_SECOND)
+        .min(INTERVAL_MAX)
 }
 
 /// Declares the `FAILED` and `TIME` metrics of a probe type.
@@ -133,7 +143,11 @@ macro_rules! probe_metrics {
         static FAILED: peermon_model::Metric = peermon_model::Metric::gauge(
             concat!("probe.", $name, ".failed"),
             peermon_model::Unit::Count,
-            concat!("Number of late or failed runs among the last 32 of the probe that ", $what, "."),
+            concat!(
+                "Number of late or failed runs among the last 32 of the probe that ",
+                $what,
+                "."
+            ),
         );
         static TIME: peermon_model::Metric = peermon_model::Metric::gauge(
             concat!("probe.", $name, ".time"),
@@ -159,8 +173,11 @@ mod tests {
         for kind in KINDS {
             assert_eq!(KINDS.iter().filter(|k| k.name == kind.name).count(), 1);
             for (metric, suffix) in [(kind.failed, ".failed"), (kind.time, ".time")] {
-                let rest =
-                    metric.name.strip_prefix("probe.").and_then(|r| r.strip_prefix(kind.name)).and_then(|r| r.strip_suffix(suffix));
+                let rest = metric
+                    .name
+                    .strip_prefix("probe.")
+                    .and_then(|r| r.strip_prefix(kind.name))
+                    .and_then(|r| r.strip_suffix(suffix));
                 assert!(matches!(rest, Some("" | ".{}")), "{}", metric.name);
             }
         }
@@ -168,7 +185,16 @@ mod tests {
 
     #[test]
     fn interval_scales_with_cluster_size() {
-        let interval = |members| scaled_interval(Duration::from_secs(2), &ProbeContext { members, ..ProbeContext::default() }).as_secs();
+        let interval = |members| {
+            scaled_interval(
+                Duration::from_secs(2),
+                &ProbeContext {
+                    members,
+                    ..ProbeContext::default()
+                },
+            )
+            .as_secs()
+        };
         assert_eq!([0, 100, 500, 2_200].map(interval), [2, 2, 10, 30]);
     }
 }

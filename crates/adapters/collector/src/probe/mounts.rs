@@ -1,7 +1,7 @@
 //! Checks that network file systems respond. A dead server blocks every process that uses its
 //! mounts, which no kernel counter reveals.
 
-use super::{Kind, TargetSpec, Probe, ProbeContext, ProbeOutcome, probe_metrics, scaled_interval};
+use super::{Kind, Probe, ProbeContext, ProbeOutcome, TargetSpec, probe_metrics, scaled_interval};
 use crate::mounts::{is_automounted, server, unescape};
 use peermon_model::Severity;
 use rustix::fs::{AtFlags, CWD, StatxFlags};
@@ -17,14 +17,24 @@ const TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// File system types that depend on a server or a user-space daemon.
 const REMOTE_TYPES: &[&str] = &[
-    "9p", "afs", "beegfs", "ceph", "cifs", "fhgfs", "fuse", "gfs2", "gpfs", "lustre", "ncpfs", "nfs", "nfs4", "ocfs2",
-    "orangefs", "pvfs2", "smb3", "virtiofs",
+    "9p", "afs", "beegfs", "ceph", "cifs", "fhgfs", "fuse", "gfs2", "gpfs", "lustre", "ncpfs",
+    "nfs", "nfs4", "ocfs2", "orangefs", "pvfs2", "smb3", "virtiofs",
 ];
 /// Desktop and container FUSE helpers, which often deny access to other users.
-const IGNORED_TYPES: &[&str] = &["fuse.gvfsd-fuse", "fuse.portal", "fuse.snapfuse", "fuse.lxcfs"];
+const IGNORED_TYPES: &[&str] = &[
+    "fuse.gvfsd-fuse",
+    "fuse.portal",
+    "fuse.snapfuse",
+    "fuse.lxcfs",
+];
 
 probe_metrics!("mount.{}", "queries a network file system");
-pub(super) const KIND: Kind = Kind { name: "mount", failed: &FAILED, time: &TIME, discover };
+pub(super) const KIND: Kind = Kind {
+    name: "mount",
+    failed: &FAILED,
+    time: &TIME,
+    discover,
+};
 
 fn discover(context: &ProbeContext) -> Vec<TargetSpec> {
     let text = std::fs::read("/proc/self/mounts").unwrap_or_default();
@@ -34,10 +44,18 @@ fn discover(context: &ProbeContext) -> Vec<TargetSpec> {
         late_after: TIMEOUT,
         timeout: TIMEOUT,
         // Including the server makes a remount from another server a new target.
-        timeout_message: format!("file system {} is not responding ({server})", mountpoint.display()),
+        timeout_message: format!(
+            "file system {} is not responding ({server})",
+            mountpoint.display()
+        ),
         severity: Severity::Avoid,
         optional: false,
-        make: Box::new(move || Box::new(Mount { mountpoint: mountpoint.clone(), has_succeeded: false })),
+        make: Box::new(move || {
+            Box::new(Mount {
+                mountpoint: mountpoint.clone(),
+                has_succeeded: false,
+            })
+        }),
     };
     select_mounts(&text).into_iter().map(spec).collect()
 }
@@ -49,7 +67,9 @@ fn discover(context: &ProbeContext) -> Vec<TargetSpec> {
 fn select_mounts(mounts: &[u8]) -> Vec<(PathBuf, String)> {
     let (mut remote, autofs_dirs) = parse_remote_mounts(mounts);
     let mut servers = BTreeSet::new();
-    remote.retain(|(mountpoint, server)| !is_automounted(mountpoint, &autofs_dirs) || servers.insert(server.clone()));
+    remote.retain(|(mountpoint, server)| {
+        !is_automounted(mountpoint, &autofs_dirs) || servers.insert(server.clone())
+    });
     remote
 }
 
@@ -59,7 +79,11 @@ pub(super) fn parse_remote_mounts(mounts: &[u8]) -> (Vec<(PathBuf, String)>, Vec
     let (mut remote, mut autofs_dirs) = (Vec::<(PathBuf, String)>::new(), Vec::new());
     for line in mounts.split(|b| *b == b'\n') {
         let mut fields = line.split(|b| *b == b' ');
-        let (Some(device), Some(mountpoint), Some(fs_type)) = (fields.next(), fields.next(), fields.next()) else { continue };
+        let (Some(device), Some(mountpoint), Some(fs_type)) =
+            (fields.next(), fields.next(), fields.next())
+        else {
+            continue;
+        };
         let fs_type = String::from_utf8_lossy(fs_type);
         let mountpoint = PathBuf::from(OsString::from_vec(unescape(mountpoint)));
         remote.retain(|(p, _)| *p != mountpoint);
@@ -79,13 +103,17 @@ pub(super) fn classify_mounts(mounts: &[u8]) -> Vec<(PathBuf, bool)> {
     let classified = mounts.split(|b| *b == b'\n').filter_map(|line| {
         let mut fields = line.split(|b| *b == b' ').skip(1);
         let (mountpoint, fs_type) = (fields.next()?, String::from_utf8_lossy(fields.next()?));
-        Some((PathBuf::from(OsString::from_vec(unescape(mountpoint))), fs_type == "autofs" || is_remote(&fs_type)))
+        Some((
+            PathBuf::from(OsString::from_vec(unescape(mountpoint))),
+            fs_type == "autofs" || is_remote(&fs_type),
+        ))
     });
     classified.collect()
 }
 
 fn is_remote(fs_type: &str) -> bool {
-    (REMOTE_TYPES.contains(&fs_type) || fs_type.starts_with("fuse.")) && !IGNORED_TYPES.contains(&fs_type)
+    (REMOTE_TYPES.contains(&fs_type) || fs_type.starts_with("fuse."))
+        && !IGNORED_TYPES.contains(&fs_type)
 }
 
 struct Mount {
@@ -110,7 +138,13 @@ impl Probe for Mount {
             Err(rustix::io::Errno::ACCESS | rustix::io::Errno::PERM) if !self.has_succeeded => None,
             Err(e) => {
                 let error = std::io::Error::from(e);
-                ProbeOutcome::failed(Severity::Avoid, format!("cannot access file system {}: {error}", self.mountpoint.display()))
+                ProbeOutcome::failed(
+                    Severity::Avoid,
+                    format!(
+                        "cannot access file system {}: {error}",
+                        self.mountpoint.display()
+                    ),
+                )
             }
         }
     }
@@ -125,15 +159,24 @@ mod tests {
     fn network_mounts_are_found() {
         let text = b"proc /proc proc rw 0 0\nsrv:/home /home nfs4 rw 0 0\nx /a\\040b fuse.sshfs rw 0 0\n\
             gvfsd /run/user/1/gvfs fuse.gvfsd-fuse rw 0 0\nsrv:/old /mnt nfs rw 0 0\n/dev/sda1 /mnt ext4 rw 0 0\nbad\n";
-        assert_eq!(select_mounts(text), [("/home", "srv"), ("/a b", "x")].map(|(p, s)| (PathBuf::from(p), s.to_string())));
+        assert_eq!(
+            select_mounts(text),
+            [("/home", "srv"), ("/a b", "x")].map(|(p, s)| (PathBuf::from(p), s.to_string()))
+        );
     }
 
     #[test]
     fn one_automount_per_server_is_probed() {
         let text = b"auto.people /people autofs rw 0 0\nnas:/h/ada /people/ada nfs4 rw 0 0\nnas:/h/bob /people/bob nfs4 rw 0 0\n\
             old:/h/eve /people/eve nfs4 rw 0 0\nsystemd-1 /sw autofs rw 0 0\nnas:/sw /sw nfs4 rw 0 0\n";
-        let found: Vec<_> = select_mounts(text).into_iter().map(|(mountpoint, _)| mountpoint).collect();
-        assert_eq!(found, ["/people/ada", "/people/eve", "/sw"].map(PathBuf::from));
+        let found: Vec<_> = select_mounts(text)
+            .into_iter()
+            .map(|(mountpoint, _)| mountpoint)
+            .collect();
+        assert_eq!(
+            found,
+            ["/people/ada", "/people/eve", "/sw"].map(PathBuf::from)
+        );
     }
 
     proptest! {

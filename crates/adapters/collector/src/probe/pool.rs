@@ -1,6 +1,6 @@
 //! Thread pool for probes. It uses one thread, and grows only while probes are blocked.
 
-use super::{Probe, Report, ProbeContext, ProbeOutcome};
+use super::{Probe, ProbeContext, ProbeOutcome, Report};
 use crate::limits::{HUNG_PROBES_MAX, THREAD_STACK_BYTES};
 use std::collections::VecDeque;
 use std::sync::mpsc::Sender;
@@ -19,7 +19,12 @@ pub(super) type TargetId = u64;
 /// A message to the scheduler thread.
 pub(super) enum Message {
     /// A probe run has finished.
-    Done { id: TargetId, probe: Box<dyn Probe>, result: Option<ProbeOutcome>, elapsed: Duration },
+    Done {
+        id: TargetId,
+        probe: Box<dyn Probe>,
+        result: Option<ProbeOutcome>,
+        elapsed: Duration,
+    },
     /// The probe context has changed.
     Context(ProbeContext),
     /// The scheduler should exit.
@@ -54,13 +59,24 @@ pub(super) struct Pool {
 
 impl Pool {
     pub(super) fn new(results: Sender<Message>) -> Self {
-        Pool { shared: Arc::new(Shared { state: Mutex::default(), work: Condvar::new() }), results }
+        Pool {
+            shared: Arc::new(Shared {
+                state: Mutex::default(),
+                work: Condvar::new(),
+            }),
+            results,
+        }
     }
 
     /// Queues one run of a probe.
     pub(super) fn submit(&self, id: TargetId, probe: Box<dyn Probe>, context: &Arc<ProbeContext>) {
         let mut state = self.shared.lock();
-        state.queue.push_back(Job { id, probe, context: Arc::clone(context), queued_at: Instant::now() });
+        state.queue.push_back(Job {
+            id,
+            probe,
+            context: Arc::clone(context),
+            queued_at: Instant::now(),
+        });
         if state.threads == 0 {
             self.spawn(&mut state);
         }
@@ -80,7 +96,9 @@ impl Pool {
 
     fn spawn(&self, state: &mut State) {
         let (shared, results) = (Arc::clone(&self.shared), self.results.clone());
-        let thread = thread::Builder::new().name("probe".into()).stack_size(THREAD_STACK_BYTES);
+        let thread = thread::Builder::new()
+            .name("probe".into())
+            .stack_size(THREAD_STACK_BYTES);
         // If spawning fails, the jobs stay queued and are reported as late.
         if thread.spawn(move || worker_loop(&shared, &results)).is_ok() {
             state.threads += 1;
@@ -108,7 +126,12 @@ fn worker_loop(shared: &Shared, results: &Sender<Message>) {
             drop(state);
             let started = Instant::now();
             let result = job.probe.run(&job.context);
-            let done = Message::Done { id: job.id, probe: job.probe, result, elapsed: started.elapsed() };
+            let done = Message::Done {
+                id: job.id,
+                probe: job.probe,
+                result,
+                elapsed: started.elapsed(),
+            };
             let sent = results.send(done).is_ok();
             state = shared.lock();
             if !sent {
@@ -118,7 +141,10 @@ fn worker_loop(shared: &Shared, results: &Sender<Message>) {
         }
 
         state.idle += 1;
-        let (guard, waited) = shared.work.wait_timeout(state, IDLE_TIMEOUT).unwrap_or_else(PoisonError::into_inner);
+        let (guard, waited) = shared
+            .work
+            .wait_timeout(state, IDLE_TIMEOUT)
+            .unwrap_or_else(PoisonError::into_inner);
         state = guard;
         state.idle -= 1;
         if waited.timed_out() && state.queue.is_empty() && state.threads > 1 {

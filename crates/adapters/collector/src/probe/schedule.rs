@@ -1,7 +1,7 @@
 //! Discovers probe targets, schedules their runs, and reports results and timeouts.
 
-use super::pool::{Message, TargetId, ReportFn, Pool};
-use super::{KINDS, Kind, TargetSpec, Probe, Report, ProbeContext, ProbeOutcome};
+use super::pool::{Message, Pool, ReportFn, TargetId};
+use super::{KINDS, Kind, Probe, ProbeContext, ProbeOutcome, Report, TargetSpec};
 use crate::limits::{PROBE_TARGETS_MAX, THREAD_STACK_BYTES};
 use peermon_model::{Outcome, ProbeResult};
 use std::io;
@@ -31,20 +31,40 @@ impl Probes {
     /// # Errors
     ///
     /// Returns an error if the thread cannot be spawned.
-    pub fn start(disabled: &[String], context: ProbeContext, report: impl Fn(Report) -> bool + Send + 'static) -> io::Result<Self> {
-        let kinds = KINDS.iter().filter(|k| !disabled.iter().any(|w| w == k.name)).collect();
+    pub fn start(
+        disabled: &[String],
+        context: ProbeContext,
+        report: impl Fn(Report) -> bool + Send + 'static,
+    ) -> io::Result<Self> {
+        let kinds = KINDS
+            .iter()
+            .filter(|k| !disabled.iter().any(|w| w == k.name))
+            .collect();
         Self::start_kinds(kinds, context, Box::new(report))
     }
 
-    fn start_kinds(kinds: Vec<&'static Kind>, context: ProbeContext, report: ReportFn) -> io::Result<Self> {
+    fn start_kinds(
+        kinds: Vec<&'static Kind>,
+        context: ProbeContext,
+        report: ReportFn,
+    ) -> io::Result<Self> {
         let (sender, receiver) = channel();
         let results = sender.clone();
         let work = move || {
-            let scheduler =
-                Scheduler { kinds, context: Arc::new(context), targets: Vec::new(), next_id: 0, pool: Pool::new(results), report };
+            let scheduler = Scheduler {
+                kinds,
+                context: Arc::new(context),
+                targets: Vec::new(),
+                next_id: 0,
+                pool: Pool::new(results),
+                report,
+            };
             scheduler.run(&receiver);
         };
-        std::thread::Builder::new().name("probes".into()).stack_size(THREAD_STACK_BYTES).spawn(work)?;
+        std::thread::Builder::new()
+            .name("probes".into())
+            .stack_size(THREAD_STACK_BYTES)
+            .spawn(work)?;
         Ok(Probes(sender))
     }
 
@@ -106,14 +126,29 @@ impl Scheduler {
                 return;
             }
 
-            let deadlines = self.targets.iter().map(|t| if t.probe.is_some() { t.due } else { t.report_at });
-            let mut next = deadlines.chain([next_discovery]).min().unwrap_or(next_discovery).saturating_duration_since(now);
+            let deadlines = self.targets.iter().map(|t| {
+                if t.probe.is_some() {
+                    t.due
+                } else {
+                    t.report_at
+                }
+            });
+            let mut next = deadlines
+                .chain([next_discovery])
+                .min()
+                .unwrap_or(next_discovery)
+                .saturating_duration_since(now);
             if let Some(wait) = self.pool.grow_if_stalled(now) {
                 next = next.min(wait);
             }
 
             let running = match messages.recv_timeout(next) {
-                Ok(Message::Done { id, probe, result, elapsed }) => self.handle_done(Instant::now(), id, probe, result, elapsed),
+                Ok(Message::Done {
+                    id,
+                    probe,
+                    result,
+                    elapsed,
+                }) => self.handle_done(Instant::now(), id, probe, result, elapsed),
                 Ok(Message::Context(context)) => {
                     self.context = Arc::new(context);
                     true
@@ -135,7 +170,9 @@ impl Scheduler {
                 // The message includes details such as the SSH port, so it is part of the identity.
                 let same = |t: &Target| {
                     let (a, b) = (&t.spec, &spec);
-                    t.kind.name == kind.name && (&a.instance, &a.timeout_message, a.severity) == (&b.instance, &b.timeout_message, b.severity)
+                    t.kind.name == kind.name
+                        && (&a.instance, &a.timeout_message, a.severity)
+                            == (&b.instance, &b.timeout_message, b.severity)
                 };
                 if let Some(i) = self.targets.iter().position(same) {
                     let mut target = self.targets.swap_remove(i);
@@ -162,7 +199,9 @@ impl Scheduler {
         }
 
         let removed = std::mem::replace(&mut self.targets, current);
-        removed.into_iter().all(|t| (self.report)(Report::Removed(t.kind.name, t.spec.instance)))
+        removed
+            .into_iter()
+            .all(|t| (self.report)(Report::Removed(t.kind.name, t.spec.instance)))
     }
 
     /// Starts due runs and reports overdue ones. Returns `false` if the scheduler should stop.
@@ -178,11 +217,19 @@ impl Scheduler {
                 }
             } else if target.probe.is_none() && target.report_at <= now {
                 let elapsed = now - target.started;
-                let outcome = if elapsed >= target.spec.timeout { Outcome::Failed } else { Outcome::Late };
+                let outcome = if elapsed >= target.spec.timeout {
+                    Outcome::Failed
+                } else {
+                    Outcome::Late
+                };
                 target.reported = outcome;
                 target.recovery_runs = RECOVERY_RUNS;
                 // Report again when the timeout expires, and then once per interval.
-                let next_report = if outcome == Outcome::Late { target.started + target.spec.timeout } else { now + target.spec.interval };
+                let next_report = if outcome == Outcome::Late {
+                    target.started + target.spec.timeout
+                } else {
+                    now + target.spec.interval
+                };
                 target.report_at = next_report;
                 if target.is_suppressed() {
                     continue;
@@ -195,8 +242,17 @@ impl Scheduler {
     }
 
     /// Reports a finished run and schedules the next. Returns `false` if the scheduler should stop.
-    fn handle_done(&mut self, now: Instant, id: TargetId, probe: Box<dyn Probe>, result: Option<ProbeOutcome>, elapsed: Duration) -> bool {
-        let Some(target) = self.targets.iter_mut().find(|t| t.id == id) else { return true };
+    fn handle_done(
+        &mut self,
+        now: Instant,
+        id: TargetId,
+        probe: Box<dyn Probe>,
+        result: Option<ProbeOutcome>,
+        elapsed: Duration,
+    ) -> bool {
+        let Some(target) = self.targets.iter_mut().find(|t| t.id == id) else {
+            return true;
+        };
         target.probe = Some(probe);
 
         let waited = now - target.started;
@@ -214,7 +270,11 @@ impl Scheduler {
                 target.due = now + target.spec.interval;
                 target.recovery_runs = target.recovery_runs.saturating_sub(1);
                 let was_reported = std::mem::take(&mut target.timeout_reported);
-                return !was_reported || (self.report)(Report::Removed(target.kind.name, target.spec.instance.clone()));
+                return !was_reported
+                    || (self.report)(Report::Removed(
+                        target.kind.name,
+                        target.spec.instance.clone(),
+                    ));
             }
             None => (timing, None),
             Some(t) if t.outcome >= timing => (t.outcome, Some(t)),
@@ -222,9 +282,17 @@ impl Scheduler {
         };
 
         let failed = outcome != Outcome::Good && !target.is_suppressed();
-        target.recovery_runs = if failed { RECOVERY_RUNS } else { target.recovery_runs.saturating_sub(1) };
+        target.recovery_runs = if failed {
+            RECOVERY_RUNS
+        } else {
+            target.recovery_runs.saturating_sub(1)
+        };
         target.has_succeeded |= outcome == Outcome::Good;
-        let interval = if target.recovery_runs > 0 { target.spec.interval.min(RECOVERY_INTERVAL) } else { target.spec.interval };
+        let interval = if target.recovery_runs > 0 {
+            target.spec.interval.min(RECOVERY_INTERVAL)
+        } else {
+            target.spec.interval
+        };
         // Scheduling from the start time keeps targets aligned, so they share one wake-up.
         target.due = (target.started + interval).max(now + interval / 2);
 
@@ -243,13 +311,29 @@ impl Target {
         self.spec.optional && !self.has_succeeded
     }
 
-    fn result(&self, outcome: Outcome, elapsed: Duration, result: Option<ProbeOutcome>) -> ProbeResult {
+    fn result(
+        &self,
+        outcome: Outcome,
+        elapsed: Duration,
+        result: Option<ProbeOutcome>,
+    ) -> ProbeResult {
         let (severity, message) = match result {
             Some(t) => (t.severity, t.message),
             None => (self.spec.severity, self.spec.timeout_message.clone()),
         };
-        let message = if outcome == Outcome::Good { String::new() } else { message };
-        ProbeResult { probe: self.kind.name, instance: self.spec.instance.clone(), outcome, severity, elapsed, message: message.into() }
+        let message = if outcome == Outcome::Good {
+            String::new()
+        } else {
+            message
+        };
+        ProbeResult {
+            probe: self.kind.name,
+            instance: self.spec.instance.clone(),
+            outcome,
+            severity,
+            elapsed,
+            message: message.into(),
+        }
     }
 }
 
@@ -271,7 +355,11 @@ mod tests {
             if let Some(gate) = gate {
                 gate.recv().ok();
             }
-            if context.members == 7 { ProbeOutcome::failed(Severity::Avoid, "seven") } else { ProbeOutcome::good() }
+            if context.members == 7 {
+                ProbeOutcome::failed(Severity::Avoid, "seven")
+            } else {
+                ProbeOutcome::good()
+            }
         }
     }
 
@@ -286,10 +374,19 @@ mod tests {
             optional: false,
             make: Box::new(|| Box::new(Gated)),
         };
-        if context.members == 9 { Vec::new() } else { vec![spec("a"), spec("b")] }
+        if context.members == 9 {
+            Vec::new()
+        } else {
+            vec![spec("a"), spec("b")]
+        }
     }
 
-    static KIND: Kind = Kind { name: "test", failed: &METRIC, time: &METRIC, discover };
+    static KIND: Kind = Kind {
+        name: "test",
+        failed: &METRIC,
+        time: &METRIC,
+        discover,
+    };
 
     static OTHER_GATE: Mutex<Option<Receiver<()>>> = Mutex::new(None);
 
@@ -304,10 +401,18 @@ mod tests {
     }
 
     fn silent(context: &ProbeContext) -> Vec<TargetSpec> {
-        vec![TargetSpec { make: Box::new(|| Box::new(Silent)), ..discover(context).remove(0) }]
+        vec![TargetSpec {
+            make: Box::new(|| Box::new(Silent)),
+            ..discover(context).remove(0)
+        }]
     }
 
-    static SILENT: Kind = Kind { name: "silent", failed: &METRIC, time: &METRIC, discover: silent };
+    static SILENT: Kind = Kind {
+        name: "silent",
+        failed: &METRIC,
+        time: &METRIC,
+        discover: silent,
+    };
 
     struct OnPort(usize);
 
@@ -320,16 +425,33 @@ mod tests {
     fn moving(context: &ProbeContext) -> Vec<TargetSpec> {
         let port = context.members;
         let spec = discover(&ProbeContext::default()).remove(0);
-        vec![TargetSpec { timeout_message: format!("port {port} hangs"), make: Box::new(move || Box::new(OnPort(port))), ..spec }]
+        vec![TargetSpec {
+            timeout_message: format!("port {port} hangs"),
+            make: Box::new(move || Box::new(OnPort(port))),
+            ..spec
+        }]
     }
 
-    static MOVING: Kind = Kind { name: "moving", failed: &METRIC, time: &METRIC, discover: moving };
+    static MOVING: Kind = Kind {
+        name: "moving",
+        failed: &METRIC,
+        time: &METRIC,
+        discover: moving,
+    };
 
     #[test]
     fn changed_port_recreates_probe() {
         let (sender, reports) = mpsc::channel();
-        let context = |members| ProbeContext { members, ..ProbeContext::default() };
-        let probes = Probes::start_kinds(vec![&MOVING], context(1), Box::new(move |r| sender.send(r).is_ok())).expect("a thread");
+        let context = |members| ProbeContext {
+            members,
+            ..ProbeContext::default()
+        };
+        let probes = Probes::start_kinds(
+            vec![&MOVING],
+            context(1),
+            Box::new(move |r| sender.send(r).is_ok()),
+        )
+        .expect("a thread");
         wait_for(&reports, vec![("a", "failed nothing on port 1")]);
         probes.set_context(context(2));
         wait_for(&reports, vec![("a", "failed nothing on port 2")]);
@@ -340,10 +462,17 @@ mod tests {
     fn wait_for(reports: &Receiver<Report>, mut expected: Vec<(&str, &str)>) {
         while !expected.is_empty() {
             let reported = match reports.recv().expect("scheduler is running") {
-                Report::Result(r) => (r.instance.unwrap_or_default().to_string(), format!("{} {}", r.outcome, r.message)),
-                Report::Removed(_, instance) => (instance.unwrap_or_default().to_string(), "gone".into()),
+                Report::Result(r) => (
+                    r.instance.unwrap_or_default().to_string(),
+                    format!("{} {}", r.outcome, r.message),
+                ),
+                Report::Removed(_, instance) => {
+                    (instance.unwrap_or_default().to_string(), "gone".into())
+                }
             };
-            let next = expected.iter().position(|(instance, _)| *instance == reported.0);
+            let next = expected
+                .iter()
+                .position(|(instance, _)| *instance == reported.0);
             if let Some(i) = next.filter(|i| reported.1.trim() == expected[*i].1) {
                 expected.remove(i);
             }
@@ -355,10 +484,17 @@ mod tests {
         let (open, gate) = mpsc::channel();
         *OTHER_GATE.lock().expect("lock is not poisoned") = Some(gate);
         let (sender, reports) = mpsc::channel();
-        let probes =
-            Probes::start_kinds(vec![&SILENT], ProbeContext::default(), Box::new(move |r| sender.send(r).is_ok())).expect("a thread");
+        let probes = Probes::start_kinds(
+            vec![&SILENT],
+            ProbeContext::default(),
+            Box::new(move |r| sender.send(r).is_ok()),
+        )
+        .expect("a thread");
 
-        wait_for(&reports, vec![("a", "late it hangs"), ("a", "failed it hangs")]);
+        wait_for(
+            &reports,
+            vec![("a", "late it hangs"), ("a", "failed it hangs")],
+        );
         drop(open);
         wait_for(&reports, vec![("a", "gone")]);
         drop(probes);
@@ -370,7 +506,12 @@ mod tests {
         let (open, gate) = mpsc::channel();
         *GATE.lock().expect("lock is not poisoned") = Some(gate);
         let (sender, reports) = mpsc::channel();
-        let probes = Probes::start_kinds(vec![&KIND], ProbeContext::default(), Box::new(move |r| sender.send(r).is_ok())).expect("a thread");
+        let probes = Probes::start_kinds(
+            vec![&KIND],
+            ProbeContext::default(),
+            Box::new(move |r| sender.send(r).is_ok()),
+        )
+        .expect("a thread");
 
         // One target blocks on the gate while the other keeps running.
         let first = loop {
@@ -381,15 +522,28 @@ mod tests {
             }
         };
         let stuck = if &*first == "a" { "b" } else { "a" };
-        wait_for(&reports, vec![(stuck, "late it hangs"), (stuck, "failed it hangs"), (&first, "good")]);
+        wait_for(
+            &reports,
+            vec![
+                (stuck, "late it hangs"),
+                (stuck, "failed it hangs"),
+                (&first, "good"),
+            ],
+        );
 
         drop(open);
         wait_for(&reports, vec![(stuck, "good"), (&first, "good")]);
 
-        probes.set_context(ProbeContext { members: 7, ..ProbeContext::default() });
+        probes.set_context(ProbeContext {
+            members: 7,
+            ..ProbeContext::default()
+        });
         wait_for(&reports, vec![("a", "failed seven"), ("b", "failed seven")]);
 
-        probes.set_context(ProbeContext { members: 9, ..ProbeContext::default() });
+        probes.set_context(ProbeContext {
+            members: 9,
+            ..ProbeContext::default()
+        });
         wait_for(&reports, vec![("a", "gone"), ("b", "gone")]);
 
         drop(probes);

@@ -1,6 +1,6 @@
 //! Checks that sockets can be created. This test from CoDeeN detects descriptor exhaustion.
 
-use super::{Kind, TargetSpec, Probe, ProbeContext, ProbeOutcome, probe_metrics};
+use super::{Kind, Probe, ProbeContext, ProbeOutcome, TargetSpec, probe_metrics};
 use peermon_model::Severity;
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketType, socket};
@@ -12,7 +12,12 @@ const SOCKETS: usize = 50;
 const INTERVAL: Duration = Duration::from_secs(2);
 
 probe_metrics!("sockets", "opens and closes 50 sockets");
-pub(super) const KIND: Kind = Kind { name: "sockets", failed: &FAILED, time: &TIME, discover };
+pub(super) const KIND: Kind = Kind {
+    name: "sockets",
+    failed: &FAILED,
+    time: &TIME,
+    discover,
+};
 
 fn discover(_: &ProbeContext) -> Vec<TargetSpec> {
     vec![TargetSpec {
@@ -40,7 +45,10 @@ impl Probe for Sockets {
                 Err(e) => {
                     // Close the sockets first, because reporting the error may need a descriptor.
                     drop(open);
-                    return ProbeOutcome::failed(Severity::Avoid, format!("cannot open sockets: {}", describe_error(e)));
+                    return ProbeOutcome::failed(
+                        Severity::Avoid,
+                        format!("cannot open sockets: {}", describe_error(e)),
+                    );
                 }
             }
         }
@@ -63,6 +71,12 @@ mod tests {
 
     #[test]
     fn probe_succeeds_on_local_host() {
-        assert!(Sockets.run(&ProbeContext::default()).expect("IPv4 is available").message.is_empty());
+        assert!(
+            Sockets
+                .run(&ProbeContext::default())
+                .expect("IPv4 is available")
+                .message
+                .is_empty()
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! Checks that the system clock is synchronised. Clock skew breaks `make`, Kerberos and log
 //! correlation.
 
-use super::{Kind, TargetSpec, Probe, ProbeContext, ProbeOutcome, probe_metrics};
+use super::{Kind, Probe, ProbeContext, ProbeOutcome, TargetSpec, probe_metrics};
 use crate::adjtimex::{self, ClockState};
 use peermon_model::Severity;
 use std::time::Duration;
@@ -11,7 +11,12 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const OFFSET_MAX: Duration = Duration::from_secs(1);
 
 probe_metrics!("time", "checks clock synchronisation");
-pub(super) const KIND: Kind = Kind { name: "time", failed: &FAILED, time: &TIME, discover };
+pub(super) const KIND: Kind = Kind {
+    name: "time",
+    failed: &FAILED,
+    time: &TIME,
+    discover,
+};
 
 fn discover(_: &ProbeContext) -> Vec<TargetSpec> {
     vec![TargetSpec {
@@ -51,8 +56,14 @@ mod tests {
     #[test]
     fn offset_and_lost_synchronisation_are_reported() {
         let check = |synchronised, offset_ms, expected: &str| {
-            let state = ClockState { synchronised, offset: Duration::from_millis(offset_ms) };
-            assert_eq!(evaluate(state).map(|t| t.message).as_deref(), Some(expected));
+            let state = ClockState {
+                synchronised,
+                offset: Duration::from_millis(offset_ms),
+            };
+            assert_eq!(
+                evaluate(state).map(|t| t.message).as_deref(),
+                Some(expected)
+            );
         };
         check(true, 999, "");
         check(false, 0, "the clock is no longer synchronised");

@@ -1,6 +1,6 @@
 //! Checks that files can be written, since a full or read-only file system makes jobs fail.
 
-use super::{Kind, TargetSpec, Probe, ProbeContext, ProbeOutcome, probe_metrics};
+use super::{Kind, Probe, ProbeContext, ProbeOutcome, TargetSpec, probe_metrics};
 use peermon_model::{Outcome, Severity};
 use rustix::fs::{Mode, OFlags, StatVfsMountFlags};
 use rustix::io::Errno;
@@ -21,17 +21,26 @@ const COMPONENTS_MAX: usize = 256;
 const FILE_BYTES: usize = 4096;
 
 probe_metrics!("write.{}", "writes and syncs a small file");
-pub(super) const KIND: Kind = Kind { name: "write", failed: &FAILED, time: &TIME, discover };
+pub(super) const KIND: Kind = Kind {
+    name: "write",
+    failed: &FAILED,
+    time: &TIME,
+    discover,
+};
 
 fn discover(context: &ProbeContext) -> Vec<TargetSpec> {
-    let mounts = super::mounts::classify_mounts(&std::fs::read("/proc/self/mounts").unwrap_or_default());
+    let mounts =
+        super::mounts::classify_mounts(&std::fs::read("/proc/self/mounts").unwrap_or_default());
     let mut seen = BTreeSet::new();
-    let distinct = context.write_dirs.iter().filter(|dir| match file_system_id(dir, &mounts) {
-        Ok(id) => id.is_some_and(|id| seen.insert(id)),
-        // XFS returns EIO for everything after a disk failure. Keep the target so that this is
-        // reported.
-        Err(e) => Errno::from_io_error(&e) == Some(Errno::IO),
-    });
+    let distinct = context
+        .write_dirs
+        .iter()
+        .filter(|dir| match file_system_id(dir, &mounts) {
+            Ok(id) => id.is_some_and(|id| seen.insert(id)),
+            // XFS returns EIO for everything after a disk failure. Keep the target so that this is
+            // reported.
+            Err(e) => Errno::from_io_error(&e) == Some(Errno::IO),
+        });
 
     distinct
         .map(|dir| {
@@ -44,7 +53,13 @@ fn discover(context: &ProbeContext) -> Vec<TargetSpec> {
                 timeout_message: format!("writing to {} is slow", dir.display()),
                 severity: Severity::Avoid,
                 optional: false,
-                make: Box::new(move || Box::new(Write { dir: path.clone(), last_write: None, permitted: true })),
+                make: Box::new(move || {
+                    Box::new(Write {
+                        dir: path.clone(),
+                        last_write: None,
+                        permitted: true,
+                    })
+                }),
             }
         })
         .collect()
@@ -65,8 +80,18 @@ enum FileSystemId {
 /// thread, where a dead server would block all probes.
 fn file_system_id(dir: &Path, mounts: &[(PathBuf, bool)]) -> io::Result<Option<FileSystemId>> {
     // On a tie, `max_by_key` returns the last mount, which shadows the others.
-    let containing_mount = |path: &Path| mounts.iter().filter(|(p, _)| path.starts_with(p)).max_by_key(|(p, _)| p.as_os_str().len());
-    let components = |path: &Path| path.components().rev().map(|c| c.as_os_str().to_owned()).collect::<Vec<_>>();
+    let containing_mount = |path: &Path| {
+        mounts
+            .iter()
+            .filter(|(p, _)| path.starts_with(p))
+            .max_by_key(|(p, _)| p.as_os_str().len())
+    };
+    let components = |path: &Path| {
+        path.components()
+            .rev()
+            .map(|c| c.as_os_str().to_owned())
+            .collect::<Vec<_>>()
+    };
 
     let (mut path, mut rest) = (PathBuf::from("/"), components(dir));
     for _ in 0..COMPONENTS_MAX {
@@ -75,7 +100,9 @@ fn file_system_id(dir: &Path, mounts: &[(PathBuf, bool)]) -> io::Result<Option<F
                 return Ok(Some(FileSystemId::Remote(mountpoint.clone())));
             }
             let metadata = std::fs::metadata(&path)?;
-            return Ok(metadata.is_dir().then(|| FileSystemId::Device(metadata.dev())));
+            return Ok(metadata
+                .is_dir()
+                .then(|| FileSystemId::Device(metadata.dev())));
         };
         if component == ".." {
             path.pop();
@@ -84,9 +111,15 @@ fn file_system_id(dir: &Path, mounts: &[(PathBuf, bool)]) -> io::Result<Option<F
 
         path.push(component);
         // A remote root needs no protection: if it hangs, so does the daemon.
-        if containing_mount(&path).is_some_and(|(mountpoint, remote)| *remote && mountpoint.parent().is_some()) {
-            let full_path = rest.iter().rev().fold(path, |path, component| path.join(component));
-            return Ok(containing_mount(&full_path).map(|(mountpoint, _)| FileSystemId::Remote(mountpoint.clone())));
+        if containing_mount(&path)
+            .is_some_and(|(mountpoint, remote)| *remote && mountpoint.parent().is_some())
+        {
+            let full_path = rest
+                .iter()
+                .rev()
+                .fold(path, |path, component| path.join(component));
+            return Ok(containing_mount(&full_path)
+                .map(|(mountpoint, _)| FileSystemId::Remote(mountpoint.clone())));
         }
         if std::fs::symlink_metadata(&path)?.is_symlink() {
             let target = std::fs::read_link(&path)?;
@@ -111,9 +144,13 @@ impl Probe for Write {
         }
 
         let vfs = rustix::fs::statvfs(&self.dir).ok();
-        let full = vfs.as_ref().is_some_and(|v| v.f_bavail == 0 && v.f_blocks > 0);
+        let full = vfs
+            .as_ref()
+            .is_some_and(|v| v.f_bavail == 0 && v.f_blocks > 0);
         let suspect = full || vfs.is_some_and(|v| v.f_flag.contains(StatVfsMountFlags::RDONLY));
-        let due = self.last_write.is_none_or(|at| at.elapsed() >= WRITE_INTERVAL);
+        let due = self
+            .last_write
+            .is_none_or(|at| at.elapsed() >= WRITE_INTERVAL);
         if !suspect && !due {
             return ProbeOutcome::good();
         }
@@ -139,14 +176,22 @@ impl Probe for Write {
 
         // After a failure, write on every run so that recovery is detected quickly.
         let good = result.as_ref().is_some_and(|t| t.outcome == Outcome::Good);
-        self.last_write = if good { Some(Instant::now()) } else { Instant::now().checked_sub(WRITE_INTERVAL) };
+        self.last_write = if good {
+            Some(Instant::now())
+        } else {
+            Instant::now().checked_sub(WRITE_INTERVAL)
+        };
         result
     }
 }
 
 fn is_writable_on_host(dir: &Path) -> bool {
-    let from_mountinfo = |_| std::fs::read("/proc/self/mountinfo").map(|info| crate::mounts::mountinfo_to_mounts(&info));
-    let init_mounts = std::fs::read("/proc/1/mounts").or_else(from_mountinfo).unwrap_or_default();
+    let from_mountinfo = |_| {
+        std::fs::read("/proc/self/mountinfo").map(|info| crate::mounts::mountinfo_to_mounts(&info))
+    };
+    let init_mounts = std::fs::read("/proc/1/mounts")
+        .or_else(from_mountinfo)
+        .unwrap_or_default();
     let dir = std::fs::canonicalize(dir).unwrap_or_else(|_| dir.to_path_buf());
     crate::mounts::is_read_only_on_host(&init_mounts, &dir) == Some(false)
 }
@@ -165,7 +210,10 @@ fn failed(dir: &Path, e: Errno) -> Option<ProbeOutcome> {
 /// Returns an unpredictable file name, so that other users cannot cause a false failure by creating
 /// the file first.
 fn random_name() -> String {
-    format!(".peermon-probe-{:016x}", RandomState::new().build_hasher().finish())
+    format!(
+        ".peermon-probe-{:016x}",
+        RandomState::new().build_hasher().finish()
+    )
 }
 
 /// Creates, writes, syncs and removes a file.
@@ -197,21 +245,53 @@ mod tests {
 
     #[test]
     fn initial_failure_is_reported_on_every_run() {
-        let mut probe = Write { dir: Path::new("/").join("x".repeat(300)), last_write: None, permitted: true };
+        let mut probe = Write {
+            dir: Path::new("/").join("x".repeat(300)),
+            last_write: None,
+            permitted: true,
+        };
         for _ in 0..3 {
-            assert_eq!(probe.run(&ProbeContext::default()).expect("probe returns a result").outcome, Outcome::Failed);
+            assert_eq!(
+                probe
+                    .run(&ProbeContext::default())
+                    .expect("probe returns a result")
+                    .outcome,
+                Outcome::Failed
+            );
         }
     }
 
     #[test]
     fn probe_leaves_no_files_behind() {
         let dir = tempfile::tempdir().expect("a directory");
-        let mut probe = Write { dir: dir.path().into(), last_write: None, permitted: true };
-        assert_eq!(probe.run(&ProbeContext::default()).expect("probe returns a result").message, "");
-        assert_eq!(std::fs::read_dir(dir.path()).expect("directory exists").count(), 0);
+        let mut probe = Write {
+            dir: dir.path().into(),
+            last_write: None,
+            permitted: true,
+        };
+        assert_eq!(
+            probe
+                .run(&ProbeContext::default())
+                .expect("probe returns a result")
+                .message,
+            ""
+        );
+        assert_eq!(
+            std::fs::read_dir(dir.path())
+                .expect("directory exists")
+                .count(),
+            0
+        );
 
-        let mut missing = Write { dir: dir.path().join("gone"), last_write: None, permitted: true };
-        assert!(missing.run(&ProbeContext::default()).is_none(), "a missing directory is skipped");
+        let mut missing = Write {
+            dir: dir.path().join("gone"),
+            last_write: None,
+            permitted: true,
+        };
+        assert!(
+            missing.run(&ProbeContext::default()).is_none(),
+            "a missing directory is skipped"
+        );
     }
 
     #[test]
@@ -219,10 +299,16 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let (victim, trap) = (dir.path().join("victim"), dir.path().join(random_name()));
         std::fs::write(&victim, "untouched").expect("a file");
-        for link in [std::os::unix::fs::symlink::<&Path, &Path>, std::fs::hard_link::<&Path, &Path>] {
+        for link in [
+            std::os::unix::fs::symlink::<&Path, &Path>,
+            std::fs::hard_link::<&Path, &Path>,
+        ] {
             link(&victim, &trap).expect("a link");
             assert_eq!(write_test_file(&trap), Err(Errno::EXIST));
-            assert_eq!(std::fs::read_to_string(&victim).expect("file exists"), "untouched");
+            assert_eq!(
+                std::fs::read_to_string(&victim).expect("file exists"),
+                "untouched"
+            );
             std::fs::remove_file(&trap).expect("link exists");
         }
     }
@@ -248,11 +334,23 @@ mod tests {
         }
 
         let check = |root_is_remote: bool, name: &str, expected: Option<FileSystemId>| {
-            let mounts =
-                [("/".into(), root_is_remote), (dir.join("nas"), true), (dir.join("auto"), true), (dir.join("local"), false)];
-            assert_eq!(file_system_id(&dir.join(name), &mounts).ok().flatten(), expected, "{name}");
+            let mounts = [
+                ("/".into(), root_is_remote),
+                (dir.join("nas"), true),
+                (dir.join("auto"), true),
+                (dir.join("local"), false),
+            ];
+            assert_eq!(
+                file_system_id(&dir.join(name), &mounts).ok().flatten(),
+                expected,
+                "{name}"
+            );
         };
-        let device = || Some(FileSystemId::Device(std::fs::metadata(&dir).expect("directory exists").dev()));
+        let device = || {
+            Some(FileSystemId::Device(
+                std::fs::metadata(&dir).expect("directory exists").dev(),
+            ))
+        };
         let remote = |name: &str| Some(FileSystemId::Remote(dir.join(name)));
 
         for root_is_remote in [false, true] {
@@ -272,7 +370,10 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let sub = dir.path().join("sub");
         std::fs::create_dir(&sub).expect("a directory");
-        let context = ProbeContext { write_dirs: vec![dir.path().into(), sub, dir.path().join("no such")], ..ProbeContext::default() };
+        let context = ProbeContext {
+            write_dirs: vec![dir.path().into(), sub, dir.path().join("no such")],
+            ..ProbeContext::default()
+        };
         assert_eq!(discover(&context).len(), 1);
     }
 }

@@ -5,14 +5,19 @@ use std::path::{Path, PathBuf};
 
 /// Returns the path of the named fixture.
 pub(crate) fn fixture(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../testdata").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../../../testdata")
+        .join(name)
 }
 
 /// Copies a directory tree over another. Existing files are overwritten in place, so open
 /// descriptors see the new contents, as they would in `/proc`.
 pub(crate) fn copy_over(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("a directory");
-    for entry in fs::read_dir(from).expect("read fixture directory").flatten() {
+    for entry in fs::read_dir(from)
+        .expect("read fixture directory")
+        .flatten()
+    {
         let target = to.join(entry.file_name());
         let kind = entry.file_type().expect("read file type");
         if kind.is_symlink() {

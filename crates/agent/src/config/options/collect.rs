@@ -19,19 +19,31 @@ const WITHOUT_MAX: usize = 64;
 pub(super) const LIST: &[OptionSpec] = &[
     OptionSpec {
         key: "without_collectors",
-        help: "Collectors to disable, such as [\"users\", \"temperature\"]. `peermon status\n--all` lists them. Their metrics, including any vitals, will be missing.",
+        help: "Collectors to disable, such as [\"users\", \"temperature\"]. `peermon \
+               status\n--all` lists them. Their metrics, including any vitals, will be missing.",
         reloadable: true,
         example: None,
         format: |c| quoted_list(&c.without_collectors),
         apply: |c, i| {
-            let name = |i: &Input| i.text().and_then(|t| tables::collector(t).map(str::to_string));
-            c.without_collectors = i.list(WITHOUT_MAX)?.iter().map(name).collect::<Result<_, _>>()?;
+            let name = |i: &Input| {
+                i.text()
+                    .and_then(|t| tables::collector(t).map(str::to_string))
+            };
+            c.without_collectors = i
+                .list(WITHOUT_MAX)?
+                .iter()
+                .map(name)
+                .collect::<Result<_, _>>()?;
             Ok(())
         },
     },
     OptionSpec {
         key: "cpu_budget",
-        help: "CPU budget as a percentage of one CPU (\"0.05%\" to \"100%\"), or \"off\" for no\nlimit. Above the budget, collectors run up to 16 times less often and local\nmetrics can be up to 2 minutes old. Vitals, self-probes and gossip are not\nthrottled. Throttling is shown in `peermon status`, the log and the self.slowdown\nmetric.",
+        help: "CPU budget as a percentage of one CPU (\"0.05%\" to \"100%\"), or \"off\" for \
+               no\nlimit. Above the budget, collectors run up to 16 times less often and \
+               local\nmetrics can be up to 2 minutes old. Vitals, self-probes and gossip are \
+               not\nthrottled. Throttling is shown in `peermon status`, the log and the \
+               self.slowdown\nmetric.",
         reloadable: true,
         example: None,
         format: |c| quoted(&c.cpu_budget.map_or("off".to_string(), format_percent)),
@@ -42,7 +54,11 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "ebpf",
-        help: "Load eBPF programs (\"auto\" or \"off\"). They provide the kernel.* metrics: run\nqueue latency, disk latency, TCP round-trip times and retransmits. Requires Linux\n5.14 and either root or CAP_BPF and CAP_PERFMON. Programs that cannot be loaded\nare skipped and logged. Costs about 0.1 to 0.5 µs per context switch and per TCP\nsegment.",
+        help: "Load eBPF programs (\"auto\" or \"off\"). They provide the kernel.* metrics: \
+               run\nqueue latency, disk latency, TCP round-trip times and retransmits. Requires \
+               Linux\n5.14 and either root or CAP_BPF and CAP_PERFMON. Programs that cannot be \
+               loaded\nare skipped and logged. Costs about 0.1 to 0.5 µs per context switch and \
+               per TCP\nsegment.",
         reloadable: false,
         example: None,
         format: |c| quoted(if c.ebpf { "auto" } else { "off" }),
@@ -53,7 +69,10 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "realtime",
-        help: "Use real-time priority (SCHED_FIFO 1) and lock memory, so that an overloaded node\nstill reports on time (\"auto\" or \"off\"). Requires CAP_SYS_NICE and\nCAP_IPC_LOCK, or equivalent resource limits. Features that lack permission are\nskipped and logged.",
+        help: "Use real-time priority (SCHED_FIFO 1) and lock memory, so that an overloaded \
+               node\nstill reports on time (\"auto\" or \"off\"). Requires CAP_SYS_NICE \
+               and\nCAP_IPC_LOCK, or equivalent resource limits. Features that lack permission \
+               are\nskipped and logged.",
         reloadable: false,
         example: None,
         format: |c| quoted(if c.realtime { "auto" } else { "off" }),
@@ -64,7 +83,9 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "processes",
-        help: "Per-process detail in `peermon ps` and /api/v1/processes: \"names\" includes\nprogram and user names, \"numbers\" omits them, and \"off\" lists no processes.\nProcess details are never sent to other nodes.",
+        help: "Per-process detail in `peermon ps` and /api/v1/processes: \"names\" \
+               includes\nprogram and user names, \"numbers\" omits them, and \"off\" lists no \
+               processes.\nProcess details are never sent to other nodes.",
         reloadable: true,
         example: None,
         format: |c| {
@@ -79,32 +100,49 @@ pub(super) const LIST: &[OptionSpec] = &[
                 "names" => ProcessPrivacy::Names,
                 "numbers" => ProcessPrivacy::Numbers,
                 "off" => ProcessPrivacy::Off,
-                other => return Err(format!("must be \"names\", \"numbers\" or \"off\", not {other:?}")),
+                other => {
+                    return Err(format!(
+                        "must be \"names\", \"numbers\" or \"off\", not {other:?}"
+                    ));
+                }
             };
             Ok(())
         },
     },
     OptionSpec {
         key: "probes.without",
-        help: "Self-probes to disable, such as [\"ssh\"] or [\"all\"]. `peermon health` lists\nthem. The probes determine the node's health score, which affects placement. The\n`peers` probe cannot be disabled.",
+        help: "Self-probes to disable, such as [\"ssh\"] or [\"all\"]. `peermon health` \
+               lists\nthem. The probes determine the node's health score, which affects \
+               placement. The\n`peers` probe cannot be disabled.",
         reloadable: true,
         example: None,
         format: |c| quoted_list(&c.probes.without),
         apply: |c, i| {
             let name = |i: &Input| match i.text()? {
-                n if n == "all" || crate::event_loop::probes::names().any(|k| k == n) => Ok(n.to_string()),
+                n if n == "all" || crate::event_loop::probes::names().any(|k| k == n) => {
+                    Ok(n.to_string())
+                }
                 n => {
                     let all: Vec<_> = crate::event_loop::probes::names().collect();
-                    Err(format!("contains unknown self-probe {n:?}; expected one of {} or \"all\"", all.join(", ")))
+                    Err(format!(
+                        "contains unknown self-probe {n:?}; expected one of {} or \"all\"",
+                        all.join(", ")
+                    ))
                 }
             };
-            c.probes.without = i.list(WITHOUT_MAX)?.iter().map(name).collect::<Result<_, String>>()?;
+            c.probes.without = i
+                .list(WITHOUT_MAX)?
+                .iter()
+                .map(name)
+                .collect::<Result<_, String>>()?;
             Ok(())
         },
     },
     OptionSpec {
         key: "probes.cpu_window",
-        help: "How long the cpu probe fails after system CPU usage exceeds 95% (10s to 3m). A\nshorter window makes the node eligible again sooner, but may miss a recurring\nproblem.",
+        help: "How long the cpu probe fails after system CPU usage exceeds 95% (10s to 3m). \
+               A\nshorter window makes the node eligible again sooner, but may miss a \
+               recurring\nproblem.",
         reloadable: true,
         example: None,
         format: |c| quoted(&format_duration(c.probes.cpu_window)),
@@ -115,16 +153,32 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "probes.write",
-        help: "Directories that must be writable. A small file is created and removed on each of\ntheir file systems once a minute, or sooner if one appears full or read-only.\nDirectories that are missing or that the daemon has no permission for are skipped.\nWith the packaged systemd unit, also add new directories to ReadWritePaths=.",
+        help: "Directories that must be writable. A small file is created and removed on each \
+               of\ntheir file systems once a minute, or sooner if one appears full or \
+               read-only.\nDirectories that are missing or that the daemon has no permission for \
+               are skipped.\nWith the packaged systemd unit, also add new directories to \
+               ReadWritePaths=.",
         reloadable: true,
         example: None,
-        format: |c| quoted_list(&c.probes.write.iter().map(|p| p.display().to_string()).collect::<Vec<_>>()),
+        format: |c| {
+            quoted_list(
+                &c.probes
+                    .write
+                    .iter()
+                    .map(|p| p.display().to_string())
+                    .collect::<Vec<_>>(),
+            )
+        },
         apply: |c, i| {
             let path = |i: &Input| match i.text()? {
                 p if p.starts_with('/') => Ok(std::path::PathBuf::from(p)),
                 p => Err(format!("{p:?} is not an absolute path")),
             };
-            c.probes.write = i.list(WITHOUT_MAX)?.iter().map(path).collect::<Result<_, String>>()?;
+            c.probes.write = i
+                .list(WITHOUT_MAX)?
+                .iter()
+                .map(path)
+                .collect::<Result<_, String>>()?;
             Ok(())
         },
     },
@@ -132,12 +186,18 @@ pub(super) const LIST: &[OptionSpec] = &[
 
 pub(super) const TABLES: &[OptionSpec] = &[OptionSpec {
     key: "collector_periods",
-    help: "Interval overrides for individual collectors (125ms to 1h, or up to 10s for those\nthat provide vitals). No collector runs more than once per `period`. `peermon\nstatus --all` shows the current intervals. Environment syntax:\nNAME=PERIOD,NAME=PERIOD.",
+    help: "Interval overrides for individual collectors (125ms to 1h, or up to 10s for \
+           those\nthat provide vitals). No collector runs more than once per `period`. \
+           `peermon\nstatus --all` shows the current intervals. Environment \
+           syntax:\nNAME=PERIOD,NAME=PERIOD.",
     reloadable: true,
     example: Some("[collector_periods]\ncgroups = \"1m\"\nfilesystems = \"30s\""),
     format: |c| {
-        let pairs: Vec<_> =
-            c.collector_periods.iter().map(|(k, d)| format!("{} = {}", quoted(k), quoted(&format_duration(*d)))).collect();
+        let pairs: Vec<_> = c
+            .collector_periods
+            .iter()
+            .map(|(k, d)| format!("{} = {}", quoted(k), quoted(&format_duration(*d))))
+            .collect();
         format!("{{ {} }}", pairs.join(", "))
     },
     apply: |c, i| {

@@ -7,7 +7,8 @@ use crate::config::{LogFormat, LogLevel};
 pub(super) const LIST: &[OptionSpec] = &[
     OptionSpec {
         key: "log.level",
-        help: "Minimum log level: error, warn, info, debug or trace. The last two log individual\npackets, which costs CPU time and disk space.",
+        help: "Minimum log level: error, warn, info, debug or trace. The last two log \
+               individual\npackets, which costs CPU time and disk space.",
         reloadable: true,
         example: None,
         format: |c| quoted(c.log.level.name()),
@@ -31,7 +32,13 @@ pub(super) const LIST: &[OptionSpec] = &[
 
 impl LogLevel {
     /// All levels, most severe first.
-    pub const ALL: &[LogLevel] = &[LogLevel::Error, LogLevel::Warn, LogLevel::Info, LogLevel::Debug, LogLevel::Trace];
+    pub const ALL: &[LogLevel] = &[
+        LogLevel::Error,
+        LogLevel::Warn,
+        LogLevel::Info,
+        LogLevel::Debug,
+        LogLevel::Trace,
+    ];
 
     /// Returns the name used in the configuration.
     pub fn name(&self) -> &'static str {

@@ -1,12 +1,12 @@
 //! Definitions of all options, with one submodule per topic.
 
 mod collect;
+mod common;
 mod frontends;
 mod gossip;
 mod log;
 mod node;
 mod record;
-mod common;
 
 use super::Config;
 use super::input::Input;
@@ -34,10 +34,17 @@ impl OptionSpec {
 
     /// Returns the name of the option's environment variable.
     pub fn variable(&self) -> String {
-        format!("PEERMON_{}", self.key.to_ascii_uppercase().replace('.', "_"))
+        format!(
+            "PEERMON_{}",
+            self.key.to_ascii_uppercase().replace('.', "_")
+        )
     }
 
-    pub(in crate::config) fn apply(&self, config: &mut Config, input: &Input) -> Result<(), String> {
+    pub(in crate::config) fn apply(
+        &self,
+        config: &mut Config,
+        input: &Input,
+    ) -> Result<(), String> {
         (self.apply)(config, input)
     }
 }
@@ -49,7 +56,15 @@ impl std::fmt::Debug for OptionSpec {
 }
 
 /// Options by topic, in sample order. TOML requires top-level keys to precede sections and tables.
-const LISTS: &[&[OptionSpec]] = &[node::LIST, collect::LIST, gossip::LIST, frontends::LIST, log::LIST, collect::TABLES, record::LIST];
+const LISTS: &[&[OptionSpec]] = &[
+    node::LIST,
+    collect::LIST,
+    gossip::LIST,
+    frontends::LIST,
+    log::LIST,
+    collect::TABLES,
+    record::LIST,
+];
 
 /// All options, in the order of the sample configuration.
 pub static OPTIONS: &[OptionSpec] = &JOINED;
@@ -89,7 +104,9 @@ pub(in crate::config) fn is_section(key: &str) -> bool {
 }
 
 fn sections() -> impl Iterator<Item = &'static str> {
-    OPTIONS.iter().filter_map(|o| Some(o.key.rsplit_once('.')?.0))
+    OPTIONS
+        .iter()
+        .filter_map(|o| Some(o.key.rsplit_once('.')?.0))
 }
 
 /// Suggests an option or section for a misspelt key.
@@ -98,18 +115,26 @@ pub(in crate::config) fn suggest(key: &str) -> Option<&'static str> {
 }
 
 /// Returns the known name closest to `key`, if any is reasonably close.
-pub(in crate::config) fn closest_match<'a>(key: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+pub(in crate::config) fn closest_match<'a>(
+    key: &str,
+    known: impl Iterator<Item = &'a str>,
+) -> Option<&'a str> {
     let leaf = |k: &str| k.rsplit('.').next().unwrap_or(k).to_string();
     let known = known.filter(|k| *k != key);
     // The right name in the wrong section counts as a single edit.
     let distance = |k: &&str| edit_distance(k, key).min(edit_distance(&leaf(k), &leaf(key)) + 1);
     // Ties go to the earlier entry, which is the more commonly used one.
-    known.map(|k| (distance(&k), k)).min_by_key(|(d, _)| *d).filter(|(d, _)| *d <= key.len().min(60) / 3 + 1).map(|(_, k)| k)
+    known
+        .map(|k| (distance(&k), k))
+        .min_by_key(|(d, _)| *d)
+        .filter(|(d, _)| *d <= key.len().min(60) / 3 + 1)
+        .map(|(_, k)| k)
 }
 
 /// Returns the Levenshtein distance between the first 64 characters of each string.
 fn edit_distance(a: &str, b: &str) -> usize {
-    let (a, b): (Vec<char>, Vec<char>) = (a.chars().take(64).collect(), b.chars().take(64).collect());
+    let (a, b): (Vec<char>, Vec<char>) =
+        (a.chars().take(64).collect(), b.chars().take(64).collect());
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, x) in a.iter().enumerate() {
         let mut diagonal = row[0];

@@ -16,7 +16,9 @@ const BUDGETS: RangeInclusive<f64> = 500.0..=1e9;
 pub(super) const LIST: &[OptionSpec] = &[
     OptionSpec {
         key: "name",
-        help: "Node name, or \"\" to use the host name. Up to 63 letters, digits, dots, dashes\nand underscores. Nodes are identified by ID, so duplicate names work but are\nconfusing.",
+        help: "Node name, or \"\" to use the host name. Up to 63 letters, digits, dots, \
+               dashes\nand underscores. Nodes are identified by ID, so duplicate names work but \
+               are\nconfusing.",
         reloadable: false,
         example: None,
         format: |c| quoted(c.name.as_ref().map_or("", |n| n.as_str())),
@@ -30,7 +32,10 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "zone",
-        help: "Zone of this node, such as a rack or site, with the same syntax as `name`. Nodes\ngossip within their zone, and automatically selected relays connect the zones. An\nunreachable zone is shown as stale rather than down. Use zones where links are\nslow, expensive or unreliable.",
+        help: "Zone of this node, such as a rack or site, with the same syntax as `name`. \
+               Nodes\ngossip within their zone, and automatically selected relays connect the \
+               zones. An\nunreachable zone is shown as stale rather than down. Use zones where \
+               links are\nslow, expensive or unreliable.",
         reloadable: false,
         example: None,
         format: |c| quoted(c.zone.as_str()),
@@ -41,7 +46,10 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "state_dir",
-        help: "Private directory (mode 0700) for the node key, cluster keys, incarnation and\nknown peers. Each daemon needs its own. If it is copied to another machine, one of\nthe two generates a new identity. The default for non-root users is\n$XDG_STATE_HOME/peermon.",
+        help: "Private directory (mode 0700) for the node key, cluster keys, incarnation \
+               and\nknown peers. Each daemon needs its own. If it is copied to another machine, \
+               one of\nthe two generates a new identity. The default for non-root users \
+               is\n$XDG_STATE_HOME/peermon.",
         reloadable: false,
         example: None,
         format: |c| quoted(&c.state_dir.to_string_lossy()),
@@ -52,7 +60,10 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "period",
-        help: "Interval for sampling and publishing vitals (125ms to 16s, a multiple of 1/64 s).\nUse the same value on all nodes. A shorter period gives fresher values at\nproportionally higher network and CPU cost. Failures are detected after two\nperiods.",
+        help: "Interval for sampling and publishing vitals (125ms to 16s, a multiple of 1/64 \
+               s).\nUse the same value on all nodes. A shorter period gives fresher values \
+               at\nproportionally higher network and CPU cost. Failures are detected after \
+               two\nperiods.",
         reloadable: false,
         example: None,
         format: |c| quoted(&format_duration(c.period)),
@@ -63,10 +74,19 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "budget",
-        help: "Gossip bandwidth budget in bytes per second (500B to 1GB), or \"0\" for no limit.\nThe cluster uses the median of all budgets and doubles its publishing interval, up\nto 16s, until the traffic fits. This also slows failure detection. Large changes\nin vitals are still sent immediately.",
+        help: "Gossip bandwidth budget in bytes per second (500B to 1GB), or \"0\" for no \
+               limit.\nThe cluster uses the median of all budgets and doubles its publishing \
+               interval, up\nto 16s, until the traffic fits. This also slows failure detection. \
+               Large changes\nin vitals are still sent immediately.",
         reloadable: false,
         example: None,
-        format: |c| quoted(&if c.budget == 0 { "0".to_string() } else { format_size(f64::from(c.budget)) }),
+        format: |c| {
+            quoted(&if c.budget == 0 {
+                "0".to_string()
+            } else {
+                format_size(f64::from(c.budget))
+            })
+        },
         apply: |c, i| {
             c.budget = i.limit("0", |i| i.size(&BUDGETS))?.unwrap_or(0.0) as u32;
             Ok(())
@@ -74,19 +94,30 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "join",
-        help: "Up to 64 seeds to contact at startup: ADDRESS, ADDRESS:PORT, HOST or HOST:PORT.\nThey are retried until they respond, and one is enough. Peers from earlier runs\nare also tried. This node needs the cluster key, from `peermon join` or\ncluster_key_file.",
+        help: "Up to 64 seeds to contact at startup: ADDRESS, ADDRESS:PORT, HOST or \
+               HOST:PORT.\nThey are retried until they respond, and one is enough. Peers from \
+               earlier runs\nare also tried. This node needs the cluster key, from `peermon join` \
+               or\ncluster_key_file.",
         reloadable: true,
         example: None,
         format: |c| quoted_list(&c.join),
         apply: |c, i| {
             let seed = |i: &Input| i.parsed::<Seed>("ADDRESS, ADDRESS:PORT, HOST or HOST:PORT");
-            c.join = i.list(JOIN_MAX)?.iter().map(seed).collect::<Result<_, _>>()?;
+            c.join = i
+                .list(JOIN_MAX)?
+                .iter()
+                .map(seed)
+                .collect::<Result<_, _>>()?;
             Ok(())
         },
     },
     OptionSpec {
         key: "cluster_key_file",
-        help: "Cluster key file (mode 0600). The default is cluster.keys in the state directory,\ncreated on first start. Each line is `[GENERATION] 64-HEX-DIGITS [sending]`. The\ncontents are reread on reload. The daemon's user must own the file and be able to\nwrite to its directory, because joining and key rotation replace it.",
+        help: "Cluster key file (mode 0600). The default is cluster.keys in the state \
+               directory,\ncreated on first start. Each line is `[GENERATION] 64-HEX-DIGITS \
+               [sending]`. The\ncontents are reread on reload. The daemon's user must own the \
+               file and be able to\nwrite to its directory, because joining and key rotation \
+               replace it.",
         reloadable: false,
         example: None,
         format: |c| path_or_empty(c.cluster_key_file.as_ref()),
@@ -97,7 +128,8 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "listen_only",
-        help: "Receive and serve cluster data without publishing this host or making it eligible\nfor placement. Useful for login nodes and dashboards.",
+        help: "Receive and serve cluster data without publishing this host or making it \
+               eligible\nfor placement. Useful for login nodes and dashboards.",
         reloadable: false,
         example: None,
         format: |c| c.listen_only.to_string(),
@@ -108,13 +140,19 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "source",
-        help: "Source of samples: \"host\" for this machine, or \"replay:TRACE\" to replay a\nbuilt-in trace or a trace file for demonstrations. \"replay:TRACE@90s\" starts 90\ns into the trace. Replaying nodes publish the fact `source`.",
+        help: "Source of samples: \"host\" for this machine, or \"replay:TRACE\" to replay \
+               a\nbuilt-in trace or a trace file for demonstrations. \"replay:TRACE@90s\" starts \
+               90\ns into the trace. Replaying nodes publish the fact `source`.",
         reloadable: false,
         example: None,
         format: |c| match &c.source {
             ValueSource::Host => quoted("host"),
-            ValueSource::Replay { trace, offset } if offset.is_zero() => quoted(&format!("replay:{trace}")),
-            ValueSource::Replay { trace, offset } => quoted(&format!("replay:{trace}@{}", format_duration(*offset))),
+            ValueSource::Replay { trace, offset } if offset.is_zero() => {
+                quoted(&format!("replay:{trace}"))
+            }
+            ValueSource::Replay { trace, offset } => {
+                quoted(&format!("replay:{trace}@{}", format_duration(*offset)))
+            }
         },
         apply: |c, i| {
             c.source = parse_source(i)?;
@@ -129,15 +167,28 @@ fn parse_source(input: &Input) -> Result<ValueSource, String> {
         return Ok(ValueSource::Host);
     }
 
-    let invalid = || format!("must be \"host\", \"replay:TRACE\" or \"replay:TRACE@90s\", not {}", input.describe());
+    let invalid = || {
+        format!(
+            "must be \"host\", \"replay:TRACE\" or \"replay:TRACE@90s\", not {}",
+            input.describe()
+        )
+    };
     let trace = text.strip_prefix("replay:").ok_or_else(invalid)?;
     // File names can contain `@`, so split only if the suffix is a valid duration.
-    let split = trace
-        .rsplit_once('@')
-        .and_then(|(t, offset)| Some((t, Input::String(offset.to_string()).duration(&(Duration::ZERO..=*LONG_DURATIONS.end())).ok()?)));
+    let split = trace.rsplit_once('@').and_then(|(t, offset)| {
+        Some((
+            t,
+            Input::String(offset.to_string())
+                .duration(&(Duration::ZERO..=*LONG_DURATIONS.end()))
+                .ok()?,
+        ))
+    });
     let (trace, offset) = split.unwrap_or((trace, Duration::ZERO));
     if trace.is_empty() || trace.contains('\0') {
         return Err(invalid());
     }
-    Ok(ValueSource::Replay { trace: trace.to_string(), offset })
+    Ok(ValueSource::Replay {
+        trace: trace.to_string(),
+        offset,
+    })
 }

@@ -8,11 +8,16 @@ use peermon_model::Quantiser;
 pub(super) const LIST: &[OptionSpec] = &[
     OptionSpec {
         key: "labels",
-        help: "Up to 8 node labels, published as the facts `label.KEY`. Environment syntax:\nKEY=VALUE,KEY=VALUE.",
+        help: "Up to 8 node labels, published as the facts `label.KEY`. Environment \
+               syntax:\nKEY=VALUE,KEY=VALUE.",
         reloadable: true,
         example: Some("[labels]\nrack = \"r1\"\nowner = \"physics\""),
         format: |c| {
-            let pairs: Vec<_> = c.labels.iter().map(|(k, v)| format!("{} = {}", quoted(k), quoted(v))).collect();
+            let pairs: Vec<_> = c
+                .labels
+                .iter()
+                .map(|(k, v)| format!("{} = {}", quoted(k), quoted(v)))
+                .collect();
             format!("{{ {} }}", pairs.join(", "))
         },
         apply: |c, i| {
@@ -24,10 +29,25 @@ pub(super) const LIST: &[OptionSpec] = &[
         key: "notice",
         help: "Up to 4 notices shown on all nodes, each with a topic and up to 80 bytes of text.",
         reloadable: true,
-        example: Some("[[notice]]\ntopic = \"maintenance\"\ntext = \"down on Friday from 9 to 11\""),
+        example: Some(
+            "[[notice]]\ntopic = \"maintenance\"\ntext = \"down on Friday from 9 to 11\"",
+        ),
         format: |c| {
-            let format_entry = |n: &peermon_model::Notice| format!("{{ topic = {}, text = {} }}", quoted(&n.topic), quoted(&n.text));
-            format!("[{}]", c.notices.iter().map(format_entry).collect::<Vec<_>>().join(", "))
+            let format_entry = |n: &peermon_model::Notice| {
+                format!(
+                    "{{ topic = {}, text = {} }}",
+                    quoted(&n.topic),
+                    quoted(&n.text)
+                )
+            };
+            format!(
+                "[{}]",
+                c.notices
+                    .iter()
+                    .map(format_entry)
+                    .collect::<Vec<_>>()
+                    .join(", ")
+            )
         },
         apply: |c, i| {
             c.notices = tables::notices(i)?;
@@ -36,24 +56,47 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "vital",
-        help: "Up to 8 additional metrics to publish as vitals, at one byte per period each.\n  metric  Full metric name.\n  unit    ratio, bytes, bytes/s, bits/s, seconds, 1/s, count, hertz, celsius,\n          watts or rpm.\n  floor   Smallest non-zero value; larger values use steps of 9%. Required except\n          for ratios, and for counts and temperatures below 255.\n  file    File that starts with the value, if no collector provides it.\n  factor  Multiplier that converts the number in the file to the unit.",
+        help: "Up to 8 additional metrics to publish as vitals, at one byte per period each.\n  \
+               metric  Full metric name.\n  unit    ratio, bytes, bytes/s, bits/s, seconds, 1/s, \
+               count, hertz, celsius,\n          watts or rpm.\n  floor   Smallest non-zero \
+               value; larger values use steps of 9%. Required except\n          for ratios, and \
+               for counts and temperatures below 255.\n  file    File that starts with the value, \
+               if no collector provides it.\n  factor  Multiplier that converts the number in the \
+               file to the unit.",
         reloadable: true,
         example: Some(
-            "[[vital]]\nmetric = \"disk.sda.busy\"\nunit = \"ratio\"\n\n[[vital]]\nmetric = \"room.temperature\"\nunit = \"celsius\"\nfile = \"/run/sensors/room\"\nfactor = 0.001",
+            "[[vital]]\nmetric = \"disk.sda.busy\"\nunit = \"ratio\"\n\n[[vital]]\nmetric = \
+             \"room.temperature\"\nunit = \"celsius\"\nfile = \"/run/sensors/room\"\nfactor = \
+             0.001",
         ),
         format: |c| {
             let format_entry = |v: &crate::config::VitalConfig| {
                 let vital = &v.published;
-                let mut table = format!("metric = {}, unit = {}", quoted(&vital.name), quoted(vital.unit.name()));
+                let mut table = format!(
+                    "metric = {}, unit = {}",
+                    quoted(&vital.name),
+                    quoted(vital.unit.name())
+                );
                 if let Quantiser::Log { floor } = vital.quantiser {
                     table += &format!(", floor = {floor:?}");
                 }
                 if let Some(file) = &v.file {
-                    table += &format!(", file = {}, factor = {:?}", quoted(&file.to_string_lossy()), v.factor);
+                    table += &format!(
+                        ", file = {}, factor = {:?}",
+                        quoted(&file.to_string_lossy()),
+                        v.factor
+                    );
                 }
                 format!("{{ {table} }}")
             };
-            format!("[{}]", c.vitals.iter().map(format_entry).collect::<Vec<_>>().join(", "))
+            format!(
+                "[{}]",
+                c.vitals
+                    .iter()
+                    .map(format_entry)
+                    .collect::<Vec<_>>()
+                    .join(", ")
+            )
         },
         apply: |c, i| {
             c.vitals = tables::vitals(i)?;

@@ -1,6 +1,6 @@
 //! Property tests and mutation fuzzing of the parser and evaluator.
 
-use super::{TestRow, METRICS, TestSchema, parse};
+use super::{METRICS, TestRow, TestSchema, parse};
 use crate::ast::{Ast, BinaryOp, FUNCTIONS, Function, Node};
 use crate::error::Span;
 use crate::lex::Name;
@@ -10,34 +10,55 @@ use crate::{Compiled, Expression};
 use proptest::prelude::*;
 
 fn any_tree() -> impl Strategy<Value = Ast> {
-    let ast = |node| Ast { node, span: Span::default(), default_unit: None };
-    let units = prop::option::of(0..UNITS.len()).prop_map(|i| i.and_then(|i| crate::unit::find(UNITS[i].symbol)));
+    let ast = |node| Ast {
+        node,
+        span: Span::default(),
+        default_unit: None,
+    };
+    let units = prop::option::of(0..UNITS.len())
+        .prop_map(|i| i.and_then(|i| crate::unit::find(UNITS[i].symbol)));
     let number = prop_oneof![0u32..20, 0u32..1_000_000].prop_map(f64::from);
-    let number = prop_oneof![number, 0.0..1e3f64, prop::num::f64::POSITIVE.prop_filter("finite", |n| n.is_finite())];
+    let number = prop_oneof![
+        number,
+        0.0..1e3f64,
+        prop::num::f64::POSITIVE.prop_filter("finite", |n| n.is_finite())
+    ];
     let literal = (number, units).prop_map(|(n, u)| Node::Number(n, u));
     let text = "[a-z\"'\\\\ü ]{0,6}".prop_map(|t| Node::Text(t.into()));
     let name = prop_oneof![
-        (0..METRICS.len()).prop_map(|i| Node::Name(Name { segments: METRICS[i].0.split('.').map(Into::into).collect() })),
-        ("[a-z]{2}", "[a-z0-9.\"-]{1,4}")
-            .prop_map(|(a, b)| Node::Name(Name { segments: vec![format!("x{a}").into(), b.into()] })),
+        (0..METRICS.len()).prop_map(|i| Node::Name(Name {
+            segments: METRICS[i].0.split('.').map(Into::into).collect()
+        })),
+        ("[a-z]{2}", "[a-z0-9.\"-]{1,4}").prop_map(|(a, b)| Node::Name(Name {
+            segments: vec![format!("x{a}").into(), b.into()]
+        })),
     ];
-    let leaf = prop_oneof![literal.clone(), text.clone(), name, any::<bool>().prop_map(Node::Bool)].prop_map(ast);
+    let leaf = prop_oneof![
+        literal.clone(),
+        text.clone(),
+        name,
+        any::<bool>().prop_map(Node::Bool)
+    ]
+    .prop_map(ast);
     let item = prop_oneof![literal, text].prop_map(ast);
 
     leaf.prop_recursive(5, 60, 4, move |inner| {
         let operand = inner.clone().prop_map(Box::new);
         let list = prop::collection::vec(item.clone(), 1..4);
-        let ops = (0..OPERATIONS.len(), operand.clone(), operand.clone()).prop_map(|(i, a, b)| Node::Binary(OPERATIONS[i], a, b));
-        let calls = (0..FUNCTIONS.len(), prop::collection::vec(inner, 8)).prop_map(|(i, mut list)| {
-            list.truncate(FUNCTIONS[i].2);
-            Node::Call(FUNCTIONS[i].1, list)
-        });
+        let ops = (0..OPERATIONS.len(), operand.clone(), operand.clone())
+            .prop_map(|(i, a, b)| Node::Binary(OPERATIONS[i], a, b));
+        let calls =
+            (0..FUNCTIONS.len(), prop::collection::vec(inner, 8)).prop_map(|(i, mut list)| {
+                list.truncate(FUNCTIONS[i].2);
+                Node::Call(FUNCTIONS[i].1, list)
+            });
         prop_oneof![
             operand.clone().prop_map(Node::Neg),
             operand.clone().prop_map(Node::Not),
             ops.clone(),
             ops,
-            (operand, list, any::<bool>()).prop_map(|(a, list, negated)| Node::In(a, list, negated)),
+            (operand, list, any::<bool>())
+                .prop_map(|(a, list, negated)| Node::In(a, list, negated)),
             calls,
         ]
         .prop_map(ast)
@@ -63,17 +84,37 @@ const OPERATIONS: &[BinaryOp] = &[
 
 /// Generates conditions over dimensionless numbers, so that most of them type-check.
 fn any_condition() -> impl Strategy<Value = Ast> {
-    let ast = |node| Ast { node, span: Span::default(), default_unit: None };
-    let name = |n: &'static str| Node::Name(Name { segments: n.split('.').map(Into::into).collect() });
+    let ast = |node| Ast {
+        node,
+        span: Span::default(),
+        default_unit: None,
+    };
+    let name = |n: &'static str| {
+        Node::Name(Name {
+            segments: n.split('.').map(Into::into).collect(),
+        })
+    };
     let number = prop_oneof![
         3 => prop_oneof![Just("load.1"), Just("cpu.threads"), Just("gone.number")].prop_map(name),
         1 => (0u32..4).prop_map(|n| Node::Number(f64::from(n), None)),
     ]
     .prop_map(ast)
     .prop_recursive(3, 12, 3, move |inner| {
-        let operands = (inner.clone().prop_map(Box::new), inner.clone().prop_map(Box::new));
-        let ops = prop_oneof![Just(BinaryOp::Add), Just(BinaryOp::Sub), Just(BinaryOp::Mul), Just(BinaryOp::Div)];
-        let calls = prop_oneof![Just(Function::Min), Just(Function::Max), Just(Function::Default)];
+        let operands = (
+            inner.clone().prop_map(Box::new),
+            inner.clone().prop_map(Box::new),
+        );
+        let ops = prop_oneof![
+            Just(BinaryOp::Add),
+            Just(BinaryOp::Sub),
+            Just(BinaryOp::Mul),
+            Just(BinaryOp::Div)
+        ];
+        let calls = prop_oneof![
+            Just(Function::Min),
+            Just(Function::Max),
+            Just(Function::Default)
+        ];
         prop_oneof![
             (ops, operands).prop_map(|(op, (a, b))| Node::Binary(op, a, b)),
             inner.clone().prop_map(|a| Node::Neg(Box::new(a))),
@@ -82,8 +123,14 @@ fn any_condition() -> impl Strategy<Value = Ast> {
         .prop_map(ast)
     });
 
-    let ops = prop_oneof![Just(BinaryOp::Less), Just(BinaryOp::GreaterEqual), Just(BinaryOp::Equal), Just(BinaryOp::NotEqual)];
-    let compared = (ops, number.clone(), number.clone()).prop_map(|(op, a, b)| Node::Binary(op, Box::new(a), Box::new(b)));
+    let ops = prop_oneof![
+        Just(BinaryOp::Less),
+        Just(BinaryOp::GreaterEqual),
+        Just(BinaryOp::Equal),
+        Just(BinaryOp::NotEqual)
+    ];
+    let compared = (ops, number.clone(), number.clone())
+        .prop_map(|(op, a, b)| Node::Binary(op, Box::new(a), Box::new(b)));
     let booleans = prop_oneof![Just("me"), Just("gone.truth")].prop_map(name);
     let known = number.prop_map(|n| Node::Call(Function::Known, vec![n]));
     let leaf = prop_oneof![4 => compared, 1 => booleans, 1 => known, 1 => any::<bool>().prop_map(Node::Bool)].prop_map(ast);
@@ -111,7 +158,7 @@ enum Value {
 
 /// Evaluates a tree directly, as an oracle for the compiled program.
 fn reference_eval(ast: &Ast) -> Value {
-    use Value::{Number, Bool, Unknown};
+    use Value::{Bool, Number, Unknown};
     let finite = |n: f64| if n.is_finite() { Number(n) } else { Unknown };
     match &ast.node {
         Node::Number(n, _) => Number(*n),
@@ -146,7 +193,8 @@ fn reference_eval(ast: &Ast) -> Value {
             (BinaryOp::NotEqual, a, b) => Bool(a != b),
             other => panic!("{other:?} is never generated"),
         },
-        Node::Call(f, list) => match (f, reference_eval(&list[0]), list.get(1).map(reference_eval)) {
+        Node::Call(f, list) => match (f, reference_eval(&list[0]), list.get(1).map(reference_eval))
+        {
             (Function::Known, a, _) => Bool(a != Unknown),
             (Function::Default, Unknown, Some(b)) => b,
             (Function::Default, a, _) => a,
@@ -306,5 +354,8 @@ fn mutated_expressions_do_not_panic() {
         check_input(&text);
     }
 
-    assert!(parsed > 500, "only {parsed} mutants parsed, too few to exercise the checker");
+    assert!(
+        parsed > 500,
+        "only {parsed} mutants parsed, too few to exercise the checker"
+    );
 }

@@ -18,7 +18,10 @@ pub(crate) struct ChangeLog {
 impl ChangeLog {
     /// Resets the log, so that peers with a row older than `version` get a full row.
     pub(crate) fn restart(&mut self, version: Version) {
-        *self = ChangeLog { base: version, ..ChangeLog::default() };
+        *self = ChangeLog {
+            base: version,
+            ..ChangeLog::default()
+        };
     }
 
     fn len(&self) -> usize {
@@ -66,7 +69,11 @@ impl ChangeLog {
             return None;
         }
         let known = known.ticks_since(self.base);
-        let newer = self.fields.iter().zip(self.ticks).filter(|(_, t)| i32::from(*t) > known);
+        let newer = self
+            .fields
+            .iter()
+            .zip(self.ticks)
+            .filter(|(_, t)| i32::from(*t) > known);
         Some(newer.fold(0, |mask, (fields, _)| mask | fields))
     }
 }

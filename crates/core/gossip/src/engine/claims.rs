@@ -14,7 +14,7 @@ use crate::time::{Version, ticks};
 use crate::wire::packet::{CLAIM_BYTES_MAX, CLAIM_TICKS_MAX, Claim, section, section_header};
 use crate::wire::{Malformed, Reader};
 use peermon_model::limits::{CLAIMS_MAX, CLAIMS_PER_NODE_MAX};
-use peermon_model::{Resources, ClaimEntry, Instant, NodeId};
+use peermon_model::{ClaimEntry, Instant, NodeId, Resources};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -54,17 +54,27 @@ impl Claim {
 
     /// Returns the ticks until expiry, or 0 if the claim has expired.
     fn remaining_ticks(&self, now: Version) -> u32 {
-        self.ttl.saturating_add_signed(self.version.ticks_since(now)).min(self.ttl)
+        self.ttl
+            .saturating_add_signed(self.version.ticks_since(now))
+            .min(self.ttl)
     }
 }
 
 impl Claims {
     pub(super) fn new(now: Instant) -> Self {
-        Claims { table: BTreeMap::new(), updates: BTreeMap::new(), last_number: 0, tokens: c::CLAIM_BURST, tokens_at: now }
+        Claims {
+            table: BTreeMap::new(),
+            updates: BTreeMap::new(),
+            last_number: 0,
+            tokens: c::CLAIM_BURST,
+            tokens_at: now,
+        }
     }
 
     fn by_claimant(&self, claimant: u32) -> impl Iterator<Item = &Claim> {
-        self.table.range((claimant, 0)..=(claimant, u16::MAX)).map(|(_, claim)| claim)
+        self.table
+            .range((claimant, 0)..=(claimant, u16::MAX))
+            .map(|(_, claim)| claim)
     }
 
     fn refill(&mut self, now: Instant) {
@@ -102,7 +112,13 @@ impl Engine {
     ///
     /// Fails without making any claim if a node is unknown or a count or rate limit would be
     /// exceeded.
-    pub fn claim(&mut self, now: Instant, nodes: &[NodeId], resources: &Resources, ttl: Duration) -> Result<Vec<u16>, ClaimError> {
+    pub fn claim(
+        &mut self,
+        now: Instant,
+        nodes: &[NodeId],
+        resources: &Resources,
+        ttl: Duration,
+    ) -> Result<Vec<u16>, ClaimError> {
         self.replace_claims(now, &[], nodes, resources, ttl)
     }
 
@@ -122,7 +138,11 @@ impl Engine {
         self.take_claim_tokens(now, 1)?;
         let resources = resources.copied().unwrap_or_else(|| resources_of(&old));
         let version = self.next_claim_version(now, &old);
-        self.store_and_flood_claim(now, None, with_resources(Claim { version, ..old }, &resources, ttl));
+        self.store_and_flood_claim(
+            now,
+            None,
+            with_resources(Claim { version, ..old }, &resources, ttl),
+        );
         Ok(())
     }
 
@@ -157,18 +177,31 @@ impl Engine {
 
         let reused: Vec<Option<Claim>> = tags.iter().map(|node| obsolete.remove(node)).collect();
         let added = reused.iter().filter(|k| k.is_none()).count();
-        if self.claims.by_claimant(local_tag).count() + added > CLAIMS_PER_NODE_MAX || self.claims.table.len() + added > CLAIMS_MAX {
+        if self.claims.by_claimant(local_tag).count() + added > CLAIMS_PER_NODE_MAX
+            || self.claims.table.len() + added > CLAIMS_MAX
+        {
             return Err(ClaimError::TooMany);
         }
         self.take_claim_tokens(now, tags.len() + obsolete.len())?;
 
-        obsolete.into_values().for_each(|old| self.store_tombstone(now, old));
+        obsolete
+            .into_values()
+            .for_each(|old| self.store_tombstone(now, old));
         let numbers = tags.into_iter().zip(reused).map(|(node, reused)| {
             let (number, version) = match reused {
                 Some(old) => (old.number, self.next_claim_version(now, &old)),
                 None => (self.claims.next_number(local_tag), self.now_version(now)),
             };
-            let empty = Claim { claimant: local_tag, number, node, version, ttl: 0, cpus: 0, mem: 0, gpus: 0 };
+            let empty = Claim {
+                claimant: local_tag,
+                number,
+                node,
+                version,
+                ttl: 0,
+                cpus: 0,
+                mem: 0,
+                gpus: 0,
+            };
             self.store_and_flood_claim(now, None, with_resources(empty, resources, ttl));
             number
         });
@@ -177,8 +210,13 @@ impl Engine {
 
     fn claim_tags(&self, nodes: &[NodeId]) -> Result<Vec<u32>, ClaimError> {
         let tags = nodes.iter().map(|id| {
-            let m = self.members.handle(id.nid()).map(|h| self.members.at(h)).filter(|m| m.record().id == *id);
-            m.map(super::members::Member::tag).ok_or(ClaimError::NoSuchNode)
+            let m = self
+                .members
+                .handle(id.nid())
+                .map(|h| self.members.at(h))
+                .filter(|m| m.record().id == *id);
+            m.map(super::members::Member::tag)
+                .ok_or(ClaimError::NoSuchNode)
         });
         tags.collect()
     }
@@ -201,7 +239,18 @@ impl Engine {
 
     fn store_tombstone(&mut self, now: Instant, old: Claim) {
         let version = self.next_claim_version(now, &old);
-        self.store_and_flood_claim(now, None, Claim { version, ttl: old.remaining_ticks(version), cpus: 0, mem: 0, gpus: 0, ..old });
+        self.store_and_flood_claim(
+            now,
+            None,
+            Claim {
+                version,
+                ttl: old.remaining_ticks(version),
+                cpus: 0,
+                mem: 0,
+                gpus: 0,
+                ..old
+            },
+        );
     }
 
     /// Returns an active local claim if it can be updated.
@@ -210,15 +259,29 @@ impl Engine {
     /// accept.
     fn updatable_claim(&self, now: Instant, number: u16) -> Result<Claim, ClaimError> {
         let now_version = self.now_version(now);
-        let stored = self.claims.table.get(&(tag(&self.identity.salt), number)).copied();
-        let claim = stored.filter(|c| c.remaining_ticks(now_version) > 0 && !c.is_cancelled()).ok_or(ClaimError::NoSuchClaim)?;
-        if claim.version.ticks_since(now_version) >= c::FUTURE_TICKS / 2 { Err(ClaimError::RateLimited) } else { Ok(claim) }
+        let stored = self
+            .claims
+            .table
+            .get(&(tag(&self.identity.salt), number))
+            .copied();
+        let claim = stored
+            .filter(|c| c.remaining_ticks(now_version) > 0 && !c.is_cancelled())
+            .ok_or(ClaimError::NoSuchClaim)?;
+        if claim.version.ticks_since(now_version) >= c::FUTURE_TICKS / 2 {
+            Err(ClaimError::RateLimited)
+        } else {
+            Ok(claim)
+        }
     }
 
     /// Returns a version newer than that of `old`, even within the same tick.
     fn next_claim_version(&self, now: Instant, old: &Claim) -> Version {
         let now_version = self.now_version(now);
-        if now_version.newer_than(old.version) { now_version } else { Version(old.version.0.wrapping_add(1)) }
+        if now_version.newer_than(old.version) {
+            now_version
+        } else {
+            Version(old.version.0.wrapping_add(1))
+        }
     }
 
     fn take_claim_tokens(&mut self, now: Instant, n: usize) -> Result<(), ClaimError> {
@@ -230,7 +293,12 @@ impl Engine {
         Ok(())
     }
 
-    pub(super) fn read_claims(&mut self, now: Instant, link_id: usize, mut reader: Reader<'_>) -> Result<(), Malformed> {
+    pub(super) fn read_claims(
+        &mut self,
+        now: Instant,
+        link_id: usize,
+        mut reader: Reader<'_>,
+    ) -> Result<(), Malformed> {
         while !reader.is_empty() {
             let claim = Claim::read(&mut reader)?;
             self.counters.claims_received += 1;
@@ -252,14 +320,23 @@ impl Engine {
             // The peer already has this version.
             self.link(link_id).claims.remove(&key);
         }
-        if stored.is_some_and(|version| !claim.version.newer_than(version)) || claim.remaining_ticks(now_version) == 0 {
+        if stored.is_some_and(|version| !claim.version.newer_than(version))
+            || claim.remaining_ticks(now_version) == 0
+        {
             return;
         }
 
         let is_new = stored.is_none();
         let is_local = claim.claimant == tag(&self.identity.salt);
-        let full = is_new && (self.claims.table.len() >= CLAIMS_MAX || self.claims.by_claimant(claim.claimant).count() >= CLAIMS_PER_NODE_MAX);
-        let updates = self.claims.updates.get(&claim.claimant).copied().unwrap_or_default();
+        let full = is_new
+            && (self.claims.table.len() >= CLAIMS_MAX
+                || self.claims.by_claimant(claim.claimant).count() >= CLAIMS_PER_NODE_MAX);
+        let updates = self
+            .claims
+            .updates
+            .get(&claim.claimant)
+            .copied()
+            .unwrap_or_default();
         // The local node is authoritative for its own claims.
         if is_local || full || updates >= c::CLAIM_UPDATES_PER_SECOND {
             self.counters.dropped_claims += 1;
@@ -277,7 +354,9 @@ impl Engine {
         self.claims.table.insert(key, claim);
 
         for link_id in self.link_indices() {
-            let Some(link) = &self.links[link_id] else { continue };
+            let Some(link) = &self.links[link_id] else {
+                continue;
+            };
             let (carries, forwards) = (link.carries_claims(), self.forwards_claim(link, &claim));
             let delay = self.jittered(c::CLAIM_DELAY);
             let link = self.link(link_id);
@@ -299,7 +378,9 @@ impl Engine {
         if !link.is_inter_zone() {
             return true;
         }
-        let Some(handle) = self.member_by_tag(claim.node) else { return false };
+        let Some(handle) = self.member_by_tag(claim.node) else {
+            return false;
+        };
         self.members.at(handle).zone == link.zone || self.is_visible_to(link, handle)
     }
 
@@ -309,9 +390,18 @@ impl Engine {
 
     /// Queues all unexpired claims on a link that has started to carry claims.
     pub(super) fn sync_claims(&mut self, now: Instant, link_id: usize) {
-        let Some(link) = self.links[link_id].as_ref().filter(|l| l.carries_claims() && !l.claims_synced) else { return };
+        let Some(link) = self.links[link_id]
+            .as_ref()
+            .filter(|l| l.carries_claims() && !l.claims_synced)
+        else {
+            return;
+        };
         let now_version = self.now_version(now);
-        let active = self.claims.table.values().filter(|c| c.remaining_ticks(now_version) > 0 && self.forwards_claim(link, c));
+        let active = self
+            .claims
+            .table
+            .values()
+            .filter(|c| c.remaining_ticks(now_version) > 0 && self.forwards_claim(link, c));
         let keys: Vec<ClaimKey> = active.map(Claim::key).collect();
 
         let link = self.link(link_id);
@@ -320,12 +410,24 @@ impl Engine {
     }
 
     /// Writes as many queued claims as fit into the packet.
-    pub(super) fn write_claims(&mut self, now: Instant, link_id: usize, builder: &mut PacketBuilder) {
+    pub(super) fn write_claims(
+        &mut self,
+        now: Instant,
+        link_id: usize,
+        builder: &mut PacketBuilder,
+    ) {
         let now_version = self.now_version(now);
         let mut body = Vec::new();
         while let Some(key) = self.link(link_id).claims.pop_first() {
             // Send the current state, which may have changed since the claim was queued.
-            let Some(claim) = self.claims.table.get(&key).filter(|c| c.remaining_ticks(now_version) > 0) else { continue };
+            let Some(claim) = self
+                .claims
+                .table
+                .get(&key)
+                .filter(|c| c.remaining_ticks(now_version) > 0)
+            else {
+                continue;
+            };
             if body.len() + CLAIM_BYTES_MAX + section_header(1000) > builder.remaining() {
                 self.link(link_id).claims.insert(key);
                 break;
@@ -350,12 +452,19 @@ impl Engine {
     fn remove_expired_claims(&mut self, now: Instant) {
         let now_version = self.now_version(now);
         // A version far in the future results from a clock step or wraparound.
-        self.claims.table.retain(|_, c| c.remaining_ticks(now_version) > 0 && c.version.ticks_since(now_version) <= 2 * c::FUTURE_TICKS);
+        self.claims.table.retain(|_, c| {
+            c.remaining_ticks(now_version) > 0
+                && c.version.ticks_since(now_version) <= 2 * c::FUTURE_TICKS
+        });
     }
 
     /// Turns all claims of an ended session into tombstones.
     pub(super) fn cancel_session_claims(&mut self, claimant: u32) {
-        for (_, claim) in self.claims.table.range_mut((claimant, 0)..=(claimant, u16::MAX)) {
+        for (_, claim) in self
+            .claims
+            .table
+            .range_mut((claimant, 0)..=(claimant, u16::MAX))
+        {
             (claim.cpus, claim.mem, claim.gpus) = (0, 0, 0);
         }
     }
@@ -366,8 +475,12 @@ impl Engine {
         let now_version = clock.version();
         let entry = |claim: &Claim| {
             let node = self.members.get(self.member_by_tag(claim.node)?)?;
-            let claimant = self.member_by_tag(claim.claimant).and_then(|h| self.members.get(h));
-            let is_active = claim.remaining_ticks(now_version) > 0 && !claim.is_cancelled() && claimant.is_none_or(super::members::Member::is_up);
+            let claimant = self
+                .member_by_tag(claim.claimant)
+                .and_then(|h| self.members.get(h));
+            let is_active = claim.remaining_ticks(now_version) > 0
+                && !claim.is_cancelled()
+                && claimant.is_none_or(super::members::Member::is_up);
             is_active.then(|| ClaimEntry {
                 by: claimant.map(|m| m.record().id),
                 claimant: claim.claimant,
@@ -375,7 +488,9 @@ impl Engine {
                 node: node.record().id,
                 resources: resources_of(claim),
                 age: claim.version.age(clock),
-                ttl: Duration::from_secs_f64(f64::from(claim.ttl) / crate::time::TICKS_PER_SECOND as f64),
+                ttl: Duration::from_secs_f64(
+                    f64::from(claim.ttl) / crate::time::TICKS_PER_SECOND as f64,
+                ),
             })
         };
         self.claims.table.values().filter_map(entry).collect()
@@ -385,12 +500,26 @@ impl Engine {
 /// Returns `claim` with the given resources and TTL, converted to wire units.
 fn with_resources(claim: Claim, resources: &Resources, ttl: Duration) -> Claim {
     // Float-to-integer casts saturate and map NaN to zero.
-    let (cpus, mem, gpus) = ((resources.cpus * 8.0).ceil() as u16, (resources.mem / MIB).ceil() as u32, resources.gpus.ceil() as u16);
-    Claim { ttl: ticks(ttl).clamp(1, CLAIM_TICKS_MAX), cpus, mem, gpus, ..claim }
+    let (cpus, mem, gpus) = (
+        (resources.cpus * 8.0).ceil() as u16,
+        (resources.mem / MIB).ceil() as u32,
+        resources.gpus.ceil() as u16,
+    );
+    Claim {
+        ttl: ticks(ttl).clamp(1, CLAIM_TICKS_MAX),
+        cpus,
+        mem,
+        gpus,
+        ..claim
+    }
 }
 
 fn resources_of(claim: &Claim) -> Resources {
-    Resources { cpus: f64::from(claim.cpus) / 8.0, mem: f64::from(claim.mem) * MIB, gpus: claim.gpus.into() }
+    Resources {
+        cpus: f64::from(claim.cpus) / 8.0,
+        mem: f64::from(claim.mem) * MIB,
+        gpus: claim.gpus.into(),
+    }
 }
 
 const MIB: f64 = 1024.0 * 1024.0;

@@ -22,7 +22,12 @@ pub(crate) struct Clock {
 impl Clock {
     /// Creates the clock of a new cluster. It starts at one second to avoid version 0.
     pub(crate) fn new(now: Instant) -> Self {
-        Clock { offset: 1_000_000 - now.as_micros() as i64, error: 0, measured: false, stepped_at: now }
+        Clock {
+            offset: 1_000_000 - now.as_micros() as i64,
+            error: 0,
+            measured: false,
+            stepped_at: now,
+        }
     }
 
     pub(crate) fn at(&self, now: Instant) -> ClusterTime {
@@ -57,7 +62,11 @@ impl Clock {
     /// Offsets are clamped to within [`c::CLOCK_OUTLIER`] of their median (Huber's estimator). The
     /// median alone would never bring two loosely connected groups together. `relay_offset` gets
     /// extra weight in the mean, and `bias` is added to the adjustment.
-    pub(crate) fn slew(&mut self, offsets: &mut [i64], (relay_offset, bias): (Option<i64>, i64)) -> i64 {
+    pub(crate) fn slew(
+        &mut self,
+        offsets: &mut [i64],
+        (relay_offset, bias): (Option<i64>, i64),
+    ) -> i64 {
         if offsets.is_empty() {
             self.measured = false;
             return 0;
@@ -65,11 +74,17 @@ impl Clock {
 
         offsets.sort_unstable();
         let n = offsets.len();
-        let median = if n % 2 == 1 { offsets[n / 2] } else { (offsets[n / 2 - 1] + offsets[n / 2]) / 2 };
+        let median = if n % 2 == 1 {
+            offsets[n / 2]
+        } else {
+            (offsets[n / 2 - 1] + offsets[n / 2]) / 2
+        };
         let clamp = |o: &i64| (*o).clamp(median - c::CLOCK_OUTLIER, median + c::CLOCK_OUTLIER);
         let mean = offsets.iter().map(clamp).sum::<i64>() / n as i64;
 
-        let target = relay_offset.map_or(mean, |relay_offset| (mean + c::CLOCK_RELAY_WEIGHT * relay_offset) / (1 + c::CLOCK_RELAY_WEIGHT));
+        let target = relay_offset.map_or(mean, |relay_offset| {
+            (mean + c::CLOCK_RELAY_WEIGHT * relay_offset) / (1 + c::CLOCK_RELAY_WEIGHT)
+        });
         let adjustment = (target / 2 + bias).clamp(-c::CLOCK_SLEW, c::CLOCK_SLEW);
         self.offset += adjustment;
         self.error = median - adjustment;
@@ -96,8 +111,14 @@ mod tests {
     fn clock_slews_towards_peers_and_steps_only_forward() {
         let now = Instant::from_millis(5);
         let mut clock = Clock::new(now);
-        assert_eq!((clock.at(now).0, clock.local(clock.at(now))), (1_000_000, now));
-        assert_eq!(clock.slew(&mut [400, 100, -9_000_000], (None, 0)), (400 + 100 + 100 - c::CLOCK_OUTLIER) / 6);
+        assert_eq!(
+            (clock.at(now).0, clock.local(clock.at(now))),
+            (1_000_000, now)
+        );
+        assert_eq!(
+            clock.slew(&mut [400, 100, -9_000_000], (None, 0)),
+            (400 + 100 + 100 - c::CLOCK_OUTLIER) / 6
+        );
         assert_eq!(clock.slew(&mut [350, 150], (None, 0)), 125);
         assert!(clock.at(now).0 < 1_000_125);
 

@@ -1,12 +1,12 @@
 //! Failure detection. Ring neighbours monitor each other in every wave, and a quorum of them
 //! declares a member suspect or down.
 
-use super::suspicions::SuspicionMask;
 use super::link::Link;
-use super::members::{Handle, ZONE_DOWN, LOCAL};
+use super::members::{Handle, LOCAL, ZONE_DOWN};
+use super::suspicions::SuspicionMask;
 use super::zones::{LOCAL_ZONE, ZoneIndex};
 use super::{Engine, Version, c};
-use crate::wire::packet::{Suspicion, Kind};
+use crate::wire::packet::{Kind, Suspicion};
 use peermon_model::{Instant, MemberState};
 use std::time::Duration;
 
@@ -16,8 +16,11 @@ impl Engine {
         let (period, locked) = (self.period(), self.clock.is_locked());
         for link_id in self.link_indices() {
             let extra_period = self.peer_period(link_id).saturating_sub(period);
-            let since =
-                if locked { wave_start.before(c::SILENT_SLACK + extra_period) } else { now.before(period * 5 / 4 + extra_period + c::TIMER_TOLERANCE) };
+            let since = if locked {
+                wave_start.before(c::SILENT_SLACK + extra_period)
+            } else {
+                now.before(period * 5 / 4 + extra_period + c::TIMER_TOLERANCE)
+            };
             let link = self.link(link_id);
             if link.ring
                 && !link.is_inter_zone()
@@ -33,23 +36,43 @@ impl Engine {
 
     /// Runs a link's expired loss, flush, acknowledgement and ping timers.
     pub(super) fn handle_link_timers(&mut self, now: Instant, link_id: usize) {
-        if self.links.get(link_id).and_then(Option::as_ref).is_none_or(|x| now < x.deadline()) {
+        if self
+            .links
+            .get(link_id)
+            .and_then(Option::as_ref)
+            .is_none_or(|x| now < x.deadline())
+        {
             return;
         }
         if self.link(link_id).lost_at <= now {
             self.handle_loss_timeout(now, link_id);
         }
-        if self.links.get(link_id).and_then(Option::as_ref).is_some_and(|x| now >= x.ack_at || (now >= x.flush_at && !x.is_stalled())) {
+        if self
+            .links
+            .get(link_id)
+            .and_then(Option::as_ref)
+            .is_some_and(|x| now >= x.ack_at || (now >= x.flush_at && !x.is_stalled()))
+        {
             self.flush(now, link_id);
         }
-        if self.links.get(link_id).and_then(Option::as_ref).is_some_and(|x| now >= x.ping_at) {
+        if self
+            .links
+            .get(link_id)
+            .and_then(Option::as_ref)
+            .is_some_and(|x| now >= x.ping_at)
+        {
             self.ping(now, link_id);
         }
     }
 
     /// Sends the next ping, or raises a suspicion if all pings went unanswered.
     fn ping(&mut self, now: Instant, link_id: usize) {
-        let max_pings = c::PINGS + if self.is_isolated(now) { c::ISOLATED_EXTRA_PINGS } else { 0 };
+        let max_pings = c::PINGS
+            + if self.is_isolated(now) {
+                c::ISOLATED_EXTRA_PINGS
+            } else {
+                0
+            };
         let link = self.link(link_id);
         if link.pings < max_pings {
             link.pings += 1;
@@ -79,7 +102,11 @@ impl Engine {
             let addr = self.link(link_id).addr;
             self.start_handshake(now, addr, true);
             let member = self.members.at(handle);
-            let grace_periods = if member.version == Version::NONE { c::GRACE_PERIODS.1 } else { c::GRACE_PERIODS.0 };
+            let grace_periods = if member.version == Version::NONE {
+                c::GRACE_PERIODS.1
+            } else {
+                c::GRACE_PERIODS.0
+            };
             if now - member.last_heard < grace_periods * self.period() {
                 return;
             }
@@ -90,7 +117,9 @@ impl Engine {
             let extra_period = self.peer_period(link_id).saturating_sub(self.period());
             let since_wave = now - self.wave_start(now) + c::SILENT_SLACK + extra_period;
             let member = self.members.at(handle);
-            if member.version != Version::NONE && member.version.age(self.clock.at(now)) < since_wave {
+            if member.version != Version::NONE
+                && member.version.age(self.clock.at(now)) < since_wave
+            {
                 return;
             }
         }
@@ -104,7 +133,12 @@ impl Engine {
         }
 
         self.counters.suspicions += 1;
-        let suspicion = Suspicion { nid: self.members.at(handle).nid(), at: self.now_version(now), level, reporter: self.identity.id.nid() as u32 };
+        let suspicion = Suspicion {
+            nid: self.members.at(handle).nid(),
+            at: self.now_version(now),
+            level,
+            reporter: self.identity.id.nid() as u32,
+        };
         self.handle_suspicion(now, None, handle, suspicion);
     }
 
@@ -112,10 +146,21 @@ impl Engine {
     /// failed.
     pub(super) fn try_other_address(&mut self, link_id: usize) {
         let link = self.links[link_id].as_ref().expect("link is open");
-        let Some(member) = link.member.and_then(|h| self.members.get(h)) else { return };
-        let usable: Vec<_> = member.record().addresses.iter().copied().filter(|a| self.is_usable(a)).collect();
+        let Some(member) = link.member.and_then(|h| self.members.get(h)) else {
+            return;
+        };
+        let usable: Vec<_> = member
+            .record()
+            .addresses
+            .iter()
+            .copied()
+            .filter(|a| self.is_usable(a))
+            .collect();
         if usable.iter().any(|a| *a != link.addr) {
-            let next = usable.iter().position(|a| *a == link.addr).map_or(0, |i| (i + 1) % usable.len());
+            let next = usable
+                .iter()
+                .position(|a| *a == link.addr)
+                .map_or(0, |i| (i + 1) % usable.len());
             self.link(link_id).addr = usable[next];
         }
     }
@@ -125,9 +170,19 @@ impl Engine {
     fn is_isolated(&self, now: Instant) -> bool {
         let cutoff = now.before(self.period() + c::TIMER_TOLERANCE * 3);
         let local_id = self.identity.id.nid() as u32;
-        let ring = self.links.iter().flatten().filter(|l| l.ring && !l.is_inter_zone());
-        let is_unconfirmed_silent = |l: &Link| l.last_heard < cutoff && l.member.is_none_or(|h| !self.members.at(h).is_suspected_by_other_than(local_id));
-        let (total, silent) = ring.fold((0, 0), |(a, s), l| (a + 1, s + usize::from(is_unconfirmed_silent(l))));
+        let ring = self
+            .links
+            .iter()
+            .flatten()
+            .filter(|l| l.ring && !l.is_inter_zone());
+        let is_unconfirmed_silent = |l: &Link| {
+            l.last_heard < cutoff
+                && l.member
+                    .is_none_or(|h| !self.members.at(h).is_suspected_by_other_than(local_id))
+        };
+        let (total, silent) = ring.fold((0, 0), |(a, s), l| {
+            (a + 1, s + usize::from(is_unconfirmed_silent(l)))
+        });
         total > 2 && silent * 2 > total
     }
 
@@ -140,11 +195,24 @@ impl Engine {
             return;
         }
 
-        let others = self.members.iter().filter(|(h, m)| *h != LOCAL && m.zone == LOCAL_ZONE && m.is_up());
-        let mut candidates: Vec<Handle> = others.map(|(h, _)| h).filter(|h| self.link_to_member(*h).is_none()).collect();
+        let others = self
+            .members
+            .iter()
+            .filter(|(h, m)| *h != LOCAL && m.zone == LOCAL_ZONE && m.is_up());
+        let mut candidates: Vec<Handle> = others
+            .map(|(h, _)| h)
+            .filter(|h| self.link_to_member(*h).is_none())
+            .collect();
         for _ in 0..c::ISOLATED_CONTACTS.min(candidates.len()) {
             let handle = candidates.swap_remove(self.rng.below(candidates.len()));
-            let usable = self.members.at(handle).record().addresses.iter().copied().find(|a| self.is_usable(a));
+            let usable = self
+                .members
+                .at(handle)
+                .record()
+                .addresses
+                .iter()
+                .copied()
+                .find(|a| self.is_usable(a));
             if let Some(to) = usable {
                 self.start_handshake(now, to, true);
             }
@@ -153,7 +221,13 @@ impl Engine {
 
     /// Applies and forwards a suspicion. `from` is the receiving link, or `None` if it was raised
     /// locally.
-    pub(super) fn handle_suspicion(&mut self, now: Instant, from: Option<usize>, handle: Handle, suspicion: Suspicion) {
+    pub(super) fn handle_suspicion(
+        &mut self,
+        now: Instant,
+        from: Option<usize>,
+        handle: Handle,
+        suspicion: Suspicion,
+    ) {
         if handle == LOCAL {
             return self.refute(now, suspicion.at);
         }
@@ -162,10 +236,16 @@ impl Engine {
         if let Some(peer) = from {
             // Do not send the peer a suspicion that it already has.
             let mask = member.mask_of(&suspicion);
-            self.links[peer].as_mut().expect("receiving link is open").suspicions.remove(handle, mask);
+            self.links[peer]
+                .as_mut()
+                .expect("receiving link is open")
+                .suspicions
+                .remove(handle, mask);
         }
 
-        if !member.is_up() || (member.version != Version::NONE && member.version.newer_than(suspicion.at)) {
+        if !member.is_up()
+            || (member.version != Version::NONE && member.version.newer_than(suspicion.at))
+        {
             return;
         }
         if suspicion.at.ticks_since(self.now_version(now)) > c::FUTURE_TICKS {
@@ -179,7 +259,10 @@ impl Engine {
         }
 
         // Suspicions beyond the quorum are neither stored nor forwarded.
-        let Some((confirmations, mask)) = self.members.at_mut(handle).add_suspicion(&suspicion) else { return };
+        let Some((confirmations, mask)) = self.members.at_mut(handle).add_suspicion(&suspicion)
+        else {
+            return;
+        };
         self.flood_suspicions(now, from, (handle, mask), |link| !link.is_inter_zone());
 
         // A two-node cluster has fewer monitors than the quorum.
@@ -198,12 +281,20 @@ impl Engine {
     }
 
     /// Handles a report that another zone has declared one of its members down.
-    fn handle_remote_down(&mut self, now: Instant, from: Option<usize>, suspicion: Suspicion, handle: Handle) {
+    fn handle_remote_down(
+        &mut self,
+        now: Instant,
+        from: Option<usize>,
+        suspicion: Suspicion,
+        handle: Handle,
+    ) {
         let zone = self.members.at(handle).zone;
         let member = self.members.at(handle);
         // No failure can be detected this soon after a row. Such a report comes from a relay that
         // is partitioned from its own zone.
-        let min_silence = self.member_period(member).min(2 * self.period().max(member.record().period));
+        let min_silence = self
+            .member_period(member)
+            .min(2 * self.period().max(member.record().period));
         if suspicion.level != 3 || zone == LOCAL_ZONE || now - member.last_heard < min_silence {
             return;
         }
@@ -213,12 +304,26 @@ impl Engine {
     }
 
     /// Floods a down report to nodes outside the failed member's zone.
-    fn flood_zone_down(&mut self, now: Instant, from: Option<usize>, handle: Handle, zone: ZoneIndex) {
-        self.flood_suspicions(now, from, (handle, ZONE_DOWN), |link| link.zone != zone || zone != LOCAL_ZONE && !link.is_inter_zone());
+    fn flood_zone_down(
+        &mut self,
+        now: Instant,
+        from: Option<usize>,
+        handle: Handle,
+        zone: ZoneIndex,
+    ) {
+        self.flood_suspicions(now, from, (handle, ZONE_DOWN), |link| {
+            link.zone != zone || zone != LOCAL_ZONE && !link.is_inter_zone()
+        });
     }
 
     /// Queues suspicions on all links that match `filter`, except `from`.
-    fn flood_suspicions(&mut self, now: Instant, from: Option<usize>, (handle, mask): (Handle, SuspicionMask), filter: impl Fn(&Link) -> bool) {
+    fn flood_suspicions(
+        &mut self,
+        now: Instant,
+        from: Option<usize>,
+        (handle, mask): (Handle, SuspicionMask),
+        filter: impl Fn(&Link) -> bool,
+    ) {
         for i in self.link_indices() {
             let delay = self.jittered(c::SUSPICION_DELAY);
             let link = self.link(i);
@@ -232,9 +337,17 @@ impl Engine {
     /// Reports recent failures on a new inter-zone link. The previous relay may have failed before
     /// it could do so.
     fn send_recent_failures(&mut self, now: Instant, link_id: usize) {
-        let failed_recently =
-            |m: &super::members::Member| m.zone == LOCAL_ZONE && m.state == MemberState::Down && now - m.state_since < c::DOWN_REPORT_WINDOW;
-        let mut failed: Vec<Handle> = self.members.iter().filter(|(_, m)| failed_recently(m)).map(|(h, _)| h).collect();
+        let failed_recently = |m: &super::members::Member| {
+            m.zone == LOCAL_ZONE
+                && m.state == MemberState::Down
+                && now - m.state_since < c::DOWN_REPORT_WINDOW
+        };
+        let mut failed: Vec<Handle> = self
+            .members
+            .iter()
+            .filter(|(_, m)| failed_recently(m))
+            .map(|(h, _)| h)
+            .collect();
         // If most of the zone appears down, the local node is probably the one that is partitioned.
         if failed.len() > self.overlay.len() {
             return;
@@ -242,13 +355,17 @@ impl Engine {
 
         failed.truncate(c::DOWN_REPORTS_MAX);
         let link = self.link(link_id);
-        failed.into_iter().for_each(|h| link.suspicions.push(h, ZONE_DOWN));
+        failed
+            .into_iter()
+            .for_each(|h| link.suspicions.push(h, ZONE_DOWN));
     }
 
     /// Refutes a suspicion against the local node by publishing a newer row.
     pub(super) fn refute(&mut self, now: Instant, suspected_at: Version) {
         let local = self.members.at_mut(LOCAL);
-        if local.version.newer_than(suspected_at) || suspected_at.ticks_since(self.clock.at(now).version()) > c::FUTURE_TICKS {
+        if local.version.newer_than(suspected_at)
+            || suspected_at.ticks_since(self.clock.at(now).version()) > c::FUTURE_TICKS
+        {
             return;
         }
         self.counters.refutations += 1;
@@ -295,8 +412,12 @@ impl Engine {
             // A listener is neither a relay nor on any ring.
             let listen_only = self.config.listen_only;
             let is_on_rings = |h: Handle| h != LOCAL || !listen_only;
-            let up =
-                || self.members.iter().filter(|(h, m)| m.is_up() && m.zone == zone && is_on_rings(*h)).map(|(h, m)| (m.nid(), h));
+            let up = || {
+                self.members
+                    .iter()
+                    .filter(|(h, m)| m.is_up() && m.zone == zone && is_on_rings(*h))
+                    .map(|(h, m)| (m.nid(), h))
+            };
             self.zones.remove(zone, handle, up());
             if zone == LOCAL_ZONE {
                 self.overlay.remove(nid, handle, up());
@@ -331,8 +452,14 @@ impl Engine {
         self.repair.invalidate_oldest();
 
         if self.initial_sync.is_active(now) {
-            let max_rtt = self.links.iter().flatten().filter_map(super::Link::rtt_bound).max();
-            self.initial_sync.on_record(now, max_rtt.unwrap_or_default());
+            let max_rtt = self
+                .links
+                .iter()
+                .flatten()
+                .filter_map(super::Link::rtt_bound)
+                .max();
+            self.initial_sync
+                .on_record(now, max_rtt.unwrap_or_default());
         } else {
             self.update_ring_links(now);
         }
@@ -348,7 +475,11 @@ impl Engine {
 
     /// Updates the links' ring flags and opens links to new ring neighbours.
     pub(super) fn update_ring_links(&mut self, now: Instant) {
-        let mut neighbours = if self.leaving { Vec::new() } else { self.overlay.neighbours() };
+        let mut neighbours = if self.leaving {
+            Vec::new()
+        } else {
+            self.overlay.neighbours()
+        };
         if !self.leaving && !self.config.listen_only {
             neighbours.extend(self.zones.remote_neighbours());
         }
@@ -364,7 +495,15 @@ impl Engine {
                 continue;
             }
             let member = self.members.at(handle);
-            let Some(addr) = member.record().addresses.iter().copied().find(|a| self.is_usable(a)) else { continue };
+            let Some(addr) = member
+                .record()
+                .addresses
+                .iter()
+                .copied()
+                .find(|a| self.is_usable(a))
+            else {
+                continue;
+            };
             let identity = member.identity();
             if self.config.listen_only {
                 // Peers do not have a listener's record, so a handshake is needed.
@@ -372,7 +511,9 @@ impl Engine {
                 continue;
             }
 
-            if let Some(link_id) = self.open_link(now, identity, Some(handle), addr, self.keyring.sending()) {
+            if let Some(link_id) =
+                self.open_link(now, identity, Some(handle), addr, self.keyring.sending())
+            {
                 let link = self.link(link_id);
                 link.ring = true;
                 link.eager.set(LOCAL);

@@ -16,7 +16,10 @@ pub(super) struct Index {
 
 impl Default for Index {
     fn default() -> Self {
-        Index { entries: Vec::new(), starts: [0; 257] }
+        Index {
+            entries: Vec::new(),
+            starts: [0; 257],
+        }
     }
 }
 
@@ -27,13 +30,22 @@ impl Index {
 
     /// Returns the handles with this key.
     pub(super) fn get(&self, key: u16) -> impl Iterator<Item = Handle> {
-        self.entries[self.lower_bound((key, 0))..].iter().take_while(move |e| e.0 == key).map(|e| e.1)
+        self.entries[self.lower_bound((key, 0))..]
+            .iter()
+            .take_while(move |e| e.0 == key)
+            .map(|e| e.1)
     }
 
     /// Returns all handles grouped by key, starting at `key` and wrapping around.
-    pub(super) fn groups_from(&self, key: u16) -> impl Iterator<Item = impl Iterator<Item = Handle>> {
+    pub(super) fn groups_from(
+        &self,
+        key: u16,
+    ) -> impl Iterator<Item = impl Iterator<Item = Handle>> {
         let (before, from) = self.entries.split_at(self.lower_bound((key, 0)));
-        [from, before].into_iter().flat_map(|part| part.chunk_by(|a, b| a.0 == b.0)).map(|group| group.iter().map(|e| e.1))
+        [from, before]
+            .into_iter()
+            .flat_map(|part| part.chunk_by(|a, b| a.0 == b.0))
+            .map(|group| group.iter().map(|e| e.1))
     }
 
     /// Reads an entry near `key`, for [`crate::prefetch::prefetch`].
@@ -43,28 +55,37 @@ impl Index {
 
     pub(super) fn insert(&mut self, key: u16, handle: Handle) {
         reserve_gradually(&mut self.entries, 1);
-        self.entries.insert(self.lower_bound((key, handle)), (key, handle));
-        self.starts[usize::from(key >> 8) + 1..].iter_mut().for_each(|start| *start += 1);
+        self.entries
+            .insert(self.lower_bound((key, handle)), (key, handle));
+        self.starts[usize::from(key >> 8) + 1..]
+            .iter_mut()
+            .for_each(|start| *start += 1);
     }
 
     pub(super) fn remove(&mut self, key: u16, handle: Handle) {
         let position = self.lower_bound((key, handle));
         if self.entries.get(position) == Some(&(key, handle)) {
             self.entries.remove(position);
-            self.starts[usize::from(key >> 8) + 1..].iter_mut().for_each(|start| *start -= 1);
+            self.starts[usize::from(key >> 8) + 1..]
+                .iter_mut()
+                .for_each(|start| *start -= 1);
         }
     }
 
     fn interpolate(&self, key: u16) -> usize {
         let [high, low] = key.to_be_bytes().map(usize::from);
-        let (from, to) = (usize::from(self.starts[high]), usize::from(self.starts[high + 1]));
+        let (from, to) = (
+            usize::from(self.starts[high]),
+            usize::from(self.starts[high + 1]),
+        );
         from + (to - from) * low / 256
     }
 
     /// Returns the number of entries less than `entry`.
     fn lower_bound(&self, entry: (u16, Handle)) -> usize {
         let (before, after) = self.entries.split_at(self.interpolate(entry.0));
-        before.len() - before.iter().rev().take_while(|e| **e >= entry).count() + after.iter().take_while(|e| **e < entry).count()
+        before.len() - before.iter().rev().take_while(|e| **e >= entry).count()
+            + after.iter().take_while(|e| **e < entry).count()
     }
 }
 

@@ -4,7 +4,7 @@ use super::members::LOCAL;
 use super::zones::{LOCAL_ZONE, ZoneIndex};
 use super::{Destination, Engine, c};
 use crate::config::Config;
-use crate::wire::packet::{HELLO_HEADER, Hello, SenderInfo, Kind, REDIRECT_ADDRESSES_MAX};
+use crate::wire::packet::{HELLO_HEADER, Hello, Kind, REDIRECT_ADDRESSES_MAX, SenderInfo};
 use peermon_model::{Instant, MemberState};
 use peermon_trust::{HelloKey, NONCE_BYTES};
 use std::collections::VecDeque;
@@ -34,16 +34,27 @@ pub(super) struct InitialSync {
 
 impl InitialSync {
     pub(super) fn finished(now: Instant) -> Self {
-        InitialSync { started: now, deadline: now, idle_deadline: Instant::NEVER }
+        InitialSync {
+            started: now,
+            deadline: now,
+            idle_deadline: Instant::NEVER,
+        }
     }
 
     fn begin(now: Instant) -> Self {
-        InitialSync { deadline: now + c::INITIAL_SYNC.1, ..Self::finished(now) }
+        InitialSync {
+            deadline: now + c::INITIAL_SYNC.1,
+            ..Self::finished(now)
+        }
     }
 
     /// Starts a short sync for a table that was loaded directly.
     pub(super) fn preloaded(now: Instant) -> Self {
-        InitialSync { deadline: now + c::INITIAL_SYNC.0, idle_deadline: now + c::INITIAL_SYNC.0, ..Self::finished(now) }
+        InitialSync {
+            deadline: now + c::INITIAL_SYNC.0,
+            idle_deadline: now + c::INITIAL_SYNC.0,
+            ..Self::finished(now)
+        }
     }
 
     pub(super) fn is_active(&self, now: Instant) -> bool {
@@ -51,7 +62,9 @@ impl InitialSync {
     }
 
     pub(super) fn on_record(&mut self, now: Instant, round_trip: Duration) {
-        self.deadline = self.deadline.max(self.started + round_trip * c::INITIAL_SYNC_RTTS);
+        self.deadline = self
+            .deadline
+            .max(self.started + round_trip * c::INITIAL_SYNC_RTTS);
         self.idle_deadline = self.deadline.min(now + c::INITIAL_SYNC.0.max(round_trip));
     }
 }
@@ -120,7 +133,14 @@ impl Contacts {
     fn add(&mut self, addresses: &[SocketAddr], now: Instant) {
         for addr in addresses.iter().map(canonical) {
             if !self.seeds.iter().any(|s| s.addr == addr) {
-                self.seeds.push(Seed { addr, next_attempt: now, backoff: c::SEED_RETRY.0, nid: None, zone: None, reached: false });
+                self.seeds.push(Seed {
+                    addr,
+                    next_attempt: now,
+                    backoff: c::SEED_RETRY.0,
+                    nid: None,
+                    zone: None,
+                    reached: false,
+                });
             }
         }
         self.deadline = self.deadline.min(now);
@@ -128,7 +148,10 @@ impl Contacts {
 
     /// Clears references to a zone index that is about to be reused.
     pub(super) fn forget_zone(&mut self, zone: super::zones::ZoneIndex) {
-        self.seeds.iter_mut().filter(|s| s.zone == Some(zone)).for_each(|s| s.zone = None);
+        self.seeds
+            .iter_mut()
+            .filter(|s| s.zone == Some(zone))
+            .for_each(|s| s.zone = None);
     }
 
     fn record_announcer(&mut self, now: Instant, nid: u64) {
@@ -141,11 +164,19 @@ impl Contacts {
 
     /// Returns whether enough other nodes are announcing for this node to stay silent.
     fn has_enough_announcers(&self, now: Instant) -> bool {
-        self.announcers.len() >= c::ANNOUNCERS && self.announcers.front().is_some_and(|a| now - a.1 < c::ANNOUNCE_INTERVAL)
+        self.announcers.len() >= c::ANNOUNCERS
+            && self
+                .announcers
+                .front()
+                .is_some_and(|a| now - a.1 < c::ANNOUNCE_INTERVAL)
     }
 
     pub(crate) fn unreached_seeds(&self) -> Vec<SocketAddr> {
-        self.seeds.iter().filter(|s| !s.reached).map(|s| s.addr).collect()
+        self.seeds
+            .iter()
+            .filter(|s| !s.reached)
+            .map(|s| s.addr)
+            .collect()
     }
 }
 
@@ -167,12 +198,20 @@ impl Engine {
 
     /// Returns whether the address is allowed and a socket of its family exists.
     pub(super) fn is_usable(&self, address: &SocketAddr) -> bool {
-        let family = if address.ip().to_canonical().is_ipv4() { self.config.families.0 } else { self.config.families.1 };
+        let family = if address.ip().to_canonical().is_ipv4() {
+            self.config.families.0
+        } else {
+            self.config.families.1
+        };
         family && self.config.allow.allows(address.ip())
     }
 
     fn sender_info(&self, now: Instant) -> SenderInfo {
-        SenderInfo { identity: self.identity, incarnation: self.record().incarnation, time: self.clock.at(now) }
+        SenderInfo {
+            identity: self.identity,
+            incarnation: self.record().incarnation,
+            time: self.clock.at(now),
+        }
     }
 
     /// Starts a handshake by requesting a cookie from `to`.
@@ -181,16 +220,26 @@ impl Engine {
     }
 
     fn request_cookie(&mut self, now: Instant, to: SocketAddr, resync: bool, redirects: u8) {
-        self.contacts.pending.retain(|a| now - a.sent_at < HANDSHAKE_TIMEOUT);
+        self.contacts
+            .pending
+            .retain(|a| now - a.sent_at < HANDSHAKE_TIMEOUT);
         if self.contacts.pending.len() >= PENDING_MAX {
             self.contacts.pending.remove(0);
         }
 
         self.secrets_used += 1;
         let mut token = [0; 8];
-        token.copy_from_slice(&super::derive_secret(&self.secret, b"token", self.secrets_used)[..8]);
+        token
+            .copy_from_slice(&super::derive_secret(&self.secret, b"token", self.secrets_used)[..8]);
         let token = u64::from_le_bytes(token);
-        self.contacts.pending.push(PendingHandshake { to, sent_at: now, token, resync, redirects, discovered: false });
+        self.contacts.pending.push(PendingHandshake {
+            to,
+            sent_at: now,
+            token,
+            resync,
+            redirects,
+            discovered: false,
+        });
 
         let from = self.sender_info(now);
         // Sometimes try another key: the peer may have missed a rotation, or rotated during a
@@ -198,7 +247,11 @@ impl Engine {
         let key_ids: Vec<u8> = self.keyring.iter().map(|k| k.0).collect();
         let pick = self.rng.below(2 * key_ids.len());
         let key_id = key_ids.get(pick).copied().unwrap_or(self.keyring.sending());
-        self.send_hello(Destination::Peer(to), key_id, &Hello::CookieRequest { from, token });
+        self.send_hello(
+            Destination::Peer(to),
+            key_id,
+            &Hello::CookieRequest { from, token },
+        );
     }
 
     /// Contacts seeds, retries a down member and sends an announcement, if each is due.
@@ -210,10 +263,15 @@ impl Engine {
         if !self.leaving {
             self.contact_seeds(now);
             self.reconnect_down_member(now);
-            if self.config.discovery && !self.config.listen_only && now >= self.contacts.announce_at {
-                self.contacts.announce_at = now + c::ANNOUNCE_INTERVAL + self.jitter(c::ANNOUNCE_INTERVAL / 4);
+            if self.config.discovery && !self.config.listen_only && now >= self.contacts.announce_at
+            {
+                self.contacts.announce_at =
+                    now + c::ANNOUNCE_INTERVAL + self.jitter(c::ANNOUNCE_INTERVAL / 4);
                 if self.overlay.len() == 1 || !self.contacts.has_enough_announcers(now) {
-                    let hello = Hello::Announce { from: self.sender_info(now), addresses: self.record().addresses.clone() };
+                    let hello = Hello::Announce {
+                        from: self.sender_info(now),
+                        addresses: self.record().addresses.clone(),
+                    };
                     let key_id = self.keyring.sending();
                     self.send_hello(Destination::Discovery, key_id, &hello);
                 }
@@ -221,7 +279,10 @@ impl Engine {
         }
 
         let seeds = self.contacts.seeds.iter().map(|s| s.next_attempt);
-        let next = seeds.chain([self.contacts.reconnect_at, self.contacts.announce_at]).filter(|t| *t > now).min();
+        let next = seeds
+            .chain([self.contacts.reconnect_at, self.contacts.announce_at])
+            .filter(|t| *t > now)
+            .min();
         self.contacts.deadline = next.unwrap_or(now + Duration::from_secs(1));
     }
 
@@ -239,25 +300,28 @@ impl Engine {
             let (addr, by_nid) = (seed.addr, seed.nid.and_then(|n| self.members.handle(n)));
             let is_reachable = |h| {
                 let member = self.members.at(h);
-                let heard = member.version != super::Version::NONE && !self.zones.is_stale(member.zone);
+                let heard =
+                    member.version != super::Version::NONE && !self.zones.is_stale(member.zone);
                 member.is_up() && (h == LOCAL || self.link_to_member(h).is_some() || heard)
             };
             let member = by_nid.filter(|h| is_reachable(*h)).or_else(|| {
                 let mut all = self.members.iter();
-                all.find(|(h, m)| m.record().addresses.contains(&addr) && is_reachable(*h)).map(|(h, _)| h)
+                all.find(|(h, m)| m.record().addresses.contains(&addr) && is_reachable(*h))
+                    .map(|(h, _)| h)
             });
             let zone = member.map(|h| self.members.at(h).zone).or(seed.zone);
             // With partial exports, a live seed in another zone may be missing from the table.
-            let is_unexported = || self.is_partial() && zone.is_some_and(|z| self.zones.is_reachable(z));
+            let is_unexported =
+                || self.is_partial() && zone.is_some_and(|z| self.zones.is_reachable(z));
             let reached = member.is_some() || is_unexported();
 
             // Retry if no record arrives in time. The seed may have dropped the link or reached its
             // rate limit.
-            let linked = self
-                .links
-                .iter()
-                .flatten()
-                .any(|l| l.addr == addr && l.ever_heard && (self.members.len() > 1 || now - l.opened < c::TABLE_TIMEOUT));
+            let linked = self.links.iter().flatten().any(|l| {
+                l.addr == addr
+                    && l.ever_heard
+                    && (self.members.len() > 1 || now - l.opened < c::TABLE_TIMEOUT)
+            });
 
             let backoff = self.contacts.seeds[i].backoff;
             // Jitter spreads the retries of nodes that started together.
@@ -287,7 +351,8 @@ impl Engine {
         if now < self.contacts.reconnect_at {
             return;
         }
-        self.contacts.reconnect_at = now + c::RECONNECT_INTERVAL.0 / 2 + self.jitter(c::RECONNECT_INTERVAL.0);
+        self.contacts.reconnect_at =
+            now + c::RECONNECT_INTERVAL.0 / 2 + self.jitter(c::RECONNECT_INTERVAL.0);
 
         // Only relays reconnect to members of other zones.
         let relay = self.is_relay();
@@ -295,7 +360,9 @@ impl Engine {
         let candidates: Vec<_> = self
             .members
             .iter()
-            .filter(|(_, m)| m.state == MemberState::Down && m.cold().reconnect_at <= now && is_responsible(m))
+            .filter(|(_, m)| {
+                m.state == MemberState::Down && m.cold().reconnect_at <= now && is_responsible(m)
+            })
             .map(|(h, _)| h)
             .collect();
         if candidates.is_empty() {
@@ -305,12 +372,21 @@ impl Engine {
         let handle = candidates[self.rng.below(candidates.len())];
         let member = self.members.at_mut(handle);
         let minutes = ((now - member.state_since).as_secs() / 60).min(10) as u32;
-        member.schedule_reconnect(now + (c::RECONNECT_INTERVAL.0 * (1 << minutes)).min(c::RECONNECT_INTERVAL.1));
+        member.schedule_reconnect(
+            now + (c::RECONNECT_INTERVAL.0 * (1 << minutes)).min(c::RECONNECT_INTERVAL.1),
+        );
 
         let addresses = self.members.at(handle).record().addresses.clone();
         // Skip addresses that now belong to a live member, such as a reinstalled machine.
-        let is_reassigned = |a: &SocketAddr| self.members.iter().any(|(_, m)| m.is_up() && m.record().addresses.contains(a));
-        let usable: Vec<SocketAddr> = addresses.into_iter().filter(|a| self.is_usable(a) && !is_reassigned(a)).collect();
+        let is_reassigned = |a: &SocketAddr| {
+            self.members
+                .iter()
+                .any(|(_, m)| m.is_up() && m.record().addresses.contains(a))
+        };
+        let usable: Vec<SocketAddr> = addresses
+            .into_iter()
+            .filter(|a| self.is_usable(a) && !is_reassigned(a))
+            .collect();
         if !usable.is_empty() {
             let to = usable[self.rng.below(usable.len())];
             self.start_handshake(now, to, true);
@@ -376,8 +452,17 @@ impl Engine {
         }
 
         match hello {
-            Hello::CookieRequest { from: sender, token } => self.handle_cookie_request(now, from, key_id, &sender, token),
-            Hello::Cookie { from: sender, requester_salt, token, cookie, redirects } => {
+            Hello::CookieRequest {
+                from: sender,
+                token,
+            } => self.handle_cookie_request(now, from, key_id, &sender, token),
+            Hello::Cookie {
+                from: sender,
+                requester_salt,
+                token,
+                cookie,
+                redirects,
+            } => {
                 if requester_salt != self.identity.salt {
                     self.counters.dropped_cookie += 1;
                 } else if sender.identity.id == self.identity.id {
@@ -386,19 +471,37 @@ impl Engine {
                     self.handle_cookie(now, from, key_id, &sender, token, cookie, &redirects);
                 }
             }
-            Hello::Join { from: sender, cookie, wants_table, signed } => {
+            Hello::Join {
+                from: sender,
+                cookie,
+                wants_table,
+                signed,
+            } => {
                 let slot = now.as_nanos() / c::COOKIE_SLOT.as_nanos() as u64;
-                if self.cookie_key.is_valid(slot, &cookie_input(from, &sender), &cookie) {
+                if self
+                    .cookie_key
+                    .is_valid(slot, &cookie_input(from, &sender), &cookie)
+                {
                     self.handle_join(now, from, key_id, &sender, wants_table, signed);
                 } else {
                     self.counters.dropped_cookie += 1;
                 }
             }
-            Hello::Announce { from: sender, addresses } => self.handle_announce(now, &sender, &addresses),
+            Hello::Announce {
+                from: sender,
+                addresses,
+            } => self.handle_announce(now, &sender, &addresses),
         }
     }
 
-    fn handle_cookie_request(&mut self, now: Instant, from: SocketAddr, key_id: u8, sender: &SenderInfo, token: u64) {
+    fn handle_cookie_request(
+        &mut self,
+        now: Instant,
+        from: SocketAddr,
+        key_id: u8,
+        sender: &SenderInfo,
+        token: u64,
+    ) {
         if sender.identity.salt == self.identity.salt {
             // This node is its own seed. Check the source so that a reflected request cannot remove
             // another seed.
@@ -418,13 +521,21 @@ impl Engine {
             () => Vec::new(),
         };
 
-        let hello = Hello::Cookie { from: self.sender_info(now), requester_salt: sender.identity.salt, token, cookie, redirects };
+        let hello = Hello::Cookie {
+            from: self.sender_info(now),
+            requester_salt: sender.identity.salt,
+            token,
+            cookie,
+            redirects,
+        };
         self.send_hello(Destination::Peer(from), key_id, &hello);
     }
 
     /// Returns whether joining nodes should be redirected.
     fn is_busy(&self) -> bool {
-        self.active_transfers() >= c::SYNCS_MAX || self.extra_links() >= c::EXTRA_LINKS_MAX || !self.can_afford_transfer()
+        self.active_transfers() >= c::SYNCS_MAX
+            || self.extra_links() >= c::EXTRA_LINKS_MAX
+            || !self.can_afford_transfer()
     }
 
     /// Returns whether the token bucket covers one more table transfer in addition to those in
@@ -432,19 +543,34 @@ impl Engine {
     ///
     /// A sole transfer needs only a positive balance above the reserve.
     fn can_afford_transfer(&self) -> bool {
-        let (active_transfers, available) = (self.active_transfers(), self.tokens - c::ROWS_RESERVE_SECONDS * self.config.rate_max);
-        let needed = if active_transfers == 0 { 0 } else { (active_transfers + 1) * self.members.len() };
+        let (active_transfers, available) = (
+            self.active_transfers(),
+            self.tokens - c::ROWS_RESERVE_SECONDS * self.config.rate_max,
+        );
+        let needed = if active_transfers == 0 {
+            0
+        } else {
+            (active_transfers + 1) * self.members.len()
+        };
         available > needed as f64 * c::RECORD_BYTES
     }
 
     /// Returns the number of table transfers in progress.
     fn active_transfers(&self) -> usize {
-        self.links.iter().flatten().filter(|l| l.records.len() > TRANSFER_THRESHOLD && l.synced.is_some()).count()
+        self.links
+            .iter()
+            .flatten()
+            .filter(|l| l.records.len() > TRANSFER_THRESHOLD && l.synced.is_some())
+            .count()
     }
 
     /// Returns the number of links to peers that are neither ring neighbours nor listeners.
     fn extra_links(&self) -> usize {
-        self.links.iter().flatten().filter(|l| !l.ring && !l.listener).count()
+        self.links
+            .iter()
+            .flatten()
+            .filter(|l| !l.ring && !l.listener)
+            .count()
     }
 
     fn random_members_or_seeds(&mut self, except: SocketAddr) -> Vec<SocketAddr> {
@@ -452,7 +578,13 @@ impl Engine {
         if !members.is_empty() {
             return members;
         }
-        self.contacts.seeds.iter().map(|s| s.addr).filter(|a| *a != except).take(REDIRECT_ADDRESSES_MAX).collect()
+        self.contacts
+            .seeds
+            .iter()
+            .map(|s| s.addr)
+            .filter(|a| *a != except)
+            .take(REDIRECT_ADDRESSES_MAX)
+            .collect()
     }
 
     fn random_member_addresses(&mut self) -> Vec<SocketAddr> {
@@ -469,11 +601,18 @@ impl Engine {
     /// Handles a cookie from a machine with the same node key. The initiator is the one that must
     /// change its key.
     fn handle_cookie_from_clone(&mut self, from: SocketAddr, sender: &SenderInfo, token: u64) {
-        let position = self.contacts.pending.iter().position(|a| a.token == token).filter(|_| sender.identity.salt != self.identity.salt);
+        let position = self
+            .contacts
+            .pending
+            .iter()
+            .position(|a| a.token == token)
+            .filter(|_| sender.identity.salt != self.identity.salt);
         match position {
             Some(i) => {
                 self.contacts.pending.remove(i);
-                self.events.push_back(super::Event::DuplicateId { addresses: vec![from] });
+                self.events.push_back(super::Event::DuplicateId {
+                    addresses: vec![from],
+                });
             }
             None => self.counters.dropped_cookie += 1,
         }
@@ -491,7 +630,9 @@ impl Engine {
         cookie: [u8; 16],
         redirects: &[SocketAddr],
     ) {
-        self.contacts.pending.retain(|a| now - a.sent_at < HANDSHAKE_TIMEOUT);
+        self.contacts
+            .pending
+            .retain(|a| now - a.sent_at < HANDSHAKE_TIMEOUT);
         // Match by token, because a multihomed host may respond from another address.
         let Some(i) = self.contacts.pending.iter().position(|a| a.token == token) else {
             self.counters.dropped_cookie += 1;
@@ -502,7 +643,12 @@ impl Engine {
         self.contacts.pending.retain(|a| a.to != request.to);
 
         let nid = sender.identity.id.nid();
-        for s in self.contacts.seeds.iter_mut().filter(|s| s.addr == request.to) {
+        for s in self
+            .contacts
+            .seeds
+            .iter_mut()
+            .filter(|s| s.addr == request.to)
+        {
             s.nid = Some(nid);
             // The seed is alive, so retry soon in case it rejects the join.
             s.backoff = c::SEED_RETRY.0;
@@ -511,7 +657,11 @@ impl Engine {
         self.contacts.deadline = self.contacts.deadline.min(now + c::SEED_RETRY.0);
         self.step_clock(now, sender.time);
 
-        let usable: Vec<SocketAddr> = redirects.iter().copied().filter(|a| self.is_usable(a)).collect();
+        let usable: Vec<SocketAddr> = redirects
+            .iter()
+            .copied()
+            .filter(|a| self.is_usable(a))
+            .collect();
         if self.members.len() == 1 && !usable.is_empty() && request.redirects < REDIRECTS_MAX {
             let to = usable[self.rng.below(usable.len())];
             self.request_cookie(now, to, false, request.redirects + 1);
@@ -528,7 +678,10 @@ impl Engine {
         let link_id = match self.link_to_session(&sender.identity) {
             Some(link_id) => link_id,
             None => {
-                let Some(link_id) = self.open_link(now, sender.identity, member, from, key_id) else { return };
+                let Some(link_id) = self.open_link(now, sender.identity, member, from, key_id)
+                else {
+                    return;
+                };
                 link_id
             }
         };
@@ -539,7 +692,12 @@ impl Engine {
             self.initial_sync = InitialSync::begin(now);
         }
         let local_record = Arc::clone(&self.members.at(LOCAL).signed);
-        let hello = Hello::Join { from: self.sender_info(now), cookie, wants_table, signed: &local_record.bytes };
+        let hello = Hello::Join {
+            from: self.sender_info(now),
+            cookie,
+            wants_table,
+            signed: &local_record.bytes,
+        };
         self.send_hello(Destination::Peer(from), key_id, &hello);
         if request.resync || !wants_table {
             self.start_sync(now, link_id, false);
@@ -551,7 +709,12 @@ impl Engine {
     pub(super) fn finish_initial_sync(&mut self, now: Instant) {
         self.initial_sync = InitialSync::finished(now);
         self.update_ring_links(now);
-        for link in self.links.iter_mut().flatten().filter(|l| l.ring && !l.is_inter_zone()) {
+        for link in self
+            .links
+            .iter_mut()
+            .flatten()
+            .filter(|l| l.ring && !l.is_inter_zone())
+        {
             link.queue_row(LOCAL);
             link.flush_by(now + c::URGENT_DELAY);
         }
@@ -564,9 +727,22 @@ impl Engine {
     }
 
     /// Admits a peer that presented a valid cookie, and starts synchronising with it.
-    fn handle_join(&mut self, now: Instant, from: SocketAddr, key_id: u8, sender: &SenderInfo, wants_table: bool, signed: &[u8]) {
+    fn handle_join(
+        &mut self,
+        now: Instant,
+        from: SocketAddr,
+        key_id: u8,
+        sender: &SenderInfo,
+        wants_table: bool,
+        signed: &[u8],
+    ) {
         let received = match self.decode_record(signed) {
-            Ok(t) if t.signed.record.id == sender.identity.id && t.signed.record.salt == sender.identity.salt => t,
+            Ok(t)
+                if t.signed.record.id == sender.identity.id
+                    && t.signed.record.salt == sender.identity.salt =>
+            {
+                t
+            }
             _ => {
                 self.counters.dropped_record += 1;
                 return;
@@ -578,8 +754,12 @@ impl Engine {
 
         self.refill_tokens(now);
         // Accept a repeated join even when busy, because it may have to restart a stalled transfer.
-        let in_progress = self.link_to_session(&sender.identity).is_some_and(|l| self.link(l).synced.is_some());
-        let busy = self.active_transfers() >= c::SYNCS_MAX * 2 || self.extra_links() >= c::EXTRA_LINKS_MAX * 2 || !self.can_afford_transfer();
+        let in_progress = self
+            .link_to_session(&sender.identity)
+            .is_some_and(|l| self.link(l).synced.is_some());
+        let busy = self.active_transfers() >= c::SYNCS_MAX * 2
+            || self.extra_links() >= c::EXTRA_LINKS_MAX * 2
+            || !self.can_afford_transfer();
         if wants_table && !in_progress && busy {
             self.counters.dropped_busy += 1;
             return;
@@ -610,7 +790,10 @@ impl Engine {
         let link_id = match self.link_to_session(&sender.identity) {
             Some(link_id) => link_id,
             None => {
-                let Some(link_id) = self.open_link(now, sender.identity, member, from, key_id) else { return };
+                let Some(link_id) = self.open_link(now, sender.identity, member, from, key_id)
+                else {
+                    return;
+                };
                 link_id
             }
         };
@@ -627,7 +810,10 @@ impl Engine {
 
         let link = self.link(link_id);
         // A repeated or replayed join must not trigger another transfer.
-        if link.synced.is_some_and(|at| now - at < Duration::from_secs(5)) {
+        if link
+            .synced
+            .is_some_and(|at| now - at < Duration::from_secs(5))
+        {
             return;
         }
         link.queue_record(LOCAL);
@@ -648,7 +834,11 @@ impl Engine {
             return;
         }
         self.contacts.record_announcer(now, nid);
-        if self.members.handle(nid).is_some_and(|h| self.members.at(h).is_up()) {
+        if self
+            .members
+            .handle(nid)
+            .is_some_and(|h| self.members.at(h).is_up())
+        {
             return;
         }
 
@@ -659,14 +849,27 @@ impl Engine {
         }
 
         // Limit concurrent handshakes when hundreds of nodes start together.
-        let in_progress = self.contacts.pending.iter().filter(|a| a.discovered && now - a.sent_at < HANDSHAKE_TIMEOUT).count();
+        let in_progress = self
+            .contacts
+            .pending
+            .iter()
+            .filter(|a| a.discovered && now - a.sent_at < HANDSHAKE_TIMEOUT)
+            .count();
         let to = addresses.iter().copied().find(|a| self.is_usable(a));
         if let Some(to) = to
             && in_progress < c::ANNOUNCERS
-            && !self.contacts.pending.iter().any(|a| a.to == to && now - a.sent_at < HANDSHAKE_TIMEOUT)
+            && !self
+                .contacts
+                .pending
+                .iter()
+                .any(|a| a.to == to && now - a.sent_at < HANDSHAKE_TIMEOUT)
         {
             self.start_handshake(now, to, true);
-            self.contacts.pending.last_mut().expect("handshake was just started").discovered = true;
+            self.contacts
+                .pending
+                .last_mut()
+                .expect("handshake was just started")
+                .discovered = true;
         }
     }
 }

@@ -23,8 +23,17 @@ impl Rotation {
     /// Derives the rotation state from a newly loaded keyring.
     pub(crate) fn new(keyring: &Keyring, now: Instant) -> Self {
         let (newest, sending) = (keyring.newest(), keyring.sending());
-        let retired = keyring.iter().map(|k| k.0).filter(|id| *id != newest && *id != sending).map(|id| (id, now)).collect();
-        Rotation { installed: (newest != sending).then_some(now), retired, offered: None }
+        let retired = keyring
+            .iter()
+            .map(|k| k.0)
+            .filter(|id| *id != newest && *id != sending)
+            .map(|id| (id, now))
+            .collect();
+        Rotation {
+            installed: (newest != sending).then_some(now),
+            retired,
+            offered: None,
+        }
     }
 }
 
@@ -38,7 +47,10 @@ impl Engine {
     pub fn set_keyring(&mut self, now: Instant, keyring: Keyring) {
         self.rotation = Rotation::new(&keyring, now);
         self.keyring = keyring;
-        self.links.iter_mut().flatten().for_each(super::Link::clear_keys);
+        self.links
+            .iter_mut()
+            .flatten()
+            .for_each(super::Link::clear_keys);
         let record = self.record().clone();
         self.reissue_record(now, record);
     }
@@ -56,7 +68,12 @@ impl Engine {
         Ok(id)
     }
 
-    fn install_key(&mut self, now: Instant, generation: u32, key: ClusterKey) -> Result<(), KeyringError> {
+    fn install_key(
+        &mut self,
+        now: Instant,
+        generation: u32,
+        key: ClusterKey,
+    ) -> Result<(), KeyringError> {
         match self.keyring.key(key.id()) {
             Some(k) if *k == key => return Ok(()),
             Some(k) => return Err(KeyringError::DuplicateId(k.id())),
@@ -64,9 +81,16 @@ impl Engine {
         }
 
         if self.keyring.iter().count() >= Keyring::KEYS_MAX {
-            let oldest = self.keyring.iter().map(|k| k.0).find(|k| *k != self.keyring.sending());
+            let oldest = self
+                .keyring
+                .iter()
+                .map(|k| k.0)
+                .find(|k| *k != self.keyring.sending());
             oldest.map_or(Ok(()), |k| self.keyring.remove(k))?;
-            self.links.iter_mut().flatten().for_each(super::Link::clear_keys);
+            self.links
+                .iter_mut()
+                .flatten()
+                .for_each(super::Link::clear_keys);
         }
 
         let id = key.id();
@@ -86,7 +110,12 @@ impl Engine {
         Ok(())
     }
 
-    pub(super) fn read_key(&mut self, now: Instant, _link_id: usize, mut reader: Reader<'_>) -> Result<(), Malformed> {
+    pub(super) fn read_key(
+        &mut self,
+        now: Instant,
+        _link_id: usize,
+        mut reader: Reader<'_>,
+    ) -> Result<(), Malformed> {
         let generation = reader.u32()?;
         let key = ClusterKey::new(reader.array()?);
         // An administrator must resolve key conflicts. The existing keys continue to work.
@@ -102,10 +131,17 @@ impl Engine {
             let all_have_key = live().all(|(_, m)| m.record().key_held == newest);
             if all_have_key || now - since > self.config.key_rotation_timeout {
                 let old = self.keyring.sending();
-                self.keyring.send_with(newest).expect("newest key is in the keyring");
+                self.keyring
+                    .send_with(newest)
+                    .expect("newest key is in the keyring");
                 self.rotation.installed = None;
                 if old != newest {
-                    let old_ids: Vec<u8> = self.keyring.iter().map(|k| k.0).filter(|id| *id != newest).collect();
+                    let old_ids: Vec<u8> = self
+                        .keyring
+                        .iter()
+                        .map(|k| k.0)
+                        .filter(|id| *id != newest)
+                        .collect();
                     self.rotation.retired.retain(|k| old_ids.contains(&k.0));
                     for id in old_ids {
                         if !self.rotation.retired.iter().any(|k| k.0 == id) {
@@ -118,13 +154,30 @@ impl Engine {
         }
 
         let offer_interval = std::time::Duration::from_millis(500);
-        if self.keyring.iter().count() > 1 && self.rotation.offered.is_none_or(|at| now - at > offer_interval) {
+        if self.keyring.iter().count() > 1
+            && self
+                .rotation
+                .offered
+                .is_none_or(|at| now - at > offer_interval)
+        {
             self.rotation.offered = Some(now);
-            let mut body = self.keyring.generation(newest).expect("newest key is in the keyring").to_le_bytes().to_vec();
-            body.extend_from_slice(self.keyring.key(newest).expect("newest key is in the keyring").secret());
+            let mut body = self
+                .keyring
+                .generation(newest)
+                .expect("newest key is in the keyring")
+                .to_le_bytes()
+                .to_vec();
+            body.extend_from_slice(
+                self.keyring
+                    .key(newest)
+                    .expect("newest key is in the keyring")
+                    .secret(),
+            );
             for link_id in self.link_indices() {
                 let member = self.link(link_id).member;
-                let lacks_key = member.and_then(|h| self.members.get(h)).is_some_and(|m| m.record().key_held != newest);
+                let lacks_key = member
+                    .and_then(|h| self.members.get(h))
+                    .is_some_and(|m| m.record().key_held != newest);
                 let link = self.link(link_id);
                 let lacks_key = lacks_key || (link.listener && link.peer_key != newest);
                 if lacks_key && !link.unreliable.iter().any(|s| s.0 == section::KEY) {
@@ -135,11 +188,20 @@ impl Engine {
         }
 
         let overlap = self.config.key_overlap;
-        let expired: Vec<u8> = self.rotation.retired.iter().filter(|(_, at)| now - *at > overlap).map(|k| k.0).collect();
+        let expired: Vec<u8> = self
+            .rotation
+            .retired
+            .iter()
+            .filter(|(_, at)| now - *at > overlap)
+            .map(|k| k.0)
+            .collect();
         for id in expired {
             self.rotation.retired.retain(|k| k.0 != id);
             if self.keyring.remove(id).is_ok() {
-                self.links.iter_mut().flatten().for_each(super::Link::clear_keys);
+                self.links
+                    .iter_mut()
+                    .flatten()
+                    .for_each(super::Link::clear_keys);
                 self.events.push_back(Event::Keyring(self.keyring.clone()));
             }
         }

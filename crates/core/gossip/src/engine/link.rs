@@ -1,17 +1,17 @@
 //! Per-peer connection state: send queues, handle mappings, loss recovery and RTT estimation.
 
-use super::suspicions::{PendingSuspicions, SuspicionMask};
 use super::claims::ClaimKey;
-use super::peer_versions::PeerVersions;
-use super::missing_bases::MissingBases;
 use super::members::{Handle, LOCAL, NO_LINK, entry};
+use super::missing_bases::MissingBases;
+use super::peer_versions::PeerVersions;
+use super::suspicions::{PendingSuspicions, SuspicionMask};
 use super::zones::{LOCAL_ZONE, ZoneIndex};
 use crate::bitset::BitSet;
 use crate::config::constants as c;
 use crate::time::Version;
 use crate::wire::packet::section;
 use peermon_model::Instant;
-use peermon_trust::{ClusterKey, SessionIdentity, PairKeys, ReplayWindow};
+use peermon_trust::{ClusterKey, PairKeys, ReplayWindow, SessionIdentity};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::ops::{Deref, DerefMut};
@@ -196,8 +196,12 @@ impl Link {
             keys: Vec::new(),
             peer_key: key,
             next_counter: counter,
-            replay_window: if replay_floor == 0 { ReplayWindow::default() } else { ReplayWindow::starting_at(replay_floor) },
-            replay_floor: replay_floor,
+            replay_window: if replay_floor == 0 {
+                ReplayWindow::default()
+            } else {
+                ReplayWindow::starting_at(replay_floor)
+            },
+            replay_floor,
             current_packet: 0,
             missing_bases: MissingBases::default(),
             eager: BitSet::default(),
@@ -257,7 +261,12 @@ impl Link {
     }
 
     /// Returns the pairwise keys for a cluster key, deriving them on first use.
-    pub(crate) fn keys(&mut self, local: &SessionIdentity, id: u8, cluster_key: &ClusterKey) -> &PairKeys {
+    pub(crate) fn keys(
+        &mut self,
+        local: &SessionIdentity,
+        id: u8,
+        cluster_key: &ClusterKey,
+    ) -> &PairKeys {
         let index = match self.keys.iter().position(|k| k.0 == id) {
             Some(i) => i,
             None => {
@@ -312,7 +321,11 @@ impl Link {
 
     /// Drains the queued rows and returns their handles in ascending order.
     pub(crate) fn take_dirty(&mut self) -> Vec<Handle> {
-        if std::mem::take(&mut self.is_dirty) { self.dirty.take() } else { Vec::new() }
+        if std::mem::take(&mut self.is_dirty) {
+            self.dirty.take()
+        } else {
+            Vec::new()
+        }
     }
 
     pub(crate) fn queue_record(&mut self, handle: Handle) {
@@ -334,7 +347,9 @@ impl Link {
     pub(crate) fn cancel_flooded_records(&mut self) {
         if self.synced.is_none() && !self.listener {
             let state = &mut *self.state;
-            state.records.retain(|h| *h == LOCAL || !state.record_bits.clear(*h));
+            state
+                .records
+                .retain(|h| *h == LOCAL || !state.record_bits.clear(*h));
         }
     }
 
@@ -410,13 +425,21 @@ impl Link {
 
     /// Returns the local handle or a sentinel, for [`crate::prefetch::prefetch`].
     pub(crate) fn raw_mapping(&self, peer_handle: u16) -> Handle {
-        self.handle_map.get(peer_handle as usize).copied().unwrap_or(Self::UNKNOWN)
+        self.handle_map
+            .get(peer_handle as usize)
+            .copied()
+            .unwrap_or(Self::UNKNOWN)
     }
 
     pub(crate) fn mapping(&self, peer_handle: u16) -> HandleMapping {
         match self.raw_mapping(peer_handle) {
             Self::UNKNOWN => HandleMapping::Unknown,
-            Self::PENDING => self.pending_handles.get(&peer_handle).map_or(HandleMapping::Unknown, |session| HandleMapping::Pending(*session)),
+            Self::PENDING => self
+                .pending_handles
+                .get(&peer_handle)
+                .map_or(HandleMapping::Unknown, |session| {
+                    HandleMapping::Pending(*session)
+                }),
             handle => HandleMapping::Member(handle),
         }
     }
@@ -437,7 +460,11 @@ impl Link {
 
     /// Resolves pending mappings once the record of `session` has arrived.
     pub(crate) fn resolve(&mut self, session: u64, handle: Handle) {
-        let LinkState { handle_map, pending_handles, .. } = &mut *self.state;
+        let LinkState {
+            handle_map,
+            pending_handles,
+            ..
+        } = &mut *self.state;
         pending_handles.retain(|peer_handle, pending| {
             let resolved = *pending == session;
             if resolved {
@@ -470,13 +497,22 @@ impl Link {
     pub(crate) fn report_unknown(&mut self, peer_handle: u16, now: Instant) {
         // 256 handles per second are enough to recover a link's state. Entries are in time order.
         let is_recent = |at: Instant| now - at < Duration::from_secs(1);
-        if self.unknown_reported.len() >= 2 * 256 && self.unknown_reported.first().is_some_and(|(_, at)| is_recent(*at)) {
+        if self.unknown_reported.len() >= 2 * 256
+            && self
+                .unknown_reported
+                .first()
+                .is_some_and(|(_, at)| is_recent(*at))
+        {
             return;
         }
 
         self.unknown_reported.retain(|(_, at)| is_recent(*at));
         // Allow a second report, because the row may overtake its record again.
-        let reports = self.unknown_reported.iter().filter(|(h, _)| *h == peer_handle).count();
+        let reports = self
+            .unknown_reported
+            .iter()
+            .filter(|(h, _)| *h == peer_handle)
+            .count();
         if reports < 2 && !self.unknown_handles.contains(&peer_handle) {
             self.unknown_reported.push((peer_handle, now));
             self.unknown_handles.push(peer_handle);
@@ -498,9 +534,14 @@ impl Link {
         self.discard_in_flight(handle);
         self.dict_acked.clear(handle);
         self.peer_versions.set(handle, Version::NONE);
-        self.handle_map.iter_mut().filter(|m| **m == handle).for_each(|m| *m = Self::UNKNOWN);
+        self.handle_map
+            .iter_mut()
+            .filter(|m| **m == handle)
+            .for_each(|m| *m = Self::UNKNOWN);
         let sent = self.state.unacked.iter_mut().flat_map(|s| &mut s.grafts);
-        sent.chain(&mut self.state.grafts).filter(|g| g.0 == handle).for_each(|g| g.1 = Version::NONE);
+        sent.chain(&mut self.state.grafts)
+            .filter(|g| g.0 == handle)
+            .for_each(|g| g.1 = Version::NONE);
     }
 
     /// Removes all references to a handle before it is freed.
@@ -511,7 +552,10 @@ impl Link {
         self.record_bits.clear(handle);
         self.dict_acked.clear(handle);
         self.peer_versions.set(handle, Version::NONE);
-        self.handle_map.iter_mut().filter(|m| **m == handle).for_each(|m| *m = Self::UNKNOWN);
+        self.handle_map
+            .iter_mut()
+            .filter(|m| **m == handle)
+            .for_each(|m| *m = Self::UNKNOWN);
         self.prunes.retain(|x| *x != handle);
         self.grafts.retain(|x| x.0 != handle);
         self.records.retain(|x| *x != handle);
@@ -535,13 +579,19 @@ impl Link {
 
     /// Returns the retransmission timeout: RFC 6298 plus the peer's acknowledgement delay.
     pub(crate) fn rto(&self) -> Duration {
-        let base = self.rtt_bound().map_or(c::RTO_INITIAL, |rtt| (rtt + c::ACK_DELAY).max(c::RTO_MIN));
+        let base = self
+            .rtt_bound()
+            .map_or(c::RTO_INITIAL, |rtt| (rtt + c::ACK_DELAY).max(c::RTO_MIN));
         (base * (1 << self.busy_timeouts.saturating_sub(1).min(6))).min(c::RTO_MAX)
     }
 
     /// Returns the maximum number of packets in flight.
     pub(crate) fn window_size(&self) -> usize {
-        if self.busy_timeouts > 1 { c::WINDOW_BUSY } else { c::WINDOW }
+        if self.busy_timeouts > 1 {
+            c::WINDOW_BUSY
+        } else {
+            c::WINDOW
+        }
     }
 
     /// Returns the smoothed RTT plus four deviations, or `None` before the first sample.
@@ -553,13 +603,21 @@ impl Link {
     ///
     /// The deadline is never set in the past, which the engine would mistake for a local pause.
     pub(crate) fn set_loss_timer(&mut self, now: Instant) {
-        let first = self.unacked.iter().map(|s| s.sent_at + s.max_ack_delay).min();
+        let first = self
+            .unacked
+            .iter()
+            .map(|s| s.sent_at + s.max_ack_delay)
+            .min();
         self.lost_at = first.map_or(Instant::NEVER, |at| (at + self.rto()).max(now));
     }
 
     /// Returns the link's earliest timer.
     pub(crate) fn deadline(&self) -> Instant {
-        let sending = if self.is_stalled() { self.ack_at } else { self.flush_at.min(self.ack_at) };
+        let sending = if self.is_stalled() {
+            self.ack_at
+        } else {
+            self.flush_at.min(self.ack_at)
+        };
         sending.min(self.lost_at).min(self.ping_at)
     }
 
@@ -583,14 +641,28 @@ impl Link {
         match self.replay_window.next().checked_sub(1) {
             None => (0, 0),
             Some(highest) => {
-                let received = |i: u64| highest.checked_sub(1 + i).is_some_and(|n| n >= self.replay_floor && !self.replay_window.is_new(n));
-                (highest as u16, (0..32).filter(|i| received(*i)).fold(0, |bits, i| bits | 1 << i))
+                let received = |i: u64| {
+                    highest
+                        .checked_sub(1 + i)
+                        .is_some_and(|n| n >= self.replay_floor && !self.replay_window.is_new(n))
+                };
+                (
+                    highest as u16,
+                    (0..32)
+                        .filter(|i| received(*i))
+                        .fold(0, |bits, i| bits | 1 << i),
+                )
             }
         }
     }
 
     /// Removes and returns the acknowledged packets.
-    pub(crate) fn on_ack_received(&mut self, now: Instant, ack: u16, ack_bitmap: u32) -> Vec<SentPacket> {
+    pub(crate) fn on_ack_received(
+        &mut self,
+        now: Instant,
+        ack: u16,
+        ack_bitmap: u32,
+    ) -> Vec<SentPacket> {
         let mut acked = Vec::new();
         if self.unacked.is_empty() {
             return acked;
@@ -626,19 +698,33 @@ impl Link {
     }
 
     /// Requeues the contents of in-flight packets that match `is_lost`, and returns their number.
-    pub(crate) fn on_packets_lost(&mut self, now: Instant, peer_alive: bool, is_lost: impl Fn(&SentPacket) -> bool) -> u64 {
+    pub(crate) fn on_packets_lost(
+        &mut self,
+        now: Instant,
+        peer_alive: bool,
+        is_lost: impl Fn(&SentPacket) -> bool,
+    ) -> u64 {
         let mut lost = 0;
         while let Some(i) = self.unacked.iter().position(&is_lost) {
-            let Some(packet) = self.unacked.remove(i) else { break };
-            self.lossy_until = (self.lossy_until.max(now) + c::LOSS_PENALTY.0).min(now + c::LOSS_PENALTY.1);
+            let Some(packet) = self.unacked.remove(i) else {
+                break;
+            };
+            self.lossy_until =
+                (self.lossy_until.max(now) + c::LOSS_PENALTY.0).min(now + c::LOSS_PENALTY.1);
             lost += 1;
             self.packets_lost += 1;
             self.detect_mtu_black_hole(packet.bytes, peer_alive);
 
             self.prunes.extend(&packet.prunes);
-            packet.suspicions.iter().for_each(|(h, mask)| self.suspicions.push(*h, *mask));
+            packet
+                .suspicions
+                .iter()
+                .for_each(|(h, mask)| self.suspicions.push(*h, *mask));
             self.claims.extend(&packet.claims);
-            packet.grafts.iter().for_each(|(h, version)| self.graft(*h, *version));
+            packet
+                .grafts
+                .iter()
+                .for_each(|(h, version)| self.graft(*h, *version));
             packet.records.iter().for_each(|h| self.queue_record(*h));
             for (handle, _) in &packet.rows {
                 if self.eager.get(*handle) {
@@ -668,7 +754,10 @@ impl Link {
     /// Returns the peer's last timestamp and the time since it arrived, in units of 16 µs.
     pub(crate) fn echo(&self, now: Instant) -> (u16, u16) {
         match self.echo {
-            Some((time, at)) => (time, u16::try_from((now - at).as_micros() / 16).unwrap_or(u16::MAX)),
+            Some((time, at)) => (
+                time,
+                u16::try_from((now - at).as_micros() / 16).unwrap_or(u16::MAX),
+            ),
             None => (0, u16::MAX),
         }
     }

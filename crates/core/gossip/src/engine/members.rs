@@ -1,11 +1,11 @@
 //! The member table, indexed by handle.
 
-use super::suspicions::SuspicionMask;
 use super::changes::ChangeLog;
 use super::index::Index;
+use super::suspicions::SuspicionMask;
 use super::zones::ZoneIndex;
-use crate::prefetch::prefetch;
 use crate::config::constants as c;
+use crate::prefetch::prefetch;
 use crate::rng::mix;
 use crate::time::Version;
 use crate::wire::packet::{self, Suspicion};
@@ -40,7 +40,11 @@ pub(crate) const ZONE_DOWN: SuspicionMask = 1 << (2 * c::QUORUM);
 
 /// Returns the range of [`Confirmations::reporters`] that belongs to a suspicion level.
 fn level_slots(level: u8) -> std::ops::Range<usize> {
-    if level == 1 { 0..c::QUORUM } else { c::QUORUM..2 * c::QUORUM }
+    if level == 1 {
+        0..c::QUORUM
+    } else {
+        c::QUORUM..2 * c::QUORUM
+    }
 }
 
 /// A decoded record together with its signed encoding.
@@ -59,8 +63,15 @@ pub struct SignedRecord {
 impl SignedRecord {
     pub(crate) fn new(record: Record, bytes: Box<[u8]>) -> Arc<Self> {
         let (nid, tag) = (record.id.nid(), tag(&record.salt));
-        let fingerprint = mix(nid ^ mix(u64::from(record.incarnation.0) << 32 | u64::from(record.sequence.0)));
-        Arc::new(SignedRecord { record: Arc::new(record), bytes, nid, tag, fingerprint })
+        let fingerprint =
+            mix(nid ^ mix(u64::from(record.incarnation.0) << 32 | u64::from(record.sequence.0)));
+        Arc::new(SignedRecord {
+            record: Arc::new(record),
+            bytes,
+            nid,
+            tag,
+            fingerprint,
+        })
     }
 }
 
@@ -91,7 +102,10 @@ struct MemberColdExt {
 static EMPTY_COLD: MemberCold = MemberCold {
     reconnect_at: Instant::ZERO,
     down_at: Version::NONE,
-    confirmations: Confirmations { at: Version::NONE, reporters: [0; _] },
+    confirmations: Confirmations {
+        at: Version::NONE,
+        reporters: [0; _],
+    },
     ext: None,
 };
 
@@ -140,7 +154,12 @@ impl ProbeStatus {
 }
 
 impl Member {
-    pub(crate) fn new(signed: Arc<SignedRecord>, zone: ZoneIndex, state: MemberState, now: Instant) -> Self {
+    pub(crate) fn new(
+        signed: Arc<SignedRecord>,
+        zone: ZoneIndex,
+        state: MemberState,
+        now: Instant,
+    ) -> Self {
         Member {
             signed,
             state,
@@ -175,7 +194,10 @@ impl Member {
     }
 
     pub(crate) fn identity(&self) -> SessionIdentity {
-        SessionIdentity { id: self.record().id, salt: self.record().salt }
+        SessionIdentity {
+            id: self.record().id,
+            salt: self.record().salt,
+        }
     }
 
     /// Returns the session tag that identifies the member's packets.
@@ -202,12 +224,17 @@ impl Member {
     }
 
     pub(crate) fn cold_mut(&mut self) -> &mut MemberCold {
-        self.cold.get_or_insert_with(|| Box::new(EMPTY_COLD.clone()))
+        self.cold
+            .get_or_insert_with(|| Box::new(EMPTY_COLD.clone()))
     }
 
     /// Returns the time spent in the current state, including downtime reported by peers.
     pub(crate) fn time_in_state(&self, now: Instant) -> Duration {
-        let downtime = if self.is_up() { 0 } else { self.cold().ext.as_ref().map_or(0, |r| r.prior_downtime) };
+        let downtime = if self.is_up() {
+            0
+        } else {
+            self.cold().ext.as_ref().map_or(0, |r| r.prior_downtime)
+        };
         now - self.state_since + Duration::from_secs(downtime.into())
     }
 
@@ -261,7 +288,9 @@ impl Member {
 
     /// Returns the mask of fields that have a value.
     pub(crate) fn present_fields(&self) -> u32 {
-        (0..SLOTS).filter(|i| self.codes[*i] != ABSENT).fold(0, |m, i| m | 1 << i)
+        (0..SLOTS)
+            .filter(|i| self.codes[*i] != ABSENT)
+            .fold(0, |m, i| m | 1 << i)
     }
 
     /// Applies a newer full or delta row.
@@ -290,9 +319,13 @@ impl Member {
     /// Records a suspicion and returns the number of reporters at its level, and its mask bit.
     ///
     /// Returns `None` for a duplicate, or if the level already has a quorum.
-    pub(crate) fn add_suspicion(&mut self, suspicion: &Suspicion) -> Option<(usize, SuspicionMask)> {
+    pub(crate) fn add_suspicion(
+        &mut self,
+        suspicion: &Suspicion,
+    ) -> Option<(usize, SuspicionMask)> {
         let (is_first, is_new) = (self.suspicion_mask == 0, self.mask_of(suspicion) == 0);
-        let free = level_slots(suspicion.level).find(|i| is_new && self.suspicion_mask >> i & 1 == 0);
+        let free =
+            level_slots(suspicion.level).find(|i| is_new && self.suspicion_mask >> i & 1 == 0);
         let confirmations = &mut self.cold_mut().confirmations;
         if is_first || suspicion.at.newer_than(confirmations.at) {
             confirmations.at = suspicion.at;
@@ -306,7 +339,12 @@ impl Member {
 
     /// Returns the slot and id of each monitor that suspects the member.
     fn reporters(&self) -> impl Iterator<Item = (usize, u32)> {
-        self.cold().confirmations.reporters.into_iter().enumerate().filter(|(i, _)| self.suspicion_mask >> i & 1 == 1)
+        self.cold()
+            .confirmations
+            .reporters
+            .into_iter()
+            .enumerate()
+            .filter(|(i, _)| self.suspicion_mask >> i & 1 == 1)
     }
 
     /// Returns the mask bit of a stored suspicion, or 0 if it is not stored.
@@ -314,21 +352,45 @@ impl Member {
         if suspicion.level == 3 {
             return ZONE_DOWN;
         }
-        self.reporters().find(|(i, reporter)| *reporter == suspicion.reporter && level_slots(suspicion.level).contains(i)).map_or(0, |(i, _)| 1 << i)
+        self.reporters()
+            .find(|(i, reporter)| {
+                *reporter == suspicion.reporter && level_slots(suspicion.level).contains(i)
+            })
+            .map_or(0, |(i, _)| 1 << i)
     }
 
     /// Returns the suspicions in `mask` that still apply. Down reports name `local_id` as the
     /// reporter.
-    pub(crate) fn suspicions(&self, mask: SuspicionMask, local_id: u32) -> impl Iterator<Item = Suspicion> {
-        let suspicion = |at, level, reporter| Suspicion { nid: self.nid(), at, level, reporter };
-        let zone_down = (mask & ZONE_DOWN != 0 && self.state == MemberState::Down).then(|| suspicion(self.cold().down_at, 3, local_id));
+    pub(crate) fn suspicions(
+        &self,
+        mask: SuspicionMask,
+        local_id: u32,
+    ) -> impl Iterator<Item = Suspicion> {
+        let suspicion = |at, level, reporter| Suspicion {
+            nid: self.nid(),
+            at,
+            level,
+            reporter,
+        };
+        let zone_down = (mask & ZONE_DOWN != 0 && self.state == MemberState::Down)
+            .then(|| suspicion(self.cold().down_at, 3, local_id));
         let selected = self.reporters().filter(move |(i, _)| mask >> i & 1 == 1);
-        selected.map(move |(i, reporter)| suspicion(self.cold().confirmations.at, 1 + (i / c::QUORUM) as u8, reporter)).chain(zone_down)
+        selected
+            .map(move |(i, reporter)| {
+                suspicion(
+                    self.cold().confirmations.at,
+                    1 + (i / c::QUORUM) as u8,
+                    reporter,
+                )
+            })
+            .chain(zone_down)
     }
 
     /// Returns whether the member has been down long enough for its suspicions to be discarded.
     pub(crate) fn has_expired_suspicions(&self, now: Instant) -> bool {
-        self.state == MemberState::Down && self.suspicion_mask != 0 && now - self.state_since > c::SUSPICION_RETENTION
+        self.state == MemberState::Down
+            && self.suspicion_mask != 0
+            && now - self.state_since > c::SUSPICION_RETENTION
     }
 
     /// Returns whether a row with this version refutes all suspicions.
@@ -404,7 +466,10 @@ impl Members {
     /// The periods are cached because reading every record would dominate the cost of a snapshot.
     pub(crate) fn sorted(&self) -> &[(Handle, u32)] {
         self.sorted.get_or_init(|| {
-            let mut order: Vec<_> = self.iter().map(|(h, m)| (h, m.record().period.as_micros() as u32)).collect();
+            let mut order: Vec<_> = self
+                .iter()
+                .map(|(h, m)| (h, m.record().period.as_micros() as u32))
+                .collect();
             // The nid (the first 8 bytes of the id) is unique within the table.
             order.sort_by_cached_key(|(h, _)| self.at(*h).nid().swap_bytes());
             order
@@ -429,7 +494,10 @@ impl Members {
 
     /// Returns the member whose nid has these upper 32 bits, if it is unique.
     pub(crate) fn by_prefix(&self, prefix: u32) -> Option<Handle> {
-        let mut matches = self.by_nid.get(key(u64::from(prefix) << 32)).filter(|h| self.at(*h).nid() >> 32 == u64::from(prefix));
+        let mut matches = self
+            .by_nid
+            .get(key(u64::from(prefix) << 32))
+            .filter(|h| self.at(*h).nid() >> 32 == u64::from(prefix));
         matches.next().filter(|_| matches.next().is_none())
     }
 
@@ -440,27 +508,49 @@ impl Members {
 
     /// Returns the member whose current session has this id.
     pub(crate) fn by_session(&self, session_id: u64) -> Option<Handle> {
-        self.by_nid.get(key(session_id)).find(|h| self.at(*h).session_id() == session_id)
+        self.by_nid
+            .get(key(session_id))
+            .find(|h| self.at(*h).session_id() == session_id)
     }
 
     /// Returns the first member after `nid` that matches `filter`, wrapping around.
-    pub(crate) fn next_after(&self, nid: u64, filter: impl Fn(Handle, &Member) -> bool) -> Option<&Member> {
+    pub(crate) fn next_after(
+        &self,
+        nid: u64,
+        filter: impl Fn(Handle, &Member) -> bool,
+    ) -> Option<&Member> {
         let filter = |h| Some(self.at(h)).filter(|m| filter(h, m));
         let is_passed = |m: &Member| key(m.nid()) == key(nid) && m.nid() <= nid;
         let mut keys = self.by_nid.groups_from(key(nid));
-        let ahead = keys.find_map(|group| group.filter_map(filter).filter(|m| !is_passed(m)).min_by_key(|m| m.nid()));
-        ahead.or_else(|| self.by_nid.get(key(nid)).filter_map(filter).min_by_key(|m| m.nid()))
+        let ahead = keys.find_map(|group| {
+            group
+                .filter_map(filter)
+                .filter(|m| !is_passed(m))
+                .min_by_key(|m| m.nid())
+        });
+        ahead.or_else(|| {
+            self.by_nid
+                .get(key(nid))
+                .filter_map(filter)
+                .min_by_key(|m| m.nid())
+        })
     }
 
     /// Prefetches the given members.
     pub(crate) fn prefetch(&self, handles: impl Iterator<Item = Handle>) {
-        prefetch(handles.filter_map(|h| self.get(h)).map(Member::prefetch_hint));
+        prefetch(
+            handles
+                .filter_map(|h| self.get(h))
+                .map(Member::prefetch_hint),
+        );
     }
 
     /// Prefetches the given members with their ids and cold state.
     pub(crate) fn prefetch_with_cold(&self, handles: impl Iterator<Item = Handle> + Clone) {
         self.prefetch(handles.clone());
-        let cold_hint = |m: &Member| m.nid() ^ u64::from(m.cold().confirmations.at.0) ^ u64::from(m.cold().ext.is_some());
+        let cold_hint = |m: &Member| {
+            m.nid() ^ u64::from(m.cold().confirmations.at.0) ^ u64::from(m.cold().ext.is_some())
+        };
         prefetch(handles.filter_map(|h| self.get(h)).map(cold_hint));
     }
 
@@ -500,20 +590,29 @@ impl Members {
 
     /// Returns the members with this session tag. Collisions are rare.
     pub(crate) fn with_tag(&self, tag: u32) -> impl Iterator<Item = Handle> {
-        self.by_tag.get(tag as u16).filter(move |h| self.at(*h).tag() == tag)
+        self.by_tag
+            .get(tag as u16)
+            .filter(move |h| self.at(*h).tag() == tag)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Handle, &Member)> {
-        self.slots.iter().enumerate().filter_map(|(i, m)| Some((i as Handle, m.as_ref()?)))
+        self.slots
+            .iter()
+            .enumerate()
+            .filter_map(|(i, m)| Some((i as Handle, m.as_ref()?)))
     }
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (Handle, &mut Member)> {
-        self.slots.iter_mut().enumerate().filter_map(|(i, m)| Some((i as Handle, m.as_mut()?)))
+        self.slots
+            .iter_mut()
+            .enumerate()
+            .filter_map(|(i, m)| Some((i as Handle, m.as_mut()?)))
     }
 
     /// Reserves capacity for `total` members.
     pub(crate) fn reserve(&mut self, total: usize) {
-        self.slots.reserve_exact(total.saturating_sub(self.slots.len()));
+        self.slots
+            .reserve_exact(total.saturating_sub(self.slots.len()));
     }
 
     pub(crate) fn insert(&mut self, member: Member) -> Handle {
@@ -572,31 +671,80 @@ mod tests {
         let mut record = engine(Instant::ZERO, 0, "here", vec![]).record().clone();
         record.id.0[..8].copy_from_slice(&nid.to_le_bytes());
         record.salt[..4].copy_from_slice(&tag.to_le_bytes());
-        Member::new(SignedRecord::new(record, Box::default()), 0, MemberState::Alive, Instant::ZERO)
+        Member::new(
+            SignedRecord::new(record, Box::default()),
+            0,
+            MemberState::Alive,
+            Instant::ZERO,
+        )
     }
 
     #[test]
     fn lookups_distinguish_colliding_keys() {
-        let nids = [0x7_0002_0000_0000, 0x7_0001_0000_0009, 0x9_0000_0000_0000, 0x7_0001_0000_0003, 5];
+        let nids = [
+            0x7_0002_0000_0000,
+            0x7_0001_0000_0009,
+            0x9_0000_0000_0000,
+            0x7_0001_0000_0003,
+            5,
+        ];
         let mut members = Members::default();
-        let all: Vec<_> = (0..).zip(nids).map(|(n, nid)| (members.insert(member(nid, n << 16)), nid, n << 16)).collect();
+        let all: Vec<_> = (0..)
+            .zip(nids)
+            .map(|(n, nid)| (members.insert(member(nid, n << 16)), nid, n << 16))
+            .collect();
         for (handle, nid, tag) in all {
-            assert_eq!([members.handle(nid), members.by_session(packet::session_id(nid, tag)), members.with_tag(tag).next()], [Some(handle); 3]);
+            assert_eq!(
+                [
+                    members.handle(nid),
+                    members.by_session(packet::session_id(nid, tag)),
+                    members.with_tag(tag).next()
+                ],
+                [Some(handle); 3]
+            );
         }
-        assert_eq!(nids.map(|nid| members.next_after(nid, |_, _| true).map(Member::nid)), [2, 0, 4, 1, 3].map(|h| Some(nids[h])));
-        assert_eq!(members.next_after(nids[0], |h, _| h == 1).map(Member::nid), Some(nids[1]), "search wraps around");
-        assert_eq!(nids.map(|nid| members.has_ambiguous_prefix(nid)), [false, true, false, true, false]);
+        assert_eq!(
+            nids.map(|nid| members.next_after(nid, |_, _| true).map(Member::nid)),
+            [2, 0, 4, 1, 3].map(|h| Some(nids[h]))
+        );
+        assert_eq!(
+            members.next_after(nids[0], |h, _| h == 1).map(Member::nid),
+            Some(nids[1]),
+            "search wraps around"
+        );
+        assert_eq!(
+            nids.map(|nid| members.has_ambiguous_prefix(nid)),
+            [false, true, false, true, false]
+        );
         assert_eq!(members.by_prefix(0x7_0001), None);
         members.remove(1);
-        assert_eq!((members.by_prefix(0x7_0001), members.has_ambiguous_prefix(nids[3])), (Some(3), false));
+        assert_eq!(
+            (
+                members.by_prefix(0x7_0001),
+                members.has_ambiguous_prefix(nids[3])
+            ),
+            (Some(3), false)
+        );
     }
 
     #[test]
     fn suspicions_are_stored_up_to_quorum_until_cleared() {
         let mut member = member(1, 1);
-        let reports = [(1, 7), (1, 7), (2, 7), (1, 8), (1, 9)].map(|(level, reporter)| Suspicion { nid: 1, at: Version(9), level, reporter });
-        assert_eq!(reports.map(|suspicion| member.add_suspicion(&suspicion)), [Some((1, 1)), None, Some((1, 4)), Some((2, 2)), None]);
-        assert!(member.suspicions(SuspicionMask::MAX, 0).eq([reports[0], reports[3], reports[2]]));
+        let reports = [(1, 7), (1, 7), (2, 7), (1, 8), (1, 9)].map(|(level, reporter)| Suspicion {
+            nid: 1,
+            at: Version(9),
+            level,
+            reporter,
+        });
+        assert_eq!(
+            reports.map(|suspicion| member.add_suspicion(&suspicion)),
+            [Some((1, 1)), None, Some((1, 4)), Some((2, 2)), None]
+        );
+        assert!(
+            member
+                .suspicions(SuspicionMask::MAX, 0)
+                .eq([reports[0], reports[3], reports[2]])
+        );
         assert!(!member.refutes(Version(9)) && member.refutes(Version(10)));
         member.clear_suspicions();
         assert!(member.cold.is_none() && member.suspicions(SuspicionMask::MAX, 0).next().is_none());
@@ -605,15 +753,24 @@ mod tests {
     #[test]
     fn probe_status_round_trips() {
         for reachable in [None, Some(false), Some(true)] {
-            for index in std::iter::once(None).chain((0..peermon_model::limits::ADDRESSES_MAX).map(Some)) {
+            for index in
+                std::iter::once(None).chain((0..peermon_model::limits::ADDRESSES_MAX).map(Some))
+            {
                 let status = ProbeStatus::new(reachable, index);
-                assert_eq!((status.reachable(), status.address_index()), (reachable, index));
+                assert_eq!(
+                    (status.reachable(), status.address_index()),
+                    (reachable, index)
+                );
             }
         }
     }
 
     #[test]
     fn member_fits_in_96_bytes() {
-        assert!(size_of::<Option<Member>>() <= 96, "{}: 10,000 simulated nodes hold 10^8 of them", size_of::<Option<Member>>());
+        assert!(
+            size_of::<Option<Member>>() <= 96,
+            "{}: 10,000 simulated nodes hold 10^8 of them",
+            size_of::<Option<Member>>()
+        );
     }
 }

@@ -19,7 +19,9 @@ impl MissingBases {
 
     /// Returns whether a row must be rejected. A full row in a later packet clears the entry.
     pub(crate) fn lacks_base(&mut self, handle: u16, full: bool, packet: u64) -> bool {
-        let Some(newest) = self.0.get(&handle) else { return false };
+        let Some(newest) = self.0.get(&handle) else {
+            return false;
+        };
         let missing = !full || packet <= *newest;
         if !missing {
             self.0.remove(&handle);
@@ -38,9 +40,18 @@ mod tests {
         assert!(!bases.lacks_base(7, false, 4));
         bases.insert(7, 5);
         bases.insert(7, 3);
-        assert!(bases.lacks_base(7, false, 6), "delta may depend on the dropped row");
-        assert!(bases.lacks_base(7, true, 4), "full row predates the dropped row");
-        assert!(!bases.lacks_base(8, false, 6), "other handles are unaffected");
+        assert!(
+            bases.lacks_base(7, false, 6),
+            "delta may depend on the dropped row"
+        );
+        assert!(
+            bases.lacks_base(7, true, 4),
+            "full row predates the dropped row"
+        );
+        assert!(
+            !bases.lacks_base(8, false, 6),
+            "other handles are unaffected"
+        );
         assert!(!bases.lacks_base(7, true, 7));
         assert!(!bases.lacks_base(7, false, 8));
     }

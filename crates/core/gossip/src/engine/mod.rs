@@ -1,42 +1,42 @@
 //! The gossip state machine. Each submodule implements one part of `docs/internals/gossip.md`.
 
-mod suspicions;
 mod changes;
 mod claims;
 mod clock;
 mod failure_detector;
 mod flush;
-mod repair;
 mod index;
 mod join;
 mod keys;
-mod peer_versions;
 mod link;
-mod missing_bases;
 mod members;
+mod missing_bases;
 mod overlay;
 mod pace;
+mod peer_versions;
+mod probe;
 mod receive;
 mod records;
+mod repair;
 mod rows;
+mod suspicions;
 mod sync;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
 mod tests;
-mod probe;
 mod view;
 mod wave;
 mod zones;
 
 pub use claims::ClaimError;
-pub use view::{ClockInfo, MemberRef, LinkInfo, LinkRole};
+pub use view::{ClockInfo, LinkInfo, LinkRole, MemberRef};
 
 use crate::config::{Config, constants as c};
 use crate::counters::Counters;
 use crate::rng::Rng;
 use crate::time::Version;
-use crate::wire::packet::{Header, Hello, Kind, LINK_HEADER, HeaderError};
+use crate::wire::packet::{Header, HeaderError, Hello, Kind, LINK_HEADER};
 use clock::Clock;
 use join::Contacts;
 use keys::Rotation;
@@ -46,8 +46,10 @@ use members::{Handle, LOCAL, Members};
 use overlay::Overlay;
 pub use pace::{Deadbands, PaceInfo};
 use peermon_model::vitals::SLOTS;
-use peermon_model::{Incarnation, Instant, MemberState, NodeId, NodeName, Record, Sequence, ZoneName, ZoneSummary};
-use peermon_trust::{CookieKey, SessionIdentity, Keyring, NodeKey};
+use peermon_model::{
+    Incarnation, Instant, MemberState, NodeId, NodeName, Record, Sequence, ZoneName, ZoneSummary,
+};
+use peermon_trust::{CookieKey, Keyring, NodeKey, SessionIdentity};
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -276,7 +278,10 @@ impl Engine {
         record.period = config.period;
         if config.budget > 0 {
             // Leave bandwidth for records, or new nodes could not join.
-            config.budget = config.budget.min((config.rate_max * c::ROWS_RATIO_MAX) as u32).max(1);
+            config.budget = config
+                .budget
+                .min((config.rate_max * c::ROWS_RATIO_MAX) as u32)
+                .max(1);
         }
         record.budget = config.budget;
         record.key_held = keyring.newest();
@@ -285,7 +290,8 @@ impl Engine {
         let mut members = Members::default();
         let mut zones = zones::Zones::new(record.zone.clone(), now);
         let signed_record = SignedRecord::new(record, signed);
-        let local_member = members::Member::new(signed_record, zones::LOCAL_ZONE, MemberState::Alive, now);
+        let local_member =
+            members::Member::new(signed_record, zones::LOCAL_ZONE, MemberState::Alive, now);
         let mut overlay = Overlay::new(local_member.nid());
         let set_hash = local_member.fingerprint();
         if !config.listen_only {
@@ -333,7 +339,11 @@ impl Engine {
             median_budget: OnceLock::new(),
             rejected: BTreeMap::new(),
             removed_version: Version::NONE,
-            set_hash: if config.listen_only { (0, 0) } else { (set_hash, set_hash) },
+            set_hash: if config.listen_only {
+                (0, 0)
+            } else {
+                (set_hash, set_hash)
+            },
             tokens: config.rate_max * c::BURST_SECONDS,
             tokens_at: now,
             publish_at: Instant::NEVER,
@@ -383,12 +393,23 @@ impl Engine {
         match Header::read(datagram) {
             Err(HeaderError::Truncated) => self.counters.dropped_short += 1,
             Err(HeaderError::UnsupportedVersion) => self.counters.dropped_version += 1,
-            Ok(Header::Link { kind, ring, key_id: key, tag, counter }) => {
-                if let Some((link_id, body)) = self.decrypt(now, from, datagram, key, tag, counter) {
+            Ok(Header::Link {
+                kind,
+                ring,
+                key_id: key,
+                tag,
+                counter,
+            }) => {
+                if let Some((link_id, body)) = self.decrypt(now, from, datagram, key, tag, counter)
+                {
                     self.handle_link_packet(now, link_id, from, kind, ring, key, counter, body);
                 }
             }
-            Ok(Header::Hello { kind, key_id, nonce }) => self.handle_connectionless(now, from, kind, key_id, nonce, datagram),
+            Ok(Header::Hello {
+                kind,
+                key_id,
+                nonce,
+            }) => self.handle_connectionless(now, from, kind, key_id, nonce, datagram),
         }
     }
 
@@ -461,7 +482,11 @@ impl Engine {
             SendError::Unreachable => self.counters.send_unreachable += 1,
             SendError::TooBig => {
                 self.counters.send_too_big += 1;
-                self.links.iter_mut().flatten().filter(|l| l.addr == to).for_each(Link::reduce_payload);
+                self.links
+                    .iter_mut()
+                    .flatten()
+                    .filter(|l| l.addr == to)
+                    .for_each(Link::reduce_payload);
             }
         }
     }
@@ -470,7 +495,6 @@ impl Engine {
     pub fn counters(&self) -> &Counters {
         &self.counters
     }
-
 
     fn now_version(&self, now: Instant) -> Version {
         self.clock.at(now).version()
@@ -488,20 +512,34 @@ impl Engine {
     /// Returns the ids of all open links, without borrowing the engine.
     fn link_indices(&self) -> impl Iterator<Item = usize> + use<> {
         let mut present = [false; c::LINKS_MAX];
-        present.iter_mut().zip(&self.links).for_each(|(is_open, link)| *is_open = link.is_some());
+        present
+            .iter_mut()
+            .zip(&self.links)
+            .for_each(|(is_open, link)| *is_open = link.is_some());
         (0..self.links.len()).filter(move |l| present[*l])
     }
 
     fn link_to_member(&self, handle: Handle) -> Option<usize> {
-        self.links.iter().position(|l| l.as_ref().is_some_and(|l| l.member == Some(handle)))
+        self.links
+            .iter()
+            .position(|l| l.as_ref().is_some_and(|l| l.member == Some(handle)))
     }
 
     fn link_to_session(&self, peer: &SessionIdentity) -> Option<usize> {
-        self.links.iter().position(|l| l.as_ref().is_some_and(|l| l.peer == *peer))
+        self.links
+            .iter()
+            .position(|l| l.as_ref().is_some_and(|l| l.peer == *peer))
     }
 
     /// Opens a link to `peer` and returns its id, or `None` if no slot can be freed.
-    fn open_link(&mut self, now: Instant, peer: SessionIdentity, member: Option<Handle>, addr: SocketAddr, key_id: u8) -> Option<usize> {
+    fn open_link(
+        &mut self,
+        now: Instant,
+        peer: SessionIdentity,
+        member: Option<Handle>,
+        addr: SocketAddr,
+        key_id: u8,
+    ) -> Option<usize> {
         let slot = match self.links.iter().position(Option::is_none) {
             Some(i) => i,
             None if self.links.len() < c::LINKS_MAX => {
@@ -512,23 +550,41 @@ impl Engine {
                 // Evict joining peers and retired links first.
                 let is_evictable = |l: &Link| !l.ring && !l.peer_ring && !l.listener;
                 let last_heard = |l: &usize| self.links[*l].as_ref().map(|l| l.last_heard);
-                let victim = self.link_indices().filter(|l| self.links[*l].as_ref().is_some_and(is_evictable)).min_by_key(last_heard);
+                let victim = self
+                    .link_indices()
+                    .filter(|l| self.links[*l].as_ref().is_some_and(is_evictable))
+                    .min_by_key(last_heard);
                 // A listener can use any other node, whereas a member may have no alternative.
                 let is_listener = |l: &usize| self.links[*l].as_ref().is_some_and(|l| l.listener);
-                let oldest_listener = || self.link_indices().filter(is_listener).min_by_key(last_heard);
+                let oldest_listener = || {
+                    self.link_indices()
+                        .filter(is_listener)
+                        .min_by_key(last_heard)
+                };
                 let Some(victim) = victim.or_else(|| member.and_then(|_| oldest_listener())) else {
                     self.counters.dropped_links += 1;
                     return None;
                 };
                 self.drop_link(now, victim);
-                self.links.resize_with(self.links.len().max(victim + 1), || None);
+                self.links
+                    .resize_with(self.links.len().max(victim + 1), || None);
                 victim
             }
         };
 
         self.links_opened += 1;
-        let replay_floor = member.and_then(|h| self.members.get(h)).map_or(0, members::Member::replay_floor);
-        let mut link = Link::new(peer, addr, key_id, self.counter_floor, replay_floor, self.links_opened, now);
+        let replay_floor = member
+            .and_then(|h| self.members.get(h))
+            .map_or(0, members::Member::replay_floor);
+        let mut link = Link::new(
+            peer,
+            addr,
+            key_id,
+            self.counter_floor,
+            replay_floor,
+            self.links_opened,
+            now,
+        );
         if let Some(handle) = member {
             link.reserve(self.members.len());
             link.bind(handle, self.members.at(handle).zone);
@@ -539,7 +595,9 @@ impl Engine {
 
     /// Closes a link and requests the rows that it delivered from other links.
     fn drop_link(&mut self, now: Instant, link_id: usize) {
-        let Some(link) = self.links.get_mut(link_id).and_then(Option::take) else { return };
+        let Some(link) = self.links.get_mut(link_id).and_then(Option::take) else {
+            return;
+        };
         self.counter_floor = self.counter_floor.max(link.next_counter);
         if let Some(member) = link.member.and_then(|h| self.members.get_mut(h)) {
             member.raise_replay_floor(link.replay_window.next());
@@ -554,13 +612,27 @@ impl Engine {
     }
 
     /// Encrypts and queues a link packet. Returns its counter and its length in bytes.
-    fn send_on(&mut self, now: Instant, link_id: usize, kind: Kind, dict: &[u8], sections: &[u8]) -> (u64, usize) {
+    fn send_on(
+        &mut self,
+        now: Instant,
+        link_id: usize,
+        kind: Kind,
+        dict: &[u8],
+        sections: &[u8],
+    ) -> (u64, usize) {
         let time = self.clock.at(now);
         let (sending, identity) = (self.keyring.sending(), self.identity);
         let link = self.links[link_id].as_mut().expect("link is open");
         let peer_has_key = link.peer_key == sending
-            || link.member.and_then(|h| self.members.get(h)).is_some_and(|m| m.record().key_held == sending);
-        let key_id = if peer_has_key || self.keyring.key(link.peer_key).is_none() { sending } else { link.peer_key };
+            || link
+                .member
+                .and_then(|h| self.members.get(h))
+                .is_some_and(|m| m.record().key_held == sending);
+        let key_id = if peer_has_key || self.keyring.key(link.peer_key).is_none() {
+            sending
+        } else {
+            link.peer_key
+        };
         let cluster_key = self.keyring.key(key_id).expect("key is in the keyring");
 
         let counter = link.next_counter;
@@ -568,15 +640,41 @@ impl Engine {
         let (ack, ack_bitmap) = link.acks();
         let (echo, echo_delay) = link.echo(now);
 
-        let mut payload = Vec::with_capacity(LINK_HEADER + crate::wire::packet::PREAMBLE_BYTES + dict.len() + 4 + sections.len() + 16);
-        Header::Link { kind, ring: link.ring, key_id, tag: members::tag(&identity.salt), counter }.write(&mut payload);
-        crate::wire::packet::LinkPreamble { time, echo, echo_delay, ack, ack_bitmap }.write(&mut payload);
+        let mut payload = Vec::with_capacity(
+            LINK_HEADER
+                + crate::wire::packet::PREAMBLE_BYTES
+                + dict.len()
+                + 4
+                + sections.len()
+                + 16,
+        );
+        Header::Link {
+            kind,
+            ring: link.ring,
+            key_id,
+            tag: members::tag(&identity.salt),
+            counter,
+        }
+        .write(&mut payload);
+        crate::wire::packet::LinkPreamble {
+            time,
+            echo,
+            echo_delay,
+            ack,
+            ack_bitmap,
+        }
+        .write(&mut payload);
         if !dict.is_empty() {
-            crate::wire::packet::put_section(&mut payload, crate::wire::packet::section::DICT, dict);
+            crate::wire::packet::put_section(
+                &mut payload,
+                crate::wire::packet::section::DICT,
+                dict,
+            );
         }
         payload.extend_from_slice(sections);
 
-        link.keys(&identity, key_id, cluster_key).seal(counter, &mut payload, LINK_HEADER);
+        link.keys(&identity, key_id, cluster_key)
+            .seal(counter, &mut payload, LINK_HEADER);
         link.on_ack_sent();
         let (to, bytes) = (link.addr, payload.len());
         self.transmit(Destination::Peer(to), payload);
@@ -590,12 +688,19 @@ impl Engine {
 
     /// Encrypts and queues a handshake message.
     fn send_hello(&mut self, to: Destination, key_id: u8, hello: &Hello<'_>) {
-        let Some(cluster_key) = self.keyring.key(key_id) else { return };
+        let Some(cluster_key) = self.keyring.key(key_id) else {
+            return;
+        };
         let hello_key = peermon_trust::HelloKey::derive(cluster_key);
         let nonce = self.next_nonce();
 
         let mut payload = Vec::new();
-        Header::Hello { kind: hello.kind(), key_id, nonce }.write(&mut payload);
+        Header::Hello {
+            kind: hello.kind(),
+            key_id,
+            nonce,
+        }
+        .write(&mut payload);
         hello.write(&mut payload);
         hello_key.seal(nonce, &mut payload, crate::wire::packet::HELLO_HEADER);
         self.transmit(to, payload);
@@ -604,7 +709,9 @@ impl Engine {
     fn next_nonce(&mut self) -> [u8; peermon_trust::NONCE_BYTES] {
         let mut nonce = [0; peermon_trust::NONCE_BYTES];
         self.secrets_used += 1;
-        nonce.copy_from_slice(&derive_secret(&self.secret, b"nonce", self.secrets_used)[..peermon_trust::NONCE_BYTES]);
+        nonce.copy_from_slice(
+            &derive_secret(&self.secret, b"nonce", self.secrets_used)[..peermon_trust::NONCE_BYTES],
+        );
         nonce
     }
 
@@ -620,7 +727,12 @@ impl Engine {
     fn emit_member_event(&mut self, handle: Handle) {
         let member = self.members.at(handle);
         let record = member.record();
-        self.events.push_back(Event::Member { id: record.id, name: record.name.clone(), state: member.state, incarnation: record.incarnation });
+        self.events.push_back(Event::Member {
+            id: record.id,
+            name: record.name.clone(),
+            state: member.state,
+            incarnation: record.incarnation,
+        });
     }
 
     /// Shifts liveness timestamps after the local process was paused, so that peers are not blamed

@@ -37,7 +37,10 @@ impl RingNeighbours {
     }
 
     fn contains(&self, handle: Handle) -> bool {
-        [self.predecessor, self.successor].into_iter().flatten().any(|s| s.1 == handle)
+        [self.predecessor, self.successor]
+            .into_iter()
+            .flatten()
+            .any(|s| s.1 == handle)
     }
 }
 
@@ -48,7 +51,12 @@ fn position(ring: usize, nid: u64) -> u64 {
 impl Overlay {
     /// Creates an empty overlay for the local node `nid`.
     pub(crate) fn new(nid: u64) -> Self {
-        Overlay { nid, members: 0, mesh: Vec::new(), rings: Default::default() }
+        Overlay {
+            nid,
+            members: 0,
+            mesh: Vec::new(),
+            rings: Default::default(),
+        }
     }
 
     /// Returns the number of live members.
@@ -58,7 +66,11 @@ impl Overlay {
 
     /// Returns the number of rings in use at the current cluster size.
     fn active_rings(&self) -> usize {
-        if self.len() < RINGS.1 { RINGS.0 } else { RINGS.2 }
+        if self.len() < RINGS.1 {
+            RINGS.0
+        } else {
+            RINGS.2
+        }
     }
 
     fn is_mesh(&self) -> bool {
@@ -83,7 +95,12 @@ impl Overlay {
     }
 
     /// Removes a member. `up` lists the remaining live members.
-    pub(crate) fn remove(&mut self, nid: u64, handle: Handle, up: impl Iterator<Item = (u64, Handle)>) {
+    pub(crate) fn remove(
+        &mut self,
+        nid: u64,
+        handle: Handle,
+        up: impl Iterator<Item = (u64, Handle)>,
+    ) {
         self.members -= 1;
         let was_neighbour = nid != self.nid && self.rings.iter().any(|ring| ring.contains(handle));
         if !(was_neighbour || self.is_mesh()) {
@@ -131,17 +148,36 @@ mod tests {
         for n in [1u16, 2, 3, 4, 5, 6, 7, 63, 127, 128, 300] {
             let nids: Vec<(u64, Handle)> = (0..n).map(|h| (mix(u64::from(h)), h)).collect();
             let mut views: Vec<Overlay> = nids.iter().map(|(nid, _)| Overlay::new(*nid)).collect();
-            views.iter_mut().for_each(|o| nids.iter().for_each(|(nid, h)| o.insert(*nid, *h)));
+            views
+                .iter_mut()
+                .for_each(|o| nids.iter().for_each(|(nid, h)| o.insert(*nid, *h)));
             for handle in 0..n {
                 let neighbours = views[handle as usize].neighbours();
                 let max = if n < 128 { 4 } else { 6 };
-                assert!(neighbours.len() <= max && neighbours.len() >= if n <= 5 { n as usize - 1 } else { 2 }, "{n}: {neighbours:?}");
+                assert!(
+                    neighbours.len() <= max
+                        && neighbours.len() >= if n <= 5 { n as usize - 1 } else { 2 },
+                    "{n}: {neighbours:?}"
+                );
                 assert!(!neighbours.contains(&handle));
-                assert!(neighbours.iter().all(|x| views[*x as usize].neighbours().contains(&handle)), "{n}: {handle}");
+                assert!(
+                    neighbours
+                        .iter()
+                        .all(|x| views[*x as usize].neighbours().contains(&handle)),
+                    "{n}: {handle}"
+                );
             }
 
-            views.iter_mut().skip(1).for_each(|o| o.remove(nids[0].0, 0, nids[1..].iter().copied()));
-            assert!(views.iter().skip(1).all(|o| o.len() == n as usize - 1 && !o.neighbours().contains(&0)));
+            views
+                .iter_mut()
+                .skip(1)
+                .for_each(|o| o.remove(nids[0].0, 0, nids[1..].iter().copied()));
+            assert!(
+                views
+                    .iter()
+                    .skip(1)
+                    .all(|o| o.len() == n as usize - 1 && !o.neighbours().contains(&0))
+            );
 
             // The result must equal an overlay that never contained the removed member.
             for (view, (nid, _)) in views.iter().zip(&nids).skip(1) {

@@ -26,7 +26,10 @@ pub struct Deadbands {
 
 impl Default for Deadbands {
     fn default() -> Self {
-        Deadbands { publish: [1; SLOTS], trigger: [0; SLOTS] }
+        Deadbands {
+            publish: [1; SLOTS],
+            trigger: [0; SLOTS],
+        }
     }
 }
 
@@ -86,7 +89,8 @@ impl TriggeredUpdateBudget {
     fn refill(&mut self, now: Instant, members: usize) {
         let refill = (now - self.refilled_at).as_secs_f64() * self.rate;
         self.tokens = (self.tokens + refill).min(self.rate * TRIGGER_BURST_SECONDS);
-        self.local_credit = (self.local_credit + refill / (TRIGGER_BYTES * members as f64)).min(1.0);
+        self.local_credit =
+            (self.local_credit + refill / (TRIGGER_BYTES * members as f64)).min(1.0);
         self.refilled_at = now;
     }
 
@@ -139,7 +143,10 @@ impl Pace {
             round: 0,
             due: false,
             triggers_left: TRIGGERS_PER_ROUND,
-            trigger_budget: TriggeredUpdateBudget { local_credit: 1.0, ..TriggeredUpdateBudget::default() },
+            trigger_budget: TriggeredUpdateBudget {
+                local_credit: 1.0,
+                ..TriggeredUpdateBudget::default()
+            },
         }
     }
 
@@ -179,7 +186,11 @@ fn cost(members: usize, row_bytes: f64, period: Duration) -> f64 {
 /// acknowledgements save about 10 % at the base period.
 fn datagrams(members: usize) -> f64 {
     let n = members.max(2) as f64;
-    let links = (n - 1.0).min(if members < c::RINGS.1 { 2 * c::RINGS.0 } else { 2 * c::RINGS.2 } as f64);
+    let links = (n - 1.0).min(if members < c::RINGS.1 {
+        2 * c::RINGS.0
+    } else {
+        2 * c::RINGS.2
+    } as f64);
     links * (2.0 + 0.83 * n.ln())
 }
 
@@ -195,7 +206,9 @@ impl Engine {
         let n = self.rows_per_period().max(2) as f64;
         let hops = n.ln() / 4.0_f64.ln();
         // Each hop takes about three quarters of the batching delay.
-        let delivery = c::BATCH_DELAY.mul_f64(0.75 * hops).max(Duration::from_millis(2));
+        let delivery = c::BATCH_DELAY
+            .mul_f64(0.75 * hops)
+            .max(Duration::from_millis(2));
         PaceInfo {
             period,
             budget: self.budget(),
@@ -206,8 +219,17 @@ impl Engine {
     }
 
     fn cost_at(&self, step: u8) -> f64 {
-        let factor = if self.zones.remote_members() > 0 { MULTI_ZONE_FACTOR } else { 1.0 };
-        factor * cost(self.rows_per_period(), self.pace.row_bytes, self.config.period * (1 << step))
+        let factor = if self.zones.remote_members() > 0 {
+            MULTI_ZONE_FACTOR
+        } else {
+            1.0
+        };
+        factor
+            * cost(
+                self.rows_per_period(),
+                self.pace.row_bytes,
+                self.config.period * (1 << step),
+            )
     }
 
     /// Charges a new local or received row to the trigger budget if it was sampled in mid-round.
@@ -217,17 +239,24 @@ impl Engine {
         }
 
         let clock = self.clock.at(now);
-        let sampled = clock.0.saturating_sub(version.age(clock).as_micros() as u64);
+        let sampled = clock
+            .0
+            .saturating_sub(version.age(clock).as_micros() as u64);
         let slot = sampled / self.config.period.as_micros() as u64;
         if slot.is_multiple_of(1 << self.pace.step) {
             return;
         }
 
         // Updates from the same sampling slot share datagrams.
-        let before = if self.pace.trigger_budget.slot.0 == slot { self.pace.trigger_budget.slot.1 } else { 0 };
+        let before = if self.pace.trigger_budget.slot.0 == slot {
+            self.pace.trigger_budget.slot.1
+        } else {
+            0
+        };
         let max_datagrams = datagrams(self.rows_per_period());
         let datagrams_for = |rows: u32| (f64::from(rows) * TRIGGER_DATAGRAMS).min(max_datagrams);
-        let bytes = self.pace.row_bytes + (datagrams_for(before + 1) - datagrams_for(before)) * c::DATAGRAM_OVERHEAD as f64;
+        let bytes = self.pace.row_bytes
+            + (datagrams_for(before + 1) - datagrams_for(before)) * c::DATAGRAM_OVERHEAD as f64;
         self.pace.trigger_budget.slot = (slot, before + 1);
         self.pace.trigger_budget.refill(now, self.overlay.len());
         self.pace.trigger_budget.spend(bytes);
@@ -241,11 +270,18 @@ impl Engine {
     /// Returns the cluster's budget. Using the median stops one misconfigured node from setting the
     /// pace.
     fn budget(&self) -> Option<f64> {
-        *self.median_budget.get_or_init(|| self.compute_median_budget())
+        *self
+            .median_budget
+            .get_or_init(|| self.compute_median_budget())
     }
 
     fn compute_median_budget(&self) -> Option<f64> {
-        let mut budgets: Vec<u32> = self.members.iter().filter(|(_, m)| m.is_up()).map(|(_, m)| m.record().budget).collect();
+        let mut budgets: Vec<u32> = self
+            .members
+            .iter()
+            .filter(|(_, m)| m.is_up())
+            .map(|(_, m)| m.record().budget)
+            .collect();
         // Wrap 0 (unlimited) so that it sorts last.
         budgets.iter_mut().for_each(|b| *b = b.wrapping_sub(1));
         let middle = budgets.len() / 2;
@@ -273,7 +309,10 @@ impl Engine {
 
     fn decide_pace(&mut self, now: Instant) {
         let (rows, bytes) = (self.counters.rows_sent, self.counters.row_bytes_sent);
-        let (new_rows, new_bytes) = (rows - self.pace.last_counters.0, bytes - self.pace.last_counters.1);
+        let (new_rows, new_bytes) = (
+            rows - self.pace.last_counters.0,
+            bytes - self.pace.last_counters.1,
+        );
         if new_rows >= 16 {
             let mean = new_bytes as f64 / new_rows as f64;
             self.pace.row_bytes += (mean.clamp(1.0, 31.0) - self.pace.row_bytes) / 4.0;
@@ -281,9 +320,16 @@ impl Engine {
         }
 
         // Average with the neighbours' estimates so that all reach the same decision.
-        let estimates: Vec<f64> = self.links.iter().flatten().filter(|l| l.ring).filter_map(|l| l.row_bytes).collect();
+        let estimates: Vec<f64> = self
+            .links
+            .iter()
+            .flatten()
+            .filter(|l| l.ring)
+            .filter_map(|l| l.row_bytes)
+            .collect();
         if !estimates.is_empty() {
-            self.pace.row_bytes = (self.pace.row_bytes + estimates.iter().sum::<f64>()) / (1 + estimates.len()) as f64;
+            self.pace.row_bytes = (self.pace.row_bytes + estimates.iter().sum::<f64>())
+                / (1 + estimates.len()) as f64;
         }
 
         let budget = self.budget();
@@ -294,18 +340,29 @@ impl Engine {
             return;
         };
 
-        let max_step = (0..8).rev().find(|s| self.config.period * (1 << s) <= PERIODS.1).unwrap_or(0);
+        let max_step = (0..8)
+            .rev()
+            .find(|s| self.config.period * (1 << s) <= PERIODS.1)
+            .unwrap_or(0);
         let step = self.pace.step;
         self.pace.step = if !self.pace.decided {
-            (0..max_step).find(|s| self.cost_at(*s) <= budget).unwrap_or(max_step)
+            (0..max_step)
+                .find(|s| self.cost_at(*s) <= budget)
+                .unwrap_or(max_step)
         } else if self.cost_at(step) > SLOW_DOWN_RATIO * budget {
             (step + 1).min(max_step)
         } else if step > 0 && self.cost_at(step - 1) < SPEED_UP_RATIO * budget {
             step - 1
         } else {
-            if step < max_step && self.cost_at(step) > TIE_BREAK_RATIO * budget && self.has_neighbour_at(step + 1) {
+            if step < max_step
+                && self.cost_at(step) > TIE_BREAK_RATIO * budget
+                && self.has_neighbour_at(step + 1)
+            {
                 step + 1
-            } else if step > 0 && self.cost_at(step - 1) <= TIE_BREAK_RATIO * budget && self.has_neighbour_at(step - 1) {
+            } else if step > 0
+                && self.cost_at(step - 1) <= TIE_BREAK_RATIO * budget
+                && self.has_neighbour_at(step - 1)
+            {
                 step - 1
             } else {
                 step
@@ -315,11 +372,17 @@ impl Engine {
         // A lone node stays undecided, so that it adopts the pace of the cluster it joins.
         self.pace.decided = self.overlay.len() + self.zones.remote_members() > 1;
         let unused = budget - self.cost_at(self.pace.step);
-        self.pace.trigger_budget.rate = unused.clamp(TRIGGER_BUDGET_RATIO.0 * budget, TRIGGER_BUDGET_RATIO.1 * budget);
+        self.pace.trigger_budget.rate = unused.clamp(
+            TRIGGER_BUDGET_RATIO.0 * budget,
+            TRIGGER_BUDGET_RATIO.1 * budget,
+        );
     }
 
     fn has_neighbour_at(&self, step: u8) -> bool {
-        self.links.iter().flatten().any(|l| l.ring && l.step == Some(step))
+        self.links
+            .iter()
+            .flatten()
+            .any(|l| l.ring && l.step == Some(step))
     }
 
     /// Encodes the pacing step and the mean row size, in eighths of a byte, for a HASH section.
@@ -335,7 +398,10 @@ impl Engine {
 
         // A small partition that rejoins can be far over budget, so it skips the intermediate
         // steps.
-        let overspends = || self.budget().is_some_and(|b| self.cost_at(self.pace.step) > SLOW_DOWN_RATIO * b);
+        let overspends = || {
+            self.budget()
+                .is_some_and(|b| self.cost_at(self.pace.step) > SLOW_DOWN_RATIO * b)
+        };
         let follows = !self.pace.decided || step > self.pace.step && overspends();
         if follows && self.config.period * (1 << step) <= PERIODS.1 {
             self.pace.step = step;
@@ -345,9 +411,17 @@ impl Engine {
 
     /// Returns the publishing period of a link's peer.
     pub(super) fn peer_period(&self, link_id: usize) -> Duration {
-        let Some(link) = self.links.get(link_id).and_then(Option::as_ref) else { return self.period() };
-        let base = link.member.and_then(|h| self.members.get(h)).map_or(self.config.period, |m| m.record().period);
-        link.step.map_or_else(|| base.max(self.period()), |s| (base * (1 << s)).min(PERIODS.1.max(base)))
+        let Some(link) = self.links.get(link_id).and_then(Option::as_ref) else {
+            return self.period();
+        };
+        let base = link
+            .member
+            .and_then(|h| self.members.get(h))
+            .map_or(self.config.period, |m| m.record().period);
+        link.step.map_or_else(
+            || base.max(self.period()),
+            |s| (base * (1 << s)).min(PERIODS.1.max(base)),
+        )
     }
 
     /// Returns the expected interval between a member's rows.
@@ -360,7 +434,11 @@ impl Engine {
     pub(super) fn has_significant_change(&self) -> bool {
         let published = &self.members.at(LOCAL).codes;
         let moved = |i: usize| {
-            let (threshold, old, new) = (self.local.deadbands.trigger[i], published[i], self.local.measured[i]);
+            let (threshold, old, new) = (
+                self.local.deadbands.trigger[i],
+                published[i],
+                self.local.measured[i],
+            );
             let absent = peermon_model::quantity::ABSENT;
             threshold > 0 && old != absent && new != absent && old.abs_diff(new) >= threshold
         };
@@ -377,9 +455,15 @@ mod tests {
         // Nodes, bytes per row and kB/s from `cargo run --release -p peermon-sim --example gossip`.
         for (n, row, measured) in [(100, 2.7, 2.10), (500, 2.7, 4.19)] {
             let expected = cost(n, row, Duration::from_secs(1)) / 1e3;
-            assert!((expected / measured - 1.0).abs() < 0.15, "{n} nodes: estimated {expected} kB/s, measured {measured}");
+            assert!(
+                (expected / measured - 1.0).abs() < 0.15,
+                "{n} nodes: estimated {expected} kB/s, measured {measured}"
+            );
         }
         assert!(cost(1, 3.0, Duration::from_secs(1)) > 0.0);
-        assert!(cost(1000, 3.0, Duration::from_secs(2)) * 2.0 - cost(1000, 3.0, Duration::from_secs(1)) < 1e-6);
+        assert!(
+            cost(1000, 3.0, Duration::from_secs(2)) * 2.0 - cost(1000, 3.0, Duration::from_secs(1))
+                < 1e-6
+        );
     }
 }

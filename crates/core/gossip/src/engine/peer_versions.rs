@@ -72,7 +72,11 @@ impl PeerVersions {
         u16::try_from(ticks).unwrap_or_else(|_| {
             let shift = u16::try_from(ticks - i32::from(NEWEST)).unwrap_or(u16::MAX);
             for stored in &mut self.ticks {
-                *stored = if *stored == NONE { NONE } else { stored.saturating_sub(shift).max(TOO_OLD) };
+                *stored = if *stored == NONE {
+                    NONE
+                } else {
+                    stored.saturating_sub(shift).max(TOO_OLD)
+                };
             }
             self.base = Some(version.earlier(NEWEST.into()));
             NEWEST
@@ -90,7 +94,10 @@ mod tests {
         let (mut versions, now) = (PeerVersions::default(), Version(500));
         versions.set(1, now.earlier((1 << 31) - 100));
         versions.advance(2, now);
-        assert_eq!((versions.version(1), versions.version(2)), (Version::NONE, now));
+        assert_eq!(
+            (versions.version(1), versions.version(2)),
+            (Version::NONE, now)
+        );
     }
 
     proptest! {

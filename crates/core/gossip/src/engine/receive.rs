@@ -7,7 +7,9 @@ use super::records::HANDLES_MAX;
 use super::{Engine, Version, c};
 use crate::prefetch::prefetch;
 use crate::time::ClusterTime;
-use crate::wire::packet::{self, Suspicion, LinkPreamble, HandleDeltas, Kind, LINK_HEADER, section};
+use crate::wire::packet::{
+    self, HandleDeltas, Kind, LINK_HEADER, LinkPreamble, Suspicion, section,
+};
 use crate::wire::rows::RowReader;
 use crate::wire::{Malformed, Reader};
 use peermon_model::{Instant, MemberState};
@@ -50,7 +52,10 @@ impl Engine {
                 self.counters.dropped_replayed += 1;
                 return None;
             }
-            let Some(body) = link.keys(&local, key_id, cluster_key).open(counter, datagram, LINK_HEADER) else {
+            let Some(body) =
+                link.keys(&local, key_id, cluster_key)
+                    .open(counter, datagram, LINK_HEADER)
+            else {
                 self.counters.dropped_forged += 1;
                 return None;
             };
@@ -64,13 +69,19 @@ impl Engine {
             self.counters.dropped_unknown_sender += 1;
             return None;
         };
-        if member.replay_floor() > 0 && !ReplayWindow::starting_at(member.replay_floor()).is_new(counter) {
+        if member.replay_floor() > 0
+            && !ReplayWindow::starting_at(member.replay_floor()).is_new(counter)
+        {
             self.counters.dropped_replayed += 1;
             return None;
         }
 
         let peer = member.identity();
-        let Some(body) = peermon_trust::PairKeys::derive(cluster_key, &local, &peer).open(counter, datagram, LINK_HEADER) else {
+        let Some(body) = peermon_trust::PairKeys::derive(cluster_key, &local, &peer).open(
+            counter,
+            datagram,
+            LINK_HEADER,
+        ) else {
             self.counters.dropped_forged += 1;
             return None;
         };
@@ -123,7 +134,10 @@ impl Engine {
 
         self.handle_timestamps(now, link_id, &preamble);
         let was_full = self.link(link_id).unacked.len() >= self.link(link_id).window_size();
-        for sent in self.link(link_id).on_ack_received(now, preamble.ack, preamble.ack_bitmap) {
+        for sent in self
+            .link(link_id)
+            .on_ack_received(now, preamble.ack, preamble.ack_bitmap)
+        {
             self.on_packet_acked(link_id, &sent);
         }
         if newest {
@@ -138,8 +152,12 @@ impl Engine {
             self.send_on(now, link_id, Kind::Pong, &[], &[]);
         }
         if !reader.is_empty() {
-            self.link(link_id).schedule_ack(now, packet::is_ack_deferrable(reader));
-            if self.read_sections(now, link_id, preamble.time.version(), reader).is_err() {
+            self.link(link_id)
+                .schedule_ack(now, packet::is_ack_deferrable(reader));
+            if self
+                .read_sections(now, link_id, preamble.time.version(), reader)
+                .is_err()
+            {
                 self.counters.dropped_malformed += 1;
             }
         }
@@ -157,17 +175,27 @@ impl Engine {
         let local_time = self.clock.at(now);
         let echo_delay = Duration::from_micros(u64::from(preamble.echo_delay) * 16);
         let rtt = (preamble.echo_delay != u16::MAX).then(|| {
-            let units = ((local_time.0 / 16) as u16).wrapping_sub(preamble.echo).wrapping_sub(preamble.echo_delay);
+            let units = ((local_time.0 / 16) as u16)
+                .wrapping_sub(preamble.echo)
+                .wrapping_sub(preamble.echo_delay);
             Duration::from_micros(u64::from(units) * 16)
         });
         // Discard samples that span a clock step, or that wrapped because of a backward slew.
-        let rtt = rtt.filter(|rtt| *rtt < Duration::from_secs(1) && self.clock.is_continuous_since(now.before(echo_delay + *rtt)));
+        let rtt = rtt.filter(|rtt| {
+            *rtt < Duration::from_secs(1)
+                && self
+                    .clock
+                    .is_continuous_since(now.before(echo_delay + *rtt))
+        });
 
         let link = self.link(link_id);
         if let Some(rtt) = rtt {
             let rtt_micros = rtt.as_micros() as i64;
             link.update_rtt(rtt);
-            link.record_offset(rtt_micros, preamble.time.0 as i64 + rtt_micros / 2 - local_time.0 as i64);
+            link.record_offset(
+                rtt_micros,
+                preamble.time.0 as i64 + rtt_micros / 2 - local_time.0 as i64,
+            );
         }
         link.record_echo(preamble.time.0, now);
 
@@ -190,7 +218,10 @@ impl Engine {
                 // again only after hearing from them.
                 self.resumed_at = Some(now);
             }
-            self.links.iter_mut().flatten().for_each(|l| l.offsets.clear());
+            self.links
+                .iter_mut()
+                .flatten()
+                .for_each(|l| l.offsets.clear());
             self.schedule_wave(now, Duration::ZERO);
             self.republish(now);
         }
@@ -207,7 +238,10 @@ impl Engine {
         // Preserve the low 16 bits, which acknowledgements refer to.
         let skipped = skipped.next_multiple_of(1 << 16);
         self.counter_floor += skipped;
-        self.links.iter_mut().flatten().for_each(|l| l.next_counter += skipped);
+        self.links
+            .iter_mut()
+            .flatten()
+            .for_each(|l| l.next_counter += skipped);
     }
 
     /// Discards all stored versions after a clock step or pause of about six months, because serial
@@ -225,7 +259,10 @@ impl Engine {
         }
         self.repair.invalidate_oldest();
         self.zones.reset_versions();
-        self.links.iter_mut().flatten().for_each(super::Link::reset_peer_versions);
+        self.links
+            .iter_mut()
+            .flatten()
+            .for_each(super::Link::reset_peer_versions);
     }
 
     fn on_packet_acked(&mut self, link_id: usize, sent: &SentPacket) {
@@ -239,7 +276,13 @@ impl Engine {
         }
     }
 
-    fn read_sections(&mut self, now: Instant, link_id: usize, sent_at: Version, mut reader: Reader<'_>) -> Result<(), Malformed> {
+    fn read_sections(
+        &mut self,
+        now: Instant,
+        link_id: usize,
+        sent_at: Version,
+        mut reader: Reader<'_>,
+    ) -> Result<(), Malformed> {
         let mut has_new_rows = false;
         let mut rows_read = 0;
         let serial = self.link(link_id).serial;
@@ -259,7 +302,9 @@ impl Engine {
                     }
                 }
                 section::ROWS | section::ROWS_DEFERRED_ACK => {
-                    let rows = RowReader::new(body.0, sent_at).inspect(|_| rows_read += 1).take(HANDLES_MAX + 1);
+                    let rows = RowReader::new(body.0, sent_at)
+                        .inspect(|_| rows_read += 1)
+                        .take(HANDLES_MAX + 1);
                     has_new_rows |= self.receive_rows(now, link_id, rows, &exploring)?;
                     // Do not use `members_max`: the peer may know more nodes, and an acknowledged
                     // packet must be read completely.
@@ -283,7 +328,11 @@ impl Engine {
         }
 
         if has_new_rows {
-            let delay = if self.clock.is_locked() { c::BATCH_DELAY } else { c::BATCH_DELAY_UNLOCKED };
+            let delay = if self.clock.is_locked() {
+                c::BATCH_DELAY
+            } else {
+                c::BATCH_DELAY_UNLOCKED
+            };
             // Delay even full datagrams. Otherwise long, busy paths would be the fastest and would
             // win when trees are rebuilt.
             for link in self.links.iter_mut().flatten().filter(|l| l.is_dirty) {
@@ -294,12 +343,20 @@ impl Engine {
     }
 
     fn read_dict(&mut self, link_id: usize, reader: Reader<'_>) -> Result<(), Malformed> {
-        let entries = reader.list(|r| Ok((u16::try_from(r.varint()?).map_err(|_| Malformed("handle out of range"))?, r.u64()?)))?;
+        let entries = reader.list(|r| {
+            Ok((
+                u16::try_from(r.varint()?).map_err(|_| Malformed("handle out of range"))?,
+                r.u64()?,
+            ))
+        })?;
         prefetch(entries.iter().map(|n| self.link(link_id).raw_mapping(n.0)));
         self.members.prefetch_by_id(entries.iter().map(|n| n.1));
         for (peer_handle, session) in entries {
             // Match the exact session, so that rows of different sessions are never mixed.
-            let mapping = self.members.by_session(session).map_or(HandleMapping::Pending(session), HandleMapping::Member);
+            let mapping = self
+                .members
+                .by_session(session)
+                .map_or(HandleMapping::Pending(session), HandleMapping::Member);
             self.link(link_id).set_mapping(peer_handle, mapping);
         }
         Ok(())
@@ -307,7 +364,12 @@ impl Engine {
 
     /// Resends the dictionary entry, record and full row for each handle that the peer could not
     /// resolve.
-    fn read_unknown(&mut self, now: Instant, link_id: usize, mut reader: Reader<'_>) -> Result<(), Malformed> {
+    fn read_unknown(
+        &mut self,
+        now: Instant,
+        link_id: usize,
+        mut reader: Reader<'_>,
+    ) -> Result<(), Malformed> {
         let mut handles = HandleDeltas::default();
         while !reader.is_empty() {
             let handle = handles.read(&mut reader)?;
@@ -332,13 +394,33 @@ impl Engine {
         self.try_link(link_id).is_none_or(|x| x.serial != serial)
     }
 
-    fn read_suspicions(&mut self, now: Instant, link_id: usize, mut reader: Reader<'_>) -> Result<(), Malformed> {
+    fn read_suspicions(
+        &mut self,
+        now: Instant,
+        link_id: usize,
+        mut reader: Reader<'_>,
+    ) -> Result<(), Malformed> {
         let base = Version(reader.u32()?);
         let suspicions = reader.list(|r| Suspicion::read(r, base))?;
-        self.members.prefetch_by_id(suspicions.iter().map(|t| t.0.nid));
-        let lookup = |nid: u64, short| if short { self.members.by_prefix((nid >> 32) as u32) } else { self.members.handle(nid) };
-        let suspicions: Vec<_> = suspicions.into_iter().filter_map(|(suspicion, short)| Some((lookup(suspicion.nid, short)?, suspicion))).collect();
-        for link in self.links.iter().flatten().filter(|link| !link.suspicions.is_empty()) {
+        self.members
+            .prefetch_by_id(suspicions.iter().map(|t| t.0.nid));
+        let lookup = |nid: u64, short| {
+            if short {
+                self.members.by_prefix((nid >> 32) as u32)
+            } else {
+                self.members.handle(nid)
+            }
+        };
+        let suspicions: Vec<_> = suspicions
+            .into_iter()
+            .filter_map(|(suspicion, short)| Some((lookup(suspicion.nid, short)?, suspicion)))
+            .collect();
+        for link in self
+            .links
+            .iter()
+            .flatten()
+            .filter(|link| !link.suspicions.is_empty())
+        {
             prefetch(suspicions.iter().map(|t| link.suspicions.get(t.0)));
         }
 
@@ -351,7 +433,11 @@ impl Engine {
         }
 
         // One row refutes all suspicions against the local node.
-        let mut against_local = suspicions.iter().filter(|t| t.0 == LOCAL).map(|t| t.1.at).peekable();
+        let mut against_local = suspicions
+            .iter()
+            .filter(|t| t.0 == LOCAL)
+            .map(|t| t.1.at)
+            .peekable();
         if against_local.peek().is_some() {
             self.refute(now, Version::newest(against_local));
         }

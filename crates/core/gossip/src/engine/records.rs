@@ -39,19 +39,35 @@ impl Engine {
     ///
     /// The simulator uses this to start clusters that are too large to join node by node. Links
     /// open shortly afterwards.
-    pub fn preload(&mut self, now: Instant, time: crate::time::ClusterTime, records: &[Arc<SignedRecord>]) {
+    pub fn preload(
+        &mut self,
+        now: Instant,
+        time: crate::time::ClusterTime,
+        records: &[Arc<SignedRecord>],
+    ) {
         self.step_clock(now, time);
         self.initial_sync = super::join::InitialSync::preloaded(now);
         let local_id = self.identity.id;
         self.members.reserve(records.len());
         for signed in records.iter().filter(|p| p.record.id != local_id) {
-            self.apply_record(now, ReceivedRecord { signed: Arc::clone(signed), verified: true }, None, None);
+            self.apply_record(
+                now,
+                ReceivedRecord {
+                    signed: Arc::clone(signed),
+                    verified: true,
+                },
+                None,
+                None,
+            );
         }
     }
 
     /// Announces that this node is leaving the cluster, and stops publishing rows.
     pub fn leave(&mut self, now: Instant) {
-        let record = Record { left: true, ..self.record().clone() };
+        let record = Record {
+            left: true,
+            ..self.record().clone()
+        };
         self.leaving = true;
         if !self.config.listen_only {
             self.reissue_record(now, record);
@@ -93,19 +109,30 @@ impl Engine {
     pub(super) fn flood_record(&mut self, now: Instant, handle: Handle, from: Option<usize>) {
         let neighbours = self.overlay.flood_neighbours();
         for i in self.link_indices() {
-            let visible = self.links[i].as_ref().is_some_and(|l| self.is_visible_to(l, handle));
+            let visible = self.links[i]
+                .as_ref()
+                .is_some_and(|l| self.is_visible_to(l, handle));
             let delay = self.jittered(c::RECORD_DELAY);
             let link = self.link(i);
             // Non-ring peers get other nodes' records from their own neighbours.
-            let floods = link.is_inter_zone() || link.member.is_some_and(|m| neighbours.contains(&m));
-            if Some(i) != from && visible && (link.carries_rows() && floods || link.listener || handle == LOCAL) {
+            let floods =
+                link.is_inter_zone() || link.member.is_some_and(|m| neighbours.contains(&m));
+            if Some(i) != from
+                && visible
+                && (link.carries_rows() && floods || link.listener || handle == LOCAL)
+            {
                 link.queue_record(handle);
                 link.flush_by(now + delay);
             }
         }
     }
 
-    pub(super) fn read_record(&mut self, now: Instant, link_id: usize, mut reader: Reader<'_>) -> Result<(), Malformed> {
+    pub(super) fn read_record(
+        &mut self,
+        now: Instant,
+        link_id: usize,
+        mut reader: Reader<'_>,
+    ) -> Result<(), Malformed> {
         let downtime = reader.varint()?.checked_sub(1).map(Duration::from_secs);
         let bytes = reader.0;
         if let Some((id, rank)) = record::peek(bytes)
@@ -130,7 +157,9 @@ impl Engine {
             return Ok(());
         }
 
-        let Some(handle) = self.apply_record(now, received, downtime, Some(link_id)) else { return Ok(()) };
+        let Some(handle) = self.apply_record(now, received, downtime, Some(link_id)) else {
+            return Ok(());
+        };
         let session = self.members.at(handle).session_id();
         if let Some(link) = self.try_link(link_id) {
             link.resolve(session, handle);
@@ -142,14 +171,21 @@ impl Engine {
     /// Decodes a record. The expensive signature check is deferred to [`Self::verify_record`].
     pub(super) fn decode_record(&mut self, bytes: &[u8]) -> Result<ReceivedRecord, Malformed> {
         if let Some(signed) = self.shared.as_ref().and_then(|s| s.find(bytes)) {
-            return Ok(ReceivedRecord { signed, verified: true });
+            return Ok(ReceivedRecord {
+                signed,
+                verified: true,
+            });
         }
-        Ok(ReceivedRecord { signed: SignedRecord::new(record::decode(bytes, &mut self.fact_cache)?, bytes.into()), verified: false })
+        Ok(ReceivedRecord {
+            signed: SignedRecord::new(record::decode(bytes, &mut self.fact_cache)?, bytes.into()),
+            verified: false,
+        })
     }
 
     pub(super) fn verify_record(&self, received: &ReceivedRecord) -> bool {
         received.verified || {
-            let valid = record::has_valid_signature(&received.signed.record, &received.signed.bytes);
+            let valid =
+                record::has_valid_signature(&received.signed.record, &received.signed.bytes);
             if let Some(shared) = self.shared.as_ref().filter(|_| valid) {
                 shared.insert(&received.signed);
             }
@@ -194,12 +230,26 @@ impl Engine {
             return None;
         }
 
-        let allowed = record.addresses.is_empty() || record.addresses.iter().any(|a| self.config.allow.allows(a.ip()));
-        let full = known.is_none() && self.members.len() >= self.config.members_max.min(HANDLES_MAX);
+        let allowed = record.addresses.is_empty()
+            || record
+                .addresses
+                .iter()
+                .any(|a| self.config.allow.allows(a.ip()));
+        let full =
+            known.is_none() && self.members.len() >= self.config.members_max.min(HANDLES_MAX);
         // In a full table, a live member evicts the one that has been gone longest.
-        let longest_gone =
-            || self.members.iter().filter(|(_, m)| !m.is_up()).max_by_key(|(_, m)| m.time_in_state(now)).map(|(h, _)| h);
-        let victim = if full && downtime.is_none() && !record.left { longest_gone() } else { None };
+        let longest_gone = || {
+            self.members
+                .iter()
+                .filter(|(_, m)| !m.is_up())
+                .max_by_key(|(_, m)| m.time_in_state(now))
+                .map(|(h, _)| h)
+        };
+        let victim = if full && downtime.is_none() && !record.left {
+            longest_gone()
+        } else {
+            None
+        };
         if record.listen_only || !allowed || (full && victim.is_none()) {
             self.counters.dropped_refused += 1;
             self.mark_rejected(nid, now);
@@ -227,7 +277,12 @@ impl Engine {
         self.flood_record(now, handle, from);
         let member = self.members.at(handle);
         let record = member.record();
-        self.events.push_back(Event::Record { id: record.id, name: record.name.clone(), incarnation: record.incarnation, sequence: record.sequence });
+        self.events.push_back(Event::Record {
+            id: record.id,
+            name: record.name.clone(),
+            incarnation: record.incarnation,
+            sequence: record.sequence,
+        });
         Some(handle)
     }
 
@@ -240,17 +295,29 @@ impl Engine {
     }
 
     pub(super) fn is_rejected(&self, nid: u64, now: Instant) -> bool {
-        self.rejected.get(&nid).is_some_and(|at| now - *at < c::REJECTED_TTL)
+        self.rejected
+            .get(&nid)
+            .is_some_and(|at| now - *at < c::REJECTED_TTL)
     }
 
     pub(super) fn is_session_rejected(&self, session: u64, now: Instant) -> bool {
         let low = u64::from(u32::MAX);
-        self.rejected.range(session & !low..=session | low).any(|(_, at)| now - *at < c::REJECTED_TTL)
+        self.rejected
+            .range(session & !low..=session | low)
+            .any(|(_, at)| now - *at < c::REJECTED_TTL)
     }
 
-    fn add_member(&mut self, now: Instant, zone: ZoneIndex, signed: Arc<SignedRecord>, downtime: Option<Duration>) -> Handle {
+    fn add_member(
+        &mut self,
+        now: Instant,
+        zone: ZoneIndex,
+        signed: Arc<SignedRecord>,
+        downtime: Option<Duration>,
+    ) -> Handle {
         let left = signed.record.left;
-        let handle = self.members.insert(Member::new(signed, zone, MemberState::Down, now));
+        let handle = self
+            .members
+            .insert(Member::new(signed, zone, MemberState::Down, now));
         let identity = self.members.at(handle).identity();
         if let Some(link_id) = self.link_to_session(&identity) {
             self.link(link_id).bind(handle, zone);
@@ -259,7 +326,11 @@ impl Engine {
         if left || downtime.is_some() {
             let member = self.members.at_mut(handle);
             member.set_prior_downtime(downtime.unwrap_or_default());
-            member.state = if left { MemberState::Left } else { MemberState::Down };
+            member.state = if left {
+                MemberState::Left
+            } else {
+                MemberState::Down
+            };
             member.schedule_reconnect(now + c::RECONNECT_INTERVAL.0);
             self.emit_member_event(handle);
         } else {
@@ -268,7 +339,14 @@ impl Engine {
         handle
     }
 
-    fn update_member(&mut self, now: Instant, handle: Handle, zone: ZoneIndex, signed: Arc<SignedRecord>, downtime: Option<Duration>) -> Handle {
+    fn update_member(
+        &mut self,
+        now: Instant,
+        handle: Handle,
+        zone: ZoneIndex,
+        signed: Arc<SignedRecord>,
+        downtime: Option<Duration>,
+    ) -> Handle {
         let member = self.members.at(handle);
         let new_session = signed.record.salt != member.record().salt;
         let left = signed.record.left;
@@ -296,7 +374,10 @@ impl Engine {
             self.cancel_session_claims(self.members.at(handle).tag());
             self.members.at_mut(handle).reset_session();
             self.repair.invalidate_oldest();
-            self.links.iter_mut().flatten().for_each(|link| link.reset_member(handle));
+            self.links
+                .iter_mut()
+                .flatten()
+                .for_each(|link| link.reset_member(handle));
         }
 
         self.members.replace_record(handle, signed);
@@ -315,7 +396,9 @@ impl Engine {
         } else if new_session && downtime.is_some() {
             // The session started and ended without this node seeing it.
             self.leave_rings(now, handle, MemberState::Down);
-            self.members.at_mut(handle).schedule_reconnect(now + c::RECONNECT_INTERVAL.0);
+            self.members
+                .at_mut(handle)
+                .schedule_reconnect(now + c::RECONNECT_INTERVAL.0);
         } else if !self.members.at(handle).is_up() && (new_session || zone_changed) {
             self.mark_alive(now, handle);
         } else if new_session {
@@ -339,12 +422,17 @@ impl Engine {
     pub(super) fn handle_own_record(&mut self, now: Instant, received: &ReceivedRecord) {
         let local = self.record().clone();
         let record = &received.signed.record;
-        if record.salt == self.identity.salt || record.rank() < local.rank() || !self.verify_record(received) {
+        if record.salt == self.identity.salt
+            || record.rank() < local.rank()
+            || !self.verify_record(received)
+        {
             return;
         }
 
         let conflicting = record;
-        if self.local.conflicts > 0 && now - self.local.last_conflict < std::time::Duration::from_secs(1) {
+        if self.local.conflicts > 0
+            && now - self.local.last_conflict < std::time::Duration::from_secs(1)
+        {
             // Limit the rate at which two clones can supersede each other.
             return;
         }
@@ -352,12 +440,19 @@ impl Engine {
         self.local.conflicts += 1;
         self.local.last_conflict = now;
         // The clone with the lower salt changes its key.
-        if self.local.conflicts >= c::DUPLICATE_ID_CONFLICTS && self.identity.salt < conflicting.salt {
-            self.events.push_back(Event::DuplicateId { addresses: conflicting.addresses.clone() });
+        if self.local.conflicts >= c::DUPLICATE_ID_CONFLICTS
+            && self.identity.salt < conflicting.salt
+        {
+            self.events.push_back(Event::DuplicateId {
+                addresses: conflicting.addresses.clone(),
+            });
         }
 
         let incarnation = peermon_model::Incarnation(conflicting.incarnation.0.saturating_add(1));
-        let record = Record { incarnation, ..local };
+        let record = Record {
+            incarnation,
+            ..local
+        };
         self.events.push_back(Event::Incarnation(incarnation));
         self.reissue_record(now, record);
     }
@@ -373,7 +468,9 @@ impl Engine {
         }
 
         let version = self.members.at(handle).version;
-        if version != Version::NONE && (self.removed_version == Version::NONE || version.newer_than(self.removed_version)) {
+        if version != Version::NONE
+            && (self.removed_version == Version::NONE || version.newer_than(self.removed_version))
+        {
             self.removed_version = version;
         }
         self.members.remove(handle);

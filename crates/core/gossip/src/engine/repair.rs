@@ -40,8 +40,13 @@ pub(super) struct TreeRepair {
 impl TreeRepair {
     /// Updates the backoff from the previous wave and resets the request state.
     pub(super) fn begin_wave(&mut self, members: usize) {
-        let mostly_spurious = self.requested >= c::REPAIR_SAMPLES_MIN.max(members / 32) && self.spurious * 2 > self.requested;
-        (self.spurious_waves, self.normal_waves) = if mostly_spurious { (self.spurious_waves + 1, 0) } else { (0, self.normal_waves + 1) };
+        let mostly_spurious = self.requested >= c::REPAIR_SAMPLES_MIN.max(members / 32)
+            && self.spurious * 2 > self.requested;
+        (self.spurious_waves, self.normal_waves) = if mostly_spurious {
+            (self.spurious_waves + 1, 0)
+        } else {
+            (0, self.normal_waves + 1)
+        };
         if self.spurious_waves >= c::REPAIR_BACKOFF_WAVES {
             self.backoff = (self.backoff + 1).min(CHECK_STAGES.len() as u8 - 1);
             self.spurious_waves = 0;
@@ -71,12 +76,17 @@ impl TreeRepair {
 
     /// Returns the links used for an outstanding request.
     fn requested_links(&mut self, origin: Handle) -> Option<&mut [u8; REQUESTS_MAX]> {
-        self.outstanding.get(origin).then(|| &mut self.requests[usize::from(origin)])
+        self.outstanding
+            .get(origin)
+            .then(|| &mut self.requests[usize::from(origin)])
     }
 
     /// Records that an origin's row was requested on a link.
     pub(super) fn on_graft_sent(&mut self, origin: Handle, link_id: usize) {
-        if let Some(free) = self.requested_links(origin).and_then(|links| links.iter_mut().find(|x| **x == NO_LINK)) {
+        if let Some(free) = self
+            .requested_links(origin)
+            .and_then(|links| links.iter_mut().find(|x| **x == NO_LINK))
+        {
             *free = link_id as u8;
         }
     }
@@ -84,12 +94,16 @@ impl TreeRepair {
     /// Returns whether the row was already requested twice on this link. The peer may itself be
     /// waiting to receive it from this node.
     pub(super) fn is_exhausted(&mut self, origin: Handle, link_id: usize) -> bool {
-        self.requested_links(origin).is_some_and(|links| links.iter().filter(|x| usize::from(**x) == link_id).count() > 1)
+        self.requested_links(origin)
+            .is_some_and(|links| links.iter().filter(|x| usize::from(**x) == link_id).count() > 1)
     }
 
     /// Records the arrival of an origin's newest row, including duplicates.
     pub(super) fn on_row_received(&mut self, origin: Handle, link_id: usize) {
-        if self.requested_links(origin).is_some_and(|links| !links.contains(&(link_id as u8))) {
+        if self
+            .requested_links(origin)
+            .is_some_and(|links| !links.contains(&(link_id as u8)))
+        {
             self.outstanding.clear(origin);
             self.spurious += 1;
         }
@@ -101,8 +115,13 @@ impl Engine {
     /// node that cannot reach its ring neighbours.
     fn graft_from_origin(&mut self, now: Instant, origin: Handle) {
         let (version, cutoff) = (self.members.at(origin).version, now.before(self.period()));
-        let is_direct_link =
-            |l: &super::Link| l.member == Some(origin) && !l.is_inter_zone() && !l.carries_rows() && l.ever_heard && l.last_heard > cutoff;
+        let is_direct_link = |l: &super::Link| {
+            l.member == Some(origin)
+                && !l.is_inter_zone()
+                && !l.carries_rows()
+                && l.ever_heard
+                && l.last_heard > cutoff
+        };
         if let Some(link) = self.links.iter_mut().flatten().find(|l| is_direct_link(l)) {
             link.graft(origin, version);
             link.flush_by(now + c::URGENT_DELAY);
@@ -112,8 +131,14 @@ impl Engine {
     /// Returns the oldest row version among live peers, capped at `now`, or `None` if a peer has no
     /// row.
     fn oldest_row(&self, now: Version) -> Option<Version> {
-        let mut rows = self.members.iter().filter(|(h, m)| *h != LOCAL && m.is_up()).map(|(_, m)| m.version);
-        let max_lag = rows.try_fold(0, |max, v| (v != Version::NONE).then(|| now.ticks_since(v).max(max)))?;
+        let mut rows = self
+            .members
+            .iter()
+            .filter(|(h, m)| *h != LOCAL && m.is_up())
+            .map(|(_, m)| m.version);
+        let max_lag = rows.try_fold(0, |max, v| {
+            (v != Version::NONE).then(|| now.ticks_since(v).max(max))
+        })?;
         Some(now.earlier(max_lag.unsigned_abs()))
     }
 
@@ -121,8 +146,11 @@ impl Engine {
     pub(super) fn request_missing_rows(&mut self, now: Instant, wave_start: Instant, stage: usize) {
         let first_stage = usize::from(self.repair.backoff);
         let (period, clock) = (self.period(), self.clock.at(now));
-        let max_age =
-            if self.clock.is_locked() { (now - wave_start) + period * 2 / 5 } else { period * 5 / 4 + 3 * c::BATCH_DELAY_UNLOCKED + c::TIMER_TOLERANCE };
+        let max_age = if self.clock.is_locked() {
+            (now - wave_start) + period * 2 / 5
+        } else {
+            period * 5 / 4 + 3 * c::BATCH_DELAY_UNLOCKED + c::TIMER_TOLERANCE
+        };
 
         let is_timely = |oldest: Version| ticks(oldest.age(clock)) <= ticks(max_age);
         if !self.repair.oldest.is_some_and(is_timely) {
@@ -142,7 +170,8 @@ impl Engine {
             m.is_up()
                 && (m.version == Version::NONE || older_than(max_age))
                 && !(m.zone != LOCAL_ZONE && self.zones.is_stale(m.zone))
-                && (m.version == Version::NONE || older_than(max_age + self.member_period(m).saturating_sub(period)))
+                && (m.version == Version::NONE
+                    || older_than(max_age + self.member_period(m).saturating_sub(period)))
         };
 
         // Requests for members that are no longer exported cannot succeed, so send only one per
@@ -150,17 +179,30 @@ impl Engine {
         let partial = self.is_partial();
         let is_unexported = |m: &Member| {
             let timeout = c::UNEXPORTED_PERIODS * self.member_period(m) + max_age;
-            partial && m.zone != LOCAL_ZONE && m.version != Version::NONE && ticks(m.version.age(clock)) > ticks(timeout)
+            partial
+                && m.zone != LOCAL_ZONE
+                && m.version != Version::NONE
+                && ticks(m.version.age(clock)) > ticks(timeout)
         };
-        let max_requests = if first_stage == CHECK_STAGES.len() - 1 { 1 } else { 2 };
+        let max_requests = if first_stage == CHECK_STAGES.len() - 1 {
+            1
+        } else {
+            2
+        };
         let request_count = |m: &Member| match m.version {
             Version::NONE => 2,
             _ if is_unexported(m) => usize::from(stage == first_stage),
             _ => max_requests,
         };
 
-        let missing = self.members.iter().filter(|(h, m)| *h != LOCAL && is_overdue(m));
-        let missing: Vec<(Handle, usize)> = missing.map(|(h, m)| (h, request_count(m))).filter(|(_, request_count)| *request_count > 0).collect();
+        let missing = self
+            .members
+            .iter()
+            .filter(|(h, m)| *h != LOCAL && is_overdue(m));
+        let missing: Vec<(Handle, usize)> = missing
+            .map(|(h, m)| (h, request_count(m)))
+            .filter(|(_, request_count)| *request_count > 0)
+            .collect();
         let links = [self.graft_candidates(false), self.graft_candidates(true)];
         for (origin, request_count) in missing {
             let member = self.members.at(origin);

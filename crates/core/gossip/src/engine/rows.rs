@@ -42,7 +42,10 @@ impl Engine {
         rows: impl Iterator<Item = Result<Row, Malformed>>,
         exploring: &[u16],
     ) -> Result<bool, Malformed> {
-        let (mut forwards, mut batch) = (std::mem::take(&mut self.forwards), std::mem::take(&mut self.row_batch));
+        let (mut forwards, mut batch) = (
+            std::mem::take(&mut self.forwards),
+            std::mem::take(&mut self.row_batch),
+        );
         forwards.clear();
 
         let mut rows = rows.fuse();
@@ -68,7 +71,14 @@ impl Engine {
                     let member = self.members.at(origin);
                     let exported = self.zones.is_exported(member.zone, origin);
                     let passes_thinning = exported && self.passes_thinning(member, origin, version);
-                    forwards.push(PendingForward { origin, version, zone: member.zone, exported, passes_thinning, explores: exploring.contains(&row.handle) });
+                    forwards.push(PendingForward {
+                        origin,
+                        version,
+                        zone: member.zone,
+                        exported,
+                        passes_thinning,
+                        explores: exploring.contains(&row.handle),
+                    });
                 }
             }
         }
@@ -85,28 +95,54 @@ impl Engine {
     /// let a few engines represent a large cluster.
     pub fn inject_row(&mut self, now: Instant, source: &Engine, forward: bool) {
         let source_member = source.members.at(LOCAL);
-        let Some(origin) = self.members.handle(source_member.nid()) else { return };
+        let Some(origin) = self.members.handle(source_member.nid()) else {
+            return;
+        };
         self.mark_alive(now, origin);
         let member = self.members.at_mut(origin);
-        (member.version, member.codes, member.changes, member.last_heard) = (source_member.version, source_member.codes, source_member.changes, now);
+        (
+            member.version,
+            member.codes,
+            member.changes,
+            member.last_heard,
+        ) = (
+            source_member.version,
+            source_member.codes,
+            source_member.changes,
+            now,
+        );
 
         let parent = usize::from(member.parent);
         if let Some(link) = self.try_link(parent) {
             link.prunes.push(origin);
         }
         self.set_parent(origin, NO_LINK);
-        for link in self.links.iter_mut().flatten().filter(|l| forward && l.ever_heard) {
+        for link in self
+            .links
+            .iter_mut()
+            .flatten()
+            .filter(|l| forward && l.ever_heard)
+        {
             link.queue_row(origin);
             link.flush_by(now);
         }
     }
 
     /// Prefetches the link and member state for the given handles of a peer.
-    fn prefetch_peer_handles(&self, link_id: usize, peer_handles: impl Iterator<Item = u16> + Clone) {
-        let Some(link) = &self.links[link_id] else { return };
+    fn prefetch_peer_handles(
+        &self,
+        link_id: usize,
+        peer_handles: impl Iterator<Item = u16> + Clone,
+    ) {
+        let Some(link) = &self.links[link_id] else {
+            return;
+        };
         let local_handles = peer_handles.map(|h| link.raw_mapping(h));
         prefetch(local_handles.clone());
-        prefetch(local_handles.clone().map(|origin| link.peer_versions.raw(origin) ^ u16::from(link.is_row_queued(origin) ^ link.explore.get(origin))));
+        prefetch(local_handles.clone().map(|origin| {
+            link.peer_versions.raw(origin)
+                ^ u16::from(link.is_row_queued(origin) ^ link.explore.get(origin))
+        }));
         self.members.prefetch(local_handles);
     }
 
@@ -129,14 +165,29 @@ impl Engine {
                 count += usize::from(link.eager.get(row.origin) | (row.explores & floods));
             }
             let selected = &selected[..count];
-            prefetch(selected.iter().map(|n| link.peer_versions.raw(forwards[*n].origin) ^ u16::from(link.is_row_queued(forwards[*n].origin))));
+            prefetch(selected.iter().map(|n| {
+                link.peer_versions.raw(forwards[*n].origin)
+                    ^ u16::from(link.is_row_queued(forwards[*n].origin))
+            }));
 
-            for &PendingForward { origin, version, zone, exported, passes_thinning, explores } in selected.iter().map(|n| &forwards[*n]) {
+            for &PendingForward {
+                origin,
+                version,
+                zone,
+                exported,
+                passes_thinning,
+                explores,
+            } in selected.iter().map(|n| &forwards[*n])
+            {
                 let known = link.peer_versions.version(origin);
                 // Another zone gets only exported rows that pass thinning, and its own only when
                 // bootstrapping.
                 let allowed = !link.is_inter_zone()
-                    || if zone == link.zone { link.is_bootstrap() } else { exported && (passes_thinning || !link.peer_versions.has_any(origin)) };
+                    || if zone == link.zone {
+                        link.is_bootstrap()
+                    } else {
+                        exported && (passes_thinning || !link.peer_versions.has_any(origin))
+                    };
                 // Never send a row back to its origin.
                 if allowed && link.member != Some(origin) && version.newer_than(known) {
                     if explores && floods {
@@ -151,11 +202,20 @@ impl Engine {
     }
 
     /// Applies a received row. Returns its origin and version if it should be forwarded.
-    fn receive_row(&mut self, now: Instant, link_id: usize, row: &Row) -> Option<(Handle, Version)> {
+    fn receive_row(
+        &mut self,
+        now: Instant,
+        link_id: usize,
+        row: &Row,
+    ) -> Option<(Handle, Version)> {
         self.counters.rows_received += 1;
         let origin = match self.link(link_id).mapping(row.handle) {
             HandleMapping::Member(LOCAL) => return None,
-            HandleMapping::Member(origin) if !self.link(link_id).lacks_base(row.handle, row.full) => origin,
+            HandleMapping::Member(origin)
+                if !self.link(link_id).lacks_base(row.handle, row.full) =>
+            {
+                origin
+            }
             HandleMapping::Pending(session) if self.is_session_rejected(session, now) => {
                 self.link(link_id).record_dropped_row(row.handle);
                 return None;
@@ -187,7 +247,10 @@ impl Engine {
             self.link(link_id).flush_by(now + c::URGENT_DELAY);
             return None;
         }
-        if member.version == Version::NONE && self.removed_version != Version::NONE && !version.newer_than(self.removed_version) {
+        if member.version == Version::NONE
+            && self.removed_version != Version::NONE
+            && !version.newer_than(self.removed_version)
+        {
             // If this member was removed earlier, peers may still use a newer row as their delta
             // base.
             self.counters.dropped_outdated += 1;
@@ -195,12 +258,19 @@ impl Engine {
             return None;
         }
 
-        if member.state == MemberState::Down && version.newer_than(member.cold().down_at) && version.age(clock) < 3 * self.member_period(member) {
+        if member.state == MemberState::Down
+            && version.newer_than(member.cold().down_at)
+            && version.age(clock) < 3 * self.member_period(member)
+        {
             self.mark_alive(now, origin);
         }
         // Backdate liveness by the row's age, with a cap so that a consistently slow member stays
         // alive.
-        let mut delay = if self.clock.is_locked() { version.age(clock) } else { Duration::ZERO };
+        let mut delay = if self.clock.is_locked() {
+            version.age(clock)
+        } else {
+            Duration::ZERO
+        };
         if delay > c::LATE_ROW_PERIODS * self.period() {
             delay = delay.min(c::LATE_ROW_PERIODS * self.member_period(self.members.at(origin)));
         }
@@ -245,7 +315,10 @@ impl Engine {
 
     /// Handles a row that is not new by pruning one of the two links that delivered it.
     fn handle_duplicate_row(&mut self, link_id: usize, origin: Handle, version: Version) {
-        let (parent, is_current) = (self.members.at(origin).parent, version == self.members.at(origin).version);
+        let (parent, is_current) = (
+            self.members.at(origin).parent,
+            version == self.members.at(origin).version,
+        );
         let from_origin = self.link(link_id).member == Some(origin);
         self.link(link_id).peer_versions.advance(origin, version);
         if is_current {
@@ -261,7 +334,13 @@ impl Engine {
 
         // This link takes over from a retiring parent.
         let is_retiring = |x: &super::Link| x.retiring_since != Instant::NEVER;
-        if is_current && self.links.get(parent as usize).and_then(Option::as_ref).is_some_and(is_retiring) {
+        if is_current
+            && self
+                .links
+                .get(parent as usize)
+                .and_then(Option::as_ref)
+                .is_some_and(is_retiring)
+        {
             self.set_parent(origin, link_id as u8);
             self.link(link_id).cancel_row(origin);
             self.link(parent as usize).prunes.push(origin);
@@ -301,20 +380,31 @@ impl Engine {
     }
 
     fn should_switch_parent(&self, link_id: usize, origin: Handle, parent: u8) -> bool {
-        let Some(Some(old)) = self.links.get(parent as usize) else { return false };
-        let Some(Some(new)) = self.links.get(link_id) else { return false };
+        let Some(Some(old)) = self.links.get(parent as usize) else {
+            return false;
+        };
+        let Some(Some(new)) = self.links.get(link_id) else {
+            return false;
+        };
         let queued_elsewhere = || {
             let other = |i: usize| i != link_id && i != parent as usize;
-            self.links.iter().enumerate().any(|(i, x)| other(i) && x.as_ref().is_some_and(|x| x.is_row_queued(origin)))
+            self.links
+                .iter()
+                .enumerate()
+                .any(|(i, x)| other(i) && x.as_ref().is_some_and(|x| x.is_row_queued(origin)))
         };
-        old.member != Some(origin) && self.origins_per_link[link_id] + 1 < self.origins_per_link[parent as usize] && new.is_row_queued(origin) && queued_elsewhere()
+        old.member != Some(origin)
+            && self.origins_per_link[link_id] + 1 < self.origins_per_link[parent as usize]
+            && new.is_row_queued(origin)
+            && queued_elsewhere()
     }
 
     pub(super) fn set_parent(&mut self, origin: Handle, link_id: u8) {
         let old = std::mem::replace(&mut self.members.at_mut(origin).parent, link_id);
         if old != link_id {
             if old != NO_LINK {
-                self.origins_per_link[old as usize] = self.origins_per_link[old as usize].saturating_sub(1);
+                self.origins_per_link[old as usize] =
+                    self.origins_per_link[old as usize].saturating_sub(1);
             }
             if link_id != NO_LINK {
                 self.origins_per_link[link_id as usize] += 1;
@@ -322,55 +412,89 @@ impl Engine {
         }
     }
 
-    pub(super) fn read_prunes(&mut self, now: Instant, link_id: usize, mut reader: Reader<'_>) -> Result<(), Malformed> {
+    pub(super) fn read_prunes(
+        &mut self,
+        now: Instant,
+        link_id: usize,
+        mut reader: Reader<'_>,
+    ) -> Result<(), Malformed> {
         let mut handles = HandleDeltas::default();
         while !reader.is_empty() {
             let peer_handle = handles.read(&mut reader)?;
             let link = self.link(link_id);
             match link.mapping(peer_handle) {
-                HandleMapping::Member(origin) if origin != LOCAL || !(link.ring || link.peer_ring) => {
+                HandleMapping::Member(origin)
+                    if origin != LOCAL || !(link.ring || link.peer_ring) =>
+                {
                     link.eager.clear(origin);
                     link.cancel_row(origin);
                 }
                 HandleMapping::Member(_) => {}
                 // Without a report, the peer would repeat the prune indefinitely.
-                HandleMapping::Unknown | HandleMapping::Pending(..) => link.report_unknown(peer_handle, now),
+                HandleMapping::Unknown | HandleMapping::Pending(..) => {
+                    link.report_unknown(peer_handle, now)
+                }
             }
         }
         Ok(())
     }
 
-    pub(super) fn read_grafts(&mut self, now: Instant, link_id: usize, mut reader: Reader<'_>) -> Result<(), Malformed> {
+    pub(super) fn read_grafts(
+        &mut self,
+        now: Instant,
+        link_id: usize,
+        mut reader: Reader<'_>,
+    ) -> Result<(), Malformed> {
         let base = Version(reader.u32()?);
         let mut handles = HandleDeltas::default();
-        let grafts = reader.list(|r| Ok((handles.read(r)?, packet::read_relative_version(r, base)?)))?;
+        let grafts =
+            reader.list(|r| Ok((handles.read(r)?, packet::read_relative_version(r, base)?)))?;
         self.prefetch_peer_handles(link_id, grafts.iter().map(|g| g.0));
 
         let latest = self.now_version(now).later(2 * c::FUTURE_TICKS as u32);
         let mut grafted = BitSet::default();
         for (peer_handle, peer_version) in grafts {
             // A future version would rebase the version vector and invalidate all other entries.
-            let peer_version = if peer_version.newer_than(latest) { Version::NONE } else { peer_version };
+            let peer_version = if peer_version.newer_than(latest) {
+                Version::NONE
+            } else {
+                peer_version
+            };
             let HandleMapping::Member(origin) = self.link(link_id).mapping(peer_handle) else {
                 self.link(link_id).report_unknown(peer_handle, now);
                 continue;
             };
 
-            let (version, up) = (self.members.at(origin).version, self.members.at(origin).is_up());
-            let Some(link) = self.links[link_id].as_ref().filter(|link| self.is_visible_to(link, origin)) else { continue };
+            let (version, up) = (
+                self.members.at(origin).version,
+                self.members.at(origin).is_up(),
+            );
+            let Some(link) = self.links[link_id]
+                .as_ref()
+                .filter(|link| self.is_visible_to(link, origin))
+            else {
+                continue;
+            };
             let due = self.is_due(link, origin, peer_version, version);
             let link = self.link(link_id);
             link.eager.set(origin);
             // The version in a graft overrides both the stored version and rows in flight.
             grafted.set(origin);
             link.peer_versions.set(origin, peer_version);
-            if up && due && version != Version::NONE && (peer_version == Version::NONE || version.newer_than(peer_version)) {
+            if up
+                && due
+                && version != Version::NONE
+                && (peer_version == Version::NONE || version.newer_than(peer_version))
+            {
                 link.queue_row(origin);
                 link.flush_by(now + c::URGENT_DELAY);
             }
         }
 
-        self.link(link_id).unacked.iter_mut().for_each(|s| s.rows.retain(|r| !grafted.get(r.0)));
+        self.link(link_id)
+            .unacked
+            .iter_mut()
+            .for_each(|s| s.rows.retain(|r| !grafted.get(r.0)));
         Ok(())
     }
 
@@ -384,11 +508,24 @@ impl Engine {
     pub(super) fn graft_candidates(&self, local_zone: bool) -> Vec<usize> {
         let usable = |fallback: bool| -> Vec<usize> {
             let zone_matches = |x: &super::Link| !(local_zone && x.is_inter_zone());
-            let is_candidate = |x: &super::Link| zone_matches(x) && if fallback { !x.listener } else { !x.is_stalled() && x.carries_rows() };
-            self.link_indices().filter(|l| self.links[*l].as_ref().is_some_and(is_candidate)).collect()
+            let is_candidate = |x: &super::Link| {
+                zone_matches(x)
+                    && if fallback {
+                        !x.listener
+                    } else {
+                        !x.is_stalled() && x.carries_rows()
+                    }
+            };
+            self.link_indices()
+                .filter(|l| self.links[*l].as_ref().is_some_and(is_candidate))
+                .collect()
         };
         let links = usable(false);
-        if links.is_empty() { usable(true) } else { links }
+        if links.is_empty() {
+            usable(true)
+        } else {
+            links
+        }
     }
 
     /// Like [`Self::graft`], with precomputed candidate links for bulk use.
@@ -406,7 +543,10 @@ impl Engine {
             for _ in 0..links.len() {
                 let exhausted = self.repair.is_exhausted(origin, link_id);
                 let link = self.link(link_id);
-                if link_id != parent as usize && !exhausted && (!link.eager.get(origin) || (zone != LOCAL_ZONE && link.zone == zone)) {
+                if link_id != parent as usize
+                    && !exhausted
+                    && (!link.eager.get(origin) || (zone != LOCAL_ZONE && link.zone == zone))
+                {
                     break;
                 }
                 link_id = links[self.rng.below(links.len())];
@@ -422,12 +562,22 @@ impl Engine {
 
     /// Finds new parents for the origins whose parent link has closed.
     pub(super) fn regraft_orphans(&mut self, now: Instant, link_id: usize) {
-        let orphans: Vec<Handle> = self.members.iter().filter(|(_, m)| m.parent == link_id as u8).map(|(h, _)| h).collect();
+        let orphans: Vec<Handle> = self
+            .members
+            .iter()
+            .filter(|(_, m)| m.parent == link_id as u8)
+            .map(|(h, _)| h)
+            .collect();
         let links = [self.graft_candidates(false), self.graft_candidates(true)];
         for origin in orphans {
             self.members.at_mut(origin).parent = NO_LINK;
             if self.members.at(origin).is_up() {
-                self.graft_on(&links[usize::from(self.members.at(origin).zone == LOCAL_ZONE)], now, origin, 2);
+                self.graft_on(
+                    &links[usize::from(self.members.at(origin).zone == LOCAL_ZONE)],
+                    now,
+                    origin,
+                    2,
+                );
             }
         }
     }

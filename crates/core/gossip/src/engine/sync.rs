@@ -29,19 +29,30 @@ impl Engine {
         self.counters.synchronisations += u64::from(full_table);
         let current = self.members.iter().filter(|(_, m)| self.is_current(m, now));
         // Include members that are joining concurrently and have no row yet.
-        let has_rows = |m: &Member| m.is_up() && (self.is_fresh(m, now) || (full_table && m.version == Version::NONE));
+        let has_rows = |m: &Member| {
+            m.is_up() && (self.is_fresh(m, now) || (full_table && m.version == Version::NONE))
+        };
         let fresh: Vec<(Handle, bool)> = current.map(|(h, m)| (h, has_rows(m))).collect();
 
         // Fingerprints cover only live members, so departures during a partition must be sent
         // explicitly.
-        let mut left: Vec<(Instant, Handle)> =
-            self.members.iter().filter(|(_, m)| !full_table && m.state == MemberState::Left).map(|(h, m)| (m.state_since, h)).collect();
+        let mut left: Vec<(Instant, Handle)> = self
+            .members
+            .iter()
+            .filter(|(_, m)| !full_table && m.state == MemberState::Left)
+            .map(|(h, m)| (m.state_since, h))
+            .collect();
         left.sort_unstable_by_key(|(since, _)| std::cmp::Reverse(*since));
         left.truncate(LEFT_MAX);
 
-        let Some(link) = &self.links[link_id] else { return };
+        let Some(link) = &self.links[link_id] else {
+            return;
+        };
         left.retain(|(_, h)| self.is_visible_to(link, *h));
-        let fresh: Vec<(Handle, bool)> = fresh.into_iter().filter(|(h, _)| self.is_visible_to(link, *h)).collect();
+        let fresh: Vec<(Handle, bool)> = fresh
+            .into_iter()
+            .filter(|(h, _)| self.is_visible_to(link, *h))
+            .collect();
 
         // Send a slowed pace immediately, or a joining node could time out members before their
         // next row.
@@ -67,20 +78,29 @@ impl Engine {
 
     /// Returns whether a member's row is less than three periods old.
     pub(super) fn is_fresh(&self, member: &Member, now: Instant) -> bool {
-        member.version != Version::NONE && member.version.age(self.clock.at(now)) < 3 * self.member_period(member)
+        member.version != Version::NONE
+            && member.version.age(self.clock.at(now)) < 3 * self.member_period(member)
     }
 
-    pub(super) fn read_hash(&mut self, now: Instant, link_id: usize, mut reader: Reader<'_>) -> Result<(), Malformed> {
+    pub(super) fn read_hash(
+        &mut self,
+        now: Instant,
+        link_id: usize,
+        mut reader: Reader<'_>,
+    ) -> Result<(), Malformed> {
         let peer_hash = reader.u64()?;
         if !reader.is_empty() {
             self.handle_peer_pace(link_id, [reader.u8()?, reader.u8()?]);
         }
-        if !self.link(link_id).is_inter_zone() && (peer_hash == self.set_hash.0 || peer_hash == self.set_hash.1) {
+        if !self.link(link_id).is_inter_zone()
+            && (peer_hash == self.set_hash.0 || peer_hash == self.set_hash.1)
+        {
             self.zones.mark_synced(self.is_partial());
         }
 
         // With partial exports, tables in different zones are expected to differ.
-        let equal = peer_hash == self.fingerprint() || (self.link(link_id).is_inter_zone() && self.is_partial());
+        let equal = peer_hash == self.fingerprint()
+            || (self.link(link_id).is_inter_zone() && self.is_partial());
         let has_rejections = self.rejected.values().any(|at| now - *at < c::REJECTED_TTL);
         let link = self.link(link_id);
         if equal {
@@ -90,7 +110,11 @@ impl Engine {
 
         link.hash_mismatches = link.hash_mismatches.saturating_add(1);
         // Fingerprints cannot match while records are being rejected, so reconcile less often.
-        let threshold = if has_rejections { MISMATCH_THRESHOLD * 15 } else { MISMATCH_THRESHOLD };
+        let threshold = if has_rejections {
+            MISMATCH_THRESHOLD * 15
+        } else {
+            MISMATCH_THRESHOLD
+        };
         if link.hash_mismatches >= threshold {
             link.hash_mismatches = 0;
             self.send_set_query(now, link_id, 0, 0);
@@ -112,7 +136,11 @@ impl Engine {
     /// With partial exports it covers only the local zone. Otherwise neighbours would keep
     /// reintroducing members that are no longer exported.
     pub(super) fn fingerprint(&self) -> u64 {
-        if self.is_partial() { self.set_hash.1 } else { self.set_hash.0 }
+        if self.is_partial() {
+            self.set_hash.1
+        } else {
+            self.set_hash.0
+        }
     }
 
     /// Encodes the body of a HASH section: the fingerprint and the local pace.
@@ -126,14 +154,18 @@ impl Engine {
     fn in_range(&self, depth: u8, prefix: u32) -> impl Iterator<Item = (Handle, &Member)> {
         let partial = self.is_partial();
         self.members.iter().filter(move |(h, m)| {
-            m.is_up() && (!partial || m.zone == LOCAL_ZONE) && self.is_listed(*h) && (depth == 0 || hash_prefix(m.nid(), depth) == prefix)
+            m.is_up()
+                && (!partial || m.zone == LOCAL_ZONE)
+                && self.is_listed(*h)
+                && (depth == 0 || hash_prefix(m.nid(), depth) == prefix)
         })
     }
 
     fn range_fingerprints(&self, depth: u8, prefix: u32) -> [u32; FANOUT] {
         let mut sums = [0; FANOUT];
         for (_, member) in self.in_range(depth, prefix) {
-            sums[(hash_prefix(member.nid(), depth + 1) & 15) as usize] ^= member.fingerprint() as u32;
+            sums[(hash_prefix(member.nid(), depth + 1) & 15) as usize] ^=
+                member.fingerprint() as u32;
         }
         sums
     }
@@ -156,7 +188,12 @@ impl Engine {
         }
     }
 
-    pub(super) fn read_set_query(&mut self, now: Instant, link_id: usize, mut reader: Reader<'_>) -> Result<(), Malformed> {
+    pub(super) fn read_set_query(
+        &mut self,
+        now: Instant,
+        link_id: usize,
+        mut reader: Reader<'_>,
+    ) -> Result<(), Malformed> {
         let (depth, prefix) = read_range(&mut reader)?;
         let local_hashes = self.range_fingerprints(depth, prefix);
         for (i, local_hash) in local_hashes.iter().enumerate() {
@@ -186,7 +223,12 @@ impl Engine {
 
     /// Compares the peer's list for a range with the local table, then sends and requests the
     /// differences.
-    pub(super) fn read_set_list(&mut self, now: Instant, link_id: usize, mut reader: Reader<'_>) -> Result<(), Malformed> {
+    pub(super) fn read_set_list(
+        &mut self,
+        now: Instant,
+        link_id: usize,
+        mut reader: Reader<'_>,
+    ) -> Result<(), Malformed> {
         let (depth, prefix) = read_range(&mut reader)?;
         let mut want = Vec::new();
         let mut listed = Vec::new();
@@ -216,8 +258,11 @@ impl Engine {
             }
         }
 
-        let missing_at_peer: Vec<Handle> =
-            self.in_range(depth, prefix).filter(|(_, m)| !listed.contains(&m.nid())).map(|(h, _)| h).collect();
+        let missing_at_peer: Vec<Handle> = self
+            .in_range(depth, prefix)
+            .filter(|(_, m)| !listed.contains(&m.nid()))
+            .map(|(h, _)| h)
+            .collect();
         for handle in missing_at_peer.into_iter().take(LIST_MAX) {
             let link = self.link(link_id);
             link.queue_record(handle);
@@ -232,10 +277,17 @@ impl Engine {
         Ok(())
     }
 
-    pub(super) fn read_want(&mut self, now: Instant, link_id: usize, mut reader: Reader<'_>) -> Result<(), Malformed> {
+    pub(super) fn read_want(
+        &mut self,
+        now: Instant,
+        link_id: usize,
+        mut reader: Reader<'_>,
+    ) -> Result<(), Malformed> {
         while !reader.is_empty() {
             if let Some(handle) = self.members.handle(reader.u64()?)
-                && self.links[link_id].as_ref().is_some_and(|link| self.is_visible_to(link, handle))
+                && self.links[link_id]
+                    .as_ref()
+                    .is_some_and(|link| self.is_visible_to(link, handle))
                 && self.is_current(self.members.at(handle), now)
             {
                 let link = self.link(link_id);

@@ -1,7 +1,7 @@
 //! An in-memory cluster for unit tests.
 
 use crate::rng::Rng;
-use crate::{Deadbands, Config, Destination, Engine, Event};
+use crate::{Config, Deadbands, Destination, Engine, Event};
 use peermon_model::{Facts, Incarnation, Instant, Record, Sequence, Vitals, ZoneSummary};
 use peermon_trust::{ClusterKey, Keyring, NodeKey};
 use std::net::SocketAddr;
@@ -36,10 +36,22 @@ pub(crate) fn engine(now: Instant, n: usize, zone: &str, seeds: Vec<SocketAddr>)
         notices: vec![],
         facts_dropped: 0,
     };
-    let config = Config { seeds, discovery: false, ..Config::default() };
+    let config = Config {
+        seeds,
+        discovery: false,
+        ..Config::default()
+    };
     let mut seed = [n as u8; 32];
     seed[..8].copy_from_slice(&now.as_micros().to_le_bytes());
-    Engine::new(config, key, Keyring::new(1, ClusterKey::new([9; 32])), record, Deadbands::default(), seed, now)
+    Engine::new(
+        config,
+        key,
+        Keyring::new(1, ClusterKey::new([9; 32])),
+        record,
+        Deadbands::default(),
+        seed,
+        now,
+    )
 }
 
 /// Engines connected by a simulated network, which is lossless by default.
@@ -59,8 +71,19 @@ impl TestCluster {
     /// Starts one node per entry of `zones` and runs until the cluster has converged.
     pub(crate) fn new(zones: &[&str]) -> Self {
         let seeds = |i| if i == 0 { vec![] } else { vec![address(0)] };
-        let engines = zones.iter().enumerate().map(|(i, zone)| Some(engine(Instant::ZERO, i, zone, seeds(i)))).collect();
-        let mut cluster = TestCluster { engines, now: Instant::ZERO, loss_ratio: 0.0, blocked: vec![], clock_lag: None, rng: Rng::new(5) };
+        let engines = zones
+            .iter()
+            .enumerate()
+            .map(|(i, zone)| Some(engine(Instant::ZERO, i, zone, seeds(i))))
+            .collect();
+        let mut cluster = TestCluster {
+            engines,
+            now: Instant::ZERO,
+            loss_ratio: 0.0,
+            blocked: vec![],
+            clock_lag: None,
+            rng: Rng::new(5),
+        };
         cluster.run(secs(5));
         assert!(cluster.is_converged());
         cluster
@@ -68,7 +91,9 @@ impl TestCluster {
 
     pub(crate) fn is_converged(&self) -> bool {
         let running = self.engines.iter().flatten();
-        running.clone().all(|e| e.members_up() == running.clone().count())
+        running
+            .clone()
+            .all(|e| e.members_up() == running.clone().count())
     }
 
     pub(crate) fn run(&mut self, duration: Duration) {
@@ -83,28 +108,39 @@ impl TestCluster {
 
     /// Returns the monotonic time of node `i`.
     fn local_time(&self, i: usize) -> Instant {
-        self.clock_lag.filter(|b| b.0 == i).map_or(self.now, |b| self.now.before(b.1))
+        self.clock_lag
+            .filter(|b| b.0 == i)
+            .map_or(self.now, |b| self.now.before(b.1))
     }
 
     fn step(&mut self, i: usize) {
         let now = self.local_time(i);
-        let Some(engine) = &mut self.engines[i] else { return };
+        let Some(engine) = &mut self.engines[i] else {
+            return;
+        };
         engine.handle_timeout(now);
         while let Some(event) = engine.poll_event() {
             if event == Event::SampleDue {
                 if engine.wants_summary() {
                     let up = engine.overlay.len() as u32;
-                    engine.set_summary(ZoneSummary { up, ..ZoneSummary::default() });
+                    engine.set_summary(ZoneSummary {
+                        up,
+                        ..ZoneSummary::default()
+                    });
                 }
                 engine.publish(now, &Vitals::default());
             }
         }
 
         let sent: Vec<_> = std::iter::from_fn(|| engine.poll_transmit()).collect();
-        let clocks: Vec<_> = (0..self.engines.len()).map(|j| self.local_time(j)).collect();
+        let clocks: Vec<_> = (0..self.engines.len())
+            .map(|j| self.local_time(j))
+            .collect();
         for mut transmit in sent {
-            let lost = self.loss_ratio > 0.0 && (self.rng.below(1000) as f64) < self.loss_ratio * 1000.0;
-            let to = (0..self.engines.len()).find(|j| transmit.to == Destination::Peer(address(*j)));
+            let lost =
+                self.loss_ratio > 0.0 && (self.rng.below(1000) as f64) < self.loss_ratio * 1000.0;
+            let to =
+                (0..self.engines.len()).find(|j| transmit.to == Destination::Peer(address(*j)));
             let to = to.filter(|j| !lost && !self.blocked.contains(&(i, *j)));
             if let Some((j, receiver)) = to.and_then(|j| Some((j, self.engines[j].as_mut()?))) {
                 receiver.handle_datagram(clocks[j], address(i), &mut transmit.payload);
@@ -113,10 +149,18 @@ impl TestCluster {
     }
 
     /// Runs until `done` holds and returns the elapsed time. Panics after `timeout`.
-    pub(crate) fn run_until(&mut self, timeout: Duration, description: &str, done: impl Fn(&TestCluster) -> bool) -> Duration {
+    pub(crate) fn run_until(
+        &mut self,
+        timeout: Duration,
+        description: &str,
+        done: impl Fn(&TestCluster) -> bool,
+    ) -> Duration {
         let start = self.now;
         while !done(self) {
-            assert!(self.now - start < timeout, "timed out after {timeout:?}: {description}");
+            assert!(
+                self.now - start < timeout,
+                "timed out after {timeout:?}: {description}"
+            );
             self.run(Duration::from_millis(1));
         }
         self.now - start

@@ -19,7 +19,14 @@ fn removed_node_can_rejoin_after_a_year() {
     cluster.run(secs(8));
     cluster.now += days(2);
     cluster.run(secs(3));
-    assert!(cluster.engines.iter().flatten().all(|e| e.members.iter().count() == 2), "failed node should be removed");
+    assert!(
+        cluster
+            .engines
+            .iter()
+            .flatten()
+            .all(|e| e.members.iter().count() == 2),
+        "failed node should be removed"
+    );
 
     for _ in 0..4 {
         cluster.now += days(99);
@@ -29,7 +36,14 @@ fn removed_node_can_rejoin_after_a_year() {
     cluster.engines[2] = Some(engine(cluster.now, 2, "a", vec![address(0)]));
     cluster.run(secs(15));
     assert!(cluster.is_converged());
-    assert!(cluster.engine(0).snapshot(cluster.now).nodes.iter().all(|n| n.age.is_some_and(|age| age < secs(2))));
+    assert!(
+        cluster
+            .engine(0)
+            .snapshot(cluster.now)
+            .nodes
+            .iter()
+            .all(|n| n.age.is_some_and(|age| age < secs(2)))
+    );
 }
 
 #[test]
@@ -51,21 +65,42 @@ fn full_table_still_parses_packets_from_larger_cluster() {
     let small = cluster.engine(12);
     assert_eq!(small.members.len(), 3);
     assert_eq!(small.counters().dropped_malformed, 0);
-    assert!(small.snapshot(cluster.now).nodes.iter().all(|n| n.age.is_some_and(|age| age < secs(2))));
+    assert!(
+        small
+            .snapshot(cluster.now)
+            .nodes
+            .iter()
+            .all(|n| n.age.is_some_and(|age| age < secs(2)))
+    );
 }
 
 #[test]
 fn suspicion_queue_is_bounded_on_blocked_link() {
     let mut cluster = TestCluster::new(&["a"; 6]);
-    let peer = cluster.engine(0).links.iter().flatten().find(|l| l.ring).and_then(|l| l.member).expect("node has a ring neighbour");
+    let peer = cluster
+        .engine(0)
+        .links
+        .iter()
+        .flatten()
+        .find(|l| l.ring)
+        .and_then(|l| l.member)
+        .expect("node has a ring neighbour");
     let id = cluster.engine(0).members.at(peer).record().id;
-    let other = (1..6).find(|i| cluster.engine(*i).record().id == id).expect("neighbour is in the cluster");
+    let other = (1..6)
+        .find(|i| cluster.engine(*i).record().id == id)
+        .expect("neighbour is in the cluster");
 
     cluster.blocked = vec![(0, other), (other, 0)];
     cluster.run(secs(600));
     assert!(cluster.is_converged(), "one monitor is not a quorum");
-    let longest_queue = |e: &super::Engine| e.links.iter().flatten().map(|l| l.suspicions.len()).max();
-    let max = cluster.engines.iter().flatten().filter_map(longest_queue).max();
+    let longest_queue =
+        |e: &super::Engine| e.links.iter().flatten().map(|l| l.suspicions.len()).max();
+    let max = cluster
+        .engines
+        .iter()
+        .flatten()
+        .filter_map(longest_queue)
+        .max();
     assert!(max.is_some_and(|n| n <= 256), "{max:?}");
 }
 
@@ -73,7 +108,13 @@ fn suspicion_queue_is_bounded_on_blocked_link() {
 fn zone_is_removed_when_all_members_leave() {
     let mut cluster = TestCluster::new(&["a", "a", "b", "b"]);
     let zones = |cluster: &TestCluster| cluster.engine(0).snapshot(cluster.now).zones.len();
-    cluster.run_until(secs(10), "zone summary arrives", |c| c.engine(0).snapshot(c.now).zones.iter().all(|z| z.is_local || z.summary.is_some()));
+    cluster.run_until(secs(10), "zone summary arrives", |c| {
+        c.engine(0)
+            .snapshot(c.now)
+            .zones
+            .iter()
+            .all(|z| z.is_local || z.summary.is_some())
+    });
     assert_eq!(zones(&cluster), 2);
 
     for i in [2, 3] {
@@ -82,7 +123,13 @@ fn zone_is_removed_when_all_members_leave() {
         cluster.run(secs(1));
         cluster.engines[i] = None;
     }
-    let departed = |c: &TestCluster| c.engine(0).members.iter().filter(|(_, m)| m.state == MemberState::Left).count();
+    let departed = |c: &TestCluster| {
+        c.engine(0)
+            .members
+            .iter()
+            .filter(|(_, m)| m.state == MemberState::Left)
+            .count()
+    };
     assert_eq!(departed(&cluster), 2);
     cluster.run_until(secs(10), "the zone is gone", |c| zones(c) == 1);
 }
@@ -93,7 +140,10 @@ fn zones_stay_fresh_after_merging_with_older_cluster() {
     // A single-node cluster whose clock is 400 days ahead.
     let start = cluster.now;
     let mut older = engine(start, 4, "a", vec![]);
-    older.step_clock(start, crate::time::ClusterTime(days(400).as_micros() as u64));
+    older.step_clock(
+        start,
+        crate::time::ClusterTime(days(400).as_micros() as u64),
+    );
     cluster.engines.push(Some(older));
     cluster.run(secs(3));
 
@@ -104,9 +154,15 @@ fn zones_stay_fresh_after_merging_with_older_cluster() {
     assert!(cluster.is_converged());
     for engine in cluster.engines.iter().flatten() {
         for zone in engine.snapshot(cluster.now).zones {
-            assert!(!zone.stale && zone.age.is_some_and(|age| age < secs(2)), "{zone:?}");
+            assert!(
+                !zone.stale && zone.age.is_some_and(|age| age < secs(2)),
+                "{zone:?}"
+            );
         }
-        assert_ne!(engine.members.at(super::members::LOCAL).version, Version::NONE);
+        assert_ne!(
+            engine.members.at(super::members::LOCAL).version,
+            Version::NONE
+        );
     }
 }
 
@@ -115,12 +171,24 @@ fn clock_step_does_not_inflate_rtt() {
     let mut cluster = TestCluster::new(&["a"; 6]);
     let (now, ahead) = (cluster.now, Duration::from_millis(700));
     let time = cluster.engine(0).cluster_time(now).0 + ahead.as_micros() as u64;
-    cluster.engine_mut(0).step_clock(now, crate::time::ClusterTime(time));
+    cluster
+        .engine_mut(0)
+        .step_clock(now, crate::time::ClusterTime(time));
 
     for _ in 0..3_000 {
         cluster.run(Duration::from_millis(1));
-        let longest = cluster.engines.iter().flatten().flat_map(|e| e.links.iter().flatten()).filter_map(|l| l.srtt).max();
-        assert!(longest.is_some_and(|rtt| rtt < Duration::from_millis(20)), "{longest:?} after {:?}", cluster.now - now);
+        let longest = cluster
+            .engines
+            .iter()
+            .flatten()
+            .flat_map(|e| e.links.iter().flatten())
+            .filter_map(|l| l.srtt)
+            .max();
+        assert!(
+            longest.is_some_and(|rtt| rtt < Duration::from_millis(20)),
+            "{longest:?} after {:?}",
+            cluster.now - now
+        );
     }
 }
 
@@ -135,13 +203,20 @@ fn down_member_expires_despite_node_turnover() {
     for n in 3..9 {
         cluster.now += secs(12 * 3600);
         cluster.run(secs(5));
-        cluster.engines.push(Some(engine(cluster.now, n, "a", vec![address(up[1])])));
+        cluster
+            .engines
+            .push(Some(engine(cluster.now, n, "a", vec![address(up[1])])));
         cluster.run(secs(5));
         cluster.engines[up.remove(0)] = None;
         up.push(n);
         cluster.run(secs(8));
         assert_eq!(cluster.engine(n).members_up(), 2);
-        assert_eq!(cluster.engine(n).members.handle(dead).is_some(), n < 4, "after {} half days", n - 2);
+        assert_eq!(
+            cluster.engine(n).members.handle(dead).is_some(),
+            n < 4,
+            "after {} half days",
+            n - 2
+        );
     }
 }
 
@@ -152,16 +227,26 @@ fn joining_node_learns_downtime_of_members() {
     cluster.engines[2] = None;
     cluster.run(secs(1200));
 
-    cluster.engines.push(Some(engine(cluster.now, 3, "a", vec![address(0)])));
+    cluster
+        .engines
+        .push(Some(engine(cluster.now, 3, "a", vec![address(0)])));
     cluster.run(secs(3));
 
     let view_from = |i: usize| {
         let snapshot = cluster.engine(i).snapshot(cluster.now);
-        let node = snapshot.nodes.iter().find(|n| n.record.id == dead).expect("member is in the table").clone();
+        let node = snapshot
+            .nodes
+            .iter()
+            .find(|n| n.record.id == dead)
+            .expect("member is in the table")
+            .clone();
         (node.in_state, node.hidden)
     };
     let ((at_seed, _), (at_joiner, hidden)) = (view_from(0), view_from(3));
-    assert!(hidden && at_seed.abs_diff(at_joiner) < secs(2), "{at_seed:?} {at_joiner:?}");
+    assert!(
+        hidden && at_seed.abs_diff(at_joiner) < secs(2),
+        "{at_seed:?} {at_joiner:?}"
+    );
 }
 
 #[test]
@@ -176,10 +261,20 @@ fn returning_zone_is_not_stale() {
     // Deliver the record without a row.
     let now = cluster.now;
     let returning = engine(now, 2, "b", vec![]);
-    let (time, record) = (cluster.engine(0).cluster_time(now), std::sync::Arc::clone(returning.signed_record()));
+    let (time, record) = (
+        cluster.engine(0).cluster_time(now),
+        std::sync::Arc::clone(returning.signed_record()),
+    );
     cluster.engine_mut(0).preload(now, time, &[record]);
     cluster.engine_mut(0).maintain_zones(now);
-    assert!(cluster.engine(0).snapshot(now).zones.iter().all(|z| !z.stale));
+    assert!(
+        cluster
+            .engine(0)
+            .snapshot(now)
+            .zones
+            .iter()
+            .all(|z| !z.stale)
+    );
 }
 
 #[test]
@@ -188,7 +283,9 @@ fn losing_key_of_concurrent_rotation_expires() {
     let mut engine = engine(start, 0, "a", vec![]);
     for secret in [200, 100] {
         let body = [&2_u32.to_le_bytes()[..], &[secret; 32]].concat();
-        engine.read_key(start, 0, crate::wire::Reader(&body)).expect("valid KEY section");
+        engine
+            .read_key(start, 0, crate::wire::Reader(&body))
+            .expect("valid KEY section");
     }
     engine.maintain_keys(start + secs(24 * 3600 + 1));
     assert_eq!(engine.keyring().iter().count(), 1);
@@ -197,16 +294,37 @@ fn losing_key_of_concurrent_rotation_expires() {
 #[test]
 fn listener_is_never_a_relay() {
     let mut cluster = TestCluster::new(&["a"; 3]);
-    let config = crate::Config { seeds: vec![address(0)], discovery: false, listen_only: true, ..Default::default() };
+    let config = crate::Config {
+        seeds: vec![address(0)],
+        discovery: false,
+        listen_only: true,
+        ..Default::default()
+    };
     let record = engine(cluster.now, 3, "a", vec![]).record().clone();
-    let (keys, key) = (Keyring::new(1, ClusterKey::new([9; 32])), NodeKey::from_seed(&[4; 32]));
-    let listener = crate::Engine::new(config, key, keys, record, crate::Deadbands::default(), [77; 32], cluster.now);
+    let (keys, key) = (
+        Keyring::new(1, ClusterKey::new([9; 32])),
+        NodeKey::from_seed(&[4; 32]),
+    );
+    let listener = crate::Engine::new(
+        config,
+        key,
+        keys,
+        record,
+        crate::Deadbands::default(),
+        [77; 32],
+        cluster.now,
+    );
     cluster.engines.push(Some(listener));
     cluster.run(secs(5));
 
     cluster.engines[2] = None;
     cluster.run(secs(8));
-    assert_eq!(cluster.engine(3).snapshot(cluster.now).zones[0].relays.len(), 2);
+    assert_eq!(
+        cluster.engine(3).snapshot(cluster.now).zones[0]
+            .relays
+            .len(),
+        2
+    );
 }
 
 #[test]
@@ -214,8 +332,14 @@ fn full_table_evicts_down_member() {
     let mut cluster = TestCluster::new(&["a"; 3]);
     cluster.engines[2] = None;
     cluster.run(secs(8));
-    cluster.engines.push(Some(engine(cluster.now, 3, "a", vec![address(0)])));
-    cluster.engines.iter_mut().flatten().for_each(|e| e.config.members_max = 3);
+    cluster
+        .engines
+        .push(Some(engine(cluster.now, 3, "a", vec![address(0)])));
+    cluster
+        .engines
+        .iter_mut()
+        .flatten()
+        .for_each(|e| e.config.members_max = 3);
     cluster.run(secs(10));
     assert!(cluster.is_converged());
 }
@@ -229,10 +353,22 @@ fn record_of_ended_session_does_not_revive_member() {
     let now = cluster.now;
     let later = engine(now, 2, "a", vec![]);
     let first = cluster.engine_mut(0);
-    let received = first.decode_record(&later.signed_record().bytes).expect("valid record");
+    let received = first
+        .decode_record(&later.signed_record().bytes)
+        .expect("valid record");
     first.apply_record(now, received, Some(secs(3600)), None);
-    let node = first.snapshot(now).nodes.into_iter().find(|n| n.record.id == later.record().id).expect("member is in the table");
-    assert!(node.state == MemberState::Down && node.in_state >= secs(3600), "{:?} {:?}", node.state, node.in_state);
+    let node = first
+        .snapshot(now)
+        .nodes
+        .into_iter()
+        .find(|n| n.record.id == later.record().id)
+        .expect("member is in the table");
+    assert!(
+        node.state == MemberState::Down && node.in_state >= secs(3600),
+        "{:?} {:?}",
+        node.state,
+        node.in_state
+    );
 }
 
 #[test]
@@ -245,9 +381,15 @@ fn member_evicts_listener_at_link_limit() {
     for engine in cluster.engines.iter_mut().flatten() {
         let key = engine.keyring.sending();
         for n in 0..=255 {
-            let identity = peermon_trust::SessionIdentity { id: peermon_model::NodeId([n; 32]), salt: [n; 16] };
+            let identity = peermon_trust::SessionIdentity {
+                id: peermon_model::NodeId([n; 32]),
+                salt: [n; 16],
+            };
             if let Some(link_id) = engine.open_link(now, identity, None, address(99), key) {
-                (engine.link(link_id).listener, engine.link(link_id).ever_heard) = (true, true);
+                (
+                    engine.link(link_id).listener,
+                    engine.link(link_id).ever_heard,
+                ) = (true, true);
             }
         }
     }
@@ -264,7 +406,10 @@ fn unused_zone_indices_are_reused() {
     let zone_b = engine.zone_index(&"b".parse().expect("valid zone name"), now);
     for n in 0..2 * peermon_model::limits::ZONES_MAX {
         let index = engine.zone_index(&format!("job-{n}").parse().expect("valid zone name"), now);
-        assert!(index.is_some() && index != zone_b, "job-{n}: {index:?}, where b is at {zone_b:?}");
+        assert!(
+            index.is_some() && index != zone_b,
+            "job-{n}: {index:?}, where b is at {zone_b:?}"
+        );
     }
 }
 
@@ -272,13 +417,24 @@ fn unused_zone_indices_are_reused() {
 #[test]
 fn resumed_vm_does_not_reintroduce_removed_members() {
     let mut cluster = TestCluster::new(&["a"; 14]);
-    cluster.engines.iter_mut().flatten().for_each(|e| e.config.remove_after = secs(20));
+    cluster
+        .engines
+        .iter_mut()
+        .flatten()
+        .for_each(|e| e.config.remove_after = secs(20));
     let gone = cluster.engine(13).members.at(LOCAL).nid();
     let (saved, since) = (cluster.engines[12].take(), cluster.now);
     cluster.run(secs(5));
     cluster.engines[13] = None;
     cluster.run(secs(50));
-    assert!(cluster.engines.iter().flatten().all(|e| e.members.len() == 12), "both nodes should be removed");
+    assert!(
+        cluster
+            .engines
+            .iter()
+            .flatten()
+            .all(|e| e.members.len() == 12),
+        "both nodes should be removed"
+    );
 
     cluster.engines[12] = saved;
     cluster.clock_lag = Some((12, cluster.now - since));
@@ -299,7 +455,11 @@ fn vm_restored_from_snapshot_stays_alive() {
     let now = cluster.now;
     let restored = cluster.engine_mut(4);
     restored.clock = Clock::new(now);
-    restored.links.iter_mut().flatten().for_each(|l| l.next_counter = 1);
+    restored
+        .links
+        .iter_mut()
+        .flatten()
+        .for_each(|l| l.next_counter = 1);
 
     cluster.run(secs(3));
     for _ in 0..100 {
@@ -313,11 +473,23 @@ fn vm_restored_from_snapshot_stays_alive() {
 fn neighbours_reconnect_after_both_change_address() {
     let mut cluster = TestCluster::new(&["a"; 3]);
     for i in 0..2 {
-        cluster.engine_mut(i).links.iter_mut().flatten().for_each(|l| l.addr = address(99));
+        cluster
+            .engine_mut(i)
+            .links
+            .iter_mut()
+            .flatten()
+            .for_each(|l| l.addr = address(99));
     }
     cluster.run(secs(5));
     for i in 0..2 {
-        assert!(cluster.engine(i).links.iter().flatten().all(|l| l.addr != address(99)));
+        assert!(
+            cluster
+                .engine(i)
+                .links
+                .iter()
+                .flatten()
+                .all(|l| l.addr != address(99))
+        );
     }
 }
 
@@ -331,8 +503,14 @@ fn refreshed_snapshot_equals_new_snapshot() {
         (|_| {}, true),
         (|c| c.engines[2] = None, false),
         (|c| c.run(secs(6)), true),
-        (|c| c.engines[1] = Some(engine(c.now, 1, "a", vec![address(0)])), true),
-        (|c| c.engines[2] = Some(engine(c.now, 2, "a", vec![address(0)])), true),
+        (
+            |c| c.engines[1] = Some(engine(c.now, 1, "a", vec![address(0)])),
+            true,
+        ),
+        (
+            |c| c.engines[2] = Some(engine(c.now, 2, "a", vec![address(0)])),
+            true,
+        ),
         (|_| {}, false),
     ];
 
@@ -341,7 +519,15 @@ fn refreshed_snapshot_equals_new_snapshot() {
         change(&mut cluster);
         cluster.run(secs(4));
         cluster.engine(0).refresh(cluster.now, &mut reused);
-        assert_eq!(format!("{reused:?}"), format!("{:?}", cluster.engine(0).snapshot(cluster.now)), "change {n}");
-        assert_eq!(reused.generation != generation, records_changed, "change {n}");
+        assert_eq!(
+            format!("{reused:?}"),
+            format!("{:?}", cluster.engine(0).snapshot(cluster.now)),
+            "change {n}"
+        );
+        assert_eq!(
+            reused.generation != generation,
+            records_changed,
+            "change {n}"
+        );
     }
 }

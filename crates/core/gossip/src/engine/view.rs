@@ -6,7 +6,9 @@ use super::zones::LOCAL_ZONE;
 use crate::prefetch::prefetch;
 use crate::time::Version;
 use peermon_model::vitals::SLOTS;
-use peermon_model::{Incarnation, Instant, MemberState, NodeEntry, NodeName, Record, Snapshot, Vitals};
+use peermon_model::{
+    Incarnation, Instant, MemberState, NodeEntry, NodeName, Record, Snapshot, Vitals,
+};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,7 +68,16 @@ pub struct MemberRef<'a> {
 /// Creates an entry for `record` whose other fields the caller must fill in.
 fn placeholder_entry(record: &Arc<Record>) -> NodeEntry {
     let (vitals, period, age, in_state, hidden, avoided) = Default::default();
-    NodeEntry { record: Arc::clone(record), state: MemberState::Down, vitals, period, age, in_state, hidden, avoided }
+    NodeEntry {
+        record: Arc::clone(record),
+        state: MemberState::Down,
+        vitals,
+        period,
+        age,
+        in_state,
+        hidden,
+        avoided,
+    }
 }
 
 impl Engine {
@@ -81,22 +92,37 @@ impl Engine {
     /// changed.
     pub fn refresh(&self, now: Instant, snapshot: &mut Snapshot) {
         let clock = self.clock.at(now);
-        let listed = self.members.sorted().iter().filter(|(h, _)| self.is_listed(*h));
-        let (mut nodes, generation) = (std::mem::take(&mut snapshot.nodes), self.members.generation());
+        let listed = self
+            .members
+            .sorted()
+            .iter()
+            .filter(|(h, _)| self.is_listed(*h));
+        let (mut nodes, generation) = (
+            std::mem::take(&mut snapshot.nodes),
+            self.members.generation(),
+        );
 
         // Prefetch in memory order, because the loop below runs in id order.
         prefetch(self.members.iter().map(|(_, m)| m.prefetch_hint()));
         if snapshot.generation != generation {
             nodes.clear();
             nodes.reserve_exact(self.members.len());
-            nodes.extend(listed.clone().map(|(h, _)| placeholder_entry(&self.members.at(*h).signed.record)));
+            nodes.extend(
+                listed
+                    .clone()
+                    .map(|(h, _)| placeholder_entry(&self.members.at(*h).signed.record)),
+            );
         }
 
         let local_period = self.zone_period(LOCAL_ZONE);
         for (node, &(handle, period)) in nodes.iter_mut().zip(listed) {
             let member = self.members.at(handle);
             node.state = self.visible_state(handle, member);
-            node.period = Duration::from_micros(period.into()).max(if member.zone == LOCAL_ZONE { local_period } else { self.zone_period(member.zone) });
+            node.period = Duration::from_micros(period.into()).max(if member.zone == LOCAL_ZONE {
+                local_period
+            } else {
+                self.zone_period(member.zone)
+            });
             node.vitals = member.codes.into();
             node.age = (member.version != Version::NONE).then(|| member.version.age(clock));
             node.in_state = member.time_in_state(now);
@@ -105,13 +131,27 @@ impl Engine {
         }
 
         let (zones, claims) = (self.zone_entries(now), self.claim_entries(now));
-        *snapshot = Snapshot { taken: now, me: self.identity.id, nodes, generation, zones, claims, clock: Duration::from_micros(clock.0) };
+        *snapshot = Snapshot {
+            taken: now,
+            me: self.identity.id,
+            nodes,
+            generation,
+            zones,
+            claims,
+            clock: Duration::from_micros(clock.0),
+        };
     }
 
-    fn visible_state(&self, handle: super::members::Handle, member: &super::members::Member) -> MemberState {
+    fn visible_state(
+        &self,
+        handle: super::members::Handle,
+        member: &super::members::Member,
+    ) -> MemberState {
         match member.state {
             _ if handle == LOCAL && self.leaving => MemberState::Left,
-            MemberState::Alive | MemberState::Suspect if self.zones.is_stale(member.zone) => MemberState::Stale,
+            MemberState::Alive | MemberState::Suspect if self.zones.is_stale(member.zone) => {
+                MemberState::Stale
+            }
             state => state,
         }
     }
@@ -132,18 +172,24 @@ impl Engine {
     pub fn up_since(&self, id: &peermon_model::NodeId) -> Option<Instant> {
         let handle = self.members.handle(id.nid())?;
         let member = self.members.at(handle);
-        self.is_probe_target(handle, member).then_some(member.state_since)
+        self.is_probe_target(handle, member)
+            .then_some(member.state_since)
     }
 
     /// Returns the next live peer after `id` in nid order, wrapping around and skipping stale
     /// zones.
     pub fn next_up_after(&self, id: &peermon_model::NodeId) -> Option<peermon_model::NodeId> {
-        self.members.next_after(id.nid(), |h, m| h != LOCAL && self.is_probe_target(h, m)).map(|m| m.record().id)
+        self.members
+            .next_after(id.nid(), |h, m| h != LOCAL && self.is_probe_target(h, m))
+            .map(|m| m.record().id)
     }
 
     /// Returns the number of other live members, excluding stale zones.
     pub fn peers_up(&self) -> usize {
-        self.members.iter().filter(|(h, m)| *h != LOCAL && self.is_probe_target(*h, m)).count()
+        self.members
+            .iter()
+            .filter(|(h, m)| *h != LOCAL && self.is_probe_target(*h, m))
+            .count()
     }
 
     /// Replaces the list of allowed address prefixes.
@@ -162,7 +208,10 @@ impl Engine {
             .iter()
             .flatten()
             .map(|l| LinkInfo {
-                name: l.member.and_then(|h| self.members.get(h)).map(|m| m.record().name.clone()),
+                name: l
+                    .member
+                    .and_then(|h| self.members.get(h))
+                    .map(|m| m.record().name.clone()),
                 short_id: l.peer.id.short(),
                 address: l.addr,
                 rtt: l.srtt,
@@ -174,7 +223,10 @@ impl Engine {
 
     /// Returns the synchronisation state of the cluster clock.
     pub fn clock(&self) -> ClockInfo {
-        ClockInfo { locked: self.clock.is_locked(), error: self.clock.error() }
+        ClockInfo {
+            locked: self.clock.is_locked(),
+            error: self.clock.error(),
+        }
     }
 
     /// Returns the cluster time at `now`.
@@ -183,8 +235,13 @@ impl Engine {
     }
 
     /// Returns the origin, version and values of every stored row.
-    pub fn rows(&self) -> impl Iterator<Item = (peermon_model::NodeId, Version, peermon_model::Vitals)> + '_ {
-        self.members.iter().filter(|(_, m)| m.version != Version::NONE).map(|(h, m)| (m.record().id, m.version, self.row_of(h)))
+    pub fn rows(
+        &self,
+    ) -> impl Iterator<Item = (peermon_model::NodeId, Version, peermon_model::Vitals)> + '_ {
+        self.members
+            .iter()
+            .filter(|(_, m)| m.version != Version::NONE)
+            .map(|(h, m)| (m.record().id, m.version, self.row_of(h)))
     }
 
     /// Returns a borrowed view of every member.
@@ -200,7 +257,10 @@ impl Engine {
 
     /// Returns the state and row version of the member with this nid.
     pub fn state_of(&self, nid: u64) -> Option<(MemberState, Version)> {
-        self.members.handle(nid).map(|h| self.members.at(h)).map(|m| (m.state, m.version))
+        self.members
+            .handle(nid)
+            .map(|h| self.members.at(h))
+            .map(|m| (m.state, m.version))
     }
 
     /// Returns the last published row and its version, which is [`Version::NONE`] before the first.

@@ -18,7 +18,10 @@ pub(super) const CHECK_STAGES: [u32; 3] = [150, 250, 450];
 impl Engine {
     /// Schedules the next wave, at least `min_delay` from now.
     pub(super) fn schedule_wave(&mut self, now: Instant, min_delay: Duration) {
-        let (period, offset) = (self.config.period.as_micros() as u64, c::WAVE_OFFSET.as_micros() as u64);
+        let (period, offset) = (
+            self.config.period.as_micros() as u64,
+            c::WAVE_OFFSET.as_micros() as u64,
+        );
         let earliest = self.clock.at(now).0 + min_delay.as_micros() as u64;
         let next = (earliest.saturating_sub(offset) / period + 1) * period + offset;
         self.publish_at = self.clock.local(ClusterTime(next));
@@ -27,13 +30,18 @@ impl Engine {
     /// Returns the local time at which the current wave started.
     pub(super) fn wave_start(&self, now: Instant) -> Instant {
         let period = self.period().as_micros() as u64;
-        self.clock.local(ClusterTime(self.clock.at(now).0 / period * period))
+        self.clock
+            .local(ClusterTime(self.clock.at(now).0 / period * period))
     }
 
     /// Adjusts the clock, schedules the checks and requests a sample.
     pub(super) fn start_wave(&mut self, now: Instant) {
         let recent = now.before(3 * self.period());
-        let heard = self.links.iter().flatten().filter(|l| l.last_heard >= recent);
+        let heard = self
+            .links
+            .iter()
+            .flatten()
+            .filter(|l| l.last_heard >= recent);
         let mut offsets: Vec<i64> = heard.filter_map(super::Link::offset).collect();
         let zone_offsets = self.zone_clock_offsets(recent);
         let adjustment = self.clock.slew(&mut offsets, zone_offsets);
@@ -94,7 +102,14 @@ impl Engine {
     /// Publishes the latest sample with a version newer than `floor`.
     pub(super) fn republish_after(&mut self, now: Instant, floor: Version) {
         let version = self.now_version(now);
-        self.publish_version(now, if version.newer_than(floor) { version } else { Version(floor.0.wrapping_add(1)) });
+        self.publish_version(
+            now,
+            if version.newer_than(floor) {
+                version
+            } else {
+                Version(floor.0.wrapping_add(1))
+            },
+        );
     }
 
     fn publish_version(&mut self, now: Instant, version: Version) {
@@ -105,14 +120,18 @@ impl Engine {
 
         let (local, member) = (&mut self.local, self.members.at_mut(LOCAL));
         // Versions must increase. One that appears far older has wrapped during a long pause.
-        if member.version != Version::NONE && (-(1 << 20)..=0).contains(&version.ticks_since(member.version)) {
+        if member.version != Version::NONE
+            && (-(1 << 20)..=0).contains(&version.ticks_since(member.version))
+        {
             return;
         }
 
         let mut fields = 0;
         for i in 0..SLOTS {
             let (old, new) = (member.codes[i], local.measured[i]);
-            let moved = if old == peermon_model::quantity::ABSENT || new == peermon_model::quantity::ABSENT {
+            let moved = if old == peermon_model::quantity::ABSENT
+                || new == peermon_model::quantity::ABSENT
+            {
                 old != new
             } else {
                 old.abs_diff(new) >= local.deadbands.publish[i].max(1)
@@ -142,15 +161,25 @@ impl Engine {
         let explores = local.rows_published >= local.explore_at;
         if explores {
             // Add jitter so that nodes started together do not flood together.
-            let max_interval = c::EXPLORE.2.max((c::EXPLORE_TIME.as_micros() / self.config.period.as_micros()) as u32);
-            let next = local.rows_published.saturating_mul(c::EXPLORE.1).min(local.rows_published.saturating_add(max_interval));
-            local.explore_at = next + self.rng.below((next - local.rows_published) as usize / 2) as u32;
+            let max_interval = c::EXPLORE
+                .2
+                .max((c::EXPLORE_TIME.as_micros() / self.config.period.as_micros()) as u32);
+            let next = local
+                .rows_published
+                .saturating_mul(c::EXPLORE.1)
+                .min(local.rows_published.saturating_add(max_interval));
+            local.explore_at =
+                next + self.rng.below((next - local.rows_published) as usize / 2) as u32;
         }
 
         let hash = self.hash_section();
-        let (passes, exported) = (self.passes_thinning(self.members.at(LOCAL), LOCAL, version), self.zones.is_exported(LOCAL_ZONE, LOCAL));
+        let (passes, exported) = (
+            self.passes_thinning(self.members.at(LOCAL), LOCAL, version),
+            self.zones.is_exported(LOCAL_ZONE, LOCAL),
+        );
         for link in self.links.iter_mut().flatten() {
-            if link.is_inter_zone() && !(exported && (passes || !link.peer_versions.has_any(LOCAL))) {
+            if link.is_inter_zone() && !(exported && (passes || !link.peer_versions.has_any(LOCAL)))
+            {
                 continue;
             }
             if link.ring || link.peer_ring {
@@ -205,26 +234,54 @@ impl Engine {
             return;
         }
 
-        let others = self.members.iter().filter(|(h, m)| *h != LOCAL && m.zone == LOCAL_ZONE && m.is_up());
+        let others = self
+            .members
+            .iter()
+            .filter(|(h, m)| *h != LOCAL && m.zone == LOCAL_ZONE && m.is_up());
         self.oldest_heard = others.map(|(_, m)| m.last_heard).min().unwrap_or(now);
-        let timeout_periods = |m: &Member| if m.version == Version::NONE { c::SILENCE_PERIODS_NEWCOMER } else { c::SILENCE_PERIODS };
+        let timeout_periods = |m: &Member| {
+            if m.version == Version::NONE {
+                c::SILENCE_PERIODS_NEWCOMER
+            } else {
+                c::SILENCE_PERIODS
+            }
+        };
         // A node that has just joined may still use a shorter period than the cluster.
-        let has_pace = |l: &usize| self.links[*l].as_ref().is_some_and(|l| !l.is_inter_zone() && l.step.is_some());
-        let slowest_peer = (0..self.links.len()).filter(has_pace).map(|l| self.peer_period(l)).max();
+        let has_pace = |l: &usize| {
+            self.links[*l]
+                .as_ref()
+                .is_some_and(|l| !l.is_inter_zone() && l.step.is_some())
+        };
+        let slowest_peer = (0..self.links.len())
+            .filter(has_pace)
+            .map(|l| self.peer_period(l))
+            .max();
         let period = slowest_peer.unwrap_or_default().max(self.period());
 
         let has_timed_out = |m: &Member| {
             let silent = now - m.last_heard;
             // Test the member's own period last, because reading its record misses the cache.
-            m.zone == LOCAL_ZONE && m.is_up() && silent > period && silent > timeout_periods(m) * self.member_period(m).max(period)
+            m.zone == LOCAL_ZONE
+                && m.is_up()
+                && silent > period
+                && silent > timeout_periods(m) * self.member_period(m).max(period)
         };
-        let expired: Vec<Handle> = self.members.iter().filter(|(h, m)| *h != LOCAL && has_timed_out(m)).map(|(h, _)| h).collect();
+        let expired: Vec<Handle> = self
+            .members
+            .iter()
+            .filter(|(h, m)| *h != LOCAL && has_timed_out(m))
+            .map(|(h, _)| h)
+            .collect();
 
         // If most members timed out, this node is probably isolated and must not report them to
         // other zones.
         let is_isolated = expired.len() * 2 > self.overlay.len();
         for handle in expired {
-            if is_isolated { self.declare_down_locally(now, handle) } else { self.declare_down(now, handle) }
+            if is_isolated {
+                self.declare_down_locally(now, handle)
+            } else {
+                self.declare_down(now, handle)
+            }
         }
     }
 
@@ -268,7 +325,11 @@ impl Engine {
             }
             let is_idle = now - link.last_heard > idle_timeout;
             if link.listener || link.member.is_none() || on_ring {
-                let timeout = if link.ever_heard { idle_timeout * 2 } else { idle_timeout };
+                let timeout = if link.ever_heard {
+                    idle_timeout * 2
+                } else {
+                    idle_timeout
+                };
                 if (!link.ring || listening) && now - link.last_heard > timeout {
                     self.drop_link(now, link_id);
                 }
@@ -288,7 +349,11 @@ impl Engine {
 
     /// Discards old suspicions and removes members that have been gone for too long.
     fn remove_expired_members(&mut self, now: Instant) {
-        for (_, m) in self.members.iter_mut().filter(|(_, m)| m.has_expired_suspicions(now)) {
+        for (_, m) in self
+            .members
+            .iter_mut()
+            .filter(|(_, m)| m.has_expired_suspicions(now))
+        {
             m.clear_suspicions();
         }
 
@@ -299,9 +364,15 @@ impl Engine {
             .filter(|(_, m)| {
                 // Remove these early: if the member returns but is not exported, the entry would
                 // stay wrong.
-                let maybe_unexported = m.state == MemberState::Left && m.zone != LOCAL_ZONE && partial;
-                let retention = if maybe_unexported { c::DOWN_REPORT_WINDOW } else { self.config.remove_after };
-                matches!(m.state, MemberState::Down | MemberState::Left) && m.time_in_state(now) > retention
+                let maybe_unexported =
+                    m.state == MemberState::Left && m.zone != LOCAL_ZONE && partial;
+                let retention = if maybe_unexported {
+                    c::DOWN_REPORT_WINDOW
+                } else {
+                    self.config.remove_after
+                };
+                matches!(m.state, MemberState::Down | MemberState::Left)
+                    && m.time_in_state(now) > retention
             })
             .map(|(h, _)| h)
             .collect();
@@ -323,19 +394,39 @@ impl Engine {
 
         let others: Vec<usize> = self
             .link_indices()
-            .filter(|x| *x != link_id && self.links[*x].as_ref().is_some_and(|k| k.ring && !k.is_inter_zone() && !k.is_stalled()))
+            .filter(|x| {
+                *x != link_id
+                    && self.links[*x]
+                        .as_ref()
+                        .is_some_and(|k| k.ring && !k.is_inter_zone() && !k.is_stalled())
+            })
             .collect();
         if others.is_empty() {
             return;
         }
 
-        let uses_link = |(h, m): &(Handle, &Member)| *h != LOCAL && m.parent == link_id as u8 && m.is_up();
-        let origins: Vec<Handle> = self.members.iter().filter(uses_link).map(|(h, _)| h).collect();
-        let is_finished = !is_first_call && (origins.is_empty() || now - since >= c::RETIRE_PERIODS_MAX * self.period());
+        let uses_link =
+            |(h, m): &(Handle, &Member)| *h != LOCAL && m.parent == link_id as u8 && m.is_up();
+        let origins: Vec<Handle> = self
+            .members
+            .iter()
+            .filter(uses_link)
+            .map(|(h, _)| h)
+            .collect();
+        let is_finished = !is_first_call
+            && (origins.is_empty() || now - since >= c::RETIRE_PERIODS_MAX * self.period());
         for origin in origins {
             // Grafting from a child would create a cycle.
-            let non_children: Vec<usize> = others.iter().copied().filter(|l| !self.link(*l).eager.get(origin)).collect();
-            let candidates = if non_children.is_empty() { &others } else { &non_children };
+            let non_children: Vec<usize> = others
+                .iter()
+                .copied()
+                .filter(|l| !self.link(*l).eager.get(origin))
+                .collect();
+            let candidates = if non_children.is_empty() {
+                &others
+            } else {
+                &non_children
+            };
             let new_parent = candidates[self.rng.below(candidates.len())];
             let version = self.members.at(origin).version;
             self.link(new_parent).graft(origin, version);

@@ -87,8 +87,12 @@ fn relay_rank(nid: u64) -> u64 {
 impl Zone {
     fn new(name: ZoneName, now: Instant) -> Self {
         // FNV-1a. All nodes must compute the same value.
-        let hash =
-            name.as_str().bytes().fold(0xcbf2_9ce4_8422_2325, |h: u64, b| (h ^ u64::from(b)).wrapping_mul(0x100_0000_01b3));
+        let hash = name
+            .as_str()
+            .bytes()
+            .fold(0xcbf2_9ce4_8422_2325, |h: u64, b| {
+                (h ^ u64::from(b)).wrapping_mul(0x100_0000_01b3)
+            });
         Zone {
             name,
             hash,
@@ -113,7 +117,9 @@ impl Zone {
             self.rows_since = wave_start;
         }
         let elapsed = self.waves_counted(wave_start, period);
-        if elapsed >= ESTIMATE_WAVES_MIN && (self.rows as usize >= self.up.max(ESTIMATE_ROWS_MIN) || elapsed >= c::THINNING_MAX) {
+        if elapsed >= ESTIMATE_WAVES_MIN
+            && (self.rows as usize >= self.up.max(ESTIMATE_ROWS_MIN) || elapsed >= c::THINNING_MAX)
+        {
             return true;
         }
         self.rows += 1;
@@ -128,8 +134,11 @@ impl Zone {
     /// Estimates `waves_per_row` from the rows of `origins` distinct members, and restarts the
     /// count.
     fn update_estimate(&mut self, wave_start: Instant, period: Duration, origins: usize) {
-        let waves_per_row = f64::from(self.waves_counted(wave_start, period)) * origins as f64 / f64::from(self.rows);
-        self.waves_per_row = 1 << ((waves_per_row.max(1.0).log2() + ROUND_UP_BIAS).floor() as u32).min(c::THINNING_MAX.ilog2());
+        let waves_per_row = f64::from(self.waves_counted(wave_start, period)) * origins as f64
+            / f64::from(self.rows);
+        self.waves_per_row = 1
+            << ((waves_per_row.max(1.0).log2() + ROUND_UP_BIAS).floor() as u32)
+                .min(c::THINNING_MAX.ilog2());
         (self.rows, self.rows_since) = (1, wave_start);
     }
 
@@ -189,7 +198,12 @@ impl Zones {
     }
 
     /// Removes a member. `up` lists the zone's remaining live members.
-    pub(super) fn remove(&mut self, zone_id: ZoneIndex, handle: Handle, up: impl Iterator<Item = (u64, Handle)>) {
+    pub(super) fn remove(
+        &mut self,
+        zone_id: ZoneIndex,
+        handle: Handle,
+        up: impl Iterator<Item = (u64, Handle)>,
+    ) {
         let zone = &mut self.list[zone_id as usize];
         zone.up = zone.up.saturating_sub(1);
         if zone.relays.iter().any(|r| r.1 == handle) {
@@ -247,7 +261,10 @@ impl Zones {
 
     /// Returns the member's position among its zone's relays, if it is one.
     fn relay_index(&self, zone_id: ZoneIndex, handle: Handle) -> Option<usize> {
-        self.list[zone_id as usize].relays.iter().position(|r| r.1 == handle)
+        self.list[zone_id as usize]
+            .relays
+            .iter()
+            .position(|r| r.1 == handle)
     }
 
     /// Returns whether a member is visible to other zones.
@@ -263,7 +280,11 @@ impl Zones {
     /// Returns the remote relays that this node links to. Empty unless it is a relay itself.
     pub(super) fn remote_neighbours(&self) -> Vec<Handle> {
         let mut found = Vec::new();
-        let mut zones: Vec<&Zone> = self.list.iter().filter(|z| !z.relays.is_empty() && !z.stale).collect();
+        let mut zones: Vec<&Zone> = self
+            .list
+            .iter()
+            .filter(|z| !z.relays.is_empty() && !z.stale)
+            .collect();
         if zones.len() < 2 || self.relay_index(LOCAL_ZONE, LOCAL).is_none() {
             return found;
         }
@@ -275,8 +296,13 @@ impl Zones {
             }
             let ring_position = |z: &Zone| mix(z.hash ^ mix(ring as u64 + 77));
             zones.sort_unstable_by_key(|z| (ring_position(z), z.hash));
-            let Some(position) = zones.iter().position(|z| z.name == local.name) else { return found };
-            for zone_id in [zones[(position + 1) % zones.len()], zones[(position + zones.len() - 1) % zones.len()]] {
+            let Some(position) = zones.iter().position(|z| z.name == local.name) else {
+                return found;
+            };
+            for zone_id in [
+                zones[(position + 1) % zones.len()],
+                zones[(position + zones.len() - 1) % zones.len()],
+            ] {
                 if let Some(handle) = zone_id.relay(ring)
                     && !found.contains(&handle)
                 {
@@ -293,7 +319,10 @@ impl Zones {
 fn thinning_factor(previous: Option<u32>, bytes: f64, budget: f64) -> u32 {
     let fits = |thinning: u32, ratio: f64| bytes / f64::from(thinning) <= ratio * budget;
     match previous {
-        None => (0..=c::THINNING_MAX.ilog2()).map(|k| 1 << k).find(|thinning| fits(*thinning, 1.0)).unwrap_or(c::THINNING_MAX),
+        None => (0..=c::THINNING_MAX.ilog2())
+            .map(|k| 1 << k)
+            .find(|thinning| fits(*thinning, 1.0))
+            .unwrap_or(c::THINNING_MAX),
         Some(thinning) if !fits(thinning, THIN_MORE_RATIO) => (thinning * 2).min(c::THINNING_MAX),
         Some(thinning) if thinning > 1 && fits(thinning / 2, THIN_LESS_RATIO) => thinning / 2,
         Some(thinning) => thinning,
@@ -315,8 +344,13 @@ impl Engine {
         // Reuse the index of a zone without members or links.
         let mut free = vec![true; self.zones.list.len()];
         free[LOCAL_ZONE as usize] = false;
-        self.members.iter().for_each(|(_, m)| free[m.zone as usize] = false);
-        self.links.iter().flatten().for_each(|l| free[l.zone as usize] = false);
+        self.members
+            .iter()
+            .for_each(|(_, m)| free[m.zone as usize] = false);
+        self.links
+            .iter()
+            .flatten()
+            .for_each(|l| free[l.zone as usize] = false);
         let zone_id = free.iter().position(|f| *f)?;
         self.zones.list[zone_id] = Zone::new(name.clone(), now);
         self.contacts.forget_zone(zone_id as ZoneIndex);
@@ -333,26 +367,60 @@ impl Engine {
             return (None, 0);
         }
 
-        let mean = |offsets: Vec<i64>| (!offsets.is_empty()).then(|| offsets.iter().sum::<i64>() / offsets.len() as i64);
-        let offset = |l: &Link| if l.last_heard >= recent { l.offset() } else { None };
-        let relays = self.zones.list[LOCAL_ZONE as usize].relays.iter().filter(|r| r.1 != LOCAL);
+        let mean = |offsets: Vec<i64>| {
+            (!offsets.is_empty()).then(|| offsets.iter().sum::<i64>() / offsets.len() as i64)
+        };
+        let offset = |l: &Link| {
+            if l.last_heard >= recent {
+                l.offset()
+            } else {
+                None
+            }
+        };
+        let relays = self.zones.list[LOCAL_ZONE as usize]
+            .relays
+            .iter()
+            .filter(|r| r.1 != LOCAL);
         let parents = relays.map(|r| self.members.at(r.1).parent as usize);
-        let inside = mean(parents.filter_map(|l| offset(self.links.get(l)?.as_ref()?)).collect());
+        let inside = mean(
+            parents
+                .filter_map(|l| offset(self.links.get(l)?.as_ref()?))
+                .collect(),
+        );
 
-        let inter_zone = self.links.iter().flatten().filter(|l| l.is_inter_zone() && l.member.is_some() && self.is_relay());
+        let inter_zone = self
+            .links
+            .iter()
+            .flatten()
+            .filter(|l| l.is_inter_zone() && l.member.is_some() && self.is_relay());
         let across = mean(inter_zone.filter_map(offset).collect());
         (inside, across.unwrap_or(0) / c::CLOCK_INTER_ZONE_DIVISOR)
     }
 
     /// Returns the expected interval between rows of a zone's members.
     pub(super) fn zone_period(&self, zone_id: ZoneIndex) -> Duration {
-        if zone_id == LOCAL_ZONE { self.period() } else { self.period() * self.zones.thinning.max(self.zones.list[zone_id as usize].waves_per_row) }
+        if zone_id == LOCAL_ZONE {
+            self.period()
+        } else {
+            self.period()
+                * self
+                    .zones
+                    .thinning
+                    .max(self.zones.list[zone_id as usize].waves_per_row)
+        }
     }
 
     /// Returns whether thinning selects this row. The first relay's rows always pass.
-    pub(super) fn passes_thinning(&self, member: &Member, handle: Handle, version: Version) -> bool {
+    pub(super) fn passes_thinning(
+        &self,
+        member: &Member,
+        handle: Handle,
+        version: Version,
+    ) -> bool {
         let thinning = self.zones.thinning;
-        thinning == 1 || self.zones.relay_index(member.zone, handle) == Some(0) || self.waves_since_export(member.nid(), version) == 0
+        thinning == 1
+            || self.zones.relay_index(member.zone, handle) == Some(0)
+            || self.waves_since_export(member.nid(), version) == 0
     }
 
     /// Returns the waves since thinning last selected this member. The phase depends on the nid, to
@@ -363,13 +431,20 @@ impl Engine {
     }
 
     /// Returns whether a peer with `peer_version` should get `version`, allowing for thinning.
-    pub(super) fn is_due(&self, link: &Link, handle: Handle, peer_version: Version, version: Version) -> bool {
+    pub(super) fn is_due(
+        &self,
+        link: &Link,
+        handle: Handle,
+        peer_version: Version,
+        version: Version,
+    ) -> bool {
         if peer_version == Version::NONE || !link.is_inter_zone() || self.zones.thinning == 1 {
             return true;
         }
         let member = self.members.at(handle);
         let since = self.waves_since_export(member.nid(), version) * ticks(self.period());
-        self.zones.relay_index(member.zone, handle) == Some(0) || version.ticks_since(peer_version) > since as i32
+        self.zones.relay_index(member.zone, handle) == Some(0)
+            || version.ticks_since(peer_version) > since as i32
     }
 
     /// Returns whether a member's record and rows may be sent on a link.
@@ -378,9 +453,15 @@ impl Engine {
         if !link.is_inter_zone() || handle == LOCAL {
             return true;
         }
-        let Some(member) = self.members.get(handle) else { return false };
+        let Some(member) = self.members.get(handle) else {
+            return false;
+        };
         // Members are sent back into their own zone only to bootstrap a joining node.
-        if member.zone == link.zone { link.is_bootstrap() } else { self.zones.is_exported(member.zone, handle) }
+        if member.zone == link.zone {
+            link.is_bootstrap()
+        } else {
+            self.zones.is_exported(member.zone, handle)
+        }
     }
 
     /// Returns whether a member may be introduced to a peer.
@@ -393,12 +474,17 @@ impl Engine {
 
     /// Updates a remote zone's rate estimate and staleness after a new row.
     pub(super) fn on_remote_row(&mut self, now: Instant, zone_id: ZoneIndex, version: Version) {
-        let fresh = version.age(self.clock.at(now)) < 3 * self.zone_period(zone_id) + Duration::from_secs(1);
+        let fresh = version.age(self.clock.at(now))
+            < 3 * self.zone_period(zone_id) + Duration::from_secs(1);
         let (period, wave_start) = (self.period(), self.wave_start(now));
         let zone = &mut self.zones.list[zone_id as usize];
         if !zone.stale && zone.count_row(wave_start, period) {
             let since = zone.rows_since;
-            let origins = self.members.iter().filter(|(_, m)| m.zone == zone_id && m.is_up() && m.last_heard >= since).count();
+            let origins = self
+                .members
+                .iter()
+                .filter(|(_, m)| m.zone == zone_id && m.is_up() && m.last_heard >= since)
+                .count();
             self.zones.list[zone_id as usize].update_estimate(wave_start, period, origins);
         }
 
@@ -417,7 +503,10 @@ impl Engine {
                 let name = zone.name.clone();
                 self.events.push_back(Event::Zone { name, stale: false });
                 // Give the other members' rows time to arrive.
-                self.members.iter_mut().filter(|(_, m)| m.zone == zone_id && m.is_up()).for_each(|(_, m)| m.last_heard = now);
+                self.members
+                    .iter_mut()
+                    .filter(|(_, m)| m.zone == zone_id && m.is_up())
+                    .for_each(|(_, m)| m.last_heard = now);
                 self.update_ring_links(now);
             }
         }
@@ -431,7 +520,8 @@ impl Engine {
 
         self.zones.partial = self.is_partial();
         self.zones.synced |= now - self.zones.created_at > c::ZONE_SYNC_TIMEOUT;
-        let is_relay = self.zones.relay_index(LOCAL_ZONE, LOCAL).is_some() && !self.config.listen_only;
+        let is_relay =
+            self.zones.relay_index(LOCAL_ZONE, LOCAL).is_some() && !self.config.listen_only;
 
         for zone_id in 1..self.zones.list.len() {
             let timeout = 3 * self.zone_period(zone_id as ZoneIndex) + Duration::from_secs(1);
@@ -458,14 +548,20 @@ impl Engine {
                 self.remove_zone(now, zone_id as ZoneIndex);
                 continue;
             }
-            if self.zones.list[zone_id].stale && silence + REMOVAL_QUIET_PERIODS * self.period() < self.config.remove_after {
+            if self.zones.list[zone_id].stale
+                && silence + REMOVAL_QUIET_PERIODS * self.period() < self.config.remove_after
+            {
                 // Neighbours may still be receiving the zone's rows. Stop shortly before removal,
                 // when a graft could reintroduce the member to them.
                 self.graft_random_member(now, zone_id as ZoneIndex);
             }
-            if self.zones.list[zone_id].stale && is_relay && self.zones.list[zone_id].reconnect_at <= now {
+            if self.zones.list[zone_id].stale
+                && is_relay
+                && self.zones.list[zone_id].reconnect_at <= now
+            {
                 let silence = now - self.zones.list[zone_id].last_heard;
-                self.zones.list[zone_id].reconnect_at = now + (silence / 4).clamp(c::RECONNECT_INTERVAL.0, c::RECONNECT_INTERVAL.1);
+                self.zones.list[zone_id].reconnect_at =
+                    now + (silence / 4).clamp(c::RECONNECT_INTERVAL.0, c::RECONNECT_INTERVAL.1);
                 self.reconnect_zone(now, zone_id as ZoneIndex);
             }
         }
@@ -492,23 +588,38 @@ impl Engine {
     /// the zone at the same time.
     fn zone_silence(&self, now: Instant, zone_id: usize) -> Duration {
         let zone = &self.zones.list[zone_id];
-        if zone.newest == Version::NONE { now - zone.last_heard } else { zone.newest.age(self.clock.at(now)) }
+        if zone.newest == Version::NONE {
+            now - zone.last_heard
+        } else {
+            zone.newest.age(self.clock.at(now))
+        }
     }
 
     /// Removes all members of a zone and resets its state.
     fn remove_zone(&mut self, now: Instant, zone_id: ZoneIndex) {
-        let members: Vec<Handle> = self.members.iter().filter(|(_, m)| m.zone == zone_id).map(|(h, _)| h).collect();
+        let members: Vec<Handle> = self
+            .members
+            .iter()
+            .filter(|(_, m)| m.zone == zone_id)
+            .map(|(h, _)| h)
+            .collect();
         for handle in members {
             self.deactivate(now, handle, MemberState::Left);
             self.remove_member(now, handle);
         }
         let zone = &mut self.zones.list[zone_id as usize];
-        (zone.stale, zone.summary, zone.newest, zone.last_heard) = (false, None, Version::NONE, now);
+        (zone.stale, zone.summary, zone.newest, zone.last_heard) =
+            (false, None, Version::NONE, now);
     }
 
     /// Requests the row of a random member of a zone.
     fn graft_random_member(&mut self, now: Instant, zone_id: ZoneIndex) {
-        let members: Vec<Handle> = self.members.iter().filter(|(_, m)| m.zone == zone_id && m.is_up()).map(|(h, _)| h).collect();
+        let members: Vec<Handle> = self
+            .members
+            .iter()
+            .filter(|(_, m)| m.zone == zone_id && m.is_up())
+            .map(|(h, _)| h)
+            .collect();
         if !members.is_empty() {
             let handle = members[self.rng.below(members.len())];
             self.graft(now, handle, 2);
@@ -516,12 +627,25 @@ impl Engine {
     }
 
     fn reconnect_zone(&mut self, now: Instant, zone_id: ZoneIndex) {
-        let members: Vec<Handle> = self.members.iter().filter(|(_, m)| m.zone == zone_id && m.is_up()).map(|(h, _)| h).collect();
+        let members: Vec<Handle> = self
+            .members
+            .iter()
+            .filter(|(_, m)| m.zone == zone_id && m.is_up())
+            .map(|(h, _)| h)
+            .collect();
         if members.is_empty() {
             return;
         }
         let handle = members[self.rng.below(members.len())];
-        let addresses: Vec<_> = self.members.at(handle).record().addresses.iter().copied().filter(|a| self.is_usable(a)).collect();
+        let addresses: Vec<_> = self
+            .members
+            .at(handle)
+            .record()
+            .addresses
+            .iter()
+            .copied()
+            .filter(|a| self.is_usable(a))
+            .collect();
         if !addresses.is_empty() {
             let to = addresses[self.rng.below(addresses.len())];
             self.start_handshake(now, to, true);
@@ -556,25 +680,47 @@ impl Engine {
     /// Returns the export list, or `None` if none is set.
     pub fn exports(&self) -> Option<Vec<peermon_model::NodeId>> {
         let handles = self.zones.exported.as_ref()?;
-        Some(handles.iter().filter_map(|h| Some(self.members.get(*h)?.record().id)).collect())
+        Some(
+            handles
+                .iter()
+                .filter_map(|h| Some(self.members.get(*h)?.record().id))
+                .collect(),
+        )
     }
 
     /// Sets the members to export to other zones, or all for `None`. Relays are always exported.
     pub fn set_exports(&mut self, now: Instant, ids: Option<&[peermon_model::NodeId]>) {
         let handles = ids.map(|ids| {
-            let mut list: Vec<Handle> = ids.iter().filter_map(|id| self.members.handle(id.nid())).collect();
+            let mut list: Vec<Handle> = ids
+                .iter()
+                .filter_map(|id| self.members.handle(id.nid()))
+                .collect();
             list.sort_unstable();
             list
         });
 
         let old = std::mem::replace(&mut self.zones.exported, handles);
         let added: Vec<Handle> = match (&old, &self.zones.exported) {
-            (Some(old), Some(new)) => new.iter().copied().filter(|h| old.binary_search(h).is_err()).collect(),
-            (Some(_), None) => self.members.iter().filter(|(_, m)| m.zone == LOCAL_ZONE && m.is_up()).map(|(h, _)| h).collect(),
+            (Some(old), Some(new)) => new
+                .iter()
+                .copied()
+                .filter(|h| old.binary_search(h).is_err())
+                .collect(),
+            (Some(_), None) => self
+                .members
+                .iter()
+                .filter(|(_, m)| m.zone == LOCAL_ZONE && m.is_up())
+                .map(|(h, _)| h)
+                .collect(),
             (None, _) => Vec::new(),
         };
 
-        for link in self.links.iter_mut().flatten().filter(|l| l.is_inter_zone()) {
+        for link in self
+            .links
+            .iter_mut()
+            .flatten()
+            .filter(|l| l.is_inter_zone())
+        {
             for handle in &added {
                 link.queue_record(*handle);
                 link.eager.set(*handle);
@@ -587,7 +733,9 @@ impl Engine {
     /// Returns whether the caller should call [`Engine::set_summary`] before publishing the next
     /// row.
     pub fn wants_summary(&self) -> bool {
-        self.has_zones() && self.zones.relay_index(LOCAL_ZONE, LOCAL) == Some(0) && self.pace.is_summary_round()
+        self.has_zones()
+            && self.zones.relay_index(LOCAL_ZONE, LOCAL) == Some(0)
+            && self.pace.is_summary_round()
     }
 
     /// Sets the zone summary to publish with the next row.
@@ -608,14 +756,20 @@ impl Engine {
         }
     }
 
-    pub(super) fn read_summaries(&mut self, now: Instant, link_id: usize, mut reader: Reader<'_>) -> Result<(), Malformed> {
+    pub(super) fn read_summaries(
+        &mut self,
+        now: Instant,
+        link_id: usize,
+        mut reader: Reader<'_>,
+    ) -> Result<(), Malformed> {
         let mut handles = HandleDeltas::default();
         while !reader.is_empty() {
             let peer_handle = handles.read(&mut reader)?;
             let version = Version(reader.u32()?);
             let summary = read_summary(&mut reader)?;
             let future = version.ticks_since(self.now_version(now)) > c::FUTURE_TICKS;
-            if let super::link::HandleMapping::Member(handle) = self.link(link_id).mapping(peer_handle)
+            if let super::link::HandleMapping::Member(handle) =
+                self.link(link_id).mapping(peer_handle)
                 && handle != LOCAL
                 && !future
             {
@@ -634,12 +788,23 @@ impl Engine {
         let partial = self.is_partial();
         let has_timed_out = |m: &Member| {
             let zone = &self.zones.list[m.zone as usize];
-            let timeout = c::SILENCE_PERIODS * self.zone_period(m.zone).max(m.record().period) + Duration::from_secs(1);
-            let behind = m.version == Version::NONE || zone.newest.ticks_since(m.version) > ticks(timeout) as i32;
-            m.zone != LOCAL_ZONE && m.is_up() && !zone.stale && behind && now - m.last_heard > timeout
+            let timeout = c::SILENCE_PERIODS * self.zone_period(m.zone).max(m.record().period)
+                + Duration::from_secs(1);
+            let behind = m.version == Version::NONE
+                || zone.newest.ticks_since(m.version) > ticks(timeout) as i32;
+            m.zone != LOCAL_ZONE
+                && m.is_up()
+                && !zone.stale
+                && behind
+                && now - m.last_heard > timeout
         };
 
-        let expired: Vec<Handle> = self.members.iter().filter(|(_, m)| has_timed_out(m)).map(|(h, _)| h).collect();
+        let expired: Vec<Handle> = self
+            .members
+            .iter()
+            .filter(|(_, m)| has_timed_out(m))
+            .map(|(h, _)| h)
+            .collect();
         for handle in expired {
             if partial {
                 // The member is probably just no longer exported.
@@ -663,7 +828,11 @@ impl Engine {
             .filter(|(i, z)| *i == LOCAL_ZONE as usize || z.up > 0 || z.summary.is_some())
             .map(|(i, z)| {
                 let is_local = i == LOCAL_ZONE as usize;
-                let newest = if is_local { self.members.at(LOCAL).version } else { z.newest };
+                let newest = if is_local {
+                    self.members.at(LOCAL).version
+                } else {
+                    z.newest
+                };
                 ZoneEntry {
                     name: z.name.clone(),
                     is_local,
@@ -671,7 +840,11 @@ impl Engine {
                     age: (newest != Version::NONE).then(|| newest.age(clock)),
                     period: self.zone_period(i as ZoneIndex),
                     partial: partial && !is_local,
-                    relays: z.relays.iter().filter_map(|r| Some(self.members.get(r.1)?.record().id)).collect(),
+                    relays: z
+                        .relays
+                        .iter()
+                        .filter_map(|r| Some(self.members.get(r.1)?.record().id))
+                        .collect(),
                     summary: z.summary.map(|s| s.1),
                 }
             })
@@ -697,7 +870,11 @@ mod tests {
             (Some(2), 89.0, 1),
             (Some(c::THINNING_MAX), 1e9, c::THINNING_MAX),
         ] {
-            assert_eq!(thinning_factor(previous, bytes, 100.0), thinning, "{previous:?}, {bytes} bytes of 100");
+            assert_eq!(
+                thinning_factor(previous, bytes, 100.0),
+                thinning,
+                "{previous:?}, {bytes} bytes of 100"
+            );
         }
     }
 

@@ -2,7 +2,8 @@
 
 use super::{Malformed, record};
 use miniz_oxide::deflate::core::{
-    CompressorOxide, TDEFLFlush, compress_to_output, create_comp_flags_from_zip_params, deflate_flags,
+    CompressorOxide, TDEFLFlush, compress_to_output, create_comp_flags_from_zip_params,
+    deflate_flags,
 };
 use miniz_oxide::inflate::TINFLStatus;
 use miniz_oxide::inflate::core::{DecompressorOxide, decompress, inflate_flags};
@@ -80,7 +81,9 @@ const COMMON_FACTS: &[(u8, &str, &str)] = &[
 static DICTIONARY: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let mut out = Vec::new();
     for (code, instance, text) in COMMON_FACTS {
-        let value = text.parse().map_or_else(|_| Value::text(text), Value::Number);
+        let value = text
+            .parse()
+            .map_or_else(|_| Value::text(text), Value::Number);
         record::put_fact(&mut out, *code, instance, &value);
     }
     out
@@ -89,7 +92,8 @@ static DICTIONARY: LazyLock<Vec<u8>> = LazyLock::new(|| {
 /// Compresses the variable part of a record.
 pub(crate) fn deflate(data: &[u8]) -> Vec<u8> {
     // A dynamic Huffman table costs more than it saves on such short input.
-    let flags = create_comp_flags_from_zip_params(DEFLATE_PARAMS.0, DEFLATE_PARAMS.1, 0) | deflate_flags::TDEFL_FORCE_ALL_STATIC_BLOCKS;
+    let flags = create_comp_flags_from_zip_params(DEFLATE_PARAMS.0, DEFLATE_PARAMS.1, 0)
+        | deflate_flags::TDEFL_FORCE_ALL_STATIC_BLOCKS;
     let mut compressor = CompressorOxide::new(flags);
     let mut out = Vec::with_capacity(data.len());
 
@@ -108,7 +112,13 @@ pub(crate) fn inflate(compressed: &[u8]) -> Result<Vec<u8>, Malformed> {
     out[..dictionary.len()].copy_from_slice(dictionary);
 
     let flags = inflate_flags::TINFL_FLAG_USING_NON_WRAPPING_OUTPUT_BUF;
-    let (status, _, written) = decompress(&mut DecompressorOxide::new(), compressed, &mut out, dictionary.len(), flags);
+    let (status, _, written) = decompress(
+        &mut DecompressorOxide::new(),
+        compressed,
+        &mut out,
+        dictionary.len(),
+        flags,
+    );
     if status != TINFLStatus::Done {
         return Err(Malformed("cannot decompress record"));
     }
@@ -124,8 +134,13 @@ mod tests {
     /// A changed dictionary breaks records from older nodes and requires a new `FORMAT`.
     #[test]
     fn dictionary_is_unchanged() {
-        let checksum = DICTIONARY.iter().fold(0_u64, |h, b| h.wrapping_mul(31).wrapping_add(u64::from(*b)));
-        assert_eq!((DICTIONARY.len(), checksum), (1_142, 3_331_904_904_376_958_397));
+        let checksum = DICTIONARY
+            .iter()
+            .fold(0_u64, |h, b| h.wrapping_mul(31).wrapping_add(u64::from(*b)));
+        assert_eq!(
+            (DICTIONARY.len(), checksum),
+            (1_142, 3_331_904_904_376_958_397)
+        );
     }
 
     proptest! {

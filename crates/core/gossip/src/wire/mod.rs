@@ -19,7 +19,10 @@ pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Reader<'a> {
     /// Reads items until the input ends. `read_item` must consume at least one byte.
-    pub(crate) fn list<T>(mut self, mut read_item: impl FnMut(&mut Self) -> Result<T, Malformed>) -> Result<Vec<T>, Malformed> {
+    pub(crate) fn list<T>(
+        mut self,
+        mut read_item: impl FnMut(&mut Self) -> Result<T, Malformed>,
+    ) -> Result<Vec<T>, Malformed> {
         let mut items = Vec::with_capacity(self.0.len() / 8);
         while !self.is_empty() {
             items.push(read_item(&mut self)?);
@@ -32,13 +35,19 @@ impl<'a> Reader<'a> {
     }
 
     pub(crate) fn bytes(&mut self, n: usize) -> Result<&'a [u8], Malformed> {
-        let (head, tail) = self.0.split_at_checked(n).ok_or(Malformed("unexpected end of input"))?;
+        let (head, tail) = self
+            .0
+            .split_at_checked(n)
+            .ok_or(Malformed("unexpected end of input"))?;
         self.0 = tail;
         Ok(head)
     }
 
     pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
-        let (head, tail) = self.0.split_first_chunk::<N>().ok_or(Malformed("unexpected end of input"))?;
+        let (head, tail) = self
+            .0
+            .split_first_chunk::<N>()
+            .ok_or(Malformed("unexpected end of input"))?;
         self.0 = tail;
         Ok(*head)
     }
@@ -62,7 +71,9 @@ impl<'a> Reader<'a> {
     /// Reads a timestamp written by [`put_time`].
     pub(crate) fn time(&mut self) -> Result<ClusterTime, Malformed> {
         let b: [u8; 6] = self.array()?;
-        Ok(ClusterTime::from_units(u64::from_le_bytes([b[0], b[1], b[2], b[3], b[4], b[5], 0, 0])))
+        Ok(ClusterTime::from_units(u64::from_le_bytes([
+            b[0], b[1], b[2], b[3], b[4], b[5], 0, 0,
+        ])))
     }
 
     pub(crate) fn varint(&mut self) -> Result<u64, Malformed> {
@@ -143,7 +154,10 @@ mod tests {
         for value in [0, 1, 127, 128, 16_383, 16_384, u64::from(u32::MAX), 1 << 62] {
             let mut out = Vec::new();
             put_varint(&mut out, value);
-            assert_eq!((out.len(), Reader(&out).varint()), (varint_len(value), Ok(value)));
+            assert_eq!(
+                (out.len(), Reader(&out).varint()),
+                (varint_len(value), Ok(value))
+            );
         }
         assert!(Reader(&[0xff; 20]).varint().is_err() && Reader(&[0x80]).varint().is_err());
     }

@@ -26,7 +26,7 @@ use super::{Malformed, Reader, put_address, put_time, put_varint, varint_len};
 use crate::time::{ClusterTime, TICKS_PER_SECOND, Version};
 use peermon_model::limits::CLAIM_SECONDS_MAX;
 use peermon_model::{Incarnation, NodeId, ZoneSummary};
-use peermon_trust::{COOKIE_BYTES, SessionIdentity, NONCE_BYTES};
+use peermon_trust::{COOKIE_BYTES, NONCE_BYTES, SessionIdentity};
 use std::net::SocketAddr;
 
 const VERSION: u8 = 2;
@@ -52,20 +52,41 @@ pub(crate) enum Kind {
 }
 
 /// Packet kinds, indexed by their 3-bit wire code.
-const KINDS: [Kind; 8] =
-    [Kind::Link, Kind::Ping, Kind::Pong, Kind::Hello, Kind::Cookie, Kind::Announce, Kind::Probe, Kind::ProbeAck];
+const KINDS: [Kind; 8] = [
+    Kind::Link,
+    Kind::Ping,
+    Kind::Pong,
+    Kind::Hello,
+    Kind::Cookie,
+    Kind::Announce,
+    Kind::Probe,
+    Kind::ProbeAck,
+];
 
 impl Kind {
     fn code(self) -> u8 {
-        KINDS.iter().position(|k| *k == self).expect("every kind is in the list") as u8
+        KINDS
+            .iter()
+            .position(|k| *k == self)
+            .expect("every kind is in the list") as u8
     }
 }
 
 /// The plaintext header of a datagram.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Header {
-    Link { kind: Kind, ring: bool, key_id: u8, tag: u32, counter: u64 },
-    Hello { kind: Kind, key_id: u8, nonce: [u8; NONCE_BYTES] },
+    Link {
+        kind: Kind,
+        ring: bool,
+        key_id: u8,
+        tag: u32,
+        counter: u64,
+    },
+    Hello {
+        kind: Kind,
+        key_id: u8,
+        nonce: [u8; NONCE_BYTES],
+    },
 }
 
 /// The reason a header could not be parsed.
@@ -87,24 +108,44 @@ impl Header {
 
         let key_id = reader.u8().map_err(short)?;
         if !matches!(kind, Kind::Link | Kind::Ping | Kind::Pong) {
-            return Ok(Header::Hello { kind, key_id, nonce: reader.array().map_err(short)? });
+            return Ok(Header::Hello {
+                kind,
+                key_id,
+                nonce: reader.array().map_err(short)?,
+            });
         }
 
         let tag = reader.u32().map_err(short)?;
         let c: [u8; 5] = reader.array().map_err(short)?;
         let counter = u64::from_le_bytes([c[0], c[1], c[2], c[3], c[4], 0, 0, 0]);
-        Ok(Header::Link { kind, ring: first & RING_FLAG != 0, key_id, tag, counter })
+        Ok(Header::Link {
+            kind,
+            ring: first & RING_FLAG != 0,
+            key_id,
+            tag,
+            counter,
+        })
     }
 
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
         match self {
-            Header::Link { kind, ring, key_id, tag, counter } => {
+            Header::Link {
+                kind,
+                ring,
+                key_id,
+                tag,
+                counter,
+            } => {
                 out.push(VERSION << 4 | if *ring { RING_FLAG } else { 0 } | kind.code());
                 out.push(*key_id);
                 out.extend_from_slice(&tag.to_le_bytes());
                 out.extend_from_slice(&counter.to_le_bytes()[..5]);
             }
-            Header::Hello { kind, key_id, nonce } => {
+            Header::Hello {
+                kind,
+                key_id,
+                nonce,
+            } => {
                 out.push(VERSION << 4 | kind.code());
                 out.push(*key_id);
                 out.extend_from_slice(nonce);
@@ -138,7 +179,13 @@ impl LinkPreamble {
     }
 
     pub(crate) fn read(reader: &mut Reader<'_>) -> Result<LinkPreamble, Malformed> {
-        Ok(LinkPreamble { time: reader.time()?, echo: reader.u16()?, echo_delay: reader.u16()?, ack: reader.u16()?, ack_bitmap: reader.u32()? })
+        Ok(LinkPreamble {
+            time: reader.time()?,
+            echo: reader.u16()?,
+            echo_delay: reader.u16()?,
+            ack: reader.u16()?,
+            ack_bitmap: reader.u32()?,
+        })
     }
 }
 
@@ -194,7 +241,10 @@ pub(crate) const fn section_header(len: usize) -> usize {
 }
 
 pub(crate) fn put_section(out: &mut Vec<u8>, kind: u8, body: &[u8]) {
-    debug_assert_eq!(section_header(body.len()), 1 + varint_len(body.len() as u64));
+    debug_assert_eq!(
+        section_header(body.len()),
+        1 + varint_len(body.len() as u64)
+    );
     out.push(kind);
     put_varint(out, body.len() as u64);
     out.extend_from_slice(body);
@@ -202,11 +252,16 @@ pub(crate) fn put_section(out: &mut Vec<u8>, kind: u8, body: &[u8]) {
 
 /// Returns whether the packet's only section is [`section::ROWS_DEFERRED_ACK`].
 pub(crate) fn is_ack_deferrable(mut sections: Reader<'_>) -> bool {
-    matches!(next_section(&mut sections), Ok(Some((section::ROWS_DEFERRED_ACK, _)))) && sections.is_empty()
+    matches!(
+        next_section(&mut sections),
+        Ok(Some((section::ROWS_DEFERRED_ACK, _)))
+    ) && sections.is_empty()
 }
 
 /// Reads the next section's type and body.
-pub(crate) fn next_section<'a>(reader: &mut Reader<'a>) -> Result<Option<(u8, Reader<'a>)>, Malformed> {
+pub(crate) fn next_section<'a>(
+    reader: &mut Reader<'a>,
+) -> Result<Option<(u8, Reader<'a>)>, Malformed> {
     if reader.is_empty() {
         return Ok(None);
     }
@@ -228,7 +283,10 @@ impl HandleDeltas {
 
     pub(crate) fn read(&mut self, reader: &mut Reader<'_>) -> Result<u16, Malformed> {
         let next = u64::from(self.0) + reader.varint()?;
-        let handle = next.checked_sub(1).and_then(|h| u16::try_from(h).ok()).ok_or(Malformed("handle out of range"))?;
+        let handle = next
+            .checked_sub(1)
+            .and_then(|h| u16::try_from(h).ok())
+            .ok_or(Malformed("handle out of range"))?;
         self.0 = u32::from(handle) + 1;
         Ok(handle)
     }
@@ -240,11 +298,23 @@ pub(crate) const RELATIVE_VERSION_BYTES_MAX: usize = 5;
 /// Writes a version as a varint: 0 for `NONE`, otherwise 1 plus the ticks before `base`.
 pub(crate) fn put_relative_version(out: &mut Vec<u8>, base: Version, version: Version) {
     let ticks = u64::from(base.0.wrapping_sub(version.0));
-    put_varint(out, if version == Version::NONE { 0 } else { ticks + 1 });
+    put_varint(
+        out,
+        if version == Version::NONE {
+            0
+        } else {
+            ticks + 1
+        },
+    );
 }
 
-pub(crate) fn read_relative_version(reader: &mut Reader<'_>, base: Version) -> Result<Version, Malformed> {
-    let Some(ticks) = reader.varint()?.checked_sub(1) else { return Ok(Version::NONE) };
+pub(crate) fn read_relative_version(
+    reader: &mut Reader<'_>,
+    base: Version,
+) -> Result<Version, Malformed> {
+    let Some(ticks) = reader.varint()?.checked_sub(1) else {
+        return Ok(Version::NONE);
+    };
     Ok(base.earlier(u32::try_from(ticks).map_err(|_| Malformed("version out of range"))?))
 }
 
@@ -252,17 +322,33 @@ pub(crate) fn read_relative_version(reader: &mut Reader<'_>, base: Version) -> R
 pub(crate) const SUMMARY_BYTES: usize = 4 * 4 + 3 * 4;
 
 pub(crate) fn put_summary(out: &mut Vec<u8>, summary: &ZoneSummary) {
-    [summary.up, summary.down, summary.threads, summary.gpus].iter().for_each(|n| out.extend_from_slice(&n.to_le_bytes()));
-    [summary.mem_total, summary.mem_available, summary.cpu_busy].iter().for_each(|n| out.extend_from_slice(&(*n as f32).to_le_bytes()));
+    [summary.up, summary.down, summary.threads, summary.gpus]
+        .iter()
+        .for_each(|n| out.extend_from_slice(&n.to_le_bytes()));
+    [summary.mem_total, summary.mem_available, summary.cpu_busy]
+        .iter()
+        .for_each(|n| out.extend_from_slice(&(*n as f32).to_le_bytes()));
 }
 
 pub(crate) fn read_summary(reader: &mut Reader<'_>) -> Result<ZoneSummary, Malformed> {
     let [up, down, threads, gpus] = [reader.u32()?, reader.u32()?, reader.u32()?, reader.u32()?];
     let mut amount = || {
         let n = f64::from(f32::from_le_bytes(reader.array()?));
-        if n.is_finite() && n >= 0.0 { Ok(n) } else { Err(Malformed("negative or non-finite summary value")) }
+        if n.is_finite() && n >= 0.0 {
+            Ok(n)
+        } else {
+            Err(Malformed("negative or non-finite summary value"))
+        }
     };
-    Ok(ZoneSummary { up, down, threads, gpus, mem_total: amount()?, mem_available: amount()?, cpu_busy: amount()? })
+    Ok(ZoneSummary {
+        up,
+        down,
+        threads,
+        gpus,
+        mem_total: amount()?,
+        mem_available: amount()?,
+        cpu_busy: amount()?,
+    })
 }
 
 /// A monitor's report that the member `nid` is unresponsive.
@@ -289,7 +375,10 @@ impl Suspicion {
     /// table.
     pub(crate) fn write(&self, out: &mut Vec<u8>, base: Version, short: bool) {
         let ticks = u64::from(base.0.wrapping_sub(self.at.0));
-        put_varint(out, ticks << 3 | u64::from(short) << 2 | u64::from(self.level));
+        put_varint(
+            out,
+            ticks << 3 | u64::from(short) << 2 | u64::from(self.level),
+        );
         if short {
             out.extend_from_slice(&((self.nid >> 32) as u32).to_le_bytes());
         } else {
@@ -300,18 +389,34 @@ impl Suspicion {
 
     /// Reads a suspicion and its `short` flag. If the flag is set, the lower half of the nid is
     /// zero.
-    pub(crate) fn read(reader: &mut Reader<'_>, base: Version) -> Result<(Suspicion, bool), Malformed> {
+    pub(crate) fn read(
+        reader: &mut Reader<'_>,
+        base: Version,
+    ) -> Result<(Suspicion, bool), Malformed> {
         let head = reader.varint()?;
-        let ticks = u32::try_from(head >> 3).map_err(|_| Malformed("suspicion time out of range"))?;
+        let ticks =
+            u32::try_from(head >> 3).map_err(|_| Malformed("suspicion time out of range"))?;
         let level = (head & 3) as u8;
         if level == 0 {
             return Err(Malformed("unknown suspicion level"));
         }
 
         let short = head & 4 != 0;
-        let nid = if short { u64::from(reader.u32()?) << 32 } else { reader.u64()? };
+        let nid = if short {
+            u64::from(reader.u32()?) << 32
+        } else {
+            reader.u64()?
+        };
         let reporter = reader.u32()?;
-        Ok((Suspicion { nid, at: base.earlier(ticks), level, reporter }, short))
+        Ok((
+            Suspicion {
+                nid,
+                at: base.earlier(ticks),
+                level,
+                reporter,
+            },
+            short,
+        ))
     }
 }
 
@@ -355,14 +460,29 @@ impl Claim {
     }
 
     pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Claim, Malformed> {
-        let (claimant, number, node, version) = (reader.u32()?, reader.u16()?, reader.u32()?, Version(reader.u32()?));
-        let mut amount = || u32::try_from(reader.varint()?).map_err(|_| Malformed("claim value out of range"));
+        let (claimant, number, node, version) = (
+            reader.u32()?,
+            reader.u16()?,
+            reader.u32()?,
+            Version(reader.u32()?),
+        );
+        let mut amount =
+            || u32::try_from(reader.varint()?).map_err(|_| Malformed("claim value out of range"));
         let (ttl, cpus, mem, gpus) = (amount()?, amount()?, amount()?, amount()?);
         let to_u16 = |n: u32| u16::try_from(n).map_err(|_| Malformed("claim value out of range"));
         if ttl > CLAIM_TICKS_MAX {
             return Err(Malformed("claim TTL too long"));
         }
-        Ok(Claim { claimant, number, node, version, ttl, cpus: to_u16(cpus)?, mem, gpus: to_u16(gpus)? })
+        Ok(Claim {
+            claimant,
+            number,
+            node,
+            version,
+            ttl,
+            cpus: to_u16(cpus)?,
+            mem,
+            gpus: to_u16(gpus)?,
+        })
     }
 
     /// Returns whether this is a tombstone, which is encoded as a claim of no resources.
@@ -390,7 +510,14 @@ impl SenderInfo {
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         let id = NodeId(reader.array()?);
         let incarnation = Incarnation(reader.u32()?);
-        Ok(SenderInfo { identity: SessionIdentity { id, salt: reader.array()? }, incarnation, time: reader.time()? })
+        Ok(SenderInfo {
+            identity: SessionIdentity {
+                id,
+                salt: reader.array()?,
+            },
+            incarnation,
+            time: reader.time()?,
+        })
     }
 }
 
@@ -414,7 +541,10 @@ impl ProbePacket {
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.tag.to_le_bytes());
         out.extend_from_slice(&self.token.to_le_bytes());
-        out.push(self.reachable.map_or(0, |reachable| 1 + u8::from(reachable)));
+        out.push(
+            self.reachable
+                .map_or(0, |reachable| 1 + u8::from(reachable)),
+        );
         out.extend_from_slice(&self.to.to_le_bytes());
         out.extend_from_slice(&self.at.0.to_le_bytes());
     }
@@ -428,7 +558,13 @@ impl ProbePacket {
             2 => Some(true),
             _ => return Err(Malformed("invalid reachability value")),
         };
-        Ok(ProbePacket { tag, token, reachable, to: reader.u32()?, at: Version(reader.u32()?) })
+        Ok(ProbePacket {
+            tag,
+            token,
+            reachable,
+            to: reader.u32()?,
+            at: Version(reader.u32()?),
+        })
     }
 }
 
@@ -451,11 +587,25 @@ pub(crate) enum Hello<'a> {
     CookieRequest { from: SenderInfo, token: u64 },
     /// Returns an address-validation cookie and echoes the request's token. A busy node lists other
     /// members in `redirects`.
-    Cookie { from: SenderInfo, requester_salt: [u8; 16], token: u64, cookie: [u8; COOKIE_BYTES], redirects: Vec<SocketAddr> },
+    Cookie {
+        from: SenderInfo,
+        requester_salt: [u8; 16],
+        token: u64,
+        cookie: [u8; COOKIE_BYTES],
+        redirects: Vec<SocketAddr>,
+    },
     /// Completes the handshake with the cookie and the sender's signed record.
-    Join { from: SenderInfo, cookie: [u8; COOKIE_BYTES], wants_table: bool, signed: &'a [u8] },
+    Join {
+        from: SenderInfo,
+        cookie: [u8; COOKIE_BYTES],
+        wants_table: bool,
+        signed: &'a [u8],
+    },
     /// Advertises the sender on the multicast discovery group.
-    Announce { from: SenderInfo, addresses: Vec<SocketAddr> },
+    Announce {
+        from: SenderInfo,
+        addresses: Vec<SocketAddr>,
+    },
 }
 
 impl<'a> Hello<'a> {
@@ -473,17 +623,33 @@ impl<'a> Hello<'a> {
                 from.write(out);
                 out.push(0);
                 out.extend_from_slice(&token.to_le_bytes());
-                out.extend_from_slice(&[0; 16 + COOKIE_BYTES + REDIRECT_ADDRESSES_MAX * ADDRESS_BYTES_MAX]);
+                out.extend_from_slice(
+                    &[0; 16 + COOKIE_BYTES + REDIRECT_ADDRESSES_MAX * ADDRESS_BYTES_MAX],
+                );
             }
-            Hello::Cookie { from, requester_salt, token, cookie, redirects } => {
+            Hello::Cookie {
+                from,
+                requester_salt,
+                token,
+                cookie,
+                redirects,
+            } => {
                 from.write(out);
                 out.extend_from_slice(requester_salt);
                 out.extend_from_slice(&token.to_le_bytes());
                 out.extend_from_slice(cookie);
                 out.push(redirects.len().min(REDIRECT_ADDRESSES_MAX) as u8);
-                redirects.iter().take(REDIRECT_ADDRESSES_MAX).for_each(|a| put_address(out, a));
+                redirects
+                    .iter()
+                    .take(REDIRECT_ADDRESSES_MAX)
+                    .for_each(|a| put_address(out, a));
             }
-            Hello::Join { from, cookie, wants_table, signed } => {
+            Hello::Join {
+                from,
+                cookie,
+                wants_table,
+                signed,
+            } => {
                 from.write(out);
                 out.push(1 | if *wants_table { 2 } else { 0 });
                 out.extend_from_slice(cookie);
@@ -508,10 +674,21 @@ impl<'a> Hello<'a> {
                 cookie: reader.array()?,
                 redirects: read_addresses(&mut reader, REDIRECT_ADDRESSES_MAX)?,
             },
-            Kind::Announce => Hello::Announce { from, addresses: read_addresses(&mut reader, 4)? },
+            Kind::Announce => Hello::Announce {
+                from,
+                addresses: read_addresses(&mut reader, 4)?,
+            },
             _ => match reader.u8()? {
-                0 => Hello::CookieRequest { from, token: reader.u64()? },
-                flags => Hello::Join { from, cookie: reader.array()?, wants_table: flags & 2 != 0, signed: reader.0 },
+                0 => Hello::CookieRequest {
+                    from,
+                    token: reader.u64()?,
+                },
+                flags => Hello::Join {
+                    from,
+                    cookie: reader.array()?,
+                    wants_table: flags & 2 != 0,
+                    signed: reader.0,
+                },
             },
         })
     }
@@ -525,22 +702,44 @@ mod tests {
     #[test]
     fn header_round_trips() {
         for header in [
-            Header::Link { kind: Kind::Pong, ring: true, key_id: 9, tag: 0xdead_beef, counter: 1 << 39 },
-            Header::Hello { kind: Kind::Announce, key_id: 0, nonce: [3; NONCE_BYTES] },
+            Header::Link {
+                kind: Kind::Pong,
+                ring: true,
+                key_id: 9,
+                tag: 0xdead_beef,
+                counter: 1 << 39,
+            },
+            Header::Hello {
+                kind: Kind::Announce,
+                key_id: 0,
+                nonce: [3; NONCE_BYTES],
+            },
         ] {
             let mut out = Vec::new();
             header.write(&mut out);
             assert_eq!(Header::read(&out), Ok(header));
-            assert_eq!(Header::read(&out[..out.len() - 1]), Err(HeaderError::Truncated));
+            assert_eq!(
+                Header::read(&out[..out.len() - 1]),
+                Err(HeaderError::Truncated)
+            );
         }
-        assert_eq!(Header::read(&[0x10; 40]), Err(HeaderError::UnsupportedVersion));
-        assert_eq!(Header::read(&[0x07; 40]), Err(HeaderError::UnsupportedVersion));
+        assert_eq!(
+            Header::read(&[0x10; 40]),
+            Err(HeaderError::UnsupportedVersion)
+        );
+        assert_eq!(
+            Header::read(&[0x07; 40]),
+            Err(HeaderError::UnsupportedVersion)
+        );
     }
 
     #[test]
     fn cookie_request_is_at_least_as_large_as_response() {
         let from = SenderInfo {
-            identity: SessionIdentity { id: NodeId([1; 32]), salt: [2; 16] },
+            identity: SessionIdentity {
+                id: NodeId([1; 32]),
+                salt: [2; 16],
+            },
             incarnation: Incarnation(3),
             time: ClusterTime(4).to_wire_precision(),
         };
@@ -560,8 +759,16 @@ mod tests {
                     redirects: vec!["[::1]:5".parse().expect("valid"); 3]
                 })
         );
-        len(Hello::Join { from, cookie: [6; COOKIE_BYTES], wants_table: true, signed: &[1, 2, 3] });
-        len(Hello::Announce { from, addresses: vec!["[::1]:5".parse().expect("valid")] });
+        len(Hello::Join {
+            from,
+            cookie: [6; COOKIE_BYTES],
+            wants_table: true,
+            signed: &[1, 2, 3],
+        });
+        len(Hello::Announce {
+            from,
+            addresses: vec!["[::1]:5".parse().expect("valid")],
+        });
     }
 
     proptest! {

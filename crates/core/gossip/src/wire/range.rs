@@ -64,7 +64,11 @@ impl Encoder {
     /// Creates an encoder that clears and reuses `out`.
     pub(crate) fn new(mut out: Vec<u8>) -> Self {
         out.clear();
-        Encoder { out, low: 0, range: u32::MAX }
+        Encoder {
+            out,
+            low: 0,
+            range: u32::MAX,
+        }
     }
 
     fn add_to_low(&mut self, amount: u32) {
@@ -100,7 +104,8 @@ impl Encoder {
             let round_up = self.low.wrapping_neg() & mask;
             if round_up < self.range {
                 self.add_to_low(round_up);
-                self.out.extend_from_slice(&self.low.to_be_bytes()[..bytes as usize]);
+                self.out
+                    .extend_from_slice(&self.low.to_be_bytes()[..bytes as usize]);
                 break;
             }
         }
@@ -141,7 +146,11 @@ pub(crate) struct Decoder<'a> {
 
 impl<'a> Decoder<'a> {
     pub(crate) fn new(input: &'a [u8]) -> Self {
-        let mut decoder = Decoder { input, code: 0, range: u32::MAX };
+        let mut decoder = Decoder {
+            input,
+            code: 0,
+            range: u32::MAX,
+        };
         for _ in 0..4 {
             decoder.shift();
         }

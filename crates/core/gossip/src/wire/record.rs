@@ -5,7 +5,8 @@ use super::{Malformed, Reader, put_address, put_string, put_varint};
 use crate::rng::mix;
 use peermon_model::facts::FACTS;
 use peermon_model::{
-    CustomVital, Fact, Facts, Incarnation, NodeId, NodeName, Notice, Quantiser, Record, Sequence, Unit, Value, limits,
+    CustomVital, Fact, Facts, Incarnation, NodeId, NodeName, Notice, Quantiser, Record, Sequence,
+    Unit, Value, limits,
 };
 use peermon_trust::{NodeKey, SIGNATURE_BYTES, verify};
 use std::sync::Arc;
@@ -41,10 +42,14 @@ pub(crate) fn sign(record: &mut Record, key: &NodeKey) -> Box<[u8]> {
     let mut kept = facts.len();
     loop {
         record.facts_dropped = (facts.len() - kept).min(255) as u8;
-        let fitting = encode(record, &facts[..kept]).filter(|out| out.len() + SIGNATURE_BYTES <= limits::RECORD_BYTES_MAX);
+        let fitting = encode(record, &facts[..kept])
+            .filter(|out| out.len() + SIGNATURE_BYTES <= limits::RECORD_BYTES_MAX);
         if let Some(mut out) = fitting {
             let mut facts_kept = Facts::default();
-            facts[..kept].iter().cloned().for_each(|f| facts_kept.insert(f));
+            facts[..kept]
+                .iter()
+                .cloned()
+                .for_each(|f| facts_kept.insert(f));
             record.facts = facts_kept;
             let signature = key.sign(&out);
             out.extend_from_slice(&signature);
@@ -54,7 +59,10 @@ pub(crate) fn sign(record: &mut Record, key: &NodeKey) -> Box<[u8]> {
         match kept.checked_sub(1) {
             Some(fewer) => kept = fewer,
             None => {
-                assert!(record.notices.pop().is_some() || record.custom.pop().is_some(), "names and addresses alone always fit");
+                assert!(
+                    record.notices.pop().is_some() || record.custom.pop().is_some(),
+                    "names and addresses alone always fit"
+                );
             }
         }
     }
@@ -68,7 +76,11 @@ fn encode(record: &Record, facts: &[Fact]) -> Option<Vec<u8>> {
     out.extend_from_slice(&record.sequence.0.to_le_bytes());
     out.extend_from_slice(&record.salt);
     out.push(if record.left { LEFT } else { 0 } | if record.listen_only { LISTEN_ONLY } else { 0 });
-    out.extend_from_slice(&(record.period.as_micros() as u64 * 64 / 1_000_000).min(u64::from(u16::MAX)).to_le_bytes()[..2]);
+    out.extend_from_slice(
+        &(record.period.as_micros() as u64 * 64 / 1_000_000)
+            .min(u64::from(u16::MAX))
+            .to_le_bytes()[..2],
+    );
     out.extend_from_slice(&record.budget.to_le_bytes());
     out.push(record.key_held);
 
@@ -99,7 +111,11 @@ fn encode_variable_part(record: &Record, facts: &[Fact]) -> Vec<u8> {
             Quantiser::Count => out.push(1),
             Quantiser::Log { floor } => {
                 out.push(2);
-                out.extend_from_slice(&(floor as f32).clamp(f32::MIN_POSITIVE, f32::MAX).to_le_bytes());
+                out.extend_from_slice(
+                    &(floor as f32)
+                        .clamp(f32::MIN_POSITIVE, f32::MAX)
+                        .to_le_bytes(),
+                );
             }
         }
     }
@@ -114,7 +130,12 @@ fn encode_variable_part(record: &Record, facts: &[Fact]) -> Vec<u8> {
 
     out.push(record.facts_dropped);
     for fact in facts {
-        put_fact(&mut out, fact.kind.code, fact.instance.as_deref().unwrap_or_default(), &fact.value);
+        put_fact(
+            &mut out,
+            fact.kind.code,
+            fact.instance.as_deref().unwrap_or_default(),
+            &fact.value,
+        );
     }
     out
 }
@@ -148,7 +169,13 @@ pub(super) fn put_fact(out: &mut Vec<u8>, code: u8, instance: &str, value: &Valu
 /// Reads only the id and rank, so that duplicates can be dropped without decoding them.
 pub(crate) fn peek(signed: &[u8]) -> Option<(NodeId, (Incarnation, Sequence))> {
     let mut reader = Reader(signed.get(1..)?);
-    Some((NodeId(reader.array().ok()?), (Incarnation(reader.u32().ok()?), Sequence(reader.u32().ok()?))))
+    Some((
+        NodeId(reader.array().ok()?),
+        (
+            Incarnation(reader.u32().ok()?),
+            Sequence(reader.u32().ok()?),
+        ),
+    ))
 }
 
 /// A direct-mapped cache that lets records share identical facts. A collision only costs an extra
@@ -162,7 +189,9 @@ impl FactCache {
 
     fn intern(&mut self, fact: Fact, bytes: &[u8]) -> Arc<Fact> {
         self.0.resize(Self::SLOTS, None);
-        let hash = bytes.iter().fold(u64::from(fact.kind.code), |hash, byte| mix(hash) ^ u64::from(*byte));
+        let hash = bytes.iter().fold(u64::from(fact.kind.code), |hash, byte| {
+            mix(hash) ^ u64::from(*byte)
+        });
         match &mut self.0[mix(hash) as usize % Self::SLOTS] {
             Some(cached) if **cached == fact => Arc::clone(cached),
             slot => Arc::clone(slot.insert(Arc::new(fact))),
@@ -175,7 +204,10 @@ pub(crate) fn decode(signed: &[u8], cache: &mut FactCache) -> Result<Record, Mal
     if signed.len() > limits::RECORD_BYTES_MAX {
         return Err(Malformed("record too long"));
     }
-    let body_len = signed.len().checked_sub(SIGNATURE_BYTES).ok_or(Malformed("record too short"))?;
+    let body_len = signed
+        .len()
+        .checked_sub(SIGNATURE_BYTES)
+        .ok_or(Malformed("record too short"))?;
     let mut reader = Reader(&signed[..body_len]);
     if reader.u8()? != FORMAT {
         return Err(Malformed("unknown record format"));
@@ -192,12 +224,23 @@ pub(crate) fn decode(signed: &[u8], cache: &mut FactCache) -> Result<Record, Mal
 
     let variable_part = inflate(reader.0)?;
     let mut reader = Reader(&variable_part);
-    let name: NodeName = reader.string()?.parse().map_err(|_| Malformed("invalid node name"))?;
-    let zone = reader.string()?.parse().map_err(|_| Malformed("invalid zone name"))?;
+    let name: NodeName = reader
+        .string()?
+        .parse()
+        .map_err(|_| Malformed("invalid node name"))?;
+    let zone = reader
+        .string()?
+        .parse()
+        .map_err(|_| Malformed("invalid zone name"))?;
     let addresses = read_list(&mut reader, limits::ADDRESSES_MAX, Reader::address)?;
     let custom = read_list(&mut reader, limits::CUSTOM_VITALS_MAX, read_custom_vital)?;
-    let notices =
-        read_list(&mut reader, NOTICES_MAX, |r| Ok(Notice { topic: printable(r.string()?)?, text: printable(r.string()?)?, since: r.u32()? }))?;
+    let notices = read_list(&mut reader, NOTICES_MAX, |r| {
+        Ok(Notice {
+            topic: printable(r.string()?)?,
+            text: printable(r.string()?)?,
+            since: r.u32()?,
+        })
+    })?;
 
     let facts_dropped = reader.u8()?;
     let mut facts = Facts::default();
@@ -236,7 +279,9 @@ pub(crate) fn decode(signed: &[u8], cache: &mut FactCache) -> Result<Record, Mal
 
 /// Returns whether `signed` was signed by the node that `record` describes.
 pub(crate) fn has_valid_signature(record: &Record, signed: &[u8]) -> bool {
-    signed.split_at_checked(signed.len().wrapping_sub(SIGNATURE_BYTES)).is_some_and(|(body, sig)| verify(&record.id, body, sig))
+    signed
+        .split_at_checked(signed.len().wrapping_sub(SIGNATURE_BYTES))
+        .is_some_and(|(body, sig)| verify(&record.id, body, sig))
 }
 
 fn read_list<'a, T>(
@@ -256,25 +301,40 @@ fn read_list<'a, T>(
 }
 
 fn printable(s: &str) -> Result<Box<str>, Malformed> {
-    if s.chars().any(char::is_control) { Err(Malformed("control character in string")) } else { Ok(s.into()) }
+    if s.chars().any(char::is_control) {
+        Err(Malformed("control character in string"))
+    } else {
+        Ok(s.into())
+    }
 }
 
 fn read_custom_vital(reader: &mut Reader<'_>) -> Result<CustomVital, Malformed> {
     let name = printable(reader.string()?)?;
-    let unit = *UNITS.get(reader.u8()? as usize).ok_or(Malformed("unknown unit"))?;
+    let unit = *UNITS
+        .get(reader.u8()? as usize)
+        .ok_or(Malformed("unknown unit"))?;
     let quantiser = match reader.u8()? {
         0 => Quantiser::Ratio,
         1 => Quantiser::Count,
         2 => match f32::from_le_bytes(reader.array()?) {
-            floor if floor.is_finite() && floor > 0.0 => Quantiser::Log { floor: f64::from(floor) },
+            floor if floor.is_finite() && floor > 0.0 => Quantiser::Log {
+                floor: f64::from(floor),
+            },
             _ => return Err(Malformed("quantiser floor is not positive")),
         },
         _ => return Err(Malformed("unknown quantiser")),
     };
-    Ok(CustomVital { name, unit, quantiser })
+    Ok(CustomVital {
+        name,
+        unit,
+        quantiser,
+    })
 }
 
-fn read_fact(kind: &'static peermon_model::facts::FactKind, mut body: Reader<'_>) -> Result<Fact, Malformed> {
+fn read_fact(
+    kind: &'static peermon_model::facts::FactKind,
+    mut body: Reader<'_>,
+) -> Result<Fact, Malformed> {
     let instance = printable(body.string()?)?;
     let value = match body.u8()? {
         0 => match f64::from_le_bytes(body.array()?) {
@@ -285,7 +345,11 @@ fn read_fact(kind: &'static peermon_model::facts::FactKind, mut body: Reader<'_>
         2 => Value::text(std::str::from_utf8(body.0).map_err(|_| Malformed("invalid UTF-8"))?),
         _ => return Err(Malformed("unknown fact type")),
     };
-    Ok(Fact { kind, instance: (!instance.is_empty()).then_some(instance), value })
+    Ok(Fact {
+        kind,
+        instance: (!instance.is_empty()).then_some(instance),
+        value,
+    })
 }
 
 #[cfg(test)]
@@ -305,7 +369,10 @@ pub(crate) mod tests {
             sequence: Sequence(2),
             salt: [7; 16],
             name: "node-1".parse().expect("valid node name"),
-            addresses: vec!["10.0.0.1:19810".parse().expect("valid"), "[fd00::1]:19810".parse().expect("valid")],
+            addresses: vec![
+                "10.0.0.1:19810".parse().expect("valid"),
+                "[fd00::1]:19810".parse().expect("valid"),
+            ],
             period: Duration::from_secs(1),
             budget: 0,
             zone: peermon_model::ZoneName::default(),
@@ -318,7 +385,10 @@ pub(crate) mod tests {
                 unit: Unit::Ratio,
                 quantiser: Quantiser::Log { floor: 0.5 },
             }],
-            notices: vec![Notice { since: 77, ..Notice::new("maintenance", "on Friday") }],
+            notices: vec![Notice {
+                since: 77,
+                ..Notice::new("maintenance", "on Friday")
+            }],
             facts_dropped: 0,
         }
     }
@@ -332,15 +402,24 @@ pub(crate) mod tests {
         let (key, mut cache) = (NodeKey::from_seed(&[1; 32]), FactCache::default());
         let read = |n: u32| {
             let mut sent = record(&key);
-            sent.facts.put("host.name", None, Value::text(&format!("host-{n}")));
+            sent.facts
+                .put("host.name", None, Value::text(&format!("host-{n}")));
             let decoded = super::decode(&sign(&mut sent, &key), &mut cache).expect("well formed");
             assert_eq!(decoded, sent);
             decoded
         };
         // Enough host names to cause cache collisions.
         let records: Vec<Record> = (0..300).map(read).collect();
-        let allocations: std::collections::BTreeSet<_> = records.iter().flat_map(|r| r.facts.iter()).map(std::ptr::from_ref).collect();
-        assert!((303..310).contains(&allocations.len()), "{} of 1,200", allocations.len());
+        let allocations: std::collections::BTreeSet<_> = records
+            .iter()
+            .flat_map(|r| r.facts.iter())
+            .map(std::ptr::from_ref)
+            .collect();
+        assert!(
+            (303..310).contains(&allocations.len()),
+            "{} of 1,200",
+            allocations.len()
+        );
     }
 
     #[test]
@@ -355,8 +434,14 @@ pub(crate) mod tests {
         for i in 0..signed.len() {
             let mut altered = signed.clone();
             altered[i] ^= 1;
-            assert!(decode(&altered).map_or(true, |r| !has_valid_signature(&r, &altered)), "byte {i}");
-            assert!(decode(&signed[..i]).map_or(true, |r| !has_valid_signature(&r, &signed[..i])), "truncated at {i}");
+            assert!(
+                decode(&altered).map_or(true, |r| !has_valid_signature(&r, &altered)),
+                "byte {i}"
+            );
+            assert!(
+                decode(&signed[..i]).map_or(true, |r| !has_valid_signature(&r, &signed[..i])),
+                "truncated at {i}"
+            );
         }
     }
 
@@ -367,8 +452,14 @@ pub(crate) mod tests {
         for i in 0..40 {
             // Random text does not compress.
             let mut rng = crate::rng::Rng::new(i);
-            let text: String = (0..90).map(|_| char::from(b'!' + rng.below(90) as u8)).collect();
-            sent.facts.put("nic.{}.driver", Some(&format!("eth{i}")), Value::text(&text));
+            let text: String = (0..90)
+                .map(|_| char::from(b'!' + rng.below(90) as u8))
+                .collect();
+            sent.facts.put(
+                "nic.{}.driver",
+                Some(&format!("eth{i}")),
+                Value::text(&text),
+            );
         }
 
         let signed = sign(&mut sent, &key);

@@ -87,13 +87,24 @@ struct RowModel {
 const INITIAL_MODEL: RowModel = RowModel {
     base: Version::NONE,
     handle: -1,
-    gap: models([92, 93, 89, 79, 65, 48, 35, 30, 25, 20, 20, 20, 20, 20, 20, 20, 20]),
+    gap: models([
+        92, 93, 89, 79, 65, 48, 35, 30, 25, 20, 20, 20, 20, 20, 20, 20, 20,
+    ]),
     other_version: BitModel::percent(3),
     full: BitModel::percent(2),
     changed: BitModel::percent(60),
-    in_delta: models([58, 13, 17, 21, 21, 8, 2, 4, 8, 34, 2, 12, 7, 2, 10, 10, 10, 10, 10, 10, 10, 10, 10, 10, 10, 10, 10]),
-    in_full: models([98, 98, 98, 98, 98, 98, 98, 98, 98, 98, 98, 98, 98, 98, 10, 10, 10, 10, 98, 10, 10, 10, 10, 10, 10, 10, 10]),
-    short: models([43, 2, 74, 25, 23, 12, 95, 61, 35, 47, 97, 88, 98, 95, 50, 50, 50, 50, 50, 50, 50, 50, 50, 50, 50, 50, 50]),
+    in_delta: models([
+        58, 13, 17, 21, 21, 8, 2, 4, 8, 34, 2, 12, 7, 2, 10, 10, 10, 10, 10, 10, 10, 10, 10, 10,
+        10, 10, 10,
+    ]),
+    in_full: models([
+        98, 98, 98, 98, 98, 98, 98, 98, 98, 98, 98, 98, 98, 98, 10, 10, 10, 10, 98, 10, 10, 10, 10,
+        10, 10, 10, 10,
+    ]),
+    short: models([
+        43, 2, 74, 25, 23, 12, 95, 61, 35, 47, 97, 88, 98, 95, 50, 50, 50, 50, 50, 50, 50, 50, 50,
+        50, 50, 50, 50,
+    ]),
     has_rare_slots: BitModel::percent(2),
 };
 
@@ -115,7 +126,14 @@ fn code_number(coder: &mut impl Coder, length_models: &mut [BitModel], value: u3
 /// Codes a version in one byte if it is up to four seconds before `latest`, otherwise in five.
 fn code_version(coder: &mut impl Coder, latest: Version, version: Version) -> Version {
     let ticks = latest.ticks_since(version);
-    match coder.bits(8, if (0..255).contains(&ticks) { ticks as u32 } else { 255 }) {
+    match coder.bits(
+        8,
+        if (0..255).contains(&ticks) {
+            ticks as u32
+        } else {
+            255
+        },
+    ) {
         255 => Version(coder.bits(16, version.0 >> 16) << 16 | coder.bits(16, version.0 & 0xffff)),
         ticks => latest.earlier(ticks),
     }
@@ -124,12 +142,17 @@ fn code_version(coder: &mut impl Coder, latest: Version, version: Version) -> Ve
 /// Codes one bit of `mask` per model.
 fn code_mask(coder: &mut impl Coder, models: &mut [BitModel], mask: u32) -> u32 {
     let bits = models.iter_mut().enumerate();
-    bits.fold(0, |coded, (i, model)| coded | u32::from(coder.flag(model, mask >> i & 1 == 1)) << i)
+    bits.fold(0, |coded, (i, model)| {
+        coded | u32::from(coder.flag(model, mask >> i & 1 == 1)) << i
+    })
 }
 
 impl RowModel {
     fn begin(coder: &mut impl Coder, sent_at: Version, base: Version) -> RowModel {
-        RowModel { base: code_version(coder, sent_at.later(FUTURE_MARGIN), base), ..INITIAL_MODEL }
+        RowModel {
+            base: code_version(coder, sent_at.later(FUTURE_MARGIN), base),
+            ..INITIAL_MODEL
+        }
     }
 
     /// Codes a row, except for its handle. Encoding leaves `row` unchanged.
@@ -144,17 +167,29 @@ impl RowModel {
             return;
         }
 
-        let presence = if row.full { &mut self.in_full } else { &mut self.in_delta };
+        let presence = if row.full {
+            &mut self.in_full
+        } else {
+            &mut self.in_delta
+        };
         let mut mask = code_mask(coder, &mut presence[..COMMON_SLOTS], row.mask);
         if coder.flag(&mut self.has_rare_slots, row.mask >> COMMON_SLOTS != 0) {
-            mask |= code_mask(coder, &mut presence[COMMON_SLOTS..], row.mask >> COMMON_SLOTS) << COMMON_SLOTS;
+            mask |= code_mask(
+                coder,
+                &mut presence[COMMON_SLOTS..],
+                row.mask >> COMMON_SLOTS,
+            ) << COMMON_SLOTS;
         }
         row.mask = mask;
 
         while mask != 0 {
             let i = mask.trailing_zeros() as usize;
             let code = u32::from(row.codes[i]);
-            let bits = if coder.flag(&mut self.short[i], code >> SHORT_CODE_BITS == 0) { SHORT_CODE_BITS } else { 8 };
+            let bits = if coder.flag(&mut self.short[i], code >> SHORT_CODE_BITS == 0) {
+                SHORT_CODE_BITS
+            } else {
+                8
+            };
             row.codes[i] = coder.bits(bits, code) as u8;
             mask &= mask - 1;
         }
@@ -209,7 +244,11 @@ impl<'a> RowReader<'a> {
     pub(crate) fn new(input: &'a [u8], sent_at: Version) -> Self {
         let mut coder = Decoder::new(input);
         let model = RowModel::begin(&mut coder, sent_at, Version::NONE);
-        RowReader { coder, model, ended: false }
+        RowReader {
+            coder,
+            model,
+            ended: false,
+        }
     }
 }
 
@@ -231,7 +270,13 @@ impl Iterator for RowReader<'_> {
             return Some(Err(Malformed("handle out of range")));
         };
         self.model.handle = i32::from(handle);
-        let mut row = Row { handle, version: Version::NONE, mask: 0, full: false, codes: [0; SLOTS] };
+        let mut row = Row {
+            handle,
+            version: Version::NONE,
+            mask: 0,
+            full: false,
+            codes: [0; SLOTS],
+        };
         self.model.code_row(&mut self.coder, &mut row);
         Some(Ok(row))
     }
@@ -289,7 +334,13 @@ mod tests {
     fn encoded_len(rows: u16, step: u16, mask: u32, code: u8) -> usize {
         let mut writer = RowWriter::new(Vec::new(), Version(7), Version(7));
         for i in 0..rows {
-            writer.push(&Row { handle: i * step, version: Version(7), mask, full: false, codes: [code; SLOTS] });
+            writer.push(&Row {
+                handle: i * step,
+                version: Version(7),
+                mask,
+                full: false,
+                codes: [code; SLOTS],
+            });
         }
         writer.finish().len()
     }
@@ -303,6 +354,9 @@ mod tests {
     #[test]
     fn idle_row_takes_under_a_byte_and_each_field_adds_one() {
         let (idle, ten) = (encoded_len(100, 20, 0, 0), encoded_len(100, 20, 0x3ff, 200));
-        assert!((50..70).contains(&idle) && (1_050..1_150).contains(&ten), "{idle} and {ten} bytes for 100 rows");
+        assert!(
+            (50..70).contains(&idle) && (1_050..1_150).contains(&ten),
+            "{idle} and {ten} bytes for 100 rows"
+        );
     }
 }

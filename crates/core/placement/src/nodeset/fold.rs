@@ -23,7 +23,9 @@ pub fn fold<'a>(names: impl IntoIterator<Item = &'a str>) -> Folded {
         }
         let (literals, indices) = split(name);
         // `%` is reserved, so the key is unambiguous.
-        let pattern = patterns.entry(literals.join("%")).or_insert_with(|| (literals, BTreeSet::new()));
+        let pattern = patterns
+            .entry(literals.join("%"))
+            .or_insert_with(|| (literals, BTreeSet::new()));
         pattern.1.insert(indices);
     }
 
@@ -49,7 +51,10 @@ fn split(name: &str) -> (Vec<&str>, Vec<Index>) {
     let (mut text_start, mut offset) = (0, 0);
     let bytes = name.as_bytes();
     while offset < bytes.len() {
-        let digits = bytes[offset..].iter().take_while(|b| b.is_ascii_digit()).count();
+        let digits = bytes[offset..]
+            .iter()
+            .take_while(|b| b.is_ascii_digit())
+            .count();
         if (1..=DIGITS_MAX).contains(&digits)
             && let Some(index) = Index::parse(&name[offset..offset + digits])
         {
@@ -71,7 +76,10 @@ type Block = Vec<BTreeSet<Index>>;
 /// first.
 fn blocks(points: BTreeSet<Vec<Index>>) -> Vec<Block> {
     let dimensions = points.first().map_or(0, Vec::len);
-    let mut blocks: Vec<Block> = points.into_iter().map(|p| p.into_iter().map(|i| BTreeSet::from([i])).collect()).collect();
+    let mut blocks: Vec<Block> = points
+        .into_iter()
+        .map(|p| p.into_iter().map(|i| BTreeSet::from([i])).collect())
+        .collect();
     for d in (0..dimensions).rev() {
         // Merge the blocks that are identical in all other dimensions.
         let mut merged: BTreeMap<Block, BTreeSet<Index>> = BTreeMap::new();
@@ -109,7 +117,11 @@ fn write_indices(out: &mut String, indices: &BTreeSet<Index>) {
     for (n, (first, last)) in ranges.into_iter().enumerate() {
         let comma = if n > 0 { "," } else { "" };
         // Writing to a String cannot fail.
-        let _ = if first == last { write!(out, "{comma}{first}") } else { write!(out, "{comma}{first}-{last}") };
+        let _ = if first == last {
+            write!(out, "{comma}{first}")
+        } else {
+            write!(out, "{comma}{first}-{last}")
+        };
     }
     if needs_brackets {
         out.push(']');

@@ -36,8 +36,15 @@ struct Index {
 impl Index {
     /// Parses 1 to [`DIGITS_MAX`] ASCII digits.
     fn parse(digits: &str) -> Option<Index> {
-        let is_valid = (1..=DIGITS_MAX).contains(&digits.len()) && digits.bytes().all(|b| b.is_ascii_digit());
-        is_valid.then(|| digits.parse().ok()).flatten().map(|value| Index { width: digits.len(), value })
+        let is_valid =
+            (1..=DIGITS_MAX).contains(&digits.len()) && digits.bytes().all(|b| b.is_ascii_digit());
+        is_valid
+            .then(|| digits.parse().ok())
+            .flatten()
+            .map(|value| Index {
+                width: digits.len(),
+                value,
+            })
     }
 
     fn is_padded(self) -> bool {
@@ -48,7 +55,11 @@ impl Index {
     /// continue. A zero-padded range has a fixed width.
     fn next(self, first: Index) -> Option<Index> {
         let value = self.value + 1;
-        let width = if value >= 10u64.pow(self.width as u32) { self.width + 1 } else { self.width };
+        let width = if value >= 10u64.pow(self.width as u32) {
+            self.width + 1
+        } else {
+            self.width
+        };
         let width_allowed = width == self.width || !first.is_padded();
         (width_allowed && width <= DIGITS_MAX).then_some(Index { width, value })
     }

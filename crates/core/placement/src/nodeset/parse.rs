@@ -22,7 +22,10 @@ pub fn unfold(text: &str) -> Result<Vec<String>, Error> {
 /// # Errors
 ///
 /// Fails like [`unfold`], except that a group is an error only if `resolve_group` returns `None`.
-pub fn unfold_with(text: &str, mut resolve_group: impl FnMut(&str) -> Option<Vec<String>>) -> Result<Vec<String>, Error> {
+pub fn unfold_with(
+    text: &str,
+    mut resolve_group: impl FnMut(&str) -> Option<Vec<String>>,
+) -> Result<Vec<String>, Error> {
     let mut set: BTreeSet<Vec<Segment>> = BTreeSet::new();
     if text.trim().is_empty() {
         return Ok(Vec::new());
@@ -35,11 +38,19 @@ pub fn unfold_with(text: &str, mut resolve_group: impl FnMut(&str) -> Option<Vec
         let end = term_end(text, offset)?;
         let range = trim(text, offset..end);
         if range.is_empty() {
-            let span = if offset == 0 { end..(end + 1).min(text.len()) } else { offset - 1..offset };
-            return Err(Error::new(text, span, "expected a node name").with_hint("for example: node[1-3],node10"));
+            let span = if offset == 0 {
+                end..(end + 1).min(text.len())
+            } else {
+                offset - 1..offset
+            };
+            return Err(Error::new(text, span, "expected a node name")
+                .with_hint("for example: node[1-3],node10"));
         }
 
-        let group = text[range.clone()].strip_prefix('@').filter(|g| !g.is_empty()).and_then(&mut resolve_group);
+        let group = text[range.clone()]
+            .strip_prefix('@')
+            .filter(|g| !g.is_empty())
+            .and_then(&mut resolve_group);
         let names = match group {
             Some(names) => {
                 expanded += names.len();
@@ -56,13 +67,18 @@ pub fn unfold_with(text: &str, mut resolve_group: impl FnMut(&str) -> Option<Vec
             _ => set = set.symmetric_difference(&names).cloned().collect(),
         }
 
-        let Some(next) = text[end..].chars().next() else { break };
+        let Some(next) = text[end..].chars().next() else {
+            break;
+        };
         operator = next;
         // All operators are one byte.
         offset = end + 1;
     }
 
-    Ok(set.into_iter().map(|name| name.iter().map(ToString::to_string).collect()).collect())
+    Ok(set
+        .into_iter()
+        .map(|name| name.iter().map(ToString::to_string).collect())
+        .collect())
 }
 
 /// A numeric or textual part of a name. Numbers sort before text.
@@ -88,14 +104,19 @@ fn term_end(text: &str, start: usize) -> Result<usize, Error> {
         match c {
             '[' if open.is_some() => return Err(Error::new(text, i..i + 1, "nested brackets")),
             '[' => open = Some(i),
-            ']' if open.is_none() => return Err(Error::new(text, i..i + 1, "unmatched closing bracket")),
+            ']' if open.is_none() => {
+                return Err(Error::new(text, i..i + 1, "unmatched closing bracket"));
+            }
             ']' => open = None,
             ',' | '!' | '&' | '^' if open.is_none() => return Ok(i),
             _ => {}
         }
     }
     match open {
-        Some(i) => Err(Error::new(text, i..i + 1, "unclosed bracket").with_hint("for example: node[1-3,10]")),
+        Some(i) => {
+            Err(Error::new(text, i..i + 1, "unclosed bracket")
+                .with_hint("for example: node[1-3,10]"))
+        }
         None => Ok(text.len()),
     }
 }
@@ -107,34 +128,60 @@ fn trim(text: &str, range: Range<usize>) -> Range<usize> {
 }
 
 /// Expands one term, such as `rack[1-2]n[01-10]`.
-fn expand_term(text: &str, range: Range<usize>, expanded: &mut usize) -> Result<BTreeSet<Vec<Segment>>, Error> {
+fn expand_term(
+    text: &str,
+    range: Range<usize>,
+    expanded: &mut usize,
+) -> Result<BTreeSet<Vec<Segment>>, Error> {
     let mut names: Vec<Vec<Segment>> = vec![Vec::new()];
     let mut offset = range.start;
     while offset < range.end {
         // Consume the text up to the next bracket. Digits next to the bracket belong to its index.
-        let open = text[offset..range.end].find('[').map_or(range.end, |i| offset + i);
+        let open = text[offset..range.end]
+            .find('[')
+            .map_or(range.end, |i| offset + i);
         let literal = &text[offset..open];
         check_name_chars(text, offset..open)?;
-        let prefix_len = if open < range.end { literal.len() - literal.trim_end_matches(|c: char| c.is_ascii_digit()).len() } else { 0 };
+        let prefix_len = if open < range.end {
+            literal.len() - literal.trim_end_matches(|c: char| c.is_ascii_digit()).len()
+        } else {
+            0
+        };
         append_text(&mut names, &literal[..literal.len() - prefix_len]);
         if open == range.end {
             break;
         }
 
         let close = open + text[open..range.end].find(']').unwrap_or(range.end - open);
-        let suffix_len = text[close + 1..range.end].bytes().take_while(u8::is_ascii_digit).count();
+        let suffix_len = text[close + 1..range.end]
+            .bytes()
+            .take_while(u8::is_ascii_digit)
+            .count();
         if text[close + 1 + suffix_len..range.end].starts_with('[') {
             let next = close + 1 + suffix_len;
-            return Err(
-                Error::new(text, next..next + 1, "adjacent ranges").with_hint("separate the ranges with text, as in rack[1-2]n[1-4]")
-            );
+            return Err(Error::new(text, next..next + 1, "adjacent ranges")
+                .with_hint("separate the ranges with text, as in rack[1-2]n[1-4]"));
         }
 
-        let affixes = (&text[open - prefix_len..open], &text[close + 1..close + 1 + suffix_len]);
+        let affixes = (
+            &text[open - prefix_len..open],
+            &text[close + 1..close + 1 + suffix_len],
+        );
         let indices = expand_ranges(text, open + 1..close, affixes, names.len(), expanded)?;
         // Check before allocating: the product grows exponentially with the number of brackets.
-        check_limit(text, range.clone(), expanded.saturating_add(names.len().saturating_mul(indices.len())))?;
-        names = names.iter().flat_map(|n| indices.iter().map(|i| [n.as_slice(), std::slice::from_ref(i)].concat())).collect();
+        check_limit(
+            text,
+            range.clone(),
+            expanded.saturating_add(names.len().saturating_mul(indices.len())),
+        )?;
+        names = names
+            .iter()
+            .flat_map(|n| {
+                indices
+                    .iter()
+                    .map(|i| [n.as_slice(), std::slice::from_ref(i)].concat())
+            })
+            .collect();
         offset = close + 1 + suffix_len;
     }
 
@@ -145,13 +192,22 @@ fn expand_term(text: &str, range: Range<usize>, expanded: &mut usize) -> Result<
 
 /// Rejects characters that are not allowed in names.
 fn check_name_chars(text: &str, range: Range<usize>) -> Result<(), Error> {
-    let Some(i) = text[range.clone()].find(|c: char| c == '@' || c == '%' || c.is_whitespace()) else { return Ok(()) };
-    let (i, char_len) = (range.start + i, text[range.start + i..].chars().next().map_or(1, char::len_utf8));
+    let Some(i) = text[range.clone()].find(|c: char| c == '@' || c == '%' || c.is_whitespace())
+    else {
+        return Ok(());
+    };
+    let (i, char_len) = (
+        range.start + i,
+        text[range.start + i..]
+            .chars()
+            .next()
+            .map_or(1, char::len_utf8),
+    );
     Err(match text.as_bytes()[i] {
-        b'@' => {
-            Error::new(text, i..range.end, "unknown group").with_hint("run `peermon groups` to list groups such as @up")
-        }
-        _ => Error::new(text, i..i + char_len, "invalid character in node name").with_hint("separate names with commas"),
+        b'@' => Error::new(text, i..range.end, "unknown group")
+            .with_hint("run `peermon groups` to list groups such as @up"),
+        _ => Error::new(text, i..i + char_len, "invalid character in node name")
+            .with_hint("separate names with commas"),
     })
 }
 
@@ -168,9 +224,15 @@ fn append_text(names: &mut [Vec<Segment>], text: &str) {
     let mut rest = text;
     while !rest.is_empty() {
         let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
-        let length = if digits > 0 { digits } else { rest.find(|c: char| c.is_ascii_digit()).unwrap_or(rest.len()) };
+        let length = if digits > 0 {
+            digits
+        } else {
+            rest.find(|c: char| c.is_ascii_digit())
+                .unwrap_or(rest.len())
+        };
         let (part, tail) = rest.split_at(length);
-        let segment = Index::parse(part).map_or_else(|| Segment::Text(part.into()), Segment::Number);
+        let segment =
+            Index::parse(part).map_or_else(|| Segment::Text(part.into()), Segment::Number);
         names.iter_mut().for_each(|n| n.push(segment.clone()));
         rest = tail;
     }
@@ -189,10 +251,16 @@ fn expand_ranges(
     for part in text[range.clone()].split(',') {
         let span = trim(text, offset..offset + part.len());
         offset += part.len() + 1;
-        let error = |message: &str| Error::new(text, span.clone(), message).with_hint("for example: node[1-3,10]");
-        let (bounds, step) = text[span.clone()].split_once('/').map_or((&text[span.clone()], None), |(b, s)| (b, Some(s)));
+        let error = |message: &str| {
+            Error::new(text, span.clone(), message).with_hint("for example: node[1-3,10]")
+        };
+        let (bounds, step) = text[span.clone()]
+            .split_once('/')
+            .map_or((&text[span.clone()], None), |(b, s)| (b, Some(s)));
         let (first, last) = bounds.split_once('-').unwrap_or((bounds, bounds));
-        let number = |t: &str| Index::parse(t.trim()).ok_or_else(|| error("expected a number of up to 18 digits"));
+        let number = |t: &str| {
+            Index::parse(t.trim()).ok_or_else(|| error("expected a number of up to 18 digits"))
+        };
         let (first, last) = (number(first)?, number(last)?);
         let step = step.map(number).transpose()?.map_or(1, |s| s.value);
 
@@ -203,16 +271,22 @@ fn expand_ranges(
             return Err(error("range start is greater than range end"));
         }
         if (first.is_padded() || last.is_padded()) && first.width != last.width {
-            return Err(error("both ends of a zero-padded range must have the same width"));
+            return Err(error(
+                "both ends of a zero-padded range must have the same width",
+            ));
         }
         if step != 1 && !suffix.is_empty() {
             return Err(error("digits cannot follow a range with a step"));
         }
 
-        *expanded =
-            expanded.saturating_add(usize::try_from((last.value - first.value) / step).unwrap_or(usize::MAX).saturating_mul(multiplier));
+        *expanded = expanded.saturating_add(
+            usize::try_from((last.value - first.value) / step)
+                .unwrap_or(usize::MAX)
+                .saturating_mul(multiplier),
+        );
         check_limit(text, range.clone(), *expanded)?;
-        for value in (first.value..=last.value).step_by(usize::try_from(step).unwrap_or(usize::MAX)) {
+        for value in (first.value..=last.value).step_by(usize::try_from(step).unwrap_or(usize::MAX))
+        {
             let width = if first.is_padded() { first.width } else { 1 };
             let digits = format!("{prefix}{value:0width$}{suffix}");
             indices.push(Index::parse(&digits).map_or(Segment::Text(digits), Segment::Number));
@@ -223,7 +297,11 @@ fn expand_ranges(
 
 fn check_limit(text: &str, range: Range<usize>, count: usize) -> Result<(), Error> {
     if count > NAMES_MAX {
-        return Err(Error::new(text, range, format!("node set expands to more than {NAMES_MAX} names")));
+        return Err(Error::new(
+            text,
+            range,
+            format!("node set expands to more than {NAMES_MAX} names"),
+        ));
     }
     Ok(())
 }

@@ -3,7 +3,10 @@ use proptest::prelude::*;
 use std::collections::BTreeSet;
 
 fn names(text: &str) -> Vec<String> {
-    text.split(',').filter(|n| !n.is_empty()).map(Into::into).collect()
+    text.split(',')
+        .filter(|n| !n.is_empty())
+        .map(Into::into)
+        .collect()
 }
 
 /// The expected values come from ClusterShell 1.9.1.
@@ -11,8 +14,15 @@ fn names(text: &str) -> Vec<String> {
 fn fold_matches_clustershell() {
     let check = |list: &str, folded: &str| {
         let list = names(list);
-        assert_eq!(fold(list.iter().map(String::as_str)).text, folded, "{list:?}");
-        let unfolded: BTreeSet<_> = unfold(folded).unwrap_or_else(|e| panic!("{e}")).into_iter().collect();
+        assert_eq!(
+            fold(list.iter().map(String::as_str)).text,
+            folded,
+            "{list:?}"
+        );
+        let unfolded: BTreeSet<_> = unfold(folded)
+            .unwrap_or_else(|e| panic!("{e}"))
+            .into_iter()
+            .collect();
         assert_eq!(unfolded, list.into_iter().collect(), "{folded}");
     };
 
@@ -51,7 +61,13 @@ fn fold_reports_unrepresentable_names() {
 
 #[test]
 fn unfold_matches_clustershell() {
-    let check = |set: &str, list: &str| assert_eq!(unfold(set).unwrap_or_else(|e| panic!("{e}")), names(list), "{set}");
+    let check = |set: &str, list: &str| {
+        assert_eq!(
+            unfold(set).unwrap_or_else(|e| panic!("{e}")),
+            names(list),
+            "{set}"
+        )
+    };
     check("", "");
     check("node[1-3,10]", "node1,node2,node3,node10");
     check("node-00[1-3]0", "node-0010,node-0020,node-0030");
@@ -71,14 +87,26 @@ fn unfold_matches_clustershell() {
         assert_eq!((e.message(), &set[e.range()]), (message, marked), "{e}");
     };
     check_error("n[3-1]", "range start is greater than range end", "3-1");
-    check_error("n[01-1]", "both ends of a zero-padded range must have the same width", "01-1");
-    check_error("n[9-010]", "both ends of a zero-padded range must have the same width", "9-010");
+    check_error(
+        "n[01-1]",
+        "both ends of a zero-padded range must have the same width",
+        "01-1",
+    );
+    check_error(
+        "n[9-010]",
+        "both ends of a zero-padded range must have the same width",
+        "9-010",
+    );
     check_error("n[1-", "unclosed bracket", "[");
     check_error("n]", "unmatched closing bracket", "]");
     check_error("n[[1]]", "nested brackets", "[");
     check_error("n[1-2][3-4]", "adjacent ranges", "[");
     check_error("n[1-2]5[3-4]", "adjacent ranges", "[");
-    check_error("n[0-6/2]0", "digits cannot follow a range with a step", "0-6/2");
+    check_error(
+        "n[0-6/2]0",
+        "digits cannot follow a range with a step",
+        "0-6/2",
+    );
     check_error("n[0-6/0]", "the step cannot be 0", "0-6/0");
     check_error("n[]", "expected a number of up to 18 digits", "");
     check_error("n[1,]", "expected a number of up to 18 digits", "");
@@ -89,10 +117,21 @@ fn unfold_matches_clustershell() {
     check_error("n1 n2", "invalid character in node name", " ");
     check_error("n1,@up", "unknown group", "@up");
     let many = "a[1,2]".repeat(40);
-    check_error(&many, &format!("node set expands to more than {NAMES_MAX} names"), &many);
-    check_error("n[0-99999999999999999]", &format!("node set expands to more than {NAMES_MAX} names"), "0-99999999999999999");
+    check_error(
+        &many,
+        &format!("node set expands to more than {NAMES_MAX} names"),
+        &many,
+    );
+    check_error(
+        "n[0-99999999999999999]",
+        &format!("node set expands to more than {NAMES_MAX} names"),
+        "0-99999999999999999",
+    );
     assert!(unfold("a[1-999]b[1-999]c[1-999]").is_err());
-    assert!(unfold(&["n[1-60000]"; 2].join(",")).is_err(), "duplicates count towards the limit");
+    assert!(
+        unfold(&["n[1-60000]"; 2].join(",")).is_err(),
+        "duplicates count towards the limit"
+    );
 }
 
 fn any_name() -> impl Strategy<Value = String> {
@@ -144,7 +183,11 @@ fn groups_work_with_set_operators() {
         _ => None,
     };
     let check = |set: &str, expected: &[&str]| {
-        assert_eq!(unfold_with(set, members).unwrap_or_else(|e| panic!("{e}")), expected, "{set}");
+        assert_eq!(
+            unfold_with(set, members).unwrap_or_else(|e| panic!("{e}")),
+            expected,
+            "{set}"
+        );
     };
 
     check("@odd", &["n1", "n3", "n5"]);
@@ -153,9 +196,12 @@ fn groups_work_with_set_operators() {
     check("@none,n7", &["n7"]);
     check("@role=train!n3", &["[odd],name"]);
 
-    for (set, message) in
-        [("@", "unknown group"), ("@up", "unknown group"), ("n@odd", "unknown group"), ("@all", "more than 100000 names")]
-    {
+    for (set, message) in [
+        ("@", "unknown group"),
+        ("@up", "unknown group"),
+        ("n@odd", "unknown group"),
+        ("@all", "more than 100000 names"),
+    ] {
         let error = unfold_with(set, members).expect_err(set).to_string();
         assert!(error.contains(message), "{set}: {error}");
     }

@@ -1,8 +1,8 @@
 //! Tests for requirements, ranking by expression and LSF syntax.
 
-use super::{GB, Machine, NOW, query_all, machine, snapshot_of};
+use super::{GB, Machine, NOW, machine, query_all, snapshot_of};
 use crate::lsf::Lsf;
-use crate::{RankBy, Label, Order, Query, Requirements, PlacementView, NodeFilter, parse_bytes};
+use crate::{Label, NodeFilter, Order, PlacementView, Query, RankBy, Requirements, parse_bytes};
 use peermon_expr::Expression;
 use peermon_model::{Snapshot, Value};
 use proptest::prelude::*;
@@ -11,21 +11,44 @@ use std::sync::Arc;
 /// `n0` is small and idle, `n1` is large and busy, `n2` has GPUs and labels, and `n3` reports
 /// neither load nor memory.
 fn four_nodes() -> Snapshot {
-    let unknown = Machine { load: None, memory: None, ..machine(0.0, 4.0, 0.0) };
-    let mut snapshot = snapshot_of(&[machine(0.0, 4.0, 20.0 * GB), machine(32.0, 64.0, 150.0 * GB), machine(4.0, 16.0, 80.0 * GB), unknown]);
+    let unknown = Machine {
+        load: None,
+        memory: None,
+        ..machine(0.0, 4.0, 0.0)
+    };
+    let mut snapshot = snapshot_of(&[
+        machine(0.0, 4.0, 20.0 * GB),
+        machine(32.0, 64.0, 150.0 * GB),
+        machine(4.0, 16.0, 80.0 * GB),
+        unknown,
+    ]);
     let record = Arc::make_mut(&mut snapshot.nodes[2].record);
     record.zone = "rack-7".parse().expect("a zone");
     record.facts.put("gpu.count", None, Value::Number(4.0));
-    record.facts.put("gpu.mem.total", None, Value::Number(160.0 * GB));
-    record.facts.put("label.{}", Some("gpu-type"), Value::text("a\"100\\"));
-    record.facts.put("label.{}", Some("big"), Value::text("yes"));
+    record
+        .facts
+        .put("gpu.mem.total", None, Value::Number(160.0 * GB));
+    record
+        .facts
+        .put("label.{}", Some("gpu-type"), Value::text("a\"100\\"));
+    record
+        .facts
+        .put("label.{}", Some("big"), Value::text("yes"));
     let used = peermon_model::vitals::find("gpu.mem.used").expect("a vital");
-    snapshot.nodes[2].vitals.put(used.slot, used.quantiser.encode(0.5, None));
+    snapshot.nodes[2]
+        .vitals
+        .put(used.slot, used.quantiser.encode(0.5, None));
     snapshot
 }
 
 fn matching(snapshot: &Snapshot, filter: &NodeFilter) -> Vec<usize> {
-    (0..snapshot.nodes.len()).filter(|i| PlacementView::new(snapshot, NOW).check(filter, &snapshot.nodes[*i]).is_ok()).collect()
+    (0..snapshot.nodes.len())
+        .filter(|i| {
+            PlacementView::new(snapshot, NOW)
+                .check(filter, &snapshot.nodes[*i])
+                .is_ok()
+        })
+        .collect()
 }
 
 #[test]
@@ -36,88 +59,268 @@ fn requirements_filter_nodes() {
         assert_eq!(matching(&snapshot, &filter), expected, "{r:?}");
     };
     let r = Requirements::default;
-    let labels = |l: &[&str]| l.iter().map(|l| l.parse().expect("a label")).collect::<Vec<Label>>();
+    let labels = |l: &[&str]| {
+        l.iter()
+            .map(|l| l.parse().expect("a label"))
+            .collect::<Vec<Label>>()
+    };
     let condition = |c: &str| vec![c.parse::<Expression>().expect("an expression")];
 
     check(r(), &[0, 1, 2, 3]);
-    check(Requirements { cpus: Some(4), ..r() }, &[0, 1, 2]);
-    check(Requirements { cpus: Some(12), ..r() }, &[1, 2]);
-    check(Requirements { cpus: Some(13), ..r() }, &[1]);
-    check(Requirements { mem: Some(20.0 * GB), ..r() }, &[0, 1, 2]);
-    check(Requirements { mem: Some(100.0 * GB), ..r() }, &[1]);
-    check(Requirements { mem: Some(f64::INFINITY), ..r() }, &[]);
-    let zero = Requirements { cpus: Some(0), mem: Some(0.0), gpus: Some(0), gpu_mem: Some(0.0), ..r() };
+    check(
+        Requirements {
+            cpus: Some(4),
+            ..r()
+        },
+        &[0, 1, 2],
+    );
+    check(
+        Requirements {
+            cpus: Some(12),
+            ..r()
+        },
+        &[1, 2],
+    );
+    check(
+        Requirements {
+            cpus: Some(13),
+            ..r()
+        },
+        &[1],
+    );
+    check(
+        Requirements {
+            mem: Some(20.0 * GB),
+            ..r()
+        },
+        &[0, 1, 2],
+    );
+    check(
+        Requirements {
+            mem: Some(100.0 * GB),
+            ..r()
+        },
+        &[1],
+    );
+    check(
+        Requirements {
+            mem: Some(f64::INFINITY),
+            ..r()
+        },
+        &[],
+    );
+    let zero = Requirements {
+        cpus: Some(0),
+        mem: Some(0.0),
+        gpus: Some(0),
+        gpu_mem: Some(0.0),
+        ..r()
+    };
     check(zero, &[0, 1, 2, 3]);
     // Node 2 has four GPUs, with half of their memory in use.
-    check(Requirements { gpus: Some(2), ..r() }, &[2]);
-    check(Requirements { gpus: Some(3), ..r() }, &[]);
-    check(Requirements { gpu_mem: Some(80.0 * GB), ..r() }, &[2]);
-    check(Requirements { gpu_mem: Some(81.0 * GB), ..r() }, &[]);
-    check(Requirements { labels: labels(&["big"]), ..r() }, &[2]);
-    check(Requirements { labels: labels(&["big=yes", "gpu-type=a\"100\\"]), ..r() }, &[2]);
-    check(Requirements { labels: labels(&["big=no"]), ..r() }, &[]);
-    check(Requirements { zone: Some("rack-7".parse().expect("a zone")), ..r() }, &[2]);
-    check(Requirements { zone: Some("default".parse().expect("a zone")), ..r() }, &[0, 1, 3]);
-    check(Requirements { conditions: condition("name ~ 'n?' && load.1 < 5"), ..r() }, &[0, 2]);
-    check(Requirements { cpus: Some(8), conditions: condition("mem.available < 100GB"), ..r() }, &[2]);
+    check(
+        Requirements {
+            gpus: Some(2),
+            ..r()
+        },
+        &[2],
+    );
+    check(
+        Requirements {
+            gpus: Some(3),
+            ..r()
+        },
+        &[],
+    );
+    check(
+        Requirements {
+            gpu_mem: Some(80.0 * GB),
+            ..r()
+        },
+        &[2],
+    );
+    check(
+        Requirements {
+            gpu_mem: Some(81.0 * GB),
+            ..r()
+        },
+        &[],
+    );
+    check(
+        Requirements {
+            labels: labels(&["big"]),
+            ..r()
+        },
+        &[2],
+    );
+    check(
+        Requirements {
+            labels: labels(&["big=yes", "gpu-type=a\"100\\"]),
+            ..r()
+        },
+        &[2],
+    );
+    check(
+        Requirements {
+            labels: labels(&["big=no"]),
+            ..r()
+        },
+        &[],
+    );
+    check(
+        Requirements {
+            zone: Some("rack-7".parse().expect("a zone")),
+            ..r()
+        },
+        &[2],
+    );
+    check(
+        Requirements {
+            zone: Some("default".parse().expect("a zone")),
+            ..r()
+        },
+        &[0, 1, 3],
+    );
+    check(
+        Requirements {
+            conditions: condition("name ~ 'n?' && load.1 < 5"),
+            ..r()
+        },
+        &[0, 2],
+    );
+    check(
+        Requirements {
+            cpus: Some(8),
+            conditions: condition("mem.available < 100GB"),
+            ..r()
+        },
+        &[2],
+    );
 
-    let invalid = Requirements { conditions: condition("mem.free > 1GB"), ..r() };
-    assert!(invalid.compile(&snapshot).is_err_and(|e| e.message() == "unknown metric mem.free"));
+    let invalid = Requirements {
+        conditions: condition("mem.free > 1GB"),
+        ..r()
+    };
+    assert!(
+        invalid
+            .compile(&snapshot)
+            .is_err_and(|e| e.message() == "unknown metric mem.free")
+    );
     // This parses as `label.gpu` minus `type`.
-    let invalid = Requirements { conditions: condition("label.gpu-type == 'a100'"), ..r() };
-    assert!(invalid.compile(&snapshot).is_err_and(|e| e.hint().is_some_and(|h| h.contains("quote name segments"))));
+    let invalid = Requirements {
+        conditions: condition("label.gpu-type == 'a100'"),
+        ..r()
+    };
+    assert!(
+        invalid
+            .compile(&snapshot)
+            .is_err_and(|e| e.hint().is_some_and(|h| h.contains("quote name segments")))
+    );
 }
 
 #[test]
 fn parses_memory_sizes_and_labels() {
-    let check = |text: &str, expected: Option<f64>| assert_eq!(parse_bytes(text).ok(), expected, "{text}");
+    let check =
+        |text: &str, expected: Option<f64>| assert_eq!(parse_bytes(text).ok(), expected, "{text}");
     check("8G", Some(8.0 * 1024.0 * 1024.0 * 1024.0));
     check("500 MB", Some(5e8));
     check("2 * 1GB", Some(2e9));
     for invalid in ["8", "8s", "-1GB", "mem.total", "", "8X"] {
         check(invalid, None);
     }
-    assert!(parse_bytes("8s").is_err_and(|e| e.to_string().ends_with("for example: 8GiB, 8G or 500MB")));
-    assert!("=x".parse::<Label>().is_err_and(|e| e.to_string().contains("KEY=VALUE")));
+    assert!(
+        parse_bytes("8s").is_err_and(|e| e.to_string().ends_with("for example: 8GiB, 8G or 500MB"))
+    );
+    assert!(
+        "=x".parse::<Label>()
+            .is_err_and(|e| e.to_string().contains("KEY=VALUE"))
+    );
     assert!("a\nb".parse::<Label>().is_err());
 }
 
 #[test]
 fn exclusion_names_the_unmet_requirement() {
     let snapshot = four_nodes();
-    let condition = "cpu.threads - load.1 > 8".parse::<Expression>().expect("an expression");
-    let requirements = Requirements { mem: Some(30.0 * GB), conditions: vec![condition], ..Requirements::default() };
+    let condition = "cpu.threads - load.1 > 8"
+        .parse::<Expression>()
+        .expect("an expression");
+    let requirements = Requirements {
+        mem: Some(30.0 * GB),
+        conditions: vec![condition],
+        ..Requirements::default()
+    };
     let filter = requirements.compile(&snapshot).expect("requirements");
 
     let ranking = PlacementView::new(&snapshot, NOW).rank(&query_all(RankBy::Cpu), &filter, 1);
-    assert_eq!(ranking.best.iter().map(|c| c.index).collect::<Vec<_>>(), [2, 1]);
-    let reasons: Vec<_> = ranking.excluded.iter().map(|(i, r)| format!("{i} {r}")).collect();
+    assert_eq!(
+        ranking.best.iter().map(|c| c.index).collect::<Vec<_>>(),
+        [2, 1]
+    );
+    let reasons: Vec<_> = ranking
+        .excluded
+        .iter()
+        .map(|(i, r)| format!("{i} {r}"))
+        .collect();
     assert_eq!(
         reasons,
         [
-            "0 does not meet requirement: 27.9 GiB of memory available (mem.available is 18.63 GiB)",
+            "0 does not meet requirement: 27.9 GiB of memory available (mem.available is 18.63 \
+             GiB)",
             "3 no valid value for load.1",
         ]
     );
 
-    let ranking = PlacementView::new(&snapshot, NOW).rank(&Query { n: 9, by: RankBy::Mem, ..Query::default() }, &filter, 1);
-    assert!(ranking.excluded[1].1.to_string().contains("no valid value for mem.available"));
+    let ranking = PlacementView::new(&snapshot, NOW).rank(
+        &Query {
+            n: 9,
+            by: RankBy::Mem,
+            ..Query::default()
+        },
+        &filter,
+        1,
+    );
+    assert!(
+        ranking.excluded[1]
+            .1
+            .to_string()
+            .contains("no valid value for mem.available")
+    );
 
-    let gpus = Requirements { gpus: Some(1), ..Requirements::default() }.compile(&snapshot).expect("requirements");
-    let message = PlacementView::new(&snapshot, NOW).check(&gpus, &snapshot.nodes[0]).expect_err("node 0 has no GPU").to_string();
-    assert_eq!(message, "cannot check requirement: 1 GPU (gpu.count is unknown)");
+    let gpus = Requirements {
+        gpus: Some(1),
+        ..Requirements::default()
+    }
+    .compile(&snapshot)
+    .expect("requirements");
+    let message = PlacementView::new(&snapshot, NOW)
+        .check(&gpus, &snapshot.nodes[0])
+        .expect_err("node 0 has no GPU")
+        .to_string();
+    assert_eq!(
+        message,
+        "cannot check requirement: 1 GPU (gpu.count is unknown)"
+    );
 }
 
 fn ordered(snapshot: &Snapshot, order: &Order, seed: u64) -> Vec<usize> {
-    PlacementView::new(snapshot, NOW).rank_by(usize::MAX, order, &NodeFilter::default(), seed).best.iter().map(|p| p.index).collect()
+    PlacementView::new(snapshot, NOW)
+        .rank_by(usize::MAX, order, &NodeFilter::default(), seed)
+        .best
+        .iter()
+        .map(|p| p.index)
+        .collect()
 }
 
 #[test]
 fn order_sorts_descending_with_unknown_values_last() {
     let snapshot = four_nodes();
     let check = |keys: &[&str], expected: &[usize]| {
-        let keys: Vec<Expression> = keys.iter().map(|k| k.parse().expect("an expression")).collect();
-        let order = Order::new(&keys, Order::DEFAULT_DELTA, &snapshot).unwrap_or_else(|e| panic!("{e}"));
+        let keys: Vec<Expression> = keys
+            .iter()
+            .map(|k| k.parse().expect("an expression"))
+            .collect();
+        let order =
+            Order::new(&keys, Order::DEFAULT_DELTA, &snapshot).unwrap_or_else(|e| panic!("{e}"));
         assert_eq!(ordered(&snapshot, &order, 1), expected, "{keys:?}");
     };
 
@@ -129,19 +332,42 @@ fn order_sorts_descending_with_unknown_values_last() {
     check(&["if(zone == 'default', 1, 0)", "-load.1"], &[0, 1, 3, 2]);
     check(&["gpu.count"], &[2]);
 
-    let gpu = Order::new(&["gpu.count".parse().expect("an expression")], 0.0, &snapshot).expect("an order");
+    let gpu = Order::new(
+        &["gpu.count".parse().expect("an expression")],
+        0.0,
+        &snapshot,
+    )
+    .expect("an order");
     let result = PlacementView::new(&snapshot, NOW).rank_by(1, &gpu, &NodeFilter::default(), 1);
-    assert!(result.excluded.iter().all(|(_, r)| r.to_string() == "no value for any sort expression"));
+    assert!(
+        result
+            .excluded
+            .iter()
+            .all(|(_, r)| r.to_string() == "no value for any sort expression")
+    );
 
     let text = ["name".parse().expect("an expression")];
-    assert!(Order::new(&text, 0.0, &snapshot).is_err_and(|e| e.message() == "expected a number, found a string"));
+    assert!(
+        Order::new(&text, 0.0, &snapshot)
+            .is_err_and(|e| e.message() == "expected a number, found a string")
+    );
 }
 
 #[test]
 fn order_breaks_ties_randomly() {
     // Three nearly idle nodes and one busy node.
-    let snapshot = snapshot_of(&[machine(0.0, 4.0, GB), machine(0.1, 4.0, GB), machine(0.05, 4.0, GB), machine(4.0, 4.0, GB)]);
-    let order = Order::new(&["-load.1 / cpu.threads".parse().expect("an expression")], Order::DEFAULT_DELTA, &snapshot).expect("an order");
+    let snapshot = snapshot_of(&[
+        machine(0.0, 4.0, GB),
+        machine(0.1, 4.0, GB),
+        machine(0.05, 4.0, GB),
+        machine(4.0, 4.0, GB),
+    ]);
+    let order = Order::new(
+        &["-load.1 / cpu.threads".parse().expect("an expression")],
+        Order::DEFAULT_DELTA,
+        &snapshot,
+    )
+    .expect("an order");
     let mut wins = [0; 4];
     for seed in 0..300 {
         let list = ordered(&snapshot, &order, seed);
@@ -153,7 +379,12 @@ fn order_breaks_ties_randomly() {
 
     let result = PlacementView::new(&snapshot, NOW).rank_by(2, &order, &NodeFilter::default(), 5);
     assert!(result.best.iter().all(|p| (p.tied, p.better) == (3, 0)));
-    assert!(result.excluded.iter().any(|(_, r)| r.to_string() == "eligible, but ranked 4 of 4 with 2 requested"));
+    assert!(
+        result
+            .excluded
+            .iter()
+            .any(|(_, r)| r.to_string() == "eligible, but ranked 4 of 4 with 2 requested")
+    );
 }
 
 #[test]
@@ -162,10 +393,18 @@ fn parses_lsf_requirements() {
     let check = |text: &str, select: &str, order: &[&str], nodes, per_node| {
         let lsf = Lsf::parse(text).unwrap_or_else(|e| panic!("{e}"));
         let actual_order: Vec<_> = lsf.order.iter().map(ToString::to_string).collect();
-        let actual_select = lsf.select.as_ref().map_or(String::new(), ToString::to_string);
+        let actual_select = lsf
+            .select
+            .as_ref()
+            .map_or(String::new(), ToString::to_string);
         assert_eq!(
             (&*actual_select, &actual_order[..], lsf.nodes, lsf.per_node),
-            (select, &order.iter().map(|s| (*s).to_owned()).collect::<Vec<_>>()[..], nodes, per_node)
+            (
+                select,
+                &order.iter().map(|s| (*s).to_owned()).collect::<Vec<_>>()[..],
+                nodes,
+                per_node
+            )
         );
         let mut r = Requirements::default();
         lsf.add_to(&mut r);
@@ -180,10 +419,34 @@ fn parses_lsf_requirements() {
         Some(4),
         None,
     );
-    check("select[tag(type) && tag(tmp)]", "tag(type) && tag(tmp)", &[], None, None);
-    check("mem > 500 && defined(swp)", "mem.available > 500MiB && known(swap.total - swap.used)", &[], None, None);
-    check("order[r1m:-ut:ls]", "", &["-(load.1 / cpu.threads)", "cpu.busy", "-users.logged_in"], None, None);
-    check("order[ mem / ncpus ] span[ptile=2]", "", &["mem.available / cpu.threads"], None, Some(2));
+    check(
+        "select[tag(type) && tag(tmp)]",
+        "tag(type) && tag(tmp)",
+        &[],
+        None,
+        None,
+    );
+    check(
+        "mem > 500 && defined(swp)",
+        "mem.available > 500MiB && known(swap.total - swap.used)",
+        &[],
+        None,
+        None,
+    );
+    check(
+        "order[r1m:-ut:ls]",
+        "",
+        &["-(load.1 / cpu.threads)", "cpu.busy", "-users.logged_in"],
+        None,
+        None,
+    );
+    check(
+        "order[ mem / ncpus ] span[ptile=2]",
+        "",
+        &["mem.available / cpu.threads"],
+        None,
+        Some(2),
+    );
     check(
         "span[hosts=1] select[hname == 'a]b' || type ~ \"x\\\"]*\"]",
         "name == \"a]b\" || os.arch ~ \"x\\\"]*\"",
@@ -191,7 +454,13 @@ fn parses_lsf_requirements() {
         Some(1),
         None,
     );
-    check("order[if(hname == 'a:b', 1, 0):mem]", "", &["if(name == \"a:b\", 1, 0)", "mem.available"], None, None);
+    check(
+        "order[if(hname == 'a:b', 1, 0):mem]",
+        "",
+        &["if(name == \"a:b\", 1, 0)", "mem.available"],
+        None,
+        None,
+    );
 
     let check_error = |text: &str, message: &str, marked: &str| {
         let e = Lsf::parse(text).expect_err(text);
@@ -200,15 +469,31 @@ fn parses_lsf_requirements() {
     };
     check_error("", "empty resource requirement", "");
     check_error("select[pg < 5]", "pg is not supported", "pg");
-    check_error("select[mem > ] order[mem]", "unexpected end of expression", "");
+    check_error(
+        "select[mem > ] order[mem]",
+        "unexpected end of expression",
+        "",
+    );
     check_error("select[mem > 1", "unclosed bracket", "[");
     check_error("rusage[mem=4]", "unknown section \"rusage\"", "rusage");
-    check_error("order[mem] order[ut]", "duplicate order section", "order[ut]");
+    check_error(
+        "order[mem] order[ut]",
+        "duplicate order section",
+        "order[ut]",
+    );
     check_error("order[]", "empty expression", "");
     check_error("order[mem] mem > 1", "expected a section", "mem > 1");
-    check_error("span[n=0]", "the number must be between 1 and 100000", "n=0");
+    check_error(
+        "span[n=0]",
+        "the number must be between 1 and 100000",
+        "n=0",
+    );
     check_error("span[4]", "expected KEY=NUMBER", "4");
-    check_error("span[block=4]", "the span key must be n, hosts or ptile", "block=4");
+    check_error(
+        "span[block=4]",
+        "the span key must be n, hosts or ptile",
+        "block=4",
+    );
 }
 
 #[test]
@@ -217,7 +502,9 @@ fn every_lsf_alias_compiles() {
     for alias in crate::lsf::DIALECT.aliases {
         let text = format!("select[defined({})]", alias.name);
         let mut r = Requirements::default();
-        Lsf::parse(&text).unwrap_or_else(|e| panic!("{e}")).add_to(&mut r);
+        Lsf::parse(&text)
+            .unwrap_or_else(|e| panic!("{e}"))
+            .add_to(&mut r);
         r.compile(&snapshot).unwrap_or_else(|e| panic!("{e}"));
     }
 }

@@ -1,7 +1,7 @@
 //! Tests for the effect of staleness and claims on rankings.
 
-use super::{GB, Machine, NOW, query_all, machine, snapshot_of};
-use crate::{RankBy, Claimed, Claims, Order, Query, Requirements, PlacementView, NodeFilter};
+use super::{GB, Machine, NOW, machine, query_all, snapshot_of};
+use crate::{Claimed, Claims, NodeFilter, Order, PlacementView, Query, RankBy, Requirements};
 use peermon_expr::Expression;
 use peermon_model::{NodeId, Snapshot, Value};
 use proptest::prelude::*;
@@ -10,62 +10,157 @@ use std::time::Duration;
 
 fn claims(entries: &[(u8, Claimed)]) -> Claims {
     let mut claims = Claims::default();
-    entries.iter().for_each(|(n, c)| claims.add(NodeId([*n; 32]), *c));
+    entries
+        .iter()
+        .for_each(|(n, c)| claims.add(NodeId([*n; 32]), *c));
     claims
 }
 
-const ZERO: Claimed = Claimed { cpus: 0.0, mem: 0.0, gpus: 0.0 };
+const ZERO: Claimed = Claimed {
+    cpus: 0.0,
+    mem: 0.0,
+    gpus: 0.0,
+};
 
 /// Returns the ranked node indices, with both tie tolerances set to 0.
 fn exact_ranking(snapshot: &Snapshot, by: RankBy, claimed: &Claims) -> Vec<usize> {
-    let query = Query { cpu_delta: 0.0, mem_delta: 0.0, ..query_all(by) };
+    let query = Query {
+        cpu_delta: 0.0,
+        mem_delta: 0.0,
+        ..query_all(by)
+    };
     let view = PlacementView::new(snapshot, NOW).with_claims(claimed);
-    view.rank(&query, &NodeFilter::default(), 1).best.iter().map(|c| c.index).collect()
+    view.rank(&query, &NodeFilter::default(), 1)
+        .best
+        .iter()
+        .map(|c| c.index)
+        .collect()
 }
 
 #[test]
 fn stale_low_load_moves_towards_the_mean() {
-    let aged = |load: f64, age: u64| Machine { age: Some(age), ..machine(load, 4.0, 50.0 * GB) };
+    let aged = |load: f64, age: u64| Machine {
+        age: Some(age),
+        ..machine(load, 4.0, 50.0 * GB)
+    };
     let no_claims = Claims::default();
     // The mean load per core is 0.5. A node that was idle 9 s ago is estimated at 0.07, so it ranks
     // below a node with a fresh load of 0.02.
     let snapshot = snapshot_of(&[aged(0.0, 9_000), aged(0.1, 0), aged(5.9, 0)]);
     assert_eq!(exact_ranking(&snapshot, RankBy::Cpu, &no_claims), [1, 0, 2]);
 
-    let ranking = PlacementView::new(&snapshot, NOW).rank(&query_all(RankBy::Cpu), &NodeFilter::default(), 1);
-    let old = ranking.best.iter().find(|c| c.index == 0).expect("the node is eligible");
-    assert!(old.reported_load == 0.0 && (0.065..0.075).contains(&old.load_per_core), "{old:?}");
+    let ranking =
+        PlacementView::new(&snapshot, NOW).rank(&query_all(RankBy::Cpu), &NodeFilter::default(), 1);
+    let old = ranking
+        .best
+        .iter()
+        .find(|c| c.index == 0)
+        .expect("the node is eligible");
+    assert!(
+        old.reported_load == 0.0 && (0.065..0.075).contains(&old.load_per_core),
+        "{old:?}"
+    );
     let reasons = old.reasons(&query_all(RankBy::Cpu));
-    assert_eq!(reasons[1], "reported load per core 0.00 is 9.0 s old; adjusted towards the cluster mean");
+    assert_eq!(
+        reasons[1],
+        "reported load per core 0.00 is 9.0 s old; adjusted towards the cluster mean"
+    );
 
     // High loads are unchanged, and equally old reports keep their order.
-    let busy = ranking.best.iter().find(|c| c.index == 2).expect("the node is eligible");
+    let busy = ranking
+        .best
+        .iter()
+        .find(|c| c.index == 2)
+        .expect("the node is eligible");
     assert_eq!(busy.load_per_core, busy.reported_load);
-    assert_eq!(exact_ranking(&snapshot_of(&[aged(0.1, 9_000), aged(0.0, 9_000), aged(8.0, 9_000)]), RankBy::Cpu, &no_claims), [1, 0, 2]);
+    assert_eq!(
+        exact_ranking(
+            &snapshot_of(&[aged(0.1, 9_000), aged(0.0, 9_000), aged(8.0, 9_000)]),
+            RankBy::Cpu,
+            &no_claims
+        ),
+        [1, 0, 2]
+    );
 
     // Age has no effect in an idle cluster.
-    let idle = PlacementView::new(&snapshot_of(&[aged(0.0, 9_000), aged(0.0, 0)]), NOW).rank(&query_all(RankBy::Cpu), &NodeFilter::default(), 1);
+    let idle = PlacementView::new(&snapshot_of(&[aged(0.0, 9_000), aged(0.0, 0)]), NOW).rank(
+        &query_all(RankBy::Cpu),
+        &NodeFilter::default(),
+        1,
+    );
     assert!(idle.best.iter().all(|c| c.load_per_core == 0.0));
 }
 
 #[test]
 fn claims_reduce_capacity() {
     let snapshot = snapshot_of(&[machine(0.0, 4.0, 100.0 * GB), machine(0.0, 4.0, 90.0 * GB)]);
-    let check =
-        |by, claimed: Claimed, expected: &[usize]| assert_eq!(exact_ranking(&snapshot, by, &claims(&[(0, claimed)])), expected, "{by:?}");
+    let check = |by, claimed: Claimed, expected: &[usize]| {
+        assert_eq!(
+            exact_ranking(&snapshot, by, &claims(&[(0, claimed)])),
+            expected,
+            "{by:?}"
+        )
+    };
     check(RankBy::Both, ZERO, &[0, 1]);
     check(RankBy::Both, Claimed { cpus: 2.0, ..ZERO }, &[1, 0]);
-    check(RankBy::Both, Claimed { mem: 20.0 * GB, ..ZERO }, &[1, 0]);
-    check(RankBy::Both, Claimed { mem: 5.0 * GB, ..ZERO }, &[0, 1]);
+    check(
+        RankBy::Both,
+        Claimed {
+            mem: 20.0 * GB,
+            ..ZERO
+        },
+        &[1, 0],
+    );
+    check(
+        RankBy::Both,
+        Claimed {
+            mem: 5.0 * GB,
+            ..ZERO
+        },
+        &[0, 1],
+    );
     check(RankBy::Cpu, Claimed { cpus: 1.0, ..ZERO }, &[1, 0]);
     // A CPU-only claim implies a quarter of the memory per CPU, here 12.5 GB.
     check(RankBy::Mem, Claimed { cpus: 0.7, ..ZERO }, &[0, 1]);
     check(RankBy::Mem, Claimed { cpus: 1.0, ..ZERO }, &[1, 0]);
-    check(RankBy::Mem, Claimed { cpus: 1.0, mem: 1.0 * GB, ..ZERO }, &[0, 1]);
-    check(RankBy::Mem, Claimed { mem: f64::INFINITY, ..ZERO }, &[1, 0]);
-    check(RankBy::Both, Claimed { cpus: -5.0, mem: f64::NAN, gpus: f64::NAN }, &[0, 1]);
+    check(
+        RankBy::Mem,
+        Claimed {
+            cpus: 1.0,
+            mem: 1.0 * GB,
+            ..ZERO
+        },
+        &[0, 1],
+    );
+    check(
+        RankBy::Mem,
+        Claimed {
+            mem: f64::INFINITY,
+            ..ZERO
+        },
+        &[1, 0],
+    );
+    check(
+        RankBy::Both,
+        Claimed {
+            cpus: -5.0,
+            mem: f64::NAN,
+            gpus: f64::NAN,
+        },
+        &[0, 1],
+    );
 
-    let two_claims = claims(&[(0, Claimed { cpus: 1.5, mem: 50.0 * GB, ..ZERO }), (0, Claimed { cpus: 0.5, ..ZERO })]);
+    let two_claims = claims(&[
+        (
+            0,
+            Claimed {
+                cpus: 1.5,
+                mem: 50.0 * GB,
+                ..ZERO
+            },
+        ),
+        (0, Claimed { cpus: 0.5, ..ZERO }),
+    ]);
     let view = PlacementView::new(&snapshot, NOW).with_claims(&two_claims);
     let ranking = view.rank(&query_all(RankBy::Both), &NodeFilter::default(), 1);
     let reasons = ranking.best[1].reasons(&query_all(RankBy::Both));
@@ -75,15 +170,25 @@ fn claims_reduce_capacity() {
     );
 
     // Requirements subtract explicitly claimed memory, but not assumed memory.
-    let filter = Requirements { mem: Some(49.9 * GB), ..Requirements::default() }.compile(&snapshot).expect("valid requirements");
+    let filter = Requirements {
+        mem: Some(49.9 * GB),
+        ..Requirements::default()
+    }
+    .compile(&snapshot)
+    .expect("valid requirements");
     assert_eq!(view.check(&filter, &snapshot.nodes[0]), Ok(()));
 
-    let order = Order::new(&["-load.1".parse().expect("an expression")], 0.0, &snapshot).expect("an order");
+    let order =
+        Order::new(&["-load.1".parse().expect("an expression")], 0.0, &snapshot).expect("an order");
     let ranked = view.rank_by(2, &order, &NodeFilter::default(), 1).best;
     assert_eq!(ranked.iter().map(|p| p.index).collect::<Vec<_>>(), [1, 0]);
     assert_eq!(
         order.reasons(&view, &ranked[1]),
-        ["-load.1 = -2.00 (load.1 is 2)", "reserved by claims: 2 CPUs, 46.6 GiB of memory", "1 eligible node is better"]
+        [
+            "-load.1 = -2.00 (load.1 is 2)",
+            "reserved by claims: 2 CPUs, 46.6 GiB of memory",
+            "1 eligible node is better"
+        ]
     );
 }
 
@@ -91,24 +196,62 @@ fn claims_reduce_capacity() {
 fn saturated_node_ranks_below_idle_nodes() {
     // Node 0 scores 80 / 2.3 with 3.5 CPUs claimed, and 80 / 2.4 / 3 with 4.5. Node 1 scores 20 /
     // 1.5.
-    let snapshot = snapshot_of(&[machine(3.0, 8.0, 80.0 * GB), machine(0.0, 8.0, 20.0 * GB), machine(0.0, 8.0, 80.0 * GB)]);
-    let claimed = |cpus: f64| claims(&[(0, Claimed { cpus, mem: 1.0, ..ZERO })]);
-    assert_eq!(exact_ranking(&snapshot, RankBy::Both, &claimed(3.5)), [2, 0, 1]);
-    assert_eq!(exact_ranking(&snapshot, RankBy::Both, &claimed(4.5)), [2, 1, 0]);
+    let snapshot = snapshot_of(&[
+        machine(3.0, 8.0, 80.0 * GB),
+        machine(0.0, 8.0, 20.0 * GB),
+        machine(0.0, 8.0, 80.0 * GB),
+    ]);
+    let claimed = |cpus: f64| {
+        claims(&[(
+            0,
+            Claimed {
+                cpus,
+                mem: 1.0,
+                ..ZERO
+            },
+        )])
+    };
+    assert_eq!(
+        exact_ranking(&snapshot, RankBy::Both, &claimed(3.5)),
+        [2, 0, 1]
+    );
+    assert_eq!(
+        exact_ranking(&snapshot, RankBy::Both, &claimed(4.5)),
+        [2, 1, 0]
+    );
 
     let (query, claimed) = (query_all(RankBy::Both), claimed(4.5));
-    let saturated = &PlacementView::new(&snapshot, NOW).with_claims(&claimed).rank(&query, &NodeFilter::default(), 1).best[2];
+    let saturated = &PlacementView::new(&snapshot, NOW)
+        .with_claims(&claimed)
+        .rank(&query, &NodeFilter::default(), 1)
+        .best[2];
     assert!(saturated.saturated && saturated.index == 0);
-    assert!(saturated.reasons(&query)[0].contains("4 more threads), 3x penalty for no idle CPU; score "), "{:?}", saturated.reasons(&query));
+    assert!(
+        saturated.reasons(&query)[0]
+            .contains("4 more threads), 3x penalty for no idle CPU; score "),
+        "{:?}",
+        saturated.reasons(&query)
+    );
 
     // A lightly loaded single-CPU node is not saturated.
     let small = snapshot_of(&[machine(0.1, 1.0, 80.0 * GB), machine(0.9, 1.0, 80.0 * GB)]);
     let ranking = PlacementView::new(&small, NOW).rank(&query, &NodeFilter::default(), 1);
-    assert_eq!(ranking.best.iter().map(|c| (c.index, c.saturated)).collect::<Vec<_>>(), [(0, false), (1, true)]);
+    assert_eq!(
+        ranking
+            .best
+            .iter()
+            .map(|c| (c.index, c.saturated))
+            .collect::<Vec<_>>(),
+        [(0, false), (1, true)]
+    );
 
     // Saturated nodes are still ordered by load.
     assert_eq!(
-        exact_ranking(&snapshot_of(&[machine(9.0, 8.0, 80.0 * GB), machine(8.0, 8.0, 80.0 * GB)]), RankBy::Both, &Claims::default()),
+        exact_ranking(
+            &snapshot_of(&[machine(9.0, 8.0, 80.0 * GB), machine(8.0, 8.0, 80.0 * GB)]),
+            RankBy::Both,
+            &Claims::default()
+        ),
         [1, 0]
     );
 }
@@ -119,19 +262,47 @@ fn saturated_node_ranks_below_idle_nodes() {
 fn claimed_gpus_are_not_counted_twice() {
     let check = |gpus: f64, seconds: u64, used: Option<f64>, free: u32| {
         let mut snapshot = snapshot_of(&[machine(0.0, 8.0, 100.0 * GB)]);
-        Arc::make_mut(&mut snapshot.nodes[0].record).facts.put("gpu.count", None, Value::Number(8.0));
+        Arc::make_mut(&mut snapshot.nodes[0].record).facts.put(
+            "gpu.count",
+            None,
+            Value::Number(8.0),
+        );
         let vital = peermon_model::vitals::find("gpu.mem.used").expect("a vital");
         if let Some(used) = used {
-            snapshot.nodes[0].vitals.put(vital.slot, vital.quantiser.encode(used, None));
+            snapshot.nodes[0]
+                .vitals
+                .put(vital.slot, vital.quantiser.encode(used, None));
         }
         let mut claims = Claims::default();
-        let amounts = peermon_model::Resources { gpus, ..Default::default() };
-        claims.add_reservation(snapshot.nodes[0].record.id, crate::decay::remaining(&amounts, Duration::from_secs(seconds), Duration::from_secs(60)));
+        let amounts = peermon_model::Resources {
+            gpus,
+            ..Default::default()
+        };
+        claims.add_reservation(
+            snapshot.nodes[0].record.id,
+            crate::decay::remaining(
+                &amounts,
+                Duration::from_secs(seconds),
+                Duration::from_secs(60),
+            ),
+        );
 
         for requested in 1..=8 {
-            let compiled = Requirements { gpus: Some(requested), ..Requirements::default() }.compile(&snapshot).expect("requirements");
-            let met = PlacementView::new(&snapshot, NOW).with_claims(&claims).check(&compiled, &snapshot.nodes[0]).is_ok();
-            assert_eq!(met, requested <= free, "{requested} of {free}, {gpus} claimed for {seconds} s, {used:?} in use");
+            let compiled = Requirements {
+                gpus: Some(requested),
+                ..Requirements::default()
+            }
+            .compile(&snapshot)
+            .expect("requirements");
+            let met = PlacementView::new(&snapshot, NOW)
+                .with_claims(&claims)
+                .check(&compiled, &snapshot.nodes[0])
+                .is_ok();
+            assert_eq!(
+                met,
+                requested <= free,
+                "{requested} of {free}, {gpus} claimed for {seconds} s, {used:?} in use"
+            );
         }
     };
 
@@ -154,35 +325,140 @@ fn requirements_account_for_claims() {
     let mut snapshot = snapshot_of(&[machine(0.0, 8.0, 100.0 * GB)]);
     let record = Arc::make_mut(&mut snapshot.nodes[0].record);
     record.facts.put("gpu.count", None, Value::Number(4.0));
-    record.facts.put("gpu.mem.total", None, Value::Number(160.0 * GB));
+    record
+        .facts
+        .put("gpu.mem.total", None, Value::Number(160.0 * GB));
     let used = peermon_model::vitals::find("gpu.mem.used").expect("a vital");
-    snapshot.nodes[0].vitals.put(used.slot, used.quantiser.encode(0.0, None));
+    snapshot.nodes[0]
+        .vitals
+        .put(used.slot, used.quantiser.encode(0.0, None));
 
     let check = |claimed: Claimed, requirements: Requirements, met: bool| {
         let claims = claims(&[(0, claimed)]);
         let compiled = requirements.compile(&snapshot).expect("requirements");
-        let result = PlacementView::new(&snapshot, NOW).with_claims(&claims).check(&compiled, &snapshot.nodes[0]);
-        assert_eq!(result.is_ok(), met, "{requirements:?} with {claimed:?}: {result:?}");
+        let result = PlacementView::new(&snapshot, NOW)
+            .with_claims(&claims)
+            .check(&compiled, &snapshot.nodes[0]);
+        assert_eq!(
+            result.is_ok(),
+            met,
+            "{requirements:?} with {claimed:?}: {result:?}"
+        );
     };
 
     let r = Requirements::default;
     let conditions = |text: &str| vec![text.parse::<Expression>().expect("an expression")];
-    check(Claimed { cpus: 2.0, ..ZERO }, Requirements { cpus: Some(6), ..r() }, true);
-    check(Claimed { cpus: 2.0, ..ZERO }, Requirements { cpus: Some(7), ..r() }, false);
-    check(Claimed { mem: 60.0 * GB, ..ZERO }, Requirements { mem: Some(39.0 * GB), ..r() }, true);
-    check(Claimed { mem: 60.0 * GB, ..ZERO }, Requirements { mem: Some(41.0 * GB), ..r() }, false);
-    check(Claimed { gpus: 1.0, ..ZERO }, Requirements { gpus: Some(3), ..r() }, true);
-    check(Claimed { gpus: 1.0, ..ZERO }, Requirements { gpus: Some(4), ..r() }, false);
-    check(Claimed { gpus: 1.0, ..ZERO }, Requirements { gpu_mem: Some(119.0 * GB), ..r() }, true);
-    check(Claimed { gpus: 1.0, ..ZERO }, Requirements { gpu_mem: Some(121.0 * GB), ..r() }, false);
-    check(Claimed { gpus: 9.0, ..ZERO }, Requirements { gpu_mem: Some(1.0), ..r() }, false);
-    check(Claimed { cpus: 4.0, ..ZERO }, Requirements { conditions: conditions("cpu.busy < 40%"), ..r() }, false);
-    check(Claimed { cpus: 4.0, ..ZERO }, Requirements { conditions: conditions("procs.running < 4"), ..r() }, false);
+    check(
+        Claimed { cpus: 2.0, ..ZERO },
+        Requirements {
+            cpus: Some(6),
+            ..r()
+        },
+        true,
+    );
+    check(
+        Claimed { cpus: 2.0, ..ZERO },
+        Requirements {
+            cpus: Some(7),
+            ..r()
+        },
+        false,
+    );
+    check(
+        Claimed {
+            mem: 60.0 * GB,
+            ..ZERO
+        },
+        Requirements {
+            mem: Some(39.0 * GB),
+            ..r()
+        },
+        true,
+    );
+    check(
+        Claimed {
+            mem: 60.0 * GB,
+            ..ZERO
+        },
+        Requirements {
+            mem: Some(41.0 * GB),
+            ..r()
+        },
+        false,
+    );
+    check(
+        Claimed { gpus: 1.0, ..ZERO },
+        Requirements {
+            gpus: Some(3),
+            ..r()
+        },
+        true,
+    );
+    check(
+        Claimed { gpus: 1.0, ..ZERO },
+        Requirements {
+            gpus: Some(4),
+            ..r()
+        },
+        false,
+    );
+    check(
+        Claimed { gpus: 1.0, ..ZERO },
+        Requirements {
+            gpu_mem: Some(119.0 * GB),
+            ..r()
+        },
+        true,
+    );
+    check(
+        Claimed { gpus: 1.0, ..ZERO },
+        Requirements {
+            gpu_mem: Some(121.0 * GB),
+            ..r()
+        },
+        false,
+    );
+    check(
+        Claimed { gpus: 9.0, ..ZERO },
+        Requirements {
+            gpu_mem: Some(1.0),
+            ..r()
+        },
+        false,
+    );
+    check(
+        Claimed { cpus: 4.0, ..ZERO },
+        Requirements {
+            conditions: conditions("cpu.busy < 40%"),
+            ..r()
+        },
+        false,
+    );
+    check(
+        Claimed { cpus: 4.0, ..ZERO },
+        Requirements {
+            conditions: conditions("procs.running < 4"),
+            ..r()
+        },
+        false,
+    );
 
     let claims = claims(&[(0, Claimed { cpus: 2.0, ..ZERO })]);
-    let filter = Requirements { cpus: Some(8), ..r() }.compile(&snapshot).expect("requirements");
-    let message = PlacementView::new(&snapshot, NOW).with_claims(&claims).check(&filter, &snapshot.nodes[0]).expect_err("two CPUs are claimed").to_string();
-    assert!(message.ends_with("load.1 is 2); reserved by claims: 2 CPUs"), "{message}");
+    let filter = Requirements {
+        cpus: Some(8),
+        ..r()
+    }
+    .compile(&snapshot)
+    .expect("requirements");
+    let message = PlacementView::new(&snapshot, NOW)
+        .with_claims(&claims)
+        .check(&filter, &snapshot.nodes[0])
+        .expect_err("two CPUs are claimed")
+        .to_string();
+    assert!(
+        message.ends_with("load.1 is 2); reserved by claims: 2 CPUs"),
+        "{message}"
+    );
 }
 
 proptest! {
@@ -218,6 +494,14 @@ proptest! {
 fn staleness_does_not_affect_requirements() {
     let busy = machine(128.0, 128.0, 50.0 * GB);
     let snapshot = snapshot_of(&[machine(0.0, 128.0, 50.0 * GB), busy.clone(), busy]);
-    let filter = Requirements { cpus: Some(128), ..Requirements::default() }.compile(&snapshot).expect("valid requirements");
-    assert_eq!(PlacementView::new(&snapshot, NOW).check(&filter, &snapshot.nodes[0]), Ok(()));
+    let filter = Requirements {
+        cpus: Some(128),
+        ..Requirements::default()
+    }
+    .compile(&snapshot)
+    .expect("valid requirements");
+    assert_eq!(
+        PlacementView::new(&snapshot, NOW).check(&filter, &snapshot.nodes[0]),
+        Ok(())
+    );
 }

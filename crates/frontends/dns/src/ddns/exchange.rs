@@ -24,7 +24,10 @@ const MARKER: &str = "peermon";
 #[derive(Debug, thiserror::Error)]
 pub enum ExchangeError {
     /// The connection failed.
-    #[error("cannot reach the name server {server}: {source}; check that it is running and accepts TCP on that port")]
+    #[error(
+        "cannot reach the name server {server}: {source}; check that it is running and accepts \
+         TCP on that port"
+    )]
     Unreachable {
         /// The server's address.
         server: SocketAddr,
@@ -44,7 +47,8 @@ pub enum ExchangeError {
     },
     /// The server does not know the key (BADKEY).
     #[error(
-        "the name server has no key {key} with {algorithm} (BADKEY); add the same `key` statement to its configuration"
+        "the name server has no key {key} with {algorithm} (BADKEY); add the same `key` statement \
+         to its configuration"
     )]
     BadKey {
         /// The key's name.
@@ -53,14 +57,18 @@ pub enum ExchangeError {
         algorithm: String,
     },
     /// The signature of the request (BADSIG) or of the response is invalid.
-    #[error("the name server has a different secret for key {0} (BADSIG); copy the key file from the server again")]
+    #[error(
+        "the name server has a different secret for key {0} (BADSIG); copy the key file from the \
+         server again"
+    )]
     BadSignature(String),
     /// The clocks differ too much (BADTIME). Contains the server's offset in seconds, if known.
     #[error("the local clock and the name server's are more than {} s apart{} (BADTIME); synchronise them", super::key::CLOCK_SKEW_MAX, apart(*.0))]
     BadTime(Option<i64>),
     /// The server's policy forbids the update (REFUSED).
     #[error(
-        "the name server rejected the update (REFUSED); allow the key {key} to change A, AAAA and TXT of {name} (allow-update or update-policy in zone {zone})"
+        "the name server rejected the update (REFUSED); allow the key {key} to change A, AAAA and \
+         TXT of {name} (allow-update or update-policy in zone {zone})"
     )]
     Refused {
         /// The key's name.
@@ -72,7 +80,8 @@ pub enum ExchangeError {
     },
     /// The server is not authoritative (NOTAUTH, NOTZONE, or no AA bit).
     #[error(
-        "the name server is not authoritative for {subject} ({code}); use the primary server, or set the zone with --dns-zone"
+        "the name server is not authoritative for {subject} ({code}); use the primary server, or \
+         set the zone with --dns-zone"
     )]
     NotAuthoritative {
         /// The name or zone.
@@ -89,7 +98,10 @@ pub enum ExchangeError {
         target: String,
     },
     /// The name has addresses but no peermon marker.
-    #[error("{name} already has addresses that peermon does not manage ({addresses}); remove them, or replace them with --adopt")]
+    #[error(
+        "{name} already has addresses that peermon does not manage ({addresses}); remove them, or \
+         replace them with --adopt"
+    )]
     Unmanaged {
         /// The name being updated.
         name: String,
@@ -109,7 +121,9 @@ pub enum ExchangeError {
 
 fn code_hint(code: ResponseCode) -> &'static str {
     match code {
-        ResponseCode::ServFail => "; check its log, and that it can write its journal in the zone's directory",
+        ResponseCode::ServFail => {
+            "; check its log, and that it can write its journal in the zone's directory"
+        }
         ResponseCode::NotImp => "; it does not support dynamic updates",
         _ => "; check its log",
     }
@@ -123,7 +137,10 @@ impl ExchangeError {
     /// Returns whether a retry may succeed without a configuration change.
     pub fn is_transient(&self) -> bool {
         use ExchangeError::*;
-        matches!(self, Unreachable { .. } | Timeout(_) | InvalidResponse { .. } | Conflict(_) | Code { .. })
+        matches!(
+            self,
+            Unreachable { .. } | Timeout(_) | InvalidResponse { .. } | Conflict(_) | Code { .. }
+        )
     }
 }
 
@@ -147,7 +164,9 @@ impl RecordSet {
 
 fn writer(text: &TXT) -> Option<&str> {
     match &*text.txt_data {
-        [tag, owner] if **tag == *MARKER.as_bytes() => std::str::from_utf8(owner).ok()?.strip_prefix("keeper="),
+        [tag, owner] if **tag == *MARKER.as_bytes() => {
+            std::str::from_utf8(owner).ok()?.strip_prefix("keeper=")
+        }
         _ => None,
     }
 }
@@ -171,15 +190,28 @@ impl NameServer {
     /// # Errors
     ///
     /// Fails if the query fails or `name` is outside the zone.
-    pub fn find(address: SocketAddr, name: Name, zone: Option<Name>, key: Key) -> Result<NameServer, ExchangeError> {
-        let mut server = NameServer { address, name, zone: Name::root(), key };
+    pub fn find(
+        address: SocketAddr,
+        name: Name,
+        zone: Option<Name>,
+        key: Key,
+    ) -> Result<NameServer, ExchangeError> {
+        let mut server = NameServer {
+            address,
+            name,
+            zone: Name::root(),
+            key,
+        };
         server.zone = match zone {
             Some(zone) => zone,
             None => server.discover_zone()?,
         };
         if !server.zone.zone_of(&server.name) {
             let subject = format!("{} in the zone {}", server.name, server.zone);
-            return Err(ExchangeError::NotAuthoritative { subject, code: "the name is outside the zone".into() });
+            return Err(ExchangeError::NotAuthoritative {
+                subject,
+                code: "the name is outside the zone".into(),
+            });
         }
         Ok(server)
     }
@@ -191,8 +223,13 @@ impl NameServer {
 
     fn discover_zone(&self) -> Result<Name, ExchangeError> {
         let response = self.query(&mut self.connect()?, RecordType::SOA)?;
-        let soa = response.answers.iter().chain(&response.authorities).find(|r| r.record_type() == RecordType::SOA);
-        soa.map(|r| r.name.clone()).ok_or_else(|| self.invalid_response("the authoritative response has no SOA record"))
+        let soa = response
+            .answers
+            .iter()
+            .chain(&response.authorities)
+            .find(|r| r.record_type() == RecordType::SOA);
+        soa.map(|r| r.name.clone())
+            .ok_or_else(|| self.invalid_response("the authoritative response has no SOA record"))
     }
 
     /// Reads the name's current records, ignoring those synthesised from a wildcard.
@@ -207,7 +244,11 @@ impl NameServer {
             Ok(current) => current.writer().is_none() && *current != RecordSet::default(),
             Err(e) => matches!(e, ExchangeError::Alias { .. }),
         };
-        if maybe_wildcard && self.is_name_unused() { Ok(RecordSet::default()) } else { result }
+        if maybe_wildcard && self.is_name_unused() {
+            Ok(RecordSet::default())
+        } else {
+            result
+        }
     }
 
     /// Tests the "name is not in use" prerequisite (RFC 2136, section 2.4.5).
@@ -256,7 +297,13 @@ impl NameServer {
     ///
     /// Fails if the server is unreachable or rejects the update. After a timeout, the update may or
     /// may not have been applied.
-    pub fn write(&self, current: &RecordSet, addresses: &BTreeSet<IpAddr>, ttl: u32, writer_id: &str) -> Result<(), ExchangeError> {
+    pub fn write(
+        &self,
+        current: &RecordSet,
+        addresses: &BTreeSet<IpAddr>,
+        ttl: u32,
+        writer_id: &str,
+    ) -> Result<(), ExchangeError> {
         let mut message = self.empty_update();
         message.add_answers(self.prerequisites(current));
         message.add_authorities(self.changes(current, addresses, ttl, writer_id));
@@ -264,20 +311,50 @@ impl NameServer {
     }
 
     /// Returns an `nsupdate` script equivalent to [`NameServer::write`].
-    pub fn script(&self, current: &RecordSet, addresses: &BTreeSet<IpAddr>, ttl: u32, writer_id: &str) -> String {
-        let mut text = format!("server {} {}\nzone {}\n", self.address.ip(), self.address.port(), self.zone);
+    pub fn script(
+        &self,
+        current: &RecordSet,
+        addresses: &BTreeSet<IpAddr>,
+        ttl: u32,
+        writer_id: &str,
+    ) -> String {
+        let mut text = format!(
+            "server {} {}\nzone {}\n",
+            self.address.ip(),
+            self.address.port(),
+            self.zone
+        );
         // Writing to a `String` cannot fail.
         for r in self.prerequisites(current) {
             let _ = match r.dns_class {
                 DNSClass::NONE => writeln!(text, "prereq nxrrset {} {}", r.name, r.record_type()),
-                _ => writeln!(text, "prereq yxrrset {} {} {}", r.name, r.record_type(), quoted(&r.data)),
+                _ => writeln!(
+                    text,
+                    "prereq yxrrset {} {} {}",
+                    r.name,
+                    r.record_type(),
+                    quoted(&r.data)
+                ),
             };
         }
         for r in self.changes(current, addresses, ttl, writer_id) {
             let _ = match r.dns_class {
                 DNSClass::ANY => writeln!(text, "update delete {} {}", r.name, r.record_type()),
-                DNSClass::NONE => writeln!(text, "update delete {} {} {}", r.name, r.record_type(), quoted(&r.data)),
-                _ => writeln!(text, "update add {} {} {} {}", r.name, r.ttl, r.record_type(), quoted(&r.data)),
+                DNSClass::NONE => writeln!(
+                    text,
+                    "update delete {} {} {}",
+                    r.name,
+                    r.record_type(),
+                    quoted(&r.data)
+                ),
+                _ => writeln!(
+                    text,
+                    "update add {} {} {} {}",
+                    r.name,
+                    r.ttl,
+                    r.record_type(),
+                    quoted(&r.data)
+                ),
             };
         }
         text + "send\n"
@@ -285,8 +362,17 @@ impl NameServer {
 
     /// Builds prerequisites that require each RRset to be unchanged (RFC 2136, section 2.4).
     fn prerequisites(&self, current: &RecordSet) -> Vec<Record> {
-        let mut prerequisites: Vec<Record> = current.addresses.iter().map(|a| self.record(0, address(*a))).collect();
-        prerequisites.extend(current.texts.iter().map(|t| self.record(0, RData::TXT(t.clone()))));
+        let mut prerequisites: Vec<Record> = current
+            .addresses
+            .iter()
+            .map(|a| self.record(0, address(*a)))
+            .collect();
+        prerequisites.extend(
+            current
+                .texts
+                .iter()
+                .map(|t| self.record(0, RData::TXT(t.clone()))),
+        );
         for kind in [RecordType::A, RecordType::AAAA, RecordType::TXT] {
             if !prerequisites.iter().any(|r| r.record_type() == kind) {
                 prerequisites.push(self.empty_record(kind, DNSClass::NONE));
@@ -297,9 +383,17 @@ impl NameServer {
 
     /// Builds the update section (RFC 2136, section 2.5). It replaces the addresses and marker but
     /// keeps other TXT records.
-    fn changes(&self, current: &RecordSet, addresses: &BTreeSet<IpAddr>, ttl: u32, writer_id: &str) -> Vec<Record> {
-        let mut changes =
-            vec![self.empty_record(RecordType::A, DNSClass::ANY), self.empty_record(RecordType::AAAA, DNSClass::ANY)];
+    fn changes(
+        &self,
+        current: &RecordSet,
+        addresses: &BTreeSet<IpAddr>,
+        ttl: u32,
+        writer_id: &str,
+    ) -> Vec<Record> {
+        let mut changes = vec![
+            self.empty_record(RecordType::A, DNSClass::ANY),
+            self.empty_record(RecordType::AAAA, DNSClass::ANY),
+        ];
         for old in current.texts.iter().filter(|t| writer(t).is_some()) {
             let mut deletion = self.record(0, RData::TXT(old.clone()));
             deletion.dns_class = DNSClass::NONE;
@@ -331,14 +425,17 @@ impl NameServer {
     }
 
     fn send(&self, mut message: Message) -> Result<(), ExchangeError> {
-        let signed = message.finalize(self.key.signer(), unix_seconds()).map_err(|e| self.invalid_response(e))?;
+        let signed = message
+            .finalize(self.key.signer(), unix_seconds())
+            .map_err(|e| self.invalid_response(e))?;
         let bytes = message.to_vec().map_err(|e| self.invalid_response(e))?;
         let (response, raw) = self.exchange(&mut self.connect()?, &bytes, message.metadata.id)?;
 
         // Check the response code first. Some errors are unsigned and would be misreported as bad
         // signatures.
         self.check_response(&response)?;
-        let mut verifier = signed.ok_or_else(|| self.invalid_response("the update was not signed"))?;
+        let mut verifier =
+            signed.ok_or_else(|| self.invalid_response("the update was not signed"))?;
         match verifier.verify(&raw) {
             Ok(_) => Ok(()),
             Err(_) => Err(ExchangeError::BadSignature(self.key.name().to_string())),
@@ -349,8 +446,15 @@ impl NameServer {
         let key = self.key.name().to_string();
         let tsig = response.signature().map(|s| &s.data);
         match tsig.and_then(|t| t.error) {
-            Some(TsigError::BadKey) => return Err(ExchangeError::BadKey { key, algorithm: self.key.algorithm() }),
-            Some(TsigError::BadSig | TsigError::BadTrunc) => return Err(ExchangeError::BadSignature(key)),
+            Some(TsigError::BadKey) => {
+                return Err(ExchangeError::BadKey {
+                    key,
+                    algorithm: self.key.algorithm(),
+                });
+            }
+            Some(TsigError::BadSig | TsigError::BadTrunc) => {
+                return Err(ExchangeError::BadSignature(key));
+            }
             Some(TsigError::BadTime) => {
                 // The TSIG "other data" field contains the server's 48-bit Unix time.
                 let server_time = tsig.and_then(|t| {
@@ -365,7 +469,8 @@ impl NameServer {
                         *t.other.get(5)?,
                     ]))
                 });
-                let offset = server_time.and_then(|t| i64::try_from(t).ok()?.checked_sub_unsigned(unix_seconds()));
+                let offset = server_time
+                    .and_then(|t| i64::try_from(t).ok()?.checked_sub_unsigned(unix_seconds()));
                 return Err(ExchangeError::BadTime(offset));
             }
             Some(TsigError::Unknown(_)) | None => {}
@@ -378,17 +483,24 @@ impl NameServer {
                 Err(ExchangeError::Refused { key, name, zone })
             }
             code @ (ResponseCode::NotAuth | ResponseCode::NotZone) => {
-                Err(ExchangeError::NotAuthoritative { subject: format!("the zone {}", self.zone), code: code.to_string() })
+                Err(ExchangeError::NotAuthoritative {
+                    subject: format!("the zone {}", self.zone),
+                    code: code.to_string(),
+                })
             }
-            ResponseCode::NXDomain | ResponseCode::YXDomain | ResponseCode::NXRRSet | ResponseCode::YXRRSet => {
-                Err(ExchangeError::Conflict(self.name.to_string()))
-            }
+            ResponseCode::NXDomain
+            | ResponseCode::YXDomain
+            | ResponseCode::NXRRSet
+            | ResponseCode::YXRRSet => Err(ExchangeError::Conflict(self.name.to_string())),
             code => Err(ExchangeError::Code { code }),
         }
     }
 
     fn invalid_response(&self, reason: impl std::fmt::Display) -> ExchangeError {
-        ExchangeError::InvalidResponse { server: self.address, reason: reason.to_string() }
+        ExchangeError::InvalidResponse {
+            server: self.address,
+            reason: reason.to_string(),
+        }
     }
 
     fn connect(&self) -> Result<TcpStream, ExchangeError> {
@@ -404,8 +516,13 @@ impl NameServer {
 
     fn io_error(&self, source: io::Error) -> ExchangeError {
         match source.kind() {
-            io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock => ExchangeError::Timeout(self.address),
-            _ => ExchangeError::Unreachable { server: self.address, source },
+            io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock => {
+                ExchangeError::Timeout(self.address)
+            }
+            _ => ExchangeError::Unreachable {
+                server: self.address,
+                source,
+            },
         }
     }
 
@@ -419,14 +536,24 @@ impl NameServer {
 
         let code = response.metadata.response_code;
         match code {
-            ResponseCode::NoError | ResponseCode::NXDomain if response.metadata.authoritative => Ok(response),
+            ResponseCode::NoError | ResponseCode::NXDomain if response.metadata.authoritative => {
+                Ok(response)
+            }
             ResponseCode::ServFail | ResponseCode::FormErr => Err(ExchangeError::Code { code }),
-            _ => Err(ExchangeError::NotAuthoritative { subject: self.name.to_string(), code: code.to_string() }),
+            _ => Err(ExchangeError::NotAuthoritative {
+                subject: self.name.to_string(),
+                code: code.to_string(),
+            }),
         }
     }
 
     /// Sends a length-prefixed message and returns the response, both parsed and raw.
-    fn exchange(&self, stream: &mut TcpStream, bytes: &[u8], id: u16) -> Result<(Message, Vec<u8>), ExchangeError> {
+    fn exchange(
+        &self,
+        stream: &mut TcpStream,
+        bytes: &[u8],
+        id: u16,
+    ) -> Result<(Message, Vec<u8>), ExchangeError> {
         let length = u16::try_from(bytes.len()).map_err(|e| self.invalid_response(e))?;
         let mut round_trip = || {
             stream.write_all(&[&length.to_be_bytes(), bytes].concat())?;
@@ -456,13 +583,20 @@ fn address(ip: IpAddr) -> RData {
 /// Formats record data in `nsupdate` syntax.
 fn quoted(data: &RData) -> String {
     match data {
-        RData::TXT(t) => t.txt_data.iter().map(|s| format!("\"{}\"", String::from_utf8_lossy(s))).collect::<Vec<_>>().join(" "),
+        RData::TXT(t) => t
+            .txt_data
+            .iter()
+            .map(|s| format!("\"{}\"", String::from_utf8_lossy(s)))
+            .collect::<Vec<_>>()
+            .join(" "),
         other => other.to_string(),
     }
 }
 
 fn unix_seconds() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs())
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .map_or(0, |d| d.as_secs())
 }
 
 #[cfg(test)]
@@ -471,13 +605,21 @@ pub(super) mod tests {
 
     /// Builds a record set that also contains an unrelated TXT record.
     pub(crate) fn record_set(addresses: &[&str], owner: Option<&str>) -> RecordSet {
-        let addresses = addresses.iter().map(|a| a.parse().expect("an address")).collect();
+        let addresses = addresses
+            .iter()
+            .map(|a| a.parse().expect("an address"))
+            .collect();
         let foreign = TXT::new(vec!["v=spf1".into(), "-all".into()]);
-        RecordSet { addresses, ttl: 5, texts: owner.map(marker).into_iter().chain([foreign]).collect() }
+        RecordSet {
+            addresses,
+            ttl: 5,
+            texts: owner.map(marker).into_iter().chain([foreign]).collect(),
+        }
     }
 
     fn server() -> NameServer {
-        let key = "key k { algorithm hmac-sha256; secret \"AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=\"; };";
+        let key = "key k { algorithm hmac-sha256; secret \
+                   \"AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=\"; };";
         let name = |n: &str| Name::from_ascii(n).expect("a name");
         NameServer {
             address: ([10, 0, 0, 53], 53).into(),
@@ -489,7 +631,9 @@ pub(super) mod tests {
 
     #[test]
     fn update_is_conditional_and_keeps_unrelated_records() {
-        let desired = ["10.0.0.1", "fd00::1"].map(|a| a.parse().expect("an address")).into();
+        let desired = ["10.0.0.1", "fd00::1"]
+            .map(|a| a.parse().expect("an address"))
+            .into();
         let script = server().script(&record_set(&["10.0.0.9"], Some("old")), &desired, 7, "me");
         let expected = "server 10.0.0.53 53
 zone example.org.
@@ -506,35 +650,99 @@ update add best.example.org. 7 AAAA fd00::1
 send
 ";
         assert_eq!(script, expected);
-        assert_eq!((record_set(&[], Some("x")).writer(), record_set(&[], None).writer()), (Some("x"), None));
+        assert_eq!(
+            (
+                record_set(&[], Some("x")).writer(),
+                record_set(&[], None).writer()
+            ),
+            (Some("x"), None)
+        );
     }
 
     #[test]
     fn response_codes_map_to_errors() {
-        let check = |code: ResponseCode, tsig: Option<TsigError>, other: &[u8], expected: &str, transient: bool| {
+        let check = |code: ResponseCode,
+                     tsig: Option<TsigError>,
+                     other: &[u8],
+                     expected: &str,
+                     transient: bool| {
             let mut m = Message::new(1, MessageType::Response, OpCode::Update);
             m.metadata.response_code = code;
             if let Some(error) = tsig {
                 let algorithm = hickory_proto::rr::rdata::tsig::TsigAlgorithm::HmacSha256;
-                let data = hickory_proto::rr::rdata::TSIG::new(algorithm, 0, 300, vec![], 1, Some(error), other.to_vec());
-                m.set_signature(Box::new(hickory_proto::rr::rdata::tsig::make_tsig_record(Name::root(), data)));
+                let data = hickory_proto::rr::rdata::TSIG::new(
+                    algorithm,
+                    0,
+                    300,
+                    vec![],
+                    1,
+                    Some(error),
+                    other.to_vec(),
+                );
+                m.set_signature(Box::new(hickory_proto::rr::rdata::tsig::make_tsig_record(
+                    Name::root(),
+                    data,
+                )));
             }
             let e = server().check_response(&m).expect_err(expected);
-            assert!(e.to_string().contains(expected) && e.is_transient() == transient, "{e}");
+            assert!(
+                e.to_string().contains(expected) && e.is_transient() == transient,
+                "{e}"
+            );
         };
 
         use ResponseCode as C;
         check(C::NotAuth, Some(TsigError::BadKey), &[], "(BADKEY)", false);
         check(C::NotAuth, Some(TsigError::BadSig), &[], "(BADSIG)", false);
-        check(C::NotAuth, Some(TsigError::BadTime), &[0, 0, 0, 0, 0, 1], "apart (by -", false);
-        check(C::NotAuth, Some(TsigError::BadTime), &[0], "apart (BADTIME)", false);
-        check(C::NotAuth, None, &[], "not authoritative for the zone example.org.", false);
-        check(C::NotZone, None, &[], "not authoritative for the zone example.org.", false);
-        check(C::Refused, None, &[], "allow the key k. to change A, AAAA and TXT of best.example.org.", false);
+        check(
+            C::NotAuth,
+            Some(TsigError::BadTime),
+            &[0, 0, 0, 0, 0, 1],
+            "apart (by -",
+            false,
+        );
+        check(
+            C::NotAuth,
+            Some(TsigError::BadTime),
+            &[0],
+            "apart (BADTIME)",
+            false,
+        );
+        check(
+            C::NotAuth,
+            None,
+            &[],
+            "not authoritative for the zone example.org.",
+            false,
+        );
+        check(
+            C::NotZone,
+            None,
+            &[],
+            "not authoritative for the zone example.org.",
+            false,
+        );
+        check(
+            C::Refused,
+            None,
+            &[],
+            "allow the key k. to change A, AAAA and TXT of best.example.org.",
+            false,
+        );
         check(C::NXRRSet, None, &[], "modified concurrently", true);
         check(C::ServFail, None, &[], "journal", true);
-        check(C::NotImp, None, &[], "does not support dynamic updates", true);
-        assert!(server().check_response(&Message::new(1, MessageType::Response, OpCode::Update)).is_ok());
+        check(
+            C::NotImp,
+            None,
+            &[],
+            "does not support dynamic updates",
+            true,
+        );
+        assert!(
+            server()
+                .check_response(&Message::new(1, MessageType::Response, OpCode::Update))
+                .is_ok()
+        );
     }
 
     #[test]
@@ -551,13 +759,22 @@ send
             }
         });
 
-        let server = NameServer { address, ..server() };
-        let e = server.read().expect_err("the response is malformed").to_string();
+        let server = NameServer {
+            address,
+            ..server()
+        };
+        let e = server
+            .read()
+            .expect_err("the response is malformed")
+            .to_string();
         assert!(e.contains("invalid response"), "{e}");
         assert!(matches!(server.check(), Err(ExchangeError::Timeout(_))));
 
         server_thread.join().expect("no panic");
-        let e = server.read().expect_err("the server has stopped").to_string();
+        let e = server
+            .read()
+            .expect_err("the server has stopped")
+            .to_string();
         assert!(e.contains("cannot reach"), "{e}");
     }
 }

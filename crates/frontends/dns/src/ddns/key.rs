@@ -20,7 +20,9 @@ pub struct Key {
 impl fmt::Debug for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Omit the secret to keep it out of logs.
-        f.debug_struct("Key").field("name", &self.name()).finish_non_exhaustive()
+        f.debug_struct("Key")
+            .field("name", &self.name())
+            .finish_non_exhaustive()
     }
 }
 
@@ -28,13 +30,22 @@ impl fmt::Debug for Key {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// The file is not in `tsig-keygen` format.
-    #[error("{0}; use the format of `tsig-keygen`: key \"NAME\" {{ algorithm hmac-sha256; secret \"BASE64\"; }};")]
+    #[error(
+        "{0}; use the format of `tsig-keygen`: key \"NAME\" {{ algorithm hmac-sha256; secret \
+         \"BASE64\"; }};"
+    )]
     Syntax(String),
     /// The algorithm is not supported.
-    #[error("algorithm {0:?} is not supported; use hmac-sha256, hmac-sha384 or hmac-sha512 (tsig-keygen -a)")]
+    #[error(
+        "algorithm {0:?} is not supported; use hmac-sha256, hmac-sha384 or hmac-sha512 \
+         (tsig-keygen -a)"
+    )]
     Algorithm(String),
     /// The secret is too short.
-    #[error("the secret has {0} bytes but needs at least {SECRET_BYTES_MIN}; generate one with `tsig-keygen`")]
+    #[error(
+        "the secret has {0} bytes but needs at least {SECRET_BYTES_MIN}; generate one with \
+         `tsig-keygen`"
+    )]
     SecretTooShort(usize),
 }
 
@@ -47,15 +58,24 @@ impl Key {
     /// long secret.
     pub fn parse(text: &str) -> Result<Key, KeyError> {
         if text.len() > FILE_BYTES_MAX {
-            return Err(KeyError::Syntax(format!("the file is longer than {FILE_BYTES_MAX} bytes")));
+            return Err(KeyError::Syntax(format!(
+                "the file is longer than {FILE_BYTES_MAX} bytes"
+            )));
         }
 
         let tokens = tokenise(text)?;
         let mut tokens = tokens.iter().map(String::as_str);
-        let mut next = |expected: &str| tokens.next().ok_or_else(|| KeyError::Syntax(format!("expected {expected}, found end of file")));
+        let mut next = |expected: &str| {
+            tokens
+                .next()
+                .ok_or_else(|| KeyError::Syntax(format!("expected {expected}, found end of file")))
+        };
         let expect = |found: &str, expected: &str| match found == expected {
             true => Ok(()),
-            false => Err(KeyError::Syntax(format!("expected {expected:?}, found {:?}", truncate(found)))),
+            false => Err(KeyError::Syntax(format!(
+                "expected {expected:?}, found {:?}",
+                truncate(found)
+            ))),
         };
 
         expect(next("\"key\"")?, "key")?;
@@ -67,17 +87,28 @@ impl Key {
                 "}" => break,
                 "algorithm" => algorithm = Some(next("the algorithm")?.to_string()),
                 "secret" => secret = Some(next("the secret")?.to_string()),
-                other => return Err(KeyError::Syntax(format!("unknown field {:?}", truncate(other)))),
+                other => {
+                    return Err(KeyError::Syntax(format!(
+                        "unknown field {:?}",
+                        truncate(other)
+                    )));
+                }
             }
             expect(next(";")?, ";")?;
         }
         expect(next(";")?, ";")?;
         if next("").is_ok() {
-            return Err(KeyError::Syntax("unexpected text after the first key".into()));
+            return Err(KeyError::Syntax(
+                "unexpected text after the first key".into(),
+            ));
         }
 
         let missing = |field: &str| KeyError::Syntax(format!("the key has no {field}"));
-        Key::new(&name, &algorithm.ok_or_else(|| missing("algorithm"))?, &secret.ok_or_else(|| missing("secret"))?)
+        Key::new(
+            &name,
+            &algorithm.ok_or_else(|| missing("algorithm"))?,
+            &secret.ok_or_else(|| missing("secret"))?,
+        )
     }
 
     fn new(name: &str, algorithm: &str, secret: &str) -> Result<Key, KeyError> {
@@ -88,15 +119,20 @@ impl Key {
             other => return Err(KeyError::Algorithm(truncate(other).to_string())),
         };
 
-        let name = crate::zone::parse_name(name).map_err(|e| KeyError::Syntax(e.to_string()))?.to_lowercase();
+        let name = crate::zone::parse_name(name)
+            .map_err(|e| KeyError::Syntax(e.to_string()))?
+            .to_lowercase();
         let secret = data_encoding::BASE64.decode(secret.as_bytes());
-        let secret = secret.map_err(|e| KeyError::Syntax(format!("the secret is not base64: {e}")))?;
+        let secret =
+            secret.map_err(|e| KeyError::Syntax(format!("the secret is not base64: {e}")))?;
         if secret.len() < SECRET_BYTES_MIN {
             return Err(KeyError::SecretTooShort(secret.len()));
         }
 
         let signer = TSigner::new(secret, algorithm.clone(), name, CLOCK_SKEW_MAX);
-        Ok(Key { signer: signer.map_err(|_| KeyError::Algorithm(algorithm.to_string()))? })
+        Ok(Key {
+            signer: signer.map_err(|_| KeyError::Algorithm(algorithm.to_string()))?,
+        })
     }
 
     /// Returns the key's name.
@@ -115,7 +151,9 @@ impl Key {
 }
 
 fn truncate(text: &str) -> &str {
-    text.char_indices().nth(40).map_or(text, |(end, _)| &text[..end])
+    text.char_indices()
+        .nth(40)
+        .map_or(text, |(end, _)| &text[..end])
 }
 
 /// Splits BIND configuration into words, quoted strings and punctuation, skipping comments.
@@ -124,8 +162,11 @@ fn tokenise(text: &str) -> Result<Vec<String>, KeyError> {
     let mut rest = text.trim_start_matches('\u{feff}');
     loop {
         rest = rest.trim_start();
-        let Some(first) = rest.chars().next() else { return Ok(tokens) };
-        let skip_past = |end: &str, rest: &str| rest.find(end).map_or(rest.len(), |at| at + end.len());
+        let Some(first) = rest.chars().next() else {
+            return Ok(tokens);
+        };
+        let skip_past =
+            |end: &str, rest: &str| rest.find(end).map_or(rest.len(), |at| at + end.len());
         if first == '#' || rest.starts_with("//") {
             rest = &rest[skip_past("\n", rest)..];
         } else if rest.starts_with("/*") {
@@ -134,11 +175,15 @@ fn tokenise(text: &str) -> Result<Vec<String>, KeyError> {
             tokens.push(first.to_string());
             rest = &rest[1..];
         } else if let Some(quoted) = rest.strip_prefix('"') {
-            let end = quoted.find('"').ok_or_else(|| KeyError::Syntax("unterminated string".into()))?;
+            let end = quoted
+                .find('"')
+                .ok_or_else(|| KeyError::Syntax("unterminated string".into()))?;
             tokens.push(quoted[..end].to_string());
             rest = &quoted[end + 1..];
         } else {
-            let end = rest.find(|c: char| c.is_whitespace() || "{};\"#".contains(c)).unwrap_or(rest.len());
+            let end = rest
+                .find(|c: char| c.is_whitespace() || "{};\"#".contains(c))
+                .unwrap_or(rest.len());
             tokens.push(rest[..end].to_string());
             rest = &rest[end..];
         }
@@ -155,14 +200,24 @@ mod tests {
     #[test]
     fn tsig_keygen_output_is_parsed() {
         for text in [
-            format!("key \"Peermon.Example.\" {{\n\talgorithm hmac-sha256;\n\tsecret \"{SECRET}\";\n}};\n"),
             format!(
-                "# a key\n// of ours\n/* it is\nsecret */ key peermon.example {{ secret {SECRET}; algorithm HMAC-SHA256.; }} ;"
+                "key \"Peermon.Example.\" {{\n\talgorithm hmac-sha256;\n\tsecret \
+                 \"{SECRET}\";\n}};\n"
+            ),
+            format!(
+                "# a key\n// of ours\n/* it is\nsecret */ key peermon.example {{ secret {SECRET}; \
+                 algorithm HMAC-SHA256.; }} ;"
             ),
         ] {
             let key = Key::parse(&text).expect("a key");
-            assert_eq!((key.name().to_ascii(), key.algorithm()), ("peermon.example.".into(), "hmac-sha256".into()));
-            assert!(!format!("{key:?}").contains("31"), "Debug output should omit the secret");
+            assert_eq!(
+                (key.name().to_ascii(), key.algorithm()),
+                ("peermon.example.".into(), "hmac-sha256".into())
+            );
+            assert!(
+                !format!("{key:?}").contains("31"),
+                "Debug output should omit the secret"
+            );
         }
     }
 
@@ -172,16 +227,24 @@ mod tests {
             let e = Key::parse(&text).expect_err(expected).to_string();
             assert!(e.contains(expected), "{e}");
         };
-        let key = |algorithm: &str, secret: &str| format!("key k {{ algorithm {algorithm}; secret \"{secret}\"; }};");
+        let key = |algorithm: &str, secret: &str| {
+            format!("key k {{ algorithm {algorithm}; secret \"{secret}\"; }};")
+        };
         check(String::new(), "expected \"key\", found end of file");
         check("zone x {}".into(), "expected \"key\", found \"zone\"");
         check("key k { algorithm hmac-sha256; };".into(), "no secret");
-        check("key k { algorithm hmac-sha256; secret \"x".into(), "unterminated string");
+        check(
+            "key k { algorithm hmac-sha256; secret \"x".into(),
+            "unterminated string",
+        );
         check(key("hmac-md5", SECRET), "\"hmac-md5\" is not supported");
         check(key("hmac-sha256", "!"), "not base64");
         check(key("hmac-sha256", "AAEC"), "3 bytes");
         check(key("hmac-sha256", SECRET) + " key", "unexpected text");
-        check(key("hmac-sha256", SECRET).replace("key k", "key a..b"), "not a DNS name");
+        check(
+            key("hmac-sha256", SECRET).replace("key k", "key a..b"),
+            "not a DNS name",
+        );
         check("x".repeat(FILE_BYTES_MAX + 1), "longer than");
     }
 

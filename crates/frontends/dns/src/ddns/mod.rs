@@ -10,12 +10,12 @@
 //!
 //! [`Updater`] makes these decisions without I/O, and [`exchange`] talks to the name server.
 
-mod selection;
 pub mod exchange;
 mod key;
+mod selection;
 
-pub use selection::choose;
 pub use key::{Key, KeyError};
+pub use selection::choose;
 
 use crate::server::StartError;
 use exchange::RecordSet;
@@ -46,7 +46,10 @@ pub fn parse_name(text: &str) -> Result<Name, StartError> {
 
 /// Returns the notice text for `name`: lowercase, without the trailing dot.
 pub fn announcement(name: &Name) -> String {
-    name.to_lowercase().to_ascii().trim_end_matches('.').to_string()
+    name.to_lowercase()
+        .to_ascii()
+        .trim_end_matches('.')
+        .to_string()
 }
 
 /// Returns a node's rank in the election for `name`. The lowest rank wins.
@@ -54,7 +57,9 @@ pub fn announcement(name: &Name) -> String {
 /// This is rendezvous hashing with FNV-1a, so different names get different leaders.
 pub fn election_rank(name: &str, id: &str) -> u64 {
     let bytes = name.bytes().chain([0]).chain(id.bytes());
-    let h = bytes.fold(0xcbf2_9ce4_8422_2325_u64, |h, b| (h ^ u64::from(b)).wrapping_mul(0x0100_0000_01b3));
+    let h = bytes.fold(0xcbf2_9ce4_8422_2325_u64, |h, b| {
+        (h ^ u64::from(b)).wrapping_mul(0x0100_0000_01b3)
+    });
     // The SplitMix64 finaliser separates similar IDs.
     let h = (h ^ (h >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let h = (h ^ (h >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -100,7 +105,13 @@ pub struct Updater {
 impl Updater {
     /// Creates an updater whose startup delay begins at `now`.
     pub fn new(name: &Name, now: Instant) -> Updater {
-        Updater { name: announcement(name), started: now, selected: Vec::new(), yielding: None, has_written: false }
+        Updater {
+            name: announcement(name),
+            started: now,
+            selected: Vec::new(),
+            yielding: None,
+            has_written: false,
+        }
     }
 
     /// Restarts the startup delay. Call this after reconnecting to the daemon.
@@ -113,7 +124,9 @@ impl Updater {
         if now.since(self.started) < STARTUP_DELAY {
             return Leadership::Starting;
         }
-        let Some(local) = view.nodes.iter().find(|n| n.this && self.announces(n)) else { return Leadership::NotAnnounced };
+        let Some(local) = view.nodes.iter().find(|n| n.this && self.announces(n)) else {
+            return Leadership::NotAnnounced;
+        };
         if let Some((id, until)) = &self.yielding {
             if now < *until {
                 return Leadership::Yielding(id.get(..8).unwrap_or(id).to_string());
@@ -121,8 +134,14 @@ impl Updater {
             self.yielding = None;
         }
 
-        let is_candidate = |n: &&NodeView| matches!(n.state, State::Alive | State::Suspect) && self.announces(n);
-        match view.nodes.iter().filter(is_candidate).min_by_key(|n| (election_rank(&self.name, &n.id), &n.id)) {
+        let is_candidate =
+            |n: &&NodeView| matches!(n.state, State::Alive | State::Suspect) && self.announces(n);
+        match view
+            .nodes
+            .iter()
+            .filter(is_candidate)
+            .min_by_key(|n| (election_rank(&self.name, &n.id), &n.id))
+        {
             Some(leader) if leader.id != local.id => {
                 // If this node leads again later, finding the other leader's marker is not a
                 // conflict.
@@ -134,7 +153,9 @@ impl Updater {
     }
 
     fn announces(&self, node: &NodeView) -> bool {
-        node.notices.iter().any(|n| n.topic == TOPIC && n.text == self.name)
+        node.notices
+            .iter()
+            .any(|n| n.topic == TOPIC && n.text == self.name)
     }
 
     /// Returns the addresses of up to `n` nodes, preferring those already published (see
@@ -152,9 +173,20 @@ impl Updater {
     ///
     /// Returns `false` and starts yielding if an unreachable updater with a lower rank has
     /// overwritten this node's update.
-    pub fn may_overwrite(&mut self, current: &RecordSet, view: ClusterView<'_>, local_id: &str, now: Instant) -> bool {
-        let Some(writer) = current.writer().filter(|w| *w != local_id) else { return true };
-        let visible = view.nodes.iter().any(|n| n.id == writer && matches!(n.state, State::Alive | State::Suspect));
+    pub fn may_overwrite(
+        &mut self,
+        current: &RecordSet,
+        view: ClusterView<'_>,
+        local_id: &str,
+        now: Instant,
+    ) -> bool {
+        let Some(writer) = current.writer().filter(|w| *w != local_id) else {
+            return true;
+        };
+        let visible = view
+            .nodes
+            .iter()
+            .any(|n| n.id == writer && matches!(n.state, State::Alive | State::Suspect));
         let has_priority = election_rank(&self.name, writer) < election_rank(&self.name, local_id);
 
         // Before this node's first write, the marker is just left over from the previous leader.
@@ -174,14 +206,19 @@ impl Updater {
     /// Returns whether another live node runs an updater for this name.
     pub fn has_standby(&self, view: ClusterView<'_>) -> bool {
         let others = view.nodes.iter().filter(|n| !n.this);
-        others.into_iter().any(|n| n.state == State::Alive && self.announces(n))
+        others
+            .into_iter()
+            .any(|n| n.state == State::Alive && self.announces(n))
     }
 }
 
 /// Returns a node's first IPv4 and first IPv6 address, skipping unspecified and link-local ones.
 fn one_of_each_family(node: &NodeView) -> Vec<IpAddr> {
-    let addresses: Vec<IpAddr> =
-        node.addresses.iter().filter_map(|a| Some(a.parse::<SocketAddr>().ok()?.ip().to_canonical())).collect();
+    let addresses: Vec<IpAddr> = node
+        .addresses
+        .iter()
+        .filter_map(|a| Some(a.parse::<SocketAddr>().ok()?.ip().to_canonical()))
+        .collect();
     let usable = |a: &&IpAddr| match a {
         IpAddr::V4(a) => !a.is_unspecified() && !a.is_link_local(),
         IpAddr::V6(a) => !a.is_unspecified() && !a.is_unicast_link_local(),

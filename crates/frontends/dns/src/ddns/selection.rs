@@ -14,13 +14,24 @@ pub(super) const ABSOLUTE_TOLERANCE: f64 = 0.25;
 ///
 /// `ranking` must contain all eligible nodes, best first.
 pub fn choose(current: &[String], ranking: &[BestNode], n: usize) -> Vec<String> {
-    let Some(last) = ranking.get(..n.min(ranking.len())).and_then(<[_]>::last) else { return Vec::new() };
+    let Some(last) = ranking.get(..n.min(ranking.len())).and_then(<[_]>::last) else {
+        return Vec::new();
+    };
 
     // The relative tolerance dominates for memory scores, and the absolute one for load scores.
     let threshold = last.score - (last.score.abs() * RELATIVE_TOLERANCE).max(ABSOLUTE_TOLERANCE);
-    let acceptable: HashSet<&str> = ranking.iter().filter(|node| node.score >= threshold).map(|node| &*node.id).collect();
+    let acceptable: HashSet<&str> = ranking
+        .iter()
+        .filter(|node| node.score >= threshold)
+        .map(|node| &*node.id)
+        .collect();
 
-    let mut chosen: Vec<String> = current.iter().filter(|m| acceptable.contains(&***m)).take(n).cloned().collect();
+    let mut chosen: Vec<String> = current
+        .iter()
+        .filter(|m| acceptable.contains(&***m))
+        .take(n)
+        .cloned()
+        .collect();
     for node in ranking {
         if chosen.len() >= n {
             break;

@@ -5,11 +5,19 @@ use std::collections::{BTreeMap, HashSet};
 const NAME: &str = "best.example.org";
 
 fn node(id: &str, state: State, announces: bool) -> NodeView {
-    let notice = NoticeView { topic: TOPIC.into(), text: NAME.into(), seconds: None };
+    let notice = NoticeView {
+        topic: TOPIC.into(),
+        text: NAME.into(),
+        seconds: None,
+    };
     NodeView {
         name: format!("node-{id}"),
         id: id.into(),
-        addresses: vec![format!("10.0.0.{}:19810", id.len()), "[fe80::1]:19810".into(), format!("[fd00::{}]:19810", id.len())],
+        addresses: vec![
+            format!("10.0.0.{}:19810", id.len()),
+            "[fe80::1]:19810".into(),
+            format!("[fd00::{}]:19810", id.len()),
+        ],
         state,
         state_seconds: 1.0,
         age_seconds: Some(0.5),
@@ -36,7 +44,10 @@ fn updater() -> Updater {
 }
 
 fn nodes_seen_by(states: &[(&str, State, bool)], me: &str) -> Vec<NodeView> {
-    let to_node = |(id, state, announces): &(&str, State, bool)| NodeView { this: *id == me, ..node(id, *state, *announces) };
+    let to_node = |(id, state, announces): &(&str, State, bool)| NodeView {
+        this: *id == me,
+        ..node(id, *state, *announces)
+    };
     states.iter().map(to_node).collect()
 }
 
@@ -50,10 +61,18 @@ fn lowest_ranked_live_updater_leads() {
         let members: Vec<_> = (0..3).map(|i| (ids[i], states[i], announces[i])).collect();
         for i in (0..3).filter(|i| states[*i] == Alive) {
             let nodes = nodes_seen_by(&members, ids[i]);
-            let role = updater().leadership(ClusterView { nodes: &nodes, best: &[] }, LATER);
+            let role = updater().leadership(
+                ClusterView {
+                    nodes: &nodes,
+                    best: &[],
+                },
+                LATER,
+            );
             let expected_role = match expected {
                 _ if !announces[i] => Leadership::NotAnnounced,
-                Some(leader) if leader != i => Leadership::Follower(format!("node-{}", ids[leader]), ids[leader].into()),
+                Some(leader) if leader != i => {
+                    Leadership::Follower(format!("node-{}", ids[leader]), ids[leader].into())
+                }
                 _ => Leadership::Leader,
             };
             assert_eq!(role, expected_role, "{members:?} from {i}");
@@ -73,15 +92,37 @@ fn lowest_ranked_live_updater_leads() {
 fn leading_requires_the_startup_delay_and_a_matching_notice() {
     let nodes = nodes_seen_by(&[("a", State::Alive, true)], "a");
     let mut updater = updater();
-    let view = ClusterView { nodes: &nodes, best: &[] };
-    assert_eq!(updater.leadership(view, Instant::from_millis(10)), Leadership::Starting);
-    assert_eq!(updater.leadership(view, Instant::ZERO + STARTUP_DELAY), Leadership::Leader);
+    let view = ClusterView {
+        nodes: &nodes,
+        best: &[],
+    };
+    assert_eq!(
+        updater.leadership(view, Instant::from_millis(10)),
+        Leadership::Starting
+    );
+    assert_eq!(
+        updater.leadership(view, Instant::ZERO + STARTUP_DELAY),
+        Leadership::Leader
+    );
 
     let other = NodeView {
-        notices: vec![NoticeView { topic: TOPIC.into(), text: "other.example.org".into(), seconds: None }],
+        notices: vec![NoticeView {
+            topic: TOPIC.into(),
+            text: "other.example.org".into(),
+            seconds: None,
+        }],
         ..nodes[0].clone()
     };
-    assert_eq!(updater.leadership(ClusterView { nodes: &[other], best: &[] }, LATER), Leadership::NotAnnounced);
+    assert_eq!(
+        updater.leadership(
+            ClusterView {
+                nodes: &[other],
+                best: &[]
+            },
+            LATER
+        ),
+        Leadership::NotAnnounced
+    );
 }
 
 fn written_by(id: &str) -> RecordSet {
@@ -95,33 +136,68 @@ fn one_of_two_partitioned_leaders_yields() {
     for (me, other, yields) in [(high, low, true), (low, high, false)] {
         let mut updater = updater();
         let nodes = nodes_seen_by(&[(me, State::Alive, true), (other, State::Down, true)], me);
-        let view = ClusterView { nodes: &nodes, best: &[] };
-        assert!(updater.may_overwrite(&written_by(other), view, me, LATER), "a marker found before the first write is not a conflict");
+        let view = ClusterView {
+            nodes: &nodes,
+            best: &[],
+        };
+        assert!(
+            updater.may_overwrite(&written_by(other), view, me, LATER),
+            "a marker found before the first write is not a conflict"
+        );
         updater.record_write();
         assert!(updater.may_overwrite(&written_by(me), view, me, LATER));
-        assert_eq!(updater.may_overwrite(&written_by(other), view, me, LATER), !yields);
-        let expected = if yields { Leadership::Yielding(other.into()) } else { Leadership::Leader };
+        assert_eq!(
+            updater.may_overwrite(&written_by(other), view, me, LATER),
+            !yields
+        );
+        let expected = if yields {
+            Leadership::Yielding(other.into())
+        } else {
+            Leadership::Leader
+        };
         assert_eq!(updater.leadership(view, LATER), expected);
-        assert_eq!(updater.leadership(view, LATER + YIELD_DURATION), Leadership::Leader);
+        assert_eq!(
+            updater.leadership(view, LATER + YIELD_DURATION),
+            Leadership::Leader
+        );
 
         // If the other updater is visible, the election resolves the conflict instead.
         let nodes = nodes_seen_by(&[(me, State::Alive, true), (other, State::Alive, true)], me);
         updater.record_write();
-        assert!(updater.may_overwrite(&written_by(other), ClusterView { nodes: &nodes, best: &[] }, me, LATER));
+        assert!(updater.may_overwrite(
+            &written_by(other),
+            ClusterView {
+                nodes: &nodes,
+                best: &[]
+            },
+            me,
+            LATER
+        ));
     }
 }
 
 #[test]
 fn leadership_of_many_names_is_spread_across_nodes() {
     let ids: Vec<String> = (0..10_u8).map(|i| format!("{i:02x}").repeat(32)).collect();
-    let leader = |name: usize| ids.iter().min_by_key(|id| election_rank(&format!("n{name}.example.org"), id)).expect("some");
+    let leader = |name: usize| {
+        ids.iter()
+            .min_by_key(|id| election_rank(&format!("n{name}.example.org"), id))
+            .expect("some")
+    };
     let leaders: HashSet<_> = (0..100).map(leader).collect();
-    assert!(leaders.len() >= 8, "only {} of 10 nodes lead any of 100 names", leaders.len());
+    assert!(
+        leaders.len() >= 8,
+        "only {} of 10 nodes lead any of 100 names",
+        leaders.len()
+    );
 }
 
 #[test]
 fn each_node_contributes_one_address_per_family() {
-    let nodes = nodes_seen_by(&[("a", State::Alive, true), ("bb", State::Alive, false)], "a");
+    let nodes = nodes_seen_by(
+        &[("a", State::Alive, true), ("bb", State::Alive, false)],
+        "a",
+    );
     let best = |id: &str| BestNode {
         name: String::new(),
         id: id.into(),
@@ -131,12 +207,63 @@ fn each_node_contributes_one_address_per_family() {
         age_seconds: 0.0,
     };
     let both = [best("bb"), best("a")];
-    let text = |set: BTreeSet<IpAddr>| set.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
+    let text = |set: BTreeSet<IpAddr>| {
+        set.iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+            .join(" ")
+    };
 
     let mut updater = updater();
-    assert_eq!(text(updater.desired_addresses(ClusterView { nodes: &nodes, best: &both[1..] }, 1)), "10.0.0.1 fd00::1");
-    assert_eq!(text(updater.desired_addresses(ClusterView { nodes: &nodes, best: &both }, 1)), "10.0.0.1 fd00::1", "a node within tolerance should stay");
-    assert_eq!(text(updater.desired_addresses(ClusterView { nodes: &nodes, best: &both[..1] }, 1)), "10.0.0.2 fd00::2");
-    assert_eq!(text(updater.desired_addresses(ClusterView { nodes: &nodes, best: &both }, 2)), "10.0.0.1 10.0.0.2 fd00::1 fd00::2");
-    assert_eq!(text(updater.desired_addresses(ClusterView { nodes: &nodes, best: &[] }, 2)), "");
+    assert_eq!(
+        text(updater.desired_addresses(
+            ClusterView {
+                nodes: &nodes,
+                best: &both[1..]
+            },
+            1
+        )),
+        "10.0.0.1 fd00::1"
+    );
+    assert_eq!(
+        text(updater.desired_addresses(
+            ClusterView {
+                nodes: &nodes,
+                best: &both
+            },
+            1
+        )),
+        "10.0.0.1 fd00::1",
+        "a node within tolerance should stay"
+    );
+    assert_eq!(
+        text(updater.desired_addresses(
+            ClusterView {
+                nodes: &nodes,
+                best: &both[..1]
+            },
+            1
+        )),
+        "10.0.0.2 fd00::2"
+    );
+    assert_eq!(
+        text(updater.desired_addresses(
+            ClusterView {
+                nodes: &nodes,
+                best: &both
+            },
+            2
+        )),
+        "10.0.0.1 10.0.0.2 fd00::1 fd00::2"
+    );
+    assert_eq!(
+        text(updater.desired_addresses(
+            ClusterView {
+                nodes: &nodes,
+                best: &[]
+            },
+            2
+        )),
+        ""
+    );
 }

@@ -1,7 +1,7 @@
 //! Maps peermon metric names to Prometheus names.
 
 use super::Type;
-use peermon_model::{Metric, Registry, Kind, Unit, facts, vitals};
+use peermon_model::{Kind, Metric, Registry, Unit, facts, vitals};
 
 /// Returns the Prometheus name of a metric.
 ///
@@ -18,7 +18,8 @@ pub fn metric_name(metric: &Metric) -> String {
 fn derive_name(metric: &str, unit: Unit, kind: Kind) -> String {
     // Per-device and host-wide values need different names, or `sum()` would count them twice.
     let aggregate_name = metric.replace(".{}", "");
-    let has_aggregate = aggregate_name != metric && (vitals::find(&aggregate_name).is_some() || facts::find(&aggregate_name).is_some());
+    let has_aggregate = aggregate_name != metric
+        && (vitals::find(&aggregate_name).is_some() || facts::find(&aggregate_name).is_some());
     let segments = metric.split('.').filter_map(|segment| match segment {
         "{}" if has_aggregate => Some("each".to_string()),
         "{}" | "" => None,
@@ -36,9 +37,17 @@ fn derive_name(metric: &str, unit: Unit, kind: Kind) -> String {
     }
 
     // Prometheus reserves these suffixes.
-    let reserved: &[&str] = if kind == Kind::Counter { &["_total"] } else { &["_total", "_count", "_sum", "_bucket", "_info"] };
+    let reserved: &[&str] = if kind == Kind::Counter {
+        &["_total"]
+    } else {
+        &["_total", "_count", "_sum", "_bucket", "_info"]
+    };
     if suffix.is_empty() || kind == Kind::Counter {
-        name = reserved.iter().find_map(|r| name.strip_suffix(r)).unwrap_or(&name).to_string();
+        name = reserved
+            .iter()
+            .find_map(|r| name.strip_suffix(r))
+            .unwrap_or(&name)
+            .to_string();
     }
     if !name.ends_with(suffix) {
         name.push_str(suffix);
@@ -67,8 +76,14 @@ const fn suffix(unit: Unit) -> &'static str {
 
 /// Converts a value to the unit in its Prometheus name.
 pub(super) fn in_base_unit(metric: &Metric, value: f64) -> f64 {
-    let in_bits = metric.prometheus.is_some_and(|p| !p.name.contains("_bytes"));
-    if metric.unit == Unit::BitsPerSecond && !in_bits { value / 8.0 } else { value }
+    let in_bits = metric
+        .prometheus
+        .is_some_and(|p| !p.name.contains("_bytes"));
+    if metric.unit == Unit::BitsPerSecond && !in_bits {
+        value / 8.0
+    } else {
+        value
+    }
 }
 
 /// Returns the Prometheus type of a metric.
@@ -88,7 +103,10 @@ pub(super) fn instance_label(metric: &Metric) -> String {
     {
         return p.instance_label.to_string();
     }
-    let before = metric.name.split_once(".{}").map(|(before, _)| before.rsplit('.').next().unwrap_or(before));
+    let before = metric
+        .name
+        .split_once(".{}")
+        .map(|(before, _)| before.rsplit('.').next().unwrap_or(before));
     match before.map(sanitise).as_deref() {
         // Prometheus sets the `instance` and `job` labels itself.
         None | Some("" | "instance" | "job") => "name".to_string(),
@@ -98,11 +116,23 @@ pub(super) fn instance_label(metric: &Metric) -> String {
 
 /// Converts to lowercase and replaces characters that Prometheus forbids with underscores.
 pub(super) fn sanitise(segment: &str) -> String {
-    segment.chars().map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '_' }).collect()
+    segment
+        .chars()
+        .map(|c| {
+            if c.is_ascii_alphanumeric() {
+                c.to_ascii_lowercase()
+            } else {
+                '_'
+            }
+        })
+        .collect()
 }
 
 /// Resolves a full name such as `net.eth0.rx.bytes` to its metric and instance.
-pub(super) fn find<'a>(registry: &Registry, full_name: &'a str) -> Option<(&'static Metric, Option<&'a str>)> {
+pub(super) fn find<'a>(
+    registry: &Registry,
+    full_name: &'a str,
+) -> Option<(&'static Metric, Option<&'a str>)> {
     if let Some(a) = registry.find(full_name) {
         return Some((a, None));
     }
@@ -120,18 +150,66 @@ mod tests {
     #[test]
     fn names_carry_the_unit_and_instances_are_labels() {
         for (metric, name, label) in [
-            (Metric::gauge("cpu.busy", Unit::Ratio, ""), "peermon_cpu_busy_ratio", "name"),
-            (Metric::counter("net.{}.rx.bytes", Unit::Bytes, ""), "peermon_net_rx_bytes_total", "net"),
-            (Metric::gauge("net.rx.rate", Unit::BytesPerSecond, ""), "peermon_net_rx_bytes_per_second", "name"),
-            (Metric::gauge("disk.{}.busy", Unit::Ratio, ""), "peermon_disk_each_busy_ratio", "disk"),
-            (Metric::gauge("net.{}.rx.rate", Unit::BytesPerSecond, ""), "peermon_net_each_rx_bytes_per_second", "net"),
-            (Metric::gauge("disk.{}.queue", Unit::Count, ""), "peermon_disk_queue", "disk"),
-            (Metric::gauge("mem.total", Unit::Bytes, ""), "peermon_mem_total_bytes", "name"),
-            (Metric::gauge("procs.total", Unit::Count, ""), "peermon_procs", "name"),
-            (Metric::gauge("load.1", Unit::Count, ""), "peermon_load_1", "name"),
-            (Metric::counter("forks.total", Unit::Count, ""), "peermon_forks_total", "name"),
-            (Metric::fact("nic.{}.speed", Unit::BitsPerSecond, ""), "peermon_nic_speed_bytes_per_second", "nic"),
-            (Metric::gauge("peermon.age.seconds", Unit::Seconds, ""), "peermon_age_seconds", "name"),
+            (
+                Metric::gauge("cpu.busy", Unit::Ratio, ""),
+                "peermon_cpu_busy_ratio",
+                "name",
+            ),
+            (
+                Metric::counter("net.{}.rx.bytes", Unit::Bytes, ""),
+                "peermon_net_rx_bytes_total",
+                "net",
+            ),
+            (
+                Metric::gauge("net.rx.rate", Unit::BytesPerSecond, ""),
+                "peermon_net_rx_bytes_per_second",
+                "name",
+            ),
+            (
+                Metric::gauge("disk.{}.busy", Unit::Ratio, ""),
+                "peermon_disk_each_busy_ratio",
+                "disk",
+            ),
+            (
+                Metric::gauge("net.{}.rx.rate", Unit::BytesPerSecond, ""),
+                "peermon_net_each_rx_bytes_per_second",
+                "net",
+            ),
+            (
+                Metric::gauge("disk.{}.queue", Unit::Count, ""),
+                "peermon_disk_queue",
+                "disk",
+            ),
+            (
+                Metric::gauge("mem.total", Unit::Bytes, ""),
+                "peermon_mem_total_bytes",
+                "name",
+            ),
+            (
+                Metric::gauge("procs.total", Unit::Count, ""),
+                "peermon_procs",
+                "name",
+            ),
+            (
+                Metric::gauge("load.1", Unit::Count, ""),
+                "peermon_load_1",
+                "name",
+            ),
+            (
+                Metric::counter("forks.total", Unit::Count, ""),
+                "peermon_forks_total",
+                "name",
+            ),
+            (
+                Metric::fact("nic.{}.speed", Unit::BitsPerSecond, ""),
+                "peermon_nic_speed_bytes_per_second",
+                "nic",
+            ),
+            (
+                Metric::gauge("peermon.age.seconds", Unit::Seconds, ""),
+                "peermon_age_seconds",
+                "name",
+            ),
             (Metric::gauge("{}.x", Unit::Count, ""), "peermon_x", "name"),
             (
                 Metric::counter("a.{}", Unit::Seconds, "").prom("node_a_seconds_total", "cpu", &[]),
@@ -140,7 +218,10 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                (metric_name(&metric).as_str(), instance_label(&metric).as_str()),
+                (
+                    metric_name(&metric).as_str(),
+                    instance_label(&metric).as_str()
+                ),
                 (name, label),
                 "{}",
                 metric.name
@@ -152,15 +233,32 @@ mod tests {
     fn link_speeds_are_in_bytes() {
         let speed = Metric::gauge("nic.{}.speed", Unit::BitsPerSecond, "");
         assert_eq!(in_base_unit(&speed, 8e9), 1e9);
-        assert_eq!(in_base_unit(&speed.clone().prom("node_network_speed_bytes", "device", &[]), 8e9), 1e9);
-        assert_eq!(in_base_unit(&speed.prom("node_bits", "device", &[]), 8e9), 8e9);
+        assert_eq!(
+            in_base_unit(
+                &speed
+                    .clone()
+                    .prom("node_network_speed_bytes", "device", &[]),
+                8e9
+            ),
+            1e9
+        );
+        assert_eq!(
+            in_base_unit(&speed.prom("node_bits", "device", &[]), 8e9),
+            8e9
+        );
     }
 
     #[test]
     fn full_names_resolve_to_metric_and_instance() {
         let registry = Registry::new([]);
-        assert_eq!(find(&registry, "nic.eth0.1.mtu").map(|(a, i)| (&*a.name, i)), Some(("nic.{}.mtu", Some("eth0.1"))));
-        assert_eq!(find(&registry, "cpu.busy").map(|(a, i)| (&*a.name, i)), Some(("cpu.busy", None)));
+        assert_eq!(
+            find(&registry, "nic.eth0.1.mtu").map(|(a, i)| (&*a.name, i)),
+            Some(("nic.{}.mtu", Some("eth0.1")))
+        );
+        assert_eq!(
+            find(&registry, "cpu.busy").map(|(a, i)| (&*a.name, i)),
+            Some(("cpu.busy", None))
+        );
         assert_eq!(find(&registry, "nic..mtu"), None);
         assert_eq!(find(&registry, "queue.length"), None);
     }

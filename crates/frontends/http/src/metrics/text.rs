@@ -26,13 +26,19 @@ impl Format {
                 }
             }
             match kind.as_str() {
-                "application/openmetrics-text" if version.is_none_or(|v| v == "1.0.0") => openmetrics = f64::max(openmetrics, q),
+                "application/openmetrics-text" if version.is_none_or(|v| v == "1.0.0") => {
+                    openmetrics = f64::max(openmetrics, q)
+                }
                 "text/plain" | "text/*" => plain = f64::max(plain, q),
                 _ => {}
             }
         }
 
-        if openmetrics > 0.0 && openmetrics >= plain { Format::OpenMetrics } else { Format::Prometheus }
+        if openmetrics > 0.0 && openmetrics >= plain {
+            Format::OpenMetrics
+        } else {
+            Format::Prometheus
+        }
     }
 
     pub(crate) const fn content_type(self) -> &'static str {
@@ -69,11 +75,27 @@ impl Families {
     /// Adds a sample. The first sample of a family sets its help and type.
     ///
     /// Duplicate label sets are ignored, because they would fail the entire scrape.
-    pub(crate) fn add(&mut self, name: &str, kind: Type, help: &str, labels: &[(&str, &str)], value: f64) {
+    pub(crate) fn add(
+        &mut self,
+        name: &str,
+        kind: Type,
+        help: &str,
+        labels: &[(&str, &str)],
+        value: f64,
+    ) {
         let family = self.by_name.entry(name.to_string()).or_insert_with(|| {
             // Counter names must end in `_total`.
-            let kind = if kind == Type::Counter && !name.ends_with("_total") { Type::Untyped } else { kind };
-            Family { help: help.to_string(), kind, samples: Vec::new(), seen: HashSet::new() }
+            let kind = if kind == Type::Counter && !name.ends_with("_total") {
+                Type::Untyped
+            } else {
+                kind
+            };
+            Family {
+                help: help.to_string(),
+                kind,
+                samples: Vec::new(),
+                seen: HashSet::new(),
+            }
         });
         let labels = format_labels(labels);
         if family.seen.insert(labels.clone()) {
@@ -168,45 +190,80 @@ mod tests {
             ("*/*", false),
             ("text/plain", false),
             ("application/openmetrics-text", true),
-            ("application/openmetrics-text; version=1.0.0; charset=utf-8", true),
+            (
+                "application/openmetrics-text; version=1.0.0; charset=utf-8",
+                true,
+            ),
             ("application/openmetrics-text;version=0.0.1", false),
-            ("application/openmetrics-text;version=1.0.0;q=0.2,text/plain;q=0.5", false),
+            (
+                "application/openmetrics-text;version=1.0.0;q=0.2,text/plain;q=0.5",
+                false,
+            ),
             ("application/openmetrics-text;q=0", false),
             // Sent by Prometheus 2.42.
             (
-                "application/openmetrics-text;version=1.0.0,application/openmetrics-text;version=0.0.1;q=0.75,text/plain;version=0.0.4;q=0.5,*/*;q=0.1",
+                "application/openmetrics-text;version=1.0.0,application/openmetrics-text;\
+                 version=0.0.1;q=0.75,text/plain;version=0.0.4;q=0.5,*/*;q=0.1",
                 true,
             ),
         ] {
-            assert_eq!(Format::negotiate(accept) == Format::OpenMetrics, openmetrics, "{accept}");
+            assert_eq!(
+                Format::negotiate(accept) == Format::OpenMetrics,
+                openmetrics,
+                "{accept}"
+            );
         }
     }
 
     #[test]
     fn both_formats_render_exactly() {
         let mut f = Families::default();
-        f.add("b_total", Type::Counter, "Back\\slash\nand \"quotes\".", &[("l", "a\\b\n\"c\"")], 1.0);
+        f.add(
+            "b_total",
+            Type::Counter,
+            "Back\\slash\nand \"quotes\".",
+            &[("l", "a\\b\n\"c\"")],
+            1.0,
+        );
         f.add("a_ratio", Type::Gauge, "A.", &[], 0.25);
-        f.add("b_total", Type::Counter, "ignored", &[("l", "2"), ("m", "é"), ("l", "twice")], 1e300);
-        f.add("b_total", Type::Counter, "ignored", &[("l", "2"), ("m", "é")], 7.0);
-        f.add("c", Type::Counter, "Not named as a counter.", &[], f64::NEG_INFINITY);
+        f.add(
+            "b_total",
+            Type::Counter,
+            "ignored",
+            &[("l", "2"), ("m", "é"), ("l", "twice")],
+            1e300,
+        );
+        f.add(
+            "b_total",
+            Type::Counter,
+            "ignored",
+            &[("l", "2"), ("m", "é")],
+            7.0,
+        );
+        f.add(
+            "c",
+            Type::Counter,
+            "Not named as a counter.",
+            &[],
+            f64::NEG_INFINITY,
+        );
         f.add("d_total", Type::Counter, "Beside a d.", &[], 123456789012.0);
         f.add("d", Type::Gauge, "D.", &[], f64::NAN);
 
-        let prometheus = "# HELP a_ratio A.\n# TYPE a_ratio gauge\na_ratio 0.25\n\
-            # HELP b_total Back\\\\slash\\nand \"quotes\".\n# TYPE b_total counter\n\
-            b_total{l=\"a\\\\b\\n\\\"c\\\"\"} 1\nb_total{l=\"2\",m=\"é\"} 1e300\n\
-            # HELP c Not named as a counter.\n# TYPE c untyped\nc -Inf\n\
-            # HELP d D.\n# TYPE d gauge\nd NaN\n\
-            # HELP d_total Beside a d.\n# TYPE d_total counter\nd_total 123456789012\n";
+        let prometheus = "# HELP a_ratio A.\n# TYPE a_ratio gauge\na_ratio 0.25\n# HELP b_total \
+                          Back\\\\slash\\nand \"quotes\".\n# TYPE b_total \
+                          counter\nb_total{l=\"a\\\\b\\n\\\"c\\\"\"} 1\nb_total{l=\"2\",m=\"é\"} \
+                          1e300\n# HELP c Not named as a counter.\n# TYPE c untyped\nc -Inf\n# \
+                          HELP d D.\n# TYPE d gauge\nd NaN\n# HELP d_total Beside a d.\n# TYPE \
+                          d_total counter\nd_total 123456789012\n";
         assert_eq!(f.render(Format::Prometheus), prometheus);
 
-        let openmetrics = "# HELP a_ratio A.\n# TYPE a_ratio gauge\na_ratio 0.25\n\
-            # HELP b Back\\\\slash\\nand \\\"quotes\\\".\n# TYPE b counter\n\
-            b_total{l=\"a\\\\b\\n\\\"c\\\"\"} 1\nb_total{l=\"2\",m=\"é\"} 1e300\n\
-            # HELP c Not named as a counter.\n# TYPE c unknown\nc -Inf\n\
-            # HELP d D.\n# TYPE d gauge\nd NaN\n\
-            # HELP d_total Beside a d.\n# TYPE d_total unknown\nd_total 123456789012\n# EOF\n";
+        let openmetrics = "# HELP a_ratio A.\n# TYPE a_ratio gauge\na_ratio 0.25\n# HELP b \
+                           Back\\\\slash\\nand \\\"quotes\\\".\n# TYPE b \
+                           counter\nb_total{l=\"a\\\\b\\n\\\"c\\\"\"} 1\nb_total{l=\"2\",m=\"é\"} \
+                           1e300\n# HELP c Not named as a counter.\n# TYPE c unknown\nc -Inf\n# \
+                           HELP d D.\n# TYPE d gauge\nd NaN\n# HELP d_total Beside a d.\n# TYPE \
+                           d_total unknown\nd_total 123456789012\n# EOF\n";
         assert_eq!(f.render(Format::OpenMetrics), openmetrics);
     }
 }

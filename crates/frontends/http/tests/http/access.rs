@@ -6,7 +6,10 @@ use peermon_http::limits::Timeouts;
 const PRIVILEGED_REQUESTS: &[(&str, &str)] = &[
     ("/api/v1/invite", ""),
     ("/api/v1/keys/rotate", ""),
-    ("/api/v1/announce", r#"{"topic":"t","text":"x","seconds":1}"#),
+    (
+        "/api/v1/announce",
+        r#"{"topic":"t","text":"x","seconds":1}"#,
+    ),
     ("/api/v1/claims", r#"{"node":"alpha"}"#),
     ("/api/v1/best", "{}"),
     ("/api/v1/join", r#"{"token":"t"}"#),
@@ -17,11 +20,22 @@ fn tcp_is_read_only_without_a_token() {
     let env = setup();
     for (path, body) in PRIVILEGED_REQUESTS {
         let response = env.tcp.request("POST", path, &[], body);
-        assert!(response.expect_error(401, "unauthorised").contains("Unix socket"), "{path}");
+        assert!(
+            response
+                .expect_error(401, "unauthorised")
+                .contains("Unix socket"),
+            "{path}"
+        );
         assert_eq!(response.header("www-authenticate"), "Bearer");
         // An empty token must not match when none is configured.
-        env.tcp.request("POST", path, &[("Authorization", "Bearer ")], body).expect_error(401, "unauthorised");
-        assert_eq!(env.unix.request("POST", path, &[], body).status, 200, "{path}");
+        env.tcp
+            .request("POST", path, &[("Authorization", "Bearer ")], body)
+            .expect_error(401, "unauthorised");
+        assert_eq!(
+            env.unix.request("POST", path, &[], body).status,
+            200,
+            "{path}"
+        );
     }
     assert_eq!(env.tcp.get("/api/v1/keys").status, 200);
 }
@@ -29,7 +43,15 @@ fn tcp_is_read_only_without_a_token() {
 #[test]
 fn token_is_required_on_tcp_except_for_healthz() {
     let env = setup_with(FakeService::new(), Some("s3cret"), Timeouts::default());
-    for path in ["/", "/api/v1/nodes", "/metrics", "/readyz", "/nothing", "/healthz/", "/healthz?x"] {
+    for path in [
+        "/",
+        "/api/v1/nodes",
+        "/metrics",
+        "/readyz",
+        "/nothing",
+        "/healthz/",
+        "/healthz?x",
+    ] {
         let expected = if path == "/healthz?x" { 200 } else { 401 };
         assert_eq!(env.tcp.get(path).status, expected, "{path}");
     }
@@ -45,19 +67,43 @@ fn token_is_required_on_tcp_except_for_healthz() {
         ("Basic s3cret", false),
         ("Bearer\ts3cret", false),
     ] {
-        let response = env.tcp.request("GET", "/api/v1/nodes", &[("Authorization", authorization)], "");
-        assert_eq!(response.status, if valid { 200 } else { 401 }, "{authorization:?}");
+        let response = env.tcp.request(
+            "GET",
+            "/api/v1/nodes",
+            &[("Authorization", authorization)],
+            "",
+        );
+        assert_eq!(
+            response.status,
+            if valid { 200 } else { 401 },
+            "{authorization:?}"
+        );
         if !valid {
-            assert!(response.expect_error(401, "unauthorised").contains("Bearer TOKEN"));
+            assert!(
+                response
+                    .expect_error(401, "unauthorised")
+                    .contains("Bearer TOKEN")
+            );
         }
     }
 
     for (path, body) in PRIVILEGED_REQUESTS {
         // Any `Host` is allowed with a token, since a DNS rebinding attacker does not know it.
-        let headers = [("Authorization", "Bearer s3cret"), ("Host", "node7.example.org:19811")];
-        assert_eq!(env.tcp.request("POST", path, &headers, body).status, 200, "{path}");
+        let headers = [
+            ("Authorization", "Bearer s3cret"),
+            ("Host", "node7.example.org:19811"),
+        ];
+        assert_eq!(
+            env.tcp.request("POST", path, &headers, body).status,
+            200,
+            "{path}"
+        );
     }
-    assert_eq!(env.unix.get("/api/v1/nodes").status, 200, "the socket needs no token");
+    assert_eq!(
+        env.unix.get("/api/v1/nodes").status,
+        200,
+        "the socket needs no token"
+    );
     assert!(env.server().counters()["unauthorised"] >= 7);
 }
 
@@ -66,26 +112,51 @@ fn token_is_required_on_tcp_except_for_healthz() {
 fn peer_probe_is_not_counted_as_a_failed_login() {
     let env = setup_with(FakeService::new(), Some("s3cret"), Timeouts::default());
     assert_eq!(env.tcp.get("/healthz?40718").status, 200);
-    assert_eq!(env.server().counters().get("unauthorised").copied().unwrap_or_default(), 0);
+    assert_eq!(
+        env.server()
+            .counters()
+            .get("unauthorised")
+            .copied()
+            .unwrap_or_default(),
+        0
+    );
 }
 
 #[test]
 fn dns_rebinding_is_rejected() {
     let env = setup();
-    for (host, allowed) in
-        [("localhost", true), ("127.0.0.1:19811", true), ("[::1]:1", true), ("evil.example.org", false), ("", false)]
-    {
-        let response = env.tcp.request("GET", "/api/v1/nodes", &[("Host", host)], "");
+    for (host, allowed) in [
+        ("localhost", true),
+        ("127.0.0.1:19811", true),
+        ("[::1]:1", true),
+        ("evil.example.org", false),
+        ("", false),
+    ] {
+        let response = env
+            .tcp
+            .request("GET", "/api/v1/nodes", &[("Host", host)], "");
         if allowed {
             assert_eq!(response.status, 200, "{host}");
         } else {
-            assert!(response.expect_error(403, "forbidden").contains(&format!("{host:?}")), "{host}");
+            assert!(
+                response
+                    .expect_error(403, "forbidden")
+                    .contains(&format!("{host:?}")),
+                "{host}"
+            );
         }
-        assert_eq!(env.unix.request("GET", "/api/v1/nodes", &[("Host", host)], "").status, 200, "{host}");
+        assert_eq!(
+            env.unix
+                .request("GET", "/api/v1/nodes", &[("Host", host)], "")
+                .status,
+            200,
+            "{host}"
+        );
     }
 
     let raw = |text: &str| Response::parse(&env.tcp.send_raw(text.as_bytes()));
-    raw("GET http://evil.example.org/ HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").expect_error(403, "forbidden");
+    raw("GET http://evil.example.org/ HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+        .expect_error(403, "forbidden");
     raw("GET / HTTP/1.1\r\nConnection: close\r\n\r\n").expect_error(400, "bad_request");
     assert_eq!(raw("GET / HTTP/1.0\r\n\r\n").status, 200);
 }

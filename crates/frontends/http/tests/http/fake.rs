@@ -1,7 +1,9 @@
 //! A fake [`Service`] with fixed data. Special node names trigger errors, panics and hangs.
 
 use peermon_api::*;
-use peermon_model::{Metric, Registry, CollectorReport, Instant, NodeId, Sample, Samples, Snapshot, Unit};
+use peermon_model::{
+    CollectorReport, Instant, Metric, NodeId, Registry, Sample, Samples, Snapshot, Unit,
+};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
@@ -12,18 +14,35 @@ pub(crate) static METRICS: &[&Metric] = &[
         "cpu",
         &[("mode", "idle")],
     ),
-    &Metric::counter("cpu.{}.user.time", Unit::Seconds, "CPU time spent in user mode.").prom(
-        "node_cpu_seconds_total",
-        "cpu",
-        &[("mode", "user")],
-    ),
+    &Metric::counter(
+        "cpu.{}.user.time",
+        Unit::Seconds,
+        "CPU time spent in user mode.",
+    )
+    .prom("node_cpu_seconds_total", "cpu", &[("mode", "user")]),
     &Metric::counter("net.{}.rx.bytes", Unit::Bytes, "Bytes received."),
-    &Metric::gauge("disk.{}.busy", Unit::Ratio, "Fraction of time with I/O in progress."),
-    &Metric::gauge("fs.{}.avail", Unit::Bytes, "Bytes free.").prom("node_filesystem_avail_bytes", "", &[]),
+    &Metric::gauge(
+        "disk.{}.busy",
+        Unit::Ratio,
+        "Fraction of time with I/O in progress.",
+    ),
+    &Metric::gauge("fs.{}.avail", Unit::Bytes, "Bytes free.").prom(
+        "node_filesystem_avail_bytes",
+        "",
+        &[],
+    ),
     &Metric::counter("mem.faults", Unit::Count, "Page faults.").prom_untyped("node_vmstat_pgfault"),
-    &Metric::gauge("mem.info.total", Unit::Bytes, "Total memory.").prom("node_memory_MemTotal_bytes", "", &[]),
+    &Metric::gauge("mem.info.total", Unit::Bytes, "Total memory.").prom(
+        "node_memory_MemTotal_bytes",
+        "",
+        &[],
+    ),
     &Metric::gauge("nic.{}.rate", Unit::BitsPerSecond, "Speed of a link."),
-    &Metric::counter("gossip.dropped.replayed", Unit::Count, "Replayed datagrams dropped."),
+    &Metric::counter(
+        "gossip.dropped.replayed",
+        Unit::Count,
+        "Replayed datagrams dropped.",
+    ),
 ];
 
 pub(crate) struct FakeService {
@@ -64,7 +83,11 @@ pub(crate) fn node(name: &str, digit: char, state: State) -> NodeView {
             ("queue.length".into(), 3.0),
         ]),
         avoided: None,
-        notices: vec![NoticeView { topic: "maintenance".into(), text: "new fan".into(), seconds: None }],
+        notices: vec![NoticeView {
+            topic: "maintenance".into(),
+            text: "new fan".into(),
+            seconds: None,
+        }],
         this: name == "alpha",
     }
 }
@@ -75,7 +98,11 @@ impl FakeService {
             node("alpha", 'a', State::Alive),
             node("beta", 'b', State::Suspect),
             node("gone", 'c', State::Down),
-            NodeView { age_seconds: None, vitals: BTreeMap::new(), ..node("twin", 'd', State::Alive) },
+            NodeView {
+                age_seconds: None,
+                vitals: BTreeMap::new(),
+                ..node("twin", 'd', State::Alive)
+            },
             node("twin", 'e', State::Left),
         ];
         FakeService::with_nodes(nodes)
@@ -101,7 +128,12 @@ impl FakeService {
 
     /// Returns the number of connected subscribers.
     pub(crate) fn subscribers(&self) -> usize {
-        self.sinks.lock().unwrap().iter().filter(|s| s.is_connected()).count()
+        self.sinks
+            .lock()
+            .unwrap()
+            .iter()
+            .filter(|s| s.is_connected())
+            .count()
     }
 
     /// Ends all event streams.
@@ -122,8 +154,11 @@ impl Service for FakeService {
         if query.conditions.len() + query.order.len() > 1 {
             return Err(Error::Conflict(format!("{query:?}")));
         }
-        let hidden = |n: &NodeView| n.state == State::Left || n.state == State::Down && n.state_seconds > 600.0;
-        let include = |n: &&NodeView| query.state.is_none_or(|s| s == n.state) && (query.all || !hidden(n));
+        let hidden = |n: &NodeView| {
+            n.state == State::Left || n.state == State::Down && n.state_seconds > 600.0
+        };
+        let include =
+            |n: &&NodeView| query.state.is_none_or(|s| s == n.state) && (query.all || !hidden(n));
         Ok(self.nodes.iter().filter(include).cloned().collect())
     }
 
@@ -139,36 +174,78 @@ impl Service for FakeService {
             "unavailable" => return Err(Error::Unavailable("not yet".into())),
             _ => {}
         }
-        let found: Vec<_> = self.nodes.iter().filter(|n| n.name == name_or_id || n.id == name_or_id).collect();
+        let found: Vec<_> = self
+            .nodes
+            .iter()
+            .filter(|n| n.name == name_or_id || n.id == name_or_id)
+            .collect();
         match found[..] {
             [n] => Ok(n.clone()),
             [] => Err(Error::NotFound(format!("no node is named {name_or_id:?}"))),
-            _ => Err(Error::Ambiguous(format!("{} nodes are named {name_or_id:?}", found.len()))),
+            _ => Err(Error::Ambiguous(format!(
+                "{} nodes are named {name_or_id:?}",
+                found.len()
+            ))),
         }
     }
 
     fn best(&self, query: &BestQuery) -> Result<BestResponse, Error> {
-        let best = self.nodes.iter().filter(|n| n.state == State::Alive).take(query.n.max(1));
+        let best = self
+            .nodes
+            .iter()
+            .filter(|n| n.state == State::Alive)
+            .take(query.n.max(1));
         let best = best.map(|n| BestNode {
             name: n.name.clone(),
             id: n.id.clone(),
             address: "10.0.0.1".into(),
-            score: if query.by == RankBy::Cpu { -query.cpu_delta } else { query.mem_delta },
+            score: if query.by == RankBy::Cpu {
+                -query.cpu_delta
+            } else {
+                query.mem_delta
+            },
             reasons: vec![format!("{query:?}")],
             age_seconds: 0.75,
         });
-        let excluded = |n: &NodeView| ExcludedNode { name: n.name.clone(), id: n.id.clone(), reason: format!("it is {}", n.state.name()) };
-        let left_out = if query.explain { self.nodes.iter().skip(1).map(excluded).collect() } else { Vec::new() };
-        let nodes = if query.include_nodes { self.nodes[..1].to_vec() } else { Vec::new() };
-        Ok(BestResponse { best: best.collect(), left_out, nodes, per_node: query.select.as_ref().map(|_| 2), claims: vec![] })
+        let excluded = |n: &NodeView| ExcludedNode {
+            name: n.name.clone(),
+            id: n.id.clone(),
+            reason: format!("it is {}", n.state.name()),
+        };
+        let left_out = if query.explain {
+            self.nodes.iter().skip(1).map(excluded).collect()
+        } else {
+            Vec::new()
+        };
+        let nodes = if query.include_nodes {
+            self.nodes[..1].to_vec()
+        } else {
+            Vec::new()
+        };
+        Ok(BestResponse {
+            best: best.collect(),
+            left_out,
+            nodes,
+            per_node: query.select.as_ref().map(|_| 2),
+            claims: vec![],
+        })
     }
 
     fn series(&self, q: &SeriesQuery) -> Result<SeriesResponse, Error> {
         // Echo the parameters in the response.
         let values = vec![Some(0.25), None, Some(q.seconds)];
-        let nodes = if q.node.is_empty() { vec!["alpha".to_string()] } else { q.node.clone() };
+        let nodes = if q.node.is_empty() {
+            vec!["alpha".to_string()]
+        } else {
+            q.node.clone()
+        };
         let node_series = |node: &String| {
-            let series = |a: &String| Series { node: node.clone(), id: "0a".into(), metric: a.clone(), values: values.clone() };
+            let series = |a: &String| Series {
+                node: node.clone(),
+                id: "0a".into(),
+                metric: a.clone(),
+                values: values.clone(),
+            };
             q.metric.iter().map(series).collect::<Vec<_>>()
         };
         Ok(SeriesResponse {
@@ -188,7 +265,11 @@ impl Service for FakeService {
             period_seconds: 1.0,
             partial: !this,
             nodes: if this { 3 } else { 2 },
-            relays: if this { vec!["here-1".into(), "here-2".into()] } else { vec!["there-1".into()] },
+            relays: if this {
+                vec!["here-1".into(), "here-2".into()]
+            } else {
+                vec!["there-1".into()]
+            },
             totals: (!this).then_some(ZoneTotals {
                 up: 20,
                 down: 1,
@@ -212,7 +293,12 @@ impl Service for FakeService {
             listen: vec!["10.0.0.1:19810".into()],
             api: vec!["http://127.0.0.1:19811".into()],
             period_seconds: 1.0,
-            pace: PaceView { budget_bytes: Some(32_000.0), cost_bytes: 2_400.0, age_mean_seconds: 0.52, age_max_seconds: 1.04 },
+            pace: PaceView {
+                budget_bytes: Some(32_000.0),
+                cost_bytes: 2_400.0,
+                age_mean_seconds: 0.52,
+                age_max_seconds: 1.04,
+            },
             nodes: BTreeMap::from([("alive".into(), 2), ("down".into(), 1)]),
             links: vec![LinkView {
                 name: "beta".into(),
@@ -223,13 +309,26 @@ impl Service for FakeService {
             age_mean_seconds: Some(0.5),
             age_max_seconds: Some(1.5),
             cpu_ratio: Some(0.004),
-            budget: BudgetView { cpu_ratio: Some(0.01), used_ratio: Some(0.004), slowdown: 1.0, reason: None },
+            budget: BudgetView {
+                cpu_ratio: Some(0.01),
+                used_ratio: Some(0.004),
+                slowdown: 1.0,
+                reason: None,
+            },
             resident_bytes: Some(12_000_000),
             clock_locked: true,
             clock_error_seconds: 0.001,
             seeds_waiting: vec!["10.0.0.9:19810".into()],
-            counters: BTreeMap::from([("gossip.dropped.replayed".into(), 7), ("packets.sent".into(), 12345)]),
-            collectors: vec![CollectorView { name: "cpu".into(), seconds: 0.0001, interval_seconds: 1.0, failure: None }],
+            counters: BTreeMap::from([
+                ("gossip.dropped.replayed".into(), 7),
+                ("packets.sent".into(), 12345),
+            ]),
+            collectors: vec![CollectorView {
+                name: "cpu".into(),
+                seconds: 0.0001,
+                interval_seconds: 1.0,
+                failure: None,
+            }],
         })
     }
 
@@ -240,33 +339,68 @@ impl Service for FakeService {
     }
 
     fn invite(&self) -> Result<Invitation, Error> {
-        Ok(Invitation { token: "secret-token".into(), addresses: vec!["10.0.0.1:19810".into()] })
+        Ok(Invitation {
+            token: "secret-token".into(),
+            addresses: vec!["10.0.0.1:19810".into()],
+        })
     }
 
     fn join(&self, request: &JoinRequest) -> Result<JoinResponse, Error> {
         match request.token.as_deref() {
-            Some("other") if !request.force => Err(Error::Conflict("the token is for another cluster".into())),
-            token => Ok(JoinResponse { contacting: request.addresses.clone(), new_cluster: token.is_some() }),
+            Some("other") if !request.force => {
+                Err(Error::Conflict("the token is for another cluster".into()))
+            }
+            token => Ok(JoinResponse {
+                contacting: request.addresses.clone(),
+                new_cluster: token.is_some(),
+            }),
         }
     }
 
     fn keys(&self) -> Result<Vec<KeyView>, Error> {
-        Ok(vec![KeyView { id: 1, sending: true, held_by: 2, total: 2, fingerprint: "ab12".into() }])
+        Ok(vec![KeyView {
+            id: 1,
+            sending: true,
+            held_by: 2,
+            total: 2,
+            fingerprint: "ab12".into(),
+        }])
     }
 
     fn rotate_key(&self) -> Result<Vec<KeyView>, Error> {
         let old = self.keys()?;
-        Ok(old.into_iter().chain([KeyView { id: 2, sending: false, held_by: 1, total: 2, fingerprint: "cd34".into() }]).collect())
+        Ok(old
+            .into_iter()
+            .chain([KeyView {
+                id: 2,
+                sending: false,
+                held_by: 1,
+                total: 2,
+                fingerprint: "cd34".into(),
+            }])
+            .collect())
     }
 
     fn announce(&self, a: &Announcement) -> Result<Vec<NoticeView>, Error> {
-        let notice = NoticeView { topic: a.topic.clone(), text: a.text.clone(), seconds: None };
-        Ok(if a.seconds > 0.0 { vec![notice] } else { vec![] })
+        let notice = NoticeView {
+            topic: a.topic.clone(),
+            text: a.text.clone(),
+            seconds: None,
+        };
+        Ok(if a.seconds > 0.0 {
+            vec![notice]
+        } else {
+            vec![]
+        })
     }
 
     fn health(&self) -> Result<HealthResponse, Error> {
-        let reason =
-            ReasonView { probe: "sockets".into(), text: "no sockets left".into(), severity: "avoid".into(), seconds: 3.0 };
+        let reason = ReasonView {
+            probe: "sockets".into(),
+            text: "no sockets left".into(),
+            severity: "avoid".into(),
+            seconds: 3.0,
+        };
         let probe = ProbeView {
             probe: "sockets".into(),
             history: "..x".into(),
@@ -274,7 +408,12 @@ impl Service for FakeService {
             reason: Some(reason.clone()),
             ..ProbeView::default()
         };
-        let peer = PeerHealthView { name: "beta".into(), id: "02".repeat(32), reachable: Some(true), ..PeerHealthView::default() };
+        let peer = PeerHealthView {
+            name: "beta".into(),
+            id: "02".repeat(32),
+            reachable: Some(true),
+            ..PeerHealthView::default()
+        };
         Ok(HealthResponse {
             name: "alpha".into(),
             reasons: vec![reason],
@@ -285,8 +424,16 @@ impl Service for FakeService {
     }
 
     fn processes(&self) -> Result<ProcessesResponse, Error> {
-        let process = ProcessView { pid: 7, mem: 4096, ..ProcessView::default() };
-        let user = UserView { user: "ada".into(), processes: 1, ..UserView::default() };
+        let process = ProcessView {
+            pid: 7,
+            mem: 4096,
+            ..ProcessView::default()
+        };
+        let user = UserView {
+            user: "ada".into(),
+            processes: 1,
+            ..UserView::default()
+        };
         Ok(ProcessesResponse {
             processes: vec![process],
             users: vec![user],
@@ -298,34 +445,63 @@ impl Service for FakeService {
     fn devices(&self) -> Result<DeviceStats, Error> {
         Ok(DeviceStats {
             name: "alpha".into(),
-            cpus: vec![CpuView { name: "0".into(), busy: Some(0.5), ..CpuView::default() }],
-            disks: vec![DiskView { name: "sda".into(), read: Some(1e6), ..DiskView::default() }],
+            cpus: vec![CpuView {
+                name: "0".into(),
+                busy: Some(0.5),
+                ..CpuView::default()
+            }],
+            disks: vec![DiskView {
+                name: "sda".into(),
+                read: Some(1e6),
+                ..DiskView::default()
+            }],
             file_systems: vec![FileSystemView {
                 mountpoint: "/".into(),
                 size: Some(1 << 40),
                 responsive: true,
                 ..FileSystemView::default()
             }],
-            interfaces: vec![InterfaceView { name: "eth0".into(), link: Some(true), ..InterfaceView::default() }],
+            interfaces: vec![InterfaceView {
+                name: "eth0".into(),
+                link: Some(true),
+                ..InterfaceView::default()
+            }],
             ..DeviceStats::default()
         })
     }
 
     fn claims(&self) -> Result<Vec<ClaimView>, Error> {
-        Ok(vec![ClaimView { number: 7, node: "alpha".into(), own: true, cpus: 1.0, ..ClaimView::default() }])
+        Ok(vec![ClaimView {
+            number: 7,
+            node: "alpha".into(),
+            own: true,
+            cpus: 1.0,
+            ..ClaimView::default()
+        }])
     }
 
     fn claim(&self, request: &ClaimRequest) -> Result<ClaimView, Error> {
         let amounts = request.claim.amounts()?.unwrap_or_default();
-        Ok(ClaimView { number: 8, node: request.node.clone().unwrap_or_default(), cpus: amounts.cpus, ..ClaimView::default() })
+        Ok(ClaimView {
+            number: 8,
+            node: request.node.clone().unwrap_or_default(),
+            cpus: amounts.cpus,
+            ..ClaimView::default()
+        })
     }
 
     fn cancel_claim(&self, number: u16) -> Result<ClaimView, Error> {
-        self.claims()?.into_iter().find(|c| c.number == number).ok_or_else(|| Error::NotFound("no such claim".into()))
+        self.claims()?
+            .into_iter()
+            .find(|c| c.number == number)
+            .ok_or_else(|| Error::NotFound("no such claim".into()))
     }
 
     fn choose(&self, request: &ChooseRequest) -> Result<BestResponse, Error> {
-        Ok(BestResponse { claims: self.claims()?, ..self.best(&request.query)? })
+        Ok(BestResponse {
+            claims: self.claims()?,
+            ..self.best(&request.query)?
+        })
     }
 }
 
@@ -336,7 +512,11 @@ impl Local for FakeService {
         }
         // Echo the parameters in an otherwise empty update.
         let live = reader.next(&Snapshot::empty(NodeId([0; 32])), Instant::ZERO, None);
-        Ok(LiveUpdate { metrics: Some(query.conditions.clone()), ages: vec![Some(query.seconds)], ..live })
+        Ok(LiveUpdate {
+            metrics: Some(query.conditions.clone()),
+            ages: vec![Some(query.seconds)],
+            ..live
+        })
     }
 
     fn samples(&self) -> Option<(Arc<Samples>, Duration)> {
@@ -357,19 +537,36 @@ impl Local for FakeService {
             sample("cpu.busy", None, 0.25),
             sample("cpu.busy", None, 0.75),
         ];
-        let labels: Arc<[_]> =
-            [("device", "/dev/sda1".to_string()), ("fstype", "ext4".to_string()), ("mountpoint", "/a \"b\"\\c".to_string())]
-                .into();
-        list.push(Sample { labels: Some(labels), ..sample("fs.{}.avail", Some("/a \"b\"\\c"), 5e10) });
+        let labels: Arc<[_]> = [
+            ("device", "/dev/sda1".to_string()),
+            ("fstype", "ext4".to_string()),
+            ("mountpoint", "/a \"b\"\\c".to_string()),
+        ]
+        .into();
+        list.push(Sample {
+            labels: Some(labels),
+            ..sample("fs.{}.avail", Some("/a \"b\"\\c"), 5e10)
+        });
         let failed = CollectorReport {
             collector: "disk",
             duration: Duration::from_millis(2),
             interval: Duration::ZERO,
             failure: Some("no such file".into()),
         };
-        let succeeded =
-            CollectorReport { collector: "cpu", duration: Duration::from_micros(100), interval: Duration::ZERO, failure: None };
-        Some((Arc::new(Samples { list, reports: vec![succeeded, failed], ..Samples::default() }), Duration::from_millis(250)))
+        let succeeded = CollectorReport {
+            collector: "cpu",
+            duration: Duration::from_micros(100),
+            interval: Duration::ZERO,
+            failure: None,
+        };
+        Some((
+            Arc::new(Samples {
+                list,
+                reports: vec![succeeded, failed],
+                ..Samples::default()
+            }),
+            Duration::from_millis(250),
+        ))
     }
 
     fn registry(&self) -> &Registry {

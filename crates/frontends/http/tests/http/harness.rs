@@ -64,7 +64,13 @@ impl Endpoint {
         response
     }
 
-    pub(crate) fn request(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Response {
+    pub(crate) fn request(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: &str,
+    ) -> Response {
         let mut head = format!("{method} {path} HTTP/1.1\r\nConnection: close\r\n");
         if !headers.iter().any(|(n, _)| n.eq_ignore_ascii_case("host")) {
             head += "Host: localhost\r\n";
@@ -93,16 +99,34 @@ pub(crate) struct Response {
 impl Response {
     pub(crate) fn parse(bytes: &[u8]) -> Response {
         let text = String::from_utf8(bytes.to_vec()).unwrap();
-        let (head, body) = text.split_once("\r\n\r\n").unwrap_or_else(|| panic!("incomplete response: {text:?}"));
+        let (head, body) = text
+            .split_once("\r\n\r\n")
+            .unwrap_or_else(|| panic!("incomplete response: {text:?}"));
         let mut lines = head.split("\r\n");
-        let status = lines.next().unwrap().split(' ').nth(1).unwrap().parse().unwrap();
-        let headers: Vec<_> =
-            lines.map(|l| l.split_once(": ").unwrap()).map(|(n, v)| (n.to_lowercase(), v.to_string())).collect();
-        Response { status, headers, body: body.to_string() }
+        let status = lines
+            .next()
+            .unwrap()
+            .split(' ')
+            .nth(1)
+            .unwrap()
+            .parse()
+            .unwrap();
+        let headers: Vec<_> = lines
+            .map(|l| l.split_once(": ").unwrap())
+            .map(|(n, v)| (n.to_lowercase(), v.to_string()))
+            .collect();
+        Response {
+            status,
+            headers,
+            body: body.to_string(),
+        }
     }
 
     pub(crate) fn header(&self, name: &str) -> &str {
-        self.headers.iter().find(|(n, _)| n == name).map_or("", |(_, v)| v)
+        self.headers
+            .iter()
+            .find(|(n, _)| n == name)
+            .map_or("", |(_, v)| v)
     }
 
     pub(crate) fn json(&self) -> serde_json::Value {
@@ -116,7 +140,10 @@ impl Response {
         let json = self.json();
         assert_eq!(json["error"]["code"], code, "{self:?}");
         let message = json["error"]["message"].as_str().unwrap();
-        assert!(message.len() > 5 && !message.contains('\n'), "expected a one-line message: {message}");
+        assert!(
+            message.len() > 5 && !message.contains('\n'),
+            "expected a one-line message: {message}"
+        );
         message.to_string()
     }
 }
@@ -133,14 +160,32 @@ pub(crate) fn setup() -> TestEnv {
     setup_with(FakeService::new(), None, Timeouts::default())
 }
 
-pub(crate) fn setup_with(fake: Arc<FakeService>, token: Option<&str>, timeouts: Timeouts) -> TestEnv {
+pub(crate) fn setup_with(
+    fake: Arc<FakeService>,
+    token: Option<&str>,
+    timeouts: Timeouts,
+) -> TestEnv {
     let dir = TempDir::new();
     let path = dir.0.join("s");
     let tcp = vec![([127, 0, 0, 1], 0).into()];
-    let config = Config { tcp, unix: Some(path.clone()), token: token.map(Into::into) };
+    let config = Config {
+        tcp,
+        unix: Some(path.clone()),
+        token: token.map(Into::into),
+    };
     let server = Server::start_with(config, timeouts, fake.clone()).unwrap();
-    let address = server.urls()[0].strip_prefix("http://").unwrap().parse().unwrap();
-    TestEnv { server: Some(server), unix: Endpoint::Unix(path), tcp: Endpoint::Tcp(address), fake, dir }
+    let address = server.urls()[0]
+        .strip_prefix("http://")
+        .unwrap()
+        .parse()
+        .unwrap();
+    TestEnv {
+        server: Some(server),
+        unix: Endpoint::Unix(path),
+        tcp: Endpoint::Tcp(address),
+        fake,
+        dir,
+    }
 }
 
 impl TestEnv {
@@ -159,7 +204,11 @@ pub(crate) struct TempDir(pub(crate) PathBuf);
 impl TempDir {
     pub(crate) fn new() -> TempDir {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
-        let name = format!("peermon-http-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
+        let name = format!(
+            "peermon-http-{}-{}",
+            std::process::id(),
+            NEXT.fetch_add(1, Ordering::Relaxed)
+        );
         let dir = std::env::temp_dir().join(name);
         std::fs::create_dir_all(&dir).unwrap();
         TempDir(dir)
@@ -176,7 +225,10 @@ impl Drop for TempDir {
 pub(crate) fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
-        assert!(start.elapsed() < TIMEOUT, "timed out waiting until {description}");
+        assert!(
+            start.elapsed() < TIMEOUT,
+            "timed out waiting until {description}"
+        );
         std::thread::sleep(Duration::from_millis(2));
     }
 }

@@ -1,16 +1,29 @@
 //! Tests of browser features: login, sessions, security headers and compression.
 use crate::fake::FakeService;
 use crate::harness::{Response, TestEnv, setup, setup_with};
-use peermon_http::{limits, has_web_ui};
+use peermon_http::{has_web_ui, limits};
 
 const BROWSER: (&str, &str) = ("Accept", "text/html,application/xhtml+xml,*/*;q=0.8");
 
 fn start_with_token() -> TestEnv {
-    setup_with(FakeService::new(), Some("s3cret"), limits::Timeouts::default())
+    setup_with(
+        FakeService::new(),
+        Some("s3cret"),
+        limits::Timeouts::default(),
+    )
 }
 
 fn log_in(env: &TestEnv, body: &str, headers: &[(&str, &str)]) -> Response {
-    env.tcp.request("POST", "/login", &[&[("Content-Type", "application/x-www-form-urlencoded")], headers].concat(), body)
+    env.tcp.request(
+        "POST",
+        "/login",
+        &[
+            &[("Content-Type", "application/x-www-form-urlencoded")],
+            headers,
+        ]
+        .concat(),
+        body,
+    )
 }
 
 /// Logs in and returns the session cookie as `name=value`.
@@ -21,7 +34,11 @@ fn session_cookie(env: &TestEnv) -> String {
     let (cookie, flags) = set.split_once("; ").unwrap();
     assert_eq!(flags, "Path=/; HttpOnly; SameSite=Strict");
     let (name, id) = cookie.split_once('=').unwrap();
-    let port = env.server().urls()[0].rsplit(':').next().unwrap().to_string();
+    let port = env.server().urls()[0]
+        .rsplit(':')
+        .next()
+        .unwrap()
+        .to_string();
     assert_eq!((name, id.len()), (format!("peermon-{port}").as_str(), 32));
     cookie.to_string()
 }
@@ -30,24 +47,49 @@ fn session_cookie(env: &TestEnv) -> String {
 fn browser_without_a_session_is_redirected_to_login() {
     let env = start_with_token();
     let response = env.tcp.request("GET", "/", &[BROWSER], "");
-    assert_eq!((response.status, response.header("location")), (303, "/login"));
+    assert_eq!(
+        (response.status, response.header("location")),
+        (303, "/login")
+    );
     env.tcp.get("/").expect_error(401, "unauthorised");
-    env.tcp.request("GET", "/api/v1/nodes", &[("Accept", "application/json")], "").expect_error(401, "unauthorised");
+    env.tcp
+        .request(
+            "GET",
+            "/api/v1/nodes",
+            &[("Accept", "application/json")],
+            "",
+        )
+        .expect_error(401, "unauthorised");
 
     let form = env.tcp.request("GET", "/login", &[BROWSER], "");
     assert_eq!(
-        (form.status, form.header("content-type"), form.header("cache-control")),
+        (
+            form.status,
+            form.header("content-type"),
+            form.header("cache-control")
+        ),
         (200, "text/html; charset=utf-8", "no-store")
     );
-    for part in ["<form method=\"post\" action=\"/login\">", "type=\"password\"", "<label for=\"token\">", "href=\"/login.css\""]
-    {
+    for part in [
+        "<form method=\"post\" action=\"/login\">",
+        "type=\"password\"",
+        "<label for=\"token\">",
+        "href=\"/login.css\"",
+    ] {
         assert!(form.body.contains(part), "{part}");
     }
-    assert_eq!(env.tcp.get("/login.css").header("content-type"), "text/css; charset=utf-8");
+    assert_eq!(
+        env.tcp.get("/login.css").header("content-type"),
+        "text/css; charset=utf-8"
+    );
 
     for endpoint in [&env.unix, &setup().tcp] {
         let response = endpoint.get("/login");
-        assert_eq!((response.status, response.header("location")), (303, "/"), "no login should be required");
+        assert_eq!(
+            (response.status, response.header("location")),
+            (303, "/"),
+            "no login should be required"
+        );
     }
 }
 
@@ -56,29 +98,61 @@ fn session_grants_read_access_until_logout() {
     let env = start_with_token();
     let cookie = session_cookie(&env);
     let send_with_cookie = |method: &str, path: &str, headers: &[(&str, &str)]| {
-        env.tcp.request(method, path, &[&[("Cookie", cookie.as_str())], headers].concat(), "")
+        env.tcp.request(
+            method,
+            path,
+            &[&[("Cookie", cookie.as_str())], headers].concat(),
+            "",
+        )
     };
     for path in ["/api/v1/nodes", "/metrics", "/readyz", "/"] {
         assert_eq!(send_with_cookie("GET", path, &[]).status, 200, "{path}");
     }
 
     // Other services on this host also receive the cookie, so it must never grant write access.
-    for same_origin in [("Origin", "http://localhost"), ("Sec-Fetch-Site", "same-origin")] {
-        send_with_cookie("POST", "/api/v1/invite", &[same_origin]).expect_error(401, "unauthorised");
+    for same_origin in [
+        ("Origin", "http://localhost"),
+        ("Sec-Fetch-Site", "same-origin"),
+    ] {
+        send_with_cookie("POST", "/api/v1/invite", &[same_origin])
+            .expect_error(401, "unauthorised");
     }
-    let token = [("Origin", "http://localhost"), ("Authorization", "Bearer s3cret")];
-    assert_eq!(send_with_cookie("POST", "/api/v1/invite", &token).status, 200);
-    for cross_origin in [("Origin", "http://evil.example.org"), ("Origin", "null"), ("Sec-Fetch-Site", "cross-site"), ("X", "y")] {
+    let token = [
+        ("Origin", "http://localhost"),
+        ("Authorization", "Bearer s3cret"),
+    ];
+    assert_eq!(
+        send_with_cookie("POST", "/api/v1/invite", &token).status,
+        200
+    );
+    for cross_origin in [
+        ("Origin", "http://evil.example.org"),
+        ("Origin", "null"),
+        ("Sec-Fetch-Site", "cross-site"),
+        ("X", "y"),
+    ] {
         send_with_cookie("POST", "/api/v1/invite", &[cross_origin]).expect_error(403, "forbidden");
         send_with_cookie("POST", "/logout", &[cross_origin]).expect_error(403, "forbidden");
     }
 
-    let forged = env.tcp.request("GET", "/api/v1/nodes", &[("Cookie", &cookie.replace('=', "=0"))], "");
+    let forged = env.tcp.request(
+        "GET",
+        "/api/v1/nodes",
+        &[("Cookie", &cookie.replace('=', "=0"))],
+        "",
+    );
     forged.expect_error(401, "unauthorised");
 
     let response = send_with_cookie("POST", "/logout", &[("Origin", "http://localhost")]);
-    assert_eq!((response.status, response.header("location")), (303, "/login"));
-    assert!(response.header("set-cookie").contains("=; ") && response.header("set-cookie").contains("Max-Age=0"), "{response:?}");
+    assert_eq!(
+        (response.status, response.header("location")),
+        (303, "/login")
+    );
+    assert!(
+        response.header("set-cookie").contains("=; ")
+            && response.header("set-cookie").contains("Max-Age=0"),
+        "{response:?}"
+    );
     send_with_cookie("GET", "/api/v1/nodes", &[]).expect_error(401, "unauthorised");
 }
 
@@ -87,13 +161,20 @@ fn logout_closes_open_streams() {
     let env = start_with_token();
     let cookie = session_cookie(&env);
     let mut stream = env.tcp.connect();
-    let head = format!("GET /api/v1/live?seconds=0.25 HTTP/1.1\r\nHost: localhost\r\nCookie: {cookie}\r\n\r\n");
+    let head = format!(
+        "GET /api/v1/live?seconds=0.25 HTTP/1.1\r\nHost: localhost\r\nCookie: {cookie}\r\n\r\n"
+    );
     stream.write_all(head.as_bytes()).unwrap();
     let mut status_line = [0; 12];
     stream.read_exact(&mut status_line).unwrap();
     assert_eq!(&status_line, b"HTTP/1.1 200");
 
-    let response = env.tcp.request("POST", "/logout", &[("Cookie", cookie.as_str()), ("Origin", "http://localhost")], "");
+    let response = env.tcp.request(
+        "POST",
+        "/logout",
+        &[("Cookie", cookie.as_str()), ("Origin", "http://localhost")],
+        "",
+    );
     assert_eq!(response.status, 303);
     let mut last = [0; 5];
     while &last != b"0\r\n\r\n" {
@@ -116,32 +197,68 @@ fn invalid_login_creates_no_session() {
         ("{\"token\":\"s3cret\"}", 400, "missing token"),
     ] {
         let response = log_in(&env, body, &[]);
-        assert_eq!((response.status, response.header("set-cookie")), (status, ""), "{body}");
-        assert!(response.body.contains(expected) && !response.body.contains("<script>"), "{body}: {response:?}");
+        assert_eq!(
+            (response.status, response.header("set-cookie")),
+            (status, ""),
+            "{body}"
+        );
+        assert!(
+            response.body.contains(expected) && !response.body.contains("<script>"),
+            "{body}: {response:?}"
+        );
     }
 
-    for cross_origin in [("Origin", "http://evil.example.org"), ("Origin", "null"), ("Sec-Fetch-Site", "same-site")] {
+    for cross_origin in [
+        ("Origin", "http://evil.example.org"),
+        ("Origin", "null"),
+        ("Sec-Fetch-Site", "same-site"),
+    ] {
         log_in(&env, "token=s3cret", &[cross_origin]).expect_error(403, "forbidden");
     }
-    assert_eq!(log_in(&env, "token=+s3cret%0A", &[]).status, 303, "surrounding whitespace should be ignored");
+    assert_eq!(
+        log_in(&env, "token=+s3cret%0A", &[]).status,
+        303,
+        "surrounding whitespace should be ignored"
+    );
     log_in(&env, &"x".repeat(limits::BODY_BYTES_MAX + 1), &[]).expect_error(413, "too_large");
 }
 
 #[test]
 fn form_and_bearer_failures_share_one_throttle() {
     let env = start_with_token();
-    let bearer = |token: &str| env.tcp.request("GET", "/api/v1/nodes", &[("Authorization", &format!("Bearer {token}"))], "");
+    let bearer = |token: &str| {
+        env.tcp.request(
+            "GET",
+            "/api/v1/nodes",
+            &[("Authorization", &format!("Bearer {token}"))],
+            "",
+        )
+    };
     for i in 0..limits::AUTH_FAILURES_MAX {
-        let status = if i % 2 == 0 { log_in(&env, "token=x", &[]).status } else { bearer("x").status };
+        let status = if i % 2 == 0 {
+            log_in(&env, "token=x", &[]).status
+        } else {
+            bearer("x").status
+        };
         assert_eq!(status, 401, "{i}");
     }
 
     // The correct token is now rejected too, so further guesses reveal nothing.
     let response = log_in(&env, "token=s3cret", &[]);
-    assert!(response.status == 429 && response.body.contains("Too many failed attempts"), "{response:?}");
-    assert!(bearer("s3cret").expect_error(429, "auth_throttled").contains("try again in"));
+    assert!(
+        response.status == 429 && response.body.contains("Too many failed attempts"),
+        "{response:?}"
+    );
+    assert!(
+        bearer("s3cret")
+            .expect_error(429, "auth_throttled")
+            .contains("try again in")
+    );
     assert_eq!(env.server().counters()["auth_throttled"], 2);
-    assert_eq!(env.server().counters()["unauthorised"], u64::from(limits::AUTH_FAILURES_MAX));
+    assert_eq!(
+        env.server().counters()["unauthorised"],
+        u64::from(limits::AUTH_FAILURES_MAX)
+    );
     assert_eq!(env.unix.get("/api/v1/nodes").status, 200);
 }
 
@@ -152,7 +269,11 @@ fn all_responses_have_security_headers() {
         for accept in ["text/html", "*/*"] {
             let response = env.tcp.request("GET", path, &[("Accept", accept)], "");
             let csp = response.header("content-security-policy");
-            assert!(csp.starts_with("default-src 'none'; script-src 'self';") && !csp.contains("unsafe"), "{path}: {csp}");
+            assert!(
+                csp.starts_with("default-src 'none'; script-src 'self';")
+                    && !csp.contains("unsafe"),
+                "{path}: {csp}"
+            );
             for (name, value) in [
                 ("x-content-type-options", "nosniff"),
                 ("referrer-policy", "same-origin"),
@@ -167,9 +288,16 @@ fn all_responses_have_security_headers() {
 
     for site in ["cross-site", "same-site"] {
         let headers = [("Sec-Fetch-Site", site), ("Sec-Fetch-Mode", "no-cors")];
-        env.tcp.request("GET", "/api/v1/nodes", &headers, "").expect_error(403, "forbidden");
+        env.tcp
+            .request("GET", "/api/v1/nodes", &headers, "")
+            .expect_error(403, "forbidden");
     }
-    let link = [("Sec-Fetch-Site", "cross-site"), ("Sec-Fetch-Mode", "navigate"), ("Sec-Fetch-Dest", "document"), BROWSER];
+    let link = [
+        ("Sec-Fetch-Site", "cross-site"),
+        ("Sec-Fetch-Mode", "navigate"),
+        ("Sec-Fetch-Dest", "document"),
+        BROWSER,
+    ];
     assert_eq!(env.tcp.request("GET", "/", &link, "").status, 200);
 }
 
@@ -178,40 +306,88 @@ fn index_serves_the_web_ui_only_to_browsers() {
     let env = setup();
     let page = env.tcp.request("GET", "/", &[BROWSER], "");
     let list = env.tcp.get("/");
-    assert_eq!((list.status, list.header("content-type")), (200, "text/plain; charset=utf-8"));
+    assert_eq!(
+        (list.status, list.header("content-type")),
+        (200, "text/plain; charset=utf-8")
+    );
     assert!(list.header("vary").contains("accept"));
     if has_web_ui() {
-        assert_eq!((page.status, page.header("content-type")), (200, "text/html; charset=utf-8"));
-        assert!(page.body.contains("<script type=\"module\"") && list.body.contains("Open this URL in a browser"));
-        let again = env.tcp.request("GET", "/", &[BROWSER, ("If-None-Match", page.header("etag"))], "");
+        assert_eq!(
+            (page.status, page.header("content-type")),
+            (200, "text/html; charset=utf-8")
+        );
+        assert!(
+            page.body.contains("<script type=\"module\"")
+                && list.body.contains("Open this URL in a browser")
+        );
+        let again = env.tcp.request(
+            "GET",
+            "/",
+            &[BROWSER, ("If-None-Match", page.header("etag"))],
+            "",
+        );
         assert_eq!((again.status, again.body.as_str()), (304, ""));
     } else {
         assert_eq!(page.body, list.body);
-        assert!(list.body.contains("run `make web`") && list.body.contains("GET    /api/v1/nodes"), "{}", list.body);
+        assert!(
+            list.body.contains("run `make web`") && list.body.contains("GET    /api/v1/nodes"),
+            "{}",
+            list.body
+        );
     }
-    env.tcp.get("/assets/nothing.js").expect_error(404, "not_found");
-    env.tcp.get("/assets/../src/lib.rs").expect_error(404, "not_found");
+    env.tcp
+        .get("/assets/nothing.js")
+        .expect_error(404, "not_found");
+    env.tcp
+        .get("/assets/../src/lib.rs")
+        .expect_error(404, "not_found");
 }
 
 #[test]
 fn large_tcp_responses_are_compressed() {
-    let many = (0..200).map(|i| crate::fake::node(&format!("node{i}"), 'a', peermon_api::State::Alive)).collect();
-    let env = setup_with(FakeService::with_nodes(many), None, limits::Timeouts::default());
+    let many = (0..200)
+        .map(|i| crate::fake::node(&format!("node{i}"), 'a', peermon_api::State::Alive))
+        .collect();
+    let env = setup_with(
+        FakeService::with_nodes(many),
+        None,
+        limits::Timeouts::default(),
+    );
     let raw = |endpoint: &crate::harness::Endpoint, path: &str, encoding: &str| {
-        let head = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nAccept-Encoding: {encoding}\r\n\r\n");
+        let head = format!(
+            "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nAccept-Encoding: \
+             {encoding}\r\n\r\n"
+        );
         let bytes = endpoint.send_raw(head.as_bytes());
         let body_start = bytes.windows(4).position(|w| w == b"\r\n\r\n").unwrap() + 4;
-        (String::from_utf8(bytes[..body_start].to_vec()).unwrap(), bytes[body_start..].to_vec())
+        (
+            String::from_utf8(bytes[..body_start].to_vec()).unwrap(),
+            bytes[body_start..].to_vec(),
+        )
     };
 
     let (_, plain) = raw(&env.tcp, "/api/v1/nodes", "identity");
     let (head, gzip) = raw(&env.tcp, "/api/v1/nodes", "gzip");
-    assert!(head.contains("content-encoding: gzip") && head.contains("vary: accept-encoding"), "{head}");
-    assert!(head.contains(&format!("content-length: {}\r\n", gzip.len())) && gzip.len() * 5 < plain.len(), "{head}");
+    assert!(
+        head.contains("content-encoding: gzip") && head.contains("vary: accept-encoding"),
+        "{head}"
+    );
+    assert!(
+        head.contains(&format!("content-length: {}\r\n", gzip.len()))
+            && gzip.len() * 5 < plain.len(),
+        "{head}"
+    );
     let body = miniz_oxide::inflate::decompress_to_vec(&gzip[10..gzip.len() - 8]).unwrap();
     assert_eq!(body, plain);
-    assert!(raw(&env.tcp, "/metrics/cluster", "gzip").0.contains("content-encoding: gzip"));
+    assert!(
+        raw(&env.tcp, "/metrics/cluster", "gzip")
+            .0
+            .contains("content-encoding: gzip")
+    );
     for (endpoint, path) in [(&env.tcp, "/api/v1/status"), (&env.unix, "/api/v1/nodes")] {
-        assert!(!raw(endpoint, path, "gzip").0.contains("content-encoding"), "{path}: small and Unix socket responses should not be compressed");
+        assert!(
+            !raw(endpoint, path, "gzip").0.contains("content-encoding"),
+            "{path}: small and Unix socket responses should not be compressed"
+        );
     }
 }

@@ -1,6 +1,6 @@
 //! Tests of the Prometheus endpoints.
 use crate::fake::{FakeService, node};
-use crate::harness::{TestEnv, Endpoint, setup, setup_with, wait_until};
+use crate::harness::{Endpoint, TestEnv, setup, setup_with, wait_until};
 use peermon_api::{NodeView, State};
 use peermon_http::limits::Timeouts;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,13 +13,19 @@ const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=
 
 fn scrape(env: &TestEnv, path: &str) -> String {
     let response = env.tcp.get(path);
-    assert_eq!((response.status, response.header("content-type")), (200, PLAIN));
+    assert_eq!(
+        (response.status, response.header("content-type")),
+        (200, PLAIN)
+    );
     response.body
 }
 
 fn assert_has_lines(text: &str, lines: &[&str]) {
     for expected in lines {
-        assert!(text.lines().any(|line| line == *expected), "{expected}\nin\n{text}");
+        assert!(
+            text.lines().any(|line| line == *expected),
+            "{expected}\nin\n{text}"
+        );
     }
 }
 
@@ -34,9 +40,11 @@ fn node_metrics_use_node_exporter_names() {
             "# TYPE node_cpu_seconds_total counter",
             "node_cpu_seconds_total{cpu=\"0\",mode=\"idle\"} 100.5",
             "node_cpu_seconds_total{cpu=\"0\",mode=\"user\"} 3",
-            "node_filesystem_avail_bytes{device=\"/dev/sda1\",fstype=\"ext4\",mountpoint=\"/a \\\"b\\\"\\\\c\"} 50000000000",
+            "node_filesystem_avail_bytes{device=\"/dev/sda1\",fstype=\"ext4\",mountpoint=\"/a \
+             \\\"b\\\"\\\\c\"} 50000000000",
             "# TYPE node_vmstat_pgfault untyped",
-            "node_uname_info{domainname=\"(none)\",machine=\"x86_64\",nodename=\"alpha\",release=\"6.1.0 \\\"x\\\"\\\\\",sysname=\"Linux\",version=\"\"} 1",
+            "node_uname_info{domainname=\"(none)\",machine=\"x86_64\",nodename=\"alpha\",release=\\
+             "6.1.0 \\\"x\\\"\\\\\",sysname=\"Linux\",version=\"\"} 1",
             "node_os_info{pretty_name=\"Example Linux 12\"} 1",
             "node_boot_time_seconds 1700000000",
             "node_scrape_collector_success{collector=\"cpu\"} 1",
@@ -56,7 +64,13 @@ fn node_metrics_use_node_exporter_names() {
         ],
     );
     env.tcp.get("/nothing");
-    assert_has_lines(&scrape(&env, "/metrics"), &["peermon_http_requests_total 3", "peermon_http_refused_total{reason=\"not_found\"} 1"]);
+    assert_has_lines(
+        &scrape(&env, "/metrics"),
+        &[
+            "peermon_http_requests_total 3",
+            "peermon_http_refused_total{reason=\"not_found\"} 1",
+        ],
+    );
     assert_well_formed(&body);
 }
 
@@ -80,7 +94,11 @@ fn cluster_metrics_include_state_and_age_of_each_node() {
             "peermon_mem_total_bytes{node=\"gone\",id=\"cccccccc\"} 64000000000",
         ],
     );
-    for absent in ["peermon_mem_available_bytes{node=\"gone\"", "peermon_node_age_seconds{node=\"twin\"", "id=\"eeeeeeee\""] {
+    for absent in [
+        "peermon_mem_available_bytes{node=\"gone\"",
+        "peermon_node_age_seconds{node=\"twin\"",
+        "id=\"eeeeeeee\"",
+    ] {
         assert!(!body.contains(absent), "{absent}");
     }
     assert_well_formed(&body);
@@ -96,7 +114,10 @@ fn assert_well_formed(text: &str) {
     for line in text.lines() {
         if let Some(rest) = line.strip_prefix("# HELP ") {
             current = rest.split(' ').next().unwrap();
-            assert!(seen.insert(current), "samples of {current} are not contiguous");
+            assert!(
+                seen.insert(current),
+                "samples of {current} are not contiguous"
+            );
         } else if let Some(rest) = line.strip_prefix("# TYPE ") {
             let (name, kind) = rest.split_once(' ').unwrap();
             assert_eq!(name, current);
@@ -115,46 +136,89 @@ fn assert_well_formed(text: &str) {
 fn openmetrics_is_served_when_accepted() {
     let env = setup();
     for path in ["/metrics", "/metrics/cluster"] {
-        let response = env.tcp.request("GET", path, &[("Accept", "application/openmetrics-text;version=1.0.0,text/plain;q=0.5")], "");
-        assert_eq!((response.status, response.header("content-type")), (200, OPENMETRICS));
-        assert!(response.body.ends_with("\n# EOF\n") && response.body.matches("# EOF").count() == 1);
+        let response = env.tcp.request(
+            "GET",
+            path,
+            &[(
+                "Accept",
+                "application/openmetrics-text;version=1.0.0,text/plain;q=0.5",
+            )],
+            "",
+        );
+        assert_eq!(
+            (response.status, response.header("content-type")),
+            (200, OPENMETRICS)
+        );
+        assert!(
+            response.body.ends_with("\n# EOF\n") && response.body.matches("# EOF").count() == 1
+        );
     }
-    let response = env.tcp.request("GET", "/metrics", &[("Accept", OPENMETRICS)], "");
-    assert_has_lines(&response.body, &["# TYPE node_cpu_seconds counter", "# TYPE node_vmstat_pgfault unknown"]);
+    let response = env
+        .tcp
+        .request("GET", "/metrics", &[("Accept", OPENMETRICS)], "");
+    assert_has_lines(
+        &response.body,
+        &[
+            "# TYPE node_cpu_seconds counter",
+            "# TYPE node_vmstat_pgfault unknown",
+        ],
+    );
 }
 
 #[test]
 fn promtool_reports_no_warnings() {
     let env = setup();
     for path in ["/metrics", "/metrics/cluster"] {
-        let Some(warnings) = promtool(&scrape(&env, path)) else { return };
+        let Some(warnings) = promtool(&scrape(&env, path)) else {
+            return;
+        };
         assert_eq!(warnings, "", "{path}");
     }
-    assert!(!promtool("a_kilobytes 1\n").unwrap().is_empty(), "promtool should reject a non-base unit");
+    assert!(
+        !promtool("a_kilobytes 1\n").unwrap().is_empty(),
+        "promtool should reject a non-base unit"
+    );
 }
 
 /// Returns the warnings from `promtool check metrics`, or `None` if promtool is not installed.
 fn promtool(page: &str) -> Option<String> {
     let mut tool = Command::new("promtool");
-    tool.args(["check", "metrics"]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    tool.args(["check", "metrics"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
     let mut child = match tool.spawn() {
         Ok(c) => c,
         Err(e) => {
             #[allow(clippy::print_stderr)]
-            let () = eprintln!("skipped: cannot run promtool ({e}); install the prometheus package");
+            let () =
+                eprintln!("skipped: cannot run promtool ({e}); install the prometheus package");
             return None;
         }
     };
 
-    child.stdin.take().unwrap().write_all(page.as_bytes()).unwrap();
+    child
+        .stdin
+        .take()
+        .unwrap()
+        .write_all(page.as_bytes())
+        .unwrap();
     let out = child.wait_with_output().unwrap();
     let warnings = [out.stdout, out.stderr].concat();
     let warnings = String::from_utf8(warnings).unwrap();
     assert_eq!(out.status.success(), warnings.is_empty(), "{warnings}");
 
     // Some node_exporter names use camel case. Dashboards depend on them, so ignore that warning.
-    let is_node_exporter_warning = |l: &&str| l.starts_with("node_") && l.ends_with("should be written in 'snake_case' not 'camelCase'");
-    Some(warnings.lines().filter(|l| !is_node_exporter_warning(l)).map(|l| format!("{l}\n")).collect())
+    let is_node_exporter_warning = |l: &&str| {
+        l.starts_with("node_") && l.ends_with("should be written in 'snake_case' not 'camelCase'")
+    };
+    Some(
+        warnings
+            .lines()
+            .filter(|l| !is_node_exporter_warning(l))
+            .map(|l| format!("{l}\n"))
+            .collect(),
+    )
 }
 
 #[test]
@@ -163,10 +227,21 @@ fn special_characters_are_escaped() {
     odd.vitals.insert("one\"two{three}\nfour é".into(), 1.0);
     odd.vitals.insert("node.up".into(), 9.0);
     odd.id = "short".into();
-    let env = setup_with(FakeService::with_nodes(vec![odd]), None, Timeouts::default());
+    let env = setup_with(
+        FakeService::with_nodes(vec![odd]),
+        None,
+        Timeouts::default(),
+    );
     let body = scrape(&env, "/metrics/cluster");
-    assert_has_lines(&body, &["peermon_node_up{node=\"we\\\"ird\\\\\\n{}\",id=\"short\"} 1"]);
-    assert!(body.contains("peermon_custom_node_up{") && body.contains("peermon_custom_one_two_three__four__{"), "{body}");
+    assert_has_lines(
+        &body,
+        &["peermon_node_up{node=\"we\\\"ird\\\\\\n{}\",id=\"short\"} 1"],
+    );
+    assert!(
+        body.contains("peermon_custom_node_up{")
+            && body.contains("peermon_custom_one_two_three__four__{"),
+        "{body}"
+    );
     if let Some(warnings) = promtool(&body) {
         assert_eq!(warnings, "");
     }
@@ -186,11 +261,20 @@ impl Drop for KillOnDrop {
 #[test]
 fn prometheus_scrapes_both_endpoints() {
     let env = setup();
-    let Endpoint::Tcp(target) = env.tcp else { unreachable!("expected a TCP endpoint") };
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let Endpoint::Tcp(target) = env.tcp else {
+        unreachable!("expected a TCP endpoint")
+    };
+    let port = TcpListener::bind("127.0.0.1:0")
+        .unwrap()
+        .local_addr()
+        .unwrap()
+        .port();
     let dir = &env.dir.0;
     let job = |name: &str, path: &str| {
-        format!("- job_name: {name}\n  metrics_path: {path}\n  static_configs: [{{targets: ['{target}']}}]\n")
+        format!(
+            "- job_name: {name}\n  metrics_path: {path}\n  static_configs: [{{targets: \
+             ['{target}']}}]\n"
+        )
     };
     let config = format!(
         "global: {{scrape_interval: 1s, scrape_timeout: 1s}}\nscrape_configs:\n{}{}",
@@ -202,14 +286,21 @@ fn prometheus_scrapes_both_endpoints() {
     let log = std::fs::File::create(dir.join("log")).unwrap();
     let mut prometheus = Command::new("prometheus");
     prometheus.arg(format!("--config.file={}", dir.join("p.yml").display()));
-    prometheus.arg(format!("--storage.tsdb.path={}", dir.join("data").display()));
+    prometheus.arg(format!(
+        "--storage.tsdb.path={}",
+        dir.join("data").display()
+    ));
     prometheus.arg(format!("--web.listen-address=127.0.0.1:{port}"));
-    prometheus.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
+    prometheus
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(log);
     let child = match prometheus.spawn() {
         Ok(c) => KillOnDrop(c),
         Err(e) => {
             #[allow(clippy::print_stderr)]
-            let () = eprintln!("skipped: cannot run prometheus ({e}); install the prometheus package");
+            let () =
+                eprintln!("skipped: cannot run prometheus ({e}); install the prometheus package");
             return;
         }
     };
@@ -217,28 +308,55 @@ fn prometheus_scrapes_both_endpoints() {
     let endpoint = Endpoint::Tcp(([127, 0, 0, 1], port).into());
     let value = |query: &str| -> Option<String> {
         TcpStream::connect(("127.0.0.1", port)).ok()?;
-        let query = query.replace('{', "%7B").replace('}', "%7D").replace('"', "%22");
+        let query = query
+            .replace('{', "%7B")
+            .replace('}', "%7D")
+            .replace('"', "%22");
         let response = endpoint.get(&format!("/api/v1/query?query={query}"));
         // Prometheus accepts connections before it is ready.
         if response.status != 200 {
             return None;
         }
-        Some(response.json()["data"]["result"][0]["value"][1].as_str()?.to_string())
+        Some(
+            response.json()["data"]["result"][0]["value"][1]
+                .as_str()?
+                .to_string(),
+        )
     };
-    wait_until("both endpoints are scraped", || value("count(up==1)").as_deref() == Some("2"));
-    assert_eq!(value("peermon_node_up{node=\"gone\"}").as_deref(), Some("0"));
-    assert_eq!(value("node_cpu_seconds_total{mode=\"idle\",cpu=\"0\"}").as_deref(), Some("100.5"));
+    wait_until("both endpoints are scraped", || {
+        value("count(up==1)").as_deref() == Some("2")
+    });
+    assert_eq!(
+        value("peermon_node_up{node=\"gone\"}").as_deref(),
+        Some("0")
+    );
+    assert_eq!(
+        value("node_cpu_seconds_total{mode=\"idle\",cpu=\"0\"}").as_deref(),
+        Some("100.5")
+    );
 
     drop(child);
     let log = std::fs::read_to_string(dir.join("log")).unwrap();
-    let warnings: Vec<_> =
-        log.lines().filter(|l| l.contains("scrape") && (l.contains("level=warn") || l.contains("level=error"))).collect();
+    let warnings: Vec<_> = log
+        .lines()
+        .filter(|l| l.contains("scrape") && (l.contains("level=warn") || l.contains("level=error")))
+        .collect();
     assert!(warnings.is_empty(), "{warnings:#?}");
 }
 
 #[test]
 fn long_dead_nodes_are_still_exported() {
-    let dead = NodeView { state_seconds: 3600.0, ..node("dead", 'f', State::Down) };
-    let env = setup_with(FakeService::with_nodes(vec![node("alpha", 'a', State::Alive), dead]), None, Timeouts::default());
-    assert_has_lines(&scrape(&env, "/metrics/cluster"), &["peermon_node_up{node=\"dead\",id=\"ffffffff\"} 0"]);
+    let dead = NodeView {
+        state_seconds: 3600.0,
+        ..node("dead", 'f', State::Down)
+    };
+    let env = setup_with(
+        FakeService::with_nodes(vec![node("alpha", 'a', State::Alive), dead]),
+        None,
+        Timeouts::default(),
+    );
+    assert_has_lines(
+        &scrape(&env, "/metrics/cluster"),
+        &["peermon_node_up{node=\"dead\",id=\"ffffffff\"} 0"],
+    );
 }

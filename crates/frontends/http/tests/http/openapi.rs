@@ -8,7 +8,11 @@ use std::collections::BTreeSet;
 const ENDPOINTS: &[(&str, &str, &str)] = &[
     ("get", "/", "/"),
     ("get", "/api/v1/metrics", "/api/v1/metrics"),
-    ("get", "/api/v1/best", "/api/v1/best?n=2&explain=true&include_nodes=true&select=mem"),
+    (
+        "get",
+        "/api/v1/best",
+        "/api/v1/best?n=2&explain=true&include_nodes=true&select=mem",
+    ),
     ("get", "/api/v1/events", ""),
     ("get", "/api/v1/live", ""),
     ("post", "/api/v1/invite", "/api/v1/invite"),
@@ -26,7 +30,11 @@ const ENDPOINTS: &[(&str, &str, &str)] = &[
     ("get", "/api/v1/nodes", "/api/v1/nodes?all=true"),
     ("get", "/api/v1/nodes/{node}", "/api/v1/nodes/alpha"),
     ("get", "/api/v1/openapi.json", "/api/v1/openapi.json"),
-    ("get", "/api/v1/series", "/api/v1/series?node=alpha&metric=cpu.busy&seconds=10&points=5&aggregate=max"),
+    (
+        "get",
+        "/api/v1/series",
+        "/api/v1/series?node=alpha&metric=cpu.busy&seconds=10&points=5&aggregate=max",
+    ),
     ("get", "/api/v1/status", "/api/v1/status"),
     ("get", "/api/v1/zones", "/api/v1/zones"),
     ("get", "/healthz", "/healthz"),
@@ -50,9 +58,17 @@ fn document_lists_exactly_the_known_endpoints() {
     let spec = document();
     let mut documented = BTreeSet::new();
     for (path, item) in spec["paths"].as_object().unwrap() {
-        documented.extend(item.as_object().unwrap().keys().map(|method| (method.clone(), path.clone())));
+        documented.extend(
+            item.as_object()
+                .unwrap()
+                .keys()
+                .map(|method| (method.clone(), path.clone())),
+        );
     }
-    let known = ENDPOINTS.iter().map(|(m, p, _)| (m.to_string(), p.to_string())).collect();
+    let known = ENDPOINTS
+        .iter()
+        .map(|(m, p, _)| (m.to_string(), p.to_string()))
+        .collect();
     assert_eq!(documented, known);
 }
 
@@ -74,7 +90,10 @@ fn responses_match_their_schemas() {
         let documented = &spec["paths"][path][method]["responses"]["200"]["content"];
         let media = response.header("content-type").split(';').next().unwrap();
         let schema = &documented[media]["schema"];
-        assert!(schema.is_object(), "{method} {path} is documented as {media}: {documented}");
+        assert!(
+            schema.is_object(),
+            "{method} {path} is documented as {media}: {documented}"
+        );
         if media == "application/json" {
             check(&spec, schema, &response.json(), path);
         }
@@ -87,14 +106,27 @@ fn errors_match_their_schemas() {
     let env = setup();
     let errors: Vec<(&str, &str, Response)> = vec![
         ("get", "/api/v1/nodes", env.unix.get("/api/v1/nodes?x=1")),
-        ("get", "/api/v1/nodes/{node}", env.unix.get("/api/v1/nodes/missing")),
+        (
+            "get",
+            "/api/v1/nodes/{node}",
+            env.unix.get("/api/v1/nodes/missing"),
+        ),
         ("get", "/api/v1/best", env.unix.get("/api/v1/best?n=0")),
-        ("post", "/api/v1/join", env.unix.request("POST", "/api/v1/join", &[], "")),
-        ("post", "/api/v1/invite", env.tcp.request("POST", "/api/v1/invite", &[], "")),
+        (
+            "post",
+            "/api/v1/join",
+            env.unix.request("POST", "/api/v1/join", &[], ""),
+        ),
+        (
+            "post",
+            "/api/v1/invite",
+            env.tcp.request("POST", "/api/v1/invite", &[], ""),
+        ),
     ];
     for (method, path, response) in errors {
         assert!(response.status >= 400);
-        let schema = &spec["paths"][path][method]["responses"]["default"]["content"]["application/json"]["schema"];
+        let schema = &spec["paths"][path][method]["responses"]["default"]["content"]
+            ["application/json"]["schema"];
         check(&spec, schema, &response.json(), path);
     }
 }
@@ -102,7 +134,12 @@ fn errors_match_their_schemas() {
 #[test]
 fn documented_parameters_are_accepted() {
     let spec = document();
-    let nodes_params: &[(&str, &str)] = &[("state", "down"), ("all", "true"), ("where", "me"), ("order", "age")];
+    let nodes_params: &[(&str, &str)] = &[
+        ("state", "down"),
+        ("all", "true"),
+        ("where", "me"),
+        ("order", "age"),
+    ];
     let best_params: &[(&str, &str)] = &[
         ("n", "3"),
         ("by", "mem"),
@@ -120,19 +157,39 @@ fn documented_parameters_are_accepted() {
         ("select", "span%5Bn%3D2%5D"),
         ("include_nodes", "true"),
     ];
-    let series_params: &[(&str, &str)] =
-        &[("node", "alpha"), ("metric", "load.1"), ("seconds", "10"), ("points", "5"), ("aggregate", "last")];
+    let series_params: &[(&str, &str)] = &[
+        ("node", "alpha"),
+        ("metric", "load.1"),
+        ("seconds", "10"),
+        ("points", "5"),
+        ("aggregate", "last"),
+    ];
 
-    for (path, params) in [("/api/v1/nodes", nodes_params), ("/api/v1/best", best_params), ("/api/v1/series", series_params)] {
+    for (path, params) in [
+        ("/api/v1/nodes", nodes_params),
+        ("/api/v1/best", best_params),
+        ("/api/v1/series", series_params),
+    ] {
         let documented = spec["paths"][path]["get"]["parameters"].as_array().unwrap();
-        let names: BTreeSet<_> = documented.iter().map(|p| p["name"].as_str().unwrap()).collect();
+        let names: BTreeSet<_> = documented
+            .iter()
+            .map(|p| p["name"].as_str().unwrap())
+            .collect();
         assert_eq!(names, params.iter().map(|(n, _)| *n).collect(), "{path}");
         for p in documented {
-            assert_eq!((&p["in"], p["required"].as_bool().unwrap_or(false)), (&"query".into(), false), "{p}");
+            assert_eq!(
+                (&p["in"], p["required"].as_bool().unwrap_or(false)),
+                (&"query".into(), false),
+                "{p}"
+            );
         }
         let env = setup();
         for (name, value) in params {
-            assert_eq!(env.tcp.get(&format!("{path}?{name}={value}")).status, 200, "{path} {name}");
+            assert_eq!(
+                env.tcp.get(&format!("{path}?{name}={value}")).status,
+                200,
+                "{path} {name}"
+            );
         }
     }
 }
@@ -143,12 +200,27 @@ fn events_match_their_schema() {
     let env = setup();
     let events = [
         peermon_api::Event::Lost { count: 1 },
-        peermon_api::Event::Member { name: "a".into(), id: "b".into(), state: peermon_api::State::Down, incarnation: 1 },
-        peermon_api::Event::Record { name: "a".into(), id: "b".into(), incarnation: 1, sequence: 2 },
+        peermon_api::Event::Member {
+            name: "a".into(),
+            id: "b".into(),
+            state: peermon_api::State::Down,
+            incarnation: 1,
+        },
+        peermon_api::Event::Record {
+            name: "a".into(),
+            id: "b".into(),
+            incarnation: 1,
+            sequence: 2,
+        },
     ];
     drop(env);
     for e in events {
-        check(&spec, &serde_json::json!({"$ref": "#/components/schemas/Event"}), &serde_json::to_value(e).unwrap(), "Event");
+        check(
+            &spec,
+            &serde_json::json!({"$ref": "#/components/schemas/Event"}),
+            &serde_json::to_value(e).unwrap(),
+            "Event",
+        );
     }
 }
 
@@ -157,7 +229,12 @@ fn events_match_their_schema() {
 fn validator_rejects_undocumented_fields() {
     let spec = document();
     let mut key = serde_json::json!({"id": 1, "sending": true, "held_by": 1, "total": 1, "fingerprint": "x", "extra": 1});
-    check(&spec, &serde_json::json!({"$ref": "#/components/schemas/KeyView"}), &key.take(), "KeyView");
+    check(
+        &spec,
+        &serde_json::json!({"$ref": "#/components/schemas/KeyView"}),
+        &key.take(),
+        "KeyView",
+    );
 }
 
 /// Asserts that `value` matches `schema` and has no undocumented fields.
@@ -169,19 +246,37 @@ fn check(document: &Value, schema: &Value, value: &Value, location: &str) {
 
 fn validate(spec: &Value, schema: &Value, value: &Value, location: &str) -> Result<(), String> {
     if let Some(reference) = schema["$ref"].as_str() {
-        let target = spec.pointer(reference.strip_prefix('#').unwrap()).ok_or(format!("{location}: no {reference}"))?;
+        let target = spec
+            .pointer(reference.strip_prefix('#').unwrap())
+            .ok_or(format!("{location}: no {reference}"))?;
         return validate(spec, target, value, location);
     }
     if let Some(choices) = schema["oneOf"].as_array() {
-        let errors: Vec<_> = choices.iter().map(|c| validate(spec, c, value, location)).filter_map(Result::err).collect();
+        let errors: Vec<_> = choices
+            .iter()
+            .map(|c| validate(spec, c, value, location))
+            .filter_map(Result::err)
+            .collect();
         let matching = choices.len() - errors.len();
-        return if matching >= 1 { Ok(()) } else { Err(format!("{location}: {value} matches no alternative: {errors:?}")) };
+        return if matching >= 1 {
+            Ok(())
+        } else {
+            Err(format!(
+                "{location}: {value} matches no alternative: {errors:?}"
+            ))
+        };
     }
     if let Some(parts) = schema["allOf"].as_array() {
-        return parts.iter().try_for_each(|p| validate(spec, p, value, location));
+        return parts
+            .iter()
+            .try_for_each(|p| validate(spec, p, value, location));
     }
     if let Some(choices) = schema["enum"].as_array() {
-        return if choices.contains(value) { Ok(()) } else { Err(format!("{location}: {value} is none of {choices:?}")) };
+        return if choices.contains(value) {
+            Ok(())
+        } else {
+            Err(format!("{location}: {value} is none of {choices:?}"))
+        };
     }
 
     let kind = match value {
@@ -199,22 +294,30 @@ fn validate(spec: &Value, schema: &Value, value: &Value, location: &str) -> Resu
         single => type_matches(single),
     };
     if !typed {
-        return Err(format!("{location}: {value} is not of type {}", schema["type"]));
+        return Err(format!(
+            "{location}: {value} is not of type {}",
+            schema["type"]
+        ));
     }
 
     match value {
-        Value::Array(items) => items.iter().try_for_each(|i| validate(spec, &schema["items"], i, &format!("{location}[]"))),
+        Value::Array(items) => items
+            .iter()
+            .try_for_each(|i| validate(spec, &schema["items"], i, &format!("{location}[]"))),
         Value::Object(fields) => {
             for required in schema["required"].as_array().into_iter().flatten() {
                 if !fields.contains_key(required.as_str().unwrap()) {
                     return Err(format!("{location}: {required} is missing in {value}"));
                 }
             }
-            let free_form = schema.get("properties").is_none() && schema.get("additionalProperties").is_none();
+            let free_form =
+                schema.get("properties").is_none() && schema.get("additionalProperties").is_none();
             for (name, v) in fields.iter().filter(|_| !free_form) {
                 let field = match schema["properties"].get(name) {
                     Some(s) => s,
-                    None if schema["additionalProperties"].is_object() => &schema["additionalProperties"],
+                    None if schema["additionalProperties"].is_object() => {
+                        &schema["additionalProperties"]
+                    }
                     None => return Err(format!("{location}: {name} is not documented")),
                 };
                 validate(spec, field, v, &format!("{location}.{name}"))?;

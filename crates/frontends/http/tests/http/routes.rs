@@ -4,12 +4,24 @@ use peermon_api::*;
 use peermon_model::Registry;
 
 fn body<T: serde::de::DeserializeOwned>(response: &Response) -> T {
-    assert_eq!((response.status, response.header("content-type"), response.header("cache-control")), (200, "application/json", "no-store"), "{response:?}");
+    assert_eq!(
+        (
+            response.status,
+            response.header("content-type"),
+            response.header("cache-control")
+        ),
+        (200, "application/json", "no-store"),
+        "{response:?}"
+    );
     serde_json::from_str(&response.body).unwrap()
 }
 
 fn names(nodes: &[NodeView]) -> String {
-    nodes.iter().map(|n| n.name.as_str()).collect::<Vec<_>>().join(" ")
+    nodes
+        .iter()
+        .map(|n| n.name.as_str())
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 #[test]
@@ -28,7 +40,10 @@ fn nodes_are_served_on_both_transports() {
         let nodes: Vec<NodeView> = body(&endpoint.get("/api/v1/nodes?all"));
         assert_eq!(nodes, env.fake.nodes);
         for name_or_id in ["alpha", "%61lpha", &"a".repeat(64)] {
-            assert_eq!(body::<NodeView>(&endpoint.get(&format!("/api/v1/nodes/{name_or_id}"))), env.fake.nodes[0]);
+            assert_eq!(
+                body::<NodeView>(&endpoint.get(&format!("/api/v1/nodes/{name_or_id}"))),
+                env.fake.nodes[0]
+            );
         }
     }
 }
@@ -36,16 +51,37 @@ fn nodes_are_served_on_both_transports() {
 #[test]
 fn best_forwards_the_query() {
     let env = setup();
-    let best: BestResponse = body(&env.tcp.get("/api/v1/best?n=1&by=cpu&cpu_delta=0.5&explain=true"));
-    assert_eq!((best.best.len(), best.best[0].score, best.left_out.len()), (1, -0.5, 4));
+    let best: BestResponse = body(
+        &env.tcp
+            .get("/api/v1/best?n=1&by=cpu&cpu_delta=0.5&explain=true"),
+    );
+    assert_eq!(
+        (best.best.len(), best.best[0].score, best.left_out.len()),
+        (1, -0.5, 4)
+    );
     let best: BestResponse = body(&env.tcp.get("/api/v1/best?n=9&mem_delta=5e8"));
-    assert_eq!((best.best.len(), best.best[0].score, best.left_out.len()), (2, 5e8, 0));
+    assert_eq!(
+        (best.best.len(), best.best[0].score, best.left_out.len()),
+        (2, 5e8, 0)
+    );
 
     // Without an explicit `n`, the `span` in `select` determines the count.
-    for (query, n) in [(r#"{"select": "span[n=4]"}"#, "n: 0,"), ("{}", "n: 1,"), (r#"{"select": "span[n=4]", "n": 3}"#, "n: 3,")]
-    {
-        let best: BestResponse = body(&env.unix.request("POST", "/api/v1/best", &[], &format!("{{\"query\": {query}}}")));
-        assert!(best.best[0].reasons[0].contains(n), "{query}: {:?}", best.best[0].reasons);
+    for (query, n) in [
+        (r#"{"select": "span[n=4]"}"#, "n: 0,"),
+        ("{}", "n: 1,"),
+        (r#"{"select": "span[n=4]", "n": 3}"#, "n: 3,"),
+    ] {
+        let best: BestResponse = body(&env.unix.request(
+            "POST",
+            "/api/v1/best",
+            &[],
+            &format!("{{\"query\": {query}}}"),
+        ));
+        assert!(
+            best.best[0].reasons[0].contains(n),
+            "{query}: {:?}",
+            best.best[0].reasons
+        );
     }
 }
 
@@ -54,14 +90,30 @@ fn status_zones_keys_and_metrics_match_the_service() {
     let env = setup();
     assert_eq!(env.tcp.get("/api/v1/nodes/missing").status, 404);
     let mut expected = env.fake.status().unwrap();
-    expected.counters.extend([("http.requests".to_string(), 3), ("http.refused.not_found".to_string(), 1)]);
-    assert_eq!(body::<Vec<ZoneView>>(&env.tcp.get("/api/v1/zones")), env.fake.zones().expect("the fake has zones"));
-    assert_eq!(body::<Status>(&env.tcp.get("/api/v1/status")), expected, "status should include the HTTP counters");
-    assert_eq!(body::<Vec<KeyView>>(&env.tcp.get("/api/v1/keys")), env.fake.keys().unwrap());
+    expected.counters.extend([
+        ("http.requests".to_string(), 3),
+        ("http.refused.not_found".to_string(), 1),
+    ]);
+    assert_eq!(
+        body::<Vec<ZoneView>>(&env.tcp.get("/api/v1/zones")),
+        env.fake.zones().expect("the fake has zones")
+    );
+    assert_eq!(
+        body::<Status>(&env.tcp.get("/api/v1/status")),
+        expected,
+        "status should include the HTTP counters"
+    );
+    assert_eq!(
+        body::<Vec<KeyView>>(&env.tcp.get("/api/v1/keys")),
+        env.fake.keys().unwrap()
+    );
 
     let metrics: Vec<MetricView> = body(&env.tcp.get("/api/v1/metrics"));
     let registry: &Registry = env.fake.registry();
-    assert_eq!(metrics, registry.iter().map(MetricView::from).collect::<Vec<_>>());
+    assert_eq!(
+        metrics,
+        registry.iter().map(MetricView::from).collect::<Vec<_>>()
+    );
     let busy = metrics.iter().find(|m| m.name == "disk.{}.busy").unwrap();
     assert_eq!((busy.unit.as_str(), busy.kind.as_str()), ("ratio", "gauge"));
 }
@@ -69,18 +121,43 @@ fn status_zones_keys_and_metrics_match_the_service() {
 #[test]
 fn write_requests_reach_the_service() {
     let env = setup();
-    assert_eq!(body::<Invitation>(&env.unix.request("POST", "/api/v1/invite", &[], "")), env.fake.invite().unwrap());
-    assert_eq!(body::<Vec<KeyView>>(&env.unix.request("POST", "/api/v1/keys/rotate", &[], "")).len(), 2);
+    assert_eq!(
+        body::<Invitation>(&env.unix.request("POST", "/api/v1/invite", &[], "")),
+        env.fake.invite().unwrap()
+    );
+    assert_eq!(
+        body::<Vec<KeyView>>(&env.unix.request("POST", "/api/v1/keys/rotate", &[], "")).len(),
+        2
+    );
 
-    let join = |text: &str| env.unix.request("POST", "/api/v1/join", &[("Content-Type", "application/json")], text);
+    let join = |text: &str| {
+        env.unix.request(
+            "POST",
+            "/api/v1/join",
+            &[("Content-Type", "application/json")],
+            text,
+        )
+    };
     let joined: JoinResponse = body(&join(r#"{"token":"t","addresses":["10.0.0.7:1"]}"#));
-    assert_eq!(joined, JoinResponse { contacting: vec!["10.0.0.7:1".into()], new_cluster: true });
-    assert_eq!(join(r#"{"token":"other"}"#).expect_error(409, "conflict"), "the token is for another cluster");
+    assert_eq!(
+        joined,
+        JoinResponse {
+            contacting: vec!["10.0.0.7:1".into()],
+            new_cluster: true
+        }
+    );
+    assert_eq!(
+        join(r#"{"token":"other"}"#).expect_error(409, "conflict"),
+        "the token is for another cluster"
+    );
     assert!(body::<JoinResponse>(&join(r#"{"token":"other","force":true}"#)).new_cluster);
 
-    let chunked = "POST /api/v1/join HTTP/1.1\r\nHost: x\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n\
-                   5\r\n{\"tok\r\nc\r\nen\":\"chunk\"}\r\n0\r\n\r\n";
-    assert!(body::<JoinResponse>(&Response::parse(&env.unix.send_raw(chunked.as_bytes()))).new_cluster);
+    let chunked = "POST /api/v1/join HTTP/1.1\r\nHost: x\r\nConnection: \
+                   close\r\nTransfer-Encoding: \
+                   chunked\r\n\r\n5\r\n{\"tok\r\nc\r\nen\":\"chunk\"}\r\n0\r\n\r\n";
+    assert!(
+        body::<JoinResponse>(&Response::parse(&env.unix.send_raw(chunked.as_bytes()))).new_cluster
+    );
 }
 
 #[test]
@@ -88,23 +165,40 @@ fn health_readiness_and_index_endpoints_respond() {
     let env = setup();
     for path in ["/healthz", "/readyz"] {
         let response = env.tcp.get(path);
-        assert_eq!((response.status, response.body.as_str()), (200, "ok\n"), "{path}");
+        assert_eq!(
+            (response.status, response.body.as_str()),
+            (200, "ok\n"),
+            "{path}"
+        );
     }
 
     *env.fake.ready.lock().unwrap() = Err("no samples yet".into());
-    assert_eq!(env.tcp.get("/readyz").expect_error(503, "unavailable"), "no samples yet");
+    assert_eq!(
+        env.tcp.get("/readyz").expect_error(503, "unavailable"),
+        "no samples yet"
+    );
     assert_eq!(env.tcp.get("/healthz").status, 200);
 
     let page = env.tcp.get("/");
     assert_eq!(page.header("content-type"), "text/plain; charset=utf-8");
-    for line in
-        ["peermon 1.2.3 on alpha", "GET    /api/v1/nodes/{node}", "POST   /api/v1/keys/rotate", "DELETE /api/v1/claims/{number}"]
-    {
+    for line in [
+        "peermon 1.2.3 on alpha",
+        "GET    /api/v1/nodes/{node}",
+        "POST   /api/v1/keys/rotate",
+        "DELETE /api/v1/claims/{number}",
+    ] {
         assert!(page.body.contains(line), "{line} in {}", page.body);
     }
 
     let head = env.tcp.request("HEAD", "/healthz", &[], "");
-    assert_eq!((head.status, head.header("content-length"), head.body.as_str()), (200, "3", ""));
+    assert_eq!(
+        (
+            head.status,
+            head.header("content-length"),
+            head.body.as_str()
+        ),
+        (200, "3", "")
+    );
 }
 
 #[test]
@@ -137,7 +231,13 @@ fn invalid_requests_get_specific_errors() {
         ("GET", "/api/v1/nodes/", 404, "not_found", "not found"),
         ("GET", "/api/v1/nodes/a/b", 404, "not_found", "not found"),
         ("GET", "/api/v1/nodes/%ff", 400, "bad_request", "name"),
-        ("GET", "/api/v1/nodes?state=bogus", 400, "bad_request", "invalid state \"bogus\": expected one of alive"),
+        (
+            "GET",
+            "/api/v1/nodes?state=bogus",
+            400,
+            "bad_request",
+            "invalid state \"bogus\": expected one of alive",
+        ),
         (
             "GET",
             "/api/v1/nodes?sate=alive",
@@ -145,20 +245,72 @@ fn invalid_requests_get_specific_errors() {
             "bad_request",
             "unknown parameter \"sate\"; expected one of state, all, where, order",
         ),
-        ("GET", "/api/v1/best?n=none", 400, "bad_request", "invalid n \"none\": expected an integer"),
-        ("GET", "/api/v1/series?aggregate=sum", 400, "bad_request", "invalid aggregate \"sum\": expected one of mean, min, max, last"),
-        ("GET", "/api/v1/series?points=0", 400, "bad_request", "points"),
-        ("GET", "/api/v1/invite", 405, "method_not_allowed", "does not support GET"),
-        ("POST", "/api/v1/nodes", 405, "method_not_allowed", "does not support POST"),
-        ("DELETE", "/metrics", 405, "method_not_allowed", "does not support DELETE"),
-        ("OPTIONS", "/api/v1/join", 405, "method_not_allowed", "does not support OPTIONS"),
-        ("BREW", "/", 405, "method_not_allowed", "does not support BREW"),
+        (
+            "GET",
+            "/api/v1/best?n=none",
+            400,
+            "bad_request",
+            "invalid n \"none\": expected an integer",
+        ),
+        (
+            "GET",
+            "/api/v1/series?aggregate=sum",
+            400,
+            "bad_request",
+            "invalid aggregate \"sum\": expected one of mean, min, max, last",
+        ),
+        (
+            "GET",
+            "/api/v1/series?points=0",
+            400,
+            "bad_request",
+            "points",
+        ),
+        (
+            "GET",
+            "/api/v1/invite",
+            405,
+            "method_not_allowed",
+            "does not support GET",
+        ),
+        (
+            "POST",
+            "/api/v1/nodes",
+            405,
+            "method_not_allowed",
+            "does not support POST",
+        ),
+        (
+            "DELETE",
+            "/metrics",
+            405,
+            "method_not_allowed",
+            "does not support DELETE",
+        ),
+        (
+            "OPTIONS",
+            "/api/v1/join",
+            405,
+            "method_not_allowed",
+            "does not support OPTIONS",
+        ),
+        (
+            "BREW",
+            "/",
+            405,
+            "method_not_allowed",
+            "does not support BREW",
+        ),
     ] {
         let response = env.unix.request(method, path, &[], "");
         let message = response.expect_error(status, code);
         assert!(message.contains(expected), "{method} {path}: {message}");
         if status == 405 {
-            let allow = if path.contains("invite") || path.contains("join") { "POST" } else { "GET,HEAD" };
+            let allow = if path.contains("invite") || path.contains("join") {
+                "POST"
+            } else {
+                "GET,HEAD"
+            };
             assert_eq!(response.header("allow"), allow, "{method} {path}");
         }
     }
@@ -171,7 +323,10 @@ fn invalid_requests_get_specific_errors() {
         (r#"{"tokne":"x"}"#, "unknown field `tokne`"),
         (r#"{"token":7}"#, "invalid type: integer `7`"),
     ] {
-        let message = env.unix.request("POST", "/api/v1/join", &[], text).expect_error(400, "bad_request");
+        let message = env
+            .unix
+            .request("POST", "/api/v1/join", &[], text)
+            .expect_error(400, "bad_request");
         assert!(message.contains(expected), "{text}: {message}");
     }
 }

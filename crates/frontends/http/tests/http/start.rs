@@ -1,6 +1,6 @@
 //! Tests of server startup and shutdown.
 use crate::fake::FakeService;
-use crate::harness::{TIMEOUT, TempDir, Endpoint, setup, wait_until};
+use crate::harness::{Endpoint, TIMEOUT, TempDir, setup, wait_until};
 use peermon_http::{Config, Server, StartError};
 use std::io::Read;
 use std::net::TcpListener;
@@ -10,19 +10,37 @@ use std::path::Path;
 
 fn start(tcp: &[&str], unix: Option<&Path>, token: Option<&str>) -> Result<Server, StartError> {
     let tcp = tcp.iter().map(|a| a.parse().unwrap()).collect();
-    Server::start(Config { tcp, unix: unix.map(Into::into), token: token.map(Into::into) }, FakeService::new())
+    Server::start(
+        Config {
+            tcp,
+            unix: unix.map(Into::into),
+            token: token.map(Into::into),
+        },
+        FakeService::new(),
+    )
 }
 
 #[test]
 fn non_loopback_addresses_require_a_token() {
     for address in ["0.0.0.0:0", "[::]:0", "192.0.2.1:0", "[::ffff:192.0.2.1]:0"] {
         let e = start(&[address], None, None).err().unwrap();
-        assert!(matches!(e, StartError::TokenRequired { .. }) && e.to_string().contains("api.token_file"), "{address}: {e}");
+        assert!(
+            matches!(e, StartError::TokenRequired { .. })
+                && e.to_string().contains("api.token_file"),
+            "{address}: {e}"
+        );
     }
     let server = start(&["0.0.0.0:0", "127.0.0.1:0"], None, Some("t")).unwrap();
-    assert!(server.urls()[0].starts_with("http://0.0.0.0:") && !server.urls()[0].ends_with(":0"), "{:?}", server.urls());
+    assert!(
+        server.urls()[0].starts_with("http://0.0.0.0:") && !server.urls()[0].ends_with(":0"),
+        "{:?}",
+        server.urls()
+    );
     for bad in ["", "two words", "é", "a\nb"] {
-        assert!(matches!(start(&[], None, Some(bad)), Err(StartError::InvalidToken)), "{bad:?}");
+        assert!(
+            matches!(start(&[], None, Some(bad)), Err(StartError::InvalidToken)),
+            "{bad:?}"
+        );
     }
 }
 
@@ -32,9 +50,15 @@ fn bind_error_names_the_address() {
     let address = taken.local_addr().unwrap().to_string();
     let dir = TempDir::new();
     let socket = dir.0.join("s");
-    let e = start(&["127.0.0.1:0", &address], Some(&socket), None).err().unwrap().to_string();
+    let e = start(&["127.0.0.1:0", &address], Some(&socket), None)
+        .err()
+        .unwrap()
+        .to_string();
     assert!(e.contains(&address) && e.contains("--http"), "{e}");
-    assert!(!socket.exists(), "a failed start should leave no socket file");
+    assert!(
+        !socket.exists(),
+        "a failed start should leave no socket file"
+    );
 }
 
 #[test]
@@ -46,8 +70,16 @@ fn socket_file_is_exclusive_and_removed_on_stop() {
     assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o660);
     let e = start(&[], Some(&path), None).err().unwrap();
     assert!(matches!(e, StartError::SocketInUse { .. }), "{e}");
-    assert!(e.to_string().contains("another daemon is running on") && e.to_string().contains("--socket"), "{e}");
-    assert_eq!(Endpoint::Unix(path.clone()).get("/healthz").status, 200, "the first server should be unaffected");
+    assert!(
+        e.to_string().contains("another daemon is running on")
+            && e.to_string().contains("--socket"),
+        "{e}"
+    );
+    assert_eq!(
+        Endpoint::Unix(path.clone()).get("/healthz").status,
+        200,
+        "the first server should be unaffected"
+    );
     server.stop();
     assert!(!path.exists());
 
@@ -78,7 +110,12 @@ fn socket_errors_name_the_path() {
         (long, "cannot listen on"),
     ] {
         let e = start(&[], Some(&path), None).err().unwrap().to_string();
-        assert!(e.contains(expected) && e.contains(&path.display().to_string()) && e.contains("--socket"), "{e}");
+        assert!(
+            e.contains(expected)
+                && e.contains(&path.display().to_string())
+                && e.contains("--socket"),
+            "{e}"
+        );
     }
     assert_eq!(std::fs::read(&file).unwrap(), b"x");
 }
@@ -88,7 +125,9 @@ fn stop_closes_idle_connections_and_streams() {
     let mut env = setup();
     let mut idle = env.tcp.connect();
     let mut events = env.tcp.connect();
-    events.write_all(b"GET /api/v1/events HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
+    events
+        .write_all(b"GET /api/v1/events HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        .unwrap();
     wait_until("the subscription starts", || env.fake.subscribers() == 1);
 
     env.server.take().unwrap().stop();
@@ -96,8 +135,14 @@ fn stop_closes_idle_connections_and_streams() {
     idle.read_to_end(&mut rest).unwrap();
     assert!(rest.is_empty());
     events.read_to_end(&mut rest).unwrap();
-    assert!(rest.ends_with(b"0\r\n\r\n"), "missing final chunk: {:?}", String::from_utf8_lossy(&rest));
-    let Endpoint::Unix(path) = &env.unix else { unreachable!("expected a Unix endpoint") };
+    assert!(
+        rest.ends_with(b"0\r\n\r\n"),
+        "missing final chunk: {:?}",
+        String::from_utf8_lossy(&rest)
+    );
+    let Endpoint::Unix(path) = &env.unix else {
+        unreachable!("expected a Unix endpoint")
+    };
     assert!(UnixStream::connect(path).is_err() && !path.exists());
     assert!(env.dir.0.exists());
 }
@@ -107,8 +152,11 @@ fn stop_does_not_wait_for_a_hung_call() {
     let mut env = setup();
     env.fake.hold(true);
     let mut held = env.unix.connect();
-    held.write_all(b"GET /api/v1/nodes/held HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
-    wait_until("the request was read", || env.server().counters().get("requests") == Some(&1));
+    held.write_all(b"GET /api/v1/nodes/held HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        .unwrap();
+    wait_until("the request was read", || {
+        env.server().counters().get("requests") == Some(&1)
+    });
 
     let (done, wait) = std::sync::mpsc::channel();
     let server = env.server.take().unwrap();

@@ -50,13 +50,26 @@ enum Layout {
 }
 
 fn layout(cores: &[CpuView], width: u16) -> Layout {
-    let name_width = cores.iter().map(|c| super::width(&c.name)).max().unwrap_or(0) as u16;
-    let per_row = usize::from((value_width(width) + GAP) / (name_width + 1 + BAR_WIDTH + PERCENT_WIDTH + GAP)).max(1);
+    let name_width = cores
+        .iter()
+        .map(|c| super::width(&c.name))
+        .max()
+        .unwrap_or(0) as u16;
+    let per_row = usize::from(
+        (value_width(width) + GAP) / (name_width + 1 + BAR_WIDTH + PERCENT_WIDTH + GAP),
+    )
+    .max(1);
     if cores.len().div_ceil(per_row) <= BAR_ROWS {
-        return Layout::Bars { per_row, name_width };
+        return Layout::Bars {
+            per_row,
+            name_width,
+        };
     }
     let per_row = usize::from(value_width(width)).max(1);
-    Layout::Strip { per_cell: cores.len().div_ceil(per_row * STRIP_ROWS).max(1), per_row }
+    Layout::Strip {
+        per_cell: cores.len().div_ceil(per_row * STRIP_ROWS).max(1),
+        per_row,
+    }
 }
 
 fn value_width(width: u16) -> u16 {
@@ -73,17 +86,25 @@ pub(super) fn cores<'a>(cores: &'a [CpuView], section: &mut Section<'a>) {
         Layout::Bars { per_row, .. } => cores.len().div_ceil(per_row) as u16,
         Layout::Strip { per_cell, per_row } => cores.len().div_ceil(per_cell * per_row) as u16,
     };
-    section.items.push(Item::Block(Box::new(height), Box::new(|painter, area| draw_cores(cores, painter, area))));
+    section.items.push(Item::Block(
+        Box::new(height),
+        Box::new(|painter, area| draw_cores(cores, painter, area)),
+    ));
 
-    let busiest = cores.iter().max_by(|a, b| a.busy.unwrap_or(-1.0).total_cmp(&b.busy.unwrap_or(-1.0)));
+    let busiest = cores
+        .iter()
+        .max_by(|a, b| a.busy.unwrap_or(-1.0).total_cmp(&b.busy.unwrap_or(-1.0)));
     section.entry("busiest core", busiest.and_then(busiest_core));
 
     let clocks = || cores.iter().filter_map(|c| c.frequency);
     let ghz = |hertz: f64| format!("{:.1}", hertz / 1e9);
-    let clock = clocks().reduce(f64::min).zip(clocks().reduce(f64::max)).map(|(low, high)| match (ghz(low), ghz(high)) {
-        (low, high) if low == high => format!("{high} GHz"),
-        (low, high) => format!("{low} to {high} GHz"),
-    });
+    let clock = clocks()
+        .reduce(f64::min)
+        .zip(clocks().reduce(f64::max))
+        .map(|(low, high)| match (ghz(low), ghz(high)) {
+            (low, high) if low == high => format!("{high} GHz"),
+            (low, high) => format!("{low} to {high} GHz"),
+        });
     section.entry("frequency", clock);
 }
 
@@ -104,24 +125,41 @@ fn draw_cores(cores: &[CpuView], painter: &mut Painter<'_>, area: Rect) {
     let label = area.width.saturating_sub(available).saturating_sub(1);
 
     match layout(cores, area.width) {
-        Layout::Bars { per_row, name_width } => {
+        Layout::Bars {
+            per_row,
+            name_width,
+        } => {
             painter.text(area.x, area.y, label, "per CPU", dim);
             for (i, core) in cores.iter().enumerate() {
-                let start_x = x + (i % per_row) as u16 * (name_width + 1 + BAR_WIDTH + PERCENT_WIDTH + GAP);
+                let start_x =
+                    x + (i % per_row) as u16 * (name_width + 1 + BAR_WIDTH + PERCENT_WIDTH + GAP);
                 let y = area.y + (i / per_row) as u16;
                 painter.text_right(start_x, y, name_width, &core.name, dim);
                 let Some(busy) = core.busy else { continue };
                 let bar = BAR_WIDTH.min(area.right().saturating_sub(start_x + name_width + 1));
                 spark::gauge(painter, start_x + name_width + 1, y, bar, busy);
                 let style = painter.palette.level(busy);
-                painter.text_right(start_x + name_width + 1 + BAR_WIDTH, y, PERCENT_WIDTH, &units::short_percent(busy), style);
+                painter.text_right(
+                    start_x + name_width + 1 + BAR_WIDTH,
+                    y,
+                    PERCENT_WIDTH,
+                    &units::short_percent(busy),
+                    style,
+                );
             }
         }
         Layout::Strip { per_cell, per_row } => {
             for (row, row_cores) in cores.chunks(per_cell * per_row).enumerate() {
                 let y = area.y + row as u16;
-                let range = row_cores.first().zip(row_cores.last()).map_or(String::new(), |(a, b)| format!("{}-{}", a.name, b.name));
-                let name = if per_cell > 1 { format!("{range} by {per_cell}") } else { range };
+                let range = row_cores
+                    .first()
+                    .zip(row_cores.last())
+                    .map_or(String::new(), |(a, b)| format!("{}-{}", a.name, b.name));
+                let name = if per_cell > 1 {
+                    format!("{range} by {per_cell}")
+                } else {
+                    range
+                };
                 painter.text(area.x, y, label, &name, dim);
                 spark::line(painter, x, y, row_cores.chunks(per_cell).map(mean), None);
             }
@@ -131,7 +169,10 @@ fn draw_cores(cores: &[CpuView], painter: &mut Painter<'_>, area: Rect) {
 
 /// Returns the mean utilisation of the CPUs that report one.
 fn mean(cores: &[CpuView]) -> Option<f64> {
-    let (sum, count) = cores.iter().filter_map(|c| c.busy).fold((0.0, 0), |(sum, n), busy| (sum + busy, n + 1));
+    let (sum, count) = cores
+        .iter()
+        .filter_map(|c| c.busy)
+        .fold((0.0, 0), |(sum, n), busy| (sum + busy, n + 1));
     (count > 0).then(|| sum / f64::from(count))
 }
 
@@ -140,15 +181,32 @@ pub(super) fn memory(m: &MemoryView, section: &mut Section<'_>) {
     let total = m.total.filter(|t| *t > 0);
     let cached = m.cached.map(|c| c.saturating_add(m.buffers.unwrap_or(0)));
     for (name, size) in [("cache", cached), ("free", m.free)] {
-        let percentage = |size: u64| total.map_or(String::new(), |t| format!(", {}", units::percent(size as f64 / t as f64)));
-        section.entry(name, size.map(|size| format!("{}{}", bytes(size), percentage(size))));
+        let percentage = |size: u64| {
+            total.map_or(String::new(), |t| {
+                format!(", {}", units::percent(size as f64 / t as f64))
+            })
+        };
+        section.entry(
+            name,
+            size.map(|size| format!("{}{}", bytes(size), percentage(size))),
+        );
     }
 
-    let breakdown = [(m.kernel, "kernel"), (m.shared, "shared"), (m.dirty.filter(|d| *d > 0), "dirty")];
-    let breakdown: Vec<String> = breakdown.iter().filter_map(|(n, label)| Some(format!("{} {label}", bytes((*n)?)))).collect();
+    let breakdown = [
+        (m.kernel, "kernel"),
+        (m.shared, "shared"),
+        (m.dirty.filter(|d| *d > 0), "dirty"),
+    ];
+    let breakdown: Vec<String> = breakdown
+        .iter()
+        .filter_map(|(n, label)| Some(format!("{} {label}", bytes((*n)?))))
+        .collect();
     section.entry("breakdown", Some(breakdown.join(", ")));
     let swaps = m.swap_in.zip(m.swap_out).filter(|(i, o)| i + o >= 1.0);
-    section.entry("swapping", swaps.map(|(i, o)| format!("{} in, {} out", units::rate(i), units::rate(o))));
+    section.entry(
+        "swapping",
+        swaps.map(|(i, o)| format!("{} in, {} out", units::rate(i), units::rate(o))),
+    );
 }
 
 /// The content of a table cell.
@@ -182,18 +240,35 @@ fn bar_cell(value: Option<f64>) -> Cell {
 }
 
 /// Appends a table with a heading row and an optional footer to `section`.
-fn table<'a>(columns: &'static [Column], name_title: &'static str, rows: Vec<Row>, footer: Option<String>, section: &mut Section<'a>) {
+fn table<'a>(
+    columns: &'static [Column],
+    name_title: &'static str,
+    rows: Vec<Row>,
+    footer: Option<String>,
+    section: &mut Section<'a>,
+) {
     if rows.is_empty() {
         return;
     }
 
-    let name_width = rows.iter().map(|(name_width, _)| width(name_width) as u16).max().unwrap_or(0).clamp(width(name_title) as u16, NAME_WIDTH_MAX);
+    let name_width = rows
+        .iter()
+        .map(|(name_width, _)| width(name_width) as u16)
+        .max()
+        .unwrap_or(0)
+        .clamp(width(name_title) as u16, NAME_WIDTH_MAX);
     section.items.push(Item::Row(Box::new(move |painter, area| {
         let dim = painter.style(Role::Dim);
         let (name_width, slots) = slots(columns, name_width, area.width);
         painter.text(area.x, area.y, name_width, name_title, dim);
         for (column, x) in slots {
-            painter.text_right(area.x + x, area.y, columns[column].1, columns[column].0, dim);
+            painter.text_right(
+                area.x + x,
+                area.y,
+                columns[column].1,
+                columns[column].0,
+                dim,
+            );
         }
     })));
 
@@ -205,13 +280,23 @@ fn table<'a>(columns: &'static [Column], name_title: &'static str, rows: Vec<Row
                 let (x, cell_width) = (area.x + x, columns[column].1);
                 let dim = painter.style(Role::Dim);
                 match cells.get(column) {
-                    Some(Cell::Text(text, style)) => painter.text_right(x, area.y, cell_width, text, *style),
+                    Some(Cell::Text(text, style)) => {
+                        painter.text_right(x, area.y, cell_width, text, *style)
+                    }
                     Some(Cell::Bar(level)) => {
                         spark::gauge(painter, x, area.y, cell_width - PERCENT_WIDTH, *level);
                         let style = painter.palette.level(*level);
-                        painter.text_right(x + cell_width - PERCENT_WIDTH, area.y, PERCENT_WIDTH, &units::short_percent(*level), style);
+                        painter.text_right(
+                            x + cell_width - PERCENT_WIDTH,
+                            area.y,
+                            PERCENT_WIDTH,
+                            &units::short_percent(*level),
+                            style,
+                        );
                     }
-                    Some(Cell::Unknown) | None => painter.text_right(x, area.y, cell_width, "-", dim),
+                    Some(Cell::Unknown) | None => {
+                        painter.text_right(x, area.y, cell_width, "-", dim)
+                    }
                 }
             }
         })));
@@ -267,32 +352,83 @@ pub(super) fn disks(disks: &[DiskView], section: &mut Section<'_>) {
         (d.name.clone(), cells)
     };
 
-    let busiest_hidden =
-        disks.get(ROWS_MAX..).unwrap_or_default().iter().max_by(|a, b| a.busy.unwrap_or(-1.0).total_cmp(&b.busy.unwrap_or(-1.0)));
+    let busiest_hidden = disks
+        .get(ROWS_MAX..)
+        .unwrap_or_default()
+        .iter()
+        .max_by(|a, b| a.busy.unwrap_or(-1.0).total_cmp(&b.busy.unwrap_or(-1.0)));
     let footer = busiest_hidden.map(|disk| {
-        let busy = disk.busy.map_or(String::new(), |b| format!(" (busiest: {}, {})", disk.name, units::percent(b)));
+        let busy = disk.busy.map_or(String::new(), |b| {
+            format!(" (busiest: {}, {})", disk.name, units::percent(b))
+        });
         format!("and {} more{busy}", disks.len() - ROWS_MAX)
     });
-    table(COLUMNS, "disk", disks.iter().take(ROWS_MAX).map(row).collect(), footer, section);
+    table(
+        COLUMNS,
+        "disk",
+        disks.iter().take(ROWS_MAX).map(row).collect(),
+        footer,
+        section,
+    );
 }
 
 pub(super) fn file_systems(all: &[FileSystemView], style: Style, section: &mut Section<'_>) {
-    static COLUMNS: &[Column] =
-        &[Column("used", BAR_WIDTH + PERCENT_WIDTH, 250), Column("free", 6, 240), Column("size", 6, 230), Column("type", 8, 220)];
+    static COLUMNS: &[Column] = &[
+        Column("used", BAR_WIDTH + PERCENT_WIDTH, 250),
+        Column("free", 6, 240),
+        Column("size", 6, 230),
+        Column("type", 8, 220),
+    ];
 
     // Unresponsive file systems come first, then the fullest.
     let mut list: Vec<&FileSystemView> = all.iter().collect();
-    let urgency = |f: &FileSystemView| if f.responsive { f.used.unwrap_or(-1.0) } else { f64::INFINITY };
-    list.sort_by(|a, b| urgency(b).total_cmp(&urgency(a)).then_with(|| natural_cmp(&a.mountpoint, &b.mountpoint)));
+    let urgency = |f: &FileSystemView| {
+        if f.responsive {
+            f.used.unwrap_or(-1.0)
+        } else {
+            f64::INFINITY
+        }
+    };
+    list.sort_by(|a, b| {
+        urgency(b)
+            .total_cmp(&urgency(a))
+            .then_with(|| natural_cmp(&a.mountpoint, &b.mountpoint))
+    });
 
     let bytes = |n: Option<u64>| number_cell(n.map(|n| n as f64), units::short_bytes);
     let row = |f: &&FileSystemView| {
-        let used = if f.responsive { bar_cell(f.used) } else { Cell::Text("no response".into(), style) };
-        let kind = if f.read_only { format!("{} ro", f.kind) } else { f.kind.clone() };
-        (f.mountpoint.clone(), vec![used, bytes(f.available), bytes(f.size), Cell::Text(kind, Style::new())])
+        let used = if f.responsive {
+            bar_cell(f.used)
+        } else {
+            Cell::Text("no response".into(), style)
+        };
+        let kind = if f.read_only {
+            format!("{} ro", f.kind)
+        } else {
+            f.kind.clone()
+        };
+        (
+            f.mountpoint.clone(),
+            vec![
+                used,
+                bytes(f.available),
+                bytes(f.size),
+                Cell::Text(kind, Style::new()),
+            ],
+        )
     };
-    let footer = list.len().checked_sub(ROWS_MAX).filter(|m| *m > 0).map(|m| format!("and {m} more with lower usage"));
-    table(COLUMNS, "mount point", list.iter().take(ROWS_MAX).map(row).collect(), footer, section);
+    let footer = list
+        .len()
+        .checked_sub(ROWS_MAX)
+        .filter(|m| *m > 0)
+        .map(|m| format!("and {m} more with lower usage"));
+    table(
+        COLUMNS,
+        "mount point",
+        list.iter().take(ROWS_MAX).map(row).collect(),
+        footer,
+        section,
+    );
 }
 
 pub(super) fn interfaces(all: &[InterfaceView], style: Style, section: &mut Section<'_>) {
@@ -307,12 +443,18 @@ pub(super) fn interfaces(all: &[InterfaceView], style: Style, section: &mut Sect
 
     // Sort by total traffic, which gives a stable order. Interfaces without a link come last.
     let mut list: Vec<&InterfaceView> = all.iter().collect();
-    let total_bytes = |i: &InterfaceView| i.received_bytes.unwrap_or(0).saturating_add(i.sent_bytes.unwrap_or(0));
+    let total_bytes = |i: &InterfaceView| {
+        i.received_bytes
+            .unwrap_or(0)
+            .saturating_add(i.sent_bytes.unwrap_or(0))
+    };
     list.sort_by_key(|i| (i.link == Some(false), std::cmp::Reverse(total_bytes(i))));
 
     let row = |i: &&InterfaceView| {
         let peak = i.received.into_iter().chain(i.sent).reduce(f64::max);
-        let utilisation = peak.zip(i.speed.filter(|s| *s > 0.0)).map(|(bytes, speed)| bytes * 8.0 / speed);
+        let utilisation = peak
+            .zip(i.speed.filter(|s| *s > 0.0))
+            .map(|(bytes, speed)| bytes * 8.0 / speed);
         let cells = vec![
             number_cell(i.received, units::short_rate),
             number_cell(i.sent, units::short_rate),
@@ -321,8 +463,25 @@ pub(super) fn interfaces(all: &[InterfaceView], style: Style, section: &mut Sect
             error_cell(i.drops, style),
             error_cell(i.errors, style),
         ];
-        (if i.link == Some(false) { format!("{} (no link)", i.name) } else { i.name.clone() }, cells)
+        (
+            if i.link == Some(false) {
+                format!("{} (no link)", i.name)
+            } else {
+                i.name.clone()
+            },
+            cells,
+        )
     };
-    let footer = list.len().checked_sub(ROWS_MAX).filter(|m| *m > 0).map(|m| format!("and {m} more with less traffic"));
-    table(COLUMNS, "interface", list.iter().take(ROWS_MAX).map(row).collect(), footer, section);
+    let footer = list
+        .len()
+        .checked_sub(ROWS_MAX)
+        .filter(|m| *m > 0)
+        .map(|m| format!("and {m} more with less traffic"));
+    table(
+        COLUMNS,
+        "interface",
+        list.iter().take(ROWS_MAX).map(row).collect(),
+        footer,
+        section,
+    );
 }

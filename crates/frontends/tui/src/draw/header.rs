@@ -21,7 +21,11 @@ pub(super) const fn state_symbol(state: State) -> &'static str {
 }
 
 /// Returns spans with the number of nodes in each state. Each span starts with a space.
-pub(super) fn state_counts(totals: &Totals, painter: &Painter<'_>, with_labels: bool) -> Vec<(String, Style)> {
+pub(super) fn state_counts(
+    totals: &Totals,
+    painter: &Painter<'_>,
+    with_labels: bool,
+) -> Vec<(String, Style)> {
     let counts = [
         (State::Alive, totals.up, "up"),
         (State::Suspect, totals.suspect, "suspect"),
@@ -29,12 +33,28 @@ pub(super) fn state_counts(totals: &Totals, painter: &Painter<'_>, with_labels: 
         (State::Down, totals.down, "down"),
         (State::Left, totals.left, "left"),
     ];
-    let shown = counts.into_iter().filter(|(s, n, _)| *n > 0 || *s == State::Alive);
+    let shown = counts
+        .into_iter()
+        .filter(|(s, n, _)| *n > 0 || *s == State::Alive);
     let mut spans = Vec::new();
     for (state, n, label) in shown {
-        let label = if with_labels { format!(" {label}") } else { String::new() };
-        spans.push((format!("  {}", state_symbol(state)), painter.palette.state(state)));
-        spans.push((format!(" {n}{label}"), painter.style(if state == State::Alive { Role::Text } else { Role::Strong })));
+        let label = if with_labels {
+            format!(" {label}")
+        } else {
+            String::new()
+        };
+        spans.push((
+            format!("  {}", state_symbol(state)),
+            painter.palette.state(state),
+        ));
+        spans.push((
+            format!(" {n}{label}"),
+            painter.style(if state == State::Alive {
+                Role::Text
+            } else {
+                Role::Strong
+            }),
+        ));
     }
     spans
 }
@@ -53,11 +73,26 @@ pub(super) fn draw(app: &App, painter: &mut Painter<'_>, area: Rect) {
     painter.text_right(0, area.y, area.width, &status, style);
 
     let remaining = area.width.saturating_sub(status_width + 1);
-    let mut spans = vec![(if wide { " peermon".to_string() } else { String::new() }, painter.style(Role::Accent))];
+    let mut spans = vec![(
+        if wide {
+            " peermon".to_string()
+        } else {
+            String::new()
+        },
+        painter.style(Role::Accent),
+    )];
     if app.table.is_some() {
         let labelled = state_counts(totals, painter, true);
-        let needed: usize = spans.iter().chain(&labelled).map(|(text, _)| super::width(text)).sum();
-        spans.extend(if needed <= remaining.into() { labelled } else { state_counts(totals, painter, false) });
+        let needed: usize = spans
+            .iter()
+            .chain(&labelled)
+            .map(|(text, _)| super::width(text))
+            .sum();
+        spans.extend(if needed <= remaining.into() {
+            labelled
+        } else {
+            state_counts(totals, painter, false)
+        });
     }
     painter.spans(0, area.y, remaining, &spans);
     if app.table.is_none() {
@@ -92,13 +127,35 @@ fn gauges(totals: &Totals, painter: &mut Painter<'_>, area: Rect) {
     painter.text(1, y, 3, "CPU", dim);
     spark::gauge(painter, 5, y, bar, totals.cpu());
     painter.text_right(6 + bar, y, 4, &units::short_percent(totals.cpu()), strong);
-    painter.text(11 + bar, y, half.saturating_sub(12 + bar), &format!("of {} cores", units::short_count(totals.threads)), dim);
+    painter.text(
+        11 + bar,
+        y,
+        half.saturating_sub(12 + bar),
+        &format!("of {} cores", units::short_count(totals.threads)),
+        dim,
+    );
 
     painter.text(half, y, 3, "MEM", dim);
     spark::gauge(painter, half + 4, y, bar, totals.mem());
-    painter.text_right(half + 5 + bar, y, 4, &units::short_percent(totals.mem()), strong);
-    let capacity = format!("{} of {}", units::bytes(totals.mem_used), units::bytes(totals.mem_total));
-    painter.text(half + 10 + bar, y, area.width.saturating_sub(half + 10 + bar), &capacity, dim);
+    painter.text_right(
+        half + 5 + bar,
+        y,
+        4,
+        &units::short_percent(totals.mem()),
+        strong,
+    );
+    let capacity = format!(
+        "{} of {}",
+        units::bytes(totals.mem_used),
+        units::bytes(totals.mem_total)
+    );
+    painter.text(
+        half + 10 + bar,
+        y,
+        area.width.saturating_sub(half + 10 + bar),
+        &capacity,
+        dim,
+    );
 }
 
 fn load_and_traffic(totals: &Totals, painter: &mut Painter<'_>, area: Rect) {
@@ -106,7 +163,10 @@ fn load_and_traffic(totals: &Totals, painter: &mut Painter<'_>, area: Rect) {
     let bound = if totals.is_lower_bound { "≥ " } else { "" };
     let mut spans = vec![
         (" load".to_string(), dim),
-        (format!(" {bound}{:<6}", units::short_number(totals.load)), text),
+        (
+            format!(" {bound}{:<6}", units::short_number(totals.load)),
+            text,
+        ),
         ("  net".to_string(), dim),
         (format!(" ↓ {bound}{:<9}", units::rate(totals.rx)), text),
         (format!(" ↑ {bound}{:<9}", units::rate(totals.tx)), text),
@@ -120,14 +180,27 @@ fn load_and_traffic(totals: &Totals, painter: &mut Painter<'_>, area: Rect) {
 
 /// Returns the connection status text and whether it is a warning.
 fn connection_status(app: &App, width: u16) -> (String, bool) {
-    let age = app.table.as_ref().map(|_| units::short_seconds(app.table_age()));
+    let age = app
+        .table
+        .as_ref()
+        .map(|_| units::short_seconds(app.table_age()));
     if let Some((seconds, _)) = app.outage() {
-        let age =
-            age.map_or(String::new(), |a| if width >= super::FULL_HEADER_MIN_WIDTH { format!(", data {a} old") } else { format!(", {a} old") });
-        return (format!(" no response for {}{age} ", units::short_seconds(seconds)), true);
+        let age = age.map_or(String::new(), |a| {
+            if width >= super::FULL_HEADER_MIN_WIDTH {
+                format!(", data {a} old")
+            } else {
+                format!(", {a} old")
+            }
+        });
+        return (
+            format!(" no response for {}{age} ", units::short_seconds(seconds)),
+            true,
+        );
     }
 
-    let Some(age) = age else { return (String::new(), false) };
+    let Some(age) = age else {
+        return (String::new(), false);
+    };
     if app.paused {
         return (format!(" paused, data {age} old "), false);
     }
@@ -135,12 +208,19 @@ fn connection_status(app: &App, width: u16) -> (String, bool) {
         return (format!(" {age:>4} "), false);
     }
 
-    let daemon = app.table.as_ref().and_then(|t| t.nodes.iter().find(|n| n.view.this)).map_or(&app.endpoint, |n| &n.view.name);
+    let daemon = app
+        .table
+        .as_ref()
+        .and_then(|t| t.nodes.iter().find(|n| n.view.this))
+        .map_or(&app.endpoint, |n| &n.view.name);
     if app.non_interactive {
         return (format!("via {daemon} "), false);
     }
     let interval = crate::app::REFRESH_INTERVALS[app.refresh];
-    (format!("via {daemon} every {interval} s, {age:>4} old "), false)
+    (
+        format!("via {daemon} every {interval} s, {age:>4} old "),
+        false,
+    )
 }
 
 /// Draws the placeholder shown until the first table arrives.
@@ -150,8 +230,17 @@ pub(super) fn waiting(app: &App, painter: &mut Painter<'_>, area: Rect) {
         _ => format!("Waiting for {} ...", app.endpoint),
     };
     let style = painter.style(Role::Dim);
-    for (i, line) in wrap(&message, area.width.saturating_sub(2) as usize).iter().enumerate() {
-        painter.text(1, area.y + i as u16, area.width.saturating_sub(1), line, style);
+    for (i, line) in wrap(&message, area.width.saturating_sub(2) as usize)
+        .iter()
+        .enumerate()
+    {
+        painter.text(
+            1,
+            area.y + i as u16,
+            area.width.saturating_sub(1),
+            line,
+            style,
+        );
     }
 }
 
@@ -205,14 +294,37 @@ pub(super) fn footer(app: &App, painter: &mut Painter<'_>, area: Rect) {
     }
 
     let keys: &[(&str, &str)] = match app.page {
-        Page::Node(id, _) if app.is_local(id) => {
-            &[("Esc", "back"), ("⏎", "processes"), ("←→", "prev/next"), ("↑↓", "scroll"), ("?", "help"), ("q", "quit")]
-        }
-        Page::Node(..) => &[("Esc", "back"), ("←→", "prev/next"), ("↑↓", "scroll"), ("?", "help"), ("q", "quit")],
-        Page::Processes(_) => {
-            &[("Esc", "back"), ("⏎", "process"), ("↑↓", "move"), ("←→", "sort"), ("S", "reverse"), ("?", "help"), ("q", "quit")]
-        }
-        Page::Process(..) => &[("Esc", "back"), ("←→", "prev/next"), ("↑↓", "scroll"), ("?", "help"), ("q", "quit")],
+        Page::Node(id, _) if app.is_local(id) => &[
+            ("Esc", "back"),
+            ("⏎", "processes"),
+            ("←→", "prev/next"),
+            ("↑↓", "scroll"),
+            ("?", "help"),
+            ("q", "quit"),
+        ],
+        Page::Node(..) => &[
+            ("Esc", "back"),
+            ("←→", "prev/next"),
+            ("↑↓", "scroll"),
+            ("?", "help"),
+            ("q", "quit"),
+        ],
+        Page::Processes(_) => &[
+            ("Esc", "back"),
+            ("⏎", "process"),
+            ("↑↓", "move"),
+            ("←→", "sort"),
+            ("S", "reverse"),
+            ("?", "help"),
+            ("q", "quit"),
+        ],
+        Page::Process(..) => &[
+            ("Esc", "back"),
+            ("←→", "prev/next"),
+            ("↑↓", "scroll"),
+            ("?", "help"),
+            ("q", "quit"),
+        ],
         Page::Map => &[
             ("?", "help"),
             ("q", "quit"),
@@ -248,12 +360,22 @@ pub(super) fn footer(app: &App, painter: &mut Painter<'_>, area: Rect) {
 
 /// Describes the active filter, grouping and sort order.
 fn view_summary(app: &App) -> String {
-    let Some(table) = &app.table else { return String::new() };
+    let Some(table) = &app.table else {
+        return String::new();
+    };
     let mut parts = Vec::new();
     if let Some(filter) = &app.filter {
         let table_age = app.table_age();
-        let matching = table.nodes.iter().filter(|n| filter.matches(n, table_age)).count();
-        parts.push(format!("{matching} of {} match {}", table.nodes.len(), filter.text));
+        let matching = table
+            .nodes
+            .iter()
+            .filter(|n| filter.matches(n, table_age))
+            .count();
+        parts.push(format!(
+            "{matching} of {} match {}",
+            table.nodes.len(),
+            filter.text
+        ));
     }
     match &app.group {
         GroupBy::None => {}

@@ -26,23 +26,49 @@ pub(super) fn section<'a>(app: &'a App, n: &'a Node) -> Section<'a> {
     let elapsed = (app.now - app.local.updated_at).as_secs_f64();
 
     let (text, style) = status(app, n);
-    section.items.push(Item::Entry("status".into(), text, style));
+    section
+        .items
+        .push(Item::Entry("status".into(), text, style));
     for notice in n.view.notices.iter().filter(|n| is_probe_failure(n)) {
-        let since = notice.seconds.map_or(String::new(), |s| format!(", for {}", units::seconds(s + app.table_age())));
-        let probe = notice.topic.split_once('.').map_or("probe", |(_, probe)| probe);
-        section.items.push(Item::Entry(probe.into(), format!("{}{since}", notice.text), if is_severe { bad } else { warn }));
+        let since = notice.seconds.map_or(String::new(), |s| {
+            format!(", for {}", units::seconds(s + app.table_age()))
+        });
+        let probe = notice
+            .topic
+            .split_once('.')
+            .map_or("probe", |(_, probe)| probe);
+        section.items.push(Item::Entry(
+            probe.into(),
+            format!("{}{since}", notice.text),
+            if is_severe { bad } else { warn },
+        ));
     }
 
     let peer = health.and_then(|o| o.peers.iter().find(|p| p.id == n.view.id));
     if let Some(reason) = &n.view.avoided {
-        let since = peer.filter(|p| p.reachable == Some(false)).map(|p| format!(", for {}", units::seconds(p.seconds + elapsed)));
-        section.items.push(Item::Entry("avoided".into(), format!("{reason}{}", since.unwrap_or_default()), warn));
+        let since = peer
+            .filter(|p| p.reachable == Some(false))
+            .map(|p| format!(", for {}", units::seconds(p.seconds + elapsed)));
+        section.items.push(Item::Entry(
+            "avoided".into(),
+            format!("{reason}{}", since.unwrap_or_default()),
+            warn,
+        ));
     }
     if let Some(p) = peer {
         let time = p.rtt_seconds.map_or(String::new(), format_latency);
-        section.items.push(Item::ProbeHistory("outbound".into(), p.history.clone(), time, Style::new()));
+        section.items.push(Item::ProbeHistory(
+            "outbound".into(),
+            p.history.clone(),
+            time,
+            Style::new(),
+        ));
         if p.reaches_local == Some(false) {
-            section.items.push(Item::Entry("inbound".into(), "cannot reach the local node".into(), warn));
+            section.items.push(Item::Entry(
+                "inbound".into(),
+                "cannot reach the local node".into(),
+                warn,
+            ));
         }
     }
 
@@ -57,18 +83,28 @@ fn status(app: &App, n: &Node) -> (String, Style) {
     let format_age = |seconds: f64| units::seconds(seconds + app.table_age());
     let role = |role| app.palette.style(role);
     let failures = || n.view.notices.iter().filter(|n| is_probe_failure(n));
-    let duration = failures().filter_map(|n| n.seconds).reduce(f64::max).map_or(String::new(), |s| format!(" for {}", format_age(s)));
+    let duration = failures()
+        .filter_map(|n| n.seconds)
+        .reduce(f64::max)
+        .map_or(String::new(), |s| format!(" for {}", format_age(s)));
     let since = format_age(n.view.state_seconds);
 
     match (n.view.state, n.vital("health")) {
         (State::Alive, Some(t)) if t <= 0.0 => (format!("unhealthy{duration}"), role(Role::Bad)),
-        (State::Alive, Some(t)) if t < 0.995 && failures().next().is_none() => {
-            (format!("score {}: recovering, or a collector is failing", units::percent(t)), role(Role::Warn))
-        }
+        (State::Alive, Some(t)) if t < 0.995 && failures().next().is_none() => (
+            format!(
+                "score {}: recovering, or a collector is failing",
+                units::percent(t)
+            ),
+            role(Role::Warn),
+        ),
         (State::Alive, Some(t)) if t < 0.995 => (format!("degraded{duration}"), role(Role::Warn)),
         (State::Alive, Some(_)) => (format!("healthy, up for {since}"), role(Role::Good)),
         (State::Alive, None) => (format!("up for {since}, no health probes"), Style::new()),
-        (State::Suspect, _) => (format!("suspect, no response for {since}"), role(Role::Warn)),
+        (State::Suspect, _) => (
+            format!("suspect, no response for {since}"),
+            role(Role::Warn),
+        ),
         (State::Stale, _) => (format!("zone unreachable for {since}"), role(Role::Warn)),
         (State::Down, _) => (format!("down for {since}"), role(Role::Bad)),
         (State::Left, _) => (format!("left {since} ago"), role(Role::Dim)),
@@ -77,28 +113,62 @@ fn status(app: &App, n: &Node) -> (String, Style) {
 
 /// Adds the unreachable peers and all self-probes, failing probes first.
 fn probes(health: &HealthResponse, elapsed: f64, section: &mut Section<'_>, warn: Style) {
-    section.entry("reachable from", Some(format!("{} of {} peers", health.inbound.reachable, health.inbound.total)));
-    section.entry("can reach", Some(format!("{} of {} peers", health.outbound.reachable, health.outbound.total)));
+    section.entry(
+        "reachable from",
+        Some(format!(
+            "{} of {} peers",
+            health.inbound.reachable, health.inbound.total
+        )),
+    );
+    section.entry(
+        "can reach",
+        Some(format!(
+            "{} of {} peers",
+            health.outbound.reachable, health.outbound.total
+        )),
+    );
 
     let unreachable = health.peers.iter().filter(|p| p.reachable == Some(false));
     for p in unreachable.clone().take(PEERS_MAX) {
         let reason = p.reason.as_deref().unwrap_or("no response");
-        let text = format!("avoided for {}: {reason}", units::seconds(p.seconds + elapsed));
-        section.items.push(Item::ProbeHistory(p.name.clone(), p.history.clone(), text, warn));
+        let text = format!(
+            "avoided for {}: {reason}",
+            units::seconds(p.seconds + elapsed)
+        );
+        section.items.push(Item::ProbeHistory(
+            p.name.clone(),
+            p.history.clone(),
+            text,
+            warn,
+        ));
     }
-    if let Some(more) = unreachable.count().checked_sub(PEERS_MAX).filter(|m| *m > 0) {
+    if let Some(more) = unreachable
+        .count()
+        .checked_sub(PEERS_MAX)
+        .filter(|m| *m > 0)
+    {
         section.entry("", Some(format!("and {more} more; see peermon health")));
     }
 
     let mut sorted: Vec<_> = health.probes.iter().collect();
     sorted.sort_by_key(|p| p.reason.is_none());
     for p in sorted {
-        let name = p.instance.as_ref().map_or(p.probe.clone(), |instance| format!("{} {instance}", p.probe));
+        let name = p.instance.as_ref().map_or(p.probe.clone(), |instance| {
+            format!("{} {instance}", p.probe)
+        });
         let (text, style) = match &p.reason {
-            Some(r) => (format!("{}, for {}", r.text, units::seconds(r.seconds + elapsed)), warn),
-            None => (p.mean_seconds.map_or(String::new(), format_latency), Style::new()),
+            Some(r) => (
+                format!("{}, for {}", r.text, units::seconds(r.seconds + elapsed)),
+                warn,
+            ),
+            None => (
+                p.mean_seconds.map_or(String::new(), format_latency),
+                Style::new(),
+            ),
         };
-        section.items.push(Item::ProbeHistory(name, p.history.clone(), text, style));
+        section
+            .items
+            .push(Item::ProbeHistory(name, p.history.clone(), text, style));
     }
 }
 

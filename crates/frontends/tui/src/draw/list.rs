@@ -1,9 +1,9 @@
 //! The node list.
 
-use super::header::{state_symbol, state_counts};
+use super::header::{state_counts, state_symbol};
 use super::{Painter, spark, truncate_start};
 use crate::app::{App, GroupBy, GroupLine, Line};
-use crate::column::{COLUMNS, NAME, Content, ColumnIndex};
+use crate::column::{COLUMNS, ColumnIndex, Content, NAME};
 use crate::history::Trace;
 use crate::table::{Node, Table};
 use crate::theme::Role;
@@ -55,7 +55,9 @@ pub(super) fn slots(app: &App, width: u16) -> Vec<Slot> {
     let mut candidates: Vec<(u8, ColumnIndex, bool)> = Vec::new();
     for index in (0..COLUMNS.len()).filter(is_shown) {
         candidates.push((COLUMNS[index].priority, index, false));
-        if let Some((_, priority)) = SPARK_PRIORITIES.iter().find(|(t, _)| COLUMNS[index].trace == Some(*t))
+        if let Some((_, priority)) = SPARK_PRIORITIES
+            .iter()
+            .find(|(t, _)| COLUMNS[index].trace == Some(*t))
             && app.history.has_data()
         {
             candidates.push((*priority, index, true));
@@ -63,16 +65,30 @@ pub(super) fn slots(app: &App, width: u16) -> Vec<Slot> {
     }
     candidates.sort_by_key(|p| std::cmp::Reverse(p.0));
 
-    let mut slots = vec![Slot { index: NAME, x: MARKER_WIDTH, spark_width: 0, text_width: name }];
+    let mut slots = vec![Slot {
+        index: NAME,
+        x: MARKER_WIDTH,
+        spark_width: 0,
+        text_width: name,
+    }];
     for (_, index, is_spark) in candidates {
-        let needed = 1 + if is_spark { SPARK_MIN } else { COLUMNS[index].width };
+        let needed = 1 + if is_spark {
+            SPARK_MIN
+        } else {
+            COLUMNS[index].width
+        };
         if needed > remaining {
             continue;
         }
         match (is_spark, slots.iter_mut().find(|s| s.index == index)) {
             (true, Some(slot)) => slot.spark_width = SPARK_MIN,
             (true, None) => continue,
-            (false, _) => slots.push(Slot { index, x: 0, spark_width: 0, text_width: COLUMNS[index].width }),
+            (false, _) => slots.push(Slot {
+                index,
+                x: 0,
+                spark_width: 0,
+                text_width: COLUMNS[index].width,
+            }),
         }
         remaining -= needed;
     }
@@ -82,8 +98,14 @@ pub(super) fn slots(app: &App, width: u16) -> Vec<Slot> {
     slots[0].text_width += grow;
     remaining -= grow;
     let sparks = slots.iter().filter(|s| s.spark_width > 0).count() as u16;
-    let extra = remaining.checked_div(sparks).unwrap_or(0).min(SPARK_MAX - SPARK_MIN);
-    slots.iter_mut().filter(|s| s.spark_width > 0).for_each(|s| s.spark_width += extra);
+    let extra = remaining
+        .checked_div(sparks)
+        .unwrap_or(0)
+        .min(SPARK_MAX - SPARK_MIN);
+    slots
+        .iter_mut()
+        .filter(|s| s.spark_width > 0)
+        .for_each(|s| s.spark_width += extra);
 
     slots.sort_by_key(|s| s.index);
     let mut x = MARKER_WIDTH;
@@ -96,13 +118,21 @@ pub(super) fn slots(app: &App, width: u16) -> Vec<Slot> {
 
 impl Slot {
     fn width(&self) -> u16 {
-        self.text_width + if self.spark_width > 0 { self.spark_width + 1 } else { 0 }
+        self.text_width
+            + if self.spark_width > 0 {
+                self.spark_width + 1
+            } else {
+                0
+            }
     }
 }
 
 /// Returns the column at `x`.
 pub(crate) fn column_at(app: &App, x: u16) -> Option<ColumnIndex> {
-    slots(app, app.size.0).into_iter().find(|s| x <= s.x + s.width()).map(|s| s.index)
+    slots(app, app.size.0)
+        .into_iter()
+        .find(|s| x <= s.x + s.width())
+        .map(|s| s.index)
 }
 
 pub(super) fn draw(app: &App, table: &Table, painter: &mut Painter<'_>, titles: Rect, body: Rect) {
@@ -112,9 +142,18 @@ pub(super) fn draw(app: &App, table: &Table, painter: &mut Painter<'_>, titles: 
     }
 
     let cursor = app.cursor_line();
-    let lines = app.lines.iter().enumerate().skip(app.top).take(body.height as usize);
+    let lines = app
+        .lines
+        .iter()
+        .enumerate()
+        .skip(app.top)
+        .take(body.height as usize);
     for (y, (i, line)) in (body.y..).zip(lines) {
-        let row = Rect { y, height: 1, ..body };
+        let row = Rect {
+            y,
+            height: 1,
+            ..body
+        };
         match line {
             Line::Group(g) => group(app, &app.groups[*g], painter, row),
             Line::Node(n) => node(app, &table.nodes[*n], &slots, painter, row),
@@ -132,7 +171,10 @@ pub(super) fn draw(app: &App, table: &Table, painter: &mut Painter<'_>, titles: 
             "No nodes match the filter. Press Esc to clear it or / to edit it."
         };
         let style = painter.style(Role::Dim);
-        for (y, line) in (body.y..body.bottom()).zip(super::header::wrap(message, body.width.saturating_sub(2) as usize)) {
+        for (y, line) in (body.y..body.bottom()).zip(super::header::wrap(
+            message,
+            body.width.saturating_sub(2) as usize,
+        )) {
             painter.text(1, y, body.width.saturating_sub(1), &line, style);
         }
     }
@@ -153,12 +195,28 @@ fn titles(app: &App, slots: &[Slot], painter: &mut Painter<'_>, area: Rect) {
         }
 
         let style = style.patch(painter.style(Role::Accent));
-        let arrow = if column.sorts_descending() != app.reversed { "▼" } else { "▲" };
+        let arrow = if column.sorts_descending() != app.reversed {
+            "▼"
+        } else {
+            "▲"
+        };
         if column.is_right_aligned() {
             // The arrow uses the gap before the column.
-            painter.text_right(s.x - 1, area.y, s.width() + 1, &format!("{arrow}{}", column.title), style);
+            painter.text_right(
+                s.x - 1,
+                area.y,
+                s.width() + 1,
+                &format!("{arrow}{}", column.title),
+                style,
+            );
         } else {
-            painter.text(s.x, area.y, s.text_width, &format!("{}{arrow}", column.title), style);
+            painter.text(
+                s.x,
+                area.y,
+                s.text_width,
+                &format!("{}{arrow}", column.title),
+                style,
+            );
         }
     }
 }
@@ -171,7 +229,13 @@ fn node(app: &App, n: &Node, slots: &[Slot], painter: &mut Painter<'_>, row: Rec
         let style = painter.style(Role::Best);
         painter.text(0, y, 1, "★", style);
     }
-    painter.text(1, y, 1, state_symbol(n.view.state), painter.palette.state(n.view.state));
+    painter.text(
+        1,
+        y,
+        1,
+        state_symbol(n.view.state),
+        painter.palette.state(n.view.state),
+    );
 
     for s in slots {
         let column = &COLUMNS[s.index];
@@ -180,7 +244,14 @@ fn node(app: &App, n: &Node, slots: &[Slot], painter: &mut Painter<'_>, row: Rec
             && let Some(trace) = column.trace
         {
             let style = matches!(trace, Trace::Network).then(|| painter.style(Role::Accent));
-            spark::line(painter, s.x, y, app.history.cells(n.id, trace, s.spark_width as usize, POINTS_PER_CELL), style);
+            spark::line(
+                painter,
+                s.x,
+                y,
+                app.history
+                    .cells(n.id, trace, s.spark_width as usize, POINTS_PER_CELL),
+                style,
+            );
         }
 
         let Some(text) = column.text(n, table_age) else {
@@ -194,7 +265,9 @@ fn node(app: &App, n: &Node, slots: &[Slot], painter: &mut Painter<'_>, row: Rec
             Content::Clock(_) if column.name == "age" => age_style(n, table_age, painter),
             // Dim stale values.
             _ if !fresh => dim,
-            Content::Level(_, _, level) => level(n).map_or(Style::new(), |l| painter.palette.level(l)),
+            Content::Level(_, _, level) => {
+                level(n).map_or(Style::new(), |l| painter.palette.level(l))
+            }
             Content::Text(_) => dim,
             _ => Style::new(),
         };
@@ -202,7 +275,13 @@ fn node(app: &App, n: &Node, slots: &[Slot], painter: &mut Painter<'_>, row: Rec
         if column.is_right_aligned() {
             painter.text_right(text_x, y, s.text_width, &text, style);
         } else if s.index == NAME {
-            painter.text(text_x, y, s.text_width, &truncate_start(&text, s.text_width.into()), style);
+            painter.text(
+                text_x,
+                y,
+                s.text_width,
+                &truncate_start(&text, s.text_width.into()),
+                style,
+            );
         } else {
             painter.text(text_x, y, s.text_width, &text, style);
         }
@@ -212,7 +291,11 @@ fn node(app: &App, n: &Node, slots: &[Slot], painter: &mut Painter<'_>, row: Rec
 /// Returns the style for a node's age: a warning after 3 periods, when an update has certainly been
 /// missed, and an error after 10.
 pub(super) fn age_style(n: &Node, table_age: f64, painter: &Painter<'_>) -> Style {
-    match n.view.age_seconds.map(|a| (a + table_age) / n.view.period_seconds.max(1.0)) {
+    match n
+        .view
+        .age_seconds
+        .map(|a| (a + table_age) / n.view.period_seconds.max(1.0))
+    {
         Some(periods) if periods > 10.0 => painter.style(Role::Bad),
         Some(periods) if periods > 3.0 => painter.style(Role::Warn),
         _ => painter.style(Role::Dim),
@@ -234,23 +317,42 @@ pub(super) fn group(app: &App, g: &GroupLine, painter: &mut Painter<'_>, row: Re
     let mut spans = vec![(format!("{arrow} {name}"), accent)];
     spans.extend(state_counts(t, painter, false));
     spans.push(("  cpu".to_string(), dim));
-    spans.push((format!(" {:>4}", units::short_percent(t.cpu())), painter.palette.level(t.cpu())));
+    spans.push((
+        format!(" {:>4}", units::short_percent(t.cpu())),
+        painter.palette.level(t.cpu()),
+    ));
     spans.push((format!(" of {}", units::short_count(t.threads)), dim));
     spans.push(("  mem".to_string(), dim));
-    spans.push((format!(" {:>4}", units::short_percent(t.mem())), painter.palette.level(t.mem())));
+    spans.push((
+        format!(" {:>4}", units::short_percent(t.mem())),
+        painter.palette.level(t.mem()),
+    ));
     spans.push((format!(" of {}", units::bytes(t.mem_total)), dim));
     spans.push((format!("  load {}", units::short_number(t.load)), dim));
-    spans.push((format!("  ↓ {} ↑ {}", units::rate(t.rx), units::rate(t.tx)), dim));
+    spans.push((
+        format!("  ↓ {} ↑ {}", units::rate(t.rx), units::rate(t.tx)),
+        dim,
+    ));
     if t.gpus > 0.0 {
         spans.push((format!("  GPUs {}", units::short_count(t.gpus)), dim));
     }
 
-    let zone = app.table.iter().flat_map(|t| &t.zones).find(|z| app.group == GroupBy::Zone && z.name == g.name);
+    let zone = app
+        .table
+        .iter()
+        .flat_map(|t| &t.zones)
+        .find(|z| app.group == GroupBy::Zone && z.name == g.name);
     if let Some(z) = zone.filter(|z| z.partial || z.stale) {
         let message = if z.stale {
             "  unreachable, last known values".to_string()
         } else {
-            format!("  {} of {} listed", t.nodes(), z.totals.as_ref().map_or(t.nodes(), |t| (t.up + t.down) as usize))
+            format!(
+                "  {} of {} listed",
+                t.nodes(),
+                z.totals
+                    .as_ref()
+                    .map_or(t.nodes(), |t| (t.up + t.down) as usize)
+            )
         };
         let role = if z.stale { Role::Warn } else { Role::Dim };
         spans.insert(1, (message, painter.style(role)));

@@ -23,22 +23,49 @@ pub(super) fn draw(app: &App, table: &Table, painter: &mut Painter<'_>, legend: 
 
     let grid = app.grid();
     let cursor = app.cursor_line();
-    let rows = grid.rows.iter().skip(app.map_top(&grid)).take(body.height as usize);
+    let rows = grid
+        .rows
+        .iter()
+        .skip(app.map_top(&grid))
+        .take(body.height as usize);
     for (y, row) in (body.y..).zip(rows) {
         match row {
-            Row::Title(g) => super::list::group(app, &app.groups[*g], painter, Rect { y, height: 1, ..body }),
+            Row::Title(g) => super::list::group(
+                app,
+                &app.groups[*g],
+                painter,
+                Rect {
+                    y,
+                    height: 1,
+                    ..body
+                },
+            ),
             Row::Cells(from, to) => {
                 for (i, line) in app.lines[*from..*to].iter().enumerate() {
                     let Line::Node(n) = line else { continue };
                     let x = body.x + (i * grid.cell_width) as u16;
-                    cell(app, &table.nodes[*n], painter, (x, y), grid.cell_width as u16, cursor == Some(from + i));
+                    cell(
+                        app,
+                        &table.nodes[*n],
+                        painter,
+                        (x, y),
+                        grid.cell_width as u16,
+                        cursor == Some(from + i),
+                    );
                 }
             }
         }
     }
 }
 
-fn cell(app: &App, n: &Node, painter: &mut Painter<'_>, (x, y): (u16, u16), width: u16, selected: bool) {
+fn cell(
+    app: &App,
+    n: &Node,
+    painter: &mut Painter<'_>,
+    (x, y): (u16, u16),
+    width: u16,
+    selected: bool,
+) {
     let column = &COLUMNS[app.colour];
     let level = column.level(n).filter(|_| n.is_fresh());
     let style = match level {
@@ -48,16 +75,38 @@ fn cell(app: &App, n: &Node, painter: &mut Painter<'_>, (x, y): (u16, u16), widt
 
     // Leave a gap between cells that are wide enough.
     let inner = if width >= 5 { width - 1 } else { width };
-    let shade = level.map_or(" ", |l| if painter.palette.is_plain() { SHADES[(l.clamp(0.0, 1.0) * 8.0).ceil() as usize] } else { " " });
+    let shade = level.map_or(" ", |l| {
+        if painter.palette.is_plain() {
+            SHADES[(l.clamp(0.0, 1.0) * 8.0).ceil() as usize]
+        } else {
+            " "
+        }
+    });
     let symbol = match (n.rank, n.view.state) {
         (Some(_), _) => "★",
         (_, State::Alive) if level.is_some() => shade,
         (_, state) => state_symbol(state),
     };
-    let best = if n.rank.is_some() { style.add_modifier(Modifier::BOLD) } else { style };
-    let style = if selected { style.add_modifier(Modifier::REVERSED) } else { style };
+    let best = if n.rank.is_some() {
+        style.add_modifier(Modifier::BOLD)
+    } else {
+        style
+    };
+    let style = if selected {
+        style.add_modifier(Modifier::REVERSED)
+    } else {
+        style
+    };
 
-    painter.fill(Rect { x, y, width: inner, height: 1 }, style);
+    painter.fill(
+        Rect {
+            x,
+            y,
+            width: inner,
+            height: 1,
+        },
+        style,
+    );
     if inner < 4 {
         painter.text(x, y, inner, symbol, style.patch(best));
         if inner == 2 && painter.palette.is_plain() {
@@ -67,12 +116,26 @@ fn cell(app: &App, n: &Node, painter: &mut Painter<'_>, (x, y): (u16, u16), widt
     }
 
     painter.text(x, y, 1, symbol, style.patch(best));
-    let value = level.and_then(|_| column.text(n, app.table_age())).unwrap_or_default();
+    let value = level
+        .and_then(|_| column.text(n, app.table_age()))
+        .unwrap_or_default();
     if inner >= 10 {
-        painter.text(x + 1, y, inner - 6, &truncate_start(&n.view.name, usize::from(inner) - 6), style);
+        painter.text(
+            x + 1,
+            y,
+            inner - 6,
+            &truncate_start(&n.view.name, usize::from(inner) - 6),
+            style,
+        );
         painter.text_right(x + inner - 5, y, 5, &value, style);
     } else if inner >= 7 {
-        painter.text(x + 1, y, inner - 1, &truncate_start(&n.view.name, usize::from(inner) - 1), style);
+        painter.text(
+            x + 1,
+            y,
+            inner - 1,
+            &truncate_start(&n.view.name, usize::from(inner) - 1),
+            style,
+        );
     } else {
         painter.text_right(x, y, inner, &value, style);
     }
@@ -82,12 +145,22 @@ fn legend(app: &App, table: &Table, painter: &mut Painter<'_>, area: Rect) {
     let head = painter.style(Role::Heading);
     painter.fill(area, head);
     let column = &COLUMNS[app.colour];
-    let mut x = painter.text(1, area.y, area.width.saturating_sub(1), column.title, head.patch(painter.style(Role::Accent))) + 2;
+    let mut x = painter.text(
+        1,
+        area.y,
+        area.width.saturating_sub(1),
+        column.title,
+        head.patch(painter.style(Role::Accent)),
+    ) + 2;
     if area.width as usize > LEGEND_WIDTH + 30 {
         for i in 0..LEGEND_WIDTH {
             let level = i as f64 / (LEGEND_WIDTH - 1) as f64;
             let style = painter.palette.cell(level);
-            let shade = if painter.palette.is_plain() { SHADES[(level * 8.0).ceil() as usize] } else { " " };
+            let shade = if painter.palette.is_plain() {
+                SHADES[(level * 8.0).ceil() as usize]
+            } else {
+                " "
+            };
             painter.text(x, area.y, 1, shade, head.patch(style));
             x += 1;
         }
@@ -99,7 +172,18 @@ fn legend(app: &App, table: &Table, painter: &mut Painter<'_>, area: Rect) {
         && let Some(n) = table.find(*id)
     {
         let value = column.text(n, app.table_age()).unwrap_or("unknown".into());
-        let description = format!("{}: {} {value}, {} ", n.view.name, column.title, n.view.state.name());
-        painter.text_right(x + 2, area.y, area.width.saturating_sub(x + 2), &description, head.patch(Style::new().add_modifier(Modifier::BOLD)));
+        let description = format!(
+            "{}: {} {value}, {} ",
+            n.view.name,
+            column.title,
+            n.view.state.name()
+        );
+        painter.text_right(
+            x + 2,
+            area.y,
+            area.width.saturating_sub(x + 2),
+            &description,
+            head.patch(Style::new().add_modifier(Modifier::BOLD)),
+        );
     }
 }

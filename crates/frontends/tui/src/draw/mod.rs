@@ -1,12 +1,12 @@
 //! Renders the UI state into a buffer.
 
+mod devices;
 mod header;
 mod health;
 mod list;
 mod map;
 mod node;
 mod overlay;
-mod devices;
 mod processes;
 mod section;
 mod spark;
@@ -15,7 +15,8 @@ pub(crate) use list::column_at;
 pub(crate) use node::overflow as node_overflow;
 pub(crate) use overlay::help_overflow;
 pub(crate) use processes::{
-    column_at as process_column_at, columns as process_columns, row_at as process_row_at, rows as process_rows,
+    column_at as process_column_at, columns as process_columns, row_at as process_row_at,
+    rows as process_rows,
 };
 
 use crate::app::{App, Overlay, Page};
@@ -56,7 +57,12 @@ pub(crate) fn areas(app: &App) -> Areas {
     };
     let footer = footer.min(height.saturating_sub(header + titles));
 
-    let row = |y: u16, height: u16| Rect { x: 0, y, width, height };
+    let row = |y: u16, height: u16| Rect {
+        x: 0,
+        y,
+        width,
+        height,
+    };
     let body = height - header - titles - footer;
     Areas {
         header: row(0, header),
@@ -69,17 +75,26 @@ pub(crate) fn areas(app: &App) -> Areas {
 impl App {
     /// Draws the UI and returns the position of the terminal cursor, if it should be visible.
     pub fn draw(&self, buffer: &mut Buffer) -> Option<(u16, u16)> {
-        let mut painter = Painter { buffer, palette: self.palette };
+        let mut painter = Painter {
+            buffer,
+            palette: self.palette,
+        };
         let areas = areas(self);
         header::draw(self, &mut painter, areas.header);
         match (&self.table, self.page) {
             (None, _) => header::waiting(self, &mut painter, areas.body),
-            (Some(_), Page::Processes(id)) => processes::draw(self, id, &mut painter, areas.titles, areas.body),
+            (Some(_), Page::Processes(id)) => {
+                processes::draw(self, id, &mut painter, areas.titles, areas.body)
+            }
             (Some(table), Page::Node(id, scroll) | Page::Process(id, scroll)) => {
                 node::draw(self, table, id, scroll, &mut painter, areas.body);
             }
-            (Some(table), Page::List) => list::draw(self, table, &mut painter, areas.titles, areas.body),
-            (Some(table), Page::Map) => map::draw(self, table, &mut painter, areas.titles, areas.body),
+            (Some(table), Page::List) => {
+                list::draw(self, table, &mut painter, areas.titles, areas.body)
+            }
+            (Some(table), Page::Map) => {
+                map::draw(self, table, &mut painter, areas.titles, areas.body)
+            }
         }
 
         let screen = Rect::new(0, 0, self.size.0, self.size.1);
@@ -101,13 +116,21 @@ fn truncate_start(name: &str, max_width: usize) -> std::borrow::Cow<'_, str> {
     if width(name) <= max_width {
         return name.into();
     }
-    let end = name.char_indices().map(|(i, _)| &name[i..]).find(|t| width(t) < max_width).unwrap_or("");
+    let end = name
+        .char_indices()
+        .map(|(i, _)| &name[i..])
+        .find(|t| width(t) < max_width)
+        .unwrap_or("");
     format!("…{end}").into()
 }
 
 /// Returns the display width of `text` in cells.
 pub(crate) fn width(text: &str) -> usize {
-    if text.is_ascii() { text.len() } else { Span::raw(text).width() }
+    if text.is_ascii() {
+        text.len()
+    } else {
+        Span::raw(text).width()
+    }
 }
 
 /// Draws into a buffer, clipping at its edges.
@@ -133,9 +156,15 @@ impl Painter<'_> {
         }
 
         if width(text) <= max_width as usize {
-            return self.buffer.set_stringn(x, y, text, max_width as usize, style).0 - x;
+            return self
+                .buffer
+                .set_stringn(x, y, text, max_width as usize, style)
+                .0
+                - x;
         }
-        let (end, _) = self.buffer.set_stringn(x, y, text, max_width as usize - 1, style);
+        let (end, _) = self
+            .buffer
+            .set_stringn(x, y, text, max_width as usize - 1, style);
         self.buffer.set_string(end, y, "…", style);
         end + 1 - x
     }
@@ -148,7 +177,13 @@ impl Painter<'_> {
 
     /// Draws consecutive spans until one does not fit. Only the first may be truncated. Returns the
     /// width drawn.
-    pub(crate) fn spans(&mut self, x: u16, y: u16, max_width: u16, spans: &[(String, Style)]) -> u16 {
+    pub(crate) fn spans(
+        &mut self,
+        x: u16,
+        y: u16,
+        max_width: u16,
+        spans: &[(String, Style)],
+    ) -> u16 {
         let mut used = 0;
         for (i, (text, style)) in spans.iter().enumerate() {
             if i > 0 && used + width(text) as u16 > max_width {

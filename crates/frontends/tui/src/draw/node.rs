@@ -2,7 +2,7 @@
 
 use super::header::state_symbol;
 use super::section::{self, Section};
-use super::{Painter, areas, health, devices, processes};
+use super::{Painter, areas, devices, health, processes};
 use crate::app::{App, Page};
 use crate::history::Trace;
 use crate::table::{Id, Node, Table};
@@ -21,19 +21,38 @@ const TWO_COLUMN_MIN_WIDTH: u16 = 100;
 const PROCESSES_MAX: usize = 5;
 const USERS_MAX: usize = 4;
 
-pub(super) fn draw(app: &App, table: &Table, id: Id, scroll: usize, painter: &mut Painter<'_>, area: Rect) {
+pub(super) fn draw(
+    app: &App,
+    table: &Table,
+    id: Id,
+    scroll: usize,
+    painter: &mut Painter<'_>,
+    area: Rect,
+) {
     let Some(n) = table.find(id) else {
         let style = painter.style(Role::Dim);
-        painter.text(1, area.y, area.width, "This node is no longer in the cluster. Press Esc to go back.", style);
+        painter.text(
+            1,
+            area.y,
+            area.width,
+            "This node is no longer in the cluster. Press Esc to go back.",
+            style,
+        );
         return;
     };
 
     let page = render(app, table, n, area.width);
     // The terminal may have grown, or the page shrunk, since the last scroll.
     let scroll = scroll.min(usize::from(page.area.height.saturating_sub(area.height)));
-    for y in 0..area.height.min(page.area.height.saturating_sub(scroll as u16)) {
+    for y in 0..area
+        .height
+        .min(page.area.height.saturating_sub(scroll as u16))
+    {
         for x in 0..area.width {
-            if let Some(cell) = page.cell(Position { x, y: y + scroll as u16 }) {
+            if let Some(cell) = page.cell(Position {
+                x,
+                y: y + scroll as u16,
+            }) {
                 painter.buffer[(x, area.y + y)] = cell.clone();
             }
         }
@@ -42,16 +61,26 @@ pub(super) fn draw(app: &App, table: &Table, id: Id, scroll: usize, painter: &mu
     let below = usize::from(page.area.height).saturating_sub(scroll + usize::from(area.height));
     if below > 0 && area.height > 1 {
         let style = painter.style(Role::Accent);
-        painter.text_right(0, area.bottom() - 1, area.width, &format!(" ↓ {below} more "), style);
+        painter.text_right(
+            0,
+            area.bottom() - 1,
+            area.width,
+            &format!(" ↓ {below} more "),
+            style,
+        );
     }
 }
 
 /// Returns the number of rows that do not fit on the screen.
 pub(crate) fn overflow(app: &App) -> usize {
-    let (Some(table), Some(id)) = (&app.table, app.page.node()) else { return 0 };
+    let (Some(table), Some(id)) = (&app.table, app.page.node()) else {
+        return 0;
+    };
     let body = areas(app).body;
     let page = table.find(id).map(|n| render(app, table, n, body.width));
-    page.map_or(0, |p| usize::from(p.area.height.saturating_sub(body.height)))
+    page.map_or(0, |p| {
+        usize::from(p.area.height.saturating_sub(body.height))
+    })
 }
 
 /// Renders the full page off-screen, so that it can be scrolled.
@@ -66,12 +95,25 @@ fn render(app: &App, table: &Table, n: &Node, width: u16) -> Buffer {
         side
     });
     let two_columns = width >= TWO_COLUMN_MIN_WIDTH;
-    let column_width = if two_columns { (width - 3) / 2 } else { width.saturating_sub(2) };
-    let heights = sections.each_ref().map(|side| side.iter().map(|s| s.height(column_width)).sum::<u16>());
-    let height = 3 + if two_columns { heights[0].max(heights[1]) } else { heights[0] + heights[1] };
+    let column_width = if two_columns {
+        (width - 3) / 2
+    } else {
+        width.saturating_sub(2)
+    };
+    let heights = sections
+        .each_ref()
+        .map(|side| side.iter().map(|s| s.height(column_width)).sum::<u16>());
+    let height = 3 + if two_columns {
+        heights[0].max(heights[1])
+    } else {
+        heights[0] + heights[1]
+    };
 
     let mut page = Buffer::empty(Rect::new(0, 0, width, height));
-    let mut painter = Painter { buffer: &mut page, palette: app.palette };
+    let mut painter = Painter {
+        buffer: &mut page,
+        palette: app.palette,
+    };
     draw_heading(app, n, &mut painter, width);
     let (mut x, mut y) = (1, 3);
     for (i, side) in sections.iter().enumerate() {
@@ -91,11 +133,22 @@ fn draw_heading(app: &App, n: &Node, painter: &mut Painter<'_>, width: u16) {
     let mut spans = vec![
         (format!(" {} ", state_symbol(v.state)), state),
         (v.name.clone(), painter.style(Role::Strong)),
-        (format!("  {} for {}", v.state.name(), units::seconds(v.state_seconds + table_age)), state),
+        (
+            format!(
+                "  {} for {}",
+                v.state.name(),
+                units::seconds(v.state_seconds + table_age)
+            ),
+            state,
+        ),
     ];
     if let Some(rank) = n.rank {
         spans.push((
-            if rank == 0 { "  ★ best node".into() } else { format!("  ★ ranked {}", rank + 1) },
+            if rank == 0 {
+                "  ★ best node".into()
+            } else {
+                format!("  ★ ranked {}", rank + 1)
+            },
             best,
         ));
     }
@@ -105,11 +158,20 @@ fn draw_heading(app: &App, n: &Node, painter: &mut Painter<'_>, width: u16) {
     painter.spans(0, 0, width, &spans);
 
     let age = match v.age_seconds {
-        Some(age) => (format!("   updated {} ago", units::seconds(age + table_age)), super::list::age_style(n, table_age, painter)),
+        Some(age) => (
+            format!("   updated {} ago", units::seconds(age + table_age)),
+            super::list::age_style(n, table_age, painter),
+        ),
         None => ("   no data yet".to_string(), dim),
     };
-    let spans =
-        [age, (format!(", interval {}", units::seconds(v.period_seconds)), dim), (format!(". {}", status(n)), Style::new())];
+    let spans = [
+        age,
+        (
+            format!(", interval {}", units::seconds(v.period_seconds)),
+            dim,
+        ),
+        (format!(". {}", status(n)), Style::new()),
+    ];
     painter.spans(0, 1, width, &spans);
 }
 
@@ -121,7 +183,9 @@ fn status(n: &Node) -> String {
         (State::Left, _) => "Left the cluster.".into(),
         (State::Stale, _) => "Zone unreachable; showing last known values.".into(),
         (State::Alive, Some(h)) if h <= 0.0 => "Unhealthy.".into(),
-        (State::Alive, Some(h)) if h < 0.995 => format!("Degraded (health score {}).", units::percent(h)),
+        (State::Alive, Some(h)) if h < 0.995 => {
+            format!("Degraded (health score {}).", units::percent(h))
+        }
         (State::Alive, _) if n.view.avoided.is_some() => "Avoided by the local node.".into(),
         (State::Alive, Some(_)) => "Healthy.".into(),
         (State::Alive, None) => String::new(),
@@ -138,31 +202,71 @@ fn resource_sections<'a>(app: &'a App, n: &'a Node) -> Vec<Section<'a>> {
     cpu.gauge("busy", n.vital("cpu.busy"), units::percent);
     cpu.entry("I/O wait", percent("cpu.iowait"));
     cpu.entry("steal", percent("cpu.steal"));
-    cpu.entry("peak system", percent("cpu.system.max3m").map(|p| format!("{p} in the last 3 min")));
-    let cores = [("cpu.threads", "thread"), ("cpu.cores", "core"), ("cpu.sockets", "socket")];
+    cpu.entry(
+        "peak system",
+        percent("cpu.system.max3m").map(|p| format!("{p} in the last 3 min")),
+    );
+    let cores = [
+        ("cpu.threads", "thread"),
+        ("cpu.cores", "core"),
+        ("cpu.sockets", "socket"),
+    ];
     let plural = |c: &str| if c == "1" { "" } else { "s" };
-    let cores = cores.iter().filter_map(|(fact, noun)| count(fact).map(|c| format!("{c} {noun}{}", plural(&c))));
+    let cores = cores
+        .iter()
+        .filter_map(|(fact, noun)| count(fact).map(|c| format!("{c} {noun}{}", plural(&c))));
     let cores: Vec<String> = cores.collect();
     cpu.entry("cores", Some(cores.join(", ")));
     let stats = app.local.devices().filter(|_| n.view.this);
     stats.inspect(|stats| devices::cores(&stats.cpus, &mut cpu));
     cpu.entry("model", n.text("cpu.model").map(Into::into));
-    cpu.entry("temperature", n.vital("temperature.max").map(|t| format!("{t:.0} °C (hottest sensor)")));
+    cpu.entry(
+        "temperature",
+        n.vital("temperature.max")
+            .map(|t| format!("{t:.0} °C (hottest sensor)")),
+    );
 
     let mut load = Section::new("Load");
     let threads = n.number("cpu.threads").filter(|t| *t > 0.0);
-    let per_thread = |l: f64| threads.map_or(String::new(), |t| format!(", {} per thread", units::short_number(l / t)));
-    load.entry("1 minute", n.vital("load.1").map(|l| format!("{}{}", units::short_number(l), per_thread(l))));
-    load.entry("runnable", n.vital("procs.running").map(|p| format!("{p:.0}")));
-    load.entry("users", n.vital("users.logged_in").map(|u| format!("{u:.0} logged in")));
+    let per_thread = |l: f64| {
+        threads.map_or(String::new(), |t| {
+            format!(", {} per thread", units::short_number(l / t))
+        })
+    };
+    load.entry(
+        "1 minute",
+        n.vital("load.1")
+            .map(|l| format!("{}{}", units::short_number(l), per_thread(l))),
+    );
+    load.entry(
+        "runnable",
+        n.vital("procs.running").map(|p| format!("{p:.0}")),
+    );
+    load.entry(
+        "users",
+        n.vital("users.logged_in")
+            .map(|u| format!("{u:.0} logged in")),
+    );
 
     let mut memory = Section::new("Memory");
     memory.chart(app, n, Trace::Memory);
-    let used_of_total = |used: Option<f64>, total: Option<f64>| Some(format!("{} of {}", units::bytes(used?), units::bytes(total?)));
+    let used_of_total = |used: Option<f64>, total: Option<f64>| {
+        Some(format!(
+            "{} of {}",
+            units::bytes(used?),
+            units::bytes(total?)
+        ))
+    };
     let used = used_of_total(n.mem_used(), n.number("mem.total")).unwrap_or_default();
     memory.gauge("used", Trace::Memory.current(n), |_| used.clone());
     memory.entry("available", n.vital("mem.available").map(units::bytes));
-    memory.entry("swap used", used_of_total(n.vital("swap.used"), n.number("swap.total").filter(|t| *t > 0.0)));
+    memory.entry(
+        "swap used",
+        used_of_total(
+            n.vital("swap.used"),
+            n.number("swap.total").filter(|t| *t > 0.0),
+        ),
+    );
 
     stats.inspect(|stats| devices::memory(&stats.memory, &mut memory));
 
@@ -172,23 +276,50 @@ fn resource_sections<'a>(app: &'a App, n: &'a Node) -> Vec<Section<'a>> {
     pressure.gauge("I/O", n.vital("pressure.io"), units::percent);
 
     let mut disks = Section::new("Disks");
-    disks.gauge("busiest", n.vital("disk.busy"), |b| format!("{} utilised", units::percent(b)));
+    disks.gauge("busiest", n.vital("disk.busy"), |b| {
+        format!("{} utilised", units::percent(b))
+    });
 
     stats.inspect(|stats| devices::disks(&stats.disks, &mut disks));
     let mut file_systems = Section::new("File systems");
-    stats.inspect(|stats| devices::file_systems(&stats.file_systems, app.palette.style(Role::Bad), &mut file_systems));
+    stats.inspect(|stats| {
+        devices::file_systems(
+            &stats.file_systems,
+            app.palette.style(Role::Bad),
+            &mut file_systems,
+        )
+    });
 
     let mut gpus = Section::new("GPUs");
     gpus.chart(app, n, Trace::Gpu);
     gpus.gauge("busiest", n.vital("gpu.busy"), units::percent);
-    let total = n.number("gpu.mem.total").map_or(String::new(), |t| format!(" of {}", units::bytes(t)));
-    gpus.gauge("memory", n.vital("gpu.mem.used"), |m| format!("{}{total}", units::percent(m)));
-    gpus.entry("GPUs", n.number("gpu.count").filter(|c| *c > 0.0).map(|c| format!("{c:.0}")));
+    let total = n
+        .number("gpu.mem.total")
+        .map_or(String::new(), |t| format!(" of {}", units::bytes(t)));
+    gpus.gauge("memory", n.vital("gpu.mem.used"), |m| {
+        format!("{}{total}", units::percent(m))
+    });
+    gpus.entry(
+        "GPUs",
+        n.number("gpu.count")
+            .filter(|c| *c > 0.0)
+            .map(|c| format!("{c:.0}")),
+    );
 
     if let Some(usage) = app.local.usage().filter(|_| n.view.this) {
         processes::gpus(usage, &mut gpus);
     }
-    vec![health::section(app, n), cpu, memory, load, pressure, disks, file_systems, gpus, devices::unavailable(app, n)]
+    vec![
+        health::section(app, n),
+        cpu,
+        memory,
+        load,
+        pressure,
+        disks,
+        file_systems,
+        gpus,
+        devices::unavailable(app, n),
+    ]
 }
 
 /// Builds the right column: processes, network and static information.
@@ -200,13 +331,24 @@ fn info_sections<'a>(app: &'a App, n: &'a Node, zone: Option<&ZoneView>) -> Vec<
     network.chart(app, n, Trace::Send);
     network.entry("sent", n.vital("net.tx.rate").map(units::rate));
     if let Some(stats) = app.local.devices().filter(|_| v.this) {
-        devices::interfaces(&stats.interfaces, app.palette.style(Role::Bad), &mut network);
+        devices::interfaces(
+            &stats.interfaces,
+            app.palette.style(Role::Bad),
+            &mut network,
+        );
     }
-    let nics: BTreeSet<&str> = v.facts.keys().filter_map(|k| Some(k.strip_prefix("nic.")?.rsplit_once('.')?.0)).collect();
+    let nics: BTreeSet<&str> = v
+        .facts
+        .keys()
+        .filter_map(|k| Some(k.strip_prefix("nic.")?.rsplit_once('.')?.0))
+        .collect();
     for nic in nics {
         let details = NIC_FACTS.iter().filter_map(|(suffix, prefix)| {
             let name = format!("nic.{nic}.{suffix}");
-            Some(format!("{prefix}{}", format_fact(&name, v.facts.get(&name)?)))
+            Some(format!(
+                "{prefix}{}",
+                format_fact(&name, v.facts.get(&name)?)
+            ))
         });
         network.entry(nic, Some(details.collect::<Vec<_>>().join(", ")));
     }
@@ -229,7 +371,11 @@ fn info_sections<'a>(app: &'a App, n: &'a Node, zone: Option<&ZoneView>) -> Vec<
     facts.entry("incarnation", Some(v.incarnation.to_string()));
 
     let mut custom = Section::new("Custom vitals");
-    for (name, value) in v.vitals.iter().filter(|(name, _)| vitals::find(name).is_none()) {
+    for (name, value) in v
+        .vitals
+        .iter()
+        .filter(|(name, _)| vitals::find(name).is_none())
+    {
         custom.entry(name, Some(units::value(name, *value)));
     }
 
@@ -237,19 +383,44 @@ fn info_sections<'a>(app: &'a App, n: &'a Node, zone: Option<&ZoneView>) -> Vec<
     if let Some(z) = zone {
         zone_section.entry("name", Some(z.name.clone()));
         let state = if z.stale { ", unreachable" } else { "" };
-        zone_section.entry("nodes", Some(format!("{} up{state}", z.totals.as_ref().map_or(z.nodes, |t| t.up as usize))));
+        zone_section.entry(
+            "nodes",
+            Some(format!(
+                "{} up{state}",
+                z.totals.as_ref().map_or(z.nodes, |t| t.up as usize)
+            )),
+        );
         zone_section.entry("relays", Some(z.relays.join(", ")));
-        zone_section.entry("last update", z.age_seconds.map(|a| format!("{} ago", units::seconds(a + app.table_age()))));
+        zone_section.entry(
+            "last update",
+            z.age_seconds
+                .map(|a| format!("{} ago", units::seconds(a + app.table_age()))),
+        );
     } else if !v.zone.is_empty() {
         zone_section.entry("name", Some(v.zone.clone()));
     }
 
     let [processes, users] = processes::sections(app, n, PROCESSES_MAX, USERS_MAX);
-    vec![processes, users, network, notices, zone_section, labels, custom, facts]
+    vec![
+        processes,
+        users,
+        network,
+        notices,
+        zone_section,
+        labels,
+        custom,
+        facts,
+    ]
 }
 
 /// The facts shown for each network interface, as (name suffix, display prefix).
-const NIC_FACTS: &[(&str, &str)] = &[("speed", ""), ("duplex", ""), ("mtu", "MTU "), ("driver", ""), ("firmware", "firmware ")];
+const NIC_FACTS: &[(&str, &str)] = &[
+    ("speed", ""),
+    ("duplex", ""),
+    ("mtu", "MTU "),
+    ("driver", ""),
+    ("firmware", "firmware "),
+];
 
 /// Facts omitted from the generic "Facts" section.
 const SHOWN_ELSEWHERE: &[&str] = &[

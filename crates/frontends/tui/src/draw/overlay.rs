@@ -5,7 +5,7 @@ use super::header::wrap;
 use crate::app::App;
 use crate::column::COLUMNS;
 use crate::keys::HELP;
-use crate::menu::{MenuKind, Menu};
+use crate::menu::{Menu, MenuKind};
 use crate::prompt::Prompt;
 use crate::theme::Role;
 use ratatui::layout::Rect;
@@ -24,10 +24,27 @@ fn frame(painter: &mut Painter<'_>, area: Rect, title: &str) -> Rect {
         painter.text(area.x, y, 1, "│", dim);
         painter.text(area.right().saturating_sub(1), y, 1, "│", dim);
     }
-    painter.text(area.x, area.bottom().saturating_sub(1), area.width, &format!("└{border}┘"), dim);
+    painter.text(
+        area.x,
+        area.bottom().saturating_sub(1),
+        area.width,
+        &format!("└{border}┘"),
+        dim,
+    );
     let accent = painter.style(Role::Accent);
-    painter.text(area.x + 2, area.y, area.width.saturating_sub(4), &format!(" {title} "), accent);
-    Rect { x: area.x + 1, y: area.y + 1, width: area.width.saturating_sub(2), height: area.height.saturating_sub(2) }
+    painter.text(
+        area.x + 2,
+        area.y,
+        area.width.saturating_sub(4),
+        &format!(" {title} "),
+        accent,
+    );
+    Rect {
+        x: area.x + 1,
+        y: area.y + 1,
+        width: area.width.saturating_sub(2),
+        height: area.height.saturating_sub(2),
+    }
 }
 
 pub(super) fn menu(app: &App, menu: &Menu, painter: &mut Painter<'_>, screen: Rect) {
@@ -55,14 +72,32 @@ pub(super) fn menu(app: &App, menu: &Menu, painter: &mut Painter<'_>, screen: Re
             (_, false) => " ",
         };
 
-        let dim = if app.has_data[*index] { Style::new() } else { painter.style(Role::Dim) };
+        let dim = if app.has_data[*index] {
+            Style::new()
+        } else {
+            painter.style(Role::Dim)
+        };
         painter.text(inner.x + 1, y, 1, symbol, dim);
         painter.text(inner.x + 3, y, 8, column.title, dim);
         let help = painter.style(Role::Dim);
-        painter.text(inner.x + 12, y, inner.width.saturating_sub(13), column.help, help);
+        painter.text(
+            inner.x + 12,
+            y,
+            inner.width.saturating_sub(13),
+            column.help,
+            help,
+        );
         if i == menu.selected {
             let style = painter.style(Role::Cursor);
-            painter.fill(Rect { x: inner.x, y, width: inner.width, height: 1 }, style);
+            painter.fill(
+                Rect {
+                    x: inner.x,
+                    y,
+                    width: inner.width,
+                    height: 1,
+                },
+                style,
+            );
         }
     }
 }
@@ -80,27 +115,41 @@ fn help_lines(width: u16) -> Vec<(&'static str, String)> {
 fn help_area(screen: Rect) -> Rect {
     let width = 78.min(screen.width);
     let height = (help_lines(width.saturating_sub(2)).len() as u16 + 4).min(screen.height);
-    Rect { x: (screen.width - width) / 2, y: (screen.height - height) / 2, width, height }
+    Rect {
+        x: (screen.width - width) / 2,
+        y: (screen.height - height) / 2,
+        width,
+        height,
+    }
 }
 
 /// Returns the number of help lines that do not fit on the screen.
 pub(crate) fn help_overflow(app: &App) -> usize {
     let area = help_area(Rect::new(0, 0, app.size.0, app.size.1));
-    (help_lines(area.width.saturating_sub(2)).len() + 2).saturating_sub(area.height.saturating_sub(2) as usize)
+    (help_lines(area.width.saturating_sub(2)).len() + 2)
+        .saturating_sub(area.height.saturating_sub(2) as usize)
 }
 
 pub(super) fn help(scroll: usize, painter: &mut Painter<'_>, screen: Rect) {
     let inner = frame(painter, help_area(screen), "Keys");
     let (accent, dim) = (painter.style(Role::Accent), painter.style(Role::Dim));
-    let mut lines: Vec<(&str, String, Style)> =
-        help_lines(inner.width).into_iter().map(|(key, text)| (key, text, Style::new())).collect();
+    let mut lines: Vec<(&str, String, Style)> = help_lines(inner.width)
+        .into_iter()
+        .map(|(key, text)| (key, text, Style::new()))
+        .collect();
     lines.push(("", String::new(), dim));
     let symbols = "● up  ◐ suspect  ◌ stale  ✖ down  ○ left  ★ best".to_string();
     lines.push(("symbols", symbols, dim));
 
     for (y, (key, text, style)) in (inner.y..inner.bottom()).zip(lines.iter().skip(scroll)) {
         painter.text(inner.x + 1, y, KEY_WIDTH - 2, key, accent);
-        painter.text(inner.x + KEY_WIDTH, y, inner.width.saturating_sub(KEY_WIDTH), text, *style);
+        painter.text(
+            inner.x + KEY_WIDTH,
+            y,
+            inner.width.saturating_sub(KEY_WIDTH),
+            text,
+            *style,
+        );
     }
 }
 
@@ -118,13 +167,16 @@ pub(super) fn prompt(prompt: &Prompt, painter: &mut Painter<'_>, area: Rect) -> 
 
     // Scroll horizontally to keep the cursor visible.
     let text_width = area.width.saturating_sub(label_width + 1) as usize;
-    let columns = |from: usize, to: usize| super::width(&prompt.text[from..to].iter().collect::<String>());
+    let columns =
+        |from: usize, to: usize| super::width(&prompt.text[from..to].iter().collect::<String>());
     let mut from = 0;
     while columns(from, prompt.cursor) > text_width && from < prompt.cursor {
         from += 1;
     }
     let visible: String = prompt.text[from..].iter().collect();
-    painter.buffer.set_stringn(label_width, area.y, &visible, text_width + 1, Style::new());
+    painter
+        .buffer
+        .set_stringn(label_width, area.y, &visible, text_width + 1, Style::new());
     let cursor = label_width + columns(from, prompt.cursor) as u16;
 
     match &prompt.error {
@@ -132,13 +184,32 @@ pub(super) fn prompt(prompt: &Prompt, painter: &mut Painter<'_>, area: Rect) -> 
             let text: String = prompt.text.iter().collect();
             // Error ranges refer to the trimmed text.
             let skipped = text.len() - text.trim_start().len();
-            let char_index = |byte: usize| text[..text.floor_char_boundary((byte + skipped).min(text.len()))].chars().count();
-            let (start, end) = (char_index(e.range().start).max(from), char_index(e.range().end).max(from));
+            let char_index = |byte: usize| {
+                text[..text.floor_char_boundary((byte + skipped).min(text.len()))]
+                    .chars()
+                    .count()
+            };
+            let (start, end) = (
+                char_index(e.range().start).max(from),
+                char_index(e.range().end).max(from),
+            );
             let bad = painter.style(Role::Bad);
             let caret = label_width + columns(from, start) as u16;
             let error_width = columns(start, end.max(start)).max(1);
-            painter.text(caret, area.y + 1, area.width.saturating_sub(caret), &"^".repeat(error_width), bad);
-            painter.text(1, area.y + 2, area.width.saturating_sub(1), e.message(), bad);
+            painter.text(
+                caret,
+                area.y + 1,
+                area.width.saturating_sub(caret),
+                &"^".repeat(error_width),
+                bad,
+            );
+            painter.text(
+                1,
+                area.y + 2,
+                area.width.saturating_sub(1),
+                e.message(),
+                bad,
+            );
             if let Some(hint) = e.hint() {
                 let dim = painter.style(Role::Dim);
                 painter.text(1, area.y + 3, area.width.saturating_sub(1), hint, dim);
@@ -148,7 +219,13 @@ pub(super) fn prompt(prompt: &Prompt, painter: &mut Painter<'_>, area: Rect) -> 
             let dim = painter.style(Role::Dim);
             let example = "Node name or expression, e.g. cpu.busy < 20% && label.room == \"b12\"";
             painter.text(1, area.y + 2, area.width.saturating_sub(1), example, dim);
-            painter.text(1, area.y + 3, area.width.saturating_sub(1), "Enter to apply, Esc to cancel", dim);
+            painter.text(
+                1,
+                area.y + 3,
+                area.width.saturating_sub(1),
+                "Enter to apply, Esc to cancel",
+                dim,
+            );
         }
         _ => {}
     }

@@ -3,7 +3,7 @@
 use super::section::{self, Item, Section};
 use super::{Painter, areas};
 use crate::app::App;
-use crate::processes::{COLUMNS, Content, gpu_memory, format_cpu};
+use crate::processes::{COLUMNS, Content, format_cpu, gpu_memory};
 use crate::table::{Id, Node};
 use crate::theme::Role;
 use crate::units;
@@ -15,7 +15,8 @@ use ratatui::style::Style;
 /// Height of the caption above the process list.
 const CAPTION_HEIGHT: u16 = 1;
 const REMOTE_HINT: &str = "Run peermon ps or peermon top on this node to see its processes.";
-const EMPTY_HINT: &str = "No process data yet. Check that the daemon's `processes` option is enabled.";
+const EMPTY_HINT: &str =
+    "No process data yet. Check that the daemon's `processes` option is enabled.";
 
 /// Characters of the command line shown at the top of a process page.
 const COMMAND_PREVIEW_CHARS: usize = 200;
@@ -31,7 +32,9 @@ struct Slot {
 fn slots(usage: &ProcessesResponse, width: u16) -> Vec<Slot> {
     let mut remaining = width;
     let gpus = usage.gpus.iter().any(|g| g.mem.is_some());
-    let mut visible: Vec<usize> = (0..COLUMNS.len()).filter(|c| gpus || COLUMNS[*c].title != "GMEM").collect();
+    let mut visible: Vec<usize> = (0..COLUMNS.len())
+        .filter(|c| gpus || COLUMNS[*c].title != "GMEM")
+        .collect();
     visible.sort_by_key(|c| std::cmp::Reverse(COLUMNS[*c].priority));
     visible.retain(|c| {
         let needed = COLUMNS[*c].width + 1;
@@ -44,7 +47,11 @@ fn slots(usage: &ProcessesResponse, width: u16) -> Vec<Slot> {
     let mut x = 0;
     let to_slot = |index: usize| {
         let last = index + 1 == COLUMNS.len();
-        let slot = Slot { index, x, width: COLUMNS[index].width + if last { remaining } else { 0 } };
+        let slot = Slot {
+            index,
+            x,
+            width: COLUMNS[index].width + if last { remaining } else { 0 },
+        };
         x += slot.width + 1;
         slot
     };
@@ -56,7 +63,9 @@ fn is_right_aligned(index: usize) -> bool {
 }
 
 fn visible_slots(app: &App) -> Vec<Slot> {
-    app.local.usage().map_or_else(Vec::new, |u| slots(u, app.size.0.saturating_sub(2)))
+    app.local
+        .usage()
+        .map_or_else(Vec::new, |u| slots(u, app.size.0.saturating_sub(2)))
 }
 
 /// Returns the indices of the visible columns.
@@ -66,7 +75,10 @@ pub(crate) fn columns(app: &App) -> impl Iterator<Item = usize> {
 
 /// Returns the column at `x`.
 pub(crate) fn column_at(app: &App, x: u16) -> Option<usize> {
-    visible_slots(app).into_iter().find(|s| x <= 1 + s.x + s.width).map(|s| s.index)
+    visible_slots(app)
+        .into_iter()
+        .find(|s| x <= 1 + s.x + s.width)
+        .map(|s| s.index)
 }
 
 /// Returns the number of process rows that fit on the screen.
@@ -82,7 +94,11 @@ pub(crate) fn row_at(app: &App, position: Position) -> Option<usize> {
 }
 
 fn caption_height(app: &App) -> u16 {
-    if areas(app).body.height > 4 { CAPTION_HEIGHT } else { 0 }
+    if areas(app).body.height > 4 {
+        CAPTION_HEIGHT
+    } else {
+        0
+    }
 }
 
 pub(super) fn draw(app: &App, id: Id, painter: &mut Painter<'_>, titles: Rect, body: Rect) {
@@ -91,7 +107,9 @@ pub(super) fn draw(app: &App, id: Id, painter: &mut Painter<'_>, titles: Rect, b
         _ if !app.is_local(id) => return draw_message(REMOTE_HINT, painter, body),
         None => return draw_message("Loading processes ...", painter, body),
         Some(Err(error)) => return draw_message(error, painter, body),
-        Some(Ok(usage)) if usage.processes.is_empty() => return draw_message(EMPTY_HINT, painter, body),
+        Some(Ok(usage)) if usage.processes.is_empty() => {
+            return draw_message(EMPTY_HINT, painter, body);
+        }
         Some(Ok(usage)) => usage,
     };
 
@@ -103,22 +121,48 @@ pub(super) fn draw(app: &App, id: Id, painter: &mut Painter<'_>, titles: Rect, b
     if caption_height(app) > 0 {
         let age = units::seconds((app.now - app.local.updated_at).as_secs_f64());
         let (listed, tracked) = (usage.processes.len(), usage.tracked);
-        let text = format!(" Top {listed} of {tracked} processes on {}, updated {age} ago (100% = one CPU)", usage.name);
+        let text = format!(
+            " Top {listed} of {tracked} processes on {}, updated {age} ago (100% = one CPU)",
+            usage.name
+        );
         painter.text(0, body.y, body.width, &text, dim);
     }
 
-    for (y, p) in (first_y..body.bottom()).zip(app.local.sorted_processes().into_iter().skip(app.local.top)) {
-        row(p, usage, &slots, painter, Rect { x: 1, y, width: body.width.saturating_sub(2), height: 1 });
+    for (y, p) in
+        (first_y..body.bottom()).zip(app.local.sorted_processes().into_iter().skip(app.local.top))
+    {
+        row(
+            p,
+            usage,
+            &slots,
+            painter,
+            Rect {
+                x: 1,
+                y,
+                width: body.width.saturating_sub(2),
+                height: 1,
+            },
+        );
         if app.local.cursor == Some(p.pid) {
             let style = painter.style(Role::Cursor);
-            painter.fill(Rect { y, height: 1, ..body }, style);
+            painter.fill(
+                Rect {
+                    y,
+                    height: 1,
+                    ..body
+                },
+                style,
+            );
         }
     }
 }
 
 fn draw_message(text: &str, painter: &mut Painter<'_>, body: Rect) {
     let style = painter.style(Role::Dim);
-    for (y, line) in (body.y..body.bottom()).zip(super::header::wrap(text, body.width.saturating_sub(2) as usize)) {
+    for (y, line) in (body.y..body.bottom()).zip(super::header::wrap(
+        text,
+        body.width.saturating_sub(2) as usize,
+    )) {
         painter.text(1, y, body.width.saturating_sub(1), &line, style);
     }
 }
@@ -129,7 +173,11 @@ fn titles(app: &App, slots: &[Slot], painter: &mut Painter<'_>, area: Rect) {
     for s in slots {
         let (title, x) = (COLUMNS[s.index].title, 1 + s.x);
         let sorted = s.index == app.local.sort;
-        let style = if sorted { style.patch(painter.style(Role::Accent)) } else { style };
+        let style = if sorted {
+            style.patch(painter.style(Role::Accent))
+        } else {
+            style
+        };
         let descending = matches!(COLUMNS[s.index].content, Content::Number(..));
         let arrow = if !sorted {
             ""
@@ -139,7 +187,13 @@ fn titles(app: &App, slots: &[Slot], painter: &mut Painter<'_>, area: Rect) {
             "▲"
         };
         if is_right_aligned(s.index) {
-            painter.text_right(x.saturating_sub(1), area.y, s.width + 1, &format!("{arrow}{title}"), style);
+            painter.text_right(
+                x.saturating_sub(1),
+                area.y,
+                s.width + 1,
+                &format!("{arrow}{title}"),
+                style,
+            );
         } else {
             painter.text(x, area.y, s.width, &format!("{title}{arrow}"), style);
         }
@@ -159,7 +213,13 @@ fn compact_titles(slots: &[Slot], painter: &mut Painter<'_>, area: Rect) {
     }
 }
 
-fn row(p: &ProcessView, usage: &ProcessesResponse, slots: &[Slot], painter: &mut Painter<'_>, area: Rect) {
+fn row(
+    p: &ProcessView,
+    usage: &ProcessesResponse,
+    slots: &[Slot],
+    painter: &mut Painter<'_>,
+    area: Rect,
+) {
     let dim = painter.style(Role::Dim);
     for s in slots {
         let (text, style) = match &COLUMNS[s.index].content {
@@ -182,12 +242,19 @@ fn row(p: &ProcessView, usage: &ProcessesResponse, slots: &[Slot], painter: &mut
 }
 
 /// Builds the node page sections for the top processes and users.
-pub(super) fn sections<'a>(app: &'a App, n: &Node, processes: usize, users: usize) -> [Section<'a>; 2] {
+pub(super) fn sections<'a>(
+    app: &'a App,
+    n: &Node,
+    processes: usize,
+    users: usize,
+) -> [Section<'a>; 2] {
     let (mut by_process, mut by_user) = (Section::new("Processes"), Section::new("Users"));
     let dim = app.palette.style(Role::Dim);
     let usage = match app.local.stats.as_ref().map(|t| &t.usage) {
         _ if !n.view.this => {
-            by_process.items.push(Item::Paragraph(REMOTE_HINT.into(), dim));
+            by_process
+                .items
+                .push(Item::Paragraph(REMOTE_HINT.into(), dim));
             return [by_process, by_user];
         }
         None => return [by_process, by_user],
@@ -199,37 +266,81 @@ pub(super) fn sections<'a>(app: &'a App, n: &Node, processes: usize, users: usiz
     };
 
     if !usage.processes.is_empty() {
-        by_process.items.push(Item::Row(Box::new(move |painter, area| compact_titles(&slots(usage, area.width), painter, area))));
+        by_process
+            .items
+            .push(Item::Row(Box::new(move |painter, area| {
+                compact_titles(&slots(usage, area.width), painter, area)
+            })));
     }
     for p in usage.processes.iter().take(processes) {
-        by_process.items.push(Item::Row(Box::new(move |painter, area| row(p, usage, &slots(usage, area.width), painter, area))));
+        by_process
+            .items
+            .push(Item::Row(Box::new(move |painter, area| {
+                row(p, usage, &slots(usage, area.width), painter, area)
+            })));
     }
     if usage.processes.is_empty() {
-        by_process.items.push(Item::Paragraph(EMPTY_HINT.into(), dim));
-    } else if let Some(more) = usage.processes.len().checked_sub(processes).filter(|m| *m > 0) {
-        by_process.items.push(Item::Paragraph(format!("and {more} more ({} tracked); press Enter to list", usage.tracked), dim));
+        by_process
+            .items
+            .push(Item::Paragraph(EMPTY_HINT.into(), dim));
+    } else if let Some(more) = usage
+        .processes
+        .len()
+        .checked_sub(processes)
+        .filter(|m| *m > 0)
+    {
+        by_process.items.push(Item::Paragraph(
+            format!(
+                "and {more} more ({} tracked); press Enter to list",
+                usage.tracked
+            ),
+            dim,
+        ));
     }
 
     for u in usage.users.iter().take(users) {
-        by_user.items.push(Item::Entry(u.user.clone(), user_summary(u), Style::new()));
+        by_user
+            .items
+            .push(Item::Entry(u.user.clone(), user_summary(u), Style::new()));
     }
     [by_process, by_user]
 }
 
 fn user_summary(u: &UserView) -> String {
-    let processes = format!("{} process{}", u.processes, if u.processes == 1 { "" } else { "es" });
-    let disk = if u.read + u.written >= 1.0 { format!(", disk I/O {}", units::rate(u.read + u.written)) } else { String::new() };
-    format!("CPU {}, {}, {processes}{disk}", format_cpu(u.cpus), units::bytes(u.mem as f64))
+    let processes = format!(
+        "{} process{}",
+        u.processes,
+        if u.processes == 1 { "" } else { "es" }
+    );
+    let disk = if u.read + u.written >= 1.0 {
+        format!(", disk I/O {}", units::rate(u.read + u.written))
+    } else {
+        String::new()
+    };
+    format!(
+        "CPU {}, {}, {processes}{disk}",
+        format_cpu(u.cpus),
+        units::bytes(u.mem as f64)
+    )
 }
 
 /// Adds the processes that use GPU memory to `section`.
 pub(super) fn gpus(usage: &ProcessesResponse, section: &mut Section<'_>) {
     for g in &usage.gpus {
-        let memory = g.mem.map_or(String::new(), |m| format!(" {}", units::bytes(m as f64)));
-        let owner = g.user.as_ref().map_or(String::new(), |u| format!(", user {u}"));
+        let memory = g
+            .mem
+            .map_or(String::new(), |m| format!(" {}", units::bytes(m as f64)));
+        let owner = g
+            .user
+            .as_ref()
+            .map_or(String::new(), |u| format!(", user {u}"));
         section.entry(
             &format!("GPU {}", g.gpu),
-            Some(format!("{}{owner} ({}){memory}", g.command.as_deref().unwrap_or("unknown"), g.pid)),
+            Some(format!(
+                "{}{owner} ({}){memory}",
+                g.command.as_deref().unwrap_or("unknown"),
+                g.pid
+            )),
         );
     }
 }
@@ -237,20 +348,51 @@ pub(super) fn gpus(usage: &ProcessesResponse, section: &mut Section<'_>) {
 /// Renders the detail page of the open process.
 pub(super) fn page(app: &App, n: &Node, width: u16) -> Buffer {
     let mut sections = Vec::new();
-    let Some((p, removed)) = &app.local.process else { return Buffer::empty(Rect::new(0, 0, width, 1)) };
-    let details = app.local.details.as_ref().filter(|(pid, _)| *pid == p.pid).map(|(_, d)| d);
+    let Some((p, removed)) = &app.local.process else {
+        return Buffer::empty(Rect::new(0, 0, width, 1));
+    };
+    let details = app
+        .local
+        .details
+        .as_ref()
+        .filter(|(pid, _)| *pid == p.pid)
+        .map(|(_, d)| d);
     let usage = app.local.usage();
 
     let mut identity = Section::new("Process");
     let line = details.and_then(|d| d.command_line.as_deref());
     // A long command line would push the rest off the screen, so the full text goes at the end.
-    let preview = line.and_then(|l| Some(format!("{}...", l.get(..l.char_indices().nth(COMMAND_PREVIEW_CHARS)?.0)?)));
+    let preview = line.and_then(|l| {
+        Some(format!(
+            "{}...",
+            l.get(..l.char_indices().nth(COMMAND_PREVIEW_CHARS)?.0)?
+        ))
+    });
     identity.entry("command line", preview.clone().or(line.map(str::to_string)));
     identity.entry("user", p.user.clone());
-    identity.entry("state", p.state.as_deref().map(|s| if s == "waiting" { "waiting for I/O" } else { s }.to_string()));
-    identity.entry("started", p.running_seconds.map(|s| format!("{} ago", units::seconds(s + (app.now - app.local.updated_at).as_secs_f64()))));
+    identity.entry(
+        "state",
+        p.state
+            .as_deref()
+            .map(|s| if s == "waiting" { "waiting for I/O" } else { s }.to_string()),
+    );
+    identity.entry(
+        "started",
+        p.running_seconds.map(|s| {
+            format!(
+                "{} ago",
+                units::seconds(s + (app.now - app.local.updated_at).as_secs_f64())
+            )
+        }),
+    );
     let parent = p.parent.map(|parent| {
-        let command = usage.and_then(|u| u.processes.iter().find(|q| q.pid == parent)?.command.as_deref());
+        let command = usage.and_then(|u| {
+            u.processes
+                .iter()
+                .find(|q| q.pid == parent)?
+                .command
+                .as_deref()
+        });
         command.map_or(parent.to_string(), |name| format!("{parent} {name}"))
     });
     identity.entry("parent", parent);
@@ -262,13 +404,39 @@ pub(super) fn page(app: &App, n: &Node, width: u16) -> Buffer {
     sections.push(identity);
 
     let mut resources = Section::new("Resource usage");
-    resources.entry("CPU", p.cpus.map(|c| format!("{} (100% = one CPU)", format_cpu(c))));
-    let percentage = n.number("mem.total").filter(|t| *t > 0.0).map(|t| format!(", {} of total", units::percent(p.mem as f64 / t)));
-    resources.entry("memory", Some(format!("{}{}", units::bytes(p.mem as f64), percentage.unwrap_or_default())));
-    resources.entry("GPU memory", usage.and_then(|u| gpu_memory(p, u)).map(units::bytes));
-    resources.entry("reads", p.read.map(|r| format!("{} from disk", units::rate(r))));
-    resources.entry("writes", p.written.map(|r| format!("{} to disk", units::rate(r))));
-    resources.entry("open files", details.and_then(|d| d.open_files).map(|n| n.to_string()));
+    resources.entry(
+        "CPU",
+        p.cpus
+            .map(|c| format!("{} (100% = one CPU)", format_cpu(c))),
+    );
+    let percentage = n
+        .number("mem.total")
+        .filter(|t| *t > 0.0)
+        .map(|t| format!(", {} of total", units::percent(p.mem as f64 / t)));
+    resources.entry(
+        "memory",
+        Some(format!(
+            "{}{}",
+            units::bytes(p.mem as f64),
+            percentage.unwrap_or_default()
+        )),
+    );
+    resources.entry(
+        "GPU memory",
+        usage.and_then(|u| gpu_memory(p, u)).map(units::bytes),
+    );
+    resources.entry(
+        "reads",
+        p.read.map(|r| format!("{} from disk", units::rate(r))),
+    );
+    resources.entry(
+        "writes",
+        p.written.map(|r| format!("{} to disk", units::rate(r))),
+    );
+    resources.entry(
+        "open files",
+        details.and_then(|d| d.open_files).map(|n| n.to_string()),
+    );
     resources.entry("threads", p.threads.map(|t| t.to_string()));
     let age = p.age_seconds + (app.now - app.local.updated_at).as_secs_f64();
     resources.entry("sampled", Some(format!("{} ago", units::seconds(age))));
@@ -276,19 +444,43 @@ pub(super) fn page(app: &App, n: &Node, width: u16) -> Buffer {
 
     if preview.is_some() {
         let mut full_command = Section::new("Full command line");
-        full_command.items.push(Item::Paragraph(line.unwrap_or_default().to_string(), Style::new()));
+        full_command.items.push(Item::Paragraph(
+            line.unwrap_or_default().to_string(),
+            Style::new(),
+        ));
         sections.push(full_command);
     }
 
     let column = width.saturating_sub(2);
     let height = 3 + sections.iter().map(|s| s.height(column)).sum::<u16>();
     let mut page = Buffer::empty(Rect::new(0, 0, width, height));
-    let mut painter = Painter { buffer: &mut page, palette: app.palette };
-    let (strong, dim, bad) = (painter.style(Role::Strong), painter.style(Role::Dim), painter.style(Role::Bad));
+    let mut painter = Painter {
+        buffer: &mut page,
+        palette: app.palette,
+    };
+    let (strong, dim, bad) = (
+        painter.style(Role::Strong),
+        painter.style(Role::Dim),
+        painter.style(Role::Bad),
+    );
     let name = p.command.clone().unwrap_or_else(|| "unknown".into());
-    painter.spans(0, 0, width, &[(format!(" {name}"), strong), (format!("  PID {} on {}", p.pid, n.view.name), dim)]);
-    let warning =
-        if *removed { (" Exited or no longer a top process; showing last known values.", bad) } else { ("", dim) };
+    painter.spans(
+        0,
+        0,
+        width,
+        &[
+            (format!(" {name}"), strong),
+            (format!("  PID {} on {}", p.pid, n.view.name), dim),
+        ],
+    );
+    let warning = if *removed {
+        (
+            " Exited or no longer a top process; showing last known values.",
+            bad,
+        )
+    } else {
+        ("", dim)
+    };
     painter.text(0, 1, width, warning.0, warning.1);
     section::draw(app, n, &sections, &mut painter, 1, 3, column);
     page

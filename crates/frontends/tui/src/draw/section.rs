@@ -41,16 +41,25 @@ pub(super) struct Section<'a> {
 
 impl<'a> Section<'a> {
     pub(super) fn new(title: &'static str) -> Section<'a> {
-        Section { title, items: Vec::new() }
+        Section {
+            title,
+            items: Vec::new(),
+        }
     }
 
     pub(super) fn entry(&mut self, name: &str, text: Option<String>) {
         if let Some(text) = text.filter(|t| !t.is_empty()) {
-            self.items.push(Item::Entry(name.to_string(), text, Style::new()));
+            self.items
+                .push(Item::Entry(name.to_string(), text, Style::new()));
         }
     }
 
-    pub(super) fn gauge(&mut self, name: &'static str, level: Option<f64>, text: impl Fn(f64) -> String) {
+    pub(super) fn gauge(
+        &mut self,
+        name: &'static str,
+        level: Option<f64>,
+        text: impl Fn(f64) -> String,
+    ) {
         if let Some(level) = level {
             self.items.push(Item::Gauge(name, level, text(level)));
         }
@@ -70,7 +79,9 @@ impl<'a> Section<'a> {
 impl Item<'_> {
     fn height(&self, width: u16) -> u16 {
         match self {
-            Item::Entry(_, text, _) => wrap(text, width.saturating_sub(indent(width)) as usize).len() as u16,
+            Item::Entry(_, text, _) => {
+                wrap(text, width.saturating_sub(indent(width)) as usize).len() as u16
+            }
             Item::Paragraph(text, _) => wrap(text, width.saturating_sub(1) as usize).len() as u16,
             Item::ProbeHistory(_, history, text, _) => probe_history_height(history, text, width),
             Item::Gauge(..) | Item::Row(_) => 1,
@@ -81,14 +92,33 @@ impl Item<'_> {
 }
 
 /// Draws `sections` from top to bottom and returns the y coordinate below the last.
-pub(super) fn draw(app: &App, n: &Node, sections: &[Section<'_>], painter: &mut Painter<'_>, x: u16, mut y: u16, width: u16) -> u16 {
+pub(super) fn draw(
+    app: &App,
+    n: &Node,
+    sections: &[Section<'_>],
+    painter: &mut Painter<'_>,
+    x: u16,
+    mut y: u16,
+    width: u16,
+) -> u16 {
     for section in sections {
         let style = painter.style(Role::Accent);
         painter.text(x, y, width, section.title, style);
         y += 1;
         for item in &section.items {
             let height = item.height(width);
-            self::item(app, n, item, painter, Rect { x, y, width, height });
+            self::item(
+                app,
+                n,
+                item,
+                painter,
+                Rect {
+                    x,
+                    y,
+                    width,
+                    height,
+                },
+            );
             y += height;
         }
         y += 1;
@@ -99,7 +129,11 @@ pub(super) fn draw(app: &App, n: &Node, sections: &[Section<'_>], painter: &mut 
 fn item(app: &App, n: &Node, item: &Item<'_>, painter: &mut Painter<'_>, area: Rect) {
     let dim = painter.style(Role::Dim);
     let indent = indent(area.width);
-    let value_area = Rect { x: area.x + indent, width: area.width.saturating_sub(indent), ..area };
+    let value_area = Rect {
+        x: area.x + indent,
+        width: area.width.saturating_sub(indent),
+        ..area
+    };
 
     match item {
         Item::Entry(name, text, style) => {
@@ -110,23 +144,46 @@ fn item(app: &App, n: &Node, item: &Item<'_>, painter: &mut Painter<'_>, area: R
         }
         Item::Gauge(name, level, text) => {
             painter.text(area.x + 1, area.y, indent - 2, name, dim);
-            let bar = value_area.width.saturating_sub(24).clamp(4, 30).min(value_area.width);
+            let bar = value_area
+                .width
+                .saturating_sub(24)
+                .clamp(4, 30)
+                .min(value_area.width);
             spark::gauge(painter, value_area.x, area.y, bar, *level);
-            painter.text(value_area.x + bar + 1, area.y, value_area.width.saturating_sub(bar + 1), text, Style::new());
+            painter.text(
+                value_area.x + bar + 1,
+                area.y,
+                value_area.width.saturating_sub(bar + 1),
+                text,
+                Style::new(),
+            );
         }
         Item::Paragraph(text, style) => {
             for (y, line) in (area.y..).zip(wrap(text, area.width.saturating_sub(1) as usize)) {
                 painter.text(area.x + 1, y, area.width.saturating_sub(1), &line, *style);
             }
         }
-        Item::Row(draw) | Item::Block(_, draw) => draw(painter, Rect { x: area.x + 1, width: area.width.saturating_sub(1), ..area }),
+        Item::Row(draw) | Item::Block(_, draw) => draw(
+            painter,
+            Rect {
+                x: area.x + 1,
+                width: area.width.saturating_sub(1),
+                ..area
+            },
+        ),
         Item::ProbeHistory(name, history, text, style) => {
             painter.text(area.x + 1, area.y, indent - 2, name, dim);
             let visible = visible_history(history, value_area.width);
             spark::probe_history(painter, value_area.x, area.y, visible);
             let text_offset = visible.len() as u16 + 2;
             if area.height == 1 {
-                painter.text(value_area.x + text_offset, area.y, value_area.width.saturating_sub(text_offset), text, *style);
+                painter.text(
+                    value_area.x + text_offset,
+                    area.y,
+                    value_area.width.saturating_sub(text_offset),
+                    text,
+                    *style,
+                );
             } else {
                 for (y, line) in (area.y + 1..).zip(wrap(text, value_area.width as usize)) {
                     painter.text(value_area.x, y, value_area.width, &line, *style);
@@ -140,8 +197,15 @@ fn item(app: &App, n: &Node, item: &Item<'_>, painter: &mut Painter<'_>, area: R
                 _ => "",
             };
             painter.text(area.x + 1, area.y, indent - 2, name, dim);
-            let style = matches!(trace, Trace::Receive | Trace::Send).then(|| painter.style(Role::Accent));
-            spark::chart(painter, value_area, app.history.cells(n.id, *trace, value_area.width as usize, 1), style);
+            let style =
+                matches!(trace, Trace::Receive | Trace::Send).then(|| painter.style(Role::Accent));
+            spark::chart(
+                painter,
+                value_area,
+                app.history
+                    .cells(n.id, *trace, value_area.width as usize, 1),
+                style,
+            );
         }
     }
 }
@@ -152,13 +216,22 @@ const LATENCY_WIDTH: u16 = 9;
 /// Returns the most recent probe results that fit in `width`.
 fn visible_history(history: &str, width: u16) -> &str {
     let available = usize::from(width.saturating_sub(LATENCY_WIDTH));
-    history.char_indices().rev().nth(available.saturating_sub(1)).map_or(history, |(start, _)| &history[start..])
+    history
+        .char_indices()
+        .rev()
+        .nth(available.saturating_sub(1))
+        .map_or(history, |(start, _)| &history[start..])
 }
 
 /// Returns the height of a probe history. A description that does not fit beside the results goes
 /// below them.
 fn probe_history_height(history: &str, text: &str, width: u16) -> u16 {
     let value_width = width.saturating_sub(indent(width));
-    let available = usize::from(value_width).saturating_sub(visible_history(history, value_width).len() + 2);
-    if super::width(text) <= available { 1 } else { 1 + wrap(text, value_width as usize).len() as u16 }
+    let available =
+        usize::from(value_width).saturating_sub(visible_history(history, value_width).len() + 2);
+    if super::width(text) <= available {
+        1
+    } else {
+        1 + wrap(text, value_width as usize).len() as u16
+    }
 }

@@ -11,17 +11,32 @@ const IDLE_LEVEL: f64 = 0.004;
 const LEFT_EIGHTHS: [&str; 8] = ["", "▏", "▎", "▍", "▌", "▋", "▊", "▉"];
 
 /// Draws a sparkline, coloured by level unless `style` is given. Missing values leave gaps.
-pub(super) fn line(painter: &mut Painter<'_>, x: u16, y: u16, levels: impl Iterator<Item = Option<f64>>, style: Option<Style>) {
+pub(super) fn line(
+    painter: &mut Painter<'_>,
+    x: u16,
+    y: u16,
+    levels: impl Iterator<Item = Option<f64>>,
+    style: Option<Style>,
+) {
     for (i, level) in levels.enumerate() {
         let Some(level) = level else { continue };
-        let style = if level < IDLE_LEVEL { painter.style(Role::Dim) } else { style.unwrap_or_else(|| painter.palette.level(level)) };
+        let style = if level < IDLE_LEVEL {
+            painter.style(Role::Dim)
+        } else {
+            style.unwrap_or_else(|| painter.palette.level(level))
+        };
         let symbol = EIGHTHS[((level * 8.0).ceil() as usize).clamp(1, 8)];
         painter.text(x + i as u16, y, 1, symbol, style);
     }
 }
 
 /// Draws a bar chart that fills `area`.
-pub(super) fn chart(painter: &mut Painter<'_>, area: Rect, levels: impl Iterator<Item = Option<f64>>, style: Option<Style>) {
+pub(super) fn chart(
+    painter: &mut Painter<'_>,
+    area: Rect,
+    levels: impl Iterator<Item = Option<f64>>,
+    style: Option<Style>,
+) {
     let rows = usize::from(area.height);
     for (i, level) in levels.take(usize::from(area.width)).enumerate() {
         let Some(level) = level else { continue };
@@ -29,8 +44,15 @@ pub(super) fn chart(painter: &mut Painter<'_>, area: Rect, levels: impl Iterator
         for row in 0..rows {
             let part = eighths.saturating_sub(row * 8).min(8);
             if part > 0 {
-                let style = style.unwrap_or_else(|| painter.palette.level((row as f64 + 0.5) / rows as f64));
-                painter.text(area.x + i as u16, area.bottom() - 1 - row as u16, 1, EIGHTHS[part], style);
+                let style = style
+                    .unwrap_or_else(|| painter.palette.level((row as f64 + 0.5) / rows as f64));
+                painter.text(
+                    area.x + i as u16,
+                    area.bottom() - 1 - row as u16,
+                    1,
+                    EIGHTHS[part],
+                    style,
+                );
             }
         }
     }
@@ -59,7 +81,13 @@ pub(super) fn gauge(painter: &mut Painter<'_>, x: u16, y: u16, width: u16, level
     painter.text(x, y, width, &"█".repeat(usize::from(full)), style);
     let rest = x + full;
     let dim = painter.style(Role::Dim);
-    painter.text(rest, y, width - full, &"·".repeat(usize::from(width - full)), dim);
+    painter.text(
+        rest,
+        y,
+        width - full,
+        &"·".repeat(usize::from(width - full)),
+        dim,
+    );
     if part > 0 {
         painter.text(rest, y, 1, LEFT_EIGHTHS[part], style);
     }

@@ -56,10 +56,16 @@ impl Cluster {
     /// Starts `n` daemons, using the first as the seed.
     pub(super) fn start(n: usize) -> Result<Cluster, Failure> {
         let dir = private_dir()?;
-        let mut cluster = Cluster { members: Vec::new(), dir };
+        let mut cluster = Cluster {
+            members: Vec::new(),
+            dir,
+        };
         let keys = cluster.dir.join("cluster.keys");
-        write_private(&keys, &Keyring::new(1, ClusterKey::new(random()?)).to_text())
-            .map_err(|e| io_failure(&format!("write {}", keys.display()), &e))?;
+        write_private(
+            &keys,
+            &Keyring::new(1, ClusterKey::new(random()?)).to_text(),
+        )
+        .map_err(|e| io_failure(&format!("write {}", keys.display()), &e))?;
 
         let ports = free_ports(n).map_err(|e| io_failure("find free loopback ports", &e))?;
         for (i, (gossip, http)) in ports.into_iter().enumerate() {
@@ -72,20 +78,39 @@ impl Cluster {
 
     /// Checks that every node has metrics from every other node.
     pub(super) fn check_ready(&self) -> Result<(), NotReady> {
-        let missing: Vec<String> = self.members.iter().filter_map(|m| self.check_converged(m).err()).collect();
+        let missing: Vec<String> = self
+            .members
+            .iter()
+            .filter_map(|m| self.check_converged(m).err())
+            .collect();
         let converged = self.members.len() - missing.len();
-        missing.into_iter().next().map_or(Ok(()), |reason| Err(NotReady { converged, reason }))
+        missing
+            .into_iter()
+            .next()
+            .map_or(Ok(()), |reason| Err(NotReady { converged, reason }))
     }
 
     fn check_converged(&self, member: &Member) -> Result<(), String> {
-        let table = member.client().and_then(|c| c.nodes(&NodesQuery::default()));
+        let table = member
+            .client()
+            .and_then(|c| c.nodes(&NodesQuery::default()));
         let table = table.map_err(|e| format!("{} is not responding: {e}", member.name))?;
 
         for other in &self.members {
-            let node = table.iter().find(|n| n.name == other.name && n.state == State::Alive);
-            let node = node.ok_or_else(|| format!("{} does not see {}", member.name, other.name))?;
-            if node.age_seconds.is_none() || !["load.1", "mem.available"].iter().all(|v| node.vitals.contains_key(*v)) {
-                return Err(format!("{} has no metrics from {}", member.name, other.name));
+            let node = table
+                .iter()
+                .find(|n| n.name == other.name && n.state == State::Alive);
+            let node =
+                node.ok_or_else(|| format!("{} does not see {}", member.name, other.name))?;
+            if node.age_seconds.is_none()
+                || !["load.1", "mem.available"]
+                    .iter()
+                    .all(|v| node.vitals.contains_key(*v))
+            {
+                return Err(format!(
+                    "{} has no metrics from {}",
+                    member.name, other.name
+                ));
             }
         }
         Ok(())
@@ -93,10 +118,18 @@ impl Cluster {
 
     /// Returns the name of a newly exited daemon and a message with its status and log tail.
     pub(super) fn poll_exited(&mut self) -> Option<(String, String)> {
-        for member in self.members.iter_mut().filter(|member| member.status.is_none()) {
+        for member in self
+            .members
+            .iter_mut()
+            .filter(|member| member.status.is_none())
+        {
             if let Ok(Some(status)) = member.child.try_wait() {
                 member.status = Some(status);
-                let message = format!("{} exited ({status}). Last log lines:\n{}", member.name, tail(&member.log));
+                let message = format!(
+                    "{} exited ({status}). Last log lines:\n{}",
+                    member.name,
+                    tail(&member.log)
+                );
                 return Some((member.name.clone(), message));
             }
         }
@@ -106,7 +139,8 @@ impl Cluster {
     /// Stops all daemons and removes their files.
     pub(super) fn stop(mut self) -> Result<(), Failure> {
         self.terminate_all();
-        std::fs::remove_dir_all(&self.dir).map_err(|e| io_failure(&format!("remove {}", self.dir.display()), &e))
+        std::fs::remove_dir_all(&self.dir)
+            .map_err(|e| io_failure(&format!("remove {}", self.dir.display()), &e))
     }
 
     fn terminate_all(&mut self) {
@@ -176,31 +210,62 @@ fn start_member(
         Some(r) => {
             let trace = traces[r % traces.len()].0;
             let round = r / traces.len();
-            (if round == 0 { format!("replay-{trace}") } else { format!("replay-{trace}-{}", round + 1) }, Some(trace))
+            (
+                if round == 0 {
+                    format!("replay-{trace}")
+                } else {
+                    format!("replay-{trace}-{}", round + 1)
+                },
+                Some(trace),
+            )
         }
     };
 
     let home = dir.join(&name);
     let socket = home.join("sock");
     let log = home.join("log");
-    DirBuilder::new().mode(0o700).create(&home).map_err(|e| io_failure(&format!("create {}", home.display()), &e))?;
-    let log_file = File::create(&log).map_err(|e| io_failure(&format!("create {}", log.display()), &e))?;
-    let errors = log_file.try_clone().map_err(|e| io_failure(&format!("open {}", log.display()), &e))?;
+    DirBuilder::new()
+        .mode(0o700)
+        .create(&home)
+        .map_err(|e| io_failure(&format!("create {}", home.display()), &e))?;
+    let log_file =
+        File::create(&log).map_err(|e| io_failure(&format!("create {}", log.display()), &e))?;
+    let errors = log_file
+        .try_clone()
+        .map_err(|e| io_failure(&format!("open {}", log.display()), &e))?;
     // An empty file keeps the daemon from loading this machine's configuration.
     let config = home.join("peermon.toml");
     File::create(&config).map_err(|e| io_failure(&format!("create {}", config.display()), &e))?;
 
-    let exe = std::env::current_exe().map_err(|e| io_failure("locate the peermon executable", &e))?;
+    let exe =
+        std::env::current_exe().map_err(|e| io_failure("locate the peermon executable", &e))?;
     let mut command = Command::new(&exe);
-    for (variable, _) in std::env::vars_os().filter(|(n, _)| n.to_string_lossy().starts_with("PEERMON_")) {
+    for (variable, _) in
+        std::env::vars_os().filter(|(n, _)| n.to_string_lossy().starts_with("PEERMON_"))
+    {
         command.env_remove(variable);
     }
     // Keep the demo isolated from the local network.
     command.env("PEERMON_DISCOVERY_ENABLED", "false");
 
-    command.arg("daemon").args(["--name", &name, "--listen", &gossip.to_string(), "--http", &http.to_string()]);
-    command.arg("--socket").arg(&socket).arg("--state-dir").arg(home.join("state"));
-    command.arg("--cluster-key-file").arg(keys).arg("--config").arg(&config);
+    command.arg("daemon").args([
+        "--name",
+        &name,
+        "--listen",
+        &gossip.to_string(),
+        "--http",
+        &http.to_string(),
+    ]);
+    command
+        .arg("--socket")
+        .arg(&socket)
+        .arg("--state-dir")
+        .arg(home.join("state"));
+    command
+        .arg("--cluster-key-file")
+        .arg(keys)
+        .arg("--config")
+        .arg(&config);
     command.args(["--with-parent", &std::process::id().to_string()]);
     if let Some(seed) = seed {
         command.args(["--join", &seed.to_string()]);
@@ -208,12 +273,34 @@ fn start_member(
     if let Some(trace) = trace {
         command.args(["--replay", trace]);
     }
-    command.args(["--label", if trace.is_some() { "values=replayed" } else { "values=real" }]);
+    command.args([
+        "--label",
+        if trace.is_some() {
+            "values=replayed"
+        } else {
+            "values=real"
+        },
+    ]);
 
     // Use a separate process group so that Ctrl-C reaches only the parent, which then cleans up.
-    command.process_group(0).stdin(Stdio::null()).stdout(log_file).stderr(errors);
-    let child = command.spawn().map_err(|e| io_failure(&format!("start {}", exe.display()), &e))?;
-    Ok(Member { name, trace, http, socket, gossip, log, child, status: None })
+    command
+        .process_group(0)
+        .stdin(Stdio::null())
+        .stdout(log_file)
+        .stderr(errors);
+    let child = command
+        .spawn()
+        .map_err(|e| io_failure(&format!("start {}", exe.display()), &e))?;
+    Ok(Member {
+        name,
+        trace,
+        http,
+        socket,
+        gossip,
+        log,
+        child,
+        status: None,
+    })
 }
 
 fn io_failure(action: &str, e: &io::Error) -> Failure {
@@ -223,9 +310,15 @@ fn io_failure(action: &str, e: &io::Error) -> Failure {
 /// Creates a temporary directory with mode 0700.
 fn private_dir() -> Result<PathBuf, Failure> {
     let [a, b, c, ..] = random()?;
-    let dir = std::env::temp_dir().join(format!("peermon-demo-{}-{a:02x}{b:02x}{c:02x}", std::process::id()));
+    let dir = std::env::temp_dir().join(format!(
+        "peermon-demo-{}-{a:02x}{b:02x}{c:02x}",
+        std::process::id()
+    ));
     DirBuilder::new().mode(0o700).create(&dir).map_err(|e| {
-        Failure::new(format!("the demo cannot create {}: {e}; set TMPDIR to a writable directory", dir.display()))
+        Failure::new(format!(
+            "the demo cannot create {}: {e}; set TMPDIR to a writable directory",
+            dir.display()
+        ))
     })?;
     Ok(dir)
 }
@@ -241,14 +334,24 @@ fn random() -> Result<[u8; 32], Failure> {
 }
 
 fn write_private(path: &Path, text: &str) -> io::Result<()> {
-    OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?.write_all(text.as_bytes())
+    OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)?
+        .write_all(text.as_bytes())
 }
 
 /// Returns `n` pairs of free UDP and TCP addresses. Binding them all at once keeps them distinct.
 fn free_ports(n: usize) -> io::Result<Vec<(SocketAddr, SocketAddr)>> {
     let any = (Ipv4Addr::LOCALHOST, 0);
-    let sockets: Vec<_> = (0..n).map(|_| Ok((UdpSocket::bind(any)?, TcpListener::bind(any)?))).collect::<io::Result<_>>()?;
-    sockets.iter().map(|(udp, tcp)| Ok((udp.local_addr()?, tcp.local_addr()?))).collect()
+    let sockets: Vec<_> = (0..n)
+        .map(|_| Ok((UdpSocket::bind(any)?, TcpListener::bind(any)?)))
+        .collect::<io::Result<_>>()?;
+    sockets
+        .iter()
+        .map(|(udp, tcp)| Ok((udp.local_addr()?, tcp.local_addr()?)))
+        .collect()
 }
 
 /// Returns the last [`LOG_LINES`] lines of a log, indented.
@@ -259,7 +362,12 @@ fn tail(path: &Path) -> String {
     if shown.is_empty() {
         "  (empty)".to_string()
     } else {
-        shown.iter().map(|l| format!("  {l}\n")).collect::<String>().trim_end().to_string()
+        shown
+            .iter()
+            .map(|l| format!("  {l}\n"))
+            .collect::<String>()
+            .trim_end()
+            .to_string()
     }
 }
 
@@ -269,7 +377,11 @@ mod tests {
 
     #[test]
     fn free_ports_are_distinct() {
-        let mut ports: Vec<_> = free_ports(20).expect("loopback has ports").into_iter().map(|(u, _)| u.port()).collect();
+        let mut ports: Vec<_> = free_ports(20)
+            .expect("loopback has ports")
+            .into_iter()
+            .map(|(u, _)| u.port())
+            .collect();
         ports.sort_unstable();
         ports.dedup();
         assert_eq!(ports.len(), 20);
@@ -280,7 +392,11 @@ mod tests {
         let dir = private_dir().expect("a temporary directory");
         let log = dir.join("log");
         assert_eq!(tail(&log), "  (empty)");
-        std::fs::write(&log, (0..50).map(|i| format!("line {i}\n")).collect::<String>()).expect("written");
+        std::fs::write(
+            &log,
+            (0..50).map(|i| format!("line {i}\n")).collect::<String>(),
+        )
+        .expect("written");
         assert!(tail(&log).starts_with("  line 38\n") && tail(&log).ends_with("  line 49"));
         std::fs::remove_dir_all(dir).expect("removed");
     }

@@ -6,7 +6,7 @@ use crate::Failure;
 use crate::output::{Cell, Column, Output, Progress, Table};
 use crate::signals;
 use cluster::{Cluster, Member, NotReady};
-use peermon_api::{BestQuery, RankBy, NodesQuery, Service};
+use peermon_api::{BestQuery, NodesQuery, RankBy, Service};
 use serde_json::json;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -67,7 +67,10 @@ pub(crate) fn run(args: &Args, output: &mut Output<'_>) -> Result<(), Failure> {
         }
         if started.elapsed() > READY_TIMEOUT {
             progress.hide(output)?;
-            return Err(Failure::new(format!("the cluster is not ready after {} s: {reason}", READY_TIMEOUT.as_secs())));
+            return Err(Failure::new(format!(
+                "the cluster is not ready after {} s: {reason}",
+                READY_TIMEOUT.as_secs()
+            )));
         }
         std::thread::sleep(POLL_INTERVAL);
     }
@@ -89,7 +92,11 @@ pub(crate) fn run(args: &Args, output: &mut Output<'_>) -> Result<(), Failure> {
 
 fn shutdown(args: &Args, cluster: Cluster, output: &mut Output<'_>) -> Result<(), Failure> {
     cluster.stop()?;
-    if args.json { output.json_line(&json!({ "event": "stopped" })) } else { Ok(()) }
+    if args.json {
+        output.json_line(&json!({ "event": "stopped" }))
+    } else {
+        Ok(())
+    }
 }
 
 /// Returns a flag that is set when a termination signal arrives.
@@ -105,12 +112,21 @@ fn stop_signal() -> Result<Arc<AtomicBool>, Failure> {
 /// Blocks until a signal or `--exit-after`.
 ///
 /// Users are invited to kill daemons, so an exit is an error only if none is left.
-fn wait(args: &Args, stop: &AtomicBool, cluster: &mut Cluster, output: &mut Output<'_>) -> Result<(), Failure> {
-    let deadline = args.exit_after.map(|s| Instant::now() + Duration::from_secs(u64::from(s)));
+fn wait(
+    args: &Args,
+    stop: &AtomicBool,
+    cluster: &mut Cluster,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let deadline = args
+        .exit_after
+        .map(|s| Instant::now() + Duration::from_secs(u64::from(s)));
     while !stop.load(Ordering::Relaxed) && deadline.is_none_or(|e| Instant::now() < e) {
         if let Some((name, message)) = cluster.poll_exited() {
             match args.json {
-                true => output.json_line(&json!({ "event": "ended", "name": name, "text": message }))?,
+                true => {
+                    output.json_line(&json!({ "event": "ended", "name": name, "text": message }))?
+                }
                 false => output.hint(&message)?,
             }
             if cluster.members.iter().all(|m| !m.is_running()) {
@@ -123,16 +139,32 @@ fn wait(args: &Args, stop: &AtomicBool, cluster: &mut Cluster, output: &mut Outp
 }
 
 fn print_overview(members: &[Member], output: &mut Output<'_>) -> Result<(), Failure> {
-    let Some(first) = members.first() else { return Ok(()) };
+    let Some(first) = members.first() else {
+        return Ok(());
+    };
     let client = first.client()?;
-    super::nodes::print(&client.nodes(&NodesQuery::default())?, output.out, output.screen)?;
+    super::nodes::print(
+        &client.nodes(&NodesQuery::default())?,
+        output.out,
+        output.screen,
+    )?;
     if members.iter().any(|m| m.trace.is_some()) {
-        output.paragraph("here-* nodes publish this machine's metrics; replay-* nodes replay recorded traces.")?;
+        output.paragraph(
+            "here-* nodes publish this machine's metrics; replay-* nodes replay recorded traces.",
+        )?;
     }
 
     output.line("\nBest node:")?;
-    let query = BestQuery { n: 1, explain: true, ..BestQuery::default() };
-    super::best::explain(&client.best(&query)?, super::best::Ranking::By(RankBy::Both), output)?;
+    let query = BestQuery {
+        n: 1,
+        explain: true,
+        ..BestQuery::default()
+    };
+    super::best::explain(
+        &client.best(&query)?,
+        super::best::Ranking::By(RankBy::Both),
+        output,
+    )?;
 
     output.line("\nAPI endpoints:")?;
     let mut table = Table::new(&[
@@ -155,7 +187,8 @@ fn print_overview(members: &[Member], output: &mut Output<'_>) -> Result<(), Fai
     }
 
     let exe = std::env::current_exe().ok();
-    let on_path = std::env::var_os("PATH").is_some_and(|p| std::env::split_paths(&p).any(|d| exe == Some(d.join("peermon"))));
+    let on_path = std::env::var_os("PATH")
+        .is_some_and(|p| std::env::split_paths(&p).any(|d| exe == Some(d.join("peermon"))));
     let peermon = match exe {
         Some(exe) if !on_path => exe.display().to_string(),
         _ => "peermon".to_string(),
@@ -166,10 +199,12 @@ fn print_overview(members: &[Member], output: &mut Output<'_>) -> Result<(), Fai
 Try in another terminal:
   export PEERMON_API={socket}
   {peermon} nodes
-  {peermon} best -n 3 --explain
+  {peermon} best -n \
+         3 --explain
   {peermon} show {last_name}
   {peermon} events
-  kill -9 {pid}     soon {last_name} is down everywhere
+  kill -9 {pid}     soon {last_name} \
+         is down everywhere
   curl http://{http}/api/v1/nodes
   curl http://{http}/metrics/cluster
 

@@ -11,14 +11,26 @@ const STREAM_PREFIXES: [&str; 3] = ["/dev/std", "/dev/fd/", "/proc/"];
 
 /// Replaces the file's contents atomically, so that readers never see a partial write.
 pub(super) fn replace(path: &Path, text: &str) -> Result<(), Failure> {
-    let to_failure =
-        |e: io::Error| Failure::new(format!("cannot write {}: {e}; choose a file in a writable directory", path.display()));
-    let name = path.file_name().ok_or_else(|| to_failure(io::Error::other("not a file")))?;
+    let to_failure = |e: io::Error| {
+        Failure::new(format!(
+            "cannot write {}: {e}; choose a file in a writable directory",
+            path.display()
+        ))
+    };
+    let name = path
+        .file_name()
+        .ok_or_else(|| to_failure(io::Error::other("not a file")))?;
 
     // Devices, pipes and streams cannot be replaced, so append to them.
-    let is_stream = STREAM_PREFIXES.iter().any(|s| path.to_string_lossy().starts_with(s));
+    let is_stream = STREAM_PREFIXES
+        .iter()
+        .any(|s| path.to_string_lossy().starts_with(s));
     if is_stream || fs::metadata(path).is_ok_and(|m| !m.is_file()) {
-        return File::options().append(true).open(path).and_then(|mut f| f.write_all(text.as_bytes())).map_err(to_failure);
+        return File::options()
+            .append(true)
+            .open(path)
+            .and_then(|mut f| f.write_all(text.as_bytes()))
+            .map_err(to_failure);
     }
 
     // Replace a symlink's target rather than the link.
@@ -41,10 +53,15 @@ pub(super) fn replace(path: &Path, text: &str) -> Result<(), Failure> {
     // `create_new` avoids following a symlink planted by another user.
     let create_temp = || {
         drop(fs::remove_file(&temp_path));
-        File::options().write(true).create_new(true).open(&temp_path)
+        File::options()
+            .write(true)
+            .create_new(true)
+            .open(&temp_path)
     };
 
-    let written = create_temp().and_then(write_temp).and_then(|()| fs::rename(&temp_path, path));
+    let written = create_temp()
+        .and_then(write_temp)
+        .and_then(|()| fs::rename(&temp_path, path));
     written.or_else(|e| {
         // The temporary file may not exist.
         let _ = fs::remove_file(&temp_path);
@@ -79,7 +96,11 @@ mod tests {
         fs::write(&real, "old\n").expect("written");
         std::os::unix::fs::symlink("real", &link).expect("linked");
         replace(&link, "new\n").expect("written");
-        assert!(fs::symlink_metadata(&link).expect("link exists").is_symlink());
+        assert!(
+            fs::symlink_metadata(&link)
+                .expect("link exists")
+                .is_symlink()
+        );
         assert_eq!(fs::read_to_string(&real).expect("read"), "new\n");
     }
 
@@ -88,7 +109,11 @@ mod tests {
         let dir = peermon_testbed::TestDir::new().expect("a directory");
         let victim = dir.path().join("victim");
         fs::write(&victim, "untouched").expect("written");
-        std::os::unix::fs::symlink(&victim, dir.path().join(format!(".hosts.{}", std::process::id()))).expect("linked");
+        std::os::unix::fs::symlink(
+            &victim,
+            dir.path().join(format!(".hosts.{}", std::process::id())),
+        )
+        .expect("linked");
         replace(&dir.path().join("hosts"), "new\n").expect("written");
         assert_eq!(fs::read_to_string(&victim).expect("read"), "untouched");
     }
@@ -100,7 +125,11 @@ mod tests {
         let path = dir.path().join("log");
         fs::write(&path, "before\n").expect("written");
         let open = File::options().append(true).open(&path).expect("open");
-        replace(Path::new(&format!("/dev/fd/{}", open.as_raw_fd())), "after\n").expect("written");
+        replace(
+            Path::new(&format!("/dev/fd/{}", open.as_raw_fd())),
+            "after\n",
+        )
+        .expect("written");
         assert_eq!(fs::read_to_string(&path).expect("read"), "before\nafter\n");
     }
 
@@ -113,13 +142,29 @@ mod tests {
         let mut open = File::open(&path).expect("open");
 
         replace(&path, "new\n").expect("written");
-        assert_eq!(fs::metadata(&path).expect("metadata").permissions().mode() & 0o777, 0o640);
+        assert_eq!(
+            fs::metadata(&path).expect("metadata").permissions().mode() & 0o777,
+            0o640
+        );
         let mut text = String::new();
         open.read_to_string(&mut text).expect("read");
-        assert_eq!((text.as_str(), fs::read_to_string(&path).expect("read").as_str()), ("old\n", "new\n"));
-        assert_eq!(fs::read_dir(dir.path()).expect("listed").count(), 1, "temporary file was not removed");
+        assert_eq!(
+            (
+                text.as_str(),
+                fs::read_to_string(&path).expect("read").as_str()
+            ),
+            ("old\n", "new\n")
+        );
+        assert_eq!(
+            fs::read_dir(dir.path()).expect("listed").count(),
+            1,
+            "temporary file was not removed"
+        );
 
         replace(Path::new("/dev/null"), "x").expect("write to a device");
-        assert!(Path::new("/dev/null").exists() && fs::metadata("/dev/null").is_ok_and(|m| !m.is_file()));
+        assert!(
+            Path::new("/dev/null").exists()
+                && fs::metadata("/dev/null").is_ok_and(|m| !m.is_file())
+        );
     }
 }

@@ -37,14 +37,20 @@ impl Host<'_> {
 }
 
 /// Renders the complete hostfile.
-pub(super) fn render(format: Format, hosts: &[Host<'_>], template: Option<&str>, user: Option<&str>) -> Result<String, Failure> {
+pub(super) fn render(
+    format: Format,
+    hosts: &[Host<'_>],
+    template: Option<&str>,
+    user: Option<&str>,
+) -> Result<String, Failure> {
     Ok(match format {
         Format::Openmpi => lines(hosts, |h| format!("{} slots={}", h.host, h.slots)),
         Format::Mpich | Format::Intel => {
             if let Some(h) = hosts.iter().find(|h| h.host.contains(':')) {
                 let (name, address) = (&h.best.name, &h.host);
                 return Err(Failure::new(format!(
-                    "this format cannot hold the IPv6 address {address} of {name}; omit --addresses"
+                    "this format cannot hold the IPv6 address {address} of {name}; omit \
+                     --addresses"
                 )));
             }
             lines(hosts, |h| format!("{}:{}", h.host, h.slots))
@@ -66,9 +72,16 @@ pub(super) fn render(format: Format, hosts: &[Host<'_>], template: Option<&str>,
 fn slurm<'a>(names: impl Iterator<Item = &'a str>) -> String {
     let mut by_prefix: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for name in names {
-        by_prefix.entry(name.trim_end_matches(|c: char| c.is_ascii_digit())).or_default().push(name);
+        by_prefix
+            .entry(name.trim_end_matches(|c: char| c.is_ascii_digit()))
+            .or_default()
+            .push(name);
     }
-    by_prefix.into_values().map(|names| nodeset::fold(names).text).collect::<Vec<_>>().join(",")
+    by_prefix
+        .into_values()
+        .map(|names| nodeset::fold(names).text)
+        .collect::<Vec<_>>()
+        .join(",")
 }
 
 fn lines(hosts: &[Host<'_>], line: impl Fn(&Host<'_>) -> String) -> String {
@@ -80,7 +93,13 @@ fn pretty(value: &serde_json::Value) -> String {
 }
 
 fn json(h: &Host<'_>) -> serde_json::Value {
-    let BestNode { name, id, address, age_seconds, .. } = h.best;
+    let BestNode {
+        name,
+        id,
+        address,
+        age_seconds,
+        ..
+    } = h.best;
     json!({ "name": name, "id": id, "address": address, "host": h.host, "slots": h.slots, "age_seconds": age_seconds })
 }
 
@@ -88,18 +107,36 @@ fn json(h: &Host<'_>) -> serde_json::Value {
 fn ray(hosts: &[Host<'_>], user: Option<&str>) -> String {
     let quoted = |t: &str| serde_json::Value::from(t).to_string();
     let workers: Vec<_> = hosts.iter().skip(1).map(|h| quoted(&h.host)).collect();
-    let (n, head) = (workers.len(), hosts.first().map_or(String::new(), |h| quoted(&h.host)));
-    let auth = user.map_or(String::new(), |u| format!("auth:\n  ssh_user: {}\n", quoted(u)));
+    let (n, head) = (
+        workers.len(),
+        hosts.first().map_or(String::new(), |h| quoted(&h.host)),
+    );
+    let auth = user.map_or(String::new(), |u| {
+        format!("auth:\n  ssh_user: {}\n", quoted(u))
+    });
     format!(
-        "cluster_name: peermon\nprovider:\n  type: local\n  head_ip: {head}\n  worker_ips: [{}]\n{auth}min_workers: {n}\nmax_workers: {n}\n",
+        "cluster_name: peermon\nprovider:\n  type: local\n  head_ip: {head}\n  worker_ips: \
+         [{}]\n{auth}min_workers: {n}\nmax_workers: {n}\n",
         workers.join(", ")
     )
 }
 
 fn ansible(hosts: &[Host<'_>], user: Option<&str>) -> String {
     // Ansible would merge hosts that have the same name.
-    let is_duplicate = |h: &Host<'_>| hosts.iter().filter(|other| other.best.name == h.best.name).count() > 1;
-    let inventory_name = |h: &Host<'_>| if is_duplicate(h) { h.host.clone() } else { h.best.name.clone() };
+    let is_duplicate = |h: &Host<'_>| {
+        hosts
+            .iter()
+            .filter(|other| other.best.name == h.best.name)
+            .count()
+            > 1
+    };
+    let inventory_name = |h: &Host<'_>| {
+        if is_duplicate(h) {
+            h.host.clone()
+        } else {
+            h.best.name.clone()
+        }
+    };
 
     let mut variables = serde_json::Map::new();
     for h in hosts {
@@ -132,14 +169,18 @@ pub(super) fn check_template(template: &str) -> Result<(), Failure> {
         let name = match placeholder {
             Ok((_, name)) => name,
             Err(rest) => {
-                return Err(Failure::new(format!("--template: unclosed brace before {rest:?}; expected a form like {{name}}")));
+                return Err(Failure::new(format!(
+                    "--template: unclosed brace before {rest:?}; expected a form like {{name}}"
+                )));
             }
         };
 
         let is_builtin = ["name", "address", "host", "slots", "id", "zone"].contains(&name);
-        if !is_builtin && crate::output::find_metric(name).is_none() && !name.starts_with("label.") {
+        if !is_builtin && crate::output::find_metric(name).is_none() && !name.starts_with("label.")
+        {
             return Err(Failure::new(format!(
-                "--template: unknown metric {name}; use {{name}}, {{address}}, {{host}}, {{slots}}, {{id}}, {{zone}} or a metric listed by `peermon show`"
+                "--template: unknown metric {name}; use {{name}}, {{address}}, {{host}}, \
+                 {{slots}}, {{id}}, {{zone}} or a metric listed by `peermon show`"
             )));
         }
     }

@@ -4,12 +4,12 @@ mod file;
 mod format;
 
 use crate::Failure;
-use crate::selection::{SelectionArgs, select_nodes, parse_count, connect_hosts, warn_if_too_few};
 use crate::claiming::ClaimArgs;
 use crate::output::Output;
+use crate::selection::{SelectionArgs, connect_hosts, parse_count, select_nodes, warn_if_too_few};
 use clap::ValueEnum;
 use format::Host;
-use peermon_api::{BestResponse, BestQuery, Service};
+use peermon_api::{BestQuery, BestResponse, Service};
 use peermon_dns::ddns;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -33,7 +33,13 @@ pub(crate) struct Args {
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
     /// Output format
-    #[arg(long, short, value_enum, value_name = "FORMAT", default_value = "openmpi")]
+    #[arg(
+        long,
+        short,
+        value_enum,
+        value_name = "FORMAT",
+        default_value = "openmpi"
+    )]
     format: Format,
     /// Short for --format json
     #[arg(long, conflicts_with = "format")]
@@ -115,12 +121,18 @@ fn parse_slots(text: &str) -> Result<Slots, String> {
         "claim" => Ok(Slots::Claim),
         n => match n.parse() {
             Ok(n) if (1..=SLOTS_MAX).contains(&n) => Ok(Slots::Number(n)),
-            _ => Err(format!("expected cores, threads, gpus, claim or a number from 1 to {SLOTS_MAX}")),
+            _ => Err(format!(
+                "expected cores, threads, gpus, claim or a number from 1 to {SLOTS_MAX}"
+            )),
         },
     }
 }
 
-pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn run(
+    args: &Args,
+    service: &dyn Service,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     if let Some(template) = &args.template {
         if args.json || args.format != Format::Template {
             return Err(Failure::new("--template requires --format template"));
@@ -128,12 +140,16 @@ pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -
         format::check_template(template)?;
     }
     if args.slots == Some(Slots::Claim) && (args.claiming.no_claim || args.watch.is_some()) {
-        return Err(Failure::new("--slots claim cannot be used with --no-claim or --watch; give a number instead"));
+        return Err(Failure::new(
+            "--slots claim cannot be used with --no-claim or --watch; give a number instead",
+        ));
     }
 
     let Some(path) = &args.file else {
         if args.watch.is_some() {
-            return Err(Failure::new("--watch requires a file, as in `peermon hostfile --watch 5 hosts`"));
+            return Err(Failure::new(
+                "--watch requires a file, as in `peermon hostfile --watch 5 hosts`",
+            ));
         }
         let (text, found) = render(args, service, &mut Vec::new(), output)?;
         write!(output.out, "{text}")?;
@@ -145,7 +161,9 @@ pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -
     file::replace(path, &text)?;
     warn_if_too_few(args.n, found, output)?;
 
-    let Some(seconds) = args.watch else { return Ok(()) };
+    let Some(seconds) = args.watch else {
+        return Ok(());
+    };
     let mut warned = false;
     loop {
         std::thread::sleep(Duration::from_secs(u64::from(seconds)));
@@ -180,7 +198,10 @@ fn render(
     members: &mut Vec<String>,
     output: &mut Output<'_>,
 ) -> Result<(String, usize), Failure> {
-    let query = BestQuery { include_nodes: true, ..args.selection.query(args.n) };
+    let query = BestQuery {
+        include_nodes: true,
+        ..args.selection.query(args.n)
+    };
     let response = if args.watch.is_some() {
         // Claiming on each refresh would push the next selection to other nodes.
         select_sticky(service, &query, members)?
@@ -188,11 +209,21 @@ fn render(
         args.claiming.choose(service, &query, None, output)?
     };
     if args.slots == Some(Slots::Claim) && response.claims.is_empty() {
-        return Err(Failure::new("--slots claim needs a claim, but none could be made; give a number instead"));
+        return Err(Failure::new(
+            "--slots claim needs a claim, but none could be made; give a number instead",
+        ));
     }
 
-    let claimed = |i: usize| response.claims.get(i).map(|c| Slots::Number((c.cpus.max(c.gpus).ceil() as u32).max(1)));
-    let per_node = response.per_node.and_then(|n| u32::try_from(n).ok()).map(Slots::Number);
+    let claimed = |i: usize| {
+        response
+            .claims
+            .get(i)
+            .map(|c| Slots::Number((c.cpus.max(c.gpus).ceil() as u32).max(1)))
+    };
+    let per_node = response
+        .per_node
+        .and_then(|n| u32::try_from(n).ok())
+        .map(Slots::Number);
     let slots = args.slots.or(per_node).unwrap_or(Slots::Cores);
     let names = connect_hosts(service, &response.best, args.addresses)?;
     let hosts: Vec<Host<'_>> = response
@@ -202,30 +233,75 @@ fn render(
         .enumerate()
         .zip(names)
         .map(|((i, (best, node)), host)| {
-            let slots = if slots == Slots::Claim { claimed(i).unwrap_or(Slots::Number(1)) } else { slots };
-            Host { host, slots: Host::slots(node, slots), best, node }
+            let slots = if slots == Slots::Claim {
+                claimed(i).unwrap_or(Slots::Number(1))
+            } else {
+                slots
+            };
+            Host {
+                host,
+                slots: Host::slots(node, slots),
+                best,
+                node,
+            }
         })
         .collect();
 
     let format = if args.json { Format::Json } else { args.format };
-    let text = format::render(format, &hosts, args.template.as_deref(), args.user.as_deref())?;
+    let text = format::render(
+        format,
+        &hosts,
+        args.template.as_deref(),
+        args.user.as_deref(),
+    )?;
     Ok((text, hosts.len()))
 }
 
 /// Selects nodes, keeping the previous `members` while they rank well enough.
 ///
 /// Without this hysteresis, random tie-breaking would change the file on every refresh.
-fn select_sticky(service: &dyn Service, query: &BestQuery, members: &mut Vec<String>) -> Result<BestResponse, Failure> {
-    let response = select_nodes(service, &BestQuery { include_nodes: false, ..query.clone() })?;
-    let ranking = select_nodes(service, &BestQuery { n: BestQuery::N_MAX, include_nodes: false, ..query.clone() })?.best;
+fn select_sticky(
+    service: &dyn Service,
+    query: &BestQuery,
+    members: &mut Vec<String>,
+) -> Result<BestResponse, Failure> {
+    let response = select_nodes(
+        service,
+        &BestQuery {
+            include_nodes: false,
+            ..query.clone()
+        },
+    )?;
+    let ranking = select_nodes(
+        service,
+        &BestQuery {
+            n: BestQuery::N_MAX,
+            include_nodes: false,
+            ..query.clone()
+        },
+    )?
+    .best;
     *members = ddns::choose(members, &ranking, response.best.len());
-    let best: Vec<_> = members.iter().filter_map(|m| ranking.iter().find(|b| b.id == *m).cloned()).collect();
-    let nodes = best.iter().map(|b| service.node(&b.id)).collect::<Result<_, _>>()?;
-    Ok(BestResponse { best, nodes, ..response })
+    let best: Vec<_> = members
+        .iter()
+        .filter_map(|m| ranking.iter().find(|b| b.id == *m).cloned())
+        .collect();
+    let nodes = best
+        .iter()
+        .map(|b| service.node(&b.id))
+        .collect::<Result<_, _>>()?;
+    Ok(BestResponse {
+        best,
+        nodes,
+        ..response
+    })
 }
 
 /// Writes an Open MPI hostfile from (host, slots) pairs, for `autompigen`.
-pub(super) fn write_openmpi(path: &std::path::Path, hosts: &[(String, Option<u32>)]) -> Result<(), Failure> {
+pub(super) fn write_openmpi(
+    path: &std::path::Path,
+    hosts: &[(String, Option<u32>)],
+) -> Result<(), Failure> {
     let line = |(host, slots): &(String, Option<u32>)| match slots {
         Some(n) => format!("{host} slots={n}\n"),
         None => format!("{host}\n"),
@@ -247,8 +323,11 @@ mod tests {
     }
 
     fn list(line: &[&str]) -> Result<(String, String), String> {
-        let line = TestCli::try_parse_from([&["hostfile"], line].concat()).map_err(|e| e.to_string())?;
-        let (out, hints, result) = capture(Screen::PIPE, |o| run(&line.args, &FakeService::five_nodes(), o));
+        let line =
+            TestCli::try_parse_from([&["hostfile"], line].concat()).map_err(|e| e.to_string())?;
+        let (out, hints, result) = capture(Screen::PIPE, |o| {
+            run(&line.args, &FakeService::five_nodes(), o)
+        });
         result.map(|()| (out, hints)).map_err(|e| e.to_string())
     }
 
@@ -256,15 +335,25 @@ mod tests {
     fn renders_every_format() {
         let check = |line: &str, expected: &str| {
             let line: Vec<_> = ["-n", "2"].into_iter().chain(line.split(' ')).collect();
-            assert_eq!(list(&line), Ok((expected.to_string(), String::new())), "{line:?}");
+            assert_eq!(
+                list(&line),
+                Ok((expected.to_string(), String::new())),
+                "{line:?}"
+            );
         };
 
         check("-f openmpi", "here-2 slots=8\nhere-1 slots=8\n");
         check("-f openmpi --slots 2", "here-2 slots=2\nhere-1 slots=2\n");
         check("-f mpich --slots threads", "here-2:8\nhere-1:8\n");
         check("-f intel --slots gpus", "here-2:1\nhere-1:1\n");
-        check("-f openmpi --slots claim", "here-2 slots=1\nhere-1 slots=1\n");
-        check("-f openmpi --slots claim --cpus 6", "here-2 slots=6\nhere-1 slots=6\n");
+        check(
+            "-f openmpi --slots claim",
+            "here-2 slots=1\nhere-1 slots=1\n",
+        );
+        check(
+            "-f openmpi --slots claim --cpus 6",
+            "here-2 slots=6\nhere-1 slots=6\n",
+        );
         check("-f slurm-nodelist", "here-[1-2]\n");
         check("-f parallel", "8/here-2\n8/here-1\n");
         check("-f parallel -I", "8/127.0.0.1\n8/127.0.0.1\n");
@@ -275,24 +364,36 @@ mod tests {
             "-f template --template {name}:{address}\\t{slots}:{load.1}:{os.arch}:{zone}",
             "here-2:127.0.0.1\t8:0.6::here\nhere-1:127.0.0.1\t8:0.6::here\n",
         );
-        let ray = "cluster_name: peermon\nprovider:\n  type: local\n  head_ip: \"here-2\"\n  worker_ips: [\"here-1\"]\nauth:\n  ssh_user: \"u\"\n\
-                   min_workers: 1\nmax_workers: 1\n";
+        let ray = "cluster_name: peermon\nprovider:\n  type: local\n  head_ip: \"here-2\"\n  \
+                   worker_ips: [\"here-1\"]\nauth:\n  ssh_user: \"u\"\nmin_workers: \
+                   1\nmax_workers: 1\n";
         check("-f ray --user u", ray);
 
-        let json: serde_json::Value = serde_json::from_str(&list(&["-f", "json"]).expect("a list").0).expect("JSON");
-        assert_eq!((&json[0]["host"], &json[0]["slots"]), (&"here-2".into(), &8.into()));
-        let json: serde_json::Value = serde_json::from_str(&list(&["-f", "ansible", "-I"]).expect("a list").0).expect("JSON");
+        let json: serde_json::Value =
+            serde_json::from_str(&list(&["-f", "json"]).expect("a list").0).expect("JSON");
+        assert_eq!(
+            (&json[0]["host"], &json[0]["slots"]),
+            (&"here-2".into(), &8.into())
+        );
+        let json: serde_json::Value =
+            serde_json::from_str(&list(&["-f", "ansible", "-I"]).expect("a list").0).expect("JSON");
         assert_eq!(json["best"]["hosts"][0], "here-2");
-        assert_eq!(json["_meta"]["hostvars"]["here-2"]["ansible_host"], "127.0.0.1");
+        assert_eq!(
+            json["_meta"]["hostvars"]["here-2"]["ansible_host"],
+            "127.0.0.1"
+        );
     }
 
     #[test]
     fn watched_file_is_stable_across_ties() {
-        let args = TestCli::try_parse_from("hostfile -n 1 -f plain --watch 5 x".split(' ')).expect("valid arguments").args;
+        let args = TestCli::try_parse_from("hostfile -n 1 -f plain --watch 5 x".split(' '))
+            .expect("valid arguments")
+            .args;
         let mut members = Vec::new();
         let mut text = |service: &FakeService| {
             let mut text = String::new();
-            let refresh = |o: &mut Output<'_>| render(&args, service, &mut members, o).map(|(t, _)| text = t);
+            let refresh =
+                |o: &mut Output<'_>| render(&args, service, &mut members, o).map(|(t, _)| text = t);
             capture(Screen::PIPE, refresh).2.expect("a list");
             text
         };
@@ -304,7 +405,10 @@ mod tests {
     #[test]
     fn too_few_nodes_prints_a_hint() {
         let (_, hints) = list(&["-n", "5"]).expect("a list");
-        assert_eq!(hints, "Only 2 of 5 requested nodes are eligible; see `peermon best -n 5 --explain`.\n");
+        assert_eq!(
+            hints,
+            "Only 2 of 5 requested nodes are eligible; see `peermon best -n 5 --explain`.\n"
+        );
     }
 
     #[test]
@@ -312,12 +416,24 @@ mod tests {
         for (line, message) in [
             (&["-f", "template"][..], "--template"),
             (&["-f", "lam"], "possible values: openmpi, mpich"),
-            (&["--slots", "0"], "cores, threads, gpus, claim or a number from 1"),
-            (&["--slots", "claim", "--no-claim"], "--slots claim cannot be used"),
+            (
+                &["--slots", "0"],
+                "cores, threads, gpus, claim or a number from 1",
+            ),
+            (
+                &["--slots", "claim", "--no-claim"],
+                "--slots claim cannot be used",
+            ),
             (&["--watch", "5"], "requires a file"),
             (&["--watch", "0", "x"], "0 is not in 1..=86400"),
-            (&["-f", "template", "--template", "{name"], "unclosed brace before \"name\""),
-            (&["-f", "template", "--template", "{nmae}"], "unknown metric nmae"),
+            (
+                &["-f", "template", "--template", "{name"],
+                "unclosed brace before \"name\"",
+            ),
+            (
+                &["-f", "template", "--template", "{nmae}"],
+                "unknown metric nmae",
+            ),
             (&["/nonexistent/hosts"], "cannot write /nonexistent/hosts"),
             (&["/"], "cannot write /"),
         ] {

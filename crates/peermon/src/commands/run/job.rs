@@ -23,8 +23,15 @@ pub(super) struct Job<'a> {
 
 /// A line of output or the exit of a job.
 pub(super) enum JobEvent {
-    Line { index: usize, is_stderr: bool, line: Vec<u8> },
-    Exit { index: usize, outcome: Outcome },
+    Line {
+        index: usize,
+        is_stderr: bool,
+        line: Vec<u8>,
+    },
+    Exit {
+        index: usize,
+        outcome: Outcome,
+    },
 }
 
 /// The result of a job.
@@ -40,9 +47,21 @@ pub(super) fn remote_command(command: &[String]) -> String {
         return line.clone();
     }
 
-    let is_shell_safe = |w: &str| !w.is_empty() && w.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:=,+@%".contains(c));
-    let quoted: Vec<_> =
-        command.iter().map(|w| if is_shell_safe(w) { w.clone() } else { format!("'{}'", w.replace('\'', "'\\''")) }).collect();
+    let is_shell_safe = |w: &str| {
+        !w.is_empty()
+            && w.chars()
+                .all(|c| c.is_ascii_alphanumeric() || "-_./:=,+@%".contains(c))
+    };
+    let quoted: Vec<_> = command
+        .iter()
+        .map(|w| {
+            if is_shell_safe(w) {
+                w.clone()
+            } else {
+                format!("'{}'", w.replace('\'', "'\\''"))
+            }
+        })
+        .collect();
     quoted.join(" ")
 }
 
@@ -96,7 +115,11 @@ fn forward_lines(pipe: impl Read, index: usize, is_stderr: bool, events: &SyncSe
     let mut reader = BufReader::new(pipe);
     loop {
         let mut line = Vec::new();
-        match reader.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line) {
+        match reader
+            .by_ref()
+            .take(LINE_BYTES_MAX)
+            .read_until(b'\n', &mut line)
+        {
             Ok(0) | Err(_) => return,
             Ok(_) => {}
         }
@@ -104,7 +127,14 @@ fn forward_lines(pipe: impl Read, index: usize, is_stderr: bool, events: &SyncSe
         while line.last().is_some_and(|b| matches!(b, b'\n' | b'\r')) {
             line.pop();
         }
-        if events.send(JobEvent::Line { index, is_stderr, line }).is_err() {
+        if events
+            .send(JobEvent::Line {
+                index,
+                is_stderr,
+                line,
+            })
+            .is_err()
+        {
             return;
         }
     }
@@ -114,9 +144,13 @@ fn to_outcome(status: ExitStatus) -> Outcome {
     match (status.code(), status.signal()) {
         (Some(0), _) => Outcome::Success,
         // ssh uses 255 for its own errors and for a remote command killed by a signal.
-        (Some(255), _) => Outcome::Failed("exit code 255: ssh could not connect or log in, or the command was killed".into()),
+        (Some(255), _) => Outcome::Failed(
+            "exit code 255: ssh could not connect or log in, or the command was killed".into(),
+        ),
         (Some(code), _) => Outcome::Failed(format!("exit code {code}")),
-        (None, signal) => Outcome::Failed(format!("killed by signal {}", signal.unwrap_or_default())),
+        (None, signal) => {
+            Outcome::Failed(format!("killed by signal {}", signal.unwrap_or_default()))
+        }
     }
 }
 

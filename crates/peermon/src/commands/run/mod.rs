@@ -3,12 +3,12 @@
 mod job;
 
 use crate::Failure;
-use crate::selection::{SelectionArgs, parse_count, connect_hosts, warn_if_too_few};
 use crate::claiming::{ClaimArgs, release};
 use crate::group;
 use crate::output::{Output, Progress, sanitise};
+use crate::selection::{SelectionArgs, connect_hosts, parse_count, warn_if_too_few};
 use crate::signals;
-use job::{Outcome, JobEvent, Job};
+use job::{Job, JobEvent, Outcome};
 use peermon_api::{BestNode, ClaimView, NodeView, NodesQuery, Service, State};
 use peermon_placement::nodeset;
 use serde_json::json;
@@ -77,9 +77,15 @@ pub(crate) struct Args {
 
 /// Options that conflict with `--nodes` and `--group`. Ignoring them silently would run the command
 /// on more nodes than intended.
-const RANKING_OPTIONS: [&str; 8] = ["n", "cpus", "mem", "gpus", "gpu_mem", "select", "order", "claim"];
+const RANKING_OPTIONS: [&str; 8] = [
+    "n", "cpus", "mem", "gpus", "gpu_mem", "select", "order", "claim",
+];
 
-pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -> Result<(), Failure> {
+pub(crate) fn run(
+    args: &Args,
+    service: &dyn Service,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let targets = select_targets(args, service, output)?;
     warn_if_too_few(args.n, targets.nodes.len(), output)?;
 
@@ -87,16 +93,23 @@ pub(crate) fn run(args: &Args, service: &dyn Service, output: &mut Output<'_>) -
     let mut outcomes = vec![None; targets.nodes.len()];
     let result = run_jobs(args, service, &targets, &stop, &mut outcomes, output);
 
-    let unfinished: Vec<usize> = (0..outcomes.len()).filter(|i| outcomes[*i].is_none()).collect();
+    let unfinished: Vec<usize> = (0..outcomes.len())
+        .filter(|i| outcomes[*i].is_none())
+        .collect();
     // Closing terminals and `timeout` signal twice in a row. Reset the flag so that only a later
     // signal interrupts the cleanup.
     let signal = stop.swap(0, Ordering::Relaxed);
-    for i in unfinished.iter().take_while(|_| stop.load(Ordering::Relaxed) == 0) {
+    for i in unfinished
+        .iter()
+        .take_while(|_| stop.load(Ordering::Relaxed) == 0)
+    {
         targets.release(service, *i);
     }
     if signal > 0 {
         // Die from the signal, so that Ctrl-C also stops a calling shell loop.
-        drop(signal_hook::low_level::emulate_default_handler(signal as i32));
+        drop(signal_hook::low_level::emulate_default_handler(
+            signal as i32,
+        ));
     }
 
     match result {
@@ -132,7 +145,11 @@ fn run_jobs(
     let nodes = &targets.nodes;
     let hosts = connect_hosts(service, nodes, args.addresses)?;
     let command = job::remote_command(&args.command);
-    let width = nodes.iter().map(|n| n.name.chars().count()).max().unwrap_or_default();
+    let width = nodes
+        .iter()
+        .map(|n| n.name.chars().count())
+        .max()
+        .unwrap_or_default();
 
     let mut waiting: VecDeque<usize> = (0..nodes.len()).collect();
     let (sender, events) = sync_channel(job::EVENT_QUEUE_CAPACITY);
@@ -144,13 +161,22 @@ fn run_jobs(
         while running < args.parallel
             && let Some(index) = waiting.pop_front()
         {
-            let job = Job { index, host: &hosts[index], options: &args.ssh_option, command: &command };
+            let job = Job {
+                index,
+                host: &hosts[index],
+                options: &args.ssh_option,
+                command: &command,
+            };
             job::start(&job, &sender);
             running += 1;
         }
 
         match events.recv_timeout(SIGNAL_POLL_INTERVAL) {
-            Ok(JobEvent::Line { index, is_stderr, line }) => {
+            Ok(JobEvent::Line {
+                index,
+                is_stderr,
+                line,
+            }) => {
                 if args.json {
                     let line = String::from_utf8_lossy(&line);
                     let (node, stream) = (&nodes[index], if is_stderr { "err" } else { "out" });
@@ -199,19 +225,40 @@ struct Targets {
 impl Targets {
     /// Cancels a node's claim unless it has expired, as its number may have been reused.
     fn release(&self, service: &dyn Service, index: usize) {
-        let claim = self.claims.get(index).filter(|(_, expiry)| Instant::now() < *expiry);
+        let claim = self
+            .claims
+            .get(index)
+            .filter(|(_, expiry)| Instant::now() < *expiry);
         release(service, claim.map(|(number, _)| *number));
     }
 }
 
-fn select_targets(args: &Args, service: &dyn Service, output: &mut Output<'_>) -> Result<Targets, Failure> {
+fn select_targets(
+    args: &Args,
+    service: &dyn Service,
+    output: &mut Output<'_>,
+) -> Result<Targets, Failure> {
     if args.nodes.is_none() && args.group.is_none() {
-        let response = args.claiming.choose(service, &args.selection.query(args.n), None, output)?;
-        let claim = |c: &ClaimView| (c.number, Instant::now() + Duration::from_secs_f64(c.left_seconds.max(0.0)));
-        return Ok(Targets { nodes: response.best, claims: response.claims.iter().map(claim).collect() });
+        let response =
+            args.claiming
+                .choose(service, &args.selection.query(args.n), None, output)?;
+        let claim = |c: &ClaimView| {
+            (
+                c.number,
+                Instant::now() + Duration::from_secs_f64(c.left_seconds.max(0.0)),
+            )
+        };
+        return Ok(Targets {
+            nodes: response.best,
+            claims: response.claims.iter().map(claim).collect(),
+        });
     }
 
-    let mut query = NodesQuery { all: true, conditions: filter_conditions(&args.selection), ..NodesQuery::default() };
+    let mut query = NodesQuery {
+        all: true,
+        conditions: filter_conditions(&args.selection),
+        ..NodesQuery::default()
+    };
     if let Some(group) = &args.group {
         let condition = group::condition(group);
         group::ensure_exists(service, group, &condition)?;
@@ -223,7 +270,11 @@ fn select_targets(args: &Args, service: &dyn Service, output: &mut Output<'_>) -
     if let Some(set) = &args.nodes {
         super::nodes::retain_nodeset(&mut found, set, service)?;
         // A reinstalled machine leaves a dead entry with the same name. Do not run there twice.
-        let live_names = service.nodes(&NodesQuery::default())?.into_iter().filter(|n| !is_gone(n)).map(|n| n.name);
+        let live_names = service
+            .nodes(&NodesQuery::default())?
+            .into_iter()
+            .filter(|n| !is_gone(n))
+            .map(|n| n.name);
         let live_names: BTreeSet<String> = live_names.collect();
         found.retain(|n| !is_gone(n) || !live_names.contains(&n.name));
     } else {
@@ -246,14 +297,26 @@ fn select_targets(args: &Args, service: &dyn Service, output: &mut Output<'_>) -
         score: 0.0,
         reasons: Vec::new(),
     };
-    Ok(Targets { nodes: found.into_iter().map(to_target).collect(), claims: Vec::new() })
+    Ok(Targets {
+        nodes: found.into_iter().map(to_target).collect(),
+        claims: Vec::new(),
+    })
 }
 
 /// Converts `--where`, `--label` and `--zone` to filter expressions.
 fn filter_conditions(selection: &SelectionArgs) -> Vec<String> {
     let labels = selection.label.iter().map(|l| group::label_condition(l));
-    let zone = selection.zone.iter().map(|z| format!("zone == {}", group::quote(z)));
-    selection.conditions.iter().cloned().chain(labels).chain(zone).collect()
+    let zone = selection
+        .zone
+        .iter()
+        .map(|z| format!("zone == {}", group::quote(z)));
+    selection
+        .conditions
+        .iter()
+        .cloned()
+        .chain(labels)
+        .chain(zone)
+        .collect()
 }
 
 /// Returns an error that groups the failed nodes by reason, if any failed.
@@ -275,10 +338,17 @@ fn summarise(nodes: &[BestNode], outcomes: &[Option<Outcome>]) -> Result<(), Fai
     }
 
     let failed: usize = by_reason.iter().map(|k| k.1.len()).sum();
-    let mut lines = vec![format!("command failed on {failed} of {} nodes:", nodes.len())];
+    let mut lines = vec![format!(
+        "command failed on {failed} of {} nodes:",
+        nodes.len()
+    )];
     lines.extend(by_reason.into_iter().map(|(reason, names)| {
         let folded = nodeset::fold(names);
-        let all: Vec<_> = [folded.text].into_iter().filter(|t| !t.is_empty()).chain(folded.skipped).collect();
+        let all: Vec<_> = [folded.text]
+            .into_iter()
+            .filter(|t| !t.is_empty())
+            .chain(folded.skipped)
+            .collect();
         format!("  {}: {reason}", all.join(","))
     }));
     Err(Failure::new(lines.join("\n")))
@@ -298,21 +368,43 @@ mod tests {
             conditions: vec!["me".into()],
             ..SelectionArgs::default()
         };
-        assert_eq!(filter_conditions(&selection), ["me", "label.\"role\" == \"web\"", "tag(\"ssd\")", "zone == \"rack \\\"7\\\"\""]);
+        assert_eq!(
+            filter_conditions(&selection),
+            [
+                "me",
+                "label.\"role\" == \"web\"",
+                "tag(\"ssd\")",
+                "zone == \"rack \\\"7\\\"\""
+            ]
+        );
     }
 
     #[test]
     fn failures_are_grouped_by_reason() {
-        let best = FakeService::five_nodes().best(&BestQuery { n: 2, ..BestQuery::default() }).expect("two").best;
+        let best = FakeService::five_nodes()
+            .best(&BestQuery {
+                n: 2,
+                ..BestQuery::default()
+            })
+            .expect("two")
+            .best;
         let failed = |reason: &str| Some(Outcome::Failed(reason.into()));
-        let summary = |outcomes: &[Option<Outcome>]| summarise(&best, outcomes).err().map(|e| e.to_string());
+        let summary =
+            |outcomes: &[Option<Outcome>]| summarise(&best, outcomes).err().map(|e| e.to_string());
 
-        assert_eq!(summary(&[Some(Outcome::Success), Some(Outcome::Success)]), None);
+        assert_eq!(
+            summary(&[Some(Outcome::Success), Some(Outcome::Success)]),
+            None
+        );
         assert_eq!(
             summary(&[failed("exit code 3"), failed("exit code 3")]).expect("failures"),
             "command failed on 2 of 2 nodes:\n  here-[1-2]: exit code 3"
         );
-        let two = "command failed on 2 of 2 nodes:\n  here-2: exit code 3\n  here-1: did not finish";
-        assert_eq!(summary(&[failed("exit code 3"), None]).expect("failures"), two);
+        let two =
+            "command failed on 2 of 2 nodes:\n  here-2: exit code 3\n  here-1: did not finish";
+        assert_eq!(
+            summary(&[failed("exit code 3"), None]).expect("failures"),
+            two
+        );
     }
 }

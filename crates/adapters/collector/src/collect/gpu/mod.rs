@@ -7,14 +7,16 @@ mod nvidia;
 
 use super::{Collector, ProcessPrivacy, Round, Setup};
 use crate::CollectError;
-use crate::metrics::{metrics, push, push_instance, push_opt, push_instance_opt, vital};
+use crate::executor::{Outcome, TimeoutExecutor, Timeouts};
 use crate::file::read_trimmed;
-use crate::executor::{TimeoutExecutor, Outcome, Timeouts};
-use crate::limits::{COLLECTOR_TIMEOUT, GPU_DETECT_INTERVAL, GPU_TIMEOUT, GPU_READING_TTL, GPUS_MAX};
+use crate::limits::{
+    COLLECTOR_TIMEOUT, GPU_DETECT_INTERVAL, GPU_READING_TTL, GPU_TIMEOUT, GPUS_MAX,
+};
+use crate::metrics::{metrics, push, push_instance, push_instance_opt, push_opt, vital};
 use crate::root::Root;
 use crate::user_names::UserNames;
 use peermon_model::Unit::{Bytes, Celsius, Count, Ratio, Watts};
-use peermon_model::{Metric, Facts, GpuUsage, Instant, Sample, Samples, Value};
+use peermon_model::{Facts, GpuUsage, Instant, Metric, Sample, Samples, Value};
 use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -82,7 +84,11 @@ impl GpuFacts {
         facts.put("gpu.count", None, Value::Number(specs.len() as f64));
         let memory: Vec<u64> = specs.iter().filter_map(|(_, m)| *m).collect();
         if !memory.is_empty() {
-            facts.put("gpu.mem.total", None, Value::Number(memory.iter().sum::<u64>() as f64));
+            facts.put(
+                "gpu.mem.total",
+                None,
+                Value::Number(memory.iter().sum::<u64>() as f64),
+            );
         }
         let mut models: Vec<&str> = specs.iter().filter_map(|(m, _)| m.as_deref()).collect();
         models.dedup();
@@ -93,7 +99,9 @@ impl GpuFacts {
 
     fn set(&self, gpus: &[&Gpu]) {
         // A GPU that has fallen off the bus keeps its index but cannot run jobs.
-        let usable = gpus.iter().filter(|g| g.model.is_some() || g.memory_total.is_some());
+        let usable = gpus
+            .iter()
+            .filter(|g| g.model.is_some() || g.memory_total.is_some());
         let specs = usable.map(|g| (g.model.clone(), g.memory_total)).collect();
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = specs;
     }
@@ -116,19 +124,42 @@ struct Gpus {
 }
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
-    let drivers: Vec<Box<dyn Driver>> =
-        vec![Box::new(nvidia::Nvidia::new(setup.root.clone())), Box::new(amd::Amd(setup.root.clone()))];
+    let drivers: Vec<Box<dyn Driver>> = vec![
+        Box::new(nvidia::Nvidia::new(setup.root.clone())),
+        Box::new(amd::Amd(setup.root.clone())),
+    ];
     Box::new(Gpus::new(setup, drivers))
 }
 
 impl Gpus {
     fn new(setup: &Setup, drivers: Vec<Box<dyn Driver>>) -> Self {
-        let new_query = |(index, driver)| (index, Query { driver, reading: Ok(Vec::new()), at: Instant::ZERO });
+        let new_query = |(index, driver)| {
+            (
+                index,
+                Query {
+                    driver,
+                    reading: Ok(Vec::new()),
+                    at: Instant::ZERO,
+                },
+            )
+        };
         // Wait longer for fixtures, so that tests get complete results in the first round.
-        let timeout = if setup.root.is_host() { GPU_TIMEOUT } else { COLLECTOR_TIMEOUT };
-        let timeouts = Timeouts { task: timeout, total: 2 * timeout, stuck_max: drivers.len() };
+        let timeout = if setup.root.is_host() {
+            GPU_TIMEOUT
+        } else {
+            COLLECTOR_TIMEOUT
+        };
+        let timeouts = Timeouts {
+            task: timeout,
+            total: 2 * timeout,
+            stuck_max: drivers.len(),
+        };
         let work = |query: &mut Query, now: &Instant| {
-            query.reading = if query.driver.is_present() { query.driver.read() } else { Ok(Vec::new()) };
+            query.reading = if query.driver.is_present() {
+                query.driver.read()
+            } else {
+                Ok(Vec::new())
+            };
             query.at = *now;
         };
 
@@ -176,9 +207,21 @@ impl Gpus {
             for process in device.processes.iter().flatten() {
                 let dir = self.root.path("proc").join(process.pid.to_string());
                 let names = self.privacy == ProcessPrivacy::Names;
-                let user = names.then(|| std::fs::metadata(&dir).ok()).flatten().map(|m| self.users.name(m.uid()));
-                let command = names.then(|| read_trimmed(&dir.join("comm"))).flatten().map(Into::into);
-                processes.push(GpuUsage { gpu: gpu as u32, pid: process.pid, user, command, memory: process.memory });
+                let user = names
+                    .then(|| std::fs::metadata(&dir).ok())
+                    .flatten()
+                    .map(|m| self.users.name(m.uid()));
+                let command = names
+                    .then(|| read_trimmed(&dir.join("comm")))
+                    .flatten()
+                    .map(Into::into);
+                processes.push(GpuUsage {
+                    gpu: gpu as u32,
+                    pid: process.pid,
+                    user,
+                    command,
+                    memory: process.memory,
+                });
             }
         }
         Some(processes.into())
@@ -190,9 +233,14 @@ impl Collector for Gpus {
         let now = round.now;
         let returned = self.executor.take_recovered();
         let has_late_results = !returned.is_empty();
-        returned.into_iter().for_each(|(index, query)| self.complete(index, query));
+        returned
+            .into_iter()
+            .for_each(|(index, query)| self.complete(index, query));
 
-        if self.last_detection.is_none_or(|at| now.since(at) >= GPU_DETECT_INTERVAL) {
+        if self
+            .last_detection
+            .is_none_or(|at| now.since(at) >= GPU_DETECT_INTERVAL)
+        {
             self.last_detection = Some(now);
             self.detected |= self.idle.iter().any(|(_, a)| a.driver.is_present());
         }
@@ -201,16 +249,30 @@ impl Collector for Gpus {
             return Ok(());
         }
 
-        let due = self.last_query.is_none_or(|at| now.since(at) >= round.interval);
+        let due = self
+            .last_query
+            .is_none_or(|at| now.since(at) >= round.interval);
         if due && !self.idle.is_empty() {
             self.query_drivers(now);
         }
 
         let valid_for = GPU_READING_TTL.max(round.interval * 2);
-        let valid = self.readings.iter().flatten().filter(|(at, _)| now.since(*at) <= valid_for);
-        let mut gpus: Vec<Gpu> = valid.clone().filter_map(|(_, reading)| reading.as_ref().ok()).flatten().cloned().collect();
+        let valid = self
+            .readings
+            .iter()
+            .flatten()
+            .filter(|(at, _)| now.since(*at) <= valid_for);
+        let mut gpus: Vec<Gpu> = valid
+            .clone()
+            .filter_map(|(_, reading)| reading.as_ref().ok())
+            .flatten()
+            .cloned()
+            .collect();
         gpus.truncate(GPUS_MAX);
-        let failure = valid.clone().find_map(|(_, reading)| reading.as_ref().err()).cloned();
+        let failure = valid
+            .clone()
+            .find_map(|(_, reading)| reading.as_ref().err())
+            .cloned();
         if due || has_late_results {
             self.facts.set(&gpus.iter().collect::<Vec<_>>());
             self.usage = self.describe_processes(&gpus, now);
@@ -237,9 +299,17 @@ fn push_samples(gpus: &[Gpu], out: &mut Vec<Sample>) {
             push_instance(out, PROCESSES, &name, processes.len() as u64);
         }
     }
-    push_opt(out, BUSIEST, gpus.iter().filter_map(|g| g.busy).reduce(f64::max));
-    let memory = gpus.iter().filter_map(|g| g.memory_used.zip(g.memory_total));
-    let (used, total) = memory.fold((0.0, 0.0), |(u, t), (used, total)| (u + used as f64, t + total as f64));
+    push_opt(
+        out,
+        BUSIEST,
+        gpus.iter().filter_map(|g| g.busy).reduce(f64::max),
+    );
+    let memory = gpus
+        .iter()
+        .filter_map(|g| g.memory_used.zip(g.memory_total));
+    let (used, total) = memory.fold((0.0, 0.0), |(u, t), (used, total)| {
+        (u + used as f64, t + total as f64)
+    });
     if total > 0.0 {
         push(out, ALL_MEMORY, (used / total).min(1.0));
     }
@@ -264,7 +334,10 @@ mod tests {
             if self.fails {
                 return Err("driver version mismatch".into());
             }
-            let process = GpuProcess { pid: std::process::id(), memory: Some(3 << 30) };
+            let process = GpuProcess {
+                pid: std::process::id(),
+                memory: Some(3 << 30),
+            };
             let first = Gpu {
                 model: Some("Example 9000".into()),
                 busy: Some(0.75),
@@ -274,7 +347,15 @@ mod tests {
                 watts: Some(250.5),
                 processes: Some(vec![process]),
             };
-            Ok(vec![first.clone(), Gpu { busy: None, memory_used: Some(0), processes: None, ..first }])
+            Ok(vec![
+                first.clone(),
+                Gpu {
+                    busy: None,
+                    memory_used: Some(0),
+                    processes: None,
+                    ..first
+                },
+            ])
         }
     }
 
@@ -306,13 +387,19 @@ mod tests {
 
         let mut facts = Facts::default();
         setup.gpus.add_to(&mut facts);
-        assert_eq!((facts.number("gpu.count"), facts.number("gpu.mem.total")), (Some(2.0), Some((32_u64 << 30) as f64)));
+        assert_eq!(
+            (facts.number("gpu.count"), facts.number("gpu.mem.total")),
+            (Some(2.0), Some((32_u64 << 30) as f64))
+        );
         assert_eq!(facts.value("gpu.model"), Some(&Value::text("Example 9000")));
 
         let mut round = Samples::default();
         gpus.attach_details(&mut round);
         let usage = round.gpu_usage.expect("GPU processes are reported");
-        assert_eq!((usage.len(), usage[0].pid, usage[0].memory), (1, std::process::id(), Some(3 << 30)));
+        assert_eq!(
+            (usage.len(), usage[0].pid, usage[0].memory),
+            (1, std::process::id(), Some(3 << 30))
+        );
         assert!(usage[0].user.is_some() && usage[0].command.is_some());
     }
 }

@@ -39,10 +39,16 @@ impl Driver for Nvidia {
                 let opened = Nvml::builder().lib_path(OsStr::new(LIBRARY)).init();
                 // A container can have the device files without the library. That is not an error.
                 match opened {
-                    Err(NvmlError::LibloadingError(_) | NvmlError::DriverNotLoaded | NvmlError::LibraryNotFound) => {
+                    Err(
+                        NvmlError::LibloadingError(_)
+                        | NvmlError::DriverNotLoaded
+                        | NvmlError::LibraryNotFound,
+                    ) => {
                         return Ok(Vec::new());
                     }
-                    opened => self.nvml.insert(opened.map_err(|e| format!("{LIBRARY}: {e}"))?),
+                    opened => self
+                        .nvml
+                        .insert(opened.map_err(|e| format!("{LIBRARY}: {e}"))?),
                 }
             }
         };
@@ -59,26 +65,52 @@ impl Driver for Nvidia {
 fn read_all(library: &Nvml) -> Result<Vec<Gpu>, NvmlError> {
     let count = library.device_count()?.min(GPUS_MAX as u32);
     // A GPU that has fallen off the bus must not hide the others.
-    Ok((0..count).map(|i| library.device_by_index(i).map(|d| read_gpu(&d)).unwrap_or_default()).collect())
+    Ok((0..count)
+        .map(|i| {
+            library
+                .device_by_index(i)
+                .map(|d| read_gpu(&d))
+                .unwrap_or_default()
+        })
+        .collect())
 }
 
 /// Reads one GPU. MIG instances and older models support only some of the queries.
 fn read_gpu(device: &Device<'_>) -> Gpu {
     let memory = device.memory_info().ok();
-    let processes = [device.running_compute_processes(), device.running_graphics_processes()];
+    let processes = [
+        device.running_compute_processes(),
+        device.running_graphics_processes(),
+    ];
     let known = processes.iter().any(Result::is_ok);
     // A process can appear in both the compute and the graphics list.
     let mut seen = HashSet::new();
-    let unique = processes.into_iter().flatten().flatten().filter(|p| seen.insert(p.pid));
-    let unique = unique.take(GPU_PROCESSES_MAX).map(|p| convert_process(&p)).collect();
+    let unique = processes
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter(|p| seen.insert(p.pid));
+    let unique = unique
+        .take(GPU_PROCESSES_MAX)
+        .map(|p| convert_process(&p))
+        .collect();
 
     Gpu {
         model: device.name().ok(),
-        busy: device.utilization_rates().ok().map(|u| (f64::from(u.gpu) / 100.0).min(1.0)),
+        busy: device
+            .utilization_rates()
+            .ok()
+            .map(|u| (f64::from(u.gpu) / 100.0).min(1.0)),
         memory_used: memory.as_ref().map(|m| m.used),
         memory_total: memory.as_ref().map(|m| m.total),
-        celsius: device.temperature(TemperatureSensor::Gpu).ok().map(f64::from),
-        watts: device.power_usage().ok().map(|milliwatts| f64::from(milliwatts) / 1e3),
+        celsius: device
+            .temperature(TemperatureSensor::Gpu)
+            .ok()
+            .map(f64::from),
+        watts: device
+            .power_usage()
+            .ok()
+            .map(|milliwatts| f64::from(milliwatts) / 1e3),
         processes: known.then_some(unique),
     }
 }

@@ -2,7 +2,9 @@
 //! `linux/tcp.h`.
 
 use rustix::io::Errno;
-use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with};
+use rustix::net::{
+    AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with,
+};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::OwnedFd;
 
@@ -62,7 +64,12 @@ impl Dump {
     /// Requests all established connections of an address family.
     pub(super) fn start(family: AddressFamily) -> rustix::io::Result<Dump> {
         let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-        let socket = socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, Some(netlink::SOCK_DIAG))?;
+        let socket = socket_with(
+            AddressFamily::NETLINK,
+            SocketType::DGRAM,
+            flags,
+            Some(netlink::SOCK_DIAG),
+        )?;
 
         let mut request = [0; REQUEST_BYTES];
         request[..4].copy_from_slice(&(REQUEST_BYTES as u32).to_ne_bytes());
@@ -71,32 +78,50 @@ impl Dump {
         request[HEADER_BYTES] = family.as_raw() as u8;
         request[HEADER_BYTES + 1] = IPPROTO_TCP;
         request[HEADER_BYTES + 2] = EXT_TCP_INFO;
-        request[HEADER_BYTES + 4..HEADER_BYTES + 8].copy_from_slice(&TCPF_ESTABLISHED.to_ne_bytes());
+        request[HEADER_BYTES + 4..HEADER_BYTES + 8]
+            .copy_from_slice(&TCPF_ESTABLISHED.to_ne_bytes());
 
         send(&socket, &request, SendFlags::empty())?;
-        Ok(Dump { socket, buffer: vec![0; RECEIVE_BYTES] })
+        Ok(Dump {
+            socket,
+            buffer: vec![0; RECEIVE_BYTES],
+        })
     }
 
     /// Reads one datagram without blocking. Returns `true` at the end of the dump.
-    pub(super) fn read_batch(&mut self, on_connection: impl FnMut(Connection)) -> rustix::io::Result<bool> {
+    pub(super) fn read_batch(
+        &mut self,
+        on_connection: impl FnMut(Connection),
+    ) -> rustix::io::Result<bool> {
         let (length, _) = recv(&self.socket, &mut self.buffer[..], RecvFlags::empty())?;
         parse_messages(&self.buffer[..length], on_connection)
     }
 }
 
 /// Parses the messages in one datagram. Returns `true` at the end of the dump.
-fn parse_messages(mut bytes: &[u8], mut on_connection: impl FnMut(Connection)) -> rustix::io::Result<bool> {
+fn parse_messages(
+    mut bytes: &[u8],
+    mut on_connection: impl FnMut(Connection),
+) -> rustix::io::Result<bool> {
     while let (Some(length), Some(kind)) = (u32_at(bytes, 0), u16_at(bytes, 4)) {
         let length = length as usize;
-        let Some(body) = bytes.get(HEADER_BYTES..length) else { break };
+        let Some(body) = bytes.get(HEADER_BYTES..length) else {
+            break;
+        };
         match kind {
             NLMSG_DONE => return Ok(true),
             NLMSG_ERROR => {
                 // The payload starts with a negated `errno`.
                 let number = u32_at(body, 0).map_or(0, |n| (n as i32).unsigned_abs());
-                return Err(if ERRNOS.contains(&number) { Errno::from_raw_os_error(number as i32) } else { Errno::PROTO });
+                return Err(if ERRNOS.contains(&number) {
+                    Errno::from_raw_os_error(number as i32)
+                } else {
+                    Errno::PROTO
+                });
             }
-            SOCK_DIAG_BY_FAMILY => parse_connection(body).into_iter().for_each(&mut on_connection),
+            SOCK_DIAG_BY_FAMILY => parse_connection(body)
+                .into_iter()
+                .for_each(&mut on_connection),
             _ => {}
         }
         bytes = bytes.get(length.next_multiple_of(4)..).unwrap_or_default();
@@ -123,7 +148,12 @@ fn parse_connection(bytes: &[u8]) -> Option<Connection> {
         let length = usize::from(length);
         let body = rest.get(4..length)?;
         if kind == INET_DIAG_INFO {
-            return Some(Connection { cookie, local, remote, info: parse_tcp_info(body) });
+            return Some(Connection {
+                cookie,
+                local,
+                remote,
+                info: parse_tcp_info(body),
+            });
         }
         rest = rest.get(length.next_multiple_of(4)..)?;
     }
@@ -147,15 +177,21 @@ fn parse_tcp_info(bytes: &[u8]) -> TcpInfo {
 }
 
 fn u16_at(bytes: &[u8], offset: usize) -> Option<u16> {
-    Some(u16::from_ne_bytes(bytes.get(offset..offset + 2)?.try_into().ok()?))
+    Some(u16::from_ne_bytes(
+        bytes.get(offset..offset + 2)?.try_into().ok()?,
+    ))
 }
 
 fn u32_at(bytes: &[u8], offset: usize) -> Option<u32> {
-    Some(u32::from_ne_bytes(bytes.get(offset..offset + 4)?.try_into().ok()?))
+    Some(u32::from_ne_bytes(
+        bytes.get(offset..offset + 4)?.try_into().ok()?,
+    ))
 }
 
 fn u64_at(bytes: &[u8], offset: usize) -> Option<u64> {
-    Some(u64::from_ne_bytes(bytes.get(offset..offset + 8)?.try_into().ok()?))
+    Some(u64::from_ne_bytes(
+        bytes.get(offset..offset + 8)?.try_into().ok()?,
+    ))
 }
 
 #[cfg(test)]
@@ -176,7 +212,10 @@ mod tests {
     // Skipped cases are reported on stderr.
     #[allow(clippy::print_stderr)]
     fn dump_includes_loopback_connection() {
-        for (listen, family) in [("127.0.0.1:0", AddressFamily::INET), ("[::1]:0", AddressFamily::INET6)] {
+        for (listen, family) in [
+            ("127.0.0.1:0", AddressFamily::INET),
+            ("[::1]:0", AddressFamily::INET6),
+        ] {
             let Ok(listener) = TcpListener::bind(listen) else {
                 eprintln!("skipped: cannot bind {listen}");
                 continue;
@@ -186,12 +225,22 @@ mod tests {
                 return;
             };
 
-            let _client = TcpStream::connect(listener.local_addr().expect("an address")).expect("connected");
+            let _client =
+                TcpStream::connect(listener.local_addr().expect("an address")).expect("connected");
             let _server = listener.accept().expect("accepted");
 
             let after = dump_all(family).expect("second dump succeeds");
-            let new: Vec<_> = after.iter().filter(|c| !before.iter().any(|b| b.cookie == c.cookie)).collect();
-            assert!(new.iter().filter(|c| c.remote.is_loopback() && c.local == c.remote).count() >= 2, "{new:?}");
+            let new: Vec<_> = after
+                .iter()
+                .filter(|c| !before.iter().any(|b| b.cookie == c.cookie))
+                .collect();
+            assert!(
+                new.iter()
+                    .filter(|c| c.remote.is_loopback() && c.local == c.remote)
+                    .count()
+                    >= 2,
+                "{new:?}"
+            );
         }
     }
 
@@ -205,9 +254,18 @@ mod tests {
 
     #[test]
     fn error_and_done_messages_are_recognised() {
-        assert_eq!(parse_messages(&message(NLMSG_DONE, &[0; 4]), |_| ()), Ok(true));
-        assert_eq!(parse_messages(&message(NLMSG_ERROR, &(-2_i32).to_ne_bytes()), |_| ()), Err(Errno::NOENT));
-        assert_eq!(parse_messages(&message(SOCK_DIAG_BY_FAMILY, &[]), |_| panic!("too short")), Ok(false));
+        assert_eq!(
+            parse_messages(&message(NLMSG_DONE, &[0; 4]), |_| ()),
+            Ok(true)
+        );
+        assert_eq!(
+            parse_messages(&message(NLMSG_ERROR, &(-2_i32).to_ne_bytes()), |_| ()),
+            Err(Errno::NOENT)
+        );
+        assert_eq!(
+            parse_messages(&message(SOCK_DIAG_BY_FAMILY, &[]), |_| panic!("too short")),
+            Ok(false)
+        );
     }
 
     proptest! {

@@ -7,11 +7,14 @@ mod diag;
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
+use crate::limits::{
+    CONNECTIONS_PER_ROUND, NETWORKS_GATHERED_MAX, NETWORKS_PAUSE_FACTOR, TOP_NETWORKS,
+    TRACKED_CONNECTIONS_MAX,
+};
 use crate::metrics::{metrics, push, push_instance};
-use crate::limits::{CONNECTIONS_PER_ROUND, TRACKED_CONNECTIONS_MAX, NETWORKS_GATHERED_MAX, NETWORKS_PAUSE_FACTOR, TOP_NETWORKS};
 use diag::{Connection, Dump, TcpInfo};
 use peermon_model::Unit::{BytesPerSecond, Count, PerSecond, Ratio, Seconds};
-use peermon_model::{Metric, Instant, Sample};
+use peermon_model::{Instant, Metric, Sample};
 use rustix::io::Errno;
 use rustix::net::AddressFamily;
 use std::collections::HashMap;
@@ -99,8 +102,12 @@ impl NetworkStats {
         self.delivery = self.delivery.max(new.delivery);
 
         if let Some(old) = previous {
-            self.acked = self.acked.saturating_add(new.acked.saturating_sub(old.acked));
-            self.received = self.received.saturating_add(new.received.saturating_sub(old.received));
+            self.acked = self
+                .acked
+                .saturating_add(new.acked.saturating_sub(old.acked));
+            self.received = self
+                .received
+                .saturating_add(new.received.saturating_sub(old.received));
             self.retransmits += u64::from(new.retransmits.wrapping_sub(old.retransmits));
             self.segments += u64::from(new.segments.wrapping_sub(old.segments));
         }
@@ -110,7 +117,11 @@ impl NetworkStats {
         self.connections += other.connections;
         self.rtt_micros += other.rtt_micros;
         self.rtt_count += other.rtt_count;
-        self.rtt_min_micros = self.rtt_min_micros.into_iter().chain(other.rtt_min_micros).min();
+        self.rtt_min_micros = self
+            .rtt_min_micros
+            .into_iter()
+            .chain(other.rtt_min_micros)
+            .min();
         self.delivery = self.delivery.max(other.delivery);
         self.acked = self.acked.saturating_add(other.acked);
         self.received = self.received.saturating_add(other.received);
@@ -122,17 +133,37 @@ impl NetworkStats {
         let to_seconds = |micros: f64| micros / 1e6;
         push_instance(out, CONNECTIONS, name, self.connections);
         if self.rtt_count > 0 {
-            push_instance(out, RTT, name, to_seconds(self.rtt_micros as f64 / self.rtt_count as f64));
+            push_instance(
+                out,
+                RTT,
+                name,
+                to_seconds(self.rtt_micros as f64 / self.rtt_count as f64),
+            );
         }
-        self.rtt_min_micros.into_iter().for_each(|m| push_instance(out, RTT_MIN, name, to_seconds(f64::from(m))));
-        self.delivery.into_iter().for_each(|d| push_instance(out, DELIVERY, name, d));
+        self.rtt_min_micros
+            .into_iter()
+            .for_each(|m| push_instance(out, RTT_MIN, name, to_seconds(f64::from(m))));
+        self.delivery
+            .into_iter()
+            .for_each(|d| push_instance(out, DELIVERY, name, d));
 
-        let Some(seconds) = seconds.filter(|s| *s > 0.0) else { return };
-        for (metric, n) in [(TX_RATE, self.acked), (RX_RATE, self.received), (RETRANSMITS, self.retransmits)] {
+        let Some(seconds) = seconds.filter(|s| *s > 0.0) else {
+            return;
+        };
+        for (metric, n) in [
+            (TX_RATE, self.acked),
+            (RX_RATE, self.received),
+            (RETRANSMITS, self.retransmits),
+        ] {
             push_instance(out, metric, name, n as f64 / seconds);
         }
         if self.segments > 0 {
-            push_instance(out, LOSS, name, (self.retransmits as f64 / self.segments as f64).min(1.0));
+            push_instance(
+                out,
+                LOSS,
+                name,
+                (self.retransmits as f64 / self.segments as f64).min(1.0),
+            );
         }
     }
 }
@@ -165,7 +196,13 @@ struct Networks {
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
     let is_host = setup.root.is_host();
-    Box::new(Networks { is_host, next_scan: None, scan: None, previous: None, samples: Vec::new() })
+    Box::new(Networks {
+        is_host,
+        next_scan: None,
+        scan: None,
+        previous: None,
+        samples: Vec::new(),
+    })
 }
 
 impl Collector for Networks {
@@ -192,7 +229,11 @@ impl Collector for Networks {
                     scan.spent += started.elapsed();
                     self.scan = Some(scan);
                 }
-                Err(e) => result = Err(CollectError::Other(format!("cannot list TCP connections: {e}"))),
+                Err(e) => {
+                    result = Err(CollectError::Other(format!(
+                        "cannot list TCP connections: {e}"
+                    )))
+                }
             }
         }
 
@@ -215,8 +256,18 @@ impl Scan {
     /// Starts a scan, or returns `None` if sock_diag is unavailable.
     fn start(now: Instant) -> Option<Scan> {
         let dump = Dump::start(FAMILIES[0]).ok()?;
-        let snapshot = Snapshot { at: now, complete: true, ..Snapshot::default() };
-        Some(Scan { family: 0, dump, by_network: HashMap::new(), snapshot, spent: Duration::ZERO })
+        let snapshot = Snapshot {
+            at: now,
+            complete: true,
+            ..Snapshot::default()
+        };
+        Some(Scan {
+            family: 0,
+            dump,
+            by_network: HashMap::new(),
+            snapshot,
+            spent: Duration::ZERO,
+        })
     }
 
     /// Processes about [`CONNECTIONS_PER_ROUND`] connections. Returns `true` when the scan is
@@ -246,18 +297,32 @@ impl Scan {
     }
 }
 
-fn add_connection(by_network: &mut HashMap<Network, NetworkStats>, snapshot: &mut Snapshot, previous: Option<&Snapshot>, connection: &Connection) {
+fn add_connection(
+    by_network: &mut HashMap<Network, NetworkStats>,
+    snapshot: &mut Snapshot,
+    previous: Option<&Snapshot>,
+    connection: &Connection,
+) {
     let network = match Network::from_connection(connection) {
         n if by_network.len() < NETWORKS_GATHERED_MAX || by_network.contains_key(&n) => n,
         _ => Network::Other,
     };
 
     let zero = TcpInfo::default();
-    let old = previous.and_then(|f| f.connections.get(&connection.cookie).or_else(|| f.complete.then_some(&zero)));
-    by_network.entry(network).or_default().add(&connection.info, old);
+    let old = previous.and_then(|f| {
+        f.connections
+            .get(&connection.cookie)
+            .or_else(|| f.complete.then_some(&zero))
+    });
+    by_network
+        .entry(network)
+        .or_default()
+        .add(&connection.info, old);
 
     if snapshot.connections.len() < TRACKED_CONNECTIONS_MAX {
-        snapshot.connections.insert(connection.cookie, connection.info);
+        snapshot
+            .connections
+            .insert(connection.cookie, connection.info);
     } else {
         snapshot.complete = false;
     }
@@ -271,7 +336,11 @@ fn to_samples(mut by_network: HashMap<Network, NetworkStats>, seconds: Option<f6
 
     let mut ranked: Vec<_> = by_network.into_iter().collect();
     let weight = |s: &NetworkStats| (s.acked.saturating_add(s.received), s.connections);
-    ranked.sort_by(|(a, x), (b, y)| weight(y).cmp(&weight(x)).then_with(|| a.to_string().cmp(&b.to_string())));
+    ranked.sort_by(|(a, x), (b, y)| {
+        weight(y)
+            .cmp(&weight(x))
+            .then_with(|| a.to_string().cmp(&b.to_string()))
+    });
 
     for (rank, (network, stats)) in ranked.iter().enumerate() {
         if rank < TOP_NETWORKS {
@@ -290,14 +359,44 @@ fn to_samples(mut by_network: HashMap<Network, NetworkStats>, seconds: Option<f6
 mod tests {
     use super::*;
 
-    fn connection(cookie: u64, remote: &str, acked: u64, retransmits: u32, segments: u32) -> Connection {
-        let info = TcpInfo { rtt_micros: 2000, min_rtt_micros: 900, retransmits, segments, acked, received: 10, delivery: Some(7) };
-        Connection { cookie, local: "10.0.0.1".parse().expect("an address"), remote: remote.parse().expect("an address"), info }
+    fn connection(
+        cookie: u64,
+        remote: &str,
+        acked: u64,
+        retransmits: u32,
+        segments: u32,
+    ) -> Connection {
+        let info = TcpInfo {
+            rtt_micros: 2000,
+            min_rtt_micros: 900,
+            retransmits,
+            segments,
+            acked,
+            received: 10,
+            delivery: Some(7),
+        };
+        Connection {
+            cookie,
+            local: "10.0.0.1".parse().expect("an address"),
+            remote: remote.parse().expect("an address"),
+            info,
+        }
     }
 
-    fn aggregate(connections: &[Connection], previous: Option<&Snapshot>) -> (HashMap<Network, NetworkStats>, Snapshot) {
-        let (mut by_network, mut snapshot) = (HashMap::new(), Snapshot { complete: true, ..Snapshot::default() });
-        connections.iter().for_each(|c| add_connection(&mut by_network, &mut snapshot, previous, c));
+    fn aggregate(
+        connections: &[Connection],
+        previous: Option<&Snapshot>,
+    ) -> (HashMap<Network, NetworkStats>, Snapshot) {
+        let (mut by_network, mut snapshot) = (
+            HashMap::new(),
+            Snapshot {
+                complete: true,
+                ..Snapshot::default()
+            },
+        );
+        connections
+            .iter()
+            .for_each(|c| add_connection(&mut by_network, &mut snapshot, previous, c));
         (by_network, snapshot)
     }
 
@@ -314,19 +413,38 @@ mod tests {
             ("::1", "local"),
             ("2001:db8:0:1:2:3:4:5", "2001:db8:0:1::-64"),
         ] {
-            assert_eq!(Network::from_connection(&connection(1, remote, 0, 0, 0)).to_string(), name);
+            assert_eq!(
+                Network::from_connection(&connection(1, remote, 0, 0, 0)).to_string(),
+                name
+            );
         }
     }
 
     #[test]
     fn rates_cover_interval_between_scans() {
-        let (by_network, first) = aggregate(&[connection(1, "10.1.2.3", 1000, 1, 100), connection(2, "127.0.0.1", 5, 0, 5)], None);
+        let (by_network, first) = aggregate(
+            &[
+                connection(1, "10.1.2.3", 1000, 1, 100),
+                connection(2, "127.0.0.1", 5, 0, 5),
+            ],
+            None,
+        );
         let samples = to_samples(by_network, None);
         assert_eq!(value(&samples, "tcp.to.10.1.2.0-24.connections"), Some(1.0));
-        assert_eq!(value(&samples, "tcp.to.10.1.2.0-24.tx.rate"), None, "the first scan has no rates");
+        assert_eq!(
+            value(&samples, "tcp.to.10.1.2.0-24.tx.rate"),
+            None,
+            "the first scan has no rates"
+        );
 
         // Connection 1 continues, 2 has closed, and 3 is new.
-        let (by_network, _) = aggregate(&[connection(1, "10.1.2.3", 5000, 3, 150), connection(3, "10.1.2.9", 1000, 0, 50)], Some(&first));
+        let (by_network, _) = aggregate(
+            &[
+                connection(1, "10.1.2.3", 5000, 3, 150),
+                connection(3, "10.1.2.9", 1000, 0, 50),
+            ],
+            Some(&first),
+        );
         let samples = to_samples(by_network, Some(10.0));
         for (name, expected) in [
             ("tcp.networks", Some(1.0)),
@@ -346,12 +464,28 @@ mod tests {
 
     #[test]
     fn excess_networks_are_aggregated() {
-        let connections: Vec<_> =
-            (0..5000_u32).map(|i| connection(u64::from(i), &format!("10.{}.{}.1", 1 + i / 250, i % 250), 1, 0, 1)).collect();
+        let connections: Vec<_> = (0..5000_u32)
+            .map(|i| {
+                connection(
+                    u64::from(i),
+                    &format!("10.{}.{}.1", 1 + i / 250, i % 250),
+                    1,
+                    0,
+                    1,
+                )
+            })
+            .collect();
         let (by_network, snapshot) = aggregate(&connections, None);
         assert!(by_network.len() <= NETWORKS_GATHERED_MAX + 1 && snapshot.complete);
         let samples = to_samples(by_network, None);
-        let counts: Vec<f64> = samples.iter().filter(|s| std::ptr::eq(s.metric, CONNECTIONS)).map(|s| s.value).collect();
-        assert_eq!((counts.len(), counts.iter().sum::<f64>()), (TOP_NETWORKS + 1, 5000.0));
+        let counts: Vec<f64> = samples
+            .iter()
+            .filter(|s| std::ptr::eq(s.metric, CONNECTIONS))
+            .map(|s| s.value)
+            .collect();
+        assert_eq!(
+            (counts.len(), counts.iter().sum::<f64>()),
+            (TOP_NETWORKS + 1, 5000.0)
+        );
     }
 }

@@ -8,17 +8,18 @@ mod rank;
 
 use super::{Collector, ProcessPrivacy, Round, Setup};
 use crate::CollectError;
-use crate::metrics::{metrics, push, push_opt};
 use crate::file::PolledFile;
 use crate::limits::{
-    KERNEL_THREADS_SKIPPED, PROCESS_ENTRIES_PER_ROUND, PROCESSES_HOT, PROCESSES_INTERVAL, PROCESSES_MAX, PROCESSES_PER_ROUND,
+    KERNEL_THREADS_SKIPPED, PROCESS_ENTRIES_PER_ROUND, PROCESSES_HOT, PROCESSES_INTERVAL,
+    PROCESSES_MAX, PROCESSES_PER_ROUND,
 };
+use crate::metrics::{metrics, push, push_opt};
 use crate::root::Root;
 use crate::text::split_fields;
 use crate::user_names::UserNames;
-use procfs::{ProcessSample, ProcReader};
 use peermon_model::Unit::{Count, Seconds};
-use peermon_model::{Metric, Instant, Sample, Samples, Usage};
+use peermon_model::{Instant, Metric, Sample, Samples, Usage};
+use procfs::{ProcReader, ProcessSample};
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -86,12 +87,24 @@ impl Collector for Processes {
         let result = self.sample_batch(&mut proc, now);
         self.proc = Some(proc);
 
-        if self.ranked_at.is_none_or(|at| now.since(at) >= PROCESSES_INTERVAL) {
+        if self
+            .ranked_at
+            .is_none_or(|at| now.since(at) >= PROCESSES_INTERVAL)
+        {
             self.ranked_at = Some(now);
             self.users.refresh(now);
             self.hot = rank::busiest(&self.tracked, PROCESSES_HOT);
-            let clock = rank::Clock { now, uptime: self.uptime(), ticks_per_second: self.root.ticks_per_second() };
-            self.usage = Some(Arc::new(rank::usage(&self.tracked, &mut self.users, self.privacy, clock)));
+            let clock = rank::Clock {
+                now,
+                uptime: self.uptime(),
+                ticks_per_second: self.root.ticks_per_second(),
+            };
+            self.usage = Some(Arc::new(rank::usage(
+                &self.tracked,
+                &mut self.users,
+                self.privacy,
+                clock,
+            )));
         }
 
         push(out, TRACKED, self.tracked.len() as u64);
@@ -109,7 +122,8 @@ impl Processes {
     /// collector to report.
     fn uptime(&mut self) -> Option<f64> {
         let text = self.uptime_file.read().ok()?;
-        text.parse_f64(split_fields(text.bytes).next(), "uptime").ok()
+        text.parse_f64(split_fields(text.bytes).next(), "uptime")
+            .ok()
     }
 
     /// Samples the busiest processes and advances the scan. Continues past per-process errors and
@@ -134,7 +148,9 @@ impl Processes {
             let skip = match self.tracked.get_mut(&pid) {
                 Some(process) => {
                     process.cycle = self.cycle;
-                    process.sampled_at == now || process.sample.kernel && !self.cycle.is_multiple_of(KERNEL_THREADS_SKIPPED)
+                    process.sampled_at == now
+                        || process.sample.kernel
+                            && !self.cycle.is_multiple_of(KERNEL_THREADS_SKIPPED)
                 }
                 None => self.tracked.len() >= PROCESSES_MAX,
             };
@@ -149,13 +165,19 @@ impl Processes {
 
     /// Removes the processes that the finished scan did not find, and starts the next scan.
     fn end_cycle(&mut self, now: Instant) {
-        self.tracked.retain(|_, process| process.cycle == self.cycle);
+        self.tracked
+            .retain(|_, process| process.cycle == self.cycle);
         self.cycle = self.cycle.wrapping_add(1);
         self.cycle_seconds = self.cycle_started.map(|at| now.since(at).as_secs_f64());
         self.cycle_started = Some(now);
     }
 
-    fn sample_process(&mut self, proc: &mut ProcReader, pid: u32, now: Instant) -> Result<(), CollectError> {
+    fn sample_process(
+        &mut self,
+        proc: &mut ProcReader,
+        pid: u32,
+        now: Instant,
+    ) -> Result<(), CollectError> {
         let previous = self.tracked.get(&pid).map(|process| &process.sample);
         let Some(new) = proc.sample(pid, previous)? else {
             self.tracked.remove(&pid);
@@ -163,11 +185,26 @@ impl Processes {
         };
 
         let cycle = self.cycle;
-        match self.tracked.get_mut(&pid).filter(|process| process.sample.start == new.start) {
+        match self
+            .tracked
+            .get_mut(&pid)
+            .filter(|process| process.sample.start == new.start)
+        {
             Some(process) => process.update(new, now, proc.command(), self.root.ticks_per_second()),
             None => {
                 let command = proc.command().into();
-                self.tracked.insert(pid, TrackedProcess { sample: new, sampled_at: now, command, cpu: None, read: None, written: None, cycle });
+                self.tracked.insert(
+                    pid,
+                    TrackedProcess {
+                        sample: new,
+                        sampled_at: now,
+                        command,
+                        cpu: None,
+                        read: None,
+                        written: None,
+                        cycle,
+                    },
+                );
             }
         }
         Ok(())

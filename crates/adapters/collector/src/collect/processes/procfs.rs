@@ -83,7 +83,8 @@ impl ProcReader {
     pub(super) fn open(root: &Root) -> Result<Self, CollectError> {
         let path = root.path("proc");
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let dir = rustix::fs::open(&path, flags, Mode::empty()).map_err(|e| CollectError::read(&path, e.into()))?;
+        let dir = rustix::fs::open(&path, flags, Mode::empty())
+            .map_err(|e| CollectError::read(&path, e.into()))?;
         Ok(ProcReader {
             dir,
             path,
@@ -105,7 +106,8 @@ impl ProcReader {
             loop {
                 match raw.next() {
                     Some(Ok(entry)) => {
-                        let pid = parse_u64(entry.file_name().to_bytes()).and_then(|n| u32::try_from(n).ok());
+                        let pid = parse_u64(entry.file_name().to_bytes())
+                            .and_then(|n| u32::try_from(n).ok());
                         self.entries.push_back(pid);
                     }
                     Some(Err(e)) => return Err(CollectError::read(&self.path, e.into())),
@@ -121,16 +123,31 @@ impl ProcReader {
             Some(entry) => Ok(Some(entry)),
             None => {
                 let start = rustix::fs::SeekFrom::Start(0);
-                rustix::fs::seek(&self.dir, start).map_err(|e| CollectError::read(&self.path, e.into()))?;
+                rustix::fs::seek(&self.dir, start)
+                    .map_err(|e| CollectError::read(&self.path, e.into()))?;
                 Ok(None)
             }
         }
     }
 
     /// Samples a process and updates [`Self::command`]. Returns `None` if the process has exited.
-    pub(super) fn sample(&mut self, pid: u32, previous: Option<&ProcessSample>) -> Result<Option<ProcessSample>, CollectError> {
-        let Some(length) = self.read(pid, "/stat")?.filter(|l| *l > 0) else { return Ok(None) };
-        let Stat { start, kernel, ticks, memory, state, parent, threads } = self.parse_stat(length)?;
+    pub(super) fn sample(
+        &mut self,
+        pid: u32,
+        previous: Option<&ProcessSample>,
+    ) -> Result<Option<ProcessSample>, CollectError> {
+        let Some(length) = self.read(pid, "/stat")?.filter(|l| *l > 0) else {
+            return Ok(None);
+        };
+        let Stat {
+            start,
+            kernel,
+            ticks,
+            memory,
+            state,
+            parent,
+            threads,
+        } = self.parse_stat(length)?;
 
         let previous = previous.filter(|f| f.start == start);
         let uid = match previous {
@@ -143,12 +160,26 @@ impl ProcReader {
         };
 
         let io_denied = previous.is_some_and(|f| f.io_denied);
-        let mut sample = ProcessSample { start, uid, ticks, memory, io: None, state, parent, threads, kernel, io_denied };
+        let mut sample = ProcessSample {
+            start,
+            uid,
+            ticks,
+            memory,
+            io: None,
+            state,
+            parent,
+            threads,
+            kernel,
+            io_denied,
+        };
         if !kernel && !sample.io_denied {
             match self.read(pid, "/io") {
                 Ok(Some(length)) => {
                     let path = self.path.join(&self.name);
-                    sample.io = Some(parse_io(&Text { file: &path, bytes: &self.bytes[..length] })?);
+                    sample.io = Some(parse_io(&Text {
+                        file: &path,
+                        bytes: &self.bytes[..length],
+                    })?);
                 }
                 Ok(None) | Err(_) => sample.io_denied = true,
             }
@@ -164,23 +195,43 @@ impl ProcReader {
     /// Parses the `stat` file in `self.bytes` and stores the command name in `self.command`.
     fn parse_stat(&mut self, length: usize) -> Result<Stat, CollectError> {
         let path = self.path.join(&self.name);
-        let text = Text { file: &path, bytes: &self.bytes[..length] };
+        let text = Text {
+            file: &path,
+            bytes: &self.bytes[..length],
+        };
         let line = text.bytes;
 
         // The command name is in parentheses and can itself contain parentheses.
         let open = line.iter().position(|b| *b == b'(');
         let close = line.iter().rposition(|b| *b == b')');
         let Some((open, close)) = open.zip(close).filter(|(o, c)| o < c) else {
-            return Err(text.parse_error(Some(line), "the line", "a PID and a command name in parentheses"));
+            return Err(text.parse_error(
+                Some(line),
+                "the line",
+                "a PID and a command name in parentheses",
+            ));
         };
         self.command.clear();
-        self.command.extend(String::from_utf8_lossy(&line[open + 1..close]).chars().filter(|c| !c.is_control()));
+        self.command.extend(
+            String::from_utf8_lossy(&line[open + 1..close])
+                .chars()
+                .filter(|c| !c.is_control()),
+        );
 
         let fields = split_fields(&line[close + 1..]);
-        let number = |index: usize| text.parse_u64(fields.clone().nth(index), format_args!("field {}", index + 3));
+        let number = |index: usize| {
+            text.parse_u64(
+                fields.clone().nth(index),
+                format_args!("field {}", index + 3),
+            )
+        };
         let number_u32 = |index: usize| Ok(number(index)?.try_into().unwrap_or(u32::MAX));
         Ok(Stat {
-            state: fields.clone().nth(STATE).and_then(|w| w.first().copied()).unwrap_or(b'?'),
+            state: fields
+                .clone()
+                .nth(STATE)
+                .and_then(|w| w.first().copied())
+                .unwrap_or(b'?'),
             parent: number_u32(PARENT)?,
             threads: number_u32(THREADS)?,
             start: number(START)?,
@@ -198,7 +249,9 @@ impl ProcReader {
         write!(self.name, "{pid}{file}").ok();
         match read(self.dir.as_fd(), &self.name, &mut self.bytes) {
             Ok(length) => Ok(Some(length)),
-            Err(Errno::NOENT | Errno::SRCH | Errno::NOTDIR | Errno::ACCESS | Errno::PERM) => Ok(None),
+            Err(Errno::NOENT | Errno::SRCH | Errno::NOTDIR | Errno::ACCESS | Errno::PERM) => {
+                Ok(None)
+            }
             Err(e) => Err(CollectError::read(&self.path.join(&self.name), e.into())),
         }
     }
@@ -212,7 +265,10 @@ fn read(dir: impl AsFd, name: impl AsRef<Path>, bytes: &mut [u8]) -> rustix::io:
 
 /// Parses `/proc/PID/io`. The counters are zero on kernels without I/O accounting.
 fn parse_io(text: &Text<'_>) -> Result<Io, CollectError> {
-    let mut io = Io { read: 0, written: 0 };
+    let mut io = Io {
+        read: 0,
+        written: 0,
+    };
     for line in text.lines() {
         let mut fields = split_fields(line);
         match fields.next() {

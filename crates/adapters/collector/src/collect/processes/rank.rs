@@ -20,16 +20,35 @@ pub(super) struct Clock {
 
 /// Returns the PIDs of up to `limit` top CPU consumers, including kernel threads.
 pub(super) fn busiest(tracked: &HashMap<u32, TrackedProcess>, limit: usize) -> Vec<u32> {
-    let mut busy: Vec<_> = tracked.iter().filter(|(_, process)| process.cpu.is_some_and(|c| c > 0.0)).collect();
+    let mut busy: Vec<_> = tracked
+        .iter()
+        .filter(|(_, process)| process.cpu.is_some_and(|c| c > 0.0))
+        .collect();
     keep_highest(&mut busy, limit, |(_, process)| process.cpu.unwrap_or(0.0));
     busy.into_iter().map(|(pid, _)| *pid).collect()
 }
 
 /// Returns the top processes and users by CPU, memory or disk I/O, sorted by CPU usage.
-pub(super) fn usage(tracked: &HashMap<u32, TrackedProcess>, users: &mut UserNames, privacy: ProcessPrivacy, clock: Clock) -> Usage {
+pub(super) fn usage(
+    tracked: &HashMap<u32, TrackedProcess>,
+    users: &mut UserNames,
+    privacy: ProcessPrivacy,
+    clock: Clock,
+) -> Usage {
     let with_names = privacy == ProcessPrivacy::Names;
-    let amounts = |process: &TrackedProcess| [process.cpu.unwrap_or(0.0), process.sample.memory as f64, process.read.unwrap_or(0.0) + process.written.unwrap_or(0.0)];
-    let pids = top_by_any_resource(tracked.iter().map(|(pid, process)| (*pid, amounts(process))).collect());
+    let amounts = |process: &TrackedProcess| {
+        [
+            process.cpu.unwrap_or(0.0),
+            process.sample.memory as f64,
+            process.read.unwrap_or(0.0) + process.written.unwrap_or(0.0),
+        ]
+    };
+    let pids = top_by_any_resource(
+        tracked
+            .iter()
+            .map(|(pid, process)| (*pid, amounts(process)))
+            .collect(),
+    );
 
     let describe = |pid: u32| {
         let process = tracked.get(&pid)?;
@@ -45,20 +64,45 @@ pub(super) fn usage(tracked: &HashMap<u32, TrackedProcess>, users: &mut UserName
             state: process.sample.state.into(),
             parent: process.sample.parent,
             threads: process.sample.threads,
-            running: clock.uptime.and_then(|up| Duration::try_from_secs_f64(up - process.sample.start as f64 / clock.ticks_per_second).ok()),
+            running: clock.uptime.and_then(|up| {
+                Duration::try_from_secs_f64(
+                    up - process.sample.start as f64 / clock.ticks_per_second,
+                )
+                .ok()
+            }),
         })
     };
 
     let mut processes: Vec<ProcessUsage> = pids.into_iter().filter_map(describe).collect();
-    processes.sort_by(|a, b| b.cpu.unwrap_or(0.0).total_cmp(&a.cpu.unwrap_or(0.0)).then(b.memory.cmp(&a.memory)));
-    let users = if with_names { by_user(tracked, users) } else { Vec::new() };
-    Usage { processes, users, tracked: tracked.len().try_into().unwrap_or(u32::MAX) }
+    processes.sort_by(|a, b| {
+        b.cpu
+            .unwrap_or(0.0)
+            .total_cmp(&a.cpu.unwrap_or(0.0))
+            .then(b.memory.cmp(&a.memory))
+    });
+    let users = if with_names {
+        by_user(tracked, users)
+    } else {
+        Vec::new()
+    };
+    Usage {
+        processes,
+        users,
+        tracked: tracked.len().try_into().unwrap_or(u32::MAX),
+    }
 }
 
 fn by_user(tracked: &HashMap<u32, TrackedProcess>, names: &mut UserNames) -> Vec<UserUsage> {
     let mut sums: HashMap<u32, UserUsage> = HashMap::new();
     for process in tracked.values() {
-        let new = || UserUsage { user: names.name(process.sample.uid), processes: 0, cpu: 0.0, memory: 0, read: 0.0, written: 0.0 };
+        let new = || UserUsage {
+            user: names.name(process.sample.uid),
+            processes: 0,
+            cpu: 0.0,
+            memory: 0,
+            read: 0.0,
+            written: 0.0,
+        };
         let sum = sums.entry(process.sample.uid).or_insert_with(new);
         sum.processes += 1;
         sum.cpu += process.cpu.unwrap_or(0.0);
@@ -69,8 +113,16 @@ fn by_user(tracked: &HashMap<u32, TrackedProcess>, names: &mut UserNames) -> Vec
 
     let amounts = |u: &UserUsage| [u.cpu, u.memory as f64, u.read + u.written];
     let uids = top_by_any_resource(sums.iter().map(|(uid, u)| (*uid, amounts(u))).collect());
-    let mut users: Vec<UserUsage> = uids.into_iter().filter_map(|uid| sums.remove(&uid)).collect();
-    users.sort_by(|a, b| b.cpu.total_cmp(&a.cpu).then(b.memory.cmp(&a.memory)).then(a.user.cmp(&b.user)));
+    let mut users: Vec<UserUsage> = uids
+        .into_iter()
+        .filter_map(|uid| sums.remove(&uid))
+        .collect();
+    users.sort_by(|a, b| {
+        b.cpu
+            .total_cmp(&a.cpu)
+            .then(b.memory.cmp(&a.memory))
+            .then(a.user.cmp(&b.user))
+    });
     users
 }
 
@@ -78,7 +130,11 @@ fn by_user(tracked: &HashMap<u32, TrackedProcess>, names: &mut UserNames) -> Vec
 fn top_by_any_resource(mut items: Vec<(u32, [f64; 3])>) -> BTreeSet<u32> {
     let mut selected = BTreeSet::new();
     for i in 0..3 {
-        let mut candidates: Vec<_> = items.iter_mut().filter(|(_, a)| a[i] > 0.0).map(|e| &*e).collect();
+        let mut candidates: Vec<_> = items
+            .iter_mut()
+            .filter(|(_, a)| a[i] > 0.0)
+            .map(|e| &*e)
+            .collect();
         keep_highest(&mut candidates, TOP_PROCESSES, |(_, a)| a[i]);
         selected.extend(candidates.iter().map(|(id, _)| *id));
     }

@@ -10,13 +10,22 @@ impl TestCluster {
 
     fn claim(&mut self, claimant: usize, target: usize, seconds: u64) -> Result<u16, ClaimError> {
         let (now, id) = (self.now, self.id(target));
-        let resources = Resources { cpus: 1.3, mem: 3e9, gpus: 1.0 };
-        self.engine_mut(claimant).claim(now, &[id], &resources, Duration::from_secs(seconds)).map(|n| n[0])
+        let resources = Resources {
+            cpus: 1.3,
+            mem: 3e9,
+            gpus: 1.0,
+        };
+        self.engine_mut(claimant)
+            .claim(now, &[id], &resources, Duration::from_secs(seconds))
+            .map(|n| n[0])
     }
 
     /// Returns the claims in each running node's snapshot.
     fn visible_claims(&self) -> impl Iterator<Item = Vec<ClaimEntry>> + '_ {
-        self.engines.iter().flatten().map(|e| e.snapshot(self.now).claims)
+        self.engines
+            .iter()
+            .flatten()
+            .map(|e| e.snapshot(self.now).claims)
     }
 
     fn all_see(&self, n: usize) -> bool {
@@ -33,95 +42,215 @@ fn claim_propagates_renews_cancels_and_expires() {
     let (claimant, node) = (Some(cluster.id(2)), cluster.id(5));
     for claims in cluster.visible_claims() {
         let claim = &claims[0];
-        assert_eq!((claim.by, claim.node, claim.number, claim.ttl), (claimant, node, number, secs(3)));
+        assert_eq!(
+            (claim.by, claim.node, claim.number, claim.ttl),
+            (claimant, node, number, secs(3))
+        );
         // CPUs are rounded up to eighths and memory to MiB.
-        assert_eq!(claim.resources, Resources { cpus: 1.375, mem: 2862.0 * MIB, gpus: 1.0 });
+        assert_eq!(
+            claim.resources,
+            Resources {
+                cpus: 1.375,
+                mem: 2862.0 * MIB,
+                gpus: 1.0
+            }
+        );
         assert!(claim.age < Duration::from_millis(150));
     }
 
     // Two renewals within one tick must still be ordered.
     let now = cluster.now;
-    let reduced = Resources { cpus: 1.0, ..Resources::default() };
-    cluster.engine_mut(2).renew_claim(now, number, Some(&reduced), secs(5)).expect("renewed");
-    cluster.engine_mut(2).renew_claim(now, number, None, secs(4)).expect("renewed");
-    cluster.run_until(secs(1), "renewed everywhere", |state| state.visible_claims().all(|c| c[0].resources == reduced && c[0].ttl == secs(4)));
+    let reduced = Resources {
+        cpus: 1.0,
+        ..Resources::default()
+    };
+    cluster
+        .engine_mut(2)
+        .renew_claim(now, number, Some(&reduced), secs(5))
+        .expect("renewed");
+    cluster
+        .engine_mut(2)
+        .renew_claim(now, number, None, secs(4))
+        .expect("renewed");
+    cluster.run_until(secs(1), "renewed everywhere", |state| {
+        state
+            .visible_claims()
+            .all(|c| c[0].resources == reduced && c[0].ttl == secs(4))
+    });
 
     let now = cluster.now;
-    assert_eq!(cluster.engine_mut(3).cancel_claim(now, number), Err(ClaimError::NoSuchClaim), "claim belongs to another node");
-    cluster.engine_mut(2).cancel_claim(now, number).expect("cancelled");
+    assert_eq!(
+        cluster.engine_mut(3).cancel_claim(now, number),
+        Err(ClaimError::NoSuchClaim),
+        "claim belongs to another node"
+    );
+    cluster
+        .engine_mut(2)
+        .cancel_claim(now, number)
+        .expect("cancelled");
     cluster.run_until(secs(1), "cancelled everywhere", |state| state.all_see(0));
-    assert_eq!(cluster.engine_mut(2).cancel_claim(now, number), Err(ClaimError::NoSuchClaim));
-    assert_eq!(cluster.engine_mut(2).renew_claim(now, number, None, secs(4)), Err(ClaimError::NoSuchClaim));
+    assert_eq!(
+        cluster.engine_mut(2).cancel_claim(now, number),
+        Err(ClaimError::NoSuchClaim)
+    );
+    assert_eq!(
+        cluster
+            .engine_mut(2)
+            .renew_claim(now, number, None, secs(4)),
+        Err(ClaimError::NoSuchClaim)
+    );
 
     // The tombstone lasts until the claim would have expired.
-    assert!(cluster.engines.iter().flatten().all(|e| e.claims.table.len() == 1));
-    cluster.run_until(secs(6), "tombstone expires", |state| state.engines.iter().flatten().all(|e| e.claims.table.is_empty()));
+    assert!(
+        cluster
+            .engines
+            .iter()
+            .flatten()
+            .all(|e| e.claims.table.len() == 1)
+    );
+    cluster.run_until(secs(6), "tombstone expires", |state| {
+        state
+            .engines
+            .iter()
+            .flatten()
+            .all(|e| e.claims.table.is_empty())
+    });
 
     // A claim that is not cancelled expires after its TTL.
     cluster.claim(2, 5, 2).expect("claim succeeds");
     cluster.run_until(secs(1), "seen everywhere", |state| state.all_see(1));
     let elapsed = cluster.run_until(secs(3), "claim expires", |state| state.all_see(0));
-    assert!(elapsed > Duration::from_millis(1_800) && elapsed < Duration::from_millis(2_050), "{elapsed:?}");
+    assert!(
+        elapsed > Duration::from_millis(1_800) && elapsed < Duration::from_millis(2_050),
+        "{elapsed:?}"
+    );
 }
 
 #[test]
 fn replace_reuses_matching_claims_and_cancels_the_rest() {
     let mut cluster = TestCluster::new(&["default"; 8]);
     let (now, ids) = (cluster.now, [3, 4, 5, 6].map(|i| cluster.id(i)));
-    let (small, large) = (Resources { cpus: 1.0, ..Resources::default() }, Resources { cpus: 2.0, ..Resources::default() });
-    let bid = cluster.engine_mut(2).claim(now, &ids[..3], &small, Duration::from_millis(500)).expect("claim succeeds");
-    cluster.run_until(secs(1), "initial claims propagate", |state| state.all_see(3));
+    let (small, large) = (
+        Resources {
+            cpus: 1.0,
+            ..Resources::default()
+        },
+        Resources {
+            cpus: 2.0,
+            ..Resources::default()
+        },
+    );
+    let bid = cluster
+        .engine_mut(2)
+        .claim(now, &ids[..3], &small, Duration::from_millis(500))
+        .expect("claim succeeds");
+    cluster.run_until(secs(1), "initial claims propagate", |state| {
+        state.all_see(3)
+    });
 
     let now = cluster.now;
-    let replaced = cluster.engine_mut(2).replace_claims(now, &bid, &[ids[3], ids[1]], &large, secs(60)).expect("replacement succeeds");
-    assert_eq!(replaced[1], bid[1], "claim on the same node keeps its number");
+    let replaced = cluster
+        .engine_mut(2)
+        .replace_claims(now, &bid, &[ids[3], ids[1]], &large, secs(60))
+        .expect("replacement succeeds");
+    assert_eq!(
+        replaced[1], bid[1],
+        "claim on the same node keeps its number"
+    );
     assert!(!bid.contains(&replaced[0]));
     cluster.run_until(secs(1), "replacements propagate", |state| state.all_see(2));
     for claims in cluster.visible_claims() {
-        let found = |number: u16| claims.iter().find(|c| c.number == number).map(|c| (c.node, c.resources, c.ttl));
+        let found = |number: u16| {
+            claims
+                .iter()
+                .find(|c| c.number == number)
+                .map(|c| (c.node, c.resources, c.ttl))
+        };
         assert_eq!(found(replaced[0]), Some((ids[3], large, secs(60))));
         assert_eq!(found(replaced[1]), Some((ids[1], large, secs(60))));
     }
 
     // A failed replacement has no effect, and claims that have already ended are ignored.
     let now = cluster.now;
-    assert_eq!(cluster.engine_mut(2).replace_claims(now, &replaced, &[NodeId([7; 32])], &small, secs(9)), Err(ClaimError::NoSuchNode));
+    assert_eq!(
+        cluster
+            .engine_mut(2)
+            .replace_claims(now, &replaced, &[NodeId([7; 32])], &small, secs(9)),
+        Err(ClaimError::NoSuchNode)
+    );
     assert!(cluster.all_see(2));
-    cluster.engine_mut(2).replace_claims(now, &[bid[0], bid[2]], &[ids[0]], &small, secs(9)).expect("replacement succeeds");
+    cluster
+        .engine_mut(2)
+        .replace_claims(now, &[bid[0], bid[2]], &[ids[0]], &small, secs(9))
+        .expect("replacement succeeds");
     cluster.run_until(secs(1), "third claim propagates", |state| state.all_see(3));
 }
 
 #[test]
 fn claim_is_sent_about_once_per_link() {
     let mut cluster = TestCluster::new(&["default"; 12]);
-    let sent = |state: &TestCluster| state.engines.iter().flatten().map(|e| e.counters().claims_sent).sum::<u64>();
+    let sent = |state: &TestCluster| {
+        state
+            .engines
+            .iter()
+            .flatten()
+            .map(|e| e.counters().claims_sent)
+            .sum::<u64>()
+    };
     let before = sent(&cluster);
     cluster.claim(0, 1, 60).expect("claim succeeds");
     cluster.run(secs(3));
     assert!(cluster.all_see(1));
 
-    let links: usize = cluster.engines.iter().flatten().map(Engine::links_open).sum::<usize>() / 2;
+    let links: usize = cluster
+        .engines
+        .iter()
+        .flatten()
+        .map(Engine::links_open)
+        .sum::<usize>()
+        / 2;
     let transmissions = sent(&cluster) - before;
     // Both ends of a link occasionally send at the same time.
-    assert!(transmissions >= 11 && transmissions as usize <= links * 3 / 2, "sent {transmissions} times over {links} links");
+    assert!(
+        transmissions >= 11 && transmissions as usize <= links * 3 / 2,
+        "sent {transmissions} times over {links} links"
+    );
 }
 
 #[test]
 fn claims_survive_loss_and_reach_new_members() {
     let mut cluster = TestCluster::new(&["default"; 6]);
     cluster.loss_ratio = 0.2;
-    let numbers: Vec<u16> = (0..20).map(|i| cluster.claim(i % 6, (i + 1) % 6, 60).expect("claim succeeds")).collect();
+    let numbers: Vec<u16> = (0..20)
+        .map(|i| {
+            cluster
+                .claim(i % 6, (i + 1) % 6, 60)
+                .expect("claim succeeds")
+        })
+        .collect();
     cluster.run_until(secs(3), "seen everywhere", |state| state.all_see(20));
 
     let now = cluster.now;
-    cluster.engine_mut(1).cancel_claim(now, numbers[1]).expect("cancelled");
+    cluster
+        .engine_mut(1)
+        .cancel_claim(now, numbers[1])
+        .expect("cancelled");
     cluster.run_until(secs(3), "cancelled everywhere", |state| state.all_see(19));
 
     let newcomer = engine(cluster.now, 6, "default", vec![address(0)]);
     cluster.engines.push(Some(newcomer));
-    cluster.run_until(secs(10), "the newcomer sees them", |state| state.all_see(19));
-    let has_tombstone = |state: &TestCluster| state.engines[6].as_ref().is_some_and(|e| e.claims.table.len() == 20);
-    assert!(has_tombstone(&cluster), "new member should receive the tombstone");
+    cluster.run_until(secs(10), "the newcomer sees them", |state| {
+        state.all_see(19)
+    });
+    let has_tombstone = |state: &TestCluster| {
+        state.engines[6]
+            .as_ref()
+            .is_some_and(|e| e.claims.table.len() == 20)
+    };
+    assert!(
+        has_tombstone(&cluster),
+        "new member should receive the tombstone"
+    );
 }
 
 #[test]
@@ -135,56 +264,129 @@ fn claims_end_with_claimant_or_target_session() {
     cluster.engines[4] = None;
     let (crashed, down) = (cluster.id(4), peermon_model::MemberState::Down);
     cluster.run_until(secs(5), "down", |state| {
-        state.engines.iter().flatten().all(|e| e.snapshot(state.now).node(&crashed).is_some_and(|n| n.state == down))
+        state.engines.iter().flatten().all(|e| {
+            e.snapshot(state.now)
+                .node(&crashed)
+                .is_some_and(|n| n.state == down)
+        })
     });
-    assert!(cluster.visible_claims().all(|c| c.len() == 2 && c.iter().all(|c| c.by != Some(crashed))));
+    assert!(
+        cluster
+            .visible_claims()
+            .all(|c| c.len() == 2 && c.iter().all(|c| c.by != Some(crashed)))
+    );
 
     // A claimant leaves.
     let now = cluster.now;
     cluster.engine_mut(5).leave(now);
-    cluster.run_until(secs(2), "gone", |state| state.engines[..4].iter().flatten().all(|e| e.snapshot(state.now).claims.len() == 1));
+    cluster.run_until(secs(2), "gone", |state| {
+        state.engines[..4]
+            .iter()
+            .flatten()
+            .all(|e| e.snapshot(state.now).claims.len() == 1)
+    });
 
     // A target restarts.
     let restarted = engine(cluster.now, 4, "default", vec![address(0)]);
     cluster.engines[4] = Some(restarted);
-    cluster.run_until(secs(10), "forgotten", |state| state.engines[..4].iter().flatten().all(|e| e.snapshot(state.now).claims.is_empty()));
+    cluster.run_until(secs(10), "forgotten", |state| {
+        state.engines[..4]
+            .iter()
+            .flatten()
+            .all(|e| e.snapshot(state.now).claims.is_empty())
+    });
 }
 
 #[test]
 fn local_claims_are_limited() {
     let mut cluster = TestCluster::new(&["default"; 2]);
     let (now, id) = (cluster.now, cluster.id(1));
-    let one_cpu = Resources { cpus: 1.0, ..Resources::default() };
+    let one_cpu = Resources {
+        cpus: 1.0,
+        ..Resources::default()
+    };
     let unknown = NodeId([3; 32]);
-    assert_eq!(cluster.engine_mut(0).claim(now, &[id, unknown], &one_cpu, secs(60)), Err(ClaimError::NoSuchNode));
-    assert_eq!(cluster.engine_mut(0).snapshot(now).claims.len(), 0, "failed request must make no claim");
+    assert_eq!(
+        cluster
+            .engine_mut(0)
+            .claim(now, &[id, unknown], &one_cpu, secs(60)),
+        Err(ClaimError::NoSuchNode)
+    );
+    assert_eq!(
+        cluster.engine_mut(0).snapshot(now).claims.len(),
+        0,
+        "failed request must make no claim"
+    );
 
     let burst = c::CLAIM_BURST as usize;
-    let numbers = cluster.engine_mut(0).claim(now, &vec![id; burst], &one_cpu, secs(600)).expect("claim succeeds");
-    assert_eq!(cluster.engine_mut(0).claim(now, &[id], &one_cpu, secs(600)), Err(ClaimError::RateLimited));
+    let numbers = cluster
+        .engine_mut(0)
+        .claim(now, &vec![id; burst], &one_cpu, secs(600))
+        .expect("claim succeeds");
+    assert_eq!(
+        cluster.engine_mut(0).claim(now, &[id], &one_cpu, secs(600)),
+        Err(ClaimError::RateLimited)
+    );
 
     // Cancellation bypasses the rate limit.
-    cluster.engine_mut(0).cancel_claim(now, numbers[0]).expect("cancellation succeeds");
+    cluster
+        .engine_mut(0)
+        .cancel_claim(now, numbers[0])
+        .expect("cancellation succeeds");
     cluster.run(secs(16));
     assert!(cluster.all_see(burst - 1));
 
     let now = cluster.now;
-    cluster.engine_mut(0).claim(now, &vec![id; burst - 1], &one_cpu, secs(600)).expect("claim succeeds");
+    cluster
+        .engine_mut(0)
+        .claim(now, &vec![id; burst - 1], &one_cpu, secs(600))
+        .expect("claim succeeds");
     cluster.run(secs(1));
     let now = cluster.now;
-    assert_eq!(cluster.engine_mut(0).claim(now, &[id; 2], &one_cpu, secs(600)), Err(ClaimError::TooMany));
+    assert_eq!(
+        cluster
+            .engine_mut(0)
+            .claim(now, &[id; 2], &one_cpu, secs(600)),
+        Err(ClaimError::TooMany)
+    );
 
     // Out-of-range resources and TTLs are clamped.
-    let invalid = Resources { cpus: 1e99, mem: f64::NAN, gpus: -3.0 };
-    cluster.engine_mut(1).claim(now, &[id], &invalid, secs(1_000_000)).expect("claim succeeds");
-    let shown = cluster.engine_mut(1).snapshot(now).claims.into_iter().find(|c| c.by == Some(id)).expect("claim is in the snapshot");
-    assert_eq!((shown.resources, shown.ttl), (Resources { cpus: 65535.0 / 8.0, mem: 0.0, gpus: 0.0 }, secs(600)));
+    let invalid = Resources {
+        cpus: 1e99,
+        mem: f64::NAN,
+        gpus: -3.0,
+    };
+    cluster
+        .engine_mut(1)
+        .claim(now, &[id], &invalid, secs(1_000_000))
+        .expect("claim succeeds");
+    let shown = cluster
+        .engine_mut(1)
+        .snapshot(now)
+        .claims
+        .into_iter()
+        .find(|c| c.by == Some(id))
+        .expect("claim is in the snapshot");
+    assert_eq!(
+        (shown.resources, shown.ttl),
+        (
+            Resources {
+                cpus: 65535.0 / 8.0,
+                mem: 0.0,
+                gpus: 0.0
+            },
+            secs(600)
+        )
+    );
 }
 
 /// Returns a two-node cluster and the id of the first node's link.
 fn with_link() -> (TestCluster, usize) {
     let cluster = TestCluster::new(&["default"; 2]);
-    let link_id = cluster.engines[0].as_ref().and_then(|e| e.link_indices().next()).expect("link is open");
+    let link_id = cluster.engines[0]
+        .as_ref()
+        .and_then(|e| e.link_indices().next())
+        .expect("link is open");
     (cluster, link_id)
 }
 
@@ -196,32 +398,95 @@ fn received_claims_are_limited() {
     let version = engine.now_version(now);
     let local_tag = tag(&engine.identity.salt);
     let mut receive = |claimant: u32, number: u32, version: Version, ttl: u32| {
-        let claim = Claim { claimant, number: number as u16, node: 7, version, ttl, cpus: 8, mem: 0, gpus: 0 };
+        let claim = Claim {
+            claimant,
+            number: number as u16,
+            node: 7,
+            version,
+            ttl,
+            cpus: 8,
+            mem: 0,
+            gpus: 0,
+        };
         engine.handle_claim(now, link_id, claim);
         (engine.claims.table.len(), engine.counters.dropped_claims)
     };
 
-    assert_eq!(receive(1, 0, Version(version.0 + 65), 640), (0, 1), "from the future");
-    assert_eq!(receive(1, 0, version.earlier(640), 640), (0, 1), "already expired");
-    assert_eq!(receive(local_tag, 1, version, 640), (0, 2), "forged local claim");
+    assert_eq!(
+        receive(1, 0, Version(version.0 + 65), 640),
+        (0, 1),
+        "from the future"
+    );
+    assert_eq!(
+        receive(1, 0, version.earlier(640), 640),
+        (0, 1),
+        "already expired"
+    );
+    assert_eq!(
+        receive(local_tag, 1, version, 640),
+        (0, 2),
+        "forged local claim"
+    );
 
     let last = (0..600).map(|n| receive(1, n, version, 640)).last();
-    assert_eq!(last, Some((CLAIMS_PER_NODE_MAX, 2 + 600 - CLAIMS_PER_NODE_MAX as u64)));
+    assert_eq!(
+        last,
+        Some((CLAIMS_PER_NODE_MAX, 2 + 600 - CLAIMS_PER_NODE_MAX as u64))
+    );
     let last = (0..5_000).map(|n| receive(100 + n, 1, version, 640)).last();
     assert_eq!(last.map(|l| l.0), Some(CLAIMS_MAX));
 
     // Repeated updates of one claim.
     let before = receive(100, 1, version, 640).1;
-    let after = (1..2_000).map(|n| receive(100, 1, Version(version.0.wrapping_sub(60_000).wrapping_add(n)), 70_000)).last();
-    assert_eq!(after.map(|l| l.1), Some(before), "older versions are ignored, not counted");
-    engine.claims.updates.insert(100, c::CLAIM_UPDATES_PER_SECOND);
-    engine.handle_claim(now, link_id, Claim { claimant: 100, number: 1, node: 7, version: Version(version.0 + 1), ttl: 640, cpus: 8, mem: 0, gpus: 0 });
-    assert_eq!(engine.counters.dropped_claims, before + 1, "rate limit applies");
+    let after = (1..2_000)
+        .map(|n| {
+            receive(
+                100,
+                1,
+                Version(version.0.wrapping_sub(60_000).wrapping_add(n)),
+                70_000,
+            )
+        })
+        .last();
+    assert_eq!(
+        after.map(|l| l.1),
+        Some(before),
+        "older versions are ignored, not counted"
+    );
+    engine
+        .claims
+        .updates
+        .insert(100, c::CLAIM_UPDATES_PER_SECOND);
+    engine.handle_claim(
+        now,
+        link_id,
+        Claim {
+            claimant: 100,
+            number: 1,
+            node: 7,
+            version: Version(version.0 + 1),
+            ttl: 640,
+            cpus: 8,
+            mem: 0,
+            gpus: 0,
+        },
+    );
+    assert_eq!(
+        engine.counters.dropped_claims,
+        before + 1,
+        "rate limit applies"
+    );
 
     // Claims on unknown nodes are hidden and expire normally.
     assert_eq!(engine.snapshot(now).claims.len(), 0);
     cluster.run(secs(12));
-    assert_eq!((cluster.engine_mut(0).claims.table.len(), cluster.engine_mut(0).claims.updates.len()), (0, 0));
+    assert_eq!(
+        (
+            cluster.engine_mut(0).claims.table.len(),
+            cluster.engine_mut(0).claims.updates.len()
+        ),
+        (0, 0)
+    );
 }
 
 proptest! {

@@ -19,7 +19,8 @@ impl TestCluster {
         // Earlier input may have closed every link.
         if let Some(link_id) = links.get(link % links.len().max(1)) {
             // Parse errors are expected.
-            let _malformed = engine.read_sections(now, *link_id, engine.now_version(now), Reader(sections));
+            let _malformed =
+                engine.read_sections(now, *link_id, engine.now_version(now), Reader(sections));
         }
     }
 }
@@ -52,18 +53,24 @@ fn fragment() -> impl Strategy<Value = Fragment> {
 
 fn suspicion() -> impl Strategy<Value = Fragment> {
     let suspicion = (0..ZONES.len(), -2i8..8, 1u8..4, 0u32..4, any::<bool>());
-    suspicion.prop_map(|(node, at, level, sender, short)| Fragment::Suspicion(node, at, level, sender, short))
+    suspicion.prop_map(|(node, at, level, sender, short)| {
+        Fragment::Suspicion(node, at, level, sender, short)
+    })
 }
 
 fn claim() -> impl Strategy<Value = Fragment> {
-    (0..ZONES.len(), 0..ZONES.len(), -70i8..8).prop_map(|(sender, target, at)| Fragment::Claim(sender, target, at))
+    (0..ZONES.len(), 0..ZONES.len(), -70i8..8)
+        .prop_map(|(sender, target, at)| Fragment::Claim(sender, target, at))
 }
 
 /// Generates a section type and a body that is either random or well formed.
 fn arbitrary_section() -> impl Strategy<Value = (u8, Vec<Fragment>)> {
     prop_oneof![
         (1u8..17, prop::collection::vec(fragment(), 0..12)),
-        prop::collection::vec(suspicion(), 1..12).prop_map(|suspicions| (section::SUSPICION, [vec![Fragment::Version(0)], suspicions].concat())),
+        prop::collection::vec(suspicion(), 1..12).prop_map(|suspicions| (
+            section::SUSPICION,
+            [vec![Fragment::Version(0)], suspicions].concat()
+        )),
         (Just(section::CLAIM), prop::collection::vec(claim(), 1..4)),
     ]
 }
@@ -83,7 +90,13 @@ impl TestCluster {
                 Fragment::Tag(i) => out.extend(tag(&record(i).salt).to_le_bytes()),
                 Fragment::Version(ticks) => out.extend(self.version(ticks).0.to_le_bytes()),
                 Fragment::Suspicion(i, ticks, level, sender, short) => {
-                    Suspicion { nid: record(i).id.nid(), at: self.version(ticks), level, reporter: sender }.write(&mut out, self.version(0), short);
+                    Suspicion {
+                        nid: record(i).id.nid(),
+                        at: self.version(ticks),
+                        level,
+                        reporter: sender,
+                    }
+                    .write(&mut out, self.version(0), short);
                 }
                 Fragment::Claim(sender, target, ticks) => {
                     out.extend(tag(&record(sender).salt).to_le_bytes());
@@ -101,18 +114,36 @@ impl TestCluster {
 #[test]
 fn parsing_stops_when_suspicion_closes_the_link() {
     let mut cluster = TestCluster::new(&ZONES);
-    let peer = cluster.engine(0).links[0].as_ref().and_then(|l| l.member).expect("link has a member");
-    let node_index = |h| (0..ZONES.len()).find(|i| cluster.engine(0).members.at(h).nid() == cluster.engine(*i).record().id.nid());
-    let (peer, other) = (node_index(peer).expect("peer is in the cluster"), if node_index(peer) == Some(1) { 2 } else { 1 });
+    let peer = cluster.engine(0).links[0]
+        .as_ref()
+        .and_then(|l| l.member)
+        .expect("link has a member");
+    let node_index = |h| {
+        (0..ZONES.len())
+            .find(|i| cluster.engine(0).members.at(h).nid() == cluster.engine(*i).record().id.nid())
+    };
+    let (peer, other) = (
+        node_index(peer).expect("peer is in the cluster"),
+        if node_index(peer) == Some(1) { 2 } else { 1 },
+    );
 
     let mut sections = Vec::new();
     let suspicions = [(peer, 2, 1), (peer, 2, 2), (other, 1, 3)];
-    let suspicions = suspicions.map(|(node, level, sender)| Fragment::Suspicion(node, 0, level, sender, true));
+    let suspicions =
+        suspicions.map(|(node, level, sender)| Fragment::Suspicion(node, 0, level, sender, true));
     let suspicions = [&[Fragment::Version(0)], &suspicions[..]].concat();
-    put_section(&mut sections, section::SUSPICION, &cluster.encode(&suspicions));
+    put_section(
+        &mut sections,
+        section::SUSPICION,
+        &cluster.encode(&suspicions),
+    );
 
     cluster.inject(0, &sections);
-    assert_eq!(cluster.engine(0).members_up(), ZONES.len() - 1, "two reporters are a quorum");
+    assert_eq!(
+        cluster.engine(0).members_up(),
+        ZONES.len() - 1,
+        "two reporters are a quorum"
+    );
 
     cluster.run(secs(3));
     assert!(cluster.is_converged(), "peer should recover");
@@ -147,12 +178,20 @@ fn false_zone_summary_is_replaced_by_next_summary() {
     let mut cluster = TestCluster::new(&ZONES);
     // Report a zone size above `members_full`.
     let up = vec![Fragment::Byte(255); 4];
-    let fragments = [vec![Fragment::Small(1), Fragment::Version(0)], up, vec![Fragment::Byte(0); packet::SUMMARY_BYTES - 4]].concat();
+    let fragments = [
+        vec![Fragment::Small(1), Fragment::Version(0)],
+        up,
+        vec![Fragment::Byte(0); packet::SUMMARY_BYTES - 4],
+    ]
+    .concat();
     let mut sections = Vec::new();
     put_section(&mut sections, section::ZONE, &cluster.encode(&fragments));
 
     cluster.inject(0, &sections);
-    assert!(cluster.engine(0).is_partial(), "false summary should take effect");
+    assert!(
+        cluster.engine(0).is_partial(),
+        "false summary should take effect"
+    );
 
     cluster.run(secs(5));
     assert!(cluster.engines.iter().flatten().all(|e| !e.is_partial()));
