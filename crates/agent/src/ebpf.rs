@@ -20,7 +20,7 @@ const fn list() -> &'static [&'static Metric] {
 
 /// Logs that eBPF support is not compiled in and returns `source` unchanged.
 #[cfg(not(feature = "ebpf"))]
-pub(crate) fn beside(
+pub(crate) fn wrap_source(
     source: Box<dyn peermon_collector::Source>,
 ) -> Box<dyn peermon_collector::Source> {
     tracing::warn!("eBPF unavailable: peermon was built without the `ebpf` feature");
@@ -55,7 +55,7 @@ mod enabled {
         };
         match result {
             Ok((programs, [])) => {
-                tracing::info!(measures = names(programs), "eBPF programs loaded")
+                tracing::info!(programs = names(programs), "eBPF programs loaded");
             }
             Ok((programs, failed)) => {
                 let reason = failed
@@ -64,8 +64,8 @@ mod enabled {
                     .collect::<Vec<_>>()
                     .join("; ");
                 tracing::warn!(
-                    measures = names(programs),
-                    without = reason,
+                    programs = names(programs),
+                    failed = reason,
                     "eBPF programs partially loaded"
                 );
             }

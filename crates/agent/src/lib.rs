@@ -63,7 +63,7 @@ mod testing;
 pub use collect::SourceError;
 pub use config::{Config, ConfigError, Overrides};
 pub use daemon::{Daemon, StopHandle};
-pub use ebpf::METRICS as KERNEL_METRICS;
+pub use ebpf::METRICS as EBPF_METRICS;
 pub use event_loop::StartError;
 pub use log::{LogGuard, init as init_log};
 pub use message::ReloadError;

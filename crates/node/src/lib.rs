@@ -294,14 +294,14 @@ impl Node {
     /// Updates the advertised addresses.
     pub fn handle_addresses(&mut self, now: Instant, addresses: Vec<SocketAddr>) {
         self.update_record(now, |spec| {
-            spec.addresses = truncated(addresses, limits::ADDRESSES_MAX)
+            spec.addresses = truncated(addresses, limits::ADDRESSES_MAX);
         });
     }
 
     /// Replaces the custom vital definitions.
     pub fn handle_custom(&mut self, now: Instant, custom: Vec<CustomVital>) {
         self.update_record(now, |spec| {
-            spec.custom = truncated(custom, limits::CUSTOM_VITALS_MAX)
+            spec.custom = truncated(custom, limits::CUSTOM_VITALS_MAX);
         });
     }
 

@@ -22,12 +22,12 @@ use std::process::ExitCode;
 )]
 #[command(after_help = "\
 Examples:
-  peermon demo                      a small cluster on this machine, to look at
-  peermon daemon                    run a node
-  peermon nodes                     every node there is
-  peermon top                       the same, to watch and to look into
-  peermon ssh                       log in to the best one
-  peermon run -n 4 -- uptime        run a command on the best four")]
+  peermon demo                      # try a small cluster on this machine
+  peermon daemon                    # run a node
+  peermon nodes                     # list all nodes
+  peermon top                       # monitor them interactively
+  peermon ssh                       # log in to the best node
+  peermon run -n 4 -- uptime        # run a command on the best four")]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) connection: ConnectArgs,

@@ -58,10 +58,22 @@ pub(crate) struct SelectionArgs {
     )]
     pub(crate) order: Vec<String>,
     /// Ignore differences in load per core below this
-    #[arg(long, value_name = "LOAD", default_value_t = BestQuery::default().cpu_delta, value_parser = parse_load, help_heading = "Order")]
+    #[arg(
+        long,
+        value_name = "LOAD",
+        default_value_t = BestQuery::default().cpu_delta,
+        value_parser = parse_load,
+        help_heading = "Order"
+    )]
     pub(crate) cpu_delta: f64,
     /// Ignore differences in available memory below this, such as 500MB
-    #[arg(long, value_name = "BYTES", default_value = "1GB", value_parser = parse_bytes, help_heading = "Order")]
+    #[arg(
+        long,
+        value_name = "BYTES",
+        default_value = "1GB",
+        value_parser = parse_bytes,
+        help_heading = "Order"
+    )]
     pub(crate) mem_delta: f64,
 }
 

@@ -167,8 +167,8 @@ fn errors_name_the_invalid_argument() -> Result<()> {
         ),
         (&["ssh", "--proxy", "0"], 2, &["--proxy", "0"]),
         (&["join"], 2, &["TOKEN"]),
-        (&["join", "pm1-nonsense"], 1, &["`peermon invite`"]),
-        (&["join", "-"], 1, &["`peermon invite`"]),
+        (&["join", "pm1-nonsense"], 1, &["invalid invitation token"]),
+        (&["join", "-"], 1, &["invalid invitation token"]),
         (&["--api", "ftp://x", "nodes"], 1, &["ftp://x"]),
         (
             &["daemon", "--listen", "nowhere"],

@@ -701,7 +701,7 @@ fn bind_errors_are_explained() {
                 "best.example.org",
                 "unknown",
                 flags,
-                "does not know the key stranger. with hmac-sha256 (BADKEY)",
+                "has no key stranger. with hmac-sha256 (BADKEY)",
             )?;
             fails("best.example.org", "forged", flags, "(BADSIG)")?;
         }
@@ -710,13 +710,13 @@ fn bind_errors_are_explained() {
             "best.example.com",
             "good",
             &["--once"],
-            "does not own best.example.com.",
+            "not authoritative for best.example.com.",
         )?;
         fails(
             "best.example.org",
             "good",
             &["--once", "--dns-zone", "best.example.org"],
-            "does not own the zone best.example.org.",
+            "not authoritative for the zone best.example.org.",
         )?;
         fails(
             "best.example.org",

@@ -52,7 +52,7 @@ fn ebpf_log_line(daemon: &Daemon) -> Result<String> {
         daemon
             .log()
             .lines()
-            .find(|l| l.contains("kernel capture"))
+            .find(|l| l.contains("eBPF"))
             .map(str::to_string)
     };
     wait_for("the eBPF log line", TIMEOUT, || {
@@ -79,7 +79,7 @@ fn ebpf_metrics_are_exported() -> Result<()> {
     let directory = TestDir::new()?;
     let (daemon, http) = start(Path::new(env!("CARGO_BIN_EXE_peermon")), &directory)?;
     let line = ebpf_log_line(&daemon)?;
-    if line.contains("no kernel capture") || !line.contains("run queues") {
+    if line.contains("eBPF unavailable") || !line.contains("run queues") {
         report(&format!("skipped: {line}"));
         return Ok(());
     }
@@ -97,7 +97,7 @@ fn ebpf_metrics_are_exported() -> Result<()> {
         }
     })?;
     wait_for("the eBPF collector", TIMEOUT, || {
-        if has_collector(&daemon, "kernel")? {
+        if has_collector(&daemon, "ebpf")? {
             Ok(())
         } else {
             Err("none".into())
@@ -142,7 +142,7 @@ fn unprivileged_daemon_logs_once_and_continues() -> Result<()> {
 
     let (daemon, http) = start(&script, &directory)?;
     let line = ebpf_log_line(&daemon)?;
-    ensure!(line.contains("no kernel capture"), "{line}");
+    ensure!(line.contains("eBPF unavailable"), "{line}");
     ensure!(
         line.contains("CAP_BPF") || line.contains("needs"),
         "the log does not name the requirement: {line}"
@@ -160,7 +160,7 @@ fn unprivileged_daemon_logs_once_and_continues() -> Result<()> {
         }
     })?;
     ensure!(
-        !has_collector(&daemon, "kernel").map_err(anyhow::Error::msg)?,
+        !has_collector(&daemon, "ebpf").map_err(anyhow::Error::msg)?,
         "the collector should be absent"
     );
     ensure!(
@@ -168,7 +168,7 @@ fn unprivileged_daemon_logs_once_and_continues() -> Result<()> {
         "unexpected eBPF metrics"
     );
     ensure!(
-        daemon.log().matches("kernel capture").count() == 1,
+        daemon.log().matches("eBPF unavailable").count() == 1,
         "expected one log line: {}",
         daemon.log()
     );

@@ -173,17 +173,17 @@ fn faults_are_detected_explained_and_cleared() {
                 || check_fault(cluster, node, expected),
             )
         };
-        detected(FD_LIMITED, "no sockets left")?;
+        detected(FD_LIMITED, "cannot open sockets")?;
         detected(FULL_DISK, "is on a full file system")?;
         detected(READ_ONLY, "is on a read-only file system")?;
-        detected(HUNG_MOUNT, "does not answer")?;
-        detected(BROKEN_DNS, "does not answer")?;
+        detected(HUNG_MOUNT, "is not responding")?;
+        detected(BROKEN_DNS, "is not responding")?;
         // The reason depends on whether the observer is a ring neighbour of the node.
         let reasons = [
-            "are lost",
-            "did not answer",
+            "packet loss",
+            "no response",
             "missed probes",
-            "get no answers",
+            "unreachable from most",
         ];
         let loss_detected = || {
             reasons
@@ -215,7 +215,7 @@ fn faults_are_detected_explained_and_cleared() {
         })?;
         dns.set_mode(Mode::Slow);
         within(DETECTION_BOUND, "detected: slow DNS", || {
-            check_fault(cluster, BROKEN_DNS, "late")
+            check_fault(cluster, BROKEN_DNS, "slow")
         })?;
 
         report("blocking an API port");
@@ -226,7 +226,7 @@ fn faults_are_detected_explained_and_cleared() {
         ];
         cluster.testbed.hosts()[FIREWALLED].run(&firewall)?;
         within(DETECTION_BOUND * 2, "detected: blocked port", || {
-            check_fault(cluster, FIREWALLED, "does not accept connections")
+            check_fault(cluster, FIREWALLED, "cannot connect")
         })?;
 
         report("removing all faults");
@@ -326,10 +326,10 @@ fn stopped_unreachable_and_overloaded_nodes_are_excluded() {
             },
         )?;
         let reasons = [
-            "did not answer",
+            "no response",
             "missed probes",
-            "get no answers",
-            "are lost",
+            "unreachable from most",
+            "packet loss",
             "down",
         ];
         within(DETECTION_BOUND, "detected: inbound loss", || {
@@ -346,7 +346,7 @@ fn stopped_unreachable_and_overloaded_nodes_are_excluded() {
         report("saturating the CPUs with system time");
         let load = SystemCpuLoad::start()?;
         let all_report_it =
-            || (0..4).try_for_each(|i| check_fault(cluster, i, "the kernel itself used over 95 %"));
+            || (0..4).try_for_each(|i| check_fault(cluster, i, "system CPU usage exceeded 95%"));
         within(DETECTION_BOUND, "detected: system CPU", all_report_it)?;
         let eligible = cluster
             .eligible_nodes(OBSERVER)
@@ -608,7 +608,7 @@ impl NameServer {
                         Mode::Silent => {}
                         Mode::Slow => delayed.push((Instant::now() + SLOW_DELAY, response, from)),
                         Mode::Correct | Mode::WrongAddress => {
-                            drop(socket.send_to(&response, from)?)
+                            socket.send_to(&response, from)?;
                         }
                     }
                 }

@@ -579,7 +579,7 @@ fn selected_nodes_are_claimed_until_the_job_ends() {
         let listed = env.run(&["peermon", "claims"])?;
         ensure!(ALL.iter().all(|n| listed.contains(n)), "{listed}");
         let output = env.run(&["peermon", "best", "--explain"])?;
-        ensure!(output.contains("claims take "), "{output}");
+        ensure!(output.contains("reserved by claims: "), "{output}");
         cancel()?;
 
         // Each remote command runs until its marker file appears.

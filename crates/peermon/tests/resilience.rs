@@ -281,8 +281,8 @@ fn keeps_running_on_a_full_disk() {
             })?;
             within(JOIN_BOUND, "the failure is logged with a hint", || {
                 let log = cluster.daemons[1].log();
-                let found =
-                    log.contains("cannot store") && log.contains("make room on that file system");
+                let found = log.contains("cannot store")
+                    && log.contains("free some space on that file system");
                 if found { Ok(()) } else { Err(log) }
             })?;
             let now = std::fs::read_to_string(cluster.daemons[1].state_dir().join("cluster.keys"))
@@ -337,7 +337,7 @@ fn keeps_running_on_a_full_disk() {
                 "exit status {status:?}"
             );
             ensure!(
-                log.contains("node.key") && log.contains("make room on that file system"),
+                log.contains("node.key") && log.contains("free some space on that file system"),
                 "unexpected log: {log}"
             );
 

@@ -15,12 +15,12 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Builds an in-memory overlay of the host's root file system and executes systemd in it.
 const BOOT_SCRIPT: &str = r#"
 set -e
-place=$1 unit=$2 users=$3 program=$4
+dir=$1 unit=$2 users=$3 program=$4
 mount --make-rprivate /
-mount -t tmpfs tmpfs "$place"
-mkdir "$place/upper" "$place/work" "$place/root"
-mount -t overlay overlay -o "lowerdir=/,upperdir=$place/upper,workdir=$place/work" "$place/root"
-cd "$place/root"
+mount -t tmpfs tmpfs "$dir"
+mkdir "$dir/upper" "$dir/work" "$dir/root"
+mount -t overlay overlay -o "lowerdir=/,upperdir=$dir/upper,workdir=$dir/work" "$dir/root"
+cd "$dir/root"
 cp "$unit" etc/systemd/system/peermon.service
 rm -f usr/bin/peermon
 cp "$program" usr/bin/peermon
@@ -39,9 +39,11 @@ for device in null zero full random urandom tty; do
 done
 mkdir dev/pts dev/shm
 ip link set lo up
-# Services get namespaces of their own, which must not have another root below this one.
+# Detach the old root, or systemd cannot create mount namespaces for services.
 pivot_root . mnt
-exec chroot . /bin/bash -c 'umount --lazy /mnt && exec env -i container=other PATH=/usr/sbin:/usr/bin:/sbin:/bin /lib/systemd/systemd --system --unit=only.target'
+exec chroot . /bin/bash -c 'umount --lazy /mnt &&
+    exec env -i container=other PATH=/usr/sbin:/usr/bin:/sbin:/bin \
+        /lib/systemd/systemd --system --unit=only.target'
 "#;
 
 /// A running systemd container, killed on drop.

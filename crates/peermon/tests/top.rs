@@ -55,8 +55,8 @@ impl Tmux {
         Ok(String::from_utf8_lossy(&out.stdout).into_owned())
     }
 
-    fn send_keys(&self, send_keys: &[&str]) -> Result<()> {
-        self.run(&[&["send-keys", "-t", "t"], send_keys].concat())
+    fn send_keys(&self, keys: &[&str]) -> Result<()> {
+        self.run(&[&["send-keys", "-t", "t"], keys].concat())
             .map(drop)
     }
 
@@ -111,7 +111,7 @@ fn normalise(screen: &str) -> String {
 }
 
 const EXPECTED_LIST: &str = "\
-peermon ● # up asks node-0 every # s, # old
+peermon ● # up via node-0 every # s, # old
 CPU # of # cores MEM # # of #
 load # net ↓ # ↑ #
 NAME▲ STATE CPU MEM LOAD
@@ -128,7 +128,7 @@ NAME▲ STATE CPU MEM LOAD
 
 
 
-? help q quit ⏎ node s sort / filter g group m map c columns t colours";
+? help q quit ⏎ node s sort / filter g group m map c columns t theme";
 
 /// Starts three daemons on loopback.
 fn start_cluster(directory: &TestDir) -> Result<Vec<Daemon>> {
@@ -184,7 +184,7 @@ fn check_navigation(directory: &TestDir) -> Result<()> {
     // Node details, an invalid filter, a valid filter and the map.
     tmux.send_keys(&["Down", "Down", "Enter"])?;
     tmux.wait_for_screen("the details of node-1", |s| {
-        s.contains("node-1") && s.contains("Processor") && !s.contains("NAME")
+        s.contains("node-1") && s.contains("I/O wait") && !s.contains("NAME")
     })?;
     tmux.send_keys(&["Escape"])?;
     tmux.wait_for_screen("the list", |s| s.contains("NAME"))?;
@@ -194,7 +194,7 @@ fn check_navigation(directory: &TestDir) -> Result<()> {
     })?;
     tmux.send_keys(&["C-u", "name == 'node-2'", "Enter"])?;
     tmux.wait_for_screen("one node", |s| {
-        s.contains("1 of 3 with") && !s.contains("node-1 ")
+        s.contains("1 of 3 match") && !s.contains("node-1 ")
     })?;
     tmux.send_keys(&["Escape"])?;
     tmux.wait_for_screen("all nodes", |s| {
@@ -202,7 +202,7 @@ fn check_navigation(directory: &TestDir) -> Result<()> {
     })?;
     tmux.send_keys(&["m"])?;
     tmux.wait_for_screen("the map", |s| {
-        s.contains("to use now") && s.contains("node-2")
+        s.contains("best nodes") && s.contains("node-2")
     })?;
     tmux.send_keys(&["m"])?;
 
@@ -210,9 +210,9 @@ fn check_navigation(directory: &TestDir) -> Result<()> {
     tmux.run(&["resize-window", "-t", "t", "-x", "120", "-y", "40"])?;
     tmux.send_keys(&["Home", "Enter"])?;
     tmux.wait_for_screen("health, probes and processes", |s| {
-        s.contains("well: up for")
+        s.contains("healthy, up for")
             && s.contains("sockets")
-            && s.contains("Enter shows them")
+            && s.contains("Enter to list")
             && s.contains("Users")
     })?;
     tmux.run(&["resize-window", "-t", "t", "-x", "120", "-y", "100"])?;
@@ -227,16 +227,18 @@ fn check_navigation(directory: &TestDir) -> Result<()> {
     tmux.send_keys(&["Enter"])?;
     // On an idle machine, no process may be running.
     let listed = |s: &str| {
-        s.contains("▼CPU") && s.contains("THR") && (s.contains(" runs ") || s.contains(" sleeps "))
+        s.contains("▼CPU")
+            && s.contains("THR")
+            && (s.contains(" running ") || s.contains(" sleeping "))
     };
     let processes = tmux.wait_for_screen("the processes", listed)?;
     ensure!(
-        processes.contains("100% is one processor"),
+        processes.contains("100% = one CPU"),
         "missing legend:\n{processes}"
     );
     tmux.send_keys(&["G", "Enter"])?;
     tmux.wait_for_screen("a process with its command line", |s| {
-        s.contains("What it uses") && s.contains("started") && s.contains(" of node-0")
+        s.contains("Resource usage") && s.contains("started") && s.contains(" on node-0")
     })?;
 
     // Send Escape keys separately, or they are parsed as one escape sequence.
@@ -260,17 +262,17 @@ fn check_navigation(directory: &TestDir) -> Result<()> {
     // The UI stays responsive while the daemon is suspended, killed and restarted.
     daemons[0].signal(Signal::STOP)?;
     tmux.wait_for_screen("the timeout warning", |s| {
-        s.contains("no answer for") && s.contains("values")
+        s.contains("no response for") && s.contains("data")
     })?;
     tmux.send_keys(&["?"])?;
-    tmux.wait_for_screen("help while disconnected", |s| s.contains("hold still"))?;
+    tmux.wait_for_screen("help while disconnected", |s| s.contains("Pause or resume"))?;
     tmux.send_keys(&["Escape"])?;
     tmux.wait_for_screen("the list", |s| {
-        s.contains("NAME") && !s.contains("hold still")
+        s.contains("NAME") && !s.contains("Pause or resume")
     })?;
     tmux.send_keys(&["Home", "Enter", "Enter"])?;
     tmux.wait_for_screen("cached processes while disconnected", |s| {
-        s.contains("no answer for") && s.contains("▼CPU")
+        s.contains("no response for") && s.contains("▼CPU")
     })?;
     tmux.send_keys(&["Escape"])?;
     tmux.wait_for_screen("the node", |s| s.contains("Health"))?;
@@ -279,15 +281,15 @@ fn check_navigation(directory: &TestDir) -> Result<()> {
 
     daemons[0].signal(Signal::CONT)?;
     tmux.wait_for_screen("recovery", |s| {
-        !s.contains("no answer") && s.contains("asks node-0")
+        !s.contains("no response") && s.contains("via node-0")
     })?;
     daemons[0].kill()?;
     tmux.wait_for_screen("the connection error", |s| {
-        s.contains("no answer for") && s.contains("Asked again in")
+        s.contains("no response for") && s.contains("Retrying in")
     })?;
     daemons[0].restart()?;
     tmux.wait_for_screen("reconnection", |s| {
-        !s.contains("no answer") && s.contains("● 3 up")
+        !s.contains("no response") && s.contains("● 3 up")
     })?;
     Ok(())
 }

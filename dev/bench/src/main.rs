@@ -23,7 +23,24 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-const USAGE: &str = "usage: peermon-bench BENCHMARK [--peermon FILE] [--seconds N] [--nodes N]\n\nBenchmarks:\n  footprint  CPU and memory at 1 Hz, compared with node_exporter, gmond and Netdata\n  soak       Memory growth at eight times the normal rate, with restarting peers\n  loaded     Latency with 8 busy loops per core, with and without real-time priority (needs root)\n  cluster    Resource use, traffic and data age of many local daemons\n  scale      Real daemons compared with the simulator; two cores can run 300\n  hybrid     One real daemon in simulated clusters of 500 and 2,200 nodes\n  gossip     Simulated gossip compared with other protocols (see gossip --help)\n  placement  Job slowdown under each placement policy (see placement --help)\n  table      Serve the API of a large synthetic cluster (see table --help)\n\nOptions:\n  --peermon FILE  Binary to measure [default: target/release/peermon]\n  --seconds N     Duration [default: footprint 60, soak 2400, loaded 20, hybrid 120, others 30]\n  --nodes N       Cluster size, 2 to 1000, or up to 10000 for hybrid [default: 100, scale 300]";
+const USAGE: &str = "\
+usage: peermon-bench BENCHMARK [--peermon FILE] [--seconds N] [--nodes N]
+
+Benchmarks:
+  footprint  CPU and memory at 1 Hz, compared with node_exporter, gmond and Netdata
+  soak       Memory growth at eight times the normal rate, with restarting peers
+  loaded     Latency with 8 busy loops per core, with and without real-time priority (needs root)
+  cluster    Resource use, traffic and data age of many local daemons
+  scale      Real daemons compared with the simulator; two cores can run 300
+  hybrid     One real daemon in simulated clusters of 500 and 2,200 nodes
+  gossip     Simulated gossip compared with other protocols (see gossip --help)
+  placement  Job slowdown under each placement policy (see placement --help)
+  table      Serve the API of a large synthetic cluster (see table --help)
+
+Options:
+  --peermon FILE  Binary to measure [default: target/release/peermon]
+  --seconds N     Duration [default: footprint 60, soak 2400, loaded 20, hybrid 120, others 30]
+  --nodes N       Cluster size, 2 to 1000, or up to 10000 for hybrid [default: 100, scale 300]";
 
 /// The most daemons that are practical on one machine.
 const NODES_MAX: u64 = 1000;

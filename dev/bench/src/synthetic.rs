@@ -13,12 +13,17 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-pub(crate) const USAGE: &str = "usage: peermon-bench table [OPTIONS]\n\nServes a synthetic cluster that replays recorded \
-     load, until interrupted. Connect to it with\n`peermon --api FILE` or PEERMON_API=FILE.\n\n  \
-     --nodes N         Cluster size, 1 to 20000 [default: 2200]\n  --socket FILE     API socket \
-     [default: /tmp/peermon-table.sock]\n  --http ADDR:PORT  Also serve on this loopback address, \
-     without a token\n  --time N          Time N runs of `peermon best` and exit\n  --peermon \
-     FILE    Binary to time [default: target/release/peermon]";
+pub(crate) const USAGE: &str = "\
+usage: peermon-bench table [OPTIONS]
+
+Serves a synthetic cluster that replays recorded load, until interrupted. Connect to it with
+`peermon --api FILE` or PEERMON_API=FILE.
+
+  --nodes N         Cluster size, 1 to 20000 [default: 2200]
+  --socket FILE     API socket [default: /tmp/peermon-table.sock]
+  --http ADDR:PORT  Also serve on this loopback address, without a token
+  --time N          Time N runs of `peermon best` and exit
+  --peermon FILE    Binary to time [default: target/release/peermon]";
 
 /// Twice the design size of a zone.
 const NODES_MAX: usize = 20_000;

@@ -22,7 +22,7 @@ impl HostClock {
         }
     }
 
-    pub(crate) fn to_local(&self, now: Instant) -> Instant {
+    pub(crate) fn to_local(self, now: Instant) -> Instant {
         let elapsed = now.as_nanos() - self.base_world.as_nanos();
         // Use floating point only for the drift, so that the result keeps nanosecond precision.
         let gained = (elapsed as f64 * self.drift) as i64;
@@ -35,7 +35,7 @@ impl HostClock {
     }
 
     /// Returns the world time at which this clock reads `local`, rounded up.
-    pub(crate) fn to_world(&self, local: Instant) -> Instant {
+    pub(crate) fn to_world(self, local: Instant) -> Instant {
         if local == Instant::NEVER {
             return Instant::NEVER;
         }

@@ -111,7 +111,8 @@ mod tests {
 
     #[test]
     fn events_parse_across_chunk_boundaries() {
-        let text = b": hello\n\nevent: lost\ndata: {\"event\":\"lost\",\ndata: \"count\":1}\n\nevent: new\ndata: {\"event\":\"new\"}\n\n\
+        let text = b": hello\n\nevent: lost\ndata: {\"event\":\"lost\",\ndata: \"count\":1}\n\n\
+            event: new\ndata: {\"event\":\"new\"}\n\n\
                      data:{\"event\":\"lost\",\"count\":2}\r\n\r\n: still here\n\n";
         for size in 1..text.len() {
             let mut parser = EventParser::default();

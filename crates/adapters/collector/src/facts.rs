@@ -83,7 +83,7 @@ fn add_cpu_facts(root: &Root, facts: &mut Facts) {
             b"physical id" => socket = parse_u64(value),
             b"core id" => core = parse_u64(value),
             b"model name" | b"Model" | b"cpu model" if model.is_none() => {
-                model = Some(lossy_str(value).into_owned())
+                model = Some(lossy_str(value).into_owned());
             }
             _ => continue,
         }

@@ -109,10 +109,10 @@ impl Replay {
             let (keyword, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
             match keyword {
                 "fact" if replay.columns.is_empty() => {
-                    parse_fact(&mut replay.facts, rest).map_err(|e| error_at(n, e))?
+                    parse_fact(&mut replay.facts, rest).map_err(|e| error_at(n, e))?;
                 }
                 "vitals" if replay.columns.is_empty() => {
-                    replay.columns = parse_columns(rest).map_err(|e| error_at(n, e))?
+                    replay.columns = parse_columns(rest).map_err(|e| error_at(n, e))?;
                 }
                 _ if replay.columns.is_empty() => {
                     return Err(error_at(

@@ -1,10 +1,10 @@
 #!/bin/sh
-# Compiles capture.bpf.c with clang (10 or newer) into the object file given, for the byte order given (el or eb). Without
-# arguments it renews the object kept here for machines that have no clang, with the hash of its source beside it.
+# Usage: build.sh [OUTPUT [el|eb]]. Compiles capture.bpf.c with clang 10 or newer.
+# Without arguments, updates the prebuilt capture.o and the hash of its source.
 set -eu
 cd "$(dirname "$0")"
 out=${1:-capture.o}
-# The loader needs the types, which come with -g; nobody needs the rest of it.
+# -g emits the BTF that the loader needs. The DWARF is stripped below.
 clang -target "bpf${2:-el}" -mcpu=v2 -O2 -g -Wall -Werror -fdebug-compilation-dir=. -c capture.bpf.c -o "$out"
 strip=$(clang -print-prog-name=llvm-strip)
 command -v "$strip" >/dev/null || strip=llvm-strip

@@ -12,27 +12,126 @@ macro_rules! metrics {
 }
 
 metrics! {
-    RUNQ_P50 = Metric::gauge("kernel.runq.p50", Seconds, "Median time that runnable tasks waited for a CPU in the last period.");
-    RUNQ_P99 = Metric::gauge("kernel.runq.p99", Seconds, "99th percentile of the time that runnable tasks waited for a CPU in the last period.");
-    RUNQ_MAX = Metric::gauge("kernel.runq.max", Seconds, "Longest time that a runnable task waited for a CPU in the last period.");
-    RUNQ_BUCKET = Metric::counter("kernel.runq.bucket.{}", Count, "Cumulative histogram of run queue latency, with bounds in seconds.").prom("peermon_kernel_runq_seconds_bucket", "le", &[]);
-    RUNQ_SUM = Metric::counter("kernel.runq.seconds", Seconds, "Total time that runnable tasks waited for a CPU.").prom("peermon_kernel_runq_seconds_sum", "", &[]);
-    RUNQ_COUNT = Metric::counter("kernel.runq.count", Count, "Number of run queue waits.").prom("peermon_kernel_runq_seconds_count", "", &[]);
-    BLOCK_P50 = Metric::gauge("kernel.block.p50", Seconds, "Median block I/O latency in the last period.");
-    BLOCK_P99 = Metric::gauge("kernel.block.p99", Seconds, "99th percentile of block I/O latency in the last period.");
-    BLOCK_MAX = Metric::gauge("kernel.block.max", Seconds, "Highest block I/O latency in the last period.");
-    BLOCK_BUCKET = Metric::counter("kernel.block.bucket.{}", Count, "Cumulative histogram of block I/O latency, with bounds in seconds.").prom("peermon_kernel_block_seconds_bucket", "le", &[]);
-    BLOCK_SUM = Metric::counter("kernel.block.seconds", Seconds, "Total latency of completed block I/O requests.").prom("peermon_kernel_block_seconds_sum", "", &[]);
-    BLOCK_COUNT = Metric::counter("kernel.block.count", Count, "Number of completed block I/O requests.").prom("peermon_kernel_block_seconds_count", "", &[]);
-    RTT_P50 = Metric::gauge("kernel.tcp.rtt.p50", Seconds, "Median smoothed RTT of remote TCP connections, over the segments received in the last period.");
-    RTT_P99 = Metric::gauge("kernel.tcp.rtt.p99", Seconds, "99th percentile of the smoothed RTT of remote TCP connections, over the segments received in the last period.");
-    RTT_BUCKET = Metric::counter("kernel.tcp.rtt.bucket.{}", Count, "Cumulative histogram of the smoothed RTT per TCP segment received from other hosts, with bounds in seconds.").prom("peermon_kernel_tcp_rtt_seconds_bucket", "le", &[]);
-    RTT_SUM = Metric::counter("kernel.tcp.rtt.seconds", Seconds, "Sum of the smoothed RTT over all TCP segments received from other hosts.").prom("peermon_kernel_tcp_rtt_seconds_sum", "", &[]);
-    RTT_COUNT = Metric::counter("kernel.tcp.rtt.count", Count, "TCP segments received from other hosts.").prom("peermon_kernel_tcp_rtt_seconds_count", "", &[]);
-    LOCAL_P50 = Metric::gauge("kernel.tcp.local.rtt.p50", Seconds, "Median smoothed RTT of local TCP connections, over the segments received in the last period.");
-    LOCAL_P99 = Metric::gauge("kernel.tcp.local.rtt.p99", Seconds, "99th percentile of the smoothed RTT of local TCP connections, over the segments received in the last period.");
-    RETRANSMITS = Metric::gauge("kernel.tcp.retransmits", PerSecond, "TCP segments retransmitted per second.");
-    DROPPED = Metric::counter("kernel.{}.dropped", Count, "Events not measured because the eBPF map of in-flight events was full.").prom("peermon_kernel_dropped_total", "part", &[]);
+    RUNQ_P50 = Metric::gauge(
+        "kernel.runq.p50",
+        Seconds,
+        "Median time that runnable tasks waited for a CPU in the last period.",
+    );
+    RUNQ_P99 = Metric::gauge(
+        "kernel.runq.p99",
+        Seconds,
+        "99th percentile of the time that runnable tasks waited for a CPU in the last period.",
+    );
+    RUNQ_MAX = Metric::gauge(
+        "kernel.runq.max",
+        Seconds,
+        "Longest time that a runnable task waited for a CPU in the last period.",
+    );
+    RUNQ_BUCKET = Metric::counter(
+        "kernel.runq.bucket.{}",
+        Count,
+        "Cumulative histogram of run queue latency, with bounds in seconds.",
+    )
+    .prom("peermon_kernel_runq_seconds_bucket", "le", &[]);
+    RUNQ_SUM = Metric::counter(
+        "kernel.runq.seconds",
+        Seconds,
+        "Total time that runnable tasks waited for a CPU.",
+    )
+    .prom("peermon_kernel_runq_seconds_sum", "", &[]);
+    RUNQ_COUNT = Metric::counter(
+        "kernel.runq.count",
+        Count,
+        "Number of run queue waits.",
+    )
+    .prom("peermon_kernel_runq_seconds_count", "", &[]);
+    BLOCK_P50 = Metric::gauge(
+        "kernel.block.p50",
+        Seconds,
+        "Median block I/O latency in the last period.",
+    );
+    BLOCK_P99 = Metric::gauge(
+        "kernel.block.p99",
+        Seconds,
+        "99th percentile of block I/O latency in the last period.",
+    );
+    BLOCK_MAX = Metric::gauge(
+        "kernel.block.max",
+        Seconds,
+        "Highest block I/O latency in the last period.",
+    );
+    BLOCK_BUCKET = Metric::counter(
+        "kernel.block.bucket.{}",
+        Count,
+        "Cumulative histogram of block I/O latency, with bounds in seconds.",
+    )
+    .prom("peermon_kernel_block_seconds_bucket", "le", &[]);
+    BLOCK_SUM = Metric::counter(
+        "kernel.block.seconds",
+        Seconds,
+        "Total latency of completed block I/O requests.",
+    )
+    .prom("peermon_kernel_block_seconds_sum", "", &[]);
+    BLOCK_COUNT = Metric::counter(
+        "kernel.block.count",
+        Count,
+        "Number of completed block I/O requests.",
+    )
+    .prom("peermon_kernel_block_seconds_count", "", &[]);
+    RTT_P50 = Metric::gauge(
+        "kernel.tcp.rtt.p50",
+        Seconds,
+        "Median smoothed RTT of remote TCP connections, over the segments received in the last \
+         period.",
+    );
+    RTT_P99 = Metric::gauge(
+        "kernel.tcp.rtt.p99",
+        Seconds,
+        "99th percentile of the smoothed RTT of remote TCP connections, over the segments \
+         received in the last period.",
+    );
+    RTT_BUCKET = Metric::counter(
+        "kernel.tcp.rtt.bucket.{}",
+        Count,
+        "Cumulative histogram of the smoothed RTT per TCP segment received from other hosts, with \
+         bounds in seconds.",
+    )
+    .prom("peermon_kernel_tcp_rtt_seconds_bucket", "le", &[]);
+    RTT_SUM = Metric::counter(
+        "kernel.tcp.rtt.seconds",
+        Seconds,
+        "Sum of the smoothed RTT over all TCP segments received from other hosts.",
+    )
+    .prom("peermon_kernel_tcp_rtt_seconds_sum", "", &[]);
+    RTT_COUNT = Metric::counter(
+        "kernel.tcp.rtt.count",
+        Count,
+        "TCP segments received from other hosts.",
+    )
+    .prom("peermon_kernel_tcp_rtt_seconds_count", "", &[]);
+    LOCAL_P50 = Metric::gauge(
+        "kernel.tcp.local.rtt.p50",
+        Seconds,
+        "Median smoothed RTT of local TCP connections, over the segments received in the last \
+         period.",
+    );
+    LOCAL_P99 = Metric::gauge(
+        "kernel.tcp.local.rtt.p99",
+        Seconds,
+        "99th percentile of the smoothed RTT of local TCP connections, over the segments received \
+         in the last period.",
+    );
+    RETRANSMITS = Metric::gauge(
+        "kernel.tcp.retransmits",
+        PerSecond,
+        "TCP segments retransmitted per second.",
+    );
+    DROPPED = Metric::counter(
+        "kernel.{}.dropped",
+        Count,
+        "Events not measured because the eBPF map of in-flight events was full.",
+    )
+    .prom("peermon_kernel_dropped_total", "part", &[]);
 }
 
 /// The metrics derived from one histogram.

@@ -4,7 +4,10 @@ use std::path::PathBuf;
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The file is missing or unreadable.
-    #[error("cannot read the configuration file {}: {source}; check the path and its permissions", path.display())]
+    #[error(
+        "cannot read the configuration file {}: {source}; check the path and its permissions",
+        path.display()
+    )]
     Read {
         /// Path of the file.
         path: PathBuf,

@@ -82,7 +82,7 @@ fn flatten(prefix: &str, table: &DeTable<'_>, out: &mut Vec<(usize, String, Inpu
         let full_key = format!("{prefix}{}", key.get_ref());
         match value.get_ref() {
             DeValue::Table(inner) if options::is_section(&full_key) => {
-                flatten(&format!("{full_key}."), inner, out)
+                flatten(&format!("{full_key}."), inner, out);
             }
             _ => out.push((key.span().start, full_key, to_input(value))),
         }

@@ -1,13 +1,16 @@
 use super::{Config, DefaultPaths, OPTIONS};
 use std::fmt::Write;
 
-const HEADER: &str = "# Sample peermon configuration, showing every option with its default \
-                      value.\n#\n# To change an option, remove the `#` before it. To use an \
-                      example table, remove `## ` from\n# each of its lines. Flags override \
-                      environment variables, which override this file.\n#\n# Check the file with \
-                      `peermon daemon --print-config`. `systemctl reload peermon` (SIGHUP)\n# \
-                      applies the options marked \"reload\" and reports errors only in the log. \
-                      The other options\n# require a restart.\n";
+const HEADER: &str = "\
+# Sample peermon configuration, showing every option with its default value.
+#
+# To change an option, remove the `#` before it. To use an example table, remove `## ` from
+# each of its lines. Flags override environment variables, which override this file.
+#
+# Check the file with `peermon daemon --print-config`. `systemctl reload peermon` (SIGHUP)
+# applies the options marked \"reload\" and reports errors only in the log. The other options
+# require a restart.
+";
 
 /// Generates the sample configuration, `packaging/peermon.toml`, from [`OPTIONS`].
 pub fn sample() -> String {

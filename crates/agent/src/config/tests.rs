@@ -152,7 +152,7 @@ fn parses_all_value_types() {
         topic = "maintenance"
         text = "soon"
         [[vital]]
-        attribute = "disk.sda.busy"
+        metric = "disk.sda.busy"
         unit = "ratio"
         "#,
     )
@@ -498,7 +498,10 @@ fn lines() -> impl Strategy<Value = String> {
 
 proptest! {
     #[test]
-    fn arbitrary_file_does_not_panic(text in prop_oneof!["(?s).{0,200}", prop::collection::vec(lines(), 0..8).prop_map(|l| l.join("\n"))]) {
+    fn arbitrary_file_does_not_panic(text in prop_oneof![
+        "(?s).{0,200}",
+        prop::collection::vec(lines(), 0..8).prop_map(|l| l.join("\n")),
+    ]) {
         drop(parse_file(&text).map_err(|e| e.to_string()));
     }
 

@@ -887,7 +887,11 @@ fn node_stays_alive_when_collectors_hang() {
     });
     assert_eq!(node(&a, "b").expect("entry exists").state, State::Alive);
     while let NextEvent::Event(e) = events.next(Duration::ZERO) {
-        let bad = matches!(&e, peermon_api::Event::Member { name, state: State::Suspect | State::Down, .. } if name == "b");
+        let bad = matches!(
+            &e,
+            peermon_api::Event::Member { name, state: State::Suspect | State::Down, .. }
+                if name == "b"
+        );
         assert!(!bad, "{e:?}");
     }
     let status = b.service().status().expect("request succeeds");

@@ -70,7 +70,7 @@ impl EventLoop {
                 }
             }
             Message::Probe(started, report) if started == self.prober.started => {
-                self.handle_probe_report(now, report)
+                self.handle_probe_report(now, report);
             }
             // Ignore probers replaced by a reload, because their failures would never be cleared.
             Message::Probe(..) => {}
@@ -105,7 +105,12 @@ impl EventLoop {
             Message::Reload(reply) => drop(reply.try_send(self.reload(now))),
             Message::Serving => {
                 let api = self.shared.api.load();
-                tracing::info!(api = %if api.is_empty() { "none".to_string() } else { api.join(", ") }, "ready");
+                let api = if api.is_empty() {
+                    "none".to_string()
+                } else {
+                    api.join(", ")
+                };
+                tracing::info!(%api, "ready");
                 self.systemd.ready();
             }
             Message::Stop { leave } => self.stop(now, leave),

@@ -147,7 +147,13 @@ impl EventLoop {
         }
 
         let mut buffer = [0; DATAGRAM_BYTES_MAX];
-        tracing::info!(id = %self.id, incarnation = self.incarnation.0, name = %self.config.node_name(), listen = ?self.sockets.bound(), "started");
+        tracing::info!(
+            id = %self.id,
+            incarnation = self.incarnation.0,
+            name = %self.config.node_name(),
+            listen = ?self.sockets.bound(),
+            "started"
+        );
         loop {
             let ready = self.wait();
             self.run_once(&ready, &mut buffer);
@@ -288,7 +294,10 @@ fn enable_realtime() {
     match realtime::raise_thread_priority(false) {
         Ok(()) => tracing::info!("real-time priority enabled"),
         Err(error) => {
-            tracing::warn!(%error, "cannot enable real-time priority; requires CAP_SYS_NICE or RLIMIT_RTPRIO")
+            tracing::warn!(
+                %error,
+                "cannot enable real-time priority; requires CAP_SYS_NICE or RLIMIT_RTPRIO"
+            );
         }
     }
     match realtime::lock_memory() {

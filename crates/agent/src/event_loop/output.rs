@@ -66,7 +66,13 @@ impl EventLoop {
                         self.publish_within(now, SNAPSHOT_INTERVAL_MIN);
                     }
                     if let Some(suppressed) = self.logs.members.check(now) {
-                        tracing::info!(%name, id = %id.short(), %state, suppressed, "member state changed");
+                        tracing::info!(
+                            %name,
+                            id = %id.short(),
+                            %state,
+                            suppressed,
+                            "member state changed"
+                        );
                     }
                     let (name, id) = (name.to_string(), id.to_string());
                     self.queue_event(
@@ -80,10 +86,10 @@ impl EventLoop {
                     );
                 }
                 Event::Zone { name, stale: true } => {
-                    tracing::warn!(zone = %name, "zone is unreachable")
+                    tracing::warn!(zone = %name, "zone is unreachable");
                 }
                 Event::Zone { name, stale: false } => {
-                    tracing::info!(zone = %name, "zone is reachable again")
+                    tracing::info!(zone = %name, "zone is reachable again");
                 }
                 Event::Record {
                     id,

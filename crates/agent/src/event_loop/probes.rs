@@ -110,7 +110,7 @@ impl EventLoop {
         match report {
             Report::Result(result) => self.node.handle_probe(now, &result),
             Report::Removed(probe, instance) => {
-                self.node.remove_probe(now, probe, instance.as_ref())
+                self.node.remove_probe(now, probe, instance.as_ref());
             }
         }
         self.schedule_snapshot(now);

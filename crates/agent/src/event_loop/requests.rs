@@ -173,7 +173,11 @@ impl EventLoop {
 
     /// Generates a new node key because another machine uses the same one.
     pub(super) fn renew_identity(&mut self, now: Instant, others: &[SocketAddr]) {
-        tracing::warn!(id = %self.id, ?others, "duplicate node key, possibly from a cloned disk image; generating a new one");
+        tracing::warn!(
+            id = %self.id,
+            ?others,
+            "duplicate node key, possibly from a cloned disk image; generating a new one"
+        );
         let old_id = self.id;
         match self.state.call(move |state| state.renew_node_key(old_id)) {
             Ok(key) => {
@@ -182,7 +186,10 @@ impl EventLoop {
             }
             Err(error) => {
                 self.report_state_error(&error);
-                tracing::error!(%error, "cannot store a new node key; remove node.key on one of the machines");
+                tracing::error!(
+                    %error,
+                    "cannot store a new node key; remove node.key on one of the machines"
+                );
             }
         }
     }
@@ -234,7 +241,7 @@ impl EventLoop {
                     .max(clock::now() + housekeeping::GPU_DETECTION_DELAY);
             }
             Err(error) => {
-                tracing::error!(%error, "cannot restart the collectors; keeping the current ones")
+                tracing::error!(%error, "cannot restart the collectors; keeping the current ones");
             }
         }
     }

@@ -351,7 +351,7 @@ impl Sockets {
                 self.reopened += 1;
             }
             Err(e) => {
-                tracing::warn!(address = %g.local, error = %e, "cannot reopen socket; will retry")
+                tracing::warn!(address = %g.local, error = %e, "cannot reopen socket; will retry");
             }
         }
     }

@@ -318,7 +318,7 @@ mod tests {
         check(|query| query.gpu_mem = Some(-1.0), "gpu_mem must be");
         check(
             |query| query.label = vec!["=x".into()],
-            "label: \"=x\" is not a label",
+            "label: invalid label \"=x\"",
         );
         check(
             |query| query.label = vec!["x".into(); 99],
@@ -330,7 +330,7 @@ mod tests {
         );
         check(
             |query| query.conditions = vec!["me".into(), "cpu.bsy < 1".into()],
-            "where: column 1: no attribute is named cpu.bsy",
+            "where: column 1: unknown metric cpu.bsy",
         );
         check(
             |query| query.conditions = vec!["mem.available".into()],
@@ -338,7 +338,7 @@ mod tests {
         );
         check(
             |query| query.order = vec!["name".into()],
-            "order: column 1: a number is wanted here",
+            "order: column 1: expected a number",
         );
         check(|query| query.order = vec!["1 +".into()], "order: column 4");
         check(
@@ -347,7 +347,7 @@ mod tests {
         );
         check(
             |query| query.select = Some("select[pg > 1]".into()),
-            "select: column 8: pg is not in the table",
+            "select: column 8: pg is not supported",
         );
         check(
             |query| query.select = Some("order[name]".into()),

@@ -168,8 +168,9 @@ mod tests {
     #[test]
     fn exceeding_claim_limit_returns_too_many() {
         assert_eq!(check_claim_count(256), Ok(()));
-        assert!(
-            matches!(check_claim_count(257), Err(Error::TooMany(message)) if message.contains("257 nodes"))
-        );
+        assert!(matches!(
+            check_claim_count(257),
+            Err(Error::TooMany(message)) if message.contains("257 nodes")
+        ));
     }
 }

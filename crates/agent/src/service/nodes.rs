@@ -145,13 +145,13 @@ mod tests {
         check(
             &["me", "mem.avialable > 1GB"],
             &[],
-            "where: column 1: no attribute is named mem.avialable",
+            "where: column 1: unknown metric mem.avialable",
         );
         check(&["cpu.busy"], &[], "where: column 1");
         check(
             &[],
             &["load.1", "name"],
-            "order: column 1: a number is wanted here",
+            "order: column 1: expected a number",
         );
         check(
             &["me"; EXPRESSIONS_MAX + 1],
@@ -175,7 +175,7 @@ mod tests {
     #[test]
     fn sorts_descending_with_missing_values_last() {
         let check = |a: &[Option<f64>], b: &[Option<f64>], expected| {
-            assert_eq!(highest_first(a, b), expected, "{a:?} {b:?}")
+            assert_eq!(highest_first(a, b), expected, "{a:?} {b:?}");
         };
         check(&[Some(2.0)], &[Some(1.0)], Ordering::Less);
         check(

@@ -16,7 +16,13 @@ pub enum StateError {
         source: io::Error,
     },
     /// Other users have access to a private file or directory.
-    #[error("{} is accessible to other users (mode {mode:04o}), so keys may be compromised; run: chmod {} {}", path.display(), fix, path.display())]
+    #[error(
+        "{} is accessible to other users (mode {mode:04o}), so keys may be compromised; run: \
+         chmod {} {}",
+        path.display(),
+        fix,
+        path.display()
+    )]
     InsecurePermissions {
         /// The file or directory.
         path: PathBuf,
@@ -36,19 +42,30 @@ pub enum StateError {
         hint: &'static str,
     },
     /// The configured cluster key file does not exist.
-    #[error("cluster key file {} does not exist; copy it from another node, or omit the option and run `peermon join TOKEN`", path.display())]
+    #[error(
+        "cluster key file {} does not exist; copy it from another node, or omit the option and \
+         run `peermon join TOKEN`",
+        path.display()
+    )]
     Missing {
         /// The configured path.
         path: PathBuf,
     },
     /// The file system did not respond in time.
-    #[error("timed out accessing {}; check for a hung disk or network file system and try again", path.display())]
+    #[error(
+        "timed out accessing {}; check for a hung disk or network file system and try again",
+        path.display()
+    )]
     Timeout {
         /// The state directory.
         path: PathBuf,
     },
     /// Another daemon has locked the directory.
-    #[error("{holder} is using the state directory {}; stop it or choose another directory with --state-dir DIR", path.display())]
+    #[error(
+        "{holder} is using the state directory {}; stop it or choose another directory with \
+         --state-dir DIR",
+        path.display()
+    )]
     Locked {
         /// The directory.
         path: PathBuf,

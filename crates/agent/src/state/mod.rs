@@ -329,7 +329,7 @@ pub fn store_invitation(
         // This is the same cluster, so keep the existing keys and peers.
         Some(_) => peers.extend(state.peers()),
         None => {
-            state.store_keyring(&Keyring::new(invitation.generation, invitation.key.clone()))?
+            state.store_keyring(&Keyring::new(invitation.generation, invitation.key.clone()))?;
         }
     }
     state.store_peers(&peers)

@@ -168,8 +168,9 @@ impl Parser<'_> {
         // Tracks a preceding comparison, to reject `a < b < c`.
         let mut compared = false;
         loop {
+            let after = self.tokens.get(self.pos + 1);
             let negated = self.is_word("not")
-                && matches!(self.tokens.get(self.pos + 1), Some((Token::Name(n), _)) if n.as_word() == Some("in"));
+                && matches!(after, Some((Token::Name(n), _)) if n.as_word() == Some("in"));
             let is_in = negated || self.is_word("in");
             let precedence = if is_in {
                 COMPARISON

@@ -77,7 +77,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn matches_reference_model(steps in prop::collection::vec(prop_oneof![0..40u64, 0..3000u64], 1..300)) {
+        fn matches_reference_model(
+            steps in prop::collection::vec(prop_oneof![0..40u64, 0..3000u64], 1..300)
+        ) {
             let mut window = ReplayWindow::default();
             let mut seen = BTreeSet::new();
             for c in steps {

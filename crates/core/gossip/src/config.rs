@@ -74,7 +74,7 @@ impl Default for Config {
 pub const PERIODS: (Duration, Duration) = (Duration::from_millis(125), Duration::from_secs(16));
 
 /// Protocol constants, tuned in simulation. See `docs/internals/gossip.md`.
-pub(crate) mod constants {
+pub(crate) mod consts {
     use std::time::Duration;
 
     /// Initial UDP payload limit. With IPv6 and UDP headers this is 1,400 bytes, which fits tunnels
@@ -119,10 +119,10 @@ pub(crate) mod constants {
     /// Number of data packets that forces an immediate acknowledgement, so that the 32-bit bitmap
     /// cannot overflow.
     pub(crate) const ACK_EVERY: u32 = 8;
-    /// Time for which each lost packet disables deferred acknowledgements, and the cap on the
-    /// total.
-    pub(crate) const LOSS_PENALTY: (Duration, Duration) =
-        (Duration::from_secs(10), Duration::from_secs(60));
+    /// Time for which each lost packet disables deferred acknowledgements.
+    pub(crate) const LOSS_PENALTY: Duration = Duration::from_secs(10);
+    /// Cap on the accumulated loss penalty.
+    pub(crate) const LOSS_PENALTY_MAX: Duration = Duration::from_secs(60);
     /// Maximum number of unacknowledged packets per link.
     pub(crate) const WINDOW: usize = 16;
     /// Replaces [`WINDOW`] for an overloaded peer, which sends packets but acknowledges none.
@@ -157,9 +157,10 @@ pub(crate) mod constants {
     pub(crate) const SILENCE_PERIODS_NEWCOMER: u32 = 10;
     /// Cap, in periods, on the age of a late row when it is used as evidence of liveness.
     pub(crate) const LATE_ROW_PERIODS: u32 = 3;
-    /// Periods before suspecting a neighbour that has never used its link: since its last row, or
-    /// since it joined if it has no row. A joining node cannot reply until it has the table.
-    pub(crate) const GRACE_PERIODS: (u32, u32) = (1, 6);
+    /// Periods since its last row before suspecting a neighbour that never used its link.
+    pub(crate) const GRACE_PERIODS: u32 = 1;
+    /// Grace period of a neighbour without a row, which may still be receiving the table.
+    pub(crate) const JOIN_GRACE_PERIODS: u32 = 6;
     /// Burst limit for local claim updates. Each update costs every node about 100 bytes.
     pub(crate) const CLAIM_BURST: f64 = 256.0;
     /// Sustained rate limit for local claim updates.
@@ -183,8 +184,12 @@ pub(crate) mod constants {
     /// Divides the offset to other zones that a relay corrects per wave. The gain is low because
     /// inter-zone samples can be seconds old.
     pub(crate) const CLOCK_INTER_ZONE_DIVISOR: i64 = 8;
-    /// Ring count of a small cluster, the size at which a cluster is large, and its ring count.
-    pub(crate) const RINGS: (usize, usize, usize) = (2, 128, 3);
+    /// Number of rings in a small cluster.
+    pub(crate) const RINGS_MIN: usize = 2;
+    /// Member count from which all rings are used.
+    pub(crate) const LARGE_CLUSTER: usize = 128;
+    /// Number of rings in a large cluster.
+    pub(crate) const RINGS_MAX: usize = 3;
     /// Largest cluster that uses a full mesh. Its nodes have four neighbours, as with two rings.
     pub(crate) const MESH_MAX: usize = 5;
     /// Periods after which a change is published even if it is within the deadband.
@@ -212,9 +217,12 @@ pub(crate) mod constants {
     pub(crate) const REPAIR_BACKOFF_WAVES: u8 = 3;
     /// Consecutive normal waves that decrease the repair backoff.
     pub(crate) const REPAIR_RECOVERY_WAVES: u8 = 8;
-    /// Schedule for rebuilding an origin's tree, in published rows: the first rebuild, the growth
-    /// factor and the maximum interval.
-    pub(crate) const EXPLORE: (u32, u32, u32) = (3, 3, 256);
+    /// Rows published before an origin's tree is first rebuilt.
+    pub(crate) const EXPLORE_FIRST: u32 = 3;
+    /// Growth factor of the row count between tree rebuilds.
+    pub(crate) const EXPLORE_GROWTH: u32 = 3;
+    /// Maximum interval between tree rebuilds, in rows.
+    pub(crate) const EXPLORE_ROWS_MAX: u32 = 256;
     /// Maximum interval between tree rebuilds at periods below one second.
     pub(crate) const EXPLORE_TIME: Duration = Duration::from_secs(256);
     /// Minimum age at which a link that is on neither end's rings is retired.
@@ -226,14 +234,16 @@ pub(crate) mod constants {
     pub(crate) const RETIRE_PERIODS_MAX: u32 = 20;
     /// Periods of silence after which a non-ring link is closed.
     pub(crate) const IDLE_PERIODS: u32 = 4;
-    /// Initial and maximum interval between attempts to reach a seed.
-    pub(crate) const SEED_RETRY: (Duration, Duration) =
-        (Duration::from_millis(250), Duration::from_secs(10));
+    /// Initial interval between attempts to reach a seed.
+    pub(crate) const SEED_RETRY_MIN: Duration = Duration::from_millis(250);
+    /// Maximum interval between attempts to reach a seed.
+    pub(crate) const SEED_RETRY_MAX: Duration = Duration::from_secs(10);
     /// Time a joining node waits for the first record before it repeats the handshake.
     pub(crate) const TABLE_TIMEOUT: Duration = Duration::from_secs(1);
-    /// Initial and maximum interval between attempts to reach a member that is down.
-    pub(crate) const RECONNECT_INTERVAL: (Duration, Duration) =
-        (Duration::from_secs(2), Duration::from_secs(60));
+    /// Initial interval between attempts to reach a member that is down.
+    pub(crate) const RECONNECT_MIN: Duration = Duration::from_secs(2);
+    /// Maximum interval between attempts to reach a member that is down.
+    pub(crate) const RECONNECT_MAX: Duration = Duration::from_secs(60);
     /// Time for which the newest version among removed members is the lower bound for first rows.
     /// No peer holds older rows after that.
     pub(crate) const REMOVED_VERSION_TTL: Duration = Duration::from_secs(3600);
@@ -266,10 +276,10 @@ pub(crate) mod constants {
     pub(crate) const DECRYPTIONS_PER_SECOND: u32 = 5_000;
     /// Length of the time slot that a cookie is bound to.
     pub(crate) const COOKIE_SLOT: Duration = Duration::from_secs(30);
-    /// Idle timeout and overall timeout of the initial sync. A joining node opens ring links only
-    /// afterwards, because a partial table yields the wrong neighbours.
-    pub(crate) const INITIAL_SYNC: (Duration, Duration) =
-        (Duration::from_millis(30), Duration::from_millis(500));
+    /// Time without a new record after which a joining node considers its table complete.
+    pub(crate) const INITIAL_SYNC_IDLE: Duration = Duration::from_millis(30);
+    /// Maximum time a joining node waits for the table before it opens ring links.
+    pub(crate) const INITIAL_SYNC_MAX: Duration = Duration::from_millis(500);
     /// Overall timeout of the initial sync on slow paths, in round trips.
     pub(crate) const INITIAL_SYNC_RTTS: u32 = 8;
     /// Time after which a node exports its zone even if its table never matched a neighbour's.

@@ -352,7 +352,7 @@ fn cloned_node_key_is_detected() {
             while let Some(event) = cluster.engines[i].poll_event() {
                 match event {
                     peermon_gossip::Event::SampleDue => {
-                        cluster.engines[i].publish(cluster.now, &row(3))
+                        cluster.engines[i].publish(cluster.now, &row(3));
                     }
                     peermon_gossip::Event::DuplicateId { .. } => duplicate_events += 1,
                     _ => {}
@@ -431,11 +431,22 @@ fn flood_with_unknown_key_does_not_exhaust_rate_limit() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
     #[test]
-    fn arbitrary_datagrams_are_dropped(datagrams in prop::collection::vec((prop::collection::vec(any::<u8>(), 0..200), 0..8u8), 1..40)) {
-        let mut cluster = TestCluster { engines: vec![engine(1, 9, vec![])], now: Instant::from_millis(10), captured: vec![] };
+    fn arbitrary_datagrams_are_dropped(
+        datagrams in prop::collection::vec(
+            (prop::collection::vec(any::<u8>(), 0..200), 0..8u8),
+            1..40,
+        ),
+    ) {
+        let mut cluster = TestCluster {
+            engines: vec![engine(1, 9, vec![])],
+            now: Instant::from_millis(10),
+            captured: vec![],
+        };
         let before = cluster.table();
         for (mut datagram, kind) in datagrams {
-            if let Some(first) = datagram.first_mut() { *first = 0x20 | kind; }
+            if let Some(first) = datagram.first_mut() {
+                *first = 0x20 | kind;
+            }
             let reasons = cluster.inject(address(2), datagram);
             prop_assert_eq!(reasons.len(), 1);
         }

@@ -114,11 +114,26 @@ mod tests {
             outcomes.iter().for_each(|o| history.push(*o));
             let last: Vec<Outcome> = outcomes.iter().rev().take(32).copied().collect();
             prop_assert_eq!(history.iter().collect::<Vec<_>>(), last.clone());
-            prop_assert_eq!(history.failed() as usize, last.iter().filter(|o| **o == Outcome::Failed).count());
-            prop_assert_eq!(history.late() as usize, last.iter().filter(|o| **o == Outcome::Late).count());
-            prop_assert_eq!(history.success_streak() as usize, last.iter().take_while(|o| **o == Outcome::Good).count());
-            prop_assert_eq!(history.bad_in_last(4) as usize, last.iter().take(4).filter(|o| **o != Outcome::Good).count());
-            prop_assert_eq!((history.last(), history.is_empty()), (last.first().copied(), last.is_empty()));
+            prop_assert_eq!(
+                history.failed() as usize,
+                last.iter().filter(|o| **o == Outcome::Failed).count()
+            );
+            prop_assert_eq!(
+                history.late() as usize,
+                last.iter().filter(|o| **o == Outcome::Late).count()
+            );
+            prop_assert_eq!(
+                history.success_streak() as usize,
+                last.iter().take_while(|o| **o == Outcome::Good).count()
+            );
+            prop_assert_eq!(
+                history.bad_in_last(4) as usize,
+                last.iter().take(4).filter(|o| **o != Outcome::Good).count()
+            );
+            prop_assert_eq!(
+                (history.last(), history.is_empty()),
+                (last.first().copied(), last.is_empty())
+            );
         }
     }
 

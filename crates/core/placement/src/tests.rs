@@ -605,56 +605,118 @@ fn is_eligible(m: &Machine, by: RankBy) -> bool {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(500) })]
+    #![proptest_config(ProptestConfig {
+        failure_persistence: None,
+        ..ProptestConfig::with_cases(500)
+    })]
 
     #[test]
-    fn ranking_invariants_hold(machines in prop::collection::vec(any_machine(), 0..40), query in any_query(), seed: u64) {
+    fn ranking_invariants_hold(
+        machines in prop::collection::vec(any_machine(), 0..40),
+        query in any_query(),
+        seed: u64,
+    ) {
         let snapshot = snapshot_of(&machines);
         let ranking = rank(&snapshot, &query, NOW, seed);
-        prop_assert_eq!(&ranking, &rank(&snapshot, &query, NOW, seed), "ranking is deterministic");
+        prop_assert_eq!(
+            &ranking,
+            &rank(&snapshot, &query, NOW, seed),
+            "ranking is deterministic"
+        );
 
         // Every node is in exactly one list, and only eligible nodes are selected.
-        let mut listed: Vec<_> = ranking.best.iter().map(|c| c.index).chain(ranking.excluded.iter().map(|l| l.0)).collect();
+        let mut listed: Vec<_> = ranking
+            .best
+            .iter()
+            .map(|c| c.index)
+            .chain(ranking.excluded.iter().map(|l| l.0))
+            .collect();
         listed.sort_unstable();
         prop_assert_eq!(listed, (0..machines.len()).collect::<Vec<_>>());
         let eligible = machines.iter().filter(|m| is_eligible(m, query.by)).count();
         prop_assert_eq!(ranking.best.len(), eligible.min(query.n));
         for c in &ranking.best {
-            prop_assert!(is_eligible(&machines[c.index], query.by), "{:?}", machines[c.index]);
+            prop_assert!(
+                is_eligible(&machines[c.index], query.by),
+                "{:?}",
+                machines[c.index]
+            );
             prop_assert!(c.score.is_finite());
         }
 
         // Each node is within one delta of its group's leader, and no later node scores higher than
         // that leader.
-        let full = rank(&snapshot, &Query { n: usize::MAX, ..query }, NOW, seed).best;
+        let full = rank(
+            &snapshot,
+            &Query {
+                n: usize::MAX,
+                ..query
+            },
+            NOW,
+            seed,
+        )
+        .best;
         prop_assert_eq!(&full[..ranking.best.len()], &ranking.best[..]);
         for (i, c) in full.iter().enumerate() {
             let members = &full[c.better..c.better + c.tied];
-            prop_assert!(members.iter().all(|m| m.better == c.better && m.tied == c.tied));
-            let leader = members.iter().max_by(|a, b| a.score.total_cmp(&b.score)).expect("the group is not empty");
-            let best_remaining = full[c.better..].iter().map(|m| m.score).fold(f64::NEG_INFINITY, f64::max);
-            prop_assert!(leader.score >= best_remaining, "rank {}: a later node outscores the group leader", i + 1);
+            prop_assert!(
+                members
+                    .iter()
+                    .all(|m| m.better == c.better && m.tied == c.tied)
+            );
+            let leader = members
+                .iter()
+                .max_by(|a, b| a.score.total_cmp(&b.score))
+                .expect("the group is not empty");
+            let best_remaining = full[c.better..]
+                .iter()
+                .map(|m| m.score)
+                .fold(f64::NEG_INFINITY, f64::max);
+            prop_assert!(
+                leader.score >= best_remaining,
+                "rank {}: a later node outscores the group leader",
+                i + 1
+            );
             // Any member with the top score may be the leader.
             let near = members.iter().filter(|l| l.score == leader.score).any(|l| {
-                (query.by == RankBy::Mem || (c.scored_load - l.scored_load).abs() <= query.cpu_delta)
-                    && (query.by == RankBy::Cpu || (c.scored_memory - l.scored_memory).abs() <= query.mem_delta)
+                (query.by == RankBy::Mem
+                    || (c.scored_load - l.scored_load).abs() <= query.cpu_delta)
+                    && (query.by == RankBy::Cpu
+                        || (c.scored_memory - l.scored_memory).abs() <= query.mem_delta)
             });
-            prop_assert!(near, "rank {}: more than one delta from the group leader", i + 1);
+            prop_assert!(
+                near,
+                "rank {}: more than one delta from the group leader",
+                i + 1
+            );
         }
     }
 
     #[test]
     fn tie_groups_are_independent_of_input_order_and_seed(
-        machines in prop::collection::vec(any_machine(), 0..30), query in any_query(), seed: u64, rotation in 0usize..30,
+        machines in prop::collection::vec(any_machine(), 0..30),
+        query in any_query(),
+        seed: u64,
+        rotation in 0usize..30,
     ) {
-        let query = Query { n: usize::MAX, ..query };
+        let query = Query {
+            n: usize::MAX,
+            ..query
+        };
         let snapshot = snapshot_of(&machines);
         let mut rotated = snapshot.clone();
         rotated.nodes.rotate_left(rotation.min(machines.len()));
         let ids = |snapshot: &Snapshot, seed| -> Vec<NodeId> {
-            rank(snapshot, &query, NOW, seed).best.iter().map(|c| snapshot.nodes[c.index].record.id).collect()
+            rank(snapshot, &query, NOW, seed)
+                .best
+                .iter()
+                .map(|c| snapshot.nodes[c.index].record.id)
+                .collect()
         };
         prop_assert_eq!(ids(&snapshot, seed), ids(&rotated, seed));
-        prop_assert_eq!(groups(&machines, &query, seed), groups(&machines, &query, seed.wrapping_add(1)));
+        prop_assert_eq!(
+            groups(&machines, &query, seed),
+            groups(&machines, &query, seed.wrapping_add(1))
+        );
     }
 }

@@ -301,7 +301,10 @@ proptest! {
     #[test]
     fn chunk_round_trips(
         start in 0u64..1 << 40,
-        rows in prop::collection::vec((1u64..10_000_000, prop::array::uniform27(any::<u8>()), 0u32..1 << 27), 1..=CHUNK_ROWS),
+        rows in prop::collection::vec(
+            (1u64..10_000_000, any::<[u8; SLOTS]>(), 0u32..1 << SLOTS),
+            1..=CHUNK_ROWS,
+        ),
     ) {
         let mut now = start;
         let mut last = [0; SLOTS];

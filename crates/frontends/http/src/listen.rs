@@ -37,19 +37,28 @@ pub enum StartError {
     )]
     InvalidToken,
     /// Another daemon is listening on the Unix socket.
-    #[error("another daemon is running on {}; stop it or choose another path with --socket PATH", path.display())]
+    #[error(
+        "another daemon is running on {}; stop it or choose another path with --socket PATH",
+        path.display()
+    )]
     SocketInUse {
         /// The socket's path.
         path: PathBuf,
     },
     /// The socket path exists but is not a socket.
-    #[error("{} exists and is not a socket; remove it or choose another path with --socket PATH", path.display())]
+    #[error(
+        "{} exists and is not a socket; remove it or choose another path with --socket PATH",
+        path.display()
+    )]
     NotASocket {
         /// The requested path.
         path: PathBuf,
     },
     /// The Unix socket could not be created.
-    #[error("cannot {action} {}: {source}; choose another path with --socket PATH", path.display())]
+    #[error(
+        "cannot {action} {}: {source}; choose another path with --socket PATH",
+        path.display()
+    )]
     Unix {
         /// The operation that failed.
         action: &'static str,
@@ -103,7 +112,7 @@ impl Drop for SocketFile {
         let same_file = fs::symlink_metadata(&self.path)
             .is_ok_and(|metadata| (metadata.dev(), metadata.ino()) == self.device_and_inode);
         if same_file && let Err(e) = fs::remove_file(&self.path) {
-            tracing::warn!(path = %self.path.display(), error = %e, "cannot remove the socket file");
+            tracing::warn!(path = %self.path.display(), error = %e, "cannot remove the socket");
         }
     }
 }

@@ -151,7 +151,10 @@ pub fn openapi() -> utoipa::openapi::OpenApi {
 #[openapi(
     info(
         title = "peermon",
-        description = "The HTTP API of a peermon node. Each node serves its own view of the cluster. Values are in base units (bytes, seconds, ratios from 0 to 1). Unknown values are omitted or null, never zero. Ages are measured from the time a value was sampled on its source node."
+        description = "The HTTP API of a peermon node. Each node serves its own view of the \
+            cluster. Values are in base units (bytes, seconds, ratios from 0 to 1). Unknown \
+            values are omitted or null, never zero. Ages are measured from the time a value was \
+            sampled on its source node."
     ),
     components(schemas(ErrorBody, Event, LiveUpdate)),
     modifiers(&Security)
@@ -209,8 +212,17 @@ type AppState = State<Arc<App>>;
 const TEXT: (header::HeaderName, &str) = (header::CONTENT_TYPE, "text/plain; charset=utf-8");
 
 /// Serves the web UI to browsers and a list of endpoints to other clients.
-#[utoipa::path(get, path = "/", responses((status = 200, description = "The web UI or the endpoint list",
-    content((String = "text/plain"), (String = "text/html")))))]
+#[utoipa::path(
+    get,
+    path = "/",
+    responses(
+        (
+            status = 200,
+            description = "The web UI or the endpoint list",
+            content((String = "text/plain"), (String = "text/html"))
+        )
+    )
+)]
 async fn index(State(app): AppState, headers: HeaderMap) -> Response {
     if assets::accepts_html(&headers)
         && let Some(response) = assets::respond("/", &headers)
@@ -265,11 +277,26 @@ async fn login_form(State(app): AppState, transport: Transport) -> Response {
 }
 
 /// Creates a read-only browser session.
-#[utoipa::path(post, path = "/login", request_body(content = String, content_type = "application/x-www-form-urlencoded", description = "token=TOKEN"), responses(
-    (status = 303, description = "Sets the session cookie and redirects to `/`"),
-    (status = 401, description = "Incorrect token", body = String, content_type = "text/html"),
-    (status = 429, description = "Too many failed attempts from this address", body = String, content_type = "text/html"),
-    (status = "default", description = "Error", body = ErrorBody)))]
+#[utoipa::path(
+    post,
+    path = "/login",
+    request_body(
+        content = String,
+        content_type = "application/x-www-form-urlencoded",
+        description = "token=TOKEN"
+    ),
+    responses(
+        (status = 303, description = "Sets the session cookie and redirects to `/`"),
+        (status = 401, description = "Incorrect token", body = String, content_type = "text/html"),
+        (
+            status = 429,
+            description = "Too many failed attempts from this address",
+            body = String,
+            content_type = "text/html"
+        ),
+        (status = "default", description = "Error", body = ErrorBody)
+    )
+)]
 async fn log_in(
     State(app): AppState,
     transport: Transport,
@@ -310,9 +337,15 @@ async fn nodes(State(app): AppState, uri: Uri) -> ApiResult {
 }
 
 /// Returns a node by name, ID, or an ID prefix of at least 4 digits.
-#[utoipa::path(get, path = "/api/v1/nodes/{node}", params(("node" = String, Path, description = "Node name or ID")), responses(
-    (status = 200, description = "The node", body = NodeView),
-    (status = "default", description = "Error", body = ErrorBody)))]
+#[utoipa::path(
+    get,
+    path = "/api/v1/nodes/{node}",
+    params(("node" = String, Path, description = "Node name or ID")),
+    responses(
+        (status = 200, description = "The node", body = NodeView),
+        (status = "default", description = "Error", body = ErrorBody)
+    )
+)]
 async fn node(State(app): AppState, path: Result<Path<String>, PathRejection>) -> ApiResult {
     let Path(node) =
         path.map_err(|e| Error::BadRequest(format!("invalid node name in the URL: {e}")))?;
@@ -360,9 +393,19 @@ async fn status(State(app): AppState) -> ApiResult {
 }
 
 /// Streams membership and record changes as server-sent events.
-#[utoipa::path(get, path = "/api/v1/events", responses(
-    (status = 200, description = "`member`, `record` and `lost` events, each containing an `Event`", body = String, content_type = "text/event-stream"),
-    (status = "default", description = "Error", body = ErrorBody)))]
+#[utoipa::path(
+    get,
+    path = "/api/v1/events",
+    responses(
+        (
+            status = 200,
+            description = "`member`, `record` and `lost` events, each containing an `Event`",
+            body = String,
+            content_type = "text/event-stream"
+        ),
+        (status = "default", description = "Error", body = ErrorBody)
+    )
+)]
 async fn stream_events(
     State(app): AppState,
     transport: Transport,
@@ -394,9 +437,20 @@ fn session(app: &App, transport: Transport, headers: &HeaderMap) -> Option<Strin
 }
 
 /// Streams the node table and then its changes as server-sent events.
-#[utoipa::path(get, path = "/api/v1/live", params(LiveQuery), responses(
-    (status = 200, description = "`live` events, each containing a `LiveUpdate`", body = String, content_type = "text/event-stream"),
-    (status = "default", description = "Error", body = ErrorBody)))]
+#[utoipa::path(
+    get,
+    path = "/api/v1/live",
+    params(LiveQuery),
+    responses(
+        (
+            status = 200,
+            description = "`live` events, each containing a `LiveUpdate`",
+            body = String,
+            content_type = "text/event-stream"
+        ),
+        (status = "default", description = "Error", body = ErrorBody)
+    )
+)]
 async fn stream_live(
     State(app): AppState,
     transport: Transport,
@@ -428,9 +482,16 @@ async fn list_metrics(State(app): AppState) -> ApiResult {
 }
 
 /// Joins a cluster by token, or contacts more seed addresses.
-#[utoipa::path(post, path = "/api/v1/join", request_body = JoinRequest, security(("token" = [])), responses(
-    (status = 200, description = "The addresses being contacted", body = JoinResponse),
-    (status = "default", description = "Error", body = ErrorBody)))]
+#[utoipa::path(
+    post,
+    path = "/api/v1/join",
+    request_body = JoinRequest,
+    security(("token" = [])),
+    responses(
+        (status = 200, description = "The addresses being contacted", body = JoinResponse),
+        (status = "default", description = "Error", body = ErrorBody)
+    )
+)]
 async fn join(_: Privileged, State(app): AppState, headers: HeaderMap, body: Body) -> ApiResult {
     let bytes = read_body(&headers, body, app.timeouts.body).await?;
     let request: JoinRequest = serde_json::from_slice(&bytes).map_err(|e| {
@@ -474,9 +535,16 @@ async fn rotate_key(_: Privileged, State(app): AppState) -> ApiResult {
 }
 
 /// Publishes, renews or withdraws a temporary notice.
-#[utoipa::path(post, path = "/api/v1/announce", request_body = Announcement, security(("token" = [])), responses(
-    (status = 200, description = "This node's current notices", body = Vec<NoticeView>),
-    (status = "default", description = "Error", body = ErrorBody)))]
+#[utoipa::path(
+    post,
+    path = "/api/v1/announce",
+    request_body = Announcement,
+    security(("token" = [])),
+    responses(
+        (status = 200, description = "This node's current notices", body = Vec<NoticeView>),
+        (status = "default", description = "Error", body = ErrorBody)
+    )
+)]
 async fn announce(
     _: Privileged,
     State(app): AppState,
@@ -494,9 +562,16 @@ async fn announce(
 }
 
 /// Selects the best nodes for a job and claims them.
-#[utoipa::path(post, path = "/api/v1/best", request_body = ChooseRequest, security(("token" = [])), responses(
-    (status = 200, description = "The ranking and the new claims", body = BestResponse),
-    (status = "default", description = "Error", body = ErrorBody)))]
+#[utoipa::path(
+    post,
+    path = "/api/v1/best",
+    request_body = ChooseRequest,
+    security(("token" = [])),
+    responses(
+        (status = 200, description = "The ranking and the new claims", body = BestResponse),
+        (status = "default", description = "Error", body = ErrorBody)
+    )
+)]
 async fn choose(_: Privileged, State(app): AppState, headers: HeaderMap, body: Body) -> ApiResult {
     let bytes = read_body(&headers, body, app.timeouts.body).await?;
     let mut request: ChooseRequest = serde_json::from_slice(&bytes).map_err(|e| {
@@ -542,9 +617,16 @@ async fn claims(State(app): AppState) -> ApiResult {
 }
 
 /// Creates or renews a claim.
-#[utoipa::path(post, path = "/api/v1/claims", request_body = ClaimRequest, security(("token" = [])), responses(
-    (status = 200, description = "The claim", body = ClaimView),
-    (status = "default", description = "Error", body = ErrorBody)))]
+#[utoipa::path(
+    post,
+    path = "/api/v1/claims",
+    request_body = ClaimRequest,
+    security(("token" = [])),
+    responses(
+        (status = 200, description = "The claim", body = ClaimView),
+        (status = "default", description = "Error", body = ErrorBody)
+    )
+)]
 async fn claim(_: Privileged, State(app): AppState, headers: HeaderMap, body: Body) -> ApiResult {
     let bytes = read_body(&headers, body, app.timeouts.body).await?;
     let request: ClaimRequest = serde_json::from_slice(&bytes).map_err(|e| {
@@ -557,10 +639,16 @@ async fn claim(_: Privileged, State(app): AppState, headers: HeaderMap, body: Bo
 }
 
 /// Cancels a claim that was created through this daemon.
-#[utoipa::path(delete, path = "/api/v1/claims/{number}", params(("number" = u16, Path, description = "The claim's number")),
-    security(("token" = [])), responses(
-    (status = 200, description = "The cancelled claim", body = ClaimView),
-    (status = "default", description = "Error", body = ErrorBody)))]
+#[utoipa::path(
+    delete,
+    path = "/api/v1/claims/{number}",
+    params(("number" = u16, Path, description = "The claim's number")),
+    security(("token" = [])),
+    responses(
+        (status = 200, description = "The cancelled claim", body = ClaimView),
+        (status = "default", description = "Error", body = ErrorBody)
+    )
+)]
 async fn cancel_claim(
     _: Privileged,
     State(app): AppState,
@@ -572,9 +660,19 @@ async fn cancel_claim(
 }
 
 /// Exports this host's and this daemon's metrics for Prometheus.
-#[utoipa::path(get, path = "/metrics", responses(
-    (status = 200, description = "Prometheus text or OpenMetrics, depending on `Accept`", body = String, content_type = "text/plain"),
-    (status = "default", description = "Error", body = ErrorBody)))]
+#[utoipa::path(
+    get,
+    path = "/metrics",
+    responses(
+        (
+            status = 200,
+            description = "Prometheus text or OpenMetrics, depending on `Accept`",
+            body = String,
+            content_type = "text/plain"
+        ),
+        (status = "default", description = "Error", body = ErrorBody)
+    )
+)]
 async fn metrics_node(State(app): AppState, headers: HeaderMap) -> ApiResult {
     let format = Format::negotiate(accept(&headers));
     let http = app.counters.snapshot();
@@ -585,9 +683,19 @@ async fn metrics_node(State(app): AppState, headers: HeaderMap) -> ApiResult {
 }
 
 /// Exports every node's state and vitals for Prometheus.
-#[utoipa::path(get, path = "/metrics/cluster", responses(
-    (status = 200, description = "Prometheus text or OpenMetrics, depending on `Accept`", body = String, content_type = "text/plain"),
-    (status = "default", description = "Error", body = ErrorBody)))]
+#[utoipa::path(
+    get,
+    path = "/metrics/cluster",
+    responses(
+        (
+            status = 200,
+            description = "Prometheus text or OpenMetrics, depending on `Accept`",
+            body = String,
+            content_type = "text/plain"
+        ),
+        (status = "default", description = "Error", body = ErrorBody)
+    )
+)]
 async fn metrics_cluster(State(app): AppState, headers: HeaderMap) -> ApiResult {
     let format = Format::negotiate(accept(&headers));
     let text = app
@@ -597,7 +705,18 @@ async fn metrics_cluster(State(app): AppState, headers: HeaderMap) -> ApiResult 
 }
 
 /// Checks that the HTTP server is running.
-#[utoipa::path(get, path = "/healthz", responses((status = 200, description = "The server is running", body = String, content_type = "text/plain")))]
+#[utoipa::path(
+    get,
+    path = "/healthz",
+    responses(
+        (
+            status = 200,
+            description = "The server is running",
+            body = String,
+            content_type = "text/plain"
+        )
+    )
+)]
 async fn healthz() -> Response {
     ([TEXT], "ok\n").into_response()
 }

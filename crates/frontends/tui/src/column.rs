@@ -45,329 +45,314 @@ pub(crate) type ColumnIndex = usize;
 
 pub(crate) const NAME: ColumnIndex = 0;
 
-macro_rules! column {
-    ($name:literal, $title:literal, $width:literal, $priority:literal, $default:literal, $trace:expr, $content:expr, $help:literal) => {
-        Column {
-            name: $name,
-            title: $title,
-            help: $help,
-            width: $width,
-            priority: $priority,
-            default: $default,
-            trace: $trace,
-            content: $content,
-        }
-    };
-}
-
 /// All columns, in display order.
 pub(crate) static COLUMNS: &[Column] = &[
-    column!(
-        "name",
-        "NAME",
-        8,
-        255,
-        true,
-        None,
-        Text(|n| Cow::Borrowed(&n.view.name)),
-        "Node name"
-    ),
-    column!(
-        "state",
-        "STATE",
-        7,
-        190,
-        true,
-        None,
-        Text(|n| Cow::Borrowed(n.view.state.name())),
-        "Membership state"
-    ),
-    column!(
-        "age",
-        "AGE",
-        5,
-        235,
-        true,
-        None,
-        Clock(|n| n.view.age_seconds),
-        "Time since the last update"
-    ),
-    column!(
-        "zone",
-        "ZONE",
-        8,
-        120,
-        false,
-        None,
-        Text(|n| Cow::Borrowed(&n.view.zone)),
-        "Zone name"
-    ),
-    column!(
-        "cpu",
-        "CPU",
-        4,
-        250,
-        true,
-        Some(Trace::Cpu),
-        Level(
+    Column {
+        name: "name",
+        title: "NAME",
+        help: "Node name",
+        width: 8,
+        priority: 255,
+        default: true,
+        trace: None,
+        content: Text(|n| Cow::Borrowed(&n.view.name)),
+    },
+    Column {
+        name: "state",
+        title: "STATE",
+        help: "Membership state",
+        width: 7,
+        priority: 190,
+        default: true,
+        trace: None,
+        content: Text(|n| Cow::Borrowed(n.view.state.name())),
+    },
+    Column {
+        name: "age",
+        title: "AGE",
+        help: "Time since the last update",
+        width: 5,
+        priority: 235,
+        default: true,
+        trace: None,
+        content: Clock(|n| n.view.age_seconds),
+    },
+    Column {
+        name: "zone",
+        title: "ZONE",
+        help: "Zone name",
+        width: 8,
+        priority: 120,
+        default: false,
+        trace: None,
+        content: Text(|n| Cow::Borrowed(&n.view.zone)),
+    },
+    Column {
+        name: "cpu",
+        title: "CPU",
+        help: "CPU utilisation",
+        width: 4,
+        priority: 250,
+        default: true,
+        trace: Some(Trace::Cpu),
+        content: Level(
             |n| n.vital("cpu.busy"),
             units::short_percent,
-            |n| n.vital("cpu.busy")
+            |n| n.vital("cpu.busy"),
         ),
-        "CPU utilisation"
-    ),
-    column!(
-        "mem",
-        "MEM",
-        4,
-        245,
-        true,
-        Some(Trace::Memory),
-        Level(
+    },
+    Column {
+        name: "mem",
+        title: "MEM",
+        help: "Memory in use",
+        width: 4,
+        priority: 245,
+        default: true,
+        trace: Some(Trace::Memory),
+        content: Level(
             |n| Trace::Memory.current(n),
             units::short_percent,
-            |n| Trace::Memory.current(n)
+            |n| Trace::Memory.current(n),
         ),
-        "Memory in use"
-    ),
-    column!(
-        "avail",
-        "AVAIL",
-        5,
-        210,
-        true,
-        None,
-        Number(|n| n.vital("mem.available"), units::short_bytes),
-        "Memory available to new programs"
-    ),
-    column!(
-        "load",
-        "LOAD",
-        5,
-        240,
-        true,
-        Some(Trace::Load),
-        Level(
+    },
+    Column {
+        name: "avail",
+        title: "AVAIL",
+        help: "Memory available to new programs",
+        width: 5,
+        priority: 210,
+        default: true,
+        trace: None,
+        content: Number(|n| n.vital("mem.available"), units::short_bytes),
+    },
+    Column {
+        name: "load",
+        title: "LOAD",
+        help: "1-minute load average, coloured by load per thread",
+        width: 5,
+        priority: 240,
+        default: true,
+        trace: Some(Trace::Load),
+        content: Level(
             |n| n.vital("load.1"),
             units::short_number,
-            |n| Trace::Load.current(n)
+            |n| Trace::Load.current(n),
         ),
-        "1-minute load average, coloured by load per thread"
-    ),
-    column!(
-        "cores",
-        "CORE",
-        4,
-        200,
-        true,
-        None,
-        Number(|n| n.number("cpu.threads"), units::short_count),
-        "Hardware threads"
-    ),
-    column!(
-        "net",
-        "NET",
-        5,
-        230,
-        true,
-        Some(Trace::Network),
-        Number(Node::traffic, units::short_rate),
-        "Bytes received and sent per second"
-    ),
-    column!(
-        "rx",
-        "RX",
-        5,
-        100,
-        false,
-        None,
-        Number(|n| n.vital("net.rx.rate"), units::short_rate),
-        "Bytes received per second"
-    ),
-    column!(
-        "tx",
-        "TX",
-        5,
-        99,
-        false,
-        None,
-        Number(|n| n.vital("net.tx.rate"), units::short_rate),
-        "Bytes sent per second"
-    ),
-    column!(
-        "press",
-        "PRES",
-        4,
-        215,
-        true,
-        Some(Trace::Pressure),
-        Level(Node::pressure, units::short_percent, Node::pressure),
-        "Highest of CPU, memory and I/O pressure (PSI)"
-    ),
-    column!(
-        "disk",
-        "DISK",
-        4,
-        180,
-        true,
-        Some(Trace::Disk),
-        Level(
+    },
+    Column {
+        name: "cores",
+        title: "CORE",
+        help: "Hardware threads",
+        width: 4,
+        priority: 200,
+        default: true,
+        trace: None,
+        content: Number(|n| n.number("cpu.threads"), units::short_count),
+    },
+    Column {
+        name: "net",
+        title: "NET",
+        help: "Bytes received and sent per second",
+        width: 5,
+        priority: 230,
+        default: true,
+        trace: Some(Trace::Network),
+        content: Number(Node::traffic, units::short_rate),
+    },
+    Column {
+        name: "rx",
+        title: "RX",
+        help: "Bytes received per second",
+        width: 5,
+        priority: 100,
+        default: false,
+        trace: None,
+        content: Number(|n| n.vital("net.rx.rate"), units::short_rate),
+    },
+    Column {
+        name: "tx",
+        title: "TX",
+        help: "Bytes sent per second",
+        width: 5,
+        priority: 99,
+        default: false,
+        trace: None,
+        content: Number(|n| n.vital("net.tx.rate"), units::short_rate),
+    },
+    Column {
+        name: "press",
+        title: "PRES",
+        help: "Highest of CPU, memory and I/O pressure (PSI)",
+        width: 4,
+        priority: 215,
+        default: true,
+        trace: Some(Trace::Pressure),
+        content: Level(Node::pressure, units::short_percent, Node::pressure),
+    },
+    Column {
+        name: "disk",
+        title: "DISK",
+        help: "Utilisation of the busiest disk",
+        width: 4,
+        priority: 180,
+        default: true,
+        trace: Some(Trace::Disk),
+        content: Level(
             |n| n.vital("disk.busy"),
             units::short_percent,
-            |n| n.vital("disk.busy")
+            |n| n.vital("disk.busy"),
         ),
-        "Utilisation of the busiest disk"
-    ),
-    column!(
-        "iowait",
-        "IOW",
-        4,
-        60,
-        false,
-        None,
-        Level(
+    },
+    Column {
+        name: "iowait",
+        title: "IOW",
+        help: "CPU time spent waiting for I/O",
+        width: 4,
+        priority: 60,
+        default: false,
+        trace: None,
+        content: Level(
             |n| n.vital("cpu.iowait"),
             units::short_percent,
-            |n| n.vital("cpu.iowait")
+            |n| n.vital("cpu.iowait"),
         ),
-        "CPU time spent waiting for I/O"
-    ),
-    column!(
-        "gpu",
-        "GPU",
-        4,
-        205,
-        true,
-        Some(Trace::Gpu),
-        Level(
+    },
+    Column {
+        name: "gpu",
+        title: "GPU",
+        help: "Utilisation of the busiest GPU",
+        width: 4,
+        priority: 205,
+        default: true,
+        trace: Some(Trace::Gpu),
+        content: Level(
             |n| n.vital("gpu.busy"),
             units::short_percent,
-            |n| n.vital("gpu.busy")
+            |n| n.vital("gpu.busy"),
         ),
-        "Utilisation of the busiest GPU"
-    ),
-    column!(
-        "gpumem",
-        "GMEM",
-        4,
-        170,
-        true,
-        None,
-        Level(
+    },
+    Column {
+        name: "gpumem",
+        title: "GMEM",
+        help: "GPU memory in use",
+        width: 4,
+        priority: 170,
+        default: true,
+        trace: None,
+        content: Level(
             |n| n.vital("gpu.mem.used"),
             units::short_percent,
-            |n| n.vital("gpu.mem.used")
+            |n| n.vital("gpu.mem.used"),
         ),
-        "GPU memory in use"
-    ),
-    column!(
-        "temp",
-        "TEMP",
-        4,
-        90,
-        false,
-        None,
-        Level(
+    },
+    Column {
+        name: "temp",
+        title: "TEMP",
+        help: "Highest sensor temperature, in degrees Celsius",
+        width: 4,
+        priority: 90,
+        default: false,
+        trace: None,
+        content: Level(
             |n| n.vital("temperature.max"),
             |t| format!("{t:.0}°"),
-            |n| Some((n.vital("temperature.max")? - 30.0) / 65.0)
+            |n| Some((n.vital("temperature.max")? - 30.0) / 65.0),
         ),
-        "Highest sensor temperature, in degrees Celsius"
-    ),
-    column!(
-        "run",
-        "RUN",
-        4,
-        80,
-        false,
-        None,
-        Number(|n| n.vital("procs.running"), units::short_count),
-        "Runnable processes"
-    ),
-    column!(
-        "users",
-        "USR",
-        3,
-        85,
-        false,
-        None,
-        Number(|n| n.vital("users.logged_in"), units::short_count),
-        "Users logged in"
-    ),
-    column!(
-        "swap",
-        "SWAP",
-        5,
-        70,
-        false,
-        None,
-        Number(|n| n.vital("swap.used"), units::short_bytes),
-        "Swap space in use"
-    ),
-    column!(
-        "health",
-        "HLTH",
-        4,
-        195,
-        true,
-        None,
-        Level(
+    },
+    Column {
+        name: "run",
+        title: "RUN",
+        help: "Runnable processes",
+        width: 4,
+        priority: 80,
+        default: false,
+        trace: None,
+        content: Number(|n| n.vital("procs.running"), units::short_count),
+    },
+    Column {
+        name: "users",
+        title: "USR",
+        help: "Users logged in",
+        width: 3,
+        priority: 85,
+        default: false,
+        trace: None,
+        content: Number(|n| n.vital("users.logged_in"), units::short_count),
+    },
+    Column {
+        name: "swap",
+        title: "SWAP",
+        help: "Swap space in use",
+        width: 5,
+        priority: 70,
+        default: false,
+        trace: None,
+        content: Number(|n| n.vital("swap.used"), units::short_bytes),
+    },
+    Column {
+        name: "health",
+        title: "HLTH",
+        help: "Health score from the node's self-probes",
+        width: 4,
+        priority: 195,
+        default: true,
+        trace: None,
+        content: Level(
             |n| n.vital("health"),
             units::short_percent,
-            |n| Some(1.0 - n.vital("health")?)
+            |n| Some(1.0 - n.vital("health")?),
         ),
-        "Health score from the node's self-probes"
-    ),
-    column!(
-        "since",
-        "SINCE",
-        5,
-        75,
-        false,
-        None,
-        Clock(|n| Some(n.view.state_seconds)),
-        "Time in the current state"
-    ),
-    column!(
-        "version",
-        "VERSION",
-        8,
-        50,
-        false,
-        None,
-        Text(|n| Cow::Borrowed(n.text("peermon.version").unwrap_or(""))),
-        "Daemon version"
-    ),
-    column!(
-        "address",
-        "ADDRESS",
-        21,
-        55,
-        false,
-        None,
-        Text(|n| Cow::Borrowed(n.view.addresses.first().map_or("", |a| a))),
-        "Gossip address"
-    ),
-    column!(
-        "source",
-        "SOURCE",
-        14,
-        110,
-        true,
-        None,
-        Text(|n| Cow::Borrowed(n.text("source").unwrap_or(""))),
-        "Data source, if the values are not measured by the node"
-    ),
-    column!(
-        "id",
-        "ID",
-        8,
-        40,
-        false,
-        None,
-        Text(|n| Cow::Borrowed(n.view.id.get(..8).unwrap_or(&n.view.id))),
-        "Node ID"
-    ),
+    },
+    Column {
+        name: "since",
+        title: "SINCE",
+        help: "Time in the current state",
+        width: 5,
+        priority: 75,
+        default: false,
+        trace: None,
+        content: Clock(|n| Some(n.view.state_seconds)),
+    },
+    Column {
+        name: "version",
+        title: "VERSION",
+        help: "Daemon version",
+        width: 8,
+        priority: 50,
+        default: false,
+        trace: None,
+        content: Text(|n| Cow::Borrowed(n.text("peermon.version").unwrap_or(""))),
+    },
+    Column {
+        name: "address",
+        title: "ADDRESS",
+        help: "Gossip address",
+        width: 21,
+        priority: 55,
+        default: false,
+        trace: None,
+        content: Text(|n| Cow::Borrowed(n.view.addresses.first().map_or("", |a| a))),
+    },
+    Column {
+        name: "source",
+        title: "SOURCE",
+        help: "Data source, if the values are not measured by the node",
+        width: 14,
+        priority: 110,
+        default: true,
+        trace: None,
+        content: Text(|n| Cow::Borrowed(n.text("source").unwrap_or(""))),
+    },
+    Column {
+        name: "id",
+        title: "ID",
+        help: "Node ID",
+        width: 8,
+        priority: 40,
+        default: false,
+        trace: None,
+        content: Text(|n| Cow::Borrowed(n.view.id.get(..8).unwrap_or(&n.view.id))),
+    },
 ];
 
 impl Column {

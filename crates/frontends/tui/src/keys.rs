@@ -161,7 +161,7 @@ impl App {
             code if self.page.node().is_some() => self.key_in_processes(code),
             KeyCode::Char('s') => self.overlay = Overlay::Menu(Menu::open(self, MenuKind::Sort)),
             KeyCode::Char('c') if self.page == Page::Map => {
-                self.overlay = Overlay::Menu(Menu::open(self, MenuKind::Colour))
+                self.overlay = Overlay::Menu(Menu::open(self, MenuKind::Colour));
             }
             KeyCode::Char('c') => self.overlay = Overlay::Menu(Menu::open(self, MenuKind::Columns)),
             KeyCode::Char('S') => {

@@ -7,7 +7,7 @@ use crate::poller;
 use crate::table::{ClusterState, Totals};
 use crate::theme::Theme;
 use peermon_api::{NodeView, Service, ZoneView};
-use peermon_expr::Error as NotAnExpression;
+use peermon_expr::Error as ExpressionError;
 use peermon_model::Instant;
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
@@ -24,7 +24,7 @@ pub enum ReportError {
     /// An option is invalid.
     Option(String),
     /// The filter expression is invalid.
-    Filter(NotAnExpression),
+    Filter(ExpressionError),
 }
 
 /// A machine-readable snapshot of the cluster.

@@ -109,7 +109,7 @@ pub(crate) static COLUMNS: &[Column] = &[
         210,
         Number(|p, _| p.running_seconds, units::short_seconds),
     ),
-    column("STATE", 7, 200, Text(|p| p.state.as_deref())),
+    column("STATE", 8, 200, Text(|p| p.state.as_deref())),
     column("COMMAND", 15, 255, Text(|p| p.command.as_deref())),
 ];
 /// The default sort column.

@@ -158,7 +158,7 @@ fn event_loop(
                 Effect::Pause(paused) => poller.pause(paused),
                 Effect::PollLocal(enabled) => poller.poll_local(enabled),
                 Effect::InspectProcess(pid, age_seconds) => {
-                    poller.inspect_process(pid, age_seconds)
+                    poller.inspect_process(pid, age_seconds);
                 }
             }
         }

@@ -353,9 +353,7 @@ fn open_process_is_inspected_until_it_exits() {
         20,
         WARMUP_SECONDS + 1,
     ))));
-    assert!(
-        matches!(ui.app.poll_effect(), Some(Effect::InspectProcess(requested, _)) if requested == pid)
-    );
+    assert!(matches!(ui.app.poll_effect(), Some(Effect::InspectProcess(p, _)) if p == pid));
     ui.send(Input::Local(Box::new(fixtures::local_stats(
         0,
         WARMUP_SECONDS + 2,
@@ -695,17 +693,25 @@ mod properties {
             });
         let cluster = (0..130_usize, 0..100_u64)
             .prop_map(|(n, s)| Input::Table(Box::new(fixtures::cluster(n, s).into())));
+        let local = (0..60_u32, 0..3000_usize, 0..40_usize, 0..100_u64).prop_map(
+            |(n, cores, devices, s)| {
+                let parts = Ok(fixtures::devices(cores, devices, s));
+                Input::Local(Box::new(LocalStats {
+                    devices: parts,
+                    ..fixtures::local_stats(n, s)
+                }))
+            },
+        );
+        let failure = Just(())
+            .prop_map(|()| Input::Failed("connection refused".into(), Duration::from_secs(1)));
         prop_oneof![
             12 => key,
             3 => mouse,
             1 => cluster,
             1 => Just(()).prop_map(|()| Input::Table(Box::new(ClusterState::default().into()))),
-            1 => (0..60_u32, 0..3000_usize, 0..40_usize, 0..100_u64).prop_map(|(n, cores, devices, s)| {
-                let parts = Ok(fixtures::devices(cores, devices, s));
-                Input::Local(Box::new(LocalStats { devices: parts, ..fixtures::local_stats(n, s) }))
-            }),
+            1 => local,
             1 => (0..140_u16, 0..60_u16).prop_map(|(c, r)| Input::Resize(c, r)),
-            1 => Just(()).prop_map(|()| Input::Failed("connection refused".into(), Duration::from_secs(1))),
+            1 => failure,
         ]
     }
 
@@ -713,8 +719,11 @@ mod properties {
         #![proptest_config(ProptestConfig { cases: 96, ..ProptestConfig::default() })]
 
         #[test]
-        fn arbitrary_input_never_panics(inputs in proptest::collection::vec((input(), 0..3000_u64), 1..60)) {
-            let mut app = App::new(&Options::default(), (80, 24), Instant::from_millis(0)).expect("default options are valid");
+        fn arbitrary_input_never_panics(
+            inputs in proptest::collection::vec((input(), 0..3000_u64), 1..60),
+        ) {
+            let mut app = App::new(&Options::default(), (80, 24), Instant::from_millis(0))
+                .expect("default options are valid");
             let mut now = 0;
             let mut size = (80, 24);
             for (input, ms) in inputs {

@@ -29,8 +29,8 @@ Examples:
   peermon best --cpus 8 --mem 16G --label gpu-type=a100
   peermon best --where 'cpu.busy < 20%' --order 'mem.available / cpu.threads'
   peermon best --select 'select[mem>4G && gpus_free>=1] order[r1m] span[n=4]'
-  peermon best --claim --cpus 4     and let others look elsewhere for a minute
-  peermon best --explain            why these, and why not the others
+  peermon best --claim --cpus 4     # also reserve the CPUs for a minute
+  peermon best --explain            # explain the ranking
   peermon best -n 3 --json | jq -r '.[].name'")]
 pub(crate) struct Args {
     /// Maximum number of nodes [default: 1, or the span in --select]
@@ -40,7 +40,14 @@ pub(crate) struct Args {
     choice: SelectionArgs,
     /// Reserve the requested --cpus, --mem and --gpus (or one CPU) for this long while the job
     /// starts [default: 60]
-    #[arg(long, value_name = "SECONDS", num_args = 0..=1, require_equals = true, default_missing_value = "60", value_parser = parse_claim_seconds)]
+    #[arg(
+        long,
+        value_name = "SECONDS",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "60",
+        value_parser = parse_claim_seconds
+    )]
     claim: Option<f64>,
     /// Print addresses instead of names
     #[arg(long, short = 'I')]
@@ -405,7 +412,7 @@ mod tests {
             ("--mem-delta much", "8GiB"),
             ("--mem 8s", "is not an amount of memory"),
             ("--cpus -1", "unexpected argument"),
-            ("--claim=0", "1 to 600 seconds, not 0"),
+            ("--claim=0", "1 to 600 seconds, got 0"),
             ("--claim=x", "expected seconds"),
             ("--gpus x", "invalid digit"),
             ("--by cpu --order load.1", "cannot be used with"),

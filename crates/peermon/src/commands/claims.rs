@@ -22,7 +22,8 @@ Examples:
 pub(crate) struct Args {
     #[command(subcommand)]
     action: Option<Action>,
-    /// Print a JSON array: number, node, node_id, by, by_id, own, cpus, mem, gpus, age_seconds, left_seconds
+    /// Print a JSON array: number, node, node_id, by, by_id, own, cpus, mem, gpus, age_seconds,
+    /// left_seconds
     #[arg(long)]
     json: bool,
 }

@@ -54,7 +54,13 @@ pub(crate) struct AutoMpiGen {
     #[arg(short, value_name = "N", default_value_t = 1, value_parser = parse_count)]
     n: usize,
     /// Slots per node
-    #[arg(short, long, value_name = "SLOTS", value_parser = clap::value_parser!(u32).range(1..), conflicts_with = "quantify")]
+    #[arg(
+        short,
+        long,
+        value_name = "SLOTS",
+        value_parser = clap::value_parser!(u32).range(1..),
+        conflicts_with = "quantify"
+    )]
     slots: Option<u32>,
     /// Use one slot per CPU
     #[arg(short, long)]
@@ -278,8 +284,10 @@ mod tests {
     fn smarterssh_lists_and_exits() {
         assert_eq!(ssh("smarterssh -i"), "here-2\n");
         assert_eq!(ssh("smarterssh -n 2 -I"), "127.0.0.1\n127.0.0.1\n");
-        let table = "NAME    CPU LOAD  FREE MEM (KB)  CPU CORES\nhere-2      0.60       25877178          \
-             8\n";
+        let table = "\
+NAME    CPU LOAD  FREE MEM (KB)  CPU CORES
+here-2      0.60       25877178          8
+";
         assert_eq!(ssh("smarterssh --verbose"), table);
     }
 

@@ -27,7 +27,7 @@ Examples:
   peermon dns mem.example.org --server ns1 --key-file k --by mem -n 1 --ttl 2
   peermon dns gpu.example.org --server ns1 --key-file k --gpus 1 --mem 8G
   peermon dns best.example.org --server 10.0.0.53 --key-file k --once
-  tsig-keygen best-key > best.key            the key, for both sides")]
+  tsig-keygen best-key > best.key            # create a key")]
 pub(crate) struct Args {
     /// DNS name to manage; it gets A and AAAA records, and a TXT record naming the updater
     name: String,
@@ -41,7 +41,11 @@ pub(crate) struct Args {
     #[arg(long, value_name = "ZONE")]
     dns_zone: Option<String>,
     /// Number of nodes to point the name at
-    #[arg(short = 'n', default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=ANSWERS_MAX as i64))]
+    #[arg(
+        short = 'n',
+        default_value_t = 3,
+        value_parser = clap::value_parser!(u8).range(1..=ANSWERS_MAX as i64)
+    )]
     count: u8,
     /// Record TTL in seconds
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(0..=300))]

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 #[command(after_help = "\
 Examples:
   peermon events
-  peermon events --count 1 --for 60 the first change, or failure in a minute
+  peermon events --count 1 --for 60 # wait up to a minute for an event
   peermon events --json | jq -c 'select(.state == \"down\")'")]
 pub(crate) struct Args {
     /// Exit after this many events

@@ -17,9 +17,9 @@ use std::path::PathBuf;
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
-  peermon join pm1-0123...                          root: the system's daemon
-  peermon invite | ssh root@node-2 peermon join -   shows in no process list
-  peermon join --address 10.0.0.7:19810             more of the same cluster")]
+  peermon join pm1-0123...                          # system daemon: run as root
+  peermon invite | ssh root@node-2 peermon join -   # hides the token from ps
+  peermon join --address 10.0.0.7:19810             # contact another member")]
 pub(crate) struct Args {
     /// Invitation token, or - to read it from standard input
     #[arg(required_unless_present = "address")]
@@ -241,6 +241,6 @@ mod tests {
         });
         assert_eq!(out, "");
         let error = result.expect_err("invalid token").to_string();
-        assert!(error.contains("`peermon invite`"), "{error}");
+        assert!(error.contains("invalid invitation token"), "{error}");
     }
 }

@@ -16,7 +16,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
-  peermon key                       the keys held, without their secrets
+  peermon key                       # list key fingerprints
   peermon key rotate
   peermon key show-node-id")]
 #[command(args_conflicts_with_subcommands = true)]

@@ -13,9 +13,9 @@ use peermon_model::Unit;
 #[derive(clap::Args, Debug, Default)]
 #[command(after_help = "\
 Examples:
-  peermon series node-1                     its usual vitals, the last 5 minutes
-  peermon series node-1 --last 1h --of load.1,pressure.io
-  peermon series --last 10m                 of all nodes, how busy they were
+  peermon series node-1                     # main vitals, last 5 minutes
+  peermon series node-1 --last 1h --metric load.1,pressure.io
+  peermon series --last 10m                 # CPU usage of all nodes
   peermon series node-1 --json | jq '.series[0].values[-1]'")]
 pub(crate) struct Args {
     /// Node names or IDs [default: all nodes]

@@ -9,7 +9,7 @@ use peermon_api::{FactValue, NodeView, Service};
 #[command(after_help = "\
 Examples:
   peermon show node-1
-  peermon show 3f9a                 by the first digits of its id
+  peermon show 3f9a                 # by ID prefix
   peermon show node-1 --json | jq '.vitals[\"load.1\"]'")]
 pub(crate) struct Args {
     /// Node name, ID, or an ID prefix of at least 4 digits

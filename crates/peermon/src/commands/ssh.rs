@@ -35,7 +35,12 @@ pub(crate) struct Args {
     #[arg(long, short = 'I')]
     addresses: bool,
     /// Act as an ssh ProxyCommand: relay to this port on the best node that accepts a connection
-    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..), conflicts_with = "arguments")]
+    #[arg(
+        long,
+        value_name = "PORT",
+        value_parser = clap::value_parser!(u16).range(1..),
+        conflicts_with = "arguments"
+    )]
     proxy: Option<u16>,
     /// Arguments passed to ssh after the host name
     #[arg(last = true, value_name = "SSH ARGUMENTS")]

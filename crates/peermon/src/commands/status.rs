@@ -8,7 +8,7 @@ use peermon_api::{Service, Status};
 #[command(after_help = "\
 Examples:
   peermon status
-  peermon status --all              also every counter and every collector
+  peermon status --all              # include all counters and collectors
   peermon status --json | jq .counters")]
 pub(crate) struct Args {
     /// Show all counters and collectors, not only errors

@@ -21,7 +21,7 @@ Examples:
   peermon top
   peermon top --sort cpu
   peermon top --where 'cpu.busy > 90%' --group zone
-  peermon top --map mem             a cell for each node
+  peermon top --map mem             # heat map of memory usage
   peermon top --once | head -20
   peermon top --json | jq .totals")]
 pub(crate) struct Args {
@@ -213,7 +213,7 @@ mod tests {
                     map: Some("name".into()),
                     ..Args::default()
                 },
-                &["\"name\"", "no scale"],
+                &["\"name\"", "heat map"],
             ),
             (
                 Args {

@@ -141,7 +141,7 @@ pub(crate) fn find_metric(name: &str) -> Option<&'static Metric> {
     let vitals = peermon_model::vitals::VITALS.iter().map(|v| &v.metric);
     let facts = peermon_model::facts::FACTS.iter().map(|f| &f.metric);
     let collected = peermon_collector::metric_lists()
-        .chain([peermon_agent::KERNEL_METRICS])
+        .chain([peermon_agent::EBPF_METRICS])
         .flatten()
         .copied();
     vitals

@@ -2,21 +2,21 @@
 //!
 //! Each node publishes the same values as the peermon daemon with the same index.
 
-use crate::contest::{DETECTION_TIMEOUT, JOIN_MAX, SETTLE};
 use crate::network::Loopback;
 use crate::records::Records;
+use crate::systems::{DETECTION_TIMEOUT, JOIN_TIMEOUT, SETTLE};
 use anyhow::{Context, Result, bail};
 use chitchat::transport::UdpTransport;
 use chitchat::{
     Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, ProtocolVersion,
     Version, spawn_chitchat,
 };
+use peermon_bench::detection::{Detection, put_detections};
 use peermon_bench::figures::{Figures, put_ages};
 use peermon_bench::fleet::{CRASH_INTERVAL, name, victims};
-use peermon_bench::process::Watch;
-use peermon_bench::room::{self, Need};
-use peermon_bench::times::{Detection, put_deaths};
-use peermon_bench::udp::Udp;
+use peermon_bench::preflight::{self, Requirements};
+use peermon_bench::process::ProcessMonitor;
+use peermon_bench::udp::UdpCounters;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -27,12 +27,12 @@ const PORT: u16 = 22000;
 /// Time between publications.
 const PERIOD: Duration = Duration::from_secs(1);
 /// Phase offset between consecutive nodes, in periods. The golden ratio spreads them evenly.
-const FANOUT: f64 = 0.618_033_988_75;
+const PHASE_STEP: f64 = 0.618_033_988_75;
 /// Time between age samples, as for peermon. It does not divide the period, so all phases are
 /// sampled.
 const AGE_SAMPLE_INTERVAL: Duration = Duration::from_millis(97);
 /// Polling interval while waiting for convergence or failure detection.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Publications remembered per node. This must exceed the largest lag of any peer.
 const HISTORY: usize = 600;
 
@@ -47,17 +47,17 @@ struct Cluster {
 }
 
 /// Measures a cluster with the given gossip interval.
-pub(crate) fn run(nodes: usize, interval: Duration, length: Duration) -> Result<Figures> {
-    room::check(&Need {
-        programs: nodes,
+pub(crate) fn run(nodes: usize, interval: Duration, duration: Duration) -> Result<Figures> {
+    preflight::check(&Requirements {
+        processes: nodes,
         threads: 0,
         files: 2,
-        own_files: 1,
+        harness_files: 1,
         memory: 4 << 20,
         port: PORT,
     })?;
-    let mut me = Watch::new(std::process::id());
-    let before = me.memory()?.anonymous;
+    let mut monitor = ProcessMonitor::new(std::process::id());
+    let before = monitor.memory()?.anonymous;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
@@ -67,39 +67,42 @@ pub(crate) fn run(nodes: usize, interval: Duration, length: Duration) -> Result<
     runtime.block_on(async {
         let mut cluster = Cluster::start(nodes, interval).await?;
         let started = Instant::now();
-        while !cluster.complete().await {
-            if started.elapsed() > JOIN_MAX {
+        while !cluster.is_converged().await {
+            if started.elapsed() > JOIN_TIMEOUT {
                 bail!(
                     "the cluster did not converge within {} s",
-                    JOIN_MAX.as_secs()
+                    JOIN_TIMEOUT.as_secs()
                 );
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         figures.put("joined", started.elapsed().as_secs_f64());
         tokio::time::sleep(SETTLE).await;
 
         // Measuring traffic sleeps, so it must not run on the nodes' worker threads.
-        let datagrams = Udp::now()?;
-        let used = me.look()?;
-        let sent = tokio::task::spawn_blocking(move || Loopback::over(length)).await??;
-        figures.put("cpu", used.until(&me.look()?).cpu / nodes as f64);
+        let datagrams = UdpCounters::now()?;
+        let usage = monitor.sample()?;
+        let sent = tokio::task::spawn_blocking(move || Loopback::measure(duration)).await??;
+        figures.put(
+            "cpu",
+            usage.rates_until(&monitor.sample()?).cpu / nodes as f64,
+        );
         figures.put(
             "memory",
-            me.memory()?.anonymous.saturating_sub(before) as f64 / nodes as f64,
+            monitor.memory()?.anonymous.saturating_sub(before) as f64 / nodes as f64,
         );
         sent.put(&mut figures, nodes);
-        let (ages, wrong) = cluster.ages(length).await;
+        let (ages, false_positives) = cluster.ages(duration).await;
         put_ages(&mut figures, ages);
-        figures.put("false_positives", wrong);
-        figures.put("lost", Udp::now()?.lost_since(&datagrams));
+        figures.put("false_positives", false_positives);
+        figures.put("lost", UdpCounters::now()?.lost_since(&datagrams));
 
-        let mut deaths = Vec::new();
+        let mut detections = Vec::new();
         for v in victims(nodes) {
-            deaths.push(cluster.death(v).await?);
+            detections.push(cluster.crash(v).await?);
             tokio::time::sleep(CRASH_INTERVAL).await;
         }
-        put_deaths(&mut figures, &deaths);
+        put_detections(&mut figures, &detections);
         Ok(())
     })?;
     Ok(figures)
@@ -136,10 +139,10 @@ impl Cluster {
 
             let handle = spawn_chitchat(config, Vec::new(), &UdpTransport).await?;
             let history = History::default();
-            let wait = PERIOD.mul_f64((i as f64 * FANOUT).fract());
+            let wait = PERIOD.mul_f64((i as f64 * PHASE_STEP).fract());
             tokio::spawn(publish(
                 handle.chitchat(),
-                Records::of(i)?,
+                Records::new(i)?,
                 history.clone(),
                 wait,
             ));
@@ -154,7 +157,7 @@ impl Cluster {
 
     /// Returns `true` if every node has state from every node. Liveness is not required, because a
     /// large cluster always has some false positive.
-    async fn complete(&self) -> bool {
+    async fn is_converged(&self) -> bool {
         for node in &self.nodes {
             let known = |c: &mut Chitchat| {
                 c.node_states()
@@ -171,42 +174,42 @@ impl Cluster {
 
     /// Samples the nodes in turn. Returns the ages of their peers' data in seconds, and the
     /// fraction of samples in which a peer was wrongly considered dead.
-    async fn ages(&self, length: Duration) -> (Vec<f64>, f64) {
-        let (mut ages, mut looks, mut wrong) = (Vec::new(), 0, 0);
+    async fn ages(&self, duration: Duration) -> (Vec<f64>, f64) {
+        let (mut ages, mut samples, mut false_positives) = (Vec::new(), 0, 0);
         let mut ticks = tokio::time::interval(AGE_SAMPLE_INTERVAL);
         let start = Instant::now();
         for (i, node) in self.nodes.iter().enumerate().cycle() {
             ticks.tick().await;
             let now = Instant::now();
-            if now - start >= length {
+            if now - start >= duration {
                 break;
             }
-            let (has, alive): (Vec<(usize, Version)>, usize) = node
+            let (versions, alive): (Vec<(usize, Version)>, usize) = node
                 .with_chitchat(|c| {
                     let states = c.node_states().iter();
-                    let has =
+                    let versions =
                         states.filter_map(|(id, s)| Some((*self.ids.get(id)?, s.max_version())));
-                    (has.collect(), c.live_nodes().count())
+                    (versions.collect(), c.live_nodes().count())
                 })
                 .await;
 
-            looks += self.nodes.len() - 1;
+            samples += self.nodes.len() - 1;
             // `live_nodes` includes the node itself.
-            wrong += self.nodes.len().saturating_sub(alive);
-            for (of, version) in has.into_iter().filter(|(of, _)| *of != i) {
+            false_positives += self.nodes.len().saturating_sub(alive);
+            for (index, version) in versions.into_iter().filter(|(index, _)| *index != i) {
                 ages.extend(
-                    sampled(&self.histories[of], version)
+                    sample_time(&self.histories[index], version)
                         .map(|at| now.saturating_duration_since(at).as_secs_f64()),
                 );
             }
         }
-        (ages, wrong as f64 / looks.max(1) as f64)
+        (ages, false_positives as f64 / samples.max(1) as f64)
     }
 
     /// Aborts a node and waits until all others consider it dead. A retracted detection does not
     /// count.
-    async fn death(&mut self, of: usize) -> Result<Detection> {
-        let victim = self.nodes.remove(of);
+    async fn crash(&mut self, index: usize) -> Result<Detection> {
+        let victim = self.nodes.remove(index);
         let id = victim.chitchat_id().clone();
         let killed = Instant::now();
         victim.abort();
@@ -225,7 +228,7 @@ impl Cluster {
                     .await;
                 *when = dead.then(|| when.unwrap_or_else(|| killed.elapsed().as_secs_f64()));
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(Detection {
             suspected: Vec::new(),
@@ -265,7 +268,7 @@ async fn publish(
 }
 
 /// Returns the sampling time of the newest publication that is complete at `version`.
-fn sampled(history: &History, version: Version) -> Option<Instant> {
+fn sample_time(history: &History, version: Version) -> Option<Instant> {
     let history = history.lock().unwrap_or_else(PoisonError::into_inner);
     history
         .iter()
@@ -279,11 +282,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_age_is_that_of_the_last_complete_state() {
+    fn sample_time_uses_last_complete_publication() {
         let t = Instant::now();
         let at = |s| t + Duration::from_secs(s);
         let history = History::new(Mutex::new([(3, at(1)), (5, at(2)), (9, at(4))].into()));
-        for (version, want) in [
+        for (version, expected) in [
             (2, None),
             (3, Some(1)),
             (4, Some(1)),
@@ -292,12 +295,16 @@ mod tests {
             (9, Some(4)),
             (12, Some(4)),
         ] {
-            assert_eq!(sampled(&history, version), want.map(at), "{version}");
+            assert_eq!(
+                sample_time(&history, version),
+                expected.map(at),
+                "{version}"
+            );
         }
     }
 
     #[test]
-    fn a_small_cluster_forms_publishes_and_notices_a_death() {
+    fn small_cluster_converges_and_detects_crash() {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .enable_all()
             .build()
@@ -306,14 +313,14 @@ mod tests {
             let mut cluster = Cluster::start(5, Duration::from_millis(50))
                 .await
                 .expect("five nodes");
-            while !cluster.complete().await {
-                tokio::time::sleep(LOOK).await;
+            while !cluster.is_converged().await {
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
-            let (ages, wrong) = cluster.ages(Duration::from_secs(1)).await;
-            assert!((0.0..=1.0).contains(&wrong), "{wrong}");
+            let (ages, false_positives) = cluster.ages(Duration::from_secs(1)).await;
+            assert!((0.0..=1.0).contains(&false_positives), "{false_positives}");
             assert!(!ages.is_empty() && ages.iter().all(|a| *a >= 0.0));
-            let death = cluster.death(2).await.expect("crash should be detected");
-            assert_eq!(death.down.len(), 4);
+            let crash = cluster.crash(2).await.expect("crash should be detected");
+            assert_eq!(crash.down.len(), 4);
         });
     }
 }

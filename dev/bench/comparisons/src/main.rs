@@ -2,28 +2,30 @@
 //! describes the method.
 
 mod chitchat;
-mod contest;
 mod network;
 mod records;
 mod serf;
+mod systems;
 
 use anyhow::{Context, Result, bail, ensure};
-use contest::{CONTESTANTS, Contestant};
 use peermon_bench::figures::{self, Figures};
 use peermon_bench::table;
-use peermon_testbed::{Family, Host, Testbed, find};
+use peermon_testbed::{Family, Host, Testbed, find_program};
 use std::path::{Path, PathBuf};
 use std::process::{ExitCode, Stdio};
 use std::time::Duration;
+use systems::{SYSTEMS, System};
 
-const USAGE: &str = "usage: peermon-comparisons [OPTIONS]\n\n  --peermon FILE  Binary to measure \
-                     [default: target/release/peermon]\n  --nodes LIST    Cluster sizes, 5 to \
-                     1000 [default: 50,100,200]\n  --seconds N     Duration of each measurement \
-                     [default: 20]\n  --only LIST     Systems: peermon, chitchat, chitchat-0.25s, \
-                     serf [default: all installed]";
+const USAGE: &str = "\
+usage: peermon-comparisons [OPTIONS]
+
+  --peermon FILE  Binary to measure [default: target/release/peermon]
+  --nodes LIST    Cluster sizes, 5 to 1000 [default: 50,100,200]
+  --seconds N     Duration of each measurement [default: 20]
+  --only LIST     Systems: peermon, chitchat, chitchat-0.25s, serf [default: all installed]";
 
 /// The internal subcommand that measures one system inside a network namespace.
-const ONE: &str = "worker";
+const WORKER: &str = "worker";
 /// The Ethernet MTU, so that large datagrams are fragmented as on a real network.
 const MTU: &str = "1500";
 /// Two seeds and three nodes to crash.
@@ -35,7 +37,7 @@ struct Options {
     peermon: PathBuf,
     nodes: Vec<usize>,
     seconds: u64,
-    only: Vec<&'static Contestant>,
+    only: Vec<&'static System>,
 }
 
 fn main() -> ExitCode {
@@ -49,30 +51,30 @@ fn main() -> ExitCode {
 }
 
 fn run() -> Result<()> {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    if let [one, name, peermon, nodes, seconds] = words.as_slice()
-        && one == ONE
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    if let [subcommand, name, peermon, nodes, seconds] = args.as_slice()
+        && subcommand == WORKER
     {
-        let length = Duration::from_secs(seconds.parse().context("seconds")?);
-        let figures = contest::find(name)?.run(
+        let duration = Duration::from_secs(seconds.parse().context("seconds")?);
+        let figures = systems::find(name)?.run(
             Path::new(peermon),
             nodes.parse().context("nodes")?,
-            length,
+            duration,
         )?;
-        print!("{}", figures.lines());
+        print!("{}", figures.to_lines());
         return Ok(());
     }
 
-    let options = options(&words)?;
-    if let Err(why) = Testbed::available() {
-        bail!("this benchmark needs network namespaces: {why}");
+    let options = options(&args)?;
+    if let Err(reason) = Testbed::available() {
+        bail!("this benchmark needs network namespaces: {reason}");
     }
 
-    let here: Vec<&Contestant> = options
+    let installed: Vec<&System> = options
         .only
         .iter()
         .copied()
-        .filter(|c| is_here(c))
+        .filter(|c| is_installed(c))
         .collect();
     println!(
         "means per node over {} s; three nodes are killed in turn",
@@ -80,7 +82,7 @@ fn run() -> Result<()> {
     );
     for nodes in &options.nodes {
         let mut all = Vec::new();
-        for c in &here {
+        for c in &installed {
             eprintln!("{nodes} x {} ...", c.name);
             let figures = in_namespace(c, &options, *nodes);
             // A system that fails gets an empty column.
@@ -89,15 +91,15 @@ fn run() -> Result<()> {
                 Figures::default()
             }));
         }
-        report(*nodes, &here, &all);
+        report(*nodes, &installed, &all);
     }
     Ok(())
 }
 
-fn report(nodes: usize, who: &[&Contestant], all: &[Figures]) {
+fn report(nodes: usize, systems: &[&System], all: &[Figures]) {
     let title = format!("{nodes} nodes");
-    let heads: Vec<&str> = std::iter::once(&*title)
-        .chain(who.iter().map(|c| c.name))
+    let headers: Vec<&str> = std::iter::once(&*title)
+        .chain(systems.iter().map(|c| c.name))
         .collect();
     let found = figures::ALL
         .iter()
@@ -105,36 +107,36 @@ fn report(nodes: usize, who: &[&Contestant], all: &[Figures]) {
     let rows: Vec<Vec<String>> = found
         .map(|f| {
             std::iter::once(f.label.to_string())
-                .chain(all.iter().map(|a| a.show(f)))
+                .chain(all.iter().map(|a| a.format(f)))
                 .collect()
         })
         .collect();
     println!();
-    table::print(&heads, &rows);
+    table::print(&headers, &rows);
 }
 
-fn options(words: &[String]) -> Result<Options> {
+fn options(args: &[String]) -> Result<Options> {
     let (mut peermon, mut nodes, mut seconds) = (
         PathBuf::from("target/release/peermon"),
         vec![50, 100, 200],
         20,
     );
-    let mut only: Vec<&Contestant> = CONTESTANTS.iter().collect();
-    let mut words = words.iter();
-    while let Some(word) = words.next() {
-        let value = words
+    let mut only: Vec<&System> = SYSTEMS.iter().collect();
+    let mut args = args.iter();
+    while let Some(arg) = args.next() {
+        let value = args
             .next()
-            .with_context(|| format!("{word} needs a value\n{USAGE}"))?;
+            .with_context(|| format!("{arg} needs a value\n{USAGE}"))?;
         let number = |text: &str| {
             text.parse::<usize>()
-                .with_context(|| format!("{word} {text:?} is not a number"))
+                .with_context(|| format!("{arg} {text:?} is not a number"))
         };
-        match word.as_str() {
+        match arg.as_str() {
             "--peermon" => peermon = value.into(),
             "--nodes" => nodes = value.split(',').map(number).collect::<Result<_>>()?,
             "--seconds" => seconds = number(value)? as u64,
-            "--only" => only = value.split(',').map(contest::find).collect::<Result<_>>()?,
-            _ => bail!("unknown option {word}\n{USAGE}"),
+            "--only" => only = value.split(',').map(systems::find).collect::<Result<_>>()?,
+            _ => bail!("unknown option {arg}\n{USAGE}"),
         }
     }
 
@@ -156,8 +158,8 @@ fn options(words: &[String]) -> Result<Options> {
     })
 }
 
-fn is_here(c: &Contestant) -> bool {
-    match c.program.map(find) {
+fn is_installed(c: &System) -> bool {
+    match c.program.map(find_program) {
         Some(Err(e)) => {
             eprintln!(
                 "skipping {}: {e:#}; install it with `apt-get install {}`",
@@ -171,15 +173,15 @@ fn is_here(c: &Contestant) -> bool {
 }
 
 /// Measures one system in a child process with its own network namespace.
-fn in_namespace(c: &Contestant, options: &Options, nodes: usize) -> Result<Figures> {
-    let bed = Testbed::new(1, Family::Both)?;
-    let host: &Host = bed.hosts().first().context("the testbed has no host")?;
+fn in_namespace(c: &System, options: &Options, nodes: usize) -> Result<Figures> {
+    let testbed = Testbed::new(1, Family::Both)?;
+    let host: &Host = testbed.hosts().first().context("the testbed has no host")?;
     host.run(&["ip", "link", "set", "lo", "mtu", MTU])?;
 
-    let me = std::env::current_exe().context("locating the benchmark binary")?;
-    let mut command = host.command(me);
+    let binary = std::env::current_exe().context("locating the benchmark binary")?;
+    let mut command = host.command(binary);
     command
-        .args([ONE, c.name])
+        .args([WORKER, c.name])
         .arg(&options.peermon)
         .args([nodes.to_string(), options.seconds.to_string()]);
     let out = command
@@ -195,8 +197,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wrong_options_are_named() {
-        for (line, complaint) in [
+    fn invalid_options_are_reported() {
+        for (line, expected) in [
             ("--nodes", "--nodes needs a value"),
             ("--nodes ten", "\"ten\" is not a number"),
             ("--nodes 50,4", "--nodes 4: must be from 5 to 1000"),
@@ -205,12 +207,12 @@ mod tests {
             ("--speed 1", "unknown option --speed"),
             ("--peermon /nowhere/peermon", "build it with"),
         ] {
-            let words: Vec<String> = line.split(' ').map(str::to_string).collect();
-            let said = options(&words)
+            let args: Vec<String> = line.split(' ').map(str::to_string).collect();
+            let error = options(&args)
                 .err()
                 .map(|e| format!("{e:#}"))
                 .unwrap_or_default();
-            assert!(said.contains(complaint), "{line}: {said}");
+            assert!(error.contains(expected), "{line}: {error}");
         }
     }
 }

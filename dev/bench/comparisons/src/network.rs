@@ -15,8 +15,8 @@ pub(crate) struct Loopback {
 
 impl Loopback {
     /// Sleeps for `duration` and returns the traffic in that time.
-    pub(crate) fn over(length: Duration) -> Result<Loopback> {
-        Loopback::during(|| std::thread::sleep(length))
+    pub(crate) fn measure(duration: Duration) -> Result<Loopback> {
+        Loopback::during(|| std::thread::sleep(duration))
     }
 
     fn during(work: impl FnOnce()) -> Result<Loopback> {
@@ -36,9 +36,9 @@ impl Loopback {
 
     /// Records the rates per node.
     pub(crate) fn put(&self, figures: &mut Figures, nodes: usize) {
-        let each = |n: u64| n as f64 / self.seconds / nodes as f64;
-        figures.put("sent.bytes", each(self.bytes));
-        figures.put("sent.packets", each(self.packets));
+        let per_node = |n: u64| n as f64 / self.seconds / nodes as f64;
+        figures.put("sent.bytes", per_node(self.bytes));
+        figures.put("sent.packets", per_node(self.packets));
     }
 }
 
@@ -51,12 +51,12 @@ fn now() -> Result<(u64, u64)> {
 
 /// Parses the transmit counters, which are in columns 9 and 10.
 fn parse(text: &str) -> Option<(u64, u64)> {
-    let mut words = text
+    let mut columns = text
         .lines()
         .find_map(|l| l.trim_start().strip_prefix("lo:"))?
         .split_whitespace()
         .skip(8);
-    Some((words.next()?.parse().ok()?, words.next()?.parse().ok()?))
+    Some((columns.next()?.parse().ok()?, columns.next()?.parse().ok()?))
 }
 
 #[cfg(test)]
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_loopback_line_is_read() {
+    fn loopback_counters_are_parsed() {
         let text = "Inter-|   Receive |  Transmit\n face |bytes packets errs drop fifo frame \
                     compressed multicast|bytes packets\neth0: 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 \
                     16\n    lo: 100 2 0 0 0 0 0 0 300 4 0 0 0 0 0 0\n";
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn a_datagram_is_counted_with_its_headers() {
+    fn byte_count_includes_headers() {
         let socket = std::net::UdpSocket::bind("127.0.0.1:0").expect("a port");
         let to = socket.local_addr().expect("its address");
         let sent = Loopback::during(|| drop(socket.send_to(&[0; 100], to))).expect("counters");

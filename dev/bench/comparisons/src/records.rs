@@ -18,14 +18,14 @@ const STAMP: &str = "t";
 pub(crate) struct Records {
     replay: Replay,
     second: u64,
-    told: Vec<Option<(u8, u32)>>,
+    published: Vec<Option<(u8, u32)>>,
 }
 
 impl Records {
     /// Creates the workload of peermon daemon `i`.
-    pub(crate) fn of(i: usize) -> Result<Records> {
-        let wanted = trace(i);
-        let (name, from) = wanted.split_once('@').context("expected TRACE@OFFSET")?;
+    pub(crate) fn new(i: usize) -> Result<Records> {
+        let spec = trace(i);
+        let (name, from) = spec.split_once('@').context("expected TRACE@OFFSET")?;
         let from: u64 = from
             .trim_end_matches('s')
             .parse()
@@ -34,7 +34,7 @@ impl Records {
         Ok(Records {
             replay: replay.starting_at(Duration::from_secs(from)),
             second: 0,
-            told: vec![None; VITALS.len()],
+            published: vec![None; VITALS.len()],
         })
     }
 
@@ -46,7 +46,7 @@ impl Records {
         self.second += 1;
 
         let mut changes = Vec::new();
-        for (v, told) in VITALS.iter().zip(&mut self.told) {
+        for (v, published) in VITALS.iter().zip(&mut self.published) {
             let Some(value) = samples.value(&v.attribute.name) else {
                 continue;
             };
@@ -56,13 +56,13 @@ impl Records {
             };
             let code = v.quantiser.encode(value, scale);
 
-            let moved = told.is_none_or(|(before, age)| {
+            let changed = published.is_none_or(|(before, age)| {
                 code != before && (code.abs_diff(before) >= v.dead_band || age >= STALE_AFTER)
             });
-            match told {
-                Some((_, age)) if !moved => *age += 1,
+            match published {
+                Some((_, age)) if !changed => *age += 1,
                 _ => {
-                    *told = Some((code, 1));
+                    *published = Some((code, 1));
                     changes.push((format!("{:x}", v.slot.index()), code.to_string()));
                 }
             }
@@ -78,11 +78,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_of_the_values_changes_each_second_and_the_stamp_always() {
+    fn updates_are_partial_and_end_with_timestamp() {
         let (mut changed, mut keys) = (0, 0);
         let (nodes, seconds) = (8, 60);
         for i in 0..nodes {
-            let mut r = Records::of(i).expect("a trace");
+            let mut r = Records::new(i).expect("a trace");
             keys += r.changes().len();
             for second in 2..seconds + 2 {
                 let changes = r.changes();
@@ -91,8 +91,8 @@ mod tests {
             }
         }
 
-        let share = changed as f64 / (keys * seconds) as f64;
-        assert!((0.15..0.45).contains(&share), "{share}");
-        eprintln!("{share:.3} of the values change in a second");
+        let ratio = changed as f64 / (keys * seconds) as f64;
+        assert!((0.15..0.45).contains(&ratio), "{ratio}");
+        eprintln!("{ratio:.3} of the values change in a second");
     }
 }

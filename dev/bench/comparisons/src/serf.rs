@@ -1,16 +1,16 @@
 //! Benchmarks Debian's Serf (SWIM membership, no metrics). Events are read from the agents' logs,
 //! so that polling adds no traffic.
 
-use crate::contest::{DETECTION_TIMEOUT, JOIN_MAX, SETTLE};
 use crate::network::Loopback;
+use crate::systems::{DETECTION_TIMEOUT, JOIN_TIMEOUT, SETTLE};
 use anyhow::{Context, Result, ensure};
+use peermon_bench::detection::{Detection, put_detections};
 use peermon_bench::figures::Figures;
 use peermon_bench::fleet::{CRASH_INTERVAL, name, victims};
-use peermon_bench::process::{Used, Watch};
-use peermon_bench::room::{self, Need};
-use peermon_bench::times::{Detection, put_deaths};
-use peermon_bench::udp::Udp;
-use peermon_testbed::{TestDir, find, wait_for};
+use peermon_bench::preflight::{self, Requirements};
+use peermon_bench::process::{CpuSample, ProcessMonitor};
+use peermon_bench::udp::UdpCounters;
+use peermon_testbed::{TestDir, find_program, wait_for};
 use std::fs::File;
 use std::io::Read;
 use std::net::Ipv4Addr;
@@ -23,11 +23,11 @@ pub(crate) const PROGRAM: &str = "serf";
 /// The first of the agents' consecutive gossip ports (UDP and TCP).
 const PORT: u16 = 23000;
 /// The first of the agents' consecutive RPC ports, which are not used.
-const ASK_PORT: u16 = 25000;
+const RPC_PORT: u16 = 25000;
 /// A 32-byte key in base64. Encryption is enabled to match peermon.
 const KEY: &str = "AgICAgICAgICAgICAgICAgICAgICAgICAgICAgICAgI=";
 /// Time between reads of the logs.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Log prefixes for a member that joined, is suspected or has failed.
 const JOINED: &str = "serf: EventMemberJoin: ";
@@ -39,34 +39,34 @@ struct Agent {
     name: String,
     child: Child,
     log: File,
-    read: String,
+    buffer: String,
     members: usize,
 }
 
 /// Measures a cluster.
-pub(crate) fn run(nodes: usize, length: Duration) -> Result<Figures> {
-    room::check(&Need {
-        programs: nodes,
+pub(crate) fn run(nodes: usize, duration: Duration) -> Result<Figures> {
+    preflight::check(&Requirements {
+        processes: nodes,
         threads: 16,
         files: 64,
-        own_files: 2,
+        harness_files: 2,
         memory: 48 << 20,
         port: PORT,
     })?;
-    let program = find(PROGRAM)?;
+    let program = find_program(PROGRAM)?;
     let directory = TestDir::new()?;
     let mut agents = (0..nodes)
         .map(|i| Agent::start(&program, directory.path(), i))
         .collect::<Result<Vec<_>>>()?;
 
     let mut figures = Figures::default();
-    let joined = wait_for("the cluster to converge", JOIN_MAX, || {
+    let joined = wait_for("the cluster to converge", JOIN_TIMEOUT, || {
         for a in &mut agents {
             a.follow(|_| ()).map_err(|e| format!("{e:#}"))?;
         }
         agents
             .iter()
-            .find(|a| a.members < nodes)
+            .find_program(|a| a.members < nodes)
             .map_or(Ok(()), |a| {
                 Err(format!("{} sees {} of {nodes}", a.name, a.members))
             })
@@ -74,16 +74,22 @@ pub(crate) fn run(nodes: usize, length: Duration) -> Result<Figures> {
     figures.put("joined", joined.as_secs_f64());
     std::thread::sleep(SETTLE);
 
-    let mut watches: Vec<Watch> = agents.iter().map(|a| Watch::new(a.child.id())).collect();
-    let used: Vec<Used> = watches.iter_mut().map(Watch::look).collect::<Result<_>>()?;
-    let datagrams = Udp::now()?;
-    Loopback::over(length)?.put(&mut figures, nodes);
-    figures.put("lost", Udp::now()?.lost_since(&datagrams));
+    let mut monitors: Vec<ProcessMonitor> = agents
+        .iter()
+        .map(|a| ProcessMonitor::new(a.child.id()))
+        .collect();
+    let usage: Vec<CpuSample> = monitors
+        .iter_mut()
+        .map(ProcessMonitor::sample)
+        .collect::<Result<_>>()?;
+    let datagrams = UdpCounters::now()?;
+    Loopback::measure(duration)?.put(&mut figures, nodes);
+    figures.put("lost", UdpCounters::now()?.lost_since(&datagrams));
 
     let (mut cpu, mut heap, mut resident) = (0.0, 0.0, 0.0);
-    for (watch, before) in watches.iter_mut().zip(&used) {
-        cpu += before.until(&watch.look()?).cpu;
-        let memory = watch.memory()?;
+    for (monitor, before) in monitors.iter_mut().zip(&usage) {
+        cpu += before.rates_until(&monitor.sample()?).cpu;
+        let memory = monitor.memory()?;
         heap += memory.anonymous as f64;
         resident += memory.resident as f64;
     }
@@ -91,28 +97,28 @@ pub(crate) fn run(nodes: usize, length: Duration) -> Result<Figures> {
         figures.put(key, sum / nodes as f64);
     }
 
-    let mut wrong = 0;
+    let mut false_positives = 0;
     for a in &mut agents {
         a.follow(|_| ())?;
-        wrong += nodes.saturating_sub(a.members);
+        false_positives += nodes.saturating_sub(a.members);
     }
     figures.put(
         "false_positives",
-        wrong as f64 / (nodes * (nodes - 1)) as f64,
+        false_positives as f64 / (nodes * (nodes - 1)) as f64,
     );
 
-    let mut deaths = Vec::new();
+    let mut detections = Vec::new();
     for v in victims(nodes) {
         let victim = agents.remove(v);
-        deaths.push(death(&mut agents, victim)?);
+        detections.push(crash(&mut agents, victim)?);
         std::thread::sleep(CRASH_INTERVAL);
     }
-    put_deaths(&mut figures, &deaths);
+    put_detections(&mut figures, &detections);
     Ok(figures)
 }
 
 /// Kills an agent and waits until all others report it as failed.
-fn death(agents: &mut [Agent], victim: Agent) -> Result<Detection> {
+fn crash(agents: &mut [Agent], victim: Agent) -> Result<Detection> {
     for a in agents.iter_mut() {
         a.follow(|_| ())?;
     }
@@ -131,14 +137,14 @@ fn death(agents: &mut [Agent], victim: Agent) -> Result<Detection> {
         );
         for (agent, (suspected, failed)) in agents.iter_mut().zip(&mut times) {
             agent.follow(|line| {
-                if says(line, SUSPECTED, &victim_name) {
+                if reports(line, SUSPECTED, &victim_name) {
                     suspected.get_or_insert(killed.elapsed().as_secs_f64());
-                } else if says(line, FAILED, &victim_name) {
+                } else if reports(line, FAILED, &victim_name) {
                     failed.get_or_insert(killed.elapsed().as_secs_f64());
                 }
             })?;
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
 
     let (suspected, down): (Vec<_>, Vec<_>) = times.into_iter().unzip();
@@ -149,9 +155,9 @@ fn death(agents: &mut [Agent], victim: Agent) -> Result<Detection> {
 }
 
 /// Returns `true` if a log line reports `event` for `member`.
-fn says(line: &str, what: &str, of: &str) -> bool {
-    line.split_once(what)
-        .is_some_and(|(_, rest)| rest.split(' ').next() == Some(of))
+fn reports(line: &str, event: &str, member: &str) -> bool {
+    line.split_once(event)
+        .is_some_and(|(_, rest)| rest.split(' ').next() == Some(member))
 }
 
 impl Agent {
@@ -166,7 +172,7 @@ impl Agent {
         c.arg("agent")
             .arg(format!("-node={name}"))
             .arg(format!("-bind={}", address(PORT, i)))
-            .arg(format!("-rpc-addr={}", address(ASK_PORT, i)))
+            .arg(format!("-rpc-addr={}", address(RPC_PORT, i)))
             .arg(format!("-encrypt={KEY}"))
             .args(["-log-level=info", "-retry-interval=1s"]);
         // Two seeds share the join load, as for peermon.
@@ -185,29 +191,29 @@ impl Agent {
             name,
             child,
             log,
-            read: String::new(),
+            buffer: String::new(),
             members: 0,
         })
     }
 
     /// Passes each new log line to `on_line` and updates the member count.
-    fn follow(&mut self, mut each: impl FnMut(&str)) -> Result<()> {
-        let mut more = Vec::new();
+    fn follow(&mut self, mut on_line: impl FnMut(&str)) -> Result<()> {
+        let mut bytes = Vec::new();
         self.log
-            .read_to_end(&mut more)
+            .read_to_end(&mut bytes)
             .with_context(|| format!("reading the log of {}", self.name))?;
-        self.read.push_str(&String::from_utf8_lossy(&more));
+        self.buffer.push_str(&String::from_utf8_lossy(&bytes));
 
-        let end = self.read.rfind('\n').map_or(0, |at| at + 1);
-        for line in self.read[..end].lines() {
+        let end = self.buffer.rfind('\n').map_or(0, |at| at + 1);
+        for line in self.buffer[..end].lines() {
             if line.contains(JOINED) {
                 self.members += 1;
             } else if line.contains(FAILED) {
                 self.members = self.members.saturating_sub(1);
             }
-            each(line);
+            on_line(line);
         }
-        self.read.drain(..end);
+        self.buffer.drain(..end);
         Ok(())
     }
 }
@@ -225,8 +231,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn logs_are_understood() {
-        for (line, what, of, want) in [
+    fn log_lines_are_matched() {
+        for (line, event, member, expected) in [
             (
                 "    2024/05/01 12:00:00 [INFO] serf: EventMemberFailed: node-007 127.0.0.1",
                 FAILED,
@@ -253,7 +259,7 @@ mod tests {
                 false,
             ),
         ] {
-            assert_eq!(says(line, what, of), want, "{line}");
+            assert_eq!(reports(line, event, member), expected, "{line}");
         }
     }
 }

@@ -252,10 +252,27 @@ mod tests {
 
     #[test]
     fn gmond_config_is_rewritten_to_1_hz() {
-        let default = "globals {\n  daemonize = yes\n  setuid = yes\n}\nmodules {\n  module {\n    path = \
-             \"modcpu.so\"\n  }\n}\nudp_send_channel {\n  mcast_join = \
-             1.2.3.4\n}\ncollection_group {\n  collect_every = 20\n  time_threshold = 90\n  \
-             metric {\n    name = \"x\"\n  }\n}\n";
+        let default = "\
+globals {
+  daemonize = yes
+  setuid = yes
+}
+modules {
+  module {
+    path = \"modcpu.so\"
+  }
+}
+udp_send_channel {
+  mcast_join = 1.2.3.4
+}
+collection_group {
+  collect_every = 20
+  time_threshold = 90
+  metric {
+    name = \"x\"
+  }
+}
+";
         let receiver = SocketAddr::from(([10, 0, 0, 1], 8649));
         let text = gmond_at_1_hz(default, receiver, Path::new("/m")).expect("valid configuration");
         assert!(

@@ -454,7 +454,7 @@ fn references() -> Vec<Reference> {
                 condition,
                 quantity,
                 value,
-            })
+            });
         };
         for ((condition, _), [mean, p99, max, sent]) in super::cases::LOSSES.into_iter().zip(losses)
         {

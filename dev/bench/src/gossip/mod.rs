@@ -18,7 +18,26 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-pub(crate) const USAGE: &str = "usage: peermon-bench gossip [OPTIONS]\n\nMeasures traffic and data age in simulated clusters, and compares them with PeerMon's protocol,\nnewest-first push and the goals. Updates gossip-figures.tsv, gossip-figures.md and the plots.\nResults that are not measured again are kept.\n\n  --nodes LIST     Cluster sizes, 10 to 10000 [default: 50,500]\n  --only LIST      Protocols: wave, peermon-10s, peermon-1s, push [default: all]\n  --runs LIST      Runs: losses, heavy-losses, events, join, partition, lossy-events, full-rows,\n                   bandwidth [default: all]\n  --seed N         Random seed; results are deterministic [default: 1]\n  --jobs N         Parallel runs [default: 2, or 1 above 5000 nodes to save memory]\n  --threads N      Threads per wave run; does not affect results [default: 1]\n  --watch SECONDS  Time to count false positives at 20% loss; the goal needs 3600 [default: 30]\n  --loss PERCENT   Highest loss rate to run, out of 0, 1, 5 and 20 [default: 20]\n  --out DIRECTORY  Output directory [default: docs/internals]\n\nFor wave above 5000 nodes, losses includes heavy-losses, join and partition are split out of\nevents, and lossy-events is not available.";
+pub(crate) const USAGE: &str = "\
+usage: peermon-bench gossip [OPTIONS]
+
+Measures traffic and data age in simulated clusters, and compares them with PeerMon's protocol,
+newest-first push and the goals. Updates gossip-figures.tsv, gossip-figures.md and the plots.
+Results that are not measured again are kept.
+
+  --nodes LIST     Cluster sizes, 10 to 10000 [default: 50,500]
+  --only LIST      Protocols: wave, peermon-10s, peermon-1s, push [default: all]
+  --runs LIST      Runs: losses, heavy-losses, events, join, partition, lossy-events, full-rows,
+                   bandwidth [default: all]
+  --seed N         Random seed; results are deterministic [default: 1]
+  --jobs N         Parallel runs [default: 2, or 1 above 5000 nodes to save memory]
+  --threads N      Threads per wave run; does not affect results [default: 1]
+  --watch SECONDS  Time to count false positives at 20% loss; the goal needs 3600 [default: 30]
+  --loss PERCENT   Highest loss rate to run, out of 0, 1, 5 and 20 [default: 20]
+  --out DIRECTORY  Output directory [default: docs/internals]
+
+For wave above 5000 nodes, losses includes heavy-losses, join and partition are split out of
+events, and lossy-events is not available.";
 
 /// Scenarios need at least one node in a tenth of the cluster. Larger clusters take hours per run.
 const NODES: std::ops::RangeInclusive<usize> = 10..=10_000;

@@ -523,7 +523,7 @@ impl<'a, C: Cluster> Scenario<'a, C> {
                 };
                 match criterion {
                     Criterion::FirstSuspicion if state != PeerState::Up => {
-                        times[*k] = times[*k].or(Some(at))
+                        times[*k] = times[*k].or(Some(at));
                     }
                     Criterion::Down if state == PeerState::Down => times[*k] = Some(at),
                     // A retracted detection does not count.

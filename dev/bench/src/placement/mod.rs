@@ -9,11 +9,16 @@ use peermon_sim::jobs::{Decay, Kind, Outcome, Policy, Scenario};
 use std::path::PathBuf;
 use std::sync::Mutex;
 
-pub(crate) const USAGE: &str = "usage: peermon-bench placement [OPTIONS]\n\nSimulates jobs on shared machines under each \
-     placement policy. Prints the results and writes\nplacement-figures.md and its plot.\n\n  \
-     --nodes LIST     Cluster sizes, 50 to 2000 [default: 50,500]\n  --seeds N        Repetitions \
-     at 50 nodes; larger sizes use proportionally fewer [default: 10]\n  --jobs N         \
-     Parallel runs [default: 2]\n  --out DIRECTORY  Output directory [default: docs/internals]";
+pub(crate) const USAGE: &str = "\
+usage: peermon-bench placement [OPTIONS]
+
+Simulates jobs on shared machines under each placement policy. Prints the results and writes
+placement-figures.md and its plot.
+
+  --nodes LIST     Cluster sizes, 50 to 2000 [default: 50,500]
+  --seeds N        Repetitions at 50 nodes; larger sizes use proportionally fewer [default: 10]
+  --jobs N         Parallel runs [default: 2]
+  --out DIRECTORY  Output directory [default: docs/internals]";
 
 /// A burst needs at least 50 nodes. Larger clusters take hours.
 const NODES: std::ops::RangeInclusive<usize> = 50..=2_000;

@@ -48,7 +48,7 @@ fn panel(out: &mut String, results: &Results, top: f64) {
     let (bottom, (left, right)) = (top + 40.0 + BAR_HEIGHT_MAX, PLOT_X_RANGE);
     let bar_height = |v: f64| BAR_HEIGHT_MAX * (v.max(1.0).ln() / max.ln()).clamp(0.0, 1.0);
     let mut put = |element: std::fmt::Arguments<'_>| {
-        writeln!(out, "{element}").expect("writing to a String cannot fail")
+        writeln!(out, "{element}").expect("writing to a String cannot fail");
     };
 
     let load = if let Experiment::Stream(offered) = results.experiment {

@@ -158,7 +158,7 @@ impl<P: Protocol> BaselineCluster<P> {
                     }
                 }
                 Step::Ingress { to, from, payload } | Step::Deliver { to, from, payload } => {
-                    self.deliver(to, from, &payload)
+                    self.deliver(to, from, &payload);
                 }
                 Step::Wake { host } => self.wake(host),
             }

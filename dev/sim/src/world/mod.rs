@@ -214,7 +214,7 @@ impl World {
 
     fn dispatch(&mut self, i: usize, input: Input) {
         self.run_host(i, |host, now, effects| {
-            host.handle_input(now, input, effects)
+            host.handle_input(now, input, effects);
         });
     }
 

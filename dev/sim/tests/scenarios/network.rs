@@ -356,14 +356,14 @@ fn burst_loss_causes_no_false_positives() {
 #[test]
 fn inbound_failure_does_not_affect_other_nodes() {
     check_one_way_fault(31, "inbound blocked", |w| {
-        w.network.drop_inbound = [7].into()
+        w.network.drop_inbound = [7].into();
     });
 }
 
 #[test]
 fn outbound_failure_marks_node_down_without_flapping() {
     let views = check_one_way_fault(32, "outbound blocked", |w| {
-        w.network.drop_outbound = [7].into()
+        w.network.drop_outbound = [7].into();
     });
     assert_eq!(views, vec![Down; 29]);
 }

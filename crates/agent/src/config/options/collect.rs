@@ -19,8 +19,8 @@ const WITHOUT_MAX: usize = 64;
 pub(super) const LIST: &[OptionSpec] = &[
     OptionSpec {
         key: "without_collectors",
-        help: "Collectors to disable, such as [\"users\", \"temperature\"]. `peermon \
-               status\n--all` lists them. Their metrics, including any vitals, will be missing.",
+        help: "Collectors to disable, such as [\"users\", \"temperature\"]. `peermon status\n\
+               --all` lists them. Their metrics, including any vitals, will be missing.",
         reloadable: true,
         example: None,
         format: |c| quoted_list(&c.without_collectors),
@@ -39,11 +39,11 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "cpu_budget",
-        help: "CPU budget as a percentage of one CPU (\"0.05%\" to \"100%\"), or \"off\" for \
-               no\nlimit. Above the budget, collectors run up to 16 times less often and \
-               local\nmetrics can be up to 2 minutes old. Vitals, self-probes and gossip are \
-               not\nthrottled. Throttling is shown in `peermon status`, the log and the \
-               self.slowdown\nmetric.",
+        help: "CPU budget as a percentage of one CPU (\"0.05%\" to \"100%\"), or \"off\" for no\n\
+               limit. Above the budget, collectors run up to 16 times less often and local\n\
+               metrics can be up to 2 minutes old. Vitals, self-probes and gossip are not\n\
+               throttled. Throttling is shown in `peermon status`, the log and the self.slowdown\n\
+               metric.",
         reloadable: true,
         example: None,
         format: |c| quoted(&c.cpu_budget.map_or("off".to_string(), format_percent)),
@@ -54,11 +54,11 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "ebpf",
-        help: "Load eBPF programs (\"auto\" or \"off\"). They provide the kernel.* metrics: \
-               run\nqueue latency, disk latency, TCP round-trip times and retransmits. Requires \
-               Linux\n5.14 and either root or CAP_BPF and CAP_PERFMON. Programs that cannot be \
-               loaded\nare skipped and logged. Costs about 0.1 to 0.5 µs per context switch and \
-               per TCP\nsegment.",
+        help: "Load eBPF programs (\"auto\" or \"off\"). They provide the kernel.* metrics: run\n\
+               queue latency, disk latency, TCP round-trip times and retransmits. Requires Linux\n\
+               5.14 and either root or CAP_BPF and CAP_PERFMON. Programs that cannot be loaded\n\
+               are skipped and logged. Costs about 0.1 to 0.5 µs per context switch and per TCP\n\
+               segment.",
         reloadable: false,
         example: None,
         format: |c| quoted(if c.ebpf { "auto" } else { "off" }),
@@ -69,10 +69,10 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "realtime",
-        help: "Use real-time priority (SCHED_FIFO 1) and lock memory, so that an overloaded \
-               node\nstill reports on time (\"auto\" or \"off\"). Requires CAP_SYS_NICE \
-               and\nCAP_IPC_LOCK, or equivalent resource limits. Features that lack permission \
-               are\nskipped and logged.",
+        help: "Use real-time priority (SCHED_FIFO 1) and lock memory, so that an overloaded node\n\
+               still reports on time (\"auto\" or \"off\"). Requires CAP_SYS_NICE and\n\
+               CAP_IPC_LOCK, or equivalent resource limits. Features that lack permission are\n\
+               skipped and logged.",
         reloadable: false,
         example: None,
         format: |c| quoted(if c.realtime { "auto" } else { "off" }),
@@ -83,9 +83,9 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "processes",
-        help: "Per-process detail in `peermon ps` and /api/v1/processes: \"names\" \
-               includes\nprogram and user names, \"numbers\" omits them, and \"off\" lists no \
-               processes.\nProcess details are never sent to other nodes.",
+        help: "Per-process detail in `peermon ps` and /api/v1/processes: \"names\" includes\n\
+               program and user names, \"numbers\" omits them, and \"off\" lists no processes.\n\
+               Process details are never sent to other nodes.",
         reloadable: true,
         example: None,
         format: |c| {
@@ -111,9 +111,9 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "probes.without",
-        help: "Self-probes to disable, such as [\"ssh\"] or [\"all\"]. `peermon health` \
-               lists\nthem. The probes determine the node's health score, which affects \
-               placement. The\n`peers` probe cannot be disabled.",
+        help: "Self-probes to disable, such as [\"ssh\"] or [\"all\"]. `peermon health` lists\n\
+               them. The probes determine the node's health score, which affects placement. The\n\
+               `peers` probe cannot be disabled.",
         reloadable: true,
         example: None,
         format: |c| quoted_list(&c.probes.without),
@@ -140,9 +140,9 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "probes.cpu_window",
-        help: "How long the cpu probe fails after system CPU usage exceeds 95% (10s to 3m). \
-               A\nshorter window makes the node eligible again sooner, but may miss a \
-               recurring\nproblem.",
+        help: "How long the cpu probe fails after system CPU usage exceeds 95% (10s to 3m). A\n\
+               shorter window makes the node eligible again sooner, but may miss a recurring\n\
+               problem.",
         reloadable: true,
         example: None,
         format: |c| quoted(&format_duration(c.probes.cpu_window)),
@@ -153,11 +153,10 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "probes.write",
-        help: "Directories that must be writable. A small file is created and removed on each \
-               of\ntheir file systems once a minute, or sooner if one appears full or \
-               read-only.\nDirectories that are missing or that the daemon has no permission for \
-               are skipped.\nWith the packaged systemd unit, also add new directories to \
-               ReadWritePaths=.",
+        help: "Directories that must be writable. A small file is created and removed on each of\n\
+               their file systems once a minute, or sooner if one appears full or read-only.\n\
+               Directories that are missing or that the daemon has no permission for are skipped.\n\
+               With the packaged systemd unit, also add new directories to ReadWritePaths=.",
         reloadable: true,
         example: None,
         format: |c| {
@@ -186,10 +185,10 @@ pub(super) const LIST: &[OptionSpec] = &[
 
 pub(super) const TABLES: &[OptionSpec] = &[OptionSpec {
     key: "collector_periods",
-    help: "Interval overrides for individual collectors (125ms to 1h, or up to 10s for \
-           those\nthat provide vitals). No collector runs more than once per `period`. \
-           `peermon\nstatus --all` shows the current intervals. Environment \
-           syntax:\nNAME=PERIOD,NAME=PERIOD.",
+    help: "Interval overrides for individual collectors (125ms to 1h, or up to 10s for those\n\
+               that provide vitals). No collector runs more than once per `period`. `peermon\n\
+               status --all` shows the current intervals. Environment syntax:\n\
+               NAME=PERIOD,NAME=PERIOD.",
     reloadable: true,
     example: Some("[collector_periods]\ncgroups = \"1m\"\nfilesystems = \"30s\""),
     format: |c| {

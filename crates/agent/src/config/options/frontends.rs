@@ -19,10 +19,10 @@ const DNS_RATES: RangeInclusive<i64> = 0..=1_000_000;
 pub(super) const LIST: &[OptionSpec] = &[
     OptionSpec {
         key: "api.http",
-        help: "Listen address of the HTTP API and web UI, or \"\" to disable them. A \
-               loopback\naddress is open to all local users; any other address requires \
-               api.token_file.\nWith 0.0.0.0 or [::], peers poll /healthz and avoid this node if \
-               it stops\nresponding.",
+        help: "Listen address of the HTTP API and web UI, or \"\" to disable them. A loopback\n\
+               address is open to all local users; any other address requires api.token_file.\n\
+               With 0.0.0.0 or [::], peers poll /healthz and avoid this node if it stops\n\
+               responding.",
         reloadable: false,
         example: None,
         format: |c| quoted(&c.api.http.map_or(String::new(), |a| a.to_string())),
@@ -36,9 +36,8 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "api.socket",
-        help: "Unix socket of the API, or \"\" to disable it. Commands try the socket \
-               before\nHTTP. The default for non-root users is \
-               $XDG_RUNTIME_DIR/peermon/peermon.sock.",
+        help: "Unix socket of the API, or \"\" to disable it. Commands try the socket before\n\
+               HTTP. The default for non-root users is $XDG_RUNTIME_DIR/peermon/peermon.sock.",
         reloadable: false,
         example: None,
         format: |c| path_or_empty(c.api.socket.as_ref()),
@@ -49,9 +48,9 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "api.token_file",
-        help: "File (mode 0600) with the API token on its first line, or \"\" for no token. \
-               HTTP\nrequests must then send `Authorization: Bearer TOKEN`. The Unix socket \
-               relies on\nfile permissions instead.",
+        help: "File (mode 0600) with the API token on its first line, or \"\" for no token. HTTP\n\
+               requests must then send `Authorization: Bearer TOKEN`. The Unix socket relies on\n\
+               file permissions instead.",
         reloadable: false,
         example: None,
         format: |c| path_or_empty(c.api.token_file.as_ref()),
@@ -62,8 +61,8 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "history.retention",
-        help: "How long to keep the vitals of all nodes in memory for /api/v1/series (1m to \
-               24h).\nOne hour takes 10 to 25 kB per node.",
+        help: "How long to keep the vitals of all nodes in memory for /api/v1/series (1m to 24h).\n\
+               One hour takes 10 to 25 kB per node.",
         reloadable: false,
         example: None,
         format: |c| quoted(&format_duration(c.history.retention)),
@@ -75,9 +74,9 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "history.bytes_max",
-        help: "Memory limit for history (1MB to 16GB). At the limit, the oldest data is \
-               dropped\nand counted in `peermon status`. The packaged systemd unit limits the \
-               daemon to\n256 MB, so raise MemoryMax= if you set more than 150MB.",
+        help: "Memory limit for history (1MB to 16GB). At the limit, the oldest data is dropped\n\
+               and counted in `peermon status`. The packaged systemd unit limits the daemon to\n\
+               256 MB, so raise MemoryMax= if you set more than 150MB.",
         reloadable: false,
         example: None,
         format: |c| quoted(&format_size(c.history.bytes_max as f64)),
@@ -88,10 +87,9 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "dns.listen",
-        help: "Up to 8 addresses to serve DNS on (UDP and TCP), such as [\"10.0.0.8:53\"]. \
-               An\nempty list disables DNS. Port 53 requires CAP_NET_BIND_SERVICE. Avoid 0.0.0.0 \
-               on\nhosts with several addresses, because replies may have the wrong source \
-               address.",
+        help: "Up to 8 addresses to serve DNS on (UDP and TCP), such as [\"10.0.0.8:53\"]. An\n\
+               empty list disables DNS. Port 53 requires CAP_NET_BIND_SERVICE. Avoid 0.0.0.0 on\n\
+               hosts with several addresses, because replies may have the wrong source address.",
         reloadable: false,
         example: None,
         format: |c| quoted_list(&c.dns.listen),
@@ -102,9 +100,9 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "dns.zone",
-        help: "DNS zone to serve, such as \"cluster.example.org\". It contains \
-               best.ZONE,\nbest-cpu.ZONE, best-mem.ZONE, NODE.ZONE and _peermon._udp.ZONE. \
-               Delegate the zone\nto the serving nodes, or configure your resolvers to forward it.",
+        help: "DNS zone to serve, such as \"cluster.example.org\". It contains best.ZONE,\n\
+               best-cpu.ZONE, best-mem.ZONE, NODE.ZONE and _peermon._udp.ZONE. Delegate the zone\n\
+               to the serving nodes, or configure your resolvers to forward it.",
         reloadable: false,
         example: None,
         format: |c| quoted(&c.dns.zone),
@@ -115,8 +113,8 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "dns.ttl",
-        help: "TTL of DNS records, in whole seconds (0s to 5m). A longer TTL reduces queries, \
-               but\nkeeps failed nodes in caches and sends more clients to the same node.",
+        help: "TTL of DNS records, in whole seconds (0s to 5m). A longer TTL reduces queries, but\n\
+               keeps failed nodes in caches and sends more clients to the same node.",
         reloadable: false,
         example: None,
         format: |c| quoted(&format_duration(c.dns.ttl)),
@@ -131,8 +129,8 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "dns.answers",
-        help: "Number of nodes returned for a best-node query (1 to 16). More nodes give \
-               clients\na fallback, but clients that pick one at random may get a busier node.",
+        help: "Number of nodes returned for a best-node query (1 to 16). More nodes give clients\n\
+               a fallback, but clients that pick one at random may get a busier node.",
         reloadable: false,
         example: None,
         format: |c| c.dns.answers.to_string(),
@@ -143,8 +141,8 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "dns.name_servers",
-        help: "Host names of up to 8 name servers, as listed in the parent zone. The default \
-               is\nns.ZONE, which resolves to this node.",
+        help: "Host names of up to 8 name servers, as listed in the parent zone. The default is\n\
+               ns.ZONE, which resolves to this node.",
         reloadable: false,
         example: None,
         format: |c| quoted_list(&c.dns.name_servers),
@@ -160,9 +158,9 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "dns.allow",
-        help: "Up to 256 networks that may send DNS queries. An empty list allows all. \
-               Other\nqueries are dropped and counted. The zone reveals node names, addresses and \
-               load,\nso set this if untrusted hosts can reach the port.",
+        help: "Up to 256 networks that may send DNS queries. An empty list allows all. Other\n\
+               queries are dropped and counted. The zone reveals node names, addresses and load,\n\
+               so set this if untrusted hosts can reach the port.",
         reloadable: false,
         example: None,
         format: |c| quoted_list(&c.dns.allow.0),
@@ -179,9 +177,9 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "dns.rate_max",
-        help: "DNS queries per second per client network (/24 or /56), with bursts of twice \
-               as\nmany, or 0 for no limit. Excess queries are dropped or redirected to TCP. \
-               The\nlimit protects against reflection attacks, but can delay busy resolvers.",
+        help: "DNS queries per second per client network (/24 or /56), with bursts of twice as\n\
+               many, or 0 for no limit. Excess queries are dropped or redirected to TCP. The\n\
+               limit protects against reflection attacks, but can delay busy resolvers.",
         reloadable: false,
         example: None,
         format: |c| c.dns.rate_max.to_string(),

@@ -11,9 +11,9 @@ const RATES: RangeInclusive<f64> = 1e3..=1e9;
 pub(super) const LIST: &[OptionSpec] = &[
     OptionSpec {
         key: "gossip.listen",
-        help: "Up to 8 UDP addresses to receive gossip on. Firewalls must allow the port \
-               between\nall nodes. Port 0 selects a free port. On hosts without IPv6, [::] is \
-               skipped with\na warning.",
+        help: "Up to 8 UDP addresses to receive gossip on. Firewalls must allow the port between\n\
+               all nodes. Port 0 selects a free port. On hosts without IPv6, [::] is skipped with\n\
+               a warning.",
         reloadable: false,
         example: None,
         format: |c| quoted_list(&c.gossip.listen),
@@ -24,9 +24,9 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "gossip.advertise",
-        help: "Up to 4 addresses that peers use to reach this node, in order of preference. \
-               An\nempty list follows the interface addresses. Set this behind NAT or to select \
-               a\nnetwork.",
+        help: "Up to 4 addresses that peers use to reach this node, in order of preference. An\n\
+               empty list follows the interface addresses. Set this behind NAT or to select a\n\
+               network.",
         reloadable: true,
         example: None,
         format: |c| quoted_list(&c.gossip.advertise),
@@ -37,10 +37,10 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "gossip.allow",
-        help: "Up to 256 networks to exchange gossip with, such as \
-               [\"10.0.0.0/8\",\n\"fd00::/8\"]. An empty list allows all. Other packets are \
-               dropped before\ndecryption, so the list must cover every member. The cluster key \
-               is required in\nany case.",
+        help: "Up to 256 networks to exchange gossip with, such as [\"10.0.0.0/8\",\n\
+               \"fd00::/8\"]. An empty list allows all. Other packets are dropped before\n\
+               decryption, so the list must cover every member. The cluster key is required in\n\
+               any case.",
         reloadable: true,
         example: None,
         format: |c| quoted_list(&c.gossip.allow.0),
@@ -57,10 +57,9 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "gossip.rate_max",
-        help: "Hard limit on vitals traffic in bytes per second (1kB to 1GB), as a \
-               safeguard\nagainst message storms. Excess updates wait for the next period. \
-               Suspicions and\nacknowledgements are exempt. 1,000 nodes with a 1s period need \
-               about 8kB.",
+        help: "Hard limit on vitals traffic in bytes per second (1kB to 1GB), as a safeguard\n\
+               against message storms. Excess updates wait for the next period. Suspicions and\n\
+               acknowledgements are exempt. 1,000 nodes with a 1s period need about 8kB.",
         reloadable: false,
         example: None,
         format: |c| quoted(&format_size(c.gossip.rate_max)),
@@ -71,9 +70,9 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "gossip.members_full",
-        help: "Largest cluster in which zones exchange all their nodes (2 to 100000). In \
-               larger\nclusters, each zone exports only its relays, best nodes and totals. Use \
-               the same\nvalue on all nodes. Has no effect with a single zone.",
+        help: "Largest cluster in which zones exchange all their nodes (2 to 100000). In larger\n\
+               clusters, each zone exports only its relays, best nodes and totals. Use the same\n\
+               value on all nodes. Has no effect with a single zone.",
         reloadable: false,
         example: None,
         format: |c| c.gossip.members_full.to_string(),
@@ -84,8 +83,8 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "gossip.members_max",
-        help: "Maximum number of members (2 to 65534). Further members are rejected and \
-               counted.\nThis bounds memory use, which is about 2 kB per member.",
+        help: "Maximum number of members (2 to 65534). Further members are rejected and counted.\n\
+               This bounds memory use, which is about 2 kB per member.",
         reloadable: false,
         example: None,
         format: |c| c.gossip.members_max.to_string(),
@@ -96,8 +95,8 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "gossip.hide_after",
-        help: "Time after which a node that is down or has left is hidden from default \
-               listings\n(10s to 366d).",
+        help: "Time after which a node that is down or has left is hidden from default listings\n\
+               (10s to 366d).",
         reloadable: false,
         example: None,
         format: |c| quoted(&format_duration(c.gossip.hide_after)),
@@ -108,9 +107,9 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "gossip.remove_after",
-        help: "Time after which a node that is down or has left is removed (10s to 366d). Must \
-               be\nlonger than hide_after. Until then the node is pinged occasionally, which lets \
-               the\ncluster recover from a partition.",
+        help: "Time after which a node that is down or has left is removed (10s to 366d). Must be\n\
+               longer than hide_after. Until then the node is pinged occasionally, which lets the\n\
+               cluster recover from a partition.",
         reloadable: false,
         example: None,
         format: |c| quoted(&format_duration(c.gossip.remove_after)),
@@ -121,10 +120,9 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "gossip.key_overlap",
-        help: "How long the old cluster key is accepted after a rotation (10s to 366d). A \
-               longer\noverlap lets offline nodes rejoin automatically. Anyone with the old key \
-               can\nobtain the new one during this time; see docs/install.md to replace a leaked \
-               key.",
+        help: "How long the old cluster key is accepted after a rotation (10s to 366d). A longer\n\
+               overlap lets offline nodes rejoin automatically. Anyone with the old key can\n\
+               obtain the new one during this time; see docs/install.md to replace a leaked key.",
         reloadable: false,
         example: None,
         format: |c| quoted(&format_duration(c.gossip.key_overlap)),
@@ -135,9 +133,9 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "gossip.key_rotation_timeout",
-        help: "Maximum time to wait for all live members to receive a new cluster key \
-               before\nswitching to it (10s to 366d). Members without the key are then \
-               temporarily\ndisconnected. Use the same value on all nodes.",
+        help: "Maximum time to wait for all live members to receive a new cluster key before\n\
+               switching to it (10s to 366d). Members without the key are then temporarily\n\
+               disconnected. Use the same value on all nodes.",
         reloadable: false,
         example: None,
         format: |c| quoted(&format_duration(c.gossip.key_rotation_timeout)),
@@ -148,9 +146,8 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "discovery.enabled",
-        help: "Discover members on the LAN by multicast. Optional if seeds are \
-               configured.\nAnnouncements are small, infrequent and encrypted with the cluster \
-               key.",
+        help: "Discover members on the LAN by multicast. Optional if seeds are configured.\n\
+               Announcements are small, infrequent and encrypted with the cluster key.",
         reloadable: false,
         example: None,
         format: |c| c.discovery.enabled.to_string(),
@@ -161,8 +158,8 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "discovery.group",
-        help: "IPv4 multicast group (in 224.0.0.0/4) and port for discovery. Use the same \
-               value\non all nodes. Groups in 239.255.0.0/16 are site-local.",
+        help: "IPv4 multicast group (in 224.0.0.0/4) and port for discovery. Use the same value\n\
+               on all nodes. Groups in 239.255.0.0/16 are site-local.",
         reloadable: false,
         example: None,
         format: |c| quoted(&c.discovery.group.to_string()),

@@ -7,8 +7,8 @@ use crate::config::{LogFormat, LogLevel};
 pub(super) const LIST: &[OptionSpec] = &[
     OptionSpec {
         key: "log.level",
-        help: "Minimum log level: error, warn, info, debug or trace. The last two log \
-               individual\npackets, which costs CPU time and disk space.",
+        help: "Minimum log level: error, warn, info, debug or trace. The last two log individual\n\
+               packets, which costs CPU time and disk space.",
         reloadable: true,
         example: None,
         format: |c| quoted(c.log.level.name()),

@@ -16,9 +16,9 @@ const BUDGETS: RangeInclusive<f64> = 500.0..=1e9;
 pub(super) const LIST: &[OptionSpec] = &[
     OptionSpec {
         key: "name",
-        help: "Node name, or \"\" to use the host name. Up to 63 letters, digits, dots, \
-               dashes\nand underscores. Nodes are identified by ID, so duplicate names work but \
-               are\nconfusing.",
+        help: "Node name, or \"\" to use the host name. Up to 63 letters, digits, dots, dashes\n\
+               and underscores. Nodes are identified by ID, so duplicate names work but are\n\
+               confusing.",
         reloadable: false,
         example: None,
         format: |c| quoted(c.name.as_ref().map_or("", |n| n.as_str())),
@@ -32,10 +32,10 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "zone",
-        help: "Zone of this node, such as a rack or site, with the same syntax as `name`. \
-               Nodes\ngossip within their zone, and automatically selected relays connect the \
-               zones. An\nunreachable zone is shown as stale rather than down. Use zones where \
-               links are\nslow, expensive or unreliable.",
+        help: "Zone of this node, such as a rack or site, with the same syntax as `name`. Nodes\n\
+               gossip within their zone, and automatically selected relays connect the zones. An\n\
+               unreachable zone is shown as stale rather than down. Use zones where links are\n\
+               slow, expensive or unreliable.",
         reloadable: false,
         example: None,
         format: |c| quoted(c.zone.as_str()),
@@ -46,10 +46,10 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "state_dir",
-        help: "Private directory (mode 0700) for the node key, cluster keys, incarnation \
-               and\nknown peers. Each daemon needs its own. If it is copied to another machine, \
-               one of\nthe two generates a new identity. The default for non-root users \
-               is\n$XDG_STATE_HOME/peermon.",
+        help: "Private directory (mode 0700) for the node key, cluster keys, incarnation and\n\
+               known peers. Each daemon needs its own. If it is copied to another machine, one of\n\
+               the two generates a new identity. The default for non-root users is\n\
+               $XDG_STATE_HOME/peermon.",
         reloadable: false,
         example: None,
         format: |c| quoted(&c.state_dir.to_string_lossy()),
@@ -60,10 +60,10 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "period",
-        help: "Interval for sampling and publishing vitals (125ms to 16s, a multiple of 1/64 \
-               s).\nUse the same value on all nodes. A shorter period gives fresher values \
-               at\nproportionally higher network and CPU cost. Failures are detected after \
-               two\nperiods.",
+        help: "Interval for sampling and publishing vitals (125ms to 16s, a multiple of 1/64 s).\n\
+               Use the same value on all nodes. A shorter period gives fresher values at\n\
+               proportionally higher network and CPU cost. Failures are detected after two\n\
+               periods.",
         reloadable: false,
         example: None,
         format: |c| quoted(&format_duration(c.period)),
@@ -74,10 +74,10 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "budget",
-        help: "Gossip bandwidth budget in bytes per second (500B to 1GB), or \"0\" for no \
-               limit.\nThe cluster uses the median of all budgets and doubles its publishing \
-               interval, up\nto 16s, until the traffic fits. This also slows failure detection. \
-               Large changes\nin vitals are still sent immediately.",
+        help: "Gossip bandwidth budget in bytes per second (500B to 1GB), or \"0\" for no limit.\n\
+               The cluster uses the median of all budgets and doubles its publishing interval, up\n\
+               to 16s, until the traffic fits. This also slows failure detection. Large changes\n\
+               in vitals are still sent immediately.",
         reloadable: false,
         example: None,
         format: |c| {
@@ -94,10 +94,10 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "join",
-        help: "Up to 64 seeds to contact at startup: ADDRESS, ADDRESS:PORT, HOST or \
-               HOST:PORT.\nThey are retried until they respond, and one is enough. Peers from \
-               earlier runs\nare also tried. This node needs the cluster key, from `peermon join` \
-               or\ncluster_key_file.",
+        help: "Up to 64 seeds to contact at startup: ADDRESS, ADDRESS:PORT, HOST or HOST:PORT.\n\
+               They are retried until they respond, and one is enough. Peers from earlier runs\n\
+               are also tried. This node needs the cluster key, from `peermon join` or\n\
+               cluster_key_file.",
         reloadable: true,
         example: None,
         format: |c| quoted_list(&c.join),
@@ -113,11 +113,10 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "cluster_key_file",
-        help: "Cluster key file (mode 0600). The default is cluster.keys in the state \
-               directory,\ncreated on first start. Each line is `[GENERATION] 64-HEX-DIGITS \
-               [sending]`. The\ncontents are reread on reload. The daemon's user must own the \
-               file and be able to\nwrite to its directory, because joining and key rotation \
-               replace it.",
+        help: "Cluster key file (mode 0600). The default is cluster.keys in the state directory,\n\
+               created on first start. Each line is `[GENERATION] 64-HEX-DIGITS [sending]`. The\n\
+               contents are reread on reload. The daemon's user must own the file and be able to\n\
+               write to its directory, because joining and key rotation replace it.",
         reloadable: false,
         example: None,
         format: |c| path_or_empty(c.cluster_key_file.as_ref()),
@@ -128,8 +127,8 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "listen_only",
-        help: "Receive and serve cluster data without publishing this host or making it \
-               eligible\nfor placement. Useful for login nodes and dashboards.",
+        help: "Receive and serve cluster data without publishing this host or making it eligible\n\
+               for placement. Useful for login nodes and dashboards.",
         reloadable: false,
         example: None,
         format: |c| c.listen_only.to_string(),
@@ -140,9 +139,9 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "source",
-        help: "Source of samples: \"host\" for this machine, or \"replay:TRACE\" to replay \
-               a\nbuilt-in trace or a trace file for demonstrations. \"replay:TRACE@90s\" starts \
-               90\ns into the trace. Replaying nodes publish the fact `source`.",
+        help: "Source of samples: \"host\" for this machine, or \"replay:TRACE\" to replay a\n\
+               built-in trace or a trace file for demonstrations. \"replay:TRACE@90s\" starts 90\n\
+               s into the trace. Replaying nodes publish the fact `source`.",
         reloadable: false,
         example: None,
         format: |c| match &c.source {

@@ -8,8 +8,8 @@ use peermon_model::Quantiser;
 pub(super) const LIST: &[OptionSpec] = &[
     OptionSpec {
         key: "labels",
-        help: "Up to 8 node labels, published as the facts `label.KEY`. Environment \
-               syntax:\nKEY=VALUE,KEY=VALUE.",
+        help: "Up to 8 node labels, published as the facts `label.KEY`. Environment syntax:\n\
+               KEY=VALUE,KEY=VALUE.",
         reloadable: true,
         example: Some("[labels]\nrack = \"r1\"\nowner = \"physics\""),
         format: |c| {
@@ -56,13 +56,14 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "vital",
-        help: "Up to 8 additional metrics to publish as vitals, at one byte per period each.\n  \
-               metric  Full metric name.\n  unit    ratio, bytes, bytes/s, bits/s, seconds, 1/s, \
-               count, hertz, celsius,\n          watts or rpm.\n  floor   Smallest non-zero \
-               value; larger values use steps of 9%. Required except\n          for ratios, and \
-               for counts and temperatures below 255.\n  file    File that starts with the value, \
-               if no collector provides it.\n  factor  Multiplier that converts the number in the \
-               file to the unit.",
+        help: "Up to 8 additional metrics to publish as vitals, at one byte per period each.\n\
+               \x20 metric  Full metric name.\n\
+               \x20 unit    ratio, bytes, bytes/s, bits/s, seconds, 1/s, count, hertz, celsius,\n\
+               \x20         watts or rpm.\n\
+               \x20 floor   Smallest non-zero value; larger values use steps of 9%. Required except\n\
+               \x20         for ratios, and for counts and temperatures below 255.\n\
+               \x20 file    File that starts with the value, if no collector provides it.\n\
+               \x20 factor  Multiplier that converts the number in the file to the unit.",
         reloadable: true,
         example: Some(
             "[[vital]]\nmetric = \"disk.sda.busy\"\nunit = \"ratio\"\n\n[[vital]]\nmetric = \

@@ -133,12 +133,19 @@ fn any_condition() -> impl Strategy<Value = Ast> {
         .prop_map(|(op, a, b)| Node::Binary(op, Box::new(a), Box::new(b)));
     let booleans = prop_oneof![Just("me"), Just("gone.truth")].prop_map(name);
     let known = number.prop_map(|n| Node::Call(Function::Known, vec![n]));
-    let leaf = prop_oneof![4 => compared, 1 => booleans, 1 => known, 1 => any::<bool>().prop_map(Node::Bool)].prop_map(ast);
+    let constant = any::<bool>().prop_map(Node::Bool);
+    let leaf = prop_oneof![4 => compared, 1 => booleans, 1 => known, 1 => constant].prop_map(ast);
 
     leaf.prop_recursive(4, 24, 3, move |inner| {
-        let ops = prop_oneof![Just(BinaryOp::And), Just(BinaryOp::Or), Just(BinaryOp::Equal), Just(BinaryOp::NotEqual)];
+        let ops = prop_oneof![
+            Just(BinaryOp::And),
+            Just(BinaryOp::Or),
+            Just(BinaryOp::Equal),
+            Just(BinaryOp::NotEqual)
+        ];
         prop_oneof![
-            4 => (ops, inner.clone(), inner.clone()).prop_map(|(op, a, b)| Node::Binary(op, Box::new(a), Box::new(b))),
+            4 => (ops, inner.clone(), inner.clone())
+                .prop_map(|(op, a, b)| Node::Binary(op, Box::new(a), Box::new(b))),
             1 => inner.clone().prop_map(|a| Node::Not(Box::new(a))),
             1 => inner.clone().prop_map(|a| Node::Call(Function::Known, vec![a])),
             1 => prop::collection::vec(inner.clone(), 3).prop_map(|l| Node::Call(Function::If, l)),
@@ -276,7 +283,10 @@ const FRAGMENTS: &[&str] = &[
 ];
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(1_000) })]
+    #![proptest_config(ProptestConfig {
+        failure_persistence: None,
+        ..ProptestConfig::with_cases(1_000)
+    })]
 
     #[test]
     fn printed_tree_parses_to_same_tree(tree in any_tree()) {
@@ -285,7 +295,10 @@ proptest! {
         match printed.parse::<Expression>() {
             Ok(e) => prop_assert_eq!(&e.ast, &tree, "{}", printed),
             // The only acceptable error is too many nested parentheses.
-            Err(e) => prop_assert!(e.message().contains(&format!("more than {DEPTH_MAX} deep")), "{}", e),
+            Err(e) => {
+                let too_deep = format!("more than {DEPTH_MAX} deep");
+                prop_assert!(e.message().contains(&too_deep), "{}", e);
+            }
         }
     }
 
@@ -311,7 +324,9 @@ proptest! {
     }
 
     #[test]
-    fn shuffled_fragments_do_not_panic(indices in prop::collection::vec(0..FRAGMENTS.len(), 0..60)) {
+    fn shuffled_fragments_do_not_panic(
+        indices in prop::collection::vec(0..FRAGMENTS.len(), 0..60),
+    ) {
         check_input(&indices.iter().map(|i| FRAGMENTS[*i]).collect::<String>());
     }
 }

@@ -94,7 +94,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn since_matches_complete_history(rows in prop::collection::vec((1u32..200_000, 0u32..8), 1..40), behind in 0usize..10) {
+        fn since_matches_complete_history(
+            rows in prop::collection::vec((1u32..200_000, 0u32..8), 1..40),
+            behind in 0usize..10,
+        ) {
             let mut changes = ChangeLog::default();
             let mut at = Version(7);
             changes.restart(at);
@@ -113,7 +116,10 @@ mod tests {
                 Some(mask) => prop_assert_eq!(mask, expected),
                 None => {
                     let long_ago = at.ticks_since(history[known].0) > i32::from(u16::MAX);
-                    prop_assert!(changed > 4 || long_ago, "log should cover {changed} changes");
+                    prop_assert!(
+                        changed > 4 || long_ago,
+                        "log should cover {changed} changes"
+                    );
                 }
             }
         }

@@ -9,7 +9,7 @@
 use super::flush::PacketBuilder;
 use super::link::Link;
 use super::members::{Handle, tag};
-use super::{Engine, c};
+use super::{Engine, consts};
 use crate::time::{Version, ticks};
 use crate::wire::packet::{CLAIM_BYTES_MAX, CLAIM_TICKS_MAX, Claim, section, section_header};
 use crate::wire::{Malformed, Reader};
@@ -66,7 +66,7 @@ impl Claims {
             table: BTreeMap::new(),
             updates: BTreeMap::new(),
             last_number: 0,
-            tokens: c::CLAIM_BURST,
+            tokens: consts::CLAIM_BURST,
             tokens_at: now,
         }
     }
@@ -78,8 +78,8 @@ impl Claims {
     }
 
     fn refill(&mut self, now: Instant) {
-        let refill = (now - self.tokens_at).as_secs_f64() * c::CLAIMS_PER_SECOND;
-        self.tokens = (self.tokens + refill).min(c::CLAIM_BURST);
+        let refill = (now - self.tokens_at).as_secs_f64() * consts::CLAIMS_PER_SECOND;
+        self.tokens = (self.tokens + refill).min(consts::CLAIM_BURST);
         self.tokens_at = now;
     }
 
@@ -267,7 +267,7 @@ impl Engine {
         let claim = stored
             .filter(|c| c.remaining_ticks(now_version) > 0 && !c.is_cancelled())
             .ok_or(ClaimError::NoSuchClaim)?;
-        if claim.version.ticks_since(now_version) >= c::FUTURE_TICKS / 2 {
+        if claim.version.ticks_since(now_version) >= consts::FUTURE_TICKS / 2 {
             Err(ClaimError::RateLimited)
         } else {
             Ok(claim)
@@ -310,7 +310,7 @@ impl Engine {
     /// Stores and forwards a received claim if it is new and within the limits.
     fn handle_claim(&mut self, now: Instant, link_id: usize, claim: Claim) {
         let (key, now_version) = (claim.key(), self.now_version(now));
-        if claim.version.ticks_since(now_version) > c::FUTURE_TICKS {
+        if claim.version.ticks_since(now_version) > consts::FUTURE_TICKS {
             self.counters.dropped_claims += 1;
             return;
         }
@@ -338,7 +338,7 @@ impl Engine {
             .copied()
             .unwrap_or_default();
         // The local node is authoritative for its own claims.
-        if is_local || full || updates >= c::CLAIM_UPDATES_PER_SECOND {
+        if is_local || full || updates >= consts::CLAIM_UPDATES_PER_SECOND {
             self.counters.dropped_claims += 1;
             return;
         }
@@ -358,7 +358,7 @@ impl Engine {
                 continue;
             };
             let (carries, forwards) = (link.carries_claims(), self.forwards_claim(link, &claim));
-            let delay = self.jittered(c::CLAIM_DELAY);
+            let delay = self.jittered(consts::CLAIM_DELAY);
             let link = self.link(link_id);
             if Some(link_id) == from {
                 link.claims.remove(&key);
@@ -454,7 +454,7 @@ impl Engine {
         // A version far in the future results from a clock step or wraparound.
         self.claims.table.retain(|_, c| {
             c.remaining_ticks(now_version) > 0
-                && c.version.ticks_since(now_version) <= 2 * c::FUTURE_TICKS
+                && c.version.ticks_since(now_version) <= 2 * consts::FUTURE_TICKS
         });
     }
 

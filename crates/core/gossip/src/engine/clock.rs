@@ -3,7 +3,7 @@
 //! A node slews towards its peers and steps forward if a peer is far ahead. When two clusters
 //! merge, the older clock therefore wins, and no clock steps backwards.
 
-use crate::config::constants as c;
+use crate::config::consts;
 use crate::time::ClusterTime;
 use peermon_model::Instant;
 use std::time::Duration;
@@ -42,7 +42,7 @@ impl Clock {
     /// Steps forward to `peer_time` if that is far ahead. Returns whether the clock stepped.
     pub(crate) fn step_to(&mut self, peer_time: ClusterTime, now: Instant) -> bool {
         let ahead = peer_time.0 as i64 - self.at(now).0 as i64;
-        if ahead <= c::CLOCK_STEP {
+        if ahead <= consts::CLOCK_STEP {
             return false;
         }
         self.offset += ahead;
@@ -59,7 +59,7 @@ impl Clock {
     /// Moves halfway towards the mean of the peers' `offsets` and returns the adjustment. All
     /// values are in microseconds.
     ///
-    /// Offsets are clamped to within [`c::CLOCK_OUTLIER`] of their median (Huber's estimator). The
+    /// Offsets are clamped to within [`consts::CLOCK_OUTLIER`] of their median (Huber's estimator). The
     /// median alone would never bring two loosely connected groups together. `relay_offset` gets
     /// extra weight in the mean, and `bias` is added to the adjustment.
     pub(crate) fn slew(
@@ -79,13 +79,18 @@ impl Clock {
         } else {
             (offsets[n / 2 - 1] + offsets[n / 2]) / 2
         };
-        let clamp = |o: &i64| (*o).clamp(median - c::CLOCK_OUTLIER, median + c::CLOCK_OUTLIER);
+        let clamp = |o: &i64| {
+            (*o).clamp(
+                median - consts::CLOCK_OUTLIER,
+                median + consts::CLOCK_OUTLIER,
+            )
+        };
         let mean = offsets.iter().map(clamp).sum::<i64>() / n as i64;
 
         let target = relay_offset.map_or(mean, |relay_offset| {
-            (mean + c::CLOCK_RELAY_WEIGHT * relay_offset) / (1 + c::CLOCK_RELAY_WEIGHT)
+            (mean + consts::CLOCK_RELAY_WEIGHT * relay_offset) / (1 + consts::CLOCK_RELAY_WEIGHT)
         });
-        let adjustment = (target / 2 + bias).clamp(-c::CLOCK_SLEW, c::CLOCK_SLEW);
+        let adjustment = (target / 2 + bias).clamp(-consts::CLOCK_SLEW, consts::CLOCK_SLEW);
         self.offset += adjustment;
         self.error = median - adjustment;
         self.measured = true;
@@ -94,7 +99,7 @@ impl Clock {
 
     /// Returns whether the clock is close enough to its peers' clocks for waves to align.
     pub(crate) fn is_locked(&self) -> bool {
-        self.error.abs() <= c::CLOCK_ERROR_MAX
+        self.error.abs() <= consts::CLOCK_ERROR_MAX
     }
 
     /// Returns the distance from the peers' median, or zero before the first measurement.
@@ -117,7 +122,7 @@ mod tests {
         );
         assert_eq!(
             clock.slew(&mut [400, 100, -9_000_000], (None, 0)),
-            (400 + 100 + 100 - c::CLOCK_OUTLIER) / 6
+            (400 + 100 + 100 - consts::CLOCK_OUTLIER) / 6
         );
         assert_eq!(clock.slew(&mut [350, 150], (None, 0)), 125);
         assert!(clock.at(now).0 < 1_000_125);
@@ -127,7 +132,7 @@ mod tests {
         assert!(clock.step_to(ClusterTime(77_000_000), now));
         assert_eq!(clock.at(now).0, 77_000_000);
 
-        assert_eq!(clock.slew(&mut [-400_000], (None, 0)), -c::CLOCK_SLEW);
+        assert_eq!(clock.slew(&mut [-400_000], (None, 0)), -consts::CLOCK_SLEW);
         assert!(!clock.is_locked());
         clock.slew(&mut [], (None, 0));
         assert_eq!(clock.slew(&mut [-100, 100], (Some(-80), 5)), -25);

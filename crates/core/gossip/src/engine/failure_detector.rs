@@ -5,8 +5,8 @@ use super::link::Link;
 use super::members::{Handle, LOCAL, ZONE_DOWN};
 use super::suspicions::SuspicionMask;
 use super::zones::{LOCAL_ZONE, ZoneIndex};
-use super::{Engine, Version, c};
-use crate::wire::packet::{Kind, Suspicion};
+use super::{Engine, Version, consts};
+use crate::wire::packet::{Kind, Suspicion, SuspicionLevel};
 use peermon_model::{Instant, MemberState};
 use std::time::Duration;
 
@@ -17,9 +17,9 @@ impl Engine {
         for link_id in self.link_indices() {
             let extra_period = self.peer_period(link_id).saturating_sub(period);
             let since = if locked {
-                wave_start.before(c::SILENT_SLACK + extra_period)
+                wave_start.before(consts::SILENT_SLACK + extra_period)
             } else {
-                now.before(period * 5 / 4 + extra_period + c::TIMER_TOLERANCE)
+                now.before(period * 5 / 4 + extra_period + consts::TIMER_TOLERANCE)
             };
             let link = self.link(link_id);
             if link.ring
@@ -67,19 +67,19 @@ impl Engine {
 
     /// Sends the next ping, or raises a suspicion if all pings went unanswered.
     fn ping(&mut self, now: Instant, link_id: usize) {
-        let max_pings = c::PINGS
+        let max_pings = consts::PINGS
             + if self.is_isolated(now) {
-                c::ISOLATED_EXTRA_PINGS
+                consts::ISOLATED_EXTRA_PINGS
             } else {
                 0
             };
         let link = self.link(link_id);
         if link.pings < max_pings {
             link.pings += 1;
-            link.ping_at = now + c::PING_INTERVAL;
+            link.ping_at = now + consts::PING_INTERVAL;
             let (known_addr, ever_heard, attempts) = (link.addr, link.ever_heard, link.pings);
             self.counters.pings += 1;
-            if !ever_heard || attempts > c::PINGS / 2 {
+            if !ever_heard || attempts > consts::PINGS / 2 {
                 self.try_other_address(link_id);
             }
             self.send_on(now, link_id, Kind::Ping, &[], &[]);
@@ -103,9 +103,9 @@ impl Engine {
             self.start_handshake(now, addr, true);
             let member = self.members.at(handle);
             let grace_periods = if member.version == Version::NONE {
-                c::GRACE_PERIODS.1
+                consts::JOIN_GRACE_PERIODS
             } else {
-                c::GRACE_PERIODS.0
+                consts::GRACE_PERIODS
             };
             if now - member.last_heard < grace_periods * self.period() {
                 return;
@@ -115,7 +115,7 @@ impl Engine {
         if self.clock.is_locked() {
             // If its current row arrived through other peers, only the direct path has failed.
             let extra_period = self.peer_period(link_id).saturating_sub(self.period());
-            let since_wave = now - self.wave_start(now) + c::SILENT_SLACK + extra_period;
+            let since_wave = now - self.wave_start(now) + consts::SILENT_SLACK + extra_period;
             let member = self.members.at(handle);
             if member.version != Version::NONE
                 && member.version.age(self.clock.at(now)) < since_wave
@@ -126,11 +126,14 @@ impl Engine {
 
         let link = self.link(link_id);
         link.silent_waves = (link.silent_waves + 1).min(3);
-        let mut level = link.silent_waves.min(2);
-        if self.overlay.len() == 2 && self.link(link_id).silent_waves < 3 {
-            // There is no second monitor to confirm, so wait one more wave.
-            level = 1;
-        }
+        let silent_waves = link.silent_waves;
+        // A two-node cluster has no second monitor, so it waits one more wave.
+        let confirm_after = if self.overlay.len() == 2 { 3 } else { 2 };
+        let level = if silent_waves < confirm_after {
+            SuspicionLevel::Suspect
+        } else {
+            SuspicionLevel::Confirm
+        };
 
         self.counters.suspicions += 1;
         let suspicion = Suspicion {
@@ -168,7 +171,7 @@ impl Engine {
     /// Returns whether the local node appears partitioned: most neighbours are silent, and no other
     /// monitor suspects them.
     fn is_isolated(&self, now: Instant) -> bool {
-        let cutoff = now.before(self.period() + c::TIMER_TOLERANCE * 3);
+        let cutoff = now.before(self.period() + consts::TIMER_TOLERANCE * 3);
         let local_id = self.identity.id.nid() as u32;
         let ring = self
             .links
@@ -203,7 +206,7 @@ impl Engine {
             .map(|(h, _)| h)
             .filter(|h| self.link_to_member(*h).is_none())
             .collect();
-        for _ in 0..c::ISOLATED_CONTACTS.min(candidates.len()) {
+        for _ in 0..consts::ISOLATED_CONTACTS.min(candidates.len()) {
             let handle = candidates.swap_remove(self.rng.below(candidates.len()));
             let usable = self
                 .members
@@ -248,13 +251,13 @@ impl Engine {
         {
             return;
         }
-        if suspicion.at.ticks_since(self.now_version(now)) > c::FUTURE_TICKS {
+        if suspicion.at.ticks_since(self.now_version(now)) > consts::FUTURE_TICKS {
             self.counters.dropped_future += 1;
             return;
         }
 
         let (state, zone) = (member.state, member.zone);
-        if suspicion.level == 3 || zone != LOCAL_ZONE {
+        if suspicion.level == SuspicionLevel::ZoneDown || zone != LOCAL_ZONE {
             return self.handle_remote_down(now, from, suspicion, handle);
         }
 
@@ -267,10 +270,10 @@ impl Engine {
 
         // A two-node cluster has fewer monitors than the quorum.
         let monitors = self.overlay.len().saturating_sub(1);
-        if confirmations < c::QUORUM.min(monitors.max(1)) {
+        if confirmations < consts::QUORUM.min(monitors.max(1)) {
             return;
         }
-        if suspicion.level == 2 {
+        if suspicion.level == SuspicionLevel::Confirm {
             self.declare_down(now, handle);
         } else if state == MemberState::Alive {
             let member = self.members.at_mut(handle);
@@ -295,7 +298,10 @@ impl Engine {
         let min_silence = self
             .member_period(member)
             .min(2 * self.period().max(member.record().period));
-        if suspicion.level != 3 || zone == LOCAL_ZONE || now - member.last_heard < min_silence {
+        if suspicion.level != SuspicionLevel::ZoneDown
+            || zone == LOCAL_ZONE
+            || now - member.last_heard < min_silence
+        {
             return;
         }
 
@@ -325,7 +331,7 @@ impl Engine {
         filter: impl Fn(&Link) -> bool,
     ) {
         for i in self.link_indices() {
-            let delay = self.jittered(c::SUSPICION_DELAY);
+            let delay = self.jittered(consts::SUSPICION_DELAY);
             let link = self.link(i);
             if Some(i) != from && filter(link) {
                 link.queue_suspicions(handle, mask);
@@ -340,7 +346,7 @@ impl Engine {
         let failed_recently = |m: &super::members::Member| {
             m.zone == LOCAL_ZONE
                 && m.state == MemberState::Down
-                && now - m.state_since < c::DOWN_REPORT_WINDOW
+                && now - m.state_since < consts::DOWN_REPORT_WINDOW
         };
         let mut failed: Vec<Handle> = self
             .members
@@ -353,7 +359,7 @@ impl Engine {
             return;
         }
 
-        failed.truncate(c::DOWN_REPORTS_MAX);
+        failed.truncate(consts::DOWN_REPORTS_MAX);
         let link = self.link(link_id);
         failed
             .into_iter()
@@ -364,7 +370,7 @@ impl Engine {
     pub(super) fn refute(&mut self, now: Instant, suspected_at: Version) {
         let local = self.members.at_mut(LOCAL);
         if local.version.newer_than(suspected_at)
-            || suspected_at.ticks_since(self.clock.at(now).version()) > c::FUTURE_TICKS
+            || suspected_at.ticks_since(self.clock.at(now).version()) > consts::FUTURE_TICKS
         {
             return;
         }
@@ -385,7 +391,7 @@ impl Engine {
         let version = self.now_version(now);
         let member = self.members.at_mut(handle);
         member.cold_mut().down_at = version;
-        member.schedule_reconnect(now + c::RECONNECT_INTERVAL.0);
+        member.schedule_reconnect(now + consts::RECONNECT_MIN);
         self.leave_rings(now, handle, MemberState::Down);
     }
 
@@ -518,7 +524,7 @@ impl Engine {
                 link.ring = true;
                 link.eager.set(LOCAL);
                 link.queue_row(LOCAL);
-                link.flush_by(now + c::URGENT_DELAY);
+                link.flush_by(now + consts::URGENT_DELAY);
                 let inter_zone = link.is_inter_zone();
                 if inter_zone {
                     self.send_recent_failures(now, link_id);

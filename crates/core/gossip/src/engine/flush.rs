@@ -6,7 +6,7 @@
 use super::link::SentPacket;
 use super::members::{Handle, LOCAL, Member};
 use super::suspicions::SuspicionMask;
-use super::{Engine, Version, c};
+use super::{Engine, Version, consts};
 use crate::prefetch::prefetch;
 use crate::wire::packet::{
     self, HandleDeltas, Kind, RELATIVE_VERSION_BYTES_MAX, SUSPICION_BYTES, SUSPICION_BYTES_MAX,
@@ -69,7 +69,7 @@ impl Engine {
         let rate_limited = self.tokens < 0.0 && self.link(link_id).has_work();
         if rate_limited {
             self.counters.dropped_rate += 1;
-            self.link(link_id).flush_by(now + c::RATE_LIMIT_RETRY);
+            self.link(link_id).flush_by(now + consts::RATE_LIMIT_RETRY);
             if !urgent {
                 return;
             }
@@ -78,7 +78,7 @@ impl Engine {
         let defers_records = self.should_defer_records();
         if defers_records && !rate_limited && !self.link(link_id).records.is_empty() {
             self.counters.dropped_rate += 1;
-            self.link(link_id).flush_by(now + c::RATE_LIMIT_RETRY);
+            self.link(link_id).flush_by(now + consts::RATE_LIMIT_RETRY);
         }
 
         // Rows precede records so that a table transfer cannot delay them, except that a row is
@@ -210,20 +210,20 @@ impl Engine {
 
     /// Returns whether the remaining tokens are reserved for rows.
     pub(super) fn should_defer_records(&self) -> bool {
-        self.tokens < c::ROWS_RESERVE_SECONDS * self.config.rate_max
+        self.tokens < consts::ROWS_RESERVE_SECONDS * self.config.rate_max
     }
 
     pub(super) fn refill_tokens(&mut self, now: Instant) {
         let elapsed = (now - self.tokens_at).as_secs_f64();
         self.tokens = (self.tokens + elapsed * self.config.rate_max)
-            .min(self.config.rate_max * c::BURST_SECONDS);
+            .min(self.config.rate_max * consts::BURST_SECONDS);
         self.tokens_at = now;
     }
 
     /// Writes suspicions, unknown-handle reports and unreliable sections.
     fn write_control_sections(&mut self, link_id: usize, builder: &mut PacketBuilder) {
         let allow_anti_entropy =
-            self.tokens >= c::ROWS_RESERVE_SECONDS / 2.0 * self.config.rate_max;
+            self.tokens >= consts::ROWS_RESERVE_SECONDS / 2.0 * self.config.rate_max;
         let mut buffer = Vec::new();
         self.write_suspicions(link_id, builder, &mut buffer);
         buffer.clear();
@@ -622,7 +622,7 @@ impl Engine {
             return;
         };
         let lost = link.on_packets_lost(now, true, |s| {
-            s.sent_at + round_trip + c::FAST_RETRANSMIT_MARGIN <= now
+            s.sent_at + round_trip + consts::FAST_RETRANSMIT_MARGIN <= now
         });
         if lost > 0 {
             link.set_loss_timer(now);

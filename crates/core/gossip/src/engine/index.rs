@@ -98,7 +98,13 @@ mod tests {
     proptest! {
         #[test]
         fn index_matches_btree_set(
-            keys in prop::collection::vec((prop_oneof![0..9u16, 200..300u16, 65_530u16.., any::<u16>()], 0..4u16), 1..200),
+            keys in prop::collection::vec(
+                (
+                    prop_oneof![0..9u16, 200..300u16, 65_530u16.., any::<u16>()],
+                    0..4u16,
+                ),
+                1..200,
+            ),
         ) {
             let (mut index, mut tree) = (Index::default(), BTreeSet::new());
             for (key, handle) in keys {
@@ -107,8 +113,17 @@ mod tests {
                     tree.insert((key, handle));
                     index.insert(key, handle);
                 }
-                prop_assert!(index.get(key).eq(tree.range((key, 0)..=(key, Handle::MAX)).map(|e| e.1)));
-                prop_assert!(index.groups_from(key).flatten().eq(tree.range((key, 0)..).chain(tree.range(..(key, 0))).map(|e| e.1)));
+                prop_assert!(
+                    index
+                        .get(key)
+                        .eq(tree.range((key, 0)..=(key, Handle::MAX)).map(|e| e.1))
+                );
+                prop_assert!(
+                    index.groups_from(key).flatten().eq(tree
+                        .range((key, 0)..)
+                        .chain(tree.range(..(key, 0)))
+                        .map(|e| e.1))
+                );
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use super::members::LOCAL;
 use super::zones::{LOCAL_ZONE, ZoneIndex};
-use super::{Destination, Engine, c};
+use super::{Destination, Engine, consts};
 use crate::config::Config;
 use crate::wire::packet::{HELLO_HEADER, Hello, Kind, REDIRECT_ADDRESSES_MAX, SenderInfo};
 use peermon_model::{Instant, MemberState};
@@ -43,7 +43,7 @@ impl InitialSync {
 
     fn begin(now: Instant) -> Self {
         InitialSync {
-            deadline: now + c::INITIAL_SYNC.1,
+            deadline: now + consts::INITIAL_SYNC_MAX,
             ..Self::finished(now)
         }
     }
@@ -51,8 +51,8 @@ impl InitialSync {
     /// Starts a short sync for a table that was loaded directly.
     pub(super) fn preloaded(now: Instant) -> Self {
         InitialSync {
-            deadline: now + c::INITIAL_SYNC.0,
-            idle_deadline: now + c::INITIAL_SYNC.0,
+            deadline: now + consts::INITIAL_SYNC_IDLE,
+            idle_deadline: now + consts::INITIAL_SYNC_IDLE,
             ..Self::finished(now)
         }
     }
@@ -64,8 +64,10 @@ impl InitialSync {
     pub(super) fn on_record(&mut self, now: Instant, round_trip: Duration) {
         self.deadline = self
             .deadline
-            .max(self.started + round_trip * c::INITIAL_SYNC_RTTS);
-        self.idle_deadline = self.deadline.min(now + c::INITIAL_SYNC.0.max(round_trip));
+            .max(self.started + round_trip * consts::INITIAL_SYNC_RTTS);
+        self.idle_deadline = self
+            .deadline
+            .min(now + consts::INITIAL_SYNC_IDLE.max(round_trip));
     }
 }
 
@@ -136,7 +138,7 @@ impl Contacts {
                 self.seeds.push(Seed {
                     addr,
                     next_attempt: now,
-                    backoff: c::SEED_RETRY.0,
+                    backoff: consts::SEED_RETRY_MIN,
                     nid: None,
                     zone: None,
                     reached: false,
@@ -156,7 +158,7 @@ impl Contacts {
 
     fn record_announcer(&mut self, now: Instant, nid: u64) {
         self.announcers.retain(|a| a.0 != nid);
-        if self.announcers.len() >= c::ANNOUNCERS {
+        if self.announcers.len() >= consts::ANNOUNCERS {
             self.announcers.pop_front();
         }
         self.announcers.push_back((nid, now));
@@ -164,11 +166,11 @@ impl Contacts {
 
     /// Returns whether enough other nodes are announcing for this node to stay silent.
     fn has_enough_announcers(&self, now: Instant) -> bool {
-        self.announcers.len() >= c::ANNOUNCERS
+        self.announcers.len() >= consts::ANNOUNCERS
             && self
                 .announcers
                 .front()
-                .is_some_and(|a| now - a.1 < c::ANNOUNCE_INTERVAL)
+                .is_some_and(|a| now - a.1 < consts::ANNOUNCE_INTERVAL)
     }
 
     pub(crate) fn unreached_seeds(&self) -> Vec<SocketAddr> {
@@ -266,7 +268,7 @@ impl Engine {
             if self.config.discovery && !self.config.listen_only && now >= self.contacts.announce_at
             {
                 self.contacts.announce_at =
-                    now + c::ANNOUNCE_INTERVAL + self.jitter(c::ANNOUNCE_INTERVAL / 4);
+                    now + consts::ANNOUNCE_INTERVAL + self.jitter(consts::ANNOUNCE_INTERVAL / 4);
                 if self.overlay.len() == 1 || !self.contacts.has_enough_announcers(now) {
                     let hello = Hello::Announce {
                         from: self.sender_info(now),
@@ -320,14 +322,14 @@ impl Engine {
             let linked = self.links.iter().flatten().any(|l| {
                 l.addr == addr
                     && l.ever_heard
-                    && (self.members.len() > 1 || now - l.opened < c::TABLE_TIMEOUT)
+                    && (self.members.len() > 1 || now - l.opened < consts::TABLE_TIMEOUT)
             });
 
             let backoff = self.contacts.seeds[i].backoff;
             // Jitter spreads the retries of nodes that started together.
             let delay = match () {
-                () if linked && self.members.len() == 1 => c::TABLE_TIMEOUT,
-                () if reached || linked => c::SEED_RETRY.1,
+                () if linked && self.members.len() == 1 => consts::TABLE_TIMEOUT,
+                () if reached || linked => consts::SEED_RETRY_MAX,
                 () => backoff * 3 / 4 + self.jitter(backoff / 2),
             };
 
@@ -336,9 +338,9 @@ impl Engine {
             seed.zone = zone;
             seed.next_attempt = now + delay;
             if seed.reached {
-                seed.backoff = c::SEED_RETRY.0;
+                seed.backoff = consts::SEED_RETRY_MIN;
             } else {
-                seed.backoff = (backoff * 2).min(c::SEED_RETRY.1);
+                seed.backoff = (backoff * 2).min(consts::SEED_RETRY_MAX);
                 if self.is_usable(&addr) {
                     self.start_handshake(now, addr, false);
                 }
@@ -352,7 +354,7 @@ impl Engine {
             return;
         }
         self.contacts.reconnect_at =
-            now + c::RECONNECT_INTERVAL.0 / 2 + self.jitter(c::RECONNECT_INTERVAL.0);
+            now + consts::RECONNECT_MIN / 2 + self.jitter(consts::RECONNECT_MIN);
 
         // Only relays reconnect to members of other zones.
         let relay = self.is_relay();
@@ -373,7 +375,7 @@ impl Engine {
         let member = self.members.at_mut(handle);
         let minutes = ((now - member.state_since).as_secs() / 60).min(10) as u32;
         member.schedule_reconnect(
-            now + (c::RECONNECT_INTERVAL.0 * (1 << minutes)).min(c::RECONNECT_INTERVAL.1),
+            now + (consts::RECONNECT_MIN * (1 << minutes)).min(consts::RECONNECT_MAX),
         );
 
         let addresses = self.members.at(handle).record().addresses.clone();
@@ -417,7 +419,7 @@ impl Engine {
 
         // Count only datagrams with a known key id, so that junk does not use up the limit.
         self.contacts.decryptions += 1;
-        if self.contacts.decryptions > c::DECRYPTIONS_PER_SECOND {
+        if self.contacts.decryptions > consts::DECRYPTIONS_PER_SECOND {
             self.counters.dropped_hello_rate += 1;
             return;
         }
@@ -445,7 +447,7 @@ impl Engine {
         };
         if let Some(count) = count {
             *count += 1;
-            if *count > c::HELLOS_PER_SECOND {
+            if *count > consts::HELLOS_PER_SECOND {
                 self.counters.dropped_hello_rate += 1;
                 return;
             }
@@ -477,7 +479,7 @@ impl Engine {
                 wants_table,
                 signed,
             } => {
-                let slot = now.as_nanos() / c::COOKIE_SLOT.as_nanos() as u64;
+                let slot = now.as_nanos() / consts::COOKIE_SLOT.as_nanos() as u64;
                 if self
                     .cookie_key
                     .is_valid(slot, &cookie_input(from, &sender), &cookie)
@@ -511,7 +513,7 @@ impl Engine {
             return;
         }
 
-        let slot = now.as_nanos() / c::COOKIE_SLOT.as_nanos() as u64;
+        let slot = now.as_nanos() / consts::COOKIE_SLOT.as_nanos() as u64;
         let cookie = self.cookie_key.cookie(slot, &cookie_input(from, sender));
         self.refill_tokens(now);
         // A node that is still joining has only a partial table to offer.
@@ -533,8 +535,8 @@ impl Engine {
 
     /// Returns whether joining nodes should be redirected.
     fn is_busy(&self) -> bool {
-        self.active_transfers() >= c::SYNCS_MAX
-            || self.extra_links() >= c::EXTRA_LINKS_MAX
+        self.active_transfers() >= consts::SYNCS_MAX
+            || self.extra_links() >= consts::EXTRA_LINKS_MAX
             || !self.can_afford_transfer()
     }
 
@@ -545,14 +547,14 @@ impl Engine {
     fn can_afford_transfer(&self) -> bool {
         let (active_transfers, available) = (
             self.active_transfers(),
-            self.tokens - c::ROWS_RESERVE_SECONDS * self.config.rate_max,
+            self.tokens - consts::ROWS_RESERVE_SECONDS * self.config.rate_max,
         );
         let needed = if active_transfers == 0 {
             0
         } else {
             (active_transfers + 1) * self.members.len()
         };
-        available > needed as f64 * c::RECORD_BYTES
+        available > needed as f64 * consts::RECORD_BYTES
     }
 
     /// Returns the number of table transfers in progress.
@@ -651,10 +653,10 @@ impl Engine {
         {
             s.nid = Some(nid);
             // The seed is alive, so retry soon in case it rejects the join.
-            s.backoff = c::SEED_RETRY.0;
-            s.next_attempt = now + c::SEED_RETRY.0;
+            s.backoff = consts::SEED_RETRY_MIN;
+            s.next_attempt = now + consts::SEED_RETRY_MIN;
         }
-        self.contacts.deadline = self.contacts.deadline.min(now + c::SEED_RETRY.0);
+        self.contacts.deadline = self.contacts.deadline.min(now + consts::SEED_RETRY_MIN);
         self.step_clock(now, sender.time);
 
         let usable: Vec<SocketAddr> = redirects
@@ -716,14 +718,15 @@ impl Engine {
             .filter(|l| l.ring && !l.is_inter_zone())
         {
             link.queue_row(LOCAL);
-            link.flush_by(now + c::URGENT_DELAY);
+            link.flush_by(now + consts::URGENT_DELAY);
         }
     }
 
     /// Returns whether a requested table transfer is in progress or may still start.
     fn is_receiving_table(&self, now: Instant) -> bool {
         let sync = &self.initial_sync;
-        sync.is_active(now) && (self.members.len() > 1 || now - sync.started < c::SEED_RETRY.0)
+        sync.is_active(now)
+            && (self.members.len() > 1 || now - sync.started < consts::SEED_RETRY_MIN)
     }
 
     /// Admits a peer that presented a valid cookie, and starts synchronising with it.
@@ -757,8 +760,8 @@ impl Engine {
         let in_progress = self
             .link_to_session(&sender.identity)
             .is_some_and(|l| self.link(l).synced.is_some());
-        let busy = self.active_transfers() >= c::SYNCS_MAX * 2
-            || self.extra_links() >= c::EXTRA_LINKS_MAX * 2
+        let busy = self.active_transfers() >= consts::SYNCS_MAX * 2
+            || self.extra_links() >= consts::EXTRA_LINKS_MAX * 2
             || !self.can_afford_transfer();
         if wants_table && !in_progress && busy {
             self.counters.dropped_busy += 1;
@@ -857,7 +860,7 @@ impl Engine {
             .count();
         let to = addresses.iter().copied().find(|a| self.is_usable(a));
         if let Some(to) = to
-            && in_progress < c::ANNOUNCERS
+            && in_progress < consts::ANNOUNCERS
             && !self
                 .contacts
                 .pending

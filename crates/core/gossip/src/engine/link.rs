@@ -7,7 +7,7 @@ use super::peer_versions::PeerVersions;
 use super::suspicions::{PendingSuspicions, SuspicionMask};
 use super::zones::{LOCAL_ZONE, ZoneIndex};
 use crate::bitset::BitSet;
-use crate::config::constants as c;
+use crate::config::consts;
 use crate::time::Version;
 use crate::wire::packet::section;
 use peermon_model::Instant;
@@ -230,7 +230,7 @@ impl Link {
             srtt: None,
             rttvar: Duration::ZERO,
             offsets: VecDeque::new(),
-            max_payload: c::PAYLOAD_MAX,
+            max_payload: consts::PAYLOAD_MAX,
             large_packets_lost: 0,
             pings: 0,
             packets_sent: 0,
@@ -358,7 +358,7 @@ impl Link {
     /// A stalled link keeps only the most recent ones. Its peer detects the other failures by
     /// timeout.
     pub(crate) fn queue_suspicions(&mut self, handle: Handle, mask: SuspicionMask) {
-        if self.is_stalled() && self.suspicions.len() >= c::STALLED_SUSPICIONS_MAX {
+        if self.is_stalled() && self.suspicions.len() >= consts::STALLED_SUSPICIONS_MAX {
             self.suspicions.pop();
         }
         self.suspicions.push(handle, mask);
@@ -479,7 +479,7 @@ impl Link {
         self.set_mapping(peer_handle, HandleMapping::Unknown);
         self.record_dropped_row(peer_handle);
         self.report_unknown(peer_handle, now);
-        self.flush_by(now + c::URGENT_DELAY);
+        self.flush_by(now + consts::URGENT_DELAY);
     }
 
     pub(crate) fn record_dropped_row(&mut self, peer_handle: u16) {
@@ -574,23 +574,23 @@ impl Link {
     // Loss recovery and RTT estimation
 
     pub(crate) fn is_stalled(&self) -> bool {
-        self.timeouts >= c::STALL_TIMEOUTS
+        self.timeouts >= consts::STALL_TIMEOUTS
     }
 
     /// Returns the retransmission timeout: RFC 6298 plus the peer's acknowledgement delay.
     pub(crate) fn rto(&self) -> Duration {
-        let base = self
-            .rtt_bound()
-            .map_or(c::RTO_INITIAL, |rtt| (rtt + c::ACK_DELAY).max(c::RTO_MIN));
-        (base * (1 << self.busy_timeouts.saturating_sub(1).min(6))).min(c::RTO_MAX)
+        let base = self.rtt_bound().map_or(consts::RTO_INITIAL, |rtt| {
+            (rtt + consts::ACK_DELAY).max(consts::RTO_MIN)
+        });
+        (base * (1 << self.busy_timeouts.saturating_sub(1).min(6))).min(consts::RTO_MAX)
     }
 
     /// Returns the maximum number of packets in flight.
     pub(crate) fn window_size(&self) -> usize {
         if self.busy_timeouts > 1 {
-            c::WINDOW_BUSY
+            consts::WINDOW_BUSY
         } else {
-            c::WINDOW
+            consts::WINDOW
         }
     }
 
@@ -624,10 +624,10 @@ impl Link {
     /// Schedules the acknowledgement of a data packet. A deferrable one may wait for the next wave.
     pub(crate) fn schedule_ack(&mut self, now: Instant, deferrable: bool) {
         self.data_since_ack += 1;
-        if self.data_since_ack >= c::ACK_EVERY {
+        if self.data_since_ack >= consts::ACK_EVERY {
             self.ack_at = now;
         } else if !deferrable {
-            self.ack_at = self.ack_at.min(now + c::ACK_DELAY);
+            self.ack_at = self.ack_at.min(now + consts::ACK_DELAY);
         }
     }
 
@@ -691,7 +691,7 @@ impl Link {
             self.busy_timeouts = 0;
         }
         self.set_loss_timer(now);
-        if acked.iter().any(|s| s.bytes > c::PAYLOAD_SAFE) {
+        if acked.iter().any(|s| s.bytes > consts::PAYLOAD_SAFE) {
             self.large_packets_lost = 0;
         }
         acked
@@ -709,8 +709,8 @@ impl Link {
             let Some(packet) = self.unacked.remove(i) else {
                 break;
             };
-            self.lossy_until =
-                (self.lossy_until.max(now) + c::LOSS_PENALTY.0).min(now + c::LOSS_PENALTY.1);
+            self.lossy_until = (self.lossy_until.max(now) + consts::LOSS_PENALTY)
+                .min(now + consts::LOSS_PENALTY_MAX);
             lost += 1;
             self.packets_lost += 1;
             self.detect_mtu_black_hole(packet.bytes, peer_alive);
@@ -737,7 +737,7 @@ impl Link {
 
     /// Lowers the payload limit if large packets to a live peer are repeatedly lost.
     fn detect_mtu_black_hole(&mut self, bytes: usize, peer_alive: bool) {
-        if peer_alive && bytes > c::PAYLOAD_SAFE {
+        if peer_alive && bytes > consts::PAYLOAD_SAFE {
             self.large_packets_lost += 1;
             if self.large_packets_lost >= 6 {
                 self.reduce_payload();
@@ -747,7 +747,7 @@ impl Link {
 
     /// Falls back to the payload size that fits every path.
     pub(crate) fn reduce_payload(&mut self) {
-        self.max_payload = c::PAYLOAD_SAFE;
+        self.max_payload = consts::PAYLOAD_SAFE;
         self.large_packets_lost = 0;
     }
 
@@ -806,4 +806,4 @@ impl Link {
     }
 }
 
-const _: () = assert!(c::LINKS_MAX < NO_LINK as usize);
+const _: () = assert!(consts::LINKS_MAX < NO_LINK as usize);

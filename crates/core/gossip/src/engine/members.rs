@@ -4,11 +4,11 @@ use super::changes::ChangeLog;
 use super::index::Index;
 use super::suspicions::SuspicionMask;
 use super::zones::ZoneIndex;
-use crate::config::constants as c;
+use crate::config::consts;
 use crate::prefetch::prefetch;
 use crate::rng::mix;
 use crate::time::Version;
-use crate::wire::packet::{self, Suspicion};
+use crate::wire::packet::{self, Suspicion, SuspicionLevel};
 use crate::wire::rows::Row;
 use peermon_model::quantity::ABSENT;
 use peermon_model::vitals::SLOTS;
@@ -31,19 +31,19 @@ struct Confirmations {
     /// Time of the latest suspicion.
     at: Version,
     /// Reporters of one missed wave, followed by reporters of two.
-    reporters: [u32; 2 * c::QUORUM],
+    reporters: [u32; 2 * consts::QUORUM],
 }
 
 /// The mask bit of a down report for other zones. The lower bits index
 /// [`Confirmations::reporters`].
-pub(crate) const ZONE_DOWN: SuspicionMask = 1 << (2 * c::QUORUM);
+pub(crate) const ZONE_DOWN: SuspicionMask = 1 << (2 * consts::QUORUM);
 
 /// Returns the range of [`Confirmations::reporters`] that belongs to a suspicion level.
-fn level_slots(level: u8) -> std::ops::Range<usize> {
-    if level == 1 {
-        0..c::QUORUM
+fn level_slots(level: SuspicionLevel) -> std::ops::Range<usize> {
+    if level == SuspicionLevel::Suspect {
+        0..consts::QUORUM
     } else {
-        c::QUORUM..2 * c::QUORUM
+        consts::QUORUM..2 * consts::QUORUM
     }
 }
 
@@ -334,7 +334,7 @@ impl Member {
         let slot = free?;
         confirmations.reporters[slot] = suspicion.reporter;
         self.suspicion_mask |= 1 << slot;
-        Some((slot % c::QUORUM + 1, 1 << slot))
+        Some((slot % consts::QUORUM + 1, 1 << slot))
     }
 
     /// Returns the slot and id of each monitor that suspects the member.
@@ -349,7 +349,7 @@ impl Member {
 
     /// Returns the mask bit of a stored suspicion, or 0 if it is not stored.
     pub(crate) fn mask_of(&self, suspicion: &Suspicion) -> SuspicionMask {
-        if suspicion.level == 3 {
+        if suspicion.level == SuspicionLevel::ZoneDown {
             return ZONE_DOWN;
         }
         self.reporters()
@@ -373,13 +373,13 @@ impl Member {
             reporter,
         };
         let zone_down = (mask & ZONE_DOWN != 0 && self.state == MemberState::Down)
-            .then(|| suspicion(self.cold().down_at, 3, local_id));
+            .then(|| suspicion(self.cold().down_at, SuspicionLevel::ZoneDown, local_id));
         let selected = self.reporters().filter(move |(i, _)| mask >> i & 1 == 1);
         selected
             .map(move |(i, reporter)| {
                 suspicion(
                     self.cold().confirmations.at,
-                    1 + (i / c::QUORUM) as u8,
+                    [SuspicionLevel::Suspect, SuspicionLevel::Confirm][i / consts::QUORUM],
                     reporter,
                 )
             })
@@ -390,7 +390,7 @@ impl Member {
     pub(crate) fn has_expired_suspicions(&self, now: Instant) -> bool {
         self.state == MemberState::Down
             && self.suspicion_mask != 0
-            && now - self.state_since > c::SUSPICION_RETENTION
+            && now - self.state_since > consts::SUSPICION_RETENTION
     }
 
     /// Returns whether a row with this version refutes all suspicions.
@@ -730,7 +730,15 @@ mod tests {
     #[test]
     fn suspicions_are_stored_up_to_quorum_until_cleared() {
         let mut member = member(1, 1);
-        let reports = [(1, 7), (1, 7), (2, 7), (1, 8), (1, 9)].map(|(level, reporter)| Suspicion {
+        use SuspicionLevel::{Confirm, Suspect};
+        let reports = [
+            (Suspect, 7),
+            (Suspect, 7),
+            (Confirm, 7),
+            (Suspect, 8),
+            (Suspect, 9),
+        ]
+        .map(|(level, reporter)| Suspicion {
             nid: 1,
             at: Version(9),
             level,

@@ -32,7 +32,7 @@ mod zones;
 pub use claims::ClaimError;
 pub use view::{ClockInfo, LinkInfo, LinkRole, MemberRef};
 
-use crate::config::{Config, constants as c};
+use crate::config::{Config, consts};
 use crate::counters::Counters;
 use crate::rng::Rng;
 use crate::time::Version;
@@ -280,7 +280,7 @@ impl Engine {
             // Leave bandwidth for records, or new nodes could not join.
             config.budget = config
                 .budget
-                .min((config.rate_max * c::ROWS_RATIO_MAX) as u32)
+                .min((config.rate_max * consts::ROWS_RATIO_MAX) as u32)
                 .max(1);
         }
         record.budget = config.budget;
@@ -316,7 +316,7 @@ impl Engine {
             links: Vec::new(),
             links_opened: 0,
             counter_floor: 1,
-            origins_per_link: vec![0; c::LINKS_MAX],
+            origins_per_link: vec![0; consts::LINKS_MAX],
             clock: Clock::new(now),
             rng: Rng::new(u64::from_le_bytes(rng_seed)),
             cookie_key: CookieKey::new(&derive_secret(&seed, b"cookies", 0)),
@@ -331,7 +331,7 @@ impl Engine {
                 summary: None,
                 send_full_row: true,
                 rows_published: 0,
-                explore_at: c::EXPLORE.0,
+                explore_at: consts::EXPLORE_FIRST,
                 conflicts: 0,
                 last_conflict: now,
             },
@@ -344,7 +344,7 @@ impl Engine {
             } else {
                 (set_hash, set_hash)
             },
-            tokens: config.rate_max * c::BURST_SECONDS,
+            tokens: config.rate_max * consts::BURST_SECONDS,
             tokens_at: now,
             publish_at: Instant::NEVER,
             republish_at: Instant::NEVER,
@@ -382,7 +382,7 @@ impl Engine {
     /// dropped.
     pub fn handle_datagram(&mut self, now: Instant, from: SocketAddr, datagram: &mut [u8]) {
         self.counters.rx_datagrams += 1;
-        self.counters.rx_bytes += (datagram.len() + c::IP_UDP_HEADER_BYTES) as u64;
+        self.counters.rx_bytes += (datagram.len() + consts::IP_UDP_HEADER_BYTES) as u64;
 
         let from = SocketAddr::new(from.ip().to_canonical(), from.port());
         if !self.config.allow.allows(from.ip()) {
@@ -416,7 +416,7 @@ impl Engine {
     /// Runs all timers that have expired at `now`.
     pub fn handle_timeout(&mut self, now: Instant) {
         let deadline = self.deadline();
-        if deadline != Instant::NEVER && now - deadline > c::TIMER_TOLERANCE {
+        if deadline != Instant::NEVER && now - deadline > consts::TIMER_TOLERANCE {
             self.handle_local_pause(now, now - deadline);
         }
 
@@ -468,7 +468,7 @@ impl Engine {
 
     /// Returns the next event.
     pub fn poll_event(&mut self) -> Option<Event> {
-        if self.events.is_empty() && self.events.capacity() > c::EVENTS_IDLE_CAPACITY {
+        if self.events.is_empty() && self.events.capacity() > consts::EVENTS_IDLE_CAPACITY {
             // Release the memory: a large partition produces thousands of events at once.
             self.events = VecDeque::new();
         }
@@ -511,7 +511,7 @@ impl Engine {
 
     /// Returns the ids of all open links, without borrowing the engine.
     fn link_indices(&self) -> impl Iterator<Item = usize> + use<> {
-        let mut present = [false; c::LINKS_MAX];
+        let mut present = [false; consts::LINKS_MAX];
         present
             .iter_mut()
             .zip(&self.links)
@@ -542,7 +542,7 @@ impl Engine {
     ) -> Option<usize> {
         let slot = match self.links.iter().position(Option::is_none) {
             Some(i) => i,
-            None if self.links.len() < c::LINKS_MAX => {
+            None if self.links.len() < consts::LINKS_MAX => {
                 self.links.push(None);
                 self.links.len() - 1
             }
@@ -716,9 +716,10 @@ impl Engine {
     }
 
     fn transmit(&mut self, to: Destination, payload: Vec<u8>) {
-        let bytes = payload.len() + c::IP_UDP_HEADER_BYTES;
+        let bytes = payload.len() + consts::IP_UDP_HEADER_BYTES;
         // Cap the debt so that urgent traffic cannot block other traffic for long.
-        self.tokens = (self.tokens - bytes as f64).max(-c::DEBT_SECONDS * self.config.rate_max);
+        self.tokens =
+            (self.tokens - bytes as f64).max(-consts::DEBT_SECONDS * self.config.rate_max);
         self.counters.tx_datagrams += 1;
         self.counters.tx_bytes += bytes as u64;
         self.transmits.push_back(Transmit { to, payload });

@@ -4,7 +4,7 @@
 //! neighbours of a node.
 
 use super::members::Handle;
-use crate::config::constants::{MESH_MAX, RINGS};
+use crate::config::consts::{LARGE_CLUSTER, MESH_MAX, RINGS_MAX, RINGS_MIN};
 use crate::rng::mix;
 
 /// The local node's neighbours on up to three rings. Each ring orders the live members by a
@@ -15,7 +15,7 @@ pub(crate) struct Overlay {
     members: usize,
     /// All other members, while the cluster is a full mesh.
     mesh: Vec<(u64, Handle)>,
-    rings: [RingNeighbours; RINGS.2],
+    rings: [RingNeighbours; RINGS_MAX],
 }
 
 /// The distance and handle of the two neighbours on one ring.
@@ -66,10 +66,10 @@ impl Overlay {
 
     /// Returns the number of rings in use at the current cluster size.
     fn active_rings(&self) -> usize {
-        if self.len() < RINGS.1 {
-            RINGS.0
+        if self.len() < LARGE_CLUSTER {
+            RINGS_MIN
         } else {
-            RINGS.2
+            RINGS_MAX
         }
     }
 
@@ -122,7 +122,7 @@ impl Overlay {
 
     /// Returns the neighbours on the first two rings, which are sufficient for flooding records.
     pub(crate) fn flood_neighbours(&self) -> Vec<Handle> {
-        self.ring_neighbours(RINGS.0)
+        self.ring_neighbours(RINGS_MIN)
     }
 
     /// Returns the distinct neighbours on the first `rings` rings.

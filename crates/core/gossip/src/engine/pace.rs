@@ -10,7 +10,7 @@
 
 use super::members::LOCAL;
 use super::{Engine, Version};
-use crate::config::{PERIODS, constants as c};
+use crate::config::{PERIODS, consts};
 use peermon_model::Instant;
 use peermon_model::vitals::SLOTS;
 use std::time::Duration;
@@ -119,7 +119,7 @@ const TRIGGER_BURST_SECONDS: f64 = 60.0;
 /// Datagrams each node sends per triggered update, including a share of an acknowledgement.
 const TRIGGER_DATAGRAMS: f64 = 1.5;
 /// Bytes each node sends for an unbatched triggered update.
-const TRIGGER_BYTES: f64 = c::ROW_BYTES + TRIGGER_DATAGRAMS * c::DATAGRAM_OVERHEAD as f64;
+const TRIGGER_BYTES: f64 = consts::ROW_BYTES + TRIGGER_DATAGRAMS * consts::DATAGRAM_OVERHEAD as f64;
 /// Rounds between zone summaries.
 const SUMMARY_ROUNDS: u64 = 4;
 /// The period doubles when its cost exceeds this fraction of the budget.
@@ -138,7 +138,7 @@ impl Pace {
         Pace {
             step: 0,
             decided: false,
-            row_bytes: c::ROW_BYTES,
+            row_bytes: consts::ROW_BYTES,
             last_counters: (0, 0),
             round: 0,
             due: false,
@@ -177,7 +177,7 @@ impl Pace {
 /// the overhead of its datagrams.
 fn cost(members: usize, row_bytes: f64, period: Duration) -> f64 {
     let rows = (members.max(2) - 1) as f64 * row_bytes;
-    (rows + datagrams(members) * c::DATAGRAM_OVERHEAD as f64) / period.as_secs_f64()
+    (rows + datagrams(members) * consts::DATAGRAM_OVERHEAD as f64) / period.as_secs_f64()
 }
 
 /// Estimates the datagrams one node sends per wave, without deferred acknowledgements.
@@ -186,10 +186,10 @@ fn cost(members: usize, row_bytes: f64, period: Duration) -> f64 {
 /// acknowledgements save about 10 % at the base period.
 fn datagrams(members: usize) -> f64 {
     let n = members.max(2) as f64;
-    let links = (n - 1.0).min(if members < c::RINGS.1 {
-        2 * c::RINGS.0
+    let links = (n - 1.0).min(if members < consts::LARGE_CLUSTER {
+        2 * consts::RINGS_MIN
     } else {
-        2 * c::RINGS.2
+        2 * consts::RINGS_MAX
     } as f64);
     links * (2.0 + 0.83 * n.ln())
 }
@@ -206,7 +206,7 @@ impl Engine {
         let n = self.rows_per_period().max(2) as f64;
         let hops = n.ln() / 4.0_f64.ln();
         // Each hop takes about three quarters of the batching delay.
-        let delivery = c::BATCH_DELAY
+        let delivery = consts::BATCH_DELAY
             .mul_f64(0.75 * hops)
             .max(Duration::from_millis(2));
         PaceInfo {
@@ -256,7 +256,8 @@ impl Engine {
         let max_datagrams = datagrams(self.rows_per_period());
         let datagrams_for = |rows: u32| (f64::from(rows) * TRIGGER_DATAGRAMS).min(max_datagrams);
         let bytes = self.pace.row_bytes
-            + (datagrams_for(before + 1) - datagrams_for(before)) * c::DATAGRAM_OVERHEAD as f64;
+            + (datagrams_for(before + 1) - datagrams_for(before))
+                * consts::DATAGRAM_OVERHEAD as f64;
         self.pace.trigger_budget.slot = (slot, before + 1);
         self.pace.trigger_budget.refill(now, self.overlay.len());
         self.pace.trigger_budget.spend(bytes);

@@ -104,18 +104,37 @@ mod tests {
         #[test]
         fn recent_versions_are_stored_exactly(
             start in prop_oneof![1..100_000u32, u32::MAX - 100_000..],
-            updates in prop::collection::vec((0..6u16, 0..200_000u32, 0..18u32, 0..100_000u32, any::<bool>()), 1..60),
+            updates in prop::collection::vec(
+                (
+                    0..6u16,
+                    0..200_000u32,
+                    0..18u32,
+                    0..100_000u32,
+                    any::<bool>(),
+                ),
+                1..60,
+            ),
         ) {
-            let (mut versions, mut model, mut now) = (PeerVersions::default(), [Version::NONE; 6], Version(start));
+            let (mut versions, mut model, mut now) =
+                (PeerVersions::default(), [Version::NONE; 6], Version(start));
             for (handle, later, shift, before, overwrite) in updates {
                 now = now.later(later >> shift);
-                let version = if before % 9 == 0 { Version::NONE } else { now.earlier(before >> shift) };
-                if overwrite { versions.set(handle, version) } else { versions.advance(handle, version) }
+                let version = if before % 9 == 0 {
+                    Version::NONE
+                } else {
+                    now.earlier(before >> shift)
+                };
+                if overwrite {
+                    versions.set(handle, version);
+                } else {
+                    versions.advance(handle, version);
+                }
                 if overwrite || version.newer_than(model[usize::from(handle)]) {
                     model[usize::from(handle)] = version;
                 }
                 for (handle, version) in (0..).zip(model) {
-                    let expired = versions.version(handle) == Version::NONE && now.ticks_since(version) > 15 * 60 * 64;
+                    let expired = versions.version(handle) == Version::NONE
+                        && now.ticks_since(version) > 15 * 60 * 64;
                     prop_assert!(versions.version(handle) == version || expired);
                     prop_assert_eq!(versions.has_any(handle), version != Version::NONE);
                 }

@@ -1,7 +1,7 @@
 //! Connectionless reachability probes: one datagram to any member, and one acknowledgement.
 
 use super::members::{Handle, ProbeStatus};
-use super::{Destination, Engine, Event, c};
+use super::{Destination, Engine, Event, consts};
 use crate::wire::packet::{HELLO_HEADER, Header, Kind, ProbePacket};
 use peermon_model::{Instant, NodeId};
 use peermon_trust::HelloKey;
@@ -268,7 +268,7 @@ impl Engine {
             self.probes.ack_window = (now, 0);
         }
         self.probes.ack_window.1 += 1;
-        if self.probes.ack_window.1 > c::HELLOS_PER_SECOND {
+        if self.probes.ack_window.1 > consts::HELLOS_PER_SECOND {
             self.counters.dropped_hello_rate += 1;
             return;
         }

@@ -4,7 +4,7 @@
 use super::link::{HandleMapping, SentPacket};
 use super::members::LOCAL;
 use super::records::HANDLES_MAX;
-use super::{Engine, Version, c};
+use super::{Engine, Version, consts};
 use crate::prefetch::prefetch;
 use crate::time::ClusterTime;
 use crate::wire::packet::{
@@ -166,7 +166,7 @@ impl Engine {
         if let Some(link) = self.try_link(link_id)
             && !link.prunes.is_empty()
         {
-            link.flush_by(now + c::PRUNE_DELAY);
+            link.flush_by(now + consts::PRUNE_DELAY);
         }
     }
 
@@ -329,9 +329,9 @@ impl Engine {
 
         if has_new_rows {
             let delay = if self.clock.is_locked() {
-                c::BATCH_DELAY
+                consts::BATCH_DELAY
             } else {
-                c::BATCH_DELAY_UNLOCKED
+                consts::BATCH_DELAY_UNLOCKED
             };
             // Delay even full datagrams. Otherwise long, busy paths would be the fastest and would
             // win when trees are rebuilt.
@@ -382,7 +382,7 @@ impl Engine {
                 if current {
                     link.queue_record(handle);
                     link.queue_row(handle);
-                    link.flush_by(now + c::URGENT_DELAY);
+                    link.flush_by(now + consts::URGENT_DELAY);
                 }
             }
         }

@@ -2,7 +2,7 @@
 
 use super::members::{Handle, LOCAL, Member, SignedRecord};
 use super::zones::{LOCAL_ZONE, ZoneIndex};
-use super::{Engine, Event, Version, c};
+use super::{Engine, Event, Version, consts};
 use crate::wire::{Malformed, Reader, record};
 use peermon_model::{Instant, MemberState, Record, Sequence};
 use std::sync::Arc;
@@ -112,7 +112,7 @@ impl Engine {
             let visible = self.links[i]
                 .as_ref()
                 .is_some_and(|l| self.is_visible_to(l, handle));
-            let delay = self.jittered(c::RECORD_DELAY);
+            let delay = self.jittered(consts::RECORD_DELAY);
             let link = self.link(i);
             // Non-ring peers get other nodes' records from their own neighbours.
             let floods =
@@ -219,7 +219,7 @@ impl Engine {
                 {
                     // The peer's copy is outdated.
                     link.queue_record(handle);
-                    link.flush_by(now + c::URGENT_DELAY);
+                    link.flush_by(now + consts::URGENT_DELAY);
                 }
                 return Some(handle);
             }
@@ -288,8 +288,9 @@ impl Engine {
 
     /// Remembers a rejected node so that its record is not requested repeatedly.
     fn mark_rejected(&mut self, nid: u64, now: Instant) {
-        self.rejected.retain(|_, at| now - *at < c::REJECTED_TTL);
-        if self.rejected.len() < c::REJECTED_MAX {
+        self.rejected
+            .retain(|_, at| now - *at < consts::REJECTED_TTL);
+        if self.rejected.len() < consts::REJECTED_MAX {
             self.rejected.insert(nid, now);
         }
     }
@@ -297,14 +298,14 @@ impl Engine {
     pub(super) fn is_rejected(&self, nid: u64, now: Instant) -> bool {
         self.rejected
             .get(&nid)
-            .is_some_and(|at| now - *at < c::REJECTED_TTL)
+            .is_some_and(|at| now - *at < consts::REJECTED_TTL)
     }
 
     pub(super) fn is_session_rejected(&self, session: u64, now: Instant) -> bool {
         let low = u64::from(u32::MAX);
         self.rejected
             .range(session & !low..=session | low)
-            .any(|(_, at)| now - *at < c::REJECTED_TTL)
+            .any(|(_, at)| now - *at < consts::REJECTED_TTL)
     }
 
     fn add_member(
@@ -331,7 +332,7 @@ impl Engine {
             } else {
                 MemberState::Down
             };
-            member.schedule_reconnect(now + c::RECONNECT_INTERVAL.0);
+            member.schedule_reconnect(now + consts::RECONNECT_MIN);
             self.emit_member_event(handle);
         } else {
             self.mark_alive(now, handle);
@@ -398,7 +399,7 @@ impl Engine {
             self.leave_rings(now, handle, MemberState::Down);
             self.members
                 .at_mut(handle)
-                .schedule_reconnect(now + c::RECONNECT_INTERVAL.0);
+                .schedule_reconnect(now + consts::RECONNECT_MIN);
         } else if !self.members.at(handle).is_up() && (new_session || zone_changed) {
             self.mark_alive(now, handle);
         } else if new_session {
@@ -440,7 +441,7 @@ impl Engine {
         self.local.conflicts += 1;
         self.local.last_conflict = now;
         // The clone with the lower salt changes its key.
-        if self.local.conflicts >= c::DUPLICATE_ID_CONFLICTS
+        if self.local.conflicts >= consts::DUPLICATE_ID_CONFLICTS
             && self.identity.salt < conflicting.salt
         {
             self.events.push_back(Event::DuplicateId {

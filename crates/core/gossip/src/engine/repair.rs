@@ -7,7 +7,7 @@
 use super::members::{Handle, LOCAL, Member, NO_LINK, entry};
 use super::wave::CHECK_STAGES;
 use super::zones::LOCAL_ZONE;
-use super::{Engine, Version, c};
+use super::{Engine, Version, consts};
 use crate::bitset::BitSet;
 use crate::time::ticks;
 use peermon_model::Instant;
@@ -40,18 +40,18 @@ pub(super) struct TreeRepair {
 impl TreeRepair {
     /// Updates the backoff from the previous wave and resets the request state.
     pub(super) fn begin_wave(&mut self, members: usize) {
-        let mostly_spurious = self.requested >= c::REPAIR_SAMPLES_MIN.max(members / 32)
+        let mostly_spurious = self.requested >= consts::REPAIR_SAMPLES_MIN.max(members / 32)
             && self.spurious * 2 > self.requested;
         (self.spurious_waves, self.normal_waves) = if mostly_spurious {
             (self.spurious_waves + 1, 0)
         } else {
             (0, self.normal_waves + 1)
         };
-        if self.spurious_waves >= c::REPAIR_BACKOFF_WAVES {
+        if self.spurious_waves >= consts::REPAIR_BACKOFF_WAVES {
             self.backoff = (self.backoff + 1).min(CHECK_STAGES.len() as u8 - 1);
             self.spurious_waves = 0;
         }
-        if self.normal_waves >= c::REPAIR_RECOVERY_WAVES {
+        if self.normal_waves >= consts::REPAIR_RECOVERY_WAVES {
             self.backoff = self.backoff.saturating_sub(1);
             self.normal_waves = 0;
         }
@@ -124,7 +124,7 @@ impl Engine {
         };
         if let Some(link) = self.links.iter_mut().flatten().find(|l| is_direct_link(l)) {
             link.graft(origin, version);
-            link.flush_by(now + c::URGENT_DELAY);
+            link.flush_by(now + consts::URGENT_DELAY);
         }
     }
 
@@ -149,7 +149,7 @@ impl Engine {
         let max_age = if self.clock.is_locked() {
             (now - wave_start) + period * 2 / 5
         } else {
-            period * 5 / 4 + 3 * c::BATCH_DELAY_UNLOCKED + c::TIMER_TOLERANCE
+            period * 5 / 4 + 3 * consts::BATCH_DELAY_UNLOCKED + consts::TIMER_TOLERANCE
         };
 
         let is_timely = |oldest: Version| ticks(oldest.age(clock)) <= ticks(max_age);
@@ -178,7 +178,7 @@ impl Engine {
         // wave. That one is needed after a partition, when all rows of a zone are old.
         let partial = self.is_partial();
         let is_unexported = |m: &Member| {
-            let timeout = c::UNEXPORTED_PERIODS * self.member_period(m) + max_age;
+            let timeout = consts::UNEXPORTED_PERIODS * self.member_period(m) + max_age;
             partial
                 && m.zone != LOCAL_ZONE
                 && m.version != Version::NONE

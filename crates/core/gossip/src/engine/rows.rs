@@ -5,7 +5,7 @@
 use super::link::HandleMapping;
 use super::members::{Handle, LOCAL, NO_LINK};
 use super::zones::{LOCAL_ZONE, ZoneIndex};
-use super::{Engine, Version, c};
+use super::{Engine, Version, consts};
 use crate::bitset::BitSet;
 use crate::prefetch::prefetch;
 use crate::wire::packet::{self, HandleDeltas};
@@ -228,7 +228,7 @@ impl Engine {
 
         let version = row.version;
         let clock = self.clock.at(now);
-        if version.ticks_since(clock.version()) > c::FUTURE_TICKS {
+        if version.ticks_since(clock.version()) > consts::FUTURE_TICKS {
             self.counters.dropped_future += 1;
             self.link(link_id).reject_row(row.handle, now);
             return None;
@@ -244,7 +244,7 @@ impl Engine {
             self.counters.dropped_missing_base += 1;
             self.link(link_id).record_dropped_row(row.handle);
             self.link(link_id).graft(origin, Version::NONE);
-            self.link(link_id).flush_by(now + c::URGENT_DELAY);
+            self.link(link_id).flush_by(now + consts::URGENT_DELAY);
             return None;
         }
         if member.version == Version::NONE
@@ -271,8 +271,9 @@ impl Engine {
         } else {
             Duration::ZERO
         };
-        if delay > c::LATE_ROW_PERIODS * self.period() {
-            delay = delay.min(c::LATE_ROW_PERIODS * self.member_period(self.members.at(origin)));
+        if delay > consts::LATE_ROW_PERIODS * self.period() {
+            delay =
+                delay.min(consts::LATE_ROW_PERIODS * self.member_period(self.members.at(origin)));
         }
 
         let member = self.members.at_mut(origin);
@@ -432,7 +433,7 @@ impl Engine {
                 HandleMapping::Member(_) => {}
                 // Without a report, the peer would repeat the prune indefinitely.
                 HandleMapping::Unknown | HandleMapping::Pending(..) => {
-                    link.report_unknown(peer_handle, now)
+                    link.report_unknown(peer_handle, now);
                 }
             }
         }
@@ -451,7 +452,7 @@ impl Engine {
             reader.list(|r| Ok((handles.read(r)?, packet::read_relative_version(r, base)?)))?;
         self.prefetch_peer_handles(link_id, grafts.iter().map(|g| g.0));
 
-        let latest = self.now_version(now).later(2 * c::FUTURE_TICKS as u32);
+        let latest = self.now_version(now).later(2 * consts::FUTURE_TICKS as u32);
         let mut grafted = BitSet::default();
         for (peer_handle, peer_version) in grafts {
             // A future version would rebase the version vector and invalidate all other entries.
@@ -487,7 +488,7 @@ impl Engine {
                 && (peer_version == Version::NONE || version.newer_than(peer_version))
             {
                 link.queue_row(origin);
-                link.flush_by(now + c::URGENT_DELAY);
+                link.flush_by(now + consts::URGENT_DELAY);
             }
         }
 
@@ -556,7 +557,7 @@ impl Engine {
             self.repair.on_graft_sent(origin, link_id);
             let link = self.link(link_id);
             link.graft(origin, version);
-            link.flush_by(now + c::URGENT_DELAY);
+            link.flush_by(now + consts::URGENT_DELAY);
         }
     }
 

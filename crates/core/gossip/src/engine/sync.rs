@@ -6,7 +6,7 @@
 
 use super::members::{Handle, Member};
 use super::zones::{LOCAL_ZONE, ZoneIndex};
-use super::{Engine, Version, c};
+use super::{Engine, Version, consts};
 use crate::rng::mix;
 use crate::wire::packet::section;
 use crate::wire::{Malformed, Reader};
@@ -101,7 +101,10 @@ impl Engine {
         // With partial exports, tables in different zones are expected to differ.
         let equal = peer_hash == self.fingerprint()
             || (self.link(link_id).is_inter_zone() && self.is_partial());
-        let has_rejections = self.rejected.values().any(|at| now - *at < c::REJECTED_TTL);
+        let has_rejections = self
+            .rejected
+            .values()
+            .any(|at| now - *at < consts::REJECTED_TTL);
         let link = self.link(link_id);
         if equal {
             link.hash_mismatches = 0;
@@ -184,7 +187,7 @@ impl Engine {
         // Dropping is safe, because a later fingerprint mismatch restarts the exchange.
         if link.unreliable.len() < 64 {
             link.unreliable.push((kind, body));
-            link.flush_by(now + c::URGENT_DELAY);
+            link.flush_by(now + consts::URGENT_DELAY);
         }
     }
 
@@ -273,7 +276,7 @@ impl Engine {
         if !want.is_empty() {
             self.send_unreliable(now, link_id, section::WANT, want);
         }
-        self.link(link_id).flush_by(now + c::URGENT_DELAY);
+        self.link(link_id).flush_by(now + consts::URGENT_DELAY);
         Ok(())
     }
 
@@ -294,7 +297,7 @@ impl Engine {
                 link.queue_record(handle);
                 link.eager.set(handle);
                 link.queue_row(handle);
-                link.flush_by(now + c::URGENT_DELAY);
+                link.flush_by(now + consts::URGENT_DELAY);
             }
         }
         Ok(())

@@ -5,7 +5,7 @@
 
 use super::members::{Handle, LOCAL, Member};
 use super::zones::LOCAL_ZONE;
-use super::{Engine, Event, Version, c};
+use super::{Engine, Event, Version, consts};
 use crate::time::{ClusterTime, ticks};
 use crate::wire::packet;
 use peermon_model::vitals::SLOTS;
@@ -20,7 +20,7 @@ impl Engine {
     pub(super) fn schedule_wave(&mut self, now: Instant, min_delay: Duration) {
         let (period, offset) = (
             self.config.period.as_micros() as u64,
-            c::WAVE_OFFSET.as_micros() as u64,
+            consts::WAVE_OFFSET.as_micros() as u64,
         );
         let earliest = self.clock.at(now).0 + min_delay.as_micros() as u64;
         let next = (earliest.saturating_sub(offset) / period + 1) * period + offset;
@@ -72,7 +72,7 @@ impl Engine {
     /// Returns the delay of check `n`, shifted if necessary to let the wave finish first.
     fn check_delay(&self, n: usize) -> Duration {
         let period = self.period().min(Duration::from_secs(1));
-        let first = (period * CHECK_STAGES[0] / 1000).max(c::WAVE_DURATION.min(period / 2));
+        let first = (period * CHECK_STAGES[0] / 1000).max(consts::WAVE_DURATION.min(period / 2));
         first + period * (CHECK_STAGES[n] - CHECK_STAGES[0]) / 1000
     }
 
@@ -137,7 +137,7 @@ impl Engine {
                 old.abs_diff(new) >= local.deadbands.publish[i].max(1)
             };
             local.periods_since_change[i] += 1;
-            if moved || (local.periods_since_change[i] >= c::KEYFRAME_PERIODS && old != new) {
+            if moved || (local.periods_since_change[i] >= consts::KEYFRAME_PERIODS && old != new) {
                 member.codes[i] = new;
                 fields |= 1 << i;
                 local.periods_since_change[i] = 0;
@@ -161,12 +161,11 @@ impl Engine {
         let explores = local.rows_published >= local.explore_at;
         if explores {
             // Add jitter so that nodes started together do not flood together.
-            let max_interval = c::EXPLORE
-                .2
-                .max((c::EXPLORE_TIME.as_micros() / self.config.period.as_micros()) as u32);
+            let max_interval = consts::EXPLORE_ROWS_MAX
+                .max((consts::EXPLORE_TIME.as_micros() / self.config.period.as_micros()) as u32);
             let next = local
                 .rows_published
-                .saturating_mul(c::EXPLORE.1)
+                .saturating_mul(consts::EXPLORE_GROWTH)
                 .min(local.rows_published.saturating_add(max_interval));
             local.explore_at =
                 next + self.rng.below((next - local.rows_published) as usize / 2) as u32;
@@ -230,7 +229,7 @@ impl Engine {
 
     /// Declares members of the local zone down if their rows have stopped, without a quorum.
     fn expire_silent_members(&mut self, now: Instant) {
-        if now - self.oldest_heard <= c::SILENCE_PERIODS * self.period() {
+        if now - self.oldest_heard <= consts::SILENCE_PERIODS * self.period() {
             return;
         }
 
@@ -241,9 +240,9 @@ impl Engine {
         self.oldest_heard = others.map(|(_, m)| m.last_heard).min().unwrap_or(now);
         let timeout_periods = |m: &Member| {
             if m.version == Version::NONE {
-                c::SILENCE_PERIODS_NEWCOMER
+                consts::SILENCE_PERIODS_NEWCOMER
             } else {
-                c::SILENCE_PERIODS
+                consts::SILENCE_PERIODS
             }
         };
         // A node that has just joined may still use a shorter period than the cluster.
@@ -278,9 +277,9 @@ impl Engine {
         let is_isolated = expired.len() * 2 > self.overlay.len();
         for handle in expired {
             if is_isolated {
-                self.declare_down_locally(now, handle)
+                self.declare_down_locally(now, handle);
             } else {
-                self.declare_down(now, handle)
+                self.declare_down(now, handle);
             }
         }
     }
@@ -308,14 +307,14 @@ impl Engine {
         self.maintain_claims(now);
 
         let since = self.now_version(now).ticks_since(self.removed_version);
-        if since > ticks(c::REMOVED_VERSION_TTL) as i32 || since < -c::FUTURE_TICKS {
+        if since > ticks(consts::REMOVED_VERSION_TTL) as i32 || since < -consts::FUTURE_TICKS {
             self.removed_version = Version::NONE;
         }
         if !self.config.listen_only && !self.initial_sync.is_active(now) {
             self.update_ring_links(now);
         }
 
-        let idle_timeout = c::IDLE_PERIODS * self.period().max(Duration::from_millis(500));
+        let idle_timeout = consts::IDLE_PERIODS * self.period().max(Duration::from_millis(500));
         let listening = self.config.listen_only;
         for link_id in self.link_indices() {
             let link = self.link(link_id);
@@ -333,7 +332,7 @@ impl Engine {
                 if (!link.ring || listening) && now - link.last_heard > timeout {
                     self.drop_link(now, link_id);
                 }
-            } else if now - link.opened > c::RETIRE_AFTER {
+            } else if now - link.opened > consts::RETIRE_AFTER {
                 if is_idle && (link.is_stalled() || !link.has_work()) {
                     self.drop_link(now, link_id);
                 } else {
@@ -367,7 +366,7 @@ impl Engine {
                 let maybe_unexported =
                     m.state == MemberState::Left && m.zone != LOCAL_ZONE && partial;
                 let retention = if maybe_unexported {
-                    c::DOWN_REPORT_WINDOW
+                    consts::DOWN_REPORT_WINDOW
                 } else {
                     self.config.remove_after
                 };
@@ -388,7 +387,7 @@ impl Engine {
     fn retire_link(&mut self, now: Instant, link_id: usize) {
         let since = self.link(link_id).retiring_since;
         let is_first_call = since == Instant::NEVER;
-        if !is_first_call && now - since < c::RETIRE_PERIODS * self.period() {
+        if !is_first_call && now - since < consts::RETIRE_PERIODS * self.period() {
             return;
         }
 
@@ -414,7 +413,7 @@ impl Engine {
             .map(|(h, _)| h)
             .collect();
         let is_finished = !is_first_call
-            && (origins.is_empty() || now - since >= c::RETIRE_PERIODS_MAX * self.period());
+            && (origins.is_empty() || now - since >= consts::RETIRE_PERIODS_MAX * self.period());
         for origin in origins {
             // Grafting from a child would create a cycle.
             let non_children: Vec<usize> = others
@@ -430,7 +429,7 @@ impl Engine {
             let new_parent = candidates[self.rng.below(candidates.len())];
             let version = self.members.at(origin).version;
             self.link(new_parent).graft(origin, version);
-            self.link(new_parent).flush_by(now + c::URGENT_DELAY);
+            self.link(new_parent).flush_by(now + consts::URGENT_DELAY);
             if is_finished {
                 self.link(link_id).prunes.push(origin);
                 self.set_parent(origin, new_parent as u8);
@@ -446,7 +445,7 @@ impl Engine {
             return;
         }
         link.eager.clear(LOCAL);
-        link.flush_by(now + c::PRUNE_DELAY);
+        link.flush_by(now + consts::PRUNE_DELAY);
     }
 
     /// Returns a member's latest published row.

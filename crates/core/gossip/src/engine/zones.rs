@@ -10,7 +10,7 @@
 
 use super::link::Link;
 use super::members::{Handle, LOCAL, Member};
-use super::{Engine, Event, Version, c};
+use super::{Engine, Event, Version, consts};
 use crate::rng::mix;
 use crate::time::ticks;
 use crate::wire::packet::{HandleDeltas, Kind, read_summary};
@@ -118,7 +118,8 @@ impl Zone {
         }
         let elapsed = self.waves_counted(wave_start, period);
         if elapsed >= ESTIMATE_WAVES_MIN
-            && (self.rows as usize >= self.up.max(ESTIMATE_ROWS_MIN) || elapsed >= c::THINNING_MAX)
+            && (self.rows as usize >= self.up.max(ESTIMATE_ROWS_MIN)
+                || elapsed >= consts::THINNING_MAX)
         {
             return true;
         }
@@ -138,7 +139,7 @@ impl Zone {
             / f64::from(self.rows);
         self.waves_per_row = 1
             << ((waves_per_row.max(1.0).log2() + ROUND_UP_BIAS).floor() as u32)
-                .min(c::THINNING_MAX.ilog2());
+                .min(consts::THINNING_MAX.ilog2());
         (self.rows, self.rows_since) = (1, wave_start);
     }
 
@@ -319,11 +320,13 @@ impl Zones {
 fn thinning_factor(previous: Option<u32>, bytes: f64, budget: f64) -> u32 {
     let fits = |thinning: u32, ratio: f64| bytes / f64::from(thinning) <= ratio * budget;
     match previous {
-        None => (0..=c::THINNING_MAX.ilog2())
+        None => (0..=consts::THINNING_MAX.ilog2())
             .map(|k| 1 << k)
             .find(|thinning| fits(*thinning, 1.0))
-            .unwrap_or(c::THINNING_MAX),
-        Some(thinning) if !fits(thinning, THIN_MORE_RATIO) => (thinning * 2).min(c::THINNING_MAX),
+            .unwrap_or(consts::THINNING_MAX),
+        Some(thinning) if !fits(thinning, THIN_MORE_RATIO) => {
+            (thinning * 2).min(consts::THINNING_MAX)
+        }
         Some(thinning) if thinning > 1 && fits(thinning / 2, THIN_LESS_RATIO) => thinning / 2,
         Some(thinning) => thinning,
     }
@@ -394,7 +397,10 @@ impl Engine {
             .flatten()
             .filter(|l| l.is_inter_zone() && l.member.is_some() && self.is_relay());
         let across = mean(inter_zone.filter_map(offset).collect());
-        (inside, across.unwrap_or(0) / c::CLOCK_INTER_ZONE_DIVISOR)
+        (
+            inside,
+            across.unwrap_or(0) / consts::CLOCK_INTER_ZONE_DIVISOR,
+        )
     }
 
     /// Returns the expected interval between rows of a zone's members.
@@ -499,7 +505,7 @@ impl Engine {
                 zone.rows = 0;
                 // The zone may just be slower than estimated, and would otherwise become stale
                 // again.
-                zone.waves_per_row = (zone.waves_per_row * 2).min(c::THINNING_MAX);
+                zone.waves_per_row = (zone.waves_per_row * 2).min(consts::THINNING_MAX);
                 let name = zone.name.clone();
                 self.events.push_back(Event::Zone { name, stale: false });
                 // Give the other members' rows time to arrive.
@@ -519,7 +525,7 @@ impl Engine {
         }
 
         self.zones.partial = self.is_partial();
-        self.zones.synced |= now - self.zones.created_at > c::ZONE_SYNC_TIMEOUT;
+        self.zones.synced |= now - self.zones.created_at > consts::ZONE_SYNC_TIMEOUT;
         let is_relay =
             self.zones.relay_index(LOCAL_ZONE, LOCAL).is_some() && !self.config.listen_only;
 
@@ -561,7 +567,7 @@ impl Engine {
             {
                 let silence = now - self.zones.list[zone_id].last_heard;
                 self.zones.list[zone_id].reconnect_at =
-                    now + (silence / 4).clamp(c::RECONNECT_INTERVAL.0, c::RECONNECT_INTERVAL.1);
+                    now + (silence / 4).clamp(consts::RECONNECT_MIN, consts::RECONNECT_MAX);
                 self.reconnect_zone(now, zone_id as ZoneIndex);
             }
         }
@@ -570,7 +576,7 @@ impl Engine {
         // needs a handshake.
         for link_id in self.link_indices() {
             let link = self.link(link_id);
-            if link.ring && !link.ever_heard && now - link.opened > c::HANDSHAKE_AFTER {
+            if link.ring && !link.ever_heard && now - link.opened > consts::HANDSHAKE_AFTER {
                 // The first addresses are often private to the remote site.
                 self.try_other_address(link_id);
                 let to = self.link(link_id).addr;
@@ -661,7 +667,7 @@ impl Engine {
         };
 
         let period = self.period().as_secs_f64();
-        let unthinned = self.zones.remote_members() as f64 * c::ROW_BYTES / period;
+        let unthinned = self.zones.remote_members() as f64 * consts::ROW_BYTES / period;
         let previous = self.zones.thinning_decided.then_some(self.zones.thinning);
         self.zones.thinning = thinning_factor(previous, unthinned, budget / 2.0);
         self.zones.thinning_decided = true;
@@ -725,7 +731,7 @@ impl Engine {
                 link.queue_record(*handle);
                 link.eager.set(*handle);
                 link.queue_row(*handle);
-                link.flush_by(now + c::URGENT_DELAY);
+                link.flush_by(now + consts::URGENT_DELAY);
             }
         }
     }
@@ -767,7 +773,7 @@ impl Engine {
             let peer_handle = handles.read(&mut reader)?;
             let version = Version(reader.u32()?);
             let summary = read_summary(&mut reader)?;
-            let future = version.ticks_since(self.now_version(now)) > c::FUTURE_TICKS;
+            let future = version.ticks_since(self.now_version(now)) > consts::FUTURE_TICKS;
             if let super::link::HandleMapping::Member(handle) =
                 self.link(link_id).mapping(peer_handle)
                 && handle != LOCAL
@@ -788,7 +794,7 @@ impl Engine {
         let partial = self.is_partial();
         let has_timed_out = |m: &Member| {
             let zone = &self.zones.list[m.zone as usize];
-            let timeout = c::SILENCE_PERIODS * self.zone_period(m.zone).max(m.record().period)
+            let timeout = consts::SILENCE_PERIODS * self.zone_period(m.zone).max(m.record().period)
                 + Duration::from_secs(1);
             let behind = m.version == Version::NONE
                 || zone.newest.ticks_since(m.version) > ticks(timeout) as i32;
@@ -863,12 +869,12 @@ mod tests {
         for (previous, bytes, thinning) in [
             (None, 90.0, 1),
             (None, 101.0, 2),
-            (None, 1e9, c::THINNING_MAX),
+            (None, 1e9, consts::THINNING_MAX),
             (Some(1), 105.0, 1),
             (Some(1), 111.0, 2),
             (Some(2), 95.0, 2),
             (Some(2), 89.0, 1),
-            (Some(c::THINNING_MAX), 1e9, c::THINNING_MAX),
+            (Some(consts::THINNING_MAX), 1e9, consts::THINNING_MAX),
         ] {
             assert_eq!(
                 thinning_factor(previous, bytes, 100.0),

@@ -145,7 +145,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn compression_round_trips(mut data in prop::collection::vec(any::<u8>(), 0..1_000), from in 0..500_usize) {
+        fn compression_round_trips(
+            mut data in prop::collection::vec(any::<u8>(), 0..1_000),
+            from in 0..500_usize,
+        ) {
             data.extend(DICTIONARY.iter().skip(from).take(300));
             prop_assert_eq!(inflate(&deflate(&data)).expect("valid stream"), data);
         }

@@ -351,14 +351,35 @@ pub(crate) fn read_summary(reader: &mut Reader<'_>) -> Result<ZoneSummary, Malfo
     })
 }
 
+/// The severity of a [`Suspicion`]. The discriminants are the wire codes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum SuspicionLevel {
+    /// The member missed one wave.
+    Suspect = 1,
+    /// The member missed two waves.
+    Confirm = 2,
+    /// The member's own zone has declared it down.
+    ZoneDown = 3,
+}
+
+impl SuspicionLevel {
+    pub(crate) fn decode(code: u8) -> Result<Self, Malformed> {
+        match code {
+            1 => Ok(Self::Suspect),
+            2 => Ok(Self::Confirm),
+            3 => Ok(Self::ZoneDown),
+            _ => Err(Malformed("unknown suspicion level")),
+        }
+    }
+}
+
 /// A monitor's report that the member `nid` is unresponsive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Suspicion {
     pub(crate) nid: u64,
     /// Time of the report. A newer row refutes it.
     pub(crate) at: Version,
-    /// 1: missed one wave. 2: missed two. 3: declared down by its own zone.
-    pub(crate) level: u8,
+    pub(crate) level: SuspicionLevel,
     /// Lower half of the reporting monitor's nid.
     pub(crate) reporter: u32,
 }
@@ -375,10 +396,7 @@ impl Suspicion {
     /// table.
     pub(crate) fn write(&self, out: &mut Vec<u8>, base: Version, short: bool) {
         let ticks = u64::from(base.0.wrapping_sub(self.at.0));
-        put_varint(
-            out,
-            ticks << 3 | u64::from(short) << 2 | u64::from(self.level),
-        );
+        put_varint(out, ticks << 3 | u64::from(short) << 2 | self.level as u64);
         if short {
             out.extend_from_slice(&((self.nid >> 32) as u32).to_le_bytes());
         } else {
@@ -396,10 +414,7 @@ impl Suspicion {
         let head = reader.varint()?;
         let ticks =
             u32::try_from(head >> 3).map_err(|_| Malformed("suspicion time out of range"))?;
-        let level = (head & 3) as u8;
-        if level == 0 {
-            return Err(Malformed("unknown suspicion level"));
-        }
+        let level = SuspicionLevel::decode((head & 3) as u8)?;
 
         let short = head & 4 != 0;
         let nid = if short {
@@ -773,14 +788,35 @@ mod tests {
 
     proptest! {
         #[test]
-        fn suspicion_round_trips(nid: u64, at: u32, base: u32, level in 1u8..4, reporter: u32, short: bool) {
-            let suspicion = Suspicion { nid, at: Version(at), level, reporter };
+        fn suspicion_round_trips(
+            nid: u64,
+            at: u32,
+            base: u32,
+            level in 1u8..4,
+            reporter: u32,
+            short: bool,
+        ) {
+            let level = SuspicionLevel::decode(level).expect("valid level");
+            let suspicion = Suspicion {
+                nid,
+                at: Version(at),
+                level,
+                reporter,
+            };
             let mut out = Vec::new();
             suspicion.write(&mut out, Version(base), short);
             prop_assert!(out.len() <= SUSPICION_BYTES_MAX);
-            let read = Suspicion { nid: if short { nid >> 32 << 32 } else { nid }, ..suspicion };
-            prop_assert_eq!(Suspicion::read(&mut Reader(&out), Version(base)), Ok((read, short)));
-            for n in 0..out.len() { prop_assert!(Suspicion::read(&mut Reader(&out[..n]), Version(base)).is_err()); }
+            let read = Suspicion {
+                nid: if short { nid >> 32 << 32 } else { nid },
+                ..suspicion
+            };
+            prop_assert_eq!(
+                Suspicion::read(&mut Reader(&out), Version(base)),
+                Ok((read, short))
+            );
+            for n in 0..out.len() {
+                prop_assert!(Suspicion::read(&mut Reader(&out[..n]), Version(base)).is_err());
+            }
         }
 
         #[test]
@@ -788,7 +824,10 @@ mod tests {
             let mut out = Vec::new();
             put_relative_version(&mut out, Version(base), Version(version));
             prop_assert!(out.len() <= RELATIVE_VERSION_BYTES_MAX);
-            prop_assert_eq!(read_relative_version(&mut Reader(&out), Version(base)), Ok(Version(version)));
+            prop_assert_eq!(
+                read_relative_version(&mut Reader(&out), Version(base)),
+                Ok(Version(version))
+            );
         }
 
         #[test]
@@ -796,27 +835,56 @@ mod tests {
             let (mut out, mut deltas) = (Vec::new(), HandleDeltas::default());
             handles.iter().for_each(|h| deltas.put(&mut out, *h));
             let (mut reader, mut deltas) = (Reader(&out), HandleDeltas::default());
-            for handle in &handles { prop_assert_eq!(deltas.read(&mut reader), Ok(*handle)); }
+            for handle in &handles {
+                prop_assert_eq!(deltas.read(&mut reader), Ok(*handle));
+            }
             prop_assert!(reader.is_empty());
         }
 
         #[test]
-        fn claim_round_trips(claimant: u32, number: u16, node: u32, version: u32, ttl in 0..=CLAIM_TICKS_MAX, cpus: u16, mem: u32, gpus: u16) {
-            let claim = Claim { claimant, number, node, version: Version(version), ttl, cpus, mem, gpus };
+        fn claim_round_trips(
+            claimant: u32,
+            number: u16,
+            node: u32,
+            version: u32,
+            ttl in 0..=CLAIM_TICKS_MAX,
+            cpus: u16,
+            mem: u32,
+            gpus: u16,
+        ) {
+            let claim = Claim {
+                claimant,
+                number,
+                node,
+                version: Version(version),
+                ttl,
+                cpus,
+                mem,
+                gpus,
+            };
             let mut out = Vec::new();
             claim.write(&mut out);
             prop_assert!(out.len() <= CLAIM_BYTES_MAX);
             prop_assert_eq!(Claim::read(&mut Reader(&out)), Ok(claim));
-            for n in 0..out.len() { prop_assert!(Claim::read(&mut Reader(&out[..n])).is_err()); }
+            for n in 0..out.len() {
+                prop_assert!(Claim::read(&mut Reader(&out[..n])).is_err());
+            }
         }
 
         #[test]
         fn arbitrary_input_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..150)) {
             let _ = Header::read(&bytes);
-            for kind in KINDS { let _ = Hello::read(kind, &bytes); }
+            for kind in KINDS {
+                let _ = Hello::read(kind, &bytes);
+            }
             let mut reader = Reader(&bytes);
             while let Ok(Some((_, mut body))) = next_section(&mut reader) {
-                let _ = (read_relative_version(&mut body, Version(9)), Suspicion::read(&mut body, Version(9)), HandleDeltas::default().read(&mut body), Claim::read(&mut body));
+                let _ = (
+                    read_relative_version(&mut body, Version(9)),
+                    Suspicion::read(&mut body, Version(9)),
+                    HandleDeltas::default().read(&mut body),
+                    Claim::read(&mut body),
+                );
             }
         }
     }

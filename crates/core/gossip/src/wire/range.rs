@@ -232,7 +232,10 @@ mod tests {
         }
 
         #[test]
-        fn arbitrary_input_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..50), widths in symbols()) {
+        fn arbitrary_input_does_not_panic(
+            bytes in prop::collection::vec(any::<u8>(), 0..50),
+            widths in symbols(),
+        ) {
             code_all(&mut Decoder::new(&bytes), &widths);
         }
     }

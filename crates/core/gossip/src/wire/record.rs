@@ -471,7 +471,11 @@ pub(crate) mod tests {
 
     proptest! {
         #[test]
-        fn arbitrary_input_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..300), at in 0..200usize, value: u8) {
+        fn arbitrary_input_does_not_panic(
+            bytes in prop::collection::vec(any::<u8>(), 0..300),
+            at in 0..200usize,
+            value: u8,
+        ) {
             let _ = decode(&bytes);
             let key = NodeKey::from_seed(&[1; 32]);
             let mut signed = sign(&mut record(&key), &key);

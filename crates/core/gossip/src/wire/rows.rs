@@ -309,8 +309,18 @@ mod tests {
             let mut written = Vec::new();
             for (gap, late, mask, full, mut codes) in rows {
                 handle += gap;
-                for (i, c) in codes.iter_mut().enumerate() { if mask >> i & 1 == 0 { *c = 0 } }
-                let row = Row { handle: handle - 1, version: base.earlier(late), mask, full, codes };
+                for (i, c) in codes.iter_mut().enumerate() {
+                    if mask >> i & 1 == 0 {
+                        *c = 0;
+                    }
+                }
+                let row = Row {
+                    handle: handle - 1,
+                    version: base.earlier(late),
+                    mask,
+                    full,
+                    codes,
+                };
                 let before = writer.len();
                 writer.push(&row);
                 prop_assert!(writer.len() - before <= max_row_bytes(mask.count_ones()));
@@ -325,7 +335,9 @@ mod tests {
         }
 
         #[test]
-        fn arbitrary_input_terminates_without_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn arbitrary_input_terminates_without_panic(
+            bytes in prop::collection::vec(any::<u8>(), 0..200),
+        ) {
             prop_assert!(RowReader::new(&bytes, Version(9)).count() <= u16::MAX as usize + 1);
         }
     }

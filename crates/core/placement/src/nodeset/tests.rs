@@ -66,7 +66,7 @@ fn unfold_matches_clustershell() {
             unfold(set).unwrap_or_else(|e| panic!("{e}")),
             names(list),
             "{set}"
-        )
+        );
     };
     check("", "");
     check("node[1-3,10]", "node1,node2,node3,node10");
@@ -148,20 +148,50 @@ fn any_name() -> impl Strategy<Value = String> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(500) })]
+    #![proptest_config(ProptestConfig {
+        failure_persistence: None,
+        ..ProptestConfig::with_cases(500)
+    })]
 
     #[test]
-    fn fold_then_unfold_round_trips(list in prop::collection::btree_set(any_name(), 0..40)) {
+    fn fold_then_unfold_round_trips(
+        list in prop::collection::btree_set(any_name(), 0..40),
+    ) {
         let folded = fold(list.iter().map(String::as_str));
         prop_assert!(folded.skipped.is_empty());
-        let unfolded: BTreeSet<_> = unfold(&folded.text).unwrap_or_else(|e| panic!("{e}")).into_iter().collect();
+        let unfolded: BTreeSet<_> = unfold(&folded.text)
+            .unwrap_or_else(|e| panic!("{e}"))
+            .into_iter()
+            .collect();
         prop_assert_eq!(unfolded, list, "{}", folded.text);
     }
 
     #[test]
-    fn unfold_never_panics(pieces in prop::collection::vec(0usize..18, 0..20), junk in "\\PC{0,6}") {
-        const PIECES: &[&str] =
-            &["n", "[", "]", "1", "0", "9", "-", ",", "/", "!", "&", "^", "@", " ", "[1-3]", "[01-10/3]", "node", "99999999"];
+    fn unfold_never_panics(
+        pieces in prop::collection::vec(0usize..18, 0..20),
+        junk in "\\PC{0,
+        6}",
+    ) {
+        const PIECES: &[&str] = &[
+            "n",
+            "[",
+            "]",
+            "1",
+            "0",
+            "9",
+            "-",
+            ",",
+            "/",
+            "!",
+            "&",
+            "^",
+            "@",
+            " ",
+            "[1-3]",
+            "[01-10/3]",
+            "node",
+            "99999999",
+        ];
         let text = pieces.iter().map(|i| PIECES[*i]).collect::<String>() + &junk;
         match unfold(&text) {
             Ok(names) => prop_assert!(names.len() <= NAMES_MAX),

@@ -510,12 +510,20 @@ fn every_lsf_alias_compiles() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(500) })]
+    #![proptest_config(ProptestConfig {
+        failure_persistence: None,
+        ..ProptestConfig::with_cases(500)
+    })]
 
     #[test]
-    fn lsf_parser_never_panics(pieces in prop::collection::vec(0usize..16, 0..24), junk in "\\PC{0,8}") {
+    fn lsf_parser_never_panics(
+        pieces in prop::collection::vec(0usize..16, 0..24),
+        junk in "\\PC{0,
+        8}",
+    ) {
         const PIECES: &[&str] = &[
-            "select[", "order[", "span[", "]", "mem", ">", "4G", ":", "-", "r1m", "n=4", "\"", "'", "\\", " ", "&&",
+            "select[", "order[", "span[", "]", "mem", ">", "4G", ":", "-", "r1m", "n=4", "\"", "'",
+            "\\", " ", "&&",
         ];
         let text: String = pieces.iter().map(|i| PIECES[*i]).collect::<String>() + &junk;
         if let Err(e) = Lsf::parse(&text) {
@@ -525,13 +533,27 @@ proptest! {
     }
 
     #[test]
-    fn order_is_independent_of_snapshot_order(loads in prop::collection::vec(0.0..64.0f64, 1..20), seed: u64, rotation in 0usize..20) {
+    fn order_is_independent_of_snapshot_order(
+        loads in prop::collection::vec(0.0..64.0f64, 1..20),
+        seed: u64,
+        rotation in 0usize..20,
+    ) {
         let machines: Vec<_> = loads.iter().map(|l| machine(*l, 8.0, 10.0 * GB)).collect();
         let snapshot = snapshot_of(&machines);
         let mut rotated = snapshot.clone();
         rotated.nodes.rotate_left(rotation.min(machines.len()));
-        let order = Order::new(&["-load.1".parse().expect("an expression")], 0.05, &snapshot).expect("an order");
-        let ids = |snapshot: &Snapshot| ordered(snapshot, &order, seed).iter().map(|i| snapshot.nodes[*i].record.id).collect::<Vec<_>>();
+        let order = Order::new(
+            &["-load.1".parse().expect("an expression")],
+            0.05,
+            &snapshot,
+        )
+        .expect("an order");
+        let ids = |snapshot: &Snapshot| {
+            ordered(snapshot, &order, seed)
+                .iter()
+                .map(|i| snapshot.nodes[*i].record.id)
+                .collect::<Vec<_>>()
+        };
         prop_assert_eq!(ids(&snapshot), ids(&rotated));
         prop_assert_eq!(ids(&snapshot).len(), loads.len());
     }

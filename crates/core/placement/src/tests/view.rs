@@ -99,7 +99,7 @@ fn claims_reduce_capacity() {
             exact_ranking(&snapshot, by, &claims(&[(0, claimed)])),
             expected,
             "{by:?}"
-        )
+        );
     };
     check(RankBy::Both, ZERO, &[0, 1]);
     check(RankBy::Both, Claimed { cpus: 2.0, ..ZERO }, &[1, 0]);
@@ -462,27 +462,53 @@ fn requirements_account_for_claims() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(300) })]
+    #![proptest_config(ProptestConfig {
+        failure_persistence: None,
+        ..ProptestConfig::with_cases(300)
+    })]
 
     /// A claim never moves the claimed node up, or any other node down.
     #[test]
     fn claim_never_improves_rank(
-        machines in prop::collection::vec((0.0..32.0f64, 1.0..64.0f64, 1.0..200.0f64, 0u64..10_000), 2..20),
-        target in 0usize..20, cpus in 0.0..16.0f64, mem in 0.0..100.0f64, by in prop_oneof![Just(RankBy::Cpu), Just(RankBy::Mem), Just(RankBy::Both)],
+        machines in prop::collection::vec(
+            (0.0..32.0f64, 1.0..64.0f64, 1.0..200.0f64, 0u64..10_000),
+            2..20,
+        ),
+        target in 0usize..20,
+        cpus in 0.0..16.0f64,
+        mem in 0.0..100.0f64,
+        by in prop_oneof![Just(RankBy::Cpu), Just(RankBy::Mem), Just(RankBy::Both)],
     ) {
         let machines: Vec<_> = machines
             .into_iter()
-            .map(|(load, cores, memory, age)| Machine { age: Some(age), ..machine(load, cores.round(), memory * GB) })
+            .map(|(load, cores, memory, age)| Machine {
+                age: Some(age),
+                ..machine(load, cores.round(), memory * GB)
+            })
             .collect();
         let target = target % machines.len();
         let snapshot = snapshot_of(&machines);
         // Count strictly better nodes, because the order within a tie group is random.
-        let query = Query { cpu_delta: 0.0, mem_delta: 0.0, ..query_all(by) };
+        let query = Query {
+            cpu_delta: 0.0,
+            mem_delta: 0.0,
+            ..query_all(by)
+        };
         let nodes_ahead = |claimed: &Claims, index: usize| {
-            let best = PlacementView::new(&snapshot, NOW).with_claims(claimed).rank(&query, &NodeFilter::default(), 1).best;
+            let best = PlacementView::new(&snapshot, NOW)
+                .with_claims(claimed)
+                .rank(&query, &NodeFilter::default(), 1)
+                .best;
             best.iter().find(|c| c.index == index).map(|c| c.better)
         };
-        let claimed = claims(&[(target as u8, Claimed { cpus, mem: mem * GB, gpus: 0.0 })]);
+        let claimed = claims(&[(
+            target as u8,
+            Claimed {
+                cpus,
+                mem: mem * GB,
+                gpus: 0.0,
+            },
+        )]);
         prop_assert!(nodes_ahead(&claimed, target) >= nodes_ahead(&Claims::default(), target));
         for other in (0..machines.len()).filter(|i| *i != target) {
             prop_assert!(nodes_ahead(&claimed, other) <= nodes_ahead(&Claims::default(), other));

@@ -63,7 +63,12 @@ pub enum ExchangeError {
     )]
     BadSignature(String),
     /// The clocks differ too much (BADTIME). Contains the server's offset in seconds, if known.
-    #[error("the local clock and the name server's are more than {} s apart{} (BADTIME); synchronise them", super::key::CLOCK_SKEW_MAX, apart(*.0))]
+    #[error(
+        "the local clock and the name server's are more than {} s apart{} (BADTIME); \
+         synchronise them",
+        super::key::CLOCK_SKEW_MAX,
+        format_offset(*.0)
+    )]
     BadTime(Option<i64>),
     /// The server's policy forbids the update (REFUSED).
     #[error(
@@ -129,7 +134,7 @@ fn code_hint(code: ResponseCode) -> &'static str {
     }
 }
 
-fn apart(seconds: Option<i64>) -> String {
+fn format_offset(seconds: Option<i64>) -> String {
     seconds.map_or(String::new(), |s| format!(" (by {s} s)"))
 }
 

@@ -43,8 +43,8 @@ fn node_metrics_use_node_exporter_names() {
             "node_filesystem_avail_bytes{device=\"/dev/sda1\",fstype=\"ext4\",mountpoint=\"/a \
              \\\"b\\\"\\\\c\"} 50000000000",
             "# TYPE node_vmstat_pgfault untyped",
-            "node_uname_info{domainname=\"(none)\",machine=\"x86_64\",nodename=\"alpha\",release=\\
-             "6.1.0 \\\"x\\\"\\\\\",sysname=\"Linux\",version=\"\"} 1",
+            "node_uname_info{domainname=\"(none)\",machine=\"x86_64\",nodename=\"alpha\",\
+             release=\"6.1.0 \\\"x\\\"\\\\\",sysname=\"Linux\",version=\"\"} 1",
             "node_os_info{pretty_name=\"Example Linux 12\"} 1",
             "node_boot_time_seconds 1700000000",
             "node_scrape_collector_success{collector=\"cpu\"} 1",

@@ -125,8 +125,8 @@ fn errors_match_their_schemas() {
     ];
     for (method, path, response) in errors {
         assert!(response.status >= 400);
-        let schema = &spec["paths"][path][method]["responses"]["default"]["content"]
-            ["application/json"]["schema"];
+        let schema = &spec["paths"][path][method]["responses"]["default"]["content"]["application/json"]
+            ["schema"];
         check(&spec, schema, &response.json(), path);
     }
 }

@@ -281,7 +281,7 @@ fn table<'a>(
                 let dim = painter.style(Role::Dim);
                 match cells.get(column) {
                     Some(Cell::Text(text, style)) => {
-                        painter.text_right(x, area.y, cell_width, text, *style)
+                        painter.text_right(x, area.y, cell_width, text, *style);
                     }
                     Some(Cell::Bar(level)) => {
                         spark::gauge(painter, x, area.y, cell_width - PERCENT_WIDTH, *level);
@@ -295,7 +295,7 @@ fn table<'a>(
                         );
                     }
                     Some(Cell::Unknown) | None => {
-                        painter.text_right(x, area.y, cell_width, "-", dim)
+                        painter.text_right(x, area.y, cell_width, "-", dim);
                     }
                 }
             }

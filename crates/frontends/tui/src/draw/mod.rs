@@ -84,16 +84,16 @@ impl App {
         match (&self.table, self.page) {
             (None, _) => header::waiting(self, &mut painter, areas.body),
             (Some(_), Page::Processes(id)) => {
-                processes::draw(self, id, &mut painter, areas.titles, areas.body)
+                processes::draw(self, id, &mut painter, areas.titles, areas.body);
             }
             (Some(table), Page::Node(id, scroll) | Page::Process(id, scroll)) => {
                 node::draw(self, table, id, scroll, &mut painter, areas.body);
             }
             (Some(table), Page::List) => {
-                list::draw(self, table, &mut painter, areas.titles, areas.body)
+                list::draw(self, table, &mut painter, areas.titles, areas.body);
             }
             (Some(table), Page::Map) => {
-                map::draw(self, table, &mut painter, areas.titles, areas.body)
+                map::draw(self, table, &mut painter, areas.titles, areas.body);
             }
         }
 

@@ -287,7 +287,7 @@ fn resource_sections<'a>(app: &'a App, n: &'a Node) -> Vec<Section<'a>> {
             &stats.file_systems,
             app.palette.style(Role::Bad),
             &mut file_systems,
-        )
+        );
     });
 
     let mut gpus = Section::new("GPUs");

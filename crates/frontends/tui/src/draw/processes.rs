@@ -269,14 +269,14 @@ pub(super) fn sections<'a>(
         by_process
             .items
             .push(Item::Row(Box::new(move |painter, area| {
-                compact_titles(&slots(usage, area.width), painter, area)
+                compact_titles(&slots(usage, area.width), painter, area);
             })));
     }
     for p in usage.processes.iter().take(processes) {
         by_process
             .items
             .push(Item::Row(Box::new(move |painter, area| {
-                row(p, usage, &slots(usage, area.width), painter, area)
+                row(p, usage, &slots(usage, area.width), painter, area);
             })));
     }
     if usage.processes.is_empty() {

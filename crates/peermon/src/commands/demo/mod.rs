@@ -19,13 +19,18 @@ use std::time::{Duration, Instant};
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
-  peermon demo                      ends with Ctrl-C
+  peermon demo                      # stop with Ctrl-C
   peermon demo --nodes 8
   peermon demo --exit-after 5
   peermon demo --json | jq -r '.nodes[]?.http'")]
 pub(crate) struct Args {
     /// Number of nodes
-    #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..=NODES_MAX))]
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 5,
+        value_parser = clap::value_parser!(u8).range(1..=NODES_MAX)
+    )]
     nodes: u8,
     /// Exit after this many seconds instead of waiting for Ctrl-C
     #[arg(long, value_name = "SECONDS")]
@@ -199,16 +204,14 @@ fn print_overview(members: &[Member], output: &mut Output<'_>) -> Result<(), Fai
 Try in another terminal:
   export PEERMON_API={socket}
   {peermon} nodes
-  {peermon} best -n \
-         3 --explain
+  {peermon} best -n 3 --explain
   {peermon} show {last_name}
   {peermon} events
-  kill -9 {pid}     soon {last_name} \
-         is down everywhere
+  kill -9 {pid}     # simulate a crash of {last_name}
   curl http://{http}/api/v1/nodes
   curl http://{http}/metrics/cluster
 
-Ctrl-C ends all of it.",
+Ctrl-C stops the demo.",
         socket = first.socket.display(),
         http = first.http,
         last_name = last.name,

@@ -100,7 +100,14 @@ fn json(h: &Host<'_>) -> serde_json::Value {
         age_seconds,
         ..
     } = h.best;
-    json!({ "name": name, "id": id, "address": address, "host": h.host, "slots": h.slots, "age_seconds": age_seconds })
+    json!({
+        "name": name,
+        "id": id,
+        "address": address,
+        "host": h.host,
+        "slots": h.slots,
+        "age_seconds": age_seconds,
+    })
 }
 
 /// Renders a Ray cluster configuration. JSON string quoting is also valid YAML.

@@ -66,7 +66,14 @@ pub(crate) struct Args {
     #[arg(long, value_name = "USER")]
     user: Option<String>,
     /// Keep running and refresh the file at this interval
-    #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "5", require_equals = false, value_parser = clap::value_parser!(u32).range(1..=86_400))]
+    #[arg(
+        long,
+        value_name = "SECONDS",
+        num_args = 0..=1,
+        default_missing_value = "5",
+        require_equals = false,
+        value_parser = clap::value_parser!(u32).range(1..=86_400)
+    )]
     watch: Option<u32>,
 }
 

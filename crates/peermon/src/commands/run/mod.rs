@@ -49,7 +49,13 @@ pub(crate) struct Args {
     claiming: ClaimArgs,
     /// Run on a node set regardless of state, such as 'node[1-3,10]' or '@role=train!node7'.
     /// --label, --zone and --where still apply
-    #[arg(long, short = 'w', value_name = "NODESET", conflicts_with = "group", conflicts_with_all = RANKING_OPTIONS)]
+    #[arg(
+        long,
+        short = 'w',
+        value_name = "NODESET",
+        conflicts_with = "group",
+        conflicts_with_all = RANKING_OPTIONS
+    )]
     nodes: Option<String>,
     /// Run on every node in a group (see `peermon groups`). --label, --zone and --where still apply
     #[arg(long, value_name = "GROUP", conflicts_with_all = RANKING_OPTIONS)]
@@ -180,7 +186,12 @@ fn run_jobs(
                 if args.json {
                     let line = String::from_utf8_lossy(&line);
                     let (node, stream) = (&nodes[index], if is_stderr { "err" } else { "out" });
-                    output.json_line(&json!({ "node": node.name, "id": node.id, "stream": stream, "line": line }))?;
+                    output.json_line(&json!({
+                        "node": node.name,
+                        "id": node.id,
+                        "stream": stream,
+                        "line": line,
+                    }))?;
                     continue;
                 }
 
@@ -199,7 +210,11 @@ fn run_jobs(
                 outcomes[index] = Some(outcome);
                 if args.json {
                     let (node, outcome) = (&nodes[index], &outcomes[index]);
-                    let mut event = json!({ "node": node.name, "id": node.id, "success": *outcome == Some(Outcome::Success) });
+                    let mut event = json!({
+                        "node": node.name,
+                        "id": node.id,
+                        "success": *outcome == Some(Outcome::Success),
+                    });
                     if let Some(Outcome::Failed(reason)) = outcome {
                         event["reason"] = reason.as_str().into();
                     }

@@ -232,7 +232,7 @@ impl Collector for Networks {
                 Err(e) => {
                     result = Err(CollectError::Other(format!(
                         "cannot list TCP connections: {e}"
-                    )))
+                    )));
                 }
             }
         }

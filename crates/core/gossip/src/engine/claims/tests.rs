@@ -318,7 +318,7 @@ fn local_claims_are_limited() {
         "failed request must make no claim"
     );
 
-    let burst = c::CLAIM_BURST as usize;
+    let burst = consts::CLAIM_BURST as usize;
     let numbers = cluster
         .engine_mut(0)
         .claim(now, &vec![id; burst], &one_cpu, secs(600))
@@ -456,7 +456,7 @@ fn received_claims_are_limited() {
     engine
         .claims
         .updates
-        .insert(100, c::CLAIM_UPDATES_PER_SECOND);
+        .insert(100, consts::CLAIM_UPDATES_PER_SECOND);
     engine.handle_claim(
         now,
         link_id,
@@ -493,7 +493,19 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
     #[test]
     fn arbitrary_claim_sections_respect_limits(
-        claims in prop::collection::vec((0..4u32, 0..2000u16, any::<u32>(), any::<u32>(), 0..70_000u32, any::<u16>(), any::<u32>(), any::<u16>()), 0..200),
+        claims in prop::collection::vec(
+            (
+                0..4u32,
+                0..2000u16,
+                any::<u32>(),
+                any::<u32>(),
+                0..70_000u32,
+                any::<u16>(),
+                any::<u32>(),
+                any::<u16>(),
+            ),
+            0..200,
+        ),
         bytes in prop::collection::vec(any::<u8>(), 0..300),
     ) {
         let (mut cluster, link_id) = with_link();
@@ -503,15 +515,35 @@ proptest! {
         let now_version = engine.now_version(now);
         let mut out = Vec::new();
         for (claimant, number, near, version, ttl, cpus, mem, gpus) in claims {
-            let version = if near % 2 == 0 { Version(now_version.0.wrapping_sub(version % 40_000)) } else { Version(version) };
-            Claim { claimant, number, node, version, ttl, cpus, mem, gpus }.write(&mut out);
+            let version = if near % 2 == 0 {
+                Version(now_version.0.wrapping_sub(version % 40_000))
+            } else {
+                Version(version)
+            };
+            Claim {
+                claimant,
+                number,
+                node,
+                version,
+                ttl,
+                cpus,
+                mem,
+                gpus,
+            }
+            .write(&mut out);
         }
 
         let _ = engine.read_claims(now, link_id, Reader(&out));
         let _ = engine.read_claims(now, link_id, Reader(&bytes));
-        prop_assert!((0..4).all(|claimant| engine.claims.by_claimant(claimant).count() <= CLAIMS_PER_NODE_MAX) && engine.claims.table.len() <= CLAIMS_MAX);
+        prop_assert!(
+            (0..4)
+                .all(|claimant| engine.claims.by_claimant(claimant).count() <= CLAIMS_PER_NODE_MAX)
+                && engine.claims.table.len() <= CLAIMS_MAX
+        );
         for claim in engine.snapshot(now).claims {
-            prop_assert!(claim.ttl <= secs(600) && claim.age < claim.ttl && !claim.resources.is_empty());
+            prop_assert!(
+                claim.ttl <= secs(600) && claim.age < claim.ttl && !claim.resources.is_empty()
+            );
         }
         cluster.run(secs(1));
     }

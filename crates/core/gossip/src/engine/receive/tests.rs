@@ -93,7 +93,7 @@ impl TestCluster {
                     Suspicion {
                         nid: record(i).id.nid(),
                         at: self.version(ticks),
-                        level,
+                        level: packet::SuspicionLevel::decode(level).expect("valid level"),
                         reporter: sender,
                     }
                     .write(&mut out, self.version(0), short);
@@ -153,7 +153,10 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
     #[test]
     fn cluster_recovers_from_arbitrary_sections(
-        packets in prop::collection::vec((0usize..8, prop::collection::vec(arbitrary_section(), 1..5)), 1..40),
+        packets in prop::collection::vec(
+            (0usize..8, prop::collection::vec(arbitrary_section(), 1..5)),
+            1..40,
+        ),
     ) {
         let mut cluster = TestCluster::new(&ZONES);
         for (link, parts) in &packets {

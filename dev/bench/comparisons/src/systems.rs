@@ -11,12 +11,12 @@ use std::time::Duration;
 /// Time for a new cluster to reach its steady state.
 pub(crate) const SETTLE: Duration = Duration::from_secs(20);
 /// Time allowed for the cluster to converge.
-pub(crate) const JOIN_MAX: Duration = Duration::from_secs(300);
+pub(crate) const JOIN_TIMEOUT: Duration = Duration::from_secs(300);
 /// Time allowed for all nodes to detect a crash.
 pub(crate) const DETECTION_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// A system under comparison.
-pub(crate) struct Contestant {
+pub(crate) struct System {
     pub(crate) name: &'static str,
     /// The external program it needs, which is also the Debian package name.
     pub(crate) program: Option<&'static str>,
@@ -24,59 +24,59 @@ pub(crate) struct Contestant {
 }
 
 /// All systems, in column order.
-pub(crate) static CONTESTANTS: &[Contestant] = &[
-    Contestant {
+pub(crate) static SYSTEMS: &[System] = &[
+    System {
         name: "peermon",
         program: None,
         measure: peermon,
     },
-    Contestant {
+    System {
         name: "chitchat",
         program: None,
         measure: |_, n, t| chitchat::run(n, Duration::from_secs(1), t),
     },
-    Contestant {
+    System {
         name: "chitchat-0.25s",
         program: None,
         measure: |_, n, t| chitchat::run(n, Duration::from_millis(250), t),
     },
-    Contestant {
+    System {
         name: "serf",
         program: Some(serf::PROGRAM),
         measure: |_, n, t| serf::run(n, t),
     },
 ];
 
-impl Contestant {
+impl System {
     /// Starts a cluster on this host and measures it.
-    pub(crate) fn run(&self, peermon: &Path, nodes: usize, length: Duration) -> Result<Figures> {
-        (self.measure)(peermon, nodes, length).with_context(|| format!("{nodes} x {}", self.name))
+    pub(crate) fn run(&self, peermon: &Path, nodes: usize, duration: Duration) -> Result<Figures> {
+        (self.measure)(peermon, nodes, duration).with_context(|| format!("{nodes} x {}", self.name))
     }
 }
 
 /// Returns the system with this name.
-pub(crate) fn find(name: &str) -> Result<&'static Contestant> {
+pub(crate) fn find(name: &str) -> Result<&'static System> {
     let names = || {
-        CONTESTANTS
+        SYSTEMS
             .iter()
             .map(|c| c.name)
             .collect::<Vec<_>>()
             .join(", ")
     };
-    CONTESTANTS
+    SYSTEMS
         .iter()
         .find(|c| c.name == name)
         .with_context(|| format!("unknown system {name:?}; expected one of {}", names()))
 }
 
 /// Measures peermon. Traffic is taken from the kernel's counters, as for the other systems.
-fn peermon(program: &Path, nodes: usize, length: Duration) -> Result<Figures> {
+fn peermon(program: &Path, nodes: usize, duration: Duration) -> Result<Figures> {
     let mut fleet = Fleet::start(program, nodes)?;
     std::thread::sleep(SETTLE);
 
     let mut sent = Figures::default();
-    Loopback::over(length)?.put(&mut sent, nodes);
-    let mut figures = fleet.figures(length)?;
+    Loopback::measure(duration)?.put(&mut sent, nodes);
+    let mut figures = fleet.figures(duration)?;
 
     let [own, kernel] = [&figures, &sent].map(|f| f.value("sent.bytes").unwrap_or(f64::NAN));
     eprintln!("bytes/s per node: {own:.0} by peermon's counters, {kernel:.0} by the kernel's");
