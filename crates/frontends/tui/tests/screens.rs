@@ -2,6 +2,7 @@
 
 mod fixtures;
 
+use insta::assert_snapshot;
 use peermon_model::Instant;
 use peermon_tui::{
     App, Backfill, ClusterState, Effect, HistorySeries, Input, LocalStats, Options, PreparedTable,
@@ -12,7 +13,6 @@ use ratatui::backend::TestBackend;
 use ratatui::crossterm::event::{
     KeyCode, KeyEvent, KeyModifiers, MouseButton, MouseEvent, MouseEventKind,
 };
-use std::path::Path;
 use std::time::Duration;
 
 /// Seconds of updates fed to the UI before a test starts, to fill the sparklines.
@@ -150,136 +150,107 @@ impl Harness {
     }
 }
 
-/// Compares `actual` with a snapshot in `tests/expected`. Set `UPDATE_EXPECTED=1` to rewrite the
-/// snapshot.
-fn check(file: &str, actual: &str) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("tests/expected")
-        .join(file);
-    if std::env::var_os("UPDATE_EXPECTED").is_some() {
-        std::fs::write(&path, actual).expect("snapshot is writable");
-    }
-    let expected = std::fs::read_to_string(&path).unwrap_or_default();
-    assert!(
-        expected == actual,
-        "{file} differs.\nexpected:\n{expected}\nactual:\n{actual}\nTo accept the change, rerun \
-         with UPDATE_EXPECTED=1."
-    );
-}
-
 #[test]
 fn cluster_views_match_snapshots() {
-    /// (file, nodes, columns, rows, keys)
+    /// (name, nodes, columns, rows, keys)
     const CASES: &[(&str, usize, u16, u16, &str)] = &[
-        ("list_160x20.txt", 12, 160, 20, ""),
-        ("list_120x20.txt", 12, 120, 20, "j j"),
-        ("list_80x24.txt", 30, 80, 24, "pgdn"),
-        ("list_40x10.txt", 30, 40, 10, "G"),
-        ("list_20x4.txt", 30, 20, 4, ""),
-        ("list_none.txt", 0, 60, 16, ""),
-        ("sorted.txt", 12, 80, 20, "> > >"),
-        ("sort_menu.txt", 12, 80, 24, "s down down down down"),
-        ("sort_chosen.txt", 12, 80, 20, "s down down down enter S"),
+        ("list_160x20", 12, 160, 20, ""),
+        ("list_120x20", 12, 120, 20, "j j"),
+        ("list_80x24", 30, 80, 24, "pgdn"),
+        ("list_40x10", 30, 40, 10, "G"),
+        ("list_20x4", 30, 20, 4, ""),
+        ("list_none", 0, 60, 16, ""),
+        ("sorted", 12, 80, 20, "> > >"),
+        ("sort_menu", 12, 80, 24, "s down down down down"),
+        ("sort_chosen", 12, 80, 20, "s down down down enter S"),
+        ("columns_menu", 12, 80, 24, "c down down space down space"),
         (
-            "columns_menu.txt",
-            12,
-            80,
-            24,
-            "c down down space down space",
-        ),
-        (
-            "columns_chosen.txt",
+            "columns_chosen",
             12,
             80,
             20,
             "c down down space down space esc",
         ),
-        ("grouped.txt", 120, 80, 16, "g down enter end"),
-        ("grouped_by_label.txt", 120, 100, 16, "g g pgdn"),
-        ("filter_help.txt", 12, 80, 20, "/"),
+        ("grouped", 120, 80, 16, "g down enter end"),
+        ("grouped_by_label", 120, 100, 16, "g g pgdn"),
+        ("filter_help", 12, 80, 20, "/"),
+        ("filter_invalid", 12, 80, 20, "/ \"cpu.busy > 3 GiB\" left"),
         (
-            "filter_invalid.txt",
-            12,
-            80,
-            20,
-            "/ \"cpu.busy > 3 GiB\" left",
-        ),
-        (
-            "filter_invalid_submitted.txt",
+            "filter_invalid_submitted",
             12,
             80,
             20,
             "/ \"cpu.bsy > 3\" enter",
         ),
         (
-            "filter.txt",
+            "filter",
             30,
             80,
             20,
             "/ \"cpu.busy > 50% && zone == 'row-0'\" enter",
         ),
-        ("filter_name.txt", 30, 80, 20, "/ \"ode-2\" enter"),
-        ("filter_no_match.txt", 30, 80, 20, "/ \"missing\" enter"),
-        ("node_120x50.txt", 12, 120, 50, "j enter"),
+        ("filter_name", 30, 80, 20, "/ \"ode-2\" enter"),
+        ("filter_no_match", 30, 80, 20, "/ \"missing\" enter"),
+        ("node_120x50", 12, 120, 50, "j enter"),
         (
-            "node_80x24.txt",
+            "node_80x24",
             12,
             80,
             24,
             "j enter right right down down down",
         ),
-        ("node_40x10.txt", 12, 40, 10, "j enter end"),
-        ("map_80x24.txt", 30, 80, 24, "m right right"),
-        ("map_2200.txt", 2200, 120, 40, "m right down down"),
-        ("map_grouped.txt", 120, 80, 24, "g m c down enter down down"),
-        ("help_80x30.txt", 5, 80, 30, "?"),
-        ("help_40x10.txt", 5, 40, 10, "? down down"),
+        ("node_40x10", 12, 40, 10, "j enter end"),
+        ("map_80x24", 30, 80, 24, "m right right"),
+        ("map_2200", 2200, 120, 40, "m right down down"),
+        ("map_grouped", 120, 80, 24, "g m c down enter down down"),
+        ("help_80x30", 5, 80, 30, "?"),
+        ("help_40x10", 5, 40, 10, "? down down"),
     ];
-    for (file, nodes, columns, rows, keys) in CASES {
+    for (name, nodes, columns, rows, keys) in CASES {
         let mut ui = Harness::with_cluster(*nodes, &Options::default(), (*columns, *rows));
         ui.press(keys);
-        check(file, &ui.screen());
+        assert_snapshot!(*name, ui.screen());
     }
 }
 
 #[test]
 fn local_node_and_process_views_match_snapshots() {
     const CASES: &[(&str, u32, u16, u16, &str)] = &[
-        ("local_80x24.txt", 20, 80, 24, ""),
-        ("local_200x50.txt", 20, 200, 50, ""),
-        ("local_no_processes_80x50.txt", 0, 80, 50, "end"),
+        ("local_80x24", 20, 80, 24, ""),
+        ("local_200x50", 20, 200, 50, ""),
+        ("local_no_processes_80x50", 0, 80, 50, "end"),
         (
-            "remote_120x50.txt",
+            "remote_120x50",
             20,
             120,
             50,
             "right right right right right right right",
         ),
-        ("processes_80x24.txt", 60, 80, 24, "enter"),
-        ("processes_200x50.txt", 60, 200, 50, "enter down down down"),
-        ("processes_40x10.txt", 60, 40, 10, "enter pgdn pgdn"),
-        ("processes_by_memory.txt", 20, 120, 20, "enter > S end"),
-        ("process_80x24.txt", 20, 80, 24, "enter down down enter"),
-        ("process_next.txt", 20, 80, 24, "enter down enter right"),
+        ("processes_80x24", 60, 80, 24, "enter"),
+        ("processes_200x50", 60, 200, 50, "enter down down down"),
+        ("processes_40x10", 60, 40, 10, "enter pgdn pgdn"),
+        ("processes_by_memory", 20, 120, 20, "enter > S end"),
+        ("process_80x24", 20, 80, 24, "enter down down enter"),
+        ("process_next", 20, 80, 24, "enter down enter right"),
     ];
-    for (file, processes, columns, rows, keys) in CASES {
+    for (name, processes, columns, rows, keys) in CASES {
         let mut ui = Harness::on_local_node(*processes, (*columns, *rows));
         ui.press(keys);
-        check(file, &ui.screen());
+        assert_snapshot!(*name, ui.screen());
     }
 }
 
 #[test]
 fn device_views_match_snapshots() {
-    /// (file, CPUs, devices of each other kind, columns, rows, keys)
+    /// (name, CPUs, devices of each other kind, columns, rows, keys)
     const CASES: &[(&str, usize, usize, u16, u16, &str)] = &[
-        ("devices_120x80.txt", 8, 3, 120, 80, ""),
-        ("devices_192_cores_120x80.txt", 192, 12, 120, 80, ""),
-        ("devices_2048_cores_80x50.txt", 2048, 12, 80, 50, ""),
-        ("devices_40x80.txt", 32, 3, 40, 80, "pgdn"),
-        ("devices_unknown_80x50.txt", 0, 0, 80, 50, ""),
+        ("devices_120x80", 8, 3, 120, 80, ""),
+        ("devices_192_cores_120x80", 192, 12, 120, 80, ""),
+        ("devices_2048_cores_80x50", 2048, 12, 80, 50, ""),
+        ("devices_40x80", 32, 3, 40, 80, "pgdn"),
+        ("devices_unknown_80x50", 0, 0, 80, 50, ""),
     ];
-    for (file, cores, devices, columns, rows, keys) in CASES {
+    for (name, cores, devices, columns, rows, keys) in CASES {
         let mut ui = Harness::on_local_node(3, (*columns, *rows));
         let stats = fixtures::local_stats(3, WARMUP_SECONDS);
         ui.send(Input::Local(Box::new(LocalStats {
@@ -287,7 +258,7 @@ fn device_views_match_snapshots() {
             ..stats
         })));
         ui.press(keys);
-        check(file, &ui.screen());
+        assert_snapshot!(*name, ui.screen());
     }
 
     let mut ui = Harness::on_local_node(3, (120, 80));
@@ -325,7 +296,7 @@ fn open_process_is_inspected_until_it_exits() {
         cgroup: Some("/user.slice/session-3.scope".into()),
     };
     ui.send(Input::Process(pid, Box::new(details.clone())));
-    check("process_details.txt", &ui.screen());
+    assert_snapshot!("process_details", ui.screen());
 
     // A long command line leaves the other fields visible and appears in full at the end.
     let script = format!(
@@ -428,7 +399,7 @@ fn daemon_outage_is_reported_until_recovery() {
         "a new table triggers a redraw"
     );
     assert!(ui.screen().contains("node-1") && !ui.screen().contains("no response"));
-    check("outage.txt", &screens);
+    assert_snapshot!("outage", screens);
 }
 
 #[test]
