@@ -19,6 +19,7 @@ pub use error::StateError;
 pub use lock::PID;
 pub(crate) use worker::StateWorker;
 
+use data_encoding::HEXLOWER;
 use peermon_model::{Incarnation, NodeId};
 use peermon_trust::{ClusterKey, Invitation, Keyring, KeyringError, NodeKey};
 use std::cell::RefCell;
@@ -131,7 +132,10 @@ impl StateDir {
 
     fn new_node_key(&self) -> Result<NodeKey, StateError> {
         let seed = random();
-        file::write(&self.dir.join(NODE_KEY), &format!("{}\n", hex(&seed)))?;
+        file::write(
+            &self.dir.join(NODE_KEY),
+            &format!("{}\n", HEXLOWER.encode(&seed)),
+        )?;
         Ok(NodeKey::from_seed(&seed))
     }
 
@@ -346,10 +350,6 @@ fn format_peers(peers: &[SocketAddr]) -> String {
 fn parse_seed(text: &str) -> Option<[u8; 32]> {
     // Seeds use the same encoding as node IDs: 64 hexadecimal digits.
     text.trim().parse::<NodeId>().ok().map(|id| id.0)
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|b| format!("{b:02x}")).collect()
 }
 
 /// Returns 32 cryptographically secure random bytes.

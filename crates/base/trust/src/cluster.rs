@@ -1,4 +1,5 @@
 use crate::digest64;
+use data_encoding::HEXLOWER;
 use std::fmt::{self, Write};
 
 /// The cluster's shared secret. Any node that has it can join.
@@ -65,48 +66,27 @@ pub struct Keyring {
 }
 
 /// An error parsing or modifying a keyring. A failed modification changes nothing.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyringError {
     /// The file contains no keys.
+    #[error("no keys found; expected a line of 64 hexadecimal digits")]
     Empty,
     /// The line with this 1-based number is not `[GENERATION] 64-HEX-DIGITS [sending]`.
+    #[error("line {0} is invalid; expected [GENERATION] 64-HEX-DIGITS [sending]")]
     InvalidLine(usize),
     /// Two keys have the same ID, because of a duplicate or a hash collision (1 in 256).
+    #[error("two keys have the ID {0}; remove or regenerate one of them")]
     DuplicateId(u8),
     /// More than [`Keyring::KEYS_MAX`] keys.
+    #[error("more than {} keys; remove the oldest", Keyring::KEYS_MAX)]
     Full,
     /// No key has this id.
+    #[error("unknown key {0}")]
     Unknown(u8),
     /// The sending key cannot be removed.
+    #[error("key {0} is used for sending; switch to another key first")]
     Sending(u8),
 }
-
-impl fmt::Display for KeyringError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            KeyringError::Empty => {
-                f.write_str("no keys found; expected a line of 64 hexadecimal digits")
-            }
-            KeyringError::InvalidLine(n) => write!(
-                f,
-                "line {n} is invalid; expected [GENERATION] 64-HEX-DIGITS [sending]"
-            ),
-            KeyringError::DuplicateId(id) => write!(
-                f,
-                "two keys have the ID {id}; remove or regenerate one of them"
-            ),
-            KeyringError::Full => {
-                write!(f, "more than {} keys; remove the oldest", Keyring::KEYS_MAX)
-            }
-            KeyringError::Unknown(id) => write!(f, "unknown key {id}"),
-            KeyringError::Sending(id) => write!(
-                f,
-                "key {id} is used for sending; switch to another key first"
-            ),
-        }
-    }
-}
-impl std::error::Error for KeyringError {}
 
 impl Keyring {
     /// Maximum number of keys: the current one, its successor and two that lagging nodes may still
@@ -210,7 +190,7 @@ impl Keyring {
         let mut text =
             String::from("# peermon cluster keys; keep secret. GENERATION KEY [sending]\n");
         for (generation, key) in &self.keys {
-            let hex: String = key.secret.iter().map(|b| format!("{b:02x}")).collect();
+            let hex = HEXLOWER.encode(&key.secret);
             let mark = if key.id() == self.sending {
                 " sending"
             } else {

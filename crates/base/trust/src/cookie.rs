@@ -1,5 +1,6 @@
 use ring::hmac;
 use std::fmt;
+use subtle::ConstantTimeEq;
 
 /// Length of a cookie in bytes.
 pub const COOKIE_BYTES: usize = 16;
@@ -28,14 +29,9 @@ impl CookieKey {
 
     /// Returns whether the cookie was created for `peer` in this slot or the previous one.
     pub fn is_valid(&self, slot: u64, peer: &[u8], cookie: &[u8; COOKIE_BYTES]) -> bool {
-        [slot, slot.wrapping_sub(1)].iter().any(|s| {
-            // Compare in constant time.
-            self.cookie(*s, peer)
-                .iter()
-                .zip(cookie)
-                .fold(0, |d, (a, b)| d | (a ^ b))
-                == 0
-        })
+        [slot, slot.wrapping_sub(1)]
+            .iter()
+            .any(|slot| self.cookie(*slot, peer).ct_eq(cookie).into())
     }
 }
 

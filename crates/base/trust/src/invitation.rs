@@ -1,7 +1,9 @@
 use crate::{ClusterKey, digest64};
+use data_encoding::{Encoding, Specification};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
+use std::sync::LazyLock;
 
 /// The cluster key and seed addresses needed to join. Its text form is the token that `peermon
 /// invite` prints.
@@ -32,24 +34,21 @@ impl Invitation {
 }
 
 const PREFIX: &str = "pm1-";
-/// Crockford's Base32 alphabet, which omits letters that resemble digits.
-const ALPHABET: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
+
+/// Crockford's Base32, which reads the letters `o`, `i` and `l` as the digits they resemble.
+static BASE32: LazyLock<Encoding> = LazyLock::new(|| {
+    let mut spec = Specification::new();
+    spec.symbols.push_str("0123456789abcdefghjkmnpqrstvwxyz");
+    spec.translate.from.push_str("oil");
+    spec.translate.to.push_str("011");
+    spec.encoding()
+        .expect("the alphabet has 32 distinct symbols")
+});
 
 /// An error parsing an invitation token.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("invalid invitation token: {0}; copy the complete token from `peermon invite`")]
 pub struct ParseInvitationError(&'static str);
-
-impl fmt::Display for ParseInvitationError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "invalid invitation token: {}; copy the complete token from `peermon invite`, \
-             starting with {PREFIX}",
-            self.0
-        )
-    }
-}
-impl std::error::Error for ParseInvitationError {}
 
 impl fmt::Display for Invitation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -72,7 +71,7 @@ impl fmt::Display for Invitation {
         let checksum = digest64(&bytes).to_le_bytes();
         bytes.extend_from_slice(&checksum[..4]);
         f.write_str(PREFIX)?;
-        f.write_str(&encode_base32(&bytes))
+        f.write_str(&BASE32.encode(&bytes))
     }
 }
 
@@ -82,12 +81,14 @@ impl FromStr for Invitation {
         let s = s.trim().to_ascii_lowercase();
         let digits = s
             .strip_prefix(PREFIX)
-            .ok_or(ParseInvitationError("missing prefix"))?;
+            .ok_or(ParseInvitationError("missing pm1- prefix"))?;
         if digits.len() > 400 {
             return Err(ParseInvitationError("too long"));
         }
 
-        let bytes = decode_base32(digits).ok_or(ParseInvitationError("invalid character"))?;
+        let bytes = BASE32
+            .decode(digits.as_bytes())
+            .map_err(|_| ParseInvitationError("invalid or missing character"))?;
         let (body, checksum) = bytes
             .split_last_chunk::<4>()
             .ok_or(ParseInvitationError("too short"))?;
@@ -125,42 +126,6 @@ impl FromStr for Invitation {
             key: ClusterKey::new(*key),
         })
     }
-}
-
-fn encode_base32(bytes: &[u8]) -> String {
-    let mut text = String::new();
-    let (mut acc, mut bits) = (0u32, 0);
-    for b in bytes {
-        acc = acc << 8 | u32::from(*b);
-        bits += 8;
-        while bits >= 5 {
-            bits -= 5;
-            text.push(ALPHABET[(acc >> bits & 31) as usize] as char);
-        }
-    }
-    if bits > 0 {
-        text.push(ALPHABET[(acc << (5 - bits) & 31) as usize] as char);
-    }
-    text
-}
-
-fn decode_base32(text: &str) -> Option<Vec<u8>> {
-    let mut bytes = Vec::new();
-    let (mut acc, mut bits) = (0u32, 0);
-    for c in text.bytes() {
-        let c = match c {
-            b'o' => b'0',
-            b'i' | b'l' => b'1',
-            c => c,
-        };
-        acc = acc << 5 | ALPHABET.iter().position(|a| *a == c)? as u32;
-        bits += 5;
-        if bits >= 8 {
-            bits -= 8;
-            bytes.push((acc >> bits) as u8);
-        }
-    }
-    (acc & ((1 << bits) - 1) == 0).then_some(bytes)
 }
 
 #[cfg(test)]
@@ -208,5 +173,15 @@ mod tests {
             let _ = s.parse::<Invitation>();
             let _ = t.parse::<Invitation>();
         }
+    }
+
+    #[test]
+    fn token_format_is_stable() {
+        let expected = "pm1-0c000000041061050r3gg28a1c60t3gf208h44rm2mb1e60s38dh\
+                        r78y3w20m00005h4t1qx000000000000000000000001040e7yerf8";
+        assert_eq!(token(), expected);
+
+        let misread = expected.replace('0', "O").parse::<Invitation>();
+        assert_eq!(misread.expect("O reads as 0").to_string(), expected);
     }
 }

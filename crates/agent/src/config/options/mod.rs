@@ -131,19 +131,8 @@ pub(in crate::config) fn closest_match<'a>(
         .map(|(_, k)| k)
 }
 
-/// Returns the Levenshtein distance between the first 64 characters of each string.
+/// Returns the edit distance between the first 64 characters of each string.
 fn edit_distance(a: &str, b: &str) -> usize {
-    let (a, b): (Vec<char>, Vec<char>) =
-        (a.chars().take(64).collect(), b.chars().take(64).collect());
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.iter().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, y) in b.iter().enumerate() {
-            let substitution = diagonal + usize::from(x != y);
-            diagonal = row[j + 1];
-            row[j + 1] = substitution.min(row[j] + 1).min(row[j + 1] + 1);
-        }
-    }
-    row[b.len()]
+    let prefix = |text: &str| text.chars().take(64).collect::<String>();
+    strsim::osa_distance(&prefix(a), &prefix(b))
 }
