@@ -1,6 +1,6 @@
 //! Parses and discovers daemon addresses.
 use crate::limits;
-use peermon_api::Error;
+use peermon_api::{Error, SYSTEM_SOCKET, user_socket};
 use std::env;
 use std::fmt;
 use std::io;
@@ -90,7 +90,7 @@ impl Target {
         } else {
             user_socket(|name| env::var_os(name).map(PathBuf::from))
         };
-        let system = PathBuf::from("/run/peermon/peermon.sock");
+        let system = PathBuf::from(SYSTEM_SOCKET);
         let http = Target::Http {
             host: "127.0.0.1".into(),
             port: DEFAULT_PORT,
@@ -133,7 +133,7 @@ impl Target {
                 Err(e)
                     if e.kind() == io::ErrorKind::PermissionDenied && candidate.socket_exists() =>
                 {
-                    denied = denied.or(Some(candidate))
+                    denied = denied.or(Some(candidate));
                 }
                 Err(_) => tried.push(candidate.to_string()),
             }
@@ -173,21 +173,6 @@ impl Target {
             }
         }
     }
-}
-
-/// Returns the socket path of an unprivileged daemon: in the runtime directory, or else the state
-/// directory.
-///
-/// Relative paths are ignored, as the XDG Base Directory Specification requires.
-fn user_socket(variable: impl Fn(&str) -> Option<PathBuf>) -> Option<PathBuf> {
-    let absolute = |name: &str| variable(name).filter(|p| p.is_absolute());
-    let state = || {
-        absolute("XDG_STATE_HOME")
-            .or_else(|| absolute("HOME").map(|home| home.join(".local/state")))
-    };
-    absolute("XDG_RUNTIME_DIR")
-        .or_else(state)
-        .map(|d| d.join("peermon/peermon.sock"))
 }
 
 /// Returns the error for an unreachable daemon.
@@ -373,35 +358,6 @@ mod tests {
             matches!(find(None, Some("")), Err(Error::Unavailable(_))),
             "an empty variable should count as unset"
         );
-    }
-
-    #[test]
-    fn user_socket_follows_xdg_variables() {
-        let check = |vars: &'static [(&'static str, &'static str)], expected: Option<&str>| {
-            let found = user_socket(|n| {
-                vars.iter()
-                    .find(|(k, _)| *k == n)
-                    .map(|(_, v)| PathBuf::from(v))
-            });
-            assert_eq!(found, expected.map(PathBuf::from), "{vars:?}");
-        };
-        check(
-            &[("HOME", "/h"), ("XDG_RUNTIME_DIR", "/run/user/7")],
-            Some("/run/user/7/peermon/peermon.sock"),
-        );
-        check(
-            &[("HOME", "/h"), ("XDG_RUNTIME_DIR", "")],
-            Some("/h/.local/state/peermon/peermon.sock"),
-        );
-        check(
-            &[("HOME", "/h"), ("XDG_STATE_HOME", "/s")],
-            Some("/s/peermon/peermon.sock"),
-        );
-        check(
-            &[("HOME", "/h"), ("XDG_STATE_HOME", "s")],
-            Some("/h/.local/state/peermon/peermon.sock"),
-        );
-        check(&[], None);
     }
 
     #[test]

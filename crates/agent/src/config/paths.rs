@@ -1,3 +1,4 @@
+use peermon_api::{SYSTEM_SOCKET, user_socket};
 use std::env::var_os;
 use std::path::PathBuf;
 
@@ -18,7 +19,7 @@ impl DefaultPaths {
         DefaultPaths {
             config: "/etc/peermon/peermon.toml".into(),
             state_dir: "/var/lib/peermon".into(),
-            socket: "/run/peermon/peermon.sock".into(),
+            socket: SYSTEM_SOCKET.into(),
         }
     }
 
@@ -35,17 +36,16 @@ impl DefaultPaths {
         let config = absolute("CONFIGURATION_DIRECTORY").or_else(|| xdg_dir("XDG_CONFIG_HOME"));
         let state = absolute("STATE_DIRECTORY").or_else(|| xdg_dir("XDG_STATE_HOME"));
         let state = state.unwrap_or_else(|| home.join(".local/state/peermon"));
-        // Outside a login session there is no runtime directory. The state directory is also
-        // private.
-        let runtime = absolute("RUNTIME_DIRECTORY")
-            .or_else(|| xdg_dir("XDG_RUNTIME_DIR"))
-            .unwrap_or_else(|| state.clone());
+        let socket = absolute("RUNTIME_DIRECTORY")
+            .map(|dir| dir.join("peermon.sock"))
+            .or_else(|| user_socket(&variable))
+            .unwrap_or_else(|| state.join("peermon.sock"));
 
         DefaultPaths {
             config: config
                 .unwrap_or_else(|| home.join(".config/peermon"))
                 .join("peermon.toml"),
-            socket: runtime.join("peermon.sock"),
+            socket,
             state_dir: state,
         }
     }

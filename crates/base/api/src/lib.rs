@@ -13,6 +13,7 @@ mod health;
 mod live;
 mod processes;
 mod series;
+mod socket;
 mod types;
 mod view;
 
@@ -22,7 +23,8 @@ pub use events::{Event, EventSink, EventStream, NextEvent};
 pub use health::{HealthResponse, PeerHealthView, ProbeView, Reachability, ReasonView};
 pub use live::{LiveNode, LiveQuery, LiveReader, LiveRow, LiveUpdate};
 pub use processes::{GpuProcessView, ProcessView, ProcessesResponse, UserView};
-pub use series::{Aggregation, Series, SeriesQuery, SeriesResponse};
+pub use series::{Aggregation, Series, SeriesQuery, SeriesResponse, SeriesSummary};
+pub use socket::{SYSTEM_SOCKET, user_socket};
 pub use types::*;
 pub use view::{find_node, list_nodes, select_nodes, zones};
 
