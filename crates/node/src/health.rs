@@ -93,8 +93,12 @@ impl Node {
         self.health.local.probes()
     }
 
-    /// Returns the reachability details of a live peer.
+    /// Returns the reachability details of a live peer, or `None` for the local node.
     pub fn peer(&self, now: Instant, id: &NodeId) -> Option<PeerView> {
+        if *id == self.id() {
+            return None;
+        }
+
         self.health
             .peers
             .view(now, id)
