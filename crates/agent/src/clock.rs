@@ -14,9 +14,14 @@ pub(crate) fn now() -> Instant {
 
 /// Returns the Unix time in seconds, or 0 if the wall clock is before 1970.
 pub(crate) fn unix_seconds() -> u64 {
+    unix_millis() / 1000
+}
+
+/// Returns the Unix time in milliseconds, or 0 if the wall clock is before 1970.
+pub(crate) fn unix_millis() -> u64 {
     SystemTime::now()
         .duration_since(UNIX_EPOCH)
-        .map_or(0, |d| d.as_secs())
+        .map_or(0, |d| d.as_millis() as u64)
 }
 
 /// Returns the CPU time used by this process.

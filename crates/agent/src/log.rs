@@ -5,6 +5,7 @@
 
 use crate::config::{Log, LogFormat, LogLevel};
 use peermon_model::Instant;
+use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -19,6 +20,9 @@ static DROPPED: OnceLock<ErrorCounter> = OnceLock::new();
 
 /// Capacity of the line queue. Further lines are dropped and counted.
 const LINES_MAX: usize = 1024;
+
+/// Distinct messages that one rate limiter allows per interval, which bounds its memory.
+const KEYS_MAX: usize = 64;
 
 /// Time allowed for flushing at shutdown.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(1_200);
@@ -100,34 +104,41 @@ fn filter(level: LogLevel) -> LevelFilter {
     }
 }
 
-/// Allows one message per interval, so that a peer cannot flood the log.
+/// Allows each distinct message once per interval, so that repeats cannot flood the log.
 #[derive(Debug)]
-pub(crate) struct LogRateLimiter {
+pub(crate) struct LogRateLimiter<K> {
     interval: Duration,
-    next: Instant,
-    suppressed: u64,
+    /// For each key, the next time it may be logged and the number of suppressed repeats.
+    recent: BTreeMap<K, (Instant, u64)>,
 }
 
-impl LogRateLimiter {
+impl<K: Ord> LogRateLimiter<K> {
     pub(crate) const fn new(interval: Duration) -> Self {
         LogRateLimiter {
             interval,
-            next: Instant::ZERO,
-            suppressed: 0,
+            recent: BTreeMap::new(),
         }
     }
 
-    /// Returns `Some` if a message may be logged now.
+    /// Returns `Some` if the message identified by `key` may be logged now.
     ///
-    /// The inner value counts the messages suppressed since the last one. Zero is returned as
+    /// The inner value counts the repeats suppressed since it was last logged. Zero is returned as
     /// `None` so that `tracing` omits the field.
-    pub(crate) fn check(&mut self, now: Instant) -> Option<Option<u64>> {
-        if now < self.next {
-            self.suppressed += 1;
+    pub(crate) fn check(&mut self, now: Instant, key: K) -> Option<Option<u64>> {
+        if self.recent.len() >= KEYS_MAX && !self.recent.contains_key(&key) {
+            self.recent.retain(|_, (next, _)| now < *next);
+            if self.recent.len() >= KEYS_MAX {
+                return None;
+            }
+        }
+
+        let (next, suppressed) = self.recent.entry(key).or_insert((now, 0));
+        if now < *next {
+            *suppressed += 1;
             return None;
         }
-        self.next = now + self.interval;
-        Some(Some(std::mem::take(&mut self.suppressed)).filter(|n| *n > 0))
+        *next = now + self.interval;
+        Some(Some(std::mem::take(suppressed)).filter(|n| *n > 0))
     }
 }
 
@@ -139,9 +150,23 @@ mod tests {
     fn rate_limiter_counts_suppressed_messages() {
         let mut limiter = LogRateLimiter::new(Duration::from_secs(10));
         let at = |s: u64| Instant::from_millis(s * 1000);
-        assert_eq!(limiter.check(at(0)), Some(None));
-        assert_eq!((limiter.check(at(1)), limiter.check(at(9))), (None, None));
-        assert_eq!(limiter.check(at(10)), Some(Some(2)));
-        assert_eq!(limiter.check(at(25)), Some(None));
+        assert_eq!(limiter.check(at(0), "a"), Some(None));
+        assert_eq!(
+            (limiter.check(at(1), "a"), limiter.check(at(9), "a")),
+            (None, None)
+        );
+        assert_eq!(limiter.check(at(10), "a"), Some(Some(2)));
+        assert_eq!(limiter.check(at(25), "a"), Some(None));
+    }
+
+    #[test]
+    fn distinct_messages_do_not_suppress_each_other() {
+        let mut limiter = LogRateLimiter::new(Duration::from_secs(10));
+        let allowed = (0..1000).filter_map(|key| limiter.check(Instant::ZERO, key));
+        assert_eq!(allowed.count(), KEYS_MAX);
+        assert_eq!(
+            limiter.check(Instant::from_millis(10_000), 1000),
+            Some(None)
+        );
     }
 }

@@ -9,7 +9,7 @@ use crate::mailbox::Sender;
 use crate::message::{Message, reply_channel};
 use arc_swap::{ArcSwap, ArcSwapOption};
 use peermon_api::{Event, EventSink, EventStream};
-use peermon_model::{Instant, Metric, NodeId, Registry, Samples, Snapshot};
+use peermon_model::{Instant, NodeId, Registry, Samples, Snapshot};
 use peermon_node::PaceInfo;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -73,9 +73,7 @@ impl Shared {
             .filter(|v| v.file.is_none())
             .map(|v| &*v.published.name)
         {
-            let provides =
-                |a: &Metric| a.name == *name || peermon_expr::instance(&a.name, name).is_some();
-            if !self.registry.iter().any(provides) {
+            if self.registry.resolve(name).is_none() {
                 tracing::warn!(
                     vital = name,
                     "no collector provides this vital; check its name or set `file`"
@@ -264,6 +262,7 @@ mod tests {
                 .expect("dropped streams free their slots"),
         );
         let event = Event::Record {
+            time_ms: 1_700_000_000_123,
             name: "a".into(),
             id: "b".into(),
             incarnation: 1,

@@ -1,9 +1,8 @@
-//! Test fixtures for commands: a fake service and golden-file comparison.
+//! Test fixtures for commands: a fake service and snapshot assertions.
 
 use crate::output::Screen;
 use peermon_api::*;
 use std::collections::BTreeMap;
-use std::path::Path;
 
 /// Returns a colourless terminal that is `width` columns wide.
 pub(crate) fn terminal(width: usize) -> Screen {
@@ -14,19 +13,11 @@ pub(crate) fn terminal(width: usize) -> Screen {
     }
 }
 
-/// Compares `actual` with `tests/expected/FILE`. Set `UPDATE_EXPECTED=1` to rewrite the file.
-pub(crate) fn check_text(file: &str, actual: &str) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("tests/expected")
-        .join(file);
-    if std::env::var_os("UPDATE_EXPECTED").is_some() {
-        std::fs::write(&path, actual).expect("write golden file");
-    }
-    let expected = std::fs::read_to_string(&path).unwrap_or_default();
-    assert!(
-        expected == actual,
-        "{file} differs (accept with UPDATE_EXPECTED=1)\nexpected:\n{expected}\nactual:\n{actual}"
-    );
+/// Compares `actual` with `src/snapshots/NAME.snap`. Set `INSTA_UPDATE=always` to accept changes.
+pub(crate) fn check_text(name: &str, actual: &str) {
+    insta::with_settings!({ prepend_module_to_snapshot => false, omit_expression => true }, {
+        insta::assert_snapshot!(name, actual);
+    });
 }
 
 /// A [`Service`] that returns fixed responses.
@@ -79,12 +70,13 @@ fn node(
     }
 }
 
-fn vitals(busy: f64, load: f64, available: f64) -> [(&'static str, f64); 6] {
+fn vitals(busy: f64, load: f64, available: f64) -> [(&'static str, f64); 7] {
     [
         ("cpu.busy", busy),
         ("load.1", load),
         ("mem.available", available * 1073741824.0),
         ("disk.busy", 0.03),
+        ("fs.used.max", if busy < 1.0 { 0.41 } else { 0.99 }),
         ("net.rx.rate", 1_250_000.0),
         ("net.tx.rate", 800.0),
     ]
@@ -147,6 +139,7 @@ impl FakeService {
             id: n.id.clone(),
             address: "127.0.0.1".to_string(),
             score,
+            busy: false,
             reasons: reasons.iter().map(|r| (*r).to_string()).collect(),
             age_seconds: n.age_seconds.expect("selected nodes have metrics"),
         };
@@ -310,12 +303,14 @@ impl Service for FakeService {
                 _ => Some(1.0),
             };
             let current = n.vitals.get(metric);
-            let values = (0..points).map(|i| Some(current? * scale_at(i)?)).collect();
+            let values: Vec<_> = (0..points).map(|i| Some(current? * scale_at(i)?)).collect();
+            let samples: Vec<f64> = values.iter().flatten().copied().collect();
             Series {
                 node: n.name.clone(),
                 id: n.id.clone(),
                 metric: metric.clone(),
                 values,
+                summary: peermon_api::SeriesSummary::new(&samples),
             }
         };
 
@@ -410,12 +405,14 @@ impl Service for FakeService {
         let (sink, stream) = EventStream::pair();
         let (name, id) = ("replay-idle".to_string(), "04".repeat(32));
         sink.send(Event::Member {
+            time_ms: 1_700_000_000_123,
             name: name.clone(),
             id: id.clone(),
             state: State::Down,
             incarnation: 3,
         });
         sink.send(Event::Record {
+            time_ms: 1_700_000_000_123,
             name,
             id,
             incarnation: 4,

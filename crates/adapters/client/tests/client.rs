@@ -271,6 +271,7 @@ fn http_errors_map_to_api_errors() {
 
 fn event(i: u32) -> Event {
     Event::Record {
+        time_ms: 1_700_000_000_123,
         name: "beta".into(),
         id: "bb".into(),
         incarnation: 1,
@@ -284,6 +285,7 @@ fn events_arrive_until_either_side_closes() {
     for client in [&env.unix, &env.tcp] {
         let stream = client.events().unwrap();
         let member = Event::Member {
+            time_ms: 1_700_000_000_123,
             name: "a".into(),
             id: "aa".into(),
             state: State::Suspect,

@@ -1367,3 +1367,97 @@ fn series_returns_history() {
         assert!(error.contains(expected), "{error}");
     }
 }
+
+#[test]
+fn health_lists_only_other_nodes_as_peers() {
+    let cluster = TestCluster::new();
+    let a = cluster.start("a", &[]);
+    let _b = cluster.start("b", &[&a]);
+    wait_for_state(&a, "b", State::Alive);
+
+    let peers = a.service().health().expect("request succeeds").peers;
+    assert_eq!(peers.iter().map(|p| &p.name).collect::<Vec<_>>(), ["b"]);
+}
+
+#[test]
+fn events_carry_time_of_observation() {
+    let cluster = TestCluster::new();
+    let a = cluster.start("a", &[]);
+    let events = a.service().events().expect("subscribe to events");
+    let before = clock::unix_millis();
+    let _b = cluster.start("b", &[&a]);
+    wait_for_state(&a, "b", State::Alive);
+    let after = clock::unix_millis();
+
+    let time = wait_for("an event for b", || match events.next(PERIOD) {
+        NextEvent::Event(peermon_api::Event::Member { name, time_ms, .. }) if name == "b" => {
+            Some(time_ms)
+        }
+        _ => None,
+    });
+    assert!((before..=after).contains(&time));
+}
+
+#[test]
+fn address_shared_by_two_nodes_is_not_handed_out() {
+    let cluster = TestCluster::new();
+    let a = cluster.start("a", &[]);
+    let [_b, c] = ["b", "c"].map(|name| {
+        let file = cluster.0.path().join(format!("{name}.toml"));
+        std::fs::write(&file, "").expect("write file");
+        let config = Config::load(&cluster.flags(name, &file)).expect("valid input");
+        let daemon = Daemon::start(config).expect("start daemon");
+
+        let (own, seed) = (daemon.addresses()[0], a.addresses()[0]);
+        let text = format!("join = ['{seed}']\ngossip.advertise = ['127.99.0.1:9', '{own}']");
+        std::fs::write(&file, text).expect("write file");
+        daemon.reload().expect("reload succeeds");
+        wait_for_state(&a, name, State::Alive);
+        daemon
+    });
+
+    for name in ["b", "c"] {
+        let view = wait_for(name, || node(&a, name).filter(|n| n.addresses.len() == 1));
+        assert!(view.addresses[0].starts_with("127.0.0.1:"), "{view:?}");
+    }
+    let invitation = a.service().invite().expect("create invitation");
+    assert!(
+        invitation
+            .addresses
+            .iter()
+            .all(|a| a.starts_with("127.0.0.1:"))
+    );
+
+    drop(c);
+    wait_for("b to be the only owner", || {
+        node(&a, "b").filter(|n| n.addresses.len() == 2)
+    });
+}
+
+#[test]
+fn host_root_selects_the_monitored_host() {
+    let cluster = TestCluster::new();
+    let mut config = cluster.config("a");
+    config.host_root = cluster.0.path().join("host");
+    assert!(Daemon::start(config.clone()).is_err(), "nothing is mounted");
+
+    for (file, text) in [
+        ("proc/stat", "cpu0 1 0 1 1"),
+        ("proc/loadavg", "0 0 0 1/1 1"),
+        ("etc/hostname", "outside"),
+    ] {
+        let path = config.host_root.join(file);
+        std::fs::create_dir_all(path.parent().expect("has a parent")).expect("create directory");
+        std::fs::write(path, text).expect("write file");
+    }
+    config.name = None;
+    let daemon = Daemon::start(config).expect("daemon starts");
+    let view = wait_for("the host's load", || {
+        node(&daemon, "outside").filter(|view| view.vitals.contains_key("load.1"))
+    });
+    assert!(
+        !view.facts.contains_key("mem.total"),
+        "the host has no meminfo"
+    );
+    daemon.stop();
+}

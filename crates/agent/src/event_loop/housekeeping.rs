@@ -71,6 +71,7 @@ impl EventLoop {
             self.store(move |state| state.sync_keyring(&keyring).map(drop));
         }
 
+        self.logs.members.flush();
         self.expire_announcements(now);
         self.update_probe_context(now);
         self.probe_next_peer(now);
@@ -111,7 +112,7 @@ impl EventLoop {
             ),
             ThrottleChange::Stopped => tracing::info!("collectors are no longer throttled"),
             ThrottleChange::Exhausted => {
-                if let Some(suppressed) = self.logs.budget.check(now) {
+                if let Some(suppressed) = self.logs.budget.check(now, ()) {
                     tracing::warn!(
                         slowdown,
                         reason,
@@ -158,7 +159,7 @@ impl EventLoop {
         if let Err(error) = self
             .sockets
             .open_discovery(self.config.discovery.group, &self.interfaces)
-            && let Some(suppressed) = self.logs.discovery.check(now)
+            && let Some(suppressed) = self.logs.discovery.check(now, error.to_string())
         {
             tracing::info!(%error, suppressed, "LAN discovery unavailable; using seeds only");
         }
@@ -222,7 +223,7 @@ impl EventLoop {
     /// Counts and logs a storage error. The daemon continues with its in-memory state.
     pub(super) fn report_state_error(&mut self, error: &StateError) {
         self.stats.state_failures += 1;
-        if let Some(suppressed) = self.logs.state.check(clock::now()) {
+        if let Some(suppressed) = self.logs.state.check(clock::now(), error.to_string()) {
             tracing::warn!(%error, suppressed, "cannot store state; continuing");
         }
     }

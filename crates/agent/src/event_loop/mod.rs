@@ -1,11 +1,13 @@
 //! The event loop: polls sockets and timers, passes inputs to the node and performs the node's
 //! output.
 
+mod address_filter;
 mod announce;
 mod claim;
 mod handle;
 mod housekeeping;
 mod http_probe;
+mod member_log;
 mod output;
 pub(crate) mod probes;
 mod requests;
@@ -74,6 +76,7 @@ pub(crate) struct EventLoop {
     sockets: Sockets,
     addresses: Vec<SocketAddr>,
     interfaces: Vec<Interface>,
+    address_filter: address_filter::AddressFilter,
     seeds: Seeds,
     watch: Option<AddressWatch>,
     signals: Option<Signals>,
@@ -132,11 +135,11 @@ struct LoopStats {
 
 /// Rate limiters for log messages that can repeat indefinitely.
 struct LogLimiters {
-    state: LogRateLimiter,
-    send: LogRateLimiter,
-    discovery: LogRateLimiter,
-    members: LogRateLimiter,
-    budget: LogRateLimiter,
+    state: LogRateLimiter<String>,
+    send: LogRateLimiter<SocketAddr>,
+    discovery: LogRateLimiter<String>,
+    members: member_log::MemberLog,
+    budget: LogRateLimiter<()>,
 }
 
 impl EventLoop {
@@ -164,6 +167,7 @@ impl EventLoop {
 
         self.store_peers();
         self.publish(clock::now());
+        self.logs.members.flush();
         tracing::info!("stopped");
     }
 

@@ -38,12 +38,12 @@ impl EventLoop {
             match to {
                 Some(to) => {
                     self.node.handle_send_error(now, to, error);
-                    if let Some(suppressed) = self.logs.send.check(now) {
+                    if let Some(suppressed) = self.logs.send.check(now, to) {
                         tracing::debug!(%to, ?error, suppressed, "cannot send datagram");
                     }
                 }
                 None => {
-                    if let Some(suppressed) = self.logs.discovery.check(now) {
+                    if let Some(suppressed) = self.logs.discovery.check(now, format!("{error:?}")) {
                         tracing::debug!(?error, suppressed, "cannot send discovery announcement");
                     }
                 }
@@ -65,19 +65,12 @@ impl EventLoop {
                     if self.shared.has_snapshot_readers(now) || !self.shared.fanout.is_empty() {
                         self.publish_within(now, SNAPSHOT_INTERVAL_MIN);
                     }
-                    if let Some(suppressed) = self.logs.members.check(now) {
-                        tracing::info!(
-                            %name,
-                            id = %id.short(),
-                            %state,
-                            suppressed,
-                            "member state changed"
-                        );
-                    }
+                    self.logs.members.record(&name, id, state);
                     let (name, id) = (name.to_string(), id.to_string());
                     self.queue_event(
                         now,
                         api::Event::Member {
+                            time_ms: clock::unix_millis(),
                             name,
                             id,
                             state: state.into(),
@@ -101,6 +94,7 @@ impl EventLoop {
                     self.queue_event(
                         now,
                         api::Event::Record {
+                            time_ms: clock::unix_millis(),
                             name,
                             id,
                             incarnation: incarnation.0,
@@ -180,6 +174,7 @@ impl EventLoop {
             .take()
             .unwrap_or_else(|| Snapshot::empty(self.id));
         self.node.refresh(now, &mut snapshot);
+        self.address_filter.apply(&mut snapshot);
         self.spare_snapshot = self.shared.publish(snapshot);
         self.pending_events
             .drain(..)

@@ -19,16 +19,21 @@ impl EventLoop {
     /// Creates an invitation. It includes other members' addresses in case this node is down when
     /// it is used.
     pub(super) fn invite(&self) -> Result<Invitation, Error> {
-        let mut addresses = self.addresses.clone();
-        interfaces::truncate_keeping_families(&mut addresses, trust::Invitation::ADDRESSES_MAX / 2);
+        // The snapshot omits shared addresses, but has no entry for a listen-only node.
         let snapshot = self.shared.snapshot.load();
+        let local = snapshot
+            .node(&self.id)
+            .map_or(&self.addresses, |n| &n.record.addresses);
+        let mut addresses = local.clone();
+        interfaces::truncate_keeping_families(&mut addresses, trust::Invitation::ADDRESSES_MAX / 2);
+
         let others = snapshot
             .nodes
             .iter()
             .filter(|n| n.state == MemberState::Alive && n.record.id != self.id);
         for a in others
             .filter_map(|n| n.record.addresses.first())
-            .chain(&self.addresses)
+            .chain(local)
         {
             if !addresses.contains(a) && addresses.len() < trust::Invitation::ADDRESSES_MAX {
                 addresses.push(*a);
@@ -98,6 +103,8 @@ impl EventLoop {
         }
 
         let contacting = contact.iter().map(ToString::to_string).collect();
+        // Reset the backoff and status of known addresses, so that the caller sees a fresh attempt.
+        self.command(now, Command::Forget(contact.clone()));
         self.command(now, Command::Contact(contact));
         self.publish(now);
         self.publish_status(now);

@@ -1,5 +1,7 @@
 //! Builds the event loop from a configuration.
 
+use super::address_filter::AddressFilter;
+use super::member_log::MemberLog;
 use super::seeds::Seeds;
 use super::{EventLoop, LogLimiters, LoopStats, Timers, housekeeping};
 use crate::budget::CpuBudget;
@@ -35,8 +37,6 @@ use std::time::Duration;
 const FACTS_TIMEOUT: Duration = Duration::from_millis(300);
 /// Minimum interval between repeated log messages caused by peers or disk errors.
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
-/// Minimum interval between membership log messages, so that a mass join cannot flood the log.
-const MEMBER_LOG_INTERVAL: Duration = Duration::from_millis(200);
 
 /// An error starting the daemon.
 #[derive(Debug, thiserror::Error)]
@@ -192,6 +192,7 @@ pub(crate) fn start_with(
             peers,
             ..Seeds::default()
         },
+        address_filter: AddressFilter::default(),
         watch: AddressWatch::open(),
         signals,
         mailbox,
@@ -209,7 +210,7 @@ pub(crate) fn start_with(
             state: LogRateLimiter::new(LOG_INTERVAL),
             send: LogRateLimiter::new(LOG_INTERVAL),
             discovery: LogRateLimiter::new(LOG_INTERVAL),
-            members: LogRateLimiter::new(MEMBER_LOG_INTERVAL),
+            members: MemberLog::default(),
             budget: LogRateLimiter::new(LOG_INTERVAL),
         },
         announced: Vec::new(),

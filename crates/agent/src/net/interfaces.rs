@@ -1,5 +1,7 @@
 //! Selects the addresses to advertise to peers.
 
+use if_addrs::IfAddr;
+use ipnet::IpNet;
 use peermon_model::limits::ADDRESSES_MAX;
 use std::net::{IpAddr, SocketAddr};
 
@@ -8,7 +10,19 @@ use std::net::{IpAddr, SocketAddr};
 pub(crate) struct Interface {
     pub(crate) name: String,
     pub(crate) ip: IpAddr,
+    pub(crate) prefix_len: u8,
     pub(crate) up: bool,
+}
+
+impl Interface {
+    /// Returns the device name without an alias suffix, such as `eth0` for `eth0:vip`.
+    fn device(&self) -> &str {
+        self.name.split(':').next().unwrap_or_default()
+    }
+
+    fn has_host_prefix(&self) -> bool {
+        self.prefix_len == if self.ip.is_ipv4() { 32 } else { 128 }
+    }
 }
 
 /// Returns all interface addresses, or an empty list on error.
@@ -17,6 +31,10 @@ pub(crate) fn read() -> Vec<Interface> {
     all.into_iter()
         .map(|i| Interface {
             ip: i.ip(),
+            prefix_len: match &i.addr {
+                IfAddr::V4(address) => address.prefixlen,
+                IfAddr::V6(address) => address.prefixlen,
+            },
             up: i.is_oper_up(),
             name: i.name,
         })
@@ -37,13 +55,14 @@ pub(crate) fn advertised(bound: &[SocketAddr], interfaces: &[Interface]) -> Vec<
         let ranked = interfaces
             .iter()
             .filter(same_family)
+            .filter(|i| !is_floating(i, interfaces))
             .filter_map(|i| Some((rank(i)?, SocketAddr::new(i.ip, socket.port()))));
         candidates.extend(ranked);
     }
 
-    // Fall back to virtual bridges only if there is nothing better, and to loopback as a last
-    // resort, so that daemons on an offline host can still connect.
-    let kind = |rank: u8| (rank >= RANK_VIRTUAL, rank >= RANK_LOOPBACK);
+    // Use only the best kind available: physical, service, virtual or loopback. The last lets
+    // daemons on an offline host connect to each other.
+    let kind = |rank: u8| [RANK_SERVICE, RANK_VIRTUAL, RANK_LOOPBACK].map(|base| rank >= base);
     if let Some(best) = candidates.iter().map(|(rank, _)| kind(*rank)).min() {
         candidates.retain(|(rank, _)| kind(*rank) == best);
     }
@@ -92,16 +111,55 @@ pub(crate) fn is_local(
         .any(|b| receives(&b))
 }
 
-const RANK_LOOPBACK: u8 = 9;
+/// Returns whether an address looks like a virtual IP that can move between hosts.
+///
+/// Failover software adds these next to the device's own address, either as a /32 or /128 or as a
+/// secondary IPv4 address, which the kernel lists after the primary address of its subnet.
+fn is_floating(address: &Interface, all: &[Interface]) -> bool {
+    let mut subnets = all.iter().filter(|other| {
+        other.device() == address.device()
+            && other.ip.is_ipv4() == address.ip.is_ipv4()
+            && !other.has_host_prefix()
+            && rank(other).is_some_and(|rank| rank < RANK_LOOPBACK)
+    });
+    if address.has_host_prefix() {
+        return subnets.next().is_some();
+    }
+
+    let primary = subnets.find(|other| {
+        IpNet::new(other.ip, other.prefix_len).is_ok_and(|net| net.contains(&address.ip))
+    });
+    address.ip.is_ipv4() && primary.is_some_and(|primary| primary.ip != address.ip)
+}
+
+/// Base rank of routable addresses on `lo` or a dummy device. These are usually shared service
+/// addresses, but on a host with unnumbered links they are the only usable ones.
+const RANK_SERVICE: u8 = 4;
 /// Base rank of host-internal bridges and tunnels.
-const RANK_VIRTUAL: u8 = 4;
+const RANK_VIRTUAL: u8 = 8;
+const RANK_LOOPBACK: u8 = 12;
 
 /// Ranks an address; lower ranks are more likely to be reachable. Returns `None` if peers cannot
 /// use it.
 fn rank(interface: &Interface) -> Option<u8> {
     // Host-internal bridges and tunnels often have the same address on every host.
     let virtual_prefixes = [
-        "docker", "virbr", "cni", "flannel", "cali", "lxcbr", "lxdbr", "podman", "veth", "vnet",
+        "docker",
+        "virbr",
+        "cni",
+        "flannel",
+        "cali",
+        "lxcbr",
+        "lxdbr",
+        "podman",
+        "veth",
+        "vnet",
+        "cilium",
+        "kube-",
+        "nodelocaldns",
+        "tunl",
+        "vboxnet",
+        "vmnet",
     ];
     // Docker uses `br-` and 12 hex digits. Bridges such as `br-ex` and `br-lan` carry real
     // addresses.
@@ -110,7 +168,13 @@ fn rank(interface: &Interface) -> Option<u8> {
         || virtual_prefixes
             .iter()
             .any(|p| interface.name.starts_with(p));
-    let base = RANK_VIRTUAL * u8::from(is_virtual);
+    let base = if is_virtual {
+        RANK_VIRTUAL
+    } else if interface.device() == "lo" || interface.name.starts_with("dummy") {
+        RANK_SERVICE
+    } else {
+        0
+    };
 
     match interface.ip {
         ip if ip.is_loopback() => Some(RANK_LOOPBACK),
@@ -212,6 +276,7 @@ mod tests {
                 .map(|(n, ip)| Interface {
                     name: n.trim_start_matches('-').into(),
                     ip: ip.parse().expect(ip),
+                    prefix_len: 24,
                     up: !n.starts_with('-'),
                 })
                 .collect();
@@ -230,6 +295,7 @@ mod tests {
         let interfaces = interfaces.map(|(name, ip)| Interface {
             name: name.into(),
             ip: ip.parse().expect(ip),
+            prefix_len: 24,
             up: true,
         });
         for (address, bound, expected) in [
@@ -254,5 +320,34 @@ mod tests {
     #[test]
     fn read_includes_loopback() {
         assert!(read().iter().any(|i| i.ip.is_loopback()));
+    }
+
+    #[test]
+    fn service_and_floating_addresses_are_not_advertised() {
+        // In every case, only 10.0.0.1 identifies the host.
+        for case in [
+            "lo=127.0.0.1/8 lo=10.99.0.1/32 eth0=10.0.0.1/24",
+            "lo:0=10.99.0.1/32 lo=fd99::1/128 eth0=10.0.0.1/32",
+            "dummy0=10.99.0.1/24 kube-ipvs0=10.96.0.1/32 eth0=10.0.0.1/24",
+            "eth0=10.0.0.99/32 eth0=10.0.0.1/24",
+            "eth0=10.0.0.1/24 eth0:vip=10.0.0.99/24",
+            "lo=127.0.0.1/8 lo=10.0.0.1/32 eth0=fe80::1/64 docker0=172.17.0.1/16",
+        ] {
+            let parse = |entry: &str| {
+                let (name, net) = entry.split_once('=').expect(entry);
+                let net: IpNet = net.parse().expect(entry);
+                Interface {
+                    name: name.into(),
+                    ip: net.addr(),
+                    prefix_len: net.prefix_len(),
+                    up: true,
+                }
+            };
+            let interfaces: Vec<_> = case.split(' ').map(parse).collect();
+            let bound = ["0.0.0.0:1", "[::]:1"].map(|a| a.parse().expect(a));
+
+            let expected = SocketAddr::from(([10, 0, 0, 1], 1));
+            assert_eq!(advertised(&bound, &interfaces), [expected], "{case}");
+        }
     }
 }

@@ -14,6 +14,8 @@ use std::time::Duration;
 pub enum Event {
     /// A node joined or changed state.
     Member {
+        /// Time at which the daemon observed the change, in Unix milliseconds.
+        time_ms: u64,
         /// Node name.
         name: String,
         /// Node ID.
@@ -25,6 +27,8 @@ pub enum Event {
     },
     /// A node published a new record (facts, addresses, notices).
     Record {
+        /// Time at which the daemon observed the change, in Unix milliseconds.
+        time_ms: u64,
         /// Node name.
         name: String,
         /// Node ID.
@@ -197,6 +201,7 @@ mod tests {
 
     fn record(sequence: u32) -> Event {
         Event::Record {
+            time_ms: 1_700_000_000_123,
             name: "a".into(),
             id: "00".into(),
             incarnation: 1,
@@ -281,7 +286,10 @@ mod tests {
             (Event::Lost { count: 3 }, r#"{"event":"lost","count":3}"#),
             (
                 record(2),
-                r#"{"event":"record","name":"a","id":"00","incarnation":1,"sequence":2}"#,
+                concat!(
+                    r#"{"event":"record","time_ms":1700000000123,"#,
+                    r#""name":"a","id":"00","incarnation":1,"sequence":2}"#
+                ),
             ),
         ] {
             assert_eq!(

@@ -229,8 +229,19 @@ impl LiveReader {
 }
 
 fn same_record(a: &Record, b: &Record) -> bool {
-    (a.incarnation, a.sequence, &a.notices, a.period)
-        == (b.incarnation, b.sequence, &b.notices, b.period)
+    (
+        a.incarnation,
+        a.sequence,
+        &a.notices,
+        &a.addresses,
+        a.period,
+    ) == (
+        b.incarnation,
+        b.sequence,
+        &b.notices,
+        &b.addresses,
+        b.period,
+    )
 }
 
 fn without_vitals(node: &NodeEntry, snapshot: &Snapshot, now: Instant) -> NodeView {
@@ -292,6 +303,7 @@ mod tests {
             in_state: Duration::from_secs(9),
             hidden: false,
             avoided: None,
+            previous: Default::default(),
             period: Duration::from_secs(1),
         }
     }
@@ -422,7 +434,7 @@ mod tests {
             assert_eq!(
                 serde_json::to_string(&round_significant(v)).expect("a number"),
                 text
-            )
+            );
         };
         check(0.0, "0.0");
         check(1.0 / 3.0, "0.3333");

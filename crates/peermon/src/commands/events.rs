@@ -2,12 +2,14 @@ use super::nodes::state_style;
 use crate::Failure;
 use crate::output::{Output, sanitise};
 use peermon_api::{Event, NextEvent, Service};
+use peermon_model::units::parse_duration;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::time::{Duration, Instant};
+use time::OffsetDateTime;
 
 /// Stream cluster events: nodes joining, leaving, failing or changing facts
 ///
-/// Prints one line per event until interrupted.
+/// Prints one line per event, starting with its time in UTC, until interrupted.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -18,19 +20,12 @@ pub(crate) struct Args {
     /// Exit after this many events
     #[arg(long, value_name = "N")]
     count: Option<u64>,
-    /// Exit after this many seconds; fails if --count has not been reached
-    #[arg(long = "for", value_name = "SECONDS", value_parser = parse_seconds)]
+    /// Exit after this time; fails if --count has not been reached
+    #[arg(long = "for", value_name = "DURATION", value_parser = parse_duration)]
     timeout: Option<Duration>,
     /// Print JSON Lines
     #[arg(long)]
     json: bool,
-}
-
-fn parse_seconds(text: &str) -> Result<Duration, String> {
-    let seconds = text.parse::<f64>().ok().filter(|s| (0.0..=1e9).contains(s));
-    seconds
-        .map(Duration::from_secs_f64)
-        .ok_or_else(|| "expected a number of seconds, such as 10".to_string())
 }
 
 /// How often an idle stream checks for a closed pipe.
@@ -104,6 +99,7 @@ fn print(event: &Event, json: bool, output: &mut Output<'_>) -> Result<(), Failu
             id,
             state,
             incarnation,
+            ..
         } => {
             let state = output.screen.paint(state.name(), state_style(*state));
             format!(
@@ -116,6 +112,7 @@ fn print(event: &Event, json: bool, output: &mut Output<'_>) -> Result<(), Failu
             id,
             incarnation,
             sequence,
+            ..
         } => {
             format!(
                 "{} published new facts, version {incarnation}.{sequence}",
@@ -124,7 +121,23 @@ fn print(event: &Event, json: bool, output: &mut Output<'_>) -> Result<(), Failu
         }
         Event::Lost { count } => format!("dropped {count} events: the reader is too slow"),
     };
-    output.line(&line)
+    output.line(&format!("{} {line}", timestamp(event)))
+}
+
+/// Formats the time of an event as RFC 3339 in UTC. Dropped events use the current time.
+fn timestamp(event: &Event) -> String {
+    let time = match event {
+        Event::Member { time_ms, .. } | Event::Record { time_ms, .. } => {
+            OffsetDateTime::from_unix_timestamp_nanos(i128::from(*time_ms) * 1_000_000)
+                .unwrap_or(OffsetDateTime::UNIX_EPOCH)
+        }
+        Event::Lost { .. } => OffsetDateTime::now_utc(),
+    };
+    let (hour, minute, second, milli) = time.to_hms_milli();
+    format!(
+        "{}T{hour:02}:{minute:02}:{second:02}.{milli:03}Z",
+        time.date()
+    )
 }
 
 #[cfg(test)]
@@ -148,8 +161,8 @@ mod tests {
         result.expect("three events");
         // The position of the `Lost` event is unspecified.
         for line in [
-            "replay-idle (04040404) is down, incarnation 3\n",
-            "replay-idle (04040404) published new facts, version 4.1\n",
+            "2023-11-14T22:13:20.123Z replay-idle (04040404) is down, incarnation 3\n",
+            "2023-11-14T22:13:20.123Z replay-idle (04040404) published new facts, version 4.1\n",
         ] {
             assert!(out.contains(line), "{out}");
         }

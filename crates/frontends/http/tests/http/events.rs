@@ -8,6 +8,7 @@ use std::time::Duration;
 
 fn member(name: &str) -> Event {
     Event::Member {
+        time_ms: 1_700_000_000_123,
         name: name.into(),
         id: "aa".into(),
         state: State::Down,
@@ -60,6 +61,7 @@ fn events_have_a_type_and_json_data() {
     for over_tcp in [false, true] {
         let mut lines = subscribe(&env, over_tcp);
         let record = Event::Record {
+            time_ms: 1_700_000_000_123,
             name: "beta".into(),
             id: "bb".into(),
             incarnation: 3,
@@ -114,6 +116,7 @@ fn slow_subscriber_loses_events_without_delaying_others() {
     let total = EventStream::QUEUE_MAX as u32 * 4;
     for i in 0..total {
         env.fake.emit(&Event::Record {
+            time_ms: 1_700_000_000_123,
             name: long.clone(),
             id: "aa".into(),
             incarnation: 1,

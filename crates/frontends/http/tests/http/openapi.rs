@@ -201,12 +201,14 @@ fn events_match_their_schema() {
     let events = [
         peermon_api::Event::Lost { count: 1 },
         peermon_api::Event::Member {
+            time_ms: 1_700_000_000_123,
             name: "a".into(),
             id: "b".into(),
             state: peermon_api::State::Down,
             incarnation: 1,
         },
         peermon_api::Event::Record {
+            time_ms: 1_700_000_000_123,
             name: "a".into(),
             id: "b".into(),
             incarnation: 1,
