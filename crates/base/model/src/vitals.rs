@@ -5,10 +5,10 @@
 use crate::metric::{Metric, Prometheus, Unit};
 use crate::quantity::{ABSENT, Quantiser};
 
-/// Number of slots in a row: 19 built-in and 8 custom.
-pub const SLOTS: usize = 27;
+/// Number of slots in a row: 20 built-in and 8 custom.
+pub const SLOTS: usize = 28;
 /// Index of the first custom slot.
-pub const FIRST_CUSTOM: usize = 19;
+pub const FIRST_CUSTOM: usize = 20;
 
 /// The position of a vital in a row.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -72,7 +72,9 @@ const fn with_prometheus_name(prometheus: &'static str, mut v: Vital) -> Vital {
     v
 }
 
-const RATE: Quantiser = Quantiser::Log { floor: 1000.0 };
+/// The lowest rate, in bytes per second, that vitals distinguish from zero.
+pub(crate) const RATE_FLOOR: f64 = 1000.0;
+const RATE: Quantiser = Quantiser::Log { floor: RATE_FLOOR };
 
 /// All built-in vitals, in slot order.
 pub static VITALS: &[Vital] = &[
@@ -84,16 +86,13 @@ pub static VITALS: &[Vital] = &[
         4,
         "Fraction of CPU time that was not idle in the last period.",
     ),
-    with_prometheus_name(
-        "node_memory_MemAvailable_bytes",
-        vital(
-            1,
-            "mem.available",
-            Unit::Bytes,
-            Quantiser::FractionOf("mem.total"),
-            2,
-            "Memory available to new programs without swapping.",
-        ),
+    vital(
+        1,
+        "mem.available",
+        Unit::Bytes,
+        Quantiser::FractionOf("mem.total"),
+        2,
+        "Memory available to new programs without swapping.",
     ),
     vital(
         2,
@@ -237,6 +236,14 @@ pub static VITALS: &[Vital] = &[
         Quantiser::Ratio,
         1,
         "Health score from self-probes: 1 is healthy, 0 is unusable.",
+    ),
+    vital(
+        19,
+        "fs.used.max",
+        Unit::Ratio,
+        Quantiser::Ratio,
+        2,
+        "Usage of the fullest file system, by space or inodes.",
     ),
 ];
 

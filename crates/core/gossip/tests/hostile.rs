@@ -421,7 +421,7 @@ fn flood_with_unknown_key_does_not_exhaust_rate_limit() {
     for n in 0..6_000_u32 {
         cluster.inject(
             address(77),
-            [&[0x23, other][..], &n.to_le_bytes(), &[0; 8]].concat(),
+            [&[0x33, other][..], &n.to_le_bytes(), &[0; 8]].concat(),
         );
     }
     let probe = probe_to(&mut cluster, 0);
@@ -445,7 +445,7 @@ proptest! {
         let before = cluster.table();
         for (mut datagram, kind) in datagrams {
             if let Some(first) = datagram.first_mut() {
-                *first = 0x20 | kind;
+                *first = 0x30 | kind;
             }
             let reasons = cluster.inject(address(2), datagram);
             prop_assert_eq!(reasons.len(), 1);

@@ -52,6 +52,7 @@ fn snapshot_at(taken: f64, nodes: &[(u8, f64, u8)]) -> Snapshot {
             period: Duration::from_secs(1),
             age: Some(Duration::from_secs_f64(*age)),
             avoided: None,
+            previous: Default::default(),
             in_state: Duration::ZERO,
             hidden: false,
         });

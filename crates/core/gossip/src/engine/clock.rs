@@ -59,9 +59,9 @@ impl Clock {
     /// Moves halfway towards the mean of the peers' `offsets` and returns the adjustment. All
     /// values are in microseconds.
     ///
-    /// Offsets are clamped to within [`consts::CLOCK_OUTLIER`] of their median (Huber's estimator). The
-    /// median alone would never bring two loosely connected groups together. `relay_offset` gets
-    /// extra weight in the mean, and `bias` is added to the adjustment.
+    /// Offsets are clamped to within [`consts::CLOCK_OUTLIER`] of their median (Huber's
+    /// estimator). The median alone would never bring two loosely connected groups together.
+    /// `relay_offset` gets extra weight in the mean, and `bias` is added to the adjustment.
     pub(crate) fn slew(
         &mut self,
         offsets: &mut [i64],

@@ -12,7 +12,7 @@ use crate::wire::packet::{self, Suspicion, SuspicionLevel};
 use crate::wire::rows::Row;
 use peermon_model::quantity::ABSENT;
 use peermon_model::vitals::SLOTS;
-use peermon_model::{Instant, MemberState, Record, ZoneSummary};
+use peermon_model::{ContentionCodes, Instant, MemberState, Record, ZoneSummary};
 use peermon_trust::SessionIdentity;
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -128,6 +128,8 @@ pub(crate) struct Member {
     pub(crate) state_since: Instant,
     pub(crate) changes: ChangeLog,
     pub(crate) codes: [u8; SLOTS],
+    /// The contention vitals of the previous row.
+    pub(crate) previous: ContentionCodes,
     /// The link that delivers this member's rows.
     pub(crate) parent: u8,
 }
@@ -167,6 +169,7 @@ impl Member {
             last_heard: now,
             version: Version::NONE,
             codes: [ABSENT; SLOTS],
+            previous: ContentionCodes::default(),
             changes: ChangeLog::default(),
             parent: NO_LINK,
             suspicion_mask: 0,
@@ -214,6 +217,7 @@ impl Member {
     pub(crate) fn reset_session(&mut self) {
         self.version = Version::NONE;
         self.codes = [ABSENT; SLOTS];
+        self.previous = ContentionCodes::default();
         self.changes = ChangeLog::default();
         self.cold = None;
         self.suspicion_mask = 0;
@@ -295,6 +299,7 @@ impl Member {
 
     /// Applies a newer full or delta row.
     pub(crate) fn apply_row(&mut self, row: &Row) {
+        self.previous = ContentionCodes::from_row(&self.codes);
         if row.full {
             self.codes = [ABSENT; SLOTS];
             self.changes.restart(row.version);
@@ -774,9 +779,9 @@ mod tests {
     }
 
     #[test]
-    fn member_fits_in_96_bytes() {
+    fn member_fits_in_104_bytes() {
         assert!(
-            size_of::<Option<Member>>() <= 96,
+            size_of::<Option<Member>>() <= 104,
             "{}: 10,000 simulated nodes hold 10^8 of them",
             size_of::<Option<Member>>()
         );

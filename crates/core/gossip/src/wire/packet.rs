@@ -29,7 +29,7 @@ use peermon_model::{Incarnation, NodeId, ZoneSummary};
 use peermon_trust::{COOKIE_BYTES, NONCE_BYTES, SessionIdentity};
 use std::net::SocketAddr;
 
-const VERSION: u8 = 2;
+const VERSION: u8 = 3;
 /// Set if the sender considers the receiver a ring neighbour.
 const RING_FLAG: u8 = 8;
 /// Header size of a link packet, in bytes.
