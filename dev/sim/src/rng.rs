@@ -1,20 +1,20 @@
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+
 /// The simulator's deterministic random number generator (SplitMix64).
 #[derive(Clone, Debug)]
-pub struct Rng(u64);
+pub struct Rng(SplitMix64);
 
 impl Rng {
     /// Creates a generator from `seed`.
     pub fn new(seed: u64) -> Self {
-        Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x5851_f42d_4c95_7f2d)
+        let state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x5851_f42d_4c95_7f2d;
+        Rng(SplitMix64::seed_from_u64(state))
     }
 
     /// Returns 64 random bits.
     pub fn next_u64(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        self.0.next_u64()
     }
 
     /// Returns a uniform sample from `[0, 1)`.
@@ -40,5 +40,23 @@ impl Rng {
     /// Returns `true` with probability `p`.
     pub fn random_bool(&mut self, p: f64) -> bool {
         p > 0.0 && self.next_f64() < p
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Saved simulation seeds depend on these values.
+    #[test]
+    fn output_is_stable() {
+        let mut rng = Rng::new(7);
+        for expected in [
+            0xd134_a2a8_a5bd_5588,
+            0xe5c8_696c_f01c_af09,
+            0xa630_80df_917d_eda2,
+        ] {
+            assert_eq!(rng.next_u64(), expected);
+        }
     }
 }

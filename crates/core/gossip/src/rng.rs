@@ -1,38 +1,50 @@
 //! Deterministic random numbers, so that a run can be replayed from its seed.
 
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use rand_xoshiro::{SplitMix64, Xoshiro256PlusPlus};
+
 /// The xoshiro256++ generator (Blackman and Vigna). Not cryptographically secure.
 #[derive(Clone, Debug)]
-pub(crate) struct Rng([u64; 4]);
+pub(crate) struct Rng(Xoshiro256PlusPlus);
 
 /// Hashes one word with the SplitMix64 finaliser. Ring positions depend on it, so it must not
 /// change.
-pub(crate) const fn mix(x: u64) -> u64 {
-    let x = x.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    let x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    x ^ (x >> 31)
+pub(crate) fn mix(x: u64) -> u64 {
+    SplitMix64::seed_from_u64(x).next_u64()
 }
 
 impl Rng {
     pub(crate) fn new(seed: u64) -> Self {
-        Rng([mix(seed), mix(seed ^ 1), mix(seed ^ 2), mix(seed ^ 3)])
+        let words = [0, 1, 2, 3].map(|i| mix(seed ^ i).to_le_bytes());
+        let mut state = [0; 32];
+        state.copy_from_slice(words.as_flattened());
+        Rng(Xoshiro256PlusPlus::from_seed(state))
     }
 
     pub(crate) fn next(&mut self) -> u64 {
-        let s = &mut self.0;
-        let out = s[0].wrapping_add(s[3]).rotate_left(23).wrapping_add(s[0]);
-        let t = s[1] << 17;
-        s[2] ^= s[0];
-        s[3] ^= s[1];
-        s[1] ^= s[2];
-        s[0] ^= s[3];
-        s[2] ^= t;
-        s[3] = s[3].rotate_left(45);
-        out
+        self.0.next_u64()
     }
 
     /// Returns a number in `0..n`, or 0 if `n` is 0.
     pub(crate) fn below(&mut self, n: usize) -> usize {
         ((u128::from(self.next()) * n as u128) >> 64) as usize
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Saved simulation seeds depend on these values.
+    #[test]
+    fn output_is_stable() {
+        let mut rng = Rng::new(7);
+        for expected in [
+            0xf69_94b0_aa1b_2db9,
+            0x89dc_8937_a30d_821d,
+            0x9dd0_8ee8_d743_ac8f,
+        ] {
+            assert_eq!(rng.next(), expected);
+        }
     }
 }

@@ -1,29 +1,27 @@
 use peermon_model::NodeId;
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 
 /// A SplitMix64 generator for breaking ties. It is not cryptographically secure.
 ///
 /// Consecutive seeds give uncorrelated sequences, so callers can seed it with a counter. See
 /// Steele, Lea and Flood, "Fast splittable pseudorandom number generators", OOPSLA 2014.
-pub(crate) struct Rng(u64);
+pub(crate) struct Rng(SplitMix64);
 
 impl Rng {
     pub(crate) fn new(seed: u64) -> Self {
-        Rng(seed)
+        Rng(SplitMix64::seed_from_u64(seed))
     }
 
     /// Creates a generator that depends only on `seed` and `node`, so that every peer computes the
     /// same tie-break for that node.
     pub(crate) fn for_node(seed: u64, node: &NodeId) -> Self {
-        Rng(seed ^ node.nid())
+        Rng::new(seed ^ node.nid())
     }
 
     /// Returns 64 random bits.
     pub(crate) fn next_u64(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        self.0.next_u64()
     }
 
     /// Returns a uniform sample from `(0, 1]`.
