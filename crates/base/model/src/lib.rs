@@ -15,6 +15,7 @@
 //! ```
 
 mod claim;
+mod contention;
 pub mod facts;
 mod id;
 pub mod limits;
@@ -26,11 +27,14 @@ mod record;
 mod sample;
 mod snapshot;
 mod time;
+mod token_bucket;
+pub mod units;
 mod usage;
 pub mod vitals;
 mod zone;
 
 pub use claim::{ClaimEntry, Resources};
+pub use contention::{Contention, ContentionCodes};
 pub use facts::{Fact, Facts, Value};
 pub use id::{Incarnation, NodeId, NodeName, ParseNodeIdError, ParseNodeNameError};
 pub use metric::{Kind, Metric, Prometheus, Registry, Unit};
@@ -41,6 +45,7 @@ pub use record::{CustomVital, Notice, Record, Sequence};
 pub use sample::{CollectorReport, Sample, Samples};
 pub use snapshot::{MemberState, NodeEntry, Snapshot};
 pub use time::Instant;
+pub use token_bucket::TokenBucket;
 pub use usage::{GpuUsage, ProcessUsage, Usage, UserUsage};
 pub use vitals::{Slot, Vital, Vitals};
 pub use zone::{ParseZoneNameError, ZoneEntry, ZoneName, ZoneSummary};

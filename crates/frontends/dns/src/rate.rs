@@ -1,7 +1,7 @@
 //! Per-network rate limiting.
 
 use crate::limits::{RATE_BUCKETS_MAX, RATE_PREFIX_BITS};
-use peermon_model::Instant;
+use peermon_model::{Instant, TokenBucket};
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -9,15 +9,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 #[derive(Debug)]
 pub(crate) struct RateLimiter {
     per_second: f64,
-    buckets: HashMap<IpAddr, Bucket>,
+    buckets: HashMap<IpAddr, TokenBucket>,
     /// Shared by all networks beyond [`RATE_BUCKETS_MAX`].
-    overflow: Bucket,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Bucket {
-    tokens: f64,
-    updated: Instant,
+    overflow: TokenBucket,
 }
 
 impl RateLimiter {
@@ -27,10 +21,7 @@ impl RateLimiter {
         RateLimiter {
             per_second,
             buckets: HashMap::new(),
-            overflow: Bucket {
-                tokens: per_second * 2.0,
-                updated: Instant::ZERO,
-            },
+            overflow: TokenBucket::new(per_second, per_second * 2.0, Instant::ZERO),
         }
     }
 
@@ -44,26 +35,21 @@ impl RateLimiter {
         let network = network(client);
         if !self.buckets.contains_key(&network) && self.buckets.len() >= RATE_BUCKETS_MAX {
             // A full bucket is equivalent to a new one, so it can be evicted.
-            self.buckets
-                .retain(|_, b| b.tokens + (now - b.updated).as_secs_f64() * rate < burst);
+            self.buckets.retain(|_, bucket| {
+                bucket.refill(now);
+                bucket.tokens() < burst
+            });
         }
         let bucket = if self.buckets.len() < RATE_BUCKETS_MAX || self.buckets.contains_key(&network)
         {
-            self.buckets.entry(network).or_insert(Bucket {
-                tokens: burst,
-                updated: now,
-            })
+            self.buckets
+                .entry(network)
+                .or_insert(TokenBucket::new(rate, burst, now))
         } else {
             &mut self.overflow
         };
 
-        bucket.tokens = (bucket.tokens + (now - bucket.updated).as_secs_f64() * rate).min(burst);
-        bucket.updated = now;
-        let allowed = bucket.tokens >= 1.0;
-        if allowed {
-            bucket.tokens -= 1.0;
-        }
-        allowed
+        bucket.try_take(1.0, now)
     }
 }
 

@@ -14,7 +14,7 @@ use crate::time::{Version, ticks};
 use crate::wire::packet::{CLAIM_BYTES_MAX, CLAIM_TICKS_MAX, Claim, section, section_header};
 use crate::wire::{Malformed, Reader};
 use peermon_model::limits::{CLAIMS_MAX, CLAIMS_PER_NODE_MAX};
-use peermon_model::{ClaimEntry, Instant, NodeId, Resources};
+use peermon_model::{ClaimEntry, Instant, NodeId, Resources, TokenBucket};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -43,8 +43,7 @@ pub(super) struct Claims {
     /// The most recently allocated local claim number.
     last_number: u16,
     /// Token bucket for local updates.
-    tokens: f64,
-    tokens_at: Instant,
+    update_limit: TokenBucket,
 }
 
 impl Claim {
@@ -66,8 +65,7 @@ impl Claims {
             table: BTreeMap::new(),
             updates: BTreeMap::new(),
             last_number: 0,
-            tokens: consts::CLAIM_BURST,
-            tokens_at: now,
+            update_limit: TokenBucket::new(consts::CLAIMS_PER_SECOND, consts::CLAIM_BURST, now),
         }
     }
 
@@ -75,12 +73,6 @@ impl Claims {
         self.table
             .range((claimant, 0)..=(claimant, u16::MAX))
             .map(|(_, claim)| claim)
-    }
-
-    fn refill(&mut self, now: Instant) {
-        let refill = (now - self.tokens_at).as_secs_f64() * consts::CLAIMS_PER_SECOND;
-        self.tokens = (self.tokens + refill).min(consts::CLAIM_BURST);
-        self.tokens_at = now;
     }
 
     /// Allocates an unused local claim number.
@@ -231,8 +223,8 @@ impl Engine {
         let old = self.updatable_claim(now, number)?;
         // Overdraw the bucket if necessary, because callers do not retry cancellations. The number
         // of claims bounds the debt.
-        self.claims.refill(now);
-        self.claims.tokens -= 1.0;
+        self.claims.update_limit.refill(now);
+        self.claims.update_limit.charge(1.0, f64::INFINITY);
         self.store_tombstone(now, old);
         Ok(())
     }
@@ -285,11 +277,9 @@ impl Engine {
     }
 
     fn take_claim_tokens(&mut self, now: Instant, n: usize) -> Result<(), ClaimError> {
-        self.claims.refill(now);
-        if self.claims.tokens < n as f64 {
+        if !self.claims.update_limit.try_take(n as f64, now) {
             return Err(ClaimError::RateLimited);
         }
-        self.claims.tokens -= n as f64;
         Ok(())
     }
 

@@ -65,8 +65,8 @@ impl Engine {
                 || link.is_row_queued(LOCAL)
                 || owes_ack;
 
-        self.refill_tokens(now);
-        let rate_limited = self.tokens < 0.0 && self.link(link_id).has_work();
+        self.send_limit.refill(now);
+        let rate_limited = self.send_limit.tokens() < 0.0 && self.link(link_id).has_work();
         if rate_limited {
             self.counters.dropped_rate += 1;
             self.link(link_id).flush_by(now + consts::RATE_LIMIT_RETRY);
@@ -210,20 +210,13 @@ impl Engine {
 
     /// Returns whether the remaining tokens are reserved for rows.
     pub(super) fn should_defer_records(&self) -> bool {
-        self.tokens < consts::ROWS_RESERVE_SECONDS * self.config.rate_max
-    }
-
-    pub(super) fn refill_tokens(&mut self, now: Instant) {
-        let elapsed = (now - self.tokens_at).as_secs_f64();
-        self.tokens = (self.tokens + elapsed * self.config.rate_max)
-            .min(self.config.rate_max * consts::BURST_SECONDS);
-        self.tokens_at = now;
+        self.send_limit.tokens() < consts::ROWS_RESERVE_SECONDS * self.config.rate_max
     }
 
     /// Writes suspicions, unknown-handle reports and unreliable sections.
     fn write_control_sections(&mut self, link_id: usize, builder: &mut PacketBuilder) {
         let allow_anti_entropy =
-            self.tokens >= consts::ROWS_RESERVE_SECONDS / 2.0 * self.config.rate_max;
+            self.send_limit.tokens() >= consts::ROWS_RESERVE_SECONDS / 2.0 * self.config.rate_max;
         let mut buffer = Vec::new();
         self.write_suspicions(link_id, builder, &mut buffer);
         buffer.clear();

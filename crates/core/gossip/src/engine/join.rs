@@ -515,7 +515,7 @@ impl Engine {
 
         let slot = now.as_nanos() / consts::COOKIE_SLOT.as_nanos() as u64;
         let cookie = self.cookie_key.cookie(slot, &cookie_input(from, sender));
-        self.refill_tokens(now);
+        self.send_limit.refill(now);
         // A node that is still joining has only a partial table to offer.
         let redirects = match () {
             () if self.initial_sync.is_active(now) => self.random_members_or_seeds(from),
@@ -547,7 +547,7 @@ impl Engine {
     fn can_afford_transfer(&self) -> bool {
         let (active_transfers, available) = (
             self.active_transfers(),
-            self.tokens - consts::ROWS_RESERVE_SECONDS * self.config.rate_max,
+            self.send_limit.tokens() - consts::ROWS_RESERVE_SECONDS * self.config.rate_max,
         );
         let needed = if active_transfers == 0 {
             0
@@ -755,7 +755,7 @@ impl Engine {
             return self.handle_own_record(now, &received);
         }
 
-        self.refill_tokens(now);
+        self.send_limit.refill(now);
         // Accept a repeated join even when busy, because it may have to restart a stalled transfer.
         let in_progress = self
             .link_to_session(&sender.identity)

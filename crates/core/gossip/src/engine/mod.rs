@@ -47,7 +47,8 @@ use overlay::Overlay;
 pub use pace::{Deadbands, PaceInfo};
 use peermon_model::vitals::SLOTS;
 use peermon_model::{
-    Incarnation, Instant, MemberState, NodeId, NodeName, Record, Sequence, ZoneName, ZoneSummary,
+    Incarnation, Instant, MemberState, NodeId, NodeName, Record, Sequence, TokenBucket, ZoneName,
+    ZoneSummary,
 };
 use peermon_trust::{CookieKey, Keyring, NodeKey, SessionIdentity};
 use std::collections::{BTreeMap, VecDeque};
@@ -225,8 +226,7 @@ pub struct Engine {
     /// The newest row version among removed members.
     removed_version: Version,
     /// Token bucket for `rate_max`, in bytes.
-    tokens: f64,
-    tokens_at: Instant,
+    send_limit: TokenBucket,
     publish_at: Instant,
     /// Deadline for repeating the last row if the caller supplies no sample.
     republish_at: Instant,
@@ -344,8 +344,11 @@ impl Engine {
             } else {
                 (set_hash, set_hash)
             },
-            tokens: config.rate_max * consts::BURST_SECONDS,
-            tokens_at: now,
+            send_limit: TokenBucket::new(
+                config.rate_max,
+                config.rate_max * consts::BURST_SECONDS,
+                now,
+            ),
             publish_at: Instant::NEVER,
             republish_at: Instant::NEVER,
             check_at: Instant::NEVER,
@@ -718,8 +721,8 @@ impl Engine {
     fn transmit(&mut self, to: Destination, payload: Vec<u8>) {
         let bytes = payload.len() + consts::IP_UDP_HEADER_BYTES;
         // Cap the debt so that urgent traffic cannot block other traffic for long.
-        self.tokens =
-            (self.tokens - bytes as f64).max(-consts::DEBT_SECONDS * self.config.rate_max);
+        self.send_limit
+            .charge(bytes as f64, consts::DEBT_SECONDS * self.config.rate_max);
         self.counters.tx_datagrams += 1;
         self.counters.tx_bytes += bytes as u64;
         self.transmits.push_back(Transmit { to, payload });

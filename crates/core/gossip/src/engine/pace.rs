@@ -11,8 +11,8 @@
 use super::members::LOCAL;
 use super::{Engine, Version};
 use crate::config::{PERIODS, consts};
-use peermon_model::Instant;
 use peermon_model::vitals::SLOTS;
+use peermon_model::{Instant, TokenBucket};
 use std::time::Duration;
 
 /// Change thresholds for each vital slot, in quantisation steps.
@@ -74,11 +74,8 @@ pub(super) struct Pace {
 /// bucket.
 #[derive(Debug, Default)]
 struct TriggeredUpdateBudget {
-    /// Refill rate in bytes per second, or zero until a budget applies.
-    rate: f64,
-    /// Available bytes. May be negative.
-    tokens: f64,
-    refilled_at: Instant,
+    /// Bytes shared by all nodes. The rate is zero until a budget applies.
+    shared: TokenBucket,
     /// The private share, in rows.
     local_credit: f64,
     /// The sampling slot of the latest triggered updates, and their number.
@@ -87,16 +84,14 @@ struct TriggeredUpdateBudget {
 
 impl TriggeredUpdateBudget {
     fn refill(&mut self, now: Instant, members: usize) {
-        let refill = (now - self.refilled_at).as_secs_f64() * self.rate;
-        self.tokens = (self.tokens + refill).min(self.rate * TRIGGER_BURST_SECONDS);
+        let refill = self.shared.refill(now);
         self.local_credit =
             (self.local_credit + refill / (TRIGGER_BYTES * members as f64)).min(1.0);
-        self.refilled_at = now;
     }
 
     /// Returns whether a local triggered update is allowed, and uses up the private share if so.
     fn try_acquire(&mut self) -> bool {
-        let allowed = self.local_credit >= 1.0 || self.tokens >= 0.0;
+        let allowed = self.local_credit >= 1.0 || self.shared.tokens() >= 0.0;
         if allowed {
             self.local_credit = (self.local_credit - 1.0).max(0.0);
         }
@@ -105,7 +100,7 @@ impl TriggeredUpdateBudget {
 
     /// Charges the per-node cost of a triggered update.
     fn spend(&mut self, bytes: f64) {
-        self.tokens = (self.tokens - bytes).max(-self.rate * TRIGGER_BURST_SECONDS);
+        self.shared.charge(bytes, self.shared.capacity());
     }
 }
 
@@ -373,10 +368,14 @@ impl Engine {
         // A lone node stays undecided, so that it adopts the pace of the cluster it joins.
         self.pace.decided = self.overlay.len() + self.zones.remote_members() > 1;
         let unused = budget - self.cost_at(self.pace.step);
-        self.pace.trigger_budget.rate = unused.clamp(
+        let rate = unused.clamp(
             TRIGGER_BUDGET_RATIO.0 * budget,
             TRIGGER_BUDGET_RATIO.1 * budget,
         );
+        self.pace
+            .trigger_budget
+            .shared
+            .set_rate(rate, rate * TRIGGER_BURST_SECONDS);
     }
 
     fn has_neighbour_at(&self, step: u8) -> bool {
