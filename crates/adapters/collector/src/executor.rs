@@ -1,16 +1,14 @@
 //! A serial executor for tasks that may block indefinitely.
 //!
-//! Tasks run in order on one worker thread. If a task times out, its thread is abandoned and the
-//! remaining tasks move to a new thread. When the hung task finishes, its thread exits and
-//! [`TimeoutExecutor::take_recovered`] returns its state.
+//! Tasks run in order on one thread of a [`Pool`]. If a task times out, the remaining tasks move
+//! to another thread. When the hung task finishes, [`TimeoutExecutor::take_recovered`] returns
+//! its state.
 //!
 //! The state of a task always has exactly one owner: the caller, the queue or a worker.
 
-use crate::limits::THREAD_STACK_BYTES;
+use crate::pool::Pool;
 use std::collections::VecDeque;
-use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread;
 use std::time::{Duration, Instant};
 
 /// Limits of a [`TimeoutExecutor`].
@@ -62,32 +60,28 @@ pub(crate) enum NotRun {
 /// `K` identifies a task, `S` is its state, `A` is the context shared by all tasks of a run, and
 /// `R` is a task's result.
 pub(crate) struct TimeoutExecutor<K, S, A, R> {
-    name: &'static str,
+    pool: Pool,
     work: fn(&mut S, &A) -> R,
     timeouts: Timeouts,
-    worker: Option<Arc<Shared<K, S, A, R>>>,
-    stuck: Vec<Stuck<K, S, A, R>>,
+    stuck: Vec<Stuck<K, S, R>>,
 }
 
-struct Stuck<K, S, A, R> {
+struct Stuck<K, S, R> {
     key: K,
     since: Instant,
-    worker: Arc<Shared<K, S, A, R>>,
+    batch: Arc<Batch<K, S, R>>,
 }
 
-struct Shared<K, S, A, R> {
-    state: Mutex<WorkQueue<K, S, A, R>>,
-    work_ready: Condvar,
+struct Batch<K, S, R> {
+    state: Mutex<WorkQueue<K, S, R>>,
     work_done: Condvar,
 }
 
 /// State shared by the executor and one worker.
-struct WorkQueue<K, S, A, R> {
+struct WorkQueue<K, S, R> {
     queue: VecDeque<(K, S)>,
-    context: Option<A>,
     running: Option<(K, Instant)>,
     done: Vec<(K, Outcome<S, R>)>,
-    shutdown: bool,
 }
 
 impl<K, S, A, R> TimeoutExecutor<K, S, A, R>
@@ -100,10 +94,9 @@ where
     /// Creates an executor whose threads are named `name`. `work` must not panic.
     pub(crate) fn new(name: &'static str, work: fn(&mut S, &A) -> R, timeouts: Timeouts) -> Self {
         TimeoutExecutor {
-            name,
+            pool: Pool::new(name),
             work,
             timeouts,
-            worker: None,
             stuck: Vec::new(),
         }
     }
@@ -119,14 +112,11 @@ where
                 skip_all(&mut outcomes, remaining, &NotRun::DeadlineExceeded);
                 break;
             }
-            let worker = match self.worker() {
-                Ok(w) => w,
-                Err(reason) => {
-                    skip_all(&mut outcomes, remaining, &reason);
-                    break;
-                }
-            };
-            remaining = self.run_batch(&worker, remaining, context, deadline, &mut outcomes);
+            if let Err(reason) = self.ensure_worker() {
+                skip_all(&mut outcomes, remaining, &reason);
+                break;
+            }
+            remaining = self.run_batch(remaining, context, deadline, &mut outcomes);
         }
 
         outcomes
@@ -136,17 +126,25 @@ where
     /// that were not started.
     fn run_batch(
         &mut self,
-        worker: &Arc<Shared<K, S, A, R>>,
+
         tasks: VecDeque<(K, S)>,
         context: &A,
         deadline: Instant,
         outcomes: &mut Vec<(K, Outcome<S, R>)>,
     ) -> VecDeque<(K, S)> {
-        let mut guard = worker.lock();
-        guard.queue = tasks;
-        guard.context = Some(context.clone());
-        worker.work_ready.notify_one();
+        let batch = Arc::new(Batch {
+            state: Mutex::new(WorkQueue {
+                queue: tasks,
+                running: None,
+                done: Vec::new(),
+            }),
+            work_done: Condvar::new(),
+        });
+        let (shared, work, context) = (Arc::clone(&batch), self.work, context.clone());
+        self.pool
+            .submit(move || run_tasks(&shared, |state| work(state, &context)));
 
+        let mut guard = batch.lock();
         let started = Instant::now();
         let timed_out = loop {
             if guard.queue.is_empty() && guard.running.is_none() {
@@ -158,7 +156,7 @@ where
             if until <= now {
                 break guard.running.clone();
             }
-            guard = worker
+            guard = batch
                 .work_done
                 .wait_timeout(guard, until - now)
                 .unwrap_or_else(PoisonError::into_inner)
@@ -168,13 +166,11 @@ where
         outcomes.append(&mut guard.done);
         let remaining = std::mem::take(&mut guard.queue);
         if let Some((key, since)) = timed_out {
-            guard.shutdown = true;
             outcomes.push((key.clone(), Outcome::Hung));
-            self.worker = None;
             self.stuck.push(Stuck {
                 key,
                 since,
-                worker: Arc::clone(worker),
+                batch: Arc::clone(&batch),
             });
         }
         remaining
@@ -184,7 +180,7 @@ where
     pub(crate) fn take_recovered(&mut self) -> Vec<(K, S)> {
         let mut recovered = Vec::new();
         self.stuck.retain(|s| {
-            let mut guard = s.worker.lock();
+            let mut guard = s.batch.lock();
             if guard.running.is_some() {
                 return true;
             }
@@ -209,33 +205,19 @@ where
         self.stuck.iter().map(|s| (&s.key, s.since.elapsed()))
     }
 
-    fn worker(&mut self) -> Result<Arc<Shared<K, S, A, R>>, NotRun> {
-        if let Some(w) = &self.worker {
-            return Ok(Arc::clone(w));
-        }
+    /// Ensures that the pool has a thread that is not stuck.
+    fn ensure_worker(&self) -> Result<(), NotRun> {
         if self.stuck.len() >= self.timeouts.stuck_max {
             return Err(NotRun::TooManyStuck);
         }
-
-        let worker =
-            spawn_worker(self.name, self.work).map_err(|e| NotRun::SpawnFailed(e.to_string()))?;
-        self.worker = Some(Arc::clone(&worker));
-        Ok(worker)
+        self.pool
+            .grow_to(self.stuck.len() + 1)
+            .map_err(|e| NotRun::SpawnFailed(e.to_string()))
     }
 }
 
-impl<K, S, A, R> Drop for TimeoutExecutor<K, S, A, R> {
-    /// Signals the worker to exit without joining it. Abandoned workers exit when their task ends.
-    fn drop(&mut self) {
-        if let Some(w) = &self.worker {
-            w.lock().shutdown = true;
-            w.work_ready.notify_one();
-        }
-    }
-}
-
-impl<K, S, A, R> Shared<K, S, A, R> {
-    fn lock(&self) -> MutexGuard<'_, WorkQueue<K, S, A, R>> {
+impl<K, S, R> Batch<K, S, R> {
+    fn lock(&self) -> MutexGuard<'_, WorkQueue<K, S, R>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -256,72 +238,27 @@ fn skip_all<K, S, R>(
     }));
 }
 
-fn spawn_worker<K, S, A, R>(
-    name: &'static str,
-    work: fn(&mut S, &A) -> R,
-) -> io::Result<Arc<Shared<K, S, A, R>>>
-where
-    K: Clone + Send + 'static,
-    S: Send + 'static,
-    A: Clone + Send + 'static,
-    R: Send + 'static,
-{
-    let queue = WorkQueue {
-        queue: VecDeque::new(),
-        context: None,
-        running: None,
-        done: Vec::new(),
-        shutdown: false,
-    };
-    let shared = Arc::new(Shared {
-        state: Mutex::new(queue),
-        work_ready: Condvar::new(),
-        work_done: Condvar::new(),
-    });
-    let worker = Arc::clone(&shared);
-    thread::Builder::new()
-        .name(name.into())
-        .stack_size(THREAD_STACK_BYTES)
-        .spawn(move || worker_loop(&worker, work))?;
-    Ok(shared)
-}
-
-/// Runs queued tasks until shutdown is requested.
-fn worker_loop<K: Clone, S, A: Clone, R>(shared: &Shared<K, S, A, R>, work: fn(&mut S, &A) -> R) {
-    let mut guard = shared.lock();
-    while !guard.shutdown {
-        let (Some(context), Some((key, mut state))) =
-            (guard.context.clone(), guard.queue.pop_front())
-        else {
-            guard = shared
-                .work_ready
-                .wait(guard)
-                .unwrap_or_else(PoisonError::into_inner);
-            continue;
-        };
-
+/// Runs tasks until the batch is finished or the executor takes back the remaining ones.
+fn run_tasks<K: Clone, S, R>(batch: &Batch<K, S, R>, work: impl Fn(&mut S) -> R) {
+    let mut guard = batch.lock();
+    while let Some((key, mut state)) = guard.queue.pop_front() {
         let started = Instant::now();
         guard.running = Some((key.clone(), started));
         drop(guard);
 
-        let result = work(&mut state, &context);
-        let elapsed = started.elapsed();
+        let result = work(&mut state);
+        let outcome = Outcome::Done {
+            state,
+            result,
+            elapsed: started.elapsed(),
+        };
 
-        guard = shared.lock();
+        guard = batch.lock();
         guard.running = None;
-        guard.done.push((
-            key,
-            Outcome::Done {
-                state,
-                result,
-                elapsed,
-            },
-        ));
-        if guard.queue.is_empty() {
-            guard.context = None;
-            shared.work_done.notify_one();
-        }
+        guard.done.push((key, outcome));
     }
+    drop(guard);
+    batch.work_done.notify_one();
 }
 
 #[cfg(test)]
@@ -378,7 +315,7 @@ mod tests {
             if !recovered.is_empty() {
                 return recovered.into_iter().map(|(k, _)| k).collect();
             }
-            thread::yield_now();
+            std::thread::yield_now();
         }
     }
 

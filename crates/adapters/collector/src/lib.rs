@@ -21,14 +21,17 @@
 mod addresses;
 mod adjtimex;
 mod collect;
+mod container;
 mod error;
 mod ethtool;
 mod executor;
 pub mod facts;
 mod file;
+mod hwmon;
 pub mod limits;
 mod metrics;
 mod mounts;
+mod pool;
 pub mod probe;
 mod rate;
 pub mod replay;

@@ -9,10 +9,10 @@ mod http;
 mod kmsg;
 mod limits;
 mod mounts;
-mod pool;
 mod resolver;
 mod schedule;
 mod sockets;
+mod space;
 mod ssh;
 mod time;
 mod write;
@@ -20,6 +20,7 @@ mod write;
 pub use cpu::system_cpu;
 pub use http::probe_http;
 pub use schedule::Probes;
+pub use space::disk_space;
 
 use peermon_model::{Metric, Outcome, ProbeResult, Severity};
 use std::net::IpAddr;
@@ -30,6 +31,8 @@ use std::time::Duration;
 /// Cluster state and configuration available to probes.
 #[derive(Clone, Debug, Default)]
 pub struct ProbeContext {
+    /// The host whose mounts, directories and SSH server are probed.
+    pub root: crate::Root,
     /// Names and addresses of a sample of peers.
     pub peers: Vec<(String, Vec<IpAddr>)>,
     /// Cluster size, used to limit the combined load on shared servers.
@@ -122,6 +125,7 @@ pub static KINDS: &[Kind] = &[
     ssh::KIND,
     kmsg::KIND,
     cpu::KIND,
+    space::KIND,
 ];
 
 /// Target rate of probes from the whole cluster to one shared server.

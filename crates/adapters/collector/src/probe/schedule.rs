@@ -1,8 +1,8 @@
 //! Discovers probe targets, schedules their runs, and reports results and timeouts.
 
-use super::pool::{Message, Pool, ReportFn, TargetId};
 use super::{KINDS, Kind, Probe, ProbeContext, ProbeOutcome, Report, TargetSpec};
-use crate::limits::{PROBE_TARGETS_MAX, THREAD_STACK_BYTES};
+use crate::limits::{HUNG_PROBES_MAX, PROBE_TARGETS_MAX, THREAD_STACK_BYTES};
+use crate::pool::Pool;
 use peermon_model::{Outcome, ProbeResult};
 use std::io;
 use std::sync::Arc;
@@ -16,6 +16,26 @@ const RECOVERY_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of runs at [`RECOVERY_INTERVAL`] after a failure. It matches the number of successes that
 /// `peermon-health` requires.
 const RECOVERY_RUNS: u32 = 12;
+
+/// Identifies a probe target. IDs are never reused.
+type TargetId = u64;
+/// Callback that receives reports. It returns `false` to stop the scheduler.
+type ReportFn = Box<dyn Fn(Report) -> bool + Send>;
+
+/// A message to the scheduler thread.
+enum Message {
+    /// A probe run has finished.
+    Done {
+        id: TargetId,
+        probe: Box<dyn Probe>,
+        result: Option<ProbeOutcome>,
+        elapsed: Duration,
+    },
+    /// The probe context has changed.
+    Context(ProbeContext),
+    /// The scheduler should exit.
+    Shutdown,
+}
 
 /// Handle to the probe scheduler thread.
 ///
@@ -56,7 +76,8 @@ impl Probes {
                 context: Arc::new(context),
                 targets: Vec::new(),
                 next_id: 0,
-                pool: Pool::new(results),
+                pool: Pool::new("probe"),
+                results,
                 report,
             };
             scheduler.run(&receiver);
@@ -108,6 +129,7 @@ struct Scheduler {
     targets: Vec<Target>,
     next_id: TargetId,
     pool: Pool,
+    results: Sender<Message>,
     report: ReportFn,
 }
 
@@ -138,7 +160,7 @@ impl Scheduler {
                 .min()
                 .unwrap_or(next_discovery)
                 .saturating_duration_since(now);
-            if let Some(wait) = self.pool.grow_if_stalled(now) {
+            if let Some(wait) = self.pool.grow_if_stalled(now, HUNG_PROBES_MAX) {
                 next = next.min(wait);
             }
 
@@ -213,7 +235,10 @@ impl Scheduler {
                 target.reported = Outcome::Good;
                 target.report_at = now + target.spec.late_after;
                 if let Some(probe) = target.probe.take() {
-                    self.pool.submit(target.id, probe, &self.context);
+                    let (id, context) = (target.id, Arc::clone(&self.context));
+                    let results = self.results.clone();
+                    self.pool
+                        .submit(move || run_probe(id, probe, &context, &results));
                 }
             } else if target.probe.is_none() && target.report_at <= now {
                 let elapsed = now - target.started;
@@ -335,6 +360,25 @@ impl Target {
             message: message.into(),
         }
     }
+}
+
+/// Runs a probe on a worker thread and returns it to the scheduler with its result.
+fn run_probe(
+    id: TargetId,
+    mut probe: Box<dyn Probe>,
+    context: &ProbeContext,
+    results: &Sender<Message>,
+) {
+    let started = Instant::now();
+    let result = probe.run(context);
+    let done = Message::Done {
+        id,
+        probe,
+        result,
+        elapsed: started.elapsed(),
+    };
+    // The scheduler may have stopped in the meantime.
+    results.send(done).ok();
 }
 
 #[cfg(test)]
