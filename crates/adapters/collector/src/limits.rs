@@ -48,7 +48,7 @@ pub const INTERFACES_MAX: usize = 256;
 pub const LINK_INTERVAL: Duration = Duration::from_secs(15);
 /// Maximum number of disks reported. Large storage servers have a few hundred.
 pub const DISKS_MAX: usize = 1024;
-/// Maximum number of sensors read. Large servers have roughly one per core.
+/// Maximum number of sensors reported. Large servers have roughly one per core.
 pub const SENSORS_MAX: usize = 512;
 /// Interval for sensors, some of which take milliseconds to read.
 pub const SENSORS_INTERVAL: Duration = Duration::from_secs(10);
@@ -63,8 +63,12 @@ pub const CLOCKS_INTERVAL: Duration = Duration::from_secs(30);
 pub const CLOCKS_TIME_PER_ROUND: Duration = Duration::from_millis(2);
 /// Maximum number of CPUs whose frequency is read, to bound the duration of a scan.
 pub const CLOCKS_CPUS_MAX: usize = 512;
-/// Maximum number of CPUs with softnet statistics reported.
-pub const SOFTNET_CPUS_MAX: usize = 512;
+/// Maximum number of CPUs with softnet statistics reported, which is the most that Linux supports.
+pub const SOFTNET_CPUS_MAX: usize = 8192;
+/// Interval between checks for changed container limits.
+pub const CONTAINER_LIMITS_INTERVAL: Duration = Duration::from_secs(30);
+/// Fraction of space or inodes in use from which a file system is reported as a problem.
+pub const FILE_SYSTEM_FULL: f64 = 0.95;
 /// Interval for NUMA statistics.
 pub const NUMA_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of NUMA nodes reported. The largest hosts have a few dozen.
@@ -83,18 +87,28 @@ pub const RINGS_INTERVAL: Duration = Duration::from_secs(60);
 pub const RINGS_INTERFACES_MAX: usize = 32;
 /// Interval for the clock synchronisation state.
 pub const TIMEX_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval for kernel statistics that only dashboards use, such as ARP, NFS and scheduler
+/// counters. A third of the usual Prometheus scrape interval.
+pub const KERNEL_TABLES_INTERVAL: Duration = Duration::from_secs(5);
 /// Number of processes scanned per round, at 10 to 20 µs each. A full scan of 300 processes takes
 /// 50 rounds.
 pub const PROCESSES_PER_ROUND: usize = 6;
 /// Number of top CPU consumers that are also sampled in every round.
 pub const PROCESSES_HOT: usize = 3;
+/// Maximum number of processes sampled in every round because each uses much of a CPU.
+pub const PROCESSES_BUSY_MAX: usize = 128;
+/// Maximum number of processes sampled by one sweep, which keeps it within the collector timeout.
+pub const PROCESSES_PER_SWEEP: usize = 2048;
+/// Long-term limit on processes sampled by sweeps, per second. Short-lived processes can trigger
+/// a sweep in every round.
+pub const PROCESS_SWEEP_RATE: f64 = 150.0;
 /// Maximum number of processes tracked, at about 120 bytes each.
 pub const PROCESSES_MAX: usize = 8192;
 /// Maximum number of `/proc` entries listed per round. About 60 entries are not processes.
 pub const PROCESS_ENTRIES_PER_ROUND: usize = 512;
 /// Number of top processes and users reported for each of CPU, memory and disk I/O.
 pub const TOP_PROCESSES: usize = 16;
-/// Interval between updates of the process ranking.
+/// Interval between updates of the process ranking on an idle host.
 pub const PROCESSES_INTERVAL: Duration = Duration::from_secs(2);
 /// Number of full scans for which a kernel thread is skipped between samples.
 pub const KERNEL_THREADS_SKIPPED: u32 = 4;
@@ -102,7 +116,7 @@ pub const KERNEL_THREADS_SKIPPED: u32 = 4;
 pub const USER_NAMES_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval for cgroups, which take six file reads each.
 pub const CGROUPS_INTERVAL: Duration = Duration::from_secs(10);
-/// Maximum number of cgroups reported, top level first. Reading 64 takes about 3 ms.
+/// Maximum number of cgroups reported, largest memory usage first. Reading 64 takes about 3 ms.
 pub const CGROUPS_MAX: usize = 64;
 /// Maximum number of cgroups listed per level. A typical host has a few hundred.
 pub const CGROUP_ENTRIES_MAX: usize = 4096;

@@ -186,6 +186,8 @@ fn top_processes_and_users_are_reported() {
 fn scan_is_incremental_but_busy_processes_are_always_sampled() {
     const PROCESS_COUNT: u32 = 500;
     let mut host = test_host(ProcessPrivacy::Names);
+    // Only the first round sweeps an idle host.
+    host.round();
     for pid in 1..=PROCESS_COUNT {
         write_process(host.dir.path(), pid, "x", 0, 1, None);
     }
@@ -236,6 +238,65 @@ fn scan_is_incremental_but_busy_processes_are_always_sampled() {
         "a busy process is sampled in every round: {cpu:?} {age:?}"
     );
     assert!(usage.processes.len() <= 3 * limits::TOP_PROCESSES && usage.tracked == PROCESS_COUNT);
+}
+
+/// Sets the host's total user time.
+fn write_host_ticks(base: &Path, ticks: u64) {
+    let stat = format!("cpu  {ticks} 0 0 0 0 0 0 0 0 0\n");
+    fs::write(base.join("proc/stat"), stat).unwrap();
+}
+
+/// Creates a host with 300 sleeping processes.
+fn idle_host() -> TestHost {
+    let host = test_host(ProcessPrivacy::Names);
+    write_host_ticks(host.dir.path(), 0);
+    for pid in 1..=300 {
+        write_process(host.dir.path(), pid, "sleep", 0, 1, None);
+    }
+    host
+}
+
+#[test]
+fn cpu_hog_is_ranked_first_after_two_rounds() {
+    for (name, pid, idle_rounds) in [
+        ("at-startup", 200, 0),
+        ("new", 999, 20),
+        ("woken", 200, 21),
+        ("kswapd0", 999, 20),
+    ] {
+        let mut host = idle_host();
+        for _ in 0..idle_rounds {
+            host.round();
+        }
+
+        let [_, usage] = [100, 200].map(|ticks| {
+            write_process(host.dir.path(), pid, name, ticks, 1, None);
+            write_host_ticks(host.dir.path(), ticks);
+            host.round().usage.unwrap()
+        });
+        let top = &usage.processes[0];
+        assert_eq!((top.pid, top.cpu), (pid, Some(1.0)), "{name}");
+    }
+}
+
+#[test]
+fn sweeps_stop_when_usage_is_explained_and_are_rate_limited_otherwise() {
+    for (explained, expected) in [(true, 0), (false, 5)] {
+        let mut host = idle_host();
+        let mut sweeps = 0;
+        for second in 0..70 {
+            write_host_ticks(host.dir.path(), second * 100);
+            if explained {
+                write_process(host.dir.path(), 7, "hog", second * 100, 1, None);
+            }
+            let usage = host.round().usage.unwrap();
+            // Count the last ten rounds, when the burst allowance has been used up.
+            if second >= 60 && usage.processes.iter().all(|p| p.age.is_zero()) {
+                sweeps += 1;
+            }
+        }
+        assert_eq!(sweeps, expected, "explained: {explained}");
+    }
 }
 
 #[test]

@@ -1,7 +1,8 @@
 //! Top processes and users by CPU, memory and disk I/O.
 //!
 //! Each round samples the busiest processes and the next few in a round-robin scan of `/proc`, so
-//! its cost does not depend on the number of processes.
+//! its cost does not depend on the number of processes. If the host uses CPU time that the busiest
+//! processes do not account for, a rate-limited *sweep* samples all processes to find the cause.
 
 mod procfs;
 mod rank;
@@ -10,15 +11,15 @@ use super::{Collector, ProcessPrivacy, Round, Setup};
 use crate::CollectError;
 use crate::file::PolledFile;
 use crate::limits::{
-    KERNEL_THREADS_SKIPPED, PROCESS_ENTRIES_PER_ROUND, PROCESSES_HOT, PROCESSES_INTERVAL,
-    PROCESSES_MAX, PROCESSES_PER_ROUND,
+    KERNEL_THREADS_SKIPPED, PROCESS_ENTRIES_PER_ROUND, PROCESS_SWEEP_RATE, PROCESSES_INTERVAL,
+    PROCESSES_MAX, PROCESSES_PER_ROUND, PROCESSES_PER_SWEEP,
 };
 use crate::metrics::{metrics, push, push_opt};
 use crate::root::Root;
-use crate::text::split_fields;
+use crate::text::{parse_u64, split_fields};
 use crate::user_names::UserNames;
 use peermon_model::Unit::{Count, Seconds};
-use peermon_model::{Instant, Metric, Sample, Samples, Usage};
+use peermon_model::{Instant, Metric, Sample, Samples, TokenBucket, Usage};
 use procfs::{ProcReader, ProcessSample};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -28,12 +29,19 @@ metrics! {
     CYCLE = &Metric::gauge("procs.cycle", Seconds, "Duration of the last full process scan, which bounds the age of per-process values.");
 }
 
+/// Unexplained usage, in CPUs, that triggers a sweep.
+const SWEEP_THRESHOLD: f64 = 0.25;
+
 struct Processes {
     root: Root,
     privacy: ProcessPrivacy,
     proc: Option<ProcReader>,
     tracked: HashMap<u32, TrackedProcess>,
     hot: Vec<u32>,
+    /// The previous reading of [`process_ticks`].
+    host_ticks: Option<(Instant, u64)>,
+    /// One token per process sampled by a sweep.
+    sweep_limit: TokenBucket,
     /// Sequence number of the current scan of `/proc`.
     cycle: u32,
     cycle_started: Option<Instant>,
@@ -63,6 +71,8 @@ pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
         proc: None,
         tracked: HashMap::new(),
         hot: Vec::new(),
+        host_ticks: None,
+        sweep_limit: TokenBucket::new(PROCESS_SWEEP_RATE, PROCESSES_MAX as f64, Instant::ZERO),
         cycle: 0,
         cycle_started: None,
         cycle_seconds: None,
@@ -84,16 +94,20 @@ impl Collector for Processes {
             Some(p) => p,
             None => ProcReader::open(&self.root)?,
         };
-        let result = self.sample_batch(&mut proc, now);
+        let host_cpu = self.host_cpu(round).unwrap_or(0.0);
+        let result = self.sample_hot(&mut proc, now);
+        let sweep = self.try_start_sweep(host_cpu, now);
+        let result = result.and(self.scan(&mut proc, sweep, now));
         self.proc = Some(proc);
 
-        if self
-            .ranked_at
-            .is_none_or(|at| now.since(at) >= PROCESSES_INTERVAL)
+        if host_cpu >= SWEEP_THRESHOLD
+            || self
+                .ranked_at
+                .is_none_or(|at| now.since(at) >= PROCESSES_INTERVAL)
         {
             self.ranked_at = Some(now);
             self.users.refresh(now);
-            self.hot = rank::busiest(&self.tracked, PROCESSES_HOT);
+            self.hot = rank::busiest(&self.tracked);
             let clock = rank::Clock {
                 now,
                 uptime: self.uptime(),
@@ -126,19 +140,61 @@ impl Processes {
             .ok()
     }
 
-    /// Samples the busiest processes and advances the scan. Continues past per-process errors and
-    /// returns the first.
-    fn sample_batch(&mut self, proc: &mut ProcReader, now: Instant) -> Result<(), CollectError> {
+    /// Returns the number of CPUs that all processes together have used since the last round.
+    fn host_cpu(&mut self, round: &Round) -> Option<f64> {
+        let ticks = process_ticks(round)?;
+        let (then, previous) = self.host_ticks.replace((round.now, ticks))?;
+        let elapsed = round.now.since(then).as_secs_f64() * self.root.ticks_per_second();
+        (elapsed > 0.0).then(|| ticks.saturating_sub(previous) as f64 / elapsed)
+    }
+
+    /// Returns whether a sweep is needed and within the rate limit. The first round always sweeps.
+    fn try_start_sweep(&mut self, host_cpu: f64, now: Instant) -> bool {
+        let explained: f64 = self
+            .hot
+            .iter()
+            .filter_map(|pid| self.tracked.get(pid)?.cpu)
+            .sum();
+        let needed = self.ranked_at.is_none() || host_cpu - explained >= SWEEP_THRESHOLD;
+        let cost = self.tracked.len().min(PROCESSES_PER_SWEEP);
+        needed && self.sweep_limit.try_take(cost as f64, now)
+    }
+
+    /// Samples the busiest processes. Continues past errors and returns the first.
+    fn sample_hot(&mut self, proc: &mut ProcReader, now: Instant) -> Result<(), CollectError> {
         let mut result = Ok(());
         for pid in std::mem::take(&mut self.hot) {
             let outcome = self.sample_process(proc, pid, now);
             result = result.and(outcome);
             self.hot.push(pid);
         }
+        result
+    }
 
+    /// Advances the scan by a few processes, or by up to [`PROCESSES_PER_SWEEP`] in a sweep.
+    /// Continues past per-process errors and returns the first.
+    fn scan(
+        &mut self,
+        proc: &mut ProcReader,
+        sweep: bool,
+        now: Instant,
+    ) -> Result<(), CollectError> {
+        let limit = if sweep {
+            PROCESSES_PER_SWEEP
+        } else {
+            PROCESSES_PER_ROUND
+        };
+        // If one sweep cannot cover all processes, restarting would never reach the last ones.
+        if sweep && self.tracked.len() < limit {
+            proc.rewind()?;
+            self.cycle = self.cycle.wrapping_add(1);
+        }
+        let skip_kernel = !sweep && !self.cycle.is_multiple_of(KERNEL_THREADS_SKIPPED);
+
+        let mut result = Ok(());
         let mut entries = 0;
         let mut sampled = 0;
-        while sampled < PROCESSES_PER_ROUND && entries < PROCESS_ENTRIES_PER_ROUND {
+        while sampled < limit && entries < limit + PROCESS_ENTRIES_PER_ROUND {
             entries += 1;
             let Some(pid) = proc.next()? else {
                 self.end_cycle(now);
@@ -148,9 +204,7 @@ impl Processes {
             let skip = match self.tracked.get_mut(&pid) {
                 Some(process) => {
                     process.cycle = self.cycle;
-                    process.sampled_at == now
-                        || process.sample.kernel
-                            && !self.cycle.is_multiple_of(KERNEL_THREADS_SKIPPED)
+                    process.sampled_at == now || (process.sample.kernel && skip_kernel)
                 }
                 None => self.tracked.len() >= PROCESSES_MAX,
             };
@@ -209,6 +263,17 @@ impl Processes {
         }
         Ok(())
     }
+}
+
+/// Returns the host's total user, nice and system time in clock ticks. Errors are left to the CPU
+/// collector to report.
+fn process_ticks(round: &Round) -> Option<u64> {
+    let stat = round.stat().ok()?;
+    let text = stat.text();
+    split_fields(text.lines().next()?)
+        .skip(1)
+        .take(3)
+        .try_fold(0_u64, |sum, field| sum.checked_add(parse_u64(field)?))
 }
 
 impl TrackedProcess {

@@ -121,13 +121,16 @@ impl ProcReader {
 
         match self.entries.pop_front() {
             Some(entry) => Ok(Some(entry)),
-            None => {
-                let start = rustix::fs::SeekFrom::Start(0);
-                rustix::fs::seek(&self.dir, start)
-                    .map_err(|e| CollectError::read(&self.path, e.into()))?;
-                Ok(None)
-            }
+            None => self.rewind().map(|()| None),
         }
+    }
+
+    /// Restarts the listing at the first entry.
+    pub(super) fn rewind(&mut self) -> Result<(), CollectError> {
+        self.entries.clear();
+        let start = rustix::fs::SeekFrom::Start(0);
+        rustix::fs::seek(&self.dir, start).map_err(|e| CollectError::read(&self.path, e.into()))?;
+        Ok(())
     }
 
     /// Samples a process and updates [`Self::command`]. Returns `None` if the process has exited.

@@ -2,12 +2,15 @@
 
 use super::TrackedProcess;
 use crate::collect::ProcessPrivacy;
-use crate::limits::TOP_PROCESSES;
+use crate::limits::{PROCESSES_BUSY_MAX, PROCESSES_HOT, TOP_PROCESSES};
 use crate::user_names::UserNames;
 use peermon_model::{Instant, ProcessUsage, Usage, UserUsage};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
+
+/// Usage, in CPUs, from which a process is sampled in every round.
+const BUSY_CPUS: f64 = 0.1;
 
 /// The time references needed to calculate sample and process ages.
 #[derive(Clone, Copy)]
@@ -18,12 +21,17 @@ pub(super) struct Clock {
     pub(super) ticks_per_second: f64,
 }
 
-/// Returns the PIDs of up to `limit` top CPU consumers, including kernel threads.
-pub(super) fn busiest(tracked: &HashMap<u32, TrackedProcess>, limit: usize) -> Vec<u32> {
+/// Returns the PIDs to sample in every round: all busy processes, and at least the top few.
+pub(super) fn busiest(tracked: &HashMap<u32, TrackedProcess>) -> Vec<u32> {
     let mut busy: Vec<_> = tracked
         .iter()
         .filter(|(_, process)| process.cpu.is_some_and(|c| c > 0.0))
         .collect();
+    let limit = busy
+        .iter()
+        .filter(|(_, process)| process.cpu >= Some(BUSY_CPUS))
+        .count()
+        .clamp(PROCESSES_HOT, PROCESSES_BUSY_MAX);
     keep_highest(&mut busy, limit, |(_, process)| process.cpu.unwrap_or(0.0));
     busy.into_iter().map(|(pid, _)| *pid).collect()
 }
