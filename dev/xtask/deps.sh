@@ -26,6 +26,7 @@ if [ "$level" = test ] || [ "$level" = comparisons ]; then
     need systemctl systemd # runs the packaged unit
     need ip iproute2
     need nft nftables
+    need setpriv util-linux
     need prometheus prometheus
     need promtool prometheus
     need prometheus-node-exporter prometheus-node-exporter

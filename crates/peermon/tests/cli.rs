@@ -143,6 +143,7 @@ fn errors_name_the_invalid_argument() -> Result<()> {
             &["--aggregate", "mean, min, max, last"],
         ),
         (&["best", "-n", "0"], 2, &["--count", "from 1 to 100000"]),
+        (&["best", "--mem", "16"], 2, &["needs a unit", "16GiB"]),
         (&["best", "--mem", "8 parsecs"], 2, &["--mem", "8GiB"]),
         (&["run", "-n", "2"], 2, &["<COMMAND>"]),
         (
@@ -618,7 +619,7 @@ fn demo_serves_every_command_and_cleans_up() -> Result<()> {
     assert!(names.contains(&name.trim().to_string()), "{name:?}");
     assert!(
         demo.stdout(home, &["best", "-n", "5", "--by", "mem", "--explain"])?
-            .contains("memory available")
+            .contains("GiB available")
     );
 
     let shown = demo.stdout(home, &["show", "here-1"])?;
@@ -651,7 +652,7 @@ fn demo_serves_every_command_and_cleans_up() -> Result<()> {
     );
     assert!(
         demo.stdout(home, &["join", token.trim()])?
-            .contains("through"),
+            .contains("Joined a cluster"),
         "joining with the node's own token failed"
     );
 
@@ -854,6 +855,34 @@ impl Drop for TestDaemon {
 }
 
 #[test]
+fn failed_join_reports_the_reason() -> Result<()> {
+    let dir = TestDir::new()?;
+    let home = dir.path();
+    let member = TestDaemon::start(home, "member")?;
+    let joiner = TestDaemon::start(home, "joiner")?;
+    let token = text(&run(home, &["--api", &member.socket, "invite"])?.stdout);
+    let check = |token: &str, reason: &str| -> Result<()> {
+        let output = run(
+            home,
+            &["--api", &joiner.socket, "join", "--timeout", "1s", token],
+        )?;
+        ensure!(
+            output.status.code() == Some(1) && output.stdout.is_empty(),
+            "{output:?}"
+        );
+        ensure!(text(&output.stderr).contains(reason), "{output:?}");
+        Ok(())
+    };
+
+    let mut outdated: peermon_trust::Invitation = token.parse()?;
+    outdated.key = peermon_trust::ClusterKey::new([1; 32]);
+    check(&outdated.to_string(), "the token is outdated")?;
+
+    drop(member);
+    check(token.trim(), "connection refused")
+}
+
+#[test]
 fn token_joins_running_and_stopped_daemons() -> Result<()> {
     let dir = TestDir::new()?;
     let home = dir.path();
@@ -866,7 +895,7 @@ fn token_joins_running_and_stopped_daemons() -> Result<()> {
     let joined = run(home, &["--api", &second.socket, "join", token.trim()])?;
     ensure!(joined.status.success(), "{}", text(&joined.stderr));
     assert!(
-        text(&joined.stdout).starts_with("Joining the cluster through 127.0.0.1:"),
+        text(&joined.stdout).starts_with("Joined a cluster with 2 live nodes."),
         "{}",
         text(&joined.stdout)
     );
@@ -874,9 +903,7 @@ fn token_joins_running_and_stopped_daemons() -> Result<()> {
 
     // Without --api, `join` would reconfigure a real daemon on this machine.
     let third = if run(home, &["status"])?.status.success() {
-        peermon_testbed::report(
-            "skipped: offline join, because a daemon is running on this machine",
-        );
+        peermon_testbed::skip("offline join, because a daemon is running on this machine");
         None
     } else {
         let state = home.join("third/state").display().to_string();
@@ -922,5 +949,98 @@ fn token_joins_running_and_stopped_daemons() -> Result<()> {
             Err(text(&out.stderr))
         }
     })?;
+    Ok(())
+}
+
+/// Runs a bash script with `peermon` on the `PATH` and returns its standard output.
+fn bash(socket: &str, script: &str) -> Result<String> {
+    let bin = Path::new(env!("CARGO_BIN_EXE_peermon")).with_file_name("");
+    let out = Command::new("bash")
+        .args(["--norc", "-o", "pipefail", "-c", script])
+        .env("PATH", format!("{}:/usr/bin:/bin", bin.display()))
+        .env("PEERMON_API", socket)
+        .output()?;
+    ensure!(out.status.success(), "{script}: {}", text(&out.stderr));
+    Ok(text(&out.stdout).trim_end().to_string())
+}
+
+#[test]
+fn bash_completes_commands_nodes_and_metrics() -> Result<()> {
+    let dir = TestDir::new()?;
+    let daemon = TestDaemon::start(dir.path(), "alpha")?;
+    let (running, missing) = (daemon.socket.as_str(), "/nonexistent.sock");
+    let explicit_api = format!("--api {running} show al");
+
+    for (socket, line, expected) in [
+        (running, "hostf", "hostfile"),
+        (running, "nodes --sta", "--state"),
+        (running, "show al", "alpha"),
+        (running, "series al", "alpha"),
+        (running, "run --nodes al", "alpha"),
+        (
+            running,
+            "series --metric load.1,mem.av",
+            "load.1,mem.available",
+        ),
+        (running, "nodes --sort fs.used", "fs.used.max"),
+        (missing, &explicit_api, "alpha"),
+        (missing, "show al", ""),
+        (missing, "best --where mem.av", "mem.available"),
+    ] {
+        let script = format!(
+            r#"source <(peermon completions bash)
+            COMP_WORDS=(peermon {line})
+            COMP_CWORD=$((${{#COMP_WORDS[@]}} - 1))
+            completer=$(complete -p peermon | awk '{{ print $(NF - 1) }}')
+            $completer peermon "${{COMP_WORDS[-1]}}" 2>&1
+            echo "${{COMPREPLY[@]}}""#
+        );
+        // Completion gives up on a slow daemon, so retry on a busy machine.
+        wait_for(line, TIMEOUT, || match bash(socket, &script) {
+            Ok(candidates) if candidates == expected => Ok(()),
+            other => Err(format!("{other:?}")),
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
+fn awk_splits_piped_tables_into_their_columns() -> Result<()> {
+    let dir = TestDir::new()?;
+    let demo = Demo::start(dir.path())?;
+
+    for command in ["nodes", "zones", "series", "key", "ps", "ps --users"] {
+        let script = format!("peermon {command} | awk 'NR == 1 {{ n = NF }} NF != n'");
+        assert_eq!(bash(&demo.socket, &script)?, "", "{command}");
+    }
+    let last = "peermon nodes --sort -name | awk '{ name = $1 } END { print name }'";
+    assert_eq!(bash(&demo.socket, last)?, "here-1");
+    Ok(())
+}
+
+#[test]
+fn single_zone_reports_its_totals() -> Result<()> {
+    let dir = TestDir::new()?;
+    let demo = Demo::start(dir.path())?;
+    let nodes = demo.json(dir.path(), &["nodes", "--json"])?;
+    let nodes = nodes.as_array().context("node list")?;
+    let sum = |fact: &str| {
+        nodes
+            .iter()
+            .map(|n| n["facts"][fact].as_f64())
+            .sum::<Option<f64>>()
+    };
+
+    let zones = demo.json(dir.path(), &["zones", "--json"])?;
+    let totals = &zones[0]["totals"];
+    assert_eq!(totals["up"], 5, "{zones}");
+    assert_eq!(totals["threads"].as_f64(), sum("cpu.threads"));
+    assert_eq!(totals["mem_total"].as_f64(), sum("mem.total"));
+
+    let table = demo.stdout(dir.path(), &["zones"])?;
+    assert!(
+        table.split_whitespace().all(|field| field != "-"),
+        "{table}"
+    );
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use peermon_api::Service;
-use peermon_testbed::{Daemon, DaemonSpec, TestDir, find_program, report, wait_for, within_since};
+use peermon_testbed::{Daemon, DaemonSpec, TestDir, require_program, wait_for, within_since};
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -125,10 +125,7 @@ fn addresses(port: u16, name: &str) -> Result<Vec<String>, String> {
 /// Runs `test` in a temporary directory, or skips it if a program is missing.
 fn with_programs(programs: &[&str], test: fn(&TestDir) -> Result<()>) {
     for program in programs {
-        if find_program(program).is_err() {
-            report(&format!(
-                "skipped: {program} not found: apt-get install bind9 bind9-utils bind9-dnsutils"
-            ));
+        if require_program(program, "bind9 bind9-utils bind9-dnsutils").is_none() {
             return;
         }
     }

@@ -3,7 +3,7 @@
 
 use anyhow::{Context, Result, ensure};
 use peermon_api::{NodesQuery, Service};
-use peermon_testbed::{Daemon, DaemonSpec, TestDir, find_program, report, wait_for};
+use peermon_testbed::{Daemon, DaemonSpec, TestDir, require_program, skip, wait_for};
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
@@ -80,7 +80,7 @@ fn ebpf_metrics_are_exported() -> Result<()> {
     let (daemon, http) = start(Path::new(env!("CARGO_BIN_EXE_peermon")), &directory)?;
     let line = ebpf_log_line(&daemon)?;
     if line.contains("eBPF unavailable") || !line.contains("run queues") {
-        report(&format!("skipped: {line}"));
+        skip(line);
         return Ok(());
     }
 
@@ -104,8 +104,7 @@ fn ebpf_metrics_are_exported() -> Result<()> {
         }
     })?;
 
-    let Ok(promtool) = find_program("promtool") else {
-        report("skipped: promtool not found: apt-get install prometheus");
+    let Some(promtool) = require_program("promtool", "prometheus") else {
         return Ok(());
     };
     let mut check = Command::new(promtool)
@@ -125,8 +124,7 @@ fn ebpf_metrics_are_exported() -> Result<()> {
 
 #[test]
 fn unprivileged_daemon_logs_once_and_continues() -> Result<()> {
-    let Ok(setpriv) = find_program("setpriv") else {
-        report("skipped: setpriv not found: apt-get install util-linux");
+    let Some(setpriv) = require_program("setpriv", "util-linux") else {
         return Ok(());
     };
 

@@ -4,8 +4,11 @@
 mod ssh_env;
 
 use anyhow::{Context, Result, ensure};
-use peermon_api::Service;
-use peermon_testbed::{Cluster, Family, find_program, report, wait_for};
+use peermon_api::{BestNode, BestQuery, Service};
+use peermon_testbed::{
+    Cluster, DaemonSpec, Family, find_program, report, require_program, skip, skip_unless_ci,
+    wait_for, within,
+};
 use ssh_env::{BINARY, SshEnv};
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
@@ -17,15 +20,9 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns whether all (program, package) pairs are installed, and reports a skip otherwise.
 fn installed(programs: &[(&str, &str)]) -> bool {
-    programs.iter().all(|(program, package)| {
-        let found = find_program(program).is_ok();
-        if !found {
-            report(&format!(
-                "skipped: {program} not found: apt-get install {package}"
-            ));
-        }
-        found
-    })
+    programs
+        .iter()
+        .all(|(program, package)| require_program(program, package).is_some())
 }
 
 const SSH: &[(&str, &str)] = &[
@@ -47,7 +44,7 @@ fn with_cluster(programs: &[(&str, &str)], body: impl FnOnce(&SshEnv, &mut Clust
             if i == 2 {
                 spec.flags = ["--label", "role=train"].map(Into::into).to_vec();
             }
-            cluster.add(spec)?;
+            add_replaying_daemon(&mut cluster, spec, IDLE_ROW)?;
         }
         Ok(cluster)
     };
@@ -296,7 +293,7 @@ fn dask_ssh_starts_a_scheduler_and_workers() {
         .output()
         .is_ok_and(|o| o.status.success())
     {
-        return report("skipped: paramiko not found: apt-get install python3-paramiko");
+        return skip_unless_ci("paramiko not found: apt-get install python3-paramiko");
     }
     with_cluster(&[("dask-ssh", "python3-distributed")], |env, _| {
         let (hosts, log) = (hostfile(env, "dask")?, env.path("dask.log"));
@@ -353,7 +350,7 @@ config = prepare_config(yaml.safe_load(open(sys.argv[1])))
 validate_config(config)
 print(config['provider']['head_ip'], *config['provider']['worker_ips'])";
     let Ok(ray) = find_program("ray") else {
-        return report("skipped: ray not found: pip install 'ray[default]'");
+        return skip("ray not found: pip install 'ray[default]'");
     };
     let python = ray.with_file_name("python3").display().to_string();
     with_cluster(&[], |env, _| {
@@ -706,6 +703,75 @@ fn clustershell_resolves_groups() {
             Ok(())
         },
     );
+}
+
+/// Replaying an idle machine keeps rankings independent of the load on the test host.
+const IDLE_ROW: &str = "12e9 0.2 0 1\n";
+
+/// Starts a daemon that replays `rows` as an 8-CPU machine.
+fn add_replaying_daemon(cluster: &mut Cluster, mut spec: DaemonSpec, rows: &str) -> Result<()> {
+    let path = cluster
+        .directory
+        .path()
+        .join(format!("{}.trace", spec.name));
+    let header = "peermon-trace 1\nfact cpu.threads 8\nfact cpu.cores 4\nfact mem.total 32e9\n\
+                  vitals mem.available load.1 cpu.busy procs.running\n";
+    std::fs::write(&path, format!("{header}{rows}"))?;
+    spec.flags
+        .extend(["--replay".into(), path.display().to_string()]);
+    cluster.add(spec)
+}
+
+fn check_best(cluster: &Cluster, expected: impl Fn(&BestNode) -> bool) -> Result<(), String> {
+    let response = cluster.daemons[0].client().best(&BestQuery::default());
+    match &response.map_err(|e| e.to_string())?.best[..] {
+        [node] if expected(node) => Ok(()),
+        other => Err(format!("{other:?}")),
+    }
+}
+
+/// The load average in the trace never changes, so only current CPU usage reveals the job.
+#[test]
+fn saturated_node_stops_being_recommended() {
+    let setup = || Cluster::without_daemons(BINARY, 2, Family::Both);
+    Cluster::test(setup, |cluster| {
+        let [small, large] = [0, 1].map(|i| cluster.spec(i));
+        add_replaying_daemon(cluster, small, IDLE_ROW)?;
+        let (idle, saturated) = ("30e9 0.2 0 1\n", "30e9 0.2 1 16\n");
+        add_replaying_daemon(cluster, large, &(idle.repeat(12) + &saturated.repeat(120)))?;
+        wait_for("the larger node to be recommended", TIMEOUT, || {
+            check_best(cluster, |n| n.name == "node-2" && !n.busy)
+        })?;
+
+        wait_for("the job to start", TIMEOUT, || {
+            match cluster.view(1, 1)?.vitals.get("cpu.busy") {
+                Some(usage) if *usage > 0.9 => Ok(()),
+                other => Err(format!("CPU usage is {other:?}")),
+            }
+        })?;
+        within(
+            Duration::from_secs(5),
+            "the idle node to be recommended",
+            || {
+                check_best(cluster, |n| {
+                    n.name == "node-1" && n.reasons == ["8 of 8 CPUs idle, 11.2 GiB available"]
+                })
+            },
+        )?;
+
+        // With no alternative, the busy node is still returned, with a warning.
+        for command in ["best", "hostfile"] {
+            let output = Command::new(BINARY)
+                .arg("--api")
+                .arg(cluster.daemons[0].socket())
+                .args([command, "--mem", "20G"])
+                .output()?;
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            ensure!(output.stdout.starts_with(b"node-2"), "{output:?}");
+            ensure!(stderr.contains("All eligible nodes are busy"), "{stderr}");
+        }
+        Ok(())
+    });
 }
 
 /// One-dimensional sets must fold to the same text. Others must expand to the same names.

@@ -6,8 +6,8 @@
 use anyhow::{Context, Result, bail, ensure};
 use peermon_api::{Error, Event, EventStream, FactValue, NextEvent, NodesQuery, Service, State};
 use peermon_testbed::{
-    Cluster, DaemonSpec, Family, Impairment, MARGIN, PORT, Signal, SmallDisk, report, wait_for,
-    within, within_since,
+    Cluster, DaemonSpec, Family, Impairment, MARGIN, PORT, Signal, SmallDisk, report, skip,
+    wait_for, within, within_since,
 };
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -248,7 +248,7 @@ fn keeps_running_on_a_full_disk() {
                 match SmallDisk::mount(&cluster.directory.path().join("node-2/state"), 64 * 1024) {
                     Ok(disk) => disk,
                     Err(e) => {
-                        report(&format!("skipped: {e:#}"));
+                        skip(format!("{e:#}"));
                         return Ok(());
                     }
                 };

@@ -1,7 +1,7 @@
 //! Tests the packaged unit with systemd running as PID 1 in a container.
 
 use anyhow::{Context, Result, ensure};
-use peermon_testbed::{TestDir, Testbed, find_program, report, wait_for};
+use peermon_testbed::{TestDir, Testbed, require_program, wait_for};
 use peermon_trust::{ClusterKey, Invitation};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
@@ -151,12 +151,7 @@ impl Drop for Container {
 
 #[test]
 fn unit_starts_reloads_and_restarts_the_daemon() -> Result<()> {
-    if let Err(reason) = Testbed::available().and_then(|()| {
-        find_program("systemd-sysusers")
-            .map(drop)
-            .map_err(|e| e.to_string())
-    }) {
-        report(&format!("skipped: {reason}"));
+    if !Testbed::available_or_skip() || require_program("systemd-sysusers", "systemd").is_none() {
         return Ok(());
     }
 

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use peermon_api::Service;
-use peermon_testbed::{Daemon, DaemonSpec, Signal, TestDir, find_program, report, wait_for};
+use peermon_testbed::{Daemon, DaemonSpec, Signal, TestDir, require_program, wait_for};
 use rustix::process::{Pid, kill_process};
 use std::net::{Ipv4Addr, UdpSocket};
 use std::path::Path;
@@ -177,7 +177,7 @@ fn check_navigation(directory: &TestDir) -> Result<()> {
     // The node list and cluster summary.
     let tmux = Tmux::start(directory.path(), "list", 80, 18, &top)?;
     tmux.wait_for_screen("three nodes with vitals", |s| {
-        let screen = normalise(s).replace(" GPUs #", "");
+        let screen = normalise(s).replace(" GPUs #", "").replace(" all busy", "");
         screen == EXPECTED_LIST
     })?;
 
@@ -217,7 +217,7 @@ fn check_navigation(directory: &TestDir) -> Result<()> {
     })?;
     tmux.run(&["resize-window", "-t", "t", "-x", "120", "-y", "100"])?;
     tmux.wait_for_screen("CPU, memory and interface details", |s| {
-        s.contains("busiest core")
+        s.contains("busiest CPU")
             && s.contains("cache")
             && s.contains("interface")
             && s.contains(" lo ")
@@ -366,8 +366,7 @@ fn first_child(parent: &str) -> Result<Pid> {
 
 /// Runs `test`, or skips it if tmux is missing.
 fn with_tmux(test: fn(&TestDir) -> Result<()>) {
-    if find_program("tmux").is_err() {
-        report("skipped: tmux not found: apt-get install tmux");
+    if require_program("tmux", "tmux").is_none() {
         return;
     }
     let directory = TestDir::new().expect("a directory");

@@ -1,7 +1,7 @@
 //! Runs `web/e2e/run.mjs`, which tests the web UI of a demo cluster in headless Chromium.
 
 use anyhow::{Context, Result, ensure};
-use peermon_testbed::{find_program, report};
+use peermon_testbed::{find_program, report, skip_unless_ci};
 use std::path::Path;
 use std::process::Command;
 
@@ -27,7 +27,7 @@ fn missing_prerequisite(web: &Path) -> Option<&'static str> {
 fn web_ui_works_in_a_browser() -> Result<()> {
     let web = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../web");
     if let Some(reason) = missing_prerequisite(&web) {
-        report(&format!("skipped: {reason}"));
+        skip_unless_ci(reason);
         return Ok(());
     }
 

@@ -1,6 +1,6 @@
 use crate::daemon::{Daemon, DaemonSpec};
 use crate::net::{Family, Testbed};
-use crate::wait::{TestDir, report};
+use crate::wait::TestDir;
 use anyhow::Result;
 use peermon_api::{BestQuery, NodeView, Service, State};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -219,8 +219,7 @@ impl Cluster {
         setup: impl FnOnce() -> Result<Cluster>,
         test: impl FnOnce(&mut Cluster) -> Result<()>,
     ) {
-        if let Err(reason) = Testbed::available() {
-            report(&format!("skipped: {reason}"));
+        if !Testbed::available_or_skip() {
             return;
         }
 

@@ -23,6 +23,7 @@ mod daemon;
 mod disk;
 mod impair;
 mod net;
+mod skip;
 mod wait;
 
 pub use cluster::{Cluster, PORT, WITHOUT_PROBES};
@@ -31,4 +32,5 @@ pub use disk::SmallDisk;
 pub use impair::Impairment;
 pub use net::{Family, Host, Testbed, find_program};
 pub use rustix::process::Signal;
+pub use skip::{require_program, skip, skip_unless_ci};
 pub use wait::{MARGIN, TestDir, report, wait_for, within, within_since};

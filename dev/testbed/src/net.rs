@@ -149,6 +149,18 @@ impl Host {
 }
 
 impl Testbed {
+    /// The programs that a testbed runs, and their Debian packages.
+    const PROGRAMS: [(&str, &str); 3] =
+        [("ip", "iproute2"), ("nft", "nftables"), ("tc", "iproute2")];
+
+    /// Returns whether a testbed can be created, and records the current test as skipped if not.
+    pub fn available_or_skip() -> bool {
+        Self::PROGRAMS
+            .iter()
+            .all(|(program, package)| crate::require_program(program, package).is_some())
+            && Self::available().map_err(crate::skip).is_ok()
+    }
+
     /// Checks that this machine can create testbeds.
     ///
     /// # Errors
@@ -158,7 +170,7 @@ impl Testbed {
         if !rustix::process::geteuid().is_root() {
             return Err("network namespaces need root".into());
         }
-        for (program, package) in [("ip", "iproute2"), ("nft", "nftables"), ("tc", "iproute2")] {
+        for (program, package) in Self::PROGRAMS {
             find_program(program)
                 .map_err(|_| format!("{program} not found; run apt-get install {package}"))?;
         }

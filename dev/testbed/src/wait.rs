@@ -126,8 +126,7 @@ pub(crate) fn owner_is_gone(name: &str) -> bool {
     owner.is_some_and(|pid| !Path::new(&format!("/proc/{pid}")).exists())
 }
 
-/// Prints a measurement or a reason for skipping a test. Unlike `println!`, this bypasses the test
-/// harness's output capture.
+/// Prints a measurement. Unlike `println!`, this bypasses the test harness's output capture.
 pub fn report(line: &str) {
     // A closed stderr should not fail the test.
     drop(writeln!(std::io::stderr(), "{line}"));

@@ -1,6 +1,6 @@
 //! Tests that the testbed's faults have the intended effect.
 
-use peermon_testbed::{Family, Host, Impairment, SmallDisk, TestDir, Testbed, report, wait_for};
+use peermon_testbed::{Family, Host, Impairment, SmallDisk, TestDir, Testbed, skip, wait_for};
 use std::time::Duration;
 
 /// Sends `count` datagrams to a closed port and returns how many arrived.
@@ -32,8 +32,7 @@ fn closed_port_count(host: &Host) -> usize {
 
 #[test]
 fn impairments_affect_traffic() {
-    if let Err(reason) = Testbed::available() {
-        report(&format!("skipped: {reason}"));
+    if !Testbed::available_or_skip() {
         return;
     }
 
@@ -147,7 +146,7 @@ fn small_disk_fills_and_frees() {
     let path = directory.path().join("disk");
     let disk = match SmallDisk::mount(&path, 64 * 1024) {
         Ok(disk) => disk,
-        Err(e) => return report(&format!("skipped: {e:#}")),
+        Err(e) => return skip(format!("{e:#}")),
     };
 
     let write = || std::fs::write(path.join("file"), [1; 4096]).map_err(|e| e.kind());

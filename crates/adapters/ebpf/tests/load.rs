@@ -4,6 +4,7 @@
 
 use peermon_ebpf::{Capture, LoadError, Probe};
 use peermon_model::{Instant, Sample};
+use peermon_testbed::{skip, skip_unless_ci};
 use std::cell::Cell;
 use std::fs::File;
 use std::io::{Read, Write};
@@ -18,7 +19,6 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Loads the programs, or returns `None` if `probe` is unavailable.
 fn load_or_skip(probe: Probe) -> Option<Capture> {
-    let skip = |error: &dyn std::fmt::Display| eprintln!("skipped: {error}");
     match Capture::load() {
         Ok(c) => match c.rejected().iter().find(|(p, _)| *p == probe) {
             Some((_, error)) => skip(error),
@@ -134,7 +134,7 @@ fn fsync_records_block_latency() {
         .expect("write and sync");
     if sectors_written() == sectors_before {
         std::fs::remove_file(&path).ok();
-        return eprintln!("skipped: {} is not on a block device", path.display());
+        return skip(format!("{} is not on a block device", path.display()));
     }
 
     let write = |stop: &AtomicBool| {
@@ -223,7 +223,7 @@ fn local_rtt_is_reported_separately() {
     };
     for address in ["127.0.0.1", "[::1]"] {
         if TcpListener::bind(format!("{address}:0")).is_err() {
-            eprintln!("skipped: cannot bind {address}");
+            skip(format!("cannot bind {address}"));
             continue;
         }
         let p50 = read_until(
@@ -255,12 +255,12 @@ fn remote_rtt_and_retransmits_are_recorded() {
     match in_namespace(setup).output() {
         Ok(output) if output.status.success() => {}
         Ok(output) => {
-            return eprintln!(
-                "skipped: no network namespace: {}",
+            return skip(format!(
+                "no network namespace: {}",
                 String::from_utf8_lossy(&output.stderr)
-            );
+            ));
         }
-        Err(e) => return eprintln!("skipped: cannot run unshare or ip: {e}"),
+        Err(e) => return skip_unless_ci(format!("cannot run unshare or ip: {e}")),
     }
 
     let test_binary = std::env::current_exe().expect("path of the test binary");
@@ -345,7 +345,7 @@ fn unprivileged_load_reports_permission_denied() {
         };
     }
     if let Err(error @ (LoadError::OldKernel { .. } | LoadError::NoBtf(_))) = Capture::load() {
-        return eprintln!("skipped: {error}");
+        return skip(error);
     }
 
     let test_binary = std::env::current_exe().expect("path of the test binary");
@@ -375,7 +375,7 @@ fn unprivileged_load_reports_permission_denied() {
 
     let output = match (chmod, output) {
         (Ok(_), Ok(output)) => output,
-        (_, e) => return eprintln!("skipped: cannot run setpriv: {e:?}"),
+        (_, e) => return skip_unless_ci(format!("cannot run setpriv: {e:?}")),
     };
     let printed = format!(
         "{}{}",

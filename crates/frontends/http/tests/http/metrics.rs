@@ -3,6 +3,7 @@ use crate::fake::{FakeService, node};
 use crate::harness::{Endpoint, TestEnv, setup, setup_with, wait_until};
 use peermon_api::{NodeView, State};
 use peermon_http::limits::Timeouts;
+use peermon_testbed::skip_unless_ci;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::net::{TcpListener, TcpStream};
@@ -190,9 +191,9 @@ fn promtool(page: &str) -> Option<String> {
     let mut child = match tool.spawn() {
         Ok(c) => c,
         Err(e) => {
-            #[allow(clippy::print_stderr)]
-            let () =
-                eprintln!("skipped: cannot run promtool ({e}); install the prometheus package");
+            skip_unless_ci(format!(
+                "cannot run promtool ({e}); install the prometheus package"
+            ));
             return None;
         }
     };
@@ -298,9 +299,9 @@ fn prometheus_scrapes_both_endpoints() {
     let child = match prometheus.spawn() {
         Ok(c) => KillOnDrop(c),
         Err(e) => {
-            #[allow(clippy::print_stderr)]
-            let () =
-                eprintln!("skipped: cannot run prometheus ({e}); install the prometheus package");
+            skip_unless_ci(format!(
+                "cannot run prometheus ({e}); install the prometheus package"
+            ));
             return;
         }
     };

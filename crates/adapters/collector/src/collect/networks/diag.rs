@@ -217,11 +217,11 @@ mod tests {
             ("[::1]:0", AddressFamily::INET6),
         ] {
             let Ok(listener) = TcpListener::bind(listen) else {
-                eprintln!("skipped: cannot bind {listen}");
+                peermon_testbed::skip(format!("cannot bind {listen}"));
                 continue;
             };
             let Some(before) = dump_all(family) else {
-                eprintln!("skipped: sock_diag is unavailable");
+                peermon_testbed::skip("sock_diag is unavailable");
                 return;
             };
 
