@@ -1,11 +1,19 @@
-// Number formatting. Inputs are in base units.
+// Formats values given in base units. This must agree with `peermon_model::units`: both are tested
+// against testdata/units.json.
 
 export const DASH = "–";
 
+/** Like `toFixed`, but rounds exact ties to even, as Rust does. */
+function fixed(v: number, decimals: number): string {
+  const isTie = Math.abs(v * 2 ** (decimals + 1)) % 2 === 1;
+  const scale = 10 ** decimals;
+  return (isTie ? (2 * Math.round((v * scale) / 2)) / scale : v).toFixed(decimals);
+}
+
+/** Formats a number with about three significant digits. */
 function digits(v: number): string {
   const a = Math.abs(v);
-  if (a >= 100) return v.toFixed(0);
-  return a >= 10 ? v.toFixed(1) : v.toFixed(2);
+  return fixed(v, a < 9.995 ? 2 : a < 99.95 ? 1 : 0);
 }
 
 function scaled(v: number, step: number, units: string[]): string {
@@ -16,34 +24,37 @@ function scaled(v: number, step: number, units: string[]): string {
     x /= step;
     i += 1;
   }
-  return `${i === 0 ? x.toFixed(0) : digits(x)} ${units[i]}`;
+  return `${fixed(x, i > 0 && Math.abs(x) < 99.95 ? 1 : 0)} ${units[i]}`;
 }
 
 export const bytes = (v: number) => scaled(v, 1024, ["B", "KiB", "MiB", "GiB", "TiB", "PiB"]);
 export const rate = (v: number) => scaled(v, 1000, ["B/s", "kB/s", "MB/s", "GB/s", "TB/s"]);
+/** Formats a gossiped rate. Quantisation cannot distinguish less than 1 kB/s from zero. */
+export const vitalRate = (v: number) => (v < 1000 ? "<1 kB/s" : rate(v));
 export const bits = (v: number) =>
   scaled(v, 1000, ["bit/s", "kbit/s", "Mbit/s", "Gbit/s", "Tbit/s"]);
-export const celsius = (v: number) => `${v.toFixed(0)} °C`;
+export const celsius = (v: number) => `${fixed(v, 0)} °C`;
 export const integer = (v: number) => Math.round(v).toLocaleString("en-GB");
-export const number = (v: number) => (Number.isInteger(v) ? integer(v) : digits(v));
+export const number = (v: number) => (Number.isInteger(v) ? fixed(v, 0) : digits(v));
 
 export function percent(v: number): string {
   const p = v * 100;
-  return `${p > 0 && p < 1 ? p.toFixed(1) : p.toFixed(0)} %`;
+  return `${fixed(p, p !== 0 && Math.abs(p) < 9.95 ? 1 : 0)} %`;
 }
 
 export function seconds(v: number): string {
-  if (v < 0.001) return `${(v * 1e6).toFixed(0)} µs`;
-  if (v < 0.1) return `${(v * 1e3).toFixed(v < 0.01 ? 1 : 0)} ms`;
-  if (v < 9.95) return `${v.toFixed(1)} s`;
-  if (v < 99.5) return `${v.toFixed(0)} s`;
-  if (v < 99.5 * 60) return `${(v / 60).toFixed(0)} min`;
-  if (v < 47.5 * 3600) return `${(v / 3600).toFixed(0)} h`;
-  return `${(v / 86400).toFixed(0)} days`;
+  const a = Math.abs(v);
+  if (a === 0) return "0 s";
+  if (a < 0.0009995) return `${fixed(v * 1e6, 0)} µs`;
+  if (a < 0.09995) return `${fixed(v * 1e3, 1)} ms`;
+  if (a < 99.5) return `${fixed(v, a < 9.95 ? 1 : 0)} s`;
+  if (a < 5400) return `${fixed(v / 60, 0)} min`;
+  if (a < 172800) return `${fixed(v / 3600, 0)} h`;
+  return `${fixed(v / 86400, 0)} d`;
 }
 
 /** Formats an age, with a resolution of at most 0.1 s. */
-export const age = (v: number) => (v < 9.95 ? `${v.toFixed(1)} s` : seconds(v));
+export const age = (v: number) => (v < 9.95 ? `${fixed(v, 1)} s` : seconds(v));
 
 /** Formats a value in the given base unit. */
 export function inUnit(v: number, unit: string): string {
@@ -60,17 +71,27 @@ export function inUnit(v: number, unit: string): string {
       return seconds(v);
     case "celsius":
       return celsius(v);
+    case "1/s":
+      return `${digits(v)}/s`;
+    case "hertz":
+      return scaled(v, 1000, ["Hz", "kHz", "MHz", "GHz"]);
+    case "watts":
+      return `${fixed(v, 0)} W`;
+    case "rpm":
+      return `${fixed(v, 0)} rpm`;
     default:
       return number(v);
   }
 }
 
-/** Parses a size like the command line does: 8G is 8 GiB, and 8GB is 8,000,000,000 bytes. */
+/** Parses a size like the command line: 8G is 8 GiB, 8GB is 8e9 bytes, and only 0 needs no unit. */
 export function parseBytes(text: string): number | null {
-  const m = /^\s*([0-9]*\.?[0-9]+)\s*([kKMGTP]?)(i?)([bB]?)\s*$/.exec(text);
+  const m = /^((?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d+)?)\s*(|k?B|[KMGTP](?:i?B)?)$/.exec(text.trim());
   if (!m) return null;
-  const power = "KMGTP".indexOf((m[2] ?? "").toUpperCase()) + 1;
-  if (power === 0 && m[3]) return null;
-  const step = m[3] || !m[4] ? 1024 : 1000;
-  return Number(m[1]) * step ** power;
+
+  const [, amount, unit] = m;
+  if (!unit) return Number(amount) === 0 ? 0 : null;
+  const base = unit.length === 2 ? 1000 : 1024;
+  const size = Number(amount) * base ** "BKMGTP".indexOf(unit[0].toUpperCase());
+  return Number.isFinite(size) ? size : null;
 }

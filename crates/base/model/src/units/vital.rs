@@ -1,0 +1,38 @@
+//! Formatting of gossiped rates, whose quantisation cannot distinguish light traffic from none.
+
+use super::{rate, short_rate};
+use crate::vitals::RATE_FLOOR;
+
+/// Like [`rate`], but shows values below the quantisation floor as `<1 kB/s`.
+pub fn vital_rate(value: f64) -> String {
+    if value < RATE_FLOOR {
+        "<1 kB/s".into()
+    } else {
+        rate(value)
+    }
+}
+
+/// Like [`short_rate`], but shows values below the quantisation floor as `<1k`.
+pub fn short_vital_rate(value: f64) -> String {
+    if value < RATE_FLOOR {
+        "<1k".into()
+    } else {
+        short_rate(value)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn light_traffic_is_not_shown_as_zero() {
+        let vital = crate::vitals::find("net.rx.rate").expect("built-in vital");
+        for (measured, expected) in [(800.0, "<1 kB/s"), (1000.0, "1.0 kB/s")] {
+            let code = vital.quantiser.encode(measured, None);
+            let received = vital.quantiser.decode(code, None).expect("code is present");
+            assert_eq!(vital.metric.format(received), expected);
+        }
+        assert_eq!(short_vital_rate(0.0), "<1k");
+    }
+}
