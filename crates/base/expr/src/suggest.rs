@@ -24,34 +24,11 @@ pub(crate) fn nearest<S: AsRef<str>>(
     best.map(|b| b.1)
 }
 
-/// Returns the case-insensitive optimal string alignment distance, which counts insertions,
-/// deletions, substitutions and adjacent transpositions.
-///
-/// See Damerau, "A technique for computer detection and correction of spelling errors" (1964).
+/// Returns the case-insensitive edit distance, counting an adjacent transposition as one edit.
 fn distance(a: &str, b: &str) -> usize {
-    let letters = |s: &str| {
-        s.chars()
-            .take(METRIC_NAME_BYTES_MAX)
-            .map(|c| c.to_ascii_lowercase())
-            .collect::<Vec<_>>()
-    };
-    let (a, b) = (letters(a), letters(b));
-
-    let mut two_rows_up: Vec<usize> = Vec::new();
-    let mut previous_row: Vec<usize> = (0..=b.len()).collect();
-    for i in 1..=a.len() {
-        let mut row = vec![i];
-        for j in 1..=b.len() {
-            let substitution = previous_row[j - 1] + usize::from(a[i - 1] != b[j - 1]);
-            let mut edits = substitution.min(previous_row[j] + 1).min(row[j - 1] + 1);
-            if i > 1 && j > 1 && a[i - 1] == b[j - 2] && a[i - 2] == b[j - 1] {
-                edits = edits.min(two_rows_up[j - 2] + 1);
-            }
-            row.push(edits);
-        }
-        two_rows_up = std::mem::replace(&mut previous_row, row);
-    }
-    previous_row.last().copied().unwrap_or(0)
+    let normalise =
+        |s: &str| s[..s.floor_char_boundary(METRIC_NAME_BYTES_MAX)].to_ascii_lowercase();
+    strsim::osa_distance(&normalise(a), &normalise(b))
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
 use crate::limits;
+use data_encoding::HEXLOWER_PERMISSIVE;
 use std::fmt;
 use std::str::FromStr;
 
@@ -24,7 +25,7 @@ impl NodeId {
 
 impl fmt::Display for NodeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|b| write!(f, "{b:02x}"))
+        HEXLOWER_PERMISSIVE.encode_write(&self.0, f)
     }
 }
 
@@ -35,34 +36,17 @@ impl fmt::Debug for NodeId {
 }
 
 /// The error returned when a string is not a valid [`NodeId`].
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("invalid node id: expected 64 hexadecimal digits")]
 pub struct ParseNodeIdError;
-
-impl fmt::Display for ParseNodeIdError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("invalid node id: expected 64 hexadecimal digits")
-    }
-}
-impl std::error::Error for ParseNodeIdError {}
 
 impl FromStr for NodeId {
     type Err = ParseNodeIdError;
     fn from_str(s: &str) -> Result<Self, ParseNodeIdError> {
-        let digits: Vec<u8> = s
-            .bytes()
-            .map(|c| (c as char).to_digit(16).map(|d| d as u8))
-            .collect::<Option<_>>()
-            .ok_or(ParseNodeIdError)?;
-        let (pairs, rest) = digits.as_chunks::<2>();
-        if !rest.is_empty() || pairs.len() != 32 {
-            return Err(ParseNodeIdError);
-        }
-
-        let mut id = [0; 32];
-        for (out, [hi, lo]) in id.iter_mut().zip(pairs) {
-            *out = hi << 4 | lo;
-        }
-        Ok(NodeId(id))
+        let bytes = HEXLOWER_PERMISSIVE
+            .decode(s.as_bytes())
+            .map_err(|_| ParseNodeIdError)?;
+        bytes.try_into().map(NodeId).map_err(|_| ParseNodeIdError)
     }
 }
 
@@ -93,25 +77,12 @@ impl NodeName {
 }
 
 /// The error returned when a string is not a valid [`NodeName`].
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{input:?} is not a node name: {reason}")]
 pub struct ParseNodeNameError {
-    input: String,
-    reason: &'static str,
+    pub(crate) input: String,
+    pub(crate) reason: &'static str,
 }
-
-impl ParseNodeNameError {
-    /// Formats the error for a `kind` of name: "node" or "zone".
-    pub(crate) fn fmt_as(&self, f: &mut fmt::Formatter<'_>, kind: &str) -> fmt::Result {
-        write!(f, "{:?} is not a {kind} name: {}", self.input, self.reason)
-    }
-}
-
-impl fmt::Display for ParseNodeNameError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.fmt_as(f, "node")
-    }
-}
-impl std::error::Error for ParseNodeNameError {}
 
 impl FromStr for NodeName {
     type Err = ParseNodeNameError;

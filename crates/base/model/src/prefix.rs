@@ -1,51 +1,21 @@
+use ipnet::IpNet;
 use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
 /// An address prefix such as `10.0.0.0/8` or `fd00::/8`; a bare address is a prefix of full length.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct IpPrefix {
-    bits: u128,
-    len: u8,
-    v4: bool,
-}
+pub struct IpPrefix(IpNet);
 
 /// The error returned when a string is not a valid [`IpPrefix`].
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0:?} is not an address prefix; expected a value such as 10.0.0.0/8 or fd00::/8")]
 pub struct ParsePrefixError(String);
-
-impl fmt::Display for ParsePrefixError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{:?} is not an address prefix; expected a value such as 10.0.0.0/8 or fd00::/8",
-            self.0
-        )
-    }
-}
-impl std::error::Error for ParsePrefixError {}
-
-/// Returns the left-aligned address bits and whether the address is IPv4.
-fn to_bits(ip: IpAddr) -> (u128, bool) {
-    match ip.to_canonical() {
-        IpAddr::V4(a) => (u128::from(u32::from(a)) << 96, true),
-        IpAddr::V6(a) => (u128::from(a), false),
-    }
-}
-
-fn mask(len: u8) -> u128 {
-    if len == 0 {
-        0
-    } else {
-        !0 << (128 - u32::from(len))
-    }
-}
 
 impl IpPrefix {
     /// Returns `true` if the prefix contains `ip`. IPv4-mapped IPv6 addresses count as IPv4.
     pub fn contains(&self, ip: IpAddr) -> bool {
-        let (bits, v4) = to_bits(ip);
-        v4 == self.v4 && (bits ^ self.bits) & mask(self.len) == 0
+        self.0.contains(&ip.to_canonical())
     }
 }
 
@@ -57,29 +27,19 @@ impl FromStr for IpPrefix {
             Some((ip, len)) => (ip, Some(len.parse::<u8>().map_err(|_| invalid())?)),
             None => (s, None),
         };
-        let (bits, v4) = to_bits(ip.parse().map_err(|_| invalid())?);
 
-        let max_len = if v4 { 32 } else { 128 };
-        let len = len.unwrap_or(max_len);
-        if len > max_len {
-            return Err(invalid());
-        }
-        Ok(IpPrefix {
-            bits: bits & mask(len),
-            len,
-            v4,
-        })
+        let ip = ip.parse::<IpAddr>().map_err(|_| invalid())?.to_canonical();
+        let net = match len {
+            Some(len) => IpNet::new(ip, len).map_err(|_| invalid())?,
+            None => IpNet::from(ip),
+        };
+        Ok(IpPrefix(net.trunc()))
     }
 }
 
 impl fmt::Display for IpPrefix {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ip: IpAddr = if self.v4 {
-            IpAddr::V4(((self.bits >> 96) as u32).into())
-        } else {
-            IpAddr::V6(self.bits.into())
-        };
-        write!(f, "{ip}/{}", self.len)
+        self.0.fmt(f)
     }
 }
 

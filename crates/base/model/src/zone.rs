@@ -1,5 +1,5 @@
 use crate::id::{NodeName, ParseNodeNameError};
-use crate::{NodeId, limits};
+use crate::{MemberState, NodeEntry, NodeId, limits};
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
@@ -47,15 +47,9 @@ impl fmt::Debug for ZoneName {
 }
 
 /// The error returned when a string is not a valid [`ZoneName`].
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{:?} is not a zone name: {}", .0.input, .0.reason)]
 pub struct ParseZoneNameError(ParseNodeNameError);
-
-impl fmt::Display for ParseZoneNameError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt_as(f, "zone")
-    }
-}
-impl std::error::Error for ParseZoneNameError {}
 
 /// Totals for a zone, published by one of its nodes. Resources count only nodes that are up.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
@@ -74,6 +68,43 @@ pub struct ZoneSummary {
     pub mem_available: f64,
     /// Utilisation over all CPUs, from 0 to 1.
     pub cpu_busy: f64,
+}
+
+impl ZoneSummary {
+    /// Sums the resources of a zone's members. Missing values count as zero.
+    pub fn from_nodes(nodes: &[&NodeEntry]) -> Self {
+        let or_zero = |value: Option<f64>| value.filter(|v| v.is_finite()).unwrap_or(0.0);
+        let mut summary = ZoneSummary::default();
+        let (mut threads, mut busy_threads, mut gpus) = (0.0, 0.0, 0.0);
+
+        for node in nodes {
+            let fact = |name| or_zero(node.record.facts.number(name));
+            let vital = |name| or_zero(node.record.vital(&node.vitals, name));
+            match node.state {
+                MemberState::Alive | MemberState::Suspect => {
+                    summary.up += 1;
+                    summary.mem_total += fact("mem.total");
+                    summary.mem_available += vital("mem.available");
+                    threads += fact("cpu.threads");
+                    busy_threads += vital("cpu.busy") * fact("cpu.threads");
+                    gpus += fact("gpu.count");
+                }
+                MemberState::Down => summary.down += 1,
+                _ => {}
+            }
+        }
+
+        ZoneSummary {
+            threads: threads as u32,
+            gpus: gpus as u32,
+            cpu_busy: if threads > 0.0 {
+                busy_threads / threads
+            } else {
+                0.0
+            },
+            ..summary
+        }
+    }
 }
 
 /// One zone in a snapshot.
