@@ -54,6 +54,7 @@ test: deps ## Run everything that CI runs
 	@$(MAKE) --no-print-directory web-if-possible
 	@$(MAKE) --no-print-directory lint licences
 	RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --document-private-items --locked --quiet
+	if [ -d web/node_modules ]; then cd web && npm test --silent; fi
 	cargo test --doc --workspace --locked --quiet
 	dev/xtask/run-tests.sh --lib --bins --tests
 

@@ -2,16 +2,16 @@
 
 use crate::Failure;
 use crate::output::Output;
-use crate::selection::no_eligible_nodes;
+use crate::selection::{no_eligible_nodes, warn_if_busy};
 use peermon_api::{BestQuery, BestResponse, ChooseRequest, ClaimTerms, Error, Service};
 
 /// Claim options for commands that claim by default.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub(crate) struct ClaimArgs {
-    /// Reserve the nodes for this long while the job starts [default: 60]
+    /// Reserve the nodes for this long while the job starts [default: 60s]
     #[arg(
         long,
-        value_name = "SECONDS",
+        value_name = "DURATION",
         num_args = 0..=1,
         require_equals = true,
         default_missing_value = "60",
@@ -85,10 +85,12 @@ impl ClaimArgs {
         };
 
         if response.best.is_empty() {
-            Err(no_eligible_nodes(service, query)?)
-        } else {
-            Ok(response)
+            return Err(no_eligible_nodes(service, query)?);
         }
+
+        let used = response.best.len().min(max_nodes.unwrap_or(usize::MAX));
+        warn_if_busy(query, &response.best[..used], output)?;
+        Ok(response)
     }
 }
 

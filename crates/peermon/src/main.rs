@@ -4,12 +4,14 @@ mod claiming;
 mod cli;
 mod commands;
 mod connect;
+mod duration;
 mod failure;
 mod group;
 mod output;
 mod process;
 mod selection;
 mod signals;
+mod sort;
 #[cfg(test)]
 mod testing;
 
@@ -17,5 +19,6 @@ use failure::Failure;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
+    commands::completions::complete_if_requested();
     cli::main()
 }

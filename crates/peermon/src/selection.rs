@@ -9,37 +9,37 @@ use peermon_api::{
 
 /// Node requirements and ranking options.
 #[derive(clap::Args, Clone, Debug)]
-#[command(next_help_heading = "Requirements")]
 pub(crate) struct SelectionArgs {
     /// Minimum number of idle CPUs
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", help_heading = "Requirements")]
     pub(crate) cpus: Option<u32>,
     /// Minimum available memory, such as 8GiB, 8G or 500MB
-    #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
+    #[arg(long, value_name = "SIZE", value_parser = parse_bytes, help_heading = "Requirements")]
     pub(crate) mem: Option<f64>,
     /// Minimum number of GPUs
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", help_heading = "Requirements")]
     pub(crate) gpus: Option<u32>,
     /// Minimum free GPU memory, summed over the node's GPUs
-    #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
+    #[arg(long, value_name = "SIZE", value_parser = parse_bytes, help_heading = "Requirements")]
     pub(crate) gpu_mem: Option<f64>,
     /// Require a label (repeatable)
-    #[arg(long, value_name = "KEY[=VALUE]")]
+    #[arg(long, value_name = "KEY[=VALUE]", help_heading = "Requirements")]
     pub(crate) label: Vec<String>,
     /// Require a zone
-    #[arg(long, value_name = "ZONE")]
+    #[arg(long, value_name = "ZONE", help_heading = "Requirements")]
     pub(crate) zone: Option<String>,
     /// Require a condition, such as 'cpu.busy < 50%' (repeatable; see docs/expressions.md)
-    #[arg(long = "where", value_name = "EXPR")]
+    #[arg(long = "where", value_name = "EXPR", help_heading = "Requirements")]
     pub(crate) conditions: Vec<String>,
     /// Requirements in LSF syntax: `select[...] order[...] span[...]`
     #[arg(
         long,
         value_name = "LSF",
-        help = "Requirements in LSF syntax: 'select[mem>4G] order[r1m] span[n=4]'"
+        help = "Requirements in LSF syntax: 'select[mem>4G] order[r1m] span[n=4]'",
+        help_heading = "Requirements"
     )]
     pub(crate) select: Option<String>,
-    /// Rank by lowest load per core, most available memory, or both
+    /// Rank by lowest load per CPU, most available memory, or both
     #[arg(
         long,
         value_enum,
@@ -57,7 +57,7 @@ pub(crate) struct SelectionArgs {
         help_heading = "Order"
     )]
     pub(crate) order: Vec<String>,
-    /// Ignore differences in load per core below this
+    /// Ignore differences in load per CPU below this
     #[arg(
         long,
         value_name = "LOAD",
@@ -69,7 +69,7 @@ pub(crate) struct SelectionArgs {
     /// Ignore differences in available memory below this, such as 500MB
     #[arg(
         long,
-        value_name = "BYTES",
+        value_name = "SIZE",
         default_value = "1GB",
         value_parser = parse_bytes,
         help_heading = "Order"
@@ -182,6 +182,27 @@ pub(crate) fn warn_if_too_few(
              --explain`."
         )),
         _ => Ok(()),
+    }
+}
+
+/// Prints a hint if any of the `selected` nodes is busy.
+pub(crate) fn warn_if_busy(
+    query: &BestQuery,
+    selected: &[BestNode],
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let busy = selected.iter().filter(|node| node.busy).count();
+    // Only the default ranking guarantees that busy nodes come last.
+    let busy_last =
+        query.by == peermon_api::RankBy::Both && query.order.is_empty() && query.select.is_none();
+    match (busy, selected.len()) {
+        (0, _) => Ok(()),
+        (_, total) if busy == total && busy_last => {
+            output.hint("All eligible nodes are busy; a new job may run slowly.")
+        }
+        (_, 1) => output.hint("The selected node is busy; a new job may run slowly."),
+        (1, total) => output.hint(&format!("1 of the {total} selected nodes is busy.")),
+        (_, total) => output.hint(&format!("{busy} of the {total} selected nodes are busy.")),
     }
 }
 
@@ -307,6 +328,7 @@ mod tests {
             id: address.into(),
             address: address.into(),
             score: 0.0,
+            busy: false,
             reasons: vec![],
             age_seconds: 0.0,
         };
@@ -342,6 +364,7 @@ mod tests {
                 id: "01".repeat(32),
                 address: address.into(),
                 score: 0.0,
+                busy: false,
                 reasons: vec![],
                 age_seconds: 0.0,
             };

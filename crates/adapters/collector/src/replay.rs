@@ -17,7 +17,7 @@
 
 use crate::limits::TRACE_BYTES_MAX;
 use crate::runner::Source;
-use peermon_model::facts::FACTS;
+use peermon_model::facts;
 use peermon_model::vitals::{self, VITALS};
 use peermon_model::{CollectorReport, Facts, Instant, Metric, Sample, Samples, Unit, Value};
 use std::io::{self, Write};
@@ -221,19 +221,7 @@ fn parse_fact(facts: &mut Facts, line: &str) -> Result<(), String> {
     let (name, value) = line
         .split_once(char::is_whitespace)
         .ok_or("expected \"fact NAME VALUE\"")?;
-    let (kind, instance) = FACTS
-        .iter()
-        .find_map(|k| match k.metric.name.split_once("{}") {
-            None => (k.metric.name == name).then_some((k, None)),
-            Some((before, after)) => {
-                let instance = name
-                    .strip_prefix(before)?
-                    .strip_suffix(after)
-                    .filter(|i| !i.is_empty())?;
-                Some((k, Some(instance)))
-            }
-        })
-        .ok_or_else(|| format!("unknown fact {name:?}"))?;
+    let (kind, instance) = facts::resolve(name).ok_or_else(|| format!("unknown fact {name:?}"))?;
 
     let value = if kind.metric.unit == Unit::None {
         Value::text(value)

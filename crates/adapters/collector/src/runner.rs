@@ -1,6 +1,6 @@
 //! Scheduling of collectors, with isolation from hangs and panics.
 
-use crate::collect::custom::{CustomMetric, check_count, matches};
+use crate::collect::custom::{CustomMetric, check_count};
 use crate::collect::{
     COLLECTORS, Collector, Entry, Priority, ProcessPrivacy, Round, ScheduledBy, Setup,
 };
@@ -145,8 +145,12 @@ impl Runner {
         let round = round.unwrap_or(DEFAULT_ROUND_INTERVAL);
         for slot in &mut runner.slots {
             // A published name can be an instance of a template such as `fs.{}.used`.
-            let provides =
-                |name: &String| slot.entry.metrics.iter().any(|a| matches(&a.name, name));
+            let provides = |name: &String| {
+                slot.entry
+                    .metrics
+                    .iter()
+                    .any(|m| m.match_name(name).is_some())
+            };
             let priority = if published.iter().any(provides) {
                 Priority::Published
             } else {

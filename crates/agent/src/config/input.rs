@@ -1,5 +1,6 @@
 //! Raw option values and their conversion to typed values.
 
+use peermon_model::units;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -17,26 +18,6 @@ pub(super) enum Input {
     /// A value that no option accepts, with a description for error messages.
     Other(&'static str),
 }
-
-const DURATIONS: &[(&str, f64)] = &[
-    ("us", 1e-6),
-    ("ms", 1e-3),
-    ("s", 1.0),
-    ("m", 60.0),
-    ("min", 60.0),
-    ("h", 3600.0),
-    ("d", 86400.0),
-];
-const SIZES: &[(&str, f64)] = &[
-    ("", 1.0),
-    ("B", 1.0),
-    ("kB", 1e3),
-    ("MB", 1e6),
-    ("GB", 1e9),
-    ("KiB", 1024.0),
-    ("MiB", 1024.0 * 1024.0),
-    ("GiB", 1024.0 * 1024.0 * 1024.0),
-];
 
 impl Input {
     /// Returns a short description of the value for error messages.
@@ -120,14 +101,11 @@ impl Input {
                 format_duration(*range.end())
             )
         };
-        let seconds = match self {
-            Input::String(t) => parse_with_unit(t, DURATIONS),
+        let duration = match self {
+            Input::String(t) => units::parse_duration(t).ok(),
+            Input::Integer(_) | Input::Float(_) => Duration::try_from_secs_f64(self.float()?).ok(),
             _ => None,
         };
-        // Check the range first, because `from_secs_f64` panics on overflow.
-        let duration = seconds
-            .filter(|s| (0.0..1e9).contains(s))
-            .map(Duration::from_secs_f64);
         duration
             .filter(|d| range.contains(d))
             .map_or_else(|| self.mismatch(expected()), Ok)
@@ -136,15 +114,13 @@ impl Input {
     pub(super) fn size(&self, range: &RangeInclusive<f64>) -> Result<f64, String> {
         let expected = || {
             format!(
-                "a size from {} to {}",
+                "a size from {} to {} with a unit",
                 format_size(*range.start()),
                 format_size(*range.end())
             )
         };
         let bytes = match self {
-            Input::String(t) => parse_with_unit(t, SIZES),
-            Input::Integer(n) => Some(*n as f64),
-            Input::Float(x) => Some(*x),
+            Input::String(t) => units::parse_bytes(t).ok(),
             _ => None,
         };
         bytes
@@ -162,7 +138,7 @@ impl Input {
             )
         };
         let ratio = match self {
-            Input::String(t) => parse_with_unit(t, &[("%", 0.01)]),
+            Input::String(t) => units::parse_percent(t).ok(),
             _ => None,
         };
         ratio
@@ -209,18 +185,6 @@ impl Input {
     }
 }
 
-/// Parses a number followed by one of `units` (case-sensitive).
-fn parse_with_unit(text: &str, units: &[(&str, f64)]) -> Option<f64> {
-    let text = text.trim();
-    let split = text
-        .find(|c: char| !(c.is_ascii_digit() || c == '.'))
-        .unwrap_or(text.len());
-    let (number, unit) = text.split_at(split);
-    let factor = units.iter().find(|(name, _)| *name == unit.trim_start())?.1;
-    let value = number.parse::<f64>().ok()? * factor;
-    value.is_finite().then_some(value)
-}
-
 /// Formats a duration in configuration syntax.
 pub(super) fn format_duration(d: Duration) -> String {
     let (secs, micros) = (d.as_secs(), d.subsec_micros());
@@ -262,6 +226,7 @@ mod tests {
         };
         for (text, seconds) in [
             ("1s", 1.0),
+            ("1", 1.0),
             ("250ms", 0.25),
             ("1.5s", 1.5),
             ("15m", 900.0),
@@ -277,7 +242,6 @@ mod tests {
         }
         for bad in [
             "",
-            "1",
             "s",
             "-1s",
             "1e9s",
@@ -294,12 +258,13 @@ mod tests {
             ("16kB", 16e3),
             ("1MB", 1e6),
             ("1 KiB", 1024.0),
-            ("512", 512.0),
+            ("512B", 512.0),
+            ("16 K", 16_384.0),
             ("0.5GB", 5e8),
         ] {
             assert_eq!(size(text), Ok(bytes), "{text}");
         }
-        for bad in ["", "kB", "16kb", "16 K", "-1", "NaN", "inf", "1e3"] {
+        for bad in ["", "kB", "16kb", "512", "-1", "NaN", "inf", "1e3"] {
             assert!(size(bad).is_err(), "{bad}");
         }
     }

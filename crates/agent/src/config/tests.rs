@@ -258,7 +258,7 @@ fn errors_describe_problem_and_location() {
             "period = \"5 parsecs\"",
             &["line 1", "period", "125ms", "16s", "parsecs"],
         ),
-        ("period = 1", &["must be a duration"]),
+        ("period = true", &["must be a duration"]),
         ("period = \"300ms\"", &["1/64"]),
         ("name = \"a b\"", &["line 1", "not a node name"]),
         ("name = \"unclosed", &["line 1", "not valid TOML"]),
@@ -326,7 +326,10 @@ fn errors_describe_problem_and_location() {
             "[collector_periods]\ncpu = \"30s\"",
             &["\"cpu\"", "from 125ms to 10s", "provides vitals"],
         ),
-        ("[collector_periods]\ncpu = 5", &["\"cpu\"", "a duration"]),
+        (
+            "[collector_periods]\ncpu = true",
+            &["\"cpu\"", "a duration"],
+        ),
         ("collector_periods = \"cpu\"", &["NAME=PERIOD"]),
         ("[[notice]]\ntopic = \"t\"", &["requires \"text\""]),
         (
@@ -438,7 +441,7 @@ fn reload_rereads_file() {
     );
     assert_eq!(config.restart_needed(&reloaded), ["period"]);
 
-    std::fs::write(&file, "period = 2").expect("write file");
+    std::fs::write(&file, "period = true").expect("write file");
     config.reload().expect_err("invalid input");
 
     // Opening a FIFO without a writer blocks, like a hung network file system.

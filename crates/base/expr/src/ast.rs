@@ -2,7 +2,7 @@
 
 use crate::error::Span;
 use crate::lex::Name;
-use crate::unit::UnitSuffix;
+use peermon_model::units::UnitSuffix;
 use std::fmt;
 
 /// A syntax tree node with its source position.
@@ -257,9 +257,9 @@ impl fmt::Display for Name {
                 f.write_str(".")?;
             }
             if s.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
-                f.write_str(s)?
+                f.write_str(s)?;
             } else {
-                fmt_quoted(f, s)?
+                fmt_quoted(f, s)?;
             }
         }
         Ok(())

@@ -7,8 +7,8 @@ use crate::program::{BoolOp, Compare, Input, NumberOp, OpId, Program, TextOp};
 use crate::schema::{Schema, Type};
 use crate::suggest;
 use crate::text;
-use crate::unit::Dimension;
 use peermon_model::Unit;
+use peermon_model::units::Dimension;
 
 /// The hint for names such as `label.gpu-type`.
 const QUOTING_HINT: &str =

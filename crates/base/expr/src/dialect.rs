@@ -2,7 +2,7 @@
 
 use crate::ast::{Ast, BinaryOp, COMPARISON, Node};
 use crate::error::{Diagnostic, Span};
-use crate::unit::{self, UnitSuffix};
+use peermon_model::units::{self, UnitSuffix};
 
 /// A name that expands to an expression.
 #[derive(Debug)]
@@ -77,7 +77,7 @@ impl Dialect {
                 )
             })?;
         let node_count = set_span(&mut ast, span);
-        ast.default_unit = unit::find(alias.unit);
+        ast.default_unit = units::find(alias.unit);
         Ok(Some((ast, node_count - 1)))
     }
 }

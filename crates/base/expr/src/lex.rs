@@ -1,7 +1,7 @@
 //! The lexer.
 
 use crate::error::{Diagnostic, Span};
-use crate::unit::{self, UnitSuffix};
+use peermon_model::units::{self, UnitSuffix};
 use std::ops::Range;
 
 /// A dotted name. `nic."eth0.100".speed` has three segments.
@@ -169,18 +169,18 @@ impl<'a> Lexer<'a> {
             .rest()
             .strip_prefix("/s")
             .is_some_and(|r| !r.starts_with(is_word_char))
-            && unit::find(&self.text[unit_start..self.pos + 2]).is_some();
+            && units::find(&self.text[unit_start..self.pos + 2]).is_some();
         if per_second && (adjacent || unit_start == start || self.pos > unit_start) {
             self.pos += 2;
         }
 
         let word = &self.text[unit_start..self.pos];
-        let found = unit::find(word);
+        let found = units::find(word);
         if adjacent {
             let span = Span::new(unit_start, self.pos);
             if found.is_none() {
                 return Err(Diagnostic::new(span, format!("{word:?} is not a unit"))
-                    .hint(unit::suggestion(word)));
+                    .hint(units::suggestion(word)));
             }
             if self.rest().starts_with(is_word_char) {
                 return Err(Diagnostic::new(span, "unexpected character after the unit")
@@ -267,7 +267,7 @@ mod tests {
                 .into_iter()
                 .map(|t| t.0)
                 .collect();
-            assert_eq!(list[0], Token::Number(value, unit::find(word)), "{text}");
+            assert_eq!(list[0], Token::Number(value, units::find(word)), "{text}");
             assert_eq!(&list[1..list.len() - 1], remaining, "{text}");
         };
         let name = |n: &str| {

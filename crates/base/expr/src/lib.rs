@@ -42,13 +42,12 @@ mod suggest;
 #[cfg(test)]
 mod tests;
 mod text;
-mod unit;
 
 pub use dialect::{Alias, Dialect};
 pub use error::Error;
 pub use node::{NODE_NAMES, NodeKey, NodeRow, NodeSchema};
-pub use schema::{Row, Schema, Type, instance};
-pub use unit::Dimension;
+pub use peermon_model::units::Dimension;
+pub use schema::{Row, Schema, Type};
 
 use check::{Checker, Typed};
 use program::{OpId, Program};

@@ -11,5 +11,3 @@ pub const NODES_MAX: usize = 400;
 pub const TEXT_STEPS_MAX: u32 = 20_000;
 /// Maximum candidates considered for a spelling suggestion. Each takes about a microsecond.
 pub const SUGGESTIONS_TRIED_MAX: usize = 2_000;
-/// Maximum exponent of a base unit. Higher powers have no practical meaning.
-pub const POWER_MAX: i8 = 4;

@@ -1,6 +1,7 @@
 //! The schema and row type for evaluating expressions against nodes.
 
-use crate::schema::{Row, Schema, Type, instance};
+use crate::schema::{Row, Schema, Type};
+use peermon_model::metric::match_pattern;
 use peermon_model::{
     Instant, MemberState, NodeEntry, Quantiser, Snapshot, Unit, Value, facts, vitals,
 };
@@ -136,20 +137,13 @@ impl Schema for NodeSchema {
         if let Some((name, unit)) = self.custom.iter().find(|c| *c.0 == *name) {
             return Some((NodeKey::Custom(name.clone(), *unit), Type::Number(*unit)));
         }
-        if let Some(topic) = instance(NOTICE, name) {
+        if let Some(topic) = match_pattern(NOTICE, name).flatten() {
             return Some((NodeKey::Notice(topic.into()), Type::Text));
         }
 
-        facts::FACTS.iter().find_map(|f| {
-            let pattern = &*f.metric.name;
-            let instance_name = instance(pattern, name);
-            (instance_name.is_some() || (pattern == name && !pattern.contains("{}"))).then(|| {
-                (
-                    NodeKey::Fact(f.code, instance_name.map(Into::into)),
-                    Type::from_metric(&f.metric),
-                )
-            })
-        })
+        let (kind, instance) = facts::resolve(name)?;
+        let key = NodeKey::Fact(kind.code, instance.map(Into::into));
+        Some((key, Type::from_metric(&kind.metric)))
     }
 
     fn names(&self, visit: &mut dyn FnMut(&str)) {

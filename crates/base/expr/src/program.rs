@@ -3,7 +3,7 @@
 use crate::limits::TEXT_STEPS_MAX;
 use crate::schema::{EmptyRow, Row, Type};
 use crate::text;
-use crate::unit;
+use peermon_model::units;
 use std::cell::Cell;
 
 /// An index into one of a program's lists. Their length is roughly bounded by
@@ -146,7 +146,7 @@ impl<K> Program<K> {
             Type::Number(unit) => row
                 .number(&input.key)
                 .filter(|n| n.is_finite())
-                .map(|n| unit::format_value(n, unit)),
+                .map(|n| units::format(unit, n)),
             Type::Text | Type::Choice(_) => row.text(&input.key).map(|t| format!("{t:?}")),
             Type::Bool => row.boolean(&input.key).map(|t| t.to_string()),
         };

@@ -68,13 +68,3 @@ impl<K> Row<K> for EmptyRow {
         None
     }
 }
-
-/// Extracts the instance from `name`: the pattern `nic.{}.speed` and `nic.eth0.speed` give `eth0`.
-///
-/// The instance may contain dots. Returns `None` if `name` does not match or `pattern` has no `{}`.
-pub fn instance<'a>(pattern: &str, name: &'a str) -> Option<&'a str> {
-    let (prefix, suffix) = pattern.split_once("{}")?;
-    name.strip_prefix(prefix)?
-        .strip_suffix(suffix)
-        .filter(|i| !i.is_empty())
-}

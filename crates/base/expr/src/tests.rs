@@ -91,6 +91,7 @@ fn conditions_evaluate_to_true_false_or_unknown() {
     check("cpu.busy <= 25%", Some(true));
     check("net.rx.rate < 50% * nic.speed", Some(true));
     check("nic.speed == 1Gbit/s && nic.speed == 125MB/s", Some(true));
+    check("age * 120 == 1m", Some(true));
     check("age < 1500ms", Some(true));
     check("age > 1h || age < 1min", Some(true));
     check("temperature.max > 60C", Some(true));
@@ -282,10 +283,10 @@ fn errors_have_message_span_and_hint() {
         "write GiB",
     );
     check(
-        "age > 5m",
-        "\"m\" is not a unit",
-        "m",
-        "write min (minutes) or M (MiB)",
+        "mem.total > 5Gb",
+        "\"Gb\" is not a unit",
+        "Gb",
+        "write GB or Gbit/s",
     );
     check(
         "age > 5parsec",
@@ -669,7 +670,7 @@ fn measures_report_value_and_dimension() {
     assert_eq!(
         values,
         [
-            "mem.available=3.73 GiB",
+            "mem.available=3.7 GiB",
             "load.1=2",
             "gone.number=?",
             "state=\"alive\"",

@@ -196,6 +196,13 @@ pub fn find(name: &str) -> Option<&'static FactKind> {
     FACTS.iter().find(|f| f.metric.name == name)
 }
 
+/// Resolves a full name such as `nic.eth0.mtu` to its definition and instance.
+pub fn resolve(name: &str) -> Option<(&'static FactKind, Option<&str>)> {
+    FACTS
+        .iter()
+        .find_map(|kind| Some((kind, kind.metric.match_name(name)?)))
+}
+
 /// A fact published by a node.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Fact {

@@ -120,7 +120,7 @@ impl fmt::Display for Claimed {
             (self.cpus >= 0.005, format_count(self.cpus, "CPU")),
             (
                 self.mem >= 1e6,
-                format!("{:.1} GiB of memory", self.mem / (1024.0 * 1024.0 * 1024.0)),
+                format!("{} of memory", peermon_model::units::bytes(self.mem)),
             ),
             (self.gpus >= 0.005, format_count(self.gpus, "GPU")),
         ];

@@ -6,7 +6,10 @@
 //!
 //! - The load includes the new job ([`JOB_THREADS`]).
 //! - Memory is capped at a cluster-wide quantile ([`MEMORY_CAP_QUANTILE`]).
-//! - Nodes with no idle CPU are penalised ([`SATURATION_PENALTY`]).
+//! - Busy nodes ([`Headroom::is_busy`]) rank after all others.
+//!
+//! The load is not the load average: [`Headroom`] derives it from current CPU usage, and stalls on
+//! memory, I/O or the hypervisor increase it.
 //!
 //! [`PlacementView`] corrects the reported metrics for staleness and for resources reserved by
 //! [`Claims`]. Every node that is not selected gets an [`ExclusionReason`].
@@ -37,6 +40,7 @@ pub mod bidding;
 mod claims;
 mod decay;
 mod eligible;
+mod headroom;
 pub mod lsf;
 pub mod nodeset;
 mod order;
@@ -49,14 +53,12 @@ mod view;
 
 pub use claims::{Claimed, Claims};
 pub use eligible::{AGE_MAX_PERIODS, ASSUMED_MEMORY_RATIO, ExclusionReason, SYSTEM_CPU_MAX};
+pub use headroom::Headroom;
 pub use order::{Order, OrderedNode, OrderedNodes};
 pub use rank::{
-    JOB_THREADS, MEMORY_CAP_QUANTILE, PARALLEL_MEMORY_CAP_QUANTILE, RankedNode, Ranking,
-    SATURATION_PENALTY, rank,
+    JOB_THREADS, MEMORY_CAP_QUANTILE, PARALLEL_MEMORY_CAP_QUANTILE, RankedNode, Ranking, rank,
 };
-pub use requirements::{
-    Label, NodeFilter, ParseLabelError, Requirements, UnmetRequirement, parse_bytes,
-};
+pub use requirements::{Label, NodeFilter, ParseLabelError, Requirements, UnmetRequirement};
 pub use view::{JOB_SECONDS, PlacementView};
 
 #[cfg(doc)]

@@ -4,6 +4,7 @@ use crate::rng::Rng;
 use crate::{ExclusionReason, NodeFilter, PlacementView};
 use peermon_expr::{Dimension, Error, Expression, Measure, NodeKey, NodeSchema};
 use peermon_model::Snapshot;
+use peermon_model::units;
 use std::cmp::Ordering;
 use std::time::Duration;
 
@@ -217,7 +218,9 @@ fn sort_and_group(
 /// Formats a sort key for display.
 fn format_value(value: f64, dimension: Dimension) -> String {
     match dimension {
-        Dimension::BYTES => format!("{:.1} GiB", value / (1024.0 * 1024.0 * 1024.0)),
+        Dimension::BYTES => units::bytes(value),
+        Dimension::BYTES_PER_SECOND => units::rate(value),
+        Dimension::SECONDS => units::seconds(value),
         _ if value.abs() >= 1e6 => format!("{value:.3e}"),
         _ => format!("{value:.2}"),
     }

@@ -1,14 +1,15 @@
 //! Requirements that a node must meet to be selected.
 
-use crate::Claimed;
-use peermon_expr::{Condition, Dimension, Error, Expression, NodeKey, NodeSchema, Row};
-use peermon_model::{Snapshot, ZoneName};
+use crate::{Claimed, Headroom};
+use peermon_expr::{Condition, Error, Expression, NodeKey, NodeSchema, Row};
+use peermon_model::{Snapshot, ZoneName, units};
 use std::fmt;
 use std::str::FromStr;
 
-/// Load that is ignored when counting idle CPUs, because the load average takes minutes to decay
-/// after a job ends.
-const LOAD_TOLERANCE: f64 = 0.5;
+/// Background activity that is ignored when counting idle CPUs: half a CPU, or on large nodes the
+/// deadband of `cpu.busy`.
+const CPU_TOLERANCE: f64 = 0.5;
+const CPU_TOLERANCE_RATIO: f64 = 0.02;
 
 /// Ratio of a GPU's memory that may be in use while it still counts as free. Drivers and displays
 /// always use some.
@@ -50,30 +51,10 @@ impl FromStr for Label {
     }
 }
 
-/// Parses a memory size such as `8GiB` or `8G` and returns it in bytes.
-///
-/// # Errors
-///
-/// Returns an error unless `text` is a non-negative constant with a byte unit.
-pub fn parse_bytes(text: &str) -> Result<f64, Error> {
-    let amount = text.parse::<Expression>()?.measure(&NodeSchema::new())?;
-    let error = |message: &str| {
-        Error::new(text, 0..text.len(), message).with_hint("for example: 8GiB, 8G or 500MB")
-    };
-    if amount.names().next().is_some() || amount.dimension() != Dimension::BYTES {
-        return Err(error("expected a memory size"));
-    }
-    amount
-        .constant()
-        .filter(|b| *b >= 0.0)
-        .ok_or_else(|| error("a memory size cannot be negative"))
-}
-
 /// The resources and properties that a job needs. The default matches every node.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Requirements {
-    /// Minimum number of idle CPUs: the CPU count minus the one-minute load, with a tolerance of
-    /// half a CPU.
+    /// Minimum number of idle CPUs, discounted by the time a job would stall; see [`Headroom`].
     pub cpus: Option<u32>,
     /// Minimum available memory in bytes.
     pub mem: Option<f64>,
@@ -106,16 +87,10 @@ impl Requirements {
         };
 
         // Skip zero amounts, so that they also match nodes that do not report the metric.
-        if let Some(n) = self.cpus.filter(|n| *n > 0) {
-            let idle = f64::from(n) - LOAD_TOLERANCE;
-            add(
-                format!("{n} idle CPUs"),
-                format!("cpu.threads >= {n} && cpu.threads - load.1 >= {idle}"),
-            )?;
-        }
+        filter.cpus = self.cpus.filter(|n| *n > 0);
         if let Some(b) = self.mem.filter(|b| *b > 0.0) {
             add(
-                format!("{:.1} GiB of memory available", gib(b)),
+                format!("{} of memory available", units::bytes(b)),
                 format!("mem.available >= {}B", clamp_bytes(b)),
             )?;
         }
@@ -131,7 +106,7 @@ impl Requirements {
         }
         if let Some(b) = self.gpu_mem.filter(|b| *b > 0.0) {
             let free = format!("gpu.mem.total * (1 - gpu.mem.used) >= {}B", clamp_bytes(b));
-            add(format!("{:.1} GiB of free GPU memory", gib(b)), free)?;
+            add(format!("{} of free GPU memory", units::bytes(b)), free)?;
         }
 
         for Label { key, value } in &self.labels {
@@ -160,10 +135,6 @@ impl Requirements {
     }
 }
 
-fn gib(bytes: f64) -> f64 {
-    bytes / (1024.0 * 1024.0 * 1024.0)
-}
-
 /// Clamps `bytes` to a finite, non-negative value that is valid as an expression literal.
 fn clamp_bytes(bytes: f64) -> f64 {
     if bytes.is_nan() {
@@ -180,11 +151,38 @@ fn quoted(text: &str) -> String {
 /// Compiled [`Requirements`]. The default matches every node.
 #[derive(Clone, Debug, Default)]
 pub struct NodeFilter {
+    cpus: Option<u32>,
     conditions: Vec<(String, Condition<NodeKey>)>,
 }
 
 impl NodeFilter {
-    /// Checks a node and returns the first requirement that it fails.
+    /// Checks the required number of idle CPUs, if any.
+    pub(crate) fn check_cpus(
+        &self,
+        headroom: impl FnOnce() -> Headroom,
+        claimed: Claimed,
+    ) -> Result<(), UnmetRequirement> {
+        let Some(required) = self.cpus else {
+            return Ok(());
+        };
+        let headroom = headroom();
+        let usable = headroom.idle_cpus().map(|idle| idle * headroom.speed());
+        let tolerance = CPU_TOLERANCE.max(CPU_TOLERANCE_RATIO * headroom.cpus);
+        if usable.is_some_and(|n| (n + tolerance).min(headroom.cpus) >= f64::from(required)) {
+            return Ok(());
+        }
+
+        let plural = if required == 1 { "" } else { "s" };
+        let spare = usable.map(|n| format!("{n:.1} of {}", headroom.cpus));
+        Err(UnmetRequirement {
+            description: format!("{required} idle CPU{plural}"),
+            known: spare.is_some(),
+            values: vec![("spare capacity".into(), spare)],
+            claimed,
+        })
+    }
+
+    /// Checks the remaining requirements and returns the first that fails.
     pub(crate) fn check(
         &self,
         row: &impl Row<NodeKey>,

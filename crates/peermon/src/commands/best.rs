@@ -1,10 +1,8 @@
 use crate::Failure;
 use crate::claiming::{choose_request, parse_claim_seconds};
-use crate::output::{
-    Cell, Column, Output, Screen, Table, age, bytes, sanitise, short_number, wrap,
-};
+use crate::output::{Cell, Column, Output, Screen, Table, age, bytes, number, sanitise, wrap};
 use crate::selection::{
-    SelectionArgs, connect_hosts, no_eligible_nodes, parse_count, warn_if_too_few,
+    SelectionArgs, connect_hosts, no_eligible_nodes, parse_count, warn_if_busy, warn_if_too_few,
 };
 use owo_colors::Style;
 use peermon_api::{BestNode, BestQuery, BestResponse, RankBy, Service};
@@ -13,9 +11,9 @@ use std::io::Write;
 
 /// List the best nodes for a job, best first
 ///
-/// The default score is available memory / (1 + load per core), assuming a job of 4 processes.
-/// Memory is capped at what most nodes have, and a node without an idle CPU gets a third of its
-/// score. A low load counts for less as it ages. Near ties are broken randomly to spread load.
+/// Ranks nodes by the idle CPUs and memory that a new job would get now. Nodes that are saturated,
+/// thrashing or stalled on I/O are marked busy and listed last. Near ties are broken randomly to
+/// spread load. Use --explain to see the calculation.
 ///
 /// A node is excluded if it is not alive, if its metrics are missing or stale, or if system CPU
 /// time exceeded 95% in the last 3 minutes.
@@ -39,10 +37,10 @@ pub(crate) struct Args {
     #[command(flatten)]
     choice: SelectionArgs,
     /// Reserve the requested --cpus, --mem and --gpus (or one CPU) for this long while the job
-    /// starts [default: 60]
+    /// starts [default: 60s]
     #[arg(
         long,
-        value_name = "SECONDS",
+        value_name = "DURATION",
         num_args = 0..=1,
         require_equals = true,
         default_missing_value = "60",
@@ -55,7 +53,7 @@ pub(crate) struct Args {
     /// Explain each node's rank and why other nodes were excluded
     #[arg(long)]
     explain: bool,
-    /// Print a JSON array, best first: name, id, address, score, reasons, age_seconds. With
+    /// Print a JSON array, best first: name, id, address, score, busy, reasons, age_seconds. With
     /// --explain, print an object with the arrays best and left_out
     #[arg(long)]
     json: bool,
@@ -98,7 +96,7 @@ pub(crate) fn run(
         (true, false) => output.json(&response.best)?,
         (false, true) => explain(&response, ranking, output)?,
         (false, false) if output.screen.terminal && !args.addresses => {
-            print_table(&response.best, ranking, output.out, output.screen)?
+            print_table(&response.best, ranking, output.out, output.screen)?;
         }
         (false, false) => {
             for host in connect_hosts(service, &response.best, args.addresses)? {
@@ -110,6 +108,9 @@ pub(crate) fn run(
     if response.best.is_empty() {
         return Err(no_eligible_nodes(service, &query)?);
     }
+    if !args.json {
+        warn_if_busy(&query, &response.best, output)?;
+    }
     if args.json || args.explain {
         Ok(())
     } else {
@@ -120,11 +121,11 @@ pub(crate) fn run(
 /// Formats a score in the unit of its ranking.
 fn format_score(ranking: Ranking, score: f64) -> String {
     match ranking {
-        Ranking::By(RankBy::Cpu) => short_number(-score + 0.0),
+        Ranking::By(RankBy::Cpu) => number(-score + 0.0),
         Ranking::By(RankBy::Mem | RankBy::Both) => bytes(score),
         // `f64::MIN` marks an unknown score.
         Ranking::Expression if score == f64::MIN => "-".into(),
-        Ranking::Expression => short_number(score),
+        Ranking::Expression => number(score),
     }
 }
 
@@ -140,18 +141,18 @@ pub(crate) fn print_table(
     }
 
     let score_header = match ranking {
-        Ranking::By(RankBy::Cpu) => "LOAD/CORE",
+        Ranking::By(RankBy::Cpu) => "LOAD/CPU",
         Ranking::By(RankBy::Mem) => "AVAILABLE",
-        Ranking::By(RankBy::Both) => "MEM/(1+LOAD)",
+        Ranking::By(RankBy::Both) => "SCORE",
         Ranking::Expression => "SCORE",
     };
     let mut table = Table::new(&[
         Column::number("#", 160),
         Column::text("NAME", 255).shrinks_to(14),
-        Column::number(score_header, 240),
+        Column::number(score_header, 140),
         Column::number("AGE", 230),
         Column::text("ADDRESS", 150),
-        Column::text("REASON", 120),
+        Column::text("REASON", 240),
     ]);
 
     for (i, node) in best.iter().enumerate() {
@@ -321,21 +322,21 @@ mod tests {
     }
 
     #[test]
-    fn output_matches_golden_files() {
+    fn output_matches_snapshots() {
         check_text(
-            "best_100.txt",
+            "best_100",
             &best("-n 2", &FakeService::five_nodes(), terminal(100)).0,
         );
         check_text(
-            "best_40.txt",
+            "best_40",
             &best("-n 2", &FakeService::five_nodes(), terminal(40)).0,
         );
         check_text(
-            "best_explain_pipe.txt",
+            "best_explain_pipe",
             &best("-n 2 --explain", &FakeService::five_nodes(), Screen::PIPE).0,
         );
         check_text(
-            "best_explain_50.txt",
+            "best_explain_50",
             &best("-n 2 --explain", &FakeService::five_nodes(), terminal(50)).0,
         );
     }
@@ -410,7 +411,7 @@ mod tests {
             ("--cpu-delta -1", "unexpected argument"),
             ("--cpu-delta=-1", "non-negative"),
             ("--mem-delta much", "8GiB"),
-            ("--mem 8s", "is not an amount of memory"),
+            ("--mem 8s", "expected a size"),
             ("--cpus -1", "unexpected argument"),
             ("--claim=0", "1 to 600 seconds, got 0"),
             ("--claim=x", "expected seconds"),

@@ -1,5 +1,5 @@
 use crate::Failure;
-use crate::output::{Cell, Column, Output, Table, bytes, sanitise, short_number};
+use crate::output::{Cell, Column, Output, Table, bytes, number, sanitise};
 use owo_colors::Style;
 use peermon_api::{ClaimView, Service};
 
@@ -121,7 +121,7 @@ fn format_count(n: f64) -> String {
     if n.fract() == 0.0 {
         format!("{n:.0}")
     } else {
-        short_number(n)
+        number(n)
     }
 }
 

@@ -6,7 +6,7 @@ use super::{hostfile, ssh};
 use crate::Failure;
 use crate::cli::ConnectArgs;
 use crate::connect::connect;
-use crate::output::{Cell, Column, Output, Table, short_number};
+use crate::output::{Cell, Column, Output, Table, number};
 use crate::selection::{connect_hosts, parse_count, select_nodes};
 use clap::Parser;
 use peermon_api::{BestQuery, BestResponse, FactValue, NodeView, RankBy, Service};
@@ -88,13 +88,13 @@ struct CommonArgs {
     /// Select nodes at random
     #[arg(short, long)]
     random: bool,
-    /// Ignore differences in load per core below this
+    /// Ignore differences in load per CPU below this
     #[arg(long, value_name = "LOAD", default_value_t = CPU_DELTA)]
     cpu_delta: f64,
     /// Ignore differences in available memory below this [default: 1GB; 100MB for hostfiles]
-    #[arg(long, value_name = "BYTES", value_parser = crate::output::parse_bytes)]
+    #[arg(long, value_name = "SIZE", value_parser = crate::output::parse_bytes)]
     mem_delta: Option<f64>,
-    /// Print a table: name, CPU load, available memory in kB, CPU cores
+    /// Print a table: name, CPU load, available memory in kB, logical CPUs
     #[arg(short, long)]
     verbose: bool,
     /// Use addresses instead of names
@@ -155,13 +155,13 @@ impl CommonArgs {
             Column::text(if self.addresses { "IP" } else { "NAME" }, 255),
             Column::number("CPU LOAD", 255),
             Column::number("FREE MEM (KB)", 255),
-            Column::number("CPU CORES", 255),
+            Column::number("CPUS", 255),
         ]);
         for (host, node) in hosts.iter().zip(&response.nodes) {
             let vital = |name: &str| node.vitals.get(name).copied();
             table.row(vec![
                 Cell::new(host),
-                Cell::optional(vital("load.1"), short_number),
+                Cell::optional(vital("load.1"), number),
                 Cell::optional(vital("mem.available"), |b| format!("{:.0}", b / 1000.0)),
                 Cell::optional(cpu_count(node), |c| c.to_string()),
             ]);
@@ -285,8 +285,8 @@ mod tests {
         assert_eq!(ssh("smarterssh -i"), "here-2\n");
         assert_eq!(ssh("smarterssh -n 2 -I"), "127.0.0.1\n127.0.0.1\n");
         let table = "\
-NAME    CPU LOAD  FREE MEM (KB)  CPU CORES
-here-2      0.60       25877178          8
+NAME    CPU_LOAD  FREE_MEM_(KB)  CPUS
+here-2      0.60       25877178     8
 ";
         assert_eq!(ssh("smarterssh --verbose"), table);
     }

@@ -48,7 +48,7 @@ pub(crate) struct Args {
     #[arg(long)]
     listen_only: bool,
     /// Time between samples, such as 1s or 500ms; use the same value on all nodes
-    #[arg(long, value_name = "TIME")]
+    #[arg(long, value_name = "DURATION")]
     period: Option<String>,
     /// CPU limit, such as 1% of one core, or off; above it, low-priority collectors slow down
     #[arg(long, value_name = "PERCENT|off")]
@@ -59,6 +59,9 @@ pub(crate) struct Args {
     /// Publish a recorded trace instead of real metrics: a built-in trace name or a file
     #[arg(long, value_name = "TRACE")]
     replay: Option<String>,
+    /// Monitor the host whose root file system is mounted at DIR, for use in a container
+    #[arg(long, value_name = "DIR")]
+    host_root: Option<PathBuf>,
     /// Label for this node (repeatable)
     #[arg(long, value_name = "KEY=VALUE")]
     label: Vec<String>,
@@ -186,6 +189,7 @@ fn overrides(args: &Args, connection: &ConnectArgs) -> Result<Overrides, Failure
 
     let paths = [
         ("--socket", "api.socket", &args.socket),
+        ("--host-root", "host_root", &args.host_root),
         ("--state-dir", "state_dir", &args.state_dir),
         (
             "--cluster-key-file",

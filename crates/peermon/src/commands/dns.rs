@@ -1,4 +1,5 @@
 use crate::Failure;
+use crate::duration::whole_seconds;
 use crate::output::{Output, sanitise};
 use crate::selection::SelectionArgs;
 use crate::signals;
@@ -38,7 +39,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "FILE")]
     key_file: PathBuf,
     /// DNS zone to update [default: looked up on the server]
-    #[arg(long, value_name = "ZONE")]
+    #[arg(long, value_name = "DOMAIN")]
     dns_zone: Option<String>,
     /// Number of nodes to point the name at
     #[arg(
@@ -47,8 +48,8 @@ pub(crate) struct Args {
         value_parser = clap::value_parser!(u8).range(1..=ANSWERS_MAX as i64)
     )]
     count: u8,
-    /// Record TTL in seconds
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(0..=300))]
+    /// Record TTL
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = whole_seconds(0..=300))]
     ttl: u32,
     /// Overwrite existing addresses that peermon did not create
     #[arg(long)]

@@ -14,7 +14,7 @@ use time::OffsetDateTime;
 #[command(after_help = "\
 Examples:
   peermon events
-  peermon events --count 1 --for 60 # wait up to a minute for an event
+  peermon events --count 1 --for 1m   # wait up to a minute for an event
   peermon events --json | jq -c 'select(.state == \"down\")'")]
 pub(crate) struct Args {
     /// Exit after this many events

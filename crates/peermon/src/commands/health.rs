@@ -99,7 +99,7 @@ fn print_probes(health: &HealthResponse, output: &mut Output<'_>) -> Result<(), 
             Cell::new(format!("  {}", probe.probe)),
             Cell::new(probe.instance.as_deref().unwrap_or_default()),
             Cell::new(&probe.history).styled(style),
-            Cell::optional(probe.mean_seconds, format_latency),
+            Cell::optional(probe.mean_seconds, seconds),
             Cell::new(probe.reason.as_ref().map_or("", |r| &r.text)).styled(style),
         ]);
     }
@@ -135,7 +135,7 @@ fn print_peers(health: &HealthResponse, output: &mut Output<'_>) -> Result<(), F
         table.row(vec![
             Cell::new(format!("  {}", sanitise(&peer.name))),
             Cell::new(&peer.history).styled(style),
-            Cell::optional(peer.rtt_seconds, format_latency),
+            Cell::optional(peer.rtt_seconds, seconds),
             Cell::new(format!("{:.0}%", peer.reachable_ratio * 100.0)),
             Cell::optional(peer.reaches_local.map(inbound), ToString::to_string),
             Cell::new(problem).styled(style),
@@ -144,16 +144,6 @@ fn print_peers(health: &HealthResponse, output: &mut Output<'_>) -> Result<(), F
 
     output.line("")?;
     table.print(output.out, output.screen)
-}
-
-fn format_latency(seconds: f64) -> String {
-    if seconds >= 1.0 {
-        format!("{seconds:.1} s")
-    } else if seconds >= 0.001 {
-        format!("{:.1} ms", seconds * 1e3)
-    } else {
-        format!("{:.0} us", seconds * 1e6)
-    }
 }
 
 #[cfg(test)]
@@ -171,9 +161,9 @@ mod tests {
     }
 
     #[test]
-    fn output_matches_golden_files() {
-        check_text("health_pipe.txt", &health(false, Screen::PIPE));
-        check_text("health_80.txt", &health(false, terminal(80)));
+    fn output_matches_snapshots() {
+        check_text("health_pipe", &health(false, Screen::PIPE));
+        check_text("health_80", &health(false, terminal(80)));
     }
 
     #[test]

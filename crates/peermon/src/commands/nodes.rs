@@ -1,25 +1,31 @@
 use crate::Failure;
 use crate::group;
-use crate::output::{
-    Cell, Column, Output, Screen, Table, age, bytes, percent, rate, sanitise, short_number,
-};
+use crate::output::{Cell, Column, Output, Screen, Table, age, bytes, number, percent, sanitise};
+use crate::sort::sort_nodes;
 use clap::ValueEnum;
 use owo_colors::Style;
 use peermon_api::{FactValue, NodeView, NodesQuery, Service, State};
+use peermon_model::units::vital_rate;
 use peermon_placement::nodeset;
 use std::collections::BTreeSet;
 use std::io::Write;
 
 /// List the nodes in the cluster
 ///
-/// AGE is the age of a node's metrics, and "-" marks an unknown value. Narrow terminals hide the
-/// less important columns.
+/// AGE is the age of the node's metrics, LOAD the 1-minute load average, CPUS the number of logical
+/// CPUs and CPU their usage. AVAILABLE and MEMORY are available and total memory. FS is the usage
+/// of the fullest file system, by space or inodes, and IO the busy time of the busiest disk. RX and
+/// TX are network traffic. "-" marks an unknown value.
+///
+/// Narrow terminals hide the less important columns. Piped output has all columns and no spaces
+/// within a value.
 #[derive(clap::Args, Debug, Default)]
 #[command(after_help = "\
 Examples:
   peermon nodes
+  peermon nodes --sort fs           # fullest file system first
   peermon nodes --state down
-  peermon nodes --where 'cpu.busy > 90%' --order -cpu.busy
+  peermon nodes --where 'cpu.busy > 90%'
   peermon nodes 'node[1-8]!node3'
   clush -w $(peermon nodes --fold --group idle) uptime
   peermon nodes --json | jq -r '.[] | select(.vitals[\"cpu.busy\"] < 0.1) | .name'")]
@@ -39,13 +45,22 @@ pub(crate) struct Args {
     /// Filter by a condition, such as 'mem.available > 4GiB' (repeatable; see docs/expressions.md)
     #[arg(long = "where", value_name = "EXPR")]
     conditions: Vec<String>,
+    /// Sort by a column or metric, such as cpu or pressure.io. Numbers sort highest first; prefix
+    /// with - to reverse
+    #[arg(
+        long,
+        value_name = "COLUMN|METRIC",
+        allow_hyphen_values = true,
+        conflicts_with_all = ["order", "fold"]
+    )]
+    sort: Option<String>,
     /// Sort by an expression, highest first; repeat to break ties [default: by name]
     #[arg(long, value_name = "EXPR", allow_hyphen_values = true)]
     order: Vec<String>,
     /// Print only the names, as a ClusterShell node set: node[1-3,10]
     #[arg(long, conflicts_with = "json")]
     fold: bool,
-    /// Print a JSON array: name, id, addresses, state, age_seconds, facts, vitals... in base units
+    /// Print a JSON array: name, id, addresses, state, age_seconds, facts and vitals, in base units
     #[arg(long)]
     json: bool,
 }
@@ -88,6 +103,9 @@ pub(crate) fn run(
     })?;
     if let Some(set) = &args.names {
         retain_nodeset(&mut nodes, set, service)?;
+    }
+    if let Some(spec) = &args.sort {
+        sort_nodes(&mut nodes, spec)?;
     }
 
     if args.fold {
@@ -232,27 +250,29 @@ pub(crate) fn print(
     out: &mut dyn Write,
     screen: Screen,
 ) -> Result<(), Failure> {
-    let show_source = nodes.iter().any(|n| source(n).is_some());
+    // Scripts need the same columns in every cluster.
+    let show_source = !screen.terminal || nodes.iter().any(|n| source(n).is_some());
     let duplicates = duplicate_names(nodes);
     let mut columns = vec![
         Column::text("NAME", 255).shrinks_to(14),
         Column::text("STATE", 255),
         Column::number("AGE", 240),
         Column::number("LOAD", 230),
-        Column::number("CORES", 210),
+        Column::number("CPUS", 210),
         Column::number("CPU", 225),
         Column::number("AVAILABLE", 235),
         Column::number("MEMORY", 150),
-        Column::number("DISK", 120),
+        Column::number("FS", 222),
+        Column::number("IO", 120),
         Column::number("RX", 110),
         Column::number("TX", 109),
         Column::text("ADDRESS", 140),
         // Prioritise the ID when names are ambiguous.
         Column::text("ID", if duplicates.is_empty() { 100 } else { 239 }),
     ];
-    let show_zone = nodes.iter().any(|n| n.zone != nodes[0].zone);
+    let show_zone = !screen.terminal || nodes.iter().any(|n| n.zone != nodes[0].zone);
     if show_zone {
-        columns.insert(2, Column::text("ZONE", 238).shrinks_to(8));
+        columns.push(Column::text("ZONE", 238).shrinks_to(8));
     }
     if show_source {
         columns.push(Column::text("SOURCE", 220).shrinks_to(10));
@@ -274,19 +294,20 @@ pub(crate) fn print(
             name,
             Cell::new(node.state.name()).styled(state_style(node.state)),
             Cell::optional(node.age_seconds, age).styled(age_style(node)),
-            Cell::optional(vital("load.1"), short_number),
+            Cell::optional(vital("load.1"), number),
             Cell::optional(number("cpu.threads"), |c| format!("{c:.0}")),
             Cell::optional(vital("cpu.busy"), percent),
             Cell::optional(vital("mem.available"), bytes),
             Cell::optional(number("mem.total"), bytes),
+            Cell::optional(vital("fs.used.max"), percent).styled(fs_style(vital("fs.used.max"))),
             Cell::optional(vital("disk.busy"), percent),
-            Cell::optional(vital("net.rx.rate"), rate),
-            Cell::optional(vital("net.tx.rate"), rate),
+            Cell::optional(vital("net.rx.rate"), vital_rate),
+            Cell::optional(vital("net.tx.rate"), vital_rate),
             Cell::optional(node.addresses.first(), Clone::clone),
             Cell::new(node.id.get(..8).unwrap_or(&node.id)),
         ];
         if show_zone {
-            row.insert(2, Cell::new(&node.zone));
+            row.push(Cell::new(&node.zone));
         }
         if show_source {
             row.push(Cell::new(source(node).unwrap_or("measured")));
@@ -356,6 +377,15 @@ pub(crate) fn state_style(state: State) -> Style {
     }
 }
 
+/// Highlights file systems that are nearly full.
+fn fs_style(used: Option<f64>) -> Style {
+    match used {
+        Some(0.95..) => Style::new().red(),
+        Some(0.9..) => Style::new().yellow(),
+        _ => Style::new(),
+    }
+}
+
 /// Highlights ages above 3 periods, which imply a missed update, and above 10 periods.
 fn age_style(node: &NodeView) -> Style {
     match node.age_seconds.map(|a| a / node.period_seconds.max(0.1)) {
@@ -378,12 +408,12 @@ mod tests {
     }
 
     #[test]
-    fn output_matches_golden_files() {
+    fn output_matches_snapshots() {
         let service = FakeService::five_nodes();
-        check(&service, &Args::default(), Screen::PIPE, "nodes_pipe.txt");
-        check(&service, &Args::default(), terminal(100), "nodes_100.txt");
-        check(&service, &Args::default(), terminal(60), "nodes_60.txt");
-        check(&service, &Args::default(), terminal(30), "nodes_30.txt");
+        check(&service, &Args::default(), Screen::PIPE, "nodes_pipe");
+        check(&service, &Args::default(), terminal(100), "nodes_100");
+        check(&service, &Args::default(), terminal(60), "nodes_60");
+        check(&service, &Args::default(), terminal(30), "nodes_30");
         check(
             &service,
             &Args::default(),
@@ -391,7 +421,7 @@ mod tests {
                 colour: true,
                 ..terminal(60)
             },
-            "nodes_colour.txt",
+            "nodes_colour",
         );
         check(
             &service,
@@ -400,25 +430,25 @@ mod tests {
                 ..Args::default()
             },
             Screen::PIPE,
-            "nodes_none_left.txt",
+            "nodes_none_left",
         );
         check(
             &FakeService::alone(),
             &Args::default(),
             terminal(80),
-            "nodes_alone.txt",
+            "nodes_alone",
         );
         check(
             &FakeService::empty(),
             &Args::default(),
             terminal(80),
-            "nodes_empty.txt",
+            "nodes_empty",
         );
         check(
             &FakeService::duplicate_names(),
             &Args::default(),
             terminal(70),
-            "nodes_namesakes.txt",
+            "nodes_duplicates",
         );
     }
 

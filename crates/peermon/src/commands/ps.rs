@@ -1,5 +1,5 @@
 use crate::Failure;
-use crate::output::{Cell, Column, Output, Table, age, bytes, rate, sanitise, short_number};
+use crate::output::{Cell, Column, Output, Table, age, bytes, number, rate, sanitise};
 use peermon_api::{ProcessView, ProcessesResponse, Service};
 
 /// Show the top processes and users on this machine
@@ -54,6 +54,8 @@ fn print_processes(usage: &ProcessesResponse, output: &mut Output<'_>) -> Result
             .collect();
         (!per_gpu.is_empty()).then(|| per_gpu.iter().sum::<f64>())
     };
+    // Scripts need the same columns on every machine.
+    let show_gpus = !output.screen.terminal || !usage.gpus.is_empty();
     let mut columns = vec![
         Column::number("PID", 255),
         Column::text("USER", 230),
@@ -62,7 +64,7 @@ fn print_processes(usage: &ProcessesResponse, output: &mut Output<'_>) -> Result
         Column::number("READ", 220),
         Column::number("WRITE", 220),
     ];
-    if !usage.gpus.is_empty() {
+    if show_gpus {
         columns.push(Column::number("GPU MEMORY", 240));
     }
     columns.extend([Column::number("AGE", 210), Column::text("COMMAND", 240)]);
@@ -72,12 +74,12 @@ fn print_processes(usage: &ProcessesResponse, output: &mut Output<'_>) -> Result
         let mut cells = vec![
             Cell::new(process.pid.to_string()),
             Cell::optional(process.user.as_deref(), sanitise),
-            Cell::optional(process.cpus, short_number),
+            Cell::optional(process.cpus, number),
             Cell::new(bytes(process.mem as f64)),
             Cell::optional(process.read, rate),
             Cell::optional(process.written, rate),
         ];
-        if !usage.gpus.is_empty() {
+        if show_gpus {
             cells.push(Cell::optional(gpu_memory(process), bytes));
         }
         cells.extend([
@@ -108,7 +110,7 @@ fn print_users(usage: &ProcessesResponse, output: &mut Output<'_>) -> Result<(),
         table.row(vec![
             Cell::new(sanitise(&user.user)),
             Cell::new(user.processes.to_string()),
-            Cell::new(short_number(user.cpus)),
+            Cell::new(number(user.cpus)),
             Cell::new(bytes(user.mem as f64)),
             Cell::new(rate(user.read)),
             Cell::new(rate(user.written)),
@@ -132,10 +134,10 @@ mod tests {
     }
 
     #[test]
-    fn output_matches_golden_files() {
-        check_text("ps_pipe.txt", &ps(false, false, Screen::PIPE));
-        check_text("ps_60.txt", &ps(false, false, terminal(60)));
-        check_text("ps_users.txt", &ps(true, false, Screen::PIPE));
+    fn output_matches_snapshots() {
+        check_text("ps_pipe", &ps(false, false, Screen::PIPE));
+        check_text("ps_60", &ps(false, false, terminal(60)));
+        check_text("ps_users", &ps(true, false, Screen::PIPE));
     }
 
     #[test]

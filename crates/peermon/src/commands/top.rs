@@ -1,6 +1,7 @@
 use crate::Failure;
 use crate::cli::ConnectArgs;
 use crate::connect::connect;
+use crate::duration::parse_seconds;
 use crate::output::Output;
 use crate::process;
 use clap::ValueEnum;
@@ -43,8 +44,8 @@ pub(crate) struct Args {
     /// Colour theme
     #[arg(long, value_enum, default_value = "dark", value_name = "THEME")]
     theme: ThemeArg,
-    /// Refresh interval in seconds
-    #[arg(long, value_name = "SECONDS", default_value_t = 1.0, value_parser = parse_refresh)]
+    /// Refresh interval
+    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = parse_refresh)]
     refresh: f64,
     /// Do not capture the mouse, so that text can be selected
     #[arg(long)]
@@ -73,7 +74,7 @@ fn parse_refresh(text: &str) -> Result<f64, String> {
         REFRESH_INTERVALS[0],
         REFRESH_INTERVALS[REFRESH_INTERVALS.len() - 1],
     );
-    let seconds = text.parse().ok().filter(|s| (min..=max).contains(s));
+    let seconds = Some(parse_seconds(text)?).filter(|s| (min..=max).contains(s));
     seconds.ok_or_else(|| format!("expected {min} to {max} seconds"))
 }
 
@@ -163,14 +164,14 @@ mod tests {
 
     #[test]
     fn once_is_plain_text() {
-        check_text("top_pipe.txt", &once(&Args::default(), Screen::PIPE).0);
-        check_text("top_60.txt", &once(&Args::default(), terminal(60)).0);
+        check_text("top_pipe", &once(&Args::default(), Screen::PIPE).0);
+        check_text("top_60", &once(&Args::default(), terminal(60)).0);
         let zones = Args {
             group: Some("room".into()),
             sort: Some("-mem".into()),
             ..Args::default()
         };
-        check_text("top_group_80.txt", &once(&zones, terminal(80)).0);
+        check_text("top_group_80", &once(&zones, terminal(80)).0);
     }
 
     #[test]

@@ -9,7 +9,7 @@ pub(crate) use progress::Progress;
 pub(crate) use table::{Cell, Column, Table};
 pub(crate) use text::{sanitise, wrap};
 pub(crate) use units::{
-    age, bytes, find_metric, parse_bytes, percent, rate, seconds, short_number, value,
+    age, bytes, find_metric, number, parse_bytes, percent, rate, seconds, value,
 };
 
 use crate::Failure;

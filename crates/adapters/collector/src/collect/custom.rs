@@ -1,10 +1,10 @@
 //! Custom metrics, each read from a file that contains one number.
 
 use super::{Collector, Round, Setup};
+use crate::error::{CollectError, ConfigError, FirstError};
 use crate::limits::{CUSTOM_VALUES_MAX, VALUE_FILE_BYTES_MAX};
 use crate::metrics::push;
 use crate::text::{Text, split_fields};
-use crate::{CollectError, ConfigError};
 use peermon_model::limits::METRIC_NAME_BYTES_MAX;
 use peermon_model::{Kind, Metric, Sample, Unit};
 use rustix::fs::{FileType, Mode, OFlags};
@@ -76,20 +76,9 @@ fn name_error(name: &str) -> Option<&'static str> {
 
     let registry = peermon_model::Registry::new(super::metric_lists());
     registry
-        .iter()
-        .any(|a| matches(&a.name, name))
+        .resolve(name)
+        .is_some()
         .then_some("a built-in metric already has this name")
-}
-
-/// Returns whether `name` matches `pattern`, in which `{}` stands for a non-empty instance name.
-pub(crate) fn matches(pattern: &str, name: &str) -> bool {
-    match pattern.split_once("{}") {
-        None => pattern == name,
-        Some((before, after)) => name
-            .strip_prefix(before)
-            .and_then(|rest| rest.strip_suffix(after))
-            .is_some_and(|instance| !instance.is_empty()),
-    }
 }
 
 /// Returns a `'static` metric. Identical definitions are shared, so reloading the configuration
@@ -127,12 +116,7 @@ pub(crate) fn check_count(values: &[CustomMetric]) -> Result<(), ConfigError> {
 struct Custom(Vec<(CustomMetric, PathBuf)>);
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
-    let resolve = |v: &CustomMetric| {
-        setup
-            .root
-            .path("")
-            .join(v.file.strip_prefix("/").unwrap_or(&v.file))
-    };
+    let resolve = |metric: &CustomMetric| setup.root.locate(&metric.file);
     Box::new(Custom(
         setup
             .custom
@@ -144,14 +128,13 @@ pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
 
 impl Collector for Custom {
     fn collect(&mut self, _: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
-        let mut first_error = None;
+        let mut errors = FirstError::default();
         for (value, file) in &self.0 {
-            match read(file) {
-                Ok(number) => push(out, value.metric, number * value.factor),
-                Err(e) => first_error = first_error.or(Some(e)),
+            if let Some(number) = errors.check(read(file)) {
+                push(out, value.metric, number * value.factor);
             }
         }
-        first_error.map_or(Ok(()), Err)
+        errors.finish()
     }
 }
 

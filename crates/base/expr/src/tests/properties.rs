@@ -5,8 +5,8 @@ use crate::ast::{Ast, BinaryOp, FUNCTIONS, Function, Node};
 use crate::error::Span;
 use crate::lex::Name;
 use crate::limits::{DEPTH_MAX, LENGTH_MAX};
-use crate::unit::UNITS;
 use crate::{Compiled, Expression};
+use peermon_model::units::UNITS;
 use proptest::prelude::*;
 
 fn any_tree() -> impl Strategy<Value = Ast> {
@@ -16,7 +16,7 @@ fn any_tree() -> impl Strategy<Value = Ast> {
         default_unit: None,
     };
     let units = prop::option::of(0..UNITS.len())
-        .prop_map(|i| i.and_then(|i| crate::unit::find(UNITS[i].symbol)));
+        .prop_map(|i| i.and_then(|i| peermon_model::units::find(UNITS[i].symbol)));
     let number = prop_oneof![0u32..20, 0u32..1_000_000].prop_map(f64::from);
     let number = prop_oneof![
         number,

@@ -2,7 +2,7 @@
 
 use super::{GB, Machine, NOW, machine, query_all, snapshot_of};
 use crate::lsf::Lsf;
-use crate::{Label, NodeFilter, Order, PlacementView, Query, RankBy, Requirements, parse_bytes};
+use crate::{Label, NodeFilter, Order, PlacementView, Query, RankBy, Requirements};
 use peermon_expr::Expression;
 use peermon_model::{Snapshot, Value};
 use proptest::prelude::*;
@@ -219,18 +219,7 @@ fn requirements_filter_nodes() {
 }
 
 #[test]
-fn parses_memory_sizes_and_labels() {
-    let check =
-        |text: &str, expected: Option<f64>| assert_eq!(parse_bytes(text).ok(), expected, "{text}");
-    check("8G", Some(8.0 * 1024.0 * 1024.0 * 1024.0));
-    check("500 MB", Some(5e8));
-    check("2 * 1GB", Some(2e9));
-    for invalid in ["8", "8s", "-1GB", "mem.total", "", "8X"] {
-        check(invalid, None);
-    }
-    assert!(
-        parse_bytes("8s").is_err_and(|e| e.to_string().ends_with("for example: 8GiB, 8G or 500MB"))
-    );
+fn parses_labels() {
     assert!(
         "=x".parse::<Label>()
             .is_err_and(|e| e.to_string().contains("KEY=VALUE"))

@@ -1,6 +1,6 @@
 //! Builds `/metrics/cluster`: the state and vitals of every known node.
 
-use super::name::{find, in_base_unit, instance_label, metric_name, sanitise};
+use super::name::{in_base_unit, instance_label, metric_name, sanitise};
 use super::{Families, Type};
 use peermon_api::{Error, FactValue, Local, NodeView, NodesQuery, State};
 use peermon_model::Registry;
@@ -187,7 +187,7 @@ impl NameCache<'_> {
     }
 
     fn resolve(&self, full_name: &str) -> ExportedMetric {
-        match find(self.registry, full_name) {
+        match self.registry.resolve(full_name) {
             Some((metric, instance)) => {
                 // Avoid node_exporter names, which dashboards would attribute to the scraped host.
                 let unaliased = peermon_model::Metric {

@@ -1,7 +1,7 @@
 //! Maps peermon metric names to Prometheus names.
 
 use super::Type;
-use peermon_model::{Kind, Metric, Registry, Unit, facts, vitals};
+use peermon_model::{Kind, Metric, Unit, facts, vitals};
 
 /// Returns the Prometheus name of a metric.
 ///
@@ -128,21 +128,6 @@ pub(super) fn sanitise(segment: &str) -> String {
         .collect()
 }
 
-/// Resolves a full name such as `net.eth0.rx.bytes` to its metric and instance.
-pub(super) fn find<'a>(
-    registry: &Registry,
-    full_name: &'a str,
-) -> Option<(&'static Metric, Option<&'a str>)> {
-    if let Some(a) = registry.find(full_name) {
-        return Some((a, None));
-    }
-    registry.iter().find_map(|a| {
-        let (before, after) = a.name.split_once("{}")?;
-        let instance = full_name.strip_prefix(before)?.strip_suffix(after)?;
-        (!instance.is_empty()).then_some((a, Some(instance)))
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -246,20 +231,5 @@ mod tests {
             in_base_unit(&speed.prom("node_bits", "device", &[]), 8e9),
             8e9
         );
-    }
-
-    #[test]
-    fn full_names_resolve_to_metric_and_instance() {
-        let registry = Registry::new([]);
-        assert_eq!(
-            find(&registry, "nic.eth0.1.mtu").map(|(a, i)| (&*a.name, i)),
-            Some(("nic.{}.mtu", Some("eth0.1")))
-        );
-        assert_eq!(
-            find(&registry, "cpu.busy").map(|(a, i)| (&*a.name, i)),
-            Some(("cpu.busy", None))
-        );
-        assert_eq!(find(&registry, "nic..mtu"), None);
-        assert_eq!(find(&registry, "queue.length"), None);
     }
 }

@@ -31,7 +31,7 @@ pub(super) fn section<'a>(app: &'a App, n: &'a Node) -> Section<'a> {
         .push(Item::Entry("status".into(), text, style));
     for notice in n.view.notices.iter().filter(|n| is_probe_failure(n)) {
         let since = notice.seconds.map_or(String::new(), |s| {
-            format!(", for {}", units::seconds(s + app.table_age()))
+            format!(", for {}", units::age(s + app.table_age()))
         });
         let probe = notice
             .topic
@@ -48,7 +48,7 @@ pub(super) fn section<'a>(app: &'a App, n: &'a Node) -> Section<'a> {
     if let Some(reason) = &n.view.avoided {
         let since = peer
             .filter(|p| p.reachable == Some(false))
-            .map(|p| format!(", for {}", units::seconds(p.seconds + elapsed)));
+            .map(|p| format!(", for {}", units::age(p.seconds + elapsed)));
         section.items.push(Item::Entry(
             "avoided".into(),
             format!("{reason}{}", since.unwrap_or_default()),
@@ -80,7 +80,7 @@ pub(super) fn section<'a>(app: &'a App, n: &'a Node) -> Section<'a> {
 
 /// Describes the node's health and how long it has been in that state.
 fn status(app: &App, n: &Node) -> (String, Style) {
-    let format_age = |seconds: f64| units::seconds(seconds + app.table_age());
+    let format_age = |seconds: f64| units::age(seconds + app.table_age());
     let role = |role| app.palette.style(role);
     let failures = || n.view.notices.iter().filter(|n| is_probe_failure(n));
     let duration = failures()
@@ -131,10 +131,7 @@ fn probes(health: &HealthResponse, elapsed: f64, section: &mut Section<'_>, warn
     let unreachable = health.peers.iter().filter(|p| p.reachable == Some(false));
     for p in unreachable.clone().take(PEERS_MAX) {
         let reason = p.reason.as_deref().unwrap_or("no response");
-        let text = format!(
-            "avoided for {}: {reason}",
-            units::seconds(p.seconds + elapsed)
-        );
+        let text = format!("avoided for {}: {reason}", units::age(p.seconds + elapsed));
         section.items.push(Item::ProbeHistory(
             p.name.clone(),
             p.history.clone(),
@@ -158,7 +155,7 @@ fn probes(health: &HealthResponse, elapsed: f64, section: &mut Section<'_>, warn
         });
         let (text, style) = match &p.reason {
             Some(r) => (
-                format!("{}, for {}", r.text, units::seconds(r.seconds + elapsed)),
+                format!("{}, for {}", r.text, units::age(r.seconds + elapsed)),
                 warn,
             ),
             None => (
@@ -175,9 +172,7 @@ fn probes(health: &HealthResponse, elapsed: f64, section: &mut Section<'_>, warn
 /// Formats a probe latency.
 fn format_latency(seconds: f64) -> String {
     match seconds {
-        s if s >= 1.0 => units::seconds(s),
-        s if s >= 0.001 => format!("{:.1} ms", s * 1e3),
-        s if s >= 1e-6 => format!("{:.0} µs", s * 1e6),
+        s if s >= 1e-6 => units::seconds(s),
         // The probe did no measurable work.
         _ => String::new(),
     }

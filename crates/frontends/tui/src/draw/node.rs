@@ -137,7 +137,7 @@ fn draw_heading(app: &App, n: &Node, painter: &mut Painter<'_>, width: u16) {
             format!(
                 "  {} for {}",
                 v.state.name(),
-                units::seconds(v.state_seconds + table_age)
+                units::age(v.state_seconds + table_age)
             ),
             state,
         ),
@@ -159,7 +159,7 @@ fn draw_heading(app: &App, n: &Node, painter: &mut Painter<'_>, width: u16) {
 
     let age = match v.age_seconds {
         Some(age) => (
-            format!("   updated {} ago", units::seconds(age + table_age)),
+            format!("   updated {} ago", units::age(age + table_age)),
             super::list::age_style(n, table_age, painter),
         ),
         None => ("   no data yet".to_string(), dim),
@@ -216,7 +216,7 @@ fn resource_sections<'a>(app: &'a App, n: &'a Node) -> Vec<Section<'a>> {
         .iter()
         .filter_map(|(fact, noun)| count(fact).map(|c| format!("{c} {noun}{}", plural(&c))));
     let cores: Vec<String> = cores.collect();
-    cpu.entry("cores", Some(cores.join(", ")));
+    cpu.entry("topology", Some(cores.join(", ")));
     let stats = app.local.devices().filter(|_| n.view.this);
     stats.inspect(|stats| devices::cores(&stats.cpus, &mut cpu));
     cpu.entry("model", n.text("cpu.model").map(Into::into));
@@ -230,7 +230,7 @@ fn resource_sections<'a>(app: &'a App, n: &'a Node) -> Vec<Section<'a>> {
     let threads = n.number("cpu.threads").filter(|t| *t > 0.0);
     let per_thread = |l: f64| {
         threads.map_or(String::new(), |t| {
-            format!(", {} per thread", units::short_number(l / t))
+            format!(", {} per CPU", units::short_number(l / t))
         })
     };
     load.entry(
@@ -275,13 +275,14 @@ fn resource_sections<'a>(app: &'a App, n: &'a Node) -> Vec<Section<'a>> {
     pressure.gauge("memory", n.vital("pressure.memory"), units::percent);
     pressure.gauge("I/O", n.vital("pressure.io"), units::percent);
 
-    let mut disks = Section::new("Disks");
+    let mut disks = Section::new("Disk I/O");
     disks.gauge("busiest", n.vital("disk.busy"), |b| {
-        format!("{} utilised", units::percent(b))
+        format!("{} busy", units::percent(b))
     });
 
     stats.inspect(|stats| devices::disks(&stats.disks, &mut disks));
     let mut file_systems = Section::new("File systems");
+    file_systems.gauge("fullest", n.vital("fs.used.max"), units::percent);
     stats.inspect(|stats| {
         devices::file_systems(
             &stats.file_systems,
@@ -327,9 +328,9 @@ fn info_sections<'a>(app: &'a App, n: &'a Node, zone: Option<&ZoneView>) -> Vec<
     let v = &n.view;
     let mut network = Section::new("Network");
     network.chart(app, n, Trace::Receive);
-    network.entry("received", n.vital("net.rx.rate").map(units::rate));
+    network.entry("received", n.vital("net.rx.rate").map(units::vital_rate));
     network.chart(app, n, Trace::Send);
-    network.entry("sent", n.vital("net.tx.rate").map(units::rate));
+    network.entry("sent", n.vital("net.tx.rate").map(units::vital_rate));
     if let Some(stats) = app.local.devices().filter(|_| v.this) {
         devices::interfaces(
             &stats.interfaces,
@@ -394,7 +395,7 @@ fn info_sections<'a>(app: &'a App, n: &'a Node, zone: Option<&ZoneView>) -> Vec<
         zone_section.entry(
             "last update",
             z.age_seconds
-                .map(|a| format!("{} ago", units::seconds(a + app.table_age()))),
+                .map(|a| format!("{} ago", units::age(a + app.table_age()))),
         );
     } else if !v.zone.is_empty() {
         zone_section.entry("name", Some(v.zone.clone()));

@@ -119,7 +119,7 @@ pub(super) fn draw(app: &App, id: Id, painter: &mut Painter<'_>, titles: Rect, b
     }
     let first_y = body.y + caption_height(app);
     if caption_height(app) > 0 {
-        let age = units::seconds((app.now - app.local.updated_at).as_secs_f64());
+        let age = units::age((app.now - app.local.updated_at).as_secs_f64());
         let (listed, tracked) = (usage.processes.len(), usage.tracked);
         let text = format!(
             " Top {listed} of {tracked} processes on {}, updated {age} ago (100% = one CPU)",
@@ -381,7 +381,7 @@ pub(super) fn page(app: &App, n: &Node, width: u16) -> Buffer {
         p.running_seconds.map(|s| {
             format!(
                 "{} ago",
-                units::seconds(s + (app.now - app.local.updated_at).as_secs_f64())
+                units::age(s + (app.now - app.local.updated_at).as_secs_f64())
             )
         }),
     );
@@ -439,7 +439,7 @@ pub(super) fn page(app: &App, n: &Node, width: u16) -> Buffer {
     );
     resources.entry("threads", p.threads.map(|t| t.to_string()));
     let age = p.age_seconds + (app.now - app.local.updated_at).as_secs_f64();
-    resources.entry("sampled", Some(format!("{} ago", units::seconds(age))));
+    resources.entry("sampled", Some(format!("{} ago", units::age(age))));
     sections.push(resources);
 
     if preview.is_some() {

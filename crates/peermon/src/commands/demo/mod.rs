@@ -3,10 +3,11 @@
 mod cluster;
 
 use crate::Failure;
+use crate::duration::whole_seconds;
 use crate::output::{Cell, Column, Output, Progress, Table};
 use crate::signals;
 use cluster::{Cluster, Member, NotReady};
-use peermon_api::{BestQuery, NodesQuery, RankBy, Service};
+use peermon_api::{BestQuery, NodesQuery, Service};
 use serde_json::json;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -32,8 +33,8 @@ pub(crate) struct Args {
         value_parser = clap::value_parser!(u8).range(1..=NODES_MAX)
     )]
     nodes: u8,
-    /// Exit after this many seconds instead of waiting for Ctrl-C
-    #[arg(long, value_name = "SECONDS")]
+    /// Exit after this time instead of waiting for Ctrl-C
+    #[arg(long, value_name = "DURATION", value_parser = whole_seconds(0..=u32::MAX))]
     exit_after: Option<u32>,
     /// Print JSON Lines, one per event: starting, ready, ended, stopped
     #[arg(long)]
@@ -130,7 +131,8 @@ fn wait(
         if let Some((name, message)) = cluster.poll_exited() {
             match args.json {
                 true => {
-                    output.json_line(&json!({ "event": "ended", "name": name, "text": message }))?
+                    output
+                        .json_line(&json!({ "event": "ended", "name": name, "text": message }))?;
                 }
                 false => output.hint(&message)?,
             }
@@ -159,17 +161,17 @@ fn print_overview(members: &[Member], output: &mut Output<'_>) -> Result<(), Fai
         )?;
     }
 
-    output.line("\nBest node:")?;
-    let query = BestQuery {
-        n: 1,
-        explain: true,
-        ..BestQuery::default()
-    };
-    super::best::explain(
-        &client.best(&query)?,
-        super::best::Ranking::By(RankBy::Both),
-        output,
-    )?;
+    let query = BestQuery::default();
+    let best = client.best(&query)?.best;
+    if let Some(node) = best.first() {
+        output.line("")?;
+        output.paragraph(&format!(
+            "Best node: {} ({})",
+            node.name,
+            node.reasons.join("; ")
+        ))?;
+    }
+    crate::selection::warn_if_busy(&query, &best, output)?;
 
     output.line("\nAPI endpoints:")?;
     let mut table = Table::new(&[

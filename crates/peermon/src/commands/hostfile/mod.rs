@@ -5,6 +5,7 @@ mod format;
 
 use crate::Failure;
 use crate::claiming::ClaimArgs;
+use crate::duration::whole_seconds;
 use crate::output::Output;
 use crate::selection::{SelectionArgs, connect_hosts, parse_count, select_nodes, warn_if_too_few};
 use clap::ValueEnum;
@@ -68,11 +69,11 @@ pub(crate) struct Args {
     /// Keep running and refresh the file at this interval
     #[arg(
         long,
-        value_name = "SECONDS",
+        value_name = "DURATION",
         num_args = 0..=1,
         default_missing_value = "5",
         require_equals = false,
-        value_parser = clap::value_parser!(u32).range(1..=86_400)
+        value_parser = whole_seconds(1..=86_400)
     )]
     watch: Option<u32>,
 }
@@ -432,7 +433,7 @@ mod tests {
                 "--slots claim cannot be used",
             ),
             (&["--watch", "5"], "requires a file"),
-            (&["--watch", "0", "x"], "0 is not in 1..=86400"),
+            (&["--watch", "0", "x"], "expected 1s to 86400s"),
             (
                 &["-f", "template", "--template", "{name"],
                 "unclosed brace before \"name\"",
