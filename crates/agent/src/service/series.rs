@@ -1,5 +1,5 @@
 use super::nodes::check_count;
-use peermon_api::{Aggregation, Error, Series, SeriesQuery, SeriesResponse};
+use peermon_api::{Aggregation, Error, Series, SeriesQuery, SeriesResponse, SeriesSummary};
 use peermon_model::quantity::Quantiser;
 use peermon_model::vitals::{self, Slot};
 use peermon_model::{Instant, NodeEntry, Snapshot};
@@ -98,24 +98,18 @@ pub(super) fn query_range(
             .map(|k| k.rows(grid.start()))
             .unwrap_or_default();
         for name in &query.metric {
-            let values = match (Decoder::new(node, name), &stored) {
-                (Some(decoder), Some(view)) => {
-                    let stale_after = node.period.mul_f64(STALE_AFTER_PERIODS);
-                    resample(&rows, &grid, stale_after, aggregation, |r| {
-                        decoder.value(view, r)
-                    })
-                    .into_iter()
-                    .map(|v| v.map(rounded))
-                    .collect()
-                }
-                _ => vec![None; points],
-            };
+            let decoder = Decoder::new(node, name);
+            let value = |row: &Row| decoder.as_ref()?.value(stored.as_ref()?, row);
+            let stale_after = node.period.mul_f64(STALE_AFTER_PERIODS);
+            let values = resample(&rows, &grid, stale_after, aggregation, value);
+
             let record = &node.record;
             series.push(Series {
                 node: record.name.to_string(),
                 id: record.id.to_string(),
                 metric: name.clone(),
-                values,
+                values: values.into_iter().map(|v| v.map(rounded)).collect(),
+                summary: summarise(&rows, &grid, value),
             });
         }
     }
@@ -125,6 +119,23 @@ pub(super) fn query_range(
         end_seconds_ago: 0.0,
         retention_seconds: retention.as_secs_f64(),
         series,
+    })
+}
+
+/// Summarises the raw samples in the range of `grid`. Resampled points would hide short peaks.
+fn summarise(
+    rows: &[Row],
+    grid: &Grid,
+    value: impl Fn(&Row) -> Option<f64>,
+) -> Option<SeriesSummary> {
+    let range = grid.start()..grid.end;
+    let in_range = rows.iter().filter(|row| range.contains(&row.at));
+    let summary = SeriesSummary::new(&in_range.filter_map(value).collect::<Vec<_>>())?;
+    Some(SeriesSummary {
+        min: rounded(summary.min),
+        mean: rounded(summary.mean),
+        max: rounded(summary.max),
+        last: rounded(summary.last),
     })
 }
 
@@ -191,4 +202,27 @@ fn rounded(v: f64) -> f64 {
     }
     let scale = 10f64.powi(3 - v.abs().log10().floor() as i32);
     (v * scale).round() / scale
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn summary_covers_raw_samples_in_range() {
+        let rows = [(1, 100), (2, 42), (3, 90), (4, 8), (5, 20)].map(|(second, code)| Row {
+            at: Instant::from_millis(second * 1000),
+            codes: [code; vitals::SLOTS],
+        });
+        // The step means are 66 and 14, and the first row is before the range.
+        let grid = Grid {
+            end: Instant::from_millis(6000),
+            step: Duration::from_secs(2),
+            points: 2,
+        };
+
+        let s = summarise(&rows, &grid, |row| Some(row.codes[0].into())).expect("samples");
+        assert_eq!([s.min, s.mean, s.max, s.last], [8.0, 40.0, 90.0, 20.0]);
+        assert_eq!(summarise(&rows, &grid, |_| None), None);
+    }
 }

@@ -105,4 +105,33 @@ pub struct Series {
     pub metric: String,
     /// Values in base units with four significant digits, oldest first. Gaps are null.
     pub values: Vec<Option<f64>>,
+    /// Statistics of the raw samples in the range, or null if there are none. They do not depend on
+    /// `points` or `aggregate`.
+    pub summary: Option<SeriesSummary>,
+}
+
+/// Statistics of a series, in base units.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct SeriesSummary {
+    /// The lowest sample.
+    pub min: f64,
+    /// The mean of the samples.
+    pub mean: f64,
+    /// The highest sample.
+    pub max: f64,
+    /// The most recent sample.
+    pub last: f64,
+}
+
+impl SeriesSummary {
+    /// Summarises samples given oldest first. Returns `None` if there are none.
+    pub fn new(samples: &[f64]) -> Option<Self> {
+        Some(SeriesSummary {
+            min: samples.iter().copied().reduce(f64::min)?,
+            mean: samples.iter().sum::<f64>() / samples.len() as f64,
+            max: samples.iter().copied().reduce(f64::max)?,
+            last: *samples.last()?,
+        })
+    }
 }

@@ -1,4 +1,5 @@
 use crate::Failure;
+use crate::duration::parse_seconds;
 use crate::output::{self, Cell, Column, Output, Screen, Table, find_metric, seconds};
 use owo_colors::Style;
 use peermon_api::{Aggregation, Series, SeriesQuery, SeriesResponse, Service};
@@ -9,7 +10,7 @@ use peermon_model::Unit;
 /// The local daemon keeps an hour of vitals for every node (option history.retention). Each line
 /// shows one series with its minimum, mean, maximum and last value, and a chart with the newest
 /// sample on the right. Charts start at 0 and end at 100% for ratios, otherwise at the maximum.
-/// Gaps are missing samples.
+/// Dots are missing samples.
 #[derive(clap::Args, Debug, Default)]
 #[command(after_help = "\
 Examples:
@@ -24,7 +25,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "METRICS", value_delimiter = ',')]
     metric: Vec<String>,
     /// Time range, such as 90s, 10m or 1h
-    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = parse_duration)]
     last: f64,
     /// How to aggregate each interval: mean, min, max or last
     #[arg(long, value_name = "FUNCTION", default_value = "mean", value_parser = parse_aggregation)]
@@ -58,19 +59,10 @@ const OTHER_COLUMNS_WIDTH: usize = 64;
 const STEP_MIN: f64 = 0.1;
 
 fn parse_duration(text: &str) -> Result<f64, String> {
-    let text = text.trim();
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let unit = match text[digits.len()..].trim() {
-        "" | "s" => 1.0,
-        "m" | "min" => 60.0,
-        "h" => 3600.0,
-        _ => f64::NAN,
-    };
-    let seconds = digits.trim().parse::<f64>().unwrap_or(f64::NAN) * unit;
-    let valid = (seconds.is_finite() && seconds > 0.0).then_some(seconds);
-    valid.ok_or_else(|| {
-        format!("invalid duration {text:?}; expected a value such as 90s, 10m or 1h")
-    })
+    match parse_seconds(text)? {
+        0.0 => Err("the time range cannot be zero".into()),
+        seconds => Ok(seconds),
+    }
 }
 
 fn parse_aggregation(text: &str) -> Result<Aggregation, String> {
@@ -143,17 +135,18 @@ fn print_table(
         Column::text("CHART", 230),
     ]);
     for series in &response.series {
-        let samples = || series.values.iter().copied().flatten();
+        let summary = series.summary;
         let value = |v: Option<f64>| Cell::optional(v, |v| output::value(&series.metric, v));
-        let (count, sum) = samples().fold((0, 0.0), |(n, sum), v| (n + 1, sum + v));
+        // A series that has stopped has no current value.
+        let is_current = series.values.last().is_some_and(Option::is_some);
         table.row(vec![
             Cell::new(&series.node),
             Cell::new(&series.metric),
-            value(samples().reduce(f64::min)),
-            value((count > 0).then(|| sum / f64::from(count))),
-            value(samples().reduce(f64::max)),
-            value(series.values.last().copied().flatten()),
-            Cell::new(sparkline(series).trim_end()).styled(Style::new().cyan()),
+            value(summary.map(|s| s.min)),
+            value(summary.map(|s| s.mean)),
+            value(summary.map(|s| s.max)),
+            value(summary.filter(|_| is_current).map(|s| s.last)),
+            Cell::new(sparkline(series)).styled(Style::new().cyan()),
         ]);
     }
     table.print(output.out, output.screen)?;
@@ -180,7 +173,7 @@ fn sparkline(series: &Series) -> String {
         _ => series.values.iter().copied().flatten().fold(0.0, f64::max),
     };
     let cell = |v: &Option<f64>| match v {
-        None => ' ',
+        None => '·',
         Some(v) if max > 0.0 => EIGHTHS[((v / max * 8.0).ceil() as usize).clamp(1, 8) - 1],
         Some(_) => EIGHTHS[0],
     };
@@ -208,14 +201,14 @@ mod tests {
     }
 
     #[test]
-    fn output_matches_golden_files() {
-        check_text("series_pipe.txt", &render(&args(&["here-1"]), Screen::PIPE));
+    fn output_matches_snapshots() {
+        check_text("series_pipe", &render(&args(&["here-1"]), Screen::PIPE));
         check_text(
-            "series_80.txt",
+            "series_80",
             &render(&args(&["here-1", "機械"]), terminal(80)),
         );
         check_text(
-            "series_40.txt",
+            "series_40",
             &render(
                 &Args {
                     aggregate: Aggregation::Max,
@@ -224,9 +217,28 @@ mod tests {
                 terminal(40),
             ),
         );
-        check_text(
-            "series_nothing.txt",
-            &render(&args(&["機械"]), terminal(100)),
+        check_text("series_nothing", &render(&args(&["機械"]), terminal(100)));
+    }
+
+    #[test]
+    fn statistics_come_from_raw_samples() {
+        let response = SeriesResponse {
+            step_seconds: 2.0,
+            end_seconds_ago: 0.0,
+            retention_seconds: 3600.0,
+            series: vec![Series {
+                node: "node".into(),
+                id: String::new(),
+                metric: "cpu.busy".into(),
+                values: vec![Some(0.66), Some(0.2)],
+                summary: peermon_api::SeriesSummary::new(&[0.42, 0.9, 0.1, 0.3]),
+            }],
+        };
+
+        let (out, _, _) = capture(Screen::PIPE, |o| print_table(&response, &args(&[]), o));
+        assert!(
+            out.replace([' ', '\t'], "").contains("10%43%90%30%"),
+            "{out}"
         );
     }
 
@@ -273,10 +285,10 @@ mod tests {
             (
                 "cpu.busy",
                 &[Some(0.0), Some(0.5), Some(1.0), None, Some(2.0)][..],
-                "▁▄█ █",
+                "▁▄█·█",
             ),
             ("load.1", &[Some(0.0), Some(2.0), Some(16.0)], "▁▁█"),
-            ("load.1", &[Some(0.0), None], "▁ "),
+            ("load.1", &[Some(0.0), None], "▁·"),
             ("my.own", &[], ""),
         ] {
             let s = Series {
@@ -284,6 +296,7 @@ mod tests {
                 id: String::new(),
                 metric: metric.into(),
                 values: values.to_vec(),
+                summary: None,
             };
             assert_eq!(sparkline(&s), expected, "{metric} {values:?}");
         }

@@ -204,6 +204,7 @@ impl Service for FakeService {
             } else {
                 query.mem_delta
             },
+            busy: false,
             reasons: vec![format!("{query:?}")],
             age_seconds: 0.75,
         });
@@ -245,6 +246,7 @@ impl Service for FakeService {
                 id: "0a".into(),
                 metric: a.clone(),
                 values: values.clone(),
+                summary: peermon_api::SeriesSummary::new(&[0.5]),
             };
             q.metric.iter().map(series).collect::<Vec<_>>()
         };
