@@ -1,18 +1,14 @@
 //! Embeds the web UI from `web/dist`, if it has been built.
 #![allow(clippy::print_stdout)] // Cargo reads directives from stdout.
 
+use flate2::{Compression, read::GzEncoder};
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
-#[path = "src/gzip.rs"]
-mod gzip;
-
 /// Size limit for the web UI. It is normally a few hundred kilobytes, so exceeding this indicates a
 /// broken build.
 const ASSET_BYTES_MAX: usize = 4 << 20;
-/// Assets are compressed once at build time, so a slow level is affordable.
-const GZIP_LEVEL: u8 = 9;
 
 /// File extension, content type, and whether to compress.
 const CONTENT_TYPES: &[(&str, &str, bool)] = &[
@@ -30,7 +26,6 @@ const CONTENT_TYPES: &[(&str, &str, bool)] = &[
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
-    println!("cargo::rerun-if-changed=src/gzip.rs");
 
     let manifest_dir = PathBuf::from(env::var_os("CARGO_MANIFEST_DIR").expect("cargo sets it"));
     let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets it"));
@@ -105,7 +100,9 @@ fn embed_file(table: &mut String, i: usize, path: &str, file: &Path, out: &Path)
     fs::write(out.join(i.to_string()), &plain)?;
     let gzip = match compressible {
         true => {
-            fs::write(out.join(format!("{i}.gz")), gzip::gzip(&plain, GZIP_LEVEL))?;
+            let mut encoder = GzEncoder::new(&plain[..], Compression::best());
+            let mut compressed = fs::File::create(out.join(format!("{i}.gz")))?;
+            io::copy(&mut encoder, &mut compressed)?;
             format!("Some(include_bytes!(concat!(env!(\"OUT_DIR\"), \"/{i}.gz\")))")
         }
         false => "None".to_string(),

@@ -10,6 +10,7 @@ use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Instant;
+use subtle::ConstantTimeEq;
 
 /// The transport on which a request arrived. Stored in the request's extensions.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -141,10 +142,7 @@ fn check_bearer(authorization: &HeaderValue, token: &str) -> Result<(), ApiError
 /// Compares two byte strings in a time that depends only on their lengths, to prevent timing
 /// attacks.
 pub(crate) fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
-    let difference = a.iter().zip(b).fold(a.len() ^ b.len(), |d, (x, y)| {
-        std::hint::black_box(d | usize::from(x ^ y))
-    });
-    std::hint::black_box(difference) == 0
+    a.ct_eq(b).into()
 }
 
 /// Prevents DNS rebinding by accepting only local names and addresses in the `Host` header.

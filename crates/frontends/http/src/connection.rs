@@ -2,7 +2,6 @@
 
 use crate::access::{self, Transport};
 use crate::error::{ApiError, ErrorCode};
-use crate::gzip::gzip;
 use crate::routes::App;
 use crate::sessions::AddressPermit;
 use crate::stream::GuardedStream;
@@ -11,13 +10,14 @@ use axum::Router;
 use axum::body::Body;
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use flate2::{Compression, write::GzEncoder};
 use hyper::body::Body as _;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use std::convert::Infallible;
 use std::future::poll_fn;
-use std::io;
+use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -375,9 +375,9 @@ async fn compress(response: Response) -> Response {
     // Compressing a large node list takes tens of milliseconds, so keep it off the I/O thread.
     let compressed = tokio::task::spawn_blocking({
         let plain = plain.clone();
-        move || gzip(&plain, limits::GZIP_LEVEL)
+        move || gzip(&plain)
     });
-    let Ok(compressed) = compressed.await else {
+    let Ok(Ok(compressed)) = compressed.await else {
         return Response::from_parts(parts, plain.into());
     };
 
@@ -389,4 +389,10 @@ async fn compress(response: Response) -> Response {
         .headers
         .append(header::VARY, HeaderValue::from_static("accept-encoding"));
     Response::from_parts(parts, compressed.into())
+}
+
+fn gzip(bytes: &[u8]) -> io::Result<Vec<u8>> {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::new(limits::GZIP_LEVEL));
+    encoder.write_all(bytes)?;
+    encoder.finish()
 }

@@ -32,7 +32,6 @@ mod assets;
 mod connection;
 mod error;
 mod events;
-mod gzip;
 pub mod limits;
 mod listen;
 mod live;

@@ -58,7 +58,7 @@ pub const THROTTLED_ADDRESSES_MAX: usize = 1024;
 pub const GZIP_BYTES_MIN: usize = 4096;
 /// Compression level. A 1.7 MB node list shrinks to 9% at level 1 and to 6% at level 6, which is
 /// several times slower.
-pub const GZIP_LEVEL: u8 = 1;
+pub const GZIP_LEVEL: u32 = 1;
 
 /// Number of worker threads for calls into the daemon, so that one large response does not delay
 /// the others.

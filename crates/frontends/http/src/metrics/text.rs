@@ -27,7 +27,7 @@ impl Format {
             }
             match kind.as_str() {
                 "application/openmetrics-text" if version.is_none_or(|v| v == "1.0.0") => {
-                    openmetrics = f64::max(openmetrics, q)
+                    openmetrics = f64::max(openmetrics, q);
                 }
                 "text/plain" | "text/*" => plain = f64::max(plain, q),
                 _ => {}

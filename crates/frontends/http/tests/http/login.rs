@@ -377,8 +377,8 @@ fn large_tcp_responses_are_compressed() {
             && gzip.len() * 5 < plain.len(),
         "{head}"
     );
-    let body = miniz_oxide::inflate::decompress_to_vec(&gzip[10..gzip.len() - 8]).unwrap();
-    assert_eq!(body, plain);
+    let body = std::io::read_to_string(flate2::read::GzDecoder::new(&gzip[..])).unwrap();
+    assert_eq!(body.as_bytes(), plain);
     assert!(
         raw(&env.tcp, "/metrics/cluster", "gzip")
             .0
