@@ -1,12 +1,13 @@
-use std::fmt;
 use std::io;
 
 /// The error type of all commands.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
     /// A message that states the problem and the next step.
+    #[error("{0}")]
     Message(String),
     /// Standard output was closed, as in `peermon nodes | head -1`. The command exits with 0.
+    #[error("standard output was closed")]
     OutputClosed,
 }
 
@@ -16,17 +17,6 @@ impl Failure {
         Failure::Message(message.into())
     }
 }
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Failure::Message(message) => f.write_str(message),
-            Failure::OutputClosed => f.write_str("standard output was closed"),
-        }
-    }
-}
-
-impl std::error::Error for Failure {}
 
 /// Converts errors on the standard streams. For other I/O, build a message that names the file.
 impl From<io::Error> for Failure {

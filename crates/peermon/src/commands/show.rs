@@ -4,7 +4,7 @@ use crate::output::{self, Cell, Column, Output, Table, age, find_metric, sanitis
 use owo_colors::Style;
 use peermon_api::{FactValue, NodeView, Service};
 
-/// Show a node's state, vitals and facts
+/// Show a node's state, metrics and system information
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -151,10 +151,10 @@ mod tests {
     }
 
     #[test]
-    fn output_matches_golden_files() {
-        check_text("show_pipe.txt", &show("here-1", false, Screen::PIPE).0);
-        check_text("show_60.txt", &show("here-1", false, terminal(60)).0);
-        check_text("show_unheard.txt", &show("0505", false, terminal(80)).0);
+    fn output_matches_snapshots() {
+        check_text("show_pipe", &show("here-1", false, Screen::PIPE).0);
+        check_text("show_60", &show("here-1", false, terminal(60)).0);
+        check_text("show_unheard", &show("0505", false, terminal(80)).0);
     }
 
     #[test]

@@ -196,7 +196,7 @@ fn print_collectors(status: &Status, all: bool, output: &mut Output<'_>) -> Resu
         let interval = if collector.interval_seconds > 0.0 {
             Cell::new(seconds(collector.interval_seconds))
         } else {
-            Cell::new("every round")
+            Cell::new(seconds(status.period_seconds))
         };
         table.row(vec![
             Cell::new(format!("  {}", collector.name)),
@@ -247,7 +247,7 @@ mod tests {
     use crate::testing::{FakeService, check_text, terminal};
 
     #[test]
-    fn output_matches_golden_files() {
+    fn output_matches_snapshots() {
         let check = |args: Args, screen, file| {
             let (out, hints, result) =
                 capture(screen, |o| run(&args, &FakeService::five_nodes(), o));
@@ -261,7 +261,7 @@ mod tests {
                 json: false,
             },
             Screen::PIPE,
-            "status_pipe.txt",
+            "status_pipe",
         );
         check(
             Args {
@@ -269,7 +269,7 @@ mod tests {
                 json: false,
             },
             terminal(60),
-            "status_all_60.txt",
+            "status_all_60",
         );
     }
 

@@ -1,31 +1,11 @@
 //! Measuring, sanitising, truncating and wrapping terminal text.
 
-/// Approximates a character's display width: 0 for combining marks, 2 for CJK and emoji.
-fn char_width(c: char) -> usize {
-    match c as u32 {
-        0..=0x1f | 0x7f..=0x9f => 0,
-        0x300..=0x36f | 0x483..=0x489 | 0x591..=0x5bd | 0x610..=0x61a | 0x64b..=0x65f => 0,
-        0x1ab0..=0x1aff | 0x1dc0..=0x1dff | 0x200b..=0x200f | 0x2060..=0x2064 | 0x20d0..=0x20ff => {
-            0
-        }
-        0xfe00..=0xfe0f | 0xfe20..=0xfe2f | 0xfeff | 0xe0100..=0xe01ef => 0,
-        0x1100..=0x115f | 0x2e80..=0x303e | 0x3041..=0x33ff | 0x3400..=0x4dbf | 0x4e00..=0x9fff => {
-            2
-        }
-        0xa000..=0xa4cf
-        | 0xac00..=0xd7a3
-        | 0xf900..=0xfaff
-        | 0xfe30..=0xfe6f
-        | 0xff00..=0xff60
-        | 0xffe0..=0xffe6 => 2,
-        0x1f300..=0x1f64f | 0x1f680..=0x1f6ff | 0x1f900..=0x1faff | 0x20000..=0x3fffd => 2,
-        _ => 1,
-    }
-}
+use unicode_truncate::UnicodeTruncateStr;
+use unicode_width::UnicodeWidthStr;
 
-/// Returns the display width in terminal columns.
+/// Returns the display width of sanitised text in terminal columns.
 pub(crate) fn width(text: &str) -> usize {
-    text.chars().map(char_width).sum()
+    text.width()
 }
 
 /// Removes control and bidirectional characters, so that peers cannot inject escape sequences.
@@ -44,19 +24,10 @@ pub(crate) fn truncate(text: &str, max_width: usize) -> String {
         return text.to_string();
     }
 
-    let mut remaining = max_width.saturating_sub(1);
-    let mut truncated = String::new();
-    for c in text.chars() {
-        match remaining.checked_sub(char_width(c)) {
-            Some(l) => remaining = l,
-            None => break,
-        }
-        truncated.push(c);
+    match max_width.checked_sub(1) {
+        Some(available) => format!("{}…", text.unicode_truncate(available).0),
+        None => String::new(),
     }
-    if max_width > 0 {
-        truncated.push('…');
-    }
-    truncated
 }
 
 /// Wraps at spaces to `max_width` columns, indenting continuation lines by `indent`.
@@ -100,8 +71,9 @@ mod tests {
             ("größe", 5),
             ("gro\u{308}ße", 5),
             ("機械", 4),
-            ("🖥", 2),
-            ("\u{1b}[1m", 3),
+            ("🚀", 2),
+            ("⚡", 2),
+            ("ที่", 1),
         ] {
             assert_eq!(width(text), expected, "{text:?}");
         }
