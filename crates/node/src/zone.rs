@@ -62,7 +62,7 @@ impl ZoneExporter {
             .filter(|node| node.record.zone == zone && !node.record.listen_only)
             .collect();
         if engine.wants_summary() {
-            engine.set_summary(summary(&members));
+            engine.set_summary(ZoneSummary::from_nodes(&members));
         }
 
         if selection_due {
@@ -124,26 +124,6 @@ fn vital(node: &NodeEntry, name: &str) -> Option<f64> {
     node.record
         .vital(&node.vitals, name)
         .filter(|v| v.is_finite())
-}
-
-fn summary(nodes: &[&NodeEntry]) -> ZoneSummary {
-    let up = || nodes.iter().copied().filter(|node| is_up(node));
-    let threads: f64 = up().map(|node| fact(node, "cpu.threads")).sum();
-    let busy: f64 = up()
-        .map(|node| vital(node, "cpu.busy").unwrap_or(0.0) * fact(node, "cpu.threads"))
-        .sum();
-    ZoneSummary {
-        up: up().count() as u32,
-        down: nodes
-            .iter()
-            .filter(|node| node.state == MemberState::Down)
-            .count() as u32,
-        threads: threads as u32,
-        gpus: up().map(|node| fact(node, "gpu.count")).sum::<f64>() as u32,
-        mem_total: up().map(|node| fact(node, "mem.total")).sum(),
-        mem_available: up().filter_map(|node| vital(node, "mem.available")).sum(),
-        cpu_busy: if threads > 0.0 { busy / threads } else { 0.0 },
-    }
 }
 
 fn capacity_score(node: &NodeEntry) -> CapacityScore {

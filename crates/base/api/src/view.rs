@@ -3,7 +3,9 @@
 use crate::{
     Error, FactValue, MetricView, NodeView, NodesQuery, NoticeView, State, ZoneTotals, ZoneView,
 };
-use peermon_model::{Instant, MemberState, Metric, NodeEntry, Notice, Snapshot, Value, ZoneEntry};
+use peermon_model::{
+    Instant, MemberState, Metric, NodeEntry, Notice, Snapshot, Value, ZoneEntry, ZoneSummary,
+};
 use std::collections::BTreeMap;
 
 /// Returns the nodes that match the `state` and `all` fields of `query`, sorted by name and ID.
@@ -93,7 +95,7 @@ pub fn zones(snapshot: &Snapshot, now: Instant) -> Vec<ZoneView> {
             .iter()
             .filter_map(|id| Some(snapshot.node(id)?.record.name.to_string()))
             .collect(),
-        totals: z.summary.map(|s| ZoneTotals {
+        totals: zone_summary(snapshot, z).map(|s| ZoneTotals {
             up: s.up,
             down: s.down,
             threads: s.threads,
@@ -104,6 +106,20 @@ pub fn zones(snapshot: &Snapshot, now: Instant) -> Vec<ZoneView> {
         }),
     };
     snapshot.zones.iter().map(view).collect()
+}
+
+/// Returns a zone's totals. Summaries are gossiped only when there are several zones, so the local
+/// zone's is computed from the node table.
+fn zone_summary(snapshot: &Snapshot, zone: &ZoneEntry) -> Option<ZoneSummary> {
+    if !zone.is_local {
+        return zone.summary;
+    }
+    let members: Vec<_> = snapshot
+        .nodes
+        .iter()
+        .filter(|node| node.record.zone == zone.name && !node.record.listen_only)
+        .collect();
+    Some(ZoneSummary::from_nodes(&members))
 }
 
 impl NodeView {
@@ -289,6 +305,7 @@ mod tests {
             vitals: row,
             age,
             avoided: None,
+            previous: Default::default(),
             in_state: Duration::from_secs(9),
             hidden: false,
             period: Duration::from_secs(1),

@@ -5,15 +5,16 @@ use peermon_api::{Service, ZoneView};
 
 /// List zones and their capacity
 ///
-/// The local zone comes first. Each zone reports its own totals. A stale zone is unreachable and
-/// shows the last values received.
+/// The local zone comes first. Totals cover all nodes that are up; CPUS counts logical CPUs. LISTED
+/// is the number of those nodes known to this daemon: large clusters share only each zone's best
+/// nodes. A stale zone is unreachable and shows the last values received.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
   peermon zones
   peermon zones --json | jq -r '.[] | select(.stale) | .name'")]
 pub(crate) struct Args {
-    /// Print a JSON array: name, stale, age_seconds, relays, totals... in base units
+    /// Print a JSON array: name, stale, age_seconds, relays and totals, in base units
     #[arg(long)]
     json: bool,
 }
@@ -35,7 +36,7 @@ pub(crate) fn run(
         Column::number("PERIOD", 130),
         Column::number("UP", 250),
         Column::number("DOWN", 245),
-        Column::number("CORES", 210),
+        Column::number("CPUS", 210),
         Column::number("CPU", 225),
         Column::number("AVAILABLE", 235),
         Column::number("MEMORY", 150),
@@ -67,18 +68,18 @@ pub(crate) fn run(
             totals(&|t| bytes(t.mem_available)),
             totals(&|t| bytes(t.mem_total)),
             totals(&|t| t.gpus.to_string()),
-            Cell::new(if zone.partial {
-                format!("{} best", zone.nodes)
+            Cell::new(zone.nodes.to_string()),
+            Cell::new(if zone.relays.is_empty() {
+                "none".to_string()
             } else {
-                zone.nodes.to_string()
+                zone.relays.join(",")
             }),
-            Cell::new(zone.relays.join(", ")),
         ]);
     }
     table.print(output.out, output.screen)?;
 
     match &zones[..] {
-        [only] if only.relays.is_empty() => output.hint(
+        [_] if output.screen.terminal => output.hint(
             "There is one zone. Set the `zone` option to separate sites connected by slow, \
              expensive or unreliable links.",
         ),
@@ -103,11 +104,8 @@ mod tests {
     use crate::testing::{FakeService, check_text, terminal};
 
     #[test]
-    fn output_matches_golden_files() {
-        for (screen, file) in [
-            (Screen::PIPE, "zones_pipe.txt"),
-            (terminal(60), "zones_60.txt"),
-        ] {
+    fn output_matches_snapshots() {
+        for (screen, file) in [(Screen::PIPE, "zones_pipe"), (terminal(60), "zones_60")] {
             let (out, hints, result) = capture(screen, |o| {
                 run(&Args { json: false }, &FakeService::five_nodes(), o)
             });
