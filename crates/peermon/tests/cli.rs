@@ -290,13 +290,9 @@ fn help_manual_and_completions_are_generated() -> Result<()> {
 
 /// Checks that a command exits quietly when its output is closed, as with `| head -0`.
 fn check_closed_pipe(mut command: Command) -> Result<()> {
-    let mut child = command
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .context("starting")?;
-    drop(child.stdout.take());
-    let out = child.wait_with_output().context("waiting")?;
+    let (reader, writer) = std::io::pipe()?;
+    drop(reader);
+    let out = command.stdout(writer).output().context("running peermon")?;
     let stderr = text(&out.stderr);
     ensure!(
         out.status.success(),

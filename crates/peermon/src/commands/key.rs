@@ -148,18 +148,18 @@ fn print(keys: &[KeyView], json: bool, output: &mut Output<'_>) -> Result<(), Fa
         Column::number("KEY", 255),
         Column::text("FINGERPRINT", 255),
         Column::text("USED FOR", 255),
-        Column::text("HELD BY", 255),
+        Column::text("NODES", 255),
     ]);
     for k in keys {
         table.row(vec![
             Cell::new(k.id.to_string()),
             Cell::new(&k.fingerprint),
             Cell::new(if k.sending {
-                "sending, receiving"
+                "sending,receiving"
             } else {
                 "receiving"
             }),
-            Cell::new(format!("{} of {} alive nodes", k.held_by, k.total)),
+            Cell::new(format!("{}/{}", k.held_by, k.total)),
         ]);
     }
     table.print(output.out, output.screen)
@@ -212,8 +212,10 @@ mod tests {
 
     #[test]
     fn subcommands_print_keys_and_node_id() {
-        let one_key = "KEY  FINGERPRINT  USED FOR            HELD BY\n  1  a1b2c3d4     sending, \
-                       receiving  3 of 3 alive nodes\n";
+        let one_key = "\
+KEY  FINGERPRINT  USED_FOR           NODES
+  1  a1b2c3d4     sending,receiving  3/3
+";
         check(None, one_key);
         check(Some(Action::List { json: false }), one_key);
         check(
@@ -222,7 +224,7 @@ mod tests {
                 wait: false,
                 quiet: false,
             }),
-            &format!("{one_key}  2  0badcafe     receiving           1 of 3 alive nodes\n"),
+            &format!("{one_key}  2  0badcafe     receiving          1/3\n"),
         );
         check(
             Some(Action::ShowNodeId { json: false }),

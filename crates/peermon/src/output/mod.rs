@@ -123,6 +123,8 @@ impl Output<'_> {
 
     /// Prints a hint to standard error, wrapped to the terminal width.
     pub(crate) fn hint(&mut self, text: &str) -> Result<(), Failure> {
+        // Standard output is buffered, so the hint would otherwise overtake what it refers to.
+        self.out.flush()?;
         for line in text.lines() {
             writeln!(self.hints, "{}", wrap(line, self.screen.width, 0))?;
         }

@@ -1,4 +1,7 @@
 //! Aligned tables that fit the terminal by dropping and truncating low-priority columns.
+//!
+//! When piped, each cell is one whitespace-separated field, so that `awk` can split the rows. Only
+//! a final column of prose (see [`Column::wraps_to`]) keeps its spaces.
 
 use super::text::{sanitise, truncate, width, wrap};
 use super::{Screen, WIDTH_MIN};
@@ -54,6 +57,24 @@ impl Column {
         self.wraps = true;
         self.shrinks_to(min_width)
     }
+
+    /// Converts a cell's text for piped output: `24 GiB` becomes `24GiB`.
+    fn piped_text(&self, text: &str) -> String {
+        if text.trim().is_empty() {
+            "-".to_string()
+        } else if self.wraps {
+            text.to_string()
+        } else {
+            join_words(text, if self.align_right { "" } else { "_" })
+        }
+    }
+}
+
+/// Joins the words of `text` with `separator`, keeping its indentation.
+fn join_words(text: &str, separator: &str) -> String {
+    let indent = &text[..text.len() - text.trim_start().len()];
+    let words: Vec<_> = text.split_whitespace().collect();
+    format!("{indent}{}", words.join(separator))
 }
 
 /// A styled table cell.
@@ -119,14 +140,22 @@ impl Table {
     }
 
     /// Prints the table, fitted to the screen width.
-    pub(crate) fn print(&self, out: &mut dyn Write, screen: Screen) -> Result<(), Failure> {
+    pub(crate) fn print(mut self, out: &mut dyn Write, screen: Screen) -> Result<(), Failure> {
+        if !screen.terminal {
+            for row in &mut self.rows {
+                for (cell, column) in row.iter_mut().zip(&self.columns) {
+                    cell.text = column.piped_text(&cell.text);
+                }
+            }
+        }
+
         let layout = self.layout(screen.width);
         let bold = Style::new().bold();
         let headers: Vec<_> = self
             .columns
             .iter()
             .map(|c| Cell {
-                text: c.header.to_string(),
+                text: join_words(c.header, if screen.terminal { " " } else { "_" }),
                 style: bold,
             })
             .collect();
@@ -274,7 +303,8 @@ mod tests {
                 &mut out,
                 Screen {
                     width: max_width,
-                    ..Screen::PIPE
+                    terminal: true,
+                    colour: false,
                 },
             )
             .expect("write to a Vec");
@@ -326,6 +356,26 @@ a-long-n…  alive  24 GiB
     }
 
     #[test]
+    fn piped_cells_are_single_fields_except_trailing_prose() {
+        let mut table = Table::new(&[
+            Column::text("MOUNT POINT", 255),
+            Column::number("SIZE", 255),
+            Column::text("PROBLEM", 255).wraps_to(10),
+        ]);
+        table.row(["/my data", "24 GiB", "is full"].map(Cell::new).to_vec());
+        table.row(["", "0 B", ""].map(Cell::new).to_vec());
+
+        let mut out = Vec::new();
+        table.print(&mut out, Screen::PIPE).expect("write to a Vec");
+        let expected = "\
+MOUNT_POINT   SIZE  PROBLEM
+/my_data     24GiB  is full
+-               0B  -
+";
+        assert_eq!(String::from_utf8(out).expect("UTF-8"), expected);
+    }
+
+    #[test]
     fn last_column_wraps() {
         let mut table = Table::new(&[
             Column::text("NAME", 255).shrinks_to(3),
@@ -344,7 +394,8 @@ a-long-n…  alive  24 GiB
                 &mut out,
                 Screen {
                     width: Some(25),
-                    ..Screen::PIPE
+                    terminal: true,
+                    colour: false,
                 },
             )
             .expect("write to a Vec");
