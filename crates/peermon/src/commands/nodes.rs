@@ -281,7 +281,7 @@ pub(crate) fn print(
     let mut table = Table::new(&columns);
     for node in nodes {
         let vital = |name: &str| node.vitals.get(name).copied();
-        let number = |name: &str| match node.facts.get(name) {
+        let fact = |name: &str| match node.facts.get(name) {
             Some(FactValue::Number(v)) => Some(*v),
             _ => None,
         };
@@ -295,10 +295,10 @@ pub(crate) fn print(
             Cell::new(node.state.name()).styled(state_style(node.state)),
             Cell::optional(node.age_seconds, age).styled(age_style(node)),
             Cell::optional(vital("load.1"), number),
-            Cell::optional(number("cpu.threads"), |c| format!("{c:.0}")),
+            Cell::optional(fact("cpu.threads"), |c| format!("{c:.0}")),
             Cell::optional(vital("cpu.busy"), percent),
             Cell::optional(vital("mem.available"), bytes),
-            Cell::optional(number("mem.total"), bytes),
+            Cell::optional(fact("mem.total"), bytes),
             Cell::optional(vital("fs.used.max"), percent).styled(fs_style(vital("fs.used.max"))),
             Cell::optional(vital("disk.busy"), percent),
             Cell::optional(vital("net.rx.rate"), vital_rate),
