@@ -175,6 +175,17 @@ mod tests {
     }
 
     #[test]
+    fn selection_headings_do_not_leak_into_other_options() {
+        for command in Cli::command().get_subcommands() {
+            for arg in command.get_arguments() {
+                if arg.is_positional() || arg.get_id() == "json" {
+                    assert_eq!(arg.get_help_heading(), None, "{}", command.get_name());
+                }
+            }
+        }
+    }
+
+    #[test]
     fn every_command_that_prints_data_has_json() {
         // `ssh` execs another program, `daemon` has --log-format, and the rest print no data.
         const EXEMPT: &[&str] = &["ssh", "daemon", "completions", "man", "help"];

@@ -5,7 +5,7 @@ use crate::cli::ConnectArgs;
 use peermon_agent::PID;
 use peermon_agent::config::DefaultPaths;
 use peermon_api::Error;
-use peermon_client::{Client, Target};
+use peermon_client::{Client, Target, Timeouts};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -24,6 +24,25 @@ pub(crate) fn connect(connection: &ConnectArgs) -> Result<Client, Failure> {
         find_target(connection, &Target::defaults())?,
         token(connection)?,
     )?)
+}
+
+/// Like [`connect`], but does not wait for a daemon to start, and limits requests to `timeout`.
+pub(crate) fn connect_with_timeout(
+    connection: &ConnectArgs,
+    timeout: Duration,
+) -> Result<Client, Failure> {
+    let environment = std::env::var(API_ENV).ok();
+    let target = Target::find(
+        connection.api.as_deref(),
+        environment.as_deref(),
+        &Target::defaults(),
+    )?;
+    let timeouts = Timeouts {
+        connect: timeout,
+        response: timeout,
+        ..Timeouts::default()
+    };
+    Ok(Client::with_timeouts(target, token(connection)?, timeouts)?)
 }
 
 /// Like [`connect`], but skips the default TCP port. Use it for requests that carry secrets.

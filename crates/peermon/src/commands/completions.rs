@@ -1,24 +1,201 @@
-use crate::Failure;
-use crate::cli::Cli;
+//! Shell completion. The installed script calls back into `peermon` on each Tab press, so that
+//! candidates can come from the running daemon.
+
+use crate::cli::{Cli, ConnectArgs};
+use crate::connect::connect_with_timeout;
 use crate::output::Output;
-use clap::CommandFactory;
-use clap_complete::{Shell, generate};
+use crate::{Failure, group, sort};
+use clap::{Arg, Command, CommandFactory};
+use clap_complete::env::Shells;
+use clap_complete::{ArgValueCompleter, CompleteEnv, CompletionCandidate, Shell};
+use peermon_api::{NodeView, NodesQuery, Service};
+use peermon_model::vitals::VITALS;
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::time::Duration;
 
 /// Print a shell completion script
+///
+/// Completes commands and options, and the names of nodes, metrics, groups, labels and zones. Load
+/// the script from your shell's startup file so that it always matches the installed version.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
-  peermon completions bash > /etc/bash_completion.d/peermon
-  peermon completions zsh > \"${fpath[1]}/_peermon\"
-  peermon completions fish > ~/.config/fish/completions/peermon.fish")]
+  source <(peermon completions bash)    # in ~/.bashrc
+  source <(peermon completions zsh)     # in ~/.zshrc, after compinit
+  peermon completions fish | source     # in ~/.config/fish/config.fish")]
 pub(crate) struct Args {
     /// Shell to generate the script for
     shell: Shell,
 }
 
+/// Environment variable that marks a call from the completion script.
+const COMPLETE_ENV: &str = "PEERMON_COMPLETE";
+/// The shell is blocked during completion, so give up early on an unresponsive daemon.
+const DAEMON_TIMEOUT: Duration = Duration::from_secs(1);
+
 pub(crate) fn run(args: &Args, output: &mut Output<'_>) -> Result<(), Failure> {
-    // Buffer the script: the generator panics on a write error such as a closed pipe.
-    let mut script = Vec::new();
-    generate(args.shell, &mut Cli::command(), "peermon", &mut script);
-    Ok(output.out.write_all(&script)?)
+    let shells = Shells::builtins();
+    let shell = shells
+        .completer(&args.shell.to_string())
+        .ok_or_else(|| Failure::new(format!("{} is not supported", args.shell)))?;
+    Ok(shell.write_registration(COMPLETE_ENV, "peermon", "peermon", "peermon", output.out)?)
+}
+
+/// If called by the completion script, prints the candidates and exits the process.
+///
+/// This modifies the environment, so it must run before any thread is started.
+pub(crate) fn complete_if_requested() {
+    CompleteEnv::with_factory(|| with_completers(Cli::command()))
+        .var(COMPLETE_ENV)
+        .complete();
+}
+
+/// A kind of name that can be completed.
+#[derive(Clone, Copy)]
+enum Names {
+    Nodes,
+    NodesAndGroups,
+    Groups,
+    Labels,
+    Zones,
+    Vitals,
+    Metrics,
+    SortKeys,
+}
+
+impl Names {
+    /// Infers the kind from the argument's value name, so that new options complete automatically.
+    fn for_arg(arg: &Arg) -> Option<Names> {
+        Some(match arg.get_value_names()?.first()?.as_str() {
+            "NODE" => Names::Nodes,
+            "NODESET" => Names::NodesAndGroups,
+            "GROUP" => Names::Groups,
+            "KEY[=VALUE]" => Names::Labels,
+            "ZONE" => Names::Zones,
+            "METRICS" => Names::Vitals,
+            "EXPR" => Names::Metrics,
+            "COLUMN|METRIC" => Names::SortKeys,
+            _ => return None,
+        })
+    }
+
+    fn list(self, nodes: &[NodeView]) -> BTreeSet<String> {
+        let mut names = BTreeSet::new();
+        match self {
+            Names::Nodes => names.extend(nodes.iter().map(|node| node.name.clone())),
+            Names::NodesAndGroups => {
+                names.extend(Names::Nodes.list(nodes));
+                names.extend(Names::Groups.list(nodes).iter().map(|g| format!("@{g}")));
+            }
+            Names::Groups => {
+                names.extend(group::BUILTIN_GROUPS.iter().map(|g| g.0.to_string()));
+                names.extend(Names::Labels.list(nodes));
+            }
+            Names::Labels => names.extend(nodes.iter().flat_map(group::from_labels)),
+            Names::Zones => names.extend(nodes.iter().map(|node| node.zone.clone())),
+            Names::Vitals => {
+                names.extend(VITALS.iter().map(|vital| vital.metric.name.to_string()));
+                names.extend(nodes.iter().flat_map(|node| node.vitals.keys().cloned()));
+            }
+            Names::Metrics => {
+                names.extend(sort::builtin_metrics().map(String::from));
+                names.extend(Names::Vitals.list(nodes));
+                names.extend(nodes.iter().flat_map(|node| node.facts.keys().cloned()));
+            }
+            Names::SortKeys => {
+                names.extend(sort::column_names().map(String::from));
+                names.extend(Names::Metrics.list(nodes));
+            }
+        }
+        names
+    }
+
+    /// Completes the last name in `typed`, which may be an expression or a node set.
+    fn complete(self, typed: &str, nodes: &[NodeView]) -> Vec<String> {
+        let head = typed.trim_end_matches(|c: char| match self {
+            Names::Metrics | Names::SortKeys => c.is_alphanumeric() || "._".contains(c),
+            Names::NodesAndGroups => !",!&^".contains(c),
+            _ => true,
+        });
+        let partial = &typed[head.len()..];
+
+        self.list(nodes)
+            .iter()
+            .filter(|name| name.starts_with(partial) && is_shell_safe(name))
+            .map(|name| format!("{head}{name}"))
+            .collect()
+    }
+}
+
+/// Returns whether `name` needs no quoting. Peers choose these names, and bash inserts them as is.
+fn is_shell_safe(name: &str) -> bool {
+    !name.starts_with('-')
+        && name
+            .chars()
+            .all(|c| c.is_alphanumeric() || "._-=+@/".contains(c))
+}
+
+fn with_completers(command: Command) -> Command {
+    command.mut_subcommands(with_completers).mut_args(|arg| {
+        let Some(names) = Names::for_arg(&arg) else {
+            return arg;
+        };
+        arg.add(ArgValueCompleter::new(move |typed: &OsStr| {
+            // Built-in names still complete without a daemon.
+            let nodes = fetch_nodes().unwrap_or_default();
+            let candidates = names.complete(&typed.to_string_lossy(), &nodes);
+            candidates
+                .into_iter()
+                .map(CompletionCandidate::new)
+                .collect()
+        }))
+    })
+}
+
+/// Lists the nodes, honouring `--api` and `--token-file` in the line being completed.
+fn fetch_nodes() -> Result<Vec<NodeView>, Failure> {
+    let value_of = |flag: &str| std::env::args_os().skip_while(|arg| arg != flag).nth(1);
+    let connection = ConnectArgs {
+        api: value_of("--api").and_then(|api| api.into_string().ok()),
+        token_file: value_of("--token-file").map(Into::into),
+    };
+    Ok(connect_with_timeout(&connection, DAEMON_TIMEOUT)?.nodes(&NodesQuery::default())?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::FakeService;
+
+    fn nodes() -> Vec<NodeView> {
+        FakeService::five_nodes()
+            .nodes(&NodesQuery::default())
+            .expect("node list")
+    }
+
+    #[test]
+    fn completes_the_last_name() {
+        for (names, typed, expected) in [
+            (Names::Nodes, "here", "here-1 here-2"),
+            (Names::NodesAndGroups, "here-1,@id", "here-1,@idle"),
+            (Names::Groups, "ro", "room"),
+            (Names::Zones, "", "here"),
+            (Names::Vitals, "mem.tot", ""),
+            (Names::Metrics, "load.1<1&&mem.tot", "load.1<1&&mem.total"),
+            (Names::Metrics, "label.", "label.room"),
+            (Names::SortKeys, "-fs.used", "-fs.used.max"),
+        ] {
+            assert_eq!(names.complete(typed, &nodes()).join(" "), expected);
+        }
+    }
+
+    #[test]
+    fn names_with_shell_syntax_are_not_offered() {
+        let mut nodes = nodes();
+        for (node, name) in nodes.iter_mut().zip(["$(reboot)", "a;b", "-rf", "a\u{1b}"]) {
+            node.name = name.into();
+        }
+        assert_eq!(Names::Nodes.complete("", &nodes), ["機械"]);
+    }
 }

@@ -49,7 +49,12 @@ pub(crate) struct Args {
     )]
     count: u8,
     /// Record TTL
-    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = whole_seconds(0..=300))]
+    #[arg(
+        long,
+        value_name = "DURATION",
+        default_value = "5s",
+        value_parser = whole_seconds(0..=300)
+    )]
     ttl: u32,
     /// Overwrite existing addresses that peermon did not create
     #[arg(long)]

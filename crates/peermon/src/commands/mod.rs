@@ -3,7 +3,7 @@
 mod best;
 mod claims;
 pub(crate) mod compat;
-mod completions;
+pub(crate) mod completions;
 mod daemon;
 mod demo;
 mod dns;

@@ -4,9 +4,8 @@ use peermon_api::{ProcessView, ProcessesResponse, Service};
 
 /// Show the top processes and users on this machine
 ///
-/// The daemon samples the busiest processes every second and the rest in rotation; AGE is the age
-/// of each sample. Process data is not sent to other nodes. Use the `processes` option to hide
-/// names or disable collection.
+/// AGE is the age of each sample. Process data is not sent to other nodes. Use the `processes`
+/// option to hide names or disable collection.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
