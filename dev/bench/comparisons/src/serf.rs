@@ -66,7 +66,7 @@ pub(crate) fn run(nodes: usize, duration: Duration) -> Result<Figures> {
         }
         agents
             .iter()
-            .find_program(|a| a.members < nodes)
+            .find(|a| a.members < nodes)
             .map_or(Ok(()), |a| {
                 Err(format!("{} sees {} of {nodes}", a.name, a.members))
             })

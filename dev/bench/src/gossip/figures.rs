@@ -144,8 +144,8 @@ mod tests {
         assert_eq!(
             text,
             format!(
-                "{HEADER}\n50\twave\tcrash\tseed\t2077900457\n500\twave\tcrash\tdead\t1.83952\\
-                 n500\twave\tcrash\tsuspect\tinf\n"
+                "{HEADER}\n50\twave\tcrash\tseed\t2077900457\n500\twave\tcrash\tdead\t1.83952\n\
+                 500\twave\tcrash\tsuspect\tinf\n"
             )
         );
 
