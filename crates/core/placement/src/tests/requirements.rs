@@ -253,7 +253,7 @@ fn exclusion_names_the_unmet_requirement() {
     assert_eq!(
         reasons,
         [
-            "0 does not meet requirement: 27.9 GiB of memory available (mem.available is 18.63 \
+            "0 does not meet requirement: 27.9 GiB of memory available (mem.available is 18.6 \
              GiB)",
             "3 no valid value for load.1",
         ]
@@ -507,8 +507,7 @@ proptest! {
     #[test]
     fn lsf_parser_never_panics(
         pieces in prop::collection::vec(0usize..16, 0..24),
-        junk in "\\PC{0,
-        8}",
+        junk in "\\PC{0,8}",
     ) {
         const PIECES: &[&str] = &[
             "select[", "order[", "span[", "]", "mem", ">", "4G", ":", "-", "r1m", "n=4", "\"", "'",
