@@ -48,6 +48,22 @@ impl CollectError {
     }
 }
 
+/// Defers errors, so that one faulty device does not hide the others.
+#[derive(Default)]
+pub(crate) struct FirstError(Option<CollectError>);
+
+impl FirstError {
+    /// Returns the value of `result`, or stores its error if it is the first.
+    pub(crate) fn check<T>(&mut self, result: Result<T, CollectError>) -> Option<T> {
+        result.map_err(|error| self.0.get_or_insert(error)).ok()
+    }
+
+    /// Returns the first error, if there was one.
+    pub(crate) fn finish(self) -> Result<(), CollectError> {
+        self.0.map_or(Ok(()), Err)
+    }
+}
+
 /// An invalid collector configuration.
 #[derive(Debug, Error, PartialEq, Eq)]
 pub enum ConfigError {

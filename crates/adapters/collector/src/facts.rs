@@ -2,10 +2,12 @@
 
 use crate::addresses::interface_addresses;
 use crate::collect::speed_megabits;
+use crate::container::{self, Limits, MemoryLimit};
 use crate::ethtool::{DriverInfo, driver_info};
 use crate::file::{read_bounded, read_trimmed};
 use crate::limits::{FACT_INTERFACES_MAX, FILE_BYTES_MAX};
 use crate::root::Root;
+use crate::sysfs::is_link_up;
 use crate::text::{lossy_str, parse_u64, split_fields};
 use peermon_model::{Facts, Value};
 use std::collections::HashSet;
@@ -21,9 +23,10 @@ pub fn gather(root: &Root) -> Facts {
     let mut facts = Facts::default();
     let read = |path: &str| read_trimmed(&root.path(path));
 
-    put_text(&mut facts, "host.name", read("proc/sys/kernel/hostname"));
-    add_cpu_facts(root, &mut facts);
-    add_memory_facts(root, &mut facts);
+    put_text(&mut facts, "host.name", root.host_name());
+    let limits = Limits::read(root);
+    add_cpu_facts(root, &limits, &mut facts);
+    add_memory_facts(root, &limits, &mut facts);
     put_text(&mut facts, "os.name", os_name(root));
     put_text(&mut facts, "os.kernel", read("proc/sys/kernel/osrelease"));
     let arch = read("proc/sys/kernel/arch")
@@ -66,9 +69,9 @@ fn put_number(facts: &mut Facts, fact: &str, number: Option<u64>) {
 }
 
 /// Adds CPU facts from `/proc/cpuinfo`, falling back to `/sys` for the topology on ARM.
-fn add_cpu_facts(root: &Root, facts: &mut Facts) {
+fn add_cpu_facts(root: &Root, limits: &Limits, facts: &mut Facts) {
     let text = read_or_empty(root, "proc/cpuinfo");
-    let (mut cpus, mut model) = (Vec::new(), None);
+    let mut cpus = Vec::new();
     let (mut cores, mut sockets) = (HashSet::new(), HashSet::new());
     let (mut socket, mut core) = (None, None);
 
@@ -82,9 +85,6 @@ fn add_cpu_facts(root: &Root, facts: &mut Facts) {
             b"processor" => cpus.extend(parse_u64(value)),
             b"physical id" => socket = parse_u64(value),
             b"core id" => core = parse_u64(value),
-            b"model name" | b"Model" | b"cpu model" if model.is_none() => {
-                model = Some(lossy_str(value).into_owned());
-            }
             _ => continue,
         }
         if let (Some(s), b"core id") = (socket, key) {
@@ -93,6 +93,11 @@ fn add_cpu_facts(root: &Root, facts: &mut Facts) {
         }
     }
 
+    // s390 and SPARC have no `processor` key, but `/proc/stat` is the same on all architectures.
+    if cpus.is_empty() {
+        let stat = read_or_empty(root, "proc/stat");
+        cpus.extend(split_fields(&stat).filter_map(|field| parse_u64(field.strip_prefix(b"cpu")?)));
+    }
     if cores.is_empty() {
         read_topology(root, &mut cores, &mut sockets);
     }
@@ -104,19 +109,53 @@ fn add_cpu_facts(root: &Root, facts: &mut Facts) {
         )))
     };
     let sibling_sets: HashSet<String> = cpus.iter().filter_map(siblings).collect();
-    let nonzero = |n: usize| (n > 0).then_some(n as u64);
-    put_number(facts, "cpu.threads", nonzero(cpus.len()));
-    put_number(
-        facts,
-        "cpu.cores",
-        nonzero(if sibling_sets.is_empty() {
-            cores.len()
-        } else {
-            sibling_sets.len()
-        }),
-    );
-    put_number(facts, "cpu.sockets", nonzero(sockets.len()));
-    put_text(facts, "cpu.model", model);
+    let cores = [sibling_sets.len(), cores.len()]
+        .into_iter()
+        .find(|n| *n > 0)
+        .unwrap_or(cpus.len());
+
+    let allowed = limits
+        .cpu
+        .as_ref()
+        .map_or(usize::MAX, |limit| limit.cpus.ceil() as usize);
+    for (fact, count) in [
+        ("cpu.threads", cpus.len()),
+        ("cpu.cores", cores),
+        ("cpu.sockets", sockets.len()),
+    ] {
+        let count = count.min(cpus.len()).min(allowed);
+        put_number(facts, fact, (count > 0).then_some(count as u64));
+    }
+    put_text(facts, "cpu.model", cpu_model(&lossy_str(&text)));
+}
+
+/// Returns the CPU model, which each architecture reports under a different `cpuinfo` key.
+fn cpu_model(cpuinfo: &str) -> Option<String> {
+    const KEYS: [&str; 9] = [
+        "model name", // x86
+        "Model Name", // LoongArch
+        "cpu model",  // MIPS
+        "cpu",        // POWER, SPARC
+        "Processor",  // ARM before Linux 3.8
+        "Model",      // Raspberry Pi
+        "uarch",      // RISC-V
+        "isa",        // RISC-V without a named core
+        "vendor_id",  // s390
+    ];
+    let value = |key: &str| {
+        let mut pairs = cpuinfo.lines().filter_map(|line| line.split_once(':'));
+        Some(
+            pairs
+                .find(|(name, _)| name.trim() == key)?
+                .1
+                .trim()
+                .to_string(),
+        )
+    };
+    KEYS.into_iter().find_map(value).or_else(|| {
+        let (implementer, part) = (value("CPU implementer")?, value("CPU part")?);
+        Some(format!("ARM (implementer {implementer}, part {part})"))
+    })
 }
 
 fn read_topology(root: &Root, cores: &mut HashSet<(u64, u64)>, sockets: &mut HashSet<u64>) {
@@ -128,14 +167,16 @@ fn read_topology(root: &Root, cores: &mut HashSet<(u64, u64)>, sockets: &mut Has
         let id = |file: &str| {
             parse_u64(read_trimmed(&entry.path().join("topology").join(file))?.as_bytes())
         };
-        if let (Some(socket), Some(core)) = (id("physical_package_id"), id("core_id")) {
+        if let Some(core) = id("core_id") {
+            // The package ID is -1 if the firmware does not provide one.
+            let socket = id("physical_package_id").unwrap_or(0);
             sockets.insert(socket);
             cores.insert((socket, core));
         }
     }
 }
 
-fn add_memory_facts(root: &Root, facts: &mut Facts) {
+fn add_memory_facts(root: &Root, limits: &Limits, facts: &mut Facts) {
     let text = read_or_empty(root, "proc/meminfo");
     let field = |key: &[u8]| {
         let line = text
@@ -143,8 +184,19 @@ fn add_memory_facts(root: &Root, facts: &mut Facts) {
             .find_map(|l| l.strip_prefix(key))?;
         parse_u64(split_fields(line).next()?)?.checked_mul(1024)
     };
-    put_number(facts, "mem.total", field(b"MemTotal:"));
-    put_number(facts, "swap.total", field(b"SwapTotal:"));
+    let capped = |key: &[u8], limit: Option<&MemoryLimit>| {
+        Some(field(key)?.min(limit.map_or(u64::MAX, |limit| limit.bytes)))
+    };
+    put_number(
+        facts,
+        "mem.total",
+        capped(b"MemTotal:", limits.memory.as_ref()),
+    );
+    put_number(
+        facts,
+        "swap.total",
+        capped(b"SwapTotal:", limits.swap.as_ref()),
+    );
 }
 
 fn os_name(root: &Root) -> Option<String> {
@@ -187,13 +239,8 @@ const HYPERVISORS: &[(&str, &str)] = &[
 /// Returns the container runtime if there is one, otherwise the hypervisor, otherwise `none`.
 fn virtualisation(root: &Root) -> String {
     let read = |path: &str| read_trimmed(&root.path(path));
-    if let Some(container) = read("run/systemd/container") {
-        return container;
-    }
-    for (marker, container) in [(".dockerenv", "docker"), ("run/.containerenv", "podman")] {
-        if root.path(marker).exists() {
-            return container.into();
-        }
+    if let Some(runtime) = container::runtime(root) {
+        return runtime;
     }
 
     if let Some(kind) = read("sys/hypervisor/type") {
@@ -227,6 +274,7 @@ fn add_interface_facts(root: &Root, facts: &mut Facts) {
         .collect();
     names.retain(|n| is_nic(&dir.join(n)));
     names.sort();
+    names.sort_by_cached_key(|name| !is_link_up(&dir.join(name)));
 
     for nic in names.iter().take(FACT_INTERFACES_MAX) {
         let sys = dir.join(nic);

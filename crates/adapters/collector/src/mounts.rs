@@ -63,9 +63,12 @@ pub(crate) fn mountinfo_to_mounts(mountinfo: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Returns whether the mount options include `ro`.
+/// Returns whether the mount options include `ro`, or `emergency_ro`, which ext4 sets after an
+/// error since Linux 6.15.
 pub(crate) fn is_read_only(options: &[u8]) -> bool {
-    options.split(|b| *b == b',').any(|o| o == b"ro")
+    options
+        .split(|b| *b == b',')
+        .any(|o| o == b"ro" || o == b"emergency_ro")
 }
 
 /// Returns whether `dir` is read-only in the mount table of PID 1, or `None` if no mount matches.

@@ -47,9 +47,10 @@ pub(crate) fn file_name(path: &Path) -> String {
         .into_owned()
 }
 
-/// Reads an integer from a file. Returns `None` if the file is missing or permission is denied.
+/// Reads an integer from a file. Returns `None` if it is missing, inaccessible or unavailable.
 pub(crate) fn read_u64(path: &Path) -> Result<Option<u64>, CollectError> {
     match read_value(path) {
+        Ok(Some(bytes)) if is_unavailable(&bytes) => Ok(None),
         Ok(Some(bytes)) => Text {
             file: path,
             bytes: &bytes,
@@ -64,4 +65,15 @@ pub(crate) fn read_u64(path: &Path) -> Result<Option<u64>, CollectError> {
         }
         Err(e) => Err(e),
     }
+}
+
+/// Returns whether a file contains one of the placeholders that drivers use for a missing value.
+pub(crate) fn is_unavailable(contents: &[u8]) -> bool {
+    let text = contents.trim_ascii();
+    text.is_empty() || text.starts_with(b"N/A") || text == b"<unknown>"
+}
+
+/// Returns whether the network interface with this sysfs directory is up.
+pub(crate) fn is_link_up(interface: &Path) -> bool {
+    crate::file::read_trimmed(&interface.join("operstate")).is_some_and(|state| state == "up")
 }

@@ -2,7 +2,7 @@
 //!
 //! A row holds one code per slot. The last eight slots are for [`crate::CustomVital`]s.
 
-use crate::metric::{Metric, Prometheus, Unit};
+use crate::metric::{Metric, Unit};
 use crate::quantity::{ABSENT, Quantiser};
 
 /// Number of slots in a row: 20 built-in and 8 custom.
@@ -61,17 +61,6 @@ const fn vital(
     }
 }
 
-/// Sets the name that node_exporter uses for this vital.
-const fn with_prometheus_name(prometheus: &'static str, mut v: Vital) -> Vital {
-    v.metric.prometheus = Some(Prometheus {
-        name: prometheus,
-        labels: &[],
-        instance_label: "",
-        untyped: false,
-    });
-    v
-}
-
 /// The lowest rate, in bytes per second, that vitals distinguish from zero.
 pub(crate) const RATE_FLOOR: f64 = 1000.0;
 const RATE: Quantiser = Quantiser::Log { floor: RATE_FLOOR };
@@ -118,16 +107,13 @@ pub static VITALS: &[Vital] = &[
         4,
         "Bytes sent per second by all network cards.",
     ),
-    with_prometheus_name(
-        "node_load1",
-        vital(
-            5,
-            "load.1",
-            Unit::Count,
-            Quantiser::Log { floor: 1.0 / 64.0 },
-            2,
-            "One-minute load average.",
-        ),
+    vital(
+        5,
+        "load.1",
+        Unit::Count,
+        Quantiser::Log { floor: 1.0 / 64.0 },
+        2,
+        "One-minute load average.",
     ),
     vital(
         6,
@@ -178,16 +164,13 @@ pub static VITALS: &[Vital] = &[
         10,
         "Fraction of the last period in which at least one task waited for I/O.",
     ),
-    with_prometheus_name(
-        "node_procs_running",
-        vital(
-            12,
-            "procs.running",
-            Unit::Count,
-            Quantiser::Count,
-            4,
-            "Number of runnable processes.",
-        ),
+    vital(
+        12,
+        "procs.running",
+        Unit::Count,
+        Quantiser::Count,
+        4,
+        "Number of runnable processes.",
     ),
     vital(
         13,

@@ -1,7 +1,8 @@
 //! Resource usage and limits of the top two levels of cgroups (slices, services and containers).
 
 use super::{Collector, Round, Setup};
-use crate::CollectError;
+use crate::container::NO_LIMIT;
+use crate::error::{CollectError, FirstError};
 use crate::file::read_bounded;
 use crate::limits::{CGROUP_ENTRIES_MAX, CGROUP_NAME_BYTES_MAX, CGROUPS_MAX, FILE_BYTES_MAX};
 use crate::metrics::{metrics, push, push_instance, push_instance_opt};
@@ -11,8 +12,10 @@ use crate::sysfs::read_u64;
 use crate::text::{Text, split_fields};
 use peermon_model::Unit::{Bytes, Count, Seconds};
 use peermon_model::{Instant, Metric, Sample};
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -28,9 +31,6 @@ metrics! {
     WRITTEN = &Metric::counter("cgroup.{}.written.bytes", Bytes, "Bytes written to disk by the cgroup.");
     PROCESSES = &Metric::gauge("cgroup.{}.procs", Count, "Number of processes and threads in the cgroup.");
 }
-
-/// Limits from this value upwards mean "unlimited", which cgroup v1 reports as nearly 2^63.
-const NO_LIMIT: u64 = 1 << 62;
 
 struct Cgroups {
     root: Root,
@@ -57,22 +57,26 @@ impl Collector for Cgroups {
             );
         }
 
-        groups.truncate(CGROUPS_MAX);
-        previous.retain(|name, _| groups.iter().any(|g| g.name == *name));
-
-        for group in groups {
-            let usage = hierarchy.read(&group, out)?;
-            usage.nanoseconds.into_iter().for_each(|ns| {
-                push_cpu_usage(
-                    previous.entry(Arc::clone(&group.name)).or_default(),
-                    &group,
-                    ns,
-                    round.now,
-                    out,
+        if groups.len() > CGROUPS_MAX {
+            groups.sort_by_cached_key(|group| {
+                (
+                    Reverse(hierarchy.memory_used(group)),
+                    group.path.components().count(),
                 )
             });
+            groups.truncate(CGROUPS_MAX);
         }
-        Ok(())
+        previous.retain(|name, _| groups.iter().any(|g| g.name == *name));
+
+        let mut errors = FirstError::default();
+        for group in groups {
+            let usage = errors.check(hierarchy.read(&group, out));
+            if let Some(nanoseconds) = usage.and_then(|usage| usage.nanoseconds) {
+                let previous = previous.entry(Arc::clone(&group.name)).or_default();
+                push_cpu_usage(previous, &group, nanoseconds, round.now, out);
+            }
+        }
+        errors.finish()
     }
 }
 
@@ -158,6 +162,17 @@ impl Hierarchy {
             .collect()
     }
 
+    fn memory_used(&self, group: &Group) -> Option<u64> {
+        let file = match self {
+            Hierarchy::V2(base) => base.join(&group.path).join("memory.current"),
+            Hierarchy::V1(base) => base
+                .join("memory")
+                .join(&group.path)
+                .join("memory.usage_in_bytes"),
+        };
+        read_u64(&file).ok().flatten()
+    }
+
     fn read(&self, group: &Group, out: &mut Vec<Sample>) -> Result<Usage, CollectError> {
         match self {
             Hierarchy::V2(base) => read_v2(&base.join(&group.path), &group.name, out),
@@ -194,6 +209,14 @@ fn instance_name(path: &Path) -> Arc<str> {
             continue;
         }
         if name.len() + c.len_utf8() > CGROUP_NAME_BYTES_MAX {
+            // End with a hash, so that names with a long common prefix stay distinct.
+            let mut hasher = DefaultHasher::new();
+            path.hash(&mut hasher);
+            let suffix = format!("-{:06x}", hasher.finish() >> 40);
+            while name.len() + suffix.len() > CGROUP_NAME_BYTES_MAX {
+                name.pop();
+            }
+            name.push_str(&suffix);
             break;
         }
         name.push(c);
@@ -343,10 +366,12 @@ mod tests {
                 "system.slice:docker-0123456789ab.scope".into(),
             ),
             (&format!("docker/{long}"), "docker:0123456789ab".into()),
-            (&"x".repeat(99), "x".repeat(CGROUP_NAME_BYTES_MAX)),
-            (&"é".repeat(99), "é".repeat(CGROUP_NAME_BYTES_MAX / 2)),
         ] {
             assert_eq!(&*instance_name(Path::new(path)), name, "{path}");
+        }
+        for letter in ["x", "é"] {
+            let [a, b] = ["a", "b"].map(|end| instance_name(Path::new(&(letter.repeat(99) + end))));
+            assert!(a != b && a.len() <= CGROUP_NAME_BYTES_MAX, "{a} {b}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! CPU frequencies and thermal throttling, from `/sys/devices/system/cpu`.
 
 use super::{Collector, Round, Setup};
-use crate::CollectError;
+use crate::error::{CollectError, FirstError};
 use crate::limits::{CLOCKS_CPUS_MAX, CLOCKS_TIME_PER_ROUND};
 use crate::metrics::{metrics, push, push_instance};
 use crate::root::Root;
@@ -115,12 +115,13 @@ impl Clocks {
 
     /// Reads CPUs until the round's time budget is spent. Some kernels take 10 ms per CPU.
     fn continue_scan(&mut self) -> Result<(), CollectError> {
+        let mut errors = FirstError::default();
         let started = std::time::Instant::now();
         while let Some(cpu) = self.cpus.get(self.next) {
             let samples = &mut self.samples[self.next];
             samples.clear();
             self.next += 1;
-            cpu.read(samples, &mut self.packages)?;
+            errors.check(cpu.read(samples, &mut self.packages));
             // Fixtures are read in a single round to keep tests deterministic.
             if self.root.is_host() && started.elapsed() >= CLOCKS_TIME_PER_ROUND {
                 break;
@@ -130,7 +131,7 @@ impl Clocks {
         if self.next == self.cpus.len() {
             self.update_totals();
         }
-        Ok(())
+        errors.finish()
     }
 
     fn update_totals(&mut self) {
@@ -184,13 +185,8 @@ impl Cpu {
         ];
         for (file, metric) in frequencies {
             let path = self.dir.join("cpufreq").join(file);
-            // The file contains "<unknown>" if the driver cannot measure the frequency.
-            let kilohertz = if metric == FREQUENCY {
-                read_u64(&path).unwrap_or(None)
-            } else {
-                read_u64(&path)?
-            };
-            if let Some(k) = kilohertz {
+            // Reads fail with EBUSY while the CPU is offline.
+            if let Ok(Some(k)) = read_u64(&path) {
                 push_instance(out, metric, &self.name, k as f64 * 1e3);
             }
         }

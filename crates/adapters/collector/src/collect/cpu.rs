@@ -1,12 +1,14 @@
 //! CPU time by mode, from `/proc/stat`.
 
 use super::{Collector, Round, Setup};
-use crate::CollectError;
+use crate::container::CachedLimits;
+use crate::error::{CollectError, FirstError};
 use crate::metrics::{metrics, push, push_instance, push_opt, vital};
-use crate::rate::RateTracker;
+use crate::rate::{RateTracker, time_ratio};
 use crate::text::{Text, lossy_str, split_fields};
 use peermon_model::Unit::{Ratio, Seconds};
 use peermon_model::{Instant, Metric, Sample};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -61,8 +63,8 @@ const MODES: [&&Metric; 10] = [
     &CPU_GUEST,
     &CPU_GUEST_NICE,
 ];
-/// Number of required columns. Old kernels lack steal and guest time.
-const MODES_MIN: usize = 7;
+/// Number of required columns. Old and emulated kernels lack those after idle.
+const MODES_MIN: usize = 4;
 
 /// Time resolution of [`WindowedMax`].
 const BUCKET_WIDTH: Duration = Duration::from_secs(5);
@@ -85,15 +87,26 @@ struct Ratios {
 struct Cpu {
     ticks_per_second: f64,
     previous: RateTracker<Times>,
-    cpus: Vec<(Arc<str>, Times)>,
+    cpus: HashMap<Arc<str>, CpuState>,
+    limits: CachedLimits,
+    container_seconds: RateTracker<f64>,
     system_peak: WindowedMax,
+}
+
+struct CpuState {
+    id: Arc<str>,
+    previous: Times,
+    /// Highest value seen of each counter. Scrapers would take any decrease for a reset.
+    reported: [u64; 10],
 }
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
     Box::new(Cpu {
         ticks_per_second: setup.root.ticks_per_second(),
         previous: RateTracker::default(),
-        cpus: Vec::new(),
+        cpus: HashMap::new(),
+        limits: CachedLimits::new(&setup.root),
+        container_seconds: RateTracker::default(),
         system_peak: WindowedMax::new(setup.system_window),
     })
 }
@@ -103,33 +116,52 @@ impl Collector for Cpu {
         let stat = round.stat()?;
         let text = stat.text();
 
-        let mut index = 0;
-        for line in text.lines() {
-            let Some(id) = line.strip_prefix(b"cpu") else {
-                break;
+        let mut errors = FirstError::default();
+        let (mut totals, mut online) = (None, 0);
+        for line in text.lines().take_while(|line| line.starts_with(b"cpu")) {
+            let Some(times) = errors.check(parse_times(&text, line)) else {
+                continue;
             };
-            let times = parse_times(&text, line)?;
-            if id.first().is_some_and(u8::is_ascii_whitespace) {
-                if let Some((_, old)) = self.previous.replace(round.now, times) {
-                    self.push_totals(round.now, ratios(&old, &times), out);
+            match split_fields(line)
+                .next()
+                .and_then(|label| label.strip_prefix(b"cpu"))
+            {
+                None | Some(b"") => {
+                    let previous = self.previous.replace(round.now, times);
+                    totals = previous.and_then(|(_, old)| ratios(&old, &times));
                 }
-            } else {
-                self.push_cpu(
-                    index,
-                    split_fields(id).next().unwrap_or_default(),
-                    times,
-                    out,
-                );
-                index += 1;
+                Some(id) => {
+                    self.push_cpu(&lossy_str(id), times, out);
+                    online += 1;
+                }
             }
         }
 
-        self.cpus.truncate(index);
-        Ok(())
+        let container = self.container_usage(round.now, online);
+        if let (Some(totals), Some((cpus, used))) = (&mut totals, container) {
+            // Unused quota is only worth as much as the host has idle.
+            let host_idle = (1.0 - totals.busy) * f64::from(online);
+            totals.busy = used.max(1.0 - host_idle / cpus);
+        }
+        self.push_totals(round.now, totals, out);
+        errors.finish()
     }
 }
 
 impl Cpu {
+    /// Returns the container's CPU limit and the fraction in use, if it is below `online` CPUs.
+    fn container_usage(&mut self, now: Instant, online: u32) -> Option<(f64, f64)> {
+        let limit = self
+            .limits
+            .get(now)
+            .cpu
+            .as_ref()
+            .filter(|limit| limit.cpus < f64::from(online))?;
+        let used = limit.used_seconds()?;
+        let (elapsed, old) = self.container_seconds.replace(now, used)?;
+        Some((limit.cpus, time_ratio(old, used, elapsed * limit.cpus)?))
+    }
+
     fn push_totals(&mut self, now: Instant, ratios: Option<Ratios>, out: &mut Vec<Sample>) {
         if let Some(s) = ratios {
             push(out, BUSY, s.busy);
@@ -142,26 +174,36 @@ impl Cpu {
         push_opt(out, SYSTEM_MAX, self.system_peak.value(now));
     }
 
-    fn push_cpu(&mut self, index: usize, id: &[u8], times: Times, out: &mut Vec<Sample>) {
-        // CPU hotplug can add or remove lines in the middle of the list.
-        if self
+    fn push_cpu(&mut self, id: &str, times: Times, out: &mut Vec<Sample>) {
+        let CpuState {
+            id,
+            previous: old,
+            reported,
+        } = self
             .cpus
-            .get(index)
-            .is_none_or(|(known, _)| known.as_bytes() != id)
-        {
-            self.cpus.truncate(index);
-            self.cpus.push((lossy_str(id).into(), times));
-        }
-
-        let (id, old) = &mut self.cpus[index];
+            .entry(id.into())
+            .or_insert_with_key(|id| CpuState {
+                id: Arc::clone(id),
+                previous: times,
+                reported: times.ticks,
+            });
         if let Some(s) = ratios(old, &times) {
             push_instance(out, CPU_BUSY, id, s.busy);
             push_instance(out, CPU_SYSTEM_RATIO, id, s.system);
             push_instance(out, CPU_IOWAIT_RATIO, id, s.iowait);
         }
 
+        if is_reset(old, &times) {
+            *reported = times.ticks;
+        }
         *old = times;
-        for (metric, ticks) in MODES.iter().zip(&times.ticks[..times.count]) {
+        for ((metric, ticks), new) in MODES
+            .iter()
+            .zip(reported)
+            .zip(times.ticks)
+            .take(times.count)
+        {
+            *ticks = new.max(*ticks);
             push_instance(out, metric, id, *ticks as f64 / self.ticks_per_second);
         }
     }
@@ -183,7 +225,11 @@ fn parse_times(text: &Text<'_>, line: &[u8]) -> Result<Times, CollectError> {
 }
 
 /// Largest tolerated decrease in idle ticks. A larger one means that CPU hotplug reset a counter.
-const STEP_BACK_MAX: u64 = 100;
+const STEP_BACK_MAX: u64 = 300;
+
+fn is_reset(old: &Times, new: &Times) -> bool {
+    old.ticks[3].saturating_sub(new.ticks[3]) >= STEP_BACK_MAX
+}
 
 /// Returns the CPU usage between two readings, or `None` if no ticks elapsed or a counter was
 /// reset.
@@ -191,7 +237,7 @@ const STEP_BACK_MAX: u64 = 100;
 /// User time already includes guest time. Small decreases in idle and iowait, which the kernel
 /// sometimes reports, count as zero.
 fn ratios(old: &Times, new: &Times) -> Option<Ratios> {
-    if old.ticks[3].saturating_sub(new.ticks[3]) > STEP_BACK_MAX {
+    if is_reset(old, new) {
         return None;
     }
 

@@ -1,15 +1,16 @@
 //! Block device throughput, latency and utilisation, from `/proc/diskstats`.
 
 use super::{Collector, Round, Setup};
-use crate::CollectError;
+use crate::error::{CollectError, FirstError};
 use crate::file::PolledFile;
 use crate::limits::DISKS_MAX;
-use crate::metrics::{metrics, push, push_instance, push_instance_opt, vital};
+use crate::metrics::{metrics, push, push_instance_opt, vital};
 use crate::rate::{RateTracker, max_opt, per_second, time_ratio};
 use crate::root::Root;
 use crate::text::{Text, lossy_str, split_fields};
 use peermon_model::Unit::{Bytes, BytesPerSecond, Count, PerSecond, Ratio, Seconds};
 use peermon_model::{Metric, Sample};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 metrics! {
@@ -33,6 +34,18 @@ metrics! {
     WEIGHTED = &counter("disk.{}.wait.seconds", Seconds, "I/O time weighted by the number of requests in progress.", "node_disk_io_time_weighted_seconds_total");
     DISCARDS = &counter("disk.{}.discard.ops", Count, "Discards completed.", "node_disk_discards_completed_total");
     FLUSHES = &counter("disk.{}.flush.ops", Count, "Flushes completed.", "node_disk_flush_requests_total");
+    DISCARDS_MERGED = &Metric::counter("disk.{}.discard.merged", Count,
+        "Discard requests merged with adjacent requests.")
+        .prom("node_disk_discards_merged_total", "device", &[]);
+    DISCARD_SECTORS = &Metric::counter("disk.{}.discard.sectors", Count,
+        "512-byte sectors discarded.")
+        .prom("node_disk_discarded_sectors_total", "device", &[]);
+    DISCARD_SECONDS = &Metric::counter("disk.{}.discard.seconds", Seconds,
+        "Total time spent on discards.")
+        .prom("node_disk_discard_time_seconds_total", "device", &[]);
+    FLUSH_SECONDS = &Metric::counter("disk.{}.flush.seconds", Seconds,
+        "Total time spent on flushes.")
+        .prom("node_disk_flush_requests_time_seconds_total", "device", &[]);
 }
 
 const fn counter(
@@ -52,7 +65,7 @@ const COLUMNS_MIN: usize = 11;
 const COLUMNS: usize = 17;
 
 /// Column index, metric, and factor that converts the column to base units.
-const VALUES: [(usize, &&Metric, f64); 13] = [
+const VALUES: [(usize, &&Metric, f64); COLUMNS] = [
     (0, &READS, 1.0),
     (1, &READS_MERGED, 1.0),
     (2, &READ_BYTES, SECTOR_BYTES),
@@ -65,7 +78,11 @@ const VALUES: [(usize, &&Metric, f64); 13] = [
     (9, &BUSY_SECONDS, 1e-3),
     (10, &WEIGHTED, 1e-3),
     (11, &DISCARDS, 1.0),
+    (12, &DISCARDS_MERGED, 1.0),
+    (13, &DISCARD_SECTORS, 1.0),
+    (14, &DISCARD_SECONDS, 1e-3),
     (15, &FLUSHES, 1.0),
+    (16, &FLUSH_SECONDS, 1e-3),
 ];
 /// Columns used to calculate rates, in the order of [`Counters`].
 const RATE_COLUMNS: [usize; 7] = [2, 6, 9, 0, 4, 3, 7];
@@ -76,8 +93,7 @@ type Counters = [u64; RATE_COLUMNS.len()];
 struct Disks {
     file: PolledFile,
     root: Root,
-    /// Devices in file order.
-    devices: Vec<Device>,
+    devices: HashMap<Arc<str>, Device>,
 }
 
 struct Device {
@@ -86,7 +102,7 @@ struct Device {
     previous: RateTracker<Counters>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum DeviceKind {
     /// A whole disk.
     Disk,
@@ -100,7 +116,7 @@ pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
     Box::new(Disks {
         file: setup.polled_file("proc/diskstats"),
         root: setup.root.clone(),
-        devices: Vec::new(),
+        devices: HashMap::new(),
     })
 }
 
@@ -109,52 +125,81 @@ impl Collector for Disks {
         let Some(text) = self.file.read_optional()? else {
             return Ok(());
         };
-        let mut busiest: Option<f64> = None;
-        for (index, line) in text.lines().take(DISKS_MAX).enumerate() {
+
+        let mut errors = FirstError::default();
+        let mut listed = Vec::with_capacity(self.devices.len());
+        for line in text.lines() {
             let mut fields = split_fields(line).skip(2);
-            let Some(id) = fields.next() else {
-                return Err(text.parse_error(Some(line), "a line", "device statistics"));
+            let id = fields
+                .next()
+                .ok_or_else(|| text.parse_error(Some(line), "a line", "device statistics"));
+            let Some(id) = errors.check(id).map(lossy_str) else {
+                continue;
             };
-            if self
-                .devices
-                .get(index)
-                .is_none_or(|d| d.name.as_bytes() != id)
+            let device = self.devices.remove(&*id).unwrap_or_else(|| Device {
+                kind: classify(&self.root, &id),
+                name: id.into(),
+                previous: RateTracker::default(),
+            });
+            listed.push((device, fields));
+        }
+        listed.sort_by_key(|(device, _)| device.kind);
+
+        // Devices beyond the limit have no series of their own, but count towards `disk.busy`.
+        let (mut busiest, mut omitted) = (None, Vec::new());
+        self.devices.clear();
+        for (index, (mut device, fields)) in listed.into_iter().enumerate() {
+            if device.kind != DeviceKind::Ignored
+                && let Some((columns, count)) =
+                    errors.check(parse_columns(&text, &device.name, fields))
             {
-                self.devices.truncate(index);
-                let id = lossy_str(id);
-                self.devices.push(Device {
-                    kind: classify(&self.root, &id),
-                    name: id.into(),
-                    previous: RateTracker::default(),
-                });
+                let out = if index < DISKS_MAX {
+                    &mut *out
+                } else {
+                    &mut omitted
+                };
+                let busy = device.push_samples(&columns[..count], round, out);
+                busiest = max_opt(busiest, busy.filter(|_| device.kind == DeviceKind::Disk));
+                omitted.clear();
             }
-
-            let device = &mut self.devices[index];
-            if device.kind == DeviceKind::Ignored {
-                continue;
-            }
-
-            let (columns, count) = parse_columns(&text, &device.name, fields)?;
-            for (column, metric, scale) in VALUES.iter().take_while(|(c, ..)| *c < count) {
-                push_instance(out, metric, &device.name, columns[*column] as f64 * scale);
-            }
-
-            let new = RATE_COLUMNS.map(|c| columns[c]);
-            let Some((seconds, old)) = device.previous.replace(round.now, new) else {
-                continue;
-            };
-            let busy = device.push_rates(&old, &new, seconds, out);
-            if device.kind == DeviceKind::Disk {
-                busiest = max_opt(busiest, busy);
-            }
+            self.devices.insert(Arc::clone(&device.name), device);
         }
 
         busiest.into_iter().for_each(|b| push(out, BUSIEST, b));
-        Ok(())
+        errors.finish()
     }
 }
 
 impl Device {
+    /// Appends the counters and rates, and returns the fraction of time the device was busy.
+    fn push_samples(
+        &mut self,
+        columns: &[u64],
+        round: &Round,
+        out: &mut Vec<Sample>,
+    ) -> Option<f64> {
+        // The kernel creates these devices whether or not anything is attached.
+        if ["nbd", "sr"]
+            .iter()
+            .any(|prefix| is_numbered(&self.name, prefix))
+            && columns.iter().all(|value| *value == 0)
+        {
+            return None;
+        }
+        for (column, metric, scale) in VALUES {
+            push_instance_opt(
+                out,
+                metric,
+                &self.name,
+                columns.get(column).map(|value| *value as f64 * scale),
+            );
+        }
+
+        let new = RATE_COLUMNS.map(|column| columns[column]);
+        let (seconds, old) = self.previous.replace(round.now, new)?;
+        self.push_rates(&old, &new, seconds, out)
+    }
+
     /// Appends the rates over `seconds` and returns the fraction of that time the device was busy.
     fn push_rates(
         &self,
@@ -213,7 +258,7 @@ fn parse_columns<'a>(
 /// Classifies a device. Partitions are recognised by their absence from `/sys/block`, or by name if
 /// sysfs is unavailable.
 fn classify(root: &Root, device: &str) -> DeviceKind {
-    if ["loop", "ram", "zram", "fd", "sr", "nbd"]
+    if ["loop", "ram", "zram", "fd"]
         .iter()
         .any(|p| is_numbered(device, p))
     {
@@ -246,12 +291,12 @@ fn is_partition_name(device: &str) -> bool {
     if stem.len() == device.len() {
         return false;
     }
-    match stem.strip_suffix('p') {
-        Some(disk) => disk.ends_with(|c: char| c.is_ascii_digit()),
-        None => ["sd", "hd", "vd", "xvd"]
-            .iter()
-            .any(|p| stem.starts_with(p)),
-    }
+    ["sd", "hd", "vd", "xvd", "dasd"]
+        .iter()
+        .any(|prefix| stem.starts_with(prefix))
+        || stem
+            .strip_suffix('p')
+            .is_some_and(|disk| disk.ends_with(|c: char| c.is_ascii_digit()))
 }
 
 #[cfg(test)]
@@ -281,6 +326,8 @@ mod tests {
         for (device, partition) in [
             ("sda", false),
             ("sda1", true),
+            ("sdp1", true),
+            ("dasda1", true),
             ("xvdb12", true),
             ("nvme0n1", false),
             ("nvme0n1p2", true),

@@ -33,6 +33,7 @@ impl Collector for Drives {
         }
         entries(&self.0.path("sys/block"))
             .iter()
+            .filter(|disk| disk.join("device").exists())
             .take(DISKS_MAX)
             .for_each(|disk| read_scsi_or_mmc(disk, out));
         Ok(())

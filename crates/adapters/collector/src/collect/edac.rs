@@ -1,7 +1,7 @@
 //! ECC memory error counts from the kernel's EDAC subsystem.
 
 use super::{Collector, Round, Setup};
-use crate::CollectError;
+use crate::error::{CollectError, FirstError};
 use crate::limits::MEMORY_CONTROLLERS_MAX;
 use crate::metrics::{metrics, push, push_instance};
 use crate::root::Root;
@@ -28,6 +28,7 @@ impl Collector for Edac {
 }
 
 fn read(root: &Root, out: &mut Vec<Sample>) -> Result<(), CollectError> {
+    let mut errors = FirstError::default();
     let controllers = numbered_entries(
         &root.path("sys/devices/system/edac/mc"),
         "mc",
@@ -39,7 +40,7 @@ fn read(root: &Root, out: &mut Vec<Sample>) -> Result<(), CollectError> {
     ] {
         let mut sum: Option<u64> = None;
         for (number, dir) in &controllers {
-            let Some(n) = read_u64(&dir.join(file))? else {
+            let Some(n) = errors.check(read_u64(&dir.join(file))).flatten() else {
                 continue;
             };
             push_instance(out, controller_metric, &number.to_string().into(), n);
@@ -47,5 +48,5 @@ fn read(root: &Root, out: &mut Vec<Sample>) -> Result<(), CollectError> {
         }
         sum.into_iter().for_each(|n| push(out, total_metric, n));
     }
-    Ok(())
+    errors.finish()
 }

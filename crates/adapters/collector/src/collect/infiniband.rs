@@ -1,7 +1,7 @@
 //! InfiniBand and RoCE port statistics, from `/sys/class/infiniband`.
 
 use super::{Collector, Round, Setup};
-use crate::CollectError;
+use crate::error::{CollectError, FirstError};
 use crate::file::read_trimmed;
 use crate::limits::INFINIBAND_PORTS_MAX;
 use crate::metrics::{metrics, push_instance, push_instance_opt};
@@ -71,13 +71,13 @@ impl Collector for Infiniband {
         let ports = list_ports(&self.root.path("sys/class/infiniband"));
         self.previous
             .retain(|name, _| ports.iter().any(|p| p.name == *name));
-        ports.iter().try_for_each(|p| {
-            p.read(
-                round.now,
-                self.previous.entry(Arc::clone(&p.name)).or_default(),
-                out,
-            )
-        })
+
+        let mut errors = FirstError::default();
+        for port in &ports {
+            let previous = self.previous.entry(Arc::clone(&port.name)).or_default();
+            errors.check(port.read(round.now, previous, out));
+        }
+        errors.finish()
     }
 }
 
@@ -100,7 +100,13 @@ fn list_ports(dir: &Path) -> Vec<Port> {
             });
         }
     }
-    ports.truncate(INFINIBAND_PORTS_MAX);
+    if ports.len() > INFINIBAND_PORTS_MAX {
+        // Unused virtual functions must not displace active ports.
+        ports.sort_by_cached_key(|port| {
+            read_trimmed(&port.dir.join("state")).is_none_or(|state| !state.ends_with("ACTIVE"))
+        });
+        ports.truncate(INFINIBAND_PORTS_MAX);
+    }
     ports
 }
 
@@ -111,10 +117,17 @@ impl Port {
         previous: &mut RateTracker<[Option<u64>; 2]>,
         out: &mut Vec<Sample>,
     ) -> Result<(), CollectError> {
+        let mut errors = FirstError::default();
         let first = out.len();
         let mut traffic = [None; 2];
         for (index, (file, metric, scale)) in COUNTERS.into_iter().enumerate() {
-            let Some(n) = read_u64(&self.dir.join("counters").join(file))? else {
+            // Older drivers have 32-bit counters that saturate, and 64-bit ones in `counters_ext`.
+            let extended = read_u64(&self.dir.join(format!("counters_ext/{file}_64")));
+            let value = match extended {
+                Ok(None) => read_u64(&self.dir.join("counters").join(file)),
+                other => other,
+            };
+            let Some(n) = errors.check(value).flatten() else {
                 continue;
             };
             let n = n.saturating_mul(scale);
@@ -145,6 +158,6 @@ impl Port {
                 push_instance_opt(out, rate, &self.name, rates);
             }
         }
-        Ok(())
+        errors.finish()
     }
 }

@@ -2,6 +2,7 @@
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
+use crate::container::CachedLimits;
 use crate::file::PolledFile;
 use crate::metrics::{metrics, push, vital};
 use crate::text::split_fields;
@@ -9,22 +10,33 @@ use peermon_model::{Metric, Sample, Unit::Count};
 
 metrics! {
     LOAD_1 = vital("load.1");
+    HOST_LOAD_1 = &Metric::gauge("load.host.1", Count, "1-minute load average of the whole host.")
+        .prom("node_load1", "", &[]);
     LOAD_5 = &Metric::gauge("load.5", Count, "5-minute load average.").prom("node_load5", "", &[]);
     LOAD_15 = &Metric::gauge("load.15", Count, "15-minute load average.").prom("node_load15", "", &[]);
 }
 
-struct Load(PolledFile);
+struct Load {
+    file: PolledFile,
+    limits: CachedLimits,
+}
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
-    Box::new(Load(setup.polled_file("proc/loadavg")))
+    Box::new(Load {
+        file: setup.polled_file("proc/loadavg"),
+        limits: CachedLimits::new(&setup.root),
+    })
 }
 
 impl Collector for Load {
-    fn collect(&mut self, _: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
-        let text = self.0.read()?;
+    fn collect(&mut self, round: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
+        let text = self.file.read()?;
         let mut fields = split_fields(text.bytes);
+        let load = text.parse_f64(fields.next(), "the 1-minute average")?;
+        push(out, HOST_LOAD_1, load);
+        push(out, LOAD_1, load * self.limits.cpu_fraction(round));
+
         for (metric, field) in [
-            (LOAD_1, "the 1-minute average"),
             (LOAD_5, "the 5-minute average"),
             (LOAD_15, "the 15-minute average"),
         ] {

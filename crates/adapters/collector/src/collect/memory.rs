@@ -1,7 +1,8 @@
 //! Memory, swap and paging statistics, from `/proc/meminfo` and `/proc/vmstat`.
 
 use super::{Collector, Round, Setup};
-use crate::CollectError;
+use crate::container::{CachedLimits, MemoryLimit};
+use crate::error::{CollectError, FirstError};
 use crate::file::{PolledFile, read_bounded};
 use crate::limits::FILE_BYTES_MAX;
 use crate::metrics::{by_prometheus_suffix, metrics, push, push_opt, vital};
@@ -71,11 +72,21 @@ metrics! {
     PAGED_OUT = &Metric::counter("mem.paged_out", Count, "Data paged out to disk, in KiB.").prom_untyped("node_vmstat_pgpgout");
     SWAPPED_IN = &Metric::counter("swap.in.pages", Count, "Pages read from swap space.").prom_untyped("node_vmstat_pswpin");
     SWAPPED_OUT = &Metric::counter("swap.out.pages", Count, "Pages written to swap space.").prom_untyped("node_vmstat_pswpout");
+    KERNEL_AVAILABLE = &Metric::gauge("mem.info.available", Bytes,
+        "The kernel's estimate of available memory, ignoring ZFS and container limits.")
+        .prom("node_memory_MemAvailable_bytes", "", &[]);
+    SHMEM_PMD = &Metric::gauge("mem.shared_huge_mapped", Bytes,
+        "Shared memory mapped with huge pages.")
+        .prom("node_memory_ShmemPmdMapped_bytes", "", &[]);
+    VMALLOC_CHUNK = &Metric::gauge("mem.vmalloc_chunk", Bytes,
+        "Largest free vmalloc block. Zero since Linux 4.4.")
+        .prom("node_memory_VmallocChunk_bytes", "", &[]);
 }
 
 struct Memory {
     meminfo: PolledFile,
     vmstat: PolledFile,
+    limits: CachedLimits,
     /// ZFS ARC statistics. `None` under lxcfs, where `meminfo` describes the container but the ARC
     /// belongs to the host.
     arcstats: Option<PolledFile>,
@@ -100,6 +111,7 @@ pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
         vmstat: setup.polled_file("proc/vmstat"),
         arcstats: (!is_container).then(|| setup.polled_file("proc/spl/kstat/zfs/arcstats")),
         lines: Vec::new(),
+        limits: CachedLimits::new(&setup.root),
         page_bytes: setup.root.page_bytes(),
         paging: by_prometheus_suffix(METRICS, "node_vmstat_").collect(),
         swapped: RateTracker::default(),
@@ -108,17 +120,19 @@ pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
 
 impl Collector for Memory {
     fn collect(&mut self, round: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
-        self.collect_meminfo(out)?;
-        self.collect_vmstat(round.now, out)
+        let first = out.len();
+        let meminfo = self.collect_meminfo(out);
+        let (available, swap_used) = self.vitals(round.now, &out[first..]);
+        push_opt(out, AVAILABLE, available);
+        push_opt(out, SWAP_USED, swap_used);
+        meminfo.and(self.collect_vmstat(round.now, out))
     }
 }
 
 impl Memory {
     fn collect_meminfo(&mut self, out: &mut Vec<Sample>) -> Result<(), CollectError> {
-        let zfs = self.arcstats.as_mut().map_or(0, reclaimable_arc_bytes);
         let text = self.meminfo.read()?;
-
-        let (mut swap_total, mut swap_free) = (None, None);
+        let mut errors = FirstError::default();
         for (index, line) in text.lines().enumerate() {
             let mut fields = split_fields(line);
             let key = fields.next().unwrap_or_default();
@@ -130,33 +144,51 @@ impl Memory {
             let Some(metric) = self.lines[index].1 else {
                 continue;
             };
-            let value = text.parse_u64(fields.next(), crate::text::lossy_str(key))?;
-            let value = match fields.next() {
-                Some(b"kB") => value.saturating_mul(1024),
-                _ => value,
-            };
-            // `MemAvailable` does not include the reclaimable part of the ZFS ARC.
-            let value = if std::ptr::eq(metric, AVAILABLE) {
-                value.saturating_add(zfs)
+            let value = errors.check(text.parse_u64(fields.next(), crate::text::lossy_str(key)));
+            let scale = if fields.next() == Some(b"kB") {
+                1024
             } else {
-                value
+                1
             };
-            push(out, metric, value);
-            if std::ptr::eq(metric, SWAP_TOTAL) {
-                swap_total = Some(value);
-            } else if std::ptr::eq(metric, SWAP_FREE) {
-                swap_free = Some(value);
-            }
+            push_opt(out, metric, value.map(|value| value.saturating_mul(scale)));
         }
+        errors.finish()
+    }
 
-        push_opt(
-            out,
-            SWAP_USED,
-            swap_total
-                .zip(swap_free)
+    /// Returns the node's available memory and used swap in bytes, given the kernel's figures.
+    fn vitals(&mut self, now: Instant, meminfo: &[Sample]) -> (Option<u64>, Option<u64>) {
+        let get = |metric: &Metric| {
+            let sample = meminfo.iter().find(|s| std::ptr::eq(s.metric, metric))?;
+            Some(sample.value as u64)
+        };
+        // Linux before 3.14 has no `MemAvailable`. `Cached` includes tmpfs, which cannot be freed.
+        let estimate = || {
+            let caches = [BUFFERS, CACHED, S_RECLAIMABLE]
+                .into_iter()
+                .filter_map(get)
+                .fold(0, u64::saturating_add);
+            Some(get(FREE)?.saturating_add(caches.saturating_sub(get(SHARED).unwrap_or(0))))
+        };
+        // The kernel does not count the ZFS ARC as reclaimable.
+        let zfs = self.arcstats.as_mut().map_or(0, reclaimable_arc_bytes);
+
+        let limits = self.limits.get(now);
+        let caps = [
+            get(TOTAL),
+            limits.memory.as_ref().map(MemoryLimit::available),
+        ];
+        let available = get(KERNEL_AVAILABLE).or_else(estimate).map(|bytes| {
+            caps.into_iter()
+                .flatten()
+                .fold(bytes.saturating_add(zfs), u64::min)
+        });
+        let swap_used = match &limits.swap {
+            Some(limit) => limit.used(),
+            None => get(SWAP_TOTAL)
+                .zip(get(SWAP_FREE))
                 .map(|(total, free)| total.saturating_sub(free)),
-        );
-        Ok(())
+        };
+        (available, swap_used)
     }
 
     fn collect_vmstat(&mut self, now: Instant, out: &mut Vec<Sample>) -> Result<(), CollectError> {

@@ -1,5 +1,7 @@
 //! The [`Collector`] trait and the list of built-in collectors.
 
+mod arp;
+mod bonding;
 mod cgroups;
 mod clocks;
 mod conntrack;
@@ -8,6 +10,7 @@ pub(crate) mod custom;
 mod disks;
 mod drives;
 mod edac;
+mod entropy;
 mod fans;
 mod filesystems;
 mod gpu;
@@ -16,29 +19,36 @@ mod load;
 mod memory;
 mod net;
 mod networks;
+mod nfs;
 mod numa;
+mod os;
+mod power_supply;
 mod pressure;
 mod process;
 mod processes;
 mod procs;
 mod raid;
 mod rings;
+mod schedstat;
+mod sensors;
 mod sockets;
 mod softnet;
 mod tcp;
 mod temperature;
 mod timex;
+mod udp_queues;
 mod uptime;
 mod users;
 
+pub(crate) use filesystems::full_file_systems;
 pub(crate) use net::speed_megabits;
 
 use crate::error::CollectError;
 use crate::file::PolledFile;
 use crate::limits::{
     CGROUPS_INTERVAL, CLOCKS_INTERVAL, FILE_SYSTEMS_INTERVAL, GPU_INTERVAL, HARDWARE_INTERVAL,
-    INFINIBAND_INTERVAL, NETWORKS_INTERVAL, NUMA_INTERVAL, RAID_INTERVAL, RINGS_INTERVAL,
-    SENSORS_INTERVAL, SYSTEM_WINDOW_MAX, TIMEX_INTERVAL,
+    INFINIBAND_INTERVAL, KERNEL_TABLES_INTERVAL, NETWORKS_INTERVAL, NUMA_INTERVAL, RAID_INTERVAL,
+    RINGS_INTERVAL, SENSORS_INTERVAL, SYSTEM_WINDOW_MAX, TIMEX_INTERVAL,
 };
 use crate::root::Root;
 use crate::text::Text;
@@ -254,6 +264,13 @@ pub static COLLECTORS: &[Entry] = &[
     entry("sockets", sockets::METRICS, sockets::make),
     entry("softnet", softnet::METRICS, softnet::make),
     entry("conntrack", conntrack::METRICS, conntrack::make),
+    entry("arp", arp::METRICS, arp::make).with_interval(KERNEL_TABLES_INTERVAL),
+    entry("udp_queues", udp_queues::METRICS, udp_queues::make)
+        .with_interval(KERNEL_TABLES_INTERVAL),
+    entry("nfs", nfs::METRICS, nfs::make).with_interval(KERNEL_TABLES_INTERVAL),
+    entry("schedstat", schedstat::METRICS, schedstat::make).with_interval(KERNEL_TABLES_INTERVAL),
+    entry("entropy", entropy::METRICS, entropy::make).with_interval(KERNEL_TABLES_INTERVAL),
+    entry("os", os::METRICS, os::make).with_interval(HARDWARE_INTERVAL),
     entry("timex", timex::METRICS, timex::make).with_interval(TIMEX_INTERVAL),
     entry("uptime", uptime::METRICS, uptime::make),
     entry("process", process::METRICS, process::make),
@@ -262,6 +279,7 @@ pub static COLLECTORS: &[Entry] = &[
     entry("numa", numa::METRICS, numa::make).with_interval(NUMA_INTERVAL),
     entry("raid", raid::METRICS, raid::make).with_interval(RAID_INTERVAL),
     entry("net", net::METRICS, net::make).published(),
+    entry("bonding", bonding::METRICS, bonding::make).with_interval(KERNEL_TABLES_INTERVAL),
     entry("rings", rings::METRICS, rings::make).with_interval(RINGS_INTERVAL),
     entry("infiniband", infiniband::METRICS, infiniband::make).with_interval(INFINIBAND_INTERVAL),
     entry("networks", networks::METRICS, networks::make)
@@ -271,8 +289,11 @@ pub static COLLECTORS: &[Entry] = &[
     entry("clocks", clocks::METRICS, clocks::make)
         .with_interval(CLOCKS_INTERVAL)
         .self_scheduled(),
+    entry("power_supply", power_supply::METRICS, power_supply::make)
+        .with_interval(SENSORS_INTERVAL),
     entry("edac", edac::METRICS, edac::make).with_interval(HARDWARE_INTERVAL),
     entry("drives", drives::METRICS, drives::make).with_interval(HARDWARE_INTERVAL),
+    entry("sensors", sensors::METRICS, sensors::make).with_interval(HARDWARE_INTERVAL),
     entry("fans", fans::METRICS, fans::make).with_interval(SENSORS_INTERVAL),
     entry("temperature", temperature::METRICS, temperature::make)
         .published()
@@ -282,6 +303,7 @@ pub static COLLECTORS: &[Entry] = &[
         .with_interval(GPU_INTERVAL)
         .self_scheduled(),
     entry("filesystems", filesystems::METRICS, filesystems::make)
+        .published()
         .with_interval(FILE_SYSTEMS_INTERVAL)
         .self_scheduled(),
     entry("custom", &[], custom::make).published(),

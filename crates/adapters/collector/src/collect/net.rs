@@ -1,7 +1,7 @@
 //! Network interface statistics from `/proc/net/dev`, and link properties from sysfs.
 
 use super::{Collector, Round, Setup};
-use crate::CollectError;
+use crate::error::{CollectError, FirstError};
 use crate::file::{PolledFile, read_trimmed};
 use crate::limits::{INTERFACES_MAX, LINK_INTERVAL};
 use crate::metrics::{metrics, push, push_instance, push_instance_opt, vital};
@@ -10,6 +10,7 @@ use crate::root::Root;
 use crate::text::{Text, lossy_str, split_fields};
 use peermon_model::Unit::{BitsPerSecond, Bytes, BytesPerSecond, Count, None as NoUnit, PerSecond};
 use peermon_model::{Instant, Metric, Sample};
+use std::collections::HashMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -46,6 +47,9 @@ metrics! {
     SPEED_BYTES = &link("net.{}.speed_bytes", BytesPerSecond, "Link speed in bytes per second.", "node_network_speed_bytes");
     FULL_DUPLEX = &Metric::gauge("net.{}.full_duplex", NoUnit, "1 if the link is full duplex, otherwise 0.");
     INFO = &link("net.{}.info", NoUnit, "Always 1. The labels describe the interface.", "node_network_info");
+    RX_NO_HANDLER = &Metric::counter("net.{}.rx.no_handler", Count,
+        "Inbound packets dropped by an inactive interface, such as a standby bond member.")
+        .prom("node_network_receive_nohandler_total", "device", &[]);
 }
 
 const fn counter(
@@ -93,8 +97,7 @@ const HEADER_LINES: usize = 2;
 struct Net {
     file: PolledFile,
     root: Root,
-    /// Interfaces in file order.
-    interfaces: Vec<Interface>,
+    interfaces: HashMap<Arc<str>, Interface>,
     links_read: Option<Instant>,
 }
 
@@ -114,7 +117,7 @@ pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
     Box::new(Net {
         file: setup.polled_file("proc/net/dev"),
         root: setup.root.clone(),
-        interfaces: Vec::new(),
+        interfaces: HashMap::new(),
         links_read: None,
     })
 }
@@ -129,57 +132,60 @@ impl Collector for Net {
             self.links_read = Some(round.now);
         }
 
+        let mut errors = FirstError::default();
+        let mut listed = Vec::with_capacity(self.interfaces.len());
+        for line in text.lines().skip(HEADER_LINES) {
+            // There may be no space after the colon, as in "eth0:123".
+            let colon = line
+                .iter()
+                .rposition(|b| *b == b':')
+                .ok_or_else(|| text.parse_error(Some(line), "a line", "interface statistics"));
+            let Some(colon) = errors.check(colon) else {
+                continue;
+            };
+            let name = lossy_str(line[..colon].trim_ascii());
+            let interface = self
+                .interfaces
+                .remove(&*name)
+                .unwrap_or_else(|| Interface::new(&self.root, &name));
+            listed.push((interface, &line[colon + 1..]));
+        }
+        if listed.len() > INTERFACES_MAX {
+            listed.sort_by_cached_key(|(interface, columns)| interface.rank(columns));
+        }
+
         // Totals for virtual and physical interfaces. The virtual total is used only if there is no
         // physical interface, as in a container.
         let mut sums: [Option<[f64; 2]>; 2] = [None; 2];
-        let mut index = 0;
-        for line in text.lines().skip(HEADER_LINES).take(INTERFACES_MAX) {
-            // There may be no space after the colon, as in "eth0:123".
-            let Some(colon) = line.iter().rposition(|b| *b == b':') else {
-                return Err(text.parse_error(Some(line), "a line", "interface statistics"));
-            };
-            let id = line[..colon].trim_ascii();
-            if self
-                .interfaces
-                .get(index)
-                .is_none_or(|i| i.name.as_bytes() != id)
-            {
-                // Adding or removing an interface shifts the following lines. Keep their rate
-                // state.
-                match self
-                    .interfaces
-                    .iter()
-                    .skip(index)
-                    .position(|i| i.name.as_bytes() == id)
-                {
-                    Some(offset) => self.interfaces.swap(index, index + offset),
-                    None => self
-                        .interfaces
-                        .insert(index, Interface::new(&self.root, &lossy_str(id))),
-                }
-            }
-
-            let interface = &mut self.interfaces[index];
+        for (interface, columns) in listed.iter_mut().take(INTERFACES_MAX) {
             if read_links || interface.link.is_empty() {
                 interface.read_link();
             }
-            if let Some(rates) =
-                interface.push_samples(&text, &line[colon + 1..], round.now, out)?
+            if let Some(rates) = errors
+                .check(interface.push_samples(&text, columns, round.now, out))
+                .flatten()
             {
                 let sum = sums[usize::from(interface.is_physical)].get_or_insert([0.0; 2]);
                 sum[0] += rates[0];
                 sum[1] += rates[1];
             }
-            index += 1;
         }
-        self.interfaces.truncate(index);
+        self.interfaces.clear();
+        self.interfaces.extend(
+            listed
+                .into_iter()
+                .map(|(interface, _)| (Arc::clone(&interface.name), interface)),
+        );
 
-        let has_physical = self.interfaces.iter().any(|i| i.in_totals && i.is_physical);
+        let has_physical = self
+            .interfaces
+            .values()
+            .any(|i| i.in_totals && i.is_physical);
         if let Some([received, sent]) = sums[usize::from(has_physical)] {
             push(out, RX_RATE_ALL, received);
             push(out, TX_RATE_ALL, sent);
         }
-        Ok(())
+        errors.finish()
     }
 }
 
@@ -188,12 +194,21 @@ impl Interface {
         let sys = root.path("sys/class/net").join(name);
         Interface {
             in_totals: false,
-            is_physical: false,
+            is_physical: sys.join("device").exists(),
             name: name.into(),
             sys,
             previous: RateTracker::default(),
             link: Vec::new(),
         }
+    }
+
+    /// Returns a sort key that puts guests' interfaces last, and unused ones after those in use.
+    fn rank(&self, columns: &[u8]) -> (bool, bool, bool) {
+        let is_guest = ["veth", "cali", "lxc", "tap", "vnet", "vif"]
+            .iter()
+            .any(|prefix| self.name.starts_with(prefix));
+        let is_unused = split_fields(columns).all(|field| field == b"0");
+        (is_guest, is_unused, !self.is_physical)
     }
 
     /// Appends the interface's samples. Returns its receive and transmit rates if they count
@@ -245,6 +260,12 @@ impl Interface {
         push_instance_opt(out, UP, &self.name, state.as_ref().map(|s| s == "up"));
         push_instance_opt(out, CARRIER, &self.name, number("carrier"));
         push_instance_opt(out, CARRIER_CHANGES, &self.name, number("carrier_changes"));
+        push_instance_opt(
+            out,
+            RX_NO_HANDLER,
+            &self.name,
+            number("statistics/rx_nohandler"),
+        );
         push_instance_opt(out, MTU, &self.name, number("mtu"));
         push_instance_opt(out, QUEUE, &self.name, number("tx_queue_len"));
         let megabits = speed_megabits(&self.sys);
@@ -299,11 +320,11 @@ impl Interface {
 
 /// Returns the link speed in Mbit/s, or `None` for disconnected and virtual links.
 pub(crate) fn speed_megabits(sys: &Path) -> Option<f64> {
-    // Older kernels print -1 (unknown) as 4294967295.
+    // Older kernels print -1 (unknown) as 65535 or 4294967295.
     read_trimmed(&sys.join("speed"))?
         .parse::<f64>()
         .ok()
-        .filter(|m| *m > 0.0 && *m < 4_294_967_295.0)
+        .filter(|m| *m > 0.0 && *m != 65_535.0 && *m < 4_294_967_295.0)
 }
 
 /// Returns whether the interface is layered on others, as bonds, bridges and VLANs are.

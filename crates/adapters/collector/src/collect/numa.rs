@@ -1,7 +1,7 @@
 //! Memory usage and allocation statistics per NUMA node.
 
 use super::{Collector, Round, Setup};
-use crate::CollectError;
+use crate::error::{CollectError, FirstError};
 use crate::file::read_value;
 use crate::limits::NUMA_NODES_MAX;
 use crate::metrics::{by_prometheus_suffix, metrics, push, push_instance};
@@ -50,9 +50,12 @@ impl Collector for Numa {
         if !nodes.is_empty() {
             push(out, NODES, nodes.len() as u64);
         }
-        nodes
-            .iter()
-            .try_for_each(|(number, dir)| read(&number.to_string().into(), dir, out))
+
+        let mut errors = FirstError::default();
+        for (number, dir) in &nodes {
+            errors.check(read(&number.to_string().into(), dir, out));
+        }
+        errors.finish()
     }
 }
 

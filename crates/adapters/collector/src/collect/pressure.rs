@@ -1,7 +1,7 @@
 //! Pressure stall information (PSI): time that tasks spent waiting for CPU, memory and I/O.
 
 use super::{Collector, Round, Setup};
-use crate::CollectError;
+use crate::error::{CollectError, FirstError};
 use crate::file::PolledFile;
 use crate::metrics::{metrics, push, push_opt, vital};
 use crate::rate::{RateTracker, time_ratio};
@@ -75,12 +75,13 @@ pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
 
 impl Collector for Pressure {
     fn collect(&mut self, round: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
+        let mut errors = FirstError::default();
         for resource in &mut self.0 {
-            let Some(text) = resource.file.read_optional()? else {
+            let Some(text) = errors.check(resource.file.read_optional()).flatten() else {
                 continue;
             };
             for stall in &mut resource.stalls {
-                let Some(micros) = parse_total(&text, stall.line)? else {
+                let Some(micros) = errors.check(parse_total(&text, stall.line)).flatten() else {
                     continue;
                 };
                 let seconds = micros as f64 / 1e6;
@@ -93,7 +94,7 @@ impl Collector for Pressure {
                 push(out, stall.seconds, seconds);
             }
         }
-        Ok(())
+        errors.finish()
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::{Collector, Round, Setup};
 use crate::CollectError;
+use crate::container::CachedLimits;
 use crate::file::PolledFile;
 use crate::metrics::{metrics, push, push_opt, vital};
 use crate::rate::{RateTracker, per_second};
@@ -11,6 +12,9 @@ use peermon_model::{Metric, Sample};
 
 metrics! {
     RUNNING = vital("procs.running");
+    HOST_RUNNING = &Metric::gauge("procs.host.running", Count,
+        "Number of runnable processes on the whole host.")
+        .prom("node_procs_running", "", &[]);
     BLOCKED = &Metric::gauge("procs.blocked", Count, "Number of processes blocked on I/O.").prom("node_procs_blocked", "", &[]);
     TOTAL = &Metric::gauge("procs.total", Count, "Total number of processes and threads.");
     SWITCHES = &Metric::counter("procs.switches", Count, "Context switches.").prom("node_context_switches_total", "", &[]);
@@ -27,10 +31,10 @@ const COUNTERS: [(&str, &&Metric, &&Metric); 3] = [
     ("intr", &INTERRUPTS, &INTERRUPTS_RATE),
     ("processes", &FORKS, &FORKS_RATE),
 ];
-const GAUGES: [(&str, &&Metric); 2] = [("procs_running", &RUNNING), ("procs_blocked", &BLOCKED)];
 
 struct Procs {
     loadavg: PolledFile,
+    limits: CachedLimits,
     previous: RateTracker<[Option<u64>; 3]>,
 }
 
@@ -38,11 +42,13 @@ pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
     Box::new(Procs {
         loadavg: setup.polled_file("proc/loadavg"),
         previous: RateTracker::default(),
+        limits: CachedLimits::new(&setup.root),
     })
 }
 
 impl Collector for Procs {
     fn collect(&mut self, round: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
+        let cpu_fraction = self.limits.cpu_fraction(round);
         let mut counts = [None; 3];
         {
             let stat = round.stat()?;
@@ -52,10 +58,16 @@ impl Collector for Procs {
                 let key = fields.next().unwrap_or_default();
                 if let Some(i) = COUNTERS.iter().position(|(k, ..)| k.as_bytes() == key) {
                     counts[i] = Some(text.parse_u64(fields.next(), COUNTERS[i].0)?);
-                } else if let Some((field, metric)) =
-                    GAUGES.iter().find(|(k, _)| k.as_bytes() == key)
-                {
-                    push(out, metric, text.parse_u64(fields.next(), field)?);
+                } else if key == b"procs_running" {
+                    let running = text.parse_u64(fields.next(), "procs_running")?;
+                    push(out, HOST_RUNNING, running);
+                    push(out, RUNNING, (running as f64 * cpu_fraction).ceil());
+                } else if key == b"procs_blocked" {
+                    push(
+                        out,
+                        BLOCKED,
+                        text.parse_u64(fields.next(), "procs_blocked")?,
+                    );
                 }
             }
         }

@@ -1,7 +1,7 @@
 //! Software RAID status, from `/proc/mdstat`.
 
 use super::{Collector, Round, Setup};
-use crate::CollectError;
+use crate::error::{CollectError, FirstError};
 use crate::file::PolledFile;
 use crate::limits::RAID_ARRAYS_MAX;
 use crate::metrics::{metrics, push, push_instance};
@@ -12,7 +12,11 @@ use std::sync::Arc;
 
 metrics! {
     DEGRADED_ALL = &Metric::gauge("raid.degraded", Count, "Number of degraded arrays.");
-    ACTIVE = &Metric::gauge("raid.{}.active", NoUnit, "1 if the array is active, otherwise 0.").prom("node_md_state", "device", &[("state", "active")]);
+    ACTIVE = &Metric::gauge("raid.{}.active", NoUnit, "1 if the array is running and not synchronising, otherwise 0.").prom("node_md_state", "device", &[("state", "active")]);
+    INACTIVE = &Metric::gauge("raid.{}.inactive", NoUnit, "1 if the array is stopped, otherwise 0.").prom("node_md_state", "device", &[("state", "inactive")]);
+    RECOVERING = &Metric::gauge("raid.{}.recovering", NoUnit, "1 if the array is rebuilding a disk, otherwise 0.").prom("node_md_state", "device", &[("state", "recovering")]);
+    RESYNCING = &Metric::gauge("raid.{}.resyncing", NoUnit, "1 if the array is resynchronising, otherwise 0.").prom("node_md_state", "device", &[("state", "resync")]);
+    CHECKING = &Metric::gauge("raid.{}.checking", NoUnit, "1 if the array is being scrubbed, otherwise 0.").prom("node_md_state", "device", &[("state", "check")]);
     REQUIRED = &Metric::gauge("raid.{}.disks.required", Count, "Number of disks that the array should have.").prom("node_md_disks_required", "device", &[]);
     DISKS_ACTIVE = &Metric::gauge("raid.{}.disks.active", Count, "Number of active disks in the array.").prom("node_md_disks", "device", &[("state", "active")]);
     DISKS_FAILED = &Metric::gauge("raid.{}.disks.failed", Count, "Number of failed disks in the array.").prom("node_md_disks", "device", &[("state", "failed")]);
@@ -39,10 +43,29 @@ impl Collector for Raid {
     }
 }
 
+#[derive(Clone, Copy, PartialEq)]
+enum State {
+    Active,
+    Inactive,
+    Recovering,
+    Resyncing,
+    Checking,
+    /// The array has lost more disks than its redundancy allows.
+    Broken,
+}
+
+const STATES: [(State, &&Metric); 5] = [
+    (State::Active, &ACTIVE),
+    (State::Inactive, &INACTIVE),
+    (State::Recovering, &RECOVERING),
+    (State::Resyncing, &RESYNCING),
+    (State::Checking, &CHECKING),
+];
+
 /// One array of `/proc/mdstat`.
 struct Array {
     name: Arc<str>,
-    active: bool,
+    state: State,
     failed: u64,
     spare: u64,
     listed: u64,
@@ -51,48 +74,82 @@ struct Array {
     sync: Option<f64>,
 }
 
-fn read(text: &Text<'_>, out: &mut Vec<Sample>) -> Result<(), CollectError> {
-    let mut arrays: Vec<Array> = Vec::new();
-    for line in text.lines() {
-        let indented = line.first().is_some_and(u8::is_ascii_whitespace);
-        if !indented && line.starts_with(b"md") {
-            if arrays.len() == RAID_ARRAYS_MAX {
-                break;
+impl Array {
+    /// Applies one of the indented lines that follow the array's first line.
+    fn parse_details(&mut self, line: &[u8]) {
+        self.counts = self
+            .counts
+            .or_else(|| split_fields(line).find_map(parse_counts));
+        self.sync = self.sync.or_else(|| parse_sync_progress(line));
+        // An operation that has not started yet appears as `resync=DELAYED`.
+        for field in line.split(|b| b.is_ascii_whitespace() || *b == b'=') {
+            match field {
+                b"recovery" | b"recover" => self.state = State::Recovering,
+                b"resync" => self.state = State::Resyncing,
+                b"check" => self.state = State::Checking,
+                _ => {}
             }
-            arrays.push(parse_array(text, line)?);
-        } else if let Some(array) = arrays.last_mut().filter(|_| indented) {
-            array.counts = array
-                .counts
-                .or_else(|| split_fields(line).find_map(parse_counts));
-            array.sync = array.sync.or_else(|| parse_sync_progress(line));
         }
     }
 
-    let mut degraded = 0;
-    for array in &arrays {
-        let (required, active) = array.counts.unwrap_or((array.listed, array.listed));
-        let missing = required.saturating_sub(active);
-        degraded += u64::from(missing > 0);
-        push_instance(out, ACTIVE, &array.name, array.active);
+    /// Returns the numbers of required and active disks.
+    fn disks(&self) -> (u64, u64) {
+        match self.state {
+            State::Inactive => (0, 0),
+            _ => self
+                .counts
+                .unwrap_or((self.listed + self.failed, self.listed)),
+        }
+    }
+
+    fn is_degraded(&self) -> bool {
+        let (required, active) = self.disks();
+        active < required || self.state == State::Broken
+    }
+
+    fn push_samples(&self, out: &mut Vec<Sample>) {
+        for (state, metric) in STATES {
+            push_instance(out, metric, &self.name, self.state == state);
+        }
+        let (required, active) = self.disks();
         for (metric, value) in [
             (REQUIRED, required),
             (DISKS_ACTIVE, active),
-            (DISKS_FAILED, array.failed),
-            (DISKS_SPARE, array.spare),
-            (DEGRADED, missing),
+            (DISKS_FAILED, self.failed),
+            (DISKS_SPARE, self.spare),
+            (DEGRADED, required.saturating_sub(active)),
         ] {
-            push_instance(out, metric, &array.name, value);
+            push_instance(out, metric, &self.name, value);
         }
-        array
-            .sync
-            .into_iter()
-            .for_each(|s| push_instance(out, SYNC, &array.name, s));
+        if let Some(progress) = self.sync {
+            push_instance(out, SYNC, &self.name, progress);
+        }
+    }
+}
+
+fn read(text: &Text<'_>, out: &mut Vec<Sample>) -> Result<(), CollectError> {
+    let mut errors = FirstError::default();
+    let mut arrays = Vec::new();
+    let mut lines = text.lines().peekable();
+    while let Some(line) = lines.find(|line| line.starts_with(b"md")) {
+        let Some(mut array) = errors.check(parse_array(text, line)) else {
+            continue;
+        };
+        while let Some(details) = lines.next_if(|line| line[0].is_ascii_whitespace()) {
+            array.parse_details(details);
+        }
+        arrays.push(array);
     }
 
-    if !arrays.is_empty() {
-        push(out, DEGRADED_ALL, degraded);
+    arrays.sort_by_key(|array| (!array.is_degraded(), array.state == State::Active));
+    for array in arrays.iter().take(RAID_ARRAYS_MAX) {
+        array.push_samples(out);
     }
-    Ok(())
+    if !arrays.is_empty() {
+        let degraded = arrays.iter().filter(|array| array.is_degraded()).count();
+        push(out, DEGRADED_ALL, degraded as u64);
+    }
+    errors.finish()
 }
 
 /// Parses a line such as `md0 : active raid1 sdb1[1](F) sda1[0]`.
@@ -103,11 +160,20 @@ fn parse_array(text: &Text<'_>, line: &[u8]) -> Result<Array, CollectError> {
         text.parse_error(Some(line), "a line", "an array name followed by a colon")
     })?;
     let disks = split_fields(rest).filter(|w| w.contains(&b'['));
-    let marked = |mark: &[u8]| disks.clone().filter(|d| d.ends_with(mark)).count() as u64;
+    let marked = |mark: &[u8]| {
+        disks
+            .clone()
+            .filter(|d| d.windows(mark.len()).any(|flag| flag == mark))
+            .count() as u64
+    };
     let (failed, spare) = (marked(b"(F)"), marked(b"(S)"));
     Ok(Array {
         name: lossy_str(id).into(),
-        active: split_fields(rest).next() == Some(b"active"),
+        state: match split_fields(rest).next() {
+            Some(b"active") => State::Active,
+            Some(b"broken") => State::Broken,
+            _ => State::Inactive,
+        },
         listed: (disks.count() as u64).saturating_sub(failed + spare),
         failed,
         spare,

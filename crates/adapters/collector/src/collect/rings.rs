@@ -6,7 +6,7 @@ use crate::ethtool::rings;
 use crate::limits::RINGS_INTERFACES_MAX;
 use crate::metrics::{metrics, push_instance};
 use crate::root::Root;
-use crate::sysfs::{entries, file_name, numbered_entries};
+use crate::sysfs::{entries, file_name, is_link_up, numbered_entries};
 use peermon_model::{Metric, Sample, Unit::Count};
 use std::sync::Arc;
 
@@ -37,12 +37,10 @@ impl Collector for Rings {
 
 /// Appends samples for hardware devices. Virtual interfaces have no rings.
 fn read(root: &Root, out: &mut Vec<Sample>) {
-    let interfaces = entries(&root.path("sys/class/net"));
-    for dir in interfaces
-        .iter()
-        .filter(|d| d.join("device").exists())
-        .take(RINGS_INTERFACES_MAX)
-    {
+    let mut interfaces = entries(&root.path("sys/class/net"));
+    interfaces.retain(|dir| dir.join("device").exists());
+    interfaces.sort_by_cached_key(|dir| !is_link_up(dir));
+    for dir in interfaces.iter().take(RINGS_INTERFACES_MAX) {
         let name = file_name(dir);
         let device: Arc<str> = name.as_str().into();
         let mut push_nonzero = |metric, n: u64| {

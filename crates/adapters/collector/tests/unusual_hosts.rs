@@ -1,0 +1,445 @@
+//! Tests of containers, faulty devices, very large hosts, old kernels and other architectures.
+#![allow(clippy::unwrap_used)]
+
+use peermon_collector::{COLLECTORS, Collector, FileSystemSize, Root, Round, Setup, facts, probe};
+use peermon_model::{Instant, Outcome, Samples, Value};
+use std::collections::HashMap;
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+const GIB: f64 = (1_u64 << 30) as f64;
+const MEMINFO: (&str, &str) = (
+    "proc/meminfo",
+    "MemTotal: 16777216 kB\nMemAvailable: 8388608 kB\n",
+);
+
+/// A host that consists only of the files that a test writes.
+struct Host {
+    dir: tempfile::TempDir,
+    setup: Setup,
+    collectors: HashMap<&'static str, Box<dyn Collector>>,
+    now: Instant,
+    /// Whether the last collection returned an error.
+    failed: bool,
+}
+
+impl Host {
+    fn new(files: &[(&str, &str)]) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        // The last component of a mount point selects its usage.
+        let root = Root::at(dir.path(), |mount| {
+            let free = if mount.ends_with("full") { 0 } else { 50 };
+            let files_free = if mount.ends_with("mail") { 2 } else { 90 };
+            Ok(FileSystemSize {
+                size: 100,
+                free,
+                available: free,
+                files: 100,
+                files_free,
+                read_only: false,
+            })
+        });
+        let host = Host {
+            dir,
+            setup: Setup::new(&root, []),
+            collectors: HashMap::new(),
+            now: Instant::ZERO,
+            failed: false,
+        };
+        files.iter().for_each(|(file, text)| host.write(file, text));
+        host
+    }
+
+    fn path(&self, file: &str) -> PathBuf {
+        let path = self.dir.path().join(file);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        path
+    }
+
+    fn write(&self, file: &str, text: &str) {
+        fs::write(self.path(file), text).unwrap();
+    }
+
+    fn link(&self, file: &str, target: &str) {
+        std::os::unix::fs::symlink(target, self.path(file)).unwrap();
+    }
+
+    /// Advances time by one second and runs a collector.
+    fn collect(&mut self, name: &'static str) -> Samples {
+        let entry = COLLECTORS.iter().find(|entry| entry.name == name).unwrap();
+        let collector = self
+            .collectors
+            .entry(name)
+            .or_insert_with(|| (entry.make)(&self.setup));
+        self.now += Duration::from_secs(1);
+        let mut samples = Samples::default();
+        self.failed = collector
+            .collect(&Round::new(self.now, &self.setup), &mut samples.list)
+            .is_err();
+        samples
+    }
+
+    /// Collects file systems, retrying while `statfs` times out on a loaded test machine.
+    fn file_systems(&mut self) -> Samples {
+        loop {
+            let samples = self.collect("filesystems");
+            if samples.value("fs.hung") == Some(0.0) && samples.value("fs.root.size").is_some() {
+                return samples;
+            }
+            assert!(
+                self.now < Instant::ZERO + Duration::from_secs(3000),
+                "{samples:?}"
+            );
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+
+    #[track_caller]
+    fn check(&mut self, collector: &'static str, expected: &[(&str, f64)]) {
+        let samples = self.collect(collector);
+        for (name, value) in expected {
+            assert_eq!(samples.value(name), Some(*value), "{name}");
+        }
+    }
+
+    fn fact(&self, name: &str) -> f64 {
+        facts::gather(&self.setup.root).number(name).unwrap()
+    }
+}
+
+/// Returns `count` lines, replacing `#` with the line's index.
+fn repeat(line: &str, count: usize) -> String {
+    (0..count)
+        .map(|i| line.replace('#', &i.to_string()) + "\n")
+        .collect()
+}
+
+fn stat_with_8_cpus(user: u32, idle: u32) -> String {
+    format!("cpu  {user} 0 0 {idle}\n{}", repeat("cpu# 0 0 0 0", 8))
+}
+
+fn interface(name: &str, received: u32) -> String {
+    format!("{name}: {received}{}", " 0".repeat(15))
+}
+
+#[test]
+fn cgroup_v2_limits_define_a_container_node() {
+    let mut host = Host::new(&[
+        MEMINFO,
+        ("proc/stat", &stat_with_8_cpus(0, 0)),
+        ("proc/1/cgroup", "0::/init.scope"),
+        ("sys/fs/cgroup/memory.max", "4294967296"),
+        ("sys/fs/cgroup/memory.current", "3221225472"),
+        ("sys/fs/cgroup/memory.stat", "inactive_file 1073741824"),
+        ("sys/fs/cgroup/cpu.max", "200000 100000"),
+        ("sys/fs/cgroup/cpuset.cpus.effective", "0-2,5"),
+        ("sys/fs/cgroup/cpu.stat", "usage_usec 0"),
+    ]);
+    assert_eq!(host.fact("mem.total"), 4.0 * GIB);
+    assert_eq!(host.fact("cpu.threads"), 2.0);
+    host.check(
+        "memory",
+        &[("mem.available", 2.0 * GIB), ("mem.info.total", 16.0 * GIB)],
+    );
+
+    host.collect("cpu");
+    host.write("proc/stat", &stat_with_8_cpus(150, 650));
+    host.write("sys/fs/cgroup/cpu.stat", "usage_usec 1500000");
+    host.check("cpu", &[("cpu.busy", 0.75)]);
+
+    // The container is idle, but the host has only one CPU to spare.
+    host.write("proc/stat", &stat_with_8_cpus(850, 750));
+    host.check("cpu", &[("cpu.busy", 0.5)]);
+
+    host.write("proc/loadavg", "6.0 6.0 6.0 8/99 1");
+    host.write("proc/stat", &(stat_with_8_cpus(0, 0) + "procs_running 8"));
+    host.check("load", &[("load.1", 1.5), ("load.host.1", 6.0)]);
+    host.check("procs", &[("procs.running", 2.0)]);
+}
+
+#[test]
+fn cgroup_v1_limits_are_inherited() {
+    let mut host = Host::new(&[
+        MEMINFO,
+        ("proc/stat", &stat_with_8_cpus(0, 0)),
+        ("proc/1/cgroup", "4:memory:/pod/a\n2:cpu,cpuacct:/pod/a"),
+        (
+            "sys/fs/cgroup/memory/pod/a/memory.limit_in_bytes",
+            "9223372036854771712",
+        ),
+        (
+            "sys/fs/cgroup/memory/pod/memory.limit_in_bytes",
+            "2147483648",
+        ),
+        (
+            "sys/fs/cgroup/memory/pod/memory.usage_in_bytes",
+            "1073741824",
+        ),
+        ("sys/fs/cgroup/cpu/cpu.cfs_quota_us", "250000"),
+        ("sys/fs/cgroup/cpu/cpu.cfs_period_us", "100000"),
+    ]);
+    assert_eq!(host.fact("cpu.threads"), 3.0);
+    host.check("memory", &[("mem.available", GIB)]);
+}
+
+#[test]
+fn service_limits_do_not_apply_to_the_node() {
+    for (init, limit) in [
+        ("0::/init.scope", "sys/fs/cgroup/peermon.service/memory.max"),
+        ("0::/../init.scope", "sys/fs/cgroup/memory.max"),
+    ] {
+        let host = Host::new(&[MEMINFO, ("proc/1/cgroup", init), (limit, "1000000")]);
+        assert_eq!(host.fact("mem.total"), 16.0 * GIB);
+    }
+}
+
+#[test]
+fn cpu_counters_decrease_only_on_reset() {
+    let mut host = Host::new(&[]);
+    for (stat, iowait) in [
+        ("cpu0 0 0 0 1 1\ncpu1 0 0 0 9000 700", 7.0),
+        ("cpu1 0 0 0 9100 690", 7.0),
+        ("cpu1 0 0 0 9200 800", 8.0),
+        ("cpu1 0 0 0 10 100", 1.0),
+    ] {
+        host.write("proc/stat", stat);
+        host.check("cpu", &[("cpu.1.iowait.seconds", iowait)]);
+    }
+}
+
+#[test]
+fn faulty_device_does_not_hide_the_next() {
+    for (collector, file, metric, expected) in [
+        (
+            "edac",
+            "devices/system/edac/mc/mc#/ce_count",
+            "mem.errors.corrected",
+            5000.0,
+        ),
+        (
+            "fans",
+            "class/hwmon/hwmon#/fan1_input",
+            "fan.hwmon1.fan1.speed",
+            5000.0,
+        ),
+        (
+            "temperature",
+            "class/hwmon/hwmon#/temp1_input",
+            "temperature.max",
+            5.0,
+        ),
+        (
+            "cgroups",
+            "fs/cgroup/pids/g#/pids.current",
+            "cgroup.g1.procs",
+            5000.0,
+        ),
+        (
+            "infiniband",
+            "class/infiniband/hca#/ports/1/counters/port_rcv_data",
+            "infiniband.hca1.1.rx.bytes",
+            20_000.0,
+        ),
+    ] {
+        for (contents, is_error) in [("garbage", true), ("N/A (no PMA)", false), ("", false)] {
+            let [bad, good] = ["0", "1"].map(|n| format!("sys/{}", file.replace('#', n)));
+            let mut host = Host::new(&[(&bad, contents), (&good, "5000")]);
+            host.check(collector, &[(metric, expected)]);
+            assert_eq!(host.failed, is_error, "{collector}: {contents:?}");
+        }
+    }
+}
+
+#[test]
+fn limit_and_bad_line_do_not_hide_the_network_card() {
+    let mut host = Host::new(&[]);
+    let others = repeat(&interface("veth#", 9), 400);
+    for (received, rate) in [(0, None), (7000, Some(7000.0))] {
+        host.write(
+            "proc/net/dev",
+            &format!("h\nh\nbad: x\n{others}{}", interface("eno1", received)),
+        );
+        assert_eq!(host.collect("net").value("net.rx.rate"), rate);
+    }
+}
+
+#[test]
+fn disk_rates_survive_many_changing_loop_devices() {
+    let mut host = Host::new(&[]);
+    for (loops, busy_ms, busy) in [(1100, 0, None), (1200, 500, Some(0.5))] {
+        let others = repeat("7 # loop# 0", loops);
+        host.write(
+            "proc/diskstats",
+            &format!("{others}8 0 sda x\n8 16 sdb 0 0 0 0 0 0 0 0 0 {busy_ms} 0"),
+        );
+        assert_eq!(host.collect("disks").value("disk.sdb.busy"), busy);
+    }
+}
+
+#[test]
+fn limits_keep_the_hottest_sensor_and_largest_cgroup() {
+    let mut host = Host::new(&[
+        ("sys/class/hwmon/hwmon1/temp1_input", "90000"),
+        ("sys/fs/cgroup/cgroup.controllers", ""),
+        ("sys/fs/cgroup/z/memory.current", "900"),
+    ]);
+    for i in 0..600 {
+        host.write(&format!("sys/class/hwmon/hwmon0/temp{i}_input"), "30000");
+        host.write(&format!("sys/fs/cgroup/a{i}/memory.current"), "1");
+    }
+    host.check("temperature", &[("temperature.max", 90.0)]);
+    host.check("cgroups", &[("cgroup.z.mem.used", 900.0)]);
+}
+
+#[test]
+fn limit_and_filters_keep_real_disks() {
+    let mounts = repeat("tmpfs /run/pod# tmpfs rw", 300)
+        + "/dev/a / ext4 rw\n/dev/b /var/lib/docker xfs rw\nshm /var/lib/docker/x tmpfs rw";
+    let samples = Host::new(&[("proc/mounts", &mounts)]).file_systems();
+    assert_eq!(samples.value("fs.var-lib-docker.used"), Some(0.5));
+    assert_eq!(samples.value("fs.var-lib-docker-x.used"), None);
+}
+
+#[test]
+fn full_writable_local_file_systems_are_problems() {
+    for (mount, used, culprit) in [
+        ("/dev/b /full xfs rw", 1.0, Some("/full ")),
+        ("/dev/b /full fuseblk rw", 1.0, Some("/full ")),
+        ("/dev/b /mail ext4 rw", 0.98, Some("/mail (inodes)")),
+        ("/dev/b /full udf ro", 0.5, None),
+        ("/dev/b /full ext4 rw,emergency_ro", 0.5, None),
+        ("nas:/x /full nfs rw", 0.5, None),
+    ] {
+        let mounts = format!("/dev/a / ext4 rw\n{mount}");
+        let samples = Host::new(&[("proc/mounts", &mounts)]).file_systems();
+        assert_eq!(samples.value("fs.used.max"), Some(used), "{mount}");
+
+        let result = probe::disk_space(&samples).unwrap();
+        assert_eq!(result.outcome == Outcome::Failed, culprit.is_some());
+        assert!(result.message.contains(culprit.unwrap_or_default()));
+    }
+}
+
+#[test]
+fn raid_arrays_have_exactly_one_state() {
+    for (status, details, expected) in [
+        ("active (auto-read-only)", "", "active"),
+        ("inactive", "", "inactive"),
+        ("active", "[=>..] recovery = 40.0% (4/10)", "recovering"),
+        ("active", "resync=DELAYED", "resyncing"),
+        ("active", "[=>..] check = 40.0% (4/10)", "checking"),
+    ] {
+        let mdstat = format!("md0 : {status} raid1 sda[0]\n 10 blocks [2/1]\n {details}");
+        let samples = Host::new(&[("proc/mdstat", &mdstat)]).collect("raid");
+        for state in ["active", "inactive", "recovering", "resyncing", "checking"] {
+            assert_eq!(
+                samples.value(&format!("raid.md0.{state}")),
+                Some(f64::from(state == expected))
+            );
+        }
+    }
+}
+
+#[test]
+fn limit_keeps_degraded_arrays() {
+    let mdstat = repeat("md# : active raid0 sda[0]", 70)
+        + "md98 : broken raid0 sdb[0]\nmd99 : active raid1 sdc[0] sdd[1](W)(F)\n [2/1]";
+    Host::new(&[("proc/mdstat", &mdstat)]).check(
+        "raid",
+        &[("raid.degraded", 2.0), ("raid.md99.disks.failed", 1.0)],
+    );
+}
+
+#[test]
+fn sensors_are_named_by_device_and_unique() {
+    let mut host = Host::new(&[
+        ("sys/devices/pci0000:40/0000:40:01.0/name", "oldchip"),
+        ("sys/devices/pci0000:40/0000:40:01.0/temp1_input", "41000"),
+        ("sys/class/hwmon/hwmon1/name", "soc-thermal"),
+        ("sys/class/hwmon/hwmon1/temp1_input", "42000"),
+        ("sys/class/hwmon/hwmon1/temp1_crit", "99000"),
+        ("sys/class/hwmon/hwmon2/name", "soc-thermal"),
+        ("sys/class/hwmon/hwmon2/temp1_input", "43000"),
+        ("sys/class/thermal/cooling_device0/cur_state", "-1"),
+    ]);
+    host.link(
+        "sys/class/hwmon/hwmon0/device",
+        "../../../devices/pci0000:40/0000:40:01.0",
+    );
+    host.check(
+        "temperature",
+        &[
+            ("temperature.pci0000:40_0000:40:01_0.temp1", 41.0),
+            ("temperature.soc_thermal.temp1", 42.0),
+            ("temperature.soc_thermal_hwmon2.temp1", 43.0),
+        ],
+    );
+    host.check(
+        "sensors",
+        &[
+            ("sensor.soc_thermal.chip", 1.0),
+            ("sensor.soc_thermal.temp1.critical", 99.0),
+            ("cooling.0.state", -1.0),
+        ],
+    );
+}
+
+#[test]
+fn available_memory_is_estimated_on_old_kernels() {
+    let meminfo = "MemTotal: 900 kB\nMemFree: 100 kB\nCached: 300 kB\nShmem: 50 kB";
+    Host::new(&[("proc/meminfo", meminfo)]).check("memory", &[("mem.available", 350.0 * 1024.0)]);
+}
+
+#[test]
+fn cpu_facts_are_read_on_other_architectures() {
+    for (cpuinfo, model) in [
+        ("processor : #\ncpu : POWER9", "POWER9"),
+        (
+            "vendor_id : IBM/S390\nprocessor #: version = FF",
+            "IBM/S390",
+        ),
+        (
+            "processor : #\nisa : rv64gc\nuarch : sifive,u74",
+            "sifive,u74",
+        ),
+        (
+            "processor : #\nCPU implementer : 0x41\nCPU part : 0xd0c",
+            "ARM (implementer 0x41, part 0xd0c)",
+        ),
+    ] {
+        let host = Host::new(&[
+            ("proc/cpuinfo", &repeat(cpuinfo, 8)),
+            ("proc/stat", &stat_with_8_cpus(0, 0)),
+        ]);
+        assert_eq!(
+            (host.fact("cpu.threads"), host.fact("cpu.cores")),
+            (8.0, 8.0)
+        );
+        assert_eq!(
+            facts::gather(&host.setup.root).value("cpu.model"),
+            Some(&Value::text(model))
+        );
+    }
+}
+
+#[test]
+fn mounted_host_is_read_through_its_own_namespaces() {
+    let mut host = Host::new(&[
+        ("proc/net/dev", &format!("h\nh\n{}", interface("eth0", 1))),
+        ("proc/1/net/dev", &format!("h\nh\n{}", interface("eth0", 2))),
+        ("proc/mounts", "overlay / overlay rw"),
+        ("proc/1/mounts", "/dev/a / ext4 rw\n/dev/b /store xfs rw"),
+        ("proc/sys/kernel/hostname", "container"),
+        ("etc/hostname", "# comment\nhost"),
+        ("store/os-release", "PRETTY_NAME=HostOS"),
+    ]);
+    host.link("etc/os-release", "/store/os-release");
+    host.setup = Setup::new(&Root::host_at(host.dir.path()), []);
+
+    host.check("net", &[("net.eth0.rx.bytes", 2.0)]);
+    assert_eq!(host.file_systems().value("fs.store.error"), Some(0.0));
+    let facts = facts::gather(&host.setup.root);
+    assert_eq!(facts.value("host.name"), Some(&Value::text("host")));
+    assert_eq!(facts.value("os.name"), Some(&Value::text("HostOS")));
+}
