@@ -294,7 +294,7 @@ fn stopped_unreachable_and_overloaded_nodes_are_excluded() {
             let config = spec.config.replace(WITHOUT_PROBES, "")
                 + "realtime = \"auto\"\nprobes.cpu_window = \"10s\"\nprobes.without = \
                    [\"sockets\", \"resolver\", \"mount\", \"write\", \"fork\", \"limits\", \
-                   \"ssh\", \"time\", \"kmsg\"]\n";
+                   \"ssh\", \"time\", \"kmsg\", \"space\"]\n";
             cluster.add(DaemonSpec { config, ..spec })?;
         }
 

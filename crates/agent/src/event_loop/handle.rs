@@ -136,7 +136,7 @@ impl EventLoop {
     fn process_samples(&mut self, now: Instant, samples: &mut Samples, publish: bool) {
         self.add_self_metrics(samples);
         self.add_probe_metrics(now, samples);
-        self.check_system_cpu(now, samples);
+        self.check_samples(now, samples);
         if publish {
             self.node.handle_samples(now, samples);
             self.schedule_snapshot(now);

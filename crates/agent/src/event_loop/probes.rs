@@ -63,6 +63,7 @@ impl ProberHandle {
     /// Starts the probes, unless they are disabled or the node replays a trace.
     pub(crate) fn start(config: &Config, sender: &Sender<Message>, now: Instant) -> Self {
         let context = ProbeContext {
+            root: config.root(),
             write_dirs: config.probes.write.clone(),
             ..ProbeContext::default()
         };
@@ -116,13 +117,24 @@ impl EventLoop {
         self.schedule_snapshot(now);
     }
 
-    /// Evaluates the `cpu` probe (CoDeeN's system CPU check), which only needs the samples.
-    pub(super) fn check_system_cpu(&mut self, now: Instant, samples: &Samples) {
-        if self.prober.probes.is_some()
-            && !self.config.probes.without.iter().any(|w| w == "cpu")
-            && let Some(result) = probe::system_cpu(samples)
+    /// Evaluates the probes that only need the collected samples.
+    pub(super) fn check_samples(&mut self, now: Instant, samples: &Samples) {
+        if self.prober.probes.is_none() {
+            return;
+        }
+        for result in [probe::system_cpu(samples), probe::disk_space(samples)]
+            .into_iter()
+            .flatten()
         {
-            self.node.handle_probe(now, &result);
+            if !self
+                .config
+                .probes
+                .without
+                .iter()
+                .any(|name| name == result.probe)
+            {
+                self.node.handle_probe(now, &result);
+            }
         }
     }
 
@@ -159,6 +171,7 @@ impl EventLoop {
         probes.set_context(ProbeContext {
             peers,
             members: up.count(),
+            root: self.config.root(),
             write_dirs: self.config.probes.write.clone(),
         });
     }

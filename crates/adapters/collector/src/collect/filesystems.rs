@@ -8,9 +8,10 @@ use crate::CollectError;
 use crate::executor::{NotRun, Outcome, TimeoutExecutor, Timeouts};
 use crate::file::PolledFile;
 use crate::limits::{
-    FILE_SYSTEMS_MAX, HUNG_STATFS_LOCAL, HUNG_STATFS_MAX, STATFS_BATCH_TIMEOUT, STATFS_TIMEOUT,
+    FILE_SYSTEM_FULL, FILE_SYSTEMS_MAX, HUNG_STATFS_LOCAL, HUNG_STATFS_MAX, STATFS_BATCH_TIMEOUT,
+    STATFS_TIMEOUT,
 };
-use crate::metrics::{metrics, push, push_instance};
+use crate::metrics::{metrics, push, push_instance, push_instance_opt, push_opt, vital};
 use crate::mounts::{is_automounted, is_read_only, mountinfo_to_mounts, server, unescape};
 use crate::rate::max_opt;
 use crate::root::{FileSystemSize, Root};
@@ -33,7 +34,9 @@ metrics! {
     READ_ONLY = &gauge("fs.{}.read_only", NoUnit, "1 if the file system is read-only, otherwise 0.", "node_filesystem_readonly");
     ERROR = &gauge("fs.{}.error", NoUnit, "1 if querying the file system failed or timed out, otherwise 0.", "node_filesystem_device_error");
     USED = &Metric::gauge("fs.{}.used", Ratio, "Fraction of space used, excluding space reserved for root.");
-    FULLEST = &Metric::gauge("fs.fullest", Ratio, "Fraction of space used on the fullest writable local file system.");
+    INODES_USED = &Metric::gauge("fs.{}.inodes_used", Ratio, "Fraction of inodes used.");
+    FULL = &Metric::gauge("fs.{}.full", NoUnit, "1 if at least 95% of the space or inodes of a writable local file system are used, otherwise 0.");
+    FULLEST = vital("fs.used.max");
     HUNG = &Metric::gauge("fs.hung", Count, "Number of file systems skipped because they are unresponsive.");
 }
 
@@ -59,6 +62,7 @@ const IGNORED_TYPES: &[&str] = &[
     "devpts",
     "devtmpfs",
     "efivarfs",
+    "erofs",
     "fusectl",
     "hugetlbfs",
     "iso9660",
@@ -73,12 +77,10 @@ const IGNORED_TYPES: &[&str] = &[
     "sysfs",
     "tracefs",
 ];
-/// Directories that contain only system and container mounts.
-const IGNORED_PREFIXES: &[&str] = &[
-    "/dev",
-    "/proc",
-    "/sys",
-    "/run/credentials",
+/// Directories that contain only system mounts.
+const SYSTEM_DIRS: &[&str] = &["/dev", "/proc", "/sys", "/run/credentials"];
+/// Directories with mounts for each container. The directory itself is often a real disk.
+const CONTAINER_DIRS: &[&str] = &[
     "/var/lib/docker",
     "/var/lib/containers/storage",
     "/run/docker",
@@ -121,10 +123,21 @@ struct Mount {
     instance: Arc<str>,
     labels: Arc<[(&'static str, String)]>,
     may_hang: bool,
+    /// Whether the storage belongs to this host, as opposed to a file server.
+    is_local: bool,
     /// Whether the mount is read-only for PID 1, or `None` if unknown.
     read_only: Option<bool>,
     /// The server, if the device is `server:/path` or `//server/share`.
     server: Option<String>,
+}
+
+impl Mount {
+    /// Returns the server, ZFS pool or device that provides the storage.
+    fn backing_store(&self) -> &str {
+        let (_, device) = &self.labels[0];
+        let pool = device.split('/').next().filter(|pool| !pool.is_empty());
+        self.server.as_deref().or(pool).unwrap_or(device)
+    }
 }
 
 pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
@@ -227,24 +240,40 @@ impl FileSystems {
             .iter()
             .cloned()
             .partition(|m| m.server.as_ref().is_none_or(|s| seen.insert(s.clone())));
-        let fullest = max_opt(
-            self.query_batch(first_batch),
-            self.query_batch(second_batch),
-        );
-        fullest
-            .into_iter()
-            .for_each(|f| push(&mut self.samples, FULLEST, f));
+        self.query_batch(first_batch);
+        self.query_batch(second_batch);
+
+        // A full file server is not a fault of each node that mounts it.
+        let mut fullest = None;
+        for mount in self.list.iter().filter(|mount| mount.is_local) {
+            let Some(size) = self
+                .sizes
+                .get(&mount.instance)
+                .filter(|size| !size.read_only && size.size > 0)
+            else {
+                continue;
+            };
+            let used = max_opt(size.space_used(), size.inodes_used());
+            push_instance(
+                &mut self.samples,
+                FULL,
+                &mount.instance,
+                used >= Some(FILE_SYSTEM_FULL),
+            );
+            fullest = max_opt(fullest, used);
+        }
+        push_opt(&mut self.samples, FULLEST, fullest);
     }
 
-    /// Queries a batch of mounts and returns the highest usage ratio among the writable local ones.
-    fn query_batch(&mut self, mounts: Vec<Arc<Mount>>) -> Option<f64> {
+    /// Queries a batch of mounts and appends their samples.
+    fn query_batch(&mut self, mounts: Vec<Arc<Mount>>) {
         let (mut eligible, skipped): (Vec<_>, Vec<_>) =
             mounts.into_iter().partition(|m| self.can_query(m));
         skipped
             .iter()
             .for_each(|m| push_error(&mut self.samples, m));
         if eligible.is_empty() {
-            return None;
+            return;
         }
 
         let first_remote = eligible.partition_point(|m| !m.may_hang);
@@ -259,7 +288,6 @@ impl FileSystems {
             .enumerate()
             .map(|(i, m)| (first_call + i, m))
             .collect();
-        let mut fullest = None;
         let outcomes = self.executor.run(tasks, &self.root);
         let (total, missed_deadline) = (outcomes.len(), |o: &Outcome<_, _>| {
             matches!(
@@ -285,10 +313,7 @@ impl FileSystems {
                         ..size
                     };
                     self.sizes.insert(Arc::clone(&state.instance), size);
-                    let used = push_usage(&mut self.samples, &state, size);
-                    if !state.may_hang && !size.read_only {
-                        fullest = max_opt(fullest, used);
-                    }
+                    push_usage(&mut self.samples, &state, size);
                 }
                 // Lack of permission does not indicate a fault in the file system.
                 Outcome::Done { result: Err(e), .. }
@@ -302,6 +327,7 @@ impl FileSystems {
                     state,
                     reason: NotRun::TooManyStuck | NotRun::SpawnFailed(_),
                 } => {
+                    self.sizes.remove(&state.instance);
                     push_error(&mut self.samples, &state);
                 }
                 Outcome::NotRun {
@@ -324,7 +350,6 @@ impl FileSystems {
         if started < total {
             self.rotation += started.saturating_sub(first_remote);
         }
-        fullest
     }
 
     /// Appends the previous result for a mount that there was no time to query.
@@ -347,19 +372,42 @@ impl FileSystems {
 
 fn push_error(out: &mut Vec<Sample>, mount: &Mount) {
     push_labelled(out, ERROR, mount, 1.0);
+    if let Some(read_only) = mount.read_only {
+        push_labelled(out, READ_ONLY, mount, f64::from(read_only));
+    }
 }
 
-/// Appends the samples of a mount and returns the fraction of space used.
-fn push_usage(out: &mut Vec<Sample>, mount: &Mount, stats: FileSystemSize) -> Option<f64> {
+/// Returns the mount points of full file systems, or `None` if no usage was collected.
+pub(crate) fn full_file_systems(samples: &[Sample]) -> Option<Vec<String>> {
+    let series = |metric: &'static Metric| {
+        samples
+            .iter()
+            .filter(move |s| std::ptr::eq(s.metric, metric))
+    };
+    series(FULLEST).next()?;
+
+    let describe = |full: &Sample| {
+        let related = |metric| series(metric).find(|s| s.instance == full.instance);
+        let labels = related(SIZE).or_else(|| related(ERROR))?.labels.as_ref()?;
+        let (_, mountpoint) = labels.iter().find(|(name, _)| *name == "mountpoint")?;
+        Some(match related(INODES_USED) {
+            Some(inodes) if inodes.value >= FILE_SYSTEM_FULL => format!("{mountpoint} (inodes)"),
+            _ => mountpoint.clone(),
+        })
+    };
+    Some(
+        series(FULL)
+            .filter(|s| s.value > 0.0)
+            .filter_map(describe)
+            .collect(),
+    )
+}
+
+fn push_usage(out: &mut Vec<Sample>, mount: &Mount, stats: FileSystemSize) {
     if stats.size == 0 {
-        return None;
+        return;
     }
 
-    let usable = stats
-        .size
-        .saturating_sub(stats.free)
-        .saturating_add(stats.available);
-    let used = (usable > 0).then(|| 1.0 - stats.available as f64 / usable as f64);
     for (metric, value) in [
         (SIZE, stats.size as f64),
         (FREE, stats.free as f64),
@@ -371,9 +419,8 @@ fn push_usage(out: &mut Vec<Sample>, mount: &Mount, stats: FileSystemSize) -> Op
     ] {
         push_labelled(out, metric, mount, value);
     }
-    used.into_iter()
-        .for_each(|u| push_instance(out, USED, &mount.instance, u));
-    used
+    push_instance_opt(out, USED, &mount.instance, stats.space_used());
+    push_instance_opt(out, INODES_USED, &mount.instance, stats.inodes_used());
 }
 
 fn push_labelled(out: &mut Vec<Sample>, metric: &'static Metric, mount: &Mount, value: f64) {
@@ -408,7 +455,11 @@ fn parse(text: &[u8], init_mounts: &[u8]) -> Vec<Arc<Mount>> {
         else {
             continue;
         };
-        let read_only = init_mounts.get(&(device, mountpoint)).copied();
+        let read_only = if init_mounts.is_empty() {
+            fields.next().is_some_and(is_read_only).then_some(true)
+        } else {
+            init_mounts.get(&(device, mountpoint)).copied()
+        };
         let (device, mountpoint) = (
             unescape(device),
             PathBuf::from(OsString::from_vec(unescape(mountpoint))),
@@ -439,8 +490,25 @@ fn parse(text: &[u8], init_mounts: &[u8]) -> Vec<Arc<Mount>> {
             || !is_automounted(&m.mountpoint, &autofs_dirs)
             || servers.insert(m.server.clone())
     });
+    if list.len() > FILE_SYSTEMS_MAX {
+        // Take one mount of every disk, pool and server before a second mount of any.
+        let mut counts = HashMap::<String, usize>::new();
+        let mut ranked: Vec<_> = list
+            .into_iter()
+            .map(|mount| {
+                let count = counts.entry(mount.backing_store().into()).or_default();
+                *count += 1;
+                (*count, mount)
+            })
+            .collect();
+        ranked.sort_by_key(|(count, mount)| (*count, mount.mountpoint.components().count()));
+        list = ranked
+            .into_iter()
+            .take(FILE_SYSTEMS_MAX)
+            .map(|(_, mount)| mount)
+            .collect();
+    }
     list.sort_by_key(|m| m.may_hang);
-    list.truncate(FILE_SYSTEMS_MAX);
     list.into_iter().map(Arc::new).collect()
 }
 
@@ -463,6 +531,7 @@ fn new_mount(device: &str, mountpoint: PathBuf, fs_type: String, others: &[Mount
         mountpoint,
         labels,
         may_hang,
+        is_local: !may_hang || device.starts_with("/dev/") && device != "/dev/fuse",
         read_only: None,
     }
 }
@@ -484,7 +553,12 @@ fn is_reported(mountpoint: &std::path::Path, fs_type: &str) -> bool {
     let is_duplicate = fs_type == "overlay" && mountpoint != std::path::Path::new("/");
     !is_duplicate
         && !IGNORED_TYPES.contains(&fs_type)
-        && !IGNORED_PREFIXES.iter().any(|p| mountpoint.starts_with(p))
+        && !SYSTEM_DIRS.iter().any(|dir| mountpoint.starts_with(dir))
+        && !CONTAINER_DIRS.iter().any(|dir| {
+            mountpoint
+                .parent()
+                .is_some_and(|parent| parent.starts_with(dir))
+        })
 }
 
 #[cfg(test)]
