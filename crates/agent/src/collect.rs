@@ -4,7 +4,7 @@ use crate::config::{Config, ValueSource, VitalConfig};
 use crate::{clock, ebpf, realtime};
 use peermon_collector::limits::TRACE_BYTES_MAX;
 use peermon_collector::replay::{self, Replay, TraceError};
-use peermon_collector::{CustomMetric, Demand, Root, Runner, Source};
+use peermon_collector::{CustomMetric, Demand, Runner, Source};
 use peermon_model::{CollectorReport, Facts, Instant, Samples};
 use std::io::{self, Read};
 use std::path::Path;
@@ -136,6 +136,9 @@ impl CollectorHandle {
 /// An error opening the configured source of samples.
 #[derive(Debug, thiserror::Error)]
 pub enum SourceError {
+    /// The host root does not contain the host's `/proc`.
+    #[error("{} has no proc/stat; mount the host's / there recursively", .0.display())]
+    HostRoot(std::path::PathBuf),
     /// The collector configuration is invalid.
     #[error(
         "cannot set up the collectors: {0}; check `without_collectors`, `collector_periods` and \
@@ -164,6 +167,10 @@ fn builtin_trace_names() -> String {
 pub(crate) fn build_source(config: &Config) -> Result<Box<dyn Source>, SourceError> {
     match &config.source {
         ValueSource::Host => {
+            if config.host_root.parent().is_some() && !config.root().path("proc/stat").exists() {
+                return Err(SourceError::HostRoot(config.host_root.clone()));
+            }
+
             let custom = |v: &VitalConfig| {
                 let help = "Custom value defined in this node's configuration.";
                 Some(CustomMetric::new(
@@ -197,7 +204,7 @@ pub(crate) fn build_source(config: &Config) -> Result<Box<dyn Source>, SourceErr
                 processes,
             };
 
-            let host = Box::new(Runner::new(&Root::host(), host)?);
+            let host = Box::new(Runner::new(&config.root(), host)?);
             Ok(if config.ebpf {
                 ebpf::wrap_source(host)
             } else {

@@ -1,4 +1,5 @@
 //! The file system root that collectors read, which tests can replace with a fixture.
+use crate::file::read_trimmed;
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,6 +20,21 @@ pub struct FileSystemSize {
     pub files_free: u64,
     /// Whether the file system is mounted read-only.
     pub read_only: bool,
+}
+
+impl FileSystemSize {
+    /// Returns the fraction of space used. As in `df`, space reserved for root is excluded.
+    pub(crate) fn space_used(&self) -> Option<f64> {
+        let used = self.size.saturating_sub(self.free);
+        let usable = used.saturating_add(self.available);
+        (usable > 0).then(|| used as f64 / usable as f64)
+    }
+
+    /// Returns the fraction of inodes used, or `None` if there is no limit, as on Btrfs and FAT.
+    pub(crate) fn inodes_used(&self) -> Option<f64> {
+        let used = self.files.checked_sub(self.files_free)?;
+        (self.files > 0).then(|| used as f64 / self.files as f64)
+    }
 }
 
 type Statfs = dyn Fn(&Path) -> io::Result<FileSystemSize> + Send + Sync;
@@ -78,7 +94,47 @@ impl Root {
 
     /// Resolves a relative path, such as `proc/stat`, against the root.
     pub fn path(&self, path: &str) -> PathBuf {
-        self.base.join(path)
+        let joined = self.base.join(path);
+        if !self.is_mounted_host() {
+            return joined;
+        }
+
+        // These files describe the reader's namespaces, so use those of the host's PID 1.
+        if let Some(file) = path.strip_prefix("proc/")
+            && (file == "mounts" || file.starts_with("net/"))
+        {
+            let of_init = self.base.join("proc/1").join(file);
+            return if of_init.exists() { of_init } else { joined };
+        }
+        // An absolute link, as `/etc/os-release` can be, would lead into the container.
+        match joined.read_link() {
+            Ok(target) if target.is_absolute() && path.starts_with("etc/") => self.locate(&target),
+            _ => joined,
+        }
+    }
+
+    /// Returns the location of one of the host's absolute paths, without doing any I/O.
+    pub(crate) fn locate(&self, path: &Path) -> PathBuf {
+        self.base.join(path.strip_prefix("/").unwrap_or(path))
+    }
+
+    /// Returns the host name, or `None` if it cannot be read.
+    pub fn host_name(&self) -> Option<String> {
+        // The kernel reports the name of the reader's UTS namespace, even in the host's `/proc`.
+        if self.is_mounted_host()
+            && let Some(text) = read_trimmed(&self.path("etc/hostname"))
+            && let Some(name) = text
+                .lines()
+                .find(|line| !line.is_empty() && !line.starts_with('#'))
+        {
+            return Some(name.trim().into());
+        }
+        read_trimmed(&self.path("proc/sys/kernel/hostname"))
+    }
+
+    /// Returns whether this is the local host, mounted somewhere other than `/`.
+    pub(crate) fn is_mounted_host(&self) -> bool {
+        self.host && self.base != Path::new("/")
     }
 
     /// Returns whether this is the local host, so that results of system calls apply to it.
@@ -96,6 +152,12 @@ impl Root {
 
     pub(crate) fn statfs(&self, mount: &Path) -> io::Result<FileSystemSize> {
         (self.statfs)(mount)
+    }
+}
+
+impl Default for Root {
+    fn default() -> Self {
+        Root::host()
     }
 }
 

@@ -69,6 +69,8 @@ pub struct Config {
     pub listen_only: bool,
     /// Source of samples.
     pub source: ValueSource,
+    /// Directory at which the monitored host's root file system is mounted.
+    pub host_root: PathBuf,
     /// Names of disabled collectors.
     pub without_collectors: Vec<String>,
     /// Interval overrides, by collector name.
@@ -250,6 +252,7 @@ impl Config {
             cluster_key_file: None,
             listen_only: false,
             source: ValueSource::Host,
+            host_root: "/".into(),
             without_collectors: Vec::new(),
             collector_periods: BTreeMap::new(),
             cpu_budget: Some(CPU_BUDGET),
@@ -393,10 +396,21 @@ impl Config {
         })
     }
 
+    /// Returns the root that collectors and probes read.
+    pub(crate) fn root(&self) -> peermon_collector::Root {
+        peermon_collector::Root::host_at(&self.host_root)
+    }
+
     /// Returns the configured node name, or one derived from the host name.
     pub fn node_name(&self) -> NodeName {
         self.name.clone().unwrap_or_else(|| {
-            node_name_from_host(&rustix::system::uname().nodename().to_string_lossy())
+            let uname = || {
+                rustix::system::uname()
+                    .nodename()
+                    .to_string_lossy()
+                    .into_owned()
+            };
+            node_name_from_host(&self.root().host_name().unwrap_or_else(uname))
         })
     }
 

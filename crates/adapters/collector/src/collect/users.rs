@@ -38,6 +38,10 @@ impl Collector for Users {
             let Some(records) = read_bounded(&path, FILE_BYTES_MAX)? else {
                 continue;
             };
+            // Distributions that have dropped utmp can leave an empty file behind.
+            if records.is_empty() && self.0.path("run/systemd/sessions").exists() {
+                break;
+            }
             let Some(size) = RECORD_BYTES
                 .into_iter()
                 .find(|size| records.len().is_multiple_of(*size))
@@ -52,8 +56,13 @@ impl Collector for Users {
                 });
             };
 
-            let is_host = self.0.is_host();
-            let (users, sessions) = logged_in(&records, size, |pid| !is_host || is_alive(pid));
+            let (users, sessions) = logged_in(&records, size, |pid| {
+                if self.0.is_mounted_host() {
+                    // The PID belongs to the host's namespace, where the daemon cannot signal it.
+                    return self.0.path(&format!("proc/{pid}")).exists();
+                }
+                !self.0.is_host() || is_alive(pid)
+            });
             push(out, USERS, users as u64);
             push(out, SESSIONS, sessions as u64);
             return Ok(());

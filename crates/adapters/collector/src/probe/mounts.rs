@@ -5,6 +5,7 @@ use super::{Kind, Probe, ProbeContext, ProbeOutcome, TargetSpec, probe_metrics, 
 use crate::mounts::{is_automounted, server, unescape};
 use peermon_model::Severity;
 use rustix::fs::{AtFlags, CWD, StatxFlags};
+use rustix::io::Errno;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -37,7 +38,7 @@ pub(super) const KIND: Kind = Kind {
 };
 
 fn discover(context: &ProbeContext) -> Vec<TargetSpec> {
-    let text = std::fs::read("/proc/self/mounts").unwrap_or_default();
+    let text = std::fs::read(context.root.path("proc/mounts")).unwrap_or_default();
     let spec = |(mountpoint, server): (PathBuf, String)| TargetSpec {
         instance: Some(mountpoint.display().to_string().into()),
         interval: scaled_interval(INTERVAL, context),
@@ -122,12 +123,13 @@ struct Mount {
 }
 
 impl Probe for Mount {
-    fn run(&mut self, _: &ProbeContext) -> Option<ProbeOutcome> {
+    fn run(&mut self, context: &ProbeContext) -> Option<ProbeOutcome> {
+        let path = context.root.locate(&self.mountpoint);
         // Bypass the client's cache so that the server has to respond.
         let flags = AtFlags::STATX_FORCE_SYNC | AtFlags::NO_AUTOMOUNT;
-        let result = rustix::fs::statx(CWD, &self.mountpoint, flags, StatxFlags::BASIC_STATS)
+        let result = rustix::fs::statx(CWD, &path, flags, StatxFlags::BASIC_STATS)
             .map(drop)
-            .and_then(|()| rustix::fs::statfs(&self.mountpoint).map(drop));
+            .and_then(|()| rustix::fs::statfs(&path).map(drop));
 
         match result {
             Ok(()) => {
@@ -135,7 +137,7 @@ impl Probe for Mount {
                 ProbeOutcome::good()
             }
             // A mount that this user could never access is not faulty.
-            Err(rustix::io::Errno::ACCESS | rustix::io::Errno::PERM) if !self.has_succeeded => None,
+            Err(Errno::ACCESS | Errno::PERM | Errno::NOENT) if !self.has_succeeded => None,
             Err(e) => {
                 let error = std::io::Error::from(e);
                 ProbeOutcome::failed(

@@ -20,11 +20,11 @@ pub(super) const KIND: Kind = Kind {
     discover,
 };
 
-fn discover(_: &ProbeContext) -> Vec<TargetSpec> {
+fn discover(context: &ProbeContext) -> Vec<TargetSpec> {
     // Debian and Red Hat include the drop-in files first, so read them in the same order.
-    let mut files = crate::sysfs::entries("/etc/ssh/sshd_config.d".as_ref());
+    let mut files = crate::sysfs::entries(&context.root.path("etc/ssh/sshd_config.d"));
     files.retain(|f| f.extension().is_some_and(|e| e == "conf"));
-    files.push("/etc/ssh/sshd_config".into());
+    files.push(context.root.path("etc/ssh/sshd_config"));
     let configs: Vec<String> = files
         .iter()
         .filter_map(|f| std::fs::read_to_string(f).ok())

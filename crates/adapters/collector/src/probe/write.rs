@@ -32,15 +32,14 @@ fn discover(context: &ProbeContext) -> Vec<TargetSpec> {
     let mounts =
         super::mounts::classify_mounts(&std::fs::read("/proc/self/mounts").unwrap_or_default());
     let mut seen = BTreeSet::new();
-    let distinct = context
-        .write_dirs
-        .iter()
-        .filter(|dir| match file_system_id(dir, &mounts) {
+    let distinct = context.write_dirs.iter().filter(|dir| {
+        match file_system_id(&context.root.locate(dir), &mounts) {
             Ok(id) => id.is_some_and(|id| seen.insert(id)),
             // XFS returns EIO for everything after a disk failure. Keep the target so that this is
             // reported.
             Err(e) => Errno::from_io_error(&e) == Some(Errno::IO),
-        });
+        }
+    });
 
     distinct
         .map(|dir| {
@@ -138,12 +137,13 @@ struct Write {
 }
 
 impl Probe for Write {
-    fn run(&mut self, _: &ProbeContext) -> Option<ProbeOutcome> {
+    fn run(&mut self, context: &ProbeContext) -> Option<ProbeOutcome> {
         if !self.permitted {
             return None;
         }
 
-        let vfs = rustix::fs::statvfs(&self.dir).ok();
+        let path = context.root.locate(&self.dir);
+        let vfs = rustix::fs::statvfs(&path).ok();
         let full = vfs
             .as_ref()
             .is_some_and(|v| v.f_bavail == 0 && v.f_blocks > 0);
@@ -156,7 +156,7 @@ impl Probe for Write {
         }
 
         let is_first_write = self.last_write.is_none();
-        let result = match write_test_file(&self.dir.join(random_name())) {
+        let result = match write_test_file(&path.join(random_name())) {
             // Root can write to reserved blocks, but ordinary users cannot.
             Ok(()) if full => failed(&self.dir, Errno::NOSPC),
             Ok(()) => ProbeOutcome::good(),
@@ -167,7 +167,7 @@ impl Probe for Write {
                 return None;
             }
             // The directory is read-only only inside the daemon's sandbox.
-            Err(Errno::ROFS) if is_first_write && is_writable_on_host(&self.dir) => {
+            Err(Errno::ROFS) if is_first_write && is_writable_on_host(&context.root, &self.dir) => {
                 self.permitted = false;
                 return None;
             }
@@ -185,11 +185,11 @@ impl Probe for Write {
     }
 }
 
-fn is_writable_on_host(dir: &Path) -> bool {
+fn is_writable_on_host(root: &crate::Root, dir: &Path) -> bool {
     let from_mountinfo = |_| {
         std::fs::read("/proc/self/mountinfo").map(|info| crate::mounts::mountinfo_to_mounts(&info))
     };
-    let init_mounts = std::fs::read("/proc/1/mounts")
+    let init_mounts = std::fs::read(root.path("proc/1/mounts"))
         .or_else(from_mountinfo)
         .unwrap_or_default();
     let dir = std::fs::canonicalize(dir).unwrap_or_else(|_| dir.to_path_buf());

@@ -138,6 +138,19 @@ pub(super) const LIST: &[OptionSpec] = &[
         },
     },
     OptionSpec {
+        key: "host_root",
+        help: "Directory at which the host's root file system is mounted. Set this to monitor\n\
+               the host from inside a container.",
+        reloadable: false,
+        example: None,
+        format: |c| quoted(&c.host_root.to_string_lossy()),
+        apply: |c, i| {
+            let path = i.path()?.ok_or("must not be empty")?;
+            c.host_root = std::path::absolute(path).map_err(|e| e.to_string())?;
+            Ok(())
+        },
+    },
+    OptionSpec {
         key: "source",
         help: "Source of samples: \"host\" for this machine, or \"replay:TRACE\" to replay a\n\
                built-in trace or a trace file for demonstrations. \"replay:TRACE@90s\" starts 90\n\
