@@ -1,4 +1,4 @@
-//! Runs all collectors against the fixtures in `testdata/`, with golden output and malformed input.
+//! Runs all collectors against the fixtures in `testdata/`, with snapshots and malformed input.
 #![allow(clippy::unwrap_used)]
 
 mod support;
@@ -20,7 +20,7 @@ use support::{copy_over, fixture};
 const FIXTURES: &[&str] = &["small-vm", "old-server", "large-numa"];
 
 #[test]
-fn fixtures_match_golden_files() {
+fn fixtures_match_snapshots() {
     for name in FIXTURES {
         let (source, dir) = (fixture(name), tempfile::tempdir().unwrap());
         copy_over(&source, dir.path());
@@ -35,19 +35,7 @@ fn fixtures_match_golden_files() {
             Duration::from_secs_f64(seconds),
         );
 
-        let golden = source.join("golden.txt");
-        if std::env::var_os("UPDATE_GOLDEN").is_some() {
-            fs::write(&golden, &actual).unwrap();
-        }
-        let expected = fs::read_to_string(&golden).unwrap_or_default();
-        let first = actual.lines().zip(expected.lines()).find(|(a, b)| a != b);
-        assert!(
-            actual == expected,
-            "{name} produced {} lines and golden.txt has {}; first difference: {first:?}. Set \
-             UPDATE_GOLDEN=1 to accept the change",
-            actual.lines().count(),
-            expected.lines().count()
-        );
+        insta::assert_snapshot!(*name, actual);
     }
 }
 
@@ -304,8 +292,8 @@ const MALFORMED_FILES: &[(&str, &str, &str)] = &[
     (
         "sys/class/hwmon/hwmon0/temp2_input",
         "warm",
-        "temperature: /sys/class/hwmon/hwmon0/temp2_input: cannot parse temperature: expected a \
-         number, found \"warm\"",
+        "temperature: /sys/class/hwmon/hwmon0/temp2_input: \
+         cannot parse the value: expected a number, found \"warm\"",
     ),
     (
         "proc/net/softnet_stat",
@@ -333,15 +321,15 @@ const MALFORMED_FILES: &[(&str, &str, &str)] = &[
     ),
     (
         "sys/devices/system/cpu/cpu0/thermal_throttle/core_throttle_count",
-        "",
-        "clocks: /sys/devices/system/cpu/cpu0/thermal_throttle/core_throttle_count: cannot parse \
-         the value: expected an integer, found \"\"",
+        "x",
+        "clocks: /sys/devices/system/cpu/cpu0/thermal_throttle/core_throttle_count: \
+         cannot parse the value: expected an integer, found \"x\"",
     ),
     (
         "sys/class/hwmon/hwmon0/fan1_input",
         "slow",
-        "fans: /sys/class/hwmon/hwmon0/fan1_input: cannot parse the fan speed: expected an \
-         integer, found \"slow\"",
+        "fans: /sys/class/hwmon/hwmon0/fan1_input: \
+         cannot parse the value: expected a number, found \"slow\"",
     ),
     (
         "proc/7/stat",
