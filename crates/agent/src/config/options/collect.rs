@@ -190,7 +190,7 @@ pub(super) const TABLES: &[OptionSpec] = &[OptionSpec {
                status --all` shows the current intervals. Environment syntax:\n\
                NAME=PERIOD,NAME=PERIOD.",
     reloadable: true,
-    example: Some("[collector_periods]\ncgroups = \"1m\"\nusers = \"30s\""),
+    example: Some("[collector_periods]\ncgroups = \"1m\"\nfans = \"30s\""),
     format: |c| {
         let pairs: Vec<_> = c
             .collector_periods
