@@ -72,7 +72,7 @@ pub(crate) fn series(uri: &Uri) -> Result<SeriesQuery, Error> {
                 "metric" => query.metric.push(value.to_string()),
                 "seconds" => query.seconds = parse_non_negative(name, value)?,
                 "points" => {
-                    query.points = Some(parse_in_range(name, value, 1, SeriesQuery::POINTS_MAX)?)
+                    query.points = Some(parse_in_range(name, value, 1, SeriesQuery::POINTS_MAX)?);
                 }
                 _ => {
                     let names = Aggregation::ALL.map(Aggregation::name).join(", ");

@@ -8,6 +8,7 @@ use crate::root::Root;
 use crate::text::split_fields;
 use peermon_model::Unit::{Bytes, Count, Ratio, Seconds};
 use peermon_model::{Instant, Metric, Sample};
+use rustix::process::{Resource, getrlimit};
 use std::fs;
 
 metrics! {
@@ -17,6 +18,12 @@ metrics! {
     VIRTUAL = &Metric::gauge("self.mem.virtual", Bytes, "Virtual memory size of the daemon.").prom("process_virtual_memory_bytes", "", &[]);
     FILES = &Metric::gauge("self.files", Count, "Number of file descriptors open in the daemon.").prom("process_open_fds", "", &[]);
     THREADS = &Metric::gauge("self.threads", Count, "Number of threads in the daemon.").prom("process_threads", "", &[]);
+    FILES_MAX = &Metric::gauge("self.files.max", Count,
+        "The daemon's limit on open file descriptors.")
+        .prom("process_max_fds", "", &[]);
+    VIRTUAL_MAX = &Metric::gauge("self.mem.virtual.max", Bytes,
+        "The daemon's address space limit, or 2^64 if unlimited.")
+        .prom("process_virtual_memory_max_bytes", "", &[]);
 }
 
 /// Field indices in `/proc/self/stat`, counted from the field after the command name.
@@ -83,6 +90,12 @@ impl Collector for Process {
         );
         push_opt(out, FILES, open_files(&self.root));
         push_opt(out, CPU_RATIO, self.cpu_usage.update(round.now, seconds));
+
+        if self.root.is_host() {
+            for (metric, resource) in [(FILES_MAX, Resource::Nofile), (VIRTUAL_MAX, Resource::As)] {
+                push(out, metric, getrlimit(resource).current.unwrap_or(u64::MAX));
+            }
+        }
         Ok(())
     }
 }

@@ -21,10 +21,24 @@ metrics! {
     UDP6_USED = &Metric::gauge("sockets.udp6.used", Count, "IPv6 UDP sockets in use.").prom("node_sockstat_UDP6_inuse", "", &[]);
     FILES = &Metric::gauge("files.open", Count, "Number of open files across all processes.").prom("node_filefd_allocated", "", &[]);
     FILES_MAX = &Metric::gauge("files.open.max", Count, "System-wide limit on open files.").prom("node_filefd_maximum", "", &[]);
+    UDP_PAGES = &Metric::gauge("sockets.udp.mem.pages", Count,
+        "Memory used for UDP buffers, in pages.")
+        .prom("node_sockstat_UDP_mem", "", &[]);
+    UDPLITE_USED = &Metric::gauge("sockets.udplite.used", Count, "IPv4 UDP-Lite sockets in use.")
+        .prom("node_sockstat_UDPLITE_inuse", "", &[]);
+    RAW_USED = &Metric::gauge("sockets.raw.used", Count, "IPv4 raw sockets in use.")
+        .prom("node_sockstat_RAW_inuse", "", &[]);
+    FRAGMENTS = &Metric::gauge("sockets.fragments.used", Count, "IPv4 packets awaiting reassembly.")
+        .prom("node_sockstat_FRAG_inuse", "", &[]);
+    FRAGMENT_BYTES = &Metric::gauge("sockets.fragments.mem", Bytes,
+        "Memory used for IPv4 reassembly.")
+        .prom("node_sockstat_FRAG_memory", "", &[]);
+    UDP_BYTES = &Metric::gauge("sockets.udp.mem", Bytes, "Memory used for UDP buffers.")
+        .prom("node_sockstat_UDP_mem_bytes", "", &[]);
 }
 
 /// Line prefix, key and metric of each `sockstat` field.
-const FIELDS: [(&str, &str, &&Metric); 9] = [
+const FIELDS: [(&str, &str, &&Metric); 14] = [
     ("sockets:", "used", &USED),
     ("TCP:", "inuse", &TCP_USED),
     ("TCP:", "orphan", &TCP_ORPHANS),
@@ -32,6 +46,11 @@ const FIELDS: [(&str, &str, &&Metric); 9] = [
     ("TCP:", "alloc", &TCP_ALLOCATED),
     ("TCP:", "mem", &TCP_PAGES),
     ("UDP:", "inuse", &UDP_USED),
+    ("UDP:", "mem", &UDP_PAGES),
+    ("UDPLITE:", "inuse", &UDPLITE_USED),
+    ("RAW:", "inuse", &RAW_USED),
+    ("FRAG:", "inuse", &FRAGMENTS),
+    ("FRAG:", "memory", &FRAGMENT_BYTES),
     ("TCP6:", "inuse", &TCP6_USED),
     ("UDP6:", "inuse", &UDP6_USED),
 ];
@@ -73,6 +92,8 @@ impl Collector for Sockets {
                     push(out, metric, value);
                     if std::ptr::eq(**metric, TCP_PAGES) {
                         push(out, TCP_BYTES, value.saturating_mul(self.page_bytes));
+                    } else if std::ptr::eq(**metric, UDP_PAGES) {
+                        push(out, UDP_BYTES, value.saturating_mul(self.page_bytes));
                     }
                 }
             }

@@ -4,7 +4,7 @@ use super::{Collector, Round, Setup};
 use crate::CollectError;
 use crate::file::PolledFile;
 use crate::limits::SOFTNET_CPUS_MAX;
-use crate::metrics::{metrics, push, push_instance};
+use crate::metrics::{metrics, push, push_instance, push_instance_opt};
 use crate::text::split_fields;
 use peermon_model::Unit::Count;
 use peermon_model::{Metric, Sample};
@@ -16,12 +16,20 @@ metrics! {
     PROCESSED = &counter("net.softnet.{}.processed", "Received packets processed by the CPU.", "node_softnet_processed_total");
     DROPPED = &counter("net.softnet.{}.dropped", "Packets dropped because the CPU's receive backlog was full.", "node_softnet_dropped_total");
     SQUEEZED = &counter("net.softnet.{}.squeezed", "Number of times the CPU exhausted its packet processing budget with work remaining.", "node_softnet_times_squeezed_total");
+    RPS = &Metric::counter("net.softnet.{}.rps", Count,
+        "Number of times receive packet steering woke the CPU.")
+        .prom("node_softnet_received_rps_total", "cpu", &[]);
+    FLOW_LIMITED = &Metric::counter("net.softnet.{}.flow_limited", Count,
+        "Packets dropped because one flow dominated the backlog.")
+        .prom("node_softnet_flow_limit_count_total", "cpu", &[]);
 }
 
 const fn counter(name: &'static str, help: &'static str, prometheus: &'static str) -> Metric {
     Metric::counter(name, Count, help).prom(prometheus, "cpu", &[])
 }
 
+const RPS_COLUMN: usize = 9;
+const FLOW_LIMIT_COLUMN: usize = 10;
 /// Column that holds the CPU number since Linux 5.10. On older kernels the line index is used.
 const CPU_COLUMN: usize = 12;
 
@@ -79,6 +87,10 @@ impl Collector for Softnet {
             let name = &self.names[index].1;
             for (metric, value) in [PROCESSED, DROPPED, SQUEEZED].into_iter().zip(values) {
                 push_instance(out, metric, name, value);
+            }
+            for (metric, column) in [(RPS, RPS_COLUMN), (FLOW_LIMITED, FLOW_LIMIT_COLUMN)] {
+                let value = columns.clone().nth(column).and_then(parse_hex);
+                push_instance_opt(out, metric, name, value);
             }
             totals = [
                 totals[0].saturating_add(values[1]),

@@ -34,6 +34,24 @@ metrics! {
     UDP_SNDBUFERRORS = &Metric::counter("udp.tx.buffer_errors", Count, "Datagrams not sent because a send buffer was full.").prom_untyped("node_netstat_Udp_SndbufErrors");
     IPEXT_INOCTETS = &Metric::counter("ip.rx.bytes", Bytes, "Bytes received over IPv4, headers included.").prom_untyped("node_netstat_IpExt_InOctets");
     IPEXT_OUTOCTETS = &Metric::counter("ip.tx.bytes", Bytes, "Bytes sent over IPv4, headers included.").prom_untyped("node_netstat_IpExt_OutOctets");
+    ICMP_INMSGS = &Metric::counter("icmp.rx", Count, "ICMP messages received.")
+        .prom_untyped("node_netstat_Icmp_InMsgs");
+    ICMP_OUTMSGS = &Metric::counter("icmp.tx", Count, "ICMP messages sent.")
+        .prom_untyped("node_netstat_Icmp_OutMsgs");
+    ICMP_INERRORS = &Metric::counter("icmp.rx.errors", Count, "Invalid ICMP messages received.")
+        .prom_untyped("node_netstat_Icmp_InErrors");
+    TCPEXT_SYNCOOKIESRECV = &Metric::counter("tcp.syncookies.accepted", Count,
+        "Valid SYN cookies received.")
+        .prom_untyped("node_netstat_TcpExt_SyncookiesRecv");
+    TCPEXT_SYNCOOKIESFAILED = &Metric::counter("tcp.syncookies.failed", Count,
+        "Invalid SYN cookies received.")
+        .prom_untyped("node_netstat_TcpExt_SyncookiesFailed");
+    TCPEXT_TCPSYNRETRANS = &Metric::counter("tcp.retransmits.syn", Count,
+        "SYN and SYN-ACK segments retransmitted.")
+        .prom_untyped("node_netstat_TcpExt_TCPSynRetrans");
+    UDPLITE_INERRORS = &Metric::counter("udplite.rx.errors", Count,
+        "UDP-Lite datagrams that could not be delivered.")
+        .prom_untyped("node_netstat_UdpLite_InErrors");
 }
 
 struct Tcp {

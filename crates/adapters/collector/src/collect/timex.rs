@@ -4,7 +4,7 @@ use super::{Collector, Round, Setup};
 use crate::CollectError;
 use crate::adjtimex::read_raw;
 use crate::metrics::{metrics, push};
-use peermon_model::Unit::{None as NoUnit, Ratio, Seconds};
+use peermon_model::Unit::{Count, None as NoUnit, Ratio, Seconds};
 use peermon_model::{Metric, Sample};
 
 metrics! {
@@ -14,6 +14,33 @@ metrics! {
     ERROR = &Metric::gauge("clock.error", Seconds, "Clock error estimated by the time service.").prom("node_timex_estimated_error_seconds", "", &[]);
     FREQUENCY = &Metric::gauge("clock.frequency", Ratio, "Clock frequency adjustment factor, where 1 means no adjustment.").prom("node_timex_frequency_adjustment_ratio", "", &[]);
     TAI = &Metric::gauge("clock.tai_offset", Seconds, "Offset between TAI and UTC, or 0 if it has not been set.").prom("node_timex_tai_offset_seconds", "", &[]);
+    TICK = &Metric::gauge("clock.tick", Seconds, "Time between clock ticks.")
+        .prom("node_timex_tick_seconds", "", &[]);
+    TIME_CONSTANT = &Metric::gauge("clock.time_constant", NoUnit,
+        "Time constant of the phase-locked loop.")
+        .prom("node_timex_loop_time_constant", "", &[]);
+    PPS_FREQUENCY = &Metric::gauge("clock.pps.frequency", Ratio,
+        "Frequency offset measured from the pulse-per-second (PPS) signal.")
+        .prom("node_timex_pps_frequency_hertz", "", &[]);
+    PPS_STABILITY = &Metric::gauge("clock.pps.stability", Ratio,
+        "Mean change of the PPS frequency offset.")
+        .prom("node_timex_pps_stability_hertz", "", &[]);
+    PPS_JITTER = &Metric::gauge("clock.pps.jitter", Seconds, "Jitter of the PPS signal.")
+        .prom("node_timex_pps_jitter_seconds", "", &[]);
+    PPS_SHIFT = &Metric::gauge("clock.pps.shift", NoUnit,
+        "Base-2 logarithm of the PPS calibration interval in seconds.")
+        .prom("node_timex_pps_shift_seconds", "", &[]);
+    PPS_CALIBRATIONS = &Metric::counter("clock.pps.calibrations", Count,
+        "PPS calibration intervals.")
+        .prom("node_timex_pps_calibration_total", "", &[]);
+    PPS_ERRORS = &Metric::counter("clock.pps.errors", Count, "PPS calibration errors.")
+        .prom("node_timex_pps_error_total", "", &[]);
+    PPS_JITTER_EXCEEDED = &Metric::counter("clock.pps.jitter_exceeded", Count,
+        "PPS pulses that exceeded the jitter limit.")
+        .prom("node_timex_pps_jitter_total", "", &[]);
+    PPS_STABILITY_EXCEEDED = &Metric::counter("clock.pps.stability_exceeded", Count,
+        "PPS calibrations that exceeded the stability limit.")
+        .prom("node_timex_pps_stability_exceeded_total", "", &[]);
 }
 
 /// `timex.freq` is in parts per million with a 16-bit fractional part.
@@ -46,16 +73,24 @@ impl Collector for Timex {
 
 fn push_samples(out: &mut Vec<Sample>, state: i32, timex: &libc::timex) {
     let nano = timex.status & libc::STA_NANO != 0;
+    let units_per_second = if nano { 1e9 } else { 1e6 };
+
     push(out, SYNCHRONISED, state != libc::TIME_ERROR);
-    push(
-        out,
-        OFFSET,
-        timex.offset as f64 / if nano { 1e9 } else { 1e6 },
-    );
+    push(out, OFFSET, timex.offset as f64 / units_per_second);
     push(out, ERROR_MAX, timex.maxerror as f64 / 1e6);
     push(out, ERROR, timex.esterror as f64 / 1e6);
     push(out, FREQUENCY, 1.0 + timex.freq as f64 / FREQUENCY_UNIT);
     push(out, TAI, f64::from(timex.tai));
+    push(out, TICK, timex.tick as f64 / 1e6);
+    push(out, TIME_CONSTANT, timex.constant as f64);
+    push(out, PPS_FREQUENCY, timex.ppsfreq as f64 / FREQUENCY_UNIT);
+    push(out, PPS_STABILITY, timex.stabil as f64 / FREQUENCY_UNIT);
+    push(out, PPS_JITTER, timex.jitter as f64 / units_per_second);
+    push(out, PPS_SHIFT, f64::from(timex.shift));
+    push(out, PPS_CALIBRATIONS, timex.calcnt as f64);
+    push(out, PPS_ERRORS, timex.errcnt as f64);
+    push(out, PPS_JITTER_EXCEEDED, timex.jitcnt as f64);
+    push(out, PPS_STABILITY_EXCEEDED, timex.stbcnt as f64);
 }
 
 #[cfg(test)]
@@ -79,9 +114,17 @@ mod tests {
             out.iter().map(|s| s.value).collect::<Vec<_>>()
         };
         assert_eq!(
-            values(libc::TIME_OK, &timex),
+            values(libc::TIME_OK, &timex)[..6],
             [1.0, -1.5e-6, 0.25, 4e-5, 1.0 + 12e-6, 37.0]
         );
+
+        (timex.tick, timex.constant, timex.jitter) = (10_000, 7, 500);
+        (timex.ppsfreq, timex.stabil) = (65_536 * 2, 65_536);
+        assert_eq!(
+            values(libc::TIME_OK, &timex)[6..11],
+            [0.01, 7.0, 2e-6, 1e-6, 5e-7]
+        );
+
         timex.status = 0;
         assert_eq!(values(libc::TIME_ERROR, &timex)[..2], [0.0, -1.5e-3]);
     }

@@ -5,7 +5,7 @@ use super::{Families, Type};
 use peermon_api::{Error, FactValue, Local, NodeView, State, Status};
 use peermon_model::{Sample, Samples};
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 /// Collects the host's samples and identity, the daemon's status, and the `http` counters.
 pub(crate) fn node(
@@ -21,6 +21,7 @@ pub(crate) fn node(
     if let Ok(local) = service.node(&status.id) {
         add_identity(&mut families, &local);
     }
+    add_time(&mut families);
     add_daemon(&mut families, &status, service);
     add_http(&mut families, http);
     Ok(families)
@@ -86,6 +87,22 @@ fn add_sample(families: &mut Families, sample: &Sample) {
     );
 }
 
+/// Adds the wall-clock time. It is read during the scrape because a cached sample would look like
+/// clock skew.
+fn add_time(families: &mut Families) {
+    if let Ok(time) = UNIX_EPOCH.elapsed() {
+        let help = "System time in seconds since the Unix epoch.";
+        families.add(
+            "node_time_seconds",
+            Type::Gauge,
+            help,
+            &[],
+            time.as_secs_f64(),
+        );
+    }
+}
+
+/// Derives identity metrics from facts if no collector provided them, as when replaying a trace.
 fn add_identity(families: &mut Families, local: &NodeView) {
     let text = |name: &str| match local.facts.get(name) {
         Some(FactValue::Text(t)) => t.as_str(),

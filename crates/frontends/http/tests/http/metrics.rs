@@ -76,6 +76,19 @@ fn node_metrics_use_node_exporter_names() {
 }
 
 #[test]
+fn time_is_read_during_the_scrape() {
+    let env = setup();
+    let now = || std::time::UNIX_EPOCH.elapsed().unwrap().as_secs_f64();
+    let (before, body, after) = (now(), scrape(&env, "/metrics"), now());
+
+    let time = body
+        .lines()
+        .find_map(|line| line.strip_prefix("node_time_seconds "));
+    let time: f64 = time.unwrap().parse().unwrap();
+    assert!((before..=after).contains(&time), "{time}");
+}
+
+#[test]
 fn cluster_metrics_include_state_and_age_of_each_node() {
     let env = setup();
     let body = scrape(&env, "/metrics/cluster");

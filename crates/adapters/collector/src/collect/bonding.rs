@@ -1,0 +1,48 @@
+//! Link state of the members of bonded network interfaces.
+
+use super::{Collector, Round, Setup};
+use crate::CollectError;
+use crate::file::read_trimmed;
+use crate::metrics::{metrics, push_instance};
+use peermon_model::Unit::Count;
+use peermon_model::{Metric, Sample};
+use std::path::{Path, PathBuf};
+
+metrics! {
+    MEMBERS = &Metric::gauge("bond.{}.members", Count, "Number of interfaces in the bond.")
+        .prom("node_bonding_slaves", "master", &[]);
+    ACTIVE = &Metric::gauge("bond.{}.active", Count,
+        "Number of interfaces in the bond whose link is up.")
+        .prom("node_bonding_active", "master", &[]);
+}
+
+struct Bonding(PathBuf);
+
+pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
+    Box::new(Bonding(setup.root.path("sys/class/net")))
+}
+
+impl Collector for Bonding {
+    fn collect(&mut self, _: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
+        let bonds = read_trimmed(&self.0.join("bonding_masters")).unwrap_or_default();
+        for name in bonds.split_whitespace() {
+            let bond = self.0.join(name);
+            let members = read_trimmed(&bond.join("bonding/slaves")).unwrap_or_default();
+            let members = members.split_whitespace();
+            let active = members.clone().filter(|member| is_up(&bond, member));
+
+            let name = name.into();
+            push_instance(out, MEMBERS, &name, members.count() as u64);
+            push_instance(out, ACTIVE, &name, active.count() as u64);
+        }
+        Ok(())
+    }
+}
+
+fn is_up(bond: &Path, member: &str) -> bool {
+    // Older kernels name the link `slave_*`.
+    ["lower", "slave"].iter().any(|prefix| {
+        let status = bond.join(format!("{prefix}_{member}/bonding_slave/mii_status"));
+        read_trimmed(&status).as_deref() == Some("up")
+    })
+}

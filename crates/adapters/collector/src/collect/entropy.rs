@@ -1,0 +1,30 @@
+//! State of the kernel's entropy pool. Since Linux 5.18 it is always full once initialised.
+
+use super::{Collector, Round, Setup};
+use crate::CollectError;
+use crate::metrics::{metrics, push_opt};
+use crate::sysfs::read_u64;
+use peermon_model::Unit::Count;
+use peermon_model::{Metric, Sample};
+use std::path::PathBuf;
+
+metrics! {
+    AVAILABLE = &Metric::gauge("entropy.available", Count, "Available entropy in bits.")
+        .prom("node_entropy_available_bits", "", &[]);
+    POOL_SIZE = &Metric::gauge("entropy.pool_size", Count, "Size of the entropy pool in bits.")
+        .prom("node_entropy_pool_size_bits", "", &[]);
+}
+
+struct Entropy(PathBuf);
+
+pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
+    Box::new(Entropy(setup.root.path("proc/sys/kernel/random")))
+}
+
+impl Collector for Entropy {
+    fn collect(&mut self, _: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
+        push_opt(out, AVAILABLE, read_u64(&self.0.join("entropy_avail"))?);
+        push_opt(out, POOL_SIZE, read_u64(&self.0.join("poolsize"))?);
+        Ok(())
+    }
+}

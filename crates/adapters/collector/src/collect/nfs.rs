@@ -1,0 +1,231 @@
+//! NFS client and server counters, from `/proc/net/rpc/nfs` and `/proc/net/rpc/nfsd`.
+
+use super::{Collector, Round, Setup};
+use crate::CollectError;
+use crate::file::PolledFile;
+use crate::metrics::{metrics, push, push_instance};
+use crate::text::{Text, split_fields};
+use peermon_model::Unit::{Bytes, Count};
+use peermon_model::{Metric, Sample};
+
+metrics! {
+    CLIENT_PACKETS_UDP = &Metric::counter("nfs.client.packets.udp", Count,
+        "NFS client packets, by transport.")
+        .prom("node_nfs_packets_total", "", &[("protocol", "udp")]);
+    CLIENT_PACKETS_TCP = &Metric::counter("nfs.client.packets.tcp", Count,
+        "NFS client packets, by transport.")
+        .prom("node_nfs_packets_total", "", &[("protocol", "tcp")]);
+    CLIENT_CONNECTIONS = &Metric::counter("nfs.client.connections", Count,
+        "TCP connections of the NFS client.")
+        .prom("node_nfs_connections_total", "", &[]);
+    CLIENT_V2 = &Metric::counter("nfs.client.v2.{}.requests", Count,
+        "NFS requests sent, by version and operation.")
+        .prom("node_nfs_requests_total", "method", &[("proto", "2")]);
+    CLIENT_V3 = &Metric::counter("nfs.client.v3.{}.requests", Count,
+        "NFS requests sent, by version and operation.")
+        .prom("node_nfs_requests_total", "method", &[("proto", "3")]);
+    CLIENT_V4 = &Metric::counter("nfs.client.v4.{}.requests", Count,
+        "NFS requests sent, by version and operation.")
+        .prom("node_nfs_requests_total", "method", &[("proto", "4")]);
+    CLIENT_RPCS = &Metric::counter("nfs.client.rpcs", Count, "RPCs sent by the NFS client.")
+        .prom("node_nfs_rpcs_total", "", &[]);
+    CLIENT_RETRANSMITS = &Metric::counter("nfs.client.retransmits", Count,
+        "RPCs retransmitted by the NFS client.")
+        .prom("node_nfs_rpc_retransmissions_total", "", &[]);
+    CLIENT_AUTH_REFRESHES = &Metric::counter("nfs.client.auth_refreshes", Count,
+        "RPC credential refreshes.")
+        .prom("node_nfs_rpc_authentication_refreshes_total", "", &[]);
+    SERVER_PACKETS_UDP = &Metric::counter("nfs.server.packets.udp", Count,
+        "NFS server packets, by transport.")
+        .prom("node_nfsd_packets_total", "", &[("proto", "udp")]);
+    SERVER_PACKETS_TCP = &Metric::counter("nfs.server.packets.tcp", Count,
+        "NFS server packets, by transport.")
+        .prom("node_nfsd_packets_total", "", &[("proto", "tcp")]);
+    SERVER_CONNECTIONS = &Metric::counter("nfs.server.connections", Count,
+        "TCP connections of the NFS server.")
+        .prom("node_nfsd_connections_total", "", &[]);
+    SERVER_V2 = &Metric::counter("nfs.server.v2.{}.requests", Count,
+        "NFS requests received, by version and operation.")
+        .prom("node_nfsd_requests_total", "method", &[("proto", "2")]);
+    SERVER_V3 = &Metric::counter("nfs.server.v3.{}.requests", Count,
+        "NFS requests received, by version and operation.")
+        .prom("node_nfsd_requests_total", "method", &[("proto", "3")]);
+    SERVER_V4 = &Metric::counter("nfs.server.v4.{}.requests", Count,
+        "NFS requests received, by version and operation.")
+        .prom("node_nfsd_requests_total", "method", &[("proto", "4")]);
+    SERVER_RPCS = &Metric::counter("nfs.server.rpcs", Count, "RPCs received by the NFS server.")
+        .prom("node_nfsd_server_rpcs_total", "", &[]);
+    SERVER_ERRORS_FORMAT = &Metric::counter("nfs.server.errors.format", Count,
+        "RPCs rejected by the NFS server, by cause.")
+        .prom("node_nfsd_rpc_errors_total", "", &[("error", "fmt")]);
+    SERVER_ERRORS_AUTH = &Metric::counter("nfs.server.errors.auth", Count,
+        "RPCs rejected by the NFS server, by cause.")
+        .prom("node_nfsd_rpc_errors_total", "", &[("error", "auth")]);
+    SERVER_ERRORS_CLIENT = &Metric::counter("nfs.server.errors.client", Count,
+        "RPCs rejected by the NFS server, by cause.")
+        .prom("node_nfsd_rpc_errors_total", "", &[("error", "cInt")]);
+    SERVER_CACHE_HITS = &Metric::counter("nfs.server.cache.hits", Count,
+        "Retransmitted requests served from the reply cache.")
+        .prom("node_nfsd_reply_cache_hits_total", "", &[]);
+    SERVER_CACHE_MISSES = &Metric::counter("nfs.server.cache.misses", Count,
+        "Cacheable requests not found in the reply cache.")
+        .prom("node_nfsd_reply_cache_misses_total", "", &[]);
+    SERVER_CACHE_NOCACHE = &Metric::counter("nfs.server.cache.nocache", Count,
+        "Idempotent requests that bypassed the reply cache.")
+        .prom("node_nfsd_reply_cache_nocache_total", "", &[]);
+    SERVER_STALE_HANDLES = &Metric::counter("nfs.server.stale_handles", Count,
+        "Requests with a stale file handle.")
+        .prom("node_nfsd_file_handles_stale_total", "", &[]);
+    SERVER_READ_BYTES = &Metric::counter("nfs.server.read.bytes", Bytes,
+        "Bytes read by NFS clients.")
+        .prom("node_nfsd_disk_bytes_read_total", "", &[]);
+    SERVER_WRITE_BYTES = &Metric::counter("nfs.server.write.bytes", Bytes,
+        "Bytes written by NFS clients.")
+        .prom("node_nfsd_disk_bytes_written_total", "", &[]);
+    SERVER_THREADS = &Metric::gauge("nfs.server.threads", Count, "Number of NFS server threads.")
+        .prom("node_nfsd_server_threads", "", &[]);
+}
+
+// Operation names in column order, spelt as in node_exporter's `method` label. `-` marks a column
+// that is not exported.
+const V2_OPERATIONS: &str = "\
+    Null GetAttr SetAttr Root Lookup ReadLink Read WrCache Write Create Remove Rename Link \
+    SymLink MkDir RmDir ReadDir FsStat";
+const V3_OPERATIONS: &str = "\
+    Null GetAttr SetAttr Lookup Access ReadLink Read Write Create MkDir SymLink MkNod Remove \
+    RmDir Rename Link ReadDir ReadDirPlus FsStat FsInfo PathConf Commit";
+const V4_CLIENT_OPERATIONS: &str = "\
+    Null Read Write Commit Open OpenConfirm OpenNoattr OpenDowngrade Close Setattr FsInfo Renew \
+    SetClientID SetClientIDConfirm Lock Lockt Locku Access Getattr Lookup LookupRoot Remove \
+    Rename Link Symlink Create Pathconf StatFs ReadLink ReadDir ServerCaps DelegReturn GetACL \
+    SetACL FsLocations ReleaseLockowner Secinfo FsidPresent ExchangeID CreateSession \
+    DestroySession Sequence GetLeaseTime ReclaimComplete LayoutGet GetDeviceInfo LayoutCommit \
+    LayoutReturn SecinfoNoName TestStateID FreeStateID GetDeviceList BindConnToSession \
+    DestroyClientID Seek Allocate DeAllocate LayoutStats Clone";
+/// Indexed by the operation numbers of RFC 7530.
+const V4_SERVER_OPERATIONS: &str = "\
+    - - - Access Close Commit Create DelegPurge DelegReturn GetAttr GetFH Link Lock Lockt Locku \
+    Lookup LookupRoot Nverify Open OpenAttr OpenConfirm OpenDgrd PutFH - - Read ReadDir ReadLink \
+    Remove Rename Renew RestoreFH SaveFH SecInfo SetAttr SetClientID SetClientIDConfirm Verify \
+    Write RelLockOwner";
+
+/// The contents of one statistics file. Each line consists of a key followed by numbers.
+struct Layout {
+    /// Key, column and metric of each single value.
+    values: &'static [(&'static str, usize, &'static Metric)],
+    /// Key, operation names and metric of each line of request counters.
+    requests: [(&'static str, &'static str, &'static Metric); 3],
+    /// The first operation to export. node_exporter omits the server's `Null` operation.
+    first_operation: usize,
+}
+
+static CLIENT: Layout = Layout {
+    values: &[
+        ("net", 1, CLIENT_PACKETS_UDP),
+        ("net", 2, CLIENT_PACKETS_TCP),
+        ("net", 3, CLIENT_CONNECTIONS),
+        ("rpc", 0, CLIENT_RPCS),
+        ("rpc", 1, CLIENT_RETRANSMITS),
+        ("rpc", 2, CLIENT_AUTH_REFRESHES),
+    ],
+    requests: [
+        ("proc2", V2_OPERATIONS, CLIENT_V2),
+        ("proc3", V3_OPERATIONS, CLIENT_V3),
+        ("proc4", V4_CLIENT_OPERATIONS, CLIENT_V4),
+    ],
+    first_operation: 0,
+};
+
+static SERVER: Layout = Layout {
+    values: &[
+        ("net", 1, SERVER_PACKETS_UDP),
+        ("net", 2, SERVER_PACKETS_TCP),
+        ("net", 3, SERVER_CONNECTIONS),
+        ("rpc", 0, SERVER_RPCS),
+        ("rpc", 2, SERVER_ERRORS_FORMAT),
+        ("rpc", 3, SERVER_ERRORS_AUTH),
+        ("rpc", 4, SERVER_ERRORS_CLIENT),
+        ("rc", 0, SERVER_CACHE_HITS),
+        ("rc", 1, SERVER_CACHE_MISSES),
+        ("rc", 2, SERVER_CACHE_NOCACHE),
+        ("fh", 0, SERVER_STALE_HANDLES),
+        ("io", 0, SERVER_READ_BYTES),
+        ("io", 1, SERVER_WRITE_BYTES),
+        ("th", 0, SERVER_THREADS),
+    ],
+    requests: [
+        ("proc2", V2_OPERATIONS, SERVER_V2),
+        ("proc3", V3_OPERATIONS, SERVER_V3),
+        ("proc4ops", V4_SERVER_OPERATIONS, SERVER_V4),
+    ],
+    first_operation: 1,
+};
+
+struct Nfs {
+    client: PolledFile,
+    server: PolledFile,
+}
+
+pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
+    Box::new(Nfs {
+        client: setup.polled_file("proc/net/rpc/nfs"),
+        server: setup.polled_file("proc/net/rpc/nfsd"),
+    })
+}
+
+impl Collector for Nfs {
+    fn collect(&mut self, _: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
+        let client = CLIENT.read(&mut self.client, out);
+        let server = SERVER.read(&mut self.server, out);
+        client.and(server)
+    }
+}
+
+impl Layout {
+    /// Appends the samples in `file`. Lines and columns vary between kernels, so all are optional.
+    fn read(&self, file: &mut PolledFile, out: &mut Vec<Sample>) -> Result<(), CollectError> {
+        let Some(text) = file.read_optional()? else {
+            return Ok(());
+        };
+
+        for &(key, column, metric) in self.values {
+            if let Some(field) = columns(text, key).nth(column) {
+                push(out, metric, text.parse_u64(Some(field), key)?);
+            }
+        }
+
+        for (key, operations, metric) in self.requests {
+            // The first column is the number of counters that follow.
+            let counters = operations.split(' ').zip(columns(text, key).skip(1));
+            for (operation, field) in counters.skip(self.first_operation) {
+                if operation != "-" {
+                    let count = text.parse_u64(Some(field), key)?;
+                    push_instance(out, metric, &operation.into(), count);
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the fields after `key` on the line that starts with it.
+fn columns<'a>(text: Text<'a>, key: &str) -> impl Iterator<Item = &'a [u8]> {
+    text.lines()
+        .map(split_fields)
+        .find_map(|mut fields| (fields.next()? == key.as_bytes()).then_some(fields))
+        .into_iter()
+        .flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn v4_server_operations_follow_rfc_7530() {
+        let operations: Vec<_> = V4_SERVER_OPERATIONS.split(' ').collect();
+        for (number, name) in [(3, "Access"), (25, "Read"), (37, "Verify"), (38, "Write")] {
+            assert_eq!(operations[number], name);
+        }
+    }
+}
