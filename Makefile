@@ -79,6 +79,11 @@ bench-footprint: bench-build ## Compare CPU and memory use with node_exporter, g
 	@dev/xtask/deps.sh monitors
 	@"$(TARGET)/release/peermon-bench" footprint --peermon "$(TARGET)/release/peermon"
 
+.PHONY: bench-dashboard
+bench-dashboard: ## Compare metrics with node_exporter and count those of Node Exporter Full
+	@dev/xtask/deps.sh test
+	cargo test --locked -p peermon --test prometheus node_exporter
+
 .PHONY: bench-soak
 bench-soak: bench-build ## Check for memory growth at eight times the usual sample rate (40 min)
 	@"$(TARGET)/release/peermon-bench" soak --peermon "$(TARGET)/release/peermon"

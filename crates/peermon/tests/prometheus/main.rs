@@ -1,0 +1,226 @@
+//! Checks both metrics endpoints with Prometheus and `promtool`.
+
+mod node_exporter;
+
+use anyhow::{Context, Result, ensure};
+use peermon_api::{NodesQuery, Service};
+use peermon_testbed::{Daemon, DaemonSpec, TestDir, require_program, wait_for};
+use std::fs::File;
+use std::io::{Read, Write};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+/// Generous enough for a heavily loaded machine.
+const TIMEOUT: Duration = Duration::from_secs(60);
+const ENDPOINTS: &[&str] = &["/metrics", "/metrics/cluster"];
+
+/// Kills a child process on drop.
+struct ChildGuard(Child);
+
+impl Drop for ChildGuard {
+    fn drop(&mut self) {
+        // The process may have exited already.
+        drop(self.0.kill());
+        drop(self.0.wait());
+    }
+}
+
+/// Returns a loopback address with a free port.
+fn free_address() -> Result<SocketAddr> {
+    let socket = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("looking for a free port")?;
+    socket.local_addr().context("reading the bound address")
+}
+
+/// Sends an HTTP/1.0 GET and returns the head and body of a 200 response.
+fn get(address: SocketAddr, path: &str) -> Result<(String, String), String> {
+    let mut response = String::new();
+    let mut stream = TcpStream::connect(address).map_err(|e| format!("{address}: {e}"))?;
+    write!(stream, "GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").map_err(|e| e.to_string())?;
+    stream
+        .read_to_string(&mut response)
+        .map_err(|e| e.to_string())?;
+    let (head, body) = response
+        .split_once("\r\n\r\n")
+        .ok_or("malformed HTTP response")?;
+    if head.lines().next().is_some_and(|l| l.contains(" 200 ")) {
+        Ok((head.into(), body.into()))
+    } else {
+        Err(head.into())
+    }
+}
+
+fn start_daemon(directory: &TestDir, flags: Vec<String>) -> Result<(Daemon, SocketAddr)> {
+    let http = free_address()?;
+    let spec = DaemonSpec {
+        name: "scraped".into(),
+        listen: (Ipv4Addr::LOCALHOST, 0).into(),
+        http: Some(http),
+        join: Vec::new(),
+        key: [3; 32],
+        config: "discovery.enabled = false\n".into(),
+        flags,
+    };
+
+    let daemon = Daemon::start(
+        Path::new(env!("CARGO_BIN_EXE_peermon")),
+        None,
+        directory,
+        spec,
+    )?;
+    wait_for("the daemon's first vitals", TIMEOUT, || {
+        let nodes = daemon
+            .client()
+            .nodes(&NodesQuery::default())
+            .map_err(|e| e.to_string())?;
+        if nodes.iter().any(|n| n.vitals.len() > 3) {
+            Ok(())
+        } else {
+            Err(format!("{nodes:?}"))
+        }
+    })?;
+    Ok((daemon, http))
+}
+
+/// Runs `test` against a daemon, or skips it if `program` is missing.
+///
+/// Panics while the daemon is still in scope, so that its log is printed on drop.
+fn with_program(program: &str, package: &str, test: fn(&Path, &TestDir, SocketAddr) -> Result<()>) {
+    let Some(path) = require_program(program, package) else {
+        return;
+    };
+
+    let directory = TestDir::new().expect("a directory");
+    let (_daemon, http) = start_daemon(&directory, Vec::new()).expect("a daemon");
+    if let Err(e) = test(&path, &directory, http) {
+        panic!("{e:#}");
+    }
+}
+
+#[test]
+fn promtool_reports_no_problems() {
+    with_program("promtool", "prometheus", |promtool, _, http| {
+        for endpoint in ENDPOINTS {
+            let (_, text) = get(http, endpoint).map_err(anyhow::Error::msg)?;
+            ensure!(
+                text.lines().count() > 10,
+                "{endpoint} has too few lines: {text}"
+            );
+
+            let mut check = Command::new(promtool)
+                .args(["check", "metrics"])
+                .stdin(Stdio::piped())
+                .stdout(Stdio::piped())
+                .stderr(Stdio::piped())
+                .spawn()
+                .context("running promtool")?;
+            check
+                .stdin
+                .take()
+                .context("stdin is piped")?
+                .write_all(text.as_bytes())
+                .context("writing to promtool")?;
+            let out = check.wait_with_output().context("waiting for promtool")?;
+            let output = format!(
+                "{}{}",
+                String::from_utf8_lossy(&out.stdout),
+                String::from_utf8_lossy(&out.stderr)
+            );
+
+            // node_exporter's own names break two conventions, but dashboards depend on them.
+            let is_inherited = |l: &&str| {
+                l.starts_with("node_")
+                    && (l.ends_with("should be written in 'snake_case' not 'camelCase'")
+                        || l.ends_with(r#"instead of "bits""#))
+            };
+            let warnings: Vec<&str> = output.lines().filter(|l| !is_inherited(l)).collect();
+            ensure!(
+                warnings.is_empty(),
+                "promtool on {endpoint}: {}: {}",
+                out.status,
+                warnings.join("\n")
+            );
+            ensure!(
+                out.status.success() || out.status.code() == Some(3),
+                "promtool on {endpoint}: {}",
+                out.status
+            );
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn prometheus_scrapes_without_warnings() {
+    with_program("prometheus", "prometheus", |prometheus, directory, http| {
+        let (config, data, log) = ["prometheus.yml", "data", "prometheus.log"]
+            .map(|n| directory.path().join(n))
+            .into();
+        let jobs = ENDPOINTS.iter().enumerate().map(|(i, endpoint)| {
+            format!(
+                "  - job_name: page{i}\n    metrics_path: {endpoint}\n    static_configs:\n      \
+                 - targets: ['{http}']\n"
+            )
+        });
+        let head = "global:\n  scrape_interval: 1s\n  scrape_timeout: 1s\nscrape_configs:\n";
+        std::fs::write(&config, format!("{head}{}", jobs.collect::<String>()))
+            .context("writing prometheus.yml")?;
+
+        let web = free_address()?;
+        let mut command = Command::new(prometheus);
+        command
+            .arg(format!("--config.file={}", config.display()))
+            .arg(format!("--storage.tsdb.path={}", data.display()))
+            .arg(format!("--web.listen-address={web}"))
+            .arg("--log.level=debug");
+        let file = File::create(&log).context("creating the Prometheus log")?;
+        let _running = ChildGuard(
+            command
+                .stdout(file.try_clone()?)
+                .stderr(file)
+                .spawn()
+                .context("starting prometheus")?,
+        );
+
+        // Duplicate samples and type changes only show up on the second scrape.
+        wait_for("two scrapes of each endpoint", TIMEOUT, || {
+            let (_, text) = get(web, "/api/v1/query?query=min(count_over_time(up[1m]))")?;
+            let response: serde_json::Value =
+                serde_json::from_str(&text).map_err(|e| e.to_string())?;
+            let count = response["data"]["result"][0]["value"][1]
+                .as_str()
+                .and_then(|n| n.parse::<u32>().ok());
+            if count >= Some(2) { Ok(()) } else { Err(text) }
+        })?;
+
+        let (_, text) = get(web, "/api/v1/targets?state=active").map_err(anyhow::Error::msg)?;
+        let response: serde_json::Value =
+            serde_json::from_str(&text).context("parsing the targets")?;
+        let targets = response["data"]["activeTargets"]
+            .as_array()
+            .context("no active targets")?;
+        ensure!(targets.len() == ENDPOINTS.len(), "{targets:?}");
+        for target in targets {
+            ensure!(
+                target["health"] == "up",
+                "{} is {}: {}",
+                target["scrapeUrl"],
+                target["health"],
+                target["lastError"]
+            );
+        }
+
+        let output = std::fs::read_to_string(&log).context("reading the Prometheus log")?;
+        let is_scrape_warning = |l: &&str| {
+            (l.contains("level=warn") || l.contains("level=error")) && l.contains("scrape")
+        };
+        let warnings: Vec<&str> = output.lines().filter(is_scrape_warning).collect();
+        ensure!(
+            warnings.is_empty(),
+            "Prometheus logged warnings:\n{}",
+            warnings.join("\n")
+        );
+        Ok(())
+    });
+}
