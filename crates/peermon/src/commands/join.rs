@@ -2,18 +2,21 @@ use crate::Failure;
 use crate::cli::ConnectArgs;
 use crate::connect::{connect, find_trusted};
 use crate::output::Output;
+use crate::output::Progress;
 use peermon_agent::config::Seed;
 use peermon_agent::{Config, Overrides, store_invitation};
-use peermon_api::{JoinRequest, Service};
+use peermon_api::{JoinRequest, JoinResponse, NodesQuery, Service, State};
+use peermon_model::units::parse_duration;
 use peermon_trust::Invitation;
-use std::io::Read;
-use std::net::SocketAddr;
+use std::io::{self, Read};
+use std::net::{SocketAddr, UdpSocket};
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 /// Join a cluster using a token from `peermon invite`
 ///
-/// A running daemon joins immediately. Otherwise the key and addresses are saved in the state
-/// directory, and the daemon joins when it starts.
+/// Waits until a member responds, then prints the size of the cluster. If no daemon is running,
+/// saves the token in the state directory so that the daemon joins when it starts.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -33,13 +36,18 @@ pub(crate) struct Args {
     /// State directory to save the invitation in if no daemon is running
     #[arg(long, value_name = "DIR")]
     state_dir: Option<PathBuf>,
-    /// Print a JSON object: contacting, new_cluster, and stored_in if no daemon was running
+    /// Time to wait for a member to respond
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
+    timeout: Duration,
+    /// Print a JSON object: contacting, new_cluster, and either nodes or stored_in
     #[arg(long)]
     json: bool,
 }
 
 /// Limit on standard input; longer than any valid token.
 const TOKEN_BYTES_MAX: u64 = 4096;
+/// Interval between checks while waiting, and the time allowed for an ICMP error to arrive.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) fn run(
     args: &Args,
@@ -87,22 +95,87 @@ fn join_now(
         addresses: args.address.clone(),
         force: args.force,
     })?;
-    if args.json {
-        return output.json(&response);
-    }
 
-    let action = if response.new_cluster {
-        "Joining the cluster"
+    let mut progress = Progress::new(true);
+    let nodes = wait_for_cluster(service, &response, args.timeout, |elapsed| {
+        let total = args.timeout.as_secs() as usize;
+        progress.show(elapsed.as_secs() as usize, total, "seconds", output)
+    });
+    progress.hide(output)?;
+    let nodes = nodes?.ok_or_else(|| no_response(&response.contacting))?;
+
+    if args.json {
+        return output.json(&serde_json::json!({
+            "contacting": response.contacting,
+            "new_cluster": response.new_cluster,
+            "nodes": nodes,
+        }));
+    }
+    let plural = if nodes == 1 { "" } else { "s" };
+    output.line(&format!("Joined a cluster with {nodes} live node{plural}."))
+}
+
+/// Blocks until the join succeeds and returns the number of live nodes, or `None` on timeout.
+fn wait_for_cluster(
+    service: &dyn Service,
+    join: &JoinResponse,
+    timeout: Duration,
+    mut on_wait: impl FnMut(Duration) -> Result<(), Failure>,
+) -> Result<Option<usize>, Failure> {
+    let started = Instant::now();
+    let mut previous = None;
+    loop {
+        let pending = service.status()?.seeds_waiting;
+        let mut nodes = service.nodes(&NodesQuery::default())?;
+        nodes.retain(|node| node.state == State::Alive);
+
+        // In a new cluster, any peer proves success. Otherwise the peers may predate this request.
+        let reached = join.new_cluster || join.contacting.iter().any(|a| !pending.contains(a));
+        let count = (reached && nodes.iter().any(|node| !node.this)).then_some(nodes.len());
+
+        // The member list arrives in several datagrams, so wait until it stops growing.
+        if (count.is_some() && count == previous) || started.elapsed() >= timeout {
+            return Ok(count);
+        }
+        previous = count;
+        on_wait(started.elapsed())?;
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// Builds the error for a failed join, with the likely cause for each address.
+fn no_response(addresses: &[String]) -> Failure {
+    let mut lines = vec!["cannot join the cluster: no other node responded".to_string()];
+    for address in addresses {
+        let reason = match probe(address) {
+            Err(e) if e.kind() == io::ErrorKind::ConnectionRefused => {
+                "connection refused; check that peermon is running there".to_string()
+            }
+            Err(e) if e.kind() != io::ErrorKind::WouldBlock => {
+                format!("{e}; check routes and firewalls")
+            }
+            // Members silently drop datagrams with the wrong key, just as a firewall would.
+            _ => "no reply; the token is outdated, the node is down or UDP is blocked".to_string(),
+        };
+        lines.push(format!("  {address}: {reason}"));
+    }
+    lines
+        .push("The daemon keeps trying. For a new token, run `peermon invite` on a member.".into());
+    Failure::new(lines.join("\n"))
+}
+
+/// Sends an empty datagram to `address` and waits briefly for an ICMP error.
+fn probe(address: &str) -> io::Result<()> {
+    let address: SocketAddr = address.parse().map_err(io::Error::other)?;
+    let socket = UdpSocket::bind(if address.is_ipv4() {
+        "0.0.0.0:0"
     } else {
-        "Contacting members of this cluster"
-    };
-    output.line(&format!(
-        "{action} through {}.",
-        response.contacting.join(", ")
-    ))?;
-    output.out.flush()?;
-    output
-        .hint("Run `peermon nodes` to list members, or `peermon status` to see pending addresses.")
+        "[::]:0"
+    })?;
+    socket.set_read_timeout(Some(POLL_INTERVAL))?;
+    socket.connect(address)?;
+    socket.send(&[])?;
+    socket.recv(&mut [0]).map(drop)
 }
 
 /// Returns the `--address` values followed by the token's addresses.
@@ -183,29 +256,35 @@ mod tests {
             address,
             force: false,
             state_dir: None,
+            timeout: Duration::ZERO,
             json: false,
         }
     }
 
     #[test]
-    fn running_daemon_joins_immediately() {
-        let check = |token: Option<&str>, expected: &str| {
+    fn successful_join_reports_live_nodes() {
+        let service = FakeService::five_nodes();
+        let nodes = service.nodes(&NodesQuery::default()).expect("list nodes");
+        let live = nodes.iter().filter(|n| n.state == State::Alive).count();
+
+        for token in [Some("pm1-x"), None] {
             let (out, _, result) = capture(Screen::PIPE, |o| {
-                join_now(
-                    &args(token),
-                    token.map(ToString::to_string),
-                    &FakeService::five_nodes(),
-                    o,
-                )
+                join_now(&args(token), token.map(Into::into), &service, o)
             });
             result.expect("join succeeds");
-            assert_eq!(out, expected);
+            assert_eq!(out, format!("Joined a cluster with {live} live nodes.\n"));
+        }
+    }
+
+    #[test]
+    fn existing_peers_do_not_hide_an_unreachable_address() {
+        let service = FakeService::five_nodes();
+        let join = JoinResponse {
+            contacting: service.status().expect("status").seeds_waiting,
+            new_cluster: false,
         };
-        check(Some("pm1-x"), "Joining the cluster through 10.0.0.7:1.\n");
-        check(
-            None,
-            "Contacting members of this cluster through 10.0.0.7:1.\n",
-        );
+        let nodes = wait_for_cluster(&service, &join, Duration::ZERO, |_| Ok(()));
+        assert_eq!(nodes.expect("requests succeed"), None);
     }
 
     #[test]
