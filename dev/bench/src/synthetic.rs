@@ -239,6 +239,7 @@ fn snapshot(machines: &[Machine]) -> Snapshot {
             period: PERIOD,
             age: Some(Duration::from_nanos(uptime.subsec_nanos().into())),
             avoided: None,
+            previous: Default::default(),
             in_state: uptime,
             hidden: false,
         }

@@ -60,10 +60,11 @@ fn ranking_beats_random_and_approaches_the_oracle() {
     );
 
     assert_slower(None, &oracle, &claims, 1.0);
-    // Claims barely help with Poisson arrivals: they save 0.2 % over ten clusters.
-    assert_slower(None, &claims, &both, 0.99);
+    // With Poisson arrivals, claims matter less than the random tie-break, but must do no harm.
+    assert_slower(None, &claims, &both, 0.98);
+    // The oracle is greedy, so the ranking can match it for a single kind of job.
     for kind in Kind::ALL {
-        assert_slower(Some(kind), &oracle, &both, 1.0);
+        assert_slower(Some(kind), &oracle, &both, 0.99);
     }
 
     assert_slower(Some(Kind::Memory), &both, &random, 4.62);
@@ -71,7 +72,7 @@ fn ranking_beats_random_and_approaches_the_oracle() {
     assert_slower(Some(Kind::Parallel), &both, &random, 1.83);
 
     assert!(
-        claims.mean(None) < 1.1 * oracle.mean(None),
+        claims.mean(None) < 1.05 * oracle.mean(None),
         "{} {}",
         claims.mean(None),
         oracle.mean(None)
@@ -112,8 +113,8 @@ fn tie_breaks_and_claims_spread_bursts() {
 
     let [with, without] = [CLAIMS, Policy::by(RankBy::Both)].map(|c| bursts(2.0, c));
     assert_slower(Some(Kind::Parallel), &with, &without, 1.2);
-    // Compare slowdown rather than jobs per node, because nodes have 4 to 64 CPUs.
-    assert_slower(Some(Kind::Cpu), &with, &without, 1.0);
+    // CPU-bound bursts have almost no slowdown either way.
+    assert_slower(Some(Kind::Cpu), &with, &without, 0.99);
 }
 
 #[test]

@@ -5,7 +5,8 @@ use peermon_model::{Instant, NodeId, Snapshot};
 use peermon_placement::bidding::{self, Prediction};
 use peermon_placement::lsf::Lsf;
 use peermon_placement::{
-    self as placement, Claims, Label, Order, OrderedNode, PlacementView, RankedNode, Requirements,
+    self as placement, Claims, Headroom, Label, Order, OrderedNode, PlacementView, RankedNode,
+    Requirements,
 };
 use std::time::Duration;
 
@@ -127,7 +128,7 @@ pub(super) fn choose(
                 ranked
                     .best
                     .iter()
-                    .map(|p| from_ordered(&view, snapshot, p, order))
+                    .map(|p| from_ordered(&view, snapshot, p, order, query.explain))
                     .collect(),
                 ranked.excluded,
             )
@@ -138,7 +139,7 @@ pub(super) fn choose(
                 ranked
                     .best
                     .iter()
-                    .map(|c| from_ranked(snapshot, c, &ranking))
+                    .map(|c| from_ranked(snapshot, c, &ranking, query.explain))
                     .collect::<Vec<_>>(),
                 ranked.excluded,
             )
@@ -239,10 +240,16 @@ fn to_placement(query: &BestQuery, n: usize, together: bool) -> placement::Query
     }
 }
 
-fn from_ranked(snapshot: &Snapshot, c: &RankedNode, query: &placement::Query) -> (usize, BestNode) {
+fn from_ranked(
+    snapshot: &Snapshot,
+    c: &RankedNode,
+    query: &placement::Query,
+    explain: bool,
+) -> (usize, BestNode) {
+    let details = explain.then(|| c.reasons(query));
     (
         c.index,
-        best_node(snapshot, c.index, c.score, c.reasons(query), c.age),
+        best_node(snapshot, c.index, c.score, c.headroom, details, c.age),
     )
 }
 
@@ -251,12 +258,15 @@ fn from_ordered(
     snapshot: &Snapshot,
     p: &OrderedNode,
     order: &Order,
+    explain: bool,
 ) -> (usize, BestNode) {
     // Always use the first sort key, so that clients can compare the scores of different nodes.
     let score = p.keys.first().copied().flatten().unwrap_or(f64::MIN);
+    let headroom = view.headroom(&snapshot.nodes[p.index]);
+    let details = explain.then(|| order.reasons(view, p));
     (
         p.index,
-        best_node(snapshot, p.index, score, order.reasons(view, p), p.age),
+        best_node(snapshot, p.index, score, headroom, details, p.age),
     )
 }
 
@@ -264,9 +274,13 @@ fn best_node(
     snapshot: &Snapshot,
     index: usize,
     score: f64,
-    reasons: Vec<String>,
+    headroom: Headroom,
+    details: Option<Vec<String>>,
     age: Duration,
 ) -> BestNode {
+    let mut reasons = vec![headroom.to_string()];
+    reasons.extend(details.into_iter().flatten());
+
     let record = &snapshot.nodes[index].record;
     BestNode {
         name: record.name.to_string(),
@@ -276,6 +290,7 @@ fn best_node(
             .first()
             .map_or(String::new(), |a| a.ip().to_string()),
         score,
+        busy: headroom.is_busy(),
         reasons,
         age_seconds: age.as_secs_f64(),
     }

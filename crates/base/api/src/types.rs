@@ -305,7 +305,11 @@ pub struct BestNode {
     /// `cpu`. With `order`, the value of the first expression, or the lowest possible number if
     /// unknown.
     pub score: f64,
-    /// Human-readable explanation of the rank.
+    /// Whether a new job would have to compete for CPU, memory or I/O. In the default ranking,
+    /// busy nodes come last regardless of their score.
+    #[serde(default)]
+    pub busy: bool,
+    /// A summary of the node's spare capacity. With `explain`, the calculation of the rank follows.
     pub reasons: Vec<String>,
     /// Age of the underlying vitals in seconds.
     pub age_seconds: f64,

@@ -124,6 +124,7 @@ fn build_snapshot() -> Result<Snapshot, Box<dyn std::error::Error>> {
             period: Duration::from_secs(1),
             age: Some(Duration::from_millis(400)),
             avoided: None,
+            previous: Default::default(),
             in_state: Duration::from_secs(60),
             hidden: false,
         });

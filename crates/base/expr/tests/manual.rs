@@ -69,6 +69,7 @@ fn example_snapshot() -> Snapshot {
         period: Duration::from_secs(1),
         age: Some(Duration::from_millis(300)),
         avoided: None,
+        previous: Default::default(),
         in_state: Duration::from_secs(7200),
         hidden: false,
     };

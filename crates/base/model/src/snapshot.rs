@@ -46,6 +46,8 @@ pub struct NodeEntry {
     pub state: MemberState,
     /// The latest row.
     pub vitals: Vitals,
+    /// The contention vitals of the row before it, which distinguish spikes from sustained load.
+    pub previous: crate::ContentionCodes,
     /// The expected time between rows, as received by the local node.
     pub period: Duration,
     /// Age of the row when the snapshot was taken. `None` until the first row arrives.

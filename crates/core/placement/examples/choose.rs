@@ -140,6 +140,7 @@ fn build_snapshot() -> Result<Snapshot, Box<dyn std::error::Error>> {
             period: Duration::from_secs(1),
             age: Some(Duration::from_millis(i as u64 % 1_500)),
             avoided: None,
+            previous: Default::default(),
             in_state: Duration::from_secs(60),
             hidden: false,
         });

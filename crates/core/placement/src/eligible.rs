@@ -1,5 +1,5 @@
-use crate::view::{cpu_count, vital};
-use crate::{Claimed, PlacementView, RankBy, UnmetRequirement};
+use crate::view::{memory_total, vital};
+use crate::{Claimed, Headroom, PlacementView, RankBy, UnmetRequirement};
 use peermon_model::{MemberState, NodeEntry, Notice, PeerFault};
 use std::fmt;
 use std::time::Duration;
@@ -112,7 +112,7 @@ impl fmt::Display for ExclusionReason {
 pub(crate) struct Capacity {
     /// Load per core, adjusted for staleness, claims and health.
     pub(crate) load_per_core: f64,
-    /// Load per core as reported by the node.
+    /// Load per core before the adjustments for staleness and health.
     pub(crate) reported_load: f64,
     /// Available memory in bytes, minus claimed and assumed memory.
     pub(crate) available: f64,
@@ -120,7 +120,7 @@ pub(crate) struct Capacity {
     pub(crate) claimed: Claimed,
     /// Bytes assumed for claims that specify no memory.
     pub(crate) assumed_memory: f64,
-    pub(crate) cores: f64,
+    pub(crate) headroom: Headroom,
 }
 
 impl PlacementView<'_> {
@@ -173,35 +173,31 @@ impl PlacementView<'_> {
     ) -> Result<Capacity, ExclusionReason> {
         let age = self.check_eligible(node)?;
 
-        let read_vital = |name, required: bool| match vital(node, name) {
-            None if required => Err(ExclusionReason::MissingMetric(name)),
-            value => Ok(value),
-        };
-        let reported = read_vital("load.1", by.uses_cpu())?;
-        let available = read_vital("mem.available", by.uses_memory())?;
+        let headroom = self.headroom(node);
+        if by.uses_cpu() && headroom.load.is_none() {
+            return Err(ExclusionReason::MissingMetric("load.1"));
+        }
+        if by.uses_memory() && headroom.available.is_none() {
+            return Err(ExclusionReason::MissingMetric("mem.available"));
+        }
 
-        let (cores, reservation) = (cpu_count(node), self.reservation(node));
-        let claimed = reservation.explicit;
-        let total = node
-            .record
-            .facts
-            .number("mem.total")
-            .filter(|t| t.is_finite() && *t > 0.0)
-            .unwrap_or(0.0);
-        let assumed_memory =
-            (reservation.cpus_without_memory / cores).min(1.0) * total * ASSUMED_MEMORY_RATIO;
+        let (cores, reservation) = (headroom.cpus, self.reservation(node));
+        let claimed_ratio = (reservation.cpus_without_memory / cores).min(1.0);
+        let assumed_memory = claimed_ratio * memory_total(node) * ASSUMED_MEMORY_RATIO;
 
-        let health = vital(node, "health").unwrap_or(1.0).clamp(HEALTH_MIN, 1.0);
-        let load = reported.map_or(0.0, |l| self.estimate_load(l, cores, age) + claimed.cpus);
+        // Treat a degraded or recovering node as a proportionally smaller one.
+        let health = headroom.health.clamp(HEALTH_MIN, 1.0);
+        let load = headroom
+            .load
+            .map_or(0.0, |load| self.estimate_load(load, cores, age));
         Ok(Capacity {
-            // Treat a degraded or recovering node as a proportionally smaller one.
             load_per_core: load / (cores * health),
-            reported_load: reported.unwrap_or(0.0) / cores,
-            available: (available.unwrap_or(0.0) * health - claimed.mem - assumed_memory).max(0.0),
+            reported_load: headroom.load.unwrap_or(0.0) / cores,
+            available: (headroom.available.unwrap_or(0.0) * health - assumed_memory).max(0.0),
             age,
-            claimed,
+            claimed: reservation.explicit,
             assumed_memory,
-            cores,
+            headroom,
         })
     }
 }

@@ -1,8 +1,8 @@
 use crate::eligible::Capacity;
 use crate::rng::Rng;
 use crate::view::vital;
-use crate::{Claimed, ExclusionReason, NodeFilter, PlacementView, Query, RankBy};
-use peermon_model::{Instant, Snapshot};
+use crate::{Claimed, ExclusionReason, Headroom, NodeFilter, PlacementView, Query, RankBy};
+use peermon_model::{Instant, Snapshot, units};
 use std::time::Duration;
 
 /// Number of threads assumed for the new job under [`RankBy::Both`].
@@ -20,11 +20,6 @@ pub const MEMORY_CAP_QUANTILE: f64 = 0.6;
 /// It is lower because a parallel job needs less memory per node and runs at the speed of its
 /// slowest node.
 pub const PARALLEL_MEMORY_CAP_QUANTILE: f64 = 0.25;
-/// Divisor applied under [`RankBy::Both`] to the score of a node with no idle CPU.
-///
-/// Lower values let bursts overload large nodes while others are idle. Higher values prefer nodes
-/// with almost no memory to slightly overloaded ones.
-pub const SATURATION_PENALTY: f64 = 3.0;
 /// Lower bound on idle CPUs in the tie-break, which needs positive weights.
 const IDLE_CPUS_MIN: f64 = 0.25;
 
@@ -36,19 +31,19 @@ pub struct RankedNode {
     /// The node's score; higher is better. It is the negated load per core for [`RankBy::Cpu`], and
     /// in bytes otherwise.
     pub score: f64,
-    /// One-minute load per core, adjusted for staleness, claims and health. 0 if unknown.
+    /// Current load per core, adjusted for staleness, claims and health. 0 if unknown.
     pub load_per_core: f64,
-    /// Load per core as reported by the node.
+    /// Load per core before the adjustments for staleness and health.
     pub reported_load: f64,
     /// Available memory in bytes, minus claims. 0 if unknown.
     pub available: f64,
-    /// Load per core used in the score. Includes [`JOB_THREADS`] under [`RankBy::Both`].
+    /// Load per core used in the score, with stalls and with [`JOB_THREADS`] under [`RankBy::Both`].
     pub scored_load: f64,
     /// Memory used in the score, in bytes. Capped at [`MEMORY_CAP_QUANTILE`] under
     /// [`RankBy::Both`].
     pub scored_memory: f64,
-    /// Whether [`SATURATION_PENALTY`] was applied.
-    pub saturated: bool,
+    /// The node's spare capacity.
+    pub headroom: Headroom,
     /// Resources claimed on the node.
     pub claimed: Claimed,
     /// Bytes assumed for claims that specify no memory; see [`crate::ASSUMED_MEMORY_RATIO`].
@@ -64,37 +59,14 @@ pub struct RankedNode {
 }
 
 impl RankedNode {
-    /// Returns a human-readable explanation of the node's rank.
+    /// Returns the calculation behind the node's rank. Display [`Self::headroom`] for a summary.
     pub fn reasons(&self, query: &Query) -> Vec<String> {
-        // Memory is shown in GiB like `free -h`, but the delta in GB as users specify it.
-        let gib = |b: f64| b / (1024.0 * 1024.0 * 1024.0);
-        let gb = query.mem_delta / 1e9;
-
-        let mut reasons = vec![match query.by {
-            RankBy::Cpu => format!("load per core {:.2}", self.load_per_core),
-            RankBy::Mem => format!("{:.1} GiB of memory available", gib(self.available)),
-            RankBy::Both => {
-                let mut memory = format!("{:.1} GiB of memory available", gib(self.available));
-                if self.scored_memory < self.available {
-                    memory += &format!(" (scored as {:.1} GiB)", gib(self.scored_memory));
-                }
-                let (load, with_job) = (self.load_per_core, self.scored_load);
-                let saturated = if self.saturated {
-                    format!(", {SATURATION_PENALTY}x penalty for no idle CPU")
-                } else {
-                    String::new()
-                };
-                format!(
-                    "{memory}, load per core {load:.2} ({with_job:.2} with {JOB_THREADS} more \
-                     threads){saturated}; score {:.1} GiB",
-                    gib(self.score)
-                )
-            }
-        }];
+        let mut reasons = vec![self.describe_score(query.by)];
 
         let has_claims = !self.claimed.is_negligible();
+        let staleness = self.load_per_core * self.headroom.health - self.reported_load;
         // Smaller adjustments are lost in rounding.
-        if query.by.uses_cpu() && !has_claims && self.load_per_core - self.reported_load >= 0.005 {
+        if query.by.uses_cpu() && !has_claims && staleness >= 0.005 {
             let (reported, age) = (self.reported_load, self.age.as_secs_f64());
             reasons.push(format!(
                 "reported load per core {reported:.2} is {age:.1} s old; adjusted towards the \
@@ -105,7 +77,7 @@ impl RankedNode {
         if has_claims {
             let assumed_memory = match self.assumed_memory {
                 bytes if bytes < 1e6 => String::new(),
-                bytes => format!(", plus {:.1} GiB assumed for CPU-only claims", gib(bytes)),
+                bytes => format!(", plus {} assumed for CPU-only claims", units::bytes(bytes)),
             };
             reasons.push(format!(
                 "reserved by claims: {}{assumed_memory}",
@@ -115,6 +87,7 @@ impl RankedNode {
 
         reasons.push(describe_better(self.better));
         if self.tied > 1 {
+            let gb = query.mem_delta / 1e9;
             let deltas = match query.by {
                 RankBy::Cpu => format!("{} load per core", query.cpu_delta),
                 RankBy::Mem => format!("{gb} GB"),
@@ -127,6 +100,33 @@ impl RankedNode {
             ));
         }
         reasons
+    }
+
+    fn describe_score(&self, by: RankBy) -> String {
+        let mut memory = format!("{} available", units::bytes(self.available));
+        if self.scored_memory < self.available {
+            memory += &format!(" (scored as {})", units::bytes(self.scored_memory));
+        }
+
+        let mut load = format!("load per core {:.2}", self.load_per_core);
+        let scored = self.scored_load;
+        load += &match (by, self.headroom.speed() < 1.0) {
+            (RankBy::Both, true) => {
+                format!(" ({scored:.2} with stalls and {JOB_THREADS} more threads)")
+            }
+            (RankBy::Both, false) => format!(" ({scored:.2} with {JOB_THREADS} more threads)"),
+            (_, true) => format!(" ({scored:.2} with stalls)"),
+            (_, false) => String::new(),
+        };
+
+        match by {
+            RankBy::Cpu => load,
+            RankBy::Mem => memory,
+            RankBy::Both => format!(
+                "score = memory / (1 + load) = {}: {memory}, {load}",
+                units::bytes(self.score)
+            ),
+        }
     }
 }
 
@@ -164,8 +164,30 @@ struct Candidate {
 struct ScoreInputs {
     load_per_core: f64,
     available: f64,
-    /// Whether [`SATURATION_PENALTY`] applies.
-    saturated: bool,
+    /// Whether the node ranks after all nodes that are not busy, regardless of its score.
+    demoted: bool,
+}
+
+impl ScoreInputs {
+    fn new(capacity: &Capacity, by: RankBy, memory_cap: f64) -> ScoreInputs {
+        let headroom = &capacity.headroom;
+        let (job_load, available) = match by {
+            RankBy::Both => (
+                JOB_THREADS / headroom.cpus,
+                capacity.available.min(memory_cap),
+            ),
+            RankBy::Cpu | RankBy::Mem => (0.0, capacity.available * (1.0 - headroom.memory_stall)),
+        };
+
+        // Express stalls as the extra load that would lower the score by the same factor.
+        let load = capacity.load_per_core + job_load;
+        let stall_load = (1.0 + load) * (1.0 / headroom.speed() - 1.0);
+        ScoreInputs {
+            load_per_core: load + stall_load,
+            available,
+            demoted: by == RankBy::Both && headroom.is_busy(),
+        }
+    }
 }
 
 /// Ranks the nodes in `snapshot` at time `now`, ignoring claims.
@@ -194,24 +216,7 @@ impl PlacementView<'_> {
                     .map_err(ExclusionReason::Unmet)
             }) {
                 Ok(capacity) => {
-                    let job_load = if query.by == RankBy::Both {
-                        JOB_THREADS / capacity.cores
-                    } else {
-                        0.0
-                    };
-                    // A single-CPU node is rarely fully idle, so half a CPU is enough there.
-                    let min_idle = (capacity.cores / 2.0).min(1.0);
-                    let saturated = query.by == RankBy::Both
-                        && (1.0 - capacity.load_per_core) * capacity.cores < min_idle - 1e-9;
-                    let (load_per_core, available) = (
-                        capacity.load_per_core + job_load,
-                        capacity.available.min(memory_cap),
-                    );
-                    let inputs = ScoreInputs {
-                        load_per_core,
-                        available,
-                        saturated,
-                    };
+                    let inputs = ScoreInputs::new(&capacity, query.by, memory_cap);
                     candidates.push(Candidate {
                         index,
                         capacity,
@@ -262,11 +267,12 @@ fn build_ranking(
 ) -> Ranking {
     let id = |c: &Candidate| snapshot.nodes[c.index].record.id;
     candidates.sort_by(|a, b| {
-        let by_score = b
-            .score
-            .total_cmp(&a.score)
-            .then(b.inputs.available.total_cmp(&a.inputs.available));
-        by_score.then_with(|| id(a).cmp(&id(b)))
+        a.inputs
+            .demoted
+            .cmp(&b.inputs.demoted)
+            .then(b.score.total_cmp(&a.score))
+            .then(b.inputs.available.total_cmp(&a.inputs.available))
+            .then_with(|| id(a).cmp(&id(b)))
     });
     let groups = assign_groups(&mut candidates, query);
 
@@ -299,12 +305,12 @@ fn build_ranking(
                 age,
                 claimed,
                 assumed_memory,
-                ..
+                headroom,
             } = c.capacity;
             let ScoreInputs {
                 load_per_core: scored_load,
                 available: scored_memory,
-                saturated,
+                ..
             } = c.inputs;
             best.push(RankedNode {
                 index: c.index,
@@ -314,7 +320,7 @@ fn build_ranking(
                 available,
                 scored_load,
                 scored_memory,
-                saturated,
+                headroom,
                 claimed,
                 assumed_memory,
                 age,
@@ -345,8 +351,9 @@ fn build_ranking(
 /// (the smaller of the two for [`RankBy::Both`]). A burst of jobs then fills nodes in proportion to
 /// their size.
 fn shuffle_ties(tied: &mut [Candidate], by: RankBy, rng_for: impl Fn(&Candidate) -> Rng) {
-    let idle =
-        |c: &Candidate| (c.capacity.cores * (1.0 - c.capacity.load_per_core)).max(IDLE_CPUS_MIN);
+    let idle = |c: &Candidate| {
+        (c.capacity.headroom.cpus * (1.0 - c.capacity.load_per_core)).max(IDLE_CPUS_MIN)
+    };
     let memory = |c: &Candidate| c.capacity.available.max(1.0);
     let total_idle: f64 = tied.iter().map(idle).sum();
     let total_memory: f64 = tied.iter().map(memory).sum();
@@ -368,21 +375,13 @@ fn score(by: RankBy, inputs: ScoreInputs) -> f64 {
         // Subtract rather than negate, so that an idle node scores 0.0 and not -0.0.
         RankBy::Cpu => 0.0 - inputs.load_per_core,
         RankBy::Mem => inputs.available,
-        RankBy::Both => {
-            inputs.available
-                / (1.0 + inputs.load_per_core)
-                / if inputs.saturated {
-                    SATURATION_PENALTY
-                } else {
-                    1.0
-                }
-        }
+        RankBy::Both => inputs.available / (1.0 + inputs.load_per_core),
     }
 }
 
 /// Assigns tie groups until they cover `query.n` candidates, and returns the group sizes.
 ///
-/// `candidates` must be sorted by descending score. See the crate documentation for the algorithm.
+/// `candidates` must be sorted best first. See the crate documentation for the algorithm.
 fn assign_groups(candidates: &mut [Candidate], query: &Query) -> Vec<usize> {
     // `max` also maps NaN to 0.
     let (cpu_delta, mem_delta) = (query.cpu_delta.max(0.0), query.mem_delta.max(0.0));
@@ -412,7 +411,7 @@ fn assign_groups(candidates: &mut [Candidate], query: &Query) -> Vec<usize> {
             if c.score < floor {
                 break;
             }
-            let is_tied = c.inputs.saturated == best.saturated
+            let is_tied = c.inputs.demoted == best.demoted
                 && (!query.by.uses_cpu()
                     || (c.inputs.load_per_core - best.load_per_core).abs() <= cpu_delta)
                 && (!query.by.uses_memory()

@@ -1,13 +1,14 @@
-use crate::{AGE_MAX_PERIODS, ExclusionReason, Query, RankBy, rank};
+use crate::{AGE_MAX_PERIODS, ExclusionReason, Query, RankBy, RankedNode, rank};
 use peermon_model::{
-    Facts, Incarnation, Instant, MemberState, NodeEntry, NodeId, Record, Sequence, Snapshot, Value,
-    Vitals, vitals,
+    ContentionCodes, Facts, Incarnation, Instant, MemberState, NodeEntry, NodeId, Record, Sequence,
+    Snapshot, Value, Vitals, vitals,
 };
 use proptest::prelude::*;
 use std::sync::Arc;
 use std::time::Duration;
 
 mod bidding;
+mod headroom;
 mod requirements;
 mod view;
 
@@ -93,6 +94,7 @@ fn entry(number: u8, m: &Machine) -> NodeEntry {
         vitals: row,
         age: m.age.map(Duration::from_millis),
         avoided: None,
+        previous: ContentionCodes::default(),
         in_state: Duration::from_secs(3),
         hidden: m.hidden,
     }
@@ -144,10 +146,10 @@ fn groups(machines: &[Machine], query: &Query, seed: u64) -> Vec<Vec<usize>> {
 #[test]
 fn better_nodes_come_first() {
     let machines = [
-        machine(4.0, 4.0, 100.0 * GB), // load per core 1, saturated: score 50 / 3
+        machine(4.0, 4.0, 100.0 * GB), // load per core 1, busy
         machine(0.0, 4.0, 40.0 * GB),  // score 40
         machine(8.0, 64.0, 60.0 * GB), // load per core 1/8, score 53
-        machine(8.0, 1.0, 190.0 * GB), // load per core 8, score 21 / 3
+        machine(8.0, 1.0, 190.0 * GB), // load per core 8, busy
     ];
     let check = |by, expected: &[usize]| {
         let actual: Vec<_> = rank(&snapshot_of(&machines), &query_all(by), NOW, 1)
@@ -438,8 +440,8 @@ fn outranked_nodes_report_their_rank() {
     assert_eq!(
         last.reasons(&query_all(RankBy::Both)),
         [
-            "74.5 GiB of memory available, load per core 0.00 (1.00 with 4 more threads); score \
-             37.3 GiB",
+            "score = memory / (1 + load) = 37.3 GiB: 74.5 GiB available, load per core 0.00 (1.00 \
+             with 4 more threads)",
             "2 eligible nodes are better"
         ]
     );
@@ -475,7 +477,7 @@ fn memory_above_the_cap_does_not_outweigh_load() {
     machines.push(machine(0.0, 16.0, 64.0 * GB));
     machines.push(machine(16.0, 16.0, 190.0 * GB));
     let best = rank(&snapshot_of(&machines), &query_all(RankBy::Both), NOW, 1).best;
-    let top_group = |ranking: &[crate::RankedNode]| -> Vec<usize> {
+    let top_group = |ranking: &[RankedNode]| -> Vec<usize> {
         let mut first: Vec<_> = ranking[..ranking[0].tied].iter().map(|c| c.index).collect();
         first.sort_unstable();
         first
@@ -668,8 +670,11 @@ proptest! {
                 .iter()
                 .max_by(|a, b| a.score.total_cmp(&b.score))
                 .expect("the group is not empty");
+            let is_demoted = |n: &RankedNode| query.by == RankBy::Both && n.headroom.is_busy();
+            prop_assert!(!is_demoted(c) || full[i..].iter().all(is_demoted));
             let best_remaining = full[c.better..]
                 .iter()
+                .filter(|m| is_demoted(m) == is_demoted(c))
                 .map(|m| m.score)
                 .fold(f64::NEG_INFINITY, f64::max);
             prop_assert!(

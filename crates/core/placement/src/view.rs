@@ -2,7 +2,7 @@
 //! ages, and claimed resources are subtracted.
 
 use crate::claims::Reservation;
-use crate::{Claimed, Claims, NodeFilter, UnmetRequirement};
+use crate::{Claimed, Claims, Headroom, NodeFilter, UnmetRequirement};
 use peermon_expr::{NodeKey, NodeRow, Row};
 use peermon_model::{Instant, MemberState, NodeEntry, Snapshot, facts, vitals};
 use std::time::Duration;
@@ -69,6 +69,15 @@ impl<'a> PlacementView<'a> {
         self.reservation(node).explicit
     }
 
+    /// Returns the capacity that a new job would get on `node`.
+    pub fn headroom(&self, node: &NodeEntry) -> Headroom {
+        Headroom::new(
+            node,
+            self.age(node).unwrap_or_default(),
+            &self.reservation(node),
+        )
+    }
+
     pub(crate) fn reservation(&self, node: &NodeEntry) -> Reservation {
         self.claims
             .and_then(|c| c.get(&node.record.id))
@@ -84,6 +93,7 @@ impl<'a> PlacementView<'a> {
     ///
     /// Returns the first requirement that the node fails.
     pub fn check(&self, filter: &NodeFilter, node: &NodeEntry) -> Result<(), UnmetRequirement> {
+        filter.check_cpus(|| self.headroom(node), self.claimed(node))?;
         filter.check(
             &AdjustedRow {
                 adjust_for_age: false,
@@ -214,6 +224,12 @@ pub(crate) fn vital(node: &NodeEntry, name: &str) -> Option<f64> {
     node.record
         .vital(&node.vitals, name)
         .filter(|v| v.is_finite() && *v >= 0.0)
+}
+
+/// Returns the node's total memory in bytes, or 0 if it is unknown or invalid.
+pub(crate) fn memory_total(node: &NodeEntry) -> f64 {
+    let total = node.record.facts.number("mem.total");
+    total.filter(|t| t.is_finite() && *t > 0.0).unwrap_or(0.0)
 }
 
 /// Returns the node's CPU count, or 1 if it is unknown or invalid. The fallback errs towards making

@@ -146,11 +146,16 @@ pub(crate) fn print_table(
         Ranking::By(RankBy::Both) => "SCORE",
         Ranking::Expression => "SCORE",
     };
+    // On a narrow terminal, the reason says more than the default score.
+    let score_priority = match ranking {
+        Ranking::By(RankBy::Both) => 140,
+        _ => 250,
+    };
     let mut table = Table::new(&[
         Column::number("#", 160),
         Column::text("NAME", 255).shrinks_to(14),
-        Column::number(score_header, 140),
-        Column::number("AGE", 230),
+        Column::number(score_header, score_priority),
+        Column::number("AGE", 245),
         Column::text("ADDRESS", 150),
         Column::text("REASON", 240),
     ]);

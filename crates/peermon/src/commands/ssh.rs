@@ -254,6 +254,7 @@ mod tests {
             id: "01".repeat(32),
             address: address.into(),
             score: 0.0,
+            busy: false,
             reasons: vec![],
             age_seconds: 0.0,
         };

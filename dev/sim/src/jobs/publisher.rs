@@ -3,16 +3,16 @@
 use super::machine::Sample;
 use peermon_model::vitals::{self, SLOTS};
 use peermon_model::{
-    Facts, Incarnation, Instant, MemberState, NodeEntry, NodeId, Record, Sequence, Snapshot, Value,
-    Vitals, ZoneName,
+    ContentionCodes, Facts, Incarnation, Instant, MemberState, NodeEntry, NodeId, Record, Sequence,
+    Snapshot, Value, Vitals, ZoneName,
 };
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Number of periods after which a change within the deadband is published anyway.
 const KEYFRAME_INTERVAL: u8 = 16;
-/// The previous row is retained because the newest may still be in transit.
-const RETAINED_ROWS: usize = 2;
+/// Placement uses two rows, and a newer one may still be in transit.
+const RETAINED_ROWS: usize = 3;
 /// The publishing interval of every machine.
 pub(crate) const PERIOD: Duration = Duration::from_secs(1);
 
@@ -102,17 +102,13 @@ impl Publisher {
         self.rows[0] = Some((now, self.codes));
     }
 
-    /// Returns the newest row that is at least `delay` seconds old.
-    fn row(&self, now: f64, delay: f64) -> Option<(f64, Vitals)> {
-        self.rows
-            .iter()
-            .flatten()
-            .find(|r| r.0 + delay <= now)
-            .copied()
-    }
-
+    /// Returns the table entry built from the rows that are at least `delay` seconds old.
     fn entry(&self, now: f64, delay: f64) -> NodeEntry {
-        let row = self.row(now, delay);
+        let mut received = self.rows.iter().flatten().filter(|r| r.0 + delay <= now);
+        let row = received.next();
+        let previous = received
+            .next()
+            .map(|r| ContentionCodes::from_row(r.1.codes()));
         NodeEntry {
             record: Arc::clone(&self.record),
             state: MemberState::Alive,
@@ -120,6 +116,7 @@ impl Publisher {
             period: PERIOD,
             age: row.map(|r| Duration::from_secs_f64((now - r.0).max(0.0))),
             avoided: None,
+            previous: previous.unwrap_or_default(),
             in_state: Duration::from_secs_f64(now),
             hidden: false,
         }

@@ -3,7 +3,7 @@
 use crate::{cluster, counter, ms, secs};
 use peermon_model::{Instant, NodeId, Resources, Snapshot};
 use peermon_placement::{Claims, PlacementView, Query, Requirements, bidding, rank};
-use peermon_sim::{Rng, World};
+use peermon_sim::{Rng, Workload, World};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -161,7 +161,11 @@ fn place_jobs_with_bids(world: &mut World) -> Vec<usize> {
 #[test]
 fn bids_spread_fifty_simultaneous_jobs() {
     for (loss, min_nodes, max_per_node) in [(0.0, 48, 2), (0.05, 40, 3)] {
-        let mut world = cluster(11, 50);
+        // With idle machines, the ideal placement is one job on each.
+        let mut world = World::new(11);
+        world.workload = Workload::Only("idle");
+        world.start_cluster(50);
+        world.run_until_converged(secs(5));
         world.network.common.loss = loss;
         world.run_for(secs(30));
         let jobs = place_jobs_with_bids(&mut world);

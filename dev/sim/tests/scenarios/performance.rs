@@ -1,6 +1,7 @@
 //! Row freshness and bandwidth use.
 
 use crate::{cluster, counter, down_reports, ms, secs};
+use peermon_model::ContentionCodes;
 use peermon_model::MemberState::Alive;
 use peermon_sim::{DropReason, World};
 
@@ -15,6 +16,26 @@ fn five_nodes_converge_and_stay_fresh() {
     );
     assert_eq!(down_reports(&world), 0);
     world.check_all();
+}
+
+#[test]
+fn snapshots_include_the_previous_row() {
+    let mut world = World::new(1);
+    world.stress = true;
+    world.start_cluster(3);
+    world.run_for(ms(5_500));
+    let entries = |w: &World| {
+        let node = w.hosts[0].node.as_ref().expect("the node is running");
+        node.snapshot(w.local_time(0)).nodes
+    };
+
+    let before = entries(&world);
+    world.run_for(secs(1));
+    assert_eq!(before.len(), 3);
+    for (old, new) in before.iter().zip(entries(&world)) {
+        assert_ne!(new.vitals, old.vitals);
+        assert_eq!(new.previous, ContentionCodes::from_row(old.vitals.codes()));
+    }
 }
 
 /// Learning a neighbour's period must not postpone a joiner's first wave.

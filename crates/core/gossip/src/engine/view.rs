@@ -67,11 +67,12 @@ pub struct MemberRef<'a> {
 
 /// Creates an entry for `record` whose other fields the caller must fill in.
 fn placeholder_entry(record: &Arc<Record>) -> NodeEntry {
-    let (vitals, period, age, in_state, hidden, avoided) = Default::default();
+    let (vitals, previous, period, age, in_state, hidden, avoided) = Default::default();
     NodeEntry {
         record: Arc::clone(record),
         state: MemberState::Down,
         vitals,
+        previous,
         period,
         age,
         in_state,
@@ -124,6 +125,7 @@ impl Engine {
                 self.zone_period(member.zone)
             });
             node.vitals = member.codes.into();
+            node.previous = member.previous;
             node.age = (member.version != Version::NONE).then(|| member.version.age(clock));
             node.in_state = member.time_in_state(now);
             node.hidden = !member.is_up() && node.in_state > self.config.hide_after;

@@ -9,7 +9,7 @@ use super::{Engine, Event, Version, consts};
 use crate::time::{ClusterTime, ticks};
 use crate::wire::packet;
 use peermon_model::vitals::SLOTS;
-use peermon_model::{Instant, MemberState, Vitals};
+use peermon_model::{ContentionCodes, Instant, MemberState, Vitals};
 use std::time::Duration;
 
 /// Times of the checks for missing rows, in thousandths of the period (capped at 1 s).
@@ -126,6 +126,7 @@ impl Engine {
             return;
         }
 
+        member.previous = ContentionCodes::from_row(&member.codes);
         let mut fields = 0;
         for i in 0..SLOTS {
             let (old, new) = (member.codes[i], local.measured[i]);

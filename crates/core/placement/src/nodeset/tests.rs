@@ -169,8 +169,7 @@ proptest! {
     #[test]
     fn unfold_never_panics(
         pieces in prop::collection::vec(0usize..18, 0..20),
-        junk in "\\PC{0,
-        6}",
+        junk in "\\PC{0,6}",
     ) {
         const PIECES: &[&str] = &[
             "n",

@@ -194,8 +194,7 @@ fn claims_reduce_capacity() {
 
 #[test]
 fn saturated_node_ranks_below_idle_nodes() {
-    // Node 0 scores 80 / 2.3 with 3.5 CPUs claimed, and 80 / 2.4 / 3 with 4.5. Node 1 scores 20 /
-    // 1.5.
+    // Node 0 outscores node 1, but has less than one idle CPU once 4.5 are claimed.
     let snapshot = snapshot_of(&[
         machine(3.0, 8.0, 80.0 * GB),
         machine(0.0, 8.0, 20.0 * GB),
@@ -225,13 +224,7 @@ fn saturated_node_ranks_below_idle_nodes() {
         .with_claims(&claimed)
         .rank(&query, &NodeFilter::default(), 1)
         .best[2];
-    assert!(saturated.saturated && saturated.index == 0);
-    assert!(
-        saturated.reasons(&query)[0]
-            .contains("4 more threads), 3x penalty for no idle CPU; score "),
-        "{:?}",
-        saturated.reasons(&query)
-    );
+    assert!(saturated.headroom.is_busy() && saturated.index == 0);
 
     // A lightly loaded single-CPU node is not saturated.
     let small = snapshot_of(&[machine(0.1, 1.0, 80.0 * GB), machine(0.9, 1.0, 80.0 * GB)]);
@@ -240,7 +233,7 @@ fn saturated_node_ranks_below_idle_nodes() {
         ranking
             .best
             .iter()
-            .map(|c| (c.index, c.saturated))
+            .map(|c| (c.index, c.headroom.is_busy()))
             .collect::<Vec<_>>(),
         [(0, false), (1, true)]
     );
@@ -456,7 +449,7 @@ fn requirements_account_for_claims() {
         .expect_err("two CPUs are claimed")
         .to_string();
     assert!(
-        message.ends_with("load.1 is 2); reserved by claims: 2 CPUs"),
+        message.ends_with("spare capacity is 6.0 of 8); reserved by claims: 2 CPUs"),
         "{message}"
     );
 }

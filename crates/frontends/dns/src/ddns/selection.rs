@@ -22,7 +22,7 @@ pub fn choose(current: &[String], ranking: &[BestNode], n: usize) -> Vec<String>
     let threshold = last.score - (last.score.abs() * RELATIVE_TOLERANCE).max(ABSOLUTE_TOLERANCE);
     let acceptable: HashSet<&str> = ranking
         .iter()
-        .filter(|node| node.score >= threshold)
+        .filter(|node| node.score >= threshold && (!node.busy || last.busy))
         .map(|node| &*node.id)
         .collect();
 
@@ -53,6 +53,7 @@ mod tests {
             id: (*id).into(),
             address: String::new(),
             score: *score,
+            busy: *id == "busy",
             reasons: Vec::new(),
             age_seconds: 0.0,
         };
@@ -72,6 +73,9 @@ mod tests {
         check(&["d"], idle, 9, &["d", "a", "b", "c"]);
         check(&["a"], &[], 2, &[]);
         check(&["a"], idle, 0, &[]);
+
+        // A busy node is replaced even if its score is high.
+        check(&["busy"], &[("a", 2e9), ("busy", 9e9)], 1, &["a"]);
 
         // Negated load per core, as with `--by cpu`.
         let loads = &[("a", 0.0), ("b", -0.1), ("c", -0.2), ("d", -3.0)];

@@ -203,6 +203,7 @@ fn each_node_contributes_one_address_per_family() {
         id: id.into(),
         address: String::new(),
         score: 1.0,
+        busy: false,
         reasons: vec![],
         age_seconds: 0.0,
     };

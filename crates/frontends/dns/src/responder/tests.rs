@@ -103,6 +103,7 @@ impl Service for FakeService {
                 id: n.id.clone(),
                 address: String::new(),
                 score: 1.0,
+                busy: false,
                 reasons: vec![],
                 age_seconds: 0.5,
             }

@@ -310,6 +310,7 @@ fn select_targets(
         name: n.name,
         id: n.id,
         score: 0.0,
+        busy: false,
         reasons: Vec::new(),
     };
     Ok(Targets {
