@@ -25,7 +25,7 @@
 //!
 //! Peers suspect a node that stops sending, so anything that can block runs outside the event loop.
 //! When the loop needs a result from disk (on reload, join or a key change), each wait is limited
-//! to 500 ms.
+//! to 500 ms while the node has peers.
 //!
 //! | Thread | Purpose |
 //! | --- | --- |

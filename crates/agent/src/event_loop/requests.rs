@@ -14,6 +14,10 @@ use peermon_model::{Incarnation, Instant, MemberState};
 use peermon_node::Command;
 use peermon_trust::{self as trust, ClusterKey, Keyring, NodeKey};
 use std::net::SocketAddr;
+use std::time::Duration;
+
+/// Time allowed for syncing the key file on a busy disk while no peer could suspect this node.
+const STANDALONE_STORE_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl EventLoop {
     /// Creates an invitation. It includes other members' addresses in case this node is down when
@@ -149,9 +153,12 @@ impl EventLoop {
         then: impl FnOnce(&StateDir) -> Result<T, StateError> + Send + 'static,
     ) -> Result<T, Error> {
         let (new, current) = (keyring.clone(), self.keyring.clone());
-        let result = self
-            .state
-            .call(move |state| state.store_keyring(&new).and_then(|()| then(state)));
+        let job = move |state: &StateDir| state.store_keyring(&new).and_then(|()| then(state));
+        let result = if self.node.links(clock::now()).is_empty() {
+            self.state.call_with_timeout(STANDALONE_STORE_TIMEOUT, job)
+        } else {
+            self.state.call(job)
+        };
         result.map_err(|error| {
             // The write may have succeeded or may finish later, so roll it back.
             self.store(move |state| state.sync_keyring(&current).map(drop));

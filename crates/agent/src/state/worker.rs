@@ -85,13 +85,22 @@ impl StateWorker {
         &self,
         job: impl FnOnce(&StateDir) -> Result<T, StateError> + Send + 'static,
     ) -> Result<T, StateError> {
+        self.call_with_timeout(CALL_TIMEOUT, job)
+    }
+
+    /// Like [`Self::call`], with an explicit timeout.
+    pub(crate) fn call_with_timeout<T: Send + 'static>(
+        &self,
+        timeout: Duration,
+        job: impl FnOnce(&StateDir) -> Result<T, StateError> + Send + 'static,
+    ) -> Result<T, StateError> {
         let (result_tx, result_rx) = sync_channel(1);
         self.store(move |state| {
             result_tx.try_send(job(state)).ok();
             Ok(())
         })?;
         result_rx
-            .recv_timeout(CALL_TIMEOUT)
+            .recv_timeout(timeout)
             .unwrap_or_else(|_| Err(self.timeout_error()))
     }
 
