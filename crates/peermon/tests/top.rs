@@ -112,7 +112,7 @@ fn normalise(screen: &str) -> String {
 
 const EXPECTED_LIST: &str = "\
 peermon ● # up via node-0 every # s, # old
-CPU # of # cores MEM # # of #
+CPU # of # CPUs MEM # # of #
 load # net ↓ # ↑ #
 NAME▲ STATE CPU MEM LOAD
 ● node-0 alive # # #

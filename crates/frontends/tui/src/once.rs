@@ -32,7 +32,7 @@ pub enum ReportError {
 pub struct Report {
     /// Totals in base units. Resources are summed over the nodes that are up.
     pub totals: ReportTotals,
-    /// IDs of the best nodes for a new job, best first.
+    /// IDs of the best nodes for a new job, best first. Saturated nodes are omitted.
     pub best: Vec<String>,
     /// The nodes that match the filter, in the requested order.
     pub nodes: Vec<NodeView>,
@@ -124,7 +124,8 @@ pub fn render_text(
 /// See [`ReportError`].
 pub fn report(service: &dyn Service, options: &Options) -> Result<Report, ReportError> {
     let cluster = poller::fetch_cluster(service).map_err(ReportError::Daemon)?;
-    let (best, zones) = (cluster.best.clone(), cluster.zones.clone());
+    let best = cluster.recommended().map(Into::into).collect();
+    let zones = cluster.zones.clone();
     let app = build_app(cluster, options, 80)?;
     let Some(table) = &app.table else {
         return Err(ReportError::Option(

@@ -274,7 +274,7 @@ pub(crate) fn fetch_cluster(service: &dyn Service) -> Result<ClusterState, Error
     let zones = service.zones()?;
     Ok(ClusterState {
         nodes,
-        best: best.best.into_iter().map(|b| b.id).collect(),
+        best: best.best,
         zones,
     })
 }

@@ -2,7 +2,7 @@
 
 use crate::column::COLUMNS;
 use crate::history::{self, Levels};
-use peermon_api::{FactValue, NodeView, State, ZoneView};
+use peermon_api::{BestNode, FactValue, NodeView, State, ZoneView};
 use peermon_model::Instant;
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -13,10 +13,17 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct ClusterState {
     /// All nodes.
     pub nodes: Vec<NodeView>,
-    /// IDs of the best nodes for a new job, best first.
-    pub best: Vec<String>,
+    /// The highest-ranked nodes for a new job, best first.
+    pub best: Vec<BestNode>,
     /// All zones.
     pub zones: Vec<ZoneView>,
+}
+
+impl ClusterState {
+    /// Returns the IDs of the best nodes that have spare capacity.
+    pub(crate) fn recommended(&self) -> impl Iterator<Item = &str> {
+        self.best.iter().filter(|b| !b.busy).map(|b| b.id.as_str())
+    }
 }
 
 /// A [`ClusterState`] that has been sanitised, sorted and summed for display.
@@ -113,11 +120,14 @@ pub(crate) struct Table {
     pub(crate) received_at: Instant,
     /// The label names used by any node.
     pub(crate) labels: BTreeSet<String>,
+    /// Whether there are eligible nodes, but all of them are saturated.
+    pub(crate) all_busy: bool,
 }
 
 impl Table {
     fn new(cluster: ClusterState) -> Table {
-        let best: Vec<Id> = cluster.best.iter().map(|id| Id::new(id)).collect();
+        let best: Vec<Id> = cluster.recommended().map(Id::new).collect();
+        let all_busy = best.is_empty() && !cluster.best.is_empty();
         let mut nodes: Vec<Node> = cluster
             .nodes
             .into_iter()
@@ -139,6 +149,7 @@ impl Table {
             .map(Into::into);
         Table {
             labels: labels.collect(),
+            all_busy,
             totals: Totals::from_cluster(&nodes, &zones),
             nodes,
             zones,

@@ -95,6 +95,8 @@ pub(crate) enum Role {
     Cursor,
     /// The warning that the daemon is unavailable.
     Alert,
+    /// The heat map cell of a node that is down. Its colour is not on the heat scale.
+    DownCell,
 }
 
 /// An RGB colour and its 16-colour fallback.
@@ -121,7 +123,9 @@ impl Palette {
                     style.add_modifier(Modifier::BOLD)
                 }
                 Role::Heading => style.add_modifier(Modifier::UNDERLINED),
-                Role::Cursor | Role::Alert => style.add_modifier(Modifier::REVERSED),
+                Role::Cursor | Role::Alert | Role::DownCell => {
+                    style.add_modifier(Modifier::REVERSED)
+                }
             };
         }
 
@@ -131,6 +135,10 @@ impl Palette {
         };
         match role {
             Role::Text => style,
+            Role::DownCell => style
+                .bg(self.colour(&Swatch(192, 24, 192, Color::Magenta)))
+                .fg(self.colour(&Swatch(255, 255, 255, Color::White)))
+                .add_modifier(Modifier::BOLD),
             Role::Strong => style.add_modifier(Modifier::BOLD),
             Role::Dim => fg(
                 Swatch(126, 136, 148, Color::DarkGray),

@@ -5,14 +5,15 @@ mod fixtures;
 use insta::assert_snapshot;
 use peermon_model::Instant;
 use peermon_tui::{
-    App, Backfill, ClusterState, Effect, HistorySeries, Input, LocalStats, Options, PreparedTable,
-    ProcessDetails, RawHistory,
+    App, Backfill, ClusterState, ColourDepth, Effect, HistorySeries, Input, LocalStats, Options,
+    PreparedTable, ProcessDetails, RawHistory,
 };
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 use ratatui::crossterm::event::{
     KeyCode, KeyEvent, KeyModifiers, MouseButton, MouseEvent, MouseEventKind,
 };
+use ratatui::style::{Color, Modifier};
 use std::time::Duration;
 
 /// Seconds of updates fed to the UI before a test starts, to fill the sparklines.
@@ -141,7 +142,7 @@ impl Harness {
             }
             let reversed = buffer[(buffer.area.width - 1, y)]
                 .modifier
-                .contains(ratatui::style::Modifier::REVERSED);
+                .contains(Modifier::REVERSED);
             text.push(if reversed { '>' } else { '|' });
             text.push_str(line.trim_end());
             text.push('\n');
@@ -581,7 +582,7 @@ fn backfill_populates_sparklines() {
         .lines()
         .find(|l| l.contains("node-1"))
         .expect("node-1 is listed");
-    assert!(line.contains("▅▅▅▅▅▅"), "{screen}");
+    assert!(line.contains("▅▅▅▅▅▁"), "{screen}");
 }
 
 #[test]
@@ -607,6 +608,69 @@ fn remote_strings_cannot_inject_escape_sequences() {
                 .any(|c| c != '\n' && (c.is_control() || c == '\u{202e}')),
             "{screen:?}"
         );
+    }
+}
+
+#[test]
+fn busy_nodes_are_not_starred() {
+    for (busy, stars, warning) in [(0, 3, false), (2, 1, false), (3, 0, true)] {
+        let mut cluster = fixtures::cluster(12, 0);
+        for node in cluster.best.iter_mut().rev().take(busy) {
+            node.busy = true;
+        }
+        let mut ui = Harness::empty(&Options::default(), (80, 24));
+        ui.send(Input::Table(Box::new(cluster.into())));
+
+        let screen = ui.screen();
+        assert_eq!(screen.matches('★').count(), stars, "{screen}");
+        assert_eq!(screen.contains("all busy"), warning, "{screen}");
+    }
+}
+
+#[test]
+fn full_file_system_is_visible_on_an_idle_disk() {
+    let mut cluster = fixtures::cluster(1, 0);
+    cluster.nodes[0].vitals.insert("fs.used.max".into(), 0.99);
+    cluster.nodes[0].vitals.insert("disk.busy".into(), 0.0);
+    let mut ui = Harness::empty(&Options::default(), (80, 60));
+    ui.send(Input::Table(Box::new(cluster.into())));
+
+    let list = ui.screen();
+    assert!(
+        list.contains("  FS   IO") && list.contains(" 99%   0%"),
+        "{list}"
+    );
+
+    ui.press("home enter");
+    let page = ui.screen();
+    assert!(
+        page.lines()
+            .any(|l| l.contains("fullest") && l.contains("99")),
+        "{page}"
+    );
+}
+
+#[test]
+fn down_node_stands_out_on_the_map() {
+    for depth in [ColourDepth::Mono, ColourDepth::Ansi16] {
+        let options = Options {
+            depth,
+            map: Some("cpu".into()),
+            ..Options::default()
+        };
+        let mut ui = Harness::with_cluster(12, &options, (80, 24));
+        ui.screen();
+
+        let highlighted: String = ui
+            .terminal
+            .backend()
+            .buffer()
+            .content
+            .iter()
+            .filter(|c| c.bg == Color::Magenta || c.modifier.contains(Modifier::REVERSED))
+            .map(ratatui::buffer::Cell::symbol)
+            .collect();
+        assert_eq!(highlighted, "✖node-6    down", "{depth:?}");
     }
 }
 

@@ -94,7 +94,7 @@ pub(super) fn cores<'a>(cores: &'a [CpuView], section: &mut Section<'a>) {
     let busiest = cores
         .iter()
         .max_by(|a, b| a.busy.unwrap_or(-1.0).total_cmp(&b.busy.unwrap_or(-1.0)));
-    section.entry("busiest core", busiest.and_then(busiest_core));
+    section.entry("busiest CPU", busiest.and_then(busiest_core));
 
     let clocks = || cores.iter().filter_map(|c| c.frequency);
     let ghz = |hertz: f64| format!("{:.1}", hertz / 1e9);

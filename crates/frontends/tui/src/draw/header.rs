@@ -67,6 +67,7 @@ pub(super) fn draw(app: &App, painter: &mut Painter<'_>, area: Rect) {
     let default = Totals::default();
     let totals = app.table.as_ref().map_or(&default, |t| &t.totals);
     let wide = area.width >= super::FULL_HEADER_MIN_WIDTH;
+    let all_busy = app.table.as_ref().is_some_and(|t| t.all_busy);
     let (status, is_alert) = connection_status(app, area.width);
     let style = painter.style(if is_alert { Role::Alert } else { Role::Dim });
     let status_width = (super::width(&status) as u16).min(area.width);
@@ -81,11 +82,13 @@ pub(super) fn draw(app: &App, painter: &mut Painter<'_>, area: Rect) {
         },
         painter.style(Role::Accent),
     )];
+    let warning = all_busy.then(|| ("  all busy".to_string(), painter.style(Role::Warn)));
     if app.table.is_some() {
         let labelled = state_counts(totals, painter, true);
         let needed: usize = spans
             .iter()
             .chain(&labelled)
+            .chain(&warning)
             .map(|(text, _)| super::width(text))
             .sum();
         spans.extend(if needed <= remaining.into() {
@@ -94,6 +97,7 @@ pub(super) fn draw(app: &App, painter: &mut Painter<'_>, area: Rect) {
             state_counts(totals, painter, false)
         });
     }
+    spans.extend(warning);
     painter.spans(0, area.y, remaining, &spans);
     if app.table.is_none() {
         return;
@@ -106,8 +110,8 @@ pub(super) fn draw(app: &App, painter: &mut Painter<'_>, area: Rect) {
             units::short_percent(totals.cpu()),
             units::short_percent(totals.mem()),
             units::short_number(totals.load),
-            units::short_rate(totals.rx),
-            units::short_rate(totals.tx)
+            units::short_vital_rate(totals.rx),
+            units::short_vital_rate(totals.tx)
         );
         painter.text(0, area.y + 1, area.width, &text, Style::new());
     }
@@ -131,7 +135,7 @@ fn gauges(totals: &Totals, painter: &mut Painter<'_>, area: Rect) {
         11 + bar,
         y,
         half.saturating_sub(12 + bar),
-        &format!("of {} cores", units::short_count(totals.threads)),
+        &format!("of {} CPUs", units::short_count(totals.threads)),
         dim,
     );
 
@@ -168,8 +172,14 @@ fn load_and_traffic(totals: &Totals, painter: &mut Painter<'_>, area: Rect) {
             text,
         ),
         ("  net".to_string(), dim),
-        (format!(" ↓ {bound}{:<9}", units::rate(totals.rx)), text),
-        (format!(" ↑ {bound}{:<9}", units::rate(totals.tx)), text),
+        (
+            format!(" ↓ {bound}{:<9}", units::vital_rate(totals.rx)),
+            text,
+        ),
+        (
+            format!(" ↑ {bound}{:<9}", units::vital_rate(totals.tx)),
+            text,
+        ),
     ];
     if totals.gpus > 0.0 {
         spans.push(("  GPUs".to_string(), dim));

@@ -330,7 +330,11 @@ pub(super) fn group(app: &App, g: &GroupLine, painter: &mut Painter<'_>, row: Re
     spans.push((format!(" of {}", units::bytes(t.mem_total)), dim));
     spans.push((format!("  load {}", units::short_number(t.load)), dim));
     spans.push((
-        format!("  ↓ {} ↑ {}", units::rate(t.rx), units::rate(t.tx)),
+        format!(
+            "  ↓ {} ↑ {}",
+            units::vital_rate(t.rx),
+            units::vital_rate(t.tx)
+        ),
         dim,
     ));
     if t.gpus > 0.0 {

@@ -68,8 +68,10 @@ fn cell(
 ) {
     let column = &COLUMNS[app.colour];
     let level = column.level(n).filter(|_| n.is_fresh());
+    let is_down = n.view.state == State::Down;
     let style = match level {
         Some(level) => painter.palette.cell(level),
+        None if is_down => painter.style(Role::DownCell),
         None => painter.style(Role::Dim),
     };
 
@@ -93,7 +95,7 @@ fn cell(
         style
     };
     let style = if selected {
-        style.add_modifier(Modifier::REVERSED)
+        style.add_modifier(Modifier::REVERSED | Modifier::UNDERLINED)
     } else {
         style
     };
@@ -118,7 +120,7 @@ fn cell(
     painter.text(x, y, 1, symbol, style.patch(best));
     let value = level
         .and_then(|_| column.text(n, app.table_age()))
-        .unwrap_or_default();
+        .unwrap_or(if is_down { "down" } else { "" }.into());
     if inner >= 10 {
         painter.text(
             x + 1,
