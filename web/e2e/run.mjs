@@ -76,7 +76,7 @@ await step("overview: heat map, best nodes, tooltips and keyboard navigation", a
 
   const map = page.getByRole("application", { name: /Map of 5 nodes, coloured by CPU/ });
   await map.waitFor();
-  await page.locator(".best-nodes li").nth(2).waitFor();
+  await page.locator(".best-nodes li").first().waitFor();
   assert.match(await page.locator(".best-nodes li").first().innerText(), /available/);
   const box = await map.boundingBox();
   await page.mouse.move(box.x + 40, box.y + 40);
@@ -328,6 +328,84 @@ async function waitForView() {
   );
 }
 
+/** Opens a tab whose cluster is one idle node with the given vitals, saturated if `busy`. */
+async function openWithNode(vitals, busy) {
+  const [node] = await (await fetch(`${local.http}/api/v1/nodes`)).json();
+  const values = { health: 1, "net.rx.rate": 0, "net.tx.rate": 0, ...vitals };
+  const update = {
+    metrics: Object.keys(values),
+    nodes: [{ index: 0, node: { ...node, notices: [] } }],
+    rows: [[0, Object.values(values)]],
+    ages: [0],
+  };
+  const best = [{ ...node, busy, reasons: ["test reason"] }];
+
+  const tab = await page.context().newPage();
+  await tab.route("**/api/v1/best?*", (route) => route.fulfill({ json: { best, left_out: [] } }));
+  await tab.route("**/api/v1/series?*", (route) => route.fulfill({ json: { series: [] } }));
+  await tab.addInitScript(
+    (event) => {
+      // Playwright's routes cannot keep a response open, so replace `fetch` for the stream.
+      const realFetch = fetch;
+      const start = (stream) => {
+        setInterval(() => stream.enqueue(new TextEncoder().encode(event)), 500);
+      };
+      window.fetch = async (url, options) =>
+        url.includes("/live")
+          ? new Response(new ReadableStream({ start }))
+          : realFetch(url, options);
+
+      // Record the text of each canvas since it was last cleared.
+      const context = CanvasRenderingContext2D.prototype;
+      const { clearRect, fillText } = context;
+      context.clearRect = function (...args) {
+        this.canvas.labels = [];
+        clearRect.apply(this, args);
+      };
+      context.fillText = function (...args) {
+        this.canvas.labels?.push(args[0]);
+        fillText.apply(this, args);
+      };
+    },
+    `data: ${JSON.stringify(update)}\n\n`,
+  );
+  await tab.goto(local.http);
+  return tab;
+}
+
+await step("a node is starred unless it is saturated", async () => {
+  for (const busy of [false, true]) {
+    const tab = await openWithNode({}, busy);
+    await tab.getByText(busy ? "All nodes are busy" : "test reason").waitFor();
+    assert.equal(await tab.locator(".rows").getByText("★").count(), busy ? 0 : 1);
+    await tab.close();
+  }
+});
+
+await step("a full file system appears in the problems, the table and the charts", async () => {
+  const tab = await openWithNode({ "fs.used.max": 0.99, "disk.busy": 0 }, false);
+  await tab.locator(".rows td", { hasText: /^99 ?%/ }).waitFor();
+  await tab
+    .locator(".problems li", { hasText: /file system is 99 ?% full/ })
+    .getByRole("link")
+    .click();
+  await tab.getByRole("img", { name: /Fullest file system: used 99/ }).waitFor();
+  await tab.close();
+});
+
+await step("the axes of an idle node have no duplicate labels", async () => {
+  const tab = await openWithNode({}, false);
+  await tab.locator(".rows a").click();
+  const canvas = tab.getByRole("img", { name: /^Network/ }).locator("canvas");
+  let labels;
+  await until("the rate axis is drawn", async () => {
+    labels = await canvas.evaluate((c) => c.labels ?? []);
+    return labels.filter((label) => label.endsWith("B/s")).length > 1 || labels;
+  });
+  assert.deepEqual(labels, [...new Set(labels)]);
+  await tab.close();
+});
+
 await step("axe finds no serious accessibility violations in either theme", async () => {
   for (const dark of [true, false]) {
     if (!dark) {
@@ -364,6 +442,13 @@ await step("a killed node is shown as down in the overview and the table", async
   await visit("#/");
   demo.nodes.get("replay-idle-desktop").signal("SIGKILL");
   await page.locator(".problems li", { hasText: "replay-idle-desktop down for" }).waitFor();
+  await until("its tile is opaque magenta", () =>
+    page.locator(".map canvas").evaluate((canvas) => {
+      const { data } = canvas.getContext("2d").getImageData(0, 0, canvas.width, canvas.height);
+      return new Uint32Array(data.buffer).includes(0xffc018c0);
+    }),
+  );
+
   await visit("#/nodes");
   await until(
     "the row shows the node as down",

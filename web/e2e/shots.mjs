@@ -15,8 +15,8 @@ mkdirSync(outputDir, { recursive: true });
 /** Each entry is [name, route, width, height, theme, whether it uses the large cluster]. */
 const SHOTS = [
   ["overview", "#/", 1280, 760, "dark", false],
-  ["overview-2200", "#/", 1280, 760, "dark", true],
-  ["nodes-2200", "#/nodes", 1280, 560, "light", true],
+  ["overview-large", "#/", 1280, 760, "dark", true],
+  ["nodes-large", "#/nodes", 1280, 560, "light", true],
   ["node", "#/node/replay-file-server", 1280, 940, "dark", false],
   ["failing", "#/node/here-2", 1280, 480, "light", false],
   ["which", "#/which?n=2&cpus=1&mem=8G", 1280, 620, "light", false],

@@ -17,6 +17,25 @@ const [COLUMNS, ROWS] = [104, 24];
 /** Size of a terminal cell in pixels. */
 const [CELL_WIDTH, CELL_HEIGHT] = [8, 16];
 
+const ANSI_COLOURS = [
+  "#1c2026",
+  "#d2605a",
+  "#7fb069",
+  "#d0b45c",
+  "#5c9fd6",
+  "#b084cc",
+  "#5fb3b3",
+  "#d8dee4",
+  "#5c6370",
+  "#e06c75",
+  "#98c379",
+  "#e5c07b",
+  "#61afef",
+  "#c678dd",
+  "#56b6c2",
+  "#ffffff",
+];
+
 const tempDir = mkdtempSync(join(tmpdir(), "peermon-top-"));
 const tmux = (...args) =>
   execFileSync("tmux", ["-S", join(tempDir, "tmux"), "-f", "/dev/null", ...args], {
@@ -78,25 +97,6 @@ function cells(line, style) {
   }
   return out;
 }
-
-const ANSI_COLOURS = [
-  "#1c2026",
-  "#d2605a",
-  "#7fb069",
-  "#d0b45c",
-  "#5c9fd6",
-  "#b084cc",
-  "#5fb3b3",
-  "#d8dee4",
-  "#5c6370",
-  "#e06c75",
-  "#98c379",
-  "#e5c07b",
-  "#61afef",
-  "#c678dd",
-  "#56b6c2",
-  "#ffffff",
-];
 
 /** Applies the parameters of an SGR escape sequence to `style`. */
 function applySgr(style, codes) {

@@ -35,6 +35,8 @@ export interface BestNode {
   address: string;
   score: number;
   reasons: string[];
+  /** Whether the node is saturated. */
+  busy: boolean;
   age_seconds: number;
 }
 

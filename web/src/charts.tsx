@@ -135,6 +135,13 @@ function data(chart: Chart, samples: ChartData): uPlot.AlignedData {
   return [samples.times, ...lines];
 }
 
+/** Formats axis ticks, leaving out labels that round to the same text as the previous one. */
+function tickLabels(ticks: number[], format: (v: number) => string): (string | null)[] {
+  return ticks
+    .map((tick) => format(tick))
+    .map((label, i, labels) => (label === labels[i - 1] ? null : label));
+}
+
 function options(chart: Chart, width: number, onZoom: (z: Zoom | null) => void): uPlot.Options {
   const muted = css("--muted");
   const grid = css("--line");
@@ -155,13 +162,13 @@ function options(chart: Chart, width: number, onZoom: (z: Zoom | null) => void):
       },
     },
     axes: [
-      { ...axis, size: 24, space: 70, values: (_, ticks) => ticks.map((t) => formatTime(t)) },
+      { ...axis, size: 24, space: 70, values: (_, ticks) => tickLabels(ticks, formatTime) },
       {
         ...axis,
         size: 62,
         gap: 4,
         space: 32,
-        values: (_, ticks) => ticks.map((v) => chart.format(v)),
+        values: (_, ticks) => tickLabels(ticks, chart.format),
         ...(chart.binary ? { incrs: POWERS_OF_TWO } : {}),
       },
     ],

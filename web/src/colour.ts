@@ -5,6 +5,9 @@ const DARK = ["#18303f", "#1d5566", "#2a8c7f", "#a3b548", "#f0a93b", "#e5533d"];
 const LIGHT = ["#e3edf2", "#b4d8dc", "#74bdb0", "#e6c84f", "#ee8f3a", "#c8303a"];
 const STEPS = 100;
 
+/** The colours of a node that is down. Magenta is on neither scale, so it cannot pass for load. */
+export const DOWN = { fill: "#c018c0", foreground: "#ffffff" };
+
 function channels(hex: string): [number, number, number] {
   const n = Number.parseInt(hex.slice(1), 16);
   return [n >> 16, (n >> 8) & 255, n & 255];

@@ -174,7 +174,7 @@ export const COLUMNS: Column[] = [
     ...numberColumn(
       "load",
       "Load",
-      "1-minute load average, coloured by load per thread",
+      "1-minute load average, coloured by load per CPU",
       true,
       58,
       240,
@@ -184,9 +184,9 @@ export const COLUMNS: Column[] = [
     level: (n) => clamp(loadLevel(n)),
   },
   numberColumn(
-    "cores",
-    "Threads",
-    "Hardware threads",
+    "cpus",
+    "CPUs",
+    "Logical CPUs (hardware threads)",
     true,
     70,
     200,
@@ -202,7 +202,7 @@ export const COLUMNS: Column[] = [
       84,
       230,
       traffic,
-      u.rate,
+      u.vitalRate,
     ),
     trace: "net",
     level: LEVELS.net,
@@ -215,7 +215,7 @@ export const COLUMNS: Column[] = [
     84,
     100,
     (n) => n.vital("net.rx.rate"),
-    u.rate,
+    u.vitalRate,
   ),
   numberColumn(
     "tx",
@@ -225,7 +225,7 @@ export const COLUMNS: Column[] = [
     84,
     99,
     (n) => n.vital("net.tx.rate"),
-    u.rate,
+    u.vitalRate,
   ),
   ratioColumn(
     "press",
@@ -236,7 +236,15 @@ export const COLUMNS: Column[] = [
     pressure,
     "press",
   ),
-  ratioColumn("disk", "Disk", "Utilisation of the busiest disk", true, 180, (n) =>
+  ratioColumn(
+    "fs",
+    "Fullest FS",
+    "Usage of the fullest file system, by space or inodes",
+    true,
+    232,
+    (n) => n.vital("fs.used.max"),
+  ),
+  ratioColumn("io", "Disk I/O", "Time the busiest disk spent on I/O", true, 180, (n) =>
     n.vital("disk.busy"),
   ),
   ratioColumn("iowait", "I/O wait", "CPU time spent waiting for I/O", false, 60, (n) =>

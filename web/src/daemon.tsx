@@ -114,7 +114,7 @@ export function Daemon() {
             </form>
           )}
         </section>
-        <section class="panel" aria-label="Peers">
+        <section class="panel peers" aria-label="Peers">
           <h2>Peers</h2>
           {status.links.length === 0 ? (
             <p class="dim">No connected peers.</p>

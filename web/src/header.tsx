@@ -182,7 +182,7 @@ export function Totals() {
       <span>
         CPU <b>{t.measuredThreads > 0 ? u.percent(t.busy / t.measuredThreads) : u.DASH}</b> of{" "}
         {bound}
-        {u.integer(t.threads)} threads
+        {u.integer(t.threads)} CPUs
       </span>
       <span>
         memory <b>{t.memTotal > 0 ? u.percent(t.memUsed / t.memTotal) : u.DASH}</b> of {bound}
@@ -199,12 +199,12 @@ export function Totals() {
         network ↓{" "}
         <b>
           {bound}
-          {u.rate(t.rx)}
+          {u.vitalRate(t.rx)}
         </b>{" "}
         ↑{" "}
         <b>
           {bound}
-          {u.rate(t.tx)}
+          {u.vitalRate(t.tx)}
         </b>
       </span>
       {t.gpus > 0 && (

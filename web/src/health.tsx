@@ -19,7 +19,7 @@ export function Health({ node }: { node: Node }) {
   const others = node.view.notices.filter((n) => !failures.includes(n));
   const health = node.vital("health");
   const problem = findProblem(node);
-  const shownAsFailure = problem !== null && failures.some((n) => n.text === problem.message);
+  const shownAsFailure = problem !== null && failures.some((n) => problem.message.includes(n.text));
   const peer = response?.peers.find((p) => p.id === node.view.id);
 
   return (

@@ -1,7 +1,7 @@
 // The heat map: one cell per node, drawn on a canvas at the largest size that fits.
 
 import { useEffect, useRef, useState } from "preact/hooks";
-import { colour, css } from "./colour";
+import { DOWN, colour, css } from "./colour";
 import { MAP_COLUMNS, type Column } from "./columns";
 import { dark, navigate, nodeUrl } from "./dom";
 import { STATE_SYMBOLS } from "./components";
@@ -117,13 +117,15 @@ function draw(
   const radius = w >= 64 ? 7 : w >= 22 ? 4 : w >= 12 ? 2 : 0;
   for (const { x, y, node } of layout.cells) {
     const level = node.up || node.view.state === "stale" ? (column.level?.(node) ?? null) : null;
-    const paint = level === null ? { fill: background, foreground: muted } : colour(level, isDark);
-    ctx.globalAlpha = node.view.state === "stale" || node.staleness() === 2 ? 0.45 : 1;
+    const down = node.view.state === "down";
+    const noValue = down ? DOWN : { fill: background, foreground: muted };
+    const paint = level === null ? noValue : colour(level, isDark);
+    ctx.globalAlpha = !down && (node.view.state === "stale" || node.staleness() === 2) ? 0.45 : 1;
     ctx.fillStyle = paint.fill;
     ctx.beginPath();
     ctx.roundRect(x, y, w - gap, h - gap, radius);
     ctx.fill();
-    if (level === null) {
+    if (level === null && !down) {
       ctx.strokeStyle = muted;
       ctx.lineWidth = 1;
       ctx.setLineDash(w >= 22 ? [3, 3] : []);
@@ -395,7 +397,7 @@ function Tooltip({ cell, layout }: { cell: Cell; layout: Layout }) {
 }
 
 /** The legend of the heat map. */
-export function Scale({ column }: { column: Column }) {
+export function Scale({ column, anyDown }: { column: Column; anyDown: boolean }) {
   const steps = Array.from({ length: 24 }, (_, i) => i / 23);
   const [from, to] =
     column.name === "health"
@@ -407,7 +409,7 @@ export function Scale({ column }: { column: Column }) {
     column.name === "temp"
       ? ["30 °C", "95 °C"]
       : column.name === "load"
-        ? ["0", "1 per thread"]
+        ? ["0", "1 per CPU"]
         : [from, to];
   return (
     <span class="scale" role="img" aria-label={`Colours from ${ends[0]} to ${ends[1]}`}>
@@ -418,6 +420,11 @@ export function Scale({ column }: { column: Column }) {
         ))}
       </span>
       <span>{ends[1]}</span>
+      {anyDown && (
+        <span class="scale-down" style={{ background: DOWN.fill, color: DOWN.foreground }}>
+          {STATE_SYMBOLS.down} down
+        </span>
+      )}
     </span>
   );
 }

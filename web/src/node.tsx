@@ -162,7 +162,8 @@ function chartsFor(node: Node): Chart[] {
     {
       title: "Network",
       help: "Throughput of all network interfaces",
-      format: u.rate,
+      top: 10_000,
+      format: u.vitalRate,
       lines: [
         { metric: "net.rx.rate", label: "received", colour: "--c1" },
         { metric: "net.tx.rate", label: "sent", colour: "--c2" },
@@ -180,8 +181,16 @@ function chartsFor(node: Node): Chart[] {
       ],
     },
     {
-      title: "Disk",
-      help: "Utilisation of the busiest disk",
+      title: "Fullest file system",
+      help: "Usage of the fullest file system, by space or inodes",
+      top: 1,
+      format: u.percent,
+      needs: "fs.used.max",
+      lines: [{ metric: "fs.used.max", label: "used", colour: "--c1" }],
+    },
+    {
+      title: "Disk I/O",
+      help: "Time the busiest disk spent on I/O",
       top: 1,
       format: u.percent,
       lines: [{ metric: "disk.busy", label: "busy", colour: "--c1" }],
@@ -217,7 +226,10 @@ function Charts({ node }: { node: Node }) {
   const [error, setError] = useState("");
   const [version, setVersion] = useState(0);
   const samples = useRef<ChartData>({ times: [], values: new Map() });
-  const chartsKey = `${table.metrics.length} ${node.vital("gpu.busy") !== null} ${node.vital("temperature.max") !== null} ${node.fact("mem.total")} ${node.fact("cpu.threads")}`;
+  const optional = ["gpu.busy", "temperature.max", "fs.used.max"].filter(
+    (name) => node.vital(name) !== null,
+  );
+  const chartsKey = `${table.metrics.length} ${optional} ${node.fact("mem.total")} ${node.fact("cpu.threads")}`;
   const charts = useMemo(() => chartsFor(node), [node, chartsKey]);
   const [, seconds, points] = TIME_RANGES[range]!;
   const live = connection.value.state === "live";

@@ -62,7 +62,7 @@ export function Overview() {
                 </select>
               </label>
             )}
-            <Scale column={colourColumn} />
+            <Scale column={colourColumn} anyDown={nodes.some((n) => n.view.state === "down")} />
           </div>
           <NodeMap groups={groups} column={colourColumn} />
         </section>
@@ -179,7 +179,7 @@ function Cards() {
         <Bar level={busy} label={`CPU ${busy === null ? "unknown" : u.percent(busy)} busy`} />
         <p class="dim">
           of {bound}
-          {u.integer(t.threads)} threads, load {bound}
+          {u.integer(t.threads)} CPUs, load {bound}
           {u.number(t.load)}
         </p>
         <Spark levelAt={(i) => cpu[i] ?? null} />
@@ -199,10 +199,10 @@ function Cards() {
         <h2>Network</h2>
         <p class="big">
           {bound}
-          {u.rate(t.rx + t.tx)}
+          {u.vitalRate(t.rx + t.tx)}
         </p>
         <p class="dim">
-          ↓ {u.rate(t.rx)} ↑ {u.rate(t.tx)}
+          ↓ {u.vitalRate(t.rx)} ↑ {u.vitalRate(t.tx)}
         </p>
         <Spark levelAt={(i) => net[i] ?? null} />
       </div>
@@ -217,6 +217,7 @@ function Cards() {
 }
 
 function BestNodes() {
+  const recommended = best.value.filter((b) => !b.busy);
   return (
     <section class="panel" aria-label="Best nodes">
       <div class="panel-head">
@@ -230,9 +231,11 @@ function BestNodes() {
       </div>
       {best.value.length === 0 ? (
         <p class="dim">No eligible nodes.</p>
+      ) : recommended.length === 0 ? (
+        <p class="warn">All nodes are busy. A new job would compete for resources.</p>
       ) : (
         <ol class="best-nodes">
-          {best.value.map((b) => (
+          {recommended.map((b) => (
             <li key={b.id}>
               <a href={nodeUrl(b.id)}>{b.name}</a>
               <p class="dim">{b.reasons[0]}</p>
@@ -246,6 +249,8 @@ function BestNodes() {
 
 /** Maximum number of problems listed. */
 const LISTED_MAX = 6;
+/** Usage from which a file system is a problem, even if the node runs no health probes. */
+const FS_FULL = 0.95;
 
 /** Returns a node's most important problem, or null if it has none. */
 export function findProblem(n: Node): { message: string; severe: boolean } | null {
@@ -256,10 +261,16 @@ export function findProblem(n: Node): { message: string; severe: boolean } | nul
   if (state === "stale") return { message: `zone unreachable for ${since}`, severe: false };
   if (state === "left") return null;
 
-  const notice = n.view.notices.find((x) => x.topic.startsWith("health"));
+  const notices = n.view.notices.filter((x) => x.topic.startsWith("health"));
   const health = n.vital("health");
-  if (notice && health !== null && health < 1)
-    return { message: notice.text, severe: health < 0.5 };
+  if (notices.length > 0 && health !== null && health < 1)
+    return { message: notices.map((x) => x.text).join("; "), severe: health < 0.5 };
+  const fullest = n.vital("fs.used.max");
+  if (fullest !== null && fullest >= FS_FULL)
+    return {
+      message: `a file system is ${u.percent(fullest)} full`,
+      severe: health !== null && health < 0.5,
+    };
   if (health !== null && health < 1)
     return { message: `health score ${u.percent(health)}`, severe: health < 0.5 };
   if (n.view.avoided)

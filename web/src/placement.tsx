@@ -52,9 +52,9 @@ const FIELDS: Field[] = [
   },
 ];
 const RANKINGS: [string, string][] = [
-  ["both", "memory and load"],
-  ["cpu", "load per core"],
-  ["mem", "available memory"],
+  ["both", "CPU and memory"],
+  ["cpu", "CPU"],
+  ["mem", "memory"],
 ];
 
 interface ParsedForm {
@@ -238,6 +238,9 @@ export function Placement() {
         {!response && !error && <p class="dim">Loading…</p>}
         {response && (
           <>
+            {response.best.length > 0 && response.best.every((b) => b.busy) && (
+              <p class="warn">All of these nodes are busy.</p>
+            )}
             {response.best.length === 0 ? (
               <Empty title="No node meets the requirements">The reasons are listed below.</Empty>
             ) : (
@@ -252,11 +255,14 @@ export function Placement() {
                         ago
                       </span>
                     </div>
-                    <ul class="reasons">
-                      {b.reasons.map((r) => (
-                        <li key={r}>{r}</li>
-                      ))}
-                    </ul>
+                    <details class="reasons">
+                      <summary class={b.busy ? "warn" : ""}>{b.reasons[0]}</summary>
+                      <ul>
+                        {b.reasons.slice(1).map((r) => (
+                          <li key={r}>{r}</li>
+                        ))}
+                      </ul>
+                    </details>
                   </li>
                 ))}
               </ol>

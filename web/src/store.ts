@@ -313,6 +313,7 @@ export const table = new Table();
 export const tick = signal(0);
 /** The best nodes for a new job, as ranked by `peermon best -n 3`. */
 export const best = signal<BestNode[]>([]);
-export const isBest = (id: string) => best.value.some((b) => b.id === id);
+/** Returns whether a node gets a star. Saturated nodes never do. */
+export const isBest = (id: string) => best.value.some((b) => b.id === id && !b.busy);
 
 export { memoryUsed, traffic };

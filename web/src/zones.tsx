@@ -228,7 +228,7 @@ function Zone({ zone }: { zone: ZoneView }) {
       {t && (
         <>
           <p>
-            CPU <b>{u.percent(t.cpu_busy)}</b> of {u.integer(t.threads)} threads
+            CPU <b>{u.percent(t.cpu_busy)}</b> of {u.integer(t.threads)} CPUs
           </p>
           <Bar level={t.cpu_busy} label={`CPU ${u.percent(t.cpu_busy)} busy`} />
           <p>
