@@ -428,7 +428,7 @@ fn reload_rereads_file() {
     let mut flags = Overrides::default();
     flags.config = Some(file.clone());
     flags.set("name", "n");
-    let config = Config::load_with(&flags, &DefaultPaths::system(), []).expect("valid input");
+    let config = Config::load(&flags).expect("valid input");
 
     std::fs::write(&file, "period = \"2s\"\n[labels]\na = \"2\"").expect("write file");
     let reloaded = config.reload().expect("valid input");
