@@ -9,8 +9,8 @@ use std::time::Duration;
 pub struct Demand {
     /// Whether any client is reading the samples.
     pub has_readers: bool,
-    /// Factor of at least 1 by which the CPU budget lengthens intervals. It does not apply to
-    /// collectors of gossiped metrics.
+    /// Factor of at least 1 by which the CPU budget lengthens intervals. It applies only to
+    /// on-demand collectors.
     pub slowdown: f64,
 }
 
@@ -48,7 +48,7 @@ impl Schedule {
 
     /// Returns the interval between runs under `demand`.
     pub(crate) fn interval(&self, demand: Demand) -> Duration {
-        if self.priority == Priority::Published {
+        if self.priority != Priority::OnDemand {
             return self.base;
         }
 
@@ -56,7 +56,7 @@ impl Schedule {
             .base
             .mul_f64(demand.slowdown.clamp(1.0, f64::from(u16::MAX)))
             .min(THROTTLED_INTERVAL_MAX.max(self.base));
-        if demand.has_readers || self.priority == Priority::Continuous {
+        if demand.has_readers {
             throttled
         } else {
             throttled.max(IDLE_INTERVAL)
@@ -126,7 +126,7 @@ mod tests {
         check(OnDemand, 0, true, 1.0, 1.0);
         check(OnDemand, 0, true, 2.5, 2.5);
         check(OnDemand, 10, true, 16.0, 120.0);
-        check(Continuous, 0, true, 4.0, 4.0);
+        check(Continuous, 0, true, 4.0, 1.0);
 
         // The slowdown is clamped at both ends.
         check(OnDemand, 0, true, 0.0, 1.0);

@@ -295,7 +295,10 @@ fn exceeding_cpu_budget_throttles_collectors() {
     };
 
     let throttled = wait_for("longer collector intervals", || {
-        Some(status()).filter(|s| interval(s, "processes") >= PERIOD.as_secs_f64() * 2.0)
+        // Read the samples, so that the longer idle interval does not apply.
+        a.service().samples()?;
+        let slowed = PERIOD.as_secs_f64() * 2.0..=PERIOD.as_secs_f64() * 16.0;
+        Some(status()).filter(|s| slowed.contains(&interval(s, "uptime")))
     });
     assert_eq!(interval(&throttled, "cpu"), PERIOD.as_secs_f64());
     let (samples, _) = a.service().samples().expect("samples are available");

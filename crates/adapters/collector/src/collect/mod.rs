@@ -192,7 +192,7 @@ pub struct Entry {
 pub enum Priority {
     /// Never slowed down, because some of its metrics are gossiped.
     Published,
-    /// Slowed down only by the CPU budget, because its results accumulate over many rounds.
+    /// Never slowed down, because it limits its own cost and matters most when the host is busy.
     Continuous,
     /// Slowed down by the CPU budget and while there are no readers.
     OnDemand,

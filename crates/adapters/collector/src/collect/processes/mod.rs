@@ -11,8 +11,8 @@ use super::{Collector, ProcessPrivacy, Round, Setup};
 use crate::CollectError;
 use crate::file::PolledFile;
 use crate::limits::{
-    KERNEL_THREADS_SKIPPED, PROCESS_ENTRIES_PER_ROUND, PROCESS_SWEEP_RATE, PROCESSES_INTERVAL,
-    PROCESSES_MAX, PROCESSES_PER_ROUND, PROCESSES_PER_SWEEP,
+    COLLECTOR_TIMEOUT, KERNEL_THREADS_SKIPPED, PROCESS_ENTRIES_PER_ROUND, PROCESS_SWEEP_RATE,
+    PROCESSES_INTERVAL, PROCESSES_MAX, PROCESSES_PER_ROUND, PROCESSES_PER_SWEEP,
 };
 use crate::metrics::{metrics, push, push_opt};
 use crate::root::Root;
@@ -42,6 +42,8 @@ struct Processes {
     host_ticks: Option<(Instant, u64)>,
     /// One token per process sampled by a sweep.
     sweep_limit: TokenBucket,
+    /// Whether the last sweep stopped before the end of `/proc`.
+    sweep_unfinished: bool,
     /// Sequence number of the current scan of `/proc`.
     cycle: u32,
     cycle_started: Option<Instant>,
@@ -72,7 +74,12 @@ pub(super) fn make(setup: &Setup) -> Box<dyn Collector> {
         tracked: HashMap::new(),
         hot: Vec::new(),
         host_ticks: None,
-        sweep_limit: TokenBucket::new(PROCESS_SWEEP_RATE, PROCESSES_MAX as f64, Instant::ZERO),
+        sweep_unfinished: false,
+        sweep_limit: TokenBucket::new(
+            PROCESS_SWEEP_RATE,
+            2.0 * PROCESSES_PER_SWEEP as f64,
+            Instant::ZERO,
+        ),
         cycle: 0,
         cycle_started: None,
         cycle_seconds: None,
@@ -184,17 +191,23 @@ impl Processes {
         } else {
             PROCESSES_PER_ROUND
         };
-        // If one sweep cannot cover all processes, restarting would never reach the last ones.
-        if sweep && self.tracked.len() < limit {
+        // Resume an unfinished sweep, or the last processes might never be reached.
+        if sweep && !self.sweep_unfinished {
+            self.sweep_unfinished = true;
             proc.rewind()?;
             self.cycle = self.cycle.wrapping_add(1);
         }
         let skip_kernel = !sweep && !self.cycle.is_multiple_of(KERNEL_THREADS_SKIPPED);
 
         let mut result = Ok(());
+        let started = std::time::Instant::now();
         let mut entries = 0;
         let mut sampled = 0;
         while sampled < limit && entries < limit + PROCESS_ENTRIES_PER_ROUND {
+            // On an overloaded host, stop early instead of timing out and reporting nothing.
+            if sampled >= PROCESSES_PER_ROUND && started.elapsed() > COLLECTOR_TIMEOUT / 2 {
+                break;
+            }
             entries += 1;
             let Some(pid) = proc.next()? else {
                 self.end_cycle(now);
@@ -224,6 +237,7 @@ impl Processes {
         self.cycle = self.cycle.wrapping_add(1);
         self.cycle_seconds = self.cycle_started.map(|at| now.since(at).as_secs_f64());
         self.cycle_started = Some(now);
+        self.sweep_unfinished = false;
     }
 
     fn sample_process(
