@@ -21,6 +21,9 @@ use std::time::Duration;
 const HOP_DELAY: Duration = Duration::from_millis(9);
 /// Growth in the number of rows per hop, tuned to match the datagram rate of a full simulation.
 const FANOUT: usize = 3;
+/// Time for which the guest is ignored while the seed finishes its initial sync. The seed would
+/// otherwise redirect the guest to a peer that has no table.
+const STARTUP_DELAY: Duration = Duration::from_millis(500);
 
 /// A sans-IO state machine that plays every member of a cluster except the guest.
 #[derive(Debug)]
@@ -35,6 +38,7 @@ pub struct ClusterEmulator {
     /// Start of the current wave on the clock of the peers without a table. They receive no gossip,
     /// so the emulator keeps their clocks in sync.
     wave_start: Instant,
+    ready_at: Instant,
     /// Deliveries that remain in the current wave.
     deliveries: VecDeque<(Instant, Delivery)>,
     out: VecDeque<(usize, Vec<u8>)>,
@@ -101,6 +105,7 @@ impl ClusterEmulator {
             full_peers: vec![],
             neighbours: vec![0],
             wave_start: now,
+            ready_at: now + STARTUP_DELAY,
             deliveries,
             out,
         };
@@ -110,6 +115,10 @@ impl ClusterEmulator {
 
     /// Handles a datagram from the guest to the peer with index `to`.
     pub fn handle_datagram(&mut self, now: Instant, to: usize, datagram: &[u8]) {
+        if now < self.ready_at {
+            return;
+        }
+
         let at = if self.full_peers.contains(&to) {
             now
         } else {
@@ -328,6 +337,7 @@ mod tests {
 
         let [new, received, sent, rx_datagrams, tx_datagrams] =
             std::array::from_fn(|i| (after[i] - before[i] + 5) / 10);
+        assert_eq!(guest.engine().counters().clock_steps, 0);
         assert_eq!(new, 499);
         assert!(
             received < 510 && (480..530).contains(&sent),
