@@ -37,7 +37,7 @@ pub struct RankedNode {
     pub reported_load: f64,
     /// Available memory in bytes, minus claims. 0 if unknown.
     pub available: f64,
-    /// Load per core used in the score, with stalls and with [`JOB_THREADS`] under [`RankBy::Both`].
+    /// Load per core used in the score, including stalls and any [`JOB_THREADS`].
     pub scored_load: f64,
     /// Memory used in the score, in bytes. Capped at [`MEMORY_CAP_QUANTILE`] under
     /// [`RankBy::Both`].
