@@ -1,13 +1,15 @@
 use peermon_model::NodeId;
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 use std::fmt;
+use std::sync::Arc;
 
 /// Length of a signature in bytes.
 pub const SIGNATURE_BYTES: usize = 64;
 
 /// A node's Ed25519 key pair (RFC 8032).
+#[derive(Clone)]
 pub struct NodeKey {
-    pair: Ed25519KeyPair,
+    pair: Arc<Ed25519KeyPair>,
     id: NodeId,
 }
 
@@ -19,7 +21,7 @@ impl NodeKey {
         let mut id = [0; 32];
         id.copy_from_slice(pair.public_key().as_ref());
         NodeKey {
-            pair,
+            pair: Arc::new(pair),
             id: NodeId(id),
         }
     }
