@@ -33,6 +33,7 @@
 //! | `collect` | Runs [`peermon_collector`], which has further threads |
 //! | `state` | Reads and writes the [`state`] directory |
 //! | `resolve` | Resolves seeds that are host names |
+//! | `peers` | Runs peer connections |
 //! | `fetch` | Probes peers over HTTP |
 //! | `peermon-ebpf` | Reads eBPF maps, if enabled |
 //! | `log` | Writes to standard error |
@@ -49,6 +50,7 @@ mod log;
 mod mailbox;
 mod message;
 mod net;
+mod peers;
 mod realtime;
 mod self_metrics;
 mod service;

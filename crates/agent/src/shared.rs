@@ -7,13 +7,14 @@ use crate::clock;
 use crate::config::VitalConfig;
 use crate::mailbox::Sender;
 use crate::message::{Message, reply_channel};
+use crate::peers::Peers;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use peermon_api::{Event, EventSink, EventStream};
 use peermon_model::{Instant, NodeId, Registry, Samples, Snapshot};
 use peermon_node::PaceInfo;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 /// Maximum number of event subscribers. Each one has its own queue.
@@ -42,6 +43,8 @@ pub(crate) struct Shared {
     pub(crate) status: ArcSwap<DaemonStatus>,
     /// API endpoints, shown by `peermon status`.
     pub(crate) api: ArcSwap<Vec<String>>,
+    /// Peer connections. Unset if there is no event loop.
+    pub(crate) peers: OnceLock<Arc<Peers>>,
     /// Event subscribers.
     pub(crate) fanout: Fanout,
     /// Channel to the event loop.

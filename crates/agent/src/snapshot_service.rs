@@ -44,6 +44,7 @@ impl SnapshotService {
             samples_read_at: AtomicU64::new(now.as_micros()),
             status: ArcSwap::from_pointee(DaemonStatus::initial(local_id)),
             api: ArcSwap::default(),
+            peers: std::sync::OnceLock::new(),
             fanout: Fanout::default(),
             sender,
             registry: Registry::new(peermon_collector::metric_lists()),

@@ -223,6 +223,11 @@ impl FakeService {
 }
 
 impl Service for FakeService {
+    fn node_report(&self, name_or_id: &str, kind: ReportKind) -> Result<Vec<u8>, Error> {
+        self.node(name_or_id)?;
+        kind.local_json(self)
+    }
+
     fn nodes(&self, query: &NodesQuery) -> Result<Vec<NodeView>, Error> {
         Ok(self
             .nodes

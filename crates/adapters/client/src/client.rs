@@ -5,8 +5,8 @@ use crate::{events, limits};
 use peermon_api::{
     Announcement, BestQuery, BestResponse, ChooseRequest, ClaimRequest, ClaimView, DeviceStats,
     Error, EventStream, HealthResponse, Invitation, JoinRequest, JoinResponse, KeyView, NodeView,
-    NodesQuery, NoticeView, ProcessesResponse, RankBy, SeriesQuery, SeriesResponse, Service,
-    Status, ZoneView,
+    NodesQuery, NoticeView, ProcessesResponse, RankBy, ReportKind, SeriesQuery, SeriesResponse,
+    Service, Status, ZoneView,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -278,6 +278,17 @@ impl UrlBuilder {
 }
 
 impl Service for Client {
+    fn node_report(&self, name_or_id: &str, kind: ReportKind) -> Result<Vec<u8>, Error> {
+        let path = format!(
+            "/api/v1/nodes/{}/{}",
+            percent_encode(name_or_id),
+            kind.name()
+        );
+        self.send("GET", &path, None, "application/json")?
+            .read_body()
+            .map_err(|error| self.request_error(&error))
+    }
+
     fn nodes(&self, query: &NodesQuery) -> Result<Vec<NodeView>, Error> {
         let mut url = UrlBuilder::new("/api/v1/nodes");
         url.param("all", &query.all);

@@ -30,6 +30,7 @@ use crate::message::Message;
 use crate::net::interfaces::Interface;
 use crate::net::resolve::Resolver;
 use crate::net::{AddressWatch, DATAGRAM_BYTES_MAX, Sockets};
+use crate::peers::PeerThread;
 use crate::realtime;
 use crate::shared::Shared;
 use crate::signals::Signals;
@@ -86,6 +87,7 @@ pub(crate) struct EventLoop {
     prober: probes::ProberHandle,
     http_prober: http_probe::HttpProbeHandle,
     resolver: Resolver,
+    peer_thread: PeerThread,
     shared: Arc<Shared>,
     systemd: SystemdNotifier,
     suspend: SuspendDetector,

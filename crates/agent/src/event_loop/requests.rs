@@ -220,6 +220,7 @@ impl EventLoop {
         }
 
         self.id = key.id();
+        self.peer_thread.set_key(key.clone());
         self.incarnation = stored.incarnation;
         let seeds = self.all_seeds();
         let config = start::node_config(
@@ -332,6 +333,7 @@ impl EventLoop {
             self.config.probes.clone_from(&new.probes);
             self.restart_probes(now);
         }
+        self.peer_thread.set_allow(new.gossip.allow.clone());
         self.node.handle_allow(new.gossip.allow.clone());
 
         // Copy only the reloadable options.

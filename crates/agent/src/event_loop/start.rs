@@ -13,6 +13,7 @@ use crate::mailbox::{Sender, mailbox};
 use crate::message::{MAILBOX_CAPACITY, Message};
 use crate::net::resolve::{self, ResolvedSeed, Resolver};
 use crate::net::{AddressWatch, SocketError, Sockets, interfaces};
+use crate::peers::PeerThread;
 use crate::shared::{DaemonStatus, Fanout, Shared};
 use crate::signals::Signals;
 use crate::state::{self, StateDir, StateError, StateWorker};
@@ -142,7 +143,13 @@ pub(crate) fn start_with(
         sockets.families(),
     );
     let id = key.id();
-    let node = new_node(settings, key, stored.incarnation, keyring.clone(), now);
+    let node = new_node(
+        settings,
+        key.clone(),
+        stored.incarnation,
+        keyring.clone(),
+        now,
+    );
 
     let counters = node
         .engine()
@@ -159,6 +166,7 @@ pub(crate) fn start_with(
         samples_read_at: AtomicU64::new(now.as_micros()),
         status: ArcSwap::from_pointee(DaemonStatus::initial(id)),
         api: ArcSwap::default(),
+        peers: std::sync::OnceLock::new(),
         fanout: Fanout::default(),
         sender,
         registry: Registry::new(lists),
@@ -172,6 +180,9 @@ pub(crate) fn start_with(
     });
     shared.warn_unknown_vitals(&config.vitals);
 
+    let peer_thread =
+        PeerThread::start(&shared, key, config.gossip.allow.clone(), &sockets.bound())
+            .map_err(system_error("start the peer connection thread"))?;
     let budget = CpuBudget::new(config.cpu_budget);
     let prober = super::probes::ProberHandle::start(&config, &shared.sender, now);
     let resolver = Resolver::start(&config.join, resolver_callback(&shared));
@@ -201,6 +212,7 @@ pub(crate) fn start_with(
         prober,
         http_prober: super::http_probe::HttpProbeHandle::new(now),
         resolver,
+        peer_thread,
         shared: Arc::clone(&shared),
         systemd,
         suspend: SuspendDetector::new(),

@@ -17,6 +17,8 @@ const RECEIVE_BUFFER_BYTES: usize = 1 << 20;
 /// Maximum number of oversized datagrams or interruptions per `receive` call, so that a flood
 /// cannot stall the loop.
 const SKIPPED_MAX: usize = 32;
+/// Attempts to find an ephemeral port that is free for both UDP and TCP. Most ports are.
+const PORT_ATTEMPTS_MAX: usize = 16;
 /// Consecutive errors after which a socket is reopened.
 const ERRORS_MAX: u32 = 16;
 /// Capacity of the route cache, which exceeds the number of peers that a node normally contacts.
@@ -55,6 +57,17 @@ fn hint(address: SocketAddr, e: &io::Error) -> String {
         }
         _ => String::new(),
     }
+}
+
+/// Opens a gossip socket. For port 0, prefers a port that is also free for peer connections.
+fn open_with_free_tcp_port(address: SocketAddr) -> io::Result<(UdpSocket, SocketAddr)> {
+    for _ in 1..PORT_ATTEMPTS_MAX {
+        let (socket, local) = open(address)?;
+        if address.port() != 0 || std::net::TcpListener::bind(local).is_ok() {
+            return Ok((socket, local));
+        }
+    }
+    open(address)
 }
 
 /// A bound UDP socket for gossip.
@@ -99,7 +112,7 @@ impl Sockets {
     pub(crate) fn open(listen: &[SocketAddr]) -> Result<Self, SocketError> {
         let mut list = Vec::new();
         for address in listen {
-            match open(*address) {
+            match open_with_free_tcp_port(*address) {
                 Ok((socket, local)) => list.push(GossipSocket {
                     socket,
                     local,

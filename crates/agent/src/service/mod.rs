@@ -6,15 +6,15 @@ mod nodes;
 mod series;
 mod status;
 
-use crate::clock;
 use crate::config::TOPIC_BYTES_MAX;
 use crate::message::{Message, REPLY_TIMEOUT, Reply, reply_channel};
 use crate::shared::{SUBSCRIBERS_MAX, Shared};
+use crate::{clock, peers};
 use peermon_api::{
     Announcement, BestQuery, BestResponse, ChooseRequest, ClaimRequest, ClaimView, DeviceStats,
     Error, EventStream, HealthResponse, Invitation, JoinRequest, JoinResponse, KeyView, LiveQuery,
     LiveReader, LiveUpdate, Local, NodeView, NodesQuery, NoticeView, ProcessesResponse,
-    SeriesQuery, SeriesResponse, Service, Status, ZoneView,
+    ReportFuture, ReportKind, SeriesQuery, SeriesResponse, Service, Status, ZoneView,
 };
 use peermon_model::{MemberState, Notice, Registry, Samples, Snapshot, limits};
 use std::net::SocketAddr;
@@ -60,6 +60,13 @@ impl LocalService {
 }
 
 impl Service for LocalService {
+    fn node_report(&self, name_or_id: &str, kind: ReportKind) -> Result<Vec<u8>, Error> {
+        let peers = self.0.peers.get().ok_or_else(peers::not_running)?;
+        peers
+            .runtime
+            .block_on(self.node_report_async(name_or_id, kind))
+    }
+
     fn nodes(&self, query: &NodesQuery) -> Result<Vec<NodeView>, Error> {
         nodes::list(&self.snapshot(), query, clock::now())
     }
@@ -265,6 +272,10 @@ impl Service for LocalService {
 }
 
 impl Local for LocalService {
+    fn node_report_async(&self, name_or_id: &str, kind: ReportKind) -> ReportFuture {
+        Box::pin(peers::fetch(self.clone(), name_or_id.to_owned(), kind))
+    }
+
     fn samples(&self) -> Option<(Arc<Samples>, Duration)> {
         let latest = self.0.read_samples()?;
         Some((Arc::clone(&latest.0), clock::now() - latest.1))

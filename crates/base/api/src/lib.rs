@@ -1,8 +1,8 @@
 //! The [`Service`] trait and its request and response types.
 //!
 //! Every frontend (HTTP, DNS, command line, terminal UI) depends only on [`Service`]. The daemon
-//! implements it on top of cluster snapshots, so queries never wait for other nodes. The client
-//! implements it over a socket.
+//! implements it on top of cluster snapshots, so only [`Service::node_report`] waits for another
+//! node. The client implements it over a socket.
 //!
 //! The doc comments of the serialisable types also appear in the OpenAPI document.
 
@@ -12,6 +12,7 @@ mod events;
 mod health;
 mod live;
 mod processes;
+mod report;
 mod series;
 mod socket;
 mod types;
@@ -23,6 +24,7 @@ pub use events::{Event, EventSink, EventStream, NextEvent};
 pub use health::{HealthResponse, PeerHealthView, ProbeView, Reachability, ReasonView};
 pub use live::{LiveNode, LiveQuery, LiveReader, LiveRow, LiveUpdate};
 pub use processes::{GpuProcessView, ProcessView, ProcessesResponse, UserView};
+pub use report::{Report, ReportFuture, ReportKind, report};
 pub use series::{Aggregation, Series, SeriesQuery, SeriesResponse, SeriesSummary};
 pub use socket::{SYSTEM_SOCKET, user_socket};
 pub use types::*;
@@ -67,6 +69,14 @@ pub trait Service: Send + Sync {
             "device statistics are not available here; connect to a running daemon".into(),
         ))
     }
+
+    /// Returns a report from any node as JSON, blocking for up to 4 s. [`report()`] decodes it.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Service::node`], or with [`Error::Unavailable`] if the node is down or cannot
+    /// be reached over TCP.
+    fn node_report(&self, name_or_id: &str, kind: ReportKind) -> Result<Vec<u8>, Error>;
 
     /// Returns all zones: the local zone first, then the others by name.
     fn zones(&self) -> Result<Vec<ZoneView>, Error>;
@@ -130,6 +140,9 @@ fn claims_unavailable<T>() -> Result<T, Error> {
 pub trait Local: Service {
     /// Returns this host's latest samples and their age, or `None` before the first collection.
     fn samples(&self) -> Option<(Arc<Samples>, Duration)>;
+
+    /// Like [`Service::node_report`], but waits without occupying a thread.
+    fn node_report_async(&self, name_or_id: &str, kind: ReportKind) -> ReportFuture;
 
     /// Returns the registry of all known metrics.
     fn registry(&self) -> &Registry;

@@ -15,7 +15,7 @@ use axum::routing::get;
 use peermon_api::{
     Announcement, BestQuery, BestResponse, ChooseRequest, ClaimRequest, ClaimView, DeviceStats,
     Error, Event, HealthResponse, Invitation, JoinRequest, JoinResponse, KeyView, LiveQuery,
-    LiveUpdate, Local, MetricView, NodeView, NodesQuery, NoticeView, ProcessesResponse,
+    LiveUpdate, Local, MetricView, NodeView, NodesQuery, NoticeView, ProcessesResponse, ReportKind,
     SeriesQuery, SeriesResponse, Status, ZoneView,
 };
 use serde::Serialize;
@@ -182,6 +182,10 @@ const ROUTES: &[Route] = &[
     || routes!(log_out),
     || routes!(nodes),
     || routes!(node),
+    || routes!(node_processes),
+    || routes!(node_devices),
+    || routes!(node_health),
+    || routes!(node_status),
     || routes!(best, choose),
     || routes!(claims, claim),
     || routes!(health),
@@ -206,6 +210,7 @@ const ROUTES: &[Route] = &[
     || routes!(document),
 ];
 
+type NodePath = Result<Path<String>, PathRejection>;
 type ApiResult = Result<Response, ApiError>;
 type AppState = State<Arc<App>>;
 
@@ -346,10 +351,59 @@ async fn nodes(State(app): AppState, uri: Uri) -> ApiResult {
         (status = "default", description = "Error", body = ErrorBody)
     )
 )]
-async fn node(State(app): AppState, path: Result<Path<String>, PathRejection>) -> ApiResult {
-    let Path(node) =
-        path.map_err(|e| Error::BadRequest(format!("invalid node name in the URL: {e}")))?;
+async fn node(State(app): AppState, path: NodePath) -> ApiResult {
+    let node = node_name(path)?;
     app.json(move |s| s.node(&node)).await
+}
+
+/// Fetches the top processes and users of any node.
+#[utoipa::path(get, path = "/api/v1/nodes/{node}/processes",
+    params(("node" = String, Path, description = "Node name or ID")), responses(
+    (status = 200, description = "The top processes and users", body = ProcessesResponse),
+    (status = "default", description = "Error", body = ErrorBody)))]
+async fn node_processes(State(app): AppState, path: NodePath) -> ApiResult {
+    node_report(&app, path, ReportKind::Processes).await
+}
+
+/// Fetches the device statistics of any node.
+#[utoipa::path(get, path = "/api/v1/nodes/{node}/devices",
+    params(("node" = String, Path, description = "Node name or ID")), responses(
+    (status = 200, description = "The device statistics", body = DeviceStats),
+    (status = "default", description = "Error", body = ErrorBody)))]
+async fn node_devices(State(app): AppState, path: NodePath) -> ApiResult {
+    node_report(&app, path, ReportKind::Devices).await
+}
+
+/// Fetches the probe results of any node.
+#[utoipa::path(get, path = "/api/v1/nodes/{node}/health",
+    params(("node" = String, Path, description = "Node name or ID")), responses(
+    (status = 200, description = "The probe results", body = HealthResponse),
+    (status = "default", description = "Error", body = ErrorBody)))]
+async fn node_health(State(app): AppState, path: NodePath) -> ApiResult {
+    node_report(&app, path, ReportKind::Health).await
+}
+
+/// Fetches the daemon status of any node.
+#[utoipa::path(get, path = "/api/v1/nodes/{node}/status",
+    params(("node" = String, Path, description = "Node name or ID")), responses(
+    (status = 200, description = "The daemon status", body = Status),
+    (status = "default", description = "Error", body = ErrorBody)))]
+async fn node_status(State(app): AppState, path: NodePath) -> ApiResult {
+    node_report(&app, path, ReportKind::Status).await
+}
+
+async fn node_report(app: &App, path: NodePath, kind: ReportKind) -> ApiResult {
+    let mut json = app
+        .service
+        .node_report_async(&node_name(path)?, kind)
+        .await?;
+    json.push(b'\n');
+    Ok(([(header::CONTENT_TYPE, "application/json")], json).into_response())
+}
+
+fn node_name(path: NodePath) -> Result<String, Error> {
+    path.map(|Path(node)| node)
+        .map_err(|e| Error::BadRequest(format!("invalid node name in the URL: {e}")))
 }
 
 /// Ranks the eligible nodes for a job, best first.

@@ -3,20 +3,21 @@ use crate::output::{Cell, Column, Output, Table, sanitise, seconds};
 use owo_colors::Style;
 use peermon_api::{HealthResponse, Service};
 
-/// Show this node's health checks and peer reachability
+/// Show a node's health checks and peer reachability
 ///
 /// Each node probes its own sockets, DNS, process creation, files, network mounts, SSH server and
 /// more. A node that fails a probe is excluded from placement across the cluster until it has
 /// recovered. A peer that this node cannot reach is excluded from placement on this node only.
-///
-/// Use `peermon show NODE` to see another node's failures.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
   peermon health
+  peermon health node-7
   peermon health --json | jq -r '.reasons[].text'
-  peermon health --json | jq '.peers[] | select(.viable == false)'")]
+  peermon health --json | jq '.peers[] | select(.reachable == false)'")]
 pub(crate) struct Args {
+    /// Node name or ID [default: the local node]
+    node: Option<String>,
     /// Print a JSON object: score, reasons, probes, outbound, inbound, peers
     #[arg(long)]
     json: bool,
@@ -27,7 +28,7 @@ pub(crate) fn run(
     service: &dyn Service,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let health = service.health()?;
+    let health: HealthResponse = peermon_api::report(service, args.node.as_deref())?;
     if args.json {
         return output.json(&health);
     }
@@ -154,7 +155,7 @@ mod tests {
 
     fn health(json: bool, screen: Screen) -> String {
         let (out, _, result) = capture(screen, |o| {
-            run(&Args { json }, &FakeService::five_nodes(), o)
+            run(&Args { node: None, json }, &FakeService::five_nodes(), o)
         });
         result.expect("command succeeds");
         out

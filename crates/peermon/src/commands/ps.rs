@@ -2,17 +2,20 @@ use crate::Failure;
 use crate::output::{Cell, Column, Output, Table, age, bytes, number, rate, sanitise};
 use peermon_api::{ProcessView, ProcessesResponse, Service};
 
-/// Show the top processes and users on this machine
+/// Show the top processes and users of a node
 ///
-/// AGE is the age of each sample. Process data is not sent to other nodes. Use the `processes`
-/// option to hide names or disable collection.
+/// AGE is the age of each sample. A node's `processes` option can hide its program and user names
+/// or disable collection.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
   peermon ps
+  peermon ps node-7
   peermon ps --users
   peermon ps --json | jq '.processes[] | select(.mem > 1e9)'")]
 pub(crate) struct Args {
+    /// Node name or ID [default: the local node]
+    node: Option<String>,
     /// Show totals per user
     #[arg(long)]
     users: bool,
@@ -26,7 +29,7 @@ pub(crate) fn run(
     service: &dyn Service,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let usage = service.processes()?;
+    let usage: ProcessesResponse = peermon_api::report(service, args.node.as_deref())?;
     if args.json {
         return output.json(&usage);
     }
@@ -126,7 +129,15 @@ mod tests {
 
     fn ps(users: bool, json: bool, screen: Screen) -> String {
         let (out, _, result) = capture(screen, |o| {
-            run(&Args { users, json }, &FakeService::five_nodes(), o)
+            run(
+                &Args {
+                    node: None,
+                    users,
+                    json,
+                },
+                &FakeService::five_nodes(),
+                o,
+            )
         });
         result.expect("command succeeds");
         out

@@ -3,14 +3,17 @@ use crate::output::{Cell, Column, Output, Table, age, bytes, rate, seconds};
 use owo_colors::Style;
 use peermon_api::{Service, Status};
 
-/// Show the local daemon's status, resource usage and peers
+/// Show a daemon's status, resource usage and peers
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
   peermon status
+  peermon status node-7
   peermon status --all              # include all counters and collectors
   peermon status --json | jq .counters")]
 pub(crate) struct Args {
+    /// Node name or ID [default: the local node]
+    node: Option<String>,
     /// Show all counters and collectors, not only errors
     #[arg(long, short)]
     all: bool,
@@ -24,7 +27,7 @@ pub(crate) fn run(
     service: &dyn Service,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let status = service.status()?;
+    let status: Status = peermon_api::report(service, args.node.as_deref())?;
     if args.json {
         return output.json(&status);
     }
@@ -257,6 +260,7 @@ mod tests {
         };
         check(
             Args {
+                node: None,
                 all: false,
                 json: false,
             },
@@ -265,6 +269,7 @@ mod tests {
         );
         check(
             Args {
+                node: None,
                 all: true,
                 json: false,
             },
@@ -278,6 +283,7 @@ mod tests {
         let (out, _, _) = capture(Screen::PIPE, |o| {
             run(
                 &Args {
+                    node: None,
                     all: false,
                     json: true,
                 },

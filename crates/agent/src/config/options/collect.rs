@@ -85,7 +85,7 @@ pub(super) const LIST: &[OptionSpec] = &[
         key: "processes",
         help: "Per-process detail in `peermon ps` and /api/v1/processes: \"names\" includes\n\
                program and user names, \"numbers\" omits them, and \"off\" lists no processes.\n\
-               Process details are never sent to other nodes.",
+               The setting also applies to requests from other nodes.",
         reloadable: true,
         example: None,
         format: |c| {

@@ -11,7 +11,7 @@ const RATES: RangeInclusive<f64> = 1e3..=1e9;
 pub(super) const LIST: &[OptionSpec] = &[
     OptionSpec {
         key: "gossip.listen",
-        help: "Up to 8 UDP addresses to receive gossip on. Firewalls must allow the port between\n\
+        help: "Up to 8 addresses for gossip (UDP) and peer connections (TCP). Allow both between\n\
                all nodes. Port 0 selects a free port. On hosts without IPv6, [::] is skipped with\n\
                a warning.",
         reloadable: false,

@@ -3,7 +3,8 @@ use crate::limits::{REQUEST_BYTES_MAX, SRV_TARGETS_MAX};
 use hickory_proto::op::{OpCode, Query};
 use peermon_api::{
     Announcement, BestNode, BestQuery, BestResponse, EventStream, FactValue, Invitation,
-    JoinRequest, JoinResponse, KeyView, NodeView, NodesQuery, NoticeView, RankBy, State, Status,
+    JoinRequest, JoinResponse, KeyView, NodeView, NodesQuery, NoticeView, RankBy, ReportKind,
+    State, Status,
 };
 use proptest::prelude::*;
 use std::sync::Mutex;
@@ -85,6 +86,11 @@ impl FakeService {
 }
 
 impl Service for FakeService {
+    fn node_report(&self, name_or_id: &str, kind: ReportKind) -> Result<Vec<u8>, Error> {
+        self.node(name_or_id)?;
+        kind.local_json(self)
+    }
+
     fn nodes(&self, _: &NodesQuery) -> Result<Vec<NodeView>, Error> {
         if self.broken {
             Err(Error::Unavailable("stopping".into()))

@@ -148,6 +148,11 @@ impl FakeService {
 }
 
 impl Service for FakeService {
+    fn node_report(&self, name_or_id: &str, kind: ReportKind) -> Result<Vec<u8>, Error> {
+        self.node(name_or_id)?;
+        kind.local_json(self)
+    }
+
     fn nodes(&self, query: &NodesQuery) -> Result<Vec<NodeView>, Error> {
         // Echo expressions in an error instead of evaluating them, so that tests can check what
         // arrived.
@@ -508,6 +513,10 @@ impl Service for FakeService {
 }
 
 impl Local for FakeService {
+    fn node_report_async(&self, name_or_id: &str, kind: ReportKind) -> ReportFuture {
+        Box::pin(std::future::ready(self.node_report(name_or_id, kind)))
+    }
+
     fn live(&self, reader: &mut LiveReader, query: &LiveQuery) -> Result<LiveUpdate, Error> {
         if query.conditions.iter().any(|c| c == "wrong") {
             return Err(Error::BadRequest("where: column 1: wrong".into()));

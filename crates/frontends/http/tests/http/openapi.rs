@@ -29,6 +29,26 @@ const ENDPOINTS: &[(&str, &str, &str)] = &[
     ("get", "/api/v1/devices", "/api/v1/devices"),
     ("get", "/api/v1/nodes", "/api/v1/nodes?all=true"),
     ("get", "/api/v1/nodes/{node}", "/api/v1/nodes/alpha"),
+    (
+        "get",
+        "/api/v1/nodes/{node}/processes",
+        "/api/v1/nodes/alpha/processes",
+    ),
+    (
+        "get",
+        "/api/v1/nodes/{node}/devices",
+        "/api/v1/nodes/alpha/devices",
+    ),
+    (
+        "get",
+        "/api/v1/nodes/{node}/health",
+        "/api/v1/nodes/alpha/health",
+    ),
+    (
+        "get",
+        "/api/v1/nodes/{node}/status",
+        "/api/v1/nodes/alpha/status",
+    ),
     ("get", "/api/v1/openapi.json", "/api/v1/openapi.json"),
     (
         "get",

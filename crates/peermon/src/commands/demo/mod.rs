@@ -208,6 +208,7 @@ Try in another terminal:
   {peermon} nodes
   {peermon} best -n 3 --explain
   {peermon} show {last_name}
+  {peermon} status {last_name}
   {peermon} events
   kill -9 {pid}     # simulate a crash of {last_name}
   curl http://{http}/api/v1/nodes
