@@ -5,7 +5,7 @@ use peermon_model::NodeId;
 use peermon_trust::NodeKey;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
-use rustls::crypto::ring::default_provider;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::AlwaysResolvesServerRawPublicKeys;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -23,7 +23,7 @@ const SPKI_PREFIX: &[u8] = b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00";
 
 /// Returns a connector that authenticates with `key` and accepts only `peer` as the server.
 pub(crate) fn connector(key: Arc<CertifiedKey>, peer: NodeId) -> TlsConnector {
-    let mut config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+    let mut config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("ring supports TLS 1.3")
         .dangerous()
@@ -39,7 +39,7 @@ pub(crate) fn acceptor(
     key: Arc<CertifiedKey>,
     is_member: impl Fn(NodeId) -> bool + Send + Sync + 'static,
 ) -> TlsAcceptor {
-    let mut config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+    let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("ring supports TLS 1.3")
         .with_client_cert_verifier(Arc::new(Verifier(Box::new(is_member))))
@@ -65,6 +65,14 @@ pub(crate) fn node_id(public: &[u8]) -> Result<NodeId, Error> {
         .strip_prefix(SPKI_PREFIX)
         .and_then(|key| key.try_into().ok());
     Ok(NodeId(key.ok_or(CertificateError::BadEncoding)?))
+}
+
+#[expect(
+    deprecated,
+    reason = "gossip already uses ring; see docs/decisions/0019-raw-public-keys.md"
+)]
+fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
 }
 
 #[derive(Clone, Debug)]
