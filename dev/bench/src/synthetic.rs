@@ -4,7 +4,8 @@ use anyhow::{Context, Result, bail, ensure};
 use peermon_agent::SnapshotService;
 use peermon_http::{Config, Server};
 use peermon_model::{
-    Facts, Incarnation, MemberState, NodeEntry, NodeId, Record, Sequence, Snapshot, Value, ZoneName,
+    Facts, Incarnation, MemberState, NodeEntry, NodeId, Record, Sequence, Snapshot, Value,
+    ZoneName, vitals,
 };
 use peermon_sim::{Rng, Series};
 use std::net::SocketAddr;
@@ -166,6 +167,8 @@ struct Machine {
     offset: usize,
     /// The node's publication offset within the period.
     phase: Duration,
+    /// Usage of the fullest file system, which the traces lack.
+    fs_used: f64,
 }
 
 fn machines(n: usize) -> Vec<Machine> {
@@ -221,6 +224,7 @@ fn machines(n: usize) -> Vec<Machine> {
             series,
             offset,
             phase: PERIOD.mul_f64(rng.next_f64()),
+            fs_used: 0.1 + 0.75 * rng.next_f64(),
         }
     });
     machines.collect()
@@ -229,9 +233,11 @@ fn machines(n: usize) -> Vec<Machine> {
 /// Returns a snapshot with the current row of every machine.
 fn snapshot(machines: &[Machine]) -> Snapshot {
     let now = SnapshotService::now();
+    let fullest = vitals::find("fs.used.max").expect("built-in vital");
     let nodes = machines.iter().map(|m| {
         let uptime = Duration::from_nanos(now.as_nanos()) + m.phase;
-        let row = m.series.rows[(m.offset + uptime.as_secs() as usize) % m.series.rows.len()];
+        let mut row = m.series.rows[(m.offset + uptime.as_secs() as usize) % m.series.rows.len()];
+        row.put(fullest.slot, fullest.quantiser.encode(m.fs_used, None));
         NodeEntry {
             record: Arc::clone(&m.record),
             state: MemberState::Alive,
@@ -269,7 +275,8 @@ mod tests {
                 .nodes
                 .iter()
                 .all(|n| n.age.is_some_and(|a| a < PERIOD)
-                    && n.record.vital(&n.vitals, "load.1").is_some())
+                    && n.record.vital(&n.vitals, "load.1").is_some()
+                    && n.record.vital(&n.vitals, "fs.used.max").is_some())
         );
         assert!(
             snapshot
