@@ -4,10 +4,15 @@ import { spawn } from "node:child_process";
 import { readFileSync } from "node:fs";
 
 const STARTUP_TIMEOUT_MS = 30_000;
+/** Leaves only the `sockets` and `peers` probes, because the others depend on the host's health. */
+const env = {
+  ...process.env,
+  PEERMON_PROBES_WITHOUT: "resolver,mount,write,fork,limits,ssh,time,kmsg,cpu,space",
+};
 
 /** Starts the demo and resolves once the cluster has converged. Nodes are keyed by name. */
 export async function startDemo(peermon) {
-  const demo = spawn(peermon, ["demo"], { stdio: ["ignore", "pipe", "inherit"] });
+  const demo = spawn(peermon, ["demo"], { env, stdio: ["ignore", "pipe", "inherit"] });
   let output = "";
   const ready = new Promise((resolve, reject) => {
     const timer = setTimeout(
@@ -60,7 +65,7 @@ class Daemon {
     const [program, ...args] = this.argv;
     this.restarted = spawn(program, args, {
       stdio: "ignore",
-      env: { ...process.env, PEERMON_DISCOVERY_ENABLED: "false" },
+      env: { ...env, PEERMON_DISCOVERY_ENABLED: "false" },
     });
   }
 

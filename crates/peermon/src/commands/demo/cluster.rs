@@ -243,7 +243,10 @@ fn start_member(
     for (variable, _) in
         std::env::vars_os().filter(|(n, _)| n.to_string_lossy().starts_with("PEERMON_"))
     {
-        command.env_remove(variable);
+        // Probes inspect the real host, so the caller may need to disable some.
+        if variable != "PEERMON_PROBES_WITHOUT" {
+            command.env_remove(variable);
+        }
     }
     // Keep the demo isolated from the local network.
     command.env("PEERMON_DISCOVERY_ENABLED", "false");
