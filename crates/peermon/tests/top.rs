@@ -12,6 +12,13 @@ use std::time::Duration;
 const PROGRAM: &str = env!("CARGO_BIN_EXE_peermon");
 /// Generous enough for a heavily loaded machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// Leaves only the `sockets` and `peers` probes, because the others depend on the host's health.
+const CONFIG: &str = r#"
+discovery.enabled = false
+probes.without = [
+    "resolver", "mount", "write", "fork", "limits", "ssh", "time", "kmsg", "cpu", "space",
+]
+"#;
 
 /// A private tmux server with one session, killed on drop.
 struct Tmux {
@@ -149,7 +156,7 @@ fn start_cluster(directory: &TestDir) -> Result<Vec<Daemon>> {
             http: None,
             join: if i == 0 { Vec::new() } else { vec![first] },
             key: [3; 32],
-            config: "discovery.enabled = false\n".into(),
+            config: CONFIG.into(),
             flags: Vec::new(),
         };
         daemons.push(Daemon::start(Path::new(PROGRAM), None, directory, spec)?);
@@ -184,7 +191,7 @@ fn check_navigation(directory: &TestDir) -> Result<()> {
     // Node details, an invalid filter, a valid filter and the map.
     tmux.send_keys(&["Down", "Down", "Enter"])?;
     tmux.wait_for_screen("the details of node-1", |s| {
-        s.contains("node-1") && s.contains("I/O wait") && !s.contains("NAME")
+        s.contains("node-1") && s.contains("Health") && !s.contains("NAME")
     })?;
     tmux.send_keys(&["Escape"])?;
     tmux.wait_for_screen("the list", |s| s.contains("NAME"))?;
@@ -206,7 +213,7 @@ fn check_navigation(directory: &TestDir) -> Result<()> {
     })?;
     tmux.send_keys(&["m"])?;
 
-    // The local node also shows health checks and processes.
+    // Health checks, devices and processes of the local node.
     tmux.run(&["resize-window", "-t", "t", "-x", "120", "-y", "40"])?;
     tmux.send_keys(&["Home", "Enter"])?;
     tmux.wait_for_screen("health, probes and processes", |s| {
@@ -260,6 +267,8 @@ fn check_navigation(directory: &TestDir) -> Result<()> {
     })?;
 
     // The UI stays responsive while the daemon is suspended, killed and restarted.
+    tmux.send_keys(&["Home", "Enter", "Enter"])?;
+    tmux.wait_for_screen("the processes", listed)?;
     daemons[0].signal(Signal::STOP)?;
     tmux.wait_for_screen("the timeout warning", |s| {
         s.contains("no response for") && s.contains("data")
@@ -267,10 +276,7 @@ fn check_navigation(directory: &TestDir) -> Result<()> {
     tmux.send_keys(&["?"])?;
     tmux.wait_for_screen("help while disconnected", |s| s.contains("Pause or resume"))?;
     tmux.send_keys(&["Escape"])?;
-    tmux.wait_for_screen("the list", |s| {
-        s.contains("NAME") && !s.contains("Pause or resume")
-    })?;
-    tmux.send_keys(&["Home", "Enter", "Enter"])?;
+    tmux.wait_for_screen("help to close", |s| !s.contains("Pause or resume"))?;
     tmux.wait_for_screen("cached processes while disconnected", |s| {
         s.contains("no response for") && s.contains("▼CPU")
     })?;
@@ -291,6 +297,35 @@ fn check_navigation(directory: &TestDir) -> Result<()> {
     tmux.wait_for_screen("reconnection", |s| {
         !s.contains("no response") && s.contains("● 3 up")
     })?;
+    Ok(())
+}
+
+fn check_remote_node(directory: &TestDir) -> Result<()> {
+    let mut daemons = start_cluster(directory)?;
+    let socket = daemons[0].socket().display().to_string();
+    let top = format!("PEERMON_API={socket} {PROGRAM} top");
+    let tmux = Tmux::start(directory.path(), "remote", 120, 100, &top)?;
+    tmux.wait_for_screen("three nodes", |s| s.contains("● 3 up"))?;
+
+    let details = ["sockets", "busiest CPU", "Users"];
+    tmux.send_keys(&["Home", "Down", "Enter"])?;
+    tmux.wait_for_screen("probes, devices and processes", |s| {
+        details.iter().all(|text| s.contains(text))
+    })?;
+    tmux.send_keys(&["Enter"])?;
+    tmux.wait_for_screen("the processes", |s| s.contains("processes on node-1"))?;
+    tmux.send_keys(&["Escape"])?;
+    tmux.wait_for_screen("the node", |s| s.contains("Health"))?;
+
+    daemons[1].signal(Signal::STOP)?;
+    tmux.wait_for_screen("one error instead of the details", |s| {
+        s.matches("cannot query node-1").count() == 1
+            && s.contains("via node-0")
+            && !s.contains("Users")
+    })?;
+    tmux.send_keys(&["Right", "Enter"])?;
+    tmux.wait_for_screen("the next node", |s| s.contains("processes on node-2"))?;
+    daemons[1].signal(Signal::CONT)?;
     Ok(())
 }
 
@@ -378,6 +413,11 @@ fn with_tmux(test: fn(&TestDir) -> Result<()>) {
 #[test]
 fn views_resizing_and_reconnection_work() {
     with_tmux(check_navigation);
+}
+
+#[test]
+fn remote_node_shows_details_or_an_error() {
+    with_tmux(check_remote_node);
 }
 
 #[test]

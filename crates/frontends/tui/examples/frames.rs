@@ -68,10 +68,7 @@ fn main() -> Result<(), std::num::ParseIntError> {
             let started = Clock::now();
             app.handle(Input::Table(prepared), now);
             if second > 0 {
-                app.handle(
-                    Input::Local(Box::new(fixtures::local_stats(48, second))),
-                    now,
-                );
+                app.handle(Input::Node(Box::new(fixtures::node_stats(48, second))), now);
             }
             apply.push(started.elapsed());
 

@@ -4,7 +4,7 @@ use crate::column::{self, COLUMNS, ColumnIndex, NAME};
 use crate::filter::Filter;
 use crate::history::{Backfill, History};
 use crate::menu::Menu;
-use crate::processes::{LocalState, LocalStats, ProcessDetails};
+use crate::processes::{NodeState, NodeStats, ProcessDetails};
 use crate::prompt::Prompt;
 use crate::table::{Id, PreparedTable, Table, Totals, natural_cmp};
 use crate::theme::{ColourDepth, Palette, Theme};
@@ -19,7 +19,7 @@ use std::time::Duration;
 pub const REFRESH_INTERVALS: [f64; 8] = [0.5, 1.0, 2.0, 5.0, 10.0, 20.0, 30.0, 60.0];
 /// Time after which a pending request is reported as unanswered. A healthy daemon responds within
 /// milliseconds.
-const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(3);
+pub(crate) const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(3);
 /// Maximum width of the name column.
 const NAME_WIDTH_MAX: usize = 32;
 
@@ -77,8 +77,8 @@ pub enum Input {
     Table(Box<PreparedTable>),
     /// The daemon returned history for the sparklines.
     Backfill(Box<Backfill>),
-    /// The daemon returned details of its own node.
-    Local(Box<LocalStats>),
+    /// The daemon returned details of a node.
+    Node(Box<NodeStats>),
     /// Result of [`Effect::InspectProcess`] for a PID.
     Process(u32, Box<ProcessDetails>),
     /// A request failed. Holds the error message and the delay until the retry.
@@ -88,7 +88,7 @@ pub enum Input {
 }
 
 /// A side effect that the caller of [`App::poll_effect`] must perform.
-#[derive(Clone, Copy, PartialEq, Debug)]
+#[derive(Clone, PartialEq, Debug)]
 pub enum Effect {
     /// Exit.
     Quit,
@@ -100,8 +100,8 @@ pub enum Effect {
     SetInterval(Duration),
     /// Pause or resume polling.
     Pause(bool),
-    /// Start or stop polling for [`LocalStats`].
-    PollLocal(bool),
+    /// Poll for the [`NodeStats`] of the node with this ID only, or stop if `None`.
+    PollNode(Option<String>),
     /// Read the details of a local process, given its PID and its age in seconds. The age, if
     /// known, guards against PID reuse.
     InspectProcess(u32, Option<u64>),
@@ -212,8 +212,8 @@ pub struct App {
     /// The page that Esc returns to from a node page.
     pub(crate) return_page: Page,
     pub(crate) overlay: Overlay,
-    /// Processes, health and devices of the daemon's own node.
-    pub(crate) local: LocalState,
+    /// Processes, health and devices of the open node.
+    pub(crate) node: NodeState,
     pub(crate) refresh: usize,
     pub(crate) paused: bool,
     /// Target and time of the last click, to detect double clicks.
@@ -307,7 +307,7 @@ impl App {
             page: if map.is_some() { Page::Map } else { Page::List },
             return_page: Page::List,
             overlay: Overlay::None,
-            local: LocalState::new(),
+            node: NodeState::new(),
             refresh: REFRESH_INTERVALS
                 .iter()
                 .position(|r| *r >= options.refresh)
@@ -339,8 +339,8 @@ impl App {
             }
             Input::Table(prepared) => self.update_table(*prepared),
             Input::Backfill(backfill) => self.history.backfill(&backfill),
-            Input::Local(stats) => self.update_local(*stats),
-            Input::Process(pid, details) => self.local.set_details(pid, *details),
+            Input::Node(stats) => self.update_node(*stats),
+            Input::Process(pid, details) => self.node.set_details(pid, *details),
             Input::Failed(error, retry) => {
                 self.connection.pending_since = None;
                 self.connection.failed = Some((error, self.now + retry));
@@ -362,15 +362,12 @@ impl App {
         self.effects.push_back(effect);
     }
 
-    /// Switches to `page`. Local details are polled only while a node page is open.
+    /// Switches to `page`. Details are polled and kept only for the open node.
     pub(crate) fn open_page(&mut self, page: Page) {
-        let on_node_page = page.node().is_some();
-        if on_node_page != self.page.node().is_some() {
-            self.emit(Effect::PollLocal(on_node_page));
-            if self.paused {
-                // Cached details may be much older than the paused table.
-                self.local.stats = None;
-            }
+        if page.node() != self.page.node() {
+            let node = page.node().and_then(|id| self.table.as_ref()?.find(id));
+            self.emit(Effect::PollNode(node.map(|n| n.view.id.clone())));
+            self.node.clear();
         }
         self.page = page;
     }

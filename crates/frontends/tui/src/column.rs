@@ -416,9 +416,11 @@ impl Column {
     }
 }
 
-/// Looks up a column by name.
+/// Looks up a column by name or heading, ignoring case.
 pub(crate) fn find(name: &str) -> Option<ColumnIndex> {
-    COLUMNS.iter().position(|c| c.name == name)
+    COLUMNS
+        .iter()
+        .position(|c| c.name.eq_ignore_ascii_case(name) || c.title.eq_ignore_ascii_case(name))
 }
 
 /// Sorts the node indices in `order` by a column.
@@ -458,5 +460,17 @@ fn severity(n: &Node) -> u8 {
         State::Stale => 2,
         State::Suspect => 3,
         State::Down => 4,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn columns_are_found_by_name_or_heading() {
+        for (index, column) in COLUMNS.iter().enumerate() {
+            assert_eq!([column.name, column.title].map(find), [Some(index); 2]);
+        }
     }
 }

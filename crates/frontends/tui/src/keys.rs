@@ -334,13 +334,12 @@ impl App {
 
     fn enter(&mut self) {
         match self.page {
-            // Processes are available only for the daemon's own node.
-            Page::Node(id, _) if self.is_local(id) => {
+            Page::Node(id, _) => {
                 self.open_page(Page::Processes(id));
                 return self.scroll_to_process();
             }
             Page::Processes(id) => return self.open_process(id),
-            Page::Node(..) | Page::Process(..) => return,
+            Page::Process(..) => return,
             Page::List | Page::Map => {}
         }
 
@@ -478,13 +477,13 @@ impl App {
             return;
         };
         let pid = self
-            .local
+            .node
             .sorted_processes()
-            .get(self.local.top + row)
+            .get(self.node.top + row)
             .map(|p| p.pid);
-        if pid.is_some() && pid == self.local.cursor {
+        if pid.is_some() && pid == self.node.cursor {
             return self.open_process(id);
         }
-        self.local.cursor = pid.or(self.local.cursor);
+        self.node.cursor = pid.or(self.node.cursor);
     }
 }

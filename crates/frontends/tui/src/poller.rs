@@ -2,7 +2,8 @@
 
 use crate::app::{Input, RetiredTable};
 use crate::history::{Backfill, HOLD_MAX, HistorySeries, METRICS, RawHistory};
-use crate::processes::{LocalStats, ProcessDetails};
+use crate::node_poller::NodePoller;
+use crate::processes::ProcessDetails;
 use crate::table::{ClusterState, PreparedTable};
 use peermon_api::{BestQuery, Error, NodesQuery, SeriesQuery, Service};
 use std::sync::Arc;
@@ -27,7 +28,6 @@ const BACKFILL_SECONDS_MAX: usize = 120;
 enum Command {
     SetInterval(Duration),
     Pause(bool),
-    PollLocal(bool),
     /// Drops a table on the polling thread.
     Discard(#[expect(dead_code, reason = "held only to be dropped")] RetiredTable),
 }
@@ -40,6 +40,8 @@ pub type ProcessInspector = Arc<dyn Fn(u32, Option<u64>) -> Option<ProcessDetail
 /// Handle of the polling and process inspection threads. After it is dropped, they exit as soon as
 /// their current blocking call returns.
 pub(crate) struct Poller {
+    service: Arc<dyn Service>,
+    input_tx: SyncSender<Input>,
     commands: Sender<Command>,
     /// Inspection has its own thread because reading `/proc` files of a hung process can block.
     inspections: Option<SyncSender<(u32, Option<u64>)>>,
@@ -80,18 +82,21 @@ impl Poller {
             }
         };
 
+        let (poll_service, poll_tx) = (Arc::clone(&service), input_tx.clone());
         thread("poll")
-            .spawn(move || run(&*service, interval, &command_rx, &input_tx))
+            .spawn(move || run(&*poll_service, interval, &command_rx, &poll_tx))
             .map_err(spawn_error)?;
         Ok(Poller {
+            service,
+            input_tx,
             commands,
             inspections,
             inputs,
         })
     }
 
-    pub(crate) fn poll_local(&self, enabled: bool) {
-        self.commands.send(Command::PollLocal(enabled)).ok();
+    pub(crate) fn poll_node(&self, id: &str) -> std::io::Result<NodePoller> {
+        NodePoller::start(Arc::clone(&self.service), id.into(), self.input_tx.clone())
     }
 
     pub(crate) fn inspect_process(&self, pid: u32, age_seconds: Option<u64>) {
@@ -121,7 +126,7 @@ fn run(
     input_tx: &SyncSender<Input>,
 ) {
     let mut retry = RETRY_MIN;
-    let (mut paused, mut poll_local) = (false, false);
+    let mut paused = false;
     let mut last_response: Option<Instant> = None;
     loop {
         if input_tx.send(Input::RequestSent).is_err() {
@@ -130,12 +135,7 @@ fn run(
 
         let started = Instant::now();
         let result = fetch_cluster(service);
-        let local_stats = (poll_local && result.is_ok()).then(|| fetch_local(service));
         let elapsed = started.elapsed();
-        // Send after measuring, so that a blocked UI does not count as request time.
-        if local_stats.is_some_and(|input| input_tx.send(input).is_err()) {
-            return;
-        }
 
         let failed = result.is_err();
         let wait = if failed {
@@ -174,18 +174,6 @@ fn run(
                         next_poll = next_poll.min(started + e);
                     }
                     interval = e;
-                }
-                Ok(Command::PollLocal(enabled)) => {
-                    // Fetch immediately so that a newly opened page is not empty until the next
-                    // poll.
-                    if enabled
-                        && !poll_local
-                        && !failed
-                        && input_tx.send(fetch_local(service)).is_err()
-                    {
-                        return;
-                    }
-                    poll_local = enabled;
                 }
                 Ok(Command::Pause(p)) => {
                     paused = p;
@@ -252,16 +240,6 @@ fn fetch_history(service: &dyn Service, nodes: usize, seconds: usize) -> Option<
         age: response.end_seconds_ago,
         series: series.collect(),
     })
-}
-
-/// Fetches the processes, health and devices of the daemon's own node.
-fn fetch_local(service: &dyn Service) -> Input {
-    let to_message = |e: Error| e.to_string();
-    Input::Local(Box::new(LocalStats {
-        usage: service.processes().map_err(to_message),
-        health: service.health().map_err(to_message),
-        devices: service.devices().map_err(to_message),
-    }))
 }
 
 /// Fetches the nodes, the zones and the best nodes.

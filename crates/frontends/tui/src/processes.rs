@@ -3,20 +3,36 @@
 use crate::app::{App, Effect, Page};
 use crate::table::{Id, sanitise};
 use crate::units;
-use peermon_api::{DeviceStats, HealthResponse, ProcessView, ProcessesResponse};
+use peermon_api::{DeviceStats, HealthResponse, PeerHealthView, ProcessView, ProcessesResponse};
 use peermon_model::Instant;
 use std::cmp::Ordering;
 
-/// Details that a daemon reports only for its own node. Each field holds the response or an error
-/// message.
+/// Details fetched from one node. Each report holds the response or an error message.
 #[derive(Clone, Debug)]
-pub struct LocalStats {
+pub struct NodeStats {
+    /// ID of the node.
+    pub id: String,
     /// Resource usage by process and by user.
     pub usage: Result<ProcessesResponse, String>,
     /// Probe results.
     pub health: Result<HealthResponse, String>,
     /// Statistics for each CPU, disk, file system and network interface.
     pub devices: Result<DeviceStats, String>,
+    /// Results of the local node's probes of this node.
+    pub peer: Option<PeerHealthView>,
+}
+
+impl NodeStats {
+    /// Creates the result for a node that could not be queried.
+    pub fn failed(id: String, error: String) -> NodeStats {
+        NodeStats {
+            id,
+            usage: Err(error.clone()),
+            health: Err(error.clone()),
+            devices: Err(error),
+            peer: None,
+        }
+    }
 }
 
 /// Details of a local process, read with the permissions of the user running the UI. Unreadable
@@ -35,10 +51,10 @@ pub struct ProcessDetails {
     pub cgroup: Option<String>,
 }
 
-/// The latest [`LocalStats`] and the state of the process views.
+/// The latest [`NodeStats`] and the state of the process views.
 #[derive(Debug, Default)]
-pub(crate) struct LocalState {
-    pub(crate) stats: Option<LocalStats>,
+pub(crate) struct NodeState {
+    pub(crate) stats: Option<NodeStats>,
     /// Time at which `stats` was received.
     pub(crate) updated_at: Instant,
     /// The sort column, as an index into [`COLUMNS`].
@@ -137,12 +153,32 @@ pub(crate) fn gpu_memory(p: &ProcessView, usage: &ProcessesResponse) -> Option<f
     allocations.map(|m| m as f64).reduce(|a, b| a + b)
 }
 
-impl LocalState {
-    pub(crate) fn new() -> LocalState {
-        LocalState {
+impl NodeState {
+    pub(crate) fn new() -> NodeState {
+        NodeState {
             sort: CPU_COLUMN,
-            ..LocalState::default()
+            ..NodeState::default()
         }
+    }
+
+    /// Discards everything except the sort order.
+    pub(crate) fn clear(&mut self) {
+        *self = NodeState {
+            sort: self.sort,
+            reversed: self.reversed,
+            ..NodeState::default()
+        };
+    }
+
+    /// Returns the error of the first report that failed.
+    pub(crate) fn error(&self) -> Option<&String> {
+        let stats = self.stats.as_ref()?;
+        let errors = [
+            stats.health.as_ref().err(),
+            stats.usage.as_ref().err(),
+            stats.devices.as_ref().err(),
+        ];
+        errors.into_iter().flatten().next()
     }
 
     pub(crate) fn usage(&self) -> Option<&ProcessesResponse> {
@@ -158,8 +194,17 @@ impl LocalState {
     }
 
     /// Stores new statistics after removing control characters from their strings.
-    pub(crate) fn update(&mut self, mut stats: LocalStats, now: Instant) {
+    pub(crate) fn update(&mut self, mut stats: NodeStats, now: Instant) {
+        let texts = [
+            stats.health.as_mut().err(),
+            stats.usage.as_mut().err(),
+            stats.devices.as_mut().err(),
+            stats.peer.as_mut().map(|p| &mut p.history),
+        ];
+        texts.into_iter().flatten().for_each(sanitise);
+
         if let Ok(usage) = &mut stats.usage {
+            sanitise(&mut usage.name);
             let users = usage.users.iter_mut().map(|u| &mut u.user);
             let gpus = usage
                 .gpus
@@ -298,19 +343,22 @@ impl App {
             .is_some_and(|n| n.view.this)
     }
 
-    /// Applies new local statistics, unless the UI is paused and already has some.
-    pub(crate) fn update_local(&mut self, stats: LocalStats) {
-        if self.paused && self.local.stats.is_some() {
+    /// Applies new statistics of the open node, unless the UI is paused and already has some.
+    pub(crate) fn update_node(&mut self, stats: NodeStats) {
+        let is_open = self.page.node() == Some(Id::new(&stats.id));
+        if !is_open || (self.paused && self.node.stats.is_some()) {
             return;
         }
-        self.local.update(stats, self.now);
+        self.node.update(stats, self.now);
         self.request_details();
         self.scroll_to_process();
     }
 
-    /// Requests the details of the open process, if it is still listed.
+    /// Requests the details of the open process, if it is local and still listed.
     pub(crate) fn request_details(&mut self) {
-        if let (Page::Process(..), Some((p, false))) = (self.page, &self.local.process) {
+        if let (Page::Process(id, _), Some((p, false))) = (self.page, &self.node.process)
+            && self.is_local(id)
+        {
             self.emit(Effect::InspectProcess(
                 p.pid,
                 p.running_seconds.map(|r| r.max(0.0) as u64),
@@ -319,51 +367,46 @@ impl App {
     }
 
     pub(crate) fn move_processes(&mut self, id: Id, step: Move) {
-        let order: Vec<u32> = self
-            .local
-            .sorted_processes()
-            .iter()
-            .map(|p| p.pid)
-            .collect();
+        let order: Vec<u32> = self.node.sorted_processes().iter().map(|p| p.pid).collect();
         let last = order.len().saturating_sub(1);
         let index = self
-            .local
+            .node
             .cursor
             .and_then(|pid| order.iter().position(|p| *p == pid));
 
         let target = match step {
             Move::Rows(delta) => index
-                .map_or(self.local.top, |index| index.saturating_add_signed(delta))
+                .map_or(self.node.top, |index| index.saturating_add_signed(delta))
                 .min(last),
             Move::First => 0,
             Move::Last => last,
             Move::Reverse => {
-                self.local.reversed = !self.local.reversed;
+                self.node.reversed = !self.node.reversed;
                 return self.scroll_to_process();
             }
             Move::Sort(delta) => {
                 let visible: Vec<usize> = crate::draw::process_columns(self).collect();
                 let index = visible
                     .iter()
-                    .position(|c| *c == self.local.sort)
+                    .position(|c| *c == self.node.sort)
                     .unwrap_or(0);
                 if let Some(column) = visible
                     .get(index.saturating_add_signed(delta))
-                    .filter(|c| **c != self.local.sort)
+                    .filter(|c| **c != self.node.sort)
                 {
-                    self.local.sort_by(*column);
+                    self.node.sort_by(*column);
                 }
                 return self.scroll_to_process();
             }
             Move::SortAt(x) => {
                 if let Some(column) = crate::draw::process_column_at(self, x) {
-                    self.local.sort_by(column);
+                    self.node.sort_by(column);
                 }
                 return self.scroll_to_process();
             }
         };
 
-        self.local.cursor = order.get(target).copied();
+        self.node.cursor = order.get(target).copied();
         if matches!(self.page, Page::Process(..)) {
             self.open_process(id);
         }
@@ -373,20 +416,20 @@ impl App {
     /// Opens the selected process, or selects the first visible one if there is no selection.
     pub(crate) fn open_process(&mut self, id: Id) {
         let process = self
-            .local
+            .node
             .sorted_processes()
             .into_iter()
-            .find(|p| Some(p.pid) == self.local.cursor)
+            .find(|p| Some(p.pid) == self.node.cursor)
             .cloned();
         let Some(process) = process else {
-            self.local.cursor = self
-                .local
+            self.node.cursor = self
+                .node
                 .sorted_processes()
-                .get(self.local.top)
+                .get(self.node.top)
                 .map(|p| p.pid);
             return;
         };
-        self.local.process = Some((process, false));
+        self.node.process = Some((process, false));
         self.open_page(Page::Process(id, 0));
         self.request_details();
     }
@@ -394,18 +437,15 @@ impl App {
     /// Scrolls just far enough to make the selected process visible.
     pub(crate) fn scroll_to_process(&mut self) {
         let rows = crate::draw::process_rows(self).max(1);
-        let order = self.local.sorted_processes();
+        let order = self.node.sorted_processes();
         let index = self
-            .local
+            .node
             .cursor
             .and_then(|pid| order.iter().position(|p| p.pid == pid));
         let max_top = order.len().saturating_sub(rows);
         if let Some(index) = index {
-            self.local.top = self
-                .local
-                .top
-                .clamp((index + 1).saturating_sub(rows), index);
+            self.node.top = self.node.top.clamp((index + 1).saturating_sub(rows), index);
         }
-        self.local.top = self.local.top.min(max_top);
+        self.node.top = self.node.top.min(max_top);
     }
 }

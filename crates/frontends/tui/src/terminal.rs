@@ -1,7 +1,9 @@
 //! Terminal setup, restoration and the event loop.
 
 use crate::app::{App, Effect, Input, Options};
+use crate::node_poller::NodePoller;
 use crate::poller::{Poller, ProcessInspector};
+use crate::processes::NodeStats;
 use peermon_api::Service;
 use peermon_model::Instant;
 use ratatui::backend::CrosstermBackend;
@@ -114,6 +116,7 @@ fn event_loop(
     now: &dyn Fn() -> Instant,
 ) -> io::Result<()> {
     let mut screen = Terminal::new(CrosstermBackend::new(BufWriter::new(io::stdout())))?;
+    let mut node_poller: Option<NodePoller> = None;
     let mut changed = true;
     let mut last_frame: Option<Clock> = None;
 
@@ -139,6 +142,10 @@ fn event_loop(
         }
 
         while let Ok(input) = poller.inputs.try_recv() {
+            // Node details follow the table's refresh interval, pauses and retries.
+            if let (Input::Table(_), Some(node_poller)) = (&input, &node_poller) {
+                node_poller.refresh();
+            }
             changed |= app.handle(input, now());
             if let Some(retired) = app.take_retired() {
                 poller.discard(retired);
@@ -156,7 +163,7 @@ fn event_loop(
                 Effect::Redraw => screen.clear()?,
                 Effect::SetInterval(interval) => poller.set_interval(interval),
                 Effect::Pause(paused) => poller.pause(paused),
-                Effect::PollLocal(enabled) => poller.poll_local(enabled),
+                Effect::PollNode(id) => node_poller = id.and_then(|id| poll_node(app, poller, id)),
                 Effect::InspectProcess(pid, age_seconds) => {
                     poller.inspect_process(pid, age_seconds);
                 }
@@ -169,6 +176,18 @@ fn event_loop(
         }
     }
     Ok(())
+}
+
+/// Starts polling a node, or shows on its page why that failed.
+fn poll_node(app: &mut App, poller: &Poller, id: String) -> Option<NodePoller> {
+    let result = poller.poll_node(&id);
+    if let Err(error) = &result {
+        app.update_node(NodeStats::failed(
+            id,
+            format!("cannot start a thread: {error}"),
+        ));
+    }
+    result.ok()
 }
 
 fn draw(screen: &mut Screen, app: &mut App, now: &dyn Fn() -> Instant) -> io::Result<()> {

@@ -5,7 +5,7 @@ mod fixtures;
 use insta::assert_snapshot;
 use peermon_model::Instant;
 use peermon_tui::{
-    App, Backfill, ClusterState, ColourDepth, Effect, HistorySeries, Input, LocalStats, Options,
+    App, Backfill, ClusterState, ColourDepth, Effect, HistorySeries, Input, NodeStats, Options,
     PreparedTable, ProcessDetails, RawHistory,
 };
 use ratatui::Terminal;
@@ -53,11 +53,24 @@ impl Harness {
     fn on_local_node(processes: u32, size: (u16, u16)) -> Harness {
         let mut ui = Harness::with_cluster(12, &Options::default(), size);
         ui.press("home enter");
-        ui.send(Input::Local(Box::new(fixtures::local_stats(
+        ui.send(Input::Node(Box::new(fixtures::node_stats(
             processes,
             WARMUP_SECONDS,
         ))));
         ui
+    }
+
+    /// Moves from the local node's page to that of node-7. Returns its details without sending them.
+    fn open_remote_node(&mut self) -> NodeStats {
+        self.press(&"right ".repeat(6));
+        let id = fixtures::cluster(12, 0).nodes.remove(7).id;
+        let effect = std::iter::from_fn(|| self.app.poll_effect()).last();
+        assert_eq!(effect, Some(Effect::PollNode(Some(id.clone()))));
+
+        let mut stats = fixtures::node_stats(8, WARMUP_SECONDS);
+        let health = stats.health.as_mut().expect("fixture has probes");
+        stats.peer = health.peers.extract_if(.., |p| p.id == id).next();
+        NodeStats { id, ..stats }
     }
 
     fn send(&mut self, input: Input) -> bool {
@@ -220,13 +233,6 @@ fn local_node_and_process_views_match_snapshots() {
         ("local_80x24", 20, 80, 24, ""),
         ("local_200x50", 20, 200, 50, ""),
         ("local_no_processes_80x50", 0, 80, 50, "end"),
-        (
-            "remote_120x50",
-            20,
-            120,
-            50,
-            "right right right right right right right",
-        ),
         ("processes_80x24", 60, 80, 24, "enter"),
         ("processes_200x50", 60, 200, 50, "enter down down down"),
         ("processes_40x10", 60, 40, 10, "enter pgdn pgdn"),
@@ -242,6 +248,43 @@ fn local_node_and_process_views_match_snapshots() {
 }
 
 #[test]
+fn remote_node_shows_only_its_own_details() {
+    let mut ui = Harness::on_local_node(20, (120, 50));
+    let stats = ui.open_remote_node();
+    let late_response = fixtures::node_stats(20, WARMUP_SECONDS);
+    ui.send(Input::Node(Box::new(late_response)));
+    assert!(!ui.screen().contains("solver"), "{}", ui.screen());
+
+    ui.send(Input::Node(Box::new(stats)));
+    assert_snapshot!("remote_120x50", ui.screen());
+    ui.advance(5000);
+    assert!(ui.screen().contains("Last updated 5"), "{}", ui.screen());
+
+    // The same PID on this machine is an unrelated process.
+    ui.press("enter down enter");
+    assert!(ui.screen().contains("on node-7"), "{}", ui.screen());
+    assert_eq!(ui.app.poll_effect(), None);
+}
+
+#[test]
+fn remote_error_replaces_details_and_appears_once() {
+    let mut ui = Harness::on_local_node(20, (120, 30));
+    let stats = ui.open_remote_node();
+    let failure = NodeStats::failed(stats.id.clone(), "cannot query node-7: timed out".into());
+    ui.send(Input::Node(Box::new(stats)));
+    ui.press("enter down enter");
+    ui.send(Input::Node(Box::new(failure)));
+
+    for keys in ["", "esc", "esc"] {
+        ui.press(keys);
+        let screen = ui.screen();
+        assert_eq!(screen.matches("cannot query").count(), 1, "{screen}");
+        assert!(!screen.contains("ada"), "{screen}");
+    }
+    assert_snapshot!("remote_error_120x30", ui.screen());
+}
+
+#[test]
 fn device_views_match_snapshots() {
     /// (name, CPUs, devices of each other kind, columns, rows, keys)
     const CASES: &[(&str, usize, usize, u16, u16, &str)] = &[
@@ -253,8 +296,8 @@ fn device_views_match_snapshots() {
     ];
     for (name, cores, devices, columns, rows, keys) in CASES {
         let mut ui = Harness::on_local_node(3, (*columns, *rows));
-        let stats = fixtures::local_stats(3, WARMUP_SECONDS);
-        ui.send(Input::Local(Box::new(LocalStats {
+        let stats = fixtures::node_stats(3, WARMUP_SECONDS);
+        ui.send(Input::Node(Box::new(NodeStats {
             devices: Ok(fixtures::devices(*cores, *devices, WARMUP_SECONDS)),
             ..stats
         })));
@@ -263,11 +306,11 @@ fn device_views_match_snapshots() {
     }
 
     let mut ui = Harness::on_local_node(3, (120, 80));
-    let stats = LocalStats {
+    let stats = NodeStats {
         devices: Err("not found: /api/v1/devices".into()),
-        ..fixtures::local_stats(3, WARMUP_SECONDS)
+        ..fixtures::node_stats(3, WARMUP_SECONDS)
     };
-    ui.send(Input::Local(Box::new(stats)));
+    ui.send(Input::Node(Box::new(stats)));
     let screen = ui.screen();
     assert!(
         screen.contains("not found: /api/v1/devices") && screen.contains("solver"),
@@ -280,10 +323,10 @@ fn open_process_is_inspected_until_it_exits() {
     let mut ui = Harness::on_local_node(20, (80, 30));
     ui.press("enter down enter");
     let effects: Vec<Effect> = std::iter::from_fn(|| ui.app.poll_effect()).collect();
-    let Some(Effect::InspectProcess(pid, Some(_))) = effects.last().copied() else {
+    let Some(Effect::InspectProcess(pid, Some(_))) = effects.last().cloned() else {
         panic!("{effects:?}")
     };
-    assert_eq!(effects[0], Effect::PollLocal(true));
+    assert_eq!(effects[0], Effect::PollNode(Some("0".repeat(64))));
 
     let details = ProcessDetails {
         command_line: Some(
@@ -321,12 +364,12 @@ fn open_process_is_inspected_until_it_exits() {
     ui.press("home");
 
     // Each update triggers another inspection until the process exits.
-    ui.send(Input::Local(Box::new(fixtures::local_stats(
+    ui.send(Input::Node(Box::new(fixtures::node_stats(
         20,
         WARMUP_SECONDS + 1,
     ))));
     assert!(matches!(ui.app.poll_effect(), Some(Effect::InspectProcess(p, _)) if p == pid));
-    ui.send(Input::Local(Box::new(fixtures::local_stats(
+    ui.send(Input::Node(Box::new(fixtures::node_stats(
         0,
         WARMUP_SECONDS + 2,
     ))));
@@ -339,7 +382,7 @@ fn open_process_is_inspected_until_it_exits() {
 
     ui.press("esc esc esc");
     assert!(ui.screen().contains("NAME"), "{}", ui.screen());
-    assert_eq!(ui.app.poll_effect(), Some(Effect::PollLocal(false)));
+    assert_eq!(ui.app.poll_effect(), Some(Effect::PollNode(None)));
 }
 
 #[test]
@@ -731,9 +774,9 @@ mod properties {
         let local = (0..60_u32, 0..3000_usize, 0..40_usize, 0..100_u64).prop_map(
             |(n, cores, devices, s)| {
                 let parts = Ok(fixtures::devices(cores, devices, s));
-                Input::Local(Box::new(LocalStats {
+                Input::Node(Box::new(NodeStats {
                     devices: parts,
-                    ..fixtures::local_stats(n, s)
+                    ..fixtures::node_stats(n, s)
                 }))
             },
         );

@@ -1,18 +1,14 @@
-//! Per-device statistics on the page of the daemon's own node: CPUs, disks, file systems and
-//! network interfaces.
+//! Per-device statistics on a node page: CPUs, disks, file systems and network interfaces.
 
 use super::section::{Item, Section, indent};
 use super::{Painter, spark, width};
-use crate::app::App;
-use crate::table::{Node, natural_cmp};
+use crate::table::natural_cmp;
 use crate::theme::Role;
 use crate::units;
 use peermon_api::{CpuView, DiskView, FileSystemView, InterfaceView, MemoryView};
 use ratatui::layout::Rect;
 use ratatui::style::Style;
 
-const REMOTE_HINT: &str =
-    "Run peermon top on this node to see its individual CPUs, disks, file systems and interfaces.";
 /// Maximum height of the two CPU layouts; see [`Layout`].
 const BAR_ROWS: usize = 8;
 const STRIP_ROWS: usize = 4;
@@ -25,20 +21,6 @@ const GAP: u16 = 2;
 const ROWS_MAX: usize = 8;
 /// Maximum width of a device name.
 const NAME_WIDTH_MAX: u16 = 28;
-
-/// Returns a section that explains why device statistics are unavailable. It is empty if there is
-/// nothing to explain.
-pub(super) fn unavailable<'a>(app: &'a App, n: &Node) -> Section<'a> {
-    let mut section = Section::new("Devices");
-    let dim = app.palette.style(Role::Dim);
-    let message = match app.local.stats.as_ref().map(|t| &t.devices) {
-        _ if !n.view.this => REMOTE_HINT,
-        Some(Err(error)) => error,
-        None | Some(Ok(_)) => return section,
-    };
-    section.items.push(Item::Paragraph(message.into(), dim));
-    section
-}
 
 /// The layout of per-CPU utilisation.
 #[derive(Clone, Copy, PartialEq, Debug)]

@@ -304,16 +304,9 @@ pub(super) fn footer(app: &App, painter: &mut Painter<'_>, area: Rect) {
     }
 
     let keys: &[(&str, &str)] = match app.page {
-        Page::Node(id, _) if app.is_local(id) => &[
-            ("Esc", "back"),
-            ("⏎", "processes"),
-            ("←→", "prev/next"),
-            ("↑↓", "scroll"),
-            ("?", "help"),
-            ("q", "quit"),
-        ],
         Page::Node(..) => &[
             ("Esc", "back"),
+            ("⏎", "processes"),
             ("←→", "prev/next"),
             ("↑↓", "scroll"),
             ("?", "help"),

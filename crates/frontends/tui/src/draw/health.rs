@@ -1,5 +1,4 @@
-//! The health section of a node page: status, probe failures and reachability. For the daemon's own
-//! node it also lists every probe.
+//! The health section of a node page: status, reachability and probes.
 
 use super::section::{Item, Section};
 use crate::app::App;
@@ -22,8 +21,8 @@ pub(super) fn section<'a>(app: &'a App, n: &'a Node) -> Section<'a> {
     let (bad, warn) = (app.palette.style(Role::Bad), app.palette.style(Role::Warn));
     let score = n.vital("health");
     let is_severe = score.is_some_and(|t| t < 0.5);
-    let health = app.local.health();
-    let elapsed = (app.now - app.local.updated_at).as_secs_f64();
+    let health = app.node.health();
+    let elapsed = (app.now - app.node.updated_at).as_secs_f64();
 
     let (text, style) = status(app, n);
     section
@@ -44,7 +43,7 @@ pub(super) fn section<'a>(app: &'a App, n: &'a Node) -> Section<'a> {
         ));
     }
 
-    let peer = health.and_then(|o| o.peers.iter().find(|p| p.id == n.view.id));
+    let peer = app.node.stats.as_ref().and_then(|s| s.peer.as_ref());
     if let Some(reason) = &n.view.avoided {
         let since = peer
             .filter(|p| p.reachable == Some(false))
@@ -72,7 +71,7 @@ pub(super) fn section<'a>(app: &'a App, n: &'a Node) -> Section<'a> {
         }
     }
 
-    if let Some(health) = health.filter(|_| n.view.this) {
+    if let Some(health) = health {
         probes(health, elapsed, &mut section, warn);
     }
     section

@@ -83,8 +83,8 @@ impl App {
         header::draw(self, &mut painter, areas.header);
         match (&self.table, self.page) {
             (None, _) => header::waiting(self, &mut painter, areas.body),
-            (Some(_), Page::Processes(id)) => {
-                processes::draw(self, id, &mut painter, areas.titles, areas.body);
+            (Some(_), Page::Processes(_)) => {
+                processes::draw(self, &mut painter, areas.titles, areas.body);
             }
             (Some(table), Page::Node(id, scroll) | Page::Process(id, scroll)) => {
                 node::draw(self, table, id, scroll, &mut painter, areas.body);

@@ -1,9 +1,9 @@
 //! The detail page of a node. Sections without data are omitted.
 
 use super::header::state_symbol;
-use super::section::{self, Section};
+use super::section::{self, Item, Section};
 use super::{Painter, areas, devices, health, processes};
-use crate::app::{App, Page};
+use crate::app::{App, Page, UNRESPONSIVE_AFTER};
 use crate::history::Trace;
 use crate::table::{Id, Node, Table};
 use crate::theme::Role;
@@ -192,6 +192,23 @@ fn status(n: &Node) -> String {
     }
 }
 
+/// Builds a section that is empty unless the node's details are unavailable or out of date.
+fn fetch_warning(app: &App) -> Section<'_> {
+    let age = app.now - app.node.updated_at;
+    let is_stale = app.node.stats.is_some()
+        && !app.paused
+        && age > app.refresh_interval() + UNRESPONSIVE_AFTER;
+    let stale = is_stale.then(|| format!("Last updated {} ago.", units::age(age.as_secs_f64())));
+
+    let mut section = Section::new("Processes, devices and probes");
+    if let Some(text) = app.node.error().cloned().or(stale) {
+        section
+            .items
+            .push(Item::Paragraph(text, app.palette.style(Role::Warn)));
+    }
+    section
+}
+
 /// Builds the left column: health and resource usage.
 fn resource_sections<'a>(app: &'a App, n: &'a Node) -> Vec<Section<'a>> {
     let percent = |name: &str| n.vital(name).map(units::percent);
@@ -217,7 +234,7 @@ fn resource_sections<'a>(app: &'a App, n: &'a Node) -> Vec<Section<'a>> {
         .filter_map(|(fact, noun)| count(fact).map(|c| format!("{c} {noun}{}", plural(&c))));
     let cores: Vec<String> = cores.collect();
     cpu.entry("topology", Some(cores.join(", ")));
-    let stats = app.local.devices().filter(|_| n.view.this);
+    let stats = app.node.devices();
     stats.inspect(|stats| devices::cores(&stats.cpus, &mut cpu));
     cpu.entry("model", n.text("cpu.model").map(Into::into));
     cpu.entry(
@@ -307,10 +324,11 @@ fn resource_sections<'a>(app: &'a App, n: &'a Node) -> Vec<Section<'a>> {
             .map(|c| format!("{c:.0}")),
     );
 
-    if let Some(usage) = app.local.usage().filter(|_| n.view.this) {
+    if let Some(usage) = app.node.usage() {
         processes::gpus(usage, &mut gpus);
     }
     vec![
+        fetch_warning(app),
         health::section(app, n),
         cpu,
         memory,
@@ -319,7 +337,6 @@ fn resource_sections<'a>(app: &'a App, n: &'a Node) -> Vec<Section<'a>> {
         disks,
         file_systems,
         gpus,
-        devices::unavailable(app, n),
     ]
 }
 
@@ -331,7 +348,7 @@ fn info_sections<'a>(app: &'a App, n: &'a Node, zone: Option<&ZoneView>) -> Vec<
     network.entry("received", n.vital("net.rx.rate").map(units::vital_rate));
     network.chart(app, n, Trace::Send);
     network.entry("sent", n.vital("net.tx.rate").map(units::vital_rate));
-    if let Some(stats) = app.local.devices().filter(|_| v.this) {
+    if let Some(stats) = app.node.devices() {
         devices::interfaces(
             &stats.interfaces,
             app.palette.style(Role::Bad),
@@ -401,7 +418,7 @@ fn info_sections<'a>(app: &'a App, n: &'a Node, zone: Option<&ZoneView>) -> Vec<
         zone_section.entry("name", Some(v.zone.clone()));
     }
 
-    let [processes, users] = processes::sections(app, n, PROCESSES_MAX, USERS_MAX);
+    let [processes, users] = processes::sections(app, PROCESSES_MAX, USERS_MAX);
     vec![
         processes,
         users,

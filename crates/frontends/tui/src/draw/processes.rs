@@ -4,7 +4,7 @@ use super::section::{self, Item, Section};
 use super::{Painter, areas};
 use crate::app::App;
 use crate::processes::{COLUMNS, Content, format_cpu, gpu_memory};
-use crate::table::{Id, Node};
+use crate::table::Node;
 use crate::theme::Role;
 use crate::units;
 use peermon_api::{ProcessView, ProcessesResponse, UserView};
@@ -14,9 +14,9 @@ use ratatui::style::Style;
 
 /// Height of the caption above the process list.
 const CAPTION_HEIGHT: u16 = 1;
-const REMOTE_HINT: &str = "Run peermon ps or peermon top on this node to see its processes.";
+const LOADING: &str = "Loading processes ...";
 const EMPTY_HINT: &str =
-    "No process data yet. Check that the daemon's `processes` option is enabled.";
+    "No process data. The node has just started, replays a trace or has `processes` off.";
 
 /// Characters of the command line shown at the top of a process page.
 const COMMAND_PREVIEW_CHARS: usize = 200;
@@ -63,7 +63,7 @@ fn is_right_aligned(index: usize) -> bool {
 }
 
 fn visible_slots(app: &App) -> Vec<Slot> {
-    app.local
+    app.node
         .usage()
         .map_or_else(Vec::new, |u| slots(u, app.size.0.saturating_sub(2)))
 }
@@ -101,11 +101,10 @@ fn caption_height(app: &App) -> u16 {
     }
 }
 
-pub(super) fn draw(app: &App, id: Id, painter: &mut Painter<'_>, titles: Rect, body: Rect) {
+pub(super) fn draw(app: &App, painter: &mut Painter<'_>, titles: Rect, body: Rect) {
     let dim = painter.style(Role::Dim);
-    let usage = match app.local.stats.as_ref().map(|t| &t.usage) {
-        _ if !app.is_local(id) => return draw_message(REMOTE_HINT, painter, body),
-        None => return draw_message("Loading processes ...", painter, body),
+    let usage = match app.node.stats.as_ref().map(|t| &t.usage) {
+        None => return draw_message(LOADING, painter, body),
         Some(Err(error)) => return draw_message(error, painter, body),
         Some(Ok(usage)) if usage.processes.is_empty() => {
             return draw_message(EMPTY_HINT, painter, body);
@@ -119,7 +118,7 @@ pub(super) fn draw(app: &App, id: Id, painter: &mut Painter<'_>, titles: Rect, b
     }
     let first_y = body.y + caption_height(app);
     if caption_height(app) > 0 {
-        let age = units::age((app.now - app.local.updated_at).as_secs_f64());
+        let age = units::age((app.now - app.node.updated_at).as_secs_f64());
         let (listed, tracked) = (usage.processes.len(), usage.tracked);
         let text = format!(
             " Top {listed} of {tracked} processes on {}, updated {age} ago (100% = one CPU)",
@@ -129,7 +128,7 @@ pub(super) fn draw(app: &App, id: Id, painter: &mut Painter<'_>, titles: Rect, b
     }
 
     for (y, p) in
-        (first_y..body.bottom()).zip(app.local.sorted_processes().into_iter().skip(app.local.top))
+        (first_y..body.bottom()).zip(app.node.sorted_processes().into_iter().skip(app.node.top))
     {
         row(
             p,
@@ -143,7 +142,7 @@ pub(super) fn draw(app: &App, id: Id, painter: &mut Painter<'_>, titles: Rect, b
                 height: 1,
             },
         );
-        if app.local.cursor == Some(p.pid) {
+        if app.node.cursor == Some(p.pid) {
             let style = painter.style(Role::Cursor);
             painter.fill(
                 Rect {
@@ -172,7 +171,7 @@ fn titles(app: &App, slots: &[Slot], painter: &mut Painter<'_>, area: Rect) {
     painter.fill(area, style);
     for s in slots {
         let (title, x) = (COLUMNS[s.index].title, 1 + s.x);
-        let sorted = s.index == app.local.sort;
+        let sorted = s.index == app.node.sort;
         let style = if sorted {
             style.patch(painter.style(Role::Accent))
         } else {
@@ -181,7 +180,7 @@ fn titles(app: &App, slots: &[Slot], painter: &mut Painter<'_>, area: Rect) {
         let descending = matches!(COLUMNS[s.index].content, Content::Number(..));
         let arrow = if !sorted {
             ""
-        } else if descending != app.local.reversed {
+        } else if descending != app.node.reversed {
             "▼"
         } else {
             "▲"
@@ -242,26 +241,16 @@ fn row(
 }
 
 /// Builds the node page sections for the top processes and users.
-pub(super) fn sections<'a>(
-    app: &'a App,
-    n: &Node,
-    processes: usize,
-    users: usize,
-) -> [Section<'a>; 2] {
+pub(super) fn sections(app: &App, processes: usize, users: usize) -> [Section<'_>; 2] {
     let (mut by_process, mut by_user) = (Section::new("Processes"), Section::new("Users"));
     let dim = app.palette.style(Role::Dim);
-    let usage = match app.local.stats.as_ref().map(|t| &t.usage) {
-        _ if !n.view.this => {
-            by_process
-                .items
-                .push(Item::Paragraph(REMOTE_HINT.into(), dim));
+    let usage = match app.node.stats.as_ref().map(|t| &t.usage) {
+        None => {
+            by_process.items.push(Item::Paragraph(LOADING.into(), dim));
             return [by_process, by_user];
         }
-        None => return [by_process, by_user],
-        Some(Err(error)) => {
-            by_process.items.push(Item::Paragraph(error.clone(), dim));
-            return [by_process, by_user];
-        }
+        // The error is shown at the top of the page.
+        Some(Err(_)) => return [by_process, by_user],
         Some(Ok(usage)) => usage,
     };
 
@@ -348,16 +337,16 @@ pub(super) fn gpus(usage: &ProcessesResponse, section: &mut Section<'_>) {
 /// Renders the detail page of the open process.
 pub(super) fn page(app: &App, n: &Node, width: u16) -> Buffer {
     let mut sections = Vec::new();
-    let Some((p, removed)) = &app.local.process else {
+    let Some((p, removed)) = &app.node.process else {
         return Buffer::empty(Rect::new(0, 0, width, 1));
     };
     let details = app
-        .local
+        .node
         .details
         .as_ref()
-        .filter(|(pid, _)| *pid == p.pid)
+        .filter(|(pid, _)| n.view.this && *pid == p.pid)
         .map(|(_, d)| d);
-    let usage = app.local.usage();
+    let usage = app.node.usage();
 
     let mut identity = Section::new("Process");
     let line = details.and_then(|d| d.command_line.as_deref());
@@ -381,7 +370,7 @@ pub(super) fn page(app: &App, n: &Node, width: u16) -> Buffer {
         p.running_seconds.map(|s| {
             format!(
                 "{} ago",
-                units::age(s + (app.now - app.local.updated_at).as_secs_f64())
+                units::age(s + (app.now - app.node.updated_at).as_secs_f64())
             )
         }),
     );
@@ -438,7 +427,7 @@ pub(super) fn page(app: &App, n: &Node, width: u16) -> Buffer {
         details.and_then(|d| d.open_files).map(|n| n.to_string()),
     );
     resources.entry("threads", p.threads.map(|t| t.to_string()));
-    let age = p.age_seconds + (app.now - app.local.updated_at).as_secs_f64();
+    let age = p.age_seconds + (app.now - app.node.updated_at).as_secs_f64();
     resources.entry("sampled", Some(format!("{} ago", units::age(age))));
     sections.push(resources);
 
@@ -449,6 +438,15 @@ pub(super) fn page(app: &App, n: &Node, width: u16) -> Buffer {
             Style::new(),
         ));
         sections.push(full_command);
+    }
+
+    if let Some(error) = app.node.error().filter(|_| usage.is_none()) {
+        let mut failure = Section::new("Process");
+        failure.items.push(Item::Paragraph(
+            error.clone(),
+            app.palette.style(Role::Warn),
+        ));
+        sections = vec![failure];
     }
 
     let column = width.saturating_sub(2);
