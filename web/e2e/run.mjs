@@ -150,6 +150,35 @@ await step("node: history, synchronised charts, facts and health", async () => {
   await page.getByText("Node not found").waitFor();
 });
 
+await step("remote node: processes, devices and probes, or one error", async () => {
+  const report = page.waitForResponse((r) => r.url().endsWith("/processes") && r.ok());
+  await visit("#/node/here-2");
+  assert.equal((await (await report).json()).name, "here-2");
+  await page.locator(".processes tbody tr").first().waitFor();
+  await page.locator(".devices tbody tr", { hasText: /^lo / }).waitFor();
+  await page.locator(".probes summary", { hasText: /^2 self-probes/ }).waitFor();
+  await page.getByText("peermon ps here-2").waitFor();
+
+  const error = page.getByText("cannot query here-2");
+  demo.nodes.get("here-2").signal("SIGSTOP");
+  try {
+    await error.waitFor();
+    await page.locator(".processes").waitFor({ state: "detached" });
+    assert.equal(await error.count(), 1);
+    await page.locator(".pill-live").waitFor();
+  } finally {
+    demo.nodes.get("here-2").signal("SIGCONT");
+  }
+  await page.locator(".processes tbody tr").first().waitFor();
+  await error.waitFor({ state: "detached" });
+
+  await visit("#/node/replay-file-server");
+  await page.getByRole("heading", { name: /replay-file-server/ }).waitFor();
+  await page.locator(".probes").waitFor();
+  assert.equal(await page.locator(".processes").count(), 0);
+  assert.equal(await page.getByText("cannot query").count(), 0);
+});
+
 await step("tabs: Ctrl-click keeps the current view, and a hidden tab disconnects", async () => {
   await visit("#/nodes");
   const opened = page.context().waitForEvent("page");

@@ -1,13 +1,10 @@
-// The devices panel: CPUs, memory, disks, file systems and network interfaces. It is available only
-// for the local node.
+// The devices panel: CPUs, memory, disks, file systems and network interfaces.
 
 import type { DeviceStats } from "./api";
 import { colour } from "./colour";
 import { dark } from "./dom";
 import * as u from "./units";
-import { usePolling } from "./zones";
 
-const POLL_INTERVAL_MS = 1_000;
 /** With more CPUs than this, the bars are narrow and unlabelled. */
 const LABELLED_CPUS_MAX = 32;
 /** Maximum rows per table. */
@@ -16,13 +13,9 @@ const ROWS_MAX = 12;
 const formatOrDash = (v: number | null, format: (v: number) => string) =>
   v === null ? u.DASH : format(v);
 
-export function Devices() {
-  const { response } = usePolling<DeviceStats>("devices", POLL_INTERVAL_MS);
-  // Older daemons and replayed nodes have no device statistics.
-  if (
-    !response ||
-    (response.cpus.length === 0 && response.disks.length === 0 && response.interfaces.length === 0)
-  )
+export function Devices({ response }: { response: DeviceStats }) {
+  // Replayed nodes have no device statistics.
+  if (response.cpus.length === 0 && response.disks.length === 0 && response.interfaces.length === 0)
     return null;
   return (
     <section class="panel devices" aria-label="Devices">

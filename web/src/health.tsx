@@ -1,5 +1,4 @@
-// The health panel of a node: probe failures, reachability and notices. For the local node it also
-// lists every probe.
+// The health panel of a node: failures, reachability, notices and probes.
 
 import type { HealthResponse } from "./api";
 import { nodeUrl } from "./dom";
@@ -12,7 +11,7 @@ const POLL_INTERVAL_MS = 2_000;
 /** Matches the topics of notices that report self-probe failures. */
 const PROBE_TOPIC = /^health(\.|$)/;
 
-export function Health({ node }: { node: Node }) {
+export function Health({ node, report }: { node: Node; report: HealthResponse | undefined }) {
   void tick.value;
   const { response } = usePolling<HealthResponse>("health", POLL_INTERVAL_MS);
   const failures = node.view.notices.filter((n) => PROBE_TOPIC.test(n.topic));
@@ -59,7 +58,7 @@ export function Health({ node }: { node: Node }) {
           ))}
         </dl>
       )}
-      {node.view.this && response && <Probes response={response} />}
+      {report && <Probes response={report} />}
     </section>
   );
 }

@@ -12,6 +12,7 @@ import { Age, Command, Empty, StateMark } from "./components";
 import { type Node, isBest, table, tick } from "./store";
 import * as u from "./units";
 import { Processes } from "./processes";
+import { type Reports, staleSeconds, useReports } from "./reports";
 
 /** The selectable time ranges, as [label, seconds, maximum points]. */
 const TIME_RANGES: [string, number, number][] = [
@@ -64,6 +65,7 @@ const only = (nodes: Node[]) => (nodes.length === 1 ? nodes[0] : undefined);
 function NodeDetails({ node }: { node: Node }) {
   void tick.value;
   const { view } = node;
+  const reports = useReports(view.id);
   useEffect(() => {
     document.title = `${view.name}, peermon`;
   }, [view.name]);
@@ -84,11 +86,13 @@ function NodeDetails({ node }: { node: Node }) {
           {view.this && ", local node"}
         </p>
         {node.textFact("source") && <p class="note">Data source: {node.textFact("source")}.</p>}
+        {reports && <ReportWarning reports={reports} />}
       </div>
-      <Health node={node} />
+      <Health node={node} report={reports?.health} />
       <Charts node={node} />
-      {view.this && <Devices />}
-      {view.this && <Processes />}
+      {!reports && <p class="dim">Loading processes and devices…</p>}
+      {reports?.devices && <Devices response={reports.devices} />}
+      {reports?.processes && <Processes response={reports.processes} />}
       <div class="columns-2">
         <Facts node={node} />
         <div>
@@ -99,7 +103,10 @@ function NodeDetails({ node }: { node: Node }) {
               text={`peermon show ${shellQuote(view.name)}`}
               description="to show this node"
             />
-            {view.this && <Command text="peermon ps" description="to list its processes" />}
+            <Command
+              text={`peermon ps ${shellQuote(view.name)}`}
+              description="to list its processes"
+            />
             <Command
               text={`peermon series ${shellQuote(view.name)} --last 10m`}
               description="to show its history"
@@ -110,6 +117,14 @@ function NodeDetails({ node }: { node: Node }) {
       </div>
     </>
   );
+}
+
+/** Warns if the node's reports are unavailable or out of date. */
+function ReportWarning({ reports }: { reports: Reports }) {
+  void tick.value;
+  const age = staleSeconds(reports);
+  const text = reports.error ?? (age !== null && `last updated ${u.seconds(age)} ago`);
+  return text ? <p class="warn">Processes, devices and probes: {text}</p> : null;
 }
 
 /** Quotes an argument for a POSIX shell. Node names are untrusted input. */

@@ -1,11 +1,7 @@
-// The processes panel: resource usage by process, user and GPU. It is available only for the local
-// node.
+// The processes panel: resource usage by process, user and GPU.
 
 import type { ProcessesResponse } from "./api";
 import * as u from "./units";
-import { usePolling } from "./zones";
-
-const POLL_INTERVAL_MS = 1_000;
 
 const formatOrDash = (v: number | null, format: (v: number) => string) =>
   v === null ? u.DASH : format(v);
@@ -20,10 +16,9 @@ function processTooltip(p: ProcessesResponse["processes"][number]): string {
   return [p.state, threads, since, p.parent && `parent ${p.parent}`].filter(Boolean).join(", ");
 }
 
-export function Processes() {
-  const { response } = usePolling<ProcessesResponse>("processes", POLL_INTERVAL_MS);
-  // The daemon is too old or has process tracking disabled.
-  if (!response || (response.processes.length === 0 && response.users.length === 0)) return null;
+export function Processes({ response }: { response: ProcessesResponse }) {
+  // The node replays a trace or has process tracking disabled.
+  if (response.processes.length === 0 && response.users.length === 0) return null;
   return (
     <section class="panel processes" aria-label="Processes and users">
       <div class="panel-head">
