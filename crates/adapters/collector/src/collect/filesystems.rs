@@ -19,10 +19,10 @@ use crate::text::split_fields;
 use peermon_model::Unit::{Bytes, Count, None as NoUnit, Ratio};
 use peermon_model::{Instant, Metric, Sample};
 use std::collections::{HashMap, HashSet};
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::io;
-use std::os::unix::ffi::OsStringExt;
-use std::path::PathBuf;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 metrics! {
@@ -455,11 +455,20 @@ fn parse(text: &[u8], init_mounts: &[u8]) -> Vec<Arc<Mount>> {
         else {
             continue;
         };
+        let mounted_read_only = fields.next().is_some_and(is_read_only);
         let read_only = if init_mounts.is_empty() {
-            fields.next().is_some_and(is_read_only).then_some(true)
+            mounted_read_only.then_some(true)
         } else {
             init_mounts.get(&(device, mountpoint)).copied()
         };
+        // A service sandbox adds read-only mounts and binds directories onto themselves. Any other
+        // mount that PID 1 lacks is real storage in the daemon's mount namespace.
+        let is_sandbox_mount = read_only.is_none()
+            && (mounted_read_only
+                || init_mounts.keys().any(|(init_device, parent)| {
+                    *init_device == device && as_path(mountpoint).starts_with(as_path(parent))
+                }));
+
         let (device, mountpoint) = (
             unescape(device),
             PathBuf::from(OsString::from_vec(unescape(mountpoint))),
@@ -467,8 +476,7 @@ fn parse(text: &[u8], init_mounts: &[u8]) -> Vec<Arc<Mount>> {
         let fs_type = String::from_utf8_lossy(fs_type).into_owned();
         list.retain(|m| m.mountpoint != mountpoint);
 
-        // Skip mounts that exist only in the daemon's sandbox.
-        if read_only.is_none() && !init_mounts.is_empty() {
+        if is_sandbox_mount {
             continue;
         }
         if is_reported(&mountpoint, &fs_type) {
@@ -512,6 +520,10 @@ fn parse(text: &[u8], init_mounts: &[u8]) -> Vec<Arc<Mount>> {
     list.into_iter().map(Arc::new).collect()
 }
 
+fn as_path(bytes: &[u8]) -> &Path {
+    Path::new(OsStr::from_bytes(bytes))
+}
+
 fn new_mount(device: &str, mountpoint: PathBuf, fs_type: String, others: &[Mount]) -> Mount {
     let server = server(device);
     let may_hang =
@@ -548,9 +560,9 @@ fn instance_name(mountpoint: &str) -> String {
     }
 }
 
-fn is_reported(mountpoint: &std::path::Path, fs_type: &str) -> bool {
+fn is_reported(mountpoint: &Path, fs_type: &str) -> bool {
     // Overlays duplicate their backing file system, so keep one only if it is a container's root.
-    let is_duplicate = fs_type == "overlay" && mountpoint != std::path::Path::new("/");
+    let is_duplicate = fs_type == "overlay" && mountpoint != Path::new("/");
     !is_duplicate
         && !IGNORED_TYPES.contains(&fs_type)
         && !SYSTEM_DIRS.iter().any(|dir| mountpoint.starts_with(dir))
@@ -594,7 +606,7 @@ mod tests {
         assert_eq!(
             actual,
             [Some(false), Some(true)],
-            "mounts private to the daemon are omitted"
+            "read-only mounts private to the daemon are omitted"
         );
     }
 
@@ -607,5 +619,15 @@ mod tests {
             .map(|m| m.instance.to_string())
             .collect();
         assert_eq!(actual, ["people-ada", "sw"]);
+    }
+
+    #[test]
+    fn private_storage_is_kept_but_sandbox_binds_are_not() {
+        let init_mounts = b"/dev/a / ext4 rw\ntmpfs /run tmpfs rw\n";
+        let text = b"/dev/a / ext4 ro\n/dev/a /tmp ext4 rw\ntmpfs /run/peermon tmpfs rw\n\
+            tmpfs /scratch tmpfs rw\n/dev/b /data xfs rw\n";
+        let mounts = parse(text, init_mounts);
+        let names: Vec<_> = mounts.iter().map(|m| &*m.instance).collect();
+        assert_eq!(names, ["root", "scratch", "data"]);
     }
 }
