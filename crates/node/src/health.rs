@@ -338,18 +338,20 @@ fn is_reachable(reachability: PeerStatus) -> Option<bool> {
     }
 }
 
-/// Removes control characters and truncates to `max_bytes` at a character boundary.
+/// Removes control characters and truncates to `max_bytes`. Truncated text ends in `...`, so that
+/// part of a path is not mistaken for the whole.
 fn sanitise(text: &str, max_bytes: usize) -> String {
-    let clean: String = text.chars().filter(|c| !c.is_control()).collect();
-    let mut end = clean.len().min(max_bytes);
-    while !clean.is_char_boundary(end) {
-        end -= 1;
+    let mut clean: String = text.chars().filter(|c| !c.is_control()).collect();
+    if clean.len() > max_bytes {
+        let ellipsis = if max_bytes > 3 { "..." } else { "" };
+        clean.truncate(clean.floor_char_boundary(max_bytes - ellipsis.len()));
+        clean.push_str(ellipsis);
     }
-    clean[..end].to_string()
+    clean
 }
 
 #[cfg(test)]
-mod probes {
+mod tests {
     use super::*;
 
     #[test]
@@ -358,5 +360,12 @@ mod probes {
             (sanitise("a\u{1b}b", 80), sanitise("aä", 2), sanitise("", 3)),
             ("ab".into(), "a".into(), String::new())
         );
+    }
+
+    #[test]
+    fn truncated_notices_are_marked() {
+        assert_eq!(sanitise("/mnt/data", 9), "/mnt/data");
+        assert_eq!(sanitise("/mnt/data2", 9), "/mnt/d...");
+        assert_eq!(sanitise("/mnt/äää", 9), "/mnt/...");
     }
 }
