@@ -24,13 +24,9 @@ pub(crate) struct ClaimArgs {
     pub(crate) no_claim: bool,
 }
 
-/// Parses and validates a claim duration in seconds.
+/// Parses a claim duration such as `90` or `5m` into seconds, and checks its range.
 pub(crate) fn parse_claim_seconds(text: &str) -> Result<f64, String> {
-    let seconds = text
-        .strip_suffix('s')
-        .unwrap_or(text)
-        .parse()
-        .map_err(|_| "expected seconds, such as 60".to_string())?;
+    let seconds = crate::duration::parse_seconds(text)?;
     ClaimTerms {
         seconds: Some(seconds),
         ..ClaimTerms::default()
@@ -100,6 +96,15 @@ fn is_claim_error(e: &Error) -> bool {
         e,
         Error::Unauthorised(_) | Error::TooMany(_) | Error::Conflict(_)
     )
+}
+
+/// Runs `action` and cancels the claims in `response` if it fails, because no job will use them.
+pub(crate) fn release_on_error<T>(
+    service: &dyn Service,
+    response: &BestResponse,
+    action: impl FnOnce() -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    action().inspect_err(|_| release(service, response.claims.iter().map(|c| c.number)))
 }
 
 /// Cancels claims. Errors are ignored because claims expire anyway.

@@ -419,7 +419,7 @@ mod tests {
             ("--mem 8s", "expected a size"),
             ("--cpus -1", "unexpected argument"),
             ("--claim=0", "1 to 600 seconds, got 0"),
-            ("--claim=x", "expected seconds"),
+            ("--claim=x", "expected a duration"),
             ("--gpus x", "invalid digit"),
             ("--by cpu --order load.1", "cannot be used with"),
             ("--by disk", "possible values: cpu, mem, both"),

@@ -1,5 +1,5 @@
 use crate::Failure;
-use crate::claiming::{ClaimArgs, choose_request, release};
+use crate::claiming::{ClaimArgs, choose_request, release, release_on_error};
 use crate::output::Output;
 use crate::selection::{SelectionArgs, connect_hosts};
 use crate::signals;
@@ -96,11 +96,10 @@ pub(crate) fn run(
         ..args.selection.query(Some(1))
     };
     let response = args.claiming.choose(service, &query, None, output)?;
-    exec_ssh(
-        &connect_hosts(service, &response.best[..1], args.addresses)?[0],
-        &args.arguments,
-        output,
-    )
+    release_on_error(service, &response, || {
+        let hosts = connect_hosts(service, &response.best[..1], args.addresses)?;
+        exec_ssh(&hosts[0], &args.arguments, output)
+    })
 }
 
 /// Replaces this process with ssh. Returns only on error.

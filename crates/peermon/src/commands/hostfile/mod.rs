@@ -4,7 +4,7 @@ mod file;
 mod format;
 
 use crate::Failure;
-use crate::claiming::ClaimArgs;
+use crate::claiming::{ClaimArgs, release_on_error};
 use crate::duration::whole_seconds;
 use crate::output::Output;
 use crate::selection::{SelectionArgs, connect_hosts, parse_count, select_nodes, warn_if_too_few};
@@ -153,29 +153,32 @@ pub(crate) fn run(
         ));
     }
 
-    let Some(path) = &args.file else {
-        if args.watch.is_some() {
-            return Err(Failure::new(
-                "--watch requires a file, as in `peermon hostfile --watch 5 hosts`",
-            ));
-        }
-        let (text, found) = render(args, service, &mut Vec::new(), output)?;
-        write!(output.out, "{text}")?;
-        return warn_if_too_few(args.n, found, output);
-    };
+    if args.watch.is_some() && args.file.is_none() {
+        return Err(Failure::new(
+            "--watch requires a file, as in `peermon hostfile --watch 5 hosts`",
+        ));
+    }
 
     let mut members = Vec::new();
-    let (mut text, found) = render(args, service, &mut members, output)?;
-    file::replace(path, &text)?;
-    warn_if_too_few(args.n, found, output)?;
+    let response = select(args, service, &mut members, output)?;
+    let mut text = release_on_error(service, &response, || {
+        let text = render(args, service, &response)?;
+        match &args.file {
+            Some(path) => file::replace(path, &text)?,
+            None => write!(output.out, "{text}")?,
+        }
+        Ok(text)
+    })?;
+    warn_if_too_few(args.n, response.best.len(), output)?;
 
-    let Some(seconds) = args.watch else {
+    let (Some(path), Some(seconds)) = (&args.file, args.watch) else {
         return Ok(());
     };
     let mut warned = false;
     loop {
         std::thread::sleep(Duration::from_secs(u64::from(seconds)));
-        let refreshed = render(args, service, &mut members, output).and_then(|(new, _)| {
+        let refreshed = select(args, service, &mut members, output).and_then(|response| {
+            let new = render(args, service, &response)?;
             // Tied nodes are shuffled on every request; a new order is not a change.
             if !file::same_lines(&text, &new) || !path.exists() {
                 file::replace(path, &new)?;
@@ -197,25 +200,29 @@ pub(crate) fn run(
     }
 }
 
-/// Selects nodes and returns the hostfile text and the node count.
+/// Selects nodes, and claims them unless `--watch` or `--no-claim` is given.
 ///
 /// With `--watch`, `members` carries the selected node IDs from one call to the next.
-fn render(
+fn select(
     args: &Args,
     service: &dyn Service,
     members: &mut Vec<String>,
     output: &mut Output<'_>,
-) -> Result<(String, usize), Failure> {
+) -> Result<BestResponse, Failure> {
     let query = BestQuery {
         include_nodes: true,
         ..args.selection.query(args.n)
     };
-    let response = if args.watch.is_some() {
+    if args.watch.is_some() {
         // Claiming on each refresh would push the next selection to other nodes.
-        select_sticky(service, &query, members)?
+        select_sticky(service, &query, members)
     } else {
-        args.claiming.choose(service, &query, None, output)?
-    };
+        args.claiming.choose(service, &query, None, output)
+    }
+}
+
+/// Returns the hostfile text for the selected nodes.
+fn render(args: &Args, service: &dyn Service, response: &BestResponse) -> Result<String, Failure> {
     if args.slots == Some(Slots::Claim) && response.claims.is_empty() {
         return Err(Failure::new(
             "--slots claim needs a claim, but none could be made; give a number instead",
@@ -256,13 +263,12 @@ fn render(
         .collect();
 
     let format = if args.json { Format::Json } else { args.format };
-    let text = format::render(
+    format::render(
         format,
         &hosts,
         args.template.as_deref(),
         args.user.as_deref(),
-    )?;
-    Ok((text, hosts.len()))
+    )
 }
 
 /// Selects nodes, keeping the previous `members` while they rank well enough.
@@ -400,8 +406,10 @@ mod tests {
         let mut members = Vec::new();
         let mut text = |service: &FakeService| {
             let mut text = String::new();
-            let refresh =
-                |o: &mut Output<'_>| render(&args, service, &mut members, o).map(|(t, _)| text = t);
+            let refresh = |o: &mut Output<'_>| {
+                text = render(&args, service, &select(&args, service, &mut members, o)?)?;
+                Ok(())
+            };
             capture(Screen::PIPE, refresh).2.expect("a list");
             text
         };
@@ -447,6 +455,20 @@ mod tests {
         ] {
             let error = list(line).expect_err(message);
             assert!(error.contains(message), "{line:?}: {error}");
+        }
+    }
+
+    #[test]
+    fn claims_are_kept_only_on_success() {
+        for (line, claims) in [
+            ("hostfile -n 2", 2),
+            ("hostfile -n 2 /nonexistent/hosts", 0),
+        ] {
+            let service = FakeService::five_nodes();
+            let args = TestCli::parse_from(line.split(' ')).args;
+            let (_, _, result) = capture(Screen::PIPE, |o| run(&args, &service, o));
+            assert_eq!(result.is_ok(), claims > 0, "{line}");
+            assert_eq!(service.claims().expect("list claims").len(), claims);
         }
     }
 }
