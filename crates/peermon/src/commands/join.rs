@@ -8,7 +8,7 @@ use peermon_agent::{Config, Overrides, store_invitation};
 use peermon_api::{JoinRequest, JoinResponse, NodesQuery, Service, State};
 use peermon_model::units::parse_duration;
 use peermon_trust::Invitation;
-use std::io::{self, Read};
+use std::io::{self, BufRead, IsTerminal};
 use std::net::{SocketAddr, UdpSocket};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -54,7 +54,16 @@ pub(crate) fn run(
     connection: &ConnectArgs,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let token = args.token.as_deref().map(read_token).transpose()?;
+    let token = match args.token.as_deref() {
+        Some("-") => {
+            if io::stdin().is_terminal() {
+                output.hint("Paste the token from `peermon invite` and press Enter.")?;
+            }
+            Some(read_token(io::stdin().lock())?)
+        }
+        token => token.map(str::to_string),
+    };
+
     // Validate first, so that a mistyped token gives the same error with or without a daemon.
     let invitation = token
         .as_deref()
@@ -70,18 +79,18 @@ pub(crate) fn run(
     }
 }
 
-fn read_token(argument: &str) -> Result<String, Failure> {
-    if argument != "-" {
-        return Ok(argument.to_string());
+/// Returns the first non-blank line without waiting for the end of the input.
+fn read_token(input: impl BufRead) -> Result<String, Failure> {
+    for line in input.take(TOKEN_BYTES_MAX).lines() {
+        let line = line
+            .map_err(|e| Failure::new(format!("cannot read the token from standard input: {e}")))?;
+        if !line.trim().is_empty() {
+            return Ok(line.trim().to_string());
+        }
     }
-
-    let mut text = String::new();
-    let read = std::io::stdin()
-        .lock()
-        .take(TOKEN_BYTES_MAX)
-        .read_to_string(&mut text);
-    read.map_err(|e| Failure::new(format!("cannot read the token from standard input: {e}")))?;
-    Ok(text.trim().to_string())
+    Err(Failure::new(
+        "invalid invitation token: standard input is empty",
+    ))
 }
 
 fn join_now(
@@ -102,7 +111,10 @@ fn join_now(
         progress.show(elapsed.as_secs() as usize, total, "seconds", output)
     });
     progress.hide(output)?;
-    let nodes = nodes?.ok_or_else(|| no_response(&response.contacting))?;
+    let Some(nodes) = nodes? else {
+        let local = service.node(&service.status()?.id)?;
+        return Err(no_response(&response.contacting, &local.addresses));
+    };
 
     if args.json {
         return output.json(&serde_json::json!({
@@ -144,10 +156,13 @@ fn wait_for_cluster(
 }
 
 /// Builds the error for a failed join, with the likely cause for each address.
-fn no_response(addresses: &[String]) -> Failure {
+fn no_response(addresses: &[String], local_addresses: &[String]) -> Failure {
     let mut lines = vec!["cannot join the cluster: no other node responded".to_string()];
     for address in addresses {
         let reason = match probe(address) {
+            _ if local_addresses.contains(address) => {
+                "this node's own address; run `invite` and `join` on different nodes".to_string()
+            }
             Err(e) if e.kind() == io::ErrorKind::ConnectionRefused => {
                 "connection refused; check that peermon is running there".to_string()
             }
@@ -321,5 +336,19 @@ mod tests {
         assert_eq!(out, "");
         let error = result.expect_err("invalid token").to_string();
         assert!(error.contains("invalid invitation token"), "{error}");
+    }
+
+    #[test]
+    fn token_is_read_without_waiting_for_end_of_input() {
+        let mut input = &b"\n pm1-x\r\nunread"[..];
+        assert_eq!(read_token(&mut input).expect("a token"), "pm1-x");
+        assert_eq!(input, b"unread");
+    }
+
+    #[test]
+    fn joining_the_local_node_is_diagnosed() {
+        let addresses = ["127.0.0.1:9".to_string()];
+        let error = no_response(&addresses, &addresses).to_string();
+        assert!(error.contains("this node's own address"), "{error}");
     }
 }
