@@ -10,8 +10,10 @@ pub(crate) const BUILTIN_GROUPS: &[(&str, &str, &str)] = &[
     ("down", "state == \"down\"", "nodes that are down"),
     (
         "idle",
-        "state == \"alive\" && load.1 / cpu.threads < 0.1 && cpu.busy < 10%",
-        "alive, load per CPU below 0.1 and CPU usage below 10%",
+        "state == \"alive\" && load.1 / cpu.threads < 0.1 && cpu.busy < 10% \
+         && default(pressure.memory, 0) < 10% && default(pressure.io, 0) < 10% \
+         && default(cpu.iowait, 0) < 10% && default(cpu.steal, 0) < 10%",
+        "alive, with load per CPU, CPU usage and stalls below 10%",
     ),
     (
         "gpufree",
@@ -98,7 +100,31 @@ pub(crate) fn from_labels(node: &NodeView) -> BTreeSet<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use peermon_expr::{Expression, NodeSchema};
+    use peermon_expr::{Expression, NodeKey, NodeSchema, Row};
+    use peermon_model::vitals::VITALS;
+
+    /// A live node with unused CPUs, and with the named vital at 60%.
+    struct UnusedNode(&'static str);
+
+    impl Row<NodeKey> for UnusedNode {
+        fn number(&self, key: &NodeKey) -> Option<f64> {
+            let NodeKey::Vital(index, _) = key else {
+                return Some(8.0);
+            };
+            match &*VITALS[*index].metric.name {
+                "load.1" | "cpu.busy" => Some(0.0),
+                name => (name == self.0).then_some(0.6),
+            }
+        }
+
+        fn text<'a>(&'a self, _: &'a NodeKey) -> Option<&'a str> {
+            Some("alive")
+        }
+
+        fn boolean(&self, _: &NodeKey) -> Option<bool> {
+            None
+        }
+    }
 
     #[test]
     fn group_conditions_compile() {
@@ -112,5 +138,16 @@ mod tests {
         ["role", "role=train", "gpu-type=a\"100\\", "x=y=z"]
             .into_iter()
             .for_each(check);
+    }
+
+    #[test]
+    fn stalled_nodes_are_not_idle() {
+        let idle: Expression = condition("idle").parse().expect("valid syntax");
+        let idle = idle.condition(&NodeSchema::new()).expect("valid types");
+
+        assert_eq!(idle.evaluate(&UnusedNode("fs.used.max")), Some(true));
+        for stall in ["pressure.memory", "pressure.io", "cpu.iowait", "cpu.steal"] {
+            assert_eq!(idle.evaluate(&UnusedNode(stall)), Some(false), "{stall}");
+        }
     }
 }
