@@ -275,7 +275,7 @@ pub(crate) fn print(
         columns.push(Column::text("ZONE", 238).shrinks_to(8));
     }
     if show_source {
-        columns.push(Column::text("SOURCE", 220).shrinks_to(10));
+        columns.push(Column::text("SOURCE", 220).shrinks_to(8));
     }
 
     let mut table = Table::new(&columns);
