@@ -71,9 +71,7 @@ impl Target {
             return invalid("the path contains a NUL byte");
         }
         if !path.contains('/') && path == text {
-            return invalid(&format!(
-                "did you mean http://{truncated} or ./{truncated}?"
-            ));
+            return invalid(&format!("try http://{truncated} or ./{truncated}"));
         }
         if path.is_empty() {
             return invalid("the path is empty");
@@ -326,7 +324,7 @@ mod tests {
             ("http://user@a:1", "invalid character in the host"),
             ("http://a b", "invalid character in the host"),
             ("http://a:1/api", "unexpected path after the port"),
-            ("127.0.0.1:19811", "did you mean http://127.0.0.1:19811"),
+            ("127.0.0.1:19811", "try http://127.0.0.1:19811"),
             ("unix:", "the path is empty"),
             ("/a\0b", "NUL byte"),
         ] {

@@ -1360,7 +1360,7 @@ fn series_returns_history() {
             "unknown vital \"load.9\"; available vitals: cpu.busy",
         ),
         (&[], &["load.1"], 3601.0, None, "history.retention"),
-        (&[], &["load.1"], f64::NAN, None, "seconds must be"),
+        (&[], &["load.1"], f64::NAN, None, "time range must"),
         (&[], &["load.1"], 5.0, Some(51), "points must be"),
         (&[], &["load.1"; 3], 3600.0, Some(10_001), "points must be"),
     ] {

@@ -31,7 +31,7 @@ pub(super) fn query_range(
     let retention = locked().retention();
     if !(query.seconds >= STEP_MIN && query.seconds <= retention.as_secs_f64()) {
         return Err(Error::BadRequest(format!(
-            "seconds must be {STEP_MIN} to {} (history.retention), not {}",
+            "the time range must be {STEP_MIN} s to {} s (option history.retention), not {} s",
             retention.as_secs_f64(),
             query.seconds
         )));

@@ -69,6 +69,7 @@ const LISTS: &[&[OptionSpec]] = &[
 /// All options, in the order of the sample configuration.
 pub static OPTIONS: &[OptionSpec] = &JOINED;
 
+/// The concatenation of [`LISTS`], built at compile time.
 static JOINED: [OptionSpec; COUNT] = {
     let mut joined = [LISTS[0][0]; COUNT];
     let (mut list, mut n) = (0, 0);
