@@ -559,11 +559,12 @@ fn selected_nodes_are_claimed_until_the_job_ends() {
             wait_for_claims("cancellation", 0).map(drop)
         };
 
-        // The nodes report the same load, so only claims can spread these selections.
+        // The nodes report the same load, so only claims can spread these selections. Each claim
+        // must exceed the tie threshold of 0.25 load per CPU.
         let mut chosen = Vec::new();
         for _ in 0..3 {
             chosen.push(
-                env.run(&["peermon", "best", "--by", "cpu", "--claim=300"])?
+                env.run(&["peermon", "best", "--by=cpu", "--cpus=4", "--claim=5m"])?
                     .trim()
                     .to_string(),
             );
