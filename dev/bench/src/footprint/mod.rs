@@ -19,9 +19,6 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// The goals: CPU as a fraction of one core, and resident bytes.
-const CPU_GOAL: f64 = 0.005;
-const RESIDENT_GOAL: f64 = 15e6;
 /// Time for all monitors to start and for on-demand collectors to go idle.
 const WARM_UP: Duration = Duration::from_secs(30);
 const PERIOD: Duration = Duration::from_secs(1);
@@ -220,14 +217,6 @@ fn report(subjects: &[Subject]) {
         ]);
     }
 
-    let goal = [
-        "goal",
-        "",
-        &format!("{:.3} %", CPU_GOAL * 100.0),
-        "",
-        &format!("{:.1} MB", RESIDENT_GOAL / 1e6),
-    ];
-    rows.push(goal.map(String::from).to_vec());
     println!();
     let headers = [
         "",
