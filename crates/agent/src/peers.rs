@@ -150,7 +150,7 @@ pub(crate) async fn fetch(
 
 /// Returns the error for a request made without a running [`PeerThread`].
 pub(crate) fn not_running() -> Error {
-    Error::Unavailable("peer connections are not running; the daemon may be stopping".into())
+    Error::Unavailable("peer connections are not available; connect to a running daemon".into())
 }
 
 async fn listen(server: Arc<Server<ReportHandler>>, address: SocketAddr) {

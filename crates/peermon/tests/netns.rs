@@ -211,7 +211,7 @@ fn no_false_failures_at_20_percent_loss() {
                         );
                     }
                     Event::Lost { count } => {
-                        ensure!(count == 0, "{count} events of {} were lost", daemon.name())
+                        ensure!(count == 0, "{count} events of {} were lost", daemon.name());
                     }
                     Event::Record { .. } => {}
                 }

@@ -34,12 +34,9 @@ const DIRECTORIES: &[(&str, Layer)] = &[
 /// Libraries that sans-IO crates may use. Any library that needs no I/O, clock or ambient
 /// randomness can be added.
 const SANS_IO_LIBRARIES: &[&str] = &[
-    "async-trait",
     "data-encoding",
-    "futures-core",
     "ipnet",
     "miniz_oxide",
-    "postcard",
     "rand_xoshiro",
     "ring",
     "serde",

@@ -421,7 +421,7 @@ mod tests {
     #[test]
     fn kernel_release_is_parsed() {
         let check = |release: &str, expected: Option<(u32, u32)>| {
-            assert_eq!(parse_version(release), expected, "{release}")
+            assert_eq!(parse_version(release), expected, "{release}");
         };
         check("6.18.44-fc-v595", Some((6, 18)));
         check("5.14.0-427.el9.x86_64", Some((5, 14)));

@@ -196,7 +196,7 @@ impl ProbeState {
 }
 
 #[cfg(test)]
-mod probes {
+mod tests {
     use super::*;
     use Outcome::{Failed, Good, Late};
 
