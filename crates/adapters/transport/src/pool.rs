@@ -28,7 +28,11 @@ pub enum Error {
     #[error("it advertises no address; set gossip.advertise on that node")]
     NoAddress,
     /// None of the peer's addresses accepted a connection.
-    #[error("cannot connect to {address}: {cause}; allow TCP port {} between nodes", address.port())]
+    #[error(
+        "cannot connect to {address}: {cause}; check that node's log, and allow TCP port {} \
+         between nodes",
+        address.port()
+    )]
     Connect {
         /// The peer's preferred address.
         address: SocketAddr,
