@@ -215,6 +215,7 @@ fn machines(n: usize) -> Vec<Machine> {
             custom: Vec::new(),
             notices: Vec::new(),
             facts_dropped: 0,
+            extensions: Default::default(),
         };
 
         let series = &Series::all()[rng.below(Series::all().len())];

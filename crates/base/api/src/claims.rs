@@ -6,8 +6,7 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// A request to create or renew a claim.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct ClaimRequest {
     /// Name or ID of the node to claim. Mutually exclusive with `number`.
@@ -22,8 +21,7 @@ pub struct ClaimRequest {
 }
 
 /// The resources and duration of a claim.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct ClaimTerms {
     /// Number of CPUs, in multiples of 1/8. Defaults to 1 if neither memory nor GPUs are claimed.
@@ -106,8 +104,7 @@ impl ClaimTerms {
 /// A request to select nodes and claim them in one step.
 ///
 /// A daemon handles these requests in sequence, so each one sees the claims of the previous ones.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct ChooseRequest {
     /// Requirements and ranking criteria.
@@ -144,8 +141,7 @@ impl ChooseRequest {
 }
 
 /// An active claim.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ClaimView {
     /// Claim number, unique per originating node.
     pub number: u16,

@@ -8,8 +8,7 @@ use std::sync::Arc;
 /// Statistics for each device of a host.
 ///
 /// Rates and ratios cover the interval between the last two samples. Unknown values are null.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct DeviceStats {
     /// Node name.
     pub name: String,
@@ -25,11 +24,30 @@ pub struct DeviceStats {
     pub file_systems: Vec<FileSystemView>,
     /// Network interfaces, in kernel order.
     pub interfaces: Vec<InterfaceView>,
+    /// GPUs, in driver order.
+    #[serde(default)]
+    pub gpus: Vec<GpuView>,
+}
+
+/// Statistics for one GPU.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct GpuView {
+    /// GPU index on this host.
+    pub name: String,
+    /// Fraction of time busy.
+    pub busy: Option<f64>,
+    /// Memory in use, in bytes.
+    pub mem_used: Option<u64>,
+    /// Total memory in bytes.
+    pub mem_total: Option<u64>,
+    /// Temperature in degrees Celsius.
+    pub temperature: Option<f64>,
+    /// Power draw in watts.
+    pub power: Option<f64>,
 }
 
 /// Statistics for one logical CPU.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct CpuView {
     /// CPU number.
     pub name: String,
@@ -44,8 +62,7 @@ pub struct CpuView {
 }
 
 /// Memory usage in bytes.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct MemoryView {
     /// Total usable memory.
     pub total: Option<u64>,
@@ -74,8 +91,7 @@ pub struct MemoryView {
 }
 
 /// Statistics for one block device.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct DiskView {
     /// Kernel device name.
     pub name: String,
@@ -96,8 +112,7 @@ pub struct DiskView {
 }
 
 /// Usage of one file system.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct FileSystemView {
     /// Mount point.
     pub mountpoint: String,
@@ -118,8 +133,7 @@ pub struct FileSystemView {
 }
 
 /// Statistics for one network interface.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct InterfaceView {
     /// Interface name.
     pub name: String,
@@ -160,6 +174,7 @@ impl DeviceStats {
             disks: builder.disks.list,
             file_systems,
             interfaces: builder.interfaces.list,
+            gpus: builder.gpus.list,
         }
     }
 }
@@ -207,6 +222,7 @@ struct StatsBuilder {
     disks: DeviceList<DiskView>,
     file_systems: DeviceList<FileSystemView>,
     interfaces: DeviceList<InterfaceView>,
+    gpus: DeviceList<GpuView>,
 }
 
 impl StatsBuilder {
@@ -217,7 +233,26 @@ impl StatsBuilder {
             (Some(("cpu", suffix)), Some(i)) => self.add_cpu(i, suffix, sample.value),
             (Some(("disk", suffix)), Some(i)) => self.add_disk(i, suffix, sample.value),
             (Some(("fs", suffix)), Some(i)) => self.add_file_system(i, suffix, sample),
+            (Some(("gpu", suffix)), Some(i)) => self.add_gpu(i, suffix, sample.value),
             (Some(("net", suffix)), Some(i)) => self.add_interface(i, suffix, sample.value),
+            _ => {}
+        }
+    }
+
+    fn add_gpu(&mut self, instance: &Arc<str>, suffix: &str, value: f64) {
+        let create = || GpuView {
+            name: instance.to_string(),
+            ..GpuView::default()
+        };
+        let Some(gpu) = self.gpus.get_or_create(instance, Some(create)) else {
+            return;
+        };
+        match suffix {
+            "busy" => gpu.busy = Some(value),
+            "mem.used" => gpu.mem_used = Some(value as u64),
+            "mem.total" => gpu.mem_total = Some(value as u64),
+            "temperature" => gpu.temperature = Some(value),
+            "power" => gpu.power = Some(value),
             _ => {}
         }
     }

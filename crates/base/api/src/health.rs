@@ -3,8 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 /// The health of the local node and its connectivity to peers.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct HealthResponse {
     /// Node name.
     pub name: String,
@@ -24,8 +23,7 @@ pub struct HealthResponse {
 }
 
 /// A count of reachable peers.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Reachability {
     /// Number of reachable peers.
     pub reachable: usize,
@@ -34,8 +32,7 @@ pub struct Reachability {
 }
 
 /// A problem that makes a node degraded or ineligible for jobs.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ReasonView {
     /// Name of the probe that found the problem.
     pub probe: String,
@@ -48,8 +45,7 @@ pub struct ReasonView {
 }
 
 /// The results of one self-probe for one target.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ProbeView {
     /// Probe name.
     pub probe: String,
@@ -68,8 +64,7 @@ pub struct ProbeView {
 }
 
 /// The local node's probe results for one peer.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct PeerHealthView {
     /// Peer name.
     pub name: String,

@@ -6,10 +6,16 @@
 //!
 //! The doc comments of the serialisable types also appear in the OpenAPI document.
 
+pub mod archive;
+mod caller;
 mod claims;
 mod devices;
+mod endpoint;
 mod events;
+pub mod files;
 mod health;
+pub mod history;
+mod journal;
 mod live;
 mod processes;
 mod report;
@@ -18,12 +24,15 @@ mod socket;
 mod types;
 mod view;
 
+pub use caller::{Caller, Identity, Role};
 pub use claims::{ChooseRequest, ClaimRequest, ClaimTerms, ClaimView, claims};
-pub use devices::{CpuView, DeviceStats, DiskView, FileSystemView, InterfaceView, MemoryView};
+pub use devices::*;
+pub use endpoint::*;
 pub use events::{Event, EventSink, EventStream, NextEvent};
 pub use health::{HealthResponse, PeerHealthView, ProbeView, Reachability, ReasonView};
+pub use journal::JournalEvent;
 pub use live::{LiveNode, LiveQuery, LiveReader, LiveRow, LiveUpdate};
-pub use processes::{GpuProcessView, ProcessView, ProcessesResponse, UserView};
+pub use processes::*;
 pub use report::{Report, ReportFuture, ReportKind, report};
 pub use series::{Aggregation, Series, SeriesQuery, SeriesResponse, SeriesSummary};
 pub use socket::{SYSTEM_SOCKET, user_socket};

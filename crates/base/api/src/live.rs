@@ -8,9 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Parameters of a live update stream.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema, utoipa::IntoParams))]
-#[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields, default)]
 pub struct LiveQuery {
     /// Seconds between updates, from 0.25 to 60.
@@ -39,8 +38,7 @@ impl Default for LiveQuery {
 /// The changes since the previous update.
 ///
 /// Each node has a small index, which may be reused once it has appeared in `removed`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct LiveUpdate {
     /// Metric names, in the order of the values in `rows`. Omitted if unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -62,8 +60,7 @@ pub struct LiveUpdate {
 }
 
 /// A node and its index in the stream.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct LiveNode {
     /// Index that identifies the node in later updates.
     pub index: usize,
@@ -74,8 +71,7 @@ pub struct LiveNode {
 /// A node index followed by one value for each entry in `metrics`.
 ///
 /// Values have four significant digits. Unknown values are null, and trailing nulls are omitted.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct LiveRow(pub usize, pub Vec<Option<f64>>);
 
 /// Tracks the state last sent to one subscriber, in order to compute incremental updates.
@@ -291,6 +287,7 @@ mod tests {
             custom: Vec::new(),
             notices: Vec::new(),
             facts_dropped: 0,
+            extensions: Default::default(),
         };
         let mut row = Vitals::default();
         let v = vitals::find("cpu.busy").expect("built in");

@@ -1,11 +1,39 @@
 //! Resource usage by process and user on the local host. This is not gossiped.
 
+use crate::{Call, Route};
 use peermon_model::{GpuUsage, ProcessUsage, Usage, UserUsage};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Find processes across the cluster.
+///
+/// Each node applies its own privacy setting.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct FindProcesses {
+    /// Return this user's processes, including idle ones, instead of each node's top processes.
+    pub user: Option<String>,
+    /// A node name, node set or group. Defaults to all nodes.
+    pub nodes: Option<String>,
+}
+
+impl Call for FindProcesses {
+    type Response = FoundProcesses;
+    const ROUTE: Route = Route::query("processes/search").timeout(Duration::from_secs(30));
+}
+
+/// The processes of several nodes.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct FoundProcesses {
+    /// The responses, sorted by node name.
+    pub nodes: Vec<ProcessesResponse>,
+    /// The reason why each remaining node was not searched, by node name.
+    pub unanswered: BTreeMap<String, String>,
+}
 
 /// The processes and users that use the most resources on a host.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ProcessesResponse {
     /// Node name.
     pub name: String,
@@ -20,8 +48,7 @@ pub struct ProcessesResponse {
 }
 
 /// Resource usage of one process.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ProcessView {
     /// Process ID.
     pub pid: u32,
@@ -55,8 +82,7 @@ pub struct ProcessView {
 }
 
 /// Combined resource usage of one user's processes.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct UserView {
     /// User name, or the numeric ID if it has no name.
     pub user: String,
@@ -73,8 +99,7 @@ pub struct UserView {
 }
 
 /// One process's usage of one GPU.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct GpuProcessView {
     /// GPU index on this host.
     pub gpu: u32,

@@ -3,9 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 /// Parameters of a history query.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema, utoipa::IntoParams))]
-#[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields, default)]
 pub struct SeriesQuery {
     /// Node name or ID. Repeatable. Defaults to all nodes.
@@ -44,8 +43,7 @@ impl Default for SeriesQuery {
 }
 
 /// A function that combines the samples within one step.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Aggregation {
     /// The arithmetic mean.
@@ -80,8 +78,7 @@ impl Aggregation {
 }
 
 /// The result of a history query.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SeriesResponse {
     /// Seconds between consecutive points.
     pub step_seconds: f64,
@@ -94,8 +91,7 @@ pub struct SeriesResponse {
 }
 
 /// The history of one vital on one node.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Series {
     /// Node name.
     pub node: String,
@@ -111,8 +107,7 @@ pub struct Series {
 }
 
 /// Statistics of a series, in base units.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SeriesSummary {
     /// The lowest sample.
     pub min: f64,

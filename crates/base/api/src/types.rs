@@ -3,8 +3,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The membership state of a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, utoipa::ToSchema,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum State {
     /// The node is publishing normally.
@@ -20,9 +21,10 @@ pub enum State {
 }
 
 /// Filters and sort order for a node list.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema, utoipa::IntoParams))]
-#[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
+#[derive(
+    Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema, utoipa::IntoParams,
+)]
+#[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub struct NodesQuery {
     /// Include only nodes in this state.
@@ -40,8 +42,7 @@ pub struct NodesQuery {
 }
 
 /// The value of a fact.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(untagged)]
 pub enum FactValue {
     /// A number in base units.
@@ -51,8 +52,7 @@ pub enum FactValue {
 }
 
 /// A node's identity, state, facts and vitals.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct NodeView {
     /// Node name. Not necessarily unique.
     pub name: String,
@@ -88,8 +88,7 @@ pub struct NodeView {
 }
 
 /// A zone as seen from the local node.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ZoneView {
     /// Zone name.
     pub name: String,
@@ -112,8 +111,7 @@ pub struct ZoneView {
 }
 
 /// A summary of a zone. Resources are summed over the nodes that are up.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ZoneTotals {
     /// Number of nodes that are up.
     pub up: u32,
@@ -132,8 +130,7 @@ pub struct ZoneTotals {
 }
 
 /// A short message that a node publishes to the cluster.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct NoticeView {
     /// Topic of the notice.
     pub topic: String,
@@ -145,8 +142,7 @@ pub struct NoticeView {
 }
 
 /// A request to publish a temporary notice, for example to advertise a service on this node.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Announcement {
     /// Topic of the notice, such as `dns.keeper`.
@@ -163,8 +159,7 @@ impl Announcement {
 }
 
 /// The criterion for ranking nodes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum RankBy {
     /// Lowest load per core first.
@@ -179,9 +174,8 @@ pub enum RankBy {
 }
 
 /// Requirements and ranking criteria for selecting nodes.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema, utoipa::IntoParams))]
-#[cfg_attr(feature = "openapi", into_params(parameter_in = Query))]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields, default)]
 pub struct BestQuery {
     /// Number of nodes to return. Defaults to the `span` in `select`, or 1. In a JSON body, 0 also
@@ -257,8 +251,7 @@ impl Default for BestQuery {
 }
 
 /// The result of ranking nodes.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct BestResponse {
     /// The selected nodes, best first. There may be fewer than requested.
     pub best: Vec<BestNode>,
@@ -277,8 +270,7 @@ pub struct BestResponse {
 }
 
 /// The expected bandwidth and data freshness at the current publishing period.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct PaceView {
     /// Gossip budget per node in bytes per second (the median of all nodes' settings), or null if
     /// unlimited.
@@ -292,8 +284,7 @@ pub struct PaceView {
 }
 
 /// A selected node.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct BestNode {
     /// Node name.
     pub name: String,
@@ -316,8 +307,7 @@ pub struct BestNode {
 }
 
 /// A node that was excluded from a selection.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ExcludedNode {
     /// Node name.
     pub name: String,
@@ -328,8 +318,7 @@ pub struct ExcludedNode {
 }
 
 /// The daemon's status, resource usage and counters.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Status {
     /// Node name.
     pub name: String,
@@ -374,11 +363,13 @@ pub struct Status {
     pub counters: BTreeMap<String, u64>,
     /// Duration and outcome of each collector's last run.
     pub collectors: Vec<CollectorView>,
+    /// Current problems, by component.
+    #[serde(default)]
+    pub problems: BTreeMap<String, String>,
 }
 
 /// A gossip link to a peer.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct LinkView {
     /// Peer name, or its short ID until its record arrives.
     pub name: String,
@@ -391,8 +382,7 @@ pub struct LinkView {
 }
 
 /// The daemon's CPU budget and the throttling applied to meet it.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct BudgetView {
     /// Budget as a fraction of one core, or null if unlimited.
     pub cpu_ratio: Option<f64>,
@@ -406,8 +396,7 @@ pub struct BudgetView {
 }
 
 /// One collector's last run.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct CollectorView {
     /// Collector name.
     pub name: String,
@@ -420,8 +409,7 @@ pub struct CollectorView {
 }
 
 /// A token that lets another machine join.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Invitation {
     /// The join token. Keep it secret: it contains the cluster key.
     pub token: String,
@@ -430,8 +418,7 @@ pub struct Invitation {
 }
 
 /// A request to join a cluster.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct JoinRequest {
     /// A token printed by `peermon invite`.
@@ -446,8 +433,7 @@ pub struct JoinRequest {
 }
 
 /// The result of a join request.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct JoinResponse {
     /// Addresses now being contacted.
     pub contacting: Vec<String>,
@@ -456,8 +442,7 @@ pub struct JoinResponse {
 }
 
 /// One cluster key, without its secret.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct KeyView {
     /// Key ID.
     pub id: u8,
@@ -472,8 +457,7 @@ pub struct KeyView {
 }
 
 /// The description of a metric.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct MetricView {
     /// Dotted name, with `{}` as a placeholder for the instance.
     pub name: String,
@@ -496,6 +480,9 @@ pub enum Error {
     /// The token is missing or incorrect (401).
     #[error("{0}")]
     Unauthorised(String),
+    /// The caller's role does not allow the request (403).
+    #[error("{0}")]
+    Forbidden(String),
     /// The resource does not exist (404).
     #[error("{0}")]
     NotFound(String),
@@ -519,6 +506,7 @@ impl Error {
         match self {
             Error::BadRequest(_) => "bad_request",
             Error::Unauthorised(_) => "unauthorised",
+            Error::Forbidden(_) => "forbidden",
             Error::NotFound(_) => "not_found",
             Error::Ambiguous(_) => "ambiguous",
             Error::Conflict(_) => "conflict",
@@ -532,6 +520,7 @@ impl Error {
         match self {
             Error::BadRequest(_) => 400,
             Error::Unauthorised(_) => 401,
+            Error::Forbidden(_) => 403,
             Error::NotFound(_) => 404,
             Error::Ambiguous(_) | Error::Conflict(_) => 409,
             Error::TooMany(_) => 429,

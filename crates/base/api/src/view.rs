@@ -291,6 +291,7 @@ mod tests {
             custom: vec![custom],
             notices: vec![Notice::new("maintenance", "new fan")],
             facts_dropped: 0,
+            extensions: Default::default(),
         };
         let mut row = Vitals::default();
         let mem = vitals::find("mem.available").expect("built in");

@@ -111,6 +111,7 @@ fn build_snapshot() -> Result<Snapshot, Box<dyn std::error::Error>> {
             custom: Vec::new(),
             notices: Vec::new(),
             facts_dropped: 0,
+            extensions: Default::default(),
         };
 
         let mut row = Vitals::default();

@@ -43,6 +43,7 @@ fn example_snapshot() -> Snapshot {
         custom: Vec::new(),
         notices: Vec::new(),
         facts_dropped: 0,
+        extensions: Default::default(),
     };
 
     let mut row = Vitals::default();

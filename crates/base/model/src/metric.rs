@@ -1,22 +1,27 @@
 //! Metric definitions and the registry that indexes them by name.
 
+use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 /// The base unit of a metric. Values are stored in base units and scaled only for display.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, utoipa::ToSchema)]
+#[serde(rename_all = "snake_case")]
 pub enum Unit {
     /// A ratio from 0 to 1.
     Ratio,
     /// Bytes.
     Bytes,
     /// Bytes per second.
+    #[serde(rename = "bytes/s")]
     BytesPerSecond,
     /// Bits per second (link speeds).
+    #[serde(rename = "bits/s")]
     BitsPerSecond,
     /// Seconds.
     Seconds,
     /// Events per second.
+    #[serde(rename = "1/s")]
     PerSecond,
     /// A dimensionless count.
     Count,
@@ -53,7 +58,8 @@ impl Unit {
 }
 
 /// The type of a metric.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, utoipa::ToSchema)]
+#[serde(rename_all = "snake_case")]
 pub enum Kind {
     /// A value that can increase and decrease.
     Gauge,

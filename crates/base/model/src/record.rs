@@ -2,6 +2,7 @@ use crate::facts::Facts;
 use crate::id::{Incarnation, NodeId, NodeName};
 use crate::quantity::Quantiser;
 use crate::{Unit, Vitals, ZoneName, vitals};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -45,6 +46,25 @@ impl Notice {
     }
 }
 
+/// The type of an optional part of a record. Nodes forward types that they do not know.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct Extension(pub u8);
+
+impl Extension {
+    /// The digest of the node's cluster settings.
+    pub const SETTINGS: Extension = Extension(1);
+    /// How to reach a node that cannot be dialled.
+    pub const RELAY: Extension = Extension(2);
+    /// A summary of the node's alerts.
+    pub const ALERTS: Extension = Extension(3);
+    /// The range of protocol versions that the node supports.
+    pub const VERSIONS: Extension = Extension(4);
+    /// The reason why the node has drained itself, in UTF-8.
+    pub const DRAINED: Extension = Extension(5);
+    /// Present if the node can read an external store.
+    pub const ARCHIVE: Extension = Extension(6);
+}
+
 /// A node's signed description of itself: identity, addresses, facts and notices.
 ///
 /// Vitals are sent separately, as one row per period.
@@ -82,6 +102,8 @@ pub struct Record {
     pub notices: Vec<Notice>,
     /// The number of facts omitted to fit the size limit.
     pub facts_dropped: u8,
+    /// Optional parts, which gossip does not interpret.
+    pub extensions: BTreeMap<Extension, Vec<u8>>,
 }
 
 impl Record {

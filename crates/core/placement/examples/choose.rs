@@ -118,6 +118,7 @@ fn build_snapshot() -> Result<Snapshot, Box<dyn std::error::Error>> {
             custom: vec![],
             notices: vec![],
             facts_dropped: 0,
+            extensions: Default::default(),
         };
 
         let mut row = Vitals::default();

@@ -41,6 +41,7 @@ mod claims;
 mod decay;
 mod eligible;
 mod headroom;
+pub mod group;
 pub mod lsf;
 pub mod nodeset;
 mod order;

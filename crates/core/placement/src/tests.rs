@@ -69,6 +69,7 @@ fn entry(number: u8, m: &Machine) -> NodeEntry {
         custom: vec![],
         notices: vec![],
         facts_dropped: 0,
+        extensions: Default::default(),
     };
 
     let mut row = Vitals::default();

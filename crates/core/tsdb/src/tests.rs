@@ -42,6 +42,7 @@ fn snapshot_at(taken: f64, nodes: &[(u8, f64, u8)]) -> Snapshot {
             custom: vec![],
             notices: vec![],
             facts_dropped: 0,
+            extensions: Default::default(),
         };
         let mut vitals = Vitals::default();
         vitals.put(Slot::new(0).expect("a slot"), *code);

@@ -55,6 +55,7 @@ impl Publisher {
             custom: Vec::new(),
             notices: Vec::new(),
             facts_dropped: 0,
+            extensions: Default::default(),
         };
         Publisher {
             record: Arc::new(record),

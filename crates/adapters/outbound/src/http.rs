@@ -1,0 +1,82 @@
+//! Outgoing HTTP and TLS.
+
+use reqwest::{Client, RequestBuilder, StatusCode};
+use rustls::{ClientConfig, RootCertStore};
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// A failed request. The message omits the URL, which can contain a secret.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// There was no complete response.
+    #[error("{0}")]
+    Connection(String),
+    /// The server returned this status and message.
+    #[error("the server returned {0}: {1}")]
+    Status(StatusCode, String),
+    /// The response exceeded this many bytes.
+    #[error("the response is larger than {0} bytes")]
+    TooLarge(usize),
+}
+
+impl From<reqwest::Error> for Error {
+    fn from(error: reqwest::Error) -> Error {
+        Error::Connection(crate::describe(&error.without_url()))
+    }
+}
+
+/// Creates a client with a 20 s time limit. It does not follow redirects, which would turn a POST
+/// into a GET that appears to succeed.
+pub fn client() -> Client {
+    Client::builder()
+        .tls_backend_preconfigured(tls_config())
+        .user_agent(concat!("peermon/", env!("CARGO_PKG_VERSION")))
+        .redirect(reqwest::redirect::Policy::none())
+        .connect_timeout(CONNECT_TIMEOUT)
+        .timeout(REQUEST_TIMEOUT)
+        .build()
+        .expect("the client options are valid")
+}
+
+/// Returns a TLS configuration that trusts the system's authorities, or those in `SSL_CERT_FILE`.
+pub fn tls_config() -> ClientConfig {
+    static ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        Arc::new(roots)
+    });
+
+    #[expect(deprecated, reason = "see docs/decisions/0019-raw-public-keys.md")]
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .expect("ring supports the default versions")
+        .with_root_certificates(Arc::clone(&ROOTS))
+        .with_no_client_auth()
+}
+
+/// Sends a request and returns the response body.
+///
+/// # Errors
+///
+/// Fails unless the status is 2xx and the body has at most `bytes_max` bytes.
+pub async fn fetch(request: RequestBuilder, bytes_max: usize) -> Result<Vec<u8>, Error> {
+    let mut response = request.send().await?;
+    let mut body = Vec::new();
+    while body.len() <= bytes_max
+        && let Some(chunk) = response.chunk().await?
+    {
+        body.extend_from_slice(&chunk);
+    }
+
+    if !response.status().is_success() {
+        Err(Error::Status(response.status(), crate::excerpt(&body)))
+    } else if body.len() > bytes_max {
+        Err(Error::TooLarge(bytes_max))
+    } else {
+        Ok(body)
+    }
+}

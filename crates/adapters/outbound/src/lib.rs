@@ -1,0 +1,22 @@
+//! The HTTP client and command runner that other adapters share.
+
+pub mod command;
+pub mod http;
+
+/// Formats an error with those of its causes that it does not already mention.
+pub fn describe(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    for cause in std::iter::successors(error.source(), |cause| cause.source()) {
+        let cause = cause.to_string();
+        if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    text
+}
+
+/// Returns the start of another program's message on one line.
+fn excerpt(bytes: &[u8]) -> String {
+    let text = String::from_utf8_lossy(&bytes[..bytes.len().min(300)]);
+    text.trim().replace(char::is_control, " ")
+}

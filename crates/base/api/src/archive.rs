@@ -1,0 +1,123 @@
+//! Requests between a node's own history and external stores.
+
+use crate::{Call, JournalEvent, Route};
+use peermon_model::{Kind, Selector, SeriesKey, Timestamp, Unit};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// Time limit for reading from a disk or a database.
+const READ_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Reads the next page of the samples and events that a node has stored about itself and its
+/// targets, at the finest resolution that it still has.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct ReadLog {
+    /// The series to include.
+    pub selectors: Vec<Selector>,
+    /// The start of the page, inclusive. The node skips ahead over periods without data.
+    pub from: Timestamp,
+}
+
+impl Call for ReadLog {
+    type Response = LogPage;
+    const ROUTE: Route = Route::peer("history/log").timeout(READ_TIMEOUT);
+}
+
+/// All samples and events from the requested time until `next`, at most a few megabytes.
+#[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]
+pub struct LogPage {
+    /// The series that have samples in the page.
+    pub series: Vec<RawSeries>,
+    /// The events, oldest first.
+    pub events: Vec<JournalEvent>,
+    /// The end of the page, exclusive. It lags the present enough that the page is final.
+    pub next: Timestamp,
+    /// Whether another page is ready.
+    pub more: bool,
+}
+
+/// Samples of one series, as they were stored.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct RawSeries {
+    /// The target, metric and labels.
+    pub key: SeriesKey,
+    /// The base unit.
+    pub unit: Unit,
+    /// Gauge or counter.
+    pub kind: Kind,
+    /// Times and finite values, oldest first.
+    pub points: Vec<(Timestamp, f64)>,
+}
+
+/// Reads samples from the cluster's external store.
+///
+/// A node sends this to itself, and it is forwarded if another node has the connection. The
+/// response is `None` if there is no external store.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct ReadArchive {
+    /// The series to include.
+    pub selectors: Vec<Selector>,
+    /// The names of the targets. Empty means all.
+    pub targets: Vec<String>,
+    /// The start, inclusive.
+    pub from: Timestamp,
+    /// The end, exclusive.
+    pub to: Timestamp,
+    /// The width of a bucket. Buckets start at multiples of it; zero gives one per sample.
+    pub step: Duration,
+}
+
+impl Call for ReadArchive {
+    type Response = Option<Vec<ArchivedSeries>>;
+    const ROUTE: Route = Route::peer_binary("archive/samples").timeout(READ_TIMEOUT);
+}
+
+/// One series from an external store.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct ArchivedSeries {
+    /// The target, metric and labels.
+    pub key: SeriesKey,
+    /// The base unit.
+    pub unit: Unit,
+    /// Gauge or counter.
+    pub kind: Kind,
+    /// The buckets that contain samples, oldest first.
+    pub buckets: Vec<ArchivedBucket>,
+}
+
+/// A summary of the samples in one step. Counters are summarised as stored, not as rates.
+#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
+pub struct ArchivedBucket {
+    /// The time of the last sample.
+    pub time: Timestamp,
+    /// The value of the last sample.
+    pub last: f64,
+    /// The lowest value.
+    pub min: f64,
+    /// The highest value.
+    pub max: f64,
+    /// The sum of the values.
+    pub sum: f64,
+    /// The number of samples.
+    pub count: u64,
+}
+
+/// Like [`ReadArchive`], for events. Returns the newest `limit` events, oldest first.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct ReadArchivedEvents {
+    /// A prefix of the kind.
+    pub kind: String,
+    /// The names of the nodes. Empty means all.
+    pub nodes: Vec<String>,
+    /// The start, inclusive.
+    pub from: Timestamp,
+    /// The end, exclusive.
+    pub to: Timestamp,
+    /// The maximum number of events.
+    pub limit: u32,
+}
+
+impl Call for ReadArchivedEvents {
+    type Response = Option<Vec<JournalEvent>>;
+    const ROUTE: Route = Route::peer("archive/events").timeout(READ_TIMEOUT);
+}

@@ -1,0 +1,98 @@
+//! The identity and role of whoever made a request.
+
+use crate::Error;
+use peermon_model::NodeId;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// An authenticated caller.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Caller {
+    /// The key for ownership, quotas and the audit log.
+    pub identity: Identity,
+    /// What the caller may do.
+    pub role: Role,
+}
+
+impl Caller {
+    /// The daemon itself.
+    pub const DAEMON: Caller = Caller {
+        identity: Identity::Daemon,
+        role: Role::Admin,
+    };
+
+    /// Returns the caller for a request from another member.
+    pub fn peer(id: NodeId) -> Caller {
+        Caller {
+            identity: Identity::Peer(id),
+            role: Role::Viewer,
+        }
+    }
+
+    /// Checks that the caller has at least this role.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::Forbidden`] otherwise.
+    pub fn require(&self, role: Role) -> Result<(), Error> {
+        if self.role >= role {
+            return Ok(());
+        }
+        Err(Error::Forbidden(format!(
+            "this needs the {role} role, but {} has the {} role; run the command as root or use \
+             a token with that role",
+            self.identity, self.role
+        )))
+    }
+}
+
+/// How a caller was identified.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub enum Identity {
+    /// The daemon itself.
+    Daemon,
+    /// A local user on the Unix socket, by name or, failing that, by numeric ID.
+    User(String),
+    /// The holder of the API token with this name.
+    Token(String),
+    /// A TCP client without credentials.
+    Anonymous,
+    /// Another member, on a peer connection.
+    Peer(NodeId),
+}
+
+impl fmt::Display for Identity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Identity::Daemon => f.write_str("(daemon)"),
+            Identity::User(name) => f.write_str(name),
+            Identity::Token(name) => write!(f, "token:{name}"),
+            Identity::Anonymous => f.write_str("(anonymous)"),
+            Identity::Peer(id) => write!(f, "node:{}", id.short()),
+        }
+    }
+}
+
+/// A level of access. Each role includes the ones before it.
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, utoipa::ToSchema,
+)]
+#[serde(rename_all = "snake_case")]
+pub enum Role {
+    /// May read and subscribe.
+    Viewer,
+    /// May also claim nodes, push metrics and run tests, within quotas.
+    User,
+    /// May also change membership and settings.
+    Admin,
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Role::Viewer => "viewer",
+            Role::User => "user",
+            Role::Admin => "admin",
+        })
+    }
+}

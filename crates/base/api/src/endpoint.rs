@@ -1,0 +1,262 @@
+//! Typed endpoints.
+//!
+//! A request type declares its route once, by implementing [`Call`] or [`Subscribe`]. The HTTP
+//! route, the role check, the OpenAPI entry and the client all follow from that declaration.
+
+use crate::{Caller, Error, Role};
+use futures_core::future::BoxFuture;
+use futures_core::stream::BoxStream;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::marker::PhantomData;
+use std::time::Duration;
+use utoipa::openapi::{RefOr, Schema};
+
+/// A request or response.
+pub trait Message: Serialize + DeserializeOwned + Send + Sync + 'static {}
+
+impl<T: Serialize + DeserializeOwned + Send + Sync + 'static> Message for T {}
+
+/// A request with one response: a query or a control request.
+pub trait Call: Message {
+    /// The response.
+    type Response: Message;
+    /// Where the request is served, and to whom.
+    const ROUTE: Route;
+}
+
+/// A request with a stream of responses. Dropping the stream cancels the work behind it.
+pub trait Subscribe: Message {
+    /// One response. Over HTTP, each is a server-sent event.
+    type Item: Message;
+    /// Where the request is served, and to whom.
+    const ROUTE: Route;
+}
+
+/// The path, encoding and access rule of an endpoint.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Route {
+    /// The unique path below `/api/v1/`, such as `alerts/rules`.
+    pub path: &'static str,
+    /// How requests are sent.
+    pub method: Method,
+    /// The lowest role that may call the endpoint.
+    pub role: Role,
+    /// The time limit for the response, or for opening the stream.
+    pub timeout: Duration,
+}
+
+/// How a request is sent.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Method {
+    /// HTTP GET with a query string. The request's fields must be scalars or lists of scalars.
+    Query,
+    /// HTTP POST with a JSON body.
+    Control,
+    /// Over a peer connection, as JSON.
+    Peer,
+    /// Over a peer connection, in the postcard format, which cannot skip or flatten fields.
+    PeerBinary,
+}
+
+impl Route {
+    /// Declares a read-only endpoint that viewers may call.
+    pub const fn query(path: &'static str) -> Route {
+        Route {
+            path,
+            method: Method::Query,
+            role: Role::Viewer,
+            timeout: Duration::from_secs(10),
+        }
+    }
+
+    /// Declares an endpoint that changes state.
+    pub const fn control(path: &'static str, role: Role) -> Route {
+        Route {
+            method: Method::Control,
+            role,
+            ..Route::query(path)
+        }
+    }
+
+    /// Declares an endpoint for other members.
+    pub const fn peer(path: &'static str) -> Route {
+        Route {
+            method: Method::Peer,
+            timeout: Duration::from_secs(4),
+            ..Route::query(path)
+        }
+    }
+
+    /// Like [`Route::peer`], with a compact encoding.
+    pub const fn peer_binary(path: &'static str) -> Route {
+        Route {
+            method: Method::PeerBinary,
+            ..Route::peer(path)
+        }
+    }
+
+    /// Sets the required role.
+    pub const fn role(self, role: Role) -> Route {
+        Route { role, ..self }
+    }
+
+    /// Sets the time limit.
+    pub const fn timeout(self, timeout: Duration) -> Route {
+        Route { timeout, ..self }
+    }
+
+    /// Returns whether the endpoint is served to members instead of API clients.
+    pub const fn is_peer(&self) -> bool {
+        matches!(self.method, Method::Peer | Method::PeerBinary)
+    }
+}
+
+/// The serialisation of messages. Every function fails with a message that names the cause.
+pub mod codec {
+    use super::{Error, Message, Method, Route};
+
+    /// Encodes a request.
+    pub fn encode_request<T: Message>(route: &Route, request: &T) -> Result<Vec<u8>, Error> {
+        if route.method != Method::Query {
+            return encode_response(route, request);
+        }
+        serde_html_form::to_string(request)
+            .map(String::into_bytes)
+            .map_err(|e| Error::BadRequest(format!("cannot encode the request: {e}")))
+    }
+
+    /// Decodes a request.
+    pub fn decode_request<T: Message>(route: &Route, bytes: &[u8]) -> Result<T, Error> {
+        let request = if route.method == Method::Query {
+            serde_path_to_error::deserialize(serde_html_form::Deserializer::from_bytes(bytes))
+                .map_err(|e| e.to_string())
+        } else {
+            decode(route, bytes)
+        };
+        request.map_err(|e| Error::BadRequest(format!("invalid request: {e}")))
+    }
+
+    /// Encodes a response.
+    pub fn encode_response<T: Message>(route: &Route, response: &T) -> Result<Vec<u8>, Error> {
+        let bytes = match route.method {
+            Method::PeerBinary => postcard::to_stdvec(response).map_err(|e| e.to_string()),
+            _ => serde_json::to_vec(response).map_err(|e| e.to_string()),
+        };
+        bytes.map_err(|e| Error::Unavailable(format!("cannot encode the message: {e}")))
+    }
+
+    /// Decodes a response.
+    pub fn decode_response<T: Message>(route: &Route, bytes: &[u8]) -> Result<T, Error> {
+        decode(route, bytes).map_err(|e| {
+            Error::Unavailable(format!(
+                "invalid response: {e}; check that both ends run the same version of peermon"
+            ))
+        })
+    }
+
+    fn decode<T: Message>(route: &Route, bytes: &[u8]) -> Result<T, String> {
+        match route.method {
+            Method::PeerBinary => postcard::from_bytes(bytes).map_err(|e| e.to_string()),
+            _ => serde_json::from_slice(bytes).map_err(|e| e.to_string()),
+        }
+    }
+}
+
+/// A stream of responses, which ends after the first error.
+pub type Stream<T> = BoxStream<'static, Result<T, Error>>;
+
+/// A pending stream of encoded responses. A [`Call`] yields exactly one.
+pub type Reply = BoxFuture<'static, Result<Stream<Vec<u8>>, Error>>;
+
+/// Named OpenAPI schemas.
+pub type Schemas = Vec<(String, RefOr<Schema>)>;
+
+/// The description of an endpoint for API clients.
+#[derive(Clone, Copy, Debug)]
+pub struct EndpointInfo {
+    /// The route.
+    pub route: Route,
+    /// Whether the request implements [`Subscribe`].
+    pub streaming: bool,
+    /// Returns the schemas of the request and response, and adds those they refer to.
+    pub schemas: fn(&mut Schemas) -> [RefOr<Schema>; 2],
+}
+
+/// The daemon's endpoints, as seen by a server in the same process.
+pub trait Dispatch: Send + Sync {
+    /// Lists the endpoints for API clients.
+    fn endpoints(&self) -> Vec<EndpointInfo>;
+
+    /// Checks the caller's role and serves an encoded request within the route's time limit.
+    fn dispatch(&self, caller: Caller, path: &str, request: Vec<u8>) -> Reply;
+}
+
+/// A blocking connection to the daemon's endpoints. [`ConnectionExt`] has the typed methods.
+pub trait Connection: Send + Sync {
+    /// Sends an encoded [`Call`] and returns the encoded response.
+    fn send(&self, route: &Route, request: Vec<u8>) -> Result<Vec<u8>, Error>;
+
+    /// Sends an encoded [`Subscribe`] request.
+    fn open(&self, route: &Route, request: Vec<u8>) -> Result<Receive, Error>;
+}
+
+/// Waits up to the given time for the next encoded response. Dropping it ends the subscription.
+pub type Receive = Box<dyn FnMut(Duration) -> Result<Next<Vec<u8>>, Error> + Send>;
+
+/// Typed requests on a [`Connection`].
+pub trait ConnectionExt: Connection {
+    /// Sends a request and waits for its response.
+    fn call<R: Call>(&self, request: &R) -> Result<R::Response, Error> {
+        let response = self.send(&R::ROUTE, codec::encode_request(&R::ROUTE, request)?)?;
+        codec::decode_response(&R::ROUTE, &response)
+    }
+
+    /// Opens a stream.
+    fn subscribe<R: Subscribe>(&self, request: &R) -> Result<Subscription<R>, Error> {
+        let receive = self.open(&R::ROUTE, codec::encode_request(&R::ROUTE, request)?)?;
+        Ok(Subscription(receive, PhantomData))
+    }
+}
+
+impl<C: Connection + ?Sized> ConnectionExt for C {}
+
+/// The responses to the request `R`, as a blocking iterator.
+pub struct Subscription<R>(Receive, PhantomData<R>);
+
+/// The result of waiting on a [`Subscription`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Next<T> {
+    /// A response arrived.
+    Item(T),
+    /// Nothing arrived in time.
+    Timeout,
+    /// The stream ended.
+    Closed,
+}
+
+impl<R: Subscribe> Subscription<R> {
+    /// Waits up to `timeout` for the next response.
+    pub fn next_timeout(&mut self, timeout: Duration) -> Result<Next<R::Item>, Error> {
+        Ok(match (self.0)(timeout)? {
+            Next::Item(bytes) => Next::Item(codec::decode_response(&R::ROUTE, &bytes)?),
+            Next::Timeout => Next::Timeout,
+            Next::Closed => Next::Closed,
+        })
+    }
+}
+
+impl<R: Subscribe> Iterator for Subscription<R> {
+    type Item = Result<R::Item, Error>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        loop {
+            match self.next_timeout(Duration::from_hours(1)) {
+                Ok(Next::Item(item)) => return Some(Ok(item)),
+                Ok(Next::Timeout) => {}
+                Ok(Next::Closed) => return None,
+                Err(error) => return Some(Err(error)),
+            }
+        }
+    }
+}

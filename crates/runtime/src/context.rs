@@ -1,0 +1,249 @@
+//! A feature's handle to the daemon.
+
+use crate::{Bus, Host, Router, Settings};
+use futures_util::StreamExt;
+use peermon_api::{
+    Call, Caller, Dispatch, Error, JournalEvent, Reply, Route, Stream, Subscribe, codec,
+};
+use peermon_model::{NodeId, Timestamp};
+use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+use tokio::sync::{broadcast, watch};
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+/// Events that a reader may fall behind by. A partition produces one per node.
+const EVENTS_MAX: usize = 2048;
+/// Concurrent requests of one fan-out, which bounds the connections that it opens at once.
+const FAN_OUT_MAX: usize = 64;
+/// Time for features to save their state on a clean stop.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A feature's handle to the daemon. Clones refer to the same daemon.
+#[derive(Clone)]
+pub struct Context {
+    /// The local node and its cluster table.
+    pub host: Arc<dyn Host>,
+    /// Cluster settings.
+    pub settings: Arc<dyn Settings>,
+    /// The samples produced on this node.
+    pub bus: Arc<Bus>,
+    /// The daemon's endpoints.
+    pub router: Arc<Router>,
+    events: broadcast::Sender<Arc<JournalEvent>>,
+    problems: watch::Sender<BTreeMap<String, String>>,
+    counters: watch::Sender<BTreeMap<&'static str, u64>>,
+    stopping: CancellationToken,
+    stopped: CancellationToken,
+    cleanups: TaskTracker,
+}
+
+impl Context {
+    /// Creates a context with no endpoints or series.
+    pub fn new(host: Arc<dyn Host>, settings: Arc<dyn Settings>) -> Context {
+        Context {
+            host,
+            settings,
+            bus: Arc::default(),
+            router: Arc::default(),
+            events: broadcast::Sender::new(EVENTS_MAX),
+            problems: watch::Sender::default(),
+            counters: watch::Sender::default(),
+            stopping: CancellationToken::new(),
+            stopped: CancellationToken::new(),
+            cleanups: TaskTracker::new(),
+        }
+    }
+
+    /// Returns a section of the local configuration, or its default if it is absent.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the section was declared with a different type.
+    pub fn config<T: DeserializeOwned + Default>(&self, key: &str) -> T {
+        let value = self.host.config().borrow().get(key).cloned();
+        value.map_or_else(T::default, |v| {
+            v.try_into().expect("sections are validated")
+        })
+    }
+
+    /// Calls an API endpoint of this daemon, with the admin role.
+    pub async fn call<R: Call>(&self, request: &R) -> Result<R::Response, Error> {
+        self.call_as(Caller::DAEMON, request).await
+    }
+
+    /// Calls an API endpoint of this daemon on behalf of `caller`.
+    pub async fn call_as<R: Call>(
+        &self,
+        caller: Caller,
+        request: &R,
+    ) -> Result<R::Response, Error> {
+        let request = codec::encode_request(&R::ROUTE, request)?;
+        receive::<R>(self.router.dispatch(caller, R::ROUTE.path, request)).await
+    }
+
+    /// Subscribes to an API endpoint of this daemon, with the admin role.
+    pub async fn subscribe<R: Subscribe>(&self, request: &R) -> Result<Stream<R::Item>, Error> {
+        let request = codec::encode_request(&R::ROUTE, request)?;
+        receive_stream::<R>(self.router.dispatch(Caller::DAEMON, R::ROUTE.path, request)).await
+    }
+
+    /// Calls a peer endpoint of any member, including this node.
+    pub async fn peer_call<R: Call>(
+        &self,
+        peer: NodeId,
+        request: &R,
+    ) -> Result<R::Response, Error> {
+        let request = codec::encode_request(&R::ROUTE, request)?;
+        let response = receive::<R>(self.send(peer, &R::ROUTE, request));
+        // The transport limits the wait for the start of the response; this covers the rest.
+        let timed_out =
+            |_| Error::Unavailable(format!("the response from node {} timed out", peer.short()));
+        tokio::time::timeout(R::ROUTE.timeout * 2, response)
+            .await
+            .map_err(timed_out)?
+    }
+
+    /// Subscribes to a peer endpoint of any member, including this node.
+    pub async fn peer_subscribe<R: Subscribe>(
+        &self,
+        peer: NodeId,
+        request: &R,
+    ) -> Result<Stream<R::Item>, Error> {
+        let request = codec::encode_request(&R::ROUTE, request)?;
+        receive_stream::<R>(self.send(peer, &R::ROUTE, request)).await
+    }
+
+    /// Calls several members concurrently, and returns their results in the order of arrival.
+    pub async fn fan_out<R: Call>(
+        &self,
+        peers: Vec<NodeId>,
+        request: &R,
+    ) -> Vec<(NodeId, Result<R::Response, Error>)> {
+        futures_util::stream::iter(peers)
+            .map(|peer| async move { (peer, self.peer_call(peer, request).await) })
+            .buffer_unordered(FAN_OUT_MAX)
+            .collect()
+            .await
+    }
+
+    /// Publishes an event, which history stores.
+    pub fn emit(&self, event: JournalEvent) {
+        self.events.send(Arc::new(event)).ok();
+    }
+
+    /// Receives the events emitted on this node from now on.
+    pub fn events(&self) -> broadcast::Receiver<Arc<JournalEvent>> {
+        self.events.subscribe()
+    }
+
+    /// Sets or clears the problem that `peermon status` shows for a component, and logs when one
+    /// begins or ends.
+    pub fn set_problem(&self, component: &str, problem: Option<String>) {
+        self.problems.send_modify(|problems| {
+            match (problems.remove(component), &problem) {
+                (None, Some(problem)) => tracing::warn!(component, "{problem}"),
+                (Some(_), None) => tracing::info!(component, "recovered"),
+                _ => {}
+            }
+            problems.extend(problem.map(|problem| (component.to_string(), problem)));
+        });
+    }
+
+    /// Returns the current problems by component.
+    pub fn problems(&self) -> BTreeMap<String, String> {
+        self.problems.borrow().clone()
+    }
+
+    /// Adds to a counter, such as `channel.dropped.queue_full`.
+    pub fn count(&self, name: &'static str, amount: u64) {
+        self.counters
+            .send_modify(|counters| *counters.entry(name).or_default() += amount);
+    }
+
+    /// Returns all counters.
+    pub fn counters(&self) -> BTreeMap<&'static str, u64> {
+        self.counters.borrow().clone()
+    }
+
+    /// Runs a task until it finishes or the daemon has stopped.
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+        self.spawn_boxed(Box::pin(task))
+    }
+
+    /// Runs `cleanup` on a clean stop, while the other tasks are still running.
+    pub fn on_shutdown(&self, cleanup: impl Future<Output = ()> + Send + 'static) {
+        let stopping = self.stopping.clone();
+        self.spawn(self.cleanups.track_future(async move {
+            stopping.cancelled().await;
+            cleanup.await;
+        }));
+    }
+
+    /// Runs the cleanups for up to 5 s, then calls [`Context::abort`].
+    pub async fn shutdown(&self) {
+        self.stopping.cancel();
+        self.cleanups.close();
+        if tokio::time::timeout(SHUTDOWN_TIMEOUT, self.cleanups.wait())
+            .await
+            .is_err()
+        {
+            tracing::warn!("shutdown timed out; the most recent data may not be saved");
+        }
+        self.abort();
+    }
+
+    /// Cancels all tasks and removes all endpoints.
+    pub fn abort(&self) {
+        self.stopped.cancel();
+        self.router.clear();
+    }
+
+    // Not generic, so that tokio's task code is compiled once.
+    fn spawn_boxed(&self, task: futures_util::future::BoxFuture<'static, ()>) -> JoinHandle<()> {
+        let stopped = self.stopped.clone();
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                () = stopped.cancelled() => {}
+                () = task => {}
+            }
+        })
+    }
+
+    fn send(&self, peer: NodeId, route: &Route, request: Vec<u8>) -> Reply {
+        if peer == self.host.id() {
+            self.router
+                .dispatch(Caller::peer(peer), route.path, request)
+        } else {
+            self.host.send(peer, route, request)
+        }
+    }
+}
+
+impl std::fmt::Debug for Context {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Context").finish_non_exhaustive()
+    }
+}
+
+/// Returns the wall-clock time.
+pub fn now() -> Timestamp {
+    Timestamp(0) + UNIX_EPOCH.elapsed().unwrap_or_default()
+}
+
+async fn receive<R: Call>(reply: Reply) -> Result<R::Response, Error> {
+    let closed = || Error::Unavailable("the connection closed before the response".into());
+    let bytes = reply.await?.next().await.ok_or_else(closed)??;
+    codec::decode_response(&R::ROUTE, &bytes)
+}
+
+async fn receive_stream<R: Subscribe>(reply: Reply) -> Result<Stream<R::Item>, Error> {
+    let items = reply.await?;
+    Ok(items
+        .map(|bytes| codec::decode_response(&R::ROUTE, &bytes?))
+        .boxed())
+}

@@ -1,0 +1,47 @@
+//! What the agent provides to features.
+
+use peermon_api::{Reply, Route};
+use peermon_model::{Extension, Instant, NodeId, Samples, Snapshot};
+use std::path::PathBuf;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// The node on which features run. No method blocks.
+pub trait Host: Send + Sync {
+    /// Returns the node's ID.
+    fn id(&self) -> NodeId;
+
+    /// Returns the node's name.
+    fn name(&self) -> String;
+
+    /// Returns the monotonic time used in snapshots.
+    fn now(&self) -> Instant;
+
+    /// Returns the cluster table, which is at most about one period old.
+    fn table(&self) -> Arc<Snapshot>;
+
+    /// Returns a receiver that is notified after a member's state or record changes in the table.
+    fn table_changes(&self) -> watch::Receiver<()>;
+
+    /// Sets or removes an extension of this node's record. Each change is gossiped to all nodes.
+    fn advertise(&self, extension: Extension, value: Option<Vec<u8>>);
+
+    /// Returns the latest collection round, which includes the top processes, without making
+    /// collectors run more often.
+    fn samples(&self) -> Option<Arc<Samples>>;
+
+    /// Returns the factor by which optional work should slow down to meet the CPU budget, or 1.
+    fn slowdown(&self) -> u32;
+
+    /// Returns the state directory.
+    fn state_dir(&self) -> PathBuf;
+
+    /// Returns the root of the monitored host's file system, normally `/`.
+    fn host_root(&self) -> PathBuf;
+
+    /// Returns the validated feature sections of the local configuration, updated on reload.
+    fn config(&self) -> watch::Receiver<toml::Table>;
+
+    /// Sends an encoded request to another member. Connection errors name the node and port.
+    fn send(&self, peer: NodeId, route: &Route, request: Vec<u8>) -> Reply;
+}

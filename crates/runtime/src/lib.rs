@@ -1,0 +1,26 @@
+//! The interface between the daemon and its features.
+//!
+//! A [`Feature`] receives a [`Context`], which provides the cluster table, peer connections,
+//! cluster settings and the sample [`Bus`]. Features do not depend on each other or on the agent,
+//! so [`testing`] can run them without sockets.
+//!
+//! All features share one single-threaded tokio runtime. Work that can block belongs on another
+//! thread.
+
+mod bus;
+pub mod config;
+mod context;
+mod feature;
+mod host;
+mod nodes;
+mod router;
+mod settings;
+pub mod testing;
+
+pub use bus::{Batch, Bus, Demand, DemandGuard, Producer, SeriesSpec};
+pub use context::{Context, now};
+pub use feature::{Feature, Section};
+pub use host::Host;
+pub use nodes::{NodeSelector, is_live};
+pub use router::Router;
+pub use settings::{Change, Setting, Settings, SettingsMap};

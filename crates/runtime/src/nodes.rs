@@ -1,0 +1,175 @@
+//! Resolves the value of `--nodes` against the cluster table.
+
+use peermon_api::Error;
+use peermon_expr::{Expression, NodeRow, NodeSchema};
+use peermon_model::{MemberState, NodeEntry, Snapshot};
+use peermon_placement::{group, nodeset};
+use std::collections::{BTreeMap, BTreeSet};
+use std::str::FromStr;
+
+/// A name, a node set such as `n[1-8]!@down`, a group such as `idle` or `rack=r1`, or `all`.
+///
+/// A node's name takes precedence over a group of the same name. Groups omit listen-only nodes.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct NodeSelector(String);
+
+impl NodeSelector {
+    /// Selects every node.
+    pub fn all() -> NodeSelector {
+        NodeSelector("@all".into())
+    }
+
+    /// Returns the selected names, including literal names that are not in the table.
+    pub fn names(&self, table: &Snapshot) -> BTreeSet<String> {
+        let is_node = table
+            .nodes
+            .iter()
+            .any(|node| node.record.name.as_str() == self.0);
+        if !is_node && let Some(names) = group_members(table, &self.0) {
+            return names.into_iter().collect();
+        }
+        let resolve = |name: &str| Some(group_members(table, name).unwrap_or_default());
+        nodeset::unfold_with(&self.0, resolve)
+            .into_iter()
+            .flatten()
+            .collect()
+    }
+
+    /// Returns the selected nodes in any state, sorted by name. If nodes share a name, as after a
+    /// reinstallation, only the most recently live one is returned.
+    pub fn select<'a>(&self, table: &'a Snapshot) -> Vec<&'a NodeEntry> {
+        let names = self.names(table);
+        let mut selected = BTreeMap::new();
+        for node in &table.nodes {
+            let name = node.record.name.as_str();
+            if names.contains(name) {
+                let best = selected.entry(name).or_insert(node);
+                *best = std::cmp::min_by_key(*best, node, |n| (!is_live(n), n.in_state));
+            }
+        }
+        selected.into_values().collect()
+    }
+
+    /// Like [`NodeSelector::select`], for input from a user.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::NotFound`] if no node matches.
+    pub fn require<'a>(&self, table: &'a Snapshot) -> Result<Vec<&'a NodeEntry>, Error> {
+        let nodes = self.select(table);
+        if nodes.is_empty() {
+            return Err(Error::NotFound(format!(
+                "no node matches {:?}; see `peermon nodes` and `peermon groups`",
+                self.0
+            )));
+        }
+        Ok(nodes)
+    }
+
+    /// Returns whether the local node is selected.
+    pub fn includes_local(&self, table: &Snapshot) -> bool {
+        table
+            .node(&table.me)
+            .is_some_and(|me| self.names(table).contains(me.record.name.as_str()))
+    }
+}
+
+impl FromStr for NodeSelector {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Error> {
+        let text = match text.trim() {
+            "*" => "@all".into(),
+            label if label.contains('=') && !label.contains('@') => format!("@{label}"),
+            text => text.into(),
+        };
+        nodeset::unfold_with(&text, |_| Some(Vec::new()))
+            .map_err(|error| Error::BadRequest(format!("invalid node set: {error}")))?;
+        Ok(NodeSelector(text))
+    }
+}
+
+impl std::fmt::Display for NodeSelector {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.pad(&self.0)
+    }
+}
+
+impl<'de> serde::Deserialize<'de> for NodeSelector {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer)?
+            .parse()
+            .map_err(serde::de::Error::custom)
+    }
+}
+
+/// Returns whether a node is alive or merely suspected.
+pub fn is_live(node: &NodeEntry) -> bool {
+    matches!(node.state, MemberState::Alive | MemberState::Suspect)
+}
+
+/// Returns the members of a group, or `None` if there is no such group.
+fn group_members(snapshot: &Snapshot, name: &str) -> Option<Vec<String>> {
+    let text = if name == "all" {
+        "!hidden".into()
+    } else {
+        group::condition(name)
+    };
+    let condition = text
+        .parse::<Expression>()
+        .ok()?
+        .condition(&NodeSchema::new())
+        .ok()?;
+    let now = snapshot.taken;
+    let names: Vec<_> = snapshot
+        .nodes
+        .iter()
+        .filter(|node| !node.record.listen_only)
+        .filter(|node| {
+            condition.evaluate(&NodeRow {
+                snapshot,
+                node,
+                now,
+            }) == Some(true)
+        })
+        .map(|node| node.record.name.to_string())
+        .collect();
+
+    let is_builtin = name == "all" || group::BUILTIN_GROUPS.iter().any(|group| group.0 == name);
+    (is_builtin || !names.is_empty()).then_some(names)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::Cluster;
+    use peermon_model::Value;
+
+    #[tokio::test]
+    async fn names_sets_and_groups_select_nodes() -> Result<(), Error> {
+        let cluster = Cluster::new(3, &[]);
+        cluster.edit_record(1, |record| {
+            record
+                .facts
+                .put("label.{}", Some("rack"), Value::text("r1"))
+        });
+        cluster.crash(2);
+        let table = cluster.node(0).host.table();
+
+        for (text, expected) in [
+            ("all", "n0 n1 n2"),
+            ("n[1-9]", "n1 n2"),
+            ("up", "n0 n1"),
+            ("rack", "n1"),
+            ("rack=r1", "n1"),
+            ("@all!@down!n0", "n1"),
+            ("absent", ""),
+        ] {
+            let nodes = text.parse::<NodeSelector>()?.select(&table);
+            let names: Vec<_> = nodes.iter().map(|node| node.record.name.as_str()).collect();
+            assert_eq!(names.join(" "), expected, "{text}");
+        }
+        assert!("n[1-".parse::<NodeSelector>().is_err());
+        Ok(())
+    }
+}

@@ -1,0 +1,214 @@
+//! Maps paths to the handlers of typed endpoints.
+
+use futures_util::{FutureExt, StreamExt, future, stream};
+use peermon_api::{
+    Call, Caller, Dispatch, EndpointInfo, Error, Identity, Reply, Route, Schemas, Stream,
+    Subscribe, codec,
+};
+use peermon_model::NodeId;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use utoipa::ToSchema;
+use utoipa::openapi::{RefOr, Schema};
+
+/// The endpoints of one daemon.
+///
+/// A handler is an async function of its state, the caller and the request, such as
+/// `async fn list(self: Arc<Self>, caller: Caller, request: List) -> Result<_, Error>`.
+/// Registering a path twice panics.
+#[derive(Default)]
+pub struct Router(Mutex<Entries>);
+
+/// Keyed by whether the endpoint is for peers, and by path.
+type Entries = BTreeMap<(bool, String), Arc<Entry>>;
+type Handler = Box<dyn Fn(Caller, &[u8]) -> Result<Reply, Error> + Send + Sync>;
+
+struct Entry {
+    route: Route,
+    info: Option<EndpointInfo>,
+    handler: Handler,
+}
+
+impl Router {
+    /// Serves a query or control request to API clients.
+    pub fn call<S, R, F>(&self, state: &S, handler: fn(S, Caller, R) -> F)
+    where
+        S: Clone + Send + Sync + 'static,
+        R: Call<Response: ToSchema> + ToSchema,
+        F: Future<Output = Result<R::Response, Error>> + Send + 'static,
+    {
+        let state = state.clone();
+        let info = EndpointInfo {
+            route: R::ROUTE,
+            streaming: false,
+            schemas: schemas::<R, R::Response>,
+        };
+        self.insert(
+            R::ROUTE,
+            Some(info),
+            Box::new(move |caller, bytes| {
+                let request = codec::decode_request(&R::ROUTE, bytes)?;
+                Ok(reply_once::<R>(handler(state.clone(), caller, request)))
+            }),
+        );
+    }
+
+    /// Serves a subscription to API clients.
+    pub fn subscribe<S, R, F>(&self, state: &S, handler: fn(S, Caller, R) -> F)
+    where
+        S: Clone + Send + Sync + 'static,
+        R: Subscribe<Item: ToSchema> + ToSchema,
+        F: Future<Output = Result<Stream<R::Item>, Error>> + Send + 'static,
+    {
+        let state = state.clone();
+        let info = EndpointInfo {
+            route: R::ROUTE,
+            streaming: true,
+            schemas: schemas::<R, R::Item>,
+        };
+        self.insert(
+            R::ROUTE,
+            Some(info),
+            Box::new(move |caller, bytes| {
+                let request = codec::decode_request(&R::ROUTE, bytes)?;
+                Ok(reply_stream::<R>(handler(state.clone(), caller, request)))
+            }),
+        );
+    }
+
+    /// Serves a request to members, including this node.
+    pub fn peer_call<S, R, F>(&self, state: &S, handler: fn(S, NodeId, R) -> F)
+    where
+        S: Clone + Send + Sync + 'static,
+        R: Call,
+        F: Future<Output = Result<R::Response, Error>> + Send + 'static,
+    {
+        let state = state.clone();
+        self.insert(
+            R::ROUTE,
+            None,
+            Box::new(move |caller, bytes| {
+                let request = codec::decode_request(&R::ROUTE, bytes)?;
+                Ok(reply_once::<R>(handler(
+                    state.clone(),
+                    peer_id(&caller),
+                    request,
+                )))
+            }),
+        );
+    }
+
+    /// Serves a subscription to members, including this node.
+    pub fn peer_subscribe<S, R, F>(&self, state: &S, handler: fn(S, NodeId, R) -> F)
+    where
+        S: Clone + Send + Sync + 'static,
+        R: Subscribe,
+        F: Future<Output = Result<Stream<R::Item>, Error>> + Send + 'static,
+    {
+        let state = state.clone();
+        self.insert(
+            R::ROUTE,
+            None,
+            Box::new(move |caller, bytes| {
+                let request = codec::decode_request(&R::ROUTE, bytes)?;
+                Ok(reply_stream::<R>(handler(
+                    state.clone(),
+                    peer_id(&caller),
+                    request,
+                )))
+            }),
+        );
+    }
+
+    /// Drops all handlers, whose state usually refers back to the router.
+    pub(crate) fn clear(&self) {
+        let entries = std::mem::take(&mut *self.lock());
+        drop(entries);
+    }
+
+    fn insert(&self, route: Route, info: Option<EndpointInfo>, handler: Handler) {
+        let path = route.path;
+        assert_eq!(
+            route.is_peer(),
+            info.is_none(),
+            "{path} has the wrong method"
+        );
+        let entry = Arc::new(Entry {
+            route,
+            info,
+            handler,
+        });
+        let previous = self.lock().insert((route.is_peer(), path.into()), entry);
+        assert!(previous.is_none(), "{path} is registered twice");
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Entries> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Dispatch for Router {
+    fn endpoints(&self) -> Vec<EndpointInfo> {
+        self.lock()
+            .values()
+            .filter_map(|entry| entry.info)
+            .collect()
+    }
+
+    fn dispatch(&self, caller: Caller, path: &str, request: Vec<u8>) -> Reply {
+        let is_peer = matches!(caller.identity, Identity::Peer(_));
+        let Some(entry) = self.lock().get(&(is_peer, path.into())).cloned() else {
+            let message = format!("the daemon does not support {path:?}; check its version");
+            return future::err(Error::NotFound(message)).boxed();
+        };
+
+        Box::pin(async move {
+            let Route {
+                path,
+                role,
+                timeout,
+                ..
+            } = entry.route;
+            caller.require(role)?;
+            let reply = (entry.handler)(caller, &request)?;
+            tokio::time::timeout(timeout, reply).await.map_err(|_| {
+                Error::Unavailable(format!(
+                    "the {path} request timed out after {timeout:?}; check `peermon status`"
+                ))
+            })?
+        })
+    }
+}
+
+fn reply_once<R: Call>(
+    response: impl Future<Output = Result<R::Response, Error>> + Send + 'static,
+) -> Reply {
+    Box::pin(async move {
+        let bytes = codec::encode_response(&R::ROUTE, &response.await?)?;
+        Ok(stream::iter([Ok(bytes)]).boxed())
+    })
+}
+
+fn reply_stream<R: Subscribe>(
+    items: impl Future<Output = Result<Stream<R::Item>, Error>> + Send + 'static,
+) -> Reply {
+    Box::pin(async move {
+        let items = items.await?;
+        Ok(items
+            .map(|item| codec::encode_response(&R::ROUTE, &item?))
+            .boxed())
+    })
+}
+
+fn peer_id(caller: &Caller) -> NodeId {
+    match caller.identity {
+        Identity::Peer(id) => id,
+        _ => unreachable!("only peers are routed to peer endpoints"),
+    }
+}
+
+fn schemas<A: ToSchema, B: ToSchema>(referenced: &mut Schemas) -> [RefOr<Schema>; 2] {
+    A::schemas(referenced);
+    B::schemas(referenced);
+    [A::schema(), B::schema()]
+}

@@ -1,0 +1,365 @@
+//! An in-memory cluster for testing features.
+
+use crate::{Change, Context, Feature, Host, Setting, Settings, SettingsMap, now};
+use async_trait::async_trait;
+use futures_util::StreamExt;
+use peermon_api::{Caller, Dispatch, Error, Reply, Role, Route};
+use peermon_model::{
+    Extension, Incarnation, Instant, MemberState, NodeEntry, NodeId, Record, Samples, Snapshot,
+};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// Nodes named `n0`, `n1` and so on, which run on the caller's tokio runtime.
+///
+/// Failures are detected at once, and all nodes share one map of settings, even when partitioned.
+pub struct Cluster {
+    features: Vec<Feature>,
+    network: Arc<Network>,
+    settings: Arc<MemorySettings>,
+}
+
+struct Network {
+    members: watch::Sender<Vec<Member>>,
+    changes: watch::Sender<()>,
+    started: tokio::time::Instant,
+    directory: tempfile::TempDir,
+}
+
+struct Member {
+    record: Arc<Record>,
+    context: Option<Context>,
+    config: watch::Sender<toml::Table>,
+    samples: Option<Arc<Samples>>,
+    isolated: bool,
+    changed: tokio::time::Instant,
+}
+
+impl Cluster {
+    /// Starts `count` nodes with the default configuration.
+    pub fn new(count: usize, features: &[Feature]) -> Cluster {
+        let network = Network {
+            members: watch::Sender::default(),
+            changes: watch::Sender::default(),
+            started: tokio::time::Instant::now(),
+            directory: tempfile::tempdir().expect("a temporary directory"),
+        };
+        let cluster = Cluster {
+            features: features.to_vec(),
+            network: Arc::new(network),
+            settings: Arc::default(),
+        };
+        for _ in 0..count {
+            cluster.add("");
+        }
+        cluster
+    }
+
+    /// Starts another node with this TOML configuration.
+    pub fn add(&self, config: &str) -> Context {
+        let index = self.network.members.borrow().len();
+        let member = Member {
+            record: Arc::new(record(index)),
+            context: None,
+            config: watch::Sender::new(config.parse().expect("valid TOML")),
+            samples: None,
+            isolated: false,
+            changed: tokio::time::Instant::now(),
+        };
+        self.network
+            .members
+            .send_modify(|members| members.push(member));
+        self.restart(index)
+    }
+
+    /// Returns the context of a running node.
+    pub fn node(&self, index: usize) -> Context {
+        self.network.members.borrow()[index]
+            .context
+            .clone()
+            .expect("the node is running")
+    }
+
+    /// Stops a node without running its cleanups.
+    pub fn crash(&self, index: usize) {
+        let mut context = None;
+        self.network.edit(index, |member| {
+            context = member.context.take();
+            member.changed = tokio::time::Instant::now();
+        });
+        context.inspect(Context::abort);
+    }
+
+    /// Stops a node cleanly.
+    pub async fn stop(&self, index: usize) {
+        self.node(index).shutdown().await;
+        self.edit_record(index, |record| record.left = true);
+        self.crash(index);
+    }
+
+    /// Starts a node again with the same state directory, crashing it first if it is running.
+    pub fn restart(&self, index: usize) -> Context {
+        self.crash(index);
+        self.edit_record(index, |record| {
+            record.incarnation.0 += 1;
+            record.left = false;
+            record.extensions.clear();
+        });
+
+        let host = MemoryHost {
+            index,
+            network: Arc::clone(&self.network),
+        };
+        std::fs::create_dir_all(host.state_dir()).expect("a state directory");
+        let context = Context::new(Arc::new(host), self.settings.clone());
+        self.network
+            .edit(index, |member| member.context = Some(context.clone()));
+        for feature in &self.features {
+            (feature.start)(&context);
+        }
+        context
+    }
+
+    /// Separates the nodes in `side` from the others. An empty list heals the partition.
+    pub fn partition(&self, side: &[usize]) {
+        let count = self.network.members.borrow().len();
+        for index in 0..count {
+            self.network.edit(index, |member| {
+                member.isolated = side.contains(&index);
+                member.changed = tokio::time::Instant::now();
+            });
+        }
+    }
+
+    /// Reloads a node's configuration.
+    pub fn configure(&self, index: usize, config: &str) {
+        self.network.members.borrow()[index]
+            .config
+            .send_replace(config.parse().expect("valid TOML"));
+    }
+
+    /// Changes a node's record.
+    pub fn edit_record(&self, index: usize, edit: impl FnOnce(&mut Record)) {
+        self.network
+            .edit(index, |member| edit(Arc::make_mut(&mut member.record)));
+    }
+
+    /// Sets the value of [`Host::samples`].
+    pub fn set_samples(&self, index: usize, samples: Samples) {
+        self.network
+            .edit(index, |member| member.samples = Some(Arc::new(samples)));
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        let count = self.network.members.borrow().len();
+        (0..count).for_each(|index| self.crash(index));
+    }
+}
+
+/// Polls `check` until it returns a value.
+///
+/// # Panics
+///
+/// Panics after a minute.
+pub async fn eventually<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
+    let started = tokio::time::Instant::now();
+    loop {
+        if let Some(value) = check().await {
+            return value;
+        }
+        assert!(
+            started.elapsed() < Duration::from_mins(1),
+            "timed out waiting for {what}"
+        );
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// Settings that are neither signed, stored nor replicated.
+#[derive(Debug, Default)]
+pub struct MemorySettings(watch::Sender<SettingsMap>);
+
+#[async_trait]
+impl Settings for MemorySettings {
+    fn watch(&self) -> watch::Receiver<SettingsMap> {
+        self.0.subscribe()
+    }
+
+    async fn write(&self, caller: &Caller, changes: Vec<Change>) -> Result<(), Error> {
+        caller.require(Role::Admin)?;
+        self.0.send_modify(|map| {
+            for (key, value) in changes {
+                let (author, time) = (caller.identity.to_string(), now());
+                match value {
+                    Some(value) => map.0.insert(
+                        key,
+                        Setting {
+                            value,
+                            author,
+                            time,
+                        },
+                    ),
+                    None => map.0.remove(&key),
+                };
+            }
+        });
+        Ok(())
+    }
+}
+
+impl Network {
+    fn edit(&self, index: usize, edit: impl FnOnce(&mut Member)) {
+        self.members
+            .send_modify(|members| edit(&mut members[index]));
+        self.changes.send_replace(());
+    }
+}
+
+impl Member {
+    fn reaches(&self, other: &Member) -> bool {
+        self.context.is_some() && other.context.is_some() && self.isolated == other.isolated
+    }
+}
+
+struct MemoryHost {
+    index: usize,
+    network: Arc<Network>,
+}
+
+impl Host for MemoryHost {
+    fn id(&self) -> NodeId {
+        NodeId([self.index as u8; 32])
+    }
+
+    fn name(&self) -> String {
+        self.network.members.borrow()[self.index]
+            .record
+            .name
+            .to_string()
+    }
+
+    fn now(&self) -> Instant {
+        Instant::ZERO + self.network.started.elapsed()
+    }
+
+    fn table(&self) -> Arc<Snapshot> {
+        let members = self.network.members.borrow();
+        let entry = |member: &Member| NodeEntry {
+            record: Arc::clone(&member.record),
+            state: match members[self.index].reaches(member) {
+                true => MemberState::Alive,
+                false if member.record.left => MemberState::Left,
+                false => MemberState::Down,
+            },
+            vitals: Default::default(),
+            previous: Default::default(),
+            period: member.record.period,
+            age: Some(Duration::ZERO),
+            in_state: member.changed.elapsed(),
+            hidden: false,
+            avoided: None,
+        };
+        Arc::new(Snapshot {
+            taken: self.now(),
+            nodes: members.iter().map(entry).collect(),
+            ..Snapshot::empty(self.id())
+        })
+    }
+
+    fn table_changes(&self) -> watch::Receiver<()> {
+        self.network.changes.subscribe()
+    }
+
+    fn advertise(&self, extension: Extension, value: Option<Vec<u8>>) {
+        if self.network.members.borrow()[self.index]
+            .record
+            .extensions
+            .get(&extension)
+            == value.as_ref()
+        {
+            return;
+        }
+        self.network.edit(self.index, |member| {
+            let record = Arc::make_mut(&mut member.record);
+            record.sequence.0 += 1;
+            record.extensions.remove(&extension);
+            record
+                .extensions
+                .extend(value.map(|value| (extension, value)));
+        });
+    }
+
+    fn samples(&self) -> Option<Arc<Samples>> {
+        self.network.members.borrow()[self.index].samples.clone()
+    }
+
+    fn slowdown(&self) -> u32 {
+        1
+    }
+
+    fn state_dir(&self) -> PathBuf {
+        self.network.directory.path().join(self.index.to_string())
+    }
+
+    fn host_root(&self) -> PathBuf {
+        "/".into()
+    }
+
+    fn config(&self) -> watch::Receiver<toml::Table> {
+        self.network.members.borrow()[self.index].config.subscribe()
+    }
+
+    fn send(&self, peer: NodeId, route: &Route, request: Vec<u8>) -> Reply {
+        let (from, to) = (self.index, usize::from(peer.0[0]));
+        let (caller, path) = (Caller::peer(self.id()), route.path);
+        let mut members = self.network.members.subscribe();
+        Box::pin(async move {
+            let (context, incarnation) = {
+                let members = members.borrow();
+                let context = members[to]
+                    .context
+                    .clone()
+                    .filter(|_| members[from].reaches(&members[to]));
+                (context, members[to].record.incarnation)
+            };
+            let context =
+                context.ok_or_else(|| Error::Unavailable(format!("cannot connect to n{to}")))?;
+            let disconnected = async move {
+                members
+                    .wait_for(|m| {
+                        !m[from].reaches(&m[to]) || m[to].record.incarnation != incarnation
+                    })
+                    .await
+                    .ok();
+            };
+            let responses = context.router.dispatch(caller, path, request).await?;
+            Ok(responses.take_until(disconnected).boxed())
+        })
+    }
+}
+
+fn record(index: usize) -> Record {
+    Record {
+        id: NodeId([index as u8; 32]),
+        incarnation: Incarnation(0),
+        sequence: Default::default(),
+        salt: [0; 16],
+        name: format!("n{index}").parse().expect("a valid name"),
+        zone: Default::default(),
+        addresses: vec![([127, 0, 0, 1], 0).into()],
+        period: Duration::from_secs(1),
+        budget: 0,
+        left: false,
+        listen_only: false,
+        key_held: 1,
+        facts: Default::default(),
+        custom: Vec::new(),
+        notices: Vec::new(),
+        facts_dropped: 0,
+        extensions: Default::default(),
+    }
+}
