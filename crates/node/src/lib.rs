@@ -30,18 +30,19 @@ mod row;
 mod zone;
 
 pub use peermon_gossip::{
-    ClaimError, ClockInfo, Destination, Event, LinkInfo, LinkRole, PERIODS, PaceInfo, SendError,
-    SharedRecords, SignedRecord, Transmit,
+    ClaimError, ClockInfo, Destination, EXTENSION_BYTES_MAX, Event, LinkInfo, LinkRole, PERIODS,
+    PROTOCOL_VERSION, PaceInfo, SendError, SharedRecords, SignedRecord, Transmit, datagram_version,
 };
 
 pub use peermon_health::{DEPTH, History, PeerStatus, PeerView, ProbeState, Problem};
 
 use peermon_gossip::{ClusterTime, Engine};
 use peermon_model::{
-    AllowList, CustomVital, Facts, Incarnation, Instant, NodeId, NodeName, Notice, Record,
-    Resources, Samples, Sequence, Snapshot, Vitals, ZoneName, limits,
+    AllowList, CustomVital, Extension, Facts, Incarnation, Instant, NodeId, NodeName, Notice,
+    Record, Resources, Samples, Sequence, Snapshot, Vitals, ZoneName, limits,
 };
 use peermon_trust::{ClusterKey, Keyring, KeyringError, NodeKey};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -163,6 +164,7 @@ struct RecordSpec {
     addresses: Vec<SocketAddr>,
     custom: Vec<CustomVital>,
     notices: Vec<Notice>,
+    extensions: BTreeMap<Extension, Vec<u8>>,
 }
 
 impl Node {
@@ -181,6 +183,7 @@ impl Node {
             addresses: truncated(config.addresses, limits::ADDRESSES_MAX),
             custom: truncated(config.custom, limits::CUSTOM_VITALS_MAX),
             notices: truncated(config.notices.clone(), limits::NOTICES_MAX),
+            extensions: BTreeMap::new(),
         };
         let record = Record {
             id: identity.key.id(),
@@ -199,6 +202,7 @@ impl Node {
             custom: spec.custom.clone(),
             notices: spec.notices.clone(),
             facts_dropped: 0,
+            extensions: Default::default(),
         };
 
         let gossip = peermon_gossip::Config {
@@ -310,6 +314,11 @@ impl Node {
         self.engine.set_allow(allow);
     }
 
+    /// Replaces the record's extensions. Values over [`EXTENSION_BYTES_MAX`] are omitted.
+    pub fn handle_extensions(&mut self, now: Instant, extensions: BTreeMap<Extension, Vec<u8>>) {
+        self.update_record(now, |spec| spec.extensions = extensions);
+    }
+
     /// Renames the node.
     pub fn handle_name(&mut self, now: Instant, name: NodeName) {
         self.update_record(now, |spec| spec.name = name);
@@ -326,6 +335,7 @@ impl Node {
                 addresses,
                 custom,
                 notices,
+                extensions,
             } = self.spec.clone();
             let record = Record {
                 name,
@@ -333,6 +343,7 @@ impl Node {
                 addresses,
                 custom,
                 notices,
+                extensions,
                 ..self.engine.record().clone()
             };
             self.engine.publish_record(now, record);

@@ -131,7 +131,7 @@ mod tests {
         );
 
         let sample = |name: &str, value| Sample {
-            metric: &vitals::find(name).expect("built-in vital").metric,
+            metric: (&vitals::find(name).expect("built-in vital").metric).into(),
             instance: None,
             labels: None,
             value,
@@ -141,7 +141,7 @@ mod tests {
                 sample("cpu.busy", 0.25),
                 sample("mem.available", 2e9),
                 Sample {
-                    metric: &SDA,
+                    metric: (&SDA).into(),
                     instance: Some("sda".into()),
                     labels: None,
                     value: 0.5,

@@ -272,8 +272,6 @@ pub(crate) mod consts {
     pub(crate) const REJECTED_TTL: Duration = Duration::from_secs(60);
     /// Maximum number of rejected nodes that are remembered.
     pub(crate) const REJECTED_MAX: usize = 4_096;
-    /// Rate limit for attempts to decrypt connectionless datagrams, authentic or not.
-    pub(crate) const DECRYPTIONS_PER_SECOND: u32 = 5_000;
     /// Length of the time slot that a cookie is bound to.
     pub(crate) const COOKIE_SLOT: Duration = Duration::from_secs(30);
     /// Time without a new record after which a joining node considers its table complete.

@@ -30,7 +30,7 @@
 //! #       incarnation: Incarnation(1), sequence: Sequence(0), salt: [0; 16],
 //! #       period: Duration::from_secs(1), budget: 0, zone: Default::default(), left: false,
 //! #       listen_only: false, key_held: 1, facts: Facts::default(), custom: vec![],
-//! #       notices: vec![], facts_dropped: 0,
+//! #       notices: vec![], facts_dropped: 0, extensions: Default::default(),
 //!     };
 //!     let config = Config { seeds, discovery: false, ..Config::default() };
 //!     let keyring = Keyring::new(1, ClusterKey::new([9; 32]));
@@ -70,3 +70,5 @@ pub use engine::{
     PaceInfo, SendError, SharedRecords, SignedRecord, Transmit,
 };
 pub use time::{ClusterTime, Version};
+pub use wire::packet::{VERSION as PROTOCOL_VERSION, datagram_version};
+pub use wire::record::EXTENSION_BYTES_MAX;

@@ -35,6 +35,7 @@ fn engine_at(now: Instant, n: u8, secret: u8, seeds: Vec<SocketAddr>) -> Engine 
         custom: vec![],
         notices: vec![],
         facts_dropped: 0,
+        extensions: Default::default(),
     };
     let config = Config {
         seeds,
@@ -452,4 +453,22 @@ proptest! {
         }
         prop_assert_eq!(cluster.table(), before);
     }
+}
+
+#[test]
+fn junk_flood_does_not_block_probes() {
+    let mut cluster = TestCluster::new();
+    let (now, target) = (cluster.now, cluster.engines[0].record().id);
+    cluster.engines[1].probe(now, &target, None);
+    let probe = cluster.engines[1].poll_transmit().expect("a probe").payload;
+
+    // An outsider can copy the plaintext header, which includes the key ID.
+    for _ in 0..10_000 {
+        let mut junk = probe.clone();
+        junk[20] ^= 1;
+        cluster.engines[0].handle_datagram(now, address(9), &mut junk);
+    }
+
+    assert_eq!(cluster.inject(address(2), probe), [""; 0]);
+    assert!(cluster.engines[0].poll_transmit().is_some());
 }

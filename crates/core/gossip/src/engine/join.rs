@@ -111,8 +111,6 @@ pub(crate) struct Contacts {
     request_window: (Instant, u32),
     /// Joins in the window, counted separately so that a flood of requests cannot block them.
     joins: u32,
-    /// Decryption attempts in the window.
-    decryptions: u32,
 }
 
 impl Contacts {
@@ -126,7 +124,6 @@ impl Contacts {
             reconnect_at: now,
             request_window: (now, 0),
             joins: 0,
-            decryptions: 0,
         };
         contacts.add(&config.seeds, now);
         contacts
@@ -409,7 +406,6 @@ impl Engine {
         if now - self.contacts.request_window.0 >= second {
             self.contacts.request_window = (now, 0);
             self.contacts.joins = 0;
-            self.contacts.decryptions = 0;
         }
 
         let Some(cluster_key) = self.keyring.key(key_id) else {
@@ -417,12 +413,7 @@ impl Engine {
             return;
         };
 
-        // Count only datagrams with a known key id, so that junk does not use up the limit.
-        self.contacts.decryptions += 1;
-        if self.contacts.decryptions > consts::DECRYPTIONS_PER_SECOND {
-            self.counters.dropped_hello_rate += 1;
-            return;
-        }
+        // Rate limits apply only after authentication, so that junk cannot use them up.
         let Some(body) = HelloKey::derive(cluster_key).open(nonce, datagram, HELLO_HEADER) else {
             self.counters.dropped_forged += 1;
             return;

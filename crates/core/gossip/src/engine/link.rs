@@ -153,6 +153,7 @@ pub(crate) struct LinkState {
     pub(crate) offsets: VecDeque<(i64, i64)>,
     pub(crate) max_payload: usize,
     large_packets_lost: u8,
+    pub(crate) black_hole: super::black_hole::BlackHoleDetector,
 
     pub(crate) pings: u8,
     /// Packets sent since the statistics were last taken.
@@ -232,6 +233,7 @@ impl Link {
             offsets: VecDeque::new(),
             max_payload: consts::PAYLOAD_MAX,
             large_packets_lost: 0,
+            black_hole: Default::default(),
             pings: 0,
             packets_sent: 0,
             packets_lost: 0,
@@ -691,6 +693,7 @@ impl Link {
             self.busy_timeouts = 0;
         }
         self.set_loss_timer(now);
+        acked.iter().for_each(|s| self.black_hole.on_acked(s.bytes));
         if acked.iter().any(|s| s.bytes > consts::PAYLOAD_SAFE) {
             self.large_packets_lost = 0;
         }
@@ -737,6 +740,9 @@ impl Link {
 
     /// Lowers the payload limit if large packets to a live peer are repeatedly lost.
     fn detect_mtu_black_hole(&mut self, bytes: usize, peer_alive: bool) {
+        if peer_alive && bytes <= consts::PAYLOAD_SAFE {
+            self.black_hole.on_lost(bytes);
+        }
         if peer_alive && bytes > consts::PAYLOAD_SAFE {
             self.large_packets_lost += 1;
             if self.large_packets_lost >= 6 {

@@ -1,5 +1,6 @@
 //! The gossip state machine. Each submodule implements one part of `docs/internals/gossip.md`.
 
+mod black_hole;
 mod changes;
 mod claims;
 mod clock;

@@ -35,6 +35,7 @@ pub(crate) fn engine(now: Instant, n: usize, zone: &str, seeds: Vec<SocketAddr>)
         custom: vec![],
         notices: vec![],
         facts_dropped: 0,
+        extensions: Default::default(),
     };
     let config = Config {
         seeds,

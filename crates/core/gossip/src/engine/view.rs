@@ -39,6 +39,8 @@ pub struct LinkInfo {
     pub role: LinkRole,
     /// Time since the last packet from the peer.
     pub silent: Duration,
+    /// The payload size from which packets are lost, if the path's MTU is too small for gossip.
+    pub blocked_size: Option<usize>,
 }
 
 /// The state of the cluster clock.
@@ -219,6 +221,7 @@ impl Engine {
                 rtt: l.srtt,
                 role: role(l),
                 silent: now - l.last_heard,
+                blocked_size: l.black_hole.blocked_size(),
             })
             .collect()
     }

@@ -29,7 +29,8 @@ use peermon_model::{Incarnation, NodeId, ZoneSummary};
 use peermon_trust::{COOKIE_BYTES, NONCE_BYTES, SessionIdentity};
 use std::net::SocketAddr;
 
-const VERSION: u8 = 3;
+/// The protocol version in the header of every datagram.
+pub const VERSION: u8 = 3;
 /// Set if the sender considers the receiver a ring neighbour.
 const RING_FLAG: u8 = 8;
 /// Header size of a link packet, in bytes.
@@ -94,6 +95,11 @@ pub(crate) enum Header {
 pub(crate) enum HeaderError {
     Truncated,
     UnsupportedVersion,
+}
+
+/// Returns the protocol version that a datagram claims, without authenticating it.
+pub fn datagram_version(datagram: &[u8]) -> Option<u8> {
+    (datagram.len() >= LINK_HEADER).then(|| datagram[0] >> 4)
 }
 
 impl Header {

@@ -5,16 +5,23 @@ use super::{Malformed, Reader, put_address, put_string, put_varint};
 use crate::rng::mix;
 use peermon_model::facts::FACTS;
 use peermon_model::{
-    CustomVital, Fact, Facts, Incarnation, NodeId, NodeName, Notice, Quantiser, Record, Sequence,
-    Unit, Value, limits,
+    CustomVital, Extension, Fact, Facts, Incarnation, NodeId, NodeName, Notice, Quantiser, Record,
+    Sequence, Unit, Value, limits,
 };
 use peermon_trust::{NodeKey, SIGNATURE_BYTES, verify};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 const FORMAT: u8 = 3;
 /// Maximum number of notices, including health findings.
 const NOTICES_MAX: usize = limits::NOTICES_MAX + limits::FINDINGS_MAX;
+/// Maximum size of an extension's value, whose length and type take one byte each.
+pub const EXTENSION_BYTES_MAX: usize = 254;
+/// Extensions are encoded as facts with this reserved code, which older versions skip.
+const EXTENSION_CODE: u8 = 0;
+/// Maximum number of extensions that are decoded. Any others are only forwarded.
+const EXTENSIONS_MAX: usize = 32;
 const LEFT: u8 = 1;
 const LISTEN_ONLY: u8 = 2;
 const UNITS: [Unit; 12] = [
@@ -38,6 +45,9 @@ const UNITS: [Unit; 12] = [
 /// `facts_dropped`.
 pub(crate) fn sign(record: &mut Record, key: &NodeKey) -> Box<[u8]> {
     debug_assert_eq!(record.id, key.id(), "record must belong to the signing key");
+    record
+        .extensions
+        .retain(|_, value| value.len() <= EXTENSION_BYTES_MAX);
     let facts: Vec<Fact> = record.facts.iter().cloned().collect();
     let mut kept = facts.len();
     loop {
@@ -60,7 +70,9 @@ pub(crate) fn sign(record: &mut Record, key: &NodeKey) -> Box<[u8]> {
             Some(fewer) => kept = fewer,
             None => {
                 assert!(
-                    record.notices.pop().is_some() || record.custom.pop().is_some(),
+                    record.notices.pop().is_some()
+                        || record.custom.pop().is_some()
+                        || record.extensions.pop_last().is_some(),
                     "names and addresses alone always fit"
                 );
             }
@@ -136,6 +148,10 @@ fn encode_variable_part(record: &Record, facts: &[Fact]) -> Vec<u8> {
             fact.instance.as_deref().unwrap_or_default(),
             &fact.value,
         );
+    }
+    for (extension, value) in &record.extensions {
+        out.extend([EXTENSION_CODE, value.len() as u8 + 1, extension.0]);
+        out.extend_from_slice(value);
     }
     out
 }
@@ -244,6 +260,7 @@ pub(crate) fn decode(signed: &[u8], cache: &mut FactCache) -> Result<Record, Mal
 
     let facts_dropped = reader.u8()?;
     let mut facts = Facts::default();
+    let mut extensions = BTreeMap::new();
     while !reader.is_empty() {
         let code = reader.u8()?;
         let n = reader.u8()? as usize;
@@ -251,6 +268,10 @@ pub(crate) fn decode(signed: &[u8], cache: &mut FactCache) -> Result<Record, Mal
         // Skip unknown facts. They are still forwarded in the signed bytes.
         if let Some(kind) = FACTS.iter().find(|f| f.code == code) {
             facts.insert(cache.intern(read_fact(kind, body)?, body.0));
+        } else if let (EXTENSION_CODE, [kind, value @ ..]) = (code, body.0)
+            && extensions.len() < EXTENSIONS_MAX
+        {
+            extensions.insert(Extension(*kind), value.to_vec());
         }
     }
 
@@ -274,6 +295,7 @@ pub(crate) fn decode(signed: &[u8], cache: &mut FactCache) -> Result<Record, Mal
         custom,
         notices,
         facts_dropped,
+        extensions,
     })
 }
 
@@ -310,9 +332,8 @@ fn printable(s: &str) -> Result<Box<str>, Malformed> {
 
 fn read_custom_vital(reader: &mut Reader<'_>) -> Result<CustomVital, Malformed> {
     let name = printable(reader.string()?)?;
-    let unit = *UNITS
-        .get(reader.u8()? as usize)
-        .ok_or(Malformed("unknown unit"))?;
+    // A unit from a later version is shown as a plain number.
+    let unit = *UNITS.get(reader.u8()? as usize).unwrap_or(&Unit::None);
     let quantiser = match reader.u8()? {
         0 => Quantiser::Ratio,
         1 => Quantiser::Count,
@@ -390,6 +411,7 @@ pub(crate) mod tests {
                 ..Notice::new("maintenance", "on Friday")
             }],
             facts_dropped: 0,
+            extensions: [(Extension::ARCHIVE, vec![]), (Extension(200), vec![1, 2])].into(),
         }
     }
 
@@ -443,6 +465,26 @@ pub(crate) mod tests {
                 "truncated at {i}"
             );
         }
+    }
+
+    #[test]
+    fn unknown_unit_is_accepted() {
+        let vital = read_custom_vital(&mut Reader(&[1, b'x', 200, 1])).expect("well formed");
+        assert_eq!(vital.unit, Unit::None);
+    }
+
+    #[test]
+    fn excess_extensions_are_dropped() {
+        let key = NodeKey::from_seed(&[1; 32]);
+        let (mut sent, mut rng) = (record(&key), crate::rng::Rng::new(1));
+        for kind in 0..10 {
+            let value = (kind..=255).map(|_| rng.below(256) as u8);
+            sent.extensions.insert(Extension(kind), value.collect());
+        }
+
+        let decoded = decode(&sign(&mut sent, &key)).expect("well formed");
+        assert_eq!(decoded, sent);
+        assert_eq!(decoded.extensions.len(), 3);
     }
 
     #[test]
