@@ -90,6 +90,10 @@ mod enabled {
             self.source.set_demand(demand);
         }
 
+        fn set_wanted(&mut self, wanted: &[(peermon_model::Selector, std::time::Duration)]) {
+            self.source.set_wanted(wanted);
+        }
+
         fn facts(&mut self) -> Facts {
             self.source.facts()
         }

@@ -33,7 +33,8 @@
 //! | `collect` | Runs [`peermon_collector`], which has further threads |
 //! | `state` | Reads and writes the [`state`] directory |
 //! | `resolve` | Resolves seeds that are host names |
-//! | `peers` | Runs peer connections |
+//! | `runtime` | Runs peer connections, features and frontends on tokio |
+//! | `worker` | Runs their blocking work |
 //! | `fetch` | Probes peers over HTTP |
 //! | `peermon-ebpf` | Reads eBPF maps, if enabled |
 //! | `log` | Writes to standard error |
@@ -46,12 +47,17 @@ mod daemon;
 mod ebpf;
 mod event;
 mod event_loop;
+mod feature_metrics;
+mod host;
+mod journal;
+mod located;
 mod log;
 mod mailbox;
 mod message;
 mod net;
 mod peers;
 mod realtime;
+mod runtime;
 mod self_metrics;
 mod service;
 mod shared;
@@ -63,7 +69,7 @@ mod systemd;
 mod testing;
 
 pub use collect::SourceError;
-pub use config::{Config, ConfigError, Overrides};
+pub use config::{Config, ConfigError, Features, Overrides};
 pub use daemon::{Daemon, StopHandle};
 pub use ebpf::METRICS as EBPF_METRICS;
 pub use event_loop::StartError;

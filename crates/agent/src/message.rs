@@ -1,4 +1,4 @@
-use crate::config::ConfigError;
+use crate::config::{Config, ConfigError};
 use crate::net::resolve::ResolvedSeed;
 use crate::state::StateError;
 use peermon_api::{self as api, Invitation, JoinResponse, NoticeView};
@@ -28,8 +28,18 @@ pub(crate) enum Message {
     Probe(Instant, peermon_collector::probe::Report),
     /// An HTTP probe of a peer finished, with the fault if it failed.
     HttpProbed(NodeId, Option<peermon_model::PeerFault>),
-    /// Requests an immediate snapshot. Sent by the first reader after 2 s without reads.
-    PublishSnapshot(Reply<()>),
+    /// A feature changed the extensions of the local record.
+    ExtensionsChanged,
+    /// The features have saved their state during a clean stop.
+    FeaturesStopped,
+    /// A reload has finished reading the configuration.
+    ConfigLoaded(Result<Box<LoadedConfig>, ReloadError>),
+    /// A reload has also compared the given keys with the key file.
+    KeysLoaded(
+        Box<LoadedConfig>,
+        trust::Keyring,
+        Result<Option<trust::Keyring>, StateError>,
+    ),
     /// Requests the local health report.
     Health(Reply<Result<api::HealthResponse, api::Error>>),
     /// Requests an invitation token.
@@ -58,6 +68,19 @@ pub(crate) enum Message {
     Serving,
     /// Stops the daemon. If `leave` is set, notifies the cluster first.
     Stop { leave: bool },
+}
+
+/// A configuration that has been read for a reload.
+pub(crate) struct LoadedConfig {
+    pub(crate) config: Config,
+    /// New collectors, if their options have changed.
+    pub(crate) source: Option<Box<dyn peermon_collector::Source>>,
+}
+
+impl std::fmt::Debug for LoadedConfig {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("LoadedConfig").finish_non_exhaustive()
+    }
 }
 
 /// An operation on the local node's claims.
@@ -92,6 +115,9 @@ pub enum ReloadError {
     /// The cluster keys cannot be read. The current keys remain in use.
     #[error("{0}")]
     Keys(#[from] StateError),
+    /// The host has run out of threads.
+    #[error("cannot start a thread to read the configuration: {0}")]
+    Thread(std::io::Error),
     /// The event loop did not reply.
     #[error("the daemon is not responding; it may be shutting down")]
     NoResponse,

@@ -55,6 +55,7 @@ const COUNTERS: &[(&str, &str)] = &[
     ),
 ];
 
+static COUNTER_METRICS: OnceLock<Vec<Metric>> = OnceLock::new();
 static ALL: OnceLock<Vec<&'static Metric>> = OnceLock::new();
 
 /// Returns the descriptors of the daemon's metrics, including the `(name, help)` pairs in
@@ -73,17 +74,17 @@ pub(crate) fn metrics(
             } else {
                 Unit::Count
             };
-            &*Box::leak(Box::new(Metric {
+            Metric {
                 name,
                 unit,
                 kind: Kind::Counter,
                 help,
                 prometheus: None,
-            }))
+            }
         };
         [&DELAY, &BUDGET, &SLOWDOWN]
             .into_iter()
-            .chain(counters.map(entry))
+            .chain(COUNTER_METRICS.get_or_init(|| counters.map(entry).collect()))
             .collect()
     })
 }
@@ -96,7 +97,7 @@ pub(crate) fn add(
     budget: &CpuBudget,
 ) {
     let sample = |metric, value| Sample {
-        metric,
+        metric: peermon_model::MetricRef::Static(metric),
         instance: None,
         labels: None,
         value,

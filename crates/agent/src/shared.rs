@@ -5,17 +5,20 @@
 use crate::budget::CpuBudget;
 use crate::clock;
 use crate::config::VitalConfig;
+use crate::located::LocatedNodes;
 use crate::mailbox::Sender;
-use crate::message::{Message, reply_channel};
-use crate::peers::Peers;
+use crate::message::Message;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use peermon_api::{Event, EventSink, EventStream};
-use peermon_model::{Instant, NodeId, Registry, Samples, Snapshot};
-use peermon_node::PaceInfo;
+use peermon_model::{Extension, Instant, NodeId, Registry, Samples, Snapshot};
+use peermon_node::{EXTENSION_BYTES_MAX, PaceInfo};
+use peermon_runtime::{Bus, Context};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// Maximum number of event subscribers. Each one has its own queue.
 pub(crate) const SUBSCRIBERS_MAX: usize = 64;
@@ -26,8 +29,6 @@ const SAMPLES_IDLE_AFTER: Duration = Duration::from_secs(90);
 
 /// Snapshots are published at the full rate for this long after one is read.
 const SNAPSHOT_IDLE_AFTER: Duration = Duration::from_secs(2);
-/// Time to wait for a fresh snapshot. Building one normally takes under a millisecond.
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// State shared by the event loop and the API.
 #[derive(Debug)]
@@ -43,8 +44,9 @@ pub(crate) struct Shared {
     pub(crate) status: ArcSwap<DaemonStatus>,
     /// API endpoints, shown by `peermon status`.
     pub(crate) api: ArcSwap<Vec<String>>,
-    /// Peer connections. Unset if there is no event loop.
-    pub(crate) peers: OnceLock<Arc<Peers>>,
+    pub(crate) features: FeatureState,
+    /// The samples produced on this node.
+    pub(crate) bus: Arc<Bus>,
     /// Event subscribers.
     pub(crate) fanout: Fanout,
     /// Channel to the event loop.
@@ -68,7 +70,53 @@ pub(crate) struct Shared {
     pub(crate) rejected_requests: AtomicU64,
 }
 
+/// State that the event loop shares with the runtime.
+#[derive(Debug, Default)]
+pub(crate) struct FeatureState {
+    pub(crate) runtime: OnceLock<tokio::runtime::Handle>,
+    /// Set while the runtime runs.
+    pub(crate) context: ArcSwapOption<Context>,
+    /// Notified after a snapshot in which a member's state or record has changed.
+    pub(crate) table_changes: watch::Sender<()>,
+    /// The feature sections of the configuration.
+    pub(crate) sections: watch::Sender<toml::Table>,
+    /// The extensions that the local record should have.
+    pub(crate) extensions: watch::Sender<BTreeMap<Extension, Vec<u8>>>,
+    pub(crate) located: LocatedNodes,
+}
+
 impl Shared {
+    /// Returns the features' context, or `None` if the runtime is not running.
+    pub(crate) fn context(&self) -> Option<Context> {
+        self.features.context.load().as_deref().cloned()
+    }
+
+    /// Sets or clears a problem that `peermon status` shows.
+    pub(crate) fn set_problem(&self, component: &str, problem: Option<String>) {
+        if let Some(cx) = &*self.features.context.load() {
+            cx.set_problem(component, problem);
+        }
+    }
+
+    /// Sets or removes an extension of the local record.
+    pub(crate) fn advertise(&self, extension: Extension, value: Option<Vec<u8>>) {
+        if value
+            .as_ref()
+            .is_some_and(|value| value.len() > EXTENSION_BYTES_MAX)
+        {
+            return tracing::error!(?extension, "cannot advertise an oversized record extension");
+        }
+        let changed = self.features.extensions.send_if_modified(|extensions| {
+            let changed = extensions.remove(&extension) != value;
+            extensions.extend(value.map(|value| (extension, value)));
+            changed
+        });
+        if changed {
+            // If the mailbox is full, the next tick applies the change.
+            self.sender.try_send(Message::ExtensionsChanged);
+        }
+    }
+
     /// Warns about custom vitals that match no metric, which usually indicates a typo.
     pub(crate) fn warn_unknown_vitals(&self, vitals: &[VitalConfig]) {
         for name in vitals
@@ -99,16 +147,8 @@ impl Shared {
         )) < SAMPLES_IDLE_AFTER
     }
 
-    /// Returns the current snapshot. After 2 s without reads, requests a fresh one and blocks for
-    /// up to 50 ms.
+    /// Returns the latest snapshot without waiting, and keeps snapshots at the full rate for 2 s.
     pub(crate) fn read_snapshot(&self) -> Arc<Snapshot> {
-        if !self.has_snapshot_readers(clock::now()) {
-            let (reply_tx, reply_rx) = reply_channel();
-            if self.sender.try_send(Message::PublishSnapshot(reply_tx)) {
-                reply_rx.recv_timeout(SNAPSHOT_TIMEOUT).ok();
-            }
-        }
-
         self.mark_snapshot_read(clock::now());
         self.snapshot.load_full()
     }

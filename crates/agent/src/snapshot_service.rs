@@ -44,7 +44,8 @@ impl SnapshotService {
             samples_read_at: AtomicU64::new(now.as_micros()),
             status: ArcSwap::from_pointee(DaemonStatus::initial(local_id)),
             api: ArcSwap::default(),
-            peers: std::sync::OnceLock::new(),
+            features: Default::default(),
+            bus: Arc::default(),
             fanout: Fanout::default(),
             sender,
             registry: Registry::new(peermon_collector::metric_lists()),
@@ -84,45 +85,6 @@ impl SnapshotService {
 mod tests {
     use super::*;
     use peermon_api::{BestQuery, Error, NodesQuery};
-
-    #[test]
-    fn first_read_after_idle_requests_snapshot() {
-        let local_id = NodeId([7; 32]);
-        // The `clock` field identifies each snapshot.
-        let snapshot = move |clock| Snapshot {
-            clock: Duration::from_secs(clock),
-            ..Snapshot::empty(local_id)
-        };
-        let (sender, messages) = mailbox::<Message>(4).expect("create eventfd");
-        let backend = SnapshotService::with_sender(local_id, sender);
-        backend.publish(snapshot(1));
-
-        let shared = Arc::clone(&backend.shared);
-        let event_loop = std::thread::spawn(move || {
-            let Some(Message::PublishSnapshot(reply)) =
-                messages.recv_timeout(Duration::from_secs(30))
-            else {
-                panic!("expected a snapshot request")
-            };
-            shared.publish(snapshot(2));
-            reply.send(()).ok();
-            messages
-        });
-
-        let read = || backend.shared.read_snapshot().clock.as_secs();
-        // On a busy machine the read can time out and return the previous snapshot.
-        while read() != 2 {}
-        let messages = event_loop.join().expect("snapshot was requested");
-
-        backend
-            .shared
-            .mark_snapshot_read(clock::now() + Duration::from_mins(1));
-        read();
-        assert!(
-            messages.try_recv().is_none(),
-            "only the first read should request a snapshot"
-        );
-    }
 
     #[test]
     fn serves_reads_and_rejects_writes() {

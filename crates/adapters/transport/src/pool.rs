@@ -1,213 +1,300 @@
-//! Opens and reuses connections to peers.
+//! Finds a way to each peer, and reuses the connection.
 
+use crate::connection::{self, Connection, Io, Tunnel};
+use crate::directory::{Directory, Target};
 use crate::limits::{
-    ATTEMPT_DELAY, CONNECT_TIMEOUT, CONNECTIONS_MAX, IDLE_TIMEOUT, REQUEST_TIMEOUT,
-    RESPONSE_BYTES_MAX, STREAMS_MAX,
+    ATTEMPT_DELAY, CONNECT_TIMEOUT, CONNECTIONS_MAX, FALLBACK_DELAY, HANDSHAKE_TIMEOUT,
+    IDLE_CONNECTIONS_MAX, IDLE_TIMEOUT, REVERSE_IDLE_TIMEOUT,
 };
-use crate::{Response, tls};
+use crate::tls;
+use futures_util::future::{BoxFuture, FutureExt, WeakShared};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use http_body_util::{BodyExt, Empty, LengthLimitError, Limited};
-use hyper::body::Bytes;
-use hyper::client::conn::http2;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use peermon_api::{Error, Route, Stream};
 use peermon_model::NodeId;
-use peermon_trust::NodeKey;
 use std::collections::HashMap;
-use std::io;
-use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use tokio::net::TcpStream;
-use tokio::sync::OnceCell;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tokio_rustls::TlsConnector;
 
-/// The reason a request to a peer failed.
-#[derive(Clone, Debug, thiserror::Error)]
-pub enum Error {
-    /// The peer advertises no address.
-    #[error("it advertises no address; set gossip.advertise on that node")]
-    NoAddress,
-    /// None of the peer's addresses accepted a connection.
-    #[error(
-        "cannot connect to {address}: {cause}; check that node's log, and allow TCP port {} \
-         between nodes",
-        address.port()
-    )]
-    Connect {
-        /// The peer's preferred address.
-        address: SocketAddr,
-        /// The error for that address.
-        cause: Arc<io::Error>,
-    },
-    /// The peer closed the connection or reset the request.
-    #[error("it closed the connection ({0}); check that `peermon nodes` there lists this node")]
-    Closed(Arc<dyn std::error::Error + Send + Sync>),
-    /// The peer did not respond in time.
-    #[error("no response within {REQUEST_TIMEOUT:?}; check the node's load and the network")]
-    Timeout,
-    /// The response exceeded the size limit.
-    #[error("the response is larger than {RESPONSE_BYTES_MAX} bytes; query it on that node")]
-    TooLarge,
+/// The methods that a connection attempt may use. Each includes those before it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(crate) enum Reach {
+    Direct,
+    DialBack,
+    Relay,
 }
 
-type Sender = http2::SendRequest<Empty<Bytes>>;
+type Attempt = BoxFuture<'static, Result<Arc<Connection>, Error>>;
 
-/// The result of one connection attempt, shared by all requests that wait for it.
-type Connection = Arc<OnceCell<Result<Sender, Error>>>;
+/// Outgoing connections.
+pub(crate) struct Pool {
+    directory: Arc<dyn Directory>,
+    state: Mutex<State>,
+    dialled_back: Notify,
+}
 
-/// Outgoing connections, at most one per peer.
-#[derive(Debug)]
-pub struct Pool {
-    key: NodeKey,
-    /// Each peer's connection and the time of its last use.
-    connections: Mutex<HashMap<NodeId, (Connection, Instant)>>,
+#[derive(Default)]
+struct State {
+    /// The connection that new requests to each peer use.
+    current: HashMap<NodeId, Entry>,
+    /// All connections, including replaced ones with open streams, and the local ID that each uses.
+    open: Vec<(Weak<Connection>, NodeId)>,
+    /// Concurrent requests share an attempt.
+    attempts: HashMap<(NodeId, Reach), WeakShared<Attempt>>,
+}
+
+struct Entry {
+    connection: Arc<Connection>,
+    used: Instant,
+    idle_timeout: Duration,
+}
+
+impl Entry {
+    fn is_idle(&self) -> bool {
+        Arc::strong_count(&self.connection) == 1
+    }
 }
 
 impl Pool {
-    /// Creates an empty pool that authenticates with `key`.
-    pub fn new(key: NodeKey) -> Self {
+    pub(crate) fn new(directory: Arc<dyn Directory>) -> Self {
         Pool {
-            key,
-            connections: Mutex::default(),
+            directory,
+            state: Mutex::default(),
+            dialled_back: Notify::new(),
         }
     }
 
-    /// Returns the key that the pool authenticates with.
-    pub fn key(&self) -> &NodeKey {
-        &self.key
-    }
-
-    /// Requests `path` from `peer`, connecting to one of `addresses` if necessary. Completes within
-    /// 4 s, and never waits for requests to other peers.
-    ///
-    /// # Errors
-    ///
-    /// Fails if no complete response arrives. An HTTP error status is not an error here.
-    pub async fn get(
-        &self,
+    pub(crate) async fn send(
+        self: Arc<Self>,
         peer: NodeId,
-        addresses: &[SocketAddr],
-        path: &str,
-    ) -> Result<Response, Error> {
-        let deadline = Instant::now() + REQUEST_TIMEOUT;
-        let mut retried = false;
-        loop {
-            let connection = self.checkout(peer);
-            let reused = connection.initialized();
-            let request = async {
-                let sender = connection
-                    .get_or_init(|| self.connect(peer, addresses))
-                    .await;
-                send(sender.clone()?, path).await
-            };
-            let error = match timeout_at(deadline, request).await {
-                Ok(Ok(response)) => return Ok(response),
-                Ok(Err(error)) => error,
-                Err(_) => Error::Timeout,
-            };
-            self.lock()
-                .retain(|_, (other, _)| !Arc::ptr_eq(other, &connection));
+        route: Route,
+        request: Vec<u8>,
+    ) -> Result<Stream<Vec<u8>>, Error> {
+        let deadline = Instant::now() + route.timeout;
+        let target = self.directory.target(peer)?;
+        let Ok(connection) = timeout_at(deadline, self.get(peer, &target, Reach::Relay)).await
+        else {
+            let address = target.addresses.first();
+            let cause = address.map(|address| connection::connect_error(*address, &"timed out"));
+            return Err(unreachable(
+                &target,
+                cause.as_deref().unwrap_or("timed out"),
+            ));
+        };
 
-            // The peer may have restarted since the connection was last used.
-            if retried || !reused || !matches!(error, Error::Closed(_)) {
-                return Err(error);
-            }
-            retried = true;
-        }
+        let proof = self.directory.proof();
+        let response = connection?.send(&target.name, route.path, &proof, request);
+        timeout_at(deadline, response)
+            .await
+            .map_err(|_| connection::timed_out(&target.name, route.timeout))?
     }
 
-    /// Returns the entry for `peer`, evicting idle entries and, if full, the least recently used.
-    fn checkout(&self, peer: NodeId) -> Connection {
-        let mut connections = self.lock();
-        connections.retain(|_, (_, used)| used.elapsed() < IDLE_TIMEOUT);
-        let connection = connections
-            .remove(&peer)
-            .map(|(connection, _)| connection)
-            .unwrap_or_default();
-
-        if connections.len() >= CONNECTIONS_MAX
-            && let Some((&oldest, _)) = connections.iter().min_by_key(|(_, (_, used))| *used)
-        {
-            connections.remove(&oldest);
-        }
-        connections.insert(peer, (Arc::clone(&connection), Instant::now()));
+    /// Opens a tunnel on the connection to `peer`.
+    pub(crate) async fn tunnel(
+        self: &Arc<Self>,
+        peer: NodeId,
+        reach: Reach,
+        tunnel: Tunnel,
+    ) -> Result<Box<dyn Io>, Error> {
+        let target = self.directory.target(peer)?;
+        let connection = self.get(peer, &target, reach).await?;
         connection
+            .tunnel(&target.name, tunnel, &self.directory.proof())
+            .await
     }
 
-    /// Tries the addresses with staggered starts, and returns the first authenticated connection.
-    async fn connect(&self, peer: NodeId, addresses: &[SocketAddr]) -> Result<Sender, Error> {
-        let connector = &tls::connector(tls::credentials(self.key.clone()), peer);
-        let mut attempts = FuturesUnordered::new();
-        for (index, &address) in (0..).zip(addresses) {
-            attempts.push(async move {
-                let attempt = timeout(CONNECT_TIMEOUT, async {
-                    sleep(ATTEMPT_DELAY * index).await;
-                    Box::pin(handshake(connector, address)).await
-                });
-                (
-                    address,
-                    attempt.await.unwrap_or_else(|elapsed| Err(elapsed.into())),
-                )
-            });
+    /// Connects to `peer` over a stream that it opened.
+    pub(crate) async fn add_reverse(&self, peer: NodeId, io: Box<dyn Io>) {
+        if let Some(connection) = self.handshake(peer, io).await {
+            self.insert(&connection, REVERSE_IDLE_TIMEOUT);
+            self.directory.count("peer.connected.dial_back");
+            self.dialled_back.notify_waiters();
+        }
+    }
+
+    pub(crate) fn maintain(&self) {
+        let (now, local_id) = (Instant::now(), self.directory.key().id());
+        let mut state = self.lock();
+        state
+            .attempts
+            .retain(|_, attempt| attempt.upgrade().is_some());
+        state.open.retain(|(connection, id)| {
+            connection.upgrade().is_some_and(|connection| {
+                if *id != local_id || self.directory.target(connection.peer()).is_err() {
+                    connection.close();
+                }
+                !connection.is_closed()
+            })
+        });
+        state.current.retain(|_, entry| {
+            if !entry.is_idle() {
+                entry.used = now;
+            }
+            !entry.connection.is_closed() && now - entry.used < entry.idle_timeout
+        });
+    }
+
+    /// Returns the current connection, joins an attempt in progress, or starts one.
+    fn get(self: &Arc<Self>, peer: NodeId, target: &Target, reach: Reach) -> Attempt {
+        if let Some(connection) = self.current(peer) {
+            return std::future::ready(Ok(connection)).boxed();
         }
 
-        let mut error = Error::NoAddress;
-        while let Some((address, result)) = attempts.next().await {
-            let cause = match result {
-                Ok(sender) => return Ok(sender),
-                Err(cause) => Arc::new(cause),
-            };
-            tracing::debug!(%peer, %address, %cause, "cannot connect to a peer");
-            if address == addresses[0] {
-                error = Error::Connect { address, cause };
+        let attempts = &mut self.lock().attempts;
+        let running = attempts.get(&(peer, reach)).and_then(WeakShared::upgrade);
+        if let Some(attempt) = running.filter(|attempt| attempt.peek().is_none()) {
+            return attempt.boxed();
+        }
+        let attempt = Arc::clone(self)
+            .connect(peer, target.clone(), reach)
+            .boxed()
+            .shared();
+        attempts.extend(attempt.downgrade().map(|weak| ((peer, reach), weak)));
+        attempt.boxed()
+    }
+
+    fn current(&self, peer: NodeId) -> Option<Arc<Connection>> {
+        let mut state = self.lock();
+        let entry = state.current.get_mut(&peer)?;
+        entry.used = Instant::now();
+        (!entry.connection.is_closed()).then(|| Arc::clone(&entry.connection))
+    }
+
+    fn insert(&self, connection: &Arc<Connection>, idle_timeout: Duration) {
+        let mut state = self.lock();
+        let idle = state.current.iter().filter(|(_, entry)| entry.is_idle());
+        if idle.clone().count() >= IDLE_CONNECTIONS_MAX
+            && let Some((&peer, _)) = idle.min_by_key(|(_, entry)| entry.used + entry.idle_timeout)
+        {
+            state.current.remove(&peer);
+        }
+
+        let entry = Entry {
+            connection: Arc::clone(connection),
+            used: Instant::now(),
+            idle_timeout,
+        };
+        state.current.insert(connection.peer(), entry);
+        state
+            .open
+            .push((Arc::downgrade(connection), self.directory.key().id()));
+    }
+
+    /// Dials the peer. If that fails or gets no answer, tries the indirect methods as well.
+    async fn connect(
+        self: Arc<Self>,
+        peer: NodeId,
+        target: Target,
+        reach: Reach,
+    ) -> Result<Arc<Connection>, Error> {
+        if self.lock().current.len() >= CONNECTIONS_MAX {
+            self.directory.count("peer.dropped.limit");
+            return Err(Error::TooMany(format!(
+                "this node already has {CONNECTIONS_MAX} peer connections; select fewer nodes"
+            )));
+        }
+
+        let (accepted, failed) = (AtomicBool::new(false), Notify::new());
+        let mut cause = String::new();
+        let direct = async {
+            let (key, on_accept) = (self.directory.key(), || accepted.store(true, Relaxed));
+            let result = Connection::dial(&key, Some(peer), &target.addresses, &on_accept).await;
+            failed.notify_one();
+            result.map_err(|error| cause = error)
+        };
+        let indirect = timeout(CONNECT_TIMEOUT, async {
+            // A peer that has accepted the TCP connection is slow, which a relay cannot fix.
+            if timeout(FALLBACK_DELAY, failed.notified()).await.is_err() && accepted.load(Relaxed) {
+                failed.notified().await;
+            }
+            self.connect_indirectly(peer, reach).await
+        });
+
+        tokio::select! {
+            Ok(connection) = direct => {
+                self.insert(&connection, IDLE_TIMEOUT);
+                self.directory.count("peer.connected.direct");
+                Ok(connection)
+            }
+            Ok(Some(connection)) = indirect, if reach != Reach::Direct => Ok(connection),
+            else => {
+                self.directory.count("peer.unreachable");
+                Err(unreachable(&target, &cause))
             }
         }
-        Err(error)
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<NodeId, (Connection, Instant)>> {
-        self.connections
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+    async fn connect_indirectly(
+        self: &Arc<Self>,
+        peer: NodeId,
+        reach: Reach,
+    ) -> Option<Arc<Connection>> {
+        let mut attempts = FuturesUnordered::new();
+        let mut delay = Duration::ZERO;
+        if self.directory.request_dial_back(peer) {
+            attempts.push(self.wait_for_dial_back(peer).map(Some).boxed());
+            delay += FALLBACK_DELAY;
+        }
+        if reach == Reach::Relay {
+            for relay in self.directory.relays(peer) {
+                attempts.push(
+                    sleep(delay)
+                        .then(move |()| self.connect_through(relay, peer))
+                        .boxed(),
+                );
+                delay += ATTEMPT_DELAY;
+            }
+        }
+
+        loop {
+            if let Some(connection) = attempts.next().await? {
+                return Some(connection);
+            }
+        }
+    }
+
+    async fn wait_for_dial_back(&self, peer: NodeId) -> Arc<Connection> {
+        loop {
+            let dialled_back = self.dialled_back.notified();
+            if let Some(connection) = self.current(peer) {
+                return connection;
+            }
+            dialled_back.await;
+        }
+    }
+
+    async fn connect_through(
+        self: &Arc<Self>,
+        relay: NodeId,
+        peer: NodeId,
+    ) -> Option<Arc<Connection>> {
+        let tunnel = self.tunnel(relay, Reach::Direct, Tunnel::To(peer)).await;
+        let tunnel = tunnel.inspect_err(|error| tracing::debug!(?relay, %error, "relay failed"));
+        let connection = self.handshake(peer, tunnel.ok()?).await?;
+        self.insert(&connection, IDLE_TIMEOUT);
+        self.directory.count("peer.connected.relay");
+        Some(connection)
+    }
+
+    async fn handshake(&self, peer: NodeId, io: Box<dyn Io>) -> Option<Arc<Connection>> {
+        let connector = tls::connector(tls::credentials(self.directory.key()), Some(peer));
+        timeout(
+            HANDSHAKE_TIMEOUT,
+            Box::pin(Connection::handshake(&connector, io)),
+        )
+        .await
+        .unwrap_or_else(|elapsed| Err(elapsed.into()))
+        .inspect_err(|error| tracing::debug!(?peer, %error, "handshake in a tunnel failed"))
+        .ok()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Performs the TCP, TLS and HTTP/2 handshakes.
-pub(crate) async fn handshake(connector: &TlsConnector, address: SocketAddr) -> io::Result<Sender> {
-    let stream = TcpStream::connect(address).await?;
-    stream.set_nodelay(true)?;
-    let stream = connector.connect(address.ip().into(), stream).await?;
-
-    let (sender, connection) = http2::Builder::new(TokioExecutor::new())
-        // Requests may be sent before the server's settings arrive.
-        .initial_max_send_streams(STREAMS_MAX as usize)
-        .handshake(TokioIo::new(stream))
-        .await
-        .map_err(io::Error::other)?;
-    tokio::spawn(connection);
-    Ok(sender)
-}
-
-/// Sends a GET request and reads the whole response.
-pub(crate) async fn send(mut sender: Sender, path: &str) -> Result<Response, Error> {
-    let request = hyper::Request::get(format!("https://peer{path}"))
-        .body(Empty::new())
-        .expect("callers pass valid paths");
-    let response = sender
-        .send_request(request)
-        .await
-        .map_err(|error| Error::Closed(Arc::new(error)))?;
-
-    let status = response.status();
-    match Limited::new(response.into_body(), RESPONSE_BYTES_MAX)
-        .collect()
-        .await
-    {
-        Ok(body) => Ok(Response {
-            status,
-            body: body.to_bytes().into(),
-        }),
-        Err(error) if error.is::<LengthLimitError>() => Err(Error::TooLarge),
-        Err(error) => Err(Error::Closed(error.into())),
-    }
+fn unreachable(target: &Target, cause: &str) -> Error {
+    Error::Unavailable(format!("cannot query {}: {cause}", target.name))
 }

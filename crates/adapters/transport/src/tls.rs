@@ -14,38 +14,34 @@ use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error,
     PeerIncompatible, ServerConfig, SignatureAlgorithm, SignatureScheme,
 };
-use std::fmt;
+use std::io;
 use std::sync::Arc;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 /// The DER encoding of an Ed25519 `SubjectPublicKeyInfo`, up to the key itself (RFC 8410).
 const SPKI_PREFIX: &[u8] = b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00";
 
-/// Returns a connector that authenticates with `key` and accepts only `peer` as the server.
-pub(crate) fn connector(key: Arc<CertifiedKey>, peer: NodeId) -> TlsConnector {
+/// Returns a connector that authenticates with `key` and accepts only `peer`, if given.
+pub(crate) fn connector(key: Arc<CertifiedKey>, peer: Option<NodeId>) -> TlsConnector {
     let mut config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("ring supports TLS 1.3")
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Verifier(Box::new(move |id| id == peer))))
+        .with_custom_certificate_verifier(Arc::new(Verifier(peer)))
         .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(key)));
     config.alpn_protocols = vec![b"h2".to_vec()];
     config.resumption = Resumption::disabled();
     Arc::new(config).into()
 }
 
-/// Returns an acceptor that authenticates with `key` and accepts only members as clients.
-pub(crate) fn acceptor(
-    key: Arc<CertifiedKey>,
-    is_member: impl Fn(NodeId) -> bool + Send + Sync + 'static,
-) -> TlsAcceptor {
+/// Returns an acceptor that authenticates with `key` and requires clients to prove their IDs.
+pub(crate) fn acceptor(key: Arc<CertifiedKey>) -> TlsAcceptor {
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("ring supports TLS 1.3")
-        .with_client_cert_verifier(Arc::new(Verifier(Box::new(is_member))))
+        .with_client_cert_verifier(Arc::new(Verifier(None)))
         .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(key)));
     config.alpn_protocols = vec![b"h2".to_vec()];
-    // A resumed session would skip the membership check.
     config.send_tls13_tickets = 0;
     Arc::new(config).into()
 }
@@ -59,8 +55,16 @@ pub(crate) fn credentials(key: NodeKey) -> Arc<CertifiedKey> {
     ))
 }
 
+/// Returns the authenticated ID of the other end.
+pub(crate) fn peer_id(session: &rustls::CommonState) -> io::Result<NodeId> {
+    let Some([public]) = session.peer_certificates() else {
+        return Err(io::Error::other("expected exactly one public key"));
+    };
+    node_id(public).map_err(io::Error::other)
+}
+
 /// Extracts the node ID from a raw public key.
-pub(crate) fn node_id(public: &[u8]) -> Result<NodeId, Error> {
+fn node_id(public: &[u8]) -> Result<NodeId, Error> {
     let key = public
         .strip_prefix(SPKI_PREFIX)
         .and_then(|key| key.try_into().ok());
@@ -100,22 +104,18 @@ impl Signer for NodeSigner {
     }
 }
 
-/// Accepts the peers whose IDs satisfy a predicate.
-struct Verifier(Box<dyn Fn(NodeId) -> bool + Send + Sync>);
+/// Accepts the given node, or any node.
+#[derive(Debug)]
+struct Verifier(Option<NodeId>);
 
 impl Verifier {
     fn check(&self, public: &[u8]) -> Result<(), Error> {
-        if self.0(node_id(public)?) {
+        let id = node_id(public)?;
+        if self.0.is_none_or(|expected| expected == id) {
             Ok(())
         } else {
             Err(CertificateError::ApplicationVerificationFailure.into())
         }
-    }
-}
-
-impl fmt::Debug for Verifier {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Verifier")
     }
 }
 

@@ -2,8 +2,8 @@
 
 use super::environment::Environment;
 use super::input::Input;
-use super::options;
 use super::{Config, ConfigError, DefaultPaths, Overrides};
+use super::{options, sections};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use toml::Spanned;
@@ -58,11 +58,8 @@ pub(super) fn apply(config: &mut Config, path: &Path, text: &str) -> Result<(), 
 
     for (offset, key, value) in entries {
         let Some(option) = options::find(&key) else {
-            return Err(ConfigError::Unknown {
-                location: location(offset),
-                suggestion: options::suggest(&key),
-                key,
-            });
+            apply_section(config, text, key, offset, &location)?;
+            continue;
         };
         option
             .apply(config, &value)
@@ -72,6 +69,44 @@ pub(super) fn apply(config: &mut Config, path: &Path, text: &str) -> Result<(), 
                 message,
             })?;
     }
+    Ok(())
+}
+
+/// Validates and stores the feature section that contains `key`, which is at `offset` in `text`.
+fn apply_section(
+    config: &mut Config,
+    text: &str,
+    key: String,
+    offset: usize,
+    location: &dyn Fn(usize) -> String,
+) -> Result<(), ConfigError> {
+    let name = key.split('.').next();
+    let Some(section) = config.features.sections().find(|s| Some(s.key) == name) else {
+        let known = config.features.sections().map(|section| section.key);
+        let close = known
+            .filter(|known| strsim::osa_distance(known, &key) == 1)
+            .min();
+        return Err(ConfigError::Unknown {
+            location: location(offset),
+            suggestion: close.or_else(|| options::suggest(&key)),
+            key,
+        });
+    };
+
+    let file = text
+        .parse()
+        .map_err(|error: toml::de::Error| ConfigError::Syntax {
+            location: location(error.span().map_or(offset, |span| span.start)),
+            message: error.message().into(),
+        })?;
+    let value = sections::extract(section, file).map_err(|error| ConfigError::Value {
+        location: location(sections::locate(section, text, &error).unwrap_or(offset)),
+        key: section.key.into(),
+        message: format!("is invalid: {error}"),
+    })?;
+    config
+        .sections
+        .extend(value.map(|value| (section.key.to_string(), value)));
     Ok(())
 }
 

@@ -12,6 +12,7 @@ mod options;
 mod overrides;
 mod paths;
 mod sample;
+mod sections;
 mod seed;
 mod tables;
 mod validate;
@@ -21,6 +22,7 @@ pub use options::{OPTIONS, OptionSpec};
 pub use overrides::Overrides;
 pub use paths::DefaultPaths;
 pub use sample::sample;
+pub use sections::{Features, format_sections};
 pub use seed::Seed;
 pub(crate) use tables::TOPIC_BYTES_MAX;
 pub use tables::VitalConfig;
@@ -35,7 +37,7 @@ use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
 /// Timeout for reading the file during a reload.
-const RELOAD_TIMEOUT: Duration = Duration::from_millis(500);
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(3);
 /// Default UDP port for gossip.
 pub const GOSSIP_PORT: u16 = 19810;
 /// Default TCP port of the HTTP API.
@@ -103,6 +105,10 @@ pub struct Config {
     pub notices: Vec<Notice>,
     /// Additional metrics to publish as vitals.
     pub vitals: Vec<VitalConfig>,
+    /// The features to start.
+    pub features: Features,
+    /// The validated sections that belong to features.
+    pub sections: toml::Table,
     /// Whether the daemon handles signals and notifies systemd. Set by the binary, not by an
     /// option. Leave it unset when several daemons share a process.
     pub owns_process: bool,
@@ -308,6 +314,8 @@ impl Config {
             labels: BTreeMap::new(),
             notices: Vec::new(),
             vitals: Vec::new(),
+            features: Features::default(),
+            sections: toml::Table::new(),
             owns_process: false,
             origin: None,
         }
@@ -338,6 +346,7 @@ impl Config {
     ) -> Result<Self, ConfigError> {
         let environment = environment::read(environment);
         let mut config = Config::defaults(paths);
+        config.features = overrides.features;
 
         let file = file::find(overrides, &environment, paths)?;
         if let Some((path, text)) = &file {
@@ -358,8 +367,7 @@ impl Config {
     /// Loads the configuration again with the same overrides. A configuration built in code is
     /// returned unchanged.
     ///
-    /// Blocks for at most 500 ms, because peers would suspect the node if the event loop stalled
-    /// for longer.
+    /// Blocks for at most 3 s, so that a hung read does not prevent later reloads.
     ///
     /// # Errors
     ///

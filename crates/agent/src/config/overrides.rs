@@ -15,6 +15,8 @@ use std::path::PathBuf;
 pub struct Overrides {
     /// Path of the configuration file. If set, the file must exist.
     pub config: Option<PathBuf>,
+    /// The features to start, whose sections the file may contain.
+    pub features: super::Features,
     values: Vec<(String, Input)>,
 }
 

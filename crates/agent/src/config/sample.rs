@@ -1,4 +1,4 @@
-use super::{Config, DefaultPaths, OPTIONS};
+use super::{Config, DefaultPaths, Features, OPTIONS, options};
 use std::fmt::Write;
 
 const HEADER: &str = "\
@@ -8,18 +8,28 @@ const HEADER: &str = "\
 # each of its lines. Flags override environment variables, which override this file.
 #
 # Check the file with `peermon daemon --print-config`. `systemctl reload peermon` (SIGHUP)
-# applies the options marked \"reload\" and reports errors only in the log. The other options
-# require a restart.
+# applies the options marked \"reload\" and reports errors in `peermon status`. The other
+# options require a restart.
 ";
 
-/// Generates the sample configuration, `packaging/peermon.toml`, from [`OPTIONS`].
-pub fn sample() -> String {
+/// Generates the sample configuration, `packaging/peermon.toml`, from [`OPTIONS`] and `features`.
+pub fn sample(features: Features) -> String {
     let defaults = Config::defaults(&DefaultPaths::system());
     let mut text = HEADER.to_string();
     let mut section = "";
     for option in OPTIONS {
         let (in_section, leaf) = option.key.rsplit_once('.').unwrap_or(("", option.key));
         if in_section != section {
+            // A feature that shares a table with built-in options must not repeat its header.
+            for shared in features.sections().filter(|s| s.key == section) {
+                let header = format!("[{section}]");
+                let lines = shared
+                    .sample
+                    .trim()
+                    .lines()
+                    .filter(|line| !line.ends_with(&header));
+                let _ = writeln!(text, "\n{}", lines.collect::<Vec<_>>().join("\n").trim());
+            }
             section = in_section;
             if !section.is_empty() {
                 let _ = write!(text, "\n[{section}]\n");
@@ -53,6 +63,10 @@ pub fn sample() -> String {
                 let _ = writeln!(text, "## {line}");
             }),
         }
+    }
+
+    for section in features.sections().filter(|s| !options::is_section(s.key)) {
+        let _ = writeln!(text, "\n{}", section.sample.trim());
     }
     text
 }

@@ -1,7 +1,8 @@
 use crate::clock;
 use crate::config::Config;
-use crate::event_loop::{self, StartError};
+use crate::event_loop::{self, EventLoop, StartError};
 use crate::message::{Message, REPLY_TIMEOUT, ReloadError, reply_channel};
+use crate::runtime::Runtime;
 use crate::service::LocalService;
 use crate::shared::Shared;
 use peermon_api::Local;
@@ -21,10 +22,11 @@ const STACK_BYTES: usize = 512 * 1024;
 pub struct Daemon {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
+    runtime: Runtime,
 }
 
 impl Daemon {
-    /// Starts the daemon on background threads.
+    /// Starts the daemon and its features on background threads.
     ///
     /// # Errors
     ///
@@ -32,6 +34,16 @@ impl Daemon {
     /// left running.
     pub fn start(config: Config) -> Result<Self, StartError> {
         let (event_loop, shared) = event_loop::start(config)?;
+        Self::launch(event_loop, shared)
+    }
+
+    fn launch(mut event_loop: EventLoop, shared: Arc<Shared>) -> Result<Self, StartError> {
+        let runtime = event_loop
+            .start_runtime()
+            .map_err(|source| StartError::System {
+                operation: "start the runtime",
+                source,
+            })?;
         let thread = std::thread::Builder::new()
             .name("peermon".into())
             .stack_size(STACK_BYTES)
@@ -43,12 +55,23 @@ impl Daemon {
         Ok(Daemon {
             shared,
             thread: Some(thread),
+            runtime,
         })
     }
 
     /// Returns a thread-safe handle to the daemon's API. The handle may outlive the daemon.
     pub fn service(&self) -> Arc<dyn Local> {
         Arc::new(LocalService(Arc::clone(&self.shared)))
+    }
+
+    /// Returns the single-threaded runtime, which runs until the daemon is dropped.
+    pub fn runtime(&self) -> tokio::runtime::Handle {
+        self.runtime.handle.clone()
+    }
+
+    /// Returns the context that the features use.
+    pub fn context(&self) -> peermon_runtime::Context {
+        self.runtime.context.clone()
     }
 
     /// Returns the local addresses of the gossip sockets.
@@ -124,7 +147,8 @@ impl Daemon {
         }
     }
 
-    fn join(&mut self) {
+    /// Like [`Daemon::wait`], but keeps the runtime so that frontends can finish their requests.
+    pub fn join(&mut self) {
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {

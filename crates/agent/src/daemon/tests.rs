@@ -879,10 +879,7 @@ fn node_stays_alive_when_collectors_hang() {
     let (event_loop, shared) =
         event_loop::start_with(config, Box::new(HangingSource(Arc::clone(&gate), false)))
             .expect("start daemon");
-    let b = Daemon {
-        shared,
-        thread: Some(std::thread::spawn(move || event_loop.run())),
-    };
+    let b = Daemon::launch(event_loop, shared).expect("start threads");
 
     let events = a.service().events().expect("subscribe to events");
     wait_for("rounds are late", || {
@@ -1359,7 +1356,7 @@ fn series_returns_history() {
             None,
             "unknown vital \"load.9\"; available vitals: cpu.busy",
         ),
-        (&[], &["load.1"], 3601.0, None, "history.retention"),
+        (&[], &["load.1"], 3601.0, None, "sparklines.retention"),
         (&[], &["load.1"], f64::NAN, None, "time range must"),
         (&[], &["load.1"], 5.0, Some(51), "points must be"),
         (&[], &["load.1"; 3], 3600.0, Some(10_001), "points must be"),

@@ -1,6 +1,6 @@
 //! Dispatches events and messages.
 
-use super::{EventLoop, LEAVE_LINGER, housekeeping};
+use super::{EventLoop, FEATURES_STOP_TIMEOUT, LEAVE_LINGER, housekeeping};
 use crate::clock;
 use crate::event::Event;
 use crate::message::Message;
@@ -17,6 +17,7 @@ impl EventLoop {
         let now = clock::now();
         match event {
             Event::Datagram { from, bytes } => {
+                self.diagnostics.check_version(now, from, bytes);
                 self.node.handle_datagram(now, from, bytes);
                 self.schedule_snapshot(now);
             }
@@ -28,11 +29,7 @@ impl EventLoop {
             Event::SamplesLate => self.handle_samples_timeout(now),
             Event::Message(message) => self.handle_message(now, message),
             Event::Signal(Signal::Stop) => self.stop(now, true),
-            Event::Signal(Signal::Reload) => {
-                if let Err(error) = self.reload(now) {
-                    tracing::error!(%error, "reload failed; keeping the current configuration");
-                }
-            }
+            Event::Signal(Signal::Reload) => self.reload(None),
             Event::AddressesChanged => self.refresh_addresses(now),
             Event::Tick => self.tick(now),
         }
@@ -78,9 +75,11 @@ impl EventLoop {
                 self.node.handle_http_probe(now, &id, fault);
                 self.schedule_snapshot(now);
             }
-            Message::PublishSnapshot(reply) => {
-                self.publish_on_request(now);
-                reply.try_send(()).ok();
+            Message::ExtensionsChanged => self.publish_extensions(now),
+            Message::FeaturesStopped => self.stop_at = self.stop_at.min(Some(self.linger_until)),
+            Message::ConfigLoaded(loaded) => self.handle_config_loaded(loaded),
+            Message::KeysLoaded(loaded, compared, keys) => {
+                self.handle_keys_loaded(now, *loaded, &compared, keys)
             }
             Message::Health(reply) => drop(reply.try_send(Ok(self.health(now)))),
             Message::SeedResolved(seed) => self.handle_resolved_seed(now, seed),
@@ -102,7 +101,7 @@ impl EventLoop {
                 reply,
             } => drop(reply.try_send(self.announce(now, notice, lease))),
             Message::Claim(operation, reply) => drop(reply.try_send(self.claim(now, operation))),
-            Message::Reload(reply) => drop(reply.try_send(self.reload(now))),
+            Message::Reload(reply) => self.reload(Some(reply)),
             Message::Serving => {
                 let api = self.shared.api.load();
                 let api = if api.is_empty() {
@@ -139,7 +138,7 @@ impl EventLoop {
         self.check_samples(now, samples);
         if publish {
             self.node.handle_samples(now, samples);
-            self.schedule_snapshot(now);
+            self.schedule_wave_snapshot(now);
         }
     }
 
@@ -191,6 +190,22 @@ impl EventLoop {
         } else {
             std::time::Duration::ZERO
         };
-        self.stop_at = Some(now + linger);
+        self.linger_until = now + linger;
+        self.stop_at = Some(self.linger_until);
+
+        // Keep the state directory locked while the features save their state.
+        if leave
+            && let Some((cx, runtime)) = self
+                .shared
+                .context()
+                .zip(self.shared.features.runtime.get())
+        {
+            self.stop_at = Some(now + FEATURES_STOP_TIMEOUT);
+            let sender = self.shared.sender.clone();
+            runtime.spawn(async move {
+                cx.shutdown().await;
+                sender.try_send(Message::FeaturesStopped);
+            });
+        }
     }
 }

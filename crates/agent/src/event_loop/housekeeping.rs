@@ -72,6 +72,8 @@ impl EventLoop {
         }
 
         self.logs.members.flush();
+        self.publish_extensions(now);
+        self.diagnostics.report(now, &self.node, &self.shared);
         self.expire_announcements(now);
         self.update_probe_context(now);
         self.probe_next_peer(now);
@@ -174,6 +176,15 @@ impl EventLoop {
         self.schedule_snapshot(now);
     }
 
+    /// Passes the features' record extensions to the node.
+    pub(super) fn publish_extensions(&mut self, now: Instant) {
+        let extensions = self.shared.features.extensions.borrow().clone();
+        if extensions != self.node.record().extensions {
+            self.node.handle_extensions(now, extensions);
+            self.mark_table_changed(now);
+        }
+    }
+
     /// Stores peer addresses for the next start, if they have changed.
     pub(super) fn store_peers(&mut self) {
         let peers = self.peers();
@@ -259,6 +270,8 @@ impl EventLoop {
     }
 
     pub(super) fn publish_status(&mut self, now: Instant) {
+        self.membership.set_keyring(self.node.keyring());
+
         let (since, used) = self.timers.cpu_baseline;
         let used_now = clock::process_time();
         let cpu_ratio = (now > since)

@@ -4,12 +4,14 @@
 mod address_filter;
 mod announce;
 mod claim;
+mod diagnostics;
 mod handle;
 mod housekeeping;
 mod http_probe;
 mod member_log;
 mod output;
 pub(crate) mod probes;
+mod reload;
 mod requests;
 mod seeds;
 mod start;
@@ -30,8 +32,9 @@ use crate::message::Message;
 use crate::net::interfaces::Interface;
 use crate::net::resolve::Resolver;
 use crate::net::{AddressWatch, DATAGRAM_BYTES_MAX, Sockets};
-use crate::peers::PeerThread;
+use crate::peers::Membership;
 use crate::realtime;
+use crate::runtime::Runtime;
 use crate::shared::Shared;
 use crate::signals::Signals;
 use crate::state::StateWorker;
@@ -59,6 +62,8 @@ const MESSAGE_BATCH: usize = 16;
 const TICK: Duration = Duration::from_secs(1);
 /// Time allowed for retransmitting the leave announcement before exiting.
 const LEAVE_LINGER: Duration = Duration::from_millis(300);
+/// Time allowed for features to stop, slightly more than their own limit.
+const FEATURES_STOP_TIMEOUT: Duration = Duration::from_secs(6);
 /// Minimum interval between address checks, which debounces netlink notifications.
 const ADDRESS_CHECK_INTERVAL_MIN: Duration = Duration::from_millis(500);
 /// Maximum `poll` timeout. The timeout does not advance while the host is suspended.
@@ -87,7 +92,9 @@ pub(crate) struct EventLoop {
     prober: probes::ProberHandle,
     http_prober: http_probe::HttpProbeHandle,
     resolver: Resolver,
-    peer_thread: PeerThread,
+    membership: Arc<Membership>,
+    reloads: reload::Reloads,
+    diagnostics: diagnostics::Diagnostics,
     shared: Arc<Shared>,
     systemd: SystemdNotifier,
     suspend: SuspendDetector,
@@ -102,6 +109,10 @@ pub(crate) struct EventLoop {
     spare_snapshot: Option<Snapshot>,
     /// Time at which to exit, once shutdown has begun.
     stop_at: Option<Instant>,
+    /// The earliest time at which the leave announcement can be considered delivered.
+    linger_until: Instant,
+    /// Whether a member's state or record has changed since the last snapshot.
+    table_changed: bool,
 }
 
 /// Deadlines of the event loop's periodic tasks.
@@ -145,6 +156,13 @@ struct LogLimiters {
 }
 
 impl EventLoop {
+    /// Starts the runtime and the features, whose extensions become part of the first record.
+    pub(crate) fn start_runtime(&mut self) -> std::io::Result<Runtime> {
+        let runtime = Runtime::start(&self.config, &self.shared, &self.membership)?;
+        self.publish_extensions(clock::now());
+        Ok(runtime)
+    }
+
     /// Runs until the daemon is stopped.
     pub(crate) fn run(mut self) {
         if self.config.realtime {

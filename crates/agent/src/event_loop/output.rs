@@ -18,6 +18,8 @@ const SNAPSHOT_COST_FACTOR: u32 = 200;
 /// Snapshot interval without readers. It is capped at half a period so that the history gets every
 /// row.
 const SNAPSHOT_IDLE_INTERVAL: Duration = Duration::from_millis(500);
+/// Time within which the rows of one period normally arrive.
+const WAVE_DURATION: Duration = Duration::from_millis(80);
 
 impl EventLoop {
     /// Sends all pending datagrams.
@@ -37,6 +39,10 @@ impl EventLoop {
             let now = clock::now();
             match to {
                 Some(to) => {
+                    if matches!(error, SendError::TooBig) {
+                        self.diagnostics
+                            .record_too_big(now, to, transmit.payload.len());
+                    }
                     self.node.handle_send_error(now, to, error);
                     if let Some(suppressed) = self.logs.send.check(now, to) {
                         tracing::debug!(%to, ?error, suppressed, "cannot send datagram");
@@ -54,6 +60,12 @@ impl EventLoop {
     /// Drains and handles the node's events.
     pub(super) fn process_node_events(&mut self, now: Instant) {
         while let Some(event) = self.node.poll_event() {
+            if matches!(
+                event,
+                Event::Member { .. } | Event::Record { .. } | Event::Zone { .. }
+            ) {
+                self.mark_table_changed(now);
+            }
             match event {
                 Event::SampleDue => self.collector.request_round(now, self.demand(now)),
                 Event::Member {
@@ -151,12 +163,20 @@ impl EventLoop {
         );
     }
 
-    /// Publishes a snapshot for a new reader, unless one was just published.
-    pub(super) fn publish_on_request(&mut self, now: Instant) {
-        self.shared.mark_snapshot_read(now);
-        if self.timers.snapshot_last + SNAPSHOT_INTERVAL_MIN <= now {
-            self.publish(now);
+    /// Schedules a snapshot after the local row is sent. Without readers, it waits for the rest of
+    /// the wave, so that the first read finds the newest rows.
+    pub(super) fn schedule_wave_snapshot(&mut self, now: Instant) {
+        if self.table_changed || self.shared.has_snapshot_readers(now) {
+            self.publish_within(now, self.timers.snapshot_interval);
+        } else {
+            self.timers.snapshot = Some(now + WAVE_DURATION.min(self.config.period / 4));
         }
+    }
+
+    /// Schedules a snapshot after which features are notified.
+    pub(super) fn mark_table_changed(&mut self, now: Instant) {
+        self.table_changed = true;
+        self.publish_within(now, self.timers.snapshot_interval);
     }
 
     pub(super) fn publish_if_due(&mut self, now: Instant) {
@@ -175,7 +195,11 @@ impl EventLoop {
             .unwrap_or_else(|| Snapshot::empty(self.id));
         self.node.refresh(now, &mut snapshot);
         self.address_filter.apply(&mut snapshot);
+        self.table_changed |= snapshot.generation != self.shared.snapshot.load().generation;
         self.spare_snapshot = self.shared.publish(snapshot);
+        if std::mem::take(&mut self.table_changed) {
+            self.shared.features.table_changes.send_replace(());
+        }
         self.pending_events
             .drain(..)
             .for_each(|event| self.shared.fanout.broadcast(&event));

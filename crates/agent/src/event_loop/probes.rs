@@ -180,7 +180,7 @@ impl EventLoop {
     pub(super) fn add_probe_metrics(&self, now: Instant, samples: &mut Samples) {
         let mut push = |metric, instance: Option<&std::sync::Arc<str>>, value| {
             samples.list.push(Sample {
-                metric,
+                metric: peermon_model::MetricRef::Static(metric),
                 instance: instance.cloned(),
                 labels: None,
                 value,

@@ -1,15 +1,11 @@
-//! Administrative operations: invitations, joining, key rotation, identity changes and reloads.
+//! Administrative operations: invitations, joining, key rotation and identity changes.
 
 use super::EventLoop;
-use super::{housekeeping, start};
+use super::start;
 use crate::clock;
-use crate::collect::{self, CollectorHandle};
-use crate::config::Config;
-use crate::message::ReloadError;
 use crate::net::interfaces;
 use crate::state::{self, StateDir, StateError, StoredIncarnation};
 use peermon_api::{Error, Invitation, JoinResponse};
-use peermon_collector::Source;
 use peermon_model::{Incarnation, Instant, MemberState};
 use peermon_node::Command;
 use peermon_trust::{self as trust, ClusterKey, Keyring, NodeKey};
@@ -220,7 +216,7 @@ impl EventLoop {
         }
 
         self.id = key.id();
-        self.peer_thread.set_key(key.clone());
+        self.membership.set_key(key.clone());
         self.incarnation = stored.incarnation;
         let seeds = self.all_seeds();
         let config = start::node_config(
@@ -233,137 +229,5 @@ impl EventLoop {
         self.node = start::new_node(config, key, stored.incarnation, self.keyring.clone(), now);
         self.publish_notices(now);
         self.publish(now);
-    }
-
-    /// Replaces the collector thread. The old one exits when its handle is dropped.
-    fn restart_collectors(&mut self, source: Box<dyn Source>) {
-        match CollectorHandle::start(
-            source,
-            self.config.period,
-            self.config.realtime,
-            start::collector_callback(&self.shared.sender),
-        ) {
-            Ok(mut collector) => {
-                collector.late_rounds = self.collector.late_rounds;
-                collector.request_unpublished_round(self.demand(clock::now()));
-                self.collector = collector;
-                // The `cpu` probe depends on samples that may no longer be collected.
-                self.node.remove_probe(clock::now(), "cpu", None);
-                // Delay the next refresh until the new collectors have detected the GPUs.
-                self.timers.facts = self
-                    .timers
-                    .facts
-                    .max(clock::now() + housekeeping::GPU_DETECTION_DELAY);
-            }
-            Err(error) => {
-                tracing::error!(%error, "cannot restart the collectors; keeping the current ones");
-            }
-        }
-    }
-
-    /// Reloads the configuration and cluster keys, and applies the reloadable options.
-    pub(super) fn reload(&mut self, now: Instant) -> Result<(), ReloadError> {
-        self.systemd.reloading();
-        let result = self.reload_all(now);
-        self.systemd.ready();
-        result
-    }
-
-    fn reload_all(&mut self, now: Instant) -> Result<(), ReloadError> {
-        let new = self.config.reload()?;
-        let restart = self.config.restart_needed(&new);
-        if !restart.is_empty() {
-            tracing::warn!(options = %restart.join(", "), "changed options require a restart");
-        }
-
-        let collectors_changed = new.vitals != self.config.vitals
-            || new.without_collectors != self.config.without_collectors
-            || new.collector_periods != self.config.collector_periods
-            || new.processes != self.config.processes
-            || new.probes.cpu_window != self.config.probes.cpu_window;
-        // Complete all fallible steps before changing any state.
-        let source = if collectors_changed {
-            // Options that require a restart keep their current values.
-            let (period, source, ebpf) = (
-                self.config.period,
-                self.config.source.clone(),
-                self.config.ebpf,
-            );
-            Some(collect::build_source(&Config {
-                period,
-                source,
-                ebpf,
-                ..new.clone()
-            })?)
-        } else {
-            None
-        };
-
-        let current = self.keyring.clone();
-        let keyring = match self.state.call(move |state| state.sync_keyring(&current)) {
-            // A failed write does not invalidate the configuration and is retried later.
-            Err(
-                error @ StateError::Io {
-                    operation: "write", ..
-                },
-            ) => {
-                self.report_state_error(&error);
-                None
-            }
-            read => read?,
-        };
-
-        crate::log::set_level(new.log.level);
-        if new.join != self.config.join {
-            self.set_seeds(now, new.join.clone());
-        }
-        if new.notices != self.config.notices {
-            self.config.notices.clone_from(&new.notices);
-            self.publish_notices(now);
-        }
-        if let Some(source) = source {
-            self.shared.warn_unknown_vitals(&new.vitals);
-            self.restart_collectors(source);
-            self.node.handle_custom(
-                now,
-                new.vitals.iter().map(|v| v.published.clone()).collect(),
-            );
-        }
-        if new.probes != self.config.probes {
-            self.config.probes.clone_from(&new.probes);
-            self.restart_probes(now);
-        }
-        self.peer_thread.set_allow(new.gossip.allow.clone());
-        self.node.handle_allow(new.gossip.allow.clone());
-
-        // Copy only the reloadable options.
-        self.config.gossip.allow = new.gossip.allow;
-        self.config.vitals = new.vitals;
-        self.config.without_collectors = new.without_collectors;
-        self.config.collector_periods = new.collector_periods;
-        self.config.processes = new.processes;
-        self.config.cpu_budget = new.cpu_budget;
-        self.budget.set_limit(new.cpu_budget);
-        self.config.labels = new.labels;
-        self.config.log.level = new.log.level;
-        self.config.gossip.advertise = new.gossip.advertise;
-
-        self.publish_facts(now);
-        self.refresh_addresses(now);
-        if let Some(keyring) = keyring {
-            tracing::info!(
-                newest = keyring.newest(),
-                sending = keyring.sending(),
-                "cluster keys reloaded"
-            );
-            self.keyring = keyring.clone();
-            self.command(now, Command::SetKeyring(keyring.clone()));
-            self.store(move |state| state.sync_keyring(&keyring).map(drop));
-        }
-
-        tracing::info!("configuration reloaded");
-        self.stats.reloads += 1;
-        self.publish_status(now);
-        Ok(())
     }
 }

@@ -13,7 +13,7 @@ use crate::mailbox::{Sender, mailbox};
 use crate::message::{MAILBOX_CAPACITY, Message};
 use crate::net::resolve::{self, ResolvedSeed, Resolver};
 use crate::net::{AddressWatch, SocketError, Sockets, interfaces};
-use crate::peers::PeerThread;
+use crate::peers::Membership;
 use crate::shared::{DaemonStatus, Fanout, Shared};
 use crate::signals::Signals;
 use crate::state::{self, StateDir, StateError, StateWorker};
@@ -76,6 +76,7 @@ pub(crate) fn start_with(
     config: Config,
     source: Box<dyn Source>,
 ) -> Result<(EventLoop, Arc<Shared>), StartError> {
+    let bus = Arc::<peermon_runtime::Bus>::default();
     for warning in config.origin.iter().flat_map(|o| &o.warnings) {
         tracing::warn!("{warning}");
     }
@@ -166,7 +167,8 @@ pub(crate) fn start_with(
         samples_read_at: AtomicU64::new(now.as_micros()),
         status: ArcSwap::from_pointee(DaemonStatus::initial(id)),
         api: ArcSwap::default(),
-        peers: std::sync::OnceLock::new(),
+        features: Default::default(),
+        bus,
         fanout: Fanout::default(),
         sender,
         registry: Registry::new(lists),
@@ -180,9 +182,7 @@ pub(crate) fn start_with(
     });
     shared.warn_unknown_vitals(&config.vitals);
 
-    let peer_thread =
-        PeerThread::start(&shared, key, config.gossip.allow.clone(), &sockets.bound())
-            .map_err(system_error("start the peer connection thread"))?;
+    let membership = Arc::new(Membership::new(&shared, key, config.gossip.allow.clone()));
     let budget = CpuBudget::new(config.cpu_budget);
     let prober = super::probes::ProberHandle::start(&config, &shared.sender, now);
     let resolver = Resolver::start(&config.join, resolver_callback(&shared));
@@ -212,7 +212,9 @@ pub(crate) fn start_with(
         prober,
         http_prober: super::http_probe::HttpProbeHandle::new(now),
         resolver,
-        peer_thread,
+        membership,
+        reloads: Default::default(),
+        diagnostics: Default::default(),
         shared: Arc::clone(&shared),
         systemd,
         suspend: SuspendDetector::new(),
@@ -229,6 +231,8 @@ pub(crate) fn start_with(
         pending_events: Vec::new(),
         spare_snapshot: None,
         stop_at: None,
+        linger_until: now,
+        table_changed: false,
     };
 
     if let Some(error) = &stored.error {

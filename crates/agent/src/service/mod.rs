@@ -61,9 +61,11 @@ impl LocalService {
 
 impl Service for LocalService {
     fn node_report(&self, name_or_id: &str, kind: ReportKind) -> Result<Vec<u8>, Error> {
-        let peers = self.0.peers.get().ok_or_else(peers::not_running)?;
-        peers
+        self.0
+            .features
             .runtime
+            .get()
+            .ok_or_else(peers::not_running)?
             .block_on(self.node_report_async(name_or_id, kind))
     }
 

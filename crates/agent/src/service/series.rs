@@ -31,7 +31,7 @@ pub(super) fn query_range(
     let retention = locked().retention();
     if !(query.seconds >= STEP_MIN && query.seconds <= retention.as_secs_f64()) {
         return Err(Error::BadRequest(format!(
-            "the time range must be {STEP_MIN} s to {} s (option history.retention), not {} s",
+            "the time range must be {STEP_MIN} s to {} s (option sparklines.retention), not {} s",
             retention.as_secs_f64(),
             query.seconds
         )));

@@ -29,6 +29,9 @@ pub(super) fn build(shared: &Shared, now: Instant) -> Status {
         .iter()
         .map(|(k, v)| ((*k).to_string(), *v))
         .collect();
+    let cx = shared.context();
+    let feature_counters = cx.iter().flat_map(peermon_runtime::Context::counters);
+    counters.extend(feature_counters.map(|(name, count)| (name.to_string(), count)));
     // Poisoning is harmless: a panicking callback does not modify the list.
     for source in shared
         .counter_sources
@@ -111,5 +114,6 @@ pub(super) fn build(shared: &Shared, now: Instant) -> Status {
         seeds_waiting: status.seeds_waiting.clone(),
         counters,
         collectors,
+        problems: cx.map(|cx| cx.problems()).unwrap_or_default(),
     }
 }

@@ -1,9 +1,10 @@
 use crate::Failure;
 use crate::cli::ConnectArgs;
 use crate::connect::read_token_file;
+use crate::features::FEATURES;
 use crate::output::Output;
-use peermon_agent::config::OPTIONS;
-use peermon_agent::{Config, Daemon, Overrides};
+use peermon_agent::config::{OPTIONS, format_sections, sample};
+use peermon_agent::{Config, Daemon, Features, Overrides};
 use peermon_http::Server;
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 use std::path::{Path, PathBuf};
@@ -71,9 +72,12 @@ pub(crate) struct Args {
     /// Log format: text or json
     #[arg(long, value_name = "FORMAT")]
     log_format: Option<String>,
-    /// Print the effective configuration and exit
+    /// Print the effective configuration, without credentials, and exit
     #[arg(long)]
     print_config: bool,
+    /// Print a commented configuration file with all options and exit
+    #[arg(long)]
+    print_sample_config: bool,
     /// Exit when the parent process, which must have this PID, exits
     #[arg(long, hide = true, value_name = "PID")]
     with_parent: Option<i32>,
@@ -86,6 +90,12 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     if let Some(parent) = args.with_parent {
         exit_with_parent(parent)?;
+    }
+
+    if args.print_sample_config {
+        return sample(Features(FEATURES))
+            .lines()
+            .try_for_each(|line| output.line(line));
     }
 
     let mut config = Config::load(&overrides(args, connection)?).map_err(failure_with_causes)?;
@@ -106,10 +116,17 @@ fn serve(config: Config) -> Result<(), Failure> {
         tcp: api.http.into_iter().collect(),
         unix: api.socket,
         token,
+        ..Default::default()
     };
 
     let daemon = Daemon::start(config).map_err(failure_with_causes)?;
-    let server = match Server::start(http_config, daemon.service()) {
+    let backend = peermon_http::Backend {
+        service: daemon.service(),
+        endpoints: daemon.context().router,
+        tokens: None,
+        runtime: daemon.runtime(),
+    };
+    let server = match Server::start(http_config, backend) {
         Ok(server) => server,
         Err(e) => {
             daemon.stop();
@@ -118,7 +135,7 @@ fn serve(config: Config) -> Result<(), Failure> {
     };
 
     let dns_server = match dns
-        .map(|dns| peermon_dns::Server::start(&dns, daemon.service()))
+        .map(|dns| peermon_dns::Server::start(&dns, daemon.service(), &daemon.runtime()))
         .transpose()
     {
         Ok(dns_server) => dns_server,
@@ -185,6 +202,7 @@ pub(crate) fn path_to_string(flag: &str, path: &Path) -> Result<String, Failure>
 /// Converts command-line flags to configuration overrides.
 fn overrides(args: &Args, connection: &ConnectArgs) -> Result<Overrides, Failure> {
     let mut flags = Overrides::default();
+    flags.features = Features(FEATURES);
     flags.config.clone_from(&args.config);
 
     let paths = [
@@ -238,7 +256,7 @@ fn overrides(args: &Args, connection: &ConnectArgs) -> Result<Overrides, Failure
     Ok(flags)
 }
 
-/// Prints the effective configuration as loadable TOML.
+/// Prints the effective configuration as TOML.
 fn print_config(config: &Config, output: &mut Output<'_>) -> Result<(), Failure> {
     match config.origin.as_ref().and_then(|o| o.file.as_ref()) {
         Some(file) => output.line(&format!(
@@ -249,7 +267,10 @@ fn print_config(config: &Config, output: &mut Output<'_>) -> Result<(), Failure>
     }
     OPTIONS
         .iter()
-        .try_for_each(|o| output.line(&format!("{} = {}", o.key, o.format(config))))
+        .try_for_each(|o| output.line(&format!("{} = {}", o.key, o.format(config))))?;
+    format_sections(&config.sections)
+        .iter()
+        .try_for_each(|line| output.line(line))
 }
 
 /// Asks the kernel to kill this process when its parent exits.

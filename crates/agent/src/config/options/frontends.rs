@@ -60,7 +60,7 @@ pub(super) const LIST: &[OptionSpec] = &[
         },
     },
     OptionSpec {
-        key: "history.retention",
+        key: "sparklines.retention",
         help: "How long to keep the vitals of all nodes in memory for /api/v1/series (1m to 24h).\n\
                One hour takes 10 to 25 kB per node.",
         reloadable: false,
@@ -73,7 +73,7 @@ pub(super) const LIST: &[OptionSpec] = &[
         },
     },
     OptionSpec {
-        key: "history.bytes_max",
+        key: "sparklines.bytes_max",
         help: "Memory limit for history (1MB to 16GB). At the limit, the oldest data is dropped\n\
                and counted in `peermon status`. The packaged systemd unit limits the daemon to\n\
                256 MB, so raise MemoryMax= if you set more than 150MB.",

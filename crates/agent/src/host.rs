@@ -1,0 +1,69 @@
+//! The daemon as features see it.
+
+use crate::clock;
+use crate::shared::Shared;
+use peermon_api::{Reply, Route};
+use peermon_model::{Extension, Instant, NodeId, Samples, Snapshot};
+use peermon_runtime::Host;
+use peermon_transport::Transport;
+use std::path::PathBuf;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// Implements [`Host`] with the state that the event loop publishes.
+pub(crate) struct DaemonHost {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) transport: Transport,
+    pub(crate) state_dir: PathBuf,
+    pub(crate) host_root: PathBuf,
+}
+
+impl Host for DaemonHost {
+    fn id(&self) -> NodeId {
+        self.shared.snapshot.load().me
+    }
+
+    fn name(&self) -> String {
+        self.shared.status.load().name.clone()
+    }
+
+    fn now(&self) -> Instant {
+        clock::now()
+    }
+
+    fn table(&self) -> Arc<Snapshot> {
+        self.shared.snapshot.load_full()
+    }
+
+    fn table_changes(&self) -> watch::Receiver<()> {
+        self.shared.features.table_changes.subscribe()
+    }
+
+    fn advertise(&self, extension: Extension, value: Option<Vec<u8>>) {
+        self.shared.advertise(extension, value);
+    }
+
+    fn samples(&self) -> Option<Arc<Samples>> {
+        Some(Arc::clone(&self.shared.samples.load_full()?.0))
+    }
+
+    fn slowdown(&self) -> u32 {
+        (self.shared.status.load().budget.slowdown().round() as u32).max(1)
+    }
+
+    fn state_dir(&self) -> PathBuf {
+        self.state_dir.clone()
+    }
+
+    fn host_root(&self) -> PathBuf {
+        self.host_root.clone()
+    }
+
+    fn config(&self) -> watch::Receiver<toml::Table> {
+        self.shared.features.sections.subscribe()
+    }
+
+    fn send(&self, peer: NodeId, route: &Route, request: Vec<u8>) -> Reply {
+        self.transport.send(peer, route, request)
+    }
+}

@@ -1,0 +1,60 @@
+//! Connects the transport to the cluster table, and serves this node's reports to members.
+
+mod dial_back;
+mod directory;
+mod locate;
+mod membership;
+mod reports;
+mod versions;
+
+pub(crate) use directory::PeerDirectory;
+pub(crate) use membership::Membership;
+pub(crate) use reports::{fetch, not_running};
+
+use crate::shared::Shared;
+use peermon_runtime::Context;
+use peermon_transport::Transport;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Interval between attempts to listen on a TCP port that is in use.
+const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Listens at the gossip addresses and registers the agent's peer endpoints.
+pub(crate) fn start(
+    cx: &Context,
+    shared: &Arc<Shared>,
+    directory: &Arc<PeerDirectory>,
+    transport: &Transport,
+) {
+    for &address in &shared.status.load().listen {
+        cx.spawn(listen(cx.clone(), transport.clone(), address));
+    }
+    cx.spawn(Arc::clone(&directory.dial_back).advertise(cx.clone()));
+    cx.spawn(dial_back::answer(cx.clone(), transport.clone()));
+    versions::start(cx);
+    locate::register(cx);
+    reports::register(cx, shared);
+}
+
+/// A port that is in use is reported and retried, because the table works without TCP.
+async fn listen(cx: Context, transport: Transport, address: SocketAddr) {
+    let component = format!("tcp {address}");
+    loop {
+        let listener = peermon_transport::bind(address);
+        let problem = listener.as_ref().err().map(|error| {
+            format!(
+                "cannot listen on TCP port {}: {error}; free the port so that other nodes can \
+                 connect to this one",
+                address.port()
+            )
+        });
+        cx.set_problem(&component, problem);
+
+        match listener {
+            Ok(listener) => return transport.serve(listener).await,
+            Err(_) => tokio::time::sleep(BIND_RETRY_INTERVAL).await,
+        }
+    }
+}

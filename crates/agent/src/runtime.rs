@@ -1,0 +1,141 @@
+//! The tokio runtime on which peer connections, features and frontends run.
+
+use crate::config::Config;
+use crate::host::DaemonHost;
+use crate::peers::{self, Membership, PeerDirectory};
+use crate::shared::Shared;
+use crate::{feature_metrics, journal};
+use peermon_runtime::testing::MemorySettings;
+use peermon_runtime::{Context, Router};
+use peermon_transport::Transport;
+use rustix::process::{Resource, getrlimit, setrlimit};
+use std::io;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::oneshot;
+
+/// Maximum threads for blocking work. They start on demand.
+const WORKERS_MAX: usize = 64;
+/// File descriptors for a connection to and from every node, and for API clients.
+const OPEN_FILES: u64 = 16_384;
+/// Interval between checks for expired series and connections.
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The runtime's thread. Dropping it cancels all tasks and closes their sockets.
+#[derive(Debug)]
+pub(crate) struct Runtime {
+    pub(crate) handle: Handle,
+    pub(crate) context: Context,
+    shared: Arc<Shared>,
+    running: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
+}
+
+impl Runtime {
+    /// Starts the thread, peer connections and all features.
+    pub(crate) fn start(
+        config: &Config,
+        shared: &Arc<Shared>,
+        membership: &Arc<Membership>,
+    ) -> io::Result<Self> {
+        if config.owns_process {
+            raise_open_file_limit();
+        }
+        let runtime = Builder::new_current_thread()
+            .enable_all()
+            .max_blocking_threads(WORKERS_MAX)
+            // Tokio panics if it has no worker and cannot spawn one. Start one below and keep it
+            // alive, so that the daemon survives on a host that has run out of threads.
+            .thread_keep_alive(Duration::from_hours(24 * 365))
+            .thread_name("worker")
+            .build()?;
+        drop(runtime.spawn_blocking(|| ()));
+
+        let handle = shared
+            .features
+            .runtime
+            .get_or_init(|| runtime.handle().clone());
+        let _entered = handle.enter();
+        let mut started = Runtime {
+            handle: handle.clone(),
+            context: wire(config, shared, membership),
+            shared: Arc::clone(shared),
+            running: None,
+        };
+
+        let (stop, stopped) = oneshot::channel();
+        let thread = std::thread::Builder::new()
+            .name("runtime".into())
+            .spawn(move || {
+                runtime.block_on(stopped).ok();
+                // Do not wait for hung workers.
+                runtime.shutdown_background();
+            })?;
+        started.running = Some((stop, thread));
+        Ok(started)
+    }
+}
+
+impl Drop for Runtime {
+    fn drop(&mut self) {
+        let _entered = self.handle.enter();
+        self.context.abort();
+        if let Some((stop, thread)) = self.running.take() {
+            drop(stop);
+            thread.join().ok();
+        }
+        // The context refers to `shared`, so this breaks a cycle.
+        self.shared.features.context.store(None);
+    }
+}
+
+/// Builds the context and starts everything that uses it. No task runs until this returns.
+fn wire(config: &Config, shared: &Arc<Shared>, membership: &Arc<Membership>) -> Context {
+    let router = Arc::<Router>::default();
+    let directory = Arc::new(PeerDirectory::new(shared, membership));
+    let transport = Transport::new(directory.clone(), router.clone());
+    let host = Arc::new(DaemonHost {
+        shared: Arc::clone(shared),
+        transport: transport.clone(),
+        state_dir: config.state_dir.clone(),
+        host_root: config.host_root.clone(),
+    });
+
+    let mut cx = Context::new(host, Arc::new(MemorySettings::default()));
+    cx.router = router;
+    cx.bus = Arc::clone(&shared.bus);
+    shared.features.context.store(Some(Arc::new(cx.clone())));
+    shared
+        .features
+        .sections
+        .send_replace(config.sections.clone());
+
+    peers::start(&cx, shared, &directory, &transport);
+    for feature in config.features.0 {
+        tracing::debug!(feature = feature.name, "starting");
+        (feature.start)(&cx);
+    }
+    cx.spawn(journal::run(cx.clone()));
+    cx.spawn(maintain(cx.clone(), transport));
+    cx
+}
+
+async fn maintain(cx: Context, transport: Transport) {
+    let mut metrics = feature_metrics::Publisher::default();
+    loop {
+        cx.bus.expire();
+        transport.maintain();
+        metrics.publish(&cx);
+        tokio::time::sleep(MAINTENANCE_INTERVAL).await;
+    }
+}
+
+fn raise_open_file_limit() {
+    let mut limit = getrlimit(Resource::Nofile);
+    let wanted = limit.maximum.unwrap_or(u64::MAX).min(OPEN_FILES);
+    limit.current = limit.current.map(|current| current.max(wanted));
+    if let Err(error) = setrlimit(Resource::Nofile, limit) {
+        tracing::debug!(%error, "cannot raise the limit on open files");
+    }
+}
