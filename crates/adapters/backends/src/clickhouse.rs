@@ -1,0 +1,313 @@
+//! The ClickHouse store, over the HTTP interface.
+//!
+//! `ReplacingMergeTree` removes repeated rows only when it merges parts, so queries remove them
+//! too. In a cluster, each table is a `Distributed` table, sharded by ID.
+
+use crate::backend::{Error, Store, StoredSeries, Writer, id, json, like_pattern, step_micros};
+use crate::endpoint::Endpoint;
+use async_trait::async_trait;
+use peermon_api::JournalEvent;
+use peermon_api::archive::{ArchivedBucket, LogPage, ReadArchive, ReadArchivedEvents};
+use peermon_model::Timestamp;
+use peermon_outbound::http;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use std::sync::atomic::{AtomicBool, Ordering};
+use url::Url;
+
+/// Exceeds the size of the largest permitted result.
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
+
+/// The name, columns and layout of each table. Times are Unix microseconds.
+const TABLES: [(&str, &str, &str); 3] = [
+    (
+        "series",
+        "id Int64, node String, metric String, labels String, unit String, kind String",
+        "ORDER BY (metric, node, id)",
+    ),
+    (
+        "points",
+        "id Int64, time Int64, value Float64",
+        "PARTITION BY toYYYYMM(toDateTime(intDiv(time, 1000000))) ORDER BY (id, time)",
+    ),
+    (
+        "events",
+        "id Int64, time Int64, node String, kind String, message String, data String",
+        "ORDER BY (time, id)",
+    ),
+];
+
+pub(crate) struct ClickHouse {
+    endpoint: Endpoint,
+    /// Tables are created on every server. Other requests go to the first.
+    servers: Vec<Url>,
+    database: String,
+    cluster: Option<String>,
+    has_tables: AtomicBool,
+}
+
+impl ClickHouse {
+    /// Parses `clickhouse://HOST[:PORT][/DATABASE][?cluster=NAME&server=HOST:PORT...]`.
+    pub(crate) fn new(endpoint: &Endpoint) -> Result<ClickHouse, Error> {
+        let url = &endpoint.url;
+        let (scheme, port) = if url.scheme().ends_with("https") {
+            ("https", 8443)
+        } else {
+            ("http", 8123)
+        };
+        let server = |address: &str| {
+            let mut server = Url::parse(&format!("{scheme}://{address}/"))
+                .map_err(|error| Error::Invalid(format!("invalid server {address:?}: {error}")))?;
+            if address.ends_with(']') || !address.contains(':') {
+                server.set_port(Some(port)).ok();
+            }
+            Ok::<_, Error>(server)
+        };
+
+        let mut servers = vec![server(
+            &url[url::Position::BeforeHost..url::Position::AfterPort],
+        )?];
+        let mut cluster = None;
+        for (name, value) in url.query_pairs() {
+            match &*name {
+                "server" => servers.push(server(&value)?),
+                "cluster" => cluster = Some(value.into()),
+                _ => {
+                    return Err(Error::Invalid(format!(
+                        "unknown parameter {name:?}; expected cluster or server"
+                    )));
+                }
+            }
+        }
+
+        let database = match url.path().trim_matches('/') {
+            "" => "peermon",
+            name if name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') => name,
+            name => {
+                return Err(Error::Invalid(format!(
+                    "invalid database {name:?}; use letters, digits and underscores"
+                )));
+            }
+        };
+        Ok(ClickHouse {
+            endpoint: endpoint.clone(),
+            servers,
+            database: database.into(),
+            cluster,
+            has_tables: false.into(),
+        })
+    }
+
+    async fn create_tables(&self) -> Result<(), Error> {
+        let database = &self.database;
+        let mut statements = vec![format!("CREATE DATABASE IF NOT EXISTS {database}")];
+        for (name, columns, layout) in TABLES {
+            let create = format!("CREATE TABLE IF NOT EXISTS {database}.{name}");
+            let suffix = if self.cluster.is_some() { "_local" } else { "" };
+            statements.push(format!(
+                "{create}{suffix} ({columns}) ENGINE = ReplacingMergeTree {layout}"
+            ));
+            if let Some(cluster) = &self.cluster {
+                let engine = format!(
+                    "Distributed({}, {database}, {name}_local, id)",
+                    quote(cluster)
+                );
+                statements.push(format!("{create} ({columns}) ENGINE = {engine}"));
+            }
+        }
+
+        for server in &self.servers {
+            for statement in &statements {
+                let request = self.endpoint.post(server).await?.body(statement.clone());
+                http::fetch(request, RESPONSE_BYTES_MAX).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs a statement, which may be followed by data.
+    async fn execute(&self, body: Vec<u8>) -> Result<Vec<u8>, Error> {
+        if !self.has_tables.load(Ordering::Relaxed) {
+            self.create_tables().await?;
+        }
+        let request = self
+            .endpoint
+            .post(&self.servers[0])
+            .await?
+            .body(body)
+            .query(&[
+                ("database", &*self.database),
+                // Report success only after every shard has the data.
+                ("insert_distributed_sync", "1"),
+                ("output_format_json_quote_64bit_integers", "0"),
+                ("max_execution_time", "20"),
+            ]);
+        let response = http::fetch(request, RESPONSE_BYTES_MAX).await;
+        // A server that failed may come back empty.
+        self.has_tables.store(response.is_ok(), Ordering::Relaxed);
+        Ok(response?)
+    }
+
+    async fn select<T: DeserializeOwned>(&self, sql: &str) -> Result<Vec<T>, Error> {
+        #[derive(Deserialize)]
+        struct Response<T> {
+            data: Vec<T>,
+        }
+
+        let body = self
+            .execute(format!("{sql} FORMAT JSONCompact").into())
+            .await?;
+        Ok(serde_json::from_slice::<Response<T>>(&body)?.data)
+    }
+}
+
+#[async_trait]
+impl Writer for ClickHouse {
+    // Uses RowBinary because ClickHouse rounds numbers that it parses from text.
+    async fn write(&self, page: &LogPage) -> Result<(), Error> {
+        let (mut definitions, mut points, mut events) = (Vec::new(), Vec::new(), Vec::new());
+        for series in &page.series {
+            let (key, id) = (&series.key, id(&series.key));
+            let strings = [
+                &key.target,
+                &key.metric,
+                &json(&key.labels),
+                series.unit.name(),
+                series.kind.name(),
+            ];
+            push_row(&mut definitions, &[id], &strings);
+            for (time, value) in &series.points {
+                push_row(
+                    &mut points,
+                    &[id, time.0, value.to_bits().cast_signed()],
+                    &[],
+                );
+            }
+        }
+        for event in &page.events {
+            let strings = [
+                &*event.node,
+                &event.kind,
+                &event.message,
+                &json(&event.data),
+            ];
+            push_row(&mut events, &[id(event), event.time.0], &strings);
+        }
+
+        for (table, rows) in [
+            ("series", definitions),
+            ("points", points),
+            ("events", events),
+        ] {
+            if !rows.is_empty() {
+                let statement = format!("INSERT INTO {table} FORMAT RowBinary\n");
+                self.execute([statement.into_bytes(), rows].concat())
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Store for ClickHouse {
+    async fn series(&self, query: &ReadArchive, limit: usize) -> Result<Vec<StoredSeries>, Error> {
+        let patterns = query
+            .selectors
+            .iter()
+            .map(|selector| quote(&like_pattern(selector)));
+        let metrics = patterns.fold("0".to_string(), |sql, pattern| {
+            sql + " OR metric LIKE " + &pattern
+        });
+        let sql = format!(
+            "SELECT DISTINCT node, metric, labels, unit, kind FROM series
+             WHERE ({metrics}) {} LIMIT {limit}",
+            node_filter(&query.targets)
+        );
+        self.select(&sql)
+            .await?
+            .into_iter()
+            .map(StoredSeries::from_row)
+            .collect()
+    }
+
+    async fn buckets(
+        &self,
+        ids: &[i64],
+        query: &ReadArchive,
+        limit: usize,
+    ) -> Result<Vec<(i64, ArchivedBucket)>, Error> {
+        let ids = ids.iter().map(i64::to_string).collect::<Vec<_>>().join(",");
+        let (from, to, step) = (query.from.0, query.to.0, step_micros(query));
+        let sql = format!(
+            "SELECT id, max(time) AS latest, argMax(value, time),
+                    min(value), max(value), sum(value), count()
+             FROM points FINAL WHERE id IN ({ids}) AND time >= {from} AND time < {to}
+             GROUP BY id, intDiv(time, {step}) ORDER BY latest LIMIT {limit}"
+        );
+        let rows = self.select(&sql).await?.into_iter();
+        Ok(rows
+            .map(|(id, time, last, min, max, sum, count)| {
+                (
+                    id,
+                    ArchivedBucket {
+                        time: Timestamp(time),
+                        last,
+                        min,
+                        max,
+                        sum,
+                        count,
+                    },
+                )
+            })
+            .collect())
+    }
+
+    async fn events(&self, query: &ReadArchivedEvents) -> Result<Vec<JournalEvent>, Error> {
+        let (from, to, limit) = (query.from.0, query.to.0, query.limit);
+        let sql = format!(
+            "SELECT time, kind, node, message, data FROM events FINAL
+             WHERE startsWith(kind, {}) {} AND time >= {from} AND time < {to}
+             ORDER BY time DESC LIMIT {limit}",
+            quote(&query.kind),
+            node_filter(&query.nodes)
+        );
+        let rows = self
+            .select::<(_, _, _, _, String)>(&sql)
+            .await?
+            .into_iter()
+            .rev();
+        rows.map(|(time, kind, node, message, data)| {
+            Ok(JournalEvent {
+                time: Timestamp(time),
+                kind,
+                node,
+                message,
+                data: serde_json::from_str(&data)?,
+            })
+        })
+        .collect()
+    }
+}
+
+/// Appends a RowBinary row of 64-bit columns followed by string columns.
+fn push_row(rows: &mut Vec<u8>, numbers: &[i64], strings: &[&str]) {
+    rows.extend(numbers.iter().flat_map(|number| number.to_le_bytes()));
+    for string in strings {
+        prost::encode_length_delimiter(string.len(), rows).expect("a vector can grow");
+        rows.extend(string.as_bytes());
+    }
+}
+
+fn node_filter(nodes: &[String]) -> String {
+    if nodes.is_empty() {
+        return String::new();
+    }
+    let names: Vec<_> = nodes.iter().map(|node| quote(node)).collect();
+    format!("AND node IN ({})", names.join(","))
+}
+
+/// Returns a string literal. Older servers do not support query parameters.
+fn quote(text: &str) -> String {
+    format!("'{}'", text.replace('\\', "\\\\").replace('\'', "\\'"))
+}

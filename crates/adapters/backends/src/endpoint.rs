@@ -1,0 +1,91 @@
+//! The address and credentials of a server.
+
+use crate::backend::Error;
+use peermon_outbound::http;
+use percent_encoding::percent_decode_str;
+use reqwest::{Client, RequestBuilder, StatusCode};
+use std::path::PathBuf;
+use std::sync::OnceLock;
+use url::Url;
+
+/// The response to a write is empty or a short report.
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
+
+/// The address and credentials of a server.
+#[derive(Clone)]
+pub struct Endpoint {
+    pub(crate) url: Url,
+    secret_file: Option<PathBuf>,
+    client: OnceLock<Client>,
+}
+
+impl Endpoint {
+    /// Creates an endpoint. `secret_file` is read for each request. It holds the password if the
+    /// URL names a user, and otherwise a bearer token.
+    pub fn new(url: Url, secret_file: Option<PathBuf>) -> Endpoint {
+        Endpoint {
+            url,
+            secret_file,
+            client: OnceLock::new(),
+        }
+    }
+
+    /// Returns the password or token.
+    pub(crate) async fn secret(&self) -> Result<Option<String>, Error> {
+        let Some(path) = &self.secret_file else {
+            return Ok(self.url.password().map(decode));
+        };
+        match tokio::fs::read_to_string(path).await {
+            Ok(secret) => Ok(Some(secret.trim().into())),
+            Err(error) => Err(Error::Unavailable(format!(
+                "cannot read {}: {error}",
+                path.display()
+            ))),
+        }
+    }
+
+    /// Starts a POST request to `url` with this endpoint's credentials.
+    pub(crate) async fn post(&self, url: &Url) -> Result<RequestBuilder, Error> {
+        let mut url = url.clone();
+        url.set_password(None)
+            .and_then(|()| url.set_username(""))
+            .ok();
+        let request = self.client.get_or_init(http::client).post(url);
+        Ok(match (self.url.username(), self.secret().await?) {
+            ("", None) => request,
+            ("", Some(token)) => request.bearer_auth(token),
+            (user, password) => request.basic_auth(decode(user), password),
+        })
+    }
+
+    /// Sends a protobuf message and returns the response body.
+    pub(crate) async fn post_protobuf(
+        &self,
+        headers: &[(&str, &str)],
+        body: Vec<u8>,
+    ) -> Result<Vec<u8>, Error> {
+        let mut request = self
+            .post(&self.url)
+            .await?
+            .header("content-type", "application/x-protobuf");
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+
+        // These statuses refer to the data. Others, such as 401 and 404, can be fixed, so the data
+        // is kept for a retry.
+        http::fetch(request.body(body), RESPONSE_BYTES_MAX)
+            .await
+            .map_err(|error| match error {
+                http::Error::Status(
+                    StatusCode::BAD_REQUEST | StatusCode::CONFLICT | StatusCode::PAYLOAD_TOO_LARGE,
+                    _,
+                ) => Error::Invalid(error.to_string()),
+                _ => error.into(),
+            })
+    }
+}
+
+fn decode(text: &str) -> String {
+    percent_decode_str(text).decode_utf8_lossy().into()
+}

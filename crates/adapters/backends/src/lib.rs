@@ -1,0 +1,35 @@
+//! External stores and writers for history.
+//!
+//! A [`Writer`] receives samples and events. A [`Store`] is a writer that can be read back.
+
+mod backend;
+mod clickhouse;
+mod command;
+mod endpoint;
+mod otlp;
+mod postgres;
+pub mod prometheus;
+
+pub use backend::{Error, Store, StoredSeries, Writer, read};
+pub use command::Command;
+pub use endpoint::Endpoint;
+pub use otlp::Otlp;
+
+use std::sync::Arc;
+
+/// Returns the store that the URL's scheme names, without connecting to it.
+///
+/// # Errors
+///
+/// Fails if the scheme is unknown or the URL is invalid for it.
+pub fn store(endpoint: Endpoint) -> Result<Arc<dyn Store>, Error> {
+    Ok(match endpoint.url.scheme() {
+        "postgres" | "postgresql" => Arc::new(postgres::Postgres::new(endpoint)?),
+        "clickhouse" | "clickhouse+https" => Arc::new(clickhouse::ClickHouse::new(&endpoint)?),
+        scheme => {
+            return Err(Error::Invalid(format!(
+                "unknown store {scheme:?}; use postgres://, clickhouse:// or clickhouse+https://"
+            )));
+        }
+    })
+}

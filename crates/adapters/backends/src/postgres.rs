@@ -1,0 +1,219 @@
+//! The PostgreSQL store.
+
+use crate::backend::{Error, Store, StoredSeries, Writer, id, json, like_pattern, step_micros};
+use crate::endpoint::Endpoint;
+use async_trait::async_trait;
+use peermon_api::JournalEvent;
+use peermon_api::archive::{ArchivedBucket, LogPage, ReadArchive, ReadArchivedEvents};
+use peermon_model::Timestamp;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use tokio_postgres::config::SslMode;
+use tokio_postgres::{Client, Config};
+use tokio_postgres_rustls::MakeRustlsConnect;
+use tokio_util::task::AbortOnDropHandle;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Connects for each operation, because a large cluster has more nodes than PostgreSQL allows
+/// connections.
+pub(crate) struct Postgres {
+    endpoint: Endpoint,
+    config: Config,
+}
+
+impl Postgres {
+    pub(crate) fn new(endpoint: Endpoint) -> Result<Postgres, Error> {
+        // Certificates are always verified, so the two modes are the same.
+        let url = endpoint
+            .url
+            .as_str()
+            .replace("sslmode=verify-full", "sslmode=require");
+        let mut config: Config = url.parse()?;
+        config
+            .application_name("peermon")
+            .connect_timeout(CONNECT_TIMEOUT);
+        Ok(Postgres { endpoint, config })
+    }
+
+    /// Returns a client and the task that drives its connection.
+    async fn connect(&self) -> Result<(Client, AbortOnDropHandle<()>), Error> {
+        let mut config = self.config.clone();
+        if let Some(password) = self.endpoint.secret().await? {
+            config.password(password);
+        }
+
+        let tls = MakeRustlsConnect::new(peermon_outbound::http::tls_config());
+        let (client, connection) = match config.connect(tls.clone()).await {
+            // Like libpq, `prefer` falls back to plain text if the TLS handshake fails.
+            Err(error)
+                if config.get_ssl_mode() == SslMode::Prefer && error.as_db_error().is_none() =>
+            {
+                config.ssl_mode(SslMode::Disable).connect(tls).await?
+            }
+            result => result?,
+        };
+        let task = AbortOnDropHandle::new(tokio::spawn(async { drop(connection.await) }));
+
+        let setup = "SELECT to_regclass('peermon.samples') IS NULL,
+                            set_config('statement_timeout', '20s', false)";
+        if client.query_one(setup, &[]).await?.try_get(0)? {
+            client.batch_execute(include_str!("postgres.sql")).await?;
+        }
+        Ok((client, task))
+    }
+}
+
+#[async_trait]
+impl Writer for Postgres {
+    async fn write(&self, page: &LogPage) -> Result<(), Error> {
+        let (client, _connection) = self.connect().await?;
+
+        let mut definitions = Vec::new();
+        let (mut ids, mut times, mut values) = (Vec::new(), Vec::new(), Vec::new());
+        for series in &page.series {
+            let (key, id) = (&series.key, id(&series.key));
+            let labels: peermon_model::Labels =
+                key.labels.iter().map(|(k, v)| (text(k), text(v))).collect();
+            definitions.push(serde_json::json!({
+                "id": id, "node": key.target, "metric": text(&key.metric), "labels": labels,
+                "unit": series.unit, "kind": series.kind,
+            }));
+            for &(time, value) in &series.points {
+                ids.push(id);
+                times.push(system_time(time));
+                values.push(value);
+            }
+        }
+
+        let sql = "INSERT INTO peermon.series
+                   SELECT * FROM jsonb_populate_recordset(NULL::peermon.series, $1::text::jsonb)
+                   ON CONFLICT DO NOTHING";
+        client.execute(sql, &[&json(&definitions)]).await?;
+        let sql = "INSERT INTO peermon.points
+                   SELECT * FROM unnest($1::bigint[], $2::timestamptz[], $3::float8[])
+                   ON CONFLICT DO NOTHING";
+        client.execute(sql, &[&ids, &times, &values]).await?;
+
+        let sql = "INSERT INTO peermon.events VALUES ($1, $2, $3, $4, $5, $6::text::json)
+                   ON CONFLICT DO NOTHING";
+        for event in &page.events {
+            let (time, data) = (system_time(event.time), json(&event.data));
+            let (node, message) = (text(&event.node), text(&event.message));
+            client
+                .execute(
+                    sql,
+                    &[&id(event), &time, &node, &event.kind, &message, &data],
+                )
+                .await?;
+        }
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Store for Postgres {
+    async fn series(&self, query: &ReadArchive, limit: usize) -> Result<Vec<StoredSeries>, Error> {
+        let (client, _connection) = self.connect().await?;
+        let patterns: Vec<_> = query.selectors.iter().map(like_pattern).collect();
+        let sql = "SELECT node, metric, labels::text, unit, kind FROM peermon.series
+                   WHERE metric LIKE ANY($1) AND (node = ANY($2) OR cardinality($2) = 0) LIMIT $3";
+        let rows = client
+            .query(sql, &[&patterns, &query.targets, &(limit as i64)])
+            .await?;
+        rows.iter()
+            .map(|row| {
+                StoredSeries::from_row([
+                    row.try_get(0)?,
+                    row.try_get(1)?,
+                    row.try_get(2)?,
+                    row.try_get(3)?,
+                    row.try_get(4)?,
+                ])
+            })
+            .collect()
+    }
+
+    async fn buckets(
+        &self,
+        ids: &[i64],
+        query: &ReadArchive,
+        limit: usize,
+    ) -> Result<Vec<(i64, ArchivedBucket)>, Error> {
+        let (client, _connection) = self.connect().await?;
+        // Arrays compare by their first element, so the largest pair holds the last value.
+        let sql = "SELECT id, max(micros), (max(ARRAY[micros::float8, value]))[2],
+                          min(value), max(value), sum(value), count(*)
+                   FROM peermon.points, int8(extract(epoch FROM time) * 1000000) AS micros
+                   WHERE id = ANY($1) AND time >= $2 AND time < $3
+                   GROUP BY id, micros / $4 ORDER BY 2 LIMIT $5";
+        let (from, to) = (system_time(query.from), system_time(query.to));
+        let rows = client
+            .query(
+                sql,
+                &[&ids, &from, &to, &step_micros(query), &(limit as i64)],
+            )
+            .await?;
+        rows.iter()
+            .map(|row| {
+                let bucket = ArchivedBucket {
+                    time: Timestamp(row.try_get(1)?),
+                    last: row.try_get(2)?,
+                    min: row.try_get(3)?,
+                    max: row.try_get(4)?,
+                    sum: row.try_get(5)?,
+                    count: row.try_get::<_, i64>(6)?.unsigned_abs(),
+                };
+                Ok((row.try_get(0)?, bucket))
+            })
+            .collect()
+    }
+
+    async fn events(&self, query: &ReadArchivedEvents) -> Result<Vec<JournalEvent>, Error> {
+        let (client, _connection) = self.connect().await?;
+        let sql = "SELECT int8(extract(epoch FROM time) * 1000000), kind, node, message, data::text
+                   FROM peermon.events
+                   WHERE starts_with(kind, $1) AND (node = ANY($2) OR cardinality($2) = 0)
+                     AND time >= $3 AND time < $4
+                   ORDER BY time DESC LIMIT $5";
+        let (from, to) = (system_time(query.from), system_time(query.to));
+        let rows = client
+            .query(
+                sql,
+                &[
+                    &query.kind,
+                    &query.nodes,
+                    &from,
+                    &to,
+                    &i64::from(query.limit),
+                ],
+            )
+            .await?;
+        rows.iter()
+            .rev()
+            .map(|row| {
+                Ok(JournalEvent {
+                    time: Timestamp(row.try_get(0)?),
+                    kind: row.try_get(1)?,
+                    node: row.try_get(2)?,
+                    message: row.try_get(3)?,
+                    data: serde_json::from_str(row.try_get(4)?)?,
+                })
+            })
+            .collect()
+    }
+}
+
+impl From<tokio_postgres::Error> for Error {
+    fn from(error: tokio_postgres::Error) -> Error {
+        Error::Unavailable(peermon_outbound::describe(&error))
+    }
+}
+
+fn system_time(time: Timestamp) -> SystemTime {
+    UNIX_EPOCH + time.since(Timestamp(0))
+}
+
+/// Replaces NUL, which PostgreSQL cannot store.
+fn text(text: &str) -> String {
+    text.replace('\0', " ")
+}

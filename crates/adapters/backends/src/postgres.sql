@@ -1,0 +1,33 @@
+-- Serialises nodes that start at the same time.
+SELECT pg_advisory_xact_lock(19810);
+
+CREATE SCHEMA IF NOT EXISTS peermon;
+
+CREATE TABLE IF NOT EXISTS peermon.series (
+    id bigint PRIMARY KEY,
+    node text NOT NULL,
+    metric text NOT NULL,
+    labels jsonb NOT NULL,
+    unit text NOT NULL,
+    kind text NOT NULL
+);
+
+CREATE TABLE IF NOT EXISTS peermon.points (
+    id bigint NOT NULL,
+    time timestamptz NOT NULL,
+    value double precision NOT NULL,
+    PRIMARY KEY (id, time)
+);
+
+CREATE TABLE IF NOT EXISTS peermon.events (
+    id bigint NOT NULL,
+    time timestamptz NOT NULL,
+    node text NOT NULL,
+    kind text NOT NULL,
+    message text NOT NULL,
+    data json NOT NULL,
+    PRIMARY KEY (time, id)
+);
+
+CREATE OR REPLACE VIEW peermon.samples AS
+SELECT time, node, metric, labels, value FROM peermon.points JOIN peermon.series USING (id);

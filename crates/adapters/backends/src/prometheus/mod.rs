@@ -1,0 +1,9 @@
+//! Prometheus remote write 1.0 and remote read.
+
+mod read;
+mod series;
+mod wire;
+mod write;
+
+pub use read::{ReadQuery, ReadResponse, decode_read_request};
+pub use write::RemoteWrite;

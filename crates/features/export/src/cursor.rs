@@ -1,0 +1,77 @@
+//! The position of an export in each node's history.
+
+use peermon_api::archive::LogPage;
+use peermon_model::Timestamp;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+
+/// A position in one node's history.
+#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct Cursor {
+    /// Everything before this time has been written.
+    pub(crate) from: Timestamp,
+    /// The end of a page that was sent but not acknowledged.
+    pub(crate) pending: Option<Timestamp>,
+}
+
+impl Cursor {
+    /// Makes a retry identical to the first attempt. If that attempt did arrive, Prometheus
+    /// rejects the whole retry, which must therefore contain nothing new.
+    pub(crate) fn limit(self, page: &mut LogPage) {
+        let Some(end) = self.pending.filter(|end| *end < page.next) else {
+            return;
+        };
+        page.series.retain_mut(|series| {
+            series.points.retain(|(time, _)| *time < end);
+            !series.points.is_empty()
+        });
+        page.events.retain(|event| event.time < end);
+        (page.next, page.more) = (end, true);
+    }
+}
+
+/// The cursors of one export, with one file per node.
+pub(crate) struct Cursors {
+    directory: PathBuf,
+    start: Timestamp,
+    by_node: BTreeMap<String, Cursor>,
+}
+
+impl Cursors {
+    /// Nodes that have no file in `directory` begin at `start`.
+    pub(crate) fn new(directory: PathBuf, start: Timestamp) -> Cursors {
+        Cursors {
+            directory,
+            start,
+            by_node: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) async fn get(&self, node: &str) -> Cursor {
+        if let Some(cursor) = self.by_node.get(node) {
+            return *cursor;
+        }
+        let bytes = tokio::fs::read(self.path(node)).await.unwrap_or_default();
+        serde_json::from_slice(&bytes).unwrap_or(Cursor {
+            from: self.start,
+            pending: None,
+        })
+    }
+
+    /// Moves a cursor. The new position applies even if it cannot be saved.
+    pub(crate) async fn set(&mut self, node: &str, cursor: Cursor) -> io::Result<()> {
+        if self.by_node.insert(node.into(), cursor) == Some(cursor) {
+            return Ok(());
+        }
+        let temporary = self.directory.join("cursor.tmp");
+        tokio::fs::create_dir_all(&self.directory).await?;
+        tokio::fs::write(&temporary, serde_json::to_vec(&cursor)?).await?;
+        tokio::fs::rename(temporary, self.path(node)).await
+    }
+
+    fn path(&self, node: &str) -> PathBuf {
+        self.directory.join(format!("{node}.json"))
+    }
+}

@@ -1,0 +1,59 @@
+//! Copies history to external systems and reads it back.
+//!
+//! Each node's embedded store acts as the queue. An export keeps only its position in that store,
+//! so it resumes after an outage of any length, in order.
+
+mod archive;
+mod config;
+mod cursor;
+mod exporter;
+mod remote_read;
+
+use archive::Archive;
+use config::{Export, Exports};
+use exporter::Exporter;
+use futures_util::future::join_all;
+use peermon_runtime::{Context, Feature, Section};
+
+/// External stores, writers and Prometheus remote read.
+pub const FEATURE: Feature = Feature {
+    name: "export",
+    sections: &[Section::new::<Exports>("export", config::SAMPLE)],
+    start,
+};
+
+fn start(cx: &Context) {
+    let archive = Archive::register(cx);
+    cx.router.call(cx, remote_read::serve);
+    cx.spawn(run(cx.clone(), archive));
+}
+
+/// Runs the configured exports, and restarts them when their configuration changes.
+async fn run(cx: Context, archive: Archive) {
+    let mut config = cx.host.config();
+    loop {
+        let current = config.borrow().get("export").cloned();
+        let Exports(tables) = cx.config("export");
+        let build = |options| Export::new(options, cx.bus.builtin()).expect("tables are validated");
+        let exports: Vec<_> = tables.into_iter().map(build).collect();
+        archive.set_store(exports.iter().find_map(|export| export.store.clone()));
+
+        let writing = exports
+            .into_iter()
+            .filter(|export| !export.options.read_only);
+        let exporters = async {
+            join_all(writing.map(|export| Exporter::new(&cx, export).run())).await;
+            std::future::pending().await
+        };
+        let changed = async {
+            config
+                .wait_for(|new| new.get("export") != current.as_ref())
+                .await
+                .is_ok()
+        };
+        tokio::select! {
+            () = exporters => {}
+            true = changed => {}
+        }
+    }
+}

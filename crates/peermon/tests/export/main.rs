@@ -1,0 +1,5 @@
+//! External stores and writers, against the real servers.
+
+mod rig;
+mod stores;
+mod writers;

@@ -1,0 +1,217 @@
+//! One test suite for every store.
+
+use crate::rig::{
+    Server, await_copy, block_on, command, daemon, get, history, isolated, outage, until,
+};
+use anyhow::{Result, ensure};
+use peermon_api::JournalEvent;
+use peermon_api::archive::{ArchivedBucket, LogPage, RawSeries, ReadArchive, ReadArchivedEvents};
+use peermon_api::history::HistorySource;
+use peermon_backends::{Endpoint, Store, read};
+use peermon_model::{Kind, SeriesKey, Timestamp, Unit};
+use peermon_testbed::{TestDir, require_program};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// PostgreSQL refuses to run as root.
+const NOBODY: u32 = 65534;
+/// Text that needs escaping.
+const AWKWARD: &str = "it's \"ü\"\\\t%";
+
+#[test]
+fn postgresql_passes_the_store_suite() -> Result<()> {
+    let Some(pg_config) = require_program("pg_config", "postgresql") else {
+        return Ok(());
+    };
+    isolated(move |directory| {
+        let output = command(&pg_config, directory.path(), "--bindir").output()?;
+        let programs = PathBuf::from(String::from_utf8(output.stdout)?.trim());
+        let home = directory.path().join("postgres");
+        std::fs::create_dir(&home)?;
+        std::os::unix::fs::chown(&home, Some(NOBODY), None)?;
+        std::fs::write(home.join("password"), "s3@cret")?;
+
+        let options = "-D data -U me -A scram-sha-256 --pwfile password -E UTF8 --no-locale -N";
+        let output = command(&programs.join("initdb"), &home, options)
+            .uid(NOBODY)
+            .output()?;
+        ensure!(output.status.success(), "{output:?}");
+        let mut postgres = command(
+            &programs.join("postgres"),
+            &home,
+            "-D data -F -c unix_socket_directories=",
+        );
+        postgres.uid(NOBODY);
+
+        let mut server = Server::start(postgres, 5432)?;
+        check_store(
+            directory,
+            "postgres://me:s3%40cret@127.0.0.1/postgres",
+            &mut server,
+        )
+    })
+}
+
+#[test]
+fn two_clickhouse_shards_pass_the_store_suite() -> Result<()> {
+    let Some(program) = require_program("clickhouse-server", "clickhouse-server") else {
+        return Ok(());
+    };
+    isolated(move |directory| {
+        let _first = clickhouse(&program, directory, 0)?;
+        let mut second = clickhouse(&program, directory, 1)?;
+        let url = "clickhouse://127.0.0.1/metrics?cluster=pair&server=127.0.0.1:8124";
+        check_store(directory, url, &mut second)?;
+
+        for port in [8123, 8124] {
+            let count = get(
+                port,
+                "/",
+                &[("query", "SELECT count() FROM metrics.points_local")],
+            )?;
+            ensure!(count.trim() != "0", "the shard on port {port} is empty");
+        }
+        Ok(())
+    })
+}
+
+fn clickhouse(program: &Path, directory: &TestDir, index: u16) -> Result<Server> {
+    let (http, native) = (8123 + index, 8200 + index);
+    let shard = |port| {
+        format!("<shard><replica><host>127.0.0.1</host><port>{port}</port></replica></shard>")
+    };
+    let shards = [8200, 8201].map(shard).concat();
+    let config = format!(
+        "<yandex>
+           <path>./</path>
+           <listen_host>127.0.0.1</listen_host>
+           <http_port>{http}</http_port>
+           <tcp_port>{native}</tcp_port>
+           <keep_alive_timeout>1</keep_alive_timeout>
+           <mark_cache_size>10000000</mark_cache_size>
+           <logger><level>fatal</level><console>1</console></logger>
+           <remote_servers><pair>{shards}</pair></remote_servers>
+           <profiles><default><poll_interval>1</poll_interval></default></profiles>
+           <quotas><default/></quotas>
+           <users><default>
+             <profile>default</profile><quota>default</quota><password/>
+             <networks><ip>127.0.0.1</ip></networks>
+           </default></users>
+         </yandex>"
+    );
+
+    let home = directory.path().join(format!("shard{index}"));
+    std::fs::create_dir(&home)?;
+    std::fs::write(home.join("config.xml"), config)?;
+    Server::start(command(program, &home, "--config-file=config.xml"), http)
+}
+
+fn check_store(directory: &TestDir, url: &str, server: &mut Server) -> Result<()> {
+    let open = || anyhow::Ok(peermon_backends::store(Endpoint::new(url.parse()?, None))?);
+    until("the first write", || {
+        block_on(async { Ok(open()?.write(&page()).await?) })
+    })?;
+    block_on(check_round_trip(&*open()?))?;
+
+    // `member` has no credentials. The repository node writes and reads for it.
+    let config = format!("[[export]]\nstore = '{url}'\nnodes = 'all'\ninterval = '1s'");
+    let mut repository = daemon(directory, 0, &config)?;
+    let member = daemon(directory, 1, "")?;
+    let archived = || history(&member, HistorySource::Archive);
+    await_copy(&member, Timestamp(0), archived)?;
+    await_copy(&member, outage(server, &mut repository)?, archived)
+}
+
+async fn check_round_trip(store: &dyn Store) -> Result<()> {
+    // This is the second write of the same page.
+    let page = page();
+    store.write(&page).await?;
+
+    let mut query = ReadArchive {
+        selectors: vec!["app.*{shard=a}".parse()?],
+        targets: Vec::new(),
+        from: at(0),
+        to: at(100),
+        step: Duration::ZERO,
+    };
+    let found = read(store, &query).await?;
+    let points: Vec<_> = found
+        .iter()
+        .flat_map(|s| &s.buckets)
+        .map(|b| (b.time, b.last))
+        .collect();
+    assert_eq!(points, page.series[0].points);
+    assert_eq!(
+        (&found[0].key, found[0].unit, found[0].kind),
+        (&page.series[0].key, Unit::Bytes, Kind::Counter)
+    );
+
+    (query.from, query.to, query.step) = (at(1), at(61), Duration::from_mins(1));
+    let expected = ArchivedBucket {
+        time: at(3),
+        last: 2.0,
+        min: -1.0,
+        max: 8.0,
+        sum: 9.0,
+        count: 3,
+    };
+    assert_eq!(read(store, &query).await?[0].buckets, [expected]);
+    query.targets = vec![AWKWARD.into()];
+    assert_eq!(read(store, &query).await?, []);
+
+    let mut query = ReadArchivedEvents {
+        kind: String::new(),
+        nodes: Vec::new(),
+        from: at(0),
+        to: at(100),
+        limit: 2,
+    };
+    assert_eq!(store.events(&query).await?, page.events[1..]);
+    (query.kind, query.nodes) = ("member.".into(), vec!["old".into()]);
+    assert_eq!(store.events(&query).await?, page.events[..2]);
+    Ok(())
+}
+
+fn page() -> LogPage {
+    let series = ["a", "b"].map(|shard| RawSeries {
+        key: SeriesKey {
+            target: "old".into(),
+            metric: "app.queue_size".into(),
+            labels: [
+                ("shard".into(), shard.into()),
+                ("note".into(), AWKWARD.into()),
+            ]
+            .into(),
+        },
+        unit: Unit::Bytes,
+        kind: Kind::Counter,
+        points: vec![
+            (at(0), 0.1 + 0.2),
+            (at(1), 8.0),
+            (at(2), -1.0),
+            (at(3), 2.0),
+            (at(61), 1e300),
+        ],
+    });
+    let events =
+        [(1, "member.down"), (2, "member.alive"), (3, "alert.firing")].map(|(second, kind)| {
+            JournalEvent {
+                time: at(second),
+                kind: kind.into(),
+                node: "old".into(),
+                message: AWKWARD.into(),
+                data: serde_json::json!({"note": AWKWARD}),
+            }
+        });
+    LogPage {
+        series: series.into(),
+        events: events.into(),
+        ..LogPage::default()
+    }
+}
+
+/// Returns a time relative to the start of a minute.
+fn at(second: i64) -> Timestamp {
+    Timestamp((1_500_000_000 + second) * 1_000_000)
+}

@@ -1,0 +1,48 @@
+//! Python environments for counterpart programs that Debian does not package.
+
+use crate::skip::{require_program, skip_unless_ci};
+use anyhow::{Result, ensure};
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// Returns the `bin` directory of a virtual environment with these PyPI packages, or skips the test
+/// like [`require_program`].
+///
+/// The environment is created next to the test executable on first use, so call this before
+/// entering a network namespace.
+pub fn python_environment(packages: &[&str]) -> Option<PathBuf> {
+    let python = require_program("python3", "python3-venv")?;
+    install(&python, packages)
+        .map_err(|error| skip_unless_ci(format!("cannot install {packages:?}: {error:#}")))
+        .ok()
+}
+
+fn install(python: &Path, packages: &[&str]) -> Result<PathBuf> {
+    let name = packages
+        .join("-")
+        .replace(|c: char| !c.is_alphanumeric(), "-");
+    let directory = std::env::current_exe()?.with_file_name(format!("python-{name}"));
+    let lock = File::create(directory.with_extension("lock"))?;
+    lock.lock()?;
+
+    let (bin, complete) = (directory.join("bin"), directory.join("complete"));
+    if !complete.exists() {
+        run(Command::new(python).args(["-m", "venv"]).arg(&directory))?;
+        run(Command::new(bin.join("python"))
+            .args(["-m", "pip", "install", "--no-compile"])
+            .args(packages))?;
+        File::create(complete)?;
+    }
+    Ok(bin)
+}
+
+fn run(command: &mut Command) -> Result<()> {
+    let output = command.output()?;
+    ensure!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    Ok(())
+}
