@@ -89,7 +89,7 @@ impl Sensor<'_> {
     /// Returns a sample with the labels `chip` and `sensor`.
     pub(crate) fn sample(&self, metric: &'static Metric, value: f64) -> Sample {
         Sample {
-            metric,
+            metric: metric.into(),
             instance: Some(format!("{}.{}", self.chip.id, self.name).into()),
             labels: Some(
                 [

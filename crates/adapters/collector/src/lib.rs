@@ -37,6 +37,7 @@ mod rate;
 pub mod replay;
 mod root;
 mod runner;
+mod sampler;
 mod schedule;
 mod sysfs;
 mod text;
@@ -44,10 +45,12 @@ mod user_names;
 
 pub use addresses::interface_addresses;
 pub use collect::custom::CustomMetric;
+pub use collect::processes::search::{local_user_id, user_processes};
 pub use collect::{
     COLLECTORS, Collector, Entry, Priority, ProcessPrivacy, Round, ScheduledBy, Setup, metric_lists,
 };
 pub use error::{CollectError, ConfigError};
 pub use root::{FileSystemSize, Root};
 pub use runner::{Config, Runner, Source};
+pub use sampler::Sampler;
 pub use schedule::{Demand, interval_max};

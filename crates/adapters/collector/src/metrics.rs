@@ -39,7 +39,7 @@ const fn bytes_eq(a: &[u8], b: &[u8]) -> bool {
 /// Appends a host-wide sample.
 pub(crate) fn push(out: &mut Vec<Sample>, metric: &'static Metric, value: impl IntoValue) {
     out.push(Sample {
-        metric,
+        metric: metric.into(),
         instance: None,
         labels: None,
         value: value.into_value(),
@@ -65,7 +65,7 @@ pub(crate) fn push_instance(
     value: impl IntoValue,
 ) {
     out.push(Sample {
-        metric,
+        metric: metric.into(),
         instance: Some(Arc::clone(instance)),
         labels: None,
         value: value.into_value(),

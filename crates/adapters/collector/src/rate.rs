@@ -4,7 +4,7 @@ use peermon_model::Instant;
 use std::time::Duration;
 
 /// Shortest interval for which a rate is calculated. Below it, counter resolution dominates.
-const INTERVAL_MIN: Duration = Duration::from_millis(10);
+const INTERVAL_MIN: Duration = Duration::from_millis(5);
 
 /// Holds the previous counter reading and its timestamp.
 pub(crate) struct RateTracker<T> {

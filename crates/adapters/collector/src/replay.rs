@@ -156,7 +156,7 @@ impl Source for Replay {
         let row = &self.rows[(step % self.rows.len() as u128) as usize];
         let sample = |(metric, value): (&&'static Metric, &Option<f64>)| {
             Some(Sample {
-                metric,
+                metric: (*metric).into(),
                 instance: None,
                 labels: None,
                 value: (*value)?,

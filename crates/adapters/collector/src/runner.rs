@@ -15,7 +15,7 @@ use crate::metrics::metrics;
 use crate::root::Root;
 use crate::schedule::{Demand, Schedule};
 use peermon_model::Unit::{Count, None as NoUnit, Seconds};
-use peermon_model::{CollectorReport, Facts, Instant, Metric, Sample, Samples};
+use peermon_model::{CollectorReport, Facts, Instant, Metric, Sample, Samples, Selector};
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -35,6 +35,8 @@ pub trait Source: Send {
     fn round(&mut self, now: Instant) -> Samples;
     /// Sets the demand for subsequent rounds. Sources with negligible cost can ignore it.
     fn set_demand(&mut self, _: Demand) {}
+    /// Sets the metrics that subscribers want, and how often, so that their collectors do not idle.
+    fn set_wanted(&mut self, _: &[(Selector, Duration)]) {}
     /// Returns the host's facts. This costs more than a round, so call it only every few minutes.
     fn facts(&mut self) -> Facts;
 }
@@ -54,6 +56,8 @@ pub struct Config {
     pub published: Vec<String>,
     /// Window for peak system CPU usage. Defaults to [`SYSTEM_WINDOW_MAX`].
     pub system_window: Option<Duration>,
+    /// Whether to open hardware performance counters.
+    pub hardware_counters: bool,
     /// Level of detail reported for individual processes.
     pub processes: ProcessPrivacy,
 }
@@ -89,6 +93,27 @@ struct Slot {
     failures: u64,
     consecutive_timeouts: u32,
     resume_round: u64,
+    /// The time and values of the last new output of a self-scheduled collector.
+    last_output: Option<(Instant, Vec<f64>)>,
+}
+
+impl Slot {
+    /// Returns whether `samples` are new. Self-scheduled collectors repeat theirs in every round.
+    fn record_output(&mut self, now: Instant, demand: Demand, samples: &[Sample]) -> bool {
+        if self.entry.scheduled_by == ScheduledBy::Runner {
+            return true;
+        }
+
+        let values = || samples.iter().map(|sample| sample.value);
+        let is_new = self.last_output.as_ref().is_none_or(|(at, previous)| {
+            now.since(*at) >= self.schedule.interval(demand)
+                || values().ne(previous.iter().copied())
+        });
+        if is_new {
+            self.last_output = Some((now, values().collect()));
+        }
+        is_new
+    }
 }
 
 /// A collector and the samples from its last run.
@@ -114,6 +139,7 @@ impl Runner {
             intervals,
             published,
             system_window,
+            hardware_counters,
             processes,
         } = config;
         let names = || COLLECTORS.iter().map(|e| e.name);
@@ -138,7 +164,8 @@ impl Runner {
             total: ROUND_TIMEOUT,
             stuck_max: HUNG_COLLECTORS_MAX,
         };
-        let setup = Setup::new(root, custom).with_processes(processes);
+        let mut setup = Setup::new(root, custom).with_processes(processes);
+        setup.hardware_counters = hardware_counters;
         let setup = setup.with_system_window(system_window.unwrap_or(SYSTEM_WINDOW_MAX));
         let mut runner = Runner::from_entries(setup, entries, timeouts);
 
@@ -183,6 +210,7 @@ impl Runner {
             failures: 0,
             consecutive_timeouts: 0,
             resume_round: 0,
+            last_output: None,
         };
         let facts_timeouts = Timeouts {
             task: FACTS_TIMEOUT,
@@ -361,9 +389,16 @@ impl Source for Runner {
             ..Samples::default()
         };
         let mut reports: Vec<Option<CollectorReport>> = self.slots.iter().map(|_| None).collect();
+        let mut repeated = Vec::new();
         for (index, outcome) in self.executor.run(tasks, &Round::new(now, &self.setup)) {
+            let start = round.list.len();
             reports[index] = Some(self.handle_outcome(index, outcome, &mut round));
+            if !self.slots[index].record_output(now, self.demand, &round.list[start..]) {
+                repeated.extend(round.list.drain(start..));
+            }
         }
+        round.reused.start = round.list.len();
+        round.list.append(&mut repeated);
 
         let complete_report = |(i, report): (usize, Option<CollectorReport>)| match report {
             Some(report) => report,
@@ -377,6 +412,7 @@ impl Source for Runner {
             .enumerate()
             .map(complete_report)
             .collect();
+        round.reused.end = round.list.len();
 
         for (slot, report) in self.slots.iter().zip(&round.reports) {
             let stats = [
@@ -385,7 +421,7 @@ impl Source for Runner {
                 (FAILURES, slot.failures as f64),
             ];
             let sample = |(metric, value)| Sample {
-                metric,
+                metric: peermon_model::MetricRef::Static(metric),
                 instance: Some(Arc::clone(&slot.label)),
                 labels: None,
                 value,
@@ -399,6 +435,17 @@ impl Source for Runner {
 
     fn set_demand(&mut self, demand: Demand) {
         self.demand = demand;
+    }
+
+    fn set_wanted(&mut self, wanted: &[(Selector, Duration)]) {
+        for slot in &mut self.slots {
+            let metrics = slot.entry.metrics;
+            let intervals = wanted
+                .iter()
+                .filter(|(selector, _)| metrics.iter().any(|metric| selector.may_match(metric)))
+                .map(|(_, interval)| *interval);
+            slot.schedule.set_wanted(intervals.min());
+        }
     }
 
     fn facts(&mut self) -> Facts {
@@ -481,7 +528,7 @@ mod tests {
                     .expect("lock is not poisoned"),
             );
             out.push(Sample {
-                metric: SUCCESS,
+                metric: SUCCESS.into(),
                 instance: Some("gated".into()),
                 labels: None,
                 value: 7.0,
@@ -496,7 +543,7 @@ mod tests {
         fn collect(&mut self, _: &Round, out: &mut Vec<Sample>) -> Result<(), CollectError> {
             self.0 += 1.0;
             out.push(Sample {
-                metric: FAILURES,
+                metric: FAILURES.into(),
                 instance: Some("rounds".into()),
                 labels: None,
                 value: self.0,

@@ -29,6 +29,8 @@ impl Default for Demand {
 pub(crate) struct Schedule {
     /// The configured or default interval.
     base: Duration,
+    /// The interval while no client reads all samples.
+    idle: Duration,
     priority: Priority,
 }
 
@@ -42,8 +44,14 @@ impl Schedule {
     ) -> Self {
         Schedule {
             base: configured.unwrap_or(entry.interval).max(round),
+            idle: IDLE_INTERVAL,
             priority,
         }
+    }
+
+    /// Sets the shortest interval that a subscriber has asked for, if any.
+    pub(crate) fn set_wanted(&mut self, wanted: Option<Duration>) {
+        self.idle = wanted.map_or(IDLE_INTERVAL, |wanted| wanted.min(IDLE_INTERVAL));
     }
 
     /// Returns the interval between runs under `demand`.
@@ -59,7 +67,7 @@ impl Schedule {
         if demand.has_readers {
             throttled
         } else {
-            throttled.max(IDLE_INTERVAL)
+            throttled.max(self.idle)
         }
     }
 

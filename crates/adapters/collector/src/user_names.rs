@@ -57,6 +57,13 @@ impl UserNames {
         }
     }
 
+    /// Returns the UID of the user with this name.
+    pub(crate) fn id(&self, user: &str) -> Option<u32> {
+        self.names
+            .iter()
+            .find_map(|(uid, name)| (**name == *user).then_some(*uid))
+    }
+
     /// Returns the user's name, or the UID as a string if the user is unknown.
     pub(crate) fn name(&mut self, uid: u32) -> Arc<str> {
         Arc::clone(

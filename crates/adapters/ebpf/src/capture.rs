@@ -403,7 +403,7 @@ fn per_second(n: u64, elapsed: Duration) -> Option<f64> {
 
 fn sample(metric: &'static Metric, instance: Option<Arc<str>>, value: f64) -> Sample {
     Sample {
-        metric,
+        metric: metric.into(),
         instance,
         labels: None,
         value,

@@ -211,7 +211,7 @@ mod tests {
             let _: Result<(), _> = loaded.recv();
             Some(move |now: Instant, samples: &mut Vec<Sample>| {
                 samples.push(Sample {
-                    metric: RETRANSMITS,
+                    metric: RETRANSMITS.into(),
                     instance: None,
                     labels: None,
                     value: now.as_secs_f64(),

@@ -413,7 +413,8 @@ mod tests {
             metric: METRICS
                 .iter()
                 .find(|a| a.name == *name)
-                .expect("metric should be registered"),
+                .expect("metric should be registered")
+                .into(),
             instance: (!instance.is_empty()).then(|| (*instance).into()),
             labels: name.starts_with("fs").then(|| {
                 [

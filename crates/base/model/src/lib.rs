@@ -40,7 +40,7 @@ pub use claim::{ClaimEntry, Resources};
 pub use contention::{Contention, ContentionCodes};
 pub use facts::{Fact, Facts, Value};
 pub use id::{Incarnation, NodeId, NodeName, ParseNodeIdError, ParseNodeNameError};
-pub use metric::{Kind, Metric, Prometheus, Registry, Unit};
+pub use metric::{Kind, Metric, MetricRef, Prometheus, Registry, Unit};
 pub use prefix::{AllowList, IpPrefix, ParsePrefixError};
 pub use probe::{Outcome, PeerFault, ProbeResult, Severity};
 pub use quantity::Quantiser;

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// The base unit of a metric. Values are stored in base units and scaled only for display.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, utoipa::ToSchema)]
@@ -197,7 +198,46 @@ impl Metric {
     }
 }
 
-/// Metric definitions, indexed by name or name pattern.
+/// A cheaply cloned reference to a metric's definition.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum MetricRef {
+    /// A built-in metric.
+    Static(&'static Metric),
+    /// A metric defined at run time, which is freed with its last sample.
+    Shared(Arc<Metric>),
+}
+
+impl MetricRef {
+    /// Returns whether this refers to the same definition as `metric`, by address.
+    pub fn is(&self, metric: &Metric) -> bool {
+        std::ptr::eq(&raw const **self, metric)
+    }
+}
+
+impl std::ops::Deref for MetricRef {
+    type Target = Metric;
+
+    fn deref(&self) -> &Metric {
+        match self {
+            MetricRef::Static(metric) => metric,
+            MetricRef::Shared(metric) => metric,
+        }
+    }
+}
+
+impl From<&'static Metric> for MetricRef {
+    fn from(metric: &'static Metric) -> Self {
+        MetricRef::Static(metric)
+    }
+}
+
+impl From<Metric> for MetricRef {
+    fn from(metric: Metric) -> Self {
+        MetricRef::Shared(Arc::new(metric))
+    }
+}
+
+/// Built-in metric definitions, indexed by name or name pattern.
 #[derive(Clone, Default, Debug)]
 pub struct Registry {
     by_name: BTreeMap<&'static str, &'static Metric>,

@@ -1,4 +1,4 @@
-use crate::metric::Metric;
+use crate::metric::MetricRef;
 use crate::usage::{GpuUsage, Usage};
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::time::Duration;
 #[derive(Clone, Debug, PartialEq)]
 pub struct Sample {
     /// The metric's definition.
-    pub metric: &'static Metric,
+    pub metric: MetricRef,
     /// The instance, such as an interface, disk or CPU. `None` for host-wide metrics.
     pub instance: Option<Arc<str>>,
     /// Additional Prometheus labels, e.g. a file system's device and type.
@@ -19,9 +19,8 @@ pub struct Sample {
 
 impl Sample {
     /// Returns the metric name with the instance filled in.
-    pub fn name(&self) -> Cow<'static, str> {
-        let metric: &'static Metric = self.metric;
-        metric.full_name(self.instance.as_deref())
+    pub fn name(&self) -> Cow<'_, str> {
+        self.metric.full_name(self.instance.as_deref())
     }
 }
 
@@ -43,6 +42,8 @@ pub struct CollectorReport {
 pub struct Samples {
     /// The samples.
     pub list: Vec<Sample>,
+    /// The part of `list` that repeats earlier rounds because its collectors were not due.
+    pub reused: std::ops::Range<usize>,
     /// One report per collector.
     pub reports: Vec<CollectorReport>,
     /// The top processes and users. `None` if unavailable or disabled.

@@ -1,6 +1,6 @@
 //! Selectors, which choose series by metric name and labels.
 
-use crate::SeriesKey;
+use crate::{Metric, SeriesKey};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
@@ -35,6 +35,20 @@ impl Selector {
     /// Returns the pattern for the metric name.
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    /// Returns whether the name of some instance of `metric` could match.
+    pub fn may_match(&self, metric: &Metric) -> bool {
+        let Some((prefix, suffix)) = metric.name.split_once("{}") else {
+            return glob(&self.name, &metric.name);
+        };
+        match self.name.split_once('*').zip(self.name.rsplit_once('*')) {
+            None => metric.match_name(&self.name).is_some(),
+            Some(((start, _), (_, end))) => {
+                (start.starts_with(prefix) || prefix.starts_with(start))
+                    && (end.ends_with(suffix) || suffix.ends_with(end))
+            }
+        }
     }
 
     /// Returns whether the series has a matching metric name and labels.

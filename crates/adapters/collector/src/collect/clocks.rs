@@ -138,7 +138,7 @@ impl Clocks {
         self.totals.clear();
         let all = || self.samples.iter().flatten();
         let frequencies: Vec<f64> = all()
-            .filter(|s| std::ptr::eq(s.metric, FREQUENCY))
+            .filter(|s| s.metric.is(FREQUENCY))
             .map(|s| s.value)
             .collect();
         if !frequencies.is_empty() {
@@ -150,7 +150,7 @@ impl Clocks {
         }
 
         let cores: Vec<f64> = all()
-            .filter(|s| std::ptr::eq(s.metric, CORE_THROTTLES))
+            .filter(|s| s.metric.is(CORE_THROTTLES))
             .map(|s| s.value)
             .collect();
         if !cores.is_empty() {

@@ -3,19 +3,17 @@
 use super::{Collector, Round, Setup};
 use crate::error::{CollectError, ConfigError, FirstError};
 use crate::limits::{CUSTOM_VALUES_MAX, VALUE_FILE_BYTES_MAX};
-use crate::metrics::push;
 use crate::text::{Text, split_fields};
 use peermon_model::limits::METRIC_NAME_BYTES_MAX;
-use peermon_model::{Kind, Metric, Sample, Unit};
+use peermon_model::{Kind, Metric, MetricRef, Sample, Unit};
 use rustix::fs::{FileType, Mode, OFlags};
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 /// A configured gauge whose value is the first number in a file.
 #[derive(Clone, Debug)]
 pub struct CustomMetric {
-    metric: &'static Metric,
+    metric: MetricRef,
     file: PathBuf,
     factor: f64,
 }
@@ -48,15 +46,21 @@ impl CustomMetric {
             });
         }
         Ok(CustomMetric {
-            metric: intern(name, unit, help),
+            metric: MetricRef::from(Metric {
+                name: Cow::Owned(name.into()),
+                unit,
+                kind: Kind::Gauge,
+                help: Cow::Owned(help.into()),
+                prometheus: None,
+            }),
             file: file.to_path_buf(),
             factor,
         })
     }
 
-    /// Returns the metric's registry entry.
-    pub fn metric(&self) -> &'static Metric {
-        self.metric
+    /// Returns the metric's definition.
+    pub fn metric(&self) -> &Metric {
+        &self.metric
     }
 }
 
@@ -79,27 +83,6 @@ fn name_error(name: &str) -> Option<&'static str> {
         .resolve(name)
         .is_some()
         .then_some("a built-in metric already has this name")
-}
-
-/// Returns a `'static` metric. Identical definitions are shared, so reloading the configuration
-/// does not leak memory.
-fn intern(name: &str, unit: Unit, help: &str) -> &'static Metric {
-    static INTERNED: Mutex<Vec<&'static Metric>> = Mutex::new(Vec::new());
-    let new = Metric {
-        name: Cow::Owned(name.into()),
-        unit,
-        kind: Kind::Gauge,
-        help: Cow::Owned(help.into()),
-        prometheus: None,
-    };
-    let mut interned = INTERNED.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some(existing) = interned.iter().find(|a| ***a == new) {
-        return existing;
-    }
-
-    let metric: &'static Metric = Box::leak(Box::new(new));
-    interned.push(metric);
-    metric
 }
 
 /// Checks the number of custom metrics against [`CUSTOM_VALUES_MAX`].
@@ -131,7 +114,12 @@ impl Collector for Custom {
         let mut errors = FirstError::default();
         for (value, file) in &self.0 {
             if let Some(number) = errors.check(read(file)) {
-                push(out, value.metric, number * value.factor);
+                out.push(Sample {
+                    metric: value.metric.clone(),
+                    instance: None,
+                    labels: None,
+                    value: number * value.factor,
+                });
             }
         }
         errors.finish()
@@ -198,14 +186,5 @@ mod tests {
             new("room.temperature", "x"),
             Err(ConfigError::CustomFile { .. })
         ));
-    }
-
-    #[test]
-    fn identical_definitions_are_interned() {
-        let (a, b) = (
-            new("room.kept", "/x").expect("valid metric"),
-            new("room.kept", "/y").expect("valid metric"),
-        );
-        assert!(std::ptr::eq(a.metric, b.metric));
     }
 }

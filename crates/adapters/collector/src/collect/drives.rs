@@ -51,7 +51,7 @@ fn read_nvme(device: &Arc<str>, dir: &Path, out: &mut Vec<Sample>) {
         ("state", state),
     ];
     out.push(Sample {
-        metric: NVME_INFO,
+        metric: NVME_INFO.into(),
         instance: Some(Arc::clone(device)),
         labels: Some(labels.into()),
         value: 1.0,

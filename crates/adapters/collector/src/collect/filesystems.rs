@@ -379,11 +379,7 @@ fn push_error(out: &mut Vec<Sample>, mount: &Mount) {
 
 /// Returns the mount points of full file systems, or `None` if no usage was collected.
 pub(crate) fn full_file_systems(samples: &[Sample]) -> Option<Vec<String>> {
-    let series = |metric: &'static Metric| {
-        samples
-            .iter()
-            .filter(move |s| std::ptr::eq(s.metric, metric))
-    };
+    let series = |metric: &'static Metric| samples.iter().filter(move |s| s.metric.is(metric));
     series(FULLEST).next()?;
 
     let describe = |full: &Sample| {
@@ -426,7 +422,7 @@ fn push_usage(out: &mut Vec<Sample>, mount: &Mount, stats: FileSystemSize) {
 fn push_labelled(out: &mut Vec<Sample>, metric: &'static Metric, mount: &Mount, value: f64) {
     let instance = Some(Arc::clone(&mount.instance));
     out.push(Sample {
-        metric,
+        metric: metric.into(),
         instance,
         labels: Some(Arc::clone(&mount.labels)),
         value,

@@ -158,7 +158,7 @@ impl Memory {
     /// Returns the node's available memory and used swap in bytes, given the kernel's figures.
     fn vitals(&mut self, now: Instant, meminfo: &[Sample]) -> (Option<u64>, Option<u64>) {
         let get = |metric: &Metric| {
-            let sample = meminfo.iter().find(|s| std::ptr::eq(s.metric, metric))?;
+            let sample = meminfo.iter().find(|s| s.metric.is(metric))?;
             Some(sample.value as u64)
         };
         // Linux before 3.14 has no `MemAvailable`. `Cached` includes tmpfs, which cannot be freed.

@@ -22,10 +22,11 @@ mod networks;
 mod nfs;
 mod numa;
 mod os;
+mod perf;
 mod power_supply;
 mod pressure;
 mod process;
-mod processes;
+pub(crate) mod processes;
 mod procs;
 mod raid;
 mod rings;
@@ -120,6 +121,8 @@ pub struct Setup {
     pub processes: ProcessPrivacy,
     /// Window for peak system CPU usage.
     pub system_window: Duration,
+    /// Whether to open hardware performance counters.
+    pub hardware_counters: bool,
     pub(crate) gpus: gpu::GpuFacts,
     stat: Arc<SharedFile>,
 }
@@ -133,6 +136,7 @@ impl Setup {
             custom: custom.into(),
             processes: ProcessPrivacy::default(),
             system_window: SYSTEM_WINDOW_MAX,
+            hardware_counters: false,
             gpus: gpu::GpuFacts::default(),
             stat,
         }
@@ -276,6 +280,7 @@ pub static COLLECTORS: &[Entry] = &[
     entry("process", process::METRICS, process::make),
     entry("processes", processes::METRICS, processes::make).continuous(),
     entry("users", users::METRICS, users::make).published(),
+    entry("perf", perf::METRICS, perf::make),
     entry("numa", numa::METRICS, numa::make).with_interval(NUMA_INTERVAL),
     entry("raid", raid::METRICS, raid::make).with_interval(RAID_INTERVAL),
     entry("net", net::METRICS, net::make).published(),

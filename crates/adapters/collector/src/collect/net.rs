@@ -306,7 +306,7 @@ impl Interface {
                 .map(|(k, v)| (k, v.unwrap_or_default()))
                 .collect();
             out.push(Sample {
-                metric: INFO,
+                metric: INFO.into(),
                 instance: Some(Arc::clone(&self.name)),
                 labels: Some(labels),
                 value: 1.0,

@@ -49,7 +49,7 @@ impl Collector for Os {
         ] {
             if labels.is_some() {
                 out.push(Sample {
-                    metric,
+                    metric: peermon_model::MetricRef::Static(metric),
                     instance: None,
                     labels,
                     value: 1.0,

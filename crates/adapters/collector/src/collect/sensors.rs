@@ -60,7 +60,7 @@ impl Collector for Sensors {
             for (file, metric) in [("cur_state", COOLING), ("max_state", COOLING_MAX)] {
                 let value = errors.check(hwmon::read(&dir.join(file))).flatten();
                 out.extend(value.map(|value| Sample {
-                    metric,
+                    metric: peermon_model::MetricRef::Static(metric),
                     instance: Some(number.to_string().into()),
                     labels: Some([("type", kind.clone())].into()),
                     value,
@@ -74,7 +74,7 @@ impl Collector for Sensors {
 /// Appends the info series that dashboards join with readings to show readable names.
 fn push_names(chip: &Chip, out: &mut Vec<Sample>) {
     out.extend(chip.name.clone().map(|name| Sample {
-        metric: CHIP,
+        metric: CHIP.into(),
         instance: Some(chip.id.as_str().into()),
         labels: Some([("chip", chip.id.clone()), ("chip_name", name)].into()),
         value: 1.0,

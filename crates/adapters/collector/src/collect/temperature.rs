@@ -53,7 +53,7 @@ impl Collector for Temperature {
         ) {
             let kind = read_trimmed(&dir.join("type")).unwrap_or_default();
             samples.extend(read_celsius(&dir.join("temp")).map(|value| Sample {
-                metric: ZONE,
+                metric: ZONE.into(),
                 instance: Some(number.to_string().into()),
                 labels: Some([("type", kind)].into()),
                 value,

@@ -54,7 +54,7 @@ mod tests {
         let metric = &vitals::find("cpu.system.max3m").expect("a vital").metric;
         for (ratio, expected) in [(0.5, Outcome::Good), (0.96, Outcome::Failed)] {
             let list = vec![Sample {
-                metric,
+                metric: metric.into(),
                 instance: None,
                 labels: None,
                 value: ratio,

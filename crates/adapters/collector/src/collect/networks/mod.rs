@@ -480,7 +480,7 @@ mod tests {
         let samples = to_samples(by_network, None);
         let counts: Vec<f64> = samples
             .iter()
-            .filter(|s| std::ptr::eq(s.metric, CONNECTIONS))
+            .filter(|s| s.metric.is(CONNECTIONS))
             .map(|s| s.value)
             .collect();
         assert_eq!(

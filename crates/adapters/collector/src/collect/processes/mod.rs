@@ -6,6 +6,7 @@
 
 mod procfs;
 mod rank;
+pub(crate) mod search;
 
 use super::{Collector, ProcessPrivacy, Round, Setup};
 use crate::CollectError;
@@ -260,19 +261,8 @@ impl Processes {
         {
             Some(process) => process.update(new, now, proc.command(), self.root.ticks_per_second()),
             None => {
-                let command = proc.command().into();
-                self.tracked.insert(
-                    pid,
-                    TrackedProcess {
-                        sample: new,
-                        sampled_at: now,
-                        command,
-                        cpu: None,
-                        read: None,
-                        written: None,
-                        cycle,
-                    },
-                );
+                self.tracked
+                    .insert(pid, TrackedProcess::new(new, now, proc.command(), cycle));
             }
         }
         Ok(())
@@ -291,6 +281,18 @@ fn process_ticks(round: &Round) -> Option<u64> {
 }
 
 impl TrackedProcess {
+    fn new(sample: ProcessSample, now: Instant, command: &str, cycle: u32) -> Self {
+        TrackedProcess {
+            sample,
+            sampled_at: now,
+            command: command.into(),
+            cpu: None,
+            read: None,
+            written: None,
+            cycle,
+        }
+    }
+
     fn update(&mut self, new: ProcessSample, now: Instant, command: &str, ticks_per_second: f64) {
         let seconds = now.since(self.sampled_at).as_secs_f64();
         if seconds > 0.0 {

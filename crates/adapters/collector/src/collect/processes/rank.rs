@@ -43,7 +43,6 @@ pub(super) fn usage(
     privacy: ProcessPrivacy,
     clock: Clock,
 ) -> Usage {
-    let with_names = privacy == ProcessPrivacy::Names;
     let amounts = |process: &TrackedProcess| {
         [
             process.cpu.unwrap_or(0.0),
@@ -57,7 +56,18 @@ pub(super) fn usage(
             .map(|(pid, process)| (*pid, amounts(process)))
             .collect(),
     );
+    describe(pids, tracked, users, privacy, clock)
+}
 
+/// Returns the processes in `pids` and the top users, sorted by CPU usage.
+pub(super) fn describe(
+    pids: impl IntoIterator<Item = u32>,
+    tracked: &HashMap<u32, TrackedProcess>,
+    users: &mut UserNames,
+    privacy: ProcessPrivacy,
+    clock: Clock,
+) -> Usage {
+    let with_names = privacy == ProcessPrivacy::Names;
     let describe = |pid: u32| {
         let process = tracked.get(&pid)?;
         Some(ProcessUsage {
