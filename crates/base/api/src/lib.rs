@@ -1,13 +1,15 @@
-//! The [`Service`] trait and its request and response types.
+//! The interface between the daemon and its frontends.
 //!
-//! Every frontend (HTTP, DNS, command line, terminal UI) depends only on [`Service`]. The daemon
-//! implements it on top of cluster snapshots, so only [`Service::node_report`] waits for another
-//! node. The client implements it over a socket.
+//! [`Service`] reads the local copy of the cluster table. Everything that waits or changes state is
+//! an endpoint: a request type that implements [`Call`] or [`Subscribe`], and is served
+//! asynchronously on behalf of a [`Caller`]. A client has both, as an [`Api`].
 //!
 //! The doc comments of the serialisable types also appear in the OpenAPI document.
 
+mod alerts;
 pub mod archive;
 mod caller;
+pub mod channels;
 mod claims;
 mod devices;
 mod endpoint;
@@ -18,14 +20,16 @@ pub mod history;
 mod journal;
 mod live;
 mod processes;
+pub mod prometheus;
 mod report;
 mod series;
 mod socket;
 mod types;
 mod view;
 
-pub use caller::{Caller, Identity, Role};
-pub use claims::{ChooseRequest, ClaimRequest, ClaimTerms, ClaimView, claims};
+pub use alerts::{Alert, AlertEvidence, AlertList, AlertSeverity, AlertState, ListAlerts};
+pub use caller::{Authenticate, Caller, Identity, Role};
+pub use claims::{CancelClaim, ChooseRequest, ClaimRequest, ClaimTerms, ClaimView, claims};
 pub use devices::*;
 pub use endpoint::*;
 pub use events::{Event, EventSink, EventStream, NextEvent};
@@ -33,7 +37,7 @@ pub use health::{HealthResponse, PeerHealthView, ProbeView, Reachability, Reason
 pub use journal::JournalEvent;
 pub use live::{LiveNode, LiveQuery, LiveReader, LiveRow, LiveUpdate};
 pub use processes::*;
-pub use report::{Report, ReportFuture, ReportKind, report};
+pub use report::{Report, ReportJson, ReportKind, ReportRequest, report};
 pub use series::{Aggregation, Series, SeriesQuery, SeriesResponse, SeriesSummary};
 pub use socket::{SYSTEM_SOCKET, user_socket};
 pub use types::*;
@@ -43,10 +47,9 @@ use peermon_model::{Registry, Samples};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Queries and commands that a node serves from its local view of the cluster.
+/// Reads a node's view of the cluster. Every role may call every method.
 ///
-/// Methods with a default implementation need a running daemon. Unless stated otherwise, the
-/// default returns [`Error::Unavailable`].
+/// In the daemon, no method waits for the gossip thread, a disk or another node.
 pub trait Service: Send + Sync {
     /// Returns the nodes that match `query`, sorted by name and then ID unless `query.order` is
     /// set.
@@ -58,44 +61,11 @@ pub trait Service: Send + Sync {
     /// Ranks the eligible nodes for a job, best first.
     fn best(&self, query: &BestQuery) -> Result<BestResponse, Error>;
 
-    /// Returns the results of this node's self-probes and peer probes.
-    fn health(&self) -> Result<HealthResponse, Error> {
-        Err(Error::Unavailable(
-            "health probes are not available here; connect to a running daemon".into(),
-        ))
-    }
-
-    /// Returns the processes and users that use the most resources on this host.
-    fn processes(&self) -> Result<ProcessesResponse, Error> {
-        Err(Error::Unavailable(
-            "process statistics are not available here; connect to a running daemon".into(),
-        ))
-    }
-
-    /// Returns statistics for each CPU, disk, file system and network interface of this host.
-    fn devices(&self) -> Result<DeviceStats, Error> {
-        Err(Error::Unavailable(
-            "device statistics are not available here; connect to a running daemon".into(),
-        ))
-    }
-
-    /// Returns a report from any node as JSON, blocking for up to 4 s. [`report()`] decodes it.
-    ///
-    /// # Errors
-    ///
-    /// Fails like [`Service::node`], or with [`Error::Unavailable`] if the node is down or cannot
-    /// be reached over TCP.
-    fn node_report(&self, name_or_id: &str, kind: ReportKind) -> Result<Vec<u8>, Error>;
-
     /// Returns all zones: the local zone first, then the others by name.
     fn zones(&self) -> Result<Vec<ZoneView>, Error>;
 
     /// Returns the recent history of vitals, resampled to evenly spaced points.
-    fn series(&self, _: &SeriesQuery) -> Result<SeriesResponse, Error> {
-        Err(Error::Unavailable(
-            "history is not available here; connect to a running daemon".into(),
-        ))
-    }
+    fn series(&self, query: &SeriesQuery) -> Result<SeriesResponse, Error>;
 
     /// Returns the daemon's status, resource usage and counters.
     fn status(&self) -> Result<Status, Error>;
@@ -115,53 +85,30 @@ pub trait Service: Send + Sync {
     /// Generates a new cluster key and starts rotating the cluster to it.
     fn rotate_key(&self) -> Result<Vec<KeyView>, Error>;
 
-    /// Publishes, renews or withdraws a notice, and returns this node's current notices.
-    fn announce(&self, announcement: &Announcement) -> Result<Vec<NoticeView>, Error>;
-
-    /// Returns all active claims in the cluster. The default is an empty list.
-    fn claims(&self) -> Result<Vec<ClaimView>, Error> {
-        Ok(Vec::new())
-    }
-
-    /// Creates a claim, or renews one that was created through this daemon.
-    fn claim(&self, _: &ClaimRequest) -> Result<ClaimView, Error> {
-        claims_unavailable()
-    }
-
-    /// Cancels a claim that was created through this daemon, and returns it.
-    fn cancel_claim(&self, _number: u16) -> Result<ClaimView, Error> {
-        claims_unavailable()
-    }
-
-    /// Selects the best nodes for a job and claims them in one step.
-    fn choose(&self, _: &ChooseRequest) -> Result<BestResponse, Error> {
-        claims_unavailable()
-    }
+    /// Returns all active claims in the cluster.
+    fn claims(&self) -> Result<Vec<ClaimView>, Error>;
 }
 
-fn claims_unavailable<T>() -> Result<T, Error> {
-    Err(Error::Unavailable(
-        "claims are not available here; connect to a running daemon".into(),
-    ))
-}
+/// A client's access to both the cluster table and the endpoints.
+pub trait Api: Service + Connection {}
+
+impl<T: Service + Connection> Api for T {}
 
 /// Extends [`Service`] with data that is only available inside the daemon process.
 pub trait Local: Service {
     /// Returns this host's latest samples and their age, or `None` before the first collection.
     fn samples(&self) -> Option<(Arc<Samples>, Duration)>;
 
-    /// Like [`Service::node_report`], but waits without occupying a thread.
-    fn node_report_async(&self, name_or_id: &str, kind: ReportKind) -> ReportFuture;
+    /// Returns the latest sample and help text of each series that was pushed or polled.
+    fn published(&self) -> Vec<(peermon_model::Point, String)> {
+        Vec::new()
+    }
 
     /// Returns the registry of all known metrics.
     fn registry(&self) -> &Registry;
 
     /// Returns the changes to the node table since the last call with this `reader`.
-    fn live(&self, _reader: &mut LiveReader, _: &LiveQuery) -> Result<LiveUpdate, Error> {
-        Err(Error::Unavailable(
-            "live updates are not available here; connect to a running daemon".into(),
-        ))
-    }
+    fn live(&self, reader: &mut LiveReader, query: &LiveQuery) -> Result<LiveUpdate, Error>;
 
     /// Checks that the first samples and the node table are available. The error says what is
     /// missing.

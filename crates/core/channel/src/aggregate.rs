@@ -1,0 +1,105 @@
+//! Combines the series of many nodes.
+
+use peermon_model::{Facts, Kind, Point, Selector, Series, SeriesId, SeriesKey, Timestamp, Unit};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// An aggregate such as a sum by label. Each selector is aggregated separately.
+#[derive(Clone, Debug)]
+pub struct Aggregate {
+    operation: Operation,
+    by: Vec<String>,
+    selectors: Vec<Selector>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Operation {
+    Sum,
+    Average,
+    Min,
+    Max,
+    Count,
+}
+
+impl Aggregate {
+    pub(crate) fn new(name: &str, by: &[String], selectors: &[Selector]) -> Result<Self, String> {
+        let operation = match name {
+            "sum" => Operation::Sum,
+            "avg" => Operation::Average,
+            "min" => Operation::Min,
+            "max" => Operation::Max,
+            "count" => Operation::Count,
+            _ => {
+                return Err(format!(
+                    "unknown aggregate {name:?}; use sum, avg, min, max or count"
+                ));
+            }
+        };
+        Ok(Aggregate {
+            operation,
+            by: by.to_vec(),
+            selectors: selectors.to_vec(),
+        })
+    }
+
+    /// Returns one sample per group, given each series' latest sample and its node's facts.
+    pub fn evaluate<'a>(
+        &self,
+        time: Timestamp,
+        latest: impl Iterator<Item = (&'a Point, Option<&'a Facts>)>,
+    ) -> Vec<Point> {
+        let mut groups: BTreeMap<SeriesKey, (Unit, Vec<f64>)> = BTreeMap::new();
+        for (point, facts) in latest {
+            let group = groups.entry(self.group(&point.series.key, facts));
+            let (unit, values) = group.or_insert((point.series.unit, Vec::new()));
+            if *unit != point.series.unit {
+                *unit = Unit::None;
+            }
+            values.push(point.value);
+        }
+
+        let mut points = Vec::new();
+        for ((key, (unit, values)), id) in groups.into_iter().zip(0..) {
+            let (count, values) = (values.len() as f64, values.into_iter());
+            let (value, unit) = match self.operation {
+                Operation::Sum => (values.sum::<f64>(), unit),
+                Operation::Average => (values.sum::<f64>() / count, unit),
+                Operation::Min => (values.fold(f64::INFINITY, f64::min), unit),
+                Operation::Max => (values.fold(f64::NEG_INFINITY, f64::max), unit),
+                Operation::Count => (count, Unit::Count),
+            };
+            let series = Arc::new(Series {
+                id: SeriesId(id),
+                key,
+                unit,
+                kind: Kind::Gauge,
+            });
+            points.push(Point {
+                series,
+                time,
+                value,
+            });
+        }
+        points
+    }
+
+    fn group(&self, key: &SeriesKey, facts: Option<&Facts>) -> SeriesKey {
+        let selector = self.selectors.iter().find(|selector| selector.matches(key));
+        let mut group = SeriesKey {
+            target: "*".into(),
+            metric: selector.map_or(key.metric.as_str(), Selector::name).into(),
+            labels: BTreeMap::new(),
+        };
+        for name in &self.by {
+            let own = key.labels.get(name).map(String::as_str);
+            match (name.as_str(), own.or_else(|| facts?.label(name))) {
+                ("node", _) => group.target.clone_from(&key.target),
+                ("metric", _) => group.metric.clone_from(&key.metric),
+                (_, value) => group
+                    .labels
+                    .extend(value.map(|value| (name.clone(), value.into()))),
+            }
+        }
+        group
+    }
+}

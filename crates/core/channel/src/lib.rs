@@ -1,0 +1,33 @@
+//! Subscription handlers, leases and resumption.
+//!
+//! A subscription has a [`Source`] on each node that produces samples, and a [`Link`] to each
+//! source on the subscriber's node. The source runs the handlers of a [`Plan`] and produces
+//! [`Frame`]s. The link renews the lease, reopens the stream after a failure, and reports the gap.
+//!
+//! A sample whose value is NaN is a staleness marker, as in Prometheus: its series has expired or
+//! no longer passes the filters.
+
+mod aggregate;
+mod derived;
+mod frame;
+mod link;
+mod pipeline;
+mod plan;
+mod queue;
+mod source;
+#[cfg(test)]
+mod tests;
+mod window;
+
+pub use aggregate::Aggregate;
+pub use frame::{Frame, Status};
+pub use link::{Action, Link, LinkEvent, RENEWAL_INTERVAL};
+pub use pipeline::Origin;
+pub use plan::{Definition, Plan, Trigger, parse_quantity, seconds};
+pub use queue::{QUEUE_SAMPLES_MAX, Queue};
+pub use source::Source;
+
+/// A source stops this long after the last renewal.
+pub const LEASE: std::time::Duration = std::time::Duration::from_secs(15);
+/// Series of one subscription on one source.
+pub const SERIES_MAX: usize = 20_000;

@@ -1,0 +1,272 @@
+//! The per-series handlers: interval or window, range, condition, top-k and deadband.
+
+use crate::plan::{Deadband, Handlers};
+use crate::queue::Queue;
+use crate::window::Window;
+use peermon_expr::series::{Environment, Evaluator};
+use peermon_model::{Instant, Point, Series, SeriesId, Timestamp};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Values kept for the percentiles of all series together. Larger windows are subsampled.
+const PERCENTILE_VALUES_MAX: usize = 1 << 19;
+/// How early or late a sample may be and still count as on time, up to a tenth of the interval.
+const JITTER_MAX: Duration = Duration::from_millis(100);
+
+/// Where samples come from.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Origin {
+    /// The latest samples when the subscription starts.
+    Initial,
+    /// The sample bus.
+    Bus,
+    /// A sampler that runs at the subscription's interval.
+    Sampler,
+}
+
+/// What the last handlers need, and where they put samples.
+pub(crate) struct Sink<'a> {
+    pub(crate) environment: Environment<'a>,
+    pub(crate) filter: Option<&'a Evaluator>,
+    pub(crate) queue: &'a mut Queue,
+}
+
+#[derive(Debug)]
+pub(crate) struct Pipeline {
+    handlers: Handlers,
+    states: BTreeMap<SeriesId, State>,
+    series_max: usize,
+    dropped: u64,
+    period_ends: Instant,
+    /// When the first held sample is overdue.
+    release_at: Instant,
+}
+
+#[derive(Debug)]
+struct State {
+    output: Arc<Series>,
+    window: Window,
+    /// When the interval allows the next sample.
+    due: Instant,
+    /// The newest sample that arrived before `due`.
+    held: Option<(Timestamp, f64)>,
+    /// The sample that competes in the next ranking.
+    candidate: Option<(Timestamp, f64)>,
+    /// The last sample sent, unless it has been marked stale.
+    sent: Option<(Timestamp, f64)>,
+}
+
+impl Pipeline {
+    pub(crate) fn new(handlers: Handlers, series_max: usize, now: Instant) -> Self {
+        let period_ends = match (handlers.function, handlers.top) {
+            (Some(_), _) => now + handlers.period,
+            (None, Some(_)) => now,
+            (None, None) => Instant::NEVER,
+        };
+        Pipeline {
+            handlers,
+            states: BTreeMap::new(),
+            series_max,
+            dropped: 0,
+            period_ends,
+            release_at: Instant::NEVER,
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.states.is_empty()
+    }
+
+    pub(crate) fn dropped(&self) -> u64 {
+        self.dropped
+    }
+
+    pub(crate) fn deadline(&self) -> Instant {
+        self.period_ends.min(self.release_at)
+    }
+
+    pub(crate) fn handle_point(
+        &mut self,
+        now: Instant,
+        point: &Point,
+        origin: Origin,
+        sink: &mut Sink<'_>,
+    ) {
+        let (handlers, id, count) = (&self.handlers, point.series.id, self.states.len());
+        if !point.value.is_finite() {
+            if let Some(mut state) = self.states.remove(&id) {
+                state.mark_stale(sink);
+            }
+            return;
+        }
+        if count >= self.series_max && !self.states.contains_key(&id) {
+            self.dropped += 1;
+            return;
+        }
+        let state = self
+            .states
+            .entry(id)
+            .or_insert_with(|| State::new(handlers, &point.series));
+
+        let age = match origin {
+            Origin::Initial => sink.environment.now.since(point.time),
+            Origin::Bus | Origin::Sampler => Duration::ZERO,
+        };
+        if let Some(function) = handlers.function {
+            if age <= handlers.period {
+                let values_max = PERCENTILE_VALUES_MAX / count.max(1);
+                state
+                    .window
+                    .add(function, handlers.period, point, values_max);
+            }
+            return;
+        }
+
+        let sample = (point.time, point.value);
+        if let Some(pace) = handlers.pace.filter(|_| origin != Origin::Sampler) {
+            if now + jitter(pace) < state.due {
+                state.held = Some(sample);
+                self.release_at = self.release_at.min(state.due + jitter(pace));
+                return;
+            }
+            state.advance(now.before(age), pace);
+        }
+        state.held = None;
+        state.filter(handlers, sample, sink);
+    }
+
+    pub(crate) fn handle_timeout(&mut self, now: Instant, sink: &mut Sink<'_>) {
+        if let Some(pace) = self.handlers.pace.filter(|_| now >= self.release_at) {
+            self.release_held(now, pace, sink);
+        }
+        if now < self.period_ends {
+            return;
+        }
+
+        let period = self.handlers.period;
+        self.period_ends = (self.period_ends + period).max(now + period / 2);
+        if let Some(function) = self.handlers.function {
+            for state in self.states.values_mut() {
+                if let Some(sample) = state.window.finish(function) {
+                    state.filter(&self.handlers, sample, sink);
+                }
+            }
+        }
+        if let Some(top) = self.handlers.top {
+            self.send_top(top, sink);
+        }
+    }
+
+    /// Marks expired series as stale, once their last samples have been handled.
+    pub(crate) fn retain(&mut self, exists: impl Fn(SeriesId) -> bool, sink: &mut Sink<'_>) {
+        self.states.retain(|id, state| {
+            let keep = state.held.is_some() || !state.window.is_empty() || exists(*id);
+            if !keep {
+                state.mark_stale(sink);
+            }
+            keep
+        });
+    }
+
+    fn release_held(&mut self, now: Instant, pace: Duration, sink: &mut Sink<'_>) {
+        self.release_at = Instant::NEVER;
+        for state in self.states.values_mut() {
+            if let Some(sample) = state.held.take_if(|_| now >= state.due) {
+                state.advance(now, pace);
+                state.filter(&self.handlers, sample, sink);
+            } else if state.held.is_some() {
+                self.release_at = self.release_at.min(state.due + jitter(pace));
+            }
+        }
+    }
+
+    fn send_top(&mut self, top: usize, sink: &mut Sink<'_>) {
+        let states = self.states.values_mut();
+        let mut ranking: Vec<_> = states
+            .filter_map(|state| Some((state.candidate?, state)))
+            .collect();
+        ranking.sort_by(|((_, a), _), ((_, b), _)| b.total_cmp(a));
+
+        for (rank, (sample, state)) in ranking.into_iter().enumerate() {
+            if rank >= top {
+                state.mark_stale(sink);
+            } else if state.sent != Some(sample) {
+                state.send(&self.handlers, sample, sink);
+            }
+        }
+    }
+}
+
+impl State {
+    fn new(handlers: &Handlers, input: &Arc<Series>) -> State {
+        let output = match handlers.function {
+            Some(function) => Arc::new(function.output(input)),
+            None => Arc::clone(input),
+        };
+        State {
+            output,
+            window: Window::default(),
+            due: Instant::ZERO,
+            held: None,
+            candidate: None,
+            sent: None,
+        }
+    }
+
+    /// Schedules the next sample. Jitter does not accumulate, and a pause earns no burst.
+    fn advance(&mut self, now: Instant, pace: Duration) {
+        let is_on_time = now <= self.due + jitter(pace) * 2;
+        self.due = if is_on_time {
+            self.due + pace
+        } else {
+            now + pace
+        };
+    }
+
+    fn filter(&mut self, handlers: &Handlers, sample: (Timestamp, f64), sink: &mut Sink<'_>) {
+        let holds = |filter: &Evaluator| {
+            filter.evaluate_for(&self.point(sample), sink.environment) == Some(1.0)
+        };
+        if !(handlers.range.contains(&sample.1) && sink.filter.is_none_or(holds)) {
+            self.candidate = None;
+            self.mark_stale(sink);
+        } else if handlers.top.is_some() {
+            self.candidate = Some(sample);
+        } else {
+            self.send(handlers, sample, sink);
+        }
+    }
+
+    fn send(&mut self, handlers: &Handlers, sample: (Timestamp, f64), sink: &mut Sink<'_>) {
+        if let Some((deadband, (_, last))) = handlers.deadband.zip(self.sent) {
+            let threshold = match deadband {
+                Deadband::Absolute(amount) => amount,
+                Deadband::Relative(ratio) => ratio * last.abs(),
+            };
+            if (sample.1 - last).abs() <= threshold {
+                return;
+            }
+        }
+        self.sent = Some(sample);
+        sink.queue.push(self.point(sample));
+    }
+
+    fn mark_stale(&mut self, sink: &mut Sink<'_>) {
+        if let Some((time, _)) = self.sent.take() {
+            sink.queue.push(self.point((time, f64::NAN)));
+        }
+    }
+
+    fn point(&self, (time, value): (Timestamp, f64)) -> Point {
+        Point {
+            series: Arc::clone(&self.output),
+            time,
+            value,
+        }
+    }
+}
+
+fn jitter(pace: Duration) -> Duration {
+    (pace / 10).min(JITTER_MAX)
+}

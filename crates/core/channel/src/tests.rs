@@ -1,0 +1,161 @@
+use crate::frame::Decoder;
+use crate::*;
+use peermon_api::channels::{Wait, Watch};
+use peermon_api::{Subscribe, codec};
+use peermon_expr::series::Environment;
+use peermon_model::{Instant, Kind, Point, Series, SeriesId, SeriesKey, Timestamp, Unit};
+use std::sync::Arc;
+
+fn plan<R: Subscribe + Into<Definition>>(query: &str) -> Result<Plan, peermon_api::Error> {
+    let request: R = codec::decode_request(&R::ROUTE, query.as_bytes())?;
+    Plan::new(&request.into(), &|_| None)
+}
+
+fn source<R: Subscribe + Into<Definition>>(query: &str) -> Source {
+    Source::new(plan::<R>(query).expect(query), 3, Instant::ZERO)
+}
+
+/// Returns a sample of the counter `app.s{index}`.
+fn point(index: u64, time: Timestamp, value: f64) -> Point {
+    let key = SeriesKey {
+        target: "n0".into(),
+        metric: format!("app.s{index}"),
+        labels: [].into(),
+    };
+    let series = Series {
+        id: SeriesId(index),
+        key,
+        unit: Unit::None,
+        kind: Kind::Counter,
+    };
+    Point {
+        series: Arc::new(series),
+        time,
+        value,
+    }
+}
+
+fn at(millis: u64) -> (Instant, Environment<'static>) {
+    let environment = Environment {
+        now: Timestamp(millis as i64 * 1000),
+        target: "n0",
+        node: None,
+    };
+    (Instant::from_millis(millis), environment)
+}
+
+fn drain(source: &mut Source) -> String {
+    let mut decoder = Decoder::default();
+    let values: Vec<_> = std::iter::from_fn(|| source.poll_frame())
+        .flat_map(|frame| decoder.decode(frame).expect("a valid frame"))
+        .map(|point| ((point.value * 100.0).round() / 100.0).to_string())
+        .collect();
+    values.join(" ").replace("NaN", "stale")
+}
+
+/// Feeds one word of `input` per second, with commas between the values of different series.
+fn check<R: Subscribe + Into<Definition>>(query: &str, input: &str, expected: &str) {
+    let mut source = source::<R>(query);
+    let mut rounds = input.split(' ');
+    for millis in (0..10_000).step_by(100) {
+        let (now, environment) = at(millis);
+        if millis % 1000 == 500
+            && let Some(round) = rounds.next()
+        {
+            let values = round
+                .split(',')
+                .map(|value| value.parse().expect("a number"));
+            let points: Vec<_> = values
+                .zip(0..)
+                .map(|(value, index)| point(index, environment.now, value))
+                .collect();
+            source.handle_points(now, environment, &points, Origin::Bus);
+        }
+        if now >= source.deadline() {
+            source.handle_timeout(now, environment);
+        }
+    }
+    assert_eq!(drain(&mut source), expected, "{query}");
+}
+
+#[test]
+fn handlers_filter_and_summarise() {
+    for (handlers, input, expected) in [
+        ("", "1 1 2", "1 1 2"),
+        ("interval=1", "1 2 3", "1 2 3"),
+        ("interval=3", "1 2 3 4 5", "1 4 5"),
+        ("min=2&max=3", "1 2 3 4 5 3", "2 3 stale 3"),
+        ("deadband=2", "10 11 12 13 10", "10 13 10"),
+        ("deadband=10%25", "100 109 111 121 123", "100 111 123"),
+        ("where=value>2", "1 3 1", "3 stale"),
+        ("where=app.s1>0", "5,0 6,1", "6 1"),
+        ("function=avg&window=2", "1 3 5 9", "2 7"),
+        ("function=min&window=2", "1 3 9 5", "1 5"),
+        ("function=max&window=2", "9 3 1 5", "9 5"),
+        ("function=rate&window=2", "10 20 50 10", "10 20"),
+        ("function=p50&window=5", "9 1 7 3 4", "4"),
+        ("function=ewma&window=1", "0 100 100", "0 63.21 86.47"),
+        ("top=2", "1,5,3 9,5,3", "5 3 9 5 stale"),
+    ] {
+        check::<Watch>(&format!("selector=app.*&{handlers}"), input, expected);
+    }
+}
+
+#[test]
+fn expressions_combine_the_values_of_one_round() {
+    check::<Watch>("expr=app.s0 / app.s1", "6,2 8,4 4,2", "3 2 2");
+}
+
+#[test]
+fn conditions_apply_duration_and_hysteresis() {
+    check::<Wait>("expr=app.s0>5", "1 6 7 4 6", "0 1 0 1");
+    check::<Wait>("expr=app.s0>5&clear=app.s0<2", "4 6 4 6 1", "0 1 0");
+    check::<Wait>("expr=app.s0>5&for=2.5", "6 6 1 6 6 1", "0");
+    check::<Wait>("expr=app.s0>5&for=2.5", "6 6 6 1", "0 1 0");
+}
+
+#[test]
+fn condition_sees_a_spike_within_one_batch() {
+    let (mut source, (now, environment)) = (source::<Wait>("expr=app.s0>5"), at(1));
+    let points = [1.0, 9.0, 1.0].map(|value| point(0, environment.now, value));
+    source.handle_points(now, environment, &points, Origin::Bus);
+    assert_eq!(drain(&mut source), "0 1 0");
+}
+
+#[test]
+fn sampler_replaces_the_bus_for_its_series() {
+    let (mut source, (now, environment)) = (source::<Watch>("selector=*"), at(1));
+    let points = [0, 1].map(|index| point(index, environment.now, index as f64));
+    source.handle_points(now, environment, &points[..1], Origin::Sampler);
+    source.handle_points(now, environment, &points, Origin::Bus);
+    assert_eq!(drain(&mut source), "0 1");
+}
+
+#[test]
+fn series_beyond_the_limit_are_dropped_until_others_expire() {
+    let (mut source, (now, environment)) = (source::<Watch>("selector=*"), at(1));
+    let points = [0, 1, 2, 3].map(|index| point(index, environment.now, index as f64));
+    source.handle_points(now, environment, &points, Origin::Bus);
+    source.retain(environment, |id| id.0 > 0);
+    source.handle_points(now, environment, &points[3..], Origin::Bus);
+    assert_eq!(drain(&mut source), "0 1 2 stale 3");
+    assert_eq!(source.status().dropped, 1);
+}
+
+#[test]
+fn invalid_definitions_name_the_problem() {
+    for (query, problem) in [
+        ("", "give either"),
+        ("selector=a{", "invalid selector"),
+        ("selector=a&interval=0.001", "10ms"),
+        ("selector=a&interval=NaN", "10ms"),
+        ("selector=a&min=2&max=1", "must not exceed"),
+        ("selector=a&deadband=-1", "negative"),
+        ("selector=a&function=p101", "unknown function"),
+        ("selector=a&by=rack", "needs an aggregate"),
+        ("selector=a&where=value>", "invalid expression"),
+    ] {
+        let error = plan::<Watch>(query).expect_err(query).to_string();
+        assert!(error.contains(problem), "{query}: {error}");
+    }
+}
