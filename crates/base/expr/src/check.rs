@@ -30,6 +30,8 @@ pub(crate) struct NumberInfo {
     is_ratio: bool,
     /// The value is a literal 0, which is compatible with every unit.
     is_zero: bool,
+    /// The value depends on a metric whose unit is unknown, so its unit is not checked.
+    any_unit: bool,
 }
 
 impl NumberInfo {
@@ -38,6 +40,16 @@ impl NumberInfo {
             dimension,
             is_ratio: false,
             is_zero: false,
+            any_unit: false,
+        }
+    }
+
+    /// Describes a value that is computed from this one and has the same unit.
+    fn derived(self) -> Self {
+        NumberInfo {
+            is_ratio: false,
+            is_zero: false,
+            ..self
         }
     }
 }
@@ -70,15 +82,15 @@ impl<'a, V: Schema> Checker<'a, V> {
                 Ok(self.push_number(
                     NumberOp::Constant(value),
                     NumberInfo {
-                        dimension,
-                        is_ratio: false,
                         is_zero,
+                        ..NumberInfo::new(dimension)
                     },
                 ))
             }
             Node::Text(t) => Ok(self.push_text(TextOp::Constant(t.clone()), None)),
             Node::Bool(t) => Ok(self.push_bool(BoolOp::Constant(*t))),
             Node::Name(name) => self.name(name, ast.span),
+            Node::Selector(..) => Err(needs_series("a selector", ast.span)),
             Node::Neg(a) => {
                 let (id, info) = self.expect_number(a)?;
                 self.push_folded(
@@ -210,12 +222,18 @@ impl<'a, V: Schema> Checker<'a, V> {
                 self.push_number(
                     NumberOp::Metric(id, scale),
                     NumberInfo {
-                        dimension,
                         is_ratio,
-                        is_zero: false,
+                        ..NumberInfo::new(dimension)
                     },
                 )
             }
+            Type::Quantity(dimension) => self.push_number(
+                NumberOp::Metric(id, 1.0),
+                NumberInfo {
+                    any_unit: dimension.is_none(),
+                    ..NumberInfo::new(dimension.unwrap_or_default())
+                },
+            ),
             Type::Text => self.push_text(TextOp::Metric(id), None),
             Type::Choice(list) => self.push_text(TextOp::Metric(id), Some(list)),
             Type::Bool => self.push_bool(BoolOp::Metric(id)),
@@ -370,6 +388,9 @@ impl<'a, V: Schema> Checker<'a, V> {
         b: (&Ast, NumberInfo),
         span: Span,
     ) -> Result<NumberInfo, Diagnostic> {
+        if a.1.any_unit || b.1.any_unit {
+            return Ok(if a.1.any_unit { a.1 } else { b.1 });
+        }
         if a.1.dimension == b.1.dimension || b.1.is_zero {
             return Ok(NumberInfo {
                 is_zero: a.1.is_zero && b.1.is_zero,
@@ -426,7 +447,20 @@ impl<'a, V: Schema> Checker<'a, V> {
                 (number, dimension.ok_or_else(error)?)
             }
         };
-        self.push_folded(number, NumberInfo::new(dimension), span)
+        let any_unit = ml.any_unit || mr.any_unit;
+        let dimension = if any_unit {
+            Dimension::PLAIN
+        } else {
+            dimension
+        };
+        self.push_folded(
+            number,
+            NumberInfo {
+                any_unit,
+                ..NumberInfo::new(dimension)
+            },
+            span,
+        )
     }
 
     fn comparison(
@@ -611,15 +645,14 @@ impl<'a, V: Schema> Checker<'a, V> {
                 Typed::Text(id, _) => Ok(self.push_bool(BoolOp::KnownText(id))),
                 Typed::Bool(id) => Ok(self.push_bool(BoolOp::KnownBool(id))),
             },
+            Function::Window(_) | Function::Aggregate(_) => {
+                Err(needs_series(function.name(), span))
+            }
             Function::Tag => self.tag(&list[0]),
             Function::Default => match (self.check(&list[0])?, self.check(&list[1])?) {
                 (Typed::Number(a, ma), Typed::Number(b, mb)) => {
                     let info = self.unify_units((&list[0], ma), (&list[1], mb), span)?;
-                    self.push_folded(
-                        NumberOp::Default(a, b),
-                        NumberInfo::new(info.dimension),
-                        span,
-                    )
+                    self.push_folded(NumberOp::Default(a, b), info.derived(), span)
                 }
                 (Typed::Text(a, _), Typed::Text(b, _)) => {
                     Ok(self.push_text(TextOp::Default(a, b), None))
@@ -632,11 +665,7 @@ impl<'a, V: Schema> Checker<'a, V> {
                 match (self.check(&list[1])?, self.check(&list[2])?) {
                     (Typed::Number(a, ma), Typed::Number(b, mb)) => {
                         let info = self.unify_units((&list[1], ma), (&list[2], mb), span)?;
-                        self.push_folded(
-                            NumberOp::If(c, a, b),
-                            NumberInfo::new(info.dimension),
-                            span,
-                        )
+                        self.push_folded(NumberOp::If(c, a, b), info.derived(), span)
                     }
                     (Typed::Text(a, _), Typed::Text(b, _)) => {
                         Ok(self.push_text(TextOp::If(c, a, b), None))
@@ -654,7 +683,7 @@ impl<'a, V: Schema> Checker<'a, V> {
                     Function::Ceil => NumberOp::Ceil(id),
                     _ => NumberOp::Round(id),
                 };
-                self.push_folded(op, NumberInfo::new(info.dimension), span)
+                self.push_folded(op, info.derived(), span)
             }
             Function::Sqrt | Function::Log2 => {
                 let (id, info) = self.expect_number(&list[0])?;
@@ -738,7 +767,7 @@ impl<'a, V: Schema> Checker<'a, V> {
                 id = combined;
             }
         }
-        Ok(Typed::Number(id, NumberInfo::new(info.dimension)))
+        Ok(Typed::Number(id, info.derived()))
     }
 
     fn type_mismatch(&self, a: Typed, b: Typed, span: Span) -> Diagnostic {
@@ -752,6 +781,12 @@ impl<'a, V: Schema> Checker<'a, V> {
         )
         .hint("both values must have the same type")
     }
+}
+
+/// Returns the error for syntax that only [`crate::series`] supports.
+fn needs_series(what: &str, span: Span) -> Diagnostic {
+    Diagnostic::new(span, format!("{what} cannot be used here"))
+        .hint("only the current facts and vitals of a node are available here")
 }
 
 fn compare(comparison: Compare, a: f64, b: f64) -> bool {

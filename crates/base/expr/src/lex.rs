@@ -30,6 +30,8 @@ pub(crate) enum Token {
     Number(f64, Option<&'static UnitSuffix>),
     Text(Box<str>),
     Name(Name),
+    /// A name with a wildcard or label matchers.
+    Selector(Name, Box<str>),
     /// An operator, a bracket or a comma.
     Symbol(&'static str),
     End,
@@ -240,6 +242,10 @@ impl<'a> Lexer<'a> {
             let from = self.pos;
             let segment: Box<str> = match self.peek() {
                 Some('"' | '\'') => self.quoted()?,
+                Some('*') => {
+                    self.pos += 1;
+                    "*".into()
+                }
                 _ => self.take_while(is_word_char).into(),
             };
             if segment.is_empty() {
@@ -251,7 +257,33 @@ impl<'a> Lexer<'a> {
             }
             segments.push(segment);
         }
-        Ok(Token::Name(Name { segments }))
+
+        let matchers = self.matchers()?;
+        if matchers.is_empty() && !segments.iter().any(|segment| segment.contains('*')) {
+            return Ok(Token::Name(Name { segments }));
+        }
+        Ok(Token::Selector(Name { segments }, matchers.into()))
+    }
+
+    /// Reads label matchers with their braces, if there are any.
+    fn matchers(&mut self) -> Result<&'a str, Diagnostic> {
+        let start = self.pos;
+        if self.peek() != Some('{') {
+            return Ok("");
+        }
+        loop {
+            self.take_while(|c| !matches!(c, '}' | '"' | '\'') && !c.is_control());
+            match self.peek() {
+                Some('}') => break,
+                Some('"' | '\'') => drop(self.quoted()?),
+                _ => {
+                    let span = Span::new(start, self.pos);
+                    return Err(Diagnostic::new(span, "unclosed brace").hint("add a closing }"));
+                }
+            }
+        }
+        self.pos += 1;
+        Ok(&self.text[start..self.pos])
     }
 }
 

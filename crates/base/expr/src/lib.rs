@@ -9,7 +9,8 @@
 //! false and `true || x` is always true. [`Condition::evaluate`] returns `None` for unknown, and
 //! filters accept only `Some(true)`.
 //!
-//! The language has no variables, loops or state. See `docs/expressions.md` for the syntax.
+//! The language has no variables or loops. [`series`] adds selectors, windows and aggregates. See
+//! `docs/expressions.md` for the syntax.
 //!
 //! ```
 //! use peermon_expr::{Expression, NodeSchema};
@@ -38,6 +39,7 @@ mod node;
 mod parse;
 mod program;
 mod schema;
+pub mod series;
 mod suggest;
 #[cfg(test)]
 mod tests;

@@ -11,3 +11,5 @@ pub const NODES_MAX: usize = 400;
 pub const TEXT_STEPS_MAX: u32 = 20_000;
 /// Maximum candidates considered for a spelling suggestion. Each takes about a microsecond.
 pub const SUGGESTIONS_TRIED_MAX: usize = 2_000;
+/// Maximum series per selector of an expression. With a window, each takes about 2 kB.
+pub const SERIES_MAX: usize = 4_096;

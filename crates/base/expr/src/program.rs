@@ -147,6 +147,7 @@ impl<K> Program<K> {
                 .number(&input.key)
                 .filter(|n| n.is_finite())
                 .map(|n| units::format(unit, n)),
+            Type::Quantity(_) => row.number(&input.key).map(units::number),
             Type::Text | Type::Choice(_) => row.text(&input.key).map(|t| format!("{t:?}")),
             Type::Bool => row.boolean(&input.key).map(|t| t.to_string()),
         };

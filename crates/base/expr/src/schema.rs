@@ -1,5 +1,6 @@
 //! The traits that supply names at compile time and values at evaluation time.
 
+use peermon_model::units::Dimension;
 use peermon_model::{Kind, Metric, Unit};
 
 /// The type of a name.
@@ -7,6 +8,8 @@ use peermon_model::{Kind, Metric, Unit};
 pub enum Type {
     /// A number in this unit.
     Number(Unit),
+    /// A number in base units. Without a dimension, it is compatible with every unit.
+    Quantity(Option<Dimension>),
     /// A string.
     Text,
     /// One of a fixed set of strings.

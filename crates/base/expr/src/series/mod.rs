@@ -1,0 +1,419 @@
+//! Evaluates expressions over streams of samples, for subscriptions and alert rules.
+//!
+//! An [`Evaluator`] keeps the latest value or a window of each series that its expression selects.
+//! Series with the same target and labels are combined into one result. A series with fewer labels
+//! takes part in every result whose labels include them.
+
+mod aggregate;
+mod input;
+mod plan;
+#[cfg(test)]
+mod tests;
+mod window;
+
+pub use input::{Instance, instance_of};
+pub use plan::Units;
+pub use window::Line;
+
+use crate::ast::{Ast, COMPARISON, Node};
+use crate::{Compiled, Dimension, Error, Expression, Measure, NodeKey, NodeRow, Row, Schema, Type};
+use aggregate::Aggregate;
+use input::{Input, Pushed};
+use peermon_model::{Point, Selector, Series, SeriesId, Timestamp, Unit};
+use plan::{Key, Plan};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A compiled expression and the samples that it needs.
+#[derive(Clone, Debug)]
+pub struct Evaluator {
+    compiled: Compiled<Key>,
+    subject: Option<(Measure<Key>, Unit)>,
+    inputs: Vec<Input>,
+    aggregates: Vec<Aggregate>,
+    /// The instances that have a result, or `None` after a series was added or removed.
+    instances: Option<Vec<Arc<Instance>>>,
+    /// The time of first use, from which `absent` waits for a series that it has never seen.
+    started: Option<Timestamp>,
+    dropped: u64,
+}
+
+/// The time and place of an evaluation.
+#[derive(Clone, Copy, Debug)]
+pub struct Environment<'a> {
+    /// The end of all windows.
+    pub now: Timestamp,
+    /// The name of the node.
+    pub target: &'a str,
+    /// The node's entry in the cluster table. Without it, facts and aggregates are unknown.
+    pub node: Option<NodeRow<'a>>,
+}
+
+/// One result of an expression.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Outcome {
+    /// The target and labels.
+    pub instance: Arc<Instance>,
+    /// The result in base units, or `None` if it is unknown. A condition gives 1 or 0.
+    pub value: Option<f64>,
+    /// The first number that a condition compares, or the result of a numeric expression.
+    pub subject: Option<f64>,
+}
+
+impl Outcome {
+    /// Returns the result of a condition, or `None` if it is unknown.
+    pub fn holds(&self) -> Option<bool> {
+        self.value.map(|value| value != 0.0)
+    }
+}
+
+impl Evaluator {
+    /// Compiles a condition or a numeric expression. Metrics need not exist yet.
+    ///
+    /// # Errors
+    ///
+    /// Fails on an invalid selector or window, and on mismatched types or known units.
+    pub fn new(expression: &Expression, units: Units<'_>) -> Result<Evaluator, Error> {
+        Evaluator::compile(expression, units, false)
+    }
+
+    /// Like [`Evaluator::new`], but also fails if the expression is not a condition.
+    pub fn condition(expression: &Expression, units: Units<'_>) -> Result<Evaluator, Error> {
+        Evaluator::compile(expression, units, true)
+    }
+
+    fn compile(source: &Expression, units: Units<'_>, is_condition: bool) -> Result<Self, Error> {
+        let mut plan = Plan::new(&source.text, units);
+        let mut expression = source.clone();
+        plan.rewrite(&mut expression.ast)?;
+
+        let compiled = if is_condition {
+            Compiled::Condition(expression.condition(&plan)?)
+        } else {
+            expression.compile(&plan)?
+        };
+        Ok(Evaluator {
+            compiled,
+            subject: subject(&plan, &expression.ast),
+            inputs: plan.inputs,
+            aggregates: plan.aggregates,
+            instances: None,
+            started: None,
+            dropped: 0,
+        })
+    }
+
+    /// Returns whether the expression is a condition.
+    pub fn is_condition(&self) -> bool {
+        matches!(self.compiled, Compiled::Condition(_))
+    }
+
+    /// Returns the unit of [`Outcome::subject`].
+    pub fn unit(&self) -> Unit {
+        self.subject
+            .as_ref()
+            .map_or(Unit::None, |subject| subject.1)
+    }
+
+    /// Returns the distinct selectors, in order of first appearance.
+    pub fn selectors(&self) -> Vec<Selector> {
+        let mut seen = BTreeSet::new();
+        let selectors = self.inputs.iter().map(|input| &input.selector);
+        selectors
+            .filter(|selector| seen.insert(*selector))
+            .cloned()
+            .collect()
+    }
+
+    /// Returns the longest window, or zero if there is none.
+    pub fn window(&self) -> Duration {
+        let lengths = self
+            .inputs
+            .iter()
+            .filter_map(|input| Some(input.window?.length));
+        lengths.max().unwrap_or_default()
+    }
+
+    /// Returns whether the expression aggregates over the cluster table.
+    pub fn has_aggregates(&self) -> bool {
+        !self.aggregates.is_empty()
+    }
+
+    /// Returns whether the cluster table has everything that the expression reads.
+    pub fn reads_only_table(&self) -> bool {
+        self.inputs.iter().all(|input| input.fallback.is_some())
+    }
+
+    /// Returns the names used outside aggregates that are not series, such as `state`.
+    pub fn properties(&self) -> Vec<&str> {
+        let mut names: Vec<_> = match &self.compiled {
+            Compiled::Condition(condition) => condition.names().collect(),
+            Compiled::Measure(measure) => measure.names().collect(),
+        };
+        names.retain(|name| !name.starts_with('#'));
+        names
+    }
+
+    /// Returns the number of points ignored because of [`crate::limits::SERIES_MAX`].
+    pub fn dropped(&self) -> u64 {
+        self.dropped
+    }
+
+    /// Returns whether any selector matches the series.
+    pub fn wants(&self, series: &Series) -> bool {
+        self.inputs
+            .iter()
+            .any(|input| input.selector.matches(&series.key))
+    }
+
+    /// Records a sample, and returns whether the expression uses it.
+    pub fn push(&mut self, point: &Point) -> bool {
+        self.started.get_or_insert(point.time);
+        let mut used = false;
+        for input in &mut self.inputs {
+            match input.push(point) {
+                Pushed::Ignored => {}
+                Pushed::Updated => used = true,
+                Pushed::Added => (used, self.instances) = (true, None),
+                Pushed::Dropped => self.dropped += 1,
+            }
+        }
+        used
+    }
+
+    /// Forgets the series for which `exists` is false, once their samples have left all windows.
+    pub fn retain(&mut self, now: Timestamp, exists: impl Fn(SeriesId) -> bool) {
+        for input in &mut self.inputs {
+            if input.retain(now, &exists) {
+                self.instances = None;
+            }
+        }
+    }
+
+    /// Returns one result per instance, in order. If no series matches, there is one result for
+    /// the node, without labels.
+    pub fn evaluate(&mut self, environment: Environment<'_>) -> Vec<Outcome> {
+        self.started.get_or_insert(environment.now);
+        if self.instances.is_none() {
+            self.instances = Some(self.join());
+        }
+
+        let aggregates = self.aggregate(environment);
+        let outcome = |instance: &Arc<Instance>| {
+            let row = SeriesRow {
+                evaluator: self,
+                instance,
+                environment,
+                aggregates: &aggregates,
+                value: None,
+            };
+            Outcome {
+                instance: Arc::clone(instance),
+                value: row.result(),
+                subject: self
+                    .subject
+                    .as_ref()
+                    .and_then(|subject| subject.0.value(&row)),
+            }
+        };
+        match self.instances.as_deref() {
+            None | Some([]) => vec![outcome(&Arc::new(Instance {
+                target: environment.target.into(),
+                ..Instance::default()
+            }))],
+            Some(instances) => instances.iter().map(outcome).collect(),
+        }
+    }
+
+    /// Returns the result for one instance, which may come from another expression.
+    pub fn evaluate_at(&self, instance: &Instance, environment: Environment<'_>) -> Option<f64> {
+        self.result(instance, environment, None)
+    }
+
+    /// Returns the result for the target and labels of `point`, whose value has the name `value`.
+    pub fn evaluate_for(&self, point: &Point, environment: Environment<'_>) -> Option<f64> {
+        let key = &point.series.key;
+        let mut instance = Instance {
+            target: key.target.clone(),
+            labels: key.labels.clone(),
+        };
+        for input in self
+            .inputs
+            .iter()
+            .filter(|input| input.selector.name().contains('*'))
+        {
+            instance
+                .labels
+                .extend(instance_of(&input.selector, key).unwrap_or_default().labels);
+        }
+        let value = point.value * Dimension::from_unit(point.series.unit).1;
+        self.result(&instance, environment, Some(value))
+    }
+
+    fn result(
+        &self,
+        instance: &Instance,
+        environment: Environment<'_>,
+        value: Option<f64>,
+    ) -> Option<f64> {
+        let aggregates = &self.aggregate(environment);
+        SeriesRow {
+            evaluator: self,
+            instance,
+            environment,
+            aggregates,
+            value,
+        }
+        .result()
+    }
+
+    fn aggregate(&self, environment: Environment<'_>) -> Vec<Option<f64>> {
+        self.aggregates
+            .iter()
+            .map(|aggregate| aggregate.value(environment.node?))
+            .collect()
+    }
+
+    /// Returns the instances of all inputs, except those that another input divides further.
+    fn join(&self) -> Vec<Arc<Instance>> {
+        let mut joined = BTreeSet::new();
+        for input in &self.inputs {
+            let mut divided = BTreeSet::new();
+            let others = self
+                .inputs
+                .iter()
+                .filter(|other| other.selector != input.selector);
+            for instance in others.flat_map(Input::instances) {
+                let subsets = input
+                    .label_names()
+                    .filter(|names| names.len() < instance.labels.len());
+                divided.extend(subsets.map(|names| instance.project(names)));
+            }
+            joined.extend(
+                input
+                    .instances()
+                    .filter(|i| !divided.contains(i.as_ref()))
+                    .cloned(),
+            );
+        }
+        joined.into_iter().collect()
+    }
+}
+
+/// The values of one instance.
+struct SeriesRow<'a> {
+    evaluator: &'a Evaluator,
+    instance: &'a Instance,
+    environment: Environment<'a>,
+    aggregates: &'a [Option<f64>],
+    value: Option<f64>,
+}
+
+impl SeriesRow<'_> {
+    fn result(&self) -> Option<f64> {
+        match &self.evaluator.compiled {
+            Compiled::Condition(condition) => condition.evaluate(self).map(f64::from),
+            Compiled::Measure(measure) => measure.value(self),
+        }
+    }
+
+    /// Returns the node, unless the instance is a target that the node only polls.
+    fn node(&self) -> Option<&NodeRow<'_>> {
+        let is_node = self.instance.target == self.environment.target;
+        self.environment.node.as_ref().filter(|_| is_node)
+    }
+}
+
+impl Row<Key> for SeriesRow<'_> {
+    fn number(&self, key: &Key) -> Option<f64> {
+        match key {
+            Key::Input(index) => {
+                let input = &self.evaluator.inputs[*index];
+                input
+                    .value(self.instance, self.environment.now)
+                    .or_else(|| {
+                        let (key, scale) = input.fallback.as_ref()?;
+                        Some(self.node()?.number(key)? * scale)
+                    })
+            }
+            Key::Aggregate(index) => self.aggregates[*index],
+            Key::Node(key) => self.node()?.number(key),
+            Key::Value => self.value,
+            Key::Label(..) => None,
+        }
+    }
+
+    fn text<'a>(&'a self, key: &'a Key) -> Option<&'a str> {
+        match key {
+            Key::Node(NodeKey::Name) => Some(&self.instance.target),
+            Key::Node(key) => self.node()?.text(key),
+            Key::Label(name, key) => match self.instance.labels.get(name) {
+                Some(value) => Some(value),
+                None => self.node()?.text(key),
+            },
+            _ => None,
+        }
+    }
+
+    fn boolean(&self, key: &Key) -> Option<bool> {
+        match key {
+            Key::Node(key) => self.node()?.boolean(key),
+            // `absent` is the only boolean input.
+            Key::Input(index) => {
+                let input = &self.evaluator.inputs[*index];
+                let start = self.environment.now - input.window?.length;
+                match input.last_seen(self.instance) {
+                    Some(time) => Some(time < start),
+                    None => (self.evaluator.started? < start).then_some(true),
+                }
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Finds the first number in `ast` that is not constant, and its unit.
+fn subject(plan: &Plan<'_>, ast: &Ast) -> Option<(Measure<Key>, Unit)> {
+    if let Ok(measure) = plan.part(ast).measure(plan) {
+        let declared = match &ast.node {
+            Node::Name(name) => plan.find(&name.full()),
+            _ => None,
+        };
+        let unit = match declared {
+            Some((_, Type::Number(unit))) => unit,
+            _ => unit_of(measure.dimension()),
+        };
+        return measure.constant().is_none().then_some((measure, unit));
+    }
+
+    match &ast.node {
+        Node::Not(inner) | Node::In(inner, ..) => subject(plan, inner),
+        Node::Binary(op, left, right) => {
+            let (measure, unit) = subject(plan, left).or_else(|| subject(plan, right))?;
+            // The threshold shows how the user thinks of a number without a declared unit.
+            let unit = match (unit, &right.node) {
+                (Unit::None, Node::Number(_, Some(suffix))) if op.precedence() == COMPARISON => {
+                    match suffix.dimension {
+                        Dimension::PLAIN => Unit::Ratio,
+                        dimension => unit_of(dimension),
+                    }
+                }
+                _ => unit,
+            };
+            Some((measure, unit))
+        }
+        _ => None,
+    }
+}
+
+fn unit_of(dimension: Dimension) -> Unit {
+    match dimension {
+        Dimension::BYTES => Unit::Bytes,
+        Dimension::BYTES_PER_SECOND => Unit::BytesPerSecond,
+        Dimension::SECONDS => Unit::Seconds,
+        Dimension::PER_SECOND => Unit::PerSecond,
+        Dimension::CELSIUS => Unit::Celsius,
+        _ => Unit::None,
+    }
+}
