@@ -1,0 +1,167 @@
+//! Lists the series that exist, and checks definitions against them.
+
+use peermon_api::channels::{ListMetrics, MetricList, MetricSeries, WatchSample};
+use peermon_api::{Call, Caller, Error, Route};
+use peermon_channel::{Definition, Plan};
+use peermon_model::{Kind, NodeId, Point, Selector};
+use peermon_runtime::{Bus, Context, NodeSelector};
+use serde::{Deserialize, Serialize};
+use std::slice;
+
+/// Keeps a list to a few megabytes.
+const LISTED_MAX: usize = 10_000;
+
+#[derive(Serialize, Deserialize)]
+struct ListLocal(ListMetrics);
+
+impl Call for ListLocal {
+    type Response = MetricList;
+    const ROUTE: Route = Route::peer("channels/metrics");
+}
+
+pub(crate) fn start(cx: &Context) {
+    cx.router.call(cx, list);
+    cx.router.peer_call(cx, list_local);
+}
+
+/// Compiles a definition with the units of this node's metrics.
+pub(crate) fn compile(bus: &Bus, definition: &Definition) -> Result<Plan, Error> {
+    Plan::new(
+        definition,
+        &|selector| match bus.builtin().resolve(selector.name()) {
+            Some((metric, _)) => Some(metric.unit),
+            None => {
+                let unit = bus.latest(slice::from_ref(selector)).first()?.series.unit;
+                // A value pushed without a unit may be compared with anything.
+                (unit != peermon_model::Unit::None).then_some(unit)
+            }
+        },
+    )
+}
+
+/// Like [`compile`], but also parses the node set and rejects misspelled built-in names. Other
+/// unknown names are accepted, because they may be pushed later or on another node.
+pub(crate) fn validate(bus: &Bus, definition: &Definition) -> Result<(Plan, NodeSelector), Error> {
+    let plan = compile(bus, definition)?;
+    let nodes = definition
+        .watch
+        .nodes
+        .as_deref()
+        .unwrap_or("@all")
+        .parse()?;
+
+    for selector in plan
+        .inputs()
+        .iter()
+        .filter(|_| !definition.watch.allow_unknown)
+    {
+        let name = selector.name();
+        if name.contains('*') || !bus.latest(slice::from_ref(selector)).is_empty() {
+            continue;
+        }
+        let problem = match bus.builtin().resolve(name) {
+            Some((metric, _)) => (metric.kind == Kind::Fact
+                && definition.watch.selector.iter().any(|text| text == name))
+            .then(|| format!("{name} is a fact, which has no samples; see `peermon show`")),
+            None => nearest(name, bus.builtin().iter().map(|metric| &*metric.name)).map(|known| {
+                format!(
+                    "unknown metric {name}; did you mean {known}? If it is a pushed metric, \
+                 add --allow-unknown"
+                )
+            }),
+        };
+        if let Some(problem) = problem {
+            return Err(Error::BadRequest(problem));
+        }
+    }
+    Ok((plan, nodes))
+}
+
+/// Explains that no source has a series for `selectors`, with a suggestion if there is one.
+pub(crate) fn describe_no_match(bus: &Bus, selectors: &[Selector]) -> String {
+    let all = bus.latest("*".parse().ok().as_slice());
+    let names = || {
+        all.iter()
+            .take(LISTED_MAX)
+            .map(|point| point.series.key.metric.as_str())
+    };
+    let hint = selectors
+        .first()
+        .and_then(|selector| nearest(selector.name(), names()));
+    let hint = hint.map_or("see `peermon metrics`".into(), |name| {
+        format!("did you mean {name}?")
+    });
+    let selectors: Vec<_> = selectors.iter().map(Selector::to_string).collect();
+    format!(
+        "no samples of {} yet, still waiting; {hint}",
+        selectors.join(", ")
+    )
+}
+
+pub(crate) fn to_sample(point: &Point) -> WatchSample {
+    let key = point.series.key.clone();
+    WatchSample {
+        node: key.target,
+        metric: key.metric,
+        labels: key.labels,
+        time: point.time,
+        value: point.value,
+        unit: point.series.unit,
+    }
+}
+
+/// Returns a different name within one edit, or two edits for long names.
+fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    let edits_max = if name.len() < 12 { 1 } else { 2 };
+    let similar = known.filter(|known| known.len().abs_diff(name.len()) <= edits_max);
+    let (edits, known) = similar
+        .map(|known| (strsim::osa_distance(name, known), known))
+        .min()?;
+    (1..=edits_max).contains(&edits).then_some(known)
+}
+
+async fn list(cx: Context, _: Caller, request: ListMetrics) -> Result<MetricList, Error> {
+    let node = match &request.node {
+        None => cx.host.id(),
+        Some(name) => match name.parse::<NodeSelector>()?.require(&cx.host.table())?[..] {
+            [node] => node.record.id,
+            _ => {
+                return Err(Error::BadRequest(format!(
+                    "{name:?} is several nodes; name one"
+                )));
+            }
+        },
+    };
+    cx.peer_call(node, &ListLocal(request)).await
+}
+
+async fn list_local(
+    cx: Context,
+    _: NodeId,
+    ListLocal(request): ListLocal,
+) -> Result<MetricList, Error> {
+    let pattern = match request.pattern.unwrap_or_default() {
+        pattern if pattern.contains(['*', '{']) => pattern,
+        part => format!("*{part}*"),
+    };
+    let selector = pattern
+        .parse::<Selector>()
+        .map_err(|error| Error::BadRequest(error.to_string()))?;
+    let mut points = if request.pushed {
+        cx.bus
+            .published(|key| selector.matches(key) && !key.metric.starts_with("peermon."))
+    } else {
+        cx.bus.latest(&[selector])
+    };
+    points.retain(|point| point.value.is_finite());
+
+    let describe = |point: &Point| MetricSeries {
+        sample: to_sample(point),
+        kind: point.series.kind,
+        help: cx.bus.help(point.series.id).unwrap_or_default().into(),
+    };
+    Ok(MetricList {
+        series: points.iter().take(LISTED_MAX).map(describe).collect(),
+        omitted: points.len().saturating_sub(LISTED_MAX),
+    })
+}

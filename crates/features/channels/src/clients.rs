@@ -1,0 +1,262 @@
+//! The subscriptions of this node's clients. Those with the same definition share a feed.
+
+use crate::feed::Feed;
+use crate::inbox::{Inbox, notice};
+use crate::lock;
+use peermon_api::channels::{
+    ChangeWatch, ChannelScope, ChannelView, Watch, WatchEvent, WatchNotice,
+};
+use peermon_api::{Caller, Error, Identity, Role};
+use peermon_channel::Definition;
+use peermon_model::Point;
+use peermon_runtime::Context;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+
+/// Each subscription has a queue of up to 3 MiB.
+const CLIENTS_MAX: usize = 2048;
+const CLIENTS_PER_USER_MAX: usize = 384;
+
+pub(crate) struct Clients {
+    cx: Context,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    clients: BTreeMap<u64, Client>,
+    channels: BTreeMap<String, Watch>,
+    last_id: u64,
+}
+
+struct Client {
+    owner: Identity,
+    channel: Option<String>,
+    inbox: Arc<Inbox>,
+    feed: Arc<Feed>,
+}
+
+/// A client's end of a subscription. Dropping it unsubscribes.
+pub(crate) struct Subscription {
+    clients: Arc<Clients>,
+    id: u64,
+    inbox: Arc<Inbox>,
+}
+
+impl Clients {
+    pub(crate) fn new(cx: &Context) -> Arc<Clients> {
+        Arc::new(Clients {
+            cx: cx.clone(),
+            state: Mutex::default(),
+        })
+    }
+
+    pub(crate) fn node_name(&self) -> String {
+        self.cx.host.name()
+    }
+
+    pub(crate) fn subscribe(
+        self: &Arc<Self>,
+        caller: Caller,
+        definition: Definition,
+    ) -> Result<Subscription, Error> {
+        let (mut state, owner) = (lock(&self.state), caller.identity);
+        let owned = state
+            .clients
+            .values()
+            .filter(|client| client.owner == owner)
+            .count();
+        if owned >= CLIENTS_PER_USER_MAX || state.clients.len() >= CLIENTS_MAX {
+            return Err(Error::TooMany(format!(
+                "subscriptions are limited to {CLIENTS_PER_USER_MAX} per user and {CLIENTS_MAX} \
+                 per node; see `peermon channel list`"
+            )));
+        }
+
+        let channel = definition.watch.channel.clone();
+        let feed = state.feed(&self.cx, definition)?;
+        let inbox = Arc::<Inbox>::default();
+        feed.fanout().attach(&inbox);
+        state.last_id += 1;
+        let id = state.last_id;
+        state.clients.insert(
+            id,
+            Client {
+                owner,
+                channel,
+                inbox: Arc::clone(&inbox),
+                feed,
+            },
+        );
+        Ok(Subscription {
+            clients: Arc::clone(self),
+            id,
+            inbox,
+        })
+    }
+
+    pub(crate) async fn change(
+        self: Arc<Self>,
+        caller: Caller,
+        ChangeWatch { id, watch }: ChangeWatch,
+    ) -> Result<Watch, Error> {
+        let mut state = lock(&self.state);
+        let client = state
+            .clients
+            .get(&id)
+            .filter(|client| client.feed.definition().trigger.is_none());
+        let client = client.ok_or_else(|| {
+            Error::NotFound(format!(
+                "no watch has the ID {id}; see `peermon channel list`"
+            ))
+        })?;
+        if client.owner != caller.identity {
+            caller.require(Role::Admin)?;
+        }
+        state.redirect(&self.cx, id, watch.clone())?;
+        Ok(watch)
+    }
+
+    /// Replaces the definitions of the named channels, and updates their subscribers.
+    pub(crate) fn set_channels(&self, channels: BTreeMap<String, Watch>) {
+        let mut state = lock(&self.state);
+        state.channels = channels;
+        let followers = state
+            .clients
+            .iter()
+            .filter(|(_, client)| client.channel.is_some());
+        let followers: Vec<_> = followers
+            .map(|(id, client)| (*id, client.channel.clone()))
+            .collect();
+
+        for (id, channel) in followers {
+            if let Err(error) = state.redirect(
+                &self.cx,
+                id,
+                Watch {
+                    channel,
+                    ..Watch::default()
+                },
+            ) && let Some(client) = state.clients.remove(&id)
+            {
+                client.inbox.close(error);
+            }
+        }
+    }
+
+    /// Returns the statistics of a named channel, which are zero without subscribers.
+    pub(crate) fn statistics(&self, channel: &str) -> ChannelView {
+        let state = lock(&self.state);
+        let client = state
+            .clients
+            .values()
+            .find(|client| client.channel.as_deref() == Some(channel));
+        client
+            .map(|client| client.feed.fanout().statistics())
+            .unwrap_or_default()
+    }
+
+    /// Describes the unnamed subscriptions.
+    pub(crate) fn views(&self) -> Vec<ChannelView> {
+        let state = lock(&self.state);
+        let unnamed = state
+            .clients
+            .iter()
+            .filter(|(_, client)| client.channel.is_none());
+        unnamed
+            .map(|(id, client)| ChannelView {
+                name: id.to_string(),
+                scope: ChannelScope::Client,
+                owner: client.owner.to_string(),
+                watch: client.feed.definition().watch.clone(),
+                ..client.feed.fanout().statistics()
+            })
+            .collect()
+    }
+}
+
+impl State {
+    /// Returns the feed for a definition or a channel's name, starting it if necessary.
+    fn feed(&self, cx: &Context, mut definition: Definition) -> Result<Arc<Feed>, Error> {
+        if let Some(name) = definition.watch.channel.take() {
+            if definition.watch != Watch::default() {
+                return Err(Error::BadRequest(
+                    "a channel has its own options; change them with `peermon channel set`".into(),
+                ));
+            }
+            definition.watch = self
+                .channels
+                .get(&name)
+                .ok_or_else(|| unknown_channel(&name))?
+                .clone();
+        }
+
+        match self
+            .clients
+            .values()
+            .find(|client| *client.feed.definition() == definition)
+        {
+            Some(client) => Ok(Arc::clone(&client.feed)),
+            None => Feed::start(cx, &definition).map(Arc::new),
+        }
+    }
+
+    /// Moves a client to the feed for `watch`. The other clients of its old feed are unaffected.
+    fn redirect(&mut self, cx: &Context, id: u64, watch: Watch) -> Result<(), Error> {
+        let channel = watch.channel.clone();
+        let feed = self.feed(cx, watch.into())?;
+        let Some(client) = self.clients.get_mut(&id) else {
+            return Ok(());
+        };
+
+        client.channel = channel;
+        if !Arc::ptr_eq(&feed, &client.feed) {
+            client.feed.fanout().detach(&client.inbox);
+            let message = "the subscription was changed".into();
+            client
+                .inbox
+                .notify(notice(WatchEvent::Changed, &cx.host.name(), message, None));
+            feed.fanout().attach(&client.inbox);
+            client.feed = feed;
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Client {
+    fn drop(&mut self) {
+        self.feed.fanout().detach(&self.inbox);
+    }
+}
+
+impl Subscription {
+    pub(crate) fn id(&self) -> u64 {
+        self.id
+    }
+
+    /// Waits for the next batch, which may be empty. The first call returns at once.
+    pub(crate) async fn receive(&self) -> Result<(Vec<WatchNotice>, Vec<Point>), Error> {
+        self.inbox.receive(&self.clients.node_name()).await
+    }
+
+    /// Returns the names of the selected nodes.
+    pub(crate) fn selected(&self) -> BTreeSet<String> {
+        let state = lock(&self.clients.state);
+        let client = state.clients.get(&self.id);
+        client
+            .map(|client| client.feed.fanout().selected().clone())
+            .unwrap_or_default()
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        lock(&self.clients.state).clients.remove(&self.id);
+    }
+}
+
+pub(crate) fn unknown_channel(name: &str) -> Error {
+    Error::NotFound(format!(
+        "the channel {name:?} does not exist or was deleted; see `peermon channel list`"
+    ))
+}

@@ -1,0 +1,208 @@
+//! Keeps a stream open to each node that a subscription selects.
+
+use crate::fanout::Fanout;
+use crate::serve::{Open, Renew};
+use crate::{catalogue, lock};
+use futures_util::{StreamExt, TryFutureExt, stream};
+use peermon_api::{Error, Stream};
+use peermon_channel::{Action, Definition, Frame, LEASE, Link};
+use peermon_model::NodeId;
+use peermon_runtime::{Context, NodeSelector, is_live};
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+/// Series of all sources together. Each gets an equal share.
+const SERIES_MAX: usize = 100_000;
+/// Streams that are being opened at once.
+const OPENING_MAX: usize = 64;
+/// Groups such as `idle` change without a change of membership.
+const SELECTION_INTERVAL: Duration = Duration::from_secs(2);
+/// Limits the work during a burst of membership changes.
+const SELECTION_PAUSE: Duration = Duration::from_millis(200);
+/// Time for the sources to connect before the first aggregate.
+const AGGREGATE_DELAY: Duration = Duration::from_millis(1200);
+/// Time for idle collectors to run before clients are told that nothing matches.
+const NO_MATCH_DELAY: Duration = Duration::from_millis(2500);
+
+/// The streams of one definition. Dropping it closes them.
+pub(crate) struct Feed {
+    shared: Arc<Shared>,
+    _task: AbortOnDropHandle<()>,
+}
+
+struct Shared {
+    cx: Context,
+    definition: Definition,
+    nodes: NodeSelector,
+    fanout: Mutex<Fanout>,
+    opening: Semaphore,
+}
+
+struct LinkTask {
+    is_live: watch::Sender<bool>,
+    _task: AbortOnDropHandle<()>,
+}
+
+impl Feed {
+    pub(crate) fn start(cx: &Context, definition: &Definition) -> Result<Feed, Error> {
+        let (plan, nodes) = catalogue::validate(&cx.bus, definition)?;
+        let period = plan.aggregate().map(|(_, period)| period);
+        let shared = Arc::new(Shared {
+            cx: cx.clone(),
+            definition: definition.clone(),
+            nodes,
+            fanout: Mutex::new(Fanout::new(cx, plan, definition.trigger.is_some())),
+            opening: Semaphore::new(OPENING_MAX),
+        });
+
+        let feed = Arc::clone(&shared);
+        let task = cx.spawn(async move {
+            tokio::join!(feed.follow_nodes(), feed.aggregate(period), async {
+                sleep(NO_MATCH_DELAY).await;
+                lock(&feed.fanout).report_no_match(&feed.nodes.to_string());
+            });
+        });
+        Ok(Feed {
+            shared,
+            _task: AbortOnDropHandle::new(task),
+        })
+    }
+
+    pub(crate) fn definition(&self) -> &Definition {
+        &self.shared.definition
+    }
+
+    pub(crate) fn fanout(&self) -> MutexGuard<'_, Fanout> {
+        lock(&self.shared.fanout)
+    }
+}
+
+impl Shared {
+    async fn aggregate(&self, period: Option<Duration>) {
+        let Some(period) = period else {
+            return;
+        };
+        let mut ticks = interval_at(Instant::now() + AGGREGATE_DELAY, period);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        loop {
+            ticks.tick().await;
+            lock(&self.fanout).send_aggregate();
+        }
+    }
+
+    async fn follow_nodes(self: &Arc<Self>) {
+        let mut changes = self.cx.host.table_changes();
+        let mut links = BTreeMap::new();
+        loop {
+            self.select_nodes(&mut links);
+            sleep(SELECTION_PAUSE).await;
+            timeout(SELECTION_INTERVAL, changes.changed()).await.ok();
+        }
+    }
+
+    fn select_nodes(self: &Arc<Self>, links: &mut BTreeMap<NodeId, LinkTask>) {
+        let (table, local_name) = (self.cx.host.table(), self.cx.host.name());
+        let names = self.nodes.names(&table);
+        let nodes = self.nodes.select(&table).into_iter();
+        let mut selected: BTreeMap<_, _> = nodes
+            .map(|node| (node.record.id, (node.record.name.as_str(), is_live(node))))
+            .collect();
+        if names.contains(&local_name) {
+            // A listen-only node is absent from its own table.
+            selected.insert(table.me, (&local_name, true));
+        }
+
+        let mut fanout = lock(&self.fanout);
+        fanout.set_selected(names);
+        links.retain(|id, _| {
+            // A node that fails leaves groups such as `up`, but its gap must still be reported.
+            if let Some(node) = table.node(id).filter(|node| !is_live(node)) {
+                selected
+                    .entry(*id)
+                    .or_insert((node.record.name.as_str(), false));
+            }
+            let keep = selected.contains_key(id);
+            if !keep {
+                fanout.remove_source(*id);
+            }
+            keep
+        });
+
+        for (id, (name, is_live)) in selected {
+            let link = links.entry(id).or_insert_with(|| {
+                fanout.add_source(id, name);
+                let (is_live, liveness) = watch::channel(is_live);
+                let task = self.cx.spawn(Arc::clone(self).run_link(id, liveness));
+                LinkTask {
+                    is_live,
+                    _task: AbortOnDropHandle::new(task),
+                }
+            });
+            link.is_live
+                .send_if_modified(|old| std::mem::replace(old, is_live) != is_live);
+        }
+    }
+
+    async fn run_link(self: Arc<Self>, peer: NodeId, mut liveness: watch::Receiver<bool>) {
+        let host = &self.cx.host;
+        let mut link = Link::new(host.now());
+        let mut lease = 0;
+        let mut frames = stream::pending().boxed();
+        let mut renewal = stream::empty().boxed();
+
+        loop {
+            let now = host.now();
+            link.handle_liveness(now, *liveness.borrow_and_update());
+            while let Some(action) = link.poll_action(now) {
+                match action {
+                    Action::Open => {
+                        // Random, so that it differs from the leases of an earlier run.
+                        lease = RandomState::new().hash_one(lease);
+                        frames = self.open(peer, lease).try_flatten_stream().boxed();
+                    }
+                    Action::Renew => renewal = stream::once(self.renew(peer, lease)).boxed(),
+                    Action::Close => {
+                        (frames, renewal) = (stream::pending().boxed(), stream::empty().boxed())
+                    }
+                }
+            }
+            while let Some(event) = link.poll_event() {
+                lock(&self.fanout).handle_event(peer, event);
+            }
+
+            tokio::select! {
+                frame = frames.next() => match frame {
+                    Some(Ok(frame)) => link.handle_frame(host.now(), frame),
+                    Some(Err(error)) => link.handle_failure(&error.to_string()),
+                    None => link.handle_failure("it closed the stream"),
+                },
+                Some(Ok(is_known)) = renewal.next() => link.handle_renewal(host.now(), is_known),
+                Ok(()) = liveness.changed() => {}
+                () = sleep(link.deadline().since(now).min(LEASE)) => {}
+            }
+        }
+    }
+
+    async fn open(&self, peer: NodeId, lease: u64) -> Result<Stream<Frame>, Error> {
+        let _permit = self.opening.acquire().await;
+        let series_max = SERIES_MAX / lock(&self.fanout).selected().len().max(1);
+        let request = Open {
+            lease,
+            series_max,
+            definition: self.definition.clone(),
+        };
+        self.cx.peer_subscribe(peer, &request).await
+    }
+
+    /// Returns whether the source knows the lease.
+    async fn renew(&self, peer: NodeId, lease: u64) -> Result<bool, Error> {
+        let cost = self.cx.peer_call(peer, &Renew(lease)).await?;
+        lock(&self.fanout).set_cost(peer, cost.unwrap_or_default());
+        Ok(cost.is_some())
+    }
+}

@@ -1,0 +1,41 @@
+//! Subscriptions, conditions, pushed metrics and named channels.
+//!
+//! ```text
+//! source node                subscriber's node
+//! bus ─► serve ─► stream ─► feed ─► fanout ─► one inbox per client ─► watch, wait
+//! ```
+//!
+//! The handlers and the lease protocol are in [`peermon_channel`].
+
+mod catalogue;
+mod clients;
+mod fanout;
+mod feed;
+mod inbox;
+mod meter;
+mod named;
+mod push;
+mod serve;
+mod streams;
+
+use peermon_runtime::{Context, Feature};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Serves the requests in [`peermon_api::channels`].
+pub const FEATURE: Feature = Feature {
+    name: "channels",
+    sections: &[],
+    start,
+};
+
+fn start(cx: &Context) {
+    catalogue::start(cx);
+    push::start(cx);
+    let clients = clients::Clients::new(cx);
+    streams::start(cx, &clients);
+    named::start(cx, clients, serve::Server::start(cx));
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

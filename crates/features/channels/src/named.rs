@@ -1,0 +1,230 @@
+//! Named channels: an administrator's in the cluster settings, and other users' on this node.
+
+use crate::clients::{Clients, unknown_channel};
+use crate::serve::Server;
+use crate::{catalogue, lock};
+use peermon_api::channels::{
+    ChannelScope, ChannelView, CreateChannel, DeleteChannel, ListChannels, SetChannel, Watch,
+};
+use peermon_api::{Caller, Error, Role};
+use peermon_runtime::Context;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+const SETTINGS_PREFIX: &str = "channel/";
+/// These bound the memory of all definitions.
+const CHANNELS_MAX: usize = 1024;
+const CHANNELS_PER_USER_MAX: usize = 64;
+const NAME_BYTES_MAX: usize = 64;
+
+struct Channels {
+    cx: Context,
+    clients: Arc<Clients>,
+    server: Arc<Server>,
+    local: Mutex<BTreeMap<String, Channel>>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct Channel {
+    owner: String,
+    watch: Watch,
+    #[serde(skip)]
+    is_local: bool,
+}
+
+pub(crate) fn start(cx: &Context, clients: Arc<Clients>, server: Arc<Server>) {
+    let channels = Arc::new(Channels {
+        cx: cx.clone(),
+        clients,
+        server,
+        local: Mutex::default(),
+    });
+    cx.router.call(&channels, Channels::create);
+    cx.router.call(&channels, Channels::set);
+    cx.router.call(&channels, Channels::delete);
+    cx.router.call(&channels, Channels::list);
+
+    let mut settings = cx.settings.watch();
+    channels.update_clients();
+    cx.spawn(async move {
+        while settings.changed().await.is_ok() {
+            channels.update_clients();
+        }
+    });
+}
+
+impl Channels {
+    async fn create(
+        self: Arc<Self>,
+        caller: Caller,
+        CreateChannel { name, watch }: CreateChannel,
+    ) -> Result<ChannelView, Error> {
+        check_name(&name)?;
+        let (all, owner) = (self.all(), caller.identity.to_string());
+        if all.contains_key(&name) {
+            return Err(Error::Conflict(format!(
+                "the channel {name:?} already exists; change it with `peermon channel set`"
+            )));
+        }
+        let owned = all
+            .values()
+            .filter(|channel| channel.owner == owner)
+            .count();
+        if all.len() >= CHANNELS_MAX
+            || (owned >= CHANNELS_PER_USER_MAX && caller.role < Role::Admin)
+        {
+            return Err(Error::TooMany(format!(
+                "channels are limited to {CHANNELS_PER_USER_MAX} per user and {CHANNELS_MAX} in \
+                 total; delete one first"
+            )));
+        }
+
+        let mut channel = Channel {
+            owner,
+            watch,
+            is_local: caller.role < Role::Admin,
+        };
+        match self.store(&caller, &name, &channel).await {
+            // The caller administers this node, but the node cannot sign cluster settings.
+            Err(Error::Forbidden(_)) => {
+                channel.is_local = true;
+                self.store(&caller, &name, &channel).await?;
+            }
+            result => result?,
+        }
+        Ok(self.view(name, channel))
+    }
+
+    async fn set(
+        self: Arc<Self>,
+        caller: Caller,
+        SetChannel { name, watch }: SetChannel,
+    ) -> Result<ChannelView, Error> {
+        let channel = Channel {
+            watch,
+            ..self.find_owned(&caller, &name)?
+        };
+        self.store(&caller, &name, &channel).await?;
+        Ok(self.view(name, channel))
+    }
+
+    async fn delete(
+        self: Arc<Self>,
+        caller: Caller,
+        DeleteChannel { name }: DeleteChannel,
+    ) -> Result<ChannelView, Error> {
+        let channel = self.find_owned(&caller, &name)?;
+        if channel.is_local {
+            lock(&self.local).remove(&name);
+        } else {
+            let change = (format!("{SETTINGS_PREFIX}{name}"), None);
+            self.cx.settings.write(&caller, vec![change]).await?;
+        }
+        self.update_clients();
+        Ok(self.view(name, channel))
+    }
+
+    async fn list(self: Arc<Self>, _: Caller, _: ListChannels) -> Result<Vec<ChannelView>, Error> {
+        let named = self
+            .all()
+            .into_iter()
+            .map(|(name, channel)| self.view(name, channel));
+        Ok(named
+            .chain(self.clients.views())
+            .chain(self.server.views())
+            .collect())
+    }
+
+    async fn store(&self, caller: &Caller, name: &str, channel: &Channel) -> Result<(), Error> {
+        if channel.watch.channel.is_some() {
+            return Err(Error::BadRequest(
+                "a channel cannot follow another; give it selectors".into(),
+            ));
+        }
+        catalogue::validate(&self.cx.bus, &channel.watch.clone().into())?;
+
+        if channel.is_local {
+            lock(&self.local).insert(name.into(), channel.clone());
+        } else {
+            let change = (
+                format!("{SETTINGS_PREFIX}{name}"),
+                Some(serde_json::json!(channel)),
+            );
+            self.cx.settings.write(caller, vec![change]).await?;
+        }
+        self.update_clients();
+        Ok(())
+    }
+
+    /// Returns all channels. A cluster-wide channel hides a local one of the same name.
+    fn all(&self) -> BTreeMap<String, Channel> {
+        let mut all = lock(&self.local).clone();
+        all.extend(
+            self.cx
+                .settings
+                .watch()
+                .borrow()
+                .list::<Channel>(SETTINGS_PREFIX),
+        );
+        all
+    }
+
+    fn find_owned(&self, caller: &Caller, name: &str) -> Result<Channel, Error> {
+        let channel = self
+            .all()
+            .remove(name)
+            .ok_or_else(|| unknown_channel(name))?;
+        if caller.role < Role::Admin && channel.owner != caller.identity.to_string() {
+            return Err(Error::Forbidden(format!(
+                "the channel {name:?} belongs to {}; create one of your own",
+                channel.owner
+            )));
+        }
+        Ok(channel)
+    }
+
+    fn update_clients(&self) {
+        let all = self.all().into_iter();
+        self.clients
+            .set_channels(all.map(|(name, channel)| (name, channel.watch)).collect());
+    }
+
+    fn view(
+        &self,
+        name: String,
+        Channel {
+            owner,
+            watch,
+            is_local,
+        }: Channel,
+    ) -> ChannelView {
+        let scope = if is_local {
+            ChannelScope::Node
+        } else {
+            ChannelScope::Cluster
+        };
+        let statistics = self.clients.statistics(&name);
+        ChannelView {
+            name,
+            scope,
+            owner,
+            watch,
+            ..statistics
+        }
+    }
+}
+
+fn check_name(name: &str) -> Result<(), Error> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
+    if name.len() <= NAME_BYTES_MAX
+        && name.starts_with(char::is_alphabetic)
+        && name.chars().all(is_allowed)
+    {
+        return Ok(());
+    }
+    Err(Error::BadRequest(format!(
+        "invalid channel name; use up to {NAME_BYTES_MAX} letters, digits, dots, underscores and \
+         hyphens, starting with a letter"
+    )))
+}

@@ -1,0 +1,265 @@
+//! Runs subscriptions at their source, for any member including this node.
+
+use crate::meter::Meter;
+use crate::{catalogue, lock};
+use futures_util::future::OptionFuture;
+use futures_util::{StreamExt, stream};
+use peermon_api::channels::{ChannelScope, ChannelView, Watch};
+use peermon_api::{Call, Error, Route, Stream, Subscribe};
+use peermon_channel::{Definition, Frame, Origin, Source};
+use peermon_expr::NodeRow;
+use peermon_expr::series::Environment;
+use peermon_model::{Instant, NodeId};
+use peermon_runtime::{Batch, Context, Demand, DemandGuard, FastRound};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::broadcast::{self, error::RecvError};
+use tokio::sync::mpsc;
+
+/// Enough for every node of a large cluster to follow two channels.
+const LEASES_MAX: usize = 4096;
+const LEASES_PER_PEER_MAX: usize = 1024;
+/// Time between checks for expired series and changes of the CPU budget.
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Opens a stream with a new lease.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Open {
+    pub(crate) lease: u64,
+    pub(crate) series_max: usize,
+    pub(crate) definition: Definition,
+}
+
+impl Subscribe for Open {
+    type Item = Frame;
+    const ROUTE: Route = Route::peer_binary("channels/open");
+}
+
+/// Renews a lease. Returns its cost as a fraction of one CPU, or `None` if it is unknown.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Renew(pub(crate) u64);
+
+impl Call for Renew {
+    type Response = Option<f64>;
+    const ROUTE: Route = Route::peer_binary("channels/renew");
+}
+
+pub(crate) struct Server {
+    cx: Context,
+    leases: Mutex<BTreeMap<LeaseKey, Arc<Mutex<Lease>>>>,
+}
+
+type LeaseKey = (NodeId, u64);
+
+struct Lease {
+    watch: Watch,
+    source: Source,
+    samples: Meter,
+    cost: Meter,
+}
+
+struct Inputs {
+    bus: broadcast::Receiver<Batch>,
+    sampler: Option<broadcast::Receiver<FastRound>>,
+    _demand: DemandGuard,
+}
+
+impl Server {
+    pub(crate) fn start(cx: &Context) -> Arc<Server> {
+        let server = Arc::new(Server {
+            cx: cx.clone(),
+            leases: Mutex::default(),
+        });
+        cx.router.peer_subscribe(&server, Server::open);
+        cx.router.peer_call(&server, Server::renew);
+        server
+    }
+
+    /// Describes the streams to other nodes.
+    pub(crate) fn views(&self) -> Vec<ChannelView> {
+        let table = self.cx.host.table();
+        let leases = lock(&self.leases);
+        let remote = leases.iter().filter(|((peer, _), _)| *peer != table.me);
+        remote
+            .map(|((peer, _), lease)| {
+                let lease = lock(lease);
+                let status = lease.source.status();
+                ChannelView {
+                    name: String::new(),
+                    scope: ChannelScope::Served,
+                    owner: table
+                        .node(peer)
+                        .map_or_else(|| peer.short(), |node| node.record.name.to_string()),
+                    watch: lease.watch.clone(),
+                    subscribers: 1,
+                    sources: 1,
+                    rate: lease.samples.per_second(),
+                    cost: lease.cost.per_second(),
+                    drops: status.dropped,
+                    throttled: status.slowdown.is_some(),
+                }
+            })
+            .collect()
+    }
+
+    async fn open(self: Arc<Self>, peer: NodeId, request: Open) -> Result<Stream<Frame>, Error> {
+        let (cx, key) = (self.cx.clone(), (peer, request.lease));
+        self.admit(key)?;
+        let plan = catalogue::compile(&cx.bus, &request.definition)?;
+        let demand = Demand {
+            selectors: plan.inputs(),
+            interval: plan.interval().unwrap_or(Duration::from_secs(1)),
+        };
+        let sampler = match plan.interval() {
+            Some(_) => cx.bus.sample_faster(&demand)?,
+            None => None,
+        };
+        let bus = cx.bus.subscribe();
+        let initial = match sampler {
+            Some(_) => cx
+                .bus
+                .published(|key| demand.selectors.iter().any(|s| s.matches(key))),
+            None => cx.bus.latest(&demand.selectors),
+        };
+        let inputs = Inputs {
+            bus,
+            sampler,
+            _demand: cx.bus.demand(demand),
+        };
+
+        let lease = Arc::new(Mutex::new(Lease {
+            watch: request.definition.watch,
+            source: Source::new(plan, request.series_max, cx.host.now()),
+            samples: Meter::default(),
+            cost: Meter::default(),
+        }));
+        self.step(&lease, |source, now, env| {
+            source.handle_points(now, env, &initial, Origin::Initial)
+        });
+        lock(&self.leases).insert(key, Arc::clone(&lease));
+
+        // A task of its own, so that the lease also expires while nobody polls the stream.
+        let (sender, mut frames) = mpsc::channel(1);
+        cx.spawn(async move {
+            tracing::debug!(?peer, lease = key.1, "serving a subscription");
+            self.run(&lease, inputs, sender).await;
+            lock(&self.leases).remove(&key);
+            tracing::debug!(?peer, lease = key.1, "subscription ended");
+        });
+        Ok(stream::poll_fn(move |task| frames.poll_recv(task))
+            .map(Ok)
+            .boxed())
+    }
+
+    async fn renew(self: Arc<Self>, peer: NodeId, Renew(id): Renew) -> Result<Option<f64>, Error> {
+        Ok(lock(&self.leases).get(&(peer, id)).map(|lease| {
+            let mut lease = lock(lease);
+            lease.source.handle_renewal(self.cx.host.now());
+            lease.cost.per_second()
+        }))
+    }
+
+    fn admit(&self, key @ (peer, _): LeaseKey) -> Result<(), Error> {
+        let leases = lock(&self.leases);
+        if leases.contains_key(&key) {
+            return Err(Error::Conflict("the lease is already in use".into()));
+        }
+        if leases.len() >= LEASES_MAX
+            || leases.range((peer, 0)..=(peer, u64::MAX)).count() >= LEASES_PER_PEER_MAX
+        {
+            return Err(Error::TooMany(
+                "the node serves too many subscriptions; see `peermon channel list` on it".into(),
+            ));
+        }
+        Ok(())
+    }
+
+    async fn run(&self, lease: &Mutex<Lease>, mut inputs: Inputs, frames: mpsc::Sender<Frame>) {
+        let cx = &self.cx;
+        let mut maintain_at = cx.host.now();
+        loop {
+            let now = cx.host.now();
+            if now >= maintain_at {
+                maintain_at = now + MAINTENANCE_INTERVAL;
+                self.step(lease, |source, _, env| {
+                    source.set_slowdown(inputs.sampler.as_ref().map_or(1, |_| cx.host.slowdown()));
+                    source.retain(env, |id| cx.bus.contains(id));
+                });
+            }
+            let (deadline, has_frame) = {
+                let source = &lock(lease).source;
+                if source.is_expired(now) {
+                    return cx.count("channel.leases.expired", 1);
+                }
+                (source.deadline().min(maintain_at), source.has_frame())
+            };
+
+            let sampled =
+                OptionFuture::from(inputs.sampler.as_mut().map(broadcast::Receiver::recv));
+            let input = tokio::select! {
+                biased;
+                () = frames.closed() => return,
+                Ok(permit) = frames.reserve(), if has_frame => {
+                    let mut lease = lock(lease);
+                    let frame = lease.source.poll_frame().unwrap_or_default();
+                    lease.samples.add(frame.sample_count() as f64);
+                    permit.send(frame);
+                    continue;
+                }
+                Some(round) = sampled => round.map(|round| {
+                    lock(lease).cost.add(round.cost.as_secs_f64());
+                    (round.points, Origin::Sampler)
+                }),
+                batch = inputs.bus.recv() => batch.map(|batch| (batch, Origin::Bus)),
+                () = tokio::time::sleep(deadline.since(now)) => Ok((Batch::default(), Origin::Bus)),
+            };
+            match input {
+                Ok((points, origin)) => self.step(lease, |source, now, env| {
+                    source.handle_points(now, env, &points, origin)
+                }),
+                Err(RecvError::Lagged(batches)) => {
+                    self.step(lease, |source, _, _| source.handle_missed(batches))
+                }
+                Err(RecvError::Closed) => return,
+            }
+        }
+    }
+
+    /// Gives the source one input, runs its timers, and accounts for the time and drops.
+    fn step(
+        &self,
+        lease: &Mutex<Lease>,
+        input: impl FnOnce(&mut Source, Instant, Environment<'_>),
+    ) {
+        let host = &self.cx.host;
+        let Lease { source, cost, .. } = &mut *lock(lease);
+        let (now, target, table) = (
+            host.now(),
+            host.name(),
+            source.reads_table().then(|| host.table()),
+        );
+        let node = table.as_deref().and_then(|snapshot| {
+            Some(NodeRow {
+                snapshot,
+                node: snapshot.node(&snapshot.me)?,
+                now,
+            })
+        });
+        let environment = Environment {
+            now: peermon_runtime::now(),
+            target: &target,
+            node,
+        };
+
+        let dropped_before = source.status().dropped;
+        input(source, now, environment);
+        source.handle_timeout(now, environment);
+
+        cost.add(host.now().since(now).as_secs_f64());
+        if let dropped @ 1.. = source.status().dropped - dropped_before {
+            self.cx.count("channel.dropped.source", dropped);
+        }
+    }
+}
