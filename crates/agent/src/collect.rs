@@ -5,9 +5,11 @@ use crate::{clock, ebpf, realtime};
 use peermon_collector::limits::TRACE_BYTES_MAX;
 use peermon_collector::replay::{self, Replay, TraceError};
 use peermon_collector::{CustomMetric, Demand, Runner, Source};
-use peermon_model::{CollectorReport, Facts, Instant, Samples};
+use peermon_model::{CollectorReport, Facts, Instant, Samples, Selector};
+use peermon_runtime::Bus;
 use std::io::{self, Read};
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
@@ -50,9 +52,12 @@ impl CollectorHandle {
         mut source: Box<dyn Source>,
         period: Duration,
         realtime: bool,
+        bus: &Bus,
         respond: impl Fn(Response) -> bool + Send + 'static,
     ) -> io::Result<Self> {
         let (requests, receiver) = sync_channel(REQUESTS_MAX);
+        let mut demands = bus.demands();
+        demands.mark_changed();
         let work = move || {
             if realtime {
                 // The event loop makes the same call and logs any failure.
@@ -62,6 +67,10 @@ impl CollectorHandle {
             for request in receiver {
                 let response = match request {
                     Request::Round(demand) => {
+                        if demands.has_changed().unwrap_or(false) {
+                            let wanted = wanted(&demands.borrow_and_update());
+                            source.set_wanted(&wanted);
+                        }
                         source.set_demand(demand);
                         Response::Samples(source.round(clock::now()))
                     }
@@ -171,40 +180,7 @@ pub(crate) fn build_source(config: &Config) -> Result<Box<dyn Source>, SourceErr
                 return Err(SourceError::HostRoot(config.host_root.clone()));
             }
 
-            let custom = |v: &VitalConfig| {
-                let help = "Custom value defined in this node's configuration.";
-                Some(CustomMetric::new(
-                    &v.published.name,
-                    v.published.unit,
-                    help,
-                    v.file.as_ref()?,
-                    v.factor,
-                ))
-            };
-            let custom = config
-                .vitals
-                .iter()
-                .filter_map(custom)
-                .collect::<Result<_, _>>()?;
-            let without = config.without_collectors.clone();
-            let published = config
-                .vitals
-                .iter()
-                .map(|v| v.published.name.to_string())
-                .collect();
-            let (round, periods) = (Some(config.period), config.collector_periods.clone());
-            let (system_window, processes) = (Some(config.probes.cpu_window), config.processes);
-            let host = peermon_collector::Config {
-                custom,
-                disabled: without,
-                round,
-                intervals: periods,
-                published,
-                system_window,
-                processes,
-            };
-
-            let host = Box::new(Runner::new(&config.root(), host)?);
+            let host = Box::new(Runner::new(&config.root(), collector_config(config)?)?);
             Ok(if config.ebpf {
                 ebpf::wrap_source(host)
             } else {
@@ -231,6 +207,56 @@ pub(crate) fn build_source(config: &Config) -> Result<Box<dyn Source>, SourceErr
             Ok(Box::new(replay.starting_at(*from)))
         }
     }
+}
+
+/// Returns the options of the host's collectors.
+pub(crate) fn collector_config(config: &Config) -> Result<peermon_collector::Config, SourceError> {
+    let custom = |v: &VitalConfig| {
+        let help = "Custom value defined in this node's configuration.";
+        Some(CustomMetric::new(
+            &v.published.name,
+            v.published.unit,
+            help,
+            v.file.as_ref()?,
+            v.factor,
+        ))
+    };
+    let custom = config
+        .vitals
+        .iter()
+        .filter_map(custom)
+        .collect::<Result<_, _>>()?;
+    let without = config.without_collectors.clone();
+    let published = config
+        .vitals
+        .iter()
+        .map(|v| v.published.name.to_string())
+        .collect();
+    let (round, periods) = (Some(config.period), config.collector_periods.clone());
+    let (system_window, processes) = (Some(config.probes.cpu_window), config.processes);
+    Ok(peermon_collector::Config {
+        custom,
+        disabled: without,
+        round,
+        intervals: periods,
+        published,
+        system_window,
+                hardware_counters: config.hardware_counters,
+        processes,
+    })
+}
+
+/// Lists each selector that a consumer of the bus wants, with its interval.
+fn wanted(demands: &[Arc<peermon_runtime::Demand>]) -> Vec<(Selector, Duration)> {
+    demands
+        .iter()
+        .flat_map(|demand| {
+            demand
+                .selectors
+                .iter()
+                .map(|selector| (selector.clone(), demand.interval))
+        })
+        .collect()
 }
 
 fn read_trace(path: &str) -> io::Result<String> {

@@ -4,7 +4,7 @@ use peermon_api::Error;
 use peermon_model::{Kind, Point, Selector, Series, SeriesId, SeriesKey, Timestamp, Unit};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::sync::{broadcast, watch};
 use tokio::time::Instant;
@@ -61,12 +61,29 @@ impl Drop for DemandGuard {
     }
 }
 
+/// Host samples that were measured for one [`Demand`].
+#[derive(Clone, Debug)]
+pub struct FastRound {
+    /// The samples.
+    pub points: Batch,
+    /// The CPU time that measuring them took.
+    pub cost: Duration,
+}
+
+/// The agent's implementation of [`Bus::sample_faster`].
+pub trait FastSampling: Send + Sync + std::fmt::Debug {
+    /// Starts or joins a sampler.
+    fn start(&self, demand: &Demand) -> Result<Option<broadcast::Receiver<FastRound>>, Error>;
+}
+
 /// Carries every sample produced on this node. It can be used from any thread.
 #[derive(Debug)]
 pub struct Bus {
     registry: Mutex<Registry>,
     batches: broadcast::Sender<Batch>,
     demands: watch::Sender<Vec<Arc<Demand>>>,
+    builtin: OnceLock<peermon_model::Registry>,
+    sampling: OnceLock<Arc<dyn FastSampling>>,
 }
 
 #[derive(Debug, Default)]
@@ -87,17 +104,62 @@ struct Entry {
     latest: Option<(Timestamp, f64)>,
 }
 
+impl Entry {
+    fn point(&self) -> Option<Point> {
+        let (time, value) = self.latest?;
+        Some(Point {
+            series: Arc::clone(&self.series),
+            time,
+            value,
+        })
+    }
+}
+
 impl Default for Bus {
     fn default() -> Self {
         Bus {
             registry: Mutex::default(),
             batches: broadcast::Sender::new(BATCHES_MAX),
             demands: watch::Sender::default(),
+            builtin: OnceLock::new(),
+            sampling: OnceLock::new(),
         }
     }
 }
 
 impl Bus {
+    /// The name of the producer of the host's own metrics.
+    pub const HOST: &'static str = "the host";
+
+    /// Connects the host's collectors. The agent calls this once, before features start.
+    pub fn attach_host(&self, builtin: peermon_model::Registry, sampling: Arc<dyn FastSampling>) {
+        self.builtin.set(builtin).ok();
+        self.sampling.set(sampling).ok();
+    }
+
+    /// Returns the definitions of all built-in metrics, including those that this host lacks.
+    pub fn builtin(&self) -> &peermon_model::Registry {
+        self.builtin
+            .get_or_init(|| peermon_model::Registry::new([]))
+    }
+
+    /// Measures host metrics more often than their collectors normally run, until the receiver is
+    /// dropped. Returns `None` if [`Bus::demand`] is enough.
+    ///
+    /// Other consumers do not receive these samples, because rates over short intervals are noisy.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::TooMany`] if too many different demands are being sampled.
+    pub fn sample_faster(
+        &self,
+        demand: &Demand,
+    ) -> Result<Option<broadcast::Receiver<FastRound>>, Error> {
+        self.sampling
+            .get()
+            .map_or(Ok(None), |sampling| sampling.start(demand))
+    }
+
     /// Returns the series with this key, creating it if necessary. A series that has expired must
     /// be registered again.
     ///
@@ -122,13 +184,19 @@ impl Bus {
             return Ok(Arc::clone(&entry.series));
         }
 
+        // Other producers must not crowd out the host's metrics.
+        let node_limit = if &*producer.name == Bus::HOST {
+            usize::MAX
+        } else {
+            SERIES_MAX
+        };
         let count = registry
             .counts
             .entry(Arc::clone(&producer.name))
             .or_default();
         for (owner, used, limit) in [
             (&*producer.name, *count, producer.series_max),
-            ("this node", registry.entries.len(), SERIES_MAX),
+            ("this node", registry.entries.len(), node_limit),
         ] {
             if used >= limit {
                 return Err(Error::TooMany(format!(
@@ -191,15 +259,19 @@ impl Bus {
             .iter()
             .filter(|(key, _)| selectors.iter().any(|s| s.matches(key)));
         matching
-            .filter_map(|(_, id)| {
-                let entry = registry.entries.get(id)?;
-                let (time, value) = entry.latest?;
-                Some(Point {
-                    series: Arc::clone(&entry.series),
-                    time,
-                    value,
-                })
-            })
+            .filter_map(|(_, id)| registry.entries.get(id)?.point())
+            .collect()
+    }
+
+    /// Returns the latest sample of each series that `keep` accepts, except the host's own, sorted
+    /// by key.
+    pub fn published(&self, keep: impl Fn(&SeriesKey) -> bool) -> Vec<Point> {
+        let registry = self.lock();
+        let matching = registry.ids.iter().filter(|(key, _)| keep(key));
+        matching
+            .filter_map(|(_, id)| registry.entries.get(id))
+            .filter(|entry| &*entry.producer != Bus::HOST)
+            .filter_map(Entry::point)
             .collect()
     }
 
@@ -229,7 +301,7 @@ impl Bus {
         counts.retain(|_, count| *count > 0);
     }
 
-    /// Makes collectors meet `demand` until the guard is dropped.
+    /// Makes collectors meet `demand` until the guard is dropped, down to their normal interval.
     pub fn demand(&self, demand: Demand) -> DemandGuard {
         let demand = Arc::new(demand);
         self.demands

@@ -17,7 +17,7 @@ mod router;
 mod settings;
 pub mod testing;
 
-pub use bus::{Batch, Bus, Demand, DemandGuard, Producer, SeriesSpec};
+pub use bus::{Batch, Bus, Demand, DemandGuard, FastRound, FastSampling, Producer, SeriesSpec};
 pub use context::{Context, now};
 pub use feature::{Feature, Section};
 pub use host::Host;

@@ -3,6 +3,7 @@
 mod cluster;
 mod name;
 mod node;
+mod published;
 mod text;
 
 pub(crate) use cluster::cluster;

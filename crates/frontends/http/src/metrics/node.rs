@@ -1,6 +1,7 @@
 //! Builds `/metrics`: the metrics of the local host and daemon.
 
 use super::name::{in_base_unit, instance_label, metric_name, type_of};
+use super::published::add_published;
 use super::{Families, Type};
 use peermon_api::{Error, FactValue, Local, NodeView, State, Status};
 use peermon_model::{Sample, Samples};
@@ -24,6 +25,7 @@ pub(crate) fn node(
     add_time(&mut families);
     add_daemon(&mut families, &status, service);
     add_http(&mut families, http);
+    add_published(&mut families, &status.name, &service.published());
     Ok(families)
 }
 
@@ -60,7 +62,7 @@ fn add_host(families: &mut Families, samples: &Samples, age: Duration) {
 }
 
 fn add_sample(families: &mut Families, sample: &Sample) {
-    let metric = sample.metric;
+    let metric = &*sample.metric;
     let instance_name = instance_label(metric);
     let mut labels: Vec<(&str, &str)> = Vec::new();
     let has_instance_labels = metric

@@ -1,0 +1,88 @@
+//! Threads that measure host metrics at the intervals that subscribers ask for.
+
+use super::series::SeriesCache;
+use crate::clock;
+use peermon_api::Error;
+use peermon_model::{Instant, Sample};
+use peermon_runtime::{Demand, FastRound};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::broadcast;
+
+/// Each sampler is a thread, so a collector that hangs stops only its own subscribers.
+const SAMPLERS_MAX: usize = 64;
+/// Rounds that a subscription may fall behind by.
+const ROUNDS_MAX: usize = 128;
+
+/// Appends one round of samples.
+pub(super) type Measure = Box<dyn FnMut(Instant, &mut Vec<Sample>) + Send>;
+
+type Running = Vec<(Demand, broadcast::Sender<FastRound>)>;
+
+/// The running samplers, one per distinct demand.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Samplers(Arc<Mutex<Running>>);
+
+impl Samplers {
+    /// Joins the sampler for `demand`, starting it if necessary.
+    pub(super) fn join(
+        &self,
+        demand: &Demand,
+        mut measure: Measure,
+        mut cache: SeriesCache,
+        slowdown: impl Fn() -> u32 + Send + 'static,
+    ) -> Result<broadcast::Receiver<FastRound>, Error> {
+        let mut running = self.lock();
+        if let Some((_, sender)) = running.iter().find(|(other, _)| other == demand) {
+            return Ok(sender.subscribe());
+        }
+        if running.len() >= SAMPLERS_MAX {
+            return Err(Error::TooMany(format!(
+                "the node is already sampling for {SAMPLERS_MAX} subscriptions; omit the interval \
+                 or see `peermon channel list`"
+            )));
+        }
+
+        let (sender, receiver) = broadcast::channel(ROUNDS_MAX);
+        let (samplers, rounds, interval) = (self.clone(), sender.clone(), demand.interval);
+        let work = move || {
+            let (mut due, mut used) = (clock::now(), clock::thread_time());
+            let mut samples = Vec::new();
+            while !samplers.remove_if_unused(&rounds) {
+                let (now, time) = (clock::now(), peermon_runtime::now());
+                measure(now, &mut samples);
+                cache.refresh(now);
+                let points = samples
+                    .drain(..)
+                    .filter_map(|sample| cache.point(&sample, time))
+                    .collect();
+                let cost = clock::thread_time().saturating_sub(used);
+                used += cost;
+                rounds.send(FastRound { points, cost }).ok();
+
+                let interval = interval * slowdown();
+                due = (due + interval).max(now + interval / 2);
+                std::thread::sleep(due.since(clock::now()));
+            }
+        };
+
+        std::thread::Builder::new()
+            .name("sampler".into())
+            .spawn(work)
+            .map_err(|error| Error::Unavailable(format!("cannot start a sampler: {error}")))?;
+        running.push((demand.clone(), sender));
+        Ok(receiver)
+    }
+
+    fn remove_if_unused(&self, sender: &broadcast::Sender<FastRound>) -> bool {
+        let mut running = self.lock();
+        let is_unused = sender.receiver_count() == 0;
+        if is_unused {
+            running.retain(|(_, other)| !other.same_channel(sender));
+        }
+        is_unused
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Running> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
