@@ -1,8 +1,11 @@
 use super::nodes::state_style;
 use crate::Failure;
 use crate::output::{self, Cell, Column, Output, Table, age, find_metric, sanitise, seconds};
+use crate::subscription::series_name;
 use owo_colors::Style;
-use peermon_api::{FactValue, NodeView, Service};
+use peermon_api::channels::{ListMetrics, MetricSeries};
+use peermon_api::{Connection, ConnectionExt, Error, FactValue, NodeView, Service, State};
+use peermon_model::units;
 
 /// Show a node's state, metrics and system information
 #[derive(clap::Args, Debug)]
@@ -21,17 +24,82 @@ pub(crate) struct Args {
 
 pub(crate) fn run(
     args: &Args,
-    service: &dyn Service,
+    service: &(impl Service + Connection),
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let node = service.node(&args.node)?;
     if args.json {
-        return output.json(&node);
+        let pushed = pushed_metrics(&node, service, output)?;
+        return output.json(&Details { node, pushed });
     }
 
     print_summary(&node, output)?;
     print_vitals(&node, output)?;
-    print_facts(&node, output)
+    print_facts(&node, output)?;
+    // Unlike the table, these come from the node itself, which may be slow to answer.
+    output.out.flush()?;
+    print_pushed(&pushed_metrics(&node, service, output)?, output)
+}
+
+/// More are left to `peermon metrics`.
+const PUSHED_ROWS_MAX: usize = 40;
+
+#[derive(serde::Serialize)]
+struct Details {
+    #[serde(flatten)]
+    node: NodeView,
+    pushed: Vec<MetricSeries>,
+}
+
+fn pushed_metrics(
+    node: &NodeView,
+    client: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<Vec<MetricSeries>, Failure> {
+    if node.state != State::Alive {
+        return Ok(Vec::new());
+    }
+    let request = ListMetrics {
+        pattern: None,
+        node: Some(node.name.clone()),
+        pushed: true,
+    };
+    match client.call(&request) {
+        Ok(list) => Ok(list
+            .series
+            .into_iter()
+            .filter(|series| series.sample.node == node.name)
+            .collect()),
+        Err(Error::NotFound(_)) => Ok(Vec::new()),
+        Err(error) => {
+            output.hint(&sanitise(&format!("Pushed metrics are not shown: {error}")))?;
+            Ok(Vec::new())
+        }
+    }
+}
+
+fn print_pushed(pushed: &[MetricSeries], output: &mut Output<'_>) -> Result<(), Failure> {
+    if pushed.is_empty() {
+        return Ok(());
+    }
+
+    let mut table = Table::new(&[
+        Column::text("  PUSHED METRIC", 255).shrinks_to(20),
+        Column::number("VALUE", 255),
+    ]);
+    for MetricSeries { sample, .. } in pushed.iter().take(PUSHED_ROWS_MAX) {
+        table.row(vec![
+            Cell::new(format!("  {}", series_name(sample))),
+            Cell::new(units::format(sample.unit, sample.value)),
+        ]);
+    }
+
+    output.line("")?;
+    table.print(output.out, output.screen)?;
+    if pushed.len() > PUSHED_ROWS_MAX {
+        output.hint("There are more; see `peermon metrics --pushed --node NAME`.")?;
+    }
+    Ok(())
 }
 
 fn print_summary(node: &NodeView, output: &mut Output<'_>) -> Result<(), Failure> {
@@ -67,6 +135,9 @@ fn print_summary(node: &NodeView, output: &mut Output<'_>) -> Result<(), Failure
         ),
         ("incarnation", node.incarnation.to_string()),
     ];
+    if let Some(reason) = &node.drained {
+        lines.push(("drained", reason.clone()));
+    }
     if let Some(reason) = &node.avoided {
         lines.push(("avoided", format!("by this node: {reason}")));
     }

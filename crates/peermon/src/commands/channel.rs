@@ -1,0 +1,186 @@
+use crate::Failure;
+use crate::output::{Cell, Column, Output, Table, number};
+use crate::subscription::WatchOptions;
+use peermon_api::channels::{
+    ChangeWatch, ChannelScope, ChannelView, CreateChannel, DeleteChannel, ListChannels, SetChannel,
+    Watch,
+};
+use peermon_api::{Connection, ConnectionExt};
+use serde_json::Value;
+
+/// Manage named subscriptions that many clients share
+///
+/// An administrator's channels are cluster-wide and persistent. Other users' channels exist on this
+/// node until its daemon stops.
+#[derive(clap::Args, Debug)]
+#[command(after_help = "\
+Examples:
+  peermon channel create hot cpu.busy --min 90%
+  peermon watch --channel hot
+  peermon channel list")]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    action: Option<Action>,
+    /// Print JSON
+    #[arg(long, global = true)]
+    json: bool,
+}
+
+#[derive(clap::Subcommand, Debug)]
+enum Action {
+    /// Create a channel
+    #[command(after_help = "Example:\n  peermon channel create hot cpu.busy --min 90%")]
+    Create {
+        /// Channel name
+        name: String,
+        #[command(flatten)]
+        options: WatchOptions,
+    },
+    /// Change a channel or a running watch; its subscribers follow the change
+    #[command(after_help = "Example:\n  peermon channel set hot --interval 100ms")]
+    Set {
+        /// Channel name, or the number of a watch in `peermon channel list`
+        name: String,
+        #[command(flatten)]
+        options: WatchOptions,
+        /// Remove the interval, handlers and aggregate first
+        #[arg(long)]
+        reset: bool,
+    },
+    /// List channels and subscriptions with their rate, cost and drops
+    #[command(after_help = "Example:\n  peermon channel list --json")]
+    List,
+    /// Delete a channel and end its subscriptions
+    #[command(after_help = "Example:\n  peermon channel delete hot")]
+    Delete {
+        /// Channel name
+        name: String,
+    },
+}
+
+pub(crate) fn run(
+    args: Args,
+    client: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let (verb, view) = match args.action.unwrap_or(Action::List) {
+        Action::List if args.json => return output.json(&client.call(&ListChannels {})?),
+        Action::List => return print_list(&client.call(&ListChannels {})?, output),
+        Action::Create { name, options } => {
+            let watch = options.apply(Watch::default());
+            ("Created", client.call(&CreateChannel { name, watch })?)
+        }
+        Action::Set {
+            name,
+            options,
+            reset,
+        } => ("Changed", set(client, name, &options, reset)?),
+        Action::Delete { name } => ("Deleted", client.call(&DeleteChannel { name })?),
+    };
+
+    if args.json {
+        return output.json(&view);
+    }
+    let place = match view.scope {
+        ChannelScope::Cluster => "in the whole cluster",
+        _ => "on this node",
+    };
+    output.line(&format!("{verb} channel {} {place}.", view.name))
+}
+
+fn set(
+    client: &dyn Connection,
+    name: String,
+    options: &WatchOptions,
+    reset: bool,
+) -> Result<ChannelView, Failure> {
+    let view = client
+        .call(&ListChannels {})?
+        .into_iter()
+        .find(|view| view.name == name);
+    let view = view.ok_or_else(|| {
+        Failure::new(format!(
+            "unknown channel {name:?}; see `peermon channel list`"
+        ))
+    })?;
+    let watch = options.apply(match view.watch.clone() {
+        Watch {
+            selector,
+            expr,
+            nodes,
+            allow_unknown,
+            ..
+        } if reset => Watch {
+            selector,
+            expr,
+            nodes,
+            allow_unknown,
+            ..Watch::default()
+        },
+        current => current,
+    });
+
+    Ok(match name.parse() {
+        Ok(id) => ChannelView {
+            watch: client.call(&ChangeWatch { id, watch })?,
+            ..view
+        },
+        Err(_) => client.call(&SetChannel { name, watch })?,
+    })
+}
+
+fn print_list(views: &[ChannelView], output: &mut Output<'_>) -> Result<(), Failure> {
+    if views.is_empty() {
+        return output.hint("No channels or subscriptions. See `peermon channel create --help`.");
+    }
+
+    let mut table = Table::new(&[
+        Column::text("NAME", 255),
+        Column::text("SCOPE", 100),
+        Column::text("OWNER", 200),
+        Column::number("CLIENTS", 50),
+        Column::number("SOURCES", 40),
+        Column::number("RATE", 200),
+        Column::number("COST", 200),
+        Column::number("DROPS", 200),
+        Column::text("DEFINITION", 150).wraps_to(20),
+    ]);
+    for view in views {
+        let throttled = if view.throttled { " (throttled)" } else { "" };
+        table.row(vec![
+            Cell::optional(
+                Some(&view.name).filter(|name| !name.is_empty()),
+                String::clone,
+            ),
+            Cell::new(format!("{:?}", view.scope).to_lowercase()),
+            Cell::new(&view.owner),
+            Cell::new(view.subscribers.to_string()),
+            Cell::new(view.sources.to_string()),
+            Cell::new(format!(
+                "{}/s{throttled}",
+                number((view.rate * 100.0).round() / 100.0)
+            )),
+            Cell::new(format!("{:.2} %", view.cost * 100.0)),
+            Cell::new(view.drops.to_string()),
+            Cell::new(describe(&view.watch)),
+        ]);
+    }
+    table.print(output.out, output.screen)
+}
+
+/// Formats a definition as the arguments of `peermon watch`.
+fn describe(watch: &Watch) -> String {
+    let mut words = watch.selector.clone();
+    for (name, value) in serde_json::json!(watch).as_object().into_iter().flatten() {
+        let value = match (name.as_str(), value) {
+            ("interval" | "window", Value::Number(seconds)) => format!("{seconds}s"),
+            ("expr" | "where", Value::String(text)) => format!("{text:?}"),
+            ("by", _) if !watch.by.is_empty() => watch.by.join(","),
+            (_, Value::Number(number)) => number.to_string(),
+            (_, Value::String(text)) => text.clone(),
+            _ => continue,
+        };
+        words.push(format!("--{name} {value}"));
+    }
+    words.join(" ")
+}

@@ -1,0 +1,86 @@
+use crate::Failure;
+use crate::duration::parse_seconds;
+use crate::output::{Output, sanitise};
+use crate::subscription::next_item;
+use peermon_api::channels::Wait;
+use peermon_api::{Connection, ConnectionExt};
+use peermon_model::units::parse_duration;
+use std::time::{Duration, Instant};
+
+/// Wait until a condition is true
+///
+/// The selected nodes evaluate the condition themselves and report only changes. Prints the nodes
+/// on which it holds and exits with 0, or exits with 1 on a timeout.
+#[derive(clap::Args, Debug)]
+#[command(after_help = "\
+Examples:
+  peermon wait 'cpu.busy < 10%' --nodes node-1 --for 30s
+  peermon wait 'app.done == 1' --nodes 'n[1-8]' --all --timeout 1h
+  peermon wait 'load.1 > 8' --clear 'load.1 < 6' --for 5m")]
+pub(crate) struct Args {
+    /// The condition
+    expr: String,
+    /// Node name, node set or group [default: this node]
+    #[arg(long, value_name = "SET")]
+    nodes: Option<String>,
+    /// Wait for all selected nodes instead of any
+    #[arg(long)]
+    all: bool,
+    /// Require the condition to hold for this long
+    #[arg(long = "for", value_name = "DURATION", value_parser = parse_seconds)]
+    hold: Option<f64>,
+    /// Hysteresis: once true, the condition counts as true until this one holds
+    #[arg(long, value_name = "EXPR")]
+    clear: Option<String>,
+    /// Time between measurements of host metrics [default: their normal interval]
+    #[arg(long, value_name = "DURATION", value_parser = parse_seconds)]
+    interval: Option<f64>,
+    /// Fail after this time
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    timeout: Option<Duration>,
+    /// Accept a name that looks like a misspelled built-in metric
+    #[arg(long)]
+    allow_unknown: bool,
+    /// Print a JSON object
+    #[arg(long)]
+    json: bool,
+}
+
+pub(crate) fn run(
+    args: &Args,
+    client: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let mut stream = client.subscribe(&Wait {
+        expr: args.expr.clone(),
+        nodes: args.nodes.clone(),
+        all: args.all,
+        hold: args.hold,
+        clear: args.clear.clone(),
+        interval: args.interval,
+        allow_unknown: args.allow_unknown,
+    })?;
+    let deadline = args.timeout.map(|timeout| Instant::now() + timeout);
+
+    loop {
+        let update = match next_item(&mut stream, deadline) {
+            // Exiting with 0 would claim that the condition is true.
+            Err(Failure::OutputClosed) => continue,
+            update => update?
+                .ok_or_else(|| Failure::new(format!("timed out waiting for {}", args.expr)))?,
+        };
+        for notice in &update.notices {
+            output.hint(&sanitise(&notice.message)).ok();
+        }
+        match (update.met, args.json) {
+            (true, true) => return output.json(&update),
+            (true, false) => {
+                return update
+                    .nodes
+                    .iter()
+                    .try_for_each(|node| output.line(&sanitise(node)));
+            }
+            (false, _) => {}
+        }
+    }
+}

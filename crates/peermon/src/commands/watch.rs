@@ -1,0 +1,138 @@
+use crate::Failure;
+use crate::output::{Output, sanitise};
+use crate::subscription::{WatchOptions, next_item, series_name};
+use peermon_api::channels::{Watch, WatchEvent, WatchNotice, WatchSample};
+use peermon_api::{Connection, ConnectionExt};
+use peermon_model::Timestamp;
+use peermon_model::units::{self, parse_duration};
+use std::time::{Duration, Instant};
+use time::{OffsetDateTime, UtcOffset};
+
+/// Stream any metric from any nodes
+///
+/// Prints the latest sample of each series, then new samples as they are produced. Nodes that join
+/// or start to match are included. `peermon metrics` lists what can be watched.
+#[derive(clap::Args, Debug)]
+#[command(after_help = "\
+Examples:
+  peermon watch cpu.busy --nodes node-1 --interval 100ms
+  peermon watch 'net.*.rx.bytes' --function rate --top 1
+  peermon watch mem.available --deadband 5% --json
+  peermon watch app.queue --aggregate sum --by queue
+  peermon watch --channel hot")]
+pub(crate) struct Args {
+    #[command(flatten)]
+    options: WatchOptions,
+    /// Follow a named channel
+    #[arg(long, value_name = "NAME")]
+    channel: Option<String>,
+    /// Exit after this many samples
+    #[arg(long, value_name = "N")]
+    count: Option<usize>,
+    /// Exit after this time; fails if --count has not been reached
+    #[arg(long, alias = "for", value_name = "DURATION", value_parser = parse_duration)]
+    timeout: Option<Duration>,
+    /// Print JSON Lines. Lines with an `event` field mark gaps, drops and throttling
+    #[arg(long)]
+    json: bool,
+}
+
+pub(crate) fn run(
+    args: &Args,
+    client: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let request = args.options.apply(Watch {
+        channel: args.channel.clone(),
+        ..Watch::default()
+    });
+    let mut stream = client.subscribe(&request)?;
+    let deadline = args.timeout.map(|timeout| Instant::now() + timeout);
+    let count = args.count.unwrap_or(usize::MAX);
+    let (mut seen, mut layout) = (0, Layout::default());
+
+    while seen < count {
+        let Some(mut update) = next_item(&mut stream, deadline)? else {
+            return match args.count {
+                None => Ok(()),
+                Some(_) => Err(Failure::new(format!(
+                    "timed out after {seen} of {count} samples"
+                ))),
+            };
+        };
+        for notice in &update.notices {
+            print_notice(notice, args.json, output)?;
+        }
+
+        update.samples.truncate(count - seen);
+        seen += update.samples.len();
+        if args.json {
+            print_json_lines(&update.samples, output)?;
+        } else {
+            layout.print(&update.samples, output)?;
+        }
+        output.out.flush()?;
+    }
+    Ok(())
+}
+
+fn print_notice(notice: &WatchNotice, json: bool, output: &mut Output<'_>) -> Result<(), Failure> {
+    match notice.event {
+        WatchEvent::Gap | WatchEvent::Dropped | WatchEvent::Throttled if json => {
+            print_json_lines(&[notice], output)
+        }
+        _ => output.hint(&sanitise(&notice.message)),
+    }
+}
+
+fn print_json_lines(
+    items: &[impl serde::Serialize],
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let mut lines = Vec::new();
+    for item in items {
+        serde_json::to_writer(&mut lines, item).map_err(std::io::Error::from)?;
+        lines.push(b'\n');
+    }
+    Ok(output.out.write_all(&lines)?)
+}
+
+/// The widths of the columns, which grow to fit what has been printed.
+#[derive(Default)]
+struct Layout {
+    node: usize,
+    series: usize,
+}
+
+impl Layout {
+    fn print(&mut self, samples: &[WatchSample], output: &mut Output<'_>) -> Result<(), Failure> {
+        let names: Vec<_> = samples.iter().map(series_name).collect();
+        self.series = names.iter().map(String::len).fold(self.series, usize::max);
+        self.node = samples
+            .iter()
+            .map(|sample| sample.node.len())
+            .fold(self.node, usize::max);
+
+        // Formatting panics on very large widths.
+        let (node_width, series_width) = (self.node.min(64), self.series.min(64));
+        for (sample, name) in samples.iter().zip(names) {
+            let time = time_of_day(sample.time);
+            let (node, value) = (&sample.node, units::format(sample.unit, sample.value));
+            output.line(&sanitise(&format!(
+                "{time}  {node:node_width$}  {name:series_width$}  {value:>10}"
+            )))?;
+        }
+        Ok(())
+    }
+}
+
+/// Formats local time with milliseconds.
+fn time_of_day(time: Timestamp) -> String {
+    let utc = OffsetDateTime::from_unix_timestamp_nanos(i128::from(time.0) * 1000).ok();
+    let offset = UtcOffset::current_local_offset().unwrap_or(UtcOffset::UTC);
+    let Some(local) = utc.and_then(|utc| utc.checked_to_offset(offset)) else {
+        return "?".into();
+    };
+    let (hour, minute, second, milli) = local.to_hms_milli();
+    format!("{hour:02}:{minute:02}:{second:02}.{milli:03}")
+}
