@@ -24,14 +24,13 @@
 //! # Threads
 //!
 //! Peers suspect a node that stops sending, so anything that can block runs outside the event loop.
-//! When the loop needs a result from disk (on reload, join or a key change), each wait is limited
-//! to 500 ms while the node has peers.
 //!
 //! | Thread | Purpose |
 //! | --- | --- |
 //! | `peermon` | Event loop |
 //! | `collect` | Runs [`peermon_collector`], which has further threads |
 //! | `state` | Reads and writes the [`state`] directory |
+//! | `reload` | Reads the configuration during a reload |
 //! | `resolve` | Resolves seeds that are host names |
 //! | `runtime` | Runs peer connections, features and frontends on tokio |
 //! | `worker` | Runs their blocking work |
@@ -39,7 +38,9 @@
 //! | `peermon-ebpf` | Reads eBPF maps, if enabled |
 //! | `log` | Writes to standard error |
 
+mod administration;
 mod budget;
+mod claim_ledger;
 mod clock;
 mod collect;
 pub mod config;
@@ -48,6 +49,7 @@ mod ebpf;
 mod event;
 mod event_loop;
 mod feature_metrics;
+mod feed;
 mod host;
 mod journal;
 mod located;

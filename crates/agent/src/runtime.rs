@@ -1,12 +1,14 @@
 //! The tokio runtime on which peer connections, features and frontends run.
 
+use crate::administration::Administration;
 use crate::config::Config;
 use crate::host::DaemonHost;
 use crate::peers::{self, Membership, PeerDirectory};
 use crate::shared::Shared;
 use crate::{feature_metrics, journal};
-use peermon_runtime::testing::MemorySettings;
+use peermon_admin::{State, Store};
 use peermon_runtime::{Context, Router};
+use peermon_settings::Token;
 use peermon_transport::Transport;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use std::io;
@@ -38,6 +40,7 @@ impl Runtime {
         config: &Config,
         shared: &Arc<Shared>,
         membership: &Arc<Membership>,
+        cluster: (State, Option<Token>),
     ) -> io::Result<Self> {
         if config.owns_process {
             raise_open_file_limit();
@@ -59,7 +62,7 @@ impl Runtime {
         let _entered = handle.enter();
         let mut started = Runtime {
             handle: handle.clone(),
-            context: wire(config, shared, membership),
+            context: wire(config, shared, membership, cluster),
             shared: Arc::clone(shared),
             running: None,
         };
@@ -91,7 +94,12 @@ impl Drop for Runtime {
 }
 
 /// Builds the context and starts everything that uses it. No task runs until this returns.
-fn wire(config: &Config, shared: &Arc<Shared>, membership: &Arc<Membership>) -> Context {
+fn wire(
+    config: &Config,
+    shared: &Arc<Shared>,
+    membership: &Arc<Membership>,
+    (state, token): (State, Option<Token>),
+) -> Context {
     let router = Arc::<Router>::default();
     let directory = Arc::new(PeerDirectory::new(shared, membership));
     let transport = Transport::new(directory.clone(), router.clone());
@@ -102,7 +110,13 @@ fn wire(config: &Config, shared: &Arc<Shared>, membership: &Arc<Membership>) -> 
         host_root: config.host_root.clone(),
     });
 
-    let mut cx = Context::new(host, Arc::new(MemorySettings::default()));
+    let agent = Administration {
+        shared: Arc::clone(shared),
+        membership: Arc::clone(membership),
+    };
+    let store = Store::new(Arc::new(agent), state);
+
+    let mut cx = Context::new(host, store.clone());
     cx.router = router;
     cx.bus = Arc::clone(&shared.bus);
     shared.features.context.store(Some(Arc::new(cx.clone())));
@@ -111,7 +125,10 @@ fn wire(config: &Config, shared: &Arc<Shared>, membership: &Arc<Membership>) -> 
         .sections
         .send_replace(config.sections.clone());
 
+    crate::feed::start(&cx, config, shared);
     peers::start(&cx, shared, &directory, &transport);
+    crate::service::register(&cx.router, shared);
+    peermon_admin::start(&cx, store, token);
     for feature in config.features.0 {
         tracing::debug!(feature = feature.name, "starting");
         (feature.start)(&cx);

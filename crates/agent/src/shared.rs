@@ -3,6 +3,7 @@
 //! Snapshots, samples and status are replaced atomically, so reading them never blocks the loop.
 
 use crate::budget::CpuBudget;
+use crate::claim_ledger::ClaimLedger;
 use crate::clock;
 use crate::config::VitalConfig;
 use crate::located::LocatedNodes;
@@ -15,13 +16,14 @@ use peermon_node::{EXTENSION_BYTES_MAX, PaceInfo};
 use peermon_runtime::{Bus, Context};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Maximum number of event subscribers. Each one has its own queue.
-pub(crate) const SUBSCRIBERS_MAX: usize = 64;
+/// Maximum event streams. Exceeds the number of HTTP connections, so that only the quotas of
+/// individual clients are ever reached.
+pub(crate) const SUBSCRIBERS_MAX: usize = 1100;
 
 /// Collectors stay at their full rate for this long after samples are read. Clients that read less
 /// often may get older values.
@@ -59,10 +61,8 @@ pub(crate) struct Shared {
     pub(crate) stopped: AtomicBool,
     /// Frontend counters, shown by `peermon status`.
     pub(crate) counter_sources: Mutex<Vec<CounterSource>>,
-    /// Serialises placements so that each one sees the claims of the previous one.
-    pub(crate) placement_lock: Mutex<()>,
-    /// Number of requests currently waiting for competing bids.
-    pub(crate) pending_bids: AtomicUsize,
+    /// The owners of local claims.
+    pub(crate) claim_ledger: Mutex<ClaimLedger>,
     /// Recent vitals of all nodes. The event loop also takes this lock, so readers must release it
     /// after each node.
     pub(crate) history: Mutex<peermon_tsdb::Head>,
@@ -83,6 +83,12 @@ pub(crate) struct FeatureState {
     /// The extensions that the local record should have.
     pub(crate) extensions: watch::Sender<BTreeMap<Extension, Vec<u8>>>,
     pub(crate) located: LocatedNodes,
+    /// The reasons for administrators' drains, by node name.
+    pub(crate) drains: ArcSwap<BTreeMap<String, String>>,
+    /// The latest collection round, for the sample bus.
+    pub(crate) rounds: watch::Sender<Arc<Samples>>,
+    /// The configuration from which samplers build their collectors.
+    pub(crate) collector_config: ArcSwapOption<crate::config::Config>,
 }
 
 impl Shared {
@@ -127,7 +133,7 @@ impl Shared {
             if self.registry.resolve(name).is_none() {
                 tracing::warn!(
                     vital = name,
-                    "no collector provides this vital; check its name or set `file`"
+                    "no collector provides this vital; push it, check its name or set `file`"
                 );
             }
         }
@@ -203,6 +209,10 @@ pub(crate) struct DaemonStatus {
     pub(crate) resident_bytes: Option<u64>,
     /// Cluster keys, oldest first.
     pub(crate) keys: Vec<KeyStatus>,
+    /// The advertised addresses.
+    pub(crate) addresses: Vec<SocketAddr>,
+    /// Addresses that may use a different gossip key.
+    pub(crate) unreached: Vec<SocketAddr>,
 }
 
 impl DaemonStatus {
@@ -223,6 +233,8 @@ impl DaemonStatus {
             budget: CpuBudget::new(None),
             resident_bytes: None,
             keys: Vec::new(),
+            addresses: Vec::new(),
+            unreached: Vec::new(),
         }
     }
 }

@@ -52,8 +52,7 @@ impl SnapshotService {
             started: now,
             stopped: AtomicBool::new(false),
             counter_sources: Mutex::default(),
-            placement_lock: Mutex::default(),
-            pending_bids: 0.into(),
+            claim_ledger: Mutex::default(),
             history: Mutex::new(Head::new(Limits {
                 retention: Duration::from_hours(1),
                 bytes_max: 256_000_000,
@@ -84,7 +83,7 @@ impl SnapshotService {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use peermon_api::{BestQuery, Error, NodesQuery};
+    use peermon_api::{BestQuery, NodesQuery};
 
     #[test]
     fn serves_reads_and_rejects_writes() {
@@ -104,6 +103,5 @@ mod tests {
                 .is_empty()
         );
         assert_eq!(service.ready(), Ok(()));
-        assert!(matches!(service.rotate_key(), Err(Error::TooMany(_))));
     }
 }

@@ -3,7 +3,9 @@
 use crate::Failure;
 use crate::output::Output;
 use crate::selection::{no_eligible_nodes, warn_if_busy};
-use peermon_api::{BestQuery, BestResponse, ChooseRequest, ClaimTerms, Error, Service};
+use peermon_api::{
+    Api, BestQuery, BestResponse, CancelClaim, ChooseRequest, ClaimTerms, ConnectionExt, Error,
+};
 
 /// Claim options for commands that claim by default.
 #[derive(clap::Args, Clone, Debug, Default)]
@@ -61,13 +63,13 @@ impl ClaimArgs {
     /// otherwise this prints a hint and continues without it.
     pub(crate) fn choose(
         &self,
-        service: &dyn Service,
+        service: &dyn Api,
         query: &BestQuery,
         max_nodes: Option<usize>,
         output: &mut Output<'_>,
     ) -> Result<BestResponse, Failure> {
         let claimed = (!self.no_claim)
-            .then(|| service.choose(&choose_request(query.clone(), self.claim, max_nodes)));
+            .then(|| service.call(&choose_request(query.clone(), self.claim, max_nodes)));
         let response = match claimed {
             Some(Ok(response)) => response,
             Some(Err(e)) if self.claim.is_none() && is_claim_error(&e) => {
@@ -94,13 +96,13 @@ impl ClaimArgs {
 fn is_claim_error(e: &Error) -> bool {
     matches!(
         e,
-        Error::Unauthorised(_) | Error::TooMany(_) | Error::Conflict(_)
+        Error::Unauthorised(_) | Error::Forbidden(_) | Error::TooMany(_) | Error::Conflict(_)
     )
 }
 
 /// Runs `action` and cancels the claims in `response` if it fails, because no job will use them.
 pub(crate) fn release_on_error<T>(
-    service: &dyn Service,
+    service: &dyn Api,
     response: &BestResponse,
     action: impl FnOnce() -> Result<T, Failure>,
 ) -> Result<T, Failure> {
@@ -108,8 +110,8 @@ pub(crate) fn release_on_error<T>(
 }
 
 /// Cancels claims. Errors are ignored because claims expire anyway.
-pub(crate) fn release(service: &dyn Service, numbers: impl IntoIterator<Item = u16>) {
+pub(crate) fn release(service: &dyn Api, numbers: impl IntoIterator<Item = u16>) {
     for number in numbers {
-        drop(service.cancel_claim(number));
+        drop(service.call(&CancelClaim { number }));
     }
 }

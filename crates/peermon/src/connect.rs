@@ -20,10 +20,11 @@ const TOKEN_ENV: &str = "PEERMON_TOKEN";
 
 /// Returns a client for the configured daemon, or for the first one at a default location.
 pub(crate) fn connect(connection: &ConnectArgs) -> Result<Client, Failure> {
-    Ok(Client::new(
+    client(
+        connection,
         find_target(connection, &Target::defaults())?,
-        token(connection)?,
-    )?)
+        Timeouts::default(),
+    )
 }
 
 /// Like [`connect`], but does not wait for a daemon to start, and limits requests to `timeout`.
@@ -42,26 +43,28 @@ pub(crate) fn connect_with_timeout(
         response: timeout,
         ..Timeouts::default()
     };
-    Ok(Client::with_timeouts(target, token(connection)?, timeouts)?)
+    client(connection, target, timeouts)
 }
 
 /// Like [`connect`], but skips the default TCP port. Use it for requests that carry secrets.
 ///
 /// While the daemon is stopped, any local user could listen on that port and impersonate it.
 pub(crate) fn connect_trusted(connection: &ConnectArgs) -> Result<Client, Failure> {
-    Ok(Client::new(
-        trusted_target(connection)?,
-        token(connection)?,
-    )?)
+    client(connection, trusted_target(connection)?, Timeouts::default())
 }
 
 /// Like [`connect_trusted`], but returns `None` if no daemon is configured or found.
 pub(crate) fn find_trusted(connection: &ConnectArgs) -> Result<Option<Client>, Failure> {
     match trusted_target(connection) {
-        Ok(target) => Ok(Some(Client::new(target, token(connection)?)?)),
+        Ok(target) => Ok(Some(client(connection, target, Timeouts::default())?)),
         Err(Error::Unavailable(_)) => Ok(None),
         Err(e) => Err(e.into()),
     }
+}
+
+fn client(connection: &ConnectArgs, target: Target, timeouts: Timeouts) -> Result<Client, Failure> {
+    let client = Client::with_timeouts(target, token(connection)?, timeouts)?;
+    Ok(client.with_ca_file(connection.ca_file.clone()))
 }
 
 fn trusted_target(connection: &ConnectArgs) -> Result<Target, Error> {

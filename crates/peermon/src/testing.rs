@@ -65,6 +65,7 @@ fn node(
         facts,
         vitals: vitals.iter().map(|(n, v)| ((*n).to_string(), *v)).collect(),
         avoided: None,
+        drained: None,
         notices: vec![],
         this: number == 1,
     }
@@ -223,11 +224,6 @@ impl FakeService {
 }
 
 impl Service for FakeService {
-    fn node_report(&self, name_or_id: &str, kind: ReportKind) -> Result<Vec<u8>, Error> {
-        self.node(name_or_id)?;
-        kind.local_json(self)
-    }
-
     fn nodes(&self, query: &NodesQuery) -> Result<Vec<NodeView>, Error> {
         Ok(self
             .nodes
@@ -427,49 +423,41 @@ impl Service for FakeService {
         Ok(stream)
     }
 
-    fn invite(&self) -> Result<Invitation, Error> {
-        Ok(Invitation {
-            token: "pm1-token".to_string(),
-            addresses: vec!["10.0.0.1:19810".to_string()],
-        })
+    fn claims(&self) -> Result<Vec<ClaimView>, Error> {
+        Ok(self.claims.lock().expect("not poisoned").clone())
+    }
+}
+
+impl Connection for FakeService {
+    fn send(&self, route: &Route, bytes: Vec<u8>) -> Result<Vec<u8>, Error> {
+        use codec::{decode_request as decode, encode_response as encode};
+        match route.path {
+            "announce" => encode(route, &self.announce(&decode(route, &bytes)?)?),
+            "best" => encode(route, &self.choose(&decode(route, &bytes)?)?),
+            "claims/cancel" => {
+                let CancelClaim { number } = decode(route, &bytes)?;
+                encode(route, &self.cancel_claim(number)?)
+            }
+            "report" => {
+                let ReportRequest { kind, node } = decode(route, &bytes)?;
+                node.map(|node| self.node(&node)).transpose()?;
+                match kind {
+                    ReportKind::Processes => encode(route, &self.processes()?),
+                    ReportKind::Devices => encode(route, &DeviceStats::default()),
+                    ReportKind::Health => encode(route, &self.health()?),
+                    ReportKind::Status => encode(route, &self.status()?),
+                }
+            }
+            path => Err(Error::NotFound(path.into())),
+        }
     }
 
-    fn join(&self, request: &JoinRequest) -> Result<JoinResponse, Error> {
-        Ok(JoinResponse {
-            contacting: request.addresses.clone(),
-            new_cluster: request.token.is_some(),
-        })
+    fn open(&self, route: &Route, _: Vec<u8>) -> Result<Receive, Error> {
+        Err(Error::NotFound(route.path.into()))
     }
+}
 
-    fn keys(&self) -> Result<Vec<KeyView>, Error> {
-        Ok(vec![KeyView {
-            id: 1,
-            sending: true,
-            held_by: 3,
-            total: 3,
-            fingerprint: "a1b2c3d4".to_string(),
-        }])
-    }
-
-    fn rotate_key(&self) -> Result<Vec<KeyView>, Error> {
-        Ok(vec![
-            KeyView {
-                id: 1,
-                sending: true,
-                held_by: 3,
-                total: 3,
-                fingerprint: "a1b2c3d4".to_string(),
-            },
-            KeyView {
-                id: 2,
-                sending: false,
-                held_by: 1,
-                total: 3,
-                fingerprint: "0badcafe".to_string(),
-            },
-        ])
-    }
-
+impl FakeService {
     fn announce(&self, announcement: &Announcement) -> Result<Vec<NoticeView>, Error> {
         let notice = NoticeView {
             topic: announcement.topic.clone(),
@@ -541,7 +529,7 @@ impl Service for FakeService {
         })
     }
 
-    fn processes(&self) -> Result<ProcessesResponse, Error> {
+    pub(crate) fn processes(&self) -> Result<ProcessesResponse, Error> {
         let process = |pid, cpus, command: &str| ProcessView {
             pid,
             user: Some("ada".into()),
@@ -584,10 +572,6 @@ impl Service for FakeService {
         })
     }
 
-    fn claims(&self) -> Result<Vec<ClaimView>, Error> {
-        Ok(self.claims.lock().expect("not poisoned").clone())
-    }
-
     fn cancel_claim(&self, number: u16) -> Result<ClaimView, Error> {
         let mut claims = self.claims.lock().expect("not poisoned");
         let index = claims.iter().position(|c| c.number == number);
@@ -613,6 +597,7 @@ impl Service for FakeService {
                 by: Some("here-1".into()),
                 by_id: Some("01".repeat(32)),
                 own: true,
+                owner: Some("ada".into()),
                 cpus: resources.cpus,
                 mem: resources.mem,
                 gpus: resources.gpus,

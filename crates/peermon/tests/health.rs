@@ -414,9 +414,8 @@ impl Drop for SystemCpuLoad {
 
 /// Checks that every instance of `probe` last succeeded. The resolver must have tried each name.
 fn check_probe_passes(cluster: &Cluster, i: usize, probe: &str) -> Result<(), String> {
-    let health = cluster.daemons[i]
-        .client()
-        .health()
+    let client = cluster.daemons[i].client();
+    let health = peermon_api::report::<peermon_api::HealthResponse>(&client, None)
         .map_err(|e| e.to_string())?;
     let probes = health.probes.iter().filter(|p| p.probe == probe);
     if probes.clone().count() > 0

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use peermon_agent::SnapshotService;
-use peermon_http::{Config, Server};
+use peermon_http::{Backend, Config, Server};
 use peermon_model::{
     Facts, Incarnation, MemberState, NodeEntry, NodeId, Record, Sequence, Snapshot, Value,
     ZoneName, vitals,
@@ -56,7 +56,17 @@ pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<()> {
         tcp: options.http.into_iter().collect(),
         ..Config::default()
     };
-    let server = Server::start(config, service.service())?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let backend = Backend {
+        service: service.service(),
+        endpoints: std::sync::Arc::new(peermon_runtime::Router::default()),
+        tokens: None,
+        runtime: runtime.handle().clone(),
+    };
+    std::thread::spawn(move || runtime.block_on(std::future::pending::<()>()));
+    let server = Server::start(config, backend)?;
     println!("{} nodes at {}", options.nodes, server.urls().join(" and "));
 
     if let Some(runs) = options.time {

@@ -4,6 +4,7 @@
 //! [`OPTIONS`] defines the key, help text, parser and formatter of every option. It is used for all
 //! three sources and generates the sample file, `packaging/peermon.toml`.
 
+pub(crate) mod cluster;
 mod environment;
 mod error;
 mod file;
@@ -81,6 +82,8 @@ pub struct Config {
     pub cpu_budget: Option<f64>,
     /// Whether to load the eBPF programs.
     pub ebpf: bool,
+    /// Whether to collect hardware performance counters.
+    pub hardware_counters: bool,
     /// Whether to request real-time priority and lock memory.
     pub realtime: bool,
     /// Level of per-process detail that the API exposes.
@@ -146,10 +149,6 @@ pub struct Gossip {
     pub hide_after: Duration,
     /// Time after which a down or departed node is removed.
     pub remove_after: Duration,
-    /// How long an old cluster key is still accepted after a rotation.
-    pub key_overlap: Duration,
-    /// Maximum time that a rotation waits for all members to receive the new key.
-    pub key_rotation_timeout: Duration,
 }
 
 /// LAN discovery settings.
@@ -170,6 +169,14 @@ pub struct Api {
     pub socket: Option<PathBuf>,
     /// File containing the bearer token for HTTP requests.
     pub token_file: Option<PathBuf>,
+    /// The group whose members are admins on the Unix socket.
+    pub admin_group: Option<String>,
+    /// HTTPS listen address, or `None` to disable it.
+    pub https: Option<SocketAddr>,
+    /// PEM certificate chain for HTTPS, or `None` for a self-signed certificate.
+    pub tls_cert_file: Option<PathBuf>,
+    /// PEM private key of the certificate.
+    pub tls_key_file: Option<PathBuf>,
 }
 
 /// Settings of the authoritative DNS server.
@@ -243,6 +250,8 @@ pub struct Origin {
     pub file: Option<PathBuf>,
     /// Non-fatal problems found while loading.
     pub warnings: Vec<String>,
+    /// The layer that set each of the values that `peermon config` shows.
+    pub sources: BTreeMap<String, &'static str>,
 }
 
 impl Config {
@@ -263,6 +272,7 @@ impl Config {
             collector_periods: BTreeMap::new(),
             cpu_budget: Some(CPU_BUDGET),
             ebpf: false,
+            hardware_counters: false,
             realtime: false,
             processes: peermon_collector::ProcessPrivacy::default(),
             probes: ProbesConfig {
@@ -282,8 +292,6 @@ impl Config {
                 members_max: limits::MEMBERS_MAX,
                 hide_after: Duration::from_mins(10),
                 remove_after: Duration::from_hours(24),
-                key_overlap: Duration::from_hours(24),
-                key_rotation_timeout: Duration::from_hours(1),
             },
             discovery: Discovery {
                 enabled: true,
@@ -293,6 +301,10 @@ impl Config {
                 http: Some((Ipv4Addr::LOCALHOST, HTTP_PORT).into()),
                 socket: Some(paths.socket.clone()),
                 token_file: None,
+                admin_group: None,
+                https: None,
+                tls_cert_file: None,
+                tls_key_file: None,
             },
             history: peermon_tsdb::Limits {
                 retention: Duration::from_hours(1),
@@ -348,18 +360,23 @@ impl Config {
         let mut config = Config::defaults(paths);
         config.features = overrides.features;
 
+        let mut tracker = cluster::SourceTracker::new(&config);
         let file = file::find(overrides, &environment, paths)?;
         if let Some((path, text)) = &file {
             file::apply(&mut config, path, text)?;
         }
+        tracker.record(&config, "file");
         environment.apply(&mut config)?;
+        tracker.record(&config, "environment");
         overrides.apply(&mut config)?;
+        tracker.record(&config, "flag");
         validate::check(&config)?;
 
         config.origin = Some(Origin {
             overrides: overrides.clone(),
             file: file.map(|(path, _)| path),
             warnings: environment.warnings,
+            sources: tracker.sources,
         });
         Ok(config)
     }
@@ -420,6 +437,15 @@ impl Config {
             };
             node_name_from_host(&self.root().host_name().unwrap_or_else(uname))
         })
+    }
+
+    /// Like [`Config::node_name`], without disk access. The name of a mounted host is in a file, so
+    /// it is taken from `facts` instead.
+    pub(crate) fn current_node_name(&self, facts: &Facts) -> Option<NodeName> {
+        if self.name.is_some() || self.host_root.parent().is_none() {
+            return Some(self.node_name());
+        }
+        Some(node_name_from_host(&facts.value("host.name")?.to_string()))
     }
 
     /// Returns the facts that come from the configuration: labels, API port and version.

@@ -29,13 +29,17 @@ pub(super) fn check(config: &Config) -> Result<(), ConfigError> {
         return invalid("gossip.hide_after must be shorter than gossip.remove_after".into());
     }
 
+    if config.api.tls_cert_file.is_some() != config.api.tls_key_file.is_some() {
+        return invalid("set both api.tls_cert_file and api.tls_key_file, or neither".into());
+    }
+
     if let Some(http) = config.api.http
         && !http.ip().is_loopback()
         && config.api.token_file.is_none()
     {
         return invalid(format!(
             "api.http ({http}) is reachable from other hosts; set api.token_file (--token-file) \
-             or listen on 127.0.0.1"
+             or listen on 127.0.0.1, and use api.https for remote access"
         ));
     }
 

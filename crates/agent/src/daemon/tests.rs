@@ -1,11 +1,13 @@
 //! Tests that run several daemons in one process, with loopback sockets and real collectors.
 
+mod features;
+
 use super::*;
 use crate::config::{DefaultPaths, Seed};
 use crate::testing::TempDir;
 use peermon_api::{
-    Aggregation, BestQuery, ChooseRequest, ClaimRequest, ClaimTerms, Error, JoinRequest, NextEvent,
-    NodeView, NodesQuery, SeriesQuery, State,
+    Aggregation, BestQuery, ChooseRequest, ClaimRequest, ClaimTerms, Error, NextEvent, NodeView,
+    NodesQuery, SeriesQuery, State,
 };
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -207,7 +209,7 @@ fn reports_device_statistics() {
             .load(std::sync::atomic::Ordering::Relaxed)
     };
     let before = last_read();
-    a.service().processes().expect("request succeeds");
+    a.report::<peermon_api::ProcessesResponse>();
     assert_eq!(
         last_read(),
         before,
@@ -215,7 +217,7 @@ fn reports_device_statistics() {
     );
 
     let devices = wait_for("per-CPU usage", || {
-        let devices = a.service().devices().expect("request succeeds");
+        let devices = a.report::<peermon_api::DeviceStats>();
         let complete = devices
             .cpus
             .iter()
@@ -362,7 +364,6 @@ fn crash_leave_and_restart_update_membership() {
     a.stop();
     assert_eq!(events.next(Duration::ZERO), NextEvent::Closed);
     assert!(service.ready().is_err());
-    assert!(matches!(service.invite(), Err(Error::Unavailable(_))));
 }
 
 #[test]
@@ -410,101 +411,6 @@ fn restart_rejoins_through_stored_peers() {
     b.stop();
     let b = cluster.start("b", &[]);
     wait_for_state(&b, "a", State::Alive);
-}
-
-#[test]
-fn node_joins_with_token() {
-    let cluster = TestCluster::new();
-    // Without a shared key file, each daemon creates its own cluster.
-    let start_standalone = |name: &str| {
-        Daemon::start(Config {
-            cluster_key_file: None,
-            ..cluster.config(name)
-        })
-        .expect(name)
-    };
-    let (a, b, c) = (
-        start_standalone("a"),
-        start_standalone("b"),
-        start_standalone("c"),
-    );
-    let key = |daemon: &Daemon| {
-        daemon.service().keys().expect("request succeeds")[0]
-            .fingerprint
-            .clone()
-    };
-    assert_ne!(key(&a), key(&b));
-
-    let invitation = a.service().invite().expect("create invitation");
-    assert_eq!(
-        invitation.addresses,
-        a.addresses()
-            .iter()
-            .map(ToString::to_string)
-            .collect::<Vec<_>>()
-    );
-    let join = |daemon: &Daemon, token: &str, force| {
-        daemon.service().join(&JoinRequest {
-            token: Some(token.into()),
-            addresses: Vec::new(),
-            force,
-        })
-    };
-    let response = join(&b, &invitation.token, false).expect("join succeeds");
-    assert!(
-        response.new_cluster && response.contacting == invitation.addresses,
-        "{response:?}"
-    );
-    wait_for_state(&a, "b", State::Alive);
-    wait_for_state(&b, "a", State::Alive);
-    assert_eq!(key(&a), key(&b));
-
-    // Reusing the token only contacts the addresses again.
-    assert!(
-        !join(&b, &invitation.token, false)
-            .expect("join succeeds")
-            .new_cluster
-    );
-
-    // Now that b has a peer, switching clusters requires `force`.
-    let other = c.service().invite().expect("create invitation").token;
-    let e = join(&b, &other, false)
-        .expect_err("in a cluster")
-        .to_string();
-    assert!(e.contains("1 other") && e.contains("--force"), "{e}");
-    wait_for_state(&a, "b", State::Alive);
-    assert!(join(&b, &other, true).expect("join succeeds").new_cluster);
-    wait_for_state(&c, "b", State::Alive);
-    wait_for_state(&a, "b", State::Left);
-    assert!(
-        node(&c, "a").is_none(),
-        "members of the old cluster should be forgotten"
-    );
-
-    // The switch survives a restart.
-    b.stop();
-    let b = start_standalone("b");
-    wait_for_state(&b, "c", State::Alive);
-
-    for (token, expected) in [
-        ("pm1-xyz", "invalid invitation token"),
-        ("", "invalid invitation token"),
-    ] {
-        let e = join(&a, token, false).expect_err(token).to_string();
-        assert!(e.contains(expected), "{e}");
-    }
-    let e = a
-        .service()
-        .join(&JoinRequest {
-            addresses: vec!["nowhere.lab".into()],
-            ..JoinRequest::default()
-        })
-        .expect_err("host names are rejected");
-    assert!(matches!(e, Error::BadRequest(_)), "{e}");
-    assert!(matches!(
-        a.service().join(&JoinRequest::default()),
-        Err(Error::BadRequest(_))
-    ));
 }
 
 #[test]
@@ -556,77 +462,6 @@ fn wrong_cluster_key_is_rejected_and_counted() {
             .iter()
             .map(ToString::to_string)
             .collect::<Vec<_>>()
-    );
-}
-
-#[test]
-fn rotated_key_survives_restart() {
-    let cluster = TestCluster::new();
-    let start_standalone = |name: &str, seeds: &[&Daemon]| {
-        let mut config = Config {
-            cluster_key_file: None,
-            ..cluster.config(name)
-        };
-        config.join = seeds
-            .iter()
-            .flat_map(|daemon| daemon.addresses())
-            .map(Seed::Address)
-            .collect();
-        std::fs::create_dir_all(&config.state_dir).expect("creation succeeds");
-        if !config.state_dir.join("cluster.keys").exists() {
-            write_secret(&config.state_dir.join("cluster.keys"), &"11".repeat(32));
-        }
-        Daemon::start(config).expect(name)
-    };
-
-    let a = start_standalone("a", &[]);
-    let b = start_standalone("b", &[&a]);
-    wait_for_state(&a, "b", State::Alive);
-    wait_for_state(&b, "a", State::Alive);
-    let before = a.service().keys().expect("request succeeds");
-    assert_eq!(
-        (
-            before.len(),
-            before[0].sending,
-            before[0].held_by,
-            before[0].total
-        ),
-        (1, true, 2, 2),
-        "{before:?}"
-    );
-
-    let obstacle = cluster.state_dir("a").join("cluster.keys.new/x");
-    std::fs::create_dir_all(&obstacle).expect("creation succeeds");
-    let e = a
-        .service()
-        .rotate_key()
-        .expect_err("key cannot be stored")
-        .to_string();
-    assert!(
-        e.contains("nothing was changed") && e.contains("cluster.keys"),
-        "{e}"
-    );
-    std::fs::remove_dir_all(obstacle.parent().expect("path has a parent")).expect("removed");
-
-    a.service().rotate_key().expect("start rotation");
-    for daemon in [&a, &b] {
-        let keys = wait_for("the new key is used", || {
-            let keys = daemon.service().keys().expect("request succeeds");
-            (keys.len() == 2 && keys[1].sending && keys[1].held_by == 2).then_some(keys)
-        });
-        assert_ne!(keys[0].fingerprint, keys[1].fingerprint);
-    }
-
-    let new = a.service().keys().expect("request succeeds")[1]
-        .fingerprint
-        .clone();
-    b.stop();
-    let b = start_standalone("b", &[]);
-    wait_for_state(&b, "a", State::Alive);
-    let keys = b.service().keys().expect("request succeeds");
-    assert!(
-        keys.iter().any(|k| k.fingerprint == new && k.sending),
-        "{keys:?}"
     );
 }
 
@@ -701,38 +536,6 @@ fn reload_applies_reloadable_options() {
     assert_eq!(node(&b, "b").expect("entry exists").notices[0].text, "soon");
     label(&b, "r2");
     assert_eq!(counter(&b, "peermon.reloads"), 1);
-}
-
-#[test]
-fn reload_rereads_key_file() {
-    let cluster = TestCluster::new();
-    let keys = |name: &str, text: &str| {
-        let path = cluster.0.path().join(format!("{name}.keys"));
-        write_secret(&path, text);
-        path
-    };
-    let (old, new) = ("21".repeat(32), "22".repeat(32));
-    let a = Daemon::start(Config {
-        cluster_key_file: Some(keys("a", &new)),
-        ..cluster.config("a")
-    })
-    .expect("start daemon");
-    let mut config = Config {
-        cluster_key_file: Some(keys("b", &old)),
-        ..cluster.config("b")
-    };
-    config.join = a.addresses().into_iter().map(Seed::Address).collect();
-    let b = Daemon::start(config).expect("start daemon");
-    assert!(node(&b, "a").is_none());
-
-    keys("b", &new);
-    b.reload().expect("reload succeeds");
-    wait_for_state(&b, "a", State::Alive);
-
-    keys("b", "rubbish");
-    let e = b.reload().expect_err("invalid key file").to_string();
-    assert!(e.contains("b.keys") && e.contains("line 1"), "{e}");
-    wait_for_state(&b, "a", State::Alive);
 }
 
 #[test]
@@ -932,7 +735,7 @@ fn announcements_propagate_and_expire() {
     let a = cluster.start("a", &[]);
     let b = cluster.start("b", &[&a]);
     let announce = |text: &str, seconds: f64| {
-        b.service().announce(&peermon_api::Announcement {
+        b.call(&peermon_api::Announcement {
             topic: "dns.keeper".into(),
             text: text.into(),
             seconds,
@@ -971,10 +774,7 @@ fn announcements_propagate_and_expire() {
             seconds,
         };
         assert_eq!(
-            b.service()
-                .announce(&invalid)
-                .expect_err("invalid input")
-                .status(),
+            b.call(&invalid).expect_err("invalid input").status(),
             400,
             "{invalid:?}"
         );
@@ -1007,10 +807,7 @@ fn claims_propagate_until_cancelled_or_expired() {
         })
     };
 
-    let created = a
-        .service()
-        .claim(&request("c", 300.0))
-        .expect("create claim");
+    let created = a.call(&request("c", 300.0)).expect("create claim");
     assert_eq!(
         (
             created.node.as_str(),
@@ -1036,10 +833,11 @@ fn claims_propagate_until_cancelled_or_expired() {
 
     // Only the owner can cancel or renew a claim.
     assert_eq!(
-        b.service()
-            .cancel_claim(created.number)
-            .expect_err("not the owner")
-            .status(),
+        b.call(&peermon_api::CancelClaim {
+            number: created.number
+        })
+        .expect_err("not the owner")
+        .status(),
         404
     );
     let renewal = |seconds: f64| ClaimRequest {
@@ -1051,16 +849,10 @@ fn claims_propagate_until_cancelled_or_expired() {
         ..ClaimRequest::default()
     };
     assert_eq!(
-        b.service()
-            .claim(&renewal(10.0))
-            .expect_err("not the owner")
-            .status(),
+        b.call(&renewal(10.0)).expect_err("not the owner").status(),
         404
     );
-    assert_eq!(
-        a.service().claim(&renewal(500.0)).expect("renewed").cpus,
-        2.0
-    );
+    assert_eq!(a.call(&renewal(500.0)).expect("renewed").cpus, 2.0);
     wait_for("renewal to reach b", || {
         claims(&b)
             .first()
@@ -1069,17 +861,18 @@ fn claims_propagate_until_cancelled_or_expired() {
     });
 
     assert_eq!(
-        a.service()
-            .cancel_claim(created.number)
-            .expect("cancelled")
-            .node,
+        a.call(&peermon_api::CancelClaim {
+            number: created.number
+        })
+        .expect("cancelled")
+        .node,
         "c"
     );
     assert_eq!(claims(&a).len(), 0);
     wait_for_claims(&b, 0);
 
     // A claim that is not cancelled expires.
-    b.service().claim(&request("a", 1.0)).expect("create claim");
+    b.call(&request("a", 1.0)).expect("create claim");
     wait_for_claims(&c, 1);
     wait_for_claims(&c, 0);
 
@@ -1107,10 +900,7 @@ fn claims_propagate_until_cancelled_or_expired() {
         ),
     ] {
         assert_eq!(
-            a.service()
-                .claim(&invalid)
-                .expect_err("invalid input")
-                .status(),
+            a.call(&invalid).expect_err("invalid input").status(),
             status,
             "{invalid:?}"
         );
@@ -1139,7 +929,7 @@ fn concurrent_placements_choose_different_nodes() {
             },
             ..ChooseRequest::default()
         };
-        let response = a.service().choose(&request).expect("placement succeeds");
+        let response = a.call(&request).expect("placement succeeds");
         assert_eq!((response.best.len(), response.claims.len()), (1, 1));
         assert_eq!(response.claims[0].node, response.best[0].name);
         response.best[0].name.clone()
@@ -1181,7 +971,7 @@ fn concurrent_placements_choose_different_nodes() {
         max_nodes: Some(2),
         ..ChooseRequest::default()
     };
-    let response = a.service().choose(&limited).expect("placement succeeds");
+    let response = a.call(&limited).expect("placement succeeds");
     assert_eq!((response.best.len(), response.claims.len()), (3, 2));
 
     // An empty result is not an error and creates no claims.
@@ -1192,13 +982,7 @@ fn concurrent_placements_choose_different_nodes() {
         },
         ..ChooseRequest::default()
     };
-    assert_eq!(
-        a.service()
-            .choose(&unsatisfiable)
-            .expect("request succeeds")
-            .best,
-        []
-    );
+    assert_eq!(a.call(&unsatisfiable).expect("request succeeds").best, []);
     assert_eq!(a.service().claims().expect("request succeeds").len(), 5);
 }
 
@@ -1239,8 +1023,7 @@ fn concurrent_placements_across_daemons_spread_out() {
             };
             start.wait();
             daemon
-                .service()
-                .choose(&ChooseRequest {
+                .call(&ChooseRequest {
                     claim: terms,
                     ..ChooseRequest::default()
                 })
@@ -1267,8 +1050,9 @@ fn concurrent_placements_across_daemons_spread_out() {
                 "the bid should have become a claim: {response:?}"
             );
             daemon
-                .service()
-                .cancel_claim(response.claims[0].number)
+                .call(&peermon_api::CancelClaim {
+                    number: response.claims[0].number,
+                })
                 .expect("cancelled");
         }
         for daemon in &daemons {
@@ -1375,7 +1159,7 @@ fn health_lists_only_other_nodes_as_peers() {
     let _b = cluster.start("b", &[&a]);
     wait_for_state(&a, "b", State::Alive);
 
-    let peers = a.service().health().expect("request succeeds").peers;
+    let peers = a.report::<peermon_api::HealthResponse>().peers;
     assert_eq!(peers.iter().map(|p| &p.name).collect::<Vec<_>>(), ["b"]);
 }
 
@@ -1420,7 +1204,10 @@ fn address_shared_by_two_nodes_is_not_handed_out() {
         let view = wait_for(name, || node(&a, name).filter(|n| n.addresses.len() == 1));
         assert!(view.addresses[0].starts_with("127.0.0.1:"), "{view:?}");
     }
-    let invitation = a.service().invite().expect("create invitation");
+    let invitation = a
+        .runtime()
+        .block_on(a.context().call(&peermon_admin::api::Invite::default()))
+        .expect("create invitation");
     assert!(
         invitation
             .addresses
@@ -1460,4 +1247,19 @@ fn host_root_selects_the_monitored_host() {
         "the host has no meminfo"
     );
     daemon.stop();
+}
+
+impl Daemon {
+    fn call<R: peermon_api::Call>(&self, request: &R) -> Result<R::Response, Error> {
+        self.runtime().block_on(self.context().call(request))
+    }
+
+    fn report<T: peermon_api::Report>(&self) -> T {
+        let request = peermon_api::ReportRequest {
+            kind: T::KIND,
+            node: None,
+        };
+        let json = self.call(&request).expect("request succeeds");
+        serde_json::from_str(json.0.get()).expect("valid report")
+    }
 }

@@ -4,12 +4,12 @@ mod dial_back;
 mod directory;
 mod locate;
 mod membership;
+mod processes;
 mod reports;
 mod versions;
 
 pub(crate) use directory::PeerDirectory;
 pub(crate) use membership::Membership;
-pub(crate) use reports::{fetch, not_running};
 
 use crate::shared::Shared;
 use peermon_runtime::Context;
@@ -35,6 +35,7 @@ pub(crate) fn start(
     cx.spawn(dial_back::answer(cx.clone(), transport.clone()));
     versions::start(cx);
     locate::register(cx);
+    processes::register(cx, shared);
     reports::register(cx, shared);
 }
 

@@ -3,7 +3,7 @@
 use super::locate;
 use crate::service::LocalService;
 use crate::shared::Shared;
-use peermon_api::{Call, Error, ReportKind, Route};
+use peermon_api::{Call, Caller, Error, ReportJson, ReportKind, ReportRequest, Route, codec};
 use peermon_model::NodeId;
 use peermon_runtime::Context;
 use serde::{Deserialize, Serialize};
@@ -13,10 +13,10 @@ use tokio::sync::Semaphore;
 /// Reports that are built at once. Each occupies a thread.
 const WORKERS_MAX: usize = 2;
 
-/// Requests a report as JSON, by the name of its kind.
+/// Requests a report as JSON.
 #[derive(Serialize, Deserialize)]
 struct GetReport {
-    kind: String,
+    kind: ReportKind,
 }
 
 impl Call for GetReport {
@@ -25,31 +25,31 @@ impl Call for GetReport {
 }
 
 pub(super) fn register(cx: &Context, shared: &Arc<Shared>) {
+    cx.router.call(shared, fetch);
     let workers = Arc::new(Semaphore::new(WORKERS_MAX));
     cx.router
         .peer_call(&(LocalService(Arc::clone(shared)), workers), serve);
 }
 
-/// Returns a report from any node as JSON.
-pub(crate) async fn fetch(
-    service: LocalService,
-    node: String,
-    kind: ReportKind,
-) -> Result<Vec<u8>, Error> {
-    let cx = service.0.context().ok_or_else(not_running)?;
-    let peer = locate::resolve(&cx, &service.0.features.located, &node).await?;
-    cx.peer_call(
-        peer,
-        &GetReport {
-            kind: kind.name().into(),
-        },
-    )
-    .await
+/// Returns a report from any node.
+async fn fetch(
+    shared: Arc<Shared>,
+    _: Caller,
+    request: ReportRequest,
+) -> Result<ReportJson, Error> {
+    let cx = shared.context().ok_or_else(not_running)?;
+    let peer = match &request.node {
+        Some(node) => locate::resolve(&cx, &shared.features.located, node).await?,
+        None => cx.host.id(),
+    };
+    let json = cx
+        .peer_call(peer, &GetReport { kind: request.kind })
+        .await?;
+    codec::decode_response(&ReportRequest::ROUTE, &json)
 }
 
-/// Returns the error for a request that needs the runtime when there is none.
-pub(crate) fn not_running() -> Error {
-    Error::Unavailable("peer connections are not available; connect to a running daemon".into())
+fn not_running() -> Error {
+    Error::Unavailable("the daemon is stopping".into())
 }
 
 async fn serve(
@@ -57,17 +57,11 @@ async fn serve(
     _: NodeId,
     request: GetReport,
 ) -> Result<Vec<u8>, Error> {
-    let kind = ReportKind::ALL
-        .iter()
-        .find(|kind| kind.name() == request.kind);
-    let kind = *kind
-        .ok_or_else(|| Error::NotFound("unknown report; upgrade peermon on that node".into()))?;
-
     // The worker holds the permit, so that cancelled requests cannot accumulate work.
     let permit = workers.acquire_owned().await;
     let report = tokio::task::spawn_blocking(move || {
         let _permit = permit;
-        kind.local_json(&service)
+        service.report(request.kind)
     });
     report.await.map_err(|_| not_running())?
 }

@@ -2,163 +2,245 @@
 
 use super::best::Bidder;
 use super::{LocalService, best};
+use crate::claim_ledger::{ClaimLedger, Demand};
 use crate::clock;
 use crate::message::{ClaimOperation, Message};
-use peermon_api::{BestResponse, ChooseRequest, ClaimRequest, ClaimView, Error};
-use peermon_model::{NodeId, Resources, limits};
+use peermon_api::{
+    BestResponse, Caller, CancelClaim, ChooseRequest, ClaimRequest, ClaimView, Error,
+};
+use peermon_model::{ClaimEntry, NodeId, Resources, limits};
 use peermon_placement::bidding;
-use std::sync::atomic::Ordering;
-use std::sync::{MutexGuard, PoisonError};
+use peermon_runtime::Router;
+use std::sync::{Arc, MutexGuard, PoisonError};
+use tokio::sync::{Mutex, Semaphore};
 
-/// Maximum number of requests that wait for competing bids at the same time.
+/// Maximum number of requests that wait for competing bids at the same time. Local requests see
+/// each other's claims even without bidding.
 const PENDING_BIDS_MAX: usize = 2;
+/// Maximum number of nodes that one request claims.
+const NODES_MAX: usize = limits::CLAIMS_PER_NODE_MAX / 2;
 
-/// Checks the number of nodes in one request. Commands that claim implicitly continue without
-/// claims after [`Error::TooMany`].
-fn check_claim_count(nodes: usize) -> Result<(), Error> {
-    const LIMIT: usize = limits::CLAIMS_PER_NODE_MAX / 2;
-    let message = || {
-        format!(
-            "cannot claim {nodes} nodes at once (maximum {LIMIT}); select them without claiming"
-        )
+pub(super) fn register(router: &Router, service: &LocalService) {
+    let claims = Claims {
+        service: service.clone(),
+        turn: Arc::default(),
+        bids: Arc::new(Semaphore::new(PENDING_BIDS_MAX)),
     };
-    if nodes > LIMIT {
-        Err(Error::TooMany(message()))
-    } else {
-        Ok(())
+    router.call(&claims, Claims::claim);
+    router.call(&claims, Claims::cancel);
+    router.call(&claims, Claims::choose);
+}
+
+#[derive(Clone)]
+struct Claims {
+    service: LocalService,
+    turn: Arc<Mutex<()>>,
+    bids: Arc<Semaphore>,
+}
+
+impl Claims {
+    async fn claim(self, caller: Caller, request: ClaimRequest) -> Result<ClaimView, Error> {
+        self.in_turn(move |service| service.create_or_renew(&caller, &request))
+            .await
+    }
+
+    async fn cancel(self, caller: Caller, request: CancelClaim) -> Result<ClaimView, Error> {
+        let number = request.number;
+        self.in_turn(move |service| {
+            service.owned_claim(&caller, number)?;
+            let claim = service.local_claims(&[number]).pop();
+            service.call(|reply| Message::Claim(ClaimOperation::Cancel(number), reply))?;
+            claim.ok_or_else(no_such_claim)
+        })
+        .await
+    }
+
+    /// Claims from other daemons take time to arrive. So if there are alternative nodes, this
+    /// publishes a bid, waits for competing bids and then selects again.
+    async fn choose(
+        self,
+        caller: Caller,
+        mut request: ChooseRequest,
+    ) -> Result<BestResponse, Error> {
+        request.query.apply_default_count();
+        let (bidder, wanted, bids) = (caller.clone(), request.clone(), self.bids.clone());
+        let first_round = self.in_turn(move |service| {
+            let (mut response, mut demand, has_alternatives) =
+                service.select(&wanted, Vec::new())?;
+            let should_bid =
+                has_alternatives && (1..=bidding::BID_NODES_MAX).contains(&demand.nodes.len());
+            let permit = bids.try_acquire_owned().ok().filter(|_| should_bid);
+            if permit.is_some() {
+                demand.duration = bidding::BID_TTL;
+            }
+            response.claims = service.commit(&bidder, &demand)?;
+            Ok((response, permit))
+        });
+        let (response, permit) = first_round.await?;
+        if permit.is_none() {
+            return Ok(response);
+        }
+
+        tokio::time::sleep(bidding::BID_WAIT).await;
+        drop(permit);
+
+        let bid = response.claims.iter().map(|claim| claim.number).collect();
+        self.in_turn(move |service| {
+            service.call(|reply| Message::Claim(ClaimOperation::PublishSnapshot, reply))?;
+            let (mut response, demand, _) = service.select(&request, bid)?;
+            response.claims = service.commit(&caller, &demand)?;
+            Ok(response)
+        })
+        .await
+    }
+
+    /// Runs one request at a time, so that each sees the claims of the previous one.
+    async fn in_turn<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&LocalService) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        let turn = self.turn.clone().lock_owned().await;
+        let work = move |service: &LocalService| {
+            let _turn = turn;
+            work(service)
+        };
+        self.service.clone().on_worker(work).await
     }
 }
 
 impl LocalService {
-    pub(super) fn create_or_renew_claim(&self, request: &ClaimRequest) -> Result<ClaimView, Error> {
+    /// Fills in the owners of the claims that were made through this daemon.
+    pub(super) fn with_owners(&self, mut claims: Vec<ClaimView>) -> Vec<ClaimView> {
+        let ledger = self.ledger();
+        for claim in claims.iter_mut().filter(|claim| claim.own) {
+            claim.owner = ledger.owner(claim.number).map(ToString::to_string);
+        }
+        claims
+    }
+
+    fn create_or_renew(&self, caller: &Caller, request: &ClaimRequest) -> Result<ClaimView, Error> {
         let (resources, duration) = (request.claim.amounts()?, request.claim.duration()?);
-        let operation = match request.number {
+        let one_cpu = Resources {
+            cpus: 1.0,
+            ..Resources::default()
+        };
+        let (node, default) = match request.number {
             Some(number) if request.node.is_none() => {
-                ClaimOperation::Renew(number, resources, duration)
+                let claim = self.owned_claim(caller, number)?;
+                (claim.node, claim.resources)
             }
-            _ => {
-                let node = request.target(&self.snapshot())?;
-                let one_cpu = Resources {
-                    cpus: 1.0,
-                    ..Resources::default()
-                };
-                ClaimOperation::Create(vec![node], resources.unwrap_or(one_cpu), duration)
-            }
+            _ => (request.target(&self.snapshot())?, one_cpu),
         };
 
-        let numbers = self.call(|reply| Message::Claim(operation, reply))?;
-        self.local_claims(&numbers)
+        let demand = Demand {
+            nodes: vec![node],
+            resources: resources.unwrap_or(default),
+            duration,
+            replaces: request.number.into_iter().collect(),
+        };
+        self.commit(caller, &demand)?
             .pop()
             .ok_or_else(|| Error::Conflict("the claim expired immediately; try again".into()))
     }
 
-    pub(super) fn remove_claim(&self, number: u16) -> Result<ClaimView, Error> {
-        let claim = self.local_claims(&[number]).pop();
-        self.call(|reply| Message::Claim(ClaimOperation::Cancel(number), reply))?;
-        claim.ok_or_else(|| {
-            Error::Conflict("the claim was created and cancelled concurrently".into())
-        })
+    /// Ranks the nodes. Returns the claims to make, and whether other nodes were eligible too.
+    fn select(
+        &self,
+        request: &ChooseRequest,
+        bid: Vec<u16>,
+    ) -> Result<(BestResponse, Demand, bool), Error> {
+        let (resources, duration) = (request.amounts()?, request.claim.duration()?);
+        let max_nodes = request.max_nodes.unwrap_or(usize::MAX);
+        let (response, has_alternatives) = best::choose(
+            &self.snapshot(),
+            &request.query,
+            clock::now(),
+            crate::state::random(),
+            Some(Bidder {
+                bid: &bid,
+                max_nodes,
+            }),
+        )?;
+
+        let chosen = response.best.iter().take(max_nodes);
+        let nodes: Vec<NodeId> = chosen.filter_map(|node| node.id.parse().ok()).collect();
+        check_claim_count(nodes.len())?;
+        let demand = Demand {
+            nodes,
+            resources,
+            duration,
+            replaces: bid,
+        };
+        Ok((response, demand, has_alternatives))
     }
 
-    /// Selects nodes and claims them. Ranking runs on the calling thread.
-    ///
-    /// Local requests are serialised, so each sees the claims of the previous one. Claims from
-    /// other daemons take time to arrive, so if there are alternative nodes, this publishes a bid,
-    /// blocks while competing bids arrive and then selects again.
-    pub(super) fn choose_and_claim(&self, request: &ChooseRequest) -> Result<BestResponse, Error> {
-        let (resources, duration) = (request.amounts()?, request.claim.duration()?);
-        let choose = |bid: &[u16]| {
-            let bidder = Bidder {
-                bid,
-                max_nodes: request.max_nodes.unwrap_or(usize::MAX),
-            };
-            let (response, has_alternatives) = best::choose(
-                &self.snapshot(),
-                &request.query,
-                clock::now(),
-                crate::state::random(),
-                Some(bidder),
-            )?;
-            let chosen = response
-                .best
-                .iter()
-                .take(bidder.max_nodes)
-                .map(|b| b.id.parse::<NodeId>());
-            let chosen = chosen
-                .collect::<Result<Vec<_>, _>>()
-                .map_err(|e| Error::Unavailable(e.to_string()))?;
-            check_claim_count(chosen.len())?;
-            Ok((response, chosen, has_alternatives))
+    /// Makes claims within the caller's quotas.
+    fn commit(&self, caller: &Caller, demand: &Demand) -> Result<Vec<ClaimView>, Error> {
+        let (nodes, resources, duration) =
+            (demand.nodes.clone(), demand.resources, demand.duration);
+        let operation = match &demand.replaces[..] {
+            [] if nodes.is_empty() => return Ok(Vec::new()),
+            [] => ClaimOperation::Create(nodes, resources, duration),
+            &[number]
+                if self
+                    .local_claim(number)
+                    .is_some_and(|old| nodes == [old.node]) =>
+            {
+                ClaimOperation::Renew(number, Some(resources), duration)
+            }
+            previous => ClaimOperation::Replace(previous.to_vec(), nodes, resources, duration),
         };
 
-        let mut bid = Vec::new();
-        {
-            let _guard = self.lock_placement();
-            let (mut response, chosen, has_alternatives) = choose(&[])?;
-            if chosen.is_empty() {
-                return Ok(response);
-            }
-
-            // Each waiting bid occupies a request thread. Local requests see each other's claims
-            // even without bidding.
-            let waiting = self.0.pending_bids.load(Ordering::Relaxed);
-            if !has_alternatives
-                || chosen.len() > bidding::BID_NODES_MAX
-                || waiting >= PENDING_BIDS_MAX
-            {
-                let numbers = self.call(|reply| {
-                    Message::Claim(ClaimOperation::Create(chosen, resources, duration), reply)
-                })?;
-                response.claims = self.local_claims(&numbers);
-                return Ok(response);
-            }
-            bid.extend(self.call(|reply| {
-                Message::Claim(
-                    ClaimOperation::Create(chosen, resources, bidding::BID_TTL),
-                    reply,
-                )
-            })?);
-        }
-
-        self.0.pending_bids.fetch_add(1, Ordering::Relaxed);
-        std::thread::sleep(bidding::BID_WAIT);
-        self.0.pending_bids.fetch_sub(1, Ordering::Relaxed);
-
-        let _guard = self.lock_placement();
-        self.call(|reply| Message::Claim(ClaimOperation::PublishSnapshot, reply))?;
-        let (mut response, chosen, _) = choose(&bid)?;
-        let numbers = self.call(|reply| {
-            Message::Claim(
-                ClaimOperation::Replace(bid, chosen, resources, duration),
-                reply,
-            )
-        })?;
-        response.claims = self.local_claims(&numbers);
-        Ok(response)
+        self.ledger()
+            .admit(caller, demand, &self.snapshot(), clock::now())?;
+        let numbers = self.call(|reply| Message::Claim(operation, reply))?;
+        self.ledger().record(caller, demand, &numbers, clock::now());
+        Ok(self.local_claims(&numbers))
     }
 
-    /// Takes the placement lock. It guards no data, so poisoning is ignored.
-    fn lock_placement(&self) -> MutexGuard<'_, ()> {
-        self.0
-            .placement_lock
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+    fn owned_claim(&self, caller: &Caller, number: u16) -> Result<ClaimEntry, Error> {
+        let claim = self.local_claim(number).ok_or_else(no_such_claim)?;
+        self.ledger().check_owner(caller, number)?;
+        Ok(claim)
+    }
+
+    fn local_claim(&self, number: u16) -> Option<ClaimEntry> {
+        let snapshot = self.snapshot();
+        let is_wanted =
+            |claim: &&ClaimEntry| claim.number == number && claim.by == Some(snapshot.me);
+        snapshot.claims.iter().find(is_wanted).cloned()
     }
 
     /// Returns the active local claims with the given numbers.
     fn local_claims(&self, numbers: &[u16]) -> Vec<ClaimView> {
         let (snapshot, now) = (self.snapshot(), clock::now());
-        let find = |n: &u16| {
-            snapshot
-                .claims
-                .iter()
-                .find(|c| c.number == *n && c.by == Some(snapshot.me))
-        };
-        numbers
-            .iter()
-            .filter_map(|n| ClaimView::from_entry(find(n)?, &snapshot, now))
-            .collect()
+        let view =
+            |number: &u16| ClaimView::from_entry(&self.local_claim(*number)?, &snapshot, now);
+        self.with_owners(numbers.iter().filter_map(view).collect())
     }
+
+    fn ledger(&self) -> MutexGuard<'_, ClaimLedger> {
+        self.0
+            .claim_ledger
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Commands that claim implicitly continue without claims after [`Error::TooMany`].
+fn check_claim_count(nodes: usize) -> Result<(), Error> {
+    if nodes > NODES_MAX {
+        return Err(Error::TooMany(format!(
+            "cannot claim {nodes} nodes at once (maximum {NODES_MAX}); select them without claiming"
+        )));
+    }
+    Ok(())
+}
+
+fn no_such_claim() -> Error {
+    let message = "no such claim: it has expired or belongs to another daemon; run `peermon \
+                   claims` to list active claims";
+    Error::NotFound(message.into())
 }
 
 #[cfg(test)]

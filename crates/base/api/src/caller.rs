@@ -46,6 +46,12 @@ impl Caller {
     }
 }
 
+/// The API tokens that a server accepts.
+pub trait Authenticate: Send + Sync {
+    /// Returns the holder of `token`, or `None` if it is unknown, expired or revoked. Never blocks.
+    fn authenticate(&self, token: &str) -> Option<Caller>;
+}
+
 /// How a caller was identified.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Identity {

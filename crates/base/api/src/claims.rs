@@ -1,11 +1,11 @@
 //! Claims: short-lived reservations for jobs whose load is not yet visible in a node's metrics.
 
-use crate::{BestQuery, Error, find_node};
+use crate::{BestQuery, BestResponse, Call, Error, Role, Route, find_node};
 use peermon_model::{ClaimEntry, Instant, Resources, Snapshot, limits};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// A request to create or renew a claim.
+/// Creates or renews a claim.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct ClaimRequest {
@@ -18,6 +18,26 @@ pub struct ClaimRequest {
     /// Resources and duration. Defaults to one CPU for 60 seconds. A renewal without resources
     /// keeps the previous ones.
     pub claim: ClaimTerms,
+}
+
+impl Call for ClaimRequest {
+    type Response = ClaimView;
+    const ROUTE: Route = Route::control("claims", Role::User);
+}
+
+/// Cancels a claim that was created through this daemon.
+///
+/// Only the claim's owner or an admin may cancel it.
+#[derive(Clone, Debug, Serialize, Deserialize, utoipa::ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CancelClaim {
+    /// The claim's number.
+    pub number: u16,
+}
+
+impl Call for CancelClaim {
+    type Response = ClaimView;
+    const ROUTE: Route = Route::control("claims/cancel", Role::User);
 }
 
 /// The resources and duration of a claim.
@@ -78,7 +98,7 @@ impl ClaimTerms {
         };
         if amounts.is_empty() {
             return Err(Error::BadRequest(
-                "the claim is empty; set cpus, mem or gpus, or cancel it with DELETE".into(),
+                "the claim is empty; set cpus, mem or gpus, or cancel it".into(),
             ));
         }
         Ok(Some(amounts))
@@ -101,7 +121,7 @@ impl ClaimTerms {
     }
 }
 
-/// A request to select nodes and claim them in one step.
+/// Selects the best nodes for a job and claims them in one step.
 ///
 /// A daemon handles these requests in sequence, so each one sees the claims of the previous ones.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
@@ -114,6 +134,11 @@ pub struct ChooseRequest {
     /// Maximum number of nodes to claim, starting with the best. Defaults to all selected nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_nodes: Option<usize>,
+}
+
+impl Call for ChooseRequest {
+    type Response = BestResponse;
+    const ROUTE: Route = Route::control("best", Role::User);
 }
 
 impl ChooseRequest {
@@ -155,6 +180,8 @@ pub struct ClaimView {
     pub by_id: Option<String>,
     /// Whether the local node created the claim. Only the originating node can renew or cancel it.
     pub own: bool,
+    /// The user or token that created the claim. Only the originating node knows it.
+    pub owner: Option<String>,
     /// Number of CPUs.
     pub cpus: f64,
     /// Memory in bytes.
@@ -180,6 +207,7 @@ impl ClaimView {
             node_id: claim.node.to_string(),
             by: claim.by.as_ref().and_then(name),
             by_id: claim.by.map(|id| id.to_string()),
+            owner: None,
             own: claim.by == Some(snapshot.me),
             cpus: claim.resources.cpus,
             mem: claim.resources.mem,

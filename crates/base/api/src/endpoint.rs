@@ -53,6 +53,13 @@ pub enum Method {
     Query,
     /// HTTP POST with a JSON body.
     Control,
+    /// HTTP POST in another system's format. The request and response each wrap a `Vec<u8>`.
+    Raw {
+        /// The media type of both bodies.
+        content_type: &'static str,
+        /// The compression of both bodies, which is up to the handler.
+        content_encoding: Option<&'static str>,
+    },
     /// Over a peer connection, as JSON.
     Peer,
     /// Over a peer connection, in the postcard format, which cannot skip or flatten fields.
@@ -75,6 +82,21 @@ impl Route {
         Route {
             method: Method::Control,
             role,
+            ..Route::query(path)
+        }
+    }
+
+    /// Declares a read-only endpoint that exchanges bytes. See [`Method::Raw`].
+    pub const fn raw(
+        path: &'static str,
+        content_type: &'static str,
+        content_encoding: Option<&'static str>,
+    ) -> Route {
+        Route {
+            method: Method::Raw {
+                content_type,
+                content_encoding,
+            },
             ..Route::query(path)
         }
     }
@@ -140,7 +162,9 @@ pub mod codec {
     /// Encodes a response.
     pub fn encode_response<T: Message>(route: &Route, response: &T) -> Result<Vec<u8>, Error> {
         let bytes = match route.method {
-            Method::PeerBinary => postcard::to_stdvec(response).map_err(|e| e.to_string()),
+            Method::PeerBinary | Method::Raw { .. } => {
+                postcard::to_stdvec(response).map_err(|e| e.to_string())
+            }
             _ => serde_json::to_vec(response).map_err(|e| e.to_string()),
         };
         bytes.map_err(|e| Error::Unavailable(format!("cannot encode the message: {e}")))
@@ -157,7 +181,9 @@ pub mod codec {
 
     fn decode<T: Message>(route: &Route, bytes: &[u8]) -> Result<T, String> {
         match route.method {
-            Method::PeerBinary => postcard::from_bytes(bytes).map_err(|e| e.to_string()),
+            Method::PeerBinary | Method::Raw { .. } => {
+                postcard::from_bytes(bytes).map_err(|e| e.to_string())
+            }
             _ => serde_json::from_slice(bytes).map_err(|e| e.to_string()),
         }
     }

@@ -73,18 +73,6 @@ pub trait Service: Send + Sync {
     /// Subscribes to membership and record changes.
     fn events(&self) -> Result<EventStream, Error>;
 
-    /// Creates a token that lets another machine join. The token contains the cluster key.
-    fn invite(&self) -> Result<Invitation, Error>;
-
-    /// Joins the cluster named by a token, or contacts more seed addresses in the current cluster.
-    fn join(&self, request: &JoinRequest) -> Result<JoinResponse, Error>;
-
-    /// Lists the cluster keys, without their secrets.
-    fn keys(&self) -> Result<Vec<KeyView>, Error>;
-
-    /// Generates a new cluster key and starts rotating the cluster to it.
-    fn rotate_key(&self) -> Result<Vec<KeyView>, Error>;
-
     /// Returns all active claims in the cluster.
     fn claims(&self) -> Result<Vec<ClaimView>, Error>;
 }

@@ -1,79 +1,82 @@
 //! Reports: details of one node that gossip does not carry, fetched from that node on demand.
 
-use crate::{DeviceStats, Error, HealthResponse, ProcessesResponse, Service, Status};
-use serde::de::DeserializeOwned;
-use std::pin::Pin;
+use crate::{
+    Call, Connection, DeviceStats, Error, HealthResponse, Message, ProcessesResponse, Route,
+    Status, codec,
+};
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+use utoipa::ToSchema;
 
 /// Returns a report from `node`, or from the local node if `node` is `None`.
 ///
 /// # Errors
 ///
-/// See [`Service::node_report`].
-pub fn report<T: Report>(service: &dyn Service, node: Option<&str>) -> Result<T, Error> {
-    let Some(node) = node else {
-        return T::local(service);
+/// Fails like [`crate::Service::node`], or with [`Error::Unavailable`] if the node is down or
+/// cannot be reached over TCP within a few seconds.
+pub fn report<T: Report>(daemon: &dyn Connection, node: Option<&str>) -> Result<T, Error> {
+    let route = &ReportRequest::ROUTE;
+    let request = ReportRequest {
+        kind: T::KIND,
+        node: node.map(Into::into),
     };
-    serde_json::from_slice(&service.node_report(node, T::KIND)?).map_err(|error| {
-        Error::Unavailable(format!(
-            "invalid response from {node}: {error}; check that it runs the same version of peermon"
-        ))
-    })
+    let response = daemon.send(route, codec::encode_request(route, &request)?)?;
+    codec::decode_response(route, &response)
 }
+
+/// Fetches the processes, devices, health or status of any node.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReportRequest {
+    /// The report to fetch.
+    pub kind: ReportKind,
+    /// Name or ID of the node. Defaults to the local node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+}
+
+impl Call for ReportRequest {
+    type Response = ReportJson;
+    const ROUTE: Route = Route::query("report");
+}
+
+/// A report of the requested kind, exactly as its node sent it.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[schema(value_type = Object)]
+pub struct ReportJson(pub Box<RawValue>);
 
 /// A response type that can be requested from any node.
-pub trait Report: DeserializeOwned {
+pub trait Report: Message {
     /// Identifies the report in requests.
     const KIND: ReportKind;
-
-    /// Returns the report of the local node.
-    fn local(service: &dyn Service) -> Result<Self, Error>;
 }
 
-/// A pending report, encoded as JSON.
-pub type ReportFuture = Pin<Box<dyn Future<Output = Result<Vec<u8>, Error>> + Send>>;
-
-/// Declares each report as `Variant: ResponseType = service_method`.
-macro_rules! reports {
-    ($($kind:ident: $response:ident = $method:ident,)*) => {
-        /// The kinds of [`Report`]. A peer can request nothing else.
-        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-        pub enum ReportKind {
-            $(#[doc = concat!("See [`", stringify!($response), "`].")] $kind,)*
-        }
-
-        impl ReportKind {
-            /// All kinds.
-            pub const ALL: &[ReportKind] = &[$(Self::$kind),*];
-
-            /// Returns the name used in URLs.
-            pub fn name(self) -> &'static str {
-                match self {
-                    $(Self::$kind => stringify!($method),)*
-                }
-            }
-
-            /// Returns the local node's report of this kind as JSON.
-            pub fn local_json(self, service: &dyn Service) -> Result<Vec<u8>, Error> {
-                let json = match self {
-                    $(Self::$kind => serde_json::to_vec(&service.$method()?),)*
-                };
-                Ok(json.expect("API types serialise to JSON"))
-            }
-        }
-
-        $(impl Report for $response {
-            const KIND: ReportKind = ReportKind::$kind;
-
-            fn local(service: &dyn Service) -> Result<Self, Error> {
-                service.$method()
-            }
-        })*
-    };
+/// The kinds of report. Peers exchange the position in this list, so add new kinds at the end.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ReportKind {
+    /// The processes and users that use the most resources.
+    Processes,
+    /// Statistics for each CPU, disk, file system, network interface and GPU.
+    Devices,
+    /// The results of self-probes and peer probes.
+    Health,
+    /// The daemon's status.
+    Status,
 }
 
-reports! {
-    Processes: ProcessesResponse = processes,
-    Devices: DeviceStats = devices,
-    Health: HealthResponse = health,
-    Status: Status = status,
+impl Report for ProcessesResponse {
+    const KIND: ReportKind = ReportKind::Processes;
+}
+
+impl Report for DeviceStats {
+    const KIND: ReportKind = ReportKind::Devices;
+}
+
+impl Report for HealthResponse {
+    const KIND: ReportKind = ReportKind::Health;
+}
+
+impl Report for Status {
+    const KIND: ReportKind = ReportKind::Status;
 }

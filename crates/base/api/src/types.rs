@@ -1,4 +1,5 @@
 //! Request and response types for nodes, zones, placement, status and cluster administration.
+use crate::{Call, Role, Route};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -82,6 +83,9 @@ pub struct NodeView {
     /// The reason the local node avoids this node. Omitted if it does not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub avoided: Option<String>,
+    /// The reason the node is drained. Omitted if it is not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drained: Option<String>,
     /// Whether this is the local node, which served the request.
     #[serde(default)]
     pub this: bool,
@@ -141,7 +145,7 @@ pub struct NoticeView {
     pub seconds: Option<f64>,
 }
 
-/// A request to publish a temporary notice, for example to advertise a service on this node.
+/// Publishes, renews or withdraws a temporary notice on this node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Announcement {
@@ -151,6 +155,11 @@ pub struct Announcement {
     pub text: String,
     /// Seconds until the notice expires unless renewed. Zero withdraws it.
     pub seconds: f64,
+}
+
+impl Call for Announcement {
+    type Response = Vec<NoticeView>;
+    const ROUTE: Route = Route::control("announce", Role::Admin);
 }
 
 impl Announcement {
@@ -224,6 +233,13 @@ pub struct BestQuery {
 impl BestQuery {
     /// Maximum number of nodes in a response.
     pub const N_MAX: usize = 100_000;
+
+    /// Defaults `n` to 1, unless a `select` string may supply the count.
+    pub fn apply_default_count(&mut self) {
+        if self.n == 0 && self.select.is_none() {
+            self.n = BestQuery::default().n;
+        }
+    }
 }
 
 impl Default for BestQuery {
@@ -406,54 +422,6 @@ pub struct CollectorView {
     pub interval_seconds: f64,
     /// Error message, if the run failed.
     pub failure: Option<String>,
-}
-
-/// A token that lets another machine join.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
-pub struct Invitation {
-    /// The join token. Keep it secret: it contains the cluster key.
-    pub token: String,
-    /// Seed addresses embedded in the token.
-    pub addresses: Vec<String>,
-}
-
-/// A request to join a cluster.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct JoinRequest {
-    /// A token printed by `peermon invite`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub token: Option<String>,
-    /// Additional seed addresses to contact.
-    #[serde(default)]
-    pub addresses: Vec<String>,
-    /// Switch to the token's cluster even if this node already has peers in another one.
-    #[serde(default)]
-    pub force: bool,
-}
-
-/// The result of a join request.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
-pub struct JoinResponse {
-    /// Addresses now being contacted.
-    pub contacting: Vec<String>,
-    /// Whether the token changed the node's cluster key.
-    pub new_cluster: bool,
-}
-
-/// One cluster key, without its secret.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
-pub struct KeyView {
-    /// Key ID.
-    pub id: u8,
-    /// Whether this node encrypts outgoing packets with the key.
-    pub sending: bool,
-    /// Number of alive nodes that have the key.
-    pub held_by: usize,
-    /// Total number of alive nodes.
-    pub total: usize,
-    /// A prefix of the key's hash, for comparing keys between nodes.
-    pub fingerprint: String,
 }
 
 /// The description of a metric.

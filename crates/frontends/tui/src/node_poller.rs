@@ -3,7 +3,7 @@
 
 use crate::app::Input;
 use crate::processes::NodeStats;
-use peermon_api::{Service, report};
+use peermon_api::{Api, report};
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, TryRecvError, sync_channel};
@@ -18,7 +18,7 @@ pub(crate) struct NodePoller(SyncSender<()>);
 impl NodePoller {
     /// Fetches the details of the node `id` once, and again after each [`NodePoller::refresh`].
     pub(crate) fn start(
-        service: Arc<dyn Service>,
+        service: Arc<dyn Api>,
         id: String,
         inputs: SyncSender<Input>,
     ) -> io::Result<NodePoller> {
@@ -43,7 +43,7 @@ impl NodePoller {
     }
 }
 
-fn fetch(service: &dyn Service, id: &str) -> NodeStats {
+fn fetch(service: &dyn Api, id: &str) -> NodeStats {
     let mut stats = match report(service, Some(id)) {
         Ok(health) => NodeStats {
             id: id.into(),
@@ -56,7 +56,9 @@ fn fetch(service: &dyn Service, id: &str) -> NodeStats {
         Err(error) => NodeStats::failed(id.into(), error.to_string()),
     };
 
-    let peers = service.health().map(|h| h.peers).unwrap_or_default();
+    let peers = report::<peermon_api::HealthResponse>(service, None)
+        .map(|h| h.peers)
+        .unwrap_or_default();
     stats.peer = peers.into_iter().find(|p| p.id == id);
     stats
 }

@@ -5,7 +5,9 @@ use crate::history::{Backfill, HOLD_MAX, HistorySeries, METRICS, RawHistory};
 use crate::node_poller::NodePoller;
 use crate::processes::ProcessDetails;
 use crate::table::{ClusterState, PreparedTable};
-use peermon_api::{BestQuery, Error, NodesQuery, SeriesQuery, Service};
+use peermon_api::{
+    Alert, Api, BestQuery, ConnectionExt, Error, ListAlerts, NodesQuery, SeriesQuery, Service,
+};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
 use std::time::{Duration, Instant};
@@ -40,7 +42,7 @@ pub type ProcessInspector = Arc<dyn Fn(u32, Option<u64>) -> Option<ProcessDetail
 /// Handle of the polling and process inspection threads. After it is dropped, they exit as soon as
 /// their current blocking call returns.
 pub(crate) struct Poller {
-    service: Arc<dyn Service>,
+    service: Arc<dyn Api>,
     input_tx: SyncSender<Input>,
     commands: Sender<Command>,
     /// Inspection has its own thread because reading `/proc` files of a hung process can block.
@@ -50,7 +52,7 @@ pub(crate) struct Poller {
 
 impl Poller {
     pub(crate) fn start(
-        service: Arc<dyn Service>,
+        service: Arc<dyn Api>,
         interval: Duration,
         inspector: Option<ProcessInspector>,
     ) -> Result<Poller, String> {
@@ -120,7 +122,7 @@ impl Poller {
 }
 
 fn run(
-    service: &dyn Service,
+    service: &dyn Api,
     mut interval: Duration,
     command_rx: &Receiver<Command>,
     input_tx: &SyncSender<Input>,
@@ -191,7 +193,7 @@ fn run(
 /// If the time since the last response would leave a gap in the sparklines (at startup, after an
 /// outage or a pause, or with a long interval), this also fetches and sends the missing history.
 fn deliver(
-    service: &dyn Service,
+    service: &dyn Api,
     cluster: ClusterState,
     last_response: &mut Option<Instant>,
     input_tx: &SyncSender<Input>,
@@ -209,6 +211,8 @@ fn deliver(
         return false;
     }
 
+    input_tx.send(Input::Alerts(fetch_alerts(service))).ok();
+
     // If the daemon has no history, the sparklines fill up from live updates.
     let backfill = scales.and_then(|scales| {
         Some(Backfill::new(
@@ -220,7 +224,7 @@ fn deliver(
 }
 
 /// Fetches the last `seconds` of history, at the highest resolution that fits in one response.
-fn fetch_history(service: &dyn Service, nodes: usize, seconds: usize) -> Option<RawHistory> {
+fn fetch_history(service: &dyn Api, nodes: usize, seconds: usize) -> Option<RawHistory> {
     let max_points = SeriesQuery::VALUES_MAX / (nodes.max(1) * METRICS.len());
     let query = SeriesQuery {
         metric: METRICS.iter().map(|a| (*a).to_string()).collect(),
@@ -240,6 +244,16 @@ fn fetch_history(service: &dyn Service, nodes: usize, seconds: usize) -> Option<
         age: response.end_seconds_ago,
         series: series.collect(),
     })
+}
+
+/// Fetches the firing alerts that are not suppressed, or none if the daemon cannot list them.
+pub(crate) fn fetch_alerts(service: &dyn Api) -> Vec<Alert> {
+    let mut alerts = service
+        .call(&ListAlerts::default())
+        .unwrap_or_default()
+        .alerts;
+    alerts.retain(|alert| alert.state.is_firing() && alert.suppressed.is_none());
+    alerts
 }
 
 /// Fetches the nodes, the zones and the best nodes.

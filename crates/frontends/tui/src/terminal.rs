@@ -4,7 +4,7 @@ use crate::app::{App, Effect, Input, Options};
 use crate::node_poller::NodePoller;
 use crate::poller::{Poller, ProcessInspector};
 use crate::processes::NodeStats;
-use peermon_api::Service;
+use peermon_api::Api;
 use peermon_model::Instant;
 use ratatui::backend::CrosstermBackend;
 use ratatui::crossterm::event::{self, Event};
@@ -46,7 +46,7 @@ type Screen = Terminal<CrosstermBackend<BufWriter<Stdout>>>;
 ///
 /// Returns a message if an option is invalid, the first request fails or terminal I/O fails.
 pub fn run(
-    service: Arc<dyn Service>,
+    service: Arc<dyn Api>,
     options: &Options,
     mouse: bool,
     inspector: Option<ProcessInspector>,

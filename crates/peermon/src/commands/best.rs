@@ -5,7 +5,7 @@ use crate::selection::{
     SelectionArgs, connect_hosts, no_eligible_nodes, parse_count, warn_if_busy, warn_if_too_few,
 };
 use owo_colors::Style;
-use peermon_api::{BestNode, BestQuery, BestResponse, RankBy, Service};
+use peermon_api::{Api, BestNode, BestQuery, BestResponse, ConnectionExt, RankBy};
 use peermon_placement::lsf::Lsf;
 use std::io::Write;
 
@@ -66,11 +66,7 @@ pub(crate) enum Ranking {
     Expression,
 }
 
-pub(crate) fn run(
-    args: &Args,
-    service: &dyn Service,
-    output: &mut Output<'_>,
-) -> Result<(), Failure> {
+pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
     let query = BestQuery {
         explain: args.explain,
         ..args.choice.query(args.n)
@@ -87,7 +83,7 @@ pub(crate) fn run(
     };
 
     let response = match args.claim {
-        Some(_) => service.choose(&choose_request(query.clone(), args.claim, None))?,
+        Some(_) => service.call(&choose_request(query.clone(), args.claim, None))?,
         None => service.best(&query)?,
     };
 

@@ -1,7 +1,7 @@
 use crate::Failure;
 use crate::output::{Cell, Column, Output, Table, bytes, number, sanitise};
 use owo_colors::Style;
-use peermon_api::{ClaimView, Service};
+use peermon_api::{Api, CancelClaim, ClaimView, ConnectionExt};
 
 /// List or cancel temporary reservations
 ///
@@ -22,8 +22,8 @@ Examples:
 pub(crate) struct Args {
     #[command(subcommand)]
     action: Option<Action>,
-    /// Print a JSON array: number, node, node_id, by, by_id, own, cpus, mem, gpus, age_seconds,
-    /// left_seconds
+    /// Print a JSON array: number, node, node_id, by, by_id, own, owner, cpus, mem, gpus,
+    /// age_seconds, left_seconds
     #[arg(long)]
     json: bool,
 }
@@ -33,7 +33,7 @@ enum Action {
     Cancel(Cancel),
 }
 
-/// Cancel claims made through this daemon
+/// Cancel your claims on this daemon; admins can cancel anyone's
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -48,16 +48,12 @@ struct Cancel {
     json: bool,
 }
 
-pub(crate) fn run(
-    args: &Args,
-    service: &dyn Service,
-    output: &mut Output<'_>,
-) -> Result<(), Failure> {
+pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
     if let Some(Action::Cancel(cancel)) = &args.action {
         let (mut cancelled, mut errors) = (Vec::new(), Vec::new());
         // Keep going if a claim has already expired.
         for number in &cancel.numbers {
-            match service.cancel_claim(*number) {
+            match service.call(&CancelClaim { number: *number }) {
                 Ok(claim) if cancel.json => cancelled.push(claim),
                 Ok(claim) => output.line(&format!(
                     "{number}: released {} on {}",
@@ -92,6 +88,7 @@ pub(crate) fn run(
         Column::number("MEMORY", 230),
         Column::number("GPUS", 220),
         Column::number("EXPIRES IN", 235),
+        Column::text("OWNER", 205).shrinks_to(10),
         Column::text("BY", 200).shrinks_to(14),
         Column::number("NUMBER", 210),
     ]);
@@ -109,6 +106,7 @@ pub(crate) fn run(
             nonzero_cell(claim.mem, bytes),
             nonzero_cell(claim.gpus, format_count),
             Cell::new(format!("{:.0} s", claim.left_seconds)),
+            Cell::optional(claim.owner.as_ref(), Clone::clone),
             Cell::optional(claim.by.as_ref(), Clone::clone).styled(style),
             Cell::new(claim.number.to_string()),
         ]);
@@ -174,7 +172,7 @@ mod tests {
                 cpus: Some(cpus),
                 ..peermon_api::BestQuery::default()
             };
-            fake.choose(&crate::claiming::choose_request(query, None, None))
+            fake.call(&crate::claiming::choose_request(query, None, None))
                 .expect("claimed");
         }
         let (out, _, _) = claims(&[], &fake, terminal(80));

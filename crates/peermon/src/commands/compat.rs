@@ -9,7 +9,7 @@ use crate::connect::connect;
 use crate::output::{Cell, Column, Output, Table, number};
 use crate::selection::{connect_hosts, parse_count, select_nodes};
 use clap::Parser;
-use peermon_api::{BestQuery, BestResponse, FactValue, NodeView, RankBy, Service};
+use peermon_api::{Api, BestQuery, BestResponse, FactValue, NodeView, RankBy};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
@@ -111,6 +111,7 @@ const HOSTFILE_MEM_DELTA: f64 = 1e8;
 impl CommonArgs {
     fn connection(&self) -> ConnectArgs {
         ConnectArgs {
+            ca_file: None,
             api: self.port.map(|p| format!("http://127.0.0.1:{p}")),
             token_file: None,
         }
@@ -142,7 +143,7 @@ impl CommonArgs {
 
     fn list(
         &self,
-        service: &dyn Service,
+        service: &dyn Api,
         response: &BestResponse,
         output: &mut Output<'_>,
     ) -> Result<(), Failure> {
@@ -182,7 +183,7 @@ impl SmarterSsh {
         self.run_with(&connect(&self.common.connection())?, output)
     }
 
-    fn run_with(&self, service: &dyn Service, output: &mut Output<'_>) -> Result<(), Failure> {
+    fn run_with(&self, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
         let response = select_nodes(
             service,
             &self
@@ -204,7 +205,7 @@ impl AutoMpiGen {
         self.run_with(&connect(&self.common.connection())?, output)
     }
 
-    fn run_with(&self, service: &dyn Service, output: &mut Output<'_>) -> Result<(), Failure> {
+    fn run_with(&self, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
         let n = if self.cpus { BestQuery::N_MAX } else { self.n };
         let mut response = select_nodes(service, &self.common.query(n, HOSTFILE_MEM_DELTA))?;
 
@@ -245,7 +246,7 @@ impl AutoMpiGen {
 
     fn write(
         &self,
-        service: &dyn Service,
+        service: &dyn Api,
         file: &Path,
         response: &BestResponse,
     ) -> Result<(), Failure> {

@@ -5,9 +5,10 @@ use crate::features::FEATURES;
 use crate::output::Output;
 use peermon_agent::config::{OPTIONS, format_sections, sample};
 use peermon_agent::{Config, Daemon, Features, Overrides};
-use peermon_http::Server;
+use peermon_http::{Backend, Certificate, Server};
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// Run a node: collect metrics, gossip with peers and serve the API
 ///
@@ -30,6 +31,9 @@ pub(crate) struct Args {
     /// HTTP API address, or off; a non-loopback address requires --token-file
     #[arg(long, value_name = "ADDR:PORT|off")]
     http: Option<String>,
+    /// HTTPS API address; the certificate is self-signed unless one is configured
+    #[arg(long, value_name = "ADDR:PORT")]
+    https: Option<String>,
     /// Unix socket for the API, which commands prefer to HTTP
     #[arg(long, value_name = "PATH")]
     socket: Option<PathBuf>,
@@ -110,27 +114,17 @@ pub(crate) fn run(
 /// Starts the daemon and its frontends, and blocks until shutdown.
 fn serve(config: Config) -> Result<(), Failure> {
     let _logging = peermon_agent::init_log(config.log);
+    let socket = config.api.socket.clone();
     let (api, dns) = (config.api.clone(), dns_config(&config));
     let token = api.token_file.as_deref().map(read_token_file).transpose()?;
-    let http_config = peermon_http::Config {
-        tcp: api.http.into_iter().collect(),
-        unix: api.socket,
-        token,
-        ..Default::default()
-    };
+    let state_dir = config.state_dir.clone();
 
-    let daemon = Daemon::start(config).map_err(failure_with_causes)?;
-    let backend = peermon_http::Backend {
-        service: daemon.service(),
-        endpoints: daemon.context().router,
-        tokens: None,
-        runtime: daemon.runtime(),
-    };
-    let server = match Server::start(http_config, backend) {
+    let mut daemon = Daemon::start(config).map_err(failure_with_causes)?;
+    let server = match start_http(&daemon, api, token, &state_dir) {
         Ok(server) => server,
         Err(e) => {
             daemon.stop();
-            return Err(failure_with_causes(e));
+            return Err(e);
         }
     };
 
@@ -152,12 +146,76 @@ fn serve(config: Config) -> Result<(), Failure> {
         let counters = dns_server.counters();
         daemon.register_counters(move || counters.iter().collect());
     }
+    if let Some(socket) = socket {
+        let runtime = daemon.runtime();
+        let _entered = runtime.enter();
+        peermon_files::share_table(&daemon.context(), socket);
+    }
     daemon.notify_ready(urls);
 
-    daemon.wait();
+    daemon.join();
     drop(dns_server);
     server.stop();
     Ok(())
+}
+
+fn start_http(
+    daemon: &Daemon,
+    api: peermon_agent::config::Api,
+    token: Option<String>,
+    state_dir: &Path,
+) -> Result<Server, Failure> {
+    let https = match (api.https, api.tls_cert_file.zip(api.tls_key_file)) {
+        (None, _) => None,
+        (Some(address), Some((chain, key))) => Some((address, Certificate { chain, key })),
+        (Some(address), None) => Some((address, self_signed(daemon, address.ip(), state_dir)?)),
+    };
+    let config = peermon_http::Config {
+        tcp: api.http.into_iter().collect(),
+        https,
+        unix: api.socket,
+        token,
+        admin_group: api.admin_group,
+        ..Default::default()
+    };
+    let backend = Backend {
+        service: daemon.service(),
+        endpoints: daemon.context().router,
+        tokens: Some(Arc::new(peermon_access::Tokens::new(&daemon.context()))),
+        runtime: daemon.runtime(),
+    };
+    Server::start(config, backend).map_err(failure_with_causes)
+}
+
+/// Returns a certificate for this node's names and addresses.
+fn self_signed(
+    daemon: &Daemon,
+    listen: std::net::IpAddr,
+    dir: &Path,
+) -> Result<Certificate, Failure> {
+    let host = daemon.context().host;
+    let host_name = rustix::system::uname()
+        .nodename()
+        .to_string_lossy()
+        .into_owned();
+    let mut names = vec![host.name(), host_name, listen.to_string()];
+    names.extend(["localhost", "127.0.0.1", "::1"].map(String::from));
+    if let Some(node) = host.table().node(&host.id()) {
+        names.extend(
+            node.record
+                .addresses
+                .iter()
+                .map(|address| address.ip().to_string()),
+        );
+    }
+    names.retain(|name| name.is_ascii());
+
+    Certificate::self_signed(dir, names).map_err(|error| {
+        Failure::new(format!(
+            "cannot create an HTTPS certificate in {}: {error}; set api.tls_cert_file instead",
+            dir.display()
+        ))
+    })
 }
 
 /// Returns the DNS frontend's configuration, or `None` if it is disabled.
@@ -225,6 +283,7 @@ fn overrides(args: &Args, connection: &ConnectArgs) -> Result<Overrides, Failure
     let strings = [
         ("name", &args.name),
         ("api.http", &args.http),
+        ("api.https", &args.https),
         ("period", &args.period),
         ("cpu_budget", &args.cpu_budget),
         ("realtime", &args.realtime),

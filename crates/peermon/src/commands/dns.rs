@@ -3,7 +3,9 @@ use crate::duration::whole_seconds;
 use crate::output::{Output, sanitise};
 use crate::selection::SelectionArgs;
 use crate::signals;
-use peermon_api::{Announcement, BestNode, BestQuery, NextEvent, NodeView, NodesQuery, Service};
+use peermon_api::{
+    Announcement, Api, BestNode, BestQuery, ConnectionExt, NextEvent, NodeView, NodesQuery,
+};
 use peermon_dns::ddns::exchange::{ExchangeError, NameServer, RecordSet};
 use peermon_dns::ddns::{self, ClusterView, Key, Leadership, NAME_BYTES_MAX, TOPIC, Updater};
 use peermon_dns::limits::ANSWERS_MAX;
@@ -109,11 +111,7 @@ const RETRY_DELAYS: (Duration, Duration) = (Duration::from_secs(2), Duration::fr
 /// Limit on how often the delay doubles when an updater steps down repeatedly.
 const BACKOFF_DOUBLINGS_MAX: u32 = 7;
 
-pub(crate) fn run(
-    args: &Args,
-    service: &dyn Service,
-    output: &mut Output<'_>,
-) -> Result<(), Failure> {
+pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
     let name = ddns::parse_name(&args.name).map_err(failure)?;
     if ddns::announcement(&name).len() > NAME_BYTES_MAX {
         return Err(Failure::new(format!(
@@ -240,7 +238,7 @@ fn format_addresses(addresses: &BTreeSet<IpAddr>) -> String {
 /// Sends (or, with `--dry-run`, prints) a single update without leader election.
 fn update_once(
     args: &Args,
-    service: &dyn Service,
+    service: &dyn Api,
     server: &NameServer,
     name: &impl std::fmt::Display,
     output: &mut Output<'_>,
@@ -289,7 +287,7 @@ fn retry_after(e: &ExchangeError) -> Duration {
     }
 }
 
-fn ranking(args: &Args, service: &dyn Service) -> Result<Vec<BestNode>, Failure> {
+fn ranking(args: &Args, service: &dyn Api) -> Result<Vec<BestNode>, Failure> {
     Ok(service
         .best(&args.selection.query(Some(BestQuery::N_MAX)))?
         .best)
@@ -298,7 +296,7 @@ fn ranking(args: &Args, service: &dyn Service) -> Result<Vec<BestNode>, Failure>
 /// State of a running `peermon dns` command.
 struct UpdateLoop<'a> {
     args: &'a Args,
-    service: &'a dyn Service,
+    service: &'a dyn Api,
     server: NameServer,
     updater: Updater,
     announcement: Announcement,
@@ -322,12 +320,7 @@ struct UpdateLoop<'a> {
 }
 
 impl<'a> UpdateLoop<'a> {
-    fn new(
-        args: &'a Args,
-        service: &'a dyn Service,
-        server: NameServer,
-        name: &ddns::Name,
-    ) -> Self {
+    fn new(args: &'a Args, service: &'a dyn Api, server: NameServer, name: &ddns::Name) -> Self {
         let now = Instant::now();
         UpdateLoop {
             args,
@@ -399,7 +392,7 @@ impl<'a> UpdateLoop<'a> {
     /// Renews the announcement and refetches cached data that is out of date.
     fn refresh(&mut self) -> Result<(), Failure> {
         if !self.stepped_down {
-            self.service.announce(&self.announcement)?;
+            self.service.call(&self.announcement)?;
         }
         if self.events.is_none() {
             self.events = Some(self.service.events()?);
@@ -431,7 +424,7 @@ impl<'a> UpdateLoop<'a> {
         };
         // The lease expires even if the withdrawal fails.
         self.stepped_down =
-            self.updater.has_standby(view) && self.service.announce(&self.withdrawal()).is_ok();
+            self.updater.has_standby(view) && self.service.call(&self.withdrawal()).is_ok();
         if self.stepped_down {
             let pause = self.not_before.saturating_duration_since(Instant::now());
             self.not_before += pause * ((1 << self.step_downs) - 1);
@@ -584,7 +577,7 @@ impl<'a> UpdateLoop<'a> {
     /// Withdraws the announcement so that another updater takes over immediately.
     fn shutdown(&mut self, output: &mut Output<'_>) -> Result<(), Failure> {
         // The lease expires even if the withdrawal fails.
-        drop(self.service.announce(&self.withdrawal()));
+        drop(self.service.call(&self.withdrawal()));
         if !self.updater.has_standby(ClusterView {
             nodes: &self.nodes,
             best: &self.best,

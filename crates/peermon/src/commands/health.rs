@@ -1,7 +1,7 @@
 use crate::Failure;
 use crate::output::{Cell, Column, Output, Table, sanitise, seconds};
 use owo_colors::Style;
-use peermon_api::{HealthResponse, Service};
+use peermon_api::{Api, HealthResponse};
 
 /// Show a node's health checks and peer reachability
 ///
@@ -23,17 +23,20 @@ pub(crate) struct Args {
     json: bool,
 }
 
-pub(crate) fn run(
-    args: &Args,
-    service: &dyn Service,
-    output: &mut Output<'_>,
-) -> Result<(), Failure> {
+pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
     let health: HealthResponse = peermon_api::report(service, args.node.as_deref())?;
     if args.json {
         return output.json(&health);
     }
 
     print_summary(&health, output)?;
+    // Gossip problems explain why peers are avoided.
+    let status: peermon_api::Status = peermon_api::report(service, args.node.as_deref())?;
+    for (component, problem) in &status.problems {
+        if component.starts_with("gossip.") {
+            output.entry("network", problem)?;
+        }
+    }
     print_probes(&health, output)?;
     print_peers(&health, output)
 }

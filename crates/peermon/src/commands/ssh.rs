@@ -3,7 +3,9 @@ use crate::claiming::{ClaimArgs, choose_request, release, release_on_error};
 use crate::output::Output;
 use crate::selection::{SelectionArgs, connect_hosts};
 use crate::signals;
-use peermon_api::{BestNode, BestQuery, BestResponse, ClaimRequest, ClaimTerms, Service};
+use peermon_api::{
+    Api, BestNode, BestQuery, BestResponse, ClaimRequest, ClaimTerms, ConnectionExt,
+};
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -52,11 +54,7 @@ const PROXY_CANDIDATES: usize = 3;
 /// Connection timeout per address.
 const PROXY_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(crate) fn run(
-    args: &Args,
-    service: &dyn Service,
-    output: &mut Output<'_>,
-) -> Result<(), Failure> {
+pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
     if let Some(port) = args.proxy {
         let query = BestQuery {
             include_nodes: true,
@@ -123,7 +121,7 @@ pub(super) fn describe_spawn_error(e: &io::Error) -> String {
 
 /// Claims the node `id` and returns the claim number.
 fn claim_fallback(
-    service: &dyn Service,
+    service: &dyn Api,
     claiming: &ClaimArgs,
     selection: &SelectionArgs,
     id: &str,
@@ -138,7 +136,7 @@ fn claim_fallback(
     };
     // A failed claim must not prevent the login.
     service
-        .claim(&ClaimRequest {
+        .call(&ClaimRequest {
             node: Some(id.to_string()),
             number: None,
             claim,

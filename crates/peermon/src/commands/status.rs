@@ -1,7 +1,7 @@
 use crate::Failure;
 use crate::output::{Cell, Column, Output, Table, age, bytes, rate, seconds};
 use owo_colors::Style;
-use peermon_api::{Service, Status};
+use peermon_api::{Api, Status};
 
 /// Show a daemon's status, resource usage and peers
 #[derive(clap::Args, Debug)]
@@ -22,17 +22,20 @@ pub(crate) struct Args {
     json: bool,
 }
 
-pub(crate) fn run(
-    args: &Args,
-    service: &dyn Service,
-    output: &mut Output<'_>,
-) -> Result<(), Failure> {
-    let status: Status = peermon_api::report(service, args.node.as_deref())?;
+pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+    let status: Status = match &args.node {
+        Some(node) => peermon_api::report(service, Some(node))?,
+        // Unlike the report, this includes the HTTP server's counters.
+        None => service.status()?,
+    };
     if args.json {
         return output.json(&status);
     }
 
     print_summary(&status, output)?;
+    for (component, problem) in &status.problems {
+        output.entry("problem", &format!("{component}: {problem}"))?;
+    }
     print_links(&status, output)?;
     print_collectors(&status, args.all, output)?;
     print_counters(&status, args.all, output)

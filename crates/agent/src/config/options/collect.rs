@@ -53,6 +53,18 @@ pub(super) const LIST: &[OptionSpec] = &[
         },
     },
     OptionSpec {
+        key: "hardware_counters",
+        help: "Count CPU cycles, instructions and cache misses as perf.* (\"auto\" or \"off\").\n\
+               Requires root or CAP_PERFMON. Most virtual machines have no such counters.",
+        reloadable: true,
+        example: None,
+        format: |c| quoted(if c.hardware_counters { "auto" } else { "off" }),
+        apply: |c, i| {
+            c.hardware_counters = auto_or_off(i)?;
+            Ok(())
+        },
+    },
+    OptionSpec {
         key: "ebpf",
         help: "Load eBPF programs (\"auto\" or \"off\"). They provide the kernel.* metrics: run\n\
                queue latency, disk latency, TCP round-trip times and retransmits. Requires Linux\n\

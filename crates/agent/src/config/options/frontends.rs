@@ -48,14 +48,64 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "api.token_file",
-        help: "File (mode 0600) with the API token on its first line, or \"\" for no token. HTTP\n\
-               requests must then send `Authorization: Bearer TOKEN`. The Unix socket relies on\n\
-               file permissions instead.",
+        help: "File (mode 0600) whose first line is an admin token of at least 16 characters, or\n\
+               \"\" for none. If set, HTTP requests need a token even on a loopback address. See\n\
+               also `peermon token`.",
         reloadable: false,
         example: None,
         format: |c| path_or_empty(c.api.token_file.as_ref()),
         apply: |c, i| {
             c.api.token_file = i.path()?;
+            Ok(())
+        },
+    },
+    OptionSpec {
+        key: "api.admin_group",
+        help: "Group whose members have the admin role on the Unix socket, like root and the\n\
+               daemon's own user. All other local users have the user role.",
+        reloadable: false,
+        example: None,
+        format: |c| quoted(c.api.admin_group.as_deref().unwrap_or_default()),
+        apply: |c, i| {
+            c.api.admin_group = Some(i.text()?.to_string()).filter(|name| !name.is_empty());
+            Ok(())
+        },
+    },
+    OptionSpec {
+        key: "api.https",
+        help: "Listen address of the API and web UI over HTTPS, or \"\" to disable it. Unless it is\n\
+               a loopback address, requests need a token from `peermon token create`.",
+        reloadable: false,
+        example: None,
+        format: |c| quoted(&c.api.https.map_or(String::new(), |a| a.to_string())),
+        apply: |c, i| {
+            c.api.https = match i.text()? {
+                "" | "off" => None,
+                _ => Some(i.parsed("ADDRESS:PORT, or empty to disable it")?),
+            };
+            Ok(())
+        },
+    },
+    OptionSpec {
+        key: "api.tls_cert_file",
+        help: "PEM certificate chain for HTTPS, which is read again when it changes. With \"\", the\n\
+               daemon creates the self-signed https.crt in its state directory.",
+        reloadable: false,
+        example: None,
+        format: |c| path_or_empty(c.api.tls_cert_file.as_ref()),
+        apply: |c, i| {
+            c.api.tls_cert_file = i.path()?;
+            Ok(())
+        },
+    },
+    OptionSpec {
+        key: "api.tls_key_file",
+        help: "PEM private key for api.tls_cert_file.",
+        reloadable: false,
+        example: None,
+        format: |c| path_or_empty(c.api.tls_key_file.as_ref()),
+        apply: |c, i| {
+            c.api.tls_key_file = i.path()?;
             Ok(())
         },
     },

@@ -119,32 +119,6 @@ pub(super) const LIST: &[OptionSpec] = &[
         },
     },
     OptionSpec {
-        key: "gossip.key_overlap",
-        help: "How long the old cluster key is accepted after a rotation (10s to 366d). A longer\n\
-               overlap lets offline nodes rejoin automatically. Anyone with the old key can\n\
-               obtain the new one during this time; see docs/install.md to replace a leaked key.",
-        reloadable: false,
-        example: None,
-        format: |c| quoted(&format_duration(c.gossip.key_overlap)),
-        apply: |c, i| {
-            c.gossip.key_overlap = i.duration(&LONG_DURATIONS)?;
-            Ok(())
-        },
-    },
-    OptionSpec {
-        key: "gossip.key_rotation_timeout",
-        help: "Maximum time to wait for all live members to receive a new cluster key before\n\
-               switching to it (10s to 366d). Members without the key are then temporarily\n\
-               disconnected. Use the same value on all nodes.",
-        reloadable: false,
-        example: None,
-        format: |c| quoted(&format_duration(c.gossip.key_rotation_timeout)),
-        apply: |c, i| {
-            c.gossip.key_rotation_timeout = i.duration(&LONG_DURATIONS)?;
-            Ok(())
-        },
-    },
-    OptionSpec {
         key: "discovery.enabled",
         help: "Discover members on the LAN by multicast. Optional if seeds are configured.\n\
                Announcements are small, infrequent and encrypted with the cluster key.",

@@ -113,10 +113,9 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "cluster_key_file",
-        help: "Cluster key file (mode 0600). The default is cluster.keys in the state directory,\n\
-               created on first start. Each line is `[GENERATION] 64-HEX-DIGITS [sending]`. The\n\
-               contents are reread on reload. The daemon's user must own the file and be able to\n\
-               write to its directory, because joining and key rotation replace it.",
+        help: "File with the cluster's root secret: 64 hexadecimal digits, mode 0600. Nodes that\n\
+               share it form a cluster and are all administrators. The default is cluster.keys in\n\
+               the state directory, created on first start.",
         reloadable: false,
         example: None,
         format: |c| path_or_empty(c.cluster_key_file.as_ref()),

@@ -2,9 +2,8 @@ use super::*;
 use crate::limits::{REQUEST_BYTES_MAX, SRV_TARGETS_MAX};
 use hickory_proto::op::{OpCode, Query};
 use peermon_api::{
-    Announcement, BestNode, BestQuery, BestResponse, EventStream, FactValue, Invitation,
-    JoinRequest, JoinResponse, KeyView, NodeView, NodesQuery, NoticeView, RankBy, ReportKind,
-    State, Status,
+    BestNode, BestQuery, BestResponse, ClaimView, EventStream, FactValue, NodeView, NodesQuery,
+    RankBy, SeriesQuery, SeriesResponse, State, Status,
 };
 use proptest::prelude::*;
 use std::sync::Mutex;
@@ -35,6 +34,7 @@ fn view(name: &str, id: u8, state: State, addresses: &[&str]) -> NodeView {
         ]
         .into(),
         avoided: None,
+        drained: None,
         notices: vec![],
         this: id == 1,
         zone: String::new(),
@@ -86,11 +86,6 @@ impl FakeService {
 }
 
 impl Service for FakeService {
-    fn node_report(&self, name_or_id: &str, kind: ReportKind) -> Result<Vec<u8>, Error> {
-        self.node(name_or_id)?;
-        kind.local_json(self)
-    }
-
     fn nodes(&self, _: &NodesQuery) -> Result<Vec<NodeView>, Error> {
         if self.broken {
             Err(Error::Unavailable("stopping".into()))
@@ -135,26 +130,17 @@ impl Service for FakeService {
     fn zones(&self) -> Result<Vec<peermon_api::ZoneView>, Error> {
         Ok(vec![])
     }
+    fn series(&self, _: &SeriesQuery) -> Result<SeriesResponse, Error> {
+        Err(Error::NotFound("not used in these tests".into()))
+    }
+    fn claims(&self) -> Result<Vec<ClaimView>, Error> {
+        Ok(vec![])
+    }
     fn status(&self) -> Result<Status, Error> {
         Ok(Status::default())
     }
     fn events(&self) -> Result<EventStream, Error> {
         Err(Error::TooMany("none".into()))
-    }
-    fn invite(&self) -> Result<Invitation, Error> {
-        Err(Error::Unavailable("none".into()))
-    }
-    fn join(&self, _: &JoinRequest) -> Result<JoinResponse, Error> {
-        Ok(JoinResponse::default())
-    }
-    fn keys(&self) -> Result<Vec<KeyView>, Error> {
-        Ok(vec![])
-    }
-    fn rotate_key(&self) -> Result<Vec<KeyView>, Error> {
-        Ok(vec![])
-    }
-    fn announce(&self, _: &Announcement) -> Result<Vec<NoticeView>, Error> {
-        Ok(vec![])
     }
 }
 

@@ -1,13 +1,15 @@
 //! `peermon demo`: a small cluster on loopback.
 
+mod channels;
 mod cluster;
+mod paths;
 
 use crate::Failure;
 use crate::duration::whole_seconds;
 use crate::output::{Cell, Column, Output, Progress, Table};
 use crate::signals;
 use cluster::{Cluster, Member, NotReady};
-use peermon_api::{BestQuery, NodesQuery, Service};
+use peermon_api::{BestQuery, ConnectionExt, NodesQuery, Role, Service};
 use serde_json::json;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -83,17 +85,31 @@ pub(crate) fn run(args: &Args, output: &mut Output<'_>) -> Result<(), Failure> {
     progress.hide(output)?;
 
     let seconds = started.elapsed().as_secs_f64();
+    channels::seed(&cluster.members)?;
+    paths::seed(&cluster.members[0])?;
+    let token = create_admin_token(&cluster.members[0])?;
     if args.json {
         let nodes: Vec<_> = cluster.members.iter().map(Member::to_json).collect();
-        output.json_line(&json!({ "event": "ready", "seconds": seconds, "nodes": nodes }))?;
+        let ready = json!({ "event": "ready", "seconds": seconds, "nodes": nodes, "token": token });
+        output.json_line(&ready)?;
     } else {
         output.hint(&format!("Cluster ready after {seconds:.1} s.\n "))?;
-        print_overview(&cluster.members, output)?;
+        print_overview(&cluster.members, &token, output)?;
         output.out.flush()?;
     }
 
     wait(args, &stop, &mut cluster, output)?;
     shutdown(args, cluster, output)
+}
+
+/// Returns a token with which the web UI can change the demo cluster.
+fn create_admin_token(member: &Member) -> Result<String, Failure> {
+    let request = peermon_access::api::CreateToken {
+        name: "demo".into(),
+        role: Role::Admin,
+        ttl_seconds: None,
+    };
+    Ok(member.client()?.call(&request)?.token)
 }
 
 fn shutdown(args: &Args, cluster: Cluster, output: &mut Output<'_>) -> Result<(), Failure> {
@@ -145,7 +161,7 @@ fn wait(
     Ok(())
 }
 
-fn print_overview(members: &[Member], output: &mut Output<'_>) -> Result<(), Failure> {
+fn print_overview(members: &[Member], token: &str, output: &mut Output<'_>) -> Result<(), Failure> {
     let Some(first) = members.first() else {
         return Ok(());
     };
@@ -191,6 +207,7 @@ fn print_overview(members: &[Member], output: &mut Output<'_>) -> Result<(), Fai
     table.print(output.out, output.screen)?;
     if peermon_http::has_web_ui() {
         output.line(&format!("\nWeb UI: http://{}/", first.http))?;
+        output.line(&format!("As admin: http://{}/#token={token}", first.http))?;
     }
 
     let exe = std::env::current_exe().ok();
@@ -209,7 +226,11 @@ Try in another terminal:
   {peermon} best -n 3 --explain
   {peermon} show {last_name}
   {peermon} status {last_name}
+  {peermon} watch cpu.busy --interval 200ms
+  {peermon} drain {last_name} --reason 'new disk' --for 1m
+  {peermon} config set labels.rack r1
   {peermon} events
+  {peermon} mount ~/cluster & sleep 1; grep . ~/cluster/*/metrics/cpu.busy
   kill -9 {pid}     # simulate a crash of {last_name}
   curl http://{http}/api/v1/nodes
   curl http://{http}/metrics/cluster

@@ -10,7 +10,7 @@ use crate::output::Output;
 use crate::selection::{SelectionArgs, connect_hosts, parse_count, select_nodes, warn_if_too_few};
 use clap::ValueEnum;
 use format::Host;
-use peermon_api::{BestQuery, BestResponse, Service};
+use peermon_api::{Api, BestQuery, BestResponse};
 use peermon_dns::ddns;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -136,11 +136,7 @@ fn parse_slots(text: &str) -> Result<Slots, String> {
     }
 }
 
-pub(crate) fn run(
-    args: &Args,
-    service: &dyn Service,
-    output: &mut Output<'_>,
-) -> Result<(), Failure> {
+pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
     if let Some(template) = &args.template {
         if args.json || args.format != Format::Template {
             return Err(Failure::new("--template requires --format template"));
@@ -205,7 +201,7 @@ pub(crate) fn run(
 /// With `--watch`, `members` carries the selected node IDs from one call to the next.
 fn select(
     args: &Args,
-    service: &dyn Service,
+    service: &dyn Api,
     members: &mut Vec<String>,
     output: &mut Output<'_>,
 ) -> Result<BestResponse, Failure> {
@@ -222,7 +218,7 @@ fn select(
 }
 
 /// Returns the hostfile text for the selected nodes.
-fn render(args: &Args, service: &dyn Service, response: &BestResponse) -> Result<String, Failure> {
+fn render(args: &Args, service: &dyn Api, response: &BestResponse) -> Result<String, Failure> {
     if args.slots == Some(Slots::Claim) && response.claims.is_empty() {
         return Err(Failure::new(
             "--slots claim needs a claim, but none could be made; give a number instead",
@@ -275,7 +271,7 @@ fn render(args: &Args, service: &dyn Service, response: &BestResponse) -> Result
 ///
 /// Without this hysteresis, random tie-breaking would change the file on every refresh.
 fn select_sticky(
-    service: &dyn Service,
+    service: &dyn Api,
     query: &BestQuery,
     members: &mut Vec<String>,
 ) -> Result<BestResponse, Failure> {

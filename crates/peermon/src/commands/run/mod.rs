@@ -9,7 +9,7 @@ use crate::output::{Output, Progress, sanitise};
 use crate::selection::{SelectionArgs, connect_hosts, parse_count, warn_if_too_few};
 use crate::signals;
 use job::{Job, JobEvent, Outcome};
-use peermon_api::{BestNode, ClaimView, NodeView, NodesQuery, Service, State};
+use peermon_api::{Api, BestNode, ClaimView, NodeView, NodesQuery, State};
 use peermon_placement::nodeset;
 use serde_json::json;
 use std::collections::{BTreeSet, VecDeque};
@@ -87,11 +87,7 @@ const RANKING_OPTIONS: [&str; 8] = [
     "n", "cpus", "mem", "gpus", "gpu_mem", "select", "order", "claim",
 ];
 
-pub(crate) fn run(
-    args: &Args,
-    service: &dyn Service,
-    output: &mut Output<'_>,
-) -> Result<(), Failure> {
+pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
     let targets = select_targets(args, service, output)?;
     warn_if_too_few(args.n, targets.nodes.len(), output)?;
 
@@ -142,7 +138,7 @@ fn register_signals() -> Result<Arc<AtomicUsize>, Failure> {
 /// Runs the command on all targets and prints their output. Returns early on a signal.
 fn run_jobs(
     args: &Args,
-    service: &dyn Service,
+    service: &dyn Api,
     targets: &Targets,
     stop: &AtomicUsize,
     outcomes: &mut [Option<Outcome>],
@@ -239,7 +235,7 @@ struct Targets {
 
 impl Targets {
     /// Cancels a node's claim unless it has expired, as its number may have been reused.
-    fn release(&self, service: &dyn Service, index: usize) {
+    fn release(&self, service: &dyn Api, index: usize) {
         let claim = self
             .claims
             .get(index)
@@ -250,7 +246,7 @@ impl Targets {
 
 fn select_targets(
     args: &Args,
-    service: &dyn Service,
+    service: &dyn Api,
     output: &mut Output<'_>,
 ) -> Result<Targets, Failure> {
     if args.nodes.is_none() && args.group.is_none() {
