@@ -1,157 +1,179 @@
-//! Authentication and authorisation of requests.
+//! Identifies the caller of a request.
 
+use crate::clients::Client;
 use crate::error::ApiError;
-use crate::routes::App;
-use crate::{limits, login, origin};
-use axum::extract::{FromRequestParts, Request};
+use crate::origin;
+use crate::sessions::{Sessions, session_id};
+use crate::users::Users;
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Version, header};
-use std::convert::Infallible;
+use axum::http::{HeaderMap, StatusCode, Version, header};
+use peermon_api::{Authenticate, Caller, Error, Identity, Role};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Instant;
 use subtle::ConstantTimeEq;
 
-/// The transport on which a request arrived. Stored in the request's extensions.
+/// Paths that need no authentication.
+pub(crate) const PUBLIC_PATHS: &[&str] = &["/healthz", "/login", "/login.css", "/logout"];
+
+const ANONYMOUS: Caller = Caller {
+    identity: Identity::Anonymous,
+    role: Role::Viewer,
+};
+
+/// The connection on which a request arrived.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Transport {
-    /// The Unix socket, where file permissions control access.
-    Unix,
-    /// A TCP connection.
+    /// The Unix socket, with the credentials of the connecting process.
+    Unix { uid: u32, gid: u32 },
+    /// TCP, with the addresses of the listener and the client.
     Tcp {
-        /// The listener's address.
         local: SocketAddr,
-        /// The client's address.
         peer: SocketAddr,
+        tls: bool,
     },
 }
 
-/// Validates a request's URL length, origin and credentials before routing.
-pub(crate) fn check<B>(
-    request: &Request<B>,
-    transport: Transport,
-    app: &App,
-) -> Result<(), ApiError> {
-    let uri = request.uri();
-    let length = uri.path_and_query().map_or(0, |p| p.as_str().len());
-    if length > limits::URL_BYTES_MAX {
-        return Err(ApiError::new(
-            StatusCode::URI_TOO_LONG,
-            "uri_too_long",
-            format!(
-                "the URL is {length} bytes long; the limit is {}",
-                limits::URL_BYTES_MAX
-            ),
-        ));
-    }
-
-    let Transport::Tcp { local, peer } = transport else {
-        return Ok(());
-    };
-    origin::check_fetch_metadata(request.method(), request.headers())?;
-    match &app.token {
-        Some(_) if PUBLIC_PATHS.contains(&uri.path()) => Ok(()),
-        Some(token) => authenticate(
-            request.method(),
-            request.headers(),
-            token,
-            (local, peer),
-            app,
-        ),
-        None => check_host(request, local),
+impl Transport {
+    /// Returns the party whose quota applies to `identity` on this connection.
+    pub(crate) fn client(self, identity: &Identity) -> Client {
+        match (self, identity) {
+            (Transport::Unix { uid, .. }, _) => Client::User(uid),
+            (_, Identity::Token(name)) => Client::Token(name.clone()),
+            (Transport::Tcp { peer, .. }, _) => Client::Address(peer.ip().to_canonical()),
+        }
     }
 }
 
-/// Paths that need no authentication.
-const PUBLIC_PATHS: &[&str] = &[
-    "/healthz",
-    login::PATH,
-    login::STYLE_PATH,
-    login::LOGOUT_PATH,
-];
-
-/// Accepts a request that has a valid bearer token or session cookie.
-fn authenticate(
-    method: &Method,
-    headers: &HeaderMap,
-    token: &str,
-    addresses: (SocketAddr, SocketAddr),
-    app: &App,
-) -> Result<(), ApiError> {
-    let (local, peer) = addresses;
-    let now = Instant::now();
-
-    if let Some(authorization) = headers.get(header::AUTHORIZATION).filter(|v| !is_basic(v)) {
-        app.auth_throttle
-            .check(peer.ip(), now)
-            .map_err(|retry_after| {
-                let message = format!(
-                    "too many incorrect tokens from {}; try again in {} s",
-                    peer.ip(),
-                    retry_after.as_secs() + 1
-                );
-                ApiError::new(StatusCode::TOO_MANY_REQUESTS, "auth_throttled", message)
-            })?;
-        return check_bearer(authorization, token)
-            .inspect_err(|_| app.auth_throttle.record_failure(peer.ip(), now));
-    }
-
-    if login::session_id(headers, local.port()).is_some_and(|id| app.sessions.refresh(id, now)) {
-        // Browsers attach cookies automatically, so cookie authentication needs a CSRF check.
-        return origin::check_cookie_request(method, headers);
-    }
-
-    Err(ApiError::new(
-        StatusCode::UNAUTHORIZED,
-        "unauthorised",
-        "authentication required; pass --token-file, send `Authorization: Bearer TOKEN`, log in \
-         at /login, or use the daemon's Unix socket",
-    ))
+/// The secret that a request presented.
+#[derive(Clone)]
+pub(crate) enum Credential {
+    None,
+    Token(String),
+    Session(String),
 }
 
-/// Returns whether the header uses Basic authentication. Such credentials are meant for a reverse
-/// proxy and do not count as a failed login.
-pub(crate) fn is_basic(authorization: &HeaderValue) -> bool {
-    authorization
-        .as_bytes()
-        .get(..6)
-        .is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"basic "))
+/// The tokens, sessions and local users that the server accepts.
+pub(crate) struct Access {
+    file_token: Option<String>,
+    tokens: Option<Arc<dyn Authenticate>>,
+    users: Users,
+    pub(crate) sessions: Sessions,
 }
 
-fn check_bearer(authorization: &HeaderValue, token: &str) -> Result<(), ApiError> {
-    let scheme_end = authorization
-        .as_bytes()
-        .iter()
-        .position(|&b| b == b' ')
-        .unwrap_or(authorization.len());
-    let (scheme, rest) = authorization.as_bytes().split_at(scheme_end);
-    if !scheme.eq_ignore_ascii_case(b"bearer")
-        || !constant_time_eq(rest.trim_ascii(), token.as_bytes())
-    {
-        let message = "incorrect token; send the contents of the daemon's api.token_file as \
-                       `Authorization: Bearer TOKEN`";
-        return Err(ApiError::new(
-            StatusCode::UNAUTHORIZED,
-            "unauthorised",
-            message,
-        ));
+impl Access {
+    pub(crate) fn new(
+        file_token: Option<String>,
+        tokens: Option<Arc<dyn Authenticate>>,
+        admin_group: Option<String>,
+    ) -> Access {
+        Access {
+            file_token,
+            tokens,
+            users: Users::new(admin_group),
+            sessions: Sessions::default(),
+        }
     }
-    Ok(())
+
+    /// Checks a request's origin and credentials.
+    pub(crate) async fn authenticate(
+        &self,
+        request: &Parts,
+        transport: Transport,
+    ) -> Result<(Caller, Credential), ApiError> {
+        origin::check_fetch_metadata(&request.method, &request.headers)?;
+        if self.needs_token(transport) && PUBLIC_PATHS.contains(&request.uri.path()) {
+            return Ok((ANONYMOUS, Credential::None));
+        }
+
+        if let Some(token) = bearer_token(&request.headers) {
+            let message = "incorrect token; it may have expired or been revoked, so check \
+                           `peermon token list` or the daemon's api.token_file";
+            let caller = self
+                .token_holder(token)
+                .ok_or_else(|| Error::Unauthorised(message.into()))?;
+            return Ok((caller, Credential::Token(token.into())));
+        }
+
+        let local = match transport {
+            Transport::Tcp { local, .. } => local,
+            Transport::Unix { uid, gid } => {
+                return Ok((self.users.caller(uid, gid).await, Credential::None));
+            }
+        };
+        if !self.needs_token(transport) {
+            check_host(request, local)?;
+            return Ok((ANONYMOUS, Credential::None));
+        }
+
+        if let Some(id) = session_id(&request.headers, local.port())
+            && let Some(caller) = self.session_holder(id)
+        {
+            // Browsers attach cookies automatically, so cookie authentication needs a CSRF check.
+            origin::check_cookie_request(&request.method, &request.headers)?;
+            return Ok((caller, Credential::Session(id.into())));
+        }
+
+        let message = "authentication required; pass --token-file, send `Authorization: Bearer \
+                       TOKEN`, log in at /login, or use the daemon's Unix socket";
+        Err(Error::Unauthorised(message.into()).into())
+    }
+
+    /// Returns whether even reading requires a token.
+    pub(crate) fn needs_token(&self, transport: Transport) -> bool {
+        match transport {
+            Transport::Unix { .. } => false,
+            Transport::Tcp { local, .. } => {
+                self.file_token.is_some() || !local.ip().to_canonical().is_loopback()
+            }
+        }
+    }
+
+    /// Returns whether a credential is still accepted, and keeps its session from expiring.
+    pub(crate) fn is_valid(&self, credential: &Credential) -> bool {
+        match credential {
+            Credential::None => true,
+            Credential::Token(token) => self.token_holder(token).is_some(),
+            Credential::Session(id) => self.session_holder(id).is_some(),
+        }
+    }
+
+    pub(crate) fn token_holder(&self, token: &str) -> Option<Caller> {
+        match &self.file_token {
+            Some(expected) if bool::from(expected.as_bytes().ct_eq(token.as_bytes())) => {
+                Some(Caller {
+                    identity: Identity::Token("(file)".into()),
+                    role: Role::Admin,
+                })
+            }
+            _ => self.tokens.as_ref()?.authenticate(token),
+        }
+    }
+
+    /// A session is read-only, because browsers also send its cookie to other services on the host.
+    fn session_holder(&self, id: &str) -> Option<Caller> {
+        let holder = self.token_holder(&self.sessions.refresh(id, Instant::now())?)?;
+        Some(Caller {
+            role: Role::Viewer,
+            ..holder
+        })
+    }
 }
 
-/// Compares two byte strings in a time that depends only on their lengths, to prevent timing
-/// attacks.
-pub(crate) fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
-    a.ct_eq(b).into()
+/// Returns the bearer token. Other schemes, such as Basic, are meant for a reverse proxy.
+fn bearer_token(headers: &HeaderMap) -> Option<&str> {
+    let value = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
+    let (scheme, token) = value.split_once(' ').unwrap_or((value, ""));
+    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
 /// Prevents DNS rebinding by accepting only local names and addresses in the `Host` header.
-fn check_host<B>(request: &Request<B>, local: SocketAddr) -> Result<(), ApiError> {
-    let in_url = request.uri().host();
-    let in_header = match request.headers().get(header::HOST) {
+fn check_host(request: &Parts, local: SocketAddr) -> Result<(), ApiError> {
+    let in_url = request.uri.host();
+    let in_header = match request.headers.get(header::HOST) {
         Some(h) => Some(h.to_str().map_err(|_| bad_host("<non-ASCII>"))?),
         // `Host` is optional in HTTP/1.0, which browsers do not use.
-        None if request.version() < Version::HTTP_11 || in_url.is_some() => None,
+        None if request.version < Version::HTTP_11 || in_url.is_some() => None,
         None => {
             return Err(ApiError::new(
                 StatusCode::BAD_REQUEST,
@@ -209,68 +231,9 @@ fn is_port(s: &str) -> bool {
     s.is_empty() || s.parse::<u16>().is_ok()
 }
 
-impl FromRequestParts<Arc<App>> for Transport {
-    type Rejection = Infallible;
-    async fn from_request_parts(parts: &mut Parts, _: &Arc<App>) -> Result<Self, Infallible> {
-        Ok(*parts
-            .extensions
-            .get()
-            .expect("the transport is set on every request"))
-    }
-}
-
-/// An extractor for handlers that change state or reveal secrets. Requires the Unix socket or a
-/// bearer token.
-///
-/// A session cookie is not enough, because browsers also send it to other services on the same
-/// host.
-pub(crate) struct Privileged;
-
-impl FromRequestParts<Arc<App>> for Privileged {
-    type Rejection = ApiError;
-    async fn from_request_parts(parts: &mut Parts, app: &Arc<App>) -> Result<Self, ApiError> {
-        match parts.extensions.get::<Transport>() {
-            Some(Transport::Unix) => Ok(Privileged),
-            // `check` has already verified the token.
-            Some(Transport::Tcp { .. })
-                if app.token.is_some()
-                    && parts
-                        .headers
-                        .get(header::AUTHORIZATION)
-                        .is_some_and(|v| !is_basic(v)) =>
-            {
-                Ok(Privileged)
-            }
-            _ => Err(ApiError::new(
-                StatusCode::UNAUTHORIZED,
-                "unauthorised",
-                "this request needs write access; use the Unix socket as root or a member of its \
-                 group, or configure api.token_file and send `Authorization: Bearer TOKEN`",
-            )),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn constant_time_eq_compares_content_and_length() {
-        for (a, b, equal) in [
-            ("", "", true),
-            ("a", "a", true),
-            ("a", "b", false),
-            ("ab", "a", false),
-            ("a", "ab", false),
-        ] {
-            assert_eq!(
-                constant_time_eq(a.as_bytes(), b.as_bytes()),
-                equal,
-                "{a} {b}"
-            );
-        }
-    }
 
     #[test]
     fn only_local_hosts_are_accepted() {

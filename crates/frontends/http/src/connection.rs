@@ -1,9 +1,9 @@
 //! Accepts connections and serves HTTP/1 on them, enforcing the connection limits.
 
-use crate::access::{self, Transport};
+use crate::access::Transport;
+use crate::app::{App, Scope};
+use crate::clients::{Connections, Slot};
 use crate::error::{ApiError, ErrorCode};
-use crate::routes::App;
-use crate::sessions::AddressPermit;
 use crate::stream::GuardedStream;
 use crate::{assets, limits, login};
 use axum::Router;
@@ -15,6 +15,7 @@ use hyper::body::Body as _;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use peermon_api::Identity;
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io::{self, Write};
@@ -23,15 +24,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, UnixListener};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
 use tower::ServiceExt;
-
-/// A listening socket with a limit on concurrent connections.
-pub(crate) struct LimitedListener {
-    pub(crate) socket: Listener,
-    pub(crate) permits: Arc<Semaphore>,
-}
 
 pub(crate) enum Listener {
     /// A TCP listener and its local address.
@@ -42,131 +38,113 @@ pub(crate) enum Listener {
 trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
-impl Listener {
-    async fn accept(&self) -> io::Result<(Box<dyn Stream>, Transport)> {
-        Ok(match self {
-            Listener::Tcp(l, local) => {
-                let (stream, peer) = l.accept().await?;
-                // Disable Nagle's algorithm so that small events are sent immediately.
-                stream.set_nodelay(true)?;
-                (
-                    Box::new(stream),
-                    Transport::Tcp {
-                        local: *local,
-                        peer,
-                    },
-                )
-            }
-            Listener::Unix(l) => (Box::new(l.accept().await?.0), Transport::Unix),
-        })
-    }
-}
-
 /// Delay after a failed `accept`. Prevents a busy loop when file descriptors are exhausted.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// Accepts connections until `stopped` becomes true.
-pub(crate) async fn accept(
-    listener: LimitedListener,
-    router: Router,
-    app: Arc<App>,
-    mut stopped: watch::Receiver<bool>,
-) {
-    let rejections = Arc::new(Semaphore::new(limits::REJECTIONS_MAX));
-    loop {
-        let stream = tokio::select! {
-            _ = stopped.wait_for(|stop| *stop) => return,
-            stream = listener.socket.accept() => stream,
-        };
-        let (stream, transport) = match stream {
-            Ok(s) => s,
-            Err(e) => {
-                app.counters.increment("accept");
-                tracing::debug!(error = %e, "cannot accept an HTTP connection");
-                tokio::time::sleep(ACCEPT_BACKOFF).await;
-                continue;
-            }
-        };
+/// State shared by the connections of one listener.
+pub(crate) struct Acceptor {
+    pub(crate) app: Arc<App>,
+    pub(crate) router: Router,
+    pub(crate) connections: Arc<Connections>,
+    pub(crate) tls: Option<watch::Receiver<Arc<rustls::ServerConfig>>>,
+    /// Lets the server wait until the last connection has closed.
+    pub(crate) _open: std::sync::mpsc::Sender<()>,
+}
 
-        match ConnectionPermit::acquire(transport, &listener, &app) {
-            Ok(permit) => {
-                tokio::spawn(serve(
-                    stream,
-                    transport,
-                    router.clone(),
-                    app.clone(),
-                    stopped.clone(),
-                    permit,
-                ));
-            }
-            Err(reason) => {
-                app.counters.increment("connections");
-                if let Ok(permit) = rejections.clone().try_acquire_owned() {
-                    tokio::spawn(reject(stream, reason, permit));
+impl Acceptor {
+    /// Accepts connections until the server stops.
+    pub(crate) async fn run(self: Arc<Self>, listener: Listener) {
+        loop {
+            let accepted = tokio::select! {
+                () = self.app.stopped() => return,
+                accepted = self.accept(&listener) => accepted,
+            };
+            match accepted {
+                Ok((stream, transport)) => {
+                    tokio::spawn(self.clone().supervise(stream, transport));
+                    // During a flood, let connections send their request before they are evicted.
+                    tokio::task::yield_now().await;
+                }
+                Err(error) => {
+                    self.app.counters.increment("accept");
+                    tracing::debug!(%error, "cannot accept an HTTP connection");
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
                 }
             }
         }
     }
-}
 
-/// Counts one connection against the global and per-address limits until dropped.
-struct ConnectionPermit {
-    _global: OwnedSemaphorePermit,
-    _per_address: Option<AddressPermit>,
-}
+    async fn accept(&self, listener: &Listener) -> io::Result<(Box<dyn Stream>, Transport)> {
+        match listener {
+            Listener::Tcp(listener, local) => {
+                let (stream, peer) = listener.accept().await?;
+                // Disable Nagle's algorithm so that small events are sent immediately.
+                stream.set_nodelay(true)?;
+                let (local, tls) = (*local, self.tls.is_some());
+                Ok((Box::new(stream), Transport::Tcp { local, peer, tls }))
+            }
+            Listener::Unix(listener) => {
+                let (stream, _) = listener.accept().await?;
+                let credentials = stream.peer_cred()?;
+                let (uid, gid) = (credentials.uid(), credentials.gid());
+                Ok((Box::new(stream), Transport::Unix { uid, gid }))
+            }
+        }
+    }
 
-impl ConnectionPermit {
-    /// Acquires a permit, or returns a message that names the exceeded limit.
-    fn acquire(
-        transport: Transport,
-        listener: &LimitedListener,
-        app: &App,
-    ) -> Result<ConnectionPermit, String> {
-        let limit_message = |n, source: &str| {
-            format!("too many connections{source} (limit {n}); close some or try again later")
-        };
-        let per_address =
-            match transport {
-                Transport::Unix => None,
-                Transport::Tcp { peer, .. } => {
-                    let permit = app.connection_limiter.acquire(peer.ip());
-                    let source = || format!(" from {}", peer.ip());
-                    Some(permit.ok_or_else(|| {
-                        limit_message(limits::CONNECTIONS_PER_ADDRESS_MAX, &source())
-                    })?)
+    /// Serves a connection until it closes, is evicted or outlasts the server.
+    async fn supervise(self: Arc<Self>, stream: Box<dyn Stream>, transport: Transport) {
+        let slot = self
+            .connections
+            .admit(transport.client(&Identity::Anonymous));
+        let served = async {
+            match self.handshake(stream).await {
+                Ok(stream) => serve(stream, transport, &self, &slot).await,
+                Err(error) => {
+                    self.app.counters.increment("tls");
+                    tracing::debug!(%error, "the TLS handshake failed");
                 }
-            };
+            }
+        };
+        let overdue = async {
+            self.app.stopped().await;
+            tokio::time::sleep(limits::SHUTDOWN_TIMEOUT).await;
+        };
 
-        let global = listener
-            .permits
-            .clone()
-            .try_acquire_owned()
-            .map_err(|_| limit_message(limits::CONNECTIONS_MAX, ""))?;
-        Ok(ConnectionPermit {
-            _global: global,
-            _per_address: per_address,
-        })
+        tokio::select! {
+            () = Box::pin(served) => {}
+            () = overdue => {}
+            () = slot.evicted() => self.app.counters.increment("connections"),
+        }
+    }
+
+    async fn handshake(&self, stream: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
+        let Some(config) = &self.tls else {
+            return Ok(stream);
+        };
+        let acceptor = TlsAcceptor::from(config.borrow().clone());
+        Ok(Box::new(
+            timeout(self.app.timeouts.header, acceptor.accept(stream)).await??,
+        ))
     }
 }
 
-/// Serves one connection until it closes.
+/// Serves the requests of one connection.
 async fn serve(
     stream: Box<dyn Stream>,
     transport: Transport,
-    router: Router,
-    app: Arc<App>,
-    mut stopped: watch::Receiver<bool>,
-    _permit: ConnectionPermit,
+    acceptor: &Arc<Acceptor>,
+    slot: &Arc<Slot>,
 ) {
+    let app = &acceptor.app;
     let counters = app.counters.clone();
-    let service_app = app.clone();
+    let state = (acceptor.clone(), slot.clone());
     let service = service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
-        let (router, app) = (router.clone(), service_app.clone());
+        let (acceptor, slot) = state.clone();
         // `poll_without_shutdown` requires an `Unpin` future.
         Box::pin(async move {
-            Ok::<_, Infallible>(
-                handle_request(request.map(Body::new), transport, router, &app).await,
-            )
+            let response = handle_request(request.map(Body::new), transport, &acceptor, &slot);
+            Ok::<_, Infallible>(response.await)
         })
     });
 
@@ -187,7 +165,7 @@ async fn serve(
     let result = loop {
         tokio::select! {
             result = poll_fn(|cx| connection.poll_without_shutdown(cx)) => break result,
-            _ = stopped.wait_for(|stop| *stop), if !stopping => {
+            () = app.stopped(), if !stopping => {
                 stopping = true;
                 std::pin::Pin::new(&mut connection).graceful_shutdown();
             }
@@ -243,19 +221,6 @@ fn protocol_error(
     }
 }
 
-/// Sends a 503 response to a connection that exceeds a limit.
-async fn reject(mut stream: Box<dyn Stream>, reason: String, _permit: OwnedSemaphorePermit) {
-    let error = ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "too_many", reason);
-    if let Ok(Ok(())) = timeout(
-        limits::LINGER_TIMEOUT,
-        stream.write_all(&error.to_raw_response()),
-    )
-    .await
-    {
-        linger(stream).await;
-    }
-}
-
 /// Shuts down the write half and drains remaining input.
 ///
 /// Closing a socket with unread data sends a reset, which can discard the last response.
@@ -276,36 +241,72 @@ async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
     drop(timeout(limits::LINGER_TIMEOUT, drain).await);
 }
 
-/// Authorises and routes a request, then applies compression and common headers.
-async fn handle_request(
-    mut request: hyper::Request<Body>,
+/// Authenticates and routes a request.
+async fn route(
+    request: hyper::Request<Body>,
     transport: Transport,
-    router: Router,
-    app: &App,
-) -> Response {
-    app.counters.increment("requests");
-    request.extensions_mut().insert(transport);
-    let gzip = transport != Transport::Unix && assets::accepts_gzip(request.headers());
+    Acceptor { app, router, .. }: &Acceptor,
+    slot: &Slot,
+) -> Result<Response, ApiError> {
+    let (mut parts, body) = request.into_parts();
+    let length = parts.uri.path_and_query().map_or(0, |p| p.as_str().len());
+    if length > limits::URL_BYTES_MAX {
+        let limit = limits::URL_BYTES_MAX;
+        let message = format!("the URL is {length} bytes long; the limit is {limit}");
+        return Err(ApiError::new(
+            StatusCode::URI_TOO_LONG,
+            "uri_too_long",
+            message,
+        ));
+    }
 
-    let mut response = match access::check(&request, transport, app) {
-        Ok(()) => match router.oneshot(request).await {
-            Ok(r) => r,
-            Err(never) => match never {},
-        },
-        // Redirect browsers to the login form. Other clients receive the JSON error.
-        Err(r)
-            if r.status == StatusCode::UNAUTHORIZED && assets::accepts_html(request.headers()) =>
-        {
+    let (caller, credential) = app.access.authenticate(&parts, transport).await?;
+    let client = transport.client(&caller.identity);
+    let scope = Scope {
+        app: app.clone(),
+        transport,
+        caller,
+        credential,
+        quota: app.quotas.get(&client),
+    };
+    parts.extensions.insert(scope.clone());
+    let gzip = matches!(transport, Transport::Tcp { .. }) && assets::accepts_gzip(&parts.headers);
+
+    slot.update(client.clone(), true);
+    let Ok(response) = router
+        .clone()
+        .oneshot(hyper::Request::from_parts(parts, body))
+        .await;
+    let is_stream = response.body().size_hint().exact().is_none();
+    slot.update(client, is_stream);
+
+    Ok(if gzip {
+        compress(&scope, response).await
+    } else {
+        response
+    })
+}
+
+/// Answers and counts a request, and adds the common headers.
+async fn handle_request(
+    request: hyper::Request<Body>,
+    transport: Transport,
+    acceptor: &Acceptor,
+    slot: &Slot,
+) -> Response {
+    let counters = &acceptor.app.counters;
+    counters.increment("requests");
+    let is_browser = assets::accepts_html(request.headers());
+
+    let mut response = match route(request, transport, acceptor, slot).await {
+        Ok(response) => response,
+        Err(error) if error.status == StatusCode::UNAUTHORIZED && is_browser => {
             login::redirect(login::PATH)
         }
         Err(error) => error.into_response(),
     };
     if let Some(ErrorCode(code)) = response.extensions().get() {
-        app.counters.increment(code);
-    }
-
-    if gzip {
-        response = compress(response).await;
+        counters.increment(code);
     }
 
     let headers = response.headers_mut();
@@ -341,7 +342,7 @@ const SECURITY_HEADERS: [(HeaderName, &str); 5] = [
 ];
 
 /// Compresses a response with gzip if it is large, textual and not streamed.
-async fn compress(response: Response) -> Response {
+async fn compress(scope: &Scope, response: Response) -> Response {
     let content_type = response
         .headers()
         .get(header::CONTENT_TYPE)
@@ -373,9 +374,9 @@ async fn compress(response: Response) -> Response {
     };
 
     // Compressing a large node list takes tens of milliseconds, so keep it off the I/O thread.
-    let compressed = tokio::task::spawn_blocking({
+    let compressed = scope.call({
         let plain = plain.clone();
-        move || gzip(&plain)
+        move |_| gzip(&plain)
     });
     let Ok(Ok(compressed)) = compressed.await else {
         return Response::from_parts(parts, plain.into());

@@ -107,7 +107,7 @@ pub(crate) struct Counters {
 }
 
 impl Counters {
-    /// Increments a counter. `key` is `requests`, an error code, `connections` (limit exceeded),
+    /// Increments a counter. `key` is `requests`, an error code, `connections` (evicted), `tls`,
     /// `accept` (failed) or `unread` (write timeout).
     pub(crate) fn increment(&self, key: &'static str) {
         *self

@@ -2,23 +2,28 @@
 
 use std::time::Duration;
 
-/// Maximum concurrent connections, applied separately to the Unix socket and to TCP so that remote
-/// clients cannot lock out local tools. Together they use under half of the usual 1,024 file
-/// descriptors.
-pub const CONNECTIONS_MAX: usize = 240;
-/// Maximum concurrent TCP connections per client address. High enough for many users behind a
-/// proxy, but one address cannot exhaust [`CONNECTIONS_MAX`].
-pub const CONNECTIONS_PER_ADDRESS_MAX: usize = CONNECTIONS_MAX / 2;
-/// Maximum number of excess connections being sent a 503 at once. Further ones are closed silently.
-pub const REJECTIONS_MAX: usize = 16;
+/// Maximum connections on the Unix socket. Beyond it, the user who has the most loses one.
+pub const UNIX_CONNECTIONS_MAX: usize = 800;
+/// Maximum TCP connections. Counted separately, so that remote clients cannot affect local ones.
+pub const TCP_CONNECTIONS_MAX: usize = 240;
+/// Maximum streams per user on the Unix socket. Two users can reach it at the same time.
+pub const UNIX_STREAMS_MAX: usize = 384;
+/// Maximum streams over TCP per token, or per address for clients without one.
+pub const TCP_STREAMS_MAX: usize = 100;
 
 /// Maximum length of a path and query. Fits a fully percent-encoded 4,096-byte expression.
 pub const URL_BYTES_MAX: usize = 14 * 1024;
 /// Maximum size of the request line and headers. Allows for cookies set by other services on
 /// localhost.
 pub const HEADER_BYTES_MAX: usize = 16 * 1024;
-/// Maximum size of a request body. Fits a join token and a list of addresses.
-pub const BODY_BYTES_MAX: usize = 64 * 1024;
+/// Maximum size of a request body. Fits thousands of pushed samples.
+pub const BODY_BYTES_MAX: usize = 1024 * 1024;
+/// Maximum size of a request body for endpoints that need the admin role.
+pub const ADMIN_BODY_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Maximum size of the login form, and of bodies that do not count against [`UPLOADS_MAX`].
+pub const SMALL_BODY_BYTES_MAX: usize = 4096;
+/// Request bodies that are received from one client at a time. Further ones wait.
+pub const UPLOADS_MAX: usize = 8;
 
 /// Timeout for receiving request headers, and for idle connections. Exceeds the usual Prometheus
 /// scrape interval so that scrapes can reuse their connection.
@@ -34,25 +39,32 @@ pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum time spent draining input before closing a connection.
 pub const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum amount of input drained before closing a connection.
-pub const LINGER_BYTES_MAX: usize = 1024 * 1024;
+pub const LINGER_BYTES_MAX: usize = 2 * ADMIN_BODY_BYTES_MAX;
 
-/// Maximum concurrent streams on `/api/v1/events` and `/api/v1/live`. Each event stream buffers up
+/// Maximum streams per client on `/api/v1/events` and `/api/v1/live`. Each event stream buffers up
 /// to [`peermon_api::EventStream::QUEUE_MAX`] events.
 pub const SUBSCRIBERS_MAX: usize = 64;
-/// Interval between keep-alive comments on an idle event stream, which reveal dead connections.
+/// Interval between keep-alive comments on an event stream, which reveal dead connections.
 pub const KEEP_ALIVE: Duration = Duration::from_secs(15);
 
-/// Maximum browser sessions. A further login evicts the least recently used one.
+/// Maximum browser sessions per token. A further login evicts the least recently used one.
 pub const SESSIONS_MAX: usize = 64;
 /// Idle time after which a session expires. Covers a working day.
 pub const SESSION_IDLE_TIMEOUT: Duration = Duration::from_hours(12);
-/// Failed logins per address within [`AUTH_FAILURE_WINDOW`] before it is blocked. Allows for typing
-/// errors and for a client that polls every two seconds with an outdated token.
-pub const AUTH_FAILURES_MAX: u32 = 30;
-/// Window in which failed logins are counted.
-pub const AUTH_FAILURE_WINDOW: Duration = Duration::from_mins(1);
-/// Maximum number of addresses tracked for failed logins.
-pub const THROTTLED_ADDRESSES_MAX: usize = 1024;
+/// Minimum length of a configured token. Failed attempts cause no lockout, which anyone could
+/// trigger for others, so a token must be too long to guess.
+pub const TOKEN_BYTES_MIN: usize = 16;
+/// Time between checks that the token of an open stream is still valid.
+pub const CREDENTIAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Time to wait for the system's user database.
+pub const USER_LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum worker threads that wait for the user database.
+pub const USER_LOOKUPS_MAX: usize = 8;
+/// Time until a change to the admin group takes effect.
+pub const USER_CACHE_TTL: Duration = Duration::from_secs(30);
+/// Maximum number of cached users.
+pub const CACHED_USERS_MAX: usize = 1024;
 
 /// Minimum response size for compression. Smaller responses fit in a few packets anyway.
 pub const GZIP_BYTES_MIN: usize = 4096;
@@ -60,8 +72,7 @@ pub const GZIP_BYTES_MIN: usize = 4096;
 /// several times slower.
 pub const GZIP_LEVEL: u32 = 1;
 
-/// Number of worker threads for calls into the daemon, so that one large response does not delay
-/// the others.
+/// Worker threads that one client may occupy. Its further requests wait.
 pub const CALLS_MAX: usize = 4;
 
 /// Server timeouts, adjustable so that tests can shorten them.

@@ -1,11 +1,13 @@
 //! Binds the listening sockets up front, so that errors are reported at startup.
 
+use crate::limits::TOKEN_BYTES_MIN;
 use std::fs;
 use std::io;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
-use std::os::unix::net::{UnixListener, UnixStream};
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
+use tokio::net::{TcpListener, UnixListener};
 
 /// An error that prevented the server from starting.
 #[derive(Debug, thiserror::Error)]
@@ -13,7 +15,7 @@ pub enum StartError {
     /// A TCP address could not be bound.
     #[error(
         "cannot listen for HTTP on {address}: {source}; free the port or choose another with \
-         --http ADDR:PORT"
+         --http ADDR:PORT or --https ADDR:PORT"
     )]
     Tcp {
         /// The requested address.
@@ -21,19 +23,10 @@ pub enum StartError {
         /// The underlying error.
         source: io::Error,
     },
-    /// A non-loopback address was configured without a token.
+    /// The token is too short or cannot be sent in a header.
     #[error(
-        "serving HTTP on non-loopback address {address} requires a token; set api.token_file or \
-         --token-file, or listen on 127.0.0.1"
-    )]
-    TokenRequired {
-        /// The requested address.
-        address: SocketAddr,
-    },
-    /// The token cannot be sent in a header.
-    #[error(
-        "the HTTP token must be 1 to 256 visible ASCII characters without spaces; correct the \
-         file named by api.token_file"
+        "the HTTP token must be {TOKEN_BYTES_MIN} to 256 visible ASCII characters without spaces; \
+         write the output of `openssl rand -hex 32` to the file named by api.token_file"
     )]
     InvalidToken,
     /// Another daemon is listening on the Unix socket.
@@ -67,33 +60,29 @@ pub enum StartError {
         /// The underlying error.
         source: io::Error,
     },
-    /// The server's thread cannot be started.
-    #[error("cannot start the HTTP thread: {0}; check the limits on processes and memory")]
-    Thread(io::Error),
+    /// The HTTPS certificate or its key is unusable.
+    #[error("{0}; check api.tls_cert_file and api.tls_key_file")]
+    Tls(String),
 }
 
 /// Binds a non-blocking TCP listener and returns it with its actual address.
-pub(crate) fn bind_tcp(
-    address: SocketAddr,
-    token: Option<&str>,
-) -> Result<(TcpListener, SocketAddr), StartError> {
-    if token.is_none() && !address.ip().to_canonical().is_loopback() {
-        return Err(StartError::TokenRequired { address });
-    }
-
+pub(crate) fn bind_tcp(address: SocketAddr) -> Result<(TcpListener, SocketAddr), StartError> {
     let bind = || {
-        let listener = TcpListener::bind(address)?;
+        let listener = std::net::TcpListener::bind(address)?;
         listener.set_nonblocking(true)?;
         let actual = listener.local_addr()?;
-        Ok((listener, actual))
+        Ok((TcpListener::from_std(listener)?, actual))
     };
     bind().map_err(|source| StartError::Tcp { address, source })
 }
 
-/// Checks that the token can be sent in an HTTP header.
+/// Checks that the token is long enough and can be sent in an HTTP header.
 pub(crate) fn validate_token(token: Option<&str>) -> Result<(), StartError> {
     match token {
-        Some(t) if t.is_empty() || t.len() > 256 || !t.bytes().all(|b| b.is_ascii_graphic()) => {
+        Some(t)
+            if !(TOKEN_BYTES_MIN..=256).contains(&t.len())
+                || !t.bytes().all(|b| b.is_ascii_graphic()) =>
+        {
             Err(StartError::InvalidToken)
         }
         _ => Ok(()),
@@ -117,8 +106,8 @@ impl Drop for SocketFile {
     }
 }
 
-/// Grants access to the socket's owner and group.
-const SOCKET_MODE: u32 = 0o660;
+/// Lets every local user connect. Peer credentials determine what each may do.
+const SOCKET_MODE: u32 = 0o666;
 
 /// Binds a non-blocking Unix listener, creating its directory and replacing a stale socket if
 /// needed.
@@ -164,6 +153,5 @@ pub(crate) fn bind_unix(path: &Path) -> Result<(UnixListener, SocketFile), Start
     };
     fs::set_permissions(path, fs::Permissions::from_mode(SOCKET_MODE))
         .map_err(error("set permissions on"))?;
-    listener.set_nonblocking(true).map_err(error("listen on"))?;
     Ok((listener, file))
 }

@@ -1,8 +1,8 @@
 //! Browser login: exchanges the token for a session cookie. The form needs no JavaScript.
 
-use crate::access::{self, Transport};
+use crate::access::{Access, Transport};
 use crate::error::{ApiError, ErrorCode};
-use crate::routes::App;
+use crate::sessions::{cookie_name, session_id};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use std::time::Instant;
@@ -11,8 +11,6 @@ use std::time::Instant;
 pub(crate) const PATH: &str = "/login";
 /// Path of the form's stylesheet.
 pub(crate) const STYLE_PATH: &str = "/login.css";
-/// Path of the logout endpoint.
-pub(crate) const LOGOUT_PATH: &str = "/logout";
 
 const FORM: &str = include_str!("login.html");
 const STYLE: &str = include_str!("login.css");
@@ -42,9 +40,14 @@ pub(crate) fn style() -> Response {
 }
 
 /// Handles a submitted form, creating a session if the token is correct.
-pub(crate) fn log_in(app: &App, transport: Transport, body: &[u8]) -> Result<Response, ApiError> {
+pub(crate) fn log_in(
+    access: &Access,
+    transport: Transport,
+    body: &[u8],
+) -> Result<Response, ApiError> {
     // No session is needed where no token is required.
-    let (Some(token), Transport::Tcp { local, peer }) = (&app.token, transport) else {
+    let (true, Transport::Tcp { local, tls, .. }) = (access.needs_token(transport), transport)
+    else {
         return Ok(redirect("/"));
     };
     let fields: Vec<(String, String)> = serde_urlencoded::from_bytes(body).unwrap_or_default();
@@ -57,25 +60,14 @@ pub(crate) fn log_in(app: &App, transport: Transport, body: &[u8]) -> Result<Res
         ));
     };
 
-    let now = Instant::now();
-    if app.auth_throttle.check(peer.ip(), now).is_err() {
-        let mut response = form(
-            StatusCode::TOO_MANY_REQUESTS,
-            "Too many failed attempts. Try again in a minute.",
-        );
-        response
-            .extensions_mut()
-            .insert(ErrorCode("auth_throttled"));
-        return Ok(response);
-    }
-    if !access::constant_time_eq(submitted.trim().as_bytes(), token.as_bytes()) {
-        app.auth_throttle.record_failure(peer.ip(), now);
+    let token = submitted.trim();
+    if access.token_holder(token).is_none() {
         let mut response = form(StatusCode::UNAUTHORIZED, "Incorrect token.");
         response.extensions_mut().insert(ErrorCode("unauthorised"));
         return Ok(response);
     }
 
-    let Some(id) = app.sessions.open(now) else {
+    let Some(id) = access.sessions.open(token, Instant::now()) else {
         let message = "cannot generate a random session ID; try again";
         return Err(ApiError::new(
             StatusCode::SERVICE_UNAVAILABLE,
@@ -83,29 +75,30 @@ pub(crate) fn log_in(app: &App, transport: Transport, body: &[u8]) -> Result<Res
             message,
         ));
     };
-    Ok(with_cookie(
-        redirect("/"),
-        &format!(
-            "{}={id}; Path=/; HttpOnly; SameSite=Strict",
-            cookie_name(local.port())
-        ),
-    ))
+    let name = cookie_name(local.port());
+    let secure = if tls { "; Secure" } else { "" };
+    let cookie = format!("{name}={id}; Path=/; HttpOnly; SameSite=Strict{secure}");
+    Ok(with_cookie(redirect("/"), &cookie))
 }
 
 /// Ends the client's session and clears its cookie.
-pub(crate) fn log_out(app: &App, transport: Transport, headers: &HeaderMap) -> Response {
+pub(crate) fn log_out(access: &Access, transport: Transport, headers: &HeaderMap) -> Response {
     let Transport::Tcp { local, .. } = transport else {
         return redirect("/");
     };
     if let Some(id) = session_id(headers, local.port()) {
-        app.sessions.close(id);
+        access.sessions.close(id);
     }
     let cleared = format!(
         "{}=; Path=/; HttpOnly; SameSite=Strict; Max-Age=0",
         cookie_name(local.port())
     );
     with_cookie(
-        redirect(if app.token.is_some() { PATH } else { "/" }),
+        redirect(if access.needs_token(transport) {
+            PATH
+        } else {
+            "/"
+        }),
         &cleared,
     )
 }
@@ -119,26 +112,6 @@ fn with_cookie(mut response: Response, cookie: &str) -> Response {
     let value = HeaderValue::from_str(cookie).expect("the cookie is printable ASCII");
     response.headers_mut().insert(header::SET_COOKIE, value);
     response
-}
-
-/// Returns the session cookie's name. It includes the port because all daemons on a host share the
-/// browser's cookies.
-fn cookie_name(port: u16) -> String {
-    format!("peermon-{port}")
-}
-
-/// Extracts the session ID from a request's cookies.
-pub(crate) fn session_id(headers: &HeaderMap, port: u16) -> Option<&str> {
-    let expected = cookie_name(port);
-    let cookies = headers
-        .get_all(header::COOKIE)
-        .iter()
-        .filter_map(|v| v.to_str().ok())
-        .flat_map(|v| v.split(';'));
-    cookies
-        .filter_map(|c| c.trim().split_once('='))
-        .find(|(name, _)| *name == expected)
-        .map(|(_, id)| id)
 }
 
 #[cfg(test)]

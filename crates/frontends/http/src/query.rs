@@ -49,15 +49,8 @@ pub(crate) fn best(uri: &Uri) -> Result<BestQuery, Error> {
         }
         Ok(())
     })?;
-    apply_default_count(&mut query);
+    query.apply_default_count();
     Ok(query)
-}
-
-/// Defaults `n` to 1, unless a `select` string may supply the count.
-pub(crate) fn apply_default_count(query: &mut BestQuery) {
-    if query.n == 0 && query.select.is_none() {
-        query.n = BestQuery::default().n;
-    }
 }
 
 /// Parses the query of `/api/v1/series`.

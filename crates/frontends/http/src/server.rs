@@ -1,114 +1,131 @@
 //! Server startup and shutdown.
-use crate::connection::{self, LimitedListener};
-use crate::limits;
+
+use crate::access::Access;
+use crate::app::App;
+use crate::clients::{Connections, Quotas};
+use crate::connection::{Acceptor, Listener};
 use crate::listen::{self, SocketFile, StartError};
-use crate::routes::{self, App};
-use peermon_api::Local;
+use crate::tls::Certificate;
+use crate::{limits, routes};
+use peermon_api::{Authenticate, Dispatch, Local};
+use rustix::process::{Resource, getrlimit};
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, TcpListener};
-use std::os::unix::net::UnixListener;
+use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::thread::JoinHandle;
-use std::time::Duration;
-use tokio::runtime::{Builder, Runtime};
-use tokio::sync::{Semaphore, watch};
+use std::sync::{Arc, Mutex, mpsc};
+use tokio::runtime::Handle;
+use tokio::sync::watch;
 
 /// Listen addresses and authentication settings.
 #[derive(Clone, Debug, Default)]
 pub struct Config {
-    /// TCP addresses. Port 0 selects a free port. Non-loopback addresses require a token.
+    /// Addresses for plain HTTP. Port 0 selects a free port.
     pub tcp: Vec<SocketAddr>,
+    /// The address and certificate for HTTPS.
+    pub https: Option<(SocketAddr, Certificate)>,
     /// Path of the Unix socket, if any.
     pub unix: Option<PathBuf>,
-    /// Bearer token required from TCP clients. Without one, TCP access is read-only.
+    /// A token with the admin role. Setting one also turns off anonymous access on loopback.
     pub token: Option<String>,
+    /// The group whose members have the admin role on the Unix socket.
+    pub admin_group: Option<String>,
+    /// Time limits.
+    pub timeouts: limits::Timeouts,
+}
+
+/// The daemon behind a server.
+pub struct Backend {
+    /// The cluster table.
+    pub service: Arc<dyn Local>,
+    /// The typed endpoints, which must all be registered already.
+    pub endpoints: Arc<dyn Dispatch>,
+    /// The named API tokens.
+    pub tokens: Option<Arc<dyn Authenticate>>,
+    /// The runtime on which the server runs.
+    pub runtime: Handle,
 }
 
 /// A running HTTP server. Dropping it is equivalent to [`Server::stop`].
-#[derive(Debug)]
 pub struct Server {
-    addresses: Vec<SocketAddr>,
-    stop: watch::Sender<bool>,
+    urls: Vec<String>,
     app: Arc<App>,
-    thread: Option<JoinHandle<()>>,
-    /// Removed after the server thread has exited.
-    socket: Option<SocketFile>,
+    /// Disconnects when all listeners and connections have closed.
+    closed: Mutex<mpsc::Receiver<()>>,
+    _socket: Option<SocketFile>,
 }
 
 impl Server {
-    /// Binds all addresses and starts the server thread.
+    /// Binds all addresses and starts serving.
     ///
     /// # Errors
     ///
-    /// Fails if a socket cannot be bound, the token is invalid, or a non-loopback address has no
-    /// token. Sockets that were already bound are released.
-    pub fn start(config: Config, service: Arc<dyn Local>) -> Result<Server, StartError> {
-        Server::start_with(config, limits::Timeouts::default(), service)
-    }
+    /// Fails if a socket cannot be bound, or the token or certificate is invalid. Sockets that were
+    /// already bound are released.
+    pub fn start(config: Config, backend: Backend) -> Result<Server, StartError> {
+        let _runtime = backend.runtime.enter();
+        listen::validate_token(config.token.as_deref())?;
 
-    /// Like [`Server::start`], with custom timeouts.
-    ///
-    /// # Errors
-    ///
-    /// See [`Server::start`].
-    pub fn start_with(
-        config: Config,
-        timeouts: limits::Timeouts,
-        service: Arc<dyn Local>,
-    ) -> Result<Server, StartError> {
-        let token = config.token.as_deref();
-        listen::validate_token(token)?;
-        let tcp = config
-            .tcp
-            .iter()
-            .map(|&a| listen::bind_tcp(a, token))
-            .collect::<Result<Vec<_>, _>>()?;
-        let unix = config.unix.as_deref().map(listen::bind_unix).transpose()?;
-        let (unix, socket) = unix.unzip();
-        let addresses = tcp.iter().map(|(_, a)| *a).collect();
+        // Leave at least a quarter of the file descriptors to the rest of the daemon.
+        let files = getrlimit(Resource::Nofile)
+            .current
+            .map_or(usize::MAX, |n| n as usize);
+        let tcp = Arc::new(Connections::new(limits::TCP_CONNECTIONS_MAX.min(files / 4)));
+        let unix = Arc::new(Connections::new(
+            limits::UNIX_CONNECTIONS_MAX.min(files / 2),
+        ));
 
-        let (stop, stopped) = watch::channel(false);
-        let app = Arc::new(App::new(service, config.token, timeouts, stopped.clone()));
-        let runtime = Builder::new_current_thread()
-            .enable_all()
-            .max_blocking_threads(limits::CALLS_MAX)
-            // Tokio panics if it has no worker and cannot spawn one. Start one below and keep it
-            // alive, so that the daemon survives on a host that has run out of threads.
-            .thread_keep_alive(Duration::from_hours(24 * 365))
-            .thread_name("http-call")
-            .build()
-            .map_err(StartError::Thread)?;
-        drop(runtime.spawn_blocking(|| ()));
+        let (mut listeners, mut urls, mut socket) = (Vec::new(), Vec::new(), None);
+        for address in config.tcp {
+            let (listener, address) = listen::bind_tcp(address)?;
+            listeners.push((Listener::Tcp(listener, address), tcp.clone(), None));
+            urls.push(format!("http://{address}"));
+        }
+        if let Some((address, certificate)) = config.https {
+            let (sender, tls) = watch::channel(certificate.load().map_err(StartError::Tls)?);
+            let (listener, address) = listen::bind_tcp(address)?;
+            listeners.push((Listener::Tcp(listener, address), tcp, Some(tls)));
+            urls.push(format!("https://{address}"));
+            tokio::spawn(certificate.reload(sender));
+        }
+        if let Some(path) = config.unix {
+            let (listener, file) = listen::bind_unix(&path)?;
+            listeners.push((Listener::Unix(listener), unix, None));
+            urls.push(path.display().to_string());
+            socket = Some(file);
+        }
 
-        let listeners = register_listeners(&runtime, tcp, unix)?;
-        let thread_app = app.clone();
-        let run = move || {
-            runtime.block_on(serve(listeners, thread_app, stopped));
-            // Do not wait for hung calls, since the daemon is exiting.
-            runtime.shutdown_timeout(Duration::ZERO);
-        };
-        let thread = std::thread::Builder::new()
-            .name("http".into())
-            .spawn(run)
-            .map_err(StartError::Thread)?;
+        let router = routes::router(&backend.endpoints.endpoints());
+        let app = Arc::new(App {
+            service: backend.service,
+            endpoints: backend.endpoints,
+            access: Access::new(config.token, backend.tokens, config.admin_group),
+            quotas: Quotas::default(),
+            counters: Arc::default(),
+            timeouts: config.timeouts,
+            stopping: watch::Sender::new(false),
+        });
+        let (open, closed) = mpsc::channel();
+        for (listener, connections, tls) in listeners {
+            let acceptor = Arc::new(Acceptor {
+                app: app.clone(),
+                router: router.clone(),
+                connections,
+                tls,
+                _open: open.clone(),
+            });
+            tokio::spawn(acceptor.run(listener));
+        }
         Ok(Server {
-            addresses,
-            stop,
+            urls,
             app,
-            thread: Some(thread),
-            socket,
+            closed: Mutex::new(closed),
+            _socket: socket,
         })
     }
 
-    /// Returns the `http://ADDRESS:PORT` URL of each listener, followed by the Unix socket path.
+    /// Returns the URL of each TCP listener, followed by the Unix socket path.
     pub fn urls(&self) -> Vec<String> {
-        let socket = self.socket.iter().map(|s| s.path.display().to_string());
-        self.addresses
-            .iter()
-            .map(|a| format!("http://{a}"))
-            .chain(socket)
-            .collect()
+        self.urls.clone()
     }
 
     /// Returns the number of `requests` and the number of errors by reason.
@@ -118,8 +135,8 @@ impl Server {
 
     /// Stops the server and removes the socket file.
     ///
-    /// Blocks for up to [`limits::SHUTDOWN_TIMEOUT`] while requests finish. Event streams end
-    /// immediately.
+    /// Blocks for up to [`limits::SHUTDOWN_TIMEOUT`] while requests finish, so it must not be
+    /// called on the runtime. Streams end immediately.
     pub fn stop(self) {
         drop(self);
     }
@@ -127,66 +144,15 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        self.stop.send_replace(true);
-        if let Some(t) = self.thread.take()
-            && t.join().is_err()
-        {
-            tracing::error!("the HTTP thread panicked");
+        self.app.stopping.send_replace(true);
+        if let Ok(closed) = self.closed.get_mut() {
+            closed.recv_timeout(limits::SHUTDOWN_TIMEOUT).ok();
         }
     }
 }
 
-/// Registers the sockets with the runtime. All TCP listeners share one connection limit; the Unix
-/// socket has its own.
-fn register_listeners(
-    runtime: &Runtime,
-    tcp: Vec<(TcpListener, SocketAddr)>,
-    unix: Option<UnixListener>,
-) -> Result<Vec<LimitedListener>, StartError> {
-    let _guard = runtime.enter();
-    let tcp_permits = Arc::new(Semaphore::new(limits::CONNECTIONS_MAX));
-    let mut listeners = Vec::new();
-    for (listener, address) in tcp {
-        let listener = tokio::net::TcpListener::from_std(listener).map_err(StartError::Thread)?;
-        listeners.push(LimitedListener {
-            socket: connection::Listener::Tcp(listener, address),
-            permits: tcp_permits.clone(),
-        });
-    }
-    if let Some(listener) = unix {
-        let listener = tokio::net::UnixListener::from_std(listener).map_err(StartError::Thread)?;
-        let permits = Arc::new(Semaphore::new(limits::CONNECTIONS_MAX));
-        listeners.push(LimitedListener {
-            socket: connection::Listener::Unix(listener),
-            permits,
-        });
-    }
-    Ok(listeners)
-}
-
-async fn serve(listeners: Vec<LimitedListener>, app: Arc<App>, mut stopped: watch::Receiver<bool>) {
-    let router = routes::router(app.clone());
-    let permits: Vec<_> = listeners.iter().map(|d| d.permits.clone()).collect();
-    for listener in listeners {
-        tokio::spawn(connection::accept(
-            listener,
-            router.clone(),
-            app.clone(),
-            stopped.clone(),
-        ));
-    }
-
-    // An error means that the sender was dropped, which also stops the server.
-    drop(stopped.wait_for(|stop| *stop).await);
-    let drained = async {
-        for p in permits {
-            drop(p.acquire_many(limits::CONNECTIONS_MAX as u32).await);
-        }
-    };
-    if tokio::time::timeout(limits::SHUTDOWN_TIMEOUT, drained)
-        .await
-        .is_err()
-    {
-        tracing::debug!("shutdown timed out; closing the remaining HTTP connections");
+impl std::fmt::Debug for Server {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Server").field(&self.urls).finish()
     }
 }

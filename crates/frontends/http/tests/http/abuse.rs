@@ -34,7 +34,7 @@ fn malformed_http_returns_a_json_error() {
         Response::parse(&endpoint.send_raw(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"))
             .expect_error(505, "bad_version");
         let bad_length =
-            "POST /api/v1/join HTTP/1.1\r\nHost: localhost\r\nContent-Length: -1\r\n\r\n";
+            "POST /api/v1/echo HTTP/1.1\r\nHost: localhost\r\nContent-Length: -1\r\n\r\n";
         Response::parse(&endpoint.send_raw(bad_length.as_bytes())).expect_error(400, "bad_request");
     }
     assert!(env.server().counters()["bad_request"] >= 10);
@@ -69,18 +69,18 @@ fn oversized_requests_are_rejected() {
     }
 
     let max_body = format!(
-        r#"{{"token":"t"{}}}"#,
+        r#"{{"value":"t"{}}}"#,
         " ".repeat(limits::BODY_BYTES_MAX - 13)
     );
     assert_eq!(
         env.unix
-            .request("POST", "/api/v1/join", &[], &max_body)
+            .request("POST", "/api/v1/echo", &[], &max_body)
             .status,
         200
     );
     let message = env
         .unix
-        .request("POST", "/api/v1/join", &[], &(max_body.clone() + " "))
+        .request("POST", "/api/v1/echo", &[], &(max_body.clone() + " "))
         .expect_error(413, "too_large");
     assert!(
         message.contains(&limits::BODY_BYTES_MAX.to_string()),
@@ -88,7 +88,7 @@ fn oversized_requests_are_rejected() {
     );
 
     // The limit also applies to chunked bodies, which declare no length.
-    let head = "POST /api/v1/join HTTP/1.1\r\nHost: localhost\r\nConnection: \
+    let head = "POST /api/v1/echo HTTP/1.1\r\nHost: localhost\r\nConnection: \
                 close\r\nTransfer-Encoding: chunked\r\n\r\n";
     let chunked = format!(
         "{head}{:x}\r\n{max_body}\r\n1\r\n \r\n0\r\n\r\n",
@@ -110,7 +110,7 @@ fn slow_requests_time_out() {
         );
     }
 
-    let slow_body = b"POST /api/v1/join HTTP/1.1\r\nHost: localhost\r\nContent-Length: 50\r\n\r\n{";
+    let slow_body = b"POST /api/v1/echo HTTP/1.1\r\nHost: localhost\r\nContent-Length: 50\r\n\r\n{";
     Response::parse(&env.unix.send_raw(slow_body)).expect_error(408, "timeout");
 }
 
@@ -120,7 +120,7 @@ fn truncated_body_is_rejected() {
     let mut stream = env.unix.connect();
     stream
         .write_all(
-            b"POST /api/v1/join HTTP/1.1\r\nHost: x\r\nContent-Length: 50\r\n\r\n{\"token\":\"t\"}",
+            b"POST /api/v1/echo HTTP/1.1\r\nHost: x\r\nContent-Length: 50\r\n\r\n{\"value\":\"t\"}",
         )
         .unwrap();
     stream.shutdown_write();
@@ -157,39 +157,37 @@ fn hung_call_does_not_block_other_requests() {
 }
 
 #[test]
-fn connection_limit_applies_per_transport() {
+fn flood_evicts_only_its_own_connections() {
     let env = setup();
-    let mut idle: Vec<_> = (0..limits::CONNECTIONS_MAX - 20)
-        .map(|i| connect_from(2 + (i % 2) as u8, &env.tcp))
+    let others = env.endpoints().map(Endpoint::connect);
+    let _idle: Vec<_> = (0..limits::TCP_CONNECTIONS_MAX)
+        .map(|_| connect_from(2, &env.tcp))
         .collect();
-    assert_eq!(env.tcp.get("/api/v1/nodes").status, 200);
-
-    idle.extend((0..20).map(|_| connect_from(4, &env.tcp)));
-    wait_until("the TCP limit is reached", || {
-        let response = env
-            .tcp
-            .send_raw(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
-        response.starts_with(b"HTTP/1.1 503")
+    wait_until("the limit is reached", || {
+        env.server().counters().contains_key("connections")
     });
-    let message = env.tcp.get("/healthz").expect_error(503, "too_many");
-    assert!(
-        message.contains(&limits::CONNECTIONS_MAX.to_string()),
-        "{message}"
-    );
-    assert_eq!(
-        env.unix.get("/api/v1/nodes").status,
-        200,
-        "the Unix socket has a separate limit"
-    );
-    assert!(env.server().counters()["connections"] >= 2);
 
-    drop(idle);
-    wait_until("connections are accepted again", || {
-        let response = env
-            .tcp
-            .send_raw(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
-        response.starts_with(b"HTTP/1.1 200")
+    for mut stream in others {
+        stream.write_all(b"GET /healthz HTTP/1.0\r\n\r\n").unwrap();
+        assert!(std::io::read_to_string(stream).unwrap().ends_with("ok\n"));
+    }
+}
+
+#[test]
+fn hung_calls_of_one_client_leave_workers_for_others() {
+    let env = setup();
+    env.fake.hold(true);
+    let mut held: Vec<_> = (0..20).map(|_| env.tcp.connect()).collect();
+    for stream in &mut held {
+        stream
+            .write_all(b"GET /api/v1/nodes/held HTTP/1.0\r\n\r\n")
+            .unwrap();
+    }
+    wait_until("the requests were read", || {
+        env.server().counters().get("requests") == Some(&20)
     });
+    assert_eq!(env.unix.get("/api/v1/nodes").status, 200);
+    env.fake.hold(false);
 }
 
 /// Connects from the source address 127.0.0.`last_octet`.
@@ -206,23 +204,6 @@ fn connect_from(last_octet: u8, endpoint: &Endpoint) -> std::net::TcpStream {
         socket.bind(([127, 0, 0, last_octet], 0).into()).unwrap();
         socket.connect(*address).await.unwrap().into_std().unwrap()
     })
-}
-
-#[test]
-fn one_address_cannot_exhaust_the_connection_limit() {
-    let env = setup();
-    let _idle: Vec<_> = (0..limits::CONNECTIONS_PER_ADDRESS_MAX)
-        .map(|_| connect_from(2, &env.tcp))
-        .collect();
-    wait_until("the per-address limit is reached", || {
-        let _one_more = connect_from(2, &env.tcp);
-        env.server().counters().contains_key("connections")
-    });
-    assert_eq!(
-        env.tcp.get("/healthz").status,
-        200,
-        "other addresses should be accepted"
-    );
 }
 
 #[test]
@@ -268,7 +249,7 @@ fn arbitrary_request() -> impl Strategy<Value = String> {
         "/",
         "/api/v1/nodes",
         "/api/v1/best",
-        "/api/v1/join",
+        "/api/v1/echo",
         "/metrics",
         "/metrics/cluster",
         "/api/v1/nodes/",

@@ -3,17 +3,7 @@ use crate::fake::FakeService;
 use crate::harness::{Response, setup, setup_with};
 use peermon_http::limits::Timeouts;
 
-const PRIVILEGED_REQUESTS: &[(&str, &str)] = &[
-    ("/api/v1/invite", ""),
-    ("/api/v1/keys/rotate", ""),
-    (
-        "/api/v1/announce",
-        r#"{"topic":"t","text":"x","seconds":1}"#,
-    ),
-    ("/api/v1/claims", r#"{"node":"alpha"}"#),
-    ("/api/v1/best", "{}"),
-    ("/api/v1/join", r#"{"token":"t"}"#),
-];
+const PRIVILEGED_REQUESTS: &[(&str, &str)] = &[("/api/v1/echo", "{}")];
 
 #[test]
 fn tcp_is_read_only_without_a_token() {
@@ -37,12 +27,16 @@ fn tcp_is_read_only_without_a_token() {
             "{path}"
         );
     }
-    assert_eq!(env.tcp.get("/api/v1/keys").status, 200);
+    assert_eq!(env.tcp.get("/api/v1/nodes").status, 200);
 }
 
 #[test]
 fn token_is_required_on_tcp_except_for_healthz() {
-    let env = setup_with(FakeService::new(), Some("s3cret"), Timeouts::default());
+    let env = setup_with(
+        FakeService::new(),
+        Some(crate::backend::TOKEN),
+        Timeouts::default(),
+    );
     for path in [
         "/",
         "/api/v1/nodes",
@@ -58,14 +52,14 @@ fn token_is_required_on_tcp_except_for_healthz() {
     assert_eq!(env.tcp.get("/healthz").body, "ok\n");
 
     for (authorization, valid) in [
-        ("Bearer s3cret", true),
-        ("bearer  s3cret ", true),
+        ("Bearer s3cret-0123456789", true),
+        ("bearer  s3cret-0123456789 ", true),
         ("Bearer s3cre", false),
-        ("Bearer s3cret2", false),
+        ("Bearer s3cret-01234567892", false),
         ("Bearer", false),
-        ("s3cret", false),
-        ("Basic s3cret", false),
-        ("Bearer\ts3cret", false),
+        ("s3cret-0123456789", false),
+        ("Basic s3cret-0123456789", false),
+        ("Bearer\ts3cret-0123456789", false),
     ] {
         let response = env.tcp.request(
             "GET",
@@ -79,18 +73,14 @@ fn token_is_required_on_tcp_except_for_healthz() {
             "{authorization:?}"
         );
         if !valid {
-            assert!(
-                response
-                    .expect_error(401, "unauthorised")
-                    .contains("Bearer TOKEN")
-            );
+            assert!(response.expect_error(401, "unauthorised").contains("token"));
         }
     }
 
     for (path, body) in PRIVILEGED_REQUESTS {
         // Any `Host` is allowed with a token, since a DNS rebinding attacker does not know it.
         let headers = [
-            ("Authorization", "Bearer s3cret"),
+            ("Authorization", "Bearer s3cret-0123456789"),
             ("Host", "node7.example.org:19811"),
         ];
         assert_eq!(
@@ -110,7 +100,11 @@ fn token_is_required_on_tcp_except_for_healthz() {
 /// Peers request this URL every few seconds (see the HTTP probe in `peermon-collector`).
 #[test]
 fn peer_probe_is_not_counted_as_a_failed_login() {
-    let env = setup_with(FakeService::new(), Some("s3cret"), Timeouts::default());
+    let env = setup_with(
+        FakeService::new(),
+        Some(crate::backend::TOKEN),
+        Timeouts::default(),
+    );
     assert_eq!(env.tcp.get("/healthz?40718").status, 200);
     assert_eq!(
         env.server()

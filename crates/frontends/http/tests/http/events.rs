@@ -172,7 +172,7 @@ fn stalled_subscriber_is_disconnected() {
 fn subscriber_count_is_limited() {
     let env = setup();
     let mut streams: Vec<_> = (0..limits::SUBSCRIBERS_MAX)
-        .map(|i| subscribe(&env, i % 2 == 0))
+        .map(|_| subscribe(&env, false))
         .collect();
     let message = env.unix.get("/api/v1/events").expect_error(429, "too_many");
     assert!(

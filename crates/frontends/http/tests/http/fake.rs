@@ -83,6 +83,7 @@ pub(crate) fn node(name: &str, digit: char, state: State) -> NodeView {
             ("queue.length".into(), 3.0),
         ]),
         avoided: None,
+        drained: None,
         notices: vec![NoticeView {
             topic: "maintenance".into(),
             text: "new fan".into(),
@@ -148,11 +149,6 @@ impl FakeService {
 }
 
 impl Service for FakeService {
-    fn node_report(&self, name_or_id: &str, kind: ReportKind) -> Result<Vec<u8>, Error> {
-        self.node(name_or_id)?;
-        kind.local_json(self)
-    }
-
     fn nodes(&self, query: &NodesQuery) -> Result<Vec<NodeView>, Error> {
         // Echo expressions in an error instead of evaluating them, so that tests can check what
         // arrived.
@@ -323,6 +319,7 @@ impl Service for FakeService {
                 reason: None,
             },
             resident_bytes: Some(12_000_000),
+            problems: Default::default(),
             clock_locked: true,
             clock_error_seconds: 0.001,
             seeds_waiting: vec!["10.0.0.9:19810".into()],
@@ -345,138 +342,6 @@ impl Service for FakeService {
         Ok(stream)
     }
 
-    fn invite(&self) -> Result<Invitation, Error> {
-        Ok(Invitation {
-            token: "secret-token".into(),
-            addresses: vec!["10.0.0.1:19810".into()],
-        })
-    }
-
-    fn join(&self, request: &JoinRequest) -> Result<JoinResponse, Error> {
-        match request.token.as_deref() {
-            Some("other") if !request.force => {
-                Err(Error::Conflict("the token is for another cluster".into()))
-            }
-            token => Ok(JoinResponse {
-                contacting: request.addresses.clone(),
-                new_cluster: token.is_some(),
-            }),
-        }
-    }
-
-    fn keys(&self) -> Result<Vec<KeyView>, Error> {
-        Ok(vec![KeyView {
-            id: 1,
-            sending: true,
-            held_by: 2,
-            total: 2,
-            fingerprint: "ab12".into(),
-        }])
-    }
-
-    fn rotate_key(&self) -> Result<Vec<KeyView>, Error> {
-        let old = self.keys()?;
-        Ok(old
-            .into_iter()
-            .chain([KeyView {
-                id: 2,
-                sending: false,
-                held_by: 1,
-                total: 2,
-                fingerprint: "cd34".into(),
-            }])
-            .collect())
-    }
-
-    fn announce(&self, a: &Announcement) -> Result<Vec<NoticeView>, Error> {
-        let notice = NoticeView {
-            topic: a.topic.clone(),
-            text: a.text.clone(),
-            seconds: None,
-        };
-        Ok(if a.seconds > 0.0 {
-            vec![notice]
-        } else {
-            vec![]
-        })
-    }
-
-    fn health(&self) -> Result<HealthResponse, Error> {
-        let reason = ReasonView {
-            probe: "sockets".into(),
-            text: "no sockets left".into(),
-            severity: "avoid".into(),
-            seconds: 3.0,
-        };
-        let probe = ProbeView {
-            probe: "sockets".into(),
-            history: "..x".into(),
-            attempts: 3,
-            reason: Some(reason.clone()),
-            ..ProbeView::default()
-        };
-        let peer = PeerHealthView {
-            name: "beta".into(),
-            id: "02".repeat(32),
-            reachable: Some(true),
-            ..PeerHealthView::default()
-        };
-        Ok(HealthResponse {
-            name: "alpha".into(),
-            reasons: vec![reason],
-            probes: vec![probe],
-            peers: vec![peer],
-            ..HealthResponse::default()
-        })
-    }
-
-    fn processes(&self) -> Result<ProcessesResponse, Error> {
-        let process = ProcessView {
-            pid: 7,
-            mem: 4096,
-            ..ProcessView::default()
-        };
-        let user = UserView {
-            user: "ada".into(),
-            processes: 1,
-            ..UserView::default()
-        };
-        Ok(ProcessesResponse {
-            processes: vec![process],
-            users: vec![user],
-            gpus: vec![GpuProcessView::default()],
-            ..ProcessesResponse::default()
-        })
-    }
-
-    fn devices(&self) -> Result<DeviceStats, Error> {
-        Ok(DeviceStats {
-            name: "alpha".into(),
-            cpus: vec![CpuView {
-                name: "0".into(),
-                busy: Some(0.5),
-                ..CpuView::default()
-            }],
-            disks: vec![DiskView {
-                name: "sda".into(),
-                read: Some(1e6),
-                ..DiskView::default()
-            }],
-            file_systems: vec![FileSystemView {
-                mountpoint: "/".into(),
-                size: Some(1 << 40),
-                responsive: true,
-                ..FileSystemView::default()
-            }],
-            interfaces: vec![InterfaceView {
-                name: "eth0".into(),
-                link: Some(true),
-                ..InterfaceView::default()
-            }],
-            ..DeviceStats::default()
-        })
-    }
-
     fn claims(&self) -> Result<Vec<ClaimView>, Error> {
         Ok(vec![ClaimView {
             number: 7,
@@ -486,37 +351,9 @@ impl Service for FakeService {
             ..ClaimView::default()
         }])
     }
-
-    fn claim(&self, request: &ClaimRequest) -> Result<ClaimView, Error> {
-        let amounts = request.claim.amounts()?.unwrap_or_default();
-        Ok(ClaimView {
-            number: 8,
-            node: request.node.clone().unwrap_or_default(),
-            cpus: amounts.cpus,
-            ..ClaimView::default()
-        })
-    }
-
-    fn cancel_claim(&self, number: u16) -> Result<ClaimView, Error> {
-        self.claims()?
-            .into_iter()
-            .find(|c| c.number == number)
-            .ok_or_else(|| Error::NotFound("no such claim".into()))
-    }
-
-    fn choose(&self, request: &ChooseRequest) -> Result<BestResponse, Error> {
-        Ok(BestResponse {
-            claims: self.claims()?,
-            ..self.best(&request.query)?
-        })
-    }
 }
 
 impl Local for FakeService {
-    fn node_report_async(&self, name_or_id: &str, kind: ReportKind) -> ReportFuture {
-        Box::pin(std::future::ready(self.node_report(name_or_id, kind)))
-    }
-
     fn live(&self, reader: &mut LiveReader, query: &LiveQuery) -> Result<LiveUpdate, Error> {
         if query.conditions.iter().any(|c| c == "wrong") {
             return Err(Error::BadRequest("where: column 1: wrong".into()));
@@ -532,7 +369,7 @@ impl Local for FakeService {
 
     fn samples(&self) -> Option<(Arc<Samples>, Duration)> {
         let sample = |name: &str, instance: Option<&str>, value: f64| Sample {
-            metric: self.registry.find(name).unwrap(),
+            metric: self.registry.find(name).unwrap().into(),
             instance: instance.map(Into::into),
             labels: None,
             value,
@@ -586,5 +423,83 @@ impl Local for FakeService {
 
     fn ready(&self) -> Result<(), String> {
         self.ready.lock().unwrap().clone()
+    }
+}
+
+impl FakeService {
+    pub(crate) fn health(&self) -> Result<HealthResponse, Error> {
+        let reason = ReasonView {
+            probe: "sockets".into(),
+            text: "no sockets left".into(),
+            severity: "avoid".into(),
+            seconds: 3.0,
+        };
+        let probe = ProbeView {
+            probe: "sockets".into(),
+            history: "..x".into(),
+            attempts: 3,
+            reason: Some(reason.clone()),
+            ..ProbeView::default()
+        };
+        let peer = PeerHealthView {
+            name: "beta".into(),
+            id: "02".repeat(32),
+            reachable: Some(true),
+            ..PeerHealthView::default()
+        };
+        Ok(HealthResponse {
+            name: "alpha".into(),
+            reasons: vec![reason],
+            probes: vec![probe],
+            peers: vec![peer],
+            ..HealthResponse::default()
+        })
+    }
+
+    pub(crate) fn processes(&self) -> Result<ProcessesResponse, Error> {
+        let process = ProcessView {
+            pid: 7,
+            mem: 4096,
+            ..ProcessView::default()
+        };
+        let user = UserView {
+            user: "ada".into(),
+            processes: 1,
+            ..UserView::default()
+        };
+        Ok(ProcessesResponse {
+            processes: vec![process],
+            users: vec![user],
+            gpus: vec![GpuProcessView::default()],
+            ..ProcessesResponse::default()
+        })
+    }
+
+    pub(crate) fn devices(&self) -> Result<DeviceStats, Error> {
+        Ok(DeviceStats {
+            name: "alpha".into(),
+            cpus: vec![CpuView {
+                name: "0".into(),
+                busy: Some(0.5),
+                ..CpuView::default()
+            }],
+            disks: vec![DiskView {
+                name: "sda".into(),
+                read: Some(1e6),
+                ..DiskView::default()
+            }],
+            file_systems: vec![FileSystemView {
+                mountpoint: "/".into(),
+                size: Some(1 << 40),
+                responsive: true,
+                ..FileSystemView::default()
+            }],
+            interfaces: vec![InterfaceView {
+                name: "eth0".into(),
+                link: Some(true),
+                ..InterfaceView::default()
+            }],
+            ..DeviceStats::default()
+        })
     }
 }

@@ -1,5 +1,6 @@
 //! A test server and a minimal HTTP client that can send arbitrary bytes.
 
+use crate::backend::backend;
 use crate::fake::FakeService;
 use peermon_http::limits::Timeouts;
 use peermon_http::{Config, Server};
@@ -172,8 +173,10 @@ pub(crate) fn setup_with(
         tcp,
         unix: Some(path.clone()),
         token: token.map(Into::into),
+        timeouts,
+        ..Config::default()
     };
-    let server = Server::start_with(config, timeouts, fake.clone()).unwrap();
+    let server = Server::start(config, backend(fake.clone())).unwrap();
     let address = server.urls()[0]
         .strip_prefix("http://")
         .unwrap()

@@ -8,7 +8,7 @@ const BROWSER: (&str, &str) = ("Accept", "text/html,application/xhtml+xml,*/*;q=
 fn start_with_token() -> TestEnv {
     setup_with(
         FakeService::new(),
-        Some("s3cret"),
+        Some(crate::backend::TOKEN),
         limits::Timeouts::default(),
     )
 }
@@ -28,7 +28,11 @@ fn log_in(env: &TestEnv, body: &str, headers: &[(&str, &str)]) -> Response {
 
 /// Logs in and returns the session cookie as `name=value`.
 fn session_cookie(env: &TestEnv) -> String {
-    let response = log_in(env, "token=s3cret", &[("Origin", "http://localhost")]);
+    let response = log_in(
+        env,
+        "token=s3cret-0123456789",
+        &[("Origin", "http://localhost")],
+    );
     assert_eq!((response.status, response.header("location")), (303, "/"));
     let set = response.header("set-cookie");
     let (cookie, flags) = set.split_once("; ").unwrap();
@@ -114,24 +118,20 @@ fn session_grants_read_access_until_logout() {
         ("Origin", "http://localhost"),
         ("Sec-Fetch-Site", "same-origin"),
     ] {
-        send_with_cookie("POST", "/api/v1/invite", &[same_origin])
-            .expect_error(401, "unauthorised");
+        send_with_cookie("POST", "/api/v1/echo", &[same_origin]).expect_error(401, "unauthorised");
     }
     let token = [
         ("Origin", "http://localhost"),
-        ("Authorization", "Bearer s3cret"),
+        ("Authorization", "Bearer s3cret-0123456789"),
     ];
-    assert_eq!(
-        send_with_cookie("POST", "/api/v1/invite", &token).status,
-        200
-    );
+    assert_eq!(send_with_cookie("POST", "/api/v1/echo", &token).status, 200);
     for cross_origin in [
         ("Origin", "http://evil.example.org"),
         ("Origin", "null"),
         ("Sec-Fetch-Site", "cross-site"),
         ("X", "y"),
     ] {
-        send_with_cookie("POST", "/api/v1/invite", &[cross_origin]).expect_error(403, "forbidden");
+        send_with_cookie("POST", "/api/v1/echo", &[cross_origin]).expect_error(403, "forbidden");
         send_with_cookie("POST", "/logout", &[cross_origin]).expect_error(403, "forbidden");
     }
 
@@ -190,11 +190,15 @@ fn invalid_login_creates_no_session() {
         ("token=s3cre", 401, "Incorrect token."),
         ("token=", 401, "Incorrect token."),
         ("token=%00%ff", 401, "Incorrect token."),
-        ("token=s3cret2&token=s3cret", 401, "Incorrect token."),
+        (
+            "token=s3cret-01234567892&token=s3cret-0123456789",
+            401,
+            "Incorrect token.",
+        ),
         ("token=<script>", 401, "Incorrect token."),
-        ("tokne=s3cret", 400, "missing token"),
+        ("tokne=s3cret-0123456789", 400, "missing token"),
         ("", 400, "missing token"),
-        ("{\"token\":\"s3cret\"}", 400, "missing token"),
+        ("{\"token\":\"s3cret-0123456789\"}", 400, "missing token"),
     ] {
         let response = log_in(&env, body, &[]);
         assert_eq!(
@@ -213,53 +217,24 @@ fn invalid_login_creates_no_session() {
         ("Origin", "null"),
         ("Sec-Fetch-Site", "same-site"),
     ] {
-        log_in(&env, "token=s3cret", &[cross_origin]).expect_error(403, "forbidden");
+        log_in(&env, "token=s3cret-0123456789", &[cross_origin]).expect_error(403, "forbidden");
     }
     assert_eq!(
-        log_in(&env, "token=+s3cret%0A", &[]).status,
+        log_in(&env, "token=+s3cret-0123456789%0A", &[]).status,
         303,
         "surrounding whitespace should be ignored"
     );
-    log_in(&env, &"x".repeat(limits::BODY_BYTES_MAX + 1), &[]).expect_error(413, "too_large");
+    log_in(&env, &"x".repeat(limits::SMALL_BODY_BYTES_MAX + 1), &[]).expect_error(413, "too_large");
 }
 
 #[test]
-fn form_and_bearer_failures_share_one_throttle() {
+fn failed_logins_are_counted_and_cause_no_lockout() {
     let env = start_with_token();
-    let bearer = |token: &str| {
-        env.tcp.request(
-            "GET",
-            "/api/v1/nodes",
-            &[("Authorization", &format!("Bearer {token}"))],
-            "",
-        )
-    };
-    for i in 0..limits::AUTH_FAILURES_MAX {
-        let status = if i % 2 == 0 {
-            log_in(&env, "token=x", &[]).status
-        } else {
-            bearer("x").status
-        };
-        assert_eq!(status, 401, "{i}");
+    for _ in 0..100 {
+        assert_eq!(log_in(&env, "token=x", &[]).status, 401);
     }
-
-    // The correct token is now rejected too, so further guesses reveal nothing.
-    let response = log_in(&env, "token=s3cret", &[]);
-    assert!(
-        response.status == 429 && response.body.contains("Too many failed attempts"),
-        "{response:?}"
-    );
-    assert!(
-        bearer("s3cret")
-            .expect_error(429, "auth_throttled")
-            .contains("try again in")
-    );
-    assert_eq!(env.server().counters()["auth_throttled"], 2);
-    assert_eq!(
-        env.server().counters()["unauthorised"],
-        u64::from(limits::AUTH_FAILURES_MAX)
-    );
-    assert_eq!(env.unix.get("/api/v1/nodes").status, 200);
+    assert_eq!(log_in(&env, "token=s3cret-0123456789", &[]).status, 303);
+    assert_eq!(env.server().counters()["unauthorised"], 100);
 }
 
 #[test]
@@ -330,7 +305,7 @@ fn index_serves_the_web_ui_only_to_browsers() {
     } else {
         assert_eq!(page.body, list.body);
         assert!(
-            list.body.contains("run `make web`") && list.body.contains("GET    /api/v1/nodes"),
+            list.body.contains("run `make web`") && list.body.contains("GET  /api/v1/nodes"),
             "{}",
             list.body
         );

@@ -1,11 +1,13 @@
 //! Integration tests that run the HTTP server on real sockets with a fake service.
 #![allow(clippy::unwrap_used)]
 
+mod backend;
 mod fake;
 mod harness;
 
 mod abuse;
 mod access;
+mod endpoints;
 mod events;
 mod login;
 mod metrics;

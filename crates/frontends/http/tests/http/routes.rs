@@ -1,7 +1,6 @@
 //! Tests of the JSON endpoints.
 use crate::harness::{Response, setup};
 use peermon_api::*;
-use peermon_model::Registry;
 
 fn body<T: serde::de::DeserializeOwned>(response: &Response) -> T {
     assert_eq!(
@@ -64,29 +63,10 @@ fn best_forwards_the_query() {
         (best.best.len(), best.best[0].score, best.left_out.len()),
         (2, 5e8, 0)
     );
-
-    // Without an explicit `n`, the `span` in `select` determines the count.
-    for (query, n) in [
-        (r#"{"select": "span[n=4]"}"#, "n: 0,"),
-        ("{}", "n: 1,"),
-        (r#"{"select": "span[n=4]", "n": 3}"#, "n: 3,"),
-    ] {
-        let best: BestResponse = body(&env.unix.request(
-            "POST",
-            "/api/v1/best",
-            &[],
-            &format!("{{\"query\": {query}}}"),
-        ));
-        assert!(
-            best.best[0].reasons[0].contains(n),
-            "{query}: {:?}",
-            best.best[0].reasons
-        );
-    }
 }
 
 #[test]
-fn status_zones_keys_and_metrics_match_the_service() {
+fn status_and_zones_match_the_service() {
     let env = setup();
     assert_eq!(env.tcp.get("/api/v1/nodes/missing").status, 404);
     let mut expected = env.fake.status().unwrap();
@@ -102,61 +82,6 @@ fn status_zones_keys_and_metrics_match_the_service() {
         body::<Status>(&env.tcp.get("/api/v1/status")),
         expected,
         "status should include the HTTP counters"
-    );
-    assert_eq!(
-        body::<Vec<KeyView>>(&env.tcp.get("/api/v1/keys")),
-        env.fake.keys().unwrap()
-    );
-
-    let metrics: Vec<MetricView> = body(&env.tcp.get("/api/v1/metrics"));
-    let registry: &Registry = env.fake.registry();
-    assert_eq!(
-        metrics,
-        registry.iter().map(MetricView::from).collect::<Vec<_>>()
-    );
-    let busy = metrics.iter().find(|m| m.name == "disk.{}.busy").unwrap();
-    assert_eq!((busy.unit.as_str(), busy.kind.as_str()), ("ratio", "gauge"));
-}
-
-#[test]
-fn write_requests_reach_the_service() {
-    let env = setup();
-    assert_eq!(
-        body::<Invitation>(&env.unix.request("POST", "/api/v1/invite", &[], "")),
-        env.fake.invite().unwrap()
-    );
-    assert_eq!(
-        body::<Vec<KeyView>>(&env.unix.request("POST", "/api/v1/keys/rotate", &[], "")).len(),
-        2
-    );
-
-    let join = |text: &str| {
-        env.unix.request(
-            "POST",
-            "/api/v1/join",
-            &[("Content-Type", "application/json")],
-            text,
-        )
-    };
-    let joined: JoinResponse = body(&join(r#"{"token":"t","addresses":["10.0.0.7:1"]}"#));
-    assert_eq!(
-        joined,
-        JoinResponse {
-            contacting: vec!["10.0.0.7:1".into()],
-            new_cluster: true
-        }
-    );
-    assert_eq!(
-        join(r#"{"token":"other"}"#).expect_error(409, "conflict"),
-        "the token is for another cluster"
-    );
-    assert!(body::<JoinResponse>(&join(r#"{"token":"other","force":true}"#)).new_cluster);
-
-    let chunked = "POST /api/v1/join HTTP/1.1\r\nHost: x\r\nConnection: \
-                   close\r\nTransfer-Encoding: \
-                   chunked\r\n\r\n5\r\n{\"tok\r\nc\r\nen\":\"chunk\"}\r\n0\r\n\r\n";
-    assert!(
-        body::<JoinResponse>(&Response::parse(&env.unix.send_raw(chunked.as_bytes()))).new_cluster
     );
 }
 
@@ -183,9 +108,8 @@ fn health_readiness_and_index_endpoints_respond() {
     assert_eq!(page.header("content-type"), "text/plain; charset=utf-8");
     for line in [
         "peermon 1.2.3 on alpha",
-        "GET    /api/v1/nodes/{node}",
-        "POST   /api/v1/keys/rotate",
-        "DELETE /api/v1/claims/{number}",
+        "GET  /api/v1/nodes/{node}",
+        "POST /api/v1/echo",
     ] {
         assert!(page.body.contains(line), "{line} in {}", page.body);
     }
@@ -268,7 +192,7 @@ fn invalid_requests_get_specific_errors() {
         ),
         (
             "GET",
-            "/api/v1/invite",
+            "/api/v1/echo",
             405,
             "method_not_allowed",
             "does not support GET",
@@ -289,7 +213,7 @@ fn invalid_requests_get_specific_errors() {
         ),
         (
             "OPTIONS",
-            "/api/v1/join",
+            "/api/v1/echo",
             405,
             "method_not_allowed",
             "does not support OPTIONS",
@@ -306,7 +230,7 @@ fn invalid_requests_get_specific_errors() {
         let message = response.expect_error(status, code);
         assert!(message.contains(expected), "{method} {path}: {message}");
         if status == 405 {
-            let allow = if path.contains("invite") || path.contains("join") {
+            let allow = if path.contains("echo") {
                 "POST"
             } else {
                 "GET,HEAD"
@@ -316,16 +240,14 @@ fn invalid_requests_get_specific_errors() {
     }
 
     for (text, expected) in [
-        ("", "EOF"),
         ("{", "EOF"),
-        ("[]", "join request"),
-        ("{}", "needs a token or addresses"),
+        ("[]", "JSON object"),
         (r#"{"tokne":"x"}"#, "unknown field `tokne`"),
-        (r#"{"token":7}"#, "invalid type: integer `7`"),
+        (r#"{"value":7}"#, "invalid type: integer `7`"),
     ] {
         let message = env
             .unix
-            .request("POST", "/api/v1/join", &[], text)
+            .request("POST", "/api/v1/echo", &[], text)
             .expect_error(400, "bad_request");
         assert!(message.contains(expected), "{text}: {message}");
     }

@@ -1,4 +1,5 @@
 //! Tests of server startup and shutdown.
+use crate::backend::backend;
 use crate::fake::FakeService;
 use crate::harness::{Endpoint, TIMEOUT, TempDir, setup, wait_until};
 use peermon_http::{Config, Server, StartError};
@@ -15,28 +16,25 @@ fn start(tcp: &[&str], unix: Option<&Path>, token: Option<&str>) -> Result<Serve
             tcp,
             unix: unix.map(Into::into),
             token: token.map(Into::into),
+            ..Config::default()
         },
-        FakeService::new(),
+        backend(FakeService::new()),
     )
 }
 
 #[test]
 fn non_loopback_addresses_require_a_token() {
-    for address in ["0.0.0.0:0", "[::]:0", "192.0.2.1:0", "[::ffff:192.0.2.1]:0"] {
-        let e = start(&[address], None, None).err().unwrap();
-        assert!(
-            matches!(e, StartError::TokenRequired { .. })
-                && e.to_string().contains("api.token_file"),
-            "{address}: {e}"
-        );
+    let server = start(&["0.0.0.0:0", "127.0.0.1:0"], None, None).unwrap();
+    for (url, status) in server.urls().iter().zip([401, 200]) {
+        let port: u16 = url.rsplit(':').next().unwrap().parse().unwrap();
+        let endpoint = Endpoint::Tcp(([127, 0, 0, 1], port).into());
+        assert_eq!(endpoint.get("/metrics").status, status, "{url}");
     }
-    let server = start(&["0.0.0.0:0", "127.0.0.1:0"], None, Some("t")).unwrap();
-    assert!(
-        server.urls()[0].starts_with("http://0.0.0.0:") && !server.urls()[0].ends_with(":0"),
-        "{:?}",
-        server.urls()
-    );
-    for bad in ["", "two words", "é", "a\nb"] {
+}
+
+#[test]
+fn short_or_malformed_token_is_refused() {
+    for bad in ["", "guessable", "more than two words", "éééééééééééééééé"] {
         assert!(
             matches!(start(&[], None, Some(bad)), Err(StartError::InvalidToken)),
             "{bad:?}"
@@ -67,7 +65,7 @@ fn socket_file_is_exclusive_and_removed_on_stop() {
     let path = dir.0.join("new/deep/s");
     let server = start(&[], Some(&path), None).unwrap();
     assert_eq!(server.urls(), [path.display().to_string()]);
-    assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o660);
+    assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o666);
     let e = start(&[], Some(&path), None).err().unwrap();
     assert!(matches!(e, StartError::SocketInUse { .. }), "{e}");
     assert!(

@@ -1,0 +1,165 @@
+//! The state of the server and of one request.
+
+use crate::access::{Access, Credential, Transport};
+use crate::clients::{Quota, Quotas};
+use crate::error::{ApiError, Counters};
+use crate::limits;
+use axum::body::{Body, Bytes, HttpBody};
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use http_body_util::{BodyExt, LengthLimitError, Limited};
+use peermon_api::{Caller, Dispatch, Error, Local, Role};
+use serde::Serialize;
+use std::convert::Infallible;
+use std::sync::Arc;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+/// State shared by all requests.
+pub(crate) struct App {
+    pub(crate) service: Arc<dyn Local>,
+    pub(crate) endpoints: Arc<dyn Dispatch>,
+    pub(crate) access: Access,
+    pub(crate) quotas: Quotas,
+    pub(crate) counters: Arc<Counters>,
+    pub(crate) timeouts: limits::Timeouts,
+    pub(crate) stopping: watch::Sender<bool>,
+}
+
+impl App {
+    /// Waits until the server is told to stop.
+    pub(crate) async fn stopped(&self) {
+        self.stopping.subscribe().wait_for(|stop| *stop).await.ok();
+    }
+}
+
+/// An authenticated request's access to the server, within its client's quota.
+#[derive(Clone)]
+pub(crate) struct Scope {
+    pub(crate) app: Arc<App>,
+    pub(crate) transport: Transport,
+    pub(crate) caller: Caller,
+    pub(crate) credential: Credential,
+    pub(crate) quota: Arc<Quota>,
+}
+
+impl Scope {
+    /// Checks the caller's role. The error asks a TCP client without a token to send one.
+    pub(crate) fn require(&self, role: Role) -> Result<(), Error> {
+        let has_token = matches!(self.credential, Credential::Token(_));
+        match self.transport {
+            Transport::Tcp { .. } if !has_token && self.caller.role < role => {
+                Err(Error::Unauthorised(format!(
+                    "this needs the {role} role; use the daemon's Unix socket, or send a token \
+                     from `peermon token create NAME --role {role}`"
+                )))
+            }
+            _ => self.caller.require(role),
+        }
+    }
+
+    /// Runs `call` on a worker thread, because building a response about a large cluster takes
+    /// tens of milliseconds. A panic becomes a 500 and a timeout a 503.
+    pub(crate) async fn call<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(&dyn Local) -> T + Send + 'static,
+    ) -> Result<T, ApiError> {
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        self.run(Box::new(move |service| drop(sender.send(call(service)))))
+            .await?;
+        receiver.await.map_err(|_| {
+            let message = "internal error; see the daemon's log";
+            ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", message)
+        })
+    }
+
+    /// Like [`Scope::call`], but also serialises the result to JSON on the worker thread.
+    pub(crate) async fn json<T: Serialize>(
+        &self,
+        call: impl FnOnce(&dyn Local) -> Result<T, Error> + Send + 'static,
+    ) -> Result<Response, ApiError> {
+        let json = self.call(|service| call(service).map(|value| to_json(&value)));
+        Ok(json_response(json.await??))
+    }
+
+    /// Reads a request body, enforcing the size limit and timeout.
+    pub(crate) async fn read_body(&self, body: Body, bytes_max: usize) -> Result<Bytes, ApiError> {
+        let too_large = || {
+            let message = format!("the request body is too large; the limit is {bytes_max} bytes");
+            ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", message)
+        };
+        let size = body.size_hint();
+        if size.lower() > bytes_max as u64 {
+            return Err(too_large());
+        }
+
+        let largest = size.upper().unwrap_or(bytes_max as u64);
+        let read = async {
+            let _permit = match largest > limits::SMALL_BODY_BYTES_MAX as u64 {
+                true => self.quota.uploads.acquire().await.ok(),
+                false => None,
+            };
+            Limited::new(body, bytes_max).collect().await
+        };
+        match timeout(self.app.timeouts.body, read).await {
+            Ok(Ok(body)) => Ok(body.to_bytes()),
+            Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
+            Ok(Err(error)) => {
+                Err(Error::BadRequest(format!("cannot read the request body: {error}")).into())
+            }
+            Err(_) => {
+                let seconds = self.app.timeouts.body.as_secs_f64();
+                let message = format!("the request body was not received within {seconds} s");
+                Err(ApiError::new(
+                    StatusCode::REQUEST_TIMEOUT,
+                    "timeout",
+                    message,
+                ))
+            }
+        }
+    }
+
+    // Not generic, so that tokio's task code is compiled once.
+    async fn run(&self, job: Job) -> Result<(), Error> {
+        let (service, quota) = (self.app.service.clone(), self.quota.clone());
+        let work = async {
+            let permit = quota.calls.clone().acquire_owned().await;
+            // The job counts against the quota even if the client disconnects.
+            let job = move || {
+                job(&*service);
+                drop((permit, quota));
+            };
+            tokio::task::spawn_blocking(job).await.ok();
+        };
+        timeout(self.app.timeouts.call, work).await.map_err(|_| {
+            Error::Unavailable(format!(
+                "the daemon did not respond within {} s; check its log and the system load",
+                self.app.timeouts.call.as_secs_f64()
+            ))
+        })
+    }
+}
+
+type Job = Box<dyn FnOnce(&dyn Local) + Send>;
+
+impl FromRequestParts<()> for Scope {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, _: &()) -> Result<Self, Infallible> {
+        Ok(parts
+            .extensions
+            .remove()
+            .expect("every routed request has a scope"))
+    }
+}
+
+pub(crate) fn to_json(value: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(value).expect("API types serialise to JSON")
+}
+
+pub(crate) fn json_response(mut json: Vec<u8>) -> Response {
+    json.push(b'\n');
+    ([(header::CONTENT_TYPE, "application/json")], json).into_response()
+}

@@ -1,0 +1,132 @@
+//! Completes the OpenAPI document with the typed endpoints and the access rules.
+
+use crate::access::PUBLIC_PATHS;
+use peermon_api::{EndpointInfo, Method, Role, Schemas};
+use serde_json::{Value, json};
+
+/// Returns the document that describes the `fixed` routes and `endpoints`.
+pub(crate) fn document(fixed: &utoipa::openapi::OpenApi, endpoints: &[EndpointInfo]) -> Value {
+    let mut document = json!(fixed);
+    document["components"]["securitySchemes"] =
+        json!({ "token": { "type": "http", "scheme": "bearer" } });
+    for (path, item) in document["paths"].as_object_mut().into_iter().flatten() {
+        let role = (!PUBLIC_PATHS.contains(&path.as_str())).then_some(Role::Viewer);
+        for (_, operation) in item.as_object_mut().into_iter().flatten() {
+            add_common_fields(operation, role);
+        }
+    }
+
+    for endpoint in endpoints {
+        add_endpoint(&mut document, endpoint);
+    }
+    document
+}
+
+fn add_endpoint(document: &mut Value, endpoint: &EndpointInfo) {
+    let route = endpoint.route;
+    let mut referenced = Schemas::new();
+    let [request, response] = (endpoint.schemas)(&mut referenced).map(|schema| json!(schema));
+    for (name, schema) in referenced {
+        let schema = json!(schema);
+        let entry = &mut document["components"]["schemas"][&name];
+        if !entry.is_null() && *entry != schema {
+            tracing::error!(name, "two API types have the same schema name");
+        }
+        *entry = schema;
+    }
+
+    let method = if route.method == Method::Query {
+        "get"
+    } else {
+        "post"
+    };
+    let text = request["description"].as_str().unwrap_or_default();
+    let (summary, description) = text.split_once("\n\n").unwrap_or((text, ""));
+    let mut operation = json!({
+        "operationId": format!("{method}_{}", route.path.replace(['/', '-'], "_")),
+        "summary": summary.replace('\n', " "),
+        "description": description,
+    });
+
+    let mut success = if endpoint.streaming {
+        // OpenAPI 3.1 has no standard way to describe the items of a stream.
+        json!({
+            "description": "Server-sent events. A failure ends them with an `error` event.",
+            "content": { "text/event-stream": { "x-data-schema": response } },
+        })
+    } else {
+        json!({
+            "description": "Success",
+            "content": { "application/json": { "schema": response } },
+        })
+    };
+    match route.method {
+        Method::Query => operation["parameters"] = parameters(document, &request).into(),
+        Method::Raw { content_type, .. } => {
+            let bytes = json!({ "schema": { "type": "string", "format": "binary" } });
+            success["content"] = json!({ content_type: bytes });
+            operation["requestBody"] = json!({ "content": success["content"] });
+        }
+        _ => {
+            operation["requestBody"] = json!({
+                "required": request.get("required").is_some(),
+                "content": { "application/json": { "schema": request } },
+            });
+        }
+    }
+
+    operation["responses"]["200"] = success;
+    add_common_fields(&mut operation, Some(route.role));
+    document["paths"][format!("/api/v1/{}", route.path)][method] = operation;
+}
+
+fn add_common_fields(operation: &mut Value, role: Option<Role>) {
+    let error = json!({ "$ref": "#/components/schemas/ErrorBody" });
+    operation["responses"]["default"] = json!({
+        "description": "Error",
+        "content": { "application/json": { "schema": error } },
+    });
+    if let Some(role) = role {
+        operation["x-role"] = json!(role);
+        operation["security"] = json!([{ "token": [] }]);
+    }
+}
+
+/// Converts the fields of an object, including flattened ones, to query parameters.
+fn parameters(document: &Value, schema: &Value) -> Vec<Value> {
+    let target = schema["$ref"]
+        .as_str()
+        .and_then(|uri| document.pointer(uri.strip_prefix('#')?));
+    let schema = target.unwrap_or(schema);
+    let parts = schema["allOf"].as_array().into_iter().flatten();
+    let mut all: Vec<_> = parts.flat_map(|part| parameters(document, part)).collect();
+
+    let required = schema["required"].as_array();
+    for (name, field) in schema["properties"].as_object().into_iter().flatten() {
+        let field = without_null(field.clone());
+        all.push(json!({
+            "name": name,
+            "in": "query",
+            "description": field["description"].as_str().unwrap_or_default(),
+            "required": required.is_some_and(|names| names.contains(&json!(name))),
+            "schema": field,
+        }));
+    }
+    all
+}
+
+/// Removes null from a schema, because a query string can only omit a value.
+fn without_null(mut schema: Value) -> Value {
+    if let Some(keywords) = schema.as_object_mut() {
+        keywords.retain(|_, value| !value.is_null());
+    }
+    if let [kind, null] = schema["type"].as_array().map_or(&[][..], Vec::as_slice)
+        && null == "null"
+    {
+        schema["type"] = kind.clone();
+    }
+    match schema["oneOf"].as_array().map(Vec::as_slice) {
+        Some([null, other] | [other, null]) if null["type"] == "null" => other.clone(),
+        _ => schema,
+    }
+}

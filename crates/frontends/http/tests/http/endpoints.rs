@@ -1,0 +1,50 @@
+//! Tests of how typed endpoints appear over HTTP.
+
+use crate::harness::setup;
+use serde_json::json;
+
+#[test]
+fn control_request_takes_a_json_object_or_no_body() {
+    let env = setup();
+    for (body, value) in [(r#"{"value":"x"}"#, "x"), ("", "")] {
+        let response = env.unix.request("POST", "/api/v1/echo", &[], body);
+        assert_eq!(response.json(), json!({ "value": value }));
+    }
+}
+
+#[test]
+fn raw_endpoint_exchanges_bytes() {
+    let response = setup().tcp.request("POST", "/api/v1/reverse", &[], "a\0c");
+    assert_eq!(response.body, "c\0a");
+    assert_eq!(response.header("content-type"), "application/x-protobuf");
+    assert_eq!(response.header("content-encoding"), "snappy");
+}
+
+#[test]
+fn ready_items_and_the_error_share_one_chunk() {
+    let body = setup().tcp.get("/api/v1/count?to=2&fail=true").body;
+    let error = r#"{"error":{"code":"conflict","message":"failed"}}"#;
+    let chunk = format!("\r\ndata: 0\n\ndata: 1\n\nevent: error\ndata: {error}\n\n\r\n0\r\n\r\n");
+    assert!(body.ends_with(&chunk), "{body:?}");
+}
+
+#[test]
+fn invalid_subscription_fails_before_streaming() {
+    let response = setup().tcp.get("/api/v1/count?to=x");
+    assert!(response.expect_error(400, "bad_request").contains("to:"));
+}
+
+#[test]
+fn operation_is_derived_from_the_request_type() {
+    let document = setup().tcp.get("/api/v1/openapi.json").json();
+    assert_eq!(document["paths"]["/api/v1/echo"]["post"]["x-role"], "user");
+
+    let operation = &document["paths"]["/api/v1/count"]["get"];
+    assert_eq!(operation["summary"], "Streams the numbers below `to`.");
+    let parameters = operation["parameters"].as_array().unwrap();
+    for (name, required, kind) in [("to", true, "integer"), ("fail", false, "boolean")] {
+        let parameter = parameters.iter().find(|p| p["name"] == name).unwrap();
+        assert_eq!(parameter["required"], required);
+        assert_eq!(parameter["schema"]["type"], kind);
+    }
+}
