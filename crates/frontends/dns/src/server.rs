@@ -15,12 +15,11 @@ use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::thread::JoinHandle;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
-use tokio::runtime::Builder;
-use tokio::sync::watch;
+use tokio::runtime::Handle;
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 /// DNS server settings.
@@ -66,9 +65,9 @@ pub enum StartError {
         /// The underlying error.
         source: io::Error,
     },
-    /// The server's thread cannot be started.
-    #[error("cannot start the DNS thread: {0}; check the limits on processes and memory")]
-    Thread(io::Error),
+    /// A socket could not be registered with the runtime.
+    #[error("cannot poll the DNS sockets: {0}; check the limits on files and memory")]
+    Register(io::Error),
 }
 
 fn hint(e: &io::Error) -> &'static str {
@@ -89,8 +88,7 @@ const PORT_ATTEMPTS: usize = 16;
 pub struct Server {
     addresses: Vec<SocketAddr>,
     counters: Arc<Counters>,
-    stop: watch::Sender<bool>,
-    thread: Option<JoinHandle<()>>,
+    _tasks: JoinSet<()>,
 }
 
 /// State shared by all tasks. They run on one thread, so the locks are uncontended.
@@ -106,12 +104,16 @@ struct Shared {
 }
 
 impl Server {
-    /// Binds all addresses and starts the server thread.
+    /// Binds all addresses and serves them on `runtime`.
     ///
     /// # Errors
     ///
     /// Fails if the configuration is invalid or an address cannot be bound.
-    pub fn start(config: &Config, service: Arc<dyn Service>) -> Result<Server, StartError> {
+    pub fn start(
+        config: &Config,
+        service: Arc<dyn Service>,
+        runtime: &Handle,
+    ) -> Result<Server, StartError> {
         let mut zone = Zone::new(&config.zone)?;
         zone.ttl = config.ttl;
         zone.answers = Some(config.answers)
@@ -137,7 +139,6 @@ impl Server {
         zone.addresses.dedup();
 
         let counters = Arc::new(Counters::default());
-        let (stop, stopped) = watch::channel(false);
         let shared = Arc::new(Shared {
             responder: Mutex::new(Responder::new(zone, service, counters.clone())),
             limiters: [(); 2].map(|()| Mutex::new(RateLimiter::new(config.rate_max))),
@@ -147,35 +148,18 @@ impl Server {
             started: std::time::Instant::now(),
         });
 
-        let runtime = Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .map_err(StartError::Thread)?;
-        {
-            let _guard = runtime.enter();
-            for (udp, tcp, _) in sockets {
-                let udp = UdpSocket::from_std(udp).map_err(StartError::Thread)?;
-                let tcp = TcpListener::from_std(tcp).map_err(StartError::Thread)?;
-                runtime.spawn(serve_udp(udp, shared.clone()));
-                runtime.spawn(accept_tcp(tcp, shared.clone()));
-            }
+        let _guard = runtime.enter();
+        let mut tasks = JoinSet::new();
+        for (udp, tcp, _) in sockets {
+            let udp = UdpSocket::from_std(udp).map_err(StartError::Register)?;
+            let tcp = TcpListener::from_std(tcp).map_err(StartError::Register)?;
+            tasks.spawn(serve_udp(udp, shared.clone()));
+            tasks.spawn(accept_tcp(tcp, shared.clone()));
         }
-
-        let mut stopped: watch::Receiver<bool> = stopped;
-        let run = move || {
-            // An error means that the sender was dropped, which also stops the server.
-            runtime.block_on(async { drop(stopped.wait_for(|stop| *stop).await) });
-            runtime.shutdown_timeout(Duration::ZERO);
-        };
-        let thread = std::thread::Builder::new()
-            .name("dns".into())
-            .spawn(run)
-            .map_err(StartError::Thread)?;
         Ok(Server {
             addresses,
             counters,
-            stop,
-            thread: Some(thread),
+            _tasks: tasks,
         })
     }
 
@@ -187,17 +171,6 @@ impl Server {
     /// Returns a handle to the live counters.
     pub fn counters(&self) -> Arc<Counters> {
         self.counters.clone()
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        self.stop.send_replace(true);
-        if let Some(t) = self.thread.take()
-            && t.join().is_err()
-        {
-            tracing::error!("the DNS thread panicked");
-        }
     }
 }
 
@@ -327,6 +300,7 @@ async fn serve_udp(socket: UdpSocket, shared: Arc<Shared>) {
 }
 
 async fn accept_tcp(listener: TcpListener, shared: Arc<Shared>) {
+    let mut connections = JoinSet::new();
     loop {
         let (stream, peer) = match listener.accept().await {
             Ok(received) => received,
@@ -342,8 +316,9 @@ async fn accept_tcp(listener: TcpListener, shared: Arc<Shared>) {
             shared.counters.increment(Counter::NotAllowed);
             continue;
         }
+        while connections.try_join_next().is_some() {}
         match ConnectionPermit::acquire(&shared, peer.ip()) {
-            Some(permit) => drop(tokio::spawn(serve_connection(stream, peer.ip(), permit))),
+            Some(permit) => drop(connections.spawn(serve_connection(stream, peer.ip(), permit))),
             None => drop(shared.counters.increment(Counter::Connections)),
         }
     }

@@ -26,6 +26,7 @@ fn node(id: &str, state: State, announces: bool) -> NodeView {
         facts: BTreeMap::new(),
         vitals: BTreeMap::new(),
         avoided: None,
+        drained: None,
         notices: if announces { vec![notice] } else { vec![] },
         this: false,
         zone: String::new(),
