@@ -1,24 +1,30 @@
-//! Maps [`Service`] calls to HTTP requests.
-use crate::http::{HttpError, Request, Response, percent_encode, send_request};
-use crate::target::{Target, no_daemon};
-use crate::{events, limits};
-use peermon_api::{
-    Announcement, BestQuery, BestResponse, ChooseRequest, ClaimRequest, ClaimView, DeviceStats,
-    Error, EventStream, HealthResponse, Invitation, JoinRequest, JoinResponse, KeyView, NodeView,
-    NodesQuery, NoticeView, ProcessesResponse, RankBy, ReportKind, SeriesQuery, SeriesResponse,
-    Service, Status, ZoneView,
-};
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
-use std::io;
-use std::time::Duration;
+//! Sends requests to a daemon and explains their failures.
 
-/// A client for one daemon. Each call opens its own connection, so threads can share a client.
+use crate::events::EventReader;
+use crate::http::HttpConnection;
+use crate::socket::Socket;
+use crate::target::{Target, no_daemon};
+use crate::{limits, tls};
+use hyper::body::Incoming;
+use hyper::{Request, StatusCode, header};
+use peermon_api::{Connection, Error, Method, Next, Receive, Route};
+use rustls::{ClientConfig, ClientConnection};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+
+/// A client for one daemon. Threads can share it, and its clones share their idle connections.
 #[derive(Clone)]
 pub struct Client {
     target: Target,
     token: Option<String>,
     timeouts: Timeouts,
+    ca_file: Option<PathBuf>,
+    tls: Arc<OnceLock<Result<Arc<ClientConfig>, String>>>,
+    idle: Arc<Mutex<Vec<(Instant, HttpConnection)>>>,
 }
 
 /// Client timeouts.
@@ -67,7 +73,7 @@ impl Client {
             .is_some_and(|t| t.is_empty() || !t.bytes().all(|b| b.is_ascii_graphic()))
         {
             let message = "the API token must be visible ASCII characters without spaces; copy it \
-                           from the daemon's api.token_file";
+                           from `peermon token create` or the daemon's api.token_file";
             return Err(Error::BadRequest(message.into()));
         }
 
@@ -81,6 +87,9 @@ impl Client {
             target,
             token,
             timeouts,
+            ca_file: None,
+            tls: Arc::default(),
+            idle: Arc::default(),
         })
     }
 
@@ -89,69 +98,131 @@ impl Client {
         &self.target
     }
 
-    fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
-        self.call("GET", path, None)
+    /// Trusts the certificates in a PEM file for HTTPS, instead of the system's. The file may hold
+    /// the daemon's own certificate.
+    pub fn with_ca_file(self, ca_file: Option<PathBuf>) -> Client {
+        Client {
+            ca_file,
+            tls: Arc::default(),
+            idle: Arc::default(),
+            ..self
+        }
     }
 
-    fn post<T: DeserializeOwned>(
-        &self,
-        path: &str,
-        body: Option<&impl Serialize>,
-    ) -> Result<T, Error> {
-        let body = body.map(|b| serde_json::to_vec(b).expect("API types serialise to JSON"));
-        self.call("POST", path, body.as_deref())
-    }
-
-    fn call<T: DeserializeOwned>(
-        &self,
-        method: &'static str,
-        path: &str,
-        body: Option<&[u8]>,
-    ) -> Result<T, Error> {
-        let mut response = self.send(method, path, body, "application/json")?;
-        let bytes = response
-            .read_body()
-            .map_err(|error| self.request_error(&error))?;
+    pub(crate) fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
+        let bytes = self.fetch("GET", path, Vec::new(), self.timeouts.response)?;
         serde_json::from_slice(&bytes)
             .map_err(|e| self.unexpected_response(&format!("invalid JSON for {path} ({e})")))
     }
 
-    /// Sends a request. Any status other than 200 becomes an error.
-    fn send(
+    /// Sends a request, reads the whole response and keeps the connection for reuse.
+    fn fetch(
         &self,
-        method: &'static str,
+        method: &str,
         path: &str,
-        body: Option<&[u8]>,
-        accept: &'static str,
-    ) -> Result<Response, Error> {
-        let stream = self
+        body: Vec<u8>,
+        timeout: Duration,
+    ) -> Result<Vec<u8>, Error> {
+        let deadline = Instant::now() + timeout;
+        let (mut connection, body) = self.start(method, path, body, timeout)?;
+        let bytes = connection
+            .read_all(body, deadline)
+            .map_err(|error| self.request_error(&error, timeout))?;
+
+        let mut idle = self.idle();
+        if idle.len() < limits::IDLE_CONNECTIONS_MAX {
+            idle.push((Instant::now(), connection));
+        }
+        Ok(bytes)
+    }
+
+    /// Sends a request and waits for the headers. Any status other than 200 becomes an error.
+    fn start(
+        &self,
+        method: &str,
+        path: &str,
+        body: Vec<u8>,
+        timeout: Duration,
+    ) -> Result<(HttpConnection, Incoming), Error> {
+        let mut request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header(header::HOST, self.target.authority());
+        if !body.is_empty() {
+            request = request.header(header::CONTENT_TYPE, "application/json");
+        }
+        if let Some(token) = &self.token {
+            request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
+        }
+        let request = request
+            .body(body.into())
+            .map_err(|e| Error::BadRequest(format!("cannot build the request: {e}")))?;
+
+        let deadline = Instant::now() + timeout;
+        let failed = |error| self.request_error(&error, timeout);
+        let mut connection = self.connect(deadline)?;
+        let (head, body) = connection
+            .send(request, deadline)
+            .map_err(failed)?
+            .into_parts();
+        if head.status == StatusCode::OK {
+            return Ok((connection, body));
+        }
+        let bytes = connection.read_all(body, deadline).map_err(failed)?;
+        Err(self.decode_error(head.status.as_u16(), &bytes))
+    }
+
+    /// Returns an idle connection, or else a new one.
+    fn connect(&self, deadline: Instant) -> Result<HttpConnection, Error> {
+        while let Some((since, mut connection)) = self.idle().pop() {
+            if since.elapsed() < limits::IDLE_CONNECTION_TIMEOUT && connection.is_reusable() {
+                return Ok(connection);
+            }
+        }
+
+        let socket = self
             .target
             .connect(self.timeouts.connect)
             .map_err(|e| self.connect_error(&e))?;
-        let host = match &self.target {
-            Target::Unix(_) => "localhost".to_string(),
-            http @ Target::Http { .. } => {
-                http.to_string().trim_start_matches("http://").to_string()
-            }
-        };
-        let request = Request {
-            method,
-            path,
-            host: &host,
-            token: self.token.as_deref(),
-            accept,
-            body,
-        };
+        self.tls_session()
+            .and_then(|tls| HttpConnection::new(Socket::new(socket), tls, deadline))
+            .map_err(|error| {
+                Error::Unavailable(format!(
+                    "cannot establish TLS with {}: {error}; check that this is the HTTPS port, and \
+                     pass the daemon's certificate or its issuer with --ca-file",
+                    self.target
+                ))
+            })
+    }
 
-        let mut response = send_request(stream, &request, self.timeouts.response)
-            .map_err(|error| self.request_error(&error))?;
-        if response.status == 200 {
-            return Ok(response);
-        }
-        let bytes = response
-            .read_body()
-            .map_err(|error| self.request_error(&error))?;
-        Err(self.decode_error(response.status, &bytes))
+    fn tls_session(&self) -> io::Result<Option<ClientConnection>> {
+        let Target::Http {
+            host, tls: true, ..
+        } = &self.target
+        else {
+            return Ok(None);
+        };
+        let config = self.tls.get_or_init(|| {
+            tls::config(self.ca_file.as_deref())
+                .map(Arc::new)
+                .map_err(|e| e.to_string())
+        });
+        let config = config.clone().map_err(io::Error::other)?;
+        let name =
+            rustls::pki_types::ServerName::try_from(host.clone()).map_err(io::Error::other)?;
+        ClientConnection::new(config, name)
+            .map(Some)
+            .map_err(io::Error::other)
+    }
+
+    fn idle(&self) -> MutexGuard<'_, Vec<(Instant, HttpConnection)>> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Extends the response timeout for routes that take longer than usual.
+    fn timeout(&self, route: &Route) -> Duration {
+        let usual = Route::query(route.path).timeout;
+        self.timeouts.response + route.timeout.saturating_sub(usual)
     }
 
     /// Converts an error response back into the daemon's [`Error`].
@@ -195,7 +266,7 @@ impl Client {
             io::ErrorKind::ConnectionRefused => no_daemon(&self.target.to_string()),
             io::ErrorKind::PermissionDenied => {
                 let message = format!(
-                    "permission denied for the daemon at {}; join the socket's group, or select \
+                    "permission denied for the daemon at {}; check its directory's mode, or select \
                      another daemon with --api",
                     self.target
                 );
@@ -205,30 +276,18 @@ impl Client {
         }
     }
 
-    fn request_error(&self, error: &HttpError) -> Error {
-        match error {
-            HttpError::Protocol(detail) => self.unexpected_response(detail),
-            HttpError::Io(e)
-                if matches!(
-                    e.kind(),
-                    io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock
-                ) =>
-            {
-                let seconds = self.timeouts.response.as_secs_f64();
-                let message = format!(
-                    "the daemon at {} did not respond within {seconds} s; check its log or \
-                     restart it",
-                    self.target
-                );
-                Error::Unavailable(message)
-            }
-            HttpError::Io(e) => {
-                let message = format!(
-                    "lost the connection to the daemon at {} ({e}); check its log and try again",
-                    self.target
-                );
-                Error::Unavailable(message)
-            }
+    fn request_error(&self, error: &io::Error, timeout: Duration) -> Error {
+        let target = &self.target;
+        match error.kind() {
+            io::ErrorKind::InvalidData => self.unexpected_response(&error.to_string()),
+            io::ErrorKind::TimedOut => Error::Unavailable(format!(
+                "the daemon at {target} did not respond within {} s; check its log or restart it",
+                timeout.as_secs_f64()
+            )),
+            _ => Error::Unavailable(format!(
+                "lost the connection to the daemon at {target} ({error}); check its log and try \
+                 again"
+            )),
         }
     }
 
@@ -251,161 +310,46 @@ impl std::fmt::Debug for Client {
     }
 }
 
-const NO_BODY: Option<&()> = None;
+impl Connection for Client {
+    fn send(&self, route: &Route, request: Vec<u8>) -> Result<Vec<u8>, Error> {
+        let (method, path, body) = to_http(route, request)?;
+        self.fetch(method, &path, body, self.timeout(route))
+    }
 
-/// Builds a path with a percent-encoded query string.
-struct UrlBuilder {
-    path: String,
-    separator: char,
+    fn open(&self, route: &Route, request: Vec<u8>) -> Result<Receive, Error> {
+        let (method, path, body) = to_http(route, request)?;
+        let (connection, body) = self.start(method, &path, body, self.timeout(route))?;
+        let (client, idle_timeout) = (self.clone(), self.timeouts.stream_idle);
+        let mut reader = Some(EventReader::new(connection, body, idle_timeout));
+
+        Ok(Box::new(move |timeout| {
+            let end = match reader
+                .as_mut()
+                .map_or(Ok(Next::Closed), |r| r.next(timeout))
+            {
+                Ok(Next::Item(event)) if !event.is_error => return Ok(Next::Item(event.data)),
+                Ok(Next::Timeout) => return Ok(Next::Timeout),
+                Ok(Next::Item(event)) => Err(client.decode_error(500, &event.data)),
+                Ok(Next::Closed) => Ok(Next::Closed),
+                Err(error) => Err(client.request_error(&error, idle_timeout)),
+            };
+            reader = None;
+            end
+        }))
+    }
 }
 
-impl UrlBuilder {
-    fn new(path: &str) -> UrlBuilder {
-        UrlBuilder {
-            path: path.to_string(),
-            separator: '?',
+/// Returns the method, path and body for an encoded request.
+fn to_http(route: &Route, request: Vec<u8>) -> Result<(&'static str, String, Vec<u8>), Error> {
+    let path = format!("/api/v1/{}", route.path);
+    match route.method {
+        Method::Query => {
+            let query = String::from_utf8_lossy(&request);
+            Ok(("GET", format!("{path}?{query}"), Vec::new()))
         }
-    }
-
-    fn param(&mut self, name: &str, value: &(impl ToString + ?Sized)) {
-        self.path.push(std::mem::replace(&mut self.separator, '&'));
-        self.path += &format!("{name}={}", percent_encode(&value.to_string()));
-    }
-
-    fn params(&mut self, name: &str, values: &[impl ToString]) {
-        values.iter().for_each(|v| self.param(name, v));
-    }
-}
-
-impl Service for Client {
-    fn node_report(&self, name_or_id: &str, kind: ReportKind) -> Result<Vec<u8>, Error> {
-        let path = format!(
-            "/api/v1/nodes/{}/{}",
-            percent_encode(name_or_id),
-            kind.name()
-        );
-        self.send("GET", &path, None, "application/json")?
-            .read_body()
-            .map_err(|error| self.request_error(&error))
-    }
-
-    fn nodes(&self, query: &NodesQuery) -> Result<Vec<NodeView>, Error> {
-        let mut url = UrlBuilder::new("/api/v1/nodes");
-        url.param("all", &query.all);
-        if let Some(state) = query.state {
-            url.param("state", state.name());
-        }
-        url.params("where", &query.conditions);
-        url.params("order", &query.order);
-        self.get(&url.path)
-    }
-
-    fn node(&self, name_or_id: &str) -> Result<NodeView, Error> {
-        if name_or_id.is_empty() {
-            return Err(Error::BadRequest(
-                "the node name is empty; run `peermon nodes` to list nodes".into(),
-            ));
-        }
-        self.get(&format!("/api/v1/nodes/{}", percent_encode(name_or_id)))
-    }
-
-    fn best(&self, query: &BestQuery) -> Result<BestResponse, Error> {
-        let by = match query.by {
-            RankBy::Cpu => "cpu",
-            RankBy::Mem => "mem",
-            RankBy::Both => "both",
-        };
-
-        let mut url = UrlBuilder::new("/api/v1/best");
-        // Omitting `n` lets `select` determine the count.
-        if query.n > 0 || query.select.is_none() {
-            url.param("n", &query.n);
-        }
-        url.param("by", by);
-        url.param("cpu_delta", &query.cpu_delta);
-        url.param("mem_delta", &query.mem_delta);
-        url.param("explain", &query.explain);
-        url.param("include_nodes", &query.include_nodes);
-        url.params("cpus", query.cpus.as_slice());
-        url.params("mem", query.mem.as_slice());
-        url.params("gpus", query.gpus.as_slice());
-        url.params("gpu_mem", query.gpu_mem.as_slice());
-        url.params("label", &query.label);
-        url.params("zone", query.zone.as_slice());
-        url.params("where", &query.conditions);
-        url.params("order", &query.order);
-        url.params("select", query.select.as_slice());
-        self.get(&url.path)
-    }
-
-    fn zones(&self) -> Result<Vec<ZoneView>, Error> {
-        self.get("/api/v1/zones")
-    }
-
-    fn series(&self, query: &SeriesQuery) -> Result<SeriesResponse, Error> {
-        let mut url = UrlBuilder::new("/api/v1/series");
-        url.params("node", &query.node);
-        url.params("metric", &query.metric);
-        url.param("seconds", &query.seconds);
-        url.params("points", query.points.as_slice());
-        url.param("aggregate", &query.aggregate.name());
-        self.get(&url.path)
-    }
-
-    fn status(&self) -> Result<Status, Error> {
-        self.get("/api/v1/status")
-    }
-
-    fn events(&self) -> Result<EventStream, Error> {
-        let response = self.send("GET", "/api/v1/events", None, "text/event-stream")?;
-        events::spawn_reader(response, self.timeouts.stream_idle)
-    }
-
-    fn invite(&self) -> Result<Invitation, Error> {
-        self.post("/api/v1/invite", NO_BODY)
-    }
-
-    fn join(&self, request: &JoinRequest) -> Result<JoinResponse, Error> {
-        self.post("/api/v1/join", Some(request))
-    }
-
-    fn keys(&self) -> Result<Vec<KeyView>, Error> {
-        self.get("/api/v1/keys")
-    }
-
-    fn rotate_key(&self) -> Result<Vec<KeyView>, Error> {
-        self.post("/api/v1/keys/rotate", NO_BODY)
-    }
-
-    fn announce(&self, announcement: &Announcement) -> Result<Vec<NoticeView>, Error> {
-        self.post("/api/v1/announce", Some(announcement))
-    }
-
-    fn health(&self) -> Result<HealthResponse, Error> {
-        self.get("/api/v1/health")
-    }
-
-    fn processes(&self) -> Result<ProcessesResponse, Error> {
-        self.get("/api/v1/processes")
-    }
-
-    fn devices(&self) -> Result<DeviceStats, Error> {
-        self.get("/api/v1/devices")
-    }
-
-    fn claims(&self) -> Result<Vec<ClaimView>, Error> {
-        self.get("/api/v1/claims")
-    }
-
-    fn claim(&self, request: &ClaimRequest) -> Result<ClaimView, Error> {
-        self.post("/api/v1/claims", Some(request))
-    }
-
-    fn cancel_claim(&self, number: u16) -> Result<ClaimView, Error> {
-        self.call("DELETE", &format!("/api/v1/claims/{number}"), None)
-    }
-
-    fn choose(&self, request: &ChooseRequest) -> Result<BestResponse, Error> {
-        self.post("/api/v1/best", Some(request))
+        Method::Control => Ok(("POST", path, request)),
+        _ => Err(Error::BadRequest(format!(
+            "{path} is not part of the JSON API"
+        ))),
     }
 }

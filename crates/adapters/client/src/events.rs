@@ -1,107 +1,100 @@
-//! Reads server-sent events into an [`EventStream`].
+//! Reads server-sent events.
 
-use crate::http::{HttpError, Response};
+use crate::http::HttpConnection;
 use crate::limits;
-use peermon_api::{Error, Event, EventSink, EventStream};
-use std::io;
+use hyper::body::{Buf, Bytes, Incoming};
+use peermon_api::Next;
+use std::io::{self, BufRead, ErrorKind};
 use std::time::{Duration, Instant};
 
-/// Interval at which the reader thread checks whether the stream has been dropped.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// One event.
+#[derive(Default, PartialEq, Debug)]
+pub(crate) struct Event {
+    pub(crate) is_error: bool,
+    pub(crate) data: Vec<u8>,
+}
 
-/// Spawns a thread that forwards events until the daemon closes the stream, `idle_timeout` expires
-/// or the receiver is dropped.
-pub(crate) fn spawn_reader(
-    mut response: Response,
+/// An open stream. Dropping it closes the connection.
+pub(crate) struct EventReader {
+    connection: HttpConnection,
+    body: Incoming,
+    unparsed: Bytes,
+    parser: Parser,
+    last_read: Instant,
     idle_timeout: Duration,
-) -> Result<EventStream, Error> {
-    response.clear_deadline();
-    let (sink, stream) = EventStream::pair();
-    let spawn_error = |e| {
-        Error::Unavailable(format!(
-            "cannot start the event reader thread: {e}; check the process limit"
-        ))
-    };
-    std::thread::Builder::new()
-        .name("events".into())
-        .spawn(move || run(response, &sink, idle_timeout))
-        .map_err(spawn_error)?;
-    Ok(stream)
 }
 
-fn run(mut response: Response, sink: &EventSink, idle_timeout: Duration) {
-    if response
-        .set_read_timeout(POLL_INTERVAL.min(idle_timeout))
-        .is_err()
-    {
-        return;
+impl EventReader {
+    pub(crate) fn new(connection: HttpConnection, body: Incoming, idle_timeout: Duration) -> Self {
+        EventReader {
+            connection,
+            body,
+            unparsed: Bytes::new(),
+            parser: Parser::default(),
+            last_read: Instant::now(),
+            idle_timeout,
+        }
     }
 
-    let mut parser = EventParser::default();
-    let mut last_read = Instant::now();
-    while sink.is_connected() {
-        match response.read_chunk() {
-            Ok(Some(chunk)) => {
-                last_read = Instant::now();
-                if !parser.feed(&chunk, |event| sink.send(event)) {
-                    return;
-                }
+    /// Waits up to `timeout` for an event. Fails if not even a keep-alive arrives within the idle
+    /// timeout.
+    pub(crate) fn next(&mut self, timeout: Duration) -> io::Result<Next<Event>> {
+        let deadline = Instant::now().checked_add(timeout);
+        loop {
+            if let Some(event) = self.parser.parse(&mut self.unparsed)? {
+                return Ok(Next::Item(event));
             }
-            Err(HttpError::Io(e))
-                if matches!(
-                    e.kind(),
-                    io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock
-                ) =>
+
+            let idle_at = self.last_read + self.idle_timeout;
+            let earlier = deadline.filter(|deadline| *deadline < idle_at);
+            match self
+                .connection
+                .read(&mut self.body, earlier.unwrap_or(idle_at))
             {
-                if last_read.elapsed() >= idle_timeout {
-                    return;
+                Ok(Some(bytes)) => (self.unparsed, self.last_read) = (bytes, Instant::now()),
+                Ok(None) => return Ok(Next::Closed),
+                Err(error) if error.kind() == ErrorKind::TimedOut && earlier.is_some() => {
+                    return Ok(Next::Timeout);
                 }
+                Err(error) => return Err(error),
             }
-            Ok(None) | Err(_) => return,
         }
     }
 }
 
-/// An incremental parser for server-sent events.
 #[derive(Default)]
-struct EventParser {
+struct Parser {
     line: Vec<u8>,
-    data: String,
+    event: Event,
 }
 
-impl EventParser {
-    /// Parses `bytes` and calls `emit` for each complete event. Returns `false` if `emit` does or a
-    /// size limit is exceeded.
-    fn feed(&mut self, bytes: &[u8], mut emit: impl FnMut(Event) -> bool) -> bool {
-        for &b in bytes {
-            if b != b'\n' {
-                self.line.push(b);
-                if self.line.len() > limits::LINE_BYTES_MAX {
-                    return false;
-                }
-                continue;
+impl Parser {
+    /// Consumes `input` up to the end of the next event.
+    fn parse(&mut self, input: &mut impl Buf) -> io::Result<Option<Event>> {
+        let mut input = input.reader();
+        loop {
+            input.read_until(b'\n', &mut self.line)?;
+            if self.line.len() + self.event.data.len() > limits::EVENT_BYTES_MAX {
+                let message = format!("an event is larger than {} bytes", limits::EVENT_BYTES_MAX);
+                return Err(io::Error::new(ErrorKind::InvalidData, message));
+            }
+            if !self.line.ends_with(b"\n") {
+                return Ok(None);
             }
 
-            let line = String::from_utf8_lossy(&self.line)
-                .trim_end_matches('\r')
-                .to_string();
+            let line = self.line.trim_ascii_end();
+            if let Some(data) = line.strip_prefix(b"data:") {
+                self.event.data.extend_from_slice(data.trim_ascii_start());
+            } else if let Some(kind) = line.strip_prefix(b"event:") {
+                self.event.is_error = kind.trim_ascii_start() == b"error";
+            }
+
+            let is_complete = line.is_empty() && !self.event.data.is_empty();
             self.line.clear();
-            if line.is_empty() {
-                // Skip unknown event types, which a newer daemon may send.
-                if let Ok(event) = serde_json::from_str(&self.data)
-                    && !emit(event)
-                {
-                    return false;
-                }
-                self.data.clear();
-            } else if let Some(data) = line.strip_prefix("data:") {
-                self.data.push_str(data.strip_prefix(' ').unwrap_or(data));
-                if self.data.len() > limits::LINE_BYTES_MAX {
-                    return false;
-                }
+            if is_complete {
+                return Ok(Some(std::mem::take(&mut self.event)));
             }
         }
-        true
     }
 }
 
@@ -111,38 +104,21 @@ mod tests {
 
     #[test]
     fn events_parse_across_chunk_boundaries() {
-        let text = b": hello\n\nevent: lost\ndata: {\"event\":\"lost\",\ndata: \"count\":1}\n\n\
-            event: new\ndata: {\"event\":\"new\"}\n\n\
-                     data:{\"event\":\"lost\",\"count\":2}\r\n\r\n: still here\n\n";
+        let text = b": hello\n\nevent: a\ndata: [1,\ndata: 2]\n\nevent: error\r\ndata:3\r\n\r\n";
         for size in 1..text.len() {
-            let mut parser = EventParser::default();
-            let mut seen = Vec::new();
-            for chunk in text.chunks(size) {
-                assert!(parser.feed(chunk, |e| {
-                    seen.push(e);
-                    true
-                }));
+            let (mut parser, mut seen) = (Parser::default(), Vec::new());
+            for mut chunk in text.chunks(size) {
+                while let Some(event) = parser.parse(&mut chunk).expect("valid input") {
+                    seen.push((event.is_error, event.data));
+                }
             }
-            assert_eq!(
-                seen,
-                [Event::Lost { count: 1 }, Event::Lost { count: 2 }],
-                "chunk size {size}"
-            );
+            assert_eq!(seen, [(false, b"[1,2]".to_vec()), (true, b"3".to_vec())]);
         }
     }
 
     #[test]
-    fn parser_stops_on_oversized_input_or_closed_receiver() {
-        let mut parser = EventParser::default();
-        assert!(!parser.feed(&vec![b'x'; limits::LINE_BYTES_MAX + 1], |_| true));
-        let mut parser = EventParser::default();
-        assert!(!parser.feed(
-            &b"data:xxxxxxxxxxxxxxx\n".repeat(limits::LINE_BYTES_MAX / 10),
-            |_| true
-        ));
-        assert!(
-            !EventParser::default().feed(b"data:{\"event\":\"lost\",\"count\":2}\n\n", |_| false),
-            "a closed receiver should stop the parser"
-        );
+    fn oversized_event_is_an_error() {
+        let input = vec![b'x'; limits::EVENT_BYTES_MAX + 1];
+        assert!(Parser::default().parse(&mut &input[..]).is_err());
     }
 }

@@ -1,8 +1,8 @@
-//! A blocking client that implements [`peermon_api::Service`] over a daemon's Unix socket or TCP
-//! port.
+//! A blocking client that implements [`peermon_api::Service`] and [`peermon_api::Connection`] over
+//! a daemon's Unix socket, HTTP or HTTPS.
 //!
-//! Each call opens one connection. Responses are treated as untrusted and are subject to [`limits`]
-//! on size and time.
+//! Calls reuse connections. A subscription costs one file descriptor and no thread. Responses are
+//! treated as untrusted and are subject to [`limits`] on size and time.
 //!
 //! # Examples
 //!
@@ -23,7 +23,10 @@
 mod client;
 mod events;
 mod http;
+mod service;
+mod socket;
 mod target;
+mod tls;
 
 pub use client::{Client, Timeouts};
 pub use target::Target;
@@ -43,6 +46,10 @@ pub mod limits {
     pub const HEADER_BYTES_MAX: usize = 32 * 1024;
     /// Maximum size of a response body. A list of 20,000 nodes is about 60 MB.
     pub const BODY_BYTES_MAX: usize = 256 * 1024 * 1024;
-    /// Maximum length of a line in an event stream.
-    pub const LINE_BYTES_MAX: usize = 64 * 1024;
+    /// Maximum size of one item of a stream.
+    pub const EVENT_BYTES_MAX: usize = 32 * 1024 * 1024;
+    /// Maximum number of connections kept for reuse.
+    pub const IDLE_CONNECTIONS_MAX: usize = 4;
+    /// Time for which a connection is reused. The daemon closes idle ones after 20 s.
+    pub const IDLE_CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 }

@@ -5,6 +5,7 @@ use std::env;
 use std::fmt;
 use std::io;
 use std::net::{TcpStream, ToSocketAddrs};
+use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -20,6 +21,8 @@ pub enum Target {
         host: String,
         /// The port.
         port: u16,
+        /// Whether to use HTTPS.
+        tls: bool,
     },
 }
 
@@ -27,7 +30,7 @@ pub enum Target {
 const DEFAULT_PORT: u16 = 19811;
 
 impl Target {
-    /// Parses `http://HOST:PORT` or the path of a Unix socket.
+    /// Parses `http://HOST:PORT`, `https://HOST:PORT` or the path of a Unix socket.
     ///
     /// # Errors
     ///
@@ -45,17 +48,18 @@ impl Target {
         if text.is_empty() {
             return invalid("the address is empty");
         }
-        if text.starts_with("https://") {
-            return invalid("HTTPS is not supported");
-        }
 
-        if let Some(rest) = text.strip_prefix("http://") {
+        if let Some((scheme @ ("http" | "https"), rest)) = text.split_once("://") {
             let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
             if !path.is_empty() {
                 return invalid("unexpected path after the port");
             }
             return match parse_authority(authority) {
-                Ok((host, port)) => Ok(Target::Http { host, port }),
+                Ok((host, port)) => Ok(Target::Http {
+                    host,
+                    port,
+                    tls: scheme == "https",
+                }),
                 Err(reason) => invalid(reason),
             };
         }
@@ -92,6 +96,7 @@ impl Target {
         let http = Target::Http {
             host: "127.0.0.1".into(),
             port: DEFAULT_PORT,
+            tls: false,
         };
         [system]
             .into_iter()
@@ -138,7 +143,7 @@ impl Target {
         }
 
         if let Some(candidate) = denied {
-            let hint = "run as root or join the socket's group";
+            let hint = "check the mode of the socket";
             return Err(Error::Unauthorised(format!(
                 "permission denied for the daemon at {candidate}; {hint}"
             )));
@@ -151,18 +156,27 @@ impl Target {
         matches!(self, Target::Unix(path) if path.exists())
     }
 
-    /// Opens a connection.
-    pub(crate) fn connect(&self, timeout: Duration) -> io::Result<Box<dyn Stream>> {
+    /// Returns the value of the `Host` header.
+    pub(crate) fn authority(&self) -> String {
         match self {
-            Target::Unix(path) => Ok(Box::new(UnixStream::connect(path)?)),
-            Target::Http { host, port } => {
+            Target::Unix(_) => "localhost".into(),
+            Target::Http { host, port, .. } if host.contains(':') => format!("[{host}]:{port}"),
+            Target::Http { host, port, .. } => format!("{host}:{port}"),
+        }
+    }
+
+    /// Opens a connection.
+    pub(crate) fn connect(&self, timeout: Duration) -> io::Result<OwnedFd> {
+        match self {
+            Target::Unix(path) => Ok(UnixStream::connect(path)?.into()),
+            Target::Http { host, port, .. } => {
                 let mut last_error =
                     io::Error::new(io::ErrorKind::NotFound, "the host name did not resolve");
                 for address in (host.as_str(), *port).to_socket_addrs()? {
                     match TcpStream::connect_timeout(&address, timeout) {
                         Ok(s) => {
                             s.set_nodelay(true)?;
-                            return Ok(Box::new(s));
+                            return Ok(s.into());
                         }
                         Err(e) => last_error = e,
                     }
@@ -222,37 +236,9 @@ impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Target::Unix(path) => write!(f, "{}", path.display()),
-            Target::Http { host, port } if host.contains(':') => {
-                write!(f, "http://[{host}]:{port}")
-            }
-            Target::Http { host, port } => write!(f, "http://{host}:{port}"),
+            Target::Http { tls: true, .. } => write!(f, "https://{}", self.authority()),
+            Target::Http { tls: false, .. } => write!(f, "http://{}", self.authority()),
         }
-    }
-}
-
-/// A Unix or TCP connection.
-pub(crate) trait Stream: io::Read + io::Write + Send {
-    /// Sets the timeout for each read.
-    fn set_read_limit(&self, timeout: Duration) -> io::Result<()>;
-    /// Sets the timeout for each write.
-    fn set_write_limit(&self, timeout: Duration) -> io::Result<()>;
-}
-
-impl Stream for UnixStream {
-    fn set_read_limit(&self, timeout: Duration) -> io::Result<()> {
-        self.set_read_timeout(Some(timeout))
-    }
-    fn set_write_limit(&self, timeout: Duration) -> io::Result<()> {
-        self.set_write_timeout(Some(timeout))
-    }
-}
-
-impl Stream for TcpStream {
-    fn set_read_limit(&self, timeout: Duration) -> io::Result<()> {
-        self.set_read_timeout(Some(timeout))
-    }
-    fn set_write_limit(&self, timeout: Duration) -> io::Result<()> {
-        self.set_write_timeout(Some(timeout))
     }
 }
 
@@ -264,6 +250,7 @@ mod tests {
         Target::Http {
             host: host.into(),
             port,
+            tls: false,
         }
     }
 
@@ -310,7 +297,6 @@ mod tests {
     fn invalid_targets_report_the_reason() {
         for (text, expected) in [
             ("", "the address is empty"),
-            ("https://a:1", "HTTPS is not supported"),
             ("ftp://a", "unsupported scheme"),
             ("http://", "the host is missing"),
             ("http://:80", "the host is missing"),

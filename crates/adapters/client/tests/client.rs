@@ -5,6 +5,10 @@
 #[allow(dead_code)]
 mod fake;
 
+#[path = "../../../frontends/http/tests/http/backend.rs"]
+mod backend;
+
+use backend::{Count, Echo, backend};
 use fake::FakeService;
 use peermon_api::*;
 use peermon_client::{Client, Target, Timeouts, limits};
@@ -52,8 +56,9 @@ fn setup(token: Option<&str>) -> TestEnv {
             tcp,
             unix: Some(temp_path("s")),
             token: token.map(Into::into),
+            ..Config::default()
         },
-        fake.clone(),
+        backend(fake.clone()),
     )
     .unwrap();
     let [tcp, unix] = &server.urls()[..] else {
@@ -71,7 +76,7 @@ fn setup(token: Option<&str>) -> TestEnv {
 
 #[test]
 fn client_results_match_direct_service_calls() {
-    let env = setup(Some("s3cret"));
+    let env = setup(Some(crate::backend::TOKEN));
     for client in [&env.unix, &env.tcp] {
         for query in [
             NodesQuery::default(),
@@ -170,44 +175,14 @@ fn client_results_match_direct_service_calls() {
             "status should include HTTP counters: {http:?}"
         );
         assert_eq!(status, env.fake.status());
-        assert_eq!(client.keys(), env.fake.keys());
-        assert_eq!(client.rotate_key(), env.fake.rotate_key());
-
         assert_eq!(client.claims(), env.fake.claims());
-        let terms = ClaimTerms {
-            cpus: Some(2.5),
-            ..ClaimTerms::default()
-        };
-        let claim = ClaimRequest {
-            node: Some("alpha".into()),
-            claim: terms,
-            ..ClaimRequest::default()
-        };
-        assert_eq!(client.claim(&claim), env.fake.claim(&claim));
-        assert_eq!(client.cancel_claim(7), env.fake.cancel_claim(7));
-        assert_eq!(client.cancel_claim(9), env.fake.cancel_claim(9));
-        let query = BestQuery {
-            n: 2,
-            cpus: Some(1),
-            conditions: vec!["me".into()],
-            ..BestQuery::default()
-        };
-        let request = ChooseRequest {
-            query,
-            claim: terms,
-            max_nodes: Some(1),
-        };
-        assert_eq!(client.choose(&request), env.fake.choose(&request));
+        assert_eq!(report(client, Some("alpha")), env.fake.health());
 
-        assert_eq!(client.invite(), env.fake.invite());
-        for (token, force) in [("t", false), ("other", false), ("other", true)] {
-            let request = JoinRequest {
-                token: Some(token.into()),
-                addresses: vec!["10.0.0.1:1".into()],
-                force,
-            };
-            assert_eq!(client.join(&request), env.fake.join(&request));
-        }
+        // Larger than the socket buffers in both directions.
+        let echo = Echo {
+            value: "x".repeat(900_000),
+        };
+        assert!(client.call(&echo) == Ok(echo));
     }
 }
 
@@ -225,21 +200,13 @@ fn http_errors_map_to_api_errors() {
         matches!(&bad, Error::BadRequest(m) if m.contains("invalid n \"0\"")),
         "{bad}"
     );
-    assert!(matches!(env.tcp.invite(), Err(Error::Unauthorised(m)) if m.contains("Unix socket")));
-    assert!(matches!(
-        env.tcp.join(&JoinRequest {
-            token: Some("x".repeat(100_000)),
-            ..Default::default()
-        }),
-        Err(Error::Unauthorised(_))
-    ));
-    let large = env
-        .unix
-        .join(&JoinRequest {
-            token: Some("x".repeat(100_000)),
-            ..Default::default()
-        })
-        .unwrap_err();
+    let echo = Echo {
+        value: "x".repeat(2_000_000),
+    };
+    assert!(
+        matches!(env.tcp.call(&echo), Err(Error::Unauthorised(m)) if m.contains("Unix socket"))
+    );
+    let large = env.unix.call(&echo).unwrap_err();
     assert!(
         matches!(&large, Error::BadRequest(m) if m.contains("too large")),
         "{large}"
@@ -252,7 +219,7 @@ fn http_errors_map_to_api_errors() {
     assert!(matches!(env.unix.node("panics"), Err(Error::Unavailable(m)) if m.contains("log")));
     assert!(matches!(env.unix.node(""), Err(Error::BadRequest(_))));
 
-    let env = setup(Some("s3cret"));
+    let env = setup(Some(crate::backend::TOKEN));
     for token in [None, Some("wrong")] {
         let client = Client::new(env.tcp.target().clone(), token.map(Into::into)).unwrap();
         assert!(
@@ -266,7 +233,64 @@ fn http_errors_map_to_api_errors() {
             "{bad:?}: {e}"
         );
     }
-    assert!(!format!("{:?}", env.tcp).contains("s3cret"));
+    assert!(!format!("{:?}", env.tcp).contains("s3cret-0123456789"));
+}
+
+#[test]
+fn subscription_delivers_its_items_and_then_its_end() {
+    let env = setup(None);
+    for (client, fail) in [(&env.unix, false), (&env.tcp, true)] {
+        let request = Count {
+            to: 50_000,
+            fail: Some(fail),
+        };
+        let error = fail.then(|| Err(Error::Conflict("failed".into())));
+        assert!(
+            client
+                .subscribe(&request)
+                .unwrap()
+                .eq((0..request.to).map(Ok).chain(error))
+        );
+    }
+}
+
+#[test]
+fn dropping_a_subscription_cancels_it() {
+    let env = setup(None);
+    let subscribe = |_| env.unix.subscribe(&Count { to: 1, fail: None }).unwrap();
+    let mut subscriptions: Vec<_> = (0..300).map(subscribe).collect();
+    for subscription in &mut subscriptions {
+        assert_eq!(subscription.next_timeout(Duration::MAX), Ok(Next::Item(0)));
+        assert_eq!(subscription.next_timeout(Duration::ZERO), Ok(Next::Timeout));
+    }
+    assert_eq!(env.fake.subscribers(), 300);
+
+    subscriptions.truncate(1);
+    wait_until("the streams are cancelled", || env.fake.subscribers() == 1);
+    env.server.stop();
+    assert!(matches!(
+        subscriptions[0].next(),
+        Some(Err(Error::Unavailable(_)))
+    ));
+}
+
+#[test]
+fn connection_is_reused_until_the_daemon_closes_it() {
+    let env = setup(None);
+    let Target::Unix(path) = env.unix.target() else {
+        panic!("expected a socket")
+    };
+    env.unix.zones().unwrap();
+    std::fs::remove_file(path).unwrap();
+    env.unix.zones().unwrap();
+
+    env.server.stop();
+    let config = Config {
+        unix: Some(path.clone()),
+        ..Config::default()
+    };
+    let _restarted = Server::start(config, backend(env.fake)).unwrap();
+    env.unix.zones().unwrap();
 }
 
 fn event(i: u32) -> Event {
@@ -400,6 +424,7 @@ fn serve_once(response: Vec<u8>, keep_open: bool) -> Target {
     Target::Http {
         host: "127.0.0.1".into(),
         port,
+        tls: false,
     }
 }
 
@@ -417,74 +442,16 @@ fn short_timeout_client(target: Target) -> Client {
 
 #[test]
 fn malformed_responses_report_the_reason() {
-    let json = serde_json::to_string(&FakeService::new().status().unwrap()).unwrap();
     let head = "HTTP/1.1 200 OK\r\n";
     let huge = format!(
         "{head}X-Huge: {}\r\n\r\n",
         "x".repeat(limits::HEADER_BYTES_MAX * 4)
     );
-    let many = format!("{head}{}\r\n", "X: y\r\n".repeat(limits::HEADER_BYTES_MAX));
     for (response, expected) in [
         ("", "lost the connection"),
+        ("SSH-2.0-OpenSSH_9.2\r\n", "unexpected response"),
         (
-            "SSH-2.0-OpenSSH_9.2\r\n",
-            "invalid status line \"SSH-2.0-OpenSSH_9.2\"",
-        ),
-        ("\u{0}\u{1}\u{2}", "lost the connection"),
-        ("\u{0}\u{1}\u{2}\n", "invalid status line"),
-        ("HTTP/1.1 OK\r\n\r\n", "invalid status line \"HTTP/1.1 OK\""),
-        ("HTTP/1.1 99 no\r\n\r\n", "invalid status line"),
-        (
-            "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n",
-            "lost the connection",
-        ),
-        (
-            "HTTP/1.1 200 OK\r\nContent-Length: 1000\r\n\r\n{\"name\":",
-            "lost the connection",
-        ),
-        (
-            "HTTP/1.1 200 OK\r\nContent-Length: ten\r\n\r\n",
-            "invalid Content-Length",
-        ),
-        (
-            "HTTP/1.1 200 OK\r\nContent-Length: -1\r\n\r\n",
-            "invalid Content-Length",
-        ),
-        (
-            "HTTP/1.1 200 OK\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\n{}",
-            "invalid Content-Length",
-        ),
-        (
-            "HTTP/1.1 200 OK\r\nContent-Length: 99999999999\r\n\r\n",
-            "larger than",
-        ),
-        ("HTTP/1.1 200 OK\r\nno colon\r\n\r\n", "no colon"),
-        (
-            "HTTP/1.1 200 OK\r\nTransfer-Encoding: gzip\r\n\r\n",
-            "unsupported Transfer-Encoding",
-        ),
-        (
-            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nxyz\r\n",
-            "invalid chunk size",
-        ),
-        (
-            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n-1\r\n",
-            "invalid chunk size",
-        ),
-        (
-            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nfffffffffffffffff\r\n",
-            "chunk size is too large",
-        ),
-        (
-            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nffffffffffffffff\r\nabc",
-            "lost the connection",
-        ),
-        (
-            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\n{}XX\r\n0\r\n\r\n",
-            "longer than its declared size",
-        ),
-        (
-            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\n{}\r\n",
+            "HTTP/1.1 200 OK\r\nContent-Length: 1000\r\n\r\n{",
             "lost the connection",
         ),
         (
@@ -504,8 +471,7 @@ fn malformed_responses_report_the_reason() {
             "HTTP/1.1 500 Oops\r\nContent-Length: 4\r\n\r\noops",
             "status 500 without an error message",
         ),
-        (&huge, "longer than"),
-        (&many, "the headers are larger than"),
+        (&huge, "too large"),
     ] {
         let client = default_client(serve_once(response.into(), false));
         let e = client.status().unwrap_err();
@@ -513,32 +479,6 @@ fn malformed_responses_report_the_reason() {
         assert!(
             matches!(&e, Error::Unavailable(m) if m.contains(expected) && m.contains(&address)),
             "{response:.80}: {e}"
-        );
-    }
-
-    // Unusual but valid responses are accepted.
-    for response in [
-        format!("HTTP/1.0 200 OK\r\n\r\n{json}"),
-        format!(
-            "HTTP/1.1 200\r\ncontent-LENGTH:{}\r\n\r\n{json}and more",
-            json.len()
-        ),
-        format!(
-            "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\ncontent-length: {}\n\n{json}",
-            json.len()
-        ),
-        format!(
-            "HTTP/1.1 200 OK\r\nTransfer-Encoding: \
-             Chunked\r\n\r\n5;x=y\r\n{}\r\n{:X}\r\n{}\r\n0\r\nTrailer: x\r\n\r\n",
-            &json[..5],
-            json.len() - 5,
-            &json[5..]
-        ),
-    ] {
-        assert_eq!(
-            default_client(serve_once(response.clone().into(), false)).status(),
-            FakeService::new().status(),
-            "{response}"
         );
     }
 }
@@ -572,6 +512,7 @@ fn incomplete_responses_time_out() {
     let e = short_timeout_client(Target::Http {
         host: "127.0.0.1".into(),
         port,
+        tls: false,
     })
     .status()
     .unwrap_err();
