@@ -23,6 +23,7 @@ need cc "gcc libc6-dev" # ring contains C code
 required=${#missing[@]}
 if [ "$level" = test ] || [ "$level" = comparisons ]; then
     need git git
+    need openssl openssl
     need systemctl systemd # runs the packaged unit
     need ip iproute2
     need nft nftables
@@ -44,7 +45,20 @@ if [ "$level" = test ] || [ "$level" = comparisons ]; then
     need named bind9
     need tsig-keygen bind9-utils
     need dig bind9-dnsutils
+    compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || missing+=(postgresql)
+    need clickhouse-server clickhouse-server
+    need victoria-metrics victoria-metrics
+    python3 -c "import ensurepip" >/dev/null 2>&1 || missing+=(python3-venv) # for counterparts from PyPI
+    need iperf3 iperf3
+    need scapy python3-scapy
+    need sysctl procps
     need tmux tmux
+    need fusermount3 fuse3
+    need vmstat procps
+    need curl curl
+    need mypy mypy
+    need flit flit # builds the Python client
+    /usr/bin/python3 -c "import pip, psutil" >/dev/null 2>&1 || missing+=(python3-pip python3-psutil)
     need chromium chromium
     need npm npm # builds the web UI
 fi

@@ -38,8 +38,8 @@ pub(crate) struct Cli {
 /// Global options for connecting to the daemon.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub(crate) struct ConnectArgs {
-    /// Daemon to connect to: http://HOST:PORT or a socket path [default: $PEERMON_API, or the local
-    /// daemon]
+    /// Daemon to connect to: http[s]://HOST:PORT or a socket path [default: $PEERMON_API, or the
+    /// local daemon]
     #[arg(
         long,
         global = true,
@@ -50,6 +50,9 @@ pub(crate) struct ConnectArgs {
     /// File containing the HTTP API token
     #[arg(long, global = true, value_name = "FILE", help_heading = "Daemon")]
     pub(crate) token_file: Option<PathBuf>,
+    /// Certificate of an HTTPS daemon, or of its issuer [default: the system's authorities]
+    #[arg(long, global = true, value_name = "FILE", help_heading = "Daemon")]
+    pub(crate) ca_file: Option<PathBuf>,
 }
 
 /// The parsed command line. The name of the executable selects the syntax.

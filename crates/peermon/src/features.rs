@@ -4,4 +4,22 @@ use peermon_runtime::Feature;
 
 /// All features, in the order in which they start.
 pub(crate) const FEATURES: &[Feature] = &[
+    peermon_access::FEATURE,
+    peermon_channels::FEATURE,
+    peermon_export::FEATURE,
+    peermon_files::FEATURE,
+    peermon_paths::FEATURE,
 ];
+
+#[cfg(test)]
+mod tests {
+    use peermon_agent::{Features, config::sample};
+
+    #[test]
+    fn committed_sample_configuration_is_up_to_date() {
+        assert!(
+            sample(Features(super::FEATURES)) == include_str!("../../../packaging/peermon.toml"),
+            "run `peermon daemon --print-sample-config > packaging/peermon.toml`"
+        );
+    }
+}

@@ -1,8 +1,8 @@
 //! Tests the packaged unit with systemd running as PID 1 in a container.
 
 use anyhow::{Context, Result, ensure};
+use peermon_settings::Token;
 use peermon_testbed::{TestDir, Testbed, require_program, wait_for};
-use peermon_trust::{ClusterKey, Invitation};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
 use std::path::Path;
@@ -166,6 +166,10 @@ fn unit_starts_reloads_and_restarts_the_daemon() -> Result<()> {
         "alive",
     )?;
 
+    for (user, caller) in [("nobody", "nobody (user)"), ("root", "root (admin)")] {
+        container.wait_for_output(&["runuser", "--user", user, "peermon", "whoami"], caller)?;
+    }
+
     // The unit's sandbox must not distort metrics, for example by making / look read-only.
     let scrape =
         "exec 3<>/dev/tcp/127.0.0.1/19811; printf 'GET /metrics HTTP/1.0\\r\\n\\r\\n' >&3; cat <&3";
@@ -184,12 +188,10 @@ fn unit_starts_reloads_and_restarts_the_daemon() -> Result<()> {
     container
         .run(&["systemctl", "stop", "peermon"])
         .map_err(anyhow::Error::msg)?;
-    let key = ClusterKey::new([7; 32]);
-    let fingerprint = key.fingerprint();
-    let token = Invitation {
+    let token = Token {
         addresses: vec![([127, 0, 0, 1], 9).into()],
-        generation: 5,
-        key,
+        cluster: peermon_model::NodeId([5; 32]),
+        seed: [7; 32],
     }
     .to_string();
     container
@@ -198,6 +200,6 @@ fn unit_starts_reloads_and_restarts_the_daemon() -> Result<()> {
     container
         .run(&["systemctl", "start", "peermon"])
         .map_err(anyhow::Error::msg)?;
-    container.wait_for_output(&["peermon", "key"], &fingerprint)?;
+    container.wait_for_output(&["peermon", "status"], "cannot join the cluster")?;
     Ok(())
 }

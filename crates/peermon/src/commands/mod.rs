@@ -1,13 +1,21 @@
 //! The list of subcommands. Each has its own module.
 
+mod audit;
 mod best;
+mod channel;
 mod claims;
 pub(crate) mod compat;
 pub(crate) mod completions;
+mod config;
 mod daemon;
 mod demo;
+mod devices;
 mod dns;
+mod doctor;
+mod drain;
+mod enter;
 mod events;
+mod forget;
 mod groups;
 mod health;
 mod hostfile;
@@ -15,14 +23,26 @@ mod invite;
 mod join;
 mod key;
 mod man;
+mod metrics;
+mod members;
+mod mount;
 mod nodes;
+mod path;
 mod ps;
+mod push;
+mod revoke;
 mod run;
 mod series;
+mod settings;
 mod show;
 mod ssh;
 mod status;
+mod token;
 mod top;
+mod undrain;
+mod whoami;
+mod wait;
+mod watch;
 mod zones;
 
 use crate::Failure;
@@ -41,6 +61,11 @@ pub(crate) enum Command {
     Nodes(nodes::Args),
     Top(Box<top::Args>),
     Show(show::Args),
+    Metrics(metrics::Args),
+    Watch(Box<watch::Args>),
+    Wait(wait::Args),
+    Push(push::Args),
+    Channel(Box<channel::Args>),
     Series(series::Args),
     Groups(groups::Args),
     Best(Box<best::Args>),
@@ -50,10 +75,25 @@ pub(crate) enum Command {
     Claims(claims::Args),
     Health(health::Args),
     Ps(ps::Args),
+    Devices(devices::Args),
+    Mount(mount::Args),
+    Enter(enter::Args),
+    Path(Box<path::Args>),
+    Doctor(doctor::Args),
     Dns(dns::Args),
     Status(status::Args),
     Zones(zones::Args),
+    Members(members::Args),
+    Revoke(revoke::Args),
+    Forget(forget::Args),
+    Drain(drain::Args),
+    Undrain(undrain::Args),
+    Audit(audit::Args),
+    Settings(settings::Args),
+    Config(config::Args),
     Key(key::Args),
+    Token(token::Args),
+    Whoami(whoami::Args),
     Events(events::Args),
     Completions(completions::Args),
     Man(man::Args),
@@ -75,17 +115,37 @@ impl Command {
             Command::Top(args) => top::run(&args, connection, output),
             Command::Show(args) => show::run(&args, &connect(connection)?, output),
             Command::Series(args) => series::run(&args, &connect(connection)?, output),
+            Command::Metrics(args) => metrics::run(&args, &connect(connection)?, output),
+            Command::Watch(args) => watch::run(&args, &connect(connection)?, output),
+            Command::Wait(args) => wait::run(&args, &connect(connection)?, output),
+            Command::Push(args) => push::run(&args, &connect(connection)?),
+            Command::Channel(args) => channel::run(*args, &connect(connection)?, output),
             Command::Groups(args) => groups::run(&args, &connect(connection)?, output),
             Command::Ssh(args) => ssh::run(&args, &connect(connection)?, output),
             Command::Run(args) => run::run(&args, &connect(connection)?, output),
             Command::Hostfile(args) => hostfile::run(&args, &connect(connection)?, output),
             Command::Best(args) => best::run(&args, &connect(connection)?, output),
             Command::Ps(args) => ps::run(&args, &connect(connection)?, output),
+            Command::Devices(args) => devices::run(&args, &connect(connection)?, output),
             Command::Health(args) => health::run(&args, &connect(connection)?, output),
             Command::Claims(args) => claims::run(&args, &connect(connection)?, output),
+            Command::Mount(args) => mount::run(&args, connection, output),
+            Command::Enter(args) => enter::run(&args, connection, output),
+            Command::Path(args) => path::run(&args, connection, output),
+            Command::Doctor(args) => doctor::run(&args, &connect(connection)?, output),
             Command::Dns(args) => dns::run(&args, &connect(connection)?, output),
             Command::Status(args) => status::run(&args, &connect(connection)?, output),
+            Command::Token(args) => token::run(args, &connect_trusted(connection)?, output),
+            Command::Whoami(args) => whoami::run(&args, &connect(connection)?, output),
             Command::Zones(args) => zones::run(&args, &connect(connection)?, output),
+            Command::Members(args) => members::run(&args, &connect(connection)?, output),
+            Command::Revoke(args) => revoke::run(&args, &connect(connection)?, output),
+            Command::Forget(args) => forget::run(&args, &connect(connection)?, output),
+            Command::Drain(args) => drain::run(&args, &connect(connection)?, output),
+            Command::Undrain(args) => undrain::run(&args, &connect(connection)?, output),
+            Command::Audit(args) => audit::run(&args, &connect(connection)?, output),
+            Command::Settings(args) => settings::run(&args, &connect(connection)?, output),
+            Command::Config(args) => config::run(&args, &connect(connection)?, output),
             Command::Key(args) => key::run(&args, &connect(connection)?, output),
             Command::Events(args) => events::run(&args, &connect(connection)?, output),
             Command::Completions(args) => completions::run(&args, output),

@@ -1,0 +1,181 @@
+//! Named API tokens.
+//!
+//! A token is the cluster setting `token/NAME`. Every member can read settings, so they hold only
+//! the SHA-256 hash of the secret. A secret has 256 random bits and needs no salt.
+
+pub mod api;
+
+use api::{CallerView, CreateToken, CreatedToken, ListTokens, RevokeToken, TokenView, WhoAmI};
+use data_encoding::HEXLOWER;
+use peermon_api::{Authenticate, Caller, Error, Identity};
+use peermon_runtime::{Context, Feature, SettingsMap, now};
+use ring::rand::{SecureRandom, SystemRandom};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, Mutex, PoisonError};
+use tokio::sync::watch;
+
+/// Serves the endpoints in [`api`].
+pub const FEATURE: Feature = Feature {
+    name: "access",
+    sections: &[],
+    start: |cx| {
+        cx.router.call(&(), whoami);
+        cx.router.call(&(cx.clone(), Arc::default()), create);
+        cx.router.call(cx, list);
+        cx.router.call(cx, revoke);
+    },
+};
+
+const KEY_PREFIX: &str = "token/";
+/// Keeps tokens to a small part of the space for cluster settings.
+const TOKENS_MAX: usize = 256;
+const NAME_BYTES_MAX: usize = 64;
+/// Ten years. A longer-lived token can omit the expiry.
+const TTL_SECONDS_MAX: f64 = 3650.0 * 86_400.0;
+
+/// Checks tokens against the current cluster settings.
+pub struct Tokens(Mutex<Index>);
+
+struct Index {
+    settings: watch::Receiver<SettingsMap>,
+    by_hash: HashMap<String, TokenView>,
+}
+
+impl Tokens {
+    /// Follows the settings of `cx`.
+    pub fn new(cx: &Context) -> Tokens {
+        let mut settings = cx.settings.watch();
+        settings.mark_changed();
+        Tokens(Mutex::new(Index {
+            settings,
+            by_hash: HashMap::new(),
+        }))
+    }
+}
+
+impl Authenticate for Tokens {
+    fn authenticate(&self, token: &str) -> Option<Caller> {
+        let mut index = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if index.settings.has_changed().ok()? {
+            let stored = index
+                .settings
+                .borrow_and_update()
+                .list::<Stored>(KEY_PREFIX);
+            index.by_hash = stored
+                .into_values()
+                .map(|token| (token.sha256, token.view))
+                .collect();
+        }
+
+        let view = index.by_hash.get(&hash(token))?;
+        let is_current = view.expires.is_none_or(|time| now().as_seconds() < time);
+        is_current.then(|| Caller {
+            identity: Identity::Token(view.name.clone()),
+            role: view.role,
+        })
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    sha256: String,
+    #[serde(flatten)]
+    view: TokenView,
+}
+
+async fn whoami((): (), caller: Caller, _: WhoAmI) -> Result<CallerView, Error> {
+    Ok(CallerView {
+        identity: caller.identity.to_string(),
+        role: caller.role,
+    })
+}
+
+async fn create(
+    (cx, creating): (Context, Arc<tokio::sync::Mutex<()>>),
+    caller: Caller,
+    request: CreateToken,
+) -> Result<CreatedToken, Error> {
+    // Otherwise two requests for one name could both succeed, and one secret would not work.
+    let _exclusive = creating.lock().await;
+    validate(&request, &stored(&cx))?;
+
+    let mut secret = [0; 32];
+    SystemRandom::new()
+        .fill(&mut secret)
+        .map_err(|_| Error::Unavailable("cannot generate a random token; try again".into()))?;
+    let token = format!("pmt_{}", HEXLOWER.encode(&secret));
+
+    let created = now().as_seconds();
+    let view = TokenView {
+        name: request.name,
+        role: request.role,
+        created_by: caller.identity.to_string(),
+        created,
+        expires: request.ttl_seconds.map(|ttl| created + ttl),
+    };
+    let entry = Stored {
+        sha256: hash(&token),
+        view: view.clone(),
+    };
+    let change = (
+        format!("{KEY_PREFIX}{}", view.name),
+        Some(serde_json::json!(entry)),
+    );
+    cx.settings.write(&caller, vec![change]).await?;
+    Ok(CreatedToken { token, view })
+}
+
+async fn list(cx: Context, _: Caller, _: ListTokens) -> Result<Vec<TokenView>, Error> {
+    Ok(stored(&cx).into_values().map(|token| token.view).collect())
+}
+
+async fn revoke(cx: Context, caller: Caller, request: RevokeToken) -> Result<TokenView, Error> {
+    let name = request.name;
+    let token = stored(&cx).remove(&name).ok_or_else(|| {
+        Error::NotFound(format!(
+            "no token is named {name:?}; see `peermon token list`"
+        ))
+    })?;
+    let change = (format!("{KEY_PREFIX}{name}"), None);
+    cx.settings.write(&caller, vec![change]).await?;
+    Ok(token.view)
+}
+
+fn validate(request: &CreateToken, existing: &BTreeMap<String, Stored>) -> Result<(), Error> {
+    let name = &request.name;
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || ".-_".contains(c);
+    if !(1..=NAME_BYTES_MAX).contains(&name.len()) || !name.chars().all(is_allowed) {
+        return Err(Error::BadRequest(format!(
+            "a token's name must be 1 to {NAME_BYTES_MAX} letters, digits, dots, dashes or \
+             underscores"
+        )));
+    }
+    if request
+        .ttl_seconds
+        .is_some_and(|ttl| !(1.0..=TTL_SECONDS_MAX).contains(&ttl))
+    {
+        let message = "a token's lifetime must be 1 second to 10 years; omit it for no expiry";
+        return Err(Error::BadRequest(message.into()));
+    }
+
+    if existing.contains_key(name) {
+        return Err(Error::Conflict(format!(
+            "the token {name} already exists; revoke it or choose another name"
+        )));
+    }
+    if existing.len() >= TOKENS_MAX {
+        return Err(Error::TooMany(format!(
+            "the cluster already has {TOKENS_MAX} tokens; revoke unused or expired ones"
+        )));
+    }
+    Ok(())
+}
+
+fn stored(cx: &Context) -> BTreeMap<String, Stored> {
+    cx.settings.watch().borrow().list(KEY_PREFIX)
+}
+
+fn hash(token: &str) -> String {
+    HEXLOWER.encode(ring::digest::digest(&ring::digest::SHA256, token.as_bytes()).as_ref())
+}

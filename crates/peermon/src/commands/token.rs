@@ -1,0 +1,118 @@
+use crate::Failure;
+use crate::duration::parse_seconds;
+use crate::output::{Cell, Column, Output, Table};
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use peermon_access::api::{CreateToken, ListTokens, RevokeToken, TokenView};
+use peermon_api::{Connection, ConnectionExt, Role};
+
+/// Create, list or revoke API tokens
+///
+/// A token gives a program or a browser a role on every node. Viewers read and subscribe. Users
+/// also claim nodes, push metrics and run tests. Admins also change membership and settings.
+#[derive(clap::Args, Debug)]
+#[command(after_help = "\
+Examples:
+  peermon token create prometheus > prometheus.token
+  peermon token list
+  peermon token revoke prometheus")]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    action: Action,
+    /// Print JSON: name, role, created_by, created, expires and, for a new token, token
+    #[arg(long, global = true)]
+    json: bool,
+}
+
+#[derive(clap::Subcommand, Debug)]
+enum Action {
+    /// Create a token and print its secret
+    #[command(after_help = "Examples:\n  peermon token create ada --role admin --ttl 8h")]
+    Create {
+        /// Name of the token in listings and in the audit log
+        name: String,
+        /// What the holder may do
+        #[arg(long, default_value = "viewer", value_parser = role_parser())]
+        role: Role,
+        /// Time until the token expires [default: never]
+        #[arg(long, value_name = "DURATION", value_parser = parse_seconds)]
+        ttl: Option<f64>,
+    },
+    /// List the tokens, without their secrets
+    #[command(after_help = "Examples:\n  peermon token list --json")]
+    List,
+    /// Revoke a token on every node
+    #[command(after_help = "Examples:\n  peermon token revoke ada")]
+    Revoke {
+        /// Name of the token
+        name: String,
+    },
+}
+
+pub(crate) fn run(
+    args: Args,
+    daemon: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    match args.action {
+        Action::Create { name, role, ttl } => {
+            let created = daemon.call(&CreateToken {
+                name,
+                role,
+                ttl_seconds: ttl,
+            })?;
+            if args.json {
+                return output.json(&created);
+            }
+            output.line(&created.token)?;
+            output.hint(&format!(
+                "Store this {role} token now; it cannot be shown again."
+            ))
+        }
+        Action::List => {
+            let tokens = daemon.call(&ListTokens {})?;
+            if args.json {
+                return output.json(&tokens);
+            }
+            print_list(&tokens, output)
+        }
+        Action::Revoke { name } => {
+            let revoked = daemon.call(&RevokeToken { name })?;
+            if args.json {
+                return output.json(&revoked);
+            }
+            output.line(&format!("Revoked the token {}.", revoked.name))
+        }
+    }
+}
+
+fn print_list(tokens: &[TokenView], output: &mut Output<'_>) -> Result<(), Failure> {
+    if tokens.is_empty() {
+        return output.hint("No tokens. Create one with `peermon token create NAME`.");
+    }
+
+    let now = peermon_runtime::now().as_seconds();
+    let mut table = Table::new(&[
+        Column::text("NAME", 255),
+        Column::text("ROLE", 250),
+        Column::text("CREATED BY", 200),
+        Column::text("EXPIRES", 230),
+    ]);
+    for token in tokens {
+        table.row(vec![
+            Cell::new(&token.name),
+            Cell::new(token.role.to_string()),
+            Cell::new(&token.created_by),
+            Cell::new(match token.expires {
+                None => "never".into(),
+                Some(time) if time <= now => "expired".into(),
+                Some(time) => format!("in {}", crate::output::seconds(time - now)),
+            }),
+        ]);
+    }
+    table.print(output.out, output.screen)
+}
+
+fn role_parser() -> impl TypedValueParser<Value = Role> {
+    PossibleValuesParser::new(["viewer", "user", "admin"])
+        .try_map(|name: String| serde_json::from_value::<Role>(name.into()))
+}

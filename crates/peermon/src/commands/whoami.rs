@@ -1,0 +1,28 @@
+use crate::Failure;
+use crate::output::{Output, sanitise};
+use peermon_access::api::WhoAmI;
+use peermon_api::{Connection, ConnectionExt};
+
+/// Show your identity and role, as the daemon sees them
+#[derive(clap::Args, Debug)]
+#[command(after_help = "\
+Examples:
+  peermon whoami
+  peermon whoami --token-file prometheus.token")]
+pub(crate) struct Args {
+    /// Print a JSON object: identity, role
+    #[arg(long)]
+    json: bool,
+}
+
+pub(crate) fn run(
+    args: &Args,
+    daemon: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let caller = daemon.call(&WhoAmI {})?;
+    if args.json {
+        return output.json(&caller);
+    }
+    output.line(&format!("{} ({})", sanitise(&caller.identity), caller.role))
+}

@@ -1,0 +1,104 @@
+//! An unprivileged user exhausts each limit, and others must not notice.
+
+use crate::support::*;
+use peermon_api::{Role, Service};
+use peermon_http::limits;
+use rustix::process::{Resource, getrlimit, setrlimit};
+use std::io::{Read, Write};
+
+const EVENTS: &str = "GET /api/v1/events";
+const PARTIAL_REQUESTS: [&str; 3] = [
+    "",
+    "GET /metrics HTTP/1.1\r\nHo",
+    "POST /login HTTP/1.1\r\nHost: localhost\r\nContent-Length: 99\r\n\r\n",
+];
+
+fn exhaust_streams<S: Read + Write>(connect: impl Fn() -> S) -> Vec<S> {
+    let mut streams: Vec<_> = (0..limits::SUBSCRIBERS_MAX).map(|_| connect()).collect();
+    for stream in &mut streams {
+        assert_eq!(status(stream, EVENTS, ""), 200);
+    }
+    assert_eq!(status(connect(), EVENTS, ""), 429);
+    streams
+}
+
+fn flood<S: Write>(limit: usize, partial: &str, connect: impl Fn() -> S) -> Vec<S> {
+    let open = |_| {
+        let mut stream = connect();
+        stream.write_all(partial.as_bytes()).unwrap();
+        stream
+    };
+    (0..limit + 50).map(open).collect()
+}
+
+#[test]
+fn streams_of_one_user_do_not_lock_out_others() {
+    with_cluster(1, "", |cluster| {
+        let daemon = &cluster.daemons[0];
+        let _held = as_user(NOBODY, || {
+            (exhaust_streams(|| unix(daemon)), exhaust_streams(tcp))
+        });
+
+        for user in [0, STRANGER] {
+            assert_eq!(as_user(user, || status(unix(daemon), EVENTS, "")), 200);
+        }
+        let token = create_token(daemon, Role::Viewer);
+        assert_eq!(status(tcp(), EVENTS, &bearer(&token)), 200);
+        assert_eq!(status(tcp(), "GET /metrics", ""), 200);
+        Ok(())
+    });
+}
+
+#[test]
+fn partial_requests_do_not_lock_out_others() {
+    let mut files = getrlimit(Resource::Nofile);
+    files.current = files.maximum;
+    setrlimit(Resource::Nofile, files).unwrap();
+
+    with_cluster(1, "", |cluster| {
+        let daemon = &cluster.daemons[0];
+        let token = create_token(daemon, Role::Viewer);
+        let streams = [daemon.client().events()?, client(HTTP, &token).events()?];
+
+        for partial in PARTIAL_REQUESTS {
+            let _held = as_user(NOBODY, || {
+                (
+                    flood(limits::TCP_CONNECTIONS_MAX, partial, tcp),
+                    flood(limits::UNIX_CONNECTIONS_MAX, partial, || unix(daemon)),
+                )
+            });
+            assert_eq!(status(tcp(), "GET /metrics", ""), 200);
+            assert_eq!(
+                as_user(STRANGER, || status(unix(daemon), "GET /metrics", "")),
+                200
+            );
+        }
+        assert!(daemon.client().status()?.counters["http.refused.connections"] >= 100);
+
+        for stream in streams {
+            let next = || stream.next(std::time::Duration::ZERO);
+            let end = std::iter::repeat_with(next)
+                .find(|n| !matches!(n, peermon_api::NextEvent::Event(_)));
+            assert_eq!(
+                end,
+                Some(peermon_api::NextEvent::Timeout),
+                "the stream was evicted"
+            );
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn wrong_tokens_do_not_lock_out_the_right_one() {
+    with_cluster(1, "", |cluster| {
+        let token = create_token(&cluster.daemons[0], Role::Viewer);
+        as_user(NOBODY, || {
+            for _ in 0..200 {
+                assert_eq!(status(tcp(), "GET /metrics", &bearer("wrong")), 401);
+            }
+        });
+        assert_eq!(status(tcp(), "GET /metrics", &bearer(&token)), 200);
+        Ok(())
+    });
+}

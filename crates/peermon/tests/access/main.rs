@@ -1,0 +1,9 @@
+//! Tests roles, quotas, tokens and HTTPS with real daemons, as several local users.
+#![allow(clippy::unwrap_used)]
+
+mod claims;
+mod https;
+mod limits;
+mod routes;
+mod support;
+mod tokens;

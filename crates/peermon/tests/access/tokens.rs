@@ -1,0 +1,85 @@
+use crate::support::*;
+use peermon_access::api::WhoAmI;
+use peermon_api::{Connection, ConnectionExt, Error, Next, Role, Route};
+use peermon_testbed::{require_program, skip_unless_ci};
+use std::process::Command;
+
+#[test]
+fn token_works_on_every_node_until_it_is_revoked() {
+    with_cluster(2, "", |cluster| {
+        let token = peermon(&cluster.daemons[1], "token create ci --role user")?;
+        let client = client(HTTP, &token);
+        until("the token reaches the other node", || {
+            client.call(&WhoAmI {}).is_ok()
+        })?;
+
+        cluster.daemons[1].stop()?;
+        cluster.daemons[0].stop()?;
+        for index in 0..2 {
+            cluster.daemons[index].restart()?;
+        }
+        until("the daemons restart", || cluster.check_converged().is_ok())?;
+        let caller = client.call(&WhoAmI {})?;
+        assert_eq!((&*caller.identity, caller.role), ("token:ci", Role::User));
+
+        let issuer = &cluster.daemons[1];
+        let listing = peermon(issuer, "token list --json")?;
+        assert!(listing.contains("\"ci\"") && !listing.contains(&token));
+        let search = Command::new("grep")
+            .args(["-rq", &token])
+            .arg(cluster.directory.path())
+            .status()?;
+        assert!(!search.success(), "the secret is in a file or log");
+
+        let mut stream = client.open(&Route::query("events"), Vec::new())?;
+        peermon(issuer, "token revoke ci")?;
+        let end =
+            std::iter::repeat_with(|| stream(TIMEOUT)).find(|n| !matches!(n, Ok(Next::Item(_))));
+        assert!(matches!(end, Some(Err(Error::Unauthorised(_)))), "{end:?}");
+        assert!(matches!(
+            client.call(&WhoAmI {}),
+            Err(Error::Unauthorised(_))
+        ));
+        Ok(())
+    });
+}
+
+#[test]
+fn tokens_expire_and_are_validated() {
+    with_cluster(1, "", |cluster| {
+        let daemon = &cluster.daemons[0];
+        let long = bearer(&peermon(daemon, "token create long --ttl 30d")?);
+        let short = bearer(&peermon(daemon, "token create short --ttl 1s")?);
+        until("the token expires", || {
+            status(tcp(), "GET /metrics", &short) == 401
+        })?;
+        assert_eq!(status(tcp(), "GET /metrics", &long), 200);
+        assert_eq!(peermon(daemon, "token list")?.matches("expired").count(), 1);
+
+        for (args, expected) in [
+            ("token create long", "already exists"),
+            ("token create a/b", "letters, digits"),
+            ("token create a --ttl 0", "lifetime"),
+            ("token revoke missing", "peermon token list"),
+        ] {
+            let error = peermon(daemon, args).unwrap_err().to_string();
+            assert!(error.contains(expected), "{args}: {error}");
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn browser_signs_in_when_an_action_needs_a_role() {
+    if !peermon_http::has_web_ui() {
+        return skip_unless_ci("the web UI is not embedded: run `make web` and rebuild");
+    }
+    if require_program("chromium", "chromium").is_none() {
+        return;
+    }
+    with_cluster(1, "", |cluster| {
+        let token = create_token(&cluster.daemons[0], Role::Admin);
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../web/e2e/access.mjs");
+        run(Command::new("node").args([script, HTTP, &token])).map(drop)
+    });
+}
