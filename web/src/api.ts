@@ -1,5 +1,7 @@
 // The HTTP API client. The types mirror the parts of /api/v1/openapi.json that the UI uses.
 
+import { authorization, setToken } from "./session";
+
 export type State = "alive" | "suspect" | "stale" | "down" | "left";
 
 export interface NodeView {
@@ -18,6 +20,7 @@ export interface NodeView {
   this: boolean;
   /** The reason why the local node avoids this node, if it does. */
   avoided?: string;
+  drained?: string;
 }
 
 export interface LiveUpdate {
@@ -71,6 +74,7 @@ export interface ClaimView {
   node_id: string;
   by: string | null;
   own: boolean;
+  owner: string | null;
   cpus: number;
   mem: number;
   gpus: number;
@@ -110,6 +114,7 @@ export interface Status {
   clock_error_seconds: number;
   seeds_waiting: string[];
   counters: Record<string, number>;
+  problems: Record<string, string>;
   collectors: { name: string; seconds: number; failure: string | null }[];
 }
 
@@ -227,6 +232,14 @@ export interface DeviceStats {
     read_only: boolean;
     responsive: boolean;
   }[];
+  gpus: {
+    name: string;
+    busy: number | null;
+    mem_used: number | null;
+    mem_total: number | null;
+    temperature: number | null;
+    power: number | null;
+  }[];
   interfaces: {
     name: string;
     received: number | null;
@@ -261,6 +274,7 @@ export class ApiError extends Error {
 export async function toApiError(response: Response): Promise<ApiError> {
   if (response.status === 401) {
     // Reloading shows the login form.
+    setToken(null);
     location.reload();
   }
 
@@ -286,7 +300,7 @@ export async function get<T>(
   const timeout = AbortSignal.timeout(REQUEST_TIMEOUT_MS);
   const response = await fetch(`/api/v1/${path}${params ? `?${params}` : ""}`, {
     signal: signal ? AbortSignal.any([signal, timeout]) : timeout,
-    headers: { accept: "application/json" },
+    headers: { accept: "application/json", ...authorization() },
   });
   if (!response.ok) throw await toApiError(response);
   return (await response.json()) as T;

@@ -1,20 +1,14 @@
 // The header: navigation, node search, connection status and cluster totals.
 
 import { useRef, useState } from "preact/hooks";
+import { Account } from "./access/sign-in";
 import { type Theme, dark, navigate, nodeUrl, route, theme } from "./dom";
 import { connection, partial } from "./live";
 import { byName } from "./overview";
 import { StateMark } from "./components";
 import { type Node, table, tick } from "./store";
 import * as u from "./units";
-
-const VIEWS = [
-  ["overview", "Overview"],
-  ["nodes", "Nodes"],
-  ["which", "Which machine?"],
-  ["zones", "Zones"],
-  ["daemon", "Daemon"],
-] as const;
+import { VIEWS } from "./views";
 
 export function Header({ onHelp }: { onHelp: () => void }) {
   void tick.value;
@@ -52,7 +46,7 @@ export function Header({ onHelp }: { onHelp: () => void }) {
         )}
       </div>
       <nav aria-label="Views">
-        {VIEWS.map(([view, title]) => (
+        {VIEWS.map(({ path: view, title }) => (
           <a
             key={view}
             href={`#/${view}`}
@@ -65,6 +59,7 @@ export function Header({ onHelp }: { onHelp: () => void }) {
       <Search />
       <div class="tools">
         <ConnectionStatus />
+        <Account />
         <ThemeSwitch />
         <button type="button" class="icon" onClick={onHelp} aria-label="Help" title="Help (?)">
           ?

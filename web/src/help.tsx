@@ -3,6 +3,7 @@
 import { useEffect, useRef } from "preact/hooks";
 import type { State } from "./api";
 import { STATE_SYMBOLS } from "./components";
+import { VIEWS } from "./views";
 
 const STATES: [State, string][] = [
   ["alive", "Sending updates"],
@@ -13,7 +14,7 @@ const STATES: [State, string][] = [
 ];
 const KEYS: [string, string][] = [
   ["/", "Find a node, or filter the table"],
-  ["o  n  w  z  d", "Go to Overview, Nodes, Which machine?, Zones or Daemon"],
+  ...VIEWS.map(({ key, title }): [string, string] => [key, `Go to ${title}`]),
   ["arrows, j k, Home End", "Move in the table or heat map; PgUp and PgDn scroll the table"],
   ["Enter", "Open the selected node"],
   ["t", "Change the theme"],

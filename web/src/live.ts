@@ -11,6 +11,7 @@ import {
   get,
   toApiError,
 } from "./api";
+import { authorization } from "./session";
 import { TRACES, type TraceName } from "./columns";
 import { CELLS, CELL_SECONDS, TRACE_METRICS, best, backfillTrace, table, tick } from "./store";
 
@@ -166,7 +167,7 @@ async function readStream(
 ): Promise<void> {
   const response = await fetch(streamUrl(filter), {
     signal,
-    headers: { accept: "text/event-stream" },
+    headers: { accept: "text/event-stream", ...authorization() },
   });
   if (!response.ok || !response.body) throw await toApiError(response);
 

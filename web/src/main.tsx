@@ -1,12 +1,10 @@
 import { render } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
-import { Daemon } from "./daemon";
 import { navigate, route, announcement, theme } from "./dom";
 import { Banner, Header, Totals } from "./header";
 import { Help } from "./help";
 import { startLiveUpdates } from "./live";
 import { NodePage } from "./node";
-import { Overview } from "./overview";
 // Order matters: narrow.css overrides the others.
 import "./style/base.css";
 import "./style/header.css";
@@ -18,42 +16,18 @@ import "./style/placement.css";
 import "./style/zones.css";
 import "./style/states.css";
 import "./style/narrow.css";
-import { Table } from "./table";
 import { Empty } from "./components";
-import { Placement } from "./placement";
-import { Zones } from "./zones";
-
-const VIEWS: Record<string, () => preact.JSX.Element | null> = {
-  overview: Overview,
-  nodes: Table,
-  node: NodePage,
-  which: Placement,
-  zones: Zones,
-  daemon: Daemon,
-};
-const TITLES: Record<string, string> = {
-  overview: "Overview",
-  nodes: "Nodes",
-  which: "Which machine?",
-  zones: "Zones",
-  daemon: "Daemon",
-};
-const KEYS: Record<string, string> = {
-  o: "#/overview",
-  n: "#/nodes",
-  w: "#/which",
-  z: "#/zones",
-  d: "#/daemon",
-};
+import { VIEWS } from "./views";
 
 function App() {
   const [help, setHelp] = useState(false);
   const { view, param } = route.value;
   const main = useRef<HTMLElement>(null);
-  const View = VIEWS[view];
+  const current = VIEWS.find(({ path }) => path === view);
+  const View = view === "node" ? NodePage : current?.component;
 
   useEffect(() => {
-    if (TITLES[view]) document.title = `${TITLES[view]}, peermon`;
+    if (current) document.title = `${current.title}, peermon`;
     scrollTo(0, 0);
   }, [view, param]);
 
@@ -62,12 +36,13 @@ function App() {
       const target = e.target as HTMLElement;
       if (e.ctrlKey || e.altKey || e.metaKey || target.closest("input, select, textarea, dialog"))
         return;
+      const shortcut = VIEWS.find(({ key }) => key === e.key);
       if (e.key === "/")
         document.getElementById(route.value.view === "nodes" ? "filter" : "search")?.focus();
       else if (e.key === "?") setHelp(true);
       else if (e.key === "t") document.querySelector<HTMLElement>("[data-theme-switch]")?.click();
       else if (e.key === "Escape" && route.value.view === "node") history.back();
-      else if (KEYS[e.key]) navigate(KEYS[e.key]!);
+      else if (shortcut) navigate(`#/${shortcut.path}`);
       else if (["j", "k", "ArrowDown", "ArrowUp"].includes(e.key) && !target.closest(".rows")) {
         // Forward navigation keys to the table even if it does not have focus.
         const rows = document.querySelector<HTMLElement>(".rows:not(.expanded)");

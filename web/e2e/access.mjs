@@ -1,0 +1,47 @@
+// Tests signing in and the navigation bar. Usage: `node e2e/access.mjs URL ADMIN_TOKEN`.
+
+import assert from "node:assert/strict";
+import { launch, open } from "./browser.mjs";
+
+const [url, token] = process.argv.slice(2);
+const browser = await launch();
+try {
+  const { page, context, violations } = await open(browser, url);
+  const dialog = page.getByRole("dialog", { name: "Sign in" });
+  const submit = async (text) => {
+    await dialog.getByLabel("API token").fill(text);
+    await page.keyboard.press("Enter");
+  };
+
+  // An action that needs a higher role asks for a token and then continues.
+  await page.goto(`${url}/#/admin`);
+  await page.getByLabel("Token name").fill("grafana");
+  await page.getByRole("button", { name: "Create token" }).click();
+  await dialog.getByText("needs the admin role").waitFor();
+  await submit("wrong");
+  await dialog.getByText("incorrect").waitFor();
+  await submit(token);
+  await page.locator(".tokens tr", { hasText: "grafana" }).waitFor();
+  assert.deepEqual(await context.cookies(), []);
+
+  for (const width of [1440, 800, 360]) {
+    await page.setViewportSize({ width, height: 800 });
+    for (const control of await page.locator("header nav a, .account").all()) {
+      const box = await control.boundingBox();
+      assert.ok(box.x + box.width <= width, `${await control.innerText()} at ${width} px`);
+    }
+  }
+
+  await page.locator(".account", { hasText: "admin" }).click();
+  await dialog.getByRole("button", { name: "Sign out" }).click();
+  await page.locator(".account", { hasText: "Sign in" }).waitFor();
+
+  const linked = await context.newPage();
+  await linked.goto(`${url}/#token=${token}`);
+  await linked.locator(".account", { hasText: "admin" }).waitFor();
+  await linked.locator("main[data-view=overview]").waitFor();
+  assert.ok(!linked.url().includes(token));
+  assert.deepEqual(violations.errors, []);
+} finally {
+  await browser.close();
+}

@@ -1,0 +1,66 @@
+// The API token of this browser tab.
+//
+// The token is sent in a header and never in a cookie, so other sites cannot make the browser use
+// it, and other services on the same host never receive it.
+
+import { signal } from "@preact/signals";
+
+export interface Caller {
+  identity: string;
+  role: "viewer" | "user" | "admin";
+}
+
+const STORAGE_KEY = "peermon.token";
+
+export const token = signal(initialToken());
+/** Who the daemon takes this tab to be, or null until it has answered. */
+export const caller = signal<Caller | null>(null);
+/** The request that the sign-in dialog is showing. */
+export const signInRequest = signal<{ reason: string; finish(ok: boolean): void } | null>(null);
+
+export function setToken(value: string | null) {
+  token.value = value;
+  store(value);
+}
+
+export function authorization(value = token.peek()): Record<string, string> {
+  return value ? { authorization: `Bearer ${value}` } : {};
+}
+
+/** Opens the sign-in dialog. Resolves to false if the user cancels it. */
+export function requestSignIn(reason = ""): Promise<boolean> {
+  signInRequest.peek()?.finish(false);
+  return new Promise((resolve) => {
+    signInRequest.value = {
+      reason,
+      finish(ok) {
+        signInRequest.value = null;
+        resolve(ok);
+      },
+    };
+  });
+}
+
+/** Takes the token from a `#token=` link, such as the one that `peermon demo` prints. */
+function initialToken(): string | null {
+  const linked = /^#token=([!-~]+)$/.exec(location.hash)?.[1];
+  if (linked) {
+    store(linked);
+    location.replace("#/");
+    return linked;
+  }
+  try {
+    return sessionStorage.getItem(STORAGE_KEY);
+  } catch {
+    return null;
+  }
+}
+
+function store(value: string | null) {
+  try {
+    if (value) sessionStorage.setItem(STORAGE_KEY, value);
+    else sessionStorage.removeItem(STORAGE_KEY);
+  } catch {
+    // Storage is disabled, so the token lasts until the page is reloaded.
+  }
+}

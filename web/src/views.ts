@@ -1,0 +1,33 @@
+// The views in the navigation bar, in order.
+
+import type { ComponentType } from "preact";
+import { Watch } from "./channels";
+import { Admin } from "./admin/view";
+import { Daemon } from "./daemon";
+import { Explorer } from "./history/explorer";
+import { Network } from "./network";
+import { Overview } from "./overview";
+import { Placement } from "./placement";
+import { Table } from "./table";
+import { Zones } from "./zones";
+
+export interface View {
+  /** The first part of the URL fragment. */
+  path: string;
+  title: string;
+  /** The keyboard shortcut. */
+  key: string;
+  component: ComponentType;
+}
+
+export const VIEWS: View[] = [
+  { path: "overview", title: "Overview", key: "o", component: Overview },
+  { path: "nodes", title: "Nodes", key: "n", component: Table },
+  { path: "explorer", title: "Explorer", key: "e", component: Explorer },
+  { path: "watch", title: "Watch", key: "l", component: Watch },
+  { path: "network", title: "Network", key: "p", component: Network },
+  { path: "which", title: "Which machine?", key: "w", component: Placement },
+  { path: "zones", title: "Zones", key: "z", component: Zones },
+  { path: "daemon", title: "Daemon", key: "d", component: Daemon },
+  { path: "admin", title: "Admin", key: "m", component: Admin },
+];
