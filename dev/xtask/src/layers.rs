@@ -34,6 +34,7 @@ const DIRECTORIES: &[(&str, Layer)] = &[
     ("crates/agent", Layer::Agent),
     ("crates/frontends", Layer::Frontend),
     ("crates/peermon", Layer::Binary),
+    ("clients/path", Layer::Binary),
     ("dev", Layer::Dev),
 ];
 
@@ -44,6 +45,7 @@ const SANS_IO_LIBRARIES: &[&str] = &[
     "futures-core",
     "ipnet",
     "miniz_oxide",
+    "pco",
     "postcard",
     "rand_xoshiro",
     "ring",

@@ -1,0 +1,180 @@
+//! A lossless encoding that is cheap to append to.
+//!
+//! Each entry starts with one byte. `1nnnnnnn` repeats the previous interval and value `n` times.
+//! `0isssbbb` is one sample: a new interval follows if `i` is set, and then `b + 1` bytes of the
+//! XOR with the previous value, shifted right by `s` bytes.
+
+const REPEAT: u8 = 0x80;
+const NEW_INTERVAL: u8 = 0x40;
+
+/// The recent samples of one series, in order of arrival.
+#[derive(Clone, Debug, Default)]
+pub struct Buffer {
+    bytes: Vec<u8>,
+    end: Position,
+    /// The ends at the last two saves, newest first. Reads of recent samples start there.
+    saves: [Position; 2],
+    /// Whether the last byte is a repeat count that has not been saved.
+    repeating: bool,
+}
+
+/// The state of a decoder between two entries.
+#[derive(Clone, Copy, Debug, Default)]
+struct Position {
+    offset: usize,
+    time: i64,
+    /// The highest time so far, which differs from `time` after the clock steps back.
+    time_max: i64,
+    interval: i64,
+    bits: u64,
+}
+
+impl Buffer {
+    /// Appends a sample and returns the number of bytes added.
+    pub fn push(&mut self, time: i64, value: f64) -> usize {
+        let before = self.bytes.len();
+        let interval = time.wrapping_sub(self.end.time);
+        let difference = value.to_bits() ^ self.end.bits;
+        let same_interval = interval == self.end.interval;
+
+        let repeats = same_interval && difference == 0;
+        if repeats {
+            match self.bytes.last_mut() {
+                Some(count) if self.repeating && *count < u8::MAX => *count += 1,
+                _ => self.bytes.push(REPEAT | 1),
+            }
+        } else {
+            let shift = difference.trailing_zeros() / 8 % 8;
+            let shifted = difference >> (shift * 8);
+            let last_byte = shifted.max(1).ilog2() / 8;
+            self.bytes.push((shift << 3 | last_byte) as u8);
+            if !same_interval {
+                self.bytes[before] |= NEW_INTERVAL;
+                postcard::to_io(&interval, &mut self.bytes).expect("a vector accepts all writes");
+            }
+            self.bytes
+                .extend(&shifted.to_le_bytes()[..=last_byte as usize]);
+        }
+
+        self.repeating = repeats;
+        self.end = Position {
+            offset: self.bytes.len(),
+            time,
+            time_max: self.end.time_max.max(time),
+            interval,
+            bits: value.to_bits(),
+        };
+        self.bytes.len() - before
+    }
+
+    /// Returns the time of the sample that was appended last.
+    pub fn last_time(&self) -> Option<i64> {
+        (!self.bytes.is_empty()).then_some(self.end.time)
+    }
+
+    /// Returns the bytes added since [`Buffer::mark_saved`].
+    pub fn unsaved(&self) -> &[u8] {
+        &self.bytes[self.saves[0].offset..]
+    }
+
+    /// Records that all bytes have been saved.
+    pub fn mark_saved(&mut self) {
+        self.saves = [self.end, self.saves[0]];
+        self.repeating = false;
+    }
+
+    /// Appends bytes that [`Buffer::unsaved`] returned, and visits their samples. A malformed
+    /// entry and everything after it is ignored.
+    pub fn restore(&mut self, saved: &[u8], visit: impl FnMut(i64, f64)) {
+        self.bytes.extend(saved);
+        self.end = self.decode(self.end, visit);
+        self.bytes.truncate(self.end.offset);
+        self.mark_saved();
+    }
+
+    /// Visits all samples from the time `from` on, and possibly earlier ones.
+    pub fn scan(&self, from: i64, visit: impl FnMut(i64, f64)) {
+        let start = self.saves.iter().find(|save| save.time_max < from);
+        self.decode(start.copied().unwrap_or_default(), visit);
+    }
+
+    fn decode(&self, mut position: Position, mut visit: impl FnMut(i64, f64)) -> Position {
+        while let Some((next, count)) = self.read_entry(position) {
+            position = next;
+            for _ in 0..count {
+                position.time = position.time.wrapping_add(position.interval);
+                position.time_max = position.time_max.max(position.time);
+                visit(position.time, f64::from_bits(position.bits));
+            }
+        }
+        position
+    }
+
+    /// Returns the state after the next entry, except for the time, and its number of samples.
+    fn read_entry(&self, mut position: Position) -> Option<(Position, u8)> {
+        let (&header, mut rest) = self.bytes[position.offset..].split_first()?;
+        if header & REPEAT != 0 {
+            position.offset += 1;
+            return Some((position, header & !REPEAT));
+        }
+
+        if header & NEW_INTERVAL != 0 {
+            (position.interval, rest) = postcard::take_from_bytes(rest).ok()?;
+        }
+        let (value, rest) = rest.split_at_checked(usize::from(header & 7) + 1)?;
+        let shifted = value
+            .iter()
+            .rfold(0, |bits, byte| bits << 8 | u64::from(*byte));
+        position.bits ^= shifted << ((header >> 3 & 7) * 8);
+        position.offset = self.bytes.len() - rest.len();
+        Some((position, 1))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn samples_survive_saving_and_restoring(
+            runs in prop::collection::vec((-2..4i64, any::<f64>(), 1..200, any::<bool>()), 1..9),
+            from in 0..1000i64,
+        ) {
+            let (mut buffer, mut restored) = (Buffer::default(), Buffer::default());
+            let (mut time, mut expected) = (0, Vec::new());
+            for (interval, value, count, save) in runs {
+                for index in 0..count {
+                    time += interval;
+                    buffer.push(time, value);
+                    expected.push((time, value));
+                    if save && index == count / 2 {
+                        restored.restore(buffer.unsaved(), |_, _| {});
+                        buffer.mark_saved();
+                    }
+                }
+            }
+            restored.restore(buffer.unsaved(), |_, _| {});
+
+            expected.retain(|sample| sample.0 >= from);
+            for buffer in [buffer, restored] {
+                let mut found = Vec::new();
+                buffer.scan(from, |time, value| found.push((time, value)));
+                found.retain(|sample| sample.0 >= from);
+                prop_assert_eq!(&found, &expected);
+            }
+        }
+
+        #[test]
+        fn buffer_is_usable_after_malformed_input(bytes: Vec<u8>) {
+            let mut buffer = Buffer::default();
+            buffer.restore(&bytes, |_, _| {});
+            buffer.push(7, 1.5);
+
+            let mut last = None;
+            buffer.scan(0, |time, value| last = Some((time, value)));
+            prop_assert_eq!(last, Some((7, 1.5)));
+        }
+    }
+}
