@@ -1,0 +1,155 @@
+//! Maps series to the numbers under which their chunks are stored.
+
+use crate::error::Result;
+use peermon_model::{Kind, Point, Selector, Series, SeriesId, SeriesKey, Unit};
+use rusqlite::{Connection, OptionalExtension, params};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+
+/// Cached results of [`Catalog::select`]. Replicas and writers repeat the same few filters.
+const SELECTIONS_MAX: usize = 4;
+/// New series per transaction, which bounds the write-ahead log.
+const BATCH_SERIES: usize = 256;
+
+/// Chooses stored series.
+#[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SeriesFilter {
+    /// A series must match one of these.
+    pub selectors: Vec<Selector>,
+    /// The targets to include, or `None` for all.
+    pub targets: Option<Vec<String>>,
+    /// Whether to include replicas of other nodes' series.
+    pub replicas: bool,
+}
+
+/// Series whose `id` is their number in the store.
+type Selection = Arc<[Arc<Series>]>;
+
+#[derive(Debug, Default)]
+pub(crate) struct Catalog {
+    /// Numbers by the address of the series, which the `Arc` keeps from being reused. `None` marks
+    /// a series that exceeded the limit.
+    numbers: HashMap<usize, (Arc<Series>, Option<u32>)>,
+    selections: Vec<(SeriesFilter, Selection)>,
+}
+
+impl Catalog {
+    /// Returns the number of a registered series.
+    pub(crate) fn number(&self, series: &Arc<Series>) -> Option<u32> {
+        self.numbers.get(&address(series))?.1
+    }
+
+    /// Registers the series of `points`. At `series_max`, the one unused for longest is deleted.
+    pub(crate) fn register(
+        &mut self,
+        db: &Connection,
+        origin: &str,
+        points: &[Point],
+        series_max: i64,
+    ) -> Result<()> {
+        let mut seen = HashSet::new();
+        let is_new = |point: &&Point| {
+            let address = address(&point.series);
+            !self.numbers.contains_key(&address) && seen.insert(address)
+        };
+        let new: Vec<_> = points.iter().filter(is_new).collect();
+
+        for batch in new.chunks(BATCH_SERIES) {
+            self.selections.clear();
+            let transaction = db.unchecked_transaction()?;
+            let count: i64 = db.query_row("SELECT count(*) FROM series", [], |row| row.get(0))?;
+            let mut room = series_max - count;
+            let mut numbers = Vec::new();
+            for point in batch {
+                let number = upsert(db, origin, point, &mut room)?;
+                numbers.push((address(&point.series), (Arc::clone(&point.series), number)));
+            }
+            transaction.commit()?;
+            self.numbers.extend(numbers);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn select(&mut self, db: &Connection, filter: &SeriesFilter) -> Result<Selection> {
+        if let Some((_, cached)) = self.selections.iter().find(|entry| entry.0 == *filter) {
+            return Ok(Arc::clone(cached));
+        }
+
+        let mut statement = db.prepare_cached(
+            "SELECT id, target, metric, labels, type FROM series
+             WHERE metric BETWEEN ?1 AND ?1 || char(0x10ffff) AND (?2 OR origin = '')",
+        )?;
+        let mut found = BTreeMap::new();
+        for selector in &filter.selectors {
+            let prefix = selector.name().split('*').next();
+            let mut rows = statement.query(params![prefix, filter.replicas])?;
+            while let Some(row) = rows.next()? {
+                let key = SeriesKey {
+                    target: row.get(1)?,
+                    metric: row.get(2)?,
+                    labels: serde_json::from_str(&row.get::<_, String>(3)?)?,
+                };
+                let targets = filter.targets.as_ref();
+                if selector.matches(&key) && targets.is_none_or(|t| t.contains(&key.target)) {
+                    let id = SeriesId(row.get::<_, u32>(0)?.into());
+                    let (unit, kind) = serde_json::from_str(&row.get::<_, String>(4)?)?;
+                    found.insert(
+                        id,
+                        Arc::new(Series {
+                            id,
+                            key,
+                            unit,
+                            kind,
+                        }),
+                    );
+                }
+            }
+        }
+
+        let selection: Selection = found.into_values().collect();
+        self.selections
+            .insert(0, (filter.clone(), Arc::clone(&selection)));
+        self.selections.truncate(SELECTIONS_MAX);
+        Ok(selection)
+    }
+}
+
+/// Returns the kind of a series, or `None` if it has been deleted.
+pub(crate) fn kind(db: &Connection, number: u32) -> Result<Option<Kind>> {
+    let mut statement = db.prepare_cached("SELECT type FROM series WHERE id = ?")?;
+    let json: Option<String> = statement.query_row([number], |row| row.get(0)).optional()?;
+    let parsed = json.map(|json| serde_json::from_str::<(Unit, Kind)>(&json));
+    Ok(parsed.transpose()?.map(|(_, kind)| kind))
+}
+
+fn address(series: &Arc<Series>) -> usize {
+    Arc::as_ptr(series).addr()
+}
+
+fn upsert(db: &Connection, origin: &str, point: &Point, room: &mut i64) -> Result<Option<u32>> {
+    let Series {
+        key, unit, kind, ..
+    } = &*point.series;
+    let labels = serde_json::to_string(&key.labels)?;
+    let unit_and_kind = serde_json::to_string(&(unit, kind))?;
+    let day = point.time.as_seconds() as i64 / 86_400;
+    let values = params![key.metric, key.target, labels, origin, unit_and_kind, day];
+
+    let mut update = db.prepare_cached(
+        "UPDATE series SET type = ?5, last_day = ?6
+         WHERE metric = ?1 AND target = ?2 AND labels = ?3 AND origin = ?4 RETURNING id",
+    )?;
+    if let Some(number) = update.query_row(values, |row| row.get(0)).optional()? {
+        return Ok(Some(number));
+    }
+
+    let evict = "DELETE FROM series WHERE id =
+                 (SELECT id FROM series WHERE last_day < ? - 2 ORDER BY last_day LIMIT 1)";
+    if *room <= 0 && db.execute(evict, [day])? == 0 {
+        return Ok(None);
+    }
+    *room -= 1;
+    let mut insert = db.prepare_cached("INSERT INTO series VALUES (NULL, ?, ?, ?, ?, ?, ?)")?;
+    Ok(u32::try_from(insert.insert(values)?).ok())
+}

@@ -1,0 +1,362 @@
+//! Events and process lists.
+
+use crate::blocks::BATCH_BYTES;
+use crate::error::Result;
+use flate2::Compression;
+use flate2::read::ZlibDecoder;
+use flate2::write::ZlibEncoder;
+use peermon_api::{JournalEvent, ProcessesResponse};
+use peermon_model::Timestamp;
+use rusqlite::{Connection, OptionalExtension, params};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, VecDeque};
+use std::io::{Read, Write};
+use std::ops::Range;
+
+/// Only the newest process list in each period of this many seconds is kept.
+const SLOT_SECONDS: i64 = 15;
+/// Unsaved events, and unsaved process lists. They accumulate while the disk is full.
+const UNSAVED_MAX: usize = 4096;
+/// The size of a page of events, which must fit in a message to a peer.
+const PAGE_BYTES_MAX: usize = 1 << 20;
+/// The decompressed size of a process list.
+const LIST_BYTES_MAX: u64 = 1 << 20;
+/// The approximate size of a row without its text.
+const ROW_BYTES: usize = 100;
+/// Rows deleted per transaction, which bounds the write-ahead log.
+const BATCH_ROWS: i64 = 64;
+/// Batches deleted per expiry. It is several times what an hour adds.
+const EXPIRY_BATCHES: usize = 64;
+
+/// An event and its source.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct StoredEvent {
+    /// A number that increases with each stored event.
+    pub id: i64,
+    /// The node that emitted the event, or [`LOCAL`](crate::LOCAL).
+    pub origin: String,
+    /// The event.
+    pub event: JournalEvent,
+}
+
+/// Chooses stored events.
+#[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]
+pub struct EventFilter {
+    /// The times to include.
+    pub range: Range<Timestamp>,
+    /// A prefix of the kind.
+    pub kind: String,
+    /// Prefixes of kinds to omit.
+    pub except_kinds: Vec<String>,
+    /// The nodes that the events concern, or `None` for all.
+    pub nodes: Option<Vec<String>>,
+    /// Text that the message or the data must contain.
+    pub contains: String,
+    /// Whether to omit the data, except for its `summary` field.
+    pub brief: bool,
+    /// The maximum number of events.
+    pub limit: usize,
+}
+
+/// About a megabyte of events at most.
+#[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]
+pub struct EventPage {
+    /// The events.
+    pub events: Vec<StoredEvent>,
+    /// Whether more events match.
+    pub truncated: bool,
+}
+
+/// The compressed top processes and users of a node at one time.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ProcessList {
+    /// Unix seconds.
+    pub time: i64,
+    data: Vec<u8>,
+}
+
+impl ProcessList {
+    /// Compresses a list.
+    pub fn new(time: i64, usage: &ProcessesResponse) -> ProcessList {
+        let json = serde_json::to_vec(usage).expect("API types serialise to JSON");
+        let mut encoder = ZlibEncoder::new(Vec::new(), Compression::new(2));
+        let data = encoder.write_all(&json).and_then(|()| encoder.finish());
+        ProcessList {
+            time,
+            data: data.expect("a vector accepts all writes"),
+        }
+    }
+
+    /// Decompresses the list, or returns `None` if it is damaged.
+    pub fn decode(&self) -> Option<ProcessesResponse> {
+        let mut json = Vec::new();
+        ZlibDecoder::new(&self.data[..])
+            .take(LIST_BYTES_MAX)
+            .read_to_end(&mut json)
+            .ok()?;
+        serde_json::from_slice(&json).ok()
+    }
+}
+
+/// Holds events and process lists until they are saved.
+#[derive(Debug, Default)]
+pub(crate) struct Journal {
+    events: VecDeque<(String, JournalEvent)>,
+    /// Keyed by origin and slot.
+    lists: BTreeMap<(String, i64), ProcessList>,
+}
+
+impl Journal {
+    pub(crate) fn push_event(&mut self, origin: &str, event: JournalEvent) -> bool {
+        let has_room = self.events.len() < UNSAVED_MAX;
+        if has_room {
+            self.events.push_back((origin.into(), event));
+        }
+        has_room
+    }
+
+    pub(crate) fn push_list(&mut self, origin: &str, list: ProcessList) -> bool {
+        let has_room = self.lists.len() < UNSAVED_MAX;
+        if has_room {
+            self.lists
+                .insert((origin.into(), list.time / SLOT_SECONDS), list);
+        }
+        has_room
+    }
+
+    pub(crate) fn save_events(&mut self, db: &Connection) -> Result<()> {
+        while !self.events.is_empty() {
+            let transaction = db.unchecked_transaction()?;
+            let (mut count, mut bytes) = (0, 0);
+            while bytes < BATCH_BYTES
+                && let Some((origin, event)) = self.events.get(count)
+            {
+                let JournalEvent {
+                    time,
+                    kind,
+                    node,
+                    message,
+                    data,
+                } = event;
+                let data = data.to_string();
+                // A replica receives some events again after it reconnects.
+                db.prepare_cached(
+                    "INSERT INTO events SELECT NULL, ?1, ?2, ?3, ?4, ?5, ?6 WHERE NOT EXISTS (
+                         SELECT 1 FROM events WHERE time = ?1
+                         AND (origin, kind, node, message, data) = (?2, ?3, ?4, ?5, ?6))",
+                )?
+                .execute(params![time.0, origin, kind, node, message, data])?;
+                bytes += ROW_BYTES + message.len() + data.len();
+                count += 1;
+            }
+            transaction.commit()?;
+            self.events.drain(..count);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn save_lists(&mut self, db: &Connection) -> Result<()> {
+        while !self.lists.is_empty() {
+            let transaction = db.unchecked_transaction()?;
+            for ((origin, slot), list) in self.lists.iter().take(BATCH_ROWS as usize) {
+                db.prepare_cached("REPLACE INTO processes VALUES (?, ?, ?, ?)")?
+                    .execute(params![slot, origin, list.time, list.data])?;
+            }
+            transaction.commit()?;
+            for _ in 0..BATCH_ROWS {
+                self.lists.pop_first();
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn lists(
+        &self,
+        db: &Connection,
+        origin: &str,
+        range: Range<i64>,
+    ) -> Result<Vec<ProcessList>> {
+        let mut statement = db.prepare_cached(
+            "SELECT time, data FROM processes WHERE slot BETWEEN ? AND ? AND origin = ?",
+        )?;
+        let values = params![range.start / SLOT_SECONDS, range.end / SLOT_SECONDS, origin];
+        let mut lists: Vec<_> = statement
+            .query_map(values, read_list)?
+            .collect::<rusqlite::Result<_>>()?;
+
+        lists.extend(self.unsaved_lists(origin).cloned());
+        lists.retain(|list| range.contains(&list.time));
+        lists.sort_by_key(|list| list.time);
+        Ok(lists)
+    }
+
+    pub(crate) fn list_near(
+        &self,
+        db: &Connection,
+        origin: &str,
+        time: i64,
+    ) -> Result<Option<ProcessList>> {
+        let slot = time / SLOT_SECONDS;
+        let earlier = "SELECT time, data FROM processes WHERE slot < ? AND origin = ?
+                       ORDER BY slot DESC LIMIT 1";
+        let mut lists = self.lists(db, origin, slot * SLOT_SECONDS..time + SLOT_SECONDS)?;
+        lists.extend(
+            db.query_row(earlier, params![slot, origin], read_list)
+                .optional()?,
+        );
+        lists.extend(
+            self.unsaved_lists(origin)
+                .filter(|list| list.time < time)
+                .last()
+                .cloned(),
+        );
+        Ok(lists
+            .into_iter()
+            .min_by_key(|list| list.time.abs_diff(time)))
+    }
+
+    fn unsaved_lists(&self, origin: &str) -> impl Iterator<Item = &ProcessList> {
+        self.lists
+            .iter()
+            .filter(move |(key, _)| key.0 == origin)
+            .map(|(_, list)| list)
+    }
+}
+
+/// Returns the matching events of all origins, newest first.
+pub(crate) fn search(db: &Connection, filter: &EventFilter) -> Result<EventPage> {
+    let sql = "SELECT id, time, origin, kind, node, message, CASE
+                   WHEN NOT ?7 THEN data
+                   WHEN data -> 'summary' IS NULL THEN 'null'
+                   ELSE json_object('summary', data -> 'summary') END
+               FROM events WHERE time >= ?1 AND time < ?2 AND instr(kind, ?3) = 1
+               AND NOT EXISTS (SELECT 1 FROM json_each(?4) WHERE instr(kind, value) = 1)
+               AND (?5 = 'null' OR node IN (SELECT value FROM json_each(?5)))
+               AND (?6 = '' OR instr(message, ?6) OR instr(data, ?6))
+               ORDER BY time DESC, id DESC";
+    let except = serde_json::to_string(&filter.except_kinds)?;
+    let nodes = serde_json::to_string(&filter.nodes)?;
+    let EventFilter {
+        range,
+        kind,
+        contains,
+        brief,
+        ..
+    } = filter;
+    let values = params![
+        range.start.0,
+        range.end.0,
+        kind,
+        except,
+        nodes,
+        contains,
+        brief
+    ];
+    read_page(db, sql, values, filter.limit)
+}
+
+/// Returns the local events that were stored after the event `id`, in that order.
+pub(crate) fn after(db: &Connection, id: i64, from: Timestamp) -> Result<EventPage> {
+    let sql = "SELECT * FROM events WHERE id > ? AND time >= ? AND origin = '' ORDER BY id";
+    read_page(db, sql, [id, from.0], UNSAVED_MAX / 4)
+}
+
+/// Returns the local events from the time `from` on, oldest first.
+pub(crate) fn since(db: &Connection, from: Timestamp) -> Result<EventPage> {
+    let sql = "SELECT * FROM events WHERE time >= ? AND origin = '' ORDER BY time, id";
+    read_page(db, sql, [from.0], usize::MAX)
+}
+
+fn read_page(
+    db: &Connection,
+    sql: &str,
+    values: impl rusqlite::Params,
+    limit: usize,
+) -> Result<EventPage> {
+    let mut statement = db.prepare_cached(sql)?;
+    let mut rows = statement.query(values)?;
+    let (mut page, mut bytes) = (EventPage::default(), 0);
+    while let Some(row) = rows.next()? {
+        if page.events.len() >= limit || bytes > PAGE_BYTES_MAX {
+            page.truncated = true;
+            break;
+        }
+
+        let data: String = row.get(6)?;
+        let event = JournalEvent {
+            time: Timestamp(row.get(1)?),
+            kind: row.get(3)?,
+            node: row.get(4)?,
+            message: row.get(5)?,
+            data: serde_json::from_str(&data)?,
+        };
+        bytes += ROW_BYTES + event.message.len() + data.len();
+        page.events.push(StoredEvent {
+            id: row.get(0)?,
+            origin: row.get(2)?,
+            event,
+        });
+    }
+    Ok(page)
+}
+
+fn read_list(row: &rusqlite::Row<'_>) -> rusqlite::Result<ProcessList> {
+    Ok(ProcessList {
+        time: row.get(0)?,
+        data: row.get(1)?,
+    })
+}
+
+/// A table whose oldest rows can be deleted.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Table {
+    Events,
+    Processes,
+}
+
+impl Table {
+    /// Deletes a limited number of rows from before `cutoff`, in Unix seconds.
+    pub(crate) fn expire(self, db: &Connection, cutoff: i64) -> Result<()> {
+        for _ in 0..EXPIRY_BATCHES {
+            if self.delete_oldest(db, cutoff, BATCH_ROWS)? == 0 {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the oldest rows so that about `bytes_max` remain.
+    pub(crate) fn shrink(self, db: &Connection, bytes_max: i64) -> Result<()> {
+        let sql = format!(
+            "SELECT (SELECT count(*) FROM {}), pgsize FROM dbstat('main', 1) WHERE name = ?",
+            self.name()
+        );
+        let (rows, bytes): (i64, i64) = db.query_row(&sql, [self.name()], |row| row.try_into())?;
+        let mut excess = (rows as f64 * (1.0 - bytes_max as f64 / bytes as f64)) as i64;
+        while excess > 0 {
+            self.delete_oldest(db, i64::MAX, excess.min(BATCH_ROWS))?;
+            excess -= BATCH_ROWS;
+        }
+        Ok(())
+    }
+
+    fn delete_oldest(self, db: &Connection, cutoff: i64, count: i64) -> Result<usize> {
+        let table = self.name();
+        let (column, cutoff) = match self {
+            Table::Events => ("time", cutoff.saturating_mul(1_000_000)),
+            Table::Processes => ("slot", cutoff / SLOT_SECONDS),
+        };
+        let sql = format!(
+            "DELETE FROM {table} WHERE rowid IN
+             (SELECT rowid FROM {table} WHERE {column} < ? ORDER BY {column} LIMIT ?)"
+        );
+        Ok(db.execute(&sql, [cutoff, count])?)
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Table::Events => "events",
+            Table::Processes => "processes",
+        }
+    }
+}

@@ -1,0 +1,25 @@
+//! The embedded history store and the SQL engine, both built on SQLite.
+//!
+//! A [`Store`] holds a node's samples, events and process lists, and its replicas of other nodes'
+//! data. `docs/internals/storage.md` describes the layout. All calls block, and the caller supplies
+//! the time, in Unix seconds.
+
+mod blocks;
+mod catalog;
+mod compaction;
+mod database;
+mod error;
+mod head;
+mod journal;
+pub mod sql;
+mod store;
+
+pub use catalog::SeriesFilter;
+pub use compaction::Limits;
+pub use database::{set_aside, set_aside_files};
+pub use error::Error;
+pub use journal::{EventFilter, EventPage, ProcessList, StoredEvent};
+pub use store::{RangeQuery, SeriesData, Store};
+
+/// The origin of a node's own data. The origin of a replica is the name of the node it came from.
+pub const LOCAL: &str = "";

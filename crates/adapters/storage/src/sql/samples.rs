@@ -1,0 +1,233 @@
+//! The `samples` virtual table, which passes conditions on time, node and metric to its source.
+
+#![expect(
+    unsafe_code,
+    reason = "rusqlite's virtual table traits are unsafe to implement"
+)]
+
+use crate::SeriesData;
+use peermon_model::Series;
+use rusqlite::types::Value;
+use rusqlite::vtab::{
+    Context, Filters, IndexConstraintOp as Operator, IndexInfo, Module, VTab, VTabConnection,
+    VTabCursor,
+};
+use rusqlite::{Connection, Error, Result, ffi};
+use std::borrow::Cow;
+use std::ffi::{CStr, c_int};
+use std::ops::Range;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+
+const SCHEMA: &CStr =
+    c"CREATE TABLE x (time INTEGER, node TEXT, metric TEXT, labels TEXT, value REAL)";
+const TIME: c_int = 0;
+const NODE: c_int = 1;
+const METRIC: c_int = 2;
+const LABELS: c_int = 3;
+
+/// The samples that a statement needs. A source may return more, because SQLite checks each row.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Scan {
+    /// A metric name in which `*` matches any text.
+    pub metric: String,
+    /// A node name, or `None` for all.
+    pub node: Option<String>,
+    /// Unix seconds.
+    pub range: Range<i64>,
+}
+
+/// Series that are read as they are needed. An error is a message for the user.
+pub type SeriesIter = Box<dyn Iterator<Item = Result<SeriesData, String>>>;
+
+/// Starts reading samples.
+pub type Source = Arc<dyn Fn(Scan) -> Result<SeriesIter, String> + Send + Sync>;
+
+pub(super) fn register(db: &Connection, source: Source) -> Result<()> {
+    const MODULE: Module<Table> = Module::eponymous_only_module();
+    db.create_module(c"samples", &MODULE, Some(AssertUnwindSafe(source)))
+}
+
+#[repr(C)]
+struct Table {
+    base: ffi::sqlite3_vtab,
+    source: Source,
+}
+
+// SAFETY: Only SQLite uses the pointers in `base`, on the thread that owns the connection.
+unsafe impl Send for Table {}
+
+// SAFETY: `Table` is `repr(C)` and starts with `sqlite3_vtab`.
+unsafe impl VTab for Table {
+    type Aux = AssertUnwindSafe<Source>;
+    type Cursor<'a> = Cursor;
+
+    fn connect(
+        _: &mut VTabConnection,
+        source: Option<&Self::Aux>,
+        _module: &str,
+        _database: &str,
+        _table: &str,
+        _arguments: &[&str],
+    ) -> Result<(Cow<'static, CStr>, Self)> {
+        let source = Arc::clone(&source.expect("the module is registered with a source").0);
+        Ok((
+            SCHEMA.into(),
+            Table {
+                base: Default::default(),
+                source,
+            },
+        ))
+    }
+
+    /// Plans a scan as one word per condition that [`Scan::narrow`] understands.
+    fn best_index(&self, info: &mut IndexInfo) -> Result<bool> {
+        let mut conditions = Vec::new();
+        for (index, constraint) in info.constraints().enumerate() {
+            let name = match (constraint.column(), constraint.operator()) {
+                (TIME, Operator::SQLITE_INDEX_CONSTRAINT_EQ) => "at",
+                (
+                    TIME,
+                    Operator::SQLITE_INDEX_CONSTRAINT_GT | Operator::SQLITE_INDEX_CONSTRAINT_GE,
+                ) => "from",
+                (
+                    TIME,
+                    Operator::SQLITE_INDEX_CONSTRAINT_LT | Operator::SQLITE_INDEX_CONSTRAINT_LE,
+                ) => "to",
+                (NODE, Operator::SQLITE_INDEX_CONSTRAINT_EQ) => "node",
+                (
+                    METRIC,
+                    Operator::SQLITE_INDEX_CONSTRAINT_EQ | Operator::SQLITE_INDEX_CONSTRAINT_GLOB,
+                ) => "glob",
+                (METRIC, Operator::SQLITE_INDEX_CONSTRAINT_LIKE) => "like",
+                _ => continue,
+            };
+            if constraint.is_usable() && info.collation(index)? == "BINARY" {
+                conditions.push((index, name));
+            }
+        }
+
+        let mut plan = Vec::new();
+        for (index, name) in conditions {
+            plan.push(name);
+            info.constraint_usage(index)
+                .set_argv_index(plan.len() as c_int);
+        }
+        info.set_estimated_cost(1e12 / 4f64.powi(plan.len() as i32));
+        info.set_idx_str(&plan.join(" "))?;
+        Ok(true)
+    }
+
+    fn open(&self) -> Result<Cursor> {
+        Ok(Cursor {
+            base: Default::default(),
+            source: Arc::clone(&self.source),
+            remaining: Box::new(std::iter::empty()),
+            series: None,
+            samples: Vec::new(),
+            index: 0,
+        })
+    }
+}
+
+impl Scan {
+    fn narrow(&mut self, condition: &str, value: Value) {
+        match (condition, value) {
+            (_, Value::Integer(time)) => self.narrow_time(condition, time),
+            (_, Value::Real(time)) => self.narrow_time(condition, time as i64),
+            ("node", Value::Text(node)) => self.node = Some(node),
+            ("glob", Value::Text(pattern)) if !pattern.contains('[') => {
+                self.metric = pattern.replace('?', "*");
+            }
+            ("like", Value::Text(pattern)) => self.metric = pattern.replace(['%', '_'], "*"),
+            _ => {}
+        }
+    }
+
+    fn narrow_time(&mut self, condition: &str, time: i64) {
+        if matches!(condition, "from" | "at") {
+            self.range.start = self.range.start.max(time);
+        }
+        if matches!(condition, "to" | "at") {
+            self.range.end = self.range.end.min(time.saturating_add(1));
+        }
+    }
+}
+
+#[repr(C)]
+struct Cursor {
+    base: ffi::sqlite3_vtab_cursor,
+    source: Source,
+    remaining: SeriesIter,
+    series: Option<Arc<Series>>,
+    samples: Vec<(i64, f64)>,
+    index: usize,
+}
+
+impl Cursor {
+    fn current(&self) -> Result<(&Series, (i64, f64))> {
+        let row = self
+            .series
+            .as_deref()
+            .zip(self.samples.get(self.index).copied());
+        row.ok_or(Error::QueryReturnedNoRows)
+    }
+}
+
+// SAFETY: `Cursor` is `repr(C)` and starts with `sqlite3_vtab_cursor`.
+unsafe impl VTabCursor for Cursor {
+    fn filter(&mut self, _: c_int, plan: Option<&CStr>, values: &Filters<'_>) -> Result<()> {
+        let mut scan = Scan {
+            metric: "*".into(),
+            node: None,
+            range: 0..i64::MAX,
+        };
+        let plan = plan.unwrap_or_default().to_string_lossy();
+        for (index, condition) in plan.split_whitespace().enumerate() {
+            scan.narrow(condition, values.get(index)?);
+        }
+
+        self.remaining = (self.source)(scan).map_err(failure)?;
+        self.samples.clear();
+        self.next()
+    }
+
+    fn next(&mut self) -> Result<()> {
+        self.index += 1;
+        while self.eof()
+            && let Some(data) = self.remaining.next()
+        {
+            let data = data.map_err(failure)?;
+            (self.samples, self.index) = (data.samples().collect(), 0);
+            self.series = Some(data.series);
+        }
+        Ok(())
+    }
+
+    fn eof(&self) -> bool {
+        self.index >= self.samples.len()
+    }
+
+    fn column(&self, context: &mut Context, column: c_int) -> Result<()> {
+        let (Series { key, .. }, (time, value)) = self.current()?;
+        match column {
+            TIME => context.set_result(time),
+            NODE => context.set_result(key.target.as_str()),
+            METRIC => context.set_result(key.metric.as_str()),
+            LABELS => context.set_result(serde_json::json!(key.labels).to_string()),
+            _ => context.set_result(value),
+        }
+    }
+
+    /// Identifies a row across scans, which SQLite relies on to evaluate `OR` as several scans.
+    fn rowid(&self) -> Result<i64> {
+        use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+
+        let (series, (time, _)) = self.current()?;
+        Ok(BuildHasherDefault::<DefaultHasher>::new().hash_one((&series.key, time)) as i64)
+    }
+}
+
+fn failure(message: String) -> Error {
+    Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_ERROR), Some(message))
+}

@@ -1,0 +1,308 @@
+//! The store's interface.
+
+use crate::blocks::{self, Block, Blocks, LOG, WIDTHS};
+use crate::catalog::{Catalog, SeriesFilter};
+use crate::compaction::{Compactor, Limits, SPANS};
+use crate::database;
+use crate::error::{Error, Result};
+use crate::head::Head;
+use crate::journal::{self, EventFilter, EventPage, Journal, ProcessList};
+use peermon_api::JournalEvent;
+use peermon_model::{Kind, Point, Series, Timestamp};
+use peermon_timeseries::{Bucket, Mode, Resampler};
+use rusqlite::Connection;
+use serde::{Deserialize, Serialize};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// The head becomes a block at this size, or at a sixteenth of the size limit if that is less.
+const HEAD_BYTES_TARGET: i64 = 8 << 20;
+/// Samples are dropped at this size, which the head reaches only if it cannot be saved.
+const HEAD_BYTES_MAX: i64 = 32 << 20;
+/// The store holds one series for this many bytes of its size limit.
+const BYTES_PER_SERIES: i64 = 2048;
+/// Seconds before a range in which to look for the base of a counter's first rate.
+const RATE_LOOKBACK: i64 = 3600;
+
+/// A request for samples.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RangeQuery {
+    /// The series.
+    pub filter: SeriesFilter,
+    /// Unix seconds.
+    pub range: Range<i64>,
+    /// Seconds per bucket, or 0 for the finest data that is stored.
+    pub step: i64,
+    /// Whether the buckets of a counter summarise its values instead of its rates.
+    pub totals: bool,
+}
+
+impl RangeQuery {
+    /// Returns the resampler that answers this query for one series.
+    pub fn resampler(&self, kind: Kind) -> Resampler {
+        let mode = match (self.step, kind) {
+            (0, _) => Mode::Raw,
+            (_, Kind::Counter) if !self.totals => Mode::Rate,
+            _ => Mode::Gauge,
+        };
+        Resampler::new(mode, self.step, self.range.clone())
+    }
+}
+
+/// The result of a [`RangeQuery`] for one series.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct SeriesData {
+    /// The series. Its ID is unique within the store.
+    pub series: Arc<Series>,
+    /// The buckets, oldest first.
+    pub buckets: Vec<Bucket>,
+}
+
+impl SeriesData {
+    /// Returns the times and values of a query without a step. A rollup gives the mean of a gauge
+    /// or the last value of a counter.
+    pub fn samples(&self) -> impl Iterator<Item = (i64, f64)> {
+        self.buckets.iter().map(|bucket| match self.series.kind {
+            Kind::Counter => (bucket.time, bucket.max),
+            _ => (bucket.time, bucket.mean()),
+        })
+    }
+}
+
+/// The history of one node. Appended data is readable at once, and durable after [`Store::save`].
+///
+/// Methods fail if the file cannot be read or written. The store remains usable afterwards, unless
+/// [`Error::is_corruption`] is true.
+#[derive(Debug)]
+pub struct Store {
+    db: Connection,
+    directory: PathBuf,
+    limits: Limits,
+    budget: i64,
+    catalog: Catalog,
+    blocks: Blocks,
+    head: Head,
+    journal: Journal,
+    dropped: u64,
+}
+
+impl Store {
+    /// Opens or creates the store in `directory`.
+    pub fn open(directory: &Path, limits: Limits) -> Result<Store> {
+        let db = database::open(directory)?;
+        let mut blocks = Blocks::default();
+        blocks.reload(&db)?;
+        Ok(Store {
+            head: Head::restore(&db, &blocks)?,
+            db,
+            directory: directory.into(),
+            limits,
+            budget: database::budget(directory, limits.size_max),
+            catalog: Catalog::default(),
+            blocks,
+            journal: Journal::default(),
+            dropped: 0,
+        })
+    }
+
+    /// Appends finite samples, keeping one per series and second. Reuse the `Arc` of each series,
+    /// and use it with only one origin.
+    ///
+    /// If new series cannot be registered, the samples of the others are still appended.
+    pub fn append(&mut self, origin: &str, points: &[Point]) -> Result<()> {
+        let series_max = self.budget / BYTES_PER_SERIES;
+        let registered = self.catalog.register(&self.db, origin, points, series_max);
+        for point in points.iter().filter(|point| point.value.is_finite()) {
+            match self.catalog.number(&point.series) {
+                Some(number) if self.head.bytes() < HEAD_BYTES_MAX => {
+                    self.head.push(number, point.time, point.value);
+                }
+                _ => self.dropped += 1,
+            }
+        }
+        registered
+    }
+
+    /// Saves events, ignoring exact duplicates. After an error, [`Store::save`] tries again.
+    pub fn append_events(&mut self, origin: &str, events: Vec<JournalEvent>) -> Result<()> {
+        if events.is_empty() {
+            return Ok(());
+        }
+        for event in events {
+            self.dropped += u64::from(!self.journal.push_event(origin, event));
+        }
+        self.journal.save_events(&self.db)
+    }
+
+    /// Appends a process list. The newest one in every 15 s is kept.
+    pub fn append_processes(&mut self, origin: &str, list: ProcessList) {
+        self.dropped += u64::from(!self.journal.push_list(origin, list));
+    }
+
+    /// Writes all appended data, and compresses, summarises and deletes older data when it is due.
+    pub fn save(&mut self, now: i64) -> Result<()> {
+        self.budget = database::budget(&self.directory, self.limits.size_max);
+        let db = &self.db;
+        let log = self.blocks.tier(LOG).next();
+        let should_seal = self.is_head_full()
+            || self.head.is_broken()
+            || log.is_some_and(|log| log.period / SPANS[0] != now / SPANS[0]);
+
+        let mut compactor = Compactor {
+            db,
+            blocks: &mut self.blocks,
+            budget: self.budget,
+        };
+        blocks::erase_unused(db)?;
+        compactor.make_room()?;
+        database::limit_size(db, self.budget)?;
+        if should_seal {
+            compactor.seal(&self.head, now)?;
+            (self.head, self.catalog) = Default::default();
+            blocks::erase_unused(db)?;
+            compactor.roll_up(now)?;
+            compactor.expire(&self.limits, now)?;
+        }
+
+        let log = match log.filter(|_| !should_seal) {
+            Some(log) => log,
+            None => {
+                let log = Block::create(db, LOG, now)?;
+                self.blocks.publish(db, log, &[])?;
+                log
+            }
+        };
+        self.head.save(db, &log, now)?;
+        self.journal.save_events(db)?;
+        self.journal.save_lists(db)
+    }
+
+    /// Waits until saved data would survive a power failure.
+    pub fn sync(&self) -> Result<()> {
+        database::checkpoint(&self.db)
+    }
+
+    /// Returns the series that have data in the range, using the coarsest tier that fits the step.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::TooManyPoints`] if the result has more than `points_max` buckets.
+    pub fn read(&mut self, query: &RangeQuery, points_max: usize) -> Result<Vec<SeriesData>> {
+        let RangeQuery {
+            filter,
+            range,
+            step,
+            ..
+        } = query;
+        let width = WIDTHS
+            .into_iter()
+            .rfind(|width| *step > 0 && step % width == 0);
+        let lookback = if *step > 0 { RATE_LOOKBACK } else { 0 };
+        let [gauges, counters] = [range.start, range.start.saturating_sub(lookback)].map(|from| {
+            (
+                from,
+                self.blocks.cover(&(from..range.end), width.unwrap_or(1)),
+            )
+        });
+        let reads_head = self.head.oldest().is_some_and(|oldest| oldest < range.end);
+
+        let (mut result, mut points) = (Vec::new(), 0);
+        for series in self.catalog.select(&self.db, filter)?.iter() {
+            let (from, cover) = if series.kind == Kind::Counter {
+                &counters
+            } else {
+                &gauges
+            };
+            let number = series.id.0 as u32;
+            let mut resampler = query.resampler(series.kind);
+            self.blocks
+                .scan(&self.db, cover, number, |bucket| resampler.push(bucket))?;
+            if reads_head {
+                self.head
+                    .scan(number, *from, |bucket| resampler.push(bucket));
+            }
+
+            let buckets = resampler.finish();
+            points += buckets.len();
+            if points > points_max {
+                return Err(Error::TooManyPoints(points_max));
+            }
+            if !buckets.is_empty() {
+                result.push(SeriesData {
+                    series: Arc::clone(series),
+                    buckets,
+                });
+            }
+        }
+        Ok(result)
+    }
+
+    /// Returns the end of a range that starts at `from` and holds at most about `points` samples
+    /// or rollups. Periods without data do not count.
+    pub fn page_end(&mut self, filter: &SeriesFilter, from: i64, points: usize) -> Result<i64> {
+        let series = self.catalog.select(&self.db, filter)?.len();
+        let buckets = (points / series.max(1)).max(1) as i64;
+        let cover = self.blocks.cover(&(from..i64::MAX), 1);
+        let starts = cover.iter().map(|block| (block.first, block.width));
+        let ends = starts
+            .chain(self.head.oldest().map(|oldest| (oldest, 1)))
+            .map(|(first, width)| first.max(from).saturating_add(buckets * width));
+        Ok(ends.min().unwrap_or(i64::MAX))
+    }
+
+    /// Lists stored series.
+    pub fn series(&mut self, filter: &SeriesFilter) -> Result<Arc<[Arc<Series>]>> {
+        self.catalog.select(&self.db, filter)
+    }
+
+    /// Returns the matching events of all origins, newest first.
+    pub fn search_events(&self, filter: &EventFilter) -> Result<EventPage> {
+        journal::search(&self.db, filter)
+    }
+
+    /// Returns the local events from the time `from` on, oldest first.
+    pub fn events_since(&self, from: Timestamp) -> Result<EventPage> {
+        journal::since(&self.db, from)
+    }
+
+    /// Like [`Store::events_since`], but in the order of storage and after the event `id`.
+    pub fn events_after(&self, id: i64, from: Timestamp) -> Result<EventPage> {
+        journal::after(&self.db, id, from)
+    }
+
+    /// Returns the process lists in `range`, oldest first.
+    pub fn processes(&self, origin: &str, range: Range<i64>) -> Result<Vec<ProcessList>> {
+        self.journal.lists(&self.db, origin, range)
+    }
+
+    /// Returns the process list that is closest to `time` and less than 15 s later.
+    pub fn processes_near(&self, origin: &str, time: i64) -> Result<Option<ProcessList>> {
+        self.journal.list_near(&self.db, origin, time)
+    }
+
+    /// Returns the time of the last save, which may be from before a restart.
+    pub fn saved_at(&self) -> Option<i64> {
+        self.head.saved_at()
+    }
+
+    /// Returns whether so many samples are in memory that the next save will compress them.
+    pub fn is_head_full(&self) -> bool {
+        self.head.bytes() > HEAD_BYTES_TARGET.min(self.budget / 16)
+    }
+
+    /// Returns whether a read has skipped data with a wrong checksum.
+    pub fn is_damaged(&self) -> bool {
+        self.blocks.is_damaged()
+    }
+
+    /// Returns the bytes of the file that hold data. The rest is reused before the file grows.
+    pub fn used_bytes(&self) -> Result<u64> {
+        Ok(database::used_bytes(&self.db)? as u64)
+    }
+
+    /// Returns how many samples, events and process lists were dropped since the last call.
+    pub fn take_dropped(&mut self) -> u64 {
+        std::mem::take(&mut self.dropped)
+    }
+}

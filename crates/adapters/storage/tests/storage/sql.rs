@@ -1,0 +1,100 @@
+use crate::{event, series};
+use peermon_model::{Kind, glob};
+use peermon_storage::SeriesData;
+use peermon_storage::sql::{Scan, SeriesIter, SqlError, Tables, execute};
+use peermon_timeseries::Bucket;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Serves the metrics `a.x` and `b.x`, with the values 0 to 9 at the times 0 to 9. Reading `broken`
+/// fails, so a statement succeeds only if its condition on the metric reaches the source.
+fn source(scan: Scan) -> Result<SeriesIter, String> {
+    let Scan { metric, range, .. } = scan;
+    let names = ["a.x", "b.x", "broken"]
+        .into_iter()
+        .filter(move |name| glob(&metric, name));
+    Ok(Box::new(names.map(move |name| {
+        let times = (0..10).filter(|time| range.contains(time));
+        let buckets = times
+            .map(|time| Bucket::sample(time, time as f64))
+            .collect();
+        let data = SeriesData {
+            series: series(name, Kind::Gauge),
+            buckets,
+        };
+        (name != "broken")
+            .then_some(data)
+            .ok_or("unreadable".into())
+    })))
+}
+
+fn run(sql: &str, timeout: Duration) -> Result<Value, SqlError> {
+    let events = vec![event(4, "member.down", json!({ "a": 1 }))];
+    let tables = Tables {
+        samples: Arc::new(source),
+        nodes: Vec::new(),
+        events,
+    };
+    Ok(json!(execute(sql, tables, timeout)?.rows))
+}
+
+#[test]
+fn conditions_reach_the_source_without_changing_the_result() {
+    for (condition, sum) in [
+        ("metric = 'a.x'", 45.0),
+        ("metric IN ('a.x', 'b.x') AND time > 7", 34.0),
+        ("metric LIKE '_.%' AND time <= 2.5", 6.0),
+        ("metric GLOB 'a.*' AND time BETWEEN 3 AND 4", 7.0),
+        (
+            "(metric = 'a.x' AND time < 3) OR (metric = 'b.x' AND time > 7)",
+            20.0,
+        ),
+        (
+            "metric = 'a.x' AND time = (SELECT time FROM events, json_each(data))",
+            4.0,
+        ),
+        (
+            "metric = 'a.x' AND node = 'n1' AND labels ->> 'device' = 'sda'",
+            45.0,
+        ),
+    ] {
+        let sql = format!("SELECT sum(value) FROM samples WHERE {condition}");
+        assert_eq!(
+            run(&sql, Duration::from_mins(1)).expect(&sql),
+            json!([[sum]]),
+            "{sql}"
+        );
+    }
+}
+
+#[test]
+fn writes_and_oversized_results_are_refused() {
+    for (sql, expected) in [
+        ("DELETE FROM samples", "read-only"),
+        ("DROP TABLE events", "read-only"),
+        ("ATTACH 'other.db' AS other", "read-only"),
+        ("VACUUM INTO 'copy.db'", "read-only"),
+        ("PRAGMA hard_heap_limit = 1", "read-only"),
+        ("", "empty"),
+        ("SELECT load_extension('x')", "not authorized"),
+        ("SELECT zeroblob(1e9)", "too big"),
+        ("SELECT * FROM samples", "unreadable"),
+        (
+            "WITH n AS (SELECT 1 UNION ALL SELECT 1 FROM n) SELECT zeroblob(1e5) FROM n",
+            "LIMIT",
+        ),
+    ] {
+        let error = run(sql, Duration::from_mins(1)).expect_err(sql).to_string();
+        assert!(error.contains(expected), "{sql}: {error}");
+    }
+}
+
+#[test]
+fn endless_statement_times_out() {
+    let sql = "WITH n AS (SELECT 1 UNION ALL SELECT 1 FROM n) SELECT count(*) FROM n";
+    assert!(matches!(
+        run(sql, Duration::from_millis(50)),
+        Err(SqlError::TimedOut)
+    ));
+}

@@ -1,0 +1,347 @@
+use crate::{event, series};
+use peermon_api::ProcessesResponse;
+use peermon_model::{Kind, Point, Series, Timestamp};
+use peermon_storage::{
+    Error, EventFilter, LOCAL, Limits, ProcessList, RangeQuery, SeriesFilter, Store,
+};
+use peermon_timeseries::Bucket;
+use serde_json::json;
+use std::fs;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+use tempfile::TempDir;
+
+const HOUR: i64 = 3600;
+const DAY: i64 = 24 * HOUR;
+const START: i64 = 20_000 * DAY;
+const ALWAYS: Range<i64> = 0..i64::MAX;
+
+struct Fixture {
+    store: Store,
+    directory: TempDir,
+}
+
+impl Fixture {
+    fn new(limits: Limits) -> Fixture {
+        Fixture::open(TempDir::new().expect("create a directory"), limits)
+    }
+
+    fn open(directory: TempDir, limits: Limits) -> Fixture {
+        Fixture {
+            store: Store::open(directory.path(), limits).expect("open"),
+            directory,
+        }
+    }
+
+    fn close(self) -> TempDir {
+        self.directory
+    }
+
+    fn append(&mut self, series: &Arc<Series>, samples: impl IntoIterator<Item = (f64, f64)>) {
+        let point = |(time, value)| Point {
+            series: Arc::clone(series),
+            time: Timestamp::from_seconds(time),
+            value,
+        };
+        let points: Vec<_> = samples.into_iter().map(point).collect();
+        self.store.append(LOCAL, &points).expect("append");
+    }
+
+    /// Appends [`noise`] to a gauge and saves at the end of the range.
+    fn record(&mut self, range: Range<i64>, interval: usize) {
+        let samples = range
+            .clone()
+            .step_by(interval)
+            .map(|time| (time as f64, noise(time)));
+        self.append(&series("gauge", Kind::Gauge), samples);
+        self.store.save(range.end).expect("save");
+    }
+
+    fn read(&mut self, metric: &str, range: Range<i64>, step: i64) -> Vec<Bucket> {
+        let query = RangeQuery {
+            filter: filter(metric),
+            range,
+            step,
+            totals: false,
+        };
+        let result = self.store.read(&query, usize::MAX).expect("read");
+        result.into_iter().flat_map(|data| data.buckets).collect()
+    }
+
+    fn sample_count(&mut self) -> u64 {
+        self.read("gauge", ALWAYS, DAY)
+            .iter()
+            .map(|bucket| bucket.count)
+            .sum()
+    }
+
+    fn size(&self) -> u64 {
+        let files = fs::read_dir(self.directory.path()).expect("list").flatten();
+        files.map(|file| file.metadata().expect("stat").len()).sum()
+    }
+}
+
+fn filter(metric: &str) -> SeriesFilter {
+    SeriesFilter {
+        selectors: vec![metric.parse().expect("selector")],
+        ..Default::default()
+    }
+}
+
+/// Returns an incompressible integer that is small enough for sums to be exact.
+fn noise(time: i64) -> f64 {
+    (BuildHasherDefault::<DefaultHasher>::new().hash_one(time) >> 24) as f64
+}
+
+fn brute_force(range: Range<i64>, interval: usize, step: i64) -> Vec<Bucket> {
+    let times: Vec<_> = range.step_by(interval).collect();
+    let summarise = |times: &[i64]| {
+        let values = || times.iter().copied().map(noise);
+        Bucket {
+            time: times[times.len() - 1],
+            min: values().fold(f64::MAX, f64::min),
+            max: values().fold(f64::MIN, f64::max),
+            sum: values().sum(),
+            count: times.len() as u64,
+        }
+    };
+    times
+        .chunk_by(|a, b| a / step == b / step)
+        .map(summarise)
+        .collect()
+}
+
+#[test]
+fn rollups_equal_a_brute_force_calculation() {
+    let retention = [24, 72, 2400].map(Duration::from_hours);
+    let limits = Limits {
+        retention,
+        ..Limits::default()
+    };
+    let mut fixture = Fixture::new(limits);
+    let counter = series("counter", Kind::Counter);
+
+    // The saves are not aligned with minutes, so some rollups span two blocks.
+    let mut end = START;
+    for round in 0..330 {
+        let range = end..end + 4840;
+        let total = |time: i64| (time as f64, 3.0 * (time % 50_020 / 20 + 1) as f64);
+        fixture.append(&counter, range.clone().step_by(20).map(total));
+        end = range.end;
+        fixture.record(range, 20);
+        if round % 100 == 0 {
+            fixture = Fixture::open(fixture.close(), limits);
+        }
+    }
+
+    for (days, step) in [(0, DAY), (0, HOUR), (9, 60), (9, 300), (18, 30), (18, 1)] {
+        let range = START + days * DAY..end;
+        let found = fixture.read("gauge", range.clone(), step);
+        assert!(found == brute_force(range.clone(), 20, step), "step {step}");
+
+        let rates = fixture.read("counter", range, step);
+        assert!(rates.len() + 1 >= found.len());
+        assert!(rates.iter().all(|rate| rate.mean() == 0.15), "step {step}");
+    }
+
+    // Expired tiers are replaced by coarser ones. Two minutes of day 10 span two blocks.
+    for (day, points) in [(0, 24), (10, 1440 + 2)] {
+        let from = START + day * DAY;
+        assert_eq!(fixture.read("gauge", from..from + DAY, 0).len(), points);
+    }
+
+    let (mut from, mut paged) = (0, Vec::new());
+    while from < end {
+        let to = fixture
+            .store
+            .page_end(&filter("gauge"), from, 2000)
+            .expect("plan a page");
+        let page = fixture.read("gauge", from..to, 0);
+        assert!(page.len() < 4000);
+        paged.extend(page);
+        from = to;
+    }
+    assert!(paged == fixture.read("gauge", ALWAYS, 0));
+}
+
+#[test]
+fn size_limit_holds_for_a_year_and_can_be_lowered() {
+    // Nothing expires, so only the size limit deletes data.
+    let mut limits = Limits {
+        retention: [Duration::from_hours(10_000); 3],
+        size_max: 12 << 20,
+    };
+    let mut fixture = Fixture::new(limits);
+    fs::write(
+        fixture.directory.path().join("corrupt-1.db"),
+        vec![0; 1 << 20],
+    )
+    .expect("write");
+
+    let end = START + 365 * DAY;
+    for from in (START..end).step_by(DAY as usize) {
+        let report = event(from, "report", json!("x".repeat(50_000)));
+        fixture
+            .store
+            .append_events(LOCAL, vec![report])
+            .expect("append");
+        for job in 0..20 {
+            let short_lived = series(&format!("job.{from}.{job}"), Kind::Gauge);
+            fixture.append(&short_lived, [(from as f64, 1.0)]);
+        }
+        fixture.record(from..from + DAY, 30);
+        assert!(
+            fixture.size() <= limits.size_max,
+            "{} bytes",
+            fixture.size()
+        );
+    }
+
+    assert_eq!(fixture.store.take_dropped(), 0);
+    assert!(fixture.read("gauge", ALWAYS, HOUR) == brute_force(START..end, 30, HOUR));
+    assert_eq!(fixture.read("gauge", START..START + DAY, 0).len(), 24);
+    assert_eq!(fixture.read("gauge", end - DAY..end, 0).len(), 2880);
+
+    limits.size_max = 8 << 20;
+    assert!(fixture.size() > limits.size_max);
+    fixture = Fixture::open(fixture.close(), limits);
+    fixture.store.save(end).expect("save");
+    assert!(fixture.size() <= limits.size_max);
+}
+
+#[test]
+fn jitter_loses_no_sample_and_fast_series_are_thinned() {
+    let mut fixture = Fixture::new(Limits::default());
+    let jittery = [10.01, 10.99, 11.99, 13.01].map(|time| (time, 1.0));
+    fixture.append(&series("jittery", Kind::Gauge), jittery);
+    fixture.append(
+        &series("fast", Kind::Gauge),
+        (1000..1350).map(|i| (f64::from(i) / 100.0, 1.0)),
+    );
+
+    for metric in ["jittery", "fast"] {
+        let times: Vec<_> = fixture
+            .read(metric, ALWAYS, 0)
+            .iter()
+            .map(|b| b.time)
+            .collect();
+        assert_eq!(times, [10, 11, 12, 13], "{metric}");
+    }
+}
+
+#[test]
+fn clock_steps_lose_no_samples() {
+    let mut fixture = Fixture::new(Limits::default());
+    for from in [
+        START,
+        START + HOUR,
+        START + 100,
+        START + 365 * DAY,
+        START + 2 * HOUR,
+    ] {
+        fixture.record(from..from + 300, 1);
+        fixture.record(from + 300..from + 600, 1);
+    }
+
+    fixture = Fixture::open(fixture.close(), Limits::default());
+    assert_eq!(fixture.sample_count(), 3000);
+    assert!(
+        fixture
+            .read("gauge", ALWAYS, 0)
+            .is_sorted_by(|a, b| a.time < b.time)
+    );
+}
+
+fn tamper(directory: &TempDir, sql: &str) {
+    let db = rusqlite::Connection::open(directory.path().join("history.db")).expect("open");
+    db.execute_batch(sql).expect(sql);
+}
+
+#[test]
+fn damaged_log_entry_does_not_affect_new_samples() {
+    let mut fixture = Fixture::new(Limits::default());
+    fixture.record(START..START + 10, 1);
+    fixture.record(START + 10..START + 20, 1);
+    let directory = fixture.close();
+    tamper(&directory, "UPDATE chunks SET checksum = 1 WHERE id & 1");
+
+    fixture = Fixture::open(directory, Limits::default());
+    assert!(fixture.store.is_damaged());
+    fixture.record(START + 20..START + 30, 1);
+    assert_eq!(
+        Fixture::open(fixture.close(), Limits::default()).sample_count(),
+        20
+    );
+}
+
+#[test]
+fn newer_schema_is_refused() {
+    let directory = Fixture::new(Limits::default()).close();
+    tamper(&directory, "PRAGMA user_version = 99");
+    let result = Store::open(directory.path(), Limits::default());
+    assert!(matches!(result, Err(Error::NewerSchema(99))));
+}
+
+#[test]
+fn events_are_filtered_and_not_duplicated() {
+    let mut fixture = Fixture::new(Limits::default());
+    let report = event(
+        2,
+        "path.report",
+        json!({ "summary": { "ok": true }, "id": "abc" }),
+    );
+    let events = vec![event(1, "member.down", json!(null)), report.clone(), report];
+    fixture.store.append_events(LOCAL, events).expect("append");
+
+    let search = |change: fn(&mut EventFilter)| {
+        let range = Timestamp(0)..Timestamp(i64::MAX);
+        let mut filter = EventFilter {
+            range,
+            limit: 9,
+            brief: true,
+            ..Default::default()
+        };
+        change(&mut filter);
+        let page = fixture.store.search_events(&filter).expect("search");
+        page.events
+            .into_iter()
+            .map(|stored| stored.event.data)
+            .collect::<Vec<_>>()
+    };
+    let summary = [json!({ "summary": { "ok": true } })];
+    assert_eq!(search(|_| {}).len(), 2);
+    assert_eq!(search(|f| f.kind = "path.".into()), summary);
+    assert_eq!(search(|f| f.except_kinds = vec!["member.".into()]), summary);
+    assert_eq!(search(|f| f.contains = "abc".into()), summary);
+    assert_eq!(search(|f| f.limit = 1), summary);
+    assert!(search(|f| f.nodes = Some(vec!["n2".into()])).is_empty());
+}
+
+#[test]
+fn closest_process_list_is_found() {
+    let mut fixture = Fixture::new(Limits::default());
+    for time in [100, 102, 118, 500] {
+        let usage = ProcessesResponse {
+            tracked: time,
+            ..Default::default()
+        };
+        fixture
+            .store
+            .append_processes("n2", ProcessList::new(time.into(), &usage));
+    }
+
+    for _unsaved_then_saved in 0..2 {
+        for (time, expected) in [
+            (50, None),
+            (106, Some(102)),
+            (115, Some(118)),
+            (400, Some(118)),
+        ] {
+            let list = fixture.store.processes_near("n2", time).expect("read");
+            assert_eq!(list.and_then(|list| Some(list.decode()?.tracked)), expected);
+        }
+        fixture.store.save(500).expect("save");
+    }
+}
