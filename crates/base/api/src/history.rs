@@ -1,0 +1,189 @@
+//! Queries over stored samples and events.
+
+use crate::{Call, JournalEvent, Route};
+use peermon_model::{Kind, Labels, Timestamp, Unit};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+use utoipa::ToSchema;
+
+/// Time limit of a query, which may ask a node, then its replicas, then an external store.
+pub const QUERY_TIMEOUT: Duration = Duration::from_mins(1);
+
+/// Returns the stored values of metrics on any nodes, including nodes that are down.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct HistoryQuery {
+    /// A selector such as `cpu.busy` or `net.*.rx.bytes`. Repeatable. At least one is required.
+    pub selector: Vec<String>,
+    /// A node name, node set or group. Defaults to all nodes.
+    pub nodes: Option<String>,
+    /// The start in Unix seconds, inclusive.
+    pub from: Option<Timestamp>,
+    /// The end in Unix seconds, exclusive. Defaults to now.
+    pub to: Option<Timestamp>,
+    /// The length of the range in seconds, instead of `from`. Defaults to one hour.
+    pub last: Option<f64>,
+    /// Seconds between points. By default, a step that gives at most `points` points.
+    pub step: Option<f64>,
+    /// The number of points per series to aim for if `step` is absent. Defaults to 1,000.
+    pub points: Option<u32>,
+    /// Returns samples as stored: not resampled, and counters as totals instead of rates.
+    pub raw: bool,
+    /// Combines the samples of a step, and the series of a group.
+    pub aggregate: HistoryAggregate,
+    /// Combines series that agree on this label of the series or its node. Repeatable. `node` is
+    /// the node's name, and `metric` gives one series per metric.
+    pub by: Vec<String>,
+    /// Includes the lowest and highest sample of each step.
+    pub bands: bool,
+    /// Adds a linear prediction for this many seconds after the end of the range.
+    pub forecast: Option<f64>,
+    /// The stores to read.
+    pub source: HistorySource,
+}
+
+impl Call for HistoryQuery {
+    type Response = HistoryResponse;
+    const ROUTE: Route = Route::query("history").timeout(QUERY_TIMEOUT);
+}
+
+/// A function that combines samples or series.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum HistoryAggregate {
+    /// The arithmetic mean.
+    #[default]
+    #[serde(alias = "avg")]
+    Mean,
+    /// The minimum.
+    Min,
+    /// The maximum.
+    Max,
+    /// The sum of the series' means. Without `by`, it gives one series per metric.
+    Sum,
+    /// The number of samples.
+    Count,
+}
+
+/// The stores that a query reads.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum HistorySource {
+    /// The embedded stores, and the external store for what they lack.
+    #[default]
+    Auto,
+    /// Only the nodes' embedded stores and their replicas.
+    Embedded,
+    /// Only the external store.
+    Archive,
+}
+
+/// The result of a history query.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct HistoryResponse {
+    /// The start of the range, in Unix seconds.
+    pub from: Timestamp,
+    /// The end of the range, in Unix seconds.
+    pub to: Timestamp,
+    /// Seconds between points, or 0 for raw samples.
+    pub step: f64,
+    /// The series with points in the range, sorted by node and metric.
+    pub series: Vec<HistorySeries>,
+    /// The nodes that did not answer.
+    pub unanswered: Vec<UnansweredNode>,
+}
+
+/// The history of one series, or of a group of series.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct HistorySeries {
+    /// The node or target, or `*` for a group that spans nodes.
+    pub node: String,
+    /// The metric name.
+    pub metric: String,
+    /// The labels.
+    #[schema(value_type = std::collections::BTreeMap<String, String>)]
+    pub labels: Labels,
+    /// The base unit of the values.
+    pub unit: Unit,
+    /// Gauge or counter. The values of a counter are rates per second unless the query is `raw`.
+    pub kind: Kind,
+    /// `[time, value]` pairs, oldest first. The time is the start of the step, in Unix seconds.
+    /// Steps without samples are omitted.
+    #[schema(value_type = Vec<Vec<f64>>)]
+    pub points: Vec<(Timestamp, f64)>,
+    /// `[min, max]` for each point, if requested.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<Vec<f64>>)]
+    pub bands: Vec<(f64, f64)>,
+    /// The linear prediction, if requested and there are enough points.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub forecast: Option<HistoryForecast>,
+}
+
+/// A least-squares line through a series.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct HistoryForecast {
+    /// The change per second.
+    pub slope: f64,
+    /// The share of the variance that the line explains, from 0 to 1.
+    pub r_squared: f64,
+    /// The time of the prediction, in Unix seconds.
+    pub time: Timestamp,
+    /// The predicted value.
+    pub value: f64,
+    /// The bound that the line approaches: 0 if it falls, or 1 for a rising ratio.
+    pub limit: Option<f64>,
+    /// When the line reaches `limit`, in Unix seconds.
+    pub limit_time: Option<Timestamp>,
+}
+
+/// A node whose own store could not be read.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct UnansweredNode {
+    /// The node's name, or `archive` for the external store.
+    pub node: String,
+    /// The cause.
+    pub error: String,
+    /// The replicas (or `archive`) that supplied data instead.
+    pub covered_by: Vec<String>,
+}
+
+/// Returns stored events. An event that several nodes observed is listed once.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct StoredEventsQuery {
+    /// A prefix of the kind, such as `member.`.
+    pub kind: String,
+    /// The nodes that the events concern: a name, node set or group. Defaults to all.
+    pub nodes: Option<String>,
+    /// The start in Unix seconds, inclusive.
+    pub from: Option<Timestamp>,
+    /// The end in Unix seconds, exclusive. Defaults to now.
+    pub to: Option<Timestamp>,
+    /// The length of the range in seconds, instead of `from`. Defaults to one hour.
+    pub last: Option<f64>,
+    /// Keeps only events whose message or JSON-encoded `data` contains this text.
+    pub contains: String,
+    /// Returns only the newest events. Defaults to 1,000.
+    pub limit: Option<u32>,
+    /// Omits `data`, except for its `summary` field.
+    pub brief: bool,
+    /// The stores to read.
+    pub source: HistorySource,
+}
+
+impl Call for StoredEventsQuery {
+    type Response = StoredEvents;
+    const ROUTE: Route = Route::query("history/events").timeout(QUERY_TIMEOUT);
+}
+
+/// The result of an event query.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct StoredEvents {
+    /// The events, oldest first.
+    pub events: Vec<JournalEvent>,
+    /// Whether older events were omitted because of a limit.
+    pub truncated: bool,
+    /// The nodes that did not answer.
+    pub unanswered: Vec<UnansweredNode>,
+}

@@ -1,0 +1,144 @@
+//! Endpoints for API clients, in addition to those in [`peermon_api::history`].
+
+use peermon_api::history::{HistorySource, QUERY_TIMEOUT, UnansweredNode};
+use peermon_api::{Call, ProcessesResponse, Route};
+use peermon_model::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// Lists the names of the metrics in this node's store, including its replicas.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct StoredMetricsQuery {}
+
+impl Call for StoredMetricsQuery {
+    type Response = Vec<String>;
+    const ROUTE: Route = Route::query("history/metrics");
+}
+
+/// Returns a node's top processes and users at a past time, or the last ones recorded before it.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct StoredProcessesQuery {
+    /// The node's name or ID. Defaults to the local node.
+    pub node: Option<String>,
+    /// Unix seconds.
+    pub at: Timestamp,
+}
+
+impl Call for StoredProcessesQuery {
+    type Response = StoredProcesses;
+    const ROUTE: Route = Route::query("history/processes").timeout(QUERY_TIMEOUT);
+}
+
+/// A recorded list of processes and users.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct StoredProcesses {
+    /// When the list was recorded, in Unix seconds.
+    pub time: Timestamp,
+    /// The list.
+    #[serde(flatten)]
+    pub usage: ProcessesResponse,
+}
+
+/// Runs a read-only SQLite statement over the tables `samples`, `nodes` and `events`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct SqlQuery {
+    /// One `SELECT` statement.
+    pub sql: String,
+    /// Restricts `samples` and `events` to a node, node set or group.
+    pub nodes: Option<String>,
+    /// The time limit in seconds: 10 by default, and at most 50.
+    pub timeout: Option<f64>,
+    /// The stores to read.
+    pub source: HistorySource,
+}
+
+impl Call for SqlQuery {
+    type Response = SqlResponse;
+    const ROUTE: Route = Route::query("sql").timeout(QUERY_TIMEOUT);
+}
+
+/// The result of a SQL statement.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct SqlResponse {
+    /// The column names.
+    pub columns: Vec<String>,
+    /// One value per column in each row.
+    pub rows: Vec<Vec<serde_json::Value>>,
+    /// Whether `events` held only the newest events.
+    pub events_truncated: bool,
+    /// The nodes that did not answer.
+    pub unanswered: Vec<UnansweredNode>,
+}
+
+/// Summarises availability and utilisation by node, and usage by user.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct UsageReportQuery {
+    /// A node name, node set or group. Defaults to all nodes.
+    pub nodes: Option<String>,
+    /// The start in Unix seconds.
+    pub from: Option<Timestamp>,
+    /// The end in Unix seconds. Defaults to now.
+    pub to: Option<Timestamp>,
+    /// The length of the range in seconds, instead of `from`. Defaults to one hour.
+    pub last: Option<f64>,
+    /// The stores to read.
+    pub source: HistorySource,
+}
+
+impl Call for UsageReportQuery {
+    type Response = UsageReport;
+    const ROUTE: Route = Route::query("history/report").timeout(QUERY_TIMEOUT);
+}
+
+/// Availability and usage over a period.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct UsageReport {
+    /// The start in Unix seconds.
+    pub from: Timestamp,
+    /// The end in Unix seconds.
+    pub to: Timestamp,
+    /// The nodes, sorted by name.
+    pub nodes: Vec<NodeUtilisation>,
+    /// The users, highest CPU time first.
+    pub users: Vec<UserTotals>,
+    /// The nodes that did not answer.
+    pub unanswered: Vec<UnansweredNode>,
+}
+
+/// One node in a usage report. Utilisation is a ratio from 0 to 1, or null if unknown.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct NodeUtilisation {
+    /// The node's name.
+    pub node: String,
+    /// The part of the period since the node's history began, in seconds.
+    pub observed_seconds: f64,
+    /// The share of that time in which its daemon was running.
+    pub availability: f64,
+    /// Mean CPU utilisation.
+    pub cpu_mean: Option<f64>,
+    /// Peak CPU utilisation.
+    pub cpu_max: Option<f64>,
+    /// Mean memory utilisation.
+    pub memory_mean: Option<f64>,
+    /// Peak memory utilisation.
+    pub memory_max: Option<f64>,
+    /// Mean GPU utilisation.
+    pub gpu_mean: Option<f64>,
+}
+
+/// One user in a usage report.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct UserTotals {
+    /// The user's name.
+    pub user: String,
+    /// CPU time on all nodes, in seconds.
+    pub cpu_seconds: f64,
+    /// The highest resident memory on one node, in bytes.
+    pub memory_max: f64,
+    /// The number of nodes on which the user ran processes.
+    pub nodes: u32,
+}

@@ -1,0 +1,59 @@
+//! Durable history: recording, replicas and cluster-wide queries.
+//!
+//! Each node records its samples, events and top processes in an embedded store, and keeps a copy
+//! of the main data of two other nodes. A query reads each node's own store, then the replicas of
+//! nodes that did not answer, then the external store if there is one.
+
+pub mod api;
+mod config;
+mod peer;
+mod query;
+mod recorder;
+mod replica;
+mod ring;
+mod worker;
+
+use config::Config;
+use peermon_model::{Selector, Timestamp};
+use peermon_runtime::{Context, Feature, Section};
+use worker::Worker;
+
+/// The history feature.
+pub const FEATURE: Feature = Feature {
+    name: "history",
+    sections: &[Section::new::<Config>("history", config::SAMPLE)],
+    start,
+};
+
+fn start(cx: &Context) {
+    let config: Config = cx.config("history");
+    let worker = Worker::start(cx, &config);
+    peer::register(cx, &worker);
+    query::register(cx);
+
+    if config.enabled {
+        let ticks = recorder::start(cx, &worker);
+        if config.replicate {
+            return replica::start(cx, &worker, ticks);
+        }
+    }
+    cx.host.advertise(ring::NO_REPLICAS, Some(Vec::new()));
+}
+
+/// Converts to the store's Unix seconds, rounding down.
+fn seconds(time: Timestamp) -> i64 {
+    time.0.div_euclid(1_000_000)
+}
+
+/// Converts the bound of a range to Unix seconds, rounding up.
+fn ceil_seconds(time: Timestamp) -> i64 {
+    seconds(Timestamp(time.0.saturating_add(999_999)))
+}
+
+fn timestamp(seconds: i64) -> Timestamp {
+    Timestamp(seconds.saturating_mul(1_000_000))
+}
+
+fn builtin_selector(text: &str) -> Selector {
+    text.parse().expect("built-in selectors are valid")
+}

@@ -1,0 +1,181 @@
+//! Serves the local store to the nodes that run queries.
+
+use crate::api::StoredMetricsQuery;
+use crate::worker::Worker;
+use crate::{builtin_selector, ceil_seconds, seconds, timestamp};
+use futures_util::{StreamExt, stream};
+use peermon_api::archive::{LogPage, RawSeries, ReadLog};
+use peermon_api::{Call, Caller, Error, Route, Stream, Subscribe};
+use peermon_model::{NodeId, Timestamp};
+use peermon_runtime::{Context, now};
+use peermon_storage::{
+    self as storage, EventFilter, EventPage, LOCAL, ProcessList, RangeQuery, SeriesData,
+    SeriesFilter, Store,
+};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Points per query, which take 80 MB.
+pub(crate) const POINTS_MAX: usize = 2_000_000;
+/// The time limit for reading one node's store.
+pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// Points per message, which keeps it below the transport's limit.
+const MESSAGE_POINTS: usize = 50_000;
+/// Seconds after which all samples of a given time have reached the store.
+const SETTLE_SECONDS: i64 = 3;
+
+/// Reads samples. A long series is split into several items.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ReadSamples(pub(crate) RangeQuery);
+
+impl Subscribe for ReadSamples {
+    type Item = SeriesData;
+    const ROUTE: Route = Route::peer_binary("history/samples").timeout(READ_TIMEOUT);
+}
+
+/// Reads events, including replicas.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ReadEvents(pub(crate) EventFilter);
+
+impl Call for ReadEvents {
+    type Response = EventPage;
+    const ROUTE: Route = Route::peer("history/events").timeout(READ_TIMEOUT);
+}
+
+/// Reads the process list of a node that is closest to a time.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ReadProcesses {
+    pub(crate) node: String,
+    pub(crate) at: Timestamp,
+}
+
+impl Call for ReadProcesses {
+    type Response = Option<ProcessList>;
+    const ROUTE: Route = Route::peer_binary("history/processes");
+}
+
+pub(crate) fn register(cx: &Context, worker: &Worker) {
+    cx.router.peer_subscribe(worker, samples);
+    cx.router.peer_call(worker, events);
+    cx.router
+        .peer_call(&(cx.clone(), worker.clone()), processes);
+    cx.router.peer_call(worker, log);
+    cx.router.call(worker, metrics);
+}
+
+async fn samples(
+    worker: Worker,
+    _: NodeId,
+    request: ReadSamples,
+) -> Result<Stream<SeriesData>, Error> {
+    let found = worker
+        .run(move |store| store.read(&request.0, POINTS_MAX))
+        .await?;
+    let items = found
+        .into_iter()
+        .flat_map(|SeriesData { series, buckets }| {
+            let parts = buckets.chunks(MESSAGE_POINTS);
+            parts
+                .map(|part| {
+                    Ok(SeriesData {
+                        series: Arc::clone(&series),
+                        buckets: part.to_vec(),
+                    })
+                })
+                .collect::<Vec<_>>()
+        });
+    Ok(stream::iter(items).boxed())
+}
+
+async fn events(worker: Worker, _: NodeId, request: ReadEvents) -> Result<EventPage, Error> {
+    worker
+        .run(move |store| store.search_events(&request.0))
+        .await
+}
+
+async fn processes(
+    (cx, worker): (Context, Worker),
+    _: NodeId,
+    ReadProcesses { node, at }: ReadProcesses,
+) -> Result<Option<ProcessList>, Error> {
+    let origin = if node == cx.host.name() {
+        LOCAL.into()
+    } else {
+        node
+    };
+    worker
+        .run(move |store| store.processes_near(&origin, seconds(at)))
+        .await
+}
+
+async fn metrics(worker: Worker, _: Caller, _: StoredMetricsQuery) -> Result<Vec<String>, Error> {
+    let filter = SeriesFilter {
+        selectors: vec![builtin_selector("*")],
+        targets: None,
+        replicas: true,
+    };
+    let series = worker.run(move |store| store.series(&filter)).await?;
+    let names: BTreeSet<_> = series.iter().map(|series| &series.key.metric).collect();
+    Ok(names.into_iter().cloned().collect())
+}
+
+async fn log(worker: Worker, _: NodeId, request: ReadLog) -> Result<LogPage, Error> {
+    let settled = timestamp(seconds(now()) - SETTLE_SECONDS);
+    if request.from >= settled {
+        return Ok(LogPage {
+            next: request.from,
+            ..LogPage::default()
+        });
+    }
+    worker
+        .run(move |store| log_page(store, request, settled))
+        .await
+}
+
+fn log_page(
+    store: &mut Store,
+    request: ReadLog,
+    settled: Timestamp,
+) -> Result<LogPage, storage::Error> {
+    let filter = SeriesFilter {
+        selectors: request.selectors,
+        ..SeriesFilter::default()
+    };
+    let from = ceil_seconds(request.from);
+    let mut next = timestamp(store.page_end(&filter, from, MESSAGE_POINTS)?).min(settled);
+
+    let page = store.events_since(request.from)?;
+    if page.truncated
+        && let Some(last) = page.events.last()
+    {
+        next = next.min(last.event.time.max(request.from + Duration::from_micros(1)));
+    }
+    let events = page.events.into_iter().map(|stored| stored.event);
+
+    let query = RangeQuery {
+        filter,
+        range: from..ceil_seconds(next),
+        step: 0,
+        totals: true,
+    };
+    let series = store
+        .read(&query, POINTS_MAX)?
+        .into_iter()
+        .map(|data| RawSeries {
+            key: data.series.key.clone(),
+            unit: data.series.unit,
+            kind: data.series.kind,
+            points: data
+                .samples()
+                .map(|(time, value)| (timestamp(time), value))
+                .collect(),
+        });
+    Ok(LogPage {
+        series: series.collect(),
+        events: events.filter(|event| event.time < next).collect(),
+        next,
+        more: next < settled,
+    })
+}

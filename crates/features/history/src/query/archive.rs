@@ -1,0 +1,108 @@
+//! Reads the external store.
+
+use super::scope::{SECONDS_MAX, Scope, unanswered};
+use crate::{seconds, timestamp};
+use peermon_api::archive::{ArchivedBucket, ArchivedSeries, ReadArchive};
+use peermon_api::history::{HistorySource, UnansweredNode};
+use peermon_api::{Call, Error};
+use peermon_model::{Kind, Series, SeriesId};
+use peermon_storage::{RangeQuery, SeriesData};
+use peermon_timeseries::Bucket;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The name of the external store in lists of nodes.
+pub(super) const NAME: &str = "archive";
+
+/// Sends a request if the scope allows it. Unless the external store is the only source, a failure
+/// is added to `failures` and the result is empty.
+pub(super) async fn call<T>(
+    scope: &Scope,
+    request: &impl Call<Response = Option<Vec<T>>>,
+    failures: &mut Vec<UnansweredNode>,
+) -> Result<Vec<T>, Error> {
+    if scope.source == HistorySource::Embedded {
+        return Ok(Vec::new());
+    }
+
+    let response = scope.cx.peer_call(scope.cx.host.id(), request).await;
+    match (response, scope.source) {
+        (Ok(Some(found)), _) => Ok(found),
+        (Ok(None), HistorySource::Archive) => Err(Error::NotFound(
+            "no live node has an external store; configure one, or use another source".into(),
+        )),
+        (Err(error), HistorySource::Archive) => Err(error),
+        (Ok(None) | Err(Error::NotFound(_)), _) => Ok(Vec::new()),
+        (Err(error), _) => {
+            failures.push(unanswered(NAME, error.to_string()));
+            Ok(Vec::new())
+        }
+    }
+}
+
+/// Answers `query` like an embedded store.
+pub(super) async fn samples(
+    scope: &Scope,
+    query: &RangeQuery,
+    failures: &mut Vec<UnansweredNode>,
+) -> Result<Vec<SeriesData>, Error> {
+    // The previous step is the base of a counter's first rate.
+    let lookback = if query.step < SECONDS_MAX {
+        query.step
+    } else {
+        0
+    };
+    let request = ReadArchive {
+        selectors: query.filter.selectors.clone(),
+        targets: query.filter.targets.clone().unwrap_or_default(),
+        from: timestamp((query.range.start - lookback).max(0)),
+        to: timestamp(query.range.end),
+        step: Duration::from_secs(query.step as u64),
+    };
+    let found = call(scope, &request, failures).await?;
+    let converted = found.into_iter().map(|series| convert(series, query));
+    Ok(converted.filter(|data| !data.buckets.is_empty()).collect())
+}
+
+fn convert(archived: ArchivedSeries, query: &RangeQuery) -> SeriesData {
+    let ArchivedSeries {
+        key,
+        unit,
+        kind,
+        buckets,
+    } = archived;
+    let mut resampler = query.resampler(kind);
+    for ArchivedBucket {
+        time,
+        last,
+        min,
+        mut max,
+        sum,
+        count,
+    } in buckets
+    {
+        let time = seconds(time);
+        if kind == Kind::Counter && last < max {
+            // The counter was reset within the bucket, after it had reached `max`.
+            resampler.push(Bucket::sample(time - 1, max));
+            max = last;
+        }
+        resampler.push(Bucket {
+            time,
+            min,
+            max,
+            sum,
+            count,
+        });
+    }
+    let series = Arc::new(Series {
+        id: SeriesId(0),
+        key,
+        unit,
+        kind,
+    });
+    SeriesData {
+        series,
+        buckets: resampler.finish(),
+    }
+}

@@ -1,0 +1,166 @@
+//! Collects samples from the nodes, their replicas and the external store.
+
+use super::archive;
+use super::scope::{Scope, mark_covered, unanswered};
+use crate::peer::{POINTS_MAX, READ_TIMEOUT, ReadSamples};
+use crate::ring;
+use futures_util::{StreamExt, stream};
+use peermon_api::Error;
+use peermon_api::history::{HistorySource, UnansweredNode};
+use peermon_model::{NodeId, SeriesKey};
+use peermon_storage::{self as storage, RangeQuery, SeriesData};
+use peermon_timeseries::union;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// Nodes that are read at the same time.
+const CONCURRENT_READS_MAX: usize = 64;
+
+/// The merged answers to one query.
+#[derive(Default)]
+pub(super) struct Gathered {
+    pub(super) series: BTreeMap<SeriesKey, SeriesData>,
+    pub(super) unanswered: Vec<UnansweredNode>,
+}
+
+/// Runs `query` on the targets of `scope`.
+pub(super) async fn gather(scope: &Scope, mut query: RangeQuery) -> Result<Gathered, Error> {
+    let mut result = Gathered::default();
+    if scope.source != HistorySource::Archive {
+        result.read_embedded(scope, query.clone()).await?;
+        if result.unanswered.is_empty() && scope.unknown.is_empty() {
+            query.range.end = result.complete_from(scope, &query);
+        }
+    }
+
+    if !query.range.is_empty() {
+        query.filter.targets = scope.targets.clone();
+        let found = archive::samples(scope, &query, &mut result.unanswered).await?;
+        result.add(archive::NAME, found, query.step);
+    }
+
+    for name in &scope.unknown {
+        if !result.series.keys().any(|key| key.target == *name) {
+            result
+                .unanswered
+                .push(unanswered(name, "not a member".into()));
+        }
+    }
+    result.unanswered.sort_by(|a, b| a.node.cmp(&b.node));
+    Ok(result)
+}
+
+impl Gathered {
+    async fn read_embedded(&mut self, scope: &Scope, mut query: RangeQuery) -> Result<(), Error> {
+        let points = AtomicUsize::new(0);
+        self.unanswered = scope.down.clone();
+        let failed = self.ask(scope, scope.live.clone(), &query, &points).await?;
+        for (id, error) in &failed {
+            self.unanswered
+                .push(unanswered(&scope.name(*id), error.to_string()));
+        }
+
+        let missing = self.unanswered.iter().map(|entry| &entry.node);
+        let missing: Vec<_> = missing.chain(&scope.unknown).cloned().collect();
+        if !missing.is_empty() {
+            let mut holders = ring::holders(&scope.table, &missing);
+            holders.retain(|id| !failed.contains_key(id));
+            (query.filter.targets, query.filter.replicas) = (Some(missing), true);
+            self.ask(scope, holders, &query, &points).await?;
+        }
+        Ok(())
+    }
+
+    /// Adds the answers of `nodes`, and returns the errors of those that failed.
+    async fn ask(
+        &mut self,
+        scope: &Scope,
+        nodes: Vec<NodeId>,
+        query: &RangeQuery,
+        points: &AtomicUsize,
+    ) -> Result<BTreeMap<NodeId, Error>, Error> {
+        let mut answers = stream::iter(nodes)
+            .map(|id| async move {
+                let answer = tokio::time::timeout(READ_TIMEOUT, read(scope, id, query, points));
+                (
+                    id,
+                    answer
+                        .await
+                        .unwrap_or_else(|_| Err(Error::Unavailable("timed out".into()))),
+                )
+            })
+            .buffer_unordered(CONCURRENT_READS_MAX);
+
+        let mut failed = BTreeMap::new();
+        while let Some((id, answer)) = answers.next().await {
+            match answer {
+                Ok(found) => self.add(&scope.name(id), found, query.step),
+                Err(error @ Error::TooMany(_)) => return Err(error),
+                Err(error) => {
+                    failed.insert(id, error);
+                }
+            }
+        }
+        Ok(failed)
+    }
+
+    fn add(&mut self, holder: &str, found: Vec<SeriesData>, step: i64) {
+        for data in found {
+            mark_covered(&mut self.unanswered, &data.series.key.target, holder);
+            match self.series.entry(data.series.key.clone()) {
+                Entry::Occupied(entry) => union(&mut entry.into_mut().buckets, data.buckets, step),
+                Entry::Vacant(entry) => {
+                    entry.insert(data);
+                }
+            }
+        }
+    }
+
+    /// Returns the start of the first step from which every live node has data.
+    fn complete_from(&self, scope: &Scope, query: &RangeQuery) -> i64 {
+        let mut starts = HashMap::new();
+        for (key, data) in &self.series {
+            let first = data.buckets.first().map_or(i64::MAX, |bucket| bucket.time);
+            let start = starts.entry(&key.target).or_insert(query.range.end);
+            *start = (first / query.step.max(1) * query.step.max(1)).min(*start);
+        }
+        let start = |id: &NodeId| *starts.get(&scope.name(*id)).unwrap_or(&query.range.end);
+        scope
+            .live
+            .iter()
+            .map(start)
+            .max()
+            .unwrap_or(query.range.end)
+    }
+}
+
+/// Reads one node's store. `points` counts what the whole query has received.
+async fn read(
+    scope: &Scope,
+    id: NodeId,
+    query: &RangeQuery,
+    points: &AtomicUsize,
+) -> Result<Vec<SeriesData>, Error> {
+    let mut request = ReadSamples(query.clone());
+    if scope.targets.is_some() {
+        request
+            .0
+            .filter
+            .targets
+            .get_or_insert_with(|| vec![scope.name(id)]);
+    }
+
+    let mut items = scope.cx.peer_subscribe(id, &request).await?;
+    let mut found = Vec::new();
+    while let Some(data) = items.next().await.transpose()? {
+        let count = data.buckets.len().max(1);
+        if points.fetch_add(count, Ordering::Relaxed) + count > POINTS_MAX {
+            return Err(Error::TooMany(
+                storage::Error::TooManyPoints(POINTS_MAX).to_string(),
+            ));
+        }
+        found.push(data);
+    }
+    Ok(found)
+}

@@ -1,0 +1,57 @@
+//! Finds the top processes of a node at a past time.
+
+use crate::api::{StoredProcesses, StoredProcessesQuery};
+use crate::peer::ReadProcesses;
+use crate::{ring, seconds, timestamp};
+use peermon_api::{Caller, Error, find_node};
+use peermon_runtime::{Context, is_live};
+
+pub(super) async fn serve(
+    cx: Context,
+    _: Caller,
+    query: StoredProcessesQuery,
+) -> Result<StoredProcesses, Error> {
+    let table = cx.host.table();
+    let name = query.node.unwrap_or_else(|| cx.host.name());
+    let member = find_node(&table, &name).ok();
+    let name = member.map_or(name, |node| node.record.name.to_string());
+
+    // Replicas are asked even if the node is up, because they have the last seconds before a crash.
+    let mut nodes = ring::holders(&table, std::slice::from_ref(&name));
+    nodes.extend(
+        member
+            .filter(|node| is_live(node))
+            .map(|node| node.record.id),
+    );
+    let request = ReadProcesses {
+        node: name.clone(),
+        at: query.at,
+    };
+
+    let mut lists = Vec::new();
+    let mut advice = "check the name, the time, and that node's `processes` option".to_string();
+    for (id, answer) in cx.fan_out(nodes, &request).await {
+        match answer {
+            Ok(list) => lists.extend(list),
+            Err(error) if member.is_some_and(|node| node.record.id == id) => {
+                advice = error.to_string()
+            }
+            Err(_) => {}
+        }
+    }
+
+    lists.sort_by_key(|list| list.time.abs_diff(seconds(query.at)));
+    lists
+        .iter()
+        .find_map(|list| {
+            Some(StoredProcesses {
+                time: timestamp(list.time),
+                usage: list.decode()?,
+            })
+        })
+        .ok_or_else(|| {
+            Error::NotFound(format!(
+                "no processes of {name} are recorded by then; {advice}"
+            ))
+        })
+}

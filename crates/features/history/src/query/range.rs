@@ -1,0 +1,242 @@
+//! Range queries: the choice of step, grouping and forecasts.
+
+use super::gather::gather;
+use super::scope::{Scope, duration, time_range};
+use crate::{ceil_seconds, timestamp};
+use peermon_api::history::{
+    HistoryAggregate, HistoryForecast, HistoryQuery, HistoryResponse, HistorySeries,
+};
+use peermon_api::{Caller, Error};
+use peermon_model::{Kind, Labels, Record, Selector, SeriesKey, Timestamp, Unit};
+use peermon_runtime::Context;
+use peermon_storage::{RangeQuery, SeriesData, SeriesFilter};
+use peermon_timeseries::{Bucket, Trend};
+use std::collections::{BTreeMap, HashMap};
+
+/// Bounds the cost of matching.
+const SELECTORS_MAX: usize = 64;
+const DEFAULT_POINTS: u32 = 1000;
+/// The automatic steps below one day, in seconds.
+const STEPS: [u64; 17] = [
+    1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10_800, 21_600, 43_200,
+];
+
+pub(super) async fn serve(
+    cx: Context,
+    _: Caller,
+    query: HistoryQuery,
+) -> Result<HistoryResponse, Error> {
+    let times = time_range(query.from, query.to, query.last)?;
+    let step = choose_step(&query, times.end.since(times.start).as_secs())?;
+    let horizon = query
+        .forecast
+        .map(|seconds| duration("forecast", seconds))
+        .transpose()?;
+    let filter = SeriesFilter {
+        selectors: selectors(&query)?,
+        ..SeriesFilter::default()
+    };
+    let scope = Scope::new(&cx, query.nodes.as_deref(), query.source)?;
+
+    let from = ceil_seconds(times.start) / step.max(1) * step.max(1);
+    let range = from..ceil_seconds(times.end);
+    let found = gather(
+        &scope,
+        RangeQuery {
+            filter,
+            range,
+            step,
+            totals: false,
+        },
+    )
+    .await?;
+    if found.series.is_empty() {
+        scope.require_member()?;
+    }
+
+    let records = scope
+        .table
+        .nodes
+        .iter()
+        .map(|node| (node.record.name.as_str(), &*node.record));
+    let records: HashMap<_, _> = records.collect();
+    let mut groups: BTreeMap<SeriesKey, Vec<SeriesData>> = BTreeMap::new();
+    for (mut key, data) in found.series {
+        if !query.by.is_empty() || query.aggregate == HistoryAggregate::Sum {
+            key = group_key(&key, records.get(key.target.as_str()).copied(), &query.by);
+        }
+        groups.entry(key).or_default().push(data);
+    }
+
+    let series = groups.into_iter().map(|(key, members)| {
+        let mut series = combine(key, &members, &query, step);
+        series.forecast = horizon.and_then(|horizon| forecast(&series, step, times.end + horizon));
+        series
+    });
+    Ok(HistoryResponse {
+        from: timestamp(from),
+        to: times.end,
+        step: step as f64,
+        series: series.collect(),
+        unanswered: found.unanswered,
+    })
+}
+
+fn selectors(query: &HistoryQuery) -> Result<Vec<Selector>, Error> {
+    if !(1..=SELECTORS_MAX).contains(&query.selector.len()) {
+        let message = format!("give 1 to {SELECTORS_MAX} selectors, such as cpu.busy");
+        return Err(Error::BadRequest(message));
+    }
+    let parsed: Result<_, _> = query
+        .selector
+        .iter()
+        .map(|text| text.parse::<Selector>())
+        .collect();
+    parsed.map_err(|error| Error::BadRequest(error.to_string()))
+}
+
+fn choose_step(query: &HistoryQuery, span: u64) -> Result<i64, Error> {
+    if query.raw {
+        if query.step.is_some() || !query.by.is_empty() || query.aggregate != HistoryAggregate::Mean
+        {
+            return Err(Error::BadRequest(
+                "with `raw`, omit `step`, `aggregate` and `by`".into(),
+            ));
+        }
+        return Ok(0);
+    }
+    if let Some(step) = query.step {
+        if duration("step", step)?.subsec_nanos() != 0 || step < 1.0 {
+            return Err(Error::BadRequest(
+                "`step` must be a whole number of seconds".into(),
+            ));
+        }
+        return Ok(step as i64);
+    }
+
+    let least = span.div_ceil(query.points.unwrap_or(DEFAULT_POINTS).max(1).into());
+    let step = STEPS.into_iter().find(|step| *step >= least);
+    Ok(step.unwrap_or(least.next_multiple_of(86_400)) as i64)
+}
+
+/// Keeps only the labels in `by`. The instance in a metric's name is replaced with `*` unless its
+/// label is kept, so that `net.eth0.rx.bytes` and `net.eth1.rx.bytes` can form one group.
+fn group_key(key: &SeriesKey, node: Option<&Record>, by: &[String]) -> SeriesKey {
+    let mut group = SeriesKey {
+        target: "*".into(),
+        metric: key.metric.clone(),
+        labels: Labels::new(),
+    };
+    for (_, value) in key.labels.iter().filter(|(name, _)| !by.contains(name)) {
+        group.metric = group.metric.replacen(&format!(".{value}."), ".*.", 1);
+    }
+
+    for name in by {
+        if name == "node" {
+            group.target.clone_from(&key.target);
+            continue;
+        }
+        let value = key
+            .labels
+            .get(name)
+            .cloned()
+            .or_else(|| match name.as_str() {
+                "zone" => Some(node?.zone.to_string()),
+                _ => node?.facts.label(name).map(String::from),
+            });
+        group
+            .labels
+            .extend(value.map(|value| (name.clone(), value)));
+    }
+    group
+}
+
+/// Reduces one or more series to one.
+fn combine(
+    key: SeriesKey,
+    members: &[SeriesData],
+    query: &HistoryQuery,
+    step: i64,
+) -> HistorySeries {
+    let first = &members[0];
+    let mut series = HistorySeries {
+        node: key.target,
+        metric: key.metric,
+        labels: key.labels,
+        unit: first.series.unit,
+        kind: first.series.kind,
+        points: Vec::new(),
+        bands: Vec::new(),
+        forecast: None,
+    };
+    if step == 0 {
+        series.points = first
+            .samples()
+            .map(|(time, value)| (timestamp(time), value))
+            .collect();
+        return series;
+    }
+
+    series.unit = match (series.kind, series.unit) {
+        _ if query.aggregate == HistoryAggregate::Count => Unit::Count,
+        (Kind::Counter, Unit::Bytes) => Unit::BytesPerSecond,
+        (Kind::Counter, Unit::Seconds) => Unit::Ratio,
+        (Kind::Counter, _) => Unit::PerSecond,
+        (_, unit) => unit,
+    };
+    let mut buckets: Vec<_> = members.iter().flat_map(|member| &member.buckets).collect();
+    buckets.sort_by_key(|bucket| bucket.time);
+    for buckets in buckets.chunk_by(|a, b| a.time / step == b.time / step) {
+        let (value, band) = aggregate(buckets, query.aggregate);
+        // JSON cannot represent a sum that has overflowed.
+        if value.is_finite() {
+            series
+                .points
+                .push((timestamp(buckets[0].time / step * step), value));
+            series.bands.extend(query.bands.then_some(band));
+        }
+    }
+    series
+}
+
+/// Returns the value and band of one step, from one bucket per series.
+fn aggregate(buckets: &[&Bucket], function: HistoryAggregate) -> (f64, (f64, f64)) {
+    let sum = |field: fn(&Bucket) -> f64| buckets.iter().copied().map(field).sum::<f64>();
+    let mut total = *buckets[0];
+    buckets[1..].iter().for_each(|bucket| total.merge(bucket));
+
+    let (band, count) = ((total.min, total.max), total.count as f64);
+    match function {
+        HistoryAggregate::Mean => (sum(Bucket::mean) / buckets.len() as f64, band),
+        HistoryAggregate::Min => (total.min, band),
+        HistoryAggregate::Max => (total.max, band),
+        HistoryAggregate::Sum => (sum(Bucket::mean), (sum(|b| b.min), sum(|b| b.max))),
+        HistoryAggregate::Count => (count, (count, count)),
+    }
+}
+
+fn forecast(series: &HistorySeries, step: i64, time: Timestamp) -> Option<HistoryForecast> {
+    let centre = (step - 1).max(0) as f64 / 2.0;
+    let points = series
+        .points
+        .iter()
+        .map(|(time, value)| (time.as_seconds() + centre, *value));
+    let trend = Trend::fit(&points.collect::<Vec<_>>())?;
+
+    let last = series.points.last()?.1;
+    let limit = match series.unit {
+        Unit::Ratio if trend.slope > 0.0 && last < 1.0 => Some(1.0),
+        _ if trend.slope < 0.0 && last > 0.0 => Some(0.0),
+        _ => None,
+    };
+    Some(HistoryForecast {
+        slope: trend.slope,
+        r_squared: trend.r_squared,
+        time,
+        value: trend.value_at(time.as_seconds()),
+        limit,
+        limit_time: limit
+            .and_then(|limit| trend.time_of(limit))
+            .map(Timestamp::from_seconds),
+    })
+}

@@ -1,0 +1,167 @@
+//! The times and nodes that a query covers.
+
+use peermon_api::Error;
+use peermon_api::history::{HistorySource, UnansweredNode};
+use peermon_model::{NodeId, Snapshot, Timestamp};
+use peermon_runtime::{Context, NodeSelector, is_live, now};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// About a century. It bounds times and durations, so that sums of them cannot overflow.
+pub(super) const SECONDS_MAX: i64 = 3600 << 20;
+
+/// Resolves the `from`, `to` and `last` parameters.
+pub(super) fn time_range(
+    from: Option<Timestamp>,
+    to: Option<Timestamp>,
+    last: Option<f64>,
+) -> Result<Range<Timestamp>, Error> {
+    let to = to.unwrap_or_else(now);
+    let from = match (from, last) {
+        (Some(_), Some(_)) => {
+            return Err(Error::BadRequest("give `from` or `last`, not both".into()));
+        }
+        (Some(from), None) => from,
+        (None, last) => to - duration("last", last.unwrap_or(3600.0))?,
+    };
+
+    let range = from.max(Timestamp(0))..to.min(crate::timestamp(SECONDS_MAX));
+    if range.is_empty() {
+        return Err(Error::BadRequest(
+            "the time range is empty; start it before its end".into(),
+        ));
+    }
+    Ok(range)
+}
+
+/// Validates a parameter that is a number of seconds.
+pub(super) fn duration(name: &str, seconds: f64) -> Result<Duration, Error> {
+    if seconds > 0.0 && seconds <= SECONDS_MAX as f64 {
+        return Ok(Duration::from_secs_f64(seconds));
+    }
+    Err(Error::BadRequest(format!(
+        "`{name}` must be more than 0 s and at most 100 years"
+    )))
+}
+
+/// The targets of a query, and the stores to read.
+#[derive(Clone)]
+pub(super) struct Scope {
+    pub(super) cx: Context,
+    pub(super) table: Arc<Snapshot>,
+    pub(super) source: HistorySource,
+    /// The names of the targets, or `None` for all.
+    pub(super) targets: Option<Vec<String>>,
+    /// The selected members that can be asked.
+    pub(super) live: Vec<NodeId>,
+    /// The selected members that cannot.
+    pub(super) down: Vec<UnansweredNode>,
+    /// Selected names that are not members: former nodes, polled devices or mistakes.
+    pub(super) unknown: Vec<String>,
+}
+
+impl Scope {
+    pub(super) fn new(
+        cx: &Context,
+        nodes: Option<&str>,
+        source: HistorySource,
+    ) -> Result<Scope, Error> {
+        let table = cx.host.table();
+        let selector = nodes.map_or(Ok(NodeSelector::all()), str::parse)?;
+        let mut names = selector.names(&table);
+        if names.is_empty() && nodes.is_some() {
+            selector.require(&table)?;
+        }
+        let mut selected = selector.select(&table);
+        if nodes.is_none() {
+            // Listings hide nodes that have been down for long, but their history still matters.
+            let hidden = table
+                .nodes
+                .iter()
+                .filter(|node| node.hidden && !node.record.listen_only);
+            selected.extend(hidden.filter(|node| names.insert(node.record.name.to_string())));
+        }
+        let targets = nodes.map(|_| names.iter().cloned().collect());
+
+        let (mut live, mut down) = (Vec::new(), Vec::new());
+        for node in selected {
+            names.remove(node.record.name.as_str());
+            if is_live(node) {
+                live.push(node.record.id);
+            } else {
+                down.push(unanswered(
+                    node.record.name.as_str(),
+                    format!("state: {}", node.state),
+                ));
+            }
+        }
+        let unknown = names.into_iter().collect();
+        Ok(Scope {
+            cx: cx.clone(),
+            table,
+            source,
+            targets,
+            live,
+            down,
+            unknown,
+        })
+    }
+
+    /// Returns the part of this scope that concerns one target.
+    pub(super) fn only(&self, target: &str) -> Option<Scope> {
+        if self
+            .targets
+            .as_ref()
+            .is_some_and(|names| !names.iter().any(|name| name == target))
+        {
+            return None;
+        }
+        let mut scope = self.clone();
+        scope.targets = Some(vec![target.into()]);
+        scope.live.retain(|id| self.name(*id) == target);
+        scope.down.retain(|down| down.node == target);
+        let is_member = !scope.live.is_empty() || !scope.down.is_empty();
+        scope.unknown = if is_member {
+            Vec::new()
+        } else {
+            vec![target.into()]
+        };
+        Some(scope)
+    }
+
+    /// Returns the name of a member or of the local node.
+    pub(super) fn name(&self, id: NodeId) -> String {
+        let node = self.table.node(&id);
+        node.map_or_else(|| self.cx.host.name(), |node| node.record.name.to_string())
+    }
+
+    /// Fails if the query selects no member. Call it if nothing was found.
+    pub(super) fn require_member(&self) -> Result<(), Error> {
+        match self.unknown.first() {
+            Some(name) if self.live.is_empty() && self.down.is_empty() => Err(Error::NotFound(
+                format!("{name:?} is not a node and has no matching history; see `peermon nodes`"),
+            )),
+            _ => Ok(()),
+        }
+    }
+}
+
+pub(super) fn unanswered(node: &str, error: String) -> UnansweredNode {
+    UnansweredNode {
+        node: node.into(),
+        error,
+        covered_by: Vec::new(),
+    }
+}
+
+/// Records that `holder` supplied data about `target`, if the target did not answer itself.
+pub(super) fn mark_covered(unanswered: &mut [UnansweredNode], target: &str, holder: &str) {
+    if let Some(entry) = unanswered.iter_mut().find(|entry| entry.node == target)
+        && let Err(position) = entry
+            .covered_by
+            .binary_search_by(|name| name.as_str().cmp(holder))
+    {
+        entry.covered_by.insert(position, holder.into());
+    }
+}

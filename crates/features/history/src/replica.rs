@@ -1,0 +1,304 @@
+//! Streams a node's main metrics, events and top processes to the nodes that keep a copy.
+
+use crate::recorder::{HEARTBEAT, MEMORY_TOTAL, USER_CPUS, USER_MEMORY};
+use crate::worker::{Append, Worker};
+use crate::{builtin_selector, ring, seconds, timestamp};
+use futures_util::{StreamExt, stream};
+use peermon_api::{Error, Route, Stream, Subscribe};
+use peermon_model::{NodeId, Point, Series, SeriesId, vitals};
+use peermon_runtime::{Context, now};
+use peermon_storage::{self as storage, LOCAL, ProcessList, RangeQuery, SeriesFilter, Store};
+use serde::{Deserialize, Serialize};
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+/// Replicated in addition to the vitals.
+const METRICS: [&str; 6] = [
+    HEARTBEAT,
+    MEMORY_TOTAL,
+    USER_CPUS,
+    USER_MEMORY,
+    "fs.*.used",
+    "health.score",
+];
+/// Seconds of history that a new replica receives.
+const BACKFILL: i64 = 86_400;
+/// Samples per update during a backfill.
+const PAGE_POINTS: usize = 20_000;
+/// The pause between those updates, which keeps a backfill from competing with jobs.
+const BACKFILL_PAUSE: Duration = Duration::from_millis(100);
+/// Seconds that each update reads again, to find samples that were published late.
+const OVERLAP: i64 = 5;
+/// Series per stream. The stream restarts at this limit, which forgets those that have ended.
+const SERIES_MAX: usize = 4096;
+/// A stream that is silent for this long is reopened.
+const SILENCE_MAX: Duration = Duration::from_secs(20);
+/// The first and the longest delay before reopening a stream.
+const RETRY_MIN: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(30);
+/// Limits how often the ring is sorted while membership changes.
+const REASSIGN_PAUSE: Duration = Duration::from_secs(1);
+
+/// Subscribes to a node's data from a time on its clock, in Unix seconds.
+#[derive(Serialize, Deserialize)]
+struct Replicate {
+    from: i64,
+}
+
+impl Subscribe for Replicate {
+    type Item = Update;
+    const ROUTE: Route = Route::peer_binary("history/replicate");
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Update {
+    /// The series that appear for the first time in this stream.
+    series: Vec<Arc<Series>>,
+    samples: Vec<(SeriesId, Vec<(i64, f64)>)>,
+    /// A JSON array, because postcard cannot represent the data of events.
+    events: String,
+    processes: Vec<ProcessList>,
+}
+
+pub(crate) fn start(cx: &Context, worker: &Worker, ticks: watch::Receiver<()>) {
+    cx.router.peer_subscribe(&(worker.clone(), ticks), serve);
+    cx.spawn(assign(cx.clone(), worker.clone()));
+}
+
+async fn serve(
+    (worker, ticks): (Worker, watch::Receiver<()>),
+    _: NodeId,
+    request: Replicate,
+) -> Result<Stream<Update>, Error> {
+    let state = (worker, ticks, Cursor::new(request.from));
+    let updates = stream::try_unfold(state, |(worker, mut ticks, mut cursor)| async move {
+        if cursor.behind {
+            sleep(BACKFILL_PAUSE).await;
+        } else if ticks.changed().await.is_err() {
+            return Ok(None);
+        }
+        let (update, cursor) = worker
+            .run(move |store| Ok((cursor.advance(store)?, cursor)))
+            .await?;
+        Ok(Some((update, (worker, ticks, cursor))))
+    });
+    Ok(updates.boxed())
+}
+
+/// What the sender of a stream has sent.
+struct Cursor {
+    filter: SeriesFilter,
+    /// The start of the next read.
+    from: i64,
+    behind: bool,
+    sample_times: HashMap<SeriesId, i64>,
+    processes_time: i64,
+    events_from: i64,
+    event_id: i64,
+}
+
+impl Cursor {
+    fn new(from: i64) -> Cursor {
+        let time = seconds(now());
+        let from = from.clamp(time - BACKFILL, time);
+        let names = vitals::VITALS
+            .iter()
+            .map(|vital| &*vital.metric.name)
+            .chain(METRICS);
+        let selectors = names.map(builtin_selector).collect();
+        Cursor {
+            filter: SeriesFilter {
+                selectors,
+                ..SeriesFilter::default()
+            },
+            from,
+            behind: true,
+            sample_times: HashMap::new(),
+            processes_time: 0,
+            events_from: from - OVERLAP,
+            event_id: 0,
+        }
+    }
+
+    fn advance(&mut self, store: &mut Store) -> Result<Update, storage::Error> {
+        let present = seconds(now()) + 1;
+        if present < self.from {
+            // The clock stepped back.
+            *self = Cursor::new(present);
+        }
+        let to = store
+            .page_end(&self.filter, self.from, PAGE_POINTS)?
+            .min(present);
+        let query = RangeQuery {
+            filter: self.filter.clone(),
+            range: self.from..to,
+            step: 0,
+            totals: true,
+        };
+
+        let mut update = Update::default();
+        for data in store.read(&query, usize::MAX)? {
+            let sent = self.sample_times.entry(data.series.id).or_insert_with(|| {
+                update.series.push(Arc::clone(&data.series));
+                i64::MIN
+            });
+            let new: Vec<_> = data.samples().filter(|(time, _)| *time > *sent).collect();
+            *sent = new.last().map_or(*sent, |(time, _)| *time);
+            update.samples.push((data.series.id, new));
+        }
+
+        update.processes = store.processes(LOCAL, self.from.max(self.processes_time + 1)..to)?;
+        self.processes_time = update
+            .processes
+            .last()
+            .map_or(self.processes_time, |list| list.time);
+
+        let page = store.events_after(self.event_id, timestamp(self.events_from))?;
+        self.event_id = page.events.last().map_or(self.event_id, |event| event.id);
+        let events: Vec<_> = page.events.iter().map(|stored| &stored.event).collect();
+        update.events = serde_json::to_string(&events)?;
+
+        self.behind = to < present || page.truncated;
+        self.from = if to < present {
+            to
+        } else {
+            self.from.max(to - OVERLAP)
+        };
+        Ok(update)
+    }
+}
+
+/// Keeps one task running for each node that this node should copy.
+async fn assign(cx: Context, worker: Worker) {
+    let mut changes = cx.host.table_changes();
+    let mut tasks = JoinSet::new();
+    let mut running = HashMap::new();
+    loop {
+        let mut previous = std::mem::take(&mut running);
+        for source in ring::sources(&cx.host.table()) {
+            let (id, name) = (source.record.id, source.record.name.to_string());
+            let key = (id, source.record.incarnation);
+            let task = previous.remove(&key).unwrap_or_else(|| {
+                tasks.spawn(
+                    Replica {
+                        cx: cx.clone(),
+                        worker: worker.clone(),
+                        id,
+                        name,
+                    }
+                    .run(),
+                )
+            });
+            running.insert(key, task);
+        }
+        previous.values().for_each(tokio::task::AbortHandle::abort);
+
+        sleep(REASSIGN_PAUSE).await;
+        while tasks.try_join_next().is_some() {}
+        if changes.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// The receiver of one node's data.
+struct Replica {
+    cx: Context,
+    worker: Worker,
+    id: NodeId,
+    name: String,
+}
+
+impl Replica {
+    async fn run(self) {
+        let mut delay = RETRY_MIN;
+        loop {
+            let started = tokio::time::Instant::now();
+            if let Err(error) = self.receive().await {
+                tracing::debug!(node = %self.name, %error, "history replication interrupted");
+                self.cx.count("history.replica.interruptions", 1);
+            }
+            if started.elapsed() > RETRY_MAX {
+                delay = RETRY_MIN;
+            }
+            sleep(delay).await;
+            delay = RETRY_MAX.min(delay * 2);
+        }
+    }
+
+    async fn receive(&self) -> Result<(), Error> {
+        let request = Replicate {
+            from: self.newest_heartbeat().await?,
+        };
+        let mut updates = self.cx.peer_subscribe(self.id, &request).await?;
+        let mut known = HashMap::new();
+        while known.len() < SERIES_MAX
+            && let Ok(Some(update)) = timeout(SILENCE_MAX, updates.next()).await
+        {
+            let Update {
+                series,
+                samples,
+                events,
+                processes,
+            } = update?;
+            // A member must not be able to write the history of another node.
+            let own = series
+                .into_iter()
+                .filter(|series| series.key.target == self.name);
+            known.extend(own.map(|series| (series.id, series)));
+
+            let mut points = Vec::new();
+            for (id, samples) in samples {
+                let Some(series) = known.get(&id) else {
+                    continue;
+                };
+                points.extend(samples.into_iter().map(|(time, value)| Point {
+                    series: Arc::clone(series),
+                    time: timestamp(time),
+                    value,
+                }));
+            }
+            let events = serde_json::from_str(&events)
+                .map_err(|error| Error::Unavailable(format!("invalid events: {error}")))?;
+
+            let is_backfill = points.len() > PAGE_POINTS / 20;
+            let origin = self.name.clone();
+            self.worker.append(Append {
+                origin,
+                points: points.into(),
+                events,
+                processes,
+            });
+            if is_backfill {
+                self.worker.run(|_| Ok(())).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the time up to which the copy is complete, or 0 if there is no recent copy.
+    async fn newest_heartbeat(&self) -> Result<i64, Error> {
+        let filter = SeriesFilter {
+            selectors: vec![builtin_selector(HEARTBEAT)],
+            targets: Some(vec![self.name.clone()]),
+            replicas: true,
+        };
+        let range = seconds(now()) - 2 * BACKFILL..i64::MAX;
+        let query = RangeQuery {
+            filter,
+            range,
+            step: BACKFILL,
+            totals: true,
+        };
+        let found = self
+            .worker
+            .run(move |store| store.read(&query, usize::MAX))
+            .await?;
+        let buckets = found.iter().flat_map(|data| &data.buckets);
+        Ok(buckets.map(|bucket| bucket.time).max().unwrap_or(0))
+    }
+}

@@ -1,0 +1,277 @@
+//! The thread that owns the store, so that a slow or failing disk affects only history.
+
+use crate::config::Config;
+use crate::seconds;
+use peermon_api::{Error, JournalEvent};
+use peermon_model::units;
+use peermon_runtime::{Batch, Context, now};
+use peermon_storage::{self as storage, Limits, ProcessList, Store};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use tokio::sync::{mpsc, oneshot};
+
+/// Jobs that can wait for the thread. Further callers wait for room.
+const JOBS_MAX: usize = 64;
+/// Samples that can wait for the thread: about 12 MB.
+const QUEUED_SAMPLES_MAX: usize = 500_000;
+/// An event or a process list counts as this many queued samples.
+const RECORD_WEIGHT: usize = 100;
+/// The clock counts as stepped back when it is this many seconds before the previous save.
+const CLOCK_TOLERANCE: i64 = 2;
+/// How long `peermon status` reports a clock step.
+const CLOCK_NOTICE: Duration = Duration::from_hours(1);
+
+/// Data for the store.
+#[derive(Debug, Default)]
+pub(crate) struct Append {
+    /// Empty for this node's own data.
+    pub(crate) origin: String,
+    pub(crate) points: Batch,
+    pub(crate) events: Vec<JournalEvent>,
+    pub(crate) processes: Vec<ProcessList>,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    appends: Vec<Append>,
+    weight: usize,
+}
+
+type Job = Box<dyn FnOnce(&mut Owner) + Send>;
+
+/// A handle to the thread, which exits when all handles are dropped.
+#[derive(Clone)]
+pub(crate) struct Worker {
+    cx: Context,
+    jobs: mpsc::Sender<Job>,
+    queue: Arc<Mutex<Queue>>,
+}
+
+impl Worker {
+    /// Starts the thread. If history is off, there is no thread and every job fails.
+    pub(crate) fn start(cx: &Context, config: &Config) -> Worker {
+        let (jobs, mut receiver) = mpsc::channel::<Job>(JOBS_MAX);
+        let worker = Worker {
+            cx: cx.clone(),
+            jobs,
+            queue: Arc::default(),
+        };
+        if !config.enabled {
+            return worker;
+        }
+
+        let queue = Arc::clone(&worker.queue);
+        let mut owner = Owner {
+            cx: cx.clone(),
+            directory: cx.host.state_dir().join(&config.directory),
+            limits: Limits {
+                retention: config.retention,
+                size_max: config.size_max,
+            },
+            store: None,
+            clock_stepped: None,
+        };
+        let thread = std::thread::Builder::new()
+            .name("history".into())
+            .spawn(move || {
+                owner.save();
+                while let Some(job) = receiver.blocking_recv() {
+                    if owner.store.is_some() {
+                        let Queue { appends, .. } = std::mem::take(&mut *lock(&queue));
+                        appends.into_iter().for_each(|data| owner.append(data));
+                    }
+                    job(&mut owner);
+                }
+            });
+        if let Err(error) = thread {
+            let problem = format!("cannot start a thread: {error}; restart the daemon");
+            cx.set_problem("history", Some(problem));
+        }
+        worker
+    }
+
+    /// Queues data without waking the thread, which appends it before its next job.
+    pub(crate) fn append(&self, data: Append) {
+        let records = data.events.len() + data.processes.len();
+        let mut queue = lock(&self.queue);
+        if queue.weight >= QUEUED_SAMPLES_MAX {
+            self.cx.count(
+                "history.dropped.queue_full",
+                (data.points.len() + records) as u64,
+            );
+            return;
+        }
+        queue.weight += 1 + data.points.len() + records * RECORD_WEIGHT;
+        queue.appends.push(data);
+    }
+
+    /// Runs `job` on the store, which then includes all data queued so far.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&mut Store) -> Result<T, storage::Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        self.submit(|owner| owner.with_store(job)).await?
+    }
+
+    /// Saves the store, or tries again to open it. Failures appear in `peermon status`.
+    pub(crate) async fn save(&self) {
+        self.submit(Owner::save).await.ok();
+    }
+
+    async fn submit<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&mut Owner) -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let (sender, receiver) = oneshot::channel();
+        let job: Job = Box::new(move |owner| {
+            if !sender.is_closed() {
+                sender.send(job(owner)).ok();
+            }
+        });
+        self.jobs.send(job).await.ok();
+        let message = "history is off; set history.enabled = true on that node";
+        receiver
+            .await
+            .map_err(|_| Error::Unavailable(message.into()))
+    }
+}
+
+/// The state of the thread.
+struct Owner {
+    cx: Context,
+    directory: PathBuf,
+    limits: Limits,
+    store: Option<Store>,
+    clock_stepped: Option<Instant>,
+}
+
+impl Owner {
+    fn append(&mut self, data: Append) {
+        let Append {
+            origin,
+            points,
+            events,
+            processes,
+        } = data;
+        let appended = self.with_store(|store| {
+            for list in processes {
+                store.append_processes(&origin, list);
+            }
+            let was_full = store.is_head_full();
+            store
+                .append(&origin, &points)
+                .and(store.append_events(&origin, events))?;
+            Ok(store.is_head_full() && !was_full)
+        });
+        if matches!(appended, Ok(true)) {
+            self.save();
+        }
+    }
+
+    fn save(&mut self) {
+        if self.store.is_none() {
+            self.open();
+        }
+
+        let time = seconds(now());
+        self.check_clock(time);
+        if self.with_store(|store| store.save(time)).is_ok() {
+            self.cx.set_problem("history", None);
+        }
+        self.report_losses();
+    }
+
+    fn open(&mut self) {
+        // The second attempt replaces a corrupt file.
+        for _ in 0..2 {
+            match Store::open(&self.directory, self.limits) {
+                Ok(store) => {
+                    self.store = Some(store);
+                    break;
+                }
+                Err(error) => self.handle_failure(&error),
+            }
+        }
+    }
+
+    fn with_store<T>(
+        &mut self,
+        job: impl FnOnce(&mut Store) -> Result<T, storage::Error>,
+    ) -> Result<T, Error> {
+        let cause = match self.store.as_mut().map(job) {
+            Some(Ok(value)) => return Ok(value),
+            Some(Err(error @ storage::Error::TooManyPoints(_))) => {
+                return Err(Error::TooMany(error.to_string()));
+            }
+            Some(Err(error)) => {
+                self.handle_failure(&error);
+                error.to_string()
+            }
+            None => "the store is not open".into(),
+        };
+        let node = self.cx.host.name();
+        Err(Error::Unavailable(format!(
+            "cannot read history: {cause}; see `peermon status {node}`"
+        )))
+    }
+
+    fn handle_failure(&mut self, error: &storage::Error) {
+        let mut problem = format!("cannot use {}: {error}", self.directory.display());
+        if error.is_corruption() {
+            self.store = None;
+            if let Err(error) = storage::set_aside(&self.directory) {
+                problem += &format!(", and cannot rename the file: {error}");
+            }
+        } else if !matches!(error, storage::Error::NewerSchema(_)) {
+            problem += "; check its free space and permissions";
+        }
+        self.cx.set_problem("history", Some(problem));
+    }
+
+    fn check_clock(&mut self, time: i64) {
+        let step = self
+            .store
+            .as_ref()
+            .and_then(Store::saved_at)
+            .map_or(0, |saved| saved - time);
+        if step > CLOCK_TOLERANCE {
+            self.clock_stepped = Some(Instant::now());
+            let problem = format!(
+                "the clock stepped back by about {}, so new samples overlap older ones; check time \
+                 synchronisation",
+                units::seconds(step as f64)
+            );
+            self.cx.set_problem("history.clock", Some(problem));
+        } else if self
+            .clock_stepped
+            .take_if(|time| time.elapsed() > CLOCK_NOTICE)
+            .is_some()
+        {
+            self.cx.set_problem("history.clock", None);
+        }
+    }
+
+    fn report_losses(&mut self) {
+        let set_aside = storage::set_aside_files(&self.directory).first().map(|file| {
+            format!(
+                "a corrupt store was set aside as {}; move or delete it, because it counts towards \
+                 history.size_max",
+                file.display()
+            )
+        });
+        let damaged = self.store.as_ref().is_some_and(Store::is_damaged);
+        let damaged = damaged.then(|| "corrupt samples were skipped; check the disk".into());
+        self.cx.set_problem("history.file", set_aside.or(damaged));
+
+        let dropped = self.store.as_mut().map_or(0, Store::take_dropped);
+        self.cx.count("history.dropped.store_full", dropped);
+        let problem = "samples are being dropped; free disk space or raise history.size_max";
+        self.cx
+            .set_problem("history.limit", (dropped > 0).then(|| problem.into()));
+    }
+}
+
+fn lock(queue: &Mutex<Queue>) -> MutexGuard<'_, Queue> {
+    queue.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,387 @@
+//! History on in-memory clusters.
+
+use peermon_api::archive::{ArchivedBucket, ArchivedSeries, ReadArchive, ReadLog};
+use peermon_api::history::{
+    HistoryAggregate, HistoryQuery, HistoryResponse, HistorySource, StoredEventsQuery,
+};
+use peermon_api::{Error, JournalEvent};
+use peermon_history::FEATURE;
+use peermon_history::api::{SqlQuery, UsageReportQuery};
+use peermon_model::{Kind, NodeId, Point, Series, SeriesId, SeriesKey, Timestamp, Unit, Value};
+use peermon_runtime::testing::{Cluster, eventually};
+use peermon_runtime::{Context, now};
+use serde_json::json;
+use std::sync::Arc;
+use std::time::Duration;
+
+type TestResult = Result<(), Error>;
+
+fn ago(seconds: u64) -> Timestamp {
+    Timestamp(now().0 / 1_000_000 * 1_000_000) - Duration::from_secs(seconds)
+}
+
+/// Publishes one value per second. `name` is a metric, optionally followed by ` label=value`.
+async fn publish(cx: &Context, name: &str, start: Timestamp, values: &[f64]) {
+    let (metric, label) = name.split_once(' ').unwrap_or((name, ""));
+    let labels = label
+        .split_once('=')
+        .map(|(name, value)| (name.into(), value.into()));
+    let (unit, kind) = if metric.ends_with("bytes") {
+        (Unit::Bytes, Kind::Counter)
+    } else {
+        (Unit::Ratio, Kind::Gauge)
+    };
+    let key = SeriesKey {
+        target: cx.host.name(),
+        metric: metric.into(),
+        labels: labels.into_iter().collect(),
+    };
+    let series = Arc::new(Series {
+        id: SeriesId(0),
+        key,
+        unit,
+        kind,
+    });
+
+    let points = values.iter().zip(0..).map(|(&value, offset)| Point {
+        series: Arc::clone(&series),
+        time: start + Duration::from_secs(offset),
+        value,
+    });
+    cx.bus.publish(points.collect());
+    tokio::task::yield_now().await;
+}
+
+async fn emit(cx: &Context, time: Timestamp, kind: &str) {
+    let (node, message) = ("n1".into(), String::new());
+    cx.emit(JournalEvent {
+        time,
+        kind: kind.into(),
+        node,
+        message,
+        data: json!(null),
+    });
+    tokio::task::yield_now().await;
+}
+
+fn query(selector: &str) -> HistoryQuery {
+    let selector = vec![selector.into()];
+    HistoryQuery {
+        selector,
+        last: Some(86_400.0),
+        step: Some(1.0),
+        ..Default::default()
+    }
+}
+
+fn values(response: &HistoryResponse) -> Vec<f64> {
+    let points = response.series.iter().flat_map(|series| &series.points);
+    points.map(|point| point.1).collect()
+}
+
+#[tokio::test]
+async fn counters_become_rates_and_are_grouped() -> TestResult {
+    let cluster = Cluster::new(2, &[FEATURE]);
+    let (cx, start) = (cluster.node(0), ago(100));
+    cluster.edit_record(1, |record| {
+        record
+            .facts
+            .put("label.{}", Some("rack"), Value::text("r1"))
+    });
+    publish(&cx, "net.a.bytes device=a", start, &[50.0, 51.0, 2.0]).await;
+    publish(&cx, "net.b.bytes device=b", start, &[0.0, 10.0, 30.0]).await;
+    publish(
+        &cluster.node(1),
+        "net.a.bytes device=a",
+        start,
+        &[0.0, 100.0, 300.0],
+    )
+    .await;
+
+    for (aggregate, by, expected) in [
+        (HistoryAggregate::Sum, "metric", vec![111.0, 222.0]),
+        (
+            HistoryAggregate::Sum,
+            "node",
+            vec![11.0, 22.0, 100.0, 200.0],
+        ),
+        (
+            HistoryAggregate::Max,
+            "device",
+            vec![100.0, 200.0, 10.0, 20.0],
+        ),
+        (
+            HistoryAggregate::Mean,
+            "rack",
+            vec![5.5, 11.0, 100.0, 200.0],
+        ),
+    ] {
+        let request = HistoryQuery {
+            aggregate,
+            by: vec![by.into()],
+            ..query("net.*")
+        };
+        let response = cx.call(&request).await?;
+        assert_eq!(values(&response), expected, "by {by}");
+        assert_eq!(response.series[0].unit, Unit::BytesPerSecond);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn forecast_says_when_a_disk_is_full() -> TestResult {
+    let cluster = Cluster::new(1, &[FEATURE]);
+    let (cx, start) = (cluster.node(0), ago(100));
+    publish(&cx, "fs./data.used", start, &[0.5, 0.501, 0.502]).await;
+
+    let response = cx
+        .call(&HistoryQuery {
+            forecast: Some(60.0),
+            ..query("fs.*")
+        })
+        .await?;
+    let forecast = response.series[0].forecast.expect("a forecast");
+    assert_eq!(forecast.limit_time, Some(start + Duration::from_secs(500)));
+    Ok(())
+}
+
+/// Waits until n1 can show `count` samples of n0 while they are partitioned, and leaves them so.
+async fn wait_for_copy(cluster: &Cluster, count: usize) -> HistoryResponse {
+    eventually("a complete replica", async || {
+        cluster.partition(&[]);
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        cluster.partition(&[0]);
+        let response = cluster.node(1).call(&query("cpu.busy")).await.ok()?;
+        (values(&response).len() == count).then_some(response)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn replicas_backfill_after_joining_and_after_a_partition() -> TestResult {
+    let cluster = Cluster::new(1, &[FEATURE]);
+    publish(
+        &cluster.node(0),
+        "cpu.busy",
+        ago(30_000),
+        &vec![0.5; 25_000],
+    )
+    .await;
+    cluster.add("");
+    cluster.add("history.enabled = false");
+    wait_for_copy(&cluster, 25_000).await;
+
+    publish(&cluster.node(0), "cpu.busy", ago(0), &[0.75]).await;
+    emit(&cluster.node(0), now(), "alert.firing").await;
+    let response = wait_for_copy(&cluster, 25_001).await;
+    assert_eq!(response.unanswered[0].covered_by, ["n1"]);
+    assert!(response.unanswered[1].error.contains("history is off"));
+
+    let stored = cluster.node(2).call(&StoredEventsQuery::default()).await?;
+    assert_eq!(stored.events.len(), 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn observations_are_merged_but_repeats_are_kept() -> TestResult {
+    let cluster = Cluster::new(6, &[FEATURE]);
+    let start = ago(100);
+    for index in 0..6 {
+        for (millis, kind) in [
+            (0, "member.down"),
+            (2000, "member.down"),
+            (4000, "path.report"),
+        ] {
+            let time = start + Duration::from_millis(millis + index as u64);
+            emit(&cluster.node(index), time, kind).await;
+        }
+    }
+
+    for (kind, limit, count) in [("member.", None, 2), ("", None, 8), ("path", Some(2), 2)] {
+        let request = StoredEventsQuery {
+            kind: kind.into(),
+            limit,
+            ..Default::default()
+        };
+        let stored = cluster.node(0).call(&request).await?;
+        assert_eq!(
+            (stored.events.len(), stored.truncated),
+            (count, limit.is_some()),
+            "{kind}"
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn log_and_sql_return_everything_after_a_clean_stop() -> TestResult {
+    let cluster = Cluster::new(1, &[FEATURE]);
+    for metric in ["test.a", "test.b"] {
+        publish(&cluster.node(0), metric, ago(200_000), &vec![0.5; 130_000]).await;
+    }
+    emit(&cluster.node(0), ago(150_000), "alert.firing").await;
+    cluster.stop(0).await;
+    let cx = cluster.restart(0);
+
+    let selectors = vec!["test.*".parse().expect("selector")];
+    let mut request = ReadLog {
+        selectors,
+        from: Timestamp(0),
+    };
+    let (mut samples, mut events, mut more) = (0, 0, true);
+    while more {
+        let page = cx.peer_call(cx.host.id(), &request).await?;
+        samples += page
+            .series
+            .iter()
+            .map(|series| series.points.len())
+            .sum::<usize>();
+        events += page.events.len();
+        (request.from, more) = (page.next, page.more);
+    }
+    assert_eq!((samples, events), (260_000, 1));
+
+    let sql = "SELECT state, count(*), (SELECT kind FROM events)
+               FROM samples JOIN nodes ON name = node WHERE metric LIKE 'test.%'";
+    let request = SqlQuery {
+        sql: sql.into(),
+        timeout: Some(50.0),
+        ..Default::default()
+    };
+    assert_eq!(
+        json!(cx.call(&request).await?.rows),
+        json!([["alive", 260_000, "alert.firing"]])
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn report_counts_downtime_since_the_first_heartbeat() -> TestResult {
+    let cluster = Cluster::new(1, &[FEATURE]);
+    let (cx, start) = (cluster.node(0), ago(4000));
+    let heartbeats: Vec<_> = (0..3000)
+        .map(|i| start.as_seconds() + f64::from(i))
+        .collect();
+    publish(&cx, "history.heartbeat", start, &heartbeats).await;
+    publish(&cx, "cpu.busy", start, &[0.25, 0.75]).await;
+    publish(&cx, "user.cpus user=ada", start, &[4.0; 10]).await;
+
+    for (last, availability) in [(86_400.0, 0.75), (2000.0, 0.5)] {
+        let report = cx
+            .call(&UsageReportQuery {
+                last: Some(last),
+                ..Default::default()
+            })
+            .await?;
+        assert!(
+            (report.nodes[0].availability - availability).abs() < 0.03,
+            "{report:?}"
+        );
+    }
+    let report = cx
+        .call(&UsageReportQuery {
+            from: Some(start),
+            ..Default::default()
+        })
+        .await?;
+    assert_eq!(
+        (report.nodes[0].cpu_mean, report.users[0].cpu_seconds),
+        (Some(0.5), 80.0)
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn archive_supplies_what_the_embedded_store_lacks() -> TestResult {
+    async fn archive(
+        (): (),
+        _: NodeId,
+        _: ReadArchive,
+    ) -> Result<Option<Vec<ArchivedSeries>>, Error> {
+        let key = SeriesKey {
+            target: "n0".into(),
+            metric: "cpu.busy".into(),
+            labels: [].into(),
+        };
+        let bucket = ArchivedBucket {
+            time: ago(900),
+            last: 1.0,
+            min: 1.0,
+            max: 1.0,
+            sum: 1.0,
+            count: 1,
+        };
+        Ok(Some(vec![ArchivedSeries {
+            key,
+            unit: Unit::Ratio,
+            kind: Kind::Gauge,
+            buckets: vec![bucket],
+        }]))
+    }
+
+    let cluster = Cluster::new(1, &[FEATURE]);
+    let cx = cluster.node(0);
+    cx.router.peer_call(&(), archive);
+    publish(&cx, "cpu.busy", ago(100), &[0.5]).await;
+    for (source, expected) in [
+        (HistorySource::Auto, vec![1.0, 0.5]),
+        (HistorySource::Embedded, vec![0.5]),
+        (HistorySource::Archive, vec![1.0]),
+    ] {
+        assert_eq!(
+            values(
+                &cx.call(&HistoryQuery {
+                    source,
+                    ..query("cpu.busy")
+                })
+                .await?
+            ),
+            expected
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn invalid_queries_are_explained() {
+    let cluster = Cluster::new(1, &[FEATURE]);
+    for (request, expected) in [
+        (query("a{"), "invalid selector"),
+        (
+            HistoryQuery {
+                step: Some(0.5),
+                ..query("a")
+            },
+            "whole number",
+        ),
+        (
+            HistoryQuery {
+                last: Some(f64::NAN),
+                ..query("a")
+            },
+            "`last` must",
+        ),
+        (
+            HistoryQuery {
+                to: Some(Timestamp(i64::MIN)),
+                ..query("a")
+            },
+            "range is empty",
+        ),
+        (
+            HistoryQuery {
+                nodes: Some("typo".into()),
+                ..query("a")
+            },
+            "not a node",
+        ),
+    ] {
+        let error = cluster
+            .node(0)
+            .call(&request)
+            .await
+            .expect_err(expected)
+            .to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}
