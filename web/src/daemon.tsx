@@ -35,6 +35,16 @@ export function Daemon() {
       <h1>
         peermon {status.version} {status.name && `on ${status.name}`}
       </h1>
+      {Object.keys(status.problems).length > 0 && (
+        <section class="panel" aria-label="Problems">
+          <h2>Problems</h2>
+          {Object.entries(status.problems).map(([component, problem]) => (
+            <p key={component}>
+              <b class="warn">{component}</b>: {problem}
+            </p>
+          ))}
+        </section>
+      )}
       <div class="cards" role="group" aria-label="Resource usage">
         <div class="card">
           <h2>CPU</h2>

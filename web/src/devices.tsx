@@ -1,4 +1,4 @@
-// The devices panel: CPUs, memory, disks, file systems and network interfaces.
+// The devices panel: CPUs, memory, disks, file systems, network interfaces and GPUs.
 
 import type { DeviceStats } from "./api";
 import { colour } from "./colour";
@@ -29,6 +29,7 @@ export function Devices({ response }: { response: DeviceStats }) {
         <Disks response={response} />
         <Interfaces response={response} />
         <FileSystems response={response} />
+        <Gpus response={response} />
       </div>
     </section>
   );
@@ -191,6 +192,26 @@ function FileSystems({ response: { file_systems } }: { response: DeviceStats }) 
             {f.kind}
             {f.read_only && ", read-only"}
           </td>
+        </tr>
+      )}
+    />
+  );
+}
+
+function Gpus({ response: { gpus = [] } }: { response: DeviceStats }) {
+  return (
+    <Table
+      title="GPU"
+      columns={["busy", "used", "memory", "temperature", "power"]}
+      items={gpus}
+      row={(gpu) => (
+        <tr key={gpu.name}>
+          <th scope="row">{gpu.name}</th>
+          <td class="number">{formatOrDash(gpu.busy, u.percent)}</td>
+          <td class="number">{formatOrDash(gpu.mem_used, u.bytes)}</td>
+          <td class="number">{formatOrDash(gpu.mem_total, u.bytes)}</td>
+          <td class="number">{formatOrDash(gpu.temperature, (t) => `${u.integer(t)} °C`)}</td>
+          <td class="number">{formatOrDash(gpu.power, (w) => `${u.integer(w)} W`)}</td>
         </tr>
       )}
     />

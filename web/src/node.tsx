@@ -5,6 +5,9 @@ import { type Metric, type ClaimView, type SeriesResponse, get, errorMessage } f
 import { type Chart, ChartView, type ChartData, type Zoom } from "./charts";
 import { nodeUrl, route } from "./dom";
 import { Health } from "./health";
+import { currentRange } from "./history/api";
+import { NodeHistory } from "./history/node";
+import { RangePicker } from "./history/parts";
 import { connection, streamCount } from "./live";
 import { Devices } from "./devices";
 import { NoNodes } from "./overview";
@@ -14,12 +17,8 @@ import * as u from "./units";
 import { Processes } from "./processes";
 import { type Reports, staleSeconds, useReports } from "./reports";
 
-/** The selectable time ranges, as [label, seconds, maximum points]. */
-const TIME_RANGES: [string, number, number][] = [
-  ["2 min", 120, 120],
-  ["10 min", 600, 600],
-  ["1 h", 3600, 900],
-];
+/** The length of the live charts. Longer ranges come from stored history. */
+const LIVE_SECONDS = 120;
 const CLAIMS_MS = 2_000;
 
 export function NodePage() {
@@ -85,6 +84,7 @@ function NodeDetails({ node }: { node: Node }) {
           <Age node={node} /> ago, zone <b>{view.zone}</b>
           {view.this && ", local node"}
         </p>
+        {view.drained && <p class="warn">Drained: {view.drained}</p>}
         {node.textFact("source") && <p class="note">Data source: {node.textFact("source")}.</p>}
         {reports && <ReportWarning reports={reports} />}
       </div>
@@ -108,7 +108,7 @@ function NodeDetails({ node }: { node: Node }) {
               description="to list its processes"
             />
             <Command
-              text={`peermon series ${shellQuote(view.name)} --last 10m`}
+              text={`peermon history cpu.busy --nodes ${shellQuote(view.name)}`}
               description="to show its history"
             />
             <Command text={`ssh ${shellQuote(view.name)}`} description="to log in" />
@@ -236,7 +236,7 @@ function chartsFor(node: Node): Chart[] {
 }
 
 function Charts({ node }: { node: Node }) {
-  const [range, setRange] = useState(0);
+  const range = currentRange();
   const [zoom, setZoom] = useState<Zoom | null>(null);
   const [error, setError] = useState("");
   const [version, setVersion] = useState(0);
@@ -246,8 +246,7 @@ function Charts({ node }: { node: Node }) {
   );
   const chartsKey = `${table.metrics.length} ${optional} ${node.fact("mem.total")} ${node.fact("cpu.threads")}`;
   const charts = useMemo(() => chartsFor(node), [node, chartsKey]);
-  const [, seconds, points] = TIME_RANGES[range]!;
-  const live = connection.value.state === "live";
+  const live = !range && connection.value.state === "live";
 
   // Load history on opening, after a range change and after reconnecting.
   useEffect(() => {
@@ -258,8 +257,8 @@ function Charts({ node }: { node: Node }) {
     );
     const query: [string, string][] = [
       ["node", node.view.id],
-      ["seconds", String(seconds)],
-      ["points", String(points)],
+      ["seconds", String(LIVE_SECONDS)],
+      ["points", String(LIVE_SECONDS)],
       ...names.map((n): [string, string] => ["metric", n]),
     ];
 
@@ -274,13 +273,13 @@ function Charts({ node }: { node: Node }) {
       },
     );
     return () => controller.abort();
-  }, [node, range, charts, live, streamCount.value]);
+  }, [node, charts, live, streamCount.value]);
 
   // Append live values.
   const batch = tick.value;
   useEffect(() => {
     if (!live) return;
-    append(samples.current, node, seconds);
+    append(samples.current, node, LIVE_SECONDS);
     setVersion((v) => v + 1);
   }, [batch]);
 
@@ -288,41 +287,29 @@ function Charts({ node }: { node: Node }) {
     <section class="charts" aria-label="Charts">
       <div class="panel-head">
         <h2>Charts</h2>
-        <span class="choices" role="group" aria-label="Time range">
-          {TIME_RANGES.map(([name], i) => (
-            <button
-              key={name}
-              type="button"
-              aria-pressed={i === range}
-              onClick={() => {
-                setRange(i);
-                setZoom(null);
-              }}
-            >
-              {name}
-            </button>
-          ))}
-        </span>
-        {zoom ? (
+        <RangePicker range={range} live />
+        {zoom && !range ? (
           <button type="button" onClick={() => setZoom(null)}>
             Reset zoom
           </button>
         ) : (
-          <span class="dim hint">Drag to zoom, double-click to reset</span>
+          <span class="dim hint">Drag to zoom</span>
         )}
       </div>
       {error && <p class="warn">Cannot load history: {error}</p>}
+      {range && <NodeHistory name={node.view.name} charts={charts} range={range} />}
       <div class="chart-grid">
-        {charts.map((c) => (
-          <ChartView
-            key={c.title}
-            chart={c}
-            samples={samples.current}
-            zoom={zoom}
-            onZoom={setZoom}
-            version={version}
-          />
-        ))}
+        {!range &&
+          charts.map((c) => (
+            <ChartView
+              key={c.title}
+              chart={c}
+              samples={samples.current}
+              zoom={zoom}
+              onZoom={setZoom}
+              version={version}
+            />
+          ))}
       </div>
     </section>
   );
@@ -364,9 +351,9 @@ const GROUPS: [string, (name: string) => boolean][] = [
 
 let registry: Promise<Metric[]> | undefined;
 
-/** Fetches the metric registry and caches it on success. */
+/** Fetches the definitions of facts and caches them on success. */
 function fetchRegistry(): Promise<Metric[]> {
-  registry ??= get<Metric[]>("metrics").catch((e: unknown) => {
+  registry ??= get<Metric[]>("facts").catch((e: unknown) => {
     registry = undefined;
     throw e;
   });
@@ -471,7 +458,8 @@ function Claims({ node }: { node: Node }) {
                   .filter(Boolean)
                   .join(", ")}
               </b>{" "}
-              by {c.by ?? "an unknown node"}, {u.seconds(c.left_seconds)} left
+              by {c.owner && `${c.owner} on `}
+              {c.by ?? "an unknown node"}, {u.seconds(c.left_seconds)} left
             </li>
           ))}
         </ul>

@@ -48,6 +48,7 @@ mod daemon;
 mod ebpf;
 mod event;
 mod event_loop;
+mod fact_definitions;
 mod feature_metrics;
 mod feed;
 mod host;

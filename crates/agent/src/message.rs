@@ -1,12 +1,15 @@
 use crate::config::{Config, ConfigError};
 use crate::net::resolve::ResolvedSeed;
-use crate::state::StateError;
-use peermon_api::{self as api, Invitation, JoinResponse, NoticeView};
+use crate::state::{Job, StateError};
+use peermon_admin::ConfigOverrides;
+use peermon_admin::api::ConfigValue;
+use peermon_api::{self as api, NoticeView};
 use peermon_model::{Facts, Instant, NodeId, Notice, Resources, Samples};
 use peermon_trust as trust;
 use std::net::SocketAddr;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
+use tokio::sync::oneshot;
 
 /// Capacity of the event loop's mailbox. API requests are rejected while it is full.
 pub(crate) const MAILBOX_CAPACITY: usize = 128;
@@ -34,26 +37,13 @@ pub(crate) enum Message {
     FeaturesStopped,
     /// A reload has finished reading the configuration.
     ConfigLoaded(Result<Box<LoadedConfig>, ReloadError>),
-    /// A reload has also compared the given keys with the key file.
-    KeysLoaded(
-        Box<LoadedConfig>,
-        trust::Keyring,
-        Result<Option<trust::Keyring>, StateError>,
-    ),
+
     /// Requests the local health report.
     Health(Reply<Result<api::HealthResponse, api::Error>>),
-    /// Requests an invitation token.
-    Invite(Reply<Result<Invitation, api::Error>>),
-    /// Contacts the given addresses, first switching cluster if the invitation is for a different
-    /// one.
-    Join {
-        invitation: Option<trust::Invitation>,
-        contact: Vec<SocketAddr>,
-        force: bool,
-        reply: Reply<Result<JoinResponse, api::Error>>,
-    },
-    /// Starts a cluster key rotation.
-    RotateKey(Reply<Result<(), api::Error>>),
+    /// A request from cluster administration.
+    Admin(AdminRequest),
+    /// A new node key has been stored.
+    NodeKey(trust::NodeKey),
     /// Publishes a notice for the duration of `lease`.
     Announce {
         notice: Notice,
@@ -62,7 +52,7 @@ pub(crate) enum Message {
     },
     /// Modifies claims. Replies with the claim numbers once a snapshot includes the change.
     Claim(ClaimOperation, Reply<Result<Vec<u16>, api::Error>>),
-    /// Reloads the configuration and cluster keys.
+    /// Reloads the configuration.
     Reload(Reply<Result<(), ReloadError>>),
     /// The API is ready for requests.
     Serving,
@@ -70,9 +60,29 @@ pub(crate) enum Message {
     Stop { leave: bool },
 }
 
+/// A request from cluster administration.
+pub(crate) enum AdminRequest {
+    /// The policy or the drains have changed.
+    Refresh,
+    Contact(Vec<SocketAddr>, oneshot::Sender<()>),
+    /// Runs a job on the state thread.
+    Store(Job),
+    SetConfig(ConfigOverrides, oneshot::Sender<()>),
+    GetConfig(oneshot::Sender<Vec<ConfigValue>>),
+}
+
+impl std::fmt::Debug for AdminRequest {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("AdminRequest").finish_non_exhaustive()
+    }
+}
+
 /// A configuration that has been read for a reload.
 pub(crate) struct LoadedConfig {
     pub(crate) config: Config,
+    /// The configuration without cluster overrides.
+    pub(crate) local: Config,
+    pub(crate) values: Vec<ConfigValue>,
     /// New collectors, if their options have changed.
     pub(crate) source: Option<Box<dyn peermon_collector::Source>>,
 }
@@ -112,9 +122,7 @@ pub enum ReloadError {
     /// The new collectors cannot be set up. The current ones keep running.
     #[error("{0}")]
     Source(#[from] crate::collect::SourceError),
-    /// The cluster keys cannot be read. The current keys remain in use.
-    #[error("{0}")]
-    Keys(#[from] StateError),
+
     /// The host has run out of threads.
     #[error("cannot start a thread to read the configuration: {0}")]
     Thread(std::io::Error),

@@ -126,6 +126,7 @@ fn wire(
         .send_replace(config.sections.clone());
 
     crate::feed::start(&cx, config, shared);
+    cx.router.call(&(), crate::fact_definitions::list);
     peers::start(&cx, shared, &directory, &transport);
     crate::service::register(&cx.router, shared);
     peermon_admin::start(&cx, store, token);

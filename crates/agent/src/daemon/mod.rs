@@ -99,12 +99,12 @@ impl Daemon {
         sources.push(crate::shared::CounterSource(Box::new(counts)));
     }
 
-    /// Reloads the configuration and cluster keys, as SIGHUP does. Blocks for up to 5 s.
+    /// Reloads the configuration, as SIGHUP does. Blocks for up to 5 s.
     ///
     /// # Errors
     ///
-    /// Fails if the daemon does not respond, or if the configuration or keys are invalid, in which
-    /// case the current ones remain in use.
+    /// Fails if the daemon does not respond, or if the configuration is invalid, in which
+    /// case the current one remains in use.
     pub fn reload(&self) -> Result<(), ReloadError> {
         let (reply_tx, reply_rx) = reply_channel();
         if !self.shared.sender.try_send(Message::Reload(reply_tx)) {

@@ -891,7 +891,7 @@ fn claims_propagate_until_cancelled_or_expired() {
         (
             ClaimRequest {
                 claim: ClaimTerms {
-                    cpus: Some(f64::NAN),
+                    cpus: Some(-1.0),
                     ..ClaimTerms::default()
                 },
                 ..request("c", 5.0)

@@ -1,4 +1,5 @@
 //! Removes addresses that several live nodes advertise from snapshots, and so from all frontends.
+//! Also hides the old entry of a reinstalled machine.
 
 use peermon_model::{MemberState, Record, Snapshot};
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +29,10 @@ impl AddressFilter {
                 duplicates: find_duplicates(snapshot),
                 ..AddressFilter::default()
             };
+        }
+
+        for owners in self.duplicates.values() {
+            hide_replaced(snapshot, owners);
         }
 
         // The address of a node that is down may have been reassigned, so it is not a conflict.
@@ -60,6 +65,25 @@ impl AddressFilter {
         let mut hasher = DefaultHasher::new();
         (snapshot.generation, &self.shared).hash(&mut hasher);
         snapshot.generation = hasher.finish();
+    }
+}
+
+/// Among the owners of one address, hides dead nodes that have the name of a live one.
+fn hide_replaced(snapshot: &mut Snapshot, owners: &BTreeSet<usize>) {
+    let (dead, live): (Vec<usize>, Vec<usize>) = owners.iter().partition(|index| {
+        matches!(
+            snapshot.nodes[**index].state,
+            MemberState::Down | MemberState::Left
+        )
+    });
+    let name = |index: usize| &snapshot.nodes[index].record.name;
+    let live: BTreeSet<_> = live.into_iter().map(name).collect();
+    let replaced: Vec<_> = dead
+        .into_iter()
+        .filter(|index| live.contains(name(*index)))
+        .collect();
+    for index in replaced {
+        snapshot.nodes[index].hidden = true;
     }
 }
 

@@ -19,6 +19,12 @@ impl EventLoop {
             Event::Datagram { from, bytes } => {
                 self.diagnostics.check_version(now, from, bytes);
                 self.node.handle_datagram(now, from, bytes);
+                let counters = self.node.engine().counters();
+                self.unknown_senders.record(
+                    now,
+                    from,
+                    counters.dropped_key + counters.dropped_forged,
+                );
                 self.schedule_snapshot(now);
             }
             Event::Timeout => {
@@ -77,24 +83,13 @@ impl EventLoop {
             }
             Message::ExtensionsChanged => self.publish_extensions(now),
             Message::FeaturesStopped => self.stop_at = self.stop_at.min(Some(self.linger_until)),
-            Message::ConfigLoaded(loaded) => self.handle_config_loaded(loaded),
-            Message::KeysLoaded(loaded, compared, keys) => {
-                self.handle_keys_loaded(now, *loaded, &compared, keys)
-            }
+            Message::ConfigLoaded(loaded) => self.handle_config_loaded(now, loaded),
+            Message::Admin(request) => self.handle_admin(now, request),
+            Message::NodeKey(key) => self.handle_node_key(now, key),
             Message::Health(reply) => drop(reply.try_send(Ok(self.health(now)))),
             Message::SeedResolved(seed) => self.handle_resolved_seed(now, seed),
             Message::StoreFailed(error) => self.report_state_error(&error),
             // Sending a reply fails harmlessly if the caller has timed out.
-            Message::Invite(reply) => drop(reply.try_send(self.invite())),
-            Message::Join {
-                invitation,
-                contact,
-                force,
-                reply,
-            } => {
-                drop(reply.try_send(self.join(now, invitation, contact, force)));
-            }
-            Message::RotateKey(reply) => drop(reply.try_send(self.rotate_key(now))),
             Message::Announce {
                 notice,
                 lease,
@@ -116,19 +111,17 @@ impl EventLoop {
         }
     }
 
-    /// Passes the node a command that is not expected to fail.
     pub(super) fn command(&mut self, now: Instant, command: Command) {
-        if let Err(error) = self.node.handle_command(now, command) {
-            tracing::error!(%error, "node rejected a command");
-        }
+        self.node.handle_command(now, command);
     }
 
     /// Processes a round and makes it available to the API.
     fn handle_samples(&mut self, now: Instant, mut samples: Samples, publish: bool) {
         self.process_samples(now, &mut samples, publish);
-        self.shared
-            .samples
-            .store(Some(Arc::new((Arc::new(samples), now))));
+        let (shared, samples) = (&self.shared, Arc::new(samples));
+        let latest = (Arc::clone(&samples), now);
+        shared.samples.store(Some(Arc::new(latest)));
+        shared.features.rounds.send_replace(samples);
     }
 
     /// Adds daemon and probe metrics, then gossips the vitals if `publish` is set.
@@ -137,7 +130,12 @@ impl EventLoop {
         self.add_probe_metrics(now, samples);
         self.check_samples(now, samples);
         if publish {
+            // Pushed values belong in the row, but are already on the bus.
+            let collected = samples.list.len();
+            let pushed = crate::feed::pushed_vitals(&self.shared, &self.config);
+            samples.list.extend(pushed);
             self.node.handle_samples(now, samples);
+            samples.list.truncate(collected);
             self.schedule_wave_snapshot(now);
         }
     }

@@ -31,6 +31,8 @@ pub(super) fn has_host_facts(facts: &Facts) -> bool {
     facts.number("cpu.threads").is_some()
 }
 
+/// Interval between checks for deleted state files. They read only cached metadata.
+const RESTORE_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between writes of the peer list, long enough to let a disk spin down.
 const STORE_PEERS_INTERVAL: Duration = Duration::from_mins(10);
 
@@ -52,7 +54,9 @@ impl EventLoop {
         }
 
         // The host name can change after startup, for example through DHCP.
-        self.node.handle_name(now, self.config.node_name());
+        if let Some(name) = self.config.current_node_name(&self.host_facts) {
+            self.node.handle_name(now, name);
+        }
         if self.timers.facts <= now {
             self.timers.facts = now
                 + match () {
@@ -66,10 +70,14 @@ impl EventLoop {
         if self.timers.peers <= now {
             self.timers.peers = now + STORE_PEERS_INTERVAL;
             self.store_peers();
-            // Retry any key file write that failed earlier.
-            let keyring = self.keyring.clone();
-            self.store(move |state| state.sync_keyring(&keyring).map(drop));
         }
+        if self.timers.restore <= now {
+            self.timers.restore = now + RESTORE_INTERVAL;
+            self.store(StateDir::restore);
+        }
+
+        self.enforce_policy(now);
+        self.check_cluster_clock(now);
 
         self.logs.members.flush();
         self.publish_extensions(now);
@@ -285,15 +293,15 @@ impl EventLoop {
             rtt: l.rtt,
             role: role_name(l.role),
         });
-        let keys = self.keyring.iter().map(|(id, key)| KeyStatus {
+        let keys = self.node.keyring().iter().map(|(id, key)| KeyStatus {
             id,
-            sending: id == self.keyring.sending(),
+            sending: id == self.node.keyring().sending(),
             fingerprint: key.fingerprint(),
         });
 
         let status = DaemonStatus {
             id: self.id,
-            name: self.config.node_name().to_string(),
+            name: self.node.record().name.to_string(),
             incarnation: self.incarnation.0,
             pace: self.node.pace(),
             listen: self.sockets.bound(),
@@ -311,6 +319,13 @@ impl EventLoop {
             budget: self.budget.clone(),
             resident_bytes: self_metrics::resident_bytes(),
             keys: keys.collect(),
+            addresses: self.addresses.clone(),
+            unreached: self
+                .node
+                .seeds_waiting()
+                .into_iter()
+                .chain(self.unknown_senders.recent(now))
+                .collect(),
         };
         self.shared.status.store(Arc::new(status));
     }

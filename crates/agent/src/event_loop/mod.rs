@@ -5,6 +5,7 @@ mod address_filter;
 mod announce;
 mod claim;
 mod diagnostics;
+mod drains;
 mod handle;
 mod housekeeping;
 mod http_probe;
@@ -12,9 +13,9 @@ mod member_log;
 mod output;
 pub(crate) mod probes;
 mod reload;
-mod requests;
 mod seeds;
 mod start;
+mod trust;
 
 pub use start::StartError;
 pub(crate) use start::start;
@@ -39,9 +40,10 @@ use crate::shared::Shared;
 use crate::signals::Signals;
 use crate::state::StateWorker;
 use crate::systemd::SystemdNotifier;
+use peermon_admin::{Policy, State};
 use peermon_model::{Facts, Incarnation, Instant, NodeId, Snapshot};
 use peermon_node::Node;
-use peermon_trust::Keyring;
+use peermon_settings::Token;
 use rustix::event::{PollFd, PollFlags, poll};
 use seeds::Seeds;
 use std::net::SocketAddr;
@@ -74,7 +76,13 @@ pub(crate) struct EventLoop {
     node: Node,
     id: NodeId,
     incarnation: Incarnation,
-    keyring: Keyring,
+    /// The policy that the node enforces.
+    policy: Arc<Policy>,
+    /// The stored settings and token, until the runtime takes them.
+    cluster: Option<(State, Option<Token>)>,
+    unknown_senders: trust::UnknownSenders,
+    drains: drains::DrainMarker,
+    layers: reload::Layers,
     config: Config,
     /// Facts from the collectors, excluding those from the configuration.
     host_facts: Facts,
@@ -124,6 +132,8 @@ struct Timers {
     addresses_last: Instant,
     facts: Instant,
     peers: Instant,
+    /// Next check for deleted state files.
+    restore: Instant,
     /// Next snapshot, or `None` if nothing has changed.
     snapshot: Option<Instant>,
     snapshot_last: Instant,
@@ -158,7 +168,8 @@ struct LogLimiters {
 impl EventLoop {
     /// Starts the runtime and the features, whose extensions become part of the first record.
     pub(crate) fn start_runtime(&mut self) -> std::io::Result<Runtime> {
-        let runtime = Runtime::start(&self.config, &self.shared, &self.membership)?;
+        let cluster = self.cluster.take().expect("the runtime starts once");
+        let runtime = Runtime::start(&self.config, &self.shared, &self.membership, cluster)?;
         self.publish_extensions(clock::now());
         Ok(runtime)
     }
@@ -185,6 +196,7 @@ impl EventLoop {
             }
         }
 
+        self.store(crate::state::StateDir::restore);
         self.store_peers();
         self.publish(clock::now());
         self.logs.members.flush();

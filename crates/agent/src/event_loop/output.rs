@@ -114,9 +114,8 @@ impl EventLoop {
                         },
                     );
                 }
-                Event::Keyring(keyring) => self.handle_keyring_change(now, keyring),
-                Event::Incarnation(incarnation) => self.handle_incarnation_change(now, incarnation),
-                Event::DuplicateId { addresses } => self.renew_identity(now, &addresses),
+                Event::Incarnation(incarnation) => self.set_incarnation(incarnation),
+                Event::DuplicateId { addresses } => self.renew_identity(&addresses),
                 // The node consumes these internally.
                 Event::ProbeAcked { .. } | Event::Probed { .. } => {}
             }
@@ -195,6 +194,8 @@ impl EventLoop {
             .unwrap_or_else(|| Snapshot::empty(self.id));
         self.node.refresh(now, &mut snapshot);
         self.address_filter.apply(&mut snapshot);
+        self.drains
+            .apply(&mut snapshot, &self.shared.features.drains.load());
         self.table_changed |= snapshot.generation != self.shared.snapshot.load().generation;
         self.spare_snapshot = self.shared.publish(snapshot);
         if std::mem::take(&mut self.table_changed) {

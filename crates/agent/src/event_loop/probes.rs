@@ -260,7 +260,7 @@ impl EventLoop {
         peers.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
 
         HealthResponse {
-            name: self.config.node_name().to_string(),
+            name: self.node.record().name.to_string(),
             score: self.node.health_score(now),
             reasons: self.node.problems().into_iter().map(reason).collect(),
             probes: self.node.probes().map(probe).collect(),

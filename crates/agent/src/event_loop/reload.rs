@@ -1,15 +1,14 @@
-//! Reloads the configuration and cluster keys. Other threads read the files.
+//! Reloads the configuration and applies cluster overrides. Another thread reads the files.
 
 use super::{EventLoop, housekeeping, start};
 use crate::clock;
 use crate::collect::{self, CollectorHandle};
-use crate::config::Config;
+use crate::config::{Config, cluster};
 use crate::message::{LoadedConfig, Message, ReloadError, Reply};
-use crate::state::StateError;
+use peermon_admin::ConfigOverrides;
+use peermon_admin::api::ConfigValue;
 use peermon_collector::Source;
 use peermon_model::Instant;
-use peermon_node::Command;
-use peermon_trust::Keyring;
 use std::collections::VecDeque;
 
 /// Requests that may wait for a slow disk. Further ones would read the same files.
@@ -18,9 +17,41 @@ const RELOADS_MAX: usize = 4;
 /// The reply channel of each requested reload. The first is in progress.
 pub(super) type Reloads = VecDeque<Option<Reply<Result<(), ReloadError>>>>;
 
+/// The inputs of the effective configuration.
+pub(super) struct Layers {
+    local: Config,
+    overrides: ConfigOverrides,
+    /// Whether the next reload reads the file. A change of overrides must not apply edits to it.
+    reread: bool,
+    pub(super) values: Vec<ConfigValue>,
+}
+
+impl Layers {
+    pub(super) fn new(local: &Config) -> Self {
+        let overrides = ConfigOverrides::new();
+        Layers {
+            values: cluster::apply(local, &overrides).1,
+            local: local.clone(),
+            overrides,
+            reread: false,
+        }
+    }
+}
+
 impl EventLoop {
+    /// Starts applying new cluster overrides.
+    pub(super) fn set_overrides(&mut self, overrides: ConfigOverrides) {
+        self.layers.overrides = overrides;
+        self.queue_reload(None);
+    }
+
     /// Starts a reload, after any that are in progress.
     pub(super) fn reload(&mut self, reply: Option<Reply<Result<(), ReloadError>>>) {
+        self.layers.reread = true;
+        self.queue_reload(reply);
+    }
+
+    fn queue_reload(&mut self, reply: Option<Reply<Result<(), ReloadError>>>) {
         self.reloads.push_back(reply);
         self.reloads.truncate(RELOADS_MAX);
         if self.reloads.len() == 1 {
@@ -31,7 +62,14 @@ impl EventLoop {
     fn begin_reload(&mut self) {
         self.systemd.reloading();
         let (current, sender) = (self.config.clone(), self.shared.sender.clone());
-        let read = move || sender.send(Message::ConfigLoaded(load(&current)));
+        let (local, overrides) = (self.layers.local.clone(), self.layers.overrides.clone());
+        let reread = self.layers.reread;
+        self.layers.reread &= self.reloads.len() > 1;
+        let read = move || {
+            sender.send(Message::ConfigLoaded(load(
+                local, reread, &overrides, &current,
+            )))
+        };
         if let Err(error) = std::thread::Builder::new()
             .name("reload".into())
             .spawn(read)
@@ -40,45 +78,13 @@ impl EventLoop {
         }
     }
 
-    /// Has the state thread read the keys next.
-    pub(super) fn handle_config_loaded(&mut self, loaded: Result<Box<LoadedConfig>, ReloadError>) {
-        let (current, sender) = (self.keyring.clone(), self.shared.sender.clone());
-        let queued = loaded.and_then(|loaded| {
-            Ok(self.state.store(move |state| {
-                let keys = state.sync_keyring(&current);
-                sender.send(Message::KeysLoaded(loaded, current, keys));
-                Ok(())
-            })?)
-        });
-        if queued.is_err() {
-            self.finish_reload(queued);
-        }
-    }
-
-    /// Completes a reload. `keys` holds the key file's keys if they differ from `compared`.
-    pub(super) fn handle_keys_loaded(
+    pub(super) fn handle_config_loaded(
         &mut self,
         now: Instant,
-        loaded: LoadedConfig,
-        compared: &Keyring,
-        keys: Result<Option<Keyring>, StateError>,
+        loaded: Result<Box<LoadedConfig>, ReloadError>,
     ) {
-        let keyring = match keys {
-            // Do not undo a change that happened while the file was being read.
-            Ok(keyring) => keyring.filter(|_| *compared == self.keyring),
-            // A failed write does not invalidate the configuration and is retried later.
-            Err(
-                error @ StateError::Io {
-                    operation: "write", ..
-                },
-            ) => {
-                self.report_state_error(&error);
-                None
-            }
-            Err(error) => return self.finish_reload(Err(error.into())),
-        };
-        self.apply_config(now, loaded, keyring);
-        self.finish_reload(Ok(()));
+        let result = loaded.map(|loaded| self.apply_config(now, *loaded));
+        self.finish_reload(result);
     }
 
     fn finish_reload(&mut self, result: Result<(), ReloadError>) {
@@ -98,11 +104,17 @@ impl EventLoop {
     }
 
     /// Applies the reloadable options.
-    fn apply_config(&mut self, now: Instant, loaded: LoadedConfig, keyring: Option<Keyring>) {
+    fn apply_config(&mut self, now: Instant, loaded: LoadedConfig) {
         let LoadedConfig {
             config: new,
             source,
+            local,
+            values,
         } = loaded;
+        let refused = values.iter().find_map(|value| value.error.clone());
+        self.shared.set_problem("cluster configuration", refused);
+        (self.layers.local, self.layers.values) = (local, values);
+
         let restart = self.config.restart_needed(&new);
         if !restart.is_empty() {
             tracing::warn!(options = %restart.join(", "), "changed options require a restart");
@@ -141,6 +153,7 @@ impl EventLoop {
         self.config.vitals = new.vitals;
         self.config.without_collectors = new.without_collectors;
         self.config.collector_periods = new.collector_periods;
+        self.config.hardware_counters = new.hardware_counters;
         self.config.processes = new.processes;
         self.config.cpu_budget = new.cpu_budget;
         self.budget.set_limit(new.cpu_budget);
@@ -148,18 +161,11 @@ impl EventLoop {
         self.config.log.level = new.log.level;
         self.config.gossip.advertise = new.gossip.advertise;
 
+        let config = Some(self.config.clone().into());
+        self.shared.features.collector_config.store(config);
+
         self.publish_facts(now);
         self.refresh_addresses(now);
-        if let Some(keyring) = keyring {
-            tracing::info!(
-                newest = keyring.newest(),
-                sending = keyring.sending(),
-                "cluster keys reloaded"
-            );
-            self.keyring = keyring.clone();
-            self.command(now, Command::SetKeyring(keyring.clone()));
-            self.store(move |state| state.sync_keyring(&keyring).map(drop));
-        }
 
         tracing::info!("configuration reloaded");
         self.stats.reloads += 1;
@@ -173,6 +179,7 @@ impl EventLoop {
             source,
             self.config.period,
             self.config.realtime,
+            &self.shared.bus,
             start::collector_callback(&self.shared.sender),
         ) {
             Ok(mut collector) => {
@@ -195,11 +202,18 @@ impl EventLoop {
 }
 
 /// Reads the configuration, and builds new collectors if their options have changed.
-fn load(current: &Config) -> Result<Box<LoadedConfig>, ReloadError> {
-    let new = current.reload()?;
+fn load(
+    local: Config,
+    reread: bool,
+    overrides: &ConfigOverrides,
+    current: &Config,
+) -> Result<Box<LoadedConfig>, ReloadError> {
+    let local = if reread { local.reload()? } else { local };
+    let (new, values) = cluster::apply(&local, overrides);
     let collectors_changed = new.vitals != current.vitals
         || new.without_collectors != current.without_collectors
         || new.collector_periods != current.collector_periods
+        || new.hardware_counters != current.hardware_counters
         || new.processes != current.processes
         || new.probes.cpu_window != current.probes.cpu_window;
     let source = if collectors_changed {
@@ -216,6 +230,8 @@ fn load(current: &Config) -> Result<Box<LoadedConfig>, ReloadError> {
     };
 
     Ok(Box::new(LoadedConfig {
+        local,
+        values,
         config: new,
         source,
     }))

@@ -22,7 +22,7 @@ use crate::{ebpf, self_metrics};
 use arc_swap::{ArcSwap, ArcSwapOption};
 use peermon_collector::{Demand, Source};
 use peermon_model::{Facts, Incarnation, Instant, Registry, Snapshot};
-use peermon_node::{Identity, Node};
+use peermon_node::{Command, Identity, Node};
 use peermon_trust::{Keyring, NodeKey};
 use peermon_tsdb::Head;
 use std::io;
@@ -94,7 +94,8 @@ pub(crate) fn start_with(
 
     let state = StateDir::open(&config.state_dir, config.cluster_key_file.as_deref())?;
     let key = state.node_key()?;
-    let keyring = state.drop_expired_keys(state.keyring()?, config.gossip.key_overlap);
+    let (cluster, token) = (state.cluster()?, state.invitation()?);
+    let policy = cluster.policy();
     let peers = state.peers();
     let mut sockets = Sockets::open(&config.gossip.listen)?;
     let signals = if config.owns_process {
@@ -109,6 +110,7 @@ pub(crate) fn start_with(
         source,
         config.period,
         config.realtime,
+        &bus,
         collector_callback(&sender),
     )
     .map_err(system_error("start the collector thread"))?;
@@ -144,13 +146,9 @@ pub(crate) fn start_with(
         sockets.families(),
     );
     let id = key.id();
-    let node = new_node(
-        settings,
-        key.clone(),
-        stored.incarnation,
-        keyring.clone(),
-        now,
-    );
+    let keyring = Keyring::new(1, policy.key.clone());
+    let mut node = new_node(settings, key.clone(), stored.incarnation, keyring, now);
+    node.handle_command(now, Command::Block(policy.blocked.clone()));
 
     let counters = node
         .engine()
@@ -175,14 +173,18 @@ pub(crate) fn start_with(
         started: now,
         stopped: AtomicBool::new(false),
         counter_sources: std::sync::Mutex::default(),
-        placement_lock: std::sync::Mutex::default(),
-        pending_bids: 0.into(),
+        claim_ledger: std::sync::Mutex::default(),
         history: std::sync::Mutex::new(Head::new(config.history)),
         rejected_requests: AtomicU64::new(0),
     });
     shared.warn_unknown_vitals(&config.vitals);
 
-    let membership = Arc::new(Membership::new(&shared, key, config.gossip.allow.clone()));
+    let membership = Arc::new(Membership::new(
+        &shared,
+        key,
+        config.gossip.allow.clone(),
+        policy,
+    ));
     let budget = CpuBudget::new(config.cpu_budget);
     let prober = super::probes::ProberHandle::start(&config, &shared.sender, now);
     let resolver = Resolver::start(&config.join, resolver_callback(&shared));
@@ -192,7 +194,11 @@ pub(crate) fn start_with(
         node,
         id,
         incarnation: stored.incarnation,
-        keyring,
+        policy: membership.policy(),
+        cluster: Some((cluster, token)),
+        unknown_senders: Default::default(),
+        drains: Default::default(),
+        layers: super::reload::Layers::new(&config),
         config,
         host_facts,
         state,
@@ -249,6 +255,7 @@ impl Timers {
             tick: now + super::TICK,
             addresses: now + super::TICK,
             addresses_last: now,
+            restore: now,
             listen_only_round: now,
             facts: now
                 + if facts_known {
@@ -291,8 +298,6 @@ pub(super) fn node_config(
         members_max: gossip.members_max,
         hide_after: gossip.hide_after,
         remove_after: gossip.remove_after,
-        key_overlap: gossip.key_overlap,
-        key_rotation_timeout: gossip.key_rotation_timeout,
         custom: config.vitals.iter().map(|v| v.published.clone()).collect(),
         facts: merged_facts(config, host_facts),
         notices: config.notices.clone(),
@@ -329,7 +334,6 @@ fn start_state_worker(
     sender: &Sender<Message>,
 ) -> Result<StateWorker, StartError> {
     let sender = sender.clone();
-    // Do not block: the event loop may be waiting for this thread.
     let on_error = move |error| {
         sender.try_send(Message::StoreFailed(error));
     };

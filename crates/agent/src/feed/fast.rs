@@ -6,15 +6,35 @@ use peermon_api::Error;
 use peermon_model::{Instant, Sample};
 use peermon_runtime::{Demand, FastRound};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 use tokio::sync::broadcast;
 
 /// Each sampler is a thread, so a collector that hangs stops only its own subscribers.
 const SAMPLERS_MAX: usize = 64;
 /// Rounds that a subscription may fall behind by.
 const ROUNDS_MAX: usize = 128;
+/// Time between adjustments to the CPU budget.
+const REVIEW_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Appends one round of samples.
 pub(super) type Measure = Box<dyn FnMut(Instant, &mut Vec<Sample>) + Send>;
+
+/// The daemon's CPU budget.
+pub(super) struct Budget {
+    /// The limit, as a fraction of one CPU.
+    pub(super) limit: f64,
+    /// The current slowdown of optional work.
+    pub(super) slowdown: u32,
+}
+
+impl Budget {
+    /// Returns the slowdown of one of `samplers` that needs `load` of a CPU at its full rate.
+    /// Slowing a cheap sampler would save little when something else has exceeded the budget.
+    fn slowdown_for(&self, load: f64, samplers: usize) -> u32 {
+        let shares = load * samplers as f64 / self.limit;
+        (shares.ceil() as u32).min(self.slowdown).max(1)
+    }
+}
 
 type Running = Vec<(Demand, broadcast::Sender<FastRound>)>;
 
@@ -29,7 +49,7 @@ impl Samplers {
         demand: &Demand,
         mut measure: Measure,
         mut cache: SeriesCache,
-        slowdown: impl Fn() -> u32 + Send + 'static,
+        budget: impl Fn() -> Option<Budget> + Send + 'static,
     ) -> Result<broadcast::Receiver<FastRound>, Error> {
         let mut running = self.lock();
         if let Some((_, sender)) = running.iter().find(|(other, _)| other == demand) {
@@ -46,6 +66,7 @@ impl Samplers {
         let (samplers, rounds, interval) = (self.clone(), sender.clone(), demand.interval);
         let work = move || {
             let (mut due, mut used) = (clock::now(), clock::thread_time());
+            let (mut count, mut slowdown, mut review_at) = (0.0, 1, due + REVIEW_INTERVAL);
             let mut samples = Vec::new();
             while !samplers.remove_if_unused(&rounds) {
                 let (now, time) = (clock::now(), peermon_runtime::now());
@@ -57,9 +78,23 @@ impl Samplers {
                     .collect();
                 let cost = clock::thread_time().saturating_sub(used);
                 used += cost;
-                rounds.send(FastRound { points, cost }).ok();
+                count += 1.0;
 
-                let interval = interval * slowdown();
+                if now >= review_at {
+                    review_at = now + REVIEW_INTERVAL;
+                    let load = used.div_duration_f64(interval) / count;
+                    let running = samplers.lock().len();
+                    slowdown = budget().map_or(1, |budget| budget.slowdown_for(load, running));
+                }
+                rounds
+                    .send(FastRound {
+                        points,
+                        cost,
+                        slowdown,
+                    })
+                    .ok();
+
+                let interval = interval * slowdown;
                 due = (due + interval).max(now + interval / 2);
                 std::thread::sleep(due.since(clock::now()));
             }

@@ -6,7 +6,7 @@ mod series;
 use crate::config::{Config, ValueSource};
 use crate::shared::Shared;
 use crate::{clock, collect};
-use fast::{Measure, Samplers};
+use fast::{Budget, Measure, Samplers};
 use peermon_api::Error;
 use peermon_collector::Sampler;
 use peermon_model::{Metric, Sample, Samples, vitals};
@@ -129,9 +129,15 @@ impl FastSampling for HostSampling {
             config.period,
             Some(demand.selectors.clone()),
         );
-        self.samplers
-            .join(demand, measure, cache, move || cx.host.slowdown())
-            .map(Some)
+        let shared = self.shared.clone();
+        let budget = move || {
+            let limit = shared.upgrade()?.status.load().budget.limit()?;
+            Some(Budget {
+                limit,
+                slowdown: cx.host.slowdown(),
+            })
+        };
+        self.samplers.join(demand, measure, cache, budget).map(Some)
     }
 }
 

@@ -3,6 +3,7 @@
 use crate::shared::Shared;
 use arc_swap::ArcSwap;
 use data_encoding::HEXLOWER;
+use peermon_admin::Policy;
 use peermon_model::{AllowList, NodeId};
 use peermon_runtime::is_live;
 use peermon_transport::Access;
@@ -18,15 +19,22 @@ pub(crate) struct Membership {
     key: ArcSwap<NodeKey>,
     allow: ArcSwap<AllowList>,
     proof_keys: ArcSwap<ProofKeys>,
+    policy: ArcSwap<Policy>,
 }
 
 impl Membership {
-    pub(crate) fn new(shared: &Arc<Shared>, key: NodeKey, allow: AllowList) -> Self {
+    pub(crate) fn new(
+        shared: &Arc<Shared>,
+        key: NodeKey,
+        allow: AllowList,
+        policy: Policy,
+    ) -> Self {
         Membership {
             shared: Arc::clone(shared),
             key: ArcSwap::from_pointee(key),
             allow: ArcSwap::from_pointee(allow),
             proof_keys: ArcSwap::default(),
+            policy: ArcSwap::from_pointee(policy),
         }
     }
 
@@ -35,6 +43,11 @@ impl Membership {
     /// A member can be missing from the table: it may be listen-only, in a summarised zone, or have
     /// joined a moment ago. It then proves that it holds the current gossip key.
     pub(crate) fn access(&self, peer: NodeId, proof: &str) -> Access {
+        // As a guest, a revoked node can learn why it is refused.
+        if self.policy.load().is_revoked(peer) {
+            return Access::Guest;
+        }
+
         let is_listed = self.shared.snapshot.load().node(&peer).is_some_and(is_live);
         if is_listed || self.proof_keys.load().verify(peer, proof) {
             Access::Member
@@ -54,6 +67,14 @@ impl Membership {
 
     pub(crate) fn allows(&self, address: IpAddr) -> bool {
         self.allow.load().allows(address)
+    }
+
+    pub(crate) fn policy(&self) -> Arc<Policy> {
+        self.policy.load_full()
+    }
+
+    pub(crate) fn set_policy(&self, policy: Policy) {
+        self.policy.store(Arc::new(policy));
     }
 
     pub(crate) fn set_key(&self, key: NodeKey) {

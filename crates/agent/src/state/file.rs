@@ -6,8 +6,8 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
-/// Read limit. The largest state file, `peers`, is about 2 kB.
-const FILE_BYTES_MAX: u64 = 64 * 1024;
+/// Read limit. The largest state file, `settings`, has at most 4 MiB.
+const FILE_BYTES_MAX: u64 = 8 << 20;
 
 /// Creates the directory if necessary and checks that other users cannot write to it.
 pub(super) fn ensure_private_directory(dir: &Path) -> Result<(), StateError> {
@@ -27,8 +27,25 @@ pub(super) fn ensure_private_directory(dir: &Path) -> Result<(), StateError> {
     Ok(())
 }
 
+/// Recreates a deleted directory, but not its parents, which may belong to someone else.
+pub(super) fn recreate_directory(dir: &Path) -> Result<(), StateError> {
+    if !dir.exists() {
+        DirBuilder::new()
+            .mode(0o700)
+            .create(dir)
+            .map_err(io_error("create directory", dir))?;
+    }
+    ensure_private_directory(dir)
+}
+
 /// Reads a file that must be accessible only to its owner. Returns `None` if it does not exist.
 pub(super) fn read_secret(path: &Path) -> Result<Option<String>, StateError> {
+    // The caller's parser rejects any replacement characters.
+    Ok(read_secret_bytes(path)?.map(|bytes| String::from_utf8_lossy(&bytes).into()))
+}
+
+/// Like [`read_secret`], for binary files.
+pub(super) fn read_secret_bytes(path: &Path) -> Result<Option<Vec<u8>>, StateError> {
     let file = match File::open(path) {
         Ok(f) => f,
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -48,8 +65,7 @@ pub(super) fn read_secret(path: &Path) -> Result<Option<String>, StateError> {
     file.take(FILE_BYTES_MAX)
         .read_to_end(&mut bytes)
         .map_err(io_error("read", path))?;
-    // The caller's parser rejects any replacement characters.
-    Ok(Some(String::from_utf8_lossy(&bytes).into_owned()))
+    Ok(Some(bytes))
 }
 
 /// Opens or creates a file for writing without truncating it.
@@ -88,6 +104,11 @@ fn copy_owner(file: &File, reference: &Path) -> io::Result<()> {
 
 /// Replaces a file atomically and durably.
 pub(super) fn write(path: &Path, text: &str) -> Result<(), StateError> {
+    write_bytes(path, text.as_bytes())
+}
+
+/// Like [`write()`], for binary files.
+pub(super) fn write_bytes(path: &Path, bytes: &[u8]) -> Result<(), StateError> {
     let mut name = path.file_name().unwrap_or_default().to_os_string();
     name.push(".new");
     let temporary = path.with_file_name(name);
@@ -113,7 +134,7 @@ pub(super) fn write(path: &Path, text: &str) -> Result<(), StateError> {
             copy_owner(&file, if path.exists() { path } else { directory })?;
         }
 
-        file.write_all(text.as_bytes())?;
+        file.write_all(bytes)?;
         file.sync_all()?;
         fs::rename(&temporary, path)?;
         // Sync the directory to make the rename durable.

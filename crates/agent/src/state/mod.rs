@@ -3,7 +3,9 @@
 //! | File | Contents |
 //! | --- | --- |
 //! | `node.key` | The node's private key, as 64 hexadecimal digits |
-//! | `cluster.keys` | The cluster keys, unless `cluster_key_file` is set |
+//! | `cluster.keys` | The root secret, if this node created the cluster |
+//! | `settings` | Cluster settings and membership, from which the gossip key derives |
+//! | `invitation` | A token that was saved while the daemon was stopped, until it is used |
 //! | `incarnation` | The last incarnation number |
 //! | `peers` | Member addresses to try at the next start |
 //! | `pid` | Process ID of the daemon using the directory |
@@ -17,16 +19,17 @@ mod worker;
 
 pub use error::StateError;
 pub use lock::PID;
-pub(crate) use worker::StateWorker;
+pub(crate) use worker::{Job, StateWorker};
 
 use data_encoding::HEXLOWER;
+use peermon_admin::State;
 use peermon_model::{Incarnation, NodeId};
-use peermon_trust::{ClusterKey, Invitation, Keyring, KeyringError, NodeKey};
+use peermon_settings::{RootSecret, Token};
+use peermon_trust::NodeKey;
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 /// Maximum number of stored peers: enough that some survive a long outage, and few enough to try
 /// them all.
@@ -35,6 +38,8 @@ pub const PEERS_MAX: usize = 32;
 const NODE_KEY: &str = "node.key";
 const CLUSTER_KEYS: &str = "cluster.keys";
 const INCARNATION: &str = "incarnation";
+const SETTINGS: &str = "settings";
+const INVITATION: &str = "invitation";
 const PEERS: &str = "peers";
 
 /// An exclusively locked state directory. Its methods block on disk I/O.
@@ -42,9 +47,11 @@ const PEERS: &str = "peers";
 pub struct StateDir {
     dir: PathBuf,
     key_file: PathBuf,
-    /// Contents of the key file when it last matched the daemon's keyring.
-    last_synced: RefCell<Option<Keyring>>,
-    _lock: lock::Lock,
+    /// Whether the user chose the key file, which must then stay where it is.
+    is_key_file_explicit: bool,
+    /// The contents of the files that [`StateDir::restore`] can rewrite.
+    contents: RefCell<BTreeMap<&'static str, Vec<u8>>>,
+    lock: RefCell<Option<lock::Lock>>,
 }
 
 /// A new incarnation number and the outcome of storing it.
@@ -56,16 +63,6 @@ pub struct StoredIncarnation {
     pub error: Option<StateError>,
 }
 
-impl StoredIncarnation {
-    /// Derives an incarnation from the clock when storage is unavailable.
-    pub(crate) fn unstored(unix_seconds: u64, error: StateError) -> Self {
-        StoredIncarnation {
-            incarnation: Incarnation(incarnation_from_time(unix_seconds)),
-            error: Some(error),
-        }
-    }
-}
-
 /// Converts a Unix time to an incarnation number.
 fn incarnation_from_time(unix_seconds: u64) -> u32 {
     u32::try_from(unix_seconds).unwrap_or(u32::MAX - 1)
@@ -73,7 +70,7 @@ fn incarnation_from_time(unix_seconds: u64) -> u32 {
 
 impl StateDir {
     /// Creates the directory if necessary and locks it. `cluster_key_file` overrides the location
-    /// of the cluster keys.
+    /// of the root secret.
     ///
     /// # Errors
     ///
@@ -85,8 +82,9 @@ impl StateDir {
         Ok(StateDir {
             dir: dir.to_path_buf(),
             key_file,
-            last_synced: RefCell::default(),
-            _lock: lock,
+            is_key_file_explicit: cluster_key_file.is_some(),
+            contents: RefCell::default(),
+            lock: RefCell::new(Some(lock)),
         })
     }
 
@@ -97,7 +95,7 @@ impl StateDir {
     /// Fails if the file is accessible to other users, is corrupt or cannot be created.
     pub fn node_key(&self) -> Result<NodeKey, StateError> {
         let path = self.dir.join(NODE_KEY);
-        match file::read_secret(&path)? {
+        match self.read_text(NODE_KEY)? {
             Some(text) => Ok(NodeKey::from_seed(&parse_seed(&text).ok_or_else(|| {
                 StateError::Corrupt {
                     path,
@@ -111,7 +109,7 @@ impl StateDir {
 
     /// Replaces the key of `old_id` and saves it as `node.key.old`.
     ///
-    /// If an earlier call that timed out has already replaced it, returns that replacement.
+    /// If an earlier call has already replaced it, returns that replacement.
     ///
     /// # Errors
     ///
@@ -132,110 +130,82 @@ impl StateDir {
 
     fn new_node_key(&self) -> Result<NodeKey, StateError> {
         let seed = random();
-        file::write(
-            &self.dir.join(NODE_KEY),
-            &format!("{}\n", HEXLOWER.encode(&seed)),
-        )?;
+        self.write(NODE_KEY, format!("{}\n", HEXLOWER.encode(&seed)))?;
         Ok(NodeKey::from_seed(&seed))
     }
 
-    /// Removes superseded keys if the key file has been unchanged for `overlap`.
-    ///
-    /// The running node measures the overlap from its own start, so a daemon that restarts often
-    /// would otherwise never expire them.
-    pub(crate) fn drop_expired_keys(&self, mut keyring: Keyring, overlap: Duration) -> Keyring {
-        // Use ctime, because copying a file can preserve its mtime.
-        let changed_at = std::fs::metadata(&self.key_file)
-            .ok()
-            .and_then(|m| u64::try_from(m.ctime()).ok());
-        let expired = changed_at
-            .is_some_and(|at| crate::clock::unix_seconds().saturating_sub(at) >= overlap.as_secs());
-        if expired && keyring.sending() == keyring.newest() {
-            let old_ids: Vec<u8> = keyring
-                .iter()
-                .map(|k| k.0)
-                .filter(|id| *id != keyring.sending())
-                .collect();
-            old_ids.into_iter().for_each(|id| drop(keyring.remove(id)));
-        }
-        keyring
-    }
-
-    /// Loads the cluster keys. On first use, generates the key of a new single-node cluster.
+    /// Loads the node's cluster. On first use, generates the root secret of a new one.
     ///
     /// # Errors
     ///
-    /// Fails if the file is accessible to other users, is corrupt or cannot be created, or if an
-    /// explicitly configured file is missing.
-    pub fn keyring(&self) -> Result<Keyring, StateError> {
-        match self.read_keyring()? {
-            Some(keyring) => {
-                self.last_synced.replace(Some(keyring.clone()));
-                Ok(keyring)
-            }
-            None => {
-                let keyring = Keyring::new(1, ClusterKey::new(random()));
-                self.store_keyring(&keyring)?;
-                Ok(keyring)
-            }
-        }
-    }
-
-    /// Reconciles the key file with the daemon's `current` keyring.
-    ///
-    /// If the file was changed externally, returns its keys for the daemon to adopt. If it is
-    /// outdated or missing, writes `current` to it.
-    ///
-    /// # Errors
-    ///
-    /// See [`StateDir::keyring`].
-    pub fn sync_keyring(&self, current: &Keyring) -> Result<Option<Keyring>, StateError> {
-        let on_disk = self.read_keyring()?;
-        if on_disk.as_ref() == Some(current) {
-            self.last_synced.replace(on_disk);
-            return Ok(None);
-        }
-        if on_disk.is_some() && on_disk != *self.last_synced.borrow() {
-            return Ok(on_disk);
-        }
-        self.store_keyring(current).map(|()| None)
-    }
-
-    /// Reads the key file. Returns `None` if the default file does not exist yet.
-    fn read_keyring(&self) -> Result<Option<Keyring>, StateError> {
-        match file::read_secret(&self.key_file)? {
-            Some(text) => self.parse_keyring(&text).map(Some),
-            None if self.key_file != self.dir.join(CLUSTER_KEYS) => Err(StateError::Missing {
-                path: self.key_file.clone(),
+    /// Fails if a file is accessible to other users, is corrupt or cannot be created, or if an
+    /// explicitly configured key file is missing.
+    pub fn cluster(&self) -> Result<State, StateError> {
+        match (self.read(SETTINGS)?, self.root_secret()?) {
+            (Some(bytes), root) => State::decode(&bytes, root).ok_or_else(|| StateError::Corrupt {
+                path: self.dir.join(SETTINGS),
+                expected: "a settings file".into(),
+                hint: "copy it from another member, or remove it and join again",
             }),
-            None => Ok(None),
+            (None, Some(root)) => Ok(State::new(root)),
+            (None, None) => {
+                let secret = random();
+                self.write(CLUSTER_KEYS, format!("{}\n", HEXLOWER.encode(&secret)))?;
+                Ok(State::new(RootSecret::new(&secret)))
+            }
         }
     }
 
-    fn parse_keyring(&self, text: &str) -> Result<Keyring, StateError> {
-        Keyring::from_text(text).map_err(|e: KeyringError| StateError::Corrupt {
-            path: self.key_file.clone(),
-            expected: format!("a valid cluster key file: {e}"),
-            hint: "fix it or copy it from another member",
+    fn root_secret(&self) -> Result<Option<RootSecret>, StateError> {
+        let path = self.key_file.clone();
+        let text = if path == self.dir.join(CLUSTER_KEYS) {
+            self.read_text(CLUSTER_KEYS)?
+        } else {
+            Some(file::read_secret(&path)?.ok_or(StateError::Missing { path: path.clone() })?)
+        };
+
+        let corrupt = StateError::Corrupt {
+            path,
+            expected: "a valid cluster key file (64 hexadecimal digits)".into(),
+            hint: "restore it from a backup",
+        };
+        text.map(|text| RootSecret::parse(&text).ok_or(corrupt))
+            .transpose()
+    }
+
+    pub(crate) fn store_settings(&self, encoded: Vec<u8>) -> Result<(), StateError> {
+        self.write(SETTINGS, encoded)
+    }
+
+    /// Returns the token from [`store_invitation`], if it has not been used yet.
+    pub(crate) fn invitation(&self) -> Result<Option<Token>, StateError> {
+        let path = self.dir.join(INVITATION);
+        let token = file::read_secret(&path)?
+            .map(|text| text.parse())
+            .transpose();
+        token.map_err(|_| StateError::Corrupt {
+            path,
+            expected: "an invitation token".into(),
+            hint: "remove it or run `peermon join` again",
         })
     }
 
-    /// Writes the cluster key file atomically.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`StateError::Io`] if the write fails.
-    pub fn store_keyring(&self, keyring: &Keyring) -> Result<(), StateError> {
-        let written = file::write(&self.key_file, &keyring.to_text());
-        // If only the final directory sync failed, the file already has the new keys.
-        if written.is_ok()
-            || self
-                .read_keyring()
-                .is_ok_and(|on_disk| on_disk.as_ref() == Some(keyring))
-        {
-            self.last_synced.replace(Some(keyring.clone()));
+    /// Removes the saved token. After a change of cluster, also renames the generated root secret,
+    /// which could be mistaken for that of the new cluster.
+    pub(crate) fn finish_join(&self, new_cluster: bool) -> Result<(), StateError> {
+        let token = self.dir.join(INVITATION);
+        if token.exists() {
+            std::fs::remove_file(&token).map_err(file::io_error("remove", &token))?;
         }
-        written
+
+        if new_cluster
+            && !self.is_key_file_explicit
+            && self.contents.borrow_mut().remove(CLUSTER_KEYS).is_some()
+        {
+            std::fs::rename(&self.key_file, self.dir.join("cluster.keys.old"))
+                .map_err(file::io_error("rename", &self.key_file))?;
+        }
+        Ok(())
     }
 
     /// Allocates and stores the next incarnation.
@@ -265,7 +235,7 @@ impl StateDir {
         };
 
         let incarnation = Incarnation(last.map_or(0, |n| n.saturating_add(1)).max(from_time));
-        let write_error = file::write(&path, &format!("{incarnation}\n")).err();
+        let write_error = self.store_incarnation(incarnation).err();
         StoredIncarnation {
             incarnation,
             error: write_error.or(read_error),
@@ -278,16 +248,13 @@ impl StateDir {
     ///
     /// Returns [`StateError::Io`] if the write fails.
     pub fn store_incarnation(&self, incarnation: Incarnation) -> Result<(), StateError> {
-        file::write(&self.dir.join(INCARNATION), &format!("{incarnation}\n"))
+        self.write(INCARNATION, format!("{incarnation}\n"))
     }
 
     /// Returns the stored peer addresses. They are only hints, so errors and invalid lines are
     /// ignored.
     pub fn peers(&self) -> Vec<SocketAddr> {
-        let text = file::read_secret(&self.dir.join(PEERS))
-            .ok()
-            .flatten()
-            .unwrap_or_default();
+        let text = self.read_text(PEERS).ok().flatten().unwrap_or_default();
         text.lines()
             .filter_map(|l| l.trim().parse().ok())
             .take(PEERS_MAX)
@@ -300,12 +267,55 @@ impl StateDir {
     ///
     /// Returns [`StateError::Io`] if the write fails.
     pub fn store_peers(&self, peers: &[SocketAddr]) -> Result<(), StateError> {
-        file::write(&self.dir.join(PEERS), &format_peers(peers))
+        self.write(PEERS, format_peers(peers))
     }
 
     /// Returns the path of the directory.
     pub fn dir(&self) -> &Path {
         &self.dir
+    }
+
+    /// Rewrites files that were deleted while the daemon was running. Otherwise, the next start
+    /// would silently create a new cluster.
+    pub(crate) fn restore(&self) -> Result<(), StateError> {
+        let contents = self.contents.borrow();
+        let is_missing = |name: &str| matches!(self.dir.join(name).try_exists(), Ok(false));
+        let missing: Vec<_> = contents.keys().filter(|name| is_missing(name)).collect();
+        if missing.is_empty() {
+            return Ok(());
+        }
+
+        file::recreate_directory(&self.dir)?;
+        // The old lock may be on a deleted directory.
+        self.lock.take();
+        self.lock.replace(Some(lock::Lock::acquire(&self.dir)?));
+        for name in &missing {
+            file::write_bytes(&self.dir.join(name), &contents[*name])?;
+        }
+        tracing::warn!(dir = %self.dir.display(), ?missing, "rewrote deleted state files");
+        Ok(())
+    }
+
+    fn read(&self, name: &'static str) -> Result<Option<Vec<u8>>, StateError> {
+        let bytes = file::read_secret_bytes(&self.dir.join(name))?;
+        self.contents
+            .borrow_mut()
+            .extend(bytes.clone().map(|bytes| (name, bytes)));
+        Ok(bytes)
+    }
+
+    fn read_text(&self, name: &'static str) -> Result<Option<String>, StateError> {
+        Ok(self
+            .read(name)?
+            .map(|bytes| String::from_utf8_lossy(&bytes).into()))
+    }
+
+    fn write(&self, name: &'static str, bytes: impl Into<Vec<u8>>) -> Result<(), StateError> {
+        let bytes = bytes.into();
+        self.restore()?;
+        file::write_bytes(&self.dir.join(name), &bytes)?;
+        self.contents.borrow_mut().insert(name, bytes);
+        Ok(())
     }
 }
 
@@ -314,29 +324,8 @@ impl StateDir {
 /// # Errors
 ///
 /// Fails if the directory is locked by a running daemon or cannot be written.
-pub fn store_invitation(
-    dir: &Path,
-    cluster_key_file: Option<&Path>,
-    invitation: &Invitation,
-) -> Result<(), StateError> {
-    let state = StateDir::open(dir, cluster_key_file)?;
-    let mut peers = invitation.addresses.clone();
-    let known = match file::read_secret(&state.key_file)? {
-        Some(text) => state
-            .parse_keyring(&text)
-            .ok()
-            .filter(|k| k.iter().any(|(_, key)| *key == invitation.key)),
-        None => None,
-    };
-
-    match known {
-        // This is the same cluster, so keep the existing keys and peers.
-        Some(_) => peers.extend(state.peers()),
-        None => {
-            state.store_keyring(&Keyring::new(invitation.generation, invitation.key.clone()))?;
-        }
-    }
-    state.store_peers(&peers)
+pub fn store_invitation(dir: &Path, token: &Token) -> Result<(), StateError> {
+    StateDir::open(dir, None)?.write(INVITATION, format!("{token}\n"))
 }
 
 fn format_peers(peers: &[SocketAddr]) -> String {

@@ -22,11 +22,11 @@ fn open(dir: &TempDir) -> StateDir {
 #[test]
 fn keys_are_persistent_and_private() {
     let dir = TempDir::new();
-    let (id, keyring) = {
+    let (id, key) = {
         let state = open(&dir);
         (
             state.node_key().expect("creation succeeds").id(),
-            state.keyring().expect("creation succeeds"),
+            state.cluster().expect("creation succeeds").policy().key,
         )
     };
 
@@ -36,7 +36,10 @@ fn keys_are_persistent_and_private() {
         assert_eq!(mode(&state.dir().join(name)), 0o600, "{name}");
     }
     assert_eq!(state.node_key().expect("load stored state").id(), id);
-    assert_eq!(state.keyring().expect("load stored state"), keyring);
+    assert_eq!(
+        state.cluster().expect("load stored state").policy().key,
+        key
+    );
 }
 
 #[test]
@@ -60,14 +63,14 @@ fn insecure_permissions_are_rejected() {
     let dir = TempDir::new();
     let state = open(&dir);
     state.node_key().expect("creation succeeds");
-    state.keyring().expect("creation succeeds");
+    state.cluster().expect("creation succeeds");
     for (name, m) in [(NODE_KEY, 0o644), (CLUSTER_KEYS, 0o640), (NODE_KEY, 0o602)] {
         let path = state.dir().join(name);
         chmod(&path, m);
         let e = state
             .node_key()
             .map(|_| ())
-            .and_then(|()| state.keyring().map(|_| ()))
+            .and_then(|()| state.cluster().map(|_| ()))
             .expect_err(name)
             .to_string();
         assert!(
@@ -101,7 +104,7 @@ fn corrupt_files_are_reported_and_keys_preserved() {
             "{text:?}"
         );
         assert!(
-            matches!(state.keyring(), Err(StateError::Corrupt { .. })),
+            matches!(state.cluster(), Err(StateError::Corrupt { .. })),
             "{text:?}"
         );
         assert_eq!(
@@ -187,7 +190,7 @@ fn explicit_key_file_is_required_and_used() {
     let keys = dir.path().join("keys");
     let state =
         StateDir::open(&dir.path().join("state"), Some(&keys)).expect("open state directory");
-    let e = state.keyring().expect_err("file is missing").to_string();
+    let e = state.cluster().expect_err("file is missing").to_string();
     assert!(
         e.contains("does not exist") && e.contains("peermon join"),
         "{e}"
@@ -195,16 +198,8 @@ fn explicit_key_file_is_required_and_used() {
 
     file::write(&keys, &"0b".repeat(32)).expect("write file");
     assert_eq!(
-        state.keyring().expect("a bare key"),
-        Keyring::new(1, ClusterKey::new([11; 32]))
-    );
-    state
-        .store_keyring(&Keyring::new(2, ClusterKey::new([3; 32])))
-        .expect("store state");
-    assert!(
-        fs::read_to_string(&keys)
-            .expect("entry exists")
-            .contains("2 0303")
+        state.cluster().expect("a bare key").policy().cluster,
+        RootSecret::new(&[11; 32]).cluster()
     );
     assert!(!state.dir().join(CLUSTER_KEYS).exists());
 }
@@ -230,84 +225,43 @@ fn renewing_node_key_keeps_backup() {
     );
 }
 
-#[test]
-fn invitation_is_stored_for_next_start() {
-    let dir = TempDir::new();
-    let path = dir.path().join("state");
-    let address = |n: u8| SocketAddr::from(([10, 0, 0, n], 19810));
-    let invitation = Invitation {
-        addresses: vec![address(1)],
-        generation: 3,
-        key: ClusterKey::new([8; 32]),
-    };
-    {
-        let state = open(&dir);
-        state.keyring().expect("generate keyring");
-        state.store_peers(&[address(9)]).expect("store state");
-        store_invitation(&path, None, &invitation).expect_err("directory is locked");
+fn token() -> Token {
+    Token {
+        addresses: vec![],
+        cluster: NodeId([1; 32]),
+        seed: [2; 32],
     }
-
-    store_invitation(&path, None, &invitation).expect("store state");
-    {
-        let state = open(&dir);
-        assert_eq!(
-            state.keyring().expect("load keyring"),
-            Keyring::new(3, ClusterKey::new([8; 32]))
-        );
-        assert_eq!(
-            state.peers(),
-            [address(1)],
-            "peers of the old cluster should be dropped"
-        );
-    }
-
-    store_invitation(
-        &path,
-        None,
-        &Invitation {
-            addresses: vec![address(2)],
-            ..invitation
-        },
-    )
-    .expect("store state");
-    assert_eq!(
-        open(&dir).peers(),
-        [address(2), address(1)],
-        "peers of the same cluster should be kept"
-    );
 }
 
 #[test]
-fn old_key_expires_across_restarts() {
+fn invitation_is_stored_until_it_is_used() {
     let dir = TempDir::new();
+    store_invitation(&dir.path().join("state"), &token()).expect("store token");
     let state = open(&dir);
-    let mut keyring = Keyring::new(1, ClusterKey::new([1; 32]));
-    keyring
-        .install(2, ClusterKey::new([2; 32]))
-        .expect("capacity is available");
-    state.store_keyring(&keyring).expect("store state");
+    store_invitation(state.dir(), &token()).expect_err("directory is locked");
+    assert_eq!(state.invitation().expect("read token"), Some(token()));
 
-    let remaining = |keyring: &Keyring, overlap| {
-        state
-            .drop_expired_keys(keyring.clone(), overlap)
-            .iter()
-            .count()
-    };
-    assert_eq!(
-        remaining(&keyring, Duration::ZERO),
-        2,
-        "the new key is not in use yet"
-    );
-    keyring
-        .send_with(keyring.newest())
-        .expect("key is installed");
-    assert_eq!(
+    state.finish_join(true).expect("remove token");
+    assert_eq!(state.invitation().expect("read token"), None);
+}
+
+#[test]
+fn deleted_directory_is_restored_and_locked() {
+    let dir = TempDir::new();
+    let identity = |state: &StateDir| {
         (
-            remaining(&keyring, Duration::from_hours(24)),
-            remaining(&keyring, Duration::ZERO)
-        ),
-        (2, 1)
-    );
+            state.node_key().expect("node key").id(),
+            state.cluster().expect("cluster").policy().cluster,
+        )
+    };
+    let state = open(&dir);
+    let before = identity(&state);
+
+    fs::remove_dir_all(state.dir()).expect("remove directory");
+    state.restore().expect("restore files");
+    StateDir::open(state.dir(), None).expect_err("directory is locked");
+    drop(state);
+    assert_eq!(identity(&open(&dir)), before);
 }
 
 #[test]
@@ -322,51 +276,11 @@ fn files_written_by_root_get_directory_owner() {
         return;
     }
 
-    let invitation = Invitation {
-        addresses: vec![],
-        generation: 1,
-        key: ClusterKey::new([8; 32]),
-    };
-    store_invitation(&path, None, &invitation).expect("store state");
-    for name in [CLUSTER_KEYS, PEERS] {
-        assert_eq!(
-            fs::metadata(path.join(name)).expect("entry exists").uid(),
-            OTHER_UID,
-            "{name}"
-        );
-    }
-}
-
-#[test]
-fn sync_retries_failed_writes_and_adopts_external_changes() {
-    let dir = TempDir::new();
-    let state = open(&dir);
-    let first = state.keyring().expect("creation succeeds");
-    let (rotated, external) = (
-        Keyring::new(2, ClusterKey::new([2; 32])),
-        Keyring::new(3, ClusterKey::new([3; 32])),
-    );
-    assert_eq!(state.sync_keyring(&first).expect("read"), None);
-
-    // Simulate a failed write during rotation: the file still has the old key.
-    assert_eq!(state.sync_keyring(&rotated).expect("store state"), None);
-    assert_eq!(state.keyring().expect("read"), rotated);
-
-    file::write(&state.dir().join(CLUSTER_KEYS), &external.to_text())
-        .expect("write key file externally");
-    for _ in 0..2 {
-        assert_eq!(
-            state.sync_keyring(&rotated).expect("read"),
-            Some(external.clone()),
-            "external keys are returned until adopted"
-        );
-    }
-
-    fs::remove_file(state.dir().join(CLUSTER_KEYS)).expect("entry exists");
+    store_invitation(&path, &token()).expect("store token");
     assert_eq!(
-        state.sync_keyring(&external).expect("recreate key file"),
-        None,
-        "a missing file must not create a new cluster"
+        fs::metadata(path.join(INVITATION))
+            .expect("entry exists")
+            .uid(),
+        OTHER_UID
     );
-    assert_eq!(state.keyring().expect("read"), external);
 }

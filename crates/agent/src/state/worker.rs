@@ -8,13 +8,11 @@ use std::time::Duration;
 
 /// Maximum number of jobs queued behind a hung disk.
 const JOBS_MAX: usize = 16;
-/// Maximum time that the event loop blocks on a job. Peers would suspect the node after a longer
-/// stall.
-const CALL_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// Time allowed for pending writes at shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
-type Job = Box<dyn FnOnce(&StateDir) -> Result<(), StateError> + Send>;
+pub(crate) type Job = Box<dyn FnOnce(&StateDir) -> Result<(), StateError> + Send>;
 
 /// Handle to the state thread, which exits when the handle is dropped.
 #[derive(Debug)]
@@ -75,35 +73,6 @@ impl StateWorker {
         sent.then_some(()).ok_or_else(|| self.timeout_error())
     }
 
-    /// Runs a job and blocks for up to 500 ms for its result.
-    ///
-    /// # Errors
-    ///
-    /// Returns the job's error or [`StateError::Timeout`]. A job that timed out may still run, so
-    /// the caller may need to queue a rollback.
-    pub(crate) fn call<T: Send + 'static>(
-        &self,
-        job: impl FnOnce(&StateDir) -> Result<T, StateError> + Send + 'static,
-    ) -> Result<T, StateError> {
-        self.call_with_timeout(CALL_TIMEOUT, job)
-    }
-
-    /// Like [`Self::call`], with an explicit timeout.
-    pub(crate) fn call_with_timeout<T: Send + 'static>(
-        &self,
-        timeout: Duration,
-        job: impl FnOnce(&StateDir) -> Result<T, StateError> + Send + 'static,
-    ) -> Result<T, StateError> {
-        let (result_tx, result_rx) = sync_channel(1);
-        self.store(move |state| {
-            result_tx.try_send(job(state)).ok();
-            Ok(())
-        })?;
-        result_rx
-            .recv_timeout(timeout)
-            .unwrap_or_else(|_| Err(self.timeout_error()))
-    }
-
     fn timeout_error(&self) -> StateError {
         StateError::Timeout {
             path: self.dir.clone(),
@@ -126,7 +95,7 @@ mod tests {
     use std::sync::mpsc::channel;
 
     #[test]
-    fn hung_disk_times_out_and_queued_writes_complete_later() {
+    fn hung_disk_does_not_block_and_queued_writes_complete_later() {
         let dir = TempDir::new();
         let path = dir.path().join("state");
         let (error_tx, error_rx) = channel();
@@ -136,10 +105,6 @@ mod tests {
             on_error,
         )
         .expect("spawn thread");
-        assert_eq!(
-            worker.call(|s| Ok(s.peers())).expect("request succeeds"),
-            []
-        );
 
         let (resume_tx, resume_rx) = channel::<()>();
         worker
@@ -148,14 +113,7 @@ mod tests {
                 Ok(())
             })
             .expect("capacity is available");
-        let error = worker
-            .call(StateDir::node_key)
-            .expect_err("worker is blocked")
-            .to_string();
-        assert!(
-            error.contains("timed out") && error.contains(&path.display().to_string()),
-            "{error}"
-        );
+
         let peer = "10.0.0.1:5".parse().expect("valid address");
         worker
             .store(move |s| s.store_peers(&[peer]))

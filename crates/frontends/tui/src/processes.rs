@@ -254,6 +254,7 @@ impl NodeState {
                 .chain(cores)
                 .chain(disks)
                 .chain(interfaces)
+                .chain(devices.gpus.iter_mut().map(|gpu| &mut gpu.name))
                 .for_each(sanitise);
         }
 

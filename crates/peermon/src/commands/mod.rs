@@ -1,5 +1,6 @@
 //! The list of subcommands. Each has its own module.
 
+mod alert;
 mod audit;
 mod best;
 mod channel;
@@ -18,6 +19,7 @@ mod events;
 mod forget;
 mod groups;
 mod health;
+mod history;
 mod hostfile;
 mod invite;
 mod join;
@@ -31,10 +33,11 @@ mod path;
 mod ps;
 mod push;
 mod revoke;
+mod report;
 mod run;
-mod series;
 mod settings;
 mod show;
+mod sql;
 mod ssh;
 mod status;
 mod token;
@@ -66,7 +69,9 @@ pub(crate) enum Command {
     Wait(wait::Args),
     Push(push::Args),
     Channel(Box<channel::Args>),
-    Series(series::Args),
+    History(history::Args),
+    Sql(sql::Args),
+    Report(report::Args),
     Groups(groups::Args),
     Best(Box<best::Args>),
     Ssh(Box<ssh::Args>),
@@ -74,6 +79,7 @@ pub(crate) enum Command {
     Hostfile(Box<hostfile::Args>),
     Claims(claims::Args),
     Health(health::Args),
+    Alert(alert::Args),
     Ps(ps::Args),
     Devices(devices::Args),
     Mount(mount::Args),
@@ -114,7 +120,9 @@ impl Command {
             Command::Nodes(args) => nodes::run(&args, &connect(connection)?, output),
             Command::Top(args) => top::run(&args, connection, output),
             Command::Show(args) => show::run(&args, &connect(connection)?, output),
-            Command::Series(args) => series::run(&args, &connect(connection)?, output),
+            Command::History(args) => history::run(&args, &connect(connection)?, output),
+            Command::Sql(args) => sql::run(&args, &connect(connection)?, output),
+            Command::Report(args) => report::run(&args, &connect(connection)?, output),
             Command::Metrics(args) => metrics::run(&args, &connect(connection)?, output),
             Command::Watch(args) => watch::run(&args, &connect(connection)?, output),
             Command::Wait(args) => wait::run(&args, &connect(connection)?, output),
@@ -125,6 +133,7 @@ impl Command {
             Command::Run(args) => run::run(&args, &connect(connection)?, output),
             Command::Hostfile(args) => hostfile::run(&args, &connect(connection)?, output),
             Command::Best(args) => best::run(&args, &connect(connection)?, output),
+            Command::Alert(args) => alert::run(args, connection, output),
             Command::Ps(args) => ps::run(&args, &connect(connection)?, output),
             Command::Devices(args) => devices::run(&args, &connect(connection)?, output),
             Command::Health(args) => health::run(&args, &connect(connection)?, output),

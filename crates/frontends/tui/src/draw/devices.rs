@@ -1,11 +1,11 @@
-//! Per-device statistics on a node page: CPUs, disks, file systems and network interfaces.
+//! Per-device statistics on a node page: CPUs, disks, file systems, network interfaces and GPUs.
 
 use super::section::{Item, Section, indent};
 use super::{Painter, spark, width};
 use crate::table::natural_cmp;
 use crate::theme::Role;
 use crate::units;
-use peermon_api::{CpuView, DiskView, FileSystemView, InterfaceView, MemoryView};
+use peermon_api::{CpuView, DiskView, FileSystemView, GpuView, InterfaceView, MemoryView};
 use ratatui::layout::Rect;
 use ratatui::style::Style;
 
@@ -411,6 +411,28 @@ pub(super) fn file_systems(all: &[FileSystemView], style: Style, section: &mut S
         footer,
         section,
     );
+}
+
+pub(super) fn gpus(all: &[GpuView], section: &mut Section<'_>) {
+    static COLUMNS: &[Column] = &[
+        Column("busy", BAR_WIDTH + PERCENT_WIDTH, 250),
+        Column("used", 6, 245),
+        Column("memory", 6, 240),
+        Column("°C", 4, 230),
+        Column("watts", 5, 225),
+    ];
+
+    let row = |gpu: &GpuView| {
+        let cells = vec![
+            bar_cell(gpu.busy),
+            number_cell(gpu.mem_used.map(|b| b as f64), units::short_bytes),
+            number_cell(gpu.mem_total.map(|b| b as f64), units::short_bytes),
+            number_cell(gpu.temperature, |celsius| format!("{celsius:.0}")),
+            number_cell(gpu.power, |watts| format!("{watts:.0}")),
+        ];
+        (gpu.name.clone(), cells)
+    };
+    table(COLUMNS, "GPU", all.iter().map(row).collect(), None, section);
 }
 
 pub(super) fn interfaces(all: &[InterfaceView], style: Style, section: &mut Section<'_>) {

@@ -186,6 +186,7 @@ fn status(n: &Node) -> String {
         (State::Alive, Some(h)) if h < 0.995 => {
             format!("Degraded (health score {}).", units::percent(h))
         }
+        (State::Alive, _) if n.view.drained.is_some() => "Drained.".into(),
         (State::Alive, _) if n.view.avoided.is_some() => "Avoided by the local node.".into(),
         (State::Alive, Some(_)) => "Healthy.".into(),
         (State::Alive, None) => String::new(),
@@ -324,6 +325,9 @@ fn resource_sections<'a>(app: &'a App, n: &'a Node) -> Vec<Section<'a>> {
             .map(|c| format!("{c:.0}")),
     );
 
+    if let Some(stats) = app.node.devices() {
+        devices::gpus(&stats.gpus, &mut gpus);
+    }
     if let Some(usage) = app.node.usage() {
         processes::gpus(usage, &mut gpus);
     }

@@ -1,0 +1,80 @@
+//! Lists all processes of one user on demand.
+
+use super::procfs::ProcReader;
+use super::{TrackedProcess, rank};
+use crate::CollectError;
+use crate::collect::ProcessPrivacy;
+use crate::file::read_trimmed;
+use crate::limits::PROCESSES_MAX;
+use crate::root::Root;
+use crate::user_names::UserNames;
+use peermon_model::{Instant, Usage};
+use std::collections::HashMap;
+use std::time::Duration;
+
+/// Time between the two samples that give rates. It resolves CPU usage to 4%.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Returns the UID of a user in the host's `/etc/passwd`, or `user` itself if it is a number.
+pub fn local_user_id(root: &Root, user: &str) -> Option<u32> {
+    user_names(root).id(user).or_else(|| user.parse().ok())
+}
+
+/// Returns the processes of a user with their names, busiest first, without kernel threads. Blocks
+/// for at least 250 ms if there are any.
+///
+/// # Errors
+///
+/// Fails if `/proc` cannot be listed.
+pub fn user_processes(root: &Root, uid: u32) -> Result<Usage, CollectError> {
+    let started = std::time::Instant::now();
+    let now = || Instant::ZERO + started.elapsed();
+    let ticks_per_second = root.ticks_per_second();
+
+    let mut proc = ProcReader::open(root)?;
+    let mut found = HashMap::new();
+    while let Some(entry) = proc.next()?.filter(|_| found.len() < PROCESSES_MAX) {
+        if let Some(pid) = entry
+            && let Ok(Some(sample)) = proc.sample(pid, None)
+            && sample.uid == uid
+            && !sample.kernel
+        {
+            found.insert(pid, TrackedProcess::new(sample, now(), proc.command(), 0));
+        }
+    }
+    if found.is_empty() {
+        return Ok(Usage::default());
+    }
+
+    std::thread::sleep(SAMPLE_INTERVAL);
+    found.retain(
+        |pid, process| match proc.sample(*pid, Some(&process.sample)) {
+            Ok(Some(sample)) if sample.start == process.sample.start => {
+                process.update(sample, now(), proc.command(), ticks_per_second);
+                true
+            }
+            _ => false,
+        },
+    );
+
+    let uptime = read_trimmed(&root.path("proc/uptime"));
+    let uptime = uptime.and_then(|text| text.split(' ').next()?.parse().ok());
+    let clock = rank::Clock {
+        now: now(),
+        uptime,
+        ticks_per_second,
+    };
+    Ok(rank::describe(
+        found.keys().copied(),
+        &found,
+        &mut user_names(root),
+        ProcessPrivacy::Names,
+        clock,
+    ))
+}
+
+fn user_names(root: &Root) -> UserNames {
+    let mut names = UserNames::new(root.path("etc/passwd"));
+    names.refresh(Instant::ZERO);
+    names
+}

@@ -1,0 +1,167 @@
+use crate::Failure;
+use crate::output::{Cell, Column, Output, Table, bytes, number, percent, rate, seconds};
+use peermon_api::{CpuView, DeviceStats, DiskView, FileSystemView, GpuView, InterfaceView};
+use peermon_client::Client;
+use peermon_model::{Unit, units};
+
+/// Show each CPU, disk, file system, network interface and GPU of a node
+#[derive(clap::Args, Debug)]
+#[command(after_help = "\
+Examples:
+  peermon devices
+  peermon devices node-7
+  peermon devices node-7 --json | jq '.disks[] | select(.busy > 0.9)'")]
+pub(crate) struct Args {
+    /// Node name or ID [default: the local node]
+    node: Option<String>,
+    /// Print a JSON object: cpus, memory, disks, file_systems, interfaces, gpus
+    #[arg(long)]
+    json: bool,
+}
+
+pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
+    let stats: DeviceStats = peermon_api::report(client, args.node.as_deref())?;
+    if args.json {
+        return output.json(&stats);
+    }
+
+    let tables = [
+        table(&stats.cpus, cpu),
+        table(&stats.disks, disk),
+        table(&stats.file_systems, file_system),
+        table(&stats.interfaces, interface),
+        table(&stats.gpus, gpu),
+    ];
+    if tables.iter().all(Option::is_none) {
+        return output.hint("No device data: the node is starting or replays a trace.");
+    }
+    for (index, table) in tables.into_iter().flatten().enumerate() {
+        if index > 0 {
+            output.line("")?;
+        }
+        table.print(output.out, output.screen)?;
+    }
+    Ok(())
+}
+
+/// Column titles and cells, most important first. The first cell names the device.
+type Row = Vec<(&'static str, Cell)>;
+
+fn table<T>(devices: &[T], row: fn(&T) -> Row) -> Option<Table> {
+    let column = |(index, (title, _))| match index {
+        0 => Column::text(title, 255).shrinks_to(16),
+        _ => Column::number(title, 255 - index),
+    };
+    let columns: Vec<_> = (0..).zip(row(devices.first()?)).map(column).collect();
+
+    let mut table = Table::new(&columns);
+    for device in devices {
+        table.row(row(device).into_iter().map(|(_, cell)| cell).collect());
+    }
+    Some(table)
+}
+
+fn cpu(cpu: &CpuView) -> Row {
+    vec![
+        ("CPU", Cell::new(&cpu.name)),
+        ("BUSY", Cell::optional(cpu.busy, percent)),
+        ("SYSTEM", Cell::optional(cpu.system, percent)),
+        ("IOWAIT", Cell::optional(cpu.iowait, percent)),
+        ("FREQUENCY", quantity(cpu.frequency, Unit::Hertz)),
+    ]
+}
+
+fn disk(disk: &DiskView) -> Row {
+    let operations = disk
+        .reads
+        .zip(disk.writes)
+        .map(|(reads, writes)| reads + writes);
+    vec![
+        ("DISK", Cell::new(&disk.name)),
+        ("BUSY", Cell::optional(disk.busy, percent)),
+        ("READ", Cell::optional(disk.read, rate)),
+        ("WRITE", Cell::optional(disk.written, rate)),
+        ("IOPS", Cell::optional(operations, number)),
+        ("LATENCY", Cell::optional(disk.latency_seconds, seconds)),
+    ]
+}
+
+fn file_system(file_system: &FileSystemView) -> Row {
+    let used = if file_system.responsive {
+        Cell::optional(file_system.used, percent)
+    } else {
+        Cell::new("unresponsive")
+    };
+    vec![
+        ("MOUNT", Cell::new(&file_system.mountpoint)),
+        ("USED", used),
+        ("AVAILABLE", size(file_system.available)),
+        ("SIZE", size(file_system.size)),
+        ("TYPE", Cell::new(&file_system.kind)),
+    ]
+}
+
+fn interface(interface: &InterfaceView) -> Row {
+    vec![
+        ("INTERFACE", Cell::new(&interface.name)),
+        ("RX", Cell::optional(interface.received, rate)),
+        ("TX", Cell::optional(interface.sent, rate)),
+        ("DROPS/S", Cell::optional(interface.drops, number)),
+        ("ERRORS/S", Cell::optional(interface.errors, number)),
+        ("SPEED", quantity(interface.speed, Unit::BitsPerSecond)),
+    ]
+}
+
+fn gpu(gpu: &GpuView) -> Row {
+    vec![
+        ("GPU", Cell::new(&gpu.name)),
+        ("BUSY", Cell::optional(gpu.busy, percent)),
+        ("USED", size(gpu.mem_used)),
+        ("MEMORY", size(gpu.mem_total)),
+        ("TEMPERATURE", quantity(gpu.temperature, Unit::Celsius)),
+        ("POWER", quantity(gpu.power, Unit::Watts)),
+    ]
+}
+
+fn size(value: Option<u64>) -> Cell {
+    Cell::optional(value, |value| bytes(value as f64))
+}
+
+fn quantity(value: Option<f64>, unit: Unit) -> Cell {
+    Cell::optional(value, |value| units::format(unit, value))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::output::{Screen, capture};
+    use peermon_model::{Metric, Sample, Samples};
+
+    #[test]
+    fn gpu_samples_become_a_row_with_unknown_values_marked() {
+        let sample = |(name, value)| Sample {
+            metric: Metric::gauge(name, Unit::None, "").into(),
+            instance: Some("1".into()),
+            labels: None,
+            value,
+        };
+        let list = [("gpu.{}.busy", 0.73), ("gpu.{}.power", 180.0)]
+            .map(sample)
+            .into();
+        let stats = DeviceStats::from_samples(
+            "a".into(),
+            &Samples {
+                list,
+                ..Samples::default()
+            },
+            0.0,
+        );
+
+        let table = table(&stats.gpus, gpu).expect("one GPU");
+        let (text, ..) = capture(Screen::PIPE, |output| {
+            table.print(output.out, output.screen)
+        });
+        let row: Vec<_> = text.split_whitespace().skip(6).collect();
+        assert_eq!(row, ["1", "73%", "-", "-", "-", "180W"]);
+    }
+}
