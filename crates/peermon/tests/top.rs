@@ -1,13 +1,15 @@
 //! Drives `peermon top` in tmux against a real cluster.
 
+mod tmux;
+
 use anyhow::{Context, Result, ensure};
 use peermon_api::Service;
 use peermon_testbed::{Daemon, DaemonSpec, Signal, TestDir, require_program, wait_for};
 use rustix::process::{Pid, kill_process};
 use std::net::{Ipv4Addr, UdpSocket};
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
+use tmux::Tmux;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_peermon");
 /// Generous enough for a heavily loaded machine.
@@ -19,82 +21,6 @@ probes.without = [
     "resolver", "mount", "write", "fork", "limits", "ssh", "time", "kmsg", "cpu", "space",
 ]
 "#;
-
-/// A private tmux server with one session, killed on drop.
-struct Tmux {
-    socket: String,
-}
-
-impl Tmux {
-    fn start(dir: &Path, name: &str, columns: u16, rows: u16, command: &str) -> Result<Tmux> {
-        let socket = dir.join(format!("tmux-{name}")).display().to_string();
-        let tmux = Tmux { socket };
-        let (x, y) = (columns.to_string(), rows.to_string());
-        tmux.run(&[
-            "-f",
-            "/dev/null",
-            "-u",
-            "new-session",
-            "-d",
-            "-s",
-            "t",
-            "-x",
-            &x,
-            "-y",
-            &y,
-            command,
-        ])?;
-        Ok(tmux)
-    }
-
-    fn run(&self, args: &[&str]) -> Result<String> {
-        let out = Command::new("tmux")
-            .args(["-S", &self.socket])
-            .args(args)
-            .env_remove("TMUX")
-            .output()
-            .context("running tmux")?;
-        ensure!(
-            out.status.success(),
-            "tmux {args:?}: {}",
-            String::from_utf8_lossy(&out.stderr)
-        );
-        Ok(String::from_utf8_lossy(&out.stdout).into_owned())
-    }
-
-    fn send_keys(&self, keys: &[&str]) -> Result<()> {
-        self.run(&[&["send-keys", "-t", "t"], keys].concat())
-            .map(drop)
-    }
-
-    fn screen(&self) -> Result<String> {
-        self.run(&["capture-pane", "-p", "-t", "t"])
-    }
-
-    /// Waits until the screen satisfies `predicate` and returns its text.
-    fn wait_for_screen(
-        &self,
-        description: &str,
-        predicate: impl Fn(&str) -> bool,
-    ) -> Result<String> {
-        let mut last = String::new();
-        wait_for(description, TIMEOUT, || {
-            last = self.screen().map_err(|e| e.to_string())?;
-            if predicate(&last) {
-                Ok(())
-            } else {
-                Err(format!("the screen is\n{last}"))
-            }
-        })?;
-        Ok(last)
-    }
-}
-
-impl Drop for Tmux {
-    fn drop(&mut self) {
-        self.run(&["kill-server"]).ok();
-    }
-}
 
 /// Removes what varies between runs: replaces numbers with `#`, drops units and graphics, and
 /// collapses spaces.

@@ -32,7 +32,16 @@ impl Cluster {
     ///
     /// See [`Testbed::new`].
     pub fn without_daemons(binary: &str, count: usize, family: Family) -> Result<Cluster> {
-        let (testbed, directory) = (Testbed::new(count, family)?, TestDir::new()?);
+        Cluster::on(binary, Testbed::new(count, family)?)
+    }
+
+    /// Like [`Cluster::without_daemons`], on an existing network.
+    ///
+    /// # Errors
+    ///
+    /// See [`TestDir::new`].
+    pub fn on(binary: &str, testbed: Testbed) -> Result<Cluster> {
+        let directory = TestDir::new()?;
         Ok(Cluster {
             daemons: Vec::new(),
             testbed,
@@ -59,13 +68,7 @@ impl Cluster {
     ///
     /// See [`Testbed::lans`] and [`Daemon::start`].
     pub fn lans(binary: &str, sizes: &[usize]) -> Result<Cluster> {
-        let (testbed, directory) = (Testbed::lans(sizes)?, TestDir::new()?);
-        let mut cluster = Cluster {
-            daemons: Vec::new(),
-            testbed,
-            directory,
-            binary: binary.into(),
-        };
+        let mut cluster = Cluster::on(binary, Testbed::lans(sizes)?)?;
 
         let lans = sizes
             .iter()

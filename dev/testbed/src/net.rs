@@ -1,3 +1,8 @@
+mod delay;
+mod routed;
+
+pub use routed::RoutedPath;
+
 use crate::disk;
 use crate::impair::{self, Impairment};
 use crate::wait::{PREFIX, owner_is_gone, report, unique_name};
@@ -93,6 +98,16 @@ impl Host {
         let mut cmd = self.command(find_program(program)?);
         cmd.args(arguments);
         output(cmd, "")
+    }
+
+    /// Runs a shell script on this host.
+    ///
+    /// # Errors
+    ///
+    /// Fails at the first command that fails.
+    pub fn shell(&self, script: &str) -> Result<()> {
+        let script = format!("PATH=$PATH:/usr/sbin:/sbin\n{script}");
+        self.run(&["sh", "-ec", &script]).map(drop)
     }
 
     /// Sets the DNS servers for programs subsequently started on this host.
@@ -271,6 +286,26 @@ impl Testbed {
             testbed.rejoin(lan)?;
         }
         Ok(testbed)
+    }
+
+    /// Puts a LAN behind NAT: its router rewrites source addresses and admits only replies.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `nft` fails.
+    pub fn masquerade(&self, lan: usize) -> Result<()> {
+        let rules = format!(
+            "add table ip nat; \
+             add chain ip nat source {{ type nat hook postrouting priority 100; }}; \
+             add rule ip nat source oifname {UPLINK} masquerade; \
+             add chain ip nat inbound {{ type filter hook prerouting priority 0; }}; \
+             add rule ip nat inbound iifname {UPLINK} ct state new drop"
+        );
+        let router = Host {
+            namespace: self.switches[lan + 1].clone(),
+            ..self.hosts[0].clone()
+        };
+        router.run(&["nft", &rules]).map(drop)
     }
 
     /// Disconnects a LAN by taking its router's uplink down.

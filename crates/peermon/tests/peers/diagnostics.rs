@@ -1,0 +1,65 @@
+//! Problems that `peermon status` explains.
+
+use crate::{drop_incoming, hosts, start_all, wait_for_output};
+use anyhow::Result;
+use peermon_testbed::{Cluster, Signal};
+use std::net::UdpSocket;
+
+/// Makes the first node gossip a new record that takes about 900 bytes.
+fn send_large_record(cluster: &mut Cluster) -> Result<()> {
+    let mut config = cluster.spec(0).config;
+    for label in 1..=8_u128 {
+        let [a, b] = [77, 99].map(|power| (2 * label + 1).wrapping_pow(power));
+        config += &format!("labels.l{label} = \"{a:x}{b:X}\"\n");
+    }
+    cluster.daemons[0].configure(&config)?;
+    cluster.daemons[0].signal(Signal::HUP)
+}
+
+#[test]
+fn small_mtu_is_reported() {
+    Cluster::test(
+        || hosts(2),
+        |cluster| {
+            start_all(cluster)?;
+            cluster.testbed.hosts()[0].run(&["ip", "link", "set", "eth0", "mtu", "576"])?;
+            send_large_record(cluster)?;
+            wait_for_output(cluster, 0, "status", "do not reach node-2")?;
+            wait_for_output(cluster, 0, "health", "raise the MTU")
+        },
+    );
+}
+
+#[test]
+fn mtu_black_hole_is_reported() {
+    Cluster::test(
+        || hosts(2),
+        |cluster| {
+            start_all(cluster)?;
+            drop_incoming(cluster, 1, "meta length > 576")?;
+            send_large_record(cluster)?;
+            wait_for_output(cluster, 0, "status", "do not reach node-2")
+        },
+    );
+}
+
+#[test]
+fn member_with_another_gossip_version_is_named() {
+    Cluster::test(
+        || hosts(2),
+        |cluster| {
+            start_all(cluster)?;
+            cluster.daemons[1].stop()?;
+
+            let (from, to) = (cluster.spec(1).listen, cluster.spec(0).listen);
+            let send = move || UdpSocket::bind(from)?.send_to(&[0x93; 64], to);
+            cluster.testbed.hosts()[1]
+                .spawn_thread(send)?
+                .join()
+                .expect("no panic")??;
+
+            let expected = format!("node-2 ({from}) uses gossip protocol version 9");
+            wait_for_output(cluster, 0, "status", &expected)
+        },
+    );
+}
