@@ -1,5 +1,6 @@
 //! The UI state machine. It performs no I/O.
 
+use crate::charts::{ChartData, ChartRequest, Charts};
 use crate::column::{self, COLUMNS, ColumnIndex, NAME};
 use crate::filter::Filter;
 use crate::history::{Backfill, History};
@@ -75,6 +76,8 @@ pub enum Input {
     RequestSent,
     /// The daemon returned the cluster table.
     Table(Box<PreparedTable>),
+    /// The daemon returned the firing alerts.
+    Alerts(Vec<peermon_api::Alert>),
     /// The daemon returned history for the sparklines.
     Backfill(Box<Backfill>),
     /// The daemon returned details of a node.
@@ -83,6 +86,8 @@ pub enum Input {
     Process(u32, Box<ProcessDetails>),
     /// A request failed. Holds the error message and the delay until the retry.
     Failed(String, Duration),
+    /// The daemon returned data for the history screen.
+    Charts(Box<ChartData>),
     /// Time has passed.
     Tick,
 }
@@ -102,6 +107,8 @@ pub enum Effect {
     Pause(bool),
     /// Poll for the [`NodeStats`] of the node with this ID only, or stop if `None`.
     PollNode(Option<String>),
+    /// Poll for the data of the history screen, or stop if `None`.
+    PollCharts(Option<ChartRequest>),
     /// Read the details of a local process, given its PID and its age in seconds. The age, if
     /// known, guards against PID reuse.
     InspectProcess(u32, Option<u64>),
@@ -167,6 +174,8 @@ pub(crate) enum Overlay {
     Prompt(Prompt),
     /// The key reference, with the scroll offset.
     Help(usize),
+    /// The history screen.
+    Charts(Box<Charts>),
 }
 
 /// State of the connection to the daemon.
@@ -189,6 +198,7 @@ pub struct App {
     pub(crate) size: (u16, u16),
     pub(crate) connection: Connection,
     pub(crate) table: Option<Table>,
+    pub(crate) alerts: Vec<peermon_api::Alert>,
     pub(crate) history: History,
     /// Whether each of [`COLUMNS`] is enabled.
     pub(crate) enabled: Vec<bool>,
@@ -315,6 +325,7 @@ impl App {
             paused: false,
             last_click: None,
             non_interactive: false,
+            alerts: Vec::new(),
             effects: VecDeque::new(),
             retired: None,
         })
@@ -338,7 +349,17 @@ impl App {
                 return false;
             }
             Input::Table(prepared) => self.update_table(*prepared),
+            Input::Alerts(alerts) if alerts == self.alerts => return false,
+            Input::Alerts(alerts) => {
+                self.alerts = alerts;
+                self.scroll_to_cursor();
+            }
             Input::Backfill(backfill) => self.history.backfill(&backfill),
+            Input::Charts(data) => {
+                if let Overlay::Charts(charts) = &mut self.overlay {
+                    charts.update(*data);
+                }
+            }
             Input::Node(stats) => self.update_node(*stats),
             Input::Process(pid, details) => self.node.set_details(pid, *details),
             Input::Failed(error, retry) => {

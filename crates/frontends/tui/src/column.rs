@@ -65,7 +65,10 @@ pub(crate) static COLUMNS: &[Column] = &[
         priority: 190,
         default: true,
         trace: None,
-        content: Text(|n| Cow::Borrowed(n.view.state.name())),
+        content: Text(|n| match n.view.state {
+            peermon_api::State::Alive if n.view.drained.is_some() => "drained".into(),
+            state => state.name().into(),
+        }),
     },
     Column {
         name: "age",

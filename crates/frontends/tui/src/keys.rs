@@ -1,6 +1,7 @@
 //! Keyboard and mouse handling.
 
 use crate::app::{App, Effect, Line, Overlay, Page, REFRESH_INTERVALS, Selection};
+use crate::charts::Charts;
 use crate::column::COLUMNS;
 use crate::draw;
 use crate::menu::{Menu, MenuKind};
@@ -43,6 +44,7 @@ pub(crate) const HELP: &[(&str, &str)] = &[
     ),
     ("g", "Cycle grouping: by zone, by each label, none"),
     ("m", "Toggle the heat map; c chooses the metric"),
+    ("H", "Show the history of the selected node"),
     ("c", "Choose columns"),
     ("t", "Cycle themes: dark, light, plain"),
     ("space", "Pause or resume"),
@@ -81,6 +83,7 @@ impl App {
                 Overlay::Prompt(prompt) => self.key_in_prompt(prompt, key),
                 Overlay::Menu(menu) => self.key_in_menu(menu, key),
                 Overlay::Help(scroll) => self.key_in_help(scroll, key),
+                Overlay::Charts(charts) => self.key_in_charts(charts, key),
                 Overlay::None => self.key_on_page(key),
             },
         }
@@ -135,6 +138,34 @@ impl App {
         };
     }
 
+    /// Opens the history of the open node, the selected node or the local node.
+    fn open_charts(&mut self) {
+        let Some(table) = &self.table else { return };
+        let node = match (self.page.node(), &self.cursor) {
+            (Some(id), _) | (None, &Some(Selection::Node(id))) => table.find(id),
+            _ => table.nodes.iter().find(|node| node.view.this),
+        };
+        if let Some(node) = node {
+            let charts = Charts::new(node.view.name.clone(), table.nodes.len());
+            self.emit(Effect::PollCharts(Some(charts.request.clone())));
+            self.overlay = Overlay::Charts(Box::new(charts));
+        }
+    }
+
+    fn key_in_charts(&mut self, mut charts: Box<Charts>, key: KeyEvent) {
+        match key.code {
+            KeyCode::Esc | KeyCode::Char('H') => return self.emit(Effect::PollCharts(None)),
+            KeyCode::Char('q') => self.emit(Effect::Quit),
+            code => {
+                let scroll_max = draw::ChartGrid::new(&charts, self.size).overflow;
+                if charts.handle_key(code, scroll_max) {
+                    self.emit(Effect::PollCharts(Some(charts.request.clone())));
+                }
+            }
+        }
+        self.overlay = Overlay::Charts(charts);
+    }
+
     fn key_on_page(&mut self, key: KeyEvent) {
         let control = key.modifiers.contains(KeyModifiers::CONTROL);
         match key.code {
@@ -156,6 +187,7 @@ impl App {
             KeyCode::Char(' ') => self.toggle_pause(),
             KeyCode::Char('+' | '=') => self.step_refresh_interval(-1),
             KeyCode::Char('-') => self.step_refresh_interval(1),
+            KeyCode::Char('H') => self.open_charts(),
             KeyCode::Char('m') => self.toggle_map(),
             KeyCode::Char('p') if matches!(self.page, Page::Node(..)) => self.enter(),
             code if self.page.node().is_some() => self.key_in_processes(code),
@@ -421,6 +453,10 @@ impl App {
     fn click(&mut self, position: Position) {
         match std::mem::replace(&mut self.overlay, Overlay::None) {
             Overlay::Help(_) => return,
+            charts @ Overlay::Charts(_) => {
+                self.overlay = charts;
+                return;
+            }
             Overlay::Prompt(prompt) => return self.overlay = Overlay::Prompt(prompt),
             Overlay::Menu(mut menu) => {
                 let area = menu.area(Rect::new(0, 0, self.size.0, self.size.1));

@@ -21,6 +21,7 @@
 //! ```
 
 mod app;
+mod charts;
 mod column;
 mod draw;
 mod filter;
@@ -30,6 +31,7 @@ mod map;
 mod menu;
 mod node_poller;
 mod once;
+pub mod plot;
 mod poller;
 mod processes;
 mod prompt;
@@ -39,6 +41,7 @@ mod theme;
 mod units;
 
 pub use app::{App, Effect, Input, Options, REFRESH_INTERVALS, RetiredTable};
+pub use charts::{ChartData, ChartRequest};
 pub use history::{Backfill, HistorySeries, METRICS, RawHistory};
 pub use once::{Report, ReportError, ReportTotals, columns, render_text, report};
 pub use poller::ProcessInspector;

@@ -6,7 +6,7 @@ use crate::draw;
 use crate::poller;
 use crate::table::{ClusterState, Totals};
 use crate::theme::Theme;
-use peermon_api::{NodeView, Service, ZoneView};
+use peermon_api::{Api, NodeView, ZoneView};
 use peermon_expr::Error as ExpressionError;
 use peermon_model::Instant;
 use ratatui::buffer::Buffer;
@@ -78,13 +78,14 @@ pub struct ReportTotals {
 ///
 /// See [`ReportError`].
 pub fn render_text(
-    service: &dyn Service,
+    service: &dyn Api,
     options: &Options,
     columns: u16,
 ) -> Result<String, ReportError> {
     let cluster = poller::fetch_cluster(service).map_err(ReportError::Daemon)?;
     let mut app = build_app(
         cluster,
+        poller::fetch_alerts(service),
         &Options {
             theme: Theme::Plain,
             ..options.clone()
@@ -122,11 +123,11 @@ pub fn render_text(
 /// # Errors
 ///
 /// See [`ReportError`].
-pub fn report(service: &dyn Service, options: &Options) -> Result<Report, ReportError> {
+pub fn report(service: &dyn Api, options: &Options) -> Result<Report, ReportError> {
     let cluster = poller::fetch_cluster(service).map_err(ReportError::Daemon)?;
     let best = cluster.recommended().map(Into::into).collect();
     let zones = cluster.zones.clone();
-    let app = build_app(cluster, options, 80)?;
+    let app = build_app(cluster, Vec::new(), options, 80)?;
     let Some(table) = &app.table else {
         return Err(ReportError::Option(
             "internal error: the cluster table is missing".into(),
@@ -163,11 +164,17 @@ pub fn report(service: &dyn Service, options: &Options) -> Result<Report, Report
     })
 }
 
-fn build_app(cluster: ClusterState, options: &Options, columns: u16) -> Result<App, ReportError> {
+fn build_app(
+    cluster: ClusterState,
+    alerts: Vec<peermon_api::Alert>,
+    options: &Options,
+    columns: u16,
+) -> Result<App, ReportError> {
     let now = Instant::from_nanos(0);
     let mut app = App::new(options, (columns, CHUNK_ROWS), now).map_err(ReportError::Option)?;
     app.non_interactive = true;
     app.page = Page::List;
+    app.alerts = alerts;
     app.handle(Input::Table(Box::new(cluster.into())), now);
     app.set_filter(options.filter.as_deref().unwrap_or(""))
         .map_err(ReportError::Filter)?;

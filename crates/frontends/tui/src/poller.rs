@@ -1,6 +1,7 @@
 //! Polls the daemon on a background thread, so that an unresponsive daemon cannot block the UI.
 
 use crate::app::{Input, RetiredTable};
+use crate::charts::{ChartPoller, ChartRequest};
 use crate::history::{Backfill, HOLD_MAX, HistorySeries, METRICS, RawHistory};
 use crate::node_poller::NodePoller;
 use crate::processes::ProcessDetails;
@@ -99,6 +100,10 @@ impl Poller {
 
     pub(crate) fn poll_node(&self, id: &str) -> std::io::Result<NodePoller> {
         NodePoller::start(Arc::clone(&self.service), id.into(), self.input_tx.clone())
+    }
+
+    pub(crate) fn poll_charts(&self, request: ChartRequest) -> std::io::Result<ChartPoller> {
+        ChartPoller::start(self.service.clone(), request)
     }
 
     pub(crate) fn inspect_process(&self, pid: u32, age_seconds: Option<u64>) {

@@ -1,6 +1,7 @@
 //! Terminal setup, restoration and the event loop.
 
 use crate::app::{App, Effect, Input, Options};
+use crate::charts::ChartPoller;
 use crate::node_poller::NodePoller;
 use crate::poller::{Poller, ProcessInspector};
 use crate::processes::NodeStats;
@@ -117,6 +118,7 @@ fn event_loop(
 ) -> io::Result<()> {
     let mut screen = Terminal::new(CrosstermBackend::new(BufWriter::new(io::stdout())))?;
     let mut node_poller: Option<NodePoller> = None;
+    let mut chart_poller: Option<ChartPoller> = None;
     let mut changed = true;
     let mut last_frame: Option<Clock> = None;
 
@@ -151,6 +153,9 @@ fn event_loop(
                 poller.discard(retired);
             }
         }
+        for data in chart_poller.iter().flat_map(|p| p.answers.try_iter()) {
+            changed |= app.handle(Input::Charts(Box::new(data)), now());
+        }
         changed |= app.handle(Input::Tick, now());
 
         while let Some(effect) = app.poll_effect() {
@@ -164,6 +169,11 @@ fn event_loop(
                 Effect::SetInterval(interval) => poller.set_interval(interval),
                 Effect::Pause(paused) => poller.pause(paused),
                 Effect::PollNode(id) => node_poller = id.and_then(|id| poll_node(app, poller, id)),
+                Effect::PollCharts(None) => chart_poller = None,
+                Effect::PollCharts(Some(request)) => match &chart_poller {
+                    Some(running) => drop(running.requests.send(request)),
+                    None => chart_poller = Some(poller.poll_charts(request)?),
+                },
                 Effect::InspectProcess(pid, age_seconds) => {
                     poller.inspect_process(pid, age_seconds);
                 }

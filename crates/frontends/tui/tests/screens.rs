@@ -824,3 +824,36 @@ fn home_on_grouped_map_selects_first_node() {
     ui.press("g m home enter");
     assert!(ui.screen().contains("I/O wait"), "{}", ui.screen());
 }
+
+#[test]
+fn history_screen_shows_charts_and_events_at_any_size() {
+    let history = serde_json::json!({
+        "from": 0, "to": 600, "step": 60, "unanswered": [],
+        "series": [{
+            "node": "n1", "metric": "load.1", "labels": {}, "unit": "count", "kind": "gauge",
+            "points": [[0, 1], [60, 3]], "bands": [[0, 9], [3, 3]],
+        }],
+    });
+    let events = r#"[{"time": 90, "kind": "member.down", "node": "n1", "message": "n1 is down"}]"#;
+
+    for size in [(80, 24), (13, 5), (1, 1)] {
+        let mut ui = Harness::with_cluster(5, &Options::default(), size);
+        ui.press("down H 1");
+        let effect = std::iter::from_fn(|| ui.app.poll_effect()).last();
+        let Some(Effect::PollCharts(Some(request))) = effect else {
+            panic!("no request: {effect:?}");
+        };
+        ui.send(Input::Charts(Box::new(peermon_tui::ChartData {
+            request,
+            history: Ok(serde_json::from_value(history.clone()).expect("a response")),
+            events: serde_json::from_str(events).expect("events"),
+        })));
+
+        let screen = ui.screen();
+        for expected in ["[10m]", "load.1  last 3", "9 ┤░", "─▲─", "n1 is down"] {
+            assert!(size.0 < 80 || screen.contains(expected), "{screen}");
+        }
+        ui.press("esc");
+        assert_eq!(ui.app.poll_effect(), Some(Effect::PollCharts(None)));
+    }
+}

@@ -307,6 +307,7 @@ pub(super) fn footer(app: &App, painter: &mut Painter<'_>, area: Rect) {
         Page::Node(..) => &[
             ("Esc", "back"),
             ("⏎", "processes"),
+            ("H", "history"),
             ("←→", "prev/next"),
             ("↑↓", "scroll"),
             ("?", "help"),

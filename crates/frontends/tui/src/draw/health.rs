@@ -43,6 +43,12 @@ pub(super) fn section<'a>(app: &'a App, n: &'a Node) -> Section<'a> {
         ));
     }
 
+    if let Some(reason) = &n.view.drained {
+        section
+            .items
+            .push(Item::Entry("drained".into(), reason.clone(), warn));
+    }
+
     let peer = app.node.stats.as_ref().and_then(|s| s.peer.as_ref());
     if let Some(reason) = &n.view.avoided {
         let since = peer

@@ -1,5 +1,7 @@
 //! Renders the UI state into a buffer.
 
+mod alerts;
+mod charts;
 mod devices;
 mod header;
 mod health;
@@ -11,6 +13,7 @@ mod processes;
 mod section;
 mod spark;
 
+pub(crate) use charts::Grid as ChartGrid;
 pub(crate) use list::column_at;
 pub(crate) use node::overflow as node_overflow;
 pub(crate) use overlay::help_overflow;
@@ -34,6 +37,7 @@ const FULL_HEADER_MIN_WIDTH: u16 = 64;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Areas {
     pub(crate) header: Rect,
+    alerts: Rect,
     /// The column titles, or the map's legend.
     pub(crate) titles: Rect,
     pub(crate) body: Rect,
@@ -49,13 +53,14 @@ pub(crate) fn areas(app: &App) -> Areas {
         (_, w, h) if w >= FULL_HEADER_MIN_WIDTH && h >= FULL_HEADER_MIN_HEIGHT => 3,
         _ => 2,
     };
+    let alerts = alerts::height(app);
     let titles = u16::from(!matches!(app.page, Page::Node(..) | Page::Process(..)) && height >= 2);
     let footer = match app.overlay {
         Overlay::Prompt(_) => 4,
         _ if app.non_interactive => 0,
         _ => u16::from(height >= 5),
     };
-    let footer = footer.min(height.saturating_sub(header + titles));
+    let footer = footer.min(height.saturating_sub(header + alerts + titles));
 
     let row = |y: u16, height: u16| Rect {
         x: 0,
@@ -63,11 +68,12 @@ pub(crate) fn areas(app: &App) -> Areas {
         width,
         height,
     };
-    let body = height - header - titles - footer;
+    let body = height - header - alerts - titles - footer;
     Areas {
         header: row(0, header),
-        titles: row(header, titles),
-        body: row(header + titles, body),
+        alerts: row(header, alerts),
+        titles: row(header + alerts, titles),
+        body: row(header + alerts + titles, body),
         footer: row(height - footer, footer),
     }
 }
@@ -81,6 +87,7 @@ impl App {
         };
         let areas = areas(self);
         header::draw(self, &mut painter, areas.header);
+        alerts::draw(self, &mut painter, areas.alerts);
         match (&self.table, self.page) {
             (None, _) => header::waiting(self, &mut painter, areas.body),
             (Some(_), Page::Processes(_)) => {
@@ -105,6 +112,7 @@ impl App {
             Overlay::Prompt(prompt) => return overlay::prompt(prompt, &mut painter, areas.footer),
             Overlay::Menu(menu) => overlay::menu(self, menu, &mut painter, screen),
             Overlay::Help(scroll) => overlay::help(*scroll, &mut painter, screen),
+            Overlay::Charts(charts) => charts::draw(charts, &mut painter, screen),
             Overlay::None => {}
         }
         None

@@ -1,0 +1,225 @@
+//! The history screen: charts of one node's stored metrics over a chosen period.
+
+use peermon_api::history::{HistoryQuery, HistoryResponse, StoredEventsQuery};
+use peermon_api::{Connection, ConnectionExt, JournalEvent};
+use peermon_model::Timestamp;
+use ratatui::crossterm::event::KeyCode;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::time::Duration;
+
+/// The periods that the keys 1 to 6 choose, with their lengths in minutes.
+pub(crate) const PERIODS: [(&str, u64); 6] = [
+    ("10m", 10),
+    ("1h", 60),
+    ("6h", 360),
+    ("1d", 1440),
+    ("7d", 10_080),
+    ("30d", 43_200),
+];
+/// The tabs and their selectors.
+pub(crate) const TABS: [(&str, &[&str]); 7] = [
+    (
+        "Main",
+        &[
+            "cpu.busy",
+            "load.1",
+            "mem.available",
+            "disk.busy",
+            "net.rx.rate",
+            "net.tx.rate",
+        ],
+    ),
+    ("CPUs", &["cpu.*.busy"]),
+    ("Disks", &["disk.*.read.rate", "disk.*.write.rate"]),
+    ("Network", &["net.*.rx.rate", "net.*.tx.rate"]),
+    ("Space", &["fs.*.used"]),
+    ("GPUs", &["gpu.*.busy", "gpu.*.mem.used"]),
+    ("Users", &["user.cpus", "user.mem"]),
+];
+/// About the number of dots across a chart.
+const POINTS: u32 = 240;
+const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
+
+/// What the history screen asks the daemon for.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ChartRequest {
+    pub(crate) node: String,
+    pub(crate) tab: usize,
+    pub(crate) period: usize,
+    /// The end of the period, or `None` to follow the present.
+    pub(crate) to: Option<Timestamp>,
+    /// The prefix of the kinds of events to mark.
+    event_kind: &'static str,
+}
+
+/// The answer to a [`ChartRequest`].
+#[derive(Clone, PartialEq, Debug)]
+pub struct ChartData {
+    /// The request.
+    pub request: ChartRequest,
+    /// The series, or an error message.
+    pub history: Result<HistoryResponse, String>,
+    /// The node's events in the period, oldest first.
+    pub events: Vec<JournalEvent>,
+}
+
+/// The state of the history screen.
+#[derive(Clone, PartialEq, Debug)]
+pub(crate) struct Charts {
+    pub(crate) request: ChartRequest,
+    pub(crate) data: Option<ChartData>,
+    /// The index of the first row of charts on the screen.
+    pub(crate) scroll: usize,
+    /// The daemon's time, as of the last answer that followed the present.
+    present: Option<Timestamp>,
+}
+
+impl Charts {
+    pub(crate) fn new(node: String, cluster_size: usize) -> Charts {
+        // Other kinds of events require a request to every node.
+        let event_kind = if cluster_size > 64 { "member." } else { "" };
+        let request = ChartRequest {
+            node,
+            tab: 0,
+            period: 1,
+            to: None,
+            event_kind,
+        };
+        Charts {
+            request,
+            data: None,
+            scroll: 0,
+            present: None,
+        }
+    }
+
+    /// Handles a key, and returns whether the request has changed.
+    pub(crate) fn handle_key(&mut self, key: KeyCode, scroll_max: usize) -> bool {
+        let before = self.request.clone();
+        let request = &mut self.request;
+        let half = Duration::from_mins(PERIODS[request.period].1 / 2);
+        match key {
+            KeyCode::Char(digit @ '1'..='6') => request.period = digit as usize - '1' as usize,
+            KeyCode::Tab => request.tab = (request.tab + 1) % TABS.len(),
+            KeyCode::BackTab => request.tab = (request.tab + TABS.len() - 1) % TABS.len(),
+            KeyCode::Left | KeyCode::Char('h') => {
+                request.to = request.to.or(self.present).map(|to| to - half);
+            }
+            KeyCode::Right | KeyCode::Char('l') => {
+                request.to = request
+                    .to
+                    .map(|to| to + half)
+                    .filter(|to| Some(*to) < self.present);
+            }
+            KeyCode::End => request.to = None,
+            KeyCode::Up | KeyCode::Char('k') => self.scroll = self.scroll.saturating_sub(1),
+            KeyCode::Down | KeyCode::Char('j') => self.scroll = scroll_max.min(self.scroll + 1),
+            _ => {}
+        }
+
+        if request.tab != before.tab {
+            self.scroll = 0;
+        }
+        self.data.take_if(|data| data.request != *request);
+        *request != before
+    }
+
+    /// Shows an answer, unless it belongs to an earlier request.
+    pub(crate) fn update(&mut self, data: ChartData) {
+        if let (None, Ok(history)) = (data.request.to, &data.history) {
+            self.present = Some(history.to);
+        }
+        if data.request == self.request {
+            self.data = Some(data);
+        }
+    }
+}
+
+/// A thread that repeats the newest request until the handle is dropped.
+pub(crate) struct ChartPoller {
+    pub(crate) requests: Sender<ChartRequest>,
+    pub(crate) answers: Receiver<ChartData>,
+}
+
+impl ChartPoller {
+    pub(crate) fn start(
+        daemon: Arc<dyn Connection>,
+        mut request: ChartRequest,
+    ) -> std::io::Result<ChartPoller> {
+        let ((requests, changes), (sender, answers)) = (channel(), channel());
+        std::thread::Builder::new()
+            .name("charts".into())
+            .spawn(move || {
+                while sender.send(fetch(&*daemon, request.clone())).is_ok() {
+                    match changes.recv_timeout(REFRESH_INTERVAL) {
+                        Ok(next) => request = changes.try_iter().last().unwrap_or(next),
+                        Err(RecvTimeoutError::Timeout) => {}
+                        Err(RecvTimeoutError::Disconnected) => return,
+                    }
+                }
+            })?;
+        Ok(ChartPoller { requests, answers })
+    }
+}
+
+fn fetch(daemon: &dyn Connection, request: ChartRequest) -> ChartData {
+    let (nodes, to) = (Some(request.node.clone()), request.to);
+    let last = Some(PERIODS[request.period].1 as f64 * 60.0);
+    let history = daemon.call(&HistoryQuery {
+        selector: TABS[request.tab]
+            .1
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
+        nodes: nodes.clone(),
+        to,
+        last,
+        points: Some(POINTS),
+        bands: true,
+        ..HistoryQuery::default()
+    });
+
+    let kind = request.event_kind.into();
+    let events = daemon.call(&StoredEventsQuery {
+        kind,
+        nodes,
+        to,
+        last,
+        brief: true,
+        ..Default::default()
+    });
+    ChartData {
+        request,
+        history: history.map_err(|error| error.to_string()),
+        events: events.map(|stored| stored.events).unwrap_or_default(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn panning_ignores_old_answers_and_returns_to_the_present() {
+        let mut charts = Charts::new("n1".into(), 3);
+        let history = Ok(HistoryResponse {
+            to: Timestamp::from_seconds(9000.0),
+            ..Default::default()
+        });
+        let answer = ChartData {
+            request: charts.request.clone(),
+            history,
+            events: Vec::new(),
+        };
+        charts.update(answer.clone());
+
+        assert!(charts.handle_key(KeyCode::Left, 0));
+        assert_eq!(charts.request.to, Some(Timestamp::from_seconds(7200.0)));
+        charts.update(answer);
+        assert_eq!(charts.data, None);
+
+        assert!(charts.handle_key(KeyCode::Right, 0));
+        assert_eq!(charts.request.to, None);
+    }
+}
