@@ -4,11 +4,14 @@ use peermon_runtime::Feature;
 
 /// All features, in the order in which they start.
 pub(crate) const FEATURES: &[Feature] = &[
+    // First, so that it records the events that the others emit while starting.
+    peermon_history::FEATURE,
     peermon_access::FEATURE,
     peermon_channels::FEATURE,
     peermon_export::FEATURE,
     peermon_files::FEATURE,
     peermon_paths::FEATURE,
+    peermon_alerts::FEATURE,
 ];
 
 #[cfg(test)]

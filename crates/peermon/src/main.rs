@@ -2,16 +2,20 @@
 
 mod claiming;
 mod cli;
+mod clock;
 mod commands;
 mod connect;
 mod duration;
 mod failure;
+mod features;
 mod group;
 mod output;
 mod process;
 mod selection;
 mod signals;
 mod sort;
+mod stored;
+mod subscription;
 #[cfg(test)]
 mod testing;
 

@@ -293,42 +293,6 @@ impl Service for FakeService {
         Ok(vec![zone("here", true), zone("rack-7", false)])
     }
 
-    fn series(&self, query: &SeriesQuery) -> Result<SeriesResponse, Error> {
-        let points = query.points.unwrap_or(SeriesQuery::DEFAULT_POINTS);
-        let is_selected = |n: &&NodeView| query.node.is_empty() || query.node.contains(&n.name);
-        let make_series = |n: &NodeView, metric: &String| {
-            // Ramp up for half the range, leave a gap, then hold the current value.
-            let scale_at = |i: usize| match i * 10 / points {
-                0..5 => Some(i as f64 / points as f64 * 2.0),
-                5 => None,
-                _ => Some(1.0),
-            };
-            let current = n.vitals.get(metric);
-            let values: Vec<_> = (0..points).map(|i| Some(current? * scale_at(i)?)).collect();
-            let samples: Vec<f64> = values.iter().flatten().copied().collect();
-            Series {
-                node: n.name.clone(),
-                id: n.id.clone(),
-                metric: metric.clone(),
-                values,
-                summary: peermon_api::SeriesSummary::new(&samples),
-            }
-        };
-
-        let series = self
-            .nodes
-            .iter()
-            .filter(is_selected)
-            .flat_map(|n| query.metric.iter().map(move |a| make_series(n, a)));
-        let step_seconds = query.seconds / points as f64;
-        Ok(SeriesResponse {
-            step_seconds,
-            end_seconds_ago: 0.4,
-            retention_seconds: 3600.0,
-            series: series.collect(),
-        })
-    }
-
     fn status(&self) -> Result<Status, Error> {
         Ok(Status {
             name: "here-1".to_string(),

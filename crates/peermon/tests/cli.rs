@@ -51,8 +51,8 @@ fn missing_daemon_gives_a_one_line_error() -> Result<()> {
         &["top"],
         &["top", "--json"],
         &["show", "x"],
-        &["series"],
-        &["series", "--json"],
+        &["history"],
+        &["history", "--json"],
         &["groups"],
         &["best"],
         &["ssh"],
@@ -133,14 +133,14 @@ fn errors_name_the_invalid_argument() -> Result<()> {
         (&["top", "--theme", "pink"], 2, &["--theme", "pink", "dark"]),
         (&["top", "--refresh", "0"], 2, &["--refresh", "0.5"]),
         (
-            &["series", "--last", "7 parsecs"],
+            &["history", "--last", "7 parsecs"],
             2,
             &["--last", "7 parsecs", "10m"],
         ),
         (
-            &["series", "--aggregate", "sum"],
+            &["history", "--aggregate", "median"],
             2,
-            &["--aggregate", "mean, min, max, last"],
+            &["--aggregate", "min, max, sum"],
         ),
         (&["best", "-n", "0"], 2, &["--count", "from 1 to 100000"]),
         (&["best", "--mem", "16"], 2, &["needs a unit", "16GiB"]),
@@ -234,7 +234,7 @@ fn help_manual_and_completions_are_generated() -> Result<()> {
         "top",
         "groups",
         "show",
-        "series",
+        "history",
         "best",
         "ssh",
         "run",
@@ -870,12 +870,12 @@ fn failed_join_reports_the_reason() -> Result<()> {
         Ok(())
     };
 
-    let mut outdated: peermon_trust::Invitation = token.parse()?;
-    outdated.key = peermon_trust::ClusterKey::new([1; 32]);
-    check(&outdated.to_string(), "the token is outdated")?;
+    let mut outdated: peermon_settings::Token = token.parse()?;
+    outdated.seed = [1; 32];
+    check(&outdated.to_string(), "the invitation is unknown")?;
 
     drop(member);
-    check(token.trim(), "connection refused")
+    check(token.trim(), "refused")
 }
 
 #[test]
@@ -887,7 +887,7 @@ fn token_joins_running_and_stopped_daemons() -> Result<()> {
         TestDaemon::start(home, "second")?,
     );
 
-    let token = text(&run(home, &["--api", &first.socket, "invite"])?.stdout);
+    let token = text(&run(home, &["--api", &first.socket, "invite", "--reusable"])?.stdout);
     let joined = run(home, &["--api", &second.socket, "join", token.trim()])?;
     ensure!(joined.status.success(), "{}", text(&joined.stderr));
     assert!(
@@ -1005,7 +1005,7 @@ fn awk_splits_piped_tables_into_their_columns() -> Result<()> {
     let dir = TestDir::new()?;
     let demo = Demo::start(dir.path())?;
 
-    for command in ["nodes", "zones", "series", "key", "ps", "ps --users"] {
+    for command in ["nodes", "zones", "key", "ps", "ps --users"] {
         let script = format!("peermon {command} | awk 'NR == 1 {{ n = NF }} NF != n'");
         assert_eq!(bash(&demo.socket, &script)?, "", "{command}");
     }

@@ -1,27 +1,47 @@
 use super::nodes::state_style;
 use crate::Failure;
-use crate::output::{Output, sanitise};
-use peermon_api::{Event, NextEvent, Service};
+use crate::clock::{format_time, parse_time};
+use crate::output::{Cell, Column, Output, Table, sanitise};
+use crate::stored::{ScopeArgs, warn_unanswered};
+use crate::subscription::is_stdout_closed;
+use peermon_api::history::StoredEventsQuery;
+use peermon_api::{ConnectionExt, Event, NextEvent, Service};
+use peermon_client::Client;
+use peermon_model::Timestamp;
 use peermon_model::units::parse_duration;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::time::{Duration, Instant};
 use time::OffsetDateTime;
 
-/// Stream cluster events: nodes joining, leaving, failing or changing facts
+/// Stream nodes joining, leaving and failing, or list past events
 ///
-/// Prints one line per event, starting with its time in UTC, until interrupted.
-#[derive(clap::Args, Debug)]
+/// Prints one line per event, starting with its time in UTC, until interrupted. With --since, lists
+/// the stored events of all kinds in local time, and exits.
+#[derive(clap::Args, Debug, Default)]
+#[command(mut_group("ScopeArgs", |group| group.requires("since")))]
 #[command(after_help = "\
 Examples:
   peermon events
+  peermon events --since 2d --kind member.down
   peermon events --count 1 --for 1m   # wait up to a minute for an event
   peermon events --json | jq -c 'select(.state == \"down\")'")]
 pub(crate) struct Args {
-    /// Exit after this many events
+    /// List stored events since this time: 2d (ago), 03:00 or '2026-01-31 03:00'
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    since: Option<Timestamp>,
+    /// List stored events before this time [default: now]
+    #[arg(long, value_name = "TIME", value_parser = parse_time, requires = "since")]
+    until: Option<Timestamp>,
+    /// List stored events whose kind starts with this, such as member or alert.firing
+    #[arg(long, requires = "since")]
+    kind: Option<String>,
+    #[command(flatten)]
+    scope: ScopeArgs,
+    /// Exit after this many events; with --since, list the newest ones (1000 by default)
     #[arg(long, value_name = "N")]
     count: Option<u64>,
     /// Exit after this time; fails if --count has not been reached
     #[arg(long = "for", value_name = "DURATION", value_parser = parse_duration)]
+    #[arg(conflicts_with_all = ["since", "until", "kind", "nodes", "source"])]
     timeout: Option<Duration>,
     /// Print JSON Lines
     #[arg(long)]
@@ -31,11 +51,57 @@ pub(crate) struct Args {
 /// How often an idle stream checks for a closed pipe.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-pub(crate) fn run(
-    args: &Args,
-    service: &dyn Service,
-    output: &mut Output<'_>,
-) -> Result<(), Failure> {
+pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
+    match args.since {
+        Some(_) => list_stored(args, client, output),
+        None => stream(args, client, output),
+    }
+}
+
+fn list_stored(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
+    let stored = client.call(&StoredEventsQuery {
+        kind: args.kind.clone().unwrap_or_default(),
+        nodes: args.scope.nodes.clone(),
+        source: args.scope.source,
+        from: args.since,
+        to: args.until,
+        limit: args.count.map(|count| count.try_into().unwrap_or(u32::MAX)),
+        brief: !args.json,
+        ..StoredEventsQuery::default()
+    })?;
+
+    if stored.events.is_empty() {
+        output.hint("No events match in this period.")?;
+    } else if args.json {
+        stored
+            .events
+            .iter()
+            .try_for_each(|event| output.json_line(event))?;
+    } else {
+        let mut table = Table::new(&[
+            Column::text("TIME", 255),
+            Column::text("NODE", 100),
+            Column::text("KIND", 150),
+            Column::text("MESSAGE", 250).wraps_to(20),
+        ]);
+        for event in stored.events {
+            let time = format_time(event.time).replace(' ', "T");
+            table.row(
+                [time, event.node, event.kind, event.message]
+                    .map(Cell::new)
+                    .into(),
+            );
+        }
+        table.print(output.out, output.screen)?;
+    }
+
+    if stored.truncated {
+        output.hint("Older events were omitted; use --count, --until or --kind to see them.")?;
+    }
+    warn_unanswered(&stored.unanswered, output)
+}
+
+fn stream(args: &Args, service: &dyn Service, output: &mut Output<'_>) -> Result<(), Failure> {
     let stream = service.events()?;
     let deadline = args.timeout.map(|t| Instant::now() + t);
     let mut seen = 0;
@@ -70,14 +136,6 @@ pub(crate) fn run(
             }
         }
     }
-}
-
-/// Returns whether standard output is a pipe without a reader.
-fn is_stdout_closed() -> bool {
-    let stdout = std::io::stdout();
-    let mut polled = [PollFd::new(&stdout, PollFlags::empty())];
-    poll(&mut polled, Some(&Timespec::default())).is_ok()
-        && polled[0].revents().contains(PollFlags::ERR)
 }
 
 fn print(event: &Event, json: bool, output: &mut Output<'_>) -> Result<(), Failure> {
@@ -147,7 +205,9 @@ mod tests {
     use crate::testing::FakeService;
 
     fn follow(args: &Args) -> (String, Result<(), Failure>) {
-        let (out, _, result) = capture(Screen::PIPE, |o| run(args, &FakeService::five_nodes(), o));
+        let (out, _, result) = capture(Screen::PIPE, |o| {
+            stream(args, &FakeService::five_nodes(), o)
+        });
         (out, result)
     }
 
@@ -156,7 +216,7 @@ mod tests {
         let (out, result) = follow(&Args {
             count: Some(3),
             timeout: None,
-            json: false,
+            ..Args::default()
         });
         result.expect("three events");
         // The position of the `Lost` event is unspecified.
@@ -171,6 +231,7 @@ mod tests {
             count: Some(1),
             timeout: None,
             json: true,
+            ..Args::default()
         });
         assert!(serde_json::from_str::<Event>(&out).is_ok(), "{out}");
     }
@@ -180,7 +241,7 @@ mod tests {
         let (_, result) = follow(&Args {
             count: None,
             timeout: None,
-            json: false,
+            ..Args::default()
         });
         assert!(
             result
@@ -194,7 +255,7 @@ mod tests {
             follow(&Args {
                 count: None,
                 timeout: zero,
-                json: false
+                ..Args::default()
             })
             .1
             .is_ok()
@@ -202,7 +263,7 @@ mod tests {
         let (_, result) = follow(&Args {
             count: Some(9),
             timeout: zero,
-            json: false,
+            ..Args::default()
         });
         assert_eq!(
             result.expect_err("too few").to_string(),

@@ -1,0 +1,96 @@
+//! Times on the command line, which are in the local time zone.
+
+pub(crate) use peermon_tui::plot::format_time;
+
+use peermon_model::Timestamp;
+use peermon_model::units::parse_duration;
+use time::format_description::well_known::Rfc3339;
+use time::macros::format_description;
+use time::{Date, OffsetDateTime, Time, UtcOffset};
+
+/// A smaller number is more likely a mistake than a Unix time before 1973.
+const UNIX_SECONDS_MIN: f64 = 1e8;
+
+/// Parses a time of day (the most recent one), a date with an optional time, an RFC 3339 time,
+/// Unix seconds, `now`, or a duration before now.
+pub(crate) fn parse_time(text: &str) -> Result<Timestamp, String> {
+    let zone = |time| UtcOffset::local_offset_at(time).unwrap_or(UtcOffset::UTC);
+    let time = parse(text.trim(), OffsetDateTime::now_utc(), zone).ok_or(
+        "expected a time such as 03:00, '2026-01-31 03:00', 2h (ago), now, or Unix seconds",
+    )?;
+    Ok(Timestamp((time.unix_timestamp_nanos() / 1000) as i64))
+}
+
+fn parse(
+    text: &str,
+    now: OffsetDateTime,
+    zone: fn(OffsetDateTime) -> UtcOffset,
+) -> Option<OffsetDateTime> {
+    if text == "now" {
+        return Some(now);
+    }
+    if let Ok(seconds) = text.parse::<f64>() {
+        let time = OffsetDateTime::from_unix_timestamp_nanos(
+            (seconds * 1e6).round() as i64 as i128 * 1000,
+        );
+        return time.ok().filter(|_| seconds >= UNIX_SECONDS_MIN);
+    }
+    if let Ok(ago) = parse_duration(text.trim_start_matches('-').trim_end_matches(" ago")) {
+        return Some(now - ago);
+    }
+    if let Ok(time) = OffsetDateTime::parse(text, &Rfc3339) {
+        return Some(time);
+    }
+
+    // The offset depends on the result, because of daylight saving time.
+    let local = |date: Date, time| {
+        let time = date.with_time(time);
+        time.assume_offset(zone(time.assume_offset(zone(time.assume_utc()))))
+    };
+    if let Some(time) = time_of_day(text) {
+        let today = now.to_offset(zone(now)).date();
+        let date = if local(today, time) <= now {
+            today
+        } else {
+            today.previous_day()?
+        };
+        return Some(local(date, time));
+    }
+    let (date, time) = text.split_once([' ', 'T']).unwrap_or((text, "00:00"));
+    let date = Date::parse(date, format_description!("[year]-[month]-[day]")).ok()?;
+    Some(local(date, time_of_day(time)?))
+}
+
+fn time_of_day(text: &str) -> Option<Time> {
+    let (hour, rest) = text.split_once(':')?;
+    let (minute, second) = rest.split_once(':').unwrap_or((rest, "0"));
+    Time::from_hms(
+        hour.parse().ok()?,
+        minute.parse().ok()?,
+        second.parse().ok()?,
+    )
+    .ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use time::macros::{datetime, offset};
+
+    #[test]
+    fn times_are_local_and_in_the_past() {
+        let now = datetime!(2026-01-31 09:00 +2);
+        for (text, expected) in [
+            ("3:00", Some(datetime!(2026-01-31 03:00 +2))),
+            ("23:00:05", Some(datetime!(2026-01-30 23:00:05 +2))),
+            ("2d", Some(datetime!(2026-01-29 09:00 +2))),
+            ("2026-01-02", Some(datetime!(2026-01-02 00:00 +2))),
+            ("2026-01-02T03:00:00Z", Some(datetime!(2026-01-02 05:00 +2))),
+            ("1700000000", Some(datetime!(2023-11-14 22:13:20 UTC))),
+            ("300", None),
+            ("25:00", None),
+        ] {
+            assert_eq!(parse(text, now, |_| offset!(+2)), expected, "{text}");
+        }
+    }
+}

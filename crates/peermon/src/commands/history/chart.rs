@@ -1,0 +1,176 @@
+//! One chart and table of statistics per unit.
+
+use crate::Failure;
+use crate::clock::format_time;
+use crate::output::{Cell, Column, Output, Screen, Table, sanitise};
+use owo_colors::{AnsiColors, Style};
+use peermon_api::history::{HistoryResponse, HistorySeries};
+use peermon_model::{Timestamp, glob, units};
+use peermon_tui::plot::{Ink, Plot};
+use std::collections::BTreeMap;
+
+/// About the number of dots across a chart.
+pub(super) const POINTS: u32 = 300;
+const HEIGHT: usize = 13;
+const PIPE_WIDTH: usize = 80;
+/// A chart draws one series per colour.
+const COLOURS: [AnsiColors; 6] = {
+    use AnsiColors::{Blue, Cyan, Green, Magenta, Red, Yellow};
+    [Cyan, Yellow, Magenta, Green, Blue, Red]
+};
+/// A trend that explains less of the variance than this is marked as uncertain.
+const GOOD_FIT: f64 = 0.5;
+
+pub(super) fn print(response: &HistoryResponse, output: &mut Output<'_>) -> Result<(), Failure> {
+    let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for series in &response.series {
+        groups.entry(series.unit.name()).or_default().push(series);
+    }
+    if !groups.is_empty() {
+        let step = match response.step {
+            0.0 => "as stored".into(),
+            step => format!("step {}", units::seconds(step)),
+        };
+        let (from, to) = (format_time(response.from), format_time(response.to));
+        output.paragraph(&format!("{from} to {to}, {step}"))?;
+    }
+
+    for mut group in groups.into_values() {
+        if group.len() > COLOURS.len() {
+            group.sort_by(|a, b| mean(b).total_cmp(&mean(a)));
+        }
+        print_plot(response, &group[..group.len().min(COLOURS.len())], output)?;
+        print_statistics(&group, output)?;
+        if group.len() > COLOURS.len() {
+            output.hint("The chart shows the six highest series; --by combines series.")?;
+        }
+
+        let forecasts = group
+            .iter()
+            .filter_map(|series| describe_forecast(series, response.to));
+        for (index, text) in forecasts.enumerate() {
+            if index == 0 {
+                output.line("")?;
+            }
+            output.paragraph(&sanitise(&text))?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the metric, with its labels unless the name already contains the instance.
+pub(super) fn name(series: &HistorySeries) -> String {
+    let has_instance = series
+        .labels
+        .values()
+        .any(|value| series.metric.contains(&format!(".{value}.")));
+    if has_instance || series.labels.contains_key("fstype") || series.labels.is_empty() {
+        return series.metric.clone();
+    }
+    let labels: Vec<_> = series
+        .labels
+        .iter()
+        .map(|(name, value)| format!("{name}={value}"))
+        .collect();
+    format!("{}{{{}}}", series.metric, labels.join(","))
+}
+
+fn print_plot(
+    response: &HistoryResponse,
+    series: &[&HistorySeries],
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let forecast = series.iter().find_map(|series| series.forecast);
+    let range = response.from..forecast.map_or(response.to, |forecast| forecast.time);
+    let plot = Plot {
+        series,
+        range,
+        events: &[],
+    };
+
+    output.line("")?;
+    for row in plot.render(output.screen.width.unwrap_or(PIPE_WIDTH), HEIGHT) {
+        let painted = row.iter().map(|(text, ink)| match ink {
+            _ if text == " " => text.clone(),
+            Ink::Series(index) => output.screen.paint(text, style(*index)),
+            Ink::Faint | Ink::Event => output.screen.paint(text, Style::new().dimmed()),
+        });
+        let line: String = painted.collect();
+        output.line(line.trim_end())?;
+    }
+    output.line("")
+}
+
+fn print_statistics(group: &[&HistorySeries], output: &mut Output<'_>) -> Result<(), Failure> {
+    let mut table = Table::new(&[
+        Column::text("NODE", 255).shrinks_to(8),
+        Column::text("SERIES", 250).shrinks_to(12),
+        Column::number("MIN", 100),
+        Column::number("MEAN", 240),
+        Column::number("MAX", 230),
+        Column::number("LAST", 110),
+    ]);
+    for (index, series) in group.iter().enumerate() {
+        let values = series.points.iter().map(|point| point.1);
+        let extremes = values.chain(series.bands.iter().flat_map(|band| [band.0, band.1]));
+        let cell = |value| Cell::optional(value, |value| units::format(series.unit, value));
+        table.row(vec![
+            Cell::new(&series.node).styled(style(index)),
+            Cell::new(name(series)).styled(style(index)),
+            cell(extremes.clone().reduce(f64::min)),
+            cell(Some(mean(series))),
+            cell(extremes.reduce(f64::max)),
+            cell(series.points.last().map(|point| point.1)),
+        ]);
+    }
+    // This is the chart's legend, so it is formatted for people even in a pipe.
+    table.print(
+        output.out,
+        Screen {
+            terminal: true,
+            ..output.screen
+        },
+    )
+}
+
+fn describe_forecast(series: &HistorySeries, now: Timestamp) -> Option<String> {
+    let forecast = series.forecast?;
+    let until = |time: Timestamp| units::seconds(time.since(now).as_secs_f64());
+    let (name, format) = (name(series), |value| units::format(series.unit, value));
+    let is_space = |limit| match limit {
+        1.0 => glob("fs.*.used", &series.metric),
+        _ => glob("fs.*.available", &series.metric),
+    };
+
+    let text = match forecast.limit.zip(forecast.limit_time) {
+        _ if forecast.slope == 0.0 => format!("{name} is steady"),
+        Some((limit, time)) if is_space(limit) => {
+            let mount = series.labels.get("mountpoint").unwrap_or(&name);
+            format!("{mount} is full in {}", until(time))
+        }
+        Some((limit, time)) if time <= forecast.time => {
+            format!("{name} reaches {} in {}", format(limit), until(time))
+        }
+        _ => format!(
+            "{name} reaches {} in {}",
+            format(forecast.value),
+            until(forecast.time)
+        ),
+    };
+    let caveat = if forecast.r_squared < GOOD_FIT {
+        " (uncertain: no clear trend)"
+    } else {
+        ""
+    };
+    Some(format!("{}: {text}{caveat}", series.node))
+}
+
+fn mean(series: &HistorySeries) -> f64 {
+    series.points.iter().map(|point| point.1).sum::<f64>() / series.points.len() as f64
+}
+
+fn style(index: usize) -> Style {
+    COLOURS
+        .get(index)
+        .map_or_else(Style::new, |colour| Style::new().color(*colour))
+}

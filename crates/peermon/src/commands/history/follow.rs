@@ -1,0 +1,86 @@
+//! `--follow`, which repeats the query over the recent past and prints the points that are new.
+//!
+//! Past and live values both come from the stores, so there is no switch between sources at which
+//! a sample could be lost or repeated.
+
+use crate::Failure;
+use crate::output::Output;
+use crate::stored::warn_unanswered;
+use peermon_api::ConnectionExt;
+use peermon_api::history::{HistoryAggregate, HistoryQuery, HistoryResponse, HistorySeries};
+use peermon_client::Client;
+use peermon_model::{Labels, Timestamp};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Consecutive queries overlap by this much, which covers late samples and slow clocks.
+const OVERLAP: Duration = Duration::from_mins(1);
+/// The wait after the end of a step that combines several samples.
+const SETTLE_TIME: Duration = Duration::from_secs(3);
+
+pub(super) fn run(
+    client: &Client,
+    mut query: HistoryQuery,
+    mut response: HistoryResponse,
+    output: &mut Output<'_>,
+    print: impl Fn(&[HistorySeries], &mut Output<'_>) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let start = response.from;
+    let step = Duration::from_secs_f64(response.step);
+    let combines =
+        response.step > 1.0 || !query.by.is_empty() || query.aggregate == HistoryAggregate::Sum;
+    let delay = if combines {
+        step + SETTLE_TIME
+    } else {
+        Duration::ZERO
+    };
+    let mut printed: BTreeMap<(String, String, Labels), Timestamp> = BTreeMap::new();
+    // The time from which the data of each unreachable node is missing.
+    let mut outages: BTreeMap<String, Timestamp> = BTreeMap::new();
+    query.last = None;
+
+    loop {
+        let has_returned =
+            |node: &String, _: &mut _| response.unanswered.iter().all(|u| u.node != *node);
+        if let Some(from) = outages
+            .extract_if(.., has_returned)
+            .map(|(_, from)| from)
+            .min()
+        {
+            query.from = Some(from);
+            response = client.call(&query)?;
+            continue;
+        }
+        response
+            .unanswered
+            .retain(|entry| !outages.contains_key(&entry.node));
+        warn_unanswered(&response.unanswered, output)?;
+        outages.extend(
+            response
+                .unanswered
+                .into_iter()
+                .map(|entry| (entry.node, response.from)),
+        );
+
+        response.series.retain_mut(|series| {
+            let key = (
+                series.node.clone(),
+                series.metric.clone(),
+                series.labels.clone(),
+            );
+            let last = printed.entry(key).or_default();
+            series
+                .points
+                .retain(|(time, _)| *time > *last && *time + delay <= response.to);
+            *last = series.points.last().map_or(*last, |point| point.0);
+            !series.points.is_empty()
+        });
+        print(&response.series, output)?;
+        output.out.flush()?;
+
+        std::thread::sleep(POLL_INTERVAL);
+        query.from = Some(start.max(response.to - step - OVERLAP));
+        response = client.call(&query)?;
+    }
+}

@@ -1,0 +1,341 @@
+//! History on real daemons: crashes, failing disks, dead nodes and the commands.
+
+use anyhow::{Context, Result, ensure};
+use peermon_api::history::HistoryQuery;
+use peermon_api::{ConnectionExt, Service, State};
+use peermon_model::{Kind, Point, Series, SeriesId, SeriesKey, Timestamp, Unit};
+use peermon_runtime::now;
+use peermon_storage::{LOCAL, Limits, Store};
+use peermon_testbed::{
+    Daemon, DaemonSpec, SmallDisk, TestDir, WITHOUT_PROBES, report, skip, wait_for,
+};
+use serde_json::Value;
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::net::TcpListener;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_peermon");
+
+/// Starts a daemon whose store is the directory `NAME-store`.
+fn start(directory: &TestDir, name: &str, seed: Option<&Daemon>) -> Result<Daemon> {
+    let store = directory.path().join(format!("{name}-store"));
+    let spec = DaemonSpec {
+        name: name.into(),
+        listen: TcpListener::bind("127.0.0.1:0")?.local_addr()?,
+        http: None,
+        join: seed.map(|seed| seed.spec().listen).into_iter().collect(),
+        key: [42; 32],
+        config: format!(
+            "discovery.enabled = false\nhistory.directory = {store:?}\n{WITHOUT_PROBES}"
+        ),
+        flags: Vec::new(),
+    };
+    Daemon::start(Path::new(PROGRAM), None, directory, spec)
+}
+
+fn eventually<T>(what: &str, mut check: impl FnMut() -> Result<T>) -> Result<T> {
+    let mut found = None;
+    wait_for(what, Duration::from_mins(1), || {
+        std::thread::sleep(Duration::from_millis(100));
+        found = Some(check().map_err(|error| format!("{error:#}"))?);
+        Ok(())
+    })?;
+    found.context("no result")
+}
+
+fn command(daemon: &Daemon, line: &str) -> Command {
+    let mut command = Command::new(PROGRAM);
+    command.env("PEERMON_API", daemon.socket());
+    match line.strip_prefix("sql ") {
+        Some(statement) => command.args(["sql", "--csv", statement]),
+        None => command.args(line.split(' ')),
+    };
+    command
+}
+
+/// Returns the standard output of a command, followed by its standard error.
+fn run(daemon: &Daemon, line: &str) -> Result<String> {
+    let output = command(daemon, line).output()?;
+    let text = String::from_utf8([output.stdout, output.stderr].concat())?;
+    ensure!(output.status.success(), "{line}: {text}");
+    Ok(text)
+}
+
+fn json(daemon: &Daemon, line: &str) -> Result<Value> {
+    let text = run(daemon, &format!("{line} --json"))?;
+    Ok(serde_json::Deserializer::from_str(&text)
+        .into_iter()
+        .next()
+        .context("no output")??)
+}
+
+fn wait_for_output(daemon: &Daemon, line: &str, expected: &str) -> Result<()> {
+    eventually(expected, || {
+        let text = run(daemon, line)?;
+        ensure!(text.contains(expected), "{text}");
+        Ok(())
+    })
+}
+
+/// Waits until the daemon has a sample from `seconds` after now, and returns all its samples.
+fn record(daemon: &Daemon, seconds: f64) -> Result<Vec<(Timestamp, f64)>> {
+    let until = now() + Duration::from_secs_f64(seconds);
+    let (selector, nodes) = (vec!["mem.available".into()], Some(daemon.name().into()));
+    let query = HistoryQuery {
+        selector,
+        nodes,
+        raw: true,
+        ..HistoryQuery::default()
+    };
+    eventually("new samples", || {
+        let mut response = daemon.client().call(&query)?;
+        ensure!(response.unanswered.is_empty(), "{:?}", response.unanswered);
+        let points = response.series.pop().context("no series")?.points;
+        ensure!(
+            points.last().is_some_and(|point| point.0 >= until),
+            "no new sample"
+        );
+        Ok(points)
+    })
+}
+
+/// Kills a daemon after each of `lifetimes`, in seconds, and finally stops it cleanly.
+fn check_crashes(lifetimes: impl IntoIterator<Item = f64>) -> Result<()> {
+    let directory = TestDir::new()?;
+    let mut daemon = start(&directory, "n1", None)?;
+    let mut worst = Duration::ZERO;
+    for lifetime in lifetimes {
+        let before = record(&daemon, lifetime)?;
+        let killed = now();
+        daemon.kill()?;
+        daemon.restart()?;
+
+        let after = record(&daemon, 0.0)?;
+        let lost = before.iter().find(|sample| !after.contains(sample));
+        worst = worst.max(lost.map_or(Duration::ZERO, |sample| killed.since(sample.0)));
+        ensure!(worst <= Duration::from_secs(15), "lost {worst:?}");
+        ensure!(!daemon.log().contains("corrupt"), "{}", daemon.log());
+    }
+    report(&format!("a crash lost at most {worst:.1?}"));
+
+    let before = record(&daemon, 0.0)?;
+    daemon.stop()?;
+    daemon.restart()?;
+    ensure!(
+        record(&daemon, 0.0)?.starts_with(&before),
+        "a clean stop lost samples"
+    );
+    Ok(())
+}
+
+#[test]
+fn crash_loses_at_most_15_seconds_and_a_clean_stop_nothing() -> Result<()> {
+    check_crashes([17.0])
+}
+
+#[test]
+#[ignore = "slow; run by make test-long"]
+fn store_survives_20_crashes() -> Result<()> {
+    check_crashes((0..20).map(f64::from))
+}
+
+#[test]
+fn full_disk_is_reported_and_loses_nothing() -> Result<()> {
+    let directory = TestDir::new()?;
+    // Mounts under /dev are not monitored, so the daemons of other tests stay healthy.
+    let mount_point = tempfile::tempdir_in("/dev/shm")?;
+    std::os::unix::fs::symlink(mount_point.path(), directory.path().join("n1-store"))?;
+    let Ok(disk) = SmallDisk::mount(mount_point.path(), 8 << 20) else {
+        skip("mounting a small file system needs root");
+        return Ok(());
+    };
+    let mut daemon = start(&directory, "n1", None)?;
+    record(&daemon, 0.0)?;
+
+    disk.fill()?;
+    wait_for_output(&daemon, "status", "disk is full")?;
+    let before = record(&daemon, 0.0)?;
+
+    disk.free_space()?;
+    eventually("recovery", || {
+        ensure!(!daemon.client().status()?.problems.contains_key("history"));
+        Ok(())
+    })?;
+    daemon.kill()?;
+    daemon.restart()?;
+    ensure!(record(&daemon, 0.0)?.starts_with(&before));
+    Ok(())
+}
+
+#[test]
+fn corrupt_files_are_set_aside() -> Result<()> {
+    let directory = TestDir::new()?;
+    let store = directory.path().join("n1-store");
+    let mut daemon = start(&directory, "n1", None)?;
+    record(&daemon, 0.0)?;
+
+    // A damaged header is found on opening; a damaged second page only when it is used.
+    for (number, offset) in [(1, 0), (2, 4096)] {
+        daemon.stop()?;
+        let mut content = fs::read(store.join("history.db"))?;
+        content[offset..offset + 4096].fill(0x55);
+        fs::write(store.join("history.db"), &content)?;
+        daemon.restart()?;
+
+        record(&daemon, 0.0)?;
+        wait_for_output(&daemon, "status", "a corrupt store was set aside")?;
+        ensure!(fs::read(store.join(format!("corrupt-{number}.db")))? == content);
+    }
+    Ok(())
+}
+
+/// Creates a store with the day before `end`, in which `/data` fills from 60% to 70%.
+fn write_day(directory: &TestDir, end: Timestamp) -> Result<()> {
+    let labels = [("mountpoint".into(), "/data".into())].into();
+    let key = SeriesKey {
+        target: "n1".into(),
+        metric: "fs.example.used".into(),
+        labels,
+    };
+    let series = Arc::new(Series {
+        id: SeriesId(0),
+        key,
+        unit: Unit::Ratio,
+        kind: Kind::Gauge,
+    });
+    let points = (0..1440).rev().map(|minutes| Point {
+        series: Arc::clone(&series),
+        time: end - Duration::from_mins(minutes),
+        value: 0.7 - minutes as f64 / 14_400.0,
+    });
+
+    let mut store = Store::open(&directory.path().join("n1-store"), Limits::default())?;
+    store.append(LOCAL, &points.collect::<Vec<_>>())?;
+    Ok(store.save(end.as_seconds() as i64)?)
+}
+
+#[test]
+fn clock_behind_the_store_is_reported_and_recording_continues() -> Result<()> {
+    let directory = TestDir::new()?;
+    write_day(&directory, now() + Duration::from_hours(5))?;
+    let daemon = start(&directory, "n1", None)?;
+
+    record(&daemon, 0.0)?;
+    wait_for_output(&daemon, "status", "the clock stepped back")?;
+    wait_for_output(
+        &daemon,
+        "sql SELECT count(*) FROM samples WHERE metric = 'fs.example.used'",
+        "1440",
+    )
+}
+
+#[test]
+fn dead_node_is_readable_until_5_seconds_before_its_death() -> Result<()> {
+    let directory = TestDir::new()?;
+    let survivor = start(&directory, "n1", None)?;
+    let _other = start(&directory, "n2", Some(&survivor))?;
+    let mut victim = start(&directory, "n3", Some(&survivor))?;
+    eventually("joining", || {
+        ensure!(survivor.client().node("n3")?.state == State::Alive);
+        Ok(victim.client().node("n2")?)
+    })?;
+
+    let before = record(&victim, 8.0)?;
+    let deadline = now() - Duration::from_secs(5);
+    victim.kill()?;
+    wait_for_output(&survivor, "events --since 1h --nodes n3", "n3 is down")?;
+
+    let history = json(&survivor, "history mem.available --nodes n3 --last 5m")?;
+    let copy: Vec<(Timestamp, f64)> = serde_json::from_value(history[0]["points"].clone())?;
+    ensure!(
+        copy.last().is_some_and(|point| point.0 >= deadline),
+        "{copy:?}"
+    );
+    ensure!(
+        copy.iter().zip(&before).all(|(a, b)| a == b),
+        "{copy:?} {before:?}"
+    );
+    wait_for_output(
+        &survivor,
+        "history",
+        "n3 did not answer (state: down); using the copy on n1, n2",
+    )?;
+
+    let processes = json(&survivor, "ps n3 --at now")?;
+    ensure!(
+        processes["time"].as_f64() >= Some(deadline.as_seconds()),
+        "{processes}"
+    );
+    ensure!(
+        processes["name"] == "n3" && processes["processes"][0]["pid"].is_u64(),
+        "{processes}"
+    );
+    Ok(())
+}
+
+#[test]
+fn commands_print_stored_data_and_follow_new_samples() -> Result<()> {
+    let directory = TestDir::new()?;
+    write_day(&directory, now())?;
+    let daemon = start(&directory, "n1", None)?;
+    let past = record(&daemon, 1.0)?.len();
+
+    for (line, expected) in [
+        (
+            "history fs.example.* --last 1d --forecast",
+            "n1: /data is full in 3",
+        ),
+        (
+            "history fs.example.* --csv",
+            r#",n1,fs.example.used,"{""mountpoint"":""/data""}",0.7"#,
+        ),
+        ("history --list", "\ncpu.busy\n"),
+        ("history no.such.metric", "No samples match"),
+        (
+            "sql SELECT name, state FROM nodes",
+            "name,state\nn1,alive\n",
+        ),
+        ("report --last 30d", "100.00%"),
+    ] {
+        wait_for_output(&daemon, line, expected)?;
+    }
+
+    let mut follow = command(&daemon, "history mem.available --follow --csv");
+    let mut child = follow.stdout(Stdio::piped()).spawn()?;
+    let lines = BufReader::new(child.stdout.take().context("no output")?).lines();
+    let followed: Vec<String> = lines.skip(1).take(past + 4).collect::<Result<_, _>>()?;
+    child.wait()?;
+
+    let stored = record(&daemon, 0.0)?.into_iter().take(past + 4);
+    let stored =
+        stored.map(|(time, value)| format!("{},n1,mem.available,{{}},{value}", time.as_seconds()));
+    ensure!(followed == stored.collect::<Vec<_>>(), "{followed:?}");
+    Ok(())
+}
+
+#[test]
+fn explorer_works_in_a_browser() -> Result<()> {
+    let web = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../web");
+    if !peermon_http::has_web_ui() || !web.join("node_modules/playwright-core").is_dir() {
+        peermon_testbed::skip_unless_ci("the web UI is missing: run `make web` and rebuild");
+        return Ok(());
+    }
+    if peermon_testbed::require_program("chromium", "chromium").is_none() {
+        return Ok(());
+    }
+
+    let output = Command::new("node")
+        .args(["e2e/history.mjs", PROGRAM])
+        .current_dir(web)
+        .output()?;
+    ensure!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    Ok(())
+}
