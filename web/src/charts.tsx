@@ -27,12 +27,24 @@ export interface Chart {
   top?: number;
   /** Places ticks at powers of two, for sizes in bytes. */
   binary?: boolean;
+  /** In pixels. */
+  height?: number;
+}
+
+/** Null is a gap. Undefined is a time between the samples of a slow series. */
+type Values = (number | null | undefined)[];
+
+interface Marker {
+  time: number;
+  message: string;
 }
 
 /** Timestamps in seconds, oldest first, and the matching values of each vital. */
 export interface ChartData {
   times: number[];
-  values: Map<string, (number | null)[]>;
+  values: Map<string, Values>;
+  /** The minima and maxima around the values. */
+  bands?: Map<string, [Values, Values]>;
 }
 
 const HEIGHT = 150;
@@ -52,29 +64,35 @@ export function ChartView({
   zoom,
   onZoom,
   version,
+  events,
 }: {
   chart: Chart;
   samples: ChartData;
   zoom: Zoom | null;
   onZoom: (z: Zoom | null) => void;
-  version: number;
+  /** Changes when `samples` is modified in place. */
+  version?: number;
+  events?: Marker[];
 }) {
   const container = useRef<HTMLDivElement>(null);
   const plot = useRef<uPlot | null>(null);
   const onZoomRef = useRef(onZoom);
   onZoomRef.current = onZoom;
+  const markers = useRef<Marker[]>([]);
+  markers.current = events ?? [];
+  const height = chart.height ?? HEIGHT;
 
   useEffect(() => {
     const element = container.current!;
     const p = new uPlot(
-      options(chart, element.clientWidth, (z) => onZoomRef.current(z)),
+      options(chart, element.clientWidth, (z) => onZoomRef.current(z), markers, !!samples.bands),
       data(chart, samples),
       element,
     );
     plot.current = p;
     const observer = new ResizeObserver(() => {
       if (element.clientWidth > 0 && element.clientWidth !== p.width)
-        p.setSize({ width: element.clientWidth, height: HEIGHT });
+        p.setSize({ width: element.clientWidth, height });
     });
     observer.observe(element);
     return () => {
@@ -96,10 +114,12 @@ export function ChartView({
       const { from, to } = zoom ?? { from: first, to: last };
       p.setScale("x", { min: from, max: Math.max(to, from + 1) });
     });
-  }, [version, zoom, chart, samples, dark.value]);
+  }, [version, events?.length, zoom, chart, samples, dark.value]);
 
   const formatAt = (line: Line, i: number): string => {
-    const v = samples.values.get(line.metric)?.[i] ?? null;
+    const values = samples.values.get(line.metric) ?? [];
+    while (i > 0 && values[i] === undefined) i--;
+    const v = values[i] ?? null;
     return v === null ? u.DASH : chart.format(line.transform ? line.transform(v) : v);
   };
   const last = (line: Line) => formatAt(line, samples.times.length - 1);
@@ -120,6 +140,7 @@ export function ChartView({
       <div
         ref={container}
         class="chart-box"
+        style={{ height: `${height}px` }}
         role="img"
         aria-label={`${chart.title}: ${chart.lines.map((l) => `${l.label} ${last(l)}`).join(", ")}`}
       />
@@ -127,12 +148,18 @@ export function ChartView({
   );
 }
 
+/** Returns the times, each line, and then the upper and lower edge of each line's band. */
 function data(chart: Chart, samples: ChartData): uPlot.AlignedData {
-  const lines = chart.lines.map((l) => {
-    const values = samples.values.get(l.metric) ?? samples.times.map(() => null);
-    return l.transform ? values.map((v) => (v === null ? null : l.transform!(v))) : values;
+  const empty = samples.times.map(() => null);
+  const convert = ({ transform }: Line, values: Values = empty) =>
+    transform ? values.map((v) => (v == null ? v : transform(v))) : values;
+  const edges = chart.lines.flatMap((line) => {
+    const [min, max] = samples.bands?.get(line.metric) ?? [];
+    const inverts = line.transform && line.transform(1) < line.transform(0);
+    return (inverts ? [min, max] : [max, min]).map((values) => convert(line, values));
   });
-  return [samples.times, ...lines];
+  const lines = chart.lines.map((line) => convert(line, samples.values.get(line.metric)));
+  return [samples.times, ...lines, ...edges];
 }
 
 /** Formats axis ticks, leaving out labels that round to the same text as the previous one. */
@@ -142,27 +169,38 @@ function tickLabels(ticks: number[], format: (v: number) => string): (string | n
     .map((label, i, labels) => (label === labels[i - 1] ? null : label));
 }
 
-function options(chart: Chart, width: number, onZoom: (z: Zoom | null) => void): uPlot.Options {
+function options(
+  chart: Chart,
+  width: number,
+  onZoom: (z: Zoom | null) => void,
+  markers: { current: Marker[] },
+  banded: boolean,
+): uPlot.Options {
   const muted = css("--muted");
   const grid = css("--line");
   const font = `11px ${css("--font")}`;
   const axis = { stroke: muted, grid: { stroke: grid, width: 1 }, ticks: { show: false }, font };
   return {
     width: Math.max(width, 50),
-    height: HEIGHT,
+    height: chart.height ?? HEIGHT,
     padding: [8, 26, 0, 0],
     legend: { show: false },
     scales: {
       x: { time: true, auto: false },
       y: {
-        range: (_, __, max) => {
+        range: (_, min, max) => {
           const top = Math.max(max ?? 0, chart.top ?? 0);
-          return [0, top > 0 ? (top === chart.top ? top : top * 1.1) : 1];
+          return [Math.min(0, min ?? 0), top > 0 ? (top === chart.top ? top : top * 1.1) : 1];
         },
       },
     },
     axes: [
-      { ...axis, size: 24, space: 70, values: (_, ticks) => tickLabels(ticks, formatTime) },
+      {
+        ...axis,
+        size: 24,
+        space: 85,
+        values: (p, ticks) => tickLabels(ticks, (t) => formatTime(p, t)),
+      },
       {
         ...axis,
         size: 62,
@@ -179,9 +217,14 @@ function options(chart: Chart, width: number, onZoom: (z: Zoom | null) => void):
         stroke: css(l.colour),
         width: 1.5,
         points: { show: false },
-        ...(i === 0 ? { fill: `${css(l.colour)}22` } : {}),
+        ...(i === 0 && !banded ? { fill: `${css(l.colour)}22` } : {}),
       })),
+      ...chart.lines.flatMap(() => [0, 1].map(() => ({ width: 0, points: { show: false } }))),
     ],
+    bands: chart.lines.map((l, i) => {
+      const upper = 1 + chart.lines.length + 2 * i;
+      return { series: [upper, upper + 1], fill: `${css(l.colour)}40` };
+    }),
     cursor: {
       y: false,
       sync: { key: sync.key, setSeries: false },
@@ -199,7 +242,8 @@ function options(chart: Chart, width: number, onZoom: (z: Zoom | null) => void):
           p.setSelect({ left: 0, top: 0, width: 0, height: 0 }, false);
         },
       ],
-      setCursor: [updateTooltip],
+      setCursor: [(p) => updateTooltip(p, markers.current)],
+      draw: [(p) => drawMarkers(p, markers.current)],
       ready: [
         (p) => {
           p.over.addEventListener("dblclick", () => onZoom(null));
@@ -214,15 +258,36 @@ function options(chart: Chart, width: number, onZoom: (z: Zoom | null) => void):
 
 const POWERS_OF_TWO = Array.from({ length: 60 }, (_, i) => 2 ** i);
 
-const formatTime = (t: number) =>
-  new Date(t * 1000).toLocaleTimeString("en-GB", {
+/** Formats a time, with its date if the chart spans more than half a day. */
+function formatTime(p: uPlot, time: number): string {
+  const { min = 0, max = 0 } = p.scales["x"]!;
+  return new Date(time * 1000).toLocaleString("en-GB", {
     hour: "2-digit",
     minute: "2-digit",
-    second: "2-digit",
+    ...(max - min > 43_200 ? { day: "numeric", month: "short" } : { second: "2-digit" }),
   });
+}
 
-/** Shows the time under the cursor. The values appear in the legends. */
-function updateTooltip(p: uPlot): void {
+/** Draws a dashed vertical line for each event. */
+function drawMarkers(p: uPlot, markers: Marker[]): void {
+  const { ctx, bbox } = p;
+  ctx.save();
+  ctx.strokeStyle = css("--muted");
+  ctx.lineWidth = devicePixelRatio;
+  ctx.setLineDash([4, 4]);
+  ctx.beginPath();
+  for (const { time } of markers) {
+    const x = Math.min(p.valToPos(time, "x", true), bbox.left + bbox.width);
+    if (x < bbox.left) continue;
+    ctx.moveTo(x, bbox.top);
+    ctx.lineTo(x, bbox.top + bbox.height);
+  }
+  ctx.stroke();
+  ctx.restore();
+}
+
+/** Shows the time and any event under the cursor. The values appear in the legends. */
+function updateTooltip(p: uPlot, markers: Marker[]): void {
   const tip = p.over.querySelector<HTMLElement>(".chart-tip");
   if (!tip) return;
   const i = p.cursor.idx;
@@ -233,7 +298,8 @@ function updateTooltip(p: uPlot): void {
     return;
   }
   hover.value = i;
-  tip.textContent = formatTime(p.data[0][i]!);
+  const event = markers.find(({ time }) => Math.abs(p.valToPos(time, "x") - left) < 5);
+  tip.textContent = formatTime(p, p.data[0][i]!) + (event ? ` ${event.message}` : "");
   tip.style.display = "block";
   const max = p.over.clientWidth - tip.offsetWidth;
   tip.style.left = `${Math.max(0, Math.min(max, left - tip.offsetWidth / 2))}px`;

@@ -16,13 +16,19 @@ function processTooltip(p: ProcessesResponse["processes"][number]): string {
   return [p.state, threads, since, p.parent && `parent ${p.parent}`].filter(Boolean).join(", ");
 }
 
-export function Processes({ response }: { response: ProcessesResponse }) {
+export function Processes({
+  response,
+  title = "Processes and users",
+}: {
+  response: ProcessesResponse;
+  title?: string;
+}) {
   // The node replays a trace or has process tracking disabled.
   if (response.processes.length === 0 && response.users.length === 0) return null;
   return (
-    <section class="panel processes" aria-label="Processes and users">
+    <section class="panel processes" aria-label={title}>
       <div class="panel-head">
-        <h2>Processes and users</h2>
+        <h2>{title}</h2>
         <span class="dim">
           top consumers among {u.integer(response.tracked)} processes; 100 % = one CPU
         </span>

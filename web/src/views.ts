@@ -3,6 +3,7 @@
 import type { ComponentType } from "preact";
 import { Watch } from "./channels";
 import { Admin } from "./admin/view";
+import { AlertCount, Alerts } from "./alerts/view";
 import { Daemon } from "./daemon";
 import { Explorer } from "./history/explorer";
 import { Network } from "./network";
@@ -18,6 +19,8 @@ export interface View {
   /** The keyboard shortcut. */
   key: string;
   component: ComponentType;
+  /** Shown after the title. */
+  badge?: ComponentType;
 }
 
 export const VIEWS: View[] = [
@@ -25,6 +28,7 @@ export const VIEWS: View[] = [
   { path: "nodes", title: "Nodes", key: "n", component: Table },
   { path: "explorer", title: "Explorer", key: "e", component: Explorer },
   { path: "watch", title: "Watch", key: "l", component: Watch },
+  { path: "alerts", title: "Alerts", key: "a", component: Alerts, badge: AlertCount },
   { path: "network", title: "Network", key: "p", component: Network },
   { path: "which", title: "Which machine?", key: "w", component: Placement },
   { path: "zones", title: "Zones", key: "z", component: Zones },

@@ -1,0 +1,50 @@
+// Tests the explorer and a node's stored history. Usage: node e2e/history.mjs PEERMON
+
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import { launch, open } from "./browser.mjs";
+import { startDemo } from "./demo.mjs";
+
+const demo = await startDemo(process.argv[2]);
+const browser = await launch();
+try {
+  const base = demo.nodes.get("here-1").http;
+  const { page, violations } = await open(browser, base);
+  const chart = (name) => page.getByRole("img", { name }).locator("canvas").waitFor();
+  const type = async (label, text) => {
+    await page.getByLabel(label, { exact: true }).fill(text);
+    await page.keyboard.press("Enter");
+  };
+
+  await page.goto(`${base}/#/explorer`);
+  await chart(/^cpu.busy: here-1 \d.*replay-file-server \d/);
+  await page.locator('.histogram li[title*="replay-file-server"]').waitFor();
+  await type("Metric", "load{");
+  await page.getByText("invalid selector").waitFor();
+
+  // The URL holds the whole query.
+  await type("Metric", "load.1");
+  await type("Nodes", "replay-file-server");
+  await page.getByRole("button", { name: "1 h" }).click();
+  await page.reload();
+  await chart(/^load.1: replay-file-server [\d.]+$/);
+
+  const download = page.waitForEvent("download");
+  await page.getByRole("button", { name: "Export CSV" }).click();
+  const csv = readFileSync(await (await download).path(), "utf8");
+  assert.match(csv, /^time,node,metric,labels,value\n\d+,replay-file-server,load.1,{},\d/);
+
+  await page.goto(`${base}/#/node/here-1?last=4`);
+  await chart(/^Each CPU/);
+  await page.getByRole("button", { name: "Custom" }).click();
+  await page.getByRole("heading", { name: /^Processes at/ }).waitFor();
+
+  demo.nodes.get("replay-file-server").signal("SIGKILL");
+  await page.goto(`${base}/#/node/replay-file-server?last=600`);
+  await page.getByText("Showing the copy on").waitFor();
+  await page.getByLabel("Events").getByText("replay-file-server is down").first().waitFor();
+  assert.deepEqual(violations, { externalRequests: [], errors: [] });
+} finally {
+  await browser.close();
+  await demo.stop();
+}
