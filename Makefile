@@ -58,6 +58,10 @@ test: deps ## Run everything that CI runs
 	cargo test --doc --workspace --locked --quiet
 	dev/xtask/run-tests.sh --lib --bins --tests
 
+.PHONY: test-long
+test-long: deps web-if-possible ## Run the slow tests that `make test` leaves out
+	cargo test --workspace --locked --lib --bins --tests --no-fail-fast -- --ignored --test-threads 1
+
 .PHONY: licences
 licences: ## Check the licences of all dependencies
 	dev/xtask/cargo-deny.sh --workspace --locked check licenses
@@ -84,13 +88,29 @@ bench-dashboard: ## Compare metrics with node_exporter and count those of Node E
 	@dev/xtask/deps.sh test
 	cargo test --locked -p peermon --test prometheus node_exporter
 
+.PHONY: bench-path
+bench-path: bench-build ## Compare the throughput of path tests with iperf3 (60 s, root)
+	@"$(TARGET)/release/peermon-bench" path --peermon "$(TARGET)/release/peermon"
+
 .PHONY: bench-soak
 bench-soak: bench-build ## Check for memory growth at eight times the usual sample rate (40 min)
 	@"$(TARGET)/release/peermon-bench" soak --peermon "$(TARGET)/release/peermon"
 
+.PHONY: bench-history
+bench-history: bench-build ## Compare history with Prometheus and VictoriaMetrics (2 min); OPTIONS="--seconds 3600"
+	@"$(TARGET)/release/peermon-bench" history --peermon "$(TARGET)/release/peermon" $(OPTIONS)
+
 .PHONY: bench-loaded
 bench-loaded: bench-build ## Measure delays on an overloaded host, with and without real-time priority (100 s, root)
 	@"$(TARGET)/release/peermon-bench" loaded --peermon "$(TARGET)/release/peermon"
+
+.PHONY: bench-read
+bench-read: bench-build ## Compare shared memory, FUSE and the API with /proc/loadavg (40 s, root)
+	@"$(TARGET)/release/peermon-bench" read --peermon "$(TARGET)/release/peermon"
+
+.PHONY: bench-channels
+bench-channels: bench-build ## Measure the latency, throughput and cost of subscriptions (60 s)
+	@"$(TARGET)/release/peermon-bench" channels --peermon "$(TARGET)/release/peermon"
 
 .PHONY: bench-cluster
 bench-cluster: bench-build ## Measure CPU use, traffic and data age of 100 local daemons (90 s)
@@ -107,6 +127,15 @@ bench-gossip: ## Simulate gossip and update docs/internals; OPTIONS="--nodes 500
 bench-placement: ## Simulate placement policies and update docs/internals (6 min); OPTIONS="--nodes 50"
 	@cargo build --release --locked -p peermon-bench
 	@"$(TARGET)/release/peermon-bench" placement $(OPTIONS)
+
+.PHONY: bench-alerts
+bench-alerts: bench-build ## Compare alert latency and cost with Prometheus and Alertmanager (90 s)
+	@dev/xtask/deps.sh test
+	@"$(TARGET)/release/peermon-bench" alerts --peermon "$(TARGET)/release/peermon"
+
+.PHONY: bench-settings
+bench-settings: bench-build ## Measure the time for a setting to reach 100 local daemons (60 s)
+	@"$(TARGET)/release/peermon-bench" settings --peermon "$(TARGET)/release/peermon"
 
 .PHONY: bench-scale
 bench-scale: bench-build ## Compare NODES (300) real daemons with the simulator (4 min)

@@ -22,7 +22,7 @@ const PROFILES: [(&str, &str); 2] = [
     ("default", ""),
     (
         "minimal",
-        "history.retention = \"1min\"\nprocesses = \"off\"\nprobes.without = [\"all\"]\n",
+        "sparklines.retention = \"1min\"\nprocesses = \"off\"\nprobes.without = [\"all\"]\n",
     ),
 ];
 

@@ -7,13 +7,19 @@
     reason = "benchmarks print their results"
 )]
 
+mod alerts;
+mod channels;
 mod cluster;
 mod footprint;
 mod gossip;
+mod history;
 mod hybrid;
 mod loaded;
+mod path;
 mod placement;
+mod read;
 mod scale;
+mod settings;
 mod soak;
 mod synthetic;
 
@@ -30,15 +36,22 @@ Benchmarks:
   footprint  CPU and memory at 1 Hz, compared with node_exporter, gmond and Netdata
   soak       Memory growth at eight times the normal rate, with restarting peers
   loaded     Latency with 8 busy loops per core, with and without real-time priority (needs root)
+  read       Shared memory, FUSE and the API compared with /proc/loadavg (needs root)
+  channels   Latency, throughput and cost of subscriptions, compared with bare TCP (60 s)
+  alerts     Alert latency and the cost of rules, compared with Prometheus and Alertmanager
   cluster    Resource use, traffic and data age of many local daemons
+  settings   Time for a cluster setting to reach every daemon
   scale      Real daemons compared with the simulator; two cores can run 300
+  history    Size, ingestion and queries, compared with Prometheus and VictoriaMetrics
   hybrid     One real daemon in simulated clusters of 500 and 2,200 nodes
+  path       Throughput of path tests compared with iperf3 (needs root)
   gossip     Simulated gossip compared with other protocols (see gossip --help)
   placement  Job slowdown under each placement policy (see placement --help)
   table      Serve the API of a large synthetic cluster (see table --help)
 
 Options:
   --peermon FILE  Binary to measure [default: target/release/peermon]
+  --store DIR     For history: use the samples in the store of a stopped daemon
   --seconds N     Duration [default: footprint 60, soak 2400, loaded 20, hybrid 120, others 30]
   --nodes N       Cluster size, 2 to 1000, or up to 10000 for hybrid [default: 100, scale 300]";
 
@@ -50,6 +63,7 @@ const HYBRID_NODES_MAX: u64 = 10_000;
 /// Command-line options.
 struct Options {
     peermon: PathBuf,
+    store: Option<PathBuf>,
     seconds: Option<u64>,
     nodes: Option<usize>,
 }
@@ -90,6 +104,7 @@ fn run() -> Result<()> {
 
     let mut options = Options {
         peermon: "target/release/peermon".into(),
+        store: None,
         seconds: None,
         nodes: None,
     };
@@ -106,6 +121,7 @@ fn run() -> Result<()> {
         };
         match arg.as_str() {
             "--peermon" => options.peermon = value.into(),
+            "--store" => options.store = Some(value.into()),
             "--seconds" => options.seconds = Some(number()?),
             "--nodes" => {
                 let n = number()?;
@@ -133,9 +149,20 @@ fn run() -> Result<()> {
     let seconds = |default| Duration::from_secs(options.seconds.unwrap_or(default));
     match bench.as_str() {
         "footprint" => footprint::run(&options.peermon, seconds(60)),
+        "path" => path::run(&options.peermon, seconds(60)),
+        "channels" => channels::run(&options.peermon, seconds(60)),
+        "history" => history::run(
+            &options.peermon,
+            options.nodes.unwrap_or(100),
+            seconds(60),
+            options.store.as_deref(),
+        ),
+        "alerts" => alerts::run(&options.peermon, seconds(30)),
         "soak" => soak::run(&options.peermon, seconds(2400)),
         "loaded" => loaded::run(&options.peermon, seconds(20)),
+        "read" => read::run(&options.peermon, seconds(30)),
         "cluster" => cluster::run(&options.peermon, options.nodes.unwrap_or(100), seconds(30)),
+        "settings" => settings::run(&options.peermon, options.nodes.unwrap_or(100), seconds(30)),
         "scale" => scale::run(&options.peermon, options.nodes.unwrap_or(300), seconds(30)),
         "hybrid" => hybrid::run(
             &options.peermon,

@@ -48,7 +48,7 @@ pub(crate) fn run(peermon: &Path, duration: Duration) -> Result<()> {
             join: seed.into_iter().collect(),
             key: [4; 32],
             config: format!(
-                "discovery.enabled = false\nperiod = \"{}ms\"\nhistory.retention = \
+                "discovery.enabled = false\nperiod = \"{}ms\"\nsparklines.retention = \
                  \"{RETENTION}\"\nbudget = \"0\"\ncpu_budget = \"off\"\n",
                 PERIOD.as_millis()
             ),
@@ -82,7 +82,7 @@ pub(crate) fn run(peermon: &Path, duration: Duration) -> Result<()> {
     })?;
 
     println!(
-        "{DAEMONS} daemons, period {} ms, history.retention {RETENTION}, for {:.0} min \
+        "{DAEMONS} daemons, period {} ms, sparklines.retention {RETENTION}, for {:.0} min \
          (equivalent to {:.1} h)\none peer restarts every minute; the node list and /metrics are \
          read every {} s",
         PERIOD.as_millis(),

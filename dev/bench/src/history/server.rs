@@ -1,0 +1,146 @@
+//! A Prometheus or VictoriaMetrics server on loopback.
+
+use anyhow::{Context, Result};
+use peermon_api::archive::LogPage;
+use peermon_backends::prometheus::RemoteWrite;
+use peermon_backends::{Endpoint, Writer};
+use peermon_outbound::http;
+use peermon_testbed::TestDir;
+use serde_json::Value;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+use tokio::runtime::Runtime;
+
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
+/// VictoriaMetrics writes and merges parts in the background.
+const MERGE_WAIT: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Product {
+    Prometheus,
+    VictoriaMetrics,
+}
+
+/// The server is killed on drop.
+pub(super) struct Server {
+    product: Product,
+    child: Child,
+    address: SocketAddr,
+    writer: RemoteWrite,
+    client: reqwest::Client,
+    runtime: Runtime,
+    directory: TestDir,
+}
+
+impl Server {
+    pub(super) fn start(product: Product, address: SocketAddr) -> Result<Server> {
+        let (program, flags) = match product {
+            Product::Prometheus => (
+                "prometheus",
+                format!(
+                    "--config.file=/dev/null --storage.tsdb.path=store --web.enable-admin-api \
+                     --web.enable-remote-write-receiver --web.listen-address={address}"
+                ),
+            ),
+            Product::VictoriaMetrics => (
+                "victoria-metrics",
+                format!("-storageDataPath=store -search.disableCache -httpListenAddr={address}"),
+            ),
+        };
+        let endpoint = Endpoint::new(format!("http://{address}/api/v1/write").parse()?, None);
+        let writer = RemoteWrite {
+            endpoint,
+            registry: peermon_model::Registry::default(),
+        };
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+
+        let directory = TestDir::new()?;
+        let child = Command::new(program)
+            .args(flags.split(' '))
+            .current_dir(directory.path())
+            .stderr(Stdio::null())
+            .spawn()
+            .with_context(|| format!("cannot start {program}; run `make deps`"))?;
+        Ok(Server {
+            product,
+            child,
+            address,
+            writer,
+            client: http::client(),
+            runtime,
+            directory,
+        })
+    }
+
+    pub(super) fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
+    pub(super) fn check_ready(&self) -> Result<()> {
+        self.post("api/v1/query?query=1").map(drop)
+    }
+
+    pub(super) fn write(&self, page: &LogPage) -> Result<()> {
+        Ok(self.runtime.block_on(self.writer.write(page))?)
+    }
+
+    /// Moves all samples to their final form on disk, and returns its size in bytes.
+    pub(super) fn compact(&self) -> Result<u64> {
+        let store = self.directory.path().join("store");
+        match self.product {
+            Product::Prometheus => {
+                self.post("api/v1/admin/tsdb/snapshot")?;
+                Ok(size(&store.join("snapshots")))
+            }
+            Product::VictoriaMetrics => {
+                for path in [
+                    "internal/force_flush",
+                    "snapshot/create",
+                    "internal/force_merge",
+                ] {
+                    self.post(path)?;
+                    std::thread::sleep(MERGE_WAIT);
+                }
+                self.post("snapshot/delete_all")?;
+                Ok(size(&store.join("data")) + size(&store.join("indexdb")))
+            }
+        }
+    }
+
+    /// Queries the mean of `cpu.busy` in each step, and returns the number of points.
+    pub(super) fn query(&self, start: i64, end: i64, step: i64) -> Result<usize> {
+        let body = self.post(&format!(
+            "api/v1/query_range?query=avg_over_time(peermon_cpu_busy_ratio[{step}s])\
+             &start={start}&end={end}&step={step}"
+        ))?;
+        let response: Value = serde_json::from_slice(&body)?;
+        Ok(response["data"]["result"][0]["values"]
+            .as_array()
+            .map_or(0, Vec::len))
+    }
+
+    fn post(&self, path: &str) -> Result<Vec<u8>> {
+        let request = self.client.post(format!("http://{}/{path}", self.address));
+        Ok(self
+            .runtime
+            .block_on(http::fetch(request, RESPONSE_BYTES_MAX))?)
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        self.child.kill().ok();
+        self.child.wait().ok();
+    }
+}
+
+fn size(path: &Path) -> u64 {
+    match std::fs::read_dir(path) {
+        Ok(entries) => entries.flatten().map(|entry| size(&entry.path())).sum(),
+        Err(_) => path.metadata().map_or(0, |metadata| metadata.len()),
+    }
+}
