@@ -68,6 +68,8 @@ pub struct FastRound {
     pub points: Batch,
     /// The CPU time that measuring them took.
     pub cost: Duration,
+    /// The factor by which the CPU budget lengthens the interval, or 1.
+    pub slowdown: u32,
 }
 
 /// The agent's implementation of [`Bus::sample_faster`].

@@ -10,6 +10,8 @@ use std::slice;
 
 /// Keeps a list to a few megabytes.
 const LISTED_MAX: usize = 10_000;
+/// A definition is copied to every source.
+const DEFINITION_BYTES_MAX: usize = 16 * 1024;
 
 #[derive(Serialize, Deserialize)]
 struct ListLocal(ListMetrics);
@@ -42,6 +44,11 @@ pub(crate) fn compile(bus: &Bus, definition: &Definition) -> Result<Plan, Error>
 /// Like [`compile`], but also parses the node set and rejects misspelled built-in names. Other
 /// unknown names are accepted, because they may be pushed later or on another node.
 pub(crate) fn validate(bus: &Bus, definition: &Definition) -> Result<(Plan, NodeSelector), Error> {
+    if serde_json::json!(definition).to_string().len() > DEFINITION_BYTES_MAX {
+        return Err(Error::BadRequest(format!(
+            "a subscription is limited to {DEFINITION_BYTES_MAX} bytes; use wildcards and node sets"
+        )));
+    }
     let plan = compile(bus, definition)?;
     let nodes = definition
         .watch

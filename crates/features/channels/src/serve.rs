@@ -21,7 +21,7 @@ use tokio::sync::mpsc;
 /// Enough for every node of a large cluster to follow two channels.
 const LEASES_MAX: usize = 4096;
 const LEASES_PER_PEER_MAX: usize = 1024;
-/// Time between checks for expired series and changes of the CPU budget.
+/// Time between checks for expired series.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Opens a stream with a new lease.
@@ -118,10 +118,11 @@ impl Server {
         };
         let bus = cx.bus.subscribe();
         let initial = match sampler {
-            Some(_) => cx
+            // The sampler is about to provide newer values of the host's metrics.
+            Some(_) if demand.interval < Duration::from_secs(1) => cx
                 .bus
                 .published(|key| demand.selectors.iter().any(|s| s.matches(key))),
-            None => cx.bus.latest(&demand.selectors),
+            _ => cx.bus.latest(&demand.selectors),
         };
         let inputs = Inputs {
             bus,
@@ -184,7 +185,6 @@ impl Server {
             if now >= maintain_at {
                 maintain_at = now + MAINTENANCE_INTERVAL;
                 self.step(lease, |source, _, env| {
-                    source.set_slowdown(inputs.sampler.as_ref().map_or(1, |_| cx.host.slowdown()));
                     source.retain(env, |id| cx.bus.contains(id));
                 });
             }
@@ -209,7 +209,9 @@ impl Server {
                     continue;
                 }
                 Some(round) = sampled => round.map(|round| {
-                    lock(lease).cost.add(round.cost.as_secs_f64());
+                    let mut lease = lock(lease);
+                    lease.cost.add(round.cost.as_secs_f64());
+                    lease.source.set_slowdown(round.slowdown);
                     (round.points, Origin::Sampler)
                 }),
                 batch = inputs.bus.recv() => batch.map(|batch| (batch, Origin::Bus)),

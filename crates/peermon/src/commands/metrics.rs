@@ -61,7 +61,7 @@ fn print_table(list: &[MetricSeries], output: &mut Output<'_>) -> Result<(), Fai
         Column::number("VALUE", 255),
         Column::text("UNIT", 20),
         Column::text("KIND", 30),
-        Column::text("DESCRIPTION", 10).shrinks_to(24),
+        Column::text("DESCRIPTION", 10).wraps_to(24),
     ];
     let has_one_target = list
         .iter()
