@@ -1,0 +1,286 @@
+//! Channels between in-memory nodes, in virtual time.
+
+use anyhow::{Context as _, Result};
+use futures_util::StreamExt;
+use peermon_api::channels::*;
+use peermon_api::{Caller, Error, Identity, Role, Stream};
+use peermon_channel::{LEASE, QUEUE_SAMPLES_MAX};
+use peermon_model::Value;
+use peermon_runtime::Context;
+use peermon_runtime::testing::Cluster;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+fn cluster(count: usize) -> Cluster {
+    Cluster::new(count, &[peermon_channels::FEATURE])
+}
+
+fn user(name: &str) -> Caller {
+    Caller {
+        identity: Identity::User(name.into()),
+        role: Role::User,
+    }
+}
+
+fn watch() -> Watch {
+    Watch {
+        selector: vec!["app.x".into()],
+        ..Watch::default()
+    }
+}
+
+fn samples(metric: &str, values: &[f64]) -> Push {
+    let sample = |value: &f64| PushSample {
+        metric: metric.into(),
+        value: *value,
+        ..PushSample::default()
+    };
+    Push {
+        samples: values.iter().map(sample).collect(),
+        ttl: None,
+    }
+}
+
+async fn push(cx: &Context, values: &[f64]) -> Result<Pushed> {
+    Ok(cx.call(&samples("app.x", values)).await?)
+}
+
+/// Collects items until the stream has been quiet for half a second.
+async fn drain<T>(stream: &mut Stream<T>) -> Result<Vec<T>> {
+    let mut items = Vec::new();
+    while let Ok(item) = timeout(Duration::from_millis(500), stream.next()).await {
+        items.push(item.context("the stream ended")??);
+    }
+    Ok(items)
+}
+
+async fn received(stream: &mut Stream<WatchUpdate>) -> Result<String> {
+    let mut words = Vec::new();
+    for WatchUpdate {
+        notices, samples, ..
+    } in drain(stream).await?
+    {
+        words.extend(notices.iter().map(|notice| format!("{:?}", notice.event)));
+        words.extend(
+            samples
+                .iter()
+                .map(|sample| format!("{}={}", sample.node, sample.value)),
+        );
+    }
+    Ok(words.join(" "))
+}
+
+async fn served(cx: &Context) -> Result<usize> {
+    let views = cx.call(&ListChannels {}).await?;
+    Ok(views
+        .iter()
+        .filter(|view| view.scope == ChannelScope::Served)
+        .count())
+}
+
+#[tokio::test(start_paused = true)]
+async fn identical_watches_share_a_stream_until_one_changes() -> Result<()> {
+    let cluster = cluster(2);
+    let (here, source) = (cluster.node(0), cluster.node(1));
+    push(&source, &[1.0]).await?;
+    let mut first = here.subscribe(&watch()).await?;
+    assert_eq!(received(&mut first).await?, "n1=1");
+    let mut second = here.subscribe(&watch()).await?;
+    assert_eq!(received(&mut second).await?, "n1=1");
+    sleep(LEASE * 3).await;
+    assert_eq!(served(&source).await?, 1);
+
+    let change = ChangeWatch {
+        id: 2,
+        watch: Watch {
+            min: Some(5.0),
+            ..watch()
+        },
+    };
+    assert!(matches!(
+        here.call_as(user("ann"), &change).await,
+        Err(Error::Forbidden(_))
+    ));
+    here.call(&change).await?;
+    assert_eq!(received(&mut second).await?, "Changed");
+    push(&source, &[2.0, 7.0]).await?;
+    assert_eq!(received(&mut first).await?, "n1=2 n1=7");
+    assert_eq!(received(&mut second).await?, "n1=7");
+
+    drop((first, second));
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(served(&source).await?, 0);
+    assert!(source.bus.demands().borrow().is_empty());
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_that_join_are_included_and_gaps_are_marked() -> Result<()> {
+    let cluster = cluster(1);
+    let mut stream = cluster
+        .node(0)
+        .subscribe(&Watch {
+            nodes: Some("up".into()),
+            ..watch()
+        })
+        .await?;
+    sleep(LEASE).await;
+    push(&cluster.add(""), &[1.0]).await?;
+    assert_eq!(received(&mut stream).await?, "NoMatch n1=1");
+
+    cluster.partition(&[1]);
+    assert_eq!(received(&mut stream).await?, "Unavailable");
+    push(&cluster.node(1), &[2.0, 3.0]).await?;
+    sleep(LEASE * 2).await;
+    cluster.partition(&[]);
+    assert_eq!(received(&mut stream).await?, "Gap n1=3");
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_client_loses_only_its_own_samples() -> Result<()> {
+    let cluster = cluster(1);
+    let cx = cluster.node(0);
+    push(&cx, &[0.0]).await?;
+    let (mut stalled, mut reading) = (cx.subscribe(&watch()).await?, cx.subscribe(&watch()).await?);
+    drain(&mut reading).await?;
+
+    let batch = vec![cx.bus.published(|_| true).remove(0); QUEUE_SAMPLES_MAX / 2];
+    for _ in 0..2 {
+        cx.bus.publish(batch.clone());
+        let updates = drain(&mut reading).await?;
+        assert_eq!(
+            updates.iter().flat_map(|update| &update.samples).count(),
+            batch.len()
+        );
+    }
+
+    let notice = &stalled.next().await.context("an update")??.notices[0];
+    assert_eq!(
+        (notice.event, notice.amount),
+        (WatchEvent::Dropped, Some(1.0))
+    );
+    assert_eq!(cx.counters()["channel.dropped.slow_client"], 1);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn aggregate_groups_by_node_label_and_omits_failed_nodes() -> Result<()> {
+    let cluster = cluster(3);
+    for (index, rack, value) in [(0, "a", 1.0), (1, "b", 2.0), (2, "b", 4.0)] {
+        cluster.edit_record(index, |record| {
+            record
+                .facts
+                .put("label.{}", Some("rack"), Value::text(rack))
+        });
+        push(&cluster.node(index), &[value]).await?;
+    }
+    let request = Watch {
+        aggregate: Some("sum".into()),
+        by: vec!["rack".into()],
+        ..watch()
+    };
+    let mut stream = cluster.node(0).subscribe(&request).await?;
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(received(&mut stream).await?, "*=1 *=6");
+
+    cluster.crash(2);
+    sleep(Duration::from_millis(700)).await;
+    assert_eq!(received(&mut stream).await?, "Unavailable *=1 *=2");
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_for_all_needs_every_node_at_once() -> Result<()> {
+    let cluster = cluster(3);
+    let request = Wait {
+        expr: "app.x > 5".into(),
+        nodes: Some("n[1-2]".into()),
+        all: true,
+        ..Wait::default()
+    };
+    let mut stream = cluster.node(0).subscribe(&request).await?;
+    let mut was_met =
+        async || anyhow::Ok(drain(&mut stream).await?.iter().any(|update| update.met));
+
+    push(&cluster.node(1), &[9.0]).await?;
+    assert!(!was_met().await?);
+    push(&cluster.node(2), &[9.0, 1.0]).await?;
+    assert!(was_met().await?, "a brief change counts");
+
+    cluster.crash(1);
+    assert!(!was_met().await?);
+    push(&cluster.node(2), &[9.0]).await?;
+    assert!(!was_met().await?, "a failed node does not count");
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn subscribers_follow_a_cluster_wide_channel() -> Result<()> {
+    let cluster = cluster(2);
+    let (admin, name) = (cluster.node(0), || "hot".to_string());
+    admin
+        .call(&CreateChannel {
+            name: name(),
+            watch: Watch {
+                min: Some(5.0),
+                ..watch()
+            },
+        })
+        .await?;
+    push(&admin, &[1.0]).await?;
+    let mut stream = cluster
+        .restart(1)
+        .subscribe(&Watch {
+            channel: Some(name()),
+            ..Watch::default()
+        })
+        .await?;
+    assert_eq!(received(&mut stream).await?, "");
+
+    admin
+        .call(&SetChannel {
+            name: name(),
+            watch: watch(),
+        })
+        .await?;
+    assert_eq!(received(&mut stream).await?, "Changed n0=1");
+
+    admin.call(&DeleteChannel { name: name() }).await?;
+    assert!(
+        received(&mut stream)
+            .await
+            .is_err_and(|error| error.to_string().contains("deleted"))
+    );
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn users_own_their_channels_and_series() -> Result<()> {
+    let cluster = cluster(2);
+    let cx = cluster.node(0);
+    cx.call_as(
+        user("ann"),
+        &CreateChannel {
+            name: "mine".into(),
+            watch: watch(),
+        },
+    )
+    .await?;
+    assert_eq!(cluster.node(1).call(&ListChannels {}).await?, []);
+    let delete = DeleteChannel {
+        name: "mine".into(),
+    };
+    assert!(matches!(
+        cx.call_as(user("bob"), &delete).await,
+        Err(Error::Forbidden(_))
+    ));
+    cx.call_as(user("ann"), &delete).await?;
+
+    cx.call_as(user("ann"), &samples("app.x", &[1.0])).await?;
+    for metric in ["app.x", "cpu.busy", "peermon.problems"] {
+        let result = cx.call_as(user("bob"), &samples(metric, &[1.0])).await;
+        assert!(matches!(result, Err(Error::Conflict(_))), "{metric}");
+    }
+    Ok(())
+}
