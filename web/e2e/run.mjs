@@ -69,6 +69,22 @@ await step("the UI is served with a strict content security policy", async () =>
   console.log(`   first contentful paint after ${Math.round(paint)} ms`);
 });
 
+await step("watch: live samples, a misspelled metric and a named channel", async () => {
+  await visit("#/watch");
+  const metric = page.getByLabel("Metric", { exact: true });
+  await metric.fill("cpu.bsy");
+  await metric.press("Enter");
+  await main.getByText("did you mean cpu.busy").waitFor();
+
+  await metric.fill("cpu.busy");
+  await metric.press("Enter");
+  await main.getByRole("row", { name: /replay-file-server cpu.busy .*%/ }).waitFor();
+
+  await main.getByRole("link", { name: "queues" }).click();
+  await main.getByRole("row", { name: "queue=render 100" }).waitFor();
+  await visit("#/overview");
+});
+
 await step("overview: heat map, best nodes, tooltips and keyboard navigation", async () => {
   const pressure = page.locator(".card", { hasText: "Pressure" }).locator(".big");
   const first = await pressure.innerText();
