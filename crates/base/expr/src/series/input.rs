@@ -12,6 +12,8 @@ use std::time::Duration;
 
 /// How long `absent` reports a particular series that has stopped.
 const ABSENT_RETENTION: Duration = Duration::from_hours(24);
+/// A sample that goes back further than this follows a clock step, and is used.
+const REORDER_MAX: Duration = Duration::from_secs(5);
 
 /// The target and labels for which an expression has one result.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -97,6 +99,13 @@ impl Input {
             point.time,
             point.value * Dimension::from_unit(series.unit).1,
         );
+        // A consumer that starts from the latest samples can then receive older, queued ones.
+        if entry
+            .latest
+            .is_some_and(|(time, _)| (time - REORDER_MAX..time).contains(&point.time))
+        {
+            return pushed;
+        }
         match &self.window {
             Some(_) if !sample.1.is_finite() || entry.latest == Some(sample) => return pushed,
             Some(window) => entry.buckets.push(window, entry.latest, sample),
@@ -177,7 +186,7 @@ pub fn instance_of(selector: &Selector, key: &SeriesKey) -> Option<Instance> {
     let matchers = selector.to_string().replace(['"', '\'', ' '], "");
     labels.retain(|name, value| {
         let fixed = format!("{name}={}", value.replace(' ', ""));
-        !pattern.contains(&format!(".{value}."))
+        !pattern.contains(&format!(".{}.", as_segment(value)))
             && !matchers
                 .split(['{', ',', '}'])
                 .any(|matcher| matcher == fixed)
@@ -186,9 +195,13 @@ pub fn instance_of(selector: &Selector, key: &SeriesKey) -> Option<Instance> {
     if let (Some(first), Some(last)) = (pattern.find('*'), pattern.rfind('*')) {
         let suffix = &pattern[last + 1..];
         let matched = key.metric.get(first..)?.strip_suffix(suffix)?;
-        if !key.labels.values().any(|value| value == matched) {
-            // `fs.*.free` means the free space, and not also `fs./home.inodes.free`.
-            let extends = |value: &String| matched.starts_with(&format!("{value}."));
+        if !key
+            .labels
+            .values()
+            .any(|value| as_segment(value) == matched)
+        {
+            // `fs.*.free` means the free space, and not also `fs.home.files.free`.
+            let extends = |value: &String| matched.starts_with(&format!("{}.", as_segment(value)));
             if first == last && !suffix.is_empty() && key.labels.values().any(extends) {
                 return None;
             }
@@ -199,4 +212,13 @@ pub fn instance_of(selector: &Selector, key: &SeriesKey) -> Option<Instance> {
         target: key.target.clone(),
         labels,
     })
+}
+
+/// Returns a label value as it appears in metric names, where `/var/lib` is `var-lib`.
+fn as_segment(value: &str) -> String {
+    match value.strip_prefix('/') {
+        Some("") => "root".into(),
+        Some(path) => path.replace(['/', ' '], "-"),
+        None => value.into(),
+    }
 }

@@ -48,11 +48,11 @@ fn at(second: u32) -> Environment<'static> {
 #[test]
 fn series_are_joined_by_labels() {
     let series = [
-        ("fs./.free mount=/", 10.0),
-        ("fs./.size mount=/", 100.0),
-        ("fs./.inodes.free mount=/", 7.0),
-        ("fs./a.free mount=/a", 30.0),
-        ("fs./a.size mount=/a", 60.0),
+        ("fs.root.free mount=/", 10.0),
+        ("fs.root.size mount=/", 100.0),
+        ("fs.root.inodes.free mount=/", 7.0),
+        ("fs.a.free mount=/a", 30.0),
+        ("fs.a.size mount=/a", 60.0),
         ("requests code=200", 8.0),
         ("requests code=500", 2.0),
         ("app.a.errors", 1.0),
@@ -62,7 +62,7 @@ fn series_are_joined_by_labels() {
     for (text, expected) in [
         ("fs.*.free / fs.*.size", &[Some(0.1), Some(0.5)][..]),
         ("fs.*.free{mount!='/'} * factor", &[Some(60.0)]),
-        ("fs.'/'.free + fs.'/a'.free", &[Some(40.0)]),
+        ("fs.root.free + fs.a.free", &[Some(40.0)]),
         ("requests{code=500} / requests{code=\"200\"}", &[Some(0.25)]),
         (
             "requests > 1 && label.code == '500'",

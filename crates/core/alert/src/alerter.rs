@@ -1,0 +1,483 @@
+//! The alerting state machine of one node.
+
+use crate::config::Policy;
+use crate::drain::Drain;
+use crate::log::{Log, Sourced};
+use crate::moment::{Moment, is_live};
+use crate::notifier::Notifier;
+use crate::outbox::View;
+use crate::protocol::{Output, Report, SyncLog, SyncReply};
+use crate::reports::{ALERTS_PER_NODE_MAX, Reports};
+use crate::rule::{CompiledRule, SavedAlert, Scope};
+use crate::rules::{Rules, keep_own_changes};
+use crate::summary::{DrainState, Summary, reference_clock};
+use peermon_api::{Alert, AlertList};
+use peermon_model::{Extension, Instant, NodeEntry, NodeId, Point, SeriesId, Timestamp};
+use serde::{Deserialize, Serialize};
+use std::cell::LazyCell;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Time for a starting node to find the other notifiers before it sends anything.
+const WARM_UP: Duration = Duration::from_secs(3);
+/// How long the summary mentions pending alerts after the last one, to limit gossip.
+const PENDING_LINGER: Duration = Duration::from_mins(10);
+
+/// The alerting state machine of one node.
+///
+/// Call [`Alerter::step`] about once a second, and soon after any `handle_*` method.
+#[derive(Debug)]
+pub struct Alerter {
+    started: Instant,
+    policy: Policy,
+    rules: Rules,
+    rule_errors: Vec<String>,
+    reports: Reports,
+    notifiers: BTreeMap<String, Notifier>,
+    drain: Drain,
+    changes: Vec<(Scope, Arc<Alert>)>,
+    summary: Option<Summary>,
+    last_pending: Option<Instant>,
+    unsaved: bool,
+}
+
+/// What an [`Alerter`] keeps across restarts.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct SavedState {
+    alerts: BTreeMap<String, Vec<SavedAlert>>,
+    logs: BTreeMap<String, Log>,
+    drain: Drain,
+}
+
+impl Alerter {
+    /// Creates an alerter that continues from `saved`.
+    pub fn new(moment: &Moment<'_>, policy: Policy, mut saved: SavedState) -> Alerter {
+        let notifiers = saved
+            .logs
+            .into_iter()
+            .map(|(name, log)| (name.clone(), Notifier::new(&name, log)));
+        let mut alerter = Alerter {
+            started: moment.now,
+            policy: Policy::default(),
+            rules: Rules::default(),
+            rule_errors: Vec::new(),
+            reports: Reports::default(),
+            notifiers: notifiers.collect(),
+            drain: saved.drain,
+            changes: Vec::new(),
+            summary: None,
+            last_pending: None,
+            unsaved: false,
+        };
+        alerter.handle_policy(policy);
+        for rule in alerter.rules.iter_mut() {
+            let alerts = saved.alerts.remove(rule.name()).unwrap_or_default();
+            rule.restore(moment.wall, alerts);
+        }
+        alerter
+    }
+
+    /// Applies new settings. Call [`Alerter::handle_table_change`] next.
+    pub fn handle_policy(&mut self, policy: Policy) {
+        if policy.rules != self.policy.rules {
+            let (resolved, errors) = self.rules.configure(&policy.rules);
+            self.changes.extend(resolved);
+            self.rule_errors = errors;
+        }
+
+        self.unsaved |= self
+            .notifiers
+            .extract_if(.., |name, _| !policy.receivers.contains_key(name))
+            .count()
+            > 0;
+        for name in policy.receivers.keys() {
+            self.notifiers
+                .entry(name.clone())
+                .or_insert_with(|| Notifier::new(name, Log::default()));
+        }
+        self.policy = policy;
+    }
+
+    /// Reacts to a change of membership. `eligible` returns the nodes that may send to a receiver.
+    pub fn handle_table_change<'a>(
+        &mut self,
+        moment: &Moment<'a>,
+        eligible: impl Fn(&str) -> Vec<&'a NodeEntry>,
+    ) {
+        self.rules.handle_table_change();
+        for (name, notifier) in &mut self.notifiers {
+            notifier.assign(moment, &eligible(name));
+        }
+    }
+
+    /// Takes samples of this node's series, and returns whether any rule reads them.
+    pub fn handle_points(&mut self, points: &[Point]) -> bool {
+        points
+            .iter()
+            .fold(false, |used, point| self.rules.push(point) | used)
+    }
+
+    /// Forgets the series for which `exists` is false.
+    pub fn retain_series(&mut self, now: Timestamp, exists: &dyn Fn(SeriesId) -> bool) {
+        self.rules.retain(now, exists);
+    }
+
+    /// Takes the result of [`Output::Fetch`], which is `None` on failure.
+    pub fn handle_report(&mut self, moment: &Moment<'_>, from: NodeId, report: Option<Report>) {
+        self.reports.handle_report(moment, from, report);
+    }
+
+    /// Answers another node. Returns `None` if this node does not know the receiver yet.
+    pub fn handle_sync(
+        &mut self,
+        moment: &Moment<'_>,
+        from: NodeId,
+        request: &SyncLog,
+    ) -> Option<SyncReply> {
+        Some(
+            self.notifiers
+                .get_mut(&request.receiver)?
+                .handle_sync(moment, from, request),
+        )
+    }
+
+    /// Takes the result of [`Output::Sync`], which is `None` on failure.
+    pub fn handle_sync_reply(
+        &mut self,
+        moment: &Moment<'_>,
+        from: NodeId,
+        request: &SyncLog,
+        reply: Option<&SyncReply>,
+    ) {
+        if let Some(notifier) = self.notifiers.get_mut(&request.receiver) {
+            notifier.handle_sync_reply(moment, from, request, reply);
+        }
+    }
+
+    /// Takes the result of [`Output::Send`].
+    pub fn handle_sent(&mut self, moment: &Moment<'_>, receiver: &str, delivered: bool) {
+        if let Some(notifier) = self.notifiers.get_mut(receiver) {
+            notifier.handle_sent(moment, delivered);
+        }
+    }
+
+    /// Evaluates rules, advances notifications, and returns the work to do.
+    pub fn step(&mut self, moment: &Moment<'_>) -> Vec<Output> {
+        self.changes
+            .extend(self.rules.evaluate(moment, moment.now - self.started));
+        self.unsaved |= !self.changes.is_empty();
+        keep_own_changes(moment, &mut self.changes);
+        let mut outputs: Vec<_> = self
+            .changes
+            .drain(..)
+            .map(|(_, alert)| Output::Record(alert))
+            .collect();
+
+        self.act(moment, &mut outputs);
+        self.advertise(moment, &mut outputs);
+        self.notify(moment, &mut outputs);
+        outputs
+    }
+
+    /// Returns the state to store, if it has changed since the last call.
+    pub fn poll_save(&mut self) -> Option<SavedState> {
+        for notifier in self.notifiers.values_mut() {
+            self.unsaved |= notifier.take_log_changed();
+        }
+        std::mem::take(&mut self.unsaved).then(|| SavedState {
+            alerts: self
+                .rules()
+                .map(|rule| (rule.name().into(), rule.save()))
+                .collect(),
+            logs: self
+                .notifiers
+                .iter()
+                .map(|(name, notifier)| (name.clone(), notifier.log().clone()))
+                .collect(),
+            drain: self.drain.clone(),
+        })
+    }
+
+    /// Returns the active rules.
+    pub fn rules(&self) -> impl Iterator<Item = &CompiledRule> {
+        self.rules.iter()
+    }
+
+    /// Returns a receiver's owner, followed by its standbys.
+    pub fn notifiers(&self, receiver: &str) -> Vec<NodeId> {
+        self.notifiers
+            .get(receiver)
+            .into_iter()
+            .flat_map(Notifier::notifiers)
+            .collect()
+    }
+
+    /// Describes invalid rules and exceeded limits.
+    pub fn problems(&self) -> Vec<String> {
+        let mut problems = self.rule_errors.clone();
+        for rule in self.rules().filter(|rule| rule.dropped() > 0) {
+            let (name, count) = (rule.name(), rule.dropped());
+            problems.push(format!(
+                "rule {name} matches too many series and ignored {count} samples"
+            ));
+        }
+        if let excess @ 1.. = self
+            .local_alerts()
+            .count()
+            .saturating_sub(ALERTS_PER_NODE_MAX)
+        {
+            problems.push(format!(
+                "{excess} alerts exceed the limit per node and are not reported"
+            ));
+        }
+        for (name, notifier) in &self.notifiers {
+            if let excess @ 1.. = notifier.overflow() {
+                problems.push(format!(
+                    "{excess} alerts exceed the limit of receiver {name}"
+                ));
+            }
+            if notifier.notifiers().next().is_none() {
+                problems.push(format!("no node that may send to receiver {name} is up"));
+            }
+        }
+        if self.drain.state() == DrainState::Requested {
+            problems.push("an automatic drain is waiting for room under the drain limit".into());
+        }
+        problems
+    }
+
+    /// Answers [`FetchReport`](crate::FetchReport).
+    pub fn report(&self) -> Report {
+        let mut alerts: Vec<_> = self.local_alerts().cloned().collect();
+        alerts.sort_by_key(|alert| {
+            (
+                Reverse((alert.state.is_firing(), alert.severity)),
+                alert.since,
+            )
+        });
+        alerts.truncate(ALERTS_PER_NODE_MAX);
+
+        let versions: Vec<_> = (alerts.iter().filter(|alert| alert.state.is_firing()))
+            .map(|a| {
+                format!(
+                    "{:?}",
+                    (a.since, a.state, &a.labels, &a.message, &a.suppressed)
+                )
+            })
+            .collect();
+        let digest = if versions.is_empty() {
+            0
+        } else {
+            (crate::stable_hash(versions) as u32).max(1)
+        };
+        Report { digest, alerts }
+    }
+
+    /// Returns requests that bring [`Alerter::list`] up to date.
+    pub fn refresh(&mut self, moment: &Moment<'_>, include_pending: bool) -> Vec<Output> {
+        self.reports
+            .start_fetches(moment, include_pending)
+            .into_iter()
+            .map(Output::Fetch)
+            .collect()
+    }
+
+    /// Returns whether reports are about to arrive.
+    pub fn is_refreshing(&self) -> bool {
+        self.reports.is_fetching()
+    }
+
+    /// Lists the known alerts, most severe first. With `local`, omits those of other nodes' series.
+    pub fn list(&self, moment: &Moment<'_>, local: bool) -> AlertList {
+        let me = moment.table.me;
+        let mut alerts: Vec<_> = (self.collect(moment).into_values())
+            .filter(|sourced| !local || sourced.origin.is_none_or(|origin| origin == me))
+            .map(|sourced| Arc::unwrap_or_clone(sourced.alert))
+            .collect();
+        alerts.sort_by_cached_key(|alert| {
+            let urgency = (
+                alert.state.is_firing(),
+                alert.suppressed.is_none(),
+                alert.severity,
+            );
+            (Reverse(urgency), alert.name.clone(), alert.node.clone())
+        });
+
+        let unreachable = (moment.members())
+            .filter(|node| !local && node.record.id != me && is_live(node))
+            .filter(|node| {
+                Summary::of(node).is_some() && self.reports.get(moment.now, node).is_none()
+            })
+            .map(|node| node.record.name.to_string());
+        AlertList {
+            alerts,
+            unreachable: unreachable.collect(),
+        }
+    }
+
+    fn local_alerts(&self) -> impl Iterator<Item = &Arc<Alert>> {
+        self.rules()
+            .filter(|rule| rule.scope() == Scope::Local)
+            .flat_map(CompiledRule::alerts)
+    }
+
+    fn act(&mut self, moment: &Moment<'_>, outputs: &mut Vec<Output>) {
+        // A listen-only node is not in the table, and takes no actions.
+        let (policy, Some(me)) = (&self.policy, moment.table.node(&moment.table.me)) else {
+            return;
+        };
+        let is_allowed = |alert: &Alert| {
+            let node = (alert.node == moment.name).then_some(me);
+            suppression(policy, moment.wall, alert, Some(me.record.id), node).is_none()
+        };
+        for rule in self.rules.iter_mut() {
+            for (alert, attempt) in rule.start_attempts(moment.wall, &is_allowed) {
+                outputs.push(Output::Run(rule.rule().action.clone(), alert, attempt));
+                self.unsaved = true;
+            }
+        }
+
+        let causes: Vec<_> = (self.rules.iter().filter(|rule| rule.rule().action.drain))
+            .flat_map(CompiledRule::alerts)
+            .filter(|alert| alert.state.is_firing() && alert.node == moment.name)
+            .map(|alert| (&**alert, alert.suppressed.is_none() && is_allowed(alert)))
+            .collect();
+        let before = self.drain.clone();
+        self.drain.update(moment, policy, &causes);
+        self.unsaved |= self.drain != before;
+
+        let advertised = self
+            .summary
+            .filter(|summary| summary.drain == DrainState::Drained)
+            .and(before.reason());
+        if self.drain.reason() != advertised {
+            outputs.push(Output::Advertise(
+                Extension::DRAINED,
+                self.drain.reason().map(Into::into),
+            ));
+        }
+    }
+
+    fn advertise(&mut self, moment: &Moment<'_>, outputs: &mut Vec<Output>) {
+        if moment.table.node(&moment.table.me).is_none() {
+            return;
+        }
+        let report = self.report();
+        if report.alerts.iter().any(|alert| !alert.state.is_firing()) {
+            self.last_pending = Some(moment.now);
+        }
+
+        let is_warm = moment.now - self.started >= WARM_UP;
+        let summary = Summary {
+            digest: report.digest,
+            pending: self
+                .last_pending
+                .is_some_and(|time| moment.now - time < PENDING_LINGER),
+            drain: self.drain.state(),
+            clock: reference_clock(moment, self.summary.and_then(|old| old.clock))
+                .filter(|_| is_warm),
+        };
+        if self.summary.replace(summary) != Some(summary) {
+            outputs.push(Output::Advertise(Extension::ALERTS, Some(summary.encode())));
+        }
+    }
+
+    fn notify(&mut self, moment: &Moment<'_>, outputs: &mut Vec<Output>) {
+        let me = moment.table.me;
+        self.reports.expire(moment);
+        let is_notifier = moment.now - self.started >= WARM_UP
+            && self
+                .notifiers
+                .values()
+                .any(|notifier| notifier.position(me).is_some() || notifier.is_failing());
+
+        let mut alerts = BTreeMap::new();
+        if is_notifier {
+            outputs.extend(self.refresh(moment, false));
+            alerts = self.collect(moment);
+            // A pending alert from the table may already be firing on a node that started earlier.
+            alerts.retain(|_, sourced| sourced.origin.is_none() || sourced.alert.state.is_firing());
+        }
+
+        let by_name = LazyCell::new(|| moment.members_by_name());
+        let is_isolated = !moment.isolated_from().is_empty();
+        let is_observable = |Sourced { origin, alert }: &Sourced| match origin {
+            Some(id) if *id == me => true,
+            Some(id) => moment
+                .table
+                .node(id)
+                .is_some_and(|node| self.reports.get(moment.now, node).is_some()),
+            None if is_isolated || self.rules.is_warming_up(&alert.name) => false,
+            None => alert.node.is_empty() || by_name.contains_key(alert.node.as_str()),
+        };
+        let view = View {
+            alerts: &alerts,
+            is_observable: &is_observable,
+        };
+        for (name, notifier) in &mut self.notifiers {
+            notifier.step(
+                moment,
+                is_notifier.then_some(&view),
+                &self.policy.receivers[name],
+                outputs,
+            );
+        }
+    }
+
+    /// Returns all known alerts by ID, with silences and drains applied. Nodes that are down
+    /// contribute none.
+    fn collect(&self, moment: &Moment<'_>) -> BTreeMap<String, Sourced> {
+        let by_name = LazyCell::new(|| moment.members_by_name());
+        let mut alerts = BTreeMap::new();
+        let mut add = |origin: Option<NodeId>, mut alert: Arc<Alert>| {
+            let node = by_name.get(alert.node.as_str()).copied();
+            if let Some(reason) = suppression(&self.policy, moment.wall, &alert, origin, node) {
+                Arc::make_mut(&mut alert).suppressed = Some(reason);
+            }
+            alerts.insert(alert.id.clone(), Sourced { origin, alert });
+        };
+
+        for node in moment.members().filter(|node| is_live(node)) {
+            let reported = match self.reports.get(moment.now, node) {
+                _ if node.record.id == moment.table.me => self.report().alerts,
+                Some(reported) => reported.to_vec(),
+                None => Vec::from_iter(self.reports.substitute(moment.wall, node).map(Arc::new)),
+            };
+            for alert in reported {
+                add(Some(node.record.id), alert);
+            }
+        }
+        for rule in self.rules().filter(|rule| rule.scope() != Scope::Local) {
+            rule.alerts().for_each(|alert| add(None, Arc::clone(alert)));
+        }
+        alerts
+    }
+}
+
+/// Returns the reason why an alert about `node` causes no notification or action.
+fn suppression(
+    policy: &Policy,
+    now: Timestamp,
+    alert: &Alert,
+    origin: Option<NodeId>,
+    node: Option<&NodeEntry>,
+) -> Option<String> {
+    if let Some(silence) = policy
+        .silences
+        .values()
+        .find(|silence| silence.covers(alert, now))
+    {
+        return Some(format!("silenced by {}", silence.id));
+    }
+
+    // Nobody is attending to a node that drained itself, so the cause and its death are reported.
+    let node = node.filter(|node| node.record.extensions.contains_key(&Extension::DRAINED))?;
+    let is_automatic = Summary::of(node).is_some_and(|summary| summary.drain != DrainState::None);
+    let is_cause = policy
+        .rules
+        .get(&alert.name)
+        .is_some_and(|rule| rule.action.drain);
+    (!(is_automatic && (is_cause || origin.is_none()))).then(|| "node is drained".into())
+}

@@ -1,0 +1,219 @@
+//! Rules, routing and silences.
+
+use peermon_api::{Alert, AlertSeverity};
+use peermon_model::{Labels, Timestamp, glob, units};
+use serde::{Deserialize, Deserializer, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use utoipa::ToSchema;
+
+/// The cluster settings that an [`Alerter`](crate::Alerter) follows.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Policy {
+    /// The rules by name, including the default rules.
+    pub rules: BTreeMap<String, AlertRule>,
+    /// The routing of each receiver, by name.
+    pub receivers: BTreeMap<String, Routing>,
+    /// The silences by ID.
+    pub silences: BTreeMap<String, Silence>,
+    /// How many nodes rules may drain. The default is a tenth of the cluster, and at least one.
+    pub drain_limit: Option<usize>,
+    /// A value that changes whenever an administrator undrains this node.
+    pub undrain: String,
+}
+
+/// Returns the rules that apply until an administrator replaces them.
+pub fn default_rules() -> BTreeMap<String, AlertRule> {
+    toml::from_str(include_str!("defaults.toml")).expect("the default rules are valid")
+}
+
+/// A condition to alert on.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct AlertRule {
+    /// The condition, such as `fs.*.used > 90%`.
+    pub when: String,
+    /// How long the condition must hold before the alert fires.
+    #[serde(rename = "for")]
+    pub hold: Seconds,
+    /// A condition that must also hold before the alert is resolved.
+    pub clear: Option<String>,
+    /// The severity.
+    pub severity: AlertSeverity,
+    /// Labels to add to the alerts.
+    pub labels: BTreeMap<String, String>,
+    /// A Jinja template with the variables `node`, `value`, `number`, `labels` and `unreachable`.
+    pub message: Option<String>,
+    /// What to check.
+    pub advice: String,
+    /// An alert that fires this many times in ten minutes is flapping. 0 turns detection off.
+    pub flap_limit: u8,
+    /// What the node does while the alert fires.
+    pub action: AlertAction,
+    /// Whether the rule is evaluated.
+    pub enabled: bool,
+}
+
+impl Default for AlertRule {
+    fn default() -> Self {
+        AlertRule {
+            when: String::new(),
+            hold: Seconds::default(),
+            clear: None,
+            severity: AlertSeverity::default(),
+            labels: Labels::new(),
+            message: None,
+            advice: String::new(),
+            flap_limit: 6,
+            action: AlertAction::default(),
+            enabled: true,
+        }
+    }
+}
+
+/// What a node does about its own alert.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct AlertAction {
+    /// Take the node out of placement until the alert is resolved.
+    pub drain: bool,
+    /// The name of a command under `[alerts.commands]` in the node's configuration.
+    pub run: Option<String>,
+    /// How many times to run the command while the alert keeps firing.
+    pub attempts: u32,
+    /// The minimum time between runs.
+    pub cooldown: Seconds,
+    /// The time after which the command is killed.
+    pub timeout: Seconds,
+    /// Notify and drain only if the alert still fires one cooldown after the last attempt.
+    pub escalate: bool,
+}
+
+impl Default for AlertAction {
+    fn default() -> Self {
+        AlertAction {
+            drain: false,
+            run: None,
+            attempts: 1,
+            cooldown: Seconds(300.0),
+            timeout: Seconds(30.0),
+            escalate: false,
+        }
+    }
+}
+
+/// Which alerts a receiver gets, and when.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+#[schema(as = AlertRouting)]
+pub struct Routing {
+    /// The lowest severity to send.
+    pub severity: AlertSeverity,
+    /// Label values that an alert must have. `*` matches any text.
+    #[serde(rename = "match")]
+    pub matchers: BTreeMap<String, String>,
+    /// Alerts with the same values of these labels share a message.
+    pub group_by: Vec<String>,
+    /// How long to wait for more alerts of a group.
+    pub group_wait: Seconds,
+    /// The time after which an alert that still fires is sent again.
+    pub repeat: Seconds,
+}
+
+impl Default for Routing {
+    fn default() -> Self {
+        Routing {
+            severity: AlertSeverity::Info,
+            matchers: Labels::new(),
+            group_by: vec!["alertname".into()],
+            group_wait: Seconds(5.0),
+            repeat: Seconds(4.0 * 3600.0),
+        }
+    }
+}
+
+impl Routing {
+    pub(crate) fn accepts(&self, alert: &Alert) -> bool {
+        alert.severity >= self.severity && matches(&self.matchers, alert)
+    }
+
+    pub(crate) fn group(&self, alert: &Alert) -> Labels {
+        let label = |name: &String| Some((name.clone(), alert.labels.get(name)?.clone()));
+        self.group_by.iter().filter_map(label).collect()
+    }
+}
+
+/// Stops the notifications and actions of matching alerts for a while.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct Silence {
+    /// The ID.
+    pub id: String,
+    /// Label values that an alert must have. `*` matches any text.
+    #[serde(rename = "match")]
+    pub matchers: BTreeMap<String, String>,
+    /// The nodes, or empty for all.
+    pub nodes: BTreeSet<String>,
+    /// The end, in Unix seconds.
+    pub until: Timestamp,
+    /// Who created it.
+    pub author: String,
+    /// Why it was created.
+    pub comment: String,
+}
+
+impl Silence {
+    pub(crate) fn covers(&self, alert: &Alert, now: Timestamp) -> bool {
+        now < self.until
+            && (self.nodes.is_empty() || self.nodes.contains(&alert.node))
+            && matches(&self.matchers, alert)
+    }
+}
+
+fn matches(matchers: &Labels, alert: &Alert) -> bool {
+    matchers
+        .iter()
+        .all(|(name, pattern)| glob(pattern, alert.labels.get(name).map_or("", String::as_str)))
+}
+
+/// A duration in seconds. Requests and files may also use a string such as `"5m"`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, PartialOrd, Serialize, ToSchema)]
+#[schema(as = AlertDuration)]
+pub struct Seconds(f64);
+
+impl Seconds {
+    /// Returns the duration.
+    pub fn get(self) -> Duration {
+        Duration::from_secs_f64(self.0)
+    }
+}
+
+impl From<Duration> for Seconds {
+    fn from(duration: Duration) -> Self {
+        Seconds(duration.as_secs_f64())
+    }
+}
+
+impl std::str::FromStr for Seconds {
+    type Err = units::ParseError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        units::parse_duration(text).map(Seconds::from)
+    }
+}
+
+impl<'de> Deserialize<'de> for Seconds {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        #[derive(Deserialize)]
+        #[serde(untagged, expecting = "expected a duration such as \"5m\"")]
+        enum Written {
+            Number(f64),
+            Text(String),
+        }
+
+        let text = match Written::deserialize(deserializer)? {
+            Written::Number(seconds) => seconds.to_string(),
+            Written::Text(text) => text,
+        };
+        text.parse().map_err(serde::de::Error::custom)
+    }
+}

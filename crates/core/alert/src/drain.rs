@@ -1,0 +1,80 @@
+//! The drain action and its cluster-wide limit.
+//!
+//! A fault often appears on many nodes at once. Each therefore gossips a request first, and drains
+//! only if it ranks within the limit among the nodes that are drained or have asked to be.
+
+use crate::config::Policy;
+use crate::moment::{Moment, is_live};
+use crate::summary::{DrainState, Summary};
+use peermon_api::Alert;
+use peermon_model::Instant;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// Time for simultaneous requests to reach every node.
+const REQUEST_WAIT: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Drain {
+    reason: Option<String>,
+    /// The last seen value of [`Policy::undrain`].
+    undrain: String,
+    /// The alerts that were firing when an administrator undrained the node.
+    overridden: BTreeSet<String>,
+    #[serde(skip)]
+    requested: Option<Instant>,
+}
+
+impl Drain {
+    /// Updates the state from the firing alerts that ask for a drain, each with whether it may
+    /// start one. A silence prevents a drain, but does not return a faulty node to service.
+    pub(crate) fn update(
+        &mut self,
+        moment: &Moment<'_>,
+        policy: &Policy,
+        causes: &[(&Alert, bool)],
+    ) {
+        if self.undrain != policy.undrain {
+            self.undrain.clone_from(&policy.undrain);
+            self.overridden = causes.iter().map(|(alert, _)| alert.id.clone()).collect();
+        }
+        self.overridden
+            .retain(|id| causes.iter().any(|(alert, _)| alert.id == *id));
+
+        let is_drained = self.reason.is_some();
+        let cause = causes.iter().find(|(alert, may_start)| {
+            (is_drained || *may_start) && !self.overridden.contains(&alert.id)
+        });
+        let Some((alert, _)) = cause else {
+            (self.reason, self.requested) = (None, None);
+            return;
+        };
+
+        let has_waited = moment.now - *self.requested.get_or_insert(moment.now) >= REQUEST_WAIT;
+        let size = moment.members().filter(|node| !node.hidden).count();
+        let limit = policy.drain_limit.unwrap_or((size / 10).max(1));
+        let ahead = moment.members().filter(|node| {
+            let state = Summary::of(node).unwrap_or_default().drain;
+            let (id, me) = (node.record.id, moment.table.me);
+            is_live(node)
+                && id != me
+                && state != DrainState::None
+                && (state != DrainState::Drained, id) < (!is_drained, me)
+        });
+        self.reason = ((is_drained || has_waited) && ahead.count() < limit)
+            .then(|| format!("alert {}", alert.name));
+    }
+
+    pub(crate) fn reason(&self) -> Option<&str> {
+        self.reason.as_deref()
+    }
+
+    pub(crate) fn state(&self) -> DrainState {
+        match (&self.reason, self.requested) {
+            (Some(_), _) => DrainState::Drained,
+            (None, Some(_)) => DrainState::Requested,
+            (None, None) => DrainState::None,
+        }
+    }
+}

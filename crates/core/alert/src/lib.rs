@@ -1,0 +1,41 @@
+//! Alert rules, their states, and the ownership of notifications.
+//!
+//! Every node runs an [`Alerter`]. It evaluates rules and gossips a short summary of the result.
+//! For each receiver, three nodes fetch the alerts behind those summaries and share a log of what
+//! was sent. See `docs/decisions/0025-alert-delivery.md` for the protocol.
+//!
+//! This crate does no I/O. The daemon and the simulator carry out each [`Output`].
+
+mod alerter;
+mod config;
+mod describe;
+mod drain;
+mod log;
+mod moment;
+mod notifier;
+mod outbox;
+mod protocol;
+pub mod replay;
+mod reports;
+mod rule;
+mod rules;
+mod state;
+mod summary;
+
+pub use alerter::{Alerter, SavedState};
+pub use config::{AlertAction, AlertRule, Policy, Routing, Seconds, Silence, default_rules};
+pub use moment::Moment;
+pub use notifier::SEND_TIMEOUT;
+pub use protocol::{FetchReport, Notification, Output, Report, SyncLog, SyncReply};
+pub use rule::{CompiledRule, Scope};
+pub use summary::clock_skew;
+
+/// Hashes strings with FNV-1a, which gives the same result in every build.
+fn stable_hash<T: AsRef<str>>(parts: impl IntoIterator<Item = T>) -> u64 {
+    parts.into_iter().fold(0xcbf2_9ce4_8422_2325, |hash, part| {
+        let bytes = part.as_ref().bytes().chain([0xff]);
+        bytes.fold(hash, |hash, byte| {
+            (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+        })
+    })
+}

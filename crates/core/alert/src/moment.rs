@@ -1,0 +1,100 @@
+//! The time and the cluster table at one step.
+
+use peermon_expr::NodeRow;
+use peermon_expr::series::Environment;
+use peermon_model::{
+    Instant, MemberState, NodeEntry, NodeId, Snapshot, Timestamp, Usage, rendezvous,
+};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// Nodes that are lost within this time of each other were probably lost for the same reason.
+const SAME_CAUSE: Duration = Duration::from_secs(10);
+
+/// What a node knows at one point in time.
+#[derive(Clone, Copy, Debug)]
+pub struct Moment<'a> {
+    /// The monotonic time.
+    pub now: Instant,
+    /// The wall-clock time.
+    pub wall: Timestamp,
+    /// The node's name.
+    pub name: &'a str,
+    /// The cluster table.
+    pub table: &'a Snapshot,
+    /// The node's top processes.
+    pub usage: Option<&'a Usage>,
+}
+
+impl<'a> Moment<'a> {
+    pub(crate) fn members(&self) -> impl Iterator<Item = &'a NodeEntry> + Clone + use<'a> {
+        self.table
+            .nodes
+            .iter()
+            .filter(|node| !node.record.listen_only)
+    }
+
+    /// Returns one member per name. A reinstalled machine replaces its former identity.
+    pub(crate) fn members_by_name(&self) -> BTreeMap<&'a str, &'a NodeEntry> {
+        let mut by_name = BTreeMap::new();
+        for node in self.members() {
+            let chosen = by_name.entry(node.record.name.as_str()).or_insert(node);
+            if (!is_live(node), node.in_state) < (!is_live(chosen), chosen.in_state) {
+                *chosen = node;
+            }
+        }
+        by_name
+    }
+
+    pub(crate) fn environment(
+        &self,
+        target: &'a str,
+        node: Option<&'a NodeEntry>,
+    ) -> Environment<'a> {
+        let node = node.map(|node| NodeRow {
+            snapshot: self.table,
+            node,
+            now: self.now,
+        });
+        Environment {
+            now: self.wall,
+            target,
+            node,
+        }
+    }
+
+    /// Returns the names of the nodes that this node lost together, if it is now alone. Its own
+    /// network is then the likely cause. The loss of a single node does not count.
+    pub(crate) fn isolated_from(&self) -> BTreeSet<&'a str> {
+        let others = self
+            .members()
+            .filter(|node| node.record.id != self.table.me && node.state != MemberState::Left);
+        if others.clone().any(|node| node.state == MemberState::Alive) {
+            return BTreeSet::new();
+        }
+
+        let latest = others
+            .clone()
+            .map(|node| node.in_state)
+            .min()
+            .unwrap_or_default();
+        let lost: BTreeSet<_> = others
+            .filter(|node| node.in_state <= latest + SAME_CAUSE)
+            .map(|node| node.record.name.as_str())
+            .collect();
+        if lost.len() > 1 {
+            lost
+        } else {
+            BTreeSet::new()
+        }
+    }
+}
+
+pub(crate) fn is_live(node: &NodeEntry) -> bool {
+    matches!(node.state, MemberState::Alive | MemberState::Suspect)
+}
+
+/// Orders nodes for alerting work. All receivers use one order, so that few nodes fetch reports.
+pub(crate) fn rank(nodes: impl IntoIterator<Item = NodeId>) -> Vec<NodeId> {
+    rendezvous::rank("alerts", nodes)
+}

@@ -1,0 +1,83 @@
+//! Messages between nodes, and the work that an alerter asks its caller to do.
+
+use crate::config::AlertAction;
+use crate::log::Log;
+use peermon_api::{Alert, Call, Route};
+use peermon_model::{Extension, Labels, NodeId};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Work for the caller of [`Alerter`](crate::Alerter). Every request must get a result.
+#[derive(Clone, Debug)]
+pub enum Output {
+    /// Set or remove an extension of the node's record.
+    Advertise(Extension, Option<Vec<u8>>),
+    /// Send [`FetchReport`] to a node, then call `handle_report`.
+    Fetch(NodeId),
+    /// Send the request to a node, then call `handle_sync_reply`.
+    Sync(NodeId, SyncLog),
+    /// Deliver a message within [`SEND_TIMEOUT`](crate::SEND_TIMEOUT), then call `handle_sent`.
+    Send(Notification),
+    /// Record in history that an alert fired, began to flap or was resolved.
+    Record(Arc<Alert>),
+    /// Run an action's command. The number counts attempts from 1.
+    Run(AlertAction, Arc<Alert>, u32),
+}
+
+/// One message to a receiver. Its alerts are either all firing or all resolved.
+#[derive(Clone, Debug)]
+pub struct Notification {
+    /// The same for every attempt to deliver these changes, whichever node makes it.
+    pub id: String,
+    /// The name of the receiver.
+    pub receiver: String,
+    /// The labels by which the alerts were grouped.
+    pub group: Labels,
+    /// Each alert, and the number of this message among those about it.
+    pub alerts: Vec<(Arc<Alert>, u32)>,
+}
+
+/// Asks a node for the alerts about its own series.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct FetchReport {}
+
+impl Call for FetchReport {
+    type Response = Report;
+    const ROUTE: Route = Route::peer("alerts/peer/report");
+}
+
+/// The alerts about a node's own series.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Report {
+    pub(crate) digest: u32,
+    pub(crate) alerts: Vec<Arc<Alert>>,
+}
+
+/// Exchanges a receiver's notification log, and takes or releases the lease to send to it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SyncLog {
+    pub(crate) receiver: String,
+    /// Orders one node's requests, so that a delayed release cannot end a later lease.
+    pub(crate) serial: u64,
+    /// Distinguishes a restarted node from the holder of a lease.
+    pub(crate) incarnation: u32,
+    pub(crate) claim: bool,
+    /// The IDs of the alerts that the caller is about to resolve.
+    pub(crate) resolving: BTreeSet<String>,
+    /// Whether the caller has messages that it failed to deliver earlier.
+    pub(crate) is_retry: bool,
+    pub(crate) log: Log,
+}
+
+impl Call for SyncLog {
+    type Response = SyncReply;
+    const ROUTE: Route = Route::peer("alerts/peer/sync");
+}
+
+/// The response to [`SyncLog`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SyncReply {
+    pub(crate) granted: bool,
+    pub(crate) log: Log,
+}

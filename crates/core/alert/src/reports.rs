@@ -1,0 +1,167 @@
+//! A cache of other nodes' alerts, which is refreshed when their gossiped summaries change.
+
+use crate::moment::{Moment, is_live};
+use crate::protocol::Report;
+use crate::summary::Summary;
+use peermon_api::{Alert, AlertState};
+use peermon_model::{Instant, NodeEntry, NodeId, Timestamp};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Alerts that one node reports. The most severe are kept.
+pub(crate) const ALERTS_PER_NODE_MAX: usize = 256;
+/// Concurrent requests, which bounds the connections opened when a rule fires everywhere.
+const FETCHES_MAX: usize = 32;
+/// A report this recent is trusted over the summary, which may still be on its way.
+const RECENT: Duration = Duration::from_secs(3);
+const REFETCH: Duration = Duration::from_secs(1);
+const RETRY: Duration = Duration::from_secs(5);
+/// How long requests must fail before that is itself an alert.
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Default)]
+pub(crate) struct Reports(BTreeMap<NodeId, Cached>);
+
+#[derive(Debug, Default)]
+struct Cached {
+    report: Option<(Instant, Report)>,
+    /// The time of the last request, and the digest in the summary at that time.
+    requested: Option<(Instant, u32)>,
+    in_flight: bool,
+    failing_since: Option<Timestamp>,
+}
+
+impl Reports {
+    /// Returns a live node's alerts, or `None` if they are not known.
+    pub(crate) fn get(&self, now: Instant, node: &NodeEntry) -> Option<&[Arc<Alert>]> {
+        let summary = Summary::of(node).filter(|_| is_live(node))?;
+        match self
+            .0
+            .get(&node.record.id)
+            .and_then(|cached| cached.report.as_ref())
+        {
+            Some((time, report)) if report.digest == summary.digest || now - *time < RECENT => {
+                Some(&report.alerts)
+            }
+            _ if summary.digest == 0 => Some(&[]),
+            _ => None,
+        }
+    }
+
+    /// Returns whether a node that has not failed before is still to answer.
+    pub(crate) fn is_fetching(&self) -> bool {
+        self.0
+            .values()
+            .any(|cached| cached.in_flight && cached.failing_since.is_none())
+    }
+
+    /// Returns the nodes to ask now, starting with those asked longest ago.
+    pub(crate) fn start_fetches(
+        &mut self,
+        moment: &Moment<'_>,
+        include_pending: bool,
+    ) -> Vec<NodeId> {
+        let mut wanted = Vec::new();
+        for node in moment
+            .members()
+            .filter(|node| is_live(node) && node.record.id != moment.table.me)
+        {
+            let (id, Some(summary)) = (node.record.id, Summary::of(node)) else {
+                continue;
+            };
+            let wants_pending = include_pending && summary.pending;
+            if summary.digest == 0 && !wants_pending && !self.0.contains_key(&id) {
+                continue;
+            }
+
+            let cached = self.0.entry(id).or_default();
+            let is_outdated = cached.report.as_ref().is_none_or(|(_, report)| {
+                let has_pending = report.alerts.iter().any(|alert| !alert.state.is_firing());
+                report.digest != summary.digest || (include_pending && has_pending)
+            });
+            let pause = if cached.failing_since.is_some() {
+                RETRY
+            } else {
+                REFETCH
+            };
+            let may_ask = cached.requested.is_none_or(|(time, digest)| {
+                digest != summary.digest || moment.now - time >= pause
+            });
+            if (is_outdated || wants_pending) && may_ask && !cached.in_flight {
+                wanted.push((cached.requested, id, summary.digest));
+            }
+        }
+
+        wanted.sort_unstable();
+        wanted.truncate(
+            FETCHES_MAX.saturating_sub(self.0.values().filter(|cached| cached.in_flight).count()),
+        );
+        for (_, id, digest) in &wanted {
+            let cached = self.0.entry(*id).or_default();
+            (cached.requested, cached.in_flight) = (Some((moment.now, *digest)), true);
+        }
+        wanted.into_iter().map(|(_, id, _)| id).collect()
+    }
+
+    pub(crate) fn handle_report(
+        &mut self,
+        moment: &Moment<'_>,
+        from: NodeId,
+        report: Option<Report>,
+    ) {
+        let cached = self.0.entry(from).or_default();
+        cached.in_flight = false;
+        cached.failing_since = report
+            .is_none()
+            .then(|| cached.failing_since.unwrap_or(moment.wall));
+        if let Some(mut report) = report {
+            report.alerts.truncate(ALERTS_PER_NODE_MAX);
+            cached.report = Some((moment.now, report));
+        }
+    }
+
+    /// Forgets nodes that are down or no longer have alerts.
+    pub(crate) fn expire(&mut self, moment: &Moment<'_>) {
+        self.0.retain(|id, cached| {
+            let summary = moment
+                .table
+                .node(id)
+                .filter(|node| is_live(node))
+                .and_then(Summary::of);
+            // A failure says nothing about the present unless requests have continued.
+            if cached
+                .requested
+                .is_some_and(|(time, _)| moment.now - time > UNREACHABLE_AFTER)
+            {
+                cached.failing_since = None;
+            }
+            cached.in_flight
+                || cached
+                    .report
+                    .as_ref()
+                    .is_some_and(|(time, _)| moment.now - *time < RECENT)
+                || summary.is_some_and(|summary| summary.digest != 0 || summary.pending)
+        });
+    }
+
+    /// Returns an alert in place of those that a node has but cannot report.
+    pub(crate) fn substitute(&self, now: Timestamp, node: &NodeEntry) -> Option<Alert> {
+        let since = self.0.get(&node.record.id)?.failing_since?;
+        let (name, node) = ("alerts-unreachable", node.record.name.as_str());
+        let labels = [("alertname", name), ("node", node), ("severity", "warning")];
+        (now.since(since) >= UNREACHABLE_AFTER).then(|| Alert {
+            id: format!("{:016x}", crate::stable_hash([name, node])),
+            name: name.into(),
+            node: node.into(),
+            state: AlertState::Firing,
+            labels: labels
+                .map(|(name, value)| (name.to_string(), value.to_string()))
+                .into(),
+            since,
+            message: format!("{node} has alerts, but does not accept peer connections"),
+            advice: "Run `peermon alert list` on it, and allow TCP on the gossip port.".into(),
+            ..Alert::default()
+        })
+    }
+}

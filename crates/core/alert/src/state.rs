@@ -1,0 +1,182 @@
+//! The state machine of one alert.
+
+use crate::config::{AlertAction, AlertRule};
+use peermon_api::AlertState;
+use peermon_model::Timestamp;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// The period in which firings count towards a rule's `flap_limit`.
+const FLAP_WINDOW: Duration = Duration::from_mins(10);
+/// How long the condition must stay the same before an alert stops flapping.
+const FLAP_QUIET: Duration = Duration::from_mins(5);
+/// How long a firing alert outlasts its data.
+const MISSING_DATA_GRACE: Duration = Duration::from_secs(30);
+
+/// What a rule's expressions say about one instance.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Reading {
+    /// The condition holds.
+    Bad,
+    /// Neither the condition nor the clear condition holds.
+    Between,
+    /// The alert can be resolved.
+    Good,
+    /// Data is missing.
+    Unknown,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Lifecycle {
+    /// `None` while there is no alert.
+    state: Option<AlertState>,
+    since: Timestamp,
+    /// Whether the last decisive reading was bad, and since when.
+    is_bad: bool,
+    changed: Timestamp,
+    firings: Vec<Timestamp>,
+    attempts: u32,
+    last_attempt: Option<Timestamp>,
+    #[serde(skip)]
+    unknown_since: Option<Timestamp>,
+}
+
+impl Lifecycle {
+    pub(crate) fn state(&self) -> Option<AlertState> {
+        self.state
+    }
+
+    pub(crate) fn since(&self) -> Timestamp {
+        self.since
+    }
+
+    pub(crate) fn is_firing(&self) -> bool {
+        self.state.is_some_and(AlertState::is_firing)
+    }
+
+    /// Returns whether there is nothing to remember.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.state.is_none() && self.firings.is_empty() && self.last_attempt.is_none()
+    }
+
+    pub(crate) fn update(&mut self, now: Timestamp, reading: Reading, rule: &AlertRule) {
+        self.expire(now, rule);
+        self.unknown_since =
+            (reading == Reading::Unknown).then(|| self.unknown_since.unwrap_or(now).min(now));
+        let is_gone = self
+            .unknown_since
+            .is_some_and(|time| now.since(time) >= MISSING_DATA_GRACE);
+        let is_bad = match reading {
+            Reading::Bad => true,
+            Reading::Good => false,
+            Reading::Between | Reading::Unknown => self.is_bad && self.is_firing() && !is_gone,
+        };
+        if is_bad != self.is_bad {
+            (self.is_bad, self.changed) = (is_bad, now);
+        }
+
+        let stable_for = now.since(self.changed);
+        if self.state.is_none() {
+            (self.since, self.attempts) = (now, 0);
+        }
+        self.state = match self.state {
+            Some(AlertState::Flapping) if stable_for < FLAP_QUIET => self.state,
+            _ if !is_bad => None,
+            Some(AlertState::Firing | AlertState::Flapping) => Some(AlertState::Firing),
+            _ if stable_for < rule.hold.get() => Some(AlertState::Pending),
+            _ if rule.flap_limit == 0 => Some(AlertState::Firing),
+            _ => {
+                self.firings.push(now);
+                let is_flapping = self.firings.len() >= usize::from(rule.flap_limit);
+                Some(if is_flapping {
+                    AlertState::Flapping
+                } else {
+                    AlertState::Firing
+                })
+            }
+        };
+    }
+
+    /// Records a run of the action's command if one is due, and returns its number.
+    pub(crate) fn start_attempt(&mut self, now: Timestamp, action: &AlertAction) -> Option<u32> {
+        let is_due = self.is_firing() && self.is_bad && self.last_attempt.is_none();
+        (is_due && self.attempts < action.attempts).then(|| {
+            self.attempts += 1;
+            self.last_attempt = Some(now);
+            self.attempts
+        })
+    }
+
+    /// Returns whether notifications wait for the action's command to fix the problem.
+    pub(crate) fn is_remediating(&self, action: &AlertAction) -> bool {
+        action.escalate
+            && self.state == Some(AlertState::Firing)
+            && (self.attempts < action.attempts || self.last_attempt.is_some())
+    }
+
+    /// Ends old timers, and restarts those that lie in the future after a clock step.
+    fn expire(&mut self, now: Timestamp, rule: &AlertRule) {
+        self.changed = self.changed.min(now);
+        self.firings
+            .retain(|time| *time <= now && now.since(*time) < FLAP_WINDOW);
+        self.last_attempt = (self.last_attempt.map(|time| time.min(now)))
+            .filter(|time| now.since(*time) < rule.action.cooldown.get());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Feeds one reading per minute: `#` bad, `-` between, `.` good and `?` unknown. The result is
+    /// `p` pending, `F` firing, `~` flapping, `R` for a command run and `w` while waiting for it.
+    fn check(rule: &str, readings: &str, expected: &str) {
+        let rule: AlertRule = toml::from_str(rule).expect("a valid rule");
+        let mut lifecycle = Lifecycle::default();
+        let states = readings.chars().zip(0..).map(|(symbol, minute)| {
+            let now = Timestamp(0) + Duration::from_mins(minute);
+            let reading = match symbol {
+                '#' => Reading::Bad,
+                '-' => Reading::Between,
+                '.' => Reading::Good,
+                _ => Reading::Unknown,
+            };
+            lifecycle.update(now, reading, &rule);
+            let ran =
+                rule.action.run.is_some() && lifecycle.start_attempt(now, &rule.action).is_some();
+            match lifecycle.state() {
+                _ if ran => 'R',
+                _ if lifecycle.is_remediating(&rule.action) => 'w',
+                Some(AlertState::Pending) => 'p',
+                Some(AlertState::Firing) => 'F',
+                Some(AlertState::Flapping) => '~',
+                _ => '.',
+            }
+        });
+        assert_eq!(states.collect::<String>(), expected);
+    }
+
+    #[test]
+    fn alert_fires_after_the_hold_and_ends_at_the_clear_condition() {
+        check("for = '2m'", "##-##?###--#.-", "pp.pp.ppFFFF..");
+    }
+
+    #[test]
+    fn short_gap_in_the_data_does_not_resolve() {
+        check("", "#?#??", "FFFF.");
+    }
+
+    #[test]
+    fn flapping_lasts_until_the_condition_is_stable() {
+        check("flap_limit = 3", "#.#.#.#......", "F.F.~~~~~~~~.");
+        check("flap_limit = 3", "#.#.######", "F.F.~~~~~F");
+        check("flap_limit = 0", "#.#.#.", "F.F.F.");
+    }
+
+    #[test]
+    fn escalation_follows_the_last_attempt_and_cooldown_spans_firings() {
+        let rule = "action = { run = 'x', attempts = 2, cooldown = '3m', escalate = true }";
+        check(rule, "########", "RwwRwwFF");
+        check(rule, "#.##.", "R.wR.");
+    }
+}

@@ -1,0 +1,76 @@
+//! What a node gossips about its alerts.
+
+use crate::moment::{Moment, is_live};
+use peermon_model::{Extension, NodeEntry};
+use serde::{Deserialize, Serialize};
+
+/// Nodes per zone that publish their clock. The median of five tolerates two wrong clocks.
+const REFERENCE_CLOCKS: usize = 5;
+/// The drift after which a reference clock is published again.
+const CLOCK_TOLERANCE_MS: u64 = 500;
+
+/// The value of [`Extension::ALERTS`]. A node without one has not loaded its alerts yet.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Summary {
+    /// A hash of the firing alerts, or 0 if there are none.
+    pub(crate) digest: u32,
+    /// Whether an alert was pending recently. Pending alerts change too often to be gossiped.
+    pub(crate) pending: bool,
+    pub(crate) drain: DrainState,
+    /// Wall-clock time minus cluster time in milliseconds, if the node is a reference clock.
+    pub(crate) clock: Option<i64>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum DrainState {
+    #[default]
+    None,
+    Requested,
+    Drained,
+}
+
+impl Summary {
+    pub(crate) fn of(node: &NodeEntry) -> Option<Summary> {
+        postcard::from_bytes(node.record.extensions.get(&Extension::ALERTS)?).ok()
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        postcard::to_stdvec(self).expect("a summary has only numbers")
+    }
+}
+
+/// Returns how many seconds this node's wall clock is ahead of the median of its zone's reference
+/// clocks, to within about half a second.
+pub fn clock_skew(moment: &Moment<'_>) -> Option<f64> {
+    let mut offsets: Vec<_> = references(moment)
+        .filter_map(|node| Summary::of(node)?.clock)
+        .collect();
+    offsets.sort_unstable();
+    let median = offsets.get(offsets.len() / 2)?;
+    Some(clock_offset(moment)?.saturating_sub(*median) as f64 / 1e3)
+}
+
+/// Returns the next value of [`Summary::clock`].
+pub(crate) fn reference_clock(moment: &Moment<'_>, published: Option<i64>) -> Option<i64> {
+    references(moment).find(|node| node.record.id == moment.table.me)?;
+    let offset = clock_offset(moment)?;
+    published
+        .filter(|old| old.abs_diff(offset) < CLOCK_TOLERANCE_MS)
+        .or(Some(offset))
+}
+
+fn references<'a>(moment: &Moment<'a>) -> impl Iterator<Item = &'a NodeEntry> {
+    let zone = moment
+        .table
+        .node(&moment.table.me)
+        .map(|me| &me.record.zone);
+    moment
+        .members()
+        .filter(move |node| is_live(node) && Some(&node.record.zone) == zone)
+        .take(REFERENCE_CLOCKS)
+}
+
+fn clock_offset(moment: &Moment<'_>) -> Option<i64> {
+    let cluster_time = moment.table.clock + (moment.now - moment.table.taken);
+    (!moment.table.clock.is_zero()).then(|| (moment.wall - cluster_time).0 / 1000)
+}

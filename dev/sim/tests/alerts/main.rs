@@ -1,0 +1,227 @@
+//! Runs alerters on simulated gossip nodes, with crashes, partitions and an unreliable receiver.
+
+mod sim;
+
+use peermon_alert::{AlertRule, Policy, Routing, default_rules};
+use peermon_model::{Extension, Timestamp};
+use sim::Sim;
+use std::time::Duration;
+
+#[test]
+fn lasting_alerts_are_delivered_once_in_20_runs() {
+    (0..20).for_each(random_run);
+}
+
+#[test]
+#[ignore = "slow; run by make test-long"]
+fn lasting_alerts_are_delivered_once_in_500_runs() {
+    let failed: Vec<_> = (0..500)
+        .filter(|seed| std::panic::catch_unwind(|| random_run(*seed)).is_err())
+        .collect();
+    assert!(failed.is_empty(), "failed seeds: {failed:?}");
+}
+
+#[test]
+fn dead_rack_is_one_message_even_if_it_held_the_owner() {
+    let mut sim = Sim::new(1, 20, policy());
+    let owner = sim.owner();
+    (0..8).for_each(|offset| sim.crash((owner + offset) % 20));
+    sim.run_for(60);
+    assert_eq!(sim.deliveries.len(), 1);
+    assert_eq!(sim.told_firing(), sim.truth());
+}
+
+#[test]
+fn isolated_node_reports_only_itself() {
+    let mut sim = Sim::new(2, 5, policy());
+    sim.partition(&[3]);
+    sim.run_for(60);
+    let expected = ["node-down", "node-isolated"].map(|rule| sim.key(rule, 3));
+    assert_eq!(sim.told_firing(), expected.into());
+
+    sim.partition(&[]);
+    sim.run_for(90);
+    assert_eq!((sim.told_firing().len(), sim.deliveries.len()), (0, 4));
+}
+
+#[test]
+fn standby_sends_when_only_the_owner_cannot_reach_the_receiver() {
+    let mut sim = Sim::new(3, 5, policy());
+    let owner = sim.owner();
+    sim.hosts[owner].reaches_receiver = false;
+    sim.hosts[0].is_faulty = true;
+    sim.run_for(60);
+    assert_eq!(sim.deliveries.len(), 1);
+
+    sim.hosts[owner].reaches_receiver = true;
+    sim.run_for(60);
+    assert_eq!(sim.deliveries.len(), 1);
+}
+
+#[test]
+fn receiver_hears_of_an_alert_that_ended_while_it_was_down() {
+    let mut sim = Sim::new(4, 4, policy());
+    sim.set_receiver_up(false);
+    for is_faulty in [true, false] {
+        sim.hosts[1].is_faulty = is_faulty;
+        sim.run_for(60);
+    }
+    sim.set_receiver_up(true);
+    sim.run_for(60);
+    assert_eq!((sim.deliveries.len(), sim.told_firing().len()), (2, 0));
+    assert_eq!(
+        sim.attempted_ids.len(),
+        2,
+        "retries keep their ID on every node"
+    );
+}
+
+#[test]
+fn reminders_stop_while_the_node_is_down() {
+    let mut policy = policy();
+    policy.rules.remove("node-down");
+    policy.receivers.get_mut("hook").expect("exists").repeat = Duration::from_mins(1).into();
+    let mut sim = Sim::new(5, 4, policy);
+    sim.hosts[2].is_faulty = true;
+    sim.run_for(170);
+    assert_eq!(sim.deliveries.len(), 3);
+
+    sim.crash(2);
+    sim.run_for(170);
+    assert_eq!(sim.deliveries.len(), 3);
+}
+
+#[test]
+fn cluster_rule_fires_once_for_the_cluster() {
+    let rule = AlertRule {
+        when: "count(true) < 4".into(),
+        ..AlertRule::default()
+    };
+    let mut sim = Sim::new(
+        6,
+        5,
+        Policy {
+            rules: [("few".into(), rule)].into(),
+            ..policy()
+        },
+    );
+    for (host, messages) in [(1, 0), (2, 1)] {
+        sim.crash(host);
+        sim.run_for(40);
+        assert_eq!(sim.deliveries.len(), messages);
+    }
+}
+
+#[test]
+fn simultaneous_drains_stay_within_the_limit() {
+    let mut policy = Policy {
+        drain_limit: Some(2),
+        ..policy()
+    };
+    policy.rules.get_mut("fault").expect("exists").action.drain = true;
+    let mut sim = Sim::new(7, 8, policy);
+    let drained = |sim: &Sim| {
+        sim.hosts
+            .iter()
+            .filter(|host| host.extensions.contains_key(&Extension::DRAINED))
+            .count()
+    };
+
+    for (is_faulty, expected) in [(true, 2), (false, 0)] {
+        sim.hosts
+            .iter_mut()
+            .for_each(|host| host.is_faulty = is_faulty);
+        for _ in 0..120 {
+            sim.tick();
+            assert!(drained(&sim) <= 2);
+        }
+        assert_eq!(drained(&sim), expected);
+        assert_eq!(sim.told_firing(), sim.truth());
+    }
+}
+
+#[test]
+fn node_that_cannot_be_queried_is_still_reported() {
+    let mut sim = Sim::new(8, 6, policy());
+    let notifiers = sim.notifiers();
+    let host = (0..6)
+        .find(|host| !notifiers.contains(host))
+        .expect("only three notify");
+    (sim.hosts[host].is_faulty, sim.hosts[host].accepts_tcp) = (true, false);
+    sim.run_for(60);
+    assert_eq!(
+        sim.told_firing(),
+        [sim.key("alerts-unreachable", host)].into()
+    );
+}
+
+#[test]
+fn only_the_wrong_clock_is_skewed() {
+    let mut sim = Sim::new(9, 7, policy());
+    for (index, host) in sim.hosts.iter_mut().enumerate() {
+        host.clock = Timestamp::from_seconds(if index == 2 { 1030.0 } else { 1000.0 });
+    }
+    sim.run_for(10);
+    let skews = (0..7).map(|host| sim.with(host, |_, moment| peermon_alert::clock_skew(moment)));
+    let rounded: Vec<_> = skews
+        .map(|skew| skew.flatten().expect("known").round())
+        .collect();
+    assert_eq!(rounded, [0.0, 0.0, 30.0, 0.0, 0.0, 0.0, 0.0]);
+}
+
+/// Applies random faults, lets the cluster settle, and checks what the receiver was told.
+fn random_run(seed: u64) {
+    let size = 5 + seed as usize % 4;
+    let mut sim = Sim::new(seed, size, policy());
+    for _ in 0..16 {
+        let host = sim.world.rng.below(size);
+        let may_crash = sim.world.running().count() > 3;
+        match sim.world.rng.below(8) {
+            0 if may_crash => sim.crash(host),
+            1 if may_crash => sim.crash(sim.owner()),
+            2 if may_crash => sim.crash_next_sender = true,
+            0..=3 => sim.restart(host),
+            4 => sim.set_receiver_up(!sim.hosts[0].reaches_receiver),
+            // Half of the runs have no partition to excuse a duplicate.
+            5 if seed.is_multiple_of(2) => {
+                let is_whole = sim.side.is_empty();
+                let side: Vec<_> = (0..size)
+                    .filter(|_| is_whole && sim.world.rng.random_bool(0.4))
+                    .collect();
+                sim.partition(&side);
+            }
+            _ => sim.hosts[host].is_faulty ^= true,
+        }
+        let seconds = 1 + sim.world.rng.below(25);
+        sim.run_for(seconds as u64);
+    }
+
+    sim.crash_next_sender = false;
+    sim.partition(&[]);
+    sim.set_receiver_up(true);
+    sim.run_for(120);
+    let missing = &sim.truth() - &sim.told_firing();
+    assert!(
+        missing.is_empty(),
+        "seed {seed}: {missing:?} never arrived\n{}",
+        sim.transcript()
+    );
+    sim.check_duplicates(seed);
+}
+
+fn policy() -> Policy {
+    let mut rules = default_rules();
+    rules.retain(|name, _| name.starts_with("node-"));
+    rules.insert(
+        "fault".into(),
+        AlertRule {
+            when: "fault > 0".into(),
+            ..AlertRule::default()
+        },
+    );
+    Policy {
+        rules,
+        receivers: [("hook".into(), Routing::default())].into(),
+        ..Policy::default()
+    }
+}

@@ -1,0 +1,406 @@
+//! Simulated peer connections, disks and a receiver around a [`World`].
+
+use peermon_alert::{
+    Alerter, Moment, Notification, Output, Policy, Report, SavedState, SyncLog, SyncReply,
+};
+use peermon_model::{
+    Extension, Instant, Kind, Labels, NodeId, Point, Series, SeriesId, SeriesKey, Snapshot,
+    Timestamp, Unit,
+};
+use peermon_sim::World;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+const TICK: Duration = Duration::from_millis(250);
+const PEER_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long a sender may take to tell the standbys about a delivery.
+const REPLICATION: Duration = Duration::from_secs(2);
+/// How long gossip may take to rejoin the sides of a partition.
+const HEALING: Duration = Duration::from_secs(30);
+
+pub(crate) struct Sim {
+    pub(crate) world: World,
+    pub(crate) hosts: Vec<Host>,
+    /// The hosts that are cut off from the others.
+    pub(crate) side: Vec<usize>,
+    pub(crate) deliveries: Vec<Delivery>,
+    pub(crate) attempted_ids: BTreeSet<String>,
+    /// Crash the next node that delivers a message, before it can tell anyone.
+    pub(crate) crash_next_sender: bool,
+    policy: Policy,
+    /// The time at which each event is due, and the host that started it.
+    events: Vec<(Instant, usize, Event)>,
+    partitioned_at: BTreeSet<Instant>,
+    /// When the cause of an alert ended.
+    endings: Vec<(Instant, String)>,
+    causes: BTreeSet<String>,
+}
+
+#[derive(Default)]
+pub(crate) struct Host {
+    pub(crate) is_faulty: bool,
+    pub(crate) reaches_receiver: bool,
+    pub(crate) accepts_tcp: bool,
+    /// The wall-clock time at the start of the simulation.
+    pub(crate) clock: Timestamp,
+    pub(crate) extensions: BTreeMap<Extension, Vec<u8>>,
+    name: String,
+    alerter: Option<Alerter>,
+    disk: SavedState,
+    crashes: Vec<Instant>,
+}
+
+pub(crate) struct Delivery {
+    time: Instant,
+    sender: usize,
+    notification: Notification,
+}
+
+enum Event {
+    Request(Output),
+    Report(NodeId, Option<Report>),
+    Reply(NodeId, SyncLog, Option<SyncReply>),
+}
+
+impl Sim {
+    pub(crate) fn new(seed: u64, size: usize, policy: Policy) -> Sim {
+        let mut world = World::new(seed);
+        world.start_cluster(size);
+        world.run_until_converged(Duration::from_secs(30));
+        let hosts = (0..size).map(|index| Host {
+            name: world.hosts[index]
+                .node
+                .as_ref()
+                .expect("running")
+                .record()
+                .name
+                .to_string(),
+            reaches_receiver: true,
+            accepts_tcp: true,
+            clock: Timestamp::from_seconds(1.8e9 + world.rng.next_f64()),
+            ..Host::default()
+        });
+        let mut sim = Sim {
+            hosts: hosts.collect(),
+            world,
+            side: Vec::new(),
+            deliveries: Vec::new(),
+            attempted_ids: BTreeSet::new(),
+            crash_next_sender: false,
+            policy,
+            events: Vec::new(),
+            partitioned_at: BTreeSet::new(),
+            endings: Vec::new(),
+            causes: BTreeSet::new(),
+        };
+        sim.run_for(5);
+        sim
+    }
+
+    pub(crate) fn crash(&mut self, index: usize) {
+        if self.world.hosts[index].node.is_some() {
+            self.world.crash(index);
+            self.events.retain(|(_, host, _)| *host != index);
+            let host = &mut self.hosts[index];
+            host.crashes.push(self.world.now);
+            host.extensions.clear();
+            host.alerter = None;
+        }
+    }
+
+    /// Restarts a daemon. Like a real one, it remembers the addresses of its peers.
+    pub(crate) fn restart(&mut self, index: usize) {
+        self.crash(index);
+        let mut seeds: Vec<_> = self.world.hosts.iter().map(|host| host.address).collect();
+        seeds.remove(index);
+        self.world.start(index, seeds);
+    }
+
+    pub(crate) fn partition(&mut self, side: &[usize]) {
+        let others: Vec<_> = (0..self.hosts.len())
+            .filter(|host| !side.contains(host))
+            .collect();
+        self.world.network.heal();
+        self.world.network.partition(side, &others);
+        self.side = side.to_vec();
+    }
+
+    pub(crate) fn set_receiver_up(&mut self, is_up: bool) {
+        self.hosts
+            .iter_mut()
+            .for_each(|host| host.reaches_receiver = is_up);
+    }
+
+    pub(crate) fn notifiers(&self) -> Vec<usize> {
+        let alerter = self
+            .hosts
+            .iter()
+            .find_map(|host| host.alerter.as_ref())
+            .expect("one is up");
+        alerter
+            .notifiers("hook")
+            .into_iter()
+            .map(|id| self.index(id))
+            .collect()
+    }
+
+    pub(crate) fn owner(&self) -> usize {
+        self.notifiers()[0]
+    }
+
+    pub(crate) fn key(&self, rule: &str, host: usize) -> String {
+        format!("{rule} {}", self.hosts[host].name)
+    }
+
+    /// Returns the alerts that should be firing.
+    pub(crate) fn truth(&self) -> BTreeSet<String> {
+        let alerts = self.hosts.iter().enumerate().filter_map(|(index, host)| {
+            match self.world.hosts[index].node {
+                None => Some(self.key("node-down", index)),
+                Some(_) => host.is_faulty.then(|| self.key("fault", index)),
+            }
+        });
+        alerts.collect()
+    }
+
+    /// Returns the alerts whose last message said that they were firing.
+    pub(crate) fn told_firing(&self) -> BTreeSet<String> {
+        let last: BTreeMap<_, _> = self
+            .messages()
+            .map(|(key, is_firing, _)| (key, is_firing))
+            .collect();
+        last.into_iter()
+            .filter_map(|(key, is_firing)| is_firing.then_some(key))
+            .collect()
+    }
+
+    pub(crate) fn check_duplicates(&self, seed: u64) {
+        let mut last = BTreeMap::new();
+        for (key, is_firing, second) in self.messages() {
+            if let Some((was_firing, first)) = last.insert(key.clone(), (is_firing, second))
+                && was_firing == is_firing
+            {
+                let crashed = self.hosts[first.sender]
+                    .crashes
+                    .iter()
+                    .any(|time| (first.time..first.time + REPLICATION).contains(time));
+                let partitioned = self
+                    .partitioned_at
+                    .range(..second.time)
+                    .next_back()
+                    .is_some_and(|time| *time + HEALING >= first.time);
+                let recurred = is_firing
+                    && self.endings.iter().any(|(time, ended)| {
+                        *ended == key && (first.time..second.time).contains(time)
+                    });
+                assert!(
+                    crashed || partitioned || recurred,
+                    "seed {seed}: {key} was repeated\n{}",
+                    self.transcript()
+                );
+            }
+        }
+    }
+
+    /// Describes the messages and crashes, to explain a failure.
+    pub(crate) fn transcript(&self) -> String {
+        let messages = self
+            .messages()
+            .map(|(key, is_firing, Delivery { time, sender, .. })| {
+                format!("{time:?}: host {sender} sent {key}, firing={is_firing}\n")
+            });
+        let hosts = self
+            .hosts
+            .iter()
+            .enumerate()
+            .map(|(index, Host { name, crashes, .. })| {
+                let views = self.world.views_of(index);
+                format!("{name} crashed at {crashes:?} and is seen as {views:?}\n")
+            });
+        messages.chain(hosts).collect()
+    }
+
+    fn messages(&self) -> impl Iterator<Item = (String, bool, &Delivery)> {
+        self.deliveries.iter().flat_map(|delivery| {
+            delivery.notification.alerts.iter().map(move |(alert, _)| {
+                (
+                    format!("{} {}", alert.name, alert.node),
+                    alert.state.is_firing(),
+                    delivery,
+                )
+            })
+        })
+    }
+
+    pub(crate) fn run_for(&mut self, seconds: u64) {
+        let end = self.world.now + Duration::from_secs(seconds);
+        while self.world.now < end {
+            self.tick();
+        }
+    }
+
+    pub(crate) fn tick(&mut self) {
+        self.world.run_for(TICK);
+        let now = self.world.now;
+        if !self.side.is_empty() {
+            self.partitioned_at.insert(now);
+        }
+        let causes = self.truth();
+        self.endings.extend(
+            self.causes
+                .difference(&causes)
+                .map(|key| (now, key.clone())),
+        );
+        self.causes = causes;
+
+        while let Some(position) = self.events.iter().position(|(due, ..)| *due <= now) {
+            let (_, host, event) = self.events.remove(position);
+            self.handle(host, event);
+        }
+
+        for index in self.world.running().collect::<Vec<_>>() {
+            let value = f64::from(self.hosts[index].is_faulty);
+            let stepped = self.with(index, |alerter, moment| {
+                let key = SeriesKey {
+                    target: moment.name.into(),
+                    metric: "fault".into(),
+                    labels: Labels::new(),
+                };
+                let series = Arc::new(Series {
+                    id: SeriesId(0),
+                    key,
+                    unit: Unit::None,
+                    kind: Kind::Gauge,
+                });
+                alerter.handle_points(&[Point {
+                    series,
+                    time: moment.wall,
+                    value,
+                }]);
+                alerter.handle_table_change(moment, |_| moment.table.nodes.iter().collect());
+                (alerter.step(moment), alerter.poll_save())
+            });
+            let (outputs, saved) = stepped.expect("the host is running");
+            if let Some(saved) = saved {
+                self.hosts[index].disk = saved;
+            }
+            for output in outputs {
+                // Random delays reorder requests, and make some deliveries slow.
+                let ticks = match output {
+                    Output::Advertise(..) => 0,
+                    Output::Send(_) => self.world.rng.below(12),
+                    _ => self.world.rng.below(3),
+                };
+                self.events
+                    .push((now + TICK * ticks as u32, index, Event::Request(output)));
+            }
+        }
+    }
+
+    fn handle(&mut self, host: usize, event: Event) {
+        let id = self.world.hosts[host].id;
+        match event {
+            Event::Request(Output::Advertise(extension, value)) => {
+                let extensions = &mut self.hosts[host].extensions;
+                extensions.remove(&extension);
+                extensions.extend(value.map(|value| (extension, value)));
+                self.world.with_node(host, |node, now| {
+                    node.handle_extensions(now, extensions.clone())
+                });
+            }
+            Event::Request(Output::Fetch(peer)) => {
+                let (due, report) = self.call(host, peer, |alerter, _| alerter.report());
+                self.events.push((due, host, Event::Report(peer, report)));
+            }
+            Event::Request(Output::Sync(peer, request)) => {
+                let (due, reply) = self.call(host, peer, |alerter, moment| {
+                    alerter.handle_sync(moment, id, &request)
+                });
+                self.events
+                    .push((due, host, Event::Reply(peer, request, reply.flatten())));
+            }
+            Event::Request(Output::Send(notification)) => {
+                let delivered = self.hosts[host].reaches_receiver;
+                self.attempted_ids.insert(notification.id.clone());
+                if delivered {
+                    self.deliveries.push(Delivery {
+                        time: self.world.now,
+                        sender: host,
+                        notification,
+                    });
+                    if std::mem::take(&mut self.crash_next_sender) {
+                        self.crash(host);
+                    }
+                }
+                self.with(host, |alerter, moment| {
+                    alerter.handle_sent(moment, "hook", delivered)
+                });
+            }
+            Event::Request(Output::Record(_) | Output::Run(..)) => {}
+            Event::Report(peer, report) => {
+                self.with(host, |alerter, moment| {
+                    alerter.handle_report(moment, peer, report)
+                });
+            }
+            Event::Reply(peer, request, reply) => {
+                self.with(host, |alerter, moment| {
+                    alerter.handle_sync_reply(moment, peer, &request, reply.as_ref())
+                });
+            }
+        }
+    }
+
+    /// Serves a request on `peer`, and returns when the caller gets the response or gives up.
+    fn call<T>(
+        &mut self,
+        caller: usize,
+        peer: NodeId,
+        serve: impl FnOnce(&mut Alerter, &Moment<'_>) -> T,
+    ) -> (Instant, Option<T>) {
+        let peer = self.index(peer);
+        let is_connected = self.hosts[peer].accepts_tcp
+            && self.side.contains(&caller) == self.side.contains(&peer);
+        let response = is_connected.then(|| self.with(peer, serve)).flatten();
+        (
+            self.world.now
+                + if response.is_some() {
+                    TICK
+                } else {
+                    PEER_TIMEOUT
+                },
+            response,
+        )
+    }
+
+    /// Calls `function` on a running host, starting its alerter from disk if necessary.
+    pub(crate) fn with<T>(
+        &mut self,
+        index: usize,
+        function: impl FnOnce(&mut Alerter, &Moment<'_>) -> T,
+    ) -> Option<T> {
+        let now = self.world.local_time(index);
+        let table: Snapshot = self.world.hosts[index].node.as_ref()?.snapshot(now);
+        let host = &mut self.hosts[index];
+        let wall = host.clock + (self.world.now - Instant::ZERO);
+        let moment = Moment {
+            now,
+            wall,
+            name: &host.name,
+            table: &table,
+            usage: None,
+        };
+        let alerter = host
+            .alerter
+            .get_or_insert_with(|| Alerter::new(&moment, self.policy.clone(), host.disk.clone()));
+        Some(function(alerter, &moment))
+    }
+
+    fn index(&self, id: NodeId) -> usize {
+        self.world
+            .hosts
+            .iter()
+            .position(|host| host.id == id)
+            .expect("a known node")
+    }
+}
