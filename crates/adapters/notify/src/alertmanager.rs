@@ -1,0 +1,20 @@
+//! Version 2 of Alertmanager's API.
+
+use crate::message::Message;
+use crate::webhook::alert_fields;
+use reqwest::{Client, RequestBuilder};
+use url::Url;
+
+const PATH: &str = "/api/v2/alerts";
+
+pub(crate) fn request(client: &Client, server: &Url, message: &Message) -> RequestBuilder {
+    let prefix = server.path().trim_end_matches('/').trim_end_matches(PATH);
+    let mut url = server.clone();
+    url.set_path(&format!("{prefix}{PATH}"));
+
+    let alerts: Vec<_> = message
+        .alerts()
+        .map(|alert| alert_fields(message, alert))
+        .collect();
+    client.post(url).json(&alerts)
+}

@@ -1,0 +1,38 @@
+//! Commands, as receivers and as actions.
+
+use crate::message::Message;
+use crate::webhook;
+use std::time::Duration;
+
+/// Runs `argv` without a shell. It gets the webhook payload on standard input, and the main
+/// fields in `ALERT_*` environment variables.
+///
+/// # Errors
+///
+/// Fails unless the command exits with status 0 within `timeout`.
+pub async fn run(argv: &[String], message: &Message, timeout: Duration) -> Result<(), String> {
+    let mut variables = vec![
+        ("ID".to_string(), message.notification.id.clone()),
+        ("NAME".into(), message.rules()),
+        ("STATUS".into(), message.status().into()),
+        ("SEVERITY".into(), message.severity().name().into()),
+        ("NODE".into(), message.nodes()),
+        ("SUBJECT".into(), message.subject()),
+        ("TEXT".into(), message.body()),
+    ];
+    if let [(alert, sequence)] = &message.notification.alerts[..] {
+        variables.push(("SEQUENCE".into(), sequence.to_string()));
+        variables.extend(alert.value.map(|value| ("VALUE".into(), value.to_string())));
+        for (name, value) in webhook::valid_names(&alert.labels) {
+            variables.push((format!("LABEL_{}", name.to_uppercase()), value));
+        }
+    }
+
+    let environment: Vec<_> = (variables.into_iter())
+        .map(|(name, value)| (format!("ALERT_{name}"), value.replace('\0', "")))
+        .collect();
+    let input = webhook::payload(message).to_string() + "\n";
+    let result =
+        peermon_outbound::command::run(argv, &environment, input.as_bytes(), timeout).await;
+    result.map(drop).map_err(|error| error.to_string())
+}

@@ -1,0 +1,98 @@
+//! Version 4 of Alertmanager's webhook payload.
+
+use crate::message::{Message, rfc3339, values};
+use peermon_api::Alert;
+use peermon_model::Labels;
+use serde_json::{Value, json};
+
+/// Alertmanager's `endsAt` for an alert that has not ended.
+const NO_END: &str = "0001-01-01T00:00:00Z";
+
+pub(crate) fn payload(message: &Message) -> Value {
+    let notification = &message.notification;
+    let alerts = notification.alerts.iter().map(|(alert, sequence)| {
+        let mut fields = alert_fields(message, alert);
+        fields["status"] = message.status().into();
+        fields["fingerprint"] = alert.id.as_str().into();
+        fields["sequence"] = (*sequence).into();
+        fields
+    });
+    let group: Vec<_> = notification
+        .group
+        .iter()
+        .map(|(name, value)| format!("{name}={value:?}"))
+        .collect();
+    let mut common_annotations = common(message.alerts().map(annotations));
+    common_annotations
+        .entry("summary".into())
+        .or_insert_with(|| message.subject());
+
+    json!({
+        "version": "4",
+        "id": notification.id,
+        "title": message.subject(),
+        "groupKey": format!("{{}}:{{{}}}", group.join(", ")),
+        "truncatedAlerts": 0,
+        "status": message.status(),
+        "receiver": notification.receiver,
+        "groupLabels": valid_names(&notification.group),
+        "commonLabels": common(message.alerts().map(|alert| valid_names(&alert.labels))),
+        "commonAnnotations": common_annotations,
+        "externalURL": message.base_url,
+        "alerts": alerts.collect::<Vec<_>>(),
+    })
+}
+
+/// Returns the fields that the webhook payload and Alertmanager's API have in common.
+pub(crate) fn alert_fields(message: &Message, alert: &Alert) -> Value {
+    json!({
+        "labels": valid_names(&alert.labels),
+        "annotations": annotations(alert),
+        // Alertmanager rejects an alert that ends before it starts, which clock skew could cause.
+        "startsAt": rfc3339(alert.since.min(message.time)),
+        "endsAt": if message.is_firing() { NO_END.into() } else { rfc3339(message.time) },
+        "generatorURL": message.link(alert),
+    })
+}
+
+fn annotations(alert: &Alert) -> Labels {
+    let all = [
+        ("summary", alert.message.clone()),
+        ("description", alert.advice.clone()),
+        ("state", alert.state.name().into()),
+        ("value", values(alert, alert.value.as_slice())),
+        ("trend", values(alert, &alert.evidence.trend)),
+        ("processes", alert.evidence.processes.join("\n")),
+    ];
+    all.into_iter()
+        .filter(|(_, text)| !text.is_empty())
+        .map(|(name, text)| (name.into(), text))
+        .collect()
+}
+
+/// Converts label names to the form that Prometheus allows.
+pub(crate) fn valid_names(labels: &Labels) -> Labels {
+    let convert = |name: &str| {
+        let prefix = if name.starts_with(|c: char| !c.is_ascii_digit()) {
+            ""
+        } else {
+            "_"
+        };
+        format!(
+            "{prefix}{}",
+            name.replace(|c: char| !c.is_ascii_alphanumeric(), "_")
+        )
+    };
+    labels
+        .iter()
+        .map(|(name, value)| (convert(name), value.clone()))
+        .collect()
+}
+
+fn common(maps: impl Iterator<Item = Labels>) -> Labels {
+    let intersect = |mut common: Labels, other: Labels| {
+        common.retain(|name, value| other.get(name) == Some(value));
+        common
+    };
+    maps.reduce(intersect).unwrap_or_default()
+}
