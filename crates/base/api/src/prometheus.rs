@@ -111,6 +111,7 @@ pub fn series_label(metric: &Metric) -> &str {
     match prefix.rsplit('.').next().unwrap_or_default() {
         "net" | "nic" | "disk" => "device",
         "fs" => "mountpoint",
+        "temperature" => "sensor",
         segment => segment,
     }
 }

@@ -11,7 +11,7 @@ use crate::limits::{
     FILE_SYSTEM_FULL, FILE_SYSTEMS_MAX, HUNG_STATFS_LOCAL, HUNG_STATFS_MAX, STATFS_BATCH_TIMEOUT,
     STATFS_TIMEOUT,
 };
-use crate::metrics::{metrics, push, push_instance, push_instance_opt, push_opt, vital};
+use crate::metrics::{metrics, push, push_opt, vital};
 use crate::mounts::{is_automounted, is_read_only, mountinfo_to_mounts, server, unescape};
 use crate::rate::max_opt;
 use crate::root::{FileSystemSize, Root};
@@ -254,11 +254,11 @@ impl FileSystems {
                 continue;
             };
             let used = max_opt(size.space_used(), size.inodes_used());
-            push_instance(
+            push_labelled(
                 &mut self.samples,
                 FULL,
-                &mount.instance,
-                used >= Some(FILE_SYSTEM_FULL),
+                mount,
+                f64::from(used >= Some(FILE_SYSTEM_FULL)),
             );
             fullest = max_opt(fullest, used);
         }
@@ -415,8 +415,14 @@ fn push_usage(out: &mut Vec<Sample>, mount: &Mount, stats: FileSystemSize) {
     ] {
         push_labelled(out, metric, mount, value);
     }
-    push_instance_opt(out, USED, &mount.instance, stats.space_used());
-    push_instance_opt(out, INODES_USED, &mount.instance, stats.inodes_used());
+    for (metric, ratio) in [
+        (USED, stats.space_used()),
+        (INODES_USED, stats.inodes_used()),
+    ] {
+        if let Some(ratio) = ratio {
+            push_labelled(out, metric, mount, ratio);
+        }
+    }
 }
 
 fn push_labelled(out: &mut Vec<Sample>, metric: &'static Metric, mount: &Mount, value: f64) {
