@@ -4,7 +4,7 @@ use crate::output::{Cell, Column, Output, Screen, Table, age, bytes, number, per
 use crate::sort::sort_nodes;
 use clap::ValueEnum;
 use owo_colors::Style;
-use peermon_api::{FactValue, NodeView, NodesQuery, Service, State};
+use peermon_api::{Api, FactValue, NodeView, NodesQuery, Service, State};
 use peermon_model::units::vital_rate;
 use peermon_placement::nodeset;
 use std::collections::BTreeSet;
@@ -74,11 +74,16 @@ enum StateFilter {
     Left,
 }
 
-pub(crate) fn run(
-    args: &Args,
-    service: &dyn Service,
-    output: &mut Output<'_>,
-) -> Result<(), Failure> {
+#[derive(serde::Serialize)]
+struct NodeJson<'a> {
+    #[serde(flatten)]
+    node: &'a NodeView,
+    /// The rules that are firing for the node.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    alerts: BTreeSet<&'a str>,
+}
+
+pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
     let state = args.state.map(|s| match s {
         StateFilter::Alive => State::Alive,
         StateFilter::Suspect => State::Suspect,
@@ -111,11 +116,25 @@ pub(crate) fn run(
     if args.fold {
         return print_folded(&nodes, output);
     }
+
+    let mut alerts = super::alert::firing(service);
+    alerts.retain(|alert| alert.node.is_empty() || nodes.iter().any(|n| n.name == alert.node));
     if args.json {
-        return output.json(&nodes);
+        let rows = nodes.iter().map(|node| {
+            let own = alerts.iter().filter(|alert| alert.node == node.name);
+            NodeJson {
+                node,
+                alerts: own.map(|alert| alert.name.as_str()).collect(),
+            }
+        });
+        return output.json(&rows.collect::<Vec<_>>());
     }
     if !nodes.is_empty() {
         print(&nodes, output.out, output.screen)?;
+    }
+    if !alerts.is_empty() {
+        let summary = super::alert::summarise(&alerts);
+        output.hint(&format!("Alerts: {summary}. See `peermon alert list`."))?;
     }
 
     let filtered = args.names.is_some() || args.group.is_some() || !args.conditions.is_empty();
@@ -292,7 +311,11 @@ pub(crate) fn print(
         });
         let mut row = vec![
             name,
-            Cell::new(node.state.name()).styled(state_style(node.state)),
+            if node.state == State::Alive && node.drained.is_some() {
+                Cell::new("drained").styled(Style::new().yellow())
+            } else {
+                Cell::new(node.state.name()).styled(state_style(node.state))
+            },
             Cell::optional(node.age_seconds, age).styled(age_style(node)),
             Cell::optional(vital("load.1"), number),
             Cell::optional(fact("cpu.threads"), |c| format!("{c:.0}")),

@@ -5,7 +5,7 @@ use crate::duration::parse_seconds;
 use crate::output::Output;
 use crate::process;
 use clap::ValueEnum;
-use peermon_api::Service;
+use peermon_api::Api;
 use peermon_client::Target;
 use peermon_tui::{ColourDepth, Options, REFRESH_INTERVALS, ReportError, Theme};
 use std::io::IsTerminal;
@@ -128,7 +128,7 @@ fn options(args: &Args) -> Options {
 fn print(
     args: &Args,
     options: &Options,
-    service: &dyn Service,
+    service: &dyn Api,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let to_failure = |p: ReportError| match p {

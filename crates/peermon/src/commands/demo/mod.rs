@@ -1,5 +1,6 @@
 //! `peermon demo`: a small cluster on loopback.
 
+mod alerts;
 mod channels;
 mod cluster;
 mod paths;
@@ -86,6 +87,7 @@ pub(crate) fn run(args: &Args, output: &mut Output<'_>) -> Result<(), Failure> {
 
     let seconds = started.elapsed().as_secs_f64();
     channels::seed(&cluster.members)?;
+    alerts::seed(&cluster.members)?;
     paths::seed(&cluster.members[0])?;
     let token = create_admin_token(&cluster.members[0])?;
     if args.json {
@@ -226,18 +228,21 @@ Try in another terminal:
   {peermon} best -n 3 --explain
   {peermon} show {last_name}
   {peermon} status {last_name}
+  {peermon} path {first_name} {last_name} --quick
   {peermon} watch cpu.busy --interval 200ms
   {peermon} drain {last_name} --reason 'new disk' --for 1m
   {peermon} config set labels.rack r1
   {peermon} events
   {peermon} mount ~/cluster & sleep 1; grep . ~/cluster/*/metrics/cpu.busy
   kill -9 {pid}     # simulate a crash of {last_name}
+  {peermon} history cpu.busy --nodes {last_name}
   curl http://{http}/api/v1/nodes
   curl http://{http}/metrics/cluster
 
 Ctrl-C stops the demo.",
         socket = first.socket.display(),
         http = first.http,
+        first_name = first.name,
         last_name = last.name,
         pid = last.pid(),
     ))

@@ -1,0 +1,236 @@
+//! Requests and responses. [`peermon_api::ListAlerts`] lists the alerts themselves.
+
+pub use peermon_alert::replay::AlertEpisode;
+pub use peermon_alert::{AlertAction, AlertRule, Routing, Seconds, Silence};
+pub use peermon_notify::ReceiverKind;
+
+use peermon_api::{Call, Role, Route};
+use peermon_model::Timestamp;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use utoipa::ToSchema;
+
+/// Adds or replaces rules and receivers. If any is invalid, nothing changes.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ApplyAlerts {
+    /// Rules by name.
+    pub rules: BTreeMap<String, AlertRule>,
+    /// Receivers by name.
+    pub receivers: BTreeMap<String, AlertReceiver>,
+    /// How many nodes rules may drain. Initially a tenth of the cluster, and at least one.
+    pub drain_limit: Option<usize>,
+    /// Also remove all other rules, and restore the default rules that are not listed.
+    pub prune: bool,
+    /// Only check the request.
+    pub dry_run: bool,
+}
+
+impl Call for ApplyAlerts {
+    type Response = AlertChange;
+    const ROUTE: Route = Route::control("alerts/apply", Role::Admin);
+}
+
+/// The result of a change.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct AlertChange {
+    /// Things that may be mistakes, such as a metric that this node does not have.
+    pub warnings: Vec<String>,
+}
+
+/// Removes a rule, receiver or silence. A default rule is disabled instead.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RemoveAlertSetting {
+    /// What to remove.
+    pub kind: AlertSettingKind,
+    /// Its name or ID.
+    pub name: String,
+    /// Restore the original of a default rule instead of disabling it.
+    #[serde(default)]
+    pub reset: bool,
+}
+
+impl Call for RemoveAlertSetting {
+    type Response = AlertChange;
+    const ROUTE: Route = Route::control("alerts/remove", Role::Admin);
+}
+
+/// A kind of alert setting.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum AlertSettingKind {
+    /// A rule.
+    Rule,
+    /// A receiver.
+    Receiver,
+    /// A silence.
+    Silence,
+}
+
+/// Lists the rules, including disabled ones.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ListAlertRules {}
+
+impl Call for ListAlertRules {
+    type Response = Vec<AlertRuleView>;
+    const ROUTE: Route = Route::query("alerts/rules");
+}
+
+/// A rule and where it comes from.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct AlertRuleView {
+    /// The name.
+    pub name: String,
+    /// `default`, `modified` for a changed default rule, or `custom`.
+    pub source: String,
+    /// The definition.
+    #[serde(flatten)]
+    pub rule: AlertRule,
+}
+
+/// A destination for notifications.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AlertReceiver {
+    /// How it is reached.
+    pub kind: ReceiverKind,
+    /// A URL, `secret:NAME` for a URL in a local file, or the name of a command.
+    /// Responses show only the scheme, host and port of a URL.
+    pub target: String,
+    /// The recipients of mail.
+    #[serde(default)]
+    pub to: Vec<String>,
+    /// The sender of mail. The default is the first recipient.
+    pub from: Option<String>,
+    /// The nodes that may send, as a node set or group. The default is all nodes.
+    pub nodes: Option<String>,
+    /// The address of the web UI in links. The default is that of the sending node.
+    pub link: Option<String>,
+    /// Which alerts it gets, and when.
+    #[serde(default)]
+    pub routing: Routing,
+}
+
+/// Lists the receivers, without their secrets.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ListAlertReceivers {}
+
+impl Call for ListAlertReceivers {
+    type Response = Vec<AlertReceiverView>;
+    const ROUTE: Route = Route::query("alerts/receivers");
+}
+
+/// A receiver and the nodes that send to it.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct AlertReceiverView {
+    /// The name.
+    pub name: String,
+    /// The node that sends, or null if none is up.
+    pub owner: Option<String>,
+    /// The nodes that take over, in order.
+    pub standbys: Vec<String>,
+    /// The error of the owner's last attempt, if that failed.
+    pub error: Option<String>,
+    /// The definition.
+    #[serde(flatten)]
+    pub receiver: AlertReceiver,
+}
+
+/// Sends a trial message to a receiver from its owner.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TestAlertReceiver {
+    /// The name of the receiver.
+    pub name: String,
+    /// Also send one from each standby.
+    #[serde(default)]
+    pub all: bool,
+}
+
+impl Call for TestAlertReceiver {
+    type Response = Vec<AlertTrial>;
+    const ROUTE: Route =
+        Route::control("alerts/receivers/test", Role::Admin).timeout(Duration::from_secs(30));
+}
+
+/// The result of a trial message.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct AlertTrial {
+    /// The node that sent it.
+    pub node: String,
+    /// The error, or null if the receiver accepted it.
+    pub error: Option<String>,
+}
+
+/// Stops the notifications and actions of matching alerts for a while.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CreateSilence {
+    /// Label values that an alert must have, such as its `alertname`. `*` matches any text.
+    #[serde(default, rename = "match")]
+    pub matchers: BTreeMap<String, String>,
+    /// A node, node set or group.
+    pub nodes: Option<String>,
+    /// How long the silence lasts.
+    #[serde(rename = "for")]
+    pub duration: Seconds,
+    /// The reason.
+    #[serde(default)]
+    pub comment: String,
+}
+
+impl Call for CreateSilence {
+    type Response = Silence;
+    const ROUTE: Route = Route::control("alerts/silences/create", Role::Admin);
+}
+
+/// Lists the silences that have not ended.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ListSilences {}
+
+impl Call for ListSilences {
+    type Response = Vec<Silence>;
+    const ROUTE: Route = Route::query("alerts/silences");
+}
+
+/// Replays a rule over history. It sends nothing and runs no action.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct PreviewAlertRule {
+    /// An existing rule, which the other fields override.
+    pub name: Option<String>,
+    /// The condition.
+    pub when: Option<String>,
+    /// The clear condition.
+    pub clear: Option<String>,
+    /// How long the condition must hold.
+    #[serde(rename = "for")]
+    pub hold: Option<Seconds>,
+    /// A node, node set or group. The default is all nodes.
+    pub nodes: Option<String>,
+    /// How far to look back. The default is six hours.
+    pub last: Option<Seconds>,
+}
+
+impl Call for PreviewAlertRule {
+    type Response = AlertPreview;
+    const ROUTE: Route = Route::query("alerts/preview").timeout(Duration::from_secs(90));
+}
+
+/// When a rule would have fired.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct AlertPreview {
+    /// The start of the replayed period, in Unix seconds.
+    pub from: Timestamp,
+    /// Its end.
+    pub to: Timestamp,
+    /// The periods of firing, oldest first.
+    pub episodes: Vec<AlertEpisode>,
+    /// Reasons why the result may be incomplete.
+    pub warnings: Vec<String>,
+}

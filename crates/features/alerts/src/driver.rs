@@ -1,0 +1,204 @@
+//! The task that feeds samples, settings and time to the alerter.
+
+use crate::api::{AlertReceiver, ReceiverKind};
+use crate::metrics::Metrics;
+use crate::service::Service;
+use crate::{delivery, settings, store};
+use peermon_alert::{Alerter, Scope, default_rules};
+use peermon_model::Selector;
+use peermon_runtime::{Batch, Demand, DemandGuard, NodeSelector, now};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::broadcast::error::RecvError;
+use tokio::time::{Instant, sleep_until};
+
+/// The longest time between steps. It is a little above the usual collection interval, so that an
+/// idle daemon steps when samples arrive and does not wake up a second time.
+const STEP_INTERVAL_MAX: Duration = Duration::from_millis(1_100);
+/// The shortest time between steps, which bounds the cost of a fast series.
+const STEP_INTERVAL_MIN: Duration = Duration::from_millis(50);
+/// The time between updates of metrics and status, and between removals of expired series.
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(10);
+/// The longest sampling interval that rules ask for. The default rules need no more.
+const SAMPLE_INTERVAL_MAX: Duration = Duration::from_secs(30);
+
+pub(crate) async fn run(service: Arc<Service>) {
+    let cx = service.cx.clone();
+    let (mut batches, mut settings, mut table) = (
+        cx.bus.subscribe(),
+        cx.settings.watch(),
+        cx.host.table_changes(),
+    );
+    let saved = store::spawn_writer(&cx);
+    let mut driver = Driver {
+        service: Arc::clone(&service),
+        receivers: BTreeMap::new(),
+        demands: Vec::new(),
+        heartbeats: BTreeMap::new(),
+        metrics: Metrics::default(),
+        next_upkeep: Instant::now(),
+        table_changed: true,
+    };
+    driver.apply_settings();
+
+    loop {
+        driver.step();
+        if let Some(state) = service.lock().poll_save() {
+            saved.send_replace(Some(state));
+        }
+
+        let stepped = Instant::now();
+        let mut next_step = stepped + STEP_INTERVAL_MAX;
+        while Instant::now() < next_step {
+            tokio::select! {
+                () = sleep_until(next_step) => {}
+                () = service.changed() => {}
+                Ok(()) = settings.changed() => {
+                    driver.apply_settings();
+                    break;
+                }
+                Ok(()) = table.changed() => driver.table_changed = true,
+                batch = batches.recv() => if !driver.handle_batch(batch) {
+                    continue;
+                }
+            }
+            next_step = stepped + STEP_INTERVAL_MIN;
+        }
+    }
+}
+
+struct Driver {
+    service: Arc<Service>,
+    receivers: BTreeMap<String, AlertReceiver>,
+    demands: Vec<DemandGuard>,
+    /// When each heartbeat is next due.
+    heartbeats: BTreeMap<String, Instant>,
+    metrics: Metrics,
+    next_upkeep: Instant,
+    table_changed: bool,
+}
+
+impl Driver {
+    fn apply_settings(&mut self) {
+        let cx = &self.service.cx;
+        let receivers = settings::receivers(cx);
+        for (name, old) in &self.receivers {
+            if receivers.get(name) != Some(old) {
+                cx.set_problem(&format!("{}{name}", delivery::PROBLEM_PREFIX), None);
+                self.heartbeats.remove(name);
+            }
+        }
+        (self.receivers, self.table_changed) = (receivers, true);
+
+        let mut alerter = self.service.lock();
+        alerter.handle_policy(settings::policy(cx));
+        let demands = demands(&alerter);
+        for demand in &demands {
+            alerter.handle_points(&cx.bus.latest(&demand.selectors));
+        }
+        self.demands = demands
+            .into_iter()
+            .map(|demand| cx.bus.demand(demand))
+            .collect();
+    }
+
+    /// Returns whether any rule has new data.
+    fn handle_batch(&self, batch: Result<Batch, RecvError>) -> bool {
+        let (cx, mut alerter) = (&self.service.cx, self.service.lock());
+        match batch {
+            Ok(points) => alerter.handle_points(&points),
+            Err(RecvError::Lagged(count)) => {
+                // A pushed value may never be sent again, so the latest ones must not be missed.
+                cx.count("alerts.dropped.batches", count);
+                let selectors: Vec<_> = alerter
+                    .rules()
+                    .flat_map(peermon_alert::CompiledRule::selectors)
+                    .collect();
+                alerter.handle_points(&cx.bus.latest(&selectors))
+            }
+            Err(RecvError::Closed) => false,
+        }
+    }
+
+    fn step(&mut self) {
+        let cx = &self.service.cx;
+        let outputs = self.service.with(|alerter, moment| {
+            if std::mem::take(&mut self.table_changed) {
+                alerter.handle_table_change(moment, |name| {
+                    match self
+                        .receivers
+                        .get(name)
+                        .and_then(|receiver| receiver.nodes.as_ref())
+                    {
+                        Some(nodes) => nodes
+                            .parse::<NodeSelector>()
+                            .map(|nodes| nodes.select(moment.table))
+                            .unwrap_or_default(),
+                        None => moment.table.nodes.iter().collect(),
+                    }
+                });
+            }
+            let outputs = alerter.step(moment);
+
+            let is_upkeep_due = Instant::now() >= self.next_upkeep;
+            self.metrics.publish(cx, alerter, moment, is_upkeep_due);
+            if is_upkeep_due {
+                self.next_upkeep = Instant::now() + UPKEEP_INTERVAL;
+                alerter.retain_series(now(), &|id| cx.bus.contains(id));
+                cx.set_problem(
+                    "alerts",
+                    Some(alerter.problems().join("; ")).filter(|text| !text.is_empty()),
+                );
+            }
+            outputs
+        });
+        self.service.execute(outputs);
+        self.send_heartbeats();
+    }
+
+    /// The standbys send heartbeats too: the cluster is lost only if none of them gets through.
+    fn send_heartbeats(&mut self) {
+        let (cx, now) = (&self.service.cx, Instant::now());
+        for (name, receiver) in &self.receivers {
+            if receiver.kind == ReceiverKind::Heartbeat
+                && self.heartbeats.get(name).is_none_or(|due| now >= *due)
+                && self.service.lock().notifiers(name).contains(&cx.host.id())
+            {
+                self.heartbeats
+                    .insert(name.clone(), now + receiver.routing.repeat.get());
+                let (context, name) = (cx.clone(), name.clone());
+                cx.spawn(async move { drop(delivery::send_trial(&context, &name).await) });
+            }
+        }
+    }
+}
+
+/// Asks for about five samples per hold time or window of each rule.
+fn demands(alerter: &Alerter) -> Vec<Demand> {
+    let defaults = default_rules();
+    let mut by_interval = BTreeMap::<Duration, BTreeSet<Selector>>::new();
+    for rule in alerter.rules().filter(|rule| rule.scope() == Scope::Local) {
+        let span = if rule.window().is_zero() {
+            rule.rule().hold.get()
+        } else {
+            rule.window()
+        };
+        let interval = if defaults.get(rule.name()) == Some(rule.rule()) {
+            SAMPLE_INTERVAL_MAX
+        } else {
+            (span / 5).clamp(Duration::from_secs(1), SAMPLE_INTERVAL_MAX)
+        };
+        by_interval
+            .entry(interval)
+            .or_default()
+            .extend(rule.selectors());
+    }
+    by_interval
+        .into_iter()
+        .map(|(interval, selectors)| Demand {
+            selectors: Vec::from_iter(selectors),
+            interval,
+        })
+        .collect()
+}

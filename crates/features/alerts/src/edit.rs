@@ -1,0 +1,166 @@
+//! Endpoints that change rules, receivers and silences.
+
+use crate::api::{AlertChange, AlertSettingKind, ApplyAlerts, CreateSilence, RemoveAlertSetting};
+use crate::settings::{self, DRAIN_LIMIT, RECEIVERS, RULES, SILENCES};
+use crate::validate;
+use peermon_alert::{AlertRule, Silence, default_rules};
+use peermon_api::{Caller, Error};
+use peermon_runtime::{Context, NodeSelector, now};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Entries of each kind. Every node evaluates every rule, and each receiver has its own log.
+const LIMITS: [(&str, &str, usize); 3] = [
+    (RULES, "rules", 1_000),
+    (RECEIVERS, "receivers", 32),
+    (SILENCES, "silences", 500),
+];
+
+type Changes = BTreeMap<String, Option<Value>>;
+
+pub(crate) fn register(cx: &Context) {
+    cx.router.call(cx, apply);
+    cx.router.call(cx, remove);
+    cx.router.call(cx, silence);
+}
+
+async fn apply(cx: Context, caller: Caller, request: ApplyAlerts) -> Result<AlertChange, Error> {
+    let (mut changes, mut warnings) = (Changes::new(), Vec::new());
+    if request.prune {
+        changes.extend(
+            settings::list::<Value>(&cx, RULES)
+                .keys()
+                .map(|name| (format!("{RULES}{name}"), None)),
+        );
+    }
+
+    let defaults = default_rules();
+    for (name, mut rule) in request.rules {
+        if let Some(default) = defaults
+            .get(&name)
+            .filter(|_| !rule.enabled && rule.when.is_empty())
+        {
+            rule = AlertRule {
+                enabled: false,
+                ..default.clone()
+            };
+        }
+        validate::rule(&cx, &name, &rule, &mut warnings).map_err(Error::BadRequest)?;
+        // An unchanged default is not stored, so that later versions can improve it.
+        let value = (defaults.get(&name) != Some(&rule)).then(|| json!(rule));
+        changes.insert(format!("{RULES}{name}"), value);
+        tokio::task::yield_now().await;
+    }
+    for (name, mut receiver) in request.receivers {
+        validate::receiver(&cx, &name, &mut receiver)
+            .map_err(|error| Error::BadRequest(format!("receiver {name}: {error}")))?;
+        changes.insert(format!("{RECEIVERS}{name}"), Some(json!(receiver)));
+    }
+    changes.extend(
+        request
+            .drain_limit
+            .map(|limit| (DRAIN_LIMIT.into(), Some(json!(limit)))),
+    );
+
+    check_limits(&cx, &changes)?;
+    changes.retain(|key, value| settings::get(&cx, key) != *value);
+    if !request.dry_run && !changes.is_empty() {
+        cx.settings.write(&caller, Vec::from_iter(changes)).await?;
+    }
+    Ok(AlertChange { warnings })
+}
+
+async fn remove(
+    cx: Context,
+    caller: Caller,
+    request: RemoveAlertSetting,
+) -> Result<AlertChange, Error> {
+    let RemoveAlertSetting { kind, name, reset } = request;
+    let (prefix, command) = match kind {
+        AlertSettingKind::Rule => (RULES, "rules"),
+        AlertSettingKind::Receiver => (RECEIVERS, "receiver list"),
+        AlertSettingKind::Silence => (SILENCES, "silences"),
+    };
+    let key = format!("{prefix}{name}");
+    let default = default_rules()
+        .remove(&name)
+        .filter(|_| kind == AlertSettingKind::Rule);
+    if default.is_none() && (reset || settings::get(&cx, &key).is_none()) {
+        let problem = if reset {
+            "is not a default rule"
+        } else {
+            "does not exist"
+        };
+        return Err(Error::NotFound(format!(
+            "{name:?} {problem}; see `peermon alert {command}`"
+        )));
+    }
+
+    let disabled = default.filter(|_| !reset).map(|rule| AlertRule {
+        enabled: false,
+        ..rule
+    });
+    let warning = format!("{name} is a default rule; `peermon alert reset {name}` restores it");
+    let warnings = Vec::from_iter(disabled.is_some().then_some(warning));
+    cx.settings
+        .write(&caller, vec![(key, disabled.map(|rule| json!(rule)))])
+        .await?;
+    Ok(AlertChange { warnings })
+}
+
+async fn silence(cx: Context, caller: Caller, request: CreateSilence) -> Result<Silence, Error> {
+    let nodes = match &request.nodes {
+        Some(nodes) => nodes.parse::<NodeSelector>()?.names(&cx.host.table()),
+        None => BTreeSet::new(),
+    };
+    if nodes.is_empty() && (request.nodes.is_some() || request.matchers.is_empty()) {
+        return Err(Error::BadRequest(
+            "the silence selects nothing; name a rule, nodes or labels, or use '*' for all".into(),
+        ));
+    }
+
+    let silence = Silence {
+        id: format!(
+            "{:08x}",
+            (now().0.cast_unsigned() ^ cx.host.id().nid()) as u32
+        ),
+        matchers: request.matchers,
+        nodes,
+        until: now() + request.duration.get(),
+        author: caller.identity.to_string(),
+        comment: request.comment,
+    };
+    let mut changes = Changes::from([(format!("{SILENCES}{}", silence.id), Some(json!(silence)))]);
+    for (id, old) in settings::list::<Silence>(&cx, SILENCES) {
+        if old.until < now() {
+            changes.insert(format!("{SILENCES}{id}"), None);
+        }
+    }
+
+    check_limits(&cx, &changes)?;
+    cx.settings.write(&caller, Vec::from_iter(changes)).await?;
+    Ok(silence)
+}
+
+fn check_limits(cx: &Context, changes: &Changes) -> Result<(), Error> {
+    let watch = cx.settings.watch();
+    let stored = watch.borrow();
+    for (prefix, noun, limit) in LIMITS {
+        let kept = stored.0.keys().filter(|key| !changes.contains_key(*key));
+        let written = changes
+            .iter()
+            .filter(|(_, value)| value.is_some())
+            .map(|(key, _)| key);
+        if kept
+            .chain(written)
+            .filter(|key| key.starts_with(prefix))
+            .count()
+            > limit
+        {
+            return Err(Error::TooMany(format!(
+                "the limit is {limit} {noun}; remove some first"
+            )));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,34 @@
+//! Alerts and actions in the daemon.
+//!
+//! This crate connects [`peermon_alert`] to cluster settings, the sample bus, peer connections and
+//! receivers, and serves the endpoints in [`api`].
+
+pub mod api;
+mod config;
+mod delivery;
+mod driver;
+mod edit;
+mod metrics;
+mod preview;
+mod query;
+mod service;
+mod settings;
+mod store;
+mod validate;
+
+use peermon_runtime::{Context, Feature};
+
+/// The alerts feature.
+pub const FEATURE: Feature = Feature {
+    name: "alerts",
+    sections: &[config::SECTION],
+    start,
+};
+
+fn start(cx: &Context) {
+    let service = service::Service::new(cx);
+    query::register(&service);
+    edit::register(cx);
+    preview::register(cx);
+    cx.spawn(driver::run(service));
+}

@@ -1,0 +1,229 @@
+//! Endpoints that read the alerter's state, for clients and for other nodes.
+
+use crate::api::{
+    AlertReceiver, AlertReceiverView, AlertRuleView, AlertTrial, ListAlertReceivers,
+    ListAlertRules, ListSilences, ReceiverKind, TestAlertReceiver,
+};
+use crate::service::Service;
+use crate::{delivery, settings};
+use peermon_alert::{FetchReport, Report, Silence, SyncLog, SyncReply, default_rules};
+use peermon_api::{AlertList, Call, Caller, Error, ListAlerts, Route};
+use peermon_model::NodeId;
+use peermon_runtime::{Context, now};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// How long a list waits for other nodes' reports.
+const LIST_WAIT: Duration = Duration::from_secs(1);
+/// How long a trial message waits for a new receiver to reach its owner.
+const REPLICATION_WAIT: Duration = Duration::from_secs(5);
+const POLL: Duration = Duration::from_millis(10);
+
+pub(crate) fn register(service: &Arc<Service>) {
+    let router = &service.cx.router;
+    router.call(service, list);
+    router.call(&service.cx, rules);
+    router.call(&service.cx, silences);
+    router.call(service, receivers);
+    router.call(service, test_receiver);
+    router.peer_call(service, report);
+    router.peer_call(service, sync);
+    router.peer_call(&service.cx, delivery_errors);
+    router.peer_call(&service.cx, send_trial);
+}
+
+async fn list(service: Arc<Service>, _: Caller, request: ListAlerts) -> Result<AlertList, Error> {
+    let deadline = Instant::now() + LIST_WAIT;
+    // Only the first round asks for pending alerts, so that a list never contacts every node.
+    let mut include_pending = true;
+    while !request.local && Instant::now() < deadline {
+        service.execute(service.with(|alerter, moment| alerter.refresh(moment, include_pending)));
+        include_pending = false;
+        if !service.lock().is_refreshing() {
+            break;
+        }
+        sleep(POLL).await;
+    }
+    Ok(service.with(|alerter, moment| alerter.list(moment, request.local)))
+}
+
+async fn rules(cx: Context, _: Caller, _: ListAlertRules) -> Result<Vec<AlertRuleView>, Error> {
+    let defaults = default_rules();
+    let views = settings::rules(&cx).into_iter().map(|(name, rule)| {
+        let source = match defaults.get(&name) {
+            Some(default) if *default == rule => "default",
+            Some(_) => "modified",
+            None => "custom",
+        };
+        AlertRuleView {
+            name,
+            source: source.into(),
+            rule,
+        }
+    });
+    Ok(views.collect())
+}
+
+async fn silences(cx: Context, _: Caller, _: ListSilences) -> Result<Vec<Silence>, Error> {
+    let silences = settings::list::<Silence>(&cx, settings::SILENCES).into_values();
+    Ok(silences.filter(|silence| now() < silence.until).collect())
+}
+
+async fn receivers(
+    service: Arc<Service>,
+    _: Caller,
+    _: ListAlertReceivers,
+) -> Result<Vec<AlertReceiverView>, Error> {
+    let cx = &service.cx;
+    let receivers = settings::receivers(cx);
+    let owners: BTreeSet<_> = receivers
+        .keys()
+        .filter_map(|name| service.lock().notifiers(name).first().copied())
+        .collect();
+    let errors = BTreeMap::from_iter(cx.fan_out(Vec::from_iter(owners), &DeliveryErrors {}).await);
+
+    let views = receivers.into_iter().map(|(name, receiver)| {
+        let notifiers = service.lock().notifiers(&name);
+        let error = notifiers
+            .first()
+            .and_then(|owner| match errors.get(owner)? {
+                Ok(errors) => errors.get(&name).cloned(),
+                Err(error) => Some(error.to_string()),
+            });
+        let mut names = notifiers.into_iter().map(|id| node_name(cx, id));
+        AlertReceiverView {
+            name,
+            owner: names.next(),
+            standbys: names.collect(),
+            error,
+            receiver: redact(receiver),
+        }
+    });
+    Ok(views.collect())
+}
+
+/// Removes the credentials, path and query of a URL. Any of them can be a secret.
+fn redact(mut receiver: AlertReceiver) -> AlertReceiver {
+    if receiver.kind != ReceiverKind::Command && !receiver.target.starts_with(settings::SECRET) {
+        let origin = receiver.kind.parse_url(&receiver.target).map(|url| {
+            let port = url
+                .port()
+                .map(|port| format!(":{port}"))
+                .unwrap_or_default();
+            let path = if url.path().len() > 1 { "/..." } else { "" };
+            format!(
+                "{}://{}{port}{path}",
+                url.scheme(),
+                url.host_str().unwrap_or_default()
+            )
+        });
+        receiver.target = origin.unwrap_or_default();
+    }
+    receiver
+}
+
+async fn test_receiver(
+    service: Arc<Service>,
+    _: Caller,
+    request: TestAlertReceiver,
+) -> Result<Vec<AlertTrial>, Error> {
+    let (cx, name) = (&service.cx, request.name);
+    let Some(receiver) = settings::receivers(cx).remove(&name) else {
+        return Err(Error::NotFound(format!(
+            "there is no receiver {name:?}; see `peermon alert receiver list`"
+        )));
+    };
+    let mut notifiers = service.lock().notifiers(&name);
+    if notifiers.is_empty() {
+        return Err(Error::Unavailable(format!(
+            "no node that may send to {name} is up"
+        )));
+    }
+    if !request.all {
+        notifiers.truncate(1);
+    }
+
+    let results = cx.fan_out(notifiers, &SendTrial { name, receiver }).await;
+    let trials = results.into_iter().map(|(id, result)| AlertTrial {
+        node: node_name(cx, id),
+        error: result.err().map(|error| error.to_string()),
+    });
+    Ok(trials.collect())
+}
+
+fn node_name(cx: &Context, id: NodeId) -> String {
+    cx.host
+        .table()
+        .node(&id)
+        .map_or_else(|| id.short(), |node| node.record.name.to_string())
+}
+
+async fn report(service: Arc<Service>, _: NodeId, _: FetchReport) -> Result<Report, Error> {
+    Ok(service.lock().report())
+}
+
+async fn sync(service: Arc<Service>, from: NodeId, request: SyncLog) -> Result<SyncReply, Error> {
+    service
+        .update(|alerter, moment| alerter.handle_sync(moment, from, &request))
+        .ok_or_else(not_replicated)
+}
+
+/// Asks a node for the last error of each receiver that it cannot reach.
+#[derive(Serialize, Deserialize)]
+struct DeliveryErrors {}
+
+impl Call for DeliveryErrors {
+    type Response = BTreeMap<String, String>;
+    const ROUTE: Route = Route::peer("alerts/peer/errors");
+}
+
+async fn delivery_errors(
+    cx: Context,
+    _: NodeId,
+    _: DeliveryErrors,
+) -> Result<BTreeMap<String, String>, Error> {
+    let errors = cx.problems().into_iter().filter_map(|(component, error)| {
+        Some((
+            component
+                .strip_prefix(delivery::PROBLEM_PREFIX)?
+                .to_string(),
+            error,
+        ))
+    });
+    Ok(errors.collect())
+}
+
+/// Asks a node to send a trial message, once its own settings contain this receiver.
+#[derive(Serialize, Deserialize)]
+struct SendTrial {
+    name: String,
+    receiver: AlertReceiver,
+}
+
+impl Call for SendTrial {
+    type Response = ();
+    const ROUTE: Route = Route::peer("alerts/peer/trial").timeout(Duration::from_secs(25));
+}
+
+async fn send_trial(cx: Context, _: NodeId, request: SendTrial) -> Result<(), Error> {
+    let mut watch = cx.settings.watch();
+    let replicated = watch.wait_for(|map| {
+        map.list(settings::RECEIVERS).get(&request.name) == Some(&request.receiver)
+    });
+    if tokio::time::timeout(REPLICATION_WAIT, replicated)
+        .await
+        .is_err()
+    {
+        return Err(not_replicated());
+    }
+    delivery::send_trial(&cx, &request.name)
+        .await
+        .map_err(Error::Unavailable)
+}
+
+fn not_replicated() -> Error {
+    Error::Unavailable("the receiver's settings have not reached this node yet; try again".into())
+}

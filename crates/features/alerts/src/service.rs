@@ -1,0 +1,136 @@
+//! The node's [`Alerter`], and the tasks that carry out its outputs.
+
+use crate::{delivery, settings, store};
+use peermon_alert::{Alerter, FetchReport, Moment, Output};
+use peermon_api::JournalEvent;
+use peermon_model::Extension;
+use peermon_runtime::{Context, now};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::{Notify, Semaphore};
+
+/// Action commands that run at once.
+const ACTIONS_RUNNING_MAX: usize = 4;
+/// Action commands that run or wait to run.
+const ACTIONS_QUEUED_MAX: usize = 256;
+
+#[derive(Debug)]
+pub(crate) struct Service {
+    pub(crate) cx: Context,
+    alerter: Mutex<Alerter>,
+    changed: Notify,
+    actions_running: Semaphore,
+    actions_queued: Semaphore,
+}
+
+impl Service {
+    /// Loads the saved state at once, because peers must never see an empty report or log instead.
+    pub(crate) fn new(cx: &Context) -> Arc<Service> {
+        let alerter = at_present(cx, |moment| {
+            Alerter::new(moment, settings::policy(cx), store::load(cx))
+        });
+        Arc::new(Service {
+            cx: cx.clone(),
+            alerter: Mutex::new(alerter),
+            changed: Notify::new(),
+            actions_running: Semaphore::new(ACTIONS_RUNNING_MAX),
+            actions_queued: Semaphore::new(ACTIONS_QUEUED_MAX),
+        })
+    }
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Alerter> {
+        self.alerter.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Calls `function` with the alerter and the current time and table.
+    pub(crate) fn with<T>(&self, function: impl FnOnce(&mut Alerter, &Moment<'_>) -> T) -> T {
+        at_present(&self.cx, |moment| function(&mut self.lock(), moment))
+    }
+
+    /// Like [`Service::with`], and has the alerter stepped soon afterwards.
+    pub(crate) fn update<T>(&self, function: impl FnOnce(&mut Alerter, &Moment<'_>) -> T) -> T {
+        self.changed.notify_one();
+        self.with(function)
+    }
+
+    /// Waits for a call to [`Service::update`].
+    pub(crate) async fn changed(&self) {
+        self.changed.notified().await;
+    }
+
+    pub(crate) fn execute(self: &Arc<Self>, outputs: Vec<Output>) {
+        for output in outputs {
+            self.cx.spawn(Arc::clone(self).perform(output));
+        }
+    }
+
+    async fn perform(self: Arc<Self>, output: Output) {
+        let cx = &self.cx;
+        match output {
+            Output::Advertise(extension, value) => {
+                if extension == Extension::DRAINED {
+                    record_drain(cx, value.as_deref());
+                }
+                cx.host.advertise(extension, value);
+            }
+            Output::Record(alert) => {
+                delivery::record(cx, alert.state.name(), &alert, &alert.message)
+            }
+            Output::Fetch(peer) => {
+                let report = cx.peer_call(peer, &FetchReport {}).await;
+                let report = report
+                    .inspect_err(|error| tracing::debug!(%error, "no alert report"))
+                    .ok();
+                self.update(|alerter, moment| alerter.handle_report(moment, peer, report));
+            }
+            Output::Sync(peer, request) => {
+                let reply = cx.peer_call(peer, &request).await;
+                let reply = reply
+                    .inspect_err(|error| tracing::debug!(%error, "no alert log"))
+                    .ok();
+                self.update(|alerter, moment| {
+                    alerter.handle_sync_reply(moment, peer, &request, reply.as_ref())
+                });
+            }
+            Output::Send(notification) => {
+                let receiver = notification.receiver.clone();
+                let delivered = Box::pin(delivery::send(cx, notification)).await.is_ok();
+                self.update(|alerter, moment| alerter.handle_sent(moment, &receiver, delivered));
+            }
+            Output::Run(action, alert, attempt) => {
+                let Ok(_queued) = self.actions_queued.try_acquire() else {
+                    return cx.count("alerts.dropped.actions", 1);
+                };
+                let _running = self.actions_running.acquire().await;
+                delivery::run_action(cx, &action, alert, attempt).await;
+            }
+        }
+    }
+}
+
+fn at_present<T>(cx: &Context, function: impl FnOnce(&Moment<'_>) -> T) -> T {
+    let samples = cx.host.samples();
+    function(&Moment {
+        table: &cx.host.table(),
+        now: cx.host.now(),
+        wall: now(),
+        name: &cx.host.name(),
+        usage: samples
+            .as_ref()
+            .and_then(|samples| samples.usage.as_deref()),
+    })
+}
+
+fn record_drain(cx: &Context, reason: Option<&[u8]>) {
+    let message = match reason {
+        Some(reason) => format!("drained by {}", String::from_utf8_lossy(reason)),
+        None => "the automatic drain ended".into(),
+    };
+    tracing::info!("{message}");
+    cx.emit(JournalEvent {
+        time: now(),
+        kind: "alert.action".into(),
+        node: cx.host.name(),
+        message,
+        data: serde_json::Value::Null,
+    });
+}

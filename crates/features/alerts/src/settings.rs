@@ -1,0 +1,53 @@
+//! The layout of alerting in cluster settings.
+
+use crate::api::{AlertReceiver, ReceiverKind};
+use peermon_alert::{AlertRule, Policy, default_rules};
+use peermon_runtime::Context;
+use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
+
+pub(crate) const RULES: &str = "alert/rule/";
+pub(crate) const RECEIVERS: &str = "alert/receiver/";
+pub(crate) const SILENCES: &str = "alert/silence/";
+pub(crate) const DRAIN_LIMIT: &str = "alert/drain-limit";
+/// Starts a receiver's target if its URL is in a local file.
+pub(crate) const SECRET: &str = "secret:";
+
+pub(crate) fn list<T: DeserializeOwned>(cx: &Context, prefix: &str) -> BTreeMap<String, T> {
+    cx.settings.watch().borrow().list(prefix)
+}
+
+pub(crate) fn get(cx: &Context, key: &str) -> Option<serde_json::Value> {
+    Some(cx.settings.watch().borrow().0.get(key)?.value.clone())
+}
+
+/// Returns the default rules, overridden by the stored ones.
+pub(crate) fn rules(cx: &Context) -> BTreeMap<String, AlertRule> {
+    default_rules().into_iter().chain(list(cx, RULES)).collect()
+}
+
+pub(crate) fn receivers(cx: &Context) -> BTreeMap<String, AlertReceiver> {
+    list(cx, RECEIVERS)
+}
+
+pub(crate) fn policy(cx: &Context) -> Policy {
+    let receivers = receivers(cx).into_iter().map(|(name, mut receiver)| {
+        // A heartbeat needs notifiers but no alerts, and no alert has an empty name.
+        if receiver.kind == ReceiverKind::Heartbeat {
+            receiver
+                .routing
+                .matchers
+                .insert("alertname".into(), String::new());
+        }
+        (name, receiver.routing)
+    });
+    Policy {
+        rules: rules(cx),
+        receivers: receivers.collect(),
+        silences: list(cx, SILENCES),
+        drain_limit: get(cx, DRAIN_LIMIT).and_then(|limit| serde_json::from_value(limit).ok()),
+        undrain: get(cx, &format!("undrain/{}", cx.host.name()))
+            .map(|value| value.to_string())
+            .unwrap_or_default(),
+    }
+}

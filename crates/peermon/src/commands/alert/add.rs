@@ -1,0 +1,122 @@
+use super::shared::{parse_label, print_change};
+use crate::Failure;
+use crate::output::Output;
+use peermon_alerts::api::{AlertAction, AlertRule, ApplyAlerts, ListAlertRules, Seconds};
+use peermon_api::{AlertSeverity, Api, ConnectionExt};
+
+/// Add, replace or adjust a rule
+///
+/// With --when, defines the rule from scratch. Without it, changes only the given options of an
+/// existing rule. See docs/expressions.md for the language.
+#[derive(clap::Args, Debug)]
+#[command(after_help = "\
+Examples:
+  peermon alert add swap --when 'swap.used > 8GiB' --clear 'swap.used < 6GiB'
+  peermon alert add few-logins --when 'count(label.role == \"login\") < 3'
+  peermon alert add no-backup --when 'name == \"db1\" && absent(backup.done, 25h)'
+  peermon alert add web --when 'web.up == 0' --run restart-web --escalate
+  peermon alert add node-down --for 2m")]
+pub(super) struct Args {
+    /// Name of the rule
+    name: String,
+    /// Condition to alert on
+    #[arg(long, value_name = "EXPR", allow_hyphen_values = true)]
+    when: Option<String>,
+    /// How long the condition must hold [default: 0s]
+    #[arg(long = "for", value_name = "DURATION")]
+    hold: Option<Seconds>,
+    /// Keep firing until this condition holds
+    #[arg(long, value_name = "EXPR", allow_hyphen_values = true)]
+    clear: Option<String>,
+    /// info, warning or critical [default: warning]
+    #[arg(long)]
+    severity: Option<AlertSeverity>,
+    /// Label for routing and silences (repeatable)
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_label)]
+    label: Vec<(String, String)>,
+    /// Message, such as '{{ labels.mountpoint }} on {{ node }} is {{ value }} full'
+    #[arg(long, value_name = "TEMPLATE")]
+    message: Option<String>,
+    /// What the reader should check
+    #[arg(long, value_name = "TEXT")]
+    advice: Option<String>,
+    /// Firings in 10 minutes at which the alert is flapping; 0 for never [default: 6]
+    #[arg(long, value_name = "N")]
+    flap_limit: Option<u8>,
+    /// Take the node out of placement while the alert fires
+    #[arg(long, help_heading = "Actions")]
+    drain: bool,
+    /// Run this command from `alerts.commands` in the node's configuration
+    #[arg(long, value_name = "NAME", help_heading = "Actions")]
+    run: Option<String>,
+    /// How many times to run the command [default: 1]
+    #[arg(long, value_name = "N", help_heading = "Actions")]
+    attempts: Option<u32>,
+    /// Minimum time between runs [default: 5m]
+    #[arg(long, value_name = "DURATION", help_heading = "Actions")]
+    cooldown: Option<Seconds>,
+    /// Time limit of the command [default: 30s]
+    #[arg(long, value_name = "DURATION", help_heading = "Actions")]
+    timeout: Option<Seconds>,
+    /// Notify and drain only if the attempts did not help
+    #[arg(long, help_heading = "Actions")]
+    escalate: bool,
+    /// Print the result as JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub(super) fn run(args: Args, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+    let name = args.name;
+    let existing = client
+        .call(&ListAlertRules {})?
+        .into_iter()
+        .find(|view| view.name == name);
+    let (verb, base) = match (args.when, existing) {
+        (Some(when), None) => (
+            "Added",
+            AlertRule {
+                when,
+                ..AlertRule::default()
+            },
+        ),
+        (Some(when), Some(_)) => (
+            "Replaced",
+            AlertRule {
+                when,
+                ..AlertRule::default()
+            },
+        ),
+        (None, Some(view)) => ("Changed", view.rule),
+        (None, None) => {
+            return Err(Failure::new(format!(
+                "{name} is a new rule; add --when EXPR"
+            )));
+        }
+    };
+
+    let rule = AlertRule {
+        when: base.when,
+        hold: args.hold.unwrap_or(base.hold),
+        clear: args.clear.or(base.clear),
+        severity: args.severity.unwrap_or(base.severity),
+        labels: base.labels.into_iter().chain(args.label).collect(),
+        message: args.message.or(base.message),
+        advice: args.advice.unwrap_or(base.advice),
+        flap_limit: args.flap_limit.unwrap_or(base.flap_limit),
+        action: AlertAction {
+            drain: args.drain || base.action.drain,
+            run: args.run.or(base.action.run),
+            attempts: args.attempts.unwrap_or(base.action.attempts),
+            cooldown: args.cooldown.unwrap_or(base.action.cooldown),
+            timeout: args.timeout.unwrap_or(base.action.timeout),
+            escalate: args.escalate || base.action.escalate,
+        },
+        enabled: true,
+    };
+    let change = client.call(&ApplyAlerts {
+        rules: [(name.clone(), rule)].into(),
+        ..ApplyAlerts::default()
+    })?;
+    print_change(&change, args.json, &format!("{verb} rule {name}."), output)
+}

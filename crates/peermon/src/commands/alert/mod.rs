@@ -1,0 +1,92 @@
+//! `peermon alert` and its subcommands.
+
+mod add;
+mod apply;
+mod history;
+mod list;
+mod receiver;
+mod remove;
+mod rules;
+mod shared;
+mod silence;
+mod test;
+
+pub(super) use list::{firing, summarise};
+
+use crate::Failure;
+use crate::cli::ConnectArgs;
+use crate::connect::{connect, connect_trusted};
+use crate::output::Output;
+use peermon_alerts::api::AlertSettingKind;
+
+/// Show alerts, and manage rules, receivers and silences
+///
+/// Default rules are active from the start. Add a receiver to be notified. Changes apply to the
+/// whole cluster. Without a subcommand, lists the current alerts.
+#[derive(clap::Args, Debug)]
+#[command(
+    visible_alias = "alerts",
+    after_help = "\
+Examples:
+  peermon alert list
+  peermon alert receiver add ops --webhook https://example.org/hook
+  peermon alert add low-memory --when 'mem.available < 1GiB' --for 5m
+  peermon alert silence --nodes node7 --for 2h"
+)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Option<Command>,
+    #[command(flatten)]
+    list: list::Options,
+}
+
+#[derive(clap::Subcommand, Debug)]
+enum Command {
+    /// List pending and firing alerts
+    #[command(after_help = "Examples:\n  peermon alert list --json | jq -r '.[].message'")]
+    List(list::Options),
+    History(history::Args),
+    Rules(rules::Args),
+    Add(Box<add::Args>),
+    Apply(apply::Args),
+    /// Remove a rule, or disable a default rule
+    #[command(after_help = "Examples:\n  peermon alert remove low-memory")]
+    Remove(remove::Args),
+    /// Restore a default rule that was changed or removed
+    #[command(after_help = "Examples:\n  peermon alert reset node-down")]
+    Reset(remove::Args),
+    Test(test::Args),
+    Silence(silence::Args),
+    Silences(silence::ListArgs),
+    /// End a silence
+    #[command(after_help = "Examples:\n  peermon alert unsilence 5e0c41aa")]
+    Unsilence(remove::Args),
+    Receiver(receiver::Args),
+}
+
+pub(crate) fn run(
+    args: Args,
+    connection: &ConnectArgs,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let command = args.command.unwrap_or(Command::List(args.list));
+    // The URL of a receiver can be a secret.
+    let client = &match command {
+        Command::Apply(_) | Command::Receiver(_) => connect_trusted(connection)?,
+        _ => connect(connection)?,
+    };
+    match command {
+        Command::List(args) => list::run(&args, client, output),
+        Command::History(args) => history::run(args, client, output),
+        Command::Rules(args) => rules::run(&args, client, output),
+        Command::Add(args) => add::run(*args, client, output),
+        Command::Apply(args) => apply::run(&args, client, output),
+        Command::Remove(args) => remove::run(args, AlertSettingKind::Rule, client, output),
+        Command::Reset(args) => remove::reset(args, client, output),
+        Command::Test(args) => test::run(args, client, output),
+        Command::Silence(args) => silence::run(args, client, output),
+        Command::Silences(args) => silence::list(&args, client, output),
+        Command::Unsilence(args) => remove::run(args, AlertSettingKind::Silence, client, output),
+        Command::Receiver(args) => receiver::run(args, client, output),
+    }
+}

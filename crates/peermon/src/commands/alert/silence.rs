@@ -1,0 +1,108 @@
+use super::shared::{format_labels, parse_label, text_cell};
+use crate::Failure;
+use crate::clock::format_time;
+use crate::output::{Cell, Column, Output, Table};
+use peermon_alerts::api::{CreateSilence, ListAlertRules, ListSilences, Seconds};
+use peermon_api::{Api, ConnectionExt};
+use peermon_model::glob;
+use peermon_placement::nodeset;
+
+/// Stop the notifications and actions of matching alerts for a while
+///
+/// An alert must match the rule, the nodes and all labels that are given. * matches any text.
+#[derive(clap::Args, Debug)]
+#[command(after_help = "\
+Examples:
+  peermon alert silence --nodes 'node[01-40]' --for 4h --comment 'rack move'
+  peermon alert silence 'filesystem-*' --match mountpoint=/scratch --for 2d")]
+pub(super) struct Args {
+    /// Name of the rule
+    #[arg(required_unless_present_any = ["nodes", "matchers"])]
+    rule: Option<String>,
+    /// Node, node set or group
+    #[arg(long, alias = "node", value_name = "SET")]
+    nodes: Option<String>,
+    /// Label that the alert must have (repeatable)
+    #[arg(long = "match", value_name = "KEY=VALUE", value_parser = parse_label)]
+    matchers: Vec<(String, String)>,
+    /// How long the silence lasts
+    #[arg(long = "for", value_name = "DURATION", default_value = "2h")]
+    duration: Seconds,
+    /// The reason
+    #[arg(long, alias = "reason", value_name = "TEXT")]
+    comment: Option<String>,
+    /// Print the silence as JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// List the active silences
+#[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:\n  peermon alert silences")]
+pub(super) struct ListArgs {
+    /// Print a JSON array: id, match, nodes, until, author and comment
+    #[arg(long)]
+    json: bool,
+}
+
+pub(super) fn run(args: Args, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+    if let Some(pattern) = &args.rule
+        && !client
+            .call(&ListAlertRules {})?
+            .iter()
+            .any(|rule| glob(pattern, &rule.name))
+    {
+        return Err(Failure::new(format!(
+            "no rule matches {pattern:?}; see `peermon alert rules`, or use --nodes or --match"
+        )));
+    }
+
+    let by_rule = args.rule.map(|rule| ("alertname".into(), rule));
+    let silence = client.call(&CreateSilence {
+        matchers: args.matchers.into_iter().chain(by_rule).collect(),
+        nodes: args.nodes,
+        duration: args.duration,
+        comment: args.comment.unwrap_or_default(),
+    })?;
+    if args.json {
+        return output.json(&silence);
+    }
+    let (until, id) = (format_time(silence.until), silence.id);
+    output.paragraph(&format!(
+        "Silenced until {until}. To end it: peermon alert unsilence {id}"
+    ))
+}
+
+pub(super) fn list(
+    args: &ListArgs,
+    client: &dyn Api,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let silences = client.call(&ListSilences {})?;
+    if args.json {
+        return output.json(&silences);
+    }
+    if silences.is_empty() {
+        return output.hint("No silences.");
+    }
+
+    let mut table = Table::new(&[
+        Column::text("ID", 255),
+        Column::text("UNTIL", 250),
+        Column::text("NODES", 240).shrinks_to(14),
+        Column::text("MATCH", 240).shrinks_to(20),
+        Column::text("AUTHOR", 150),
+        Column::text("COMMENT", 180).wraps_to(16),
+    ]);
+    for silence in &silences {
+        table.row(vec![
+            Cell::new(&silence.id),
+            Cell::new(format_time(silence.until)),
+            text_cell(&nodeset::fold(silence.nodes.iter().map(String::as_str)).text),
+            text_cell(&format_labels(&silence.matchers)),
+            Cell::new(&silence.author),
+            text_cell(&silence.comment),
+        ]);
+    }
+    table.print(output.out, output.screen)
+}

@@ -1,0 +1,93 @@
+use super::shared::{print_notes, text_cell};
+use crate::Failure;
+use crate::clock::format_time;
+use crate::output::{Cell, Column, Output, Table, seconds};
+use peermon_alerts::api::{PreviewAlertRule, Seconds};
+use peermon_api::{Api, ConnectionExt};
+use peermon_model::units;
+
+/// Replay a rule over history and show when it would have fired
+///
+/// Nothing is sent and no action runs.
+#[derive(clap::Args, Debug)]
+#[command(after_help = "\
+Examples:
+  peermon alert test --when 'cpu.iowait > 30%' --for 5m --last 7d
+  peermon alert test node-down --for 2m")]
+pub(super) struct Args {
+    /// An existing rule; the options override its fields
+    #[arg(required_unless_present = "when")]
+    rule: Option<String>,
+    /// Condition to alert on
+    #[arg(long, value_name = "EXPR", allow_hyphen_values = true)]
+    when: Option<String>,
+    /// How long the condition must hold
+    #[arg(long = "for", value_name = "DURATION")]
+    hold: Option<Seconds>,
+    /// Keep firing until this condition holds
+    #[arg(long, value_name = "EXPR", allow_hyphen_values = true)]
+    clear: Option<String>,
+    /// How far to look back [default: 6h]
+    #[arg(long, value_name = "DURATION")]
+    last: Option<Seconds>,
+    /// Node, node set or group [default: all]
+    #[arg(long, value_name = "SET")]
+    nodes: Option<String>,
+    /// Print a JSON array: fired, resolved and alert
+    #[arg(long)]
+    json: bool,
+}
+
+pub(super) fn run(args: Args, client: &dyn Api, output: &mut Output<'_>) -> Result<(), Failure> {
+    let Args {
+        rule: name,
+        when,
+        hold,
+        clear,
+        last,
+        nodes,
+        json,
+    } = args;
+    let preview = client.call(&PreviewAlertRule {
+        name,
+        when,
+        clear,
+        hold,
+        nodes,
+        last,
+    })?;
+    print_notes(&preview.warnings, output)?;
+    if json {
+        return output.json(&preview.episodes);
+    }
+    if preview.episodes.is_empty() {
+        return output.line(&format!(
+            "The rule would not have fired since {}.",
+            format_time(preview.from)
+        ));
+    }
+
+    let mut table = Table::new(&[
+        Column::text("FIRED", 255),
+        Column::number("DURATION", 250),
+        Column::text("NODE", 255).shrinks_to(14),
+        Column::number("VALUE", 230),
+        Column::text("MESSAGE", 220).wraps_to(24),
+    ]);
+    for episode in &preview.episodes {
+        let alert = &episode.alert;
+        let duration = episode
+            .resolved
+            .map(|end| end.since(episode.fired).as_secs_f64());
+        table.row(vec![
+            Cell::new(format_time(episode.fired)),
+            Cell::new(duration.map_or("ongoing".into(), seconds)),
+            text_cell(&alert.node),
+            Cell::optional(alert.unit.zip(alert.value), |(unit, value)| {
+                units::format(unit, value)
+            }),
+            Cell::new(&alert.message),
+        ]);
+    }
+    table.print(output.out, output.screen)
+}
