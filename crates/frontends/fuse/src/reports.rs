@@ -1,0 +1,79 @@
+//! The files that are generated from one request when they are opened.
+
+use crate::Daemon;
+use crate::failure::Result;
+use crate::layout::Report;
+use crate::source::series_key;
+use peermon_api::channels::ListMetrics;
+use peermon_api::{BestQuery, ConnectionExt, NodeView, NodesQuery, State};
+use peermon_model::vitals::VITALS;
+
+pub(crate) fn generate(daemon: &dyn Daemon, report: &Report) -> Result<String> {
+    Ok(match report {
+        Report::Nodes => {
+            let query = NodesQuery {
+                state: Some(State::Alive),
+                ..NodesQuery::default()
+            };
+            daemon
+                .nodes(&query)?
+                .into_iter()
+                .map(|node| node.name + "\n")
+                .collect()
+        }
+        Report::Best => {
+            let best = daemon.best(&BestQuery::default())?.best;
+            best.into_iter().map(|node| node.name + "\n").collect()
+        }
+        Report::Table => table(&daemon.nodes(&NodesQuery::default())?),
+        Report::Status(node) => {
+            let node = daemon.node(node)?;
+            format!(
+                "state {}\nage_seconds {}\nstate_seconds {:.0}\nzone {}\nid {}\n",
+                state(&node),
+                age(&node),
+                node.state_seconds,
+                node.zone,
+                node.id
+            )
+        }
+        Report::Metrics(node) => {
+            let request = ListMetrics {
+                node: Some(node.to_string()),
+                ..ListMetrics::default()
+            };
+            let list = daemon.call(&request)?;
+            let mut text = String::from("series\tvalue\n");
+            for series in list.series {
+                text += &format!("{}\t{}\n", series_key(&series.sample), series.sample.value);
+            }
+            if list.omitted > 0 {
+                text += &format!("# {} more series omitted\n", list.omitted);
+            }
+            text
+        }
+    })
+}
+
+fn table(nodes: &[NodeView]) -> String {
+    let vitals: Vec<&str> = VITALS.iter().map(|vital| &*vital.metric.name).collect();
+    let mut text = format!("name\tstate\tage_seconds\t{}\n", vitals.join("\t"));
+    for node in nodes {
+        text += &format!("{}\t{}\t{}", node.name, state(node), age(node));
+        for vital in &vitals {
+            let value = node.vitals.get(*vital).unwrap_or(&f64::NAN);
+            // Vitals are quantised, so further digits carry no information.
+            text += &format!("\t{}", (value * 1e3).round() / 1e3);
+        }
+        text.push('\n');
+    }
+    text
+}
+
+fn state(node: &NodeView) -> String {
+    format!("{:?}", node.state).to_lowercase()
+}
+
+fn age(node: &NodeView) -> String {
+    format!("{:.3}", node.age_seconds.unwrap_or(f64::NAN))
+}
