@@ -30,6 +30,8 @@ if [ "$level" = test ] || [ "$level" = comparisons ]; then
     need setpriv util-linux
     need prometheus prometheus
     need promtool prometheus
+    need prometheus-alertmanager prometheus-alertmanager
+    /usr/bin/python3 -c "import aiosmtpd" >/dev/null 2>&1 || missing+=(python3-aiosmtpd)
     need prometheus-node-exporter prometheus-node-exporter
     need ssh openssh-client
     need sshd openssh-server

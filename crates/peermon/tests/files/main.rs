@@ -1,0 +1,8 @@
+//! Tests `peermon mount`, `peermon enter`, shared memory and the client libraries with two daemons
+//! on loopback. Readers of a mount are separate processes under `timeout`.
+
+mod clients;
+mod failures;
+mod mount;
+mod pair;
+mod tools;
