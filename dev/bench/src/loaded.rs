@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// Number of spinning threads per core.
-const LOOPS_PER_CORE: usize = 8;
+pub(crate) const LOOPS_PER_CORE: usize = 8;
 /// Size of the buffer that another thread rewrites continuously.
 const MEMORY_BYTES: usize = 1 << 30;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(37);
@@ -136,7 +136,7 @@ fn measure(peer: &Daemon, duration: Duration) -> Result<Figures> {
     })
 }
 
-fn median_and_p99(mut values: Vec<f64>) -> (f64, f64) {
+pub(crate) fn median_and_p99(mut values: Vec<f64>) -> (f64, f64) {
     values.sort_by(f64::total_cmp);
     let quantile = |q: f64| {
         values
@@ -148,10 +148,10 @@ fn median_and_p99(mut values: Vec<f64>) -> (f64, f64) {
 }
 
 /// Background CPU and memory load that stops on drop.
-struct Load(Arc<AtomicBool>);
+pub(crate) struct Load(Arc<AtomicBool>);
 
 impl Load {
-    fn start(loops: usize) -> Self {
+    pub(crate) fn start(loops: usize) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         for _ in 0..loops {
             let stop = Arc::clone(&stop);
