@@ -3,6 +3,7 @@
 use crate::app::{Scope, json_response};
 use crate::error::ApiError;
 use crate::limits;
+use crate::shape::Shape;
 use crate::sse::StreamPermit;
 use axum::Router;
 use axum::extract::Request;
@@ -11,6 +12,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, on};
 use futures_util::{StreamExt, TryStreamExt};
 use peermon_api::{EndpointInfo, Error, Method, Role, Route, codec};
+use std::sync::{Arc, OnceLock};
 
 /// Tells the web UI that signing in would help, which is not true of every 403.
 const REQUIRED_ROLE: &str = "x-required-role";
@@ -22,7 +24,11 @@ pub(crate) fn router(endpoints: &[EndpointInfo]) -> Router {
             Method::Query => MethodFilter::GET,
             _ => MethodFilter::POST,
         };
-        let handler = move |scope: Scope, request: Request| serve(endpoint, scope, request);
+        let shape = Arc::new(OnceLock::new());
+        let handler = move |scope: Scope, request: Request| async move {
+            let shape = shape.get_or_init(|| Shape::of_request(&endpoint));
+            serve(endpoint, shape, scope, request).await
+        };
         router.route(
             &format!("/api/v1/{}", endpoint.route.path),
             on(method, handler),
@@ -58,6 +64,7 @@ pub(crate) async fn call(scope: &Scope, route: Route, request: Vec<u8>) -> Resul
 
 async fn serve(
     endpoint: EndpointInfo,
+    shape: &Shape,
     scope: Scope,
     request: Request,
 ) -> Result<Response, ApiError> {
@@ -68,7 +75,7 @@ async fn serve(
         return Ok((headers, ApiError::from(error)).into_response());
     }
 
-    let request = read_request(&scope, route, request).await?;
+    let request = read_request(&scope, route, shape, request).await?;
     if !endpoint.streaming {
         return Ok(call(&scope, route, request).await?);
     }
@@ -82,9 +89,16 @@ async fn serve(
     Ok(permit.respond(items.map_ok(|json| (None, json)).boxed()))
 }
 
-async fn read_request(scope: &Scope, route: Route, request: Request) -> Result<Vec<u8>, ApiError> {
+async fn read_request(
+    scope: &Scope,
+    route: Route,
+    shape: &Shape,
+    request: Request,
+) -> Result<Vec<u8>, ApiError> {
     if route.method == Method::Query {
-        return Ok(request.uri().query().unwrap_or_default().into());
+        let query = request.uri().query().unwrap_or_default();
+        shape.check_query(query)?;
+        return Ok(query.into());
     }
 
     let bytes_max = match route.role {
@@ -92,13 +106,9 @@ async fn read_request(scope: &Scope, route: Route, request: Request) -> Result<V
         Role::User | Role::Viewer => limits::BODY_BYTES_MAX,
     };
     let body = Vec::from(scope.read_body(request.into_body(), bytes_max).await?);
-    match (route.method, body.trim_ascii_start().first()) {
-        (Method::Raw { .. }, _) => Ok(codec::encode_request(&route, &body)?),
-        (_, None) => Ok(b"{}".to_vec()),
-        (_, Some(b'{')) => Ok(body),
-        // Serde would also accept an array of the fields in the order of their declaration.
-        _ => {
-            Err(Error::BadRequest("invalid request: the body must be a JSON object".into()).into())
-        }
+    match route.method {
+        Method::Raw { .. } => Ok(codec::encode_request(&route, &body)?),
+        _ if body.is_empty() => Ok(b"{}".to_vec()),
+        _ => Ok(shape.check_body(&body).map(|()| body)?),
     }
 }

@@ -35,6 +35,7 @@ mod query;
 mod routes;
 mod server;
 mod sessions;
+mod shape;
 mod sse;
 mod stream;
 mod tls;

@@ -15,6 +15,13 @@ pub(crate) const STYLE_PATH: &str = "/login.css";
 const FORM: &str = include_str!("login.html");
 const STYLE: &str = include_str!("login.css");
 
+/// The submitted login form.
+#[derive(serde::Deserialize, utoipa::ToSchema)]
+pub(crate) struct LoginForm {
+    /// An API token with any role.
+    token: String,
+}
+
 /// Renders the login form. `error` is not escaped, so it must never contain user input.
 pub(crate) fn form(status: StatusCode, error: &'static str) -> Response {
     let html = [(
@@ -50,8 +57,7 @@ pub(crate) fn log_in(
     else {
         return Ok(redirect("/"));
     };
-    let fields: Vec<(String, String)> = serde_urlencoded::from_bytes(body).unwrap_or_default();
-    let Some((_, submitted)) = fields.iter().find(|(name, _)| name == "token") else {
+    let Ok(LoginForm { token }) = serde_urlencoded::from_bytes(body) else {
         let message = "missing token; send a form body with token=TOKEN";
         return Err(ApiError::new(
             StatusCode::BAD_REQUEST,
@@ -60,7 +66,7 @@ pub(crate) fn log_in(
         ));
     };
 
-    let token = submitted.trim();
+    let token = token.trim();
     if access.token_holder(token).is_none() {
         let mut response = form(StatusCode::UNAUTHORIZED, "Incorrect token.");
         response.extensions_mut().insert(ErrorCode("unauthorised"));

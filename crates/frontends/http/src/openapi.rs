@@ -19,7 +19,35 @@ pub(crate) fn document(fixed: &utoipa::openapi::OpenApi, endpoints: &[EndpointIn
     for endpoint in endpoints {
         add_endpoint(&mut document, endpoint);
     }
+    let components = json!({ "components": document["components"] });
+    correct_schemas(&mut document, &components);
     document
+}
+
+/// Corrects the places where utoipa's schemas differ from what serde does.
+fn correct_schemas(value: &mut Value, components: &Value) {
+    // A flattened struct must allow the fields of the struct that contains it.
+    let flattened = value.get_mut("allOf").and_then(Value::as_array_mut);
+    for part in flattened.into_iter().flatten() {
+        if resolve(components, part)["additionalProperties"] == false {
+            *part = resolve(components, part).clone();
+            part["additionalProperties"] = true.into();
+        }
+    }
+
+    // Unsigned integers have the format of the signed type.
+    if let Some(format @ ("int32" | "int64")) = value["format"].as_str()
+        && value["minimum"].as_f64() == Some(0.0)
+    {
+        value["format"] = format!("u{format}").into();
+    }
+
+    let correct = |child| correct_schemas(child, components);
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(correct),
+        Value::Object(fields) => fields.values_mut().for_each(correct),
+        _ => {}
+    }
 }
 
 fn add_endpoint(document: &mut Value, endpoint: &EndpointInfo) {
@@ -65,7 +93,8 @@ fn add_endpoint(document: &mut Value, endpoint: &EndpointInfo) {
         Method::Raw { content_type, .. } => {
             let bytes = json!({ "schema": { "type": "string", "format": "binary" } });
             success["content"] = json!({ content_type: bytes });
-            operation["requestBody"] = json!({ "content": success["content"] });
+            operation["requestBody"]["content"] =
+                json!({ content_type: bytes, "application/octet-stream": bytes });
         }
         _ => {
             operation["requestBody"] = json!({
@@ -94,10 +123,7 @@ fn add_common_fields(operation: &mut Value, role: Option<Role>) {
 
 /// Converts the fields of an object, including flattened ones, to query parameters.
 fn parameters(document: &Value, schema: &Value) -> Vec<Value> {
-    let target = schema["$ref"]
-        .as_str()
-        .and_then(|uri| document.pointer(uri.strip_prefix('#')?));
-    let schema = target.unwrap_or(schema);
+    let schema = resolve(document, schema);
     let parts = schema["allOf"].as_array().into_iter().flatten();
     let mut all: Vec<_> = parts.flat_map(|part| parameters(document, part)).collect();
 
@@ -125,8 +151,23 @@ fn without_null(mut schema: Value) -> Value {
     {
         schema["type"] = kind.clone();
     }
-    match schema["oneOf"].as_array().map(Vec::as_slice) {
-        Some([null, other] | [other, null]) if null["type"] == "null" => other.clone(),
-        _ => schema,
+    optional_inner(&schema).unwrap_or(&schema).clone()
+}
+
+/// Returns the schema of `T` if `schema` is that of `Option<T>`, for a named type `T`.
+pub(crate) fn optional_inner(schema: &Value) -> Option<&Value> {
+    match schema["oneOf"].as_array()?.as_slice() {
+        [null, inner] | [inner, null] if null["type"] == "null" => Some(inner),
+        _ => None,
     }
+}
+
+/// Follows `schema` if it is a reference.
+fn resolve<'a>(document: &'a Value, schema: &'a Value) -> &'a Value {
+    let pointer = schema["$ref"]
+        .as_str()
+        .and_then(|uri| uri.strip_prefix('#'));
+    pointer
+        .and_then(|pointer| document.pointer(pointer))
+        .unwrap_or(schema)
 }

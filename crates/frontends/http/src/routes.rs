@@ -163,9 +163,8 @@ async fn login_form(scope: Scope) -> Response {
     post,
     path = "/login",
     request_body(
-        content = String,
-        content_type = "application/x-www-form-urlencoded",
-        description = "token=TOKEN"
+        content = login::LoginForm,
+        content_type = "application/x-www-form-urlencoded"
     ),
     responses(
         (status = 303, description = "Sets the session cookie and redirects to `/`"),

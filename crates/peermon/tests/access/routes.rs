@@ -120,6 +120,45 @@ fn schemas_are_complete_and_uniquely_named() {
     });
 }
 
+/// Unlike JSON, a query string can hold NaN and infinity. This also covers the streams, which
+/// Schemathesis skips.
+#[test]
+fn extreme_numbers_in_queries_cause_no_panic() {
+    const EXTREMES: [&str; 7] = [
+        "NaN",
+        "inf",
+        "-1e300",
+        "0",
+        "1e-300",
+        "1e18",
+        "18446744073709551615",
+    ];
+
+    with_cluster(1, "", |cluster| {
+        let daemon = &cluster.daemons[0];
+        for (path, item) in document(daemon)["paths"].as_object().unwrap() {
+            let (mut valid, mut numeric) = (String::new(), Vec::new());
+            for parameter in item["get"]["parameters"].as_array().into_iter().flatten() {
+                let name = parameter["name"].as_str().unwrap();
+                match (name, parameter["schema"]["type"].as_str()) {
+                    (_, Some("number" | "integer")) => numeric.push(name),
+                    ("selector" | "metric", _) => valid += &format!("{name}=cpu.busy&"),
+                    ("condition" | "expr", _) => valid += &format!("{name}=cpu.busy%3C2&"),
+                    _ if parameter["required"] == true => valid += &format!("{name}=node-1&"),
+                    _ => {}
+                }
+            }
+
+            for (name, value) in numeric.iter().flat_map(|name| EXTREMES.map(|v| (name, v))) {
+                let request = format!("GET {path}?{valid}{name}={value}");
+                assert_ne!(status(unix(daemon), &request, ""), 500, "{request}");
+                assert!(!daemon.log().contains("panicked"), "{request}");
+            }
+        }
+        Ok(())
+    });
+}
+
 #[test]
 #[ignore = "slow; run by make test-long"]
 fn schemathesis_finds_no_mismatch() -> anyhow::Result<()> {

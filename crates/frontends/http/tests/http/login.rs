@@ -192,8 +192,8 @@ fn invalid_login_creates_no_session() {
         ("token=%00%ff", 401, "Incorrect token."),
         (
             "token=s3cret-01234567892&token=s3cret-0123456789",
-            401,
-            "Incorrect token.",
+            400,
+            "token=TOKEN",
         ),
         ("token=<script>", 401, "Incorrect token."),
         ("tokne=s3cret-0123456789", 400, "missing token"),
