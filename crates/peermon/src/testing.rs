@@ -293,6 +293,10 @@ impl Service for FakeService {
         Ok(vec![zone("here", true), zone("rack-7", false)])
     }
 
+    fn series(&self, _: &SeriesQuery) -> Result<SeriesResponse, Error> {
+        Err(Error::Unavailable("only `top` reads sparklines".into()))
+    }
+
     fn status(&self) -> Result<Status, Error> {
         Ok(Status {
             name: "here-1".to_string(),
@@ -341,6 +345,7 @@ impl Service for FakeService {
                 reason: Some("CPU usage of 1.50% exceeds the 1% budget".to_string()),
             },
             resident_bytes: Some(12_700_000),
+            problems: Default::default(),
             clock_locked: true,
             clock_error_seconds: 0.000_12,
             seeds_waiting: vec!["10.0.0.9:19810".to_string()],

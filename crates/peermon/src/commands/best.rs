@@ -221,6 +221,7 @@ mod tests {
     use crate::output::capture;
     use crate::testing::{FakeService, check_text, terminal};
     use clap::Parser;
+    use peermon_api::Service;
 
     #[derive(Parser)]
     struct TestCli {

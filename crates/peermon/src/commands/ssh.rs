@@ -242,6 +242,7 @@ fn relay_stdio(stream: TcpStream) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use peermon_api::Service;
     use std::net::TcpListener;
 
     #[test]

@@ -144,6 +144,16 @@ impl Service for FakeService {
     }
 }
 
+fn runtime() -> tokio::runtime::Handle {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .expect("a runtime");
+    let handle = runtime.handle().clone();
+    std::thread::spawn(move || runtime.block_on(std::future::pending::<()>()));
+    handle
+}
+
 fn new_responder(fake: FakeService) -> Responder {
     Responder::new(
         Zone::new("Cluster.Example.org").expect("a name"),
@@ -792,7 +802,8 @@ fn rate_limited_client_can_retry_over_tcp() {
         allow: peermon_model::AllowList(vec![]),
         rate_max: 1,
     };
-    let server = crate::Server::start(&config, Arc::new(FakeService::cluster())).expect("a port");
+    let server = crate::Server::start(&config, Arc::new(FakeService::cluster()), &runtime())
+        .expect("a port");
     let address = server.addresses()[0];
     let request = question("alpha.cluster.example.org.", RecordType::A)
         .to_vec()
@@ -842,7 +853,7 @@ fn ipv4_and_ipv6_wildcards_can_share_a_port() {
         rate_max: 0,
     };
     assert_eq!(
-        crate::Server::start(&config, Arc::new(FakeService::cluster()))
+        crate::Server::start(&config, Arc::new(FakeService::cluster()), &runtime())
             .expect("both addresses should bind")
             .addresses()
             .len(),

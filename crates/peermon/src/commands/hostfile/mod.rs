@@ -325,6 +325,7 @@ mod tests {
     use crate::output::{Screen, capture};
     use crate::testing::FakeService;
     use clap::Parser;
+    use peermon_api::Service;
 
     #[derive(Parser)]
     struct TestCli {

@@ -371,6 +371,7 @@ mod tests {
     use super::*;
     use crate::testing::FakeService;
     use peermon_api::BestQuery;
+    use peermon_api::Service;
 
     #[test]
     fn selection_options_become_filters() {
