@@ -18,6 +18,11 @@ export const caller = signal<Caller | null>(null);
 /** The request that the sign-in dialog is showing. */
 export const signInRequest = signal<{ reason: string; finish(ok: boolean): void } | null>(null);
 
+// Pasting a link into an open tab does not reload the page.
+addEventListener("hashchange", () => {
+  if (location.hash.startsWith("#token=")) token.value = initialToken();
+});
+
 export function setToken(value: string | null) {
   token.value = value;
   store(value);
