@@ -73,7 +73,7 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "api.https",
-        help: "Listen address of the API and web UI over HTTPS, or \"\" to disable it. Unless it is\n\
+        help: "HTTPS address of the API and web UI, or \"\" to disable it. Unless it is\n\
                a loopback address, requests need a token from `peermon token create`.",
         reloadable: false,
         example: None,
@@ -88,7 +88,7 @@ pub(super) const LIST: &[OptionSpec] = &[
     },
     OptionSpec {
         key: "api.tls_cert_file",
-        help: "PEM certificate chain for HTTPS, which is read again when it changes. With \"\", the\n\
+        help: "PEM certificate chain for HTTPS, which is reloaded when it changes. With \"\", the\n\
                daemon creates the self-signed https.crt in its state directory.",
         reloadable: false,
         example: None,
