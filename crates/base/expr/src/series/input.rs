@@ -202,7 +202,11 @@ pub fn instance_of(selector: &Selector, key: &SeriesKey) -> Option<Instance> {
         {
             // `fs.*.free` means the free space, and not also `fs.home.files.free`.
             let extends = |value: &String| matched.starts_with(&format!("{}.", as_segment(value)));
-            if first == last && !suffix.is_empty() && key.labels.values().any(extends) {
+            // An instance can also consist of two labels, such as a chip and its sensor.
+            let ends = |value: &String| matched.ends_with(&format!(".{value}"));
+            let is_other_metric =
+                key.labels.values().any(extends) && !key.labels.values().any(ends);
+            if first == last && !suffix.is_empty() && is_other_metric {
                 return None;
             }
             labels.insert("match".into(), matched.into());

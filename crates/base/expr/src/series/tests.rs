@@ -58,6 +58,7 @@ fn series_are_joined_by_labels() {
         ("app.a.errors", 1.0),
         ("app.b.errors", 3.0),
         ("factor", 2.0),
+        ("fan.it87.fan1.speed chip=it87 sensor=fan1", 900.0),
     ];
     for (text, expected) in [
         ("fs.*.free / fs.*.size", &[Some(0.1), Some(0.5)][..]),
@@ -68,6 +69,7 @@ fn series_are_joined_by_labels() {
             "requests > 1 && label.code == '500'",
             &[Some(0.0), Some(1.0)],
         ),
+        ("fan.*.speed", &[Some(900.0)]),
         ("app.*.errors*factor", &[Some(2.0), Some(6.0)]),
         ("abs(future.metric * 2) > 5GiB", &[None]),
     ] {
