@@ -8,6 +8,7 @@ use crate::notifier::Notifier;
 use crate::outbox::View;
 use crate::protocol::{Output, Report, SyncLog, SyncReply};
 use crate::reports::{ALERTS_PER_NODE_MAX, Reports};
+use crate::roster::Roster;
 use crate::rule::{CompiledRule, SavedAlert, Scope};
 use crate::rules::{Rules, keep_own_changes};
 use crate::summary::{DrainState, Summary, reference_clock};
@@ -22,6 +23,8 @@ use std::time::Duration;
 
 /// Time for a starting node to find the other notifiers before it sends anything.
 const WARM_UP: Duration = Duration::from_secs(3);
+/// The time between updates of the roster, which bounds disk writes while many nodes join.
+const ROSTER_INTERVAL: Duration = Duration::from_secs(10);
 /// How long the summary mentions pending alerts after the last one, to limit gossip.
 const PENDING_LINGER: Duration = Duration::from_mins(10);
 
@@ -35,6 +38,8 @@ pub struct Alerter {
     rules: Rules,
     rule_errors: Vec<String>,
     reports: Reports,
+    roster: Roster,
+    roster_due: Instant,
     notifiers: BTreeMap<String, Notifier>,
     drain: Drain,
     changes: Vec<(Scope, Arc<Alert>)>,
@@ -48,6 +53,7 @@ pub struct Alerter {
 pub struct SavedState {
     alerts: BTreeMap<String, Vec<SavedAlert>>,
     logs: BTreeMap<String, Log>,
+    roster: Roster,
     drain: Drain,
 }
 
@@ -66,6 +72,8 @@ impl Alerter {
             reports: Reports::default(),
             notifiers: notifiers.collect(),
             drain: saved.drain,
+            roster: saved.roster,
+            roster_due: moment.now + WARM_UP,
             changes: Vec::new(),
             summary: None,
             last_pending: None,
@@ -165,8 +173,15 @@ impl Alerter {
 
     /// Evaluates rules, advances notifications, and returns the work to do.
     pub fn step(&mut self, moment: &Moment<'_>) -> Vec<Output> {
+        if moment.now >= self.roster_due {
+            self.roster_due = moment.now + ROSTER_INTERVAL;
+            self.unsaved |= self.roster.update(moment, &self.policy.removed);
+        }
+
+        let uptime = moment.now - self.started;
+        let unlisted = self.roster.missing(moment, uptime);
         self.changes
-            .extend(self.rules.evaluate(moment, moment.now - self.started));
+            .extend(self.rules.evaluate(moment, uptime, &unlisted));
         self.unsaved |= !self.changes.is_empty();
         keep_own_changes(moment, &mut self.changes);
         let mut outputs: Vec<_> = self
@@ -197,6 +212,7 @@ impl Alerter {
                 .map(|(name, notifier)| (name.clone(), notifier.log().clone()))
                 .collect(),
             drain: self.drain.clone(),
+            roster: self.roster.clone(),
         })
     }
 

@@ -1,7 +1,7 @@
 //! Rules, routing and silences.
 
 use peermon_api::{Alert, AlertSeverity};
-use peermon_model::{Labels, Timestamp, glob, units};
+use peermon_model::{Labels, NodeId, Timestamp, glob, units};
 use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,6 +20,8 @@ pub struct Policy {
     pub drain_limit: Option<usize>,
     /// A value that changes whenever an administrator undrains this node.
     pub undrain: String,
+    /// The nodes that an administrator has forgotten.
+    pub removed: BTreeSet<NodeId>,
 }
 
 /// Returns the rules that apply until an administrator replaces them.

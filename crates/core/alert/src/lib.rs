@@ -17,6 +17,7 @@ mod outbox;
 mod protocol;
 pub mod replay;
 mod reports;
+mod roster;
 mod rule;
 mod rules;
 mod state;

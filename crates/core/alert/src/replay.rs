@@ -163,7 +163,7 @@ impl Replay {
             table,
             usage: None,
         };
-        for alert in self.rule.evaluate(&moment, &BTreeSet::new()) {
+        for alert in self.rule.evaluate(&moment, &BTreeSet::new(), &[]) {
             let has_room = self.episodes.len() <= EPISODES_MAX;
             let open = self
                 .episodes

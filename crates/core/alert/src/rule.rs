@@ -226,6 +226,7 @@ impl CompiledRule {
         &mut self,
         moment: &Moment<'_>,
         isolated_from: &BTreeSet<&str>,
+        unlisted: &[NodeEntry],
     ) -> Vec<Arc<Alert>> {
         self.round += 1;
         let mut changes = Vec::new();
@@ -233,11 +234,16 @@ impl CompiledRule {
         let subjects: Vec<_> = match self.scope {
             Scope::Local => vec![(moment.name, me)],
             Scope::Cluster => vec![("", me.or(moment.table.nodes.first()))],
-            Scope::Members => moment
-                .members_by_name()
-                .into_iter()
-                .map(|(name, node)| (name, Some(node)))
-                .collect(),
+            Scope::Members => {
+                let mut members = moment.members_by_name();
+                for node in unlisted {
+                    members.entry(node.record.name.as_str()).or_insert(node);
+                }
+                members
+                    .into_iter()
+                    .map(|(name, node)| (name, Some(node)))
+                    .collect()
+            }
         };
 
         for (target, node) in subjects {
@@ -366,7 +372,11 @@ impl CompiledRule {
                     .trend
                     .iter()
                     .copied()
-                    .chain(outcome.subject)
+                    .chain(
+                        outcome
+                            .subject
+                            .filter(|_| tracked.trend_time != moment.wall),
+                    )
                     .collect(),
                 processes: usage.map(top_processes).unwrap_or_default(),
                 metric: self.when.selectors().first().map(ToString::to_string),

@@ -4,7 +4,9 @@ use crate::config::AlertRule;
 use crate::moment::{Moment, is_live, rank};
 use crate::rule::{CompiledRule, Scope};
 use peermon_api::{Alert, AlertState};
-use peermon_model::{Instant, Kind, Labels, Point, Series, SeriesId, SeriesKey, Timestamp, Unit};
+use peermon_model::{
+    Instant, Kind, Labels, NodeEntry, Point, Series, SeriesId, SeriesKey, Timestamp, Unit,
+};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -131,6 +133,7 @@ impl Rules {
         &mut self,
         moment: &Moment<'_>,
         uptime: Duration,
+        unlisted: &[NodeEntry],
     ) -> Vec<(Scope, Arc<Alert>)> {
         let isolated_from = moment.isolated_from();
         if moment.table.nodes.len() > 1 {
@@ -144,7 +147,7 @@ impl Rules {
                 continue;
             }
             changes.extend(
-                rule.evaluate(moment, &isolated_from)
+                rule.evaluate(moment, &isolated_from, unlisted)
                     .into_iter()
                     .map(|alert| (scope, alert)),
             );

@@ -98,7 +98,7 @@ pub(crate) fn record(cx: &Context, kind: &str, alert: &Alert, text: &str) {
         time: now(),
         kind: format!("alert.{kind}"),
         node: alert.node.clone(),
-        message: format!("{}: {text}", alert.name),
+        message: format!("{} {kind}: {text}", alert.name),
         data: serde_json::json!(alert),
     });
 }

@@ -73,7 +73,7 @@ impl Service {
                 cx.host.advertise(extension, value);
             }
             Output::Record(alert) => {
-                delivery::record(cx, alert.state.name(), &alert, &alert.message)
+                delivery::record(cx, alert.state.name(), &alert, &alert.message);
             }
             Output::Fetch(peer) => {
                 let report = cx.peer_call(peer, &FetchReport {}).await;
@@ -88,7 +88,7 @@ impl Service {
                     .inspect_err(|error| tracing::debug!(%error, "no alert log"))
                     .ok();
                 self.update(|alerter, moment| {
-                    alerter.handle_sync_reply(moment, peer, &request, reply.as_ref())
+                    alerter.handle_sync_reply(moment, peer, &request, reply.as_ref());
                 });
             }
             Output::Send(notification) => {

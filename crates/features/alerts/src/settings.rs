@@ -41,7 +41,9 @@ pub(crate) fn policy(cx: &Context) -> Policy {
         }
         (name, receiver.routing)
     });
+    let removed = list::<serde::de::IgnoredAny>(cx, "forgotten/").into_keys();
     Policy {
+        removed: removed.filter_map(|key| key.parse().ok()).collect(),
         rules: rules(cx),
         receivers: receivers.collect(),
         silences: list(cx, SILENCES),

@@ -32,6 +32,20 @@ fn dead_rack_is_one_message_even_if_it_held_the_owner() {
 }
 
 #[test]
+fn node_that_does_not_return_after_a_power_failure_is_reported() {
+    let mut sim = Sim::new(10, 4, policy());
+    (0..4).for_each(|host| sim.crash(host));
+    sim.run_for(10);
+    (0..3).for_each(|host| sim.restart(host));
+    sim.run_for(100);
+    assert_eq!(sim.told_firing(), [sim.key("node-down", 3)].into());
+
+    sim.restart(3);
+    sim.run_for(40);
+    assert_eq!((sim.told_firing().len(), sim.deliveries.len()), (0, 2));
+}
+
+#[test]
 fn isolated_node_reports_only_itself() {
     let mut sim = Sim::new(2, 5, policy());
     sim.partition(&[3]);

@@ -283,7 +283,8 @@ impl Sim {
             });
             let (outputs, saved) = stepped.expect("the host is running");
             if let Some(saved) = saved {
-                self.hosts[index].disk = saved;
+                let json = serde_json::to_vec(&saved).expect("the state is serialisable");
+                self.hosts[index].disk = serde_json::from_slice(&json).expect("it round-trips");
             }
             for output in outputs {
                 // Random delays reorder requests, and make some deliveries slow.
@@ -306,7 +307,7 @@ impl Sim {
                 extensions.remove(&extension);
                 extensions.extend(value.map(|value| (extension, value)));
                 self.world.with_node(host, |node, now| {
-                    node.handle_extensions(now, extensions.clone())
+                    node.handle_extensions(now, extensions.clone());
                 });
             }
             Event::Request(Output::Fetch(peer)) => {
@@ -334,18 +335,18 @@ impl Sim {
                     }
                 }
                 self.with(host, |alerter, moment| {
-                    alerter.handle_sent(moment, "hook", delivered)
+                    alerter.handle_sent(moment, "hook", delivered);
                 });
             }
             Event::Request(Output::Record(_) | Output::Run(..)) => {}
             Event::Report(peer, report) => {
                 self.with(host, |alerter, moment| {
-                    alerter.handle_report(moment, peer, report)
+                    alerter.handle_report(moment, peer, report);
                 });
             }
             Event::Reply(peer, request, reply) => {
                 self.with(host, |alerter, moment| {
-                    alerter.handle_sync_reply(moment, peer, &request, reply.as_ref())
+                    alerter.handle_sync_reply(moment, peer, &request, reply.as_ref());
                 });
             }
         }

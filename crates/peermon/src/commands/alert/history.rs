@@ -16,7 +16,8 @@ pub(super) struct Args {
     /// Show only this rule
     rule: Option<String>,
     /// Start at this time, or this long ago
-    #[arg(long, alias = "last", value_name = "TIME", default_value = "1d", value_parser = parse_time)]
+    #[arg(long, alias = "last", value_name = "TIME")]
+    #[arg(default_value = "1d", value_parser = parse_time)]
     since: Timestamp,
     /// Node, node set or group [default: all]
     #[arg(long, value_name = "SET")]
@@ -55,14 +56,12 @@ pub(super) fn run(args: Args, client: &dyn Api, output: &mut Output<'_>) -> Resu
 
     let mut table = Table::new(&[
         Column::text("TIME", 255),
-        Column::text("EVENT", 255),
         Column::text("NODE", 230).shrinks_to(14),
-        Column::text("MESSAGE", 250).wraps_to(24),
+        Column::text("EVENT", 250).wraps_to(24),
     ]);
     for event in &stored.events {
         table.row(vec![
             Cell::new(format_time(event.time)),
-            Cell::new(event.kind.trim_start_matches("alert.")),
             text_cell(&event.node),
             Cell::new(&event.message),
         ]);
