@@ -46,13 +46,14 @@ export function Header({ onHelp }: { onHelp: () => void }) {
         )}
       </div>
       <nav aria-label="Views">
-        {VIEWS.map(({ path: view, title }) => (
+        {VIEWS.map(({ path: view, title, badge: Badge }) => (
           <a
             key={view}
             href={`#/${view}`}
             aria-current={route.value.view === view ? "page" : undefined}
           >
             {title}
+            {Badge && <Badge />}
           </a>
         ))}
       </nav>
