@@ -1,0 +1,42 @@
+//! Commands, escalation and drains.
+
+use crate::lab::{BINARY, Lab, contains, eventually};
+use anyhow::{Context, Result, ensure};
+
+#[test]
+fn command_runs_twice_before_the_node_notifies_and_drains() -> Result<()> {
+    let mut lab = Lab::start(0)?;
+    let runs = lab.path("runs");
+    let script = format!("(echo \"$ALERT_SEQUENCE $ALERT_LABEL_SITE\"; cat) >> {runs:?}");
+    lab.add(
+        BINARY.as_ref(),
+        &format!("alerts.commands.restart = ['sh', '-c', '{script}']"),
+    )?;
+    lab.add_webhook("--group-wait 0")?;
+    lab.run(0, "alert add other --when 'web.up == 0' --run reboot")?;
+    let action = "--run restart --attempts 2 --cooldown 2s --escalate --drain";
+    lab.run(0, &format!("alert add web --when 'web.up == 0' {action}"))?;
+    lab.run(0, "push web.up 0 --label 'site=$(id); x'")?;
+
+    lab.expect_messages("web", &[("FIRING", "n0")])?;
+    let log = std::fs::read_to_string(&runs)?;
+    ensure!(
+        log.lines().step_by(2).eq(["1 $(id); x", "2 $(id); x"]),
+        "{log}"
+    );
+    contains(&log, "\"alertname\":\"web\"")?;
+    lab.expect(0, "alert history other", "n0 does not allow reboot")?;
+    contains(
+        &lab.messages("web")[0]["alerts"][0]["annotations"].to_string(),
+        "(PID ",
+    )?;
+
+    lab.expect(0, "nodes --json", "alert web")?;
+    lab.expect(0, "alert list", "(node is drained)")?;
+    lab.run(0, "undrain n0")?;
+    eventually(|| {
+        lab.json(0, "nodes")?[0]["drained"]
+            .as_null()
+            .context("still drained")
+    })
+}

@@ -1,0 +1,115 @@
+//! One notification, whichever machines fail.
+
+use crate::lab::{Lab, contains, eventually};
+use anyhow::{Context, Result, ensure};
+use peermon_testbed::report;
+use std::time::Instant;
+
+#[test]
+fn killed_node_gives_one_message_and_a_quick_restart_none() -> Result<()> {
+    let mut lab = Lab::start(5)?;
+    let victim = lab.add_webhook("")?;
+    let (restarted, observer) = ((victim + 1) % 5, (victim + 2) % 5);
+    let name = format!("n{victim}");
+
+    let killed = Instant::now();
+    lab.daemons[victim].kill()?;
+    lab.daemons[restarted].kill()?;
+    lab.expect(observer, "alert list", &format!("n{restarted} is down"))?;
+    lab.daemons[restarted].restart()?;
+    lab.expect_messages("node-down", &[("FIRING", &name)])?;
+    report(&format!(
+        "node-down arrived {:.1?} after kill -9",
+        killed.elapsed()
+    ));
+    lab.expect(observer, "alert test node-down", &format!("{name} is down"))?;
+
+    lab.daemons[victim].restart()?;
+    lab.expect_messages("node-down", &[("FIRING", &name), ("RESOLVED", &name)])?;
+    let events = lab.json(observer, "alert history node-down")?;
+    let kinds: Vec<_> = events.iter().map(|event| &event["kind"]).collect();
+    ensure!(kinds == ["alert.firing", "alert.resolved"], "{events:?}");
+    Ok(())
+}
+
+#[test]
+fn message_outlasts_its_owner_and_a_receiver_outage() -> Result<()> {
+    let mut lab = Lab::start(3)?;
+    let owner = lab.add_webhook("--group-wait 0 --match alertname=queue")?;
+    let source = (owner + 1) % 3;
+    lab.webhook.set_failing(true);
+    lab.run(source, "alert add queue --when 'app.queue > 5'")?;
+    lab.run(source, "push app.queue 9")?;
+    lab.expect(source, "alert receiver list", "503")?;
+
+    lab.daemons[owner].kill()?;
+    let attempts = lab.webhook.requests().len();
+    eventually(|| {
+        lab.webhook
+            .requests()
+            .get(attempts)
+            .map(drop)
+            .context("no takeover")
+    })?;
+    lab.webhook.set_failing(false);
+    lab.expect_messages("queue", &[("FIRING", &format!("n{source}"))])?;
+
+    let payload = &lab.messages("queue")[0];
+    let id = payload["id"].as_str().context("no ID")?;
+    lab.webhook
+        .requests()
+        .iter()
+        .try_for_each(|request| contains(&request.head, id))?;
+    ensure!(
+        payload["alerts"][0]["annotations"]["value"] == "9",
+        "{payload}"
+    );
+    Ok(())
+}
+
+#[test]
+fn state_and_silences_survive_restarting_all_nodes() -> Result<()> {
+    let mut lab = Lab::start(3)?;
+    lab.run(0, "alert add queue --when 'app.queue > 5'")?;
+    lab.run(0, "alert silence queue --nodes n2")?;
+    let owner = lab.add_webhook("--group-wait 0")?;
+    lab.run(1, "push app.queue 9")?;
+    lab.run(2, "push app.queue 9")?;
+    lab.expect_messages("queue", &[("FIRING", "n1")])?;
+    lab.expect(0, "alert list", "silenced by")?;
+    for (node, text) in [(owner, "sequence"), (1, "app.queue"), (2, "app.queue")] {
+        let file = lab.daemons[node].state_dir().join("alerts.json");
+        eventually(|| contains(&std::fs::read_to_string(&file)?, text))?;
+    }
+
+    let queue_alerts = |lab: &Lab| -> Result<Vec<_>> {
+        Ok(lab
+            .json(0, "alert list")?
+            .into_iter()
+            .filter(|alert| alert["name"] == "queue")
+            .collect())
+    };
+    let before = queue_alerts(&lab)?;
+    lab.daemons
+        .iter_mut()
+        .try_for_each(peermon_testbed::Daemon::kill)?;
+    lab.daemons
+        .iter_mut()
+        .try_for_each(peermon_testbed::Daemon::restart)?;
+    lab.converge()?;
+    eventually(|| {
+        (queue_alerts(&lab)? == before)
+            .then_some(())
+            .context("the alerts changed")
+    })?;
+
+    // Had the log been lost, this message would also name n1.
+    let silences = lab.json(1, "alert silences")?;
+    lab.run(1, &format!("alert unsilence {}", silences[0]["id"]))?;
+    lab.expect_messages("queue", &[("FIRING", "n1"), ("FIRING", "n2")])?;
+    lab.run(1, "push app.queue 0")?;
+    lab.expect_messages(
+        "queue",
+        &[("FIRING", "n1"), ("FIRING", "n2"), ("RESOLVED", "n1")],
+    )
+}

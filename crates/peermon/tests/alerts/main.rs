@@ -1,0 +1,9 @@
+//! Alerts on real daemons, with real mail and Alertmanager servers.
+
+mod actions;
+mod defaults;
+mod delivery;
+mod lab;
+mod receivers;
+mod rules;
+mod web;

@@ -1,0 +1,207 @@
+//! Each kind of receiver.
+
+use crate::lab::{BINARY, Lab, contains, eventually, free_address, http_get};
+use anyhow::{Result, ensure};
+use peermon_testbed::{require_program, skip_unless_ci};
+use std::process::{Child, Command, Stdio};
+
+/// Kills a server when dropped.
+struct Server(Child);
+
+impl Server {
+    fn start(lab: &Lab, command: &mut Command) -> Result<Server> {
+        Ok(Server(
+            command
+                .current_dir(lab.path(""))
+                .stderr(Stdio::null())
+                .spawn()?,
+        ))
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        self.0.kill().ok();
+        self.0.wait().ok();
+    }
+}
+
+#[test]
+fn mail_server_accepts_messages_over_tls_with_a_password() -> Result<()> {
+    let python = || Command::new("/usr/bin/python3");
+    let has_server = python()
+        .args(["-c", "import aiosmtpd"])
+        .status()
+        .is_ok_and(|status| status.success());
+    let Some(openssl) = require_program("openssl", "openssl").filter(|_| has_server) else {
+        skip_unless_ci("install python3-aiosmtpd and openssl");
+        return Ok(());
+    };
+    let mut lab = Lab::start(0)?;
+    let request = "req -x509 -newkey ed25519 -nodes -keyout key.pem -out cert.pem -subj /CN=test \
+        -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE";
+    ensure!(
+        Command::new(openssl)
+            .args(request.split(' '))
+            .current_dir(lab.path(""))
+            .output()?
+            .status
+            .success()
+    );
+    let (starttls, tls) = (free_address()?, free_address()?);
+    let ports = [starttls, tls].map(|address| address.port().to_string());
+    let _server = Server::start(
+        &lab,
+        python()
+            .args(["-c", include_str!("smtp_server.py")])
+            .args(ports),
+    )?;
+
+    let secret = lab.write("mail.url", &format!("smtp://ops:hunter2@{starttls}\n"))?;
+    let wrapper = format!("SSL_CERT_FILE={:?} exec \"$@\"", lab.path("cert.pem"));
+    lab.add_wrapped(
+        &wrapper,
+        &format!("log.level = 'debug'\nalerts.secrets.mail = {secret:?}"),
+    )?;
+    for (name, url) in [
+        ("file", "secret:mail --nodes n0".into()),
+        ("tls", format!("smtps://ops:hunter2@{tls}")),
+        ("wrong", format!("smtp://ops:hunter3@{starttls}")),
+        (
+            "untrusted",
+            format!("smtps://ops:hunter2@localhost:{}", tls.port()),
+        ),
+    ] {
+        lab.run(
+            0,
+            &format!("alert receiver add {name} --smtp {url} --to {name}@x.test --group-wait 0"),
+        )?;
+    }
+    lab.expect(0, "alert receiver test tls", "accepted")?;
+    lab.expect_error("alert receiver test wrong", "535")?;
+    lab.expect_error("alert receiver test untrusted", "certificate")?;
+
+    lab.run(0, "alert add queue --when 'app.queue > 5'")?;
+    lab.run(0, "push app.queue 9")?;
+    for text in [
+        "file@x.test [FIRING] queue: n0",
+        "Trend",
+        "#/explorer?metric=app.queue&nodes=n0",
+    ] {
+        eventually(|| contains(&std::fs::read_to_string(lab.path("mail.txt"))?, text))?;
+    }
+
+    for command in [
+        "alert receiver list",
+        "status",
+        "audit",
+        "events --since 1h",
+    ] {
+        ensure!(
+            !lab.run(0, &format!("{command} --json"))?.contains("hunter"),
+            "{command}"
+        );
+    }
+    ensure!(!lab.daemons[0].log().contains("hunter"));
+    Ok(())
+}
+
+#[test]
+fn alertmanager_accepts_alerts_and_sends_the_same_webhook_fields() -> Result<()> {
+    let Some(program) = require_program("prometheus-alertmanager", "prometheus-alertmanager")
+    else {
+        return Ok(());
+    };
+    let (lab, address) = (Lab::start(1)?, free_address()?);
+    let config = serde_json::json!({
+        "route": { "receiver": "theirs", "group_wait": "0s", "group_by": ["alertname"] },
+        "receivers": [{ "name": "theirs", "webhook_configs": [{ "url": lab.webhook.url("") }] }],
+    });
+    lab.write("am.yml", &config.to_string())?;
+    let flags = [
+        "--config.file=am.yml",
+        "--storage.path=am",
+        "--cluster.listen-address=",
+    ];
+    let _server = Server::start(
+        &lab,
+        Command::new(program)
+            .args(flags)
+            .arg(format!("--web.listen-address={address}")),
+    )?;
+
+    lab.add_webhook("--group-wait 0")?;
+    lab.run(
+        0,
+        &format!("alert receiver add am --alertmanager http://{address} --group-wait 0"),
+    )?;
+    lab.run(
+        0,
+        "alert add queue --when 'app.queue > 5' --label on-call=ann",
+    )?;
+    lab.run(0, "push app.queue 9")?;
+    eventually(|| {
+        ensure!(lab.messages("queue").len() == 2);
+        contains(&http_get(address, "/api/v2/alerts")?, "\"on_call\":\"ann\"")
+    })?;
+
+    let mut payloads = lab.messages("queue");
+    payloads.sort_by_key(|payload| payload["receiver"] == "theirs");
+    let (ours, theirs) = (&payloads[0], &payloads[1]);
+    for (ours, theirs) in [(ours, theirs), (&ours["alerts"][0], &theirs["alerts"][0])] {
+        for (field, value) in theirs.as_object().into_iter().flatten() {
+            let may_differ = ["alerts", "receiver", "fingerprint"].contains(&field.as_str())
+                || field.ends_with("URL");
+            ensure!(
+                ours.get(field)
+                    .is_some_and(|own| may_differ || own == value),
+                "{field}: {ours} {theirs}"
+            );
+        }
+    }
+
+    lab.run(0, "push app.queue 0")?;
+    eventually(|| {
+        ensure!(!http_get(address, "/api/v2/alerts")?.contains("on_call"));
+        Ok(())
+    })
+}
+
+#[test]
+fn alerts_are_routed_to_chat_push_and_command_receivers() -> Result<()> {
+    let mut lab = Lab::start(0)?;
+    let piped = lab.path("piped");
+    lab.add(
+        BINARY.as_ref(),
+        &format!("alerts.commands.save = ['tee', '-a', {piped:?}]"),
+    )?;
+    for (kind, target, options) in [
+        ("slack", lab.webhook.url("slack"), "--match team=web"),
+        ("ntfy", lab.webhook.url("topic"), "--severity warning"),
+        ("webhook", lab.webhook.url("unused"), "--severity critical"),
+        ("heartbeat", lab.webhook.url("alive"), ""),
+        ("command", "save".into(), "--nodes @all"),
+    ] {
+        lab.run(
+            0,
+            &format!("alert receiver add {kind} --{kind} {target} {options} --group-wait 0"),
+        )?;
+    }
+    lab.run(
+        0,
+        "alert add queue --when 'app.queue > 5' --label team=web --message '<!here>'",
+    )?;
+    lab.run(0, "push app.queue 9")?;
+
+    for text in [
+        "*[FIRING] queue: n0*",
+        "&lt;!here&gt;",
+        "/topic?title=%5BFIRING%5D+queue",
+        "GET /alive",
+    ] {
+        eventually(|| contains(&format!("{:?}", lab.webhook.requests()), text))?;
+    }
+    eventually(|| contains(&std::fs::read_to_string(&piped)?, "<!here>"))?;
+    ensure!(lab.messages("queue").is_empty());
+    Ok(())
+}

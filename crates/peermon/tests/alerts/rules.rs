@@ -1,0 +1,81 @@
+//! Managing, replaying and displaying rules.
+
+use crate::lab::{Lab, contains, eventually, http_get};
+use anyhow::{Context, Result, ensure};
+
+#[test]
+fn bad_rule_is_rejected_with_its_position_and_the_old_one_stays() -> Result<()> {
+    let lab = Lab::start(1)?;
+    lab.run(0, "alert add queue --when 'app.queue > 5'")?;
+    let before = lab.json(0, "alert rules")?;
+
+    lab.write(
+        "bad.toml",
+        "[rules.a]\nwhen = 'x > 1'\n[rules.queue]\nfor = '1m'\nwhen = 'x >> 1'",
+    )?;
+    lab.expect_error(
+        "alert apply bad.toml",
+        "bad.toml:5: rule queue, `when`, column 4",
+    )?;
+    for (options, error) in [
+        ("--when 'app.queue > > 5'", "column 13"),
+        ("--when 'cpu.bussy > 5%'", "did you mean cpu.busy?"),
+        ("--when 'fs.*.available < 5'", "add a unit"),
+        ("--clear app.queue", "expected a condition"),
+        ("--message '{{ nod }}'", "no variable nod"),
+        ("--when 'count(true) < 3' --drain", "actions need"),
+    ] {
+        lab.expect_error(&format!("alert add queue {options}"), error)?;
+    }
+    ensure!(lab.json(0, "alert rules")? == before);
+
+    lab.run(0, "push app.queue 9")?;
+    lab.expect(0, "alert list", "app.queue > 5 on n0")?;
+    lab.expect(0, "nodes 2>&1", "queue on n0")?;
+    lab.expect(0, "nodes --json", "\"queue\"")?;
+    lab.expect(0, "top --once", "▲ queue")?;
+    let http = lab.daemons[0].spec().http.context("no HTTP address")?;
+    eventually(|| {
+        contains(
+            &http_get(http, "/metrics")?,
+            "alerts_firing{alertname=\"queue\",severity=\"warning\"} 1",
+        )
+    })
+}
+
+#[test]
+fn exported_rules_use_known_metrics_and_restore_the_defaults() -> Result<()> {
+    let lab = Lab::start(1)?;
+    let before = lab.json(0, "alert rules")?;
+    lab.run(0, "alert rules --toml > rules.toml")?;
+    lab.run(0, "alert remove oom-kill")?;
+    lab.run(0, "alert add extra --when 'x > 1'")?;
+    contains(&lab.run(0, "alert rules")?, "disabled")?;
+
+    contains(
+        &lab.run(0, "alert apply rules.toml --prune --json")?,
+        "\"warnings\": []",
+    )?;
+    ensure!(lab.json(0, "alert rules")? == before);
+    Ok(())
+}
+
+#[test]
+fn replay_finds_an_episode_on_another_node() -> Result<()> {
+    let lab = Lab::start(2)?;
+    let command = "alert test --when 'app.queue > 5' --last 10m";
+    lab.run(1, "push app.queue 9")?;
+    lab.expect(0, command, "ongoing")?;
+    eventually(|| {
+        lab.run(1, "push app.queue 1")?;
+        let episodes = lab.json(0, command)?;
+        ensure!(
+            episodes.len() == 1 && episodes[0]["resolved"].is_number(),
+            "{episodes:?}"
+        );
+        ensure!(episodes[0]["alert"]["node"] == "n1");
+        Ok(())
+    })?;
+    ensure!(lab.json(0, &format!("{command} --for 4m"))?.is_empty());
+    Ok(())
+}

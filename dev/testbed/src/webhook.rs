@@ -1,0 +1,119 @@
+//! An HTTP server on loopback that records the requests it gets.
+
+use anyhow::Result;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+/// An HTTP server that records requests. It stops when dropped.
+#[derive(Debug)]
+pub struct Webhook {
+    address: SocketAddr,
+    state: Arc<Mutex<State>>,
+}
+
+/// A recorded request.
+#[derive(Clone, Debug)]
+pub struct WebhookRequest {
+    /// When it arrived.
+    pub time: Instant,
+    /// The request line and headers.
+    pub head: String,
+    /// The body.
+    pub body: String,
+    /// Whether the response had status 200 instead of 503.
+    pub accepted: bool,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    requests: Vec<WebhookRequest>,
+    is_failing: bool,
+    is_stopped: bool,
+}
+
+impl Webhook {
+    /// Starts a server on a free port.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no port can be bound.
+    pub fn start() -> Result<Webhook> {
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        let webhook = Webhook {
+            address: listener.local_addr()?,
+            state: Arc::default(),
+        };
+        let state = Arc::clone(&webhook.state);
+        std::thread::spawn(move || {
+            for stream in listener
+                .incoming()
+                .flatten()
+                .take_while(|_| !lock(&state).is_stopped)
+            {
+                // Tests kill senders in the middle of a request.
+                serve(&stream, &state).ok();
+            }
+        });
+        Ok(webhook)
+    }
+
+    /// Returns the URL of `path`, which has no leading slash.
+    pub fn url(&self, path: &str) -> String {
+        format!("http://{}/{path}", self.address)
+    }
+
+    /// Makes the server answer with status 503, or with 200 again.
+    pub fn set_failing(&self, is_failing: bool) {
+        lock(&self.state).is_failing = is_failing;
+    }
+
+    /// Returns the requests so far, oldest first.
+    pub fn requests(&self) -> Vec<WebhookRequest> {
+        lock(&self.state).requests.clone()
+    }
+}
+
+impl Drop for Webhook {
+    fn drop(&mut self) {
+        lock(&self.state).is_stopped = true;
+        TcpStream::connect(self.address).ok();
+    }
+}
+
+fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn serve(mut stream: &TcpStream, state: &Mutex<State>) -> Result<()> {
+    stream.set_read_timeout(Some(Duration::from_secs(10)))?;
+    let mut reader = BufReader::new(stream);
+    let mut head = String::new();
+    while reader.read_line(&mut head)? > "\r\n".len() {}
+
+    let length = head.lines().find_map(|line| {
+        line.to_lowercase()
+            .strip_prefix("content-length: ")?
+            .parse()
+            .ok()
+    });
+    let mut body = vec![0; length.unwrap_or(0)];
+    reader.read_exact(&mut body)?;
+
+    let mut state = lock(state);
+    let (time, body, accepted) = (Instant::now(), String::from_utf8(body)?, !state.is_failing);
+    state.requests.push(WebhookRequest {
+        time,
+        head,
+        body,
+        accepted,
+    });
+    let status = if accepted {
+        "200 OK"
+    } else {
+        "503 Service Unavailable"
+    };
+    let response = format!("HTTP/1.1 {status}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
+    Ok(stream.write_all(response.as_bytes())?)
+}
