@@ -18,7 +18,7 @@ pub const SEND_TIMEOUT: Duration = Duration::from_secs(15);
 /// An owner and two standbys.
 const NOTIFIERS: usize = 3;
 /// The extra wait of each successive standby before it offers to send.
-const STANDBY_DELAY: Duration = Duration::from_secs(10);
+const STANDBY_DELAY: Duration = Duration::from_secs(5);
 /// How long the owner waits for leases. Each successive standby waits this much longer.
 const CLAIM_WAIT: Duration = Duration::from_secs(3);
 /// Outlasts the longest claim followed by the longest attempt.
@@ -158,7 +158,7 @@ impl Notifier {
             {
                 if peer != me && moment.table.node(&peer).is_some_and(is_live) {
                     self.serial += 1;
-                    outputs.push(Output::Sync(peer, self.request(moment, false)));
+                    outputs.push(Output::Sync(peer, self.request(moment, &[])));
                 }
             }
             if !group.is_empty() && self.granted.is_none() && self.retry_at <= Some(now) {
@@ -171,7 +171,7 @@ impl Notifier {
                 outputs.extend(
                     self.claimed
                         .iter()
-                        .map(|peer| Output::Sync(*peer, self.request(moment, true))),
+                        .map(|peer| Output::Sync(*peer, self.request(moment, &group))),
                 );
                 let until = now + CLAIM_WAIT * (position + 1);
                 self.phase = Phase::Claiming {
@@ -219,8 +219,13 @@ impl Notifier {
             };
         }
 
-        // A standby may send only after a failed delivery. Otherwise, nodes that disagree about an
-        // alert would take turns to fire and resolve it.
+        // A standby may send only after a failed delivery, or about a member that this node has
+        // never heard of. Otherwise, nodes that disagree would take turns to fire and resolve.
+        let listed = moment.members_by_name();
+        let is_unknown = request
+            .members
+            .iter()
+            .any(|name| !listed.contains_key(name.as_str()));
         let me = moment.table.me;
         let outranks = self.position(me).is_some() && rank([me, from])[0] == me;
         let granted = self
@@ -228,7 +233,7 @@ impl Notifier {
             .as_ref()
             .is_none_or(|lease| lease.holder == from)
             && match self.phase {
-                Phase::Idle => !outranks || self.is_failing() || request.is_retry,
+                Phase::Idle => !outranks || self.is_failing() || request.is_retry || is_unknown,
                 Phase::Claiming { .. } => !outranks,
                 Phase::Sending(_) => false,
             };
@@ -339,11 +344,18 @@ impl Notifier {
         }
     }
 
-    fn request(&self, moment: &Moment<'_>, claim: bool) -> SyncLog {
+    /// Returns a claim to send `group`, or a release if it is empty.
+    fn request(&self, moment: &Moment<'_>, group: &[Sourced]) -> SyncLog {
+        let about_members = group
+            .iter()
+            .filter(|change| change.origin.is_none() && !change.alert.node.is_empty());
         SyncLog {
             receiver: self.receiver.clone(),
             serial: self.serial,
-            claim,
+            claim: !group.is_empty(),
+            members: about_members
+                .map(|change| change.alert.node.clone())
+                .collect(),
             incarnation: moment
                 .table
                 .node(&moment.table.me)

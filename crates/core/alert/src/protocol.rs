@@ -65,6 +65,8 @@ pub struct SyncLog {
     pub(crate) claim: bool,
     /// The IDs of the alerts that the caller is about to resolve.
     pub(crate) resolving: BTreeSet<String>,
+    /// The members that the caller is about to report from its table.
+    pub(crate) members: BTreeSet<String>,
     /// Whether the caller has messages that it failed to deliver earlier.
     pub(crate) is_retry: bool,
     pub(crate) log: Log,

@@ -42,6 +42,8 @@ pub(crate) struct Host {
     pub(crate) is_faulty: bool,
     pub(crate) reaches_receiver: bool,
     pub(crate) accepts_tcp: bool,
+    /// A node that is missing from the host's table.
+    pub(crate) unaware_of: Option<NodeId>,
     /// The wall-clock time at the start of the simulation.
     pub(crate) clock: Timestamp,
     pub(crate) extensions: BTreeMap<Extension, Vec<u8>>,
@@ -381,8 +383,11 @@ impl Sim {
         function: impl FnOnce(&mut Alerter, &Moment<'_>) -> T,
     ) -> Option<T> {
         let now = self.world.local_time(index);
-        let table: Snapshot = self.world.hosts[index].node.as_ref()?.snapshot(now);
+        let mut table: Snapshot = self.world.hosts[index].node.as_ref()?.snapshot(now);
         let host = &mut self.hosts[index];
+        table
+            .nodes
+            .retain(|node| Some(node.record.id) != host.unaware_of);
         let wall = host.clock + (self.world.now - Instant::ZERO);
         let moment = Moment {
             now,
