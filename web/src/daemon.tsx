@@ -36,7 +36,7 @@ export function Daemon() {
         peermon {status.version} {status.name && `on ${status.name}`}
       </h1>
       {Object.keys(status.problems).length > 0 && (
-        <section class="panel" aria-label="Problems">
+        <section class="panel daemon-problems" aria-label="Problems">
           <h2>Problems</h2>
           {Object.entries(status.problems).map(([component, problem]) => (
             <p key={component}>

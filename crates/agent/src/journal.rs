@@ -107,7 +107,7 @@ mod tests {
         };
 
         cluster.edit_record(1, |record| {
-            record.notices.push(Notice::new("health.disk", "full"))
+            record.notices.push(Notice::new("health.disk", "full"));
         });
         assert_eq!(next().await, "health.failing");
         cluster.edit_record(1, |record| record.notices.clear());

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 /// Enough for the nodes that the users of one daemon inspect at the same time.
 const NODES_MAX: usize = 256;
-/// Longer than a request. Each request repeats the lookup, so a removed member is not used for long.
+/// Longer than a request. Each request repeats the lookup, so a removed member soon expires.
 const LIFETIME: Duration = Duration::from_secs(8);
 
 /// A member of a summarised zone.

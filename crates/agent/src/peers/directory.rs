@@ -95,7 +95,7 @@ impl Directory for PeerDirectory {
             .filter(|id| ![peer, table.me].contains(id));
         let ranked = rendezvous::rank(&format!("relay/{peer}"), others);
 
-        // Prefer members that this node reaches, and alternate between the target's zone and others.
+        // Prefer members that this node reaches, alternating between zones.
         let mut seen = [[0; 2]; 2];
         let mut relays = Vec::new();
         for node in ranked.iter().filter_map(|id| table.node(id)) {

@@ -1,10 +1,11 @@
 //! Decides which peers are members, and proves that this node is one.
 
+use crate::clock;
 use crate::shared::Shared;
 use arc_swap::ArcSwap;
 use data_encoding::HEXLOWER;
 use peermon_admin::Policy;
-use peermon_model::{AllowList, NodeId};
+use peermon_model::{AllowList, Instant, NodeId};
 use peermon_runtime::is_live;
 use peermon_transport::Access;
 use peermon_trust::{Keyring, NodeKey};
@@ -20,6 +21,8 @@ pub(crate) struct Membership {
     allow: ArcSwap<AllowList>,
     proof_keys: ArcSwap<ProofKeys>,
     policy: ArcSwap<Policy>,
+    /// When the previous gossip key stops being valid.
+    key_expiry: ArcSwap<Instant>,
 }
 
 impl Membership {
@@ -35,6 +38,7 @@ impl Membership {
             allow: ArcSwap::from_pointee(allow),
             proof_keys: ArcSwap::default(),
             policy: ArcSwap::from_pointee(policy),
+            key_expiry: ArcSwap::from_pointee(Instant::NEVER),
         }
     }
 
@@ -49,7 +53,10 @@ impl Membership {
         }
 
         let is_listed = self.shared.snapshot.load().node(&peer).is_some_and(is_live);
-        if is_listed || self.proof_keys.load().verify(peer, proof) {
+        // A node that had only the previous key stays listed until it misses its own periods.
+        let is_trusted =
+            clock::now() < **self.key_expiry.load() || self.policy.load().admitted.contains(&peer);
+        if (is_listed && is_trusted) || self.proof_keys.load().verify(peer, proof) {
             Access::Member
         } else {
             Access::Guest
@@ -74,6 +81,10 @@ impl Membership {
     }
 
     pub(crate) fn set_policy(&self, policy: Policy) {
+        if policy.key != self.policy.load().key {
+            self.key_expiry
+                .store(Arc::new(clock::now() + policy.overlap));
+        }
         self.policy.store(Arc::new(policy));
     }
 

@@ -46,7 +46,7 @@ struct Lister {
 pub(super) fn register(cx: &Context, shared: &Arc<Shared>) {
     let lister = Arc::new(Lister {
         shared: Arc::clone(shared),
-        root: Root::host_at(&cx.host.host_root()),
+        root: Root::host_at(cx.host.host_root()),
         scans: Arc::new(Semaphore::new(SCANS_MAX)),
     });
     cx.router.peer_call(&lister, Lister::list);
