@@ -25,7 +25,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// Returns whether the file is damaged, in which case it should be [set aside](crate::set_aside).
+    /// Returns whether the file is damaged and should be [set aside](crate::set_aside).
     pub fn is_corruption(&self) -> bool {
         match self {
             Error::Database(error) => matches!(

@@ -86,7 +86,7 @@ async fn counters_become_rates_and_are_grouped() -> TestResult {
     cluster.edit_record(1, |record| {
         record
             .facts
-            .put("label.{}", Some("rack"), Value::text("r1"))
+            .put("label.{}", Some("rack"), Value::text("r1"));
     });
     publish(&cx, "net.a.bytes device=a", start, &[50.0, 51.0, 2.0]).await;
     publish(&cx, "net.b.bytes device=b", start, &[0.0, 10.0, 30.0]).await;

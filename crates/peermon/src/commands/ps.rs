@@ -213,7 +213,6 @@ fn print_users(usage: &ProcessesResponse, output: &mut Output<'_>) -> Result<(),
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::{format_time, parse_time};
     use crate::output::{Screen, capture};
     use crate::testing::{FakeService, check_text, terminal};
 

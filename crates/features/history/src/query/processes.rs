@@ -34,7 +34,7 @@ pub(super) async fn serve(
         match answer {
             Ok(list) => lists.extend(list),
             Err(error) if member.is_some_and(|node| node.record.id == id) => {
-                advice = error.to_string()
+                advice = error.to_string();
             }
             Err(_) => {}
         }

@@ -39,7 +39,7 @@ pub(crate) struct Args {
     step: Option<f64>,
     /// How to combine the samples of a step and the series of a group; sum adds up series
     #[arg(long, value_name = "FUNCTION", default_value = "mean")]
-    #[arg(value_parser = variant::<HistoryAggregate>(&["mean", "avg", "min", "max", "sum", "count"]))]
+    #[arg(value_parser = variant::<HistoryAggregate>(FUNCTIONS))]
     aggregate: HistoryAggregate,
     /// Group by a label of the series or its node, or by node, zone or metric
     #[arg(long, value_name = "LABEL", value_delimiter = ',')]
@@ -64,6 +64,7 @@ pub(crate) struct Args {
     json: bool,
 }
 
+const FUNCTIONS: &[&str] = &["mean", "avg", "min", "max", "sum", "count"];
 const CSV_HEADER: &str = "time,node,metric,labels,value";
 
 pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
