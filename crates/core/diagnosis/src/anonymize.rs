@@ -1,0 +1,40 @@
+//! Removes identifying details from measurements.
+
+use crate::Measurements;
+use std::net::Ipv4Addr;
+
+/// Replaces names with placeholders, and addresses with ones reserved for documentation.
+pub(crate) fn apply(measurements: &mut Measurements) {
+    for (host, name, number) in [
+        (&mut measurements.a, "host-a", 1),
+        (&mut measurements.b, "host-b", 2),
+    ] {
+        host.name = name.into();
+        (host.id, host.contact, host.network_contact) = (None, None, None);
+        // Interface names can contain a MAC address.
+        host.facts.interface = "INTERFACE".into();
+        if let Some(address) = &mut host.address {
+            address.set_ip(Ipv4Addr::new(192, 0, 2, number).into());
+        }
+    }
+
+    let mut numbers = 1..=u8::MAX;
+    for leg in [&mut measurements.forward, &mut measurements.reverse] {
+        redact(&mut leg.connect_error);
+        for hop in leg
+            .route
+            .iter_mut()
+            .flat_map(|route| &mut route.hops)
+            .flatten()
+        {
+            hop.address = Ipv4Addr::new(198, 51, 100, numbers.next().unwrap_or(0)).into();
+        }
+    }
+    redact(&mut measurements.interrupted);
+}
+
+fn redact(error: &mut Option<String>) {
+    if let Some(text) = error {
+        *text = "details removed".into();
+    }
+}

@@ -1,0 +1,121 @@
+//! The table of measurements that every frontend shows.
+
+use crate::flow::Flow;
+use crate::units::{bit_rate, delay};
+use crate::{Direction, Measurements, Transfer};
+use peermon_model::units::percent;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// One measurement in both directions, as text.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+#[schema(as = PathOverviewRow)]
+pub struct OverviewRow {
+    /// What was measured.
+    pub label: String,
+    /// From A to B, or `-`.
+    pub forward: String,
+    /// From B to A, or `-`.
+    pub reverse: String,
+}
+
+/// Returns the rows that have a value. `earlier` is the previous throughput in each direction.
+pub(crate) fn rows(measurements: &Measurements, earlier: [Option<f64>; 2]) -> Vec<OverviewRow> {
+    let mut rows = Vec::new();
+    let mut add = |label: &str, value: &dyn Fn(&Flow<'_>) -> Option<String>| {
+        let values = Flow::both(measurements).map(|flow| value(&flow));
+        if values.iter().any(Option::is_some) {
+            let [forward, reverse] = values.map(|value| value.unwrap_or_else(|| "-".into()));
+            rows.push(OverviewRow {
+                label: label.into(),
+                forward,
+                reverse,
+            });
+        }
+    };
+
+    add("TCP", &|flow| flow.leg.tcp.as_ref().map(throughput));
+    add("TCP, earlier", &|flow| {
+        let before = earlier[usize::from(flow.direction == Direction::Reverse)]?;
+        let change = (flow.leg.throughput()? / before.max(1.0) - 1.0) * 100.0;
+        Some(format!(
+            "{} (now {:+} %)",
+            bit_rate(before),
+            change.round() as i64
+        ))
+    });
+    add("TCP, parallel", &|flow| {
+        flow.leg.parallel.as_ref().map(throughput)
+    });
+    add("TCP, both ways", &|flow| {
+        flow.leg.bidirectional.as_ref().map(throughput)
+    });
+    add("Rate cap", &|flow| {
+        flow.all.cap_bits_per_second.map(bit_rate)
+    });
+    add("Retransmitted", &|flow| {
+        Some(percent(flow.tcp_info()?.retransmitted()))
+    });
+    add("UDP", &|flow| {
+        let udp = flow.leg.udp.as_ref()?;
+        Some(format!(
+            "{}, {} lost",
+            bit_rate(udp.bits_per_second),
+            percent(udp.outbound.as_ref()?.loss())
+        ))
+    });
+    add("Round trip, idle", &|flow| flow.rtt().map(delay));
+    add("Round trip, loaded", &|flow| {
+        let transfer = flow.leg.loaded.as_ref().or(flow.leg.tcp.as_ref())?;
+        Some(delay(transfer.rtt.as_ref()?.median_seconds))
+    });
+    add("One-way delay", &|flow| {
+        Some(format!(
+            "{} ± {}",
+            delay(flow.one_way()?.delay.median_seconds),
+            delay(flow.all.latency.as_ref()?.clock_uncertainty_seconds)
+        ))
+    });
+    add("Jitter", &|flow| {
+        Some(delay(flow.one_way()?.delay.jitter_seconds))
+    });
+    add("Lost", &|flow| {
+        let (probes, one_way) = (flow.all.latency.as_ref()?, flow.one_way()?);
+        Some(if probes.loss_direction_known {
+            format!("{} of {}", one_way.lost, one_way.sent)
+        } else {
+            format!("{} of round trips", percent(probes.loss()))
+        })
+    });
+    add("Reordered", &|flow| {
+        Some(percent(flow.one_way()?.reordering()))
+    });
+    add("Path MTU", &|flow| {
+        Some(flow.leg.route.as_ref()?.mtu?.to_string())
+    });
+    add("Sender's busiest core", &|flow| {
+        Some(percent(flow.usage(flow.sender)?.busiest_core()))
+    });
+    add("Sender's disk", &|flow| {
+        flow.sender.disk_read_bits_per_second.map(bit_rate)
+    });
+    add("Receiver's disk", &|flow| {
+        flow.receiver.disk_write_bits_per_second.map(bit_rate)
+    });
+    for index in 0..usize::from(u8::MAX) {
+        add(&format!("Router {}", index + 1), &|flow| {
+            Some(match flow.leg.route.as_ref()?.hops.get(index)? {
+                Some(hop) => format!("{} ({})", hop.address, delay(hop.rtt_seconds)),
+                None => "no answer".into(),
+            })
+        });
+    }
+    rows
+}
+
+fn throughput(transfer: &Transfer) -> String {
+    match transfer.streams {
+        0 | 1 => bit_rate(transfer.bits_per_second),
+        streams => format!("{} ({streams} streams)", bit_rate(transfer.bits_per_second)),
+    }
+}

@@ -1,0 +1,170 @@
+//! A diagnosis together with its measurements.
+
+use crate::flow::Flow;
+use crate::units::{bit_rate, delay};
+use crate::{Domain, Finding, Measurements, OverviewRow, Severity, anonymize, overview, rules};
+use peermon_model::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// A transfer below this many bits per second has stalled.
+const STALLED: f64 = 50e3;
+
+/// The result of a path test.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+#[schema(as = PathReport)]
+pub struct Report {
+    /// Identifies the test.
+    pub id: String,
+    /// When the test ended, in Unix seconds.
+    pub time: Timestamp,
+    /// The overall result.
+    pub verdict: Verdict,
+    /// The diagnosis in a few sentences.
+    pub summary: String,
+    /// Whether the test ended early.
+    pub partial: bool,
+    /// The findings, most important first.
+    pub findings: Vec<Finding>,
+    /// The main measurements, formatted for display.
+    pub overview: Vec<OverviewRow>,
+    /// Earlier results for the same hosts.
+    pub baseline: Option<Baseline>,
+    /// The raw measurements, as described in docs/paths.md.
+    #[schema(value_type = Object)]
+    pub measurements: Measurements,
+}
+
+/// The overall result of a path test.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema, Copy, Eq)]
+#[serde(rename_all = "snake_case")]
+#[schema(as = PathVerdict)]
+pub enum Verdict {
+    /// No problem was found.
+    Ok,
+    /// There is a warning or a critical finding.
+    Problem,
+    /// The measurements support neither conclusion.
+    Inconclusive,
+}
+
+/// The medians of earlier tests.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+#[schema(as = PathBaseline)]
+pub struct Baseline {
+    /// The number of tests.
+    pub tests: usize,
+    /// Throughput from A to B.
+    pub forward_bits_per_second: Option<f64>,
+    /// Throughput from B to A.
+    pub reverse_bits_per_second: Option<f64>,
+}
+
+impl Report {
+    /// Diagnoses `measurements`.
+    pub fn new(
+        id: String,
+        time: Timestamp,
+        measurements: Measurements,
+        baseline: Option<Baseline>,
+    ) -> Report {
+        let findings = rules::diagnose(&measurements);
+        let (verdict, summary) = conclude(&measurements, &findings);
+        let earlier = baseline.as_ref().map_or([None; 2], |baseline| {
+            [
+                baseline.forward_bits_per_second,
+                baseline.reverse_bits_per_second,
+            ]
+        });
+        Report {
+            id,
+            time,
+            verdict,
+            summary,
+            partial: measurements.interrupted.is_some(),
+            findings,
+            overview: overview::rows(&measurements, earlier),
+            baseline,
+            measurements,
+        }
+    }
+
+    /// Returns the report without names, addresses, host IDs or contacts.
+    pub fn anonymized(mut self) -> Report {
+        anonymize::apply(&mut self.measurements);
+        Report::new(self.id, self.time, self.measurements, self.baseline)
+    }
+
+    /// Names the part of the path that is responsible for `finding`, and its contact.
+    pub fn location(&self, finding: &Finding) -> String {
+        let place = match finding.domain {
+            Domain::HostA => self.measurements.a.name.as_str(),
+            Domain::Network => "the network",
+            Domain::HostB => &self.measurements.b.name,
+        };
+        match &finding.contact {
+            Some(contact) => format!("{place} (contact: {contact})"),
+            None => place.into(),
+        }
+    }
+}
+
+fn conclude(measurements: &Measurements, findings: &[Finding]) -> (Verdict, String) {
+    let interruption = measurements
+        .interrupted
+        .as_ref()
+        .map(|reason| format!("The test ended early: {reason}. "))
+        .unwrap_or_default();
+    if let Some(top) = findings.first().filter(|top| top.severity > Severity::Info) {
+        return (
+            Verdict::Problem,
+            format!("{interruption}{} {}", top.summary, top.advice),
+        );
+    }
+
+    let flows = Flow::both(measurements);
+    let mut results: Vec<String> = flows
+        .iter()
+        .filter_map(|flow| {
+            Some(format!(
+                "{flow} carries {}.",
+                bit_rate(flow.leg.throughput()?)
+            ))
+        })
+        .collect();
+    results.extend(
+        flows[0]
+            .rtt()
+            .map(|rtt| format!("The round trip takes {}.", delay(rtt))),
+    );
+
+    let doubt = if !interruption.is_empty() {
+        &interruption
+    } else if results.is_empty() {
+        "Nothing was measured."
+    } else if flows.iter().any(|flow| is_unexplained(flow, findings)) {
+        "TCP did not fill the path, for no clear reason; try a longer test. "
+    } else {
+        results.extend(findings.first().map(|top| format!("Note: {}", top.summary)));
+        return (
+            Verdict::Ok,
+            format!("No problem found. {}", results.join(" ")),
+        );
+    };
+    (
+        Verdict::Inconclusive,
+        format!("Inconclusive. {doubt}{}", results.join(" "))
+            .trim()
+            .into(),
+    )
+}
+
+fn is_unexplained(flow: &Flow<'_>, findings: &[Finding]) -> bool {
+    let Some(rate) = flow.leg.throughput() else {
+        return false;
+    };
+    let explained = findings
+        .iter()
+        .any(|finding| finding.direction == Some(flow.direction));
+    rate < STALLED || (!explained && flow.has_headroom() && flow.capacity() > Some(5.0 * rate))
+}

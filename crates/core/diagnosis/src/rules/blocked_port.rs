@@ -1,0 +1,35 @@
+//! The test port cannot be reached.
+
+use crate::flow::Flow;
+use crate::{Finding, Severity};
+
+pub(super) fn check(flow: &Flow<'_>) -> Option<Finding> {
+    let udp_blocked = flow
+        .leg
+        .route
+        .as_ref()
+        .is_some_and(|route| !route.reachable);
+    let protocol = match (&flow.leg.connect_error, udp_blocked) {
+        (Some(_), true) => "TCP and UDP",
+        (Some(_), false) => "TCP",
+        (None, true) => "UDP",
+        (None, false) => return None,
+    };
+
+    let (host, port) = (&flow.receiver.name, flow.receiver.address?.port());
+    let mut finding = flow.finding(
+        flow.receiver_domain,
+        format!("{protocol} port {port} is blocked from {flow}."),
+    );
+    if let Some(error) = &flow.leg.connect_error {
+        finding = finding.evidence(format!("The TCP connection failed: {error}."));
+    }
+    if udp_blocked {
+        finding = finding.evidence("No UDP probe was answered.");
+    }
+    let mut advice = format!("Allow {protocol} port {port} in the firewalls on and before {host}.");
+    if flow.receiver.external {
+        advice += " Check that the server is running.";
+    }
+    Some(finding.severity(Severity::Critical).advice(advice))
+}

@@ -1,0 +1,27 @@
+//! Large packets are dropped without an ICMP error.
+
+use crate::flow::Flow;
+use crate::{Domain, Finding, Severity};
+
+pub(super) fn check(flow: &Flow<'_>) -> Option<Finding> {
+    let route = flow.leg.route.as_ref()?;
+    let (path, own) = (route.mtu?, flow.sender.facts.mtu?.min(65535));
+    if path >= own || route.mtu_signalled || flow.receiver_limits_mtu() {
+        return None;
+    }
+
+    let summary = format!("An MTU black hole drops packets over {path} bytes from {flow}.");
+    let evidence = format!("The sender's MTU is {own}, and no router reported a lower one.");
+    let advice = "Correct the MTU along the route, or allow ICMP \"packet too big\" messages. \
+                  Until then, TCP can find the limit itself.";
+    Some(
+        flow.finding(Domain::Network, summary)
+            .severity(Severity::Critical)
+            .evidence(evidence)
+            .advice(advice)
+            .command(
+                &flow.sender.name,
+                "sysctl -w net.ipv4.tcp_mtu_probing=1".into(),
+            ),
+    )
+}

@@ -1,0 +1,31 @@
+//! The sender's buffer is smaller than the path needs.
+
+use crate::Finding;
+use crate::flow::{Flow, TINY_BUFFER};
+use peermon_model::units::{bytes, percent};
+
+const SETTING: &str = "net.ipv4.tcp_wmem";
+
+pub(super) fn check(flow: &Flow<'_>) -> Option<Finding> {
+    let buffer = flow.sender.facts.sysctl(SETTING)?;
+    let (info, in_flight) = (flow.tcp_info()?, flow.in_flight()?);
+    let waiting = info.send_buffer_limited.unwrap_or(0.0) + info.idle.unwrap_or(0.0);
+    let filled = in_flight / buffer;
+    let limited = filled > 0.5 || (waiting > 0.2 && (filled > 0.25 || buffer <= TINY_BUFFER));
+    if !limited || !flow.has_headroom() {
+        return None;
+    }
+
+    let cause = format!("{}'s {} send buffer", flow.sender.name, bytes(buffer));
+    let evidence = format!(
+        "TCP delivered {} per round trip, and had nothing to send {} of the time.",
+        bytes(in_flight),
+        percent(waiting)
+    );
+    flow.advise_buffer(
+        flow.limited_by(flow.sender_domain, &cause)?
+            .evidence(evidence),
+        flow.sender,
+        SETTING,
+    )
+}

@@ -1,0 +1,144 @@
+//! Constructed measurements, for faults that network namespaces cannot reproduce.
+
+use crate::stamp::{self, NtpTime, Reply};
+use crate::*;
+use peermon_model::Timestamp;
+use std::time::Duration;
+
+fn transfer(bits_per_second: f64) -> Option<Transfer> {
+    Some(Transfer {
+        bits_per_second,
+        ..Transfer::default()
+    })
+}
+
+/// Diagnoses a healthy gigabit path after `change`.
+fn diagnose(change: fn(&mut Measurements)) -> Report {
+    let mut path = Measurements::default();
+    for (host, name) in [(&mut path.a, "alpha"), (&mut path.b, "beta")] {
+        host.name = name.into();
+        host.contact = Some(format!("{name}@example.org"));
+        host.facts.link_bits_per_second = Some(1e9);
+    }
+    (path.forward.tcp, path.reverse.tcp) = (transfer(940e6), transfer(940e6));
+    change(&mut path);
+    Report::new("1".into(), Timestamp(0), path, None)
+}
+
+#[track_caller]
+fn check(rule: &str, location: &str, change: fn(&mut Measurements)) {
+    let report = diagnose(change);
+    assert_eq!(report.verdict, Verdict::Problem);
+    assert_eq!(report.findings[0].rule, rule);
+    assert_eq!(
+        report.location(&report.findings[0]),
+        format!("{location} (contact: {location}@example.org)")
+    );
+}
+
+fn damage_frames(host: &mut Endpoint) {
+    host.usage
+        .entry("tcp_forward".into())
+        .or_default()
+        .counters
+        .insert("rx_crc_errors".into(), 90);
+}
+
+#[test]
+fn hardware_faults_name_the_host() {
+    check("bad_cable", "beta", |path| damage_frames(&mut path.b));
+    check("duplex_mismatch", "alpha", |path| {
+        path.a.facts.half_duplex = true;
+    });
+    check("duplex_mismatch", "beta", |path| {
+        damage_frames(&mut path.b);
+        path.b.facts.link_bits_per_second = Some(1e8);
+        (path.reverse.tcp, path.reverse.bidirectional) = (transfer(90e6), transfer(2e6));
+    });
+    check("slow_pcie", "alpha", |path| {
+        path.a.facts.link_bits_per_second = Some(1e10);
+        path.a.facts.pcie = Some(PcieLink {
+            lanes: 1.0,
+            gigatransfers: 5.0,
+            max_lanes: 8.0,
+            max_gigatransfers: 5.0,
+        });
+        path.forward.tcp = transfer(3.2e9);
+    });
+    check("slow_disk", "beta", |path| {
+        path.a.disk_read_bits_per_second = Some(4e9);
+        path.b.disk_write_bits_per_second = Some(2e8);
+    });
+}
+
+#[test]
+fn missing_or_stalled_measurements_are_inconclusive() {
+    assert_eq!(diagnose(|_| {}).verdict, Verdict::Ok);
+    assert_eq!(
+        diagnose(|path| *path = Measurements::default()).verdict,
+        Verdict::Inconclusive
+    );
+    assert_eq!(
+        diagnose(|path| path.forward.tcp = transfer(0.0)).verdict,
+        Verdict::Inconclusive
+    );
+}
+
+#[test]
+fn anonymized_report_has_no_identifiers() {
+    let report = diagnose(|path| {
+        damage_frames(&mut path.b);
+        path.b.address = "10.1.2.3:1".parse().ok();
+        path.interrupted = Some("beta failed".into());
+        path.forward
+            .route
+            .get_or_insert_default()
+            .hops
+            .push(Some(Hop {
+                address: [10, 1, 2, 4].into(),
+                rtt_seconds: 0.0,
+            }));
+    });
+    let page = export::html(&report.anonymized());
+    for secret in ["alpha", "beta", "example.org", "10.1.2"] {
+        assert!(!page.contains(secret), "{secret}");
+    }
+}
+
+#[test]
+fn html_escapes_names() {
+    assert!(!export::html(&diagnose(|path| path.a.name = "<script>".into())).contains("<script>"));
+}
+
+#[test]
+fn stamp_separates_directions_despite_clock_offset() {
+    let at = |millis: u32| NtpTime::from_unix(Duration::from_millis(millis.into()));
+    let mut replies = Vec::new();
+    // Requests 2 and 3 are lost and 5 is late. The reflector's clock is 7 s ahead.
+    for (count, sequence) in (0..).zip([0, 1, 4, 6, 5, 7, 8, 9]) {
+        let request = stamp::request(sequence, at(sequence), None);
+        let header = stamp::request(count, at(sequence + 7050), None);
+        let reply = stamp::reflect(&request, at(sequence + 7010), 64, header).expect("a request");
+        assert_eq!(stamp::reflect(&reply, at(0), 64, header), None);
+        assert_eq!(stamp::reflect(&request[..43], at(0), 64, header), None);
+        replies.extend(Reply::parse(&reply, at(sequence + 60)));
+    }
+    replies.remove(1);
+
+    let probes = stamp::summarise(10, replies, true);
+    let (outbound, inbound) = probes
+        .outbound
+        .zip(probes.inbound)
+        .expect("replies arrived");
+    assert_eq!(
+        (
+            outbound.lost,
+            outbound.reordered,
+            inbound.lost,
+            inbound.reordered
+        ),
+        (2, 1, 1, 0)
+    );
+    assert!((outbound.delay.median_seconds - 0.01).abs() < 1e-6);
+    assert!((probes.clock_uncertainty_seconds - 0.01).abs() < 1e-6);
+}
