@@ -1,0 +1,162 @@
+//! A STAMP sender.
+
+use crate::sys::{self, PathError};
+use peermon_diagnosis::Probes;
+use peermon_diagnosis::stamp::{self, NtpTime, PACKET_SIZE, Reply};
+use std::io;
+use std::net::{SocketAddr, UdpSocket};
+use std::time::{Duration, Instant};
+use tokio_util::sync::CancellationToken;
+
+/// Probes in one series, which bounds the memory for replies to about 20 MB.
+const PROBES_MAX: u32 = 400_000;
+/// Sending stops after this long without a reply.
+const SILENCE_MAX: Duration = Duration::from_secs(3);
+/// A sender that was not scheduled for longer than this skips probes instead of sending a burst.
+const CATCH_UP_MAX: Duration = Duration::from_millis(5);
+
+/// A series of evenly spaced probes.
+#[derive(Clone, Copy, Debug)]
+pub struct Pattern {
+    /// How long to send.
+    pub duration: Duration,
+    /// The time between probes.
+    pub interval: Duration,
+    /// The UDP payload in bytes.
+    pub size: usize,
+    /// Whether the reflector is known to number its own replies.
+    pub stateful: bool,
+}
+
+impl Pattern {
+    /// Returns a pattern of the smallest probes, for one of our reflectors.
+    pub fn light(duration: Duration, interval: Duration) -> Pattern {
+        Pattern {
+            duration,
+            interval,
+            size: PACKET_SIZE,
+            stateful: true,
+        }
+    }
+}
+
+/// Sends probes to a reflector and waits for the replies.
+///
+/// # Errors
+///
+/// Fails if there is no route to `target`.
+pub fn probe(
+    target: SocketAddr,
+    pattern: Pattern,
+    cancel: &CancellationToken,
+) -> io::Result<Probes> {
+    let mut prober = Prober::connect(target)?;
+    let mut replies = Vec::new();
+    let start = Instant::now();
+    let (mut due, mut answered) = (start, start);
+
+    while start.elapsed() < pattern.duration
+        && prober.sent < PROBES_MAX
+        && answered.elapsed() < SILENCE_MAX
+        && !cancel.is_cancelled()
+    {
+        prober.send(pattern.size);
+        due = (due + pattern.interval).max(Instant::now() - CATCH_UP_MAX);
+        while replies.len() < PROBES_MAX as usize
+            && let Some(Event::Reply(reply)) = prober.next(due)
+        {
+            replies.push(reply);
+            answered = Instant::now();
+        }
+    }
+    let seconds = start.elapsed().as_secs_f64();
+
+    // Once the last probe is back, only reordered ones can follow.
+    let slowest = replies.iter().map(Reply::rtt).fold(0.0, f64::max).min(1.0);
+    let mut deadline = Instant::now() + Duration::from_secs_f64(0.6 + slowest);
+    while replies.len() < prober.sent as usize && !cancel.is_cancelled() {
+        if replies
+            .last()
+            .is_some_and(|reply| reply.sequence == prober.sent - 1)
+        {
+            deadline = deadline.min(Instant::now() + Duration::from_millis(50));
+        }
+        let Some(Event::Reply(reply)) = prober.next(deadline) else {
+            break;
+        };
+        replies.push(reply);
+    }
+
+    Ok(Probes {
+        bits_per_second: f64::from(prober.sent) * pattern.size as f64 * 8.0 / seconds,
+        ..stamp::summarise(prober.sent, replies, pattern.stateful)
+    })
+}
+
+/// One STAMP session. It uses one source port, so multipath routers keep it on one route.
+pub(crate) struct Prober {
+    socket: UdpSocket,
+    session: [u8; 2],
+    clock_error: Option<f64>,
+    sent: u32,
+}
+
+pub(crate) enum Event {
+    Reply(Reply),
+    Error(PathError, NtpTime),
+}
+
+impl Prober {
+    pub(crate) fn connect(target: SocketAddr) -> io::Result<Prober> {
+        Ok(Prober {
+            socket: sys::connect_udp(target)?,
+            session: crate::random()?,
+            clock_error: sys::clock_error(),
+            sent: 0,
+        })
+    }
+
+    pub(crate) fn set(&self, option: sys::IpOption, value: i32) -> io::Result<()> {
+        sys::set_ip_option(&self.socket, option, value)
+    }
+
+    /// Sends a probe of `size` bytes and returns its sequence number. A failure counts as loss.
+    pub(crate) fn send(&mut self, size: usize) -> u32 {
+        let mut packet = vec![0; size.max(PACKET_SIZE)];
+        packet[..PACKET_SIZE].copy_from_slice(&stamp::request(
+            self.sent,
+            sys::now(),
+            self.clock_error,
+        ));
+        packet[14..16].copy_from_slice(&self.session);
+
+        // An ICMP error about an earlier packet fails one call. A local firewall's drop is final.
+        if self
+            .socket
+            .send(&packet)
+            .is_err_and(|error| error.kind() != io::ErrorKind::PermissionDenied)
+        {
+            self.socket.send(&packet).ok();
+        }
+        self.sent += 1;
+        self.sent - 1
+    }
+
+    /// Returns an event that is already queued or that arrives before `deadline`.
+    pub(crate) fn next(&self, deadline: Instant) -> Option<Event> {
+        loop {
+            let timeout = deadline.saturating_duration_since(Instant::now());
+            if let Some(datagram) = sys::receive(&self.socket, timeout) {
+                if let Some(error) = datagram.error {
+                    return Some(Event::Error(error, datagram.arrival));
+                }
+                if let Some(reply) = Reply::parse(datagram.data(), datagram.arrival) {
+                    return Some(Event::Reply(reply));
+                }
+            }
+            if Instant::now() >= deadline {
+                return None;
+            }
+        }
+    }
+}
