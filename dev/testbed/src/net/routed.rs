@@ -1,0 +1,149 @@
+//! Two hosts joined by a router that limits and delays their traffic.
+
+use super::{Family, Host, delay, ip, remove_namespace};
+use crate::wait::unique_name;
+use crate::{Daemon, DaemonSpec, PORT, TestDir, WITHOUT_PROBES, wait_for};
+use anyhow::{Result, anyhow};
+use peermon_api::Service;
+use std::net::{Ipv6Addr, SocketAddr};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Hosts `a` and `b` (sides 0 and 1) and a router. They are removed on drop.
+///
+/// Side N is `10.77.N.1` and `fd77:N::1`, behind the router's interface `toN`. Unlike a
+/// [`Testbed`](super::Testbed), several can exist at once.
+#[derive(Debug)]
+pub struct RoutedPath {
+    /// The two ends.
+    pub hosts: [Host; 2],
+    /// The router.
+    pub router: Host,
+    relays: Arc<()>,
+    directory: TestDir,
+}
+
+impl RoutedPath {
+    /// Creates a path with no rate limit or delay.
+    ///
+    /// # Errors
+    ///
+    /// This and all other methods fail if the namespaces cannot be configured.
+    pub fn new() -> Result<RoutedPath> {
+        let name = unique_name();
+        let [a, b, router] = [0, 1, 2].map(|lan| Host {
+            namespace: format!("{name}-path{lan}"),
+            index: 1,
+            lan,
+            family: Family::Both,
+        });
+        let path = RoutedPath {
+            hosts: [a, b],
+            router,
+            relays: Arc::default(),
+            directory: TestDir::new()?,
+        };
+
+        for host in path.hosts.iter().chain([&path.router]) {
+            ip(&["netns", "add", &host.namespace])?;
+            host.set_nameservers(&[[127, 0, 0, 1].into()])?;
+            host.shell(
+                "sysctl -w net.ipv6.conf.default.accept_dad=0 net.ipv4.tcp_no_metrics_save=1 \
+                     net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.default.rp_filter=0
+                 ip link set lo up",
+            )?;
+        }
+        path.router
+            .shell("sysctl -w net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1")?;
+
+        for (side, host) in path.hosts.iter().enumerate() {
+            path.router.shell(&format!(
+                "ip link add to{side} up type veth peer name eth0 netns {}
+                 ip address add 10.77.{side}.254/24 dev to{side}
+                 ip address add fd77:{side}::fe/64 dev to{side} nodad",
+                host.namespace
+            ))?;
+            host.shell(&format!(
+                "ip link set eth0 up
+                 ip address add 10.77.{side}.1/24 dev eth0
+                 ip address add fd77:{side}::1/64 dev eth0 nodad
+                 ip route add default via 10.77.{side}.254
+                 ip -6 route add default via fd77:{side}::fe"
+            ))?;
+        }
+        Ok(path)
+    }
+
+    /// Limits the traffic from side `from`, with a queue that holds `queue_ms` of it.
+    pub fn shape(&self, from: usize, megabits: u32, queue_ms: u32) -> Result<()> {
+        let (to, burst) = (1 - from, (megabits * 250).max(10_000));
+        self.router.shell(&format!(
+            "tc qdisc replace dev to{to} root tbf rate {megabits}mbit burst {burst} \
+             latency {queue_ms}ms"
+        ))
+    }
+
+    /// Sends the traffic from side `from` through one more hop, which delays it and can reorder
+    /// it. Call this at most once for each side.
+    pub fn delay(&self, from: usize, time: Duration, reorder_one_in: Option<u64>) -> Result<()> {
+        let device = self
+            .router
+            .spawn_thread(move || delay::open(&format!("delay{from}")))?
+            .join()
+            .map_err(|_| anyhow!("cannot create a TUN device"))???;
+        let owner = Arc::downgrade(&self.relays);
+        std::thread::spawn(move || delay::relay(device, time, reorder_one_in, &owner));
+        self.router.shell(&format!(
+            "ip link set delay{from} up mtu 9000 txqueuelen 10000
+             for family in -4 -6; do
+                 ip $family route add default dev delay{from} table 1{from}
+                 ip $family rule add iif to{from} table 1{from}
+             done"
+        ))
+    }
+
+    /// Starts daemons `a` and `b` with additional `config`, and waits until they know each other.
+    pub fn start_daemons(
+        &self,
+        binary: &Path,
+        family: Family,
+        config: &str,
+    ) -> Result<[Daemon; 2]> {
+        let address = |side: usize| match family {
+            Family::Both => SocketAddr::new(self.hosts[side].address(), PORT),
+            Family::V6Only => (Ipv6Addr::new(0xfd77, side as u16, 0, 0, 0, 0, 0, 1), PORT).into(),
+        };
+        let [a, b] = [(0, "a"), (1, "b")].map(|(side, name)| {
+            let spec = DaemonSpec {
+                name: name.into(),
+                listen: address(side),
+                http: None,
+                join: vec![address(1 - side)],
+                key: [7; 32],
+                config: format!("{WITHOUT_PROBES}{config}"),
+                flags: Vec::new(),
+            };
+            Daemon::start(binary, Some(&self.hosts[side]), &self.directory, spec)
+        });
+
+        let (a, b) = (a?, b?);
+        wait_for("the daemons to meet", Duration::from_secs(60), || {
+            a.client()
+                .node("b")
+                .and(b.client().node("a"))
+                .map(drop)
+                .map_err(|error| error.to_string())
+        })?;
+        Ok([a, b])
+    }
+}
+
+impl Drop for RoutedPath {
+    fn drop(&mut self) {
+        for host in self.hosts.iter().chain([&self.router]) {
+            std::fs::remove_dir_all(host.etc_dir()).ok();
+            remove_namespace(&host.namespace);
+        }
+    }
+}
