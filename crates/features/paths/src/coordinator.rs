@@ -1,0 +1,340 @@
+//! Runs the sub-tests of a plan on both ends and collects the measurements.
+
+use crate::api::{PathEvent, RunPathTest};
+use crate::plan::{Plan, SubTest};
+use crate::protocol::{Action, Open, Opened, STEP_MARGIN, Step, Target};
+use crate::store::Store;
+use futures_util::StreamExt;
+use peermon_api::{Caller, Error, Stream};
+use peermon_diagnosis::{Direction, Endpoint, Leg, Measurements};
+use peermon_model::NodeId;
+use peermon_runtime::Context;
+use serde::de::DeserializeOwned;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+/// Indices of the two ends. A leg has the index of its sender.
+const A: usize = 0;
+const B: usize = 1;
+const ONE_STREAM: Action = Action::Tcp {
+    streams: 1,
+    fill_queue: false,
+};
+/// The highest UDP rate in bits per second that is chosen automatically.
+const UDP_DEFAULT_MAX: f64 = 1e8;
+/// UDP does not slow down by itself, so it may exceed what the path carries only by this factor.
+const UDP_OVERLOAD_MAX: f64 = 1.25;
+
+pub(crate) async fn run(
+    (cx, store): (Context, Arc<Store>),
+    caller: Caller,
+    request: RunPathTest,
+) -> Result<Stream<PathEvent>, Error> {
+    let plan = Plan::new(&cx.host.table(), &caller, &request).await?;
+    let (mut test, sessions) = Test::open(&cx, &plan, request).await?;
+    let (events, receiver) = mpsc::channel(plan.subtests.len() + 1);
+
+    cx.spawn(async move {
+        let [a, b] = [A, B].map(|end| test.ends[end].endpoint.name.clone());
+        let work = async { tokio::join!(test.measure(&plan, &events), store.baseline(&a, &b)) };
+        let (outcome, baseline) = tokio::select! {
+            result = work => result,
+            () = events.closed() => return,
+        };
+        drop(sessions);
+
+        let report = store.add(test.finish(outcome.err()), baseline);
+        events
+            .try_send(report.map(|report| PathEvent::Report(Box::new(report))))
+            .ok();
+    });
+    Ok(Box::pin(ReceiverStream::new(receiver)))
+}
+
+struct Test {
+    cx: Context,
+    request: RunPathTest,
+    ends: [End; 2],
+    latency: Option<peermon_diagnosis::Probes>,
+    cap: Option<f64>,
+    max_duration: Duration,
+}
+
+struct End {
+    /// Absent for a server outside the cluster.
+    session: Option<(NodeId, String)>,
+    target: Target,
+    endpoint: Endpoint,
+    leg: Leg,
+}
+
+impl Test {
+    /// Reserves both ends, until the returned streams are dropped.
+    async fn open(
+        cx: &Context,
+        plan: &Plan,
+        request: RunPathTest,
+    ) -> Result<(Box<Test>, Vec<Stream<Opened>>), Error> {
+        let ends = plan.addresses.map(|address| End {
+            session: None,
+            target: Target {
+                udp: address,
+                tcp: address,
+                token: None,
+            },
+            endpoint: Endpoint {
+                name: request.b.clone(),
+                external: true,
+                address: Some(address),
+                ..Endpoint::default()
+            },
+            leg: Leg::default(),
+        });
+        let mut test = Box::new(Test {
+            cx: cx.clone(),
+            cap: request.cap_bits_per_second,
+            request,
+            ends,
+            latency: None,
+            max_duration: Duration::MAX,
+        });
+
+        // A fixed order lets one of two simultaneous tests between the same nodes succeed.
+        let order = if plan.nodes[A] < plan.nodes[B] {
+            [A, B]
+        } else {
+            [B, A]
+        };
+        let mut sessions = Vec::new();
+        for index in order {
+            let Some(node) = plan.nodes[index] else {
+                continue;
+            };
+            let open = Open {
+                own: plan.addresses[index].ip(),
+                other: plan.addresses[1 - index].ip(),
+            };
+            let mut stream = cx.peer_subscribe(node, &open).await?;
+            let opened = stream.next().await.ok_or_else(|| {
+                Error::Unavailable("a node closed the connection; try again".into())
+            })??;
+            sessions.push(stream);
+
+            let limit = opened.max_duration;
+            if test.request.duration_seconds > Some(limit.as_secs_f64()) {
+                return Err(Error::BadRequest(format!(
+                    "{} limits transfers to {limit:?}; shorten the test or raise path.max_duration",
+                    opened.endpoint.name
+                )));
+            }
+            test.max_duration = test.max_duration.min(limit);
+            test.cap = test.cap.into_iter().chain(opened.max_rate).reduce(f64::min);
+            test.ends[index] = End {
+                session: Some((node, opened.session)),
+                target: opened.target,
+                endpoint: opened.endpoint,
+                leg: Leg::default(),
+            };
+        }
+        Ok((test, sessions))
+    }
+
+    async fn measure(
+        &mut self,
+        plan: &Plan,
+        events: &mpsc::Sender<Result<PathEvent, Error>>,
+    ) -> Result<(), Error> {
+        self.on_both::<serde_json::Value>(Action::Usage, Duration::ZERO)
+            .await?;
+        for (done, &(subtest, duration)) in plan.subtests.iter().enumerate() {
+            let (key, step) =
+                subtest.names(&self.ends[A].endpoint.name, &self.ends[B].endpoint.name);
+            events
+                .try_send(Ok(PathEvent::Progress {
+                    done,
+                    total: plan.subtests.len(),
+                    step,
+                }))
+                .ok();
+
+            let before = (
+                [A, B].map(|end| self.ends[end].leg.clone()),
+                self.latency.clone(),
+            );
+            let outcome = Box::pin(self.perform(subtest, duration.min(self.max_duration))).await;
+            let usage = self
+                .on_both(Action::Usage, Duration::ZERO)
+                .await
+                .inspect_err(|_| {
+                    // An end that failed during the sub-test would look like a fault of the path.
+                    ([self.ends[A].leg, self.ends[B].leg], self.latency) = before;
+                })?;
+            outcome?;
+            for (end, usage) in self.ends.iter_mut().zip(usage) {
+                end.endpoint
+                    .usage
+                    .extend(usage.map(|usage| (key.clone(), usage)));
+            }
+        }
+        [self.ends[A].endpoint.dns, self.ends[B].endpoint.dns] =
+            self.on_both(Action::Dns, Duration::ZERO).await?;
+        Ok(())
+    }
+
+    async fn perform(&mut self, subtest: SubTest, duration: Duration) -> Result<(), Error> {
+        let sender = |direction| {
+            if direction == Direction::Forward {
+                A
+            } else {
+                B
+            }
+        };
+        let cap = self.cap;
+        match subtest {
+            SubTest::Routes => {
+                [self.ends[A].leg, self.ends[B].leg] = self
+                    .on_both(Action::Reach, duration)
+                    .await?
+                    .map(Option::unwrap_or_default);
+            }
+            SubTest::Idle => self.latency = self.step(A, Action::Latency, duration, cap).await?,
+            SubTest::Tcp(direction) => {
+                let end = sender(direction);
+                self.ends[end].leg.tcp = self.step(end, ONE_STREAM, duration, cap).await?;
+            }
+            SubTest::Loaded(direction) => {
+                let end = sender(direction);
+                let action = Action::Tcp {
+                    streams: 1,
+                    fill_queue: true,
+                };
+                self.ends[end].leg.loaded = self.step(end, action, duration, cap).await?;
+            }
+            SubTest::Parallel(direction) => {
+                let end = sender(direction);
+                let action = Action::Tcp {
+                    streams: self.request.streams.unwrap_or(4),
+                    fill_queue: false,
+                };
+                self.ends[end].leg.parallel = self.step(end, action, duration, cap).await?;
+            }
+            SubTest::Bidirectional => {
+                [
+                    self.ends[A].leg.bidirectional,
+                    self.ends[B].leg.bidirectional,
+                ] = self.on_both(ONE_STREAM, duration).await?;
+            }
+            SubTest::Udp(direction) => {
+                let end = sender(direction);
+                let half = self.ends[end].leg.throughput().unwrap_or(0.0) / 2.0;
+                let rate = self
+                    .request
+                    .udp_bits_per_second
+                    .unwrap_or(half.min(UDP_DEFAULT_MAX))
+                    .min(cap.unwrap_or(f64::MAX))
+                    .min(UDP_OVERLOAD_MAX * highest_rate(&self.ends[end].leg));
+                self.ends[end].leg.udp = self.step(end, Action::Udp, duration, Some(rate)).await?;
+            }
+            SubTest::Iperf3(direction) => {
+                let reverse = direction == Direction::Reverse;
+                // The server closes its port for a moment after each test.
+                if reverse {
+                    tokio::time::sleep(Duration::from_millis(500)).await;
+                }
+                self.ends[sender(direction)].leg.tcp = self
+                    .step(A, Action::Iperf3 { reverse }, duration, cap)
+                    .await?;
+            }
+            SubTest::Disk => {
+                let speeds = self.on_both::<(f64, f64)>(Action::Disk, duration).await?;
+                for (End { endpoint, .. }, speeds) in self.ends.iter_mut().zip(speeds) {
+                    (
+                        endpoint.disk_write_bits_per_second,
+                        endpoint.disk_read_bits_per_second,
+                    ) = speeds.unzip();
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn on_both<T: DeserializeOwned>(
+        &self,
+        action: Action,
+        duration: Duration,
+    ) -> Result<[Option<T>; 2], Error> {
+        let [a, b] = [A, B].map(|end| self.step(end, action, duration, self.cap));
+        Ok(futures_util::future::try_join(a, b).await?.into())
+    }
+
+    /// Runs an action on one end. Returns `None` if it is not a member or the port is blocked.
+    async fn step<T: DeserializeOwned>(
+        &self,
+        index: usize,
+        action: Action,
+        duration: Duration,
+        rate: Option<f64>,
+    ) -> Result<Option<T>, Error> {
+        let end = &self.ends[index];
+        let tcp_open = end.leg.connect_error.is_none();
+        let udp_open = end.leg.route.as_ref().is_some_and(|route| route.reachable);
+        let possible = match action {
+            Action::Latency => udp_open,
+            Action::Tcp { .. } => tcp_open,
+            Action::Udp => tcp_open && udp_open,
+            _ => true,
+        };
+        let Some((node, session)) = end.session.clone().filter(|_| possible) else {
+            return Ok(None);
+        };
+
+        let name = &end.endpoint.name;
+        let step = Step {
+            session,
+            action,
+            target: self.ends[1 - index].target,
+            duration,
+            rate,
+        };
+        let margin = if matches!(action, Action::Usage) {
+            STEP_MARGIN / 2
+        } else {
+            STEP_MARGIN
+        };
+        let response = tokio::time::timeout(duration + margin, self.cx.peer_call(node, &step))
+            .await
+            .map_err(|_| Error::Unavailable(format!("{name} stopped responding")))??;
+        serde_json::from_value(response)
+            .map_err(|error| Error::Unavailable(format!("{name} sent an invalid result: {error}")))
+    }
+
+    fn finish(self, error: Option<Error>) -> Measurements {
+        let [a, b] = self.ends;
+        Measurements {
+            a: a.endpoint,
+            b: b.endpoint,
+            latency: self.latency,
+            forward: a.leg,
+            reverse: b.leg,
+            cap_bits_per_second: self.cap,
+            expected_bits_per_second: self.request.expected_bits_per_second,
+            interrupted: error.map(|error| error.to_string()),
+        }
+    }
+}
+
+/// Returns the most bits per second that this direction was seen to carry.
+fn highest_rate(leg: &Leg) -> f64 {
+    let trains = leg
+        .route
+        .as_ref()
+        .and_then(|route| route.capacity_bits_per_second);
+    [&leg.tcp, &leg.parallel]
+        .into_iter()
+        .flatten()
+        .map(|transfer| transfer.bits_per_second)
+        .chain(trains)
+        .fold(0.0, f64::max)
+}

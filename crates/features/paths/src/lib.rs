@@ -1,0 +1,39 @@
+//! Network path tests, the latency mesh and host checks.
+//!
+//! The daemon that receives a request coordinates the test. It opens a session on each end, asks
+//! them to run one sub-test after another, and diagnoses and stores the results.
+
+pub mod api;
+mod config;
+mod coordinator;
+mod doctor;
+mod estimate;
+mod local;
+mod mesh;
+mod plan;
+mod protocol;
+mod public;
+mod session;
+mod store;
+
+use peermon_runtime::{Context, Feature, Section};
+
+/// Path tests.
+pub const FEATURE: Feature = Feature {
+    name: "paths",
+    sections: &[Section::new::<config::Config>(config::KEY, config::SAMPLE)],
+    start,
+};
+
+fn start(cx: &Context) {
+    let local = local::Local::new(cx);
+    let store = store::start(cx);
+    session::start(&local);
+    mesh::start(&local);
+    doctor::start(&local);
+    public::start(&local, &store);
+
+    let state = (cx.clone(), store);
+    cx.router.subscribe(&state, coordinator::run);
+    cx.router.call(&state, estimate::estimate);
+}

@@ -1,0 +1,380 @@
+//! Light, scheduled probes whose results are published as metrics.
+//!
+//! A node that takes part advertises its reflector's port, so probing needs no peer connections.
+
+use crate::api::{MeshLink, MeshSchedule, MeshView, SetMeshSchedule, ShowMesh};
+use crate::local::{Local, lock};
+use futures_util::{StreamExt, stream};
+use peermon_api::{Call, Caller, Error, Route};
+use peermon_diagnosis::{OneWay, Probes};
+use peermon_model::{
+    Extension, Kind, NodeEntry, NodeId, Point, SeriesKey, Snapshot, Unit, rendezvous,
+};
+use peermon_netprobe::{Pattern, Reflector, on_thread, probe};
+use peermon_runtime::{NodeSelector, Producer, SeriesSpec, is_live, now};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::ops::RangeInclusive;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Holds the UDP port of a node's reflector, in network byte order.
+const REFLECTOR: Extension = Extension(16);
+const PREFIX: &str = "path/mesh/";
+const SCHEDULES_MAX: usize = 16;
+/// Peers that a node probes per schedule, so that total traffic grows linearly.
+const PEERS_MAX: usize = 16;
+/// Nodes that one query asks.
+const VIEW_MAX: usize = 48;
+/// Peers probed at once. Each takes a thread.
+const CONCURRENCY: usize = 4;
+const INTERVALS: RangeInclusive<u32> = 1..=3600;
+/// The longest time before a new peer is probed.
+const RECHECK: Duration = Duration::from_secs(5);
+
+pub(crate) fn start(local: &Arc<Local>) {
+    let mesh = Arc::new(Mesh {
+        local: Arc::clone(local),
+        links: Mutex::default(),
+    });
+    local.cx.router.call(&mesh, Mesh::set);
+    local.cx.router.call(&mesh, Mesh::show);
+    local.cx.router.peer_call(&mesh, Mesh::read_links);
+    local.cx.spawn(mesh.run());
+}
+
+struct Mesh {
+    local: Arc<Local>,
+    /// The latest result for each peer, and when its round began.
+    links: Mutex<BTreeMap<String, (MeshLink, Instant)>>,
+}
+
+/// The reflector and the probing interval of each peer, by name.
+type Peers = BTreeMap<String, (SocketAddr, Duration)>;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct ReadLinks {}
+
+impl Call for ReadLinks {
+    type Response = Vec<MeshLink>;
+    const ROUTE: Route = Route::peer("paths/links");
+}
+
+impl Mesh {
+    fn schedules(&self) -> BTreeMap<String, MeshSchedule> {
+        self.local.cx.settings.watch().borrow().list(PREFIX)
+    }
+
+    async fn set(self: Arc<Self>, caller: Caller, request: SetMeshSchedule) -> Result<(), Error> {
+        let (cx, name, existing) = (&self.local.cx, &request.name, self.schedules());
+        let is_new = !existing.contains_key(name);
+        if !(1..=64).contains(&name.len())
+            || !name
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
+        {
+            return Err(Error::BadRequest(
+                "invalid name; use up to 64 letters, digits and hyphens".into(),
+            ));
+        }
+        match &request.schedule {
+            None if is_new => {
+                return Err(Error::NotFound(format!(
+                    "no schedule is named {name}; see `peermon path mesh`"
+                )));
+            }
+            None => {}
+            Some(_) if is_new && existing.len() >= SCHEDULES_MAX => {
+                return Err(Error::TooMany(format!(
+                    "there are already {SCHEDULES_MAX} schedules; remove one first"
+                )));
+            }
+            Some(schedule) if !INTERVALS.contains(&schedule.interval_seconds) => {
+                return Err(Error::BadRequest(
+                    "the interval must be from 1s to 1h".into(),
+                ));
+            }
+            Some(schedule) => drop(
+                schedule
+                    .nodes
+                    .parse::<NodeSelector>()?
+                    .require(&cx.host.table())?,
+            ),
+        }
+        let value = request.schedule.map(|schedule| serde_json::json!(schedule));
+        cx.settings
+            .write(&caller, vec![(format!("{PREFIX}{name}"), value)])
+            .await
+    }
+
+    async fn show(self: Arc<Self>, _: Caller, request: ShowMesh) -> Result<MeshView, Error> {
+        let cx = &self.local.cx;
+        let table = cx.host.table();
+        let mut nodes = match &request.nodes {
+            Some(text) => text.parse::<NodeSelector>()?.require(&table)?,
+            None => NodeSelector::all().select(&table),
+        };
+        nodes.retain(|node| is_live(node) && reflector_of(node).is_some());
+
+        let mut view = MeshView {
+            schedules: self.schedules(),
+            links: Vec::new(),
+            unanswered: Vec::new(),
+            omitted: nodes.len().saturating_sub(VIEW_MAX),
+        };
+        let ids = nodes
+            .iter()
+            .take(VIEW_MAX)
+            .map(|node| node.record.id)
+            .collect();
+        for (id, result) in cx.fan_out(ids, &ReadLinks {}).await {
+            match result {
+                Ok(links) => view.links.extend(links),
+                Err(_) => view
+                    .unanswered
+                    .extend(table.node(&id).map(|node| node.record.name.to_string())),
+            }
+        }
+        view.links.sort_by(|left, right| left.from.cmp(&right.from));
+        Ok(view)
+    }
+
+    async fn read_links(self: Arc<Self>, _: NodeId, _: ReadLinks) -> Result<Vec<MeshLink>, Error> {
+        Ok(lock(&self.links)
+            .values()
+            .map(|(link, _)| link.clone())
+            .collect())
+    }
+
+    async fn run(self: Arc<Self>) {
+        let cx = &self.local.cx;
+        let (mut settings, mut configs) = (cx.settings.watch(), cx.host.config());
+        let mut reflector = None;
+        loop {
+            let (config, schedules) = (self.local.config(), self.schedules());
+            let peers = assigned_peers(&cx.host.table(), &schedules).filter(|_| config.enabled);
+            self.update_reflector(
+                &mut reflector,
+                peers.is_some() || (config.enabled && config.reflector),
+            );
+
+            let peers = peers.unwrap_or_default();
+            let next = peers
+                .values()
+                .map(|(_, interval)| *interval)
+                .fold(RECHECK, Duration::min);
+            let started = Instant::now();
+            self.round(peers, started).await;
+
+            let active = config.reflector || !schedules.is_empty();
+            tokio::select! {
+                () = tokio::time::sleep_until(started + next), if active => {}
+                Ok(()) = settings.changed() => {}
+                Ok(()) = configs.changed() => {}
+                else => return,
+            }
+        }
+    }
+
+    fn update_reflector(&self, current: &mut Option<Arc<Reflector>>, wanted: bool) {
+        let cx = &self.local.cx;
+        let result = wanted
+            .then(|| self.local.reflector(self.local.address()))
+            .transpose();
+        cx.set_problem(
+            "path reflector",
+            result
+                .as_ref()
+                .err()
+                .map(|error| format!("cannot open the UDP port: {error}; check path.port")),
+        );
+
+        let previous = std::mem::replace(current, result.ok().flatten());
+        let port = current.as_ref().map(|reflector| reflector.port());
+        if port != previous.map(|reflector| reflector.port()) {
+            cx.host
+                .advertise(REFLECTOR, port.map(|port| port.to_be_bytes().into()));
+        }
+    }
+
+    async fn round(&self, mut peers: Peers, started: Instant) {
+        lock(&self.links).retain(|name, _| peers.contains_key(name));
+        // A throughput test would distort the results.
+        if self.local.is_testing() {
+            return;
+        }
+        peers.retain(|name, (_, interval)| {
+            lock(&self.links)
+                .get(name)
+                .is_none_or(|(_, probed)| started - *probed >= *interval)
+        });
+
+        let pattern = Pattern::light(Duration::from_millis(200), Duration::from_millis(10));
+        stream::iter(peers)
+            .for_each_concurrent(CONCURRENCY, |(name, (address, interval))| async move {
+                let result = on_thread(move |cancel| probe(address, pattern, cancel)).await;
+                // Without a route, everything is lost.
+                let probes = result.unwrap_or(Probes {
+                    sent: 1,
+                    ..Probes::default()
+                });
+                let link = self.publish(&name, &probes, interval);
+                lock(&self.links).insert(name, (link, started));
+            })
+            .await;
+    }
+
+    fn publish(&self, peer: &str, probes: &Probes, interval: Duration) -> MeshLink {
+        let cx = &self.local.cx;
+        let link = MeshLink {
+            from: cx.host.name(),
+            to: peer.into(),
+            rtt_seconds: probes.rtt.as_ref().map(|rtt| rtt.median_seconds),
+            jitter_seconds: probes.rtt.as_ref().map(|rtt| rtt.jitter_seconds),
+            loss: probes.loss(),
+        };
+        let metrics = [
+            (
+                "path.rtt",
+                Unit::Seconds,
+                "Median round-trip time to the peer.",
+                link.rtt_seconds,
+            ),
+            (
+                "path.jitter",
+                Unit::Seconds,
+                "Mean change between consecutive round trips.",
+                link.jitter_seconds,
+            ),
+            (
+                "path.loss",
+                Unit::Ratio,
+                "Share of probes without an answer.",
+                Some(link.loss),
+            ),
+            (
+                "path.outbound_loss",
+                Unit::Ratio,
+                "Share of probes lost on the way to the peer.",
+                probes.outbound.as_ref().map(OneWay::loss),
+            ),
+        ];
+
+        // Twice the need, because the series of former peers take a while to expire.
+        let producer = Producer {
+            name: "the path mesh".into(),
+            series_max: 2 * metrics.len() * SCHEDULES_MAX * PEERS_MAX,
+        };
+        let mut points = Vec::new();
+        for (metric, unit, help, value) in metrics {
+            let Some(value) = value else { continue };
+            let key = SeriesKey {
+                target: link.from.clone(),
+                metric: metric.into(),
+                labels: [("peer".into(), peer.into())].into(),
+            };
+            let spec = SeriesSpec {
+                key,
+                unit,
+                kind: Kind::Gauge,
+                help: help.into(),
+                ttl: 2 * interval + Duration::from_secs(30),
+            };
+            match cx.bus.register(&producer, spec) {
+                Ok(series) => points.push(Point {
+                    series,
+                    time: now(),
+                    value,
+                }),
+                Err(_) => cx.count("path.dropped.series_limit", 1),
+            }
+        }
+        cx.bus.publish(points);
+        link
+    }
+}
+
+/// Returns the peers that this node probes, or `None` if no schedule includes it.
+fn assigned_peers(table: &Snapshot, schedules: &BTreeMap<String, MeshSchedule>) -> Option<Peers> {
+    let mut assigned: Option<Peers> = None;
+    for (name, schedule) in schedules.iter().take(SCHEDULES_MAX) {
+        let Ok(selector) = schedule.nodes.parse::<NodeSelector>() else {
+            continue;
+        };
+        let mut members = selector.select(table);
+        members.retain(|node| node.state != peermon_model::MemberState::Left);
+        if schedule.zones {
+            members = one_per_zone(table, name, &members);
+        }
+        let Some(own) = members.iter().position(|node| node.record.id == table.me) else {
+            continue;
+        };
+
+        let peers = assigned.get_or_insert_default();
+        let interval = Duration::from_secs(schedule.interval_seconds.max(1).into());
+        for index in peer_indices(own, members.len()) {
+            let Some(address) = reflector_of(members[index]) else {
+                continue;
+            };
+            let entry = peers
+                .entry(members[index].record.name.to_string())
+                .or_insert((address, interval));
+            entry.1 = entry.1.min(interval);
+        }
+    }
+    assigned
+}
+
+/// Spreads a node's peers evenly over the list, so that they include distant racks.
+fn peer_indices(own: usize, members: usize) -> impl Iterator<Item = usize> {
+    let count = (members - 1).min(PEERS_MAX);
+    (0..count).map(move |step| (own + 1 + step * (members - 1) / count) % members)
+}
+
+fn one_per_zone<'a>(
+    table: &'a Snapshot,
+    schedule: &str,
+    members: &[&NodeEntry],
+) -> Vec<&'a NodeEntry> {
+    let mut ranked: Vec<&NodeEntry> =
+        rendezvous::rank(schedule, members.iter().map(|node| node.record.id))
+            .iter()
+            .filter_map(|id| table.node(id))
+            .collect();
+    // An unreachable zone keeps its representative, so that the outage shows as loss.
+    ranked.sort_by_key(|node| (node.record.zone.as_str(), !is_live(node)));
+    ranked.dedup_by_key(|node| node.record.zone.as_str());
+    ranked
+}
+
+fn reflector_of(node: &NodeEntry) -> Option<SocketAddr> {
+    let port = node.record.extensions.get(&REFLECTOR)?.first_chunk()?;
+    Some(SocketAddr::new(
+        node.record.addresses.first()?.ip(),
+        u16::from_be_bytes(*port),
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_member_is_probed_by_a_bounded_number_of_others() {
+        for members in [1, 2, 17, 18, 500] {
+            let mut probers = vec![std::collections::BTreeSet::new(); members];
+            for own in 0..members {
+                for peer in peer_indices(own, members) {
+                    assert!(peer != own && probers[peer].insert(own));
+                }
+            }
+            assert!(
+                probers
+                    .iter()
+                    .all(|probers| probers.len() == PEERS_MAX.min(members - 1))
+            );
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! Checks a request and turns it into addresses and a list of sub-tests.
+
+use crate::api::RunPathTest;
+use crate::protocol::DURATIONS;
+use peermon_api::{Caller, Error, Role, find_node};
+use peermon_diagnosis::Direction::{self, Forward, Reverse};
+use peermon_model::{NodeEntry, NodeId, Snapshot};
+use peermon_netprobe::tcp::STREAMS_MAX;
+use peermon_runtime::is_live;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+pub(crate) struct Plan {
+    /// A and B, if they are members.
+    pub(crate) nodes: [Option<NodeId>; 2],
+    pub(crate) addresses: [SocketAddr; 2],
+    pub(crate) subtests: Vec<(SubTest, Duration)>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum SubTest {
+    Routes,
+    Idle,
+    Tcp(Direction),
+    Loaded(Direction),
+    Parallel(Direction),
+    Bidirectional,
+    Udp(Direction),
+    Iperf3(Direction),
+    Disk,
+}
+
+impl SubTest {
+    /// Returns the key under which host activity is recorded, and a description for the user.
+    pub(crate) fn names(self, a: &str, b: &str) -> (String, String) {
+        let (key, text, direction) = match self {
+            SubTest::Routes => ("routes", "routes and MTU", None),
+            SubTest::Idle => ("idle", "latency and loss", None),
+            SubTest::Tcp(direction) | SubTest::Iperf3(direction) => ("tcp", "TCP", Some(direction)),
+            SubTest::Loaded(direction) => ("loaded", "latency under load", Some(direction)),
+            SubTest::Parallel(direction) => ("parallel", "parallel TCP", Some(direction)),
+            SubTest::Bidirectional => ("bidirectional", "TCP both ways", None),
+            SubTest::Udp(direction) => ("udp", "UDP", Some(direction)),
+            SubTest::Disk => ("disk", "disks", None),
+        };
+        match direction {
+            None => (key.into(), text.into()),
+            Some(Forward) => (format!("{key}_forward"), format!("{text}, {a} to {b}")),
+            Some(Reverse) => (format!("{key}_reverse"), format!("{text}, {b} to {a}")),
+        }
+    }
+}
+
+impl Plan {
+    pub(crate) async fn new(
+        table: &Snapshot,
+        caller: &Caller,
+        request: &RunPathTest,
+    ) -> Result<Plan, Error> {
+        validate(request).map_err(|problem| Error::BadRequest(problem.into()))?;
+        let a = live_node(table, &request.a)?;
+        let seconds = request
+            .duration_seconds
+            .unwrap_or(if request.quick { 1.7 } else { 3.5 });
+
+        let (b, candidates, subtests) = match request.b.split_once("://") {
+            None => {
+                let b = live_node(table, &request.b)?;
+                (
+                    Some(b.record.id),
+                    b.record.addresses.clone(),
+                    between_members(request, seconds),
+                )
+            }
+            Some(("iperf3", host)) => (
+                None,
+                resolve(caller, host, 5201).await?,
+                vec![
+                    (SubTest::Iperf3(Forward), seconds),
+                    (SubTest::Iperf3(Reverse), seconds),
+                ],
+            ),
+            Some(("stamp" | "twamp", host)) => (
+                None,
+                resolve(caller, host, 862).await?,
+                vec![(SubTest::Routes, 0.0), (SubTest::Idle, seconds)],
+            ),
+            Some((scheme, _)) => {
+                return Err(Error::BadRequest(format!(
+                    "unknown kind of server {scheme:?}; use iperf3://HOST or stamp://HOST"
+                )));
+            }
+        };
+        if b == Some(a.record.id) {
+            return Err(Error::BadRequest(format!(
+                "both ends are {}; name two different nodes",
+                a.record.name
+            )));
+        }
+
+        let addresses = a
+            .record
+            .addresses
+            .iter()
+            .filter(|own| {
+                request
+                    .ip_version
+                    .is_none_or(|version| own.is_ipv4() == (version == 4))
+            })
+            .find_map(|own| {
+                Some([
+                    *own,
+                    *candidates
+                        .iter()
+                        .find(|other| other.is_ipv4() == own.is_ipv4())?,
+                ])
+            })
+            .ok_or_else(|| {
+                Error::BadRequest(format!(
+                    "{} and {} have no addresses of a suitable IP version; see `peermon show NODE`",
+                    request.a, request.b
+                ))
+            })?;
+        Ok(Plan {
+            nodes: [Some(a.record.id), b],
+            addresses,
+            subtests: subtests
+                .into_iter()
+                .map(|(test, seconds)| (test, Duration::from_secs_f64(seconds)))
+                .collect(),
+        })
+    }
+}
+
+fn between_members(request: &RunPathTest, seconds: f64) -> Vec<(SubTest, f64)> {
+    let full = !request.quick;
+    let (idle, loaded) = if full { (2.5, 1.5) } else { (1.2, 0.8) };
+    let mut subtests = vec![(SubTest::Routes, 0.0), (SubTest::Idle, idle)];
+    let mut each_way = |test: fn(Direction) -> SubTest, seconds| {
+        subtests.extend([(test(Forward), seconds), (test(Reverse), seconds)]);
+    };
+
+    each_way(SubTest::Tcp, seconds);
+    each_way(SubTest::Loaded, loaded);
+    if request.streams.map_or(full, |streams| streams > 1) {
+        each_way(SubTest::Parallel, 1.6);
+    }
+    if full || request.udp_bits_per_second.is_some() {
+        each_way(SubTest::Udp, 1.0);
+    }
+    subtests.extend(full.then_some((SubTest::Bidirectional, 2.0)));
+    subtests.extend(request.disk.then_some((SubTest::Disk, 3.0)));
+    subtests
+}
+
+fn validate(request: &RunPathTest) -> Result<(), &'static str> {
+    let rates = [
+        request.cap_bits_per_second,
+        request.udp_bits_per_second,
+        request.expected_bits_per_second,
+    ];
+    if request
+        .duration_seconds
+        .is_some_and(|seconds| !DURATIONS.contains(&seconds))
+    {
+        Err("the duration must be from 1 to 60 seconds")
+    } else if request
+        .streams
+        .is_some_and(|streams| !(1..=STREAMS_MAX).contains(&streams))
+    {
+        Err("the number of streams must be from 1 to 16")
+    } else if !matches!(request.ip_version, None | Some(4 | 6)) {
+        Err("the IP version must be 4 or 6")
+    } else if rates.into_iter().flatten().any(|rate| rate < 1e5) {
+        Err("rates must be at least 100000 bits per second")
+    } else {
+        Ok(())
+    }
+}
+
+fn live_node<'a>(table: &'a Snapshot, name: &str) -> Result<&'a NodeEntry, Error> {
+    let node = find_node(table, name)?;
+    if is_live(node) {
+        return Ok(node);
+    }
+    Err(Error::Unavailable(format!(
+        "{name} is not up (its state is {}); check its daemon",
+        node.state.name()
+    )))
+}
+
+/// Resolves a server outside the cluster, to which only admins may direct traffic.
+async fn resolve(caller: &Caller, host: &str, default_port: u16) -> Result<Vec<SocketAddr>, Error> {
+    caller.require(Role::Admin)?;
+    let address = if host.contains(':') && !host.ends_with(']') {
+        host.into()
+    } else {
+        format!("{host}:{default_port}")
+    };
+    tokio::net::lookup_host(address)
+        .await
+        .map(Iterator::collect)
+        .map_err(|error| {
+            Error::BadRequest(format!(
+                "cannot resolve {host}: {error}; give HOST or HOST:PORT"
+            ))
+        })
+}

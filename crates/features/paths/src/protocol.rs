@@ -1,0 +1,78 @@
+//! Messages from the coordinator of a test to its two ends.
+
+use peermon_api::{Call, Route, Subscribe};
+use peermon_diagnosis::Endpoint;
+use peermon_netprobe::tcp::Token;
+use serde::{Deserialize, Serialize};
+use std::net::{IpAddr, SocketAddr};
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+/// The seconds that a user may choose for a transfer.
+pub(crate) const DURATIONS: RangeInclusive<f64> = 1.0..=60.0;
+/// The time that a step may take beyond its nominal duration.
+pub(crate) const STEP_MARGIN: Duration = Duration::from_secs(15);
+
+/// Reserves a node for a test and opens its ports, until the stream is dropped.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Open {
+    pub(crate) own: IpAddr,
+    pub(crate) other: IpAddr,
+}
+
+impl Subscribe for Open {
+    type Item = Opened;
+    const ROUTE: Route = Route::peer("paths/open").timeout(STEP_MARGIN);
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Opened {
+    pub(crate) session: String,
+    pub(crate) endpoint: Endpoint,
+    pub(crate) target: Target,
+    pub(crate) max_rate: Option<f64>,
+    pub(crate) max_duration: Duration,
+}
+
+/// How to reach one end. Only members have a token.
+#[derive(Clone, Debug, Serialize, Deserialize, Copy)]
+pub(crate) struct Target {
+    pub(crate) udp: SocketAddr,
+    pub(crate) tcp: SocketAddr,
+    pub(crate) token: Option<Token>,
+}
+
+/// Runs one action in a session. The node applies its own limits to `duration` and `rate`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Step {
+    pub(crate) session: String,
+    pub(crate) action: Action,
+    pub(crate) target: Target,
+    pub(crate) duration: Duration,
+    pub(crate) rate: Option<f64>,
+}
+
+impl Call for Step {
+    type Response = serde_json::Value;
+    const ROUTE: Route = Route::peer("paths/step").timeout(Duration::from_secs(90));
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, Copy)]
+pub(crate) enum Action {
+    /// Returns the `Usage` since the previous such step.
+    Usage,
+    /// Returns a `Leg` with the route and the result of a TCP connection attempt.
+    Reach,
+    /// Returns light `Probes`.
+    Latency,
+    /// Returns a `Transfer`.
+    Tcp { streams: u32, fill_queue: bool },
+    /// Returns `Probes` sent at the step's rate.
+    Udp,
+    /// Returns a `Transfer`.
+    Iperf3 { reverse: bool },
+    /// Returns the write and read speed.
+    Disk,
+    /// Returns the `Dns` lookup that started with the session.
+    Dns,
+}

@@ -1,0 +1,293 @@
+//! One end of a test.
+
+use crate::local::{Local, TEST_PORT, listen, lock, random_id};
+use crate::protocol::{Action, Open, Opened, STEP_MARGIN, Step, Target};
+use futures_util::future::try_join_all;
+use peermon_api::{Error, Stream};
+use peermon_diagnosis::{Dns, HostFacts, Leg, Transfer};
+use peermon_model::NodeId;
+use peermon_netprobe::host::{self, Counters};
+use peermon_netprobe::tcp::{self, Load};
+use peermon_netprobe::{Pattern, disk, iperf3, on_thread, probe, random, route};
+use serde_json::{Value, json};
+use std::io;
+use std::net::{IpAddr, SocketAddr, TcpStream};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::time::{Duration, Instant};
+use tokio::sync::{Notify, mpsc};
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
+
+/// Enough idle probes to show a loss of 0.5%, at about 0.5 Mbit/s.
+const IDLE_INTERVAL: Duration = Duration::from_micros(1500);
+/// For probes beside a transfer, and to hosts outside the cluster.
+const LIGHT_INTERVAL: Duration = Duration::from_millis(20);
+/// Fits the smallest IPv6 MTU.
+const UDP_PAYLOAD: usize = 1200;
+/// A session ends after this long even if its coordinator keeps it busy.
+const LIFETIME: Duration = Duration::from_secs(300);
+
+pub(crate) fn start(local: &Arc<Local>) {
+    let sessions = Arc::new(Sessions {
+        local: Arc::clone(local),
+        current: Mutex::default(),
+    });
+    local.cx.router.peer_subscribe(&sessions, Sessions::open);
+    local.cx.router.peer_call(&sessions, Sessions::step);
+}
+
+struct Sessions {
+    local: Arc<Local>,
+    current: Mutex<Weak<Session>>,
+}
+
+struct Session {
+    id: String,
+    coordinator: NodeId,
+    facts: HostFacts,
+    started: Instant,
+    counters: Mutex<Option<Counters>>,
+    dns: OnceLock<Dns>,
+    renewed: Notify,
+    closed: CancellationToken,
+}
+
+impl Sessions {
+    async fn open(
+        self: Arc<Self>,
+        coordinator: NodeId,
+        open: Open,
+    ) -> Result<Stream<Opened>, Error> {
+        let local = &self.local;
+        let slot = local.reserve().await?;
+        let config = local.config();
+        let failed = |error| local.failure("open its test port (path.port)", &error);
+        let reflector = local.reflector(open.own).map_err(failed)?;
+        let listener = listen(open.own, config.port, TEST_PORT).map_err(failed)?;
+        let token = [random().map_err(failed)?, random().map_err(failed)?];
+        let target = Target {
+            udp: SocketAddr::new(open.own, reflector.port()),
+            tcp: SocketAddr::new(open.own, listener.local_addr().map_err(failed)?.port()),
+            token: Some(token),
+        };
+
+        let mut endpoint = local.endpoint(open.other).await?;
+        endpoint.address = Some(target.tcp);
+        let session = Arc::new(Session {
+            id: random_id::<8>()?,
+            coordinator,
+            facts: endpoint.facts.clone(),
+            started: Instant::now(),
+            counters: Mutex::default(),
+            dns: OnceLock::new(),
+            renewed: Notify::new(),
+            closed: CancellationToken::new(),
+        });
+        *lock(&self.current) = Arc::downgrade(&session);
+
+        let (sender, receiver) = mpsc::channel(1);
+        sender
+            .try_send(Ok(Opened {
+                session: session.id.clone(),
+                endpoint,
+                target,
+                max_rate: config.max_rate,
+                max_duration: config.max_duration,
+            }))
+            .ok();
+
+        let lease = config.max_duration + STEP_MARGIN;
+        let limit = Load {
+            duration: lease,
+            bits_per_second: None,
+        };
+        tracing::debug!(other = %open.other, "path test started");
+        local.cx.spawn(async move {
+            let _held = (session.closed.clone().drop_guard(), reflector, slot);
+            let expired =
+                async { tokio::join!(session.time_lookup(open.other), session.expire(lease)) };
+            tokio::select! {
+                () = sender.closed() => tracing::debug!("path test ended"),
+                _ = tokio::time::timeout(LIFETIME, expired) => tracing::warn!("path test expired"),
+                () = tcp::serve(listener, token, limit) => {}
+            }
+        });
+        Ok(Box::pin(ReceiverStream::new(receiver)))
+    }
+
+    async fn step(self: Arc<Self>, coordinator: NodeId, step: Step) -> Result<Value, Error> {
+        let ended = || {
+            Error::NotFound(format!(
+                "{} has ended its part of the test",
+                self.local.cx.host.name()
+            ))
+        };
+        let session = lock(&self.current)
+            .upgrade()
+            .filter(|session| session.id == step.session && session.coordinator == coordinator)
+            .ok_or_else(ended)?;
+        session.renewed.notify_one();
+
+        let result = session
+            .closed
+            .run_until_cancelled(session.perform(&self.local, &step))
+            .await
+            .ok_or_else(ended)?;
+        result.map_err(|error| self.local.failure("complete the measurement", &error))
+    }
+}
+
+impl Session {
+    /// Returns once the coordinator has been silent for `lease`.
+    async fn expire(&self, lease: Duration) {
+        while tokio::time::timeout(lease, self.renewed.notified())
+            .await
+            .is_ok()
+        {}
+    }
+
+    async fn time_lookup(&self, other: IpAddr) {
+        let lookup = on_thread(move |_| {
+            let start = Instant::now();
+            let answered = other.is_loopback() || host::reverse_lookup(other);
+            Ok(Dns {
+                seconds: start.elapsed().as_secs_f64(),
+                answered,
+            })
+        });
+        if let Ok(dns) = lookup.await {
+            self.dns.set(dns).ok();
+        }
+    }
+
+    async fn perform(&self, local: &Local, step: &Step) -> io::Result<Value> {
+        let (config, target) = (local.config(), step.target);
+        let load = Load {
+            duration: step.duration.min(config.max_duration),
+            bits_per_second: step
+                .rate
+                .into_iter()
+                .chain(config.max_rate)
+                .reduce(f64::min),
+        };
+
+        Ok(match step.action {
+            Action::Usage => {
+                let interface = self.facts.interface.clone();
+                let now = on_thread(move |_| Ok(Counters::read(&interface))).await?;
+                let before = lock(&self.counters).replace(now.clone());
+                json!(now.since(before.as_ref().unwrap_or(&now)))
+            }
+            Action::Reach => json!(reach(target, self.facts.mtu).await),
+            Action::Latency => {
+                let stateful = target.token.is_some();
+                let interval = if stateful {
+                    IDLE_INTERVAL
+                } else {
+                    LIGHT_INTERVAL
+                };
+                let pattern = Pattern {
+                    stateful,
+                    ..Pattern::light(load.duration, interval)
+                };
+                json!(on_thread(move |cancel| probe(target.udp, pattern, cancel)).await?)
+            }
+            Action::Tcp {
+                streams,
+                fill_queue,
+            } => json!(transfer(target, load, streams, fill_queue).await?),
+            Action::Udp => {
+                let receiver = connect(target, false).await?.peer_addr()?;
+                let receiver = SocketAddr::new(receiver.ip(), target.udp.port());
+                let rate = load.bits_per_second.unwrap_or(0.0).max(1e5);
+                let interval = Duration::from_secs_f64(UDP_PAYLOAD as f64 * 8.0 / rate);
+                let pattern = Pattern {
+                    size: UDP_PAYLOAD,
+                    ..Pattern::light(load.duration, interval)
+                };
+                let mut probes = on_thread(move |cancel| probe(receiver, pattern, cancel)).await?;
+                for one_way in probes.outbound.iter_mut().chain(&mut probes.inbound) {
+                    one_way.histogram.clear();
+                }
+                json!(probes)
+            }
+            Action::Iperf3 { reverse } => {
+                let transfer = iperf3::run(target.tcp, load, reverse).await;
+                json!(transfer.map_err(io::Error::other)?)
+            }
+            Action::Disk => {
+                let directory = config.disk_dir.unwrap_or_else(|| local.cx.host.state_dir());
+                json!(on_thread(move |cancel| disk::measure(&directory, cancel)).await?)
+            }
+            Action::Dns => {
+                let pending = Dns {
+                    seconds: self.started.elapsed().as_secs_f64(),
+                    answered: false,
+                };
+                json!(self.dns.get().unwrap_or(&pending))
+            }
+        })
+    }
+}
+
+/// Opens a connection, which also shows that the target agreed to receive load.
+async fn connect(target: Target, fill_queue: bool) -> io::Result<TcpStream> {
+    let token = target
+        .token
+        .ok_or_else(|| io::Error::other("the target is not a member"))?;
+    tcp::connect(target.tcp, token, fill_queue).await
+}
+
+async fn reach(target: Target, mtu: Option<u32>) -> Leg {
+    let connection = connect(target, false).await;
+    let mtu = mtu.filter(|_| connection.is_ok());
+    let route = on_thread(move |_| route::explore(target.udp, mtu)).await;
+    Leg {
+        route: Some(route.unwrap_or_default()),
+        connect_error: target
+            .token
+            .and(connection.err())
+            .map(|error| error.to_string()),
+        ..Leg::default()
+    }
+}
+
+async fn transfer(
+    target: Target,
+    mut load: Load,
+    streams: u32,
+    fill_queue: bool,
+) -> io::Result<Transfer> {
+    let streams = streams.clamp(1, tcp::STREAMS_MAX);
+    load.bits_per_second = load.bits_per_second.map(|rate| rate / f64::from(streams));
+    let connections = try_join_all((0..streams).map(|_| async move {
+        // The port is known to be open, so a failure is probably due to loss.
+        match connect(target, fill_queue).await {
+            Err(_) => connect(target, fill_queue).await,
+            connected => connected,
+        }
+    }))
+    .await?;
+
+    let senders = try_join_all(
+        connections
+            .into_iter()
+            .map(|stream| on_thread(move |cancel| tcp::send(&stream, load, cancel))),
+    );
+    // Waiting for the last probe also lets the queue drain before the next sub-test.
+    let probes = async {
+        tokio::time::sleep(load.duration / 3).await;
+        let pattern = Pattern::light(load.duration * 2 / 3, LIGHT_INTERVAL);
+        on_thread(move |cancel| probe(target.udp, pattern, cancel)).await
+    };
+    let (transfers, probes) = tokio::try_join!(senders, probes)?;
+
+    let total = transfers
+        .into_iter()
+        .reduce(tcp::combine)
+        .unwrap_or_default();
+    Ok(Transfer {
+        rtt: probes.rtt.or(total.rtt),
+        ..total
+    })
+}

@@ -1,0 +1,208 @@
+//! The measurement database. Reports are events, which history replicates and exports.
+
+use crate::api::{ListPathTests, PathTestSummary, PathTests, ShowPathTest};
+use crate::local::{lock, random_id};
+use peermon_api::history::StoredEventsQuery;
+use peermon_api::{Caller, Error, JournalEvent};
+use peermon_diagnosis::{Baseline, Measurements, Report, Verdict};
+use peermon_runtime::{Context, now};
+use serde::Deserialize;
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+const KIND: &str = "path.report";
+/// Reports kept in memory, so that they can be shown with history turned off.
+const RECENT_MAX: usize = 16;
+/// Tests that a comparison or an estimate is based on.
+const SAMPLES_MAX: usize = 5;
+const SEARCH_RANGE: Duration = Duration::from_hours(24 * 365);
+/// Less than a quick test takes, so that the comparison does not delay the result.
+const BASELINE_TIMEOUT: Duration = Duration::from_secs(6);
+
+pub(crate) fn start(cx: &Context) -> Arc<Store> {
+    let store = Arc::new(Store {
+        cx: cx.clone(),
+        recent: Mutex::default(),
+    });
+    cx.router.call(&store, Store::list);
+    cx.router.call(&store, Store::show);
+    store
+}
+
+pub(crate) struct Store {
+    cx: Context,
+    recent: Mutex<VecDeque<Report>>,
+}
+
+impl Store {
+    /// Diagnoses and stores a test.
+    pub(crate) fn add(
+        &self,
+        measurements: Measurements,
+        baseline: Option<Baseline>,
+    ) -> Result<Report, Error> {
+        let report = Report::new(random_id::<5>()?, now(), measurements, baseline);
+        let summary = summarise(&report);
+        self.cx.emit(JournalEvent {
+            time: report.time,
+            kind: KIND.into(),
+            node: summary.a.clone(),
+            message: format!(
+                "Path test {} {} {}",
+                report.id,
+                pair_label(&summary.a, &summary.b),
+                report.summary
+            ),
+            data: serde_json::json!({"summary": summary, "report": report}),
+        });
+
+        let mut recent = lock(&self.recent);
+        recent.truncate(RECENT_MAX - 1);
+        recent.push_front(report.clone());
+        Ok(report)
+    }
+
+    /// Returns the latest tests between two hosts, turned so that `forward` is from `a` to `b`.
+    /// Tests that only measured their own rate limit are used if there are no others.
+    pub(crate) async fn between(&self, a: &str, b: &str) -> Vec<PathTestSummary> {
+        let mut tests = self.search(&[a.into(), b.into()]).await.tests;
+        for test in tests.iter_mut().filter(|test| test.a != a) {
+            std::mem::swap(&mut test.a, &mut test.b);
+            std::mem::swap(
+                &mut test.forward_bits_per_second,
+                &mut test.reverse_bits_per_second,
+            );
+        }
+        tests.retain(|test| test.b == b && test.forward_bits_per_second > Some(0.0));
+        if tests.iter().any(|test| !test.capped) {
+            tests.retain(|test| !test.capped);
+        }
+        tests.truncate(SAMPLES_MAX);
+        tests
+    }
+
+    pub(crate) async fn baseline(&self, a: &str, b: &str) -> Option<Baseline> {
+        let tests = tokio::time::timeout(BASELINE_TIMEOUT, self.between(a, b))
+            .await
+            .ok()?;
+        (!tests.is_empty()).then(|| Baseline {
+            tests: tests.len(),
+            forward_bits_per_second: median(
+                tests.iter().filter_map(|test| test.forward_bits_per_second),
+            ),
+            reverse_bits_per_second: median(
+                tests.iter().filter_map(|test| test.reverse_bits_per_second),
+            ),
+        })
+    }
+
+    async fn list(self: Arc<Self>, _: Caller, request: ListPathTests) -> Result<PathTests, Error> {
+        let mut found = self.search(&request.host).await;
+        found.tests.truncate(request.limit.unwrap_or(50));
+        Ok(found)
+    }
+
+    async fn show(self: Arc<Self>, _: Caller, request: ShowPathTest) -> Result<Report, Error> {
+        let id = request.id;
+        if let Some(report) = lock(&self.recent).iter().find(|report| report.id == id) {
+            return Ok(report.clone());
+        }
+
+        let stored = self
+            .cx
+            .call(&query(format!("Path test {id} "), false))
+            .await?;
+        stored
+            .events
+            .iter()
+            .filter_map(|event| Report::deserialize(&event.data["report"]).ok())
+            .find(|report| report.id == id)
+            .ok_or_else(|| {
+                Error::NotFound(format!(
+                    "no path test has the ID {id:?}; see `peermon path list`"
+                ))
+            })
+    }
+
+    async fn search(&self, hosts: &[String]) -> PathTests {
+        let text = match hosts {
+            [] => String::new(),
+            [a, b] => pair_label(a, b),
+            [host, ..] => host.clone(),
+        };
+        let (events, warning) = match self.cx.call(&query(text, true)).await {
+            Ok(stored) => {
+                let missing = stored.unanswered.len();
+                (
+                    stored.events,
+                    (missing > 0).then(|| {
+                        format!("The history of {missing} of the nodes could not be read.")
+                    }),
+                )
+            }
+            Err(error) => (
+                Vec::new(),
+                Some(format!("History could not be read: {error}")),
+            ),
+        };
+
+        let mut tests: Vec<PathTestSummary> = lock(&self.recent).iter().map(summarise).collect();
+        tests.extend(
+            events
+                .iter()
+                .filter_map(|event| PathTestSummary::deserialize(&event.data["summary"]).ok()),
+        );
+        tests.retain(|test| hosts.iter().all(|host| *host == test.a || *host == test.b));
+        tests.sort_by(|left, right| (right.time, &right.id).cmp(&(left.time, &left.id)));
+        tests.dedup_by(|left, right| left.id == right.id);
+        PathTests { tests, warning }
+    }
+}
+
+pub(crate) fn median(values: impl Iterator<Item = f64>) -> Option<f64> {
+    let mut values: Vec<f64> = values.collect();
+    values.sort_by(f64::total_cmp);
+    Some(
+        values
+            .get(values.len() / 2)?
+            .midpoint(values[(values.len() - 1) / 2]),
+    )
+}
+
+/// Returns the part of an event's message by which the tests between two hosts are found.
+fn pair_label(a: &str, b: &str) -> String {
+    format!("between {} and {}:", a.min(b), a.max(b))
+}
+
+fn query(contains: String, brief: bool) -> StoredEventsQuery {
+    StoredEventsQuery {
+        kind: KIND.into(),
+        last: Some(SEARCH_RANGE.as_secs_f64()),
+        contains,
+        brief,
+        ..StoredEventsQuery::default()
+    }
+}
+
+fn summarise(report: &Report) -> PathTestSummary {
+    let path = &report.measurements;
+    let rates = [path.forward.throughput(), path.reverse.throughput()];
+    PathTestSummary {
+        id: report.id.clone(),
+        time: report.time,
+        a: path.a.name.clone(),
+        b: path.b.name.clone(),
+        verdict: report.verdict,
+        rule: report
+            .findings
+            .first()
+            .filter(|_| report.verdict == Verdict::Problem)
+            .map(|finding| finding.rule.clone()),
+        capped: path
+            .cap_bits_per_second
+            .is_some_and(|cap| rates.iter().any(|rate| *rate > Some(0.8 * cap))),
+        forward_bits_per_second: rates[0],
+        reverse_bits_per_second: rates[1],
+    }
+}

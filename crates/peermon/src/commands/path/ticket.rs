@@ -1,0 +1,34 @@
+use crate::Failure;
+use crate::duration::whole_seconds;
+use crate::output::{Output, seconds};
+use peermon_api::{Connection, ConnectionExt};
+use peermon_paths::api::CreatePathTicket;
+
+/// Let a host outside the cluster run one test against this node
+#[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:\n  peermon path ticket --ttl 1h")]
+pub(super) struct Args {
+    /// How long the ticket is valid
+    #[arg(long, value_name = "DURATION", default_value = "15m")]
+    #[arg(value_parser = whole_seconds(1..=86_400))]
+    ttl: u32,
+}
+
+pub(super) fn run(
+    args: &Args,
+    json: bool,
+    client: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let ticket = client.call(&CreatePathTicket {
+        ttl_seconds: args.ttl,
+    })?;
+    if json {
+        return output.json(&ticket);
+    }
+    output.line(&ticket.url)?;
+    output.hint(&format!(
+        "Within {}, open this address in a browser or pass it to peermon-path.",
+        seconds(args.ttl.into())
+    ))
+}
