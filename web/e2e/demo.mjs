@@ -35,6 +35,7 @@ export async function startDemo(peermon) {
     nodes.set(name, new Daemon(name, http, Number(pid)));
   return {
     nodes,
+    adminUrl: /^As admin: (\S+)/m.exec(output)?.[1],
     stop: async () => {
       for (const n of nodes.values()) n.stop();
       const exited = new Promise((resolve) => demo.on("exit", resolve));
