@@ -1,5 +1,6 @@
 //! Runs selected collectors more often than the [`Runner`](crate::Runner) does.
 
+use crate::collect::custom::CustomMetric;
 use crate::collect::{COLLECTORS, Collector, Entry, Round, Setup};
 use crate::root::Root;
 use crate::runner::Config;
@@ -28,7 +29,7 @@ impl Sampler {
             let configured = config.intervals.get(entry.name).copied();
             let normal = configured.unwrap_or(entry.interval);
             let custom = config.custom.iter().filter(|_| entry.name == "custom");
-            let custom = custom.map(|custom| custom.metric());
+            let custom = custom.map(CustomMetric::metric);
             let is_selected = |metric| selectors.iter().any(|s| s.may_match(metric));
 
             interval < normal.max(config.round.unwrap_or_default())

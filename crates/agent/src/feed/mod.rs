@@ -161,7 +161,7 @@ fn measure(cx: &Context, config: &Config, demand: &Demand) -> Option<Measure> {
         ValueSource::Replay { .. } => {
             let host = Arc::clone(&cx.host);
             Some(Box::new(move |_, out| {
-                out.extend_from_slice(&host.samples().unwrap_or_default().list)
+                out.extend_from_slice(&host.samples().unwrap_or_default().list);
             }))
         }
     }

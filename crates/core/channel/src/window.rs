@@ -88,7 +88,7 @@ impl Window {
 
         match (function, previous) {
             (Function::Average | Function::Min | Function::Max, _) if self.count == 0 => {
-                self.result = value
+                self.result = value;
             }
             (Function::Average, _) => self.result += value,
             (Function::Min, _) => self.result = self.result.min(value),

@@ -167,7 +167,7 @@ impl Shared {
                     }
                     Action::Renew => renewal = stream::once(self.renew(peer, lease)).boxed(),
                     Action::Close => {
-                        (frames, renewal) = (stream::pending().boxed(), stream::empty().boxed())
+                        (frames, renewal) = (stream::pending().boxed(), stream::empty().boxed());
                     }
                 }
             }

@@ -137,7 +137,7 @@ impl Server {
             cost: Meter::default(),
         }));
         self.step(&lease, |source, now, env| {
-            source.handle_points(now, env, &initial, Origin::Initial)
+            source.handle_points(now, env, &initial, Origin::Initial);
         });
         lock(&self.leases).insert(key, Arc::clone(&lease));
 
@@ -219,10 +219,10 @@ impl Server {
             };
             match input {
                 Ok((points, origin)) => self.step(lease, |source, now, env| {
-                    source.handle_points(now, env, &points, origin)
+                    source.handle_points(now, env, &points, origin);
                 }),
                 Err(RecvError::Lagged(batches)) => {
-                    self.step(lease, |source, _, _| source.handle_missed(batches))
+                    self.step(lease, |source, _, _| source.handle_missed(batches));
                 }
                 Err(RecvError::Closed) => return,
             }

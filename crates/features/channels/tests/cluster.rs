@@ -171,7 +171,7 @@ async fn aggregate_groups_by_node_label_and_omits_failed_nodes() -> Result<()> {
         cluster.edit_record(index, |record| {
             record
                 .facts
-                .put("label.{}", Some("rack"), Value::text(rack))
+                .put("label.{}", Some("rack"), Value::text(rack));
         });
         push(&cluster.node(index), &[value]).await?;
     }
