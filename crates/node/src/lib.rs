@@ -41,7 +41,7 @@ use peermon_model::{
     AllowList, CustomVital, Extension, Facts, Incarnation, Instant, NodeId, NodeName, Notice,
     Record, Resources, Samples, Sequence, Snapshot, Vitals, ZoneName, limits,
 };
-use peermon_trust::{ClusterKey, Keyring, KeyringError, NodeKey};
+use peermon_trust::{ClusterKey, Keyring, NodeKey};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -79,10 +79,6 @@ pub struct Config {
     pub hide_after: Duration,
     /// Time after which a down or departed node is removed.
     pub remove_after: Duration,
-    /// How long an old cluster key is still accepted.
-    pub key_overlap: Duration,
-    /// Maximum time that a rotation waits for all members to receive the new key.
-    pub key_rotation_timeout: Duration,
     /// Custom vitals. Truncated to [`limits::CUSTOM_VITALS_MAX`].
     pub custom: Vec<CustomVital>,
     /// Static host information.
@@ -111,8 +107,6 @@ impl Config {
             members_max: defaults.members_max,
             hide_after: defaults.hide_after,
             remove_after: defaults.remove_after,
-            key_overlap: defaults.key_overlap,
-            key_rotation_timeout: defaults.key_rotation_timeout,
             custom: Vec::new(),
             facts: Facts::default(),
             notices: Vec::new(),
@@ -138,10 +132,10 @@ pub enum Command {
     Forget(Vec<SocketAddr>),
     /// Leaves the cluster and stops publishing.
     Leave,
-    /// Starts a rotation to this cluster key.
-    RotateKey(ClusterKey),
-    /// Replaces the local keyring.
-    SetKeyring(Keyring),
+    /// Switches to a gossip key, and accepts the previous one for the given time.
+    RotateKey(ClusterKey, Duration),
+    /// Replaces the list of excluded nodes. See [`Engine::set_blocked`].
+    Block(std::collections::BTreeMap<NodeId, Incarnation>),
 }
 
 /// The protocol state of one node.
@@ -218,8 +212,6 @@ impl Node {
             members_max: config.members_max,
             hide_after: config.hide_after,
             remove_after: config.remove_after,
-            key_overlap: config.key_overlap,
-            key_rotation_timeout: config.key_rotation_timeout,
         };
 
         let health = health::Health::new(
@@ -351,19 +343,14 @@ impl Node {
     }
 
     /// Executes a command.
-    ///
-    /// # Errors
-    ///
-    /// Only [`Command::RotateKey`] can fail, if the key cannot be added to the keyring.
-    pub fn handle_command(&mut self, now: Instant, command: Command) -> Result<(), KeyringError> {
+    pub fn handle_command(&mut self, now: Instant, command: Command) {
         match command {
             Command::Contact(addresses) => self.engine.add_seeds(now, &addresses),
             Command::Forget(addresses) => self.engine.remove_seeds(&addresses),
             Command::Leave => self.engine.leave(now),
-            Command::RotateKey(key) => return self.engine.rotate_key(now, key).map(drop),
-            Command::SetKeyring(keyring) => self.engine.set_keyring(now, keyring),
+            Command::RotateKey(key, overlap) => self.engine.rotate_key(now, key, overlap),
+            Command::Block(blocked) => self.engine.set_blocked(now, blocked),
         }
-        Ok(())
     }
 
     /// Claims `resources` on each of `nodes` for `duration` and returns the claim numbers.

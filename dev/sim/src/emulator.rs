@@ -11,7 +11,7 @@ use crate::{Rng, record_cache::RecordCache};
 use peermon_gossip::{Destination, Engine, Event, LinkRole};
 use peermon_model::{Incarnation, Instant};
 use peermon_node::{Config, Identity, Node};
-use peermon_trust::{ClusterKey, Keyring, NodeKey};
+use peermon_trust::{Keyring, NodeKey};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -84,7 +84,7 @@ impl ClusterEmulator {
             let mut engine = Node::new(
                 config,
                 identity,
-                Keyring::new(1, ClusterKey::new(key)),
+                Keyring::new(1, peermon_settings::RootSecret::new(&key).initial_key()),
                 seed,
                 now,
             )
@@ -299,7 +299,7 @@ mod tests {
         let mut guest = Node::new(
             config,
             identity,
-            Keyring::new(1, ClusterKey::new([2; 32])),
+            Keyring::new(1, peermon_trust::ClusterKey::new([2; 32])),
             [3; 32],
             now,
         );

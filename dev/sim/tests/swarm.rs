@@ -177,7 +177,6 @@ fn run_world(seed: u64, zoned: bool, verbose: bool) {
         zones,
         zone_rng,
     };
-    world.template.key_overlap = Duration::from_secs(3600);
 
     let n = 2 + world.rng.below(24);
     injector.start_cluster(&mut world, n);
@@ -217,12 +216,10 @@ struct FaultInjector {
 /// Time allowed for convergence after healing. Seeds are retried at least every 10 s, and down
 /// members once a minute.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(100);
-/// Time allowed if both sides of a partition may have rotated the key, since they must find a
-/// common key by trial.
-const KEY_RECOVERY_TIMEOUT: Duration = Duration::from_secs(600);
+
 /// Time after convergence in which earlier suspicions may still be in flight.
 const SUSPICION_GRACE: Duration = Duration::from_secs(3);
-/// A keyring holds four keys, and a stopped node may return with the original one.
+/// A keyring holds four keys.
 const ROTATIONS_MAX: usize = 3;
 
 impl FaultInjector {
@@ -387,23 +384,10 @@ impl FaultInjector {
                 format!("{hosts:?} are restarted")
             }
             19 if self.rotations < ROTATIONS_MAX && world.rng.random_bool(0.5) => {
-                let i = random_host(world);
                 self.rotations += 1;
-                let key = loop {
-                    let key = ClusterKey::new([world.rng.next_u64() as u8; 32]);
-                    // Key IDs are one byte. Avoid collisions, which cannot be resolved after a
-                    // partition.
-                    if world
-                        .hosts
-                        .iter()
-                        .filter_map(|h| h.node.as_ref())
-                        .all(|n| n.keyring().key(key.id()).is_none())
-                    {
-                        break key;
-                    }
-                };
-                world.command(i, Command::RotateKey(key));
-                format!("{i} rotates the key")
+                let key = ClusterKey::new([world.rng.next_u64() as u8; 32]);
+                world.rotate_key(&key);
+                "the key is rotated".into()
             }
             20 => {
                 let rate = [None, Some(5.0), Some(100.0)][world.rng.below(3)];
@@ -435,11 +419,7 @@ impl FaultInjector {
         world.command(0, Command::Contact(addresses));
         self.log(world, || "all faults removed".into());
 
-        let elapsed = world.run_until_converged(if self.rotations > 0 {
-            KEY_RECOVERY_TIMEOUT
-        } else {
-            RECOVERY_TIMEOUT
-        });
+        let elapsed = world.run_until_converged(RECOVERY_TIMEOUT);
         self.log(world, || format!("converged after {elapsed:?}"));
         let settled = world.now + SUSPICION_GRACE;
         // Remote zones' periods are estimated over several seconds; wait for a fault-free estimate.

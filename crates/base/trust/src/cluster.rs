@@ -1,8 +1,7 @@
 use crate::digest64;
-use data_encoding::HEXLOWER;
-use std::fmt::{self, Write};
+use std::fmt;
 
-/// The cluster's shared secret. Any node that has it can join.
+/// The shared secret that encrypts gossip.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClusterKey {
     secret: [u8; 32],
@@ -21,7 +20,7 @@ impl ClusterKey {
         }
     }
 
-    /// Returns the raw secret, for writing key files and invitations.
+    /// Returns the raw secret.
     pub fn secret(&self) -> &[u8; 32] {
         &self.secret
     }
@@ -48,15 +47,7 @@ impl fmt::Debug for ClusterKey {
 /// A node's cluster keys. Any of them can decrypt, and one is used for sending.
 ///
 /// IDs are derived from the keys, so keys generated on both sides of a partition can be
-/// distinguished. Keys are ordered by generation and then by secret, so nodes with the same keys
-/// agree on the newest.
-///
-/// ```
-/// use peermon_trust::{ClusterKey, Keyring};
-///
-/// let keyring = Keyring::new(1, ClusterKey::new([9; 32]));
-/// assert_eq!(Keyring::from_text(&keyring.to_text()).unwrap(), keyring);
-/// ```
+/// distinguished. Keys are ordered by generation, which is local to a node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Keyring {
     /// Sorted by generation, then by secret.
@@ -65,15 +56,9 @@ pub struct Keyring {
     sending: u8,
 }
 
-/// An error parsing or modifying a keyring. A failed modification changes nothing.
+/// An error modifying a keyring. A failed modification changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyringError {
-    /// The file contains no keys.
-    #[error("no keys found; expected a line of 64 hexadecimal digits")]
-    Empty,
-    /// The line with this 1-based number is not `[GENERATION] 64-HEX-DIGITS [sending]`.
-    #[error("line {0} is invalid; expected [GENERATION] 64-HEX-DIGITS [sending]")]
-    InvalidLine(usize),
     /// Two keys have the same ID, because of a duplicate or a hash collision (1 in 256).
     #[error("two keys have the ID {0}; remove or regenerate one of them")]
     DuplicateId(u8),
@@ -104,11 +89,6 @@ impl Keyring {
     /// Returns the key with the given ID.
     pub fn key(&self, id: u8) -> Option<&ClusterKey> {
         self.keys.iter().map(|k| &k.1).find(|k| k.id() == id)
-    }
-
-    /// Returns a key's generation, which starts at 1 and increases with each rotation.
-    pub fn generation(&self, id: u8) -> Option<u32> {
-        self.keys.iter().find(|k| k.1.id() == id).map(|k| k.0)
     }
 
     /// Returns the ID of the sending key.
@@ -184,111 +164,11 @@ impl Keyring {
         self.keys.retain(|k| k.1.id() != id);
         Ok(())
     }
-
-    /// Formats the keyring as a key file. The result contains the secrets.
-    pub fn to_text(&self) -> String {
-        let mut text =
-            String::from("# peermon cluster keys; keep secret. GENERATION KEY [sending]\n");
-        for (generation, key) in &self.keys {
-            let hex = HEXLOWER.encode(&key.secret);
-            let mark = if key.id() == self.sending {
-                " sending"
-            } else {
-                ""
-            };
-            writeln!(text, "{generation} {hex}{mark}").expect("writing to a String cannot fail");
-        }
-        text
-    }
-
-    /// Parses a key file with `[GENERATION] 64-HEX-DIGITS [sending]` lines and `#` comments.
-    ///
-    /// Generations default to 1, 2 and so on. The sending key defaults to the first.
-    ///
-    /// # Errors
-    ///
-    /// Fails on a malformed line, a duplicate ID, no keys or too many keys.
-    pub fn from_text(text: &str) -> Result<Self, KeyringError> {
-        let mut keyring: Option<Keyring> = None;
-        let mut sending = None;
-        for (n, line) in text.lines().enumerate() {
-            let invalid = || KeyringError::InvalidLine(n + 1);
-            let line = line.split('#').next().unwrap_or_default();
-            let mut fields: Vec<&str> = line.split_whitespace().collect();
-            if fields.is_empty() {
-                continue;
-            }
-
-            let is_sending = fields.last() == Some(&"sending") && fields.pop().is_some();
-            let count = keyring.as_ref().map_or(0, |r| r.keys.len() as u32);
-            let (generation, hex) = match fields[..] {
-                [hex] => (count + 1, hex),
-                [generation, hex] => (generation.parse().map_err(|_| invalid())?, hex),
-                _ => return Err(invalid()),
-            };
-            // Keys use the same encoding as node IDs.
-            let key = ClusterKey::new(
-                hex.parse::<peermon_model::NodeId>()
-                    .map_err(|_| invalid())?
-                    .0,
-            );
-            if is_sending {
-                sending = Some(key.id());
-            }
-
-            match &mut keyring {
-                None => keyring = Some(Keyring::new(generation, key)),
-                Some(r) if r.key(key.id()).is_some() => {
-                    return Err(KeyringError::DuplicateId(key.id()));
-                }
-                Some(r) => r.install(generation, key)?,
-            }
-        }
-
-        let mut keyring = keyring.ok_or(KeyringError::Empty)?;
-        if let Some(id) = sending {
-            keyring.send_with(id)?;
-        }
-        Ok(keyring)
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn parses_bare_key() {
-        let keyring = Keyring::from_text(&format!("{}\n", "0a".repeat(32))).expect("valid key");
-        assert_eq!(
-            (keyring.generation(keyring.sending()), keyring.sending_key()),
-            (Some(1), &ClusterKey::new([10; 32]))
-        );
-    }
-
-    #[test]
-    fn invalid_key_files_are_rejected() {
-        let k = |n: u8| format!("{n:02x}").repeat(32);
-        let id = ClusterKey::new([0; 32]).id();
-        for (text, error) in [
-            (String::new(), KeyringError::Empty),
-            ("# nothing\n".into(), KeyringError::Empty),
-            (format!("{}\nxyz", k(0)), KeyringError::InvalidLine(2)),
-            (format!("x {}", k(0)), KeyringError::InvalidLine(1)),
-            (
-                format!("1 {} sending please", k(0)),
-                KeyringError::InvalidLine(1),
-            ),
-            ("sending".into(), KeyringError::InvalidLine(1)),
-            (format!("1 {0}\n2 {0}", k(0)), KeyringError::DuplicateId(id)),
-            (
-                format!("1 {}\n2 {}\n3 {}\n4 {}\n5 {}", k(0), k(1), k(2), k(3), k(4)),
-                KeyringError::Full,
-            ),
-        ] {
-            assert_eq!(Keyring::from_text(&text), Err(error), "{text}");
-        }
-    }
 
     #[test]
     fn old_key_is_removable_only_after_switching() {

@@ -1,9 +1,9 @@
-//! Keys, datagram encryption, replay protection and invitation tokens.
+//! Keys, datagram encryption and replay protection.
 //!
 //! This crate performs no I/O, and callers supply all randomness. The primitives come from `ring`.
 //!
 //! - [`NodeKey`] is the Ed25519 key that signs a node's record. Its public key is the node ID.
-//! - [`ClusterKey`] is the shared secret that grants membership. A [`Keyring`] holds up to four
+//! - [`ClusterKey`] is the shared secret that encrypts gossip. A [`Keyring`] holds up to four
 //!   during rotation.
 //! - [`PairKeys`] encrypt traffic between two nodes. Each direction has its own key, which changes
 //!   whenever either node restarts, so a counter is a safe nonce and datagrams cannot be replayed
@@ -27,14 +27,12 @@
 
 mod cluster;
 mod cookie;
-mod invitation;
 mod node_key;
 mod replay;
 mod seal;
 
 pub use cluster::{ClusterKey, Keyring, KeyringError};
 pub use cookie::{COOKIE_BYTES, CookieKey};
-pub use invitation::{Invitation, ParseInvitationError};
 pub use node_key::{NodeKey, SIGNATURE_BYTES, verify};
 pub use replay::ReplayWindow;
 pub use seal::{HelloKey, NONCE_BYTES, PairKeys, SessionIdentity, TAG_BYTES};

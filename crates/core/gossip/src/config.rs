@@ -42,11 +42,6 @@ pub struct Config {
     /// Time after which a failed or departed node is removed from the table and reconnection
     /// attempts stop. Default: 24 h.
     pub remove_after: Duration,
-    /// Time for which the old cluster key stays valid after a rotation. Default: 24 h.
-    pub key_overlap: Duration,
-    /// Maximum time to wait for all members to receive a new cluster key before using it. Default:
-    /// 1 h.
-    pub key_rotation_timeout: Duration,
 }
 
 impl Default for Config {
@@ -64,8 +59,6 @@ impl Default for Config {
             members_max: limits::MEMBERS_MAX,
             hide_after: Duration::from_secs(600),
             remove_after: Duration::from_secs(24 * 3600),
-            key_overlap: Duration::from_secs(24 * 3600),
-            key_rotation_timeout: Duration::from_secs(3600),
         }
     }
 }

@@ -15,6 +15,10 @@ const MICROS_PER_UNIT: u64 = 16;
 pub struct ClusterTime(pub u64);
 
 impl ClusterTime {
+    /// The latest time that is accepted from a peer: 71 years, or half the range of the wire
+    /// format.
+    pub(crate) const MAX: ClusterTime = ClusterTime(MICROS_PER_UNIT << 47);
+
     /// Returns the tick that contains this time.
     pub fn version(self) -> Version {
         Version((self.0 / MICROS_PER_TICK) as u32)

@@ -127,7 +127,6 @@ impl Host {
                     incarnation,
                     state,
                 }),
-                Event::Keyring(keyring) => self.keyring = keyring,
                 Event::Incarnation(n) => self.incarnation = n.0,
                 Event::Record { .. } | Event::DuplicateId { .. } | Event::Zone { .. } => {}
                 Event::ProbeAcked { .. } | Event::Probed { .. } => {

@@ -149,7 +149,7 @@ const DRIFT_MAX: f64 = 50e-6;
 impl World {
     /// Starts `n` hosts that use the first of them as their seed.
     pub fn start_cluster(&mut self, n: usize) {
-        self.start_cluster_with_key(&ClusterKey::new([7; 32]), n);
+        self.start_cluster_with_key(&self.key.clone(), n);
     }
 
     /// Like [`World::start_cluster`], with the given cluster key.
@@ -236,7 +236,7 @@ impl World {
 
     /// Adds a host, starts its daemon and returns its index.
     pub fn add_host(&mut self, seeds: Vec<SocketAddr>) -> usize {
-        self.add_host_with_key(ClusterKey::new([7; 32]), seeds)
+        self.add_host_with_key(self.key.clone(), seeds)
     }
 
     /// Like [`World::add_host`], with the given cluster key.

@@ -4,6 +4,7 @@ use super::driver::Input;
 use super::{Step, World};
 use peermon_model::Instant;
 use peermon_node::{Command, Node};
+use peermon_trust::{ClusterKey, Keyring};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -37,9 +38,17 @@ impl World {
         self.resume(i);
         let now = self.local_time(i);
         if let Some(node) = &mut self.hosts[i].node {
-            node.handle_command(now, command)
-                .expect("the command should succeed");
+            node.handle_command(now, command);
             self.drain(i);
+        }
+    }
+
+    /// Gives every host a new gossip key, as cluster settings do. Stopped hosts start with it.
+    pub fn rotate_key(&mut self, key: &ClusterKey) {
+        self.key = key.clone();
+        for i in 0..self.hosts.len() {
+            self.hosts[i].keyring = Keyring::new(1, key.clone());
+            self.command(i, Command::RotateKey(key.clone(), Duration::from_secs(5)));
         }
     }
 

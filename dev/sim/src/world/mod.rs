@@ -53,6 +53,8 @@ pub struct World {
     pub rng: Rng,
     /// The configuration for newly started nodes. Name, addresses and seeds are set per node.
     pub template: Config,
+    /// The gossip key of newly added hosts.
+    key: peermon_trust::ClusterKey,
     /// The workload of newly added hosts.
     pub workload: Workload,
     /// Whether every vital of newly added hosts changes in every period.
@@ -100,6 +102,7 @@ impl World {
             network: Network::default(),
             rng: Rng::new(seed),
             template,
+            key: peermon_trust::ClusterKey::new([7; 32]),
             workload: Workload::default(),
             stress: false,
             unroutable_first_address: false,

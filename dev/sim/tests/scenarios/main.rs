@@ -8,6 +8,7 @@ mod hosts;
 mod network;
 mod performance;
 mod security;
+mod settings;
 mod zones;
 
 use peermon_model::MemberState::Down;

@@ -3,7 +3,7 @@
 use crate::{cluster, down_reports, ms, secs};
 use peermon_model::Instant;
 use peermon_model::MemberState::{Alive, Down};
-use peermon_node::Command;
+
 use peermon_sim::World;
 use peermon_trust::ClusterKey;
 
@@ -39,13 +39,12 @@ fn node_with_wrong_key_cannot_join() {
 #[test]
 fn key_rotation_does_not_disrupt_the_cluster() {
     let mut world = World::new(16);
-    world.template.key_overlap = secs(20);
     world.start_cluster(12);
     world.run_until_converged(secs(5));
 
     world.crash(11);
     world.run_for(secs(5));
-    world.command(4, Command::RotateKey(ClusterKey::new([42; 32])));
+    world.rotate_key(&ClusterKey::new([42; 32]));
     world.run_until(secs(5), "all send with the new key", |w| {
         w.running().all(|i| {
             *w.hosts[i]
@@ -58,7 +57,7 @@ fn key_rotation_does_not_disrupt_the_cluster() {
         })
     });
 
-    // A node that missed the rotation rejoins with the old key and learns the new one.
+    // A node that missed the rotation rejoins once it has the new key.
     let seeds = vec![world.hosts[2].address];
     world.start(11, seeds);
     world.run_until_converged(secs(5));
@@ -213,17 +212,13 @@ fn malicious_datagrams_have_no_effect() {
 #[test]
 fn key_rotation_survives_packet_loss() {
     let mut world = World::new(61);
-    world.template.key_overlap = secs(10);
     world.start_cluster(40);
     world.run_until_converged(secs(5));
     world.network.loss = 0.05;
     world.run_for(secs(5));
 
     for round in 1..=3u8 {
-        world.command(
-            usize::from(round) * 9,
-            Command::RotateKey(ClusterKey::new([100 + round; 32])),
-        );
+        world.rotate_key(&ClusterKey::new([100 + round; 32]));
         let elapsed = world.run_until(secs(10), "all send with the new key", |w| {
             w.running().all(|i| {
                 let keyring = w.hosts[i]

@@ -456,7 +456,9 @@ impl Engine {
                 cookie,
                 redirects,
             } => {
-                if requester_salt != self.identity.salt {
+                let is_false_clone = sender.identity.id == self.identity.id
+                    && cookie != self.clone_proof(token, &sender.identity.salt);
+                if requester_salt != self.identity.salt || is_false_clone {
                     self.counters.dropped_cookie += 1;
                 } else if sender.identity.id == self.identity.id {
                     self.handle_cookie_from_clone(from, &sender, token);
@@ -505,7 +507,11 @@ impl Engine {
         }
 
         let slot = now.as_nanos() / consts::COOKIE_SLOT.as_nanos() as u64;
-        let cookie = self.cookie_key.cookie(slot, &cookie_input(from, sender));
+        let cookie = if sender.identity.id == self.identity.id {
+            self.clone_proof(token, &self.identity.salt)
+        } else {
+            self.cookie_key.cookie(slot, &cookie_input(from, sender))
+        };
         self.send_limit.refill(now);
         // A node that is still joining has only a partial table to offer.
         let redirects = match () {
@@ -589,6 +595,19 @@ impl Engine {
             .collect();
         let n = REDIRECT_ADDRESSES_MAX.min(up.len());
         (0..n).map(|_| up[self.rng.below(up.len())]).collect()
+    }
+
+    /// Returns a value that only a holder of this node's private key can compute, so that another
+    /// member cannot make the node abandon its key. Ed25519 signatures are deterministic.
+    fn clone_proof(&self, token: u64, responder_salt: &[u8; 16]) -> [u8; 16] {
+        let message = [
+            b"peermon clone\0".as_slice(),
+            &token.to_le_bytes(),
+            responder_salt,
+        ]
+        .concat();
+        let hash = super::derive_secret(&self.identity.id.0, &self.key.sign(&message), 0);
+        std::array::from_fn(|i| hash[i])
     }
 
     /// Handles a cookie from a machine with the same node key. The initiator is the one that must

@@ -285,8 +285,11 @@ impl Link {
         &self.keys[index].1
     }
 
-    pub(crate) fn clear_keys(&mut self) {
+    /// Discards the derived keys and the packet counters that were received with them.
+    pub(crate) fn reset_keys(&mut self) {
         self.keys.clear();
+        self.replay_window = ReplayWindow::default();
+        self.replay_floor = 0;
     }
 
     /// Associates the link with a member once its record is known.

@@ -266,6 +266,12 @@ impl Member {
         self.cold().ext.as_ref().map_or(0, |r| r.replay_floor)
     }
 
+    pub(crate) fn clear_replay_floor(&mut self) {
+        if self.replay_floor() > 0 {
+            self.ext_mut().replay_floor = 0;
+        }
+    }
+
     pub(crate) fn raise_replay_floor(&mut self, counter: u64) {
         let floor = &mut self.ext_mut().replay_floor;
         *floor = counter.max(*floor);

@@ -109,8 +109,7 @@ pub enum Event {
         /// Whether rows from the zone have stopped arriving.
         stale: bool,
     },
-    /// The keyring changed. The caller should persist it.
-    Keyring(Keyring),
+
     /// The local incarnation was raised to supersede a conflicting record. The caller should
     /// persist it.
     Incarnation(Incarnation),
@@ -195,6 +194,8 @@ pub struct Engine {
     key: NodeKey,
     keyring: Keyring,
     rotation: Rotation,
+    /// The highest refused incarnation of revoked and forgotten nodes.
+    blocked: BTreeMap<NodeId, Incarnation>,
     identity: SessionIdentity,
     members: Members,
     overlay: Overlay,
@@ -307,7 +308,8 @@ impl Engine {
             contacts: Contacts::new(&config, now),
             probes: probe::ProbeState::new(now),
             key,
-            rotation: Rotation::new(&keyring, now),
+            rotation: Rotation::default(),
+            blocked: BTreeMap::new(),
             keyring,
             identity,
             members,
@@ -544,6 +546,11 @@ impl Engine {
         addr: SocketAddr,
         key_id: u8,
     ) -> Option<usize> {
+        if self.is_revoked(peer.id) {
+            self.counters.dropped_refused += 1;
+            return None;
+        }
+
         let slot = match self.links.iter().position(Option::is_none) {
             Some(i) => i,
             None if self.links.len() < consts::LINKS_MAX => {

@@ -320,7 +320,6 @@ impl Engine {
                 section::SET_LIST => self.read_set_list(now, link_id, body)?,
                 section::WANT => self.read_want(now, link_id, body)?,
                 section::UNKNOWN => self.read_unknown(now, link_id, body)?,
-                section::KEY => self.read_key(now, link_id, body)?,
                 section::CLAIM => self.read_claims(now, link_id, body)?,
                 section::ZONE => self.read_summaries(now, link_id, body)?,
                 _ => {}

@@ -250,6 +250,11 @@ impl Engine {
         } else {
             None
         };
+        if self.is_blocked(record.id, record.incarnation) {
+            // Do not mark the node as rejected, which would also delay its next incarnation.
+            self.counters.dropped_refused += 1;
+            return None;
+        }
         if record.listen_only || !allowed || (full && victim.is_none()) {
             self.counters.dropped_refused += 1;
             self.mark_rejected(nid, now);

@@ -4,7 +4,7 @@ use super::clock::Clock;
 use super::members::LOCAL;
 use super::testing::{TestCluster, address, engine, secs};
 use crate::time::Version;
-use peermon_model::{Instant, MemberState};
+use peermon_model::MemberState;
 use peermon_trust::{ClusterKey, Keyring, NodeKey};
 use std::time::Duration;
 
@@ -275,20 +275,6 @@ fn returning_zone_is_not_stale() {
             .iter()
             .all(|z| !z.stale)
     );
-}
-
-#[test]
-fn losing_key_of_concurrent_rotation_expires() {
-    let start = Instant::ZERO;
-    let mut engine = engine(start, 0, "a", vec![]);
-    for secret in [200, 100] {
-        let body = [&2_u32.to_le_bytes()[..], &[secret; 32]].concat();
-        engine
-            .read_key(start, 0, crate::wire::Reader(&body))
-            .expect("valid KEY section");
-    }
-    engine.maintain_keys(start + secs(24 * 3600 + 1));
-    assert_eq!(engine.keyring().iter().count(), 1);
 }
 
 #[test]

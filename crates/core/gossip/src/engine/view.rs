@@ -234,6 +234,12 @@ impl Engine {
         }
     }
 
+    /// Returns whether peers refuse this node's timestamps, which only a hostile member can cause.
+    /// The caller must then create a new engine, whose clock starts again.
+    pub fn is_clock_exhausted(&self, now: Instant) -> bool {
+        self.clock.at(now) > crate::time::ClusterTime::MAX
+    }
+
     /// Returns the cluster time at `now`.
     pub fn cluster_time(&self, now: Instant) -> crate::time::ClusterTime {
         self.clock.at(now)

@@ -71,9 +71,13 @@ impl<'a> Reader<'a> {
     /// Reads a timestamp written by [`put_time`].
     pub(crate) fn time(&mut self) -> Result<ClusterTime, Malformed> {
         let b: [u8; 6] = self.array()?;
-        Ok(ClusterTime::from_units(u64::from_le_bytes([
+        let time = ClusterTime::from_units(u64::from_le_bytes([
             b[0], b[1], b[2], b[3], b[4], b[5], 0, 0,
-        ])))
+        ]));
+        if time > ClusterTime::MAX {
+            return Err(Malformed("time out of range"));
+        }
+        Ok(time)
     }
 
     pub(crate) fn varint(&mut self) -> Result<u64, Malformed> {

@@ -230,8 +230,6 @@ pub(crate) mod section {
     pub(crate) const WANT: u8 = 10;
     /// Reports the receiver's handles that could not be resolved: `(varint handle delta)*`.
     pub(crate) const UNKNOWN: u8 = 11;
-    /// A new cluster key: `u32 generation, u8[32] secret`.
-    pub(crate) const KEY: u8 = 12;
     /// Marks rows in this packet for flooding, to rebuild their trees: `(varint handle delta)*`.
     pub(crate) const EXPLORE: u8 = 13;
     /// Zone summaries: `(varint handle delta, u32 version, summary)*`.

@@ -162,10 +162,7 @@ proptest! {
         for (link, parts) in &packets {
             let mut sections = Vec::new();
             for (kind, fragments) in parts {
-                // Any KEY section is valid and would start a rotation.
-                if *kind != section::KEY {
-                    put_section(&mut sections, *kind, &cluster.encode(fragments));
-                }
+                put_section(&mut sections, *kind, &cluster.encode(fragments));
             }
             cluster.inject(*link, &sections);
             cluster.run(Duration::from_millis(50));
