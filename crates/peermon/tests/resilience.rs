@@ -4,7 +4,10 @@
 //! As in `netns.rs`, a timing fails only above [`MARGIN`] times its bound.
 
 use anyhow::{Context, Result, bail, ensure};
-use peermon_api::{Error, Event, EventStream, FactValue, NextEvent, NodesQuery, Service, State};
+use peermon_admin::api::{ListKeys, RotateKey};
+use peermon_api::{
+    ConnectionExt, Error, Event, EventStream, FactValue, NextEvent, NodesQuery, Service, State,
+};
 use peermon_testbed::{
     Cluster, DaemonSpec, Family, Impairment, MARGIN, PORT, Signal, SmallDisk, report, skip,
     wait_for, within, within_since,
@@ -256,19 +259,16 @@ fn keeps_running_on_a_full_disk() {
             wait_for_convergence(cluster, JOIN_BOUND, "at the start")?;
             let watch = MembershipWatch::new(cluster, &[0, 2])?;
             disk.fill()?;
-            let stored =
-                std::fs::read_to_string(cluster.daemons[1].state_dir().join("cluster.keys"))
-                    .context("reading the keys")?;
 
-            let keys = cluster.daemons[0].client().rotate_key()?;
-            ensure!(keys.len() == 2, "{keys:?}");
+            let keys = cluster.daemons[0].client().call(&RotateKey {})?;
+            let new = &keys.last().context("no keys")?.fingerprint;
             within(JOIN_BOUND, "the keys are rotated", || {
                 (0..3).try_for_each(|i| {
                     let keys = cluster.daemons[i]
                         .client()
-                        .keys()
+                        .call(&ListKeys {})
                         .map_err(|e| e.to_string())?;
-                    let done = keys.len() == 2 && keys.last().is_some_and(|k| k.sending);
+                    let done = keys.iter().any(|k| k.sending && k.fingerprint == *new);
                     if done {
                         Ok(())
                     } else {
@@ -285,11 +285,9 @@ fn keeps_running_on_a_full_disk() {
                     && log.contains("free some space on that file system");
                 if found { Ok(()) } else { Err(log) }
             })?;
-            let now = std::fs::read_to_string(cluster.daemons[1].state_dir().join("cluster.keys"))
-                .context("reading the keys")?;
             ensure!(
-                now == stored,
-                "stored keys changed from {stored:?} to {now:?}"
+                !cluster.daemons[1].state_dir().join("settings").exists(),
+                "a partial file was stored"
             );
 
             let config = format!("{}labels.rack = \"r7\"\n", cluster.spec(1).config);

@@ -164,6 +164,10 @@ impl NodeView {
                 })
                 .collect(),
             avoided: entry.avoided.map(|reason| reason.to_string()),
+            drained: record
+                .extensions
+                .get(&peermon_model::Extension::DRAINED)
+                .map(|reason| String::from_utf8_lossy(reason).into()),
             this: record.id == snapshot.me,
         }
     }

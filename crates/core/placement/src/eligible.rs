@@ -44,6 +44,8 @@ pub enum ExclusionReason {
     Unhealthy(Box<str>),
     /// The node fails the local node's probes.
     Avoided(PeerFault),
+    /// The node is drained. Contains the reason.
+    Drained(Box<str>),
     /// The node's recent system CPU ratio exceeds [`SYSTEM_CPU_MAX`].
     SystemCpu(f64),
     /// A metric needed for ranking is missing or invalid.
@@ -89,6 +91,7 @@ impl fmt::Display for ExclusionReason {
                 f.write_str("unhealthy: reports health 0")
             }
             ExclusionReason::Unhealthy(notice) => write!(f, "unhealthy: {notice}"),
+            ExclusionReason::Drained(reason) => write!(f, "drained: {reason}"),
             ExclusionReason::Avoided(fault) => write!(f, "avoided by this node: {fault}"),
             ExclusionReason::SystemCpu(ratio) => write!(
                 f,
@@ -137,6 +140,12 @@ impl PlacementView<'_> {
             return Err(ExclusionReason::NotAlive(
                 node.state,
                 node.in_state + (self.now - self.snapshot.taken),
+            ));
+        }
+
+        if let Some(reason) = record.extensions.get(&peermon_model::Extension::DRAINED) {
+            return Err(ExclusionReason::Drained(
+                String::from_utf8_lossy(reason).into(),
             ));
         }
 

@@ -1,28 +1,84 @@
 use crate::Failure;
-use crate::output::Output;
-use peermon_api::Service;
+use crate::output::{Cell, Column, Output, Table, seconds};
+use peermon_admin::api::{InvitationView, Invite, ListInvitations, RevokeInvitation};
+use peermon_api::{Connection, ConnectionExt};
+use peermon_model::units::parse_duration;
+use peermon_runtime::now;
+use std::time::Duration;
 
 /// Print a token that lets another machine join this cluster
 ///
-/// The token contains this node's addresses and the cluster key. Treat it like a password: anyone
-/// who has it can join and read all metrics. Only the token is written to standard output.
+/// Run it on an administrator node. By default, the token admits one node within a day. Treat it
+/// like a password until then. Only the token is written to standard output.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
-  peermon invite
-  peermon invite | ssh root@node-2 peermon join -")]
+  peermon invite | ssh root@node-2 peermon join -
+  peermon invite --reusable --ttl 7d     # for provisioning many machines
+  peermon invite --admin
+  peermon invite list")]
 pub(crate) struct Args {
-    /// Print a JSON object: token, addresses
+    /// Time until the invitation expires
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse_duration)]
+    ttl: Duration,
+    /// Admit any number of nodes
     #[arg(long)]
+    reusable: bool,
+    /// Make the new node an administrator
+    #[arg(long)]
+    admin: bool,
+    /// Print JSON; a new invitation has id, token, addresses and expires
+    #[arg(long, global = true)]
     json: bool,
+    #[command(subcommand)]
+    action: Option<Action>,
+}
+
+#[derive(clap::Subcommand, Debug)]
+enum Action {
+    /// List invitations
+    #[command(after_help = "Example:\n  peermon invite list --json")]
+    List,
+    /// Stop an invitation from admitting more nodes
+    #[command(after_help = "Example:\n  peermon invite revoke 3fa81c07")]
+    Revoke {
+        /// ID from `peermon invite list`
+        id: String,
+    },
 }
 
 pub(crate) fn run(
     args: &Args,
-    service: &dyn Service,
+    daemon: &dyn Connection,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let invitation = service.invite()?;
+    match &args.action {
+        None => create(args, daemon, output),
+        Some(Action::List) => {
+            let invitations = daemon.call(&ListInvitations {})?;
+            if args.json {
+                return output.json(&invitations);
+            }
+            print(&invitations, output)
+        }
+        Some(Action::Revoke { id }) => {
+            let invitation = daemon.call(&RevokeInvitation { id: id.clone() })?;
+            if args.json {
+                return output.json(&invitation);
+            }
+            output.line(&format!(
+                "Revoked invitation {id}. Nodes that used it remain members."
+            ))
+        }
+    }
+}
+
+fn create(args: &Args, daemon: &dyn Connection, output: &mut Output<'_>) -> Result<(), Failure> {
+    let invitation = daemon.call(&Invite {
+        ttl_seconds: Some(args.ttl.as_secs_f64()),
+        reusable: args.reusable,
+        admin: args.admin,
+    })?;
     if args.json {
         return output.json(&invitation);
     }
@@ -34,44 +90,39 @@ pub(crate) fn run(
 
     output.out.flush()?;
     output.hint(&format!(
-        "\nOn the other machine, run: peermon join TOKEN\nIt will contact {}. Keep the token \
-         secret.",
-        invitation.addresses.join(", ")
+        "\nOn the other machine, run: peermon join TOKEN\nIt will contact {}. The token admits {} \
+         and expires in {}; keep it secret.",
+        invitation.addresses.join(", "),
+        if args.reusable {
+            "any number of nodes"
+        } else {
+            "one node"
+        },
+        seconds(args.ttl.as_secs_f64())
     ))
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::output::{Screen, capture};
-    use crate::testing::{FakeService, terminal};
-
-    #[test]
-    fn piped_output_has_the_token_only() {
-        let check = |json, screen: Screen, out: &str, hint: &str| {
-            let (o, h, _) = capture(screen, |o| run(&Args { json }, &FakeService::alone(), o));
-            assert_eq!(o, out);
-            assert!(
-                if hint.is_empty() {
-                    h.is_empty()
-                } else {
-                    h.contains(hint)
-                },
-                "{h}"
-            );
-        };
-        check(false, Screen::PIPE, "pm1-token\n", "");
-        check(
-            false,
-            terminal(80),
-            "pm1-token\n",
-            "peermon join TOKEN\nIt will contact 10.0.0.1:19810.",
-        );
-        check(
-            true,
-            Screen::PIPE,
-            "{\n  \"token\": \"pm1-token\",\n  \"addresses\": [\n    \"10.0.0.1:19810\"\n  ]\n}\n",
-            "",
-        );
+fn print(invitations: &[InvitationView], output: &mut Output<'_>) -> Result<(), Failure> {
+    let mut table = Table::new(&[
+        Column::text("ID", 255),
+        Column::text("STATE", 255),
+        Column::text("ROLE", 250),
+        Column::text("REUSABLE", 200),
+        Column::number("EXPIRES IN", 220),
+        Column::number("MEMBERS", 210),
+        Column::text("CREATED BY", 100),
+    ]);
+    for invitation in invitations {
+        let remaining = invitation.expires.since(now()).as_secs_f64();
+        table.row(vec![
+            Cell::new(&invitation.id),
+            Cell::new(&invitation.state),
+            Cell::new(if invitation.admin { "admin" } else { "member" }),
+            Cell::new(if invitation.reusable { "yes" } else { "no" }),
+            Cell::optional((invitation.state == "open").then_some(remaining), seconds),
+            Cell::new(invitation.members.len().to_string()),
+            Cell::new(&invitation.author),
+        ]);
     }
+    table.print(output.out, output.screen)
 }

@@ -3,11 +3,13 @@ use crate::cli::ConnectArgs;
 use crate::connect::{connect, find_trusted};
 use crate::output::Output;
 use crate::output::Progress;
+use peermon_admin::api::{Join, Joined};
 use peermon_agent::config::Seed;
 use peermon_agent::{Config, Overrides, store_invitation};
-use peermon_api::{JoinRequest, JoinResponse, NodesQuery, Service, State};
+use peermon_api::{ConnectionExt, NodesQuery, Service, State};
+use peermon_client::Client;
 use peermon_model::units::parse_duration;
-use peermon_trust::Invitation;
+use peermon_settings::Token;
 use std::io::{self, BufRead, IsTerminal};
 use std::net::{SocketAddr, UdpSocket};
 use std::path::PathBuf;
@@ -67,7 +69,7 @@ pub(crate) fn run(
     // Validate first, so that a mistyped token gives the same error with or without a daemon.
     let invitation = token
         .as_deref()
-        .map(str::parse::<Invitation>)
+        .map(str::parse::<Token>)
         .transpose()
         .map_err(|e| Failure::new(e.to_string()))?;
 
@@ -96,12 +98,15 @@ fn read_token(input: impl BufRead) -> Result<String, Failure> {
 fn join_now(
     args: &Args,
     token: Option<String>,
-    service: &dyn Service,
+    service: &Client,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    let response = service.join(&JoinRequest {
+    let response = service.call(&Join {
         token,
-        addresses: args.address.clone(),
+        addresses: explicit_addresses(args)?
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
         force: args.force,
     })?;
 
@@ -130,7 +135,7 @@ fn join_now(
 /// Blocks until the join succeeds and returns the number of live nodes, or `None` on timeout.
 fn wait_for_cluster(
     service: &dyn Service,
-    join: &JoinResponse,
+    join: &Joined,
     timeout: Duration,
     mut on_wait: impl FnMut(Duration) -> Result<(), Failure>,
 ) -> Result<Option<usize>, Failure> {
@@ -170,12 +175,11 @@ fn no_response(addresses: &[String], local_addresses: &[String]) -> Failure {
                 format!("{e}; check routes and firewalls")
             }
             // Members silently drop datagrams with the wrong key, just as a firewall would.
-            _ => "no reply; the token is outdated, the node is down or UDP is blocked".to_string(),
+            _ => "no reply; UDP is blocked, or the node is down or in another cluster".to_string(),
         };
         lines.push(format!("  {address}: {reason}"));
     }
-    lines
-        .push("The daemon keeps trying. For a new token, run `peermon invite` on a member.".into());
+    lines.push("The daemon keeps trying.".into());
     Failure::new(lines.join("\n"))
 }
 
@@ -193,8 +197,8 @@ fn probe(address: &str) -> io::Result<()> {
     socket.recv(&mut [0]).map(drop)
 }
 
-/// Returns the `--address` values followed by the token's addresses.
-fn seed_addresses(args: &Args, invitation: &Invitation) -> Result<Vec<SocketAddr>, Failure> {
+/// Parses the `--address` values.
+fn explicit_addresses(args: &Args) -> Result<Vec<SocketAddr>, Failure> {
     let parse = |text: &String| match text.parse() {
         Ok(Seed::Address(a)) => Ok(a),
         _ => Err(Failure::new(format!(
@@ -202,15 +206,12 @@ fn seed_addresses(args: &Args, invitation: &Invitation) -> Result<Vec<SocketAddr
              option"
         ))),
     };
-    let explicit = args.address.iter().map(parse);
-    explicit
-        .chain(invitation.addresses.iter().map(|a| Ok(*a)))
-        .collect()
+    args.address.iter().map(parse).collect()
 }
 
 fn store_for_next_start(
     args: &Args,
-    invitation: &Invitation,
+    invitation: &Token,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
     let mut flags = Overrides::default();
@@ -220,14 +221,14 @@ fn store_for_next_start(
             super::daemon::path_to_string("--state-dir", dir)?,
         );
     }
-    let invitation = &Invitation {
-        addresses: seed_addresses(args, invitation)?,
+    let invitation = &Token {
+        addresses: [explicit_addresses(args)?, invitation.addresses.clone()].concat(),
         ..invitation.clone()
     };
+    flags.features = peermon_agent::Features(crate::features::FEATURES);
     let config = Config::load(&flags).map_err(|e| Failure::new(e.to_string()))?;
     let dir = &config.state_dir;
-    store_invitation(dir, config.cluster_key_file.as_deref(), invitation)
-        .map_err(|e| Failure::new(e.to_string()))?;
+    store_invitation(dir, invitation).map_err(|e| Failure::new(e.to_string()))?;
 
     let addresses: Vec<_> = invitation
         .addresses
@@ -240,7 +241,7 @@ fn store_for_next_start(
         );
     }
     output.line(&format!(
-        "No daemon is running. Saved the cluster key and {} in {}.",
+        "No daemon is running. Saved the invitation to {} in {}.",
         addresses.join(", "),
         dir.display()
     ))?;
@@ -277,24 +278,9 @@ mod tests {
     }
 
     #[test]
-    fn successful_join_reports_live_nodes() {
-        let service = FakeService::five_nodes();
-        let nodes = service.nodes(&NodesQuery::default()).expect("list nodes");
-        let live = nodes.iter().filter(|n| n.state == State::Alive).count();
-
-        for token in [Some("pm1-x"), None] {
-            let (out, _, result) = capture(Screen::PIPE, |o| {
-                join_now(&args(token), token.map(Into::into), &service, o)
-            });
-            result.expect("join succeeds");
-            assert_eq!(out, format!("Joined a cluster with {live} live nodes.\n"));
-        }
-    }
-
-    #[test]
     fn existing_peers_do_not_hide_an_unreachable_address() {
         let service = FakeService::five_nodes();
-        let join = JoinResponse {
+        let join = Joined {
             contacting: service.status().expect("status").seeds_waiting,
             new_cluster: false,
         };
@@ -303,29 +289,15 @@ mod tests {
     }
 
     #[test]
-    fn explicit_addresses_precede_token_addresses() {
-        let key = peermon_trust::ClusterKey::new([1; 32]);
-        let token = Invitation {
-            addresses: vec!["10.0.0.1:2".parse().expect("an address")],
-            generation: 1,
-            key,
-        };
-        let seeds = seed_addresses(&args(None), &token).expect("addresses");
-        assert_eq!(
-            seeds.iter().map(ToString::to_string).collect::<Vec<_>>(),
-            ["10.0.0.7:1", "10.0.0.1:2"]
-        );
-
+    fn invalid_address_is_rejected() {
         let invalid = Args {
             address: vec!["10.0.0".into()],
             ..args(None)
         };
-        assert!(
-            seed_addresses(&invalid, &token)
-                .expect_err("no address")
-                .to_string()
-                .contains("\"10.0.0\" is not ADDRESS")
-        );
+        let error = explicit_addresses(&invalid)
+            .expect_err("no address")
+            .to_string();
+        assert!(error.contains("is not ADDRESS"), "{error}");
     }
 
     #[test]

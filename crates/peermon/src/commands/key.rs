@@ -1,18 +1,19 @@
 use crate::Failure;
 use crate::output::{Cell, Column, Output, Progress, Table};
-use peermon_api::{KeyView, Service};
+use peermon_admin::api::{GossipKey, ListKeys, RotateKey};
+use peermon_api::{ConnectionExt, Service};
+use peermon_client::Client;
 use std::time::{Duration, Instant};
 
 /// How often `--wait` checks on the rotation.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Time limit for `--wait`. Offline members can delay a rotation, which continues in the daemon.
+/// Time limit for `--wait`. A rotation normally takes a few seconds.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// List or rotate cluster keys, or print this node's ID
+/// List or rotate gossip keys, or print this node's ID
 ///
-/// Anyone with a cluster key can join. Rotation distributes a new key to all members and then
-/// encrypts with it. The old key remains valid for a while, and its holders receive the new one, so
-/// rotation does not revoke access. For revocation, see docs/install.md.
+/// Rotation gives a new key to all admitted members and revokes open invitations. The old key stops
+/// working within seconds. To exclude a member, use `peermon revoke`.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -30,14 +31,14 @@ pub(crate) struct Args {
 
 #[derive(clap::Subcommand, Debug)]
 enum Action {
-    /// List cluster keys by fingerprint
+    /// List gossip keys by fingerprint
     #[command(after_help = "Example:\n  peermon key list --json")]
     List {
         /// Print a JSON array: id, sending, held_by, total, fingerprint
         #[arg(long)]
         json: bool,
     },
-    /// Generate a new cluster key and switch the cluster to it
+    /// Generate a new gossip key and switch the cluster to it
     #[command(after_help = "Example:\n  peermon key rotate --wait")]
     Rotate {
         /// Print the resulting keys as a JSON array
@@ -59,16 +60,12 @@ enum Action {
     },
 }
 
-pub(crate) fn run(
-    args: &Args,
-    service: &dyn Service,
-    output: &mut Output<'_>,
-) -> Result<(), Failure> {
+pub(crate) fn run(args: &Args, service: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
     match args.action {
-        None => print(&service.keys()?, args.json, output),
-        Some(Action::List { json }) => print(&service.keys()?, json, output),
+        None => print(&service.call(&ListKeys {})?, args.json, output),
+        Some(Action::List { json }) => print(&service.call(&ListKeys {})?, json, output),
         Some(Action::Rotate { json, wait, quiet }) => {
-            let mut keys = service.rotate_key()?;
+            let mut keys = service.call(&RotateKey {})?;
             if wait {
                 keys =
                     wait_until_active(keys, service, &mut Progress::new(!json && !quiet), output)?;
@@ -79,10 +76,7 @@ pub(crate) fn run(
             if json || wait {
                 return Ok(());
             }
-            output.hint(
-                "The new key takes effect once all members have it; see `peermon key list` for \
-                 progress. Existing invitation tokens expire with the old key.",
-            )
+            output.hint("The new key takes effect within seconds. Open invitations were revoked.")
         }
         Some(Action::ShowNodeId { json }) => {
             let status = service.status()?;
@@ -96,11 +90,11 @@ pub(crate) fn run(
 
 /// Blocks until the newest key is used for sending, and returns the updated key list.
 fn wait_until_active(
-    mut keys: Vec<KeyView>,
-    service: &dyn Service,
+    mut keys: Vec<GossipKey>,
+    service: &Client,
     progress: &mut Progress,
     output: &mut Output<'_>,
-) -> Result<Vec<KeyView>, Failure> {
+) -> Result<Vec<GossipKey>, Failure> {
     let started = Instant::now();
     // Keys are sorted oldest first.
     let Some(fingerprint) = keys.last().map(|k| k.fingerprint.clone()) else {
@@ -135,11 +129,11 @@ fn wait_until_active(
             output,
         )?;
         std::thread::sleep(POLL_INTERVAL);
-        keys = service.keys()?;
+        keys = service.call(&ListKeys {})?;
     }
 }
 
-fn print(keys: &[KeyView], json: bool, output: &mut Output<'_>) -> Result<(), Failure> {
+fn print(keys: &[GossipKey], json: bool, output: &mut Output<'_>) -> Result<(), Failure> {
     if json {
         return output.json(&keys);
     }
@@ -163,79 +157,4 @@ fn print(keys: &[KeyView], json: bool, output: &mut Output<'_>) -> Result<(), Fa
         ]);
     }
     table.print(output.out, output.screen)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::output::{Screen, capture};
-    use crate::testing::FakeService;
-
-    fn check(action: Option<Action>, expected: &str) {
-        let (out, _, result) = capture(Screen::PIPE, |o| {
-            run(
-                &Args {
-                    json: false,
-                    action,
-                },
-                &FakeService::five_nodes(),
-                o,
-            )
-        });
-        result.expect("command succeeds");
-        assert_eq!(out, expected);
-    }
-
-    #[test]
-    fn wait_returns_once_the_newest_key_is_active() {
-        let key = |id, sending| KeyView {
-            id,
-            sending,
-            held_by: 1,
-            total: 1,
-            fingerprint: format!("{id:08x}"),
-        };
-        let keys = vec![key(1, false), key(2, true)];
-        let wait = |o: &mut Output<'_>| {
-            wait_until_active(
-                keys,
-                &FakeService::five_nodes(),
-                &mut Progress::new(false),
-                o,
-            )
-            .map(drop)
-        };
-        capture(Screen::PIPE, wait)
-            .2
-            .expect("key is already active");
-    }
-
-    #[test]
-    fn subcommands_print_keys_and_node_id() {
-        let one_key = "\
-KEY  FINGERPRINT  USED_FOR           NODES
-  1  a1b2c3d4     sending,receiving  3/3
-";
-        check(None, one_key);
-        check(Some(Action::List { json: false }), one_key);
-        check(
-            Some(Action::Rotate {
-                json: false,
-                wait: false,
-                quiet: false,
-            }),
-            &format!("{one_key}  2  0badcafe     receiving          1/3\n"),
-        );
-        check(
-            Some(Action::ShowNodeId { json: false }),
-            &format!("{}\n", "01".repeat(32)),
-        );
-        check(
-            Some(Action::ShowNodeId { json: true }),
-            &format!(
-                "{{\n  \"id\": \"{}\",\n  \"name\": \"here-1\"\n}}\n",
-                "01".repeat(32)
-            ),
-        );
-    }
 }

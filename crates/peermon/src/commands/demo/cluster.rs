@@ -1,7 +1,7 @@
 use crate::Failure;
 use peermon_api::{NodesQuery, Service, State};
 use peermon_client::{Client, Target};
-use peermon_trust::{ClusterKey, Keyring};
+
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
@@ -61,11 +61,8 @@ impl Cluster {
             dir,
         };
         let keys = cluster.dir.join("cluster.keys");
-        write_private(
-            &keys,
-            &Keyring::new(1, ClusterKey::new(random()?)).to_text(),
-        )
-        .map_err(|e| io_failure(&format!("write {}", keys.display()), &e))?;
+        write_private(&keys, &random()?.map(|byte| format!("{byte:02x}")).concat())
+            .map_err(|e| io_failure(&format!("write {}", keys.display()), &e))?;
 
         let ports = free_ports(n).map_err(|e| io_failure("find free loopback ports", &e))?;
         for (i, (gossip, http)) in ports.into_iter().enumerate() {

@@ -1,0 +1,100 @@
+//! What administration needs from the agent, beyond a feature's context.
+
+use crate::api::{ConfigValue, GossipKey};
+use async_trait::async_trait;
+use peermon_api::{Call, Error, Route, codec};
+use peermon_model::{Incarnation, NodeId};
+use peermon_trust::{ClusterKey, NodeKey};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+/// Values by option, such as `labels.rack`, in the syntax of environment variables.
+pub type ConfigOverrides = BTreeMap<String, String>;
+
+/// The daemon's keys, state directory, gossip thread and configuration. No method blocks.
+#[async_trait]
+pub trait Agent: Send + Sync {
+    /// Returns the node's key.
+    fn node_key(&self) -> NodeKey;
+
+    /// Returns the node's name.
+    fn name(&self) -> String;
+
+    /// Returns the node's advertised addresses. The first two cover both families, if it has both.
+    fn addresses(&self) -> Vec<SocketAddr>;
+
+    /// Returns the gossip keys in use, oldest first.
+    fn keys(&self) -> Vec<GossipKey>;
+
+    /// Returns addresses that may use a different gossip key: seeds that do not respond, and the
+    /// senders of datagrams that could not be decrypted.
+    fn unreached(&self) -> Vec<SocketAddr>;
+
+    /// Passes a policy to the gossip thread.
+    fn enforce(&self, policy: Policy);
+
+    /// Marks nodes as drained in the cluster table, given the reasons by node name.
+    fn set_drains(&self, drains: BTreeMap<String, String>);
+
+    /// Gossips to `addresses`. The last policy is in force when the call returns.
+    async fn contact(&self, addresses: Vec<SocketAddr>) -> Result<(), Error>;
+
+    /// Sends a request to whichever node is at `address`, and returns its ID and response.
+    async fn send(
+        &self,
+        address: SocketAddr,
+        route: Route,
+        request: Vec<u8>,
+    ) -> Result<(NodeId, Vec<u8>), Error>;
+
+    /// Stores an encoded [`State`](crate::State) durably.
+    async fn save(&self, state: Vec<u8>) -> Result<(), Error>;
+
+    /// Removes the saved token and, if the cluster changed, sets aside the old root secret.
+    async fn finish_join(&self, new_cluster: bool) -> Result<(), Error>;
+
+    /// Checks that the options can be changed at run time and that their values are valid.
+    fn check_config(&self, overrides: &ConfigOverrides) -> Result<(), Error>;
+
+    /// Replaces the values that take precedence over the local configuration.
+    async fn set_config(&self, overrides: ConfigOverrides) -> Result<(), Error>;
+
+    /// Returns the current values of the options that can be changed at run time.
+    async fn config(&self) -> Result<Vec<ConfigValue>, Error>;
+}
+
+impl dyn Agent {
+    /// Like [`Agent::send`], for a typed request.
+    pub(crate) async fn call<R: Call>(
+        &self,
+        address: SocketAddr,
+        request: &R,
+    ) -> Result<(NodeId, R::Response), Error> {
+        let request = codec::encode_request(&R::ROUTE, request)?;
+        let (peer, response) = self.send(address, R::ROUTE, request).await?;
+        Ok((peer, codec::decode_response(&R::ROUTE, &response)?))
+    }
+}
+
+/// Who may take part in gossip.
+#[derive(Clone, Debug)]
+pub struct Policy {
+    /// The cluster ID. If it changes, the node leaves its previous cluster.
+    pub cluster: NodeId,
+    /// The gossip key.
+    pub key: ClusterKey,
+    /// How long earlier keys remain valid.
+    pub overlap: Duration,
+    /// The members that joined with an invitation.
+    pub admitted: BTreeSet<NodeId>,
+    /// The highest refused incarnation of each forgotten node, or `u32::MAX` for a revoked node.
+    pub blocked: BTreeMap<NodeId, Incarnation>,
+}
+
+impl Policy {
+    /// Returns whether `node` has been revoked.
+    pub fn is_revoked(&self, node: NodeId) -> bool {
+        self.blocked.get(&node) == Some(&Incarnation(u32::MAX))
+    }
+}

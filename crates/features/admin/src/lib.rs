@@ -1,0 +1,87 @@
+//! Cluster settings, membership, drains and run-time configuration.
+//!
+//! Unlike other features, this one is started by the agent: its [`Store`] provides the settings of
+//! every [`Context`], and it controls gossip through the [`Agent`] trait.
+
+mod agent;
+pub mod api;
+mod config;
+mod drain;
+mod invitations;
+mod join;
+mod members;
+mod settings;
+mod state;
+mod store;
+mod sync;
+
+pub use agent::{Agent, ConfigOverrides, Policy};
+pub use state::State;
+pub use store::Store;
+
+use peermon_api::Error;
+use peermon_runtime::{Context, NodeSelector};
+use peermon_settings::Token;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The state of this crate's handlers and tasks.
+#[derive(Clone)]
+struct Admin {
+    cx: Context,
+    store: Arc<Store>,
+    agent: Arc<dyn Agent>,
+}
+
+impl Admin {
+    /// Resolves a node set. A name that is not in the table is an error, since it may be a typo.
+    fn known_names(&self, nodes: &str) -> Result<BTreeSet<String>, Error> {
+        let (selector, table) = (nodes.parse::<NodeSelector>()?, self.cx.host.table());
+        let nodes = selector.require(&table)?;
+        let known = nodes
+            .iter()
+            .map(|node| node.record.name.to_string())
+            .collect();
+        if let Some(name) = selector.names(&table).difference(&known).next() {
+            return Err(Error::NotFound(format!(
+                "no node is named {name:?}; see `peermon nodes --all`"
+            )));
+        }
+        Ok(known)
+    }
+}
+
+/// Registers the endpoints and starts replication. `token` is an invitation that was saved while
+/// the daemon was stopped.
+pub fn start(cx: &Context, store: Arc<Store>, token: Option<Token>) {
+    cx.spawn(Arc::clone(&store).keep_saved(cx.clone()));
+    let admin = Admin {
+        cx: cx.clone(),
+        agent: store.agent(),
+        store,
+    };
+
+    config::start(&admin);
+    drain::start(&admin);
+    invitations::start(&admin);
+    join::start(&admin, token);
+    members::start(&admin);
+    settings::start(&admin);
+    sync::start(&admin);
+
+    cx.on_shutdown(async move {
+        if let Err(error) = admin.store.save().await {
+            tracing::warn!(%error, "cannot store the cluster settings");
+        }
+    });
+}
+
+/// Returns cryptographically secure random bytes.
+fn random<const N: usize>() -> [u8; N] {
+    use ring::rand::{SecureRandom, SystemRandom};
+    let mut bytes = [0; N];
+    SystemRandom::new()
+        .fill(&mut bytes)
+        .expect("getrandom(2) is available since Linux 3.17");
+    bytes
+}

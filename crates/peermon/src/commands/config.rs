@@ -1,0 +1,205 @@
+use crate::Failure;
+use crate::output::{Cell, Column, Output, Progress, Table};
+use peermon_admin::api::{GetConfig, NodeConfig, SetConfig};
+use peermon_api::{Connection, ConnectionExt};
+use peermon_placement::nodeset;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+/// Show or change options across the cluster at run time
+///
+/// The options are labels.NAME, collector_periods.NAME, without_collectors, cpu_budget,
+/// probes.without, probes.cpu_window and log.level. A value that is set here takes precedence over
+/// the local configuration. Nodes that are offline apply it when they return.
+#[derive(clap::Args, Debug)]
+#[command(after_help = "\
+Examples:
+  peermon config get
+  peermon config set labels.rack r1 --nodes 'node-[1-8]'
+  peermon config set collector_periods.cgroups 1m
+  peermon config unset labels.rack")]
+pub(crate) struct Args {
+    /// Name, node set or group [default: all, including nodes that join later]
+    #[arg(long, value_name = "SET", global = true)]
+    nodes: Option<String>,
+    /// Print a JSON array: node, applied, error, values
+    #[arg(long, global = true)]
+    json: bool,
+    #[command(subcommand)]
+    action: Option<Action>,
+}
+
+#[derive(clap::Subcommand, Debug)]
+enum Action {
+    /// Show the values in use and where they come from
+    #[command(after_help = "Example:\n  peermon config get labels --nodes node-7")]
+    Get {
+        /// Option or table [default: all]
+        key: Option<String>,
+    },
+    /// Validate and set a value, then wait for the nodes to apply it
+    #[command(after_help = "Example:\n  peermon config set without_collectors fans,cgroups")]
+    Set {
+        /// Option
+        key: String,
+        /// Value; separate list items with commas
+        value: String,
+    },
+    /// Return to the local configuration
+    #[command(after_help = "Example:\n  peermon config unset log.level")]
+    Unset {
+        /// Option
+        key: String,
+    },
+}
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Time to wait for confirmations. Replication continues afterwards.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(crate) fn run(
+    args: &Args,
+    daemon: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let (key, value) = match &args.action {
+        None => return get(args, None, daemon, output),
+        Some(Action::Get { key }) => return get(args, key.clone(), daemon, output),
+        Some(Action::Set { key, value }) => (key.clone(), Some(value.clone())),
+        Some(Action::Unset { key }) => (key.clone(), None),
+    };
+
+    daemon.call(&SetConfig {
+        key: key.clone(),
+        value,
+        nodes: args.nodes.clone(),
+    })?;
+    let request = GetConfig {
+        key: Some(key),
+        nodes: args.nodes.clone(),
+    };
+    let configs = wait_until_applied(&request, daemon, output)?;
+    if args.json {
+        output.json(&configs)?;
+    } else {
+        output.line(&format!(
+            "Applied on {} of {} nodes.",
+            applied(&configs),
+            configs.len()
+        ))?;
+        report_pending(&configs, output)?;
+    }
+
+    if configs
+        .iter()
+        .flat_map(|config| &config.values)
+        .any(|value| value.error.is_some())
+    {
+        return Err(Failure::new(
+            "some nodes refused the value; change it or run `peermon config unset`",
+        ));
+    }
+    Ok(())
+}
+
+fn get(
+    args: &Args,
+    key: Option<String>,
+    daemon: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let configs = daemon.call(&GetConfig {
+        key,
+        nodes: args.nodes.clone(),
+    })?;
+    if args.json {
+        return output.json(&configs);
+    }
+
+    let mut groups = BTreeMap::<_, Vec<&str>>::new();
+    for config in &configs {
+        for value in &config.values {
+            groups
+                .entry((&value.key, &value.value, &value.source))
+                .or_default()
+                .push(&config.node);
+        }
+    }
+    if groups.is_empty() {
+        report_pending(&configs, output)?;
+        return Err(Failure::new(
+            "no node has a value for that option; see `peermon config --help`",
+        ));
+    }
+
+    let mut table = Table::new(&[
+        Column::text("OPTION", 255),
+        Column::text("VALUE", 255).shrinks_to(20),
+        Column::text("SOURCE", 255),
+        Column::text("NODES", 255).wraps_to(20),
+    ]);
+    for ((key, value, source), nodes) in groups {
+        table.row(vec![
+            Cell::new(key),
+            Cell::new(if value.is_empty() { "(none)" } else { value }),
+            Cell::new(source),
+            Cell::new(nodeset::fold(nodes).text),
+        ]);
+    }
+    table.print(output.out, output.screen)?;
+    report_pending(&configs, output)
+}
+
+/// Polls until every node has applied the change or reported an error, or the time is up.
+fn wait_until_applied(
+    request: &GetConfig,
+    daemon: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<Vec<NodeConfig>, Failure> {
+    let (started, mut progress) = (Instant::now(), Progress::new(true));
+    loop {
+        std::thread::sleep(POLL_INTERVAL);
+        let configs = match daemon.call(request) {
+            // Changing a label can empty the group that selected the nodes.
+            Err(peermon_api::Error::NotFound(_)) => daemon.call(&GetConfig {
+                nodes: None,
+                ..request.clone()
+            })?,
+            result => result?,
+        };
+        if configs
+            .iter()
+            .all(|config| config.applied || config.error.is_some())
+            || started.elapsed() > APPLY_TIMEOUT
+        {
+            progress.hide(output)?;
+            return Ok(configs);
+        }
+        progress.show(applied(&configs), configs.len(), "nodes", output)?;
+    }
+}
+
+fn applied(configs: &[NodeConfig]) -> usize {
+    configs.iter().filter(|config| config.applied).count()
+}
+
+fn report_pending(configs: &[NodeConfig], output: &mut Output<'_>) -> Result<(), Failure> {
+    let mut groups = BTreeMap::<_, Vec<&str>>::new();
+    for config in configs.iter().filter(|config| !config.applied) {
+        let reason = config
+            .error
+            .as_deref()
+            .unwrap_or("the latest settings have not arrived");
+        groups.entry(reason).or_default().push(&config.node);
+    }
+
+    output.out.flush()?;
+    for (reason, nodes) in groups {
+        output.hint(&format!(
+            "Not confirmed on {}: {}",
+            nodeset::fold(nodes).text,
+            crate::output::sanitise(reason)
+        ))?;
+    }
+    Ok(())
+}

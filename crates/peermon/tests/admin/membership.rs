@@ -1,0 +1,325 @@
+//! Invitations, revocation, key rotation and recovery.
+
+use crate::harness::{Cli, eventually, start, start_invited, start_root, start_with};
+use anyhow::{Context, Result, ensure};
+use peermon_testbed::{Cluster, Daemon, Family, TestDir, report};
+use std::fs;
+use std::time::Instant;
+
+/// Starts a node with a new node key and the other files of `member`.
+fn start_copy(dir: &TestDir, name: &str, member: &Daemon, seeds: &[&Daemon]) -> Result<Daemon> {
+    let state = dir.path().join(name).join("state");
+    fs::create_dir_all(&state)?;
+    fs::set_permissions(&state, member.state_dir().metadata()?.permissions())?;
+    fs::copy(member.state_dir().join("settings"), state.join("settings"))?;
+    start_with(dir, name, |spec| {
+        spec.key = member.spec().key;
+        spec.join = seeds.iter().map(|seed| seed.spec().listen).collect();
+    })
+}
+
+#[test]
+fn revoked_member_cannot_read_affect_or_rejoin() -> Result<()> {
+    let dir = TestDir::new()?;
+    let admin = start(&dir, "admin")?;
+    let token = admin.run("invite --reusable")?;
+    let good = start_invited(&dir, "good", &token)?;
+    let evil = start_invited(&dir, "evil", &token)?;
+    let spare = start_copy(&dir, "spare", &evil, &[&admin])?;
+    good.sees("admin evil good spare")?;
+    admin.shows("members", "unadmitted")?;
+    eventually(|| spare.run("ps good").map(drop))?;
+    let old_key = evil.key()?;
+
+    admin.run("revoke evil")?;
+    let revoked = Instant::now();
+    for member in [&admin, &good] {
+        member.omits("nodes --all", "evil")?;
+        member.omits("key", &old_key)?;
+        member.sees("admin good")?;
+    }
+    evil.sees("evil spare")?;
+    report(&format!(
+        "revoked member isolated after {:.1?}",
+        revoked.elapsed()
+    ));
+
+    admin.run("drain good --reason confidential")?;
+    good.shows("drain", "confidential")?;
+    evil.shows("status", "this node was revoked")?;
+    evil.fails(&format!("join {token}"), "this node was revoked")?;
+    spare.fails(&format!("join {token}"), "invitation is already revoked")?;
+    admin.shows("status --json", "settings.refused.not_admitted")?;
+    for outsider in [&evil, &spare] {
+        outsider.fails("ps good", "good")?;
+        assert_eq!(
+            (outsider.key()?, outsider.run("drain")?),
+            (old_key.clone(), String::new())
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn unadmitted_node_loses_access_while_it_is_still_listed() -> Result<()> {
+    let dir = TestDir::new()?;
+    let admin = start(&dir, "admin")?;
+    let evil = start_invited(&dir, "evil", &admin.run("invite")?)?;
+    let mut spare = start_copy(&dir, "spare", &evil, &[&admin])?;
+    spare.stop()?;
+    spare.configure(&spare.spec().config.replace("500ms", "16s"))?;
+    spare.restart()?;
+    admin.sees("admin evil spare")?;
+    eventually(|| spare.run("ps admin").map(drop))?;
+
+    admin.run("revoke evil")?;
+    eventually(|| spare.fails("ps admin", "member"))?;
+    assert_eq!(admin.json("show spare")?["state"], "alive");
+    Ok(())
+}
+
+#[test]
+fn access_through_an_offline_member_does_not_last() -> Result<()> {
+    let dir = TestDir::new()?;
+    let mut admin = start(&dir, "admin")?;
+    let token = admin.run("invite --reusable")?;
+    let mut offline = start_invited(&dir, "offline", &token)?;
+    let evil = start_invited(&dir, "evil", &token)?;
+    offline.shows("audit", "join evil")?;
+    offline.stop()?;
+    admin.run("revoke evil")?;
+    let new_key = admin.key()?;
+    admin.kill()?;
+
+    // The member that missed the revocation accepts the old token for a new node key.
+    offline.restart()?;
+    offline.sees("evil offline")?;
+    let spare = start_invited(
+        &dir,
+        "spare",
+        &format!("{token} --address {}", offline.spec().listen),
+    )?;
+    offline.sees("evil offline spare")?;
+
+    admin.restart()?;
+    offline.sees("admin offline")?;
+    admin.sees("admin offline")?;
+    spare.sees("evil spare")?;
+    offline.shows("status --json", "settings.refused.not_admitted")?;
+    assert_eq!(offline.key()?, new_key);
+    assert!(evil.key()? != new_key && spare.key()? != new_key);
+    Ok(())
+}
+
+#[test]
+#[ignore = "slow; run by make test-long"]
+fn revoked_administrator_cannot_keep_an_offline_member() -> Result<()> {
+    let dir = TestDir::new()?;
+    let mut root = start(&dir, "root")?;
+    let mut offline = start_invited(&dir, "offline", &root.run("invite")?)?;
+    let deputy = start_invited(&dir, "deputy", &root.run("invite --admin")?)?;
+    offline.shows("audit", "join deputy")?;
+    offline.stop()?;
+    root.run("revoke deputy")?;
+    root.kill()?;
+
+    offline.restart()?;
+    offline.sees("deputy offline")?;
+    deputy.run("revoke root")?;
+    offline.shows("audit", "revoke root")?;
+
+    root.restart()?;
+    offline.sees("offline root")?;
+    offline.omits("audit", "revoke root")
+}
+
+#[test]
+fn only_administrators_change_the_cluster() -> Result<()> {
+    let dir = TestDir::new()?;
+    let root = start(&dir, "root")?;
+    let plain = start_invited(&dir, "plain", &root.run("invite")?)?;
+    let deputy = start_invited(&dir, "deputy", &root.run("invite --admin")?)?;
+    for command in [
+        "invite",
+        "invite revoke 00000000",
+        "revoke root",
+        "forget root",
+        "key rotate",
+        "drain root --reason x",
+        "undrain root",
+        "config set labels.a b",
+        "token create t --role admin",
+    ] {
+        plain.fails(command, "not an administrator")?;
+    }
+
+    deputy.sees("deputy plain root")?;
+    deputy.fails("invite --admin", "needs the root secret")?;
+    let guest = start_invited(&dir, "guest", &deputy.run("invite")?)?;
+    deputy.run("drain plain --reason kept")?;
+    root.shows("drain", "kept")?;
+
+    // What an administrator did outlasts its revocation.
+    root.fails("revoke root", "cannot revoke itself")?;
+    root.run("revoke deputy")?;
+    guest.shows("key", &root.key()?)?;
+    guest.sees("guest plain root")?;
+    guest.shows("audit", "@deputy drain plain: kept")?;
+    guest.shows("drain", "kept")
+}
+
+#[test]
+fn invitations_are_limited_and_work_without_the_administrator() -> Result<()> {
+    let dir = TestDir::new()?;
+    let mut admin = start(&dir, "admin")?;
+    let used = admin.run("invite")?;
+    let member = start_invited(&dir, "member", &used)?;
+    let rotated = admin.run("invite --reusable")?;
+    admin.run("key rotate --wait")?;
+
+    let (expired, valid) = (admin.run("invite --ttl 1s")?, admin.run("invite")?);
+    let revoked = admin.json("invite")?;
+    admin.run(&format!(
+        "invite revoke {}",
+        revoked["id"].as_str().context("id")?
+    ))?;
+    let revoked = revoked["token"].as_str().context("token")?.to_string();
+    member.shows("audit", "invite.revoke")?;
+    member.shows("invite list", "expired")?;
+    admin.stop()?;
+
+    let late = start(&dir, "late")?;
+    for (token, reason) in [
+        (used, "used"),
+        (rotated, "revoked"),
+        (expired, "expired"),
+        (revoked, "revoked"),
+    ] {
+        late.fails(
+            &format!("join {token} --address {}", member.spec().listen),
+            &format!("already {reason}"),
+        )?;
+    }
+    late.run(&format!("join {valid}"))?;
+    admin.restart()?;
+    admin.shows("audit", "join late")
+}
+
+#[test]
+fn listener_is_listed_and_can_be_revoked() -> Result<()> {
+    let dir = TestDir::new()?;
+    let admin = start(&dir, "admin")?;
+    let listener = start_with(&dir, "listener", |spec| spec.config += "listen_only = true")?;
+    listener.run(&format!("join {}", admin.run("invite")?))?;
+    admin.shows("members", "listener")?;
+    admin.run("key rotate")?;
+    listener.shows("key", &admin.key()?)?;
+
+    admin.run("revoke listener")?;
+    listener.shows("status", "this node was revoked")?;
+    assert_ne!(listener.key()?, admin.key()?);
+    Ok(())
+}
+
+#[test]
+fn switching_clusters_needs_force_and_survives_losing_the_state_directory() -> Result<()> {
+    let dir = TestDir::new()?;
+    let (old, new) = (start(&dir, "old")?, start(&dir, "new")?);
+    let mut mover = start_invited(&dir, "mover", &old.run("invite")?)?;
+    let join = format!("join {}", new.run("invite")?);
+    mover.fails(&join, "--force")?;
+    mover.run(&format!("{join} --force"))?;
+    old.shows("nodes --state left", "mover")?;
+    new.omits("nodes --all", "old")?;
+
+    fs::rename(mover.state_dir(), dir.path().join("deleted"))?;
+    mover.stop()?;
+    mover.restart()?;
+    mover.sees("mover new")
+}
+
+#[test]
+fn key_file_works_after_rotation_until_it_is_replaced() -> Result<()> {
+    let dir = TestDir::new()?;
+    let mut first = start(&dir, "first")?;
+    first.run("key rotate")?;
+    first.stop()?;
+    first.restart()?;
+    let second = start_root(&dir, "second", &first)?;
+    second.sees("first second")?;
+    second.run("config set labels.site north")?;
+    first.shows("members", "second")?;
+    ensure!(
+        first
+            .run("revoke second --json")?
+            .contains("holds the root secret")
+    );
+
+    second.run("drain first --reason ignored")?;
+    first
+        .run(&format!(
+            "join --timeout 0s --address {}",
+            second.spec().listen
+        ))
+        .ok();
+    first.shows("status --json", "settings.dropped.revoked")?;
+    first.omits("drain", "ignored")?;
+
+    let backup = dir.path().join("settings.json");
+    fs::write(&backup, first.run("settings --json")?)?;
+    first.stop()?;
+    fs::write(first.state_dir().join("cluster.keys"), "ee".repeat(32))?;
+    first.restart()?;
+    first.omits("audit", "revoke")?;
+    first.run(&format!("settings --import {}", backup.display()))?;
+    first.shows("config get", "labels.site north cluster")
+}
+
+#[test]
+#[ignore = "slow; run by make test-long"]
+fn discovery_works_after_rotation() {
+    Cluster::test(
+        || Cluster::without_daemons(crate::harness::BINARY, 2, Family::Both),
+        |cluster| {
+            for index in 0..2 {
+                let mut spec = cluster.spec(index);
+                (spec.join, spec.config) = (Vec::new(), peermon_testbed::WITHOUT_PROBES.into());
+                cluster.add(spec)?;
+                if index == 0 {
+                    let first = &mut cluster.daemons[0];
+                    first.sees("node-1")?;
+                    first.run("key rotate")?;
+                    first.stop()?;
+                    first.restart()?;
+                }
+            }
+            cluster.daemons[0].sees("node-1 node-2")
+        },
+    );
+}
+
+#[test]
+fn reinstalled_node_is_listed_once_and_dead_node_can_be_forgotten() -> Result<()> {
+    let dir = TestDir::new()?;
+    let admin = start(&dir, "admin")?;
+    let other = start_root(&dir, "other", &admin)?;
+    let mut worker = start_root(&dir, "worker", &admin)?;
+    other.sees("admin other worker")?;
+    admin.sees("admin other worker")?;
+    admin.fails("forget worker", "stop it first")?;
+
+    worker.stop()?;
+    admin.sees("admin other")?;
+    fs::remove_file(worker.state_dir().join("node.key"))?;
+    worker.restart()?;
+    admin.sees("admin other worker")?;
+    assert_eq!(admin.run("nodes")?.matches("worker").count(), 1);
+    admin.fails("revoke worker", "2 members match")?;
+
+    worker.stop()?;
+    admin.sees("admin other")?;
+    admin.run("forget worker")?;
+    other.omits("nodes --all", "worker")?;
+    worker.restart()?;
+    other.sees("admin other worker")
+}

@@ -1,0 +1,155 @@
+//! Replication, drains and run-time configuration.
+
+use crate::harness::{BINARY, Cli, start, start_root, start_with};
+use anyhow::Result;
+use peermon_testbed::{Cluster, Daemon, Family, Signal, TestDir};
+
+#[test]
+fn changes_in_a_partition_converge_and_survive_a_restart() {
+    const ALL: &str = "node-1 node-2 node-3 node-4";
+    Cluster::test(
+        || Cluster::new(BINARY, 4, Family::Both),
+        |cluster| {
+            let (left, right) = (&cluster.daemons[0], &cluster.daemons[3]);
+            cluster
+                .daemons
+                .iter()
+                .try_for_each(|daemon| daemon.sees(ALL))?;
+            left.run("config set labels.deleted yes")?;
+            cluster.testbed.partition(&[0, 1])?;
+            left.sees("node-1 node-2")?;
+            right.sees("node-3 node-4")?;
+
+            for command in [
+                "config set labels.shared left",
+                "config unset labels.deleted",
+                "forget node-3",
+                "key rotate",
+            ] {
+                left.run(command)?;
+            }
+            for command in [
+                "config set labels.shared right",
+                "drain node-2 --reason fans",
+                "key rotate",
+            ] {
+                right.run(command)?;
+            }
+
+            cluster.testbed.heal()?;
+            left.shows(
+                "config get labels",
+                "labels.shared right cluster node-[1-4]",
+            )?;
+            for daemon in &cluster.daemons {
+                daemon.sees(ALL)?;
+                daemon.shows("drain", "fans")?;
+                daemon.omits("settings", "deleted")?;
+            }
+
+            // Start each node alone, so that it has only its own disk.
+            let expected = (left.json("settings")?, left.key()?);
+            cluster.daemons.iter_mut().try_for_each(Daemon::stop)?;
+            for daemon in &mut cluster.daemons {
+                daemon.restart()?;
+                daemon.shows("config get labels", "labels.shared right")?;
+                assert_eq!((daemon.json("settings")?, daemon.key()?), expected);
+                daemon.kill()?;
+            }
+            cluster.daemons.iter_mut().try_for_each(Daemon::restart)?;
+            cluster
+                .daemons
+                .iter()
+                .try_for_each(|daemon| daemon.sees(ALL))
+        },
+    );
+}
+
+#[test]
+fn drained_node_is_monitored_but_not_recommended() -> Result<()> {
+    let dir = TestDir::new()?;
+    let admin = start(&dir, "admin")?;
+    let worker = start_root(&dir, "worker", &admin)?;
+    admin.shows("best -n 2", "worker")?;
+    admin.fails("drain worker,typo --reason disk", "typo")?;
+
+    admin.run("drain worker --reason disk")?;
+    for daemon in [&admin, &worker] {
+        daemon.shows("best -n 2 --explain", "worker: drained: disk")?;
+        daemon.shows("nodes", "drained")?;
+        daemon.omits("best -n 2", "worker")?;
+        daemon.sees("admin worker")?;
+    }
+    worker.run("undrain worker")?;
+    admin.shows("best -n 2", "worker")?;
+
+    admin.run("drain worker --reason brief --for 3s")?;
+    worker.shows("show worker", "brief")?;
+    worker.shows("best -n 2", "worker")
+}
+
+#[test]
+fn overrides_are_validated_applied_and_removed() -> Result<()> {
+    let dir = TestDir::new()?;
+    let mut first = start_with(&dir, "n1", |spec| spec.config += "labels.rack = 'local'\n")?;
+    let mut second = start_root(&dir, "n2", &first)?;
+    first.sees("n1 n2")?;
+    for (setting, message) in [
+        ("cpu_budget lots", "cpu_budget must be"),
+        ("collector_periods.nothing 5s", "nothing"),
+        ("ebpf true", "cannot be set at run time"),
+        ("probes.write /etc", "cannot be set at run time"),
+    ] {
+        first.fails(&format!("config set {setting}"), message)?;
+    }
+    first.omits("settings", "config")?;
+
+    assert_eq!(
+        first.run("config set labels.rack r2 --nodes n2")?,
+        "Applied on 1 of 1 nodes.\n"
+    );
+    first.shows(
+        "config get labels",
+        "labels.rack local file n1 labels.rack r2 cluster n2",
+    )?;
+    first.shows("show n2 --json", r#""label.rack": "r2""#)?;
+
+    second.shows("status --json", r#""name": "cgroups""#)?;
+    second.stop()?;
+    first.sees("n1")?;
+    assert_eq!(
+        first.run("config set without_collectors cgroups")?,
+        "Applied on 1 of 2 nodes.\n"
+    );
+    second.restart()?;
+    first.shows("config get", "without_collectors cgroups cluster n[1-2]")?;
+    second.omits("status --json", r#""name": "cgroups""#)?;
+
+    // An override outlasts a reload.
+    first.run("config set labels.rack all")?;
+    first.configure(&format!("{}labels.row = '7'", first.spec().config))?;
+    first.signal(Signal::HUP)?;
+    first.shows(
+        "config get --nodes n1",
+        "labels.rack all cluster n1 labels.row 7 file",
+    )?;
+    first.run("config unset labels.rack")?;
+    second.shows("show n1 --json", r#""label.rack": "local""#)
+}
+
+#[test]
+fn change_that_cannot_be_stored_is_refused() -> Result<()> {
+    let dir = TestDir::new()?;
+    let admin = start(&dir, "admin")?;
+    let key = admin.key()?;
+    // Even root cannot replace a directory with a file.
+    let obstacle = admin.state_dir().join("settings.new");
+    std::fs::create_dir(&obstacle)?;
+    admin.fails("key rotate", "nothing was changed")?;
+    assert_eq!(admin.key()?, key);
+
+    std::fs::remove_dir(obstacle)?;
+    admin.run("key rotate")?;
+    assert_ne!(admin.key()?, key);
+    Ok(())
+}
