@@ -260,6 +260,7 @@ export function findProblem(n: Node): { message: string; severe: boolean } | nul
   if (state === "suspect") return { message: "suspect: missed its last update", severe: false };
   if (state === "stale") return { message: `zone unreachable for ${since}`, severe: false };
   if (state === "left") return null;
+  if (n.view.drained) return { message: `drained: ${n.view.drained}`, severe: false };
 
   const notices = n.view.notices.filter((x) => x.topic.startsWith("health"));
   const health = n.vital("health");

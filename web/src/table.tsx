@@ -454,6 +454,8 @@ function Cell({
         <a href={nodeUrl(node.view.id)}>{node.view.name}</a>
       </th>
     );
+  if (column.name === "state" && node.view.state === "alive" && node.view.drained)
+    return <td class="warn">drained</td>;
   if (column.name === "state") return <td class={`state-${node.view.state}`}>{node.view.state}</td>;
   if (column.name === "age")
     return (

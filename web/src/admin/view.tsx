@@ -1,0 +1,22 @@
+// The administration view.
+
+import { Tokens } from "../access/tokens";
+import { Invitations, Members } from "./membership";
+import { Audit, Drains, Overrides } from "./settings";
+import "./admin.css";
+
+export function Admin() {
+  return (
+    <>
+      <h1>Administration</h1>
+      <div class="admin">
+        <Members />
+        <Invitations />
+        <Drains />
+        <Overrides />
+        <Tokens />
+        <Audit />
+      </div>
+    </>
+  );
+}
