@@ -130,6 +130,11 @@ impl Fleet {
         self.join_seconds
     }
 
+    /// Returns the daemons.
+    pub fn daemons(&self) -> &[Daemon] {
+        &self.daemons
+    }
+
     /// Checks that every daemon reports all daemons as alive.
     ///
     /// # Errors
