@@ -31,6 +31,8 @@ pub(crate) fn isolated(test: impl FnOnce(&TestDir) -> Result<()> + Send + 'stati
 /// Retries `check` until it succeeds.
 pub(crate) fn until(what: &str, mut check: impl FnMut() -> Result<()>) -> Result<()> {
     wait_for(what, Duration::from_mins(1), || {
+        // The checks run queries, which are too expensive for the default polling rate.
+        std::thread::sleep(Duration::from_millis(200));
         check().map_err(|e| format!("{e:#}"))
     })
     .map(drop)
