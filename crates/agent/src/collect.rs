@@ -241,7 +241,7 @@ pub(crate) fn collector_config(config: &Config) -> Result<peermon_collector::Con
         intervals: periods,
         published,
         system_window,
-                hardware_counters: config.hardware_counters,
+        hardware_counters: config.hardware_counters,
         processes,
     })
 }
