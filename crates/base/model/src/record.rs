@@ -63,6 +63,12 @@ impl Extension {
     pub const DRAINED: Extension = Extension(5);
     /// Present if the node can read an external store.
     pub const ARCHIVE: Extension = Extension(6);
+    /// A digest of the services that are registered on the node.
+    pub const SERVICES: Extension = Extension(7);
+    /// A summary of the targets that the node polls.
+    pub const TARGETS: Extension = Extension(8);
+    /// The nodes that a batch scheduler has allocated or drained.
+    pub const SCHEDULER: Extension = Extension(9);
 }
 
 /// A node's signed description of itself: identity, addresses, facts and notices.
