@@ -69,11 +69,11 @@ impl Names {
     fn for_arg(arg: &Arg) -> Option<Names> {
         Some(match arg.get_value_names()?.first()?.as_str() {
             "NODE" => Names::Nodes,
-            "NODESET" => Names::NodesAndGroups,
+            "SET" => Names::NodesAndGroups,
             "GROUP" => Names::Groups,
             "KEY[=VALUE]" => Names::Labels,
             "ZONE" => Names::Zones,
-            "METRICS" => Names::Vitals,
+            "SELECTOR" => Names::Vitals,
             "EXPR" => Names::Metrics,
             "COLUMN|METRIC" => Names::SortKeys,
             _ => return None,

@@ -31,7 +31,7 @@ Examples:
   peermon nodes --json | jq -r '.[] | select(.vitals[\"cpu.busy\"] < 0.1) | .name'")]
 pub(crate) struct Args {
     /// Node set to list, such as 'node[1-3,10]' or '@idle!node7' (see `peermon groups`)
-    #[arg(value_name = "NODESET")]
+    #[arg(value_name = "SET")]
     names: Option<String>,
     /// Filter by state; down and left imply --all
     #[arg(long, value_enum, value_name = "STATE")]

@@ -52,7 +52,7 @@ pub(crate) struct Args {
     #[arg(
         long,
         short = 'w',
-        value_name = "NODESET",
+        value_name = "SET",
         conflicts_with = "group",
         conflicts_with_all = RANKING_OPTIONS
     )]
