@@ -151,7 +151,7 @@ mod tests {
         cluster.edit_record(1, |record| {
             record
                 .facts
-                .put("label.{}", Some("rack"), Value::text("r1"))
+                .put("label.{}", Some("rack"), Value::text("r1"));
         });
         cluster.crash(2);
         let table = cluster.node(0).host.table();

@@ -60,7 +60,7 @@ impl Exporter {
                 match result {
                     Ok(page) => pages.push((name.as_str(), page)),
                     Err(error) => {
-                        self.problem = Some(format!("cannot read the history of {name}: {error}"))
+                        self.problem = Some(format!("cannot read the history of {name}: {error}"));
                     }
                 }
             }

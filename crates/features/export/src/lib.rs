@@ -43,7 +43,7 @@ async fn run(cx: Context, archive: Archive) {
             .filter(|export| !export.options.read_only);
         let exporters = async {
             join_all(writing.map(|export| Exporter::new(&cx, export).run())).await;
-            std::future::pending().await
+            std::future::pending::<()>().await;
         };
         let changed = async {
             config
