@@ -478,7 +478,8 @@ fn parse(text: &[u8], init_mounts: &[u8]) -> Vec<Arc<Mount>> {
         let fs_type = String::from_utf8_lossy(fs_type).into_owned();
         list.retain(|m| m.mountpoint != mountpoint);
 
-        if is_sandbox_mount {
+        // `peermon mount` stores nothing, and a suspended one must not count as a hung file system.
+        if is_sandbox_mount || device == b"peermon" {
             continue;
         }
         if is_reported(&mountpoint, &fs_type) {
@@ -583,7 +584,7 @@ mod tests {
     fn mounts_are_parsed() {
         let text = b"/dev/sda1 / ext4 rw 0 0\nproc /proc proc rw 0 0\nnas:/x /mnt/my\\040files nfs4 rw 0 0\n\
             //win/share /mnt/my-files cifs rw 0 0\noverlay /var/lib/docker/overlay2/1/merged overlay rw 0 0\n\
-            /dev/old /data xfs rw 0 0\n/dev/new /data ext4 rw 0 0\nshort line\n";
+            /dev/old /data xfs rw 0 0\n/dev/new /data ext4 rw 0 0\npeermon /c fuse rw 0 0\nshort line\n";
         let actual: Vec<_> = parse(text, b"")
             .iter()
             .map(|m| format!("{} {} {:?}", m.instance, m.labels[0].1, m.server))

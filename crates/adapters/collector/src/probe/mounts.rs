@@ -90,7 +90,8 @@ pub(super) fn parse_remote_mounts(mounts: &[u8]) -> (Vec<(PathBuf, String)>, Vec
         remote.retain(|(p, _)| *p != mountpoint);
         if fs_type == "autofs" {
             autofs_dirs.push(mountpoint);
-        } else if is_remote(&fs_type) {
+        } else if is_remote(&fs_type) && device != b"peermon" {
+            // Jobs can run without `peermon mount`, so its failure must not affect placement.
             let device = String::from_utf8_lossy(device);
             remote.push((mountpoint, server(&device).unwrap_or(&device).to_string()));
         }
@@ -165,6 +166,11 @@ mod tests {
             select_mounts(text),
             [("/home", "srv"), ("/a b", "x")].map(|(p, s)| (PathBuf::from(p), s.to_string()))
         );
+    }
+
+    #[test]
+    fn cluster_file_system_is_not_probed() {
+        assert_eq!(select_mounts(b"peermon /cluster fuse rw 0 0\n"), []);
     }
 
     #[test]
