@@ -6,7 +6,7 @@ use peermon_api::Error;
 use peermon_api::channels::{Wait, Watch};
 use peermon_expr::Expression;
 use peermon_expr::series::{Evaluator, Units};
-use peermon_model::{Selector, units};
+use peermon_model::{Selector, Unit, units};
 use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -154,6 +154,10 @@ impl Plan {
             return Err("min and max must be numbers, and min must not exceed max".into());
         }
 
+        if handlers.function != Some(Function::Rate) {
+            check_ratio_bounds(watch, &selectors, units)?;
+        }
+
         let Trigger { hold, clear } = trigger.clone().unwrap_or_default();
         let hold = seconds("for", hold.filter(|hold| *hold != 0.0))?;
         let aggregate = watch.aggregate.as_deref();
@@ -225,6 +229,28 @@ fn check_combination(watch: &Watch) -> Result<(), String> {
     } else {
         return Ok(());
     })
+}
+
+/// Rejects `--min 90` where `90%` is meant, which would silently pass nothing.
+fn check_ratio_bounds(
+    watch: &Watch,
+    selectors: &[Selector],
+    units: Units<'_>,
+) -> Result<(), String> {
+    let is_ratio = |selector: &Selector| {
+        !selector.name().contains('*') && units(selector) == Some(Unit::Ratio)
+    };
+    let bound = watch
+        .min
+        .into_iter()
+        .chain(watch.max)
+        .find(|bound| *bound > 1.0);
+    match bound.zip(selectors.first()) {
+        Some((bound, first)) if selectors.iter().all(is_ratio) => Err(format!(
+            "{bound} is out of range: {first} is a ratio from 0 to 1; write a percentage, such as 90%"
+        )),
+        _ => Ok(()),
+    }
 }
 
 fn parse_deadband(text: &str) -> Result<Deadband, String> {

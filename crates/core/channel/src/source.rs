@@ -19,6 +19,8 @@ pub struct Source {
     selectors: Vec<Selector>,
     derived: Option<Derived>,
     filter: Option<Evaluator>,
+    /// Whether the filter needs samples and has had none, as with a misspelled name.
+    filter_lacks_input: bool,
     pipeline: Pipeline,
     /// The series that a sampler provides. Their samples on the bus are ignored.
     sampled: BTreeSet<SeriesId>,
@@ -40,6 +42,10 @@ impl Source {
             derived: plan
                 .expression
                 .map(|expression| Derived::new(plan.name, expression, plan.clear, plan.hold)),
+            filter_lacks_input: plan
+                .filter
+                .as_ref()
+                .is_some_and(|filter| !filter.reads_only_table()),
             filter: plan.filter,
             pipeline: Pipeline::new(plan.handlers, series_max, now),
             sampled: BTreeSet::new(),
@@ -163,7 +169,7 @@ impl Source {
     pub fn status(&self) -> Status {
         let ignored = self.derived.as_ref().map_or(0, Derived::dropped);
         Status {
-            matched: !self.pipeline.is_empty(),
+            matched: !self.pipeline.is_empty() && !self.filter_lacks_input,
             dropped: self.missed + ignored + self.pipeline.dropped() + self.queue.dropped(),
             slowdown: self.slowdown,
         }
@@ -197,7 +203,7 @@ impl Source {
         let points = points.iter().filter(is_used);
         if let Some(filter) = &mut self.filter {
             for point in points.clone() {
-                filter.push(point);
+                self.filter_lacks_input &= !filter.push(point);
             }
         }
 

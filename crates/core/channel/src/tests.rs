@@ -159,3 +159,18 @@ fn invalid_definitions_name_the_problem() {
         assert!(error.contains(problem), "{query}: {error}");
     }
 }
+
+#[test]
+fn bounds_of_a_ratio_must_not_exceed_one() {
+    for (query, is_valid) in [
+        ("selector=a&min=90", false),
+        ("selector=a&max=10", false),
+        ("selector=a&min=0.9&max=1", true),
+        ("selector=a&min=90&function=rate", true),
+        ("selector=a.*&min=90", true),
+    ] {
+        let watch: Watch = codec::decode_request(&Watch::ROUTE, query.as_bytes()).expect(query);
+        let plan = Plan::new(&watch.into(), &|_| Some(Unit::Ratio));
+        assert_eq!(plan.is_ok(), is_valid, "{query}");
+    }
+}

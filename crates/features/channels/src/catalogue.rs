@@ -92,13 +92,24 @@ pub(crate) fn describe_no_match(bus: &Bus, selectors: &[Selector]) -> String {
             .take(LISTED_MAX)
             .map(|point| point.series.key.metric.as_str())
     };
+    // Leave out the selectors that match here, unless all of them do.
+    let is_known = |selector: &&Selector| {
+        let is_fact = bus
+            .builtin()
+            .resolve(selector.name())
+            .is_some_and(|(metric, _)| metric.kind == Kind::Fact);
+        is_fact || all.iter().any(|point| selector.matches(&point.series.key))
+    };
+    let (known, unknown): (Vec<_>, Vec<_>) = selectors.iter().partition(is_known);
+    let selectors = if unknown.is_empty() { known } else { unknown };
+
     let hint = selectors
         .first()
         .and_then(|selector| nearest(selector.name(), names()));
     let hint = hint.map_or("see `peermon metrics`".into(), |name| {
         format!("did you mean {name}?")
     });
-    let selectors: Vec<_> = selectors.iter().map(Selector::to_string).collect();
+    let selectors: Vec<_> = selectors.into_iter().map(Selector::to_string).collect();
     format!(
         "no samples of {} yet, still waiting; {hint}",
         selectors.join(", ")

@@ -10,6 +10,9 @@ use peermon_runtime::Context;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+/// Names in one notice.
+const ABSENT_NAMES_MAX: usize = 10;
+
 pub(crate) struct Fanout {
     cx: Context,
     plan: Plan,
@@ -149,7 +152,7 @@ impl Fanout {
         }
     }
 
-    /// Tells the clients if no node or no series matches.
+    /// Tells the clients if no node or no series matches, or if a named node does not exist.
     pub(crate) fn report_no_match(&mut self, nodes: &str) {
         let matched = self
             .sources
@@ -160,6 +163,8 @@ impl Fanout {
             format!("no node matches {nodes:?} yet, still waiting; see `peermon nodes`")
         } else if matched == Some(false) {
             catalogue::describe_no_match(&self.cx.bus, &self.plan.inputs())
+        } else if let Some(absent) = self.absent_nodes() {
+            format!("no node is named {absent} yet, still waiting; see `peermon nodes`")
         } else {
             return;
         };
@@ -197,6 +202,19 @@ impl Fanout {
             throttled: statuses().any(|status| status.slowdown.is_some()),
             ..ChannelView::default()
         }
+    }
+
+    /// Lists the selected names that no node has.
+    fn absent_nodes(&self) -> Option<String> {
+        let present: BTreeSet<_> = self.sources.values().map(|source| &source.name).collect();
+        let mut absent = self.selected.iter().filter(|name| !present.contains(name));
+        let listed: Vec<_> = absent
+            .by_ref()
+            .take(ABSENT_NAMES_MAX)
+            .map(String::as_str)
+            .collect();
+        let rest = if absent.next().is_some() { ", ..." } else { "" };
+        (!listed.is_empty()).then(|| listed.join(", ") + rest)
     }
 
     fn deliver(&mut self, points: &[Point]) {

@@ -138,6 +138,34 @@ async fn nodes_that_join_are_included_and_gaps_are_marked() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
+async fn misspelled_nodes_and_filter_inputs_are_reported() -> Result<()> {
+    let cluster = cluster(1);
+    let cx = cluster.node(0);
+    push(&cx, &[1.0]).await?;
+    for (nodes, filter, expected) in [
+        ("n0,typo", "value > 0", Some("no node is named typo yet")),
+        ("n0", "app.typo > 0", Some("no samples of app.typo yet")),
+        ("n0", "value > 5", None),
+        ("n0", "app.x > 5", None),
+        ("n0", "cpu.threads > 5000", None),
+        ("n0", "state == \"down\"", None),
+    ] {
+        let request = Watch {
+            nodes: Some(nodes.into()),
+            filter: Some(filter.into()),
+            ..watch()
+        };
+        let mut stream = cx.subscribe(&request).await?;
+        sleep(LEASE).await;
+        let updates = drain(&mut stream).await?;
+        let notice = updates.iter().flat_map(|update| &update.notices).next();
+        let problem = notice.and_then(|notice| notice.message.split(',').next());
+        assert_eq!(problem, expected, "{filter}");
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
 async fn stalled_client_loses_only_its_own_samples() -> Result<()> {
     let cluster = cluster(1);
     let cx = cluster.node(0);
