@@ -80,6 +80,15 @@ async fn search(cx: Context, _: Caller, request: FindProcesses) -> Result<FoundP
         .buffer_unordered(REQUESTS_MAX);
 
     let mut found = FoundProcesses::default();
+    let mut absent = selector.names(&table);
+    for node in &table.nodes {
+        absent.remove(node.record.name.as_str());
+    }
+    for name in absent {
+        found
+            .unanswered
+            .insert(name, "no such node; see `peermon nodes`".into());
+    }
     while let Ok(Some((peer, response))) = timeout_at(deadline, responses.next()).await {
         let name = pending.remove(&peer).unwrap_or_default();
         match response {

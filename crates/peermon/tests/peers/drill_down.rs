@@ -99,6 +99,8 @@ fn search_finds_idle_processes_unless_the_node_hides_users() {
                 .all(|p| p.user.as_deref() == Some("nobody"))
         );
 
+        wait_for_output(cluster, 0, "ps --nodes node-1,typo --json", "no such node")?;
+
         let error = run(cluster, 0, "ps --user no-such-user").expect_err("an unknown user");
         ensure!(error.contains("unknown user"), "{error}");
         Ok(())
