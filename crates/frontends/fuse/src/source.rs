@@ -6,7 +6,7 @@ use crate::{Daemon, TICK};
 use fuser::Errno;
 use peermon_api::channels::{ListMetrics, Watch, WatchEvent, WatchSample, WatchUpdate};
 use peermon_api::files::WatchFile;
-use peermon_api::{ConnectionExt, Next, Subscription};
+use peermon_api::{ConnectionExt, FactValue, Next, Subscription};
 use peermon_model::{SeriesKey, Timestamp};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -42,9 +42,14 @@ pub(crate) fn open(daemon: &dyn Daemon, item: &Item, controls: &Watch) -> Result
             node: Some(node.to_string()),
             ..ListMetrics::default()
         };
-        if daemon.call(&request)?.series.is_empty() {
-            let message = format!("{node} has no metric {name}; see {node}/metrics.tsv");
-            return Err(Failure::new(Errno::ENOENT, message));
+        // A pattern without wildcards or labels also lists the names that contain it.
+        let is_selector = name.contains(['*', '{']);
+        let listed = daemon.call(&request)?.series;
+        if !listed
+            .iter()
+            .any(|series| is_selector || series.sample.metric == **name)
+        {
+            return Ok(Box::new(Fact::fetch(daemon, node, name)?));
         }
     }
     Ok(source)
@@ -137,6 +142,44 @@ impl Source for ProcFile {
             Next::Timeout => Err(overdue()),
             Next::Closed => Err(Failure::closed()),
         }
+    }
+}
+
+/// A metric without samples, such as `mem.total`. It expires, so that a change is seen.
+struct Fact {
+    text: Option<String>,
+    fetched: Instant,
+}
+
+impl Fact {
+    fn fetch(daemon: &dyn Daemon, node: &str, name: &str) -> Result<Fact> {
+        let text = match daemon.node(node)?.facts.remove(name) {
+            Some(FactValue::Number(number)) => format!("{number}\n"),
+            Some(FactValue::Text(text)) => text + "\n",
+            None => {
+                let message = format!("{node} has no metric {name}; see {node}/metrics.tsv");
+                return Err(Failure::new(Errno::ENOENT, message));
+            }
+        };
+        Ok(Fact {
+            text: Some(text),
+            fetched: Instant::now(),
+        })
+    }
+}
+
+impl Source for Fact {
+    fn next(&mut self) -> Result<Option<Content>> {
+        if self.fetched.elapsed() > SERIES_LATENESS_MAX {
+            return Err(overdue());
+        }
+        if self.text.is_none() {
+            std::thread::sleep(TICK);
+        }
+        Ok(self.text.take().map(|text| Content {
+            text: text.into(),
+            time: Timestamp::default(),
+        }))
     }
 }
 

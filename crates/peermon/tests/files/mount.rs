@@ -105,6 +105,8 @@ fn control_files_filter_metrics_and_define_channels() -> Result<()> {
             eventually holds metrics/load.1 41.25
             eventually fails 'No such file' 'cat metrics/app.absent'
             grep 'remote has no metric app.absent' ../error
+            eventually fails 'No such file' 'cat metrics/load'
+            eventually holds metrics/cpu.threads 64
 
             # A sample of lane b shows that the earlier one of lane a has been handled.
             control=control/metrics/app.level
