@@ -3,7 +3,7 @@
 use crate::Failure;
 use crate::duration::parse_seconds;
 use peermon_api::channels::{Watch, WatchSample};
-use peermon_api::{Next, Subscribe, Subscription};
+use peermon_api::{Error, Next, Subscribe, Subscription};
 use peermon_channel::parse_quantity;
 use peermon_model::SeriesKey;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -109,7 +109,7 @@ pub(crate) fn series_name(sample: &WatchSample) -> String {
 pub(crate) fn next_item<R: Subscribe>(
     stream: &mut Subscription<R>,
     deadline: Option<Instant>,
-) -> Result<Option<R::Item>, Failure> {
+) -> Result<Option<R::Item>, Interruption> {
     loop {
         let remaining = deadline.map_or(POLL_INTERVAL, |end| {
             end.saturating_duration_since(Instant::now())
@@ -117,15 +117,33 @@ pub(crate) fn next_item<R: Subscribe>(
         if remaining.is_zero() {
             return Ok(None);
         }
-        match stream.next_timeout(remaining.min(POLL_INTERVAL))? {
+        match stream
+            .next_timeout(remaining.min(POLL_INTERVAL))
+            .map_err(Interruption::Daemon)?
+        {
             Next::Item(item) => return Ok(Some(item)),
-            Next::Timeout if is_stdout_closed() => return Err(Failure::OutputClosed),
+            Next::Timeout if is_stdout_closed() => return Err(Interruption::OutputClosed),
             Next::Timeout => {}
             Next::Closed => {
-                return Err(Failure::new(
-                    "the daemon closed the stream; check `peermon status`",
-                ));
+                return Err(Interruption::Daemon(Error::Unavailable(
+                    "the daemon closed the stream; check `peermon status`".into(),
+                )));
             }
+        }
+    }
+}
+
+/// Why a stream has no next item.
+pub(crate) enum Interruption {
+    OutputClosed,
+    Daemon(Error),
+}
+
+impl From<Interruption> for Failure {
+    fn from(interruption: Interruption) -> Failure {
+        match interruption {
+            Interruption::OutputClosed => Failure::OutputClosed,
+            Interruption::Daemon(error) => error.into(),
         }
     }
 }

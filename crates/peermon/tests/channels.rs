@@ -5,7 +5,7 @@ use peermon_api::channels::*;
 use peermon_api::{ConnectionExt, Error, Next, Service, Subscription};
 use peermon_testbed::{Cluster, Daemon, Family, Signal, report, wait_for};
 use std::io::{Read, Seek, Write};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_peermon");
@@ -239,6 +239,47 @@ fn failed_subscribers_and_sources_affect_no_other_client() {
 }
 
 #[test]
+fn watch_and_push_survive_bad_lines_and_a_restart_of_their_daemon() {
+    Cluster::test(
+        || start(1, ""),
+        |cluster| {
+            let daemon = &mut cluster.daemons[0];
+            let (socket, log) = (daemon.socket(), tempfile::NamedTempFile::new()?);
+            let spawn = |arguments: &str| {
+                let file = std::fs::File::options().append(true).open(log.path())?;
+                Command::new(BINARY)
+                    .env("PEERMON_API", &socket)
+                    .args(arguments.split(' '))
+                    .stdin(Stdio::piped())
+                    .stdout(file.try_clone()?)
+                    .stderr(file)
+                    .spawn()
+            };
+            let logged = |text: &str| Ok(std::fs::read_to_string(log.path())?.contains(text));
+            let mut watcher = spawn("watch app.x --min 1 --count 2 --timeout 3m --json")?;
+            let mut pusher = spawn("push app.x")?;
+            let mut input = pusher.stdin.take().context("no pipe")?;
+
+            writeln!(input, "starting\n{}\n1", "9".repeat(5000))?;
+            until("the first sample", || logged("\"value\":1.0"))?;
+            ensure!(logged("line 1: expected a number")? && logged("line 2: lines are")?);
+
+            daemon.kill()?;
+            writeln!(input, "0")?;
+            until("the failed push", || logged("line 4: "))?;
+            daemon.restart()?;
+            until("the gap", || logged("\"event\":\"gap\""))?;
+            writeln!(input, "2")?;
+            ensure!(watcher.wait()?.success() && logged("\"value\":2.0")?);
+
+            drop(input);
+            ensure!(!pusher.wait()?.success() && logged("errors: 3")?);
+            Ok(())
+        },
+    );
+}
+
+#[test]
 fn bad_input_and_a_flood_of_series_get_clear_errors() {
     Cluster::test(
         || start(1, ""),
@@ -249,6 +290,7 @@ fn bad_input_and_a_flood_of_series_get_clear_errors() {
                 ("watch cpu.bsy --timeout 5s", "", "did you mean cpu.busy"),
                 ("wait mem.avialable>1GiB --timeout 5s", "", "mem.available"),
                 ("wait app.never>1 --timeout 200ms", "", "timed out"),
+                ("watch cpu.busy --min 90 --timeout 5s", "", "such as 90%"),
                 ("push net.eth9.rx.bytes 1", "", "built-in"),
                 ("push", "app.x 1\napp.x many", "line 2"),
             ] {

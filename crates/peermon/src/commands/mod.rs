@@ -126,7 +126,7 @@ impl Command {
             Command::Metrics(args) => metrics::run(&args, &connect(connection)?, output),
             Command::Watch(args) => watch::run(&args, &connect(connection)?, output),
             Command::Wait(args) => wait::run(&args, &connect(connection)?, output),
-            Command::Push(args) => push::run(&args, &connect(connection)?),
+            Command::Push(args) => push::run(&args, &connect(connection)?, output),
             Command::Channel(args) => channel::run(*args, &connect(connection)?, output),
             Command::Groups(args) => groups::run(&args, &connect(connection)?, output),
             Command::Ssh(args) => ssh::run(&args, &connect(connection)?, output),

@@ -1,5 +1,6 @@
 use crate::Failure;
 use crate::duration::parse_seconds;
+use crate::output::{Output, sanitise};
 use peermon_api::channels::{Push, PushSample};
 use peermon_api::{Connection, ConnectionExt};
 use peermon_channel::parse_quantity;
@@ -9,6 +10,8 @@ use std::io::{BufRead, BufReader, Read};
 /// Keeps a request below the daemon's size limit even with the longest labels.
 const BATCH_MAX: usize = 500;
 const LINE_BYTES_MAX: usize = 4096;
+/// Further problems with standard input are only counted.
+const WARNINGS_MAX: u64 = 10;
 
 /// Publish an application metric on this node
 ///
@@ -43,7 +46,11 @@ pub(crate) struct Args {
     ttl: Option<f64>,
 }
 
-pub(crate) fn run(args: &Args, client: &dyn Connection) -> Result<(), Failure> {
+pub(crate) fn run(
+    args: &Args,
+    client: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
     let template = PushSample {
         metric: args
             .name
@@ -66,39 +73,76 @@ pub(crate) fn run(args: &Args, client: &dyn Connection) -> Result<(), Failure> {
     };
     match args.value {
         Some(_) => send(vec![template]),
-        None => push_lines(std::io::stdin(), &template, send),
+        None => push_lines(std::io::stdin(), &template, send, |problem| {
+            output.hint(&sanitise(problem)).ok();
+        }),
     }
 }
 
-/// Sends lines as soon as no more are waiting. The lines before an invalid one are still sent.
+/// Sends lines as soon as no more are waiting.
+///
+/// Exiting early would end the producer with SIGPIPE, so only a failure of the first request does.
+/// Other problems are passed to `warn`, and make the command fail at the end of the input.
 fn push_lines(
     input: impl Read,
     template: &PushSample,
-    send: impl Fn(Vec<PushSample>) -> Result<(), Failure>,
+    mut send: impl FnMut(Vec<PushSample>) -> Result<(), Failure>,
+    mut warn: impl FnMut(&str),
 ) -> Result<(), Failure> {
     let mut input = BufReader::with_capacity(64 * 1024, input);
-    let (mut line, mut batch) = (String::new(), Vec::new());
-    for number in 1_u64.. {
-        line.clear();
-        let parsed = match input
-            .by_ref()
-            .take(LINE_BYTES_MAX as u64)
-            .read_line(&mut line)
-        {
-            Ok(0) => break,
-            Ok(LINE_BYTES_MAX) => Err(format!("lines are limited to {LINE_BYTES_MAX} bytes")),
-            Ok(_) => parse_line(line.trim(), template).map(|sample| batch.extend(sample)),
-            Err(error) => Err(error.to_string()),
-        };
-
-        let is_due =
-            parsed.is_err() || batch.len() == BATCH_MAX || !input.buffer().contains(&b'\n');
-        if is_due && !batch.is_empty() {
-            send(std::mem::take(&mut batch))?;
+    let (mut line, mut batch) = (Vec::new(), Vec::new());
+    let (mut has_sent, mut problems) = (false, 0);
+    let mut report = |problem: String| {
+        problems += 1;
+        if problems <= WARNINGS_MAX {
+            warn(&problem);
         }
-        parsed.map_err(|problem| Failure::new(format!("line {number}: {problem}")))?;
+    };
+
+    for number in 1_u64.. {
+        let length = read_line(&mut input, &mut line)
+            .map_err(|error| Failure::new(format!("cannot read standard input: {error}")))?;
+        let parsed = match length {
+            0 => break,
+            LINE_BYTES_MAX => Err(format!("lines are limited to {LINE_BYTES_MAX} bytes")),
+            _ => str::from_utf8(&line)
+                .map_err(|error| error.to_string())
+                .and_then(|line| parse_line(line.trim(), template)),
+        };
+        match parsed {
+            Ok(sample) => batch.extend(sample),
+            Err(problem) => report(format!("line {number}: {problem}")),
+        }
+
+        let is_due = batch.len() == BATCH_MAX || !input.buffer().contains(&b'\n');
+        if is_due && !batch.is_empty() {
+            match send(std::mem::take(&mut batch)) {
+                Ok(()) => has_sent = true,
+                Err(failure) if has_sent => report(format!("line {number}: {failure}")),
+                Err(failure) => return Err(failure),
+            }
+        }
     }
-    Ok(())
+
+    match problems {
+        0 => Ok(()),
+        _ => Err(Failure::new(format!(
+            "some lines were not published (errors: {problems})"
+        ))),
+    }
+}
+
+/// Reads up to [`LINE_BYTES_MAX`] bytes of a line and skips the rest.
+fn read_line(input: &mut impl BufRead, line: &mut Vec<u8>) -> std::io::Result<usize> {
+    line.clear();
+    let length = input
+        .by_ref()
+        .take(LINE_BYTES_MAX as u64)
+        .read_until(b'\n', line)?;
+    if length == LINE_BYTES_MAX && !line.ends_with(b"\n") {
+        input.skip_until(b'\n')?;
+    }
+    Ok(length)
 }
 
 /// Returns `None` for blank lines and comments.

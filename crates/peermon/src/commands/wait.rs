@@ -1,7 +1,7 @@
 use crate::Failure;
 use crate::duration::parse_seconds;
 use crate::output::{Output, sanitise};
-use crate::subscription::next_item;
+use crate::subscription::{Interruption, next_item};
 use peermon_api::channels::Wait;
 use peermon_api::{Connection, ConnectionExt};
 use peermon_model::units::parse_duration;
@@ -61,13 +61,13 @@ pub(crate) fn run(
         allow_unknown: args.allow_unknown,
     })?;
     let deadline = args.timeout.map(|timeout| Instant::now() + timeout);
+    let mut holding = Vec::new();
 
     loop {
         let update = match next_item(&mut stream, deadline) {
             // Exiting with 0 would claim that the condition is true.
-            Err(Failure::OutputClosed) => continue,
-            update => update?
-                .ok_or_else(|| Failure::new(format!("timed out waiting for {}", args.expr)))?,
+            Err(Interruption::OutputClosed) => continue,
+            update => update?.ok_or_else(|| timed_out(&args.expr, &holding))?,
         };
         for notice in &update.notices {
             output.hint(&sanitise(&notice.message)).ok();
@@ -80,7 +80,16 @@ pub(crate) fn run(
                     .iter()
                     .try_for_each(|node| output.line(&sanitise(node)));
             }
-            (false, _) => {}
+            (false, _) => holding = update.nodes,
         }
     }
+}
+
+fn timed_out(condition: &str, holding: &[String]) -> Failure {
+    let mut message = format!("timed out waiting for {condition}");
+    if !holding.is_empty() {
+        message += "; it holds only on ";
+        message += &sanitise(&holding.join(", "));
+    }
+    Failure::new(message)
 }

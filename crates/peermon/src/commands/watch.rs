@@ -1,12 +1,16 @@
 use crate::Failure;
 use crate::output::{Output, sanitise};
-use crate::subscription::{WatchOptions, next_item, series_name};
+use crate::subscription::{Interruption, WatchOptions, next_item, series_name};
 use peermon_api::channels::{Watch, WatchEvent, WatchNotice, WatchSample};
-use peermon_api::{Connection, ConnectionExt};
+use peermon_api::{Connection, ConnectionExt, Error, Subscription};
 use peermon_model::Timestamp;
 use peermon_model::units::{self, parse_duration};
 use std::time::{Duration, Instant};
 use time::{OffsetDateTime, UtcOffset};
+
+/// Enough for the daemon to be restarted or upgraded.
+const RECONNECT_TIMEOUT: Duration = Duration::from_mins(1);
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Stream any metric from any nodes
 ///
@@ -52,7 +56,18 @@ pub(crate) fn run(
     let (mut seen, mut layout) = (0, Layout::default());
 
     while seen < count {
-        let Some(mut update) = next_item(&mut stream, deadline)? else {
+        let update = match next_item(&mut stream, deadline) {
+            Err(Interruption::Daemon(Error::Unavailable(_))) => {
+                output.hint("lost the connection to the daemon; reconnecting")?;
+                let lost = Instant::now();
+                stream = reconnect(client, &request, deadline)?;
+                print_notice(&gap(lost.elapsed()), args.json, output)?;
+                output.out.flush()?;
+                continue;
+            }
+            update => update?,
+        };
+        let Some(mut update) = update else {
             return match args.count {
                 None => Ok(()),
                 Some(_) => Err(Failure::new(format!(
@@ -74,6 +89,38 @@ pub(crate) fn run(
         output.out.flush()?;
     }
     Ok(())
+}
+
+/// Subscribes again once the daemon is back. Fails with the last error if it does not return.
+fn reconnect(
+    client: &dyn Connection,
+    request: &Watch,
+    deadline: Option<Instant>,
+) -> Result<Subscription<Watch>, Error> {
+    let limit = Instant::now() + RECONNECT_TIMEOUT;
+    let deadline = deadline.map_or(limit, |deadline| deadline.min(limit));
+    loop {
+        std::thread::sleep(RECONNECT_INTERVAL);
+        match client.subscribe(request) {
+            Err(Error::Unavailable(_)) if Instant::now() < deadline => {}
+            result => return result,
+        }
+    }
+}
+
+/// Returns the notice for a gap in the samples of all nodes.
+fn gap(length: Duration) -> WatchNotice {
+    let seconds = length.as_secs_f64();
+    WatchNotice {
+        event: WatchEvent::Gap,
+        node: "*".into(),
+        time: peermon_runtime::now(),
+        message: format!(
+            "the daemon resumed after a gap of {}",
+            units::seconds(seconds)
+        ),
+        amount: Some(seconds),
+    }
 }
 
 fn print_notice(notice: &WatchNotice, json: bool, output: &mut Output<'_>) -> Result<(), Failure> {
