@@ -60,6 +60,7 @@ function RecentTests() {
                 <td>{new Date(test.time * 1000).toLocaleString()}</td>
                 <td class={VERDICTS[test.verdict].style}>
                   {test.rule?.replaceAll("_", " ") ?? VERDICTS[test.verdict].label}
+                  {test.capped && " (capped)"}
                 </td>
                 <td class="number">{rate(test.forward_bits_per_second)}</td>
                 <td class="number">{rate(test.reverse_bits_per_second)}</td>

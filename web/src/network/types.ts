@@ -36,6 +36,7 @@ export interface TestSummary {
   b: string;
   verdict: Verdict;
   rule: string | null;
+  capped: boolean;
   forward_bits_per_second: number | null;
   reverse_bits_per_second: number | null;
 }

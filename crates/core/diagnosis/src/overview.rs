@@ -2,7 +2,7 @@
 
 use crate::flow::Flow;
 use crate::units::{bit_rate, delay};
-use crate::{Direction, Measurements, Transfer};
+use crate::{Baseline, Direction, Measurements, Transfer};
 use peermon_model::units::percent;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -19,8 +19,8 @@ pub struct OverviewRow {
     pub reverse: String,
 }
 
-/// Returns the rows that have a value. `earlier` is the previous throughput in each direction.
-pub(crate) fn rows(measurements: &Measurements, earlier: [Option<f64>; 2]) -> Vec<OverviewRow> {
+/// Returns the rows that have a value.
+pub(crate) fn rows(measurements: &Measurements, baseline: Option<&Baseline>) -> Vec<OverviewRow> {
     let mut rows = Vec::new();
     let mut add = |label: &str, value: &dyn Fn(&Flow<'_>) -> Option<String>| {
         let values = Flow::both(measurements).map(|flow| value(&flow));
@@ -35,15 +35,7 @@ pub(crate) fn rows(measurements: &Measurements, earlier: [Option<f64>; 2]) -> Ve
     };
 
     add("TCP", &|flow| flow.leg.tcp.as_ref().map(throughput));
-    add("TCP, earlier", &|flow| {
-        let before = earlier[usize::from(flow.direction == Direction::Reverse)]?;
-        let change = (flow.leg.throughput()? / before.max(1.0) - 1.0) * 100.0;
-        Some(format!(
-            "{} (now {:+} %)",
-            bit_rate(before),
-            change.round() as i64
-        ))
-    });
+    add("TCP, earlier", &|flow| comparison(flow, baseline?));
     add("TCP, parallel", &|flow| {
         flow.leg.parallel.as_ref().map(throughput)
     });
@@ -94,6 +86,7 @@ pub(crate) fn rows(measurements: &Measurements, earlier: [Option<f64>; 2]) -> Ve
         Some(flow.leg.route.as_ref()?.mtu?.to_string())
     });
     add("Sender's busiest core", &|flow| {
+        flow.leg.tcp.as_ref()?;
         Some(percent(flow.usage(flow.sender)?.busiest_core()))
     });
     add("Sender's disk", &|flow| {
@@ -111,6 +104,23 @@ pub(crate) fn rows(measurements: &Measurements, earlier: [Option<f64>; 2]) -> Ve
         });
     }
     rows
+}
+
+/// Omits the change if a rate cap could have caused it.
+fn comparison(flow: &Flow<'_>, baseline: &Baseline) -> Option<String> {
+    let before = match flow.direction {
+        Direction::Forward => baseline.forward_bits_per_second,
+        Direction::Reverse => baseline.reverse_bits_per_second,
+    }?;
+    let change = (flow.leg.throughput()? / before.max(1.0) - 1.0) * 100.0;
+    let note = if baseline.capped && (change > 0.0 || flow.is_capped()) {
+        "capped".into()
+    } else if flow.is_capped() && change < 0.0 {
+        "now capped".into()
+    } else {
+        format!("now {:+} %", change.round() as i64)
+    };
+    Some(format!("{} ({note})", bit_rate(before)))
 }
 
 fn throughput(transfer: &Transfer) -> String {

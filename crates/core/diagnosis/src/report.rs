@@ -54,6 +54,9 @@ pub enum Verdict {
 pub struct Baseline {
     /// The number of tests.
     pub tests: usize,
+    /// Whether they reached their own rate limit.
+    #[serde(default)]
+    pub capped: bool,
     /// Throughput from A to B.
     pub forward_bits_per_second: Option<f64>,
     /// Throughput from B to A.
@@ -70,12 +73,6 @@ impl Report {
     ) -> Report {
         let findings = rules::diagnose(&measurements);
         let (verdict, summary) = conclude(&measurements, &findings);
-        let earlier = baseline.as_ref().map_or([None; 2], |baseline| {
-            [
-                baseline.forward_bits_per_second,
-                baseline.reverse_bits_per_second,
-            ]
-        });
         Report {
             id,
             time,
@@ -83,7 +80,7 @@ impl Report {
             summary,
             partial: measurements.interrupted.is_some(),
             findings,
-            overview: overview::rows(&measurements, earlier),
+            overview: overview::rows(&measurements, baseline.as_ref()),
             baseline,
             measurements,
         }
@@ -126,10 +123,9 @@ fn conclude(measurements: &Measurements, findings: &[Finding]) -> (Verdict, Stri
     let mut results: Vec<String> = flows
         .iter()
         .filter_map(|flow| {
-            Some(format!(
-                "{flow} carries {}.",
-                bit_rate(flow.leg.throughput()?)
-            ))
+            let rate = bit_rate(flow.leg.throughput()?);
+            let note = if flow.is_capped() { " (capped)" } else { "" };
+            Some(format!("{flow} carries {rate}{note}."))
         })
         .collect();
     results.extend(
@@ -142,6 +138,8 @@ fn conclude(measurements: &Measurements, findings: &[Finding]) -> (Verdict, Stri
         &interruption
     } else if results.is_empty() {
         "Nothing was measured."
+    } else if flows.iter().any(is_capped_below_expected) {
+        "The rate cap is below the expected rate; raise --rate or path.max_rate. "
     } else if flows.iter().any(|flow| is_unexplained(flow, findings)) {
         "TCP did not fill the path, for no clear reason; try a longer test. "
     } else {
@@ -157,6 +155,11 @@ fn conclude(measurements: &Measurements, findings: &[Finding]) -> (Verdict, Stri
             .trim()
             .into(),
     )
+}
+
+fn is_capped_below_expected(flow: &Flow<'_>) -> bool {
+    let required = flow.all.expected_bits_per_second.map(|rate| 0.8 * rate);
+    flow.is_capped() && flow.leg.throughput() < required
 }
 
 fn is_unexplained(flow: &Flow<'_>, findings: &[Finding]) -> bool {

@@ -85,6 +85,39 @@ fn missing_or_stalled_measurements_are_inconclusive() {
 }
 
 #[test]
+fn rate_cap_is_not_reported_as_the_speed_of_the_path() {
+    let full = diagnose(|_| {}).measurements;
+    let mut capped = full.clone();
+    capped.cap_bits_per_second = Some(1e8);
+    (capped.forward.tcp, capped.reverse.tcp) = (transfer(1e8), transfer(1e8));
+
+    for (path, before, was_capped, note) in [
+        (&full, 470e6, false, "(now +100 %)"),
+        (&full, 1e8, true, "(capped)"),
+        (&full, 1880e6, true, "(now -50 %)"),
+        (&capped, 940e6, false, "(now capped)"),
+        (&capped, 2e8, true, "(capped)"),
+    ] {
+        let baseline = Baseline {
+            tests: 1,
+            capped: was_capped,
+            forward_bits_per_second: Some(before),
+            reverse_bits_per_second: None,
+        };
+        let report = Report::new("1".into(), Timestamp(0), path.clone(), Some(baseline));
+        let row = &report.overview[1];
+        assert!(row.forward.ends_with(note), "{row:?}");
+        assert_eq!(report.summary.contains("(capped)"), path.is_capped());
+    }
+
+    for (expected, verdict) in [(1e8, Verdict::Ok), (1e9, Verdict::Inconclusive)] {
+        capped.expected_bits_per_second = Some(expected);
+        let report = Report::new("1".into(), Timestamp(0), capped.clone(), None);
+        assert_eq!(report.verdict, verdict);
+    }
+}
+
+#[test]
 fn anonymized_report_has_no_identifiers() {
     let report = diagnose(|path| {
         damage_frames(&mut path.b);

@@ -152,6 +152,8 @@ pub struct TransferEstimate {
     pub bits_per_second: f64,
     /// Current traffic on the busier host.
     pub other_bits_per_second: Option<f64>,
+    /// Whether all tests reached their own rate limit, so that the transfer may be much faster.
+    pub capped: bool,
     /// The number of tests used.
     pub tests: usize,
     /// The time of the latest one, in Unix seconds.

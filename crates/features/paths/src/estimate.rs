@@ -49,6 +49,7 @@ pub(crate) async fn estimate(
         max_seconds: bits / share(rates().fold(typical, f64::min), other),
         bits_per_second: expected,
         other_bits_per_second: other,
+        capped: tests[0].capped,
         tests: tests.len(),
         latest,
     })

@@ -88,6 +88,7 @@ impl Store {
             .ok()?;
         (!tests.is_empty()).then(|| Baseline {
             tests: tests.len(),
+            capped: tests[0].capped,
             forward_bits_per_second: median(
                 tests.iter().filter_map(|test| test.forward_bits_per_second),
             ),
@@ -199,9 +200,7 @@ fn summarise(report: &Report) -> PathTestSummary {
             .first()
             .filter(|_| report.verdict == Verdict::Problem)
             .map(|finding| finding.rule.clone()),
-        capped: path
-            .cap_bits_per_second
-            .is_some_and(|cap| rates.iter().any(|rate| *rate > Some(0.8 * cap))),
+        capped: path.is_capped(),
         forward_bits_per_second: rates[0],
         reverse_bits_per_second: rates[1],
     }

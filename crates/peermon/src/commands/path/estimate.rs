@@ -33,8 +33,9 @@ pub(super) fn run(
         return output.json(&estimate);
     }
 
+    let precision = if estimate.capped { "at most" } else { "about" };
     output.paragraph(&format!(
-        "{} from {a} to {b} will take about {} at {}.",
+        "{} from {a} to {b} will take {precision} {} at {}.",
         bytes(*size),
         seconds(estimate.seconds),
         bit_rate(estimate.bits_per_second)
@@ -57,5 +58,12 @@ pub(super) fn run(
         &estimate
             .other_bits_per_second
             .map_or("unknown".into(), bit_rate),
-    )
+    )?;
+    if estimate.capped {
+        output.hint(
+            "Every test reached its rate cap, so the path may be much faster. Test it with a \
+             higher --rate or path.max_rate.",
+        )?;
+    }
+    Ok(())
 }

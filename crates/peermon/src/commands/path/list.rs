@@ -46,10 +46,10 @@ pub(super) fn run(
         Column::text("RESULT", 240),
     ]);
     for test in &found.tests {
-        let verdict = if test.verdict == Verdict::Ok {
-            "ok"
-        } else {
-            "inconclusive"
+        let verdict = match test.verdict {
+            Verdict::Ok if test.capped => "capped",
+            Verdict::Ok => "ok",
+            _ => "inconclusive",
         };
         table.row(vec![
             Cell::new(&test.id),

@@ -34,6 +34,7 @@ pub(super) fn run(
         }
         let baseline = Baseline {
             tests: 1,
+            capped: other.is_capped(),
             forward_bits_per_second: other.forward.throughput(),
             reverse_bits_per_second: other.reverse.throughput(),
         };
