@@ -2,18 +2,21 @@
 
 use crate::api::{DoctorReport, RunDoctor};
 use crate::local::{Local, TEST_PORT, listen};
+use futures_util::future::join_all;
 use peermon_api::{Call, Caller, Error, Route, find_node};
 use peermon_diagnosis::tuning::{self, Check};
 use peermon_diagnosis::units::delay;
-use peermon_model::{NodeId, Timestamp, rendezvous, units};
-use peermon_netprobe::on_thread;
+use peermon_model::{MemberState, NodeId, Record, Snapshot, Timestamp, rendezvous, units};
+use peermon_netprobe::{Pattern, Reflector, on_thread, probe};
 use peermon_runtime::{Context, is_live, now};
 use serde::{Deserialize, Serialize};
 use std::io;
+use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::net::{TcpListener, TcpStream};
 
 /// The round trip in seconds that buffers are checked against by default.
 const LAN_RTT: f64 = 0.0002;
@@ -21,11 +24,14 @@ const LAN_RTT: f64 = 0.0002;
 const PEERS_MAX: usize = 3;
 /// History has a resolution of one second.
 const CLOCK_OFFSET_MAX: f64 = 1.0;
+/// Allows for one lost SYN.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(2500);
 const FREE_BYTES_MIN: f64 = 256.0 * 1024.0 * 1024.0;
 
 pub(crate) fn start(local: &Arc<Local>) {
     local.cx.router.call(&local.cx, run);
     local.cx.router.peer_call(local, examine);
+    local.cx.router.peer_call(&local.cx, connect_back);
     local
         .cx
         .router
@@ -50,6 +56,26 @@ impl Call for ReadClock {
     const ROUTE: Route = Route::peer("doctor/clock");
 }
 
+/// Asks a peer to try the caller's ports. Only this shows whether a firewall lets others in.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct ConnectBack {
+    /// The TCP and UDP ports for path tests, if they are open.
+    test_ports: Option<(u16, u16)>,
+}
+
+/// The ports that a peer could not reach.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Blocked {
+    gossip_tcp: bool,
+    test_tcp: bool,
+    test_udp: bool,
+}
+
+impl Call for ConnectBack {
+    type Response = Blocked;
+    const ROUTE: Route = Route::peer("doctor/connect-back").timeout(Duration::from_secs(6));
+}
+
 async fn run(cx: Context, _: Caller, request: RunDoctor) -> Result<DoctorReport, Error> {
     let rtt_seconds = request.rtt_seconds.unwrap_or(LAN_RTT);
     if !(0.0..=60.0).contains(&rtt_seconds) {
@@ -58,17 +84,20 @@ async fn run(cx: Context, _: Caller, request: RunDoctor) -> Result<DoctorReport,
         ));
     }
     let table = cx.host.table();
-    let node = find_node(
-        &table,
-        &request.node.unwrap_or_else(|| table.me.to_string()),
-    )?;
+    let node = match &request.node {
+        Some(text) => Some(find_node(&table, text)?),
+        None => table.node(&table.me),
+    };
+    let Some(node) = node else {
+        // A listen-only node is not in its own table.
+        return Ok(DoctorReport {
+            node: cx.host.name(),
+            checks: cx.peer_call(table.me, &Examine { rtt_seconds }).await?,
+        });
+    };
     let name = node.record.name.to_string();
 
-    let port = node
-        .record
-        .addresses
-        .first()
-        .map_or(0, std::net::SocketAddr::port);
+    let port = node.record.addresses.first().map_or(0, SocketAddr::port);
     let fix = |protocol| format!("check that the daemon runs, and allow {protocol} port {port}");
     let mut checks = vec![Check::new(
         "gossip",
@@ -97,13 +126,19 @@ async fn examine(local: Arc<Local>, _: NodeId, request: Examine) -> Result<Vec<C
         .filter(|node| is_live(node) && node.record.id != table.me)
         .map(|node| node.record.id);
     let peers = rendezvous::rank(&cx.host.name(), others);
-    let peers = peers.iter().take(PEERS_MAX).filter_map(|id| table.node(id));
-    let mut checks =
-        futures_util::future::join_all(peers.map(|peer| check_peer(cx, &peer.record))).await;
+    let peers: Vec<&Record> = peers
+        .iter()
+        .take(PEERS_MAX)
+        .filter_map(|id| Some(&*table.node(id)?.record))
+        .collect();
+    let (outbound, inbound) = tokio::join!(
+        join_all(peers.iter().map(|peer| check_peer(cx, peer))),
+        check_inbound(&local, &table, &peers)
+    );
+    let mut checks = vec![check_cluster(&table)];
+    checks.extend(outbound);
+    checks.extend(inbound);
 
-    if local.config().enabled && !local.is_testing() {
-        checks.push(check_test_port(&local));
-    }
     let directory = cx.host.state_dir();
     checks.extend(
         on_thread(move |_| check_directory(&directory))
@@ -126,10 +161,15 @@ async fn examine(local: Arc<Local>, _: NodeId, request: Examine) -> Result<Vec<C
         ));
     }
 
-    let facts = local.endpoint(local.address()).await?.facts;
+    let own = table.node(&table.me).map(|node| &*node.record);
+    let towards = own
+        .or(peers.first().copied())
+        .and_then(|record| record.addresses.first())
+        .map_or(local.address(), SocketAddr::ip);
+    let facts = local.endpoint(towards).await?.facts;
     let detail = facts
         .clock_error_seconds
-        .map_or("not synchronised".into(), |error| {
+        .map_or("the system clock is not synchronised".into(), |error| {
             format!("synchronised to within {}", delay(error))
         });
     checks.push(Check::new(
@@ -142,7 +182,20 @@ async fn examine(local: Arc<Local>, _: NodeId, request: Examine) -> Result<Vec<C
     Ok(checks)
 }
 
-async fn check_peer(cx: &Context, peer: &peermon_model::Record) -> Check {
+/// Fails if all other nodes are down, which is more likely a fault of this node than of all of them.
+fn check_cluster(table: &Snapshot) -> Check {
+    let others = || table.nodes.iter().filter(|n| n.record.id != table.me);
+    let live = others().filter(|node| is_live(node)).count();
+    let down = others().filter(|n| n.state == MemberState::Down).count();
+    Check::new(
+        "other nodes",
+        live > 0 || down == 0,
+        format!("{live} alive, {down} down"),
+        "check that they run, and allow the gossip port over UDP in both directions",
+    )
+}
+
+async fn check_peer(cx: &Context, peer: &Record) -> Check {
     let name = format!("peer {}", peer.name);
     let before = now();
     match cx.peer_call(peer.id, &ReadClock {}).await {
@@ -165,17 +218,110 @@ async fn check_peer(cx: &Context, peer: &peermon_model::Record) -> Check {
     }
 }
 
-fn check_test_port(local: &Local) -> Check {
+/// Checks that the test port can be opened, and that `peers` can reach this node's ports.
+async fn check_inbound(local: &Local, table: &Snapshot, peers: &[&Record]) -> Vec<Check> {
+    let own = table.node(&table.me);
+    let Some(address) = own.and_then(|node| node.record.addresses.first()) else {
+        return Vec::new();
+    };
+    // A running test is using the port, and a new one must not find it taken.
+    let slot = if local.is_testing() {
+        None
+    } else {
+        local.reserve().await.ok()
+    };
+    let sockets = slot.as_ref().map(|_| open_test_port(local));
+    let test_ports = sockets.as_ref().and_then(|sockets| {
+        let (tcp, udp) = sockets.as_ref().ok()?;
+        Some((tcp.local_addr().ok()?.port(), udp.port()))
+    });
+
+    let request = ConnectBack { test_ports };
+    let calls = peers
+        .iter()
+        .map(|peer| local.cx.peer_call(peer.id, &request));
+    let answers: Vec<_> = std::iter::zip(peers, join_all(calls).await)
+        .filter_map(|(peer, answer)| Some((peer.name.as_str(), answer.ok()?)))
+        .collect();
+    let check = |name: &str, port: String, is_blocked: fn(&Blocked) -> bool| {
+        let blocked = answers.iter().filter(|(_, answer)| is_blocked(answer));
+        let blocked: Vec<_> = blocked.map(|(peer, _)| *peer).collect();
+        let detail = if answers.is_empty() {
+            format!("{port} can be opened; no peer has tried it")
+        } else if blocked.is_empty() {
+            format!("{port} is reachable")
+        } else {
+            format!("{port} is not reachable from {}", blocked.join(", "))
+        };
+        let fix = format!("allow incoming {port} on {} in the firewall", address.ip());
+        Check::new(name, blocked.is_empty(), detail, fix)
+    };
+
+    let port = format!("TCP port {}", address.port());
+    let mut checks = vec![check("peer port", port, |blocked| blocked.gossip_tcp)];
+    if let Some((tcp, udp)) = test_ports {
+        checks.extend([
+            check("path test TCP", format!("TCP port {tcp}"), |b| b.test_tcp),
+            check("path test UDP", format!("UDP port {udp}"), |b| b.test_udp),
+        ]);
+    } else if let Some(Err(detail)) = sockets {
+        let fix = "set path.port to a free port";
+        checks.push(Check::new("path test port", false, detail, fix));
+    }
+    checks
+}
+
+fn open_test_port(local: &Local) -> Result<(TcpListener, Arc<Reflector>), String> {
     let (address, configured) = (local.address(), local.config().port);
     let wanted = configured.unwrap_or(if address.is_loopback() { 0 } else { TEST_PORT });
-    let bound = listen(address, Some(wanted), TEST_PORT).and_then(|_| local.reflector(address));
-    let (ok, detail) = match bound {
-        Ok(_) if wanted == 0 => (true, "chosen for each test".into()),
-        Ok(udp) if udp.port() == wanted => (true, format!("TCP and UDP {wanted} can be opened")),
-        Ok(_) => (false, format!("UDP {wanted} is in use")),
-        Err(error) => (false, format!("cannot open {wanted}: {error}")),
+    let failed = |error: io::Error| format!("cannot open {wanted}: {error}");
+    let tcp = listen(address, Some(wanted), TEST_PORT).map_err(failed)?;
+    let udp = local.reflector(address).map_err(failed)?;
+    if wanted != 0 && udp.port() != wanted {
+        return Err(format!("UDP {wanted} is in use"));
+    }
+    Ok((tcp, udp))
+}
+
+/// Tries the ports of `caller`, at the address that it advertises and no other.
+async fn connect_back(cx: Context, caller: NodeId, request: ConnectBack) -> Result<Blocked, Error> {
+    let table = cx.host.table();
+    let own = table.node(&table.me).map(|node| &node.record.addresses);
+    let address = table
+        .node(&caller)
+        .and_then(|node| node.record.addresses.first().copied())
+        .filter(|to| own.is_some_and(|own| own.iter().any(|a| a.is_ipv4() == to.is_ipv4())))
+        .ok_or_else(|| Error::NotFound("the nodes have no IP version in common".into()))?;
+
+    let tcp_blocked = |port: u16| async move {
+        let connect = TcpStream::connect((address.ip(), port));
+        !matches!(
+            tokio::time::timeout(CONNECT_TIMEOUT, connect).await,
+            Ok(Ok(_))
+        )
     };
-    Check::new("path test port", ok, detail, "set path.port to a free port")
+    let test_tcp = async {
+        match request.test_ports {
+            Some((port, _)) => tcp_blocked(port).await,
+            None => false,
+        }
+    };
+    let test_udp = async {
+        let Some((_, port)) = request.test_ports else {
+            return false;
+        };
+        let target = SocketAddr::new(address.ip(), port);
+        let pattern = Pattern::light(Duration::from_millis(300), Duration::from_millis(50));
+        let probes = on_thread(move |cancel| probe(target, pattern, cancel)).await;
+        !probes.is_ok_and(|probes| probes.received > 0)
+    };
+    let (gossip_tcp, test_tcp, test_udp) =
+        tokio::join!(tcp_blocked(address.port()), test_tcp, test_udp);
+    Ok(Blocked {
+        gossip_tcp,
+        test_tcp,
+        test_udp,
+    })
 }
 
 fn check_directory(directory: &Path) -> io::Result<Vec<Check>> {

@@ -232,8 +232,24 @@ fn doctor_prints_fixes_that_work() -> Result<()> {
             lab.shell(B, &fix(name)?.context(name)?)?;
             assert_eq!(fix(name)?, None);
         }
-        assert_eq!((fix("peer a")?, fix("path test port")?), (None, None));
-        Ok(())
+        assert_eq!(fix("peer a")?, None);
+
+        let warnings = || {
+            let report: DoctorReport = lab.json(B, "doctor")?;
+            let failed = report.checks.into_iter().filter(|check| !check.ok);
+            anyhow::Ok(failed.map(|check| check.name).collect::<Vec<_>>())
+        };
+        let ports = ["peer port", "path test TCP", "path test UDP"].map(String::from);
+        eventually("open ports", || {
+            Ok(!warnings()?.iter().any(|name| ports.contains(name)))
+        })?;
+        lab.drop_from(A, "meta l4proto tcp tcp flags == syn")?;
+        lab.drop_from(A, "udp dport 19813")?;
+        eventually("blocked ports", || Ok(warnings()?.starts_with(&ports)))?;
+        lab.drop_from(A, "meta l4proto udp")?;
+        eventually("isolation", || {
+            Ok(warnings()?.contains(&"other nodes".into()))
+        })
     })
 }
 
