@@ -113,6 +113,9 @@ async fn use_token(admin: &Admin, token: &Token) -> Result<(), Error> {
             replica.missing_from(state.replica.summary()),
             Duration::ZERO,
         );
+    } else if let Some(problem) = admin.cx.problems().remove(sync::PROBLEM) {
+        // A holder of the root secret needs no admission, but its node key may have been revoked.
+        return Err(Error::Forbidden(problem));
     }
 
     admin.cx.set_problem("join", None);

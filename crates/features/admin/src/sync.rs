@@ -16,6 +16,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
+/// The component under which `peermon status` reports that this node is revoked or not admitted.
+pub(crate) const PROBLEM: &str = "membership";
 /// Peers that each node notifies of a change.
 const FAN_OUT: usize = 3;
 /// Concurrent pulls from members.
@@ -240,9 +242,7 @@ impl Replicator {
                     .spawn(Arc::clone(&self).pull_from_address(address));
             }
 
-            self.admin
-                .cx
-                .set_problem("membership", self.problem(table.me));
+            self.admin.cx.set_problem(PROBLEM, self.problem(table.me));
         }
     }
 

@@ -165,7 +165,10 @@ fn only_administrators_change_the_cluster() -> Result<()> {
     guest.shows("key", &root.key()?)?;
     guest.sees("guest plain root")?;
     guest.shows("audit", "@deputy drain plain: kept")?;
-    guest.shows("drain", "kept")
+    guest.shows("drain", "kept")?;
+
+    plain.run(&format!("join {}", root.run("invite --admin")?))?;
+    plain.run("undrain plain").map(drop)
 }
 
 #[test]
@@ -212,6 +215,7 @@ fn listener_is_listed_and_can_be_revoked() -> Result<()> {
     let listener = start_with(&dir, "listener", |spec| spec.config += "listen_only = true")?;
     listener.run(&format!("join {}", admin.run("invite")?))?;
     admin.shows("members", "listener")?;
+    listener.shows("doctor", "peer admin ok")?;
     admin.run("key rotate")?;
     listener.shows("key", &admin.key()?)?;
 
@@ -264,6 +268,9 @@ fn key_file_works_after_rotation_until_it_is_replaced() -> Result<()> {
         .ok();
     first.shows("status --json", "settings.dropped.revoked")?;
     first.omits("drain", "ignored")?;
+    second.shows("status", "this node was revoked")?;
+    let join = format!("join {}", first.run("invite")?);
+    second.fails(&join, "this node was revoked")?;
 
     let backup = dir.path().join("settings.json");
     fs::write(&backup, first.run("settings --json")?)?;
