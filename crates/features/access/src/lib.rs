@@ -69,8 +69,7 @@ impl Authenticate for Tokens {
         }
 
         let view = index.by_hash.get(&hash(token))?;
-        let is_current = view.expires.is_none_or(|time| now().as_seconds() < time);
-        is_current.then(|| Caller {
+        is_current(view).then(|| Caller {
             identity: Identity::Token(view.name.clone()),
             role: view.role,
         })
@@ -159,10 +158,14 @@ fn validate(request: &CreateToken, existing: &BTreeMap<String, Stored>) -> Resul
         return Err(Error::BadRequest(message.into()));
     }
 
-    if existing.contains_key(name) {
-        return Err(Error::Conflict(format!(
-            "the token {name} already exists; revoke it or choose another name"
-        )));
+    match existing.get(name) {
+        Some(token) if is_current(&token.view) => {
+            return Err(Error::Conflict(format!(
+                "the token {name} already exists; revoke it or choose another name"
+            )));
+        }
+        Some(_) => return Ok(()),
+        None => {}
     }
     if existing.len() >= TOKENS_MAX {
         return Err(Error::TooMany(format!(
@@ -170,6 +173,10 @@ fn validate(request: &CreateToken, existing: &BTreeMap<String, Stored>) -> Resul
         )));
     }
     Ok(())
+}
+
+fn is_current(token: &TokenView) -> bool {
+    token.expires.is_none_or(|time| now().as_seconds() < time)
 }
 
 fn stored(cx: &Context) -> BTreeMap<String, Stored> {

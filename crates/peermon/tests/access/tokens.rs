@@ -56,6 +56,10 @@ fn tokens_expire_and_are_validated() {
         assert_eq!(status(tcp(), "GET /metrics", &long), 200);
         assert_eq!(peermon(daemon, "token list")?.matches("expired").count(), 1);
 
+        let renewed = bearer(&peermon(daemon, "token create short")?);
+        assert_eq!(status(tcp(), "GET /metrics", &renewed), 200);
+        assert_eq!(status(tcp(), "GET /metrics", &short), 401);
+
         for (args, expected) in [
             ("token create long", "already exists"),
             ("token create a/b", "letters, digits"),
