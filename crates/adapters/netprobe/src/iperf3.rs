@@ -1,7 +1,7 @@
 //! Throughput to and from an iperf3 server, through the installed `iperf3`.
 
-use crate::tcp::Load;
-use peermon_diagnosis::{Delay, TcpInfo, Transfer};
+use crate::tcp::{self, Load};
+use peermon_diagnosis::{Delay, Probes, TcpInfo, Transfer};
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -36,6 +36,21 @@ pub async fn run(server: SocketAddr, load: Load, reverse: bool) -> Result<Transf
         return Err(format!("iperf3: {error}"));
     }
     transfer(&result).ok_or_else(|| format!("iperf3 printed no result ({})", output.status))
+}
+
+/// Times one TCP handshake, because iperf3 reports the round trip only under load.
+///
+/// The server logs the connection as a failed test and reopens its port.
+pub async fn idle_rtt(server: SocketAddr) -> Option<Probes> {
+    let connect = tokio::net::TcpStream::connect(server);
+    // After a second, the SYN is sent again and the time is not a round trip.
+    let stream = tokio::time::timeout(Duration::from_secs(1), connect).await;
+    Some(Probes {
+        sent: 1,
+        received: 1,
+        rtt: Delay::from_samples(vec![tcp::rtt(&stream.ok()?.ok()?)?]),
+        ..Probes::default()
+    })
 }
 
 fn transfer(result: &Value) -> Option<Transfer> {

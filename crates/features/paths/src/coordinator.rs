@@ -239,13 +239,14 @@ impl Test {
             }
             SubTest::Iperf3(direction) => {
                 let reverse = direction == Direction::Reverse;
-                // The server closes its port for a moment after each test.
-                if reverse {
-                    tokio::time::sleep(Duration::from_millis(500)).await;
-                }
                 self.ends[sender(direction)].leg.tcp = self
                     .step(A, Action::Iperf3 { reverse }, duration, cap)
                     .await?;
+                // The server closes its port for a moment after each test.
+                tokio::time::sleep(Duration::from_millis(500)).await;
+                if reverse {
+                    self.latency = self.step(A, Action::Handshake, duration, cap).await?;
+                }
             }
             SubTest::Disk => {
                 let speeds = self.on_both::<(f64, f64)>(Action::Disk, duration).await?;

@@ -75,4 +75,6 @@ pub(crate) enum Action {
     Disk,
     /// Returns the `Dns` lookup that started with the session.
     Dns,
+    /// Returns `Probes` with the round trip of one TCP handshake, if it succeeds.
+    Handshake,
 }

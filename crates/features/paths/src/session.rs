@@ -215,6 +215,7 @@ impl Session {
                 let transfer = iperf3::run(target.tcp, load, reverse).await;
                 json!(transfer.map_err(io::Error::other)?)
             }
+            Action::Handshake => json!(iperf3::idle_rtt(target.tcp).await),
             Action::Disk => {
                 let directory = config.disk_dir.unwrap_or_else(|| local.cx.host.state_dir());
                 json!(on_thread(move |cancel| disk::measure(&directory, cancel)).await?)

@@ -33,7 +33,9 @@ fn iperf3_server_is_measured_both_ways() -> Result<()> {
     link(20, 0).run(|lab| {
         lab.shell(B, "iperf3 --server --daemon")?;
         assert_fails(lab.test("a iperf3://10.77.1.1:1"), "Connection refused");
-        check_transfers(&lab.test("a iperf3://10.77.1.1 --quick")?)
+        let report = lab.test("a iperf3://10.77.1.1 --quick")?;
+        ensure!(report.measurements.latency.is_some(), "no idle round trip");
+        check_transfers(&report)
     })
 }
 
