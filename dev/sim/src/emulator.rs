@@ -299,7 +299,7 @@ mod tests {
         let mut guest = Node::new(
             config,
             identity,
-            Keyring::new(1, peermon_trust::ClusterKey::new([2; 32])),
+            Keyring::new(1, peermon_settings::RootSecret::new(&[2; 32]).initial_key()),
             [3; 32],
             now,
         );
