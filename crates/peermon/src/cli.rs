@@ -190,8 +190,18 @@ mod tests {
 
     #[test]
     fn every_command_that_prints_data_has_json() {
-        // `ssh` execs another program, `daemon` has --log-format, and the rest print no data.
-        const EXEMPT: &[&str] = &["ssh", "daemon", "completions", "man", "help"];
+        // `ssh` and `enter` exec another program, `daemon` has --log-format, and the rest print no
+        // data.
+        const EXEMPT: &[&str] = &[
+            "ssh",
+            "enter",
+            "daemon",
+            "push",
+            "mount",
+            "completions",
+            "man",
+            "help",
+        ];
         fn check(command: &clap::Command, path: &str) {
             let has_json = command
                 .get_arguments()
@@ -203,7 +213,9 @@ mod tests {
                 .for_each(|c| check(c, &format!("{path} {}", c.get_name())));
         }
 
-        let cli = Cli::command();
+        let mut cli = Cli::command();
+        // Propagates global options to subcommands.
+        cli.build();
         let commands = cli
             .get_subcommands()
             .filter(|c| !EXEMPT.contains(&c.get_name()));
