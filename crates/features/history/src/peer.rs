@@ -6,7 +6,7 @@ use crate::{builtin_selector, ceil_seconds, seconds, timestamp};
 use futures_util::{StreamExt, stream};
 use peermon_api::archive::{LogPage, RawSeries, ReadLog};
 use peermon_api::{Call, Caller, Error, Route, Stream, Subscribe};
-use peermon_model::{NodeId, Timestamp};
+use peermon_model::{NodeId, Timestamp, units};
 use peermon_runtime::{Context, now};
 use peermon_storage::{
     self as storage, EventFilter, EventPage, LOCAL, ProcessList, RangeQuery, SeriesData,
@@ -25,6 +25,8 @@ pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const MESSAGE_POINTS: usize = 50_000;
 /// Seconds after which all samples of a given time have reached the store.
 const SETTLE_SECONDS: i64 = 3;
+/// A reader that is further ahead of the clock gets an error, because it would wait unnoticed.
+const AHEAD_MAX: Duration = Duration::from_mins(1);
 
 /// Reads samples. A long series is split into several items.
 #[derive(Serialize, Deserialize)]
@@ -123,6 +125,14 @@ async fn metrics(worker: Worker, _: Caller, _: StoredMetricsQuery) -> Result<Vec
 
 async fn log(worker: Worker, _: NodeId, request: ReadLog) -> Result<LogPage, Error> {
     let settled = timestamp(seconds(now()) - SETTLE_SECONDS);
+    let ahead = request.from.since(settled);
+    if ahead > AHEAD_MAX {
+        return Err(Error::Unavailable(format!(
+            "the export's position is {} ahead of that node's clock; correct the clock, wait, or \
+             give the export a new `name`",
+            units::seconds(ahead.as_secs_f64())
+        )));
+    }
     if request.from >= settled {
         return Ok(LogPage {
             next: request.from,
