@@ -10,12 +10,13 @@ mod peer;
 mod query;
 mod recorder;
 mod replica;
+mod restore;
 mod ring;
 mod worker;
 
 use config::Config;
 use peermon_model::{Selector, Timestamp};
-use peermon_runtime::{Context, Feature, Section};
+use peermon_runtime::{Context, Feature, Section, now};
 use worker::Worker;
 
 /// The history feature.
@@ -32,8 +33,10 @@ fn start(cx: &Context) {
     query::register(cx);
 
     if config.enabled {
+        let started = seconds(now());
         let ticks = recorder::start(cx, &worker);
         if config.replicate {
+            cx.spawn(restore::run(cx.clone(), worker.clone(), started));
             return replica::start(cx, &worker, ticks);
         }
     }

@@ -5,7 +5,7 @@ use crate::worker::{Append, Worker};
 use crate::{builtin_selector, ring, seconds, timestamp};
 use futures_util::{StreamExt, stream};
 use peermon_api::{Error, Route, Stream, Subscribe};
-use peermon_model::{NodeId, Point, Series, SeriesId, vitals};
+use peermon_model::{NodeId, Point, Selector, Series, SeriesId, vitals};
 use peermon_runtime::{Context, now};
 use peermon_storage::{self as storage, LOCAL, ProcessList, RangeQuery, SeriesFilter, Store};
 use serde::{Deserialize, Serialize};
@@ -26,13 +26,13 @@ const METRICS: [&str; 6] = [
     "health.score",
 ];
 /// Seconds of history that a new replica receives.
-const BACKFILL: i64 = 86_400;
+pub(crate) const BACKFILL: i64 = 86_400;
 /// Samples per update during a backfill.
 const PAGE_POINTS: usize = 20_000;
 /// The pause between those updates, which keeps a backfill from competing with jobs.
-const BACKFILL_PAUSE: Duration = Duration::from_millis(100);
+pub(crate) const BACKFILL_PAUSE: Duration = Duration::from_millis(100);
 /// Seconds that each update reads again, to find samples that were published late.
-const OVERLAP: i64 = 5;
+pub(crate) const OVERLAP: i64 = 5;
 /// Series per stream. The stream restarts at this limit, which forgets those that have ended.
 const SERIES_MAX: usize = 4096;
 /// A stream that is silent for this long is reopened.
@@ -67,6 +67,12 @@ struct Update {
 pub(crate) fn start(cx: &Context, worker: &Worker, ticks: watch::Receiver<()>) {
     cx.router.peer_subscribe(&(worker.clone(), ticks), serve);
     cx.spawn(assign(cx.clone(), worker.clone()));
+}
+
+/// Returns the metrics that are replicated.
+pub(crate) fn selectors() -> Vec<Selector> {
+    let vitals = vitals::VITALS.iter().map(|vital| &*vital.metric.name);
+    vitals.chain(METRICS).map(builtin_selector).collect()
 }
 
 async fn serve(
@@ -105,14 +111,9 @@ impl Cursor {
     fn new(from: i64) -> Cursor {
         let time = seconds(now());
         let from = from.clamp(time - BACKFILL, time);
-        let names = vitals::VITALS
-            .iter()
-            .map(|vital| &*vital.metric.name)
-            .chain(METRICS);
-        let selectors = names.map(builtin_selector).collect();
         Cursor {
             filter: SeriesFilter {
-                selectors,
+                selectors: selectors(),
                 ..SeriesFilter::default()
             },
             from,

@@ -183,6 +183,53 @@ async fn replicas_backfill_after_joining_and_after_a_partition() -> TestResult {
 }
 
 #[tokio::test]
+async fn returning_node_restores_what_it_lost_from_a_replica() -> TestResult {
+    let cluster = Cluster::new(1, &[FEATURE]);
+    publish(&cluster.node(0), "cpu.busy", ago(9000), &vec![0.5; 8000]).await;
+    cluster.stop(0).await;
+    publish(&cluster.restart(0), "cpu.busy", ago(0), &[0.75]).await;
+    cluster.add("");
+    wait_for_copy(&cluster, 8001).await;
+    cluster.partition(&[]);
+
+    for loses_store in [false, true] {
+        let directory = cluster.node(0).host.state_dir().join("history");
+        cluster.crash(0);
+        if loses_store {
+            std::fs::remove_dir_all(directory).expect("the store exists");
+        }
+        let cx = cluster.restart(0);
+        let request = HistoryQuery {
+            aggregate: HistoryAggregate::Count,
+            ..query("cpu.busy")
+        };
+        let counts = eventually("all samples in the node's own store", async || {
+            let response = cx.call(&request).await.ok()?;
+            Some(values(&response))
+                .filter(|counts| counts.len() == 8001 && response.unanswered.is_empty())
+        })
+        .await;
+        assert_eq!(counts, vec![1.0; 8001], "no sample is stored twice");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn log_position_ahead_of_the_clock_is_an_error() {
+    let cluster = Cluster::new(1, &[FEATURE]);
+    let cx = cluster.node(0);
+    let request = ReadLog {
+        selectors: Vec::new(),
+        from: now() + Duration::from_hours(1),
+    };
+    let error = cx
+        .peer_call(cx.host.id(), &request)
+        .await
+        .expect_err("ahead");
+    assert!(error.to_string().contains("ahead of"), "{error}");
+}
+
+#[tokio::test]
 async fn observations_are_merged_but_repeats_are_kept() -> TestResult {
     let cluster = Cluster::new(6, &[FEATURE]);
     let start = ago(100);

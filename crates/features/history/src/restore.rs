@@ -1,0 +1,164 @@
+//! Fetches what this node's store has lost from the nodes that keep a copy.
+//!
+//! A crash loses the samples since the last save, which are the ones that explain it. Queries ask
+//! replicas only while a node is down, so those samples would disappear when it returns.
+
+use crate::peer::{POINTS_MAX, READ_TIMEOUT, ReadSamples};
+use crate::recorder::HEARTBEAT;
+use crate::replica::{self, BACKFILL, BACKFILL_PAUSE, OVERLAP};
+use crate::worker::{Append, Worker};
+use crate::{ring, timestamp};
+use futures_util::TryStreamExt;
+use peermon_api::Error;
+use peermon_model::{NodeId, Point, SeriesKey};
+use peermon_runtime::Context;
+use peermon_storage::{RangeQuery, SeriesData, SeriesFilter};
+use std::collections::{BTreeSet, HashMap};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// Seconds of history per request.
+const PAGE: i64 = 3600;
+/// Time for the rest of the table to arrive after the first peer.
+const TABLE_WAIT: Duration = Duration::from_secs(2);
+/// Attempts while the store or a peer fails, and the time between them.
+const ATTEMPTS_MAX: usize = 5;
+const RETRY: Duration = Duration::from_secs(10);
+
+/// Restores the samples between the end of the local store and `started`, in Unix seconds.
+pub(crate) async fn run(cx: Context, worker: Worker, started: i64) {
+    let mut changes = cx.host.table_changes();
+    while holders(&cx).is_empty() {
+        if changes.changed().await.is_err() {
+            return;
+        }
+    }
+    sleep(TABLE_WAIT).await;
+
+    for _ in 0..ATTEMPTS_MAX {
+        match attempt(&cx, &worker, started).await {
+            Ok(()) => return,
+            Err(error) => tracing::debug!(%error, "cannot restore history from replicas"),
+        }
+        sleep(RETRY).await;
+    }
+}
+
+fn holders(cx: &Context) -> Vec<NodeId> {
+    let mut holders = ring::holders(&cx.host.table(), &[cx.host.name()]);
+    holders.retain(|id| *id != cx.host.id());
+    holders
+}
+
+async fn attempt(cx: &Context, worker: &Worker, started: i64) -> Result<(), Error> {
+    let mut own = query(cx, started - BACKFILL..started, BACKFILL);
+    own.filter.replicas = false;
+    let stored = worker
+        .run(move |store| store.read(&own, POINTS_MAX))
+        .await?;
+    let mut newest: HashMap<_, _> = (stored.iter())
+        .filter_map(|data| Some((data.series.key.clone(), data.buckets.last()?.time)))
+        .collect();
+
+    let mut result = Ok(());
+    for holder in holders(cx) {
+        result = result.and(copy(cx, worker, holder, started, &mut newest).await);
+    }
+    result
+}
+
+/// Appends the samples of `holder` that follow `newest`, the time of each series' last sample.
+async fn copy(
+    cx: &Context,
+    worker: &Worker,
+    holder: NodeId,
+    started: i64,
+    newest: &mut HashMap<SeriesKey, i64>,
+) -> Result<(), Error> {
+    let heartbeat = newest.iter().find(|(key, _)| key.metric == HEARTBEAT);
+    let from = heartbeat.map_or(started - BACKFILL, |(_, time)| time - OVERLAP);
+
+    let mut pages = BTreeSet::new();
+    for data in read(cx, holder, from..started, PAGE).await? {
+        let last = newest.get(&data.series.key).copied();
+        let times = data.buckets.iter().map(|bucket| bucket.time);
+        pages.extend(
+            times
+                .filter(|time| Some(*time) > last)
+                .map(|time| time / PAGE * PAGE),
+        );
+    }
+
+    for page in pages {
+        let mut points = Vec::new();
+        for data in read(cx, holder, page.max(from)..started.min(page + PAGE), 0).await? {
+            let last = newest.entry(data.series.key.clone()).or_default();
+            for bucket in data.buckets.iter().filter(|bucket| bucket.count == 1) {
+                if bucket.time > *last {
+                    *last = bucket.time;
+                    points.push(Point {
+                        series: Arc::clone(&data.series),
+                        time: timestamp(bucket.time),
+                        value: bucket.sum,
+                    });
+                }
+            }
+        }
+
+        cx.count("history.restored", points.len() as u64);
+        worker.append(Append {
+            points: points.into(),
+            ..Append::default()
+        });
+        worker.run(|_| Ok(())).await?;
+        sleep(BACKFILL_PAUSE).await;
+    }
+    Ok(())
+}
+
+/// Reads a holder's copy of this node, and drops anything that was not asked for.
+async fn read(
+    cx: &Context,
+    holder: NodeId,
+    range: Range<i64>,
+    step: i64,
+) -> Result<Vec<SeriesData>, Error> {
+    let request = ReadSamples(query(cx, range, step));
+    let answer = timeout(READ_TIMEOUT, async {
+        let mut items = cx.peer_subscribe(holder, &request).await?;
+        let (mut found, mut points) = (Vec::new(), 0);
+        while points < POINTS_MAX
+            && let Some(data) = items.try_next().await?
+        {
+            points += data.buckets.len().max(1);
+            found.push(data);
+        }
+        Ok::<_, Error>(found)
+    });
+    let mut found = answer
+        .await
+        .map_err(|_| Error::Unavailable("timed out".into()))??;
+
+    let (RangeQuery { filter, range, .. }, name) = (&request.0, cx.host.name());
+    found.retain_mut(|data| {
+        data.buckets.retain(|bucket| range.contains(&bucket.time));
+        let key = &data.series.key;
+        key.target == name && filter.selectors.iter().any(|one| one.matches(key))
+    });
+    Ok(found)
+}
+
+fn query(cx: &Context, range: Range<i64>, step: i64) -> RangeQuery {
+    RangeQuery {
+        filter: SeriesFilter {
+            selectors: replica::selectors(),
+            targets: Some(vec![cx.host.name()]),
+            replicas: true,
+        },
+        range,
+        step,
+        totals: true,
+    }
+}
