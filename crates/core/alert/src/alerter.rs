@@ -41,6 +41,8 @@ pub struct Alerter {
     roster: Roster,
     roster_due: Instant,
     notifiers: BTreeMap<String, Notifier>,
+    /// The IDs of the members that receivers have been told about, which outlast the table's.
+    notified_members: BTreeMap<String, NodeId>,
     drain: Drain,
     changes: Vec<(Scope, Arc<Alert>)>,
     summary: Option<Summary>,
@@ -71,6 +73,7 @@ impl Alerter {
             rule_errors: Vec::new(),
             reports: Reports::default(),
             notifiers: notifiers.collect(),
+            notified_members: BTreeMap::new(),
             drain: saved.drain,
             roster: saved.roster,
             roster_due: moment.now + WARM_UP,
@@ -418,15 +421,36 @@ impl Alerter {
         }
 
         let by_name = LazyCell::new(|| moment.members_by_name());
+        let previous = std::mem::take(&mut self.notified_members);
+        let logs = self.notifiers.values().map(Notifier::log);
+        for sent in logs
+            .flat_map(Log::firing)
+            .filter(|sent| sent.origin.is_none())
+        {
+            let name = &sent.alert.node;
+            let listed = by_name.get(name.as_str()).map(|node| node.record.id);
+            if let Some(id) = listed.or_else(|| previous.get(name).copied()) {
+                self.notified_members.insert(name.clone(), id);
+            }
+        }
+
+        let is_forgotten = |id: &NodeId| self.policy.removed.contains(id);
         let is_isolated = !moment.isolated_from().is_empty();
         let is_observable = |Sourced { origin, alert }: &Sourced| match origin {
             Some(id) if *id == me => true,
-            Some(id) => moment
-                .table
-                .node(id)
-                .is_some_and(|node| self.reports.get(moment.now, node).is_some()),
+            Some(id) => match moment.table.node(id) {
+                Some(node) => self.reports.get(moment.now, node).is_some(),
+                None => is_forgotten(id),
+            },
             None if is_isolated || self.rules.is_warming_up(&alert.name) => false,
-            None => alert.node.is_empty() || by_name.contains_key(alert.node.as_str()),
+            None => {
+                alert.node.is_empty()
+                    || by_name.contains_key(alert.node.as_str())
+                    || self
+                        .notified_members
+                        .get(&alert.node)
+                        .is_some_and(is_forgotten)
+            }
         };
         let view = View {
             alerts: &alerts,

@@ -56,6 +56,20 @@ fn standby_reports_a_dead_node_that_the_owner_does_not_know() {
 }
 
 #[test]
+fn forgetting_a_dead_node_resolves_its_alerts() {
+    let mut sim = Sim::new(12, 5, policy());
+    sim.hosts[2].is_faulty = true;
+    sim.run_for(20);
+    sim.crash(2);
+    sim.run_for(60);
+    assert_eq!(sim.told_firing().len(), 2);
+
+    sim.forget(2);
+    sim.run_for(90);
+    assert_eq!((sim.told_firing().len(), sim.deliveries.len()), (0, 4));
+}
+
+#[test]
 fn isolated_node_reports_only_itself() {
     let mut sim = Sim::new(2, 5, policy());
     sim.partition(&[3]);

@@ -119,6 +119,18 @@ impl Sim {
         self.world.start(index, seeds);
     }
 
+    /// Removes a dead node from all tables, as `peermon forget` does.
+    pub(crate) fn forget(&mut self, index: usize) {
+        let id = self.world.hosts[index].id;
+        self.policy.removed.insert(id);
+        for host in &mut self.hosts {
+            host.unaware_of = Some(id);
+            if let Some(alerter) = &mut host.alerter {
+                alerter.handle_policy(self.policy.clone());
+            }
+        }
+    }
+
     pub(crate) fn partition(&mut self, side: &[usize]) {
         let others: Vec<_> = (0..self.hosts.len())
             .filter(|host| !side.contains(host))
