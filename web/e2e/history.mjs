@@ -34,6 +34,11 @@ try {
   const csv = readFileSync(await (await download).path(), "utf8");
   assert.match(csv, /^time,node,metric,labels,value\n\d+,replay-file-server,load.1,{},\d/);
 
+  // The link of an alert about the whole cluster has no node.
+  await page.goto(`${base}/#/explorer?metric=cpu.busy&nodes=`);
+  await page.reload();
+  await chart(/^cpu.busy/);
+
   await page.goto(`${base}/#/node/here-1?last=4`);
   await chart(/^Each CPU/);
   await page.getByRole("button", { name: "Custom" }).click();

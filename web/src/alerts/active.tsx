@@ -45,7 +45,7 @@ function Row({ alert }: { alert: Alert }) {
       <div class="alert-text">
         <b>{alert.message}</b>
         <p class="dim">
-          {[alert.name, alert.state, `began ${age} ago`, alert.suppressed]
+          {[alert.node, alert.name, alert.state, `began ${age} ago`, alert.suppressed]
             .filter(Boolean)
             .join(" · ")}
         </p>

@@ -25,7 +25,8 @@ const STATISTICS = ["min", "mean", "max", "last"] as const;
 export function Explorer() {
   const { query } = route.value;
   const metric = query.get("metric") || "cpu.busy";
-  const [nodes, by, aggregate] = [query.get("nodes"), query.get("by"), query.get("aggregate")];
+  const optional = (name: string) => query.get(name) || null;
+  const [nodes, by, aggregate] = [optional("nodes"), optional("by"), optional("aggregate")];
   const range = currentRange() ?? { last: 600 };
 
   const { data, error } = useHistory([metric], nodes, range, { by: by?.split(","), aggregate });

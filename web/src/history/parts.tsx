@@ -137,9 +137,10 @@ export function EventList({ events }: { events: StoredEvent[] }) {
       <h2>Events</h2>
       {!events.length && <p class="dim">No events in this period.</p>}
       <ul tabIndex={0}>
-        {[...events].reverse().map(({ time, kind, message }) => (
-          <li key={`${time} ${message}`} title={kind}>
+        {[...events].reverse().map(({ time, kind, node, message }) => (
+          <li key={`${time} ${node} ${message}`} title={kind}>
             <span class="dim">{localTime(time)}</span> {message}
+            {!message.includes(node) && ` (${node})`}
           </li>
         ))}
       </ul>

@@ -99,11 +99,14 @@ impl Message {
             .metric
             .as_deref()
             .filter(|metric| *metric != "cluster.isolated");
+        let nodes = match alert.node.as_str() {
+            "" => String::new(),
+            node => format!("&nodes={}", encode(node)),
+        };
         format!(
-            "{}/#/explorer?metric={}&nodes={}&from={:.0}&to={:.0}",
+            "{}/#/explorer?metric={}{nodes}&from={:.0}&to={:.0}",
             self.base_url,
             encode(metric.unwrap_or("cpu.busy")),
-            encode(&alert.node),
             alert.since.as_seconds() - 1800.0,
             self.time.as_seconds() + 1800.0,
         )
@@ -116,6 +119,7 @@ impl Message {
             AlertState::Pending | AlertState::Firing => "",
         };
         let fields = [
+            ("Node", alert.node.clone()),
             ("Severity", alert.severity.name().into()),
             ("Started", rfc3339(alert.since)),
             ("Value", values(alert, alert.value.as_slice())),
@@ -151,4 +155,38 @@ pub(crate) fn rfc3339(time: Timestamp) -> String {
 
 pub(crate) fn truncate(text: &str, bytes: usize) -> &str {
     &text[..text.floor_char_boundary(bytes)]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::Arc;
+
+    fn body(node: &str) -> String {
+        let alert = Alert {
+            node: node.into(),
+            message: "the queue is long".into(),
+            ..Alert::default()
+        };
+        let message = Message {
+            notification: Notification {
+                id: String::new(),
+                receiver: String::new(),
+                group: [].into(),
+                alerts: vec![(Arc::new(alert), 1)],
+            },
+            sender: "sender".into(),
+            base_url: String::new(),
+            time: Timestamp(0),
+        };
+        message.body()
+    }
+
+    #[test]
+    fn details_and_link_name_the_node_if_there_is_one() {
+        for text in ["Node       n7\n", "&nodes=n7&"] {
+            assert!(body("n7").contains(text), "{}", body("n7"));
+        }
+        assert!(!body("").to_lowercase().contains("node"), "{}", body(""));
+    }
 }

@@ -114,6 +114,7 @@ fn print_details(alert: &Alert, output: &mut Output<'_>) -> Result<(), Failure> 
         .iter()
         .filter_map(|value| Some(units::format(alert.unit?, *value)));
     for (label, text) in [
+        ("node", alert.node.clone()),
         (
             "state",
             format!("{state}, {severity}, began {} ago", age(alert)),
