@@ -294,6 +294,7 @@ fn commands_print_stored_data_and_follow_new_samples() -> Result<()> {
             r#",n1,fs.example.used,"{""mountpoint"":""/data""}",0.7"#,
         ),
         ("history --list", "\ncpu.busy\n"),
+        ("history --by rakc", "no series or node has the label"),
         ("history no.such.metric", "No samples match"),
         (
             "sql SELECT name, state FROM nodes",

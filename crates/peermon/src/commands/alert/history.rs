@@ -1,7 +1,8 @@
 use super::shared::text_cell;
 use crate::Failure;
 use crate::clock::{format_time, parse_time};
-use crate::output::{Cell, Column, Output, Table, sanitise};
+use crate::output::{Cell, Column, Output, Table};
+use crate::stored::warn_unanswered;
 use peermon_api::history::StoredEventsQuery;
 use peermon_api::{Api, ConnectionExt};
 use peermon_model::Timestamp;
@@ -38,12 +39,7 @@ pub(super) fn run(args: Args, client: &dyn Api, output: &mut Output<'_>) -> Resu
             .unwrap_or_default(),
         ..StoredEventsQuery::default()
     })?;
-    for node in &stored.unanswered {
-        output.hint(&sanitise(&format!(
-            "{} did not answer: {}",
-            node.node, node.error
-        )))?;
-    }
+    warn_unanswered(&stored.unanswered, output)?;
     if stored.truncated {
         output.hint("Only the latest events are shown. Name a rule or use --nodes.")?;
     }

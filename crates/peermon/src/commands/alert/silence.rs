@@ -3,9 +3,10 @@ use crate::Failure;
 use crate::clock::format_time;
 use crate::output::{Cell, Column, Output, Table};
 use peermon_alerts::api::{CreateSilence, ListAlertRules, ListSilences, Seconds};
-use peermon_api::{Api, ConnectionExt};
+use peermon_api::{Api, ConnectionExt, NodesQuery};
 use peermon_model::glob;
 use peermon_placement::nodeset;
+use std::collections::BTreeSet;
 
 /// Stop the notifications and actions of matching alerts for a while
 ///
@@ -64,12 +65,37 @@ pub(super) fn run(args: Args, client: &dyn Api, output: &mut Output<'_>) -> Resu
         duration: args.duration,
         comment: args.comment.unwrap_or_default(),
     })?;
+    warn_unknown_nodes(&silence.nodes, client, output)?;
     if args.json {
         return output.json(&silence);
     }
     let (until, id) = (format_time(silence.until), silence.id);
     output.paragraph(&format!(
         "Silenced until {until}. To end it: peermon alert unsilence {id}"
+    ))
+}
+
+/// Points out likely typing mistakes. They are not errors, because alerts can also be about polled
+/// devices and about nodes that join later.
+fn warn_unknown_nodes(
+    names: &BTreeSet<String>,
+    client: &dyn Api,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let query = NodesQuery {
+        all: true,
+        ..NodesQuery::default()
+    };
+    let mut unknown = names.clone();
+    for node in client.nodes(&query)? {
+        unknown.remove(node.name.as_str());
+    }
+    if unknown.is_empty() {
+        return Ok(());
+    }
+    let unknown = nodeset::fold(unknown.iter().map(String::as_str)).text;
+    output.hint(&format!(
+        "warning: no node is named {unknown}; see `peermon nodes`"
     ))
 }
 

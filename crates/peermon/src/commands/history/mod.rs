@@ -88,6 +88,17 @@ pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Resu
         output
             .hint("No samples match in this period. `peermon history --list` shows the metrics.")?;
     }
+    for label in &args.by {
+        let mut series = response.series.iter();
+        if !response.series.is_empty()
+            && !matches!(label.as_str(), "node" | "metric")
+            && !series.any(|series| series.labels.contains_key(label))
+        {
+            output.hint(&format!(
+                "warning: no series or node has the label {label:?}; check --by"
+            ))?;
+        }
+    }
     if args.csv {
         output.line(CSV_HEADER)?;
     }
