@@ -4,7 +4,9 @@ use crate::moment::Moment;
 use crate::rule::CompiledRule;
 use peermon_api::Alert;
 use peermon_api::history::HistorySeries;
-use peermon_model::{MemberState, Point, Series, SeriesId, SeriesKey, Snapshot, Timestamp, Vitals};
+use peermon_model::{
+    MemberState, Point, Series, SeriesId, SeriesKey, Slot, Snapshot, Timestamp, Vitals,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -90,16 +92,19 @@ pub fn over_series(
     replay.episodes
 }
 
-/// Replays a rule over changes of membership, given oldest first as time, node name and new state.
+/// Replays a rule over changes of membership, given oldest first as time, node name and new state,
+/// and over the history of the vitals that it reads.
 pub fn over_membership(
     rule: CompiledRule,
     table: &Snapshot,
     changes: &[(Timestamp, String, MemberState)],
+    vitals: &[HistorySeries],
     range: &Range<Timestamp>,
 ) -> Vec<AlertEpisode> {
     let mut table = table.clone();
     let changed: BTreeSet<_> = changes.iter().map(|change| change.1.as_str()).collect();
     for node in &mut table.nodes {
+        node.vitals = Vitals::default();
         if changed.contains(node.record.name.as_str()) {
             node.state = MemberState::Alive;
         }
@@ -109,12 +114,16 @@ pub fn over_membership(
     let mut replay = Replay::new(rule);
     let mut states = BTreeMap::new();
     let mut remaining = changes.iter().peekable();
-    for time in times(
-        range,
-        changes
-            .iter()
-            .flat_map(|change| [change.0, change.0 + hold]),
-    ) {
+    let codes = vital_codes(&table, vitals);
+    let mut unread = codes.iter().peekable();
+    let data = (changes.iter())
+        .flat_map(|change| [change.0, change.0 + hold])
+        .chain(codes.iter().map(|code| code.0));
+    let start = codes.first().map_or(range.start, |code| code.0);
+    for time in times(range, data).split_off(&start) {
+        while let Some(&(_, node, slot, code)) = unread.next_if(|code| code.0 <= time) {
+            table.nodes[node].vitals.put(slot, code);
+        }
         while let Some((since, name, state)) = remaining.next_if(|change| change.0 <= time) {
             states.insert(name.as_str(), (*state, *since));
         }
@@ -133,6 +142,27 @@ pub fn over_membership(
         replay.evaluate(time, "", &table);
     }
     replay.episodes
+}
+
+/// Returns each sample's time, its node's position in `table`, its slot and its code, oldest first.
+fn vital_codes(table: &Snapshot, stored: &[HistorySeries]) -> Vec<(Timestamp, usize, Slot, u8)> {
+    let mut codes = Vec::new();
+    for series in stored {
+        let Some(vital) = peermon_model::vitals::find(&series.metric) else {
+            continue;
+        };
+        for (position, node) in table.nodes.iter().enumerate() {
+            if node.record.name.as_str() == series.node {
+                let scale = node.record.scale(&vital.quantiser);
+                codes.extend(series.points.iter().map(|&(time, value)| {
+                    let code = vital.quantiser.encode(value, scale);
+                    (time, position, vital.slot, code)
+                }));
+            }
+        }
+    }
+    codes.sort_unstable();
+    codes
 }
 
 fn times(range: &Range<Timestamp>, data: impl Iterator<Item = Timestamp>) -> BTreeSet<Timestamp> {

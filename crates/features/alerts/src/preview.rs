@@ -4,7 +4,9 @@ use crate::api::{AlertEpisode, AlertPreview, PreviewAlertRule, Seconds};
 use crate::{settings, validate};
 use peermon_alert::replay::{self, EPISODES_MAX};
 use peermon_alert::{AlertRule, CompiledRule, Scope};
-use peermon_api::history::{HistoryQuery, HistorySeries, StoredEventsQuery, UnansweredNode};
+use peermon_api::history::{
+    HistoryQuery, HistoryResponse, HistorySeries, StoredEventsQuery, UnansweredNode,
+};
 use peermon_api::{Caller, Error};
 use peermon_model::{Kind, MemberState, Timestamp, Unit, units, vitals};
 use peermon_runtime::{Context, NodeSelector, now};
@@ -17,6 +19,10 @@ use tokio::sync::Mutex;
 const DEFAULT_PERIOD: Duration = Duration::from_hours(6);
 /// Points per metric over all nodes. Longer periods are replayed from averages.
 const POINTS_MAX: usize = 200_000;
+/// Averages per series, unless the rule's window needs more.
+const DEFAULT_POINTS: usize = 2_000;
+/// Averages that a window should hold, so that rates and trends are known.
+const POINTS_PER_WINDOW: usize = 6;
 
 /// A replay that is ready to run on another thread.
 type Job = Box<dyn FnOnce() -> Vec<AlertEpisode> + Send>;
@@ -79,20 +85,62 @@ fn compile(cx: &Context, request: &PreviewAlertRule) -> Result<CompiledRule, Err
 
     let name = request.name.as_deref().unwrap_or("test");
     let compiled = validate::rule(cx, name, &rule, &mut Vec::new()).map_err(Error::BadRequest)?;
-    let mixes_sources = match compiled.scope() {
-        Scope::Local => compiled.has_aggregates() || compiled.selectors().is_empty(),
-        Scope::Members | Scope::Cluster => vitals::VITALS
-            .iter()
-            .any(|vital| rule.when.contains(&*vital.metric.name)),
-    };
-    if mixes_sources {
+    if compiled.scope() == Scope::Local
+        && (compiled.has_aggregates() || compiled.selectors().is_empty())
+    {
         return Err(Error::BadRequest(
-            "only rules about one node's metrics or about membership can be replayed; chart an \
-             aggregate with `peermon history --aggregate`"
+            "a rule that reads no metric, or that compares a node with an aggregate, cannot be \
+             replayed; chart its metrics with `peermon history`"
                 .into(),
         ));
     }
     Ok(compiled)
+}
+
+/// Reads samples as stored if `exact` is set and there are few enough, and otherwise averages.
+async fn read_history(
+    cx: &Context,
+    query: HistoryQuery,
+    exact: bool,
+    window: Duration,
+    range: &Range<Timestamp>,
+    warnings: &mut Vec<String>,
+) -> Result<HistoryResponse, Error> {
+    let nodes = query.nodes.as_deref();
+    let selector = nodes.map_or(Ok(NodeSelector::all()), str::parse)?;
+    let points_max = POINTS_MAX / selector.names(&cx.host.table()).len().max(1);
+    let query = |points: Option<usize>| HistoryQuery {
+        from: Some(range.start),
+        to: Some(range.end),
+        points: points.map(|points| points.min(points_max) as u32),
+        raw: points.is_none(),
+        ..query.clone()
+    };
+
+    let span = range.end.since(range.start).as_secs() as usize;
+    let for_window = (span * POINTS_PER_WINDOW).checked_div(window.as_secs() as usize);
+    let points = for_window.unwrap_or_default().max(DEFAULT_POINTS);
+    let finest = query((!exact || span > points_max).then_some(points));
+    let response = match cx.call(&finest).await {
+        Err(Error::TooMany(_)) => cx.call(&query(Some(DEFAULT_POINTS))).await?,
+        result => result?,
+    };
+
+    warn_unanswered(&response.unanswered, warnings);
+    let step = units::seconds(response.step);
+    if response.series.is_empty() {
+        warnings.push("history has no samples of the rule's metrics in this period".into());
+    } else if !window.is_zero() && response.step * 2.0 > window.as_secs_f64() {
+        warnings.push(format!(
+            "averages over {step} are too coarse for the rule's window, so the replay can miss \
+             alerts; choose a shorter period or fewer nodes"
+        ));
+    } else if response.step > 1.0 {
+        warnings.push(format!(
+            "averages over {step} were used; a shorter period or fewer nodes give finer results"
+        ));
+    }
+    Ok(response)
 }
 
 async fn series_job(
@@ -103,36 +151,13 @@ async fn series_job(
     warnings: &mut Vec<String>,
 ) -> Result<Job, Error> {
     let table = cx.host.table();
-    let node_count = nodes
-        .as_deref()
-        .map_or(Ok(NodeSelector::all()), str::parse)?
-        .names(&table)
-        .len();
-    let points = POINTS_MAX / node_count.max(1);
-    let query = |raw: bool| HistoryQuery {
+    // Unlike `@all`, the default includes polled targets and nodes that have been down for long.
+    let query = HistoryQuery {
         selector: rule.selectors().iter().map(ToString::to_string).collect(),
-        nodes: Some(nodes.clone().unwrap_or_else(|| "@all".into())),
-        from: Some(range.start),
-        to: Some(range.end),
-        points: (!raw).then_some(points.min(2_000) as u32),
-        raw,
+        nodes,
         ..HistoryQuery::default()
     };
-    let raw = range.end.since(range.start).as_secs() <= points as u64;
-    let response = match cx.call(&query(raw)).await {
-        Err(Error::TooMany(_)) if raw => cx.call(&query(false)).await?,
-        result => result?,
-    };
-
-    warn_unanswered(&response.unanswered, warnings);
-    if response.series.is_empty() {
-        warnings.push("history has no samples of the rule's metrics in this period".into());
-    } else if response.step > 0.0 {
-        let step = units::seconds(response.step);
-        warnings.push(format!(
-            "averages over {step} were used; a shorter period or fewer nodes give exact results"
-        ));
-    }
+    let response = read_history(cx, query, true, rule.window(), &range, warnings).await?;
 
     let mut by_target = BTreeMap::<String, Vec<HistorySeries>>::new();
     for mut series in response.series {
@@ -171,6 +196,27 @@ async fn membership_job(
     range: Range<Timestamp>,
     warnings: &mut Vec<String>,
 ) -> Result<Job, Error> {
+    let AlertRule { when, clear, .. } = rule.rule();
+    let is_read = |name: &String| clear.iter().chain([when]).any(|text| text.contains(name));
+    let names = vitals::VITALS
+        .iter()
+        .map(|vital| vital.metric.name.to_string());
+    let selector: Vec<_> = names.filter(is_read).collect();
+    let mut series = Vec::new();
+    if !selector.is_empty() {
+        let query = HistoryQuery {
+            selector,
+            nodes: nodes.clone(),
+            ..HistoryQuery::default()
+        };
+        // Every distinct time costs an evaluation over all nodes.
+        let response = read_history(cx, query, false, Duration::ZERO, &range, warnings).await?;
+        if response.series.is_empty() {
+            return Ok(Box::new(Vec::new));
+        }
+        series = response.series;
+    }
+
     let query = StoredEventsQuery {
         kind: "member.".into(),
         from: Some(range.start),
@@ -205,14 +251,15 @@ async fn membership_job(
             .retain(|node| names.contains(node.record.name.as_str()));
     }
     Ok(Box::new(move || {
-        replay::over_membership(rule, &table, &changes, &range)
+        replay::over_membership(rule, &table, &changes, &series, &range)
     }))
 }
 
 fn warn_unanswered(nodes: &[UnansweredNode], warnings: &mut Vec<String>) {
-    warnings.extend(
-        nodes
-            .iter()
-            .map(|node| format!("{} did not answer: {}", node.node, node.error)),
-    );
+    for node in nodes {
+        let warning = format!("{} did not answer: {}", node.node, node.error);
+        if !warnings.contains(&warning) {
+            warnings.push(warning);
+        }
+    }
 }

@@ -29,6 +29,7 @@ fn bad_rule_is_rejected_with_its_position_and_the_old_one_stays() -> Result<()> 
     }
     ensure!(lab.json(0, "alert rules")? == before);
 
+    lab.expect(0, "alert silence --nodes n7 2>&1", "no node is named n7")?;
     lab.run(0, "push app.queue 9")?;
     lab.expect(0, "alert list", "app.queue > 5 on n0")?;
     lab.expect(0, "nodes 2>&1", "queue on n0")?;
@@ -77,5 +78,9 @@ fn replay_finds_an_episode_on_another_node() -> Result<()> {
         Ok(())
     })?;
     ensure!(lab.json(0, &format!("{command} --for 4m"))?.is_empty());
-    Ok(())
+
+    let both = "alert test --when 'count(mem.available > 1B) == 2' --last 10m";
+    lab.expect(0, both, "ongoing")?;
+    let short = "alert test --when 'avg_over_time(app.queue, 10s) > 5' --last 300d 2>&1";
+    lab.expect(0, short, "miss alerts")
 }
