@@ -8,7 +8,7 @@ use peermon_runtime::is_live;
 use std::collections::BTreeSet;
 
 /// Advertised by nodes that neither offer nor hold replicas.
-pub(crate) const NO_REPLICAS: Extension = Extension(7);
+pub(crate) const NO_REPLICAS: Extension = Extension(23);
 /// The number of copies.
 const REPLICAS: usize = 2;
 /// Successors to search for a copy, which allows for nodes that have joined since it was made.
