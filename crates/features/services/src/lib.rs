@@ -1,0 +1,30 @@
+//! A registry of leased service instances.
+//!
+//! Each node holds the leases of its own instances, and gossips only a version number that changes
+//! with them. Other nodes fetch the list over a peer connection when a client needs it, and keep it
+//! until the version changes. Renewing a lease causes no traffic between nodes.
+
+pub mod api;
+mod catalogue;
+mod check;
+mod query;
+mod registry;
+#[cfg(test)]
+mod tests;
+mod validate;
+
+pub use catalogue::Catalogue;
+
+use peermon_runtime::{Context, Feature};
+
+/// Service discovery.
+pub const FEATURE: Feature = Feature {
+    name: "services",
+    sections: &[],
+    start,
+};
+
+fn start(cx: &Context) {
+    registry::start(cx);
+    query::start(cx);
+}

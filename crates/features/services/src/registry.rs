@@ -1,0 +1,346 @@
+//! The leases of the instances on this node.
+
+use crate::api::{DeregisterService, RegisterService, ServiceHealth, ServiceRecord};
+use crate::catalogue::{FetchServices, address_of};
+use crate::check::Checker;
+use crate::validate::{self, INSTANCES_MAX, TEXT_BYTES_MAX, USER_INSTANCES_MAX};
+use peermon_api::{Caller, Error, JournalEvent, Role};
+use peermon_model::{Extension, NodeId, Timestamp};
+use peermon_runtime::{Context, now};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, sleep_until};
+
+const DEFAULT_TTL_SECONDS: f64 = 30.0;
+const DEFAULT_CHECK_INTERVAL_SECONDS: f64 = 5.0;
+/// The least time between changes to the node's record, each of which is gossiped to all nodes.
+const ADVERTISE_PAUSE: Duration = Duration::from_millis(500);
+/// The interval of the first checks, until one passes, so that a new instance is used promptly.
+const STARTUP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const STARTUP_CHECKS_MAX: u32 = 30;
+/// Holds the leases between a clean stop and the next start.
+const FILE: &str = "services.json";
+
+pub(crate) fn start(cx: &Context) {
+    let registry = Arc::new(Registry {
+        cx: cx.clone(),
+        leases: Mutex::default(),
+        changed: Notify::new(),
+        checker: Checker::default(),
+    });
+    if let Err(error) = registry.restore() {
+        tracing::warn!(%error, "cannot read {FILE}; register the services again");
+    }
+
+    cx.router.call(&registry, Registry::register);
+    cx.router.call(&registry, Registry::deregister);
+    cx.router.peer_call(&registry, Registry::fetch);
+    cx.spawn(Arc::clone(&registry).advertise());
+    cx.on_shutdown(async move {
+        if let Err(error) = registry.save().await {
+            tracing::warn!(%error, "cannot write {FILE}; the services will not be restored");
+        }
+    });
+}
+
+struct Registry {
+    cx: Context,
+    leases: Mutex<BTreeMap<Key, Lease>>,
+    /// Notified when the published records change.
+    changed: Notify,
+    checker: Checker,
+}
+
+/// A service's name and port.
+type Key = (String, u16);
+
+struct Lease {
+    request: RegisterService,
+    owner: String,
+    expires: Instant,
+    /// The result of the daemon's latest check.
+    checked: Option<Result<(), String>>,
+    expiry: Option<Task>,
+    checks: Option<Task>,
+}
+
+/// A task that is cancelled on drop.
+struct Task(JoinHandle<()>);
+
+#[derive(Serialize, Deserialize)]
+struct SavedLease {
+    request: RegisterService,
+    owner: String,
+    expires: Timestamp,
+}
+
+impl Registry {
+    async fn register(
+        self: Arc<Self>,
+        caller: Caller,
+        request: RegisterService,
+    ) -> Result<ServiceRecord, Error> {
+        let table = self.cx.host.table();
+        if table.node(&table.me).is_none_or(|me| me.record.listen_only) {
+            return Err(Error::Conflict(
+                "this node is listen-only or still starting, so it cannot publish services".into(),
+            ));
+        }
+
+        let owner = caller.identity.to_string();
+        let key = (request.name.clone(), request.port);
+        let owned = {
+            let leases = self.leases();
+            if let Some(lease) = leases.get(&key) {
+                lease.authorise(&caller)?;
+            }
+            let others = leases.iter().filter(|(other, _)| **other != key);
+            others.filter(|(_, lease)| lease.owner == owner).count()
+        };
+        if caller.role < Role::Admin && owned >= USER_INSTANCES_MAX {
+            return Err(Error::TooMany(format!(
+                "{owner} already has {USER_INSTANCES_MAX} services on this node; deregister one"
+            )));
+        }
+
+        let ttl = validate::duration("TTL", request.ttl_seconds.unwrap_or(DEFAULT_TTL_SECONDS))?;
+        self.insert(request, owner, ttl)
+    }
+
+    async fn deregister(
+        self: Arc<Self>,
+        caller: Caller,
+        DeregisterService { name, port }: DeregisterService,
+    ) -> Result<ServiceRecord, Error> {
+        let missing = Error::NotFound(format!(
+            "{name:?} is not registered on port {port} of this node; see `peermon service list`"
+        ));
+        let (key, mut leases) = ((name, port), self.leases());
+        let lease = leases.get(&key).ok_or(missing)?;
+        lease.authorise(&caller)?;
+
+        let record = lease.record();
+        leases.remove(&key);
+        self.changed.notify_one();
+        Ok(record)
+    }
+
+    async fn fetch(
+        self: Arc<Self>,
+        _: NodeId,
+        _: FetchServices,
+    ) -> Result<Vec<ServiceRecord>, Error> {
+        Ok(self.leases().values().map(Lease::record).collect())
+    }
+
+    /// Adds or renews a lease. A renewal with the same check keeps the check's result.
+    fn insert(
+        self: &Arc<Self>,
+        request: RegisterService,
+        owner: String,
+        ttl: Duration,
+    ) -> Result<ServiceRecord, Error> {
+        let key = (request.name.clone(), request.port);
+        let interval = request.check_interval_seconds;
+        let interval = interval.unwrap_or(DEFAULT_CHECK_INTERVAL_SECONDS);
+        let interval = validate::duration("check interval", interval)?;
+        request.check.as_deref().map(validate::check).transpose()?;
+        let mut lease = Lease {
+            request,
+            owner,
+            expires: Instant::now() + ttl,
+            checked: None,
+            expiry: None,
+            checks: None,
+        };
+        validate::record(&lease.record())?;
+
+        let mut leases = self.leases();
+        let previous = leases.remove(&key);
+        if leases.len() >= INSTANCES_MAX {
+            return Err(Error::TooMany(format!(
+                "this node already has {INSTANCES_MAX} services; deregister one"
+            )));
+        }
+        let published = previous.as_ref().map(Lease::record);
+        if let Some(previous) = previous.filter(|p| p.request.check == lease.request.check) {
+            lease.checked = previous.checked;
+            if previous.request.check_interval_seconds == lease.request.check_interval_seconds {
+                lease.checks = previous.checks;
+            }
+        }
+
+        let expiry = Arc::clone(self).expire(key.clone(), lease.expires);
+        lease.expiry = Some(Task(self.cx.spawn(expiry)));
+        if let (Some(check), None) = (&lease.request.check, &lease.checks) {
+            let checks = Arc::clone(self).run_checks(key.clone(), check.clone(), interval);
+            lease.checks = Some(Task(self.cx.spawn(checks)));
+        }
+
+        let record = lease.record();
+        if published.as_ref() != Some(&record) {
+            self.changed.notify_one();
+        }
+        leases.insert(key, lease);
+        Ok(record)
+    }
+
+    async fn expire(self: Arc<Self>, key: Key, expires: Instant) {
+        sleep_until(expires).await;
+        self.emit("service.expired", &key, "the lease expired");
+        self.leases().remove(&key);
+        self.changed.notify_one();
+    }
+
+    async fn run_checks(self: Arc<Self>, key: Key, check: String, interval: Duration) {
+        let mut startup_checks = STARTUP_CHECKS_MAX;
+        loop {
+            let table = self.cx.host.table();
+            let result = match table.node(&table.me).and_then(address_of) {
+                Some(ip) => self.checker.run(&check, SocketAddr::new(ip, key.1)).await,
+                None => Err("this node has no address".into()),
+            };
+            drop(table);
+
+            startup_checks = match result {
+                Ok(()) => 0,
+                Err(_) => startup_checks.saturating_sub(1),
+            };
+            self.store_result(&key, result);
+            sleep(match startup_checks {
+                0 => interval,
+                _ => STARTUP_CHECK_INTERVAL,
+            })
+            .await;
+        }
+    }
+
+    fn store_result(&self, key: &Key, mut result: Result<(), String>) {
+        if let Err(reason) = &mut result {
+            reason.truncate(reason.floor_char_boundary(TEXT_BYTES_MAX));
+        }
+        let mut leases = self.leases();
+        let Some(lease) = leases.get_mut(key) else {
+            return;
+        };
+
+        match (&lease.checked, &result) {
+            (Some(previous), _) if *previous == result => return,
+            (Some(Ok(())), Err(reason)) => self.emit("service.failing", key, reason),
+            (Some(Err(_)), Ok(())) => self.emit("service.healthy", key, "the check passed"),
+            _ => {}
+        }
+        lease.checked = Some(result);
+        self.changed.notify_one();
+    }
+
+    /// Puts a new version number in the node's record after each change.
+    async fn advertise(self: Arc<Self>) {
+        // Starting from the time avoids reusing a number after a restart.
+        let mut version = now().0;
+        loop {
+            self.changed.notified().await;
+            version += 1;
+            let value = (!self.leases().is_empty()).then(|| version.to_le_bytes().to_vec());
+            self.cx.host.advertise(Extension::SERVICES, value);
+            sleep(ADVERTISE_PAUSE).await;
+        }
+    }
+
+    async fn save(&self) -> io::Result<()> {
+        let saved: Vec<_> = self.leases().values().map(Lease::to_saved).collect();
+        if saved.is_empty() {
+            return Ok(());
+        }
+        let path = self.cx.host.state_dir().join(FILE);
+        tokio::fs::write(path, serde_json::to_vec(&saved)?).await
+    }
+
+    fn restore(self: &Arc<Self>) -> io::Result<()> {
+        let path = self.cx.host.state_dir().join(FILE);
+        let bytes = match std::fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            result => result?,
+        };
+        // The file would be out of date after a crash.
+        std::fs::remove_file(path)?;
+
+        for saved in serde_json::from_slice::<Vec<SavedLease>>(&bytes)? {
+            let ttl = saved.request.ttl_seconds.unwrap_or(DEFAULT_TTL_SECONDS);
+            let ttl = validate::duration("TTL", ttl).map_err(io::Error::other)?;
+            let remaining = saved.expires.since(now()).min(ttl);
+            if !remaining.is_zero() {
+                self.insert(saved.request, saved.owner, remaining)
+                    .map_err(io::Error::other)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn emit(&self, kind: &str, (name, port): &Key, detail: &str) {
+        self.cx.emit(JournalEvent {
+            time: now(),
+            kind: kind.into(),
+            node: self.cx.host.name(),
+            message: format!("service {name} on port {port}: {detail}"),
+            data: serde_json::json!({ "name": name, "port": port }),
+        });
+    }
+
+    fn leases(&self) -> MutexGuard<'_, BTreeMap<Key, Lease>> {
+        self.leases.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Lease {
+    fn record(&self) -> ServiceRecord {
+        let failure = self.checked.clone().and_then(Result::err);
+        let problem = self.request.problem.clone().or(failure);
+        let health = if problem.is_some() {
+            ServiceHealth::Failing
+        } else if self.request.check.is_some() && self.checked.is_none() {
+            ServiceHealth::Starting
+        } else {
+            ServiceHealth::Healthy
+        };
+        ServiceRecord {
+            name: self.request.name.clone(),
+            port: self.request.port,
+            labels: self.request.labels.clone(),
+            api_url: self.request.api_url.clone(),
+            owner: self.owner.clone(),
+            health,
+            problem,
+        }
+    }
+
+    fn authorise(&self, caller: &Caller) -> Result<(), Error> {
+        if caller.role == Role::Admin || caller.identity.to_string() == self.owner {
+            return Ok(());
+        }
+        Err(Error::Conflict(format!(
+            "{} on port {} belongs to {}; ask that user or an administrator to deregister it",
+            self.request.name, self.request.port, self.owner
+        )))
+    }
+
+    fn to_saved(&self) -> SavedLease {
+        SavedLease {
+            request: self.request.clone(),
+            owner: self.owner.clone(),
+            expires: now() + self.expires.duration_since(Instant::now()),
+        }
+    }
+}
+
+impl Drop for Task {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
