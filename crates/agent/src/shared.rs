@@ -59,6 +59,8 @@ pub(crate) struct Shared {
     pub(crate) started: Instant,
     /// Set when the event loop exits.
     pub(crate) stopped: AtomicBool,
+    /// Set if the process will run the daemon again after it has stopped.
+    pub(crate) restarting: AtomicBool,
     /// Frontend counters, shown by `peermon status`.
     pub(crate) counter_sources: Mutex<Vec<CounterSource>>,
     /// The owners of local claims.

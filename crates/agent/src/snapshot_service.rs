@@ -51,6 +51,7 @@ impl SnapshotService {
             registry: Registry::new(peermon_collector::metric_lists()),
             started: now,
             stopped: AtomicBool::new(false),
+            restarting: AtomicBool::new(false),
             counter_sources: Mutex::default(),
             claim_ledger: Mutex::default(),
             history: Mutex::new(Head::new(Limits {

@@ -127,24 +127,13 @@ impl Daemon {
 
     /// Leaves the cluster and blocks until the daemon has stopped, normally for about 300 ms.
     pub fn stop(mut self) {
-        self.send_stop(true);
+        send_stop(&self.shared, true);
         self.join();
     }
 
     /// Returns a handle for stopping the daemon from another thread.
     pub fn stop_handle(&self) -> StopHandle {
         StopHandle(Arc::clone(&self.shared))
-    }
-
-    fn send_stop(&self, leave: bool) {
-        // Spinning is acceptable because a full mailbox drains within milliseconds.
-        let deadline = clock::now() + REPLY_TIMEOUT;
-        while !self.is_stopped()
-            && !self.shared.sender.try_send(Message::Stop { leave })
-            && clock::now() < deadline
-        {
-            std::thread::yield_now();
-        }
     }
 
     /// Like [`Daemon::wait`], but keeps the runtime so that frontends can finish their requests.
@@ -160,7 +149,7 @@ impl Daemon {
 impl Drop for Daemon {
     fn drop(&mut self) {
         if self.thread.is_some() {
-            self.send_stop(false);
+            send_stop(&self.shared, false);
             self.join();
         }
     }
@@ -174,6 +163,29 @@ impl StopHandle {
     /// Requests a graceful shutdown without blocking. A second call stops the daemon immediately.
     pub fn stop(&self) {
         self.0.sender.try_send(Message::Stop { leave: true });
+    }
+
+    /// Like [`StopHandle::stop`], for a process that will then run the daemon again. The service
+    /// manager is not notified.
+    pub fn stop_for_restart(&self) {
+        self.0.restarting.store(true, Ordering::Release);
+        send_stop(&self.0, true);
+    }
+
+    /// Returns whether [`StopHandle::stop_for_restart`] has been called.
+    pub fn is_restarting(&self) -> bool {
+        self.0.restarting.load(Ordering::Acquire)
+    }
+}
+
+fn send_stop(shared: &Shared, leave: bool) {
+    // Spinning is acceptable because a full mailbox drains within milliseconds.
+    let deadline = clock::now() + REPLY_TIMEOUT;
+    while !shared.stopped.load(Ordering::Acquire)
+        && !shared.sender.try_send(Message::Stop { leave })
+        && clock::now() < deadline
+    {
+        std::thread::yield_now();
     }
 }
 

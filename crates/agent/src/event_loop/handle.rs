@@ -8,6 +8,7 @@ use crate::signals::Signal;
 use peermon_model::{Facts, Instant, Samples};
 use peermon_node::Command;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// How long old samples are served while the collectors are timing out.
 const SAMPLES_AGE_MAX: std::time::Duration = std::time::Duration::from_secs(30);
@@ -176,7 +177,10 @@ impl EventLoop {
             return;
         }
 
-        self.systemd.stopping();
+        // After this notification, systemd would kill a process that does not exit.
+        if !self.shared.restarting.load(Ordering::Acquire) {
+            self.systemd.stopping();
+        }
         let linger = if leave {
             tracing::info!("leaving the cluster");
             self.command(now, Command::Leave);

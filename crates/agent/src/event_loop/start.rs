@@ -172,6 +172,7 @@ pub(crate) fn start_with(
         registry: Registry::new(lists),
         started: now,
         stopped: AtomicBool::new(false),
+        restarting: AtomicBool::new(false),
         counter_sources: std::sync::Mutex::default(),
         claim_ledger: std::sync::Mutex::default(),
         history: std::sync::Mutex::new(Head::new(config.history)),
