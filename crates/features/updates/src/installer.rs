@@ -1,0 +1,259 @@
+//! Follows the rollout on one node: waits for its turn, fetches the release and restarts.
+
+use crate::api::UpdatePhase;
+use crate::release::Release;
+use crate::rollout::{Report, Rollout, UPDATES};
+use crate::store::{Attempt, Failure, Origin, State};
+use crate::{Updater, apply, download, executable, health, launch, lock};
+use peermon_api::{Call, Error, JournalEvent, Route};
+use peermon_model::{NodeId, rendezvous};
+use peermon_runtime::now;
+use serde::{Deserialize, Serialize};
+use std::env::consts::ARCH;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// The size of one response, which is small enough not to delay the runtime's other tasks.
+const CHUNK_BYTES: u64 = 256 << 10;
+/// The updated nodes that are asked for the release in one round, before its source.
+const PEERS_MAX: usize = 3;
+const FETCH_ROUNDS: usize = 3;
+const FETCH_PAUSE: Duration = Duration::from_secs(3);
+/// The time limit for one peer's copy, so that a slow peer cannot stall the rollout.
+const FETCH_TIMEOUT: Duration = Duration::from_mins(10);
+/// The least time between evaluations of the table while the node waits for its turn.
+const TABLE_PAUSE: Duration = Duration::from_millis(250);
+
+/// Returns part of a release that a member has verified. It is empty at the end of the file.
+#[derive(Serialize, Deserialize)]
+struct ReadRelease {
+    release: Release,
+    offset: u64,
+}
+
+impl Call for ReadRelease {
+    type Response = Vec<u8>;
+    const ROUTE: Route = Route::peer_binary("updates/read").timeout(Duration::from_secs(20));
+}
+
+pub(crate) fn start(updater: &Arc<Updater>) {
+    updater.cx.router.peer_call(updater, read);
+    if let Some(trial) = launch::trial() {
+        return advertise(updater, Some((trial.rollout, UpdatePhase::Testing)));
+    }
+
+    let state = updater.store.load().unwrap_or_else(|problem| {
+        updater.cx.set_problem("update state", Some(problem));
+        State::default()
+    });
+    *lock(&updater.failure) = failure_at_start(updater, &state);
+    advertise_idle(updater);
+    updater.cx.spawn(follow(Arc::clone(updater)));
+
+    if let Some(current) = state.current.filter(|_| launch::is_release())
+        && updater.config().replace_executable
+    {
+        let release = updater.store.executable(&current.release);
+        let suffix = updater.cx.host.id().short();
+        updater.cx.spawn(executable::replace(release, suffix));
+    }
+}
+
+/// Returns the launcher's verdict, or notices that the launcher could not do its part.
+fn failure_at_start(updater: &Updater, state: &State) -> Option<Failure> {
+    let current = state.current.as_ref();
+    let unused = current.filter(|current| current.release.version > updater.version);
+    let Some(attempt) = state.pending.as_ref().or(unused) else {
+        return state.failure.clone();
+    };
+
+    let reason = format!(
+        "version {} is stored but was not started; see the start of the daemon's log",
+        attempt.release.version
+    );
+    updater.cx.set_problem("update state", Some(reason.clone()));
+    let rollout = attempt.rollout;
+    let is_newer = |failure: &Failure| state.pending.is_none() && failure.rollout != rollout;
+    let later_failure = state.failure.clone().filter(is_newer);
+    later_failure.or(Some(Failure { rollout, reason }))
+}
+
+async fn follow(updater: Arc<Updater>) {
+    let cx = &updater.cx;
+    let mut settings = cx.settings.watch();
+    let mut reloads = cx.host.config();
+    let mut table = cx.host.table_changes();
+    loop {
+        advertise_idle(&updater);
+        let rollout = Rollout::current(cx).filter(|rollout| !rollout.cancelled);
+        let failure = lock(&updater.failure).clone();
+        let failure = failure.filter(|f| rollout.as_ref().is_some_and(|r| r.id == f.rollout));
+        let wanted = rollout.filter(|rollout| {
+            failure.is_none()
+                && !updater.config().keys.is_empty()
+                && rollout.release.version > updater.version
+                && rollout.nodes.contains(&cx.host.id().nid())
+        });
+        let explain = |f: Failure| format!("{}; apply another release, or cancel", f.reason);
+        cx.set_problem("update", failure.map(explain));
+
+        if let Some(rollout) = &wanted
+            && rollout.is_local_turn(&cx.host.table())
+        {
+            match Box::pin(install(&updater, rollout)).await {
+                Ok(true) => return launch::request_restart(),
+                Ok(false) => {}
+                Err(reason) => give_up(&updater, rollout.id, reason).await,
+            }
+            sleep(TABLE_PAUSE).await;
+            continue;
+        }
+
+        tokio::select! {
+            Ok(()) = settings.changed() => {}
+            Ok(()) = reloads.changed() => {}
+            Ok(()) = table.changed(), if wanted.is_some() => sleep(TABLE_PAUSE).await,
+            else => return,
+        }
+    }
+}
+
+/// Stores the release for a trial. Returns `false` if the rollout stopped in the meantime.
+async fn install(updater: &Updater, rollout: &Rollout) -> Result<bool, String> {
+    let (cx, release) = (&updater.cx, &rollout.release);
+    if release.architecture != ARCH {
+        let wanted = &release.architecture;
+        return Err(format!("the release is for {wanted}, not {ARCH}"));
+    }
+    release.check_key(&updater.config().keys)?;
+
+    advertise(updater, Some((rollout.id, UpdatePhase::Installing)));
+    if !download::is_stored(updater, release).await {
+        apply::make_room(updater, release).await?;
+        fetch(updater, rollout).await?;
+    }
+    let latest = Rollout::current(cx).filter(|latest| latest.id == rollout.id);
+    if !latest.is_some_and(|latest| latest.is_local_turn(&cx.host.table())) {
+        return Ok(false);
+    }
+
+    let baseline = health::baseline(cx);
+    let pending = Some(Attempt {
+        rollout: rollout.id,
+        release: release.clone(),
+    });
+    let saved = updater.store.run(move |store| {
+        store.save(&State {
+            pending,
+            baseline,
+            ..store.load()?
+        })
+    });
+    saved.await?;
+
+    let (from, to) = (&updater.version, &release.version);
+    tracing::info!(%from, %to, "restarting to try a release");
+    cx.emit(JournalEvent {
+        time: now(),
+        kind: "update.started".into(),
+        node: cx.host.name(),
+        message: format!("restarting to update from {from} to {to}"),
+        data: serde_json::json!({ "from": from, "to": to }),
+    });
+    Ok(true)
+}
+
+/// Copies the release from a node that already runs it, or else from its source.
+async fn fetch(updater: &Updater, rollout: &Rollout) -> Result<(), String> {
+    let mut last_error = String::new();
+    for round in 0..FETCH_ROUNDS {
+        if round > 0 {
+            sleep(FETCH_PAUSE).await;
+        }
+        for peer in sources(updater, rollout) {
+            let copy = fetch_from(updater, peer, &rollout.release);
+            let reason = match tokio::time::timeout(FETCH_TIMEOUT, copy).await {
+                Ok(Ok(())) => return Ok(()),
+                Ok(Err(reason)) => reason,
+                Err(_) => "timed out".into(),
+            };
+            tracing::debug!(?peer, reason, "cannot fetch the release");
+            last_error = format!("from node {}: {reason}", peer.short());
+        }
+    }
+    Err(format!("cannot fetch the release {last_error}"))
+}
+
+fn sources(updater: &Updater, rollout: &Rollout) -> Vec<NodeId> {
+    let table = updater.cx.host.table();
+    let participants = rollout.participants(&table);
+    let updated = participants
+        .iter()
+        .filter(|p| p.phase == UpdatePhase::Done && p.is_up())
+        .filter_map(|p| Some(p.entry?.record.id));
+    let mut peers = rendezvous::rank(&table.me.to_string(), updated);
+    peers.truncate(PEERS_MAX);
+    peers.push(rollout.source);
+    peers
+}
+
+async fn fetch_from(updater: &Updater, peer: NodeId, release: &Release) -> Result<(), String> {
+    let (store, mut offset) = (&updater.store, 0);
+    loop {
+        let release = release.clone();
+        let request = ReadRelease { release, offset };
+        let bytes = updater.cx.peer_call(peer, &request).await;
+        let (release, bytes) = (request.release, bytes.map_err(|e| e.to_string())?);
+        if bytes.is_empty() {
+            let keys = updater.config().keys;
+            return store
+                .run(move |store| store.complete(&release, Origin::Peer, &keys))
+                .await;
+        }
+        offset = store
+            .run(move |store| store.append(&release, Origin::Peer, offset, &bytes))
+            .await?;
+    }
+}
+
+async fn read(updater: Arc<Updater>, _: NodeId, request: ReadRelease) -> Result<Vec<u8>, Error> {
+    let bytes = updater.store.run(move |store| {
+        store
+            .read(&request.release, request.offset, CHUNK_BYTES)
+            .map_err(|error| format!("the node cannot read the release: {error}"))
+    });
+    bytes.await.map_err(Error::NotFound)
+}
+
+/// Records a failure, which stops the rollout on all nodes.
+async fn give_up(updater: &Updater, rollout: u64, reason: String) {
+    let failure = Some(Failure { rollout, reason });
+    lock(&updater.failure).clone_from(&failure);
+    let saved = updater.store.run(move |store| {
+        store.save(&State {
+            failure,
+            ..store.load()?
+        })
+    });
+    if let Err(error) = saved.await {
+        tracing::warn!(error, "cannot record the failure of an update");
+    }
+}
+
+fn advertise_idle(updater: &Updater) {
+    if updater.config().keys.is_empty() {
+        return updater.cx.host.advertise(UPDATES, None);
+    }
+    let failed = lock(&updater.failure).as_ref().map(|f| f.rollout);
+    advertise(updater, failed.map(|id| (id, UpdatePhase::Failed)));
+}
+
+fn advertise(updater: &Updater, progress: Option<(u64, UpdatePhase)>) {
+    let report = Report {
+        version: updater.version.clone(),
+        architecture: ARCH.into(),
+        progress,
+    };
+    report.advertise(&updater.cx);
+}
