@@ -12,6 +12,8 @@ pub(crate) const FEATURES: &[Feature] = &[
     peermon_files::FEATURE,
     peermon_paths::FEATURE,
     peermon_alerts::FEATURE,
+    peermon_services::FEATURE,
+    peermon_updates::FEATURE,
 ];
 
 #[cfg(test)]

@@ -6,6 +6,8 @@
 //! | `best.ZONE`, `best-cpu.ZONE`, `best-mem.ZONE` | A, AAAA and TXT of the best nodes |
 //! | `NODE.ZONE`, `ID.ZONE` | A, AAAA and TXT of a node, by name or ID prefix (8+ digits) |
 //! | `_peermon._udp.ZONE`, `_peermon._tcp.ZONE` | SRV of the best nodes |
+//! | `NAME.service.ZONE` | A, AAAA and SRV of a service's healthy instances |
+//! | `_NAME._tcp.ZONE`, `_NAME._udp.ZONE` | SRV of the same instances |
 //! | `ns.ZONE` | A and AAAA of this server, unless other name servers are configured |
 //!
 //! [`Responder`] builds responses from [`peermon_api::Service`] without network I/O. [`Server`]
@@ -34,9 +36,11 @@ mod rate;
 mod request;
 mod responder;
 mod server;
+mod services;
 mod zone;
 
 pub use counters::Counters;
 pub use responder::{Responder, Transport};
 pub use server::{Config, Server, StartError};
+pub use services::{ServiceLookup, ServiceTarget};
 pub use zone::Zone;

@@ -1,10 +1,11 @@
 //! Builds DNS responses from the cluster state.
 
-use crate::cache::{Entry, NodeCache, RankingKind};
+use crate::cache::{Entry, NodeCache, NodeIndex, RankingKind};
 use crate::counters::{Counter, Counters};
-use crate::limits::{UDP_BYTES_MAX, UDP_BYTES_WITHOUT_EDNS};
+use crate::limits::{SRV_TARGETS_MAX, UDP_BYTES_MAX, UDP_BYTES_WITHOUT_EDNS};
 use crate::names::{self, NS, Reserved};
 use crate::request::{self, ParseError, Question};
+use crate::services::{self, ServiceCache, ServiceLookup, ServiceTarget};
 use crate::zone::Zone;
 use hickory_proto::op::{Edns, Message, MessageType, Metadata, ResponseCode};
 use hickory_proto::rr::rdata::{A, AAAA, HINFO, NS as NsData, SOA, SRV, TXT};
@@ -29,6 +30,7 @@ pub enum Transport {
 pub struct Responder {
     zone: Zone,
     cache: NodeCache,
+    services: ServiceCache,
     counters: Arc<Counters>,
 }
 
@@ -56,7 +58,16 @@ impl Responder {
         Responder {
             zone,
             cache: NodeCache::new(service),
+            services: ServiceCache::default(),
             counters,
+        }
+    }
+
+    /// Sets the source of the records of registered services.
+    pub fn with_services(self, lookup: Option<ServiceLookup>) -> Responder {
+        Responder {
+            services: ServiceCache::new(lookup),
+            ..self
         }
     }
 
@@ -260,30 +271,61 @@ impl Responder {
 
         let best = self.cache.best(RankingKind::Srv, 0, now)?;
         let (nodes, _) = self.cache.nodes(now)?;
-        let mut lookup = Lookup::new(Vec::new());
         let entries = best
             .iter()
             .filter_map(|b| nodes.with_id(&b.id))
             .filter(|r| r.is_up());
-        for (rank, entry) in entries.enumerate() {
+        Ok(self.srv_lookup(&nodes, entries.map(|entry| (entry, entry.port))))
+    }
+
+    /// Returns the records of a registered service, whose instances are in order of preference.
+    fn service(&self, nodes: &NodeIndex, targets: &[ServiceTarget], kind: RecordType) -> Lookup {
+        let instances = targets
+            .iter()
+            .filter_map(|target| Some((nodes.with_id(&target.node_id)?, target.port)))
+            .filter(|(entry, _)| entry.is_up());
+        match kind {
+            RecordType::ANY => Lookup::new(vec![minimal_any()]),
+            RecordType::SRV => self.srv_lookup(nodes, instances.take(SRV_TARGETS_MAX)),
+            _ => {
+                let first = |(entry, _): (&Entry, u16)| {
+                    addresses(&entry.addresses, kind).into_iter().next()
+                };
+                let mut answers = Vec::new();
+                for data in instances.filter_map(first) {
+                    if answers.len() < self.zone.answers && !answers.contains(&data) {
+                        answers.push(data);
+                    }
+                }
+                Lookup::new(answers)
+            }
+        }
+    }
+
+    /// Builds an SRV record for each node and port, with priorities in that order.
+    fn srv_lookup<'a>(
+        &self,
+        nodes: &NodeIndex,
+        targets: impl Iterator<Item = (&'a Entry, u16)>,
+    ) -> Lookup {
+        let mut lookup = Lookup::new(Vec::new());
+        for (rank, (entry, port)) in targets.enumerate() {
             let Some(target) = nodes.unique_name(entry, &self.zone) else {
                 continue;
             };
             let priority = u16::try_from(rank).unwrap_or(u16::MAX);
-            lookup.answers.push(RData::SRV(SRV::new(
-                priority,
-                1,
-                entry.port,
-                target.clone(),
-            )));
-            lookup.additionals.extend(
-                entry
+            lookup
+                .answers
+                .push(RData::SRV(SRV::new(priority, 1, port, target.clone())));
+            if lookup.additionals.iter().all(|(name, _)| *name != target) {
+                let records = entry
                     .addresses
                     .iter()
-                    .map(|a| (target.clone(), address(*a))),
-            );
+                    .map(|a| (target.clone(), address(*a)));
+                lookup.additionals.extend(records);
+            }
         }
-        Ok(lookup)
+        lookup
     }
 
     fn node(
@@ -308,7 +350,10 @@ impl Responder {
             )));
         }
         if entries.is_empty() {
-            let code = if nodes.is_non_terminal(name) {
+            if let Some(targets) = self.services.resolve(name, now) {
+                return Ok(self.service(&nodes, &targets, record_type));
+            }
+            let code = if nodes.is_non_terminal(name) || name == services::PARENT.as_bytes() {
                 ResponseCode::NoError
             } else {
                 ResponseCode::NXDomain

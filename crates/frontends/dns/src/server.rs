@@ -7,6 +7,7 @@ use crate::limits::{
 };
 use crate::rate::RateLimiter;
 use crate::responder::{Responder, Transport};
+use crate::services::ServiceLookup;
 use crate::zone::{self, Zone};
 use peermon_api::Service;
 use peermon_model::{AllowList, Instant};
@@ -112,6 +113,7 @@ impl Server {
     pub fn start(
         config: &Config,
         service: Arc<dyn Service>,
+        services: Option<ServiceLookup>,
         runtime: &Handle,
     ) -> Result<Server, StartError> {
         let mut zone = Zone::new(&config.zone)?;
@@ -140,7 +142,9 @@ impl Server {
 
         let counters = Arc::new(Counters::default());
         let shared = Arc::new(Shared {
-            responder: Mutex::new(Responder::new(zone, service, counters.clone())),
+            responder: Mutex::new(
+                Responder::new(zone, service, counters.clone()).with_services(services),
+            ),
             limiters: [(); 2].map(|()| Mutex::new(RateLimiter::new(config.rate_max))),
             connections: Mutex::default(),
             counters: counters.clone(),

@@ -28,6 +28,7 @@ Examples:
   peermon best --where 'cpu.busy < 20%' --order 'mem.available / cpu.threads'
   peermon best --select 'select[mem>4G && gpus_free>=1] order[r1m] span[n=4]'
   peermon best --claim --cpus 4     # also reserve the CPUs for a minute
+  peermon best --service web        # among the nodes that run this service
   peermon best --explain            # explain the ranking
   peermon best -n 3 --json | jq -r '.[].name'")]
 pub(crate) struct Args {
@@ -47,6 +48,9 @@ pub(crate) struct Args {
         value_parser = parse_claim_seconds
     )]
     claim: Option<f64>,
+    /// Consider only nodes with a healthy instance of this service
+    #[arg(long, value_name = "NAME", conflicts_with = "claim")]
+    service: Option<String>,
     /// Print addresses instead of names
     #[arg(long, short = 'I')]
     addresses: bool,
@@ -82,9 +86,10 @@ pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Re
         Ranking::By(query.by)
     };
 
-    let response = match args.claim {
-        Some(_) => service.call(&choose_request(query.clone(), args.claim, None))?,
-        None => service.best(&query)?,
+    let response = match (args.claim, &args.service) {
+        (Some(_), _) => service.call(&choose_request(query.clone(), args.claim, None))?,
+        (None, Some(name)) => super::service::best_nodes(service, &query, name)?,
+        (None, None) => service.best(&query)?,
     };
 
     match (args.json, args.explain) {
@@ -102,6 +107,12 @@ pub(crate) fn run(args: &Args, service: &dyn Api, output: &mut Output<'_>) -> Re
     }
 
     if response.best.is_empty() {
+        if let Some(name) = &args.service {
+            return Err(Failure::new(format!(
+                "no eligible node has a healthy instance of {name}; see `peermon service list` \
+                 and --explain"
+            )));
+        }
         return Err(no_eligible_nodes(service, &query)?);
     }
     if !args.json {

@@ -3,12 +3,17 @@ use crate::cli::ConnectArgs;
 use crate::connect::read_token_file;
 use crate::features::FEATURES;
 use crate::output::Output;
-use peermon_agent::config::{OPTIONS, format_sections, sample};
+use peermon_agent::config::{DefaultPaths, OPTIONS, format_sections, sample};
 use peermon_agent::{Config, Daemon, Features, Overrides};
 use peermon_http::{Backend, Certificate, Server};
+use peermon_services::Catalogue;
+use peermon_services::api::{ListServices, ServiceInstance};
+use peermon_updates::Launch;
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
+use signal_hook::consts::{SIGINT, SIGTERM};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Run a node: collect metrics, gossip with peers and serve the API
 ///
@@ -92,7 +97,7 @@ pub(crate) fn run(
     connection: &ConnectArgs,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    if let Some(parent) = args.with_parent {
+    if let Some(parent) = peermon_updates::trial_parent().or(args.with_parent) {
         exit_with_parent(parent)?;
     }
 
@@ -102,17 +107,59 @@ pub(crate) fn run(
             .try_for_each(|line| output.line(line));
     }
 
-    let mut config = Config::load(&overrides(args, connection)?).map_err(failure_with_causes)?;
+    let config = Config::load(&overrides(args, connection)?).map_err(failure_with_causes);
     if args.print_config {
-        return print_config(&config, output);
+        return print_config(&config?, output);
     }
 
+    let (state_dir, sections) = match &config {
+        Ok(config) => (config.state_dir.clone(), config.sections.clone()),
+        Err(_) => read_config_leniently(args),
+    };
+    match peermon_updates::launch(&state_dir, &sections) {
+        Ok(Launch::Run) => {}
+        Ok(Launch::Exit) => return Ok(()),
+        Err(problem) => output.hint(&format!("peermon: not using the stored update: {problem}"))?,
+    }
+
+    let mut config = config?;
     config.owns_process = true;
-    serve(config)
+    match serve(config)? {
+        Stopped::Finally => Ok(()),
+        Stopped::ForUpdate => Err(Failure::new(format!(
+            "cannot restart for an update: {}; start the daemon again",
+            peermon_updates::restart()
+        ))),
+    }
+}
+
+/// Why the daemon stopped.
+enum Stopped {
+    Finally,
+    ForUpdate,
+}
+
+/// Returns the state directory and the contents of a configuration file that this version rejects.
+/// The file may be valid for a newer release in that directory.
+fn read_config_leniently(args: &Args) -> (PathBuf, toml::Table) {
+    let defaults = DefaultPaths::for_current_user();
+    let given = |flag: &Option<PathBuf>, variable: &str| {
+        let from_environment = || std::env::var_os(variable).map(PathBuf::from);
+        flag.clone().or_else(from_environment)
+    };
+
+    let file = given(&args.config, "PEERMON_CONFIG").unwrap_or(defaults.config);
+    let text = file.is_file().then(|| std::fs::read_to_string(&file).ok());
+    let table: Option<toml::Table> = text.flatten().and_then(|text| text.parse().ok());
+    let table = table.unwrap_or_default();
+    let state_dir = given(&args.state_dir, "PEERMON_STATE_DIR")
+        .or_else(|| Some(table.get("state_dir")?.as_str()?.into()))
+        .unwrap_or(defaults.state_dir);
+    (state_dir, table)
 }
 
 /// Starts the daemon and its frontends, and blocks until shutdown.
-fn serve(config: Config) -> Result<(), Failure> {
+fn serve(config: Config) -> Result<Stopped, Failure> {
     let _logging = peermon_agent::init_log(config.log);
     let socket = config.api.socket.clone();
     let (api, dns) = (config.api.clone(), dns_config(&config));
@@ -129,7 +176,10 @@ fn serve(config: Config) -> Result<(), Failure> {
     };
 
     let dns_server = match dns
-        .map(|dns| peermon_dns::Server::start(&dns, daemon.service(), &daemon.runtime()))
+        .map(|dns| {
+            let services = Some(service_lookup(&daemon));
+            peermon_dns::Server::start(&dns, daemon.service(), services, &daemon.runtime())
+        })
         .transpose()
     {
         Ok(dns_server) => dns_server,
@@ -153,10 +203,45 @@ fn serve(config: Config) -> Result<(), Failure> {
     }
     daemon.notify_ready(urls);
 
+    // A signal takes precedence over a restart that is already in progress.
+    let signalled = Arc::new(AtomicBool::new(false));
+    for signal in [SIGTERM, SIGINT] {
+        signal_hook::flag::register(signal, Arc::clone(&signalled)).ok();
+    }
+    let handle = daemon.stop_handle();
+    daemon.runtime().spawn(async move {
+        peermon_updates::restart_requested().await;
+        handle.stop_for_restart();
+    });
+
     daemon.join();
     drop(dns_server);
     server.stop();
-    Ok(())
+    let is_restarting = daemon.stop_handle().is_restarting();
+    drop(daemon);
+    Ok(match is_restarting && !signalled.load(Ordering::SeqCst) {
+        true => Stopped::ForUpdate,
+        false => Stopped::Finally,
+    })
+}
+
+/// Returns the source of the DNS records of services.
+fn service_lookup(daemon: &Daemon) -> peermon_dns::ServiceLookup {
+    let runtime = daemon.runtime();
+    let _entered = runtime.enter();
+    let catalogue = Catalogue::follow(&daemon.context());
+    Arc::new(move |name: &str| {
+        let instances = catalogue.instances(&ListServices {
+            name: Some(name.into()),
+            healthy: true,
+            ..ListServices::default()
+        });
+        let target = |instance: ServiceInstance| peermon_dns::ServiceTarget {
+            node_id: instance.node_id,
+            port: instance.service.port,
+        };
+        instances.into_iter().map(target).collect()
+    })
 }
 
 fn start_http(

@@ -35,6 +35,7 @@ mod push;
 mod report;
 mod revoke;
 mod run;
+mod service;
 mod settings;
 mod show;
 mod sql;
@@ -43,6 +44,7 @@ mod status;
 mod token;
 mod top;
 mod undrain;
+mod update;
 mod wait;
 mod watch;
 mod whoami;
@@ -87,6 +89,7 @@ pub(crate) enum Command {
     Path(Box<path::Args>),
     Doctor(doctor::Args),
     Dns(dns::Args),
+    Service(service::Args),
     Status(status::Args),
     Zones(zones::Args),
     Members(members::Args),
@@ -97,6 +100,7 @@ pub(crate) enum Command {
     Audit(audit::Args),
     Settings(settings::Args),
     Config(config::Args),
+    Update(update::Args),
     Key(key::Args),
     Token(token::Args),
     Whoami(whoami::Args),
@@ -143,6 +147,8 @@ impl Command {
             Command::Path(args) => path::run(&args, connection, output),
             Command::Doctor(args) => doctor::run(&args, &connect(connection)?, output),
             Command::Dns(args) => dns::run(&args, &connect(connection)?, output),
+            Command::Service(args) => service::run(args, &connect(connection)?, output),
+            Command::Update(args) => update::run(args, &connect(connection)?, output),
             Command::Status(args) => status::run(&args, &connect(connection)?, output),
             Command::Token(args) => token::run(args, &connect_trusted(connection)?, output),
             Command::Whoami(args) => whoami::run(&args, &connect(connection)?, output),

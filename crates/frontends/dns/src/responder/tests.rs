@@ -242,6 +242,35 @@ fn check(
 }
 
 #[test]
+fn services_have_srv_and_address_records() {
+    let target = |id: u8, port| crate::ServiceTarget {
+        node_id: format!("{id:02x}").repeat(32),
+        port,
+    };
+    let lookup = move |name: &str| match name {
+        "web" => vec![target(2, 80), target(3, 80), target(1, 81), target(1, 82)],
+        _ => Vec::new(),
+    };
+    let mut responder = new_responder(FakeService::cluster()).with_services(Some(Arc::new(lookup)));
+
+    let srv = "5 0 1 80 Beta.Cluster.Example.org., 5 1 1 81 alpha.Cluster.Example.org., \
+               5 2 1 82 alpha.Cluster.Example.org.";
+    let (ok, missing) = (ResponseCode::NoError, ResponseCode::NXDomain);
+    for (name, kind, code, expected) in [
+        ("_web._tcp", RecordType::SRV, ok, srv),
+        ("web.service", RecordType::SRV, ok, srv),
+        ("WEB.service", RecordType::A, ok, "5 10.0.0.2, 5 10.0.0.1"),
+        ("web.service", RecordType::AAAA, ok, "5 fd00::1"),
+        ("service", RecordType::A, ok, "-"),
+        ("mail.service", RecordType::A, missing, "-"),
+        ("web._tcp", RecordType::SRV, missing, "-"),
+    ] {
+        let name = format!("{name}.cluster.example.org.");
+        check(&mut responder, &name, kind, code, expected);
+    }
+}
+
+#[test]
 fn each_name_and_type_resolves_as_documented() {
     use RecordType as T;
     use ResponseCode::{NXDomain, NoError, Refused};
@@ -802,7 +831,7 @@ fn rate_limited_client_can_retry_over_tcp() {
         allow: peermon_model::AllowList(vec![]),
         rate_max: 1,
     };
-    let server = crate::Server::start(&config, Arc::new(FakeService::cluster()), &runtime())
+    let server = crate::Server::start(&config, Arc::new(FakeService::cluster()), None, &runtime())
         .expect("a port");
     let address = server.addresses()[0];
     let request = question("alpha.cluster.example.org.", RecordType::A)
@@ -853,7 +882,7 @@ fn ipv4_and_ipv6_wildcards_can_share_a_port() {
         rate_max: 0,
     };
     assert_eq!(
-        crate::Server::start(&config, Arc::new(FakeService::cluster()), &runtime())
+        crate::Server::start(&config, Arc::new(FakeService::cluster()), None, &runtime())
             .expect("both addresses should bind")
             .addresses()
             .len(),

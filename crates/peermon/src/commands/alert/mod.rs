@@ -7,7 +7,7 @@ mod list;
 mod receiver;
 mod remove;
 mod rules;
-mod shared;
+pub(super) mod shared;
 mod silence;
 mod test;
 

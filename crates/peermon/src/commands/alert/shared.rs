@@ -7,7 +7,7 @@ use peermon_alerts::api::AlertChange;
 use peermon_api::AlertSeverity;
 use peermon_model::Labels;
 
-pub(super) fn parse_label(text: &str) -> Result<(String, String), &'static str> {
+pub(crate) fn parse_label(text: &str) -> Result<(String, String), &'static str> {
     let (name, value) = text
         .split_once('=')
         .filter(|(name, _)| !name.is_empty())
@@ -15,7 +15,7 @@ pub(super) fn parse_label(text: &str) -> Result<(String, String), &'static str> 
     Ok((name.into(), value.into()))
 }
 
-pub(super) fn format_labels(labels: &Labels) -> String {
+pub(crate) fn format_labels(labels: &Labels) -> String {
     labels
         .iter()
         .map(|(name, value)| format!("{name}={value}"))

@@ -4,6 +4,7 @@ mod alerts;
 mod channels;
 mod cluster;
 mod paths;
+mod services;
 
 use crate::Failure;
 use crate::duration::whole_seconds;
@@ -89,6 +90,7 @@ pub(crate) fn run(args: &Args, output: &mut Output<'_>) -> Result<(), Failure> {
     channels::seed(&cluster.members)?;
     alerts::seed(&cluster.members)?;
     paths::seed(&cluster.members[0])?;
+    services::seed(&cluster.members)?;
     let token = create_admin_token(&cluster.members[0])?;
     if args.json {
         let nodes: Vec<_> = cluster.members.iter().map(Member::to_json).collect();
@@ -232,6 +234,8 @@ Try in another terminal:
   {peermon} watch cpu.busy --interval 200ms
   {peermon} drain {last_name} --reason 'new disk' --for 1m
   {peermon} config set labels.rack r1
+  {peermon} service list
+  {peermon} update status
   {peermon} events
   {peermon} mount ~/cluster & sleep 1; grep . ~/cluster/*/metrics/cpu.busy
   kill -9 {pid}     # simulate a crash of {last_name}
