@@ -47,6 +47,7 @@ if [ "$level" = test ] || [ "$level" = comparisons ]; then
     need named bind9
     need tsig-keygen bind9-utils
     need dig bind9-dnsutils
+    need minisign minisign
     compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || missing+=(postgresql)
     need clickhouse-server clickhouse-server
     need victoria-metrics victoria-metrics

@@ -203,3 +203,51 @@ fn unit_starts_reloads_and_restarts_the_daemon() -> Result<()> {
     container.wait_for_output(&["peermon", "status"], "cannot join the cluster")?;
     Ok(())
 }
+
+#[test]
+#[ignore = "slow; run by make test-long"]
+fn update_rolls_back_and_succeeds_inside_the_sandbox() -> Result<()> {
+    if !Testbed::available_or_skip()
+        || require_program("systemd-sysusers", "systemd").is_none()
+        || require_program("minisign", "minisign").is_none()
+    {
+        return Ok(());
+    }
+    // The probation outlasts both the watchdog and the stop timeout.
+    let setup = r#"
+        set -e
+        cd /tmp
+        minisign -G -W -p key.pub -s key
+        mkdir -p /etc/peermon /etc/systemd/system/peermon.service.d
+        printf '[Service]\nWatchdogSec=8s\n' > /etc/systemd/system/peermon.service.d/test.conf
+        printf '[update]\nprobation = "12s"\nkeys = ["%s"]\n' "$(tail -n 1 key.pub)" \
+            > /etc/peermon/peermon.toml
+        printf '#!/bin/sh\nexit 3\n' > bad
+        printf '#!/bin/sh\nexec /usr/bin/peermon "$@"\n' > good
+        minisign -S -s key -t "peermon 9.0.0 $0" -m bad good
+        systemctl daemon-reload
+        systemctl restart peermon
+    "#;
+
+    let directory = TestDir::new()?;
+    let container = Container::new(&directory)?;
+    let run = |args: &[&str]| container.run(args).map_err(anyhow::Error::msg);
+    let status = ["peermon", "update", "status"];
+    container.wait_for_output(&status, "disabled")?;
+    run(&["sh", "-c", setup, std::env::consts::ARCH])?;
+    container.wait_for_output(&status, "idle")?;
+    let unit = ["systemctl", "show", "-pMainPID", "-pActiveState", "peermon"];
+    let before = run(&unit)?;
+
+    let failure = run(&["peermon", "update", "apply", "/tmp/bad"]);
+    ensure!(
+        format!("{failure:?}").contains("rolled back"),
+        "{failure:?}"
+    );
+    run(&["peermon", "update", "apply", "/tmp/good"])?;
+    assert_eq!(run(&unit)?, before);
+
+    run(&["systemctl", "restart", "peermon"])?;
+    container.wait_for_output(&status, "1 of 1 nodes done")?;
+    Ok(())
+}

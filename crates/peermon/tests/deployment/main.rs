@@ -1,0 +1,20 @@
+//! Tests of service discovery and updates, with real daemons and the command line.
+
+#[expect(dead_code, reason = "the other test binary uses the rest")]
+#[path = "../admin/harness.rs"]
+mod harness;
+mod services;
+mod updates;
+
+use std::process::Child;
+
+/// Kills a child process on drop.
+struct ChildGuard(Child);
+
+impl Drop for ChildGuard {
+    fn drop(&mut self) {
+        // The process may have exited already.
+        drop(self.0.kill());
+        drop(self.0.wait());
+    }
+}
