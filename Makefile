@@ -137,6 +137,10 @@ bench-alerts: bench-build ## Compare alert latency and cost with Prometheus and 
 bench-settings: bench-build ## Measure the time for a setting to reach 100 local daemons (60 s)
 	@"$(TARGET)/release/peermon-bench" settings --peermon "$(TARGET)/release/peermon"
 
+.PHONY: bench-services
+bench-services: bench-build ## Measure the gossip traffic that 1,000 services add to 100 local daemons (2 min)
+	@"$(TARGET)/release/peermon-bench" services --peermon "$(TARGET)/release/peermon"
+
 .PHONY: bench-scale
 bench-scale: bench-build ## Compare NODES (300) real daemons with the simulator (4 min)
 	@"$(TARGET)/release/peermon-bench" scale --peermon "$(TARGET)/release/peermon" --nodes "$(or $(NODES),300)"

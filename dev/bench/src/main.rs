@@ -19,6 +19,7 @@ mod path;
 mod placement;
 mod read;
 mod scale;
+mod services;
 mod settings;
 mod soak;
 mod synthetic;
@@ -40,6 +41,7 @@ Benchmarks:
   channels   Latency, throughput and cost of subscriptions, compared with bare TCP (60 s)
   alerts     Alert latency and the cost of rules, compared with Prometheus and Alertmanager
   cluster    Resource use, traffic and data age of many local daemons
+  services   Gossip traffic with and without ten services per node, and time to appear
   settings   Time for a cluster setting to reach every daemon
   scale      Real daemons compared with the simulator; two cores can run 300
   history    Size, ingestion and queries, compared with Prometheus and VictoriaMetrics
@@ -162,6 +164,7 @@ fn run() -> Result<()> {
         "loaded" => loaded::run(&options.peermon, seconds(20)),
         "read" => read::run(&options.peermon, seconds(30)),
         "cluster" => cluster::run(&options.peermon, options.nodes.unwrap_or(100), seconds(30)),
+        "services" => services::run(&options.peermon, options.nodes.unwrap_or(100), seconds(30)),
         "settings" => settings::run(&options.peermon, options.nodes.unwrap_or(100), seconds(30)),
         "scale" => scale::run(&options.peermon, options.nodes.unwrap_or(300), seconds(30)),
         "hybrid" => hybrid::run(
