@@ -13,6 +13,8 @@ try {
   await page.goto(`${url}/#token=${token}`);
   await page.getByRole("link", { name: "Admin" }).first().click();
 
+  await panel("Updates").getByText("update.keys").waitFor();
+
   await page.getByLabel("Nodes to drain").fill(peer);
   await page.getByLabel("Reason").fill("replacing a disk");
   await click(page, "Drain");

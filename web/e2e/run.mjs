@@ -338,6 +338,14 @@ await step("the Zones and Daemon views show data", async () => {
   await page.getByText("gossip.rx.datagrams").waitFor();
 });
 
+await step("the Services view lists and filters instances", async () => {
+  await visit("#/services");
+  const panel = page.getByRole("region", { name: "api" });
+  await panel.getByText("healthy", { exact: true }).first().waitFor();
+  await page.getByLabel("Filter services").fill("here-1");
+  await panel.getByText("of 1 healthy").waitFor();
+});
+
 await step("theme: follows the system, and an override survives a reload", async () => {
   const theme = () => page.evaluate(() => document.documentElement.dataset.theme);
   assert.equal(await theme(), "light");
@@ -360,6 +368,7 @@ const VIEWS = [
   "#/node/replay-file-server",
   "#/node/here-1",
   "#/which",
+  "#/services",
   "#/zones",
   "#/daemon",
 ];

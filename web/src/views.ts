@@ -9,6 +9,7 @@ import { Explorer } from "./history/explorer";
 import { Network } from "./network";
 import { Overview } from "./overview";
 import { Placement } from "./placement";
+import { Services } from "./services/view";
 import { Table } from "./table";
 import { Zones } from "./zones";
 
@@ -30,6 +31,7 @@ export const VIEWS: View[] = [
   { path: "watch", title: "Watch", key: "l", component: Watch },
   { path: "alerts", title: "Alerts", key: "a", component: Alerts, badge: AlertCount },
   { path: "network", title: "Network", key: "p", component: Network },
+  { path: "services", title: "Services", key: "s", component: Services },
   { path: "which", title: "Which machine?", key: "w", component: Placement },
   { path: "zones", title: "Zones", key: "z", component: Zones },
   { path: "daemon", title: "Daemon", key: "d", component: Daemon },

@@ -3,6 +3,7 @@
 import { Tokens } from "../access/tokens";
 import { Invitations, Members } from "./membership";
 import { Audit, Drains, Overrides } from "./settings";
+import { Updates } from "./updates";
 import "./admin.css";
 
 export function Admin() {
@@ -14,6 +15,7 @@ export function Admin() {
         <Invitations />
         <Drains />
         <Overrides />
+        <Updates />
         <Tokens />
         <Audit />
       </div>
