@@ -1,0 +1,104 @@
+//! The functions that a module can import.
+
+use crate::{CALL_EVENTS_MAX, CALL_SAMPLES_MAX, MEMORY_BYTES_MAX, MESSAGE_BYTES_MAX, Output};
+use wasmi::{Caller, Engine, Error, Extern, Linker, StoreLimits, StoreLimitsBuilder};
+
+pub(crate) const MODULE: &str = "peermon";
+pub(crate) const NAMES: [&str; 3] = ["param", "emit", "event"];
+
+/// One element for each function that a module may have.
+const TABLE_ELEMENTS_MAX: usize = 10_000;
+/// Compilers produce one table for indirect calls, and sometimes one for references.
+const TABLES_MAX: usize = 2;
+
+/// The host's state for one module.
+pub(crate) struct Guest {
+    pub(crate) limits: StoreLimits,
+    pub(crate) params: Vec<f64>,
+    pub(crate) outputs: Vec<Output>,
+    call_samples: usize,
+    call_events: usize,
+}
+
+impl Guest {
+    pub(crate) fn new() -> Guest {
+        let limits = StoreLimitsBuilder::new()
+            .memory_size(MEMORY_BYTES_MAX)
+            .tables(TABLES_MAX)
+            .table_elements(TABLE_ELEMENTS_MAX)
+            .trap_on_grow_failure(true)
+            .build();
+        Guest {
+            limits,
+            params: Vec::new(),
+            outputs: Vec::new(),
+            call_samples: 0,
+            call_events: 0,
+        }
+    }
+
+    pub(crate) fn begin_call(&mut self) {
+        (self.call_samples, self.call_events) = (0, 0);
+    }
+}
+
+pub(crate) fn linker(engine: &Engine) -> Linker<Guest> {
+    let mut linker = Linker::new(engine);
+    linker
+        .func_wrap(MODULE, "param", param)
+        .and_then(|linker| linker.func_wrap(MODULE, "emit", emit))
+        .and_then(|linker| linker.func_wrap(MODULE, "event", event))
+        .expect("the names are distinct");
+    linker
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "wasmi sets the signature")]
+fn param(caller: Caller<'_, Guest>, index: u32) -> Result<f64, Error> {
+    let value = caller.data().params.get(index as usize).copied();
+    value.ok_or_else(|| Error::new(format!("the manifest has no parameter {index}")))
+}
+
+fn emit(mut caller: Caller<'_, Guest>, metric: u32, series: i32, value: f64) -> Result<(), Error> {
+    let guest = caller.data_mut();
+    count(&mut guest.call_samples, CALL_SAMPLES_MAX, "samples")?;
+    guest.outputs.push(Output::Sample {
+        metric,
+        series: series.try_into().ok(),
+        value,
+    });
+    Ok(())
+}
+
+fn event(
+    mut caller: Caller<'_, Guest>,
+    series: i32,
+    address: u32,
+    length: u32,
+    value: f64,
+) -> Result<(), Error> {
+    let length = (length as usize).min(MESSAGE_BYTES_MAX);
+    let memory = caller.get_export("memory").and_then(Extern::into_memory);
+    let message = memory
+        .and_then(|memory| memory.data(&caller).get(address as usize..)?.get(..length))
+        .map(|bytes| crate::one_line(&String::from_utf8_lossy(bytes)))
+        .ok_or_else(|| Error::new("the message of an event is outside the module's memory"))?;
+
+    let guest = caller.data_mut();
+    count(&mut guest.call_events, CALL_EVENTS_MAX, "events")?;
+    guest.outputs.push(Output::Event {
+        series: series.try_into().ok(),
+        message,
+        value,
+    });
+    Ok(())
+}
+
+fn count(used: &mut usize, limit: usize, what: &str) -> Result<(), Error> {
+    *used += 1;
+    if *used > limit {
+        return Err(Error::new(format!(
+            "it emitted more than {limit} {what} in one call"
+        )));
+    }
+    Ok(())
+}
