@@ -379,7 +379,7 @@ fn read_error(map: &'static str, e: &MapError) -> ReadError {
     }
 }
 
-fn load_error(e: &(dyn std::error::Error + 'static)) -> LoadError {
+pub(crate) fn load_error(e: &(dyn std::error::Error + 'static)) -> LoadError {
     match find_io_error(e)
         .and_then(std::io::Error::raw_os_error)
         .map(rustix::io::Errno::from_raw_os_error)

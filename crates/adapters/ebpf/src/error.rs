@@ -22,6 +22,9 @@ pub enum LoadError {
     /// This build has no eBPF object for the target architecture.
     #[error("this build has no eBPF programs: {0}")]
     NotBuilt(&'static str),
+    /// A module does not follow the ABI or exceeds a limit.
+    #[error("invalid module: {0}; see docs/modules.md")]
+    InvalidModule(String),
     /// Any other failure, such as a verifier error.
     #[error("cannot load the eBPF programs: {0}")]
     Other(String),

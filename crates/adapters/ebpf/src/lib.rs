@@ -4,6 +4,8 @@
 //! read once per period. If the kernel rejects a program, the error is returned to the caller and
 //! its metrics are absent. See `docs/internals/ebpf.md` for the design and overhead.
 //!
+//! [`Module`] loads the tracing programs that an administrator deploys.
+//!
 //! ```
 //! use peermon_ebpf::Capture;
 //! use peermon_model::Instant;
@@ -22,9 +24,11 @@ mod capture;
 mod error;
 mod histogram;
 mod metrics;
+mod module;
 mod reader;
 
 pub use capture::{Capture, OBJECT_ORIGIN, Probe, ProgramStats, enable_stats};
 pub use error::{LoadError, ReadError};
 pub use metrics::METRICS;
+pub use module::Module;
 pub use reader::{LoadResult, Reader};
