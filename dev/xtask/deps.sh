@@ -56,6 +56,8 @@ if [ "$level" = test ] || [ "$level" = comparisons ]; then
     need scapy python3-scapy
     need sysctl procps
     need tmux tmux
+    need wat2wasm wabt
+    need bpftool bpftool
     need fusermount3 fuse3
     need vmstat procps
     need curl curl

@@ -1,0 +1,68 @@
+//! The cluster setting that describes a deployed module.
+
+use crate::api::{ModuleKind, ModuleView};
+use crate::manifest::{Params, check_name};
+use crate::output::PREFIX;
+use peermon_model::{Selector, Timestamp};
+use peermon_runtime::{Context, NodeSelector};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+pub(crate) const KEY_PREFIX: &str = "module/";
+/// Modules in a cluster. Each can take a thread, 8 MiB of memory and 1 MiB of disk on every node.
+pub(crate) const MODULES_MAX: usize = 16;
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct Deployment {
+    pub(crate) sha256: String,
+    pub(crate) kind: ModuleKind,
+    pub(crate) description: String,
+    pub(crate) metrics: Vec<String>,
+    pub(crate) nodes: String,
+    pub(crate) inputs: Vec<Selector>,
+    pub(crate) params: Params,
+    /// The name of the node that had the file first.
+    pub(crate) origin: String,
+    /// A change of this time restarts the module.
+    pub(crate) deployed: Timestamp,
+    pub(crate) deployed_by: String,
+    /// The time of the latest change, by which nodes report what they have applied.
+    pub(crate) revision: Timestamp,
+}
+
+impl Deployment {
+    /// Returns the deployments by name. `peermon settings import` can write invalid ones, which are
+    /// skipped.
+    pub(crate) fn all(cx: &Context) -> BTreeMap<String, Deployment> {
+        let mut all = cx.settings.watch().borrow().list::<Deployment>(KEY_PREFIX);
+        all.retain(|name, deployment| {
+            let is_valid = check_name(name).is_ok() && crate::files::is_hash(&deployment.sha256);
+            if !is_valid {
+                tracing::warn!(name, "ignoring a module with an invalid name or hash");
+            }
+            is_valid
+        });
+        all
+    }
+
+    pub(crate) fn selector(&self) -> Option<NodeSelector> {
+        self.nodes.parse().ok()
+    }
+
+    pub(crate) fn into_view(self, name: String) -> ModuleView {
+        let full_name = |metric: &String| format!("{PREFIX}{name}.{metric}");
+        ModuleView {
+            metrics: self.metrics.iter().map(full_name).collect(),
+            name,
+            kind: self.kind,
+            description: self.description,
+            sha256: self.sha256,
+            nodes: self.nodes,
+            inputs: self.inputs.into_iter().map(String::from).collect(),
+            params: self.params,
+            deployed: self.deployed,
+            deployed_by: self.deployed_by,
+            instances: Vec::new(),
+        }
+    }
+}

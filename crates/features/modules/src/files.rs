@@ -1,0 +1,207 @@
+//! Stores module files by their hash, and exchanges them with peers.
+
+use crate::deployment::Deployment;
+use crate::manifest::FILE_BYTES_MAX;
+use data_encoding::HEXLOWER;
+use peermon_api::{Call, Error, Route};
+use peermon_model::{NodeId, rendezvous};
+use peermon_runtime::{Context, is_live};
+use serde::{Deserialize, Serialize};
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Mutex, MutexGuard};
+
+/// Peers asked in one attempt, in addition to the node that deployed the module.
+const PEERS_PER_ATTEMPT: usize = 3;
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(250);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
+
+/// Asks a peer for a file.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct FetchFile {
+    pub(crate) sha256: String,
+}
+
+impl Call for FetchFile {
+    type Response = Vec<u8>;
+    const ROUTE: Route = Route::peer_binary("modules/file").timeout(Duration::from_secs(10));
+}
+
+/// The `modules` directory. Every read checks the hash, so a damaged file counts as missing.
+#[derive(Clone)]
+pub(crate) struct Files {
+    cx: Context,
+    editing: Arc<Mutex<()>>,
+}
+
+impl Files {
+    pub(crate) fn start(cx: &Context) -> Files {
+        let files = Files {
+            cx: cx.clone(),
+            editing: Arc::default(),
+        };
+        cx.router.peer_call(&files, Files::serve);
+        files
+    }
+
+    /// Delays [`Files::remove_unused`] and other changes to deployments until the guard is dropped.
+    pub(crate) async fn lock(&self) -> MutexGuard<'_, ()> {
+        self.editing.lock().await
+    }
+
+    /// Stores a file and returns its hash.
+    pub(crate) async fn save(&self, bytes: Vec<u8>) -> Result<String, Error> {
+        let directory = self.directory();
+        blocking(move || {
+            let sha256 = hash(&bytes);
+            if read(&directory, &sha256).is_none() {
+                write(&directory, &sha256, &bytes).map_err(|error| {
+                    let path = directory.display();
+                    Error::Unavailable(format!("cannot store the module in {path}: {error}"))
+                })?;
+            }
+            Ok(sha256)
+        })
+        .await?
+    }
+
+    /// Returns the file that an administrator signed, asking peers until one has it.
+    pub(crate) async fn obtain(&self, deployment: &Deployment, report: impl Fn(String)) -> Vec<u8> {
+        let (mut attempt, mut delay) = (0, RETRY_DELAY_MIN);
+        loop {
+            if let Ok(bytes) = self.load(&deployment.sha256).await {
+                return bytes;
+            }
+
+            let mut problem = "no other node is up".to_string();
+            for (peer, name) in self.sources(deployment, attempt) {
+                match self.fetch(peer, &deployment.sha256).await {
+                    Ok(bytes) => return bytes,
+                    Err(error) => problem = format!("{name}: {error}"),
+                }
+            }
+            report(format!(
+                "cannot get a file with the signed hash ({problem}); deploy the module again"
+            ));
+            tokio::time::sleep(delay).await;
+            (attempt, delay) = (attempt + 1, RETRY_DELAY_MAX.min(delay * 2));
+        }
+    }
+
+    /// Deletes the files that no deployment refers to.
+    pub(crate) async fn remove_unused(&self) {
+        let _exclusive = self.lock().await;
+        let (directory, deployments) = (self.directory(), Deployment::all(&self.cx));
+        let remove = move || {
+            for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+                let path = entry.path();
+                // A file that is being written has an extension.
+                let stem = path.file_stem().unwrap_or_default();
+                if !deployments.values().any(|d| stem == d.sha256.as_str())
+                    && let Err(error) = fs::remove_file(&path)
+                {
+                    tracing::warn!(?path, %error, "cannot delete a module");
+                }
+            }
+        };
+        blocking(remove).await.ok();
+    }
+
+    async fn serve(self, _: NodeId, request: FetchFile) -> Result<Vec<u8>, Error> {
+        self.load(&request.sha256).await
+    }
+
+    async fn load(&self, sha256: &str) -> Result<Vec<u8>, Error> {
+        let (directory, sha256) = (self.directory(), sha256.to_string());
+        blocking(move || read(&directory, &sha256))
+            .await?
+            .ok_or_else(|| Error::NotFound("its copy is missing or altered".into()))
+    }
+
+    async fn fetch(&self, peer: NodeId, sha256: &str) -> Result<Vec<u8>, Error> {
+        let request = FetchFile {
+            sha256: sha256.into(),
+        };
+        let bytes = self.cx.peer_call(peer, &request).await?;
+        if bytes.len() > FILE_BYTES_MAX || hash(&bytes) != sha256 {
+            self.cx.count("modules.altered", 1);
+            return Err(Error::Unavailable("it sent an altered file".into()));
+        }
+        if let Err(error) = self.save(bytes.clone()).await {
+            tracing::warn!(%error, "the module will be fetched again after a restart");
+        }
+        Ok(bytes)
+    }
+
+    /// Returns different peers for each node and attempt. The origin comes second, so that it
+    /// serves fewer nodes as the file spreads.
+    fn sources(&self, deployment: &Deployment, attempt: u64) -> Vec<(NodeId, String)> {
+        let table = self.cx.host.table();
+        let peers = || {
+            let live = table.nodes.iter().filter(|node| is_live(node));
+            live.filter(|node| node.record.id != table.me)
+        };
+
+        let key = format!("{} {attempt}", table.me.short());
+        let mut ids = rendezvous::rank(&key, peers().map(|node| node.record.id));
+        ids.truncate(PEERS_PER_ATTEMPT);
+        let origin = peers().find(|node| node.record.name.as_str() == deployment.origin);
+        if let Some(id) = origin.map(|node| node.record.id)
+            && !ids.contains(&id)
+        {
+            ids.insert(1, id);
+        }
+        ids.into_iter()
+            .filter_map(|id| Some((id, table.node(&id)?.record.name.to_string())))
+            .collect()
+    }
+
+    fn directory(&self) -> PathBuf {
+        self.cx.host.state_dir().join("modules")
+    }
+}
+
+/// Returns whether `text` is a SHA-256 hash, and so a safe file name.
+pub(crate) fn is_hash(text: &str) -> bool {
+    text.len() == 64 && HEXLOWER.decode(text.as_bytes()).is_ok()
+}
+
+/// Runs `work` off the shared runtime.
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Error> {
+    tokio::task::spawn_blocking(work)
+        .await
+        .map_err(|error| Error::Unavailable(format!("a background task failed: {error}")))
+}
+
+fn hash(bytes: &[u8]) -> String {
+    HEXLOWER.encode(ring::digest::digest(&ring::digest::SHA256, bytes).as_ref())
+}
+
+fn read(directory: &Path, sha256: &str) -> Option<Vec<u8>> {
+    let path = is_hash(sha256).then(|| directory.join(sha256))?;
+    let mut bytes = Vec::new();
+    let mut file = File::open(&path).ok()?.take(FILE_BYTES_MAX as u64 + 1);
+    file.read_to_end(&mut bytes).ok()?;
+    if hash(&bytes) != sha256 {
+        tracing::warn!(?path, "deleting a module that does not match its hash");
+        fs::remove_file(&path).ok();
+        return None;
+    }
+    Some(bytes)
+}
+
+fn write(directory: &Path, sha256: &str, bytes: &[u8]) -> io::Result<()> {
+    fs::create_dir_all(directory)?;
+    let path = directory.join(sha256);
+    // Two deployments of one file can be fetched at the same time.
+    let partial = path.with_extension(rustix::thread::gettid().as_raw_nonzero().to_string());
+    let mut file = File::create(&partial)?;
+    file.write_all(bytes)?;
+    file.sync_all()?;
+    fs::rename(partial, path)
+}
