@@ -2,6 +2,7 @@
 
 import { Tokens } from "../access/tokens";
 import { Invitations, Members } from "./membership";
+import { Modules } from "./modules";
 import { Audit, Drains, Overrides } from "./settings";
 import { Updates } from "./updates";
 import "./admin.css";
@@ -18,6 +19,7 @@ export function Admin() {
         <Updates />
         <Tokens />
         <Audit />
+        <Modules />
       </div>
     </>
   );
