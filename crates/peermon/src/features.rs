@@ -10,6 +10,7 @@ pub(crate) const FEATURES: &[Feature] = &[
     peermon_channels::FEATURE,
     peermon_export::FEATURE,
     peermon_files::FEATURE,
+    peermon_modules::FEATURE,
     peermon_paths::FEATURE,
     peermon_alerts::FEATURE,
     peermon_services::FEATURE,

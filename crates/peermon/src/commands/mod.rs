@@ -27,6 +27,7 @@ mod key;
 mod man;
 mod members;
 mod metrics;
+mod module;
 mod mount;
 mod nodes;
 mod path;
@@ -71,6 +72,7 @@ pub(crate) enum Command {
     Wait(wait::Args),
     Push(push::Args),
     Channel(Box<channel::Args>),
+    Module(module::Args),
     History(history::Args),
     Sql(sql::Args),
     Report(report::Args),
@@ -132,6 +134,7 @@ impl Command {
             Command::Wait(args) => wait::run(&args, &connect(connection)?, output),
             Command::Push(args) => push::run(&args, &connect(connection)?, output),
             Command::Channel(args) => channel::run(*args, &connect(connection)?, output),
+            Command::Module(args) => module::run(args, connection, output),
             Command::Groups(args) => groups::run(&args, &connect(connection)?, output),
             Command::Ssh(args) => ssh::run(&args, &connect(connection)?, output),
             Command::Run(args) => run::run(&args, &connect(connection)?, output),

@@ -3,6 +3,7 @@
 mod alerts;
 mod channels;
 mod cluster;
+mod modules;
 mod paths;
 mod services;
 
@@ -88,6 +89,7 @@ pub(crate) fn run(args: &Args, output: &mut Output<'_>) -> Result<(), Failure> {
 
     let seconds = started.elapsed().as_secs_f64();
     channels::seed(&cluster.members)?;
+    modules::seed(&cluster.members[0])?;
     alerts::seed(&cluster.members)?;
     paths::seed(&cluster.members[0])?;
     services::seed(&cluster.members)?;
@@ -232,6 +234,7 @@ Try in another terminal:
   {peermon} status {last_name}
   {peermon} path {first_name} {last_name} --quick
   {peermon} watch cpu.busy --interval 200ms
+  {peermon} module list; {peermon} watch module.anomaly.score
   {peermon} drain {last_name} --reason 'new disk' --for 1m
   {peermon} config set labels.rack r1
   {peermon} service list

@@ -1,0 +1,155 @@
+//! The commands that change a deployment.
+
+use super::{FileArgs, list, parse_param};
+use crate::Failure;
+use crate::output::{Output, Progress};
+use peermon_api::{Connection, ConnectionExt};
+use peermon_model::units::parse_duration;
+use peermon_modules::api::{
+    DeployModule, ListModules, ModuleState, ModuleView, RemoveModule, SetModule,
+};
+use std::time::{Duration, Instant};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Sign a module and run it on a set of nodes
+///
+/// Replaces a module with the same name. Nodes that join or start to match get it too. Fails if a
+/// node disables the module or none starts it; it stays deployed in either case.
+#[derive(clap::Args, Debug)]
+#[command(after_help = "\
+Examples:
+  peermon module deploy anomaly.wasm --input load.1 --param noise=0.2
+  peermon module deploy syscalls.o --nodes db1 --param uid=1000")]
+pub(super) struct DeployArgs {
+    #[command(flatten)]
+    file: FileArgs,
+    /// Node name, node set or group [default: all]
+    #[arg(long, value_name = "NODES")]
+    nodes: Option<String>,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+/// Change a module's parameters or nodes while it runs
+///
+/// The module keeps its state. It also starts again on nodes that have disabled it.
+#[derive(clap::Args, Debug)]
+#[command(after_help = "\
+Examples:
+  peermon module set anomaly threshold=4 window=300
+  peermon module set syscalls --nodes 'db[1-2]'")]
+pub(super) struct SetArgs {
+    /// Name of the module
+    name: String,
+    /// New values, such as 4, 5% or 2GiB
+    #[arg(value_name = "KEY=VALUE", value_parser = parse_param)]
+    params: Vec<(String, f64)>,
+    /// New node name, node set or group
+    #[arg(long, value_name = "NODES")]
+    nodes: Option<String>,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+/// Stop a module on all nodes and delete it
+#[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:\n  peermon module remove anomaly")]
+pub(super) struct RemoveArgs {
+    /// Name of the module
+    name: String,
+}
+
+#[derive(clap::Args, Debug)]
+struct WaitArgs {
+    /// How long to wait for the nodes to apply the change; 0 returns at once
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
+    wait: Duration,
+}
+
+pub(super) fn deploy(
+    args: DeployArgs,
+    json: bool,
+    daemon: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let request = DeployModule::new(&args.file.name(), &args.file.read()?);
+    let module = daemon.call(&DeployModule {
+        nodes: args.nodes,
+        inputs: args.file.input,
+        params: args.file.param.into_iter().collect(),
+        ..request
+    })?;
+    report(module, &args.wait, json, daemon, output)
+}
+
+pub(super) fn set(
+    args: SetArgs,
+    json: bool,
+    daemon: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let module = daemon.call(&SetModule {
+        name: args.name,
+        nodes: args.nodes,
+        params: args.params.into_iter().collect(),
+    })?;
+    report(module, &args.wait, json, daemon, output)
+}
+
+pub(super) fn remove(
+    args: RemoveArgs,
+    json: bool,
+    daemon: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let module = daemon.call(&RemoveModule { name: args.name })?;
+    if json {
+        return output.json(&module);
+    }
+    output.line(&format!("Removed the module {}.", module.name))
+}
+
+/// Waits until no node is pending, and prints the result.
+fn report(
+    mut module: ModuleView,
+    args: &WaitArgs,
+    json: bool,
+    daemon: &dyn Connection,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let request = ListModules {
+        name: Some(module.name.clone()),
+    };
+    let count = |module: &ModuleView, state| {
+        let instances = module.instances.iter();
+        instances.filter(|instance| instance.state == state).count()
+    };
+
+    let (started, mut progress) = (Instant::now(), Progress::new(!json));
+    while started.elapsed() < args.wait {
+        std::thread::sleep(POLL_INTERVAL);
+        module = daemon.call(&request)?.pop().unwrap_or(module);
+        let (pending, total) = (count(&module, ModuleState::Pending), module.instances.len());
+        progress.show(total - pending, total, "nodes", output)?;
+        if pending == 0 {
+            break;
+        }
+    }
+    progress.hide(output)?;
+
+    if json {
+        output.json(&module)?;
+    } else {
+        list::print_details(&module, output)?;
+    }
+    let problem = match count(&module, ModuleState::Disabled) {
+        0 if args.wait.is_zero() || count(&module, ModuleState::Running) > 0 => return Ok(()),
+        0 => "is not running on any node".into(),
+        disabled => format!("was disabled on {disabled} of its nodes"),
+    };
+    Err(Failure::new(format!(
+        "{0} is deployed, but {problem}; see `peermon module list {0}`",
+        module.name
+    )))
+}
