@@ -112,6 +112,10 @@ bench-read: bench-build ## Compare shared memory, FUSE and the API with /proc/lo
 bench-channels: bench-build ## Measure the latency, throughput and cost of subscriptions (60 s)
 	@"$(TARGET)/release/peermon-bench" channels --peermon "$(TARGET)/release/peermon"
 
+.PHONY: bench-modules
+bench-modules: bench-build ## Measure the cost per sample of WebAssembly modules (5 s)
+	@"$(TARGET)/release/peermon-bench" modules
+
 .PHONY: bench-cluster
 bench-cluster: bench-build ## Measure CPU use, traffic and data age of 100 local daemons (90 s)
 	@"$(TARGET)/release/peermon-bench" cluster --peermon "$(TARGET)/release/peermon"

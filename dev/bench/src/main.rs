@@ -15,6 +15,7 @@ mod gossip;
 mod history;
 mod hybrid;
 mod loaded;
+mod modules;
 mod path;
 mod placement;
 mod read;
@@ -40,6 +41,7 @@ Benchmarks:
   read       Shared memory, FUSE and the API compared with /proc/loadavg (needs root)
   channels   Latency, throughput and cost of subscriptions, compared with bare TCP (60 s)
   alerts     Alert latency and the cost of rules, compared with Prometheus and Alertmanager
+  modules    Cost per sample of the example WebAssembly modules
   cluster    Resource use, traffic and data age of many local daemons
   services   Gossip traffic with and without ten services per node, and time to appear
   settings   Time for a cluster setting to reach every daemon
@@ -101,6 +103,7 @@ fn run() -> Result<()> {
         "gossip" => return gossip::run(args),
         "placement" => return placement::run(args),
         "table" => return synthetic::run(args),
+        "modules" => return modules::run(),
         _ => {}
     }
 
