@@ -52,7 +52,7 @@ pub(crate) fn linker(engine: &Engine) -> Linker<Guest> {
     linker
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "wasmi sets the signature")]
+#[allow(clippy::needless_pass_by_value, reason = "wasmi sets the signature")]
 fn param(caller: Caller<'_, Guest>, index: u32) -> Result<f64, Error> {
     let value = caller.data().params.get(index as usize).copied();
     value.ok_or_else(|| Error::new(format!("the manifest has no parameter {index}")))
