@@ -2,13 +2,16 @@
 
 use crate::Bucket;
 use pco::ChunkConfig;
-use pco::standalone::{simple_compress, simple_decompress};
+use pco::data_types::Number;
+use pco::standalone::{DecompressorItem, FileDecompressor, simple_compress};
 use serde::{Deserialize, Serialize};
 
 /// Up to this many runs take less space than pco's header and tables.
 const RUNS_MAX: usize = 16;
 /// The decimal places that kernels report: none, ticks, milli-, micro- and nanoseconds.
 const DECIMALS: [u8; 5] = [0, 2, 3, 6, 9];
+/// Bounds what a few bytes can expand to. An hour of samples has 3,600 buckets.
+const BUCKETS_MAX: usize = 1 << 20;
 
 #[derive(Serialize, Deserialize)]
 struct Chunk {
@@ -41,9 +44,7 @@ pub fn encode(buckets: &[Bucket]) -> Vec<u8> {
     postcard::to_stdvec(&chunk).expect("chunks are serialisable")
 }
 
-/// Visits the buckets of a chunk. Returns `None` if it is malformed.
-///
-/// A small chunk can expand to any size, so the caller must verify that [`encode`] produced it.
+/// Visits the buckets of a chunk. Returns `None` if it is malformed or has over a million buckets.
 pub fn decode(bytes: &[u8], mut visit: impl FnMut(Bucket)) -> Option<()> {
     let chunk: Chunk = postcard::from_bytes(bytes).ok()?;
     let rows = chunk.times.decode()?.into_iter().zip(chunk.sums.decode()?);
@@ -93,12 +94,15 @@ impl Integers {
     fn decode(&self) -> Option<Vec<i64>> {
         let runs = match self {
             Integers::Runs(runs) => runs,
-            Integers::Pco(bytes) => return simple_decompress(bytes).ok(),
+            Integers::Pco(bytes) => return decompress(bytes),
         };
 
         let mut values = Vec::new();
         let mut value = 0i64;
         for &(difference, count) in runs {
+            if count as usize > BUCKETS_MAX - values.len() {
+                return None;
+            }
             values.extend((0..count).map(|_| {
                 value = value.wrapping_add(difference);
                 value
@@ -142,13 +146,28 @@ impl Floats {
                         .collect(),
                 )
             }
-            Floats::Pco(bytes) => simple_decompress(bytes).ok(),
+            Floats::Pco(bytes) => decompress(bytes),
         }
     }
 }
 
-fn compress<T: pco::data_types::Number>(values: &[T]) -> Vec<u8> {
+fn compress<T: Number>(values: &[T]) -> Vec<u8> {
     simple_compress(values, &ChunkConfig::default()).expect("the default configuration is valid")
+}
+
+fn decompress<T: Number>(bytes: &[u8]) -> Option<Vec<T>> {
+    let (file, mut rest) = FileDecompressor::new(bytes).ok()?;
+    let mut values = Vec::new();
+    while let DecompressorItem::Chunk(mut part) = file.chunk_decompressor(rest).ok()? {
+        let start = values.len();
+        if part.n() > BUCKETS_MAX - start {
+            return None;
+        }
+        values.resize(start + part.n(), T::default());
+        part.read(&mut values[start..]).ok()?;
+        rest = part.into_src();
+    }
+    Some(values)
 }
 
 #[cfg(test)]
