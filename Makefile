@@ -62,6 +62,11 @@ test: deps ## Run everything that CI runs
 test-long: deps web-if-possible ## Run the slow tests that `make test` leaves out
 	cargo test --workspace --locked --lib --bins --tests --no-fail-fast -- --ignored --test-threads 1
 
+.PHONY: fuzz
+fuzz: ## Fuzz each parser for DURATION (10) seconds; TARGETS="dns-query stamp"
+	@dev/xtask/deps.sh fuzz
+	@dev/fuzz/run.sh "$(or $(DURATION),10)" $(TARGETS)
+
 .PHONY: licences
 licences: ## Check the licences of all dependencies
 	dev/xtask/cargo-deny.sh --workspace --locked check licenses

@@ -4,10 +4,11 @@
 #   build        needed to compile; a missing package is an error
 #   test         programs that the tests run against
 #   comparisons  `test` plus other gossip implementations
+#   fuzz         `build` plus a C++ compiler for libFuzzer
 #   monitors     other monitors, for the footprint benchmark
 set -euo pipefail
 
-level=${1:?usage: dev/xtask/deps.sh build|test|comparisons|monitors}
+level=${1:?usage: dev/xtask/deps.sh build|test|comparisons|fuzz|monitors}
 export PATH="$PATH:/usr/sbin:/sbin:$HOME/.cargo/bin"
 
 missing=()
@@ -20,6 +21,9 @@ command -v cargo >/dev/null 2>&1 || {
     exit 1
 }
 need cc "gcc libc6-dev" # ring contains C code
+if [ "$level" = fuzz ]; then
+    need c++ g++
+fi
 required=${#missing[@]}
 if [ "$level" = test ] || [ "$level" = comparisons ]; then
     need git git

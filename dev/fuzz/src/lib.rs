@@ -1,0 +1,70 @@
+//! Fuzz targets for the parsers of external input. See `README.md`.
+
+mod dns;
+mod gossip;
+mod included;
+mod languages;
+mod modules;
+mod paths;
+mod requests;
+mod samples;
+mod settings;
+mod storage;
+
+// The included files refer to these by their paths in their own crates.
+use included::{backend, failure, limits};
+
+/// A parser, with the code that uses its result.
+#[derive(Debug)]
+pub struct Target {
+    /// The name for `make fuzz TARGETS=NAME`.
+    pub name: &'static str,
+    /// Processes one input, and returns `None` if it is rejected. A panic is a bug.
+    pub run: fn(&[u8]) -> Option<()>,
+    /// Returns valid inputs to start from.
+    pub seeds: fn() -> Vec<Vec<u8>>,
+}
+
+/// All targets.
+pub const TARGETS: &[Target] = &[
+    dns::QUERY,
+    dns::TSIG_KEY,
+    gossip::HELLO,
+    gossip::LINK,
+    gossip::RAW,
+    languages::ALERT_RULE,
+    languages::EXPRESSION,
+    languages::LSF,
+    languages::NODE_SET,
+    languages::SELECTOR,
+    languages::VALUES,
+    modules::WASM,
+    paths::MEASUREMENTS,
+    paths::PUBLIC_REQUEST,
+    paths::STAMP,
+    requests::API_QUERY,
+    requests::CHANNEL_FRAME,
+    requests::CONTROL_FILE,
+    requests::PEER_FRAME,
+    requests::REMOTE_READ,
+    requests::WATCH,
+    settings::ENTRY,
+    settings::TOKEN,
+    storage::BUFFER,
+    storage::CHUNK,
+];
+
+fn text(input: &[u8]) -> Option<&str> {
+    std::str::from_utf8(input).ok()
+}
+
+fn texts(seeds: &[&str]) -> Vec<Vec<u8>> {
+    seeds.iter().map(|seed| seed.as_bytes().into()).collect()
+}
+
+fn block_on<T>(future: impl Future<Output = T>) -> T {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    runtime.expect("a runtime").block_on(future)
+}

@@ -1,0 +1,158 @@
+//! Requests from API clients, and responses from peers.
+
+use crate::included::control::Control;
+use crate::included::{frame, query, read};
+use crate::{Target, block_on, samples, text, texts};
+use futures_util::TryStreamExt;
+use peermon_api::archive::RawSeries;
+use peermon_api::channels::{Wait, Watch};
+use peermon_api::{Error, Subscribe, codec};
+use peermon_channel::{Definition, Frame, Link, Origin, Plan, Source};
+use peermon_model::{Instant, Registry, vitals};
+
+pub(crate) const API_QUERY: Target = Target {
+    name: "api-query",
+    run: |input| {
+        let uri = format!("/?{}", text(input)?).parse().ok()?;
+        let accepted = [
+            query::nodes(&uri).is_ok(),
+            query::best(&uri).is_ok(),
+            query::series(&uri).is_ok(),
+            query::live(&uri).is_ok(),
+        ];
+        accepted.contains(&true).then_some(())
+    },
+    seeds: || texts(&["state=alive&all=true", "n=3&by=mem&explain=true&cpus=2"]),
+};
+
+/// The query string of a subscription or a condition.
+pub(crate) const WATCH: Target = Target {
+    name: "watch",
+    run: |input| {
+        let watch = codec::decode_request::<Watch>(&Watch::ROUTE, input).map(Definition::from);
+        let wait = codec::decode_request::<Wait>(&Wait::ROUTE, input).map(Definition::from);
+        let definitions = [watch, wait].into_iter().flatten();
+        (definitions.filter_map(|d| frames(&d)).count() > 0).then_some(())
+    },
+    seeds: || {
+        texts(&[
+            "selector=app.*&min=1&max=9&deadband=5%25&where=value>1&top=1&interval=1",
+            "selector=net.*&function=p95&window=2&aggregate=sum&by=device",
+            "expr=cpu.busy>1&for=1&clear=cpu.busy<1",
+        ])
+    },
+};
+
+pub(crate) const CHANNEL_FRAME: Target = Target {
+    name: "channel-frame",
+    run: |mut input| {
+        let mut link = Link::new(Instant::ZERO);
+        link.poll_action(Instant::ZERO);
+        while !input.is_empty() {
+            let (frame, rest) = postcard::take_from_bytes::<Frame>(input).ok()?;
+            link.handle_frame(Instant::ZERO, frame);
+            input = rest;
+        }
+        link.poll_event().map(drop)
+    },
+    seeds: || {
+        let watch = Watch {
+            selector: vec!["app.*".into()],
+            ..Watch::default()
+        };
+        let frames = frames(&watch.into()).expect("a valid subscription");
+        let encode = |frame| postcard::to_stdvec(frame).expect("frames serialise");
+        vec![frames.iter().flat_map(encode).collect()]
+    },
+};
+
+/// Text written to the control files of `peermon mount`.
+pub(crate) const CONTROL_FILE: Target = Target {
+    name: "control-file",
+    run: |input| {
+        use Control::{Deadband, Handler, Interval, Nodes, Range, Selector};
+        let (text, mut watch) = (text(input)?, Watch::default());
+        for control in [Interval, Range, Deadband, Handler, Selector, Nodes] {
+            if control.apply(&mut watch, text).is_ok() {
+                control.format(&watch);
+            }
+        }
+        (watch != Watch::default()).then_some(())
+    },
+    seeds: || texts(&["100ms\n", "-1.5 .. 4KiB", "top 2; p95 1m; where value > 1"]),
+};
+
+pub(crate) const PEER_FRAME: Target = Target {
+    name: "peer-frame",
+    run: |input| {
+        let items = frame::decode(input).try_collect::<Vec<_>>();
+        block_on(items).ok().map(drop)
+    },
+    seeds: || {
+        let items = [
+            Ok(b"item".to_vec()),
+            Err(Error::NotFound("a\u{1b}b".into())),
+        ];
+        vec![items.map(frame::encode).concat()]
+    },
+};
+
+pub(crate) const REMOTE_READ: Target = Target {
+    name: "remote-read",
+    run: |input| {
+        // The input is tried as the body, and then as the content of a valid body.
+        read::decode_read_request(input).ok();
+        let body = snap::raw::Encoder::new().compress_vec(input).ok()?;
+
+        let busy = vitals::find("cpu.busy").expect("a built-in vital");
+        let registry = Registry::new([&[&busy.metric][..]]);
+        let candidates = samples::points(1).into_iter().map(|point| RawSeries {
+            key: point.series.key.clone(),
+            unit: point.series.unit,
+            kind: point.series.kind,
+            points: vec![(point.time, point.value)],
+        });
+        let candidates: Vec<_> = candidates.collect();
+
+        let mut response = read::ReadResponse::default();
+        for query in read::decode_read_request(&body).ok()? {
+            query.selectors(&registry);
+            response.push(&registry, &query, &candidates);
+        }
+        response.encode();
+        Some(())
+    },
+    seeds: || {
+        // Protocol buffers, with the matchers `__name__="..."` and `queue=~"..."`.
+        let field = |tag: u8, bytes: &[u8]| [&[tag << 3 | 2, bytes.len() as u8], bytes].concat();
+        let matcher = |operator, name, value| {
+            field(
+                3,
+                &[vec![8, operator], field(2, name), field(3, value)].concat(),
+            )
+        };
+        let query = [
+            vec![8, 1, 16, 100],
+            matcher(0, b"__name__", b"peermon_app_queue"),
+            matcher(2, b"queue", b"m(a|b)+.*"),
+        ];
+        vec![field(1, &query.concat())]
+    },
+};
+
+/// Runs a subscription at its source, and returns the frames that it sends.
+fn frames(definition: &Definition) -> Option<Vec<Frame>> {
+    let plan = Plan::new(definition, &|_| None).ok()?;
+    let mut source = Source::new(plan, 16, Instant::ZERO);
+    let mut frames = Vec::new();
+    for round in 0..samples::ROUNDS {
+        let now = Instant::from_millis(1000 * u64::from(round));
+        let environment = samples::environment(round);
+        source.handle_points(now, environment, &samples::points(round), Origin::Bus);
+        if now >= source.deadline() {
+            source.handle_timeout(now, environment);
+        }
+        frames.extend(std::iter::from_fn(|| source.poll_frame()));
+    }
+    Some(frames)
+}

@@ -1,0 +1,50 @@
+//! Samples for the code that evaluates a parsed input.
+
+use peermon_expr::NodeRow;
+use peermon_expr::series::Environment;
+use peermon_model::{Kind, Point, Series, SeriesId, SeriesKey, Timestamp, Unit};
+use std::sync::Arc;
+
+/// The number of rounds, which are a second apart.
+pub(crate) const ROUNDS: u32 = 4;
+
+pub(crate) fn time(round: u32) -> Timestamp {
+    Timestamp::from_seconds(1.8e9 + f64::from(round))
+}
+
+pub(crate) fn environment(round: u32) -> Environment<'static> {
+    let snapshot = &*crate::gossip::TABLE;
+    Environment {
+        now: time(round),
+        target: "n0",
+        node: Some(NodeRow {
+            snapshot,
+            node: &snapshot.nodes[0],
+            now: snapshot.taken,
+        }),
+    }
+}
+
+pub(crate) fn points(round: u32) -> Vec<Point> {
+    let series = [
+        ("cpu.busy", None, Kind::Gauge),
+        ("net.eth0.rx.bytes", Some(("device", "eth0")), Kind::Counter),
+        ("app.queue", Some(("queue", "mail")), Kind::Gauge),
+        ("app.queue", Some(("queue", "render")), Kind::Gauge),
+    ];
+    let point = |((metric, label, kind), id): ((&str, Option<(&str, &str)>, Kind), u32)| Point {
+        series: Arc::new(Series {
+            id: SeriesId(id.into()),
+            key: SeriesKey {
+                target: "n0".into(),
+                metric: metric.into(),
+                labels: label.iter().map(|&(k, v)| (k.into(), v.into())).collect(),
+            },
+            unit: Unit::None,
+            kind,
+        }),
+        time: time(round),
+        value: f64::from(round * id),
+    };
+    series.into_iter().zip(1..).map(point).collect()
+}

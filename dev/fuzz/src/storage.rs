@@ -1,0 +1,35 @@
+//! Samples as the history stores them.
+
+use crate::Target;
+use peermon_timeseries::{Bucket, Buffer, chunk};
+
+pub(crate) const CHUNK: Target = Target {
+    name: "history-chunk",
+    run: |input| chunk::decode(input, |_| {}),
+    seeds: || {
+        let regular = (0..30).map(|i| Bucket::sample(i, 0.25));
+        let irregular = (0..30).map(|i| Bucket::sample(i * i, (i as f64).sqrt()));
+        let rollups = irregular.clone().map(|b| Bucket { count: 60, ..b });
+        let chunks: [Vec<_>; 3] = [regular.collect(), irregular.collect(), rollups.collect()];
+        chunks.map(|buckets| chunk::encode(&buckets)).into()
+    },
+};
+
+pub(crate) const BUFFER: Target = Target {
+    name: "history-buffer",
+    run: |input| {
+        let mut buffer = Buffer::default();
+        buffer.restore(input, |_, _| {});
+        let last = buffer.last_time()?;
+        buffer.push(last.saturating_add(1), 1.0);
+        buffer.scan(0, |_, _| {});
+        Some(())
+    },
+    seeds: || {
+        let mut buffer = Buffer::default();
+        for (time, value) in [(1, 0.5), (2, 0.5), (3, 0.5), (9, 1e9)] {
+            buffer.push(time, value);
+        }
+        vec![buffer.unsaved().into()]
+    },
+};
