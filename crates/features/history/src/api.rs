@@ -1,8 +1,8 @@
 //! Endpoints for API clients, in addition to those in [`peermon_api::history`].
 
 use peermon_api::history::{HistorySource, QUERY_TIMEOUT, UnansweredNode};
-use peermon_api::{Call, ProcessesResponse, Route};
-use peermon_model::Timestamp;
+use peermon_api::{Call, JournalEvent, ProcessesResponse, Route};
+use peermon_model::{Timestamp, Unit};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -141,4 +141,121 @@ pub struct UserTotals {
     pub memory_max: f64,
     /// The number of nodes on which the user ran processes.
     pub nodes: u32,
+}
+
+/// Explains why a node is slow or has stopped, from its history.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct WhyQuery {
+    /// The node's name or ID. Defaults to the local node.
+    pub node: Option<String>,
+    /// Unix seconds. Defaults to now.
+    pub at: Option<Timestamp>,
+}
+
+impl Call for WhyQuery {
+    type Response = Explanation;
+    const ROUTE: Route = Route::query("why").timeout(QUERY_TIMEOUT);
+}
+
+/// What limited a node at one time, and the evidence.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct Explanation {
+    /// The node's name.
+    pub node: String,
+    /// The time that was examined, in Unix seconds. For a stopped node, that of its last data.
+    pub time: Timestamp,
+    /// The answer, in one to four short lines.
+    pub summary: Vec<String>,
+    /// The period without data that includes the requested time, if the node had stopped.
+    pub outage: Option<Period>,
+    /// The resources that have data. Saturated ones come first, starting with the likeliest cause.
+    pub resources: Vec<ResourceReport>,
+    /// Nearby events and alerts, oldest first.
+    pub events: Vec<JournalEvent>,
+    /// The stores that could not be read.
+    pub unanswered: Vec<UnansweredNode>,
+}
+
+/// A period that may not have ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Period {
+    /// The start in Unix seconds.
+    pub since: Timestamp,
+    /// The end in Unix seconds, or null if the period continued.
+    pub until: Option<Timestamp>,
+}
+
+/// Something that a node can run short of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Resource {
+    /// CPU time.
+    Cpu,
+    /// Memory.
+    Memory,
+    /// Disk throughput.
+    Disk,
+    /// Space in a file system.
+    Space,
+    /// Network bandwidth.
+    Network,
+    /// GPU time or memory.
+    Gpu,
+    /// The CPU time that a hypervisor grants.
+    Hypervisor,
+}
+
+/// The state of one resource, and who used it.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ResourceReport {
+    /// The resource.
+    pub resource: Resource,
+    /// When it was last saturated, if that was within 15 minutes of the examined time.
+    pub saturated: Option<Period>,
+    /// The measurements. If the resource was saturated, the first one shows that.
+    pub signals: Vec<ResourceSignal>,
+    /// The unit of `usage` and `before`. A count is a number of CPUs.
+    pub unit: Unit,
+    /// The programs that used it, starting with the likeliest cause.
+    pub processes: Vec<ProgramUsage>,
+    /// The users who used it, highest usage first.
+    pub users: Vec<UserShare>,
+}
+
+/// A measurement of a resource, as a ratio from 0 to 1.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ResourceSignal {
+    /// What was measured, such as `CPU usage`.
+    pub name: String,
+    /// The mean of the last 30 s of the saturation, or else before the examined time.
+    pub value: f64,
+    /// The median of the preceding day without the saturation, or null if there is too little data.
+    pub usual: Option<f64>,
+    /// The value from which the resource counts as saturated.
+    pub threshold: f64,
+}
+
+/// The usage of a resource by the top processes that share a command name and a user.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ProgramUsage {
+    /// The command name, or null if the node hides it.
+    pub command: Option<String>,
+    /// The owner, or null if the node hides it.
+    pub user: Option<String>,
+    /// The process IDs.
+    pub pids: Vec<u32>,
+    /// Their total usage.
+    pub usage: f64,
+    /// The program's usage before the saturation, or null if it was not a top process then.
+    pub before: Option<f64>,
+}
+
+/// The usage of a resource by all processes of one user.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct UserShare {
+    /// The user's name.
+    pub user: String,
+    /// The total usage.
+    pub usage: f64,
 }

@@ -12,6 +12,7 @@ mod recorder;
 mod replica;
 mod restore;
 mod ring;
+mod why;
 mod worker;
 
 use config::Config;

@@ -8,6 +8,7 @@ mod range;
 mod report;
 mod scope;
 mod sql;
+mod why;
 
 use peermon_runtime::Context;
 
@@ -16,5 +17,6 @@ pub(crate) fn register(cx: &Context) {
     cx.router.call(cx, events::serve);
     cx.router.call(cx, processes::serve);
     cx.router.call(cx, report::serve);
+    cx.router.call(cx, why::serve);
     cx.router.call(&sql::Engine::new(cx), sql::Engine::serve);
 }

@@ -1,0 +1,197 @@
+//! Collects the history that explains why a node is slow or has stopped.
+
+use super::gather::{Gathered, gather};
+use super::scope::{SECONDS_MAX, Scope};
+use crate::api::{Explanation, Period, ResourceReport, StoredProcessesQuery, WhyQuery};
+use crate::recorder::{HEARTBEAT, MEMORY_TOTAL};
+use crate::why::saturation::{Metrics, SIGNALS, assess};
+use crate::why::summary::{Question, summarise};
+use crate::why::{Capacity, RECENT, consumers, outage};
+use crate::{builtin_selector, seconds, timestamp};
+use peermon_api::history::{HistorySource, StoredEventsQuery};
+use peermon_api::{Caller, Error, JournalEvent, find_node};
+use peermon_model::Facts;
+use peermon_runtime::{Context, now};
+use peermon_storage::{RangeQuery, SeriesFilter};
+use peermon_timeseries::Bucket;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+/// Seconds per point in the recent past. Before that, there is one point per minute.
+const STEP: i64 = 5;
+const HOUR: i64 = 3600;
+/// Seconds in which to look for the start of a saturation and for usual values.
+const LOOKBACK: i64 = 24 * HOUR;
+/// A process list that is further than this many seconds from the wanted time is not used.
+const LIST_DISTANCE_MAX: u64 = 60;
+/// Seconds after the examined time in which events count, because failures are noticed late.
+const EVENTS_AFTER: i64 = 120;
+const EVENTS_MAX: u32 = 20;
+
+pub(super) async fn serve(cx: Context, _: Caller, query: WhyQuery) -> Result<Explanation, Error> {
+    let table = cx.host.table();
+    let name = query.node.unwrap_or_else(|| cx.host.name());
+    let member = find_node(&table, &name);
+    let name = member
+        .as_ref()
+        .map_or(name, |node| node.record.name.to_string());
+    let scope = Scope::new(&cx, None, HistorySource::Auto)?;
+    let scope = scope.only(&name).unwrap_or(scope);
+
+    let present = seconds(now());
+    let mut at = query.at.map_or(present, seconds).clamp(0, present);
+    let is_now = present - at <= STEP;
+    let found = read(&scope, &[HEARTBEAT], at - HOUR..at + HOUR, STEP).await?;
+    let mut explanation = Explanation {
+        node: name,
+        unanswered: found.unanswered.clone(),
+        ..Explanation::default()
+    };
+    let heartbeats = with_earlier_heartbeat(&scope, found, at).await?;
+    let newest = heartbeats.last().map(|bucket| bucket.time);
+    let facts = match member {
+        Ok(node) => Some(&node.record.facts),
+        Err(error) if newest.is_none() => return Err(error),
+        Err(_) => None,
+    };
+
+    let mut outage = outage::latest(&heartbeats, at);
+    if let Some(newest) = newest.filter(|_| is_now) {
+        if scope.live.is_empty() && !scope.down.is_empty() {
+            outage = Some(Period {
+                since: timestamp(newest),
+                until: None,
+            });
+        } else if explanation.unanswered.is_empty() {
+            // The node is running, so its own clock defines the present.
+            at = newest;
+            outage = outage::latest(&heartbeats, at);
+        }
+    }
+    explanation.outage = outage.filter(|o| o.until.is_none_or(|until| seconds(until) > at));
+    let time = explanation.outage.map_or(at, |o| seconds(o.since));
+    explanation.time = timestamp(time);
+
+    let metrics = read_metrics(&scope, time).await?;
+    let capacity = capacity(facts, &metrics);
+    explanation.resources = assess(&metrics, capacity, time);
+    add_consumers(&cx, &explanation.node, &mut explanation.resources, time).await;
+    explanation.events = read_events(&cx, &explanation).await?;
+
+    let question = Question {
+        at: timestamp(at),
+        is_now,
+        capacity,
+        outage: outage.filter(|o| o.until.is_some_and(|until| at - seconds(until) <= RECENT)),
+    };
+    explanation.summary = summarise(&explanation, &question);
+    Ok(explanation)
+}
+
+async fn read(
+    scope: &Scope,
+    metrics: &[&str],
+    range: Range<i64>,
+    step: i64,
+) -> Result<Gathered, Error> {
+    let query = RangeQuery {
+        filter: SeriesFilter {
+            selectors: metrics.iter().copied().map(builtin_selector).collect(),
+            ..SeriesFilter::default()
+        },
+        range: range.start.max(0)..range.end.max(0),
+        step,
+        totals: true,
+    };
+    gather(scope, query).await
+}
+
+/// Returns the heartbeats in `found`. If none is from before `at`, the last earlier one is added.
+async fn with_earlier_heartbeat(
+    scope: &Scope,
+    found: Gathered,
+    at: i64,
+) -> Result<Vec<Bucket>, Error> {
+    let buckets = |found: Gathered| found.series.into_values().flat_map(|data| data.buckets);
+    let mut heartbeats: Vec<_> = buckets(found).collect();
+    if heartbeats.first().is_none_or(|first| first.min > at as f64) {
+        let earlier = read(scope, &[HEARTBEAT], 0..at - HOUR, SECONDS_MAX + HOUR).await?;
+        heartbeats.extend(buckets(earlier));
+    }
+    heartbeats.sort_by_key(|bucket| bucket.time);
+    Ok(heartbeats)
+}
+
+async fn read_metrics(scope: &Scope, time: i64) -> Result<Metrics, Error> {
+    let names = SIGNALS.iter().map(|signal| signal.1);
+    let names: Vec<_> = names.chain([MEMORY_TOTAL]).collect();
+    let split = (time - RECENT) / 60 * 60;
+    let (coarse, fine) = tokio::try_join!(
+        read(scope, &names, split - LOOKBACK..split, 60),
+        read(scope, &names, split..time + 1, STEP),
+    )?;
+
+    let mut metrics = Metrics::new();
+    for (key, data) in coarse.series.into_iter().chain(fine.series) {
+        if key.labels.is_empty() {
+            let points = metrics.entry(key.metric).or_default();
+            points.extend(data.samples());
+        }
+    }
+    Ok(metrics)
+}
+
+fn capacity(facts: Option<&Facts>, metrics: &Metrics) -> Capacity {
+    let fact = |name: &str| facts?.number(name);
+    let recorded = metrics.get(MEMORY_TOTAL).and_then(|points| points.last());
+    let all = facts.into_iter().flat_map(Facts::iter);
+    let bits: f64 = all
+        .filter(|fact| fact.kind.metric.name == "nic.{}.speed")
+        .filter_map(|fact| fact.value.number())
+        .sum();
+    Capacity {
+        cpus: fact("cpu.threads"),
+        memory: recorded.map(|point| point.1).or(fact(MEMORY_TOTAL)),
+        network: (bits > 0.0).then_some(bits / 8.0),
+    }
+}
+
+async fn add_consumers(cx: &Context, node: &str, reports: &mut [ResourceReport], time: i64) {
+    let times = reports.iter().flat_map(|r| consumers::list_times(r, time));
+    let times: BTreeSet<_> = times.flatten().collect();
+    let mut lists = BTreeMap::new();
+    for wanted in times {
+        let request = StoredProcessesQuery {
+            node: Some(node.into()),
+            at: timestamp(wanted),
+        };
+        // The summary says so if there is no list.
+        if let Ok(list) = cx.call(&request).await
+            && seconds(list.time).abs_diff(wanted) <= LIST_DISTANCE_MAX
+        {
+            lists.insert(wanted, list.usage);
+        }
+    }
+
+    for report in reports {
+        let times = consumers::list_times(report, time);
+        if let [Some(during), before] = times.map(|time| lists.get(&time?)) {
+            consumers::attribute(report, during, before);
+        }
+    }
+}
+
+/// Reads the events from shortly before the main saturation began.
+async fn read_events(cx: &Context, found: &Explanation) -> Result<Vec<JournalEvent>, Error> {
+    let main = found.resources.first().and_then(|report| report.saturated);
+    let start = main.map_or(found.time, |period| period.since);
+    let request = StoredEventsQuery {
+        nodes: Some(found.node.clone()),
+        from: Some(timestamp(seconds(start) - RECENT)),
+        to: Some(timestamp(seconds(found.time) + EVENTS_AFTER)),
+        limit: Some(EVENTS_MAX),
+        brief: true,
+        ..StoredEventsQuery::default()
+    };
+    Ok(cx.call(&request).await?.events)
+}

@@ -1,0 +1,155 @@
+//! Decides which resources were saturated, and since when.
+
+use super::{Capacity, RECENT};
+use crate::api::{Period, Resource, ResourceReport, ResourceSignal};
+use crate::{seconds, timestamp};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+/// Times and values by metric, oldest first.
+pub(crate) type Metrics = BTreeMap<String, Vec<(i64, f64)>>;
+
+/// A saturation must last this many seconds, unless it is of memory, which can fail at once.
+const DURATION_MIN: i64 = 10;
+/// Seconds below the threshold that do not end a saturation.
+const DIP_MAX: i64 = 20;
+/// Seconds between points that end a saturation. It allows for one-minute rollups.
+const GAP_MAX: i64 = 150;
+/// Seconds that are averaged for a signal's value.
+const VALUE_SECONDS: i64 = 30;
+/// Seconds of data that are needed to say what is usual.
+const USUAL_SECONDS_MIN: i64 = 300;
+/// Seconds for which a memory shortage ranks first, because it also loads the disks and CPUs.
+const MEMORY_FIRST_SECONDS: i64 = 3600;
+
+/// The resources, metrics, names and thresholds. A resource's signals are adjacent.
+pub(crate) const SIGNALS: [(Resource, &str, &str, f64); 11] = [
+    (Resource::Cpu, "cpu.busy", "CPU usage", 0.9),
+    (Resource::Memory, "mem.available", "memory usage", 0.9),
+    (Resource::Memory, "pressure.memory", "memory pressure", 0.1),
+    (Resource::Disk, "disk.busy", "disk busy time", 0.8),
+    (Resource::Disk, "pressure.io", "I/O pressure", 0.4),
+    (Resource::Space, "fs.used.max", "file system usage", 0.95),
+    (Resource::Network, "net.rx.rate", "inbound link usage", 0.85),
+    (
+        Resource::Network,
+        "net.tx.rate",
+        "outbound link usage",
+        0.85,
+    ),
+    (Resource::Gpu, "gpu.busy", "GPU usage", 0.95),
+    (Resource::Gpu, "gpu.mem.used", "GPU memory usage", 0.95),
+    (Resource::Hypervisor, "cpu.steal", "CPU steal time", 0.1),
+];
+
+/// Reports on each resource that has recent data, starting with the likeliest cause of a problem.
+pub(crate) fn assess(metrics: &Metrics, capacity: Capacity, time: i64) -> Vec<ResourceReport> {
+    let mut reports = Vec::new();
+    for signals in SIGNALS.chunk_by(|a, b| a.0 == b.0) {
+        let resource = signals[0].0;
+        let mut found = Vec::new();
+        for &(_, metric, name, threshold) in signals {
+            let points = ratios(metrics, metric, capacity);
+            if points.last().is_some_and(|last| time - last.0 <= GAP_MAX) {
+                let period = latest_saturation(&points, threshold, resource, time);
+                found.push((period, name, threshold, points));
+            }
+        }
+        found.sort_by_key(|(period, ..)| Reverse(period.map(|p| p.until.map_or(time, seconds))));
+
+        let Some(saturated) = found.first().map(|first| first.0) else {
+            continue;
+        };
+        let signals = found.iter().filter_map(|(_, name, threshold, points)| {
+            Some(ResourceSignal {
+                name: (*name).into(),
+                value: value(points, saturated, time)?,
+                usual: usual(points, saturated),
+                threshold: *threshold,
+            })
+        });
+        reports.push(ResourceReport {
+            resource,
+            saturated,
+            signals: signals.collect(),
+            unit: super::consumers::unit(resource),
+            processes: Vec::new(),
+            users: Vec::new(),
+        });
+    }
+
+    // What changed last explains more than what has been saturated all day.
+    reports.sort_by_key(|report| {
+        Reverse(report.saturated.map(|period| {
+            let is_new = time - seconds(period.since) < MEMORY_FIRST_SECONDS;
+            let is_first = report.resource == Resource::Memory && is_new;
+            (period.until.is_none(), is_first, period.since)
+        }))
+    });
+    reports
+}
+
+/// Returns a metric as the used fraction of its resource, or nothing if the capacity is unknown.
+fn ratios(metrics: &Metrics, metric: &str, capacity: Capacity) -> Vec<(i64, f64)> {
+    let ratio = |value: f64| match metric {
+        "mem.available" => Some(1.0 - value / capacity.memory?),
+        "net.rx.rate" | "net.tx.rate" => Some(value / capacity.network?),
+        _ => Some(value),
+    };
+    let points = metrics.get(metric).into_iter().flatten();
+    points
+        .filter_map(|&(time, value)| Some((time, ratio(value).filter(|r| r.is_finite())?)))
+        .collect()
+}
+
+/// Returns the last recent period in which most points reached the threshold.
+fn latest_saturation(
+    points: &[(i64, f64)],
+    threshold: f64,
+    resource: Resource,
+    time: i64,
+) -> Option<Period> {
+    let high: Vec<_> = (0..points.len())
+        .filter(|&index| points[index].1 >= threshold)
+        .collect();
+    let is_continuous = |a: usize, b: usize| {
+        points[b].0 - points[a].0 <= if b == a + 1 { GAP_MAX } else { DIP_MAX }
+    };
+
+    let mut runs = high.chunk_by(|a, b| is_continuous(*a, *b)).rev();
+    runs.find_map(|run| {
+        let (first, last) = (*run.first()?, *run.last()?);
+        let (since, until) = (points[first].0, points[last].0);
+        let continues = points.last()?.0 - until < DURATION_MIN;
+        let is_long = until - since >= DURATION_MIN || resource == Resource::Memory;
+        let is_dense = 2 * run.len() > last - first + 1;
+        (is_long && is_dense && time - until <= RECENT).then(|| Period {
+            since: timestamp(since),
+            until: (!continues).then(|| timestamp(until)),
+        })
+    })
+}
+
+fn value(points: &[(i64, f64)], saturated: Option<Period>, time: i64) -> Option<f64> {
+    let start = saturated.map_or(i64::MIN, |period| seconds(period.since));
+    let end = saturated.and_then(|p| p.until).map_or(time, seconds);
+    let points = &points[..points.partition_point(|point| point.0 <= end)];
+    let last = points.last()?.0;
+    let from = start.clamp(last - VALUE_SECONDS, last);
+    let recent = &points[points.partition_point(|point| point.0 < from)..];
+    Some(recent.iter().map(|point| point.1).sum::<f64>() / recent.len() as f64)
+}
+
+fn usual(points: &[(i64, f64)], saturated: Option<Period>) -> Option<f64> {
+    let end = saturated.map_or(i64::MAX, |period| seconds(period.since));
+    let points = &points[..points.partition_point(|point| point.0 < end)];
+    if points.last()?.0 - points.first()?.0 < USUAL_SECONDS_MIN {
+        return None;
+    }
+
+    // One point per minute, so that the finer recent points do not outweigh the others.
+    let minutes = points.chunk_by(|a, b| a.0 / 60 == b.0 / 60);
+    let mut values: Vec<_> = minutes.map(|minute| minute[0].1).collect();
+    values.sort_by(f64::total_cmp);
+    Some(values[values.len() / 2])
+}
