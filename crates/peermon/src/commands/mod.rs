@@ -49,6 +49,7 @@ mod update;
 mod wait;
 mod watch;
 mod whoami;
+mod why;
 mod zones;
 
 use crate::Failure;
@@ -83,6 +84,7 @@ pub(crate) enum Command {
     Hostfile(Box<hostfile::Args>),
     Claims(claims::Args),
     Health(health::Args),
+    Why(why::Args),
     Alert(alert::Args),
     Ps(ps::Args),
     Devices(devices::Args),
@@ -144,6 +146,7 @@ impl Command {
             Command::Ps(args) => ps::run(&args, &connect(connection)?, output),
             Command::Devices(args) => devices::run(&args, &connect(connection)?, output),
             Command::Health(args) => health::run(&args, &connect(connection)?, output),
+            Command::Why(args) => why::run(&args, &connect(connection)?, output),
             Command::Claims(args) => claims::run(&args, &connect(connection)?, output),
             Command::Mount(args) => mount::run(&args, connection, output),
             Command::Enter(args) => enter::run(&args, connection, output),

@@ -1,0 +1,133 @@
+use crate::Failure;
+use crate::clock::{format_time, parse_time};
+use crate::output::{Cell, Column, Output, Table, percent, sanitise, wrap};
+use crate::stored::warn_unanswered;
+use peermon_api::ConnectionExt;
+use peermon_client::Client;
+use peermon_history::api::{Explanation, ResourceReport, WhyQuery};
+use peermon_model::{Timestamp, Unit, units};
+
+/// Explain why a node is slow, or why it stopped
+///
+/// Names the saturated resource, when that began, the programs and users responsible, and nearby
+/// events and alerts. For a node that is down, it examines the last data that other nodes copied.
+#[derive(clap::Args, Debug)]
+#[command(after_help = "\
+Examples:
+  peermon why node-7
+  peermon why node-7 --at 03:00
+  peermon why node-7 --json | jq '.resources[] | select(.saturated)'")]
+pub(crate) struct Args {
+    /// Node name or ID [default: the local node]
+    node: Option<String>,
+    /// Examine this time: 03:00, '2026-01-31 03:00' or 2h (ago) [default: now]
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    at: Option<Timestamp>,
+    /// Print a JSON object: node, time, summary, outage, resources, events, unanswered
+    #[arg(long)]
+    json: bool,
+}
+
+pub(crate) fn run(args: &Args, client: &Client, output: &mut Output<'_>) -> Result<(), Failure> {
+    let found = client.call(&WhyQuery {
+        node: args.node.clone(),
+        at: args.at,
+    })?;
+    if args.json {
+        output.json(&found)?;
+    } else {
+        print(&found, output)?;
+    }
+    warn_unanswered(&found.unanswered, output)
+}
+
+fn print(found: &Explanation, output: &mut Output<'_>) -> Result<(), Failure> {
+    for line in &found.summary {
+        output.paragraph(&sanitise(line))?;
+    }
+    if !found.resources.is_empty() {
+        output.line(&format!("\nMeasurements at {}:", format_time(found.time)))?;
+        signal_table(&found.resources).print(output.out, output.screen)?;
+    }
+
+    for report in &found.resources {
+        if report.saturated.is_some() && !report.processes.is_empty() {
+            output.line("")?;
+            print_consumers(report, output)?;
+        }
+    }
+
+    if !found.events.is_empty() {
+        output.line("\nEvents:")?;
+    }
+    for event in &found.events {
+        let message = sanitise(&event.message);
+        let line = format!("{}  {message}", format_time(event.time));
+        output.line(&wrap(&line, output.screen.width, 2))?;
+    }
+    Ok(())
+}
+
+fn signal_table(reports: &[ResourceReport]) -> Table {
+    let mut table = Table::new(&[
+        Column::text("SIGNAL", 255),
+        Column::number("VALUE", 250),
+        Column::number("USUAL", 230),
+        Column::number("THRESHOLD", 200),
+        Column::text("SATURATED", 240),
+    ]);
+    for report in reports {
+        for (index, signal) in report.signals.iter().enumerate() {
+            let period = report.saturated.filter(|_| index == 0);
+            table.row(vec![
+                Cell::new(&signal.name),
+                Cell::new(percent(signal.value)),
+                Cell::optional(signal.usual, percent),
+                Cell::new(percent(signal.threshold)),
+                Cell::optional(period, |period| match period.until {
+                    Some(until) => {
+                        format!("{} to {}", format_time(period.since), format_time(until))
+                    }
+                    None => format!("since {}", format_time(period.since)),
+                }),
+            ]);
+        }
+    }
+    table
+}
+
+fn print_consumers(report: &ResourceReport, output: &mut Output<'_>) -> Result<(), Failure> {
+    let format = |value| units::format(report.unit, value);
+    let header = match report.unit {
+        Unit::Count => "CPUS",
+        Unit::Bytes => "MEMORY",
+        _ => "DISK IO",
+    };
+    let mut table = Table::new(&[
+        Column::text("PROGRAM", 255),
+        Column::text("USER", 240),
+        Column::number(header, 250),
+        Column::number("BEFORE", 230),
+        Column::text("PIDS", 220).shrinks_to(8),
+    ]);
+    for program in &report.processes {
+        let pids: Vec<_> = program.pids.iter().map(u32::to_string).collect();
+        table.row(vec![
+            Cell::optional(program.command.as_deref(), sanitise),
+            Cell::optional(program.user.as_deref(), sanitise),
+            Cell::new(format(program.usage)),
+            Cell::optional(program.before, format),
+            Cell::new(pids.join(",")),
+        ]);
+    }
+    table.print(output.out, output.screen)?;
+
+    let users = report.users.iter();
+    let users: Vec<_> = users
+        .map(|user| format!("{} {}", user.user, format(user.usage)))
+        .collect();
+    if users.is_empty() {
+        return Ok(());
+    }
+    output.paragraph(&sanitise(&format!("By user: {}", users.join(", "))))
+}
