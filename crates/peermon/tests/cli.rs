@@ -750,6 +750,37 @@ fn demo_serves_every_command_and_cleans_up() -> Result<()> {
 }
 
 #[test]
+fn demo_suggests_five_commands_that_have_something_to_show() -> Result<()> {
+    let dir = TestDir::new()?;
+    let demo = Demo::start(dir.path())?;
+    let suggested = demo.banner.lines().skip_while(|l| !l.contains("export "));
+    let commands: Vec<_> = suggested
+        .filter_map(|l| Some(l.split_once("peermon ")?.1))
+        .collect();
+    assert_eq!(commands.len(), 5, "{}", demo.banner);
+
+    let expected = [
+        "app.queue",
+        "sample-train",
+        "replay-busy-compute",
+        "example-queue",
+        "replay-file-server",
+    ];
+    for (command, expected) in commands.into_iter().zip(expected) {
+        // `top` needs a terminal, so the application metric is checked in its place.
+        let command = if command == "top" { "metrics" } else { command };
+        let args: Vec<_> = command.split(' ').collect();
+        wait_for(command, Duration::from_mins(1), || {
+            match demo.stdout(dir.path(), &args) {
+                Ok(text) if text.contains(expected) => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
 fn killing_the_demo_kills_its_daemons() -> Result<()> {
     let dir = TestDir::new()?;
     let mut demo = Demo::start(dir.path())?;

@@ -234,6 +234,13 @@ fn start_member(
     let config = home.join("peermon.toml");
     File::create(&config).map_err(|e| io_failure(&format!("create {}", config.display()), &e))?;
 
+    if name == super::history::NODE {
+        let state = home.join("state");
+        let created = DirBuilder::new().mode(0o700).create(&state);
+        created.map_err(|e| io_failure(&format!("create {}", state.display()), &e))?;
+        super::history::write(&state.join("history"))?;
+    }
+
     let exe =
         std::env::current_exe().map_err(|e| io_failure("locate the peermon executable", &e))?;
     let mut command = Command::new(&exe);

@@ -3,6 +3,7 @@
 mod alerts;
 mod channels;
 mod cluster;
+mod history;
 mod modules;
 mod paths;
 mod services;
@@ -91,8 +92,8 @@ pub(crate) fn run(args: &Args, output: &mut Output<'_>) -> Result<(), Failure> {
     channels::seed(&cluster.members)?;
     modules::seed(&cluster.members[0])?;
     alerts::seed(&cluster.members)?;
-    paths::seed(&cluster.members[0])?;
     services::seed(&cluster.members)?;
+    paths::seed(&cluster.members)?;
     let token = create_admin_token(&cluster.members[0])?;
     if args.json {
         let nodes: Vec<_> = cluster.members.iter().map(Member::to_json).collect();
@@ -182,6 +183,12 @@ fn print_overview(members: &[Member], token: &str, output: &mut Output<'_>) -> R
             "here-* nodes publish this machine's metrics; replay-* nodes replay recorded traces.",
         )?;
     }
+    if members.iter().any(|m| m.name == history::NODE) {
+        let node = history::NODE;
+        output.paragraph(&format!(
+            "The past day of {node} is invented sample history."
+        ))?;
+    }
 
     let query = BestQuery::default();
     let best = client.best(&query)?.best;
@@ -223,34 +230,23 @@ fn print_overview(members: &[Member], token: &str, output: &mut Output<'_>) -> R
         Some(exe) if !on_path => exe.display().to_string(),
         _ => "peermon".to_string(),
     };
-    let last = members.last().unwrap_or(first);
+    let sample = members.iter().find(|m| m.name == history::NODE);
+    let why = match sample {
+        Some(sample) => format!("why {} --at {}h", sample.name, history::CRASH_HOURS),
+        None => format!("why {}", first.name),
+    };
     output.line(&format!(
         "
-Try in another terminal:
+Try in another terminal, after:
   export PEERMON_API={socket}
-  {peermon} nodes
-  {peermon} best -n 3 --explain
-  {peermon} show {last_name}
-  {peermon} status {last_name}
-  {peermon} path {first_name} {last_name} --quick
-  {peermon} watch cpu.busy --interval 200ms
-  {peermon} module list; {peermon} watch module.anomaly.score
-  {peermon} drain {last_name} --reason 'new disk' --for 1m
-  {peermon} config set labels.rack r1
-  {peermon} service list
-  {peermon} update status
-  {peermon} events
-  {peermon} mount ~/cluster & sleep 1; grep . ~/cluster/*/metrics/cpu.busy
-  kill -9 {pid}     # simulate a crash of {last_name}
-  {peermon} history cpu.busy --nodes {last_name}
-  curl http://{http}/api/v1/nodes
-  curl http://{http}/metrics/cluster
+
+  {peermon} top
+  {peermon} {why}
+  {peermon} history cpu.busy --last 1d
+  {peermon} alert
+  {peermon} path list
 
 Ctrl-C stops the demo.",
         socket = first.socket.display(),
-        http = first.http,
-        first_name = first.name,
-        last_name = last.name,
-        pid = last.pid(),
     ))
 }
