@@ -44,6 +44,14 @@ try {
   await page.getByRole("button", { name: "Custom" }).click();
   await page.getByRole("heading", { name: /^Processes at/ }).waitFor();
 
+  // The sample history has a crash three hours ago.
+  const crash = Math.round(Date.now() / 1000) - 3 * 3600;
+  await page.goto(`${base}/#/node/replay-busy-compute?from=${crash - 3600}&to=${crash + 3600}`);
+  const diagnosis = page.getByLabel("Diagnosis");
+  await diagnosis.getByText("The likely cause is sample-train").waitFor();
+  await diagnosis.getByText("Evidence at").click();
+  await diagnosis.getByRole("row", { name: /memory usage.*sample-train/ }).waitFor();
+
   demo.nodes.get("replay-file-server").signal("SIGKILL");
   await page.goto(`${base}/#/node/replay-file-server?last=600`);
   await page.getByText("Showing the copy on").waitFor();

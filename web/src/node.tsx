@@ -8,6 +8,7 @@ import { Health } from "./health";
 import { currentRange } from "./history/api";
 import { NodeHistory } from "./history/node";
 import { RangePicker } from "./history/parts";
+import { Why } from "./history/why";
 import { connection, streamCount } from "./live";
 import { Devices } from "./devices";
 import { NoNodes } from "./overview";
@@ -89,6 +90,7 @@ function NodeDetails({ node }: { node: Node }) {
         {reports && <ReportWarning reports={reports} />}
       </div>
       <Health node={node} report={reports?.health} />
+      <Why name={view.name} state={view.state} />
       <Charts node={node} />
       {!reports && <p class="dim">Loading processes and devices…</p>}
       {reports?.devices && <Devices response={reports.devices} />}

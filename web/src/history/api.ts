@@ -34,7 +34,7 @@ export interface StoredEvent {
 export type Range = { last: number } | { from: number; to: number };
 
 /** Above this many nodes, avoid repeating requests that reach all of them. */
-const LARGE_CLUSTER = 64;
+export const LARGE_CLUSTER = 64;
 
 /** Returns the range in the URL, if there is a valid one. */
 export function currentRange(): Range | null {
