@@ -4,10 +4,37 @@ use crate::Failure;
 use crate::commands::Command;
 use crate::commands::compat::{AutoMpiGen, SmarterSsh};
 use crate::output::{Output, Screen, sanitise, wrap};
-use clap::Parser;
+use clap::{CommandFactory, FromArgMatches, Parser};
 use std::io::{self, BufWriter, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
+
+/// The headings of `peermon --help`, and the commands under each.
+const GROUPS: &[(&str, &str)] = &[
+    ("Get started", "demo daemon invite join"),
+    (
+        "See what is happening",
+        "nodes top show ps devices metrics watch wait groups zones",
+    ),
+    (
+        "Find and explain problems",
+        "why health alert path doctor status",
+    ),
+    ("Look at the past", "history events report sql"),
+    (
+        "Choose machines for work",
+        "best ssh run hostfile claims dns",
+    ),
+    (
+        "Collect and share more data",
+        "push source targets service channel module mount enter",
+    ),
+    (
+        "Administer the cluster",
+        "members drain undrain revoke forget config settings key token whoami audit update",
+    ),
+    ("Get help", "completions man help"),
+];
 
 /// Peer-to-peer cluster monitoring and job placement
 ///
@@ -26,6 +53,7 @@ Examples:
   peermon daemon                    # run a node
   peermon nodes                     # list all nodes
   peermon top                       # monitor them interactively
+  peermon why node-7                # explain why a node is slow or down
   peermon ssh                       # log in to the best node
   peermon run -n 4 -- uptime        # run a command on the best four")]
 pub(crate) struct Cli {
@@ -33,6 +61,29 @@ pub(crate) struct Cli {
     pub(crate) connection: ConnectArgs,
     #[command(subcommand)]
     pub(crate) command: Command,
+}
+
+/// Returns the command line with its help grouped by [`GROUPS`], which clap cannot do itself.
+fn grouped_command() -> clap::Command {
+    // Building adds the `help` command.
+    let mut command = Cli::command();
+    command.build();
+    let styles = command.get_styles();
+    let (header, literal) = (styles.get_header(), styles.get_literal());
+
+    let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
+    for (heading, names) in GROUPS {
+        template += &format!("\n{header}{heading}:{header:#}\n");
+        for found in names.split(' ').filter_map(|n| command.find_subcommand(n)) {
+            let (name, about) = (
+                found.get_name(),
+                found.get_about().cloned().unwrap_or_default(),
+            );
+            template += &format!("  {literal}{name:<12}{literal:#} {about}\n");
+        }
+    }
+    template += &format!("\n{header}Options:{header:#}\n{{options}}{{after-help}}");
+    Cli::command().help_template(template)
 }
 
 /// Global options for connecting to the daemon.
@@ -72,7 +123,10 @@ impl Invocation {
         {
             Some("smarterssh") => Invocation::SmarterSsh(SmarterSsh::parse()),
             Some("autompigen") => Invocation::AutoMpiGen(AutoMpiGen::parse()),
-            _ => Invocation::Peermon(Cli::parse()),
+            _ => {
+                let cli = Cli::from_arg_matches(&grouped_command().get_matches());
+                Invocation::Peermon(cli.unwrap_or_else(|error| error.exit()))
+            }
         }
     }
 
@@ -131,13 +185,22 @@ pub(crate) fn main() -> ExitCode {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::CommandFactory;
 
     #[test]
     fn argument_definitions_are_valid() {
         Cli::command().debug_assert();
         SmarterSsh::command().debug_assert();
         AutoMpiGen::command().debug_assert();
+    }
+
+    #[test]
+    fn every_command_is_in_one_group() {
+        let help = grouped_command().render_help().to_string();
+        for command in Cli::command().get_subcommands() {
+            let name = command.get_name();
+            let lines = help.matches(&format!("\n  {name} ")).count();
+            assert_eq!(lines, 1, "list {name} once in GROUPS");
+        }
     }
 
     #[test]
