@@ -1,0 +1,187 @@
+//! Requests and responses.
+
+use peermon_api::{Call, JournalEvent, Role, Route};
+use peermon_model::{Kind, Labels, Timestamp, Unit};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use utoipa::ToSchema;
+
+/// A `[[source]]` table, or a source in the cluster settings.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct SourceDefinition {
+    /// The kind, such as `snmp` or `prometheus`.
+    pub kind: String,
+    /// What to read: an address, URL, path or command, depending on the kind.
+    #[serde(default)]
+    pub target: String,
+    /// A unique name. The default is the polled host, or else the kind.
+    pub name: Option<String>,
+    /// The time between polls, such as `30s`.
+    pub interval: Option<String>,
+    /// The time limit of one poll.
+    pub timeout: Option<String>,
+    /// How long a received series lasts without a new sample.
+    pub ttl: Option<String>,
+    /// The limit on series.
+    pub series_max: Option<u32>,
+    /// Labels to add to every sample.
+    #[serde(default)]
+    pub labels: BTreeMap<String, String>,
+    /// The nodes that may run the source.
+    pub nodes: Option<String>,
+    /// Whether to run on each of those nodes instead of one.
+    #[serde(default)]
+    pub each: bool,
+    /// The address prefixes that may send to a listener.
+    #[serde(default)]
+    pub allow: Vec<String>,
+    /// The messages per second that a listener accepts.
+    pub rate_max: Option<u32>,
+    /// The options of the kind.
+    #[serde(flatten)]
+    pub options: BTreeMap<String, serde_json::Value>,
+}
+
+/// Omits the options, which can contain credentials.
+impl std::fmt::Debug for SourceDefinition {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("SourceDefinition")
+            .field("kind", &self.kind)
+            .field("name", &self.name)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Adds a source to the cluster settings.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct AddSource {
+    /// The source.
+    pub source: SourceDefinition,
+    /// Whether to replace a source with the same name.
+    #[serde(default)]
+    pub replace: bool,
+}
+
+impl Call for AddSource {
+    type Response = SourceView;
+    const ROUTE: Route = Route::control("sources/add", Role::Admin);
+}
+
+/// Removes a source from the cluster settings.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct RemoveSource {
+    /// The source's name.
+    pub name: String,
+}
+
+impl Call for RemoveSource {
+    type Response = ();
+    const ROUTE: Route = Route::control("sources/remove", Role::Admin);
+}
+
+/// Lists the sources of all nodes.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct ListSources {}
+
+impl Call for ListSources {
+    type Response = SourceList;
+    const ROUTE: Route = Route::query("sources");
+}
+
+/// The sources of all nodes.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct SourceList {
+    /// One entry for each source and node that runs it, sorted by name.
+    pub sources: Vec<SourceView>,
+    /// The errors of nodes that did not answer, by node.
+    pub unanswered: BTreeMap<String, String>,
+}
+
+/// The state of a source on one node. It omits the options, which can contain credentials.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct SourceView {
+    /// The source's name.
+    pub name: String,
+    /// The kind.
+    pub kind: String,
+    /// What is read, without a URL's query or a command's arguments.
+    pub target: String,
+    /// The node that runs it, if any.
+    pub node: Option<String>,
+    /// Whether it is defined in the cluster settings instead of a file.
+    pub in_settings: bool,
+    /// The outcome of the last run.
+    pub state: SourceState,
+    /// What went wrong.
+    pub error: Option<String>,
+    /// Seconds between polls. Listeners have none.
+    pub interval: Option<f64>,
+    /// The number of series.
+    pub series: usize,
+    /// When the last poll ended.
+    pub last_run: Option<Timestamp>,
+    /// Seconds that the last poll took.
+    pub duration: Option<f64>,
+    /// Messages that a listener has accepted.
+    pub received: u64,
+    /// Messages that a listener has refused because of its allow-list or rate limit.
+    pub dropped: u64,
+}
+
+/// The outcome of a source's last run.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum SourceState {
+    /// It has not run yet.
+    Pending,
+    /// It works.
+    Ok,
+    /// It works, but some input was refused or a check failed.
+    Warning,
+    /// It failed, and will be retried.
+    Failed,
+}
+
+impl SourceState {
+    /// Returns the name used in JSON.
+    pub const fn name(self) -> &'static str {
+        match self {
+            SourceState::Pending => "pending",
+            SourceState::Ok => "ok",
+            SourceState::Warning => "warning",
+            SourceState::Failed => "failed",
+        }
+    }
+}
+
+/// The result of running a source once.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct SourceTest {
+    /// The samples, sorted by target and metric.
+    pub samples: Vec<TestSample>,
+    /// Descriptive text, by target and name.
+    pub facts: BTreeMap<String, BTreeMap<String, String>>,
+    /// The events.
+    pub events: Vec<JournalEvent>,
+    /// Input that was refused, and checks that failed.
+    pub warnings: Vec<String>,
+    /// Why the run failed.
+    pub error: Option<String>,
+}
+
+/// A sample of a [`SourceTest`].
+#[derive(Clone, Debug, Serialize)]
+pub struct TestSample {
+    /// The device, host or node.
+    pub target: String,
+    /// The metric's name.
+    pub metric: String,
+    /// The labels.
+    pub labels: Labels,
+    /// The value in base units.
+    pub value: f64,
+    /// The base unit.
+    pub unit: Unit,
+    /// Gauge or counter.
+    pub kind: Kind,
+}

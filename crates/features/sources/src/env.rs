@@ -1,0 +1,273 @@
+//! What a running source can do: report results, read secrets, run commands and receive messages.
+
+use crate::buffer::Buffer;
+use crate::config::{PERMISSIONS, Permissions};
+use crate::lock;
+use crate::source::{Sample, Secret};
+use crate::spec::{Origin, Spec};
+use peermon_api::JournalEvent;
+use peermon_model::{Instant, TokenBucket};
+use peermon_outbound::command;
+use peermon_runtime::Context;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use std::process::Output;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+use tokio::net::UdpSocket;
+
+/// The size of a buffer that holds any UDP datagram.
+pub(crate) const DATAGRAM_BYTES_MAX: usize = 1 << 16;
+/// Holds a burst while the thread is not scheduled. The kernel may limit it to `rmem_max`.
+const RECEIVE_BUFFER_BYTES: usize = 8 << 20;
+/// Events per second, and in one burst, so that a flood of traps cannot fill the history.
+const EVENT_RATE_MAX: f64 = 20.0;
+const EVENT_BURST_MAX: f64 = 500.0;
+/// The credentials that are remembered in order to remove them from messages.
+const SECRETS_MAX: usize = 16;
+
+/// The environment of one source. Clones refer to the same source.
+#[derive(Clone)]
+pub(crate) struct Env(Arc<Inner>);
+
+struct Inner {
+    spec: Arc<Spec>,
+    cx: Option<Context>,
+    buffer: Mutex<Buffer>,
+    started: std::time::Instant,
+    messages: Mutex<TokenBucket>,
+    events: Mutex<TokenBucket>,
+    secrets: Mutex<BTreeSet<String>>,
+}
+
+impl Env {
+    /// Creates the environment of a source on the node named `node`.
+    pub(crate) fn new(spec: Arc<Spec>, node: &str, cx: Option<Context>) -> Env {
+        let bucket = |rate, burst| Mutex::new(TokenBucket::new(rate, burst, Instant::ZERO));
+        Env(Arc::new(Inner {
+            buffer: Mutex::new(Buffer::new(Arc::clone(&spec), node)),
+            started: std::time::Instant::now(),
+            messages: bucket(spec.rate_max, spec.rate_max),
+            events: bucket(EVENT_RATE_MAX, EVENT_BURST_MAX),
+            secrets: Mutex::default(),
+            spec,
+            cx,
+        }))
+    }
+
+    /// Returns the source's name, interval, timeout and other settings.
+    pub(crate) fn spec(&self) -> &Spec {
+        &self.0.spec
+    }
+
+    /// Returns the daemon, or `None` in `peermon source test`.
+    pub(crate) fn context(&self) -> Option<&Context> {
+        self.0.cx.as_ref()
+    }
+
+    /// Records a sample. It is published when the poll ends, or within a second for a listener.
+    /// An invalid sample is skipped with a warning.
+    ///
+    /// Fails if the sample would exceed the limit on series or targets. A poll should return that
+    /// error, and a listener should pass it to [`Env::warn`].
+    pub(crate) fn push(&self, sample: Sample) -> Result<(), String> {
+        self.buffer().push(sample)
+    }
+
+    /// Records descriptive text, such as a model or location, about a target. `None` is the
+    /// source's own target.
+    pub(crate) fn fact(&self, target: Option<&str>, name: &str, value: &str) {
+        self.buffer().set_fact(target, name, value);
+    }
+
+    /// Marks a target as down for this poll, without failing the source. Targets are otherwise up.
+    pub(crate) fn down(&self, target: Option<&str>, reason: &str) {
+        let reason = self.redact(reason);
+        self.buffer().set_down(target, &reason);
+    }
+
+    /// Reports a problem that affects only part of the input. `peermon source list` shows it.
+    pub(crate) fn warn(&self, message: impl AsRef<str>) {
+        let message = self.redact(message.as_ref());
+        self.buffer().warn(&message);
+    }
+
+    /// Records an event, such as `snmp.trap`, about a target.
+    pub(crate) fn event(
+        &self,
+        target: Option<&str>,
+        kind: &str,
+        message: &str,
+        data: serde_json::Value,
+    ) {
+        if !lock(&self.0.events).try_take(1.0, self.now()) {
+            self.count("source.dropped.events");
+            return self.warn(format!(
+                "dropped events above {EVENT_RATE_MAX} per second; check the sender"
+            ));
+        }
+        let event = JournalEvent {
+            time: peermon_runtime::now(),
+            kind: kind.into(),
+            node: self.buffer().target_name(target),
+            message: crate::buffer::one_line(&self.redact(message)),
+            data,
+        };
+        match self.context() {
+            Some(cx) => cx.emit(event),
+            None => self.buffer().events.push(event),
+        }
+    }
+
+    /// Returns the value of a credential. A file is read on each call, so it can be replaced.
+    pub(crate) async fn secret(&self, secret: &Secret) -> Result<String, String> {
+        let path = match secret.0.strip_prefix(Secret::NAMED) {
+            Some(name) => {
+                let path = self.permissions().secrets.remove(name);
+                Some(path.ok_or_else(|| self.not_allowed(name, "secrets"))?)
+            }
+            None => secret.0.strip_prefix(Secret::FILE).map(PathBuf::from),
+        };
+        let value = match path {
+            Some(path) => match tokio::fs::read_to_string(&path).await {
+                Ok(text) => text.trim().into(),
+                Err(error) => return Err(format!("cannot read {}: {error}", path.display())),
+            },
+            None => secret.0.clone(),
+        };
+
+        let mut secrets = lock(&self.0.secrets);
+        if secrets.len() >= SECRETS_MAX {
+            secrets.clear();
+        }
+        secrets.insert(value.clone());
+        Ok(value)
+    }
+
+    /// Returns the command line to run for `argv`.
+    ///
+    /// A source from the cluster settings may run only entries of `[sources.commands]`: the entry
+    /// named `argv[0]` replaces it. The caller must not let a definition choose other arguments.
+    pub(crate) fn permit(&self, argv: &[String]) -> Result<Vec<String>, String> {
+        let (name, arguments) = argv.split_first().ok_or("the command is empty")?;
+        match self.permissions().commands.remove(name) {
+            Some(allowed) if !allowed.is_empty() => Ok([&allowed[..], arguments].concat()),
+            _ if self.spec().origin == Origin::File => Ok(argv.to_vec()),
+            _ => Err(self.not_allowed(name, "commands")),
+        }
+    }
+
+    /// Runs a permitted command and returns its standard output, if it succeeds.
+    pub(crate) async fn run(&self, argv: &[String]) -> Result<Vec<u8>, String> {
+        command::run(&self.permit(argv)?, &[], &[], self.spec().timeout)
+            .await
+            .map_err(|error| error.to_string())
+    }
+
+    /// Like [`Env::run`], for any exit status.
+    pub(crate) async fn output(&self, argv: &[String]) -> Result<Output, String> {
+        command::output(&self.permit(argv)?, &[], &[], self.spec().timeout)
+            .await
+            .map_err(|error| error.to_string())
+    }
+
+    /// Binds a listener's UDP socket.
+    pub(crate) fn bind_udp(&self) -> Result<UdpSocket, String> {
+        let address = self.spec().address()?;
+        let bind = || {
+            let socket = std::net::UdpSocket::bind(address)?;
+            socket.set_nonblocking(true)?;
+            socket2::SockRef::from(&socket).set_recv_buffer_size(RECEIVE_BUFFER_BYTES)?;
+            UdpSocket::from_std(socket)
+        };
+        bind().map_err(|error| format!("cannot listen on {address}: {error}"))
+    }
+
+    /// Returns the next datagram that [`Env::admit`] accepts, and its sender. It is cancel-safe.
+    pub(crate) async fn receive<'a>(
+        &self,
+        socket: &UdpSocket,
+        buffer: &'a mut [u8],
+    ) -> Result<(&'a [u8], SocketAddr), String> {
+        loop {
+            let (length, sender) = (socket.recv_from(buffer).await)
+                .map_err(|error| format!("cannot receive: {error}"))?;
+            if self.admit(sender.ip()) {
+                return Ok((&buffer[..length], sender));
+            }
+        }
+    }
+
+    /// Applies a listener's allow-list and rate limit to one message, and counts it.
+    pub(crate) fn admit(&self, sender: IpAddr) -> bool {
+        let spec = self.spec();
+        let (counter, message) = if !spec.allow.allows(sender) {
+            let message = format!("refused a message from {sender}, which is not in `allow`");
+            ("source.dropped.not_allowed", message)
+        } else if !lock(&self.0.messages).try_take(1.0, self.now()) {
+            let rate = spec.rate_max;
+            let message = format!("dropped messages above {rate} per second; raise `rate_max`");
+            ("source.dropped.rate_limit", message)
+        } else {
+            self.buffer().received += 1;
+            return true;
+        };
+        self.count(counter);
+        self.buffer().dropped += 1;
+        self.warn(message);
+        false
+    }
+
+    /// Removes credentials from a message, in case a server or library has repeated one.
+    pub(crate) fn redact(&self, message: &str) -> String {
+        let secrets = lock(&self.0.secrets);
+        // Replacing a very short value would garble the message and reveal the value.
+        let secrets = secrets.iter().filter(|secret| secret.len() > 3);
+        secrets.fold(message.into(), |text, secret| {
+            text.replace(secret.as_str(), "[secret]")
+        })
+    }
+
+    pub(crate) fn buffer(&self) -> MutexGuard<'_, Buffer> {
+        lock(&self.0.buffer)
+    }
+
+    /// Polls once, within the timeout.
+    pub(crate) async fn poll(&self, source: &mut dyn crate::source::Source) -> Result<(), String> {
+        let timeout = self.spec().timeout;
+        // The margin lets a source report its own, more specific, timeout.
+        let limit = timeout + Duration::from_millis(200);
+        match tokio::time::timeout(limit, source.run(self)).await {
+            Ok(result) => result.map_err(|error| crate::buffer::one_line(&self.redact(&error))),
+            Err(_) => Err(format!(
+                "timed out after {timeout:?}; check the target or raise `timeout`"
+            )),
+        }
+    }
+
+    fn count(&self, counter: &'static str) {
+        if let Some(cx) = self.context() {
+            cx.count(counter, 1);
+        }
+    }
+
+    fn now(&self) -> Instant {
+        Instant::ZERO + self.0.started.elapsed()
+    }
+
+    fn permissions(&self) -> Permissions {
+        let read = |cx: &Context| cx.config(PERMISSIONS.key);
+        self.context().map(read).unwrap_or_default()
+    }
+
+    fn not_allowed(&self, name: &str, table: &str) -> String {
+        match self.context() {
+            Some(cx) => format!(
+                "{} does not allow {name:?}; add it under [sources.{table}] in its configuration",
+                cx.host.name()
+            ),
+            None => format!("only the daemon reads [sources.{table}]; use file:PATH in a test"),
+        }
+    }
+}

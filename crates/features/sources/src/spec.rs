@@ -1,0 +1,248 @@
+//! Validates a definition and fills in its defaults.
+
+use crate::api::SourceDefinition;
+use crate::kinds::KINDS;
+use crate::source::{Kind, Mode, Secret, Source};
+use peermon_model::limits::NAME_BYTES_MAX;
+use peermon_model::{AllowList, units};
+use peermon_runtime::NodeSelector;
+use serde::de::DeserializeOwned;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+const DEFAULT_INTERVAL: Duration = Duration::from_secs(30);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+const DEFAULT_TTL: Duration = Duration::from_mins(5);
+const DEFAULT_SERIES_MAX: u32 = 10_000;
+const DEFAULT_RATE_MAX: u32 = 100_000;
+/// Half of what a node can hold.
+const SERIES_MAX: u32 = 100_000;
+const DURATION_MAX: Duration = Duration::from_hours(7 * 24);
+
+/// Where a source is defined.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Origin {
+    /// The local configuration or the command line, which may run any command.
+    File,
+    /// The cluster settings.
+    Settings,
+}
+
+/// A valid definition.
+#[derive(Clone)]
+pub(crate) struct Spec {
+    pub(crate) definition: SourceDefinition,
+    pub(crate) origin: Origin,
+    pub(crate) kind: &'static Kind,
+    pub(crate) name: String,
+    pub(crate) interval: Duration,
+    pub(crate) timeout: Duration,
+    pub(crate) ttl: Duration,
+    pub(crate) series_max: usize,
+    pub(crate) rate_max: f64,
+    pub(crate) allow: AllowList,
+    /// The nodes that may run the source, or `None` for this node.
+    pub(crate) nodes: Option<NodeSelector>,
+    /// Whether the source's own target is the node that runs it, instead of its name.
+    pub(crate) describes_node: bool,
+    /// Whether the source polls a host.
+    pub(crate) has_host: bool,
+}
+
+impl Spec {
+    pub(crate) fn new(definition: SourceDefinition, origin: Origin) -> Result<Spec, String> {
+        let kind = find_kind(&definition.kind)?;
+        check_credentials(&definition, kind, origin)?;
+
+        let interval = duration("interval", definition.interval.as_deref(), DEFAULT_INTERVAL)?;
+        let timeout = DEFAULT_TIMEOUT.min(interval);
+        let ttl = match kind.mode {
+            Mode::Listen { .. } => DEFAULT_TTL,
+            Mode::Poll | Mode::PollEachNode => interval * 3,
+        };
+        let series_max = definition.series_max.unwrap_or(DEFAULT_SERIES_MAX);
+        if !(1..=SERIES_MAX).contains(&series_max) {
+            return Err(format!("series_max must be from 1 to {SERIES_MAX}"));
+        }
+        let allow: Result<_, _> = definition.allow.iter().map(|text| text.parse()).collect();
+        let nodes = match (&definition.nodes, origin) {
+            (Some(text), _) => Some(text.parse().map_err(|error| format!("nodes: {error}"))?),
+            (None, Origin::Settings) => Some(NodeSelector::all()),
+            (None, Origin::File) => None,
+        };
+
+        let mut spec = Spec {
+            origin,
+            kind,
+            name: definition.name.clone().unwrap_or_default(),
+            interval,
+            timeout: duration("timeout", definition.timeout.as_deref(), timeout)?,
+            ttl: duration("ttl", definition.ttl.as_deref(), ttl)?,
+            series_max: series_max as usize,
+            rate_max: definition.rate_max.unwrap_or(DEFAULT_RATE_MAX).into(),
+            allow: AllowList(allow.map_err(|error| format!("allow: {error}"))?),
+            nodes,
+            describes_node: false,
+            has_host: false,
+            definition,
+        };
+        spec.check_listener()?;
+        spec.identify(&*spec.build()?)?;
+        Ok(spec)
+    }
+
+    /// Returns the address, URL, path or command to read.
+    pub(crate) fn target(&self) -> &str {
+        &self.definition.target
+    }
+
+    /// Decodes the options of the kind. `T` should deny unknown fields.
+    pub(crate) fn options<T: DeserializeOwned>(&self) -> Result<T, String> {
+        let options = self.definition.options.clone().into_iter().collect();
+        serde_path_to_error::deserialize(serde_json::Value::Object(options))
+            .map_err(|error| format!("invalid {} option: {error}", self.kind.name))
+    }
+
+    /// Splits a target such as `switch1`, `10.0.0.1:161` or `[::1]:161` into its host and port.
+    pub(crate) fn host_and_port(&self, default: Option<u16>) -> Result<(String, u16), String> {
+        let text = self.target();
+        let (host, port) = match text.rsplit_once(':') {
+            Some((host, port)) if text.parse::<IpAddr>().is_err() && !text.ends_with(']') => {
+                (host, port.parse().ok())
+            }
+            _ => (text, default),
+        };
+        let host = host.trim_matches(['[', ']']);
+        match port {
+            Some(port) if !host.is_empty() && !host.contains(['/', ' ']) => Ok((host.into(), port)),
+            _ => Err(format!("invalid target {text:?}; write it as HOST:PORT")),
+        }
+    }
+
+    /// Returns the address that a listener binds: `IP:PORT`, `IP`, `PORT` or nothing.
+    pub(crate) fn address(&self) -> Result<SocketAddr, String> {
+        let Mode::Listen { port } = self.kind.mode else {
+            return Err(format!("{} is not a listener", self.kind.name));
+        };
+        let text = self.target();
+        let loopback = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        if text.is_empty() {
+            return Ok(loopback(port));
+        }
+        (text.parse().ok())
+            .or_else(|| text.trim_start_matches(':').parse().ok().map(loopback))
+            .or_else(|| Some(SocketAddr::new(text.parse().ok()?, port)))
+            .ok_or_else(|| format!("invalid address {text:?}; write it like 127.0.0.1:{port}"))
+    }
+
+    pub(crate) fn build(&self) -> Result<Box<dyn Source>, String> {
+        (self.kind.build)(self)
+    }
+
+    pub(crate) fn is_listener(&self) -> bool {
+        matches!(self.kind.mode, Mode::Listen { .. })
+    }
+
+    /// Returns whether only one of the selected nodes runs the source.
+    pub(crate) fn has_one_owner(&self) -> bool {
+        self.nodes.is_some() && self.kind.mode == Mode::Poll && !self.definition.each
+    }
+
+    /// Returns the target without a URL's query or a command's arguments, which can be secret.
+    pub(crate) fn public_target(&self) -> String {
+        match self.address() {
+            Ok(address) => address.to_string(),
+            Err(_) => (self.target().split(['?', ' ']).next())
+                .unwrap_or_default()
+                .into(),
+        }
+    }
+
+    fn check_listener(&self) -> Result<(), String> {
+        if self.is_listener() {
+            return self.address().map(drop);
+        }
+        if !self.definition.allow.is_empty() || self.definition.rate_max.is_some() {
+            return Err("allow and rate_max apply only to listeners".into());
+        }
+        Ok(())
+    }
+
+    /// Chooses the source's name and its own target.
+    fn identify(&mut self, source: &dyn Source) -> Result<(), String> {
+        let host = source.host();
+        let remote = host.filter(|host| !is_loopback(host));
+        if self.definition.name.is_none() {
+            let name = (remote.or(source.default_name())).unwrap_or(self.kind.name);
+            self.name = name.replace(|c| !is_name_character(c), "-");
+        }
+        if !(1..=NAME_BYTES_MAX).contains(&self.name.len())
+            || !self.name.chars().all(is_name_character)
+        {
+            return Err(format!(
+                "invalid name \"{:.80}\"; set `name` to at most {NAME_BYTES_MAX} letters, digits, \
+                 dots, hyphens and underscores",
+                self.name
+            ));
+        }
+
+        let is_device = remote.is_some() || (host.is_some() && self.definition.name.is_some());
+        self.has_host = host.is_some();
+        self.describes_node = self.kind.mode != Mode::Poll
+            || self.definition.each
+            || (self.nodes.is_none() && !is_device);
+        Ok(())
+    }
+}
+
+/// Returns whether `c` may appear in the name of a source or target.
+pub(crate) fn is_name_character(c: char) -> bool {
+    c.is_ascii_alphanumeric() || "._-".contains(c)
+}
+
+fn is_loopback(host: &str) -> bool {
+    let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback())
+}
+
+fn find_kind(name: &str) -> Result<&'static Kind, String> {
+    KINDS.iter().find(|kind| kind.name == name).ok_or_else(|| {
+        let names: Vec<_> = KINDS.iter().map(|kind| kind.name).collect();
+        format!(
+            "unknown kind \"{name:.40}\"; use one of {}",
+            names.join(", ")
+        )
+    })
+}
+
+fn check_credentials(
+    definition: &SourceDefinition,
+    kind: &Kind,
+    origin: Origin,
+) -> Result<(), String> {
+    if url::Url::parse(&definition.target).is_ok_and(|url| url.password().is_some()) {
+        return Err("the URL contains a password; use the `password` option instead".into());
+    }
+    for key in kind.secrets.iter().filter(|_| origin == Origin::Settings) {
+        if let Some(value) = definition.options.get(*key)
+            && !value.as_str().is_some_and(|v| v.starts_with(Secret::NAMED))
+        {
+            return Err(format!(
+                "every member can read cluster settings, so {key} must be secret:NAME; put the \
+                 value in a file and name it under [sources.secrets] on the polling nodes"
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn duration(key: &str, text: Option<&str>, default: Duration) -> Result<Duration, String> {
+    let Some(text) = text else {
+        return Ok(default);
+    };
+    let value = units::parse_duration(text).map_err(|error| format!("{key}: {error}"))?;
+    if !(Duration::from_secs(1)..=DURATION_MAX).contains(&value) {
+        return Err(format!("{key} must be from 1s to 7d"));
+    }
+    Ok(value)
+}

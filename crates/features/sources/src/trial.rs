@@ -1,0 +1,85 @@
+//! Runs a source once, without a daemon.
+
+use crate::api::{SourceDefinition, SourceTest, TestSample};
+use crate::env::Env;
+use crate::spec::{Origin, Spec};
+use std::sync::Arc;
+
+/// Polls a source once, or listens until its timeout, with the privileges of this process. Samples
+/// that describe this machine get the target `node`.
+///
+/// # Errors
+///
+/// Fails if the definition is invalid. The error of the run itself is part of the result.
+pub async fn test(definition: SourceDefinition, node: &str) -> Result<SourceTest, String> {
+    let spec = Arc::new(Spec::new(definition, Origin::File)?);
+    let mut source = spec.build()?;
+    let env = Env::new(Arc::clone(&spec), node, None);
+    let result = if spec.is_listener() {
+        let listen = tokio::time::timeout(spec.timeout, source.run(&env));
+        listen.await.unwrap_or(Ok(()))
+    } else {
+        env.poll(&mut *source).await
+    };
+    Ok(env.report(result))
+}
+
+impl Env {
+    /// Takes everything that the source has reported.
+    pub(crate) fn report(&self, result: Result<(), String>) -> SourceTest {
+        let mut buffer = self.buffer();
+        let mut series: Vec<_> = buffer.series.drain().collect();
+        series.sort_by(|a, b| a.0.cmp(&b.0));
+        let samples = series.into_iter().map(|(key, entry)| TestSample {
+            target: key.target,
+            metric: key.metric,
+            labels: key.labels,
+            value: entry.value,
+            unit: entry.unit,
+            kind: entry.kind,
+        });
+        let targets = std::mem::take(&mut buffer.targets).into_iter();
+        let facts = targets.map(|(name, target)| (name, target.facts));
+        SourceTest {
+            samples: samples.collect(),
+            facts: facts.filter(|(_, facts)| !facts.is_empty()).collect(),
+            events: std::mem::take(&mut buffer.events),
+            warnings: buffer.take_warnings(),
+            error: result.err(),
+        }
+    }
+}
+
+/// Helpers for the tests of each kind.
+#[cfg(test)]
+pub(crate) mod testing {
+    use super::*;
+    use crate::source::Source;
+
+    /// Creates a source and its environment from a definition in JSON, on a node named `here`.
+    pub(crate) fn source(definition: serde_json::Value) -> (Box<dyn Source>, Env) {
+        let definition = serde_json::from_value(definition).expect("a definition");
+        let spec = Spec::new(definition, Origin::File).unwrap_or_else(|error| panic!("{error}"));
+        let source = spec.build().expect("a valid source");
+        (source, Env::new(Arc::new(spec), "here", None))
+    }
+
+    /// Polls a source once.
+    pub(crate) async fn poll(definition: serde_json::Value) -> SourceTest {
+        let (mut source, env) = source(definition);
+        env.report(env.poll(&mut *source).await)
+    }
+
+    /// Formats each sample as `target metric{labels} value`.
+    pub(crate) fn lines(test: &SourceTest) -> Vec<String> {
+        let line = |sample: &TestSample| {
+            let key = peermon_model::SeriesKey {
+                target: sample.target.clone(),
+                metric: sample.metric.clone(),
+                labels: sample.labels.clone(),
+            };
+            format!("{} {key} {}", key.target, sample.value)
+        };
+        test.samples.iter().map(line).collect()
+    }
+}
