@@ -9,6 +9,8 @@ use std::path::Path;
 enum Layer {
     Model,
     Base,
+    /// Endpoints that frontends and several features share.
+    Endpoints,
     Core,
     Node,
     Outbound,
@@ -24,6 +26,7 @@ enum Layer {
 /// Directory prefixes and their layers. The first match applies.
 const DIRECTORIES: &[(&str, Layer)] = &[
     ("crates/base/model", Layer::Model),
+    ("crates/base/targets", Layer::Endpoints),
     ("crates/base", Layer::Base),
     ("crates/core", Layer::Core),
     ("crates/node", Layer::Node),
@@ -125,7 +128,7 @@ impl Layer {
             Ok(())
         } else if target >= self {
             Err("dependencies must point to a lower layer")
-        } else if self == Layer::Frontend && target > Layer::Base {
+        } else if self == Layer::Frontend && target > Layer::Endpoints {
             Err("frontends may only use crates/base")
         } else {
             Ok(())

@@ -1,0 +1,103 @@
+//! Polled devices and hosts: their endpoints, and which nodes poll them.
+
+mod summary;
+
+pub use summary::Summary;
+
+use peermon_api::{Call, Route};
+use peermon_model::Timestamp;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use utoipa::ToSchema;
+
+/// Lists the devices and hosts that nodes poll.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ListTargets {
+    /// Lists only this target, and includes its ports.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+}
+
+impl Call for ListTargets {
+    type Response = TargetList;
+    const ROUTE: Route = Route::query("targets");
+}
+
+/// The devices and hosts that nodes poll.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct TargetList {
+    /// One entry for each target and source that reports it, sorted by name.
+    pub targets: Vec<TargetView>,
+    /// The errors of nodes that did not answer, by node.
+    pub unanswered: BTreeMap<String, String>,
+}
+
+/// A device or host, as one source reports it.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct TargetView {
+    /// The name, which selects the target wherever a node's name does.
+    pub name: String,
+    /// Whether the last poll succeeded.
+    pub up: bool,
+    /// Why it did not.
+    pub error: Option<String>,
+    /// The name of the source.
+    pub source: String,
+    /// The kind of the source.
+    pub kind: String,
+    /// The node that runs the source.
+    pub node: String,
+    /// When the target was last up, in Unix seconds.
+    pub last_seen: Option<Timestamp>,
+    /// The number of series.
+    pub series: usize,
+    /// Descriptive text, such as the model and location.
+    pub facts: BTreeMap<String, String>,
+    /// The number of network ports.
+    pub ports_total: usize,
+    /// The number of ports that are up.
+    pub ports_up: usize,
+    /// The ports, if the request named the target.
+    pub ports: Vec<TargetPort>,
+}
+
+impl TargetView {
+    /// Returns the error of a target that is down, or else its description.
+    pub fn detail(&self) -> &str {
+        let description = || self.facts.get("description");
+        self.error
+            .as_ref()
+            .or_else(description)
+            .map_or("", String::as_str)
+    }
+}
+
+/// A network port of a switch or host. Values that are not known are null.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct TargetPort {
+    /// The port's name.
+    pub port: String,
+    /// The description that an administrator gave it.
+    pub alias: Option<String>,
+    /// Whether it has a link.
+    pub up: Option<bool>,
+    /// The link speed in bytes per second.
+    pub speed: Option<f64>,
+    /// Bytes received per second.
+    pub rx_bytes: Option<f64>,
+    /// Bytes sent per second.
+    pub tx_bytes: Option<f64>,
+    /// Errors per second, in both directions.
+    pub errors: Option<f64>,
+    /// Dropped packets per second, in both directions.
+    pub drops: Option<f64>,
+}
+
+impl TargetPort {
+    /// Returns the fraction of the speed that the busier direction uses.
+    pub fn utilisation(&self) -> Option<f64> {
+        let speed = self.speed.filter(|speed| *speed > 0.0)?;
+        Some(self.rx_bytes?.max(self.tx_bytes?) / speed)
+    }
+}
