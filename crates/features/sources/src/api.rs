@@ -98,7 +98,7 @@ pub struct SourceList {
 }
 
 /// The state of a source on one node. It omits the options, which can contain credentials.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct SourceView {
     /// The source's name.
     pub name: String,
@@ -129,10 +129,11 @@ pub struct SourceView {
 }
 
 /// The outcome of a source's last run.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum SourceState {
     /// It has not run yet.
+    #[default]
     Pending,
     /// It works.
     Ok,

@@ -54,6 +54,8 @@ pub(crate) struct Entry {
     /// When the sample was published, or `None` if it is waiting.
     published: Option<Instant>,
     registered: Option<Arc<Series>>,
+    /// The increase per second between a counter's last two samples.
+    increase: Option<f64>,
 }
 
 /// A device or host, or the node itself.
@@ -92,7 +94,8 @@ impl Buffer {
         }
     }
 
-    pub(crate) fn push(&mut self, sample: Sample) -> Result<(), String> {
+    /// Records a sample. With `is_delta`, its value is added to the previous one.
+    pub(crate) fn push(&mut self, sample: Sample, is_delta: bool) -> Result<(), String> {
         if !sample.value.is_finite() {
             return Ok(());
         }
@@ -127,15 +130,22 @@ impl Buffer {
         let entry = self.series.entry(key).or_insert_with(|| Entry {
             unit: sample.unit,
             kind: sample.kind,
-            value: sample.value,
+            value: 0.0,
             help: match sample.help {
                 Cow::Owned(help) => one_line(&help).into(),
                 help => help,
             },
             published: None,
             registered: None,
+            increase: None,
         });
-        (entry.value, entry.published) = (sample.value, None);
+        let base = if is_delta { entry.value } else { 0.0 };
+        let value = (base + sample.value).clamp(f64::MIN, f64::MAX);
+        if let (Kind::Counter, Some(time)) = (entry.kind, entry.published) {
+            let increase = (value - entry.value) / time.elapsed().as_secs_f64();
+            entry.increase = (increase >= 0.0).then_some(increase);
+        }
+        (entry.value, entry.published) = (value, None);
         Ok(())
     }
 
@@ -360,6 +370,14 @@ impl Buffer {
 }
 
 impl Entry {
+    /// Returns the value of a gauge, or the rate of a counter.
+    pub(crate) fn rate(&self) -> Option<f64> {
+        match self.kind {
+            Kind::Counter => self.increase,
+            Kind::Gauge | Kind::Fact => Some(self.value),
+        }
+    }
+
     fn series_spec(&self, key: SeriesKey) -> SeriesSpec {
         SeriesSpec {
             key,

@@ -72,7 +72,12 @@ impl Env {
     /// Fails if the sample would exceed the limit on series or targets. A poll should return that
     /// error, and a listener should pass it to [`Env::warn`].
     pub(crate) fn push(&self, sample: Sample) -> Result<(), String> {
-        self.buffer().push(sample)
+        self.buffer().push(sample, false)
+    }
+
+    /// Like [`Env::push`], but adds the value to that of the series.
+    pub(crate) fn add(&self, sample: Sample) -> Result<(), String> {
+        self.buffer().push(sample, true)
     }
 
     /// Records descriptive text, such as a model or location, about a target. `None` is the

@@ -5,16 +5,40 @@
 
 pub mod api;
 mod buffer;
+mod command;
 mod config;
 mod env;
+mod exposition;
 mod kinds;
+mod manager;
+mod query;
+mod runner;
 mod source;
 mod spec;
 mod trial;
+mod web;
+mod worker;
 
-pub use trial::test;
+pub use trial::Trial;
 
+use peermon_runtime::{Context, Feature};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Sources and targets.
+pub const FEATURE: Feature = Feature {
+    name: "sources",
+    sections: &[config::SOURCES, config::PERMISSIONS],
+    start,
+};
+
+/// Returns the names of all kinds of source.
+pub fn kinds() -> impl Iterator<Item = &'static str> {
+    kinds::KINDS.iter().map(|kind| kind.name)
+}
+
+fn start(cx: &Context) {
+    query::start(&manager::Manager::start(cx));
+}
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)

@@ -1,6 +1,6 @@
 //! Validates a definition and fills in its defaults.
 
-use crate::api::SourceDefinition;
+use crate::api::{SourceDefinition, SourceView};
 use crate::kinds::KINDS;
 use crate::source::{Kind, Mode, Secret, Source};
 use peermon_model::limits::NAME_BYTES_MAX;
@@ -17,6 +17,9 @@ const DEFAULT_SERIES_MAX: u32 = 10_000;
 const DEFAULT_RATE_MAX: u32 = 100_000;
 /// Half of what a node can hold.
 const SERIES_MAX: u32 = 100_000;
+/// The labels of a definition are copied to each of its series.
+const LABELS_MAX: usize = 8;
+const LABEL_BYTES_MAX: usize = 128;
 const DURATION_MAX: Duration = Duration::from_hours(7 * 24);
 
 /// Where a source is defined.
@@ -87,6 +90,7 @@ impl Spec {
             definition,
         };
         spec.check_listener()?;
+        spec.check_labels()?;
         spec.identify(&*spec.build()?)?;
         Ok(spec)
     }
@@ -158,12 +162,42 @@ impl Spec {
         }
     }
 
+    /// Describes a source that has not run yet.
+    pub(crate) fn view(&self, node: Option<String>) -> SourceView {
+        SourceView {
+            name: self.name.clone(),
+            kind: self.kind.name.into(),
+            target: self.public_target(),
+            node,
+            in_settings: self.origin == Origin::Settings,
+            interval: (!self.is_listener()).then_some(self.interval.as_secs_f64()),
+            ..SourceView::default()
+        }
+    }
+
     fn check_listener(&self) -> Result<(), String> {
         if self.is_listener() {
             return self.address().map(drop);
         }
         if !self.definition.allow.is_empty() || self.definition.rate_max.is_some() {
             return Err("allow and rate_max apply only to listeners".into());
+        }
+        Ok(())
+    }
+
+    fn check_labels(&self) -> Result<(), String> {
+        let labels = &self.definition.labels;
+        let is_valid = |(name, value): (&String, &String)| {
+            name.starts_with(|c: char| c.is_ascii_alphabetic())
+                && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+                && name.len() + value.len() <= LABEL_BYTES_MAX
+                && !value.contains(char::is_control)
+        };
+        if labels.len() > LABELS_MAX || !labels.iter().all(is_valid) {
+            return Err(format!(
+                "invalid labels; use at most {LABELS_MAX} of up to {LABEL_BYTES_MAX} bytes, with \
+                 letters, digits and underscores in their names"
+            ));
         }
         Ok(())
     }

@@ -2,26 +2,55 @@
 
 use crate::api::{SourceDefinition, SourceTest, TestSample};
 use crate::env::Env;
+use crate::source::Source;
 use crate::spec::{Origin, Spec};
+use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
-/// Polls a source once, or listens until its timeout, with the privileges of this process. Samples
-/// that describe this machine get the target `node`.
-///
-/// # Errors
-///
-/// Fails if the definition is invalid. The error of the run itself is part of the result.
-pub async fn test(definition: SourceDefinition, node: &str) -> Result<SourceTest, String> {
-    let spec = Arc::new(Spec::new(definition, Origin::File)?);
-    let mut source = spec.build()?;
-    let env = Env::new(Arc::clone(&spec), node, None);
-    let result = if spec.is_listener() {
-        let listen = tokio::time::timeout(spec.timeout, source.run(&env));
-        listen.await.unwrap_or(Ok(()))
-    } else {
-        env.poll(&mut *source).await
-    };
-    Ok(env.report(result))
+/// One run of a source, with the privileges of this process.
+pub struct Trial {
+    source: Box<dyn Source>,
+    env: Env,
+}
+
+impl Trial {
+    /// Prepares a run. Samples that describe this machine get the target `node`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the definition is invalid.
+    pub fn new(definition: SourceDefinition, node: &str) -> Result<Trial, String> {
+        let spec = Spec::new(definition, Origin::File)?;
+        Ok(Trial {
+            source: spec.build()?,
+            env: Env::new(Arc::new(spec), node, None),
+        })
+    }
+
+    /// Returns the address of a listener, and for how long it will listen.
+    pub fn listens(&self) -> Option<(SocketAddr, Duration)> {
+        let spec = self.env.spec();
+        Some((spec.address().ok()?, spec.timeout))
+    }
+
+    /// Polls once, or listens until the timeout. It ends early if `interrupted` completes.
+    pub async fn run(mut self, interrupted: impl Future<Output = ()>) -> SourceTest {
+        let (spec, source) = (self.env.spec(), &mut *self.source);
+        let result = if spec.is_listener() {
+            tokio::select! {
+                result = source.run(&self.env) => result,
+                () = tokio::time::sleep(spec.timeout) => Ok(()),
+                () = interrupted => Ok(()),
+            }
+        } else {
+            tokio::select! {
+                result = self.env.poll(source) => result,
+                () = interrupted => Err("interrupted".into()),
+            }
+        };
+        self.env.report(result)
+    }
 }
 
 impl Env {
@@ -54,7 +83,6 @@ impl Env {
 #[cfg(test)]
 pub(crate) mod testing {
     use super::*;
-    use crate::source::Source;
 
     /// Creates a source and its environment from a definition in JSON, on a node named `here`.
     pub(crate) fn source(definition: serde_json::Value) -> (Box<dyn Source>, Env) {

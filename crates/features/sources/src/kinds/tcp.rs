@@ -1,13 +1,19 @@
-//! Checks that a TCP port accepts connections.
+//! Checks that a TCP port accepts connections and gives the expected answer.
 
 use crate::env::Env;
-use crate::source::{Kind, Mode, Sample, Source};
+use crate::source::{Kind, Mode, Source};
 use crate::spec::Spec;
+use crate::web::{push_duration, push_expiry, tls_config};
 use async_trait::async_trait;
-use peermon_model::Unit;
+use rustls::pki_types::ServerName;
 use serde::Deserialize;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Instant;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
 
 pub(crate) const KIND: Kind = Kind {
     name: "tcp",
@@ -16,19 +22,36 @@ pub(crate) const KIND: Kind = Kind {
     build,
 };
 
+/// The part of the answer that is searched.
+const ANSWER_BYTES_MAX: usize = 16 << 10;
+
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-struct Options {}
+struct Options {
+    send: String,
+    /// Text that the answer must contain.
+    contains: String,
+    tls: bool,
+    ca_file: Option<PathBuf>,
+}
 
 struct Tcp {
     host: String,
     port: u16,
+    options: Options,
 }
 
 fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
-    let Options {} = spec.options()?;
     let (host, port) = spec.host_and_port(None)?;
-    Ok(Box::new(Tcp { host, port }))
+    let options: Options = spec.options()?;
+    if options.ca_file.is_some() && !options.tls {
+        return Err("ca_file needs tls = true".into());
+    }
+    Ok(Box::new(Tcp {
+        host,
+        port,
+        options,
+    }))
 }
 
 #[async_trait]
@@ -38,12 +61,50 @@ impl Source for Tcp {
     }
 
     async fn run(&mut self, env: &Env) -> Result<(), String> {
-        let start = Instant::now();
-        if let Err(error) = TcpStream::connect((&*self.host, self.port)).await {
-            env.down(None, &format!("cannot connect: {error}"));
-            return Ok(());
+        let mut tls = None;
+        if self.options.tls {
+            let config = tls_config(self.options.ca_file.as_deref()).await?;
+            tls = Some(TlsConnector::from(Arc::new(config)));
         }
-        let seconds = start.elapsed().as_secs_f64();
-        env.push(Sample::gauge("check.duration", Unit::Seconds, seconds))
+
+        let (start, timeout) = (Instant::now(), env.spec().timeout);
+        let problem = match tokio::time::timeout(timeout, self.check(env, tls)).await {
+            Ok(Ok(())) => return push_duration(env, start),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => format!("timed out after {timeout:?}"),
+        };
+        env.down(None, &format!("port {}: {problem}", self.port));
+        Ok(())
+    }
+}
+
+impl Tcp {
+    async fn check(&self, env: &Env, tls: Option<TlsConnector>) -> io::Result<()> {
+        let stream = TcpStream::connect((&*self.host, self.port)).await?;
+        let Some(tls) = tls else {
+            return self.exchange(stream).await;
+        };
+
+        let name = ServerName::try_from(self.host.clone()).map_err(io::Error::other)?;
+        let stream = Box::new(Box::pin(tls.connect(name, stream)).await?);
+        if let Some([certificate, ..]) = stream.get_ref().1.peer_certificates() {
+            push_expiry(env, certificate).map_err(io::Error::other)?;
+        }
+        self.exchange(stream).await
+    }
+
+    async fn exchange(&self, mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
+        let Options { send, contains, .. } = &self.options;
+        stream.write_all(send.as_bytes()).await?;
+        stream.flush().await?;
+
+        let mut answer = Vec::new();
+        while !String::from_utf8_lossy(&answer).contains(contains) {
+            if answer.len() >= ANSWER_BYTES_MAX || stream.read_buf(&mut answer).await? == 0 {
+                let message = format!("the answer does not contain {contains:?}");
+                return Err(io::Error::other(message));
+            }
+        }
+        Ok(())
     }
 }

@@ -1,0 +1,123 @@
+//! Receives the UDP datagrams of MonALISA's ApMon libraries.
+
+use crate::env::{DATAGRAM_BYTES_MAX, Env};
+use crate::source::{Kind, Mode, Sample, Secret, Source};
+use async_trait::async_trait;
+use peermon_model::Unit;
+use serde::Deserialize;
+
+pub(crate) const KIND: Kind = Kind {
+    name: "apmon",
+    mode: Mode::Listen { port: 8884 },
+    secrets: &["password"],
+    build: |spec| Ok(Box::new(spec.options::<ApMon>()?)),
+};
+
+const TRUNCATED: &str = "it is truncated or not an ApMon datagram";
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct ApMon {
+    /// The password that senders must give.
+    password: Option<Secret>,
+}
+
+#[async_trait]
+impl Source for ApMon {
+    async fn run(&mut self, env: &Env) -> Result<(), String> {
+        let mut password = None;
+        if let Some(secret) = &self.password {
+            password = Some(env.secret(secret).await?);
+        }
+        let (socket, mut buffer) = (env.bind_udp()?, vec![0; DATAGRAM_BYTES_MAX]);
+        loop {
+            let (datagram, sender) = env.receive(&socket, &mut buffer).await?;
+            if let Err(error) = read(env, Xdr(datagram), password.as_deref()) {
+                env.warn(format!("datagram from {}: {error}", sender.ip()));
+            }
+        }
+    }
+}
+
+fn read(env: &Env, mut xdr: Xdr<'_>, password: Option<&str>) -> Result<(), String> {
+    let header = xdr.string()?.strip_prefix("v:");
+    let (_version, given) = header.and_then(|h| h.split_once("p:")).ok_or(TRUNCATED)?;
+    if password.is_some_and(|password| password != given) {
+        return Err("the password is wrong".into());
+    }
+    // The sender's ID and sequence number.
+    xdr.bytes::<8>()?;
+    let (cluster, node) = (xdr.string()?, xdr.string()?);
+
+    // A timestamp may follow the parameters. Samples get the time of their arrival.
+    for _ in 0..u32::from_be_bytes(xdr.bytes()?) {
+        let name = xdr.string()?;
+        let value = match u32::from_be_bytes(xdr.bytes()?) {
+            0 => {
+                env.fact(Some(node), name, xdr.string()?);
+                continue;
+            }
+            2 => i32::from_be_bytes(xdr.bytes()?).into(),
+            4 => f32::from_be_bytes(xdr.bytes()?).into(),
+            5 => f64::from_be_bytes(xdr.bytes()?),
+            code => return Err(format!("\"{name:.60}\" has the unknown type {code}")),
+        };
+        let sample = Sample::gauge(["apmon.", name].concat(), Unit::None, value);
+        env.push(sample.target(node).label("cluster", cluster))?;
+    }
+    Ok(())
+}
+
+/// The unread part of a message in the XDR format (RFC 4506).
+struct Xdr<'a>(&'a [u8]);
+
+impl<'a> Xdr<'a> {
+    fn bytes<const N: usize>(&mut self) -> Result<[u8; N], &'static str> {
+        let (bytes, rest) = self.0.split_first_chunk().ok_or(TRUNCATED)?;
+        self.0 = rest;
+        Ok(*bytes)
+    }
+
+    fn string(&mut self) -> Result<&'a str, &'static str> {
+        let length = u32::from_be_bytes(self.bytes()?) as usize;
+        let bytes = self.0.get(..length).ok_or(TRUNCATED)?;
+        self.0 = self.0.get(length.next_multiple_of(4)..).ok_or(TRUNCATED)?;
+        str::from_utf8(bytes).map_err(|_| "a string is not UTF-8")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::trial::testing::{lines, source};
+    use serde_json::json;
+
+    /// Sent by version 2.17.021 of the Python library.
+    const CAPTURED: &[u8] = include_bytes!("../../../../../testdata/sources/apmon.bin");
+
+    #[test]
+    fn captured_datagram_gives_samples_and_facts() {
+        let (_, env) = source(json!({"kind": "apmon"}));
+        let error = read(&env, Xdr(CAPTURED), Some("other"));
+        assert_eq!(error, Err("the password is wrong".into()));
+
+        let test = env.report(read(&env, Xdr(CAPTURED), Some("pw")));
+        let expected = [
+            r#"n1 apmon.jobs{cluster="farm"} 3"#,
+            r#"n1 apmon.load{cluster="farm"} 1.5"#,
+        ];
+        assert_eq!(lines(&test), expected);
+        assert_eq!((&*test.facts["n1"]["state"], &test.error), ("ok", &None));
+    }
+
+    #[test]
+    fn damaged_datagrams_are_handled() {
+        let (_, env) = source(json!({"kind": "apmon"}));
+        for index in 0..CAPTURED.len() - 4 {
+            assert!(read(&env, Xdr(&CAPTURED[..index]), None).is_err());
+            let mut damaged = CAPTURED.to_vec();
+            damaged[index] = 0xff;
+            read(&env, Xdr(&damaged), None).ok();
+        }
+    }
+}

@@ -1,0 +1,35 @@
+//! Runs a script that prints `name value` lines, or the Prometheus text format.
+
+use crate::command::{Command, failure};
+use crate::env::Env;
+use crate::exposition;
+use crate::source::{Kind, Mode, Source};
+use async_trait::async_trait;
+
+pub(crate) const KIND: Kind = Kind {
+    name: "exec",
+    mode: Mode::Poll,
+    secrets: &[],
+    build: |spec| Ok(Box::new(Exec(Command::new(spec)?))),
+};
+
+struct Exec(Command);
+
+#[async_trait]
+impl Source for Exec {
+    fn host(&self) -> Option<&str> {
+        self.0.host()
+    }
+
+    fn default_name(&self) -> Option<&str> {
+        self.0.name()
+    }
+
+    async fn run(&mut self, env: &Env) -> Result<(), String> {
+        let output = self.0.output(env).await?;
+        if !output.status.success() {
+            return Err(failure(&output));
+        }
+        exposition::push_all(env, &String::from_utf8_lossy(&output.stdout), |_| true)
+    }
+}

@@ -1,0 +1,256 @@
+//! Decides which sources this node runs, and starts and stops them.
+
+use crate::api::{SourceDefinition, SourceState};
+use crate::config::{FileSources, SOURCES};
+use crate::lock;
+use crate::runner::{Pool, Runner};
+use crate::spec::{Origin, Spec};
+use crate::worker::Worker;
+use peermon_model::{Extension, MemberState, NodeId, Snapshot, rendezvous};
+use peermon_runtime::{Context, NodeSelector};
+use peermon_targets::Summary;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+use tokio_util::task::AbortOnDropHandle;
+
+/// Starts the key of each source in the cluster settings.
+pub(crate) const SETTINGS_PREFIX: &str = "source/";
+/// Each listener has a thread.
+const LISTENERS_MAX: usize = 32;
+/// The time between the first polls of sources that start together.
+const STAGGER: Duration = Duration::from_millis(20);
+/// Limits the work during a burst of changes.
+const PAUSE: Duration = Duration::from_millis(100);
+/// Groups such as `idle` change without a change of membership.
+const SELECTION_INTERVAL: Duration = Duration::from_secs(10);
+/// The failed sources that `peermon status` names.
+const NAMED_MAX: usize = 3;
+
+/// The sources of this node.
+pub(crate) struct Manager {
+    pub(crate) cx: Context,
+    runners: Mutex<BTreeMap<String, Arc<Runner>>>,
+}
+
+/// The nodes that may run sources, by the selector that chose them.
+type Candidates = BTreeMap<NodeSelector, Vec<NodeId>>;
+
+/// The state of the manager's task.
+struct Scheduler {
+    manager: Arc<Manager>,
+    pool: Arc<Pool>,
+    specs: BTreeMap<String, Arc<Spec>>,
+    /// The candidates from which the tasks were chosen, or `None` after a change of `specs`.
+    candidates: Option<Candidates>,
+    tasks: BTreeMap<String, Task>,
+    /// The thread of all polled sources.
+    pollers: Weak<Worker>,
+    advertised: Option<Summary>,
+}
+
+struct Task {
+    spec: Arc<Spec>,
+    handle: AbortOnDropHandle<()>,
+    _worker: Arc<Worker>,
+}
+
+impl Manager {
+    pub(crate) fn start(cx: &Context) -> Arc<Manager> {
+        let manager = Arc::new(Manager {
+            cx: cx.clone(),
+            runners: Mutex::default(),
+        });
+        let scheduler = Scheduler {
+            manager: Arc::clone(&manager),
+            pool: Arc::default(),
+            specs: BTreeMap::new(),
+            candidates: None,
+            tasks: BTreeMap::new(),
+            pollers: Weak::new(),
+            advertised: None,
+        };
+
+        let (stop, stopped) = oneshot::channel();
+        let task = cx.spawn(scheduler.run(stopped));
+        // Commands must be killed before the process exits.
+        cx.on_shutdown(async move {
+            stop.send(()).ok();
+            task.await.ok();
+        });
+        manager
+    }
+
+    /// Returns the sources that this node runs, sorted by name.
+    pub(crate) fn runners(&self) -> Vec<Arc<Runner>> {
+        lock(&self.runners).values().cloned().collect()
+    }
+
+    /// Returns the sources in the cluster settings, or why this version cannot run them.
+    pub(crate) fn settings(&self) -> BTreeMap<String, Result<Spec, String>> {
+        let settings = self.cx.settings.watch();
+        let definitions = settings.borrow().list(SETTINGS_PREFIX);
+        let validate = |(name, definition): (String, SourceDefinition)| {
+            (name, Spec::new(definition, Origin::Settings))
+        };
+        definitions.into_iter().map(validate).collect()
+    }
+
+    /// Returns the sources in the local configuration.
+    pub(crate) fn file(&self) -> Vec<Spec> {
+        self.cx.config::<FileSources>(SOURCES.key).0
+    }
+}
+
+impl Scheduler {
+    async fn run(mut self, mut stopped: oneshot::Receiver<()>) {
+        let (cx, pool) = (self.manager.cx.clone(), Arc::clone(&self.pool));
+        let (mut settings, mut config) = (cx.settings.watch(), cx.host.config());
+        let mut table = cx.host.table_changes();
+        self.load();
+        loop {
+            self.assign().await;
+            self.report();
+            sleep(PAUSE).await;
+
+            let reads_table = self.specs.values().any(|spec| spec.nodes.is_some());
+            tokio::select! {
+                Ok(()) = settings.changed() => self.load(),
+                Ok(()) = config.changed() => self.load(),
+                Ok(()) = table.changed(), if reads_table => {}
+                () = sleep(SELECTION_INTERVAL), if reads_table => {}
+                () = pool.changed.notified() => {}
+                _ = &mut stopped => break,
+            }
+        }
+
+        self.stop(|_| true).await;
+    }
+
+    /// Reads the definitions. A source in the file replaces one of the same name in the settings.
+    fn load(&mut self) {
+        let settings = self.manager.settings().into_values().flatten();
+        let specs = settings.chain(self.manager.file());
+        self.specs = specs
+            .map(|spec| (spec.name.clone(), Arc::new(spec)))
+            .collect();
+        self.candidates = None;
+    }
+
+    async fn assign(&mut self) {
+        let host = Arc::clone(&self.manager.cx.host);
+        let mut candidates = Candidates::new();
+        for nodes in self.specs.values().filter_map(|spec| spec.nodes.as_ref()) {
+            if !candidates.contains_key(nodes) {
+                candidates.insert(nodes.clone(), eligible(nodes, &host.table()));
+            }
+        }
+        if self.candidates.as_ref() == Some(&candidates) {
+            return;
+        }
+
+        let mut wanted = self.specs.clone();
+        wanted.retain(|_, spec| is_assigned(spec, &candidates, host.id()));
+        self.candidates = Some(candidates);
+        self.stop(|old| {
+            (wanted.get(&old.name))
+                .is_none_or(|new| (&new.definition, new.origin) != (&old.definition, old.origin))
+        })
+        .await;
+
+        wanted.retain(|name, _| !self.tasks.contains_key(name));
+        let mut problem = None;
+        for (spec, index) in wanted.values().zip(0..) {
+            let delay = (STAGGER * index).as_nanos() % spec.interval.as_nanos();
+            if let Err(error) = self.start(spec, Duration::from_nanos(delay as u64)) {
+                problem = Some(format!("cannot start {}: {error}", spec.name));
+            }
+        }
+        self.manager.cx.set_problem("source threads", problem);
+    }
+
+    fn start(&mut self, spec: &Arc<Spec>, delay: Duration) -> Result<(), String> {
+        let start = |name| Worker::start(name).map(Arc::new).map_err(|e| e.to_string());
+        let worker = if spec.is_listener() {
+            let listeners = self.tasks.values().filter(|task| task.spec.is_listener());
+            if listeners.count() >= LISTENERS_MAX {
+                return Err(format!("a node runs at most {LISTENERS_MAX} listeners"));
+            }
+            start(spec.kind.name)?
+        } else {
+            let worker = self
+                .pollers
+                .upgrade()
+                .map_or_else(|| start("sources"), Ok)?;
+            self.pollers = Arc::downgrade(&worker);
+            worker
+        };
+
+        tracing::debug!(source = spec.name, "starting");
+        let runner = Runner::new(&self.manager.cx, Arc::clone(spec), &self.pool);
+        let task = Task {
+            spec: Arc::clone(spec),
+            handle: AbortOnDropHandle::new(worker.runtime.spawn(Arc::clone(&runner).run(delay))),
+            _worker: worker,
+        };
+        self.tasks.insert(spec.name.clone(), task);
+        lock(&self.manager.runners).insert(spec.name.clone(), runner);
+        Ok(())
+    }
+
+    /// Stops some sources, and waits until they have released their ports and series.
+    async fn stop(&mut self, is_unwanted: impl Fn(&Spec) -> bool) {
+        let tasks = self.tasks.extract_if(.., |_, task| is_unwanted(&task.spec));
+        let tasks: Vec<_> = tasks.collect();
+        for (name, mut task) in tasks {
+            tracing::debug!(source = name, "stopping");
+            task.handle.abort();
+            (&mut task.handle).await.ok();
+            lock(&self.manager.runners).remove(&name);
+        }
+    }
+
+    /// Advertises the targets, and shows the failed sources in `peermon status`.
+    fn report(&mut self) {
+        let (mut summary, mut failed) = (None::<Summary>, Vec::new());
+        for status in self.manager.runners().iter().map(|runner| runner.status()) {
+            summary.get_or_insert_default().merge(&status.targets);
+            if status.view.state == SourceState::Failed {
+                failed.push(status.view.name);
+            }
+        }
+
+        let cx = &self.manager.cx;
+        if std::mem::replace(&mut self.advertised, summary) != summary {
+            let value = summary.as_ref().map(Summary::encode);
+            cx.host.advertise(Extension::TARGETS, value);
+        }
+        if failed.len() > NAMED_MAX {
+            let others = failed.split_off(NAMED_MAX).len();
+            failed.push(format!("{others} more"));
+        }
+        let problem = format!("failing: {}; see `peermon source list`", failed.join(", "));
+        cx.set_problem("sources", (!failed.is_empty()).then_some(problem));
+    }
+}
+
+/// Returns the selected nodes that are alive.
+///
+/// A suspected node is left out, so that its sources move at once. If it is in fact running, two
+/// nodes poll until it refutes the suspicion.
+pub(crate) fn eligible(nodes: &NodeSelector, table: &Snapshot) -> Vec<NodeId> {
+    let selected = nodes.select(table).into_iter();
+    let alive = selected.filter(|node| node.state == MemberState::Alive);
+    alive.map(|node| node.record.id).collect()
+}
+
+fn is_assigned(spec: &Spec, candidates: &Candidates, me: NodeId) -> bool {
+    let Some(nodes) = spec.nodes.as_ref().map(|nodes| &candidates[nodes]) else {
+        return true;
+    };
+    let key = format!("{SETTINGS_PREFIX}{}", spec.name);
+    nodes.contains(&me)
+        && (!spec.has_one_owner() || rendezvous::rank(&key, nodes.iter().copied())[0] == me)
+}
