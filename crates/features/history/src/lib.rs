@@ -7,6 +7,7 @@
 pub mod api;
 mod config;
 mod peer;
+mod polled;
 mod query;
 mod recorder;
 mod replica;

@@ -2,12 +2,13 @@
 
 use crate::recorder::{HEARTBEAT, MEMORY_TOTAL, USER_CPUS, USER_MEMORY};
 use crate::worker::{Append, Worker};
-use crate::{builtin_selector, ring, seconds, timestamp};
+use crate::{builtin_selector, polled, ring, seconds, timestamp};
 use futures_util::{StreamExt, stream};
 use peermon_api::{Error, Route, Stream, Subscribe};
 use peermon_model::{NodeId, Point, Selector, Series, SeriesId, vitals};
 use peermon_runtime::{Context, now};
 use peermon_storage::{self as storage, LOCAL, ProcessList, RangeQuery, SeriesFilter, Store};
+use peermon_targets::Summary;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -66,6 +67,7 @@ struct Update {
 
 pub(crate) fn start(cx: &Context, worker: &Worker, ticks: watch::Receiver<()>) {
     cx.router.peer_subscribe(&(worker.clone(), ticks), serve);
+    polled::start(cx);
     cx.spawn(assign(cx.clone(), worker.clone()));
 }
 
@@ -173,7 +175,14 @@ impl Cursor {
     }
 }
 
-/// Keeps one task running for each node that this node should copy.
+/// What a task copies from a node.
+#[derive(PartialEq, Eq, Hash)]
+enum Content {
+    Own,
+    Polled,
+}
+
+/// Keeps tasks running for each node that this node should copy.
 async fn assign(cx: Context, worker: Worker) {
     let mut changes = cx.host.table_changes();
     let mut tasks = JoinSet::new();
@@ -182,7 +191,15 @@ async fn assign(cx: Context, worker: Worker) {
         let mut previous = std::mem::take(&mut running);
         for source in ring::sources(&cx.host.table()) {
             let (id, name) = (source.record.id, source.record.name.to_string());
-            let key = (id, source.record.incarnation);
+            if Summary::polls_any(source) {
+                let key = (id, source.record.incarnation, Content::Polled);
+                let task = previous.remove(&key).unwrap_or_else(|| {
+                    tasks.spawn(polled::copy(cx.clone(), worker.clone(), id, name.clone()))
+                });
+                running.insert(key, task);
+            }
+
+            let key = (id, source.record.incarnation, Content::Own);
             let task = previous.remove(&key).unwrap_or_else(|| {
                 tasks.spawn(
                     Replica {

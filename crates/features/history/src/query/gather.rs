@@ -8,7 +8,9 @@ use futures_util::{StreamExt, stream};
 use peermon_api::Error;
 use peermon_api::history::{HistorySource, UnansweredNode};
 use peermon_model::{NodeId, SeriesKey};
+use peermon_runtime::is_live;
 use peermon_storage::{self as storage, RangeQuery, SeriesData};
+use peermon_targets::Summary;
 use peermon_timeseries::union;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashMap};
@@ -61,12 +63,33 @@ impl Gathered {
                 .push(unanswered(&scope.name(*id), error.to_string()));
         }
 
+        // Another node may poll a member, for example through a batch scheduler.
+        let members = scope.targets.iter().flatten();
+        let members: Vec<_> = members
+            .filter(|name| !scope.unknown.contains(name))
+            .cloned()
+            .collect();
+        let nodes = scope.table.nodes.iter();
+        let pollers = nodes.filter(|node| is_live(node) && Summary::may_poll(node, &members));
+        let pollers = pollers
+            .map(|node| node.record.id)
+            .filter(|id| !failed.contains_key(id));
+        let pollers = pollers.collect();
+        query.filter.targets = Some(members);
+        self.ask(scope, pollers, &query, &points).await?;
+
         let missing = self.unanswered.iter().map(|entry| &entry.node);
         let missing: Vec<_> = missing.chain(&scope.unknown).cloned().collect();
         if !missing.is_empty() {
             let mut holders = ring::holders(&scope.table, &missing);
             holders.retain(|id| !failed.contains_key(id));
-            (query.filter.targets, query.filter.replicas) = (Some(missing), true);
+            // The names of the targets that a missing node polled are not known here.
+            let has_polled = scope.targets.is_none()
+                && scope.table.nodes.iter().any(|node| {
+                    Summary::polls_any(node) && missing.contains(&node.record.name.to_string())
+                });
+            query.filter.targets = (!has_polled).then_some(missing);
+            query.filter.replicas = true;
             self.ask(scope, holders, &query, &points).await?;
         }
         Ok(())
