@@ -1,11 +1,13 @@
 //! Lists the series that exist, and checks definitions against them.
 
+use crate::targets;
 use peermon_api::channels::{ListMetrics, MetricList, MetricSeries, WatchSample};
 use peermon_api::{Call, Caller, Error, Route};
 use peermon_channel::{Definition, Plan};
 use peermon_model::{Kind, NodeId, Point, Selector};
 use peermon_runtime::{Bus, Context, NodeSelector};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::slice;
 
 /// Keeps a list to a few megabytes.
@@ -139,18 +141,48 @@ fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a s
 }
 
 async fn list(cx: Context, _: Caller, request: ListMetrics) -> Result<MetricList, Error> {
-    let node = match &request.node {
-        None => cx.host.id(),
-        Some(name) => match name.parse::<NodeSelector>()?.require(&cx.host.table())?[..] {
-            [node] => node.record.id,
-            _ => {
-                return Err(Error::BadRequest(format!(
-                    "{name:?} is several nodes; name one"
-                )));
-            }
-        },
+    let Some(text) = request.node.clone() else {
+        return cx.peer_call(cx.host.id(), &ListLocal(request)).await;
     };
-    cx.peer_call(node, &ListLocal(request)).await
+    let (table, selector) = (cx.host.table(), text.parse::<NodeSelector>()?);
+    let (mut names, members) = (selector.names(&table), selector.select(&table));
+    if !members.is_empty() {
+        names = members
+            .iter()
+            .map(|node| node.record.name.to_string())
+            .collect();
+    }
+    if names.len() > 1 {
+        return Err(Error::BadRequest(format!(
+            "{text:?} is several nodes; name one"
+        )));
+    }
+    let nodes = members.into_iter().chain(targets::pollers(&table, &names));
+    let ids: BTreeSet<_> = nodes.map(|node| node.record.id).collect();
+    if ids.is_empty() {
+        selector.require(&table)?;
+    }
+
+    let node = names.pop_first();
+    let request = ListLocal(ListMetrics { node, ..request });
+    let mut list = MetricList {
+        series: Vec::new(),
+        omitted: 0,
+    };
+    let mut failure = None;
+    for (_, answer) in cx.fan_out(Vec::from_iter(ids), &request).await {
+        match answer {
+            Ok(part) => {
+                list.series.extend(part.series);
+                list.omitted += part.omitted;
+            }
+            Err(error) => failure = Some(error),
+        }
+    }
+    match failure {
+        Some(error) if list.series.is_empty() => Err(error),
+        _ => Ok(list),
+    }
 }
 
 async fn list_local(
@@ -171,7 +203,10 @@ async fn list_local(
     } else {
         cx.bus.latest(&[selector])
     };
-    points.retain(|point| point.value.is_finite());
+    points.retain(|point| {
+        let target = &point.series.key.target;
+        point.value.is_finite() && request.node.as_ref().is_none_or(|node| node == target)
+    });
 
     let describe = |point: &Point| MetricSeries {
         sample: to_sample(point),

@@ -2,7 +2,7 @@
 
 use crate::fanout::Fanout;
 use crate::serve::{Open, Renew};
-use crate::{catalogue, lock};
+use crate::{catalogue, lock, targets};
 use futures_util::{StreamExt, TryFutureExt, stream};
 use peermon_api::{Error, Stream};
 use peermon_channel::{Action, Definition, Frame, LEASE, Link};
@@ -44,6 +44,8 @@ struct Shared {
 }
 
 struct LinkTask {
+    /// False if the node is asked only for the targets that it polls.
+    includes_node: bool,
     is_live: watch::Sender<bool>,
     _task: AbortOnDropHandle<()>,
 }
@@ -117,28 +119,45 @@ impl Shared {
             selected.insert(table.me, (&local_name, true));
         }
 
+        let pollers: BTreeMap<_, _> = targets::pollers(&table, &names)
+            .filter(|node| !selected.contains_key(&node.record.id))
+            .map(|node| (node.record.id, (node.record.name.as_str(), true)))
+            .collect();
+
         let mut fanout = lock(&self.fanout);
         fanout.set_selected(names);
-        links.retain(|id, _| {
+        links.retain(|id, link| {
             // A node that fails leaves groups such as `up`, but its gap must still be reported.
-            if let Some(node) = table.node(id).filter(|node| !is_live(node)) {
+            if let Some(node) = table
+                .node(id)
+                .filter(|node| link.includes_node && !is_live(node))
+            {
                 selected
                     .entry(*id)
                     .or_insert((node.record.name.as_str(), false));
             }
-            let keep = selected.contains_key(id);
+            let keep = if link.includes_node {
+                &selected
+            } else {
+                &pollers
+            }
+            .contains_key(id);
             if !keep {
                 fanout.remove_source(*id);
             }
             keep
         });
 
-        for (id, (name, is_live)) in selected {
+        for (&id, &(name, is_live)) in selected.iter().chain(&pollers) {
+            let includes_node = selected.contains_key(&id);
             let link = links.entry(id).or_insert_with(|| {
                 fanout.add_source(id, name);
                 let (is_live, liveness) = watch::channel(is_live);
-                let task = self.cx.spawn(Arc::clone(self).run_link(id, liveness));
+                let task = self
+                    .cx
+                    .spawn(Arc::clone(self).run_link(id, includes_node, liveness));
                 LinkTask {
+                    includes_node,
                     is_live,
                     _task: AbortOnDropHandle::new(task),
                 }
@@ -148,7 +167,12 @@ impl Shared {
         }
     }
 
-    async fn run_link(self: Arc<Self>, peer: NodeId, mut liveness: watch::Receiver<bool>) {
+    async fn run_link(
+        self: Arc<Self>,
+        peer: NodeId,
+        includes_node: bool,
+        mut liveness: watch::Receiver<bool>,
+    ) {
         let host = &self.cx.host;
         let mut link = Link::new(host.now());
         let mut lease = 0;
@@ -163,7 +187,10 @@ impl Shared {
                     Action::Open => {
                         // Random, so that it differs from the leases of an earlier run.
                         lease = RandomState::new().hash_one(lease);
-                        frames = self.open(peer, lease).try_flatten_stream().boxed();
+                        frames = self
+                            .open(peer, lease, includes_node)
+                            .try_flatten_stream()
+                            .boxed();
                     }
                     Action::Renew => renewal = stream::once(self.renew(peer, lease)).boxed(),
                     Action::Close => {
@@ -188,12 +215,18 @@ impl Shared {
         }
     }
 
-    async fn open(&self, peer: NodeId, lease: u64) -> Result<Stream<Frame>, Error> {
+    async fn open(
+        &self,
+        peer: NodeId,
+        lease: u64,
+        includes_node: bool,
+    ) -> Result<Stream<Frame>, Error> {
         let _permit = self.opening.acquire().await;
         let series_max = SERIES_MAX / lock(&self.fanout).selected().len().max(1);
         let request = Open {
             lease,
             series_max,
+            includes_node,
             definition: self.definition.clone(),
         };
         self.cx.peer_subscribe(peer, &request).await

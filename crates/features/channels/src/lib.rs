@@ -17,6 +17,7 @@ mod named;
 mod push;
 mod serve;
 mod streams;
+mod targets;
 
 use peermon_runtime::{Context, Feature};
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -1,6 +1,7 @@
 //! Runs subscriptions at their source, for any member including this node.
 
 use crate::meter::Meter;
+use crate::targets::TargetFilter;
 use crate::{catalogue, lock};
 use futures_util::future::OptionFuture;
 use futures_util::{StreamExt, stream};
@@ -30,6 +31,8 @@ pub(crate) struct Open {
     pub(crate) lease: u64,
     pub(crate) series_max: usize,
     pub(crate) definition: Definition,
+    /// False if the source is asked only for the targets that it polls.
+    pub(crate) includes_node: bool,
 }
 
 impl Subscribe for Open {
@@ -56,6 +59,7 @@ type LeaseKey = (NodeId, u64);
 struct Lease {
     watch: Watch,
     source: Source,
+    includes_node: bool,
     samples: Meter,
     cost: Meter,
 }
@@ -63,6 +67,7 @@ struct Lease {
 struct Inputs {
     bus: broadcast::Receiver<Batch>,
     sampler: Option<broadcast::Receiver<FastRound>>,
+    targets: TargetFilter,
     _demand: DemandGuard,
 }
 
@@ -112,7 +117,9 @@ impl Server {
             selectors: plan.inputs(),
             interval: plan.interval().unwrap_or(Duration::from_secs(1)),
         };
-        let sampler = match plan.interval() {
+        let nodes = request.definition.watch.nodes.as_deref().map(str::parse);
+        let mut targets = TargetFilter::new(&cx, nodes.transpose()?, request.includes_node);
+        let sampler = match plan.interval().filter(|_| request.includes_node) {
             Some(_) => cx.bus.sample_faster(&demand)?,
             None => None,
         };
@@ -124,7 +131,9 @@ impl Server {
                 .published(|key| demand.selectors.iter().any(|s| s.matches(key))),
             _ => cx.bus.latest(&demand.selectors),
         };
+        let initial = targets.apply(&cx, &initial);
         let inputs = Inputs {
+            targets,
             bus,
             sampler,
             _demand: cx.bus.demand(demand),
@@ -132,6 +141,7 @@ impl Server {
 
         let lease = Arc::new(Mutex::new(Lease {
             watch: request.definition.watch,
+            includes_node: request.includes_node,
             source: Source::new(plan, request.series_max, cx.host.now()),
             samples: Meter::default(),
             cost: Meter::default(),
@@ -219,7 +229,7 @@ impl Server {
             };
             match input {
                 Ok((points, origin)) => self.step(lease, |source, now, env| {
-                    source.handle_points(now, env, &points, origin);
+                    source.handle_points(now, env, &inputs.targets.apply(cx, &points), origin);
                 }),
                 Err(RecvError::Lagged(batches)) => {
                     self.step(lease, |source, _, _| source.handle_missed(batches));
@@ -236,11 +246,16 @@ impl Server {
         input: impl FnOnce(&mut Source, Instant, Environment<'_>),
     ) {
         let host = &self.cx.host;
-        let Lease { source, cost, .. } = &mut *lock(lease);
+        let Lease {
+            source,
+            cost,
+            includes_node,
+            ..
+        } = &mut *lock(lease);
         let (now, target, table) = (
             host.now(),
             host.name(),
-            source.reads_table().then(|| host.table()),
+            (*includes_node && source.reads_table()).then(|| host.table()),
         );
         let node = table.as_deref().and_then(|snapshot| {
             Some(NodeRow {

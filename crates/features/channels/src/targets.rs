@@ -1,0 +1,54 @@
+//! Relates the value of `--nodes` to polled targets, whose samples come from other nodes.
+
+use peermon_model::{NodeEntry, Point, Snapshot};
+use peermon_runtime::{Context, NodeSelector, is_live};
+use peermon_targets::Summary;
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+
+/// Returns the live nodes that may poll one of the targets.
+pub(crate) fn pollers<'a>(
+    table: &'a Snapshot,
+    names: &BTreeSet<String>,
+) -> impl Iterator<Item = &'a NodeEntry> {
+    let nodes = table.nodes.iter();
+    nodes.filter(move |node| is_live(node) && Summary::may_poll(node, names))
+}
+
+/// Chooses the samples of one stream by their target.
+pub(crate) struct TargetFilter {
+    node: String,
+    /// Whether the subscriber has selected this node, and not only something that it polls.
+    includes_node: bool,
+    /// `None` selects all targets.
+    selector: Option<NodeSelector>,
+    /// The selected names, once a sample of a polled target has appeared.
+    names: Option<BTreeSet<String>>,
+}
+
+impl TargetFilter {
+    pub(crate) fn new(cx: &Context, selector: Option<NodeSelector>, includes_node: bool) -> Self {
+        TargetFilter {
+            node: cx.host.name(),
+            includes_node,
+            selector,
+            names: None,
+        }
+    }
+
+    pub(crate) fn apply<'a>(&mut self, cx: &Context, points: &'a [Point]) -> Cow<'a, [Point]> {
+        let Some(selector) = &self.selector else {
+            return points.into();
+        };
+        let mut is_selected = |point: &&Point| match &point.series.key.target {
+            target if *target == self.node => self.includes_node,
+            target => (self.names)
+                .get_or_insert_with(|| selector.names(&cx.host.table()))
+                .contains(target),
+        };
+        if points.iter().all(|point| is_selected(&point)) {
+            return points.into();
+        }
+        points.iter().filter(is_selected).cloned().collect()
+    }
+}
