@@ -167,9 +167,11 @@ impl Filesystem for ClusterFs {
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let name = name.to_string_lossy().into_owned();
         match self.directory(parent) {
-            Some(parent @ Directory::Channels) => self.defer(&self.requests, move |state| {
-                state.reply_entry(state.tree.lookup(&parent, &name), reply);
-            }),
+            Some(parent @ (Directory::Channels | Directory::Targets)) => {
+                self.defer(&self.requests, move |state| {
+                    state.reply_entry(state.tree.lookup(&parent, &name), reply);
+                })
+            }
             Some(parent) => self
                 .state
                 .reply_entry(self.state.tree.lookup(&parent, &name), reply),

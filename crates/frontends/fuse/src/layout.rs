@@ -75,6 +75,8 @@ pub(crate) enum Entry {
 pub(crate) enum Directory {
     Root,
     Channels,
+    /// Polled devices and hosts. Each is a directory of metrics.
+    Targets,
     Node(Name, View),
     /// A subdirectory of `/proc`, such as `net`.
     Proc(Name, View, &'static str),
@@ -93,6 +95,7 @@ impl Directory {
                 ("channels", Entry::Directory(Directory::Channels)),
                 ("nodes", Entry::Report(Report::Nodes)),
                 ("table.tsv", Entry::Report(Report::Table)),
+                ("targets", Entry::Directory(Directory::Targets)),
                 error,
             ],
             Directory::Node(node, view) => node_children(node, *view),
@@ -114,7 +117,7 @@ impl Directory {
                 children
             }
             Directory::Conditions(_) => vec![error],
-            Directory::Channels | Directory::Metrics(..) => Vec::new(),
+            Directory::Channels | Directory::Targets | Directory::Metrics(..) => Vec::new(),
         }
     }
 
@@ -124,7 +127,7 @@ impl Directory {
             .find_map(|(fixed, entry)| (fixed == name).then_some(entry))
     }
 
-    /// Returns the node, metric, condition or channel with this name, whether or not it exists.
+    /// Returns the node, target, metric, condition or channel with this name, even if it is absent.
     pub(crate) fn named_child(&self, name: &str) -> Option<Entry> {
         match self {
             Directory::Root => {
@@ -133,6 +136,10 @@ impl Directory {
                 Some(Entry::Directory(Directory::Node(node.into(), View::Data)))
             }
             Directory::Channels => Some(View::Control.entry(Item::Channel(name.into()))),
+            Directory::Targets => Some(Entry::Directory(Directory::Metrics(
+                name.into(),
+                View::Data,
+            ))),
             Directory::Metrics(node, view) => {
                 let name = name.replace("%2F", "/");
                 name.parse::<Selector>().ok()?;

@@ -10,9 +10,10 @@ use crate::{Daemon, Options, lock, reports, source};
 use fuser::Errno;
 use peermon_api::ConnectionExt;
 use peermon_api::channels::{
-    ChannelScope, CreateChannel, DeleteChannel, ListChannels, SetChannel, Watch,
+    ChannelScope, CreateChannel, DeleteChannel, ListChannels, ListMetrics, SetChannel, Watch,
 };
 use peermon_model::Timestamp;
+use peermon_targets::ListTargets;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -51,7 +52,7 @@ impl Tree {
         })
     }
 
-    /// Looks up a name. Waits for the daemon only in [`Directory::Channels`].
+    /// Looks up a name. Waits for the daemon only in the directories of channels and targets.
     pub(crate) fn lookup(&self, parent: &Directory, name: &str) -> Result<Option<Entry>> {
         let entry = parent
             .fixed_child(name)
@@ -59,16 +60,21 @@ impl Tree {
         let exists = match &entry {
             Some(Entry::Directory(Directory::Node(node, _))) => self.members.contains(node),
             Some(Entry::Condition(node, name)) => self.conditions.get(node, name).is_ok(),
+            _ if *parent == Directory::Targets => self.has_target(name)?,
             _ => *parent != Directory::Channels || self.channels()?.contains_key(name),
         };
         Ok(entry.filter(|_| exists))
     }
 
-    /// Lists a directory. Waits for the daemon, but never contacts another node.
+    /// Lists a directory. Waits for the daemon, which contacts other nodes only for targets.
     pub(crate) fn list(&self, directory: &Directory) -> Result<Vec<(String, Entry)>> {
         let mut names = match directory {
             Directory::Root => self.members.names(),
             Directory::Channels => self.channels()?.into_keys().collect(),
+            Directory::Targets => {
+                let targets = self.daemon()?.call(&ListTargets::default())?.targets;
+                targets.into_iter().map(|target| target.name).collect()
+            }
             Directory::Conditions(node) => self.conditions.names(node),
             Directory::Metrics(node, _) => self.metric_names(node)?,
             _ => Vec::new(),
@@ -104,7 +110,7 @@ impl Tree {
     /// Returns the result of [`Tree::read`] if it is known without waiting.
     pub(crate) fn read_cached(&self, entry: &Entry) -> Option<Result<Arc<str>>> {
         match entry {
-            Entry::Data(item) => match self.members.check(item.node()) {
+            Entry::Data(item) => match self.members.check(self.member(item)) {
                 Ok(()) => self.cache.read(item).map(Ok),
                 Err(failure) => {
                     self.cache.unsubscribe(item);
@@ -237,8 +243,33 @@ impl Tree {
         })
     }
 
-    /// Returns the metrics that are known locally: the node's vitals and those in use.
+    /// Returns the node that an item depends on. A metric may belong to a polled target instead.
+    fn member<'a>(&self, item: &'a Item) -> Option<&'a str> {
+        let is_metric = matches!(item, Item::Metric(..));
+        item.node()
+            .filter(|node| !is_metric || self.members.contains(node))
+    }
+
+    fn has_target(&self, name: &str) -> Result<bool> {
+        let name = Some(name.into());
+        match self.daemon()?.call(&ListTargets { name }) {
+            Err(peermon_api::Error::NotFound(_)) => Ok(false),
+            result => Ok(!result?.targets.is_empty()),
+        }
+    }
+
+    /// Returns the metrics of a polled target. For a node, returns those that are known locally:
+    /// its vitals and those in use.
     fn metric_names(&self, node: &str) -> Result<Vec<String>> {
+        if !self.members.contains(node) {
+            let request = ListMetrics {
+                node: Some(node.into()),
+                ..ListMetrics::default()
+            };
+            let series = self.daemon()?.call(&request)?.series;
+            return Ok(series.into_iter().map(|s| s.sample.metric).collect());
+        }
+
         let in_use = self
             .cache
             .items()
