@@ -8,6 +8,7 @@ use crate::menu::Menu;
 use crate::processes::{NodeState, NodeStats, ProcessDetails};
 use crate::prompt::Prompt;
 use crate::table::{Id, PreparedTable, Table, Totals, natural_cmp};
+use crate::targets::{TargetData, Targets};
 use crate::theme::{ColourDepth, Palette, Theme};
 use peermon_expr::Error;
 use peermon_model::Instant;
@@ -88,6 +89,8 @@ pub enum Input {
     Failed(String, Duration),
     /// The daemon returned data for the history screen.
     Charts(Box<ChartData>),
+    /// The daemon returned data for the targets screen.
+    Targets(TargetData),
     /// Time has passed.
     Tick,
 }
@@ -109,6 +112,10 @@ pub enum Effect {
     PollNode(Option<String>),
     /// Poll for the data of the history screen, or stop if `None`.
     PollCharts(Option<ChartRequest>),
+    /// Poll for the ports of one target or, if `None`, for the list of targets.
+    PollTargets(Option<String>),
+    /// Stop polling for targets.
+    CloseTargets,
     /// Read the details of a local process, given its PID and its age in seconds. The age, if
     /// known, guards against PID reuse.
     InspectProcess(u32, Option<u64>),
@@ -176,6 +183,8 @@ pub(crate) enum Overlay {
     Help(usize),
     /// The history screen.
     Charts(Box<Charts>),
+    /// The targets screen.
+    Targets(Box<Targets>),
 }
 
 /// State of the connection to the daemon.
@@ -358,6 +367,11 @@ impl App {
             Input::Charts(data) => {
                 if let Overlay::Charts(charts) = &mut self.overlay {
                     charts.update(*data);
+                }
+            }
+            Input::Targets(data) => {
+                if let Overlay::Targets(targets) = &mut self.overlay {
+                    targets.update(data);
                 }
             }
             Input::Node(stats) => self.update_node(*stats),

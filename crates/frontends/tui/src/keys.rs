@@ -8,6 +8,7 @@ use crate::menu::{Menu, MenuKind};
 use crate::processes::Move;
 use crate::prompt::{Prompt, PromptOutcome};
 use crate::table::Id;
+use crate::targets::Targets;
 use ratatui::crossterm::event::{
     KeyCode, KeyEvent, KeyEventKind, KeyModifiers, MouseButton, MouseEvent, MouseEventKind,
 };
@@ -45,6 +46,7 @@ pub(crate) const HELP: &[(&str, &str)] = &[
     ("g", "Cycle grouping: by zone, by each label, none"),
     ("m", "Toggle the heat map; c chooses the metric"),
     ("H", "Show the history of the selected node"),
+    ("T", "Show polled devices and their ports"),
     ("c", "Choose columns"),
     ("t", "Cycle themes: dark, light, plain"),
     ("space", "Pause or resume"),
@@ -84,6 +86,7 @@ impl App {
                 Overlay::Menu(menu) => self.key_in_menu(menu, key),
                 Overlay::Help(scroll) => self.key_in_help(scroll, key),
                 Overlay::Charts(charts) => self.key_in_charts(charts, key),
+                Overlay::Targets(targets) => self.key_in_targets(targets, key),
                 Overlay::None => self.key_on_page(key),
             },
         }
@@ -166,6 +169,20 @@ impl App {
         self.overlay = Overlay::Charts(charts);
     }
 
+    fn key_in_targets(&mut self, mut targets: Box<Targets>, key: KeyEvent) {
+        match key.code {
+            KeyCode::Char('T') => return self.emit(Effect::CloseTargets),
+            KeyCode::Esc if targets.open.is_none() => return self.emit(Effect::CloseTargets),
+            KeyCode::Char('q') => self.emit(Effect::Quit),
+            code => {
+                if targets.handle_key(code, usize::from(self.size.1 / 2)) {
+                    self.emit(Effect::PollTargets(targets.open.clone()));
+                }
+            }
+        }
+        self.overlay = Overlay::Targets(targets);
+    }
+
     fn key_on_page(&mut self, key: KeyEvent) {
         let control = key.modifiers.contains(KeyModifiers::CONTROL);
         match key.code {
@@ -188,6 +205,10 @@ impl App {
             KeyCode::Char('+' | '=') => self.step_refresh_interval(-1),
             KeyCode::Char('-') => self.step_refresh_interval(1),
             KeyCode::Char('H') => self.open_charts(),
+            KeyCode::Char('T') => {
+                self.emit(Effect::PollTargets(None));
+                self.overlay = Overlay::Targets(Box::default());
+            }
             KeyCode::Char('m') => self.toggle_map(),
             KeyCode::Char('p') if matches!(self.page, Page::Node(..)) => self.enter(),
             code if self.page.node().is_some() => self.key_in_processes(code),
@@ -453,8 +474,8 @@ impl App {
     fn click(&mut self, position: Position) {
         match std::mem::replace(&mut self.overlay, Overlay::None) {
             Overlay::Help(_) => return,
-            charts @ Overlay::Charts(_) => {
-                self.overlay = charts;
+            screen @ (Overlay::Charts(_) | Overlay::Targets(_)) => {
+                self.overlay = screen;
                 return;
             }
             Overlay::Prompt(prompt) => return self.overlay = Overlay::Prompt(prompt),

@@ -6,6 +6,7 @@ use crate::history::{Backfill, HOLD_MAX, HistorySeries, METRICS, RawHistory};
 use crate::node_poller::NodePoller;
 use crate::processes::ProcessDetails;
 use crate::table::{ClusterState, PreparedTable};
+use crate::targets::TargetPoller;
 use peermon_api::{
     Alert, Api, BestQuery, ConnectionExt, Error, ListAlerts, NodesQuery, SeriesQuery, Service,
 };
@@ -104,6 +105,10 @@ impl Poller {
 
     pub(crate) fn poll_charts(&self, request: ChartRequest) -> std::io::Result<ChartPoller> {
         ChartPoller::start(self.service.clone(), request)
+    }
+
+    pub(crate) fn poll_targets(&self, name: Option<String>) -> std::io::Result<TargetPoller> {
+        TargetPoller::start(self.service.clone(), name)
     }
 
     pub(crate) fn inspect_process(&self, pid: u32, age_seconds: Option<u64>) {

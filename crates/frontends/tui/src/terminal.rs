@@ -5,6 +5,7 @@ use crate::charts::ChartPoller;
 use crate::node_poller::NodePoller;
 use crate::poller::{Poller, ProcessInspector};
 use crate::processes::NodeStats;
+use crate::targets::TargetPoller;
 use peermon_api::Api;
 use peermon_model::Instant;
 use ratatui::backend::CrosstermBackend;
@@ -119,6 +120,7 @@ fn event_loop(
     let mut screen = Terminal::new(CrosstermBackend::new(BufWriter::new(io::stdout())))?;
     let mut node_poller: Option<NodePoller> = None;
     let mut chart_poller: Option<ChartPoller> = None;
+    let mut target_poller: Option<TargetPoller> = None;
     let mut changed = true;
     let mut last_frame: Option<Clock> = None;
 
@@ -156,6 +158,9 @@ fn event_loop(
         for data in chart_poller.iter().flat_map(|p| p.answers.try_iter()) {
             changed |= app.handle(Input::Charts(Box::new(data)), now());
         }
+        for data in target_poller.iter().flat_map(|p| p.answers.try_iter()) {
+            changed |= app.handle(Input::Targets(data), now());
+        }
         changed |= app.handle(Input::Tick, now());
 
         while let Some(effect) = app.poll_effect() {
@@ -174,6 +179,8 @@ fn event_loop(
                     Some(running) => drop(running.requests.send(request)),
                     None => chart_poller = Some(poller.poll_charts(request)?),
                 },
+                Effect::PollTargets(name) => target_poller = Some(poller.poll_targets(name)?),
+                Effect::CloseTargets => target_poller = None,
                 Effect::InspectProcess(pid, age_seconds) => {
                     poller.inspect_process(pid, age_seconds);
                 }

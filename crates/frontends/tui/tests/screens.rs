@@ -4,9 +4,10 @@ mod fixtures;
 
 use insta::assert_snapshot;
 use peermon_model::Instant;
+use peermon_targets::{TargetList, TargetPort, TargetView};
 use peermon_tui::{
     App, Backfill, ClusterState, ColourDepth, Effect, HistorySeries, Input, NodeStats, Options,
-    PreparedTable, ProcessDetails, RawHistory,
+    PreparedTable, ProcessDetails, RawHistory, TargetData,
 };
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
@@ -856,4 +857,56 @@ fn history_screen_shows_charts_and_events_at_any_size() {
         ui.press("esc");
         assert_eq!(ui.app.poll_effect(), Some(Effect::PollCharts(None)));
     }
+}
+
+#[test]
+fn targets_screen_lists_devices_and_their_ports() {
+    let port = |name: &str, up, rate| TargetPort {
+        port: name.into(),
+        up: Some(up),
+        speed: Some(1.25e8),
+        rx_bytes: rate,
+        tx_bytes: rate,
+        ..TargetPort::default()
+    };
+    let switch = TargetView {
+        name: "switch1".into(),
+        up: true,
+        kind: "snmp".into(),
+        node: "node-2".into(),
+        series: 16,
+        ports_total: 2,
+        ports_up: 1,
+        ports: vec![port("Gi0/1", true, Some(5e7)), port("Gi0/2", false, None)],
+        ..TargetView::default()
+    };
+    let dead = TargetView {
+        name: "pdu1".into(),
+        error: Some("timed out".into()),
+        kind: "snmp".into(),
+        node: "node-0".into(),
+        ..TargetView::default()
+    };
+    let answer = |name: Option<&str>, targets| {
+        Input::Targets(TargetData {
+            name: name.map(String::from),
+            list: Ok(TargetList {
+                targets,
+                ..TargetList::default()
+            }),
+        })
+    };
+
+    let mut ui = Harness::with_cluster(5, &Options::default(), (80, 7));
+    ui.press("T");
+    ui.send(answer(None, vec![dead, switch.clone()]));
+    let list = ui.screen();
+    ui.press("down enter");
+    ui.send(answer(Some("switch1"), vec![switch]));
+    assert_snapshot!("targets_80x7", format!("{list}\n{}", ui.screen()));
+
+    ui.press("esc esc");
+    let effects: Vec<_> = std::iter::from_fn(|| ui.app.poll_effect()).collect();
+    let poll = |name: Option<&str>| Effect::PollTargets(name.map(String::from));
+    assert!(effects.ends_with(&[poll(Some("switch1")), poll(None), Effect::CloseTargets]));
 }

@@ -12,6 +12,7 @@ mod overlay;
 mod processes;
 mod section;
 mod spark;
+mod targets;
 
 pub(crate) use charts::Grid as ChartGrid;
 pub(crate) use list::column_at;
@@ -113,6 +114,7 @@ impl App {
             Overlay::Menu(menu) => overlay::menu(self, menu, &mut painter, screen),
             Overlay::Help(scroll) => overlay::help(*scroll, &mut painter, screen),
             Overlay::Charts(charts) => charts::draw(charts, &mut painter, screen),
+            Overlay::Targets(view) => targets::draw(view, &mut painter, screen),
             Overlay::None => {}
         }
         None
