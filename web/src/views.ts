@@ -11,6 +11,7 @@ import { Overview } from "./overview";
 import { Placement } from "./placement";
 import { Services } from "./services/view";
 import { Table } from "./table";
+import { Targets } from "./targets";
 import { Zones } from "./zones";
 
 export interface View {
@@ -27,6 +28,7 @@ export interface View {
 export const VIEWS: View[] = [
   { path: "overview", title: "Overview", key: "o", component: Overview },
   { path: "nodes", title: "Nodes", key: "n", component: Table },
+  { path: "targets", title: "Targets", key: "r", component: Targets },
   { path: "explorer", title: "Explorer", key: "e", component: Explorer },
   { path: "watch", title: "Watch", key: "l", component: Watch },
   { path: "alerts", title: "Alerts", key: "a", component: Alerts, badge: AlertCount },

@@ -5,6 +5,7 @@ import { Command } from "../components";
 import { route } from "../dom";
 import { useQuery } from "../endpoints";
 import { shellQuote } from "../node";
+import type { TargetList } from "../targets/api";
 import * as u from "../units";
 import {
   type History,
@@ -31,7 +32,14 @@ export function Explorer() {
 
   const { data, error } = useHistory([metric], nodes, range, { by: by?.split(","), aggregate });
   const events = useEvents(nodes, range);
-  const metrics = useQuery<string[]>("history/metrics").data ?? [];
+  const stored = useQuery<string[]>("history/metrics").data ?? [];
+  // This node may store nothing about a target that another node polls.
+  const targets = useQuery<TargetList>("targets").data?.targets.map(({ name }) => name) ?? [];
+  const polled = useQuery<{ series: { metric: string }[] }>(
+    nodes && targets.includes(nodes) ? "metrics" : null,
+    { node: nodes },
+  ).data?.series;
+  const metrics = polled ? [...new Set(polled.map((one) => one.metric))] : stored;
   const flags = Object.entries({ nodes, ...range, aggregate, by })
     .filter(([, value]) => value)
     .map(([name, value]) => `--${name} ${shellQuote(String(value))}`);
@@ -42,7 +50,12 @@ export function Explorer() {
       <section class="panel" aria-label="Query">
         <div class="explorer-fields">
           <Field name="metric" label="Metric" placeholder="cpu.busy" options={metrics} />
-          <Field name="nodes" label="Nodes" placeholder="all, n[1-8] or a group" options={[]} />
+          <Field
+            name="nodes"
+            label="Nodes"
+            placeholder="all, n[1-8] or a group"
+            options={[...new Set(targets)]}
+          />
           <Field
             name="by"
             label="Group by"
