@@ -15,6 +15,7 @@ pub(crate) const FEATURES: &[Feature] = &[
     peermon_alerts::FEATURE,
     peermon_services::FEATURE,
     peermon_updates::FEATURE,
+    peermon_sources::FEATURE,
 ];
 
 #[cfg(test)]

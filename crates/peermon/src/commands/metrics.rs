@@ -16,7 +16,7 @@ Examples:
 pub(crate) struct Args {
     /// Part of a name, or a selector with `*` or labels
     pattern: Option<String>,
-    /// Node to ask [default: this node]
+    /// Node or polled target [default: this node]
     #[arg(long, alias = "nodes", value_name = "NAME")]
     node: Option<String>,
     /// List only pushed and polled metrics

@@ -39,9 +39,11 @@ mod run;
 mod service;
 mod settings;
 mod show;
+mod source;
 mod sql;
 mod ssh;
 mod status;
+mod targets;
 mod token;
 mod top;
 mod undrain;
@@ -74,6 +76,8 @@ pub(crate) enum Command {
     Push(push::Args),
     Channel(Box<channel::Args>),
     Module(module::Args),
+    Source(Box<source::Args>),
+    Targets(targets::Args),
     History(history::Args),
     Sql(sql::Args),
     Report(report::Args),
@@ -137,6 +141,8 @@ impl Command {
             Command::Push(args) => push::run(&args, &connect(connection)?, output),
             Command::Channel(args) => channel::run(*args, &connect(connection)?, output),
             Command::Module(args) => module::run(args, connection, output),
+            Command::Source(args) => source::run(*args, connection, output),
+            Command::Targets(args) => targets::run(&args, &connect(connection)?, output),
             Command::Groups(args) => groups::run(&args, &connect(connection)?, output),
             Command::Ssh(args) => ssh::run(&args, &connect(connection)?, output),
             Command::Run(args) => run::run(&args, &connect(connection)?, output),

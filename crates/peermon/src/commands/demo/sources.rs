@@ -1,0 +1,90 @@
+//! Gives the demo cluster a simulated switch and a service check.
+
+use super::cluster::Member;
+use crate::Failure;
+use peermon_api::ConnectionExt;
+use peermon_sources::api::{AddSource, SourceDefinition};
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::time::{Duration, Instant};
+
+/// The ports without a cable.
+const SPARE_PORTS: usize = 2;
+/// 1 Gbit/s in bytes per second.
+const SPEED: f64 = 1.25e8;
+const REQUEST_BYTES_MAX: u64 = 8 << 10;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(super) fn seed(members: &[Member]) -> Result<(), Failure> {
+    let names = members.iter().map(|member| member.name.clone()).collect();
+    let switch = start_switch(names)
+        .map_err(|error| Failure::new(format!("cannot start the example switch: {error}")))?;
+    let client = members[0].client()?;
+    for (name, kind, target) in [
+        ("example-switch", "prometheus", format!("http://{switch}/")),
+        ("example-service", "tcp", members[0].http.to_string()),
+    ] {
+        let source = SourceDefinition {
+            kind: kind.into(),
+            target,
+            name: Some(name.into()),
+            interval: Some("2s".into()),
+            ..SourceDefinition::default()
+        };
+        let replace = false;
+        client.call(&AddSource { source, replace })?;
+    }
+    Ok(())
+}
+
+/// Serves the counters of a switch with one port for each node, until the process exits.
+fn start_switch(nodes: Vec<String>) -> io::Result<SocketAddr> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+    let (address, started) = (listener.local_addr()?, Instant::now());
+    std::thread::Builder::new().spawn(move || {
+        for stream in listener.incoming().flatten() {
+            respond(&stream, &metrics(&nodes, started.elapsed().as_secs_f64())).ok();
+        }
+    })?;
+    Ok(address)
+}
+
+fn respond(mut stream: &TcpStream, body: &str) -> io::Result<()> {
+    stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
+    for line in BufReader::new(stream.take(REQUEST_BYTES_MAX)).lines() {
+        if line?.is_empty() {
+            break;
+        }
+    }
+    write!(stream, "HTTP/1.0 200 OK\r\n\r\n{body}")
+}
+
+fn metrics(nodes: &[String], seconds: f64) -> String {
+    let mut text = String::new();
+    for index in 0..nodes.len() + SPARE_PORTS {
+        let alias = nodes.get(index).map_or("spare", String::as_str);
+        let labels = format!("{{port=\"Gi0/{}\",alias=\"{alias}\"}}", index + 1);
+        let is_up = index < nodes.len();
+        text += &format!("port.up{labels} {}\n", u8::from(is_up));
+        if !is_up {
+            continue;
+        }
+
+        text += &format!("port.speed{labels} {SPEED}\n");
+        // The integral of a rate that varies around a different mean on each port.
+        let bytes = |phase: f64| {
+            let wave = 1.0 + (seconds / 10.0 + phase).sin();
+            (SPEED * 0.4 / (1.0 + phase) * (seconds + 8.0 * wave)).round()
+        };
+        let phase = index as f64;
+        for (name, value) in [
+            ("rx.bytes", bytes(phase)),
+            ("tx.bytes", bytes(phase + 1.5)),
+            ("rx.errors", if index == 1 { seconds.floor() } else { 0.0 }),
+            ("rx.drops", 0.0),
+        ] {
+            text += &format!("# TYPE port.{name} counter\nport.{name}{labels} {value}\n");
+        }
+    }
+    text
+}

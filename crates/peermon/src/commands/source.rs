@@ -1,0 +1,270 @@
+use crate::cli::ConnectArgs;
+use crate::connect::connect;
+use crate::output::{Cell, Column, Output, Table, sanitise};
+use crate::{Failure, signals};
+use clap::builder::PossibleValuesParser;
+use owo_colors::Style;
+use peermon_api::ConnectionExt;
+use peermon_model::{SeriesKey, units};
+use peermon_sources::api::{
+    AddSource, ListSources, RemoveSource, SourceDefinition, SourceState, SourceTest, SourceView,
+};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+/// How often a test checks for Ctrl-C.
+const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Take in metrics from switches, scripts, applications and other monitors
+///
+/// docs/sources.md describes each kind and its options.
+#[derive(clap::Args, Debug)]
+#[command(after_help = "\
+Examples:
+  peermon source test prometheus http://db1:9187/metrics
+  peermon source add prometheus http://db1:9187/metrics
+  peermon source list")]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    action: Option<Action>,
+    /// Print JSON
+    #[arg(long, global = true)]
+    json: bool,
+}
+
+#[derive(clap::Subcommand, Debug)]
+enum Action {
+    /// Add a source to the cluster settings; one node polls it, and another takes over
+    #[command(after_help = "\
+Examples:
+  peermon source add http https://www.example.org/ --interval 1m --set contains=Welcome
+  peermon source add prometheus http://localhost:9400/metrics --name dcgm --each --nodes 'gpu[1-8]'
+  peermon source add statsd")]
+    Add {
+        #[command(flatten)]
+        definition: Definition,
+        /// Nodes that may run the source [default: all]
+        #[arg(long, value_name = "NODES")]
+        nodes: Option<String>,
+        /// Run on each of those nodes instead of one
+        #[arg(long)]
+        each: bool,
+        /// Replace a source with the same name
+        #[arg(long)]
+        replace: bool,
+    },
+    /// List the sources of all nodes with their state and last error
+    #[command(after_help = "Example:\n  peermon source list --json")]
+    List,
+    /// Remove a source from the cluster settings
+    #[command(after_help = "Example:\n  peermon source remove db1")]
+    Remove {
+        /// Source name
+        name: String,
+    },
+    /// Run a source once in this process, and print its samples or its error
+    ///
+    /// A listener receives until the timeout. No daemon is needed.
+    #[command(after_help = "\
+Examples:
+  peermon source test nagios '/usr/lib/nagios/plugins/check_disk -w 10% -c 5% -p /'
+  peermon source test statsd --timeout 30s")]
+    Test(Definition),
+}
+
+#[derive(clap::Args, Debug)]
+struct Definition {
+    /// Kind of source
+    #[arg(value_parser = PossibleValuesParser::new(peermon_sources::kinds()))]
+    kind: String,
+    /// Address, URL, directory or command, depending on the kind
+    target: Option<String>,
+    /// Name of the source and of its target [default: the polled host]
+    #[arg(long)]
+    name: Option<String>,
+    /// Time between polls [default: 30s]
+    #[arg(long, value_name = "DURATION")]
+    interval: Option<String>,
+    /// Time limit of one poll [default: 10s, or the interval if shorter]
+    #[arg(long, value_name = "DURATION")]
+    timeout: Option<String>,
+    /// Set any other key of a [[source]] table; the value is TOML or plain text
+    #[arg(long, value_name = "KEY=VALUE")]
+    set: Vec<String>,
+}
+
+pub(crate) fn run(
+    args: Args,
+    connection: &ConnectArgs,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    match args.action.unwrap_or(Action::List) {
+        Action::Add {
+            definition,
+            nodes,
+            each,
+            replace,
+        } => {
+            let mut source = definition.parse()?;
+            (source.nodes, source.each) = (nodes.or(source.nodes), each || source.each);
+            let view = connect(connection)?.call(&AddSource { source, replace })?;
+            if args.json {
+                return output.json(&view);
+            }
+            output.line(&format!("Added source {}.", view.name))?;
+            output.hint("`peermon source list` shows where it runs and whether it works.")
+        }
+        Action::Remove { name } => {
+            connect(connection)?.call(&RemoveSource { name: name.clone() })?;
+            if args.json {
+                return output.json(&serde_json::json!({ "removed": name }));
+            }
+            output.line(&format!("Removed source {name}."))
+        }
+        Action::List => {
+            let list = connect(connection)?.call(&ListSources {})?;
+            if args.json {
+                output.json(&list.sources)?;
+            } else {
+                print_list(&list.sources, output)?;
+            }
+            list.unanswered.iter().try_for_each(|(node, error)| {
+                output.hint(&sanitise(&format!("{node} did not answer: {error}")))
+            })
+        }
+        Action::Test(definition) => {
+            let test = test(definition.parse()?, output)?;
+            if args.json {
+                output.json(&test)?;
+            } else {
+                print_test(&test, output)?;
+            }
+            test.error.map_or(Ok(()), |error| Err(Failure::new(error)))
+        }
+    }
+}
+
+impl Definition {
+    fn parse(self) -> Result<SourceDefinition, Failure> {
+        let mut table = serde_json::json!({
+            "kind": self.kind,
+            "target": self.target.unwrap_or_default(),
+            "name": self.name,
+            "interval": self.interval,
+            "timeout": self.timeout,
+        });
+        for assignment in &self.set {
+            let (key, text) = (assignment.split_once('='))
+                .ok_or_else(|| Failure::new("--set needs KEY=VALUE, such as --set tls=true"))?;
+            let parsed =
+                toml::from_str::<BTreeMap<String, serde_json::Value>>(&format!("v={text}"));
+            let value = parsed.ok().and_then(|mut table| table.remove("v"));
+            table[key.trim()] = value.unwrap_or_else(|| text.into());
+        }
+        serde_json::from_value(table).map_err(|e| Failure::new(format!("invalid --set: {e}")))
+    }
+}
+
+/// Runs a source once. A signal ends the test and kills its command.
+fn test(definition: SourceDefinition, output: &mut Output<'_>) -> Result<SourceTest, Failure> {
+    let failure = |error| Failure::new(format!("cannot start the test: {error}"));
+    let stop = Arc::new(AtomicBool::new(false));
+    for signal in signals::termination_signals() {
+        signal_hook::flag::register(signal, Arc::clone(&stop)).map_err(failure)?;
+    }
+    let interrupted = async {
+        while !stop.load(Ordering::Relaxed) {
+            tokio::time::sleep(SIGNAL_INTERVAL).await;
+        }
+    };
+
+    let trial = peermon_sources::Trial::new(definition, "localhost").map_err(Failure::new)?;
+    if let Some((address, time)) = trial.listens() {
+        output.hint(&format!("Listening on {address} for {time:?} ..."))?;
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    let runtime = runtime.map_err(failure)?;
+    let test = runtime.block_on(trial.run(interrupted));
+    runtime.shutdown_background();
+    Ok(test)
+}
+
+fn print_test(test: &SourceTest, output: &mut Output<'_>) -> Result<(), Failure> {
+    let mut table = Table::new(&[
+        Column::text("TARGET", 200),
+        Column::text("SERIES", 255).shrinks_to(32),
+        Column::number("VALUE", 255),
+        Column::text("KIND", 30),
+    ]);
+    for sample in &test.samples {
+        let key = SeriesKey {
+            target: String::new(),
+            metric: sample.metric.clone(),
+            labels: sample.labels.clone(),
+        };
+        table.row(vec![
+            Cell::new(&sample.target),
+            Cell::new(key.to_string()),
+            Cell::new(units::format(sample.unit, sample.value)),
+            Cell::new(sample.kind.name()),
+        ]);
+    }
+    if !test.samples.is_empty() {
+        table.print(output.out, output.screen)?;
+    } else if test.error.is_none() {
+        output.hint("No samples.")?;
+    }
+
+    for (target, facts) in &test.facts {
+        for (name, value) in facts {
+            output.line(&sanitise(&format!("{target} {name}: {value}")))?;
+        }
+    }
+    for event in &test.events {
+        output.line(&sanitise(&format!(
+            "{} {}: {}",
+            event.node, event.kind, event.message
+        )))?;
+    }
+    (test.warnings.iter()).try_for_each(|text| output.hint(&sanitise(&format!("warning: {text}"))))
+}
+
+fn print_list(views: &[SourceView], output: &mut Output<'_>) -> Result<(), Failure> {
+    if views.is_empty() {
+        return output.hint("No sources. See `peermon source add --help`.");
+    }
+
+    let mut table = Table::new(&[
+        Column::text("NAME", 255),
+        Column::text("KIND", 100),
+        Column::text("TARGET", 60).shrinks_to(16),
+        Column::text("NODE", 200),
+        Column::number("INTERVAL", 30),
+        Column::number("SERIES", 80),
+        Column::text("STATE", 255),
+        Column::text("ERROR", 255).wraps_to(24),
+    ]);
+    for view in views {
+        let style = match view.state {
+            SourceState::Pending => Style::new().dimmed(),
+            SourceState::Ok => Style::new().green(),
+            SourceState::Warning => Style::new().yellow(),
+            SourceState::Failed => Style::new().red(),
+        };
+        table.row(vec![
+            Cell::new(&view.name),
+            Cell::new(&view.kind),
+            Cell::new(&view.target),
+            Cell::optional(view.node.clone(), String::from),
+            Cell::optional(view.interval, units::seconds),
+            Cell::new(view.series.to_string()),
+            Cell::new(view.state.name()).styled(style),
+            Cell::new(view.error.as_deref().unwrap_or_default()),
+        ]);
+    }
+    table.print(output.out, output.screen)
+}
