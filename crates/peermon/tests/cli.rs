@@ -388,7 +388,7 @@ fn printed_configuration_round_trips() -> Result<()> {
         "listen_only = true",
         "period = \"500ms\"",
         "api.http = \"\"",
-        "source = \"replay:idle-desktop\"",
+        "sample_source = \"replay:idle-desktop\"",
     ] {
         assert!(
             options(&first).iter().any(|l| l == line),

@@ -115,7 +115,7 @@ fn parses_all_value_types() {
         cpu_budget = "1.5 %"
         join = ["10.0.0.1", "seed.lab:7000"]
         listen_only = true
-        source = "replay:/tmp/a@b@90s"
+        sample_source = "replay:/tmp/a@b@90s"
         [gossip]
         listen = ["127.0.0.1:0"]
         allow = ["10.0.0.0/8"]
@@ -200,7 +200,7 @@ fn printed_config_round_trips() {
         .map(|e| format!("{e}\n"))
         .collect();
     let floor = "[[vital]]\nmetric = \"x\"\nunit = \"bytes/s\"\nfloor = 0.5\n";
-    let more = "budget = \"0\"\njoin = [\"a.lab\"]\nsource = \"replay:x@90s\"\nwithout_collectors \
+    let more = "budget = \"0\"\njoin = [\"a.lab\"]\nsample_source = \"replay:x@90s\"\nwithout_collectors \
                 = [\"users\"]\ncpu_budget = \"off\"\ngossip.allow = [\"10.0.0.0/8\"]\ndns.listen \
                 = [\"127.0.0.1:53\"]\ndns.zone = \"a.b\"\ndns.name_servers = [\"c.d\"]\ndns.allow \
                 = [\"10.0.0.0/8\"]\n";
@@ -250,8 +250,8 @@ fn errors_describe_problem_and_location() {
         ("name = \"unclosed", &["line 1", "not valid TOML"]),
         ("\n\n= 3", &["line 3", "not valid TOML"]),
         ("gossip = 3", &["\"gossip\""]),
-        ("source = \"replay:\"", &["replay:TRACE"]),
-        ("source = \"ganglia\"", &["replay:TRACE"]),
+        ("sample_source = \"replay:\"", &["replay:TRACE"]),
+        ("sample_source = \"ganglia\"", &["replay:TRACE"]),
         ("join = [\"10.0.0\"]", &["HOST:PORT", "10.0.0"]),
         ("[gossip]\nlisten = [\"127.0.0.1\"]", &["ADDRESS:PORT"]),
         ("[gossip]\nlisten = []", &["is empty"]),

@@ -395,7 +395,7 @@ fn overrides(args: &Args, connection: &ConnectArgs) -> Result<Overrides, Failure
         flags.set("listen_only", "true");
     }
     if let Some(trace) = &args.replay {
-        flags.set("source", format!("replay:{trace}"));
+        flags.set("sample_source", format!("replay:{trace}"));
     }
     Ok(flags)
 }

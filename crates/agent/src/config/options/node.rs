@@ -150,7 +150,7 @@ pub(super) const LIST: &[OptionSpec] = &[
         },
     },
     OptionSpec {
-        key: "source",
+        key: "sample_source",
         help: "Source of samples: \"host\" for this machine, or \"replay:TRACE\" to replay a\n\
                built-in trace or a trace file for demonstrations. \"replay:TRACE@90s\" starts 90\n\
                s into the trace. Replaying nodes publish the fact `source`.",
