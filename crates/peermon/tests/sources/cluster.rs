@@ -1,0 +1,179 @@
+//! A polled switch in the other features, and its failover.
+
+use crate::lab::{Lab, PROGRAM, eventually, output};
+use anyhow::{Context, Result, ensure};
+use peermon_testbed::{report, require_program, skip, skip_unless_ci};
+use serde_json::Value;
+use std::io::{BufRead, BufReader};
+use std::process::{Child, Command, Stdio};
+
+const INTERVAL_SECONDS: f64 = 2.0;
+const SWITCH: &str = r#"
+echo "port.up{port=\"p10\"} 0"
+echo "port.up{port=\"p2\",alias=\"uplink\"} 1"
+echo "switch.clock $(date +%s)"
+"#;
+
+/// Kills a command when dropped.
+struct Running(Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        rustix::process::kill_process(
+            rustix::process::Pid::from_child(&self.0),
+            peermon_testbed::Signal::TERM,
+        )
+        .ok();
+        self.0.wait().ok();
+    }
+}
+
+/// Starts three nodes that may poll `sw1`, and returns the index of the one that does.
+fn start_with_switch() -> Result<(Lab, usize)> {
+    let mut lab = Lab::new()?;
+    let script = lab.write("switch.sh", SWITCH)?;
+    for _ in 0..3 {
+        lab.start(&format!("[sources.commands]\nswitch = ['sh', '{script}']"))?;
+    }
+    lab.expect(0, "nodes", "n2")?;
+    lab.run(
+        0,
+        &format!("source add exec switch --name sw1 --interval {INTERVAL_SECONDS}s"),
+    )?;
+    let poller = poller(&lab, 0, None)?;
+    Ok((lab, poller))
+}
+
+/// Waits until exactly one node, other than `except`, polls the switch.
+fn poller(lab: &Lab, observer: usize, except: Option<usize>) -> Result<usize> {
+    eventually("one poller", || {
+        let targets = lab.json(observer, "targets")?;
+        ensure!(
+            targets[0]["up"] == true && targets[1].is_null(),
+            "{targets}"
+        );
+        let node = targets[0]["node"].as_str().context("no node")?[1..].parse()?;
+        ensure!(Some(node) != except, "{targets}");
+        Ok(node)
+    })
+}
+
+/// Returns the values of the only series that a history query finds.
+fn history(lab: &Lab, observer: usize, options: &str) -> Result<Vec<f64>> {
+    let found = lab.json(observer, &format!("history switch.clock --raw{options}"))?;
+    ensure!(found[0]["node"] == "sw1" && found[1].is_null(), "{found}");
+    let points = found[0]["points"].as_array().into_iter().flatten();
+    Ok(points.filter_map(|point| point[1].as_f64()).collect())
+}
+
+#[test]
+fn switch_moves_to_another_node_and_keeps_one_series() -> Result<()> {
+    let (mut lab, first) = start_with_switch()?;
+    let observer = (first + 1) % 3;
+    let mut watch = lab.command(observer, "watch switch.clock --nodes sw1 --json");
+    let mut watch = Running(watch.stdout(Stdio::piped()).spawn()?);
+    let before = eventually("three samples", || {
+        let values = history(&lab, observer, " --nodes sw1")?;
+        ensure!(values.len() >= 3, "{values:?}");
+        Ok(values)
+    })?;
+
+    lab.daemons[first].kill()?;
+    let killed = peermon_runtime::now().as_seconds();
+    poller(&lab, observer, Some(first))?;
+    for options in [" --nodes sw1", ""] {
+        eventually("samples from both nodes", || {
+            let values = history(&lab, observer, options)?;
+            ensure!(values.contains(&before[1]), "{values:?} lacks {before:?}");
+            ensure!(values.last() > Some(&killed), "{values:?}");
+            Ok(())
+        })?;
+    }
+
+    // The subscription that began before the failover continues after it.
+    let lines = BufReader::new(watch.0.stdout.take().context("no output")?).lines();
+    for line in lines {
+        let sample: Value = serde_json::from_str(&line?)?;
+        if let Some(time) = sample["time"].as_f64().filter(|_| sample["node"] == "sw1")
+            && time > killed
+        {
+            let intervals = (time - killed) / INTERVAL_SECONDS;
+            report(&format!(
+                "the switch was polled again after {intervals:.1} intervals"
+            ));
+            return Ok(());
+        }
+    }
+    anyhow::bail!("the watch ended")
+}
+
+#[test]
+fn polled_series_work_in_commands_alerts_and_files() -> Result<()> {
+    let (lab, poller) = start_with_switch()?;
+    let other = (poller + 1) % 3;
+    lab.expect(other, "targets", &format!("sw1 up exec n{poller} 1/2 3"))?;
+    lab.expect(other, "targets sw1", "p2 up - - - - - - uplink p10 down")?;
+    lab.expect(other, "metrics port --node sw1", "port.up{port=\"p10\"} 0")?;
+    lab.expect(
+        other,
+        &format!("metrics port.up --node n{poller}"),
+        "No metrics match",
+    )?;
+    lab.expect(other, "wait port.up==0 --nodes sw1 --timeout 60s", "sw1")?;
+
+    // The poller's own series must not be mixed with those of the switch.
+    let watch = lab.run(other, "watch * --nodes sw1 --count 12 --json")?;
+    for line in watch.lines().filter(|line| line.contains("\"metric\"")) {
+        assert_eq!(serde_json::from_str::<Value>(line)?["node"], "sw1");
+    }
+
+    lab.run(0, "alert add port-down --when port.up==0")?;
+    eventually("the alert", || {
+        let alerts = lab.run(other, "alert list")?;
+        ensure!(
+            ["port-down", "sw1", "firing"]
+                .iter()
+                .all(|word| alerts.contains(word)),
+            "{alerts}"
+        );
+        Ok(())
+    })?;
+
+    if !rustix::process::getuid().is_root() || !std::path::Path::new("/dev/fuse").exists() {
+        skip("mounting needs root and /dev/fuse");
+        return Ok(());
+    }
+    let mount = lab.path("cluster");
+    std::fs::create_dir(&mount)?;
+    let _mounted = Running(lab.command(other, &format!("mount {mount}")).spawn()?);
+    let script = "ls targets targets/sw1; cat targets/sw1/port.up; ! ls targets/sw2";
+    let read = || output(Command::new("sh").args(["-ec", script]).current_dir(&mount));
+    let text = eventually("the files", read)?;
+    for expected in ["\nsw1\n", "\nswitch.clock\n", "port.up{port=\"p10\"} 0\n"] {
+        ensure!(text.contains(expected), "{text}");
+    }
+    Ok(())
+}
+
+#[test]
+fn browser_shows_the_ports_of_the_demo_switch() -> Result<()> {
+    if !peermon_http::has_web_ui() {
+        skip_unless_ci("the web UI is not embedded: run `make web` and rebuild");
+        return Ok(());
+    }
+    let Some(node) = require_program("chromium", "chromium").and(require_program("node", "nodejs"))
+    else {
+        return Ok(());
+    };
+
+    let mut demo = Command::new(PROGRAM);
+    let demo = demo
+        .args(["demo", "--nodes", "2", "--json"])
+        .stdout(Stdio::piped());
+    let mut demo = Running(demo.spawn()?);
+    let mut lines = BufReader::new(demo.0.stdout.as_mut().context("no output")?).lines();
+    let ready: Value = serde_json::from_str(&lines.nth(1).context("the demo ended")??)?;
+    let url = ready["nodes"][0]["http"].as_str().context("no address")?;
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../web/e2e/targets.mjs");
+    output(Command::new(node).args([script, url])).map(drop)
+}

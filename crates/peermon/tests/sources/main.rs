@@ -1,0 +1,6 @@
+//! Sources on real daemons, against the programs that they read.
+
+mod cluster;
+mod kinds;
+mod lab;
+mod limits;
