@@ -142,6 +142,10 @@ bench-alerts: bench-build ## Compare alert latency and cost with Prometheus and 
 	@dev/xtask/deps.sh test
 	@"$(TARGET)/release/peermon-bench" alerts --peermon "$(TARGET)/release/peermon"
 
+.PHONY: bench-sources
+bench-sources: bench-build ## Measure the loss and cost of pushed datagrams (40 s)
+	@"$(TARGET)/release/peermon-bench" sources --peermon "$(TARGET)/release/peermon"
+
 .PHONY: bench-settings
 bench-settings: bench-build ## Measure the time for a setting to reach 100 local daemons (60 s)
 	@"$(TARGET)/release/peermon-bench" settings --peermon "$(TARGET)/release/peermon"

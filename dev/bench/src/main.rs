@@ -23,6 +23,7 @@ mod scale;
 mod services;
 mod settings;
 mod soak;
+mod sources;
 mod synthetic;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -42,6 +43,7 @@ Benchmarks:
   channels   Latency, throughput and cost of subscriptions, compared with bare TCP (60 s)
   alerts     Alert latency and the cost of rules, compared with Prometheus and Alertmanager
   modules    Cost per sample of the example WebAssembly modules
+  sources    Loss and cost of 50,000 StatsD or ApMon datagrams per second
   cluster    Resource use, traffic and data age of many local daemons
   services   Gossip traffic with and without ten services per node, and time to appear
   settings   Time for a cluster setting to reach every daemon
@@ -163,6 +165,7 @@ fn run() -> Result<()> {
             options.store.as_deref(),
         ),
         "alerts" => alerts::run(&options.peermon, seconds(30)),
+        "sources" => sources::run(&options.peermon, seconds(30)),
         "soak" => soak::run(&options.peermon, seconds(2400)),
         "loaded" => loaded::run(&options.peermon, seconds(20)),
         "read" => read::run(&options.peermon, seconds(30)),
