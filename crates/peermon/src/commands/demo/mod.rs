@@ -95,7 +95,6 @@ pub(crate) fn run(args: &Args, output: &mut Output<'_>) -> Result<(), Failure> {
     alerts::seed(&cluster.members)?;
     services::seed(&cluster.members)?;
     paths::seed(&cluster.members)?;
-    paths::seed(&cluster.members[0])?;
     sources::seed(&cluster.members)?;
     let token = create_admin_token(&cluster.members[0])?;
     if args.json {
@@ -248,21 +247,6 @@ Try in another terminal, after:
   {peermon} history cpu.busy --last 1d
   {peermon} alert
   {peermon} path list
-  {peermon} nodes
-  {peermon} best -n 3 --explain
-  {peermon} show {last_name}
-  {peermon} status {last_name}
-  {peermon} path {first_name} {last_name} --quick
-  {peermon} watch cpu.busy --interval 200ms
-  {peermon} targets example-switch
-  {peermon} drain {last_name} --reason 'new disk' --for 1m
-  {peermon} config set labels.rack r1
-  {peermon} events
-  {peermon} mount ~/cluster & sleep 1; grep . ~/cluster/*/metrics/cpu.busy
-  kill -9 {pid}     # simulate a crash of {last_name}
-  {peermon} history cpu.busy --nodes {last_name}
-  curl http://{http}/api/v1/nodes
-  curl http://{http}/metrics/cluster
 
 Ctrl-C stops the demo.",
         socket = first.socket.display(),
