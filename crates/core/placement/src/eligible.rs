@@ -46,6 +46,8 @@ pub enum ExclusionReason {
     Avoided(PeerFault),
     /// The node is drained. Contains the reason.
     Drained(Box<str>),
+    /// A batch scheduler has allocated or drained the node. Contains the reason.
+    Scheduler(Box<str>),
     /// The node's recent system CPU ratio exceeds [`SYSTEM_CPU_MAX`].
     SystemCpu(f64),
     /// A metric needed for ranking is missing or invalid.
@@ -92,6 +94,7 @@ impl fmt::Display for ExclusionReason {
             }
             ExclusionReason::Unhealthy(notice) => write!(f, "unhealthy: {notice}"),
             ExclusionReason::Drained(reason) => write!(f, "drained: {reason}"),
+            ExclusionReason::Scheduler(reason) => write!(f, "reserved by {reason}"),
             ExclusionReason::Avoided(fault) => write!(f, "avoided by this node: {fault}"),
             ExclusionReason::SystemCpu(ratio) => write!(
                 f,
@@ -145,6 +148,11 @@ impl PlacementView<'_> {
 
         if let Some(reason) = record.extensions.get(&peermon_model::Extension::DRAINED) {
             return Err(ExclusionReason::Drained(
+                String::from_utf8_lossy(reason).into(),
+            ));
+        }
+        if let Some(reason) = record.extensions.get(&peermon_model::Extension::SCHEDULER) {
+            return Err(ExclusionReason::Scheduler(
                 String::from_utf8_lossy(reason).into(),
             ));
         }
