@@ -8,6 +8,7 @@ pub(crate) const FEATURES: &[Feature] = &[
     peermon_history::FEATURE,
     peermon_access::FEATURE,
     peermon_channels::FEATURE,
+    peermon_compat::FEATURE,
     peermon_export::FEATURE,
     peermon_files::FEATURE,
     peermon_modules::FEATURE,

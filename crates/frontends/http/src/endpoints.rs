@@ -36,14 +36,19 @@ pub(crate) fn router(endpoints: &[EndpointInfo]) -> Router {
     })
 }
 
-/// Sends an encoded request to an endpoint that has a single response.
-pub(crate) async fn call(scope: &Scope, route: Route, request: Vec<u8>) -> Result<Response, Error> {
+/// Sends an encoded request to an endpoint and returns its single encoded response.
+pub(crate) async fn fetch(scope: &Scope, route: Route, request: Vec<u8>) -> Result<Vec<u8>, Error> {
     let reply = scope
         .app
         .endpoints
         .dispatch(scope.caller.clone(), route.path, request);
     let missing = || Error::Unavailable("the daemon is stopping".into());
-    let bytes = reply.await?.next().await.ok_or_else(missing)??;
+    reply.await?.next().await.ok_or_else(missing)?
+}
+
+/// Like [`fetch`], but returns an HTTP response.
+pub(crate) async fn call(scope: &Scope, route: Route, request: Vec<u8>) -> Result<Response, Error> {
+    let bytes = fetch(scope, route, request).await?;
     let Method::Raw {
         content_type,
         content_encoding,

@@ -2,7 +2,7 @@
 
 use crate::app::{Scope, json_response, to_json};
 use crate::error::{ApiError, ErrorBody};
-use crate::metrics::{self, Format};
+use crate::metrics::{self, Format, ScrapeTarget};
 use crate::{assets, endpoints, limits, live, login, openapi, origin, query};
 use axum::Router;
 use axum::body::Body;
@@ -16,6 +16,7 @@ use peermon_api::{
     HealthResponse, LiveQuery, LiveUpdate, Local, NodeView, NodesQuery, ProcessesResponse, RankBy,
     ReportKind, ReportRequest, SeriesQuery, SeriesResponse, Status, ZoneView, codec,
 };
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use utoipa::OpenApi;
 use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter};
@@ -78,6 +79,7 @@ const ROUTES: &[Route] = &[
     || routes!(node_devices),
     || routes!(node_health),
     || routes!(node_status),
+    || routes!(node_metrics),
     || routes!(best),
     || routes!(claims),
     || routes!(health),
@@ -90,6 +92,7 @@ const ROUTES: &[Route] = &[
     || routes!(stream_live),
     || routes!(metrics_node),
     || routes!(metrics_cluster),
+    || routes!(prometheus_targets),
     || routes!(healthz),
     || routes!(readyz),
     || routes!(document),
@@ -243,6 +246,20 @@ async fn node_status(scope: Scope, path: NodePath) -> ApiResult {
     report(&scope, Some(node_name(path)?), ReportKind::Status).await
 }
 
+/// Fetches the Prometheus metrics of any node.
+#[utoipa::path(get, path = "/api/v1/nodes/{node}/metrics",
+    params(("node" = String, Path, description = "Node name or ID")), responses(
+    (status = 200, description = "Prometheus text", body = String, content_type = "text/plain")))]
+async fn node_metrics(scope: Scope, path: NodePath) -> ApiResult {
+    let route = peermon_api::Route::query("prometheus/text");
+    let request = BTreeMap::from([("node".to_string(), node_name(path)?)]);
+    let request = codec::encode_request(&route, &request)?;
+    let json = endpoints::fetch(&scope, route, request).await?;
+    let text: String = codec::decode_response(&route, &json)?;
+    let content_type = Format::negotiate("").content_type();
+    Ok(([(header::CONTENT_TYPE, content_type)], text).into_response())
+}
+
 async fn report(scope: &Scope, node: Option<String>, kind: ReportKind) -> ApiResult {
     let request = codec::encode_request(&ReportRequest::ROUTE, &ReportRequest { kind, node })?;
     Ok(endpoints::call(scope, ReportRequest::ROUTE, request).await?)
@@ -393,6 +410,17 @@ async fn metrics_cluster(scope: Scope, headers: HeaderMap) -> ApiResult {
         .call(move |s| metrics::cluster(s).map(|f| f.render(format)))
         .await??;
     Ok(([(header::CONTENT_TYPE, format.content_type())], text).into_response())
+}
+
+/// Lists the nodes for Prometheus HTTP service discovery.
+#[utoipa::path(get, path = "/api/v1/prometheus/targets", params(NodesQuery), responses(
+    (status = 200, description = "One target per node", body = Vec<ScrapeTarget>)))]
+async fn prometheus_targets(scope: Scope, uri: Uri, headers: HeaderMap) -> ApiResult {
+    let q = query::nodes(&uri)?;
+    let host = headers.get(header::HOST).and_then(|v| v.to_str().ok());
+    let host = host.unwrap_or("localhost").to_string();
+    let targets = move |s: &dyn Local| Ok(metrics::scrape_targets(&s.nodes(&q)?, &host));
+    scope.json(targets).await
 }
 
 /// Checks that the HTTP server is running.

@@ -263,6 +263,10 @@ fn start_http(
         admin_group: api.admin_group,
         ..Default::default()
     };
+    let service = daemon.service();
+    let render = move || peermon_http::metrics::node_text(&*service);
+    peermon_compat::serve_metrics(&daemon.context(), render);
+
     let backend = Backend {
         service: daemon.service(),
         endpoints: daemon.context().router,

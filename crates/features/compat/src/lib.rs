@@ -1,0 +1,24 @@
+//! Serves the cluster to Ganglia, Prometheus and the original PeerMon's clients.
+
+#![cfg_attr(test, allow(clippy::unwrap_used))]
+
+mod config;
+mod ganglia;
+mod listener;
+mod node_metrics;
+mod original;
+
+pub use node_metrics::serve_metrics;
+
+use peermon_runtime::{Feature, Section};
+
+/// The TCP ports for Ganglia XML and for the original PeerMon's clients.
+pub const FEATURE: Feature = Feature {
+    name: "compat",
+    sections: &[Section::new::<config::Config>(config::KEY, config::SAMPLE)],
+    start: |cx| {
+        for port in [ganglia::PORT, original::PORT] {
+            cx.spawn(listener::run(cx.clone(), port));
+        }
+    },
+};

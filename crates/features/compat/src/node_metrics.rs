@@ -1,0 +1,66 @@
+//! Fetches any node's Prometheus metrics over a peer connection.
+
+use peermon_api::{Call, Caller, Error, Route, find_node};
+use peermon_model::NodeId;
+use peermon_runtime::Context;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use tokio::sync::Semaphore;
+use utoipa::ToSchema;
+
+/// Responses that are built at once. Each occupies a thread.
+const WORKERS_MAX: usize = 2;
+
+type Render = Arc<dyn Fn() -> Result<String, Error> + Send + Sync>;
+
+/// Returns any node's Prometheus metrics as a JSON string.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct NodeMetrics {
+    /// Name or ID of the node.
+    node: String,
+}
+
+impl Call for NodeMetrics {
+    type Response = String;
+    const ROUTE: Route = Route::query("prometheus/text");
+}
+
+#[derive(Serialize, Deserialize)]
+struct GetMetrics;
+
+impl Call for GetMetrics {
+    type Response = String;
+    const ROUTE: Route = Route::peer_binary("prometheus/text");
+}
+
+/// Serves the result of `render` to members, and theirs to API clients. `render` may block.
+pub fn serve_metrics(
+    cx: &Context,
+    render: impl Fn() -> Result<String, Error> + Send + Sync + 'static,
+) {
+    let render: Render = Arc::new(render);
+    let workers = Arc::new(Semaphore::new(WORKERS_MAX));
+    cx.router.peer_call(&(render, workers), serve);
+    cx.router.call(cx, fetch);
+}
+
+async fn fetch(cx: Context, _: Caller, request: NodeMetrics) -> Result<String, Error> {
+    let peer = find_node(&cx.host.table(), &request.node)?.record.id;
+    cx.peer_call(peer, &GetMetrics).await
+}
+
+async fn serve(
+    (render, workers): (Render, Arc<Semaphore>),
+    _: NodeId,
+    _: GetMetrics,
+) -> Result<String, Error> {
+    // The worker holds the permit, so that cancelled requests cannot accumulate work.
+    let permit = workers.acquire_owned().await;
+    let text = tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        render()
+    });
+    let stopping = |_| Error::Unavailable("the daemon is stopping".into());
+    text.await.map_err(stopping)?
+}
