@@ -10,7 +10,7 @@ use std::io::IsTerminal;
 use std::sync::OnceLock;
 use std::time::Duration;
 use tracing_appender::non_blocking::{ErrorCounter, NonBlockingBuilder, WorkerGuard};
-use tracing_subscriber::filter::LevelFilter;
+use tracing_subscriber::filter::{LevelFilter, filter_fn};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, fmt, reload};
@@ -65,7 +65,9 @@ pub fn init(log: Log) -> Option<LogGuard> {
     let dropped = writer.error_counter();
 
     let layer = fmt::layer().with_writer(writer).with_target(false);
-    let registry = tracing_subscriber::registry().with(filter);
+    // The SNMP library logs every timeout and invalid datagram. Sources report their own errors.
+    let quiet = filter_fn(|metadata| !metadata.target().starts_with("async_snmp"));
+    let registry = tracing_subscriber::registry().with(filter).with(quiet);
     let installed = match log.format {
         LogFormat::Text => registry
             .with(layer.with_ansi(std::io::stderr().is_terminal()))
