@@ -37,6 +37,7 @@ pub fn kinds() -> impl Iterator<Item = &'static str> {
 }
 
 fn start(cx: &Context) {
+    kinds::batch::reservations::start(cx);
     query::start(&manager::Manager::start(cx));
 }
 

@@ -1,0 +1,120 @@
+//! IBM Spectrum LSF, through `bhosts`, `bqueues`, `bjobs` and `lsload`.
+
+use super::{Commands, JobState, Node, Scheduler, State, Totals, report_queue};
+use crate::env::Env;
+use crate::source::{Kind, Sample};
+use async_trait::async_trait;
+use peermon_model::Unit;
+use std::collections::BTreeMap;
+
+pub(crate) const KIND: Kind = super::kind::<Lsf>("lsf");
+
+/// The default format cuts names, leaves columns blank and spreads a job over several lines.
+const JOB_FORMAT: &str = "jobid stat queue delimiter='|'";
+/// The header's columns that are read. LSF prints about a dozen.
+const COLUMNS_MAX: usize = 32;
+
+/// A line of a table, by the headings in upper case.
+struct Row(BTreeMap<String, String>);
+
+impl Row {
+    fn text(&self, column: &str) -> &str {
+        self.0.get(column).map_or("", String::as_str)
+    }
+
+    /// Reads a value such as `3` or `*40%`. An asterisk marks a crossed threshold.
+    fn number(&self, column: &str) -> Option<f64> {
+        self.text(column).trim_matches(['*', '%']).parse().ok()
+    }
+}
+
+struct Lsf;
+
+#[async_trait]
+impl Scheduler for Lsf {
+    async fn nodes(commands: &Commands<'_>) -> Result<Vec<Node>, String> {
+        // Without -X, a group of hosts can be condensed into one line.
+        let rows = commands.run("bhosts", &["-w", "-X"], |text| table(text, "HOST_NAME"));
+        let rows = rows.await?;
+        let nodes = rows.iter().map(|row| Node {
+            name: row.text("HOST_NAME").into(),
+            state: match row.text("STATUS") {
+                "ok" => State::Idle,
+                "closed_Full" | "closed_Excl" | "closed_cu_excl" => State::Allocated,
+                "closed_Busy" | "closed_Wind" | "closed_EGO" => State::Reserved,
+                "unavail" | "unreach" | "closed_LIM" => State::Down,
+                status if status.starts_with("closed") => State::Drained,
+                _ => State::Unknown,
+            },
+            cpus: row.number("MAX"),
+            allocated: row.number("NJOBS"),
+            reason: String::new(),
+        });
+        Ok(nodes.collect())
+    }
+
+    async fn report(commands: &Commands<'_>, env: &Env) -> Result<(), String> {
+        let (mut jobs, mut cpus) = (Totals::default(), Totals::default());
+        let rows = commands.run("bqueues", &["-w"], |text| table(text, "QUEUE_NAME"));
+        for row in rows.await? {
+            let queue = row.text("QUEUE_NAME");
+            report_queue(env, queue, row.text("STATUS") == "Open:Active")?;
+            jobs.queue(queue);
+            // These columns count job slots.
+            *cpus.queue(queue) = ["PEND", "RUN", "SUSP"].map(|c| row.number(c).unwrap_or(f64::NAN));
+        }
+        cpus.report_cpus(env)?;
+
+        let arguments = ["-u", "all", "-o", JOB_FORMAT];
+        let rows = match commands
+            .run("bjobs", &arguments, |text| table(text, "JOBID"))
+            .await
+        {
+            Err(error) if error.contains("No unfinished job") => Vec::new(),
+            rows => rows?,
+        };
+        for row in rows {
+            let state = match row.text("STAT") {
+                "PEND" | "WAIT" | "PROV" => JobState::Pending,
+                "RUN" => JobState::Running,
+                "PSUSP" | "USUSP" | "SSUSP" => JobState::Held,
+                _ => continue,
+            };
+            jobs.add(row.text("QUEUE"), state, 1.0);
+        }
+        jobs.report_jobs(env)?;
+
+        let rows = commands.run("lsload", &["-w"], |text| table(text, "HOST_NAME"));
+        for row in rows.await? {
+            if let Some(percent) = row.number("UT") {
+                let busy = Sample::gauge("batch.host.cpu.busy", Unit::Ratio, percent / 100.0);
+                let busy = busy.help("Fraction of CPU time that was not idle.");
+                env.push(busy.label("host", row.text("HOST_NAME")))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Parses a table whose header starts with `first`. Bars or spaces separate its columns.
+fn table(text: &str, first: &str) -> Result<Vec<Row>, String> {
+    let mut lines = text.lines().skip_while(|line| !line.starts_with(first));
+    let Some(header) = lines.next() else {
+        return match text.trim() {
+            "" => Ok(Vec::new()),
+            text => Err(format!("unexpected output \"{text:.80}\"")),
+        };
+    };
+    let split = |line: &str| -> Vec<String> {
+        match header.contains('|') {
+            true => line.split('|').map(|cell| cell.trim().into()).collect(),
+            false => line.split_whitespace().map(Into::into).collect(),
+        }
+    };
+
+    let mut headings = split(&format!("{header:.1000}").to_ascii_uppercase());
+    headings.truncate(COLUMNS_MAX);
+    let rows = lines.map(split).filter(|cells| cells.len() > 1);
+    let rows = rows.map(|cells| Row(headings.iter().cloned().zip(cells).collect()));
+    Ok(rows.collect())
+}

@@ -1,0 +1,242 @@
+//! Reads node states, queues and jobs from a batch scheduler's commands.
+
+pub(crate) mod htcondor;
+pub(crate) mod lsf;
+pub(crate) mod pbs;
+pub(crate) mod reservations;
+pub(crate) mod slurm;
+#[cfg(test)]
+mod tests;
+
+use crate::env::Env;
+use crate::source::{Kind, Mode, Sample, Source};
+use crate::spec::Spec;
+use async_trait::async_trait;
+use peermon_model::Unit;
+use serde::Deserialize;
+use std::collections::BTreeMap;
+use std::marker::PhantomData;
+use std::path::Path;
+
+/// A batch system.
+#[async_trait]
+trait Scheduler: Send + 'static {
+    /// Returns the nodes. A node may be listed more than once.
+    async fn nodes(commands: &Commands<'_>) -> Result<Vec<Node>, String>;
+
+    /// Reports queues, jobs and anything else.
+    async fn report(commands: &Commands<'_>, env: &Env) -> Result<(), String>;
+}
+
+const fn kind<S: Scheduler>(name: &'static str) -> Kind {
+    Kind {
+        name,
+        mode: Mode::Poll,
+        secrets: &[],
+        build: build::<S>,
+    }
+}
+
+/// A machine, as the scheduler sees it.
+#[derive(Debug)]
+struct Node {
+    name: String,
+    /// [`State::Idle`] stands for any usable node, and is refined by the allocated CPUs.
+    state: State,
+    cpus: Option<f64>,
+    allocated: Option<f64>,
+    /// The administrator's comment on the state.
+    reason: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum State {
+    Idle,
+    Mixed,
+    Allocated,
+    Reserved,
+    Drained,
+    Down,
+    Unknown,
+}
+
+const STATES: [(State, &str); 7] = [
+    (State::Idle, "idle"),
+    (State::Mixed, "mixed"),
+    (State::Allocated, "allocated"),
+    (State::Reserved, "reserved"),
+    (State::Drained, "drained"),
+    (State::Down, "down"),
+    (State::Unknown, "unknown"),
+];
+
+impl Node {
+    fn state(&self) -> State {
+        match (self.state, self.allocated.filter(|cpus| *cpus > 0.0)) {
+            (State::Idle, Some(used)) if self.cpus.is_none_or(|all| used < all) => State::Mixed,
+            (State::Idle, Some(_)) => State::Allocated,
+            (state, _) => state,
+        }
+    }
+
+    /// Returns why placement should avoid the node.
+    fn objection(&self) -> Option<String> {
+        let state = match self.state() {
+            State::Idle | State::Unknown => return None,
+            // One text for both, because every change is gossiped.
+            State::Mixed | State::Allocated => return Some("allocated".into()),
+            State::Reserved => "reserved",
+            State::Drained => "drained",
+            State::Down => "down",
+        };
+        Some(match self.reason.trim() {
+            "" => state.into(),
+            reason => format!("{state} ({reason:.40})"),
+        })
+    }
+}
+
+#[derive(Clone, Copy)]
+enum JobState {
+    Pending,
+    Running,
+    /// Held or suspended.
+    Held,
+}
+
+/// Jobs or their CPUs, by queue and [`JobState`].
+#[derive(Default)]
+struct Totals(BTreeMap<String, [f64; 3]>);
+
+impl Totals {
+    /// Adds a queue, so that it reports zeros while it is empty.
+    fn queue(&mut self, name: &str) -> &mut [f64; 3] {
+        self.0.entry(name.into()).or_default()
+    }
+
+    fn add(&mut self, queue: &str, state: JobState, amount: f64) {
+        self.queue(queue)[state as usize] += amount;
+    }
+
+    fn report_jobs(&self, env: &Env) -> Result<(), String> {
+        self.report(env, "batch.jobs", "Jobs by queue and state.")
+    }
+
+    fn report_cpus(&self, env: &Env) -> Result<(), String> {
+        self.report(env, "batch.jobs.cpus", "CPUs that jobs use or wait for.")
+    }
+
+    fn report(&self, env: &Env, metric: &str, help: &'static str) -> Result<(), String> {
+        for (queue, totals) in &self.0 {
+            for (state, total) in ["pending", "running", "held"].into_iter().zip(totals) {
+                let sample = Sample::gauge(metric, Unit::Count, *total).help(help);
+                env.push(sample.label("queue", queue).label("state", state))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn report_queue(env: &Env, queue: &str, is_open: bool) -> Result<(), String> {
+    let open = Sample::gauge("batch.queue.open", Unit::None, u8::from(is_open).into());
+    let open = open.help("1 if the queue accepts and starts jobs.");
+    env.push(open.label("queue", queue))
+}
+
+/// Runs the scheduler's programs from the directory that the target names, or from `PATH`.
+struct Commands<'a>(&'a Env);
+
+impl Commands<'_> {
+    fn argv(&self, program: &str, arguments: &[&str]) -> Vec<String> {
+        let path = Path::new(self.0.spec().target()).join(program);
+        let arguments = arguments.iter().map(ToString::to_string);
+        std::iter::once(path.display().to_string())
+            .chain(arguments)
+            .collect()
+    }
+
+    /// Runs a program, and parses its output on a worker thread.
+    async fn run<T: Send + 'static>(
+        &self,
+        program: &str,
+        arguments: &[&str],
+        parse: fn(&str) -> Result<T, String>,
+    ) -> Result<T, String> {
+        let parsed = match self.0.run(&self.argv(program, arguments)).await {
+            Ok(output) => super::blocking(move || parse(&String::from_utf8_lossy(&output))).await,
+            Err(error) => Err(error),
+        };
+        parsed.map_err(|error| format!("{program}: {error}"))
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Options {
+    /// Whether placement avoids the nodes that the scheduler uses or has drained.
+    placement: Option<bool>,
+}
+
+struct Batch<S> {
+    notifier: Option<reservations::Notifier>,
+    scheduler: PhantomData<S>,
+}
+
+fn build<S: Scheduler>(spec: &Spec) -> Result<Box<dyn Source>, String> {
+    let options: Options = spec.options()?;
+    if !spec.target().is_empty() && !spec.target().starts_with('/') {
+        return Err("the target is the directory of the commands; omit it to use PATH".into());
+    }
+    Ok(Box::new(Batch::<S> {
+        notifier: options.placement.unwrap_or(true).then(Default::default),
+        scheduler: PhantomData,
+    }))
+}
+
+#[async_trait]
+impl<S: Scheduler> Source for Batch<S> {
+    async fn run(&mut self, env: &Env) -> Result<(), String> {
+        let commands = Commands(env);
+        let mut nodes = S::nodes(&commands).await?;
+        nodes.sort_by(|a, b| a.name.cmp(&b.name));
+        nodes.dedup_by(|a, b| a.name == b.name);
+        if let Some(notifier) = &mut self.notifier {
+            let objections = nodes.iter().map(|node| (&*node.name, node.objection()));
+            notifier.notify(env, &objections.collect());
+        }
+
+        report_totals(&nodes, env)?;
+        if let Err(error) = S::report(&commands, env).await {
+            env.warn(error);
+        }
+        nodes.iter().try_for_each(|node| report_node(node, env))
+    }
+}
+
+fn report_totals(nodes: &[Node], env: &Env) -> Result<(), String> {
+    for (state, name) in STATES {
+        let count = nodes.iter().filter(|node| node.state() == state).count();
+        let sample = Sample::gauge("batch.nodes", Unit::Count, count as f64);
+        env.push(sample.help("Nodes by state.").label("state", name))?;
+    }
+    let sum =
+        |cpus: fn(&Node) -> Option<f64>| nodes.iter().filter_map(cpus).fold(0.0, |a, b| a + b);
+    let total = Sample::gauge("batch.cpus", Unit::Count, sum(|node| node.cpus));
+    env.push(total.help("CPUs of all nodes."))?;
+    let allocated = Sample::gauge("batch.cpus.allocated", Unit::Count, sum(|n| n.allocated));
+    env.push(allocated.help("CPUs that are allocated to jobs."))
+}
+
+fn report_node(node: &Node, env: &Env) -> Result<(), String> {
+    let is_usable = !matches!(node.state, State::Drained | State::Down | State::Unknown);
+    let usable = Sample::gauge("batch.host.usable", Unit::None, u8::from(is_usable).into());
+    let usable = usable.help("0 if the node is drained, down or in an unknown state.");
+    env.push(usable.label("host", &node.name))?;
+
+    let Some((allocated, cpus)) = node.allocated.zip(node.cpus) else {
+        return Ok(());
+    };
+    let fraction = Sample::gauge("batch.host.allocated", Unit::Ratio, allocated / cpus);
+    let fraction = fraction.help("Fraction of the node's CPUs that are allocated to jobs.");
+    env.push(fraction.label("host", &node.name))
+}

@@ -1,0 +1,204 @@
+//! Tells placement which nodes a scheduler has allocated or drained.
+//!
+//! The polling node sends each affected node a lease. That node advertises the reason in its own
+//! record, so placement sees it everywhere. This is not a drain, which would silence its alerts.
+
+use crate::env::Env;
+use futures_util::{StreamExt, stream};
+use peermon_api::{Call, Error, Route};
+use peermon_model::{Extension, MemberState, NodeEntry, NodeId};
+use peermon_runtime::Context;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
+
+/// The length of a lease and the time between renewals, in polls.
+const LEASE_POLLS: u32 = 10;
+const RENEWAL_POLLS: u64 = 3;
+const LEASE_MAX: Duration = Duration::from_hours(24);
+/// The sources that can hold a lease on one node.
+const LEASES_MAX: usize = 8;
+/// What a record extension holds.
+const TEXT_BYTES_MAX: usize = 254;
+/// Concurrent requests, which bounds the connections that one poll opens at once.
+const REQUESTS_MAX: usize = 64;
+
+/// Sets or ends a source's lease on the receiving node.
+#[derive(Serialize, Deserialize)]
+struct Reserve {
+    source: String,
+    text: Option<String>,
+    lease: Duration,
+}
+
+impl Call for Reserve {
+    type Response = ();
+    const ROUTE: Route = Route::peer("sources/reserve");
+}
+
+/// The text to advertise and its expiry, by source.
+type Leases = BTreeMap<String, (String, Instant)>;
+
+/// Accepts leases on this node.
+pub(crate) fn start(cx: &Context) {
+    let leases = watch::Sender::new(Leases::new());
+    cx.router.peer_call(&leases, reserve);
+    cx.spawn(advertise(cx.clone(), leases));
+}
+
+async fn reserve(leases: watch::Sender<Leases>, _: NodeId, request: Reserve) -> Result<(), Error> {
+    let is_full =
+        |leases: &Leases| leases.len() >= LEASES_MAX && !leases.contains_key(&request.source);
+    let length = request.text.as_ref().map_or(0, String::len);
+    if length.max(request.source.len()) > TEXT_BYTES_MAX || is_full(&leases.borrow()) {
+        return Err(Error::BadRequest(format!(
+            "the limit is {LEASES_MAX} schedulers with reasons of {TEXT_BYTES_MAX} bytes"
+        )));
+    }
+
+    let expiry = Instant::now() + request.lease.min(LEASE_MAX);
+    leases.send_modify(|leases| {
+        match request.text {
+            Some(text) => leases.insert(request.source, (text, expiry)),
+            None => leases.remove(&request.source),
+        };
+    });
+    Ok(())
+}
+
+async fn advertise(cx: Context, leases: watch::Sender<Leases>) {
+    let mut changes = leases.subscribe();
+    loop {
+        leases.send_modify(|leases| leases.retain(|_, lease| lease.1 > Instant::now()));
+        let first = changes.borrow_and_update().values().next().cloned();
+        let (text, expiry) = first.unzip();
+        let text = text.map(|text| text.replace(char::is_control, " ").into_bytes());
+        cx.host.advertise(Extension::SCHEDULER, text);
+
+        match expiry {
+            Some(expiry) => drop(tokio::time::timeout_at(expiry, changes.changed()).await),
+            None => drop(changes.changed().await),
+        }
+    }
+}
+
+/// The polling node's side. It compares with the cluster table, so it can take over from another.
+#[derive(Default)]
+pub(super) struct Notifier {
+    polls: u64,
+    sending: Option<AbortOnDropHandle<()>>,
+}
+
+/// The reasons to avoid nodes, by the scheduler's names for them.
+pub(super) type Objections<'a> = BTreeMap<&'a str, Option<String>>;
+
+impl Notifier {
+    /// Sends new, changed, ended and ageing leases in the background.
+    pub(super) fn notify(&mut self, env: &Env, objections: &Objections<'_>) {
+        let Some(cx) = env.context() else { return };
+        let (source, table) = (&env.spec().name, cx.host.table());
+        let is_renewal = self.polls.is_multiple_of(RENEWAL_POLLS);
+        self.polls += 1;
+
+        let prefix = format!("{source}: ");
+        let request = |node: &NodeEntry| {
+            let name = node.record.name.as_str();
+            let text = find(objections, name).map(|reason| format!("{prefix}{reason}"));
+            let current = node.record.extensions.get(&Extension::SCHEDULER);
+            let current = current.filter(|text| text.starts_with(prefix.as_bytes()));
+            let differs = current.map(Vec::as_slice) != text.as_deref().map(str::as_bytes);
+            (differs || (is_renewal && text.is_some())).then(|| {
+                let request = Reserve {
+                    source: source.clone(),
+                    text,
+                    lease: env.spec().interval * LEASE_POLLS,
+                };
+                (node.record.id, name.to_string(), request)
+            })
+        };
+        let alive = table.nodes.iter().filter(|n| n.state == MemberState::Alive);
+        let requests: Vec<_> = alive.filter_map(request).collect();
+        let task = cx.spawn(send(cx.clone(), env.clone(), requests));
+        self.sending = Some(AbortOnDropHandle::new(task));
+    }
+}
+
+async fn send(cx: Context, env: Env, requests: Vec<(NodeId, String, Reserve)>) {
+    let (cx, env) = (&cx, &env);
+    let requests = stream::iter(requests);
+    let all = requests.for_each_concurrent(REQUESTS_MAX, |(id, name, request)| async move {
+        if let Err(error) = cx.peer_call(id, &request).await {
+            env.warn(format!("cannot update the placement of {name}: {error}"));
+        }
+    });
+    all.await;
+}
+
+/// Looks up a node by name. One of the two names may omit the domain.
+fn find<'a>(objections: &'a Objections<'_>, name: &str) -> Option<&'a str> {
+    let objection = objections.get(name).or_else(|| match name.split_once('.') {
+        Some((short, _)) => objections.get(short),
+        None => {
+            let prefix = format!("{name}.");
+            let mut qualified = objections.iter().filter(|(n, _)| n.starts_with(&prefix));
+            qualified.next().map(|(_, objection)| objection)
+        }
+    });
+    objection?.as_deref()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::spec::{Origin, Spec};
+    use peermon_runtime::{Feature, testing::Cluster};
+    use std::sync::Arc;
+
+    const FEATURE: Feature = Feature {
+        name: "reservations",
+        sections: &[],
+        start,
+    };
+
+    #[test]
+    fn either_name_may_omit_the_domain() {
+        let objections = ["a", "b.x.org", "c1"].map(|name| (name, Some(name.into())));
+        let objections = Objections::from(objections);
+        let found = ["a.x.org", "b", "b.y.org", "c"].map(|name| find(&objections, name));
+        assert_eq!(found, [Some("a"), Some("b.x.org"), None, None]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn lease_is_ended_by_another_node_or_expires() {
+        let cluster = Cluster::new(3, &[FEATURE]);
+        let poll = async |index, objections: [(&str, Option<String>); 2]| {
+            let definition = serde_json::from_str(r#"{"kind": "slurm"}"#).unwrap();
+            let spec = Arc::new(Spec::new(definition, Origin::File).unwrap());
+            let mut notifier = Notifier::default();
+            let env = Env::new(spec, "poller", Some(cluster.node(index)));
+            notifier.notify(&env, &objections.into());
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        };
+        let reserved = || {
+            let table = cluster.node(1).host.table();
+            let records = table.nodes.iter().map(|node| &node.record);
+            let texts = records.filter_map(|record| record.extensions.get(&Extension::SCHEDULER));
+            let mut texts: Vec<_> = texts
+                .map(|t| String::from_utf8(t.clone()).unwrap())
+                .collect();
+            texts.sort();
+            texts
+        };
+
+        poll(0, [("n1", Some("a".into())), ("n2", Some("b".into()))]).await;
+        assert_eq!(reserved(), ["slurm: a", "slurm: b"]);
+        cluster.crash(0);
+        poll(1, [("n1", Some("a".into())), ("n2", None)]).await;
+        assert_eq!(reserved(), ["slurm: a"]);
+        tokio::time::sleep(Duration::from_mins(6)).await;
+        assert!(reserved().is_empty());
+    }
+}

@@ -1,0 +1,133 @@
+//! Reads numbers from the result of an LDAP search.
+//!
+//! This runs `ldapsearch`, because the `ldap3` crate panics on a malformed response. That would
+//! stop the daemon, and then each node that takes over the source.
+
+use crate::env::Env;
+use crate::source::{Kind, Mode, Sample, Secret, Source};
+use crate::spec::Spec;
+use async_trait::async_trait;
+use peermon_model::Unit;
+use serde::Deserialize;
+use url::Url;
+
+pub(crate) const KIND: Kind = Kind {
+    name: "ldap",
+    mode: Mode::Poll,
+    secrets: &["password"],
+    build,
+};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Options {
+    base: String,
+    filter: Option<String>,
+    #[serde(default)]
+    attributes: Vec<String>,
+    bind_dn: Option<String>,
+    password: Option<Secret>,
+    #[serde(default)]
+    start_tls: bool,
+}
+
+struct Ldap {
+    host: String,
+    argv: Vec<String>,
+    password: Option<Secret>,
+}
+
+fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
+    let options: Options = spec.options()?;
+    let url = Url::parse(spec.target()).ok();
+    let url = url.filter(|url| matches!(url.scheme(), "ldap" | "ldaps") && url.path().len() < 2);
+    let host = url.as_ref().and_then(Url::host_str);
+    let host = host.ok_or("write the target as ldap://HOST or ldaps://HOST, and set `base`")?;
+    if options.bind_dn.is_some() != options.password.is_some() {
+        return Err("set both `bind_dn` and `password`, or neither".into());
+    }
+
+    let mut argv = vec!["ldapsearch", "-x", "-LLL", "-o", "ldif-wrap=no"];
+    argv.extend(["-H", spec.target(), "-b", &options.base]);
+    if let Some(name) = &options.bind_dn {
+        argv.extend(["-D", name, "-y", "/dev/stdin"]);
+    }
+    argv.extend(options.start_tls.then_some("-ZZ"));
+    // Nothing after `--` can be an option.
+    argv.extend(["--", options.filter.as_deref().unwrap_or("(objectClass=*)")]);
+    argv.extend(options.attributes.iter().map(String::as_str));
+    Ok(Box::new(Ldap {
+        host: host.into(),
+        argv: argv.into_iter().map(String::from).collect(),
+        password: options.password,
+    }))
+}
+
+#[async_trait]
+impl Source for Ldap {
+    fn host(&self) -> Option<&str> {
+        Some(&self.host)
+    }
+
+    async fn run(&mut self, env: &Env) -> Result<(), String> {
+        let password = match &self.password {
+            Some(secret) => env.secret(secret).await?,
+            None => String::new(),
+        };
+        let (argv, timeout) = (env.permit(&self.argv)?, env.spec().timeout);
+        let ldif = peermon_outbound::command::run(&argv, &[], password.as_bytes(), timeout).await;
+        let (ldif, env) = (ldif.map_err(|error| error.to_string())?, env.clone());
+        super::blocking(move || parse(&String::from_utf8_lossy(&ldif), &env)).await
+    }
+}
+
+fn parse(ldif: &str, env: &Env) -> Result<(), String> {
+    let (mut dn, mut entries) = (String::new(), 0_u32);
+    for (attribute, value) in ldif.lines().filter_map(|line| line.split_once(':')) {
+        let value = match value.strip_prefix(':') {
+            Some(base64) => data_encoding::BASE64.decode(base64.trim().as_bytes()),
+            None => Ok(value.into()),
+        };
+        let value = value.unwrap_or_default();
+        let value = String::from_utf8_lossy(value.trim_ascii());
+
+        if attribute == "dn" {
+            (dn, entries) = (value.into(), entries + 1);
+        } else if let Some(number) = number(&value).filter(|_| !is_password(attribute)) {
+            let sample = Sample::gauge(format!("ldap.{attribute}"), Unit::None, number);
+            env.push(sample.label("dn", &dn).help("An LDAP attribute."))?;
+        }
+    }
+    let entries = Sample::gauge("ldap.entries", Unit::Count, entries.into());
+    env.push(entries.help("Entries that match the search."))
+}
+
+fn number(value: &str) -> Option<f64> {
+    match value {
+        "TRUE" => Some(1.0),
+        "FALSE" => Some(0.0),
+        _ => value.parse().ok(),
+    }
+}
+
+/// A password can consist of digits.
+fn is_password(attribute: &str) -> bool {
+    attribute.to_ascii_lowercase().ends_with("password")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::trial::testing::{lines, source};
+    use serde_json::json;
+
+    #[test]
+    fn numeric_attributes_become_samples() {
+        let (_, env) = source(json!({"kind": "ldap", "target": "ldap://d", "base": "o=g"}));
+        let ldif = "dn:: Y249w6k=\ncn: text\nMds-Cpu-Free: 7\nuserPassword: 1234\n\ndn: cn=b\n";
+        assert_eq!(
+            lines(&env.report(parse(ldif, &env))),
+            [r#"d ldap.Mds_Cpu_Free{dn="cn=é"} 7"#, "d ldap.entries 2"]
+        );
+    }
+}

@@ -1,0 +1,115 @@
+//! Polls a device with SNMP v1, v2c or v3.
+
+mod agent;
+mod counters;
+mod credentials;
+mod custom;
+mod host;
+mod ports;
+#[cfg(test)]
+mod tests;
+pub(crate) mod trap;
+
+use crate::env::Env;
+use crate::source::{Kind, Mode, Sample, Source};
+use crate::spec::Spec;
+use agent::Agent;
+use async_trait::async_trait;
+use counters::Counters;
+use credentials::{Credentials, Login};
+use custom::CustomOid;
+use peermon_model::Unit;
+use serde::Deserialize;
+use std::time::Instant;
+
+pub(crate) const KIND: Kind = Kind {
+    name: "snmp",
+    mode: Mode::Poll,
+    secrets: credentials::SECRETS,
+    build,
+};
+
+const SYS_UP_TIME: &[u32] = &[1, 3, 6, 1, 2, 1, 1, 3, 0];
+const FACTS: &[(&str, &[u32])] = &[
+    ("description", &[1, 3, 6, 1, 2, 1, 1, 1, 0]),
+    ("name", &[1, 3, 6, 1, 2, 1, 1, 5, 0]),
+    ("location", &[1, 3, 6, 1, 2, 1, 1, 6, 0]),
+];
+
+#[derive(Deserialize)]
+struct Options {
+    profile: Option<Profile>,
+    #[serde(default)]
+    oids: Vec<CustomOid>,
+    /// The other options. Serde cannot deny unknown fields in a flattened structure.
+    #[serde(flatten)]
+    credentials: serde_json::Value,
+}
+
+#[derive(Clone, Copy, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Profile {
+    Interfaces,
+    Host,
+    All,
+    None,
+}
+
+struct Snmp {
+    host: String,
+    port: u16,
+    profile: Profile,
+    oids: Vec<CustomOid>,
+    credentials: Credentials,
+    login: Option<Login>,
+    counters: Counters,
+}
+
+fn build(spec: &Spec) -> Result<Box<dyn Source>, String> {
+    let options: Options = spec.options()?;
+    let (host, port) = spec.host_and_port(Some(161))?;
+    Ok(Box::new(Snmp {
+        host,
+        port,
+        profile: options.profile.unwrap_or(Profile::Interfaces),
+        oids: options.oids,
+        credentials: Credentials::new(options.credentials)?,
+        login: None,
+        counters: Counters::default(),
+    }))
+}
+
+#[async_trait]
+impl Source for Snmp {
+    fn host(&self) -> Option<&str> {
+        Some(&self.host)
+    }
+
+    async fn run(&mut self, env: &Env) -> Result<(), String> {
+        let login = self.credentials.login(env, &mut self.login).await?;
+        let agent = Agent::connect(&self.host, self.port, login, env.spec().timeout).await?;
+
+        let ticks = agent.get(SYS_UP_TIME).await?.and_then(|v| v.as_u32());
+        self.counters.begin(ticks, Instant::now());
+        if let Some(ticks) = ticks {
+            let uptime = Sample::gauge("snmp.uptime", Unit::Seconds, f64::from(ticks) / 100.0);
+            env.push(uptime.help("Time since the SNMP agent started. Wraps after 497 days."))?;
+        }
+        for (name, oid) in FACTS {
+            if let Some(text) = agent.get(oid).await?.as_ref().and_then(agent::text) {
+                env.fact(None, name, &text);
+            }
+        }
+
+        if matches!(self.profile, Profile::Interfaces | Profile::All) {
+            ports::poll(&agent, &mut self.counters, env).await?;
+        }
+        if matches!(self.profile, Profile::Host | Profile::All) {
+            host::poll(&agent, env).await?;
+        }
+        for oid in &self.oids {
+            oid.poll(&agent, &mut self.counters, env).await?;
+        }
+        Ok(())
+    }
+}

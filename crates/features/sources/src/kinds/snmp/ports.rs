@@ -1,0 +1,94 @@
+//! The interface profile: the tables of IF-MIB.
+
+use super::agent::{Agent, distinct, dotted, number, text};
+use super::counters::Counters;
+use crate::env::Env;
+use crate::source::Sample;
+use peermon_model::Unit;
+
+const IF_TABLE: &[u32] = &[1, 3, 6, 1, 2, 1, 2, 2, 1];
+const IF_X_TABLE: &[u32] = &[1, 3, 6, 1, 2, 1, 31, 1, 1, 1];
+
+/// The metric, its help text, its 32-bit column and its 64-bit column.
+const COUNTERS: &[(&str, &str, u32, Option<u32>)] = &[
+    ("port.rx.bytes", "Bytes received.", 10, Some(6)),
+    ("port.tx.bytes", "Bytes sent.", 16, Some(10)),
+    ("port.rx.drops", "Received packets discarded.", 13, None),
+    ("port.tx.drops", "Outgoing packets discarded.", 19, None),
+    ("port.rx.errors", "Packets received with errors.", 14, None),
+    (
+        "port.tx.errors",
+        "Packets not sent due to errors.",
+        20,
+        None,
+    ),
+];
+
+pub(super) async fn poll(agent: &Agent, counters: &mut Counters, env: &Env) -> Result<(), String> {
+    let descriptions = agent.walk(IF_TABLE, &[2]).await?;
+    let speeds = agent.walk(IF_TABLE, &[5]).await?;
+    let states = agent.walk(IF_TABLE, &[8]).await?;
+    let names = agent.walk(IF_X_TABLE, &[1]).await?;
+    let megabits = agent.walk(IF_X_TABLE, &[15]).await?;
+    let aliases = agent.walk(IF_X_TABLE, &[18]).await?;
+    if states.is_empty() {
+        env.warn("the agent shows no interfaces; check its view, or set `profile`");
+    }
+
+    let ports = states.keys().map(|index| {
+        let name = [&names, &descriptions].map(|column| column.get(index).and_then(text));
+        let name = name.into_iter().flatten().next();
+        (index, name.unwrap_or_else(|| dotted(index)))
+    });
+    let ports = distinct(ports.collect());
+    let is_up = |index: &Vec<u32>| states[index].as_i32() == Some(1);
+    // ifSpeed ends at 4.3 Gbit/s, and ifHighSpeed is too coarse for slow links.
+    let speed = |index: &Vec<u32>| {
+        let high = megabits.get(index).and_then(number).filter(|m| *m >= 20.0);
+        let bits = (high.map(|m| m * 1e6)).or_else(|| speeds.get(index).and_then(number));
+        bits.filter(|bits| *bits > 0.0).map(|bits| bits / 8.0)
+    };
+
+    for (index, port) in &ports {
+        let up = Sample::gauge("port.up", Unit::None, f64::from(u8::from(is_up(index))));
+        let mut up = up.help("1 if the port can pass packets.");
+        // Only here, so that editing an alias does not split the history of the counters.
+        if let Some(alias) = aliases.get(*index).and_then(text) {
+            up = up.label("alias", alias);
+        }
+        env.push(up.label("port", port))?;
+        if let Some(speed) = speed(index) {
+            let speed = Sample::gauge("port.speed", Unit::BytesPerSecond, speed);
+            env.push(speed.help("Link speed.").label("port", port))?;
+        }
+    }
+
+    for &(metric, help, narrow, wide) in COUNTERS {
+        let is_bytes = wide.is_some();
+        let wide = match wide {
+            Some(column) => agent.walk(IF_X_TABLE, &[column]).await?,
+            None => Default::default(),
+        };
+        let narrow = match ports.keys().all(|index| wide.contains_key(*index)) {
+            true => Default::default(),
+            false => agent.walk(IF_TABLE, &[narrow]).await?,
+        };
+
+        let interval = env.spec().interval.as_secs_f64();
+        let can_wrap = |index| speed(index).is_some_and(|s| s * interval > f64::from(u32::MAX));
+        if is_bytes && wide.is_empty() && ports.keys().any(|i| is_up(i) && can_wrap(i)) {
+            env.warn("32-bit counters can wrap between polls; use version 2c or 3, or poll faster");
+        }
+
+        let unit = if is_bytes { Unit::Bytes } else { Unit::Count };
+        for (index, port) in &ports {
+            let value = wide.get(*index).or_else(|| narrow.get(*index));
+            let rate_max = speed(index).filter(|_| is_bytes);
+            if let Some(total) = value.and_then(|v| counters.total((metric, port), v, rate_max)) {
+                let sample = Sample::counter(metric, unit, total);
+                env.push(sample.help(help).label("port", port))?;
+            }
+        }
+    }
+    Ok(())
+}
