@@ -45,6 +45,14 @@ if [ "$level" = test ] || [ "$level" = comparisons ]; then
     need clush clustershell
     need pdsh pdsh
     need scontrol slurm-client
+    need slurmctld slurmctld
+    need slurmd slurmd
+    need snmpd snmpd
+    need snmptrap snmp
+    need gmond ganglia-monitor
+    need gmetad gmetad
+    need slapd slapd
+    need ldapsearch ldap-utils
     need ansible ansible-core
     need dask-ssh python3-distributed
     /usr/bin/python3 -c "import paramiko" >/dev/null 2>&1 || missing+=(python3-paramiko) # used by dask-ssh

@@ -1,0 +1,45 @@
+//! Exchanges data with Ganglia, Prometheus, OpenLDAP and Slurm.
+
+mod ganglia;
+mod ldap;
+mod outputs;
+#[expect(dead_code, reason = "shared with the export tests")]
+#[path = "../export/rig.rs"]
+mod rig;
+mod slurm;
+
+use anyhow::{Result, ensure};
+use peermon_testbed::require_program;
+use std::path::PathBuf;
+use std::process::Command;
+
+/// Returns the paths of programs, given with their packages, unless one is missing.
+fn programs<const N: usize>(names: [(&str, &str); N]) -> Option<[PathBuf; N]> {
+    let paths = names.map(|(program, package)| require_program(program, package));
+    let paths: Option<Vec<_>> = paths.into_iter().collect();
+    paths?.try_into().ok()
+}
+
+/// Runs a command and returns its standard output.
+fn run(command: &mut Command) -> Result<String> {
+    let output = command.output()?;
+    ensure!(output.status.success(), "{command:?}: {output:?}");
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+/// Waits until, for each list of words, a line of node `n0`'s `/metrics` has them all.
+fn await_metrics(expected: &[&[&str]]) -> Result<()> {
+    rig::until("the samples", || {
+        let text = rig::get(9000, "/metrics", &[])?;
+        for words in expected {
+            let mut lines = text.lines().map(|line| format!("{line};"));
+            let is_found = lines.any(|line| words.iter().all(|word| line.contains(word)));
+            ensure!(
+                is_found,
+                "no line has {words:?}; sources: {}",
+                rig::get(9000, "/api/v1/sources", &[])?
+            );
+        }
+        Ok(())
+    })
+}

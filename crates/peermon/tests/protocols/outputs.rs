@@ -1,0 +1,80 @@
+//! Prometheus service discovery and the original PeerMon's client port.
+
+use crate::programs;
+use crate::rig::{Server, command, daemon, get, isolated, until};
+use anyhow::{Result, ensure};
+use peermon_admin::api::Drain;
+use peermon_api::ConnectionExt;
+use serde_json::Value;
+use std::io::Read;
+use std::net::TcpStream;
+
+const PROMETHEUS_YML: &str = "
+global: { scrape_interval: 2s }
+scrape_configs:
+  - job_name: peermon
+    http_sd_configs:
+      - { url: 'http://127.0.0.1:9000/api/v1/prometheus/targets', refresh_interval: 1s }
+";
+
+#[test]
+fn prometheus_discovers_and_scrapes_all_nodes_through_one() -> Result<()> {
+    let Some([prometheus]) = programs([("prometheus", "prometheus")]) else {
+        return Ok(());
+    };
+    isolated(move |directory| {
+        let mut daemons = [daemon(directory, 0, "")?, daemon(directory, 1, "")?];
+        std::fs::write(directory.path().join("prometheus.yml"), PROMETHEUS_YML)?;
+        let arguments = "--config.file=prometheus.yml --storage.tsdb.path=data --log.level=warn";
+        let _server = Server::start(command(&prometheus, directory.path(), arguments), 9090)?;
+        let await_instances = |query: &str, expected: &[&str]| {
+            until(query, || {
+                let text = get(9090, "/api/v1/query", &[("query", query)])?;
+                let response: Value = serde_json::from_str(&text)?;
+                let series = response["data"]["result"].as_array().into_iter().flatten();
+                let mut names: Vec<_> = series.map(|s| &s["metric"]["instance"]).collect();
+                names.sort_by_key(|name| name.as_str());
+                ensure!(names.into_iter().eq(expected), "{text}");
+                Ok(())
+            })
+        };
+
+        await_instances("node_memory_MemTotal_bytes", &["n0", "n1"])?;
+        daemons[1].kill()?;
+        await_instances("up == 0", &["n1"])
+    })
+}
+
+#[test]
+fn original_clients_get_the_nodes_that_accept_jobs() -> Result<()> {
+    isolated(|directory| {
+        let config = "compat.peermon_listen = '127.0.0.1:1981'";
+        let daemons = [daemon(directory, 0, config)?, daemon(directory, 1, "")?];
+        let await_ports = |expected: &[i32]| {
+            until("the records", || {
+                let mut bytes = Vec::new();
+                TcpStream::connect("127.0.0.1:1981")?.read_to_end(&mut bytes)?;
+                let words = bytes.as_chunks().0.iter().copied().map(i32::from_ne_bytes);
+                let words: Vec<_> = words.collect();
+                ensure!(words[0] as usize == bytes.len() - 4);
+
+                let mut ports = Vec::new();
+                for &[address, port, ttl, _, cpus, free, load] in words[1..].as_chunks().0 {
+                    ensure!(address.to_ne_bytes() == [127, 0, 0, 1] && ttl == 10);
+                    ensure!(cpus > 0 && free > 1000 && load >= 0, "{words:?}");
+                    ports.push(port);
+                }
+                ensure!(ports == expected, "{ports:?}");
+                Ok(())
+            })
+        };
+
+        await_ports(&[7000, 7001])?;
+        daemons[0].client().call(&Drain {
+            nodes: "n1".into(),
+            reason: "test".into(),
+            seconds: None,
+        })?;
+        await_ports(&[7000])
+    })
+}

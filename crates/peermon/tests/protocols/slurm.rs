@@ -1,0 +1,83 @@
+//! A running Slurm and placement.
+
+use crate::rig::{Server, command, daemon, isolated, until};
+use crate::{await_metrics, programs, run};
+use anyhow::{Result, ensure};
+use peermon_api::{BestQuery, Service};
+use peermon_testbed::Daemon;
+use std::path::Path;
+
+fn configuration(directory: &Path) -> String {
+    let path = directory.display();
+    format!(
+        "ClusterName=test\nSlurmctldHost=localhost\nAuthType=auth/none\nCredType=cred/none\n\
+         StateSaveLocation={path}\nSlurmdSpoolDir={path}\nSlurmctldPidFile={path}/slurmctld.pid\n\
+         SlurmdPidFile={path}/slurmd.pid\nProctrackType=proctrack/linuxproc\n\
+         NodeName=n1 NodeAddr=127.0.0.1 CPUs=1\nPartitionName=main Nodes=n1 Default=YES State=UP\n"
+    )
+}
+
+/// Waits until the daemon ranks `count` nodes and its explanation contains `text`.
+fn await_placement(daemon: &Daemon, count: usize, text: &str) -> Result<()> {
+    until("placement", || {
+        let response = daemon.client().best(&BestQuery {
+            n: 10,
+            explain: true,
+            ..BestQuery::default()
+        })?;
+        let explanation = format!("{response:?}");
+        let is_expected = response.best.len() == count && explanation.contains(text);
+        ensure!(is_expected, "{explanation}");
+        Ok(())
+    })
+}
+
+#[test]
+fn placement_avoids_allocated_and_drained_nodes() -> Result<()> {
+    let Some([slurmctld, slurmd, salloc, scontrol]) = programs([
+        ("slurmctld", "slurmctld"),
+        ("slurmd", "slurmd"),
+        ("salloc", "slurm-client"),
+        ("scontrol", "slurm-client"),
+    ]) else {
+        return Ok(());
+    };
+    isolated(move |directory| {
+        let (path, file) = (directory.path(), directory.path().join("slurm.conf"));
+        std::fs::write(&file, configuration(path))?;
+        let slurm = |program: &Path, arguments| {
+            let mut command = command(program, path, arguments);
+            command.env("SLURM_CONF", &file);
+            command
+        };
+        let _controller = Server::start(slurm(&slurmctld, "-D"), 6817)?;
+        let _node = Server::start(slurm(&slurmd, "-D -N n1"), 6818)?;
+
+        let variable = format!("SLURM_CONF={}", file.display());
+        let config = format!(
+            "sources.commands.sinfo = ['env', {variable:?}, 'sinfo']\n\
+             sources.commands.squeue = ['env', {variable:?}, 'squeue']\n\
+             source = [{{ kind = 'slurm', interval = '1s', timeout = '30s' }}]"
+        );
+        // n0 polls, n1 belongs to Slurm, and n2 knows nothing about it.
+        let _others = [daemon(directory, 0, &config)?, daemon(directory, 1, "")?];
+        let observer = daemon(directory, 2, "")?;
+        await_metrics(&[&["batch_nodes", r#"state="idle""#, " 1;"]])?;
+        await_placement(&observer, 3, "")?;
+
+        run(&mut slurm(&salloc, "--no-shell --immediate=60"))?;
+        await_placement(&observer, 2, "reserved by slurm: allocated")?;
+        await_metrics(&[&["batch_jobs{", r#"queue="main",state="running""#, " 1;"]])?;
+        // A drain would silence the node's alerts.
+        ensure!(observer.client().node("n1")?.drained.is_none());
+
+        run(&mut slurm(
+            &scontrol,
+            "update nodename=n1 state=drain reason=fan",
+        ))?;
+        await_placement(&observer, 2, "reserved by slurm: drained (fan)")?;
+        run(&mut slurm(&scontrol.with_file_name("scancel"), "1"))?;
+        run(&mut slurm(&scontrol, "update nodename=n1 state=resume"))?;
+        await_placement(&observer, 3, "")
+    })
+}
