@@ -42,11 +42,10 @@ pub(super) async fn poll(agent: &Agent, counters: &mut Counters, env: &Env) -> R
     });
     let ports = distinct(ports.collect());
     let is_up = |index: &Vec<u32>| states[index].as_i32() == Some(1);
-    // ifSpeed ends at 4.3 Gbit/s, and ifHighSpeed is too coarse for slow links.
     let speed = |index: &Vec<u32>| {
-        let high = megabits.get(index).and_then(number).filter(|m| *m >= 20.0);
-        let bits = (high.map(|m| m * 1e6)).or_else(|| speeds.get(index).and_then(number));
-        bits.filter(|bits| *bits > 0.0).map(|bits| bits / 8.0)
+        let [bits, megabits] =
+            [&speeds, &megabits].map(|column| column.get(index).and_then(number));
+        bytes_per_second(bits, megabits)
     };
 
     for (index, port) in &ports {
@@ -91,4 +90,30 @@ pub(super) async fn poll(agent: &Agent, counters: &mut Counters, env: &Env) -> R
         }
     }
     Ok(())
+}
+
+/// Combines ifSpeed, which ends at 4.3 Gbit/s, and ifHighSpeed, which is too coarse for slow links.
+fn bytes_per_second(bits: Option<f64>, megabits: Option<f64>) -> Option<f64> {
+    // Some D-Link switches repeat ifSpeed in ifHighSpeed.
+    let megabits = megabits.filter(|megabits| *megabits >= 20.0 && Some(*megabits) != bits);
+    let bits = megabits.map(|megabits| megabits * 1e6).or(bits)?;
+    (bits > 0.0).then_some(bits / 8.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn speed_comes_from_the_plausible_column() {
+        for (bits, megabits, expected) in [
+            (4_294_967_295.0, Some(1e4), Some(1.25e9)),
+            (1_544_000.0, Some(2.0), Some(193_000.0)),
+            (1e8, Some(1e8), Some(1.25e7)),
+            (1e8, None, Some(1.25e7)),
+            (0.0, Some(0.0), None),
+        ] {
+            assert_eq!(bytes_per_second(Some(bits), megabits), expected);
+        }
+    }
 }
