@@ -143,8 +143,9 @@ bench-alerts: bench-build ## Compare alert latency and cost with Prometheus and 
 	@"$(TARGET)/release/peermon-bench" alerts --peermon "$(TARGET)/release/peermon"
 
 .PHONY: bench-sources
-bench-sources: bench-build ## Measure the loss and cost of pushed datagrams (40 s)
+bench-sources: bench-build ## Measure the loss and cost of pushed datagrams and of SNMP polls (3 min, root)
 	@"$(TARGET)/release/peermon-bench" sources --peermon "$(TARGET)/release/peermon"
+	@"$(TARGET)/release/peermon-bench" snmp --peermon "$(TARGET)/release/peermon"
 
 .PHONY: bench-settings
 bench-settings: bench-build ## Measure the time for a setting to reach 100 local daemons (60 s)

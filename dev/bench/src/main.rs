@@ -22,6 +22,7 @@ mod read;
 mod scale;
 mod services;
 mod settings;
+mod snmp;
 mod soak;
 mod sources;
 mod synthetic;
@@ -44,6 +45,7 @@ Benchmarks:
   alerts     Alert latency and the cost of rules, compared with Prometheus and Alertmanager
   modules    Cost per sample of the example WebAssembly modules
   sources    Loss and cost of 50,000 StatsD or ApMon datagrams per second
+  snmp       Cost of polling 500 SNMP targets (130 s, needs root)
   cluster    Resource use, traffic and data age of many local daemons
   services   Gossip traffic with and without ten services per node, and time to appear
   settings   Time for a cluster setting to reach every daemon
@@ -166,6 +168,7 @@ fn run() -> Result<()> {
         ),
         "alerts" => alerts::run(&options.peermon, seconds(30)),
         "sources" => sources::run(&options.peermon, seconds(30)),
+        "snmp" => snmp::run(&options.peermon, seconds(60)),
         "soak" => soak::run(&options.peermon, seconds(2400)),
         "loaded" => loaded::run(&options.peermon, seconds(20)),
         "read" => read::run(&options.peermon, seconds(30)),
