@@ -14,6 +14,7 @@ use crate::rules::{Rules, keep_own_changes};
 use crate::summary::{DrainState, Summary, reference_clock};
 use peermon_api::{Alert, AlertList};
 use peermon_model::{Extension, Instant, NodeEntry, NodeId, Point, SeriesId, Timestamp};
+use peermon_targets::Summary as Polled;
 use serde::{Deserialize, Serialize};
 use std::cell::LazyCell;
 use std::cmp::Reverse;
@@ -27,6 +28,8 @@ const WARM_UP: Duration = Duration::from_secs(3);
 const ROSTER_INTERVAL: Duration = Duration::from_secs(10);
 /// How long the summary mentions pending alerts after the last one, to limit gossip.
 const PENDING_LINGER: Duration = Duration::from_mins(10);
+/// Time for another node to take over a polled target and evaluate the rules for it.
+const HANDOVER: Duration = Duration::from_secs(30);
 
 /// The alerting state machine of one node.
 ///
@@ -439,7 +442,11 @@ impl Alerter {
         let is_observable = |Sourced { origin, alert }: &Sourced| match origin {
             Some(id) if *id == me => true,
             Some(id) => match moment.table.node(id) {
-                Some(node) => self.reports.get(moment.now, node).is_some(),
+                Some(node) => {
+                    self.reports.get(moment.now, node).is_some()
+                        || (!is_isolated
+                            && has_moved(&self.rules, &self.reports, moment, node, alert))
+                }
                 None => is_forgotten(id),
             },
             None if is_isolated || self.rules.is_warming_up(&alert.name) => false,
@@ -494,6 +501,26 @@ impl Alerter {
         }
         alerts
     }
+}
+
+/// Returns whether the alert is about a target that a failed node polled, and its new poller has had
+/// time to raise the alert again.
+fn has_moved(
+    rules: &Rules,
+    reports: &Reports,
+    moment: &Moment<'_>,
+    origin: &NodeEntry,
+    alert: &Alert,
+) -> bool {
+    if is_live(origin) || origin.record.name.as_str() == alert.node {
+        return false;
+    }
+    let rule = rules.iter().find(|rule| rule.name() == alert.name);
+    let delay = rule.map(|rule| rule.rule().hold.get().saturating_add(rule.window()));
+    origin.in_state.saturating_sub(HANDOVER) > delay.unwrap_or_default()
+        && moment.members().any(|node| {
+            Polled::may_poll(node, [&alert.node]) && reports.get(moment.now, node).is_some()
+        })
 }
 
 /// Returns the reason why an alert about `node` causes no notification or action.

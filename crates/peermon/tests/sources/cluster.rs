@@ -2,7 +2,8 @@
 
 use crate::lab::{Lab, PROGRAM, eventually, output};
 use anyhow::{Context, Result, ensure};
-use peermon_testbed::{report, require_program, skip, skip_unless_ci};
+use peermon_testbed::{Signal, Webhook, report, require_program, skip, skip_unless_ci};
+use rustix::process::{Pid, kill_process};
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -19,11 +20,7 @@ struct Running(Child);
 
 impl Drop for Running {
     fn drop(&mut self) {
-        rustix::process::kill_process(
-            rustix::process::Pid::from_child(&self.0),
-            peermon_testbed::Signal::TERM,
-        )
-        .ok();
+        kill_process(Pid::from_child(&self.0), Signal::TERM).ok();
         self.0.wait().ok();
     }
 }
@@ -105,6 +102,35 @@ fn switch_moves_to_another_node_and_keeps_one_series() -> Result<()> {
         }
     }
     anyhow::bail!("the watch ended")
+}
+
+#[test]
+#[ignore = "waits 30 s for the handover"]
+fn alert_of_a_dead_poller_is_resolved_after_the_failover() -> Result<()> {
+    let (mut lab, first) = start_with_switch()?;
+    let webhook = Webhook::start()?;
+    let receives = |status: &str| {
+        eventually(status, || {
+            let bodies = Vec::from_iter(webhook.requests().into_iter().map(|r| r.body));
+            let mut alerts = bodies.iter().flat_map(|body| {
+                let message: Value = serde_json::from_str(body).unwrap_or_default();
+                message["alerts"].as_array().cloned().unwrap_or_default()
+            });
+            let found = alerts.any(|a| a["status"] == status && a["labels"]["node"] == "sw1");
+            ensure!(found, "{bodies:?}");
+            Ok(())
+        })
+    };
+    lab.run(
+        0,
+        &format!("alert receiver add hook --webhook {}", webhook.url("hook")),
+    )?;
+    lab.run(0, "alert add port-down --when port.up==0")?;
+    receives("firing")?;
+
+    lab.daemons[first].kill()?;
+    lab.write("switch.sh", "echo 'port.up{port=\"p10\"} 1'")?;
+    receives("resolved")
 }
 
 #[test]
