@@ -1,4 +1,4 @@
-//! What a running source can do: report results, read secrets, run commands and receive messages.
+//! Lets a running source report results, read secrets, run commands and receive messages.
 
 use crate::buffer::Buffer;
 use crate::config::{PERMISSIONS, Permissions};
@@ -9,6 +9,7 @@ use peermon_api::JournalEvent;
 use peermon_model::{Instant, TokenBucket};
 use peermon_outbound::command;
 use peermon_runtime::Context;
+use rustix::net::sockopt;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -19,7 +20,7 @@ use tokio::net::UdpSocket;
 
 /// The size of a buffer that holds any UDP datagram.
 pub(crate) const DATAGRAM_BYTES_MAX: usize = 1 << 16;
-/// Holds a burst while the thread is not scheduled. The kernel may limit it to `rmem_max`.
+/// Holds a burst while the thread is not scheduled. Without privileges, `rmem_max` limits it.
 const RECEIVE_BUFFER_BYTES: usize = 8 << 20;
 /// Events per second, and in one burst, so that a flood of traps cannot fill the history.
 const EVENT_RATE_MAX: f64 = 20.0;
@@ -183,7 +184,8 @@ impl Env {
         let bind = || {
             let socket = std::net::UdpSocket::bind(address)?;
             socket.set_nonblocking(true)?;
-            socket2::SockRef::from(&socket).set_recv_buffer_size(RECEIVE_BUFFER_BYTES)?;
+            sockopt::set_socket_recv_buffer_size_force(&socket, RECEIVE_BUFFER_BYTES)
+                .or_else(|_| sockopt::set_socket_recv_buffer_size(&socket, RECEIVE_BUFFER_BYTES))?;
             UdpSocket::from_std(socket)
         };
         bind().map_err(|error| format!("cannot listen on {address}: {error}"))
