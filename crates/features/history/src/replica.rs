@@ -175,7 +175,7 @@ impl Cursor {
     }
 }
 
-/// What a task copies from a node.
+/// The data that a task copies from a node.
 #[derive(PartialEq, Eq, Hash)]
 enum Content {
     Own,

@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 pub struct SourceDefinition {
     /// The kind, such as `snmp` or `prometheus`.
     pub kind: String,
-    /// What to read: an address, URL, path or command, depending on the kind.
+    /// The address, URL, path or command to read, depending on the kind.
     #[serde(default)]
     pub target: String,
     /// A unique name. The default is the polled host, or else the kind.
@@ -104,7 +104,7 @@ pub struct SourceView {
     pub name: String,
     /// The kind.
     pub kind: String,
-    /// What is read, without a URL's query or a command's arguments.
+    /// The target, without a URL's query or a command's arguments.
     pub target: String,
     /// The node that runs it, if any.
     pub node: Option<String>,
@@ -112,7 +112,7 @@ pub struct SourceView {
     pub in_settings: bool,
     /// The outcome of the last run.
     pub state: SourceState,
-    /// What went wrong.
+    /// The last error or warnings.
     pub error: Option<String>,
     /// Seconds between polls. Listeners have none.
     pub interval: Option<f64>,

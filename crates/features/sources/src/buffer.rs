@@ -27,7 +27,7 @@ const FACTS_MAX: usize = 16;
 /// Warnings beyond these are only counted.
 const WARNINGS_MAX: usize = 5;
 
-/// What a source has reported.
+/// The results that a source has reported.
 pub(crate) struct Buffer {
     spec: Arc<Spec>,
     node: String,

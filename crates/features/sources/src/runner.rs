@@ -30,7 +30,7 @@ const LISTEN_RETRY: Duration = Duration::from_secs(2);
 /// How long a listener's warnings are shown.
 const WARNING_RETENTION: Duration = Duration::from_mins(1);
 
-/// What the sources of one node share.
+/// The state that the sources of one node share.
 pub(crate) struct Pool {
     polls: Semaphore,
     retries: Semaphore,

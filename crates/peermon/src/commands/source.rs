@@ -39,8 +39,8 @@ enum Action {
     /// Add a source to the cluster settings; one node polls it, and another takes over
     #[command(after_help = "\
 Examples:
-  peermon source add http https://www.example.org/ --interval 1m --set contains=Welcome
-  peermon source add prometheus http://localhost:9400/metrics --name dcgm --each --nodes 'gpu[1-8]'
+  peermon source add http https://www.example.org/ --set contains=Welcome
+  peermon source add prometheus http://localhost:9400/metrics --each
   peermon source add statsd")]
     Add {
         #[command(flatten)]
@@ -69,7 +69,7 @@ Examples:
     /// A listener receives until the timeout. No daemon is needed.
     #[command(after_help = "\
 Examples:
-  peermon source test nagios '/usr/lib/nagios/plugins/check_disk -w 10% -c 5% -p /'
+  peermon source test nagios '/usr/lib/nagios/plugins/check_load -w 8 -c 16'
   peermon source test statsd --timeout 30s")]
     Test(Definition),
 }
@@ -90,7 +90,7 @@ struct Definition {
     /// Time limit of one poll [default: 10s, or the interval if shorter]
     #[arg(long, value_name = "DURATION")]
     timeout: Option<String>,
-    /// Set any other key of a [[source]] table; the value is TOML or plain text
+    /// Set any other key of a source; the value is TOML or plain text
     #[arg(long, value_name = "KEY=VALUE")]
     set: Vec<String>,
 }

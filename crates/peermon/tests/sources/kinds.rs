@@ -3,6 +3,7 @@
 use crate::lab::{Lab, PROGRAM, eventually, free_address, output, squeeze};
 use anyhow::{Context, Result, ensure};
 use peermon_testbed::{python_environment, require_program, skip, skip_unless_ci};
+use std::io::Write;
 use std::net::{SocketAddr, UdpSocket};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -280,7 +281,6 @@ fn recipe_reads_the_listeners_of_icecast() -> Result<()> {
     // Icecast lists one stream as an object, and several as an array.
     let mut streams = Vec::new();
     for name in ["talk", "music"] {
-        use std::io::Write;
         let mut stream = std::net::TcpStream::connect(address)?;
         write!(
             stream,

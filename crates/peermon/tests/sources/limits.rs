@@ -172,8 +172,8 @@ fn cluster_settings_run_only_allowed_commands_and_hold_no_credentials() -> Resul
         ("http http://a/ --set colour=red", "unknown field `colour`"),
         ("exec jobs", "a source named jobs exists"),
     ] {
-        let refusal = lab.command(0, &format!("source add {line}")).output()?;
-        let error = String::from_utf8(refusal.stderr)?;
+        let failed = lab.command(0, &format!("source add {line}")).output()?;
+        let error = String::from_utf8(failed.stderr)?;
         ensure!(error.contains(expected), "{line}: {error}");
         seen += &error;
     }

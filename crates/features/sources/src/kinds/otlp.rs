@@ -41,7 +41,7 @@ const DELTA: i32 = 1;
 #[serde(deny_unknown_fields)]
 struct Otlp {}
 
-type Refusal = (StatusCode, String);
+type HttpError = (StatusCode, String);
 
 #[async_trait]
 impl Source for Otlp {
@@ -109,7 +109,7 @@ async fn respond(
     Ok(response)
 }
 
-async fn read_body(request: Request<Incoming>) -> Result<Vec<u8>, Refusal> {
+async fn read_body(request: Request<Incoming>) -> Result<Vec<u8>, HttpError> {
     let (head, body) = request.into_parts();
     if head.method != Method::POST || head.uri.path() != "/v1/metrics" {
         return Err((StatusCode::NOT_FOUND, "expected POST /v1/metrics".into()));
