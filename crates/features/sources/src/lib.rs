@@ -3,6 +3,8 @@
 //! Each kind of source is one module in `kinds`. It implements `Source`, and reaches the rest of
 //! the daemon only through an `Env`.
 
+#![cfg_attr(test, allow(clippy::unwrap_used))]
+
 pub mod api;
 mod buffer;
 mod command;

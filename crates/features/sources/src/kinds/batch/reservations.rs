@@ -21,7 +21,7 @@ const RENEWAL_POLLS: u64 = 3;
 const LEASE_MAX: Duration = Duration::from_hours(24);
 /// The sources that can hold a lease on one node.
 const LEASES_MAX: usize = 8;
-/// What a record extension holds.
+/// The size limit of a record extension.
 const TEXT_BYTES_MAX: usize = 254;
 /// Concurrent requests, which bounds the connections that one poll opens at once.
 const REQUESTS_MAX: usize = 64;
