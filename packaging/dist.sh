@@ -1,0 +1,64 @@
+#!/usr/bin/env bash
+# Compiles peermon for glibc 2.28 and packages it in target/dist. `make dist` runs this.
+#
+# Usage: packaging/dist.sh [x86_64] [aarch64]
+#
+# The default is every architecture for which Rust's standard library is installed. Zig is the C
+# compiler and linker, because it can target any architecture and glibc version.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+glibc=2.28
+tools=(ziglang==0.17.1 cargo-zigbuild==0.24.1)
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+host=$(uname -m)
+
+has_std() { [ -d "$(rustc --print target-libdir --target "$1-unknown-linux-gnu")" ]; }
+
+# Prints the licence files of the crates that are compiled into the binary.
+licences() {
+    local name version licence file
+    cargo tree --locked -p peermon --target "$1" -e normal,no-proc-macro --prefix none --format '{p} {l}' |
+        sed 's/ (\*)$//' | grep -v ' (/' | sort -u |
+        while read -r name version licence; do
+            printf '\n## %s %s (%s)\n\n' "$name" "$version" "$licence"
+            for file in "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*/"$name-${version#v}"/{LICEN[CS]E,licen[cs]e,COPYING,NOTICE}*; do
+                if [ -f "$file" ]; then cat "$file"; fi
+            done
+        done
+}
+
+if [ $# = 0 ]; then
+    for arch in x86_64 aarch64; do
+        if has_std "$arch"; then
+            set -- "$@" "$arch"
+        else
+            echo "Skipping $arch: it needs  rustup target add $arch-unknown-linux-gnu" >&2
+        fi
+    done
+fi
+for arch; do
+    has_std "$arch" || {
+        echo "error: cannot build for $arch: run  rustup target add $arch-unknown-linux-gnu" >&2
+        exit 1
+    }
+done
+
+[ -x "$target/zig/bin/pip" ] || python3 -m venv "$target/zig"
+"$target/zig/bin/pip" install --quiet "${tools[@]}"
+export PATH="$target/zig/bin:$PATH"
+
+# The host's binary is always built, because it generates the manual pages and completions.
+binary() { echo "$target/$1-unknown-linux-gnu/release/peermon"; }
+for arch in $(printf '%s\n' "$host" "$@" | sort -u); do
+    cargo zigbuild --release --locked -p peermon --target "$arch-unknown-linux-gnu.$glibc"
+    packaging/check-glibc.sh "$(binary "$arch")" "$glibc"
+done
+
+rm -rf "$target/dist"
+for arch; do
+    licences "$arch-unknown-linux-gnu" >"$target/licences.md"
+    packaging/package.sh --generator "$(binary "$host")" --licences "$target/licences.md" \
+        "$(binary "$arch")" "$target/dist"
+done
+ls -lh "$target/dist"

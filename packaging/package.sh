@@ -1,0 +1,114 @@
+#!/usr/bin/env bash
+# Packages a compiled binary. Needs no root.
+set -euo pipefail
+export LC_ALL=C
+umask 022
+
+usage() {
+    cat >&2 <<'END'
+Usage: packaging/package.sh [OPTIONS] BINARY DIRECTORY [deb] [rpm] [tar]
+
+Writes the given formats (by default, all) and SHA256SUMS to DIRECTORY.
+
+  --release N       Package release, the part after the version [default: 1]
+  --generator FILE  A peermon that runs on this machine, if BINARY does not
+  --licences FILE   Licences of the libraries in BINARY
+  --fast            Compress as little as possible, for tests
+END
+    exit 2
+}
+
+release=1 generator= licences= level=9
+while [[ ${1:-} = -* ]]; do
+    case $1 in
+    --release) release=${2:?} && shift ;;
+    --generator) generator=${2:?} && shift ;;
+    --licences) licences=${2:?} && shift ;;
+    --fast) level=0 ;;
+    *) usage ;;
+    esac
+    shift
+done
+[ $# -ge 2 ] || usage
+binary=$(realpath -e "$1") output=$(realpath -m "$2")
+shift 2
+[ $# -gt 0 ] || set -- deb rpm tar
+
+here=$(dirname "$(realpath "$0")")
+generator=$(realpath -e "${generator:-$binary}")
+version=$("$generator" --version | cut -d ' ' -f 2)
+version=${version/-/\~} # sorts a pre-release before the release
+case $(readelf --file-header "$binary") in
+*X86-64*) arch=x86_64 deb_arch=amd64 ;;
+*AArch64*) arch=aarch64 deb_arch=arm64 ;;
+*) echo "error: $binary is not an x86_64 or aarch64 executable" >&2 && exit 1 ;;
+esac
+
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+mkdir -p "$output"
+
+# Installs the files that all formats have under a prefix such as /usr.
+stage() { # PREFIX ZSH_DIRECTORY
+    local share=$1/share
+    install -D -m 755 "$binary" "$1/bin/peermon"
+    install -D -m 644 -t "$1/lib/systemd/system" "$here"/*.service
+    install -D -m 644 "$here/peermon.sysusers" "$1/lib/sysusers.d/peermon.conf"
+    install -D -m 644 -t "$share/doc/peermon" "$here"/../{README.md,CHANGELOG.md,LICENSE-*}
+    [ -z "$licences" ] || install -m 644 "$licences" "$share/doc/peermon/third-party-licences.md"
+
+    mkdir -p "$share"/{peermon,bash-completion/completions,fish/vendor_completions.d,"zsh/$2"}
+    cp -r "$here"/{ansible,clustershell,drop-ins,grafana,peermon.toml} "$share/peermon"
+    "$generator" man "$share/man/man1" >/dev/null
+    gzip -9n "$share"/man/man1/*
+    "$generator" completions bash >"$share/bash-completion/completions/peermon"
+    "$generator" completions fish >"$share/fish/vendor_completions.d/peermon.fish"
+    # zsh runs this file for the first completion, so the file must also call the completer.
+    { "$generator" completions zsh && echo '$_comps[peermon] "$@"'; } >"$share/zsh/$2/_peermon"
+    chmod -R u=rwX,go=rX "$1"
+}
+
+build_deb() {
+    local root=$work/deb compression=-Zxz # dpkg in Debian 10 and 11 cannot read zstd
+    [ "$level" != 0 ] || compression=-Znone
+    stage "$root/usr" vendor-completions
+    install -D -m 644 "$here/peermon.toml" "$root/etc/peermon/peermon.toml"
+    install -m 644 "$here/../LICENSE-MIT" "$root/usr/share/doc/peermon/copyright"
+
+    install -D -m 755 -t "$root/DEBIAN" "$here"/deb/{postinst,prerm,postrm}
+    echo /etc/peermon/peermon.toml >"$root/DEBIAN/conffiles"
+    (cd "$root" && find usr -type f -print0 | sort -z | xargs -0 md5sum >DEBIAN/md5sums)
+    sed -e "s/@VERSION@/$version-$release/" -e "s/@ARCH@/$deb_arch/" \
+        -e "s/@GLIBC@/$("$here/check-glibc.sh" "$binary")/" \
+        -e "s/@SIZE@/$(du -sk "$root" | cut -f 1)/" "$here/deb/control" >"$root/DEBIAN/control"
+    dpkg-deb --root-owner-group "$compression" --build "$root" \
+        "$output/peermon_$version-${release}_$deb_arch.deb" >/dev/null
+}
+
+build_rpm() {
+    local root=$work/rpm payload=w6.xzdio
+    [ "$level" != 0 ] || payload=w0.gzdio
+    stage "$root/usr" site-functions
+    install -D -m 644 "$here/peermon.toml" "$root/etc/peermon/peermon.toml"
+
+    rpmbuild -bb --quiet --target "$arch-linux" "$here/peermon.spec" \
+        --define "package_version $version" --define "package_release $release" \
+        --define "staged $root" --define "_binary_payload $payload" \
+        --define "_topdir $work/rpmbuild" --define "_dbpath $work/rpmdb" --define "_tmppath $work" \
+        --define "_rpmdir $output" --define "_rpmfilename peermon-$version-$release.$arch.rpm" >/dev/null
+}
+
+build_tar() {
+    local name=peermon-$version-linux-$arch
+    stage "$work/$name" site-functions
+    sed -i 's|=/usr/bin/peermon|=/usr/local/bin/peermon|' "$work/$name"/lib/systemd/system/*
+    tar --create --owner 0 --group 0 --numeric-owner --sort name --directory "$work" "$name" |
+        gzip -n "-$((level > 0 ? level : 1))" >"$output/$name.tar.gz"
+}
+
+for format; do
+    declare -F "build_$format" >/dev/null || usage
+    "build_$format"
+done
+cd "$output"
+sha256sum peermon[-_]* >SHA256SUMS
