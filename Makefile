@@ -25,10 +25,11 @@ web/node_modules/.package-lock.json: web/package-lock.json
 web/dist/index.html: web/node_modules/.package-lock.json $(shell find web/src web/index.html web/*.json web/*.mjs -type f)
 	cd web && npm run --silent build
 
-# The web UI is optional. It is skipped without Node.js, or with WEB_UI=no.
+# The web UI is optional. It is skipped if Node.js cannot be installed, or with WEB_UI=no.
 NODE_IS_NEW := process.exit(parseInt(process.versions.node) >= 18 ? 0 : 1)
 .PHONY: web-if-possible
 web-if-possible:
+	@[ "$(WEB_UI)" = no ] || dev/xtask/deps.sh web
 	@if [ "$(WEB_UI)" = no ]; then :; \
 	elif command -v npm >/dev/null 2>&1 && node -e "$(NODE_IS_NEW)"; then $(MAKE) --no-print-directory web; \
 	else echo "Skipping the web UI: it needs Node.js 18 or newer with npm (Debian: apt-get install nodejs npm)." >&2; fi
@@ -37,6 +38,12 @@ web-if-possible:
 build: web-if-possible ## Build target/release/peermon
 	@dev/xtask/deps.sh build
 	cargo build --release --locked -p peermon
+
+.PHONY: dist
+dist: ## Build the .deb, .rpm and tarball in target/dist; ARCHITECTURES="x86_64 aarch64"
+	@dev/xtask/deps.sh dist
+	@$(MAKE) --no-print-directory web
+	packaging/dist.sh $(ARCHITECTURES)
 
 .PHONY: lint
 lint: ## Check formatting, clippy lints and repository rules
@@ -92,6 +99,10 @@ bench-footprint: bench-build ## Compare CPU and memory use with node_exporter, g
 bench-dashboard: ## Compare metrics with node_exporter and count those of Node Exporter Full
 	@dev/xtask/deps.sh test
 	cargo test --locked -p peermon --test prometheus node_exporter
+
+.PHONY: bench-install
+bench-install: build deps ## Measure the time from the .deb to a secured three-node cluster (1 min, root)
+	PACKAGED_BINARY="$(abspath $(TARGET))/release/peermon" cargo test --locked -p peermon --test systemd -- --ignored packages_form_a_cluster
 
 .PHONY: bench-path
 bench-path: bench-build ## Compare the throughput of path tests with iperf3 (60 s, root)

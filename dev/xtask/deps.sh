@@ -2,13 +2,15 @@
 # Installs missing Debian packages when run as root, and otherwise prints the command to run.
 #
 #   build        needed to compile; a missing package is an error
+#   web          `build` plus Node.js for the web UI
+#   dist         `web` plus the packaging tools
 #   test         programs that the tests run against
 #   comparisons  `test` plus other gossip implementations
 #   fuzz         `build` plus a C++ compiler for libFuzzer
 #   monitors     other monitors, for the footprint benchmark
 set -euo pipefail
 
-level=${1:?usage: dev/xtask/deps.sh build|test|comparisons|fuzz|monitors}
+level=${1:?usage: dev/xtask/deps.sh build|web|dist|test|comparisons|fuzz|monitors}
 export PATH="$PATH:/usr/sbin:/sbin:$HOME/.cargo/bin"
 
 missing=()
@@ -24,11 +26,23 @@ need cc "gcc libc6-dev" # ring contains C code
 if [ "$level" = fuzz ]; then
     need c++ g++
 fi
+if [ "$level" = dist ]; then
+    need dpkg-deb dpkg
+    need rpmbuild rpm
+    need readelf binutils
+    need npm "npm ca-certificates"
+    python3 -c "import ensurepip" >/dev/null 2>&1 || missing+=(python3-venv) # for Zig from PyPI
+fi
 required=${#missing[@]}
+if [ "$level" = web ]; then
+    need npm "npm ca-certificates"
+fi
 if [ "$level" = test ] || [ "$level" = comparisons ]; then
     need git git
     need openssl openssl
     need systemctl systemd # runs the packaged unit
+    need rpmbuild rpm
+    /usr/bin/python3 -c "import apt" >/dev/null 2>&1 || missing+=(python3-apt) # used by the Ansible role
     need ip iproute2
     need nft nftables
     need setpriv util-linux
@@ -80,7 +94,7 @@ if [ "$level" = test ] || [ "$level" = comparisons ]; then
     need flit flit # builds the Python client
     /usr/bin/python3 -c "import pip, psutil" >/dev/null 2>&1 || missing+=(python3-pip python3-psutil)
     need chromium chromium
-    need npm npm # builds the web UI
+    need npm "npm ca-certificates" # builds the web UI
 fi
 if [ "$level" = comparisons ]; then
     need serf serf
@@ -119,4 +133,4 @@ fi
 [ -n "$problem" ] || exit 0
 echo "$problem" >&2
 if [ "$required" -gt 0 ]; then exit 1; fi
-echo "Tests that need these packages will be skipped, or fail under CI=true." >&2
+[ "$level" = web ] || echo "Tests that need these packages will be skipped, or fail under CI=true." >&2
