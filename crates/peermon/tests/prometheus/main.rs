@@ -1,5 +1,6 @@
 //! Checks both metrics endpoints with Prometheus and `promtool`.
 
+mod grafana;
 mod node_exporter;
 
 use anyhow::{Context, Result, ensure};

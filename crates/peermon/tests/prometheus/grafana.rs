@@ -1,0 +1,90 @@
+//! Runs the queries of the Grafana dashboard in a real Prometheus.
+
+use super::{ChildGuard, TIMEOUT, free_address, get, with_program};
+use anyhow::{Context, Result, ensure};
+use peermon_testbed::wait_for;
+use serde_json::Value;
+use std::net::SocketAddr;
+use std::process::{Command, Stdio};
+
+const DASHBOARD: &str = include_str!("../../../../packaging/grafana/peermon.json");
+
+/// Returns the result of an instant query, with each dashboard variable set to "All".
+fn query(prometheus: SocketAddr, expression: &str) -> Result<Vec<Value>, String> {
+    let expression = expression.replace("$job", ".+").replace("$node", ".+");
+    let encoded: String = expression.bytes().map(|b| format!("%{b:02x}")).collect();
+    let (_, text) = get(prometheus, &format!("/api/v1/query?query={encoded}"))?;
+    let response: Value = serde_json::from_str(&text).map_err(|e| e.to_string())?;
+    response["data"]["result"].as_array().cloned().ok_or(text)
+}
+
+/// Returns the queries of all panels, and one that counts the values of each variable.
+fn expressions() -> Result<Vec<String>> {
+    let dashboard: Value = serde_json::from_str(DASHBOARD)?;
+    let mut expressions = Vec::new();
+    for panel in dashboard["panels"].as_array().context("no panels")? {
+        for target in panel["targets"].as_array().context("no targets")? {
+            expressions.push(target["expr"].as_str().context("no expr")?.to_string());
+        }
+    }
+
+    let variables = dashboard["templating"]["list"].as_array();
+    for variable in variables.context("no variables")? {
+        if variable["type"] == "query" {
+            let (selector, label) = variable["query"]
+                .as_str()
+                .and_then(|q| q.strip_prefix("label_values(")?.strip_suffix(')'))
+                .and_then(|arguments| arguments.rsplit_once(", "))
+                .context("not a label_values query")?;
+            let values = format!("group by ({label}) ({selector})");
+            expressions.push(format!("count({values} unless on ({label}) vector(1))"));
+        }
+    }
+    Ok(expressions)
+}
+
+#[test]
+fn every_dashboard_query_returns_data() {
+    with_program("prometheus", "prometheus", |prometheus, directory, http| {
+        // Two jobs report the same node, as when several members are scraped for redundancy.
+        let job = |name| {
+            format!(
+                "- {{job_name: {name}, metrics_path: /metrics/cluster, scrape_interval: 1s, \
+                 static_configs: [targets: ['{http}']]}}\n"
+            )
+        };
+        let config = format!("scrape_configs:\n{}{}", job("first"), job("second"));
+        std::fs::write(directory.path().join("prometheus.yml"), config)?;
+        let web = free_address()?;
+        let _running = ChildGuard(
+            Command::new(prometheus)
+                .args(["--config.file=prometheus.yml", "--storage.tsdb.path=data"])
+                .arg(format!("--web.listen-address={web}"))
+                .current_dir(directory.path())
+                .stderr(Stdio::null())
+                .spawn()?,
+        );
+        wait_for("both jobs to be scraped", TIMEOUT, || {
+            let series = query(web, "peermon_node_up")?;
+            (series.len() == 2)
+                .then_some(())
+                .ok_or(format!("{series:?}"))
+        })?;
+
+        let expressions = expressions()?;
+        ensure!(!expressions.is_empty());
+        for expression in expressions {
+            wait_for(&expression, TIMEOUT, || {
+                let series = query(web, &expression)?;
+                let is_finite = |series: &Value| {
+                    let value = series["value"][1].as_str().and_then(|v| v.parse().ok());
+                    value.is_some_and(f64::is_finite)
+                };
+                (series.len() == 1 && series.iter().all(is_finite))
+                    .then_some(())
+                    .ok_or(format!("{series:?}"))
+            })?;
+        }
+        Ok(())
+    });
+}
