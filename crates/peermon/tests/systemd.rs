@@ -1,10 +1,15 @@
 //! Tests the packaged unit with systemd running as PID 1 in a container.
 
+#[path = "systemd/fleet.rs"]
+mod fleet;
+#[path = "systemd/packages.rs"]
+mod packages;
+
 use anyhow::{Context, Result, ensure};
 use peermon_settings::Token;
 use peermon_testbed::{TestDir, Testbed, require_program, wait_for};
 use rustix::process::{Pid, Signal, kill_process};
-use std::fs;
+use std::fs::{self, File};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -12,22 +17,47 @@ use std::time::Duration;
 /// Generous enough for a heavily loaded machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+const PACKAGING: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../packaging");
+
+/// Runs [`BOOT_SCRIPT`] in a new cgroup, which systemd does not share with other containers, and
+/// removes the cgroup afterwards.
+const CGROUP_SCRIPT: &str = r#"
+set -e
+boot=$1 dir=$2
+shift
+mount -t cgroup2 cgroup2 "$dir/cgroup"
+cgroup=$(mktemp -d "$dir/cgroup/container-XXXXXX")
+trap 'find "$cgroup" -depth -type d -delete' EXIT
+(
+    echo 0 > "$cgroup/cgroup.procs"
+    exec unshare --mount --pid --fork --uts --ipc --cgroup --kill-child bash -c "$boot" boot "$@"
+)
+"#;
+
 /// Builds an in-memory overlay of the host's root file system and executes systemd in it.
 const BOOT_SCRIPT: &str = r#"
 set -e
-dir=$1 unit=$2 users=$3 program=$4
+dir=$1 name=$2 packaging=$3 program=$4
 mount --make-rprivate /
 mount -t tmpfs tmpfs "$dir"
 mkdir "$dir/upper" "$dir/work" "$dir/root"
 mount -t overlay overlay -o "lowerdir=/,upperdir=$dir/upper,workdir=$dir/work" "$dir/root"
 cd "$dir/root"
-cp "$unit" etc/systemd/system/peermon.service
-rm -f usr/bin/peermon
-cp "$program" usr/bin/peermon
-systemd-sysusers --root=. "$users"
-echo 0123456789abcdef0123456789abcdef > etc/machine-id
-printf '[Unit]\nDefaultDependencies=no\nWants=peermon.service\n' > etc/systemd/system/only.target
+# Leave out the host's services and its own installation of peermon.
+rm -rf etc/systemd/system/* usr/sbin/policy-rc.d usr/bin/peermon {etc,var/lib}/peermon
+printf '[Unit]\nWants=sysinit.target\n' > etc/systemd/system/only.target
+if [ -n "$program" ]; then
+    cp "$packaging/peermon.service" etc/systemd/system
+    cp "$program" usr/bin/peermon
+    systemd-sysusers --root=. "$packaging/peermon.sysusers"
+    echo Wants=peermon.service >> etc/systemd/system/only.target
+fi
+rm -f var/lib/man-db/auto-update # indexing all manual pages is slow
+tr -d - < /proc/sys/kernel/random/uuid > etc/machine-id
+echo "$name" > etc/hostname
+hostname "$name"
 mount -t proc proc proc
+mount --bind -o ro proc/sys proc/sys
 mount -t sysfs -o ro sysfs sys
 mount -t cgroup2 cgroup2 sys/fs/cgroup
 mount -t tmpfs tmpfs run
@@ -48,52 +78,68 @@ exec chroot . /bin/bash -c 'umount --lazy /mnt &&
 
 /// A running systemd container, killed on drop.
 struct Container {
-    /// `unshare`, whose only child is systemd.
+    /// Runs [`CGROUP_SCRIPT`]. Its only grandchild is systemd.
     unshare: Child,
 }
 
 impl Container {
+    /// Starts a container without a network, in which the unit runs the binary under test.
     fn new(directory: &TestDir) -> Result<Container> {
-        let root = directory.path().join("booted");
-        fs::create_dir(&root).context("creating the container root")?;
-        let packaging = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../packaging");
         let mut unshare = Command::new("unshare");
-        unshare.args([
-            "--mount",
-            "--pid",
-            "--fork",
-            "--uts",
-            "--ipc",
-            "--net",
-            "--cgroup",
-            "--kill-child",
-            "bash",
-            "-c",
-            BOOT_SCRIPT,
-            "boot",
-        ]);
+        unshare.arg("--net");
+        Container::boot(unshare, directory, "node", env!("CARGO_BIN_EXE_peermon"))
+    }
+
+    /// Starts a container with an `unshare` command. If `program` is empty, nothing is installed.
+    fn boot(
+        mut unshare: Command,
+        directory: &TestDir,
+        name: &str,
+        program: &str,
+    ) -> Result<Container> {
+        let root = directory.path().join(name);
+        fs::create_dir_all(root.join("cgroup")).context("creating the container root")?;
         unshare
+            .args(["--mount", "--cgroup", "bash", "-c", CGROUP_SCRIPT])
+            .args(["cgroup", BOOT_SCRIPT])
             .arg(root)
-            .arg(packaging.join("peermon.service"))
-            .arg(packaging.join("peermon.sysusers"));
-        unshare
-            .arg(env!("CARGO_BIN_EXE_peermon"))
+            .args([name, PACKAGING, program])
             .stdin(Stdio::null());
-        Ok(Container {
+        let container = Container {
             unshare: unshare.spawn().context("unshare")?,
-        })
+        };
+        // Until systemd runs, commands would still see the host's root file system.
+        wait_for("the container to boot", TIMEOUT, || {
+            container.run(&["systemctl", "is-active", "only.target"])?;
+            Ok(())
+        })?;
+        Ok(container)
     }
 
     /// Returns systemd's PID in the host's namespace.
     fn init_pid(&self) -> Result<i32, String> {
-        let id = self.unshare.id();
-        let children = fs::read_to_string(format!("/proc/{id}/task/{id}/children"))
-            .map_err(|e| e.to_string())?;
-        children
-            .split_whitespace()
-            .next()
-            .and_then(|pid| pid.parse().ok())
+        let child = |id: i32| -> Option<i32> {
+            let children = fs::read_to_string(format!("/proc/{id}/task/{id}/children")).ok()?;
+            children.split_whitespace().next()?.parse().ok()
+        };
+        child(self.unshare.id().cast_signed())
+            .and_then(child)
             .ok_or("systemd has not started".into())
+    }
+
+    /// Runs a Bash script in the container, stopping at the first failure.
+    fn shell(&self, script: &str) -> Result<String> {
+        let traced = format!("trap 'echo \"failed: $BASH_COMMAND\"' ERR\n{script}");
+        self.run(&["bash", "-eo", "pipefail", "-c", &traced])
+            .map_err(anyhow::Error::msg)
+    }
+
+    /// Copies a file to `/tmp/NAME` in the container.
+    fn upload(&self, file: &Path, name: &str) -> Result<()> {
+        let pid = self.init_pid().map_err(anyhow::Error::msg)?;
+        let mut copy = File::create(format!("/proc/{pid}/root/tmp/{name}"))?;
+        std::io::copy(&mut File::open(file)?, &mut copy)?;
+        Ok(())
     }
 
     /// Runs a command in the container as root and returns its output.
