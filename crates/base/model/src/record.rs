@@ -67,7 +67,7 @@ impl Extension {
     pub const SERVICES: Extension = Extension(7);
     /// A summary of the targets that the node polls.
     pub const TARGETS: Extension = Extension(8);
-    /// The nodes that a batch scheduler has allocated or drained.
+    /// The reason why a batch scheduler has reserved the node, in UTF-8.
     pub const SCHEDULER: Extension = Extension(9);
 }
 
