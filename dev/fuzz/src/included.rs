@@ -1,6 +1,7 @@
 //! Source files of parsers that are private, or whose crates have large dependencies.
 
 #![allow(dead_code, unreachable_pub, unused_imports)]
+#![cfg_attr(test, allow(clippy::unwrap_used))]
 
 #[path = "../../../crates/frontends/fuse/src/control.rs"]
 pub(crate) mod control;

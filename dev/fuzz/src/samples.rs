@@ -32,7 +32,8 @@ pub(crate) fn points(round: u32) -> Vec<Point> {
         ("app.queue", Some(("queue", "mail")), Kind::Gauge),
         ("app.queue", Some(("queue", "render")), Kind::Gauge),
     ];
-    let point = |((metric, label, kind), id): ((&str, Option<(&str, &str)>, Kind), u32)| Point {
+    type Definition = (&'static str, Option<(&'static str, &'static str)>, Kind);
+    let point = |((metric, label, kind), id): (Definition, u32)| Point {
         series: Arc::new(Series {
             id: SeriesId(id.into()),
             key: SeriesKey {

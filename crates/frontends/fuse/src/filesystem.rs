@@ -170,7 +170,7 @@ impl Filesystem for ClusterFs {
             Some(parent @ (Directory::Channels | Directory::Targets)) => {
                 self.defer(&self.requests, move |state| {
                     state.reply_entry(state.tree.lookup(&parent, &name), reply);
-                })
+                });
             }
             Some(parent) => self
                 .state
