@@ -69,6 +69,12 @@ impl Extension {
     pub const TARGETS: Extension = Extension(8);
     /// The reason why a batch scheduler has reserved the node, in UTF-8.
     pub const SCHEDULER: Extension = Extension(9);
+    /// The UDP port of the node's STAMP reflector, in network byte order.
+    pub const REFLECTOR: Extension = Extension(10);
+    /// Present if the node neither offers nor holds replicas of history.
+    pub const NO_REPLICAS: Extension = Extension(11);
+    /// The node's progress in a rollout. Absent if the node has updates disabled.
+    pub const UPDATES: Extension = Extension(12);
 }
 
 /// A node's signed description of itself: identity, addresses, facts and notices.

@@ -17,6 +17,7 @@ mod why;
 mod worker;
 
 use config::Config;
+use peermon_model::Extension;
 use peermon_model::{Selector, Timestamp};
 use peermon_runtime::{Context, Feature, Section, now};
 use worker::Worker;
@@ -42,7 +43,7 @@ fn start(cx: &Context) {
             return replica::start(cx, &worker, ticks);
         }
     }
-    cx.host.advertise(ring::NO_REPLICAS, Some(Vec::new()));
+    cx.host.advertise(Extension::NO_REPLICAS, Some(Vec::new()));
 }
 
 /// Converts to the store's Unix seconds, rounding down.

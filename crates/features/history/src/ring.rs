@@ -7,8 +7,6 @@ use peermon_model::{Extension, NodeEntry, NodeId, Snapshot, rendezvous};
 use peermon_runtime::is_live;
 use std::collections::BTreeSet;
 
-/// Advertised by nodes that neither offer nor hold replicas.
-pub(crate) const NO_REPLICAS: Extension = Extension(23);
 /// The number of copies.
 const REPLICAS: usize = 2;
 /// Successors to search for a copy, which allows for nodes that have joined since it was made.
@@ -67,7 +65,9 @@ pub(crate) fn live_nodes(table: &Snapshot) -> Vec<NodeId> {
 fn order(table: &Snapshot) -> Vec<&NodeEntry> {
     let records = table.nodes.iter().map(|node| &node.record);
     let ids = records
-        .filter(|record| !record.listen_only && !record.extensions.contains_key(&NO_REPLICAS))
+        .filter(|record| {
+            !record.listen_only && !record.extensions.contains_key(&Extension::NO_REPLICAS)
+        })
         .map(|record| record.id);
     let ranked = rendezvous::rank("history", ids);
     let mut ring: Vec<_> = ranked.iter().filter_map(|id| table.node(id)).collect();

@@ -20,8 +20,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Holds the UDP port of a node's reflector, in network byte order.
-const REFLECTOR: Extension = Extension(16);
 const PREFIX: &str = "path/mesh/";
 const SCHEDULES_MAX: usize = 16;
 /// Peers that a node probes per schedule, so that total traffic grows linearly.
@@ -194,8 +192,10 @@ impl Mesh {
         let previous = std::mem::replace(current, result.ok().flatten());
         let port = current.as_ref().map(|reflector| reflector.port());
         if port != previous.map(|reflector| reflector.port()) {
-            cx.host
-                .advertise(REFLECTOR, port.map(|port| port.to_be_bytes().into()));
+            cx.host.advertise(
+                Extension::REFLECTOR,
+                port.map(|port| port.to_be_bytes().into()),
+            );
         }
     }
 
@@ -350,7 +350,11 @@ fn one_per_zone<'a>(
 }
 
 fn reflector_of(node: &NodeEntry) -> Option<SocketAddr> {
-    let port = node.record.extensions.get(&REFLECTOR)?.first_chunk()?;
+    let port = node
+        .record
+        .extensions
+        .get(&Extension::REFLECTOR)?
+        .first_chunk()?;
     Some(SocketAddr::new(
         node.record.addresses.first()?.ip(),
         u16::from_be_bytes(*port),

@@ -2,7 +2,7 @@
 
 use crate::api::UpdatePhase;
 use crate::release::Release;
-use crate::rollout::{Report, Rollout, UPDATES};
+use crate::rollout::{Report, Rollout};
 use crate::store::{Attempt, Failure, Origin, State};
 use crate::{Updater, apply, download, executable, health, launch, lock};
 use peermon_api::{Call, Error, JournalEvent, Route};
@@ -243,7 +243,10 @@ async fn give_up(updater: &Updater, rollout: u64, reason: String) {
 
 fn advertise_idle(updater: &Updater) {
     if updater.config().keys.is_empty() {
-        return updater.cx.host.advertise(UPDATES, None);
+        return updater
+            .cx
+            .host
+            .advertise(peermon_model::Extension::UPDATES, None);
     }
     let failed = lock(&updater.failure).as_ref().map(|f| f.rollout);
     advertise(updater, failed.map(|id| (id, UpdatePhase::Failed)));

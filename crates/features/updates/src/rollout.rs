@@ -11,8 +11,6 @@ use std::time::Duration;
 
 /// The key of the cluster setting.
 pub(crate) const KEY: &str = "update/rollout";
-/// Holds a [`Report`]. Absent if the node has updates disabled.
-pub(crate) const UPDATES: Extension = Extension(24);
 /// Keeps the plan within the size limit of a setting.
 pub(crate) const NODES_MAX: usize = 2_800;
 /// A node that is missing from the table this long after the daemon started has been removed.
@@ -124,11 +122,12 @@ impl Rollout {
 
 impl Report {
     pub(crate) fn of(node: &NodeEntry) -> Option<Report> {
-        serde_json::from_slice(node.record.extensions.get(&UPDATES)?).ok()
+        serde_json::from_slice(node.record.extensions.get(&Extension::UPDATES)?).ok()
     }
 
     pub(crate) fn advertise(&self, cx: &Context) {
-        cx.host.advertise(UPDATES, serde_json::to_vec(self).ok());
+        cx.host
+            .advertise(Extension::UPDATES, serde_json::to_vec(self).ok());
     }
 }
 
