@@ -55,20 +55,35 @@
 //! ```
 
 mod bitset;
+mod clock;
 mod config;
+mod context;
 mod counters;
 mod engine;
+mod ids;
+mod keys;
+mod link;
+mod members;
+mod outbox;
+mod overlay;
+mod pace;
 mod prefetch;
+mod protocol;
 mod rng;
+#[cfg(test)]
+mod testing;
 mod time;
+mod waves;
 mod wire;
+mod zones;
 
 pub use config::{Config, PERIODS};
 pub use counters::Counters;
-pub use engine::{
-    ClaimError, ClockInfo, Deadbands, Destination, Engine, Event, LinkInfo, LinkRole, MemberRef,
-    PaceInfo, SendError, SharedRecords, SignedRecord, Transmit,
-};
+pub use engine::{ClockInfo, Engine, LinkInfo, LinkRole, MemberRef};
+pub use members::SignedRecord;
+pub use outbox::{Destination, Event, SendError, Transmit};
+pub use pace::PaceInfo;
+pub use protocol::{claims::ClaimError, publisher::Deadbands, records::SharedRecords};
 pub use time::{ClusterTime, Version};
 pub use wire::packet::{VERSION as PROTOCOL_VERSION, datagram_version};
 pub use wire::record::EXTENSION_BYTES_MAX;

@@ -2,6 +2,7 @@
 
 use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 use rand_xoshiro::{SplitMix64, Xoshiro256PlusPlus};
+use std::time::Duration;
 
 /// The xoshiro256++ generator (Blackman and Vigna). Not cryptographically secure.
 #[derive(Clone, Debug)]
@@ -28,6 +29,21 @@ impl Rng {
     /// Returns a number in `0..n`, or 0 if `n` is 0.
     pub(crate) fn below(&mut self, n: usize) -> usize {
         ((u128::from(self.next()) * n as u128) >> 64) as usize
+    }
+
+    /// Returns a random item, or `None` without advancing the generator if there is none.
+    pub(crate) fn choose<T: Copy>(&mut self, items: &[T]) -> Option<T> {
+        (!items.is_empty()).then(|| items[self.below(items.len())])
+    }
+
+    /// Returns a duration below `max`.
+    pub(crate) fn jitter(&mut self, max: Duration) -> Duration {
+        Duration::from_micros(self.below(max.as_micros() as usize) as u64)
+    }
+
+    /// Returns a batching delay of `delay.0` plus uniform jitter below `delay.1`.
+    pub(crate) fn jittered(&mut self, delay: (Duration, Duration)) -> Duration {
+        delay.0 + delay.1.mul_f64(self.below(256) as f64 / 256.0)
     }
 }
 

@@ -64,6 +64,15 @@ impl Version {
         versions.fold(Version::NONE, |a, b| if b.newer_than(a) { b } else { a })
     }
 
+    /// Returns `self` if it is newer than `floor`, or else the version that follows `floor`.
+    pub(crate) fn or_after(self, floor: Version) -> Version {
+        if self.newer_than(floor) {
+            self
+        } else {
+            floor.later(1)
+        }
+    }
+
     /// Returns the ticks from `other` to `self`, negative if `other` is newer.
     pub fn ticks_since(self, other: Version) -> i32 {
         self.0.wrapping_sub(other.0) as i32

@@ -1,36 +1,216 @@
-//! The receive path for link packets: decryption, acknowledgements, timestamps and section
-//! dispatch.
+//! Decrypts received datagrams and routes their contents to the components.
 
-use super::link::{HandleMapping, SentPacket};
-use super::members::LOCAL;
-use super::records::HANDLES_MAX;
-use super::{Engine, Version, consts};
-use crate::prefetch::prefetch;
-use crate::time::ClusterTime;
+use super::Engine;
+use crate::config::consts;
+use crate::ids::{HANDLES_MAX, Handle, LOCAL, LOCAL_ZONE, LinkId, ZoneIndex};
+use crate::link::dictionary::HandleMapping;
+use crate::pace::PeerPace;
+use crate::protocol::join::{Handshake, Offer, is_busy};
+use crate::protocol::records::{self, ReceivedRecord};
+use crate::protocol::{Section, anti_entropy, detector, trees};
+use crate::time::Version;
 use crate::wire::packet::{
-    self, HandleDeltas, Kind, LINK_HEADER, LinkPreamble, Suspicion, section,
+    self, HELLO_HEADER, HandleDeltas, Header, HeaderError, Hello, Kind, LINK_HEADER, LinkPreamble,
+    SenderInfo, read_summary, section,
 };
-use crate::wire::rows::RowReader;
+use crate::wire::rows::{Row, RowReader};
 use crate::wire::{Malformed, Reader};
 use peermon_model::{Instant, MemberState};
-use peermon_trust::ReplayWindow;
+use peermon_trust::{HelloKey, NONCE_BYTES, PairKeys, ReplayWindow, SessionIdentity};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// Time gap (2^30 ticks) beyond which old and new versions are no longer safely comparable.
-const VERSION_GAP_MAX: Duration = Duration::from_micros((1 << 30) * 15_625);
-
-/// Upper bound on a link's packets per second at [`Config::rate_max`](crate::Config::rate_max).
-const PACKET_RATE_MAX: u64 = 8_000;
-const ROLLBACK_MAX: Duration = Duration::from_secs(30 * 86_400);
-/// Counters are not skipped beyond this value, which reserves half of their 40-bit range for
-/// packets.
-const COUNTER_SKIP_LIMIT: u64 = 1 << 39;
+/// Number of rows decoded and prefetched together.
+const BATCH_ROWS: usize = 64;
 
 impl Engine {
+    /// Processes a received datagram, decrypting it in place. Invalid datagrams are counted and
+    /// dropped.
+    pub fn handle_datagram(&mut self, now: Instant, from: SocketAddr, datagram: &mut [u8]) {
+        self.cx.counters.rx_datagrams += 1;
+        self.cx.counters.rx_bytes += (datagram.len() + consts::IP_UDP_HEADER_BYTES) as u64;
+
+        let from = SocketAddr::new(from.ip().to_canonical(), from.port());
+        if !self.cx.config.allow.allows(from.ip()) {
+            self.cx.counters.dropped_address += 1;
+            return;
+        }
+
+        match Header::read(datagram) {
+            Err(HeaderError::Truncated) => self.cx.counters.dropped_short += 1,
+            Err(HeaderError::UnsupportedVersion) => self.cx.counters.dropped_version += 1,
+            Ok(Header::Link {
+                kind,
+                ring,
+                key_id: key,
+                tag,
+                counter,
+            }) => {
+                if let Some((link_id, body)) = self.decrypt(now, from, datagram, key, tag, counter)
+                {
+                    self.handle_link_packet(now, link_id, from, kind, ring, key, counter, body);
+                }
+            }
+            Ok(Header::Hello {
+                kind,
+                key_id,
+                nonce,
+            }) => self.handle_connectionless(now, from, kind, key_id, nonce, datagram),
+        }
+    }
+
+    /// Rate-limits, decrypts and dispatches a handshake or probe datagram.
+    fn handle_connectionless(
+        &mut self,
+        now: Instant,
+        from: SocketAddr,
+        kind: Kind,
+        key_id: u8,
+        nonce: [u8; NONCE_BYTES],
+        datagram: &mut [u8],
+    ) {
+        self.joiner.advance_window(now);
+
+        let Some(cluster_key) = self.cx.keys.ring().key(key_id) else {
+            self.cx.counters.dropped_key += 1;
+            return;
+        };
+
+        // Rate limits apply only after authentication, so that junk cannot use them up.
+        let Some(body) = HelloKey::derive(cluster_key).open(nonce, datagram, HELLO_HEADER) else {
+            self.cx.counters.dropped_forged += 1;
+            return;
+        };
+
+        let cx = &mut self.cx;
+        if matches!(kind, Kind::Probe | Kind::ProbeAck) {
+            return self.probes.receive(cx, now, from, kind, key_id, body);
+        }
+        let Ok(hello) = Hello::read(kind, body) else {
+            cx.counters.dropped_malformed += 1;
+            return;
+        };
+        if cx.leaving {
+            return;
+        }
+
+        match self.joiner.handle_hello(cx, now, from, key_id, hello) {
+            Some(Handshake::Offer(offer)) => self.handle_offer(now, from, key_id, &offer),
+            Some(Handshake::Join(sender, signed, wants_table)) => {
+                self.handle_join(now, from, key_id, &sender, wants_table, signed);
+            }
+            None => {}
+        }
+    }
+
+    /// Joins the sender of a valid cookie.
+    fn handle_offer(&mut self, now: Instant, from: SocketAddr, key_id: u8, offer: &Offer) {
+        self.step_clock(now, offer.sender.time);
+        let (members, peer) = (&self.cx.members, offer.sender.identity);
+        let member = members.handle(peer.id.nid());
+        let member = member.filter(|h| members.at(*h).identity() == peer);
+        if self.joiner.accepts(&mut self.cx, now, offer)
+            && let Some(link_id) = self.link_to_sender(now, from, key_id, peer, member)
+            && self
+                .joiner
+                .send_join(&mut self.cx, now, from, key_id, offer)
+        {
+            anti_entropy::start_sync(&mut self.cx, now, link_id, false);
+        }
+    }
+
+    /// Finds or opens the link to the sender of a handshake message, and updates its address.
+    fn link_to_sender(
+        &mut self,
+        now: Instant,
+        from: SocketAddr,
+        key_id: u8,
+        peer: SessionIdentity,
+        member: Option<Handle>,
+    ) -> Option<LinkId> {
+        let existing = self.cx.links.to_session(&peer);
+        let link_id = existing.or_else(|| self.open_link(now, peer, member, from, key_id))?;
+        self.cx.links[link_id].addr = from;
+        Some(link_id)
+    }
+
+    /// Admits a peer that presented a valid cookie, and starts synchronising with it.
+    fn handle_join(
+        &mut self,
+        now: Instant,
+        from: SocketAddr,
+        key_id: u8,
+        sender: &SenderInfo,
+        wants_table: bool,
+        signed: &[u8],
+    ) {
+        let SessionIdentity { id, salt } = sender.identity;
+        let is_sender =
+            |r: &ReceivedRecord| r.signed.record.id == id && r.signed.record.salt == salt;
+        let Some(received) = self.records.decode_record(signed).ok().filter(is_sender) else {
+            self.cx.counters.dropped_record += 1;
+            return;
+        };
+        if sender.identity.id == self.cx.keys.identity().id {
+            return self.records.handle_own(&mut self.cx, now, &received);
+        }
+
+        self.cx.outbox.refill(now);
+        // Accept a repeated join even when busy, because it may have to restart a stalled transfer.
+        let existing = self.cx.links.to_session(&sender.identity);
+        let in_progress = existing.is_some_and(|l| self.cx.links[l].synced.is_some());
+        if wants_table && !in_progress && is_busy(&self.cx, 2) {
+            self.cx.counters.dropped_busy += 1;
+            return;
+        }
+
+        let listener = received.signed.record.listen_only;
+        let mut member = None;
+        if !listener {
+            let Some(handle) = self.apply_record(now, received, None, None) else {
+                return;
+            };
+            member = Some(handle);
+        } else if !self.records.verify_record(&received) {
+            self.cx.counters.dropped_record += 1;
+            return;
+        }
+        self.step_clock(now, sender.time);
+
+        // The table may hold a newer record for this id, from a later session or a cloned machine.
+        let superseded = member.filter(|h| self.cx.members.at(*h).identity() != sender.identity);
+        let member = if superseded.is_some() { None } else { member };
+        let Some(link_id) = self.link_to_sender(now, from, key_id, sender.identity, member) else {
+            return;
+        };
+
+        let link = &mut self.cx.links[link_id];
+        link.session.set_peer_key(key_id);
+        link.listener = listener;
+        link.on_packet_received(now);
+        if let Some(handle) = member {
+            link.bind(handle, self.cx.members.at(handle).zone);
+        }
+
+        // A repeated or replayed join must not trigger another transfer.
+        let is_recent = |at: Instant| now - at < Duration::from_secs(5);
+        if link.synced.is_some_and(is_recent) {
+            return;
+        }
+        link.queue.push_record(LOCAL);
+        if let Some(handle) = superseded {
+            link.queue.push_record(handle);
+        }
+        anti_entropy::start_sync(&mut self.cx, now, link_id, wants_table);
+        if let Some(handle) = member {
+            let is_neighbour = self.cx.overlay.neighbours().contains(&handle);
+            self.cx.links[link_id].ring = is_neighbour && !self.cx.config.listen_only;
+        }
+    }
+
     /// Authenticates and decrypts a packet, and returns its link id and body. A member's first
     /// packet opens a link.
-    pub(super) fn decrypt<'a>(
+    fn decrypt<'a>(
         &mut self,
         now: Instant,
         from: SocketAddr,
@@ -38,69 +218,63 @@ impl Engine {
         key_id: u8,
         tag: u32,
         counter: u64,
-    ) -> Option<(usize, &'a [u8])> {
-        let Some(cluster_key) = self.keyring.key(key_id) else {
-            self.counters.dropped_key += 1;
+    ) -> Option<(LinkId, &'a [u8])> {
+        let Some(cluster_key) = self.cx.keys.ring().key(key_id) else {
+            self.cx.counters.dropped_key += 1;
             return None;
         };
 
-        let local = self.identity;
-        let has_tag = |l: &Option<super::Link>| l.as_ref().is_some_and(|l| l.tag == tag);
-        if let Some(link_id) = self.links.iter().position(has_tag) {
-            let link = self.links[link_id].as_mut().expect("link is open");
-            if !link.replay_window.is_new(counter) {
-                self.counters.dropped_replayed += 1;
+        let local = self.cx.keys.identity();
+        if let Some(link_id) = self.cx.links.with_tag(tag) {
+            let link = &mut self.cx.links[link_id];
+            if !link.session.received().is_new(counter) {
+                self.cx.counters.dropped_replayed += 1;
                 return None;
             }
-            let Some(body) =
-                link.keys(&local, key_id, cluster_key)
-                    .open(counter, datagram, LINK_HEADER)
-            else {
-                self.counters.dropped_forged += 1;
+            let keys = link.session.keys(&local, key_id, cluster_key);
+            let Some(body) = keys.open(counter, datagram, LINK_HEADER) else {
+                self.cx.counters.dropped_forged += 1;
                 return None;
             };
-            link.replay_window.accept(counter);
+            link.session.accept(counter);
             return Some((link_id, body));
         }
 
         // Members whose tags collide (one in 10^5 clusters of 300) communicate through other peers.
-        let handle = self.members.with_tag(tag).find(|handle| *handle != LOCAL);
-        let Some(member) = handle.and_then(|h| self.members.get(h)) else {
-            self.counters.dropped_unknown_sender += 1;
+        let handle = self.cx.members.with_tag(tag).find(|h| *h != LOCAL);
+        let Some(member) = handle.and_then(|h| self.cx.members.get(h)) else {
+            self.cx.counters.dropped_unknown_sender += 1;
             return None;
         };
         if member.replay_floor() > 0
             && !ReplayWindow::starting_at(member.replay_floor()).is_new(counter)
         {
-            self.counters.dropped_replayed += 1;
+            self.cx.counters.dropped_replayed += 1;
             return None;
         }
 
         let peer = member.identity();
-        let Some(body) = peermon_trust::PairKeys::derive(cluster_key, &local, &peer).open(
-            counter,
-            datagram,
-            LINK_HEADER,
-        ) else {
-            self.counters.dropped_forged += 1;
+        let keys = PairKeys::derive(cluster_key, &local, &peer);
+        let Some(body) = keys.open(counter, datagram, LINK_HEADER) else {
+            self.cx.counters.dropped_forged += 1;
             return None;
         };
 
         let was_down = member.state == MemberState::Down;
         let link_id = self.open_link(now, peer, handle, from, key_id)?;
-        self.link(link_id).replay_window.accept(counter);
+        self.cx.links[link_id].session.accept(counter);
         if was_down {
-            self.start_sync(now, link_id, false);
+            anti_entropy::start_sync(&mut self.cx, now, link_id, false);
         }
         Some((link_id, body))
     }
 
     /// Processes a decrypted link packet.
     #[allow(clippy::too_many_arguments)] // The fields of one header.
-    pub(super) fn handle_link_packet(
+    fn handle_link_packet(
         &mut self,
         now: Instant,
-        link_id: usize,
+        link_id: LinkId,
         from: SocketAddr,
         kind: Kind,
         ring: bool,
@@ -110,191 +284,74 @@ impl Engine {
     ) {
         let mut reader = Reader(body);
         let Ok(preamble) = LinkPreamble::read(&mut reader) else {
-            self.counters.dropped_malformed += 1;
+            self.cx.counters.dropped_malformed += 1;
             return;
         };
 
-        let link = self.link(link_id);
-        let newest = counter + 1 == link.replay_window.next();
+        let link = &mut self.cx.links[link_id];
+        let newest = counter + 1 == link.session.received().next();
         if newest {
             // Only the newest packet may update the peer's address and flags.
             link.addr = from;
             if std::mem::replace(&mut link.peer_ring, ring) && !ring && !link.ring {
                 link.cancel_flooded_records();
             }
-            link.peer_key = key_id;
+            link.session.set_peer_key(key_id);
         }
 
-        link.current_packet = counter;
+        link.dict.begin_packet(counter);
         let was_stalled = link.is_stalled();
         link.on_packet_received(now);
         if was_stalled {
             link.flush_by(now + Duration::from_millis(1));
         }
 
-        self.handle_timestamps(now, link_id, &preamble);
-        let was_full = self.link(link_id).unacked.len() >= self.link(link_id).window_size();
-        for sent in self
-            .link(link_id)
-            .on_ack_received(now, preamble.ack, preamble.ack_bitmap)
-        {
-            self.on_packet_acked(link_id, &sent);
+        if let Some(rtt) = link.timestamps.record(now, &self.cx.clock, &preamble) {
+            link.recovery.update_rtt(rtt);
         }
-        if newest {
-            self.fast_retransmit(now, link_id);
-        }
-        let link = self.link(link_id);
-        if was_full && link.unacked.len() < link.window_size() && link.has_work() {
-            link.flush_by(now);
-        }
-
-        if kind == Kind::Ping {
-            self.send_on(now, link_id, Kind::Pong, &[], &[]);
-        }
-        if !reader.is_empty() {
-            self.link(link_id)
-                .schedule_ack(now, packet::is_ack_deferrable(reader));
-            if self
-                .read_sections(now, link_id, preamble.time.version(), reader)
-                .is_err()
-            {
-                self.counters.dropped_malformed += 1;
-            }
-        }
-
-        // A record of a new session may have closed the link.
-        if let Some(link) = self.try_link(link_id)
-            && !link.prunes.is_empty()
-        {
-            link.flush_by(now + consts::PRUNE_DELAY);
-        }
-    }
-
-    /// Updates the RTT estimate and the clock offset from a packet's timestamps.
-    fn handle_timestamps(&mut self, now: Instant, link_id: usize, preamble: &LinkPreamble) {
-        let local_time = self.clock.at(now);
-        let echo_delay = Duration::from_micros(u64::from(preamble.echo_delay) * 16);
-        let rtt = (preamble.echo_delay != u16::MAX).then(|| {
-            let units = ((local_time.0 / 16) as u16)
-                .wrapping_sub(preamble.echo)
-                .wrapping_sub(preamble.echo_delay);
-            Duration::from_micros(u64::from(units) * 16)
-        });
-        // Discard samples that span a clock step, or that wrapped because of a backward slew.
-        let rtt = rtt.filter(|rtt| {
-            *rtt < Duration::from_secs(1)
-                && self
-                    .clock
-                    .is_continuous_since(now.before(echo_delay + *rtt))
-        });
-
-        let link = self.link(link_id);
-        if let Some(rtt) = rtt {
-            let rtt_micros = rtt.as_micros() as i64;
-            link.update_rtt(rtt);
-            link.record_offset(
-                rtt_micros,
-                preamble.time.0 as i64 + rtt_micros / 2 - local_time.0 as i64,
-            );
-        }
-        link.record_echo(preamble.time.0, now);
-
         // Do not add half the RTT here. A paused peer inflates the RTT, and nodes would push each
         // other's clocks forward indefinitely.
         self.step_clock(now, preamble.time);
-    }
+        self.cx.counters.resent += self.cx.links[link_id].on_ack(now, &preamble, newest);
 
-    /// Steps the cluster clock forward if a peer's is far ahead.
-    pub(super) fn step_clock(&mut self, now: Instant, peer_time: ClusterTime) {
-        let step = peer_time.0.saturating_sub(self.clock.at(now).0);
-        if self.clock.step_to(peer_time, now) {
-            self.counters.clock_steps += 1;
-            self.local.send_full_row = true;
-            let step = Duration::from_micros(step);
-            self.reset_versions_after_gap(step);
-            self.skip_counters(step);
-            if step > self.config.remove_after {
-                // Either a suspended VM has resumed or two clusters have merged. Advertise members
-                // again only after hearing from them.
-                self.resumed_at = Some(now);
-            }
-            self.links
-                .iter_mut()
-                .flatten()
-                .for_each(|l| l.offsets.clear());
-            self.schedule_wave(now, Duration::ZERO);
-            self.republish(now);
+        if kind == Kind::Ping {
+            self.cx.send_on(now, link_id, Kind::Pong, &[], &[]);
         }
-    }
-
-    /// Skips the packet counters that could have been used during `step`.
-    ///
-    /// A VM restored from a snapshot has old counters, which peers would reject as replays.
-    fn skip_counters(&mut self, step: Duration) {
-        if self.counter_floor > COUNTER_SKIP_LIMIT {
-            return;
-        }
-        let skipped = step.min(ROLLBACK_MAX).as_secs() * PACKET_RATE_MAX;
-        // Preserve the low 16 bits, which acknowledgements refer to.
-        let skipped = skipped.next_multiple_of(1 << 16);
-        self.counter_floor += skipped;
-        self.links
-            .iter_mut()
-            .flatten()
-            .for_each(|l| l.next_counter += skipped);
-    }
-
-    /// Discards all stored versions after a clock step or pause of about six months, because serial
-    /// numbers compare only within half their range.
-    pub(super) fn reset_versions_after_gap(&mut self, gap: Duration) {
-        if gap < VERSION_GAP_MAX {
-            return;
+        if !reader.is_empty() {
+            let recovery = &mut self.cx.links[link_id].recovery;
+            recovery.schedule_ack(now, packet::is_ack_deferrable(reader));
+            let result = self.read_sections(now, link_id, preamble.time.version(), reader);
+            self.cx.counters.dropped_malformed += u64::from(result.is_err());
         }
 
-        self.removed_version = Version::NONE;
-        for (_, member) in self.members.iter_mut() {
-            member.version = Version::NONE;
-            member.clear_failure_state();
-            member.clear_summary();
-        }
-        self.repair.invalidate_oldest();
-        self.zones.reset_versions();
-        self.links
-            .iter_mut()
-            .flatten()
-            .for_each(super::Link::reset_peer_versions);
-    }
-
-    fn on_packet_acked(&mut self, link_id: usize, sent: &SentPacket) {
-        let link = self.link(link_id);
-        prefetch(sent.rows.iter().map(|r| link.peer_versions.raw(r.0)));
-        for (handle, version) in &sent.rows {
-            link.peer_versions.advance(*handle, *version);
-        }
-        for handle in &sent.dict {
-            link.dict_acked.set(*handle);
+        // A record of a new session may have closed the link.
+        if let Some(link) = self.cx.links.get_mut(link_id)
+            && !link.queue.prunes.is_empty()
+        {
+            link.flush_by(now + consts::PRUNE_DELAY);
         }
     }
 
     fn read_sections(
         &mut self,
         now: Instant,
-        link_id: usize,
+        link_id: LinkId,
         sent_at: Version,
         mut reader: Reader<'_>,
     ) -> Result<(), Malformed> {
         let mut has_new_rows = false;
         let mut rows_read = 0;
-        let serial = self.link(link_id).serial;
+        let serial = self.cx.links[link_id].session.serial();
         let mut exploring: Vec<u16> = Vec::new();
 
         while let Some((kind, body)) = packet::next_section(&mut reader)? {
             if self.is_link_closed(link_id, serial) {
                 return Ok(());
             }
+            let (cx, input) = (&mut self.cx, Section(now, link_id, body));
             match kind {
-                section::DICT => self.read_dict(link_id, body)?,
-                section::RECORD => self.read_record(now, link_id, body)?,
+                section::DICT => cx.links[link_id].dict.read(body, &cx.members)?,
+                section::RECORD => self.read_record(input)?,
                 section::EXPLORE => {
                     let (mut body, mut handles) = (body, HandleDeltas::default());
                     while !body.is_empty() {
@@ -312,118 +369,45 @@ impl Engine {
                         return Err(Malformed("too many rows"));
                     }
                 }
-                section::PRUNE => self.read_prunes(now, link_id, body)?,
-                section::GRAFT => self.read_grafts(now, link_id, body)?,
-                section::SUSPICION => self.read_suspicions(now, link_id, body)?,
-                section::HASH => self.read_hash(now, link_id, body)?,
-                section::SET_QUERY => self.read_set_query(now, link_id, body)?,
-                section::SET_LIST => self.read_set_list(now, link_id, body)?,
-                section::WANT => self.read_want(now, link_id, body)?,
-                section::UNKNOWN => self.read_unknown(now, link_id, body)?,
-                section::CLAIM => self.read_claims(now, link_id, body)?,
-                section::ZONE => self.read_summaries(now, link_id, body)?,
+                section::PRUNE => trees::read_prunes(cx, input)?,
+                section::GRAFT => trees::read_grafts(cx, input)?,
+                section::SUSPICION => self.read_suspicions(input)?,
+                section::HASH => self.read_hash(input)?,
+                section::SET_QUERY => anti_entropy::read_set_query(cx, input)?,
+                section::SET_LIST => anti_entropy::read_set_list(cx, input)?,
+                section::WANT => anti_entropy::read_want(cx, input)?,
+                section::UNKNOWN => anti_entropy::read_unknown(cx, input)?,
+                section::CLAIM => self.claims.read(cx, input)?,
+                section::ZONE => self.read_summaries(input)?,
                 _ => {}
             }
         }
 
         if has_new_rows {
-            let delay = if self.clock.is_locked() {
+            let delay = if self.cx.clock.is_locked() {
                 consts::BATCH_DELAY
             } else {
                 consts::BATCH_DELAY_UNLOCKED
             };
             // Delay even full datagrams. Otherwise long, busy paths would be the fastest and would
             // win when trees are rebuilt.
-            for link in self.links.iter_mut().flatten().filter(|l| l.is_dirty) {
+            for link in self.cx.links.iter_mut().filter(|l| l.queue.has_rows()) {
                 link.flush_by(now + delay);
             }
         }
         Ok(())
     }
 
-    fn read_dict(&mut self, link_id: usize, reader: Reader<'_>) -> Result<(), Malformed> {
-        let entries = reader.list(|r| {
-            Ok((
-                u16::try_from(r.varint()?).map_err(|_| Malformed("handle out of range"))?,
-                r.u64()?,
-            ))
-        })?;
-        prefetch(entries.iter().map(|n| self.link(link_id).raw_mapping(n.0)));
-        self.members.prefetch_by_id(entries.iter().map(|n| n.1));
-        for (peer_handle, session) in entries {
-            // Match the exact session, so that rows of different sessions are never mixed.
-            let mapping = self
-                .members
-                .by_session(session)
-                .map_or(HandleMapping::Pending(session), HandleMapping::Member);
-            self.link(link_id).set_mapping(peer_handle, mapping);
-        }
-        Ok(())
-    }
-
-    /// Resends the dictionary entry, record and full row for each handle that the peer could not
-    /// resolve.
-    fn read_unknown(
-        &mut self,
-        now: Instant,
-        link_id: usize,
-        mut reader: Reader<'_>,
-    ) -> Result<(), Malformed> {
-        let mut handles = HandleDeltas::default();
-        while !reader.is_empty() {
-            let handle = handles.read(&mut reader)?;
-            if let Some(member) = self.members.get(handle) {
-                let current = self.is_current(member, now);
-                let link = self.link(link_id);
-                link.discard_in_flight(handle);
-                link.dict_acked.clear(handle);
-                link.peer_versions.set(handle, Version::NONE);
-                if current {
-                    link.queue_record(handle);
-                    link.queue_row(handle);
-                    link.flush_by(now + consts::URGENT_DELAY);
-                }
-            }
-        }
-        Ok(())
-    }
-
     /// Returns whether the link with this serial was closed, even if its id has been reused.
-    fn is_link_closed(&mut self, link_id: usize, serial: u64) -> bool {
-        self.try_link(link_id).is_none_or(|x| x.serial != serial)
+    fn is_link_closed(&self, link_id: LinkId, serial: u64) -> bool {
+        let link = self.cx.links.get(link_id);
+        link.is_none_or(|l| l.session.serial() != serial)
     }
 
-    fn read_suspicions(
-        &mut self,
-        now: Instant,
-        link_id: usize,
-        mut reader: Reader<'_>,
-    ) -> Result<(), Malformed> {
-        let base = Version(reader.u32()?);
-        let suspicions = reader.list(|r| Suspicion::read(r, base))?;
-        self.members
-            .prefetch_by_id(suspicions.iter().map(|t| t.0.nid));
-        let lookup = |nid: u64, short| {
-            if short {
-                self.members.by_prefix((nid >> 32) as u32)
-            } else {
-                self.members.handle(nid)
-            }
-        };
-        let suspicions: Vec<_> = suspicions
-            .into_iter()
-            .filter_map(|(suspicion, short)| Some((lookup(suspicion.nid, short)?, suspicion)))
-            .collect();
-        for link in self
-            .links
-            .iter()
-            .flatten()
-            .filter(|link| !link.suspicions.is_empty())
-        {
-            prefetch(suspicions.iter().map(|t| link.suspicions.get(t.0)));
-        }
-
-        let serial = self.link(link_id).serial;
+    fn read_suspicions(&mut self, input: Section<'_>) -> Result<(), Malformed> {
+        let Section(now, link_id, reader) = input;
+        let suspicions = detector::read_suspicions(&self.cx, reader)?;
+        let serial = self.cx.links[link_id].session.serial();
         for (handle, suspicion) in suspicions.iter().filter(|t| t.0 != LOCAL) {
             if self.is_link_closed(link_id, serial) {
                 break;
@@ -432,15 +416,136 @@ impl Engine {
         }
 
         // One row refutes all suspicions against the local node.
-        let mut against_local = suspicions
-            .iter()
-            .filter(|t| t.0 == LOCAL)
-            .map(|t| t.1.at)
-            .peekable();
-        if against_local.peek().is_some() {
-            self.refute(now, Version::newest(against_local));
+        let against_local = suspicions.iter().filter(|t| t.0 == LOCAL).map(|t| t.1.at);
+        if suspicions.iter().any(|t| t.0 == LOCAL)
+            && let Some(version) =
+                detector::refutation(&mut self.cx, now, Version::newest(against_local))
+        {
+            self.publish_version(now, version);
         }
         Ok(())
+    }
+
+    fn read_hash(&mut self, input: Section<'_>) -> Result<(), Malformed> {
+        let Section(now, link_id, mut reader) = input;
+        let (cx, hash) = (&mut self.cx, reader.u64()?);
+        if !reader.is_empty() {
+            let (pace, load) = (PeerPace::decode(reader.array()?), cx.load());
+            cx.links[link_id].pace = Some(pace);
+            cx.pace.follow(pace, load, || cx.members.median_budget());
+        }
+        self.anti_entropy.handle_fingerprint(cx, now, link_id, hash);
+        Ok(())
+    }
+
+    fn read_record(&mut self, input: Section<'_>) -> Result<(), Malformed> {
+        let Section(now, link_id, mut reader) = input;
+        let downtime = reader.varint()?.checked_sub(1).map(Duration::from_secs);
+        let mut stored = records::find_duplicate(&self.cx.members, reader.0);
+        if stored.is_none() {
+            match self.records.decode_record(reader.0) {
+                Err(_) => self.cx.counters.dropped_record += 1,
+                Ok(own) if own.signed.record.id == self.record().id => {
+                    self.records.handle_own(&mut self.cx, now, &own);
+                }
+                Ok(other) => stored = self.apply_record(now, other, downtime, Some(link_id)),
+            }
+        }
+
+        if let (Some(handle), Some(link)) = (stored, self.cx.links.get_mut(link_id)) {
+            let session = self.cx.members.at(handle).session_id();
+            link.dict.resolve(session, handle);
+            link.queue.cancel_record(handle);
+        }
+        Ok(())
+    }
+
+    fn read_summaries(&mut self, input: Section<'_>) -> Result<(), Malformed> {
+        let Section(now, link_id, mut reader) = input;
+        let mut handles = HandleDeltas::default();
+        while !reader.is_empty() {
+            let peer_handle = handles.read(&mut reader)?;
+            let version = Version(reader.u32()?);
+            let summary = read_summary(&mut reader)?;
+            let future = version.ticks_since(self.cx.now_version(now)) > consts::FUTURE_TICKS;
+            if let HandleMapping::Member(handle) = self.cx.links[link_id].dict.mapping(peer_handle)
+                && handle != LOCAL
+                && !future
+            {
+                let member = self.cx.members.at_mut(handle);
+                self.cx.zones.apply_summary(member, version, summary);
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies and forwards the rows of one packet, and returns whether any was new.
+    ///
+    /// `exploring` lists the peer's handles whose rows must be flooded.
+    fn receive_rows(
+        &mut self,
+        now: Instant,
+        link_id: LinkId,
+        rows: impl Iterator<Item = Result<Row, Malformed>>,
+        exploring: &[u16],
+    ) -> Result<bool, Malformed> {
+        let mut batch = std::mem::take(&mut self.row_batch);
+
+        let mut result = Ok(());
+        let mut rows = rows
+            .map_while(|row| row.map_err(|e| result = Err(e)).ok())
+            .fuse();
+        loop {
+            batch.clear();
+            batch.extend(rows.by_ref().take(BATCH_ROWS));
+            if batch.is_empty() {
+                break;
+            }
+            trees::prefetch_peer_handles(&self.cx, link_id, batch.iter().map(|row| row.handle));
+            for row in &batch {
+                self.receive_row(now, link_id, row, exploring);
+            }
+        }
+
+        self.row_batch = batch;
+        let has_new_rows = self.trees.forward_rows(&mut self.cx, link_id);
+        result.map(|()| has_new_rows)
+    }
+
+    fn receive_row(&mut self, now: Instant, link_id: LinkId, row: &Row, exploring: &[u16]) {
+        let Some(origin) = self.trees.admit_row(&mut self.cx, now, link_id, row) else {
+            return;
+        };
+        if detector::revives(&self.cx, now, origin, row.version) {
+            self.mark_alive(now, origin);
+        }
+        let cx = &mut self.cx;
+        if !self.trees.store_row(cx, now, link_id, origin, row) {
+            return;
+        }
+
+        detector::handle_row(cx, now, origin);
+        match cx.members.at(origin).zone {
+            LOCAL_ZONE => cx.charge_row(now, row.version),
+            zone_id => self.on_remote_row(now, zone_id, row.version),
+        }
+        let (cx, explores) = (&mut self.cx, exploring.contains(&row.handle));
+        self.trees.adopt_row(cx, link_id, origin, explores);
+    }
+
+    /// Updates a remote zone's rate estimate and staleness after a new row.
+    fn on_remote_row(&mut self, now: Instant, zone_id: ZoneIndex, version: Version) {
+        let cx = &mut self.cx;
+        let (period, wave_start) = (cx.period(), cx.wave_start(now));
+        let fresh = version.age(cx.clock.at(now)) < cx.zones.timeout(zone_id, period);
+        cx.zones.count_row(zone_id, wave_start, period, &cx.members);
+        if cx.zones.on_row(now, zone_id, version, fresh) {
+            // Give the other members' rows time to arrive.
+            for handle in cx.members.peers(|m| m.zone == zone_id && m.is_up()) {
+                cx.members.at_mut(handle).last_heard = now;
+            }
+            self.on_zone_changed(now, zone_id, false);
+        }
     }
 }
 

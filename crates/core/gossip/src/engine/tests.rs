@@ -1,15 +1,21 @@
 //! Engine tests for long time spans, clock jumps and resource limits.
 
-use super::clock::Clock;
-use super::members::LOCAL;
-use super::testing::{TestCluster, address, engine, secs};
-use crate::time::Version;
+use crate::clock::Clock;
+use crate::config::Config;
+use crate::ids::LOCAL;
+use crate::members::Member;
+use crate::testing::{TestCluster, address, engine, engine_with, secs};
+use crate::time::{ClusterTime, Version};
 use peermon_model::MemberState;
-use peermon_trust::{ClusterKey, Keyring, NodeKey};
 use std::time::Duration;
 
 const fn days(n: u64) -> Duration {
     secs(n * 24 * 3600)
+}
+
+fn has_fresh_rows(cluster: &TestCluster, i: usize) -> bool {
+    let nodes = cluster.snapshot(i).nodes;
+    nodes.iter().all(|n| n.age.is_some_and(|age| age < secs(2)))
 }
 
 #[test]
@@ -20,11 +26,7 @@ fn removed_node_can_rejoin_after_a_year() {
     cluster.now += days(2);
     cluster.run(secs(3));
     assert!(
-        cluster
-            .engines
-            .iter()
-            .flatten()
-            .all(|e| e.members.iter().count() == 2),
+        cluster.running().all(|e| e.cx.members.iter().count() == 2),
         "failed node should be removed"
     );
 
@@ -36,14 +38,7 @@ fn removed_node_can_rejoin_after_a_year() {
     cluster.engines[2] = Some(engine(cluster.now, 2, "a", vec![address(0)]));
     cluster.run(secs(15));
     assert!(cluster.is_converged());
-    assert!(
-        cluster
-            .engine(0)
-            .snapshot(cluster.now)
-            .nodes
-            .iter()
-            .all(|n| n.age.is_some_and(|age| age < secs(2)))
-    );
+    assert!(has_fresh_rows(&cluster, 0));
 }
 
 #[test]
@@ -58,34 +53,21 @@ fn nodes_reconnect_after_year_long_pause() {
 fn full_table_still_parses_packets_from_larger_cluster() {
     let mut cluster = TestCluster::new(&["a"; 12]);
     let mut small = engine(cluster.now, 12, "a", vec![address(0)]);
-    small.config.members_max = 3;
+    small.cx.config.members_max = 3;
     cluster.engines.push(Some(small));
     cluster.run(secs(10));
 
     let small = cluster.engine(12);
-    assert_eq!(small.members.len(), 3);
+    assert_eq!(small.cx.members.len(), 3);
     assert_eq!(small.counters().dropped_malformed, 0);
-    assert!(
-        small
-            .snapshot(cluster.now)
-            .nodes
-            .iter()
-            .all(|n| n.age.is_some_and(|age| age < secs(2)))
-    );
+    assert!(has_fresh_rows(&cluster, 12));
 }
 
 #[test]
 fn suspicion_queue_is_bounded_on_blocked_link() {
     let mut cluster = TestCluster::new(&["a"; 6]);
-    let peer = cluster
-        .engine(0)
-        .links
-        .iter()
-        .flatten()
-        .find(|l| l.ring)
-        .and_then(|l| l.member)
-        .expect("node has a ring neighbour");
-    let id = cluster.engine(0).members.at(peer).record().id;
+    let neighbour = cluster.engine(0).cx.links.iter().find(|l| l.ring);
+    let id = neighbour.expect("a ring neighbour").session.peer().id;
     let other = (1..6)
         .find(|i| cluster.engine(*i).record().id == id)
         .expect("neighbour is in the cluster");
@@ -93,24 +75,17 @@ fn suspicion_queue_is_bounded_on_blocked_link() {
     cluster.blocked = vec![(0, other), (other, 0)];
     cluster.run(secs(600));
     assert!(cluster.is_converged(), "one monitor is not a quorum");
-    let longest_queue =
-        |e: &super::Engine| e.links.iter().flatten().map(|l| l.suspicions.len()).max();
-    let max = cluster
-        .engines
-        .iter()
-        .flatten()
-        .filter_map(longest_queue)
-        .max();
+    let links = cluster.running().flat_map(|e| e.cx.links.iter());
+    let max = links.map(|l| l.queue.suspicions.len()).max();
     assert!(max.is_some_and(|n| n <= 256), "{max:?}");
 }
 
 #[test]
 fn zone_is_removed_when_all_members_leave() {
     let mut cluster = TestCluster::new(&["a", "a", "b", "b"]);
-    let zones = |cluster: &TestCluster| cluster.engine(0).snapshot(cluster.now).zones.len();
+    let zones = |cluster: &TestCluster| cluster.snapshot(0).zones.len();
     cluster.run_until(secs(10), "zone summary arrives", |c| {
-        c.engine(0)
-            .snapshot(c.now)
+        c.snapshot(0)
             .zones
             .iter()
             .all(|z| z.is_local || z.summary.is_some())
@@ -123,14 +98,8 @@ fn zone_is_removed_when_all_members_leave() {
         cluster.run(secs(1));
         cluster.engines[i] = None;
     }
-    let departed = |c: &TestCluster| {
-        c.engine(0)
-            .members
-            .iter()
-            .filter(|(_, m)| m.state == MemberState::Left)
-            .count()
-    };
-    assert_eq!(departed(&cluster), 2);
+    let departed = |m: &Member| m.state == MemberState::Left;
+    assert_eq!(cluster.engine(0).cx.members.peers(departed).len(), 2);
     cluster.run_until(secs(10), "the zone is gone", |c| zones(c) == 1);
 }
 
@@ -140,10 +109,7 @@ fn zones_stay_fresh_after_merging_with_older_cluster() {
     // A single-node cluster whose clock is 400 days ahead.
     let start = cluster.now;
     let mut older = engine(start, 4, "a", vec![]);
-    older.step_clock(
-        start,
-        crate::time::ClusterTime(days(400).as_micros() as u64),
-    );
+    older.step_clock(start, ClusterTime(days(400).as_micros() as u64));
     cluster.engines.push(Some(older));
     cluster.run(secs(3));
 
@@ -152,17 +118,14 @@ fn zones_stay_fresh_after_merging_with_older_cluster() {
     cluster.run(secs(20));
 
     assert!(cluster.is_converged());
-    for engine in cluster.engines.iter().flatten() {
+    for engine in cluster.running() {
         for zone in engine.snapshot(cluster.now).zones {
             assert!(
                 !zone.stale && zone.age.is_some_and(|age| age < secs(2)),
                 "{zone:?}"
             );
         }
-        assert_ne!(
-            engine.members.at(super::members::LOCAL).version,
-            Version::NONE
-        );
+        assert_ne!(engine.local_version(), Version::NONE);
     }
 }
 
@@ -171,19 +134,12 @@ fn clock_step_does_not_inflate_rtt() {
     let mut cluster = TestCluster::new(&["a"; 6]);
     let (now, ahead) = (cluster.now, Duration::from_millis(700));
     let time = cluster.engine(0).cluster_time(now).0 + ahead.as_micros() as u64;
-    cluster
-        .engine_mut(0)
-        .step_clock(now, crate::time::ClusterTime(time));
+    cluster.engine_mut(0).step_clock(now, ClusterTime(time));
 
     for _ in 0..3_000 {
         cluster.run(Duration::from_millis(1));
-        let longest = cluster
-            .engines
-            .iter()
-            .flatten()
-            .flat_map(|e| e.links.iter().flatten())
-            .filter_map(|l| l.srtt)
-            .max();
+        let links = cluster.running().flat_map(|e| e.cx.links.iter());
+        let longest = links.filter_map(|l| l.recovery.srtt()).max();
         assert!(
             longest.is_some_and(|rtt| rtt < Duration::from_millis(20)),
             "{longest:?} after {:?}",
@@ -203,16 +159,14 @@ fn down_member_expires_despite_node_turnover() {
     for n in 3..9 {
         cluster.now += secs(12 * 3600);
         cluster.run(secs(5));
-        cluster
-            .engines
-            .push(Some(engine(cluster.now, n, "a", vec![address(up[1])])));
+        cluster.start(up[1]);
         cluster.run(secs(5));
         cluster.engines[up.remove(0)] = None;
         up.push(n);
         cluster.run(secs(8));
         assert_eq!(cluster.engine(n).members_up(), 2);
         assert_eq!(
-            cluster.engine(n).members.handle(dead).is_some(),
+            cluster.engine(n).cx.members.handle(dead).is_some(),
             n < 4,
             "after {} half days",
             n - 2
@@ -227,19 +181,12 @@ fn joining_node_learns_downtime_of_members() {
     cluster.engines[2] = None;
     cluster.run(secs(1200));
 
-    cluster
-        .engines
-        .push(Some(engine(cluster.now, 3, "a", vec![address(0)])));
+    cluster.start(0);
     cluster.run(secs(3));
 
     let view_from = |i: usize| {
-        let snapshot = cluster.engine(i).snapshot(cluster.now);
-        let node = snapshot
-            .nodes
-            .iter()
-            .find(|n| n.record.id == dead)
-            .expect("member is in the table")
-            .clone();
+        let snapshot = cluster.snapshot(i);
+        let node = snapshot.node(&dead).expect("member is in the table");
         (node.in_state, node.hidden)
     };
     let ((at_seed, _), (at_joiner, hidden)) = (view_from(0), view_from(3));
@@ -267,50 +214,25 @@ fn returning_zone_is_not_stale() {
     );
     cluster.engine_mut(0).preload(now, time, &[record]);
     cluster.engine_mut(0).maintain_zones(now);
-    assert!(
-        cluster
-            .engine(0)
-            .snapshot(now)
-            .zones
-            .iter()
-            .all(|z| !z.stale)
-    );
+    assert!(cluster.snapshot(0).zones.iter().all(|z| !z.stale));
 }
 
 #[test]
 fn listener_is_never_a_relay() {
     let mut cluster = TestCluster::new(&["a"; 3]);
-    let config = crate::Config {
+    let config = Config {
         seeds: vec![address(0)],
         discovery: false,
         listen_only: true,
-        ..Default::default()
+        ..Config::default()
     };
-    let record = engine(cluster.now, 3, "a", vec![]).record().clone();
-    let (keys, key) = (
-        Keyring::new(1, ClusterKey::new([9; 32])),
-        NodeKey::from_seed(&[4; 32]),
-    );
-    let listener = crate::Engine::new(
-        config,
-        key,
-        keys,
-        record,
-        crate::Deadbands::default(),
-        [77; 32],
-        cluster.now,
-    );
+    let listener = engine_with(cluster.now, 3, "a", config);
     cluster.engines.push(Some(listener));
     cluster.run(secs(5));
 
     cluster.engines[2] = None;
     cluster.run(secs(8));
-    assert_eq!(
-        cluster.engine(3).snapshot(cluster.now).zones[0]
-            .relays
-            .len(),
-        2
-    );
+    assert_eq!(cluster.snapshot(3).zones[0].relays.len(), 2);
 }
 
 #[test]
@@ -318,14 +240,10 @@ fn full_table_evicts_down_member() {
     let mut cluster = TestCluster::new(&["a"; 3]);
     cluster.engines[2] = None;
     cluster.run(secs(8));
+    cluster.start(0);
     cluster
-        .engines
-        .push(Some(engine(cluster.now, 3, "a", vec![address(0)])));
-    cluster
-        .engines
-        .iter_mut()
-        .flatten()
-        .for_each(|e| e.config.members_max = 3);
+        .running_mut()
+        .for_each(|e| e.cx.config.members_max = 3);
     cluster.run(secs(10));
     assert!(cluster.is_converged());
 }
@@ -340,21 +258,14 @@ fn record_of_ended_session_does_not_revive_member() {
     let later = engine(now, 2, "a", vec![]);
     let first = cluster.engine_mut(0);
     let received = first
+        .records
         .decode_record(&later.signed_record().bytes)
         .expect("valid record");
     first.apply_record(now, received, Some(secs(3600)), None);
-    let node = first
-        .snapshot(now)
-        .nodes
-        .into_iter()
-        .find(|n| n.record.id == later.record().id)
-        .expect("member is in the table");
-    assert!(
-        node.state == MemberState::Down && node.in_state >= secs(3600),
-        "{:?} {:?}",
-        node.state,
-        node.in_state
-    );
+    let snapshot = first.snapshot(now);
+    let node = snapshot.node(&later.record().id).expect("a known member");
+    assert_eq!(node.state, MemberState::Down);
+    assert!(node.in_state >= secs(3600), "{:?}", node.in_state);
 }
 
 #[test]
@@ -364,18 +275,16 @@ fn member_evicts_listener_at_link_limit() {
     cluster.run(secs(8));
 
     let now = cluster.now;
-    for engine in cluster.engines.iter_mut().flatten() {
-        let key = engine.keyring.sending();
+    for engine in cluster.running_mut() {
+        let key = engine.keyring().sending();
         for n in 0..=255 {
             let identity = peermon_trust::SessionIdentity {
                 id: peermon_model::NodeId([n; 32]),
                 salt: [n; 16],
             };
             if let Some(link_id) = engine.open_link(now, identity, None, address(99), key) {
-                (
-                    engine.link(link_id).listener,
-                    engine.link(link_id).ever_heard,
-                ) = (true, true);
+                engine.cx.links[link_id].listener = true;
+                engine.cx.links[link_id].on_packet_received(now);
             }
         }
     }
@@ -404,21 +313,15 @@ fn unused_zone_indices_are_reused() {
 fn resumed_vm_does_not_reintroduce_removed_members() {
     let mut cluster = TestCluster::new(&["a"; 14]);
     cluster
-        .engines
-        .iter_mut()
-        .flatten()
-        .for_each(|e| e.config.remove_after = secs(20));
-    let gone = cluster.engine(13).members.at(LOCAL).nid();
+        .running_mut()
+        .for_each(|e| e.cx.config.remove_after = secs(20));
+    let gone = cluster.engine(13).cx.members.at(LOCAL).nid();
     let (saved, since) = (cluster.engines[12].take(), cluster.now);
     cluster.run(secs(5));
     cluster.engines[13] = None;
     cluster.run(secs(50));
     assert!(
-        cluster
-            .engines
-            .iter()
-            .flatten()
-            .all(|e| e.members.len() == 12),
+        cluster.running().all(|e| e.cx.members.len() == 12),
         "both nodes should be removed"
     );
 
@@ -426,7 +329,7 @@ fn resumed_vm_does_not_reintroduce_removed_members() {
     cluster.clock_lag = Some((12, cluster.now - since));
     for _ in 0..150 {
         cluster.run(Duration::from_millis(100));
-        let knows_removed = |i: usize| cluster.engine(i).members.handle(gone).is_some();
+        let knows_removed = |i: usize| cluster.engine(i).cx.members.handle(gone).is_some();
         assert!(!(0..12).any(knows_removed));
     }
     assert!(cluster.is_converged());
@@ -440,12 +343,9 @@ fn vm_restored_from_snapshot_stays_alive() {
 
     let now = cluster.now;
     let restored = cluster.engine_mut(4);
-    restored.clock = Clock::new(now);
-    restored
-        .links
-        .iter_mut()
-        .flatten()
-        .for_each(|l| l.next_counter = 1);
+    restored.cx.clock = Clock::new(now);
+    let links = restored.cx.links.iter_mut();
+    links.for_each(|l| l.session.rewind());
 
     cluster.run(secs(3));
     for _ in 0..100 {
@@ -459,30 +359,20 @@ fn vm_restored_from_snapshot_stays_alive() {
 fn neighbours_reconnect_after_both_change_address() {
     let mut cluster = TestCluster::new(&["a"; 3]);
     for i in 0..2 {
-        cluster
-            .engine_mut(i)
-            .links
-            .iter_mut()
-            .flatten()
-            .for_each(|l| l.addr = address(99));
+        let links = cluster.engine_mut(i).cx.links.iter_mut();
+        links.for_each(|l| l.addr = address(99));
     }
     cluster.run(secs(5));
     for i in 0..2 {
-        assert!(
-            cluster
-                .engine(i)
-                .links
-                .iter()
-                .flatten()
-                .all(|l| l.addr != address(99))
-        );
+        let links = &cluster.engine(i).cx.links;
+        assert!(links.iter().all(|l| l.addr != address(99)));
     }
 }
 
 #[test]
 fn refreshed_snapshot_equals_new_snapshot() {
     let mut cluster = TestCluster::new(&["a", "a", "a", "b"]);
-    cluster.engine_mut(0).config.remove_after = secs(6);
+    cluster.engine_mut(0).cx.config.remove_after = secs(6);
     let mut reused = cluster.engine(1).snapshot(cluster.now);
     type Change = fn(&mut TestCluster);
     let changes: [(Change, bool); 6] = [
@@ -507,7 +397,7 @@ fn refreshed_snapshot_equals_new_snapshot() {
         cluster.engine(0).refresh(cluster.now, &mut reused);
         assert_eq!(
             format!("{reused:?}"),
-            format!("{:?}", cluster.engine(0).snapshot(cluster.now)),
+            format!("{:?}", cluster.snapshot(0)),
             "change {n}"
         );
         assert_eq!(

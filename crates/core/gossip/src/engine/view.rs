@@ -1,14 +1,18 @@
 //! Snapshots and other views of the engine's state.
 
 use super::Engine;
-use super::members::{Handle, LOCAL};
-use super::zones::LOCAL_ZONE;
+use crate::counters::Counters;
+use crate::ids::{Handle, LOCAL, LOCAL_ZONE};
+use crate::link::Link;
+use crate::members::{Member, SignedRecord};
+use crate::pace::PaceInfo;
 use crate::prefetch::prefetch;
-use crate::time::Version;
+use crate::time::{ClusterTime, Version};
 use peermon_model::vitals::SLOTS;
 use peermon_model::{
-    Incarnation, Instant, MemberState, NodeEntry, NodeName, Record, Snapshot, Vitals,
+    Incarnation, Instant, MemberState, NodeEntry, NodeId, NodeName, Record, Snapshot, Vitals,
 };
+use peermon_trust::Keyring;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -86,7 +90,7 @@ fn placeholder_entry(record: &Arc<Record>) -> NodeEntry {
 impl Engine {
     /// Returns a snapshot of the cluster table.
     pub fn snapshot(&self, now: Instant) -> Snapshot {
-        let mut snapshot = Snapshot::empty(self.identity.id);
+        let mut snapshot = Snapshot::empty(self.cx.keys.identity().id);
         self.refresh(now, &mut snapshot);
         snapshot
     }
@@ -94,50 +98,40 @@ impl Engine {
     /// Updates a snapshot in place. Several times faster than [`Engine::snapshot`] if no record has
     /// changed.
     pub fn refresh(&self, now: Instant, snapshot: &mut Snapshot) {
-        let clock = self.clock.at(now);
-        let listed = self
-            .members
-            .sorted()
-            .iter()
-            .filter(|(h, _)| self.is_listed(*h));
-        let (mut nodes, generation) = (
-            std::mem::take(&mut snapshot.nodes),
-            self.members.generation(),
-        );
+        let (cx, clock) = (&self.cx, self.cx.clock.at(now));
+        let listed = cx.members.sorted().iter().filter(|(h, _)| cx.is_listed(*h));
+        let (mut nodes, generation) =
+            (std::mem::take(&mut snapshot.nodes), cx.members.generation());
 
         // Prefetch in memory order, because the loop below runs in id order.
-        prefetch(self.members.iter().map(|(_, m)| m.prefetch_hint()));
+        prefetch(self.cx.members.iter().map(|(_, m)| m.prefetch_hint()));
         if snapshot.generation != generation {
             nodes.clear();
-            nodes.reserve_exact(self.members.len());
-            nodes.extend(
-                listed
-                    .clone()
-                    .map(|(h, _)| placeholder_entry(&self.members.at(*h).signed.record)),
-            );
+            nodes.reserve_exact(self.cx.members.len());
+            let members = listed.clone().map(|(h, _)| cx.members.at(*h));
+            nodes.extend(members.map(|m| placeholder_entry(&m.signed.record)));
         }
 
-        let local_period = self.zone_period(LOCAL_ZONE);
+        let local_period = self.cx.period();
         for (node, &(handle, period)) in nodes.iter_mut().zip(listed) {
-            let member = self.members.at(handle);
+            let member = self.cx.members.at(handle);
             node.state = self.visible_state(handle, member);
-            node.period = Duration::from_micros(period.into()).max(if member.zone == LOCAL_ZONE {
-                local_period
-            } else {
-                self.zone_period(member.zone)
-            });
+            let zone_period = self.cx.zones.period(member.zone, local_period);
+            node.period = Duration::from_micros(period.into()).max(zone_period);
             node.vitals = member.codes.into();
             node.previous = member.previous;
             node.age = (member.version != Version::NONE).then(|| member.version.age(clock));
             node.in_state = member.time_in_state(now);
-            node.hidden = !member.is_up() && node.in_state > self.config.hide_after;
+            node.hidden = !member.is_up() && node.in_state > self.cx.config.hide_after;
             node.avoided = None;
         }
 
-        let (zones, claims) = (self.zone_entries(now), self.claim_entries(now));
+        let partial = cx.is_partial();
+        let zones = cx.zones.entries(clock, local_period, partial, &cx.members);
+        let claims = self.claims.claim_entries(cx, now);
         *snapshot = Snapshot {
             taken: now,
-            me: self.identity.id,
+            me: self.cx.keys.identity().id,
             nodes,
             generation,
             zones,
@@ -146,118 +140,94 @@ impl Engine {
         };
     }
 
-    fn visible_state(
-        &self,
-        handle: super::members::Handle,
-        member: &super::members::Member,
-    ) -> MemberState {
+    fn visible_state(&self, handle: Handle, member: &Member) -> MemberState {
         match member.state {
-            _ if handle == LOCAL && self.leaving => MemberState::Left,
-            MemberState::Alive | MemberState::Suspect if self.zones.is_stale(member.zone) => {
+            _ if handle == LOCAL && self.cx.leaving => MemberState::Left,
+            MemberState::Alive | MemberState::Suspect if self.cx.zones.is_stale(member.zone) => {
                 MemberState::Stale
             }
             state => state,
         }
     }
 
-    /// Returns `false` only for the local node when it is a listener.
-    pub(super) fn is_listed(&self, handle: Handle) -> bool {
-        handle != LOCAL || !self.config.listen_only
-    }
-
     /// Returns whether a member is expected to respond. Stale zones are excluded, so that their
     /// nodes are not penalised after a partition heals.
-    fn is_probe_target(&self, handle: Handle, member: &super::members::Member) -> bool {
-        member.is_up() && self.is_listed(handle) && !self.zones.is_stale(member.zone)
+    fn is_probe_target(&self, handle: Handle, member: &Member) -> bool {
+        member.is_up() && self.cx.is_listed(handle) && !self.cx.zones.is_stale(member.zone)
     }
 
     /// Returns when a live member entered its current state, or `None` if it is not up or its zone
     /// is stale.
-    pub fn up_since(&self, id: &peermon_model::NodeId) -> Option<Instant> {
-        let handle = self.members.handle(id.nid())?;
-        let member = self.members.at(handle);
+    pub fn up_since(&self, id: &NodeId) -> Option<Instant> {
+        let handle = self.cx.members.handle(id.nid())?;
+        let member = self.cx.members.at(handle);
         self.is_probe_target(handle, member)
             .then_some(member.state_since)
     }
 
     /// Returns the next live peer after `id` in nid order, wrapping around and skipping stale
     /// zones.
-    pub fn next_up_after(&self, id: &peermon_model::NodeId) -> Option<peermon_model::NodeId> {
-        self.members
-            .next_after(id.nid(), |h, m| h != LOCAL && self.is_probe_target(h, m))
-            .map(|m| m.record().id)
+    pub fn next_up_after(&self, id: &NodeId) -> Option<NodeId> {
+        let is_candidate = |h, m: &Member| h != LOCAL && self.is_probe_target(h, m);
+        let next = self.cx.members.next_after(id.nid(), is_candidate)?;
+        Some(next.record().id)
     }
 
     /// Returns the number of other live members, excluding stale zones.
     pub fn peers_up(&self) -> usize {
-        self.members
-            .iter()
-            .filter(|(h, m)| *h != LOCAL && self.is_probe_target(*h, m))
-            .count()
-    }
-
-    /// Replaces the list of allowed address prefixes.
-    pub fn set_allow(&mut self, allow: peermon_model::AllowList) {
-        self.config.allow = allow;
+        let peers = self.cx.members.iter().filter(|(h, _)| *h != LOCAL);
+        peers.filter(|(h, m)| self.is_probe_target(*h, m)).count()
     }
 
     /// Returns the status of all open links.
     pub fn links(&self, now: Instant) -> Vec<LinkInfo> {
-        let role = |l: &super::Link| match (l.listener, l.ring || l.peer_ring) {
+        let role = |l: &Link| match (l.listener, l.ring || l.peer_ring) {
             (true, _) => LinkRole::Listener,
             (_, true) => LinkRole::Ring,
             _ => LinkRole::Extra,
         };
-        self.links
-            .iter()
-            .flatten()
-            .map(|l| LinkInfo {
-                name: l
-                    .member
-                    .and_then(|h| self.members.get(h))
-                    .map(|m| m.record().name.clone()),
-                short_id: l.peer.id.short(),
-                address: l.addr,
-                rtt: l.srtt,
-                role: role(l),
-                silent: now - l.last_heard,
-                blocked_size: l.black_hole.blocked_size(),
-            })
-            .collect()
+        let name = |h| self.cx.members.at(h).record().name.clone();
+        let info = |l: &Link| LinkInfo {
+            name: l.member.map(name),
+            short_id: l.session.peer().id.short(),
+            address: l.addr,
+            rtt: l.recovery.srtt(),
+            role: role(l),
+            silent: now - l.liveness.last_heard(),
+            blocked_size: l.recovery.blocked_size(),
+        };
+        self.cx.links.iter().map(info).collect()
     }
 
     /// Returns the synchronisation state of the cluster clock.
     pub fn clock(&self) -> ClockInfo {
         ClockInfo {
-            locked: self.clock.is_locked(),
-            error: self.clock.error(),
+            locked: self.cx.clock.is_locked(),
+            error: self.cx.clock.error(),
         }
     }
 
     /// Returns whether peers refuse this node's timestamps, which only a hostile member can cause.
     /// The caller must then create a new engine, whose clock starts again.
     pub fn is_clock_exhausted(&self, now: Instant) -> bool {
-        self.clock.at(now) > crate::time::ClusterTime::MAX
+        self.cx.clock.at(now) > ClusterTime::MAX
     }
 
     /// Returns the cluster time at `now`.
-    pub fn cluster_time(&self, now: Instant) -> crate::time::ClusterTime {
-        self.clock.at(now)
+    pub fn cluster_time(&self, now: Instant) -> ClusterTime {
+        self.cx.clock.at(now)
     }
 
     /// Returns the origin, version and values of every stored row.
-    pub fn rows(
-        &self,
-    ) -> impl Iterator<Item = (peermon_model::NodeId, Version, peermon_model::Vitals)> + '_ {
-        self.members
-            .iter()
-            .filter(|(_, m)| m.version != Version::NONE)
-            .map(|(h, m)| (m.record().id, m.version, self.row_of(h)))
+    pub fn rows(&self) -> impl Iterator<Item = (NodeId, Version, Vitals)> + '_ {
+        let members = self.cx.members.iter().map(|(_, m)| m);
+        let with_row = members.filter(|m| m.version != Version::NONE);
+        with_row.map(|m| (m.record().id, m.version, m.codes.into()))
     }
 
     /// Returns a borrowed view of every member.
     pub fn states(&self) -> impl Iterator<Item = MemberRef<'_>> + '_ {
-        self.members.iter().map(|(_, m)| MemberRef {
+        self.cx.members.iter().map(|(_, m)| MemberRef {
             nid: m.nid(),
             state: m.state,
             incarnation: m.record().incarnation,
@@ -268,34 +238,82 @@ impl Engine {
 
     /// Returns the state and row version of the member with this nid.
     pub fn state_of(&self, nid: u64) -> Option<(MemberState, Version)> {
-        self.members
-            .handle(nid)
-            .map(|h| self.members.at(h))
-            .map(|m| (m.state, m.version))
+        self.cx.members.by_nid(nid).map(|m| (m.state, m.version))
     }
 
     /// Returns the last published row and its version, which is [`Version::NONE`] before the first.
     pub fn local_row(&self) -> (Version, Vitals) {
-        (self.members.at(LOCAL).version, self.row_of(LOCAL))
+        (self.local_version(), self.cx.members.at(LOCAL).codes.into())
     }
 
     /// Returns the version of the last published row.
     pub fn local_version(&self) -> Version {
-        self.members.at(LOCAL).version
-    }
-
-    /// Returns the number of open links.
-    pub fn links_open(&self) -> usize {
-        self.links.iter().flatten().count()
-    }
-
-    /// Returns the seed addresses at which no live member is known.
-    pub fn unreached_seeds(&self) -> Vec<SocketAddr> {
-        self.contacts.unreached_seeds()
+        self.cx.members.at(LOCAL).version
     }
 
     /// Returns the number of live members, including this node unless it is a listener.
     pub fn members_up(&self) -> usize {
-        self.overlay.len() + self.zones.remote_members()
+        self.cx.overlay.len() + self.cx.zones.remote_members()
+    }
+
+    /// Returns the number of open links.
+    pub fn links_open(&self) -> usize {
+        self.cx.links.iter().count()
+    }
+
+    /// Returns the seed addresses at which no live member is known.
+    pub fn unreached_seeds(&self) -> Vec<SocketAddr> {
+        self.joiner.unreached_seeds()
+    }
+
+    /// Returns the protocol counters.
+    pub fn counters(&self) -> &Counters {
+        &self.cx.counters
+    }
+
+    /// Returns the current keyring.
+    pub fn keyring(&self) -> &Keyring {
+        self.cx.keys.ring()
+    }
+
+    /// Returns the publishing period with estimates of traffic and row age.
+    pub fn pace(&self) -> PaceInfo {
+        let budget = self.cx.members.median_budget();
+        self.cx.pace.info(self.cx.load(), budget)
+    }
+
+    /// Returns the current local record.
+    pub fn record(&self) -> &Record {
+        self.cx.record()
+    }
+
+    /// Returns the current local record with its signed encoding.
+    pub fn signed_record(&self) -> &Arc<SignedRecord> {
+        &self.cx.members.at(LOCAL).signed
+    }
+
+    /// Returns whether this node relays rows to other zones.
+    pub fn is_relay(&self) -> bool {
+        self.cx.is_relay()
+    }
+
+    /// Returns whether zones export only the members chosen with [`Engine::set_exports`].
+    pub fn is_partial(&self) -> bool {
+        self.cx.is_partial()
+    }
+
+    /// Returns the export list, or `None` if none is set.
+    pub fn exports(&self) -> Option<Vec<NodeId>> {
+        let handles = self.cx.zones.exports()?.iter();
+        let members = handles.filter_map(|h| self.cx.members.get(*h));
+        Some(members.map(|m| m.record().id).collect())
+    }
+
+    /// Returns whether the caller should call [`Engine::set_summary`] before publishing the next
+    /// row.
+    pub fn wants_summary(&self) -> bool {
+        self.cx.zones.has_remote()
+            && self.cx.zones.relay_index(LOCAL_ZONE, LOCAL) == Some(0)
+            && self.cx.pace.is_summary_round()
     }
 }

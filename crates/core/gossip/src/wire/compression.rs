@@ -1,6 +1,6 @@
 //! DEFLATE with a preset dictionary of common facts, which halves the variable part of a record.
 
-use super::{Malformed, record};
+use super::{Malformed, put_fact};
 use miniz_oxide::deflate::core::{
     CompressorOxide, TDEFLFlush, compress_to_output, create_comp_flags_from_zip_params,
     deflate_flags,
@@ -84,7 +84,7 @@ static DICTIONARY: LazyLock<Vec<u8>> = LazyLock::new(|| {
         let value = text
             .parse()
             .map_or_else(|_| Value::text(text), Value::Number);
-        record::put_fact(&mut out, *code, instance, &value);
+        put_fact(&mut out, *code, instance, &value);
     }
     out
 });

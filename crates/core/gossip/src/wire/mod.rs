@@ -7,6 +7,7 @@ pub(crate) mod record;
 pub(crate) mod rows;
 
 use crate::time::ClusterTime;
+use peermon_model::Value;
 use std::net::{IpAddr, SocketAddr};
 
 /// A parse error in authenticated data.
@@ -147,6 +148,32 @@ pub(crate) fn put_address(out: &mut Vec<u8>, address: &SocketAddr) {
         }
     }
     out.extend_from_slice(&address.port().to_le_bytes());
+}
+
+fn put_fact(out: &mut Vec<u8>, code: u8, instance: &str, value: &Value) {
+    let mut body = Vec::new();
+    put_string(&mut body, instance);
+    match value {
+        Value::Text(t) => {
+            body.push(2);
+            body.extend_from_slice(t.as_bytes());
+        }
+        // Integers below 2^53 convert exactly, and are shorter as varints.
+        Value::Number(n) if *n >= 0.0 && *n < 9e15 && n.fract() == 0.0 => {
+            body.push(1);
+            put_varint(&mut body, *n as u64);
+        }
+        Value::Number(n) => {
+            body.push(0);
+            body.extend_from_slice(&n.to_le_bytes());
+        }
+    }
+
+    if body.len() <= 255 {
+        out.push(code);
+        out.push(body.len() as u8);
+        out.extend_from_slice(&body);
+    }
 }
 
 #[cfg(test)]

@@ -441,7 +441,7 @@ impl Suspicion {
 
 /// A reservation of resources on a node. It is bound to the current sessions of claimant and
 /// target.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Claim {
     /// The claimant's session tag.
     pub(crate) claimant: u32,

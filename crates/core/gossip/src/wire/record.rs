@@ -1,7 +1,7 @@
 //! Encoding and signing of records. Peers forward the signed bytes unchanged.
 
 use super::compression::{UNCOMPRESSED_MAX, deflate, inflate};
-use super::{Malformed, Reader, put_address, put_string, put_varint};
+use super::{Malformed, Reader, put_address, put_fact, put_string};
 use crate::rng::mix;
 use peermon_model::facts::FACTS;
 use peermon_model::{
@@ -154,32 +154,6 @@ fn encode_variable_part(record: &Record, facts: &[Fact]) -> Vec<u8> {
         out.extend_from_slice(value);
     }
     out
-}
-
-pub(super) fn put_fact(out: &mut Vec<u8>, code: u8, instance: &str, value: &Value) {
-    let mut body = Vec::new();
-    put_string(&mut body, instance);
-    match value {
-        Value::Text(t) => {
-            body.push(2);
-            body.extend_from_slice(t.as_bytes());
-        }
-        // Integers below 2^53 convert exactly, and are shorter as varints.
-        Value::Number(n) if *n >= 0.0 && *n < 9e15 && n.fract() == 0.0 => {
-            body.push(1);
-            put_varint(&mut body, *n as u64);
-        }
-        Value::Number(n) => {
-            body.push(0);
-            body.extend_from_slice(&n.to_le_bytes());
-        }
-    }
-
-    if body.len() <= 255 {
-        out.push(code);
-        out.push(body.len() as u8);
-        out.extend_from_slice(&body);
-    }
 }
 
 /// Reads only the id and rank, so that duplicates can be dropped without decoding them.

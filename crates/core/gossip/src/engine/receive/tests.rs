@@ -1,8 +1,8 @@
 //! Robustness against authenticated members that send invalid sections.
 
-use crate::Version;
-use crate::engine::members::tag;
-use crate::engine::testing::{TestCluster, secs};
+use crate::ids::{LinkId, tag};
+use crate::testing::{TestCluster, secs};
+use crate::time::Version;
 use crate::wire::Reader;
 use crate::wire::packet::{self, Suspicion, put_section, section};
 use proptest::prelude::*;
@@ -15,12 +15,12 @@ impl TestCluster {
     /// Delivers `sections` to the first node on one of its links.
     fn inject(&mut self, link: usize, sections: &[u8]) {
         let (now, engine) = (self.now, self.engine_mut(0));
-        let links: Vec<usize> = engine.link_indices().collect();
+        let links: Vec<LinkId> = engine.cx.links.ids().collect();
         // Earlier input may have closed every link.
         if let Some(link_id) = links.get(link % links.len().max(1)) {
             // Parse errors are expected.
             let _malformed =
-                engine.read_sections(now, *link_id, engine.now_version(now), Reader(sections));
+                engine.read_sections(now, *link_id, engine.cx.now_version(now), Reader(sections));
         }
     }
 }
@@ -77,7 +77,7 @@ fn arbitrary_section() -> impl Strategy<Value = (u8, Vec<Fragment>)> {
 
 impl TestCluster {
     fn version(&self, ticks: i8) -> Version {
-        let now = self.engine(0).now_version(self.now);
+        let now = self.engine(0).cx.now_version(self.now);
         Version(now.0.wrapping_add_signed(i32::from(ticks)))
     }
 
@@ -114,13 +114,17 @@ impl TestCluster {
 #[test]
 fn parsing_stops_when_suspicion_closes_the_link() {
     let mut cluster = TestCluster::new(&ZONES);
-    let peer = cluster.engine(0).links[0]
-        .as_ref()
+    let peer = cluster
+        .engine(0)
+        .cx
+        .links
+        .get(LinkId(0))
         .and_then(|l| l.member)
         .expect("link has a member");
     let node_index = |h| {
-        (0..ZONES.len())
-            .find(|i| cluster.engine(0).members.at(h).nid() == cluster.engine(*i).record().id.nid())
+        (0..ZONES.len()).find(|i| {
+            cluster.engine(0).cx.members.at(h).nid() == cluster.engine(*i).record().id.nid()
+        })
     };
     let (peer, other) = (
         node_index(peer).expect("peer is in the cluster"),

@@ -3,12 +3,8 @@
 //! A large partition queues thousands of suspicions on every link. To save memory, the queue stores
 //! only bitmasks that refer to suspicions in the member table.
 
-use super::members::{Handle, entry};
+use crate::ids::{Handle, SuspicionMask, entry};
 use std::collections::VecDeque;
-
-/// A set of suspicions against one member. [`super::members::Member::add_suspicion`] assigns the
-/// bits.
-pub(crate) type SuspicionMask = u8;
 
 /// Suspicions waiting to be sent to one peer.
 #[derive(Debug, Default)]
@@ -86,18 +82,19 @@ mod tests {
 
     #[test]
     fn pop_returns_each_member_once_with_merged_mask() {
+        let [a, b, c, unknown] = [7, 3, 9, 8].map(Handle);
         let mut queue = PendingSuspicions::default();
-        for (handle, mask) in [(7, 1), (3, 1), (7, 2), (9, 4)] {
+        for (handle, mask) in [(a, 1), (b, 1), (a, 2), (c, 4)] {
             queue.push(handle, mask);
         }
-        queue.remove(3, 1);
-        queue.remove(8, 1);
-        assert_eq!(queue.pop(), Some((7, 3)));
-        queue.push_front(7, 2);
-        // Pushing after `remove` puts member 3 in `order` twice.
-        queue.push(3, 4);
+        queue.remove(b, 1);
+        queue.remove(unknown, 1);
+        assert_eq!(queue.pop(), Some((a, 3)));
+        queue.push_front(a, 2);
+        // Pushing after `remove` puts `b` in `order` twice.
+        queue.push(b, 4);
         let rest: Vec<_> = std::iter::from_fn(|| queue.pop()).collect();
-        assert_eq!(rest, [(7, 2), (3, 4), (9, 4)]);
+        assert_eq!(rest, [(a, 2), (b, 4), (c, 4)]);
         assert!(queue.is_empty() && queue.pending.capacity() == 0);
     }
 }

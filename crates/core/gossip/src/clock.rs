@@ -1,11 +1,14 @@
 //! The cluster clock, which nodes synchronise without using wall-clock time.
 //!
 //! A node slews towards its peers and steps forward if a peer is far ahead. When two clusters
-//! merge, the older clock therefore wins, and no clock steps backwards.
+//! merge, the older clock therefore wins, and no clock steps backwards. Offsets are measured
+//! as in NTP's clock filter (RFC 5905), which prefers the sample with the lowest RTT.
 
 use crate::config::consts;
 use crate::time::ClusterTime;
+use crate::wire::packet::LinkPreamble;
 use peermon_model::Instant;
+use std::collections::VecDeque;
 use std::time::Duration;
 
 #[derive(Debug)]
@@ -105,6 +108,73 @@ impl Clock {
     /// Returns the distance from the peers' median, or zero before the first measurement.
     pub(crate) fn error(&self) -> Duration {
         Duration::from_micros(self.error.unsigned_abs())
+    }
+}
+
+/// The timestamps exchanged with one peer.
+#[derive(Debug, Default)]
+pub(crate) struct ClockSamples {
+    echo: Option<(u16, Instant)>,
+    /// Samples of RTT and clock offset (peer minus local) in microseconds, oldest first.
+    offsets: VecDeque<(i64, i64)>,
+}
+
+impl ClockSamples {
+    /// Number of clock offset samples retained.
+    const OFFSETS_MAX: usize = 16;
+
+    /// Returns the peer's last timestamp and the time since it arrived, in units of 16 µs.
+    pub(crate) fn echo(&self, now: Instant) -> (u16, u16) {
+        match self.echo {
+            Some((time, at)) => (
+                time,
+                u16::try_from((now - at).as_micros() / 16).unwrap_or(u16::MAX),
+            ),
+            None => (0, u16::MAX),
+        }
+    }
+
+    /// Records a packet's timestamps, and returns the RTT if they measure it.
+    pub(crate) fn record(
+        &mut self,
+        now: Instant,
+        clock: &Clock,
+        preamble: &LinkPreamble,
+    ) -> Option<Duration> {
+        self.echo = Some(((preamble.time.0 / 16) as u16, now));
+        let local_time = clock.at(now).0;
+        let echo_delay = Duration::from_micros(u64::from(preamble.echo_delay) * 16);
+        let elapsed = ((local_time / 16) as u16).wrapping_sub(preamble.echo);
+        let micros = i64::from(elapsed.wrapping_sub(preamble.echo_delay)) * 16;
+        let rtt = Duration::from_micros(micros as u64);
+        // Discard samples that span a clock step, or that wrapped because of a backward slew.
+        if preamble.echo_delay == u16::MAX
+            || rtt >= Duration::from_secs(1)
+            || !clock.is_continuous_since(now.before(echo_delay + rtt))
+        {
+            return None;
+        }
+
+        if self.offsets.len() >= Self::OFFSETS_MAX {
+            self.offsets.pop_front();
+        }
+        let offset = preamble.time.0 as i64 + micros / 2 - local_time as i64;
+        self.offsets.push_back((micros, offset));
+        Some(rtt)
+    }
+
+    /// Returns the clock offset of the sample with the lowest RTT, in microseconds.
+    pub(crate) fn offset(&self) -> Option<i64> {
+        self.offsets.iter().min_by_key(|o| o.0).map(|o| o.1)
+    }
+
+    /// Corrects the samples after the local clock was slewed by `adjustment`.
+    pub(crate) fn shift(&mut self, adjustment: i64) {
+        self.offsets.iter_mut().for_each(|o| o.1 -= adjustment);
+    }
+
+    pub(crate) fn clear_offsets(&mut self) {
+        self.offsets.clear();
     }
 }
 

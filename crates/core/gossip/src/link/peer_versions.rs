@@ -4,7 +4,7 @@
 //! base. A version more than about 15 minutes behind the newest is dropped, which only causes a
 //! full row to be sent.
 
-use super::members::{Handle, entry};
+use crate::ids::{Handle, entry};
 use crate::time::Version;
 
 /// The peer is not known to have a row.
@@ -17,7 +17,7 @@ const NEWEST: u16 = u16::MAX - 2_048;
 const WRAP_THRESHOLD: i32 = -(1 << 29);
 
 #[derive(Debug, Default)]
-pub(super) struct PeerVersions {
+pub(crate) struct PeerVersions {
     base: Option<Version>,
     /// Ticks after the base, [`NONE`] or [`TOO_OLD`], indexed by handle.
     ticks: Vec<u16>,
@@ -25,12 +25,12 @@ pub(super) struct PeerVersions {
 
 impl PeerVersions {
     /// Reserves capacity for `members` entries.
-    pub(super) fn reserve(&mut self, members: usize) {
+    pub(crate) fn reserve(&mut self, members: usize) {
         self.ticks.reserve_exact(members);
     }
 
     /// Returns the version to use as a delta base, or [`Version::NONE`].
-    pub(super) fn version(&self, handle: Handle) -> Version {
+    pub(crate) fn version(&self, handle: Handle) -> Version {
         match (self.base, self.raw(handle)) {
             (Some(base), ticks) if ticks > TOO_OLD => base.later(ticks.into()),
             _ => Version::NONE,
@@ -38,24 +38,24 @@ impl PeerVersions {
     }
 
     /// Returns whether the peer has a row of any age.
-    pub(super) fn has_any(&self, handle: Handle) -> bool {
+    pub(crate) fn has_any(&self, handle: Handle) -> bool {
         self.raw(handle) != NONE
     }
 
     /// Returns the encoded entry, for [`crate::prefetch::prefetch`].
-    pub(super) fn raw(&self, handle: Handle) -> u16 {
+    pub(crate) fn raw(&self, handle: Handle) -> u16 {
         self.ticks.get(usize::from(handle)).copied().unwrap_or(NONE)
     }
 
     /// Records that the peer has at least `version`.
-    pub(super) fn advance(&mut self, handle: Handle, version: Version) {
+    pub(crate) fn advance(&mut self, handle: Handle, version: Version) {
         let ticks = self.encode(version);
         let stored = entry(&mut self.ticks, handle, NONE);
         *stored = ticks.max(*stored);
     }
 
     /// Records that the peer has exactly `version`.
-    pub(super) fn set(&mut self, handle: Handle, version: Version) {
+    pub(crate) fn set(&mut self, handle: Handle, version: Version) {
         *entry(&mut self.ticks, handle, NONE) = self.encode(version);
     }
 
@@ -92,10 +92,10 @@ mod tests {
     #[test]
     fn year_old_base_does_not_hide_current_version() {
         let (mut versions, now) = (PeerVersions::default(), Version(500));
-        versions.set(1, now.earlier((1 << 31) - 100));
-        versions.advance(2, now);
+        versions.set(Handle(1), now.earlier((1 << 31) - 100));
+        versions.advance(Handle(2), now);
         assert_eq!(
-            (versions.version(1), versions.version(2)),
+            (versions.version(Handle(1)), versions.version(Handle(2))),
             (Version::NONE, now)
         );
     }
@@ -106,7 +106,7 @@ mod tests {
             start in prop_oneof![1..100_000u32, u32::MAX - 100_000..],
             updates in prop::collection::vec(
                 (
-                    0..6u16,
+                    (0..6u16).prop_map(Handle),
                     0..200_000u32,
                     0..18u32,
                     0..100_000u32,
@@ -132,7 +132,7 @@ mod tests {
                 if overwrite || version.newer_than(model[usize::from(handle)]) {
                     model[usize::from(handle)] = version;
                 }
-                for (handle, version) in (0..).zip(model) {
+                for (handle, version) in (0..).map(Handle).zip(model) {
                     let expired = versions.version(handle) == Version::NONE
                         && now.ticks_since(version) > 15 * 60 * 64;
                     prop_assert!(versions.version(handle) == version || expired);

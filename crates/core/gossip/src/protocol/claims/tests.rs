@@ -1,7 +1,18 @@
+//! Claims in small clusters, and the limits on received claims.
+
 use super::*;
-use crate::engine::testing::{TestCluster, address, engine, secs};
+use crate::engine::Engine;
+use crate::testing::{TestCluster, add_peer, address, context, engine, secs};
+use crate::wire::Reader;
 use peermon_trust::NodeKey;
 use proptest::prelude::*;
+
+fn cpus(cpus: f64) -> Resources {
+    Resources {
+        cpus,
+        ..Resources::default()
+    }
+}
 
 impl TestCluster {
     fn id(&self, i: usize) -> NodeId {
@@ -22,10 +33,7 @@ impl TestCluster {
 
     /// Returns the claims in each running node's snapshot.
     fn visible_claims(&self) -> impl Iterator<Item = Vec<ClaimEntry>> + '_ {
-        self.engines
-            .iter()
-            .flatten()
-            .map(|e| e.snapshot(self.now).claims)
+        self.running().map(|e| e.snapshot(self.now).claims)
     }
 
     fn all_see(&self, n: usize) -> bool {
@@ -60,10 +68,7 @@ fn claim_propagates_renews_cancels_and_expires() {
 
     // Two renewals within one tick must still be ordered.
     let now = cluster.now;
-    let reduced = Resources {
-        cpus: 1.0,
-        ..Resources::default()
-    };
+    let reduced = cpus(1.0);
     cluster
         .engine_mut(2)
         .renew_claim(now, number, Some(&reduced), secs(5))
@@ -101,19 +106,9 @@ fn claim_propagates_renews_cancels_and_expires() {
     );
 
     // The tombstone lasts until the claim would have expired.
-    assert!(
-        cluster
-            .engines
-            .iter()
-            .flatten()
-            .all(|e| e.claims.table.len() == 1)
-    );
+    assert!(cluster.running().all(|e| e.claims().table.len() == 1));
     cluster.run_until(secs(6), "tombstone expires", |state| {
-        state
-            .engines
-            .iter()
-            .flatten()
-            .all(|e| e.claims.table.is_empty())
+        state.running().all(|e| e.claims().table.is_empty())
     });
 
     // A claim that is not cancelled expires after its TTL.
@@ -130,16 +125,7 @@ fn claim_propagates_renews_cancels_and_expires() {
 fn replace_reuses_matching_claims_and_cancels_the_rest() {
     let mut cluster = TestCluster::new(&["default"; 8]);
     let (now, ids) = (cluster.now, [3, 4, 5, 6].map(|i| cluster.id(i)));
-    let (small, large) = (
-        Resources {
-            cpus: 1.0,
-            ..Resources::default()
-        },
-        Resources {
-            cpus: 2.0,
-            ..Resources::default()
-        },
-    );
+    let (small, large) = (cpus(1.0), cpus(2.0));
     let bid = cluster
         .engine_mut(2)
         .claim(now, &ids[..3], &small, Duration::from_millis(500))
@@ -191,9 +177,7 @@ fn claim_is_sent_about_once_per_link() {
     let mut cluster = TestCluster::new(&["default"; 12]);
     let sent = |state: &TestCluster| {
         state
-            .engines
-            .iter()
-            .flatten()
+            .running()
             .map(|e| e.counters().claims_sent)
             .sum::<u64>()
     };
@@ -202,13 +186,7 @@ fn claim_is_sent_about_once_per_link() {
     cluster.run(secs(3));
     assert!(cluster.all_see(1));
 
-    let links: usize = cluster
-        .engines
-        .iter()
-        .flatten()
-        .map(Engine::links_open)
-        .sum::<usize>()
-        / 2;
+    let links: usize = cluster.running().map(Engine::links_open).sum::<usize>() / 2;
     let transmissions = sent(&cluster) - before;
     // Both ends of a link occasionally send at the same time.
     assert!(
@@ -242,15 +220,8 @@ fn claims_survive_loss_and_reach_new_members() {
     cluster.run_until(secs(10), "the newcomer sees them", |state| {
         state.all_see(19)
     });
-    let has_tombstone = |state: &TestCluster| {
-        state.engines[6]
-            .as_ref()
-            .is_some_and(|e| e.claims.table.len() == 20)
-    };
-    assert!(
-        has_tombstone(&cluster),
-        "new member should receive the tombstone"
-    );
+    let stored = cluster.engine(6).claims().table.len();
+    assert_eq!(stored, 20, "new member should receive the tombstone");
 }
 
 #[test]
@@ -264,7 +235,7 @@ fn claims_end_with_claimant_or_target_session() {
     cluster.engines[4] = None;
     let (crashed, down) = (cluster.id(4), peermon_model::MemberState::Down);
     cluster.run_until(secs(5), "down", |state| {
-        state.engines.iter().flatten().all(|e| {
+        state.running().all(|e| {
             e.snapshot(state.now)
                 .node(&crashed)
                 .is_some_and(|n| n.state == down)
@@ -301,10 +272,7 @@ fn claims_end_with_claimant_or_target_session() {
 fn local_claims_are_limited() {
     let mut cluster = TestCluster::new(&["default"; 2]);
     let (now, id) = (cluster.now, cluster.id(1));
-    let one_cpu = Resources {
-        cpus: 1.0,
-        ..Resources::default()
-    };
+    let one_cpu = cpus(1.0);
     let unknown = NodeId([3; 32]);
     assert_eq!(
         cluster
@@ -313,7 +281,7 @@ fn local_claims_are_limited() {
         Err(ClaimError::NoSuchNode)
     );
     assert_eq!(
-        cluster.engine_mut(0).snapshot(now).claims.len(),
+        cluster.snapshot(0).claims.len(),
         0,
         "failed request must make no claim"
     );
@@ -360,56 +328,40 @@ fn local_claims_are_limited() {
         .engine_mut(1)
         .claim(now, &[id], &invalid, secs(1_000_000))
         .expect("claim succeeds");
-    let shown = cluster
-        .engine_mut(1)
-        .snapshot(now)
-        .claims
-        .into_iter()
-        .find(|c| c.by == Some(id))
-        .expect("claim is in the snapshot");
+    let mut claims = cluster.snapshot(1).claims.into_iter();
+    let shown = claims.find(|c| c.by == Some(id));
+    let shown = shown.expect("claim is in the snapshot");
     assert_eq!(
         (shown.resources, shown.ttl),
-        (
-            Resources {
-                cpus: 65535.0 / 8.0,
-                mem: 0.0,
-                gpus: 0.0
-            },
-            secs(600)
-        )
+        (cpus(65535.0 / 8.0), secs(600))
     );
 }
 
-/// Returns a two-node cluster and the id of the first node's link.
-fn with_link() -> (TestCluster, usize) {
-    let cluster = TestCluster::new(&["default"; 2]);
-    let link_id = cluster.engines[0]
-        .as_ref()
-        .and_then(|e| e.link_indices().next())
-        .expect("link is open");
-    (cluster, link_id)
+/// Returns an empty claim table, and a context with one link.
+fn with_link() -> (Claims, Context, LinkId) {
+    let mut cx = context();
+    let (_, link_id) = add_peer(&mut cx, 1);
+    (Claims::new(Instant::ZERO), cx, link_id)
 }
 
 #[test]
 fn received_claims_are_limited() {
-    let (mut cluster, link_id) = with_link();
-    let now = cluster.now;
-    let engine = cluster.engine_mut(0);
-    let version = engine.now_version(now);
-    let local_tag = tag(&engine.identity.salt);
-    let mut receive = |claimant: u32, number: u32, version: Version, ttl: u32| {
-        let claim = Claim {
-            claimant,
-            number: number as u16,
-            node: 7,
-            version,
-            ttl,
-            cpus: 8,
-            mem: 0,
-            gpus: 0,
-        };
-        engine.handle_claim(now, link_id, claim);
-        (engine.claims.table.len(), engine.counters.dropped_claims)
+    let (mut table, mut cx, link_id) = with_link();
+    let now = Instant::ZERO + secs(2_000);
+    let version = cx.now_version(now);
+    let local_tag = cx.keys.tag();
+    let claim = |claimant: u32, number: u32, version: Version, ttl: u32| Claim {
+        claimant,
+        number: number as u16,
+        node: 7,
+        version,
+        ttl,
+        cpus: 8,
+        ..Claim::default()
+    };
+    let mut receive = |claimant, number, version, ttl| {
+        table.handle_claim(&mut cx, now, link_id, claim(claimant, number, version, ttl));
+        (table.table.len(), cx.counters.dropped_claims)
     };
 
     assert_eq!(
@@ -438,55 +390,21 @@ fn received_claims_are_limited() {
 
     // Repeated updates of one claim.
     let before = receive(100, 1, version, 640).1;
-    let after = (1..2_000)
-        .map(|n| {
-            receive(
-                100,
-                1,
-                Version(version.0.wrapping_sub(60_000).wrapping_add(n)),
-                70_000,
-            )
-        })
-        .last();
+    let old = |n| version.earlier(60_000).later(n);
+    let after = (1..2_000).map(|n| receive(100, 1, old(n), 70_000)).last();
     assert_eq!(
         after.map(|l| l.1),
         Some(before),
         "older versions are ignored, not counted"
     );
-    engine
-        .claims
-        .updates
-        .insert(100, consts::CLAIM_UPDATES_PER_SECOND);
-    engine.handle_claim(
-        now,
-        link_id,
-        Claim {
-            claimant: 100,
-            number: 1,
-            node: 7,
-            version: Version(version.0 + 1),
-            ttl: 640,
-            cpus: 8,
-            mem: 0,
-            gpus: 0,
-        },
-    );
-    assert_eq!(
-        engine.counters.dropped_claims,
-        before + 1,
-        "rate limit applies"
-    );
+    table.updates.insert(100, consts::CLAIM_UPDATES_PER_SECOND);
+    table.handle_claim(&mut cx, now, link_id, claim(100, 1, version.later(1), 640));
+    assert_eq!(cx.counters.dropped_claims, before + 1, "rate limit applies");
 
     // Claims on unknown nodes are hidden and expire normally.
-    assert_eq!(engine.snapshot(now).claims.len(), 0);
-    cluster.run(secs(12));
-    assert_eq!(
-        (
-            cluster.engine_mut(0).claims.table.len(),
-            cluster.engine_mut(0).claims.updates.len()
-        ),
-        (0, 0)
-    );
+    assert!(table.claim_entries(&cx, now).is_empty());
+    table.maintain_claims(&mut cx, now + secs(12));
+    assert!(table.table.is_empty() && table.updates.is_empty());
 }
 
 proptest! {
@@ -508,11 +426,10 @@ proptest! {
         ),
         bytes in prop::collection::vec(any::<u8>(), 0..300),
     ) {
-        let (mut cluster, link_id) = with_link();
-        let now = cluster.now;
-        let node = tag(&cluster.engine_mut(1).identity.salt);
-        let engine = cluster.engine_mut(0);
-        let now_version = engine.now_version(now);
+        let (mut table, mut cx, link_id) = with_link();
+        let now = Instant::ZERO + secs(2_000);
+        let node = cx.keys.tag();
+        let now_version = cx.now_version(now);
         let mut out = Vec::new();
         for (claimant, number, near, version, ttl, cpus, mem, gpus) in claims {
             let version = if near % 2 == 0 {
@@ -528,23 +445,21 @@ proptest! {
                 ttl,
                 cpus,
                 mem,
-                gpus,
-            }
+                gpus}
             .write(&mut out);
         }
 
-        let _ = engine.read_claims(now, link_id, Reader(&out));
-        let _ = engine.read_claims(now, link_id, Reader(&bytes));
+        let _ = table.read(&mut cx, Section(now, link_id, Reader(&out)));
+        let _ = table.read(&mut cx, Section(now, link_id, Reader(&bytes)));
         prop_assert!(
-            (0..4)
-                .all(|claimant| engine.claims.by_claimant(claimant).count() <= CLAIMS_PER_NODE_MAX)
-                && engine.claims.table.len() <= CLAIMS_MAX
+            (0..4).all(|claimant| table.by_claimant(claimant).count() <= CLAIMS_PER_NODE_MAX)
+                && table.table.len() <= CLAIMS_MAX
         );
-        for claim in engine.snapshot(now).claims {
+        for claim in table.claim_entries(&cx, now) {
             prop_assert!(
                 claim.ttl <= secs(600) && claim.age < claim.ttl && !claim.resources.is_empty()
             );
         }
-        cluster.run(secs(1));
+        table.maintain_claims(&mut cx, now + secs(1));
     }
 }

@@ -1,29 +1,30 @@
-//! The member table, indexed by handle.
+//! The member table, indexed by handle. Members are alive, suspect or down, and a higher
+//! incarnation supersedes a lower one, as in SWIM (Das et al., 2002).
 
-use super::changes::ChangeLog;
-use super::index::Index;
-use super::suspicions::SuspicionMask;
-use super::zones::ZoneIndex;
+mod changes;
+mod index;
+pub(crate) mod rejected;
+
 use crate::config::consts;
+use crate::ids::{
+    Handle, LOCAL, LOCAL_ZONE, LinkId, NO_LINK, SuspicionMask, ZoneIndex, entry, reserve_gradually,
+    tag,
+};
 use crate::prefetch::prefetch;
 use crate::rng::mix;
-use crate::time::Version;
+use crate::time::{Version, ticks};
 use crate::wire::packet::{self, Suspicion, SuspicionLevel};
 use crate::wire::rows::Row;
+use changes::ChangeLog;
+use index::Index;
 use peermon_model::quantity::ABSENT;
 use peermon_model::vitals::SLOTS;
 use peermon_model::{ContentionCodes, Instant, MemberState, Record, ZoneSummary};
 use peermon_trust::SessionIdentity;
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-
-/// An index into the local member table. Each node assigns its own handles.
-pub(crate) type Handle = u16;
-/// The handle of the local node.
-pub(crate) const LOCAL: Handle = 0;
-/// The value of [`Member::parent`] when there is no parent link.
-pub(crate) const NO_LINK: u8 = 255;
 
 /// The monitors that suspect a member, up to a quorum per level.
 #[derive(Clone, Debug)]
@@ -40,10 +41,9 @@ pub(crate) const ZONE_DOWN: SuspicionMask = 1 << (2 * consts::QUORUM);
 
 /// Returns the range of [`Confirmations::reporters`] that belongs to a suspicion level.
 fn level_slots(level: SuspicionLevel) -> std::ops::Range<usize> {
-    if level == SuspicionLevel::Suspect {
-        0..consts::QUORUM
-    } else {
-        consts::QUORUM..2 * consts::QUORUM
+    match level {
+        SuspicionLevel::Suspect => 0..consts::QUORUM,
+        _ => consts::QUORUM..2 * consts::QUORUM,
     }
 }
 
@@ -131,7 +131,7 @@ pub(crate) struct Member {
     /// The contention vitals of the previous row.
     pub(crate) previous: ContentionCodes,
     /// The link that delivers this member's rows.
-    pub(crate) parent: u8,
+    pub(crate) parent: LinkId,
 }
 
 /// A member's reachability and last responding address, packed into one byte.
@@ -139,7 +139,7 @@ pub(crate) struct Member {
 pub(crate) struct ProbeStatus(u8);
 
 impl ProbeStatus {
-    pub(crate) fn new(reachable: Option<bool>, address_index: Option<usize>) -> ProbeStatus {
+    fn new(reachable: Option<bool>, address_index: Option<usize>) -> ProbeStatus {
         let reachable = reachable.map_or(0, |v| 1 + u8::from(v));
         ProbeStatus(reachable + 3 * address_index.map_or(0, |i| i as u8 + 1))
     }
@@ -156,15 +156,11 @@ impl ProbeStatus {
 }
 
 impl Member {
-    pub(crate) fn new(
-        signed: Arc<SignedRecord>,
-        zone: ZoneIndex,
-        state: MemberState,
-        now: Instant,
-    ) -> Self {
+    /// Creates a member that is down.
+    pub(crate) fn new(signed: Arc<SignedRecord>, zone: ZoneIndex, now: Instant) -> Self {
         Member {
             signed,
-            state,
+            state: MemberState::Down,
             state_since: now,
             last_heard: now,
             version: Version::NONE,
@@ -178,13 +174,17 @@ impl Member {
         }
     }
 
+    pub(crate) fn set_state(&mut self, state: MemberState, now: Instant) {
+        (self.state, self.state_since) = (state, now);
+    }
+
     pub(crate) fn nid(&self) -> u64 {
         self.signed.nid
     }
 
     /// Reads a value from each cache line of the entry, for [`prefetch`].
     pub(crate) fn prefetch_hint(&self) -> u64 {
-        u64::from(self.version.0) ^ self.state_since.as_nanos() ^ u64::from(self.parent)
+        u64::from(self.version.0) ^ self.state_since.as_nanos() ^ u64::from(self.parent.0)
     }
 
     pub(crate) fn record(&self) -> &Record {
@@ -234,11 +234,8 @@ impl Member {
 
     /// Returns the time spent in the current state, including downtime reported by peers.
     pub(crate) fn time_in_state(&self, now: Instant) -> Duration {
-        let downtime = if self.is_up() {
-            0
-        } else {
-            self.cold().ext.as_ref().map_or(0, |r| r.prior_downtime)
-        };
+        let ext = self.cold().ext.as_ref().filter(|_| !self.is_up());
+        let downtime = ext.map_or(0, |ext| ext.prior_downtime);
         now - self.state_since + Duration::from_secs(downtime.into())
     }
 
@@ -247,14 +244,6 @@ impl Member {
         if !downtime.is_zero() || self.cold().ext.is_some() {
             self.ext_mut().prior_downtime = u32::try_from(downtime.as_secs()).unwrap_or(u32::MAX);
         }
-    }
-
-    /// Clears all suspicions and the version at which the member was declared down.
-    pub(crate) fn clear_failure_state(&mut self) {
-        if let Some(cold) = &mut self.cold {
-            cold.down_at = Version::NONE;
-        }
-        self.clear_suspicions();
     }
 
     fn ext_mut(&mut self) -> &mut MemberColdExt {
@@ -350,12 +339,8 @@ impl Member {
 
     /// Returns the slot and id of each monitor that suspects the member.
     fn reporters(&self) -> impl Iterator<Item = (usize, u32)> {
-        self.cold()
-            .confirmations
-            .reporters
-            .into_iter()
-            .enumerate()
-            .filter(|(i, _)| self.suspicion_mask >> i & 1 == 1)
+        let slots = self.cold().confirmations.reporters.into_iter().enumerate();
+        slots.filter(|(i, _)| self.suspicion_mask >> i & 1 == 1)
     }
 
     /// Returns the mask bit of a stored suspicion, or 0 if it is not stored.
@@ -363,11 +348,9 @@ impl Member {
         if suspicion.level == SuspicionLevel::ZoneDown {
             return ZONE_DOWN;
         }
-        self.reporters()
-            .find(|(i, reporter)| {
-                *reporter == suspicion.reporter && level_slots(suspicion.level).contains(i)
-            })
-            .map_or(0, |(i, _)| 1 << i)
+        let slots = level_slots(suspicion.level);
+        let is_match = |(i, by): &(usize, u32)| *by == suspicion.reporter && slots.contains(i);
+        self.reporters().find(is_match).map_or(0, |(i, _)| 1 << i)
     }
 
     /// Returns the suspicions in `mask` that still apply. Down reports name `local_id` as the
@@ -385,16 +368,11 @@ impl Member {
         };
         let zone_down = (mask & ZONE_DOWN != 0 && self.state == MemberState::Down)
             .then(|| suspicion(self.cold().down_at, SuspicionLevel::ZoneDown, local_id));
+        let levels = [SuspicionLevel::Suspect, SuspicionLevel::Confirm];
+        let at = self.cold().confirmations.at;
         let selected = self.reporters().filter(move |(i, _)| mask >> i & 1 == 1);
-        selected
-            .map(move |(i, reporter)| {
-                suspicion(
-                    self.cold().confirmations.at,
-                    [SuspicionLevel::Suspect, SuspicionLevel::Confirm][i / consts::QUORUM],
-                    reporter,
-                )
-            })
-            .chain(zone_down)
+        let stored = selected.map(move |(i, by)| suspicion(at, levels[i / consts::QUORUM], by));
+        stored.chain(zone_down)
     }
 
     /// Returns whether the member has been down long enough for its suspicions to be discarded.
@@ -422,29 +400,6 @@ impl Member {
     }
 }
 
-/// Returns a session's tag: the first four bytes of its salt.
-pub(crate) fn tag(salt: &[u8; 16]) -> u32 {
-    u32::from_le_bytes([salt[0], salt[1], salt[2], salt[3]])
-}
-
-/// Reserves capacity, growing by a sixteenth instead of doubling. Per-member vectors account for
-/// most of the engine's memory.
-pub(crate) fn reserve_gradually<T>(list: &mut Vec<T>, additional: usize) {
-    if list.capacity() - list.len() < additional {
-        list.reserve_exact(additional.max(list.len() / 16 + 16));
-    }
-}
-
-/// Returns the entry for `handle`, extending the vector with `fill` if necessary.
-pub(crate) fn entry<T: Clone>(list: &mut Vec<T>, handle: Handle, fill: T) -> &mut T {
-    let i = usize::from(handle);
-    if i >= list.len() {
-        reserve_gradually(list, i + 1 - list.len());
-        list.resize(i + 1, fill);
-    }
-    &mut list[i]
-}
-
 /// Returns the index key of a nid or session id, which share their upper bits.
 fn key(nid: u64) -> u16 {
     (nid >> 48) as u16
@@ -464,9 +419,91 @@ pub(crate) struct Members {
     generation: u64,
     /// Cache for [`Self::sorted`], cleared when the generation changes.
     sorted: OnceLock<Vec<(Handle, u32)>>,
+    /// XOR fingerprints of all live members and of those in the local zone.
+    fingerprints: (u64, u64),
+    /// Cache for [`Self::median_budget`], cleared when the fingerprints change.
+    median_budget: OnceLock<Option<f64>>,
+    /// The newest row version among removed members.
+    removed_version: Version,
+    /// End of the last pause or clock step that was longer than `remove_after`.
+    resumed_at: Option<Instant>,
 }
 
 impl Members {
+    /// Adds a member to the fingerprints, or removes it.
+    pub(crate) fn toggle_fingerprint(&mut self, handle: Handle) {
+        let (zone, fingerprint) = (self.at(handle).zone, self.at(handle).fingerprint());
+        self.median_budget.take();
+        self.fingerprints.0 ^= fingerprint;
+        if zone == LOCAL_ZONE {
+            self.fingerprints.1 ^= fingerprint;
+        }
+    }
+
+    /// Returns the fingerprint of the live members, in the local zone or in all zones.
+    pub(crate) fn fingerprint(&self, local_zone: bool) -> u64 {
+        let (all, local) = self.fingerprints;
+        if local_zone { local } else { all }
+    }
+
+    /// Returns the cluster's budget. Using the median stops one misconfigured node from setting the
+    /// pace.
+    pub(crate) fn median_budget(&self) -> Option<f64> {
+        *self.median_budget.get_or_init(|| {
+            // Wrap 0 (unlimited) so that it sorts last.
+            let budgets = self.up().map(|m| m.record().budget.wrapping_sub(1));
+            let mut budgets: Vec<u32> = budgets.collect();
+            let middle = budgets.len() / 2;
+            let (_, median, _) = budgets.select_nth_unstable(middle);
+            (*median != u32::MAX).then(|| f64::from(*median + 1))
+        })
+    }
+
+    /// Returns whether a removed member may have had a row at least as new as `version`.
+    pub(crate) fn predates_removal(&self, version: Version) -> bool {
+        self.removed_version != Version::NONE && !version.newer_than(self.removed_version)
+    }
+
+    pub(crate) fn expire_removed_version(&mut self, now: Version) {
+        let since = now.ticks_since(self.removed_version);
+        if since > ticks(consts::REMOVED_VERSION_TTL) as i32 || since < -consts::FUTURE_TICKS {
+            self.removed_version = Version::NONE;
+        }
+    }
+
+    /// Discards versions that a large clock step has made incomparable.
+    pub(crate) fn reset_versions(&mut self) {
+        self.removed_version = Version::NONE;
+        for member in self.iter_mut() {
+            member.version = Version::NONE;
+            if let Some(cold) = &mut member.cold {
+                cold.down_at = Version::NONE;
+            }
+            member.clear_suspicions();
+            member.clear_summary();
+        }
+    }
+
+    /// Marks all members as unconfirmed after a gap in which other nodes may have removed them.
+    pub(crate) fn mark_unconfirmed(&mut self, now: Instant) {
+        self.resumed_at = Some(now);
+    }
+
+    pub(crate) fn is_unconfirmed(&self, member: &Member) -> bool {
+        self.resumed_at.is_some_and(|at| member.last_heard <= at)
+    }
+
+    /// Returns the live members.
+    pub(crate) fn up(&self) -> impl Iterator<Item = &Member> {
+        self.slots.iter().flatten().filter(|m| m.is_up())
+    }
+
+    /// Returns the handles of the members that match `filter`, except for the local node.
+    pub(crate) fn peers(&self, filter: impl Fn(&Member) -> bool) -> Vec<Handle> {
+        let matches = self.iter().filter(|(h, m)| *h != LOCAL && filter(m));
+        matches.map(|(h, _)| h).collect()
+    }
+
     /// Returns a value that changes whenever a record is added, replaced or removed.
     pub(crate) fn generation(&self) -> u64 {
         self.generation
@@ -503,12 +540,14 @@ impl Members {
         self.by_nid.get(key(nid)).find(|h| self.at(*h).nid() == nid)
     }
 
+    pub(crate) fn by_nid(&self, nid: u64) -> Option<&Member> {
+        self.handle(nid).map(|h| self.at(h))
+    }
+
     /// Returns the member whose nid has these upper 32 bits, if it is unique.
     pub(crate) fn by_prefix(&self, prefix: u32) -> Option<Handle> {
-        let mut matches = self
-            .by_nid
-            .get(key(u64::from(prefix) << 32))
-            .filter(|h| self.at(*h).nid() >> 32 == u64::from(prefix));
+        let candidates = self.by_nid.get(key(u64::from(prefix) << 32));
+        let mut matches = candidates.filter(|h| self.at(*h).nid() >> 32 == u64::from(prefix));
         matches.next().filter(|_| matches.next().is_none())
     }
 
@@ -533,27 +572,19 @@ impl Members {
         let filter = |h| Some(self.at(h)).filter(|m| filter(h, m));
         let is_passed = |m: &Member| key(m.nid()) == key(nid) && m.nid() <= nid;
         let mut keys = self.by_nid.groups_from(key(nid));
+        let nids = |m: &&Member| m.nid();
         let ahead = keys.find_map(|group| {
-            group
-                .filter_map(filter)
-                .filter(|m| !is_passed(m))
-                .min_by_key(|m| m.nid())
+            let candidates = group.filter_map(filter);
+            candidates.filter(|m| !is_passed(m)).min_by_key(nids)
         });
-        ahead.or_else(|| {
-            self.by_nid
-                .get(key(nid))
-                .filter_map(filter)
-                .min_by_key(|m| m.nid())
-        })
+        let same_key = self.by_nid.get(key(nid)).filter_map(filter);
+        ahead.or_else(|| same_key.min_by_key(nids))
     }
 
     /// Prefetches the given members.
     pub(crate) fn prefetch(&self, handles: impl Iterator<Item = Handle>) {
-        prefetch(
-            handles
-                .filter_map(|h| self.get(h))
-                .map(Member::prefetch_hint),
-        );
+        let members = handles.filter_map(|h| self.get(h));
+        prefetch(members.map(Member::prefetch_hint));
     }
 
     /// Prefetches the given members with their ids and cold state.
@@ -577,16 +608,29 @@ impl Members {
         self.probe_status[usize::from(handle)]
     }
 
-    pub(crate) fn set_probe_status(&mut self, handle: Handle, status: ProbeStatus) {
-        *entry(&mut self.probe_status, handle, ProbeStatus::default()) = status;
+    pub(crate) fn set_reachable(&mut self, nid: u64, reachable: Option<bool>) {
+        if let Some(handle) = self.handle(nid) {
+            let status = &mut self.probe_status[usize::from(handle)];
+            *status = ProbeStatus::new(reachable, status.address_index());
+        }
+    }
+
+    /// Records the address at which a member has responded to a probe.
+    pub(crate) fn set_responding(&mut self, nid: u64, address: SocketAddr) {
+        if let Some(handle) = self.handle(nid) {
+            let mut addresses = self.at(handle).record().addresses.iter();
+            let index = addresses.position(|a| *a == address);
+            let status = &mut self.probe_status[usize::from(handle)];
+            *status = ProbeStatus::new(status.reachable(), index);
+        }
     }
 
     pub(crate) fn get(&self, handle: Handle) -> Option<&Member> {
-        self.slots.get(handle as usize)?.as_ref()
+        self.slots.get(usize::from(handle))?.as_ref()
     }
 
     pub(crate) fn get_mut(&mut self, handle: Handle) -> Option<&mut Member> {
-        self.slots.get_mut(handle as usize)?.as_mut()
+        self.slots.get_mut(usize::from(handle))?.as_mut()
     }
 
     /// Returns a member. Panics if the handle is not in use.
@@ -607,17 +651,12 @@ impl Members {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Handle, &Member)> {
-        self.slots
-            .iter()
-            .enumerate()
-            .filter_map(|(i, m)| Some((i as Handle, m.as_ref()?)))
+        let slots = self.slots.iter().enumerate();
+        slots.filter_map(|(i, m)| Some((Handle(i as u16), m.as_ref()?)))
     }
 
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (Handle, &mut Member)> {
-        self.slots
-            .iter_mut()
-            .enumerate()
-            .filter_map(|(i, m)| Some((i as Handle, m.as_mut()?)))
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Member> {
+        self.slots.iter_mut().flatten()
     }
 
     /// Reserves capacity for `total` members.
@@ -630,7 +669,7 @@ impl Members {
         let handle = self.free.pop().unwrap_or_else(|| {
             reserve_gradually(&mut self.slots, 1);
             self.slots.push(None);
-            (self.slots.len() - 1) as Handle
+            Handle(self.slots.len() as u16 - 1)
         });
 
         let prefix = (member.nid() >> 32) as u32;
@@ -639,10 +678,10 @@ impl Members {
         }
 
         self.by_nid.insert(key(member.nid()), handle);
-        self.set_probe_status(handle, ProbeStatus::default());
+        *entry(&mut self.probe_status, handle, ProbeStatus::default()) = ProbeStatus::default();
         self.bump_generation(member.tag());
         self.by_tag.insert(member.tag() as u16, handle);
-        self.slots[handle as usize] = Some(member);
+        self.slots[usize::from(handle)] = Some(member);
         handle
     }
 
@@ -656,7 +695,10 @@ impl Members {
 
     pub(crate) fn remove(&mut self, handle: Handle) {
         self.unindex_tag(handle);
-        if let Some(member) = self.slots[handle as usize].take() {
+        if let Some(member) = self.slots[usize::from(handle)].take() {
+            if member.version != Version::NONE && !self.predates_removal(member.version) {
+                self.removed_version = member.version;
+            }
             self.by_nid.remove(key(member.nid()), handle);
             let prefix = (member.nid() >> 32) as u32;
             if self.by_prefix(prefix).is_some() {
@@ -676,18 +718,13 @@ impl Members {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::engine::testing::engine;
+    use crate::testing::context;
 
     fn member(nid: u64, tag: u32) -> Member {
-        let mut record = engine(Instant::ZERO, 0, "here", vec![]).record().clone();
+        let mut record = context().record().clone();
         record.id.0[..8].copy_from_slice(&nid.to_le_bytes());
         record.salt[..4].copy_from_slice(&tag.to_le_bytes());
-        Member::new(
-            SignedRecord::new(record, Box::default()),
-            0,
-            MemberState::Alive,
-            Instant::ZERO,
-        )
+        Member::new(SignedRecord::new(record, Box::default()), 0, Instant::ZERO)
     }
 
     #[test]
@@ -705,42 +742,31 @@ mod tests {
             .map(|(n, nid)| (members.insert(member(nid, n << 16)), nid, n << 16))
             .collect();
         for (handle, nid, tag) in all {
-            assert_eq!(
-                [
-                    members.handle(nid),
-                    members.by_session(packet::session_id(nid, tag)),
-                    members.with_tag(tag).next()
-                ],
-                [Some(handle); 3]
-            );
+            let session = packet::session_id(nid, tag);
+            assert_eq!(members.handle(nid), Some(handle));
+            assert_eq!(members.by_session(session), Some(handle));
+            assert_eq!(members.with_tag(tag).next(), Some(handle));
         }
         assert_eq!(
             nids.map(|nid| members.next_after(nid, |_, _| true).map(Member::nid)),
             [2, 0, 4, 1, 3].map(|h| Some(nids[h]))
         );
-        assert_eq!(
-            members.next_after(nids[0], |h, _| h == 1).map(Member::nid),
-            Some(nids[1]),
-            "search wraps around"
-        );
+        let wrapped = members.next_after(nids[0], |h, _| h == Handle(1));
+        assert_eq!(wrapped.map(Member::nid), Some(nids[1]));
         assert_eq!(
             nids.map(|nid| members.has_ambiguous_prefix(nid)),
             [false, true, false, true, false]
         );
         assert_eq!(members.by_prefix(0x7_0001), None);
-        members.remove(1);
-        assert_eq!(
-            (
-                members.by_prefix(0x7_0001),
-                members.has_ambiguous_prefix(nids[3])
-            ),
-            (Some(3), false)
-        );
+        members.remove(Handle(1));
+        assert_eq!(members.by_prefix(0x7_0001), Some(Handle(3)));
+        assert!(!members.has_ambiguous_prefix(nids[3]));
     }
 
     #[test]
     fn suspicions_are_stored_up_to_quorum_until_cleared() {
         let mut member = member(1, 1);
+        member.set_state(MemberState::Alive, Instant::ZERO);
         use SuspicionLevel::{Confirm, Suspect};
         let reports = [
             (Suspect, 7),
@@ -759,11 +785,8 @@ mod tests {
             reports.map(|suspicion| member.add_suspicion(&suspicion)),
             [Some((1, 1)), None, Some((1, 4)), Some((2, 2)), None]
         );
-        assert!(
-            member
-                .suspicions(SuspicionMask::MAX, 0)
-                .eq([reports[0], reports[3], reports[2]])
-        );
+        let stored: Vec<_> = member.suspicions(SuspicionMask::MAX, 0).collect();
+        assert_eq!(stored, [reports[0], reports[3], reports[2]]);
         assert!(!member.refutes(Version(9)) && member.refutes(Version(10)));
         member.clear_suspicions();
         assert!(member.cold.is_none() && member.suspicions(SuspicionMask::MAX, 0).next().is_none());
@@ -776,20 +799,15 @@ mod tests {
                 std::iter::once(None).chain((0..peermon_model::limits::ADDRESSES_MAX).map(Some))
             {
                 let status = ProbeStatus::new(reachable, index);
-                assert_eq!(
-                    (status.reachable(), status.address_index()),
-                    (reachable, index)
-                );
+                assert_eq!(status.reachable(), reachable);
+                assert_eq!(status.address_index(), index);
             }
         }
     }
 
     #[test]
     fn member_fits_in_104_bytes() {
-        assert!(
-            size_of::<Option<Member>>() <= 104,
-            "{}: 10,000 simulated nodes hold 10^8 of them",
-            size_of::<Option<Member>>()
-        );
+        let size = size_of::<Option<Member>>();
+        assert!(size <= 104, "{size}: 10,000 simulated nodes hold 10^8");
     }
 }

@@ -1,10 +1,11 @@
 //! The ring overlay, which every node computes independently from the set of live members.
+//! Monitoring along several hash rings follows Rapid (Suresh et al., 2018).
 //!
 //! Small clusters use a full mesh instead, because two simultaneous failures could remove all ring
 //! neighbours of a node.
 
-use super::members::Handle;
 use crate::config::consts::{LARGE_CLUSTER, MESH_MAX, RINGS_MAX, RINGS_MIN};
+use crate::ids::Handle;
 use crate::rng::mix;
 
 /// The local node's neighbours on up to three rings. Each ring orders the live members by a
@@ -142,17 +143,18 @@ impl Overlay {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ids::LOCAL;
 
     #[test]
     fn neighbours_are_symmetric_and_bounded() {
         for n in [1u16, 2, 3, 4, 5, 6, 7, 63, 127, 128, 300] {
-            let nids: Vec<(u64, Handle)> = (0..n).map(|h| (mix(u64::from(h)), h)).collect();
+            let nids: Vec<(u64, Handle)> = (0..n).map(|h| (mix(h.into()), Handle(h))).collect();
             let mut views: Vec<Overlay> = nids.iter().map(|(nid, _)| Overlay::new(*nid)).collect();
             views
                 .iter_mut()
                 .for_each(|o| nids.iter().for_each(|(nid, h)| o.insert(*nid, *h)));
-            for handle in 0..n {
-                let neighbours = views[handle as usize].neighbours();
+            for handle in (0..n).map(Handle) {
+                let neighbours = views[usize::from(handle)].neighbours();
                 let max = if n < 128 { 4 } else { 6 };
                 assert!(
                     neighbours.len() <= max
@@ -163,20 +165,20 @@ mod tests {
                 assert!(
                     neighbours
                         .iter()
-                        .all(|x| views[*x as usize].neighbours().contains(&handle)),
-                    "{n}: {handle}"
+                        .all(|x| views[usize::from(*x)].neighbours().contains(&handle)),
+                    "{n}: {handle:?}"
                 );
             }
 
             views
                 .iter_mut()
                 .skip(1)
-                .for_each(|o| o.remove(nids[0].0, 0, nids[1..].iter().copied()));
+                .for_each(|o| o.remove(nids[0].0, LOCAL, nids[1..].iter().copied()));
             assert!(
                 views
                     .iter()
                     .skip(1)
-                    .all(|o| o.len() == n as usize - 1 && !o.neighbours().contains(&0))
+                    .all(|o| o.len() == n as usize - 1 && !o.neighbours().contains(&LOCAL))
             );
 
             // The result must equal an overlay that never contained the removed member.

@@ -4,10 +4,10 @@
 //! (Peterson, "Addressing for random-access storage", 1957). Keys can collide, so callers must
 //! compare the full hash.
 
-use super::members::{Handle, reserve_gradually};
+use crate::ids::{Handle, reserve_gradually};
 
 #[derive(Debug)]
-pub(super) struct Index {
+pub(crate) struct Index {
     /// Sorted pairs of key and handle.
     entries: Vec<(u16, Handle)>,
     /// Position of the first entry for each value of the key's high byte.
@@ -24,24 +24,24 @@ impl Default for Index {
 }
 
 impl Index {
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
 
     /// Returns the handles with this key.
-    pub(super) fn get(&self, key: u16) -> impl Iterator<Item = Handle> {
-        self.entries[self.lower_bound((key, 0))..]
+    pub(crate) fn get(&self, key: u16) -> impl Iterator<Item = Handle> {
+        self.entries[self.lower_bound((key, Handle(0)))..]
             .iter()
             .take_while(move |e| e.0 == key)
             .map(|e| e.1)
     }
 
     /// Returns all handles grouped by key, starting at `key` and wrapping around.
-    pub(super) fn groups_from(
+    pub(crate) fn groups_from(
         &self,
         key: u16,
     ) -> impl Iterator<Item = impl Iterator<Item = Handle>> {
-        let (before, from) = self.entries.split_at(self.lower_bound((key, 0)));
+        let (before, from) = self.entries.split_at(self.lower_bound((key, Handle(0))));
         [from, before]
             .into_iter()
             .flat_map(|part| part.chunk_by(|a, b| a.0 == b.0))
@@ -49,11 +49,11 @@ impl Index {
     }
 
     /// Reads an entry near `key`, for [`crate::prefetch::prefetch`].
-    pub(super) fn prefetch_hint(&self, key: u16) -> u16 {
+    pub(crate) fn prefetch_hint(&self, key: u16) -> u16 {
         self.entries.get(self.interpolate(key)).map_or(0, |e| e.0)
     }
 
-    pub(super) fn insert(&mut self, key: u16, handle: Handle) {
+    pub(crate) fn insert(&mut self, key: u16, handle: Handle) {
         reserve_gradually(&mut self.entries, 1);
         self.entries
             .insert(self.lower_bound((key, handle)), (key, handle));
@@ -62,7 +62,7 @@ impl Index {
             .for_each(|start| *start += 1);
     }
 
-    pub(super) fn remove(&mut self, key: u16, handle: Handle) {
+    pub(crate) fn remove(&mut self, key: u16, handle: Handle) {
         let position = self.lower_bound((key, handle));
         if self.entries.get(position) == Some(&(key, handle)) {
             self.entries.remove(position);
@@ -101,7 +101,7 @@ mod tests {
             keys in prop::collection::vec(
                 (
                     prop_oneof![0..9u16, 200..300u16, 65_530u16.., any::<u16>()],
-                    0..4u16,
+                    (0..4u16).prop_map(Handle),
                 ),
                 1..200,
             ),
@@ -113,17 +113,11 @@ mod tests {
                     tree.insert((key, handle));
                     index.insert(key, handle);
                 }
-                prop_assert!(
-                    index
-                        .get(key)
-                        .eq(tree.range((key, 0)..=(key, Handle::MAX)).map(|e| e.1))
-                );
-                prop_assert!(
-                    index.groups_from(key).flatten().eq(tree
-                        .range((key, 0)..)
-                        .chain(tree.range(..(key, 0)))
-                        .map(|e| e.1))
-                );
+                let first = (key, Handle(0));
+                let same_key = tree.range(first..=(key, Handle(u16::MAX)));
+                prop_assert!(index.get(key).eq(same_key.map(|e| e.1)));
+                let all = tree.range(first..).chain(tree.range(..first));
+                prop_assert!(index.groups_from(key).flatten().eq(all.map(|e| e.1)));
             }
         }
     }

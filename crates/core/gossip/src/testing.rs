@@ -1,8 +1,17 @@
-//! An in-memory cluster for unit tests.
+//! An in-memory cluster for testing the engine, and a context for testing a component alone.
 
+use crate::config::Config;
+use crate::context::Context;
+use crate::engine::Engine;
+use crate::ids::{Handle, LOCAL_ZONE, LinkId};
+use crate::keys::Keys;
+use crate::members::{Member, SignedRecord};
+use crate::outbox::{Destination, Event};
+use crate::protocol::publisher::Deadbands;
 use crate::rng::Rng;
-use crate::{Config, Deadbands, Destination, Engine, Event};
-use peermon_model::{Facts, Incarnation, Instant, Record, Sequence, Vitals, ZoneSummary};
+use peermon_model::{
+    Facts, Incarnation, Instant, MemberState, Record, Sequence, Snapshot, Vitals, ZoneSummary,
+};
 use peermon_trust::{ClusterKey, Keyring, NodeKey};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,8 +24,8 @@ pub(crate) fn address(n: usize) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, n as u8 + 1], 19810))
 }
 
-/// Creates the engine of node `n`.
-pub(crate) fn engine(now: Instant, n: usize, zone: &str, seeds: Vec<SocketAddr>) -> Engine {
+/// Returns the key and record of node `n`.
+fn identity(now: Instant, n: usize, zone: &str) -> (NodeKey, Record) {
     let key = NodeKey::from_seed(&[n as u8 + 1; 32]);
     let record = Record {
         id: key.id(),
@@ -37,22 +46,50 @@ pub(crate) fn engine(now: Instant, n: usize, zone: &str, seeds: Vec<SocketAddr>)
         facts_dropped: 0,
         extensions: Default::default(),
     };
+    (key, record)
+}
+
+/// Creates the context of node 0, for testing a component without an engine.
+pub(crate) fn context() -> Context {
+    let (key, record) = identity(Instant::ZERO, 0, "a");
+    let keys = Keys::new(key, Keyring::new(1, ClusterKey::new([9; 32])), [0; 32]);
+    Context::new(Config::default(), keys, record, Rng::new(1), Instant::ZERO)
+}
+
+/// Adds node `n` as a live member with a ring link.
+pub(crate) fn add_peer(cx: &mut Context, n: usize) -> (Handle, LinkId) {
+    let now = Instant::ZERO;
+    let signed = SignedRecord::new(identity(now, n, "a").1, Box::default());
+    let mut member = Member::new(signed, LOCAL_ZONE, now);
+    member.set_state(MemberState::Alive, now);
+    let (peer, handle) = (member.identity(), cx.members.insert(member));
+    cx.add_to_rings(now, handle);
+    let link_id = cx
+        .links
+        .open(now, peer, Some(handle), address(n), 1, &cx.members);
+    cx.links[link_id].ring = true;
+    (handle, link_id)
+}
+
+/// Creates the engine of node `n`.
+pub(crate) fn engine(now: Instant, n: usize, zone: &str, seeds: Vec<SocketAddr>) -> Engine {
     let config = Config {
         seeds,
         discovery: false,
         ..Config::default()
     };
+    engine_with(now, n, zone, config)
+}
+
+pub(crate) fn engine_with(now: Instant, n: usize, zone: &str, config: Config) -> Engine {
+    let (key, record) = identity(now, n, zone);
     let mut seed = [n as u8; 32];
     seed[..8].copy_from_slice(&now.as_micros().to_le_bytes());
-    Engine::new(
-        config,
-        key,
+    let (keyring, deadbands) = (
         Keyring::new(1, ClusterKey::new([9; 32])),
-        record,
         Deadbands::default(),
-        seed,
-        now,
-    )
+    );
+    Engine::new(config, key, keyring, record, deadbands, seed, now)
 }
 
 /// Engines connected by a simulated network, which is lossless by default.
@@ -91,10 +128,26 @@ impl TestCluster {
     }
 
     pub(crate) fn is_converged(&self) -> bool {
-        let running = self.engines.iter().flatten();
-        running
-            .clone()
-            .all(|e| e.members_up() == running.clone().count())
+        let count = self.running().count();
+        self.running().all(|e| e.members_up() == count)
+    }
+
+    pub(crate) fn running(&self) -> impl Iterator<Item = &Engine> {
+        self.engines.iter().flatten()
+    }
+
+    pub(crate) fn running_mut(&mut self) -> impl Iterator<Item = &mut Engine> {
+        self.engines.iter_mut().flatten()
+    }
+
+    pub(crate) fn snapshot(&self, i: usize) -> Snapshot {
+        self.engine(i).snapshot(self.now)
+    }
+
+    /// Adds a node to zone `a`, with node `seed` as its seed.
+    pub(crate) fn start(&mut self, seed: usize) {
+        let node = engine(self.now, self.engines.len(), "a", vec![address(seed)]);
+        self.engines.push(Some(node));
     }
 
     pub(crate) fn run(&mut self, duration: Duration) {
@@ -123,7 +176,11 @@ impl TestCluster {
         while let Some(event) = engine.poll_event() {
             if event == Event::SampleDue {
                 if engine.wants_summary() {
-                    let up = engine.overlay.len() as u32;
+                    let (nodes, zone) = (engine.snapshot(now).nodes, &engine.record().zone);
+                    let up = nodes
+                        .iter()
+                        .filter(|n| n.record.zone == *zone && n.state == MemberState::Alive)
+                        .count() as u32;
                     engine.set_summary(ZoneSummary {
                         up,
                         ..ZoneSummary::default()

@@ -1,0 +1,174 @@
+//! Publishing of the local row by send-on-delta sampling (Miskowicz, 2006): a value changes only
+//! when it leaves its deadband.
+
+use crate::config::consts;
+use crate::context::Context;
+use crate::ids::{LOCAL, LOCAL_ZONE};
+use crate::time::Version;
+use peermon_model::quantity::ABSENT;
+use peermon_model::vitals::SLOTS;
+use peermon_model::{ContentionCodes, Instant, Vitals, ZoneSummary};
+
+/// Change thresholds for each vital slot, in quantisation steps.
+#[derive(Clone, Copy, Debug)]
+pub struct Deadbands {
+    /// Minimum change to include in the next row.
+    pub publish: [u8; SLOTS],
+    /// Minimum change that triggers an early row, or 0 to disable triggered updates.
+    pub trigger: [u8; SLOTS],
+}
+
+impl Default for Deadbands {
+    fn default() -> Self {
+        Deadbands {
+            publish: [1; SLOTS],
+            trigger: [0; SLOTS],
+        }
+    }
+}
+
+/// Publishing state of the local node.
+#[derive(Debug)]
+pub(crate) struct Publisher {
+    /// The latest sample, which may not have been published.
+    measured: [u8; SLOTS],
+    /// Periods since the published value of each slot changed.
+    periods_since_change: [u32; SLOTS],
+    deadbands: Deadbands,
+    /// The zone summary to attach to the next row.
+    summary: Option<ZoneSummary>,
+    /// Whether the next row must be sent in full. After a restart or clock step, the versions that
+    /// peers hold are not valid delta bases.
+    send_full_row: bool,
+    rows_published: u32,
+    /// The value of `rows_published` at which to flood a row and rebuild the tree.
+    explore_at: u32,
+}
+
+impl Publisher {
+    pub(crate) fn new(deadbands: Deadbands) -> Self {
+        Publisher {
+            measured: [ABSENT; SLOTS],
+            periods_since_change: [0; SLOTS],
+            deadbands,
+            summary: None,
+            send_full_row: true,
+            rows_published: 0,
+            explore_at: consts::EXPLORE_FIRST,
+        }
+    }
+
+    pub(crate) fn set_summary(&mut self, summary: ZoneSummary) {
+        self.summary = Some(summary);
+    }
+
+    pub(crate) fn on_clock_step(&mut self) {
+        self.send_full_row = true;
+    }
+
+    /// Stores a sample, and returns whether to publish it now.
+    pub(crate) fn submit(&mut self, cx: &mut Context, now: Instant, row: &Vitals) -> bool {
+        self.measured = *row.codes();
+        let is_due = cx.pace.take_due();
+        if is_due || !self.has_significant_change(cx) {
+            return is_due;
+        }
+        let allowed = cx.pace.try_trigger(now, cx.overlay.len());
+        cx.counters.rows_triggered += u64::from(allowed);
+        cx.counters.rows_deferred += u64::from(!allowed);
+        allowed
+    }
+
+    /// Returns whether the latest sample differs enough from the published row to trigger an
+    /// update.
+    fn has_significant_change(&self, cx: &Context) -> bool {
+        let published = &cx.members.at(LOCAL).codes;
+        let moved = |i: usize| {
+            let (threshold, old, new) = (self.deadbands.trigger[i], published[i], self.measured[i]);
+            threshold > 0 && old != ABSENT && new != ABSENT && old.abs_diff(new) >= threshold
+        };
+        (0..SLOTS).any(moved)
+    }
+
+    /// Stores the latest sample as the local row and queues it with `hash`, the body of a HASH
+    /// section. Returns `false` if no row can be published.
+    pub(crate) fn publish_version(
+        &mut self,
+        cx: &mut Context,
+        now: Instant,
+        version: Version,
+        hash: &[u8],
+    ) -> bool {
+        cx.waves.set_republish(Instant::NEVER);
+        if cx.config.listen_only || cx.leaving {
+            return false;
+        }
+
+        let member = cx.members.at_mut(LOCAL);
+        // Versions must increase. One that appears far older has wrapped during a long pause.
+        if member.version != Version::NONE
+            && (-(1 << 20)..=0).contains(&version.ticks_since(member.version))
+        {
+            return false;
+        }
+
+        member.previous = ContentionCodes::from_row(&member.codes);
+        let mut fields = 0;
+        for i in 0..SLOTS {
+            let (old, new) = (member.codes[i], self.measured[i]);
+            let is_measured = old != ABSENT && new != ABSENT;
+            let moved = !is_measured || old.abs_diff(new) >= self.deadbands.publish[i];
+            self.periods_since_change[i] += 1;
+            if old != new && (moved || self.periods_since_change[i] >= consts::KEYFRAME_PERIODS) {
+                member.codes[i] = new;
+                fields |= 1 << i;
+                self.periods_since_change[i] = 0;
+            }
+        }
+
+        if std::mem::take(&mut self.send_full_row) {
+            member.changes.restart(version);
+        } else {
+            member.changes.record(version, fields);
+        }
+        member.version = version;
+        member.last_heard = now;
+        if let Some(summary) = self.summary.take() {
+            cx.zones.apply_summary(member, version, summary);
+        }
+        cx.charge_row(now, version);
+
+        self.rows_published += 1;
+        let explores = self.rows_published >= self.explore_at;
+        if explores {
+            // Add jitter so that nodes started together do not flood together.
+            let max_interval = consts::EXPLORE_ROWS_MAX
+                .max((consts::EXPLORE_TIME.as_micros() / cx.config.period.as_micros()) as u32);
+            let grown = self.rows_published.saturating_mul(consts::EXPLORE_GROWTH);
+            let next = grown.min(self.rows_published.saturating_add(max_interval));
+            self.explore_at = next + cx.rng.below((next - self.rows_published) as usize / 2) as u32;
+        }
+
+        let passes = cx.passes_thinning(LOCAL);
+        let exported = cx.zones.is_exported(LOCAL_ZONE, LOCAL);
+        for link in cx.links.iter_mut() {
+            if link.is_inter_zone() && !(exported && (passes || !link.peer_versions.has_any(LOCAL)))
+            {
+                continue;
+            }
+            if link.ring || link.peer_ring {
+                link.eager.set(LOCAL);
+                if explores {
+                    link.queue.explore.set(LOCAL);
+                }
+            }
+            if link.eager.get(LOCAL) {
+                link.queue.push_row(LOCAL);
+                link.flush_by(now);
+                link.queue.push_hash(hash);
+            }
+        }
+
+        true
+    }
+}
