@@ -1,10 +1,10 @@
 import { render } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { navigate, route, announcement, theme } from "./dom";
-import { Banner, Header, Totals } from "./header";
-import { Help } from "./help";
-import { startLiveUpdates } from "./live";
-import { NodePage } from "./node";
+import { Banner, Header, Totals } from "./app/header";
+import { Help } from "./app/help";
+import { startLiveUpdates } from "./cluster/live";
+import { NodePage } from "./views/node";
 // Order matters: narrow.css overrides the others.
 import "./style/base.css";
 import "./style/header.css";
@@ -17,7 +17,7 @@ import "./style/zones.css";
 import "./style/states.css";
 import "./style/narrow.css";
 import { Empty } from "./components";
-import { VIEWS } from "./views";
+import { VIEWS } from "./app/views";
 
 function App() {
   const [help, setHelp] = useState(false);

@@ -1,0 +1,178 @@
+// Queries, control requests and subscriptions to any endpoint below /api/v1/.
+
+import { useEffect, useRef, useState } from "preact/hooks";
+import { ApiError, errorMessage, toApiError } from "./client";
+import { authorization, requestSignIn, setToken, token } from "./session";
+
+/** Request fields. In a query string, lists repeat their name and null values are omitted. */
+export type Params = object;
+
+/** Longer than the daemon's time limit for any query. */
+const QUERY_TIMEOUT_MS = 130_000;
+const RECONNECT_DELAY_MS = 2_000;
+
+/** Sends a GET request. */
+export async function query<T>(path: string, params: Params = {}, signal?: AbortSignal) {
+  const timeout = AbortSignal.timeout(QUERY_TIMEOUT_MS);
+  const response = await send(path, params, false, AbortSignal.any([signal ?? timeout, timeout]));
+  return (await response.json()) as T;
+}
+
+/** Sends a POST request. If it needs a higher role, asks the user to sign in and tries again. */
+export async function control<T>(path: string, body: Params = {}, signal?: AbortSignal) {
+  return (await (await send(path, body, true, signal)).json()) as T;
+}
+
+/** Calls `onItem` for each item of a stream. Resolves when it ends and rejects if it fails. */
+export async function subscribe<T>(
+  path: string,
+  params: Params,
+  onItem: (item: T) => void,
+  signal?: AbortSignal,
+  { post = false } = {},
+): Promise<void> {
+  const response = await send(path, params, post, signal);
+  const reader = response.body!.pipeThrough(new TextDecoderStream()).getReader();
+  let buffer = "";
+  try {
+    for (let chunk = await reader.read(); !chunk.done; chunk = await reader.read()) {
+      const events = (buffer + chunk.value).split("\n\n");
+      buffer = events.pop()!;
+      for (const event of events.filter((event) => !event.startsWith(":"))) {
+        const data = JSON.parse(event.slice(event.indexOf("data:") + "data:".length));
+        if (event.startsWith("event: error")) throw new ApiError(data.error.message, 503);
+        onItem(data as T);
+      }
+    }
+  } finally {
+    reader.cancel().catch(() => {});
+  }
+}
+
+/**
+ * Runs a query when its arguments change, and every `intervalMs` while the page is visible. A null
+ * path disables it. If a repetition fails, `data` keeps the last response.
+ */
+export function useQuery<T>(path: string | null, params: Params = {}, intervalMs?: number) {
+  const key = JSON.stringify([path, params]);
+  const [state, setState] = useState<{ key: string; data?: T; error?: string }>();
+  const [reloads, setReloads] = useState(0);
+
+  useEffect(() => {
+    if (path === null) return;
+    let first = true;
+    return repeat(async (signal) => {
+      if (document.hidden && !first) return intervalMs;
+      first = false;
+      try {
+        setState({ key, data: await query<T>(path, params, signal) });
+      } catch (e) {
+        if (signal.aborted) return undefined;
+        setState((old) => ({ ...(old?.key === key ? old : { key }), error: errorMessage(e) }));
+      }
+      return intervalMs;
+    });
+  }, [key, intervalMs, reloads, token.value]);
+
+  const current = state?.key === key ? state : undefined;
+  return {
+    data: current?.data,
+    error: current?.error,
+    loading: path !== null && !current,
+    reload: () => setReloads((count) => count + 1),
+  };
+}
+
+/** Holds a subscription, and reconnects after temporary failures. A null path disables it. */
+export function useSubscription<T>(
+  path: string | null,
+  params: Params,
+  onItem: (item: T) => void,
+  { post = false } = {},
+) {
+  const [error, setError] = useState<string>();
+  const handler = useRef(onItem);
+  handler.current = onItem;
+
+  useEffect(() => {
+    setError(undefined);
+    if (path === null) return;
+    const receive = (item: T) => {
+      setError(undefined);
+      handler.current(item);
+    };
+    return repeat(async (signal) => {
+      try {
+        await subscribe(path, params, receive, signal, { post });
+        return undefined;
+      } catch (e) {
+        if (!signal.aborted) setError(errorMessage(e));
+        const permanent = e instanceof ApiError && e.status < 500 && e.status !== 429;
+        return permanent ? undefined : RECONNECT_DELAY_MS;
+      }
+    });
+  }, [JSON.stringify([path, params]), post]);
+  return { error };
+}
+
+/** Tracks an action started by the user. `run` resolves to whether it succeeded. */
+export function useAction() {
+  const [state, setState] = useState<{ busy: boolean; error?: string }>({ busy: false });
+  const run = async (action: () => Promise<unknown>) => {
+    setState({ busy: true });
+    try {
+      await action();
+      setState({ busy: false });
+      return true;
+    } catch (e) {
+      setState({ busy: false, error: errorMessage(e) });
+      return false;
+    }
+  };
+  return { ...state, run };
+}
+
+/** Runs `step` again after the delay that it returns, if any. Returns a function that stops it. */
+function repeat(step: (signal: AbortSignal) => Promise<number | undefined>) {
+  const controller = new AbortController();
+  let timer: number | undefined;
+  const run = async () => {
+    const delay = await step(controller.signal);
+    if (delay && !controller.signal.aborted) timer = window.setTimeout(run, delay);
+  };
+  void run();
+  return () => {
+    clearTimeout(timer);
+    controller.abort();
+  };
+}
+
+async function send(path: string, params: Params, post: boolean, signal?: AbortSignal) {
+  for (;;) {
+    const response = await fetch(`/api/v1/${path}${post ? "" : queryString(params)}`, {
+      method: post ? "POST" : "GET",
+      headers: { ...authorization(), ...(post && { "content-type": "application/json" }) },
+      body: post ? JSON.stringify(params) : null,
+      signal: signal ?? null,
+    });
+    if (response.ok) return response;
+
+    const role = response.headers.get("x-required-role");
+    if (!role && response.status === 401 && token.peek()) {
+      // The token has expired or was revoked.
+      setToken(null);
+    } else if (!role) {
+      throw await toApiError(response);
+    } else if (!post || !(await requestSignIn(`This action needs the ${role} role.`))) {
+      throw new ApiError(`sign in with a token that has the ${role} role`, 403);
+    }
+  }
+}
+
+function queryString(params: Params): string {
+  const search = new URLSearchParams();
+  for (const [name, values] of Object.entries(params)) {
+    for (const value of [values].flat()) if (value != null) search.append(name, String(value));
+  }
+  return search.size ? `?${search}` : "";
+}

@@ -1,0 +1,82 @@
+// Queries over stored samples and events, for the time range in the URL.
+
+import { route } from "../../dom";
+import { useQuery } from "../../api/endpoints";
+import { table } from "../../cluster/store";
+
+export interface Series {
+  node: string;
+  metric: string;
+  labels: Record<string, string>;
+  unit: string;
+  /** Pairs of Unix seconds and value. */
+  points: [number, number][];
+  /** The minimum and maximum at each point. */
+  bands?: [number, number][];
+}
+
+export interface History {
+  from: number;
+  to: number;
+  step: number;
+  series: Series[];
+  unanswered: { node: string; error: string; covered_by: string[] }[];
+}
+
+export interface StoredEvent {
+  time: number;
+  kind: string;
+  node: string;
+  message: string;
+}
+
+/** Seconds before now, or two times in Unix seconds. */
+export type Range = { last: number } | { from: number; to: number };
+
+/** Above this many nodes, avoid repeating requests that reach all of them. */
+export const LARGE_CLUSTER = 64;
+
+/** Returns the range in the URL, if there is a valid one. */
+export function currentRange(): Range | null {
+  const number = (name: string) => Number(route.value.query.get(name));
+  const [last, from, to] = [number("last"), number("from"), number("to")];
+  if (from > 0 && to > from && to < 1e10) return { from, to };
+  return last > 0 && last < 1e9 ? { last } : null;
+}
+
+/** Changes parameters in the URL, so that it can be shared and the Back button undoes it. */
+export function setParameters(changes: object): void {
+  const query = new URLSearchParams(route.value.query);
+  for (const [name, value] of Object.entries(changes)) {
+    if (value) query.set(name, String(value));
+    else query.delete(name);
+  }
+  location.hash = `${location.hash.split("?")[0]}?${query}`;
+}
+
+export const setRange = (range: Range | null) =>
+  setParameters({ last: null, from: null, to: null, ...range });
+
+export function useHistory(selector: string[], nodes: string | null, range: Range, options = {}) {
+  const large = !nodes && table.nodes.size > LARGE_CLUSTER;
+  const params = {
+    selector,
+    nodes,
+    ...range,
+    points: large ? 120 : 600,
+    bands: !large,
+    ...options,
+  };
+  return useQuery<History>("history", params, large ? undefined : refreshMs(range));
+}
+
+export function useEvents(nodes: string | null, range: Range): StoredEvent[] {
+  const kind = table.nodes.size > LARGE_CLUSTER ? "member." : "";
+  const params = { nodes, ...range, kind, brief: true, limit: 100 };
+  const interval = "last" in range ? 10_000 : undefined;
+  return useQuery<{ events: StoredEvent[] }>("history/events", params, interval).data?.events ?? [];
+}
+
+/** Refreshes about once per step. */
+const refreshMs = (range: Range) =>
+  "last" in range ? Math.min(300_000, Math.max(2000, range.last * 2)) : undefined;

@@ -1,0 +1,122 @@
+// Small components shared by several views.
+
+import { useState } from "preact/hooks";
+import type { ComponentChildren } from "preact";
+import type { State } from "../api/client";
+import { copy, announcement } from "../dom";
+import { CELLS, type Node } from "../cluster/store";
+import * as u from "../units";
+
+/** The same symbols as in `peermon top`. */
+export const STATE_SYMBOLS: Record<State, string> = {
+  alive: "●",
+  suspect: "◐",
+  stale: "◌",
+  down: "✖",
+  left: "○",
+};
+
+export function StateMark({ state, showLabel = true }: { state: State; showLabel?: boolean }) {
+  return (
+    <span class={`state state-${state}`}>
+      <span aria-hidden={showLabel}>{STATE_SYMBOLS[state]}</span>
+      {showLabel ? ` ${state}` : <span class="hidden">{state}</span>}
+    </span>
+  );
+}
+
+/** A sparkline of levels from 0 to 1, oldest first. */
+export function Spark({
+  levelAt,
+  cells = CELLS,
+  label,
+}: {
+  levelAt: (cell: number) => number | null;
+  cells?: number;
+  label?: string;
+}) {
+  let line = "";
+  let area = "";
+  let start = -1;
+  let lastX = 0;
+  const close = () => {
+    if (start >= 0) area += `L${lastX} 20L${start} 20Z`;
+    start = -1;
+  };
+
+  for (let i = 0; i < cells; i++) {
+    const level = levelAt(i);
+    if (level === null) {
+      close();
+      continue;
+    }
+    const x = (i / (cells - 1)) * 100;
+    const y = (18.5 - level * 17).toFixed(1);
+    line += `${start < 0 ? "M" : "L"}${x.toFixed(1)} ${y}`;
+    area += `${start < 0 ? "M" : "L"}${x.toFixed(1)} ${y}`;
+    if (start < 0) start = Number(x.toFixed(1));
+    lastX = Number(x.toFixed(1));
+  }
+  close();
+
+  const aria = label
+    ? ({ role: "img", "aria-label": label } as const)
+    : ({ "aria-hidden": true } as const);
+  return (
+    <svg class="spark" viewBox="0 0 100 20" preserveAspectRatio="none" {...aria}>
+      <path class="spark-area" d={area} />
+      <path class="spark-line" d={line} vector-effect="non-scaling-stroke" />
+    </svg>
+  );
+}
+
+export function Age({ node }: { node: Node }) {
+  const age = node.age();
+  return <span class={`age late-${node.staleness()}`}>{age === null ? u.DASH : u.age(age)}</span>;
+}
+
+/** A shell command with a copy button. */
+export function Command({ text, description }: { text: string; description: string }) {
+  const [copied, setCopied] = useState(false);
+  const onCopy = async () => {
+    const succeeded = await copy(text);
+    announcement.value = succeeded
+      ? "Command copied"
+      : "Cannot copy. Select the text and copy it manually.";
+    setCopied(succeeded);
+    setTimeout(() => setCopied(false), 1500);
+  };
+  return (
+    <div class="command">
+      <code tabIndex={0}>{text}</code>
+      <button
+        type="button"
+        onClick={() => void onCopy()}
+        aria-label={`Copy the command ${description}`}
+      >
+        {copied ? "Copied ✓" : "Copy"}
+      </button>
+    </div>
+  );
+}
+
+/** A placeholder for a view or panel that has no content. */
+export function Empty({ title, children }: { title: string; children?: ComponentChildren }) {
+  return (
+    <div class="empty">
+      <p class="empty-title">{title}</p>
+      {children && <div>{children}</div>}
+    </div>
+  );
+}
+
+/** A horizontal gauge for a level from 0 to 1. */
+export function Bar({ level, label }: { level: number | null; label: string }) {
+  const width = `${((level ?? 0) * 100).toFixed(1)}%`;
+  const heat = level === null ? "" : level > 0.9 ? "hot" : level > 0.75 ? "warm" : "";
+  return (
+    <div class={`bar ${heat}`} role="img" aria-label={label}>
+      <div style={{ width }} />
+    </div>
+  );
+}

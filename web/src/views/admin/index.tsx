@@ -1,0 +1,26 @@
+// The administration view.
+
+import { Tokens } from "./tokens";
+import { Invitations, Members } from "./membership";
+import { Modules } from "./modules";
+import { Audit, Drains, Overrides } from "./settings";
+import { Updates } from "./updates";
+import "./admin.css";
+
+export function Admin() {
+  return (
+    <>
+      <h1>Administration</h1>
+      <div class="admin">
+        <Members />
+        <Invitations />
+        <Drains />
+        <Overrides />
+        <Updates />
+        <Tokens />
+        <Audit />
+        <Modules />
+      </div>
+    </>
+  );
+}

@@ -1,0 +1,150 @@
+// The panels for members and invitations.
+
+import { useState } from "preact/hooks";
+import type { State } from "../../api/client";
+import { Command, StateMark } from "../../components";
+import { control } from "../../api/endpoints";
+import { DASH } from "../../units";
+import { Action, Form, Panel, distance, useList } from "./panel";
+
+interface Member {
+  id: string;
+  name: string;
+  role: string;
+  state: State | null;
+  synchronised: boolean | null;
+  this: boolean;
+}
+
+interface Invitation {
+  id: string;
+  state: string;
+  expires: number;
+  reusable: boolean;
+  admin: boolean;
+  members: string[];
+}
+
+const ROWS_MAX = 100;
+
+export function Members() {
+  const list = useList<Member>("members");
+  const [filter, setFilter] = useState("");
+  const [warnings, setWarnings] = useState<string[]>([]);
+  const matching = list.items?.filter((m) => `${m.name} ${m.role} ${m.state}`.includes(filter));
+  const localRole = list.items?.find((member) => member.this)?.role;
+
+  const revoke = async (node: string) =>
+    setWarnings((await control<{ warnings: string[] }>("members/revoke", { node })).warnings);
+
+  return (
+    <Panel
+      title="Members"
+      list={{ ...list, items: matching?.slice(0, ROWS_MAX) }}
+      empty="No member matches."
+      columns={["Name", "ID", "Role", "State", "Settings", "Actions"]}
+      row={(member) => [
+        member.name,
+        <code>{member.id.slice(0, 8)}</code>,
+        member.role,
+        member.state ? <StateMark state={member.state} /> : DASH,
+        member.synchronised === null ? DASH : member.synchronised ? "current" : "syncing",
+        member.this ? (
+          <span class="dim">local node</span>
+        ) : (
+          member.role !== "revoked" && (
+            <>
+              <Action
+                list={list}
+                label="Revoke"
+                question={`Exclude ${member.name} from the cluster? This cannot be undone.`}
+                run={() => revoke(member.id)}
+              />
+              {(member.state === "down" || member.state === "left") && (
+                <Action
+                  list={list}
+                  label="Forget"
+                  run={() => control("members/forget", { node: member.id })}
+                />
+              )}
+            </>
+          )
+        ),
+      ]}
+    >
+      {matching && matching.length > ROWS_MAX && (
+        <p class="dim">
+          Showing {ROWS_MAX} of {matching.length}.
+        </p>
+      )}
+      <form onSubmit={(event) => event.preventDefault()}>
+        <input
+          aria-label="Filter members"
+          placeholder="Filter by name, role or state"
+          onInput={(event) => setFilter(event.currentTarget.value)}
+        />
+        <Action
+          list={list}
+          label="Rotate gossip key"
+          question="Rotate the gossip key? This revokes open invitations."
+          run={() => control("keys/rotate")}
+        />
+      </form>
+      {localRole === "member" && (
+        <p class="warn">To make changes, open this page on a node with the role root or admin.</p>
+      )}
+      {warnings.map((warning) => (
+        <p class="warn">{warning}</p>
+      ))}
+    </Panel>
+  );
+}
+
+export function Invitations() {
+  const list = useList<Invitation>("invitations", { adminOnly: true });
+  const [created, setCreated] = useState<{ id: string; token: string }>();
+  const open = list.items?.filter((invitation) => invitation.state === "open");
+
+  return (
+    <Panel
+      title="Invitations"
+      list={{ ...list, items: open }}
+      empty="No invitation is open. Create one to add a machine."
+      columns={["ID", "Role", "Use", "Expires in", "Actions"]}
+      row={({ id, admin, reusable, members, expires }) => [
+        <code>{id}</code>,
+        admin ? "admin" : "member",
+        reusable ? `reusable, ${members.length} joined` : "once",
+        distance(expires),
+        <Action list={list} label="Revoke" run={() => control("invitations/revoke", { id })} />,
+      ]}
+    >
+      <Form
+        list={list}
+        label="Create invitation"
+        submit={async ({ ttl, reusable, admin }) => {
+          const request = { ttl_seconds: Number(ttl), reusable: !!reusable, admin: !!admin };
+          setCreated(await control<typeof created>("invite", request));
+        }}
+      >
+        <select name="ttl" aria-label="Invitation lifetime">
+          <option value="86400">1 day</option>
+          <option value="3600">1 hour</option>
+          <option value="604800">7 days</option>
+        </select>
+        <label>
+          <input type="checkbox" name="reusable" /> Reusable
+        </label>
+        <label>
+          <input type="checkbox" name="admin" /> Administrator
+        </label>
+      </Form>
+      {created && open?.some(({ id }) => id === created.id) && (
+        <>
+          <p>Run this on the new machine. It cannot be shown again.</p>
+          <Command text={`peermon join ${created.token}`} description="to join the cluster" />
+        </>
+      )}
+    </Panel>
+  );
+}

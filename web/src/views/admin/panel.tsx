@@ -1,0 +1,124 @@
+// The parts that all administration panels share.
+
+import { signal } from "@preact/signals";
+import type { ComponentChildren } from "preact";
+import { useEffect } from "preact/hooks";
+import { useAction, useQuery } from "../../api/endpoints";
+import { caller } from "../../api/session";
+import * as u from "../../units";
+
+const REFRESH_MS = 3_000;
+/** Counts actions, because one can change several panels. */
+const actions = signal(0);
+
+/** Polls a list, and runs the actions that change it. */
+export function useList<T>(path: string, { adminOnly = false } = {}) {
+  const locked = adminOnly && caller.value?.role !== "admin";
+  const list = useQuery<T[]>(locked ? null : path, {}, REFRESH_MS);
+  const { run, busy, error } = useAction();
+  useEffect(() => {
+    if (actions.value > 0) list.reload();
+  }, [actions.value]);
+
+  return {
+    items: list.data,
+    locked,
+    busy,
+    error: error ?? list.error,
+    run: (action: () => Promise<unknown>) => run(action).finally(() => actions.value++),
+  };
+}
+
+type List<T> = ReturnType<typeof useList<T>>;
+
+export function Panel<T>(props: {
+  title: string;
+  list: List<T>;
+  columns: string[];
+  row: (item: T) => ComponentChildren[];
+  empty: string;
+  children?: ComponentChildren;
+}) {
+  const { items, locked, error } = props.list;
+  return (
+    <section class="panel" aria-label={props.title}>
+      <h2>{props.title}</h2>
+      {items?.length ? (
+        <div class="admin-rows" tabIndex={0}>
+          <table class="plain">
+            <thead>
+              <tr>
+                {props.columns.map((name) => (
+                  <th>{name}</th>
+                ))}
+              </tr>
+            </thead>
+            <tbody>
+              {items.map((item) => (
+                <tr>
+                  {props.row(item).map((cell) => (
+                    <td>{cell}</td>
+                  ))}
+                </tr>
+              ))}
+            </tbody>
+          </table>
+        </div>
+      ) : (
+        <p class="dim">
+          {locked ? "Sign in as an admin to see this." : items ? props.empty : "Loading…"}
+        </p>
+      )}
+      {props.children}
+      <div class="field-error" role="alert">
+        {error}
+      </div>
+    </section>
+  );
+}
+
+export function Form<T>(props: {
+  list: List<T>;
+  label: string;
+  submit: (fields: Record<string, FormDataEntryValue>) => Promise<unknown>;
+  children: ComponentChildren;
+}) {
+  const submit = async (form: HTMLFormElement) => {
+    if (await props.list.run(() => props.submit(Object.fromEntries(new FormData(form)))))
+      form.reset();
+  };
+  return (
+    <form
+      onSubmit={(event) => {
+        event.preventDefault();
+        void submit(event.currentTarget);
+      }}
+    >
+      {props.children}
+      <button type="submit" disabled={props.list.busy}>
+        {props.label}
+      </button>
+    </form>
+  );
+}
+
+export function Action<T>(props: {
+  list: List<T>;
+  label: string;
+  question?: string;
+  run: () => Promise<unknown>;
+}) {
+  const onClick = () => {
+    if (!props.question || confirm(props.question)) void props.list.run(props.run);
+  };
+  return (
+    <button type="button" disabled={props.list.busy} onClick={onClick}>
+      {props.label}
+    </button>
+  );
+}
+
+/** Formats the distance between now and a time in Unix seconds. */
+export function distance(time: number): string {
+  return u.seconds(Math.ceil(Math.abs(time - Date.now() / 1000)));
+}

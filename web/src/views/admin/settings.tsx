@@ -1,0 +1,106 @@
+// The panels for drains, configuration overrides and the audit log.
+
+import { control } from "../../api/endpoints";
+import { DASH } from "../../units";
+import { Action, Form, Panel, distance, useList } from "./panel";
+
+const OPTIONS = ["labels.", "collector_periods.", "without_collectors", "cpu_budget", "log.level"];
+/** More nodes than this are shown as a count. */
+const NAMES_MAX = 4;
+
+export function Drains() {
+  const list = useList<{ node: string; reason: string; until: number | null }>("drains");
+  return (
+    <Panel
+      title="Drained nodes"
+      list={list}
+      empty="None. A drained node is monitored but never recommended."
+      columns={["Node", "Reason", "Ends in", "Actions"]}
+      row={({ node, reason, until }) => [
+        node,
+        reason,
+        until ? distance(until) : DASH,
+        <Action list={list} label="Undrain" run={() => control("undrain", { nodes: node })} />,
+      ]}
+    >
+      <Form
+        list={list}
+        label="Drain"
+        submit={(fields) =>
+          control("drain", { ...fields, seconds: Number(fields.seconds) || null })
+        }
+      >
+        <input name="nodes" aria-label="Nodes to drain" placeholder="Node or node set" required />
+        <input name="reason" aria-label="Reason" placeholder="Reason" required />
+        <select name="seconds" aria-label="Drain duration">
+          <option value="">Until undrained</option>
+          <option value="7200">2 hours</option>
+          <option value="86400">1 day</option>
+        </select>
+      </Form>
+    </Panel>
+  );
+}
+
+export function Overrides() {
+  const list = useList<{ key: string; value: string; nodes: string[] | null }>("config/overrides");
+  return (
+    <Panel
+      title="Configuration overrides"
+      list={list}
+      empty="None. Every node uses its local configuration."
+      columns={["Option", "Value", "Nodes", "Actions"]}
+      row={({ key, value, nodes }) => [
+        <code>{key}</code>,
+        value,
+        nodes && nodes.length > NAMES_MAX ? `${nodes.length} nodes` : (nodes?.join(", ") ?? "all"),
+        <Action
+          list={list}
+          label="Unset"
+          question={nodes ? undefined : `Remove every override of ${key}?`}
+          run={() => control("config/set", { key, nodes: nodes?.join(",") })}
+        />,
+      ]}
+    >
+      <Form
+        list={list}
+        label="Set"
+        submit={(fields) => control("config/set", { ...fields, nodes: fields.nodes || null })}
+      >
+        <input name="key" aria-label="Option" placeholder="Option" list="config-options" required />
+        <datalist id="config-options">
+          {OPTIONS.map((option) => (
+            <option value={option} />
+          ))}
+        </datalist>
+        <input name="value" aria-label="Value" placeholder="Value" />
+        <input name="nodes" aria-label="Nodes to configure" placeholder="All nodes" />
+      </Form>
+    </Panel>
+  );
+}
+
+interface AuditEntry {
+  time: number;
+  author: string;
+  action: string;
+  detail: string;
+}
+
+export function Audit() {
+  const list = useList<AuditEntry>("audit", { adminOnly: true });
+  return (
+    <Panel
+      title="Audit log"
+      list={{ ...list, items: list.items?.slice().reverse() }}
+      empty="No administrative actions yet."
+      columns={["Age", "Author", "Action", "Detail"]}
+      row={({ time, author, action, detail }) => [
+        <span title={new Date(time * 1000).toLocaleString()}>{distance(time)}</span>,
+        author,
+        action,
+        detail,
+      ]}
+    />
+  );
+}

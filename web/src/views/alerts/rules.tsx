@@ -1,0 +1,66 @@
+// The list of rules.
+
+import { useState } from "preact/hooks";
+import { control, useAction, useQuery } from "../../api/endpoints";
+import { REFRESH_MS, type Rule } from "./api";
+import { Editor, NEW_RULE, exactDuration } from "./editor";
+
+export function Rules() {
+  const rules = useQuery<Rule[]>("alerts/rules", {}, 5 * REFRESH_MS);
+  const [editing, setEditing] = useState<Rule>();
+  const { run, error } = useAction();
+
+  const remove = async ({ name, source }: Rule) => {
+    if (!confirm(`${VERBS[source]} the rule ${name}?`)) return;
+    await control("alerts/remove", { kind: "rule", name, reset: source === "modified" });
+    rules.reload();
+  };
+  const close = () => {
+    setEditing(undefined);
+    rules.reload();
+  };
+  const names = rules.data?.map((rule) => rule.name) ?? [];
+
+  return (
+    <section class="panel" aria-label="Rules">
+      <div class="panel-head">
+        <h2>Rules</h2>
+        <button type="button" onClick={() => setEditing(NEW_RULE)}>
+          New rule
+        </button>
+      </div>
+      {(error ?? rules.error) && (
+        <p class="severe" role="alert">
+          {error ?? rules.error}
+        </p>
+      )}
+      {editing === NEW_RULE && <Editor rule={editing} taken={names} onClose={close} />}
+      <ul>
+        {rules.data?.map((rule) => (
+          <li class="alert-row" key={rule.name}>
+            <span class="alert-tag">{rule.enabled ? rule.severity : "disabled"}</span>
+            <div class="alert-text">
+              <b>{rule.name}</b>{" "}
+              <span class="dim">
+                {rule.source}
+                {rule.for > 0 && ` · for ${exactDuration(rule.for)}`}
+              </span>
+              <p class="code dim">{rule.when}</p>
+            </div>
+            <div class="alert-buttons">
+              <button type="button" onClick={() => setEditing(rule)}>
+                Edit
+              </button>
+              <button type="button" onClick={() => run(() => remove(rule))}>
+                {VERBS[rule.source]}
+              </button>
+            </div>
+            {editing?.name === rule.name && <Editor rule={editing} taken={[]} onClose={close} />}
+          </li>
+        ))}
+      </ul>
+    </section>
+  );
+}
+
+const VERBS = { default: "Disable", modified: "Reset", custom: "Remove" };

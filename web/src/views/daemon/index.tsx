@@ -1,0 +1,245 @@
+// The Daemon view: status, counters and resource usage of the daemon and of this UI.
+
+import { useEffect, useState } from "preact/hooks";
+import type { Status } from "../../api/client";
+import { cost } from "../../cluster/live";
+import { Bar, Empty } from "../../components";
+import * as u from "../../units";
+import { usePolling } from "../zones";
+
+const POLL_INTERVAL_MS = 1_000;
+/** Hosts that usually need no login. */
+const LOOPBACK = /^(localhost|127\..*|\[::1\])$/;
+/** The daemon's target CPU usage, as a fraction of one core. */
+const CPU_TARGET = 0.005;
+
+export function Daemon() {
+  const { response: status, error } = usePolling<Status>("status", POLL_INTERVAL_MS);
+  const [text, setText] = useState("");
+  const [showZeros, setShowZeros] = useState(false);
+  if (!status)
+    return error ? (
+      <Empty title="Cannot load the daemon status">{error}</Empty>
+    ) : (
+      <p class="dim">Loading…</p>
+    );
+
+  const counters = Object.entries(status.counters).filter(
+    ([name, n]) => (showZeros || n > 0) && name.includes(text.trim()),
+  );
+  const failing = status.collectors.filter((c) => c.failure);
+  const total = status.collectors.reduce((sum, c) => sum + c.seconds, 0);
+
+  return (
+    <>
+      <h1>
+        peermon {status.version} {status.name && `on ${status.name}`}
+      </h1>
+      {Object.keys(status.problems).length > 0 && (
+        <section class="panel daemon-problems" aria-label="Problems">
+          <h2>Problems</h2>
+          {Object.entries(status.problems).map(([component, problem]) => (
+            <p key={component}>
+              <b class="warn">{component}</b>: {problem}
+            </p>
+          ))}
+        </section>
+      )}
+      <div class="cards" role="group" aria-label="Resource usage">
+        <div class="card">
+          <h2>CPU</h2>
+          <p class="big">
+            {status.cpu_ratio === null ? u.DASH : `${(status.cpu_ratio * 100).toFixed(2)} %`}
+          </p>
+          <Bar
+            level={
+              status.cpu_ratio === null ? null : Math.min(1, status.cpu_ratio / CPU_TARGET / 2)
+            }
+            label="CPU usage in the last collection round"
+          />
+          <p class="dim">of one core, in the last round</p>
+        </div>
+        <div class="card">
+          <h2>Memory</h2>
+          <p class="big">
+            {status.resident_bytes === null ? u.DASH : u.bytes(status.resident_bytes)}
+          </p>
+          <p class="dim">
+            resident
+            {status.counters["history.bytes"]
+              ? `, including ${u.bytes(status.counters["history.bytes"])} of history`
+              : ""}
+          </p>
+        </div>
+        <div class="card">
+          <h2>Gossip</h2>
+          <p class="big">{u.rate(status.pace.cost_bytes)}</p>
+          <p class="dim">
+            estimated outbound
+            {status.pace.budget_bytes === null
+              ? ", no limit"
+              : `, limit ${u.rate(status.pace.budget_bytes)}`}
+          </p>
+        </div>
+        <div class="card">
+          <h2>Freshness</h2>
+          <p class="big">
+            {status.age_mean_seconds === null ? u.DASH : u.age(status.age_mean_seconds)}
+          </p>
+          <p class="dim">
+            mean age, max {status.age_max_seconds === null ? u.DASH : u.age(status.age_max_seconds)}
+            ; expected {u.seconds(status.pace.age_mean_seconds)} and{" "}
+            {u.seconds(status.pace.age_max_seconds)}
+          </p>
+        </div>
+        <UiCost />
+      </div>
+      <div class="flow">
+        <section class="panel" aria-label="State">
+          <h2>State</h2>
+          <dl class="pairs">
+            <dt>uptime</dt>
+            <dd>{u.seconds(status.uptime_seconds)}</dd>
+            <dt>gossip period</dt>
+            <dd>{u.seconds(status.period_seconds)}</dd>
+            <dt>cluster clock</dt>
+            <dd>
+              {status.clock_locked ? "synchronised" : "not yet synchronised"}, offset{" "}
+              {u.seconds(Math.abs(status.clock_error_seconds))}
+            </dd>
+            <dt>gossip addresses</dt>
+            <dd>{status.listen.join(", ")}</dd>
+            <dt>API addresses</dt>
+            <dd>{status.api.join(", ")}</dd>
+            {status.seeds_waiting.length > 0 && (
+              <>
+                <dt>pending seeds</dt>
+                <dd class="warn">{status.seeds_waiting.join(", ")}</dd>
+              </>
+            )}
+          </dl>
+          {!LOOPBACK.test(location.hostname) && (
+            <form method="post" action="/logout">
+              <button type="submit">Log out</button>
+            </form>
+          )}
+        </section>
+        <section class="panel peers" aria-label="Peers">
+          <h2>Peers</h2>
+          {status.links.length === 0 ? (
+            <p class="dim">No connected peers.</p>
+          ) : (
+            <table class="plain">
+              <thead>
+                <tr>
+                  <th scope="col">name</th>
+                  <th scope="col">address</th>
+                  <th scope="col" class="number">
+                    round trip
+                  </th>
+                  <th scope="col">role</th>
+                </tr>
+              </thead>
+              <tbody>
+                {status.links.map((l) => (
+                  <tr key={`${l.name} ${l.address}`}>
+                    <th scope="row">{l.name}</th>
+                    <td>{l.address}</td>
+                    <td class="number">
+                      {l.rtt_seconds === null ? u.DASH : u.seconds(l.rtt_seconds)}
+                    </td>
+                    <td>{l.role}</td>
+                  </tr>
+                ))}
+              </tbody>
+            </table>
+          )}
+        </section>
+        <section class="panel" aria-label="Collectors">
+          <div class="panel-head">
+            <h2>Collectors</h2>
+            <span class="dim">
+              {u.seconds(total)} per round{failing.length ? `, ${failing.length} failing` : ""}
+            </span>
+          </div>
+          <table class="plain">
+            <thead>
+              <tr>
+                <th scope="col">name</th>
+                <th scope="col" class="number">
+                  duration
+                </th>
+                <th scope="col">error</th>
+              </tr>
+            </thead>
+            <tbody>
+              {status.collectors.map((c) => (
+                <tr key={c.name}>
+                  <th scope="row">{c.name}</th>
+                  <td class="number">{u.seconds(c.seconds)}</td>
+                  <td class={c.failure ? "warn" : "dim"}>{c.failure ?? ""}</td>
+                </tr>
+              ))}
+            </tbody>
+          </table>
+        </section>
+        <section class="panel" aria-label="Counters">
+          <div class="panel-head">
+            <h2>Counters</h2>
+            <input
+              type="search"
+              placeholder="Filter"
+              aria-label="Filter counters"
+              value={text}
+              onInput={(e) => setText(e.currentTarget.value)}
+            />
+            <label>
+              <input
+                type="checkbox"
+                checked={showZeros}
+                onChange={(e) => setShowZeros(e.currentTarget.checked)}
+              />{" "}
+              Show zeros
+            </label>
+          </div>
+          <div class="scroll" tabIndex={0} role="group" aria-label="Counters">
+            <table class="plain">
+              <tbody>
+                {counters.map(([name, n]) => (
+                  <tr key={name}>
+                    <th scope="row">{name}</th>
+                    <td class="number">{u.integer(n)}</td>
+                  </tr>
+                ))}
+              </tbody>
+            </table>
+          </div>
+        </section>
+      </div>
+    </>
+  );
+}
+
+/** Returns the JavaScript heap size in bytes. Only Chromium reports it. */
+function heap(): number | null {
+  const memory = (performance as { memory?: { usedJSHeapSize: number } }).memory;
+  return memory?.usedJSHeapSize ?? null;
+}
+
+function UiCost() {
+  const [heapBytes, setHeapBytes] = useState(heap());
+  useEffect(() => {
+    const timer = setInterval(() => setHeapBytes(heap()), POLL_INTERVAL_MS);
+    return () => clearInterval(timer);
+  }, []);
+  return (
+    <div class="card">
+      <h2>Web UI</h2>
+      <p class="big">{u.rate(cost.value.bytes)}</p>
+      <p class="dim">
+        streamed, {cost.value.applyMs.toFixed(1)} ms per update
+        {heapBytes === null ? "" : `, ${u.bytes(heapBytes)} heap`}
+      </p>
+    </div>
+  );
+}

@@ -1,0 +1,202 @@
+// The metric explorer, which compares any stored metric across nodes. Its state is in the URL.
+
+import { useEffect, useMemo, useState } from "preact/hooks";
+import { Command } from "../../components";
+import { route } from "../../dom";
+import { useQuery } from "../../api/endpoints";
+import { shellQuote } from "../node";
+import type { TargetList } from "../targets/api";
+import * as u from "../../units";
+import {
+  type History,
+  type Series,
+  type StoredEvent,
+  currentRange,
+  setParameters,
+  useEvents,
+  useHistory,
+} from "../../components/history/api";
+import { downloadCsv, groupBy, seriesKey, seriesName, statistics } from "../../components/history/data";
+import { Histogram } from "./histogram";
+import { EventList, LINES_MAX, Notices, RangePicker, SeriesChart } from "../../components/history/parts";
+
+const ROWS_MAX = 100;
+const STATISTICS = ["min", "mean", "max", "last"] as const;
+
+export function Explorer() {
+  const { query } = route.value;
+  const metric = query.get("metric") || "cpu.busy";
+  const optional = (name: string) => query.get(name) || null;
+  const [nodes, by, aggregate] = [optional("nodes"), optional("by"), optional("aggregate")];
+  const range = currentRange() ?? { last: 600 };
+
+  const { data, error } = useHistory([metric], nodes, range, { by: by?.split(","), aggregate });
+  const events = useEvents(nodes, range);
+  const stored = useQuery<string[]>("history/metrics").data ?? [];
+  // This node may store nothing about a target that another node polls.
+  const targets = useQuery<TargetList>("targets").data?.targets.map(({ name }) => name) ?? [];
+  const polled = useQuery<{ series: { metric: string }[] }>(
+    nodes && targets.includes(nodes) ? "metrics" : null,
+    { node: nodes },
+  ).data?.series;
+  const metrics = polled ? [...new Set(polled.map((one) => one.metric))] : stored;
+  const flags = Object.entries({ nodes, ...range, aggregate, by })
+    .filter(([, value]) => value)
+    .map(([name, value]) => `--${name} ${shellQuote(String(value))}`);
+
+  return (
+    <div class="explorer">
+      <h1 class="hidden">Metric explorer</h1>
+      <section class="panel" aria-label="Query">
+        <div class="explorer-fields">
+          <Field name="metric" label="Metric" placeholder="cpu.busy" options={metrics} />
+          <Field
+            name="nodes"
+            label="Nodes"
+            placeholder="all, n[1-8] or a group"
+            options={[...new Set(targets)]}
+          />
+          <Field
+            name="by"
+            label="Group by"
+            placeholder="a label"
+            options={["node", "zone", "device", "metric"]}
+          />
+          <div class="field">
+            <label for="explorer-aggregate">Function</label>
+            <select
+              id="explorer-aggregate"
+              value={aggregate ?? "mean"}
+              onChange={(event) => setParameters({ aggregate: event.currentTarget.value })}
+            >
+              {["mean", "min", "max", "sum"].map((name) => (
+                <option key={name}>{name}</option>
+              ))}
+            </select>
+          </div>
+        </div>
+        <div class="explorer-actions">
+          <RangePicker range={range} />
+          <button
+            type="button"
+            disabled={!data?.series.length}
+            onClick={() => downloadCsv(data!.series)}
+          >
+            Export CSV
+          </button>
+        </div>
+      </section>
+      <Notices data={data} error={error} />
+      {data &&
+        groupBy(data.series, (one) => one.unit).map(([unit, series]) => (
+          <Comparison
+            key={unit}
+            title={metric}
+            history={data}
+            series={series}
+            events={events}
+            live={"last" in range}
+          />
+        ))}
+      <EventList events={events} />
+      <Command
+        text={`peermon history ${shellQuote(metric)} ${flags.join(" ")}`}
+        description="for this query"
+      />
+    </div>
+  );
+}
+
+/** A text field for one parameter of the URL, which is applied on Enter or on leaving the field. */
+function Field(props: { name: string; label: string; placeholder: string; options: string[] }) {
+  const id = `explorer-${props.name}`;
+  const value = route.value.query.get(props.name) ?? "";
+  const [draft, setDraft] = useState(value);
+  useEffect(() => setDraft(value), [value]);
+  return (
+    <div class="field">
+      <label for={id}>{props.label}</label>
+      <input
+        id={id}
+        class="code"
+        list={`${id}-options`}
+        placeholder={props.placeholder}
+        spellcheck={false}
+        value={draft}
+        onInput={(event) => setDraft(event.currentTarget.value)}
+        onChange={(event) => setParameters({ [props.name]: event.currentTarget.value.trim() })}
+      />
+      <datalist id={`${id}-options`}>
+        {props.options.map((option) => (
+          <option key={option} value={option} />
+        ))}
+      </datalist>
+    </div>
+  );
+}
+
+function Comparison(props: {
+  title: string;
+  history: History;
+  series: Series[];
+  events: StoredEvent[];
+  live: boolean;
+}) {
+  const { history, series } = props;
+  const crowded = series.length > LINES_MAX;
+  const rows = useMemo(() => {
+    const rows = series.map((one) => ({ one, ...statistics(one) }));
+    return crowded ? rows.sort((a, b) => b.mean - a.mean).slice(0, ROWS_MAX) : rows;
+  }, [history]);
+  const sameName = new Set(series.map(seriesName)).size === 1;
+  const label = (one: Series) =>
+    one.node === "*" ? seriesName(one) : sameName ? one.node : `${one.node} ${seriesName(one)}`;
+  const title = props.title + (crowded ? ` (highest ${LINES_MAX} of ${series.length})` : "");
+
+  return (
+    <>
+      <SeriesChart
+        title={title}
+        history={history}
+        series={rows.map((row) => row.one)}
+        label={label}
+        events={props.events}
+        height={300}
+      />
+      <div class="columns-2">
+        <section class="panel explorer-table" aria-label="Statistics" tabIndex={0}>
+          <table class="plain">
+            <thead>
+              <tr>
+                <th scope="col">series</th>
+                {STATISTICS.map((name) => (
+                  <th key={name} scope="col" class="number">
+                    {name}
+                  </th>
+                ))}
+              </tr>
+            </thead>
+            <tbody>
+              {rows.map((row, i) => (
+                <tr key={seriesKey(row.one)}>
+                  <th scope="row">
+                    <i style={{ background: `var(--c${i + 1})` }} /> {label(row.one)}
+                  </th>
+                  {STATISTICS.map((name) => (
+                    <td key={name} class="number">
+                      {u.inUnit(row[name], row.one.unit)}
+                    </td>
+                  ))}
+                </tr>
+              ))}
+            </tbody>
+          </table>
+          {series.length > ROWS_MAX && (
+            <p class="dim">The CSV export has all {series.length} series.</p>
+          )}
+        </section>
+        <Histogram history={history} series={series} live={props.live} />
+      </div>
+    </>
+  );
+}

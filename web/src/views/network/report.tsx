@@ -1,0 +1,67 @@
+// The diagnosis and measurements of one test.
+
+import { Command, Empty } from "../../components";
+import { useQuery } from "../../api/endpoints";
+import { type Report, VERDICTS } from "./types";
+
+export function ReportPanel({ id }: { id: string }) {
+  const { data: report, error } = useQuery<Report>("paths/report", { id });
+  if (error) return <Empty title="Cannot load this test">{error}</Empty>;
+  if (!report) return <p class="dim">Loading the test…</p>;
+
+  const [a, b] = [report.measurements.a.name, report.measurements.b.name];
+  const places = { host_a: a, host_b: b, network: "the network" };
+  const verdict = VERDICTS[report.verdict];
+  return (
+    <section class="panel" aria-label="Test result">
+      <div class="panel-head">
+        <h2>
+          {a} to {b}: <span class={verdict.style}>{verdict.label}</span>
+        </h2>
+        <span class="dim">{new Date(report.time * 1000).toLocaleString()}</span>
+        <a href="#/network">Close</a>
+      </div>
+      <div class="path-columns">
+        <div>
+          {(report.verdict !== "problem" || report.partial) && (
+            <p>{report.summary.replace(`${verdict.label}. `, "")}</p>
+          )}
+          {report.findings.map(({ command, ...finding }) => (
+            <div key={finding.summary} class={`path-finding path-${finding.severity}`}>
+              <h3>{finding.summary}</h3>
+              <p class="dim">{finding.evidence.join(" ")}</p>
+              <p class="dim">
+                Severity: {finding.severity}. Where: {places[finding.domain]}
+                {finding.contact && ` (contact: ${finding.contact})`}.
+              </p>
+              <p>{finding.advice.replace(command ?? "", "")}</p>
+              {command && <Command text={command} description="that fixes this" />}
+            </div>
+          ))}
+        </div>
+        <table class="plain">
+          <thead>
+            <tr>
+              <th>Measurement</th>
+              <th>
+                {a} to {b}
+              </th>
+              <th>
+                {b} to {a}
+              </th>
+            </tr>
+          </thead>
+          <tbody>
+            {report.overview.map((row) => (
+              <tr key={row.label}>
+                <th>{row.label}</th>
+                <td>{row.forward}</td>
+                <td>{row.reverse}</td>
+              </tr>
+            ))}
+          </tbody>
+        </table>
+      </div>
+    </section>
+  );
+}

@@ -1,0 +1,167 @@
+// The health panel of a node: failures, reachability, notices and probes.
+
+import type { HealthResponse } from "../../api/client";
+import { nodeUrl } from "../../dom";
+import { findProblem } from "../overview";
+import { type Node, tick } from "../../cluster/store";
+import * as u from "../../units";
+import { usePolling } from "../zones";
+
+const POLL_INTERVAL_MS = 2_000;
+/** Matches the topics of notices that report self-probe failures. */
+const PROBE_TOPIC = /^health(\.|$)/;
+
+export function Health({ node, report }: { node: Node; report: HealthResponse | undefined }) {
+  void tick.value;
+  const { response } = usePolling<HealthResponse>("health", POLL_INTERVAL_MS);
+  const failures = node.view.notices.filter((n) => PROBE_TOPIC.test(n.topic));
+  const others = node.view.notices.filter((n) => !failures.includes(n));
+  const health = node.vital("health");
+  const problem = findProblem(node);
+  const shownAsFailure = problem !== null && failures.some((n) => problem.message.includes(n.text));
+  const peer = response?.peers.find((p) => p.id === node.view.id);
+
+  return (
+    <section class="panel health" aria-label="Health">
+      <h2>Health</h2>
+      {problem && !shownAsFailure && (
+        <p class={problem.severe ? "severe" : "warn"}>{capitalise(problem.message)}.</p>
+      )}
+      {failures.map((n) => (
+        <p key={`${n.topic} ${n.text}`} class={health !== null && health < 0.5 ? "severe" : "warn"}>
+          <b>{n.topic.replace(PROBE_TOPIC, "")}</b> {n.text}
+          {typeof n.seconds === "number" && (
+            <span class="dim"> for {u.seconds(node.currentDuration(n.seconds))}</span>
+          )}
+        </p>
+      ))}
+      {!problem && failures.length === 0 && (
+        <p class="ok">
+          ✓ {health === null ? "Up" : health >= 1 ? "Healthy" : `Health score ${u.percent(health)}`}
+        </p>
+      )}
+      {peer && (
+        <p class="dim">
+          Probes from the local node: <ProbeHistory text={peer.history} />
+          {peer.rtt_seconds !== null && ` round trip ${u.seconds(peer.rtt_seconds)}`}
+          {peer.reachable === false && `, avoided for ${u.seconds(peer.seconds)}`}
+          {peer.reaches_local === false && "; cannot reach the local node"}
+        </p>
+      )}
+      {others.length > 0 && (
+        <dl class="notices">
+          {others.map((n) => (
+            <div key={n.topic}>
+              <dt>{n.topic}</dt>
+              <dd>{n.text}</dd>
+            </div>
+          ))}
+        </dl>
+      )}
+      {report && <Probes response={report} />}
+    </section>
+  );
+}
+
+const capitalise = (text: string) => text.charAt(0).toUpperCase() + text.slice(1);
+
+const RESULT_CLASSES: Record<string, string> = { ".": "good", l: "late", x: "bad" };
+
+/** Shows recent probe results, oldest first. */
+function ProbeHistory({ text }: { text: string }) {
+  const count = (result: string) => text.split(result).length - 1;
+  const message = [
+    `${count(".")} of ${text.length} succeeded`,
+    count("l") && `${count("l")} late`,
+    count("x") && `${count("x")} failed`,
+  ]
+    .filter(Boolean)
+    .join(", ");
+  return (
+    <span class="history" role="img" aria-label={message} title={message}>
+      {[...text].map((result, i) => (
+        <i key={i} class={RESULT_CLASSES[result] ?? ""} />
+      ))}
+    </span>
+  );
+}
+
+function Probes({ response }: { response: HealthResponse }) {
+  const failing = response.probes.filter((p) => p.reason).length;
+  return (
+    <details class="probes" open={failing > 0}>
+      <summary>
+        {response.probes.length} self-probes{failing > 0 && `, ${failing} failing`}; can reach{" "}
+        {response.outbound.reachable} of {response.outbound.total} peers, reachable from{" "}
+        {response.inbound.reachable} of {response.inbound.total}
+      </summary>
+      <div class="columns-2">
+        <table class="plain">
+          <thead>
+            <tr>
+              <th scope="col">probe</th>
+              <th scope="col">last 32</th>
+              <th scope="col" class="number">
+                mean
+              </th>
+              <th scope="col">problem</th>
+            </tr>
+          </thead>
+          <tbody>
+            {response.probes.map((p) => (
+              <tr key={`${p.probe} ${p.instance}`}>
+                <th scope="row">
+                  {p.probe} <span class="dim">{p.instance}</span>
+                </th>
+                <td>
+                  <ProbeHistory text={p.history} />
+                </td>
+                <td class="number">
+                  {p.mean_seconds === null ? u.DASH : u.seconds(p.mean_seconds)}
+                </td>
+                <td class="warn">{p.reason?.text ?? ""}</td>
+              </tr>
+            ))}
+          </tbody>
+        </table>
+        {response.peers.length > 0 && (
+          <table class="plain">
+            <thead>
+              <tr>
+                <th scope="col">peer</th>
+                <th scope="col">last 32</th>
+                <th scope="col" class="number">
+                  round trip
+                </th>
+                <th scope="col">problem</th>
+              </tr>
+            </thead>
+            <tbody>
+              {response.peers.map((p) => (
+                <tr key={p.id}>
+                  <th scope="row">
+                    <a href={nodeUrl(p.id)}>{p.name}</a>
+                  </th>
+                  <td>
+                    <ProbeHistory text={p.history} />
+                  </td>
+                  <td class="number">
+                    {p.rtt_seconds === null ? u.DASH : u.seconds(p.rtt_seconds)}
+                  </td>
+                  <td class="warn">
+                    {[
+                      p.reason && `avoided for ${u.seconds(p.seconds)}: ${p.reason}`,
+                      p.reaches_local === false && "cannot reach this node",
+                    ]
+                      .filter(Boolean)
+                      .join("; ")}
+                  </td>
+                </tr>
+              ))}
+            </tbody>
+          </table>
+        )}
+      </div>
+    </details>
+  );
+}

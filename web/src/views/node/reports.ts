@@ -1,0 +1,65 @@
+// Polls the probes, processes and devices of the open node.
+
+import { useEffect, useState } from "preact/hooks";
+import {
+  type DeviceStats,
+  type HealthResponse,
+  type ProcessesResponse,
+  errorMessage,
+  get,
+} from "../../api/client";
+
+const POLL_INTERVAL_MS = 1_000;
+/** Age after which reports are marked as out of date. */
+const STALE_SECONDS = 3;
+
+export interface Reports {
+  health?: HealthResponse;
+  processes?: ProcessesResponse;
+  devices?: DeviceStats;
+  /** The error of the request that failed, if any. */
+  error?: string;
+  /** The value of `performance.now()` when the last request ended. */
+  receivedAt: number;
+}
+
+/** Returns the latest reports of the node `id`, or null while they are loading. */
+export function useReports(id: string): Reports | null {
+  const [latest, setLatest] = useState<{ id: string; reports: Reports } | null>(null);
+  useEffect(() => {
+    const controller = new AbortController();
+    let timer: number | undefined;
+    const poll = async () => {
+      const reports = document.hidden ? null : await fetchReports(id, controller.signal);
+      if (controller.signal.aborted) return;
+      if (reports) setLatest({ id, reports });
+      timer = window.setTimeout(poll, POLL_INTERVAL_MS);
+    };
+    void poll();
+    return () => {
+      clearTimeout(timer);
+      controller.abort();
+    };
+  }, [id]);
+  return latest?.id === id ? latest.reports : null;
+}
+
+/** Returns the age of the reports in seconds if they are out of date, and null otherwise. */
+export function staleSeconds(reports: Reports): number | null {
+  const age = (performance.now() - reports.receivedAt) / 1000;
+  return age > STALE_SECONDS ? age : null;
+}
+
+/** Sends one request at a time, so that a slow node cannot use up the browser's connections. */
+async function fetchReports(id: string, signal: AbortSignal): Promise<Reports> {
+  const path = `nodes/${encodeURIComponent(id)}`;
+  const reports: Partial<Reports> = {};
+  try {
+    reports.health = await get<HealthResponse>(`${path}/health`, [], signal);
+    reports.processes = await get<ProcessesResponse>(`${path}/processes`, [], signal);
+    reports.devices = await get<DeviceStats>(`${path}/devices`, [], signal);
+  } catch (e) {
+    reports.error = errorMessage(e);
+  }
+  return { ...reports, receivedAt: performance.now() };
+}

@@ -1,0 +1,145 @@
+// The panel that explains why a node is slow or has stopped, like `peermon why`.
+
+import { useState } from "preact/hooks";
+import { useQuery } from "../../api/endpoints";
+import { table } from "../../cluster/store";
+import * as u from "../../units";
+import { LARGE_CLUSTER, type StoredEvent, currentRange } from "../../components/history/api";
+import { localTime } from "../../components/history/parts";
+
+interface ResourceReport {
+  resource: string;
+  saturated: { since: number; until: number | null } | null;
+  signals: { name: string; value: number; usual: number | null; threshold: number }[];
+  unit: string;
+  processes: { command: string | null; user: string | null; pids: number[]; usage: number }[];
+  users: { user: string; usage: number }[];
+}
+
+interface Explanation {
+  time: number;
+  summary: string[];
+  outage: object | null;
+  resources: ResourceReport[];
+  events: StoredEvent[];
+}
+
+const REFRESH_MS = 10_000;
+
+/** Examines the present, or the middle of a fixed time range. A new `state` reloads it. */
+export function Why({ name, state }: { name: string; state: string }) {
+  const range = currentRange();
+  const at = range && "to" in range ? (range.from + range.to) / 2 : null;
+  return <WhyPanel key={state} name={name} at={at} />;
+}
+
+function WhyPanel({ name, at }: { name: string; at: number | null }) {
+  // The search for events reaches every node, so a large cluster is asked only on request.
+  const large = table.nodes.size > LARGE_CLUSTER;
+  const [requested, setRequested] = useState(false);
+  const { data, error, loading, reload } = useQuery<Explanation>(
+    large && !requested ? null : "why",
+    { node: name, at },
+    large || at ? undefined : REFRESH_MS,
+  );
+  const found = data && (data.outage || data.resources.some((report) => report.saturated));
+  const explain = () => (requested ? reload() : setRequested(true));
+
+  return (
+    <section class="panel why" aria-label="Diagnosis">
+      <div class="panel-head">
+        <h2>Diagnosis{at && ` for ${localTime(at)}`}</h2>
+        {large && (
+          <button type="button" onClick={explain}>
+            Examine this node
+          </button>
+        )}
+      </div>
+      {loading && <p class="dim">Examining this node…</p>}
+      {error && <p class="warn">Cannot examine this node: {error}</p>}
+      {data?.summary.map((line, index) => (
+        <p key={index} class={found && index === 0 ? "warn" : ""}>
+          {line}
+        </p>
+      ))}
+      {data && data.resources.length > 0 && <Evidence explanation={data} />}
+    </section>
+  );
+}
+
+function Evidence({ explanation }: { explanation: Explanation }) {
+  const { time, resources, events } = explanation;
+  return (
+    <details>
+      <summary>Evidence at {localTime(time)}</summary>
+      <div class="scroll" tabIndex={0} role="group" aria-label="Evidence">
+        <table class="plain">
+          <thead>
+            <tr>
+              <th scope="col">signal</th>
+              {["value", "usual", "threshold"].map((title) => (
+                <th key={title} scope="col" class="number">
+                  {title}
+                </th>
+              ))}
+              <th scope="col">saturated</th>
+              <th scope="col">programs and users</th>
+            </tr>
+          </thead>
+          <tbody>
+            {resources.map((report) => (
+              <ResourceRows key={report.resource} report={report} />
+            ))}
+          </tbody>
+        </table>
+      </div>
+      <ul>
+        {events.map((event) => (
+          <li key={`${event.time} ${event.message}`}>
+            <span class="dim">{localTime(event.time)}</span> {event.message}
+          </li>
+        ))}
+      </ul>
+    </details>
+  );
+}
+
+function ResourceRows({ report }: { report: ResourceReport }) {
+  const { saturated, signals, processes, users, unit } = report;
+  const amount = (usage: number) =>
+    unit === "count" ? `${usage.toFixed(2)} CPUs` : u.inUnit(usage, unit);
+  const period =
+    saturated &&
+    (saturated.until
+      ? `${localTime(saturated.since)} to ${localTime(saturated.until)}`
+      : `since ${localTime(saturated.since)}`);
+
+  return (
+    <>
+      {signals.map(({ name, value, usual, threshold }, index) => (
+        <tr key={name}>
+          <th scope="row">{name}</th>
+          <td class={value >= threshold ? "number warn" : "number"}>{u.percent(value)}</td>
+          <td class="number">{usual === null ? u.DASH : u.percent(usual)}</td>
+          <td class="number">{u.percent(threshold)}</td>
+          {index === 0 && <td rowSpan={signals.length}>{period ?? u.DASH}</td>}
+          {index === 0 && (
+            <td rowSpan={signals.length}>
+              {processes.slice(0, saturated ? undefined : 1).map((program) => (
+                <div key={program.pids[0]} title={`PID ${program.pids.join(", ")}`}>
+                  {program.command ?? `PID ${program.pids[0]}`} {amount(program.usage)}{" "}
+                  <span class="dim">{program.user}</span>
+                </div>
+              ))}
+              {saturated && users.length > 0 && (
+                <div class="dim">
+                  By user: {users.map(({ user, usage }) => `${user} ${amount(usage)}`).join(", ")}
+                </div>
+              )}
+            </td>
+          )}
+        </tr>
+      ))}
+    </>
+  );
+}

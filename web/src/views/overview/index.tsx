@@ -1,0 +1,315 @@
+// The Overview: cluster totals, the heat map, the best nodes and current problems.
+
+import { MAP_COLUMNS, column as findColumn } from "../../cluster/columns";
+import { persisted, nodeUrl } from "../../dom";
+import { connection, partial } from "../../cluster/live";
+import { NodeMap, Scale } from "./map";
+import { Bar, Empty, Spark } from "../../components";
+import { Rows, sortNodes } from "../nodes";
+import { type Node, best, table, tick } from "../../cluster/store";
+import * as u from "../../units";
+
+/** Clusters up to this size also get the full table below the map. */
+const INLINE_TABLE_MAX = 24;
+const colouredBy = persisted("map.colour", "cpu");
+/** The grouping key: `zone`, a fact name such as `label.rack`, or empty for none. */
+const groupedBy = persisted("map.group", "zone");
+
+export function Overview() {
+  void tick.value;
+  const nodes = table.list().sort(byName);
+  if (nodes.length === 0) return <NoNodes />;
+
+  const colourColumn = findColumn(colouredBy.value) ?? MAP_COLUMNS[0]!;
+  const available = MAP_COLUMNS.filter(
+    (c) => c === colourColumn || nodes.some((n) => c.level!(n) !== null),
+  );
+  const groupKeys = groupings(nodes);
+  const group = groupKeys.includes(groupedBy.value) ? groupedBy.value : "";
+  const groups: [string, Node[]][] = group === "" ? [["", nodes]] : groupNodes(nodes, group);
+
+  return (
+    <>
+      <h1 class="hidden">Overview</h1>
+      <Cards />
+      <div class="overview">
+        <section class="panel map-panel" aria-label="Map">
+          <div class="panel-head">
+            <h2>Nodes</h2>
+            <label>
+              Colour by{" "}
+              <select
+                value={colourColumn.name}
+                onChange={(e) => (colouredBy.value = e.currentTarget.value)}
+              >
+                {available.map((c) => (
+                  <option key={c.name} value={c.name}>
+                    {c.title}
+                  </option>
+                ))}
+              </select>
+            </label>
+            {groupKeys.length > 0 && (
+              <label>
+                Group by{" "}
+                <select value={group} onChange={(e) => (groupedBy.value = e.currentTarget.value)}>
+                  <option value="">None</option>
+                  {groupKeys.map((k) => (
+                    <option key={k} value={k}>
+                      {k.replace(LABEL, "")}
+                    </option>
+                  ))}
+                </select>
+              </label>
+            )}
+            <Scale column={colourColumn} anyDown={nodes.some((n) => n.view.state === "down")} />
+          </div>
+          <NodeMap groups={groups} column={colourColumn} />
+        </section>
+        {nodes.length <= INLINE_TABLE_MAX && (
+          <section class="inline-table" aria-label="Node table">
+            <Rows nodes={sortNodes([...nodes])} allNodes={nodes} expanded />
+          </section>
+        )}
+        <div class="side">
+          <BestNodes />
+          <Problems nodes={nodes} />
+        </div>
+      </div>
+    </>
+  );
+}
+
+/** Sorts `node9` before `node10`. It is shared because collators are expensive to create. */
+export const collator = new Intl.Collator("en", { numeric: true });
+export const byName = (a: Node, b: Node) =>
+  collator.compare(a.view.name, b.view.name) || (a.view.id < b.view.id ? -1 : 1);
+
+const LABEL = /^label\./;
+
+/** Returns the available grouping keys: every label, and `zone` if there are several zones. */
+function groupings(nodes: Node[]): string[] {
+  const labels = new Set<string>();
+  for (const n of nodes) for (const name in n.view.facts) if (LABEL.test(name)) labels.add(name);
+  const zones = nodes.some((n) => n.view.zone !== nodes[0]!.view.zone);
+  return [...(zones ? ["zone"] : []), ...[...labels].sort(collator.compare)];
+}
+
+/** Groups nodes by zone or label. Nodes without a value come last. */
+function groupNodes(nodes: Node[], groupKey: string): [string, Node[]][] {
+  const groups = new Map<string, Node[]>();
+  for (const n of nodes) {
+    const value = groupKey === "zone" ? n.view.zone : n.textFact(groupKey);
+    const group = groups.get(value);
+    if (group) group.push(n);
+    else groups.set(value, [n]);
+  }
+
+  const ordered = [...groups].sort(
+    ([a], [b]) => Number(a === "") - Number(b === "") || collator.compare(a, b),
+  );
+  const key = groupKey.replace(LABEL, "");
+  const title = (value: string) =>
+    value === "" ? `no ${key}` : groupKey === "zone" ? value : `${key} ${value}`;
+  return ordered.map(([value, group]) => [title(value), group]);
+}
+
+/** The placeholder shown while loading and for an empty cluster. */
+export function NoNodes() {
+  const c = connection.value;
+  if (c.state === "loading")
+    return (
+      <div class="loading" role="status">
+        <div class="loading-bars" aria-hidden="true">
+          <i />
+          <i />
+          <i />
+          <i />
+          <i />
+        </div>
+        <p>Loading nodes…</p>
+      </div>
+    );
+  if (c.state !== "live")
+    return <Empty title="No data">Waiting for a connection to the daemon.</Empty>;
+  return (
+    <Empty title="No nodes yet">
+      <p>To add a machine, run</p>
+      <p>
+        <code>peermon invite</code> here, then <code>peermon join TOKEN</code> on the new machine.
+      </p>
+    </Empty>
+  );
+}
+
+function Cards() {
+  void tick.value;
+  const t = table.totals();
+  const bound = partial.value ? "≥ " : "";
+  const threads = (n: Node) => n.fact("cpu.threads") ?? 0;
+  const memory = (n: Node) => n.fact("mem.total") ?? 0;
+  const cpu = table.meanHistory("cpu", threads);
+  const mem = table.meanHistory("mem", memory);
+  const net = table.meanHistory("net", () => 1);
+  const press = table.meanHistory("press", () => 1);
+  const busy = t.measuredThreads > 0 ? t.busy / t.measuredThreads : null;
+  const used = t.memTotal > 0 ? t.memUsed / t.memTotal : null;
+  const nodeCount = Object.values(t.states).reduce((a, b) => a + b, 0);
+  const lastPressure = press[press.length - 1] ?? null;
+
+  return (
+    <div class="cards" role="group" aria-label="Cluster totals">
+      <div class="card">
+        <h2>Nodes up</h2>
+        <p class="big">
+          {bound}
+          {u.integer(t.states.alive)}
+          <small> of {u.integer(nodeCount)}</small>
+        </p>
+        <p class="dim">
+          {(["suspect", "stale", "down", "left"] as const)
+            .filter((s) => t.states[s] > 0)
+            .map((s) => `${t.states[s]} ${s}`)
+            .join(", ") || "all up"}
+        </p>
+      </div>
+      <div class="card">
+        <h2>CPU</h2>
+        <p class="big">{busy === null ? u.DASH : u.percent(busy)}</p>
+        <Bar level={busy} label={`CPU ${busy === null ? "unknown" : u.percent(busy)} busy`} />
+        <p class="dim">
+          of {bound}
+          {u.integer(t.threads)} CPUs, load {bound}
+          {u.number(t.load)}
+        </p>
+        <Spark levelAt={(i) => cpu[i] ?? null} />
+      </div>
+      <div class="card">
+        <h2>Memory</h2>
+        <p class="big">{used === null ? u.DASH : u.percent(used)}</p>
+        <Bar level={used} label={`Memory ${used === null ? "unknown" : u.percent(used)} in use`} />
+        <p class="dim">
+          {bound}
+          {u.bytes(t.memUsed)} of {bound}
+          {u.bytes(t.memTotal)}
+        </p>
+        <Spark levelAt={(i) => mem[i] ?? null} />
+      </div>
+      <div class="card">
+        <h2>Network</h2>
+        <p class="big">
+          {bound}
+          {u.vitalRate(t.rx + t.tx)}
+        </p>
+        <p class="dim">
+          ↓ {u.vitalRate(t.rx)} ↑ {u.vitalRate(t.tx)}
+        </p>
+        <Spark levelAt={(i) => net[i] ?? null} />
+      </div>
+      <div class="card">
+        <h2>Pressure</h2>
+        <p class="big">{lastPressure === null ? u.DASH : u.percent(lastPressure)}</p>
+        <p class="dim">time stalled, mean across nodes</p>
+        <Spark levelAt={(i) => press[i] ?? null} />
+      </div>
+    </div>
+  );
+}
+
+function BestNodes() {
+  const recommended = best.value.filter((b) => !b.busy);
+  return (
+    <section class="panel" aria-label="Best nodes">
+      <div class="panel-head">
+        <h2>
+          <span class="star" aria-hidden="true">
+            ★
+          </span>{" "}
+          Best nodes
+        </h2>
+        <a href="#/which">Set requirements…</a>
+      </div>
+      {best.value.length === 0 ? (
+        <p class="dim">No eligible nodes.</p>
+      ) : recommended.length === 0 ? (
+        <p class="warn">All nodes are busy. A new job would compete for resources.</p>
+      ) : (
+        <ol class="best-nodes">
+          {recommended.map((b) => (
+            <li key={b.id}>
+              <a href={nodeUrl(b.id)}>{b.name}</a>
+              <p class="dim">{b.reasons[0]}</p>
+            </li>
+          ))}
+        </ol>
+      )}
+    </section>
+  );
+}
+
+/** Maximum number of problems listed. */
+const LISTED_MAX = 6;
+/** Usage from which a file system is a problem, even if the node runs no health probes. */
+const FS_FULL = 0.95;
+
+/** Returns a node's most important problem, or null if it has none. */
+export function findProblem(n: Node): { message: string; severe: boolean } | null {
+  const state = n.view.state;
+  const since = u.seconds(n.since());
+  if (state === "down") return { message: `down for ${since}`, severe: true };
+  if (state === "suspect") return { message: "suspect: missed its last update", severe: false };
+  if (state === "stale") return { message: `zone unreachable for ${since}`, severe: false };
+  if (state === "left") return null;
+  if (n.view.drained) return { message: `drained: ${n.view.drained}`, severe: false };
+
+  const notices = n.view.notices.filter((x) => x.topic.startsWith("health"));
+  const health = n.vital("health");
+  if (notices.length > 0 && health !== null && health < 1)
+    return { message: notices.map((x) => x.text).join("; "), severe: health < 0.5 };
+  const fullest = n.vital("fs.used.max");
+  if (fullest !== null && fullest >= FS_FULL)
+    return {
+      message: `a file system is ${u.percent(fullest)} full`,
+      severe: health !== null && health < 0.5,
+    };
+  if (health !== null && health < 1)
+    return { message: `health score ${u.percent(health)}`, severe: health < 0.5 };
+  if (n.view.avoided)
+    return { message: `avoided by the local node: ${n.view.avoided}`, severe: false };
+  if (n.staleness() === 2) return { message: "no recent data", severe: false };
+
+  const memory = n.vital("pressure.memory");
+  if (memory !== null && memory > 0.2)
+    return { message: `memory pressure ${u.percent(memory)}`, severe: memory > 0.5 };
+  const system = n.vital("cpu.system.max3m");
+  if (system !== null && system > 0.95)
+    return { message: "system CPU time exceeded 95 % in the last 3 minutes", severe: false };
+  return null;
+}
+
+function Problems({ nodes }: { nodes: Node[] }) {
+  const problems = nodes.flatMap((n) => {
+    const t = findProblem(n);
+    return t ? [{ n, ...t }] : [];
+  });
+  problems.sort((a, b) => Number(b.severe) - Number(a.severe));
+  return (
+    <section class="panel" aria-label="Problems">
+      <div class="panel-head">
+        <h2>Problems</h2>
+        {problems.length > LISTED_MAX && <span class="dim">{problems.length} nodes</span>}
+      </div>
+      {problems.length === 0 ? (
+        <p class="ok">✓ All nodes are healthy.</p>
+      ) : (
+        <ul class="problems">
+          {problems.slice(0, LISTED_MAX).map(({ n, message, severe }) => (
+            <li key={n.view.id} class={severe ? "severe" : ""}>
+              <a href={nodeUrl(n.view.id)}>{n.view.name}</a> <span class="dim">{message}</span>
+            </li>
+          ))}
+        </ul>
+      )}
+    </section>
+  );
+}

@@ -1,0 +1,330 @@
+// The "Which machine?" view: ranks nodes against a job's requirements and shows the equivalent
+// commands.
+
+import { useEffect, useState } from "preact/hooks";
+import { type BestResponse, get, ApiError, errorMessage } from "../../api/client";
+import { nodeUrl, route, setQuery } from "../../dom";
+import { connection } from "../../cluster/live";
+import { shellQuote } from "../node";
+import { Command, Empty } from "../../components";
+import { table, tick } from "../../cluster/store";
+import { ExpressionError } from "../nodes";
+import * as u from "../../units";
+
+const DEBOUNCE_MS = 300;
+/** Maximum number of excluded nodes listed per reason. */
+const LISTED_MAX = 12;
+
+interface Field {
+  name: string;
+  label: string;
+  hint: string;
+  kind: "count" | "memory" | "text" | "expression";
+  flag: string;
+}
+
+const FIELDS: Field[] = [
+  { name: "n", label: "Number of machines", hint: "1", kind: "count", flag: "-n" },
+  { name: "cpus", label: "Idle CPUs", hint: "e.g. 8", kind: "count", flag: "--cpus" },
+  { name: "mem", label: "Available memory", hint: "e.g. 16G", kind: "memory", flag: "--mem" },
+  { name: "gpus", label: "GPUs", hint: "e.g. 1", kind: "count", flag: "--gpus" },
+  {
+    name: "gpu_mem",
+    label: "Free GPU memory",
+    hint: "e.g. 24G",
+    kind: "memory",
+    flag: "--gpu-mem",
+  },
+  { name: "label", label: "Label", hint: "KEY or KEY=VALUE", kind: "text", flag: "--label" },
+  {
+    name: "where",
+    label: "Condition",
+    hint: "e.g. nic.eth0.speed >= 10Gbit/s",
+    kind: "expression",
+    flag: "--where",
+  },
+  {
+    name: "order",
+    label: "Order by",
+    hint: "e.g. mem.available / cpu.threads (highest first)",
+    kind: "expression",
+    flag: "--order",
+  },
+];
+const RANKINGS: [string, string][] = [
+  ["both", "CPU and memory"],
+  ["cpu", "CPU"],
+  ["mem", "memory"],
+];
+
+interface ParsedForm {
+  query: [string, string][];
+  flags: string[];
+  fieldErrors: Record<string, string>;
+}
+
+/** Validates the form and converts it to API parameters and command-line flags. */
+function parseForm(form: URLSearchParams): ParsedForm {
+  const query: [string, string][] = [["explain", "true"]];
+  const flags: string[] = [];
+  const fieldErrors: Record<string, string> = {};
+
+  for (const f of FIELDS) {
+    const text = form.get(f.name)?.trim() ?? "";
+    if (!text) continue;
+    if (f.kind === "count" && !/^\d{1,6}$/.test(text)) {
+      fieldErrors[f.name] = "a whole number";
+      continue;
+    }
+    if (f.kind === "memory") {
+      const amount = u.parseBytes(text);
+      if (amount === null) {
+        fieldErrors[f.name] = "a size such as 16G or 500MB";
+        continue;
+      }
+      query.push([f.name, String(amount)]);
+    } else {
+      query.push([f.name, text]);
+    }
+    flags.push(
+      f.flag,
+      shellQuote(
+        text.replaceAll(/^(\d+(?:\.\d+)?)\s+(\w+)$/g, f.kind === "memory" ? "$1$2" : "$&"),
+      ),
+    );
+  }
+
+  const by = form.get("by");
+  if (by && by !== "both" && !form.get("order")) {
+    query.push(["by", by]);
+    flags.push("--by", by);
+  }
+  const zone = form.get("zone");
+  if (zone) {
+    query.push(["zone", zone]);
+    flags.push("--zone", shellQuote(zone));
+  }
+  return { query, flags, fieldErrors };
+}
+
+export function Placement() {
+  const form = route.value.query;
+  const text = form.toString();
+  void tick.value;
+  const [response, setResponse] = useState<(BestResponse & { receivedAt: number }) | null>(null);
+  const [error, setError] = useState("");
+  const [refreshCount, setRefreshCount] = useState(0);
+  const { query, flags, fieldErrors } = parseForm(form);
+  const errorCount = Object.keys(fieldErrors).length;
+  const live = connection.value.state === "live";
+
+  useEffect(() => {
+    if (errorCount > 0 || !live) return;
+    const controller = new AbortController();
+    const timer = setTimeout(() => {
+      get<BestResponse>("best", query, controller.signal).then(
+        (a) => {
+          setResponse({ ...a, receivedAt: performance.now() });
+          setError("");
+        },
+        (e: unknown) => {
+          if (!controller.signal.aborted)
+            setError(e instanceof ApiError ? e.message : errorMessage(e));
+        },
+      );
+    }, DEBOUNCE_MS);
+    return () => {
+      clearTimeout(timer);
+      controller.abort();
+    };
+  }, [text, refreshCount, live]);
+
+  const set = (name: string, value: string) => {
+    const next = new URLSearchParams(form);
+    if (value) next.set(name, value);
+    else next.delete(name);
+    setQuery(next);
+  };
+
+  const errorField = ["where", "order", "label"].find((p) => error.startsWith(`${p}:`)) ?? "";
+  const zones = [...new Set(table.list().map((n) => n.view.zone))].sort();
+  const args = flags.filter((_, i) => !(flags[i] === "-n" || flags[i - 1] === "-n")).join(" ");
+  const count = form.get("n") && !fieldErrors.n ? ` -n ${form.get("n")!.trim()}` : "";
+
+  return (
+    <div class="placement">
+      <form class="panel" aria-label="Requirements" onSubmit={(e) => e.preventDefault()}>
+        <h1>Which machine should I use?</h1>
+        <div class="fields">
+          {FIELDS.map((f) => {
+            const expected = fieldErrors[f.name];
+            const rejected = errorField === f.name;
+            return (
+              <div key={f.name} class={f.kind === "expression" ? "field wide" : "field"}>
+                <label for={`which-${f.name}`}>{f.label}</label>
+                <input
+                  id={`which-${f.name}`}
+                  value={form.get(f.name) ?? ""}
+                  placeholder={f.hint}
+                  inputMode={f.kind === "count" ? "numeric" : "text"}
+                  autocomplete="off"
+                  autocapitalize="off"
+                  spellcheck={false}
+                  class={f.kind === "expression" ? "code" : ""}
+                  aria-invalid={expected !== undefined || rejected}
+                  aria-describedby={expected || rejected ? `which-${f.name}-error` : undefined}
+                  onInput={(e) => set(f.name, e.currentTarget.value)}
+                />
+                {expected && (
+                  <p class="field-error" id={`which-${f.name}-error`}>
+                    Enter {expected}.
+                  </p>
+                )}
+                {rejected && (
+                  <ExpressionError
+                    error={error}
+                    text={form.get(f.name) ?? ""}
+                    fieldId={`which-${f.name}`}
+                  />
+                )}
+              </div>
+            );
+          })}
+          <div class="field">
+            <label for="which-by">Rank by</label>
+            <select
+              id="which-by"
+              value={form.get("by") ?? "both"}
+              disabled={Boolean(form.get("order"))}
+              onChange={(e) =>
+                set("by", e.currentTarget.value === "both" ? "" : e.currentTarget.value)
+              }
+            >
+              {RANKINGS.map(([value, title]) => (
+                <option key={value} value={value}>
+                  {title}
+                </option>
+              ))}
+            </select>
+          </div>
+          <div class="field">
+            <label for="which-zone">Zone</label>
+            <select
+              id="which-zone"
+              value={form.get("zone") ?? ""}
+              onChange={(e) => set("zone", e.currentTarget.value)}
+            >
+              <option value="">any</option>
+              {zones.map((z) => (
+                <option key={z} value={z}>
+                  {z}
+                </option>
+              ))}
+            </select>
+          </div>
+        </div>
+        <div class="form-foot">
+          <button type="button" onClick={() => setRefreshCount(refreshCount + 1)}>
+            Refresh
+          </button>
+          <button type="button" class="quiet" onClick={() => setQuery(new URLSearchParams())}>
+            Clear
+          </button>
+        </div>
+      </form>
+      <section class="panel results" aria-label="Results" aria-live="polite">
+        <h2>Best nodes</h2>
+        {error && !errorField && <p class="warn">{error}</p>}
+        {!response && !error && <p class="dim">Loading…</p>}
+        {response && (
+          <>
+            {response.best.length > 0 && response.best.every((b) => b.busy) && (
+              <p class="warn">All of these nodes are busy.</p>
+            )}
+            {response.best.length === 0 ? (
+              <Empty title="No node meets the requirements">The reasons are listed below.</Empty>
+            ) : (
+              <ol class="ranking">
+                {response.best.map((b) => (
+                  <li key={b.id}>
+                    <div>
+                      <a href={nodeUrl(b.id)}>{b.name}</a>{" "}
+                      <span class="dim" aria-live="off">
+                        {b.address}, updated{" "}
+                        {u.age(b.age_seconds + (performance.now() - response.receivedAt) / 1000)}{" "}
+                        ago
+                      </span>
+                    </div>
+                    <details class="reasons">
+                      <summary class={b.busy ? "warn" : ""}>{b.reasons[0]}</summary>
+                      <ul>
+                        {b.reasons.slice(1).map((r) => (
+                          <li key={r}>{r}</li>
+                        ))}
+                      </ul>
+                    </details>
+                  </li>
+                ))}
+              </ol>
+            )}
+            <h3>Equivalent commands</h3>
+            <Command
+              text={`peermon best${count}${args && ` ${args}`} --explain`}
+              description="to run this query"
+            />
+            <Command
+              text={`peermon ssh${args && ` ${args}`}`}
+              description="to log in to the best node"
+            />
+            {count && (
+              <Command
+                text={`peermon hostfile${count}${args && ` ${args}`} hosts`}
+                description="to write a host file"
+              />
+            )}
+            <ExcludedNodes response={response} />
+          </>
+        )}
+      </section>
+    </div>
+  );
+}
+
+function ExcludedNodes({ response }: { response: BestResponse }) {
+  if (response.left_out.length === 0) return null;
+  const reasons = new Map<string, BestResponse["left_out"]>();
+  for (const l of response.left_out) {
+    // Remove the rank from the reason, so that all lower-ranked nodes form one group.
+    const reason = l.reason.replace(/, but ranked \d+ of .*/, ", but ranked lower");
+    reasons.set(reason, [...(reasons.get(reason) ?? []), l]);
+  }
+
+  return (
+    <details class="left-out" open={response.best.length === 0}>
+      <summary>
+        Excluded: {u.integer(response.left_out.length)}{" "}
+        {response.left_out.length === 1 ? "node" : "nodes"}
+      </summary>
+      <dl>
+        {[...reasons]
+          .sort(([, a], [, b]) => b.length - a.length)
+          .slice(0, 100)
+          .map(([reason, nodes]) => (
+            <div key={reason}>
+              <dt>{reason}</dt>
+              <dd>
+                {nodes.slice(0, LISTED_MAX).map((n) => (
+                  <a key={n.id} href={nodeUrl(n.id)}>
+                    {n.name}
+                  </a>
+                ))}
+                {nodes.length > LISTED_MAX && (
+                  <span class="dim">and {u.integer(nodes.length - LISTED_MAX)} more</span>
+                )}
+              </dd>
+            </div>
+          ))}
+      </dl>
+    </details>
+  );
+}

@@ -1,0 +1,153 @@
+// The instances of all registered services.
+
+import { useState } from "preact/hooks";
+import { Command, Empty } from "../../components";
+import { nodeUrl } from "../../dom";
+import { useQuery } from "../../api/endpoints";
+import { DASH } from "../../units";
+import "./services.css";
+
+interface Instance {
+  name: string;
+  port: number;
+  labels: Record<string, string>;
+  api_url: string | null;
+  owner: string;
+  health: keyof typeof HEALTH_CLASSES;
+  problem: string | null;
+  node: string;
+  node_id: string;
+  address: string;
+  load: number | null;
+  drained: boolean;
+}
+
+const HEALTH_CLASSES = { healthy: "ok", starting: "dim", failing: "state-down" };
+const COLUMNS = ["node", "address", "health", "load per CPU", "labels", "owner", "API"];
+const POLL_INTERVAL_MS = 2_000;
+/** More rows than this would make the page slow. */
+const ROWS_MAX = 500;
+
+export function Services() {
+  const [filter, setFilter] = useState("");
+  const { data, error } = useQuery<{ instances: Instance[]; warnings: string[] }>(
+    "services",
+    {},
+    POLL_INTERVAL_MS,
+  );
+
+  const matching = (data?.instances ?? []).filter((instance) =>
+    [instance.name, instance.node, instance.health, labels(instance)].some((text) =>
+      text.includes(filter.trim()),
+    ),
+  );
+  const names = [...new Set(matching.slice(0, ROWS_MAX).map(({ name }) => name))];
+  let rowsLeft = ROWS_MAX;
+
+  return (
+    <div class="services">
+      <h1>Services</h1>
+      {error && <p class="field-error">{error}</p>}
+      {data?.warnings.slice(0, 5).map((warning) => (
+        <p class="warn">{warning}</p>
+      ))}
+      {data?.instances.length === 0 ? (
+        <Empty title="No services are registered">
+          <Command
+            text="peermon service run web --port 8000 -- python3 -m http.server 8000"
+            description="Run a program and register it while it runs"
+          />
+        </Empty>
+      ) : (
+        <input
+          type="search"
+          aria-label="Filter services"
+          placeholder="Filter by service, node, health or label"
+          value={filter}
+          onInput={(event) => setFilter(event.currentTarget.value)}
+        />
+      )}
+      {names.map((name) => {
+        const instances = matching.filter((instance) => instance.name === name);
+        const shown = instances.slice(0, rowsLeft);
+        rowsLeft -= shown.length;
+        return <Service key={name} name={name} instances={instances} shown={shown} />;
+      })}
+      {!!data?.instances.length && !matching.length && <p class="dim">No instance matches.</p>}
+      {matching.length > ROWS_MAX && (
+        <p class="dim">
+          Showing {ROWS_MAX} of {matching.length} instances. Use the filter to find others.
+        </p>
+      )}
+    </div>
+  );
+}
+
+function Service(props: { name: string; instances: Instance[]; shown: Instance[] }) {
+  const healthy = props.instances.filter(({ health }) => health === "healthy").length;
+  return (
+    <section class="panel" aria-label={props.name}>
+      <h2>
+        {props.name}{" "}
+        <span class={healthy ? "dim" : "state-down"}>
+          {healthy} of {props.instances.length} healthy
+        </span>
+      </h2>
+      <div class="scroll" tabIndex={0}>
+        <table class="plain">
+          <thead>
+            <tr>
+              {COLUMNS.map((title) => (
+                <th key={title} scope="col">
+                  {title}
+                </th>
+              ))}
+            </tr>
+          </thead>
+          <tbody>
+            {props.shown.map((instance) => (
+              <Row key={`${instance.node_id}:${instance.port}`} instance={instance} />
+            ))}
+          </tbody>
+        </table>
+      </div>
+    </section>
+  );
+}
+
+function Row({ instance }: { instance: Instance }) {
+  const { address, port, health, problem } = instance;
+  return (
+    <tr>
+      <th scope="row">
+        <a href={nodeUrl(instance.node_id)}>{instance.node}</a>
+        {instance.drained && <span class="warn"> drained</span>}
+      </th>
+      <td>
+        <code>{address.includes(":") ? `[${address}]:${port}` : `${address}:${port}`}</code>
+      </td>
+      <td>
+        <span class={HEALTH_CLASSES[health]}>{health}</span>
+        {problem && <div class="dim">{problem}</div>}
+      </td>
+      <td>{instance.load?.toFixed(2) ?? DASH}</td>
+      <td>{labels(instance) || DASH}</td>
+      <td>{instance.owner}</td>
+      <td>
+        {instance.api_url ? (
+          <a href={instance.api_url} rel="noreferrer">
+            description
+          </a>
+        ) : (
+          DASH
+        )}
+      </td>
+    </tr>
+  );
+}
+
+function labels(instance: Instance): string {
+  return Object.entries(instance.labels)
+    .map(([key, value]) => `${key}=${value}`)
+    .join(", ");
+}

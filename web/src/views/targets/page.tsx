@@ -1,0 +1,116 @@
+// One target: its facts, ports and series.
+
+import { Bar, Command } from "../../components";
+import { useQuery } from "../../api/endpoints";
+import * as u from "../../units";
+import { POLL_INTERVAL_MS, type Port, type Target, type TargetList, chartUrl } from "./api";
+import { DataTable, Unanswered, UpMark } from "./parts";
+
+const SERIES_MAX = 200;
+
+interface Series {
+  metric: string;
+  labels: Record<string, string>;
+  value: number;
+  unit: string;
+  help: string;
+}
+
+export function TargetPage({ name }: { name: string }) {
+  const { data, error } = useQuery<TargetList>("targets", { name }, POLL_INTERVAL_MS);
+  const ports = data?.targets.flatMap((target) => target.ports) ?? [];
+  return (
+    <>
+      <section class="panel" aria-label="Target">
+        <h1>
+          <a href="#/targets">Targets</a> / {name}
+        </h1>
+        <Unanswered error={error} nodes={data?.unanswered} />
+        {data?.targets.map((target) => (
+          <Summary key={`${target.source} ${target.node}`} target={target} />
+        ))}
+        <Command text={`peermon targets ${name}`} description="for this target" />
+      </section>
+      {ports.length > 0 && (
+        <section class="panel" aria-label="Ports">
+          <h2>Ports</h2>
+          <DataTable
+            headings={["port", "state", "alias", "speed", "received", "sent", "use", "errors", "drops"]}
+            numeric={["speed", "received", "sent", "errors", "drops"]}
+            rows={ports.map((port) => portCells(name, port))}
+          />
+        </section>
+      )}
+      <SeriesTable name={name} />
+    </>
+  );
+}
+
+function Summary({ target }: { target: Target }) {
+  return (
+    <>
+      <p>
+        <UpMark up={target.up} /> · polled by {target.node} · source {target.source} ({target.kind})
+        {!target.up &&
+          target.last_seen !== null &&
+          ` · last seen ${new Date(target.last_seen * 1000).toLocaleString()}`}
+      </p>
+      {target.error && <p class="field-error">{target.error}</p>}
+      <dl>
+        {Object.entries(target.facts).map(([name, value]) => (
+          <div key={name}>
+            <dt class="dim">{name}</dt>
+            <dd>{value}</dd>
+          </div>
+        ))}
+      </dl>
+    </>
+  );
+}
+
+function portCells(target: string, port: Port) {
+  const optional = (value: number | null, format: (value: number) => string) =>
+    value === null ? u.DASH : format(value);
+  const faults = (rate: number | null) => (
+    <span class={rate ? "warn" : ""}>{optional(rate, (value) => `${u.number(value)}/s`)}</span>
+  );
+  const { speed, rx_bytes: received, tx_bytes: sent } = port;
+  const use = speed && received !== null && sent !== null ? Math.max(received, sent) / speed : null;
+  return [
+    <a href={chartUrl(target, `port.*.bytes{port="${port.port}"}`)}>{port.port}</a>,
+    port.up === null ? u.DASH : <UpMark up={port.up} expected />,
+    port.alias,
+    optional(speed, (value) => u.bits(value * 8)),
+    optional(received, u.rate),
+    optional(sent, u.rate),
+    use !== null && <Bar level={Math.min(use, 1)} label={`${u.percent(use)} of the speed`} />,
+    faults(port.errors),
+    faults(port.drops),
+  ];
+}
+
+function SeriesTable({ name }: { name: string }) {
+  const { data } = useQuery<{ series: Series[] }>("metrics", { node: name }, POLL_INTERVAL_MS);
+  const series = data?.series.filter(({ metric }) => !metric.startsWith("port.")) ?? [];
+  if (series.length === 0) return null;
+  return (
+    <section class="panel" aria-label="Metrics">
+      <h2>Metrics</h2>
+      <DataTable
+        headings={["metric", "labels", "value", "description"]}
+        numeric={["value"]}
+        rows={series.slice(0, SERIES_MAX).map(({ metric, labels, value, unit, help }) => [
+          <a href={chartUrl(name, metric)}>{metric}</a>,
+          Object.entries(labels)
+            .map((pair) => pair.join("="))
+            .join(", "),
+          u.inUnit(value, unit),
+          <span class="dim">{help}</span>,
+        ])}
+      />
+      {series.length > SERIES_MAX && (
+        <Command text={`peermon metrics --node ${name}`} description="that lists all series" />
+      )}
+    </section>
+  );
+}

@@ -1,0 +1,143 @@
+// A table of the series of one subscription, with their recent values.
+
+import { useEffect, useState } from "preact/hooks";
+import { Spark } from "../../components";
+import { useSubscription } from "../../api/endpoints";
+import * as u from "../../units";
+import type { Definition } from "./definition";
+
+interface Sample {
+  node: string;
+  metric: string;
+  labels: Record<string, string>;
+  value: number;
+  unit: string;
+}
+
+interface Update {
+  samples: Sample[];
+  notices: { event: string; node: string; message: string }[];
+}
+
+interface Row {
+  latest: Sample;
+  receivedAt: number;
+  /** Null marks a gap. */
+  values: (number | null)[];
+}
+
+const ROWS_MAX = 200;
+const VALUES_MAX = 60;
+const NOTICES_SHOWN = 5;
+/** Samples can arrive far more often than the table is worth drawing. */
+const REDRAW_INTERVAL_MS = 200;
+
+class Received {
+  rows = new Map<string, Row>();
+  /** The latest notice of each node. */
+  notices = new Map<string, string>();
+  waiting = "Waiting for samples…";
+  truncated = false;
+
+  add({ notices, samples }: Update) {
+    for (const { event, node, message } of notices) {
+      if (event === "changed") this.rows.clear();
+      else if (event === "no_match") this.waiting = message;
+      else this.notices.set(node, message);
+
+      for (const row of this.rows.values())
+        if (event === "gap" && row.latest.node === node) row.values.push(null);
+    }
+
+    for (const latest of samples) {
+      const key = JSON.stringify([latest.metric, latest.node, latest.labels]);
+      const previous = this.rows.get(key)?.values;
+      if (!previous && this.rows.size >= ROWS_MAX) {
+        this.truncated = true;
+      } else {
+        const values = [...(previous ?? []), latest.value].slice(-VALUES_MAX);
+        this.rows.set(key, { latest, values, receivedAt: Date.now() });
+      }
+    }
+  }
+}
+
+export function Samples({ definition }: { definition: Definition }) {
+  const [received] = useState(() => new Received());
+  const [, redraw] = useState(0);
+  const { error } = useSubscription<Update>("watch", definition, (update) => received.add(update));
+  useEffect(() => {
+    const timer = setInterval(() => document.hidden || redraw(Date.now()), REDRAW_INTERVAL_MS);
+    return () => clearInterval(timer);
+  }, []);
+
+  if (error)
+    return (
+      <pre class="field-error" role="alert">
+        {error}
+      </pre>
+    );
+  const rows = [...received.rows].sort(([a], [b]) => a.localeCompare(b, "en", { numeric: true }));
+  return (
+    <>
+      {[...received.notices].slice(-NOTICES_SHOWN).map(([node, message]) => (
+        <p key={node} class="warn">
+          {message}
+        </p>
+      ))}
+      {received.truncated && <p class="warn">Only the first {ROWS_MAX} series are shown.</p>}
+      {rows.length === 0 ? (
+        <p class="dim">{received.waiting}</p>
+      ) : (
+        <div class="scroll" tabIndex={0}>
+          <table class="plain samples">
+            <thead>
+              <tr>
+                <th scope="col">node</th>
+                <th scope="col">series</th>
+                <th scope="col" class="number">
+                  value
+                </th>
+                <th scope="col">last {VALUES_MAX} samples</th>
+                <th scope="col" class="number">
+                  received
+                </th>
+              </tr>
+            </thead>
+            <tbody>
+              {rows.map(([key, row]) => (
+                <SeriesRow key={key} {...row} />
+              ))}
+            </tbody>
+          </table>
+        </div>
+      )}
+    </>
+  );
+}
+
+function SeriesRow({ latest, values, receivedAt }: Row) {
+  const known = values.filter((value) => value !== null);
+  const low = Math.min(0, ...known);
+  const span = Math.max(latest.unit === "ratio" ? 1 : 0, ...known) - low || 1;
+  const levelAt = (cell: number) => {
+    const value = values[values.length - VALUES_MAX + cell];
+    return value == null ? null : (value - low) / span;
+  };
+  const labels = Object.entries(latest.labels).map((label) => label.join("="));
+  return (
+    <tr>
+      <th scope="row">{latest.node === "*" ? "all selected" : latest.node}</th>
+      <td>
+        {latest.metric} <span class="dim">{labels.join(", ")}</span>
+      </td>
+      <td class="number">
+        <b>{u.inUnit(latest.value, latest.unit)}</b>
+      </td>
+      <td>
+        <Spark levelAt={levelAt} cells={VALUES_MAX} />
+      </td>
+      <td class="number dim">{u.age((Date.now() - receivedAt) / 1000)} ago</td>
+    </tr>
+  );
+}
