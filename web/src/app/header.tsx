@@ -4,9 +4,8 @@ import { useRef, useState } from "preact/hooks";
 import { Account } from "./sign-in";
 import { type Theme, dark, navigate, nodeUrl, route, theme } from "../dom";
 import { connection, partial } from "../cluster/live";
-import { byName } from "../views/overview";
 import { StateMark } from "../components";
-import { type Node, table, tick } from "../cluster/store";
+import { type Node, table, tick, byName } from "../cluster/store";
 import * as u from "../units";
 import { VIEWS } from "./views";
 

@@ -12,8 +12,8 @@ import {
   toApiError,
 } from "../api/client";
 import { authorization } from "../api/session";
-import { TRACES, type TraceName } from "./columns";
 import { CELLS, CELL_SECONDS, TRACE_METRICS, best, backfillTrace, table, tick } from "./store";
+import { type TraceName, TRACES } from "./levels";
 
 export type Connection =
   | { state: "loading" }

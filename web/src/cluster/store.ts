@@ -2,7 +2,7 @@
 
 import { signal } from "@preact/signals";
 import type { BestNode, LiveUpdate, NodeView, SeriesResponse, State } from "../api/client";
-import { LEVELS, TRACES, type TraceName, memoryUsed, traffic, trafficLevel } from "./columns";
+import { LEVELS, trafficLevel, type TraceName, TRACES } from "./levels";
 
 /** Seconds averaged per sparkline cell, and the number of cells retained. */
 export const CELL_SECONDS = 4;
@@ -316,4 +316,7 @@ export const best = signal<BestNode[]>([]);
 /** Returns whether a node gets a star. Saturated nodes never do. */
 export const isBest = (id: string) => best.value.some((b) => b.id === id && !b.busy);
 
-export { memoryUsed, traffic };
+/** Sorts `node9` before `node10`. It is shared because collators are expensive to create. */
+export const collator = new Intl.Collator("en", { numeric: true });
+export const byName = (a: Node, b: Node) =>
+  collator.compare(a.view.name, b.view.name) || (a.view.id < b.view.id ? -1 : 1);

@@ -75,6 +75,12 @@ export function Age({ node }: { node: Node }) {
   return <span class={`age late-${node.staleness()}`}>{age === null ? u.DASH : u.age(age)}</span>;
 }
 
+/** Quotes an argument for a POSIX shell. Node names are untrusted input. */
+export const shellQuote = (text: string) =>
+  /^[\w@%+=:,./-]+$/.test(text) && !text.startsWith("-")
+    ? text
+    : `'${text.replaceAll("'", `'\\''`)}'`;
+
 /** A shell command with a copy button. */
 export function Command({ text, description }: { text: string; description: string }) {
   const [copied, setCopied] = useState(false);

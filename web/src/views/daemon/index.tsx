@@ -5,7 +5,7 @@ import type { Status } from "../../api/client";
 import { cost } from "../../cluster/live";
 import { Bar, Empty } from "../../components";
 import * as u from "../../units";
-import { usePolling } from "../zones";
+import { usePolling } from "../../cluster/polling";
 
 const POLL_INTERVAL_MS = 1_000;
 /** Hosts that usually need no login. */

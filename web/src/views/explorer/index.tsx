@@ -1,10 +1,9 @@
 // The metric explorer, which compares any stored metric across nodes. Its state is in the URL.
 
 import { useEffect, useMemo, useState } from "preact/hooks";
-import { Command } from "../../components";
+import { Command, shellQuote } from "../../components";
 import { route } from "../../dom";
 import { useQuery } from "../../api/endpoints";
-import { shellQuote } from "../node";
 import type { TargetList } from "../targets/api";
 import * as u from "../../units";
 import {
@@ -16,9 +15,21 @@ import {
   useEvents,
   useHistory,
 } from "../../components/history/api";
-import { downloadCsv, groupBy, seriesKey, seriesName, statistics } from "../../components/history/data";
+import {
+  downloadCsv,
+  groupBy,
+  seriesKey,
+  seriesName,
+  statistics,
+} from "../../components/history/data";
 import { Histogram } from "./histogram";
-import { EventList, LINES_MAX, Notices, RangePicker, SeriesChart } from "../../components/history/parts";
+import {
+  EventList,
+  LINES_MAX,
+  Notices,
+  RangePicker,
+  SeriesChart,
+} from "../../components/history/parts";
 
 const ROWS_MAX = 100;
 const STATISTICS = ["min", "mean", "max", "last"] as const;

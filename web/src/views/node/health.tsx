@@ -2,10 +2,10 @@
 
 import type { HealthResponse } from "../../api/client";
 import { nodeUrl } from "../../dom";
-import { findProblem } from "../overview";
 import { type Node, tick } from "../../cluster/store";
 import * as u from "../../units";
-import { usePolling } from "../zones";
+import { findProblem } from "../../cluster/problems";
+import { usePolling } from "../../cluster/polling";
 
 const POLL_INTERVAL_MS = 2_000;
 /** Matches the topics of notices that report self-probe failures. */

@@ -1,7 +1,13 @@
 // The node view: health, charts, system information and claims.
 
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
-import { type Metric, type ClaimView, type SeriesResponse, get, errorMessage } from "../../api/client";
+import {
+  type Metric,
+  type ClaimView,
+  type SeriesResponse,
+  get,
+  errorMessage,
+} from "../../api/client";
 import { type Chart, ChartView, type ChartData, type Zoom } from "../../components/charts";
 import { nodeUrl, route } from "../../dom";
 import { Health } from "./health";
@@ -11,12 +17,12 @@ import { RangePicker } from "../../components/history/parts";
 import { Why } from "./why";
 import { connection, streamCount } from "../../cluster/live";
 import { Devices } from "./devices";
-import { NoNodes } from "../overview";
-import { Age, Command, Empty, StateMark } from "../../components";
+import { Age, Command, Empty, StateMark, shellQuote } from "../../components";
 import { type Node, isBest, table, tick } from "../../cluster/store";
 import * as u from "../../units";
 import { Processes } from "./processes";
 import { type Reports, staleSeconds, useReports } from "./reports";
+import { NoNodes } from "../../components/no-nodes";
 
 /** The length of the live charts. Longer ranges come from stored history. */
 const LIVE_SECONDS = 120;
@@ -128,12 +134,6 @@ function ReportWarning({ reports }: { reports: Reports }) {
   const text = reports.error ?? (age !== null && `last updated ${u.seconds(age)} ago`);
   return text ? <p class="warn">Processes, devices and probes: {text}</p> : null;
 }
-
-/** Quotes an argument for a POSIX shell. Node names are untrusted input. */
-export const shellQuote = (text: string) =>
-  /^[\w@%+=:,./-]+$/.test(text) && !text.startsWith("-")
-    ? text
-    : `'${text.replaceAll("'", `'\\''`)}'`;
 
 function chartsFor(node: Node): Chart[] {
   const total = node.fact("mem.total") ?? 0;

@@ -2,12 +2,14 @@
 
 import { MAP_COLUMNS, column as findColumn } from "../../cluster/columns";
 import { persisted, nodeUrl } from "../../dom";
-import { connection, partial } from "../../cluster/live";
+import { partial } from "../../cluster/live";
 import { NodeMap, Scale } from "./map";
-import { Bar, Empty, Spark } from "../../components";
-import { Rows, sortNodes } from "../nodes";
-import { type Node, best, table, tick } from "../../cluster/store";
+import { Bar, Spark } from "../../components";
+import { type Node, best, table, tick, byName, collator } from "../../cluster/store";
 import * as u from "../../units";
+import { NoNodes } from "../../components/no-nodes";
+import { findProblem } from "../../cluster/problems";
+import { Rows, sortNodes } from "../../components/node-table";
 
 /** Clusters up to this size also get the full table below the map. */
 const INLINE_TABLE_MAX = 24;
@@ -80,11 +82,6 @@ export function Overview() {
   );
 }
 
-/** Sorts `node9` before `node10`. It is shared because collators are expensive to create. */
-export const collator = new Intl.Collator("en", { numeric: true });
-export const byName = (a: Node, b: Node) =>
-  collator.compare(a.view.name, b.view.name) || (a.view.id < b.view.id ? -1 : 1);
-
 const LABEL = /^label\./;
 
 /** Returns the available grouping keys: every label, and `zone` if there are several zones. */
@@ -112,34 +109,6 @@ function groupNodes(nodes: Node[], groupKey: string): [string, Node[]][] {
   const title = (value: string) =>
     value === "" ? `no ${key}` : groupKey === "zone" ? value : `${key} ${value}`;
   return ordered.map(([value, group]) => [title(value), group]);
-}
-
-/** The placeholder shown while loading and for an empty cluster. */
-export function NoNodes() {
-  const c = connection.value;
-  if (c.state === "loading")
-    return (
-      <div class="loading" role="status">
-        <div class="loading-bars" aria-hidden="true">
-          <i />
-          <i />
-          <i />
-          <i />
-          <i />
-        </div>
-        <p>Loading nodes…</p>
-      </div>
-    );
-  if (c.state !== "live")
-    return <Empty title="No data">Waiting for a connection to the daemon.</Empty>;
-  return (
-    <Empty title="No nodes yet">
-      <p>To add a machine, run</p>
-      <p>
-        <code>peermon invite</code> here, then <code>peermon join TOKEN</code> on the new machine.
-      </p>
-    </Empty>
-  );
 }
 
 function Cards() {
@@ -249,44 +218,6 @@ function BestNodes() {
 
 /** Maximum number of problems listed. */
 const LISTED_MAX = 6;
-/** Usage from which a file system is a problem, even if the node runs no health probes. */
-const FS_FULL = 0.95;
-
-/** Returns a node's most important problem, or null if it has none. */
-export function findProblem(n: Node): { message: string; severe: boolean } | null {
-  const state = n.view.state;
-  const since = u.seconds(n.since());
-  if (state === "down") return { message: `down for ${since}`, severe: true };
-  if (state === "suspect") return { message: "suspect: missed its last update", severe: false };
-  if (state === "stale") return { message: `zone unreachable for ${since}`, severe: false };
-  if (state === "left") return null;
-  if (n.view.drained) return { message: `drained: ${n.view.drained}`, severe: false };
-
-  const notices = n.view.notices.filter((x) => x.topic.startsWith("health"));
-  const health = n.vital("health");
-  if (notices.length > 0 && health !== null && health < 1)
-    return { message: notices.map((x) => x.text).join("; "), severe: health < 0.5 };
-  const fullest = n.vital("fs.used.max");
-  if (fullest !== null && fullest >= FS_FULL)
-    return {
-      message: `a file system is ${u.percent(fullest)} full`,
-      severe: health !== null && health < 0.5,
-    };
-  if (health !== null && health < 1)
-    return { message: `health score ${u.percent(health)}`, severe: health < 0.5 };
-  if (n.view.avoided)
-    return { message: `avoided by the local node: ${n.view.avoided}`, severe: false };
-  if (n.staleness() === 2) return { message: "no recent data", severe: false };
-
-  const memory = n.vital("pressure.memory");
-  if (memory !== null && memory > 0.2)
-    return { message: `memory pressure ${u.percent(memory)}`, severe: memory > 0.5 };
-  const system = n.vital("cpu.system.max3m");
-  if (system !== null && system > 0.95)
-    return { message: "system CPU time exceeded 95 % in the last 3 minutes", severe: false };
-  return null;
-}
-
 function Problems({ nodes }: { nodes: Node[] }) {
   const problems = nodes.flatMap((n) => {
     const t = findProblem(n);

@@ -5,11 +5,10 @@ import { useEffect, useState } from "preact/hooks";
 import { type BestResponse, get, ApiError, errorMessage } from "../../api/client";
 import { nodeUrl, route, setQuery } from "../../dom";
 import { connection } from "../../cluster/live";
-import { shellQuote } from "../node";
-import { Command, Empty } from "../../components";
+import { Command, Empty, shellQuote } from "../../components";
 import { table, tick } from "../../cluster/store";
-import { ExpressionError } from "../nodes";
 import * as u from "../../units";
+import { ExpressionError } from "../../components/expression-error";
 
 const DEBOUNCE_MS = 300;
 /** Maximum number of excluded nodes listed per reason. */

@@ -1,44 +1,14 @@
 // The Zones view: a topology diagram and a summary of each zone.
 
-import { useEffect, useState } from "preact/hooks";
-import { type ZoneView, get, errorMessage } from "../../api/client";
-import { connection } from "../../cluster/live";
-import { byName } from "../overview";
+import { type ZoneView } from "../../api/client";
 import { Bar, Empty } from "../../components";
-import { type Node, table, tick } from "../../cluster/store";
+import { type Node, table, tick, byName } from "../../cluster/store";
 import * as u from "../../units";
+import { usePolling } from "../../cluster/polling";
 
 const POLL_INTERVAL_MS = 2_000;
 /** Maximum number of nodes drawn per zone. */
 const DOTS_MAX = 60;
-
-/** Polls an API endpoint while the component is mounted and the tab is visible. */
-export function usePolling<T>(
-  path: string,
-  intervalMs: number,
-): { response: T | null; error: string } {
-  const [state, setState] = useState<{ response: T | null; error: string }>({
-    response: null,
-    error: "",
-  });
-  useEffect(() => {
-    const controller = new AbortController();
-    const poll = () =>
-      get<T>(path, [], controller.signal).then(
-        (response) => setState({ response, error: "" }),
-        (e: unknown) => {
-          if (!controller.signal.aborted) setState((s) => ({ ...s, error: errorMessage(e) }));
-        },
-      );
-    void poll();
-    const timer = setInterval(() => void (document.hidden || poll()), intervalMs);
-    return () => {
-      clearInterval(timer);
-      controller.abort();
-    };
-  }, [path, intervalMs, connection.value.state === "live"]);
-  return state;
-}
 
 export function Zones() {
   void tick.value;

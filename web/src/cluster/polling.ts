@@ -1,0 +1,31 @@
+import { useEffect, useState } from "preact/hooks";
+import { errorMessage, get } from "../api/client";
+import { connection } from "./live";
+
+/** Polls an API endpoint while the component is mounted and the tab is visible. */
+export function usePolling<T>(
+  path: string,
+  intervalMs: number,
+): { response: T | null; error: string } {
+  const [state, setState] = useState<{ response: T | null; error: string }>({
+    response: null,
+    error: "",
+  });
+  useEffect(() => {
+    const controller = new AbortController();
+    const poll = () =>
+      get<T>(path, [], controller.signal).then(
+        (response) => setState({ response, error: "" }),
+        (e: unknown) => {
+          if (!controller.signal.aborted) setState((s) => ({ ...s, error: errorMessage(e) }));
+        },
+      );
+    void poll();
+    const timer = setInterval(() => void (document.hidden || poll()), intervalMs);
+    return () => {
+      clearInterval(timer);
+      controller.abort();
+    };
+  }, [path, intervalMs, connection.value.state === "live"]);
+  return state;
+}
